@@ -46,6 +46,7 @@ func (b *beacons) send() {
 	b.seq++
 	beacon := &placementv1.Beacon{
 		ClusterId: mb.clusterID, Node: uint64(mb.node), Seq: b.seq, GossipAddress: n.peers.gossip.Addr(),
+		Slowness: n.proc.fitness.Load().slowness,
 	}
 	for _, c := range n.proc.cfg.Certificates() {
 		if c.Key = ""; proto.Size(beacon)+proto.Size(c) < maxBeaconBytes/2 {
@@ -121,7 +122,7 @@ func (b *beacons) links() []*placementv1.Link {
 		if len(p.offsets) > 0 {
 			l.ClockOffsetMs = new(slices.Max(p.offsets))
 		}
-		if l.Failure != placementv1.LinkFailure_LINK_FAILURE_UNSPECIFIED {
+		if l.Failure != placementv1.LinkFailure_LINK_FAILURE_UNSPECIFIED || p.last.GetSlowness() != nil {
 			l.Beacon = p.last
 		}
 	}

@@ -1,37 +1,70 @@
 package host
 
 import (
+	"cmp"
+	"os"
+	"os/signal"
+	"runtime"
 	"slices"
+	"syscall"
 	"time"
 
+	"github.com/mortise-lock/mortise/node/eventloop"
 	"github.com/mortise-lock/mortise/node/lifecycle"
 	"github.com/mortise-lock/mortise/placement/load"
 	"github.com/mortise-lock/mortise/placement/relay/paths"
+	"github.com/mortise-lock/mortise/proto/await"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
-
-// fitnessInterval is the time between two calls of sampleFitness.
-const fitnessInterval = 250 * time.Millisecond
 
 // fitness is the part of a worker's input that determines whether its replicas should lead. It is immutable.
 type fitness struct {
 	impairment load.Impairment
 	cause      string
 	lowOnSpace bool
+	strained   bool
 	delays     paths.Delays
+	slowness   *placementv1.Slowness // nil unless the node is slow
 }
 
-// sampleFitness measures the node's resources and links for the workers.
-func (n *Node) sampleFitness() {
-	cfg := &n.proc.cfg
+// fitnessSampler measures a node's resources and links for its workers. It is not safe for concurrent use.
+type fitnessSampler struct {
+	n         *Node
+	meter     lifecycle.SlownessMeter
+	cpu, busy time.Duration // the CPU time at the last sample; its sum divided by the number of CPUs
+
+	continued chan os.Signal
+	// counters is the last reading while the node was strained, and pauseCause the latest cause that one showed.
+	counters   pauseCounters
+	pauseCause string
+}
+
+// watchFitness takes the first sample, and further ones in the background until the node stops.
+func (n *Node) watchFitness() {
+	s := &fitnessSampler{n: n, continued: make(chan os.Signal, 1)}
+	s.sample()
+	n.proc.work.Go(func() {
+		signal.Notify(s.continued, syscall.SIGCONT)
+		defer signal.Stop(s.continued)
+		await.Every(n.proc.ctx, eventloop.TickInterval, s.sample)
+	})
+}
+
+func (s *fitnessSampler) sample() {
+	n, cfg := s.n, &s.n.proc.cfg
 	r := lifecycle.Resources{
-		SyncLatency: n.storage.log.SyncLatency(), LowOnSpace: n.storage.log.LowOnSpace(),
+		Slowness: s.measureSlowness(), LowOnSpace: n.storage.log.LowOnSpace(),
 		ShortOfMemory: cfg.Memory().GetPressure() != 0,
 		CertificateExpired: slices.ContainsFunc(cfg.Certificates(), func(c *placementv1.Certificate) bool {
 			return c.File == "cert_file" && c.NotAfterUnixMs < time.Now().UnixMilli()
 		}),
 	}
-	f := &fitness{lowOnSpace: r.LowOnSpace, delays: n.peers.conns.Delays()}
+	f := &fitness{lowOnSpace: r.LowOnSpace, strained: r.Slowness.Strained(), delays: n.peers.conns.Delays()}
+	if r.Slowness.Slow() {
+		f.slowness = &placementv1.Slowness{
+			LostPercent: uint32(100 * r.Slowness.Total()), Disk: r.Slowness.MostlyDisk(), Cause: s.pauseCause,
+		}
+	}
 	f.impairment, f.cause = r.Impairment()
 	switch previous := n.proc.fitness.Swap(f); {
 	case f.cause == previous.cause:
@@ -40,4 +73,31 @@ func (n *Node) sampleFitness() {
 	default:
 		n.proc.log.Warn("this node is impaired; handing its shards over to healthier nodes", "cause", f.cause)
 	}
+}
+
+// measureSlowness also updates pauseCause. It reads the files for that only while the node is strained.
+func (s *fitnessSampler) measureSlowness() lifecycle.Slowness {
+	now := s.n.proc.cfg.now()
+	cpu, majorFaults := resourceUsage()
+	s.cpu, s.busy = cpu, s.busy+(cpu-s.cpu)/time.Duration(runtime.GOMAXPROCS(0))
+	slowness := s.meter.Observe(now, s.busy, s.n.storage.log.SyncLatency())
+	switch old := s.counters; {
+	case !slowness.Strained() || slowness.MostlyDisk():
+		s.counters, s.pauseCause = pauseCounters{}, ""
+	case old.at == 0 || now-old.at >= causeWindow:
+		root := os.DirFS("/")
+		s.counters = pauseCounters{
+			at: now, continued: old.continued, throttled: throttledTime(root), runnable: runnableTime(root),
+			majorFaults: majorFaults,
+		}
+		select {
+		case <-s.continued:
+			s.counters.continued++
+		default:
+		}
+		if old.at != 0 {
+			s.pauseCause = cmp.Or(s.counters.causeSince(old), s.pauseCause)
+		}
+	}
+	return slowness
 }

@@ -152,7 +152,7 @@ func (l *loop) run(proc *process, dispatch func(*loop, *worker.Output), stepSeco
 		in.Draining = proc.draining.Load()
 		in.DiskStalled = proc.diskStall.Load() != nil
 		fit := proc.fitness.Load()
-		in.Impairment, in.LowOnSpace, in.Delays = fit.impairment, fit.lowOnSpace, fit.delays
+		in.Impairment, in.Strained, in.LowOnSpace, in.Delays = fit.impairment, fit.strained, fit.lowOnSpace, fit.delays
 		in.LowOnMemory = nil
 		if m := proc.lowOnMemory.Load(); m != nil {
 			in.LowOnMemory = *m

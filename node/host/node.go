@@ -269,9 +269,8 @@ func (n *Node) start(id disk.Identity, states []logstore.ReplicaState) error {
 	})
 	n.member.Store(mb)
 	n.maps.set(m)
-	n.sampleFitness()
+	n.watchFitness()
 	mb.workers.start(n.dispatch, n.metrics.stepSeconds)
-	proc.every(fitnessInterval, n.sampleFitness)
 	mb.workers.repeatHeartbeats(n.send)
 	n.peers.gossip.SetSelf(func(g *gossip.Member) {
 		g.ClusterID, g.Node, g.MapGeneration, g.Nonce = id.ClusterID, id.NodeID, m.Generation, 0

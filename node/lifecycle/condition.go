@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/placement/load"
+	"github.com/mortise-lock/mortise/placement/observe/health"
 )
 
 // DrainTimeout bounds how long a graceful shutdown waits for leadership transfers.
@@ -29,19 +30,16 @@ func (c Condition) Ineligible() string {
 	case c.Draining:
 		return "the node is stopping"
 	case c.NoCluster:
-		return "the node belongs to no cluster yet; run mortise server init"
+		return "the node belongs to no cluster yet: " + health.AwaitsInit
 	case c.Removed:
 		return "the node has left the cluster and can be shut down"
 	}
 	return ""
 }
 
-// slowSync is the sync latency from which a node hands over its leaders.
-const slowSync = 200 * time.Millisecond
-
 // Resources describes the shortages that a node can survive. The zero value has none.
 type Resources struct {
-	SyncLatency                                   time.Duration // of most recent syncs
+	Slowness                                      Slowness
 	LowOnSpace, ShortOfMemory, CertificateExpired bool
 }
 
@@ -54,8 +52,10 @@ func (r Resources) Impairment() (load.Impairment, string) {
 		return load.Rejecting, "the certificate has expired"
 	case r.ShortOfMemory: // any leader of the node's shards rejects new locks, but this one also collects garbage
 		return load.Slowed, "memory is short"
-	case r.SyncLatency >= slowSync:
+	case r.Slowness.Slow() && r.Slowness.MostlyDisk():
 		return load.Slowed, "the disk is slow"
+	case r.Slowness.Slow():
+		return load.Slowed, "the process is paused most of the time"
 	}
 	return load.Unimpaired, ""
 }

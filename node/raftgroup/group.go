@@ -76,10 +76,8 @@ type Group struct {
 	shard  shard.ID
 	leader *Leader            // non-nil from BecomeLeader to StepDown
 	stored logstore.HardState // last submitted; its commit index may lag (W11)
-	ticks  int64              // calls of Tick
 	// leaderSilence counts the ticks since the last message from a leader, or since quiescence ended.
 	leaderSilence int
-	syncing       []int64 // the tick at which each write that awaits a sync was submitted
 	early         earlyCampaign
 	voteSettles   Time   // see awaitsWinner
 	yielded       bool   // in the current PreVote; see breakTie
@@ -174,9 +172,6 @@ func (g *Group) Append(m *raftpb.Message) {
 // Submit fills in the shard and replica of a write and passes it to the host.
 func (g *Group) Submit(a logstore.Append) {
 	a.Shard, a.Replica = g.shard, g.ID
-	if a.NeedSync {
-		g.syncing = append(g.syncing, g.ticks)
-	}
 	if a.HardState != nil {
 		g.stored = *a.HardState
 	}
@@ -185,9 +180,6 @@ func (g *Group) Submit(a logstore.Append) {
 
 // Synced delivers the responses of a write that has become durable.
 func (g *Group) Synced(a *logstore.Append) {
-	if a.NeedSync && len(g.syncing) > 0 {
-		g.syncing = g.syncing[1:]
-	}
 	for _, m := range a.Responses {
 		if m.GetTo() == g.ID {
 			_ = g.Raft.Step(m)
@@ -195,13 +187,4 @@ func (g *Group) Synced(a *logstore.Append) {
 			g.Send(m)
 		}
 	}
-}
-
-// SyncDelay returns the age of the oldest write that awaits a sync, or 0 if there is none. It is measured in ticks,
-// which a paused or starved host skips, so that a shortage of CPU time does not count as a stalled disk.
-func (g *Group) SyncDelay() Time {
-	if len(g.syncing) == 0 {
-		return 0
-	}
-	return Time(g.ticks-g.syncing[0]) * g.cfg.Tick
 }

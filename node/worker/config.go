@@ -24,8 +24,6 @@ type Config struct {
 	// ElectionTick and HeartbeatTick count ticks. Default: 10 and 2. The election
 	// timeout is drawn from [ElectionTick, 2*ElectionTick).
 	ElectionTick, HeartbeatTick int
-	// DiskStall is the sync latency at which a leader resigns. Default: 2 s.
-	DiskStall time.Duration
 	// DebugLog adds raft's info and debug messages to Output.Logs, at debug level.
 	DebugLog bool
 
@@ -118,7 +116,6 @@ func (c *Config) setDefaults() {
 	orDefault(&c.Tick, 100*time.Millisecond)
 	orDefault(&c.ElectionTick, 10)
 	orDefault(&c.HeartbeatTick, 2)
-	orDefault(&c.DiskStall, 2*time.Second)
 	orDefault(&c.Limits.PendingCommands, 32768)
 	orDefault(&c.Limits.PendingBytes, 16<<20)
 	orDefault(&c.Limits.StepRequests, 2048)

@@ -2,7 +2,7 @@ package worker
 
 import "testing"
 
-// A leader with a stalled disk resigns, and the shard becomes available again.
+// A leader whose writes hang resigns even if its host reports no stall, and the shard becomes available again.
 func TestDiskStall(t *testing.T) {
 	s := newSim(t, 12, 3, 1)
 	n := s.waitLeader(1)
@@ -11,7 +11,7 @@ func TestDiskStall(t *testing.T) {
 	n.stuckDisk = true
 	at := s.now
 	id := s.send(n, c.stream, 1, c.acquireReq(100, s.nameIn(1, 2), 0))
-	s.until(8*second, "another leader", func() bool {
+	s.until(10*second, "another leader", func() bool {
 		l := s.leader(1)
 		return l != nil && l != n
 	})
@@ -23,27 +23,6 @@ func TestDiskStall(t *testing.T) {
 	c.mustAcquire(s.nameIn(1, 3))
 	n.stuckDisk = false
 	s.checkReplicas()
-}
-
-// A write that was submitted in a long step has not waited for the disk during that step.
-func TestLongStepIsNoDiskStall(t *testing.T) {
-	s := newSim(t, 12, 3, 1)
-	n := s.waitLeader(1)
-	c := s.client(1, 60_000)
-	c.mustAcquire(s.nameIn(1, 1))
-	n.stuckDisk = true
-	s.send(n, c.stream, 1, c.acquireReq(100, s.nameIn(1, 2), 0))
-	s.until(second, "a write", func() bool { return len(n.unsynced) > 0 })
-	s.now += 3 * second
-	for _, n := range s.nodes {
-		n.tickAt = s.now - 200*milli // the host makes up for three ticks
-	}
-	s.run(10 * milli)
-	n.stuckDisk = false
-	s.run(second)
-	if stalls := n.w.counters.DiskStalls; stalls != 0 || s.leader(1) != n {
-		t.Errorf("got %d disk stalls; the leader kept its role: %v", stalls, s.leader(1) == n)
-	}
 }
 
 // A node with a stalled disk also resigns from idle shards, and wins no election until the disk recovers.

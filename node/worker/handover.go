@@ -24,7 +24,7 @@ const (
 	settleTicks, maxHandoverDoublings = 5, 7
 	// An isolated or relayed leader waits linkTicks for the reports of followers that the same failure affects.
 	linkTicks = 10
-	// stuckTicks is the time without a commit after which a leader resigns. It allows for the replacement of a failed
+	// stuckTicks is the time without an applied entry after which a leader resigns. It allows for the replacement of a failed
 	// connection, and for a follower's report of a stalled disk.
 	stuckTicks = 50
 	// slowCandidateTicks is the time without a leader for which a voter ignores candidates behind slow links.
@@ -49,7 +49,7 @@ type handover struct {
 	notBefore uint64 // tick
 	// The ticks for which the leader has been isolated, and isolated or relayed.
 	isolatedFor, relayedFor int
-	// stuckFor is the ticks for which the commit index has stayed at stuckAt; see leader.observeCommit.
+	// stuckFor is the ticks for which the applied index has stayed at stuckAt; see leader.observeProgress.
 	stuckFor int
 	stuckAt  uint64
 }
@@ -89,14 +89,7 @@ func (w *Worker) reportedImpairment() load.Impairment {
 }
 
 func (r *shardEnv) impairment() load.Impairment {
-	if r.diskStalled() {
-		return load.Stopping
-	}
 	return max(r.condition.impairment, r.linkImpairment())
-}
-
-func (r *shardEnv) diskStalled() bool {
-	return r.in.DiskStalled || r.group.SyncDelay() >= r.cfg.DiskStall
 }
 
 // linkImpairment returns Isolated if the voters that this replica reaches in time are no majority, and Relayed if those
@@ -133,6 +126,9 @@ func (r *replica) ignoresCandidate(from NodeID) bool {
 // reportImpairments tells the leaders of all impaired followers. It runs once per heartbeat interval.
 func (w *Worker) reportImpairments() {
 	least := w.reportedImpairment()
+	if w.in.Strained {
+		least = max(least, load.Slowed)
+	}
 	if least == load.Unimpaired && !w.condition.anyDelay() {
 		return
 	}
@@ -247,13 +243,13 @@ func (w *Worker) handOver() {
 	c.handingOver = active > 0
 }
 
-// observeCommit counts the ticks for which the leader commits nothing, although a majority of other voters responds.
-// Appends have their own connection, which can fail while heartbeats keep those voters from electing another leader.
-func (l *leader) observeCommit() {
-	h, commit := &l.handover, l.group.Log.Hard.Commit
+// observeProgress counts the ticks for which the leader applies nothing, although a majority of other voters responds.
+// Its appends or its own writes can hang while heartbeats keep those voters from electing another leader.
+func (l *leader) observeProgress() {
+	h, applied := &l.handover, l.sm.Applied()
 	switch {
-	case commit != h.stuckAt || commit == l.raft.LastIndex:
-		h.stuckFor, h.stuckAt = 0, commit
+	case applied != h.stuckAt || applied == l.raft.LastIndex:
+		h.stuckFor, h.stuckAt = 0, applied
 	case h.stuckFor >= stuckTicks: // followers stop responding to a leader that is resigning
 	case l.raft.Replaceable(func(p Peer) bool { return l.reportOf(p.Node) < load.Isolated }):
 		h.stuckFor++
@@ -274,8 +270,8 @@ func (l *leader) maybeResign() {
 	}
 	// Followers stop responding to a leader that is resigning, so its successor then no longer looks available.
 	isolated := h.isolatedFor >= linkTicks && (l.raft.Resigning() || l.successor(load.Isolated, 0) != 0)
-	stalled := l.diskStalled() && !l.alone()
-	l.observeCommit()
+	stalled := l.in.DiskStalled && !l.alone()
+	l.observeProgress()
 	if !stalled && !isolated && h.stuckFor < stuckTicks {
 		l.raft.CancelResign()
 		return
@@ -284,13 +280,12 @@ func (l *leader) maybeResign() {
 		switch {
 		case stalled:
 			l.counters.DiskStalls++
-			l.Log(raftgroup.LevelWarn, "disk is slow: giving up the leadership",
-				"stalled_ms", l.group.SyncDelay().Milliseconds())
+			l.Log(raftgroup.LevelWarn, "disk is slow: giving up the leadership")
 		case isolated:
 			l.Log(raftgroup.LevelWarn, "the links to a majority are slow: giving up the leadership")
 		default:
 			l.condition.recoveredAt = l.ticks + recoveryTicks
-			l.Log(raftgroup.LevelWarn, "the followers respond but store no entries: giving up the leadership")
+			l.Log(raftgroup.LevelWarn, "the followers respond but no entry completes: giving up the leadership")
 		}
 		if l.transfer.active() {
 			l.transfer.abort(ErrTransferFailed)

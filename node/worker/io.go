@@ -181,6 +181,8 @@ type Input struct {
 	DiskStalled bool
 	// Impairment is the reason, other than those two, for which the node should not lead.
 	Impairment load.Impairment
+	// Strained is set while the node is too close to being slow to take over from a slow leader.
+	Strained bool
 	// Delays has the nodes that currently respond late or not at all. Its slices must not be modified afterwards.
 	Delays paths.Delays
 	// LowOnSpace is set while this node's disk is nearly full. LowOnMemory has the nodes under memory pressure, which

@@ -7,7 +7,7 @@ type Impairment uint8
 // The impairments, from the mildest to the most severe.
 const (
 	Unimpaired Impairment = iota
-	// Slowed means that the node's disk is slow or its memory short, or that another impairment has ended recently.
+	// Slowed means that the node is slow or short of memory, or that another impairment has ended recently.
 	Slowed
 	// Relayed means that the replica reaches a majority of its shard's voters in time only through relays.
 	Relayed

@@ -35,6 +35,7 @@ type syncHistory struct {
 	count   atomic.Uint64
 	mu      sync.Mutex
 	samples [latencySamples]syncSample
+	started time.Time // of the sync in progress, if any
 }
 
 type syncSample struct {
@@ -42,10 +43,19 @@ type syncSample struct {
 	latency time.Duration
 }
 
-func (h *syncHistory) add(s syncSample) {
+func (h *syncHistory) begin() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.samples[h.count.Add(1)%latencySamples] = s
+	h.started = time.Now()
+}
+
+// end records the sync in progress, and returns its latency.
+func (h *syncHistory) end() time.Duration {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	s := syncSample{h.started, time.Since(h.started)}
+	h.samples[h.count.Add(1)%latencySamples], h.started = s, time.Time{}
+	return s.latency
 }
 
 // since returns the latencies of the recorded syncs that started after t.
@@ -70,16 +80,19 @@ func (s *Store) Stats() Stats {
 	return st
 }
 
-// SyncLatency returns the lower quartile of the sync latencies of the last ten seconds, or 0 if there were too few to
-// judge. A slow disk delays nearly all syncs, whereas a shortage of CPU time delays only some.
-func (s *Store) SyncLatency() time.Duration {
-	const window, minSamples = 10 * time.Second, 5
-	recent := s.syncs.since(time.Now().Add(-window))
-	if len(recent) < minSamples {
-		return 0
+// SyncLatency returns the time that a sync currently takes: the age of the one in progress or, if that is more, the
+// latency of the previous one, unless it ended over a second ago.
+func (s *Store) SyncLatency() (latency time.Duration) {
+	h := &s.syncs
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if last := h.samples[h.count.Load()%latencySamples]; time.Since(last.start.Add(last.latency)) < time.Second {
+		latency = last.latency
 	}
-	slices.Sort(recent)
-	return recent[len(recent)/4]
+	if !h.started.IsZero() {
+		latency = max(latency, time.Since(h.started))
+	}
+	return latency
 }
 
 // usageCache caches the disk usage. Both statfs and Pebble's metrics can block on a stalled disk, so it is

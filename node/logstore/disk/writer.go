@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/cockroachdb/pebble/v2"
 
@@ -111,7 +110,7 @@ func (s *Store) writeLoop() error {
 
 // sync writes a batch and waits until it and all earlier batches are durable.
 func (s *Store) sync(b *pebble.Batch) error {
-	start := time.Now()
+	s.syncs.begin()
 	err := s.wal.write(s.db, true, func() error {
 		if err := s.db.ApplyNoSyncWait(b, pebble.Sync); err != nil {
 			return err
@@ -124,9 +123,9 @@ func (s *Store) sync(b *pebble.Batch) error {
 	if err != nil {
 		return err
 	}
-	s.syncs.add(syncSample{start, time.Since(start)})
+	latency := s.syncs.end()
 	if s.opts.ObserveSync != nil {
-		s.opts.ObserveSync(time.Since(start))
+		s.opts.ObserveSync(latency)
 	}
 	return s.marks.advance(s.seq)
 }

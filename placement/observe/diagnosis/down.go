@@ -51,10 +51,10 @@ func (s *State) symptomOf(n node) (symptom, *placementv1.Link) {
 	return silent, evidence
 }
 
-// explained reports whether another rule knows why a node has stopped.
+// explained reports whether another rule knows why a node does not respond.
 func (s *State) explained(n node) bool {
 	x, _ := s.symptomOf(n)
-	return storageFault(n) || x == stopped && s.expiredCertificate(s.serverOf(n)) != nil
+	return storageFault(n) || s.pausesOf(n) != nil || x == stopped && s.expiredCertificate(s.serverOf(n)) != nil
 }
 
 // downNodes reports the nodes that do not respond, other than those that are known to run.

@@ -33,6 +33,7 @@ type Kind string
 const (
 	NodeDown            Kind = "node-down"
 	NodeFrozen          Kind = "node-frozen"
+	NodeSlow            Kind = "node-slow"
 	NodeUnreachable     Kind = "node-unreachable"
 	ZoneDown            Kind = "zone-down"
 	RegionDown          Kind = "region-down"
@@ -122,6 +123,7 @@ var rules = []struct {
 	{ShardUnavailable, unavailableShards},
 	{NoFaultTolerance, noFaultTolerance},
 	{NodeDown, downNodes},
+	{NodeSlow, eachNode(pausingNode)},
 	{LinkDown, faultyLinks},
 	{WritesFailing, eachNode(writesFailing)},
 	{NodeExited, eachNode(nodeExited)},

@@ -21,12 +21,13 @@ func faultyGateways(s *State) (found []Finding) {
 		if g.Embedded {
 			continue
 		}
-		evidence := ""
+		evidence, accepted := "", true
 		missing := s.nodes(func(n node) bool {
 			i := slices.IndexFunc(g.FailedLinks, func(l *placementv1.Link) bool { return l.Node == n.Id })
-			if i < 0 || !n.responds() || millis(n.status.UptimeMs) < health.SettleTime {
+			if i < 0 || !n.responds() || millis(n.status.UptimeMs) < health.SettleTime || s.pausesOf(n) != nil {
 				return false
 			}
+			accepted = accepted && unanswered(g.FailedLinks[i])
 			evidence = n.Address + ": " + cmp.Or(g.FailedLinks[i].Error, "no answer")
 			return true
 		})
@@ -42,6 +43,10 @@ func faultyGateways(s *State) (found []Finding) {
 				"away is forgotten after five minutes."
 		case state == health.Down:
 			continue
+		case len(missing) > 0 && accepted:
+			f.Cause = fmt.Sprintf("The connections of gateway %s to %v are accepted, but not answered in time.",
+				g.Name, s.placeOf(missing))
+			f.Advice = unansweredAdvice
 		case len(missing) > 0:
 			f.Cause = fmt.Sprintf("Gateway %s cannot connect to %v (%s).", g.Name, s.placeOf(missing), evidence)
 			f.Advice = "Repair what the error names: DNS, the gateway's certificate, or the route or the firewall " +

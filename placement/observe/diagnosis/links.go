@@ -63,6 +63,10 @@ var (
 		SlowLink, true, "The link between %[1]v and %[2]v loses packets.",
 		"Look for congestion or a faulty device on the route.",
 	}
+	noAnswers = &linkFault{
+		SlowLink, false, "Connections from %[1]v to %[2]v at %[3]s are accepted, but not answered in time.",
+		unansweredAdvice,
+	}
 	tlsFails = &linkFault{
 		CertificateRejected, true, "TLS fails between %[1]v and %[2]v: %[4]s.",
 		"Give both a valid certificate from a CA in the other's tls.ca_file, with a name in its tls.peer_names. " +
@@ -73,9 +77,12 @@ var (
 	}
 	linkFaults = []*linkFault{
 		tlsFails, wrongAddress, linkBroken, packetsDropped, connectsOneWay, portClosed, gossipBlocked, gossipOneWay,
-		linkSlow, linkLossy,
+		linkSlow, linkLossy, noAnswers,
 	}
 )
+
+const unansweredAdvice = "The port is open. Check whether either end is short of CPU, and then look for a proxy on " +
+	"the route or a link that drops large packets."
 
 // addressAdvice must not blame a node that answers at the address, which may be a healthy member.
 const addressAdvice = "If it is running, wait for DNS to catch up, or correct its DNS record or advertised address. " +
@@ -98,6 +105,9 @@ func (s *State) edges() []edge {
 	}
 	s.faults = []edge{}
 	nodes := s.nodes(func(n node) bool {
+		if s.pausesOf(n) != nil {
+			return false
+		}
 		if n.responds() {
 			return millis(n.status.UptimeMs) >= health.SettleTime
 		}
@@ -150,6 +160,8 @@ func (s *State) failureBetween(a, b node) *edge {
 		if e.fault = tlsFails; s.explainsTLS(a) || s.explainsTLS(b) {
 			e.fault = nil
 		}
+	case unanswered(out):
+		e.fault = noAnswers
 	case out.Failure == placementv1.LinkFailure_LINK_FAILURE_UNRESOLVED:
 		e.fault = wrongAddress
 	case answers(back):
@@ -192,7 +204,7 @@ func degradationBetween(a, b node, slow time.Duration) *edge {
 // hasLinkFailure reports whether connections fail between any two running nodes.
 func (s *State) hasLinkFailure() bool {
 	return slices.ContainsFunc(s.edges(), func(e edge) bool {
-		return e.fault == nil || e.fault.kind != GossipBlocked && e.fault.kind != SlowLink
+		return e.fault == nil || e.fault == noAnswers || e.fault.kind != GossipBlocked && e.fault.kind != SlowLink
 	})
 }
 

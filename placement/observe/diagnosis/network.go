@@ -41,6 +41,11 @@ func failed(l *placementv1.Link) bool {
 	return l.GetFailure() != placementv1.LinkFailure_LINK_FAILURE_UNSPECIFIED
 }
 
+// unanswered reports whether connections are accepted but get no answer. Packets then pass in both directions.
+func unanswered(l *placementv1.Link) bool {
+	return l.GetFailure() == placementv1.LinkFailure_LINK_FAILURE_NOT_ANSWERING
+}
+
 func answers(l *placementv1.Link) bool {
 	return l != nil && !failed(l) && millis(l.SilentMs) < probeSilence
 }

@@ -6,8 +6,6 @@ import (
 	"slices"
 	"strings"
 	"time"
-
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
 // slowSync is the median fsync latency from which a disk is reported.
@@ -49,7 +47,7 @@ func diskFull(_ *State, n node) *Finding {
 		Advice:   "Free some space or grow the volume. Delete no file in the data directory.",
 		Commands: []string{command("node show", "", n.Name)},
 	}
-	if slices.ContainsFunc(n.status.Replicas, func(r *placementv1.ReplicaStatus) bool { return r.Role == "LEADER" }) {
+	if slices.ContainsFunc(n.status.Replicas, isLeader) {
 		f.Severity = Critical
 		f.Cause += ", and no other node has taken over its shards, which reject new locks."
 	} else {
@@ -69,15 +67,20 @@ func nodeNotReady(s *State, n node) *Finding {
 	}
 }
 
-func slowDisk(_ *State, n node) *Finding {
-	median := time.Duration(n.status.GetFsyncP50Us()) * time.Microsecond
-	if median < slowSync {
+func slowDisk(s *State, n node) *Finding {
+	var evidence string
+	switch median := time.Duration(n.status.GetFsyncP50Us()) * time.Microsecond; {
+	case s.pausesOf(n) != nil: // the latencies include the pauses
+		return nil
+	case median >= slowSync:
+		evidence = fmt.Sprintf("the median fsync takes %v", median.Round(time.Millisecond))
+	case n.status.GetSlowness().GetDisk():
+		evidence = fmt.Sprintf("the node waits for it for %d%% of the time", n.status.Slowness.LostPercent)
+	default:
 		return nil
 	}
 	return &Finding{
-		Severity: Warning,
-		Cause: fmt.Sprintf("The disk of node %s is slow: the median fsync takes %v.",
-			n.Name, median.Round(time.Millisecond)),
+		Severity: Warning, Cause: fmt.Sprintf("The disk of node %s is slow: %s.", n.Name, evidence),
 		Advice:   "Drain the node if it still leads shards, then find the process or the fault that slows its disk.",
 		Commands: []string{command("node drain", "--wait", n.Name)},
 	}

@@ -1,0 +1,84 @@
+package e2e
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/mortise-lock/mortise/ops/test/cluster"
+	"github.com/mortise-lock/mortise/placement/observe/diagnosis"
+)
+
+// stutter stops a server for 0.6 s of every 0.7 s, until the result is called or the test ends.
+func stutter(t *testing.T, s *cluster.Server) (stop func()) {
+	ctx, cancel := context.WithCancel(t.Context())
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		for ctx.Err() == nil {
+			syscall.Kill(s.PID(), syscall.SIGSTOP)
+			time.Sleep(600 * time.Millisecond)
+			syscall.Kill(s.PID(), syscall.SIGCONT)
+			time.Sleep(100 * time.Millisecond)
+		}
+	}()
+	stop = func() {
+		cancel()
+		<-done
+	}
+	t.Cleanup(stop)
+	return stop
+}
+
+// expireDuringStutter kills the holder of one lock in each shard as the server begins to stutter, and requires all
+// locks to become free. The limit allows for an election; pauses that add up would take four TTLs or more.
+func expireDuringStutter(c *cluster.Cluster, s *cluster.Server) (stop func()) {
+	const ttl = 10 * time.Second
+	t, names := c.T, slices.Collect(maps.Values(c.NamePerShard("dead/")))
+	waiter := open(t, "waiter", time.Minute, c.GRPC)
+	h, _ := startHolder(t, holderSpec{Endpoints: []string{c.GRPC}, Owner: "doomed", TTL: ttl, Names: names})
+	h.Kill()
+	stop = stutter(t, s)
+	start, ctx := time.Now(), within(t, 3*ttl)
+	for _, name := range names {
+		if _, err := waiter.Lock(ctx, name); err != nil {
+			t.Fatalf("the dead client still holds %s after %v: %v", name, time.Since(start), err)
+		}
+	}
+	figure(t, "the locks were free after %v", time.Since(start).Round(100*time.Millisecond))
+	return stop
+}
+
+func TestStutteringNode(t *testing.T) {
+	parallelUnlessLong(t)
+	c := cluster.Start(t, 3)
+	c.SpreadLeaders()
+	slow, held := c.Servers[2], holdEveryShard(c)
+	stop := expireDuringStutter(c, slow)
+	cluster.Eventually(t, 30*time.Second, "the node to give up its leaders", func() error {
+		for shard, s := range c.Leaders() {
+			if s == slow {
+				return fmt.Errorf("it leads shard %d", shard)
+			}
+		}
+		return nil
+	})
+	in := awaitIncident(c, diagnosis.NodeSlow, slow.Name,
+		"Node "+slow.Name+` is slow: its process is paused for \d+% of the time, because signals stop`,
+		"NODE", slow.Name)
+	stop()
+	in.step()
+	in.awaitResolved()
+	releaseAll(t, held)
+}
+
+// TestStutteringOnlyNode checks the expiry at a leader that no other voter can replace.
+func TestStutteringOnlyNode(t *testing.T) {
+	parallelUnlessLong(t)
+	c := cluster.Start(t, 1)
+	expireDuringStutter(c, c.Servers[0])
+}
