@@ -68,7 +68,8 @@ func (pc *progressChecker) observeRequests(f *nodev1.ExchangeRequest) {
 }
 
 // checkExpiry polls a dead session's hold. It must end one TTL after the session's last request if its shard keeps a
-// leader with a working quorum. If only the quorum works throughout, a new leader may grant another TTL.
+// leader with a working quorum. If only the quorum works throughout, a new leader may grant another TTL. A leader
+// that does not work, but keeps its role, is no excuse for more.
 //
 // The leader at the previous poll has been in the given term since leaderSince.
 func (pc *progressChecker) checkExpiry(d *deadSession, hold heldToken, term uint64, leaderSince Time) {
@@ -85,13 +86,12 @@ func (pc *progressChecker) checkExpiry(d *deadSession, hold heldToken, term uint
 		term, leaderSince = w.term(id), w.now
 	}
 	lease := d.ttl*103/100 + expiryDelay + 3*w.roundTrip()
-	limit, required := 2*lease+2*electionTime, servers(0)
-	if w.now-leaderSince > lease {
-		limit, required = lease, leader.p.server
+	overdue := func(limit Time, required servers) bool {
+		from := w.now - limit
+		return from > d.heardAt && w.currentState(id) != nil && pc.keptQuorum(hold.name, required, from) &&
+			!pc.importedLease(d, id, from)
 	}
-	from := w.now - limit
-	if from > d.heardAt && w.currentState(id) != nil && pc.keptQuorum(hold.name, required, from) &&
-		!pc.importedLease(d, id, from) {
+	if w.now-leaderSince > lease && overdue(lease, leader.p.server) || overdue(2*lease+2*electionTime, 0) {
 		w.violate("P4", fmt.Sprintf("shard %d still has the hold of %s (token %d) by %s (TTL %v), "+
 			"whose client died at %v and was last heard at %v",
 			id, hold.name, hold.token, d.name, d.ttl, d.diedAt, d.heardAt))

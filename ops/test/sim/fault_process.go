@@ -48,6 +48,14 @@ func (in *injector) pauseNode(f faultArgs) bool {
 	return true
 }
 
+// stutterNode pauses a node again and again for up to 1.5 s, for longer than a lease.
+func (in *injector) stutterNode(f faultArgs) bool {
+	w := in.w
+	stop := w.Stutter(f.node.idx+1, w.between(200*ms, 1500*ms), w.between(50*ms, 500*ms))
+	in.undoAfter(in.lastingDuration(), stop)
+	return true
+}
+
 // stallWorker stops one worker for up to 5 s, as a saturated scheduler does. The node's ticks and heartbeat repeater
 // keep running.
 func (in *injector) stallWorker(f faultArgs) bool {

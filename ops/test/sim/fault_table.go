@@ -82,6 +82,7 @@ const (
 	FaultRegionLoss
 	FaultRejoin
 	FaultHolderDeath
+	FaultStutter
 	numFaults
 
 	// numBasicFaults is the number of kinds from which Swarm draws at random. It enables the others explicitly.
@@ -194,4 +195,5 @@ var faultTable = [numFaults]struct {
 	FaultRegionLoss:           {"disaster: region loss", needsRegions, (*injector).loseRegion},
 	FaultRejoin:               {"rejoin after a wiped disk", needsMember, (*injector).rejoinNode},
 	FaultHolderDeath:          {"death of a holder", needsNothing, nil},
+	FaultStutter:              {"lasting series of pauses", needsNothing, (*injector).stutterNode},
 }

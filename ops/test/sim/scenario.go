@@ -35,6 +35,24 @@ func (w *World) Restart(node int) { w.nodes[node-1].restart() }
 func (w *World) Pause(node int)  { w.nodes[node-1].p.pause(false) }
 func (w *World) Resume(node int) { w.nodes[node-1].p.resume() }
 
+// Stutter alternately pauses a node's process and lets it run, for the given times, until stop is called.
+func (w *World) Stutter(node int, pause, run Time) (stop func()) {
+	p, stopped := w.nodes[node-1].p, false
+	var cycle func()
+	cycle = func() {
+		if stopped {
+			return
+		}
+		if !p.paused { // or another fault has paused it, and will resume it
+			p.pause(false)
+			w.after(pause, p.resume)
+		}
+		w.after(pause+run, cycle)
+	}
+	cycle()
+	return func() { stopped = true }
+}
+
 // StallDisk blocks all syncs of a node's disk until UnstallDisk.
 func (w *World) StallDisk(node int)   { w.nodes[node-1].disk.stall() }
 func (w *World) UnstallDisk(node int) { w.nodes[node-1].disk.unstall() }

@@ -150,6 +150,9 @@ func Swarm(seed uint64) Config {
 	if stalls := rand.New(rand.NewPCG(seed, 0x7374616c6c)); stalls.IntN(4) == 0 {
 		c.Faults.Weights[FaultWorkerStall] = stalls.Float64()
 	}
+	if stutters := rand.New(rand.NewPCG(seed, 0x73747574)); stutters.IntN(6) == 0 {
+		c.Faults.Weights[FaultStutter] = 0.3 * stutters.Float64()
+	}
 	if revoke := rand.New(rand.NewPCG(seed, 0x7265766f6b65)); c.Driver && c.Shards > 1 && revoke.IntN(4) == 0 {
 		c.Faults.Weights[FaultPartialRevocation] = 1
 	}
