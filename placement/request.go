@@ -93,7 +93,7 @@ func (m *mutableMap) applyEntry(e *placementv1.Command) (bool, error) {
 	case *placementv1.BeginMoveCommand:
 		record.Operator = OperatorOf(m.Map, c.Shard).GetId()
 	case *placementv1.BeginMigrationCommand:
-		record.Operator = MigrationOf(m.Map, c.FromShard).GetId()
+		record.Migration = MigrationOf(m.Map, c.FromShard)
 	}
 	m.Requests = append(slices.Clone(m.Requests[max(len(m.Requests)+1-maxRequests, 0):]), record)
 	return true, nil

@@ -15,7 +15,9 @@ import (
 	"github.com/mortise-lock/mortise/placement"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/rpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 )
 
@@ -83,10 +85,10 @@ func (c *cluster) env() Env {
 	}
 }
 
-func (c *cluster) propose(_ context.Context, cmd placement.Command) (*placementv1.Map, error) {
+func (c *cluster) propose(ctx context.Context, cmd placement.Command) (*placementv1.Map, error) {
 	defer c.lock()()
 	c.calls["propose"]++
-	data, err := placement.EncodeCommand(cmd)
+	data, err := placement.EncodeCommand(RequestOf(ctx).Entry(cmd))
 	if err != nil {
 		return nil, err
 	}
@@ -398,9 +400,12 @@ func TestPlans(t *testing.T) {
 				t.Errorf("change %v", ch)
 			}
 		}
-		r, err := d.ApplyPlan(ctx, &placementv1.ApplyPlanRequest{Id: p.Id, Actor: "bob"})
-		if err != nil || int(r.Started) != len(p.Changes) || len(r.Rejected) > 0 {
-			t.Fatalf("%v %v", r, err)
+		request, apply := newRequest(ctx), &placementv1.ApplyPlanRequest{Id: p.Id, Actor: "bob"}
+		for attempt := range 2 {
+			r, err := d.ApplyPlan(request, apply)
+			if err != nil || int(r.Started) != len(p.Changes) || len(r.Rejected) > 0 {
+				t.Fatalf("attempt %d: %v %v", attempt, r, err)
+			}
 		}
 		if ops := c.status(d).Operators; len(ops) == 0 || ops[0].Operator.Actor != "bob" || ops[0].ToNodes[0] != 4 ||
 			ops[0].Step == "" {
@@ -410,8 +415,7 @@ func TestPlans(t *testing.T) {
 			codes.FailedPrecondition {
 			t.Errorf("stale plan: got %v, want FAILED_PRECONDITION", err)
 		}
-		if _, err := d.ApplyPlan(ctx, &placementv1.ApplyPlanRequest{Id: p.Id, Actor: "bob"}); status.Code(err) !=
-			codes.NotFound {
+		if _, err := d.ApplyPlan(newRequest(ctx), apply); status.Code(err) != codes.NotFound {
 			t.Errorf("plan applied twice: got %v, want NOT_FOUND", err)
 		}
 		if _, err := d.ApplyPlan(ctx,
@@ -422,7 +426,25 @@ func TestPlans(t *testing.T) {
 		if s := c.status(d); len(s.Operators) > 0 || s.Nodes[3].Replicas == 0 {
 			t.Errorf("after a minute: %v", s)
 		}
+		c.nextTerm()
+		if r, err := d.ApplyPlan(request, apply); r.GetStarted() == 0 || len(c.status(d).Operators) > 0 {
+			t.Errorf("a retry in the next term: %v %v", r, err)
+		}
 	})
+}
+
+// newRequest returns the context in which a server receives all attempts of one call.
+func newRequest(ctx context.Context) context.Context {
+	headers, _ := metadata.FromOutgoingContext(rpc.NewRequest(ctx, 0))
+	return metadata.NewIncomingContext(ctx, headers)
+}
+
+// nextTerm makes the driver lose its state, as a new leader of the meta shard would.
+func (c *cluster) nextTerm() {
+	c.mu.Lock()
+	c.term++
+	c.mu.Unlock()
+	advance(2 * time.Second)
 }
 
 // Manual moves are validated, can be canceled, and are recorded as events.

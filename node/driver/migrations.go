@@ -1,6 +1,7 @@
 package driver
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -14,26 +15,20 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-var errMigrationEnded = status.Error(codes.Aborted,
-	"the migration started and has already ended; see mortise shard balance history")
-
 // StartMigration starts a split, a merge or the isolation of a name. It returns once the map records the
 // migration.
 func (d *Driver) StartMigration(
 	ctx context.Context, q *placementv1.StartMigrationRequest,
 ) (*placementv1.StartMigrationResponse, error) {
-	m, earlier, err := d.begin(ctx, q.Actor, q.Reason)
-	if err != nil {
+	if err := CheckActor(q.Actor, q.Reason); err != nil {
 		return nil, err
 	}
-	if earlier != nil {
-		if mig := placement.MigrationByID(m, earlier.Operator); mig != nil {
-			return &placementv1.StartMigrationResponse{Migration: mig}, nil
-		}
-		return nil, errMigrationEnded
-	}
 	var c *placementv1.BeginMigrationCommand
-	err = d.withTerm(func(lt *leaderTerm) (err error) {
+	var earlier *placementv1.AppliedRequest
+	err := d.withTerm(func(lt *leaderTerm) (err error) {
+		if earlier = RequestOf(ctx).Applied(lt.ctl.Map); earlier != nil {
+			return nil
+		}
 		switch kind := q.Kind.(type) {
 		case *placementv1.StartMigrationRequest_Split:
 			c, err = lt.split(kind.Split)
@@ -49,13 +44,19 @@ func (d *Driver) StartMigration(
 	if err != nil {
 		return nil, err
 	}
+	if earlier != nil {
+		return &placementv1.StartMigrationResponse{Migration: earlier.Migration}, nil
+	}
 	c.Actor, c.Reason, c.StartedUnixMs = q.Actor, q.Reason, unixMS()
-	if m, err = d.env.Propose(ctx, c); err != nil {
+	m, err := d.env.Propose(ctx, c)
+	if err != nil {
 		return nil, err
 	}
-	mig := placement.MigrationOf(m, c.FromShard)
-	if mig == nil { // m already includes later changes
-		return nil, errMigrationEnded
+	// m may already include the end of the migration. A call without a request ID has no record.
+	mig := cmp.Or(RequestOf(ctx).Applied(m).GetMigration(), placement.MigrationOf(m, c.FromShard))
+	if mig == nil {
+		return nil, status.Error(codes.Aborted,
+			"the migration started and has already ended; see mortise shard balance history")
 	}
 	text := fmt.Sprintf("started a migration to shard %d", mig.ToShard)
 	if name := q.GetIsolate().GetName(); name != "" {

@@ -12,6 +12,7 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 )
 
 // driveMigration completes a migration on every third call. A canceled migration completes at once and moves
@@ -133,6 +134,30 @@ func TestManualMigrations(t *testing.T) {
 		}
 		if _, err := d.StartMigration(ctx, isolate("x")); status.Code(err) != codes.InvalidArgument {
 			t.Errorf("no actor: got %v, want INVALID_ARGUMENT", err)
+		}
+	})
+}
+
+func TestRetryAfterMigrationHasEnded(t *testing.T) {
+	run(t, 3, 3, func(c *cluster, d *Driver) {
+		advance(time.Second)
+		for _, q := range []*placementv1.StartMigrationRequest{
+			{Kind: &placementv1.StartMigrationRequest_Split{Split: &placementv1.SplitShard{Shard: 1}}},
+			{Kind: &placementv1.StartMigrationRequest_Merge{Merge: &placementv1.MergeShards{FromShard: 2, ToShard: 3}}},
+			{Kind: &placementv1.StartMigrationRequest_Isolate{Isolate: &placementv1.IsolateName{Name: "hot"}}},
+		} {
+			q.Actor = "alice"
+			request := newRequest(t.Context())
+			first, err := d.StartMigration(request, q)
+			if err != nil {
+				t.Fatal(err)
+			}
+			advance(time.Minute)
+			c.nextTerm()
+			again, err := d.StartMigration(request, q)
+			if running := c.currentMap().Migrations; !proto.Equal(again, first) || len(running) > 0 {
+				t.Errorf("got %v, %v and the migrations %v; want %v and none", again, err, running, first)
+			}
 		}
 	})
 }

@@ -115,8 +115,12 @@ func (lt *leaderTerm) resolvePromotion(c *placementv1.PromotePinCommand) error {
 func (d *Driver) RemoveRegion(
 	ctx context.Context, q *placementv1.RemoveRegionRequest,
 ) (*placementv1.RemoveRegionResponse, error) {
-	if err := CheckActor(q.Actor, q.Reason); err != nil {
+	_, earlier, err := d.begin(ctx, q.Actor, q.Reason)
+	if err != nil {
 		return nil, err
+	}
+	if earlier != nil {
+		return &placementv1.RemoveRegionResponse{MapGeneration: earlier.Generation}, nil
 	}
 	if err := d.withTerm(func(lt *leaderTerm) error {
 		for _, n := range lt.ctl.Map.Nodes {

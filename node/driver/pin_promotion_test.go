@@ -61,6 +61,17 @@ func TestDestinationRegionLost(t *testing.T) {
 		for _, h := range c.currentMap().Migrations {
 			t.Errorf("still in progress: %v", h)
 		}
+		if _, err := d.PromotePin(ctx, &placementv1.PromotePinRequest{Prefix: "old/", Actor: "ann"}); err != nil {
+			t.Error(err)
+		}
+		removal := newRequest(ctx)
+		for attempt := range 2 {
+			_, err := d.RemoveRegion(removal, &placementv1.RemoveRegionRequest{Region: "u", Actor: "ann"})
+			if err != nil {
+				t.Errorf("attempt %d of the region's removal: %v", attempt, err)
+			}
+			c.nextTerm() // a new driver does not know for how long the region has been down
+		}
 		cancel()
 		<-done
 	})

@@ -19,6 +19,8 @@ type savedPlan struct {
 	id         string
 	generation uint64
 	planner.Plan
+	// appliedBy is the request that has applied the plan, or nil.
+	appliedBy *placement.Request
 }
 
 func plannedOf(kind placementv1.PlannedKind, shard uint32, why planner.Explanation) *placementv1.PlannedChange {
@@ -44,8 +46,8 @@ func (d *Driver) PlanBalance(
 		}
 		d.lastPlanID++
 		p := savedPlan{
-			fmt.Sprintf("%d-%d", lt.ctl.Term, d.lastPlanID), m.Generation,
-			planner.Make(lt.ctl.Executor.ClusterState(d.env.Now(), m, lt.ctl.Loads)),
+			id: fmt.Sprintf("%d-%d", lt.ctl.Term, d.lastPlanID), generation: m.Generation,
+			Plan: planner.Make(lt.ctl.Executor.ClusterState(d.env.Now(), m, lt.ctl.Loads)),
 		}
 		if lt.plans = append(lt.plans, p); len(lt.plans) > maxPlans {
 			lt.plans = lt.plans[1:]
@@ -76,30 +78,58 @@ func (d *Driver) PlanBalance(
 	return r, err
 }
 
+// claimPlan returns the plan that a request applies, and starts its transfers unless the request is a retry.
+func (lt *leaderTerm) claimPlan(request placement.Request, q *placementv1.ApplyPlanRequest) (planner.Plan, error) {
+	i := slices.IndexFunc(lt.plans, func(p savedPlan) bool {
+		return p.id == q.Id && (p.appliedBy == nil || request.ID != 0 && p.appliedBy.ID == request.ID)
+	})
+	if i < 0 {
+		return planner.Plan{}, status.Errorf(codes.NotFound,
+			"id: plan %q is unknown, expired or already applied; create a new plan", q.Id)
+	}
+	p := &lt.plans[i]
+	if p.appliedBy != nil {
+		return p.Plan, nil
+	}
+	if p.generation != lt.ctl.Map.Generation {
+		return planner.Plan{}, status.Errorf(codes.FailedPrecondition, "id: plan %s is for map generation %d, but "+
+			"the current one is %d; create a new plan", q.Id, p.generation, lt.ctl.Map.Generation)
+	}
+	p.appliedBy = &request
+	for _, mv := range p.Moves {
+		mv.BeginMoveCommand.Actor, mv.StartedUnixMs = q.Actor, unixMS()
+	}
+	for _, mig := range p.Migrations {
+		mig.BeginMigrationCommand.Actor, mig.StartedUnixMs = q.Actor, unixMS()
+	}
+	lt.ctl.AddTransfers(p.Transfers)
+	lt.recordEvent(nil, 0, fmt.Sprintf("%s applied plan %s", q.Actor, q.Id))
+	return p.Plan, nil
+}
+
 // ApplyPlan starts the changes of a plan from PlanBalance. A plan can be applied once, in the same term, and
-// only if the map has not changed.
+// only if the map has not changed. A retry proposes the changes again, and the map ignores those that it has.
 func (d *Driver) ApplyPlan(
 	ctx context.Context, q *placementv1.ApplyPlanRequest,
 ) (*placementv1.ApplyPlanResponse, error) {
-	if err := CheckActor(q.Actor, ""); err != nil {
+	m, earlier, err := d.begin(ctx, q.Actor, "")
+	if err != nil {
 		return nil, err
 	}
-	var p savedPlan
-	err := d.withTerm(func(lt *leaderTerm) error {
-		i := slices.IndexFunc(lt.plans, func(p savedPlan) bool { return p.id == q.Id })
-		if i < 0 {
-			return status.Errorf(codes.NotFound,
-				"id: plan %q is unknown, expired or already applied; create a new plan", q.Id)
-		}
-		if p = lt.plans[i]; p.generation != lt.ctl.Map.Generation {
-			return status.Errorf(codes.FailedPrecondition, "id: plan %s is for map generation %d, but the current "+
-				"one is %d; create a new plan", q.Id, p.generation, lt.ctl.Map.Generation)
-		}
-		lt.plans = slices.Delete(lt.plans, i, i+1)
-		lt.ctl.AddTransfers(p.Transfers)
-		lt.recordEvent(nil, 0, fmt.Sprintf("%s applied plan %s", q.Actor, q.Id))
-		return nil
+	var p planner.Plan
+	err = d.withTerm(func(lt *leaderTerm) (err error) {
+		p, err = lt.claimPlan(RequestOf(ctx), q)
+		return err
 	})
+	if status.Code(err) == codes.NotFound && earlier != nil { // the plan was lost with an earlier term
+		r := &placementv1.ApplyPlanResponse{Rejected: []string{"any others: the plan has since expired"}}
+		for _, a := range m.Requests {
+			if a.Id == earlier.Id {
+				r.Started++
+			}
+		}
+		return r, nil
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -119,11 +149,9 @@ func (d *Driver) ApplyPlan(
 		propose(c, fmt.Sprintf("cancel operator %d", c.Operator))
 	}
 	for _, mv := range p.Moves {
-		mv.BeginMoveCommand.Actor, mv.StartedUnixMs = q.Actor, unixMS()
 		propose(mv.BeginMoveCommand, fmt.Sprintf("change members of shard %d", mv.Shard))
 	}
 	for _, mig := range p.Migrations {
-		mig.BeginMigrationCommand.Actor, mig.StartedUnixMs = q.Actor, unixMS()
 		propose(mig.BeginMigrationCommand, fmt.Sprintf("migrate names from shard %d", mig.FromShard))
 	}
 	return r, nil

@@ -82,7 +82,8 @@ func (a *App) invokeDriver(ctx context.Context, method string, req, resp proto.M
 				continue
 			}
 		}
-		if e, ok := errors.AsType[*Error](err); ok && sent && isChange(req) && Is(e, Unreachable, Interrupted) {
+		// A change of the policy can deny its own retry.
+		if e, ok := errors.AsType[*Error](err); ok && sent && isChange(req) && Is(e, Unreachable, Interrupted, Denied) {
 			e.Err = fmt.Errorf("%w; the change may still take effect", e.Err)
 		}
 		return err

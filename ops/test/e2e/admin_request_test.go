@@ -1,16 +1,25 @@
 package e2e
 
 import (
+	"context"
 	"fmt"
+	"net"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/gateway/api"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
+	"github.com/mortise-lock/mortise/proto/await"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/rpc"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
 )
 
 // TestAdminRequests repeats changes at every gateway, as a client does whose responses are lost, and makes one from an
@@ -44,10 +53,10 @@ func TestAdminRequests(t *testing.T) {
 	}
 	for range 2 { // during the migration, and after it
 		for _, g := range gateways {
-			_, err := g.StartMigration(split, &placementv1.StartMigrationRequest{Actor: "ann",
+			r, err := g.StartMigration(split, &placementv1.StartMigrationRequest{Actor: "ann",
 				Kind: &placementv1.StartMigrationRequest_Split{Split: &placementv1.SplitShard{Shard: 1}}})
-			if err != nil && !strings.Contains(err.Error(), "started and has already ended") {
-				t.Errorf("repeating a split: %v", err)
+			if r.GetMigration().GetToShard() != 2 {
+				t.Errorf("repeating a split: %v, %v", r, err)
 			}
 		}
 		cluster.Eventually(t, time.Minute, "the end of the split", func() error {
@@ -65,5 +74,76 @@ func TestAdminRequests(t *testing.T) {
 		if status.Code(err) != codes.Aborted {
 			t.Errorf("undraining a node that another admin has just drained: got %v, want ABORTED", err)
 		}
+	}
+}
+
+// lossyGateway forwards calls to a cluster. It drops the response to a change, once that has run to completion.
+type lossyGateway struct {
+	cluster *grpc.ClientConn
+	dropped atomic.Int32
+}
+
+func (g *lossyGateway) forward(_ any, stream grpc.ServerStream) error {
+	name, _ := grpc.MethodFromServerStream(stream)
+	method := api.Method(name)
+	requestType, err := protoregistry.GlobalTypes.FindMessageByName(
+		method.ResponseType().Descriptor().FullName().Parent().Append(protoreflect.Name(method.Name() + "Request")))
+	if err != nil {
+		return err
+	}
+	req, resp := requestType.New(), method.ResponseType().New().Interface()
+	if err := stream.RecvMsg(req.Interface()); err != nil {
+		return err
+	}
+	headers, _ := metadata.FromIncomingContext(stream.Context())
+	ctx := metadata.NewOutgoingContext(stream.Context(), headers)
+	if err := g.cluster.Invoke(ctx, name, req.Interface(), resp); err != nil {
+		return err
+	}
+	fields := req.Descriptor().Fields()
+	isChange := fields.ByName("actor") != nil || fields.ByName("reason") != nil || method.Name() == "TransferLeader"
+	if dryRun := fields.ByName("dry_run"); !isChange || dryRun != nil && req.Get(dryRun).Bool() {
+		return stream.SendMsg(resp)
+	}
+	g.dropped.Add(1)
+	g.awaitOperators(ctx)
+	return status.Error(codes.Unavailable, "error reading from server: EOF")
+}
+
+func (g *lossyGateway) awaitOperators(ctx context.Context) {
+	client := placementv1.NewPlacementServiceClient(g.cluster)
+	for running := true; running && await.Sleep(ctx, 100*time.Millisecond); {
+		st, err := client.PlacementStatus(ctx, &placementv1.PlacementStatusRequest{})
+		running = err != nil || len(st.Operators)+len(st.Migrations) > 0
+	}
+}
+
+// TestDroppedAdminResponses requires that a command succeeds if only its retry at another gateway gets a response.
+func TestDroppedAdminResponses(t *testing.T) {
+	c := startStorageCluster(t)
+	lossy := &lossyGateway{cluster: c.Dial(c.GRPC)}
+	server := grpc.NewServer(grpc.UnknownServiceHandler(lossy.forward))
+	listener := must(net.Listen("tcp", "127.0.0.1:0"))(t)
+	go server.Serve(listener)
+	defer server.Stop()
+	env := []string{"MORTISE_ENDPOINTS=" + listener.Addr().String() + "," + c.GRPC}
+	run := func(line string) {
+		t.Helper()
+		before := lossy.dropped.Load()
+		out, errs, code := cluster.CLI(t, env, strings.Fields(line+" --yes --request-timeout 1m")...)
+		if dropped := lossy.dropped.Load() - before; code != 0 || dropped != 1 {
+			t.Errorf("mortise %s: exit code %d after %d dropped responses: %s%s", line, code, dropped, out, errs)
+		}
+	}
+	c.hold("held", "5m")
+	for _, line := range []string{
+		"shard balance pause --reason test",
+		"shard split 1 --wait", "shard merge 2 1 --wait", "shard isolate hot --wait",
+		"shard transfer-leader 1 --to n2", "node drain n3", "node undrain n3",
+		"pin set pay/ " + c.Status().Map.Pins[0].Region, "pin rm pay/",
+		"quota set prefix pay/ --rate 5", "quota rm prefix pay/", "strict-only add pay/*", "strict-only rm pay/*",
+		"cluster rename prod", "lock release --force --reason test held",
+	} {
+		run(line)
 	}
 }

@@ -167,7 +167,10 @@ Asks for confirmation and then for the cluster ID. In scripts, pass --yes and
 		if err != nil {
 			return err
 		}
-		r.Region, r.FromShards = done.Region, done.FromShards
+		r.Region = done.Region
+		if len(done.FromShards) > 0 { // the response to a retry lacks them
+			r.FromShards = done.FromShards
+		}
 		return a.Printf(r, "%s are now served by region %s; their state on %s was discarded",
 			describePrefix(r.Prefix), r.Region, cli.Shards(r.FromShards))
 	})
