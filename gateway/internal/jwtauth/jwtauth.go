@@ -5,9 +5,12 @@
 package jwtauth
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/coreos/go-oidc/v3/oidc"
@@ -29,6 +32,14 @@ var algorithms = []jose.SignatureAlgorithm{
 	jose.RS256, jose.RS384, jose.RS512, jose.PS256, jose.PS384, jose.PS512, jose.ES256, jose.ES384, jose.ES512,
 	jose.EdDSA,
 }
+
+// credentialTypes are the values of the header typ in ID tokens, access tokens (RFC 9068) and SPIFFE tokens. An issuer
+// signs tokens of other types with the same keys and audience, but not to authenticate their bearer (RFC 8725, 3.11).
+var credentialTypes = []string{"jwt", "at+jwt", "jose"}
+
+// maxClockSkew is how far ahead of this host's clock a token may start, so that a new one works at once. An expiry
+// has no such allowance, since clients renew their tokens early.
+const maxClockSkew = 30 * time.Second
 
 // Verifier verifies the tokens of a fixed set of issuers. It is safe for concurrent use. The zero value has no issuers.
 type Verifier struct{ byURL map[string]*keyCache }
@@ -55,15 +66,15 @@ type Token struct {
 	Claims  map[string]any
 }
 
-// Verify checks a token's signature, issuer, audience and validity period. It may wait for the issuer's keys. Errors
-// quote neither the token nor the policy, except that the text which follows ErrUnavailable may contain URLs.
+// Verify checks a token's signature, issuer, audience, type and validity period. It may wait for the issuer's keys.
+// Errors quote neither the token nor the policy, except that the text which follows ErrUnavailable may contain URLs.
 func (v Verifier) Verify(ctx context.Context, raw string) (Token, error) {
-	var unverified jwt.Claims
+	var claims jwt.Claims // unverified until the signature is checked
 	parsed, err := jwt.ParseSigned(raw, algorithms)
-	if err != nil || parsed.UnsafeClaimsWithoutVerification(&unverified) != nil {
+	if err != nil || parsed.UnsafeClaimsWithoutVerification(&claims) != nil {
 		return Token{}, errors.New("the JWT is malformed or has no public-key signature")
 	}
-	cache := v.byURL[unverified.Issuer]
+	cache := v.byURL[claims.Issuer]
 	if cache == nil {
 		return Token{}, errors.New("the JWT's issuer is not in the policy")
 	}
@@ -74,12 +85,43 @@ func (v Verifier) Verify(ctx context.Context, raw string) (Token, error) {
 	}
 	verified, err := oidc.NewVerifier(cache.issuer.Url, &oidc.StaticKeySet{PublicKeys: keys}, &oidc.Config{
 		ClientID: cache.issuer.Audience, SupportedSigningAlgs: []string{header.Algorithm},
+		SkipExpiryCheck: true, // it would allow a start five minutes ahead
 	}).Verify(ctx, raw)
-	if _, expired := errors.AsType[*oidc.TokenExpiredError](err); expired {
-		return Token{}, ErrExpired
-	} else if err != nil {
-		return Token{}, errors.New("the JWT has an invalid signature, another audience, or is not valid yet")
+	if err != nil {
+		return Token{}, errors.New("the JWT has an invalid signature or another audience")
 	}
-	t := Token{Issuer: cache.issuer.Name, Subject: verified.Subject, Expires: verified.Expiry}
-	return t, verified.Claims(&t.Claims)
+	t := Token{Issuer: cache.issuer.Name, Subject: verified.Subject, Expires: claims.Expiry.Time()}
+	if err := verified.Claims(&t.Claims); err != nil {
+		return Token{}, err
+	}
+	if err := cmp.Or(checkType(header, t.Claims), checkTimes(claims, time.Now())); err != nil {
+		return Token{}, err
+	}
+	return t, nil
+}
+
+// checkType rejects a token that is not a credential. Logout tokens and other security events (RFC 8417) need not
+// declare their type, but always have the claim events.
+func checkType(header jose.Header, claims map[string]any) error {
+	_, isEvent := claims["events"]
+	declared, isDeclared := header.ExtraHeaders[jose.HeaderType]
+	mediaType, _ := declared.(string)
+	mediaType = strings.TrimPrefix(strings.ToLower(mediaType), "application/")
+	if isEvent || isDeclared && !slices.Contains(credentialTypes, mediaType) {
+		return errors.New("the JWT is neither an ID token nor an access token")
+	}
+	return nil
+}
+
+func checkTimes(claims jwt.Claims, now time.Time) error {
+	latestStart := now.Add(maxClockSkew)
+	switch {
+	case claims.Expiry == nil:
+		return errors.New("the JWT has no expiry")
+	case !now.Before(claims.Expiry.Time()):
+		return ErrExpired
+	case claims.NotBefore.Time().After(latestStart), claims.IssuedAt.Time().After(latestStart):
+		return errors.New("the JWT is not valid yet; check the clocks of its issuer and of the gateway")
+	}
+	return nil
 }

@@ -14,6 +14,8 @@ import (
 
 	"github.com/coreos/go-oidc/v3/oidc"
 	"github.com/coreos/go-oidc/v3/oidc/oidctest"
+	"github.com/go-jose/go-jose/v4"
+	"github.com/go-jose/go-jose/v4/jwt"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
@@ -85,6 +87,53 @@ func TestVerify(t *testing.T) {
 			t.Errorf("%s: %v, want a permanent error", name, err)
 		}
 	}
+}
+
+func TestTimesAndTypes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, v := setUp()
+		in := func(d time.Duration) int64 { return time.Now().Add(d).Unix() }
+		type fields = map[string]any
+		for _, c := range []struct {
+			typ    any
+			claims fields
+			want   string // part of the error
+		}{
+			{nil, fields{"nbf": in(maxClockSkew), "iat": in(maxClockSkew), "exp": in(time.Minute)}, ""},
+			{nil, fields{"nbf": in(maxClockSkew + time.Second)}, "not valid yet"},
+			{nil, fields{"nbf": in(4 * time.Minute)}, "not valid yet"},
+			{nil, fields{"iat": in(4 * time.Minute)}, "not valid yet"},
+			{nil, fields{"nbf": "tomorrow"}, "malformed"},
+			{nil, fields{"exp": in(time.Second)}, ""},
+			{nil, fields{"exp": in(0)}, "has expired"},
+			{"JWT", nil, ""},
+			{"JOSE", nil, ""},
+			{"application/AT+jwt", nil, ""},
+			{"logout+jwt", nil, "neither"},
+			{"secevent+jwt", nil, "neither"},
+			{"dpop+jwt", nil, "neither"},
+			{7, nil, "neither"},
+			{"JWT", fields{"events": fields{"backchannel-logout": fields{}}}, "neither"},
+		} {
+			options := new(jose.SignerOptions).WithHeader("kid", "k1")
+			if c.typ != nil {
+				options.WithHeader(jose.HeaderType, c.typ)
+			}
+			signer, err := jose.NewSigner(jose.SigningKey{Algorithm: jose.EdDSA, Key: key("k1")}, options)
+			if err != nil {
+				t.Fatal(err)
+			}
+			valid := fields{"iss": issuerURL, "aud": "mortise", "sub": "s", "exp": in(time.Hour)}
+			token, err := jwt.Signed(signer).Claims(valid).Claims(c.claims).Serialize()
+			if err != nil {
+				t.Fatal(err)
+			}
+			_, err = v.Verify(t.Context(), token)
+			if (err == nil) != (c.want == "") || !strings.Contains(fmt.Sprint(err), c.want) {
+				t.Errorf("type %v, claims %v: got %v, want %q", c.typ, c.claims, err, c.want)
+			}
+		}
+	})
 }
 
 func TestKeyCache(t *testing.T) {
