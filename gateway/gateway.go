@@ -25,10 +25,12 @@ import (
 	"github.com/mortise-lock/mortise/gateway/sessiontoken"
 	"github.com/mortise-lock/mortise/placement"
 	"github.com/mortise-lock/mortise/placement/clusterkey"
+	clusterhealth "github.com/mortise-lock/mortise/placement/observe/health"
 	"github.com/mortise-lock/mortise/placement/observe/monitor"
 	"github.com/mortise-lock/mortise/placement/relay"
 	"github.com/mortise-lock/mortise/placement/tenancy/connlimit"
 	"github.com/mortise-lock/mortise/placement/tenancy/share"
+	"github.com/mortise-lock/mortise/proto/await"
 	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
@@ -142,6 +144,9 @@ type Gateway struct {
 	stopping atomic.Bool
 
 	ready atomic.Bool
+	// readinessChanged wakes reportStatus.
+	readinessChanged chan struct{}
+
 	state atomic.Pointer[loopState]
 	maps  mapCache
 	conns *relay.Pool
@@ -167,6 +172,7 @@ func New(cfg Config) (*Gateway, error) {
 	g := &Gateway{
 		cfg: cfg, log: cfg.Logger, nodes: map[uint64]*nodeConn{}, nodeDone: map[uint64]chan struct{}{},
 		disconnected: make(chan struct{}), tokens: sessiontoken.New(cfg.ClusterKeys), started: time.Now(),
+		readinessChanged: make(chan struct{}, 1),
 	}
 	g.ctx, g.cancel = context.WithCancel(context.Background())
 	g.core = core.New(core.Config{
@@ -269,7 +275,7 @@ func (g *Gateway) Ready() bool { return g.ready.Load() }
 // MapGeneration returns the generation of the gateway's placement map, or 0 if it has none.
 func (g *Gateway) MapGeneration() uint64 { return g.generation() }
 
-const noMapText = "this gateway has no placement map yet; if the cluster is new, run mortise server init"
+const noMapText = "this gateway has no placement map yet; if the cluster is new, " + clusterhealth.AwaitsInit
 
 // Unready returns why the gateway is not ready, or "" if it is.
 func (g *Gateway) Unready() string {
@@ -280,6 +286,8 @@ func (g *Gateway) Unready() string {
 		return wrongKeyText
 	case g.generation() == 0:
 		return noMapText
+	case g.state.Load().led == 0:
+		return "the gateway reaches no shard's leader"
 	}
 	return "the gateway cannot reach the leader of every shard in its region"
 }
@@ -292,6 +300,7 @@ func (g *Gateway) httpHandler() http.Handler {
 		Console: console.New(console.Config{
 			Service: g.service, Identify: g.guard.Identify, Unready: g.Unready, ClusterKeys: g.cfg.ClusterKeys,
 			Logger: g.log, ClusterName: func() string { m, _ := g.maps.get(); return placement.ClusterName(m) },
+			ReachesLeader: func() bool { return g.state.Load().led > 0 },
 		}),
 		Cluster:          clusterGuard{g.clusterID}.check,
 		Metrics:          connlimit.Buffered(g.cfg.Monitor.Handler(g.cfg.Registry)),
@@ -444,6 +453,7 @@ func (g *Gateway) publish() {
 		}
 		g.health.SetServingStatus("", s)
 		g.health.SetServingStatus(lockv1.LockService_ServiceDesc.ServiceName, s)
+		await.Notify(g.readinessChanged)
 		g.log.Info("gateway readiness changed",
 			"ready", ok, "shards", shards, "led", led, "map_generation", g.generation())
 	}

@@ -7,6 +7,7 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -20,6 +21,8 @@ import (
 
 const (
 	statusInterval = 2 * time.Second
+	// minStatusInterval limits the reports that changes of readiness cause.
+	minStatusInterval = 100 * time.Millisecond
 	// statusTimeout bounds the call to one node.
 	statusTimeout = time.Second
 	// A streak of failures ends after streakGap without one. It is reported from minStreak, which outlasts an election.
@@ -27,9 +30,15 @@ const (
 )
 
 // reportStatus sends the gateway's statistics to one node, until the gateway stops. Diagnosis and the placement
-// driver collect them from there.
+// driver collect them from there. A change of readiness is reported at once.
 func (g *Gateway) reportStatus() {
-	for await.Sleep(g.ctx, statusInterval) {
+	for await.Sleep(g.ctx, minStatusInterval) {
+		select {
+		case <-g.ctx.Done():
+			return
+		case <-g.readinessChanged:
+		case <-time.After(statusInterval - minStatusInterval):
+		}
 		g.sendStatus(g.ctx)
 	}
 }
@@ -55,6 +64,7 @@ func (g *Gateway) status() *placementv1.GatewayStatus {
 		Name: g.cfg.Name, Address: g.cfg.Listen, Region: g.cfg.Region, Embedded: g.cfg.Local != nil,
 		NotReady: g.Unready(), Stopped: g.stopping.Load(), UptimeMs: uint64(time.Since(g.started).Milliseconds()),
 		Streams: uint64(g.state.Load().Streams), Failures: g.metrics.failures.report(time.Now()),
+		FailedRequests: g.metrics.failures.total.Load(),
 	}
 	s.Host, _ = os.Hostname() // only distinguishes gateways with the same configuration
 	s.Name = cmp.Or(s.Name, s.Host, s.Address)
@@ -76,6 +86,8 @@ func (g *Gateway) failedLinks() []*placementv1.Link {
 // failureStreaks counts the requests that fail through no fault of their client, by reason. It is safe for concurrent
 // use. The reasons are a fixed set, which bounds it.
 type failureStreaks struct {
+	total atomic.Uint64
+
 	mu      sync.Mutex
 	streaks map[string]streak
 }
@@ -96,6 +108,7 @@ func (f *failureStreaks) add(now time.Time, code codes.Code, why string) {
 		why == "" || why == reason.QuotaExceeded || why == reason.LimitReached || why == reason.ShuttingDown {
 		return
 	}
+	f.total.Add(1)
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.streaks == nil {

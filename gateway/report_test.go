@@ -23,4 +23,7 @@ func TestFailureStreaks(t *testing.T) {
 	if got := f.report(at(20)); len(got) != 0 {
 		t.Errorf("got %v after the streak has ended", got)
 	}
+	if got := f.total.Load(); got != 13 {
+		t.Errorf("%d failures in total, want 13", got)
+	}
 }

@@ -31,6 +31,8 @@ type Config struct {
 	Identify func(context.Context, api.Caller) (*policy.Identity, error)
 	// Unready returns the reason why the gateway cannot serve all locks, or "". It is shown to all viewers.
 	Unready func() string
+	// ReachesLeader reports whether the gateway reaches the leader of any lock shard.
+	ReachesLeader func() bool
 	// ClusterName returns the cluster's name, or "" while it is unknown. It is shown even before the sign-in.
 	ClusterName func() string
 	// ClusterKeys encrypt the sign-in cookie, so that it works at every gateway.

@@ -36,13 +36,18 @@ func (s service) Call(ctx context.Context, _ api.Caller, method api.Method, _ pr
 	return api.Response{}, status.FromContextError(ctx.Err()).Err()
 }
 
-func get(t *testing.T, responses map[string]proto.Message, path string, refresh bool) string {
+func get(t *testing.T, responses map[string]proto.Message, path string, refresh bool, options ...func(*Config)) string {
 	t.Helper()
-	h := New(Config{
+	cfg := Config{
 		Service: service{responses: responses}, ClusterKeys: clusterkey.Fixed("key"), Logger: slog.Default(),
 		Identify: func(context.Context, api.Caller) (*policy.Identity, error) { return policy.Unrestricted(""), nil },
 		Unready:  func() string { return "" }, ClusterName: func() string { return "prod" },
-	})
+		ReachesLeader: func() bool { return true },
+	}
+	for _, apply := range options {
+		apply(&cfg)
+	}
+	h := New(cfg)
 	w, r := httptest.NewRecorder(), httptest.NewRequest(http.MethodGet, path, nil)
 	if refresh {
 		r.Header.Set("HX-Request", "true")
@@ -149,6 +154,43 @@ func TestLargeClusterInTrouble(t *testing.T) {
 			}
 		}
 	}
+}
+
+func TestOutage(t *testing.T) {
+	overview := func(leaderless []uint32, withHistory bool) string {
+		responses := map[string]proto.Message{"ClusterStatus": &placementv1.ClusterStatusResponse{
+			Map: new(placementv1.Map), Health: &placementv1.Health{Shards: 3, ShardsWithoutLeader: leaderless},
+		}}
+		if withHistory {
+			responses["GetHistory"] = &placementv1.GetHistoryResponse{
+				Points: []*placementv1.HistoryPoint{{Holds: 62, FailureRate: 340}},
+			}
+		}
+		return get(t, responses, Prefix, true, func(cfg *Config) {
+			cfg.ReachesLeader = func() bool { return len(leaderless) < 3 }
+			if len(leaderless) > 1 {
+				cfg.Unready = func() string { return "no leader" }
+			}
+		})
+	}
+	const lastKnown = `62 <span class="badge warning">last known`
+	synctest.Test(t, func(t *testing.T) {
+		for i, c := range []struct {
+			page string
+			want []string
+		}{
+			{overview([]uint32{0}, true), []string{">62</p>"}},
+			{overview([]uint32{0, 1}, true), []string{"Some locks are unavailable", lastKnown}},
+			{overview([]uint32{0, 1, 2}, true), []string{"All locks are unavailable", lastKnown, ">340</p>"}},
+			{overview([]uint32{0, 1, 2}, false), []string{"charts below show old data"}},
+		} {
+			for _, part := range c.want {
+				if !strings.Contains(c.page, part) {
+					t.Errorf("page %d lacks %q", i, part)
+				}
+			}
+		}
+	})
 }
 
 func TestCookie(t *testing.T) {

@@ -69,7 +69,7 @@ func (h *history) Charts() chartData {
 	data := chartData{Series: map[string][]float64{}}
 	for _, p := range h.Value.GetPoints() {
 		for key, value := range map[string]float64{
-			"time": float64(p.UnixMs) / 1e3, "acquires": p.AcquireRate, "queued": p.QueueRate,
+			"time": float64(p.UnixMs) / 1e3, "acquires": p.AcquireRate, "queued": p.QueueRate, "failed": p.FailureRate,
 			"p50": float64(p.P50Us) / 1e3, "p99": float64(p.P99Us) / 1e3,
 			"held": float64(p.Holds), "waiting": float64(p.Waits),
 			"expired": float64(p.HoldsExpired), "forced": float64(p.HoldsForced),

@@ -1,6 +1,8 @@
 package console
 
 import (
+	"slices"
+
 	"github.com/mortise-lock/mortise/placement/observe/diagnosis"
 	"github.com/mortise-lock/mortise/placement/observe/diagnosis/collect"
 )
@@ -35,6 +37,14 @@ func (d *overviewData) NodesUp() int {
 func (d *overviewData) ShardsAvailable() int {
 	h := d.Value.Cluster.Health
 	return int(h.Shards) - len(h.ShardsWithoutLeader) - len(h.ShardsWithoutQuorum)
+}
+
+// CountsAreCurrent reports whether every lock shard is known to be available. The history otherwise counts the holds
+// and waits that a replica last knew of, although their clients may have given them up.
+func (d *overviewData) CountsAreCurrent() bool {
+	h := d.Value.Cluster.GetHealth()
+	isLockShard := func(id uint32) bool { return id != 0 }
+	return h != nil && !slices.ContainsFunc(slices.Concat(h.ShardsWithoutLeader, h.ShardsWithoutQuorum), isLockShard)
 }
 
 // Link returns the page with the details of a finding.

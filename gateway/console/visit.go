@@ -130,7 +130,9 @@ type page struct {
 	Viewer  viewer
 	Cluster string
 	Unready string
-	URL     *url.URL
+	// TotalOutage is set if the gateway can serve no lock at all.
+	TotalOutage bool
+	URL         *url.URL
 	// Pending requests an immediate refresh.
 	Pending bool
 }
@@ -170,7 +172,7 @@ func (v *visit) render(p page) {
 	p.URL, p.Pending, p.Static = v.r.URL, v.deferred(), p.Static || v.rejected.Load()
 	p.Cluster = v.cfg.ClusterName()
 	if v.identity != nil {
-		p.Unready = v.cfg.Unready()
+		p.Unready, p.TotalOutage = v.cfg.Unready(), !v.cfg.ReachesLeader()
 		p.Viewer = viewer{Known: true, SignedIn: v.cookieToken() != "", Name: v.identity.Name}
 		p.Viewer.SeesCluster = v.seesCluster()
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/mortise-lock/mortise/placement"
 	"github.com/mortise-lock/mortise/placement/clusterkey"
+	"github.com/mortise-lock/mortise/placement/observe/health"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"google.golang.org/grpc/codes"
@@ -90,7 +91,7 @@ func TestInitValidatesArguments(t *testing.T) {
 		t.Errorf("valid arguments: got %v, want FAILED_PRECONDITION", err)
 	}
 	if _, err := (placementService{n: c.nodes[0]}).ClusterStatus(t.Context(),
-		nil); status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "run mortise server init") {
+		nil); status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), health.AwaitsInit) {
 		t.Errorf("the status of an idle node: %v", err)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/mortise-lock/mortise/node/peerrpc"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/placement/observe/health"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
@@ -18,7 +19,7 @@ import (
 
 var (
 	errNoCluster = reason.Error(codes.Unavailable, reason.NotInitialized,
-		"this node belongs to no cluster yet: run mortise server init")
+		"this node belongs to no cluster yet: "+health.AwaitsInit)
 	errStopping = status.Error(codes.Unavailable, "this node is stopping")
 )
 

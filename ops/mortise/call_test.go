@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/mortise-lock/mortise/ops/internal/cli"
+	clusterhealth "github.com/mortise-lock/mortise/placement/observe/health"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
@@ -47,17 +48,49 @@ type uninitialised struct{ *fakeCluster }
 
 func (uninitialised) GetMap(context.Context, *placementv1.GetMapRequest) (*placementv1.GetMapResponse, error) {
 	return nil, reason.Error(codes.Unavailable, reason.NotInitialized,
-		"this node belongs to no cluster yet: run mortise server init")
+		"this node belongs to no cluster yet: "+clusterhealth.AwaitsInit)
 }
 
-// Before initialisation, every command suggests server init.
+// Before initialisation, every command suggests server init, unless one is in progress.
 func TestBeforeInit(t *testing.T) {
 	f := &fakeCluster{fail: status.Error(codes.Unavailable, "this gateway has no placement map yet")}
 	for _, line := range []string{"lock ls", "lock show x", "session ls"} {
 		s := run(t, serve(t, f, uninitialised{f}), strings.Fields(line)...)
-		if s.err == nil || !strings.Contains(s.err.Err.Error(), "run mortise server init") ||
-			!strings.HasPrefix(s.err.Next, "mortise server init --endpoints ") {
+		if s.err == nil || !strings.Contains(s.err.Err.Error(), clusterhealth.AwaitsInit) ||
+			!strings.HasPrefix(s.err.Next, "wait if an init is in progress; otherwise, mortise server init ") {
 			t.Errorf("%s: got %v", line, s.err)
+		}
+	}
+}
+
+// failingSettings is a gateway whose UpdateSettings fails.
+type failingSettings struct {
+	*fakeCluster
+	err error
+}
+
+func (failingSettings) GetMap(context.Context, *placementv1.GetMapRequest) (*placementv1.GetMapResponse, error) {
+	return &placementv1.GetMapResponse{Map: new(placementv1.Map)}, nil
+}
+
+func (f failingSettings) UpdateSettings(
+	context.Context, *placementv1.UpdateSettingsRequest,
+) (*placementv1.UpdateSettingsResponse, error) {
+	return nil, f.err
+}
+
+// An attempt whose response was dropped may have revoked the credential of the retry.
+func TestDeniedRetryIsAmbiguous(t *testing.T) {
+	gateway := func(code codes.Code, message string) string {
+		f := new(fakeCluster)
+		_, at, _ := strings.Cut(serve(t, f, failingSettings{f, status.Error(code, message)})[0], "=")
+		return at
+	}
+	lossy, denying := gateway(codes.Unavailable, "EOF"), gateway(codes.Unauthenticated, "revoked")
+	for endpoints, ambiguous := range map[string]bool{lossy + "," + denying: true, denying: false} {
+		s := run(t, nil, "cluster", "rename", "prod", "--yes", "--endpoints", endpoints)
+		if !cli.Is(s.err, cli.Denied) || strings.Contains(s.err.Error(), "may still take effect") != ambiguous {
+			t.Errorf("%s: got %v", endpoints, s.err)
 		}
 	}
 }

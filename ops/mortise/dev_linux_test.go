@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -19,6 +20,7 @@ import (
 type devProcess struct {
 	cmd   *exec.Cmd
 	data  string
+	grpc  string
 	lines map[string]string // the command lines that it printed, by node
 	pprof []string          // printed URLs
 }
@@ -33,7 +35,7 @@ func startDev(t *testing.T, flags ...string) *devProcess {
 	if err != nil {
 		t.Fatal(err)
 	}
-	d := &devProcess{data: t.TempDir(), lines: map[string]string{}}
+	d := &devProcess{data: t.TempDir(), grpc: at[0], lines: map[string]string{}}
 	d.cmd = exec.Command(self, "dev", "--processes", "--shards", "1", "--data", d.data, "--grpc", at[0],
 		"--http", at[1])
 	d.cmd.Args = append(d.cmd.Args, flags...)
@@ -190,5 +192,12 @@ func TestDevServesProfilesPerProcess(t *testing.T) {
 				t.Errorf("GET %s%s: status %d, want %d", url, path, r.StatusCode, want)
 			}
 		}
+	}
+}
+
+func TestReadyDevListsItsGatewayAsUp(t *testing.T) {
+	s := run(t, nil, "cluster", "status", "--endpoints", startDev(t).grpc)
+	if !regexp.MustCompile(`\ndev +up `).MatchString(s.out) {
+		t.Errorf("got %v:\n%s", s.err, s.out)
 	}
 }

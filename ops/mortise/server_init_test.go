@@ -58,8 +58,7 @@ type unreadyGateway struct {
 	placementv1.UnimplementedPlacementServiceServer
 }
 
-var errUninitialised = reason.Error(codes.Unavailable, reason.NotInitialized,
-	"this node belongs to no cluster yet: run mortise server init")
+var errUninitialised = reason.Error(codes.Unavailable, reason.NotInitialized, "this node belongs to no cluster yet")
 
 func (unreadyGateway) GetMap(context.Context, *placementv1.GetMapRequest) (*placementv1.GetMapResponse, error) {
 	return nil, errUninitialised
@@ -75,7 +74,7 @@ func (unreadyGateway) ClusterStatus(
 func TestStatusBeforeInit(t *testing.T) {
 	_, at, _ := strings.Cut(serve(t, &fakeCluster{}, unreadyGateway{})[0], "=")
 	s := run(t, []string{"MORTISE_ENDPOINTS=" + at}, "cluster", "status")
-	if s.err == nil || s.err.Kind != cli.Unreachable || s.err.Next != "mortise server init --endpoints "+at {
+	if s.err == nil || s.err.Kind != cli.Unreachable || !strings.HasSuffix(s.err.Next, "server init --endpoints "+at) {
 		t.Errorf("got %v", s.err)
 	}
 }

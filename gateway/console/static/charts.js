@@ -16,7 +16,7 @@
 
   const seriesColors = {
     acquires: "series-1", queued: "series-3", p50: "series-1", p99: "series-4",
-    held: "series-2", waiting: "series-3", expired: "series-5", forced: "series-4",
+    failed: "series-5", held: "series-2", waiting: "series-3", expired: "series-5", forced: "series-4",
   };
 
   let history = {series: {}, rows: null};
@@ -142,7 +142,7 @@
     ...Array.from(document.querySelectorAll("#heat"), heatMap),
   ];
 
-  // The last data stays on display while the history is unavailable.
+  // The last data stays on display, dimmed, while the history is unavailable.
   function update() {
     const data = source.querySelector("[data-history]");
     if (data) history = JSON.parse(data.dataset.history);

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/api"
+	"github.com/mortise-lock/mortise/placement/observe/health"
 	"github.com/mortise-lock/mortise/placement/tenancy/connlimit"
 	"github.com/mortise-lock/mortise/placement/tenancy/policy"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
@@ -96,7 +97,7 @@ func (g *Guard) awaitSettings(ctx context.Context, version uint64) *snapshot {
 }
 
 var errNoMap = failure(codes.Unavailable, reason.NoMap,
-	"this gateway has no placement map yet; if the cluster is new, run mortise server init").Err()
+	"this gateway has no placement map yet; if the cluster is new, "+health.AwaitsInit).Err()
 
 // snapshotFor returns the snapshot that decides a request (A1). Init needs no policy, because it changes nothing in a
 // cluster that can have one.

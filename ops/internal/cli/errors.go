@@ -183,7 +183,7 @@ func needsInit(err error) bool { return reason.FromError(err) == reason.NotIniti
 // UnavailableHint suggests the next command after every endpoint was unavailable.
 func UnavailableHint(err error, at string) string {
 	if needsInit(err) {
-		return "mortise server init --endpoints " + at
+		return "wait if an init is in progress; otherwise, mortise server init --endpoints " + at
 	}
 	return cmp.Or(tlsHint(err), "mortise cluster status --endpoints "+at)
 }

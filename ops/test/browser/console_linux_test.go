@@ -307,8 +307,8 @@ func (f *fixture) testLiveData(t *testing.T) {
 		["acquires", "p99", "waiting", "expired", "forced"].every((key) => s[key].some((value) => value > 0))
 		)(JSON.parse(document.querySelector("[data-history]").dataset.history))`)
 	f.awaitText(t, "#lost", "3 ")
-	f.await(t, "five drawn charts",
-		`[...document.querySelectorAll("[data-chart] canvas")].filter(%s).length === 5`, hasColor)
+	f.await(t, "six drawn charts",
+		`[...document.querySelectorAll("[data-chart] canvas")].filter(%s).length === 6`, hasColor)
 
 	f.open(t, "load")
 	f.awaitText(t, "#names", "ledger/hot", "worker-7")
@@ -377,6 +377,10 @@ func (f *fixture) testNoQuorum(t *testing.T) {
 	f.awaitText(t, "#state", "unavailable")
 	f.awaitText(t, "#health", "no leader", killed.Name, frozen.Name, "node-down")
 	f.awaitText(t, "#lost", "3 ") // the history needs no quorum
+	f.awaitText(t, "#unready", "All locks are unavailable")
+	f.awaitText(t, "#held", "last known")
+	f.await(t, "failed requests",
+		`JSON.parse(document.querySelector("[data-history]").dataset.history).series.failed.some((rate) => rate > 0)`)
 
 	// The first response must not wait for a call to time out, which takes at least 5 s.
 	var urls []string

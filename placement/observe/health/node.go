@@ -42,3 +42,17 @@ func GatewayState(g *placementv1.GatewayStatus) string {
 	}
 	return Up
 }
+
+// StartingGateway describes a gateway that has just started and is not ready yet, or returns "" if there is none.
+func StartingGateway(st *placementv1.ClusterStatusResponse) string {
+	for _, g := range st.Gateways {
+		if GatewayState(g) == Unready && g.UptimeMs < uint64(SettleTime.Milliseconds()) {
+			return "gateway " + g.Name + " is starting"
+		}
+	}
+	return ""
+}
+
+// AwaitsInit explains why there is no cluster yet. Most servers cannot tell the two cases apart, and must not call for
+// an init: a second one without the flags of the first would not wait for the leases.
+const AwaitsInit = "mortise server init has yet to run, or is waiting for the leases of an earlier cluster"

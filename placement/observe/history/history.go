@@ -31,12 +31,14 @@ type Ring struct {
 	losses  []*placementv1.Loss // oldest first
 	// baselines has the last report of each node in the map.
 	baselines map[uint64]*baseline
+	gateways  map[gatewayKey]gatewayBaseline
 }
 
 // sample is the activity between two calls of Add.
 type sample struct {
 	unixMS                 int64
 	acquireRate, queueRate float64
+	failureRate            float64
 	latency                locality.Histogram
 	holds, waits           uint64
 	expired, forced        uint64
@@ -54,6 +56,10 @@ type baseline struct {
 	activity      *placementv1.NodeActivity
 	acquires      map[leadership]uint64
 }
+
+type gatewayKey struct{ name, host, address string }
+
+type gatewayBaseline struct{ uptimeMS, failedRequests uint64 }
 
 // leadership identifies the period over which a leader counts a shard's acquires.
 type leadership struct {
@@ -84,6 +90,7 @@ func (r *Ring) Add(now time.Time, st *placementv1.ClusterStatusResponse) {
 		baselines[n.Node] = newBaseline(n)
 	}
 	r.baselines = baselines
+	s.failureRate = r.addGateways(st.Gateways)
 
 	slices.SortStableFunc(r.losses, func(a, b *placementv1.Loss) int { return cmp.Compare(a.UnixMs, b.UnixMs) })
 	r.losses = slices.Delete(r.losses, 0, max(len(r.losses)-maxLosses, 0))
@@ -93,6 +100,25 @@ func (r *Ring) Add(now time.Time, st *placementv1.ClusterStatusResponse) {
 		return old.unixMS <= s.unixMS-MaxAge.Milliseconds() || old.unixMS > s.unixMS
 	})
 	r.samples, r.dropped = kept, r.dropped+len(r.samples)-len(kept)
+}
+
+// addGateways returns the rate at which requests have failed since the gateways' last reports.
+func (r *Ring) addGateways(reports []*placementv1.GatewayStatus) (failureRate float64) {
+	baselines := make(map[gatewayKey]gatewayBaseline, len(reports))
+	for _, g := range reports {
+		key := gatewayKey{g.Name, g.Host, g.Address}
+		last := r.gateways[key]
+		if last.uptimeMS > g.UptimeMs {
+			last = gatewayBaseline{}
+		}
+		if last.uptimeMS > 0 || g.UptimeMs <= uint64(maxFirstUptime.Milliseconds()) {
+			seconds := float64(max(g.UptimeMs-last.uptimeMS, 1)) / 1e3
+			failureRate += float64(increase(last.failedRequests, g.FailedRequests)) / seconds
+		}
+		baselines[key] = gatewayBaseline{g.UptimeMs, g.FailedRequests}
+	}
+	r.gateways = baselines
+	return failureRate
 }
 
 func newBaseline(n *placementv1.NodeStatus) *baseline {

@@ -68,6 +68,31 @@ func TestRatesAcrossOutageAndRestart(t *testing.T) {
 	}
 }
 
+func TestFailureRate(t *testing.T) {
+	var r Ring
+	for i, c := range []struct {
+		uptime time.Duration
+		failed uint64
+		want   float64
+	}{
+		{time.Hour, 1000, 0}, // only a baseline
+		{time.Hour + 4*time.Second, 1040, 20},
+		{time.Hour + 4*time.Second, 1040, 0}, // the same report
+		{2 * time.Second, 6, 6},              // restarted
+	} {
+		now, st := start.Add(time.Duration(i)*interval), status()
+		for _, host := range []string{"a", "b"} {
+			st.Gateways = append(st.Gateways, &placementv1.GatewayStatus{
+				Host: host, UptimeMs: uint64(c.uptime.Milliseconds()), FailedRequests: c.failed,
+			})
+		}
+		r.Add(now, st)
+		if got := r.Query(now, nil, &placementv1.GetHistoryRequest{}).Points[i].FailureRate; got != c.want {
+			t.Errorf("sample %d: %v failures/s, want %v", i, got, c.want)
+		}
+	}
+}
+
 func TestLocksAreCountedWithoutLeader(t *testing.T) {
 	node := func(id, applied, holds uint64) *placementv1.NodeStatus {
 		return &placementv1.NodeStatus{

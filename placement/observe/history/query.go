@@ -54,6 +54,7 @@ func merge(group []sample) *placementv1.HistoryPoint {
 		s := &group[i]
 		p.AcquireRate += s.acquireRate / float64(len(group))
 		p.QueueRate += s.queueRate / float64(len(group))
+		p.FailureRate += s.failureRate / float64(len(group))
 		p.HoldsExpired += s.expired
 		p.HoldsForced += s.forced
 		latency.Add(&s.latency)

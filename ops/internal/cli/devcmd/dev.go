@@ -19,6 +19,7 @@ import (
 	"github.com/mortise-lock/mortise/ops/internal/config"
 	"github.com/mortise-lock/mortise/ops/internal/demoload"
 	"github.com/mortise-lock/mortise/ops/internal/server"
+	"github.com/mortise-lock/mortise/placement/observe/health"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/rpc"
 	"github.com/spf13/cobra"
@@ -253,11 +254,13 @@ func nodeFailure(ctx context.Context) error {
 	return nil
 }
 
+const gatewayName = "dev"
+
 // gatewayConfig writes and loads the configuration of the gateway in this process.
 func (a app) gatewayConfig(f *devFlags, nodes []*devNode) (_ *config.Loaded, err error) {
 	gw := f.serverConfig()
 	gw.Mode, gw.Region, gw.DataDir = config.ModeGateway, f.regions[0], filepath.Join(f.data, "gateway")
-	gw.Name, gw.Gateway.GRPC, gw.Gateway.HTTP, gw.Log.Level = "dev", f.grpc, f.http, "warn"
+	gw.Name, gw.Gateway.GRPC, gw.Gateway.HTTP, gw.Log.Level = gatewayName, f.grpc, f.http, "warn"
 	for _, n := range nodes {
 		gw.Gateway.Seeds = append(gw.Gateway.Seeds, n.loaded.Listen)
 	}
@@ -274,6 +277,13 @@ func (a app) gatewayConfig(f *devFlags, nodes []*devNode) (_ *config.Loaded, err
 		}
 	}
 	return f.writeConfig(filepath.Join(gw.DataDir, "config.yaml"), gw)
+}
+
+// listsGatewayAsUp reports whether the cluster has learned that the gateway of this process is ready.
+func listsGatewayAsUp(st *placementv1.ClusterStatusResponse) bool {
+	return slices.ContainsFunc(st.Gateways, func(g *placementv1.GatewayStatus) bool {
+		return g.Name == gatewayName && health.GatewayState(g) == health.Up
+	})
 }
 
 // initCluster initialises the cluster if necessary, and waits until every shard has a leader and the gateway enforces
@@ -304,7 +314,7 @@ func (a app) initCluster(ctx context.Context, f *devFlags, first *devNode, gatew
 	if err := a.retry(ctx, f, func(ctx context.Context) (err error) {
 		if gateway.Ready() { // Ready checks only the gateway's region, so check all shards too
 			st, err = client.ClusterStatus(ctx, &placementv1.ClusterStatusRequest{})
-			if err != nil || len(st.Health.GetShardsWithoutLeader()) == 0 {
+			if err != nil || len(st.Health.GetShardsWithoutLeader()) == 0 && listsGatewayAsUp(st) {
 				return err
 			}
 		}

@@ -91,8 +91,7 @@ type unreadyGateway struct {
 }
 
 func (unreadyGateway) GetMap(context.Context, *placementv1.GetMapRequest) (*placementv1.GetMapResponse, error) {
-	return nil, reason.Error(codes.Unavailable, reason.NotInitialized,
-		"this node belongs to no cluster yet: run mortise server init")
+	return nil, reason.Error(codes.Unavailable, reason.NotInitialized, "this node belongs to no cluster yet")
 }
 
 // serve starts a gateway that fails its health check, and returns its address.
@@ -173,10 +172,10 @@ func TestTryBeforeInit(t *testing.T) {
 			return failAfterWarning{&unresponsiveCluster{t: t, lost: make(chan struct{})}, errs.line}, nil
 		}}
 	err = execute(context.Background(), env, []string{"lock", "run", "--try", "--endpoints", at, "x", "--", "true"})
-	const cause = "this node belongs to no cluster yet: run mortise server init"
+	const cause = "this node belongs to no cluster yet"
 	var e *cli.Error
 	if !errors.As(err, &e) || e.Kind != cli.Unreachable || e.Err.Error() != "lock x: no response from "+at+": "+cause ||
-		e.Next != "mortise server init --endpoints "+at {
+		e.Next != "wait if an init is in progress; otherwise, mortise server init --endpoints "+at {
 		t.Errorf("got %v", err)
 	}
 	if want := "mortise: no gateway at " + at + " is ready (" + cause +
