@@ -120,3 +120,14 @@ func TestStatusWaits(t *testing.T) {
 		}
 	}
 }
+
+func TestStatusWaitsOnlyForStartingGateways(t *testing.T) {
+	for uptimeMS, waits := range map[uint64]bool{1000: true, 60_000: false} {
+		f := &fakeCluster{status: statusOf(map[uint32]bool{0: true, 1: true}, nil)}
+		f.status.Gateways = []*placementv1.GatewayStatus{{Name: "edge", NotReady: "no map", UptimeMs: uptimeMS}}
+		s := run(t, serveFake(t, f), "cluster", "status", "--wait=2s")
+		if s.err != nil || strings.Contains(s.errs, "gateway edge is starting") != waits {
+			t.Errorf("uptime %d ms: got %v, and %q", uptimeMS, s.err, s.errs)
+		}
+	}
+}

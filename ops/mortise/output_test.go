@@ -185,6 +185,8 @@ func TestReadCommandOutput(t *testing.T) {
 		{"session ls", cli.Failed, cli.Failed},
 		{"cluster status", cli.Unreachable, cli.Failed},
 		{"shard ls", cli.Failed, cli.Failed},
+		{"node ls", cli.Failed, cli.Failed},
+		{"region ls", cli.Failed, cli.Failed},
 	} {
 		for _, output := range []string{"table", "json"} {
 			for _, amount := range []string{"full", "empty"} {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 
@@ -170,6 +171,27 @@ func TestWrongUsage(t *testing.T) {
 				t.Errorf("got stdout %q, want none", s.out)
 			}
 		})
+	}
+}
+
+// Every group reports an unknown command, and not the flags that were meant for it.
+func TestUnknownCommands(t *testing.T) {
+	root := newRoot()
+	for _, words := range append(subcommands(root), nil) {
+		group, _, _ := root.Find(words)
+		if !group.HasSubCommands() {
+			continue
+		}
+		for line, want := range map[string]string{
+			"frob -o json": `has no command "frob"`, "-o json frob": `has no command "frob"`,
+			"frob --yes x": `has no command "frob"`, "frob --help": `has no command "frob"`,
+			"--frob": "unknown flag: --frob",
+		} {
+			s := run(t, nil, slices.Concat(words, strings.Fields(line))...)
+			if s.err == nil || s.err.Kind != cli.Usage || !strings.Contains(s.err.Error(), want) {
+				t.Errorf("%s %s: got %v, want %q", group.CommandPath(), line, s.err, want)
+			}
+		}
 	}
 }
 

@@ -37,9 +37,6 @@ func (a *App) Query(c *cobra.Command, run Runner) *cobra.Command {
 
 // Listing completes a query that --watch can repeat.
 func (a *App) Listing(c *cobra.Command, run Runner) *cobra.Command {
-	if c.Name() == "ls" {
-		c.Aliases = []string{"list"}
-	}
 	var interval time.Duration
 	c.Flags().DurationVarP(&interval, "watch", "w", 0, "poll at this interval and print the output whenever it changes")
 	c.Flag("watch").NoOptDefVal = "2s"
@@ -105,12 +102,16 @@ func Group(use, short, id, examples string, children ...*cobra.Command) *cobra.C
 	return c
 }
 
+// synonyms has the aliases of the verbs that several nouns share.
+var synonyms = map[string][]string{"ls": {"list"}, "rm": {"remove"}, "remove": {"rm"}}
+
 // addCommands adds subcommands, which take no arguments unless they declare some.
 func addCommands(parent *cobra.Command, children ...*cobra.Command) {
 	for _, c := range children {
 		if c.Args == nil {
 			c.Args = ExactArgs(0, "no arguments")
 		}
+		c.Aliases = synonyms[c.Name()]
 		parent.AddCommand(c)
 	}
 }

@@ -91,7 +91,11 @@ type Commands func(*App) []*cobra.Command
 func Run(ctx context.Context, env *Env, args []string, commands ...Commands) error {
 	a := &App{Env: env}
 	root := a.Root(commands...)
-	root.SetArgs(JoinOptionalValues(args))
+	args = JoinOptionalValues(args)
+	if err := checkCommand(root, args); err != nil {
+		return err
+	}
+	root.SetArgs(args)
 	root.SetOut(env.Out)
 	root.SetErr(env.Err)
 	root.SetIn(env.In)
@@ -103,6 +107,24 @@ func Run(ctx context.Context, env *Env, args []string, commands ...Commands) err
 		return &Error{Kind: Usage, Err: err, Next: "mortise help"}
 	}
 	return &Error{Kind: Failed, Err: err}
+}
+
+// checkCommand reports an unknown command. Cobra would first reject the flags that were meant for it, or obey --help.
+func checkCommand(root *cobra.Command, args []string) error {
+	group, rest, err := root.Find(args)
+	if err != nil || !group.HasSubCommands() {
+		return nil
+	}
+	group.InitDefaultHelpFlag()
+	group.FParseErrWhitelist.UnknownFlags = true
+	_ = group.ParseFlags(rest) // cobra reports the error
+	group.FParseErrWhitelist.UnknownFlags = false
+	words := group.Flags().Args()
+	// Cobra adds its hidden commands for completion only when they are called.
+	if len(words) == 0 || strings.HasPrefix(words[0], cobra.ShellCompRequestCmd) {
+		return nil
+	}
+	return groupOnly(group, words)
 }
 
 // Root returns the tree of all commands.
@@ -295,4 +317,4 @@ func groupOnly(cmd *cobra.Command, args []string) error {
 }
 
 // statusSpellings are the commands under which an admin may look for a part of cluster status.
-var statusSpellings = []string{"node ls", "node list", "node status", "hot nodes", "balance status", "cluster health"}
+var statusSpellings = []string{"node status", "hot nodes", "balance status", "cluster health"}

@@ -3,7 +3,6 @@ package admincmd
 import (
 	"context"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/mortise-lock/mortise/ops/internal/cli"
@@ -44,12 +43,7 @@ replicas.
 Regions and nodes are shown as seen from the queried gateway. Those that appear down
 may only be cut off from it; 'mortise cluster diagnose' names the cause.
 
-  STATE       up, draining, decommissioning, down, full (low disk space) or unready
-  LEADERS     shards that the node leads / replicas that it hosts
-  COMMANDS/S  the last minute's load as leader and follower; ACQUIRES/S as leader
-  CPU         100% is one core
-  NOTE        whether a drained node can stop without interrupting any shard
-
+` + nodeColumns + `
 Loads, the balancer and running operators need a leader of the meta shard.
 ` + cli.ExitCodes(3, 69),
 	}
@@ -57,13 +51,13 @@ Loads, the balancer and running operators need a leader of the meta shard.
 	only := a.regionFlag(c, "list only the nodes of this region")
 	return a.Listing(c, func(ctx context.Context, _ []string) error {
 		var st *placementv1.ClusterStatusResponse
-		problem, err := a.Wait(ctx, func() (pending string, err error) {
+		_, err := a.Wait(ctx, func() (pending string, err error) {
 			if st, err = a.ClusterStatus(ctx); err != nil {
 				return cli.PendingIf(cli.Is(err, cli.Unreachable), err)
 			} else if st.Health.State != placementv1.HealthState_HEALTH_STATE_HEALTHY {
-				pending = st.Health.Summary
+				return st.Health.Summary, nil
 			}
-			return pending, nil
+			return health.StartingGateway(st), nil
 		})
 		if err == nil {
 			err = only.check(st.Map)
@@ -78,7 +72,7 @@ Loads, the balancer and running operators need a leader of the meta shard.
 		case h.State == placementv1.HealthState_HEALTH_STATE_UNAVAILABLE:
 			return cli.Errorf(cli.Unreachable, next, "%d of %d shards are unavailable",
 				len(h.ShardsWithoutLeader)+len(h.ShardsWithoutQuorum), h.Shards)
-		case a.Waits() && problem != "":
+		case a.Waits() && h.State != placementv1.HealthState_HEALTH_STATE_HEALTHY:
 			return cli.Errorf(cli.Degraded, next, "the cluster is still degraded after %v", a.WaitLimit())
 		}
 		return nil
@@ -119,27 +113,6 @@ type placementRow struct {
 	Events, Nodes cli.Omit
 }
 
-// statusNodeRow adds the placement driver's view to a node. Those fields are null while the meta shard has no leader.
-type statusNodeRow struct {
-	nodeRow
-	// Load is the mean of the last minute. Acquires and waits count only the shards that the node leads.
-	Load      *placementv1.Rates
-	Placement *placementv1.NodePlacement
-}
-
-// note explains the state of a node that an admin has taken out of service.
-func (n statusNodeRow) note() string {
-	switch {
-	case n.AdminState == "":
-		return ""
-	case n.State == health.Down:
-		return n.AdminState
-	case n.Placement.GetSafeToStop():
-		return "safe to stop"
-	}
-	return "not safe to stop" + cli.Parenthesize(n.Placement.GetUnsafeReason())
-}
-
 type gatewayRow struct {
 	*placementv1.GatewayStatus
 	// State is up, unready or down. The other fields are those of the last report.
@@ -177,35 +150,13 @@ func (a app) printStatus(ctx context.Context, st *placementv1.ClusterStatusRespo
 	summary := fmt.Sprintf("cluster %s: %s\n%s, %s, map generation %d\n%s", title, r.Summary,
 		cli.Plural(r.Health.Nodes, "node"), cli.Plural(r.Shards, "shard"), r.MapGeneration, holdCounts(r.Health))
 
-	regions := cli.NewTable("REGION NODES SHARDS HOLDS WAITS HEALTH")
-	for _, h := range st.Regions {
-		if len(st.Regions) > 1 {
-			regions.Add(h.Region, h.Nodes, h.Shards, h.Holds, h.Waits, h.Summary)
-		}
+	regions := regionTable(nil)
+	if len(st.Regions) > 1 {
+		regions = regionTable(st.Regions)
 	}
-
 	driver, loads := a.driverView(ctx, st)
-	p, rates := placementState{driver, st.Map}, map[uint64]*placementv1.Rates{}
-	for _, l := range loads.GetNodes() {
-		rates[l.Node] = l.Minute
-	}
-	nodes := cli.NewTable(
-		"NODE STATE REGION ZONE GATEWAY LEADERS COMMANDS/S ACQUIRES/S CPU MEMORY FSYNC-P99 VERSION UPTIME NOTE")
-	for _, row := range nodeRows(st) {
-		if only.excludes(row.Region) {
-			continue
-		}
-		n, reported := statusNodeRow{row, rates[row.Id], p.node(row.Id)}, make([]any, 8)
-		if n.Reachable {
-			reported = []any{
-				fmt.Sprintf("%d/%d", n.Leaders, n.Replicas), n.Load.GetCommands(), n.Load.GetAcquires(),
-				cpu(n.Process), memory(n.Process), cli.Micros(n.FsyncP99Us), n.Version, uptime(n.UptimeMs),
-			}
-		}
-		nodes.Add(slices.Concat([]any{n.Name, n.State, n.Region, n.Zone, n.GatewayAddress}, reported,
-			[]any{n.note()})...)
-		r.Nodes = append(r.Nodes, n)
-	}
+	p := placementState{driver, st.Map}
+	r.Nodes = statusNodeRows(st, p, loads, only)
 
 	gateways := cli.NewTable("GATEWAY STATE REGION HOST ADDRESS STREAMS CPU MEMORY VERSION UPTIME")
 	for _, g := range st.Gateways {
@@ -216,7 +167,7 @@ func (a app) printStatus(ctx context.Context, st *placementv1.ClusterStatusRespo
 		}
 	}
 
-	sections := []any{summary, regions.IfAny(), nodes.IfAny(), gateways.IfAny()}
+	sections := []any{summary, regions.IfAny(), nodeTable(r.Nodes).IfAny(), gateways.IfAny()}
 	if driver != nil {
 		r.Placement = &placementRow{PlacementStatusResponse: driver}
 		balancer := describeBalance(driver.Balance) + "\nmeta shard leader: " + cli.NodeName(st.Map, driver.LeaderNode)

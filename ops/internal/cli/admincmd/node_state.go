@@ -14,11 +14,11 @@ import (
 
 func newNode(a app) *cobra.Command {
 	return cli.Group("node", "Inspect, drain and decommission nodes", "admin", `
-		mortise cluster status                       # lists the nodes
+		mortise node ls
 		mortise node show n2
 		mortise node drain n2 --wait                 # before maintenance
 		mortise node decommission n2 --wait          # before permanent removal`,
-		newNodeShow(a), newNodeDrain(a), newNodeUndrain(a), newNodeDecommission(a), newNodeReplace(a))
+		newNodeLs(a), newNodeShow(a), newNodeDrain(a), newNodeUndrain(a), newNodeDecommission(a), newNodeReplace(a))
 }
 
 const (

@@ -12,8 +12,10 @@ import (
 )
 
 func newRegion(a app) *cobra.Command {
-	return cli.Group("region", "Remove a permanently lost region", "admin", "mortise region remove eu --wait",
-		newRegionRemove(a))
+	return cli.Group("region", "List regions, and remove a permanently lost one", "admin", `
+		mortise region ls
+		mortise region remove eu --wait`,
+		newRegionLs(a), newRegionRemove(a))
 }
 
 // regionRemoval is the result of region remove.
@@ -74,8 +76,7 @@ The nodes leave the cluster once the balancer has moved the meta shard's replica
 them. They cannot return with their data directories. New nodes may reuse their names
 and the name of the region.
 ` + cli.ExitCodes(66, 69),
-		Aliases: []string{"rm"},
-		Args:    cli.ExactArgs(1, "one region"),
+		Args: cli.ExactArgs(1, "one region"),
 	}
 	a.Complete(c, a.regions)
 	flags := cli.ChangeFlags{Reason: cli.InHistory, Wait: "the region's nodes have left"}
