@@ -24,8 +24,8 @@ const (
 	settleTicks, maxHandoverDoublings = 5, 7
 	// An isolated or relayed leader waits linkTicks for the reports of followers that the same failure affects.
 	linkTicks = 10
-	// stuckTicks is the time without an applied entry after which a leader resigns. It allows for the replacement of a failed
-	// connection, and for a follower's report of a stalled disk.
+	// stuckTicks is the time without an applied entry after which a leader resigns. It allows for the replacement of a
+	// failed connection, and for a follower's report of a stalled disk.
 	stuckTicks = 50
 	// slowCandidateTicks is the time without a leader for which a voter ignores candidates behind slow links.
 	slowCandidateTicks = 50
