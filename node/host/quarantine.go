@@ -59,7 +59,7 @@ func (q *quarantine) setAside(now time.Time) (string, error) {
 	if err := q.fs.MkdirAll(to, 0o700); err != nil {
 		return "", err
 	}
-	for _, name := range []string{exportFile, snapshotDir, logDir, quarantineFile} {
+	for _, name := range []string{exportFile, GatewayMapFile, snapshotDir, logDir, quarantineFile} {
 		err := q.fs.Rename(q.fs.PathJoin(q.dir, name), q.fs.PathJoin(to, name))
 		if errors.Is(err, fs.ErrNotExist) {
 			continue

@@ -31,6 +31,10 @@ const (
 	snapshotDir = "snapshots"
 )
 
+// GatewayMapFile is the file in a data directory in which a gateway caches the placement map. It binds the gateway to
+// one cluster, so it is set aside with the files of a quarantined node.
+const GatewayMapFile = "gateway-map"
+
 // Keys of the node's metadata in the log store.
 const (
 	metaMap   = "map"       // the newest known placement map

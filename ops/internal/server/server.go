@@ -187,7 +187,7 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 		return l
 	}
 	if c.DataDir != "" {
-		g.MapPath = filepath.Join(c.DataDir, "gateway-map")
+		g.MapPath = filepath.Join(c.DataDir, host.GatewayMapFile)
 	}
 	var own atomic.Pointer[gateway.Gateway]
 	if c.Mode == config.ModeNode {
