@@ -95,7 +95,8 @@ func (r *hostResolver) run(ctx context.Context) {
 	}
 }
 
-// resolve passes the addresses from DNS and the known ones to gRPC. A slow lookup continues in the background.
+// resolve passes the addresses from DNS and the known ones to gRPC. Unless the lookup succeeds in time, it
+// asks for another round. A slow lookup continues in the background.
 func (r *hostResolver) resolve(ctx context.Context) {
 	if r.pending == nil {
 		results := make(chan lookupResult, 1)
@@ -110,20 +111,22 @@ func (r *hostResolver) resolve(ctx context.Context) {
 		r.pending = nil
 		if result.err == nil {
 			r.resolved = result.ips
-		} else if len(r.hosts()) == 0 {
+			break
+		}
+		if len(r.hosts()) == 0 {
 			r.cc.ReportError(result.err)
 		}
+		r.ResolveNow(resolver.ResolveNowOptions{})
 	case <-time.After(lookupWait):
+		r.ResolveNow(resolver.ResolveNowOptions{})
 	}
 	var state resolver.State
 	for _, ip := range r.hosts() {
 		state.Addresses = append(state.Addresses, resolver.Address{Addr: net.JoinHostPort(ip, r.port)})
 	}
-	if len(state.Addresses) == 0 {
-		r.ResolveNow(resolver.ResolveNowOptions{}) // gRPC makes no attempt whose failure would do so
-		return
+	if len(state.Addresses) > 0 {
+		_ = r.cc.UpdateState(state) // rejects only an empty list, and removes duplicates
 	}
-	_ = r.cc.UpdateState(state) // rejects only an empty list, and removes duplicates
 }
 
 func (r *hostResolver) hosts() []string {
