@@ -86,7 +86,7 @@ func (g *Gateway) failedLinks() []*placementv1.Link {
 // failureStreaks counts the requests that fail through no fault of their client, by reason. It is safe for concurrent
 // use. The reasons are a fixed set, which bounds it.
 type failureStreaks struct {
-	total atomic.Uint64
+	total atomic.Uint64 // also counts superseded calls, which have no known cause
 
 	mu      sync.Mutex
 	streaks map[string]streak
@@ -104,6 +104,9 @@ func (f *failureStreaks) addFailure(x *lockv1.Failure) {
 }
 
 func (f *failureStreaks) add(now time.Time, code codes.Code, why string) {
+	if why == reason.CallSuperseded { // an SDK repeats a late acquire before it can time out
+		f.total.Add(1)
+	}
 	if code != codes.Unavailable && code != codes.ResourceExhausted && code != codes.Internal ||
 		why == "" || why == reason.QuotaExceeded || why == reason.LimitReached || why == reason.ShuttingDown {
 		return

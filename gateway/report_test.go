@@ -23,7 +23,8 @@ func TestFailureStreaks(t *testing.T) {
 	if got := f.report(at(20)); len(got) != 0 {
 		t.Errorf("got %v after the streak has ended", got)
 	}
-	if got := f.total.Load(); got != 13 {
-		t.Errorf("%d failures in total, want 13", got)
+	f.add(at(20), codes.Aborted, reason.CallSuperseded)
+	if got := f.total.Load(); got != 14 {
+		t.Errorf("%d failures in total, want 14", got)
 	}
 }
