@@ -21,7 +21,7 @@ func TestMessagesWhileInitWaits(t *testing.T) {
 	const want = "waiting for the leases of an earlier cluster"
 	for _, line := range []string{"cluster status", "lock ls", "lock run --timeout 5s x -- true"} {
 		_, errs, _ := cluster.CLI(t, []string{"MORTISE_ENDPOINTS=" + gateways[1]}, strings.Fields(line)...)
-		if !strings.Contains(errs, want) || !strings.Contains(errs, "wait if an init is in progress") {
+		if !strings.Contains(errs, want) || strings.Contains(errs, "try: mortise server init") {
 			t.Errorf("mortise %s: %s", line, errs)
 		}
 	}
