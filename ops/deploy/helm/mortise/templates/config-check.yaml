@@ -22,7 +22,8 @@ spec:
 {{- $annotations := dict "helm.sh/hook" "pre-upgrade,pre-rollback" "helm.sh/hook-output-log-policy" "hook-failed" }}
 {{- $_ := set $annotations "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
 {{- /* The guard has the configuration of the gateways. */}}
-{{- range $component := list "node" (empty .Values.gateways.replicas | ternary "guard" "gateway") }}
+{{- range $weight, $component := list "node" (empty .Values.gateways.replicas | ternary "guard" "gateway") }}
+{{- $_ = set $annotations "helm.sh/hook-weight" (toString $weight) }}
 {{- $metadata := dict "root" $ "suffix" (printf "check-%s" $component) "annotations" $annotations }}
 {{- $pod := include "mortise.checkPod" (dict "root" $ "component" $component) }}
 ---
