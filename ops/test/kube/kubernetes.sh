@@ -9,7 +9,7 @@ set -euo pipefail
 # await retries a command for three minutes.
 await() {
   for _ in $(seq 180); do
-    if "$@" >/dev/null 2>&1; then return; fi
+    if "$@" >/dev/null 2>&1; then return 0; fi # in a trap, a bare return has the status of the script
     sleep 1
   done
   "$@"
@@ -18,7 +18,7 @@ await() {
 # remove_cgroups fails while a process remains in them.
 remove_cgroups() {
   for group in "${groups[@]}"; do
-    [ ! -e "$group" ] || find "$group" -depth -type d -exec rmdir {} + || return
+    [ ! -e "$group" ] || find "$group" -depth -type d -exec rmdir {} + || return 1
   done
 }
 
