@@ -42,11 +42,18 @@ func (l *Leader) BestTransferee(attempt int, filter func(Peer) bool) uint64 {
 	return best[(int(l.g.shard)+attempt)%len(best)]
 }
 
-// Replaceable reports whether the other voters that are active, and that the filter accepts, form a majority.
+// Replaceable reports whether the other voters that are active, and that the filter accepts, form a majority. Those
+// that wait for a snapshot do not count: another leader would have to start it again.
 func (l *Leader) Replaceable(filter func(Peer) bool) bool {
+	excluded := map[uint64]bool{l.g.ID: true}
+	l.g.Raft.WithProgress(func(id uint64, _ raft.ProgressType, p tracker.Progress) {
+		if p.State == tracker.StateSnapshot {
+			excluded[id] = true
+		}
+	})
 	voters := 0
 	for _, p := range l.g.Peers {
-		if p.Replica != l.g.ID && l.g.IsIncomingVoter(p.Replica) && l.active(p.Replica) && filter(p) {
+		if !excluded[p.Replica] && l.g.IsIncomingVoter(p.Replica) && l.active(p.Replica) && filter(p) {
 			voters++
 		}
 	}

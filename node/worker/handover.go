@@ -133,9 +133,6 @@ func (r *replica) ignoresCandidate(from NodeID) bool {
 // reportImpairments tells the leaders of all impaired followers. It runs once per heartbeat interval.
 func (w *Worker) reportImpairments() {
 	least := w.reportedImpairment()
-	if least == load.Unimpaired && !w.condition.anyDelay() {
-		return
-	}
 	var byImpairment [load.Stopping + 1]beatOutbox
 	for _, r := range w.replicas {
 		if i, to := max(r.impairment(), least), r.group.LeaderNode(); i != load.Unimpaired && to != 0 &&

@@ -30,3 +30,44 @@ func TestLeaderThatCannotCommit(t *testing.T) {
 		})
 	}
 }
+
+// A leader does not resign while its quorum waits for snapshots, which every successor would have to send again.
+func TestLeaderAwaitsSnapshotsOfItsQuorum(t *testing.T) {
+	s := newSim(t, 11, 5, 1, func(s *sim) { s.policy = SnapshotPolicy{Entries: 30, KeepEntries: 5} })
+	n := s.waitLeader(1)
+	follower := func(i int) *simNode { return s.nodes[(int(n.id)-1+i)%len(s.nodes)] }
+	follower(1).crash()
+	follower(2).crash()
+	c := s.client(1, 600_000)
+	for i := range 200 {
+		c.mustAcquire(s.nameIn(1, i))
+	}
+	s.snapshotTravel = 12 * second
+	follower(1).start()
+	follower(2).start()
+	follower(3).crash()
+	s.send(n, c.stream, 1, c.acquireReq(1000, s.nameIn(1, 999), 0))
+	group := n.w.byShard[1].group
+	commit, term := group.Log.Hard.Commit, group.Term
+	s.run(s.snapshotTravel + 3*second)
+	if group.Log.Hard.Commit == commit || group.Term != term {
+		t.Errorf("got commit index %d in term %d, want more than %d in term %d",
+			group.Log.Hard.Commit, group.Term, commit, term)
+	}
+}
+
+// Followers whose writes are late could not store a vote either, even if no single operation of their disks is slow.
+func TestLeaderStaysWhileFollowersCannotWrite(t *testing.T) {
+	s := newSim(t, 12, 3, 1)
+	n := s.waitLeader(1)
+	c := s.client(1, 60_000)
+	grant := c.mustGrant(s.nameIn(1, 1))
+	for _, other := range s.nodes {
+		other.stuckDisk = other != n
+	}
+	s.send(n, c.stream, 1, c.acquireReq(100, s.nameIn(1, 2), 0))
+	s.run(20 * second)
+	if s.leader(1) != n || !c.renewTag(tagOf(grant)).renewed {
+		t.Error("the leader no longer renews")
+	}
+}
