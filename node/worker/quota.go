@@ -78,8 +78,11 @@ func (l *leader) checkQuotas(c *shard.Command, req *nodev1.Request) *lockv1.Fail
 
 // takeExemption reports whether a command that is over quota is within exemptionPace.
 func (q *nameQuotas) takeExemption(c *shard.Command) bool {
-	key := exemption{kind: c.Kind, name: c.Name, reg: c.Registration, owner: c.Owner, token: c.Token}
-	if c.Kind != shard.KindRelease { // a release is exempt whatever its ID
+	key := exemption{kind: c.Kind, name: c.Name, reg: c.Registration, owner: c.Owner}
+	// The key has only what mayConcernHold has checked. A client could vary any other field to get a new allowance.
+	if c.Kind == shard.KindRelease {
+		key.token = c.Token
+	} else {
 		key.acquire = c.Acquire
 	}
 	return q.exemptions.Take(q.now, key, exemptionPace) == 0

@@ -297,3 +297,24 @@ func TestPendingFirstAcquireExemptsOnlyItsSession(t *testing.T) {
 		}
 	}
 }
+
+// The confirmations of one acquire share their exemption, whatever their tokens.
+func TestWrongTokensGetNoExemption(t *testing.T) {
+	const requests = 300
+	s := newSim(t, 4, 3, 1)
+	n := s.waitLeader(1)
+	u := s.session("u", 60_000)
+	token := u.mustAcquire("x")
+	over := quota.Exceeded(quota.Subject{Scope: quota.Client, Name: "u"}, quota.Limits{Rate: 1}, quota.Rate, 1)
+	group := n.w.byShard[1].group
+	before := group.Log.Last()
+	for i := range uint64(requests) {
+		req := u.acquireReq(u.seq, "x", 0)
+		req.OverQuota, req.GetAcquire().Token = over, token+1+i
+		u.send(n, req)
+		s.run(5 * milli)
+	}
+	if entries := group.Log.Last() - before; entries > requests/10 {
+		t.Errorf("%d requests over the quota wrote %d entries", requests, entries)
+	}
+}
