@@ -68,7 +68,8 @@ const (
 //
 // d must be 0 to [MaxMinHold] and is rounded up to a millisecond. The lock must be exclusive and [Strict]. A failover
 // can lengthen the minimum hold by several seconds, and only a forced release shortens it. An acquire that returns an
-// error leaves no minimum hold, unless it had confirmed a grant and the lease ends before its cancel arrives.
+// error leaves no minimum hold, unless it had confirmed a grant and the lease or the session ends before its
+// cancel arrives.
 func WithMinHold(d time.Duration) AcquireOption {
 	return acquireOption(func(s *acquireSettings) {
 		if d < 0 || d > MaxMinHold {

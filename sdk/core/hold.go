@@ -133,8 +133,7 @@ func (a *Acquire) loseAtServer(loss Loss) {
 	a.forget()
 }
 
-// cleanUp releases a lost hold in the background. One with a minimum hold is never left to be found as an orphan,
-// whose cancel would end that too.
+// cleanUp releases a lost hold in the background.
 func (a *Acquire) cleanUp() {
 	s := a.s
 	if s.acquires.lost == nil {
@@ -142,9 +141,6 @@ func (a *Acquire) cleanUp() {
 	}
 	s.acquires.lost[a.req.Name] = a
 	a.end(phaseEnding, &s.calls.cleanup)
-	if a.req.MinHold == 0 {
-		a.call.giveUpAt = s.now + s.cfg.cleanupPeriod()
-	}
 }
 
 // expedite releases a lost hold now, so that a new acquire of its lock follows the release. a may be nil.
@@ -166,8 +162,12 @@ func (a *Acquire) end(p phase, w *window) {
 		a.req.Owner = nil
 	}
 	a.phase, a.call = p, s.calls.newCall(endOp{a}, w)
-	if p == phaseEnding { // no caller limits the number of these calls
+	if p == phaseEnding { // no caller limits the number or the duration of these calls
 		a.call.repeatWindow = &s.calls.cleanup
+		// A minimum hold is never left to be found as an orphan, whose cancel would end it.
+		if a.token == 0 || a.req.MinHold == 0 {
+			a.call.giveUpAt = s.now + s.cfg.cleanupPeriod()
+		}
 	}
 	a.call.start()
 }

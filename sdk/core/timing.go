@@ -87,8 +87,8 @@ func (c *Config) warningReserve() time.Duration { return c.TTL / 2 }
 // deliveryReserve is the least lease with which a grant is delivered (H7). It allows for a renewal and two repeats.
 func (c *Config) deliveryReserve() time.Duration { return c.TTL / 3 }
 
-// cleanupPeriod is the time for which a lost hold is worth releasing. Afterwards it has expired, or is reported as an
-// orphan.
+// cleanupPeriod is the time for which an acquire that has no caller is worth ending. Afterwards it has expired, or is
+// reported as an orphan.
 func (c *Config) cleanupPeriod() time.Duration { return 2 * c.TTL }
 
 // backoff returns the delay after the given number of earlier failures.

@@ -187,3 +187,32 @@ func TestNewAcquireFollowsTheReleaseOfItsLostHold(t *testing.T) {
 		t.Errorf("sent %v, want the release and the acquire", got)
 	}
 }
+
+// The cancels for an unavailable shard delay the cleanup in other shards for a bounded time, whatever their number.
+func TestCancelsDoNotStarveCleanup(t *testing.T) {
+	w := openWorld(t, 3)
+	kept := w.hold(Request{Name: "1a"})
+	unavailable := func(r *request) bool {
+		return strings.HasPrefix(r.GetAcquire().GetName(), "dead") || strings.HasPrefix(r.GetCancel().GetName(), "dead")
+	}
+	w.intercept = unavailable
+	for _, l := range w.acquireMany("dead", 1000, true) {
+		w.cancel(l)
+	}
+	w.run(5 * time.Second)
+	l := w.hold(Request{Name: "2a", MaxHold: time.Second})
+	w.intercept = func(r *request) bool {
+		if !isRelease(r) {
+			return unavailable(r)
+		}
+		w.intercept = unavailable
+		w.fail(r, noLeader)
+		return true
+	}
+	w.awaitResult(l, ResultLost, ttl)
+	w.await("the release", 2*ttl, func() bool {
+		_, held := w.model.Lease("2a", l.token)
+		return !held
+	})
+	w.requireHeld(kept)
+}
