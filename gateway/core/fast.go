@@ -46,10 +46,12 @@ type fastOp struct {
 // fastCallback receives the outcome of a fast operation. Exactly one of its arguments is nil.
 type fastCallback func(*lockv1.FastResult, *lockv1.Failure)
 
+func isFastUpkeep(v fast.Verb) bool { return v == fast.Extend || v == fast.Release }
+
 // start executes op and calls done with the result, at once if the operation is rejected.
 func (t *fastTable) start(account string, op fast.Op, done fastCallback) {
 	p := &t.pools.fastOps
-	if op.Verb == fast.Extend || op.Verb == fast.Release {
+	if isFastUpkeep(op.Verb) {
 		p = &t.pools.upkeepFastOps
 	}
 	var c charge

@@ -95,12 +95,19 @@ func (st *stream) charge() (f *lockv1.Failure) {
 }
 
 // chargeFor returns the rejection of a call for which the stream has no room. A stream beyond the limit is charged as
-// an ordinary unary call from its first call other than a KeepAlive, so that waits cannot displace renewals.
+// the least urgent of its calls would be without a stream, so that waits cannot displace renewals or other upkeep.
 func (st *stream) chargeFor(c *lockv1.Call) *lockv1.Failure {
-	if st.slot.pool != &st.pools.renewalCalls || c.GetKeepAlive() != nil {
+	if st.overLimit == nil || c.GetKeepAlive() != nil {
 		return nil
 	}
-	slot, f := st.pools.calls.take(st.account, 1)
+	p := &st.pools.calls
+	if c.GetAcquire() == nil && (c.GetFast() == nil || isFastUpkeep(c.GetFast().Verb)) {
+		p = &st.pools.upkeepCalls
+	}
+	if st.slot.pool == p || st.slot.pool == &st.pools.calls {
+		return nil
+	}
+	slot, f := p.take(st.account, 1)
 	if f == nil {
 		st.slot.refund()
 		st.slot = slot

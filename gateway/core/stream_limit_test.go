@@ -76,6 +76,9 @@ func TestStreamsBeyondTheLimitAreBounded(t *testing.T) {
 		t.Errorf("%d further streams wait, want %d", n, accountShare)
 	}
 	a.attach(sessions[1]).mustRenew(t)
+	if f := a.attach(sessions[1]).do(t, &lockv1.CancelRequest{Name: "x", Seq: 2}).GetFailure(); f != nil {
+		t.Errorf("a cancel failed with %v", f)
+	}
 	for range 3 * calls {
 		a.attach(sessions[0])
 	}
