@@ -9,6 +9,7 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/sdk/core"
+	"github.com/mortise-lock/mortise/shard"
 )
 
 // GrantState is the client-side state of an acquire.
@@ -41,6 +42,7 @@ type Grant struct {
 	Token        uint64
 	Outcome      history.Outcome
 	Lost         core.LostReason // 0 unless the hold was lost
+	queuedIn     registrationID  // as of the latest report that it is waiting
 	relCall      uint64
 	seq          uint64
 	grantedAt    Time // in world time
@@ -114,6 +116,9 @@ func (s *Session) handleResult(r *core.Result) {
 				s.c.Index, g.call, g.Req.Name, g.State))
 			return
 		}
+		if g.rejoinedQueue() {
+			g.recordWaiting(0)
+		}
 		g.seq, g.grantedAt = r.Seq, s.w.now
 		g.State, g.Token, g.grantedUntil, g.maxHoldAt = Held, r.Token, r.Deadline, r.MaxHoldAt
 		g.lease = leaseOf(r.Lease)
@@ -152,7 +157,7 @@ func (s *Session) handleResult(r *core.Result) {
 		if !g.Queued {
 			g.watchWait()
 		}
-		g.Queued = true
+		g.Queued, g.queuedIn = true, g.registration()
 		s.w.stats.Queued++
 		g.recordWaiting(r.Seq)
 	case core.ResultLost:
@@ -180,6 +185,33 @@ func (s *Session) handleResult(r *core.Result) {
 		g.released(o)
 		g.markDone()
 	}
+}
+
+// registrationID identifies a registration. The zero value stands for an unknown one.
+type registrationID struct {
+	shard  shard.ID
+	number shard.Registration
+}
+
+// registration returns that of the session in the lock's shard.
+func (g *Grant) registration() registrationID {
+	id := g.s.w.shardOf(g.Req.Name)
+	if m := g.s.w.currentState(id); m != nil {
+		if r, ok := m.Lookup(g.s.id); ok {
+			return registrationID{id, r.Registration}
+		}
+	}
+	return registrationID{}
+}
+
+// rejoinedQueue reports whether the registration of a wait has expired. Its next poll then joins the back of the queue
+// under the same seq.
+func (g *Grant) rejoinedQueue() bool {
+	if g.queuedIn.number == 0 {
+		return false
+	}
+	now := g.registration()
+	return now.shard == g.queuedIn.shard && now.number != g.queuedIn.number
 }
 
 // recordWaiting records that the acquire is queued under seq, or for 0 that it may not be queued.
