@@ -251,7 +251,7 @@ func (l *leader) observeProgress() {
 	case applied != h.stuckAt || applied == l.raft.LastIndex:
 		h.stuckFor, h.stuckAt = 0, applied
 	case h.stuckFor >= stuckTicks: // followers stop responding to a leader that is resigning
-	case l.raft.Replaceable(func(p Peer) bool { return l.reportOf(p.Node) < load.Isolated }):
+	case l.raft.Replaceable(func(p Peer) bool { return l.reportOf(p.Node) == load.Unimpaired }):
 		h.stuckFor++
 	default:
 		h.stuckFor = 0

@@ -97,8 +97,10 @@ type simNode struct {
 	draining  bool
 	// diskStalled is the value of Input.DiskStalled.
 	diskStalled bool
-	drained     bool
-	lastMap     *placementv1.Map
+	// strained is the value of Input.Strained.
+	strained bool
+	drained  bool
+	lastMap  *placementv1.Map
 }
 
 type syncBatch struct {
@@ -461,7 +463,7 @@ func (n *simNode) advance() {
 		n.placed = s.placed // persisted before the worker receives it
 		n.in.Placement = n.placement()
 	}
-	n.in.Draining, n.in.DiskStalled = n.draining, n.diskStalled
+	n.in.Draining, n.in.DiskStalled, n.in.Strained = n.draining, n.diskStalled, n.strained
 	// Take up to three steps at the same instant.
 	for range 3 {
 		next := n.out.Next
