@@ -210,6 +210,11 @@ func (c *call) onTimer() {
 		c.start()
 	case s.now < c.lateAt():
 		s.timers.set(&c.timer, c.lateAt())
+	case !s.isOpen() && s.now-c.lateAt() > s.cfg.timerTolerance():
+		// This process has stalled, and may not have read the reply. No lease is at stake yet, and more handshakes
+		// would prolong the stall.
+		c.startedAt = s.now
+		s.timers.set(&c.timer, c.lateAt())
 	default:
 		c.next = c.repeatWindow
 		c.start()

@@ -351,3 +351,16 @@ func TestRepeatedOpenUsesOneSession(t *testing.T) {
 	w.run(2 * ttl)
 	w.requireHeld(l)
 }
+
+// A stalled process does not dial further gateways to open its session.
+func TestStallCausesNoDial(t *testing.T) {
+	for stall, want := range map[time.Duration]int{0: 2, time.Second: 1} {
+		s := New(Config{TTL: ttl, Endpoints: 3, Rand: func() uint64 { return 1 }}, 1)
+		var out Output
+		s.Tick(1, &out)
+		s.Tick(out.Wake+stall, &out)
+		if len(out.Dial) != want {
+			t.Errorf("after a stall of %v: got %d dials, want %d", stall, len(out.Dial), want)
+		}
+	}
+}
