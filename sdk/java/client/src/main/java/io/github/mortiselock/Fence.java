@@ -69,7 +69,8 @@ public final class Fence {
 
     /**
      * Begins a transaction, checks the grant's token, runs the work and commits. It rolls back if any step fails. If
-     * the grant is lost before the commit starts, the connection is aborted.
+     * the grant is lost before the commit starts, the connection is aborted. Only statements on that connection are
+     * fenced. If a framework manages the transaction, call {@link #check(Connection, Grant)} instead.
      *
      * <p>A paused holder must not block the next one on the fence's row. Each statement, and each gap between
      * statements, is therefore limited to the lease that remains at the start, normally at least 60% of the TTL, unless
@@ -79,12 +80,14 @@ public final class Fence {
      * @return the result of the work
      * @throws StaleTokenException if a newer holder has written
      * @throws LockLostException if the grant ended before the commit
+     * @throws IllegalStateException if the source's connection is not in auto-commit mode
      */
     public <T> T transaction(DataSource source, Grant grant, Work<T> work) throws SQLException {
         checkGrant(grant);
-        try (Transaction transaction = new Transaction(source.getConnection());
+        Connection connection = borrow(source);
+        try (Transaction transaction = new Transaction(connection);
                 Grant.Subscription subscription = grant.onLost(cause -> transaction.abort())) {
-            Connection connection = transaction.begin();
+            connection.setAutoCommit(false);
             T result;
             try {
                 check(connection, grant, transaction.timeouts);
@@ -101,6 +104,22 @@ public final class Fence {
         }
     }
 
+    /** Returns a connection without a transaction. JDBC can rule one out only in auto-commit mode. */
+    private static Connection borrow(DataSource source) throws SQLException {
+        Connection connection = source.getConnection();
+        try {
+            if (!connection.getAutoCommit()) {
+                throw new IllegalStateException("the connection is not in auto-commit mode, so a commit could include "
+                        + "another transaction's work; call Fence.check in that transaction instead");
+            }
+            return connection;
+        } catch (SQLException | RuntimeException e) {
+            try (connection) {
+                throw e;
+            }
+        }
+    }
+
     private static void checkLoss(Grant grant, SQLException symptom) {
         try {
             grant.check();
@@ -111,12 +130,14 @@ public final class Fence {
     }
 
     /**
-     * Checks a grant's token in a transaction that the caller or a framework manages. Call it before the protected
-     * write, and roll back on any exception. For PostgreSQL it sets the timeouts of {@link #transaction}. For MySQL it
-     * sets none, because they would outlive the transaction, so a caller that pauses blocks the next holder.
+     * Checks a grant's token in a transaction that the caller or a framework manages, and neither commits nor rolls
+     * back. Call it before the protected write, and roll back on any exception. For PostgreSQL it sets the timeouts of
+     * {@link #transaction}. For MySQL it sets none, because they would outlive the transaction, so a caller that pauses
+     * blocks the next holder.
      *
      * @throws StaleTokenException if a newer holder has written
      * @throws LockLostException if the grant has ended
+     * @throws IllegalStateException if the connection is in auto-commit mode
      */
     public void check(Connection connection, Grant grant) throws SQLException {
         checkGrant(grant);
@@ -194,17 +215,10 @@ public final class Fence {
         private final Connection connection;
         private final ReentrantLock lock = new ReentrantLock();
         private boolean armed = true;
-        private boolean autoCommit;
 
         Transaction(Connection connection) {
             this.connection = connection;
             timeouts = new SqlTimeouts(connection, dialect);
-        }
-
-        Connection begin() throws SQLException {
-            autoCommit = connection.getAutoCommit();
-            connection.setAutoCommit(false);
-            return connection;
         }
 
         /** Unlocks the fence's row, even if the work keeps running. */
@@ -243,7 +257,7 @@ public final class Fence {
                         connection.rollback();
                     }
                     timeouts.restore();
-                    connection.setAutoCommit(autoCommit);
+                    connection.setAutoCommit(true);
                 } catch (SQLException e) {
                     discard(); // a pool must not reuse it
                 }

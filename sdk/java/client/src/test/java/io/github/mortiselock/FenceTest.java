@@ -76,6 +76,22 @@ class FenceTest extends ServerTest {
 
     @ParameterizedTest
     @EnumSource
+    void callersTransactionIsJoinedAndNeverEnded(Dialect dialect) throws Exception {
+        open(dialect, "joined");
+        Grant grant = client.lock("fence/joined");
+        try (Connection connection = source.getConnection()) {
+            connection.setAutoCommit(false);
+            insert(connection);
+            assertThrows(IllegalStateException.class, () -> fence.transaction(lend(connection), grant, this::insert));
+            fence.check(connection, grant);
+            assertEquals("1", query(connection, "SELECT COUNT(*) FROM " + table));
+            connection.rollback();
+        }
+        assertRows(0);
+    }
+
+    @ParameterizedTest
+    @EnumSource
     void lossRollsBackAndUnblocksTheNextHolder(Dialect dialect) throws Exception {
         open(dialect, "loss");
         Grant grant = client.lock("fence/loss");
@@ -99,9 +115,7 @@ class FenceTest extends ServerTest {
                 : "SELECT string_agg((setting::int / 1000.0)::text, ' ') FROM pg_settings "
                         + "WHERE name IN ('idle_in_transaction_session_timeout', 'statement_timeout')";
         try (Connection connection = source.getConnection()) {
-            Connection borrowed = proxy(Connection.class, (proxy, method, args) ->
-                    method.getName().equals("close") ? null : method.invoke(connection, args));
-            DataSource pool = proxy(DataSource.class, (proxy, method, args) -> borrowed);
+            DataSource pool = lend(connection);
             String before = query(connection, read);
             String inside = fence.transaction(pool, client.lock("fence/timeouts"), c -> query(c, read));
             for (String seconds : inside.split(" ")) {
@@ -110,6 +124,13 @@ class FenceTest extends ServerTest {
             assertEquals(before, query(connection, read));
             assertTrue(connection.getAutoCommit());
         }
+    }
+
+    /** Returns a source of one connection, which stays open. */
+    private static DataSource lend(Connection connection) {
+        Connection borrowed = proxy(Connection.class, (proxy, method, args) ->
+                method.getName().equals("close") ? null : method.invoke(connection, args));
+        return proxy(DataSource.class, (proxy, method, args) -> borrowed);
     }
 
     private static <T> T proxy(Class<T> type, InvocationHandler handler) {
