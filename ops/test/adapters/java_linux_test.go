@@ -168,7 +168,7 @@ func TestJava(t *testing.T) {
 
 	out, err := maven(append(env,
 		"TEST_ENDPOINT="+plain.URL(plain.HTTP, ""), "TEST_TLS_ENDPOINT="+secure.URL(secure.HTTP, ""),
-		"TEST_TOKEN="+bearerToken, "TEST_SEC1_KEY_FILE="+sec1Key(t, secure),
+		"TEST_TOKEN="+bearerToken, "TEST_SEC1_KEY_FILE="+sec1Key(t, secure), "MORTISE_BIN="+cluster.Binary,
 		"TEST_JDBC_POSTGRES="+jdbcURL(t, &postgres), "TEST_JDBC_MYSQL=jdbc:mariadb://"+mariadb.Addr(t)+"/test",
 		"TEST_JDBC_SQLITE=jdbc:sqlite:"+filepath.Join(t.TempDir(), "fence.db"),
 	), "test", "--fail-at-end")

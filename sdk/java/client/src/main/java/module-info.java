@@ -4,4 +4,5 @@ module io.github.mortiselock {
     requires transitive java.sql;
 
     exports io.github.mortiselock;
+    exports io.github.mortiselock.testing;
 }

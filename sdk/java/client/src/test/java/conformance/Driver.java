@@ -34,7 +34,8 @@ public final class Driver {
         Map<Long, Driver> acquires = new HashMap<>();
         // A JVM's first TLS request takes seconds of CPU time, and the tests start many JVMs.
         ClientBuilder builder = MortiseClient.builder().fromEnv().requestTimeout(Duration.ofSeconds(20));
-        try (MortiseClient client = builder.name(args[0]).ttl(ttl).build()) {
+        MortiseClient client = builder.name(args[0]).ttl(ttl).build();
+        try {
             new Driver(Json.parse("{}")).emit("started", now(), Map.of());
             for (String line; (line = in.readLine()) != null; ) {
                 Driver acquire = new Driver(Json.parse(line));
@@ -47,6 +48,8 @@ public final class Driver {
                     acquires.remove(acquire.command.number("id")).stop.complete(null);
                 }
             }
+        } finally {
+            client.closeNow();
         }
     }
 

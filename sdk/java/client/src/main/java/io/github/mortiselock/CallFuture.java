@@ -10,6 +10,8 @@ import java.util.concurrent.atomic.AtomicBoolean;
 final class CallFuture<T> extends CompletableFuture<T> {
     private final CallFuture<?> root;
     private final AtomicBoolean decided;
+    /** Set by every cancel of this stage, also by one that is too late. */
+    final AtomicBoolean unwanted = new AtomicBoolean();
     /** Set on the root before the application receives it. */
     volatile Runnable withdraw;
 
@@ -42,6 +44,7 @@ final class CallFuture<T> extends CompletableFuture<T> {
 
     @Override
     public boolean cancel(boolean mayInterruptIfRunning) {
+        unwanted.set(true);
         return finish(preempt(), super.cancel(mayInterruptIfRunning));
     }
 

@@ -1,12 +1,12 @@
 package io.github.mortiselock;
 
 import io.github.mortiselock.http.Engine;
+import io.github.mortiselock.http.Faults;
 import java.lang.System.Logger.Level;
 import java.time.Duration;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.CompletionException;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
@@ -25,6 +25,7 @@ public final class Election implements AutoCloseable {
         /**
          * Runs once per term, which lasts until it returns. The thread is interrupted if the lock is lost, and by
          * {@link #resign} and {@link #close}; the method must then stop its work and return. Exceptions are logged.
+         * After a pause of the process the interrupt is late, so check {@link Grant#isValid} before each step.
          *
          * @param term the hold of the lock, whose token exceeds that of every earlier term
          */
@@ -44,6 +45,7 @@ public final class Election implements AutoCloseable {
     private volatile Grant term;
     private volatile boolean closed;
     private boolean steppingDown;
+    private Grant unreleased; // belongs to the thread
 
     private Election(MortiseClient client, String name, LockOptions options, Leader leader) {
         this.client = client;
@@ -57,51 +59,79 @@ public final class Election implements AutoCloseable {
         Arguments.require(options.mode() == Mode.EXCLUSIVE && options.tier() == Tier.STRICT,
                 "an election's lock must be exclusive and strict", options.mode() + " and " + options.tier());
         Election election = new Election(client, name, options, leader);
+        client.elections.add(election);
         election.thread.start();
         return election;
     }
 
     private void run() {
+        Faults.persist(this::campaign);
+        client.elections.remove(this);
+        stopped.complete(null);
+    }
+
+    private void campaign() {
+        release(); // if a fault has ended the previous call
         try {
             while (!closed) {
-                try {
-                    if (!lead(client.lock(name, options))) {
-                        Thread.sleep(RETRY_MILLIS); // a leader that fails at once must not spin
-                    }
-                } catch (UnavailableException | QuotaException | LockHeldException e) {
-                    Engine.LOG.log(Level.WARNING, "campaigning again for " + name + ": " + e.getMessage());
-                    Thread.sleep(RETRY_MILLIS);
+                if (!runTerm()) {
+                    Thread.sleep(RETRY_MILLIS); // a leader that fails at once must not spin
                 }
             }
         } catch (InterruptedException e) {
             // Outside a term, only close interrupts the thread.
-        } catch (RuntimeException | Error e) {
-            if (!(e instanceof MortiseException known && known.reason().equals("CLIENT_CLOSED"))) {
-                Engine.LOG.log(Level.ERROR, "leaving the election " + name, e);
+        } catch (MortiseException e) {
+            if (!e.reason().equals("CLIENT_CLOSED")) {
+                Faults.log(Level.ERROR, "leaving the election " + name, e);
                 stopped.completeExceptionally(e);
             }
         }
-        stopped.complete(null);
     }
 
-    /** Runs a term, and reports whether the leader was told to step down. */
+    /** Acquires the lock, leads and releases it. It reports whether the next acquire can follow at once. */
+    private boolean runTerm() throws InterruptedException {
+        try {
+            unreleased = client.lock(name, options);
+        } catch (MortiseException e) {
+            if (!mayPass(e)) {
+                throw e;
+            }
+            Faults.log(Level.WARNING, "campaigning again for " + name + ": " + e.getMessage(), null);
+            return false;
+        }
+        boolean told = lead(unreleased);
+        release();
+        return told;
+    }
+
+    private static boolean mayPass(MortiseException e) {
+        boolean noToken = e instanceof DeniedException && e.reason().isEmpty(); // the token's supplier has failed
+        return noToken || e instanceof UnavailableException || e instanceof QuotaException
+                || e instanceof LockHeldException;
+    }
+
+    private void release() {
+        if (unreleased != null) {
+            setTerm(null);
+            unreleased.releaseAsync().exceptionally(lost -> false).join();
+            unreleased = null;
+        }
+    }
+
+    /** Runs the leader, and reports whether it was told to step down. */
     private boolean lead(Grant grant) {
         setTerm(grant);
-        boolean told;
         try (Grant.Subscription subscription = grant.onLost(cause -> stepDown(grant))) {
-            if (!closed) {
-                Engine.LOG.log(Level.INFO, "leading " + name + " with token " + grant.token());
+            Faults.log(Level.INFO, "leading " + name + " with token " + grant.token(), null);
+            if (!closed && grant.isValid()) {
                 leader.lead(grant);
             }
         } catch (InterruptedException | LockLostException e) {
-            Engine.LOG.log(Level.DEBUG, "the leader of " + name + " stepped down", e);
-        } catch (Exception e) {
-            Engine.LOG.log(Level.WARNING, "the leader of " + name + " failed", e);
-        } finally {
-            told = setTerm(null);
-            grant.releaseAsync().exceptionally(lost -> false).join();
+            Faults.log(Level.DEBUG, "the leader of " + name + " stepped down", e);
+        } catch (Throwable e) {
+            Faults.log(Level.WARNING, "the leader of " + name + " failed", e);
         }
-        return told || closed;
+        return setTerm(null) || closed;
     }
 
     private boolean setTerm(Grant grant) {
@@ -130,7 +160,7 @@ public final class Election implements AutoCloseable {
         }
         CompletableFuture.delayedExecutor(STEP_DOWN_GRACE.toSeconds(), TimeUnit.SECONDS).execute(() -> {
             if (term == grant) {
-                Engine.LOG.log(Level.ERROR, "the leader of " + name + " is still running after its interrupt");
+                Faults.log(Level.ERROR, "the leader of " + name + " is still running after its interrupt", null);
             }
         });
     }
@@ -159,7 +189,7 @@ public final class Election implements AutoCloseable {
         try {
             stopped.get();
         } catch (ExecutionException e) {
-            throw e.getCause() instanceof MortiseException known ? known : new CompletionException(e.getCause());
+            throw (MortiseException) e.getCause();
         }
     }
 
@@ -169,6 +199,19 @@ public final class Election implements AutoCloseable {
      */
     @Override
     public void close() {
+        leave();
+        try {
+            if (Thread.currentThread() != thread) {
+                stopped.get(STEP_DOWN_GRACE.toSeconds(), TimeUnit.SECONDS);
+            }
+        } catch (InterruptedException e) {
+            Thread.currentThread().interrupt();
+        } catch (ExecutionException | TimeoutException e) {
+            // Both are logged where they occur.
+        }
+    }
+
+    void leave() {
         lock.lock();
         try {
             if (!closed) {
@@ -180,15 +223,6 @@ public final class Election implements AutoCloseable {
             }
         } finally {
             lock.unlock();
-        }
-        try {
-            if (Thread.currentThread() != thread) {
-                stopped.get(STEP_DOWN_GRACE.toSeconds(), TimeUnit.SECONDS);
-            }
-        } catch (InterruptedException e) {
-            Thread.currentThread().interrupt();
-        } catch (ExecutionException | TimeoutException e) {
-            // Both are logged where they occur.
         }
     }
 }

@@ -1,6 +1,6 @@
 package io.github.mortiselock;
 
-import io.github.mortiselock.http.Engine;
+import io.github.mortiselock.http.Faults;
 import java.lang.System.Logger.Level;
 import java.nio.charset.StandardCharsets;
 import java.sql.Connection;
@@ -243,7 +243,7 @@ public final class Fence {
             try {
                 connection.abort(Runnable::run);
             } catch (SQLException e) {
-                Engine.LOG.log(Level.DEBUG, "cannot abort a fenced transaction", e);
+                Faults.log(Level.DEBUG, "cannot abort a fenced transaction", e);
             }
         }
 
@@ -262,7 +262,7 @@ public final class Fence {
                     discard(); // a pool must not reuse it
                 }
             } catch (SQLException e) {
-                Engine.LOG.log(Level.DEBUG, "cannot close the connection of a fenced transaction", e);
+                Faults.log(Level.DEBUG, "cannot close the connection of a fenced transaction", e);
             }
         }
     }

@@ -2,17 +2,20 @@ package io.github.mortiselock;
 
 import io.github.mortiselock.core.Hold;
 import io.github.mortiselock.http.Engine;
+import io.github.mortiselock.http.Faults;
+import java.lang.ref.Reference;
 import java.time.Duration;
 import java.util.Objects;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Consumer;
 
 /**
  * One period of holding a lock. The client renews it until it is released or lost. It is thread-safe, and belongs to no
- * thread.
+ * thread. A warning is logged if the garbage collector finds a grant that was never released.
  *
  * <p>If no renewal succeeds in time, the grant ends before the service can grant the lock again. A forced release or a
  * revocation takes effect first, and the client learns of it within a third of the TTL. A process can also pause
@@ -31,11 +34,14 @@ public final class Grant implements AutoCloseable {
     private final Engine engine;
     private final Hold hold;
     private final LockOptions options;
+    private final AtomicBoolean unwanted; // the application has tried to cancel or release the grant
 
-    Grant(Engine engine, Hold hold, LockOptions options) {
+    Grant(Engine engine, Hold hold, LockOptions options, AtomicBoolean unwanted) {
         this.engine = engine;
         this.hold = hold;
         this.options = options;
+        this.unwanted = unwanted;
+        engine.whenUnreachable(this, () -> hold.onUnreachable(unwanted.get()));
     }
 
     /** Returns the lock's name. */
@@ -90,7 +96,7 @@ public final class Grant implements AutoCloseable {
             @Override
             public void ended(LockLostException cause) {
                 if (cause.lossReason() != LossReason.RELEASED) {
-                    listener.accept(cause);
+                    Faults.isolate(() -> listener.accept(cause));
                 }
             }
         });
@@ -105,7 +111,7 @@ public final class Grant implements AutoCloseable {
         return listen(new Hold.Listener() {
             @Override
             public void suspect() {
-                listener.run();
+                Faults.isolate(listener);
             }
         });
     }
@@ -147,8 +153,10 @@ public final class Grant implements AutoCloseable {
      *     future fails with a {@link LockLostException} if the lock was lost earlier.
      */
     public CompletableFuture<Boolean> releaseAsync() {
+        unwanted.set(true); // the next steps fail if the heap is full
         CompletableFuture<Boolean> result = new CompletableFuture<>();
         engine.run(core -> hold.release(result::complete, result::completeExceptionally));
+        Reference.reachabilityFence(this); // or the release of unreachable grants could come first
         return result;
     }
 

@@ -91,7 +91,7 @@ public final class LockOptions {
 
     /**
      * Keeps the lock unavailable for up to a minute after the grant is lost, so that writes in flight can drain from a
-     * resource that cannot check fencing tokens. Closing the client can skip the delay.
+     * resource that cannot check fencing tokens. {@link MortiseClient#closeNow} can skip the delay.
      */
     public LockOptions withLockDelay(Duration lockDelay) {
         return with("lock_delay_ms", Arguments.millis("lockDelay", lockDelay));

@@ -14,7 +14,9 @@ public enum LossReason {
     REVOKED,
     /** The {@linkplain LockOptions#withMaxHold maximum hold} was reached. */
     MAX_HOLD,
-    /** The client was closed. */
+    /** An error, such as running out of memory, interrupted an update of the client's state. The client recovers. */
+    FAULT,
+    /** {@link MortiseClient#closeNow} was called. */
     CLOSED,
     /** The application released the grant. */
     RELEASED

@@ -9,8 +9,12 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Locale;
 import java.util.Map;
+import java.util.Objects;
 import java.util.Optional;
+import java.util.Set;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionStage;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ExecutionException;
 import java.util.function.BiFunction;
 import java.util.function.Function;
@@ -25,6 +29,7 @@ import java.util.function.Function;
 public final class MortiseClient implements AutoCloseable {
     private static final long WATCH_WAIT_MILLIS = 10_000;
 
+    final Set<Election> elections = ConcurrentHashMap.newKeySet();
     private final Engine engine;
 
     MortiseClient(Engine engine) {
@@ -76,8 +81,9 @@ public final class MortiseClient implements AutoCloseable {
      * Is like {@link #lock(String, LockOptions)}, but does not block.
      *
      * <p>Cancelling or completing the future, or a stage derived from it, withdraws an acquire that is still waiting.
-     * If {@code cancel} returns false, the grant may have arrived and must be released. A stage that is cancelled just
-     * as the grant arrives can skip its action, so prefer {@link LockOptions#withTimeout} to {@code orTimeout} on one.
+     * A timeout or a cancellation can coincide with the grant, and the caller then drops a lock that is held. After a
+     * {@code cancel} of this future, such a grant is released once the garbage collector finds it; any other is only
+     * logged. To avoid that, use {@link #withLockAsync} or {@link LockOptions#withTimeout}.
      */
     public CompletableFuture<Grant> lockAsync(String name, LockOptions options) {
         return acquire(name, options, Core.FOREVER);
@@ -85,8 +91,45 @@ public final class MortiseClient implements AutoCloseable {
 
     private CallFuture<Grant> acquire(String name, LockOptions options, long defaultTimeout) {
         Request request = options.request(name, defaultTimeout);
-        return start((core, future) ->
-                core.acquire(request, hold -> future.deliver(new Grant(engine, hold, options)), future::fail));
+        return start((core, future) -> core.acquire(
+                request, hold -> future.deliver(new Grant(engine, hold, options, future.unwanted)), future::fail));
+    }
+
+    /** Runs work under an exclusive lock, as {@link #withLockAsync(String, LockOptions, Function)} does. */
+    public <T> CompletableFuture<T> withLockAsync(String name, Function<Grant, ? extends CompletionStage<T>> work) {
+        return withLockAsync(name, LockOptions.exclusive(), work);
+    }
+
+    /**
+     * Acquires a lock, starts the work, and releases the lock when the work's stage completes. It does not block.
+     *
+     * <p>Cancelling or completing the returned future withdraws an acquire that is still waiting. Work that has started
+     * keeps the lock, and its stage is not cancelled, because that would not stop it.
+     *
+     * @return the work's result, after the release. If the work succeeds but the lock was lost, the future fails with a
+     *     {@link LockLostException}.
+     */
+    public <T> CompletableFuture<T> withLockAsync(
+            String name, LockOptions options, Function<Grant, ? extends CompletionStage<T>> work) {
+        Objects.requireNonNull(work, "work");
+        CallFuture<Grant> acquired = acquire(name, options, Core.FOREVER);
+        CallFuture<T> result = new CallFuture<>();
+        result.withdraw = () -> acquired.cancel(false);
+        acquired.thenCompose(grant -> runAndRelease(grant, work)).whenComplete((value, error) -> {
+            if (error == null) {
+                result.deliver(value);
+            } else {
+                result.fail(Objects.requireNonNullElse(error.getCause(), error)); // unwraps a CompletionException
+            }
+        });
+        return result;
+    }
+
+    private static <T> CompletionStage<T> runAndRelease(
+            Grant grant, Function<Grant, ? extends CompletionStage<T>> work) {
+        CompletableFuture<T> done = CompletableFuture.completedFuture(grant).thenCompose(work);
+        CompletableFuture<Boolean> released = done.handle((value, error) -> grant).thenCompose(Grant::releaseAsync);
+        return done.thenCombine(released, (value, confirmed) -> value);
     }
 
     /** Joins an election without a value, as {@link #campaign(String, LockOptions, Election.Leader)} does. */
@@ -177,7 +220,7 @@ public final class MortiseClient implements AutoCloseable {
 
     private <T> CallFuture<T> start(BiFunction<Core, CallFuture<T>, Core.Operation> call) {
         CallFuture<T> future = new CallFuture<>();
-        Core.Operation operation = engine.get(core -> call.apply(core, future));
+        Core.Operation operation = engine.start(core -> call.apply(core, future));
         future.withdraw = () -> engine.run(core -> operation.withdraw());
         return future;
     }
@@ -200,11 +243,24 @@ public final class MortiseClient implements AutoCloseable {
     }
 
     /**
-     * Ends all grants, waits and elections, and frees their locks, so stop the work that depends on them first. Locks
-     * that cannot be released within the request timeout expire instead, as do those of a client that is never closed.
+     * Fails all waits and later calls, and {@linkplain Election#close closes} all elections. It never frees a lock that
+     * may be in use: grants stay valid, and are renewed until they are released or the process exits. Releases in
+     * progress are awaited for up to the request timeout.
      */
     @Override
     public void close() {
-        engine.close();
+        engine.run(Core::rejectOperations);
+        List<Election> open = List.copyOf(elections);
+        open.forEach(Election::leave);
+        open.forEach(Election::close);
+        engine.close(Core::close);
+    }
+
+    /**
+     * Closes the client, ends all grants and frees their locks, so stop the work that depends on them first. Locks that
+     * cannot be released within the request timeout expire instead.
+     */
+    public void closeNow() {
+        engine.close(Core::closeNow);
     }
 }

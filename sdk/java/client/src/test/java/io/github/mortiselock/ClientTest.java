@@ -69,7 +69,7 @@ class ClientTest extends ServerTest {
         assertFalse(next.isDone());
         grant.close();
         assertEquals(Tier.FAST, next.get().tier());
-        rival.close();
+        rival.closeNow();
         assertTrue(client.describe("fast", Tier.FAST).holders().isEmpty());
     }
 

@@ -32,8 +32,8 @@ abstract class ServerTest {
     @AfterEach
     void disconnect() {
         if (client != null) {
-            client.close();
-            rival.close();
+            client.closeNow();
+            rival.closeNow();
         }
     }
 

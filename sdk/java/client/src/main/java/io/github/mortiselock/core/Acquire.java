@@ -114,8 +114,8 @@ final class Acquire implements Core.Operation {
             Hold created = new Hold(lease, request, seq, result.body().number("token"), deadline);
             hold = created;
             lease = null;
-            core.operations.remove(this);
             loop.notify(() -> granted.accept(created));
+            core.operations.remove(this);
         } else if (loop.now < staleUntil) {
             send();
         } else {
@@ -157,8 +157,8 @@ final class Acquire implements Core.Operation {
     @Override
     public void fail(MortiseException error) {
         if (core.operations.contains(this)) {
-            withdraw();
             loop.notify(() -> failed.accept(error));
+            withdraw();
         }
     }
 

@@ -1,5 +1,6 @@
 package io.github.mortiselock.core;
 
+import io.github.mortiselock.LossReason;
 import io.github.mortiselock.MortiseException;
 import io.github.mortiselock.UnavailableException;
 import java.lang.System.Logger.Level;
@@ -35,12 +36,15 @@ public final class Core {
     final Set<Lease> leases = new LinkedHashSet<>();
     final Set<Operation> operations = new LinkedHashSet<>();
     final Set<Acquire> sessionWaiters = new LinkedHashSet<>();
+    /** For each release whose caller waits, the task that reports it as unconfirmed. */
+    final Set<Runnable> releases = new LinkedHashSet<>();
 
     private Session session; // for new acquires
     private Transport.Call opening;
     private MortiseException openFailure;
     private boolean openDelayed; // an overloaded gateway's retry delay is running
     private boolean closed;
+    private long settleBy;
 
     public Core(Config config, RandomGenerator random) {
         this.config = config;
@@ -96,8 +100,8 @@ public final class Core {
                 if (result.error() != null) {
                     fail(result.error());
                 } else {
-                    withdraw();
                     loop.notify(() -> done.accept(result.body()));
+                    withdraw();
                 }
             });
 
@@ -110,8 +114,8 @@ public final class Core {
             @Override
             public void fail(MortiseException error) {
                 if (operations.contains(this)) {
-                    withdraw();
                     loop.notify(() -> failed.accept(error));
+                    withdraw();
                 }
             }
         };
@@ -177,25 +181,63 @@ public final class Core {
 
     /** Returns the error for an acquire that got no session in time. */
     MortiseException openFailure() {
-        return openFailure != null ? openFailure : new UnavailableException("OpenSession timed out");
+        return openFailure != null ? openFailure : opening.failure();
     }
 
-    /** Ends all operations and holds, and starts freeing their locks. That takes at most the request timeout. */
-    public void close() {
-        if (closed) {
-            return;
-        }
+    /** Fails all current and later operations. */
+    public void rejectOperations() {
         closed = true;
         List.copyOf(operations).forEach(operation -> operation.fail(closedError()));
-        List.copyOf(leases).forEach(Lease::close);
         if (opening != null) {
             opening.cancel();
         }
-        loop.new Timer(() -> transport.failAll(closedError())).set(transport.soon(FOREVER));
     }
 
-    /** Reports whether the core is closed and has no calls left. */
+    /** Rejects operations, and closes each session once its holds have ended. */
+    public void close() {
+        rejectOperations();
+        List.copyOf(leases).forEach(Lease::retire);
+        settleBy = transport.soon(FOREVER);
+        int held = leases.stream().mapToInt(lease -> lease.holds.size()).sum();
+        if (held > 0) {
+            loop.log(Level.WARNING, "the client is closed, but renews its locks until their release: " + held);
+        }
+    }
+
+    /** Is like {@link #close}, but ends all holds and starts freeing their locks. */
+    public void closeNow() {
+        rejectOperations();
+        List.copyOf(leases).forEach(Lease::close);
+        close();
+    }
+
+    /** Reports whether the calls that followed a close have ended, or have had the request timeout. */
+    public boolean settled() {
+        return transport.idle() || loop.now >= settleBy;
+    }
+
+    /** Reports whether the core is closed and has nothing left to do. */
     public boolean finished() {
-        return closed && transport.idle();
+        return closed && leases.isEmpty() && transport.idle();
+    }
+
+    /**
+     * Discards all sessions, holds and calls after an input has thrown, which can leave them in any state. The locks
+     * expire rather than being released, so that their holders have time to stop. It may itself throw and be repeated.
+     *
+     * <p>No caller is left waiting, because each notification is queued before its subject is forgotten.
+     */
+    public void reset() {
+        loop.stopTimers();
+        transport.reset();
+        List.copyOf(leases).forEach(lease -> lease.stop(LossReason.FAULT));
+        MortiseException error = new UnavailableException("a fault in this process has interrupted the client");
+        List.copyOf(operations).forEach(operation -> operation.fail(error));
+        releases.forEach(loop::notify);
+        releases.clear();
+        sessionWaiters.clear();
+        session = null;
+        opening = null;
+        openDelayed = false;
     }
 }

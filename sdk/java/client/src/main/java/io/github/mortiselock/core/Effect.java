@@ -17,7 +17,7 @@ public sealed interface Effect {
     /** Look the addresses of an endpoint up, and report the routes if they have changed. */
     record LookUp(URI endpoint) implements Effect {}
 
-    /** Run application code, which may block. */
+    /** Run a task, which may block in application code. It can be repeated if it throws. */
     record Notify(Runnable task) implements Effect {}
 
     /** Log a message. */

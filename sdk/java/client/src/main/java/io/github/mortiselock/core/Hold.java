@@ -71,7 +71,7 @@ public final class Hold {
     /** Adds a listener, which also learns of the current state. */
     public void listen(Listener listener) {
         if (ended != null) {
-            notifyEnded(listener);
+            notifyEnded(listener, ended);
         } else if (listeners.add(listener) && suspect) {
             loop.notify(listener::suspect);
         }
@@ -98,9 +98,30 @@ public final class Hold {
             LockLostException cause = cause();
             loop.notify(() -> lost.accept(cause));
         } else {
+            Runnable unconfirmed = () -> done.accept(false);
+            lease.core.releases.add(unconfirmed);
             end(LossReason.RELEASED); // H10
-            lease.release(this, error -> loop.notify(
-                    error instanceof LockLostException e ? () -> lost.accept(e) : () -> done.accept(error == null)));
+            lease.release(this, error -> {
+                if (error instanceof LockLostException loss) {
+                    loop.notify(() -> lost.accept(loss));
+                } else {
+                    loop.notify(() -> done.accept(error == null));
+                }
+                lease.core.releases.remove(unconfirmed);
+            });
+        }
+    }
+
+    /**
+     * Reports that the application can no longer reach the grant. Its work may still rely on the lock, so the hold ends
+     * only if the application has tried to end it.
+     */
+    public void onUnreachable(boolean unwanted) {
+        if (ended == null && unwanted) {
+            loop.log(Level.INFO, "releasing the abandoned grant of " + name());
+            release(confirmed -> {}, lost -> {});
+        } else if (ended == null) {
+            loop.log(Level.WARNING, "the grant of " + name() + " was dropped without a release, and stays held");
         }
     }
 
@@ -140,19 +161,21 @@ public final class Hold {
         detail = failure == null ? "" : " (last renewal: " + failure.getMessage() + ")";
         end(failure instanceof DeniedException ? LossReason.DENIED : reason); // H14
         loop.log(reason == LossReason.CLOSED ? Level.DEBUG : Level.WARNING, message(ended));
-        lease.discard(request, seq, token, request.lockDelay());
+        if (reason != LossReason.FAULT) {
+            lease.discard(request, seq, token, request.lockDelay());
+        }
     }
 
     private void end(LossReason reason) {
+        listeners.forEach(listener -> notifyEnded(listener, reason));
         ended = reason;
         timer.stop();
         lease.holds.remove(this);
-        listeners.forEach(this::notifyEnded);
         listeners.clear();
     }
 
-    private void notifyEnded(Listener listener) {
-        LockLostException cause = cause();
+    private void notifyEnded(Listener listener, LossReason reason) {
+        LockLostException cause = error(reason);
         loop.notify(() -> listener.ended(cause));
     }
 

@@ -77,7 +77,8 @@ abstract sealed class Lease permits Session, FastLease {
     final void warn() {
         if (!warned) {
             warned = true;
-            loop.log(Level.WARNING, "renewals are late: " + (failure == null ? "no response" : failure.getMessage()));
+            String cause = failure == null ? "no response from " + transport.preferred : failure.getMessage();
+            loop.log(Level.WARNING, "renewals are late: " + cause);
         }
     }
 
@@ -100,7 +101,7 @@ abstract sealed class Lease permits Session, FastLease {
         List<Route> alternatives = List.of();
         inFlight.removeIf(attempt -> !attempt.pending());
         if (unconfirmed()) {
-            inFlight.stream().filter(attempt -> attempt.sent >= attempted).forEach(Transport.Attempt::reportLate);
+            inFlight.stream().filter(attempt -> attempt.sent >= attempted).forEach(Transport.Attempt::suspectRoute);
             alternatives = transport.alternatives(cursor);
         }
         attempted = loop.now;
@@ -180,9 +181,12 @@ abstract sealed class Lease permits Session, FastLease {
         stopped = true;
         timer.stop();
         inFlight.forEach(Transport.Attempt::abort);
-        core.leases.remove(this);
         List.copyOf(holds).forEach(hold -> hold.lose(reason));
+        core.leases.remove(this);
     }
+
+    /** Arranges that the lease stops once its holds have ended. */
+    void retire() {}
 
     /** Adds an acquire, and returns its seq, which is 0 in the fast tier. */
     long admit(String name) {

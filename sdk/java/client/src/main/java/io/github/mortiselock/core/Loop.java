@@ -1,7 +1,7 @@
 package io.github.mortiselock.core;
 
 import java.lang.System.Logger.Level;
-import java.util.ArrayDeque;
+import java.util.LinkedList;
 import java.util.Queue;
 import java.util.TreeSet;
 import java.util.random.RandomGenerator;
@@ -12,7 +12,7 @@ final class Loop {
     static final long SECOND = 1000 * MILLISECOND;
 
     final RandomGenerator random;
-    final Queue<Effect> effects = new ArrayDeque<>();
+    final Queue<Effect> effects = new LinkedList<>(); // an ArrayDeque that fails to grow loses its elements
     long now;
     private final TreeSet<Timer> timers = new TreeSet<>();
     private long lastId;
@@ -34,6 +34,10 @@ final class Loop {
 
     long nextTimer() {
         return timers.isEmpty() ? Long.MAX_VALUE : timers.first().at;
+    }
+
+    void stopTimers() {
+        timers.clear();
     }
 
     void notify(Runnable task) {

@@ -65,7 +65,7 @@ final class Session extends Lease {
     private final Set<Entry> affected = new LinkedHashSet<>(); // the holds that must be renewed by name (H6)
     private long checksumBelow;
     private long nextChecksumBelow;
-    private final Orphans orphans = new Orphans(this);
+    private final Cancels cancels = new Cancels(this);
     private final Map<String, Queue<Cleanup>> releases = new HashMap<>(); // by tag; only the first is in flight
 
     Session(Core core, long ttl, Result opened) {
@@ -137,9 +137,21 @@ final class Session extends Lease {
         return !stopped && !(unconfirmedTags.isEmpty() && affected.isEmpty());
     }
 
+    private boolean inUse() {
+        return entries.values().stream().anyMatch(entry -> entry.state != State.DISCARDED);
+    }
+
+    @Override
+    void retire() {
+        retired = true;
+        if (!inUse()) {
+            close();
+        }
+    }
+
     @Override
     void prepareRegular() {
-        if (entries.values().stream().anyMatch(entry -> entry.state != State.DISCARDED)) {
+        if (inUse()) {
             used = loop.now;
         } else if (retired || loop.now - used > ttl) {
             close();
@@ -209,7 +221,7 @@ final class Session extends Lease {
             for (Json orphan : result.body().list("orphans")) {
                 long seq = orphan.number("seq");
                 if (!knownSeqs.contains(seq) && !(firstNewSeq <= seq && seq < nextSeq)) {
-                    orphans.add(orphan.string("name"), seq);
+                    cancels.addOrphan(orphan.string("name"), seq);
                 }
             }
         });
@@ -323,7 +335,24 @@ final class Session extends Lease {
 
     @Override
     void discard(Request request, long seq, long token, long delay) {
-        cleanUp(withdraw(seq), token, delay);
+        if (stopped) {
+            return;
+        }
+        Entry entry = withdraw(seq);
+        if (token != 0) {
+            cleanUp(entry, token, delay);
+        } else {
+            entry.state = State.DISCARDED;
+            cancels.addAbandoned(entry.name, seq);
+        }
+    }
+
+    /** Reports whether repeating a Release or Cancel in the background would be useless after a result. */
+    boolean endsCleanup(Result result) {
+        return retireIfOver(result)
+                || result.error() == null
+                || result.error() instanceof InvalidRequestException
+                || result.failedWith("TOKEN_NOT_CURRENT", "ACCESS_DENIED");
     }
 
     private void cleanUp(Entry entry, long token, long delay) {
@@ -332,7 +361,7 @@ final class Session extends Lease {
         }
     }
 
-    /** Repeats a Release or Cancel until it succeeds or the session stops. */
+    /** Repeats a Release until it succeeds or the session stops. */
     private final class Cleanup {
         private final Entry entry;
         private final long token;
@@ -350,20 +379,14 @@ final class Session extends Lease {
         /** All holds can be lost at once. Releases must not add to an overload, nor wait for another shard (H9). */
         private void start() {
             entry.state = State.DISCARDED;
-            if (token != 0) {
-                Queue<Cleanup> queue = releases.computeIfAbsent(tag, key -> new ArrayDeque<>());
-                queue.add(this);
-                if (queue.size() > 1) {
-                    return;
-                }
+            Queue<Cleanup> queue = releases.computeIfAbsent(tag, key -> new ArrayDeque<>());
+            queue.add(this);
+            if (queue.size() == 1) {
+                send();
             }
-            send();
         }
 
         private void startNext() {
-            if (token == 0) {
-                return;
-            }
             Queue<Cleanup> queue = releases.get(tag);
             queue.remove();
             if (queue.isEmpty()) {
@@ -375,10 +398,7 @@ final class Session extends Lease {
 
         private void send() {
             call = end(entry.name, entry.seq, token, loop.now + ttl, result -> {
-                if (retireIfOver(result)
-                        || result.error() == null
-                        || result.error() instanceof InvalidRequestException
-                        || result.failedWith("TOKEN_NOT_CURRENT", "ACCESS_DENIED")) {
+                if (endsCleanup(result)) {
                     forget(entry.seq);
                 } else {
                     timer.set(loop.now + ttl / 10);
@@ -398,7 +418,7 @@ final class Session extends Lease {
     @Override
     void stop(LossReason reason) {
         super.stop(reason);
-        orphans.stop();
+        cancels.stop();
         entries.values().stream().filter(entry -> entry.cleanup != null).forEach(entry -> entry.cleanup.stop());
     }
 

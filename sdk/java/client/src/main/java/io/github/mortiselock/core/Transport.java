@@ -14,10 +14,12 @@ import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Collections;
 import java.util.HashMap;
+import java.util.LinkedHashMap;
 import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import java.util.StringJoiner;
 import java.util.function.Consumer;
 import java.util.function.Supplier;
 
@@ -40,13 +42,13 @@ final class Transport {
     private static final int RETRY_STEPS = 4; // within which a late renewal reaches every gateway
 
     final long requestTimeout;
+    final long firstLateAfter;
     List<Route> routes;
     Route preferred;
     /** Whether a gateway has ever responded. */
     boolean connected;
 
     private final Loop loop;
-    private final long firstLateAfter;
     private final long maxBackoff;
     private final long recentPeriod;
     private final Map<Long, Attempt> attempts = new HashMap<>();
@@ -116,7 +118,7 @@ final class Transport {
             return;
         }
         heard.put(attempt.route, loop.now);
-        MortiseException error = status == 200 ? null : rejection(status, body.object("error"));
+        MortiseException error = status == 200 ? null : rejection(attempt.route, status, body.object("error"));
         clusterId = clusterId.isEmpty() ? cluster : clusterId; // H13
         if (!cluster.isEmpty() && cluster.equals(clusterId)) {
             connected = true;
@@ -130,17 +132,17 @@ final class Transport {
     void onFailure(long id, MortiseException error) {
         Attempt attempt = attempts.get(id);
         if (attempt != null) {
-            lookUp(attempt.route.endpoint());
+            attempt.suspectRoute();
             attempt.finish(Result.failure(error));
         }
     }
 
-    private static MortiseException rejection(int status, Json error) {
+    private static MortiseException rejection(Route route, int status, Json error) {
         String message = error.string("message");
         String reason = error.string("reason");
         Duration retryAfter = Duration.ofMillis(Math.min(error.number("retry_after_ms"), 86_400_000));
         if (error.string("code").isEmpty()) {
-            return new UnavailableException("a response with status " + status + " is not from a gateway");
+            return new UnavailableException(route + " is not a gateway's HTTP port: status " + status);
         } else if (status == 401 || status == 403) {
             return new DeniedException(message, reason);
         } else if (status == 429) {
@@ -216,10 +218,11 @@ final class Transport {
             return attempts.containsKey(id);
         }
 
-        /** Reacts to a response that is overdue. */
-        void reportLate() {
+        /** Reacts to a response that is overdue or will not come. */
+        void suspectRoute() {
             lookUp(route.endpoint());
-            // A silent route may lead to a load balancer, which gives a new connection another gateway.
+            // A silent route may lead to a load balancer, which gives a new connection another gateway. The HTTP client
+            // may also have stopped, as it does for good after an OutOfMemoryError.
             if (heard.getOrDefault(route, 0L) < sent) {
                 loop.effects.add(new Effect.Reconnect(route));
             }
@@ -253,7 +256,8 @@ final class Transport {
         private Route route;
         private int sends;
         private long backoff = 20 * MILLISECOND;
-        private MortiseException failure;
+        private MortiseException failure; // the latest
+        private final Map<Route, String> failures = new LinkedHashMap<>(); // null for a route that has not failed
 
         private Call(String method, Supplier<Map<String, Object>> body, long until, Consumer<Result> done) {
             this.method = method;
@@ -269,11 +273,26 @@ final class Transport {
             inFlight.forEach(Attempt::abort);
         }
 
+        /** Returns the error for running out of time now, which has the outcome at each route that was tried. */
+        MortiseException failure() {
+            if (failure instanceof QuotaException || failure != null && failures.size() == 1) {
+                return failure;
+            }
+            StringJoiner message = new StringJoiner("; ").setEmptyValue(method + " timed out");
+            failures.forEach((via, text) -> message.add(text != null ? text : method + " at " + via + " timed out"));
+            if (failure == null) {
+                return new UnavailableException(message.toString());
+            }
+            MortiseException all = new UnavailableException(message.toString(), failure.reason(), failure.retryAfter());
+            all.initCause(failure);
+            return all;
+        }
+
         private void send() {
             Map<String, Object> fields;
             try {
                 if (loop.now >= until) {
-                    throw failure != null ? failure : new UnavailableException(method + " timed out");
+                    throw failure();
                 }
                 fields = body.get();
             } catch (MortiseException e) {
@@ -281,11 +300,12 @@ final class Transport {
                 return;
             }
             if (latest != null) {
-                latest.reportLate();
+                latest.suspectRoute();
             }
             route = sends == 0 ? preferred : after(route);
             int number = ++sends;
             Route via = route;
+            failures.putIfAbsent(via, null);
             long wait = (Long) fields.getOrDefault("wait_ms", 0L) * MILLISECOND;
             latest = attempt(via, method, fields, wait + ATTEMPT_TIMEOUT, result -> {
                 if (result.error() == null) {
@@ -309,6 +329,7 @@ final class Transport {
                 return;
             }
             failure = error;
+            failures.put(via, error.getMessage());
             if (number == sends) {
                 loop.log(Level.DEBUG, "retrying " + method + ": " + error.getMessage());
                 long at = loop.now + error.retryAfter().toNanos() + backoff / 2 + loop.random.nextLong(backoff / 2);
@@ -324,8 +345,10 @@ final class Transport {
         }
     }
 
-    /** Fails all calls. */
-    void failAll(MortiseException error) {
-        List.copyOf(calls).forEach(call -> call.finish(Result.failure(error)));
+    /** Forgets all calls and attempts, without their callbacks. */
+    void reset() {
+        attempts.keySet().forEach(id -> loop.effects.add(new Effect.Abort(id)));
+        attempts.clear();
+        calls.clear();
     }
 }

@@ -32,10 +32,10 @@ final class Clock {
         } while (after - before > MILLISECOND);
         long jump = wall - after - wallOffset;
         if (Math.abs(jump) > MIN_JUMP) {
-            wallOffset += jump;
             long uptime = uptimeAtOrigin < 0 ? -1 : uptime();
             long total = uptime < 0 ? suspended + jump : uptime - uptimeAtOrigin - (System.nanoTime() - origin);
             suspended = Math.max(suspended, total);
+            wallOffset += jump; // last, so that the next call sees the jump if this one throws
         }
         return after - origin + suspended;
     }

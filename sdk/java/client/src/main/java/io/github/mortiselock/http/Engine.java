@@ -2,8 +2,12 @@ package io.github.mortiselock.http;
 
 import io.github.mortiselock.core.Core;
 import io.github.mortiselock.core.Effect;
-import java.lang.System.Logger.Level;
+import java.lang.ref.Reference;
+import java.lang.ref.ReferenceQueue;
+import java.lang.ref.WeakReference;
 import java.security.SecureRandom;
+import java.util.Map;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Executor;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.SynchronousQueue;
@@ -20,17 +24,17 @@ import java.util.function.Supplier;
  *
  * <p>Nothing blocks under that lock: network calls, logging and application code run on a pool of threads, so that none
  * of them can delay the signal of a loss (H3). The lock is not a monitor, which would pin virtual threads.
+ *
+ * <p>A full heap normally fails a step before it starts, and timers repeat what was missed. If a step throws after it
+ * has started, the next one resets the core.
  */
 public final class Engine {
-    /** The logger of the SDK. */
-    public static final System.Logger LOG = System.getLogger("io.github.mortiselock");
-
     /** Timers stop during suspend, so the timer thread reads the clock at least this often. */
     private static final long MAX_SLEEP = TimeUnit.MILLISECONDS.toNanos(100);
 
     private final ReentrantLock lock = new ReentrantLock();
     private final Condition timerChanged = lock.newCondition();
-    private final Condition finished = lock.newCondition();
+    private final Condition settled = lock.newCondition();
     private final Clock clock = new Clock();
     private final Executor pool = new ThreadPoolExecutor(
             0, Integer.MAX_VALUE, 5, TimeUnit.SECONDS, new SynchronousQueue<>(), task -> thread("mortise-io", task));
@@ -41,10 +45,14 @@ public final class Engine {
     private final Executor logger = new ThreadPoolExecutor(
             0, 1, 5, TimeUnit.SECONDS, new LinkedBlockingQueue<>(), task -> thread("mortise-log", task));
 
+    private final ReferenceQueue<Object> unreachable = new ReferenceQueue<>();
+    private final Map<Reference<?>, Runnable> unreachableInputs = new ConcurrentHashMap<>();
+
     private final Core core;
     private final Network network;
     private long wakeAt = Long.MAX_VALUE; // of the timer thread
     private boolean timerRunning;
+    private boolean inStep; // between steps, it means that the last one has thrown
 
     /** Creates an engine. The token supplier may be null. */
     public Engine(Core.Config config, Tls tls, Supplier<String> token) {
@@ -63,10 +71,16 @@ public final class Engine {
     public <T> T get(Function<Core, T> input) {
         lock.lock();
         try {
+            Faults.requireMemory();
             long now = clock.now();
+            if (inStep) {
+                core.reset();
+            }
+            inStep = true;
             core.advance(now);
             T result = input.apply(core);
             core.advance(now);
+            inStep = false;
             dispatch();
             return result;
         } finally {
@@ -82,22 +96,48 @@ public final class Engine {
         });
     }
 
+    /** Is like {@link #get}, for an input that starts a call. It throws if no thread could complete that call. */
+    public <T> T start(Function<Core, T> input) {
+        lock.lock();
+        try {
+            startTimerThread();
+            return get(input);
+        } finally {
+            lock.unlock();
+        }
+    }
+
+    /** Applies an input once the garbage collector finds an object unreachable, if the core still has timers. */
+    public void whenUnreachable(Object object, Runnable input) {
+        unreachableInputs.put(new WeakReference<>(object, unreachable), input);
+        Reference.reachabilityFence(object);
+    }
+
+    private void startTimerThread() {
+        if (!timerRunning) {
+            thread("mortise-timer", () -> Faults.persist(this::runTimers)).start();
+            timerRunning = true;
+        }
+    }
+
     private void dispatch() {
         try {
-            if (!timerRunning && !core.finished() && core.nextTimer() < Long.MAX_VALUE) {
-                thread("mortise-timer", this::runTimers).start();
-                timerRunning = true;
+            if (!core.finished() && core.nextTimer() < Long.MAX_VALUE) {
+                startTimerThread();
             }
             for (Effect effect; (effect = core.effects().peek()) != null; core.effects().remove()) {
                 perform(effect);
             }
             requests.resume();
             listeners.resume();
+            if (core.finished()) {
+                network.close();
+            }
         } catch (OutOfMemoryError e) {
-            // The process is at its thread limit. The effect stays pending, and the timer thread retries it.
+            // The process is out of threads or memory. The effect stays pending, and the timer thread retries it.
         }
-        if (core.finished()) {
-            finished.signalAll();
+        if (core.settled()) {
+            settled.signalAll();
         }
         if (core.finished() || core.nextTimer() < wakeAt) {
             timerChanged.signal();
@@ -116,19 +156,13 @@ public final class Engine {
         } else if (effect instanceof Effect.Log log) {
             log(log);
         } else if (effect instanceof Effect.Notify notify) {
-            listeners.execute(() -> {
-                try {
-                    notify.task().run();
-                } catch (RuntimeException e) {
-                    LOG.log(Level.ERROR, "a listener failed", e);
-                }
-            });
+            listeners.execute(() -> Faults.persist(notify.task()));
         }
     }
 
     private void log(Effect.Log record) {
         try {
-            logger.execute(() -> LOG.log(record.level(), record.message()));
+            logger.execute(() -> Faults.log(record.level(), record.message(), null));
         } catch (OutOfMemoryError e) {
             // The record is queued, and the next one starts the thread.
         }
@@ -138,9 +172,7 @@ public final class Engine {
     private void runTimers() {
         lock.lock();
         try {
-            while (!core.effects().isEmpty()
-                    || listeners.pending()
-                    || !core.finished() && core.nextTimer() < Long.MAX_VALUE) {
+            do {
                 long now = clock.now();
                 wakeAt = Math.min(core.nextTimer(), now + MAX_SLEEP);
                 try {
@@ -148,23 +180,30 @@ public final class Engine {
                 } catch (InterruptedException e) {
                     // Losses must be signalled for as long as there are holds.
                 }
-                run(core -> {});
-            }
-        } finally {
+                run(core -> applyUnreachable());
+            } while (!core.effects().isEmpty()
+                    || listeners.pending()
+                    || !core.finished() && core.nextTimer() < Long.MAX_VALUE);
             timerRunning = false;
+        } finally {
             lock.unlock();
         }
     }
 
-    /** Closes the core, and waits for its last calls, which end within the request timeout. */
-    public void close() {
+    private void applyUnreachable() {
+        for (Reference<?> reference; (reference = unreachable.poll()) != null; ) {
+            unreachableInputs.remove(reference).run();
+        }
+    }
+
+    /** Applies an input that closes the core, and waits for its calls, at most for the request timeout. */
+    public void close(Consumer<Core> input) {
         lock.lock();
         try {
-            run(Core::close);
-            while (!core.finished()) {
-                finished.awaitUninterruptibly();
+            run(input);
+            while (!core.settled()) {
+                settled.awaitUninterruptibly();
             }
-            network.close();
         } finally {
             lock.unlock();
         }

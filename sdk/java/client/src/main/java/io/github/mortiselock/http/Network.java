@@ -9,26 +9,33 @@ import io.github.mortiselock.core.Effect;
 import io.github.mortiselock.core.Json;
 import io.github.mortiselock.core.Route;
 import java.io.ByteArrayOutputStream;
+import java.net.ConnectException;
 import java.net.URI;
 import java.net.URLEncoder;
 import java.net.http.HttpClient;
 import java.net.http.HttpRequest;
 import java.net.http.HttpResponse;
+import java.nio.channels.UnresolvedAddressException;
 import java.time.Duration;
 import java.util.List;
 import java.util.Map;
+import java.util.Objects;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Executor;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.ReentrantLock;
 import java.util.function.Supplier;
 import java.util.stream.Collectors;
+import java.util.stream.Stream;
 
 /** Performs the core's requests with the JDK's HTTP client. Its methods do not block. */
 final class Network {
     private static final String CLUSTER_HEADER = "Mortise-Cluster-Id";
     private static final int MAX_RESPONSE_BYTES = 64 << 20;
+    private static final long MIN_PATIENCE = TimeUnit.SECONDS.toNanos(2);
+    private static final long MAX_PATIENCE = TimeUnit.SECONDS.toNanos(32);
 
     private final Engine engine;
     private final Executor executor;
@@ -52,7 +59,7 @@ final class Network {
     void send(Effect.Send send) {
         resolver.start();
         CompletableFuture<Void> aborted = new CompletableFuture<>();
-        Pool pool = pools.computeIfAbsent(send.route(), Pool::new);
+        Pool pool = pools.computeIfAbsent(send.route(), route -> new Pool(route, MIN_PATIENCE));
         aborts.put(send.id(), aborted);
         executor.execute(() -> {
             try {
@@ -62,7 +69,7 @@ final class Network {
                     response.exceptionally(error -> fail(send, error));
                     aborted.thenRun(() -> response.cancel(true));
                 }
-            } catch (RuntimeException e) {
+            } catch (RuntimeException | Error e) {
                 fail(send, e);
             }
         });
@@ -76,10 +83,15 @@ final class Network {
         }
     }
 
+    /**
+     * Replaces the HTTP client of a route. One that has never had a response has no idle connections, but may have
+     * stopped. It is replaced after a time that doubles, because each costs a thread.
+     */
     void reconnect(Route route) {
         Pool pool = pools.get(route);
-        if (pool != null && pool.used) { // an unused pool has no idle connections
+        if (pool != null && (pool.used || System.nanoTime() - pool.created > pool.patience)) {
             retire(route);
+            pools.put(route, new Pool(route, pool.used ? MIN_PATIENCE : Math.min(2 * pool.patience, MAX_PATIENCE)));
         }
     }
 
@@ -175,7 +187,7 @@ final class Network {
         Throwable cause = error instanceof CompletionException ? error.getCause() : error;
         MortiseException failure = cause instanceof MortiseException known
                 ? known
-                : new UnavailableException(send.method() + " at " + send.route() + ": " + cause);
+                : new UnavailableException(send.method() + " at " + send.route() + ": " + explain(cause));
         if (failure != cause) {
             failure.initCause(cause);
         }
@@ -184,15 +196,32 @@ final class Network {
         return null;
     }
 
+    /** Describes a failure by its root cause too, because the JDK's own exceptions often have no message. */
+    private static String explain(Throwable error) {
+        Throwable root = Stream.iterate(error, Objects::nonNull, Throwable::getCause)
+                .limit(16) // causes can form a cycle
+                .reduce(error, (outer, inner) -> inner);
+        if (root instanceof UnresolvedAddressException) {
+            return "unknown host";
+        } else if (error instanceof ConnectException && root.getMessage() == null) {
+            return "connection refused or host unreachable";
+        }
+        boolean included = root == error || root.getMessage() != null && error.toString().contains(root.getMessage());
+        return included ? error.toString() : error + ": " + root;
+    }
+
     /** The connections of a route. An HttpClient cannot close its idle ones, so the pool is replaced instead. */
     private final class Pool {
+        final long created = System.nanoTime();
+        final long patience;
         volatile boolean used;
         private final ReentrantLock lock = new ReentrantLock();
         private final Route route;
         private HttpClient client;
 
-        Pool(Route route) {
+        Pool(Route route, long patience) {
             this.route = route;
+            this.patience = patience;
         }
 
         HttpClient client() {

@@ -7,17 +7,17 @@ import java.net.URI;
 import java.net.UnknownHostException;
 import java.util.ArrayList;
 import java.util.Collections;
-import java.util.HashSet;
 import java.util.LinkedHashMap;
 import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Executor;
 import java.util.function.Consumer;
 
 /**
- * Gives the core a route for each address of each endpoint. The engine's lock guards it.
+ * Gives the core a route for each address of each endpoint. Call it with the engine's lock.
  *
  * <p>The JDK's HTTP client tries only the first address of a name, and looks the name up for every request. With routes
  * by address, neither a gateway nor a name server that hangs can stop renewals.
@@ -28,7 +28,7 @@ final class Resolver {
     private final List<Route> byName;
     private final Consumer<List<Route>> changed;
     private final Map<URI, List<Route>> byAddress = new LinkedHashMap<>();
-    private final Set<URI> resolving = new HashSet<>();
+    private final Set<URI> resolving = ConcurrentHashMap.newKeySet();
     private boolean started;
 
     Resolver(Engine engine, Executor executor, List<Route> byName, Consumer<List<Route>> changed) {
@@ -48,9 +48,20 @@ final class Resolver {
 
     /** Looks an endpoint up in the background. */
     void refresh(URI endpoint) {
-        if (!resolving.contains(endpoint)) {
-            executor.execute(() -> update(endpoint, lookUp(endpoint)));
-            resolving.add(endpoint);
+        if (!resolving.add(endpoint)) {
+            return;
+        }
+        try {
+            executor.execute(() -> {
+                try {
+                    update(endpoint, lookUp(endpoint));
+                } finally {
+                    resolving.remove(endpoint);
+                }
+            });
+        } catch (OutOfMemoryError e) {
+            resolving.remove(endpoint);
+            throw e;
         }
     }
 
@@ -72,17 +83,20 @@ final class Resolver {
     }
 
     private void update(URI endpoint, List<Route> found) {
-        engine.run(core -> {
-            resolving.remove(endpoint);
+        List<Route> current = engine.get(core -> {
             // A name server that rotates its answer must not reorder the routes during a search.
             List<Route> known = byAddress.getOrDefault(endpoint, List.of());
-            if (!found.isEmpty() && !Set.copyOf(found).equals(Set.copyOf(known))) {
-                byAddress.put(endpoint, found);
-                Set<Route> routes = new LinkedHashSet<>(byName);
-                byName.forEach(route -> routes.addAll(byAddress.getOrDefault(route.endpoint(), List.of())));
-                core.setRoutes(List.copyOf(routes));
-                changed.accept(List.copyOf(routes));
+            if (found.isEmpty() || Set.copyOf(found).equals(Set.copyOf(known))) {
+                return null;
             }
+            byAddress.put(endpoint, found);
+            Set<Route> routes = new LinkedHashSet<>(byName);
+            byName.forEach(route -> routes.addAll(byAddress.getOrDefault(route.endpoint(), List.of())));
+            core.setRoutes(List.copyOf(routes));
+            return List.copyOf(routes);
         });
+        if (current != null) {
+            changed.accept(current);
+        }
     }
 }

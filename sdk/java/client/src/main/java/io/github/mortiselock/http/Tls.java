@@ -74,7 +74,7 @@ public final class Tls {
             if (loaded == null) {
                 throw new IllegalStateException("cannot load the JVM's TLS settings", e);
             }
-            Engine.LOG.log(Level.WARNING, "keeping the previous TLS files: " + e.getMessage());
+            Faults.log(Level.WARNING, "keeping the previous TLS files: " + e.getMessage(), null);
         }
         return loaded.context();
     }

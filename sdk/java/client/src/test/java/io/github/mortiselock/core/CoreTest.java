@@ -9,130 +9,18 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import io.github.mortiselock.LossReason;
-import io.github.mortiselock.MortiseException;
 import io.github.mortiselock.UnavailableException;
 import io.github.mortiselock.core.Effect.Send;
 import java.net.URI;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
-import java.util.Random;
 import java.util.Set;
 import java.util.stream.LongStream;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
 
-/** Drives the core on virtual time, with a TTL of 10 s, through orders of events that real processes rarely produce. */
-class CoreTest {
-    private static final Route A = new Route(URI.create("http://a"), "a");
-    private static final Route B = new Route(URI.create("http://b"), "b");
-    private static final String GRANT = "{'granted':true,'token':7,'lease_for_ms':10000,'tag':'a'}";
-
-    private final Core core =
-            new Core(new Core.Config(List.of(A, B), "", "test", 10 * SECOND, 10 * SECOND), new Random(1));
-    private final List<Send> sent = new ArrayList<>();
-    private final List<Effect> others = new ArrayList<>();
-    private long now;
-    private Hold hold;
-    private MortiseException failure;
-
-    private void step() {
-        core.advance(now);
-        for (Effect effect; (effect = core.effects().poll()) != null; ) {
-            if (effect instanceof Send send) {
-                sent.add(send);
-            } else if (effect instanceof Effect.Notify notify) {
-                notify.task().run();
-            } else {
-                others.add(effect);
-            }
-        }
-    }
-
-    private void runUntil(long millis) {
-        while (now < millis * MILLISECOND) {
-            now = Math.min(core.nextTimer(), millis * MILLISECOND);
-            step();
-        }
-    }
-
-    /** Removes and returns the oldest request with a method. */
-    private Send take(String method) {
-        Send send = sent.stream().filter(s -> s.method().equals(method)).findFirst().orElseThrow();
-        sent.remove(send);
-        return send;
-    }
-
-    private long count(String method) {
-        return sent.stream().filter(send -> send.method().equals(method)).count();
-    }
-
-    private void respond(Send send, int status, String body) {
-        core.onResponse(send.id(), status, "cluster", Json.parse(body.replace('\'', '"')));
-        step();
-    }
-
-    private void reject(Send send, int status, String reason) {
-        respond(send, status, "{'error':{'code':'X','reason':'" + reason + "'}}");
-    }
-
-    private void confirm(Send keepAlive, String... tags) {
-        respond(keepAlive, 200, Json.encode(Map.of("lease_for_ms", 10_000, "renewed_tags", List.of(tags))));
-    }
-
-    private static Map<?, ?> tags(Send keepAlive) {
-        return (Map<?, ?>) keepAlive.body().get("tags");
-    }
-
-    private static List<?> holds(Send keepAlive) {
-        return (List<?>) keepAlive.body().get("holds");
-    }
-
-    /** Returns the seq of a request, and its watermark. */
-    private static List<Object> numbers(Send send) {
-        return List.of(send.body().get("seq"), send.body().get("first_incomplete_seq"));
-    }
-
-    /** Reports whether the lease of a hold counts from the time at which a request was sent, to a millisecond. */
-    private static boolean renewedAt(long millis, Hold hold) {
-        return hold.deadline / MILLISECOND == millis + 9700 - 25;
-    }
-
-    private Core.Operation start(long lockDelay, long maxHold) {
-        return start("job", lockDelay, maxHold);
-    }
-
-    private Core.Operation start(String name) {
-        return start(name, 0, Core.FOREVER);
-    }
-
-    private Core.Operation start(String name, long lockDelay, long maxHold) {
-        Request request = new Request(name, Map.of("name", name), 0, Core.FOREVER, lockDelay, maxHold);
-        Core.Operation operation = core.acquire(request, granted -> hold = granted, error -> failure = error);
-        step();
-        if (count("OpenSession") > 0) {
-            respond(take("OpenSession"), 200, "{'session_id':'s'}");
-        }
-        return operation;
-    }
-
-    private void lock() {
-        start(0, Core.FOREVER);
-        respond(take("Acquire"), 200, GRANT);
-    }
-
-    private Hold lock(String name, String tag) {
-        start(name);
-        respond(take("Acquire"), 200, GRANT.replace("'a'", "'" + tag + "'"));
-        return hold;
-    }
-
-    private void release(Hold released) {
-        released.release(confirmed -> {}, lost -> {});
-        step();
-        respond(take("Release"), 200, "{}");
-    }
-
+class CoreTest extends CoreHarness {
     @Test
     void leaseCountsFromTheSend() {
         start(0, Core.FOREVER);
@@ -583,7 +471,7 @@ class CoreTest {
         lock("second", "a");
         release(lock("latest", "b"));
         start("silent");
-        core.close();
+        core.closeNow();
         step();
         assertEquals(
                 Map.of("session_id", "s", "tags", List.of("a", "b"), "names", List.of("latest", "silent")),
@@ -603,7 +491,7 @@ class CoreTest {
     void closeEndsWithinTheRequestTimeout() {
         lock();
         start(0, Core.FOREVER);
-        core.close();
+        core.closeNow();
         step();
         assertEquals(LossReason.CLOSED, hold.cause().lossReason());
         assertEquals("CLIENT_CLOSED", failure.reason());

@@ -1,0 +1,2 @@
+/** Support for the tests of applications. */
+package io.github.mortiselock.testing;
