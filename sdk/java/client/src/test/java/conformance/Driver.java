@@ -15,6 +15,7 @@ import java.io.InputStreamReader;
 import java.nio.charset.StandardCharsets;
 import java.time.Duration;
 import java.util.HashMap;
+import java.util.Locale;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.locks.LockSupport;
@@ -23,6 +24,7 @@ import java.util.concurrent.locks.LockSupport;
 public final class Driver {
     private final Json command;
     private final CompletableFuture<Void> stop = new CompletableFuture<>();
+    private String reason = ""; // why the grant last stopped being valid
 
     private Driver(Json command) {
         this.command = command;
@@ -75,6 +77,10 @@ public final class Driver {
         if (command.number("max_hold_ms") > 0) {
             options = options.withMaxHold(Duration.ofMillis(command.number("max_hold_ms")));
         }
+        if (command.bool("continue_fenced")) {
+            options = options.withContinueFenced();
+        }
+        options = options.withMaxSuspend(Duration.ofMillis(command.number("max_suspend_ms")));
         return options.withTimeout(Duration.ofMillis(command.bool("try") ? 0 : command.number("timeout_ms")));
     }
 
@@ -92,23 +98,70 @@ public final class Driver {
         long heldUntil = now();
         emit("granted", heldUntil, Map.of("token", grant.token()));
         grant.onSuspect(() -> emit("suspect", now(), Map.of()));
-        if (command.bool("signal")) {
-            grant.onLost(cause -> stop.complete(null));
-            stop.thenRun(() -> release(grant, now()));
-            return;
-        }
-        for (long checked = now(); grant.isValid(); checked = now()) {
-            heldUntil = checked;
-            if (stop.isDone()) {
+        while (true) {
+            heldUntil = command.bool("signal") ? awaitSignal(grant) : poll(grant, heldUntil);
+            if (!reason.equals("suspended")) {
                 break;
             }
-            LockSupport.parkNanos(10_000_000);
+            emit("suspended", heldUntil, Map.of());
+            boolean resumed = awaitResume(grant);
+            heldUntil = now();
+            if (!resumed) {
+                break;
+            }
+            emit("resumed", heldUntil, Map.of("token", grant.token()));
         }
         release(grant, heldUntil);
     }
 
+    private void setReason(LockLostException cause) {
+        reason = cause == null ? "" : cause.lossReason().name().toLowerCase(Locale.ROOT);
+    }
+
+    /** Waits for a notification or the release command, and returns its time. */
+    private long awaitSignal(Grant grant) {
+        record Signal(long at, LockLostException cause) {}
+        CompletableFuture<Signal> signal = new CompletableFuture<>();
+        stop.thenRun(() -> signal.complete(new Signal(now(), null)));
+        try (Grant.Subscription subscription = grant.onLost(cause -> signal.complete(new Signal(now(), cause)))) {
+            setReason(signal.join().cause());
+            return signal.join().at();
+        }
+    }
+
+    /** Checks the grant until it is invalid or the release command arrives. It returns the time of the last success. */
+    private long poll(Grant grant, long since) {
+        long heldUntil = since;
+        try {
+            while (true) {
+                long checked = now();
+                grant.check();
+                heldUntil = checked;
+                if (stop.isDone()) {
+                    break;
+                }
+                LockSupport.parkNanos(10_000_000);
+            }
+            setReason(null);
+        } catch (LockLostException e) {
+            setReason(e);
+        }
+        return heldUntil;
+    }
+
+    private boolean awaitResume(Grant grant) {
+        try {
+            return grant.awaitResume(Duration.ofDays(1));
+        } catch (LockLostException e) {
+            setReason(e);
+            return false;
+        } catch (InterruptedException e) { // by the release command
+            return false;
+        }
+    }
+
     private void release(Grant grant, long heldUntil) {
-        emit("ended", heldUntil, Map.of());
+        emit("ended", heldUntil, Map.of("reason", reason));
         grant.releaseAsync().whenComplete((confirmed, error) -> {
             boolean forced = error instanceof LockLostException e && e.lossReason() == LossReason.FORCED;
             emit("released", now(), error == null

@@ -8,6 +8,7 @@ import java.util.Objects;
 /** Checks of arguments. The service checks the limits that it defines. */
 final class Arguments {
     private static final Duration FOREVER = Duration.ofNanos(Core.FOREVER);
+    private static final Duration LONGEST_SUSPENSION = Duration.ofMinutes(10); // H15
 
     private Arguments() {}
 
@@ -26,6 +27,12 @@ final class Arguments {
     static long positiveNanos(String field, Duration value) {
         require(nanos(field, value) > 0, field + " must be positive", value);
         return nanos(field, value);
+    }
+
+    static long maxSuspend(Duration value) {
+        long nanos = nanos("maxSuspend", value);
+        require(value.compareTo(LONGEST_SUSPENSION) <= 0, "maxSuspend must be at most 10 minutes", value);
+        return nanos;
     }
 
     /** Returns a duration in milliseconds, rounded up. */

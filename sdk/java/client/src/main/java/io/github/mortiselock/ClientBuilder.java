@@ -29,6 +29,7 @@ public final class ClientBuilder {
     private String clusterId = "";
     private Duration ttl = Duration.ofSeconds(10);
     private Duration requestTimeout = Duration.ofSeconds(10);
+    private long maxSuspend;
     private Supplier<String> token;
     private SSLContext sslContext;
     private Path caFile;
@@ -89,6 +90,12 @@ public final class ClientBuilder {
     /** Sets how long a call that does not wait for a lock is retried. The default is 10 seconds. */
     public ClientBuilder requestTimeout(Duration timeout) {
         requestTimeout = Duration.ofNanos(Arguments.positiveNanos("requestTimeout", timeout));
+        return this;
+    }
+
+    /** Sets the default of {@link LockOptions#withMaxSuspend} for strict locks, which is otherwise zero. */
+    public ClientBuilder maxSuspend(Duration maxSuspend) {
+        this.maxSuspend = Arguments.maxSuspend(maxSuspend);
         return this;
     }
 
@@ -159,7 +166,7 @@ public final class ClientBuilder {
         Core.Config config = new Core.Config(
                 List.copyOf(routes), clusterId, name != null ? name : defaultName(), ttl.toNanos(),
                 requestTimeout.toNanos());
-        return new MortiseClient(new Engine(config, new Tls(sslContext, caFile, certFile, keyFile), token));
+        return new MortiseClient(new Engine(config, new Tls(sslContext, caFile, certFile, keyFile), token), maxSuspend);
     }
 
     private Route route(String url, boolean tls) {

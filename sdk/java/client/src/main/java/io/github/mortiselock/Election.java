@@ -4,6 +4,7 @@ import io.github.mortiselock.http.Engine;
 import io.github.mortiselock.http.Faults;
 import java.lang.System.Logger.Level;
 import java.time.Duration;
+import java.time.temporal.ChronoUnit;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
@@ -17,6 +18,9 @@ import java.util.concurrent.locks.ReentrantLock;
  *
  * <p>A daemon thread waits in FIFO order for the lock, runs the {@link Leader}, releases the lock and queues again. It
  * continues through outages, until it is closed or the service rejects the acquire permanently.
+ *
+ * <p>If the grant is {@linkplain LockOptions#withMaxSuspend suspended}, the leader is interrupted but keeps the lock.
+ * It runs again with the same grant if that resumes.
  */
 public final class Election implements AutoCloseable {
     /** The work of a leader. */
@@ -44,12 +48,14 @@ public final class Election implements AutoCloseable {
     private final ReentrantLock lock = new ReentrantLock(); // keeps an interrupt within its term
     private volatile Grant term;
     private volatile boolean closed;
-    private boolean steppingDown;
+    private volatile int period; // the term's period of validity in which the leader runs, or 0
+    private boolean interrupted; // since the period was set
+    private boolean resigned; // from this term
     private Grant unreleased; // belongs to the thread
 
     private Election(MortiseClient client, String name, LockOptions options, Leader leader) {
         this.client = client;
-        this.name = Arguments.text("name", name);
+        this.name = name;
         this.options = options;
         this.leader = Objects.requireNonNull(leader, "leader");
         thread = Engine.thread("mortise-election-" + name, this::run);
@@ -99,7 +105,7 @@ public final class Election implements AutoCloseable {
             Faults.log(Level.WARNING, "campaigning again for " + name + ": " + e.getMessage(), null);
             return false;
         }
-        boolean told = lead(unreleased);
+        boolean told = serve(unreleased);
         release();
         return told;
     }
@@ -118,12 +124,33 @@ public final class Election implements AutoCloseable {
         }
     }
 
-    /** Runs the leader, and reports whether it was told to step down. */
-    private boolean lead(Grant grant) {
+    /** Runs the leader in each period in which a grant is valid, and reports whether it was told to step down. */
+    private boolean serve(Grant grant) {
         setTerm(grant);
-        try (Grant.Subscription subscription = grant.onLost(cause -> stepDown(grant))) {
+        try {
+            while (!closed) {
+                int started = grant.period();
+                boolean mayLead = setPeriod(started);
+                if (mayLead && started != 0) {
+                    lead(grant, started);
+                }
+                if (!setPeriod(0)) {
+                    break;
+                } else if (started != 0 && grant.period() == started) {
+                    return false;
+                }
+                grant.awaitResume(ChronoUnit.FOREVER.getDuration());
+            }
+        } catch (InterruptedException | LockLostException e) {
+            // The process has resigned or lost the lock.
+        }
+        return true;
+    }
+
+    private void lead(Grant grant, int started) {
+        try (Grant.Subscription subscription = grant.onLost(cause -> stepDown(grant, started))) {
             Faults.log(Level.INFO, "leading " + name + " with token " + grant.token(), null);
-            if (!closed && grant.isValid()) {
+            if (grant.period() == started) {
                 leader.lead(grant);
             }
         } catch (InterruptedException | LockLostException e) {
@@ -131,35 +158,46 @@ public final class Election implements AutoCloseable {
         } catch (Throwable e) {
             Faults.log(Level.WARNING, "the leader of " + name + " failed", e);
         }
-        return setTerm(null) || closed;
     }
 
-    private boolean setTerm(Grant grant) {
+    private void setTerm(Grant grant) {
         lock.lock();
         try {
-            boolean told = steppingDown;
             term = grant;
-            steppingDown = false;
-            Thread.interrupted();
-            return told;
+            resigned = false;
+            setPeriod(0);
         } finally {
             lock.unlock();
         }
     }
 
-    private void stepDown(Grant grant) {
+    /** Clears the interrupt of the previous period, and returns false if this process has resigned. */
+    private boolean setPeriod(int next) {
         lock.lock();
         try {
-            if (grant == null || term != grant || steppingDown) {
+            period = next;
+            interrupted = false;
+            Thread.interrupted();
+            return !resigned;
+        } finally {
+            lock.unlock();
+        }
+    }
+
+    /** Interrupts the thread once, unless it has left the given term or period. */
+    private void stepDown(Grant grant, int in) {
+        lock.lock();
+        try {
+            if (term != grant || period != in || interrupted) {
                 return;
             }
-            steppingDown = true;
+            interrupted = true;
             thread.interrupt();
         } finally {
             lock.unlock();
         }
         CompletableFuture.delayedExecutor(STEP_DOWN_GRACE.toSeconds(), TimeUnit.SECONDS).execute(() -> {
-            if (term == grant) {
+            if (term == grant && period == in) {
                 Faults.log(Level.ERROR, "the leader of " + name + " is still running after its interrupt", null);
             }
         });
@@ -177,7 +215,15 @@ public final class Election implements AutoCloseable {
 
     /** Interrupts the current term, if any. Once the leader has returned, this process joins the back of the queue. */
     public void resign() {
-        stepDown(term);
+        lock.lock();
+        try {
+            if (term != null) {
+                resigned = true;
+                stepDown(term, period);
+            }
+        } finally {
+            lock.unlock();
+        }
     }
 
     /**

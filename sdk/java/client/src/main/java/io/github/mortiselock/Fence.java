@@ -86,14 +86,14 @@ public final class Fence {
         checkGrant(grant);
         Connection connection = borrow(source);
         try (Transaction transaction = new Transaction(connection);
-                Grant.Subscription subscription = grant.onLost(cause -> transaction.abort())) {
+                Grant.Subscription subscription = grant.onLost(transaction::abort)) {
             connection.setAutoCommit(false);
             T result;
             try {
                 check(connection, grant, transaction.timeouts);
                 result = work.run(connection);
             } catch (SQLException e) {
-                checkLoss(grant, e);
+                transaction.checkLoss(grant, e);
                 throw e;
             }
             transaction.disarm(); // interrupting the commit would leave its outcome unknown
@@ -117,15 +117,6 @@ public final class Fence {
             try (connection) {
                 throw e;
             }
-        }
-    }
-
-    private static void checkLoss(Grant grant, SQLException symptom) {
-        try {
-            grant.check();
-        } catch (LockLostException lost) {
-            lost.addSuppressed(symptom);
-            throw lost;
         }
     }
 
@@ -215,6 +206,7 @@ public final class Fence {
         private final Connection connection;
         private final ReentrantLock lock = new ReentrantLock();
         private boolean armed = true;
+        private volatile LockLostException abortedFor;
 
         Transaction(Connection connection) {
             this.connection = connection;
@@ -222,14 +214,28 @@ public final class Fence {
         }
 
         /** Unlocks the fence's row, even if the work keeps running. */
-        void abort() {
+        void abort(LockLostException cause) {
             lock.lock();
             try {
                 if (armed) {
+                    abortedFor = cause;
                     discard();
                 }
             } finally {
                 lock.unlock();
+            }
+        }
+
+        /** Throws the loss that explains a failure, if there is one. The grant may have resumed since. */
+        void checkLoss(Grant grant, SQLException symptom) {
+            try {
+                grant.check();
+                if (abortedFor != null) {
+                    throw abortedFor;
+                }
+            } catch (LockLostException lost) {
+                lost.addSuppressed(symptom);
+                throw lost;
             }
         }
 

@@ -9,6 +9,7 @@ import java.util.Objects;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.Semaphore;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Consumer;
@@ -64,14 +65,17 @@ public final class Grant implements AutoCloseable {
         return options.tier();
     }
 
-    /** Returns the time for which the lock is held without another renewal, or zero once the grant has ended. */
+    /**
+     * Returns the time for which the grant is valid without another renewal, or zero. With
+     * {@link LockOptions#withContinueFenced} that includes a suspension, but is at most the TTL.
+     */
     public Duration remaining() {
         return Duration.ofNanos(engine.get(core -> hold.remaining()));
     }
 
     /**
      * Reports whether the lock is still held. It compares the clock, so it is right even directly after a pause. Once
-     * false, it stays false.
+     * false, it stays false, unless the grant {@linkplain #awaitResume resumes}.
      */
     public boolean isValid() {
         return !remaining().isZero();
@@ -80,7 +84,7 @@ public final class Grant implements AutoCloseable {
     /**
      * Returns if the lock is still held.
      *
-     * @throws LockLostException if the grant has ended
+     * @throws LockLostException if the grant is not valid
      */
     public void check() {
         LockLostException cause = engine.get(core -> hold.cause());
@@ -89,12 +93,25 @@ public final class Grant implements AutoCloseable {
         }
     }
 
-    /** Calls a listener once if the grant ends other than by its release, also if it has already done so. */
+    /** Reports whether the grant is {@linkplain LockOptions#withMaxSuspend suspended}. */
+    public boolean isSuspended() {
+        return engine.get(core -> hold.suspended());
+    }
+
+    /** Returns a number that identifies the current period of unbroken validity, or 0 if the grant is not valid. */
+    int period() {
+        return engine.get(core -> hold.period());
+    }
+
+    /**
+     * Calls a listener when the grant stops being valid other than by its release, also if it has already done so. That
+     * happens at most once with a final reason, and before that with {@link LossReason#SUSPENDED} for each suspension.
+     */
     public Subscription onLost(Consumer<? super LockLostException> listener) {
         Objects.requireNonNull(listener, "listener");
         return listen(new Hold.Listener() {
             @Override
-            public void ended(LockLostException cause) {
+            public void invalidated(LockLostException cause) {
                 if (cause.lossReason() != LossReason.RELEASED) {
                     Faults.isolate(() -> listener.accept(cause));
                 }
@@ -116,17 +133,39 @@ public final class Grant implements AutoCloseable {
         });
     }
 
+    /** Calls a listener when the grant is suspended, also if it is now, and also if it stays valid. */
+    public Subscription onSuspend(Runnable listener) {
+        Objects.requireNonNull(listener, "listener");
+        return listen(new Hold.Listener() {
+            @Override
+            public void suspended() {
+                Faults.isolate(listener);
+            }
+        });
+    }
+
+    /** Calls a listener when the grant resumes. */
+    public Subscription onResume(Runnable listener) {
+        Objects.requireNonNull(listener, "listener");
+        return listen(new Hold.Listener() {
+            @Override
+            public void resumed() {
+                Faults.isolate(listener);
+            }
+        });
+    }
+
     private Subscription listen(Hold.Listener listener) {
         engine.run(core -> hold.listen(listener));
         return () -> engine.run(core -> hold.unlisten(listener));
     }
 
-    /** Waits until the grant is released or lost, or the timeout passes, and reports whether the grant has ended. */
+    /** Waits until the grant stops being valid, and returns false if the timeout passes first. */
     public boolean awaitEnd(Duration timeout) throws InterruptedException {
         CountDownLatch latch = new CountDownLatch(1);
         Hold.Listener listener = new Hold.Listener() {
             @Override
-            public void ended(LockLostException cause) {
+            public void invalidated(LockLostException cause) {
                 latch.countDown();
             }
         };
@@ -136,9 +175,49 @@ public final class Grant implements AutoCloseable {
     }
 
     /**
+     * Waits while the grant is suspended. A grant that has resumed has the same token, and no other client has held the
+     * lock in between.
+     *
+     * @return false if the grant is still suspended after the timeout
+     * @throws LockLostException if the grant has ended
+     */
+    public boolean awaitResume(Duration timeout) throws InterruptedException {
+        long end = System.nanoTime() + Arguments.nanos("timeout", timeout);
+        Semaphore events = new Semaphore(0);
+        Hold.Listener listener = new Hold.Listener() {
+            @Override
+            public void invalidated(LockLostException cause) {
+                events.release();
+            }
+
+            @Override
+            public void resumed() {
+                events.release();
+            }
+        };
+        try (Subscription subscription = listen(listener)) {
+            while (!hasResumed()) {
+                if (!events.tryAcquire(end - System.nanoTime(), TimeUnit.NANOSECONDS)) {
+                    return hasResumed();
+                }
+            }
+            return true;
+        }
+    }
+
+    private boolean hasResumed() {
+        boolean suspended = isSuspended();
+        LockLostException cause = engine.get(core -> hold.cause());
+        if (cause != null && cause.lossReason() != LossReason.SUSPENDED) {
+            throw cause;
+        }
+        return !suspended && cause == null;
+    }
+
+    /**
      * Replaces the {@linkplain LockOptions#withMaxHold maximum hold} with a positive duration from now.
      *
-     * @throws LockLostException if the grant has ended
+     * @throws LockLostException if the grant is not valid
      */
     public void resetMaxHold(Duration maxHold) {
         long nanos = Arguments.positiveNanos("maxHold", maxHold);
@@ -150,7 +229,7 @@ public final class Grant implements AutoCloseable {
      * Ends the grant at once, and releases the lock. An unconfirmed release continues in the background.
      *
      * @return whether the service confirmed the release in this call, which takes at most the request timeout. The
-     *     future fails with a {@link LockLostException} if the lock was lost earlier.
+     *     future fails with a {@link LockLostException} if the lock was lost earlier, or a suspension made it invalid.
      */
     public CompletableFuture<Boolean> releaseAsync() {
         unwanted.set(true); // the next steps fail if the heap is full

@@ -2,7 +2,7 @@ package io.github.mortiselock;
 
 import java.time.Duration;
 
-/** A grant has ended, and another client may hold the lock. */
+/** A grant has ended or is suspended, and another client may hold the lock. */
 public final class LockLostException extends MortiseException {
     private static final long serialVersionUID = 1;
 
@@ -14,7 +14,7 @@ public final class LockLostException extends MortiseException {
         this.lossReason = lossReason;
     }
 
-    /** Returns why the grant ended. */
+    /** Returns why the grant is not valid. */
     public LossReason lossReason() {
         return lossReason;
     }

@@ -20,16 +20,22 @@ public final class LockOptions {
     private final Map<String, Object> fields;
     private final long timeout;
     private final long maxHold;
+    private final long maxSuspend;
+    private final boolean continueFenced;
 
-    private LockOptions(Mode mode, Map<String, Object> fields, long timeout, long maxHold) {
+    private LockOptions(Mode mode, Map<String, Object> fields, long timeout, long maxHold, long maxSuspend,
+            boolean continueFenced) {
         this.mode = mode;
         this.fields = fields;
         this.timeout = timeout;
         this.maxHold = maxHold;
+        this.maxSuspend = maxSuspend;
+        this.continueFenced = continueFenced;
     }
 
     private static LockOptions of(Mode mode) {
-        return new LockOptions(mode, Map.of("mode", mode.name().toLowerCase(Locale.ROOT)), UNSET, Core.FOREVER);
+        Map<String, Object> fields = Map.of("mode", mode.name().toLowerCase(Locale.ROOT));
+        return new LockOptions(mode, fields, UNSET, Core.FOREVER, UNSET, false);
     }
 
     /** Returns the options of a strict lock with one holder. */
@@ -70,7 +76,7 @@ public final class LockOptions {
      * {@code tryLock} does not wait.
      */
     public LockOptions withTimeout(Duration timeout) {
-        return new LockOptions(mode, fields, Arguments.nanos("timeout", timeout), maxHold);
+        return new LockOptions(mode, fields, Arguments.nanos("timeout", timeout), maxHold, maxSuspend, continueFenced);
     }
 
     /**
@@ -78,7 +84,31 @@ public final class LockOptions {
      * lock. The client enforces the limit; if the process is paused, the lock stays held until the lease expires.
      */
     public LockOptions withMaxHold(Duration maxHold) {
-        return new LockOptions(mode, fields, timeout, Arguments.positiveNanos("maxHold", maxHold));
+        long nanos = Arguments.positiveNanos("maxHold", maxHold);
+        return new LockOptions(mode, fields, timeout, nanos, maxSuspend, continueFenced);
+    }
+
+    /**
+     * Suspends a strict lock's grant at its deadline, for up to this long, instead of losing it. The grant is then not
+     * valid, and signals a loss with {@link LossReason#SUSPENDED}. If the service confirms that no other client has
+     * held the lock, the grant {@linkplain Grant#awaitResume resumes} with the same token. It must still be released.
+     *
+     * @param maxSuspend at most 10 minutes. Zero overrides the {@linkplain ClientBuilder#maxSuspend client's default}.
+     */
+    public LockOptions withMaxSuspend(Duration maxSuspend) {
+        long nanos = Arguments.maxSuspend(maxSuspend);
+        Arguments.require(nanos == 0 || tier() == Tier.STRICT, "a lock that can be suspended must be strict", tier());
+        return new LockOptions(mode, fields, timeout, maxHold, nanos, continueFenced);
+    }
+
+    /**
+     * Keeps the grant valid while it is suspended, although another client may then hold the lock. This is safe only if
+     * every write is {@linkplain Fence fenced}. It needs an exclusive, strict lock with a maximum suspension.
+     */
+    public LockOptions withContinueFenced() {
+        Arguments.require(mode == Mode.EXCLUSIVE && tier() == Tier.STRICT,
+                "a fenced lock must be exclusive and strict", mode + " and " + tier());
+        return new LockOptions(mode, fields, timeout, maxHold, maxSuspend, true);
     }
 
     /**
@@ -105,7 +135,7 @@ public final class LockOptions {
     private LockOptions with(String field, Object value) {
         Map<String, Object> copy = new HashMap<>(fields);
         copy.put(field, value);
-        return new LockOptions(mode, Map.copyOf(copy), timeout, maxHold);
+        return new LockOptions(mode, Map.copyOf(copy), timeout, maxHold, maxSuspend, continueFenced);
     }
 
     Mode mode() {
@@ -116,10 +146,13 @@ public final class LockOptions {
         return fields.containsKey("tier") ? Tier.FAST : Tier.STRICT;
     }
 
-    Request request(String name, long defaultTimeout) {
+    Request request(String name, long defaultTimeout, long defaultMaxSuspend) {
         Map<String, Object> all = with("name", Arguments.text("name", name)).fields;
         long wait = timeout == UNSET ? defaultTimeout : timeout;
-        return new Request(name, all, nanos("ttl_ms"), wait, nanos("lock_delay_ms"), maxHold);
+        long suspension = maxSuspend == UNSET ? defaultMaxSuspend : maxSuspend;
+        Arguments.require(suspension > 0 || !continueFenced, "continueFenced needs a positive maxSuspend", suspension);
+        return new Request(
+                name, all, nanos("ttl_ms"), wait, nanos("lock_delay_ms"), maxHold, suspension, continueFenced);
     }
 
     private long nanos(String field) {

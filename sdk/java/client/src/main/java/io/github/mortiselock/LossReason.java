@@ -1,11 +1,15 @@
 package io.github.mortiselock;
 
-/** Why a grant ended. */
+/** Why a grant is not valid. */
 public enum LossReason {
     /** No renewal succeeded in time. */
     DEADLINE,
     /** No renewal succeeded in time because the service denied them, as it does for a revoked credential. */
     DENIED,
+    /** The grant is {@linkplain LockOptions#withMaxSuspend suspended}. This is the only reason that is not final. */
+    SUSPENDED,
+    /** The service could not confirm that a suspended hold had continued without interruption. */
+    UNCONFIRMED,
     /** The service reported that the lease had ended. */
     EXPIRED,
     /** Another party released the lock. */

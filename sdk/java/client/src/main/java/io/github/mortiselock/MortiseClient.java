@@ -31,9 +31,11 @@ public final class MortiseClient implements AutoCloseable {
 
     final Set<Election> elections = ConcurrentHashMap.newKeySet();
     private final Engine engine;
+    private final long maxSuspend;
 
-    MortiseClient(Engine engine) {
+    MortiseClient(Engine engine, long maxSuspend) {
         this.engine = engine;
+        this.maxSuspend = maxSuspend;
     }
 
     /** Returns a builder with the default settings. */
@@ -90,7 +92,7 @@ public final class MortiseClient implements AutoCloseable {
     }
 
     private CallFuture<Grant> acquire(String name, LockOptions options, long defaultTimeout) {
-        Request request = options.request(name, defaultTimeout);
+        Request request = options.request(name, defaultTimeout, maxSuspend);
         return start((core, future) -> core.acquire(
                 request, hold -> future.deliver(new Grant(engine, hold, options, future.unwanted)), future::fail));
     }
@@ -144,6 +146,7 @@ public final class MortiseClient implements AutoCloseable {
      * @param options the options of each term's acquire, which must be exclusive and strict
      */
     public Election campaign(String name, LockOptions options, Election.Leader leader) {
+        options.request(name, Core.FOREVER, maxSuspend); // throws here rather than on the election's thread
         return Election.start(this, name, options, leader);
     }
 

@@ -27,6 +27,12 @@ class SettingsTest {
                 () -> MortiseClient.builder().ttl(Duration.ofMillis(999)),
                 () -> MortiseClient.builder().build().lockAsync("\ud800"),
                 () -> MortiseClient.builder().build().campaign("leader", LockOptions.shared(), term -> {}),
+                () -> MortiseClient.builder().maxSuspend(Duration.ofSeconds(601)),
+                () -> LockOptions.exclusive().withMaxSuspend(Duration.ofSeconds(601)),
+                () -> LockOptions.fast(Duration.ofSeconds(1)).withMaxSuspend(Duration.ofSeconds(1)),
+                () -> LockOptions.shared().withContinueFenced(),
+                () -> MortiseClient.builder().build().campaign(
+                        "leader", LockOptions.exclusive().withContinueFenced(), term -> {}),
                 () -> LockOptions.counted(3, 2),
                 () -> LockOptions.exclusive().withTimeout(Duration.ofSeconds(-1)),
                 () -> new Fence(Fence.Dialect.POSTGRES, "fence; DROP TABLE invoice"));

@@ -33,6 +33,8 @@ public final class Core {
     final Config config;
     final Loop loop;
     final Transport transport;
+    final Tally suspensions;
+    final Tally resumptions;
     final Set<Lease> leases = new LinkedHashSet<>();
     final Set<Operation> operations = new LinkedHashSet<>();
     final Set<Acquire> sessionWaiters = new LinkedHashSet<>();
@@ -50,6 +52,8 @@ public final class Core {
         this.config = config;
         loop = new Loop(random);
         transport = new Transport(loop, config);
+        suspensions = new Tally(loop, Level.WARNING, "locks suspended");
+        resumptions = new Tally(loop, Level.INFO, "locks resumed");
     }
 
     /** Sets the time, and runs the timers that are due. */

@@ -10,8 +10,8 @@ import java.util.Set;
 import java.util.function.Consumer;
 
 /**
- * The state of a grant. Every input of the core first runs the timers that are due, so a hold has ended before anything
- * can read or extend it after its deadline (H3, H4).
+ * The state of a grant. Every input of the core first runs the timers that are due, so a hold has ended or is
+ * suspended before anything can read or extend it after its deadline (H3, H4, H15).
  */
 public final class Hold {
     /** Receives the events of a hold, as effects. */
@@ -19,8 +19,12 @@ public final class Hold {
         /** Less than half of the TTL remains. */
         default void suspect() {}
 
-        /** The hold has ended, by a release or otherwise. */
-        default void ended(LockLostException cause) {}
+        /** The hold has ended, by a release or otherwise, or a suspension has made it invalid. */
+        default void invalidated(LockLostException cause) {}
+
+        default void suspended() {}
+
+        default void resumed() {}
     }
 
     final long seq;
@@ -34,6 +38,9 @@ public final class Hold {
     private final Set<Listener> listeners = new LinkedHashSet<>();
     private long limit; // the end of the maximum hold
     private boolean suspect;
+    private boolean suspended;
+    private long suspendedAt = -1; // the deadline at which the latest suspension began
+    private int period = 1;
     private LossReason ended;
     private String detail = "";
 
@@ -58,21 +65,48 @@ public final class Hold {
         return token;
     }
 
-    /** Returns the time for which the lock is held without another renewal, or 0 once the hold has ended. */
+    /** Returns the time for which the hold is valid without another renewal, or 0. */
     public long remaining() {
-        return ended != null ? 0 : Math.min(deadline, limit) - loop.now;
+        if (invalidity() != null) {
+            return 0;
+        }
+        long end = request.continueFenced() ? Math.min(lossTime(), loop.now + lease.ttl) : deadline;
+        return Math.min(end, limit) - loop.now;
     }
 
-    /** Returns why the hold has ended, or null. */
+    /** Returns why the hold is not valid, or null. */
     public LockLostException cause() {
-        return ended == null ? null : error(ended);
+        return invalidity() == null ? null : error(invalidity());
+    }
+
+    private LossReason invalidity() {
+        return suspended && !request.continueFenced() ? LossReason.SUSPENDED : ended;
+    }
+
+    public boolean suspended() {
+        return suspended;
+    }
+
+    /** Returns a number that identifies the current period of unbroken validity, or 0 if the hold is not valid. */
+    public int period() {
+        return invalidity() == null ? period : 0;
+    }
+
+    /** Reports whether a suspension has begun since a time. */
+    boolean suspendedSince(long time) {
+        return suspendedAt >= time;
     }
 
     /** Adds a listener, which also learns of the current state. */
     public void listen(Listener listener) {
         if (ended != null) {
-            notifyEnded(listener, ended);
-        } else if (listeners.add(listener) && suspect) {
+            notifyInvalidated(listener, ended);
+            return;
+        }
+        listeners.add(listener);
+        if (suspended) {
+            notifySuspended(listener);
+        } else if (suspect) {
             loop.notify(listener::suspect);
         }
     }
@@ -92,6 +126,9 @@ public final class Hold {
      * if the hold had been lost.
      */
     public void release(Consumer<Boolean> done, Consumer<LockLostException> lost) {
+        if (invalidity() == LossReason.SUSPENDED) {
+            lose(LossReason.DEADLINE);
+        }
         if (ended == LossReason.RELEASED) {
             loop.notify(() -> done.accept(false));
         } else if (ended != null) {
@@ -133,24 +170,69 @@ public final class Hold {
         }
     }
 
-    void extend(long until) {
-        deadline = ended == null ? Math.max(deadline, until) : deadline;
+    /** Applies a renewal, given the time at which it was sent and the deadline that it establishes. */
+    void extend(long sent, long until) {
+        if (ended != null || suspended && (sent < deadline || until - loop.now < lease.ttl / 3)) { // H17
+            return;
+        }
+        deadline = Math.max(deadline, until);
+        if (suspended) {
+            resume();
+        }
         update();
     }
 
+    /** Returns the time at which the hold is lost unless it is renewed (H15). */
+    private long lossTime() {
+        boolean maySuspend = request.maxSuspend() > 0 && lease.hasCurrentTag(this);
+        return maySuspend ? deadline + request.maxSuspend() / 100 * 97 : deadline;
+    }
+
     private void update() {
-        long warning = deadline - lease.ttl / 2;
         if (ended != null) {
             return;
-        } else if (loop.now >= Math.min(deadline, limit)) {
-            lose(limit < deadline ? LossReason.MAX_HOLD : LossReason.DEADLINE);
-            return;
-        } else if (loop.now >= warning && !suspect) {
-            lease.warn();
-            listeners.forEach(listener -> loop.notify(listener::suspect));
         }
-        suspect = loop.now >= warning;
-        timer.set(Math.min(suspect ? deadline : warning, limit));
+        long lossTime = lossTime();
+        long warning = deadline - lease.ttl / 2;
+        if (loop.now >= Math.min(lossTime, limit)) {
+            lose(limit < lossTime ? LossReason.MAX_HOLD : LossReason.DEADLINE);
+        } else if (loop.now >= deadline) {
+            suspend();
+            timer.set(Math.min(lossTime, limit));
+        } else {
+            if (loop.now >= warning && !suspect) {
+                lease.warn();
+                listeners.forEach(listener -> loop.notify(listener::suspect));
+            }
+            suspect = loop.now >= warning;
+            timer.set(Math.min(suspect ? deadline : warning, limit));
+        }
+    }
+
+    private void suspend() {
+        if (!suspended) {
+            suspended = true;
+            suspendedAt = deadline;
+            suspect = false;
+            lease.core.suspensions.add();
+            listeners.forEach(this::notifySuspended);
+        }
+    }
+
+    private void resume() {
+        suspended = false;
+        if (!request.continueFenced()) {
+            period++;
+        }
+        lease.core.resumptions.add();
+        listeners.forEach(listener -> loop.notify(listener::resumed));
+    }
+
+    private void notifySuspended(Listener listener) {
+        if (!request.continueFenced()) {
+            notifyInvalidated(listener, LossReason.SUSPENDED);
+        }
+        loop.notify(listener::suspended);
     }
 
     void lose(LossReason reason) {
@@ -167,16 +249,17 @@ public final class Hold {
     }
 
     private void end(LossReason reason) {
-        listeners.forEach(listener -> notifyEnded(listener, reason));
+        listeners.forEach(listener -> notifyInvalidated(listener, reason));
         ended = reason;
+        suspended = false;
         timer.stop();
         lease.holds.remove(this);
         listeners.clear();
     }
 
-    private void notifyEnded(Listener listener, LossReason reason) {
+    private void notifyInvalidated(Listener listener, LossReason reason) {
         LockLostException cause = error(reason);
-        loop.notify(() -> listener.ended(cause));
+        loop.notify(() -> listener.invalidated(cause));
     }
 
     LockLostException error(LossReason reason) {
@@ -184,6 +267,7 @@ public final class Hold {
     }
 
     private String message(LossReason reason) {
-        return "the lock " + name() + " with token " + token + " is no longer held: " + reason + detail;
+        String state = reason == LossReason.SUSPENDED ? "suspended" : "no longer held: " + reason + detail;
+        return "the lock " + name() + " with token " + token + " is " + state;
     }
 }

@@ -67,7 +67,7 @@ abstract sealed class Lease permits Session, FastLease {
 
     /** Extends a hold by the response that has renewed it. */
     final void extend(Hold hold, Result result) {
-        hold.extend(leaseEnd(result));
+        hold.extend(result.sent(), leaseEnd(result));
         if (holds.contains(hold)) {
             deadline = Math.min(deadline, hold.deadline);
         }
@@ -198,6 +198,11 @@ abstract sealed class Lease permits Session, FastLease {
 
     /** Records a response to an acquire. The tag may be empty. */
     void answered(long seq, String tag) {}
+
+    /** Reports whether a renewal by tag can extend a hold. */
+    boolean hasCurrentTag(Hold hold) {
+        return false;
+    }
 
     /** Records that the service has no hold or wait for an acquire. */
     void forget(long seq) {}

@@ -128,6 +128,11 @@ final class Session extends Lease {
     }
 
     @Override
+    boolean hasCurrentTag(Hold hold) {
+        return !affected.contains(entries.get(hold.seq));
+    }
+
+    @Override
     void forget(long seq) {
         entries.remove(seq);
     }
@@ -253,6 +258,9 @@ final class Session extends Lease {
                 if (entry.hold != null) {
                     extend(entry.hold, result);
                 }
+            } else if (entry.hold != null && entry.hold.suspended()) {
+                // A name could find a hold that a recovery has revived after another client held the lock (H18).
+                entry.hold.lose(LossReason.UNCONFIRMED);
             } else if (entry.hold != null && affected.add(entry)) {
                 newlyAffected.add(entry);
             }
@@ -281,7 +289,7 @@ final class Session extends Lease {
 
     private void applyStatus(Renewal renewal, Entry entry, Json status, Result result) {
         boolean held = status.string("state").equals("held");
-        if (!held && !status.string("state").equals("lost")) {
+        if (!held && !status.string("state").equals("lost") || entry.hold.suspendedSince(result.sent())) { // H18
             return;
         }
         if (affected.remove(entry)) {

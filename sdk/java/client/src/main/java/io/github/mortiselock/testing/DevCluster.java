@@ -109,12 +109,12 @@ public final class DevCluster implements AutoCloseable {
         }
     }
 
-    /** Starts an outage, in which every grant reaches its deadline within its TTL. The cluster keeps its locks. */
+    /** Starts an outage, in which every grant is lost or suspended within its TTL. The cluster keeps its locks. */
     public void pause() throws IOException, InterruptedException {
         signal("STOP");
     }
 
-    /** Ends the outage. */
+    /** Ends the outage, so that suspended grants resume. */
     public void resume() throws IOException, InterruptedException {
         signal("CONT");
     }

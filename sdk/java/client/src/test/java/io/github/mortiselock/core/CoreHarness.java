@@ -96,7 +96,7 @@ abstract class CoreHarness {
     }
 
     Core.Operation start(String name, long lockDelay, long maxHold) {
-        Request request = new Request(name, Map.of("name", name), 0, Core.FOREVER, lockDelay, maxHold);
+        Request request = new Request(name, Map.of("name", name), 0, Core.FOREVER, lockDelay, maxHold, 0, false);
         Core.Operation operation = core.acquire(request, granted -> hold = granted, error -> failure = error);
         step();
         if (count("OpenSession") > 0) {

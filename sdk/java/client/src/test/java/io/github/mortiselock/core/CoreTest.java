@@ -221,7 +221,7 @@ class CoreTest extends CoreHarness {
 
     @Test
     void grantWithAMinimumHoldIsReturnedAfterItsConfirmation() {
-        Request request = new Request("job", Map.of("name", "job", "min_hold_ms", 1L), 0, 0, 0, Core.FOREVER);
+        Request request = new Request("job", Map.of("name", "job", "min_hold_ms", 1L), 0, 0, 0, Core.FOREVER, 0, false);
         core.acquire(request, granted -> hold = granted, error -> failure = error);
         step();
         respond(take("OpenSession"), 200, "{'session_id':'s'}");
@@ -460,7 +460,7 @@ class CoreTest extends CoreHarness {
         reject(take("Acquire"), 400, "SESSION_INVALID");
         assertEquals("SESSION_INVALID", failure.reason());
         assertEquals(0, count("OpenSession"));
-        core.acquire(new Request("job", Map.of(), 0, Core.FOREVER, 0, Core.FOREVER), h -> {}, e -> {});
+        core.acquire(new Request("job", Map.of(), 0, Core.FOREVER, 0, Core.FOREVER, 0, false), h -> {}, e -> {});
         step();
         assertEquals(1, count("OpenSession"));
     }
@@ -481,7 +481,8 @@ class CoreTest extends CoreHarness {
 
     @Test
     void clientThatHasNeverConnectedDoesNotWaitForever() {
-        core.acquire(new Request("job", Map.of(), 0, Core.FOREVER, 0, Core.FOREVER), h -> {}, e -> failure = e);
+        Request request = new Request("job", Map.of(), 0, Core.FOREVER, 0, Core.FOREVER, 0, false);
+        core.acquire(request, granted -> {}, error -> failure = error);
         step();
         runUntil(10_000);
         assertInstanceOf(UnavailableException.class, failure);

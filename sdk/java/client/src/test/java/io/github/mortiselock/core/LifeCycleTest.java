@@ -66,7 +66,7 @@ class LifeCycleTest extends CoreHarness {
 
     @Test
     void errorHasTheOutcomeAtEachRoute() {
-        core.acquire(new Request("job", Map.of(), 0, 0, 0, Core.FOREVER), h -> {}, error -> failure = error);
+        core.acquire(new Request("job", Map.of(), 0, 0, 0, Core.FOREVER, 0, false), h -> {}, error -> failure = error);
         step();
         core.onFailure(take("OpenSession").id(), new UnavailableException("refused at a"));
         runUntil(10_000);
