@@ -43,6 +43,7 @@ const (
 	phasePending   phase = iota // its call asks for the lock or, once it has a token, confirms the grant
 	phaseGranted                // it has too little lease to be delivered, and awaits a renewal (H7)
 	phaseHeld                   // delivered
+	phaseSuspended              // delivered; its deadline has passed, and a renewal of its tag can resume it (H15)
 	phaseDelayed                // lost; it is released after its lock-delay
 	phaseReleasing              // its call releases it for the application
 	phaseEnding                 // its call releases or cancels it, and it reports no further Results
@@ -55,13 +56,15 @@ type Acquire struct {
 	req   Request
 	call  *call  // nil while it needs none
 	lease *Lease // see leaseTable
-	timer timer  // see checkLease and phaseDelayed
+	timer timer  // see checkLease, checkSuspension and phaseDelayed
 
 	seq       uint64 // 0 until it is sent
 	token     uint64 // 0 until it is granted, and once it is to be cancelled
 	ownEnd    Time   // the end of its lease, ignoring the renewals of its current tag
 	maxHoldAt Time
 	warnedFor Time // the end of its lease at the latest ResultSuspect
+	// suspendedAt is the deadline that began its latest suspension. Renewals that do not resume it still move deadline.
+	suspendedAt Time
 
 	index    int32 // in lease.members
 	restarts int32

@@ -13,7 +13,7 @@ import (
 func (s *Session) Release(now Time, a *Acquire, out *Output) {
 	s.begin(now, out)
 	switch a.phase {
-	case phaseHeld:
+	case phaseHeld, phaseSuspended:
 		a.end(phaseReleasing, &s.calls.prompt)
 	case phaseDelayed:
 		a.end(phaseEnding, &s.calls.prompt)
@@ -21,9 +21,10 @@ func (s *Session) Release(now Time, a *Acquire, out *Output) {
 	s.finish()
 }
 
-// MarkLost marks a hold as lost. The caller uses it when it sees the hold's deadline pass before the next Tick.
+// MarkLost marks a hold as lost. The caller uses it when it sees the hold's deadline pass before the next Tick, and to
+// end a suspension.
 func (s *Session) MarkLost(now Time, a *Acquire, loss LostReason, out *Output) {
-	if s.begin(now, out) && a.phase == phaseHeld {
+	if s.begin(now, out) && (a.phase == phaseHeld || a.phase == phaseSuspended) {
 		a.loseLocally(loss)
 	}
 	s.finish()
@@ -71,6 +72,8 @@ func (a *Acquire) move(to *Lease, end Time) {
 	case phaseHeld:
 		a.report(Result{Kind: ResultMoved, Lease: to, Deadline: a.deadline()})
 		a.checkLease()
+	case phaseSuspended:
+		to.hasSuspended = true
 	case phaseGranted:
 		if !a.deliverIfFresh() {
 			to.hasUndelivered = true
@@ -78,8 +81,8 @@ func (a *Acquire) move(to *Lease, end Time) {
 	}
 }
 
-// checkLease reports a hold as lost or suspect if that is due (H3), and sets its timer for the next such time. While
-// renewals are on time, the timer of its Lease serves all holds.
+// checkLease reports a hold as lost, suspended or suspect if that is due (H3), and sets its timer for the next such
+// time. While renewals are on time, the timer of its Lease serves all holds.
 func (a *Acquire) checkLease() {
 	s := a.s
 	if a.maxHoldAt != 0 && s.now >= a.maxHoldAt {
@@ -88,7 +91,11 @@ func (a *Acquire) checkLease() {
 	}
 	next := a.deadline()
 	if s.now >= next {
-		a.loseLocally(LostDeadline)
+		if a.maySuspend() {
+			a.suspend()
+		} else {
+			a.loseLocally(LostDeadline)
+		}
 		return
 	}
 	if warnAt := a.leaseEnd() - s.cfg.warningReserve(); a.req.Warn && s.now < warnAt {
@@ -104,14 +111,17 @@ func (a *Acquire) checkLease() {
 }
 
 func (a *Acquire) onTimer() {
-	if a.phase == phaseHeld {
+	switch a.phase {
+	case phaseHeld:
 		a.checkLease()
-	} else {
+	case phaseSuspended:
+		a.checkSuspension()
+	default:
 		a.cleanUp()
 	}
 }
 
-// loseLocally reports a loss that the local clock has detected. The server may still have the hold (K3).
+// loseLocally reports a loss that no shard has reported. The server may still have the hold (K3).
 func (a *Acquire) loseLocally(loss LostReason) {
 	s := a.s
 	a.report(Result{Kind: ResultLost, Token: a.token, Loss: Loss{Reason: loss}})
@@ -190,7 +200,7 @@ func (a *Acquire) onSessionEnd(loss Loss, f *lockv1.Failure) {
 	switch a.phase {
 	case phasePending, phaseGranted:
 		a.report(Result{Kind: ResultFailed, Failure: f})
-	case phaseHeld:
+	case phaseHeld, phaseSuspended:
 		a.report(Result{Kind: ResultLost, Token: a.token, Loss: loss})
 	case phaseReleasing:
 		a.report(Result{Kind: ResultReleased, Token: a.token})

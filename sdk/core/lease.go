@@ -21,6 +21,7 @@ type Lease struct {
 	missingSince   Time
 	received       bool // a reply had the tag since the previous round of renewals
 	hasUndelivered bool // a member may be in phaseGranted
+	hasSuspended   bool // a member may be in phaseSuspended
 }
 
 // leaseTable holds the acquires. Each is a member of exactly one Lease until it has ended.
@@ -120,7 +121,7 @@ func (l *Lease) sumBelow(bound uint64) uint64 {
 }
 
 // extend applies a renewal (K6), and delivers the grants that were waiting for it. Holds whose deadline had passed are
-// no longer members (H4, K2).
+// suspended or no longer members (H4, K2).
 func (l *Lease) extend(end Time) {
 	s := l.s
 	if end <= l.end {

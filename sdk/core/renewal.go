@@ -281,13 +281,14 @@ func (k *renewal) applyTags(r *lockv1.KeepAliveResponse, sentAt, end Time) int {
 		if l := leases.byTag[tag]; l != nil {
 			k.settle(l, sentAt)
 			l.extend(end)
+			l.resume(sentAt, end)
 		}
 	}
 	var affected []*Acquire
 	for _, change := range r.ChangedTags {
 		if l := leases.byTag[change.GetTag()]; l != nil {
 			k.settle(l, sentAt)
-			affected = append(affected, k.followChange(l, change, end)...)
+			affected = append(affected, k.followChange(l, change, sentAt, end)...)
 		}
 	}
 	k.name(k.gateway, affected)
@@ -304,7 +305,7 @@ func (k *renewal) settle(l *Lease, sentAt Time) {
 }
 
 // followChange empties a Lease, and returns the holds that must be named (H6).
-func (k *renewal) followChange(l *Lease, change *lockv1.ChangedTag, end Time) (holds []*Acquire) {
+func (k *renewal) followChange(l *Lease, change *lockv1.ChangedTag, sentAt, end Time) (holds []*Acquire) {
 	leases := &k.s.leases
 	affected := map[uint64]bool{}
 	for _, seq := range change.Affected {
@@ -324,9 +325,14 @@ func (k *renewal) followChange(l *Lease, change *lockv1.ChangedTag, end Time) (h
 		case a.phase == phaseHeld:
 			a.move(&leases.affected, 0)
 			holds = append(holds, a)
+		case a.phase == phaseSuspended: // K9
+			a.loseLocally(LostUnconfirmed)
 		default:
 			a.recheck()
 		}
+	}
+	if next != nil {
+		next.resume(sentAt, end)
 	}
 	return holds
 }
@@ -339,7 +345,7 @@ func (k *renewal) applyHolds(states []*lockv1.HoldStatus, end Time) (known int) 
 		switch state := h.GetState(); {
 		case state != lockv1.HoldState_HOLD_STATE_HELD && state != lockv1.HoldState_HOLD_STATE_LOST:
 			continue
-		case a.phase != phaseHeld:
+		case a.phase != phaseHeld: // it has ended, or is suspended (K9)
 		case state == lockv1.HoldState_HOLD_STATE_HELD:
 			a.move(s.leases.received(h.Tag), end)
 		case h.Reason == lockv1.LostReason_LOST_REASON_REVOKED:

@@ -44,6 +44,8 @@ type Request struct {
 	LockDelay time.Duration
 	MaxHold   time.Duration // 0: no cap
 	MinHold   time.Duration
+	// MaxSuspend, if positive, suspends the hold at its deadline for at most that long (H15).
+	MaxSuspend time.Duration
 }
 
 // Dial asks the caller to open a stream to a gateway. The caller reports the outcome with [Session.Connected]
@@ -82,6 +84,10 @@ const (
 	ResultMoved
 	// ResultSuspect warns that a hold's renewals are late: Deadline.
 	ResultSuspect
+	// ResultSuspended reports that a hold's deadline has passed, and that it may still resume: Token and Deadline.
+	ResultSuspended
+	// ResultResumed ends a suspension: Token, Lease and Deadline.
+	ResultResumed
 	// ResultLost ends a hold without a release: Token and Loss.
 	ResultLost
 	// ResultReleased completes a release: Failure, if the server rejected it.
@@ -96,6 +102,7 @@ type LostReason uint8
 // The reasons are documented with the public constants of the same names in package sdk.
 const (
 	LostDeadline LostReason = iota + 1
+	LostSuspended
 	LostMaxHold
 	LostClosed
 	LostExpired
@@ -105,11 +112,13 @@ const (
 	LostSession
 	LostStrictOnly
 	LostDenied
+	LostUnconfirmed
 )
 
 var lostReasonText = [...]string{
 	0:                   "unknown reason",
 	LostDeadline:        "lease was not renewed in time",
+	LostSuspended:       "suspended until its lease is renewed",
 	LostMaxHold:         "maximum hold time reached",
 	LostClosed:          "session closed",
 	LostExpired:         "lease expired on the server",
@@ -119,6 +128,7 @@ var lostReasonText = [...]string{
 	LostSession:         "session rejected by the server",
 	LostStrictOnly:      "the name became strict-only",
 	LostDenied:          "renewal denied",
+	LostUnconfirmed:     "the server could not confirm the suspended hold",
 }
 
 // String returns a description for error messages.
@@ -142,7 +152,7 @@ type Result struct {
 	// Seq is the acquire's current sequence number, which changes if it has to start again.
 	Seq   uint64
 	Token uint64
-	// The hold is lost at Deadline or at the deadline of Lease, whichever is later, but at MaxHoldAt at the latest.
+	// The hold is valid until Deadline or the deadline of Lease, whichever is later, but not beyond MaxHoldAt.
 	Lease     *Lease
 	Deadline  Time
 	MaxHoldAt Time // 0 if unlimited
@@ -170,6 +180,8 @@ type Output struct {
 	Sends      []Send
 	Drop       []StreamID
 	Late       int // number of holds and waits whose renewals have just become overdue
+	// The numbers of ResultSuspended and ResultResumed.
+	Suspended, Resumed int
 	// Closed reports that the session has ended. Failure is nil unless the server reported an error.
 	Closed  bool
 	Failure *lockv1.Failure

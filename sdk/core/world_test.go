@@ -391,6 +391,10 @@ func (l *lock) apply(r Result, now Time) {
 		l.held, l.token, l.lease, l.ownEnd, l.grantedAt = true, r.Token, r.Lease, r.Deadline, now
 	case ResultMoved:
 		l.lease, l.ownEnd = r.Lease, r.Deadline
+	case ResultSuspended:
+		l.held = false
+	case ResultResumed:
+		l.held, l.lease, l.ownEnd = true, r.Lease, r.Deadline
 	case ResultLost:
 		l.held, l.lostAt = false, now
 	}

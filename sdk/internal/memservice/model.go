@@ -34,6 +34,8 @@ type Model struct {
 	acquires  []*acquire          // the holds and waits, in the order of their arrival
 	fastLocks map[string]fastLock
 
+	preserved map[string]bool // by client name; see Preserve
+
 	// These are indexed by lock name.
 	moves    map[string]uint32 // the number of calls of Move
 	delayed  map[string]Time   // the end of the lock-delay
@@ -55,6 +57,7 @@ func New(shards uint32) *Model {
 	return &Model{
 		shards: shards, sessions: map[string]*session{}, fastLocks: map[string]fastLock{},
 		moves: map[string]uint32{}, delayed: map[string]Time{}, reserved: map[string]Time{},
+		preserved: map[string]bool{},
 	}
 }
 
@@ -179,6 +182,11 @@ func (m *Model) expire(selected func(*acquire) bool) {
 // Tick advances the clock. It ends the leases, lock-delays, minimum holds and polls that are due.
 func (m *Model) Tick(now Time) {
 	m.now = now
+	for _, a := range m.acquires {
+		if m.preserved[a.reg.session.client] {
+			a.reg.renew(now)
+		}
+	}
 	m.expire(func(a *acquire) bool { return a.reg.deadline < now })
 	for _, a := range m.acquires {
 		if a.call != nil && now >= a.call.waitUntil {
@@ -207,6 +215,12 @@ func (m *Model) Expire(client string, now Time) {
 	m.Tick(now)
 	maps.DeleteFunc(m.fastLocks, func(_ string, l fastLock) bool { return l.client == client })
 	m.expire(func(a *acquire) bool { return a.reg.session.client == client })
+}
+
+// Preserve selects whether the sessions of a client name keep a full TTL without renewals, as they do in an outage.
+func (m *Model) Preserve(client string, on bool, now Time) {
+	m.Tick(now)
+	m.preserved[client] = on
 }
 
 // Force force-releases every hold of a lock and ends its minimum hold.
