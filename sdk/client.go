@@ -62,6 +62,7 @@ func Open(ctx context.Context, cfg Config) (*Client, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
+	cfg.Logger = slog.New(recoveringHandler{cfg.Logger.Handler()})
 	// Each client prefers the gateways in its own random order, which spreads clients evenly over
 	// any subset of them.
 	endpoints := slices.Clone(cfg.Endpoints)
@@ -107,11 +108,23 @@ func (c *Client) Close(ctx context.Context) error {
 		compat.Go(&wg, func() { errs[i] = s.Close(ctx) })
 	}
 	wg.Wait()
+	if slices.ContainsFunc(list, func(s *Session) bool { return s.Err() == nil }) {
+		go c.disconnectAfter(list) // a session still renews the locks of running work
+	} else {
+		c.disconnectAfter(list)
+	}
+	return errors.Join(errs...)
+}
+
+// disconnectAfter closes the client's connections once the sessions have ended.
+func (c *clientState) disconnectAfter(sessions []*Session) {
+	for _, s := range sessions {
+		<-s.done
+	}
 	if c.strictOnly != nil {
 		c.strictOnly.close()
 	}
 	c.pool.close()
-	return errors.Join(errs...)
 }
 
 // SessionOption configures [Client.NewSession].

@@ -67,6 +67,9 @@ type Config struct {
 	// SessionTTL is the lease duration, and so roughly how long a crashed client's locks stay held. Leases
 	// are renewed at least every third of it. Range: 1 s to 10 min. Default: 10 s.
 	SessionTTL time.Duration
+	// MaxSuspend is the default of [WithMaxSuspend] for [Strict] locks. Range: 0 to 10 min. Default: 0, so that a grant
+	// is lost at its deadline.
+	MaxSuspend time.Duration
 	// DriftPPM is the tolerated difference between client and server clock rates, in parts per million. Grant
 	// deadlines are shortened by that fraction of the lease. Range: 1 to 200,000. Default: [DefaultDriftPPM].
 	DriftPPM int
@@ -80,8 +83,8 @@ type Config struct {
 	// only the patterns for the names that it may acquire, and rejects other names with [ErrDenied]. No other
 	// server-side limit or policy applies. Default: the backend of the gateways.
 	FastBackend fast.Backend
-	// Logger receives stream failures (Debug), grants and releases (Info), late renewals, lost locks and invalid
-	// TLSFiles (Warn), and rejected sessions (Error). Default: no logging.
+	// Logger receives stream failures (Debug), grants, releases and resumptions (Info), late renewals, suspended and
+	// lost locks and invalid TLSFiles (Warn), and rejected sessions (Error). Default: no logging.
 	Logger *slog.Logger
 	// Hook, if set, observes every acquire and its grant, for metrics and traces.
 	Hook Hook
@@ -171,6 +174,9 @@ func (c Config) Validate() error {
 	}
 	if c.SessionTTL < MinSessionTTL || c.SessionTTL > MaxSessionTTL {
 		bad("SessionTTL must be %v to %v (got %v)", MinSessionTTL, MaxSessionTTL, c.SessionTTL)
+	}
+	if c.MaxSuspend < 0 || c.MaxSuspend > MaxSuspension {
+		bad("MaxSuspend must be 0 to %v (got %v)", MaxSuspension, c.MaxSuspend)
 	}
 	if c.DriftPPM < 0 || c.DriftPPM > 200_000 {
 		bad("DriftPPM must be 0 to 200000 (got %d)", c.DriftPPM)

@@ -46,8 +46,8 @@ type LockInfo struct {
 // Describe returns the state of a lock; a name that is not in use is reported as free. The read is
 // linearizable. Transient failures are retried until ctx ends, and the error then wraps [ErrUnavailable].
 //
-// With WithTier(Fast) it reads the fast lock of that name instead. That read is not linearizable, and reports neither
-// waiters nor the shard.
+// With WithTier(Fast) it reads the fast lock of that name instead. That read is not linearizable, reports neither
+// waiters nor the shard, and is not retried after a failure of Redis.
 func (c *Client) Describe(ctx context.Context, name string, opts ...TierOption) (LockInfo, error) {
 	full, err := fullName(c.ns, name)
 	var set acquireSettings

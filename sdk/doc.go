@@ -56,16 +56,27 @@
 // A forced release, a release by token and a session revocation take effect on the server first, so the next
 // holder may start before this client is notified.
 //
+// # Outages
+//
+// By default, an outage that outlasts a lease loses the lock. With [WithMaxSuspend] the work pauses instead, and with
+// [WithContinueFenced] it continues.
+//
 // # Sessions
 //
 // Every grant belongs to a [Session], which renews its lease: the client's default session, or one from
-// [Client.NewSession]. A session survives an outage. Its grants are lost at their deadlines, and its blocked
-// acquires continue when the cluster is reachable again.
+// [Client.NewSession]. A session survives an outage. Its grants are lost or suspended at their deadlines, and its
+// blocked acquires continue when the cluster is reachable again.
 //
 // # Metrics, traces and tests
 //
 // Config.Hook observes acquires and grants; see [Hook]. Package mortisetest provides an in-memory server on which a
 // test can make a client lose its locks.
+//
+// # Panics in callbacks
+//
+// A panic in a hook, a [WithOnSuspect] function, the logger, the credentials or the fast backend is recovered and
+// written to the standard logger; in the last two it fails one attempt. A panic in a function of [Grant.Do],
+// [Candidate] or [WithOnQueued] is not recovered.
 //
 // # Overload
 //

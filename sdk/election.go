@@ -26,6 +26,9 @@ type Candidate struct {
 	Value string
 	// Lead runs once per term. It must stop its work and return when ctx ends, which happens when the lock is lost,
 	// after [Term.Resign], and when the campaign's context ends. Unless lost, the lock is held until Lead returns.
+	//
+	// With [WithMaxSuspend], ctx also ends when the lock is suspended. If it resumes, no other candidate has led in
+	// between, and Lead runs again with the same Term.
 	Lead func(ctx context.Context, t *Term) error
 	// StepDownGrace is how long Lead may run after its context has ended. Default: [DefaultStepDownGrace].
 	StepDownGrace time.Duration
@@ -83,17 +86,33 @@ func (c *Client) Campaign(ctx context.Context, cand Candidate) error {
 func (c *Client) runTerm(ctx context.Context, cand *Candidate, opts []AcquireOption) (again bool, err error) {
 	ctx, resign := context.WithCancelCause(ctx)
 	defer resign(nil)
-	led := false
-	err = c.Do(ctx, cand.Name, func(ctx context.Context, g *Grant) error {
-		t, returned := &Term{g, resign}, make(chan struct{})
-		defer close(returned)
-		defer context.AfterFunc(ctx, func() { c.awaitStepDown(cand, t, returned) })()
-		err := cand.Lead(ctx, t)
-		led, again = true, ctx.Err() != nil
-		return err
-	}, opts...)
-	// After a revocation, the next acquire starts a new session.
-	return again || !led && (Reason(err) == reason.SessionRevoked || Reason(err) == reason.SessionEnded), err
+	g, err := c.Lock(ctx, cand.Name, opts...)
+	if err != nil {
+		// After a revocation, the next acquire starts a new session.
+		return Reason(err) == reason.SessionRevoked || Reason(err) == reason.SessionEnded, err
+	}
+	t := &Term{g, resign}
+	err = g.run(ctx, func(ctx context.Context) (err error) {
+		for {
+			again, err = c.lead(ctx, cand, t)
+			if !again || g.AwaitResume(ctx) != nil || ctx.Err() != nil {
+				return err
+			}
+			c.log.Info("leading again", "name", cand.Name, "reason", err)
+		}
+	})
+	return again, err
+}
+
+// lead calls Lead once, and reports whether its context ended before it returned.
+func (c *Client) lead(ctx context.Context, cand *Candidate, t *Term) (interrupted bool, err error) {
+	ctx, stop := t.grant.bind(ctx)
+	defer stop()
+	returned := make(chan struct{})
+	defer close(returned)
+	defer context.AfterFunc(ctx, func() { c.awaitStepDown(cand, t, returned) })()
+	err = cand.Lead(ctx, t)
+	return ctx.Err() != nil, err
 }
 
 // awaitStepDown reports a Lead that does not return within the grace period.

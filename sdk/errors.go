@@ -86,14 +86,17 @@ func (e *HeldError) Error() string {
 // Unwrap returns ErrHeld.
 func (e *HeldError) Unwrap() error { return ErrHeld }
 
-// LostReason is the reason why a grant ended without [Grant.Release].
+// LostReason is the reason why a grant stopped being valid without [Grant.Release].
 type LostReason uint8
 
 // Values of [LostReason].
 const (
 	// LostDeadline means that [Grant.Deadline] passed before a renewal was acknowledged, typically because of a
-	// network partition, an outage or a process pause.
+	// network partition, an outage or a process pause. It also ends a suspension that has reached its limit.
 	LostDeadline = LostReason(core.LostDeadline)
+	// LostSuspended means that [Grant.Deadline] has passed, but the grant may resume; see [WithMaxSuspend]. It is the
+	// only reason that is not final.
+	LostSuspended = LostReason(core.LostSuspended)
 	// LostMaxHold means that the limit set by [WithMaxHold] was reached.
 	LostMaxHold = LostReason(core.LostMaxHold)
 	// LostClosed means that the session or client was closed.
@@ -114,12 +117,15 @@ const (
 	// LostDenied means that [Grant.Deadline] passed while the server denied renewals, typically because the credential
 	// was revoked or has expired. LostError.Cause has the details.
 	LostDenied = LostReason(core.LostDenied)
+	// LostUnconfirmed means that the server could not confirm that a suspended hold was never interrupted: it expired,
+	// an admin ended it, or it was affected by a migration or a recovery.
+	LostUnconfirmed = LostReason(core.LostUnconfirmed)
 )
 
 // String returns a human-readable description, whose wording may change between releases.
 func (r LostReason) String() string { return core.LostReason(r).String() }
 
-// LostError reports that a grant ended without [Grant.Release]. Another client may already hold the lock, so
+// LostError reports that a grant was lost or suspended. Another client may already hold the lock, so
 // the caller must stop using the protected resource. It matches [ErrNotHeld].
 type LostError struct {
 	Name   string

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/mortise-lock/mortise/proto/await"
 	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
@@ -59,7 +60,7 @@ func (t *fastTier) do(ctx context.Context, op fast.Op) (fast.Result, error) {
 			return fast.Result{}, err
 		}
 	}
-	result, err := t.external.Do(ctx, op)
+	result, err := doRecovering(ctx, t.external, op)
 	if err != nil {
 		err = failureError(fast.BackendFailure(err))
 	}
@@ -92,19 +93,20 @@ func (t *fastTier) sleep(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// retry repeats op until it has a result, fails permanently or ctx ends. A failure of an external backend is not
-// retried, so that the caller learns of it promptly. ambiguous reports that an attempt failed.
+// retry repeats op until it has a result, fails permanently or ctx ends, even while the session closes. A read is not
+// repeated after a failure of Redis, so that the caller learns of it promptly. ambiguous is set if an attempt failed.
 func (t *fastTier) retry(ctx context.Context, op fast.Op) (result fast.Result, ambiguous bool, err error) {
 	for try := 0; ; try++ {
 		if result, err = t.do(ctx, op); err == nil {
 			return result, try > 0, nil
 		}
 		delay, transient := t.retryAfter(err, try)
-		if !transient || Reason(err) == reason.FastBackend {
+		if !transient || errors.Is(err, ErrSessionEnded) ||
+			op.Verb == fast.Describe && Reason(err) == reason.FastBackend {
 			return result, true, err
 		}
-		if cause := t.sleep(ctx, delay); cause != nil {
-			return result, true, fmt.Errorf("%w: %w", cause, err)
+		if !await.Sleep(ctx, delay) {
+			return result, true, fmt.Errorf("%w: %w", context.Cause(ctx), err)
 		}
 	}
 }
@@ -256,7 +258,7 @@ func (t *fastTier) close() {
 	for first := range min(len(ops), maxBackgroundReleases) {
 		compat.Go(&wg, func() {
 			for i := first; i < len(ops) && ctx.Err() == nil; i += maxBackgroundReleases {
-				_, _ = t.do(ctx, ops[i])
+				_, _, _ = t.retry(ctx, ops[i])
 			}
 		})
 	}

@@ -118,6 +118,19 @@ func TestFastGrants(t *testing.T) {
 				t.Errorf("error %v, held %v", g.Err(), b.has("x"))
 			}
 		},
+		"release in a short outage": func(t *testing.T, c *Client, b *memoryBackend) {
+			for name, release := range map[string]func(*Grant) error{
+				"Release": func(g *Grant) error { return g.Release(t.Context()) },
+				"Close":   func(g *Grant) error { return g.s.Close(t.Context()) },
+			} {
+				g := try(t, c)
+				b.failing.Store(true)
+				time.AfterFunc(ackGrace/4, func() { b.failing.Store(false) })
+				if err := release(g); err != nil || b.has("x") {
+					t.Fatalf("%s: error %v, held %v", name, err, b.has("x"))
+				}
+			}
+		},
 		"maximum hold": func(t *testing.T, c *Client, b *memoryBackend) {
 			if awaitLoss(t, try(t, c, WithMaxHold(time.Minute)), LostMaxHold, time.Minute, time.Minute); b.has("x") {
 				t.Error("the lock was not freed")

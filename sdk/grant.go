@@ -40,15 +40,16 @@ func (m Mode) String() string {
 }
 
 // Grant is the handle of a held lock. Its lease is renewed until it is released or lost, even if the Grant
-// becomes unreachable, so always call [Grant.Release]. A grant that has ended never becomes valid again. Its
-// methods are safe for concurrent use.
+// becomes unreachable, so always call [Grant.Release]. A grant that has ended never becomes valid again, but a
+// suspended one can; see [WithMaxSuspend]. Its methods are safe for concurrent use.
 type Grant struct {
 	s         *Session
 	acquire   *core.Acquire
 	name      string
 	mode      Mode
 	onSuspect func(Suspect)
-	fast      *fastHold // nil in the strict tier
+	fast      *fastHold  // nil in the strict tier
+	suspender *suspender // nil unless it can be suspended
 
 	// Written under Session.mu before the acquire returns.
 	call      *acquireCall // nil once the acquire has a result
@@ -150,12 +151,29 @@ func ParseSequencer(s string) (name string, mode Mode, token Token, err error) {
 	return "", 0, 0, fmt.Errorf("%w: sequencer must be m1.<mode>.<token>.<name> (got %q)", ErrInvalid, s)
 }
 
-// Context returns a context that is cancelled when the grant ends, with a [*LostError] or [ErrReleased] as
-// its [context.Cause]. It has no deadline and is independent of the context passed to the acquire.
+// Context returns a context that is cancelled when the grant stops being valid, with a [*LostError] or [ErrReleased] as
+// its [context.Cause]. It has no deadline and is independent of the context passed to the acquire. After a resumption,
+// Context returns a new one.
 //
 // Its Err and Done methods read the clock, so they report a loss immediately after a process pause. Derived
 // contexts and goroutines already blocked on Done may be notified later, when the session's timer fires.
-func (g *Grant) Context() context.Context { return &g.endState().ctx }
+func (g *Grant) Context() context.Context { return g.context() }
+
+// bind returns a child of ctx that also ends with the grant's current context, even if the grant then resumes.
+func (g *Grant) bind(ctx context.Context) (_ context.Context, stop func()) {
+	inner, cancel := context.WithCancelCause(ctx)
+	valid := g.context()
+	end := func() {
+		if valid.Err() != nil {
+			cancel(context.Cause(valid.inner))
+		}
+	}
+	unregister := context.AfterFunc(valid.inner, end)
+	return &leaseContext{inner: inner, checkDeadline: end}, func() {
+		unregister()
+		cancel(nil)
+	}
+}
 
 // setLease attaches the grant to a shared lease. ownDeadline is the deadline without that lease's
 // extensions, and must not be earlier than the grant's current deadline.
@@ -179,16 +197,28 @@ func (g *Grant) deadline() time.Duration {
 	}
 }
 
-// Deadline returns the time at which the grant will be lost unless a renewal extends it. The lease cannot
+// Deadline returns the time at which the grant stops being valid unless a renewal extends it. The lease cannot
 // expire on the server before then. Deadline does not reflect a release or a forced loss; use [Grant.Err] for
 // those.
-func (g *Grant) Deadline() time.Time { return time.Now().Add(g.deadline() - g.s.clock()) }
+//
+// With [WithContinueFenced] it is instead the time at which a suspension would end, but at most one TTL from now.
+func (g *Grant) Deadline() time.Time {
+	wall, now := time.Now(), g.s.clock()
+	return wall.Add(g.validUntil(now) - now)
+}
 
-// Err returns nil while the grant is valid, and afterwards a [*LostError] or [ErrReleased]. It reads the
+// Err returns nil while the grant is valid, and otherwise a [*LostError] or [ErrReleased]. It reads the
 // local clock and makes no network call.
 func (g *Grant) Err() error {
-	g.checkDeadline()
-	return g.cause()
+	if g.suspender == nil {
+		g.checkDeadline()
+		return g.cause()
+	}
+	current := g.checkSuspension()
+	if err := g.cause(); err != nil || current == nil || current.err == nil {
+		return err
+	}
+	return current.err
 }
 
 // Denial returns an error that matches [ErrDenied] while the server denies the grant's renewals, for example because
@@ -206,8 +236,12 @@ func (g *Grant) Denial() error {
 	return failureError(g.s.denial.Load())
 }
 
-// checkDeadline ends the grant if its deadline has passed.
+// checkDeadline ends or suspends the grant if its deadline has passed.
 func (g *Grant) checkDeadline() {
+	if g.suspender != nil {
+		g.checkSuspension()
+		return
+	}
 	if g.cause() != nil {
 		return
 	}
@@ -219,6 +253,11 @@ func (g *Grant) checkDeadline() {
 	if g.maxHoldAt != 0 && now >= g.maxHoldAt {
 		loss = core.LostMaxHold
 	}
+	g.markLost(loss)
+}
+
+// markLost ends the grant without waiting for the core, and frees its lock in the background.
+func (g *Grant) markLost(loss core.LostReason) {
 	if err := g.lose(core.Loss{Reason: loss}); err != nil {
 		g.logLost(err)
 		if g.fast != nil {
@@ -258,7 +297,7 @@ func (g *Grant) logLost(err *LostError) {
 // Check verifies with a linearizable read that the server still has the hold, and returns [ErrNotHeld] if
 // not. It retries transient failures until ctx ends, returning [ErrUnavailable], or until the grant ends,
 // returning [Grant.Err]. The lock can be lost right after a successful check, so Check does not replace
-// fencing. In the [Fast] tier the read is not linearizable.
+// fencing. In the [Fast] tier the read is not linearizable, and is not retried after a failure of Redis.
 func (g *Grant) Check(ctx context.Context) error {
 	if err := g.Err(); err != nil {
 		return err
@@ -315,9 +354,9 @@ func awaitAck(ctx context.Context, acked <-chan struct{}, lease time.Duration) e
 // acknowledgement until ctx ends or [Grant.Deadline] passes, but allows at least two seconds, so it works
 // with a cancelled context.
 //
-// It returns [ErrNotHeld] if the lock had already been lost, and [ErrUnknown] if the wait timed out. In the
-// latter case the release is retried in the background until the session ends. The release of a [Fast] lock is
-// tried for two seconds, and the lock otherwise expires.
+// It returns [ErrNotHeld] at once if the grant was no longer valid, which also ends a suspension, and [ErrUnknown] if
+// the wait timed out. In the latter case the release is retried in the background until the session ends. The release
+// of a [Fast] lock is tried for two seconds, and the lock otherwise expires.
 func (g *Grant) Release(ctx context.Context) error {
 	e := g.endState()
 	if e.traceEnd != nil {
@@ -328,7 +367,9 @@ func (g *Grant) Release(ctx context.Context) error {
 	}
 	e.releaseOnce.Do(func() {
 		e.releaseDone = make(chan struct{})
-		g.checkDeadline()
+		if g.Err() != nil {
+			g.markLost(core.LostDeadline) // in case it is suspended
+		}
 		e.cancel(ErrReleased)
 		cause := g.cause()
 		if cause != ErrReleased {

@@ -31,16 +31,28 @@ type Trace struct {
 	Acquired func(g *Grant, waited time.Duration, err error)
 	// Suspect is called as described for [WithOnSuspect]. It may run concurrently with Acquired and Ended.
 	Suspect func(Suspect)
+	// Suspended and Resumed report each suspension, and its length if the grant resumes; see [WithMaxSuspend]. They may
+	// run on any goroutine, concurrently with the other callbacks.
+	Suspended func()
+	Resumed   func(suspended time.Duration)
 	// Ended is called exactly once after a successful Acquired, on any goroutine, when the grant ends. cause is
 	// [ErrReleased] or a [*LostError]. [Grant.Release] does not return before Ended has.
 	Ended func(held time.Duration, cause error)
+}
+
+// call returns the hook's Trace, or an empty one if the hook panics.
+func (h Hook) call(ctx context.Context, info AcquireInfo) Trace {
+	defer recoverCallback(nil)
+	return h(ctx, info)
 }
 
 var errAcquirePanicked = errors.New("mortise: a callback of the acquire panicked")
 
 // attach adds t's callbacks to set, and returns the function that reports the acquire's result.
 func (t Trace) attach(set *acquireSettings, clock func() time.Duration) (finish func(*Grant, error)) {
-	set.onQueued, set.onSuspect = chain(t.Queued, set.onQueued), chain(t.Suspect, set.onSuspect)
+	set.onQueued = chain(recovering(t.Queued), set.onQueued)
+	set.onSuspect = chain(recovering(t.Suspect), set.onSuspect)
+	set.onSuspended, set.onResumed = t.Suspended, recovering(t.Resumed)
 	startedAt := clock()
 	return func(g *Grant, err error) {
 		if g == nil && err == nil {
@@ -48,11 +60,13 @@ func (t Trace) attach(set *acquireSettings, clock func() time.Duration) (finish 
 		}
 		finishedAt := clock()
 		if t.Acquired != nil {
-			t.Acquired(g, finishedAt-startedAt, err)
+			callRecovering(func() { t.Acquired(g, finishedAt-startedAt, err) })
 		}
 		if g != nil && t.Ended != nil {
 			e := g.endState()
-			e.traceEnd = sync.OnceFunc(func() { t.Ended(clock()-finishedAt, g.cause()) })
+			e.traceEnd = sync.OnceFunc(func() {
+				callRecovering(func() { t.Ended(clock()-finishedAt, g.cause()) })
+			})
 			context.AfterFunc(e.ctx.inner, e.traceEnd)
 		}
 	}

@@ -99,13 +99,8 @@ func (c *Client) TryAcquire(ctx context.Context, name string, p Permits, opts ..
 	return c.acquire(ctx, name, acquireKind{mode: Counted, permits: p}, opts)
 }
 
-// Do acquires an exclusive lock as by [Client.Lock], calls fn, and releases the lock when fn returns or
-// panics. fn's context is cancelled when ctx or the grant ends; cancelling ctx does not release the lock
-// while fn runs.
-//
-// Do returns the error of Lock or fn. If the lock was lost before the release, the result also matches
-// [ErrNotHeld], even if fn returned nil. An unacknowledged release is retried in the background and is not an
-// error.
+// Do acquires an exclusive lock as by [Client.Lock], and runs fn under it as by [Grant.Do]. It returns the error of
+// either.
 func (c *Client) Do(
 	ctx context.Context, name string, fn func(context.Context, *Grant) error, opts ...AcquireOption,
 ) error {
@@ -116,7 +111,7 @@ type lockFunc func(context.Context, string, ...AcquireOption) (*Grant, error)
 
 func runLocked(
 	ctx context.Context, lock lockFunc, name string, fn func(context.Context, *Grant) error, opts []AcquireOption,
-) (err error) {
+) error {
 	if fn == nil {
 		return errNilFunc
 	}
@@ -124,15 +119,35 @@ func runLocked(
 	if err != nil {
 		return err
 	}
+	return g.Do(ctx, fn)
+}
+
+// Do calls fn, and releases the lock when fn returns or panics. fn's context is cancelled when ctx ends, the grant
+// stops being valid, or the session begins to close. Neither cancelling ctx nor closing the session frees the lock
+// while fn runs. The context stays cancelled if a suspended grant resumes.
+//
+// Do returns the error of fn, or [ErrSessionEnded] without calling it if the session is closing. If the lock is lost
+// or suspended when fn returns, the result also matches [ErrNotHeld], even if fn returned nil. An unacknowledged
+// release is retried in the background and is not an error.
+func (g *Grant) Do(ctx context.Context, fn func(context.Context, *Grant) error) error {
+	return g.run(ctx, func(ctx context.Context) error {
+		if fn == nil {
+			return errNilFunc
+		}
+		ctx, stop := g.bind(ctx)
+		defer stop()
+		return fn(ctx, g)
+	})
+}
+
+// run is like Do, but fn's context does not depend on the grant.
+func (g *Grant) run(ctx context.Context, fn func(context.Context) error) (err error) {
 	inner, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	end := func() {
-		if lost := g.Err(); lost != nil {
-			cancel(lost)
-		}
+	admitted := g.s.running.add(&cancel)
+	if admitted {
+		defer g.s.running.remove(&cancel) // after the release, which a close would turn into a loss
 	}
-	stop := context.AfterFunc(g.endState().ctx.inner, end)
-	defer stop()
 	defer func() {
 		// Deferred so that a panic in fn releases the lock.
 		lost := g.Err()
@@ -146,7 +161,10 @@ func runLocked(
 			err = errors.Join(err, released)
 		}
 	}()
-	return fn(&leaseContext{inner: inner, checkDeadline: end}, g)
+	if !admitted {
+		return errSessionClosed
+	}
+	return fn(inner)
 }
 
 // TryLimit is the timeout of TryLock, TryRLock and TryAcquire, including retries. An earlier context deadline
@@ -195,7 +213,7 @@ func (s *Session) acquire(
 		o.applyAcquire(&set)
 	}
 	if hook := s.c.cfg.Hook; hook != nil {
-		trace := hook(ctx, AcquireInfo{Name: full, Mode: w.mode, Tier: set.tier, Wait: w.wait})
+		trace := hook.call(ctx, AcquireInfo{Name: full, Mode: w.mode, Tier: set.tier, Wait: w.wait})
 		finish := trace.attach(&set, s.clock)
 		defer func() { finish(granted, err) }()
 	}
@@ -208,8 +226,12 @@ func (s *Session) acquire(
 		}
 		req.Permits, req.Limit = uint32(w.permits.Take), uint32(w.permits.Of)
 	}
-	if err := errors.Join(append(set.errs, set.checkTier(w.mode))...); err != nil {
+	suspender, err := set.newSuspender(w.mode, s.c.cfg.MaxSuspend)
+	if err := errors.Join(append(set.errs, set.checkTier(w.mode), err)...); err != nil {
 		return nil, err
+	}
+	if suspender != nil {
+		req.MaxSuspend = suspender.limit
 	}
 	if err := ctx.Err(); err != nil {
 		return nil, err
@@ -226,7 +248,7 @@ func (s *Session) acquire(
 	if set.onQueued != nil {
 		call.queuedChanged = make(chan struct{}, 1)
 	}
-	g := &Grant{s: s, name: full, mode: w.mode, onSuspect: set.onSuspect, call: call}
+	g := &Grant{s: s, name: full, mode: w.mode, onSuspect: set.onSuspect, suspender: suspender, call: call}
 	req.Owner = g
 	s.step(func(c *core.Session, now core.Time, out *core.Output) {
 		call.startedAt, g.acquire = now, c.Acquire(now, req, out)

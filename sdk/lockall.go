@@ -31,6 +31,9 @@ func (s *Session) LockAll(ctx context.Context, names []string, opts ...AcquireOp
 type Grants struct {
 	names  []string // sorted, without the namespace
 	grants []*Grant // parallel to names
+	// contexts is parallel to names too. Each stays cancelled if its grant resumes.
+	contexts []*leaseContext
+
 	ctx    leaseContext
 	cancel context.CancelCauseFunc
 }
@@ -61,8 +64,9 @@ func lockAll(ctx context.Context, lock lockFunc, ns string, names []string, opts
 		if err != nil {
 			return nil, cmp.Or(gs.Err(), err)
 		}
-		gs.grants = append(gs.grants, g)
-		context.AfterFunc(g.endState().ctx.inner, func() { gs.cancel(g.cause()) })
+		valid := g.context()
+		gs.grants, gs.contexts = append(gs.grants, g), append(gs.contexts, valid)
+		context.AfterFunc(valid.inner, func() { gs.cancel(context.Cause(valid.inner)) })
 	}
 	if err := gs.Err(); err != nil {
 		return nil, err
@@ -71,11 +75,11 @@ func lockAll(ctx context.Context, lock lockFunc, ns string, names []string, opts
 	return gs, nil
 }
 
-// checkDeadlines ends gs if one of its grants has ended.
+// checkDeadlines ends gs if one of its grants has stopped being valid.
 func (gs *Grants) checkDeadlines() {
-	for _, g := range gs.grants {
-		if err := g.Err(); err != nil {
-			gs.cancel(err)
+	for _, valid := range gs.contexts {
+		if valid.Err() != nil {
+			gs.cancel(context.Cause(valid.inner))
 			return
 		}
 	}
@@ -89,11 +93,11 @@ func (gs *Grants) Get(name string) *Grant {
 	return nil
 }
 
-// Context is like [Grant.Context], and is cancelled as soon as any of the grants ends. The other locks then stay held
-// until [Grants.Release].
+// Context is like [Grant.Context], and is cancelled as soon as any of the grants stops being valid. The other locks
+// then stay held until [Grants.Release]. It stays cancelled after a suspension; only the grants from Get resume.
 func (gs *Grants) Context() context.Context { return &gs.ctx }
 
-// Err returns nil while all grants are valid, and afterwards the [Grant.Err] of one that has ended.
+// Err returns nil while all grants are valid, and afterwards the [Grant.Err] of the first that was not.
 func (gs *Grants) Err() error { return context.Cause(&gs.ctx) }
 
 // Release releases all grants concurrently, as by [Grant.Release], and returns their errors joined.

@@ -22,6 +22,11 @@ type acquireSettings struct {
 	onQueued  func(Queued)
 	onSuspect func(Suspect)
 	errs      []error
+
+	maxSuspend     *time.Duration // nil selects the client's default
+	continueFenced bool
+	onSuspended    func()
+	onResumed      func(time.Duration)
 }
 
 type acquireOption func(*acquireSettings)
@@ -109,7 +114,7 @@ func WithOnQueued(fn func(Queued)) AcquireOption {
 	return acquireOption(func(s *acquireSettings) { s.onQueued = fn })
 }
 
-// Suspect warns that a grant's renewals are late. The grant will be lost at Deadline unless a renewal
+// Suspect warns that a grant's renewals are late. The grant will be lost or suspended at Deadline unless a renewal
 // succeeds. See [WithOnSuspect].
 type Suspect struct {
 	Name     string
@@ -121,5 +126,5 @@ type Suspect struct {
 // called again if renewals recover and then fall behind. After a process pause, the grant can be lost without
 // this warning. A nil fn is ignored.
 func WithOnSuspect(fn func(Suspect)) AcquireOption {
-	return acquireOption(func(s *acquireSettings) { s.onSuspect = fn })
+	return acquireOption(func(s *acquireSettings) { s.onSuspect = recovering(fn) })
 }

@@ -53,7 +53,7 @@ type conn struct {
 func (p *pool) options() []grpc.DialOption {
 	opts := append(rpc.SDKDialOptions(p.cfg.TLS), grpc.WithChainUnaryInterceptor(p.cluster.intercept))
 	if p.cfg.Credentials != nil {
-		opts = append(opts, grpc.WithPerRPCCredentials(p.cfg.Credentials))
+		opts = append(opts, grpc.WithPerRPCCredentials(recoveringCredentials{p.cfg.Credentials}))
 	}
 	return append(opts, p.cfg.DialOptions...)
 }

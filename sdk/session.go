@@ -53,6 +53,8 @@ type Session struct {
 	clock func() time.Duration
 	ttl   time.Duration // as requested
 	fast  *fastTier
+	// running has the functions of Grant.Do, which Close waits for.
+	running workSet
 	// denial is a copy of core.Session.Denial, which grants read with and without mu.
 	denial atomic.Pointer[lockv1.Failure]
 
@@ -125,6 +127,7 @@ func (s *Session) execute(now core.Time) {
 	if late := out.Late; late > 0 {
 		s.logs = append(s.logs, func() { s.c.log.Warn("renewals are late", "locks", late) })
 	}
+	s.logSuspensions(out.Suspended, out.Resumed)
 	if g := s.core.Gateway(); g != s.gateway && s.core.Live() {
 		s.gateway = g
 		s.c.preferred.Store(int32(g))
@@ -224,6 +227,11 @@ func (s *Session) applyResult(r *core.Result, now core.Time) {
 		g.call.rejection = r.Failure
 	case core.ResultSuspect:
 		go g.onSuspect(Suspect{Name: g.name, Token: g.token, Deadline: time.Now().Add(r.Deadline - now)})
+	case core.ResultSuspended:
+		g.suspend(r.Deadline)
+	case core.ResultResumed:
+		g.setLease(r.Deadline, sharedLeaseOf(r.Lease))
+		g.resume(now)
 	case core.ResultLost:
 		g.settled = true
 		err := g.lose(r.Loss)
@@ -266,15 +274,32 @@ func (s *Session) Err() error {
 	return s.err
 }
 
-// Close ends the session and releases its locks. Its grants end immediately with [LostClosed], and pending
-// acquires fail with [ErrSessionEnded]. It is idempotent. [Fast] locks are released first, which can delay the rest by
-// up to two seconds.
+// Close ends the session and releases its locks. It is idempotent.
 //
-// Close waits for the server's response until ctx or the session's lease ends, but allows at least two
-// seconds, so it works with a cancelled context. Without a response, or if the server reports a failure, it returns
-// [ErrUnknown]. Locks that could not be released expire with their leases. The session's stream goroutines have exited
-// when Close returns.
+// It first cancels the contexts of the functions that run under [Grant.Do], [Client.Do] or [Client.Campaign], and keeps
+// renewing until they have returned. If ctx ends or a TTL passes before that, it returns [ErrUnknown] and continues
+// in the background. Other work is unknown to the session, so stop it before Close.
+//
+// The remaining grants then end with [LostClosed], and pending acquires fail with [ErrSessionEnded]. [Fast] locks are
+// released first, which can delay the rest by up to two seconds. Close waits for the server's response until ctx or the
+// session's lease ends. Without a response, or if the server reports a failure, it returns [ErrUnknown], and the locks
+// expire with their leases.
+//
+// Each wait allows at least two seconds, so Close works with a cancelled context.
 func (s *Session) Close(ctx context.Context) error {
+	returned := s.running.stop(errSessionClosed)
+	if awaitAck(ctx, returned, s.ttl) == nil {
+		return s.close(ctx)
+	}
+	go func() {
+		<-returned
+		_ = s.close(context.Background()) // the caller has been told that the outcome is unknown
+	}()
+	return fmt.Errorf("%w: work is still running under a lock; the session closes when it returns", ErrUnknown)
+}
+
+// close ends the session, and waits for its stream goroutines.
+func (s *Session) close(ctx context.Context) error {
 	s.fast.close()
 	var lease time.Duration
 	var wasOpen bool

@@ -51,18 +51,19 @@ func TestCallsReturnWhenTheLeaseEnds(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), 6*DefaultSessionTTL)
 				defer cancel()
 				start := time.Now()
-				err := c.Do(ctx, "x", func(_ context.Context, g *Grant) error {
-					b.kill("g1:1")
-					switch call {
-					case "Release":
-						return g.Release(ctx)
-					case "Close":
-						return c.Close(ctx)
-					case "Check":
-						return g.Check(ctx)
-					}
-					return nil
-				})
+				g := b.lock(c, "x")
+				b.kill("g1:1")
+				var err error
+				switch call {
+				case "Release":
+					err = g.Release(ctx)
+				case "Close":
+					err = c.Close(ctx)
+				case "Check":
+					err = g.Check(ctx)
+				case "Do":
+					err = g.Do(ctx, func(context.Context, *Grant) error { return nil })
+				}
 				took := time.Since(start)
 				if !errors.Is(err, want) || took < DefaultSessionTTL/2 || took > DefaultSessionTTL {
 					t.Fatalf("returned %v after %v, want %v at the end of the lease", err, took, want)

@@ -1,4 +1,5 @@
-// Package mortisetest provides an in-memory Mortise server, for testing how an application handles a lost lock.
+// Package mortisetest provides an in-memory Mortise server, for testing how an application handles a lost or
+// suspended lock.
 //
 //	server := mortisetest.NewServer(t)
 //	grant, err := server.Client("worker").Lock(t.Context(), "job")
@@ -97,7 +98,8 @@ func (s *Server) host(clientName string) *host {
 }
 
 // Expire ends all leases of a client at once. Its grants are lost with [mortise.LostDeadline] before the locks pass to
-// their waiters, as after a missed renewal. The client can then acquire locks again.
+// their waiters, as after a missed renewal. Those with [mortise.WithMaxSuspend] are suspended instead, and lost at the
+// next renewal. The client can then acquire locks again.
 func (s *Server) Expire(clientName string) {
 	h := s.host(clientName)
 	s.service.With(func(m *memservice.Model, now memservice.Time) {
@@ -125,8 +127,24 @@ func (s *Server) Thaw(clientName string) { s.host(clientName).thaw() }
 // grants become suspect, and are lost if the partition outlasts their leases.
 func (s *Server) Partition(clientName string) { s.host(clientName).setPartitioned(true) }
 
-// Heal ends a [Server.Partition], if any.
-func (s *Server) Heal(clientName string) { s.host(clientName).setPartitioned(false) }
+// Suspend makes a client see an outage of the service that has already lasted one TTL, until [Server.Heal]. Its grants
+// pass their deadlines at once, while the server keeps its strict locks. Those with [mortise.WithMaxSuspend] are
+// suspended, and resume after Heal unless [Server.Expire] or [Server.ForceRelease] has ended them. The others are lost.
+func (s *Server) Suspend(clientName string) {
+	h := s.host(clientName)
+	s.service.With(func(m *memservice.Model, now memservice.Time) {
+		m.Preserve(clientName, true, now)
+		h.advance(m.LongestTTL(clientName))
+		h.setPartitioned(true)
+	})
+}
+
+// Heal ends a [Server.Partition] or a [Server.Suspend], if any.
+func (s *Server) Heal(clientName string) {
+	h := s.host(clientName)
+	s.service.With(func(m *memservice.Model, now memservice.Time) { m.Preserve(clientName, false, now) })
+	h.setPartitioned(false)
+}
 
 // ForceRelease releases a strict lock as an admin would. lockName includes the namespace. The holders are notified
 // asynchronously, with [mortise.LostForced].
