@@ -1,6 +1,7 @@
 package io.github.mortiselock;
 
 import io.github.mortiselock.core.Hold;
+import io.github.mortiselock.core.MinHoldChange;
 import io.github.mortiselock.http.Engine;
 import io.github.mortiselock.http.Faults;
 import java.lang.ref.Reference;
@@ -36,6 +37,7 @@ public final class Grant implements AutoCloseable {
     private final Hold hold;
     private final LockOptions options;
     private final AtomicBoolean unwanted; // the application has tried to cancel or release the grant
+    private long minHoldSeq; // guarded by the engine
 
     Grant(Engine engine, Hold hold, LockOptions options, AtomicBoolean unwanted) {
         this.engine = engine;
@@ -223,6 +225,23 @@ public final class Grant implements AutoCloseable {
         long nanos = Arguments.positiveNanos("maxHold", maxHold);
         engine.run(core -> hold.setMaxHold(nanos));
         check();
+    }
+
+    /**
+     * Makes the running {@linkplain LockOptions#withMinHold minimum hold} end after a duration from now, up to seven
+     * days. That also works once the grant has ended or the client is closed.
+     *
+     * @return whether the minimum hold was still running. If the service does not respond within the request timeout,
+     *     the future fails, and the change continues in the background.
+     */
+    public CompletableFuture<Boolean> setMinHoldAsync(Duration minHold) {
+        long nanos = Arguments.nanos("minHold", minHold);
+        CompletableFuture<Boolean> result = new CompletableFuture<>();
+        return engine.start(core -> {
+            var change = new MinHoldChange(core, name(), result::complete, result::completeExceptionally);
+            change.start(token(), ++minHoldSeq, nanos);
+            return result;
+        });
     }
 
     /**

@@ -211,6 +211,11 @@ public final class MortiseClient implements AutoCloseable {
         return locks;
     }
 
+    /** Returns the client's counts, without a request. */
+    public ClientStats stats() {
+        return engine.get(Core::stats);
+    }
+
     private <T> CallFuture<T> read(String method, Map<String, Object> query, Function<Json, T> convert) {
         return start((core, future) -> core.read(method, query, json -> {
             try {

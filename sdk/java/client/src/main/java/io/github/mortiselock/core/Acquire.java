@@ -116,6 +116,7 @@ final class Acquire implements Core.Operation {
             lease = null;
             loop.notify(() -> granted.accept(created));
             core.operations.remove(this);
+            core.counters.onGrant(loop.now - (waitUntil - request.timeout()));
         } else if (loop.now < staleUntil) {
             send();
         } else {
@@ -159,6 +160,7 @@ final class Acquire implements Core.Operation {
         if (core.operations.contains(this)) {
             loop.notify(() -> failed.accept(error));
             withdraw();
+            core.counters.onFailure(error);
         }
     }
 

@@ -1,5 +1,6 @@
 package io.github.mortiselock.core;
 
+import io.github.mortiselock.ClientStats;
 import io.github.mortiselock.LossReason;
 import io.github.mortiselock.MortiseException;
 import io.github.mortiselock.UnavailableException;
@@ -33,12 +34,13 @@ public final class Core {
     final Config config;
     final Loop loop;
     final Transport transport;
+    final Counters counters = new Counters();
     final Tally suspensions;
     final Tally resumptions;
     final Set<Lease> leases = new LinkedHashSet<>();
     final Set<Operation> operations = new LinkedHashSet<>();
     final Set<Acquire> sessionWaiters = new LinkedHashSet<>();
-    /** For each release whose caller waits, the task that reports it as unconfirmed. */
+    /** For each release or SetMinHold whose caller waits, the task that reports it as unconfirmed. */
     final Set<Runnable> releases = new LinkedHashSet<>();
 
     private Session session; // for new acquires
@@ -69,6 +71,10 @@ public final class Core {
     /** Returns the pending effects. The caller removes those that it has performed. */
     public Queue<Effect> effects() {
         return loop.effects;
+    }
+
+    public ClientStats stats() {
+        return counters.snapshot(leases.stream().mapToInt(lease -> lease.holds.size()).sum());
     }
 
     /** Replaces the routes, which must not be empty. */
@@ -202,7 +208,7 @@ public final class Core {
         rejectOperations();
         List.copyOf(leases).forEach(Lease::retire);
         settleBy = transport.soon(FOREVER);
-        int held = leases.stream().mapToInt(lease -> lease.holds.size()).sum();
+        int held = stats().holds();
         if (held > 0) {
             loop.log(Level.WARNING, "the client is closed, but renews its locks until their release: " + held);
         }

@@ -242,6 +242,7 @@ public final class Hold {
         MortiseException failure = reason == LossReason.DEADLINE ? lease.failure : null;
         detail = failure == null ? "" : " (last renewal: " + failure.getMessage() + ")";
         end(failure instanceof DeniedException ? LossReason.DENIED : reason); // H14
+        lease.core.counters.onLoss(ended);
         loop.log(reason == LossReason.CLOSED ? Level.DEBUG : Level.WARNING, message(ended));
         if (reason != LossReason.FAULT) {
             lease.discard(request, seq, token, request.lockDelay());
