@@ -2,6 +2,7 @@ package io.github.mortiselock.http;
 
 import io.github.mortiselock.core.Core;
 import io.github.mortiselock.core.Effect;
+import java.lang.System.Logger.Level;
 import java.lang.ref.Reference;
 import java.lang.ref.ReferenceQueue;
 import java.lang.ref.WeakReference;
@@ -52,7 +53,7 @@ public final class Engine {
     private final Network network;
     private long wakeAt = Long.MAX_VALUE; // of the timer thread
     private boolean timerRunning;
-    private boolean inStep; // between steps, it means that the last one has thrown
+    private Throwable fault; // what a step has thrown, until the core is reset
 
     /** Creates an engine. The token supplier may be null. */
     public Engine(Core.Config config, Tls tls, Supplier<String> token) {
@@ -72,19 +73,28 @@ public final class Engine {
         lock.lock();
         try {
             Faults.requireMemory();
-            long now = clock.now();
-            if (inStep) {
+            if (fault != null) {
                 core.reset();
+                log(Level.ERROR, "discarded all locks and calls after a fault", fault);
+                fault = null;
             }
-            inStep = true;
-            core.advance(now);
-            T result = input.apply(core);
-            core.advance(now);
-            inStep = false;
+            T result = step(clock.now(), input);
             dispatch();
             return result;
         } finally {
             lock.unlock();
+        }
+    }
+
+    private <T> T step(long now, Function<Core, T> input) {
+        try {
+            core.advance(now);
+            T result = input.apply(core);
+            core.advance(now);
+            return result;
+        } catch (Throwable e) {
+            fault = e;
+            throw e;
         }
     }
 
@@ -154,15 +164,15 @@ public final class Engine {
         } else if (effect instanceof Effect.LookUp lookUp) {
             network.lookUp(lookUp.endpoint());
         } else if (effect instanceof Effect.Log log) {
-            log(log);
+            log(log.level(), log.message(), null);
         } else if (effect instanceof Effect.Notify notify) {
             listeners.execute(() -> Faults.persist(notify.task()));
         }
     }
 
-    private void log(Effect.Log record) {
+    private void log(Level level, String message, Throwable cause) {
         try {
-            logger.execute(() -> Faults.log(record.level(), record.message(), null));
+            logger.execute(() -> Faults.log(level, message, cause));
         } catch (OutOfMemoryError e) {
             // The record is queued, and the next one starts the thread.
         }
