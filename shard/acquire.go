@@ -158,7 +158,7 @@ func (m *Machine) setParams(h uint32, c *Command) {
 	if c.Provisional {
 		a.bits |= flagProvisional
 	}
-	m.setOptions(h, acquireOptions{c.Value, c.MinHold})
+	m.setOptions(h, acquireOptions{value: c.Value, minHold: c.MinHold})
 	m.setFingerprint(h, fingerprintOf(c))
 }
 

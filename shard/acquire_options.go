@@ -8,8 +8,9 @@ import (
 // acquireOptions holds the parameters of a hold or wait that most acquires do not use. They are stored outside the
 // acqRec, so that they cost no memory when unused.
 type acquireOptions struct {
-	value   string
-	minHold int64 // ns
+	value      string
+	minHold    int64  // ns from the grant
+	minHoldSeq uint64 // of the last KindSetMinHold
 }
 
 // optionsOf returns the options of acquire h. A cached result has none.
@@ -20,7 +21,8 @@ func (s *state) optionsOf(h uint32) acquireOptions {
 	return *s.options.At(h)
 }
 
-// setOptions replaces the options of an acquire that is not linked to its registration. The zero value frees them.
+// setOptions replaces the options of an acquire. The zero value frees them. While the acquire is linked to its
+// registration, the value must not change.
 func (m *Machine) setOptions(h uint32, o acquireOptions) {
 	if o == m.optionsOf(h) {
 		return

@@ -110,6 +110,12 @@ func (c *coder) command(x *Command) {
 	case KindSetLimit:
 		c.text(&x.Name)
 		c.uvarint32(&x.Limit)
+	case KindSetMinHold:
+		c.text(&x.Name)
+		c.uvarint((*uint64)(&x.Token))
+		c.uvarint((*uint64)(&x.Owner))
+		c.varint(&x.MinHold)
+		c.uvarint(&x.MinHoldSeq)
 	case KindWaitTimeout:
 		c.uvarint((*uint64)(&x.Registration))
 		c.id(&x.Acquire)

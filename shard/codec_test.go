@@ -22,6 +22,7 @@ func sampleBatch() Batch {
 		{Kind: KindCancel, Session: SessionID{8}, Client: "u", TTL: 1e10, Acquire: rid, Name: "n"},
 		{Kind: KindRelease, Session: SessionID{8}, Client: "u", TTL: 1e10, Acquire: id, Name: "n", Token: 2},
 		{Kind: KindSetLimit, Name: "n", Limit: 4},
+		{Kind: KindSetMinHold, Name: "n", Token: 9, Owner: 8, MinHold: 7, MinHoldSeq: 6},
 		{Kind: KindWaitTimeout, Registration: 1, Acquire: rid, Name: "n"},
 		{Kind: KindCancel, Registration: 1, FirstIncompleteSeq: 1, Acquire: rid, Name: "n"},
 		{

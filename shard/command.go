@@ -10,7 +10,7 @@ type Command struct {
 	Acquire            AcquireID
 	Name               string
 
-	// Parameters of KindAcquire. KindSetLimit also uses Limit.
+	// Parameters of KindAcquire. KindSetLimit also uses Limit, and KindSetMinHold uses MinHold, from now.
 	Mode      Mode
 	Permits   uint32
 	Limit     uint32
@@ -22,11 +22,13 @@ type Command struct {
 	// Provisional suspends LockDelay and MinHold until KindConfirm.
 	Provisional bool
 
-	// Token selects the hold for KindConfirm, KindRelease and KindForceRelease (where 0 selects all holds). For
-	// KindEndLockDelay it is the token of the hold that started the delay.
+	// Token selects the hold for KindConfirm, KindRelease, KindSetMinHold and KindForceRelease (where 0 selects all
+	// holds). For KindEndLockDelay it is the token of the hold that started the delay.
 	Token Token
-	// Owner, if not 0, restricts a KindRelease by token to the holds of that owner's sessions.
+	// Owner, if not 0, restricts a KindRelease by token or a KindSetMinHold to the holds of that owner's sessions.
 	Owner Owner
+	// MinHoldSeq orders the KindSetMinHold commands of one grant.
+	MinHoldSeq uint64
 
 	// Parameters of an acquire, confirmation, cancel, release or close without a Registration.
 	Session SessionID
@@ -103,6 +105,8 @@ type Result struct {
 	EndedHolds []HolderView
 	// MinHoldEnded is set if KindForceRelease ended the minimum hold of an ended hold.
 	MinHoldEnded bool
+	// MinHoldLeft is the rest of the minimum hold of Token in ns, after a KindSetMinHold.
+	MinHoldLeft int64
 	// Client and Waits are the client name and wait count of the registration that KindClose ended. Lost
 	// lists the holds of a revoked registration, unless there were more than MaxLostListed.
 	Client string

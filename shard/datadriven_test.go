@@ -32,6 +32,7 @@ import (
 //	acquire|confirm|cancel|release C NAME
 //	release|force-release|end-lock-delay NAME token=T
 //	set-limit NAME limit=N
+//	set-min-hold NAME token=T min-hold=DURATION change=SEQ
 //	begin M from=S
 //	freeze M/N to=S prefix=P [lease=C:DURATION]
 //	purge|unfreeze M/N to=S
@@ -195,6 +196,8 @@ func (s *scenario) parse(t *testing.T, d *datadriven.TestData, f []string) Comma
 			c.LockDelay = int64(p)
 		case "min-hold":
 			c.MinHold = int64(p)
+		case "change":
+			c.MinHoldSeq = n
 		case "provisional":
 			c.Provisional = v == "true"
 		case "value":
@@ -215,12 +218,13 @@ func (s *scenario) parse(t *testing.T, d *datadriven.TestData, f []string) Comma
 		"acquire": KindAcquire, "cancel": KindCancel, "release": KindRelease,
 		"expire": KindExpire, "close": KindClose, "drop-idle": KindDropIdle, "end-lock-delay": KindEndLockDelay,
 		"force-release": KindForceRelease, "set-limit": KindSetLimit, "confirm": KindConfirm,
+		"set-min-hold": KindSetMinHold,
 	}
 	if c.Kind = kinds[f[0]]; c.Kind == 0 {
 		d.Fatalf(t, "unknown command %s", f[0])
 	}
 	if c.Kind == KindEndLockDelay || c.Kind == KindForceRelease || c.Kind == KindSetLimit ||
-		c.Kind == KindRelease && len(words) == 1 {
+		c.Kind == KindSetMinHold || c.Kind == KindRelease && len(words) == 1 {
 		c.Name = words[0]
 		return c
 	}
@@ -289,7 +293,7 @@ func (s *scenario) command(c Command) string {
 		KindAcquire: "acquire", KindWaitTimeout: "wait-timeout", KindCancel: "cancel",
 		KindRelease: "release", KindExpire: "expire", KindClose: "close", KindDropIdle: "drop-idle",
 		KindEndLockDelay: "end-lock-delay", KindForceRelease: "force-release", KindSetLimit: "set-limit",
-		KindConfirm: "confirm",
+		KindConfirm: "confirm", KindSetMinHold: "set-min-hold",
 	}[c.Kind]
 	if c.Client != "" {
 		name += " " + c.Client

@@ -8,6 +8,9 @@ type delay struct {
 	// minHold is the final part of the delay, in ns, that is due only to a minimum hold. A forced release removes it.
 	// Only exclusive holds have one, so the lock has no holder while it is not 0.
 	minHold int64
+	// owner and minHoldSeq are those of the ended hold, and are used only while minHold is not 0.
+	owner      Owner
+	minHoldSeq uint64
 }
 
 // delayAfter returns the delay that follows hold h if it ends at the given leader time and for the given reason. It
@@ -24,9 +27,10 @@ func (s *state) delayAfter(h uint32, endedAt int64, reason Reason) delay {
 	// After a cancel, or the timeout of an uncollected grant, the application has not seen the grant. A minimum hold
 	// would then suppress work that was never started.
 	unseen := reason == ReasonCancelled || reason == ReasonWaitTimeout
-	if minHold := s.optionsOf(h).minHold; minHold > 0 && !unseen && reason != ReasonForced {
-		d.minHold = max(a.at+minHold-d.until, 0)
+	if o := s.optionsOf(h); o.minHold > 0 && !unseen && reason != ReasonForced {
+		d.minHold = max(a.at+o.minHold-d.until, 0)
 		d.until += d.minHold
+		d.owner, d.minHoldSeq = s.regs.At(a.reg).session.Owner(), o.minHoldSeq
 	}
 	if d.until <= s.time {
 		return delay{}
@@ -86,12 +90,70 @@ func (m *Machine) endMinHold(lock uint32, token Token) bool {
 	if d.minHold == 0 || token != 0 && token != d.token {
 		return false
 	}
-	if d.until, d.minHold = d.until-d.minHold, 0; d.until <= m.time {
+	m.replaceMinHold(lock, d, 0)
+	return true
+}
+
+// replaceMinHold gives a lock the delay d, with a minimum hold that ends after the given time in ns. The
+// lock-delay in d is unchanged.
+func (m *Machine) replaceMinHold(lock uint32, d delay, left int64) {
+	lockDelayEnd := max(d.until-d.minHold, m.time)
+	d.until = max(lockDelayEnd, m.time+left)
+	d.minHold = d.until - lockDelayEnd
+	if d.until <= m.time {
 		d = delay{}
 	}
-	m.setDelay(m.exts.Mut(&m.cow, h), d)
+	m.setDelay(m.exts.Mut(&m.cow, m.locks.At(lock).ext), d)
 	m.settle(lock)
-	return true
+}
+
+// setMinHold changes the end of a running minimum hold, whether or not its hold has ended. It never starts one, so it
+// cannot delay the successor of a hold, and needs no limit of its own.
+func (m *Machine) setMinHold(c *Command, res *Result) {
+	if !m.serves(c.Name, HashName(c.Name), res) {
+		return
+	}
+	lock := m.findLiveLock(c.Name)
+	if lock == none {
+		res.Status = StatusTokenNotCurrent
+		return
+	}
+	if h := m.holdByToken(lock, c.Token); h != none {
+		a, o := m.acqs.At(h), m.optionsOf(h)
+		if m.admitMinHoldChange(c, res, a.at+o.minHold, m.regs.At(a.reg).session.Owner(), o.minHoldSeq) {
+			o.minHold, o.minHoldSeq = m.time+c.MinHold-a.at, c.MinHoldSeq
+			m.setOptions(h, o)
+			m.minHoldsEnd = max(m.minHoldsEnd, m.time+c.MinHold)
+		}
+		return
+	}
+	var d delay
+	if ext := m.locks.At(lock).ext; ext != none {
+		d = m.exts.At(ext).delay
+	}
+	if d.minHold == 0 || d.token != c.Token {
+		res.Status = StatusTokenNotCurrent
+	} else if m.admitMinHoldChange(c, res, d.until, d.owner, d.minHoldSeq) {
+		d.minHoldSeq = c.MinHoldSeq
+		m.replaceMinHold(lock, d, c.MinHold)
+	}
+}
+
+// admitMinHoldChange sets the result of a KindSetMinHold for a minimum hold that ends at the given leader time, and
+// reports whether the command takes effect.
+func (m *Machine) admitMinHoldChange(c *Command, res *Result, end int64, owner Owner, lastSeq uint64) bool {
+	switch {
+	case end <= m.time:
+		res.Status = StatusTokenNotCurrent
+	case c.Owner != 0 && c.Owner != owner:
+		res.Status = StatusNotHolder
+	case c.MinHoldSeq <= lastSeq:
+		res.Token, res.MinHoldLeft = c.Token, end-m.time
+	default:
+		res.Token, res.MinHoldLeft = c.Token, c.MinHold
+		return true
+	}
+	return false
 }
 
 // updateDelayTimer moves a delay's timer to delayTimers if the lock has waiters, and otherwise to gcDelayTimers.

@@ -133,7 +133,7 @@ func (h *history) commandOfRegistration() Command {
 		c.Registration, n = 0, 0
 	}
 	switch {
-	case n < 55:
+	case n < 51:
 		c.Kind, c.Acquire, c.Mode = KindAcquire, h.id(), Mode(1+r.Intn(3))
 		if r.Intn(3) > 0 { // favour one mode per name, so that queues form
 			c.Mode = Mode(1 + len(c.Name+fmt.Sprint(c.Name[1]))%3)
@@ -179,6 +179,8 @@ func (h *history) commandOfRegistration() Command {
 				return o
 			}
 		}
+	case n < 55:
+		return h.setMinHold(c.Name)
 	case n < 57:
 		return Command{Kind: KindSetLimit, Name: c.Name, Limit: 1 + uint32(r.Intn(6))}
 	case n < 62:
@@ -533,6 +535,7 @@ func TestHistories(t *testing.T) {
 	for _, label := range []string{
 		"numbered poll", "uncollected grant", "evicted seq", "evicted request ID", "live below the watermark",
 		"old seq after an expiry", "release without a registration", "affected seqs", "confirmation",
+		"minimum hold of another owner", "old change of a minimum hold", "changed minimum hold of an ended hold",
 	} {
 		if covered[label] == 0 {
 			t.Errorf("no seed covered case %q", label)

@@ -191,6 +191,8 @@ func (m *Machine) applyCommand(c *Command, res *Result) {
 		m.forceRelease(c, res)
 	case KindSetLimit:
 		m.setLimit(c, res)
+	case KindSetMinHold:
+		m.setMinHold(c, res)
 	case KindLeaseCheckpoint:
 		m.emit(Event{Kind: EventLeaseCheckpoint, LeaseCheckpoint: c.LeaseCheckpoint})
 	case KindBeginMigration, KindFreeze, KindImport, KindPurge, KindRejectSpan, KindUnfreeze, KindActivate:

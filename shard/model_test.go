@@ -33,6 +33,7 @@ type mLock struct {
 	// lockDelayUntil is what delayUntil would be without a minimum hold.
 	lockDelayUntil int64
 	limitSet       bool
+	delayedBy      *mAcq // the hold of delayToken
 }
 
 // inMinHold reports whether the lock's delay is longer than its lock-delay.
@@ -79,6 +80,10 @@ type mAcq struct {
 	at       int64 // time of the last state change
 	wall     int64
 	deadline int64
+
+	// minHoldEnd replaces the minimum hold of the request once minHoldSeq is not 0.
+	minHoldEnd int64
+	minHoldSeq uint64
 	// collectBy is the time by which a poll must follow, for a wait with a request ID and for its grant. It may be 0.
 	collectBy int64
 	endOrder  int
@@ -213,6 +218,8 @@ func (m *model) command(c Command) (res Result) {
 		m.force(c, &res)
 	case KindSetLimit:
 		return m.setLimit(c)
+	case KindSetMinHold:
+		return m.setMinHold(c)
 	case KindLeaseCheckpoint:
 		m.events = append(m.events, Event{Kind: EventLeaseCheckpoint, LeaseCheckpoint: c.LeaseCheckpoint})
 	}
@@ -524,10 +531,11 @@ func (m *model) startDelay(l *mLock, a *mAcq, reason Reason) {
 	}
 	until := lockDelayUntil
 	if reason != ReasonForced && reason != ReasonCancelled && reason != ReasonWaitTimeout {
-		until = max(until, a.at+a.request.MinHold)
+		until = max(until, a.endOfMinHold())
 	}
 	if until > m.time && (until > l.delayUntil || until == l.delayUntil && a.token > l.delayToken) {
 		l.delayUntil, l.lockDelayUntil, l.delayToken = until, lockDelayUntil, a.token
+		l.delayedBy = a
 	}
 }
 

@@ -101,6 +101,10 @@ func (c *coder) lock(x *lockRecord) {
 	c.varint(&x.delay.until)
 	c.uvarint((*uint64)(&x.delay.token))
 	c.varint(&x.delay.minHold)
+	if x.delay.minHold != 0 {
+		c.uvarint((*uint64)(&x.delay.owner))
+		c.uvarint(&x.delay.minHoldSeq)
+	}
 }
 
 // acquireRecord is the snapshot form of a hold, wait or cached result. Its fields mirror acqRec, waitRec and
@@ -137,6 +141,9 @@ func (c *coder) acquireRecord(k recordKind, x *acquireRecord) {
 	}
 	if k != recResult {
 		c.varint(&x.options.minHold)
+		if x.options.minHold != 0 {
+			c.uvarint(&x.options.minHoldSeq)
+		}
 		c.text(&x.options.value)
 		c.flag(&x.provisional)
 	}

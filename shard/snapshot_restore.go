@@ -268,9 +268,12 @@ func (l *loader) isDuplicate(k recordKind, slot uint32, x *acquireRecord) bool {
 
 // addAcquire validates x and adds it to a registration.
 func (l *loader) addAcquire(k recordKind, slot uint32, x *acquireRecord) error {
-	m := l.m
+	m, options := l.m, x.options
+	if k == recHold && options.minHold > MaxMinHold { // KindSetMinHold limits only the time that remains
+		options.minHold = max(options.minHold-(m.time-x.at), 1)
+	}
 	if x.at < -maxTime || x.at > m.time || int64(x.delay) > MaxLockDelay/millisecond || x.mode > maxMode ||
-		x.options.validate(x.mode) != nil {
+		options.validate(x.mode) != nil {
 		return errors.New("acquire field out of range")
 	}
 	if k == recResult {

@@ -65,6 +65,8 @@ const (
 	KindActivate Kind = 22
 	// KindConfirm confirms the grant of a provisional acquire, and returns it again. It never creates anything.
 	KindConfirm Kind = 23
+	// KindSetMinHold changes the end of a running minimum hold on behalf of its holder.
+	KindSetMinHold Kind = 24
 )
 
 // Reason is the cause for which a hold, wait or registration ended. The values are persisted.

@@ -73,6 +73,16 @@ paths:
           description: The new lease.
           content: {application/json: {schema: {$ref: "#/components/schemas/ExtendResponse"}}}
         default: *error
+  /v1/LockService/SetMinHold:
+    post:
+      operationId: SetMinHold
+      summary: Change the end of a running minimum hold; fails with TOKEN_NOT_CURRENT if it is over
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/SetMinHoldRequest"}}}
+      responses:
+        "200": {$ref: "#/components/responses/Empty"}
+        default: *error
   /v1/LockService/Release:
     post:
       operationId: Release
@@ -388,6 +398,14 @@ components:
       required: [lease_for_ms]
       properties:
         lease_for_ms: {$ref: "#/components/schemas/Lease"}
+    SetMinHoldRequest:
+      type: object
+      required: [name, token, seq]
+      properties:
+        name: {$ref: "#/components/schemas/Name"}
+        token: {$ref: "#/components/schemas/Token"}
+        min_hold_ms: {type: integer, minimum: 0, maximum: 604800000, description: Counts from now.}
+        seq: {type: integer, minimum: 1, maximum: 9007199254740991, description: Numbers the changes of one grant.}
     ReleaseRequest:
       type: object
       required: [name, token]

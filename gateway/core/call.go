@@ -70,7 +70,7 @@ func (cl *call) admit(request any) (f *lockv1.Failure) {
 			p, units = &cl.pools.ops, 1+(len(r.Name)+len(r.Value))/opUnitBytes
 		}
 	case *lockv1.ReleaseRequest, *lockv1.CancelRequest, *lockv1.ExtendRequest, *lockv1.ForceReleaseRequest,
-		*lockv1.RevokeSessionRequest:
+		*lockv1.RevokeSessionRequest, *lockv1.SetMinHoldRequest:
 		p = &cl.pools.upkeepCalls
 		if cl.stream != nil {
 			p = &cl.pools.upkeepOps

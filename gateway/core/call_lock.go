@@ -50,6 +50,22 @@ func releaseByToken(cl *call, r *lockv1.ReleaseRequest) *lockv1.Failure {
 	return nil
 }
 
+func setMinHold(cl *call, r *lockv1.SetMinHoldRequest) *lockv1.Failure {
+	f := cmp.Or(checkName(r.Name), checkToken(r.Token), checkMillis("min_hold_ms", r.MinHoldMs, lockv1.MaxMinHold))
+	if f != nil {
+		return f
+	}
+	if r.Seq == 0 || r.Seq > lockv1.MaxSeq {
+		return invalid("seq", fmt.Sprintf("must be 1 to %d (is %d)", uint64(lockv1.MaxSeq), r.Seq))
+	}
+	msg := &nodev1.Request{Op: &nodev1.Request_SetMinHold{SetMinHold: &nodev1.SetMinHold{
+		Name: r.Name, Token: r.Token, MinHoldMs: r.MinHoldMs, Seq: r.Seq, Owner: uint64(cl.owner)}}}
+	cl.forward(r.Name, msg, func(_ *route.RPC, resp *nodev1.Response) {
+		cl.respond(&lockv1.SetMinHoldResponse{}, resp.Failure)
+	})
+	return nil
+}
+
 func forceRelease(cl *call, r *lockv1.ForceReleaseRequest) *lockv1.Failure {
 	f := checkName(r.Name)
 	if f == nil && r.Token != nil {

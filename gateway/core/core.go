@@ -152,6 +152,8 @@ func (c *Core) startCall(cl *call, request any) *lockv1.Failure {
 		return forceRelease(cl, r)
 	case *lockv1.SetLimitRequest:
 		return setLimit(cl, r)
+	case *lockv1.SetMinHoldRequest:
+		return setMinHold(cl, r)
 	case *lockv1.ListRequest:
 		return listLocks(cl, r)
 	case *lockv1.ListSessionsRequest:

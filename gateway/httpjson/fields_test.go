@@ -27,6 +27,8 @@ var allCalls = []callFields{
 		"permits": "1 to 1048576", "limit": "1 to 1048576", "wait_ms": "0 to 30000", "lock_delay_ms": "0 to 60000",
 		"min_hold_ms": "0 to 604800000", "seq": seqRange, "first_incomplete_seq": watermarkRange,
 		"token": "1 to 9007199254740991"}},
+	{"SetMinHold", false, []string{"name"},
+		map[string]string{"token": "1 to 9007199254740991", "min_hold_ms": "0 to 604800000", "seq": seqRange}},
 	{"SetLimit", false, []string{"name", "reason"}, map[string]string{"limit": "1 to 1048576"}},
 	{
 		"Release", false, []string{"session_id", "name", "request_id"},

@@ -97,6 +97,7 @@ var endpoints = []endpoint{
 	newEndpoint(http.MethodPost, lockv1.LockService_Acquire_FullMethodName, acquireOut),
 	newEndpoint(http.MethodPost, lockv1.LockService_Extend_FullMethodName, extendOut),
 	newEndpoint(http.MethodPost, lockv1.LockService_Release_FullMethodName, empty[*lockv1.ReleaseRequest]),
+	newEndpoint(http.MethodPost, lockv1.LockService_SetMinHold_FullMethodName, empty[*lockv1.SetMinHoldRequest]),
 	newEndpoint(http.MethodPost, lockv1.LockService_Cancel_FullMethodName, empty[*lockv1.CancelRequest]),
 	newEndpoint(http.MethodPost, lockv1.LockService_CheckToken_FullMethodName, checkTokenOut),
 	newEndpoint(http.MethodPost, lockv1.LockService_ForceRelease_FullMethodName, forceReleaseOut),

@@ -201,12 +201,26 @@ func (r *shardEnv) failure(o *op, res *shard.Result) *lockv1.Failure {
 	default:
 		f = fail(codes.InvalidArgument, reason.InvalidField, "shard %d rejected the command as invalid", r.shard)
 	}
-	if o.kind == shard.KindSetLimit {
+	switch o.kind {
+	case shard.KindSetLimit:
 		explainSetLimit(f, res)
+	case shard.KindSetMinHold:
+		explainSetMinHold(f, res)
 	}
 	f.Detail.Shard = uint32(r.shard)
 	f.Detail.Holders = holders(res.Holders)
 	return f
+}
+
+// explainSetMinHold replaces the texts of a failure that are worded for a release.
+func explainSetMinHold(f *lockv1.Failure, res *shard.Result) {
+	switch res.Status {
+	case shard.StatusTokenNotCurrent:
+		f.Message, f.Detail.Rule = "the token has no running minimum hold", "must have a running minimum hold"
+	case shard.StatusNotHolder:
+		f.Message = "the token belongs to another identity"
+		f.Detail.Field, f.Detail.Rule = "token", "must belong to the caller's identity"
+	}
 }
 
 // explainSetLimit replaces the texts of a failure that are worded for an acquire.

@@ -58,6 +58,7 @@ type op struct {
 	name      string
 	migration *shard.Migration
 	minHold   time.Duration
+	owner     shard.Owner
 	charge    charge
 }
 
@@ -122,7 +123,7 @@ func (p *proposer) sheddable(c *shard.Command) bool {
 // admission queue.
 func (p *proposer) admit(stream StreamID, req *nodev1.Request, c *shard.Command, admissionDelay Time) bool {
 	o := op{stream: stream, id: req.Id, kind: c.Kind, reg: c.Registration, session: c.Session, acq: c.Acquire,
-		name: c.Name, minHold: time.Duration(c.MinHold)}
+		name: c.Name, minHold: time.Duration(c.MinHold), owner: c.Owner}
 	size, acquire := p.sizeOf(c), c.Kind == shard.KindAcquire
 	bytes := max(size, p.minCharge())
 	late := admissionDelay > maxQueueDelay ||

@@ -147,6 +147,13 @@ func TestLongestMinHold(t *testing.T) {
 	if r := acquire("short", time.Hour); r.Failure.GetDetail().GetLimitName() != "name_max_min_hold" {
 		t.Errorf("over the quota: %v", r)
 	}
+	token := acquire("short", time.Minute).GetAcquire().GetGranted().GetToken()
+	change := &nodev1.SetMinHold{Name: "short", Token: token, MinHoldMs: 60_001, Seq: 1}
+	id := s.send(n, c.stream, 1, &nodev1.Request{Op: &nodev1.Request_SetMinHold{SetMinHold: change}})
+	s.run(50 * milli)
+	if r := s.responses[id][0]; r.Failure.GetDetail().GetLimitName() != "name_max_min_hold" {
+		t.Errorf("lengthened beyond the quota: %v", r)
+	}
 	if r := acquire("x", longest+time.Millisecond); r.Failure.GetDetail().GetField() != "min_hold_ms" {
 		t.Errorf("over the bound: %v", r)
 	}

@@ -148,6 +148,10 @@ func (r *shardEnv) command(req *nodev1.Request, c *shard.Command) *lockv1.Failur
 		c.Actor, c.Comment = q.Actor, q.Reason
 	case *nodev1.Request_SetLimit:
 		c.Kind, c.Name, c.Limit = shard.KindSetLimit, op.SetLimit.Name, op.SetLimit.Limit
+	case *nodev1.Request_SetMinHold:
+		q := op.SetMinHold
+		c.Kind, c.Name, c.Token, c.Owner = shard.KindSetMinHold, q.Name, shard.Token(q.Token), shard.Owner(q.Owner)
+		c.MinHold, c.MinHoldSeq = nanos(q.MinHoldMs), q.Seq
 	default:
 		return invalid("op", "must be an operation that this node supports")
 	}

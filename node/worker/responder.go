@@ -74,6 +74,10 @@ func (rs *responder) complete(o *op, res *shard.Result, proposedAt Time) {
 	case shard.KindSetLimit:
 		resp.Result = &nodev1.Response_SetLimit{SetLimit: &lockv1.SetLimitResponse{
 			PreviousLimit: res.Limit, PermitsHeld: res.Permits}}
+	case shard.KindSetMinHold:
+		account := cmp.Or(shard.Account{Owner: o.owner}.String(), o.charge.account)
+		rs.shares.rechargeMinHold(res.Token, account, time.Duration(res.MinHoldLeft))
+		resp.Result = &nodev1.Response_Done{Done: &nodev1.Done{}}
 	case shard.KindAcquire, shard.KindConfirm:
 		o.reg = res.Registration // the command may have created it
 		if res.State == shard.AcquireWaiting {
@@ -85,7 +89,7 @@ func (rs *responder) complete(o *op, res *shard.Result, proposedAt Time) {
 		}
 		if o.minHold > 0 && res.State == shard.AcquireGranted {
 			account, _ := rs.m.UsageOf(o.reg) // empty if the same entry has closed the session
-			rs.shares.chargeMinHold(cmp.Or(account, o.charge.account), o.minHold)
+			rs.shares.chargeMinHold(res.Token, cmp.Or(account, o.charge.account), o.minHold)
 		}
 		resp.Result = &nodev1.Response_Acquire{Acquire: rs.trackAcquire(o, res, proposedAt)}
 	}
@@ -158,7 +162,8 @@ func (rs *responder) notify(ev *shard.Event, proposedAt Time) {
 	switch ev.Kind {
 	case shard.EventGranted:
 		if ev.MinHold > 0 {
-			rs.shares.chargeMinHold(shard.AccountOf(ev.Session, ev.Client).String(), time.Duration(ev.MinHold))
+			account := shard.AccountOf(ev.Session, ev.Client).String()
+			rs.shares.chargeMinHold(ev.Token, account, time.Duration(ev.MinHold))
 		}
 		for _, w := range rs.takeWaitersOf(ev) {
 			// The client counts the lease from its request, which can follow the proposal if it was served as a read.

@@ -42,8 +42,10 @@ type stateShares struct {
 	// minHolds counts the minimum holds that began in this term and have not elapsed. The state machine does not record
 	// who owned an ended hold.
 	minHolds share.Pool[string]
-	// minHoldsEnding has the charges of minHolds by the second of node time in which they end, and by account.
-	minHoldsEnding map[int64]map[string]int64
+	// minHoldEnds has the second of node time in which each charge of minHolds ends, and minHoldsEnding the accounts of
+	// the charges by that second.
+	minHoldEnds    map[shard.Token]int64
+	minHoldsEnding map[int64]map[shard.Token]string
 	second         int64 // all earlier seconds have been released
 }
 
@@ -122,28 +124,54 @@ func (s *stateShares) admitsMinHold(account string, pending int) bool {
 	return share.Admits(s.minHolds.UsedBy(account)+int64(pending), 1, s.minHolds.Capacity-used)
 }
 
-// chargeMinHold charges a minimum hold that starts now.
-func (s *stateShares) chargeMinHold(account string, d time.Duration) {
+// chargeMinHold charges a minimum hold that starts now, unless a duplicate of its acquire has done so.
+func (s *stateShares) chargeMinHold(token shard.Token, account string, d time.Duration) {
+	if _, charged := s.minHoldEnds[token]; charged {
+		return
+	}
 	if len(s.minHoldsEnding) == 0 {
-		s.minHoldsEnding, s.second = map[int64]map[string]int64{}, int64(s.now)/int64(time.Second)
+		s.minHoldEnds, s.minHoldsEnding = map[shard.Token]int64{}, map[int64]map[shard.Token]string{}
+		s.second = int64(s.now) / int64(time.Second)
 	}
 	end := (int64(s.now) + int64(d)) / int64(time.Second)
 	if d > time.Hour {
 		end += 60 - end%60 // bounds the number of maps
 	}
 	if s.minHoldsEnding[end] == nil {
-		s.minHoldsEnding[end] = map[string]int64{}
+		s.minHoldsEnding[end] = map[shard.Token]string{}
 	}
-	s.minHoldsEnding[end][account]++
+	s.minHoldEnds[token], s.minHoldsEnding[end][token] = end, account
 	s.minHolds.Charge(account, 1)
+}
+
+// rechargeMinHold moves the end of a charge. The account is used only for a minimum hold of an earlier term.
+func (s *stateShares) rechargeMinHold(token shard.Token, account string, left time.Duration) {
+	if _, charged := s.minHoldEnds[token]; charged {
+		account = s.refundMinHold(token)
+	}
+	if left > 0 {
+		s.chargeMinHold(token, account, left)
+	}
+}
+
+// refundMinHold removes a charge and returns its account.
+func (s *stateShares) refundMinHold(token shard.Token) string {
+	end := s.minHoldEnds[token]
+	account := s.minHoldsEnding[end][token]
+	delete(s.minHoldEnds, token)
+	delete(s.minHoldsEnding[end], token)
+	if len(s.minHoldsEnding[end]) == 0 {
+		delete(s.minHoldsEnding, end)
+	}
+	s.minHolds.Charge(account, -1)
+	return account
 }
 
 func (s *stateShares) tick() {
 	for ; len(s.minHoldsEnding) > 0 && s.second < int64(s.now)/int64(time.Second); s.second++ {
-		for account, n := range s.minHoldsEnding[s.second] {
-			s.minHolds.Charge(account, -n)
+		for token := range s.minHoldsEnding[s.second] {
+			s.refundMinHold(token)
 		}
-		delete(s.minHoldsEnding, s.second)
 	}
 }
 

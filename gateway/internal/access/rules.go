@@ -70,6 +70,7 @@ var methodRules = map[api.Method]rule{
 	lockv1.LockService_CloseSession_FullMethodName:   anyIdentity,
 	lockv1.LockService_Acquire_FullMethodName:        acquireName.with(call.acquire),
 	lockv1.LockService_Extend_FullMethodName:         acquireName,
+	lockv1.LockService_SetMinHold_FullMethodName:     acquireName,
 	lockv1.LockService_Cancel_FullMethodName:         releaseName,
 	lockv1.LockService_Describe_FullMethodName:       readName.with(call.describe),
 	lockv1.LockService_CheckToken_FullMethodName:     readName,

@@ -45,6 +45,10 @@ func (e *Enforcer) begin(s session, req proto.Message) (pendingCall, *lockv1.Fai
 	case *lockv1.CancelRequest:
 		f, _ := e.admit(&quota.Request{Kind: quota.Upkeep, Client: s.client, Name: lockName(r.Name)})
 		return pendingCall{}, f
+	case *lockv1.SetMinHoldRequest:
+		f, _ := e.admit(&quota.Request{Kind: quota.Upkeep, Client: s.client, Name: lockName(r.Name),
+			MinHold: millis(r.MinHoldMs)})
+		return pendingCall{}, f
 	case *lockv1.FastOp:
 		return e.beginFast(s.client, r)
 	case *lockv1.ExtendRequest:

@@ -158,7 +158,7 @@ func (x *target) call(
 
 // tenantMethods matches the methods that may succeed with the verbs acquire and read on a prefix.
 var tenantMethods = regexp.MustCompile(`^(Session|OpenSession|KeepAlive|CloseSession|Acquire|Extend|Release|Cancel|` +
-	`Describe|List|CheckToken|ListStrictOnly|GetMap|Loads|ListPins|GetUsage|ListLosses)$`)
+	`SetMinHold|Describe|List|CheckToken|ListStrictOnly|GetMap|Loads|ListPins|GetUsage|ListLosses)$`)
 
 // http2Call returns the bytes with which a client starts a connection and makes a gRPC call with an empty request.
 func http2Call(path string) []byte {
@@ -324,6 +324,7 @@ func FuzzHTTP(f *testing.F) {
 			{"ForceRelease", `{"name":"tenant/held","token":$token2,"actor":"a","reason":"r"}`},
 			{"RevokeSession", `{"session":"$victim","actor":"a","reason":"r"}`},
 			{"ListSessions", `{}`},
+			{"SetMinHold", `{"name":"tenant/held","token":$token2,"min_hold_ms":1,"seq":1}`},
 			{"SetLimit", `{"name":"tenant/held","limit":2,"reason":"r"}`},
 		} {
 			f.Add(who, []byte(api+c[0]), c[1])

@@ -7,6 +7,7 @@ import (
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/ops/test/history"
 	"github.com/mortise-lock/mortise/placement"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
@@ -96,6 +97,17 @@ func endAndCheck(t *testing.T, w *World) {
 	}
 }
 
+// setMinHold changes the minimum hold of the lock x from another client, and waits for the response.
+func setMinHold(t *testing.T, w *World, token, seq uint64, left Time) {
+	t.Helper()
+	c, done := w.AddClient(), false
+	req := &lockv1.SetMinHoldRequest{Name: "x", Token: token, Seq: seq, MinHoldMs: uint64(left / ms)}
+	c.unary(c.randomGateway(), req, 10*second, func(_ any, f *lockv1.Failure) { done = f == nil })
+	if !w.Until(10*second, func() bool { return done }) {
+		t.Fatalf("change %d of the minimum hold failed", seq)
+	}
+}
+
 // TestMinHoldBounds measures when a lock is granted again after the first holder's hold has ended in various ways.
 func TestMinHoldBounds(t *testing.T) {
 	const minHold = 60 * second
@@ -130,6 +142,26 @@ func TestMinHoldBounds(t *testing.T) {
 			migrate(w, "x")
 			w.Run(20 * second)
 		}, minHold, minHold + 2*second},
+		{"shortened while held", 0, func(w *World, g *Grant) {
+			setMinHold(t, w, g.Token, 1, 5*second)
+			g.Release()
+		}, 5 * second, 6 * second},
+		{"shortened after an expiry", 0, func(w *World, g *Grant) {
+			g.s.c.Pause()
+			w.Run(20 * second)
+			setMinHold(t, w, g.Token, 1, 0)
+		}, 20 * second, 21 * second},
+		{"lengthened, with delayed copies of an earlier change", 0, func(w *World, g *Grant) {
+			setMinHold(t, w, g.Token, 2, 90*second)
+			migrate(w, "x")
+			w.Run(10 * second)
+			setMinHold(t, w, g.Token, 1, 0)
+			g.Release()
+			migrate(w, "x")
+			w.Run(10 * second)
+			crashLeader(w, "x")
+			setMinHold(t, w, g.Token, 1, 0)
+		}, 90 * second, 100 * second},
 	} {
 		w := scenario(t, Config{Seed: 25, Shards: 2, Driver: true})
 		a, b := w.AddClient().Open(10*second), w.AddClient().Open(10*second)
@@ -224,4 +256,19 @@ func TestMinHoldsAreBounded(t *testing.T) {
 		t.Error("the limit still applies after the minimum holds have elapsed")
 	}
 	endAndCheck(t, w)
+}
+
+// TestShortenedMinHoldIsRefunded runs a job that reserves its lock for an hour, more often than its share of minimum
+// holds would allow if they all ran to their planned end.
+func TestShortenedMinHoldIsRefunded(t *testing.T) {
+	w := scenario(t, Config{Seed: 29, Shards: 1, Limits: worker.Limits{MinHolds: 3}})
+	s := w.AddClient().Open(10 * second)
+	for run := range 6 {
+		g := w.Lock(s, withMinHold("x", Wait, hour), 5*second)
+		if g.State != Held {
+			t.Fatalf("run %d did not get the lock", run)
+		}
+		setMinHold(t, w, g.Token, 1, 0)
+		g.Release()
+	}
 }

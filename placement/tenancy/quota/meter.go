@@ -41,7 +41,7 @@ type Request struct {
 	Name string
 	// TTL is the TTL of the session or lock that the request would create or use, or 0.
 	TTL time.Duration
-	// MinHold is the minimum hold of an acquire, or 0.
+	// MinHold is the minimum hold that the request asks for, or 0.
 	MinHold time.Duration
 	// Adds are the resources that the request takes. The caller returns them with Meter.Adjust.
 	Adds Counts

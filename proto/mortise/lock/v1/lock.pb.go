@@ -2709,6 +2709,114 @@ func (*CancelResponse) Descriptor() ([]byte, []int) {
 	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{28}
 }
 
+type SetMinHoldRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The fencing token of the grant that started the minimum hold.
+	Token uint64 `protobuf:"varint,2,opt,name=token,proto3" json:"token,omitempty"`
+	// The time from now until the minimum hold ends, at most 604,800,000 (7 days).
+	MinHoldMs uint64 `protobuf:"varint,3,opt,name=min_hold_ms,json=minHoldMs,proto3" json:"min_hold_ms,omitempty"`
+	// The number of the change, which the caller counts from 1 for each grant. A request has no effect unless its seq
+	// exceeds all that were applied, so a delayed copy cannot undo a later change.
+	Seq           uint64 `protobuf:"varint,4,opt,name=seq,proto3" json:"seq,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetMinHoldRequest) Reset() {
+	*x = SetMinHoldRequest{}
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetMinHoldRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetMinHoldRequest) ProtoMessage() {}
+
+func (x *SetMinHoldRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetMinHoldRequest.ProtoReflect.Descriptor instead.
+func (*SetMinHoldRequest) Descriptor() ([]byte, []int) {
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *SetMinHoldRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *SetMinHoldRequest) GetToken() uint64 {
+	if x != nil {
+		return x.Token
+	}
+	return 0
+}
+
+func (x *SetMinHoldRequest) GetMinHoldMs() uint64 {
+	if x != nil {
+		return x.MinHoldMs
+	}
+	return 0
+}
+
+func (x *SetMinHoldRequest) GetSeq() uint64 {
+	if x != nil {
+		return x.Seq
+	}
+	return 0
+}
+
+type SetMinHoldResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetMinHoldResponse) Reset() {
+	*x = SetMinHoldResponse{}
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetMinHoldResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetMinHoldResponse) ProtoMessage() {}
+
+func (x *SetMinHoldResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetMinHoldResponse.ProtoReflect.Descriptor instead.
+func (*SetMinHoldResponse) Descriptor() ([]byte, []int) {
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{30}
+}
+
 type DescribeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -2724,7 +2832,7 @@ type DescribeRequest struct {
 
 func (x *DescribeRequest) Reset() {
 	*x = DescribeRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[29]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2736,7 +2844,7 @@ func (x *DescribeRequest) String() string {
 func (*DescribeRequest) ProtoMessage() {}
 
 func (x *DescribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[29]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2749,7 +2857,7 @@ func (x *DescribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeRequest.ProtoReflect.Descriptor instead.
 func (*DescribeRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{29}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DescribeRequest) GetName() string {
@@ -2805,7 +2913,7 @@ type DescribeResponse struct {
 
 func (x *DescribeResponse) Reset() {
 	*x = DescribeResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[30]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2817,7 +2925,7 @@ func (x *DescribeResponse) String() string {
 func (*DescribeResponse) ProtoMessage() {}
 
 func (x *DescribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[30]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2830,7 +2938,7 @@ func (x *DescribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeResponse.ProtoReflect.Descriptor instead.
 func (*DescribeResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{30}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *DescribeResponse) GetName() string {
@@ -2918,7 +3026,7 @@ type Waiter struct {
 
 func (x *Waiter) Reset() {
 	*x = Waiter{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[31]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2930,7 +3038,7 @@ func (x *Waiter) String() string {
 func (*Waiter) ProtoMessage() {}
 
 func (x *Waiter) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[31]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2943,7 +3051,7 @@ func (x *Waiter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Waiter.ProtoReflect.Descriptor instead.
 func (*Waiter) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{31}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Waiter) GetClient() string {
@@ -2999,7 +3107,7 @@ type ListRequest struct {
 
 func (x *ListRequest) Reset() {
 	*x = ListRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[32]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3011,7 +3119,7 @@ func (x *ListRequest) String() string {
 func (*ListRequest) ProtoMessage() {}
 
 func (x *ListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[32]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3024,7 +3132,7 @@ func (x *ListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequest.ProtoReflect.Descriptor instead.
 func (*ListRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{32}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ListRequest) GetWithWaiters() bool {
@@ -3078,7 +3186,7 @@ type ListResponse struct {
 
 func (x *ListResponse) Reset() {
 	*x = ListResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[33]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3090,7 +3198,7 @@ func (x *ListResponse) String() string {
 func (*ListResponse) ProtoMessage() {}
 
 func (x *ListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[33]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3103,7 +3211,7 @@ func (x *ListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResponse.ProtoReflect.Descriptor instead.
 func (*ListResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{33}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ListResponse) GetLocks() []*DescribeResponse {
@@ -3138,7 +3246,7 @@ type CheckTokenRequest struct {
 
 func (x *CheckTokenRequest) Reset() {
 	*x = CheckTokenRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[34]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3150,7 +3258,7 @@ func (x *CheckTokenRequest) String() string {
 func (*CheckTokenRequest) ProtoMessage() {}
 
 func (x *CheckTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[34]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3163,7 +3271,7 @@ func (x *CheckTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTokenRequest.ProtoReflect.Descriptor instead.
 func (*CheckTokenRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{34}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *CheckTokenRequest) GetName() string {
@@ -3196,7 +3304,7 @@ type CheckTokenResponse struct {
 
 func (x *CheckTokenResponse) Reset() {
 	*x = CheckTokenResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[35]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3208,7 +3316,7 @@ func (x *CheckTokenResponse) String() string {
 func (*CheckTokenResponse) ProtoMessage() {}
 
 func (x *CheckTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[35]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3221,7 +3329,7 @@ func (x *CheckTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTokenResponse.ProtoReflect.Descriptor instead.
 func (*CheckTokenResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{35}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *CheckTokenResponse) GetCurrent() bool {
@@ -3239,7 +3347,7 @@ type ListStrictOnlyRequest struct {
 
 func (x *ListStrictOnlyRequest) Reset() {
 	*x = ListStrictOnlyRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[36]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3251,7 +3359,7 @@ func (x *ListStrictOnlyRequest) String() string {
 func (*ListStrictOnlyRequest) ProtoMessage() {}
 
 func (x *ListStrictOnlyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[36]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3264,7 +3372,7 @@ func (x *ListStrictOnlyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStrictOnlyRequest.ProtoReflect.Descriptor instead.
 func (*ListStrictOnlyRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{36}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{38}
 }
 
 type ListStrictOnlyResponse struct {
@@ -3282,7 +3390,7 @@ type ListStrictOnlyResponse struct {
 
 func (x *ListStrictOnlyResponse) Reset() {
 	*x = ListStrictOnlyResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[37]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3294,7 +3402,7 @@ func (x *ListStrictOnlyResponse) String() string {
 func (*ListStrictOnlyResponse) ProtoMessage() {}
 
 func (x *ListStrictOnlyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[37]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3307,7 +3415,7 @@ func (x *ListStrictOnlyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStrictOnlyResponse.ProtoReflect.Descriptor instead.
 func (*ListStrictOnlyResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{37}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ListStrictOnlyResponse) GetPatterns() []string {
@@ -3346,7 +3454,7 @@ type ForceReleaseRequest struct {
 
 func (x *ForceReleaseRequest) Reset() {
 	*x = ForceReleaseRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[38]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3358,7 +3466,7 @@ func (x *ForceReleaseRequest) String() string {
 func (*ForceReleaseRequest) ProtoMessage() {}
 
 func (x *ForceReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[38]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3371,7 +3479,7 @@ func (x *ForceReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceReleaseRequest.ProtoReflect.Descriptor instead.
 func (*ForceReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{38}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ForceReleaseRequest) GetName() string {
@@ -3409,7 +3517,7 @@ type ForceReleaseResponse struct {
 
 func (x *ForceReleaseResponse) Reset() {
 	*x = ForceReleaseResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[39]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3421,7 +3529,7 @@ func (x *ForceReleaseResponse) String() string {
 func (*ForceReleaseResponse) ProtoMessage() {}
 
 func (x *ForceReleaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[39]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3434,7 +3542,7 @@ func (x *ForceReleaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceReleaseResponse.ProtoReflect.Descriptor instead.
 func (*ForceReleaseResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{39}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ForceReleaseResponse) GetReleased() []*Holder {
@@ -3471,7 +3579,7 @@ type SetLimitRequest struct {
 
 func (x *SetLimitRequest) Reset() {
 	*x = SetLimitRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[40]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3483,7 +3591,7 @@ func (x *SetLimitRequest) String() string {
 func (*SetLimitRequest) ProtoMessage() {}
 
 func (x *SetLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[40]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3496,7 +3604,7 @@ func (x *SetLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLimitRequest.ProtoReflect.Descriptor instead.
 func (*SetLimitRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{40}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *SetLimitRequest) GetName() string {
@@ -3532,7 +3640,7 @@ type SetLimitResponse struct {
 
 func (x *SetLimitResponse) Reset() {
 	*x = SetLimitResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3544,7 +3652,7 @@ func (x *SetLimitResponse) String() string {
 func (*SetLimitResponse) ProtoMessage() {}
 
 func (x *SetLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3557,7 +3665,7 @@ func (x *SetLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLimitResponse.ProtoReflect.Descriptor instead.
 func (*SetLimitResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{41}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *SetLimitResponse) GetPreviousLimit() uint32 {
@@ -3586,7 +3694,7 @@ type ListSessionsRequest struct {
 
 func (x *ListSessionsRequest) Reset() {
 	*x = ListSessionsRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3598,7 +3706,7 @@ func (x *ListSessionsRequest) String() string {
 func (*ListSessionsRequest) ProtoMessage() {}
 
 func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3611,7 +3719,7 @@ func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsRequest.ProtoReflect.Descriptor instead.
 func (*ListSessionsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{42}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ListSessionsRequest) GetClientPrefix() string {
@@ -3642,7 +3750,7 @@ type ListSessionsResponse struct {
 
 func (x *ListSessionsResponse) Reset() {
 	*x = ListSessionsResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3654,7 +3762,7 @@ func (x *ListSessionsResponse) String() string {
 func (*ListSessionsResponse) ProtoMessage() {}
 
 func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3667,7 +3775,7 @@ func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsResponse.ProtoReflect.Descriptor instead.
 func (*ListSessionsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{43}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ListSessionsResponse) GetSessions() []*SessionInfo {
@@ -3707,7 +3815,7 @@ type SessionInfo struct {
 
 func (x *SessionInfo) Reset() {
 	*x = SessionInfo{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3719,7 +3827,7 @@ func (x *SessionInfo) String() string {
 func (*SessionInfo) ProtoMessage() {}
 
 func (x *SessionInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3732,7 +3840,7 @@ func (x *SessionInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionInfo.ProtoReflect.Descriptor instead.
 func (*SessionInfo) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{44}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *SessionInfo) GetId() string {
@@ -3789,7 +3897,7 @@ type RevokeSessionRequest struct {
 
 func (x *RevokeSessionRequest) Reset() {
 	*x = RevokeSessionRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3801,7 +3909,7 @@ func (x *RevokeSessionRequest) String() string {
 func (*RevokeSessionRequest) ProtoMessage() {}
 
 func (x *RevokeSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3814,7 +3922,7 @@ func (x *RevokeSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeSessionRequest.ProtoReflect.Descriptor instead.
 func (*RevokeSessionRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{45}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *RevokeSessionRequest) GetId() string {
@@ -3849,7 +3957,7 @@ type RevokeSessionResponse struct {
 
 func (x *RevokeSessionResponse) Reset() {
 	*x = RevokeSessionResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3861,7 +3969,7 @@ func (x *RevokeSessionResponse) String() string {
 func (*RevokeSessionResponse) ProtoMessage() {}
 
 func (x *RevokeSessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3874,7 +3982,7 @@ func (x *RevokeSessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeSessionResponse.ProtoReflect.Descriptor instead.
 func (*RevokeSessionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{46}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *RevokeSessionResponse) GetHoldsReleased() uint64 {
@@ -4124,7 +4232,13 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"request_id\x18\x03 \x01(\tR\trequestId\x12\x10\n" +
 	"\x03seq\x18\x04 \x01(\x04R\x03seq\x120\n" +
 	"\x14first_incomplete_seq\x18\x05 \x01(\x04R\x12firstIncompleteSeq\"\x10\n" +
-	"\x0eCancelResponse\"\x94\x01\n" +
+	"\x0eCancelResponse\"o\n" +
+	"\x11SetMinHoldRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05token\x18\x02 \x01(\x04R\x05token\x12\x1e\n" +
+	"\vmin_hold_ms\x18\x03 \x01(\x04R\tminHoldMs\x12\x10\n" +
+	"\x03seq\x18\x04 \x01(\x04R\x03seq\"\x14\n" +
+	"\x12SetMinHoldResponse\"\x94\x01\n" +
 	"\x0fDescribeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12)\n" +
 	"\x04tier\x18\x02 \x01(\x0e2\x15.mortise.lock.v1.TierR\x04tier\x12\x18\n" +
@@ -4245,8 +4359,7 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x16HOLD_STATE_UNSPECIFIED\x10\x00\x12\x13\n" +
 	"\x0fHOLD_STATE_HELD\x10\x01\x12\x13\n" +
 	"\x0fHOLD_STATE_LOST\x10\x02\x12\x16\n" +
-	"\x12HOLD_STATE_UNKNOWN\x10\x032\xd7\n" +
-	"\n" +
+	"\x12HOLD_STATE_UNKNOWN\x10\x032\xae\v\n" +
 	"\vLockService\x12P\n" +
 	"\aSession\x12\x1f.mortise.lock.v1.SessionRequest\x1a .mortise.lock.v1.SessionResponse(\x010\x01\x12X\n" +
 	"\vOpenSession\x12#.mortise.lock.v1.OpenSessionRequest\x1a$.mortise.lock.v1.OpenSessionResponse\x12R\n" +
@@ -4255,7 +4368,9 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\aAcquire\x12\x1f.mortise.lock.v1.AcquireRequest\x1a .mortise.lock.v1.AcquireResponse\x12I\n" +
 	"\x06Extend\x12\x1e.mortise.lock.v1.ExtendRequest\x1a\x1f.mortise.lock.v1.ExtendResponse\x12L\n" +
 	"\aRelease\x12\x1f.mortise.lock.v1.ReleaseRequest\x1a .mortise.lock.v1.ReleaseResponse\x12I\n" +
-	"\x06Cancel\x12\x1e.mortise.lock.v1.CancelRequest\x1a\x1f.mortise.lock.v1.CancelResponse\x12O\n" +
+	"\x06Cancel\x12\x1e.mortise.lock.v1.CancelRequest\x1a\x1f.mortise.lock.v1.CancelResponse\x12U\n" +
+	"\n" +
+	"SetMinHold\x12\".mortise.lock.v1.SetMinHoldRequest\x1a#.mortise.lock.v1.SetMinHoldResponse\x12O\n" +
 	"\bDescribe\x12 .mortise.lock.v1.DescribeRequest\x1a!.mortise.lock.v1.DescribeResponse\x12C\n" +
 	"\x04List\x12\x1c.mortise.lock.v1.ListRequest\x1a\x1d.mortise.lock.v1.ListResponse\x12U\n" +
 	"\n" +
@@ -4279,7 +4394,7 @@ func file_mortise_lock_v1_lock_proto_rawDescGZIP() []byte {
 }
 
 var file_mortise_lock_v1_lock_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_mortise_lock_v1_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 48)
+var file_mortise_lock_v1_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 50)
 var file_mortise_lock_v1_lock_proto_goTypes = []any{
 	(Mode)(0),                      // 0: mortise.lock.v1.Mode
 	(Tier)(0),                      // 1: mortise.lock.v1.Tier
@@ -4315,25 +4430,27 @@ var file_mortise_lock_v1_lock_proto_goTypes = []any{
 	(*ReleaseResponse)(nil),        // 31: mortise.lock.v1.ReleaseResponse
 	(*CancelRequest)(nil),          // 32: mortise.lock.v1.CancelRequest
 	(*CancelResponse)(nil),         // 33: mortise.lock.v1.CancelResponse
-	(*DescribeRequest)(nil),        // 34: mortise.lock.v1.DescribeRequest
-	(*DescribeResponse)(nil),       // 35: mortise.lock.v1.DescribeResponse
-	(*Waiter)(nil),                 // 36: mortise.lock.v1.Waiter
-	(*ListRequest)(nil),            // 37: mortise.lock.v1.ListRequest
-	(*ListResponse)(nil),           // 38: mortise.lock.v1.ListResponse
-	(*CheckTokenRequest)(nil),      // 39: mortise.lock.v1.CheckTokenRequest
-	(*CheckTokenResponse)(nil),     // 40: mortise.lock.v1.CheckTokenResponse
-	(*ListStrictOnlyRequest)(nil),  // 41: mortise.lock.v1.ListStrictOnlyRequest
-	(*ListStrictOnlyResponse)(nil), // 42: mortise.lock.v1.ListStrictOnlyResponse
-	(*ForceReleaseRequest)(nil),    // 43: mortise.lock.v1.ForceReleaseRequest
-	(*ForceReleaseResponse)(nil),   // 44: mortise.lock.v1.ForceReleaseResponse
-	(*SetLimitRequest)(nil),        // 45: mortise.lock.v1.SetLimitRequest
-	(*SetLimitResponse)(nil),       // 46: mortise.lock.v1.SetLimitResponse
-	(*ListSessionsRequest)(nil),    // 47: mortise.lock.v1.ListSessionsRequest
-	(*ListSessionsResponse)(nil),   // 48: mortise.lock.v1.ListSessionsResponse
-	(*SessionInfo)(nil),            // 49: mortise.lock.v1.SessionInfo
-	(*RevokeSessionRequest)(nil),   // 50: mortise.lock.v1.RevokeSessionRequest
-	(*RevokeSessionResponse)(nil),  // 51: mortise.lock.v1.RevokeSessionResponse
-	nil,                            // 52: mortise.lock.v1.KeepAliveRequest.TagsEntry
+	(*SetMinHoldRequest)(nil),      // 34: mortise.lock.v1.SetMinHoldRequest
+	(*SetMinHoldResponse)(nil),     // 35: mortise.lock.v1.SetMinHoldResponse
+	(*DescribeRequest)(nil),        // 36: mortise.lock.v1.DescribeRequest
+	(*DescribeResponse)(nil),       // 37: mortise.lock.v1.DescribeResponse
+	(*Waiter)(nil),                 // 38: mortise.lock.v1.Waiter
+	(*ListRequest)(nil),            // 39: mortise.lock.v1.ListRequest
+	(*ListResponse)(nil),           // 40: mortise.lock.v1.ListResponse
+	(*CheckTokenRequest)(nil),      // 41: mortise.lock.v1.CheckTokenRequest
+	(*CheckTokenResponse)(nil),     // 42: mortise.lock.v1.CheckTokenResponse
+	(*ListStrictOnlyRequest)(nil),  // 43: mortise.lock.v1.ListStrictOnlyRequest
+	(*ListStrictOnlyResponse)(nil), // 44: mortise.lock.v1.ListStrictOnlyResponse
+	(*ForceReleaseRequest)(nil),    // 45: mortise.lock.v1.ForceReleaseRequest
+	(*ForceReleaseResponse)(nil),   // 46: mortise.lock.v1.ForceReleaseResponse
+	(*SetLimitRequest)(nil),        // 47: mortise.lock.v1.SetLimitRequest
+	(*SetLimitResponse)(nil),       // 48: mortise.lock.v1.SetLimitResponse
+	(*ListSessionsRequest)(nil),    // 49: mortise.lock.v1.ListSessionsRequest
+	(*ListSessionsResponse)(nil),   // 50: mortise.lock.v1.ListSessionsResponse
+	(*SessionInfo)(nil),            // 51: mortise.lock.v1.SessionInfo
+	(*RevokeSessionRequest)(nil),   // 52: mortise.lock.v1.RevokeSessionRequest
+	(*RevokeSessionResponse)(nil),  // 53: mortise.lock.v1.RevokeSessionResponse
+	nil,                            // 54: mortise.lock.v1.KeepAliveRequest.TagsEntry
 }
 var file_mortise_lock_v1_lock_proto_depIdxs = []int32{
 	6,  // 0: mortise.lock.v1.Failure.detail:type_name -> mortise.lock.v1.ErrorDetail
@@ -4361,7 +4478,7 @@ var file_mortise_lock_v1_lock_proto_depIdxs = []int32{
 	7,  // 22: mortise.lock.v1.FastResult.holder:type_name -> mortise.lock.v1.Holder
 	3,  // 23: mortise.lock.v1.LostHold.reason:type_name -> mortise.lock.v1.LostReason
 	19, // 24: mortise.lock.v1.KeepAliveRequest.holds:type_name -> mortise.lock.v1.HoldRef
-	52, // 25: mortise.lock.v1.KeepAliveRequest.tags:type_name -> mortise.lock.v1.KeepAliveRequest.TagsEntry
+	54, // 25: mortise.lock.v1.KeepAliveRequest.tags:type_name -> mortise.lock.v1.KeepAliveRequest.TagsEntry
 	4,  // 26: mortise.lock.v1.HoldStatus.state:type_name -> mortise.lock.v1.HoldState
 	3,  // 27: mortise.lock.v1.HoldStatus.reason:type_name -> mortise.lock.v1.LostReason
 	22, // 28: mortise.lock.v1.KeepAliveResponse.changed_tags:type_name -> mortise.lock.v1.ChangedTag
@@ -4374,12 +4491,12 @@ var file_mortise_lock_v1_lock_proto_depIdxs = []int32{
 	1,  // 35: mortise.lock.v1.DescribeRequest.tier:type_name -> mortise.lock.v1.Tier
 	7,  // 36: mortise.lock.v1.DescribeResponse.holders:type_name -> mortise.lock.v1.Holder
 	0,  // 37: mortise.lock.v1.DescribeResponse.mode:type_name -> mortise.lock.v1.Mode
-	36, // 38: mortise.lock.v1.DescribeResponse.queue:type_name -> mortise.lock.v1.Waiter
+	38, // 38: mortise.lock.v1.DescribeResponse.queue:type_name -> mortise.lock.v1.Waiter
 	0,  // 39: mortise.lock.v1.Waiter.mode:type_name -> mortise.lock.v1.Mode
-	35, // 40: mortise.lock.v1.ListResponse.locks:type_name -> mortise.lock.v1.DescribeResponse
+	37, // 40: mortise.lock.v1.ListResponse.locks:type_name -> mortise.lock.v1.DescribeResponse
 	1,  // 41: mortise.lock.v1.CheckTokenRequest.tier:type_name -> mortise.lock.v1.Tier
 	7,  // 42: mortise.lock.v1.ForceReleaseResponse.released:type_name -> mortise.lock.v1.Holder
-	49, // 43: mortise.lock.v1.ListSessionsResponse.sessions:type_name -> mortise.lock.v1.SessionInfo
+	51, // 43: mortise.lock.v1.ListSessionsResponse.sessions:type_name -> mortise.lock.v1.SessionInfo
 	15, // 44: mortise.lock.v1.RevokeSessionResponse.released:type_name -> mortise.lock.v1.LostHold
 	8,  // 45: mortise.lock.v1.LockService.Session:input_type -> mortise.lock.v1.SessionRequest
 	16, // 46: mortise.lock.v1.LockService.OpenSession:input_type -> mortise.lock.v1.OpenSessionRequest
@@ -4389,32 +4506,34 @@ var file_mortise_lock_v1_lock_proto_depIdxs = []int32{
 	28, // 50: mortise.lock.v1.LockService.Extend:input_type -> mortise.lock.v1.ExtendRequest
 	30, // 51: mortise.lock.v1.LockService.Release:input_type -> mortise.lock.v1.ReleaseRequest
 	32, // 52: mortise.lock.v1.LockService.Cancel:input_type -> mortise.lock.v1.CancelRequest
-	34, // 53: mortise.lock.v1.LockService.Describe:input_type -> mortise.lock.v1.DescribeRequest
-	37, // 54: mortise.lock.v1.LockService.List:input_type -> mortise.lock.v1.ListRequest
-	39, // 55: mortise.lock.v1.LockService.CheckToken:input_type -> mortise.lock.v1.CheckTokenRequest
-	41, // 56: mortise.lock.v1.LockService.ListStrictOnly:input_type -> mortise.lock.v1.ListStrictOnlyRequest
-	43, // 57: mortise.lock.v1.LockService.ForceRelease:input_type -> mortise.lock.v1.ForceReleaseRequest
-	45, // 58: mortise.lock.v1.LockService.SetLimit:input_type -> mortise.lock.v1.SetLimitRequest
-	47, // 59: mortise.lock.v1.LockService.ListSessions:input_type -> mortise.lock.v1.ListSessionsRequest
-	50, // 60: mortise.lock.v1.LockService.RevokeSession:input_type -> mortise.lock.v1.RevokeSessionRequest
-	11, // 61: mortise.lock.v1.LockService.Session:output_type -> mortise.lock.v1.SessionResponse
-	17, // 62: mortise.lock.v1.LockService.OpenSession:output_type -> mortise.lock.v1.OpenSessionResponse
-	21, // 63: mortise.lock.v1.LockService.KeepAlive:output_type -> mortise.lock.v1.KeepAliveResponse
-	25, // 64: mortise.lock.v1.LockService.CloseSession:output_type -> mortise.lock.v1.CloseSessionResponse
-	27, // 65: mortise.lock.v1.LockService.Acquire:output_type -> mortise.lock.v1.AcquireResponse
-	29, // 66: mortise.lock.v1.LockService.Extend:output_type -> mortise.lock.v1.ExtendResponse
-	31, // 67: mortise.lock.v1.LockService.Release:output_type -> mortise.lock.v1.ReleaseResponse
-	33, // 68: mortise.lock.v1.LockService.Cancel:output_type -> mortise.lock.v1.CancelResponse
-	35, // 69: mortise.lock.v1.LockService.Describe:output_type -> mortise.lock.v1.DescribeResponse
-	38, // 70: mortise.lock.v1.LockService.List:output_type -> mortise.lock.v1.ListResponse
-	40, // 71: mortise.lock.v1.LockService.CheckToken:output_type -> mortise.lock.v1.CheckTokenResponse
-	42, // 72: mortise.lock.v1.LockService.ListStrictOnly:output_type -> mortise.lock.v1.ListStrictOnlyResponse
-	44, // 73: mortise.lock.v1.LockService.ForceRelease:output_type -> mortise.lock.v1.ForceReleaseResponse
-	46, // 74: mortise.lock.v1.LockService.SetLimit:output_type -> mortise.lock.v1.SetLimitResponse
-	48, // 75: mortise.lock.v1.LockService.ListSessions:output_type -> mortise.lock.v1.ListSessionsResponse
-	51, // 76: mortise.lock.v1.LockService.RevokeSession:output_type -> mortise.lock.v1.RevokeSessionResponse
-	61, // [61:77] is the sub-list for method output_type
-	45, // [45:61] is the sub-list for method input_type
+	34, // 53: mortise.lock.v1.LockService.SetMinHold:input_type -> mortise.lock.v1.SetMinHoldRequest
+	36, // 54: mortise.lock.v1.LockService.Describe:input_type -> mortise.lock.v1.DescribeRequest
+	39, // 55: mortise.lock.v1.LockService.List:input_type -> mortise.lock.v1.ListRequest
+	41, // 56: mortise.lock.v1.LockService.CheckToken:input_type -> mortise.lock.v1.CheckTokenRequest
+	43, // 57: mortise.lock.v1.LockService.ListStrictOnly:input_type -> mortise.lock.v1.ListStrictOnlyRequest
+	45, // 58: mortise.lock.v1.LockService.ForceRelease:input_type -> mortise.lock.v1.ForceReleaseRequest
+	47, // 59: mortise.lock.v1.LockService.SetLimit:input_type -> mortise.lock.v1.SetLimitRequest
+	49, // 60: mortise.lock.v1.LockService.ListSessions:input_type -> mortise.lock.v1.ListSessionsRequest
+	52, // 61: mortise.lock.v1.LockService.RevokeSession:input_type -> mortise.lock.v1.RevokeSessionRequest
+	11, // 62: mortise.lock.v1.LockService.Session:output_type -> mortise.lock.v1.SessionResponse
+	17, // 63: mortise.lock.v1.LockService.OpenSession:output_type -> mortise.lock.v1.OpenSessionResponse
+	21, // 64: mortise.lock.v1.LockService.KeepAlive:output_type -> mortise.lock.v1.KeepAliveResponse
+	25, // 65: mortise.lock.v1.LockService.CloseSession:output_type -> mortise.lock.v1.CloseSessionResponse
+	27, // 66: mortise.lock.v1.LockService.Acquire:output_type -> mortise.lock.v1.AcquireResponse
+	29, // 67: mortise.lock.v1.LockService.Extend:output_type -> mortise.lock.v1.ExtendResponse
+	31, // 68: mortise.lock.v1.LockService.Release:output_type -> mortise.lock.v1.ReleaseResponse
+	33, // 69: mortise.lock.v1.LockService.Cancel:output_type -> mortise.lock.v1.CancelResponse
+	35, // 70: mortise.lock.v1.LockService.SetMinHold:output_type -> mortise.lock.v1.SetMinHoldResponse
+	37, // 71: mortise.lock.v1.LockService.Describe:output_type -> mortise.lock.v1.DescribeResponse
+	40, // 72: mortise.lock.v1.LockService.List:output_type -> mortise.lock.v1.ListResponse
+	42, // 73: mortise.lock.v1.LockService.CheckToken:output_type -> mortise.lock.v1.CheckTokenResponse
+	44, // 74: mortise.lock.v1.LockService.ListStrictOnly:output_type -> mortise.lock.v1.ListStrictOnlyResponse
+	46, // 75: mortise.lock.v1.LockService.ForceRelease:output_type -> mortise.lock.v1.ForceReleaseResponse
+	48, // 76: mortise.lock.v1.LockService.SetLimit:output_type -> mortise.lock.v1.SetLimitResponse
+	50, // 77: mortise.lock.v1.LockService.ListSessions:output_type -> mortise.lock.v1.ListSessionsResponse
+	53, // 78: mortise.lock.v1.LockService.RevokeSession:output_type -> mortise.lock.v1.RevokeSessionResponse
+	62, // [62:79] is the sub-list for method output_type
+	45, // [45:62] is the sub-list for method input_type
 	45, // [45:45] is the sub-list for extension type_name
 	45, // [45:45] is the sub-list for extension extendee
 	0,  // [0:45] is the sub-list for field type_name
@@ -4448,17 +4567,17 @@ func file_mortise_lock_v1_lock_proto_init() {
 	file_mortise_lock_v1_lock_proto_msgTypes[11].OneofWrappers = []any{}
 	file_mortise_lock_v1_lock_proto_msgTypes[21].OneofWrappers = []any{}
 	file_mortise_lock_v1_lock_proto_msgTypes[23].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[29].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[32].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[38].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[42].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[31].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[34].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[40].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[44].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_lock_v1_lock_proto_rawDesc), len(file_mortise_lock_v1_lock_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   48,
+			NumMessages:   50,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -32,6 +32,7 @@ const (
 	LockService_Extend_FullMethodName         = "/mortise.lock.v1.LockService/Extend"
 	LockService_Release_FullMethodName        = "/mortise.lock.v1.LockService/Release"
 	LockService_Cancel_FullMethodName         = "/mortise.lock.v1.LockService/Cancel"
+	LockService_SetMinHold_FullMethodName     = "/mortise.lock.v1.LockService/SetMinHold"
 	LockService_Describe_FullMethodName       = "/mortise.lock.v1.LockService/Describe"
 	LockService_List_FullMethodName           = "/mortise.lock.v1.LockService/List"
 	LockService_CheckToken_FullMethodName     = "/mortise.lock.v1.LockService/CheckToken"
@@ -80,6 +81,9 @@ type LockServiceClient interface {
 	// Cancel ends the hold or wait of the acquire with the given seq or request_id and prevents a later grant, even if
 	// the acquire arrives after the cancel. It also succeeds if the session has ended.
 	Cancel(ctx context.Context, in *CancelRequest, opts ...grpc.CallOption) (*CancelResponse, error)
+	// SetMinHold lengthens or shortens a running minimum hold, even if its hold or session has ended. It fails with
+	// TOKEN_NOT_CURRENT if that minimum hold is over, and with NOT_HOLDER if another identity acquired the lock.
+	SetMinHold(ctx context.Context, in *SetMinHoldRequest, opts ...grpc.CallOption) (*SetMinHoldResponse, error)
 	// Describe returns a lock's holders and waiters. In the strict tier it is linearizable, and can block until the
 	// holders change.
 	Describe(ctx context.Context, in *DescribeRequest, opts ...grpc.CallOption) (*DescribeResponse, error)
@@ -205,6 +209,16 @@ func (c *lockServiceClient) Cancel(ctx context.Context, in *CancelRequest, opts 
 	return out, nil
 }
 
+func (c *lockServiceClient) SetMinHold(ctx context.Context, in *SetMinHoldRequest, opts ...grpc.CallOption) (*SetMinHoldResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SetMinHoldResponse)
+	err := c.cc.Invoke(ctx, LockService_SetMinHold_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *lockServiceClient) Describe(ctx context.Context, in *DescribeRequest, opts ...grpc.CallOption) (*DescribeResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DescribeResponse)
@@ -323,6 +337,9 @@ type LockServiceServer interface {
 	// Cancel ends the hold or wait of the acquire with the given seq or request_id and prevents a later grant, even if
 	// the acquire arrives after the cancel. It also succeeds if the session has ended.
 	Cancel(context.Context, *CancelRequest) (*CancelResponse, error)
+	// SetMinHold lengthens or shortens a running minimum hold, even if its hold or session has ended. It fails with
+	// TOKEN_NOT_CURRENT if that minimum hold is over, and with NOT_HOLDER if another identity acquired the lock.
+	SetMinHold(context.Context, *SetMinHoldRequest) (*SetMinHoldResponse, error)
 	// Describe returns a lock's holders and waiters. In the strict tier it is linearizable, and can block until the
 	// holders change.
 	Describe(context.Context, *DescribeRequest) (*DescribeResponse, error)
@@ -388,6 +405,9 @@ func (UnimplementedLockServiceServer) Release(context.Context, *ReleaseRequest) 
 }
 func (UnimplementedLockServiceServer) Cancel(context.Context, *CancelRequest) (*CancelResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Cancel not implemented")
+}
+func (UnimplementedLockServiceServer) SetMinHold(context.Context, *SetMinHoldRequest) (*SetMinHoldResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method SetMinHold not implemented")
 }
 func (UnimplementedLockServiceServer) Describe(context.Context, *DescribeRequest) (*DescribeResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Describe not implemented")
@@ -563,6 +583,24 @@ func _LockService_Cancel_Handler(srv interface{}, ctx context.Context, dec func(
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(LockServiceServer).Cancel(ctx, req.(*CancelRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _LockService_SetMinHold_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SetMinHoldRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LockServiceServer).SetMinHold(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: LockService_SetMinHold_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LockServiceServer).SetMinHold(ctx, req.(*SetMinHoldRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -745,6 +783,10 @@ var LockService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Cancel",
 			Handler:    _LockService_Cancel_Handler,
+		},
+		{
+			MethodName: "SetMinHold",
+			Handler:    _LockService_SetMinHold_Handler,
 		},
 		{
 			MethodName: "Describe",

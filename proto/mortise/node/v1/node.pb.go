@@ -734,6 +734,7 @@ type Request struct {
 	//	*Request_Probe
 	//	*Request_Fast
 	//	*Request_SetLimit
+	//	*Request_SetMinHold
 	Op            isRequest_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -928,6 +929,15 @@ func (x *Request) GetSetLimit() *SetLimit {
 	return nil
 }
 
+func (x *Request) GetSetMinHold() *SetMinHold {
+	if x != nil {
+		if x, ok := x.Op.(*Request_SetMinHold); ok {
+			return x.SetMinHold
+		}
+	}
+	return nil
+}
+
 type isRequest_Op interface {
 	isRequest_Op()
 }
@@ -984,6 +994,10 @@ type Request_SetLimit struct {
 	SetLimit *SetLimit `protobuf:"bytes,23,opt,name=set_limit,json=setLimit,proto3,oneof"`
 }
 
+type Request_SetMinHold struct {
+	SetMinHold *SetMinHold `protobuf:"bytes,24,opt,name=set_min_hold,json=setMinHold,proto3,oneof"`
+}
+
 func (*Request_Acquire) isRequest_Op() {}
 
 func (*Request_Cancel) isRequest_Op() {}
@@ -1009,6 +1023,8 @@ func (*Request_Probe) isRequest_Op() {}
 func (*Request_Fast) isRequest_Op() {}
 
 func (*Request_SetLimit) isRequest_Op() {}
+
+func (*Request_SetMinHold) isRequest_Op() {}
 
 // Fast is an operation on the leader's table of fast locks. It writes nothing to the log. Fields are as in FastOp,
 // except that ttl_ms has no default.
@@ -1445,6 +1461,83 @@ func (x *Release) GetOwner() uint64 {
 	return 0
 }
 
+// SetMinHold changes a running minimum hold. Fields are as in SetMinHoldRequest and Release.
+type SetMinHold struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Token         uint64                 `protobuf:"varint,2,opt,name=token,proto3" json:"token,omitempty"`
+	MinHoldMs     uint64                 `protobuf:"varint,3,opt,name=min_hold_ms,json=minHoldMs,proto3" json:"min_hold_ms,omitempty"`
+	Seq           uint64                 `protobuf:"varint,4,opt,name=seq,proto3" json:"seq,omitempty"`
+	Owner         uint64                 `protobuf:"varint,5,opt,name=owner,proto3" json:"owner,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetMinHold) Reset() {
+	*x = SetMinHold{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetMinHold) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetMinHold) ProtoMessage() {}
+
+func (x *SetMinHold) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetMinHold.ProtoReflect.Descriptor instead.
+func (*SetMinHold) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *SetMinHold) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *SetMinHold) GetToken() uint64 {
+	if x != nil {
+		return x.Token
+	}
+	return 0
+}
+
+func (x *SetMinHold) GetMinHoldMs() uint64 {
+	if x != nil {
+		return x.MinHoldMs
+	}
+	return 0
+}
+
+func (x *SetMinHold) GetSeq() uint64 {
+	if x != nil {
+		return x.Seq
+	}
+	return 0
+}
+
+func (x *SetMinHold) GetOwner() uint64 {
+	if x != nil {
+		return x.Owner
+	}
+	return 0
+}
+
 // CloseRegistration ends a session's registration and releases its holds, or records the end if it has none.
 type CloseRegistration struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -1459,7 +1552,7 @@ type CloseRegistration struct {
 
 func (x *CloseRegistration) Reset() {
 	*x = CloseRegistration{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[14]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1471,7 +1564,7 @@ func (x *CloseRegistration) String() string {
 func (*CloseRegistration) ProtoMessage() {}
 
 func (x *CloseRegistration) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[14]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1484,7 +1577,7 @@ func (x *CloseRegistration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseRegistration.ProtoReflect.Descriptor instead.
 func (*CloseRegistration) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{14}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *CloseRegistration) GetHeader() *SessionHeader {
@@ -1529,7 +1622,7 @@ type ForceRelease struct {
 
 func (x *ForceRelease) Reset() {
 	*x = ForceRelease{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[15]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1541,7 +1634,7 @@ func (x *ForceRelease) String() string {
 func (*ForceRelease) ProtoMessage() {}
 
 func (x *ForceRelease) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[15]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1554,7 +1647,7 @@ func (x *ForceRelease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceRelease.ProtoReflect.Descriptor instead.
 func (*ForceRelease) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{15}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ForceRelease) GetName() string {
@@ -1596,7 +1689,7 @@ type SetLimit struct {
 
 func (x *SetLimit) Reset() {
 	*x = SetLimit{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[16]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1608,7 +1701,7 @@ func (x *SetLimit) String() string {
 func (*SetLimit) ProtoMessage() {}
 
 func (x *SetLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[16]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1621,7 +1714,7 @@ func (x *SetLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLimit.ProtoReflect.Descriptor instead.
 func (*SetLimit) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{16}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *SetLimit) GetName() string {
@@ -1651,7 +1744,7 @@ type Describe struct {
 
 func (x *Describe) Reset() {
 	*x = Describe{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[17]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1663,7 +1756,7 @@ func (x *Describe) String() string {
 func (*Describe) ProtoMessage() {}
 
 func (x *Describe) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[17]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1676,7 +1769,7 @@ func (x *Describe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Describe.ProtoReflect.Descriptor instead.
 func (*Describe) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{17}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Describe) GetName() string {
@@ -1716,7 +1809,7 @@ type List struct {
 
 func (x *List) Reset() {
 	*x = List{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[18]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1728,7 +1821,7 @@ func (x *List) String() string {
 func (*List) ProtoMessage() {}
 
 func (x *List) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[18]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1741,7 +1834,7 @@ func (x *List) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use List.ProtoReflect.Descriptor instead.
 func (*List) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{18}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *List) GetWithWaiters() bool {
@@ -1790,7 +1883,7 @@ type Locate struct {
 
 func (x *Locate) Reset() {
 	*x = Locate{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[19]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1802,7 +1895,7 @@ func (x *Locate) String() string {
 func (*Locate) ProtoMessage() {}
 
 func (x *Locate) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[19]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1815,7 +1908,7 @@ func (x *Locate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Locate.ProtoReflect.Descriptor instead.
 func (*Locate) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{19}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Locate) GetSessionId() []byte {
@@ -1836,7 +1929,7 @@ type CheckToken struct {
 
 func (x *CheckToken) Reset() {
 	*x = CheckToken{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[20]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1848,7 +1941,7 @@ func (x *CheckToken) String() string {
 func (*CheckToken) ProtoMessage() {}
 
 func (x *CheckToken) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[20]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1861,7 +1954,7 @@ func (x *CheckToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckToken.ProtoReflect.Descriptor instead.
 func (*CheckToken) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{20}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *CheckToken) GetName() string {
@@ -1890,7 +1983,7 @@ type ListRegistrations struct {
 
 func (x *ListRegistrations) Reset() {
 	*x = ListRegistrations{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[21]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1902,7 +1995,7 @@ func (x *ListRegistrations) String() string {
 func (*ListRegistrations) ProtoMessage() {}
 
 func (x *ListRegistrations) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[21]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1915,7 +2008,7 @@ func (x *ListRegistrations) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRegistrations.ProtoReflect.Descriptor instead.
 func (*ListRegistrations) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{21}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ListRegistrations) GetMax() uint32 {
@@ -1968,7 +2061,7 @@ type Response struct {
 
 func (x *Response) Reset() {
 	*x = Response{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[22]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1980,7 +2073,7 @@ func (x *Response) String() string {
 func (*Response) ProtoMessage() {}
 
 func (x *Response) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[22]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1993,7 +2086,7 @@ func (x *Response) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Response.ProtoReflect.Descriptor instead.
 func (*Response) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{22}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Response) GetId() uint64 {
@@ -2224,7 +2317,7 @@ type Done struct {
 
 func (x *Done) Reset() {
 	*x = Done{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[23]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2236,7 +2329,7 @@ func (x *Done) String() string {
 func (*Done) ProtoMessage() {}
 
 func (x *Done) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[23]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2249,7 +2342,7 @@ func (x *Done) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Done.ProtoReflect.Descriptor instead.
 func (*Done) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{23}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{24}
 }
 
 type CloseResult struct {
@@ -2265,7 +2358,7 @@ type CloseResult struct {
 
 func (x *CloseResult) Reset() {
 	*x = CloseResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[24]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2277,7 +2370,7 @@ func (x *CloseResult) String() string {
 func (*CloseResult) ProtoMessage() {}
 
 func (x *CloseResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[24]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2290,7 +2383,7 @@ func (x *CloseResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseResult.ProtoReflect.Descriptor instead.
 func (*CloseResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{24}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *CloseResult) GetHoldsReleased() uint64 {
@@ -2336,7 +2429,7 @@ type AcquireResult struct {
 
 func (x *AcquireResult) Reset() {
 	*x = AcquireResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[25]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2348,7 +2441,7 @@ func (x *AcquireResult) String() string {
 func (*AcquireResult) ProtoMessage() {}
 
 func (x *AcquireResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[25]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2361,7 +2454,7 @@ func (x *AcquireResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcquireResult.ProtoReflect.Descriptor instead.
 func (*AcquireResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{25}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *AcquireResult) GetState() isAcquireResult_State {
@@ -2440,7 +2533,7 @@ type Granted struct {
 
 func (x *Granted) Reset() {
 	*x = Granted{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[26]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2452,7 +2545,7 @@ func (x *Granted) String() string {
 func (*Granted) ProtoMessage() {}
 
 func (x *Granted) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[26]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2465,7 +2558,7 @@ func (x *Granted) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Granted.ProtoReflect.Descriptor instead.
 func (*Granted) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{26}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Granted) GetToken() uint64 {
@@ -2519,7 +2612,7 @@ type Waiting struct {
 
 func (x *Waiting) Reset() {
 	*x = Waiting{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[27]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2531,7 +2624,7 @@ func (x *Waiting) String() string {
 func (*Waiting) ProtoMessage() {}
 
 func (x *Waiting) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[27]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2544,7 +2637,7 @@ func (x *Waiting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Waiting.ProtoReflect.Descriptor instead.
 func (*Waiting) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{27}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Waiting) GetPosition() uint64 {
@@ -2594,7 +2687,7 @@ type Ended struct {
 
 func (x *Ended) Reset() {
 	*x = Ended{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[28]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2606,7 +2699,7 @@ func (x *Ended) String() string {
 func (*Ended) ProtoMessage() {}
 
 func (x *Ended) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[28]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2619,7 +2712,7 @@ func (x *Ended) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ended.ProtoReflect.Descriptor instead.
 func (*Ended) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{28}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Ended) GetReason() EndReason {
@@ -2650,7 +2743,7 @@ type ListResult struct {
 
 func (x *ListResult) Reset() {
 	*x = ListResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[29]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2662,7 +2755,7 @@ func (x *ListResult) String() string {
 func (*ListResult) ProtoMessage() {}
 
 func (x *ListResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[29]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2675,7 +2768,7 @@ func (x *ListResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResult.ProtoReflect.Descriptor instead.
 func (*ListResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{29}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ListResult) GetLocks() []*v11.DescribeResponse {
@@ -2715,7 +2808,7 @@ type LocateResult struct {
 
 func (x *LocateResult) Reset() {
 	*x = LocateResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[30]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2727,7 +2820,7 @@ func (x *LocateResult) String() string {
 func (*LocateResult) ProtoMessage() {}
 
 func (x *LocateResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[30]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2740,7 +2833,7 @@ func (x *LocateResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateResult.ProtoReflect.Descriptor instead.
 func (*LocateResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{30}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *LocateResult) GetLocated() []*Located {
@@ -2782,7 +2875,7 @@ type Probe struct {
 
 func (x *Probe) Reset() {
 	*x = Probe{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2794,7 +2887,7 @@ func (x *Probe) String() string {
 func (*Probe) ProtoMessage() {}
 
 func (x *Probe) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2807,7 +2900,7 @@ func (x *Probe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Probe.ProtoReflect.Descriptor instead.
 func (*Probe) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{31}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Probe) GetSessionId() []byte {
@@ -2862,7 +2955,7 @@ type ProbedHold struct {
 
 func (x *ProbedHold) Reset() {
 	*x = ProbedHold{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2874,7 +2967,7 @@ func (x *ProbedHold) String() string {
 func (*ProbedHold) ProtoMessage() {}
 
 func (x *ProbedHold) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2887,7 +2980,7 @@ func (x *ProbedHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbedHold.ProtoReflect.Descriptor instead.
 func (*ProbedHold) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{32}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ProbedHold) GetState() v11.HoldState {
@@ -2947,7 +3040,7 @@ type ProbeResult struct {
 
 func (x *ProbeResult) Reset() {
 	*x = ProbeResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2959,7 +3052,7 @@ func (x *ProbeResult) String() string {
 func (*ProbeResult) ProtoMessage() {}
 
 func (x *ProbeResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2972,7 +3065,7 @@ func (x *ProbeResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeResult.ProtoReflect.Descriptor instead.
 func (*ProbeResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{33}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ProbeResult) GetRegistration() uint64 {
@@ -3042,7 +3135,7 @@ type Located struct {
 
 func (x *Located) Reset() {
 	*x = Located{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3054,7 +3147,7 @@ func (x *Located) String() string {
 func (*Located) ProtoMessage() {}
 
 func (x *Located) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3067,7 +3160,7 @@ func (x *Located) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Located.ProtoReflect.Descriptor instead.
 func (*Located) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{34}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Located) GetShard() uint32 {
@@ -3096,7 +3189,7 @@ type ListRegistrationsResult struct {
 
 func (x *ListRegistrationsResult) Reset() {
 	*x = ListRegistrationsResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3108,7 +3201,7 @@ func (x *ListRegistrationsResult) String() string {
 func (*ListRegistrationsResult) ProtoMessage() {}
 
 func (x *ListRegistrationsResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3121,7 +3214,7 @@ func (x *ListRegistrationsResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRegistrationsResult.ProtoReflect.Descriptor instead.
 func (*ListRegistrationsResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{35}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ListRegistrationsResult) GetRegistrations() []*RegistrationInfo {
@@ -3151,7 +3244,7 @@ type RegistrationInfo struct {
 
 func (x *RegistrationInfo) Reset() {
 	*x = RegistrationInfo{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3163,7 +3256,7 @@ func (x *RegistrationInfo) String() string {
 func (*RegistrationInfo) ProtoMessage() {}
 
 func (x *RegistrationInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3176,7 +3269,7 @@ func (x *RegistrationInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegistrationInfo.ProtoReflect.Descriptor instead.
 func (*RegistrationInfo) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{36}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *RegistrationInfo) GetSessionId() []byte {
@@ -3224,7 +3317,7 @@ type RenewBatch struct {
 
 func (x *RenewBatch) Reset() {
 	*x = RenewBatch{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3236,7 +3329,7 @@ func (x *RenewBatch) String() string {
 func (*RenewBatch) ProtoMessage() {}
 
 func (x *RenewBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3249,7 +3342,7 @@ func (x *RenewBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewBatch.ProtoReflect.Descriptor instead.
 func (*RenewBatch) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{37}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *RenewBatch) GetRenewals() []*Renew {
@@ -3278,7 +3371,7 @@ type Renew struct {
 
 func (x *Renew) Reset() {
 	*x = Renew{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3290,7 +3383,7 @@ func (x *Renew) String() string {
 func (*Renew) ProtoMessage() {}
 
 func (x *Renew) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3303,7 +3396,7 @@ func (x *Renew) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Renew.ProtoReflect.Descriptor instead.
 func (*Renew) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{38}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Renew) GetSessionId() []byte {
@@ -3361,7 +3454,7 @@ type ListedTag struct {
 
 func (x *ListedTag) Reset() {
 	*x = ListedTag{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3373,7 +3466,7 @@ func (x *ListedTag) String() string {
 func (*ListedTag) ProtoMessage() {}
 
 func (x *ListedTag) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3386,7 +3479,7 @@ func (x *ListedTag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListedTag.ProtoReflect.Descriptor instead.
 func (*ListedTag) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{39}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ListedTag) GetShard() uint32 {
@@ -3432,7 +3525,7 @@ type Renewed struct {
 
 func (x *Renewed) Reset() {
 	*x = Renewed{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3444,7 +3537,7 @@ func (x *Renewed) String() string {
 func (*Renewed) ProtoMessage() {}
 
 func (x *Renewed) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3457,7 +3550,7 @@ func (x *Renewed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Renewed.ProtoReflect.Descriptor instead.
 func (*Renewed) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{40}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Renewed) GetNumber() uint64 {
@@ -3504,7 +3597,7 @@ type TagResult struct {
 
 func (x *TagResult) Reset() {
 	*x = TagResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3516,7 +3609,7 @@ func (x *TagResult) String() string {
 func (*TagResult) ProtoMessage() {}
 
 func (x *TagResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3529,7 +3622,7 @@ func (x *TagResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TagResult.ProtoReflect.Descriptor instead.
 func (*TagResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{41}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *TagResult) GetEntry() uint32 {
@@ -3570,7 +3663,7 @@ type LossHint struct {
 
 func (x *LossHint) Reset() {
 	*x = LossHint{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3582,7 +3675,7 @@ func (x *LossHint) String() string {
 func (*LossHint) ProtoMessage() {}
 
 func (x *LossHint) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3595,7 +3688,7 @@ func (x *LossHint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LossHint.ProtoReflect.Descriptor instead.
 func (*LossHint) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{42}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *LossHint) GetSessionId() []byte {
@@ -3616,7 +3709,7 @@ type QuotaSubject struct {
 
 func (x *QuotaSubject) Reset() {
 	*x = QuotaSubject{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3628,7 +3721,7 @@ func (x *QuotaSubject) String() string {
 func (*QuotaSubject) ProtoMessage() {}
 
 func (x *QuotaSubject) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3641,7 +3734,7 @@ func (x *QuotaSubject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaSubject.ProtoReflect.Descriptor instead.
 func (*QuotaSubject) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{43}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *QuotaSubject) GetScope() v1.QuotaScope {
@@ -3677,7 +3770,7 @@ type SyncUsageRequest struct {
 
 func (x *SyncUsageRequest) Reset() {
 	*x = SyncUsageRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3689,7 +3782,7 @@ func (x *SyncUsageRequest) String() string {
 func (*SyncUsageRequest) ProtoMessage() {}
 
 func (x *SyncUsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3702,7 +3795,7 @@ func (x *SyncUsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncUsageRequest.ProtoReflect.Descriptor instead.
 func (*SyncUsageRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{44}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *SyncUsageRequest) GetClusterId() string {
@@ -3770,7 +3863,7 @@ type AccountReport struct {
 
 func (x *AccountReport) Reset() {
 	*x = AccountReport{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3782,7 +3875,7 @@ func (x *AccountReport) String() string {
 func (*AccountReport) ProtoMessage() {}
 
 func (x *AccountReport) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3795,7 +3888,7 @@ func (x *AccountReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccountReport.ProtoReflect.Descriptor instead.
 func (*AccountReport) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{45}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *AccountReport) GetSubject() *QuotaSubject {
@@ -3868,7 +3961,7 @@ type SessionReport struct {
 
 func (x *SessionReport) Reset() {
 	*x = SessionReport{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3880,7 +3973,7 @@ func (x *SessionReport) String() string {
 func (*SessionReport) ProtoMessage() {}
 
 func (x *SessionReport) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3893,7 +3986,7 @@ func (x *SessionReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionReport.ProtoReflect.Descriptor instead.
 func (*SessionReport) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{46}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *SessionReport) GetDigest() uint64 {
@@ -3929,7 +4022,7 @@ type Traffic struct {
 
 func (x *Traffic) Reset() {
 	*x = Traffic{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3941,7 +4034,7 @@ func (x *Traffic) String() string {
 func (*Traffic) ProtoMessage() {}
 
 func (x *Traffic) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3954,7 +4047,7 @@ func (x *Traffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Traffic.ProtoReflect.Descriptor instead.
 func (*Traffic) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{47}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Traffic) GetSubject() *QuotaSubject {
@@ -3993,7 +4086,7 @@ type SyncUsageResponse struct {
 
 func (x *SyncUsageResponse) Reset() {
 	*x = SyncUsageResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4005,7 +4098,7 @@ func (x *SyncUsageResponse) String() string {
 func (*SyncUsageResponse) ProtoMessage() {}
 
 func (x *SyncUsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4018,7 +4111,7 @@ func (x *SyncUsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncUsageResponse.ProtoReflect.Descriptor instead.
 func (*SyncUsageResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{48}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *SyncUsageResponse) GetAccounts() []*AccountTotal {
@@ -4068,7 +4161,7 @@ type AccountTotal struct {
 
 func (x *AccountTotal) Reset() {
 	*x = AccountTotal{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4080,7 +4173,7 @@ func (x *AccountTotal) String() string {
 func (*AccountTotal) ProtoMessage() {}
 
 func (x *AccountTotal) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4093,7 +4186,7 @@ func (x *AccountTotal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccountTotal.ProtoReflect.Descriptor instead.
 func (*AccountTotal) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{49}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *AccountTotal) GetBacklogUs() uint64 {
@@ -4152,7 +4245,7 @@ type RaftRequest struct {
 
 func (x *RaftRequest) Reset() {
 	*x = RaftRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4164,7 +4257,7 @@ func (x *RaftRequest) String() string {
 func (*RaftRequest) ProtoMessage() {}
 
 func (x *RaftRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4177,7 +4270,7 @@ func (x *RaftRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftRequest.ProtoReflect.Descriptor instead.
 func (*RaftRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{50}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RaftRequest) GetHello() *RaftHello {
@@ -4216,7 +4309,7 @@ type Position struct {
 
 func (x *Position) Reset() {
 	*x = Position{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4228,7 +4321,7 @@ func (x *Position) String() string {
 func (*Position) ProtoMessage() {}
 
 func (x *Position) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4241,7 +4334,7 @@ func (x *Position) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Position.ProtoReflect.Descriptor instead.
 func (*Position) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{51}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Position) GetRun() uint64 {
@@ -4278,7 +4371,7 @@ type Positions struct {
 
 func (x *Positions) Reset() {
 	*x = Positions{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4290,7 +4383,7 @@ func (x *Positions) String() string {
 func (*Positions) ProtoMessage() {}
 
 func (x *Positions) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4303,7 +4396,7 @@ func (x *Positions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Positions.ProtoReflect.Descriptor instead.
 func (*Positions) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{52}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Positions) GetRuns() []*Position {
@@ -4336,7 +4429,7 @@ type RaftHello struct {
 
 func (x *RaftHello) Reset() {
 	*x = RaftHello{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4348,7 +4441,7 @@ func (x *RaftHello) String() string {
 func (*RaftHello) ProtoMessage() {}
 
 func (x *RaftHello) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4361,7 +4454,7 @@ func (x *RaftHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftHello.ProtoReflect.Descriptor instead.
 func (*RaftHello) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{53}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *RaftHello) GetClusterId() string {
@@ -4417,7 +4510,7 @@ type RaftResponse struct {
 
 func (x *RaftResponse) Reset() {
 	*x = RaftResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4429,7 +4522,7 @@ func (x *RaftResponse) String() string {
 func (*RaftResponse) ProtoMessage() {}
 
 func (x *RaftResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4442,7 +4535,7 @@ func (x *RaftResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftResponse.ProtoReflect.Descriptor instead.
 func (*RaftResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{54}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *RaftResponse) GetAccepted() bool {
@@ -4471,7 +4564,7 @@ type SnapshotRequest struct {
 
 func (x *SnapshotRequest) Reset() {
 	*x = SnapshotRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4483,7 +4576,7 @@ func (x *SnapshotRequest) String() string {
 func (*SnapshotRequest) ProtoMessage() {}
 
 func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4496,7 +4589,7 @@ func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{55}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *SnapshotRequest) GetHeader() *SnapshotHeader {
@@ -4535,7 +4628,7 @@ type SnapshotHeader struct {
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4547,7 +4640,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4560,7 +4653,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{56}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *SnapshotHeader) GetClusterId() string {
@@ -4613,7 +4706,7 @@ type SnapshotResponse struct {
 
 func (x *SnapshotResponse) Reset() {
 	*x = SnapshotResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4625,7 +4718,7 @@ func (x *SnapshotResponse) String() string {
 func (*SnapshotResponse) ProtoMessage() {}
 
 func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4638,7 +4731,7 @@ func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{57}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{58}
 }
 
 type BootstrapRequest struct {
@@ -4653,7 +4746,7 @@ type BootstrapRequest struct {
 
 func (x *BootstrapRequest) Reset() {
 	*x = BootstrapRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4665,7 +4758,7 @@ func (x *BootstrapRequest) String() string {
 func (*BootstrapRequest) ProtoMessage() {}
 
 func (x *BootstrapRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4678,7 +4771,7 @@ func (x *BootstrapRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootstrapRequest.ProtoReflect.Descriptor instead.
 func (*BootstrapRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{58}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *BootstrapRequest) GetMap() *v1.Map {
@@ -4710,7 +4803,7 @@ type BootstrapResponse struct {
 
 func (x *BootstrapResponse) Reset() {
 	*x = BootstrapResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4722,7 +4815,7 @@ func (x *BootstrapResponse) String() string {
 func (*BootstrapResponse) ProtoMessage() {}
 
 func (x *BootstrapResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4735,7 +4828,7 @@ func (x *BootstrapResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootstrapResponse.ProtoReflect.Descriptor instead.
 func (*BootstrapResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{59}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{60}
 }
 
 type StatusRequest struct {
@@ -4746,7 +4839,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4758,7 +4851,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4771,7 +4864,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{60}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{61}
 }
 
 type HashReplicaRequest struct {
@@ -4787,7 +4880,7 @@ type HashReplicaRequest struct {
 
 func (x *HashReplicaRequest) Reset() {
 	*x = HashReplicaRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4799,7 +4892,7 @@ func (x *HashReplicaRequest) String() string {
 func (*HashReplicaRequest) ProtoMessage() {}
 
 func (x *HashReplicaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4812,7 +4905,7 @@ func (x *HashReplicaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashReplicaRequest.ProtoReflect.Descriptor instead.
 func (*HashReplicaRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{61}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *HashReplicaRequest) GetClusterId() string {
@@ -4857,7 +4950,7 @@ type HashReplicaResponse struct {
 
 func (x *HashReplicaResponse) Reset() {
 	*x = HashReplicaResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4869,7 +4962,7 @@ func (x *HashReplicaResponse) String() string {
 func (*HashReplicaResponse) ProtoMessage() {}
 
 func (x *HashReplicaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4882,7 +4975,7 @@ func (x *HashReplicaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashReplicaResponse.ProtoReflect.Descriptor instead.
 func (*HashReplicaResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{62}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *HashReplicaResponse) GetHash() uint64 {
@@ -4919,7 +5012,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4931,7 +5024,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4944,7 +5037,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{63}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *StatusResponse) GetStatus() *v1.NodeStatus {
@@ -4976,7 +5069,7 @@ type IdentifyRequest struct {
 
 func (x *IdentifyRequest) Reset() {
 	*x = IdentifyRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4988,7 +5081,7 @@ func (x *IdentifyRequest) String() string {
 func (*IdentifyRequest) ProtoMessage() {}
 
 func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5001,7 +5094,7 @@ func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyRequest.ProtoReflect.Descriptor instead.
 func (*IdentifyRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{64}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{65}
 }
 
 type IdentifyResponse struct {
@@ -5020,7 +5113,7 @@ type IdentifyResponse struct {
 
 func (x *IdentifyResponse) Reset() {
 	*x = IdentifyResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5032,7 +5125,7 @@ func (x *IdentifyResponse) String() string {
 func (*IdentifyResponse) ProtoMessage() {}
 
 func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5045,7 +5138,7 @@ func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyResponse.ProtoReflect.Descriptor instead.
 func (*IdentifyResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{65}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *IdentifyResponse) GetClusterId() string {
@@ -5091,7 +5184,7 @@ type PredecessorRequest struct {
 
 func (x *PredecessorRequest) Reset() {
 	*x = PredecessorRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5103,7 +5196,7 @@ func (x *PredecessorRequest) String() string {
 func (*PredecessorRequest) ProtoMessage() {}
 
 func (x *PredecessorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5116,7 +5209,7 @@ func (x *PredecessorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PredecessorRequest.ProtoReflect.Descriptor instead.
 func (*PredecessorRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{66}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{67}
 }
 
 type PredecessorResponse struct {
@@ -5131,7 +5224,7 @@ type PredecessorResponse struct {
 
 func (x *PredecessorResponse) Reset() {
 	*x = PredecessorResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5143,7 +5236,7 @@ func (x *PredecessorResponse) String() string {
 func (*PredecessorResponse) ProtoMessage() {}
 
 func (x *PredecessorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5156,7 +5249,7 @@ func (x *PredecessorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PredecessorResponse.ProtoReflect.Descriptor instead.
 func (*PredecessorResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{67}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *PredecessorResponse) GetLiveLeases() string {
@@ -5186,7 +5279,7 @@ type ReportExitRequest struct {
 
 func (x *ReportExitRequest) Reset() {
 	*x = ReportExitRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5198,7 +5291,7 @@ func (x *ReportExitRequest) String() string {
 func (*ReportExitRequest) ProtoMessage() {}
 
 func (x *ReportExitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5211,7 +5304,7 @@ func (x *ReportExitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportExitRequest.ProtoReflect.Descriptor instead.
 func (*ReportExitRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{68}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ReportExitRequest) GetClusterId() string {
@@ -5250,7 +5343,7 @@ type ReportExitResponse struct {
 
 func (x *ReportExitResponse) Reset() {
 	*x = ReportExitResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5262,7 +5355,7 @@ func (x *ReportExitResponse) String() string {
 func (*ReportExitResponse) ProtoMessage() {}
 
 func (x *ReportExitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5275,7 +5368,7 @@ func (x *ReportExitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportExitResponse.ProtoReflect.Descriptor instead.
 func (*ReportExitResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{69}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{70}
 }
 
 type UpdateNodeRequest struct {
@@ -5288,7 +5381,7 @@ type UpdateNodeRequest struct {
 
 func (x *UpdateNodeRequest) Reset() {
 	*x = UpdateNodeRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5300,7 +5393,7 @@ func (x *UpdateNodeRequest) String() string {
 func (*UpdateNodeRequest) ProtoMessage() {}
 
 func (x *UpdateNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5313,7 +5406,7 @@ func (x *UpdateNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateNodeRequest.ProtoReflect.Descriptor instead.
 func (*UpdateNodeRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{70}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *UpdateNodeRequest) GetClusterId() string {
@@ -5338,7 +5431,7 @@ type UpdateNodeResponse struct {
 
 func (x *UpdateNodeResponse) Reset() {
 	*x = UpdateNodeResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5350,7 +5443,7 @@ func (x *UpdateNodeResponse) String() string {
 func (*UpdateNodeResponse) ProtoMessage() {}
 
 func (x *UpdateNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5363,7 +5456,7 @@ func (x *UpdateNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateNodeResponse.ProtoReflect.Descriptor instead.
 func (*UpdateNodeResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{71}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{72}
 }
 
 type SetMembersRequest struct {
@@ -5385,7 +5478,7 @@ type SetMembersRequest struct {
 
 func (x *SetMembersRequest) Reset() {
 	*x = SetMembersRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5397,7 +5490,7 @@ func (x *SetMembersRequest) String() string {
 func (*SetMembersRequest) ProtoMessage() {}
 
 func (x *SetMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5410,7 +5503,7 @@ func (x *SetMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembersRequest.ProtoReflect.Descriptor instead.
 func (*SetMembersRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{72}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *SetMembersRequest) GetClusterId() string {
@@ -5461,7 +5554,7 @@ type SetMembersResponse struct {
 
 func (x *SetMembersResponse) Reset() {
 	*x = SetMembersResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5473,7 +5566,7 @@ func (x *SetMembersResponse) String() string {
 func (*SetMembersResponse) ProtoMessage() {}
 
 func (x *SetMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5486,7 +5579,7 @@ func (x *SetMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembersResponse.ProtoReflect.Descriptor instead.
 func (*SetMembersResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{73}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *SetMembersResponse) GetMembers() []*MemberStatus {
@@ -5561,7 +5654,7 @@ type MemberStatus struct {
 
 func (x *MemberStatus) Reset() {
 	*x = MemberStatus{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5573,7 +5666,7 @@ func (x *MemberStatus) String() string {
 func (*MemberStatus) ProtoMessage() {}
 
 func (x *MemberStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5586,7 +5679,7 @@ func (x *MemberStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberStatus.ProtoReflect.Descriptor instead.
 func (*MemberStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{74}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *MemberStatus) GetReplica() uint64 {
@@ -5663,7 +5756,7 @@ type DriveMigrationRequest struct {
 
 func (x *DriveMigrationRequest) Reset() {
 	*x = DriveMigrationRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5675,7 +5768,7 @@ func (x *DriveMigrationRequest) String() string {
 func (*DriveMigrationRequest) ProtoMessage() {}
 
 func (x *DriveMigrationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5688,7 +5781,7 @@ func (x *DriveMigrationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DriveMigrationRequest.ProtoReflect.Descriptor instead.
 func (*DriveMigrationRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{75}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *DriveMigrationRequest) GetClusterId() string {
@@ -5727,7 +5820,7 @@ type DriveMigrationResponse struct {
 
 func (x *DriveMigrationResponse) Reset() {
 	*x = DriveMigrationResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5739,7 +5832,7 @@ func (x *DriveMigrationResponse) String() string {
 func (*DriveMigrationResponse) ProtoMessage() {}
 
 func (x *DriveMigrationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5752,7 +5845,7 @@ func (x *DriveMigrationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DriveMigrationResponse.ProtoReflect.Descriptor instead.
 func (*DriveMigrationResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{76}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *DriveMigrationResponse) GetLeaderNode() uint64 {
@@ -5822,7 +5915,7 @@ type CountNamesRequest struct {
 
 func (x *CountNamesRequest) Reset() {
 	*x = CountNamesRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5834,7 +5927,7 @@ func (x *CountNamesRequest) String() string {
 func (*CountNamesRequest) ProtoMessage() {}
 
 func (x *CountNamesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5847,7 +5940,7 @@ func (x *CountNamesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CountNamesRequest.ProtoReflect.Descriptor instead.
 func (*CountNamesRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{77}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *CountNamesRequest) GetClusterId() string {
@@ -5882,7 +5975,7 @@ type CountNamesResponse struct {
 
 func (x *CountNamesResponse) Reset() {
 	*x = CountNamesResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5894,7 +5987,7 @@ func (x *CountNamesResponse) String() string {
 func (*CountNamesResponse) ProtoMessage() {}
 
 func (x *CountNamesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5907,7 +6000,7 @@ func (x *CountNamesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CountNamesResponse.ProtoReflect.Descriptor instead.
 func (*CountNamesResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{78}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *CountNamesResponse) GetNames() uint64 {
@@ -5944,7 +6037,7 @@ type MigrationStepRequest struct {
 
 func (x *MigrationStepRequest) Reset() {
 	*x = MigrationStepRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5956,7 +6049,7 @@ func (x *MigrationStepRequest) String() string {
 func (*MigrationStepRequest) ProtoMessage() {}
 
 func (x *MigrationStepRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5969,7 +6062,7 @@ func (x *MigrationStepRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationStepRequest.ProtoReflect.Descriptor instead.
 func (*MigrationStepRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{79}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *MigrationStepRequest) GetClusterId() string {
@@ -6010,7 +6103,7 @@ type MigrationStepResponse struct {
 
 func (x *MigrationStepResponse) Reset() {
 	*x = MigrationStepResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6022,7 +6115,7 @@ func (x *MigrationStepResponse) String() string {
 func (*MigrationStepResponse) ProtoMessage() {}
 
 func (x *MigrationStepResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6035,7 +6128,7 @@ func (x *MigrationStepResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationStepResponse.ProtoReflect.Descriptor instead.
 func (*MigrationStepResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{80}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *MigrationStepResponse) GetStatus() uint32 {
@@ -6096,7 +6189,7 @@ type LoadRequest struct {
 
 func (x *LoadRequest) Reset() {
 	*x = LoadRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6108,7 +6201,7 @@ func (x *LoadRequest) String() string {
 func (*LoadRequest) ProtoMessage() {}
 
 func (x *LoadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6121,7 +6214,7 @@ func (x *LoadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadRequest.ProtoReflect.Descriptor instead.
 func (*LoadRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{81}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *LoadRequest) GetClusterId() string {
@@ -6168,7 +6261,7 @@ type LoadResponse struct {
 
 func (x *LoadResponse) Reset() {
 	*x = LoadResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6180,7 +6273,7 @@ func (x *LoadResponse) String() string {
 func (*LoadResponse) ProtoMessage() {}
 
 func (x *LoadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6193,7 +6286,7 @@ func (x *LoadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadResponse.ProtoReflect.Descriptor instead.
 func (*LoadResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{82}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *LoadResponse) GetNode() uint64 {
@@ -6315,7 +6408,7 @@ type ReportMemoryRequest struct {
 
 func (x *ReportMemoryRequest) Reset() {
 	*x = ReportMemoryRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[83]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6327,7 +6420,7 @@ func (x *ReportMemoryRequest) String() string {
 func (*ReportMemoryRequest) ProtoMessage() {}
 
 func (x *ReportMemoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[83]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6340,7 +6433,7 @@ func (x *ReportMemoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportMemoryRequest.ProtoReflect.Descriptor instead.
 func (*ReportMemoryRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{83}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *ReportMemoryRequest) GetClusterId() string {
@@ -6379,7 +6472,7 @@ type ReportMemoryResponse struct {
 
 func (x *ReportMemoryResponse) Reset() {
 	*x = ReportMemoryResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[84]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6391,7 +6484,7 @@ func (x *ReportMemoryResponse) String() string {
 func (*ReportMemoryResponse) ProtoMessage() {}
 
 func (x *ReportMemoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[84]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6404,7 +6497,7 @@ func (x *ReportMemoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportMemoryResponse.ProtoReflect.Descriptor instead.
 func (*ReportMemoryResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{84}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{85}
 }
 
 type RegionRTT struct {
@@ -6417,7 +6510,7 @@ type RegionRTT struct {
 
 func (x *RegionRTT) Reset() {
 	*x = RegionRTT{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[85]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6429,7 +6522,7 @@ func (x *RegionRTT) String() string {
 func (*RegionRTT) ProtoMessage() {}
 
 func (x *RegionRTT) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[85]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6442,7 +6535,7 @@ func (x *RegionRTT) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionRTT.ProtoReflect.Descriptor instead.
 func (*RegionRTT) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{85}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *RegionRTT) GetRegion() string {
@@ -6474,7 +6567,7 @@ type LoadCounters struct {
 
 func (x *LoadCounters) Reset() {
 	*x = LoadCounters{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[86]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6486,7 +6579,7 @@ func (x *LoadCounters) String() string {
 func (*LoadCounters) ProtoMessage() {}
 
 func (x *LoadCounters) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[86]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6499,7 +6592,7 @@ func (x *LoadCounters) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadCounters.ProtoReflect.Descriptor instead.
 func (*LoadCounters) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{86}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *LoadCounters) GetCommands() uint64 {
@@ -6558,7 +6651,7 @@ type ShardLoadReport struct {
 
 func (x *ShardLoadReport) Reset() {
 	*x = ShardLoadReport{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[87]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6570,7 +6663,7 @@ func (x *ShardLoadReport) String() string {
 func (*ShardLoadReport) ProtoMessage() {}
 
 func (x *ShardLoadReport) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[87]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6583,7 +6676,7 @@ func (x *ShardLoadReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardLoadReport.ProtoReflect.Descriptor instead.
 func (*ShardLoadReport) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{87}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *ShardLoadReport) GetShard() uint32 {
@@ -6680,7 +6773,7 @@ type CallerCount struct {
 
 func (x *CallerCount) Reset() {
 	*x = CallerCount{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[88]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6692,7 +6785,7 @@ func (x *CallerCount) String() string {
 func (*CallerCount) ProtoMessage() {}
 
 func (x *CallerCount) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[88]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6705,7 +6798,7 @@ func (x *CallerCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallerCount.ProtoReflect.Descriptor instead.
 func (*CallerCount) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{88}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *CallerCount) GetPrefix() string {
@@ -6766,7 +6859,7 @@ type HotName struct {
 
 func (x *HotName) Reset() {
 	*x = HotName{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[89]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6778,7 +6871,7 @@ func (x *HotName) String() string {
 func (*HotName) ProtoMessage() {}
 
 func (x *HotName) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[89]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6791,7 +6884,7 @@ func (x *HotName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HotName.ProtoReflect.Descriptor instead.
 func (*HotName) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{89}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *HotName) GetName() string {
@@ -6849,7 +6942,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[90]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6861,7 +6954,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[90]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6874,7 +6967,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{90}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *JoinRequest) GetClusterId() string {
@@ -6909,7 +7002,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[91]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6921,7 +7014,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[91]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6934,7 +7027,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{91}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *JoinResponse) GetNode() uint64 {
@@ -6965,7 +7058,7 @@ type InitPlan struct {
 
 func (x *InitPlan) Reset() {
 	*x = InitPlan{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[92]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6977,7 +7070,7 @@ func (x *InitPlan) String() string {
 func (*InitPlan) ProtoMessage() {}
 
 func (x *InitPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[92]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6990,7 +7083,7 @@ func (x *InitPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitPlan.ProtoReflect.Descriptor instead.
 func (*InitPlan) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{92}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *InitPlan) GetMap() *v1.Map {
@@ -7063,7 +7156,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\tAcquireId\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x02 \x01(\fR\trequestId\"\x8a\a\n" +
+	"request_id\x18\x02 \x01(\fR\trequestId\"\xcb\a\n" +
 	"\aRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\rR\x05shard\x12\x1a\n" +
@@ -7085,7 +7178,9 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x12list_registrations\x18\x10 \x01(\v2\".mortise.node.v1.ListRegistrationsH\x00R\x11listRegistrations\x12.\n" +
 	"\x05probe\x18\x14 \x01(\v2\x16.mortise.node.v1.ProbeH\x00R\x05probe\x12+\n" +
 	"\x04fast\x18\x16 \x01(\v2\x15.mortise.node.v1.FastH\x00R\x04fast\x128\n" +
-	"\tset_limit\x18\x17 \x01(\v2\x19.mortise.node.v1.SetLimitH\x00R\bsetLimitB\x04\n" +
+	"\tset_limit\x18\x17 \x01(\v2\x19.mortise.node.v1.SetLimitH\x00R\bsetLimit\x12?\n" +
+	"\fset_min_hold\x18\x18 \x01(\v2\x1b.mortise.node.v1.SetMinHoldH\x00R\n" +
+	"setMinHoldB\x04\n" +
 	"\x02op\"\x8e\x01\n" +
 	"\x04Fast\x12-\n" +
 	"\x04verb\x18\x01 \x01(\x0e2\x19.mortise.lock.v1.FastVerbR\x04verb\x12\x12\n" +
@@ -7122,7 +7217,14 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x02id\x18\x02 \x01(\v2\x1a.mortise.node.v1.AcquireIdR\x02id\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\tR\x04name\x12\x14\n" +
 	"\x05token\x18\x04 \x01(\x04R\x05token\x12\x14\n" +
-	"\x05owner\x18( \x01(\x04R\x05owner\"\xb0\x01\n" +
+	"\x05owner\x18( \x01(\x04R\x05owner\"~\n" +
+	"\n" +
+	"SetMinHold\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05token\x18\x02 \x01(\x04R\x05token\x12\x1e\n" +
+	"\vmin_hold_ms\x18\x03 \x01(\x04R\tminHoldMs\x12\x10\n" +
+	"\x03seq\x18\x04 \x01(\x04R\x03seq\x12\x14\n" +
+	"\x05owner\x18\x05 \x01(\x04R\x05owner\"\xb0\x01\n" +
 	"\x11CloseRegistration\x126\n" +
 	"\x06header\x18\x01 \x01(\v2\x1e.mortise.node.v1.SessionHeaderR\x06header\x123\n" +
 	"\x06reason\x18\x02 \x01(\x0e2\x1b.mortise.lock.v1.LostReasonR\x06reason\x12\x14\n" +
@@ -7613,7 +7715,7 @@ func file_mortise_node_v1_node_proto_rawDescGZIP() []byte {
 }
 
 var file_mortise_node_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_mortise_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 94)
+var file_mortise_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 95)
 var file_mortise_node_v1_node_proto_goTypes = []any{
 	(EndReason)(0),                   // 0: mortise.node.v1.EndReason
 	(ProbeRenewal)(0),                // 1: mortise.node.v1.ProbeRenewal
@@ -7631,264 +7733,266 @@ var file_mortise_node_v1_node_proto_goTypes = []any{
 	(*Acquire)(nil),                  // 13: mortise.node.v1.Acquire
 	(*Cancel)(nil),                   // 14: mortise.node.v1.Cancel
 	(*Release)(nil),                  // 15: mortise.node.v1.Release
-	(*CloseRegistration)(nil),        // 16: mortise.node.v1.CloseRegistration
-	(*ForceRelease)(nil),             // 17: mortise.node.v1.ForceRelease
-	(*SetLimit)(nil),                 // 18: mortise.node.v1.SetLimit
-	(*Describe)(nil),                 // 19: mortise.node.v1.Describe
-	(*List)(nil),                     // 20: mortise.node.v1.List
-	(*Locate)(nil),                   // 21: mortise.node.v1.Locate
-	(*CheckToken)(nil),               // 22: mortise.node.v1.CheckToken
-	(*ListRegistrations)(nil),        // 23: mortise.node.v1.ListRegistrations
-	(*Response)(nil),                 // 24: mortise.node.v1.Response
-	(*Done)(nil),                     // 25: mortise.node.v1.Done
-	(*CloseResult)(nil),              // 26: mortise.node.v1.CloseResult
-	(*AcquireResult)(nil),            // 27: mortise.node.v1.AcquireResult
-	(*Granted)(nil),                  // 28: mortise.node.v1.Granted
-	(*Waiting)(nil),                  // 29: mortise.node.v1.Waiting
-	(*Ended)(nil),                    // 30: mortise.node.v1.Ended
-	(*ListResult)(nil),               // 31: mortise.node.v1.ListResult
-	(*LocateResult)(nil),             // 32: mortise.node.v1.LocateResult
-	(*Probe)(nil),                    // 33: mortise.node.v1.Probe
-	(*ProbedHold)(nil),               // 34: mortise.node.v1.ProbedHold
-	(*ProbeResult)(nil),              // 35: mortise.node.v1.ProbeResult
-	(*Located)(nil),                  // 36: mortise.node.v1.Located
-	(*ListRegistrationsResult)(nil),  // 37: mortise.node.v1.ListRegistrationsResult
-	(*RegistrationInfo)(nil),         // 38: mortise.node.v1.RegistrationInfo
-	(*RenewBatch)(nil),               // 39: mortise.node.v1.RenewBatch
-	(*Renew)(nil),                    // 40: mortise.node.v1.Renew
-	(*ListedTag)(nil),                // 41: mortise.node.v1.ListedTag
-	(*Renewed)(nil),                  // 42: mortise.node.v1.Renewed
-	(*TagResult)(nil),                // 43: mortise.node.v1.TagResult
-	(*LossHint)(nil),                 // 44: mortise.node.v1.LossHint
-	(*QuotaSubject)(nil),             // 45: mortise.node.v1.QuotaSubject
-	(*SyncUsageRequest)(nil),         // 46: mortise.node.v1.SyncUsageRequest
-	(*AccountReport)(nil),            // 47: mortise.node.v1.AccountReport
-	(*SessionReport)(nil),            // 48: mortise.node.v1.SessionReport
-	(*Traffic)(nil),                  // 49: mortise.node.v1.Traffic
-	(*SyncUsageResponse)(nil),        // 50: mortise.node.v1.SyncUsageResponse
-	(*AccountTotal)(nil),             // 51: mortise.node.v1.AccountTotal
-	(*RaftRequest)(nil),              // 52: mortise.node.v1.RaftRequest
-	(*Position)(nil),                 // 53: mortise.node.v1.Position
-	(*Positions)(nil),                // 54: mortise.node.v1.Positions
-	(*RaftHello)(nil),                // 55: mortise.node.v1.RaftHello
-	(*RaftResponse)(nil),             // 56: mortise.node.v1.RaftResponse
-	(*SnapshotRequest)(nil),          // 57: mortise.node.v1.SnapshotRequest
-	(*SnapshotHeader)(nil),           // 58: mortise.node.v1.SnapshotHeader
-	(*SnapshotResponse)(nil),         // 59: mortise.node.v1.SnapshotResponse
-	(*BootstrapRequest)(nil),         // 60: mortise.node.v1.BootstrapRequest
-	(*BootstrapResponse)(nil),        // 61: mortise.node.v1.BootstrapResponse
-	(*StatusRequest)(nil),            // 62: mortise.node.v1.StatusRequest
-	(*HashReplicaRequest)(nil),       // 63: mortise.node.v1.HashReplicaRequest
-	(*HashReplicaResponse)(nil),      // 64: mortise.node.v1.HashReplicaResponse
-	(*StatusResponse)(nil),           // 65: mortise.node.v1.StatusResponse
-	(*IdentifyRequest)(nil),          // 66: mortise.node.v1.IdentifyRequest
-	(*IdentifyResponse)(nil),         // 67: mortise.node.v1.IdentifyResponse
-	(*PredecessorRequest)(nil),       // 68: mortise.node.v1.PredecessorRequest
-	(*PredecessorResponse)(nil),      // 69: mortise.node.v1.PredecessorResponse
-	(*ReportExitRequest)(nil),        // 70: mortise.node.v1.ReportExitRequest
-	(*ReportExitResponse)(nil),       // 71: mortise.node.v1.ReportExitResponse
-	(*UpdateNodeRequest)(nil),        // 72: mortise.node.v1.UpdateNodeRequest
-	(*UpdateNodeResponse)(nil),       // 73: mortise.node.v1.UpdateNodeResponse
-	(*SetMembersRequest)(nil),        // 74: mortise.node.v1.SetMembersRequest
-	(*SetMembersResponse)(nil),       // 75: mortise.node.v1.SetMembersResponse
-	(*MemberStatus)(nil),             // 76: mortise.node.v1.MemberStatus
-	(*DriveMigrationRequest)(nil),    // 77: mortise.node.v1.DriveMigrationRequest
-	(*DriveMigrationResponse)(nil),   // 78: mortise.node.v1.DriveMigrationResponse
-	(*CountNamesRequest)(nil),        // 79: mortise.node.v1.CountNamesRequest
-	(*CountNamesResponse)(nil),       // 80: mortise.node.v1.CountNamesResponse
-	(*MigrationStepRequest)(nil),     // 81: mortise.node.v1.MigrationStepRequest
-	(*MigrationStepResponse)(nil),    // 82: mortise.node.v1.MigrationStepResponse
-	(*LoadRequest)(nil),              // 83: mortise.node.v1.LoadRequest
-	(*LoadResponse)(nil),             // 84: mortise.node.v1.LoadResponse
-	(*ReportMemoryRequest)(nil),      // 85: mortise.node.v1.ReportMemoryRequest
-	(*ReportMemoryResponse)(nil),     // 86: mortise.node.v1.ReportMemoryResponse
-	(*RegionRTT)(nil),                // 87: mortise.node.v1.RegionRTT
-	(*LoadCounters)(nil),             // 88: mortise.node.v1.LoadCounters
-	(*ShardLoadReport)(nil),          // 89: mortise.node.v1.ShardLoadReport
-	(*CallerCount)(nil),              // 90: mortise.node.v1.CallerCount
-	(*HotName)(nil),                  // 91: mortise.node.v1.HotName
-	(*JoinRequest)(nil),              // 92: mortise.node.v1.JoinRequest
-	(*JoinResponse)(nil),             // 93: mortise.node.v1.JoinResponse
-	(*InitPlan)(nil),                 // 94: mortise.node.v1.InitPlan
-	nil,                              // 95: mortise.node.v1.Positions.PeersEntry
-	(*v1.GatewayStatus)(nil),         // 96: mortise.placement.v1.GatewayStatus
-	(*v1.NameLoad)(nil),              // 97: mortise.placement.v1.NameLoad
-	(*v1.GatewayVersion)(nil),        // 98: mortise.placement.v1.GatewayVersion
-	(*v11.Failure)(nil),              // 99: mortise.lock.v1.Failure
-	(v11.FastVerb)(0),                // 100: mortise.lock.v1.FastVerb
-	(v11.Mode)(0),                    // 101: mortise.lock.v1.Mode
-	(v11.LostReason)(0),              // 102: mortise.lock.v1.LostReason
-	(*v11.DescribeResponse)(nil),     // 103: mortise.lock.v1.DescribeResponse
-	(*v11.CheckTokenResponse)(nil),   // 104: mortise.lock.v1.CheckTokenResponse
-	(*v11.ForceReleaseResponse)(nil), // 105: mortise.lock.v1.ForceReleaseResponse
-	(*v11.FastResult)(nil),           // 106: mortise.lock.v1.FastResult
-	(*v11.SetLimitResponse)(nil),     // 107: mortise.lock.v1.SetLimitResponse
-	(*v11.LostHold)(nil),             // 108: mortise.lock.v1.LostHold
-	(*v11.Holder)(nil),               // 109: mortise.lock.v1.Holder
-	(*v1.Selector)(nil),              // 110: mortise.placement.v1.Selector
-	(*v11.HoldRef)(nil),              // 111: mortise.lock.v1.HoldRef
-	(v11.HoldState)(0),               // 112: mortise.lock.v1.HoldState
-	(*v11.Orphan)(nil),               // 113: mortise.lock.v1.Orphan
-	(v1.QuotaScope)(0),               // 114: mortise.placement.v1.QuotaScope
-	(*v1.Map)(nil),                   // 115: mortise.placement.v1.Map
-	(*v1.NodeStatus)(nil),            // 116: mortise.placement.v1.NodeStatus
-	(*v1.UpdateNodeCommand)(nil),     // 117: mortise.placement.v1.UpdateNodeCommand
-	(*v1.Replica)(nil),               // 118: mortise.placement.v1.Replica
-	(*v1.Migration)(nil),             // 119: mortise.placement.v1.Migration
-	(*v1.Node)(nil),                  // 120: mortise.placement.v1.Node
+	(*SetMinHold)(nil),               // 16: mortise.node.v1.SetMinHold
+	(*CloseRegistration)(nil),        // 17: mortise.node.v1.CloseRegistration
+	(*ForceRelease)(nil),             // 18: mortise.node.v1.ForceRelease
+	(*SetLimit)(nil),                 // 19: mortise.node.v1.SetLimit
+	(*Describe)(nil),                 // 20: mortise.node.v1.Describe
+	(*List)(nil),                     // 21: mortise.node.v1.List
+	(*Locate)(nil),                   // 22: mortise.node.v1.Locate
+	(*CheckToken)(nil),               // 23: mortise.node.v1.CheckToken
+	(*ListRegistrations)(nil),        // 24: mortise.node.v1.ListRegistrations
+	(*Response)(nil),                 // 25: mortise.node.v1.Response
+	(*Done)(nil),                     // 26: mortise.node.v1.Done
+	(*CloseResult)(nil),              // 27: mortise.node.v1.CloseResult
+	(*AcquireResult)(nil),            // 28: mortise.node.v1.AcquireResult
+	(*Granted)(nil),                  // 29: mortise.node.v1.Granted
+	(*Waiting)(nil),                  // 30: mortise.node.v1.Waiting
+	(*Ended)(nil),                    // 31: mortise.node.v1.Ended
+	(*ListResult)(nil),               // 32: mortise.node.v1.ListResult
+	(*LocateResult)(nil),             // 33: mortise.node.v1.LocateResult
+	(*Probe)(nil),                    // 34: mortise.node.v1.Probe
+	(*ProbedHold)(nil),               // 35: mortise.node.v1.ProbedHold
+	(*ProbeResult)(nil),              // 36: mortise.node.v1.ProbeResult
+	(*Located)(nil),                  // 37: mortise.node.v1.Located
+	(*ListRegistrationsResult)(nil),  // 38: mortise.node.v1.ListRegistrationsResult
+	(*RegistrationInfo)(nil),         // 39: mortise.node.v1.RegistrationInfo
+	(*RenewBatch)(nil),               // 40: mortise.node.v1.RenewBatch
+	(*Renew)(nil),                    // 41: mortise.node.v1.Renew
+	(*ListedTag)(nil),                // 42: mortise.node.v1.ListedTag
+	(*Renewed)(nil),                  // 43: mortise.node.v1.Renewed
+	(*TagResult)(nil),                // 44: mortise.node.v1.TagResult
+	(*LossHint)(nil),                 // 45: mortise.node.v1.LossHint
+	(*QuotaSubject)(nil),             // 46: mortise.node.v1.QuotaSubject
+	(*SyncUsageRequest)(nil),         // 47: mortise.node.v1.SyncUsageRequest
+	(*AccountReport)(nil),            // 48: mortise.node.v1.AccountReport
+	(*SessionReport)(nil),            // 49: mortise.node.v1.SessionReport
+	(*Traffic)(nil),                  // 50: mortise.node.v1.Traffic
+	(*SyncUsageResponse)(nil),        // 51: mortise.node.v1.SyncUsageResponse
+	(*AccountTotal)(nil),             // 52: mortise.node.v1.AccountTotal
+	(*RaftRequest)(nil),              // 53: mortise.node.v1.RaftRequest
+	(*Position)(nil),                 // 54: mortise.node.v1.Position
+	(*Positions)(nil),                // 55: mortise.node.v1.Positions
+	(*RaftHello)(nil),                // 56: mortise.node.v1.RaftHello
+	(*RaftResponse)(nil),             // 57: mortise.node.v1.RaftResponse
+	(*SnapshotRequest)(nil),          // 58: mortise.node.v1.SnapshotRequest
+	(*SnapshotHeader)(nil),           // 59: mortise.node.v1.SnapshotHeader
+	(*SnapshotResponse)(nil),         // 60: mortise.node.v1.SnapshotResponse
+	(*BootstrapRequest)(nil),         // 61: mortise.node.v1.BootstrapRequest
+	(*BootstrapResponse)(nil),        // 62: mortise.node.v1.BootstrapResponse
+	(*StatusRequest)(nil),            // 63: mortise.node.v1.StatusRequest
+	(*HashReplicaRequest)(nil),       // 64: mortise.node.v1.HashReplicaRequest
+	(*HashReplicaResponse)(nil),      // 65: mortise.node.v1.HashReplicaResponse
+	(*StatusResponse)(nil),           // 66: mortise.node.v1.StatusResponse
+	(*IdentifyRequest)(nil),          // 67: mortise.node.v1.IdentifyRequest
+	(*IdentifyResponse)(nil),         // 68: mortise.node.v1.IdentifyResponse
+	(*PredecessorRequest)(nil),       // 69: mortise.node.v1.PredecessorRequest
+	(*PredecessorResponse)(nil),      // 70: mortise.node.v1.PredecessorResponse
+	(*ReportExitRequest)(nil),        // 71: mortise.node.v1.ReportExitRequest
+	(*ReportExitResponse)(nil),       // 72: mortise.node.v1.ReportExitResponse
+	(*UpdateNodeRequest)(nil),        // 73: mortise.node.v1.UpdateNodeRequest
+	(*UpdateNodeResponse)(nil),       // 74: mortise.node.v1.UpdateNodeResponse
+	(*SetMembersRequest)(nil),        // 75: mortise.node.v1.SetMembersRequest
+	(*SetMembersResponse)(nil),       // 76: mortise.node.v1.SetMembersResponse
+	(*MemberStatus)(nil),             // 77: mortise.node.v1.MemberStatus
+	(*DriveMigrationRequest)(nil),    // 78: mortise.node.v1.DriveMigrationRequest
+	(*DriveMigrationResponse)(nil),   // 79: mortise.node.v1.DriveMigrationResponse
+	(*CountNamesRequest)(nil),        // 80: mortise.node.v1.CountNamesRequest
+	(*CountNamesResponse)(nil),       // 81: mortise.node.v1.CountNamesResponse
+	(*MigrationStepRequest)(nil),     // 82: mortise.node.v1.MigrationStepRequest
+	(*MigrationStepResponse)(nil),    // 83: mortise.node.v1.MigrationStepResponse
+	(*LoadRequest)(nil),              // 84: mortise.node.v1.LoadRequest
+	(*LoadResponse)(nil),             // 85: mortise.node.v1.LoadResponse
+	(*ReportMemoryRequest)(nil),      // 86: mortise.node.v1.ReportMemoryRequest
+	(*ReportMemoryResponse)(nil),     // 87: mortise.node.v1.ReportMemoryResponse
+	(*RegionRTT)(nil),                // 88: mortise.node.v1.RegionRTT
+	(*LoadCounters)(nil),             // 89: mortise.node.v1.LoadCounters
+	(*ShardLoadReport)(nil),          // 90: mortise.node.v1.ShardLoadReport
+	(*CallerCount)(nil),              // 91: mortise.node.v1.CallerCount
+	(*HotName)(nil),                  // 92: mortise.node.v1.HotName
+	(*JoinRequest)(nil),              // 93: mortise.node.v1.JoinRequest
+	(*JoinResponse)(nil),             // 94: mortise.node.v1.JoinResponse
+	(*InitPlan)(nil),                 // 95: mortise.node.v1.InitPlan
+	nil,                              // 96: mortise.node.v1.Positions.PeersEntry
+	(*v1.GatewayStatus)(nil),         // 97: mortise.placement.v1.GatewayStatus
+	(*v1.NameLoad)(nil),              // 98: mortise.placement.v1.NameLoad
+	(*v1.GatewayVersion)(nil),        // 99: mortise.placement.v1.GatewayVersion
+	(*v11.Failure)(nil),              // 100: mortise.lock.v1.Failure
+	(v11.FastVerb)(0),                // 101: mortise.lock.v1.FastVerb
+	(v11.Mode)(0),                    // 102: mortise.lock.v1.Mode
+	(v11.LostReason)(0),              // 103: mortise.lock.v1.LostReason
+	(*v11.DescribeResponse)(nil),     // 104: mortise.lock.v1.DescribeResponse
+	(*v11.CheckTokenResponse)(nil),   // 105: mortise.lock.v1.CheckTokenResponse
+	(*v11.ForceReleaseResponse)(nil), // 106: mortise.lock.v1.ForceReleaseResponse
+	(*v11.FastResult)(nil),           // 107: mortise.lock.v1.FastResult
+	(*v11.SetLimitResponse)(nil),     // 108: mortise.lock.v1.SetLimitResponse
+	(*v11.LostHold)(nil),             // 109: mortise.lock.v1.LostHold
+	(*v11.Holder)(nil),               // 110: mortise.lock.v1.Holder
+	(*v1.Selector)(nil),              // 111: mortise.placement.v1.Selector
+	(*v11.HoldRef)(nil),              // 112: mortise.lock.v1.HoldRef
+	(v11.HoldState)(0),               // 113: mortise.lock.v1.HoldState
+	(*v11.Orphan)(nil),               // 114: mortise.lock.v1.Orphan
+	(v1.QuotaScope)(0),               // 115: mortise.placement.v1.QuotaScope
+	(*v1.Map)(nil),                   // 116: mortise.placement.v1.Map
+	(*v1.NodeStatus)(nil),            // 117: mortise.placement.v1.NodeStatus
+	(*v1.UpdateNodeCommand)(nil),     // 118: mortise.placement.v1.UpdateNodeCommand
+	(*v1.Replica)(nil),               // 119: mortise.placement.v1.Replica
+	(*v1.Migration)(nil),             // 120: mortise.placement.v1.Migration
+	(*v1.Node)(nil),                  // 121: mortise.placement.v1.Node
 }
 var file_mortise_node_v1_node_proto_depIdxs = []int32{
-	96,  // 0: mortise.node.v1.ReportGatewayRequest.status:type_name -> mortise.placement.v1.GatewayStatus
+	97,  // 0: mortise.node.v1.ReportGatewayRequest.status:type_name -> mortise.placement.v1.GatewayStatus
 	3,   // 1: mortise.node.v1.ReportGatewayRequest.fast_names:type_name -> mortise.node.v1.FastNames
-	97,  // 2: mortise.node.v1.FastNames.names:type_name -> mortise.placement.v1.NameLoad
+	98,  // 2: mortise.node.v1.FastNames.names:type_name -> mortise.placement.v1.NameLoad
 	10,  // 3: mortise.node.v1.ExchangeRequest.requests:type_name -> mortise.node.v1.Request
-	39,  // 4: mortise.node.v1.ExchangeRequest.renew:type_name -> mortise.node.v1.RenewBatch
-	98,  // 5: mortise.node.v1.ExchangeRequest.version:type_name -> mortise.placement.v1.GatewayVersion
+	40,  // 4: mortise.node.v1.ExchangeRequest.renew:type_name -> mortise.node.v1.RenewBatch
+	99,  // 5: mortise.node.v1.ExchangeRequest.version:type_name -> mortise.placement.v1.GatewayVersion
 	6,   // 6: mortise.node.v1.ExchangeRequest.callers:type_name -> mortise.node.v1.CallerSample
-	24,  // 7: mortise.node.v1.ExchangeResponse.responses:type_name -> mortise.node.v1.Response
-	42,  // 8: mortise.node.v1.ExchangeResponse.renewed:type_name -> mortise.node.v1.Renewed
-	44,  // 9: mortise.node.v1.ExchangeResponse.hints:type_name -> mortise.node.v1.LossHint
+	25,  // 7: mortise.node.v1.ExchangeResponse.responses:type_name -> mortise.node.v1.Response
+	43,  // 8: mortise.node.v1.ExchangeResponse.renewed:type_name -> mortise.node.v1.Renewed
+	45,  // 9: mortise.node.v1.ExchangeResponse.hints:type_name -> mortise.node.v1.LossHint
 	8,   // 10: mortise.node.v1.ExchangeResponse.leaders:type_name -> mortise.node.v1.LeaderHint
-	99,  // 11: mortise.node.v1.Request.over_quota:type_name -> mortise.lock.v1.Failure
+	100, // 11: mortise.node.v1.Request.over_quota:type_name -> mortise.lock.v1.Failure
 	13,  // 12: mortise.node.v1.Request.acquire:type_name -> mortise.node.v1.Acquire
 	14,  // 13: mortise.node.v1.Request.cancel:type_name -> mortise.node.v1.Cancel
 	15,  // 14: mortise.node.v1.Request.release:type_name -> mortise.node.v1.Release
-	16,  // 15: mortise.node.v1.Request.close:type_name -> mortise.node.v1.CloseRegistration
-	17,  // 16: mortise.node.v1.Request.force_release:type_name -> mortise.node.v1.ForceRelease
-	19,  // 17: mortise.node.v1.Request.describe:type_name -> mortise.node.v1.Describe
-	20,  // 18: mortise.node.v1.Request.list:type_name -> mortise.node.v1.List
-	21,  // 19: mortise.node.v1.Request.locate:type_name -> mortise.node.v1.Locate
-	22,  // 20: mortise.node.v1.Request.check_token:type_name -> mortise.node.v1.CheckToken
-	23,  // 21: mortise.node.v1.Request.list_registrations:type_name -> mortise.node.v1.ListRegistrations
-	33,  // 22: mortise.node.v1.Request.probe:type_name -> mortise.node.v1.Probe
+	17,  // 15: mortise.node.v1.Request.close:type_name -> mortise.node.v1.CloseRegistration
+	18,  // 16: mortise.node.v1.Request.force_release:type_name -> mortise.node.v1.ForceRelease
+	20,  // 17: mortise.node.v1.Request.describe:type_name -> mortise.node.v1.Describe
+	21,  // 18: mortise.node.v1.Request.list:type_name -> mortise.node.v1.List
+	22,  // 19: mortise.node.v1.Request.locate:type_name -> mortise.node.v1.Locate
+	23,  // 20: mortise.node.v1.Request.check_token:type_name -> mortise.node.v1.CheckToken
+	24,  // 21: mortise.node.v1.Request.list_registrations:type_name -> mortise.node.v1.ListRegistrations
+	34,  // 22: mortise.node.v1.Request.probe:type_name -> mortise.node.v1.Probe
 	11,  // 23: mortise.node.v1.Request.fast:type_name -> mortise.node.v1.Fast
-	18,  // 24: mortise.node.v1.Request.set_limit:type_name -> mortise.node.v1.SetLimit
-	100, // 25: mortise.node.v1.Fast.verb:type_name -> mortise.lock.v1.FastVerb
-	12,  // 26: mortise.node.v1.Acquire.header:type_name -> mortise.node.v1.SessionHeader
-	9,   // 27: mortise.node.v1.Acquire.id:type_name -> mortise.node.v1.AcquireId
-	101, // 28: mortise.node.v1.Acquire.mode:type_name -> mortise.lock.v1.Mode
-	12,  // 29: mortise.node.v1.Cancel.header:type_name -> mortise.node.v1.SessionHeader
-	9,   // 30: mortise.node.v1.Cancel.id:type_name -> mortise.node.v1.AcquireId
-	12,  // 31: mortise.node.v1.Release.header:type_name -> mortise.node.v1.SessionHeader
-	9,   // 32: mortise.node.v1.Release.id:type_name -> mortise.node.v1.AcquireId
-	12,  // 33: mortise.node.v1.CloseRegistration.header:type_name -> mortise.node.v1.SessionHeader
-	102, // 34: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
-	99,  // 35: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
-	8,   // 36: mortise.node.v1.Response.leader:type_name -> mortise.node.v1.LeaderHint
-	27,  // 37: mortise.node.v1.Response.acquire:type_name -> mortise.node.v1.AcquireResult
-	25,  // 38: mortise.node.v1.Response.done:type_name -> mortise.node.v1.Done
-	103, // 39: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
-	31,  // 40: mortise.node.v1.Response.list:type_name -> mortise.node.v1.ListResult
-	32,  // 41: mortise.node.v1.Response.locate:type_name -> mortise.node.v1.LocateResult
-	104, // 42: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
-	105, // 43: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
-	37,  // 44: mortise.node.v1.Response.list_registrations:type_name -> mortise.node.v1.ListRegistrationsResult
-	26,  // 45: mortise.node.v1.Response.close:type_name -> mortise.node.v1.CloseResult
-	35,  // 46: mortise.node.v1.Response.probe:type_name -> mortise.node.v1.ProbeResult
-	106, // 47: mortise.node.v1.Response.fast:type_name -> mortise.lock.v1.FastResult
-	107, // 48: mortise.node.v1.Response.set_limit:type_name -> mortise.lock.v1.SetLimitResponse
-	108, // 49: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
-	28,  // 50: mortise.node.v1.AcquireResult.granted:type_name -> mortise.node.v1.Granted
-	29,  // 51: mortise.node.v1.AcquireResult.waiting:type_name -> mortise.node.v1.Waiting
-	30,  // 52: mortise.node.v1.AcquireResult.ended:type_name -> mortise.node.v1.Ended
-	109, // 53: mortise.node.v1.Waiting.holders:type_name -> mortise.lock.v1.Holder
-	0,   // 54: mortise.node.v1.Ended.reason:type_name -> mortise.node.v1.EndReason
-	109, // 55: mortise.node.v1.Ended.holders:type_name -> mortise.lock.v1.Holder
-	103, // 56: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
-	110, // 57: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
-	36,  // 58: mortise.node.v1.LocateResult.located:type_name -> mortise.node.v1.Located
-	8,   // 59: mortise.node.v1.LocateResult.leader_hints:type_name -> mortise.node.v1.LeaderHint
-	1,   // 60: mortise.node.v1.Probe.renewal:type_name -> mortise.node.v1.ProbeRenewal
-	111, // 61: mortise.node.v1.Probe.holds:type_name -> mortise.lock.v1.HoldRef
-	112, // 62: mortise.node.v1.ProbedHold.state:type_name -> mortise.lock.v1.HoldState
-	102, // 63: mortise.node.v1.ProbedHold.reason:type_name -> mortise.lock.v1.LostReason
-	34,  // 64: mortise.node.v1.ProbeResult.named:type_name -> mortise.node.v1.ProbedHold
-	111, // 65: mortise.node.v1.ProbeResult.listed:type_name -> mortise.lock.v1.HoldRef
-	38,  // 66: mortise.node.v1.ListRegistrationsResult.registrations:type_name -> mortise.node.v1.RegistrationInfo
-	40,  // 67: mortise.node.v1.RenewBatch.renewals:type_name -> mortise.node.v1.Renew
-	41,  // 68: mortise.node.v1.Renew.tags:type_name -> mortise.node.v1.ListedTag
-	8,   // 69: mortise.node.v1.Renewed.leader_hints:type_name -> mortise.node.v1.LeaderHint
-	43,  // 70: mortise.node.v1.Renewed.tags:type_name -> mortise.node.v1.TagResult
-	113, // 71: mortise.node.v1.TagResult.orphans:type_name -> mortise.lock.v1.Orphan
-	114, // 72: mortise.node.v1.QuotaSubject.scope:type_name -> mortise.placement.v1.QuotaScope
-	47,  // 73: mortise.node.v1.SyncUsageRequest.accounts:type_name -> mortise.node.v1.AccountReport
-	49,  // 74: mortise.node.v1.SyncUsageRequest.traffic:type_name -> mortise.node.v1.Traffic
-	45,  // 75: mortise.node.v1.AccountReport.subject:type_name -> mortise.node.v1.QuotaSubject
-	48,  // 76: mortise.node.v1.AccountReport.sessions:type_name -> mortise.node.v1.SessionReport
-	45,  // 77: mortise.node.v1.Traffic.subject:type_name -> mortise.node.v1.QuotaSubject
-	51,  // 78: mortise.node.v1.SyncUsageResponse.accounts:type_name -> mortise.node.v1.AccountTotal
-	45,  // 79: mortise.node.v1.SyncUsageResponse.exhausted:type_name -> mortise.node.v1.QuotaSubject
-	49,  // 80: mortise.node.v1.SyncUsageResponse.traffic:type_name -> mortise.node.v1.Traffic
-	55,  // 81: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
-	53,  // 82: mortise.node.v1.Positions.runs:type_name -> mortise.node.v1.Position
-	95,  // 83: mortise.node.v1.Positions.peers:type_name -> mortise.node.v1.Positions.PeersEntry
-	53,  // 84: mortise.node.v1.RaftHello.position:type_name -> mortise.node.v1.Position
-	53,  // 85: mortise.node.v1.RaftHello.last_seen:type_name -> mortise.node.v1.Position
-	53,  // 86: mortise.node.v1.RaftResponse.last_seen:type_name -> mortise.node.v1.Position
-	58,  // 87: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
-	115, // 88: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
-	110, // 89: mortise.node.v1.HashReplicaResponse.owns:type_name -> mortise.placement.v1.Selector
-	116, // 90: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
-	117, // 91: mortise.node.v1.UpdateNodeRequest.update:type_name -> mortise.placement.v1.UpdateNodeCommand
-	118, // 92: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
-	76,  // 93: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
-	119, // 94: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
-	110, // 95: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
-	110, // 96: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
-	88,  // 97: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
-	89,  // 98: mortise.node.v1.LoadResponse.led_shards:type_name -> mortise.node.v1.ShardLoadReport
-	87,  // 99: mortise.node.v1.LoadResponse.rtts:type_name -> mortise.node.v1.RegionRTT
-	90,  // 100: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
-	3,   // 101: mortise.node.v1.LoadResponse.fast_names:type_name -> mortise.node.v1.FastNames
-	88,  // 102: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
-	91,  // 103: mortise.node.v1.ShardLoadReport.hot_names:type_name -> mortise.node.v1.HotName
-	120, // 104: mortise.node.v1.JoinRequest.node:type_name -> mortise.placement.v1.Node
-	115, // 105: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
-	115, // 106: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
-	53,  // 107: mortise.node.v1.Positions.PeersEntry.value:type_name -> mortise.node.v1.Position
-	5,   // 108: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
-	46,  // 109: mortise.node.v1.NodeService.SyncUsage:input_type -> mortise.node.v1.SyncUsageRequest
-	2,   // 110: mortise.node.v1.NodeService.ReportGateway:input_type -> mortise.node.v1.ReportGatewayRequest
-	52,  // 111: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
-	57,  // 112: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
-	60,  // 113: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
-	62,  // 114: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
-	63,  // 115: mortise.node.v1.PeerService.HashReplica:input_type -> mortise.node.v1.HashReplicaRequest
-	66,  // 116: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
-	68,  // 117: mortise.node.v1.PeerService.Predecessor:input_type -> mortise.node.v1.PredecessorRequest
-	70,  // 118: mortise.node.v1.PeerService.ReportExit:input_type -> mortise.node.v1.ReportExitRequest
-	72,  // 119: mortise.node.v1.PeerService.UpdateNode:input_type -> mortise.node.v1.UpdateNodeRequest
-	74,  // 120: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
-	77,  // 121: mortise.node.v1.PeerService.DriveMigration:input_type -> mortise.node.v1.DriveMigrationRequest
-	79,  // 122: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
-	81,  // 123: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
-	83,  // 124: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
-	85,  // 125: mortise.node.v1.PeerService.ReportMemory:input_type -> mortise.node.v1.ReportMemoryRequest
-	92,  // 126: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
-	7,   // 127: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
-	50,  // 128: mortise.node.v1.NodeService.SyncUsage:output_type -> mortise.node.v1.SyncUsageResponse
-	4,   // 129: mortise.node.v1.NodeService.ReportGateway:output_type -> mortise.node.v1.ReportGatewayResponse
-	56,  // 130: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
-	59,  // 131: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
-	61,  // 132: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
-	65,  // 133: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
-	64,  // 134: mortise.node.v1.PeerService.HashReplica:output_type -> mortise.node.v1.HashReplicaResponse
-	67,  // 135: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
-	69,  // 136: mortise.node.v1.PeerService.Predecessor:output_type -> mortise.node.v1.PredecessorResponse
-	71,  // 137: mortise.node.v1.PeerService.ReportExit:output_type -> mortise.node.v1.ReportExitResponse
-	73,  // 138: mortise.node.v1.PeerService.UpdateNode:output_type -> mortise.node.v1.UpdateNodeResponse
-	75,  // 139: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
-	78,  // 140: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
-	80,  // 141: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
-	82,  // 142: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
-	84,  // 143: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
-	86,  // 144: mortise.node.v1.PeerService.ReportMemory:output_type -> mortise.node.v1.ReportMemoryResponse
-	93,  // 145: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
-	127, // [127:146] is the sub-list for method output_type
-	108, // [108:127] is the sub-list for method input_type
-	108, // [108:108] is the sub-list for extension type_name
-	108, // [108:108] is the sub-list for extension extendee
-	0,   // [0:108] is the sub-list for field type_name
+	19,  // 24: mortise.node.v1.Request.set_limit:type_name -> mortise.node.v1.SetLimit
+	16,  // 25: mortise.node.v1.Request.set_min_hold:type_name -> mortise.node.v1.SetMinHold
+	101, // 26: mortise.node.v1.Fast.verb:type_name -> mortise.lock.v1.FastVerb
+	12,  // 27: mortise.node.v1.Acquire.header:type_name -> mortise.node.v1.SessionHeader
+	9,   // 28: mortise.node.v1.Acquire.id:type_name -> mortise.node.v1.AcquireId
+	102, // 29: mortise.node.v1.Acquire.mode:type_name -> mortise.lock.v1.Mode
+	12,  // 30: mortise.node.v1.Cancel.header:type_name -> mortise.node.v1.SessionHeader
+	9,   // 31: mortise.node.v1.Cancel.id:type_name -> mortise.node.v1.AcquireId
+	12,  // 32: mortise.node.v1.Release.header:type_name -> mortise.node.v1.SessionHeader
+	9,   // 33: mortise.node.v1.Release.id:type_name -> mortise.node.v1.AcquireId
+	12,  // 34: mortise.node.v1.CloseRegistration.header:type_name -> mortise.node.v1.SessionHeader
+	103, // 35: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
+	100, // 36: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
+	8,   // 37: mortise.node.v1.Response.leader:type_name -> mortise.node.v1.LeaderHint
+	28,  // 38: mortise.node.v1.Response.acquire:type_name -> mortise.node.v1.AcquireResult
+	26,  // 39: mortise.node.v1.Response.done:type_name -> mortise.node.v1.Done
+	104, // 40: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
+	32,  // 41: mortise.node.v1.Response.list:type_name -> mortise.node.v1.ListResult
+	33,  // 42: mortise.node.v1.Response.locate:type_name -> mortise.node.v1.LocateResult
+	105, // 43: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
+	106, // 44: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
+	38,  // 45: mortise.node.v1.Response.list_registrations:type_name -> mortise.node.v1.ListRegistrationsResult
+	27,  // 46: mortise.node.v1.Response.close:type_name -> mortise.node.v1.CloseResult
+	36,  // 47: mortise.node.v1.Response.probe:type_name -> mortise.node.v1.ProbeResult
+	107, // 48: mortise.node.v1.Response.fast:type_name -> mortise.lock.v1.FastResult
+	108, // 49: mortise.node.v1.Response.set_limit:type_name -> mortise.lock.v1.SetLimitResponse
+	109, // 50: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
+	29,  // 51: mortise.node.v1.AcquireResult.granted:type_name -> mortise.node.v1.Granted
+	30,  // 52: mortise.node.v1.AcquireResult.waiting:type_name -> mortise.node.v1.Waiting
+	31,  // 53: mortise.node.v1.AcquireResult.ended:type_name -> mortise.node.v1.Ended
+	110, // 54: mortise.node.v1.Waiting.holders:type_name -> mortise.lock.v1.Holder
+	0,   // 55: mortise.node.v1.Ended.reason:type_name -> mortise.node.v1.EndReason
+	110, // 56: mortise.node.v1.Ended.holders:type_name -> mortise.lock.v1.Holder
+	104, // 57: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
+	111, // 58: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
+	37,  // 59: mortise.node.v1.LocateResult.located:type_name -> mortise.node.v1.Located
+	8,   // 60: mortise.node.v1.LocateResult.leader_hints:type_name -> mortise.node.v1.LeaderHint
+	1,   // 61: mortise.node.v1.Probe.renewal:type_name -> mortise.node.v1.ProbeRenewal
+	112, // 62: mortise.node.v1.Probe.holds:type_name -> mortise.lock.v1.HoldRef
+	113, // 63: mortise.node.v1.ProbedHold.state:type_name -> mortise.lock.v1.HoldState
+	103, // 64: mortise.node.v1.ProbedHold.reason:type_name -> mortise.lock.v1.LostReason
+	35,  // 65: mortise.node.v1.ProbeResult.named:type_name -> mortise.node.v1.ProbedHold
+	112, // 66: mortise.node.v1.ProbeResult.listed:type_name -> mortise.lock.v1.HoldRef
+	39,  // 67: mortise.node.v1.ListRegistrationsResult.registrations:type_name -> mortise.node.v1.RegistrationInfo
+	41,  // 68: mortise.node.v1.RenewBatch.renewals:type_name -> mortise.node.v1.Renew
+	42,  // 69: mortise.node.v1.Renew.tags:type_name -> mortise.node.v1.ListedTag
+	8,   // 70: mortise.node.v1.Renewed.leader_hints:type_name -> mortise.node.v1.LeaderHint
+	44,  // 71: mortise.node.v1.Renewed.tags:type_name -> mortise.node.v1.TagResult
+	114, // 72: mortise.node.v1.TagResult.orphans:type_name -> mortise.lock.v1.Orphan
+	115, // 73: mortise.node.v1.QuotaSubject.scope:type_name -> mortise.placement.v1.QuotaScope
+	48,  // 74: mortise.node.v1.SyncUsageRequest.accounts:type_name -> mortise.node.v1.AccountReport
+	50,  // 75: mortise.node.v1.SyncUsageRequest.traffic:type_name -> mortise.node.v1.Traffic
+	46,  // 76: mortise.node.v1.AccountReport.subject:type_name -> mortise.node.v1.QuotaSubject
+	49,  // 77: mortise.node.v1.AccountReport.sessions:type_name -> mortise.node.v1.SessionReport
+	46,  // 78: mortise.node.v1.Traffic.subject:type_name -> mortise.node.v1.QuotaSubject
+	52,  // 79: mortise.node.v1.SyncUsageResponse.accounts:type_name -> mortise.node.v1.AccountTotal
+	46,  // 80: mortise.node.v1.SyncUsageResponse.exhausted:type_name -> mortise.node.v1.QuotaSubject
+	50,  // 81: mortise.node.v1.SyncUsageResponse.traffic:type_name -> mortise.node.v1.Traffic
+	56,  // 82: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
+	54,  // 83: mortise.node.v1.Positions.runs:type_name -> mortise.node.v1.Position
+	96,  // 84: mortise.node.v1.Positions.peers:type_name -> mortise.node.v1.Positions.PeersEntry
+	54,  // 85: mortise.node.v1.RaftHello.position:type_name -> mortise.node.v1.Position
+	54,  // 86: mortise.node.v1.RaftHello.last_seen:type_name -> mortise.node.v1.Position
+	54,  // 87: mortise.node.v1.RaftResponse.last_seen:type_name -> mortise.node.v1.Position
+	59,  // 88: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
+	116, // 89: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
+	111, // 90: mortise.node.v1.HashReplicaResponse.owns:type_name -> mortise.placement.v1.Selector
+	117, // 91: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
+	118, // 92: mortise.node.v1.UpdateNodeRequest.update:type_name -> mortise.placement.v1.UpdateNodeCommand
+	119, // 93: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
+	77,  // 94: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
+	120, // 95: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
+	111, // 96: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
+	111, // 97: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
+	89,  // 98: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
+	90,  // 99: mortise.node.v1.LoadResponse.led_shards:type_name -> mortise.node.v1.ShardLoadReport
+	88,  // 100: mortise.node.v1.LoadResponse.rtts:type_name -> mortise.node.v1.RegionRTT
+	91,  // 101: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
+	3,   // 102: mortise.node.v1.LoadResponse.fast_names:type_name -> mortise.node.v1.FastNames
+	89,  // 103: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
+	92,  // 104: mortise.node.v1.ShardLoadReport.hot_names:type_name -> mortise.node.v1.HotName
+	121, // 105: mortise.node.v1.JoinRequest.node:type_name -> mortise.placement.v1.Node
+	116, // 106: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
+	116, // 107: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
+	54,  // 108: mortise.node.v1.Positions.PeersEntry.value:type_name -> mortise.node.v1.Position
+	5,   // 109: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
+	47,  // 110: mortise.node.v1.NodeService.SyncUsage:input_type -> mortise.node.v1.SyncUsageRequest
+	2,   // 111: mortise.node.v1.NodeService.ReportGateway:input_type -> mortise.node.v1.ReportGatewayRequest
+	53,  // 112: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
+	58,  // 113: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
+	61,  // 114: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
+	63,  // 115: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
+	64,  // 116: mortise.node.v1.PeerService.HashReplica:input_type -> mortise.node.v1.HashReplicaRequest
+	67,  // 117: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
+	69,  // 118: mortise.node.v1.PeerService.Predecessor:input_type -> mortise.node.v1.PredecessorRequest
+	71,  // 119: mortise.node.v1.PeerService.ReportExit:input_type -> mortise.node.v1.ReportExitRequest
+	73,  // 120: mortise.node.v1.PeerService.UpdateNode:input_type -> mortise.node.v1.UpdateNodeRequest
+	75,  // 121: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
+	78,  // 122: mortise.node.v1.PeerService.DriveMigration:input_type -> mortise.node.v1.DriveMigrationRequest
+	80,  // 123: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
+	82,  // 124: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
+	84,  // 125: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
+	86,  // 126: mortise.node.v1.PeerService.ReportMemory:input_type -> mortise.node.v1.ReportMemoryRequest
+	93,  // 127: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
+	7,   // 128: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
+	51,  // 129: mortise.node.v1.NodeService.SyncUsage:output_type -> mortise.node.v1.SyncUsageResponse
+	4,   // 130: mortise.node.v1.NodeService.ReportGateway:output_type -> mortise.node.v1.ReportGatewayResponse
+	57,  // 131: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
+	60,  // 132: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
+	62,  // 133: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
+	66,  // 134: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
+	65,  // 135: mortise.node.v1.PeerService.HashReplica:output_type -> mortise.node.v1.HashReplicaResponse
+	68,  // 136: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
+	70,  // 137: mortise.node.v1.PeerService.Predecessor:output_type -> mortise.node.v1.PredecessorResponse
+	72,  // 138: mortise.node.v1.PeerService.ReportExit:output_type -> mortise.node.v1.ReportExitResponse
+	74,  // 139: mortise.node.v1.PeerService.UpdateNode:output_type -> mortise.node.v1.UpdateNodeResponse
+	76,  // 140: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
+	79,  // 141: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
+	81,  // 142: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
+	83,  // 143: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
+	85,  // 144: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
+	87,  // 145: mortise.node.v1.PeerService.ReportMemory:output_type -> mortise.node.v1.ReportMemoryResponse
+	94,  // 146: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
+	128, // [128:147] is the sub-list for method output_type
+	109, // [109:128] is the sub-list for method input_type
+	109, // [109:109] is the sub-list for extension type_name
+	109, // [109:109] is the sub-list for extension extendee
+	0,   // [0:109] is the sub-list for field type_name
 }
 
 func init() { file_mortise_node_v1_node_proto_init() }
@@ -7910,8 +8014,9 @@ func file_mortise_node_v1_node_proto_init() {
 		(*Request_Probe)(nil),
 		(*Request_Fast)(nil),
 		(*Request_SetLimit)(nil),
+		(*Request_SetMinHold)(nil),
 	}
-	file_mortise_node_v1_node_proto_msgTypes[22].OneofWrappers = []any{
+	file_mortise_node_v1_node_proto_msgTypes[23].OneofWrappers = []any{
 		(*Response_Acquire)(nil),
 		(*Response_Done)(nil),
 		(*Response_Describe)(nil),
@@ -7925,20 +8030,20 @@ func file_mortise_node_v1_node_proto_init() {
 		(*Response_Fast)(nil),
 		(*Response_SetLimit)(nil),
 	}
-	file_mortise_node_v1_node_proto_msgTypes[25].OneofWrappers = []any{
+	file_mortise_node_v1_node_proto_msgTypes[26].OneofWrappers = []any{
 		(*AcquireResult_Granted)(nil),
 		(*AcquireResult_Waiting)(nil),
 		(*AcquireResult_Ended)(nil),
 	}
-	file_mortise_node_v1_node_proto_msgTypes[49].OneofWrappers = []any{}
-	file_mortise_node_v1_node_proto_msgTypes[62].OneofWrappers = []any{}
+	file_mortise_node_v1_node_proto_msgTypes[50].OneofWrappers = []any{}
+	file_mortise_node_v1_node_proto_msgTypes[63].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_node_v1_node_proto_rawDesc), len(file_mortise_node_v1_node_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   94,
+			NumMessages:   95,
 			NumExtensions: 0,
 			NumServices:   2,
 		},
