@@ -1,5 +1,6 @@
 import asyncio
 import random
+import time
 
 import pytest
 from conftest import NEVER_EXPIRES, NO_CERT, ROUNDS, TOKEN, eventually
@@ -103,6 +104,79 @@ async def test_campaign(a, b, name):
     assert campaign.cancelled()
     await until(lambda: not list(b.list(name)))
     assert await anext(a.observe(name)) is None
+
+
+@with_client
+async def test_time_limits_near_the_latency_leave_nothing_held(a, b, name):
+    async def with_timeout(lock, limit):
+        async with asyncio.timeout(limit):
+            return await a.lock(lock)
+
+    async def with_wait_for(lock, limit):
+        return await asyncio.wait_for(a.lock(lock), limit)
+
+    for acquire in (with_timeout, with_wait_for):
+        limit = 0.005
+        for i in range(ROUNDS // 5):  # the limit converges to the latency
+            try:
+                await (await acquire(f"{name}/{i}", limit)).release()
+                limit *= 0.9
+            except TimeoutError:
+                limit *= 1.1
+    await until(lambda: not list(b.list(name)))
+
+
+@with_client
+async def test_leader_takes_no_step_after_its_term(a, b, name):
+    steps = []
+
+    async def lead(grant):
+        if steps:
+            return
+        steps.append("block")
+        time.sleep(grant.remaining + 0.001)  # noqa: ASYNC251
+        while True:
+            await asyncio.sleep(0)
+            steps.append("late")
+
+    await a.campaign(name, lead, max_hold=0.3)
+    assert steps == ["block"]
+
+
+@with_client
+async def test_close_frees_no_lock_under_a_running_block(a, b, name):
+    entered, cleaned_up = asyncio.Event(), asyncio.Event()
+
+    async def work():
+        async with a.lock(name):
+            entered.set()
+            try:
+                await asyncio.Future()
+            finally:
+                await cleaned_up.wait()
+
+    task = asyncio.create_task(work())
+    await entered.wait()
+    await a.close()
+    assert b.describe(name).holders
+    cleaned_up.set()
+    with pytest.raises(mortise.LostError, match="closed"):
+        await task
+    assert not b.describe(name).holders
+
+
+@with_client
+async def test_fault_of_the_runtime_ends_no_client(a, b, name):
+    def fail_once():
+        del scheduler.run
+        raise MemoryError
+
+    faults, scheduler = asyncio.Queue(), a._driver.engine.scheduler
+    asyncio.get_running_loop().set_exception_handler(lambda _, context: faults.put_nowait(context))
+    lost = asyncio.Event()
+    await a.lock(name, max_hold=2, on_lost=lambda _: lost.set())
+    scheduler.run = fail_once
+    await asyncio.wait_for(asyncio.gather(faults.get(), lost.wait()), 20)
 
 
 def test_coroutine_token_and_successive_loops(name):

@@ -1,14 +1,18 @@
+import _thread
 import asyncio
 import enum
+import gc
 import logging
 import os
 import queue
 import shutil
+import subprocess
+import sys
 import threading
 import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from unittest import mock
 
 import pytest
@@ -91,18 +95,88 @@ def test_suspend_is_final_and_frees_the_lock_after_its_delay(a, b, name):
     assert time.monotonic() - suspended > 0.3
 
 
-def test_thread_limit_only_delays_callbacks_and_cleanup(connect, name):
-    client, losses = connect(ttl=3), queue.Queue()
+@contextmanager
+def no_new_threads():
+    error = RuntimeError("can't start new thread")
+    with (
+        mock.patch.object(threading.Thread, "start", side_effect=error),
+        mock.patch.object(_thread, "start_new_thread", side_effect=error),
+    ):
+        yield
 
-    def lose():
-        grant = client.lock(name, on_lost=losses.put)
-        with mock.patch.object(threading.Thread, "start", side_effect=RuntimeError("can't start new thread")):
-            assert grant.wait(20)
-        return str(losses.get(timeout=20))
 
-    eventually(lambda: "new thread" in lose())  # a stall can end the lease before a renewal fails
-    eventually(lambda: not client._driver.engine.scheduler.tasks)  # an idle client has no session and no thread
-    assert client.lock(name).valid
+def test_client_in_use_needs_no_new_thread(connect, b, name):
+    client, idle, losses = connect(ttl=18, token=lambda: TOKEN, **NO_CERT), connect(), queue.Queue()
+    kept = client.lock(name)
+    with no_new_threads():
+        deadline = kept._hold.deadline
+        client.lock(name + "/lost", max_hold=0.01, on_lost=losses.put)
+        assert losses.get(timeout=20).reason == "max_hold"
+        eventually(lambda: kept._hold.deadline > deadline)
+        client.close()
+        pytest.raises(mortise.UnavailableError, idle.lock, name).match("thread")
+        idle.close()
+    assert not list(b.list(name))
+
+
+def test_idle_client_has_no_thread(connect, name):
+    client = connect(ttl=3)
+    client.lock(name, max_hold=0.01)
+    eventually(lambda: not any(m.serving.locked() for m in (client._driver.mailbox, client._driver._callbacks)))
+    assert client.lock(name).name == name
+
+
+def test_close_at_exit(b, name):
+    """Python 3.12.1 starts no threads at exit. The program makes every version behave like that."""
+    program = f"""if True:
+        import _thread, atexit, mortise, threading
+        def refuse(*_):
+            raise RuntimeError("can't create new thread at interpreter shutdown")
+        def stop_threads():
+            _thread.start_new_thread = threading.Thread.start = refuse
+        client, unused = mortise.Client.from_env(ttl=600), mortise.Client.from_env()
+        for function in (client.close, unused.close, stop_threads):
+            atexit.register(function)
+        grant = client.lock({name!r}, on_lost=lambda e: print(e.reason))
+    """
+    result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
+    assert (result.stdout, result.stderr) == ("closed\n", "")
+    assert not b.describe(name).holders
+
+
+@pytest.mark.parametrize("tier", ["strict", "fast"])
+def test_close_frees_no_lock_under_a_running_block(a, b, name, tier):
+    options = {"tier": tier, "ttl": 600 if tier == "fast" else None}
+    idle = a.lock(name + "/idle", **options)
+    with pytest.raises(mortise.LostError, match="closed"), a.lock(name, **options) as grant:  # noqa: PT012
+        a.close()
+        assert grant.wait(0)
+        b.lock(idle.name, timeout=0, **options)
+        pytest.raises(mortise.HeldError, b.lock, name, timeout=0, **options)
+    b.lock(name, timeout=0, **options)
+    with pytest.raises(mortise.LostError, match="closed"), idle:
+        pytest.fail("the block ran without the lock")
+
+
+def test_fault_of_the_runtime_or_the_log_ends_no_client(a, name, caplog):
+    def fail_once(*_):
+        del a._driver._connections.poll
+        raise MemoryError
+
+    grant = a.lock(name)
+    a._driver._connections.poll = fail_once
+    eventually(lambda: "internal error" in caplog.text)
+    caplog.set_level(logging.DEBUG, "mortise")
+    with mock.patch.object(_network.logger, "filter", side_effect=ZeroDivisionError) as broken:
+        assert grant.release()
+        eventually(lambda: broken.called)
+    a.lock(name)
+    eventually(lambda: "granted" in caplog.text)
+
+
+def test_dropped_grant_is_reported(connect, name, caplog):
+    connect(ttl=18).lock(name)
+    eventually(lambda: (gc.collect(), f"{name}' stays held" in caplog.text)[1])
 
 
 def test_callbacks_that_start_slowly_delay_no_call(a, name):

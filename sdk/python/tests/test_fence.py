@@ -2,6 +2,7 @@ import asyncio
 import os
 import sqlite3
 from contextlib import closing
+from functools import partial
 
 import asyncpg
 import psycopg
@@ -14,10 +15,11 @@ from mortise import fence
 URL = os.environ["DATABASE_URL"]
 HOST, PORT = os.environ["TEST_MYSQL"].split(":")
 DRIVERS = {
-    "sqlite": lambda: sqlite3.connect(":memory:"),
-    "postgres": lambda: psycopg.connect(URL),
-    "postgres autocommit": lambda: psycopg.connect(URL, autocommit=True),
-    "mysql": lambda: pymysql.connect(host=HOST, port=int(PORT), user="test", database="test"),
+    "sqlite": lambda autocommit: sqlite3.connect(":memory:", isolation_level=None if autocommit else ""),
+    "postgres": lambda autocommit: psycopg.connect(URL, autocommit=autocommit),
+    "mysql": lambda autocommit: pymysql.connect(
+        host=HOST, port=int(PORT), user="test", database="test", autocommit=autocommit
+    ),
 }
 
 
@@ -27,9 +29,9 @@ def query(db, sql):
         return cursor.fetchone()[0] if cursor.description else None
 
 
-@pytest.mark.parametrize("driver", DRIVERS)
-def test_transaction(a, name, driver):
-    dialect, name = driver.split()[0], name + "/é'%s\\"
+@pytest.mark.parametrize("dialect", DRIVERS)
+def test_transaction(a, name, dialect):
+    name += "/é'%s\\"
     timeout = {"postgres": "SHOW idle_in_transaction_session_timeout", "mysql": "SELECT @@wait_timeout"}.get(dialect)
 
     def write(grant, then=lambda: None):
@@ -37,23 +39,39 @@ def test_transaction(a, name, driver):
             query(db, "INSERT INTO writes VALUES (1)")
             then()
 
-    with closing(DRIVERS[driver]()) as db:
+    with closing(DRIVERS[dialect](True)) as db:
         query(db, fence.ddl(dialect, "python_fence"))
         query(db, "CREATE TEMPORARY TABLE writes (n INTEGER)")
         default, seen = timeout and query(db, timeout), []
-        db.commit()
         with a.lock(name) as grant:
             write(grant)
             write(grant, lambda: seen.append(timeout and query(db, timeout)))
             pytest.raises(mortise.LostError, write, grant, grant.release)
         with a.lock(name) as grant:
             query(db, "UPDATE python_fence SET token = 9007199254740991")
-            db.commit()
             pytest.raises(mortise.StaleTokenError, write, grant)
         pytest.raises(mortise.InvalidError, write, a.lock(name, mode="shared"))
         assert query(db, "SELECT count(*) FROM writes") == 2
         if timeout:
             assert seen[0] != default == query(db, timeout)
+
+
+@pytest.mark.parametrize("autocommit", [True, False])
+@pytest.mark.parametrize("dialect", DRIVERS)
+def test_only_check_joins_a_transaction(a, name, dialect, autocommit):
+    with closing(DRIVERS[dialect](autocommit)) as db, a.lock(name) as grant:
+        query(db, fence.ddl(dialect, "python_fence"))
+        db.commit()
+        if autocommit:
+            pytest.raises(mortise.InvalidError, fence.check, db, grant, table="python_fence").match("has none")
+            query(db, "BEGIN")
+        with pytest.raises(mortise.InvalidError, match="join"), fence.transaction(db, grant, table="python_fence"):
+            pass
+        fence.check(db, grant, table="python_fence")
+        count = f"SELECT count(*) FROM python_fence WHERE resource = '{name}'"
+        assert query(db, count) == 1
+        db.rollback()
+        assert query(db, count) == 0
 
 
 def test_stalled_holder_does_not_block_the_next(connect, b, name):
@@ -63,13 +81,15 @@ def test_stalled_holder_does_not_block_the_next(connect, b, name):
             with b.lock(name) as successor, fence.transaction(db, successor, table="python_fence"):
                 pass
 
-    with closing(psycopg.connect(URL)) as stalled, psycopg.connect(URL, autocommit=True) as db:
+    with closing(DRIVERS["postgres"](True)) as stalled, DRIVERS["postgres"](True) as db:
         db.execute(fence.ddl("postgres", "python_fence"))
         grant = connect(ttl=3).lock(name)
         pytest.raises(mortise.LostError, stall)
 
 
-@pytest.mark.parametrize("open_db", [asyncpg.connect, psycopg.AsyncConnection.connect], ids=["asyncpg", "psycopg"])
+@pytest.mark.parametrize(
+    "open_db", [asyncpg.connect, partial(psycopg.AsyncConnection.connect, autocommit=True)], ids=["asyncpg", "psycopg"]
+)
 def test_async_transaction(name, open_db):
     async def main():
         db = await open_db(URL)
@@ -80,6 +100,14 @@ def test_async_transaction(name, open_db):
             with pytest.raises(mortise.StaleTokenError):
                 async with fence.async_transaction(db, grant, table="python_fence"):
                     pass
+            with pytest.raises(mortise.InvalidError, match="has none"):
+                await fence.async_check(db, grant, table="python_fence")
+            async with db.transaction():
+                with pytest.raises(mortise.StaleTokenError):
+                    await fence.async_check(db, grant, table="python_fence")
+                with pytest.raises(mortise.InvalidError, match="join"):
+                    async with fence.async_transaction(db, grant, table="python_fence"):
+                        pass
         await db.close()
 
     asyncio.run(main())

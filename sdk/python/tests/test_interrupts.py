@@ -1,5 +1,6 @@
 """An exception from a signal handler, at any moment, must leave nothing held, queued or stuck."""
 
+import gc
 import itertools
 import random
 import signal
@@ -56,6 +57,8 @@ def test_interrupt_at_every_call(b, name, first_use):
             use(client, name)
             eventually(lambda: not list(b.list(name)))
     assert point > 20
+    tracebacks.clear()
+    gc.collect()  # an interrupted socketpair warns of its sockets, which must not fail a later test
 
 
 def test_edges_of_the_with_statement(a, name):

@@ -1,14 +1,18 @@
 """The rules H5 to H12, with a simulated clock and gateway."""
 
+import gc
 import itertools
 import json
+import logging
 import random
+from contextlib import suppress
 from itertools import groupby
 
 import pytest
 
-from mortise import _options
+from mortise import LostError, _options
 from mortise._core.engine import Engine, Operation
+from mortise._core.scheduler import Callback, Log
 from mortise._core.transport import Attempt, Response
 
 TTL = 9  # regular renewals start every 3 s, and retries 1 s after the previous renewal
@@ -22,6 +26,11 @@ class Rejection(Exception):
         )
 
 
+class Grant:
+    def __init__(self, hold):
+        self.hold = hold
+
+
 class World:
     """An engine and its gateways. The first letter of a lock's name is its first tag, and its seq is its token."""
 
@@ -29,6 +38,9 @@ class World:
         config = _options.config([f"http://10.0.0.{i}" for i in range(gateways)], {"ttl": TTL})
         self.engine = Engine(config, "client", random.Random(1))
         self.attempts = []
+        self.grants = []
+        self.log = []
+        self.faults = []
         self.late = set()  # tags without a result
         self.changes = {}  # by tag: the next tag and the affected seqs
         self.states = {}  # by name: the result of naming the hold
@@ -76,8 +88,13 @@ class World:
             effects = list(scheduler.effects)
             scheduler.effects.clear()
             for effect in effects:
-                assert "internal error" not in getattr(effect, "message", ""), effect.args[0]
-                if isinstance(effect, Attempt):
+                if isinstance(effect, Log) and effect.fault:
+                    self.faults.remove(effect.fault)  # only those that the test has caused
+                elif isinstance(effect, Log) and effect.level >= logging.INFO:
+                    self.log.append(effect.message % effect.args)
+                elif isinstance(effect, Callback):
+                    effect.function(effect.argument)
+                elif isinstance(effect, Attempt):
                     self.attempts.append(effect)
                     blocks = effect.fields.get("wait_ms", 0) > 1
                     if not blocks and not self.ignores(effect):
@@ -93,11 +110,22 @@ class World:
         self.run_until(self.engine.scheduler.now)
         return operation.task
 
-    def acquire(self, name):
-        return self.start(lambda engine: engine.acquire(name, {}, lambda _: None))
+    def acquire(self, name, **options):
+        return self.start(lambda engine: engine.acquire(name, options, Grant))
 
-    def lock(self, name):
-        return self.acquire(name).result()
+    def lock(self, name, **options):
+        hold, grant = self.acquire(name, **options).result()
+        self.grants.append(grant)
+        return hold
+
+    def status(self, hold):
+        return hold.status(self.engine.scheduler.now)
+
+    def go_down(self):
+        self.ignores = lambda _: True
+
+    def come_back(self):
+        self.ignores = lambda _: False
 
     def release(self, hold):
         assert self.start(lambda engine: engine.released(hold)).result()
@@ -145,13 +173,13 @@ def test_idle_session_sends_no_renewal_and_closes_without_a_search(w):
 @pytest.mark.parametrize("option", ["min_hold", "lock_delay"])
 def test_provisional_grant_is_returned_after_its_confirmation(w, option):
     w.ignores = lambda attempt: "token" in attempt.fields
-    task = w.start(lambda engine: engine.acquire("a", {option: 1}, lambda _: None))
+    task = w.acquire("a", **{option: 1})
     w.rejections.append(Rejection(400, "STALE_REQUEST"))
     for _ in range(2):
         assert not task.done.is_set
         w.answer(w.sent("Acquire")[-1])
         w.run_until(0)
-    assert task.result().token == 2
+    assert task.result().hold.token == 2
     assert all(a.fields["provisional"] for a in w.sent("Acquire"))
     assert [(a.fields["seq"], a.fields.get("token")) for a in w.sent("Acquire")] == [
         (1, None),
@@ -282,7 +310,7 @@ def test_renewal_extends_a_grant_that_arrives_while_it_is_in_flight(w):
     for attempt in (w.sent("Acquire")[1], w.sent("KeepAlive")[0]):
         w.answer(attempt)
         w.run_until(3.1)
-    assert slow.result().deadline == early.deadline > TTL
+    assert slow.result().hold.deadline == early.deadline > TTL
 
 
 def test_hold_that_gets_its_next_tag_from_a_late_response_is_renewed_early(w):
@@ -319,14 +347,14 @@ def test_release_that_fails_lets_the_next_of_its_tag_proceed(w):
     assert [name for name, _ in groupby(a.fields["name"] for a in w.sent("Release"))] == ["a1", "a2", "a1"]
 
 
-def test_unknown_orphans_are_cancelled_a_few_at_a_time(w):
+def test_unknown_orphans_are_cancelled_one_at_a_time(w):
     for _ in range(100):
         w.release(w.lock("a"))
     w.lock("a")
     w.ignores = lambda attempt: attempt.method == "Cancel"
     w.orphans = [{"name": "a", "seq": seq} for seq in range(101, 0, -1)]
     w.run_until(3)
-    assert len(w.sent("Cancel")) == 8
+    assert len(w.sent("Cancel")) == 1
     w.ignores = lambda _: False
     for attempt in w.sent("Cancel"):
         w.answer(attempt)
@@ -351,7 +379,7 @@ def test_rejected_acquire_starts_again(w, status, reason, session, seq):
     w.run_until(3 * TTL)
     latest = w.sent("Acquire")[-1].fields
     assert (latest["session_id"], latest["seq"]) == (session, seq)
-    assert (old.reason, task.result().reason) == ("", "")
+    assert (old.reason, task.result().hold.reason) == ("", "")
 
 
 def test_close_covers_every_acquire(w):
@@ -363,6 +391,76 @@ def test_close_covers_every_acquire(w):
     assert [(a.fields["tags"], a.fields["names"]) for a in w.sent("CloseSession")] == [
         (["a", "b"], ["b", "unanswered"])
     ]
+
+
+def test_cancels_do_not_accumulate_in_an_outage(w):
+    w.lock("a", max_suspend=600)  # keeps the session open
+    (session,) = w.engine.leases
+    w.go_down()
+    for second in range(10 * TTL):
+        for _ in range(10):
+            w.acquire("b").cancel(Exception())
+        w.run_until(second + 1)
+        assert len(session._acquires) <= 1 + 10 * (3 * TTL + 1)
+    seqs = [a.fields["seq"] for a in w.sent("Cancel")]
+    assert len(set(seqs)) == 100 * TTL
+    assert len(seqs) - len(set(seqs)) <= 2 * 10 * TTL  # the repeats
+
+
+def test_release_of_a_minimum_hold_is_never_given_up(w):
+    w.lock("a", max_suspend=600)
+    w.lock("b", min_hold=600)
+    w.lock("c")
+    w.go_down()
+    w.run_until(10 * TTL)
+    w.attempts.clear()
+    w.come_back()
+    w.run_until(12 * TTL)
+    assert [a.fields["name"] for a in w.sent("Release")] == ["b"]
+
+
+@pytest.mark.parametrize("fault", [MemoryError(), KeyboardInterrupt()])
+def test_renewals_continue_after_a_fault(w, fault):
+    def fail(_):
+        del w.engine.transport.choose
+        raise fault
+
+    hold = w.lock("a")
+    w.engine.transport.choose = fail
+    w.faults.append(fault)
+    with suppress(KeyboardInterrupt):
+        w.run_until(3)
+    w.run_until(3 * TTL)
+    assert not w.status(hold)
+
+
+def test_dropped_grant_is_reported_once_and_stays_held(w):
+    dropped, _ = w.lock("a1"), w.lock("a2")
+    del w.grants[0]
+    gc.collect()
+    w.run_until(3 * TTL)
+    assert [line.split()[1] for line in w.log if "dropped" in line] == ["'a1'"]
+    assert not w.status(dropped)
+
+
+def test_close_keeps_the_lock_of_a_running_block(w):
+    running, _ = w.lock("a1"), w.lock("a2")
+    running.scoped = True
+    assert w.start(lambda engine: engine.close()).done.is_set
+    w.run_until(3 * TTL)
+    assert (running.stop_reason(3 * TTL), w.status(running)) == ("closed", "")
+    assert ([a.fields["name"] for a in w.sent("Release")], w.sent("CloseSession")) == (["a2"], [])
+    pytest.raises(LostError, w.release, running).match("closed")
+    assert w.sent("Release")[-1].fields["name"] == "a1"
+    assert not w.engine.scheduler.tasks
+
+
+def test_close_keeps_the_lock_delay_of_a_lost_hold(w):
+    w.lock("a", max_hold=1, lock_delay=4)
+    w.run_until(2)
+    assert w.start(lambda engine: engine.close()).done.is_set
+    w.run_until(TTL)
+    assert ([a.sent for a in w.sent("Release")], w.sent("CloseSession")) == ([5], [])
 
 
 def attempt_times(w, name):

@@ -56,17 +56,20 @@ class AsyncioDriver:
 
     def step(self, event: Callable[[], object] | None = None) -> None:
         """Pass an event to the engine, and perform the effects."""
-        scheduler = self.engine.scheduler
-        scheduler.now = _clock.now()
-        if event:
-            event()
-        wake = scheduler.run()
-        if self._timer:
-            self._timer.cancel()
-        if scheduler.tasks:
-            self._timer = self.loop.call_later(min(wake - _clock.now(), _clock.MAX_SLEEP), self.step)
-        while scheduler.effects:
-            self._perform(scheduler.effects.popleft())
+        scheduler, delay = self.engine.scheduler, _clock.MAX_SLEEP
+        try:
+            scheduler.now = _clock.now()
+            if event:
+                event()
+            wake = scheduler.run()
+            while scheduler.effects:
+                self._perform(scheduler.effects.popleft())
+            delay = min(wake - _clock.now(), delay)
+        finally:  # the next step continues after a fault
+            if self._timer:
+                self._timer.cancel()
+            if scheduler.tasks:
+                self._timer = self.loop.call_later(delay, self.step)
         if self.engine.closed and not scheduler.tasks:
             self._pool.clear()
             for task in self._exchanges.values():
@@ -88,8 +91,8 @@ class AsyncioDriver:
                     self.engine.transport.resolved(endpoint, e)
             case Callback():
                 self.loop.call_soon(self._call, effect)
-            case Log(level, message, args):
-                _network.logger.log(level, message, *args)
+            case Log():
+                _network.log(effect)
 
     def _look_up(self, endpoint: Endpoint) -> None:
         resolved = partial(self.engine.transport.resolved, endpoint, _network.look_up(endpoint))

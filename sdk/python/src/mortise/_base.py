@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
@@ -9,7 +10,8 @@ from pathlib import Path
 from typing import Any, Self, Unpack
 
 from . import _clock, _network, _options
-from ._core.lease import Hold
+from ._core.hold import Hold
+from ._core.scheduler import Flag
 from ._core.transport import Json
 from ._errors import InvalidError, UnavailableError
 from ._options import ClientOptions, LockOptions, Mode
@@ -94,6 +96,10 @@ def check_election(lead: object, options: LockOptions) -> None:
         raise InvalidError("an election requires an exclusive lock of the strict tier")
 
 
+def time_limit(timeout: float | None) -> float:
+    return math.inf if timeout is None else _options.seconds(-math.inf)("timeout", timeout)
+
+
 class BaseClient:
     def __init__(self, endpoints: Sequence[str], **options: Unpack[ClientOptions]) -> None:
         self._config = config = _options.config(endpoints, options)
@@ -143,19 +149,35 @@ class BaseGrant:
 
     @property
     def remaining(self) -> float:
-        """Seconds for which the lock is held without another renewal; 0 once the grant has ended."""
+        """Seconds for which the lock is held without another renewal; 0 unless the grant is valid."""
         self._check_process()
         return self._hold.remaining(_clock.now())
 
     @property
     def valid(self) -> bool:
-        """Whether the lock is still held. Once false, it stays false."""
+        """Whether the lock is still held. Once false, it stays false, unless the grant is suspended and resumes."""
         return self.remaining > 0
+
+    @property
+    def suspended(self) -> bool:
+        """Whether the lease has run out, but the grant may still resume. See max_suspend in LockOptions."""
+        self._check_process()
+        return self._hold.status(_clock.now()) == "suspended" and not self._hold.closing
 
     def check(self) -> None:
         """Raise LostError unless the lock is still held."""
-        if not self.valid:
-            raise self._hold.error()
+        self._check_process()
+        if reason := self._hold.stop_reason(_clock.now()):
+            raise self._hold.error(reason)
+
+    @property
+    def _term(self) -> Flag:
+        """The flag that tells the work that starts now to stop. A resumption does not clear it."""
+        return self._hold.period.stopped
+
+    def _continues(self, term: Flag) -> bool:
+        """Whether the grant has been valid throughout a term."""
+        return self.valid and not term.is_set
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name!r}{f' token={self.token}' if self.fenced else ''}>"

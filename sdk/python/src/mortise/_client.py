@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, Self, TypeVar, Unpack, cast
 
 from . import _base, _options
 from ._base import BaseClient, BaseGrant, Holder, ListedLock, LockInfo
-from ._core.lease import Hold
+from ._core.hold import Hold
 from ._core.transport import Json
 from ._errors import InvalidTypeError, LostError
 from ._options import LockOptions, Tier
@@ -40,6 +40,12 @@ def _reject_coroutines(**functions: object) -> None:
             raise InvalidTypeError(f"{argument} must not be a coroutine function; use AsyncClient")
 
 
+def _lock_options(options: LockOptions, max_suspend: float) -> LockOptions:
+    options = _options.lock_options(options, max_suspend)
+    _reject_coroutines(**options)
+    return options
+
+
 class Grant(BaseGrant):
     """One period of holding a lock. It is renewed until it is released or lost, and is thread-safe.
 
@@ -54,6 +60,10 @@ class Grant(BaseGrant):
 
     @_no_signal_on_entry
     def __enter__(self) -> Self:
+        self._hold.scoped = True
+        if self._hold.closing:  # close may have freed the lock, so the block must not run
+            self._start_release()
+            raise self._hold.error("closed")
         return self
 
     @_no_signal_on_entry
@@ -86,11 +96,17 @@ class Grant(BaseGrant):
         return self._driver.run(lambda engine: engine.released(self._hold), cancellable=False)
 
     def wait(self, timeout: float | None = None) -> bool:
-        """Block until the grant ends or the timeout passes, and return whether it has ended."""
-        limit = math.inf if timeout is None else _options.seconds(-math.inf)("timeout", timeout)
+        """Block until the grant becomes invalid or the timeout passes, and return whether it became invalid."""
+        limit, term = _base.time_limit(timeout), self._term
         if self.valid:
-            self._driver.run(lambda engine: engine.ended(self._hold, limit), cancellable=False)
-        return not self.valid
+            self._driver.run(lambda engine: engine.wait(term, limit), cancellable=False)
+        return not self._continues(term)
+
+    def wait_resumed(self, timeout: float | None = None) -> bool:
+        """Block while the grant is suspended, and return False after the timeout. Raises LostError if it ends."""
+        limit = _base.time_limit(timeout)
+        self._check_process()
+        return self._driver.run(lambda engine: engine.resumed(self._hold, limit), cancellable=False)
 
 
 class Client(BaseClient):
@@ -113,31 +129,38 @@ class Client(BaseClient):
             HeldError: The lock was busy until the timeout.
             MortiseError: Any other failure. The acquire is then cancelled, as it is after KeyboardInterrupt.
         """
-        name, options, driver = _options.text("name", name), _options.lock_options(options), self._driver
-        _reject_coroutines(on_lost=options.get("on_lost"), on_suspect=options.get("on_suspect"))
+        name, options = _options.text("name", name), _lock_options(options, self._config.max_suspend)
+        driver = self._driver
         # No call may follow, because a signal handler could raise in it.
         grant: Grant = driver.run(lambda engine: engine.acquire(name, options, partial(Grant, driver))).grant
         return grant
 
     def campaign(self, name: str, lead: Callable[[Grant], T], **options: Unpack[LockOptions]) -> T:
-        """Wait to become the leader, and call lead with the grant. lead must return soon after the grant has ended.
+        """Wait to become the leader, and call lead with the grant. lead must return soon once that is invalid.
 
-        If the lock is lost, or lead resigns by releasing it, the client campaigns again. Otherwise campaign releases
-        the lock, and returns or raises as lead did. It also raises the errors of lock, as it does after close.
+        If the lock is lost, or lead resigns by releasing it, the client campaigns again. If a suspension has
+        interrupted lead, it is called again when the grant resumes. Otherwise campaign releases the lock, and returns
+        or raises as lead did. It also raises the errors of lock, as it does after close.
         """
         _base.check_election(lead, options)
-        _reject_coroutines(lead=lead, on_lost=options.get("on_lost"), on_suspect=options.get("on_suspect"))
-        name, options, driver = _options.text("name", name), _options.lock_options(options), self._driver
+        _reject_coroutines(lead=lead)
+        name, options = _options.text("name", name), _lock_options(options, self._config.max_suspend)
+        driver = self._driver
         while True:
             leading = False
             try:
                 with driver.run(lambda engine: engine.acquire(name, options, partial(Grant, driver))).grant as grant:
-                    try:
-                        result = lead(grant)
-                    finally:
-                        leading = grant.valid
-                    if leading:
-                        return result
+                    while True:
+                        term = grant._term
+                        try:
+                            result = lead(grant)
+                        except LostError:
+                            if leading := grant._continues(term):
+                                raise
+                        else:
+                            if leading := grant._continues(term):
+                                return result
+                        grant.wait_resumed()
             except LostError:
                 if leading:  # the error concerns another lock, or lead has finished
                     raise
@@ -168,7 +191,10 @@ class Client(BaseClient):
         return self._driver.run(lambda engine: engine.read(method, query, until))
 
     def close(self) -> None:
-        """End all grants and waits. Locks that cannot be released within request_timeout expire instead."""
+        """End all grants and waits, and free the locks. Those that take longer than request_timeout expire instead.
+
+        The lock of a `with` block or leader that is still running stays held until that ends. close does not wait.
+        """
         self._driver.run(lambda engine: engine.close(), cancellable=False)
         self._driver.flush()
 

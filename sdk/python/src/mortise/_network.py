@@ -9,11 +9,12 @@ import random
 import socket
 import ssl
 from collections.abc import Callable, Generator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Generic, TypeVar
 from urllib.parse import urlencode
 
 from ._core.engine import Engine
+from ._core.scheduler import Log
 from ._core.transport import Attempt, Gateway, Response
 from ._errors import DeniedError
 from ._options import Config, Endpoint
@@ -30,6 +31,11 @@ _MAX_RESPONSE_BYTES = 64 << 20
 
 def new_engine(config: Config) -> Engine:
     return Engine(config, config.name or f"{socket.gethostname()}/{os.getpid()}", random.SystemRandom())
+
+
+def log(record: Log) -> None:
+    with suppress(Exception):  # of the application's filters and handlers
+        logger.log(record.level, record.message, *record.args, exc_info=record.fault)
 
 
 def look_up(endpoint: Endpoint) -> list[str] | Exception:

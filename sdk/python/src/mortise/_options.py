@@ -23,6 +23,7 @@ class ClientOptions(TypedDict, total=False):
 
     name: Shown to admins and waiters. Default: "hostname/pid".
     ttl: The lease of strict locks, 1 to 600. A crashed client's locks stay held for about this long. Default: 10.
+    max_suspend: The default of that option for strict locks; see LockOptions. Default: 0.
     request_timeout: How long a call that does not wait for a lock is retried. Default: 10.
     token: A bearer token, or a function that is called for every request. Client calls it on other threads.
         AsyncClient calls it on the event loop, and accepts a coroutine function.
@@ -33,6 +34,7 @@ class ClientOptions(TypedDict, total=False):
 
     name: str | None
     ttl: float | None
+    max_suspend: float | None
     request_timeout: float | None
     token: Token | None
     ca_file: str | os.PathLike[str] | None
@@ -53,9 +55,14 @@ class LockOptions(TypedDict, total=False):
     lock_delay: How long the lock stays unavailable if its lease is lost or max_hold is reached, at most 60.
     min_hold: How long after the grant the lock stays unavailable, even if it is released. At most seven days.
     max_hold: The grant is lost once it has been held for this long.
+    max_suspend: If no renewal succeeds in time, a strict grant is suspended for up to this long, at most 600. It is
+        invalid meanwhile, and resumes with the same token if no other client has held the lock.
+    continue_fenced: An exclusive grant stays valid while it is suspended. Every write must then check its token.
     value: Up to 1,024 bytes that describe and HeldError show to other clients.
     on_suspect: Called with the grant when renewals are so late that less than half a TTL remains.
-    on_lost: Called with a LostError if the grant ends other than by release.
+    on_lost: Called with a LostError if the grant becomes invalid other than by release, and again if a suspension
+        ends in a loss.
+    on_suspend, on_resume: Called with the grant when a suspension begins, and when the grant resumes.
 
     Client runs each callback on a new thread. AsyncClient runs it on the event loop, and accepts a coroutine function.
     """
@@ -69,9 +76,13 @@ class LockOptions(TypedDict, total=False):
     lock_delay: float | None
     min_hold: float | None
     max_hold: float | None
+    max_suspend: float | None
+    continue_fenced: bool | None
     value: str | None
     on_suspect: Callable[[Any], object] | None
     on_lost: Callable[[LostError], object] | None
+    on_suspend: Callable[[Any], object] | None
+    on_resume: Callable[[Any], object] | None
 
 
 def _require(valid: bool, argument: str, expected: str, value: object) -> None:
@@ -108,6 +119,11 @@ def _integer(argument: str, value: Any) -> int:
     return int(value)
 
 
+def _boolean(argument: str, value: Any) -> bool:
+    _require(isinstance(value, bool), argument, "a bool", value)
+    return bool(value)
+
+
 def one_of(literal: object) -> Callable[[str, Any], str]:
     def check(argument: str, value: Any) -> str:
         if text(argument, value) not in get_args(literal):
@@ -131,6 +147,7 @@ _Checks = Mapping[str, Callable[[str, Any], object]]
 _CLIENT_CHECKS: _Checks = {
     "name": text,
     "ttl": seconds(1, 600),
+    "max_suspend": seconds(0, 600),
     "request_timeout": seconds(0.001),
     "token": _token,
     "ca_file": _path,
@@ -148,9 +165,13 @@ _LOCK_CHECKS: _Checks = {
     "lock_delay": seconds(0, 60),
     "min_hold": seconds(0, 7 * 24 * 3600),
     "max_hold": seconds(0.001),
+    "max_suspend": seconds(0, 600),
+    "continue_fenced": _boolean,
     "value": text,
     "on_suspect": function,
     "on_lost": function,
+    "on_suspend": function,
+    "on_resume": function,
 }
 
 
@@ -160,9 +181,18 @@ def _check(options: Mapping[str, object], checks: _Checks) -> dict[str, Any]:
     return {key: checks[key](key, value) for key, value in options.items() if value is not None}
 
 
-def lock_options(options: LockOptions) -> LockOptions:
-    """Return the options in their plain types and without None, or raise InvalidError."""
-    return cast(LockOptions, _check(options, _LOCK_CHECKS))
+def lock_options(options: LockOptions, max_suspend: float = 0) -> LockOptions:
+    """Return the options in their plain types and without None, or raise InvalidError. max_suspend is the default."""
+    checked = _check(options, _LOCK_CHECKS)
+    if checked.get("tier") == "fast":
+        if checked.get("max_suspend"):
+            raise InvalidError("max_suspend requires a lock of the strict tier")
+    elif max_suspend:
+        checked.setdefault("max_suspend", max_suspend)
+    exclusive = checked.get("mode", "exclusive") == "exclusive"
+    if checked.get("continue_fenced") and not (exclusive and checked.get("max_suspend")):
+        raise InvalidError("continue_fenced requires max_suspend, and an exclusive lock of the strict tier")
+    return cast(LockOptions, checked)
 
 
 @dataclass(frozen=True)
@@ -179,6 +209,7 @@ class Config:
     endpoints: tuple[Endpoint, ...]
     name: str = ""
     ttl: float = 10
+    max_suspend: float = 0
     request_timeout: float = 10
     token: Token = field(default="", repr=False)
     ca_file: str = ""

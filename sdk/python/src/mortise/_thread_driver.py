@@ -3,25 +3,29 @@
 A signal handler can raise an exception in the main thread whenever a Python function starts, a C function returns or a
 loop repeats. The application's threads therefore take no lock and change no state of the client. They only put
 messages into a SimpleQueue, which is atomic, and wait for another.
+
+A process can be unable to start threads: at its limit, or while the interpreter shuts down. A client that is in use
+therefore needs no new thread to renew, to release, to close or to report a loss.
 """
 
 from __future__ import annotations
 
 import _thread
-import os
-import socket
+import sys
 import threading
+import time
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 from queue import Empty, SimpleQueue
 from typing import Any, TypeVar
 
 from . import _clock, _network
+from ._connections import Connections
 from ._core.engine import Engine, Operation
 from ._core.scheduler import Callback, Log, Task
-from ._core.transport import Abort, Attempt, Lookup, Response
+from ._core.transport import Abort, Attempt, Lookup
+from ._errors import UnavailableError
 from ._options import Config
 
 T = TypeVar("T")
@@ -32,47 +36,61 @@ class _Mailbox:
 
     def __init__(self, serve: Callable[[], None]) -> None:
         self.queue: SimpleQueue[Callable[[], object]] = SimpleQueue()
-        self._serve, self._serving = serve, _thread.allocate_lock()
+        self.serving = _thread.allocate_lock()
+        self._serve = serve
 
-    def post(self, message: Callable[[], object]) -> None:
-        self.queue.put(message)
-        self.wake()
+    def start(self) -> bool:
+        """Start the thread if necessary, and return whether it exists."""
+        if not self.serving.locked():
+            try:
+                _thread.start_new_thread(self.run, ())  # Thread.start would take locks in Python code
+            except RuntimeError:
+                return False
+        return True
 
-    def wake(self) -> None:
-        if not self._serving.locked():
-            _thread.start_new_thread(self._run, ())  # Thread.start would take locks in Python code
-
-    def _run(self) -> None:
-        while not self.queue.empty() and self._serving.acquire(blocking=False):
+    def run(self) -> None:
+        while self.serving.acquire(blocking=False):
             try:
                 self._serve()
             finally:
-                self._serving.release()
+                self.serving.release()
+            if self.queue.empty():
+                return
+
+    def drain(self) -> None:
+        """Call the queued functions on the current thread."""
+        with suppress(Empty):
+            for _ in range(self.queue.qsize()):
+                self.queue.get_nowait()()
 
 
-@dataclass
-class _Exchange:
-    """An attempt in flight. Only the engine's thread closes the socket, so it can also shut it down safely."""
+def _start_thread(target: Callable[[], object]) -> bool:
+    try:
+        threading.Thread(target=target, name="mortise", daemon=True).start()
+    except RuntimeError:
+        return False
+    return True
 
-    socket: socket.socket | None
-    aborted: bool = False
 
-
-def _start_thread(target: Callable[..., object], *args: object) -> None:
-    threading.Thread(target=target, args=args, name="mortise", daemon=True).start()
+def _call_back(callback: Callback) -> None:
+    function = partial(callback.function, callback.argument)
+    if not _start_thread(function):
+        try:
+            function()
+        except BaseException:
+            sys.excepthook(*sys.exc_info())
 
 
 class ThreadDriver:
-    """The engine's thread does no I/O (H3): each request, lookup and callback has a thread, and so has the log."""
+    """The engine's thread does not block (H3). Lookups, files, callbacks and the log use other threads."""
 
     def __init__(self, config: Config, tls: _network.TLSFiles) -> None:
-        self.pid = os.getpid()
         self.engine = _network.new_engine(config)
-        self.mailbox, self._log = _Mailbox(self._serve), _Mailbox(self._serve_log)
+        self.mailbox = _Mailbox(self._serve)
+        self._log: _Mailbox = _Mailbox(lambda: self._log.drain())
+        self._callbacks = _Mailbox(self._serve_callbacks)
         self._config, self._tls = config, tls
-        self._pool: _network.Pool[socket.socket] = _network.Pool(lambda connection: connection.close())
-        self._exchanges: dict[Attempt, _Exchange] = {}
-        self._callbacks = _Mailbox(self._start_callbacks)
+        self._connections = Connections(self.engine.transport.finish)
 
     def run(self, run: Callable[[Engine], Coroutine[Any, Any, T]], cancellable: bool = True) -> T:
         """Return the result of an operation. It is undone if this call raises, whatever the cause."""
@@ -80,118 +98,91 @@ class ThreadDriver:
         operation = Operation(run, reply.put, cancellable)
         abandon = partial(self.engine.abandon, operation)
         try:
-            self.mailbox.post(partial(self.engine.start, operation))
+            self._post(partial(self.engine.start, operation))
+            if not self.mailbox.start():
+                if cancellable:
+                    raise UnavailableError("cannot start a thread: the process is at its limit, or is exiting")
+                self.mailbox.run()  # an engine without a thread has no holds, so the operation ends at once
             return reply.get().result()
         except BaseException:
             self.mailbox.queue.put(abandon)  # the first call of this handler, so a second signal cannot prevent it
-            with suppress(RuntimeError):
-                self.mailbox.wake()
+            self._connections.wake()
+            self.mailbox.start()
             raise
+
+    def _post(self, message: Callable[[], object]) -> None:
+        self.mailbox.queue.put(message)
+        self._connections.wake()
 
     def flush(self) -> None:
         """Wait briefly until the pending callbacks have started and the log records are written."""
         for mailbox in (self._callbacks, self._log):
             flushed: SimpleQueue[None] = SimpleQueue()
-            mailbox.post(partial(flushed.put, None))
+            mailbox.queue.put(partial(flushed.put, None))
+            if not mailbox.start():
+                mailbox.drain()
             with suppress(Empty):
                 flushed.get(timeout=1)
 
-    def _serve_log(self) -> None:
-        while not self._log.queue.empty():
-            self._log.queue.get()()
-
-    def _start_callbacks(self) -> None:
+    def _serve_callbacks(self) -> None:
         """Start a thread for each callback. For thousands of holds that takes longer than a renewal can wait."""
-        while not self._callbacks.queue.empty():
-            callback = self._callbacks.queue.get()
-            try:
-                _start_thread(callback)
-            except RuntimeError:  # this thread may be the last that the process can have
-                callback()
+        while self.mailbox.serving.locked() or not self._callbacks.queue.empty():
+            with suppress(Empty):
+                self._callbacks.queue.get(timeout=1)()
 
     def _serve(self) -> None:
-        scheduler, wake = self.engine.scheduler, 0.0
+        scheduler = self.engine.scheduler
         while True:
             try:
-                message = self.mailbox.queue.get(timeout=min(max(wake - _clock.now(), 0), _clock.MAX_SLEEP))
-            except Empty:
-                message = None
-            scheduler.now = _clock.now()
-            if message:
-                message()
-            wake = scheduler.run()
-            while scheduler.effects:
-                self._perform(scheduler.effects.popleft())
-            if not self._callbacks.queue.empty():
-                with suppress(RuntimeError):  # the next iteration tries again
-                    self._callbacks.wake()
-            if self.engine.closed and not scheduler.tasks:
-                self._pool.clear()
-                for attempt in self._exchanges:
-                    self._perform(Abort(attempt))
-            if not (scheduler.tasks or self._exchanges) and self._callbacks.queue.empty():
-                return
+                wake = self._step()
+                if not (scheduler.tasks or self._connections.exchanges):
+                    return
+                ready = scheduler.ready or not self.mailbox.queue.empty()
+                self._connections.poll(0 if ready else min(max(wake - _clock.now(), 0), _clock.MAX_SLEEP))
+            except Exception as e:  # such as MemoryError, which may pass
+                time.sleep(_clock.MAX_SLEEP)
+                scheduler.log_fault(e)
+
+    def _step(self) -> float:
+        """Pass the messages to the engine, perform the effects, and return the time of its next timer."""
+        scheduler = self.engine.scheduler
+        self._callbacks.start()
+        scheduler.now = _clock.now()
+        self.mailbox.drain()
+        scheduler.now = _clock.now()  # not before any response that the tasks are about to see (H4)
+        wake = scheduler.run()
+        while scheduler.effects:
+            self._perform(scheduler.effects.popleft())
+        if self.engine.closed and not scheduler.tasks:
+            self._connections.clear()
+        return wake
 
     def _perform(self, effect: object) -> None:
         match effect:
             case Attempt():
-                exchange = self._exchanges[effect] = _Exchange(self._pool.take(effect.gateway, effect.sent))
-                try:
-                    _start_thread(self._send, effect, exchange)
-                except RuntimeError as e:
-                    self.mailbox.queue.put(partial(self._finish, effect, e, False))
-            case Abort(attempt) if attempt in self._exchanges:
-                exchange = self._exchanges[attempt]
-                exchange.aborted = True
-                if exchange.socket:
-                    with suppress(OSError):
-                        socket.socket.shutdown(exchange.socket, socket.SHUT_RDWR)  # without touching the TLS state
+                handshake = self._connections.begin(effect) and effect.gateway.endpoint.tls
+                prepare = partial(self._prepare, effect, handshake)
+                may_block = handshake or callable(self._config.token)
+                if not (may_block and _start_thread(lambda: self._post(prepare()))):
+                    prepare()()
+            case Abort(attempt):
+                self._connections.end(attempt, ConnectionAbortedError())
             case Lookup(endpoint):
                 resolved = partial(self.engine.transport.resolved, endpoint)
-                try:
-                    _start_thread(lambda: self.mailbox.queue.put(partial(resolved, _network.look_up(endpoint))))
-                except RuntimeError as e:
-                    resolved(e)
-            case Callback(function, argument):
-                self._callbacks.queue.put(partial(function, argument))
-            case Log(level, message, args) if level >= _network.logger.getEffectiveLevel():
-                with suppress(RuntimeError):  # the next record starts the thread
-                    self._log.post(partial(_network.logger.log, level, message, *args))
+                if not _start_thread(lambda: self._post(partial(resolved, _network.look_up(endpoint)))):
+                    resolved(RuntimeError("cannot start a thread"))
+            case Callback():
+                self._callbacks.queue.put(partial(_call_back, effect))
+            case Log(level) if level >= _network.logger.getEffectiveLevel():
+                self._log.queue.put(partial(_network.log, effect))
+                self._log.start()
 
-    def _send(self, attempt: Attempt, exchange: _Exchange) -> None:
-        decoder = _network.Decoder()
-        result: Response | BaseException | None = None
+    def _prepare(self, attempt: Attempt, handshake: bool) -> Callable[[], None]:
+        """Read the credentials of an attempt, and return the next step of the engine's thread."""
         try:
             with _network.fetching_token():
                 token = self._config.token() if callable(self._config.token) else self._config.token
-            request, timeout = _network.encode(attempt, token), attempt.expires - attempt.sent
-            connection = exchange.socket or self._connect(attempt, exchange, timeout)
-            if exchange.aborted:
-                raise TimeoutError
-            connection.settimeout(timeout)
-            connection.sendall(request)
-            while not result:
-                result = decoder.feed(connection.recv(1 << 16))
+            tls = self._tls.context() if handshake else None
+            return partial(self._connections.send, attempt, _network.encode(attempt, token), tls)
         except BaseException as e:
-            result = e
-        self.mailbox.queue.put(partial(self._finish, attempt, result, decoder.reusable))
-
-    def _connect(self, attempt: Attempt, exchange: _Exchange, timeout: float) -> socket.socket:
-        endpoint, address = attempt.gateway.endpoint, attempt.gateway.address
-        context = self._tls.context() if endpoint.tls else None
-        connection = socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET)
-        if context:
-            connection = context.wrap_socket(connection, server_hostname=endpoint.host)
-        exchange.socket = connection
-        connection.settimeout(timeout)
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        connection.connect((address, endpoint.port))
-        return connection
-
-    def _finish(self, attempt: Attempt, result: Response | BaseException, reusable: bool) -> None:
-        exchange = self._exchanges.pop(attempt)
-        if exchange.socket and reusable and not exchange.aborted:
-            self._pool.put(attempt.gateway, exchange.socket, self.engine.scheduler.now)
-        elif exchange.socket:
-            exchange.socket.close()
-        self.engine.transport.finish(attempt, result)
+            return partial(self._connections.end, attempt, e)

@@ -6,12 +6,13 @@ import logging
 import math
 import random
 from collections.abc import Callable, Coroutine
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, NamedTuple, TypeVar
 
 from .._errors import HeldError, MortiseError, UnavailableError
 from .._options import Config, LockOptions
-from .lease import FastLease, Hold, Lease, lease_end
-from .scheduler import Scheduler, Task
+from .hold import Hold, lease_end
+from .lease import FastLease, Lease
+from .scheduler import Flag, Scheduler, Task
 from .session import SESSION_OVER, Session
 from .transport import Json, Transport
 
@@ -28,6 +29,11 @@ class Operation(Generic[T]):
     ) -> None:
         self.run, self.on_done, self.cancellable = run, on_done, cancellable
         self.task: Task[T] | None = None
+
+
+class Acquired(NamedTuple):
+    hold: Hold
+    grant: Any  # the hold has only a weak reference
 
 
 def _ms(seconds: float | None) -> int | None:
@@ -62,11 +68,11 @@ class Engine:
         """Undo an operation whose result did not reach the application, whether or not it has started or ended."""
         if task := operation.task:
             task.cancel(MortiseError("the call was abandoned"))
-            if isinstance(hold := task.value, Hold) and not hold.reason:
+            if isinstance(task.value, Acquired) and not (hold := task.value.hold).reason:
                 hold.end("released")
                 hold.lease.discard(hold.request, None)  # H9
 
-    async def acquire(self, name: str, options: LockOptions, wrap: Callable[[Hold], object]) -> Hold:
+    async def acquire(self, name: str, options: LockOptions, wrap: Callable[[Hold], object]) -> Acquired:
         """Return the hold of a lock, whose handle wrap creates."""
         timeout, tier, started = options.get("timeout"), options.get("tier", "strict"), self.scheduler.now
         fields: Json = {key: options.get(key) for key in ("mode", "permits", "limit", "value")}
@@ -96,12 +102,12 @@ class Engine:
                 elif e.reason not in _ACQUIRE_OVER or isinstance(e, UnavailableError):  # status 499 is CANCELLED too
                     raise
             else:
-                hold = Hold(lease, request, options, token, deadline)
-                hold.grant = wrap(hold)
+                hold = Hold(lease, request, options, token, deadline, wrap)
+                grant = hold.grant()
                 lease.add(hold)
                 shown = token if tier == "strict" else 0  # the token alone releases a fast lock
                 self.scheduler.log(logging.DEBUG, "lock %r granted with token %d", name, shown)
-                return hold
+                return Acquired(hold, grant)
 
     async def _current_session(self, until: float) -> Session:
         """Return the session for new acquires, which it opens if necessary."""
@@ -167,7 +173,9 @@ class Engine:
 
     def release(self, hold: Hold) -> None:
         """Start the release of a hold, unless it has ended."""
-        if hold.check():
+        if hold.check() and hold.suspended and not hold.continues:
+            hold.lose("deadline")
+        if not hold.reason:
             hold.end("released")  # H10
             hold.releasing = self.scheduler.spawn(hold.lease.release(hold))
             self.scheduler.log(logging.DEBUG, "lock %r released", hold.name)
@@ -175,16 +183,24 @@ class Engine:
     async def released(self, hold: Hold) -> bool:
         """Release a hold, and return whether the service confirmed it. Later calls return False."""
         self.release(hold)
-        if hold.reason != "released":
-            raise hold.error()
         task, hold.releasing = hold.releasing, None
-        if not task:
-            return False
-        await self.scheduler.wait(math.inf, task.done)
-        return task.result()
+        if task:
+            await self.scheduler.wait(math.inf, task.done)
+        if hold.reason != "released":
+            raise hold.error(hold.reason)
+        return task.result() if task else False
 
-    async def ended(self, hold: Hold, within: float = math.inf) -> None:
-        await self.scheduler.wait(self.scheduler.now + within, hold.ended)
+    async def wait(self, flag: Flag, within: float = math.inf) -> None:
+        await self.scheduler.wait(self.scheduler.now + within, flag)
+
+    async def resumed(self, hold: Hold, within: float) -> bool:
+        """Wait while a hold is suspended, and return whether it is within its lease. Raise if it has ended."""
+        until = self.scheduler.now + within
+        while hold.check() and not hold.closing:
+            if not hold.suspended or self.scheduler.now >= until:
+                return not hold.suspended
+            await self.scheduler.wait(until, hold.period.over)
+        raise hold.error(hold.reason or "closed")
 
     async def read(self, method: str, query: Json, until: float | None = None) -> Json:
         return (await self.transport.call(method, lambda: query, until))[0]
@@ -197,6 +213,8 @@ class Engine:
             for task in filter(None, [*cancellable, self._opening]):
                 task.cancel(MortiseError("the client is closed"))
             for lease in list(self.leases):
+                for hold in lease.holds:
+                    hold.close()
                 lease.close()
             self._closing = self.scheduler.spawn(self._drain())  # runs after the cancelled tasks
         await self.scheduler.wait(math.inf, self._closing.done)
@@ -204,5 +222,5 @@ class Engine:
     async def _drain(self) -> None:
         until = self.transport.soon()
         for task in list(self.scheduler.tasks):
-            if task is not self._closing and task not in self._operations:
+            if not task.daemon and task is not self._closing and task not in self._operations:
                 await self.scheduler.wait(until, task.done)

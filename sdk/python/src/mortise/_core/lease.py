@@ -1,4 +1,4 @@
-"""Holds, the schedule of their renewals, and the leases of the fast tier."""
+"""The schedule of renewals, and the leases of the fast tier."""
 
 from __future__ import annotations
 
@@ -11,76 +11,12 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from .._errors import DeniedError, LostError, MortiseError
-from .._options import LockOptions
-from .scheduler import Callback, Flag, Scheduler, Task
+from .._errors import DeniedError, MortiseError
+from .hold import Hold, lease_end
+from .scheduler import Flag, Scheduler, Task
 from .transport import Gateway, Json, Transport
 
-
-def lease_end(sent: float, lease_for_ms: int) -> float:
-    """Return the deadline that the response to a request sent at the given time establishes (H2)."""
-    return sent + 0.97 * lease_for_ms / 1000 - 0.025
-
-
-class Hold:
-    """The state of a grant. Any thread may call remaining and error."""
-
-    def __init__(self, lease: Lease, request: Json, options: LockOptions, token: int, deadline: float) -> None:
-        self.lease, self.request, self.options, self.token, self.deadline = lease, request, options, token, deadline
-        self.name: str = request["name"]
-        self.limit = lease.scheduler.now + (options.get("max_hold") or math.inf)
-        self.grant: Any = None  # the application's handle
-        self.suspect = False
-        self.ended = Flag()
-        self.releasing: Task[bool] | None = None
-        self.reason = ""  # why it ended
-        self._detail = ""
-        self._lapsed = False
-
-    def remaining(self, now: float) -> float:
-        left = min(self.deadline, self.limit) - now  # H3
-        if left <= 0:
-            self._lapsed = True  # H4, also against a renewal that another thread is applying
-        return 0 if self._lapsed or self.reason else left
-
-    def _lapse(self) -> tuple[str, str]:
-        """Return the reason and detail for a hold whose time has run out."""
-        if self.limit <= self.deadline:
-            return "max_hold", ""
-        failure = self.lease.failure
-        return "denied" if isinstance(failure, DeniedError) else "deadline", f" (last renewal: {failure})" * bool(
-            failure
-        )
-
-    def error(self, reason: str = "") -> LostError:
-        reason, detail = (reason or self.reason, self._detail) if reason or self.reason else self._lapse()
-        return LostError(f"lock {self.name!r} is no longer held: {reason}{detail}", reason)
-
-    def check(self) -> bool:
-        """Lose the hold if its time has run out, and return whether it is valid."""
-        if not self.remaining(self.lease.scheduler.now):
-            self.lose(*self._lapse())
-        return not self.reason
-
-    def extend(self, deadline: float) -> None:
-        if self.check():
-            self.deadline = max(self.deadline, deadline)
-
-    def end(self, reason: str) -> None:
-        self.reason = reason
-        self.lease.remove(self)
-        self.ended.set()
-
-    def lose(self, reason: str, detail: str = "") -> None:
-        if self.reason:
-            return
-        self._detail = detail
-        self.end(reason)
-        if on_lost := self.options.get("on_lost"):
-            self.lease.scheduler.effects.append(Callback(on_lost, self.error()))
-        if not self.lease.stopped:
-            self.lease.scheduler.log(logging.WARNING, "%s", self.error())
-            self.lease.discard(self.request, self.token, self.options.get("lock_delay") or 0)
+_RESTART_DELAY = 0.1  # of the renewals, after a fault
 
 
 @dataclass
@@ -105,13 +41,14 @@ class Lease(ABC):
         self.holds: dict[Hold, None] = {}
         self.stopped = False
         self.failure: MortiseError | None = None  # since the last renewal: the latest denial, or else error
+        self.unlogged_suspensions = self.unlogged_resumptions = 0
         self._interval = min(ttl / 3, 10)
         self._leases = leases  # those of the client that are being renewed
         self._tasks: dict[Task[None], None] = {}
         self._changed = Flag()
         self._pending: dict[str | Hold, None] = {}  # the tags, and the holds to renew by name, that have no result
         self._deadline = math.inf  # no hold that is not pending has an earlier one
-        self._next_check = math.inf  # no hold has an earlier deadline or warning
+        self._next_check = math.inf  # no hold has an earlier warning, suspension or loss
         self._regular = scheduler.now  # start of the latest regular renewal
         self._attempted = scheduler.now  # start of the latest renewal of either kind
         self._answered = False  # the latest regular renewal or one of its retries has had a result
@@ -119,43 +56,49 @@ class Lease(ABC):
         self._cursor: Gateway | None = None  # the next retries go to the gateways after this one
         self._warned = False  # the log has reported the current outage
 
-    def _spawn(self, coroutine: Coroutine[Any, Any, None]) -> None:
+    def _spawn(self, coroutine: Coroutine[Any, Any, None], daemon: bool = True) -> None:
         """Start a task that ends with the lease."""
-        task = self.scheduler.spawn(coroutine)
+        task = self.scheduler.spawn(coroutine, daemon)
         self._tasks[task], task.on_done = None, self._tasks.pop
 
     def start(self) -> None:
         if self not in self._leases:
             self._leases[self] = None
-            self._spawn(self._run())
+            self._keep_running()
+
+    def _keep_running(self, failed: Task[None] | None = None) -> None:
+        """Run the renewals until the lease stops, also after a fault such as MemoryError."""
+        if not self.stopped:
+            self.scheduler.spawn(self._run(_RESTART_DELAY if failed else 0), daemon=True).on_done = self._keep_running
 
     def add(self, hold: Hold) -> None:
         self.start()
         self.holds[hold] = None
         self._check(hold)
         self._changed.set()
-        if hold.limit < math.inf:
-            self._spawn(self._limit(hold))
 
     def remove(self, hold: Hold) -> None:
         del self.holds[hold]
         self._pending.pop(hold, None)
 
-    async def _limit(self, hold: Hold) -> None:
-        await self.scheduler.wait(hold.limit, hold.ended)
-        hold.check()
+    def must_name(self, hold: Hold) -> bool:
+        """Return whether a hold lacks a current tag (H6). Any thread may call this."""
+        return hold in self._pending
 
     def stop(self) -> None:
         """Stop renewing, and lose the remaining holds."""
         self.stopped = True
+        self._changed.set()
         self._leases.pop(self, None)
         for hold in list(self.holds):
             hold.lose("closed")
         for task in list(self._tasks):
             task.cancel(MortiseError("the lease has ended"))
 
-    async def _run(self) -> None:
+    async def _run(self, delay: float) -> None:
         """Signal losses and start renewals. It never waits for the network (H3)."""
+        await self.scheduler.wait(self.scheduler.now + delay)
+        self._check_holds()
         while not self.stopped:
             now, spacing = self.scheduler.now, self._interval / 3
             if self._next_check <= now:
@@ -175,21 +118,28 @@ class Lease(ABC):
         for hold in list(self.holds):
             if hold.check():
                 self._check(hold)
+                hold.report_if_abandoned()
                 late |= hold.suspect
         self._warned = late
+        if self.unlogged_suspensions:
+            self.scheduler.log(logging.WARNING, "locks suspended: %d", self.unlogged_suspensions)
+        if self.unlogged_resumptions:
+            self.scheduler.log(logging.INFO, "locks resumed: %d", self.unlogged_resumptions)
+        self.unlogged_suspensions = self.unlogged_resumptions = 0
 
     def _check(self, hold: Hold) -> None:
         """Warn if a hold has less than half a TTL, and make the timers cover it."""
         warning = hold.deadline - self.ttl / 2
         warned, hold.suspect = hold.suspect, warning <= self.scheduler.now
-        if hold.suspect and not warned and (on_suspect := hold.options.get("on_suspect")):
-            self.scheduler.effects.append(Callback(on_suspect, hold.grant))
+        if hold.suspect and not warned:
+            hold.notify(hold.options.get("on_suspect"), hold.grant)
         if hold.suspect and not self._warned:
             self.scheduler.log(logging.WARNING, "renewals are late: %s", self.failure or "no response")
             self._warned = True
         if hold.deadline < self._deadline and not self._is_pending(hold):
             self._deadline = hold.deadline
-        self._next_check = min(self._next_check, hold.deadline if hold.suspect else warning)
+        end = hold.suspension_end if hold.suspended else hold.deadline
+        self._next_check = min(self._next_check, end if hold.suspect else warning, hold.limit)
 
     def _is_pending(self, hold: Hold) -> bool:
         return hold in self._pending
@@ -268,7 +218,7 @@ class Lease(ABC):
 
     @abstractmethod
     def close(self) -> None:
-        """Stop the lease, and free its locks in the background."""
+        """Free the locks in the background, except those that running work may use. Stop once none remains."""
 
 
 class FastLease(Lease):
@@ -290,7 +240,7 @@ class FastLease(Lease):
                 raise
             hold.lose("expired")
             return
-        hold.extend(lease_end(sent, response["lease_for_ms"]))
+        hold.extend(lease_end(sent, response["lease_for_ms"]), sent)
         if sent >= self._regular:
             self._settle(renewal, [hold])
 
@@ -311,6 +261,6 @@ class FastLease(Lease):
         self.scheduler.spawn(self._release(request, token))
 
     def close(self) -> None:
-        for hold in self.holds:
-            self.discard(hold.request, hold.token)
-        self.stop()  # H10
+        for hold in list(self.holds):
+            if not hold.scoped:
+                hold.lose("closed")

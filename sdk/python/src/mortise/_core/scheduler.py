@@ -6,10 +6,10 @@ import heapq
 import itertools
 import logging
 import math
-import traceback
 import types
 from collections import deque
 from collections.abc import Callable, Coroutine, Generator
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar, cast
 
@@ -26,6 +26,7 @@ class Log:
     level: int
     message: str
     args: tuple[object, ...]
+    fault: BaseException | None = None
 
 
 @dataclass(frozen=True)
@@ -50,9 +51,10 @@ class Flag:
 
 
 class Task(Generic[T]):
-    """A running coroutine."""
+    """A running coroutine. Closing the client does not wait for a daemon."""
 
-    def __init__(self, scheduler: Scheduler, coroutine: Coroutine[Any, Any, T]) -> None:
+    def __init__(self, scheduler: Scheduler, coroutine: Coroutine[Any, Any, T], daemon: bool) -> None:
+        self.daemon = daemon
         self.done = Flag()
         self.value: T | None = None
         self.error: Exception | None = None
@@ -89,7 +91,11 @@ class Task(Generic[T]):
         except Exception as e:
             self.error = e
             if not isinstance(e, MortiseError):
-                self._scheduler.log(logging.ERROR, "internal error:\n%s", traceback.format_exc())
+                self._scheduler.log_fault(e)
+        except BaseException:  # a signal handler has raised on an event loop, which may run again
+            self.error = MortiseError("the call was interrupted")
+            self._finish()
+            raise
         else:
             until, flags = self.waiting = wait
             for flag in flags:
@@ -98,6 +104,9 @@ class Task(Generic[T]):
             if self._cancellation or any(flag.is_set for flag in flags):
                 self.wake()
             return
+        self._finish()
+
+    def _finish(self) -> None:
         del self._scheduler.tasks[self]
         self.done.set()
         if self.on_done:
@@ -119,8 +128,8 @@ class Scheduler:
         self._timers: list[tuple[float, int, Task[Any], _Wait | None]] = []  # a heap, which includes ended waits
         self._sequence = itertools.count()
 
-    def spawn(self, coroutine: Coroutine[Any, Any, T]) -> Task[T]:
-        task = Task(self, coroutine)
+    def spawn(self, coroutine: Coroutine[Any, Any, T], daemon: bool = False) -> Task[T]:
+        task = Task(self, coroutine, daemon)
         self.tasks[task] = None
         self.ready.append(task)
         return task
@@ -133,10 +142,15 @@ class Scheduler:
     def set_timer(self, at: float, task: Task[Any]) -> None:
         if len(self._timers) > 2 * len(self.tasks) + 64:
             self._timers = sorted(timer for timer in self._timers if timer[2].waiting is timer[3])
-        heapq.heappush(self._timers, (at, next(self._sequence), task, task.waiting))
+        if at < math.inf:
+            heapq.heappush(self._timers, (at, next(self._sequence), task, task.waiting))
 
     def log(self, level: int, message: str, *args: object) -> None:
         self.effects.append(Log(level, message, args))
+
+    def log_fault(self, fault: Exception) -> None:
+        with suppress(MemoryError):
+            self.effects.append(Log(logging.ERROR, "internal error", (), fault))
 
     def run(self) -> float:
         """Run tasks until all of them wait, and return the time of the next timer."""

@@ -6,13 +6,13 @@ import json
 import math
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import TypeVar
 
 from .._errors import InvalidError, MortiseError, UnavailableError
-from .lease import Hold, Lease, Renewal, lease_end
+from .hold import Hold, lease_end
+from .lease import Lease, Renewal
 from .scheduler import Flag, Scheduler
 from .transport import Json, Transport
 
@@ -25,7 +25,7 @@ _MAX_BATCH_ITEMS = 16_384
 _MAX_BATCH_BYTES = 1_000_000
 _ITEM_OVERHEAD = 40  # bytes for the token or sum, the keys and the punctuation
 
-_MAX_ORPHAN_CANCELS = 8  # in flight
+_CLEANUP_TTLS = 2  # afterwards an ended acquire has expired, or is reported as an orphan
 
 
 def _batches(items: Iterable[T], text: Callable[[T], str]) -> Iterator[list[T]]:
@@ -52,6 +52,7 @@ class _Acquire:
     tag: str = ""  # the latest
     hold: Hold | None = None
     live: bool = True  # it is in flight, waiting or held
+    delayed: bool = False  # it is lost, and its lock-delay has not passed
     discarded: bool = False  # only its cleanup remains, which closing the session completes too
 
 
@@ -74,9 +75,8 @@ class Session(Lease):
         self._latest_name = ""  # of the latest acquire that had a response
         self._checksum_below = 0  # of the latest regular renewal and its retries
         self._next_checksum_below = 0
-        self._orphans: OrderedDict[int, str] = OrderedDict()  # names by seq, until their cancel starts
-        self._cancelling: set[int] = set()  # the orphans whose cancel is in flight
-        self._releases: dict[str, Flag] = {}  # by tag, the completion of the last background release
+        self._last_turn: dict[str, Flag] = {}  # by queue, the completion of the last cleanup
+        self._closing = False
 
     def _first_incomplete(self) -> int:
         return next(iter(self._incomplete), self._next_seq)
@@ -109,7 +109,9 @@ class Session(Lease):
 
     def forget(self, seq: int) -> None:
         """Record that the service has no hold or wait for an acquire."""
-        del self._acquires[seq]
+        self._acquires.pop(seq, None)
+        if self._closing and not self._acquires:
+            self.stop()
 
     def _acquire_of(self, hold: Hold) -> _Acquire:
         return self._acquires[hold.request["seq"]]
@@ -125,7 +127,7 @@ class Session(Lease):
         if not all(acquire.discarded for acquire in self._acquires.values()):
             self._used = self.scheduler.now
         elif self.retired or self.scheduler.now - self._used > self.ttl:
-            self.close()
+            self._close_session()
             return
         affected = [key for key in self._pending if isinstance(key, Hold)]
         self._pending = dict.fromkeys([*(acquire.tag for acquire in self._tagged()), *self._recent_tags, *affected])
@@ -168,14 +170,17 @@ class Session(Lease):
         unnamed: list[Hold] = []
         for acquire in self._tagged():
             if acquire.tag in renewed:
-                self._confirm(acquire, acquire.tag, deadline)
+                self._confirm(acquire, acquire.tag, deadline, sent)
             elif acquire.tag in changed:
                 next_tag, affected = changed[acquire.tag]
                 if next_tag and acquire.seq not in affected:
-                    self._confirm(acquire, next_tag, deadline)
-                elif acquire.hold and acquire.hold not in self._pending:  # a wait gets its tag from its next poll
-                    self._pending[acquire.hold] = None
-                    unnamed.append(acquire.hold)
+                    self._confirm(acquire, next_tag, deadline, sent)
+                elif (hold := acquire.hold) and hold.check():  # a wait gets its tag from its next poll
+                    if hold.suspended:
+                        hold.lose("unconfirmed")  # H18
+                    elif hold not in self._pending:
+                        self._pending[hold] = None
+                        unnamed.append(hold)
         self._name(renewal, unnamed)
         self._add_orphans(response["orphans"])
         if sent >= self._regular:
@@ -188,52 +193,42 @@ class Session(Lease):
         response, sent = await self._keep_alive(renewal, {"holds": [{"name": h.name, "token": h.token} for h in holds]})
         deadline = lease_end(sent, response["lease_for_ms"])
         results = [(h, s) for h, s in zip(holds, response["holds"], strict=True) if s["state"] in ("held", "lost")]
+        # A hold that has reached its deadline without a tag is lost, so this check must precede _settle (H15, H18).
+        current = [(hold, status) for hold, status in results if hold.check() and not hold.suspended]
         self._settle(renewal, [hold for hold, _ in results])
-        for hold, status in results:
-            if hold.reason:
-                continue
+        for hold, status in current:
             if status["state"] == "held":
-                self._confirm(self._acquire_of(hold), status["tag"], deadline)
+                self._confirm(self._acquire_of(hold), status["tag"], deadline, sent)
             else:
                 hold.lose("expired" if status["reason"] == "unspecified" else status["reason"])
         if len(results) < len(holds):
             raise UnavailableError("the gateway did not reach the shards of all affected locks")
 
     @staticmethod
-    def _confirm(acquire: _Acquire, tag: str, deadline: float) -> None:
+    def _confirm(acquire: _Acquire, tag: str, deadline: float, sent: float) -> None:
         acquire.tag = tag
         if acquire.hold:
-            acquire.hold.extend(deadline)
+            acquire.hold.extend(deadline, sent)
 
     def _add_orphans(self, orphans: list[Json]) -> None:
         for orphan in orphans:
-            if orphan["seq"] not in self._acquires and orphan["seq"] not in self._cancelling:  # H9
-                self._orphans[orphan["seq"]] = orphan["name"]
-        self._start_orphan_cancels()
+            if (seq := orphan["seq"]) not in self._acquires:  # H9
+                acquire = self._acquires[seq] = _Acquire(seq, orphan["name"], live=False)
+                self._spawn(self._clean_up(acquire, None, "orphans", 0))
 
-    def _start_orphan_cancels(self) -> None:
-        while self._orphans and len(self._cancelling) < _MAX_ORPHAN_CANCELS:
-            seq, name = self._orphans.popitem(last=False)
-            self._cancelling.add(seq)
-            self._spawn(self._cancel_orphan(seq, name))
-
-    async def _cancel_orphan(self, seq: int, name: str) -> None:
-        with suppress(MortiseError):  # a later renewal reports the orphan again
-            await self._end(seq, name, None, self.transport.soon())
-        self._cancelling.remove(seq)
-        self._start_orphan_cancels()
-
-    async def _end(self, seq: int, name: str, token: int | None, until: float) -> None:
-        body = {"name": name, "seq": seq, "token": token}
-        await self.transport.call("Release" if token else "Cancel", lambda: self.sign(body), until)
+    async def _end(self, acquire: _Acquire, token: int | None, until: float, repeat: bool = True) -> None:
+        body = {"name": acquire.name, "seq": acquire.seq, "token": token}
+        await self.transport.call("Release" if token else "Cancel", lambda: self.sign(body), until, repeat)
 
     async def release(self, hold: Hold) -> bool:
         acquire = self._acquire_of(hold)
         acquire.live = False
         try:
-            await self._end(acquire.seq, acquire.name, hold.token, self.transport.soon(hold.deadline))
-        except MortiseError as e:
+            await self._end(acquire, hold.token, self.transport.soon(hold.deadline))
+        except Exception as e:
             self.discard(hold.request, hold.token)
+            if not isinstance(e, MortiseError):
+                raise
             leased = self.scheduler.now < hold.deadline and not self.stopped
             if leased and e.reason in ("TOKEN_NOT_CURRENT", "SESSION_ENDED"):
                 raise hold.error("forced") from e  # only another party can end a hold within its lease
@@ -244,44 +239,67 @@ class Session(Lease):
     def discard(self, request: Json, token: int | None, delay: float = 0) -> None:
         if not self.stopped:
             acquire = self._acquires[request["seq"]]
-            acquire.live = False
+            acquire.live, acquire.delayed = False, delay > 0
             self._incomplete.pop(acquire.seq, None)
-            self._spawn(self._discard(acquire, token, delay))
+            cleanup = self._clean_up(acquire, token, acquire.tag, delay) if token else self._cancel(acquire)
+            self._spawn(cleanup, daemon=acquire.delayed)
 
-    async def _discard(self, acquire: _Acquire, token: int | None, delay: float) -> None:
-        await self.scheduler.wait(self.scheduler.now + delay)
+    async def _cancel(self, acquire: _Acquire) -> None:
+        """Cancel an abandoned acquire. Only the first attempt starts at once."""
         acquire.discarded = True
-        while True:
-            try:
-                if token:
-                    await self._release_in_turn(acquire, token)
-                else:
-                    await self._end(acquire.seq, acquire.name, None, self.scheduler.now + self.ttl)
-                break
-            except MortiseError as e:
-                self.retired |= e.reason in SESSION_OVER
-                if isinstance(e, InvalidError) or e.reason in (*SESSION_OVER, "TOKEN_NOT_CURRENT", "ACCESS_DENIED"):
-                    break
-            await self.scheduler.wait(self.scheduler.now + self.ttl / 10)
-        self.forget(acquire.seq)
-
-    async def _release_in_turn(self, acquire: _Acquire, token: int) -> None:
-        """Release a hold after the earlier ones with its tag (H9).
-
-        All holds can be lost at once. Their releases must not add to an overload, nor wait for another shard.
-        """
-        tag, done = acquire.tag, Flag()
-        previous, self._releases[tag] = self._releases.get(tag), done
-        if previous:
-            await self.scheduler.wait(math.inf, previous)
         try:
-            await self._end(acquire.seq, acquire.name, token, self.scheduler.now + self.ttl)
+            await self._end(acquire, None, self.transport.soon(), repeat=False)
+        except MortiseError:
+            await self._clean_up(acquire, None, acquire.tag, 0)
         finally:
-            if self._releases[tag] is done:
-                del self._releases[tag]
+            self.forget(acquire.seq)
+
+    async def _clean_up(self, acquire: _Acquire, token: int | None, queue: str, delay: float) -> None:
+        """Release or cancel an acquire that has no caller, after the earlier ones in its queue (H9).
+
+        An outage leaves any number of them. They must not add to an overload, nor wait for another shard.
+        """
+        scheduler = self.scheduler
+        await scheduler.wait(scheduler.now + delay)
+        acquire.delayed, acquire.discarded = False, True
+        # The cancel of an orphan would end a minimum hold.
+        has_min_hold = acquire.hold and acquire.hold.options.get("min_hold")
+        give_up = math.inf if has_min_hold else scheduler.now + _CLEANUP_TTLS * self.ttl
+        try:
+            while scheduler.now < give_up:
+                try:
+                    await self._end_in_turn(acquire, token, queue, give_up)
+                    return
+                except MortiseError as e:
+                    self.retired |= e.reason in SESSION_OVER
+                    if isinstance(e, InvalidError) or e.reason in (*SESSION_OVER, "TOKEN_NOT_CURRENT", "ACCESS_DENIED"):
+                        return
+                await scheduler.wait(scheduler.now + self.ttl / 10)
+        finally:
+            self.forget(acquire.seq)
+
+    async def _end_in_turn(self, acquire: _Acquire, token: int | None, queue: str, give_up: float) -> None:
+        done = Flag()
+        previous, self._last_turn[queue] = self._last_turn.get(queue), done
+        try:
+            if previous:
+                await self.scheduler.wait(math.inf, previous)
+            await self._end(acquire, token, min(self.scheduler.now + self.ttl, give_up))
+        finally:
+            if self._last_turn.get(queue) is done:
+                del self._last_turn[queue]
             done.set()
 
     def close(self) -> None:
+        if not any(hold.scoped for hold in self.holds) and not any(a.delayed for a in self._acquires.values()):
+            self._close_session()
+            return
+        self.retired = self._closing = True
+        for hold in list(self.holds):
+            if not hold.scoped:
+                hold.lose("closed")
+
+    def _close_session(self) -> None:
         """Close the session in the shards where it may hold or wait (H10). What that misses expires."""
         self.retired = True
         self.stop()

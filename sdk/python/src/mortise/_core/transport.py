@@ -225,11 +225,13 @@ class Transport:
         slowest = self._slowest if self._scheduler.now <= self._slowest_until else 0
         return min(max(base, doubled, 2 * slowest), _MAX_LATENESS)
 
-    async def call(self, method: str, body: Callable[[], Json], until: float | None = None) -> tuple[Json, float]:
+    async def call(
+        self, method: str, body: Callable[[], Json], until: float | None = None, repeat: bool = True
+    ) -> tuple[Json, float]:
         """Return the first definite response, and the time before its request was sent.
 
         body is called for each attempt, and may raise to end the call. Transient failures are retried up to the
-        time until, by default for request_timeout.
+        time until, by default for request_timeout. Without repeat, the call ends when a second attempt is due.
         """
         scheduler, finished = self._scheduler, Flag()
         # A client that has never reached a gateway is probably misconfigured, and must not retry silently.
@@ -265,6 +267,8 @@ class Transport:
                 if end <= (scheduler.now if attempts else max(due, scheduler.now)):
                     raise error
                 if due <= scheduler.now:
+                    if count and not repeat:
+                        raise error
                     fields = body()
                     try:
                         gateway = self.choose(latest)

@@ -1,0 +1,190 @@
+"""The state of a grant."""
+
+from __future__ import annotations
+
+import logging
+import math
+import weakref
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any
+
+from .._errors import DeniedError, LostError
+from .._options import LockOptions
+from .scheduler import Callback, Flag, Task
+from .transport import Json
+
+if TYPE_CHECKING:
+    from .lease import Lease
+
+_CLOCK_MARGIN = 0.97
+
+
+def lease_end(sent: float, lease_for_ms: int) -> float:
+    """Return the deadline that the response to a request sent at the given time establishes (H2)."""
+    return sent + _CLOCK_MARGIN * lease_for_ms / 1000 - 0.025
+
+
+@dataclass(eq=False)
+class Period:
+    """The time from a grant or resumption to the next resumption or the end of the hold."""
+
+    deadline: float
+    stopped: Flag  # the application must stop; the periods of a hold that continues fenced share it
+    over: Flag = field(default_factory=Flag)
+    lapsed: bool = False  # some thread has seen the deadline pass (H4)
+
+
+class Hold:
+    """A delivered grant.
+
+    Any thread may call the methods that take the time. What they report stays true, also against a renewal that the
+    engine's thread is applying.
+    """
+
+    def __init__(
+        self,
+        lease: Lease,
+        request: Json,
+        options: LockOptions,
+        token: int,
+        deadline: float,
+        wrap: Callable[[Hold], Any],
+    ) -> None:
+        self.lease, self.request, self.options, self.token = lease, request, options, token
+        self.name: str = request["name"]
+        self.limit = lease.scheduler.now + (options.get("max_hold") or math.inf)
+        self.period = Period(deadline, Flag())
+        self.scoped = False  # the application has entered a block that will release it
+        self.closing = False  # the client is closed
+        self.suspect = False
+        self.suspended = False  # as last reported by the engine
+        self.releasing: Task[bool] | None = None
+        self.reason = ""  # why it ended
+        self.continues = bool(options.get("continue_fenced"))
+        self._max_suspend = _CLOCK_MARGIN * (options.get("max_suspend") or 0)
+        self._expiry = ""  # the reason, once some thread has seen its time run out
+        self._detail = ""
+        self._wrap = wrap
+        self._grant: weakref.ref[Any] | None = None
+
+    @property
+    def deadline(self) -> float:
+        return self.period.deadline
+
+    @property
+    def suspension_end(self) -> float:
+        return self.deadline + self._max_suspend
+
+    def grant(self) -> Any:
+        """Return the application's handle. The reference is weak, so that an abandoned grant can be reported."""
+        grant = self._grant() if self._grant else None
+        if grant is None:
+            grant = self._wrap(self)
+            self._grant = weakref.ref(grant)
+        return grant
+
+    def status(self, now: float) -> str:
+        """Return "" within the lease, "suspended", or the reason for the hold's end (H3, H15)."""
+        period = self.period
+        deadline, lapsed = period.deadline, period.lapsed
+        end = deadline if self.lease.must_name(self) else deadline + self._max_suspend
+        if now >= min(self.limit, end) and not self._expiry:
+            self._expiry = "max_hold" if self.limit <= end else "deadline"
+        if now >= deadline:
+            lapsed = period.lapsed = True  # after _expiry, or another thread could take a loss for a suspension
+        return self.reason or self._expiry or ("suspended" if lapsed else "")
+
+    def stop_reason(self, now: float) -> str:
+        """Return why the application must not act as holder, or "" if it may."""
+        status = self.status(now)
+        if self.closing:
+            return "closed"
+        return "" if status == "suspended" and self.continues else status
+
+    def remaining(self, now: float) -> float:
+        end = min(self.suspension_end, now + self.lease.ttl) if self.continues else self.deadline
+        return 0 if self.stop_reason(now) else max(min(end, self.limit) - now, 0)
+
+    def _explain(self, reason: str) -> tuple[str, str]:
+        """Return the reason and the detail for a hold that has not ended yet."""
+        failure = self.lease.failure
+        if not failure or reason not in ("deadline", "suspended"):
+            return reason, ""
+        denied = reason == "deadline" and isinstance(failure, DeniedError)  # H14
+        return "denied" if denied else reason, f" (last renewal: {failure})"
+
+    def error(self, reason: str) -> LostError:
+        reason, detail = (reason, self._detail) if reason == self.reason else self._explain(reason)
+        return LostError(f"lock {self.name!r} is no longer held: {reason}{detail}", reason)
+
+    def notify(self, hook: Callable[[Any], object] | None, argument: Callable[[], object]) -> None:
+        if hook and not self.closing:
+            self.lease.scheduler.effects.append(Callback(hook, argument()))
+
+    def check(self) -> bool:
+        """Suspend or lose the hold if its time has run out, and return whether it still exists."""
+        status = self.status(self.lease.scheduler.now)
+        if status == "suspended":
+            self._suspend()
+        elif status:
+            self.lose(status)
+        return not self.reason
+
+    def report_if_abandoned(self) -> None:
+        """Warn once if the application can no longer release the hold. It may still rely on the lock."""
+        if self._grant and self._grant() is None:
+            self._grant = None
+            message = "lock %r stays held until the client is closed: its grant was dropped without a release"
+            self.lease.scheduler.log(logging.WARNING, message, self.name)
+
+    def _suspend(self) -> None:
+        if self.suspended:
+            return
+        self.suspended = True
+        self.lease.unlogged_suspensions += 1
+        self.notify(self.options.get("on_suspend"), self.grant)
+        if not self.continues:
+            self.period.stopped.set()
+            self.notify(self.options.get("on_lost"), lambda: self.error("suspended"))
+
+    def extend(self, deadline: float, sent: float) -> None:
+        """Apply a renewal that was sent at the given time. Only a renewal by tag may reach a suspended hold (H17)."""
+        if not self.check():
+            return
+        period = self.period
+        if not self.suspended:
+            period.deadline = max(period.deadline, deadline)
+        elif sent >= period.deadline and deadline - self.lease.scheduler.now >= self.lease.ttl / 3:
+            self.suspended = False
+            self.period = Period(deadline, period.stopped if self.continues else Flag())
+            period.over.set()
+            self.lease.unlogged_resumptions += 1
+            self.notify(self.options.get("on_resume"), self.grant)
+
+    def close(self) -> None:
+        """Tell the application to stop. The lock stays held until a block that uses it has ended."""
+        self.notify(self.options.get("on_lost"), lambda: self.error("closed"))
+        self.closing = True  # before any read of scoped; Grant.__enter__ uses the opposite order
+        self.period.stopped.set()
+        self.period.over.set()
+
+    def end(self, reason: str) -> None:
+        self.reason = "closed" if self.closing else reason
+        self.lease.remove(self)
+        self.period.stopped.set()
+        self.period.over.set()
+
+    def lose(self, reason: str) -> None:
+        if self.reason:
+            return
+        reason, self._detail = self._explain(reason)
+        self.end(reason)
+        self.notify(self.options.get("on_lost"), lambda: self.error(reason))
+        if self.lease.stopped:
+            return
+        delay = 0.0
+        if reason != "closed":
+            self.lease.scheduler.log(logging.WARNING, "%s", self.error(reason))
+            delay = self.options.get("lock_delay") or 0
+        self.lease.discard(self.request, self.token, delay)

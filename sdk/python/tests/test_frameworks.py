@@ -1,0 +1,142 @@
+"""The fence in the transactions of Django and SQLAlchemy."""
+
+import asyncio
+import os
+from contextlib import suppress
+from urllib.parse import urlsplit
+
+import django
+import pytest
+import sqlalchemy
+from django.conf import settings
+from django.db import connections, models, transaction
+from sqlalchemy import orm
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+
+import mortise
+from mortise import fence
+
+POSTGRES = urlsplit(os.environ["DATABASE_URL"])
+AUTHORITY = POSTGRES.netloc + POSTGRES.path
+TABLE = "framework_fence"
+
+settings.configure(
+    DATABASES={
+        "default": {},
+        "sqlite": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"},
+        "postgres": {
+            "ENGINE": "django.db.backends.postgresql",
+            "NAME": POSTGRES.path[1:],
+            "USER": POSTGRES.username,
+            "HOST": POSTGRES.hostname,
+            "PORT": POSTGRES.port,
+        },
+    }
+)
+django.setup()
+
+
+class Payment(models.Model):
+    class Meta:
+        app_label = "billing"
+
+
+class RollbackError(Exception):
+    pass
+
+
+def overtake(name):
+    """Return the statement that records the write of a later holder."""
+    return f"UPDATE {TABLE} SET token = token + 1 WHERE resource = '{name}'"
+
+
+@pytest.fixture(params=["postgres", "sqlite"])
+def alias(request):
+    with connections[request.param].schema_editor() as schema:
+        schema.execute(fence.ddl(request.param, TABLE))
+        schema.execute("DROP TABLE IF EXISTS billing_payment")
+        schema.create_model(Payment)
+    yield request.param
+    connections[request.param].close()
+
+
+def test_django(a, name, alias):
+    connection, payments = connections[alias], Payment.objects.using(alias)
+
+    def pay(then=lambda: None):
+        with transaction.atomic(alias):
+            payments.create()
+            fence.check(connection, grant, table=TABLE)
+            payments.create()
+            then()
+
+    with a.lock(name) as grant:
+        pytest.raises(ZeroDivisionError, pay, lambda: 1 / 0)
+        assert payments.count() == 0
+        pay()
+        with connection.cursor() as cursor:
+            cursor.execute(overtake(name))
+        pytest.raises(mortise.StaleTokenError, pay)
+        pytest.raises(mortise.InvalidError, fence.check, connection, grant, table=TABLE).match("has none")
+    pytest.raises(mortise.LostError, pay)
+    assert payments.count() == 2
+
+
+@pytest.mark.parametrize("earlier_writes", [0, 1])
+def test_transaction_does_not_commit_that_of_django(a, name, alias, earlier_writes):
+    payments = Payment.objects.using(alias)
+    with a.lock(name) as grant, suppress(RollbackError), transaction.atomic(alias):
+        for _ in range(earlier_writes):
+            payments.create()
+        for connection in (connections[alias].connection, connections[alias]):
+            with suppress(mortise.InvalidError), fence.transaction(connection, grant, table=TABLE):
+                payments.create()
+        raise RollbackError
+    assert payments.count() == 0
+
+
+@pytest.mark.parametrize("kind", [orm.Session, sqlalchemy.Engine.connect], ids=["Session", "Connection"])
+@pytest.mark.parametrize("dialect", ["postgres", "mysql", "sqlite"])
+def test_sqlalchemy(a, name, dialect, kind):
+    urls = {"postgres": f"postgresql+psycopg://{AUTHORITY}", "sqlite": "sqlite://"}
+    engine = sqlalchemy.create_engine(urls.get(dialect, f"mysql+pymysql://test@{os.environ['TEST_MYSQL']}/test"))
+
+    def execute(*statements):
+        with engine.begin() as connection:
+            results = [connection.exec_driver_sql(statement) for statement in statements]
+            return results[-1].scalar() if results[-1].returns_rows else None
+
+    def pay(then=lambda: None):
+        with kind(engine) as db, db.begin():
+            fence.check(db, grant, table=TABLE)
+            db.execute(sqlalchemy.text("INSERT INTO payment VALUES (1)"))
+            then()
+
+    execute(fence.ddl(dialect, TABLE), "DROP TABLE IF EXISTS payment", "CREATE TABLE payment (n INTEGER)")
+    with a.lock(name) as grant:
+        pytest.raises(ZeroDivisionError, pay, lambda: 1 / 0)
+        assert execute(f"SELECT count(*) FROM {TABLE} WHERE resource = '{name}'") == 0
+        pay()
+        execute(overtake(name))
+        pytest.raises(mortise.StaleTokenError, pay)
+        with kind(engine.execution_options(isolation_level="AUTOCOMMIT")) as db, db.begin():
+            pytest.raises(mortise.InvalidError, fence.check, db, grant, table=TABLE).match("has none")
+        pytest.raises(TypeError, fence.check, engine, grant)
+    assert execute("SELECT count(*) FROM payment") == 1
+    engine.dispose()
+
+
+def test_sqlalchemy_with_asyncio(name):
+    async def main():
+        engine = create_async_engine(f"postgresql+asyncpg://{AUTHORITY}")
+        async with mortise.AsyncClient.from_env() as client, client.lock(name) as grant:
+            async with engine.begin() as connection:
+                await connection.exec_driver_sql(fence.ddl("postgres", TABLE))
+                await fence.async_check(connection, grant, table=TABLE)
+                await connection.exec_driver_sql(overtake(name))
+            with pytest.raises(mortise.StaleTokenError):
+                async with AsyncSession(engine) as session, session.begin():
+                    await fence.async_check(session, grant, table=TABLE)
+        await engine.dispose()
+
+    asyncio.run(main())
