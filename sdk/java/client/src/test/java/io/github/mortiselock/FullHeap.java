@@ -3,26 +3,37 @@ package io.github.mortiselock;
 import java.time.Duration;
 import java.util.concurrent.locks.LockSupport;
 
-/** A program of FaultTest. It fills its heap for 1.5 s while its client is busy, and then uses the client. */
+/**
+ * A program of FaultTest. It keeps its heap full until the JDK's HTTP client has woken up, which takes at most 3 s, and
+ * then uses its client.
+ */
 final class FullHeap {
     private static Object[] garbage;
 
     private FullHeap() {}
 
     public static void main(String[] args) throws Exception {
-        MortiseClient client = MortiseClient.builder().endpoints(args[0]).requestTimeout(Duration.ofMinutes(2)).build();
+        Duration ample = Duration.ofMinutes(10);
+        MortiseClient client = MortiseClient.builder().endpoints(args[0]).ttl(ample).requestTimeout(ample).build();
         client.lock("heap/warm").release();
         Grant held = client.lock("heap/held");
-        client.lockAsync("heap/held");
-        client.lockAsync("heap/fast", LockOptions.fast(Duration.ofSeconds(3))); // is renewed every second
-        LockSupport.parkNanos(500_000_000);
+        holdFor(0); // links its calls, which needs memory
         fill();
-        for (long start = System.nanoTime(); System.nanoTime() - start < 1_500_000_000; fill()) {
-            LockSupport.parkNanos(100_000_000);
-        }
+        holdFor(3_500_000_000L);
         garbage = null;
         boolean released = client.lock("heap/after").release();
         System.out.println("released " + released + ", earlier lock kept " + held.isValid());
+    }
+
+    private static void holdFor(long nanos) {
+        long start = System.nanoTime();
+        while (true) {
+            LockSupport.parkNanos(100_000_000);
+            if (System.nanoTime() - start >= nanos) {
+                return;
+            }
+            fill();
+        }
     }
 
     private static void fill() {

@@ -1,6 +1,7 @@
 package io.github.mortiselock.http;
 
 import java.lang.System.Logger.Level;
+import java.lang.ref.Reference;
 import java.lang.ref.SoftReference;
 
 /** Keeps a passing fault of the runtime, or of the application's callbacks, from ending the client's work. */
@@ -56,7 +57,10 @@ public final class Faults {
      */
     static void requireMemory() {
         if (reserve.get() == null) {
+            // The space of the previous reserve is not enough, because whatever filled the heap would take it again.
+            byte[] headroom = new byte[2 * RESERVE_BYTES];
             reserve = new SoftReference<>(new byte[RESERVE_BYTES]);
+            Reference.reachabilityFence(headroom);
         }
     }
 }
