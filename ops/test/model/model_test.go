@@ -18,6 +18,10 @@ const (
 	tagsRecovery   = "RECOVERY SPANS=0 GRANTS=2 "
 	tagsSeal       = "RECOVERY COMPACT SPANS=1 "
 	doubleRecovery = "RECOVERY COMPACT BY_NAME LOSSES=2 "
+
+	suspendMigration = "SUSPEND " + tagsMigration
+	suspendRecovery  = "SUSPEND " + tagsRecovery
+	suspendSeal      = "SUSPEND " + tagsSeal
 )
 
 var (
@@ -34,6 +38,9 @@ func TestProtocol(t *testing.T) {
 		{"TagsRecovery", tagsRecovery, "-O0"},
 		{"TagsSeal", tagsSeal, "-O1"},
 		{"DoubleRecovery", doubleRecovery, "-O1"},
+		{"SuspendMigration", suspendMigration, "-O0"},
+		{"SuspendRecovery", suspendRecovery, "-O0"},
+		{"SuspendSeal", suspendSeal, "-O0"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
@@ -80,6 +87,12 @@ func TestRemovedFix(t *testing.T) {
 		{"ProbeReportsUncollectedGrant", tagsRecovery + "PROBE_UNCOLLECTED", "EXCLUSION"},
 		{"FirstHoldStartsNoLease", tagsRegrant + "NO_FIRST_HOLD_LEASE", "EXCLUSION"},
 		{"ActivateKeepsEpoch", tagsMigration + "NO_ACTIVATE_EPOCH", "EXCLUSION"},
+
+		{"SuspendedHoldIsNamed", suspendRecovery + "NAME_SUSPENDED", "RESUMPTION"},
+		{"SuspendedHoldFollowsLateNaming", suspendRecovery + "LATE_NAMING", "RESUMPTION"},
+		{"SuspensionOutlastsRecovery", suspendRecovery + "NO_EPOCH_JUMP", "RESUMPTION"},
+		{"SuspensionOutlastsForcedRelease", suspendMigration + "NO_FORCE_EPOCH", "RESUMPTION"},
+		{"PromotionAwaitsOnlyTheLease", suspendMigration + "SHORT_WAIT", "RESUMPTION"},
 
 		{"ImportKeepsTokenCounter", tagsMigration + "NO_IMPORT_COUNTER", "TOKENS"},
 		{"PromotionKeepsTokenCounter", tagsMigration + "NO_ASSIGN_COUNTER", "TOKENS"},

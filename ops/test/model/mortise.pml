@@ -10,7 +10,7 @@
 #define LOSSES 1  /* the number of shards that lose their quorum */
 #endif
 
-mtype = { EXCLUSION, TOKENS, SINGLE_OWNER, MAP_OWNER };
+mtype = { EXCLUSION, TOKENS, SINGLE_OWNER, MAP_OWNER, RESUMPTION };
 
 #ifdef PROPERTY
 #define check(property, holds) assert(property != PROPERTY || (holds))
@@ -20,7 +20,13 @@ mtype = { EXCLUSION, TOKENS, SINGLE_OWNER, MAP_OWNER };
 
 /* A search that finds no violation must pass every such marker, or the test fails. Spin's own report of unreached
    statements omits those in a d_step. */
-#define reach(what) c_code { static int seen; if (!seen) { seen = 1; puts("reached: " what); } }
+#define mark(what) c_code { static int seen; if (!seen) { seen = 1; puts("reached: " what); } }
+/* RESUMPTION does not depend on time, so SUSPEND never reaches T, and has markers of its own. */
+#ifdef SUSPEND
+#define reach(what) skip
+#else
+#define reach(what) mark(what)
+#endif
 #if SPANS > 0
 #define reachInSpan(what) reach(what)
 #else
@@ -30,6 +36,7 @@ mtype = { EXCLUSION, TOKENS, SINGLE_OWNER, MAP_OWNER };
 #include "tag_state.pml"
 #include "shard.pml"
 #include "migration.pml"
+#include "suspension.pml"
 #include "tags.pml"
 #ifdef RECOVERY
 #include "recovery.pml"
@@ -72,7 +79,12 @@ init {
         startShard(1);
         run migration();
 #endif
+#ifdef SUSPEND
+        run suspension()
+    }
+#else
         run coverage()
     }
     sent = 1
+#endif
 }

@@ -48,6 +48,7 @@ inline grant() {
 /* The client stops acting as holder (H4, H10), and ignores later results that name the hold. */
 inline abandon() {
     held = 0; tag = 0; taken = 0;
+    endSuspension();
     if
     :: late.named -> clear(late)
     :: else
@@ -121,7 +122,8 @@ inline coverRenewal(msg) {
 /* H5 and H6. The client does not order the results. */
 inline receive(msg) {
     if
-    :: held && msg.next && (msg.listed == tag || msg.named) ->
+    :: held && msg.next && (msg.named -> mayUseName : msg.listed == tag) ->
+        setInterrupted(interrupted && (suspended || !msg.named));
 #ifndef BY_NAME
         coverRenewal(msg);
         tag = msg.next;
@@ -134,6 +136,11 @@ inline receive(msg) {
     fi;
     clear(msg);
     resetEpochs()
+}
+
+inline receivePrompt() {
+    resumeByPromptResult();
+    receive(prompt)
 }
 
 proctype client(bit s) provided (!promised && !excused) {
@@ -156,14 +163,14 @@ end:
     :: d_step { up(s) && serves(s) && shard[s].hold == LIVE && shard[s].token != held -> dropHold(s) }
 #endif
 
-    :: d_step { finds(s) -> probe(prompt); receive(prompt) }
+    :: d_step { finds(s) && maySendName -> probe(prompt); receivePrompt() }
 #ifndef BY_NAME
-    :: d_step { knows(tag) -> keepAlive(prompt, tag, true); receive(prompt) }
-    :: d_step { knows(tag) -> keepAlive(prompt, tag, false); receive(prompt) }
+    :: d_step { knows(tag) -> keepAlive(prompt, tag, true); receivePrompt() }
+    :: d_step { knows(tag) -> keepAlive(prompt, tag, false); receivePrompt() }
 
     /* A result that extends the lease to T + TTL is not delayed, because that could only postpone the promise. */
     :: d_step { !late.next && !sent && knows(tag) && tag != currentTag(s) -> keepAlive(late, tag, true) }
-    :: d_step { !late.next && !sent && finds(s) -> probe(late) }
+    :: d_step { !late.next && !sent && finds(s) && maySendName -> probe(late) }
     /* The request lists the tag of another hold, which this one may take before the result arrives. */
     :: d_step { !late.next && sent && canRenew(s) && tag != currentTag(s) -> keepAlive(late, currentTag(s), true) }
     :: d_step { s == 0 && late.next -> receive(late) }
@@ -218,6 +225,19 @@ end:
         shard[src].counter = tokenMark;
 #endif
         reachInSpan("a promotion") }
+#ifdef SUSPEND
+    /* The old shard instead restarts in isolation, and keeps its state. */
+    :: d_step { step == IDLE && spans < SPANS && shard[s].name == SERVED && shard[s].reg && waitIsOver ->
+        spans++;
+        isolatedTag = currentTag(s);
+        unregister(s);
+        dropHold(s);
+        shard[s].name = ABSENT;
+        src = other(s);
+        shard[src].name = SERVED;
+        shard[src].counter = tokenMark;
+        mark("a promotion with an isolated region") }
+#endif
 #endif
     od
 }
@@ -227,7 +247,8 @@ end:
 proctype rival(bit s) provided (up(s) && !excused) {
 end:
     do
-    :: d_step { held && !taken && grantable(s) -> issueToken(s); shard[s].hold = RIVAL; taken = 1; checkExclusion() }
+    :: d_step { held && !taken && grantable(s) ->
+        issueToken(s); shard[s].hold = RIVAL; taken = 1; setInterrupted(1); checkExclusion() }
     :: d_step { shard[s].hold == RIVAL -> shard[s].hold = NONE }
     od
 }
