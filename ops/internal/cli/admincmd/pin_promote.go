@@ -135,7 +135,8 @@ pin set', which loses nothing.
 
 Old holders may keep working until their leases expire. New fencing tokens exceed
 all old ones; if your stores do not check tokens, first wait for the longest session
-TTL in use. If the old region returns, it drops these locks before serving requests.
+TTL plus the longest suspension in use. If the old region returns, it drops these
+locks before serving requests.
 
 Asks for confirmation and then for the cluster ID. In scripts, pass --yes and
 --cluster.
