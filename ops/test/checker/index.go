@@ -26,12 +26,12 @@ type acquire struct {
 	seq        uint64
 	waiting    int // the last Waiting event
 	waitingSeq uint64
-	belief     *belief
-	released   int    // the Return event of the release that freed the hold
-	cancelled  int    // the Return of a confirmed Cancel
-	cancelling bool   // a Cancel was invoked
-	floor      uint64 // greatest fencing token of the lock observed before the call
-	floorEvent int    // the event in which that fencing token was observed
+	belief     *belief // the last one, so a hold that resumes must last from its grant until then
+	released   int     // the Return event of the release that freed the hold
+	cancelled  int     // the Return of a confirmed Cancel
+	cancelling bool    // a Cancel was invoked
+	floor      uint64  // greatest fencing token of the lock observed before the call
+	floorEvent int     // the event in which that fencing token was observed
 }
 
 // belief is an interval in which a client acts as the holder of a lock.
@@ -44,6 +44,8 @@ type belief struct {
 	permits    uint32
 	limit      uint32
 	token      uint64
+	// maxSuspend is the time for which the client may keep the hold after end.
+	maxSuspend history.Time
 }
 
 type describe struct{ invoke, ret int }
@@ -188,7 +190,7 @@ func newIndex(events []history.Event, opts Options) *index {
 			}
 			l := x.lock(e.Name)
 			l.beliefs = append(l.beliefs, b)
-			if believed[e.Call] != nil {
+			if old := believed[e.Call]; old != nil && (old.maxSuspend == 0 || old.token != b.token) {
 				x.malformed(i, "begins a belief a second time")
 			}
 			believed[e.Call] = b
@@ -202,7 +204,7 @@ func newIndex(events []history.Event, opts Options) *index {
 			case b == nil:
 				x.malformed(i, "ends a belief that did not begin")
 			case b.end == none:
-				b.end = i
+				b.end, b.maxSuspend = i, e.MaxSuspend
 			}
 		case history.Paused:
 			x.pauses[e.Client] = append(x.pauses[e.Client], pause{i, none})

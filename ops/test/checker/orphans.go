@@ -84,13 +84,15 @@ func (x *index) checkAbandoned(l *lock, d describe, a *acquire) bool {
 		return false
 	}
 	end := a.ret // applies if the client never acted as holder, because the grant arrived already lost
+	var suspension history.Time
 	if a.belief != nil {
-		end = a.belief.end
+		end, suspension = a.belief.end, a.belief.maxSuspend
 	}
 	if end == none || end >= d.invoke {
 		return false
 	}
-	bound := max(since, x.ev[end].At, x.runningSince(a.client, d.invoke)) + x.ttl(a.session) + x.opts.FreeWithin
+	bound := max(since, x.ev[end].At+suspension, x.runningSince(a.client, d.invoke)) +
+		x.ttl(a.session) + x.opts.FreeWithin
 	if x.ev[d.invoke].At <= bound {
 		return false
 	}

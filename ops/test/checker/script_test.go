@@ -99,7 +99,7 @@ func parse(text string) ([]history.Event, error) {
 			e.Kind, e.Name, e.Mode, e.Permits, e.Limit = history.BeliefBegins, was.Name, was.Mode, was.Permits,
 				was.Limit
 		case "stops":
-			e.Kind, e.Name = history.BeliefEnds, was.Name
+			e.Kind, e.Name, e.MaxSuspend = history.BeliefEnds, was.Name, duration("max-suspend")
 		case "releases":
 			e.Kind, e.Op = history.Invoke, history.Release
 		case "released":

@@ -162,7 +162,7 @@ func (x *index) inUseUntil(a *acquire) history.Time {
 		if b.end == none {
 			return forever
 		}
-		end = max(end, x.ev[b.end].At)
+		end = max(end, x.ev[b.end].At+b.maxSuspend)
 	}
 	return end
 }

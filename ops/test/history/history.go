@@ -27,7 +27,8 @@ const (
 	BeliefBegins
 	// BeliefEnds marks when the client stops acting as holder: the first time at which Grant.Err would return
 	// an error. For a paused client, that is when its clock passed the lease deadline, or when it resumed and
-	// was notified of the loss. Fields: Call, Name, Token.
+	// was notified of the loss. Fields: Call, Name, Token; MaxSuspend if the hold may resume, which another
+	// BeliefBegins then marks.
 	BeliefEnds
 	// Paused and Resumed delimit a pause of a client's process.
 	Paused
@@ -143,6 +144,8 @@ type Event struct {
 	WaitFor Time // 0: don't wait; -1: without limit
 	MinHold Time
 	Value   string
+
+	MaxSuspend Time
 
 	Holders []Holder
 	Waiters int
