@@ -49,7 +49,7 @@ func (s *Session) observeRenewal(r *lockv1.KeepAliveRequest) {
 		return
 	}
 	for _, g := range s.list {
-		if g.actsAsHolder && g.endedBy == 0 && s.w.hasEnded(heldToken{g.Req.Name, g.Token}) {
+		if (g.actsAsHolder || g.suspended) && g.endedBy == 0 && s.w.hasEnded(heldToken{g.Req.Name, g.Token}) {
 			g.endedBy = s.c.p.local()
 		}
 	}

@@ -29,6 +29,7 @@ type Request struct {
 	Mode                              lockv1.Mode
 	Permits, Limit                    uint32
 	Wait, LockDelay, MaxHold, MinHold Time
+	MaxSuspend                        Time
 }
 
 // Grant tracks one acquire and the resulting hold.
@@ -45,13 +46,16 @@ type Grant struct {
 	queuedIn     registrationID  // as of the latest report that it is waiting
 	relCall      uint64
 	seq          uint64
-	grantedAt    Time // in world time
+	grantedAt    Time // or resumed, in world time
+	taggedAt     Time // when it last got a tag within its lease, in world time
 	grantedUntil Time
 	maxHoldAt    Time
 	lease        *renewedLease
 	endedBy      Time // when the hold was first seen to have ended in its shard, on the client's clock; or 0
 	// actsAsHolder is set while the application considers itself the lock's holder.
 	actsAsHolder bool
+	// suspended is set while the SDK reports a suspension. The state is Held meanwhile.
+	suspended bool
 	// overLimit is set once a limit of the shard has rejected the acquire, which the SDK then retries.
 	overLimit bool
 	// onGranted, if set, is called when the application receives the grant.
@@ -85,7 +89,7 @@ func (s *Session) Acquire(req Request) *Grant {
 		g.acquire = s.core.Acquire(now, core.Request{
 			Owner: g, Name: req.Name, Value: req.Value, Mode: req.Mode, Permits: req.Permits, Limit: req.Limit,
 			Wait: req.Wait > 0, LockDelay: req.LockDelay, MaxHold: req.MaxHold, MinHold: req.MinHold,
-			Warn: len(s.list)%4 == 0,
+			MaxSuspend: req.MaxSuspend, Warn: len(s.list)%4 == 0,
 		}, &s.out)
 	})
 	w.progress.watchCall(s.subject(req.Name), "acquire", 0, func() bool { return g.pending() && !g.Queued })
@@ -119,7 +123,7 @@ func (s *Session) handleResult(r *core.Result) {
 		if g.rejoinedQueue() {
 			g.recordWaiting(0)
 		}
-		g.seq, g.grantedAt = r.Seq, s.w.now
+		g.seq, g.grantedAt, g.taggedAt = r.Seq, s.w.now, s.w.now
 		g.State, g.Token, g.grantedUntil, g.maxHoldAt = Held, r.Token, r.Deadline, r.MaxHoldAt
 		g.lease = leaseOf(r.Lease)
 		s.received[heldToken{g.Req.Name, r.Token}] = true
@@ -134,10 +138,18 @@ func (s *Session) handleResult(r *core.Result) {
 			})
 		}
 	case core.ResultMoved:
-		g.grantedUntil, g.lease = r.Deadline, leaseOf(r.Lease)
+		g.grantedUntil, g.lease, g.taggedAt = r.Deadline, leaseOf(r.Lease), s.w.now
 		if len(s.list) <= maxCheckedGrants {
 			g.checkLease()
 		}
+	case core.ResultSuspended:
+		g.suspended = true
+		g.lapse()
+	case core.ResultResumed:
+		g.grantedUntil, g.lease, g.grantedAt, g.suspended = r.Deadline, leaseOf(r.Lease), s.w.now, false
+		s.w.cover(pathResumption)
+		g.checkResumption()
+		g.beginBelief()
 	case core.ResultBusy, core.ResultFailed:
 		o := history.Rejected
 		switch {
@@ -163,6 +175,9 @@ func (s *Session) handleResult(r *core.Result) {
 	case core.ResultLost:
 		g.Lost = r.Loss.Reason
 		s.w.stats.LostBy[g.Lost]++
+		if g.Lost == core.LostUnconfirmed {
+			s.w.cover(pathUnconfirmed)
+		}
 		if g.Lost == core.LostExpired {
 			s.w.progress.checkExpired(s, heldToken{g.Req.Name, g.Token})
 		}
@@ -280,7 +295,10 @@ func (g *Grant) beginBelief() {
 }
 
 // endBelief records that the application stops acting as holder.
-func (g *Grant) endBelief() {
+func (g *Grant) endBelief() { g.suspendBelief(0) }
+
+// suspendBelief is like endBelief for a hold that may resume within maxSuspend.
+func (g *Grant) suspendBelief(maxSuspend Time) {
 	if !g.actsAsHolder {
 		return
 	}
@@ -289,15 +307,17 @@ func (g *Grant) endBelief() {
 	s.w.record(history.Event{
 		Kind: history.BeliefEnds, Client: s.c.Index, Node: -1, Call: g.call,
 		Session: s.Name, Name: g.Req.Name, Token: g.Token, Mode: modeOf(g.Req.Mode),
+		MaxSuspend: history.Time(maxSuspend),
 	})
 }
 
-// lapse ends a hold that the application still wants, and judges the loss unless the maximum hold time has passed.
+// lapse stops the use of a hold that the application still wants. P12 judges that as a loss, even if the hold is
+// suspended, unless the maximum hold time has passed.
 func (g *Grant) lapse() {
 	if g.actsAsHolder && (g.maxHoldAt == 0 || g.s.c.p.local() < g.maxHoldAt) {
 		g.s.w.progress.judgeLoss(g.s.subject(g.Req.Name), g.s.w.now-g.grantedAt)
 	}
-	g.endBelief()
+	g.suspendBelief(g.Req.MaxSuspend)
 }
 
 // grantDeadline is the event that makes a client stop acting as holder at the hold's deadline. It fires even
@@ -317,6 +337,10 @@ func (b grantDeadline) fire(inc uint64) {
 	g.lapse()
 	// Sometimes the application checks the hold before the SDK's timer fires.
 	if !p.paused && !g.s.closed && p.w.rng.IntN(2) == 0 {
+		if g.Req.MaxSuspend > 0 {
+			g.s.tick()
+			return
+		}
 		cause := core.LostDeadline
 		if g.maxHoldAt != 0 && p.local() >= g.maxHoldAt {
 			cause = core.LostMaxHold

@@ -123,7 +123,11 @@ func (c *Client) randomOp(l *Load) {
 			g.Release()
 			return
 		}
-		g := s.Acquire(w.randomRequest(l))
+		r := w.randomRequest(l)
+		if l.Suspend > 0 && w.chance(l.Suspend) {
+			r.MaxSuspend = ms + w.upTo(60*second)
+		}
+		g := s.Acquire(r)
 		g.onGranted = func(g *Grant) { c.useLock(g, l) }
 		if w.chance(l.Cancel) {
 			c.p.later(w.exp(second), g.Cancel)
@@ -147,7 +151,20 @@ func (c *Client) useLock(g *Grant, l *Load) {
 			})
 		}
 	}
+	if g.Req.MaxSuspend > 0 && w.rng.IntN(4) > 0 {
+		c.p.later(hold, g.releaseWhenValid)
+		return
+	}
 	c.p.later(hold, g.Release)
+}
+
+// releaseWhenValid models a job that cannot finish while its hold is suspended.
+func (g *Grant) releaseWhenValid() {
+	if g.State == Held && !g.actsAsHolder && !g.s.closed {
+		g.s.c.p.later(second, g.releaseWhenValid)
+		return
+	}
+	g.Release()
 }
 
 // write sends a write to the fenced store, which accepts it unless it has seen a greater fencing token. One

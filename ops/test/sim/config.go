@@ -122,6 +122,8 @@ type Load struct {
 	// Watch is the fraction of operations that are accompanied by a series of blocking Describes, and SetLimit by a
 	// change of a counted lock's limit.
 	Watch, SetLimit float64
+	// Suspend is the fraction of stream acquires whose holds can be suspended, for up to a minute.
+	Suspend float64
 	// TTLs are the session TTLs to choose from.
 	TTLs []Time
 }

@@ -19,6 +19,8 @@ const (
 	pathAcquireOverLimit
 	pathPartialRevocation
 	pathOrphanReported
+	pathResumption
+	pathUnconfirmed
 	pathRecovery
 	pathSourceRecovery
 	pathDestinationRecovery
@@ -54,6 +56,8 @@ var pathNames = [numPaths]string{
 	pathAcquireOverLimit:  "acquire refused by a limit",
 	pathPartialRevocation: "partial revocation",
 	pathOrphanReported:    "orphan reported",
+	pathResumption:        "suspended hold resumed",
+	pathUnconfirmed:       "suspended hold not confirmed",
 
 	pathRecovery:             "recovery outside a migration",
 	pathSourceRecovery:       "recovery of a source",

@@ -34,6 +34,15 @@ func (in *injector) powerLoss(faultArgs) bool {
 	return true
 }
 
+// outage is a power loss that can outlast a lease.
+func (in *injector) outage(f faultArgs) bool {
+	for _, victim := range in.w.nodes {
+		victim.crash(false)
+		in.undoAfter(f.duration+in.w.upTo(3*second), victim.restart)
+	}
+	return true
+}
+
 // pauseNode pauses a node for up to 2 s, or up to 42 s for a long pause or host suspend.
 func (in *injector) pauseNode(f faultArgs) bool {
 	if !f.node.p.up || f.node.p.paused {

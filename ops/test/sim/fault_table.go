@@ -83,6 +83,7 @@ const (
 	FaultRejoin
 	FaultHolderDeath
 	FaultStutter
+	FaultOutage
 	numFaults
 
 	// numBasicFaults is the number of kinds from which Swarm draws at random. It enables the others explicitly.
@@ -196,4 +197,5 @@ var faultTable = [numFaults]struct {
 	FaultRejoin:               {"rejoin after a wiped disk", needsMember, (*injector).rejoinNode},
 	FaultHolderDeath:          {"death of a holder", needsNothing, nil},
 	FaultStutter:              {"lasting series of pauses", needsNothing, (*injector).stutterNode},
+	FaultOutage:               {"outage", needsNothing, (*injector).outage},
 }

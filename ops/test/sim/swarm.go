@@ -170,6 +170,9 @@ func Swarm(seed uint64) Config {
 	if deaths := rand.New(rand.NewPCG(seed, 0x6465617468)); deaths.IntN(2) == 0 {
 		c.Faults.DeathInterval = c.Faults.Length / 15
 	}
+	if outages := rand.New(rand.NewPCG(seed, 0x6f7574616765)); outages.IntN(3) == 0 {
+		c.Load.Suspend, c.Faults.Weights[FaultOutage] = 0.2+0.8*outages.Float64(), max(0, outages.Float64()-0.6)
+	}
 	swarmLimits(&c)
 	return c
 }
