@@ -4,6 +4,7 @@
 //   - TestNetwork has the faults of DNS and of a client's links, cancellation, shutdown and a disaster recovery.
 //   - TestLinks requires that the SDKs keep their locks while one link between nodes drops all packets.
 //   - TestLateRenewals requires the same under faults that no server diagnoses or repairs.
+//   - TestSuspension has each way in which a suspension ends, after an outage and after a recovery.
 //   - TestRenewals checks that the cost of renewals depends neither on the number of locks nor on other calls.
 //   - TestCosts counts the commands and sessions that short locks and waits need.
 //   - TestFleetOfClients holds 200,000 locks through a node restart, and TestFleetOfWaiters has 10,000 waiters.
@@ -22,8 +23,8 @@
 //	{"id":1,"op":"acquire","name":"job","mode":"counted","limit":2,"timeout_ms":500,"try":false,"signal":false}
 //	{"id":1,"op":"release"}
 //
-// With "try" the acquire does not queue, and "min_hold_ms" and "max_hold_ms" bound its hold. A release that precedes
-// the grant cancels the acquire, if the SDK can do that.
+// With "try" the acquire does not queue, and "min_hold_ms" and "max_hold_ms" bound its hold. "max_suspend_ms" and
+// "continue_fenced" select a suspension. A release that precedes the grant cancels the acquire, if the SDK can do that.
 //
 // The other events have "id", "event", and "at_us", which is CLOCK_MONOTONIC in microseconds. A non-empty "error" fails
 // the test. An acquire yields either the first of these events, or the others in order:
@@ -31,8 +32,10 @@
 //	abandoned  The acquire was cancelled, or not granted within timeout_ms.
 //	granted    The acquire returned "token".
 //	suspect    The SDK warned of late renewals. This occurs any number of times.
+//	suspended  The grant stopped being valid, but may resume; at_us is as for "ended".
+//	resumed    It is valid again, with "token". Both events occur any number of times.
 //	ended      The client stopped acting as holder, after a loss or the release command. With "signal", at_us is the
 //	           time of that notification. Otherwise the driver checks the grant's validity every 10 ms, and at_us is
-//	           the time before the last check that succeeded.
+//	           the time before the last check that succeeded. A loss has a "reason", such as "deadline".
 //	released   The SDK's release returned. It was "confirmed" by the service, or reported the grant as "lost".
 package conformance

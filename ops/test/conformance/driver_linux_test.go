@@ -74,6 +74,10 @@ func (d *goDriver) acquire(ctx context.Context, c command) (*mortise.Grant, erro
 	if c.MaxHoldMS > 0 {
 		opts = append(opts, mortise.WithMaxHold(time.Duration(c.MaxHoldMS)*time.Millisecond))
 	}
+	opts = append(opts, mortise.WithMaxSuspend(time.Duration(c.MaxSuspendMS)*time.Millisecond))
+	if c.ContinueFenced {
+		opts = append(opts, mortise.WithContinueFenced())
+	}
 	switch {
 	case c.Try:
 		return d.client.TryLock(ctx, c.Name, opts...)
@@ -86,7 +90,6 @@ func (d *goDriver) acquire(ctx context.Context, c command) (*mortise.Grant, erro
 }
 
 func (d *goDriver) hold(ctx context.Context, c command) {
-	stop := ctx.Done()
 	g, err := d.acquire(ctx, c)
 	if err != nil {
 		e := event{Event: "abandoned", AtUS: nowMicros()}
@@ -97,22 +100,21 @@ func (d *goDriver) hold(ctx context.Context, c command) {
 		d.emit(c, e)
 		return
 	}
-	heldUntil := nowMicros()
-	d.emit(c, event{Event: "granted", AtUS: heldUntil, Token: uint64(g.Token())})
-	if c.Signal {
-		select {
-		case <-g.Context().Done():
-		case <-stop:
-		}
-		heldUntil = nowMicros()
-	} else {
-		for checked := nowMicros(); g.Err() == nil; checked = nowMicros() {
-			if heldUntil = checked; isClosed(stop, 10*time.Millisecond) {
-				break
+	e := event{Event: "granted", AtUS: nowMicros(), Token: uint64(g.Token())}
+	for e.Event != "ended" {
+		d.emit(c, e)
+		valid := g.Context()
+		e = event{Event: "ended", AtUS: watch(g, valid, c.Signal, e.AtUS, ctx.Done())}
+		if lostReason(context.Cause(valid)) == "suspended" {
+			d.emit(c, event{Event: "suspended", AtUS: e.AtUS})
+			if g.AwaitResume(ctx) == nil {
+				e.Event, e.Token = "resumed", uint64(g.Token())
 			}
+			e.AtUS = nowMicros()
 		}
 	}
-	d.emit(c, event{Event: "ended", AtUS: heldUntil})
+	e.Reason = lostReason(g.Err())
+	d.emit(c, e)
 	// Release also succeeds once the lease has run out, so only a result within the lease is a confirmation.
 	ctx, cancel := context.WithDeadline(context.Background(), g.Deadline())
 	defer cancel()
@@ -121,6 +123,34 @@ func (d *goDriver) hold(ctx context.Context, c command) {
 		Event: "released", AtUS: nowMicros(), Confirmed: err == nil && ctx.Err() == nil,
 		Lost: errors.Is(err, mortise.ErrNotHeld),
 	})
+}
+
+// watch waits until the grant's context ends or stop is closed, and returns the time until which the grant was used.
+func watch(g *mortise.Grant, valid context.Context, signal bool, heldUntil int64, stop <-chan struct{}) int64 {
+	if signal {
+		select {
+		case <-valid.Done():
+		case <-stop:
+		}
+		return nowMicros()
+	}
+	for checked := nowMicros(); g.Err() == nil && valid.Err() == nil; checked = nowMicros() {
+		if heldUntil = checked; isClosed(stop, 10*time.Millisecond) {
+			break
+		}
+	}
+	return heldUntil
+}
+
+// lostReason returns the name of a reason that the tests distinguish, or "".
+func lostReason(err error) string {
+	lost, ok := errors.AsType[*mortise.LostError](err)
+	if !ok {
+		return ""
+	}
+	return map[mortise.LostReason]string{
+		mortise.LostDeadline: "deadline", mortise.LostSuspended: "suspended", mortise.LostUnconfirmed: "unconfirmed",
+	}[lost.Reason]
 }
 
 // isClosed waits up to d for c to be closed.

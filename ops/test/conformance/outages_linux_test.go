@@ -65,6 +65,20 @@ func closeAtCutOffGateway(w *world) {
 	w.WaitCaughtUp(stepTimeout)
 }
 
+// recoverFromLast restarts all shards from the last of three nodes.
+func (w *world) recoverFromLast(id string) {
+	t := w.T
+	w.GRPC, w.HTTP = w.Servers[2].GRPC, w.Servers[2].HTTP
+	cluster.Eventually(t, time.Minute, "mortise recover", func() error { // it waits for the shards to be leaderless
+		out, errs, status := cluster.CLI(t, w.ClientEnv(cluster.Admin), "recover", "--unsafe", "--yes", "--cluster", id)
+		if status != 0 {
+			time.Sleep(time.Second)
+			return fmt.Errorf("exit status %d: %s%s", status, out, errs)
+		}
+		return nil
+	})
+}
+
 // disasterRecovery recovers the cluster from a node that has missed the clients' last calls. That restores holds that
 // they released, and drops holds and sessions that they have. They must notice both, and acquire in every shard again.
 func disasterRecovery(w *world) {
@@ -97,15 +111,7 @@ func disasterRecovery(w *world) {
 		c.missed = slices.Concat(c.old.lockAll(t, c.names["missed"]), c.young.lockAll(t, c.names["young"]))
 	}
 	w.Kill(w.Servers[:2]...)
-	w.GRPC, w.HTTP = w.Servers[2].GRPC, w.Servers[2].HTTP
-	cluster.Eventually(t, time.Minute, "mortise recover", func() error { // it waits for the shards to be leaderless
-		out, errs, status := cluster.CLI(t, w.ClientEnv(cluster.Admin), "recover", "--unsafe", "--yes", "--cluster", id)
-		if status != 0 {
-			time.Sleep(time.Second)
-			return fmt.Errorf("exit status %d: %s%s", status, out, errs)
-		}
-		return nil
-	})
+	w.recoverFromLast(id)
 	for _, c := range clients {
 		// These wait for the restored holds, which only their client can end while it keeps its session.
 		again := c.young.lockAll(t, c.names["released"])

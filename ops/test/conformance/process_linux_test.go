@@ -51,6 +51,9 @@ type command struct {
 	MinHoldMS int64  `json:"min_hold_ms,omitempty"`
 	MaxHoldMS int64  `json:"max_hold_ms,omitempty"`
 	Signal    bool   `json:"signal"`
+
+	MaxSuspendMS   int64 `json:"max_suspend_ms,omitempty"`
+	ContinueFenced bool  `json:"continue_fenced,omitempty"`
 }
 
 type event struct {
@@ -60,6 +63,7 @@ type event struct {
 	Token     uint64 `json:"token"`
 	Confirmed bool   `json:"confirmed"`
 	Lost      bool   `json:"lost"`
+	Reason    string `json:"reason"`
 	Error     string `json:"error"`
 }
 
@@ -92,6 +96,10 @@ type acquire struct {
 	release        uint64 // call ID of the release
 	lost           bool   // valid once done is closed
 	suspected      bool   // likewise
+	ended          event  // likewise
+	maxSuspend     time.Duration
+	// transitions has the events "suspended" and "resumed".
+	transitions chan event
 }
 
 // startProcess starts a driver. env has the TLS settings of a secure cluster.
@@ -165,8 +173,12 @@ func (p *process) start(c command) *acquire {
 	}
 	a := &acquire{
 		p: p, returned: make(chan struct{}), done: make(chan struct{}),
+		maxSuspend: time.Duration(c.MaxSuspendMS) * time.Millisecond,
 		// A constant Seq makes the checker require that a wait keeps its position.
 		base: history.Event{Call: c.ID, Name: c.Name, Mode: mode, Permits: 1, Limit: c.Limit, WaitFor: -1, Seq: 1},
+	}
+	if a.maxSuspend > 0 {
+		a.transitions = make(chan event, 16)
 	}
 	p.mu.Lock()
 	p.acquires[c.ID] = a
@@ -280,8 +292,19 @@ func (a *acquire) handle(e event) {
 		default:
 			a.suspected = true
 		}
+	case "suspended":
+		ends := a.base
+		ends.Kind, ends.At, ends.Token, ends.MaxSuspend = history.BeliefEnds, at, a.token, history.Time(a.maxSuspend)
+		a.p.record(ends)
+		a.addTransition(e)
+	case "resumed":
+		if e.Token != a.token {
+			a.p.t.Errorf("%s: %s resumed with token %d, want %d", a.p.Name, a.base.Name, e.Token, a.token)
+		}
+		a.record(history.BeliefBegins, 0, 0, at)
+		a.addTransition(e)
 	case "ended":
-		a.release = lastID.Add(1)
+		a.release, a.ended = lastID.Add(1), e
 		a.record(history.BeliefEnds, 0, 0, at)
 		a.record(history.Invoke, history.Release, 0, at)
 	case "released":
@@ -291,6 +314,14 @@ func (a *acquire) handle(e event) {
 		}
 		a.record(history.Return, history.Release, outcome, at)
 		close(a.done)
+	}
+}
+
+func (a *acquire) addTransition(e event) {
+	select {
+	case a.transitions <- e:
+	default:
+		a.p.t.Errorf("%s: %s: unexpected event %q", a.p.Name, a.base.Name, e.Event)
 	}
 }
 
