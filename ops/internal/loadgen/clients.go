@@ -54,6 +54,7 @@ func (g *generator) connectSDK(ctx context.Context, i int) error {
 		Credentials: g.Token.Credentials(),
 		ClientName:  g.clientName(i),
 		SessionTTL:  g.TTL,
+		MaxSuspend:  g.MaxSuspend,
 		DialOptions: []grpc.DialOption{grpc.WithChainStreamInterceptor(g.intercept)},
 	})
 	if err != nil {

@@ -28,6 +28,8 @@ type Config struct {
 	NameBytes int           // length of every lock name, at least MinNameBytes
 	Locks     int           // long-lived locks that Fill acquires
 	InFlight  int           // concurrent acquires during Fill, at least Processes
+	// MaxSuspend is the maximum suspension of the Go SDK's locks.
+	MaxSuspend time.Duration
 	// AtOnce makes all clients connect without pacing. Fill then ignores InFlight: each session acquires an equal part
 	// of Locks, rounded down, one after the other, and stops at its own first failure.
 	AtOnce bool

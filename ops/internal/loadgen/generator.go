@@ -44,6 +44,7 @@ type generator struct {
 	mu         sync.Mutex
 	tallies    tallies // measurements since the last report
 	held       []Grant
+	suspended  int           // of held, at the latest sweep
 	start, end time.Time     // of the phase; end is zero while it runs
 	cpu        time.Duration // process CPU time that has been accounted for
 }
@@ -294,7 +295,7 @@ func (g *generator) sampleHeld() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for range min(heldSample, len(g.held)) {
-		if g.held[rand.IntN(len(g.held))].Err() != nil {
+		if err := g.held[rand.IntN(len(g.held))].Err(); err != nil && !isSuspension(err) {
 			g.sweepHeldLocked()
 			return
 		}
@@ -303,14 +304,24 @@ func (g *generator) sampleHeld() {
 
 // sweepHeldLocked counts and forgets the long-lived grants that were lost.
 func (g *generator) sweepHeldLocked() {
+	g.suspended = 0
 	g.held = slices.DeleteFunc(g.held, func(grant Grant) bool {
 		err := grant.Err()
 		if err == nil {
 			return false
 		}
+		if isSuspension(err) {
+			g.suspended++
+			return false
+		}
 		g.tallies.byTier[mortise.Strict].add(Counts{FirstError: err.Error()}.withLoss(err))
 		return true
 	})
+}
+
+func isSuspension(err error) bool {
+	lost, ok := errors.AsType[*mortise.LostError](err)
+	return ok && lost.Reason == mortise.LostSuspended
 }
 
 // measureStalls records how late a periodic timer fires, until ctx is done.
@@ -345,8 +356,8 @@ func (g *generator) report(done bool) report {
 		end = time.Now()
 		g.chargeCPULocked()
 	}
-	r := report{CPU: g.tallies.cpu, Stall: g.tallies.stall, Held: len(g.held), Elapsed: end.Sub(g.start), Done: done}
-	r.Lag = g.tallies.lag.Export()
+	r := report{CPU: g.tallies.cpu, Stall: g.tallies.stall, Elapsed: end.Sub(g.start), Done: done}
+	r.Held, r.Lag = len(g.held)-g.suspended, g.tallies.lag.Export()
 	for tier, t := range g.tallies.byTier {
 		t.Rejections += int(g.rejections[tier].Swap(0))
 		r.Tiers[tier] = tierReport{t.Counts, t.acquire.Export(), t.release.Export(), t.perWorker}

@@ -83,7 +83,7 @@ type Result struct {
 	// Seconds runs from the start of the phase until its last operation has finished.
 	Seconds   float64 `json:"seconds"`
 	PerSecond float64 `json:"completed_per_s"`
-	// Held is the number of long-lived locks still held at the end of the phase.
+	// Held is the number of long-lived locks still held, and not suspended, at the end of the phase.
 	Held int `json:"held"`
 	// Acquire is measured from each operation's scheduled start, which avoids coordinated omission. It
 	// includes failed acquires.
