@@ -1,10 +1,13 @@
 // Package k8slock lets the leader election of client-go use a Mortise lock instead of a Lease object, so that a
 // controller has one leader across Kubernetes clusters. Pass a [Lock] as LeaderElectionConfig.Lock, or as the option
-// LeaderElectionResourceLockInterface of controller-runtime.
+// LeaderElectionResourceLockInterface of controller-runtime. Coordinated leader election is not supported.
 //
-// A leader continues for up to LeaseDuration after its last successful renewal. The lock is therefore acquired with
-// that lock-delay, and a crashed leader is replaced after the session's TTL plus LeaseDuration, which must be 1 to
-// 60 s. If the election loop stops renewing while the process runs, the lock is released after LeaseDuration.
+// As with a Lease, a leader outlasts an outage that is shorter than RenewDeadline, and no other replica leads until
+// LeaseDuration after its last renewal, unless it steps down with ReleaseOnCancel. LeaseDuration must be 1 s to 9 min.
+//
+// The lock uses a session of its own, whose TTL exceeds LeaseDuration by the time between two renewals: 26 s for the
+// usual 15 s, and at most 5% plus 11 s. A crashed leader is replaced within that TTL, even if it restarts with the same
+// identity, and a max_ttl quota must allow it.
 //
 // After a process pause, client-go does not notice for up to RenewDeadline that it has lost the lock. Wrap the work in
 // [Lock.Lead] to stop it at once, and pass the grant's fencing token to the resources that it writes.
@@ -25,68 +28,87 @@ import (
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
-const maxLeaseDuration = time.Minute // the longest lock-delay
+// maxLeaseDuration keeps the result of sessionTTL within mortise.MaxSessionTTL.
+const maxLeaseDuration = 9 * time.Minute
+
+// stoppedLeading is the event that the election loop records when it no longer renews.
+const stoppedLeading = "stopped leading"
 
 var resource = schema.GroupResource{Group: "mortise", Resource: "locks"}
 
-// Lock implements resourcelock.Interface for one election loop. Its methods are safe for concurrent use.
+// sessionTTL returns a TTL with which a healthy grant always has at least lease left. The terms allow for the client's
+// margin, for the interval of its renewals (a third of the TTL, and at most 10 s), and for their latency.
+func sessionTTL(lease time.Duration) time.Duration {
+	return lease + lease/20 + min(lease*6/10, 10*time.Second) + time.Second
+}
+
+// Lock implements resourcelock.Interface for one election loop at a time. Grant and Lead are safe for concurrent use.
 type Lock struct {
 	client         *mortise.Client
 	name, identity string
 
-	mu     sync.Mutex
-	grant  *mortise.Grant // of the current or latest term; it may have ended
-	idle   *time.Timer    // releases grant
-	refuse time.Time      // no term starts before this time
+	// Only the election loop uses these.
+	session *mortise.Session
+	ttl     time.Duration // of session
+
+	mu sync.Mutex
+	// term is set while the loop believes that it leads. If the term ends first, it stays set and fails the loop's
+	// renewals, because the loop would take a new grant for a renewal of the lost one.
+	term *term
 }
 
 var _ resourcelock.Interface = (*Lock)(nil)
 
 // New returns the lock of an election. identity names this replica, and must be unique and not empty. Other clients see
-// it as the value of the hold. Stop the leader's work before closing the client, which frees the lock at once.
+// it as the value of the hold.
+//
+// Closing the client ends a term, but does not free its lock early. Without ReleaseOnCancel, Close therefore waits for
+// up to LeaseDuration, or until its context ends.
 func New(client *mortise.Client, name, identity string) *Lock {
 	return &Lock{client: client, name: name, identity: identity}
 }
 
-// Grant returns the hold of the current term, which has the fencing token and signals a loss, or nil if this replica
-// does not hold the lock.
-func (l *Lock) Grant() *mortise.Grant {
+func (l *Lock) currentTerm() *term {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.grant == nil || l.grant.Err() != nil {
-		return nil
-	}
-	return l.grant
+	return l.term
 }
 
-// Lead returns an OnStartedLeading callback that runs work with the term's grant. Its context also ends when the lock
-// is lost. If that has already happened, work does not run.
+func (l *Lock) swapTerm(next *term) (previous *term) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	previous, l.term = l.term, next
+	return previous
+}
+
+// Grant returns the hold of the current term, which has the fencing token and signals a loss, or nil if this replica
+// does not lead.
+func (l *Lock) Grant() *mortise.Grant {
+	if t := l.currentTerm(); t != nil && t.err() == nil {
+		return t.grant
+	}
+	return nil
+}
+
+// Lead returns an OnStartedLeading callback that runs work with the term's grant. Its context also ends with the term,
+// and reads the clock like that of [mortise.Grant.Context]. If the term has already ended, work does not run.
+// ReleaseOnCancel frees the lock only after work has returned, or after LeaseDuration.
 func (l *Lock) Lead(work func(context.Context, *mortise.Grant)) func(context.Context) {
 	return func(ctx context.Context) {
-		g := l.Grant()
-		if g == nil {
-			return
+		if t := l.currentTerm(); t != nil && ctx.Err() == nil {
+			t.run(ctx, work)
 		}
-		ctx, cancel := context.WithCancelCause(ctx)
-		context.AfterFunc(g.Context(), func() { cancel(g.Err()) }) // work may return and leave goroutines that use ctx
-		work(ctx, g)
 	}
 }
 
 // Get returns a record of the holder, or a NotFound error if there is none. Its LeaderTransitions is always 0.
 func (l *Lock) Get(ctx context.Context) (*resourcelock.LeaderElectionRecord, []byte, error) {
-	info, err := l.client.Describe(ctx, l.name)
+	h, err := l.holder(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
-	if len(info.Holders) == 0 {
-		return nil, nil, apierrors.NewNotFound(resource, l.name)
-	}
 	// The service decides when a hold ends. The raw record changes with every read, so that the loop never does.
-	now, h := time.Now(), info.Holders[0]
-	if g := l.Grant(); h.Value == l.identity && (g == nil || g.Token() != h.Token) {
-		h.Value += " (earlier term)" // the loop would take its own identity for leadership
-	}
+	now := time.Now()
 	return &resourcelock.LeaderElectionRecord{
 		HolderIdentity:       h.Value,
 		LeaseDurationSeconds: int(maxLeaseDuration.Seconds()),
@@ -95,75 +117,84 @@ func (l *Lock) Get(ctx context.Context) (*resourcelock.LeaderElectionRecord, []b
 	}, fmt.Appendf(nil, "%d %d", h.Token, now.UnixNano()), nil
 }
 
+func (l *Lock) holder(ctx context.Context) (mortise.Holder, error) {
+	// With ReleaseOnCancel, a loop that failed to renew reads the record before it stops the leader's work. A remote
+	// call could delay that beyond LeaseDuration.
+	if t := l.currentTerm(); t != nil && t.err() == nil {
+		return mortise.Holder{Value: l.identity, Token: t.grant.Token(), HeldFor: time.Since(t.start)}, nil
+	}
+	info, err := l.client.Describe(ctx, l.name)
+	if err != nil {
+		return mortise.Holder{}, err
+	}
+	if len(info.Holders) == 0 {
+		return mortise.Holder{}, apierrors.NewNotFound(resource, l.name)
+	}
+	h := info.Holders[0]
+	if h.Value == l.identity {
+		h.Value += " (earlier term)" // the loop would take its own identity for leadership
+	}
+	return h, nil
+}
+
 // Create is like Update.
 func (l *Lock) Create(ctx context.Context, r resourcelock.LeaderElectionRecord) error {
 	return l.Update(ctx, r)
 }
 
-// Update acquires the lock if this replica does not hold it, and returns a Conflict error if it is busy. Otherwise it
-// confirms the hold, without a network call. A record without a holder releases the lock.
+// Update acquires the lock if this replica does not lead, and returns a Conflict error if it is busy. It succeeds once
+// the hold is certain to last for the record's lease duration. A record without a holder releases the lock.
 func (l *Lock) Update(ctx context.Context, r resourcelock.LeaderElectionRecord) error {
-	if r.HolderIdentity == "" {
-		return l.release(ctx)
-	}
-	lease := time.Duration(r.LeaseDurationSeconds) * time.Second
-	if lease < time.Second || lease > maxLeaseDuration {
+	t, lease := l.currentTerm(), time.Duration(r.LeaseDurationSeconds)*time.Second
+	switch {
+	case r.HolderIdentity == "" && t == nil:
+		return nil
+	case r.HolderIdentity == "":
+		return t.release(ctx)
+	case lease < time.Second || lease > maxLeaseDuration:
 		return fmt.Errorf("%w: LeaseDuration must be 1s to %v (got %v)", mortise.ErrInvalid, maxLeaseDuration, lease)
+	case t != nil:
+		return t.renew(ctx)
 	}
-	lease = min(lease+time.Second, maxLeaseDuration) // the record has dropped a fraction of a second
-	if held, err := l.renew(lease); held || err != nil {
-		return err
-	}
-	g, err := l.client.TryLock(ctx, l.name, mortise.WithValue(l.identity), mortise.WithLockDelay(lease))
+	g, err := l.tryLock(ctx, sessionTTL(lease))
 	if errors.Is(err, mortise.ErrHeld) {
 		return apierrors.NewConflict(resource, l.name, err)
 	}
 	if err != nil {
 		return err
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.grant = g
-	// A release that fails is retried by the client, and a lost grant needs none.
-	l.idle = time.AfterFunc(lease, func() { _ = g.Release(context.Background()) })
+	if t, err = startTerm(g, lease); err != nil {
+		return err
+	}
+	if err := t.renew(ctx); err != nil {
+		t.free()
+		return err
+	}
+	l.swapTerm(t)
 	return nil
 }
 
-// renew reports whether the term continues, and if so postpones its release.
-func (l *Lock) renew(lease time.Duration) (held bool, err error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.grant != nil {
-		if l.grant.Err() == nil && l.idle.Stop() {
-			l.idle.Reset(lease)
-			return true, nil
+func (l *Lock) tryLock(ctx context.Context, ttl time.Duration) (*mortise.Grant, error) {
+	if l.session == nil || l.session.Err() != nil || l.ttl != ttl {
+		s, err := l.client.NewSession(ctx, mortise.WithTTL(ttl)) // closed with the client
+		if err != nil {
+			return nil, err
 		}
-		// The loop must see failures until it ends its term. It would take a new grant for a renewal of the lost one.
-		l.grant, l.refuse = nil, time.Now().Add(lease)
+		l.session, l.ttl = s, ttl
 	}
-	if time.Now().Before(l.refuse) {
-		return false, fmt.Errorf("%w: the term of %s has ended", mortise.ErrNotHeld, l.name)
-	}
-	return false, nil
+	// client-go cannot pause a leader, so the client's default for suspension must not apply.
+	return l.session.TryLock(ctx, l.name, mortise.WithValue(l.identity), mortise.WithMaxSuspend(0))
 }
 
-// release ends the current term. After a loss it leaves the lock-delay running, because the loop releases before it
-// stops the leader's work.
-func (l *Lock) release(ctx context.Context) error {
-	l.mu.Lock()
-	g := l.grant
-	if g == nil || g.Err() != nil {
-		l.mu.Unlock()
-		return nil
+// RecordEvent notes the end of a term. It publishes nothing, because the lock is not a Kubernetes object.
+func (l *Lock) RecordEvent(event string) {
+	if event != stoppedLeading {
+		return
 	}
-	l.grant = nil
-	l.idle.Stop()
-	l.mu.Unlock()
-	return g.Release(ctx)
+	if t := l.swapTerm(nil); t != nil {
+		t.stop()
+	}
 }
-
-// RecordEvent does nothing, because the lock is not a Kubernetes object.
-func (*Lock) RecordEvent(string) {}
 
 // Identity returns the identity of this replica.
 func (l *Lock) Identity() string { return l.identity }

@@ -32,7 +32,6 @@ func run(identity string) error {
 	if err != nil {
 		return err
 	}
-	cfg.SessionTTL = 6 * time.Second
 	client, err := mortise.Open(ctx, cfg)
 	if err != nil {
 		return err
@@ -41,7 +40,7 @@ func run(identity string) error {
 	for ctx.Err() == nil {
 		leaderelection.RunOrDie(ctx, leaderelection.LeaderElectionConfig{
 			Lock:            lock,
-			LeaseDuration:   8 * time.Second,
+			LeaseDuration:   6 * time.Second,
 			RenewDeadline:   time.Second,
 			RetryPeriod:     250 * time.Millisecond,
 			ReleaseOnCancel: true,
@@ -55,10 +54,9 @@ func run(identity string) error {
 	return client.Close(context.Background())
 }
 
-// reconcile stands for the controller's work. It checks the grant before each step, because ctx ends slightly later
-// after a process pause.
+// reconcile stands for the controller's work.
 func reconcile(ctx context.Context, g *mortise.Grant) {
-	for now := time.Now(); ctx.Err() == nil && g.Err() == nil; now = time.Now() {
+	for now := time.Now(); ctx.Err() == nil; now = time.Now() {
 		fmt.Println("working", now.UnixMicro(), g.Token())
 		time.Sleep(50 * time.Millisecond)
 	}
