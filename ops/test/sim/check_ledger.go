@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -25,6 +26,7 @@ type ledgerEntry struct {
 	forgottenAt Time
 	// resent is set if a gateway may still have a copy of an acquire that the client has retried or cancelled.
 	resent    bool
+	resentEnd Time // the first completion since resent was set, or 0
 	requestID bool // the acquires have no seqs
 }
 
@@ -48,6 +50,9 @@ func (w *World) complete(entry *ledgerEntry, id uint64) {
 	if entry.open[id] {
 		delete(entry.open, id)
 		entry.last = w.now
+		if entry.resent {
+			entry.resentEnd = cmp.Or(entry.resentEnd, w.now)
+		}
 	}
 	if results := w.cfg.ShardLimits.Retention.Results; results < maxMessageAge && entry.forgottenAt == 0 {
 		entry.forgottenAt = entry.first + results*99/100
@@ -107,7 +112,8 @@ func (w *World) checkHolders(name string, sentAt Time, holders []*lockv1.Holder)
 // mayRepeat reports whether the exception of P6 applies: a gateway may still have a copy of a completed acquire, and
 // the lock's shard may not know of its completion.
 func (w *World) mayRepeat(entry *ledgerEntry, name string) bool {
-	return entry.resent && (w.migratedSince(name, entry.last) || w.hasDiscarded(name, shard.DiscardEvictedTombstone) ||
+	completed := cmp.Or(entry.resentEnd, entry.last)
+	return entry.resent && (w.migratedSince(name, completed) || w.hasDiscarded(name, shard.DiscardEvictedTombstone) ||
 		entry.requestID && w.hasDiscarded(name, shard.DiscardEvictedResult))
 }
 
