@@ -3,8 +3,8 @@
 set -uo pipefail
 unset MAKEFLAGS MAKELEVEL # a part must depend only on its command line, which is recorded with its result
 
-# version prints the last commit that changed the code under test, with a suffix if the working tree differs from it. No
-# part reads the documents or the benchmark's module, so the documents can record the results without invalidating them.
+# version prints the last commit that changed the code under test, with a suffix if the working tree differs from it. It
+# ignores the documents and the benchmark's module, so the documents can record the results without invalidating them.
 version() {
 	local code=(-- . ':!*.md' ':!docs' ':!ops/bench')
 	git log -1 --abbrev=12 --format="%h$([ -z "$(git status --porcelain "${code[@]}")" ] || echo -dirty)" "${code[@]}"
@@ -27,7 +27,8 @@ select_command() {
 		cmd=(make sim "SEEDS=$seeds_per_part" "FIRST=$((16#${commit:0:11} + ${1#seeds-} * seeds_per_part))" ARGS=-all)
 		;;
 	release) cmd=(make release-test) ;;
-	kube) cmd=(make kube-test RUN=) ;;
+	# This part runs the commands of a document, so a change of that document invalidates its result.
+	kube) cmd=(make kube-test RUN= "GUIDE=$(git hash-object docs/operate/kubernetes.md | cut -c 1-12)") ;;
 	mutants) cmd=(make sim-mutants ${MUTANT:+"MUTANT=$MUTANT"}) ;;
 	power-loss) cmd=(make power-loss "CLONES=${CLONES:-1000}") ;;
 	chaos) cmd=(make chaos "DURATION=${DURATION:-30m}" ARGS=-tls) ;;
