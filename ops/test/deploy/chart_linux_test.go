@@ -53,8 +53,10 @@ func TestChartOverrides(t *testing.T) {
 		t.Error("the liveness probe has lost its request")
 	}
 	out = run(t, repository, "helm", "template", chart,
-		"--set", "gateways.replicas=2,podDisruptionBudget.enabled=false")
-	if strings.Contains(out, "PodDisruptionBudget") {
-		t.Error("podDisruptionBudget.enabled=false leaves a budget")
+		"--set", "gateways.replicas=2,podDisruptionBudget.enabled=false,rolloutPolicy.enabled=false")
+	for _, kind := range []string{"PodDisruptionBudget", "ValidatingAdmissionPolicy"} {
+		if strings.Contains(out, kind) {
+			t.Errorf("the manifests have a disabled %s", kind)
+		}
 	}
 }

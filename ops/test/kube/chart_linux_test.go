@@ -6,7 +6,6 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -31,12 +30,14 @@ func TestChart(t *testing.T) {
 		run  func(*testing.T, *guide)
 	}{
 		{"Values", shortTTL, testValues},
+		{"Notes", shortTTL, testNotes},
 		{"Upgrade", shortTTL, testUpgrade},
 		{"DeletedPod", shortTTL, testDeletedPod},
 		{"Eviction", shortTTL, testEviction},
 		{"InvalidConfig", shortTTL, testInvalidConfig},
 		{"UncheckedConfig", longTTL, testUncheckedConfig},
 		{"HungNode", shortTTL, testHungNode},
+		{"HungDuringRollout", shortTTL, testHungDuringRollout},
 		{"SwappedAddresses", longTTL, testSwappedAddresses},
 		{"LostVolume", shortTTL, testLostVolume},
 		{"Scaling", shortTTL, testScaling},
@@ -69,14 +70,20 @@ func testValues(t *testing.T, g *guide) {
 	}
 }
 
+// testNotes reaches the cluster with the commands that Helm prints after an installation.
+func testNotes(t *testing.T, g *guide) {
+	notes := g.run(t, "helm get notes mortise -n locks")
+	m := regexp.MustCompile(`(kubectl .* port-forward .*)\s+(mortise .*)`).FindStringSubmatch(notes)
+	if m == nil {
+		t.Fatalf("the notes lack the commands:\n%s", notes)
+	}
+	g.run(t, fmt.Sprintf(`unset ${!MORTISE_*}; %s & trap "kill $!" EXIT; %s --wait 1m`, m[1], m[2]))
+}
+
 func testUpgrade(t *testing.T, g *guide) {
 	before := g.podUIDs(t)
 	g.run(t, g.scripts[upgradeScript])
-	for i, uid := range g.podUIDs(t) {
-		if uid == before[i] {
-			t.Errorf("mortise-%d was not replaced", i)
-		}
-	}
+	g.requireReplaced(t, before)
 }
 
 func testDeletedPod(t *testing.T, g *guide) { g.run(t, "kubectl -n locks delete pod mortise-1") }
@@ -103,22 +110,24 @@ func testInvalidConfig(t *testing.T, g *guide) {
 	// The previous revision is the one with the first mistake.
 	g.refuse(t, "helm rollback mortise -n locks", "mortise-check-node")
 	g.run(t, rollBack)
-	if after := g.podUIDs(t); !slices.Equal(after, before) {
-		t.Errorf("pods were replaced: %v, then %v", before, after)
-	}
+	g.requireKept(t, before)
 	g.run(t, "kubectl -n locks delete pod mortise-0")
 }
 
-// testUncheckedConfig lets a misspelled setting reach the StatefulSet. The old pods must restart with their own.
+// testUncheckedConfig lets a misspelled setting reach the StatefulSet. An old pod must restart with its own.
 func testUncheckedConfig(t *testing.T, g *guide) {
 	const restarted = `kubectl -n locks wait --timeout 1s \
 		--for='jsonpath={.status.containerStatuses[0].lastState.terminated.exitCode}' `
+	const ready = "kubectl -n locks wait --timeout 1s --for=condition=Ready pod/mortise-0"
 	rollBack := rollbackCommand(t, g)
-	g.run(t, upgrade+"--set config.log.levl=warn,configCheck.enabled=false")
+	// The guard has no such section, so it remains ready.
+	g.run(t, upgrade+"--set config.gossip.lisen=:1,configCheck.enabled=false")
 	g.await(t, restarted+"pod/mortise-2")
 	signalPod(t, "mortise-0", syscall.SIGKILL)
 	g.await(t, restarted+"pod/mortise-0")
-	g.run(t, "kubectl -n locks wait --for=condition=Ready pod/mortise-0 --timeout 2m")
+	g.await(t, ready)
+	g.run(t, "kubectl -n locks delete pod mortise-0")
+	g.await(t, ready)
 	g.run(t, rollBack)
 }
 
@@ -127,19 +136,31 @@ func testHungNode(t *testing.T, g *guide) {
 	before := g.podUIDs(t)
 	signalPod(t, "mortise-0", syscall.SIGSTOP)
 	g.awaitProtected(t, "mortise-1")
-	g.refuse(t, upgrade+"--set config.log.level=debug", "the cluster cannot lose one")
-	override, rest, _ := strings.Cut(g.scripts[repairScript], "kubectl")
-	g.run(t, override)
-	g.refuse(t, upgrade+"--set updateStrategy.type=RollingUpdate", "the cluster cannot lose one")
-	if after := g.podUIDs(t); !slices.Equal(after, before) {
-		t.Fatalf("pods were replaced: %v, then %v", before, after)
-	}
-	g.run(t, "kubectl"+rest)
-	for i, uid := range g.podUIDs(t) {
-		if uid == before[i] {
-			t.Errorf("mortise-%d was not replaced", i)
-		}
-	}
+	g.awaitHeld(t, upgrade+"--set config.log.level=debug", "mortise-2")
+	g.requireKept(t, before)
+	g.run(t, g.scripts[repairScript])
+	g.requireReplaced(t, before)
+}
+
+// testHungDuringRollout checks that a rollout without Helm waits between two pods, and resumes by itself.
+func testHungDuringRollout(t *testing.T, g *guide) {
+	const (
+		patch  = `kubectl -n locks patch statefulset mortise -p '{"spec": {"updateStrategy": {"rollingUpdate": %s}}}'`
+		finish = "kubectl -n locks rollout status statefulset/mortise --timeout 5m"
+	)
+	before := g.podUIDs(t)
+	// The partition stops the rollout after its first pod.
+	g.run(t, fmt.Sprintf(patch, `{"partition": 2}`))
+	g.run(t, "kubectl -n locks rollout restart statefulset/mortise; "+finish)
+	g.awaitHealthy(t)
+	halfway := g.podUIDs(t)
+	signalPod(t, "mortise-0", syscall.SIGSTOP)
+	g.awaitProtected(t, "mortise-1")
+	g.awaitHeld(t, fmt.Sprintf(patch, "null"), "mortise-1")
+	g.requireKept(t, halfway)
+	signalPod(t, "mortise-0", syscall.SIGCONT)
+	g.run(t, finish)
+	g.requireReplaced(t, before)
 }
 
 // testSwappedAddresses restarts two nodes on each other's IP address, while DNS has the old ones for 8 s longer.
@@ -193,7 +214,7 @@ func testScaling(t *testing.T, g *guide) {
 		kubectl -n locks wait --for=delete pod/mortise-2 --timeout 1m
 		kubectl -n locks wait --for=jsonpath={.status.expectedPods}=3 pdb/mortise`)
 	g.awaitProtected(t, "mortise-1")
-	g.refuse(t, upgrade+"--set config.log.level=debug", "not ready: mortise-guard")
+	g.refuse(t, "delete_as_statefulset mortise-1", "while mortise-guard-")
 	g.run(t, "kubectl -n locks scale statefulset mortise --replicas 3")
 }
 
@@ -216,6 +237,11 @@ func testReinstall(t *testing.T, g *guide) {
 	if elapsed := time.Since(uninstalled); elapsed < 50*time.Second {
 		t.Errorf("the new cluster is ready after %v, before the old leases have ended", elapsed)
 	}
+	// The API server must evaluate the new policy with the current pods.
+	g.awaitHealthy(t)
+	g.await(t, "delete_as_statefulset mortise-1")
+	g.run(t, "evict mortise-0")
+	g.refuse(t, "delete_as_statefulset mortise-1", "cannot lose a node")
 }
 
 // TestRegions installs two releases as one cluster, and takes the locks of one region through the other's service.

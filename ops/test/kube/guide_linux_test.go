@@ -44,6 +44,7 @@ evict() {
 	echo '{"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "'$1'"}}' |
 		kubectl create --raw "/api/v1/namespaces/locks/pods/$1/eviction${2:+?$2}" -f -
 }
+delete_as_statefulset() { kubectl delete --raw "/api/v1/namespaces/locks/pods/$1?dryRun=All"; }
 `
 
 func TestMain(m *testing.M) {
@@ -173,10 +174,36 @@ func (g *guide) awaitProtected(t *testing.T, pod string) {
 	g.await(t, fmt.Sprintf("[[ $(evict %s dryRun=All 2>&1) = *'disruption budget'* ]]", pod))
 }
 
+// awaitHeld runs a script, and waits until the rollout policy has kept the StatefulSet from deleting a pod. It reads
+// the controller's log, because Kubernetes drops frequent events.
+func (g *guide) awaitHeld(t *testing.T, script, pod string) {
+	t.Helper()
+	const log = `"$MORTISE_KUBE_DIR/log/kube-controller-manager.log"`
+	offset := g.run(t, "wc -c <"+log)
+	g.run(t, script)
+	g.await(t, fmt.Sprintf("tail -c +%s %s | grep '%s.* is forbidden.*cannot lose a node'", offset, log, pod))
+}
+
 // podUIDs returns the UIDs of the nodes' pods. A pod gets a new one when it is replaced.
 func (g *guide) podUIDs(t *testing.T) []string {
 	t.Helper()
 	return strings.Fields(g.run(t, "kubectl -n locks get pod/mortise-{0,1,2} -o 'jsonpath={.items[*].metadata.uid}'"))
+}
+
+func (g *guide) requireKept(t *testing.T, uids []string) {
+	t.Helper()
+	if now := g.podUIDs(t); !slices.Equal(now, uids) {
+		t.Fatalf("pods were replaced: %v, then %v", uids, now)
+	}
+}
+
+func (g *guide) requireReplaced(t *testing.T, uids []string) {
+	t.Helper()
+	for i, uid := range g.podUIDs(t) {
+		if uid == uids[i] {
+			t.Fatalf("mortise-%d was not replaced", i)
+		}
+	}
 }
 
 // hold takes locks with the Go and Python SDKs, and returns a function that checks that none was lost.

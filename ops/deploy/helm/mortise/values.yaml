@@ -12,10 +12,13 @@ imagePullSecrets: []
 # The number of nodes: 1, or at least 3. Decommission a node before you lower it.
 replicas: 3
 
-# The update strategy of the nodes' StatefulSet. With the type OnDelete an upgrade restarts no node, so the chart accepts it
-# while the cluster cannot lose one.
+# The update strategy of the nodes' StatefulSet. With the type OnDelete, an upgrade restarts no node.
 updateStrategy:
   type: RollingUpdate
+
+# An admission policy that holds a rollout while the cluster cannot lose a node. It is a cluster-wide object.
+rolloutPolicy:
+  enabled: true
 
 # Before an upgrade changes anything, jobs check the new configuration with the new image and secrets.
 configCheck:
@@ -38,7 +41,7 @@ gateways:
   podTemplate: {}
   container: {}
 
-# One pod that blocks evictions and upgrades while a shard cannot lose another voter.
+# One pod that holds evictions and rollouts while a shard cannot lose another voter.
 guard:
   resources:
     requests: {cpu: 50m, memory: 256Mi}

@@ -55,6 +55,15 @@ matchExpressions:
   - {key: app.kubernetes.io/component, operator: In, values: [node, gateway, guard]}
 {{- end -}}
 
+{{/* A label selector for the pods that must be ready before a node may stop. */}}
+{{- define "mortise.nodesAndGuard" -}}
+matchLabels:
+  app.kubernetes.io/name: mortise
+  app.kubernetes.io/instance: {{ .Release.Name | quote }}
+matchExpressions:
+  - {key: app.kubernetes.io/component, operator: In, values: [node, guard]}
+{{- end -}}
+
 {{/* The labels of a pod. The argument has the keys root and component. */}}
 {{- define "mortise.podLabels" -}}
 {{- $selector := include "mortise.componentSelector" . | fromYaml -}}

@@ -1,6 +1,6 @@
 {{- if gt (int .Values.replicas) 1 }}
 {{- $guard := dict "root" . "component" "guard" }}
-# The disruption budget and the check of an upgrade count this pod with the nodes. It serves no clients, and is ready only
+# The disruption budget and the rollout policy count this pod with the nodes. It serves no clients, and is ready only
 # while every shard can lose a voter. Kubernetes cannot know that, for example after the StatefulSet was scaled down.
 apiVersion: apps/v1
 kind: Deployment

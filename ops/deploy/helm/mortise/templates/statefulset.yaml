@@ -5,13 +5,10 @@
 {{- fail "join needs region: each release of a cluster is one region" }}
 {{- end }}
 {{- $name := include "mortise.fullname" . }}
-{{- $template := include "mortise.server" (dict "root" . "component" "node") }}
-{{- $rollout := print $template (toYaml .Values.updateStrategy) | sha256sum }}
-{{- $annotations := dict "checksum/rollout" $rollout }}
-{{- if .Release.IsUpgrade }}{{ include "mortise.checkUpgrade" (dict "root" . "rollout" $rollout) }}{{ end }}
+{{- if .Release.IsUpgrade }}{{ include "mortise.checkUpgrade" . }}{{ end }}
 apiVersion: apps/v1
 kind: StatefulSet
-metadata: {{- include "mortise.metadata" (dict "root" . "annotations" $annotations) | nindent 2 }}
+metadata: {{- include "mortise.metadata" (dict "root" .) | nindent 2 }}
 spec:
   serviceName: {{ $name }}-peers
   replicas: {{ .Values.replicas }}
@@ -26,7 +23,7 @@ spec:
   selector:
     matchLabels: {{- include "mortise.selector" . | nindent 6 }}
   template:
-    {{- $template | nindent 4 }}
+    {{- include "mortise.server" (dict "root" . "component" "node") | nindent 4 }}
   volumeClaimTemplates:
     - metadata:
         name: data
