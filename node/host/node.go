@@ -21,6 +21,7 @@ import (
 	"github.com/mortise-lock/mortise/node/peerrpc"
 	"github.com/mortise-lock/mortise/node/snapshot"
 	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/placement/relay"
 	"github.com/mortise-lock/mortise/placement/tenancy/connlimit"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
@@ -186,7 +187,7 @@ func (n *Node) open() error {
 func (n *Node) serve() {
 	n.server = rpc.NewNodeServer(n.proc.cfg.ServerTLS, n.peers.conns.ServerOption(),
 		connlimit.PeerOption(n.proc.cfg.ServerTLS, n.proc.self), grpc.ChainUnaryInterceptor(n.peers.forwardToMetaLeader))
-	healthpb.RegisterHealthServer(n.server, n.health)
+	healthpb.RegisterHealthServer(n.server, relay.ProbeServer{HealthServer: n.health})
 	nodev1.RegisterNodeServiceServer(n.server, n.gateways)
 	nodev1.RegisterPeerServiceServer(n.server, peerService{n: n})
 	placementv1.RegisterPlacementServiceServer(n.server, placementService{n.driver, n})

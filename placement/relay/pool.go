@@ -148,8 +148,7 @@ func (p *Pool) probe(ctx context.Context, cc *grpc.ClientConn, method string, pr
 	ctx, cancel := context.WithTimeout(ctx, paths.ProbeTimeout)
 	defer cancel()
 	sent := time.Now()
-	err := cc.Invoke(ctx, method, new(healthpb.HealthCheckRequest), new(healthpb.HealthCheckResponse),
-		grpc.WaitForReady(true))
+	err := cc.Invoke(ctx, method, probeRequest, new(healthpb.HealthCheckResponse), grpc.WaitForReady(true))
 	if err != nil {
 		return
 	}

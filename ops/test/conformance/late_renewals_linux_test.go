@@ -98,7 +98,7 @@ func stalledNodeStream(t *testing.T) {
 }
 
 // largePackets drops the full-sized packets between n1 and both peers, while a client of n1 acquires locks with large
-// values. Probes are small, so nothing is relayed.
+// values.
 func largePackets(t *testing.T) {
 	netns.SkipUnlessRoot(t)
 	const maxPacket = 1400

@@ -48,10 +48,10 @@ func (g *gateway) syncNodeConns(m *placementv1.Map) {
 	}
 }
 
-// hasStalledConn reports whether a fault that probes do not show can block one of the gateway's streams to the nodes.
+// hasStalledConn reports whether one of the gateway's streams to the nodes is stalled, which probes do not show.
 func (g *gateway) hasStalledConn() bool {
 	for _, nc := range g.nodes {
-		if nc.c.dialer.out.stalled || nc.c.listener.out.stalled || g.w.net.dropsLarge(g.p, nc.n.p) {
+		if nc.c.dialer.out.stalled || nc.c.listener.out.stalled {
 			return true
 		}
 	}

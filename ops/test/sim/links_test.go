@@ -22,6 +22,7 @@ var linkFaults = []linkFault{
 	{"cut forward", (*World).CutOneWay},
 	{"cut backward", func(w *World, a, b int) func() { return w.CutOneWay(b, a) }},
 	{"slow", func(w *World, a, b int) func() { return w.Slow(a, b, 8*second) }},
+	{"large packets", (*World).DropLarge},
 }
 
 // leaderPerNode starts a cluster in which node i leads shard i.
@@ -201,6 +202,27 @@ func TestNoGatewayReachesEveryLeader(t *testing.T) {
 		a, b, c := cut(1), cut(2), cut(3)
 		return func() { a(); b(); c() }
 	})
+}
+
+// TestLeaderBehindSmallPackets drops the large packets between a leader and both followers, and then cuts it off from
+// the only gateway. Its small entries still commit, but a relayed stream would stop at its first large frame.
+func TestLeaderBehindSmallPackets(t *testing.T) {
+	w := leaderPerNode(t, Config{Seed: 1, Nodes: 3, Gateways: 1})
+	s := w.AddClient().Open(10 * second)
+	held := w.Lock(s, exclusive(w.NameIn(1, 0), 0), 5*second)
+	heals := []func(){w.DropLarge(w.Node(1), w.Node(2)), w.DropLarge(w.Node(1), w.Node(3))}
+	w.Run(10 * second)
+	heals = append(heals, w.CutLink(w.Gateway(1), w.Node(1)))
+	for i := range 50 { // their requests are resent in one frame
+		s.Acquire(exclusive(w.NameIn(1, 1+i), 0))
+	}
+	if w.Run(20 * second); !held.Protected() {
+		t.Fatalf("the hold was lost; node %d leads", w.Leader(1))
+	}
+	for _, heal := range heals {
+		heal()
+	}
+	end(t, w)
 }
 
 // TestRelayFails cuts a gateway off from one node, and then from the node through which it relays.

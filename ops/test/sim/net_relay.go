@@ -53,7 +53,8 @@ func (r *router) send(probe paths.Probe) {
 			continue
 		}
 		n := r.node(id)
-		if n == nil || !n.running() || w.net.isCut(at.id, n.p.id) || w.net.isCut(n.p.id, at.id) {
+		if n == nil || !n.running() || w.net.isCut(at.id, n.p.id) || w.net.isCut(n.p.id, at.id) ||
+			w.net.dropsLarge(at, n.p) {
 			return
 		}
 		if n.p.paused {
