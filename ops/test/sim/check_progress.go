@@ -56,6 +56,8 @@ type subject struct {
 	isCall  bool
 	// roams is set for a session that does not stay at the endpoint that works, as behind a load balancer.
 	roams bool
+	// dueAt is the start of the renewal that would have saved a lost hold, or 0.
+	dueAt Time
 	// needsSpace is set for an acquire, which a leader rejects while its disk is nearly full.
 	needsSpace bool
 }
@@ -89,13 +91,18 @@ func (pc *progressChecker) recoveryTime(s *subject, unusable int) Time {
 	return max(electionTime, s.ttl/3) + pc.searchTime(s, unusable)
 }
 
-// searchTime is the part of recoveryTime in which the client finds a usable endpoint. The SDK's renewals try a quarter
-// of the others at a time.
+// searchTime is the part of recoveryTime in which the client finds a usable endpoint.
 func (pc *progressChecker) searchTime(s *subject, unusable int) Time {
+	return pc.repeatTime(s, unusable) + 3*pc.w.roundTrip()
+}
+
+// repeatTime is the time until a request is sent to a usable endpoint. The SDK's renewals try a quarter of the others
+// at a time.
+func (pc *progressChecker) repeatTime(s *subject, unusable int) Time {
 	if atOnce := (len(s.c.gws) + 2) / 4; s.sdk != nil && !s.isCall && atOnce > 1 {
 		unusable = (unusable + atOnce - 1) / atOnce
 	}
-	return Time(unusable)*s.ttl/9 + 3*pc.w.roundTrip()
+	return Time(unusable) * s.ttl / 9
 }
 
 // slack is the time that a lease has left when a renewal is due, less the client's margin.
@@ -146,13 +153,17 @@ func (pc *progressChecker) measure(s *subject, from, to Time) (r interruptions) 
 		recovery := pc.recoveryTime(s, unusable%len(s.c.gws))
 		r.unusable = max(r.unusable, unusable%len(s.c.gws))
 		stopped := s.c.p.id < len(e.running) && !e.running[s.c.p.id]
+		begin := e.at - sampleInterval
+		if i > 0 && pc.mayBeRenewing(s, log[i-1], r.shards, begin) {
+			begin = s.dueAt
+		}
 		switch {
 		case unusable == len(s.c.gws) || peer != 0 && !pc.shardsConnected(e, owner, peer) ||
 			s.needsSpace && slices.ContainsFunc(r.shards, func(id shard.ID) bool { return a.lacksSpace(e, id) }):
 			if i+1 < len(log) {
 				recovery = pc.recoveryTime(s, pc.unusableEndpoints(log[i+1], s, r.shards)%len(s.c.gws))
 			}
-			cover(e.at-sampleInterval-maxDelay-pc.w.roundTrip(), until+recovery) // with the renewal in flight
+			cover(min(begin, e.at-sampleInterval-maxDelay-pc.w.roundTrip()), until+recovery)
 			if until+recovery > from {
 				r.outage += max(until-max(e.at, from), 1)
 				r.paused = r.paused || stopped
@@ -162,12 +173,22 @@ func (pc *progressChecker) measure(s *subject, from, to Time) (r interruptions) 
 			if s.sdk != nil && pc.onlyEndpointsFailed(log[i-1], e, s, r.shards) {
 				recovery = pc.searchTime(s, max(unusable, 1))
 			}
-			cover(e.at-sampleInterval, e.at+recovery)
+			cover(begin, e.at+recovery)
 			r.events = append(r.events, fmt.Sprintf("failed at %v: %s", e.at, a.describe(e, s.c)))
 		}
 		r.degraded = r.degraded || until > from && pc.failed(nil, e, s.c, r.shards)
 	}
 	return r
+}
+
+// mayBeRenewing reports whether the renewal that began at s.dueAt may still be in flight at a later time, although the
+// environment has stayed e. An interruption then makes the time that it has taken useless.
+func (pc *progressChecker) mayBeRenewing(s *subject, e *environment, shards []shard.ID, at Time) bool {
+	if s.dueAt == 0 || at <= s.dueAt {
+		return false
+	}
+	unusable := pc.unusableEndpoints(e, s, shards) % len(s.c.gws)
+	return at-s.dueAt <= pc.repeatTime(s, unusable)+maxDelay+pc.w.roundTrip()
 }
 
 // unusableEndpoints counts the client's endpoints that it does not reach, or that lack a quorum of one of the shards.
@@ -238,6 +259,12 @@ func (pc *progressChecker) judgeLoss(s subject, heldFor Time) {
 	if !pc.enabled() {
 		return
 	}
+	// A grant that arrives late has only the rest of its lease, and its first renewal may take a ninth of the TTL.
+	slack := min(pc.slack(s.ttl), heldFor-s.ttl/9)
+	if heldFor < s.ttl*9/10 { // H5 asks for that renewal only when 60% of the TTL is left
+		slack = min(slack, s.ttl*6/10)
+	}
+	s.dueAt = w.now - slack
 	r := pc.measure(&s, w.now-s.ttl, w.now)
 	if s.roams {
 		r.total += Time(r.unusable) * s.ttl / 9
@@ -245,11 +272,6 @@ func (pc *progressChecker) judgeLoss(s subject, heldFor Time) {
 	_, revoked := pc.adminCalls[s.session]
 	forcedAt, forced := pc.adminCalls[s.name]
 	var why Exception
-	// A grant that arrives late has only the rest of its lease, and its first renewal may take a ninth of the TTL.
-	slack := min(pc.slack(s.ttl), heldFor-s.ttl/9)
-	if heldFor < s.ttl*9/10 { // H5 asks for that renewal only when 60% of the TTL is left
-		slack = min(slack, s.ttl*6/10)
-	}
 	switch exhausted := r.total > 0 && r.total >= slack; {
 	case revoked || forced && w.now-forcedAt < 2*s.ttl || w.rolledBack(s.name):
 		why = EndedByAdmin
