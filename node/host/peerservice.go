@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 
+	"github.com/mortise-lock/mortise/node/internal/transport"
 	"github.com/mortise-lock/mortise/node/peerrpc"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
@@ -44,10 +45,13 @@ func (s peerService) authorize(clusterID string) (*member, error) {
 
 // Raft implements PeerService.
 func (s peerService) Raft(g grpc.BidiStreamingServer[nodev1.RaftRequest, nodev1.RaftResponse]) error {
-	if s.n.member.Load() == nil {
-		return errNoCluster
+	if mb := s.n.member.Load(); mb != nil {
+		return mb.transport.ServeRaft(g)
 	}
-	return s.n.member.Load().transport.ServeRaft(g)
+	if id := s.n.proc.identity.Load(); id != nil {
+		return transport.ServeLastSeen(g, id.ClusterID, id.NodeID, s.n.witness)
+	}
+	return errNoCluster
 }
 
 // Snapshot implements PeerService.

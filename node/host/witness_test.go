@@ -2,6 +2,8 @@ package host
 
 import (
 	"context"
+	"io"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
@@ -56,6 +58,43 @@ func TestRunningPeerDisprovesCopyBeforeItStarts(t *testing.T) {
 	mustNotOpen(t, old, "lost entries that it acknowledged")
 	mustSetAside(t, old)
 	(&testGateway{c: c}).acquire(m, 1, "afterwards")
+}
+
+// All nodes start together, and the only one that knows better takes long to load its replicas.
+func TestStartingPeerDisprovesCopy(t *testing.T) {
+	t.Parallel()
+	c := newTestClusterOf(t, 3, func(_ int, cfg *Config) { cfg.Listen = reusableAddress() })
+	c.init(1)
+	old, cfg := c.outdateCopy(), c.config(0)
+	cfg.Listen = c.nodes[0].Address()
+	c.shutDown(0)
+	c.shutDown(1)
+	loading, resume := make(chan struct{}), make(chan struct{})
+	cfg.Logger = slog.New(slog.NewTextHandler(io.Discard, &slog.HandlerOptions{
+		ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
+			if a.Value.String() == "loading replicas" {
+				close(loading)
+				<-resume
+			}
+			return a
+		},
+	}))
+	opened := make(chan error)
+	go func() {
+		var err error
+		c.nodes[0], err = Open(cfg)
+		opened <- err
+	}()
+	select {
+	case <-loading:
+	case err := <-opened:
+		t.Fatalf("n1 did not wait: %v", err)
+	}
+	defer func() {
+		close(resume)
+		<-opened
+	}()
+	mustNotOpen(t, old, "node n1 has recorded a later state")
 }
 
 func TestReturningPeerDisprovesCopy(t *testing.T) {

@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"sync"
@@ -84,6 +85,20 @@ func AskLastSeen(ctx context.Context, cc grpc.ClientConnInterface, cluster strin
 	_ = s.Send(&nodev1.RaftRequest{Hello: hello}) // if Send fails, so does Recv
 	r, _ := s.Recv()
 	return r.GetLastSeen()
+}
+
+var errStarting = status.Error(codes.Unavailable, "the node is starting")
+
+// ServeLastSeen implements PeerService.Raft for a node that has no Transport yet. It accepts no stream, but tells the
+// sender its last position. Loading replicas can take long enough for an old copy to elect a leader meanwhile.
+func ServeLastSeen(
+	s grpc.BidiStreamingServer[nodev1.RaftRequest, nodev1.RaftResponse], cluster string, node uint64, w Witness,
+) error {
+	first, err := s.Recv()
+	if h := first.GetHello(); h.GetClusterId() == cluster && h.GetToNode() == node {
+		err = s.Send(&nodev1.RaftResponse{LastSeen: w.LastSeen(worker.NodeID(h.FromNode))})
+	}
+	return cmp.Or(err, errStarting)
 }
 
 // isPermanent reports whether err is a rejection that will persist until an admin intervenes.

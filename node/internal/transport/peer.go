@@ -214,6 +214,9 @@ func (p *peer) stream(class int) (opened bool, err error) {
 	if err == nil {
 		err = witness.Check(p.node, r.LastSeen)
 	}
+	if err == nil && !r.Accepted {
+		err = errStarting
+	}
 	if err != nil {
 		err = cmp.Or(context.Cause(ctx), err)
 		p.t.log.Debug("peer handshake failed", "peer", uint64(p.node), "class", classNames[class], "error", err)
