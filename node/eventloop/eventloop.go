@@ -98,15 +98,20 @@ type PauseDetector struct {
 	last    worker.Time
 	resumed worker.Time // the end of the latest pause, or 0
 	total   time.Duration
+	count   uint64
 }
 
-// Observe records a clock reading and returns the total length of the pauses that have counted so far.
+// Count returns the number of pauses so far, including those that have extended no lease.
+func (p *PauseDetector) Count() uint64 { return p.count }
+
+// Observe records a clock reading and returns the total length of the pauses that extend leases.
 func (p *PauseDetector) Observe(now worker.Time) time.Duration {
 	if gap := now - p.last; p.last != 0 && gap > pauseThreshold {
 		if gap >= longPause || p.resumed == 0 || p.last-p.resumed >= pauseSpacing {
 			p.total += gap - TickInterval
 		}
 		p.resumed = now
+		p.count++
 	}
 	p.last = now
 	return p.total

@@ -60,5 +60,8 @@ func TestRepeatedPauses(t *testing.T) {
 		if got := p.Observe(now) - before; (got > 0) != c.counts {
 			t.Errorf("pause %d of %v counted as %v", i, c.pause, got)
 		}
+		if p.Count() != uint64(i+1) {
+			t.Errorf("got a count of %d after pause %d", p.Count(), i)
+		}
 	}
 }

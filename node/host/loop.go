@@ -35,7 +35,6 @@ type loop struct {
 	wake    chan struct{}
 	stop    chan struct{}
 	done    chan struct{}
-	pauses  atomic.Uint64
 	// drained is Output.Drained of the latest step.
 	drained atomic.Bool
 
@@ -144,7 +143,6 @@ func (l *loop) run(proc *process, dispatch func(*loop, *worker.Output), stepSeco
 		wall := time.Now()
 		in.WallMS = wall.UnixMilli()
 		if in.ProcessPause > 0 {
-			l.pauses.Add(1)
 			proc.log.Warn("process pause detected; extending lease deadlines",
 				"for", time.Duration(in.ProcessPause).Round(time.Millisecond))
 		}

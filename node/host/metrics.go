@@ -53,11 +53,11 @@ func newMetrics(n *Node) *metrics {
 // sample takes a new sample.
 func (m *metrics) sample() {
 	n := m.n
-	s, resources := new(workerSample), n.gateways.sampleOutboxes()
+	s, resources := &workerSample{pauses: n.proc.pauseCount()}, n.gateways.sampleOutboxes()
 	n.proc.cfg.Monitor.CountLocks(func(teams []*nodev1.AccountReport, totals []*nodev1.AccountTotal) (_, _ uint64) {
 		for _, l := range n.loops() {
 			l.call(func(wk *worker.Worker) {
-				s.add(wk, l.pauses.Load())
+				s.add(wk)
 				wk.AddCounts(teams, totals)
 				resources = append(resources, wk.SampleResources()...)
 			})
@@ -68,13 +68,13 @@ func (m *metrics) sample() {
 	m.latest.Store(s)
 }
 
-func (s *workerSample) add(w *worker.Worker, pauses uint64) {
+func (s *workerSample) add(w *worker.Worker) {
 	c := w.Counters()
 	longest := max(s.FreezeTimeMax, c.FreezeTimeMax)
 	for field, sum := range reflect.ValueOf(&s.Counters).Elem().Fields() {
 		sum.SetUint(sum.Uint() + reflect.ValueOf(c).FieldByIndex(field.Index).Uint())
 	}
-	s.FreezeTimeMax, s.sessions, s.pauses = longest, s.sessions+w.Sessions(), s.pauses+pauses
+	s.FreezeTimeMax, s.sessions = longest, s.sessions+w.Sessions()
 	locks, bytes := w.FastLocks()
 	s.fastLocks, s.fastBytes = s.fastLocks+locks, s.fastBytes+bytes
 	for _, id := range w.Shards() {
@@ -175,7 +175,7 @@ func (s *workerSample) export(m scrape.Metrics) {
 	m.Add("snapshots_written_total", "Snapshots written.", s.SnapshotsWritten)
 	m.Add("snapshots_installed_total", "Snapshots installed from peers.", s.SnapshotsInstalled)
 	m.Add("snapshot_errors_total", "Failed snapshot writes.", s.SnapshotErrors)
-	m.Add("process_pauses_total", "Process pauses detected, counted once per worker.", s.pauses)
+	m.Add("process_pauses_total", "Times that the process did not run for over 0.5 s.", s.pauses)
 	m.Add("disk_stalls_total", "Leaderships given up because of a slow disk.", s.DiskStalls)
 	m.Add("span_freeze_seconds_total", "Total time for which migrated spans were frozen.",
 		time.Duration(s.FreezeTimeSum))

@@ -69,12 +69,18 @@ func randomID() uint64 {
 	return binary.BigEndian.Uint64(b[:]) | 1
 }
 
-// readClock returns the current time and the total length of all process pauses until then.
+// readClock returns the current time and the total length of the process pauses that extend leases.
 func (p *process) readClock() (worker.Time, time.Duration) {
 	p.pausesMu.Lock()
 	defer p.pausesMu.Unlock()
 	now := p.cfg.now()
 	return now, p.pauses.Observe(now)
+}
+
+func (p *process) pauseCount() uint64 {
+	p.pausesMu.Lock()
+	defer p.pausesMu.Unlock()
+	return p.pauses.Count()
 }
 
 func (p *process) uptime() time.Duration { return time.Duration(p.cfg.now() - p.started) }

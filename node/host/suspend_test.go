@@ -53,7 +53,7 @@ func TestSuspendedHost(t *testing.T) {
 	if _, err := s.Recv(); err != nil {
 		t.Fatal(err)
 	}
-	pauses := n.loops()[1%len(n.loops())].pauses.Load()
+	pauses := n.proc.pauseCount()
 	slept[lead].Store(int64(time.Hour)) // far beyond the TTL of a minute
 	// EOF: the previous frame was already stale; Recv returns the status
 	if err := s.Send(old); err != nil && err != io.EOF {
@@ -65,7 +65,7 @@ func TestSuspendedHost(t *testing.T) {
 	if status.Code(err) != codes.DeadlineExceeded || ctx.Err() != nil {
 		t.Errorf("a frame from before the suspension: %v, want DEADLINE_EXCEEDED", err)
 	}
-	c.eventually("the pause is detected", func() bool { return n.loops()[1%len(n.loops())].pauses.Load() > pauses })
+	c.eventually("the pause is detected", func() bool { return n.proc.pauseCount() > pauses })
 	if d := n.proc.uptimeMS() - was; d < uint64(time.Hour.Milliseconds()) {
 		t.Errorf("uptime advanced by %d ms, want at least an hour", d)
 	}
