@@ -194,6 +194,8 @@ func TestVerifyIdentity(t *testing.T) {
 		{Address: "n1:1"}:        true, // it has lost its data directory
 		{"a", 1, "n1.renamed:1"}: true,
 		{"a", 2, "n2:1"}:         false,
+		{"a", 4, "n1:1"}:         true, // it has rejoined
+		{"b", 1, "n1:1"}:         false,
 		{"b", 1, "other:1"}:      false,
 		{Address: "new:1"}:       false,
 	} {

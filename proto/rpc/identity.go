@@ -39,8 +39,12 @@ type Identity struct {
 	Address string `json:"address"`
 }
 
-// Verify returns ErrWrongNode unless got advertises the wanted address, or is the wanted node under a new one.
+// Verify returns ErrWrongNode unless got advertises the wanted address, or is the wanted node under a new one. A node
+// that has rejoined has a new ID, but one of another cluster cannot stand in for a known node, whatever it advertises.
 func (want Identity) Verify(got Identity) error {
+	if want.Node != 0 && want.Cluster != "" && got.Cluster != "" && got.Cluster != want.Cluster {
+		return fmt.Errorf("%w, which belongs to cluster %.64s", ErrWrongNode, got.Cluster)
+	}
 	if got.Address == want.Address || want.Node != 0 && got.Node == want.Node && got.Cluster == want.Cluster {
 		return nil
 	}

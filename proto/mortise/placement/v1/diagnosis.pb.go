@@ -80,7 +80,7 @@ type LinkFailure int32
 
 const (
 	LinkFailure_LINK_FAILURE_UNSPECIFIED LinkFailure = 0
-	// The host name does not resolve.
+	// The address does not lead to the node: its host name does not resolve, or another node answers.
 	LinkFailure_LINK_FAILURE_UNRESOLVED LinkFailure = 1
 	// There is no route, or the TCP handshake times out.
 	LinkFailure_LINK_FAILURE_UNREACHABLE LinkFailure = 2
