@@ -88,8 +88,8 @@ const unansweredAdvice = "The port is open. Check whether either end is short of
 const addressAdvice = "If it is running, wait for DNS to catch up, or correct its DNS record or advertised address. " +
 	"The other nodes keep trying; leave them running."
 
-const gossipAdvice = "Allow UDP and TCP to each node's gossip port in the firewall, or correct gossip.advertise." +
-	noRestart
+const gossipAdvice = "Allow UDP and TCP to each node's gossip port in the firewall, or correct gossip.advertise. " +
+	"If that is a host name whose record has changed, restart the node; otherwise a restart will not help."
 
 // edge is a fault of the link between two nodes.
 type edge struct {
