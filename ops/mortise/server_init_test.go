@@ -24,7 +24,6 @@ func TestInitAgain(t *testing.T) {
 		"--shards 1 --nodes 1":                 "",
 		"--shards 8":                           "it has 1 lock shard per region, but --shards is 8",
 		"--nodes 3":                            "it has 2 nodes, but --nodes is 3",
-		"--token-floor 9 --nodes 1":            "--token-floor can no longer be set",
 		"--token-floor 0 --request-timeout 5s": "",
 	} {
 		s := run(t, env, strings.Fields("server init --yes "+line)...)
@@ -38,6 +37,21 @@ func TestInitAgain(t *testing.T) {
 	}
 	if n := electing.polls.Load(); n < 4 {
 		t.Errorf("got %d status polls, want at least 4: three inits and one retry", n)
+	}
+}
+
+// The retry of an init whose response was lost has the token floor of the cluster.
+func TestInitAgainWithTokenFloor(t *testing.T) {
+	f := &fakeCluster{status: statusOf(map[uint32]bool{0: true, 1: true}, nil)}
+	f.status.Map.TokenMark = 100 // a recovery of another shard has raised it
+	for _, n := range f.status.Nodes {
+		n.Replicas[1].NextToken = 51
+	}
+	env := serveFake(t, f)
+	for floor, ok := range map[string]bool{"50": true, "60": false} {
+		if s := run(t, env, "server", "init", "--yes", "--token-floor", floor); (s.err == nil) != ok {
+			t.Errorf("--token-floor %s: got %v", floor, s.err)
+		}
 	}
 }
 

@@ -40,7 +40,9 @@ func TestRemoveRegionAndReplaceCluster(t *testing.T) {
 	parallelUnlessLong(t)
 	const root, ttl = cluster.Admin, 3 * time.Second
 	old := launchRegions(cluster.NewSecure(t), "eu1", "eu2", "eu3", "us1")
-	old.Init("--shards", "1", "--token-floor", "3000000000000000") // ahead of the clock until 2060
+	for range 2 { // as after a lost response
+		old.Init("--shards", "1", "--token-floor", "3000000000000000") // ahead of the clock until 2060
+	}
 	old.WaitReady(old.Servers...)
 	old.apply(t, root, replacedPolicy)
 	old.cli(t, root, "pin set pay/ us --fallback eu --yes --wait", 0, "are in region us")

@@ -27,8 +27,8 @@ supported; two nodes are not.
 
 If a node fails during initialisation, fix it and rerun the command against the same
 endpoint. On an initialised cluster the command changes nothing. It then fails only
-if --shards or --replicas differ, the cluster has fewer than --nodes nodes,
---token-floor is set, or --from names another predecessor.
+if --shards or --replicas differ, the cluster has fewer than --nodes nodes, its
+tokens started below --token-floor, or --from names another predecessor.
 
 Each region gets its own lock shards. All locks start in the region of the first
 node by name; use 'mortise pin set' to move them.
@@ -139,6 +139,12 @@ func (a app) checkExistingCluster(
 	if err != nil {
 		return nil, err
 	}
+	var floor uint64
+	if q.TokenFloor != nil {
+		if floor, err = a.tokenFloor(ctx); err != nil {
+			return nil, err
+		}
+	}
 	m, cause := r.Map, ""
 	switch shards, replicas := ShardsPerRegion(m), placement.BalanceOf(m).Replicas; {
 	case q.Shards != nil && *q.Shards != shards:
@@ -149,14 +155,32 @@ func (a app) checkExistingCluster(
 		cause = fmt.Sprintf("it has %s, but --nodes is %d", cli.Plural(len(m.Nodes), "node"), *q.Nodes)
 	case q.From != nil && q.From.ClusterId != m.PredecessorId:
 		cause = "it was not created from an export of cluster " + q.From.ClusterId
-	case q.TokenFloor != nil:
-		cause = "--token-floor can no longer be set"
+	case q.GetTokenFloor() > floor:
+		cause = "its tokens started below --token-floor"
 	default:
 		a.Logf("the cluster is already initialised; nothing was changed")
 		return m, nil
 	}
 	return nil, cli.Failf("mortise cluster status --endpoints "+a.Endpoints[0],
 		"server init: cluster %s is already initialised and was not changed: %s", m.ClusterId, cause)
+}
+
+// tokenFloor returns a lower bound for the fencing tokens that the cluster will issue. The token mark is one, until a
+// recovery or a promotion raises it for only some shards.
+func (a app) tokenFloor(ctx context.Context) (uint64, error) {
+	st, err := a.ClusterStatus(ctx)
+	if err != nil {
+		return 0, err
+	}
+	floor := st.Map.GetTokenMark()
+	for _, n := range st.Nodes {
+		for _, r := range n.Replicas {
+			if r.NextToken != 0 {
+				floor = min(floor, r.NextToken)
+			}
+		}
+	}
+	return floor, nil
 }
 
 // ShardsPerRegion returns the number of lock shards per region at initialisation. Shards created later have a
