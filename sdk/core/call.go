@@ -193,6 +193,10 @@ func (c *call) attempt() {
 // lateAt returns the time at which the latest attempt is late. A repeat would not help if all calls are slow.
 func (c *call) lateAt() Time {
 	t, s := c.table, c.table.s
+	if s.rejection != nil {
+		// Overloaded gateways are slow to connect, and each repeat of the open would cost them another handshake.
+		return c.startedAt + maxSilence
+	}
 	base, n := s.cfg.callLateness(), len(s.gateways.all)
 	lateness := doubled(base, c.repeats/n, max(maxRoundTime/time.Duration(n), base))
 	if s.now-t.slowestAt <= s.cfg.renewInterval() {
@@ -210,11 +214,6 @@ func (c *call) onTimer() {
 		c.start()
 	case s.now < c.lateAt():
 		s.timers.set(&c.timer, c.lateAt())
-	case !s.isOpen() && s.now-c.lateAt() > s.cfg.timerTolerance():
-		// This process has stalled, and may not have read the reply. No lease is at stake yet, and more handshakes
-		// would prolong the stall.
-		c.startedAt = s.now
-		s.timers.set(&c.timer, c.lateAt())
 	default:
 		c.next = c.repeatWindow
 		c.start()
@@ -227,6 +226,8 @@ func (c *call) newAttempt() *attempt {
 	}
 	return new(attempt)
 }
+
+func (c *call) wantsReply() bool { return c.state == callInFlight || c.state == callQueued }
 
 func (c *call) encode(*attempt) *lockv1.Call {
 	if c.state == callFinished {

@@ -352,15 +352,49 @@ func TestRepeatedOpenUsesOneSession(t *testing.T) {
 	w.requireHeld(l)
 }
 
-// A stalled process does not dial further gateways to open its session.
-func TestStallCausesNoDial(t *testing.T) {
-	for stall, want := range map[time.Duration]int{0: 2, time.Second: 1} {
-		s := New(Config{TTL: ttl, Endpoints: 3, Rand: func() uint64 { return 1 }}, 1)
-		var out Output
-		s.Tick(1, &out)
-		s.Tick(out.Wake+stall, &out)
-		if len(out.Dial) != want {
-			t.Errorf("after a stall of %v: got %d dials, want %d", stall, len(out.Dial), want)
-		}
+// A dial that starts late is skipped if the preferred gateway has replied meanwhile.
+func TestDialIsSkippedAfterReply(t *testing.T) {
+	for _, late := range []string{"renewal", "call"} {
+		t.Run(late, func(t *testing.T) {
+			w := openWorld(t, 2)
+			l := w.hold(Request{Name: "a"})
+			w.endpoints[1].handshake = time.Hour
+			w.runToRound()
+			if late == "call" {
+				w.run(10 * time.Millisecond) // the round ends first
+				w.endpoints[0].delay = 700 * time.Millisecond
+				w.acquire(Request{Name: "b"})
+			} else {
+				w.endpoints[0].delay = 700 * time.Millisecond
+			}
+			w.await("the second dial", 2*time.Second, func() bool { return len(w.links) == 2 })
+			skipped := func() bool {
+				w.step(func(out *Output) { w.s.Dialing(w.now, w.links[1].Stream, out) })
+				return w.links[1].ended
+			}
+			if skipped() {
+				t.Fatal("the dial was skipped while the reply was missing")
+			}
+			w.run(500 * time.Millisecond)
+			if !skipped() {
+				t.Error("the dial was not skipped after the reply")
+			}
+			w.requireHeld(l)
+		})
+	}
+}
+
+// After a rejection, a slow handshake causes no further ones.
+func TestRejectedOpenIsNotLate(t *testing.T) {
+	w := newWorld(t, 3)
+	w.refuse(rejection(codes.ResourceExhausted, reason.Overloaded, time.Second), w.endpoints...)
+	w.await("the rejection", time.Second, func() bool { return w.s.Rejection() != nil })
+	w.heal()
+	for _, e := range w.endpoints {
+		e.handshake = 10 * time.Second
+	}
+	w.await("the session to open", 15*time.Second, w.s.Live)
+	if len(w.links) != 2 {
+		t.Errorf("got %d dials, want 2", len(w.links))
 	}
 }

@@ -91,6 +91,8 @@ type attempt struct {
 type sender interface {
 	// newAttempt returns a zero attempt.
 	newAttempt() *attempt
+	// wantsReply reports whether an attempt that has not been sent is still worth a handshake.
+	wantsReply() bool
 	// encode returns the request when the stream can take it, or nil if it is no longer needed.
 	encode(*attempt) *lockv1.Call
 	// onReply receives a reply other than a failure, and reports whether it shows that the gateway is useful.
@@ -254,6 +256,12 @@ func (st *stream) onTimer() {
 	case s.now < st.lastReceived+maxSilence:
 		s.timers.set(&st.timer, st.lastReceived+maxSilence)
 	default:
+		st.drop(StreamEnded)
+	}
+}
+
+func (st *stream) onDialing() {
+	if !slices.ContainsFunc(st.unsent, func(at *attempt) bool { return at.sender.wantsReply() }) {
 		st.drop(StreamEnded)
 	}
 }

@@ -173,17 +173,27 @@ func (r *renewer) tryEarlierGateway() {
 
 func (k *renewal) newAttempt() *attempt { return new(attempt) }
 
+func (k *renewal) wantsReply() bool {
+	switch {
+	case k.s.closing:
+		return false
+	case k.named != nil:
+		return slices.ContainsFunc(k.named, func(a *Acquire) bool { return a.lease == &k.s.leases.affected })
+	}
+	// A session without tags renews too, which shows whether the gateway responds.
+	return k.trial || k.mayAnswerRound() || slices.ContainsFunc(k.s.leases.tagged, k.lists)
+}
+
 func (k *renewal) encode(*attempt) *lockv1.Call {
+	if !k.wantsReply() {
+		k.stopAwaiting()
+		return nil
+	}
 	request := &lockv1.KeepAliveRequest{}
 	if k.named != nil {
 		k.listHolds(request)
 	} else {
 		k.listTags(request)
-	}
-	// A session without tags renews too, which shows whether the gateway responds.
-	if k.s.closing || len(request.Holds)+len(request.Tags) == 0 && !k.trial && !k.mayAnswerRound() {
-		k.stopAwaiting()
-		return nil
 	}
 	return &lockv1.Call{Request: &lockv1.Call_KeepAlive{KeepAlive: request}}
 }
@@ -193,11 +203,13 @@ func (k *renewal) mayAnswerRound() bool {
 	return !k.answered && k.named == nil && k.cutoff >= k.roundAt
 }
 
+func (k *renewal) lists(l *Lease) bool { return k.trial || l.missing() && l.missingSince <= k.cutoff }
+
 func (k *renewal) listTags(request *lockv1.KeepAliveRequest) {
 	tagged := k.s.leases.tagged
 	request.Tags, request.ChecksumBelow = make(map[string]uint64, len(tagged)), k.checksumBelow
 	for _, l := range tagged {
-		if (k.trial || l.missing() && l.missingSince <= k.cutoff) && len(request.Tags) < maxTags {
+		if k.lists(l) && len(request.Tags) < maxTags {
 			request.Tags[l.tag] = l.sumBelow(k.checksumBelow)
 		}
 	}

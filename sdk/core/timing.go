@@ -73,9 +73,6 @@ func (c *Config) repeatInterval() time.Duration { return c.renewInterval() / 3 }
 // callLateness is the time after which the first attempt of a call is late (H12).
 func (c *Config) callLateness() time.Duration { return min(c.repeatInterval(), usualLateness) }
 
-// timerTolerance is the delay of a call's timer that shows that the process has stalled.
-func (c *Config) timerTolerance() time.Duration { return c.callLateness() / 10 }
-
 // uselessTime is the time for which a stream may be useless. It lets a new connection still save a lease.
 func (c *Config) uselessTime() time.Duration { return max(c.renewInterval(), minUselessTime) }
 
