@@ -219,7 +219,9 @@ func testScaling(t *testing.T, g *guide) {
 }
 
 func testGateways(t *testing.T, g *guide) {
+	before := g.podUIDs(t)
 	g.run(t, g.scripts[gatewaysScript])
+	g.requireKept(t, before)
 	endpoints := g.run(t, `kubectl -n locks get endpointslices -l kubernetes.io/service-name=mortise \
 		-o 'jsonpath={.items[*].endpoints[*].targetRef.name}'`)
 	if !regexp.MustCompile(`^mortise-gateway-\S+ mortise-gateway-\S+$`).MatchString(endpoints) {
