@@ -186,7 +186,8 @@ func (n *Node) open() error {
 
 func (n *Node) serve() {
 	n.server = rpc.NewNodeServer(n.proc.cfg.ServerTLS, n.peers.conns.ServerOption(),
-		connlimit.PeerOption(n.proc.cfg.ServerTLS, n.proc.self), grpc.ChainUnaryInterceptor(n.peers.forwardToMetaLeader))
+		connlimit.PeerOption(n.proc.cfg.ServerTLS, n.proc.self),
+		grpc.ChainUnaryInterceptor(n.peers.forwardToMetaLeader))
 	healthpb.RegisterHealthServer(n.server, relay.ProbeServer{HealthServer: n.health})
 	nodev1.RegisterNodeServiceServer(n.server, n.gateways)
 	nodev1.RegisterPeerServiceServer(n.server, peerService{n: n})

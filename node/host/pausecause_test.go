@@ -35,7 +35,8 @@ func TestSchedulerCounters(t *testing.T) {
 			"proc/self/task/1/schedstat":           {Data: []byte("900 20 5\n")},
 			"proc/self/task/2/schedstat":           {Data: []byte("900 30 5\n")},
 		}
-		if throttled, runnable := throttledTime(root), runnableTime(root); throttled != 3*time.Second || runnable != 50 {
+		throttled, runnable := throttledTime(root), runnableTime(root)
+		if throttled != 3*time.Second || runnable != 50 {
 			t.Errorf("%s: throttled for %v and runnable for %v, want 3s and 50ns", c.dir, throttled, runnable)
 		}
 	}

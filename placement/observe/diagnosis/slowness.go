@@ -33,7 +33,8 @@ func pausingNode(s *State, n node) *Finding {
 	}
 	f := &Finding{
 		Severity: s.outageSeverity(),
-		Cause:    fmt.Sprintf("Node %s is slow: its process is paused for %d%% of the time", n.Name, report.LostPercent),
+		Cause: fmt.Sprintf("Node %s is slow: its process is paused for %d%% of the time",
+			n.Name, report.LostPercent),
 		Advice:   "Remove that cause on its host.",
 		Commands: []string{command("node show", "", n.Name)},
 	}
