@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/placement/relay/paths"
+	"github.com/mortise-lock/mortise/proto/await"
 	"github.com/mortise-lock/mortise/proto/rpc"
 	"google.golang.org/grpc/health"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
@@ -71,10 +72,9 @@ func TestLinkThatDropsLargePacketsIsRelayed(t *testing.T) {
 			defer cancel()
 			probing.Go(func() { pool.Run(ctx) })
 			for !pool.Relayed(narrow) {
-				if ctx.Err() != nil {
+				if !await.Sleep(ctx, paths.ProbeInterval/10) {
 					t.Fatal("the link is still in use")
 				}
-				time.Sleep(paths.ProbeInterval / 10)
 			}
 		})
 	}
