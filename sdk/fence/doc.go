@@ -9,6 +9,8 @@
 //	})
 //	if errors.Is(err, fence.ErrStale) { ... } // a newer holder has written
 //
+// [Table.Join] does the same check in a transaction that the caller has begun.
+//
 // [Table.Check] locks the resource's row (in SQLite, the database) until the transaction ends. A stale holder
 // therefore either commits before the new holder's check or is rejected. Equal tokens are accepted, so a
 // holder can write repeatedly. A read on which a write depends must also follow a check.

@@ -97,7 +97,7 @@ func (t Table) DDL() string {
 
 // Check records tok for resource, or returns a [*StaleError] if a higher token is recorded. Call it in the
 // transaction of the protected write, before that write, and roll back on any error. resource must be 1 to
-// [MaxResourceBytes] bytes.
+// [MaxResourceBytes] bytes. A caller that has the grant should use [Table.Join].
 //
 // Check locks the resource's row until tx ends. Unlike [Table.Tx] it sets no timeouts, so a caller that
 // pauses inside tx blocks the next holder.
@@ -155,14 +155,13 @@ func recordTokenMySQL(ctx context.Context, tx *sql.Tx, table, resource string, t
 	return highest == tok, err
 }
 
-// ErrNotExclusive is returned by [Table.Tx] for a shared or counted grant, for which a lower token does not
-// imply a stale holder.
+// ErrNotExclusive is returned for a shared or counted grant, for which a lower token does not imply a stale holder.
 var ErrNotExclusive = errors.New("fence: fencing requires an exclusive lock")
 
-// ErrUnfenced is returned by [Table.Tx] for a grant of the fast tier, whose token is random.
+// ErrUnfenced is returned for a grant of the fast tier, whose token is random.
 var ErrUnfenced = errors.New("fence: fencing requires a lock of the strict tier")
 
-// Grant is the part of a [mortise.Grant] that [Table.Tx] uses.
+// Grant is the part of a [mortise.Grant] that [Table.Tx] and [Table.Join] use.
 type Grant interface {
 	Name() string
 	Token() mortise.Token
@@ -184,20 +183,11 @@ type Grant interface {
 // TTL. For the MySQL dialect they are rounded up to seconds, and MySQL, unlike MariaDB, limits only SELECT statements.
 // SQLite has no server that could enforce them.
 func (t Table) Tx(ctx context.Context, db *sql.DB, g Grant, fn func(*sql.Tx) error) error {
-	if g == nil || g == (*mortise.Grant)(nil) {
-		return errors.New("fence: the grant must not be nil")
-	}
-	if !g.Fenced() {
-		return fmt.Errorf("%w; %s is held in the %s tier", ErrUnfenced, g.Name(), g.Tier())
-	}
-	if g.Mode() != mortise.Exclusive {
-		return fmt.Errorf("%w; %s is held in %s mode", ErrNotExclusive, g.Name(), g.Mode())
+	if err := checkGrant(g); err != nil {
+		return err
 	}
 	if db == nil || fn == nil {
 		return errors.New("fence: db and fn must not be nil")
-	}
-	if err := g.Err(); err != nil {
-		return err
 	}
 	// database/sql rolls back when ctx ends, which unlocks the row even if fn keeps running.
 	ctx, cancel := context.WithCancel(ctx)
@@ -228,6 +218,39 @@ func (t Table) Tx(ctx context.Context, db *sql.DB, g Grant, fn func(*sql.Tx) err
 		return fmt.Errorf("fence: commit: %w", err)
 	}
 	return nil
+}
+
+// Join fences a transaction that the caller or its framework owns, and neither commits it nor rolls it back. Call it
+// before the statements that the lock protects, and roll back on any error. It accepts the same grants as [Table.Tx].
+// A rollback to an earlier savepoint undoes the check.
+//
+// In PostgreSQL, Join sets the timeouts of [Table.Tx] for the rest of tx. In MySQL they would outlive tx, so it sets
+// none, and a holder that pauses inside tx blocks the next one until the server's own limits end its connection.
+func (t Table) Join(ctx context.Context, tx *sql.Tx, g Grant) error {
+	if err := checkGrant(g); err != nil {
+		return err
+	}
+	if tx == nil {
+		return errors.New("fence: tx must not be nil")
+	}
+	if t.Dialect == Postgres {
+		return t.checkWithTimeouts(ctx, postgresSession{}, tx, g)
+	}
+	return t.Check(ctx, tx, g.Name(), g.Token())
+}
+
+// checkGrant returns an error unless g is valid and its token can fence a write.
+func checkGrant(g Grant) error {
+	if g == nil || g == (*mortise.Grant)(nil) {
+		return errors.New("fence: the grant must not be nil")
+	}
+	if !g.Fenced() {
+		return fmt.Errorf("%w; %s is held in the %s tier", ErrUnfenced, g.Name(), g.Tier())
+	}
+	if g.Mode() != mortise.Exclusive {
+		return fmt.Errorf("%w; %s is held in %s mode", ErrNotExclusive, g.Name(), g.Mode())
+	}
+	return g.Err()
 }
 
 // checkWithTimeouts calls [Table.Check], and sets timeouts that make the database abort tx if the client

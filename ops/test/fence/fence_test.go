@@ -256,6 +256,81 @@ func TestFrozenHolderIsRejected(t *testing.T) {
 	})
 }
 
+// The caller's statements before and after Join commit or roll back together with the token.
+func TestJoinLeavesTheTransactionToItsOwner(t *testing.T) {
+	forEachDatabase(t, func(t *testing.T, db *sql.DB, table fence.Table) {
+		ctx := t.Context()
+		for _, step := range []struct {
+			tok              mortise.Token
+			end              func(*sql.Tx) error
+			want             error
+			writes, recorded int
+		}{
+			{5, (*sql.Tx).Commit, nil, 2, 5},
+			{6, (*sql.Tx).Rollback, nil, 2, 5},
+			{4, (*sql.Tx).Rollback, fence.ErrStale, 2, 5},
+		} {
+			tx, err := db.BeginTx(ctx, nil)
+			if err != nil {
+				t.Fatal(err)
+			}
+			update := write(ctx, step.tok)
+			before, joined := update(tx), table.Join(ctx, tx, grant{"d", step.tok, validLease})
+			if err := errors.Join(before, update(tx), step.end(tx)); err != nil || !errors.Is(joined, step.want) {
+				t.Fatalf("token %d: Join returned %v, want %v; other statements: %v", step.tok, joined, step.want, err)
+			}
+			var writes, recorded int
+			err = db.QueryRow("SELECT n, f.token FROM doc, mortise_fence f").Scan(&writes, &recorded)
+			if err != nil || writes != step.writes || recorded != step.recorded {
+				t.Errorf("token %d: %d writes and token %d are committed (%v)", step.tok, writes, recorded, err)
+			}
+		}
+	})
+}
+
+func TestJoinRejectsGrantsThatCannotFence(t *testing.T) {
+	withTables(t, fence.SQLite, func(t *testing.T, db *sql.DB, table fence.Table) {
+		ctx, c := t.Context(), mortisetest.NewServer(t).Client("c")
+		fast, err1 := c.Lock(ctx, "fast", mortise.WithTier(mortise.Fast))
+		shared, err2 := c.RLock(ctx, "shared")
+		released, err3 := c.Lock(ctx, "released")
+		tx, err4 := db.BeginTx(ctx, nil)
+		if err := errors.Join(err1, err2, err3, err4, released.Release(ctx)); err != nil {
+			t.Fatal(err)
+		}
+		defer tx.Rollback()
+		for g, want := range map[*mortise.Grant]error{
+			fast: fence.ErrUnfenced, shared: fence.ErrNotExclusive, released: mortise.ErrReleased,
+		} {
+			if err := table.Join(ctx, tx, g); !errors.Is(err, want) {
+				t.Errorf("%s: got %v, want %v", g.Name(), err, want)
+			}
+		}
+	})
+}
+
+// The first holder never ends its transaction.
+func TestJoinedHolderDoesNotBlockTheNext(t *testing.T) {
+	withTables(t, fence.Postgres, func(t *testing.T, db *sql.DB, table fence.Table) {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		// On a saturated machine, the transaction may time out within Join.
+		for remaining := time.Second; ; remaining *= 2 {
+			tx, err := db.BeginTx(t.Context(), nil)
+			if err != nil || ctx.Err() != nil {
+				t.Fatal(err, ctx.Err())
+			}
+			defer tx.Rollback()
+			if table.Join(ctx, tx, grant{"d", 1, testLease{ctx, remaining}}) == nil {
+				break
+			}
+		}
+		if err := table.Tx(ctx, db, grant{"d", 2, validLease}, write(ctx, 2)); err != nil {
+			t.Fatal(err)
+		}
+	})
+}
+
 // MySQL's default isolation level reads from the snapshot of the transaction's first query.
 func TestCheckIgnoresSnapshot(t *testing.T) {
 	forEachServer(t, func(t *testing.T, db *sql.DB, table fence.Table) {
