@@ -171,7 +171,7 @@ type mutant struct {
 var mutants = []mutant{
 	{ // Its timers ignore the clock too. Otherwise one of them could end the grant before the driver's next check.
 		"validity-ignores-clock", "frozen client", typescript,
-		"node_modules/mortise-lock/dist/grant.js", "Math.min(this.deadline, this.#limit) - time;", "Infinity;",
+		"node_modules/mortise-lock/dist/hold.js", "time < Math.min(this.deadline, this.limit)", "true",
 	},
 	{
 		"lease-counted-from-response", "frozen client", python,

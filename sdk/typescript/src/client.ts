@@ -3,12 +3,23 @@ import { readFile } from "node:fs/promises";
 import { hostname } from "node:os";
 import type { AcquireRequest, Fields, Mode, Responses, Tier } from "./api.js";
 import { leaseEnd, now } from "./clock.js";
-import { HeldError, InvalidError, LostError, MortiseError, UnavailableError } from "./errors.js";
-import { Grant } from "./grant.js";
+import { HeldError, InvalidError, MortiseError, UnavailableError } from "./errors.js";
+import type { Grant } from "./grant.js";
+import { Hold } from "./hold.js";
 import { type Context, FastLease, type Lease } from "./lease.js";
-import { check, type ClientOptions, checkClientOptions, checkLockOptions, type LockOptions, logTo } from "./options.js";
+import {
+  callable,
+  check,
+  checkClientOptions,
+  checkLockOptions,
+  type ClientOptions,
+  type LockOptions,
+  logTo,
+  withSuspension,
+} from "./options.js";
+import { runLeader, runScoped, type Work } from "./scope.js";
 import { Session, sessionOver } from "./session.js";
-import { hasReason, onAbort, sleep, Transport } from "./transport.js";
+import { hasReason, sleep, Transport } from "./transport.js";
 
 /** One hold of a lock. `token` is 0 in the fast tier. */
 export interface Holder {
@@ -67,6 +78,7 @@ export class Client implements AsyncDisposable {
   readonly #context: Context;
   readonly #name: string;
   readonly #ttlMs: number;
+  readonly #maxSuspendMs: number;
   #session?: Session; // for new acquires
   #opening?: Promise<void>; // lets concurrent acquires share a new session
   #closing?: Promise<void>;
@@ -78,6 +90,7 @@ export class Client implements AsyncDisposable {
     const log = logTo(options.logger);
     this.#name = name ?? `${hostname()}/${process.pid}`;
     this.#ttlMs = ttlMs;
+    this.#maxSuspendMs = options.maxSuspendMs ?? 0;
     this.#context = { transport: new Transport(options, ttlMs, log), leases: new Set(), releases: new Set(), log };
     setMaxListeners(0, this.#closed.signal);
   }
@@ -108,9 +121,12 @@ export class Client implements AsyncDisposable {
    * Acquires a lock. Locks are not reentrant.
    *
    * Rejects with HeldError if the lock was busy until the timeout. After any other failure the acquire is cancelled.
+   *
+   * A caller that stops awaiting the result, as with Promise.race, leaves the lock held. Use `signal` or `withLock`.
    */
   async lock(name: string, options: LockOptions = {}): Promise<Grant> {
     checkLockOptions(name, options);
+    options = withSuspension(options, this.#maxSuspendMs);
     const { timeoutMs = Infinity, signal, mode, permits, limit, tier = "strict", ttlMs, value } = options;
     const fields = {
       ...{ name, mode, permits, limit, tier, value, poll: tier === "strict" && timeoutMs > 0 },
@@ -193,9 +209,10 @@ export class Client implements AsyncDisposable {
             if (now() < staleUntil) continue; // H7
             throw new UnavailableError("every grant arrived with too little of its lease left; raise ttlMs");
           }
-          const grant = new Grant(lease, request, options, response.token, deadline);
+          const hold = new Hold(lease, request, options, response.token, deadline);
+          const grant = hold.grant();
           pending = false;
-          lease.add(grant);
+          lease.add(hold);
           // The token alone releases a fast lock.
           lease.log("debug", `lock "${grant.name}" granted` + (grant.fenced ? ` with token ${grant.token}` : ""));
           return grant;
@@ -211,38 +228,31 @@ export class Client implements AsyncDisposable {
   }
 
   /**
-   * Waits to become the leader of an election, and calls `lead`. That must settle soon after its signal aborts, which
-   * happens when the grant ends or `options.signal` aborts. Unless lost, the lock is held until then.
+   * Acquires a lock, calls `work`, and releases the lock once that has settled, whether or not the caller still waits.
+   * The signal of `work` aborts when the grant becomes invalid or `options.signal` aborts.
    *
-   * If the lock is lost, or `lead` resigns by releasing it, the client campaigns again. Otherwise `campaign` releases
-   * the lock, and settles as `lead` did. It also rejects as `lock` does, which includes an abort and `close`.
+   * Settles as `work` did, or rejects as `lock` does. If `work` succeeds without the lock, it rejects with LostError.
    */
-  async campaign<T>(
-    name: string,
-    lead: (grant: Grant, signal: AbortSignal) => T | Promise<T>,
-    options: LockOptions = {},
-  ): Promise<T> {
-    check("lead", lead, ["a function", (v) => typeof v === "function"]);
+  async withLock<T>(name: string, work: Work<T>, options: LockOptions = {}): Promise<T> {
+    check("work", work, callable);
+    return runScoped(await this.lock(name, options), work, options.signal);
+  }
+
+  /**
+   * Waits to become the leader of an election, and calls `lead` as `withLock` would.
+   *
+   * If the lock is lost, or `lead` resigns by releasing it, the client campaigns again. If a suspension has interrupted
+   * `lead`, it is called again when the grant resumes. Otherwise `campaign` releases the lock, and settles as `lead`
+   * did. It also rejects as `lock` does, which includes an abort and `close`.
+   */
+  async campaign<T>(name: string, lead: Work<T>, options: LockOptions = {}): Promise<T> {
+    check("lead", lead, callable);
     if (options.tier === "fast" || (options.mode ?? "exclusive") !== "exclusive") {
       throw new InvalidError("an election requires an exclusive lock of the strict tier");
     }
     for (;;) {
-      const grant = await this.lock(name, options);
-      const term = new AbortController();
-      const unsubscribe = onAbort([options.signal, grant.signal], () => {
-        term.abort(options.signal?.reason ?? grant.signal.reason);
-      });
-      try {
-        options.signal?.throwIfAborted();
-        const result = await lead(grant, term.signal);
-        if (grant.valid && !term.signal.aborted) return result;
-      } catch (e) {
-        options.signal?.throwIfAborted();
-        if (grant.valid || !(e instanceof LostError || (e as Error)?.cause instanceof LostError)) throw e;
-      } finally {
-        await grant.release().catch(() => {});
-        unsubscribe();
-      }
+      const finished = await runLeader(await this.lock(name, options), lead, options.signal);
+      if (finished) return finished.result;
     }
   }
 
@@ -291,7 +301,12 @@ export class Client implements AsyncDisposable {
     return this.#context.transport.call(method, () => fields, { until, signals: [signal, this.#closed.signal] });
   }
 
-  /** Ends all grants and waits. Locks that cannot be released within requestTimeoutMs expire instead. */
+  /**
+   * Ends all grants and waits, and frees the locks. Those that take longer than requestTimeoutMs expire instead.
+   *
+   * The lock of a running `withLock`, `campaign` or `await using` scope stays held until that ends. `close` does not
+   * wait for it.
+   */
   close(): Promise<void> {
     if (this.#closing) return this.#closing;
     const { transport, leases, releases } = this.#context;

@@ -28,7 +28,10 @@ export function now(): number {
   return after + suspended;
 }
 
+/** The factor by which the client shortens a time that the service or an admin also counts (H2, H15). */
+export const clockMargin = 0.97;
+
 /** Returns the deadline that the response to a request sent at the given time establishes (H2). */
 export function leaseEnd(sent: number, leaseForMs: number): number {
-  return sent + 0.97 * leaseForMs - 25;
+  return sent + clockMargin * leaseForMs - 25;
 }

@@ -1,6 +1,7 @@
 /** The base of all errors of this package. */
 export class MortiseError extends Error {
-  override readonly name: string = this.constructor.name;
+  // The names are literals, because bundlers rename classes.
+  override readonly name: string = "MortiseError";
 
   constructor(
     message: string,
@@ -14,22 +15,34 @@ export class MortiseError extends Error {
 }
 
 /** An argument or setting is invalid. Retrying cannot succeed. */
-export class InvalidError extends MortiseError {}
+export class InvalidError extends MortiseError {
+  override readonly name = "InvalidError";
+}
 
 /** Authentication or authorization failed. */
-export class DeniedError extends MortiseError {}
+export class DeniedError extends MortiseError {
+  override readonly name = "DeniedError";
+}
 
 /** A quota or limit was reached, or the cluster is overloaded. */
-export class QuotaError extends MortiseError {}
+export class QuotaError extends MortiseError {
+  override readonly name = "QuotaError";
+}
 
 /** No gateway could serve the request in time. */
-export class UnavailableError extends MortiseError {}
+export class UnavailableError extends MortiseError {
+  override readonly name = "UnavailableError";
+}
 
 /** The database has accepted a higher fencing token, so the lock has had a newer holder. */
-export class StaleTokenError extends MortiseError {}
+export class StaleTokenError extends MortiseError {
+  override readonly name = "StaleTokenError";
+}
 
 /** The lock was busy until the timeout. `holder` is "" during a lock-delay or minimum hold. */
 export class HeldError extends MortiseError {
+  override readonly name = "HeldError";
+
   constructor(
     lock: string,
     readonly holder: string,
@@ -45,8 +58,13 @@ export class HeldError extends MortiseError {
  * `reason` is "deadline" if no renewal succeeded in time, "denied" if that was because the service denied them, as it
  * does for a revoked credential, "max_hold", "closed" after Client.close, "released" after Grant.release, or the
  * service's cause: "expired", "forced", "revoked" (the session) or "released_by_token".
+ *
+ * With maxSuspendMs, it is "suspended" while the grant may still resume, and "unconfirmed" if the service then cannot
+ * show that no other client has held the lock.
  */
 export class LostError extends MortiseError {
+  override readonly name = "LostError";
+
   constructor(lock: string, reason: string, renewalError?: unknown) {
     const detail = renewalError instanceof Error ? ` (last renewal: ${renewalError.message})` : "";
     super(`lock "${lock}" is no longer held: ${reason}${detail}`, reason);

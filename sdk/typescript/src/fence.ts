@@ -8,9 +8,12 @@ import { check } from "./options.js";
 /** "mysql" includes MariaDB. */
 export type Dialect = "postgres" | "mysql";
 
-/** One connection, not a pool: a client of `pg`, or a connection of `mysql2/promise`. */
+/**
+ * One connection, not a pool: a client of `pg`, a connection of `mysql2/promise`, or an adapter for the transaction of
+ * a query builder, such as `{ query: (sql) => trx.raw(sql) }` for Knex.
+ */
 export interface SQLConnection {
-  query(sql: string): Promise<unknown>;
+  query(sql: string): PromiseLike<unknown>;
 }
 
 export interface FenceOptions {
@@ -37,7 +40,8 @@ const dialects = {
 
 function withDefaults({ dialect = "postgres", table = "mortise_fence" }: FenceOptions): Required<FenceOptions> {
   check("dialect", dialect, ["postgres or mysql", (v) => Object.hasOwn(dialects, v)]);
-  check("table", table, ["letters, digits, underscores and at most one dot", (v) => /^(?!\d)\w+(\.(?!\d)\w+)?$/.test(v)]);
+  const isName = (v: string) => /^(?!\d)\w+(\.(?!\d)\w+)?$/.test(v);
+  check("table", table, ["letters, digits, underscores and at most one dot", isName]);
   return { dialect, table };
 }
 
@@ -47,9 +51,125 @@ export function fenceDDL(options: FenceOptions = {}): string {
   return `CREATE TABLE IF NOT EXISTS ${table} ${dialects[dialect].columns}`;
 }
 
+/** The statements that check a grant's token on one connection. */
+class Fence {
+  private readonly dialect: Dialect;
+  private readonly table: string;
+  private readonly undo: string[] = [];
+
+  constructor(
+    private readonly connection: SQLConnection,
+    private readonly grant: Grant,
+    options: FenceOptions,
+  ) {
+    const { dialect, table } = withDefaults(options);
+    this.dialect = dialect;
+    this.table = table;
+    check("connection", connection, ["an object with the method query", (v) => typeof v?.query === "function"]);
+    if (!grant.fenced || grant.mode !== "exclusive") {
+      throw new InvalidError(`fencing requires an exclusive lock of the strict tier (got "${grant.name}")`);
+    }
+    if ("totalCount" in connection || "getConnection" in connection) {
+      throw new InvalidError("connection must not be a pool, which would run each statement on another connection");
+    }
+    grant.check();
+  }
+
+  /** Accepts the results of `pg` and `mysql2`, and a plain array of rows. */
+  private async rows(sql: string): Promise<string[][]> {
+    const result = await this.connection.query(sql);
+    let found: object[] = Array.isArray(result) ? result : (result as { rows: object[] }).rows;
+    if (Array.isArray(result) && Array.isArray(result[0])) found = result[0];
+    return found.map((row) => Object.values(row).map(String));
+  }
+
+  /** A savepoint, or a local setting, reaches the next statement only within a transaction. */
+  async inTransaction(): Promise<boolean> {
+    if (this.dialect === "postgres") {
+      await this.connection.query("SELECT set_config('mortise.probe', 'set', true)");
+      return (await this.rows("SELECT current_setting('mortise.probe', true)"))[0][0] === "set";
+    }
+    await this.connection.query("SAVEPOINT mortise_probe");
+    try {
+      await this.connection.query("RELEASE SAVEPOINT mortise_probe");
+      return true;
+    } catch (e) {
+      if (String(e).includes("mortise_probe")) return false;
+      throw e;
+    }
+  }
+
+  /** MySQL's timeouts outlive the transaction, so they are lowered only if the caller will call `restore`. */
+  async check(willRestore: boolean): Promise<void> {
+    const { dialect, table } = this;
+    const { name, token } = this.grant;
+    // Drivers disagree on placeholders, so the lock name is a hexadecimal literal.
+    const hex = Buffer.from(name).toString("hex");
+    const resource = dialect === "mysql" ? `x'${hex}'` : `convert_from(decode('${hex}', 'hex'), 'UTF8')`;
+    const row = `(resource, token) VALUES (${resource}, ${token})`;
+    const record =
+      dialect === "mysql"
+        ? `${row} ON DUPLICATE KEY UPDATE token = GREATEST(token, ${token})`
+        : `AS f ${row} ON CONFLICT (resource) DO UPDATE SET token = GREATEST(f.token, ${token})`;
+    const limits = dialect === "postgres" || willRestore;
+    if (limits) await this.limit(dialects[dialect].clientTimeouts);
+    await this.connection.query(`INSERT INTO ${table} ${record}`);
+    const [[highest]] = await this.rows(`SELECT token FROM ${table} WHERE resource = ${resource} FOR UPDATE`);
+    if (Number(highest) !== token) {
+      throw new StaleTokenError(`stale token ${token} for "${name}": a higher token was already accepted`);
+    }
+    if (limits) await this.limit(dialects[dialect].statementTimeouts);
+  }
+
+  /** Lowers a group of timeouts to the remaining lease. */
+  private async limit(settings: string): Promise<void> {
+    const ms = Math.max(Math.floor(this.grant.remainingMs), 1); // 0 would disable a timeout
+    this.grant.check(); // and 1 ms would end the connection
+    if (this.dialect === "postgres") {
+      const value = `LEAST(NULLIF(setting::bigint, 0), ${ms})::text`;
+      await this.rows(`SELECT set_config(name, ${value}, true) FROM pg_settings WHERE name IN (${settings})`);
+      return;
+    }
+    for (const [setting, current] of await this.rows(`SHOW SESSION VARIABLES WHERE Variable_name IN (${settings})`)) {
+      const value = Math.ceil(ms / 1000) * (setting === "max_execution_time" ? 1000 : 1);
+      if (Number(current) > 0 && Number(current) <= value) continue;
+      this.undo.push(`SET SESSION ${setting} = ${current}`);
+      await this.connection.query(`SET SESSION ${setting} = ${value}`);
+    }
+  }
+
+  async restore(): Promise<void> {
+    for (const statement of this.undo) await this.tryQuery(statement);
+  }
+
+  /** Ignores errors, because the server may have closed the connection. */
+  async tryQuery(sql: string): Promise<void> {
+    await Promise.resolve(this.connection.query(sql)).catch(() => {});
+  }
+}
+
+/**
+ * Checks the grant's token in the caller's transaction, which it neither commits nor rolls back. Await it before the
+ * statements that the lock protects, and roll back after any error. A rollback to an earlier savepoint undoes it.
+ *
+ * In PostgreSQL it sets the timeouts of `fencedTransaction` for the rest of the caller's. In MySQL it sets none, so a
+ * holder that pauses before its commit blocks the next one.
+ *
+ * Rejects with StaleTokenError if a later holder has written, with LostError if the grant is not valid, and with
+ * InvalidError if the connection has no transaction.
+ */
+export async function checkFence(connection: SQLConnection, grant: Grant, options: FenceOptions = {}): Promise<void> {
+  const fence = new Fence(connection, grant, options);
+  if (!(await fence.inTransaction())) {
+    throw new InvalidError("the fence must be checked in the transaction of the write, but the connection has none");
+  }
+  await fence.check(false);
+}
+
 /**
  * Runs `write` in one transaction with a check of the grant's token, and commits if the grant is still valid. `write`
  * must use the same connection, and must not commit. In MySQL it must also run no DDL and stop at the first error.
+ * The connection must have no open transaction; `checkFence` joins one.
  *
  * A paused holder must not block the next one. Each statement, and each gap between statements, is therefore limited to
  * the lease that remains at the start. MySQL, unlike MariaDB, limits only SELECT statements.
@@ -63,61 +183,21 @@ export async function fencedTransaction<T>(
   write: () => Promise<T>,
   options: FenceOptions = {},
 ): Promise<T> {
-  const { dialect, table } = withDefaults(options);
-  const { name, token } = grant;
-  if (!grant.fenced || grant.mode !== "exclusive") {
-    throw new InvalidError(`fencing requires an exclusive lock of the strict tier (got "${name}")`);
+  const fence = new Fence(connection, grant, options);
+  if (await fence.inTransaction()) {
+    throw new InvalidError("the connection has a transaction, which the commit would end; call checkFence in it");
   }
-  if ("totalCount" in connection || "getConnection" in connection) {
-    throw new InvalidError("connection must not be a pool, which would run each statement on another connection");
-  }
-  const rows = async (sql: string): Promise<string[][]> => {
-    const result = await connection.query(sql);
-    const found: object[] = Array.isArray(result) ? result[0] : (result as { rows: object[] }).rows;
-    return found.map((row) => Object.values(row).map(String));
-  };
-  const undo: string[] = []; // MySQL's settings outlive the transaction
-  const limit = async (settings: string) => {
-    const ms = Math.max(Math.floor(grant.remainingMs), 1); // 0 would disable a timeout
-    if (dialect === "postgres") {
-      const value = `LEAST(NULLIF(setting::bigint, 0), ${ms})::text`;
-      await connection.query(`SELECT set_config(name, ${value}, true) FROM pg_settings WHERE name IN (${settings})`);
-      return;
-    }
-    for (const [setting, current] of await rows(`SHOW SESSION VARIABLES WHERE Variable_name IN (${settings})`)) {
-      const value = Math.ceil(ms / 1000) * (setting === "max_execution_time" ? 1000 : 1);
-      if (Number(current) > 0 && Number(current) <= value) continue;
-      undo.push(`SET SESSION ${setting} = ${current}`);
-      await connection.query(`SET SESSION ${setting} = ${value}`);
-    }
-  };
-  // Drivers disagree on placeholders, so the lock name is a hexadecimal literal.
-  const hex = Buffer.from(name).toString("hex");
-  const resource = dialect === "mysql" ? `x'${hex}'` : `convert_from(decode('${hex}', 'hex'), 'UTF8')`;
-  const row = `(resource, token) VALUES (${resource}, ${token})`;
-  const record =
-    dialect === "mysql"
-      ? `${row} ON DUPLICATE KEY UPDATE token = GREATEST(token, ${token})`
-      : `AS f ${row} ON CONFLICT (resource) DO UPDATE SET token = GREATEST(f.token, ${token})`;
-
-  grant.check();
   await connection.query("BEGIN");
   try {
-    await limit(dialects[dialect].clientTimeouts);
-    await connection.query(`INSERT INTO ${table} ${record}`);
-    const [[highest]] = await rows(`SELECT token FROM ${table} WHERE resource = ${resource} FOR UPDATE`);
-    if (Number(highest) !== token) {
-      throw new StaleTokenError(`stale token ${token} for "${name}": a higher token was already accepted`);
-    }
-    await limit(dialects[dialect].statementTimeouts);
+    await fence.check(true);
     const result = await write();
     grant.check();
     await connection.query("COMMIT");
     return result;
   } catch (e) {
-    await connection.query("ROLLBACK").catch(() => {}); // the server may have closed the connection
+    await fence.tryQuery("ROLLBACK");
     throw e;
   } finally {
-    for (const statement of undo) await connection.query(statement).catch(() => {});
+    await fence.restore();
   }
 }

@@ -1,7 +1,7 @@
 /**
  * Client for the Mortise distributed lock service.
  *
- * Durations are in milliseconds. Comments cite the rules H1 to H14 of docs/reference/client-protocol.md.
+ * Durations are in milliseconds. Comments cite the rules H1 to H19 of docs/reference/client-protocol.md.
  *
  * @module
  */
@@ -10,7 +10,9 @@
 export type { Mode, Tier } from "./api.js";
 export { Client, type Holder, type ListedLock, type LockInfo, type ReadOptions } from "./client.js";
 export * from "./errors.js";
-export { type Dialect, fencedTransaction, fenceDDL, type FenceOptions, type SQLConnection } from "./fence.js";
+export { checkFence, fencedTransaction, fenceDDL } from "./fence.js";
+export type { Dialect, FenceOptions, SQLConnection } from "./fence.js";
 export type { Grant } from "./grant.js";
 export { idempotencyKey } from "./idempotency.js";
 export type { ClientOptions, LockOptions, Logger } from "./options.js";
+export type { Work } from "./scope.js";

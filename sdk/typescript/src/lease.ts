@@ -6,7 +6,7 @@ import type { AcquireRequest, Fields, Responses } from "./api.js";
 import { leaseEnd, now } from "./clock.js";
 import { DeniedError } from "./errors.js";
 import type { Attempt, Gateway } from "./gateways.js";
-import type { Grant } from "./grant.js";
+import type { Hold } from "./hold.js";
 import type { Log } from "./options.js";
 import { hasReason, type Transport } from "./transport.js";
 
@@ -31,23 +31,27 @@ export interface Renewal extends Attempt {
 }
 
 /**
- * A set of grants that are renewed together, and the schedule of their renewals (H5).
+ * A set of holds that are renewed together, and the schedule of their renewals (H5).
  *
- * A regular renewal covers all grants, and goes to the preferred gateway. Retries cover what is still unconfirmed, and
+ * A regular renewal covers all holds, and goes to the preferred gateway. Retries cover what is still unconfirmed, and
  * go round the gateways whichever of them the calls prefer. They never postpone a regular renewal, so a late shard does
  * not affect the others.
  */
 export abstract class Lease {
-  readonly grants = new Set<Grant>();
+  readonly holds = new Set<Hold>();
   /** Since a renewal last confirmed something: the latest denial, or else the latest error. */
   failure?: unknown;
+  unloggedSuspensions = 0;
+  unloggedResumptions = 0;
   readonly log: Log;
+  /** The client is closed. */
+  protected closing = false;
   protected readonly transport: Transport;
   /** The start of the latest regular renewal. */
   protected regularStart = now();
   private readonly intervalMs: number;
-  private deadline = Infinity; // the earliest of the grants that were added or extended since regularStart
-  private nextCheck = Infinity; // no grant has an earlier warning, deadline or maximum hold
+  private deadline = Infinity; // the earliest of the holds that were added or extended since regularStart
+  private nextCheck = Infinity; // no hold has an earlier warning, deadline or maximum hold
   private retryAt = Infinity;
   private hasResult = false; // of the latest regular renewal or one of its retries
   private readonly latest = new Map<Gateway, Renewal>(); // since the latest regular renewal
@@ -67,41 +71,58 @@ export abstract class Lease {
     setMaxListeners(0, this.stopped);
   }
 
-  /** Starts renewing a grant. */
-  add(grant: Grant): void {
-    this.grants.add(grant);
-    this.deadline = Math.min(this.deadline, grant.deadline);
-    this.nextCheck = Math.min(this.nextCheck, grant.nextCheck);
+  /** Starts renewing a hold. */
+  add(hold: Hold): void {
+    this.holds.add(hold);
+    this.deadline = Math.min(this.deadline, hold.deadline);
+    this.nextCheck = Math.min(this.nextCheck, hold.nextCheck);
     this.tick();
   }
 
-  /** Ends the grants whose time has run out, and warns about those with less than half a TTL. */
-  private checkGrants(): void {
+  /** Ends the holds whose time has run out, and warns about those with less than half a TTL. */
+  private checkHolds(): void {
     const time = now();
     let late = false;
-    this.nextCheck = Infinity;
-    for (const grant of this.grants) {
-      if (grant.remainingAt(time) === 0) continue;
-      if (grant.warn(time)) late = true;
-      this.nextCheck = Math.min(this.nextCheck, grant.nextCheck);
+    let nextCheck = Infinity;
+    for (const hold of this.holds) {
+      if (!hold.update(time)) continue;
+      hold.reportIfAbandoned();
+      if (hold.warn(time)) late = true;
+      nextCheck = Math.min(nextCheck, hold.nextCheck);
     }
+    this.nextCheck = nextCheck;
     if (late && !this.warned) this.log("warn", `renewals are late: ${this.failure ?? "no response"}`);
     this.warned = late;
+    if (this.unloggedSuspensions) this.log("warn", `locks suspended: ${this.unloggedSuspensions}`);
+    if (this.unloggedResumptions) this.log("info", `locks resumed: ${this.unloggedResumptions}`);
+    this.unloggedSuspensions = this.unloggedResumptions = 0;
   }
 
-  /** Ends expired grants, starts a renewal if one is due, and schedules the next such event (H3). */
+  /** Does what is due, and schedules the next such time, also after a fault of the runtime. It never throws. */
   tick(): void {
-    if (this.nextCheck <= now()) this.checkGrants();
+    let delay = maxSleepMs;
+    try {
+      delay = Math.min(this.step(), delay);
+    } catch (e) {
+      this.log("warn", `internal error: ${e}`);
+    }
+    clearTimeout(this.timer);
     if (this.stopped.aborted) return;
     this.context.leases.add(this);
+    this.timer = setTimeout(() => this.tick(), Math.max(delay, 1));
+    if (this.holds.size === 0 || this.closing) this.timer.unref(); // only a valid lock keeps the process alive
+  }
+
+  /** Ends expired holds, starts a renewal if one is due, and returns the time until the next such event (H3). */
+  private step(): number {
+    if (this.nextCheck <= now()) this.checkHolds();
+    if (this.stopped.aborted) return Infinity;
     const early = Math.max(this.deadline - 0.6 * this.ttlMs, this.regularStart + this.intervalMs / 3);
     const regularAt = Math.min(this.regularStart + this.intervalMs, early);
     const due = Math.min(regularAt, this.unconfirmed ? this.retryAt : Infinity);
-    clearTimeout(this.timer);
     const time = now();
-    this.timer = setTimeout(() => this.tick(), Math.max(Math.min(due - time, this.nextCheck - time, maxSleepMs), 1));
-    if (this.grants.size === 0) this.timer.unref(); // only a held lock keeps the process alive
     if (due <= time) this.startRenewals(time, regularAt <= time);
+    return Math.min(due, this.nextCheck) - time;
   }
 
   /** Retries what is unconfirmed, and then starts a regular renewal if one is due. Earlier calls stay in flight. */
@@ -148,13 +169,14 @@ export abstract class Lease {
       this.fail(e);
     }
     renewal.responded = true;
-    this.checkGrants();
+    this.nextCheck = -Infinity;
+    this.tick();
   }
 
-  /** Extends a grant, unless it has ended by `time`. */
-  protected extend(grant: Grant, deadline: number, time: number): void {
-    grant.extend(deadline, time);
-    if (this.grants.has(grant)) this.deadline = Math.min(this.deadline, grant.deadline);
+  /** Extends a hold, unless it has ended by `time`. */
+  protected extend(hold: Hold, deadline: number, sent: number, time: number): void {
+    hold.extend(deadline, sent, time);
+    if (this.holds.has(hold)) this.deadline = Math.min(this.deadline, hold.deadline);
   }
 
   /** Records that a renewal was the first to confirm something. The gateway of the first result becomes preferred. */
@@ -171,12 +193,12 @@ export abstract class Lease {
     if (e instanceof DeniedError || !(this.failure instanceof DeniedError)) this.failure = e; // H14
   }
 
-  /** Stops renewing, and loses the remaining grants. */
+  /** Stops renewing, and loses the remaining holds. */
   stop(reason: string): void {
     this.controller.abort();
     this.context.leases.delete(this);
     clearTimeout(this.timer);
-    for (const grant of this.grants) grant.lose(reason);
+    for (const hold of this.holds) hold.lose(reason);
   }
 
   /** Returns the request with the identity of a new acquire. */
@@ -193,6 +215,11 @@ export abstract class Lease {
   /** Records that the service has no hold or wait for an acquire. */
   forget(_request: AcquireRequest): void {}
 
+  /** Reports whether a hold lacks a current tag (H6). */
+  mustName(_hold: Hold): boolean {
+    return false;
+  }
+
   /** Whether the latest regular renewal still lacks a result. */
   protected abstract get unconfirmed(): boolean;
 
@@ -202,14 +229,20 @@ export abstract class Lease {
   /** Sends the calls for what is unconfirmed. */
   protected abstract renew(renewal: Renewal): void;
 
-  /** Implements Grant.release for a grant that has just ended. */
-  abstract release(grant: Grant): Promise<boolean>;
+  /** Implements Grant.release for a hold that has just ended. */
+  abstract release(hold: Hold): Promise<boolean>;
 
   /** Ends an acquire after a delay (H9). `token` is set if the application has seen the grant. It never rejects. */
   abstract discard(request: AcquireRequest, token?: number, delayMs?: number): Promise<void>;
 
-  /** Stops the lease and frees its locks. It never rejects: the locks expire instead. */
-  abstract close(): Promise<void>;
+  /** Ends all grants, and frees the locks that no running work may use. It never rejects: the locks expire instead. */
+  close(): Promise<void> {
+    this.closing = true;
+    for (const hold of this.holds) hold.close();
+    return this.freeUnused();
+  }
+
+  protected abstract freeUnused(): Promise<void>;
 }
 
 /** The lease of one acquire in the fast tier. Its cleanup is best effort, because nothing else renews the hold. */
@@ -225,10 +258,10 @@ export class FastLease extends Lease {
   }
 
   protected renew(renewal: Renewal): void {
-    const [grant] = this.grants;
-    if (!grant) return;
-    void this.send(renewal, "Extend", { name: grant.name, token: grant.token, ttl_ms: this.ttlMs }, (response) => {
-      this.extend(grant, leaseEnd(renewal.sent, response.lease_for_ms), now());
+    const [hold] = this.holds;
+    if (!hold) return;
+    void this.send(renewal, "Extend", { name: hold.name, token: hold.token, ttl_ms: this.ttlMs }, (response) => {
+      this.extend(hold, leaseEnd(renewal.sent, response.lease_for_ms), renewal.sent, now());
       if (this.unconfirmed && renewal.sent >= this.regularStart) {
         this.unconfirmed = false;
         this.progress(renewal);
@@ -251,8 +284,8 @@ export class FastLease extends Lease {
     return release.finally(() => this.context.releases.delete(release));
   }
 
-  release(grant: Grant): Promise<boolean> {
-    return this.end(grant.name, grant.token, this.transport.soon(grant.deadline));
+  release(hold: Hold): Promise<boolean> {
+    return this.end(hold.name, hold.token, this.transport.soon(hold.deadline));
   }
 
   async discard(request: AcquireRequest, token?: number): Promise<void> {
@@ -264,7 +297,7 @@ export class FastLease extends Lease {
     await this.end(request.name, token);
   }
 
-  async close(): Promise<void> {
-    for (const grant of this.grants) await this.release(grant);
+  protected async freeUnused(): Promise<void> {
+    for (const hold of this.holds) if (!hold.scoped) await this.release(hold);
   }
 }

@@ -9,9 +9,9 @@ import type { Grant } from "./grant.js";
 export interface Logger {
   /** Grants, releases and failed requests. */
   debug(message: string): unknown;
-  /** Changes of the gateway. */
+  /** Changes of the gateway, and resumptions. */
   info(message: string): unknown;
-  /** Late renewals and lost locks. */
+  /** Late renewals, suspensions and lost locks. */
   warn(message: string): unknown;
 }
 
@@ -22,6 +22,8 @@ export interface ClientOptions {
   name?: string;
   /** The lease of strict locks, 1,000 to 600,000. A crashed client's locks stay held for about this long. */
   ttlMs?: number;
+  /** The default of that option for strict locks; see LockOptions. Default: 0. */
+  maxSuspendMs?: number;
   /** How long a call that does not wait for a lock is retried. Default: 10,000. */
   requestTimeoutMs?: number;
   /** A bearer token, or a function that is called for every request. */
@@ -63,6 +65,17 @@ export interface LockOptions {
   value?: string;
   /** The grant is lost once it has been held for this long. */
   maxHoldMs?: number;
+  /**
+   * If no renewal succeeds in time, a strict grant is suspended for up to this long, at most 600,000. It is invalid
+   * meanwhile, and resumes with the same token if no other client has held the lock.
+   */
+  maxSuspendMs?: number;
+  /** An exclusive grant stays valid while it is suspended. Every write must then check its token. */
+  continueFenced?: boolean;
+  /** Called when a suspension begins. */
+  onSuspend?: (grant: Grant) => unknown;
+  /** Called when the grant resumes. */
+  onResume?: (grant: Grant) => unknown;
   /** Called when renewals are so late that less than half a TTL of the lease remains. */
   onSuspect?: (grant: Grant) => unknown;
 }
@@ -93,12 +106,14 @@ const whole = (min: number, max: number): Rule => [
 const atLeast = (min: number): Rule => [`a number, at least ${min}`, (v) => typeof v === "number" && v >= min];
 const oneOf = (...values: string[]): Rule => [`one of ${values.join(", ")}`, (v) => values.includes(v)];
 const string: Rule = ["a string without lone surrogates", (v) => typeof v === "string" && !/\p{Surrogate}/u.test(v)];
-const callable: Rule = ["a function", (v) => typeof v === "function"];
+/** @internal */
+export const callable: Rule = ["a function", (v) => typeof v === "function"];
 
 const clientRules: Record<keyof ClientOptions, Rule> = {
   endpoints: ["an array of at least one URL", (v) => Array.isArray(v) && v.length > 0],
   name: string,
   ttlMs: whole(1000, 600_000),
+  maxSuspendMs: whole(0, 600_000),
   requestTimeoutMs: atLeast(1),
   token: ["a string or a function", (v) => string[1](v) || callable[1](v)],
   caFile: string,
@@ -120,7 +135,11 @@ const lockRules: Record<keyof LockOptions, Rule> = {
   minHoldMs: whole(0, 7 * 24 * 3_600_000),
   maxHoldMs: atLeast(1),
   value: string,
+  maxSuspendMs: whole(0, 600_000),
+  continueFenced: ["a boolean", (v) => typeof v === "boolean"],
   onSuspect: callable,
+  onSuspend: callable,
+  onResume: callable,
 };
 
 /** @internal Throws InvalidError unless an argument follows a rule, by default that of a string. */
@@ -147,4 +166,15 @@ export function checkClientOptions(options: ClientOptions): void {
 export function checkLockOptions(name: string, options: LockOptions): void {
   check("name", name);
   checkOptions(options, lockRules);
+}
+
+/** @internal Returns a copy of valid options with the client's default for suspension. */
+export function withSuspension(options: LockOptions, defaultMs: number): LockOptions {
+  const fast = options.tier === "fast";
+  const { maxSuspendMs = fast ? 0 : defaultMs, mode = "exclusive" } = options;
+  if (fast && maxSuspendMs) throw new InvalidError("maxSuspendMs requires a lock of the strict tier");
+  if (options.continueFenced && !(maxSuspendMs && mode === "exclusive")) {
+    throw new InvalidError("continueFenced requires maxSuspendMs, and an exclusive lock of the strict tier");
+  }
+  return { ...options, maxSuspendMs };
 }

@@ -3,33 +3,30 @@
 import type { AcquireRequest, Fields, Responses } from "./api.js";
 import { leaseEnd, now } from "./clock.js";
 import { InvalidError, LostError, UnavailableError } from "./errors.js";
-import type { Grant } from "./grant.js";
+import type { Hold } from "./hold.js";
 import { type Context, Lease, type Renewal } from "./lease.js";
 import { hasReason, sleep } from "./transport.js";
 
 /** The limits of a list in one request. The bytes leave room for the other fields in the gateway's 1 MiB. */
 const maxBatchItems = 16_384;
 const maxBatchBytes = 1_000_000;
-const maxConcurrentOrphanCancels = 8;
+/** After this many TTLs, an ended acquire has expired, or is reported as an orphan. */
+const cleanupTTLs = 2;
 
 /** The reasons with which a gateway rejects a session for ever. */
 export const sessionOver = ["SESSION_ENDED", "SESSION_INVALID", "SESSION_FOREIGN"];
 
-/** The fields that identify an acquire within its session. */
-interface AcquireRef {
+/** An acquire for which the service may have a hold or wait. */
+interface Acquire {
   name: string;
   seq: number;
-}
-
-/** An acquire for which the service may have a hold or wait. */
-interface Acquire extends AcquireRef {
   /**
-   * Only a "live" acquire is renewed. An "ending" one awaits its release or its lock-delay, and keeps the session open.
-   * Of a "discarded" one only the cleanup remains, which closing the session completes too.
+   * Only a "live" acquire is renewed. An "ending" one awaits its release and a "delayed" one its lock-delay; both keep
+   * the session open. Of a "discarded" one only the cleanup remains, which closing the session completes too.
    */
-  state: "live" | "ending" | "discarded";
+  state: "live" | "ending" | "delayed" | "discarded";
   tag?: string;
-  grant?: Grant;
+  hold?: Hold;
 }
 
 /** Splits items into lists that fit in one request each. `encoded` returns the value that is sent for an item. */
@@ -66,9 +63,7 @@ export class Session extends Lease {
   private checksumBelow = 0;
   private nextChecksumBelow = 0;
 
-  private readonly releases = new Map<string | undefined, Promise<void>>(); // by tag, the last background release
-  private readonly orphans = new Set<number>(); // the seqs of those in the queue, or with a Cancel in flight
-  private readonly orphanQueue: AcquireRef[] = [];
+  private readonly lastTurn = new Map<string | undefined, Promise<void>>(); // by queue, the last cleanup
 
   constructor(
     context: Context,
@@ -116,13 +111,18 @@ export class Session extends Lease {
     this.recentTags.add(tag);
   }
 
-  override add(grant: Grant): void {
-    this.find(grant.request).grant = grant;
-    super.add(grant);
+  override add(hold: Hold): void {
+    this.find(hold.request).hold = hold;
+    super.add(hold);
   }
 
-  override forget(request: AcquireRequest): void {
-    this.acquires.delete(request.seq!);
+  override forget({ seq }: { seq?: number }): void {
+    this.acquires.delete(seq!);
+    if (this.closing && this.acquires.size === 0) this.stop("closed");
+  }
+
+  override mustName(hold: Hold): boolean {
+    return this.affected.has(this.find(hold.request));
   }
 
   protected get unconfirmed(): boolean {
@@ -134,7 +134,7 @@ export class Session extends Lease {
     if (acquires.some(({ state }) => state !== "discarded")) {
       this.used = now();
     } else if (this.retired || now() - this.used > this.ttlMs) {
-      void this.close();
+      void this.closeSession();
       return;
     }
     this.unconfirmedTags = this.recentTags;
@@ -175,12 +175,17 @@ export class Session extends Lease {
       const affected = this.applyTags(renewal, Object.keys(tags), response);
       for (const acquire of affected) this.affected.add(acquire);
       this.renewByName({ ...renewal, sent: now() }, affected);
-      this.queueOrphans((response.orphans ?? []).filter(({ seq }) => !known(seq)));
+      for (const { name, seq } of response.orphans ?? []) {
+        if (known(seq) || this.acquires.has(seq)) continue; // H9
+        const orphan: Acquire = { name, seq, state: "discarded" };
+        this.acquires.set(seq, orphan);
+        void this.cleanUp(orphan, undefined, "orphans");
+      }
     });
   }
 
   /**
-   * Extends the grants that were renewed, and returns the holds that are newly affected (H6). A result applies to
+   * Extends the holds that were renewed, and returns the holds that are newly affected (H6). A result applies to
    * whichever acquires have the tag when it arrives, because a tag states a fact that stays true.
    */
   private applyTags(renewal: Renewal, tags: string[], response: Responses["KeepAlive"]): Acquire[] {
@@ -196,9 +201,10 @@ export class Session extends Lease {
       if (!result || acquire.state !== "live") continue;
       if (result.nextTag && !result.seqs?.has(acquire.seq)) {
         acquire.tag = result.nextTag;
-        if (acquire.grant) this.extend(acquire.grant, deadline, time);
-      } else if (acquire.grant && !this.affected.has(acquire)) {
-        affected.push(acquire);
+        if (acquire.hold) this.extend(acquire.hold, deadline, renewal.sent, time);
+      } else if (acquire.hold?.update(time)) {
+        if (acquire.hold.suspension) acquire.hold.lose("unconfirmed"); // H18
+        else if (!this.affected.has(acquire)) affected.push(acquire);
       }
     }
     for (const tag of tags.filter((tag) => results.has(tag))) {
@@ -210,47 +216,25 @@ export class Session extends Lease {
 
   /** Renews affected holds (H6). Those without a result remain affected. */
   private renewByName(renewal: Renewal, holds: Iterable<Acquire>): void {
-    const holdRef = ({ name, grant }: Acquire) => ({ name, token: grant!.token });
+    const holdRef = ({ name, hold }: Acquire) => ({ name, token: hold!.token });
     for (const batch of batches(holds, holdRef)) {
       this.keepAlive(renewal, { holds: batch.map(holdRef) }, ({ holds: statuses = [], lease_for_ms }) => {
         const [deadline, time] = [leaseEnd(renewal.sent, lease_for_ms), now()];
         for (const [i, status] of statuses.entries()) {
           const acquire = batch[i];
-          if (status.state === "unknown") continue;
+          if (status.state === "unknown" || !acquire.hold!.update(time) || acquire.hold!.suspension) continue; // H18
           if (this.affected.delete(acquire)) this.progress(renewal);
           if (status.state === "held") {
             acquire.tag = status.tag;
-            this.extend(acquire.grant!, deadline, time);
+            this.extend(acquire.hold!, deadline, renewal.sent, time);
           } else {
-            acquire.grant!.lose(status.reason === "unspecified" ? "expired" : status.reason);
+            acquire.hold!.lose(status.reason === "unspecified" ? "expired" : status.reason);
           }
         }
         if (batch.some((acquire) => this.affected.has(acquire))) {
           this.fail(new UnavailableError("the gateway did not reach all shards"));
         }
       });
-    }
-  }
-
-  private queueOrphans(orphans: AcquireRef[]): void {
-    for (const orphan of orphans) {
-      if (this.orphans.has(orphan.seq)) continue;
-      this.orphans.add(orphan.seq);
-      this.orphanQueue.push(orphan);
-    }
-    this.cancelOrphans();
-  }
-
-  /** Starts the next cancels (H9). One that fails is not repeated, because the service reports its orphan again. */
-  private cancelOrphans(): void {
-    while (this.orphans.size - this.orphanQueue.length < maxConcurrentOrphanCancels) {
-      const orphan = this.orphanQueue.pop();
-      if (!orphan || this.stopped.aborted) return;
-      const next = () => {
-        this.orphans.delete(orphan.seq);
-        this.cancelOrphans();
-      };
-      this.end(orphan, undefined, this.transport.soon()).then(next, next);
     }
   }
 
@@ -263,20 +247,20 @@ export class Session extends Lease {
     return acquire;
   }
 
-  private async end({ name, seq }: AcquireRef, token: number | undefined, until: number): Promise<void> {
+  private async end({ name, seq }: Acquire, token: number | undefined, until: number, once = false): Promise<void> {
     const body = () => this.sign({ name, seq, token });
-    await this.transport.call(token ? "Release" : "Cancel", body, { until, signals: [this.stopped] });
+    await this.transport.call(token ? "Release" : "Cancel", body, { until, once, signals: [this.stopped] });
   }
 
-  async release(grant: Grant): Promise<boolean> {
+  async release(hold: Hold): Promise<boolean> {
     try {
-      await this.end(this.withdraw(grant.request), grant.token, this.transport.soon(grant.deadline));
-      this.forget(grant.request);
+      await this.end(this.withdraw(hold.request), hold.token, this.transport.soon(hold.deadline));
+      this.forget(hold.request);
       return true;
     } catch (e) {
-      void this.discard(grant.request, grant.token);
-      if (hasReason(e, "TOKEN_NOT_CURRENT", "SESSION_ENDED") && now() < grant.deadline && !this.stopped.aborted) {
-        throw new LostError(grant.name, "forced"); // only another party can end a hold within its lease
+      void this.discard(hold.request, hold.token);
+      if (hasReason(e, "TOKEN_NOT_CURRENT", "SESSION_ENDED") && now() < hold.deadline && !this.stopped.aborted) {
+        throw new LostError(hold.name, "forced"); // only another party can end a hold within its lease
       }
       return false;
     }
@@ -284,11 +268,32 @@ export class Session extends Lease {
 
   async discard(request: AcquireRequest, token?: number, delayMs = 0): Promise<void> {
     const acquire = this.withdraw(request);
-    if (delayMs > 0) await sleep(delayMs, this.stopped);
+    if (delayMs > 0) {
+      acquire.state = "delayed";
+      await sleep(delayMs, this.stopped, false);
+    }
     acquire.state = "discarded";
+    if (token) return this.cleanUp(acquire, token, acquire.tag);
+    try {
+      await this.end(acquire, undefined, this.transport.soon(), true); // only the first attempt starts at once
+      this.forget(acquire);
+    } catch {
+      await this.cleanUp(acquire, undefined, acquire.tag);
+    }
+  }
+
+  /**
+   * Releases or cancels an acquire that has no caller, after the earlier ones in its queue (H9). An outage leaves any
+   * number of them. They must not add to an overload, nor wait for another shard. It never rejects.
+   */
+  private async cleanUp(acquire: Acquire, token: number | undefined, queue: string | undefined): Promise<void> {
+    let giveUp: number | undefined;
     while (!this.stopped.aborted) {
       try {
-        await (token ? this.releaseInTurn(acquire, token) : this.end(acquire, undefined, now() + this.ttlMs));
+        // The cancel of an orphan would end a minimum hold.
+        giveUp ??= acquire.hold?.options.minHoldMs ? Infinity : now() + cleanupTTLs * this.ttlMs;
+        if (now() >= giveUp) break;
+        await this.inTurn(queue, () => this.end(acquire, token, Math.min(now() + this.ttlMs, giveUp!)));
         break;
       } catch (e) {
         this.retired ||= hasReason(e, ...sessionOver);
@@ -296,27 +301,31 @@ export class Session extends Lease {
       }
       await sleep(this.ttlMs / 10, this.stopped);
     }
-    this.forget(request);
+    this.forget(acquire);
   }
 
-  /**
-   * Releases a hold after the earlier ones with its tag (H9). All holds can be lost at once. Their releases must not
-   * add to an overload, nor wait for another shard.
-   */
-  private async releaseInTurn(acquire: Acquire, token: number): Promise<void> {
-    const { tag } = acquire;
-    const send = () => (this.stopped.aborted ? undefined : this.end(acquire, token, now() + this.ttlMs));
-    const release = Promise.resolve(this.releases.get(tag)).then(send, send);
-    this.releases.set(tag, release);
+  private async inTurn(queue: string | undefined, call: () => Promise<void>): Promise<void> {
+    const turn = Promise.resolve(this.lastTurn.get(queue)).then(call, call);
+    this.lastTurn.set(queue, turn);
     try {
-      await release;
+      await turn;
     } finally {
-      if (this.releases.get(tag) === release) this.releases.delete(tag);
+      if (this.lastTurn.get(queue) === turn) this.lastTurn.delete(queue);
     }
   }
 
+  protected async freeUnused(): Promise<void> {
+    const acquires = () => [...this.acquires.values()];
+    const inUse = ({ state, hold }: Acquire) => state === "delayed" || (state === "live" && !!hold?.scoped);
+    if (!acquires().some(inUse)) return this.closeSession();
+    this.retired = true;
+    for (const hold of this.holds) if (!hold.scoped) hold.lose("closed");
+    const until = this.transport.soon();
+    while (!this.stopped.aborted && !acquires().every(inUse) && now() < until) await sleep(10);
+  }
+
   /** Closes the session in the shards that it may use (H10). With nothing to list, it sends nothing. */
-  async close(): Promise<void> {
+  private async closeSession(): Promise<void> {
     const tags = new Set(this.recentTags);
     const names = new Set(this.latestName ? [this.latestName] : []);
     for (const { name, tag } of this.acquires.values()) {

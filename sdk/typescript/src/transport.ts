@@ -14,6 +14,8 @@ export interface CallOptions {
   until?: number;
   /** The call rejects with the reason of the first that aborts. */
   signals?: (AbortSignal | undefined)[];
+  /** The call rejects when a second attempt is due. */
+  once?: boolean;
 }
 
 interface CallAttempt extends Attempt {
@@ -29,9 +31,9 @@ const maxLatenessMs = 4000;
 const maxRoundMs = 12_000;
 const clusterHeader = "mortise-cluster-id";
 
-/** Resolves after ms, or as soon as the signal aborts. */
-export function sleep(ms: number, signal?: AbortSignal): Promise<void> {
-  return delay(ms, undefined, { signal }).catch(() => {});
+/** Resolves after ms, or as soon as the signal aborts. Without `ref`, it does not keep the process alive. */
+export function sleep(ms: number, signal?: AbortSignal, ref = true): Promise<void> {
+  return delay(ms, undefined, { signal, ref }).catch(() => {});
 }
 
 /** Reports whether e is a MortiseError with one of the reasons. */
@@ -110,7 +112,7 @@ export class Transport {
   async call<M extends keyof Responses>(
     method: M,
     body: () => Fields,
-    { until = this.soon(), signals = [] }: CallOptions = {},
+    { until = this.soon(), signals = [], once = false }: CallOptions = {},
   ): Promise<[Responses[M], number]> {
     // A client that has never reached a gateway is probably misconfigured, and must not retry silently.
     const giveUp = this.soon(until);
@@ -142,6 +144,7 @@ export class Transport {
         const [time, end] = [now(), this.connected ? until : giveUp];
         if (end <= Math.max(inFlight.size ? 0 : due, time)) throw error ?? new UnavailableError(`${method} timed out`);
         if (due <= time) {
+          if (once && count > 0) throw error ?? new UnavailableError(`${method} timed out`);
           const fields = body();
           const gateway = this.gateways.choose(latest);
           if (gateway instanceof UnavailableError) {

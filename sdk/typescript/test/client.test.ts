@@ -8,13 +8,18 @@ import os from "node:os";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
-import { Client, DeniedError, HeldError, InvalidError, LostError, UnavailableError } from "mortise-lock";
-import { fencedTransaction, fenceDDL, type Grant, idempotencyKey, StaleTokenError } from "mortise-lock";
+import { build } from "esbuild";
+import knex from "knex";
+import { checkFence, Client, DeniedError, HeldError, InvalidError, LostError, UnavailableError } from "mortise-lock";
+import { fencedTransaction, fenceDDL, type Grant, idempotencyKey, MortiseError, StaleTokenError } from "mortise-lock";
+import type { SQLConnection } from "mortise-lock";
+import { DevServer } from "mortise-lock/testing";
 import mysql from "mysql2/promise";
 import pg from "pg";
 import "./session.test.js";
 
 const validToken = process.env.TEST_TOKEN!;
+const mysqlURL = `mysql://u@${process.env.TEST_MYSQL}/test`;
 const noCert = { certFile: undefined, keyFile: undefined };
 const noWait = { timeoutMs: 0 };
 const run = promisify(execFile);
@@ -155,6 +160,93 @@ lockTest("close settles after all cleanup", async (_, b, name) => {
   assert.deepEqual((await b.describe(name, { tier: "fast" })).holders, []);
 });
 
+lockTest("close frees no lock under running work", async (_, b, name) => {
+  const scopes: ((client: Client, work: (grant: Grant) => Promise<void>) => Promise<unknown>)[] = [
+    (client, work) => client.withLock(name, work),
+    (client, work) => client.withLock(name, work, { tier: "fast", ttlMs: 600_000 }),
+    (client, work) => client.campaign(name, work),
+    async (client, work) => {
+      await using grant = await client.lock(name);
+      await work(grant);
+    },
+  ];
+  for (const scope of scopes) {
+    const client = Client.fromEnv({ ttlMs: 600_000 });
+    const holders = async (lock: string) => {
+      const infos = await Promise.all([b.describe(lock), b.describe(lock, { tier: "fast" })]);
+      return infos.flatMap(({ holders }) => holders).length;
+    };
+    const idle = await client.lock(`${name}/idle`);
+    const work = async (grant: Grant) => {
+      await client.close();
+      assert.deepEqual([grant.signal.reason.reason, await holders(name), await holders(idle.name)], ["closed", 1, 0]);
+    };
+    await assert.rejects(scope(client, work), (e: Error) => e instanceof MortiseError && /closed/.test(e.message));
+    assert.equal(await holders(name), 0);
+  }
+});
+
+lockTest("time limits near the latency leave nothing held", async (a, b, name) => {
+  let limit = 5; // converges to the latency
+  for (let i = 0; i < 100; i++) {
+    const signal = AbortSignal.timeout(Math.round(limit));
+    const released = a.lock(`${name}/${i}`, { signal }).then((grant) => grant.release());
+    const raced = Promise.race([a.withLock(`${name}/raced/${i}`, () => {}), sleep(limit)]);
+    limit *= await released.then(
+      () => 0.9,
+      () => 1.1,
+    );
+    await raced;
+  }
+  await eventually(async () => (await b.list(name).next()).done);
+});
+
+lockTest("a grant that loses a race is reported", async (_a, _b, name) => {
+  const script = `import { Client } from "mortise-lock";
+    const client = Client.fromEnv({ ttlMs: 18000 });
+    globalThis.kept = await client.lock("${name}/kept");
+    await Promise.race([client.lock("${name}"), Promise.resolve()]);
+    const timer = setInterval(gc, 500);
+    process.once("warning", () => (clearInterval(timer), client.close()));`;
+  const { stderr } = await run(process.execPath, ["--expose-gc", "--input-type=module", "-e", script]);
+  assert.deepEqual(stderr.match(/(?<=lock ").*(?=" stays held)/g), [name]);
+});
+
+lockTest("bundles and both module systems", async (_a, _b, name) => {
+  const contents = `import { Client } from "mortise-lock";
+    const { HeldError } = require("mortise-lock");
+    const client = Client.fromEnv();
+    client
+      .withLock("${name}", () => client.lock("${name}", { timeoutMs: 0 }))
+      .catch((e) => console.log(e.name, e instanceof HeldError));`;
+  const stdin = { contents, resolveDir: "." };
+  await build({ stdin, bundle: true, minify: true, platform: "node", format: "esm", outfile: "bundle.mjs" });
+  await build({ stdin, bundle: true, minify: true, platform: "node", format: "cjs", outfile: "bundle.cjs" });
+  const withRequire = `const require = (await import("node:module")).createRequire(import.meta.url); ${contents}`;
+  for (const args of [["bundle.mjs"], ["bundle.cjs"], ["--input-type=module", "-e", withRequire]]) {
+    assert.equal((await run(process.execPath, args)).stdout, "HeldError true\n");
+  }
+});
+
+test("the test helper causes a loss and a suspension", { timeout: 180_000 }, async () => {
+  await assert.rejects(DevServer.start("/missing/mortise"), /MORTISE_BIN/);
+  await assert.rejects(DevServer.start("false"), /status 1/);
+  await using server = await DevServer.start();
+  const grant = await server.client({ ttlMs: 18_000 }).lock("lost");
+  await Promise.all([once(grant.signal, "abort"), server.forceRelease("lost")]);
+  assert.equal(grant.signal.reason.reason, "forced");
+  await assert.rejects(server.forceRelease("lost"), /no hold/);
+
+  const tokens: number[] = [];
+  await server.client({ ttlMs: 6000, maxSuspendMs: 120_000 }).campaign("leader", async (leader, signal) => {
+    if (tokens.push(leader.token) > 1) return;
+    await server.outage(() => once(signal, "abort"));
+    assert.equal(signal.reason.reason, "suspended");
+    await leader.resumed(); // the term was interrupted, although the grant is valid again
+  });
+  assert.deepEqual(tokens, [tokens[0], tokens[0]]);
+});
+
 lockTest("callbacks that throw do not end the process", async (_a, _b, name) => {
   const script = `import { Client } from "mortise-lock";
     let token = process.env.TEST_TOKEN;
@@ -211,7 +303,7 @@ for (const dialect of ["postgres", "mysql"] as const) {
   lockTest(`fence in ${dialect} é'\\`, async (a, _, name) => {
     const postgres = new pg.Client(process.env.DATABASE_URL);
     if (dialect === "postgres") await postgres.connect();
-    const db = dialect === "mysql" ? await mysql.createConnection(`mysql://u@${process.env.TEST_MYSQL}/test`) : postgres;
+    const db = dialect === "mysql" ? await mysql.createConnection(mysqlURL) : postgres;
     const query = async (sql: string) => {
       const result = await (db as { query(sql: string): Promise<any> }).query(sql);
       return String(Object.values((result.rows ?? result[0])[0] ?? {})[0]);
@@ -233,6 +325,34 @@ for (const dialect of ["postgres", "mysql"] as const) {
       assert.deepEqual([await query("SELECT count(*) FROM writes"), await query(timeout)], ["2", initial]);
     } finally {
       await db.end();
+    }
+  });
+
+  lockTest(`fence in a transaction of Knex in ${dialect}`, async (a, _, name) => {
+    const connection = dialect === "mysql" ? mysqlURL : process.env.DATABASE_URL;
+    const db = knex({ client: dialect === "mysql" ? "mysql2" : "pg", connection });
+    const options = { dialect, table: "knex_fence" };
+    await using grant = await a.lock(name);
+    const pay = (then: (trx: SQLConnection) => unknown = () => {}) =>
+      db.transaction(async (trx) => {
+        const joined = { query: (sql: string) => trx.raw(sql) };
+        await checkFence(joined, grant, options);
+        await trx("knex_payment").insert({ n: 1 });
+        await then(joined);
+      });
+    try {
+      await db.raw(fenceDDL(options));
+      await db.schema.dropTableIfExists("knex_payment").createTable("knex_payment", (table) => table.integer("n"));
+      const nest = (joined: SQLConnection) => fencedTransaction(joined, grant, async () => {}, options);
+      await assert.rejects(pay(nest), /call checkFence/);
+      assert.deepEqual([await db("knex_payment"), await db("knex_fence").where({ resource: name })], [[], []]);
+      await pay();
+      await assert.rejects(checkFence({ query: (sql) => db.raw(sql) }, grant, options), /has none/);
+      await db("knex_fence").increment("token");
+      await assert.rejects(pay(), StaleTokenError);
+      assert.equal((await db("knex_payment")).length, 1);
+    } finally {
+      await db.destroy();
     }
   });
 }

@@ -1,6 +1,7 @@
 // Uses the packed SDK from CommonJS. The conformance suite compiles it with `--module commonjs` and runs it in Jest.
 
 import { Client, HeldError } from "mortise-lock";
+import { DevServer } from "mortise-lock/testing";
 
 declare function test(name: string, body: () => Promise<void>, timeoutMs: number): void;
 declare function expect(value: unknown): any;
@@ -8,7 +9,8 @@ declare function expect(value: unknown): any;
 test(
   "lock in Jest",
   async () => {
-    await using client = Client.fromEnv();
+    await using server = await DevServer.start();
+    const client: Client = server.client({ ttlMs: 60_000 });
     await using grant = await client.lock("typescript/jest");
     expect(grant.signal.aborted).toBe(false);
     await expect(client.lock(grant.name, { timeoutMs: 0 })).rejects.toBeInstanceOf(HeldError);

@@ -15,10 +15,36 @@ interface Command {
   try: boolean;
   min_hold_ms?: number;
   max_hold_ms?: number;
+  max_suspend_ms?: number;
+  continue_fenced?: boolean;
   signal: boolean;
 }
 
 const now = () => Number(process.hrtime.bigint() / 1000n);
+
+/** Returns the end of the time in which the client acted as holder. */
+async function watch(grant: Grant, command: Command, stop: AbortSignal, heldUntil: number): Promise<number> {
+  const { signal } = grant;
+  if (command.signal) {
+    if (!stop.aborted && !signal.aborted) await Promise.race([once(signal, "abort"), once(stop, "abort")]);
+    return now();
+  }
+  for (let checked = now(); grant.valid && grant.signal === signal; checked = now()) {
+    heldUntil = checked;
+    if (stop.aborted) break;
+    await sleep(10);
+  }
+  return heldUntil;
+}
+
+function stopReason(grant: Grant): string {
+  try {
+    grant.check();
+    return "";
+  } catch (e) {
+    return (e as LostError).reason;
+  }
+}
 
 async function hold(client: Client, command: Command, stop: AbortSignal) {
   const emit = (event: string, fields = {}) => {
@@ -32,6 +58,8 @@ async function hold(client: Client, command: Command, stop: AbortSignal) {
     grant = await client.lock(command.name, {
       ...{ mode: command.mode, limit: command.limit, maxHoldMs: command.max_hold_ms, signal: acquiring.signal },
       minHoldMs: command.min_hold_ms,
+      maxSuspendMs: command.max_suspend_ms,
+      continueFenced: command.continue_fenced,
       ...{ timeoutMs: command.try ? 0 : undefined, onSuspect: () => emit("suspect") },
     });
   } catch (e) {
@@ -42,17 +70,17 @@ async function hold(client: Client, command: Command, stop: AbortSignal) {
   }
   let heldUntil = now();
   emit("granted", { at_us: heldUntil, token: grant.token });
-  if (command.signal) {
-    if (!stop.aborted) await Promise.race([once(grant.signal, "abort"), once(stop, "abort")]);
+  for (;;) {
+    const { signal } = grant;
+    heldUntil = await watch(grant, command, stop, heldUntil);
+    if (stop.aborted || signal.reason?.reason !== "suspended") break;
+    emit("suspended", { at_us: heldUntil });
+    await grant.resumed({ signal: stop }).catch(() => {});
     heldUntil = now();
-  } else {
-    for (let checked = now(); grant.valid; checked = now()) {
-      heldUntil = checked;
-      if (stop.aborted) break;
-      await sleep(10);
-    }
+    if (stop.aborted || !grant.valid) break;
+    emit("resumed", { at_us: heldUntil, token: grant.token });
   }
-  emit("ended", { at_us: heldUntil });
+  emit("ended", { at_us: heldUntil, reason: stopReason(grant) });
   try {
     emit("released", { confirmed: await grant.release() });
   } catch (e) {

@@ -8,7 +8,7 @@ import os from "node:os";
 import { text } from "node:stream/consumers";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { Client, type Grant, HeldError } from "mortise-lock";
+import { Client, type Grant, HeldError, InvalidError, type LockOptions } from "mortise-lock";
 
 const ttlMs = 9000;
 const [retryMs, intervalMs] = [ttlMs / 9, ttlMs / 3];
@@ -36,6 +36,8 @@ class Script {
     KeepAlive: ({ tags }) => renewed(...Object.keys(tags)),
   };
   readonly servers: http.Server[];
+  readonly log: string[] = [];
+  readonly grants: Grant[] = []; // the client would warn of a dropped one
   client!: Client;
   time = Math.ceil(performance.now());
 
@@ -73,7 +75,23 @@ class Script {
   async lock(...names: string[]): Promise<Grant[]> {
     const grants = [];
     for (const name of names) grants.push(await this.client.lock(name));
+    this.grants.push(...grants);
     return grants;
+  }
+
+  /** Acquires a lock that may be suspended, and makes all renewals fail. */
+  async lockBeforeOutage(name: string, options: LockOptions = {}): Promise<Grant> {
+    this.respond.KeepAlive = () => rejection(503, "UNAVAILABLE");
+    const grant = await this.client.lock(name, { maxSuspendMs: 100_000, ...options });
+    this.grants.push(grant);
+    return grant;
+  }
+
+  /** Advances the clock, and waits until a KeepAlive has followed. */
+  async advanceToRenewal(ms: number): Promise<void> {
+    const before = this.sent("KeepAlive").length;
+    this.time += ms;
+    await eventually(() => this.sent("KeepAlive").length > before);
   }
 }
 
@@ -85,7 +103,8 @@ function scriptedTest(title: string, body: (s: Script) => Promise<void>, gateway
     t.mock.method(Date, "now", () => s.time);
     await Promise.all(s.servers.map((server) => once(server.listen(0, "127.0.0.1"), "listening")));
     const endpoints = s.servers.map((server) => `http://127.0.0.1:${(server.address() as AddressInfo).port}`);
-    s.client = new Client({ endpoints, ttlMs });
+    const log = (message: string) => s.log.push(message);
+    s.client = new Client({ endpoints, ttlMs, logger: { debug() {}, info: log, warn: log } });
     try {
       await body(s);
     } finally {
@@ -295,7 +314,7 @@ scriptedTest("the lost holds of one tag are released one at a time", async (s) =
   assert.deepEqual(released().slice(3), ["a2", "a3"]);
 });
 
-scriptedTest("only unknown orphans are cancelled, a few at a time", async (s) => {
+scriptedTest("only unknown orphans are cancelled, one at a time", async (s) => {
   const [, released] = await s.lock("a1", "a2");
   const unknown = Array.from({ length: 20 }, (_, i) => 100 + i);
   s.respond.KeepAlive = async () => {
@@ -307,9 +326,9 @@ scriptedTest("only unknown orphans are cancelled, a few at a time", async (s) =>
   const opened = once(gate.signal, "abort");
   s.respond.Cancel = () => opened.then(() => ({}));
   await s.advance(intervalMs, 1);
-  await eventually(() => s.sent("Cancel").length >= 8);
+  await eventually(() => s.sent("Cancel").length);
   await s.advance(0, 0);
-  assert.equal(s.sent("Cancel").length, 8);
+  assert.equal(s.sent("Cancel").length, 1);
   gate.abort();
   await eventually(() => s.sent("Cancel").length >= unknown.length);
   await s.advance(0, 0);
@@ -337,6 +356,188 @@ scriptedTest("close lists tags, and the names of the latest and the unanswered a
   await eventually(() => s.sent("Acquire").length === 5);
   await Promise.all([s.client.close(), unanswered]);
   assert.deepEqual(s.sent("CloseSession"), [{ session_id: "s1", tags: ["a", "b"], names: ["busy", "silent"] }]);
+});
+
+scriptedTest("the cancels of an outage are repeated one at a time, and given up", async (s) => {
+  await s.lockBeforeOutage("a"); // keeps the session open
+  s.respond.Acquire = () => new Promise(() => {});
+  s.respond.Cancel = () => rejection(503, "UNAVAILABLE");
+  const cancel = new AbortController();
+  for (let i = 0; i < 8; i++) s.client.lock("b", { signal: cancel.signal }).catch(() => {});
+  await eventually(() => s.sent("Acquire").length === 9);
+  cancel.abort();
+  const cancelled = () => s.sent("Cancel").map(({ seq }) => seq);
+  const repeated = () => new Set(cancelled().filter((seq, i, all) => all.indexOf(seq) < i));
+  for (let i = 0; i < 4; i++) {
+    await s.advance(100, 0);
+    assert.ok(repeated().size <= 1);
+  }
+  await eventually(() => {
+    s.time += 1;
+    return new Set(cancelled()).size === 8 && repeated().size;
+  });
+  // The service now reports the acquires as orphans, which the client cancels only once it has forgotten them.
+  s.time += 3 * ttlMs;
+  s.respond.KeepAlive = () => ({ ...renewed("a"), orphans: [{ name: "orphan", seq: 9 }] });
+  await eventually(() => {
+    s.time += 50;
+    return s.sent("Cancel").some(({ name }) => name === "orphan");
+  });
+});
+
+scriptedTest("renewals continue after a fault of the runtime", async (s) => {
+  const [grant] = await s.lock("a");
+  const clock = performance.now;
+  performance.now = () => assert.fail("a passing fault");
+  try {
+    await eventually(() => s.log.some((line) => line.includes("a passing fault")));
+  } finally {
+    performance.now = clock;
+  }
+  await s.advance(intervalMs, 1);
+  await eventually(() => fresh(grant));
+});
+
+scriptedTest("the signals of scoped work read the clock", async (s) => {
+  s.respond.KeepAlive = () => rejection(503, "UNAVAILABLE");
+  const reads: Record<string, (signal: AbortSignal) => unknown> = {
+    aborted: (signal) => assert.ok(signal.aborted),
+    reason: (signal) => assert.equal(signal.reason.reason, "max_hold"),
+    throwIfAborted: (signal) => assert.throws(() => signal.throwIfAborted(), { name: "LostError" }),
+  };
+  for (const [name, read] of Object.entries(reads)) {
+    let terms = 0;
+    const work = (_: Grant, signal: AbortSignal) => {
+      if (terms++ === 1) return;
+      s.time += 20;
+      read(signal);
+    };
+    await s.client.campaign(name, work, { maxHoldMs: 10 });
+    await assert.rejects(s.client.withLock(name, work, { maxHoldMs: 10 }), { name: "LostError" });
+    const outer = await s.client.lock(name, { maxHoldMs: 10 });
+    await s.client.withLock("inner", work, { signal: outer.signal });
+    assert.equal(terms, 4);
+  }
+});
+
+scriptedTest("close keeps the lock-delay of a lost hold", async (s) => {
+  const grant = await s.client.lock("a", { maxHoldMs: 10, lockDelayMs: 60_000 });
+  s.time += 20;
+  assert.ok(!grant.valid);
+  await s.client.close();
+  assert.deepEqual([...s.sent("Release"), ...s.sent("CloseSession")], []);
+});
+
+const deadlineMs = 0.97 * ttlMs - 25;
+
+scriptedTest("suspended grants resume by tag, with new signals and one log line each way", async (s) => {
+  const events: string[] = [];
+  const hooks = { onSuspend: () => events.push("suspend"), onResume: () => events.push("resume") };
+  const paused = await s.lockBeforeOutage("a", hooks);
+  const fenced = await s.lockBeforeOutage("b", { ...hooks, continueFenced: true });
+  const [pausedSignal, fencedSignal] = [paused.signal, fenced.signal];
+  await s.advanceToRenewal(ttlMs);
+  assert.deepEqual([paused.suspended, paused.valid, pausedSignal.reason.reason], [true, false, "suspended"]);
+  assert.deepEqual([fenced.suspended, fenced.valid, Math.round(fenced.remainingMs)], [true, true, ttlMs]);
+  await assert.rejects(paused.resumed({ signal: AbortSignal.timeout(1) }), { name: "TimeoutError" });
+  await sleep(250);
+  await s.advance(0, 0);
+  s.respond.KeepAlive = () => ({ ...renewed("a"), changed_tags: [{ tag: "b", next_tag: "n", affected: [99] }] });
+  s.time += retryMs;
+  await Promise.all([paused.resumed(), fenced.resumed()]);
+  assert.deepEqual([pausedSignal.aborted, paused.signal.aborted, fenced.signal === fencedSignal], [true, false, true]);
+  await eventually(() => s.log.includes("locks resumed: 2"));
+  assert.deepEqual(s.log.filter((line) => line.startsWith("lock")), ["locks suspended: 2", "locks resumed: 2"]);
+  assert.deepEqual(events, ["suspend", "suspend", "resume", "resume"]);
+  assert.ok(s.sent("KeepAlive").every(({ holds }) => !holds));
+});
+
+for (const [title, sentAt, answeredAt] of [
+  ["to a renewal from before the deadline", 8000, ttlMs],
+  ["with little lease", ttlMs, 15_000],
+] as const) {
+  scriptedTest(`a response ${title} gives its tag, but does not resume`, async (s) => {
+    const grant = await s.lockBeforeOutage("a");
+    const answerTime = s.time + answeredAt;
+    s.respond.KeepAlive = () => {
+      s.respond.KeepAlive = () => rejection(503, "UNAVAILABLE");
+      s.time = answerTime;
+      return { ...renewed(), changed_tags: [{ tag: "a", next_tag: "n", affected: [] }] };
+    };
+    await s.advanceToRenewal(sentAt);
+    await eventually(() => {
+      s.time += 20;
+      assert.ok(grant.suspended);
+      return s.sent("KeepAlive").some(({ tags }) => "n" in tags);
+    });
+  });
+}
+
+for (const next_tag of ["n", ""]) {
+  scriptedTest(`a suspended hold that a change to "${next_tag}" affects is released, and never named`, async (s) => {
+    const grant = await s.lockBeforeOutage("a");
+    s.respond.KeepAlive = () => {
+      s.time += ttlMs; // the client must read the clock before it decides
+      return { ...renewed(), changed_tags: [{ tag: "a", next_tag, affected: next_tag ? [1] : [] }] };
+    };
+    s.time += intervalMs;
+    await eventually(() => s.sent("Release").length);
+    await assert.rejects(grant.resumed(), { reason: "unconfirmed" });
+    assert.ok(s.sent("KeepAlive").every(({ holds }) => !holds));
+  });
+}
+
+scriptedTest("a hold that awaits naming at its deadline is lost", async (s) => {
+  const grant = await s.lockBeforeOutage("a");
+  const changed_tags = [{ tag: "a", next_tag: "", affected: [] }];
+  s.respond.KeepAlive = ({ holds }) => ({ ...renewed(), changed_tags, holds: holds && [{ state: "unknown" }] });
+  await s.advance(intervalMs, 2);
+  s.time += ttlMs;
+  assert.equal(grant.signal.reason.reason, "deadline");
+});
+
+scriptedTest("a suspended hold ignores a naming in flight", async (s) => {
+  const grant = await s.lockBeforeOutage("a");
+  const answers: ((status: object) => void)[] = [];
+  s.respond.KeepAlive = ({ tags }) => {
+    if (!tags) return new Promise((resolve) => answers.push((status) => resolve({ ...renewed(), holds: [status] })));
+    if (answers.length) return rejection(503, "UNAVAILABLE");
+    return { ...renewed(), changed_tags: [{ tag: "a", next_tag: "", affected: [] }] };
+  };
+  await s.advance(intervalMs, 2);
+  await s.advance(retryMs, 2);
+  answers[0](held("n"));
+  await eventually(() => grant.remainingMs > deadlineMs - retryMs - 1);
+  await s.advanceToRenewal(ttlMs);
+  answers[1]({ state: "lost", reason: "forced" });
+  await sleep(250);
+  assert.ok(grant.suspended);
+});
+
+scriptedTest("a suspension ends with its time, the maximum hold or a release", async (s) => {
+  const timed = await s.lockBeforeOutage("a", { maxSuspendMs: 20_000 });
+  const limited = await s.lockBeforeOutage("b", { maxHoldMs: 15_000 });
+  const released = await s.lockBeforeOutage("c");
+  const fenced = await s.lockBeforeOutage("d", { continueFenced: true });
+  s.time += deadlineMs + 0.97 * 20_000 - 1;
+  assert.ok(timed.suspended);
+  s.time += 2;
+  await assert.rejects(timed.resumed(), { reason: "deadline" });
+  await assert.rejects(limited.resumed(), { reason: "max_hold" });
+  await assert.rejects(async () => {
+    await using grant = released;
+    grant.check();
+  }, /suspended/);
+  await assert.rejects(released.release(), { reason: "deadline" });
+  assert.equal(await fenced.release(), false);
+  await eventually(() => s.sent("Release").length === 4);
+  const invalid: LockOptions[] = [
+    { maxSuspendMs: 600_001 },
+    { maxSuspendMs: 1, tier: "fast" },
+    { continueFenced: true },
+    { continueFenced: true, maxSuspendMs: 1, mode: "shared" },
+  ];
+  for (const options of invalid) await assert.rejects(s.client.lock("e", options), InvalidError);
 });
 
 for (const [latencyMs, lateAfterMs] of [

@@ -1,0 +1,205 @@
+// The state of a grant. The application has only the Grant, so that the garbage collector can reveal an abandoned one.
+
+import type { AcquireRequest } from "./api.js";
+import { clockMargin, now } from "./clock.js";
+import { DeniedError, LostError } from "./errors.js";
+import { Grant } from "./grant.js";
+import type { Lease } from "./lease.js";
+import { type LockOptions, notify } from "./options.js";
+
+/**
+ * Makes every read of a signal call `refresh` first. After a blocked event loop or a host suspend, application code
+ * runs before the timer that would abort the signal (H3).
+ */
+export function refreshOnRead(signal: AbortSignal, refresh: () => unknown, onThrow = () => {}): AbortSignal {
+  const read = (key: "aborted" | "reason") => () => {
+    refresh();
+    return Reflect.get(Object.getPrototypeOf(signal), key, signal);
+  };
+  const throwIfAborted = () => {
+    if (!signal.aborted) return;
+    onThrow();
+    throw signal.reason;
+  };
+  return Object.defineProperties(signal, {
+    aborted: { get: read("aborted") },
+    reason: { get: read("reason") },
+    throwIfAborted: { value: throwIfAborted },
+  });
+}
+
+/** A delivered grant. */
+export class Hold {
+  readonly name: string;
+  /** The application has entered a scope that will release the hold. */
+  scoped = false;
+  /** Why the application must not act as holder. A resumption clears it. */
+  stopError?: LostError;
+  /** The application has been thrown stopError. */
+  reported = false;
+  /** Set while the hold is suspended. It aborts when that ends, and when the client is closed. */
+  suspension?: AbortController;
+  private endError?: LostError;
+  private closing = false;
+  private suspect = false;
+  private controller: AbortController;
+  private handle?: WeakRef<Grant>;
+  private readonly limit: number; // the end of the maximum hold
+  private readonly maxSuspendMs: number;
+
+  constructor(
+    private readonly lease: Lease,
+    readonly request: AcquireRequest,
+    readonly options: LockOptions,
+    readonly token: number,
+    public deadline: number,
+  ) {
+    this.name = request.name;
+    this.limit = now() + (options.maxHoldMs ?? Infinity);
+    this.maxSuspendMs = clockMargin * (options.maxSuspendMs ?? 0);
+    this.controller = this.newController();
+  }
+
+  private newController(): AbortController {
+    const controller = new AbortController();
+    const onThrow = () => (this.reported ||= controller === this.controller);
+    refreshOnRead(controller.signal, () => this.update(now()), onThrow);
+    return controller;
+  }
+
+  /** Aborts with the next stopError. */
+  get signal(): AbortSignal {
+    return this.controller.signal;
+  }
+
+  /** Returns the application's handle. */
+  grant(): Grant {
+    const grant = this.handle?.deref() ?? new Grant(this);
+    this.handle = new WeakRef(grant);
+    return grant;
+  }
+
+  /** Warns once if the application can no longer release the hold. It may still rely on the lock. */
+  reportIfAbandoned(): void {
+    if (!this.handle || this.handle.deref()) return;
+    this.handle = undefined;
+    const cause = "its grant was dropped without a release";
+    process.emitWarning(`lock "${this.name}" stays held until the client is closed: ${cause}`, "MortiseWarning");
+  }
+
+  /**
+   * Suspends or loses the hold if its time has run out, and returns whether it still exists (H3, H15). Reading the
+   * clock is a system call, so a lease reads it once for all its holds.
+   */
+  update(time: number): boolean {
+    if (this.endError) return false;
+    if (time < Math.min(this.deadline, this.limit)) return true;
+    const end = this.deadline + (this.lease.mustName(this) ? 0 : this.maxSuspendMs);
+    if (time >= Math.min(end, this.limit)) this.lose(this.limit <= end ? "max_hold" : "deadline");
+    else if (!this.suspension) this.suspend();
+    return !this.endError;
+  }
+
+  remainingAt(time: number): number {
+    this.update(time);
+    if (this.stopError) return 0;
+    const fencedEnd = Math.min(this.deadline + this.maxSuspendMs, time + this.lease.ttlMs);
+    return Math.min(this.options.continueFenced ? fencedEnd : this.deadline, this.limit) - time;
+  }
+
+  /** The time of the next warning, suspension or loss, unless a renewal succeeds. */
+  get nextCheck(): number {
+    if (this.suspension) return Math.min(this.deadline + this.maxSuspendMs, this.limit);
+    return Math.min(this.deadline - (this.suspect ? 0 : this.lease.ttlMs / 2), this.limit);
+  }
+
+  /** Warns if less than half a TTL remains, once until a renewal succeeds. Returns whether that is so. */
+  warn(time: number): boolean {
+    const warned = this.suspect;
+    this.suspect = this.deadline - this.lease.ttlMs / 2 <= time;
+    if (this.suspect && !warned) this.callHook(this.options.onSuspect);
+    return this.suspect;
+  }
+
+  private callHook(hook?: (grant: Grant) => unknown): void {
+    if (hook && !this.closing) notify(() => hook(this.grant()));
+  }
+
+  private stop(error: LostError): void {
+    if (this.closing) return;
+    this.stopError = error;
+    this.controller.abort(error);
+  }
+
+  private suspend(): void {
+    this.suspension = new AbortController();
+    this.lease.unloggedSuspensions++;
+    this.callHook(this.options.onSuspend);
+    if (!this.options.continueFenced) this.stop(new LostError(this.name, "suspended", this.lease.failure));
+  }
+
+  private endSuspension(): void {
+    this.suspension?.abort();
+    this.suspension = undefined;
+  }
+
+  /** Applies a renewal that was sent at the given time. Only a renewal by tag may reach a suspended hold (H17). */
+  extend(deadline: number, sent: number, time: number): void {
+    if (!this.update(time)) return; // H4
+    if (this.suspension) {
+      if (sent < this.deadline || deadline - time < this.lease.ttlMs / 3) return;
+      this.resume();
+    }
+    this.deadline = Math.max(this.deadline, deadline);
+  }
+
+  private resume(): void {
+    this.endSuspension();
+    this.lease.unloggedResumptions++;
+    this.callHook(this.options.onResume);
+    if (this.options.continueFenced || this.closing) return;
+    this.stopError = undefined;
+    this.reported = false;
+    this.controller = this.newController();
+  }
+
+  /** Tells the application to stop. The lock stays held until a scope that uses it has ended. */
+  close(): void {
+    this.closing = true;
+    this.stopError = new LostError(this.name, "closed");
+    this.suspension?.abort();
+    this.controller.abort(this.stopError);
+  }
+
+  /** Implements Grant.release. */
+  async release(): Promise<boolean> {
+    if (this.update(now()) && this.suspension && !this.options.continueFenced) this.lose("deadline");
+    let confirmed = false;
+    if (!this.endError) {
+      this.end("released"); // H10
+      this.lease.log("debug", `lock "${this.name}" released`);
+      confirmed = await this.lease.release(this);
+    }
+    if (this.stopError?.reason === "released") return confirmed;
+    this.reported = true;
+    throw this.stopError;
+  }
+
+  lose(reason: string): void {
+    if (this.endError) return;
+    const { message } = this.end(reason);
+    if (reason !== "closed") this.lease.log("warn", message);
+    else if (this.lease.stopped.aborted) return;
+    void this.lease.discard(this.request, this.token, reason === "closed" ? 0 : this.options.lockDelayMs);
+  }
+
+  private end(reason: string): LostError {
+    const failure = reason === "deadline" ? this.lease.failure : undefined;
+    const error = new LostError(this.name, failure instanceof DeniedError ? "denied" : reason, failure);
+    this.endError = error;
+    this.lease.holds.delete(this);
+    this.endSuspension();
+    this.stop(error);
+    return error;
+  }
+}

@@ -1,0 +1,68 @@
+// Work that runs under a grant.
+
+import { LostError } from "./errors.js";
+import type { Grant } from "./grant.js";
+import { refreshOnRead } from "./hold.js";
+import { onAbort } from "./transport.js";
+
+/** Work under a lock. It must settle soon after its signal aborts. */
+export type Work<T> = (grant: Grant, signal: AbortSignal) => T | Promise<T>;
+
+/** Calls `work` with a signal that aborts when the grant becomes invalid or `cancel` aborts. */
+async function runTerm<T>(grant: Grant, work: Work<T>, cancel?: AbortSignal): Promise<T> {
+  cancel?.throwIfAborted();
+  grant.check();
+  const { signal } = grant;
+  const term = new AbortController();
+  const abort = () => term.abort(cancel?.aborted ? cancel.reason : signal.reason);
+  const refresh = () => (signal.aborted || cancel?.aborted) && abort(); // `cancel` may belong to another grant
+  const unsubscribe = onAbort([cancel, signal], abort);
+  try {
+    return await work(grant, refreshOnRead(term.signal, refresh));
+  } finally {
+    unsubscribe();
+    term.abort(new LostError(grant.name, "released")); // for anything that the work has left running
+  }
+}
+
+/** @internal Implements Client.withLock for a new grant. */
+export async function runScoped<T>(grant: Grant, work: Work<T>, cancel?: AbortSignal): Promise<T> {
+  const dispose = grant[Symbol.asyncDispose];
+  let result: T;
+  try {
+    result = await runTerm(grant, work, cancel);
+  } catch (e) {
+    await dispose().catch(() => {});
+    throw e;
+  }
+  await grant.release();
+  return result;
+}
+
+/** @internal Leads with a new grant, and releases it. Returns undefined if the campaign must continue. */
+export async function runLeader<T>(
+  grant: Grant,
+  work: Work<T>,
+  cancel?: AbortSignal,
+): Promise<{ result: T } | undefined> {
+  const dispose = grant[Symbol.asyncDispose];
+  try {
+    for (;;) {
+      const { signal } = grant; // a resumption does not undo its abort
+      try {
+        const result = await runTerm(grant, work, cancel);
+        if (!signal.aborted && !cancel?.aborted) return { result };
+      } catch (e) {
+        cancel?.throwIfAborted();
+        if (!signal.aborted || !(e instanceof LostError || (e as Error)?.cause instanceof LostError)) throw e;
+      }
+      try {
+        await grant.resumed({ signal: cancel });
+      } catch {
+        return undefined;
+      }
+    }
+  } finally {
+    await dispose().catch(() => {});
+  }
+}
