@@ -108,6 +108,7 @@ func TestPromotionAwaitsSuspensions(t *testing.T) {
 			if w.Lock(rival, exclusive("us/job", Wait), 20*second).State != Held {
 				t.Fatal("the promoted name was not granted", w.problems)
 			}
+			w.Run(ttl) // the renewals that were sent before that grant become too old
 			for _, n := range w.nodes[3:] {
 				n.dead = false
 				n.restart()
