@@ -27,13 +27,18 @@
     <shedlock.version>6.10.0</shedlock.version>
     <spring-boot.version>3.5.16</spring-boot.version>
     <spring-integration.version>6.5.10</spring-integration.version>
+    <latest.shedlock.version>7.10.1</latest.shedlock.version>
+    <latest.spring-boot.version>4.2.1</latest.spring-boot.version>
+    <!-- The last version in which ShedLock published its tests of a provider. -->
+    <shedlock-tests.version>6.6.1</shedlock-tests.version>
+    <junit.version>5.14.4</junit.version>
   </properties>
 
   <dependencies>
     <dependency>
       <groupId>org.junit.jupiter</groupId>
       <artifactId>junit-jupiter</artifactId>
-      <version>5.14.4</version>
+      <version>${junit.version}</version>
       <scope>test</scope>
     </dependency>
   </dependencies>
@@ -101,4 +106,41 @@
       </plugins>
     </pluginManagement>
   </build>
+
+  <profiles>
+    <profile>
+      <id>latest</id>
+      <modules>
+        <module>spring-boot/latest</module>
+      </modules>
+    </profile>
+    <profile>
+      <id>release</id>
+      <build>
+        <plugins>
+          <plugin>
+            <artifactId>maven-source-plugin</artifactId>
+            <version>3.3.1</version>
+            <executions>
+              <execution>
+                <goals>
+                  <goal>jar-no-fork</goal>
+                </goals>
+              </execution>
+            </executions>
+          </plugin>
+          <plugin>
+            <artifactId>maven-javadoc-plugin</artifactId>
+            <executions>
+              <execution>
+                <goals>
+                  <goal>jar</goal>
+                </goals>
+              </execution>
+            </executions>
+          </plugin>
+        </plugins>
+      </build>
+    </profile>
+  </profiles>
 </project>

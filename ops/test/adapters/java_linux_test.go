@@ -153,7 +153,8 @@ func sec1Key(t *testing.T, c *cluster.Cluster) string {
 	return write(t, c.Dir, "sec1.pem", string(pem.EncodeToMemory(&pem.Block{Type: "EC PRIVATE KEY", Bytes: der})))
 }
 
-// TestJava runs the JUnit tests with a plaintext node, a node with TLS and an access policy, and three databases.
+// TestJava runs the JUnit tests with a plaintext node, a node with TLS and an access policy, and three databases. Those
+// of the adapters run with the oldest and the latest major version of each framework.
 func TestJava(t *testing.T) {
 	build(t)
 	var postgres sqltest.Postgres
@@ -171,7 +172,7 @@ func TestJava(t *testing.T) {
 		"TEST_TOKEN="+bearerToken, "TEST_SEC1_KEY_FILE="+sec1Key(t, secure), "MORTISE_BIN="+cluster.Binary,
 		"TEST_JDBC_POSTGRES="+jdbcURL(t, &postgres), "TEST_JDBC_MYSQL=jdbc:mariadb://"+mariadb.Addr(t)+"/test",
 		"TEST_JDBC_SQLITE=jdbc:sqlite:"+filepath.Join(t.TempDir(), "fence.db"),
-	), "test", "--fail-at-end")
+	), "test", "-Platest", "--fail-at-end")
 	if err != nil || regexp.MustCompile(`Skipped: [1-9]`).MatchString(out) {
 		t.Fatalf("a test failed or was skipped: %v\n%s", err, out)
 	}
@@ -196,19 +197,21 @@ func TestJarsHaveTheLicence(t *testing.T) {
 // TestJavaGuide runs the programs of the guide with the packaged jars.
 func TestJavaGuide(t *testing.T) {
 	build(t)
-	guide, dir := read(t, path(t, "docs/use/java.md")), t.TempDir()
+	guide, spring := read(t, path(t, "docs/use/java.md")), read(t, path(t, "docs/use/spring.md"))
+	dir := t.TempDir()
 	client := append(classPath(t, "client"), dir)
-	// The guide's application does not depend on Spring Integration.
+	// The guide's application must start without the optional libraries.
+	optional := regexp.MustCompile(`^(spring-(integration|boot-actuator|jdbc|tx)|micrometer-core)`)
 	boot := slices.DeleteFunc(append(classPath(t, "spring-boot"), dir), func(jar string) bool {
-		return strings.HasPrefix(filepath.Base(jar), "spring-integration")
+		return optional.MatchString(filepath.Base(jar))
 	})
 	javac := []string{"javac", "-proc:none", "-d", dir, "-cp", strings.Join(slices.Concat(client, boot), ":")}
 	programs := regexp.MustCompile("(?s)```java\n(.*?public class (\\w+).*?)```")
-	for _, m := range programs.FindAllStringSubmatch(guide, -1) {
+	for _, m := range append(programs.FindAllStringSubmatch(guide, -1), programs.FindStringSubmatch(spring)) {
 		javac = append(javac, write(t, dir, m[2]+".java", m[1]))
 	}
 	run(t, nil, javac...)
-	properties := regexp.MustCompile("(?s)```properties\n(.*?)```").FindStringSubmatch(guide)[1]
+	properties := regexp.MustCompile("(?s)```properties\n(.*?)```").FindStringSubmatch(spring)[1]
 	write(t, dir, "application.properties", properties)
 
 	c := cluster.Start(t, 1)

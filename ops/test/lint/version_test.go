@@ -20,6 +20,8 @@ func TestOneVersion(t *testing.T) {
 		"sdk/java/spring-boot/pom.xml":        pom,
 		"sdk/java/spring-integration/pom.xml": pom,
 		"docs/use/java.md":                    "<version>%</version>",
+		"sdk/java/spring-boot/latest/pom.xml": pom,
+		"docs/use/spring.md":                  "mortise-spring-boot:%",
 		"sdk/go.mod":                          module + "/proto v%",
 		"sdk/k8slock/go.mod":                  module + "/sdk v%",
 		"sdk/redislock/go.mod":                module + "/sdk v%",

@@ -78,6 +78,8 @@ func adapterScript(module string) string {
 		mvn --batch-mode --quiet -pl $module -am compile dependency:build-classpath \
 			-DexcludeGroupIds=io.github.mortise-lock -Dmdep.outputFile=classpath
 		echo # Maven does not end its last line
+		jar tf "$DIST/mortise-$module-$VERSION-sources.jar" | grep '[.]java$' >/dev/null
+		jar tf "$DIST/mortise-$module-$VERSION-javadoc.jar" | grep -x index.html >/dev/null
 		mkdir lib
 		cp "$DIST"/mortise-{client,$module}-"$VERSION.jar" lib
 		if [ $module = spring-boot ]; then cp "$DIST"/mortise-{shedlock,spring-integration}-"$VERSION.jar" lib; fi

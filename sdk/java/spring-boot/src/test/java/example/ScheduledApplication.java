@@ -14,7 +14,7 @@ import org.springframework.stereotype.Component;
 /** The application of TestSpringBoot in ops/test/adapters. It defines no bean of Mortise. */
 @SpringBootApplication
 @EnableScheduling
-@EnableSchedulerLock(defaultLockAtMostFor = "1m")
+@EnableSchedulerLock(defaultLockAtMostFor = "10s")
 public class ScheduledApplication {
     public static void main(String[] args) {
         SpringApplication.run(ScheduledApplication.class, args).getBean(MortiseLockRegistry.class);

@@ -10,8 +10,9 @@ import java.util.Deque;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
 import java.util.concurrent.ConcurrentLinkedDeque;
-import java.util.concurrent.TimeUnit;
+import net.javacrumbs.shedlock.core.AbstractSimpleLock;
 import net.javacrumbs.shedlock.core.ExtensibleLockProvider;
 import net.javacrumbs.shedlock.core.LockConfiguration;
 import net.javacrumbs.shedlock.core.SimpleLock;
@@ -20,16 +21,16 @@ import net.javacrumbs.shedlock.support.LockException;
 /**
  * A ShedLock provider whose locks are exclusive, strict Mortise locks. It is thread-safe.
  *
- * <p>{@code lockAtMostFor} is the lock's maximum hold, and {@code lockAtLeastFor} its minimum hold. Neither depends on
- * the hosts' wall clocks. The lock of a crashed instance is free after the client's TTL and {@code lockAtLeastFor},
- * even if {@code lockAtMostFor} is longer. An extension that lengthens {@code lockAtLeastFor} lasts only while the
- * client runs.
+ * <p>{@code lockAtMostFor} is the lock's minimum hold, which an unlock shortens to the rest of {@code lockAtLeastFor}.
+ * So no outage, pause or crash lets another instance start the task within {@code lockAtMostFor}, or seven days if that
+ * is less. Neither duration depends on the hosts' wall clocks.
  */
 public final class MortiseLockProvider implements ExtensibleLockProvider {
     /** The default prefix of lock names. */
     public static final String DEFAULT_PREFIX = "shedlock/";
 
     private static final Duration SHORTEST_HOLD = Duration.ofNanos(1);
+    private static final Duration LONGEST_MIN_HOLD = Duration.ofDays(7);
     /** The locks that a thread has taken, innermost first. Another thread may unlock them. */
     private static final ThreadLocal<Deque<Grant>> CURRENT = ThreadLocal.withInitial(ConcurrentLinkedDeque::new);
 
@@ -48,8 +49,8 @@ public final class MortiseLockProvider implements ExtensibleLockProvider {
     }
 
     /**
-     * Returns the grant of the task that the calling thread runs. It has the fencing token, and signals the loss of the
-     * lock; ShedLock itself never stops a task.
+     * Returns the grant of the task that the calling thread runs, which has the fencing token. An outage longer than
+     * the TTL ends the grant, although other instances stay excluded.
      *
      * @throws IllegalStateException if the thread runs no task under a lock of this class
      */
@@ -69,68 +70,81 @@ public final class MortiseLockProvider implements ExtensibleLockProvider {
     @Override
     public Optional<SimpleLock> lock(LockConfiguration configuration) {
         LockOptions options = LockOptions.exclusive()
-                .withMaxHold(maxHold(configuration.getLockAtMostFor()))
-                .withMinHold(configuration.getLockAtLeastFor());
+                .withMaxSuspend(Duration.ZERO)
+                .withMaxHold(maxHold(configuration))
+                .withMinHold(minHold(configuration));
         try {
-            return client.tryLock(prefix + configuration.getName(), options)
-                    .map(grant -> new HeldLock(grant, configuration.getLockAtLeastFor()));
+            return client.tryLock(prefix + configuration.getName(), options).map(grant -> {
+                CURRENT.get().push(grant);
+                return new HeldLock(configuration, grant, CURRENT.get());
+            });
         } catch (InterruptedException e) {
             Thread.currentThread().interrupt();
             return Optional.empty();
         } catch (MortiseException e) {
-            throw new LockException("cannot lock " + configuration.getName() + ": " + e.getMessage(), e);
+            throw failure("lock", configuration, e);
         }
     }
 
-    private static Duration maxHold(Duration lockAtMostFor) {
-        return lockAtMostFor.isZero() ? SHORTEST_HOLD : lockAtMostFor;
+    private static Duration maxHold(LockConfiguration configuration) {
+        return longer(configuration.getLockAtMostFor(), SHORTEST_HOLD);
     }
 
-    private static final class HeldLock implements SimpleLock {
-        private final Deque<Grant> owner = CURRENT.get();
-        private final long granted = System.nanoTime();
+    /** Limits only lockAtMostFor, so that the service rejects a lockAtLeastFor that it cannot keep. */
+    private static Duration minHold(LockConfiguration configuration) {
+        Duration atMost = configuration.getLockAtMostFor();
+        return atMost.compareTo(LONGEST_MIN_HOLD) <= 0
+                ? atMost
+                : longer(LONGEST_MIN_HOLD, configuration.getLockAtLeastFor());
+    }
+
+    private static Duration longer(Duration a, Duration b) {
+        return a.compareTo(b) >= 0 ? a : b;
+    }
+
+    private static LockException failure(String verb, LockConfiguration configuration, Throwable cause) {
+        return new LockException("cannot " + verb + " " + configuration.getName() + ": " + cause.getMessage(), cause);
+    }
+
+    /** The handle of a lock from its grant or an extension until the next extension or the unlock. */
+    private static final class HeldLock extends AbstractSimpleLock {
+        private final long created = System.nanoTime();
         private final Grant grant;
-        private final Duration minHold;
-        private volatile Duration extendedMinHold = Duration.ZERO; // from the grant
+        private final Deque<Grant> owner;
 
-        HeldLock(Grant grant, Duration minHold) {
+        HeldLock(LockConfiguration configuration, Grant grant, Deque<Grant> owner) {
+            super(configuration);
             this.grant = grant;
-            this.minHold = minHold;
-            owner.push(grant);
-        }
-
-        private Duration age() {
-            return Duration.ofNanos(System.nanoTime() - granted);
+            this.owner = owner;
         }
 
         @Override
-        public Optional<SimpleLock> extend(Duration lockAtMostFor, Duration lockAtLeastFor) {
-            if (lockAtLeastFor.compareTo(lockAtMostFor) > 0) {
-                throw new IllegalArgumentException("lockAtLeastFor must not exceed lockAtMostFor");
-            }
+        protected Optional<SimpleLock> doExtend(LockConfiguration next) {
             try {
-                grant.resetMaxHold(maxHold(lockAtMostFor));
+                if (!grant.setMinHoldAsync(minHold(next)).join()) {
+                    owner.remove(grant); // this handle can no longer be unlocked
+                    return Optional.empty();
+                }
+                grant.resetMaxHold(maxHold(next));
             } catch (LockLostException e) {
-                return Optional.empty();
+                // The minimum hold alone excludes other instances.
+            } catch (CompletionException e) {
+                throw failure("extend", next, e.getCause());
             }
-            extendedMinHold = age().plus(lockAtLeastFor);
-            return Optional.of(this);
+            return Optional.of(new HeldLock(next, grant, owner));
         }
 
+        /** Reports no loss, because ShedLock expects an unlock to succeed after lockAtMostFor. */
         @Override
-        public void unlock() {
+        protected void doUnlock() {
             owner.remove(grant);
-            Duration left = extendedMinHold.minus(age());
-            if (extendedMinHold.compareTo(minHold) > 0 && !left.isNegative()) {
-                // The service cannot lengthen a minimum hold, so the lock stays held instead.
-                CompletableFuture.delayedExecutor(left.toMillis() + 1, TimeUnit.MILLISECONDS, Runnable::run)
-                        .execute(grant::releaseAsync);
-                return;
-            }
+            Duration rest = lockConfiguration.getLockAtLeastFor().minusNanos(System.nanoTime() - created);
+            CompletableFuture<Boolean> shortened = grant.setMinHoldAsync(longer(rest, Duration.ZERO));
+            grant.releaseAsync().exceptionally(lost -> false).join();
             try {
-                grant.release();
-            } catch (LockLostException e) {
-                // The client has logged the loss, and ShedLock expects unlock to succeed after lockAtMostFor.
+                shortened.join();
+            } catch (CompletionException e) {
+                throw failure("unlock", lockConfiguration, e.getCause());
             }
         }
     }

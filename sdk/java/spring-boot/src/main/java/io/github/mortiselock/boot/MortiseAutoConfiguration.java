@@ -4,12 +4,17 @@ import io.github.mortiselock.ClientBuilder;
 import io.github.mortiselock.MortiseClient;
 import io.github.mortiselock.integration.MortiseLockRegistry;
 import io.github.mortiselock.shedlock.MortiseLockProvider;
+import io.micrometer.core.instrument.binder.MeterBinder;
 import java.nio.file.Path;
 import java.util.Objects;
 import java.util.function.Consumer;
 import net.javacrumbs.shedlock.core.LockProvider;
+import org.springframework.boot.actuate.health.Health;
+import org.springframework.boot.actuate.health.HealthIndicator;
 import org.springframework.boot.autoconfigure.AutoConfiguration;
+import org.springframework.boot.autoconfigure.condition.ConditionalOnBooleanProperty;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnClass;
+import org.springframework.boot.autoconfigure.condition.ConditionalOnExpression;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnMissingBean;
 import org.springframework.boot.context.properties.EnableConfigurationProperties;
 import org.springframework.context.annotation.Bean;
@@ -18,12 +23,16 @@ import org.springframework.integration.support.locks.LockRegistry;
 import org.springframework.util.ObjectUtils;
 
 /**
- * Defines a {@link MortiseClient} from the {@link MortiseProperties}, and an adapter for each of ShedLock and Spring
- * Integration that is on the class path. An application's own bean of the same type takes precedence.
+ * Defines a {@link MortiseClient} from the {@link MortiseProperties}, and a bean for each of ShedLock, Spring
+ * Integration, Actuator's health and Micrometer that is on the class path. An application's own bean takes precedence.
  */
 @AutoConfiguration
+@ConditionalOnBooleanProperty(name = "mortise.enabled", matchIfMissing = true)
 @EnableConfigurationProperties(MortiseProperties.class)
 public class MortiseAutoConfiguration {
+    private static final String HEALTH_ENABLED =
+            "${management.health.mortise.enabled:${management.health.defaults.enabled:true}}";
+
     @Bean
     @ConditionalOnMissingBean
     MortiseClient mortiseClient(MortiseProperties properties) {
@@ -66,8 +75,54 @@ public class MortiseAutoConfiguration {
         @Bean
         @ConditionalOnMissingBean(LockRegistry.class)
         MortiseLockRegistry mortiseLockRegistry(MortiseClient client, MortiseProperties properties) {
-            String prefix = properties.lockRegistryPrefix();
-            return new MortiseLockRegistry(client, prefix != null ? prefix : MortiseLockRegistry.DEFAULT_PREFIX);
+            return new MortiseLockRegistry(client,
+                    Objects.requireNonNullElse(properties.lockRegistryPrefix(), MortiseLockRegistry.DEFAULT_PREFIX),
+                    Objects.requireNonNullElse(properties.lockRegistryDelay(), MortiseLockRegistry.DEFAULT_LOCK_DELAY));
+        }
+    }
+
+    @Configuration(proxyBeanMethods = false)
+    @ConditionalOnClass(MeterBinder.class)
+    static class MetricsConfiguration {
+        @Bean
+        @ConditionalOnMissingBean
+        MortiseMetrics mortiseMetrics(MortiseClient client) {
+            return new MortiseMetrics(client);
+        }
+    }
+
+    private static HealthCheck checkHealth(MortiseClient client, MortiseProperties properties) {
+        return HealthCheck.run(client, Objects.requireNonNullElse(properties.healthLock(), "health"));
+    }
+
+    @Configuration(proxyBeanMethods = false)
+    @ConditionalOnClass(HealthIndicator.class)
+    @ConditionalOnExpression(HEALTH_ENABLED)
+    static class Boot3HealthConfiguration {
+        @Bean
+        @ConditionalOnMissingBean(name = "mortiseHealthIndicator")
+        HealthIndicator mortiseHealthIndicator(MortiseClient client, MortiseProperties properties) {
+            return () -> {
+                HealthCheck check = checkHealth(client, properties);
+                return Health.status(check.status()).withDetails(check.details()).build();
+            };
+        }
+    }
+
+    @Configuration(proxyBeanMethods = false)
+    @ConditionalOnClass(org.springframework.boot.health.contributor.HealthIndicator.class)
+    @ConditionalOnExpression(HEALTH_ENABLED)
+    static class Boot4HealthConfiguration {
+        @Bean
+        @ConditionalOnMissingBean(name = "mortiseHealthIndicator")
+        org.springframework.boot.health.contributor.HealthIndicator mortiseHealthIndicator(
+                MortiseClient client, MortiseProperties properties) {
+            return () -> {
+                HealthCheck check = checkHealth(client, properties);
+                return org.springframework.boot.health.contributor.Health.status(check.status())
+                        .withDetails(check.details())
+                        .build();
+            };
         }
     }
 }

@@ -6,8 +6,10 @@ import org.springframework.boot.context.properties.ConfigurationProperties;
 
 /**
  * The properties {@code mortise.*}. Spring also binds them from the environment variables that the other SDKs read,
- * such as {@code MORTISE_HTTP_ENDPOINTS}. A property that is not set is null.
+ * such as {@code MORTISE_HTTP_ENDPOINTS}. A property that is not set is null. An unknown one fails the startup, unless
+ * it is a system property or an environment variable.
  *
+ * @param enabled Whether to define the client and the beans that use it. The default is true.
  * @param httpEndpoints URLs of the gateways' HTTP ports. The default is port 7421 of 127.0.0.1.
  * @param clientName Name that admins and waiters see. The default is "hostname/pid".
  * @param ttl Lease of locks, 1s to 10m. The default is 10s.
@@ -18,11 +20,15 @@ import org.springframework.boot.context.properties.ConfigurationProperties;
  * @param keyFile PEM file of that certificate's key.
  * @param authToken Bearer token.
  * @param authTokenFile File with a bearer token, which is read for every request and replaces auth-token.
+ * @param healthLock Name of the lock that the health indicator reads. The default is "health".
  * @param shedlockPrefix Prefix of the lock names of ShedLock. The default is "shedlock/".
  * @param lockRegistryPrefix Prefix of the lock names of the LockRegistry. The default is "spring/".
+ * @param lockRegistryDelay Time for which a lost lock of the LockRegistry stays unavailable, up to 1m. The default is
+ *     10s.
  */
-@ConfigurationProperties("mortise")
+@ConfigurationProperties(prefix = "mortise", ignoreUnknownFields = false)
 public record MortiseProperties(
+        Boolean enabled,
         List<String> httpEndpoints,
         String clientName,
         Duration ttl,
@@ -33,8 +39,10 @@ public record MortiseProperties(
         String keyFile,
         String authToken,
         String authTokenFile,
+        String healthLock,
         String shedlockPrefix,
-        String lockRegistryPrefix) {
+        String lockRegistryPrefix,
+        Duration lockRegistryDelay) {
     /** Omits the token. */
     @Override
     public String toString() {

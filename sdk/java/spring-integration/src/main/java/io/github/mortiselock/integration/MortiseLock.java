@@ -8,17 +8,20 @@ import io.github.mortiselock.MortiseException;
 import io.github.mortiselock.integration.MortiseLockRegistry.Hold;
 import io.github.mortiselock.integration.MortiseLockRegistry.Owner;
 import java.time.Duration;
+import java.util.ConcurrentModificationException;
 import java.util.Optional;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.Condition;
 import java.util.concurrent.locks.Lock;
+import org.springframework.dao.CannotAcquireLockException;
 
 /**
  * A lock that a thread owns and can re-enter. Threads of all processes acquire it in FIFO order.
  *
- * <p>Acquires can fail with a {@link MortiseException}. Once the lock is lost, re-entering it and the last
- * {@link #unlock} throw a {@link LockLostException}; after that unlock, the thread can acquire it again.
+ * <p>It throws the exceptions of Spring's JDBC registry, with a {@link MortiseException} as their cause. An acquire
+ * fails with a {@link CannotAcquireLockException}, as does re-entering a lost lock. The last {@link #unlock} of a lost
+ * lock throws a {@link ConcurrentModificationException}; the thread can then acquire it again.
  */
 public final class MortiseLock implements Lock {
     private final MortiseLockRegistry registry;
@@ -40,25 +43,24 @@ public final class MortiseLock implements Lock {
 
     @Override
     public void lock() {
-        acquireUninterruptibly(LockOptions.exclusive());
+        acquireUninterruptibly(registry.options);
     }
 
     @Override
     public void lockInterruptibly() throws InterruptedException {
         checkInterrupt();
-        if (!reenter()) {
-            enter(registry.client.lock(name));
+        try {
+            if (!reenter()) {
+                enter(registry.client.lock(name, registry.options));
+            }
+        } catch (MortiseException e) {
+            throw cannotAcquire(e);
         }
     }
 
     @Override
     public boolean tryLock() {
-        try {
-            acquireUninterruptibly(LockOptions.exclusive().withTimeout(Duration.ZERO));
-            return true;
-        } catch (LockHeldException e) {
-            return false;
-        }
+        return acquireUninterruptibly(registry.options.withTimeout(Duration.ZERO));
     }
 
     @Override
@@ -68,9 +70,13 @@ public final class MortiseLock implements Lock {
             return true;
         }
         Duration timeout = Duration.ofNanos(Math.max(unit.toNanos(time), 0));
-        Optional<Grant> grant = registry.client.tryLock(name, LockOptions.exclusive().withTimeout(timeout));
-        grant.ifPresent(this::enter);
-        return grant.isPresent();
+        try {
+            Optional<Grant> grant = registry.client.tryLock(name, registry.options.withTimeout(timeout));
+            grant.ifPresent(this::enter);
+            return grant.isPresent();
+        } catch (MortiseException e) {
+            throw cannotAcquire(e);
+        }
     }
 
     @Override
@@ -78,9 +84,13 @@ public final class MortiseLock implements Lock {
         Hold hold = hold();
         if (hold.count() > 1) {
             registry.holds.put(owner(), new Hold(hold.grant(), hold.count() - 1));
-        } else {
-            registry.holds.remove(owner());
+            return;
+        }
+        registry.holds.remove(owner());
+        try {
             hold.grant().release();
+        } catch (LockLostException e) {
+            throw new ConcurrentModificationException(e.getMessage(), e);
         }
     }
 
@@ -90,14 +100,22 @@ public final class MortiseLock implements Lock {
         throw new UnsupportedOperationException("a distributed lock has no conditions");
     }
 
-    private void acquireUninterruptibly(LockOptions options) {
+    private boolean acquireUninterruptibly(LockOptions options) {
         try {
             if (!reenter()) {
                 enter(registry.client.lockAsync(name, options).join());
             }
+            return true;
         } catch (CompletionException e) {
-            throw (MortiseException) e.getCause().fillInStackTrace();
+            if (e.getCause() instanceof LockHeldException) {
+                return false;
+            }
+            throw cannotAcquire(e.getCause());
         }
+    }
+
+    private CannotAcquireLockException cannotAcquire(Throwable cause) {
+        return new CannotAcquireLockException("cannot lock " + name + ": " + cause.getMessage(), cause);
     }
 
     private void enter(Grant grant) {
@@ -106,11 +124,16 @@ public final class MortiseLock implements Lock {
 
     private boolean reenter() {
         Hold hold = registry.holds.get(owner());
-        if (hold != null) {
-            hold.grant().check();
-            registry.holds.put(owner(), new Hold(hold.grant(), hold.count() + 1));
+        if (hold == null) {
+            return false;
         }
-        return hold != null;
+        try {
+            hold.grant().check();
+        } catch (LockLostException e) {
+            throw cannotAcquire(e);
+        }
+        registry.holds.put(owner(), new Hold(hold.grant(), hold.count() + 1));
+        return true;
     }
 
     private Hold hold() {

@@ -1,0 +1,165 @@
+package io.github.mortiselock.boot;
+
+import static io.github.mortiselock.boot.Servers.eventually;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import io.github.mortiselock.Grant;
+import io.github.mortiselock.LockOptions;
+import io.github.mortiselock.MortiseClient;
+import io.github.mortiselock.MortiseException;
+import io.github.mortiselock.integration.MortiseLockRegistry;
+import io.micrometer.core.instrument.MeterRegistry;
+import io.micrometer.core.instrument.binder.MeterBinder;
+import io.micrometer.core.instrument.simple.SimpleMeterRegistry;
+import java.time.Duration;
+import java.time.Instant;
+import java.util.Map;
+import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.Future;
+import net.javacrumbs.shedlock.core.LockConfiguration;
+import net.javacrumbs.shedlock.core.LockProvider;
+import net.javacrumbs.shedlock.core.SimpleLock;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.RegisterExtension;
+import org.springframework.boot.autoconfigure.ImportAutoConfiguration;
+import org.springframework.boot.builder.SpringApplicationBuilder;
+import org.springframework.context.ConfigurableApplicationContext;
+import org.springframework.context.annotation.Bean;
+import org.springframework.core.NestedExceptionUtils;
+import org.springframework.core.env.StandardEnvironment;
+import org.springframework.core.env.SystemEnvironmentPropertySource;
+import org.springframework.scheduling.concurrent.ThreadPoolTaskScheduler;
+
+class AutoConfigurationTest {
+    @RegisterExtension
+    final Servers servers = new Servers();
+
+    @ImportAutoConfiguration(MortiseAutoConfiguration.class)
+    static class Application {
+        @Bean
+        ThreadPoolTaskScheduler taskScheduler() {
+            ThreadPoolTaskScheduler scheduler = new ThreadPoolTaskScheduler();
+            scheduler.setWaitForTasksToCompleteOnShutdown(true);
+            scheduler.setAwaitTerminationSeconds(300);
+            return scheduler;
+        }
+    }
+
+    private SpringApplicationBuilder application(String... properties) {
+        return new SpringApplicationBuilder(Application.class)
+                .properties("spring.main.banner-mode=off", "spring.main.log-startup-info=false")
+                .properties("mortise.http-endpoints=" + Servers.ENDPOINT, "mortise.ttl=1m")
+                .properties("mortise.request-timeout=1m", "mortise.lock-registry-delay=0")
+                .properties("mortise.shedlock-prefix=" + servers.prefix)
+                .properties("mortise.lock-registry-prefix=" + servers.prefix)
+                .properties(properties);
+    }
+
+    private static boolean isClosed(MortiseClient client) throws InterruptedException {
+        try {
+            client.describe("any");
+            return false;
+        } catch (MortiseException e) {
+            return e.reason().equals("CLIENT_CLOSED");
+        }
+    }
+
+    /** Spring closes the client before it waits for the application's scheduler. */
+    @Test
+    void shutdownKeepsTheLocksOfARunningJob() throws Exception {
+        ConfigurableApplicationContext context = application().run();
+        MortiseClient client = context.getBean(MortiseClient.class);
+        LockProvider provider = context.getBean(LockProvider.class);
+        MortiseLockRegistry registry = context.getBean(MortiseLockRegistry.class);
+        CountDownLatch running = new CountDownLatch(1);
+        CountDownLatch finish = new CountDownLatch(1);
+        Future<?> job = context.getBean(ThreadPoolTaskScheduler.class).submit(() -> {
+            var configuration = new LockConfiguration(Instant.now(), "job", Duration.ofHours(1), Duration.ZERO);
+            SimpleLock lock = provider.lock(configuration).orElseThrow();
+            registry.executeLocked("item", () -> {
+                running.countDown();
+                finish.await();
+            });
+            lock.unlock();
+            return null;
+        });
+        running.await();
+        Thread shutdown = new Thread(context::close);
+        shutdown.start();
+        MortiseClient rival = servers.client();
+        try {
+            eventually(() -> isClosed(client));
+            LockOptions patient = LockOptions.exclusive().withTimeout(Duration.ofSeconds(1));
+            assertTrue(rival.tryLock(servers.prefix + "job", patient).isEmpty());
+            assertTrue(rival.tryLock(servers.prefix + "item", patient).isEmpty());
+        } finally {
+            finish.countDown();
+        }
+        job.get();
+        shutdown.join();
+        assertTrue(rival.tryLock(servers.prefix + "job").isPresent());
+        assertTrue(rival.tryLock(servers.prefix + "item").isPresent());
+    }
+
+    @Test
+    void canBeDisabled() {
+        try (var context = application("mortise.enabled=false").run()) {
+            assertEquals(Map.of(), context.getBeansOfType(MortiseClient.class));
+            assertEquals(Map.of(), context.getBeansOfType(LockProvider.class));
+        }
+        try (var context = application("mortise.enabled=true", "management.health.mortise.enabled=false").run()) {
+            assertTrue(context.containsBean("mortiseClient"));
+            assertFalse(context.containsBean("mortiseHealthIndicator"));
+        }
+    }
+
+    @Test
+    void rejectsAnUnknownPropertyButNoVariableOfTheCli() {
+        Exception e = assertThrows(RuntimeException.class, application("mortise.endpoints=gateway:7420")::run);
+        assertTrue(NestedExceptionUtils.getMostSpecificCause(e).getMessage().contains("mortise.endpoints"));
+
+        StandardEnvironment environment = new StandardEnvironment();
+        String name = StandardEnvironment.SYSTEM_ENVIRONMENT_PROPERTY_SOURCE_NAME;
+        Map<String, Object> variables = Map.of("MORTISE_ENDPOINTS", "gateway:7420");
+        environment.getPropertySources().replace(name, new SystemEnvironmentPropertySource(name, variables));
+        application().environment(environment).run().close();
+    }
+
+    /** The types of the indicator depend on the version of Spring Boot. */
+    private static String health(ConfigurableApplicationContext context) throws Exception {
+        Object indicator = context.getBean("mortiseHealthIndicator");
+        return indicator.getClass().getInterfaces()[0].getMethod("health").invoke(indicator).toString();
+    }
+
+    @Test
+    void healthFollowsTheService() throws Exception {
+        try (Link link = new Link(Servers.ENDPOINT);
+                var context = application("mortise.http-endpoints=" + link.url()).run()) {
+            eventually(() -> health(context).startsWith("UP"));
+            link.cut();
+            assertTrue(health(context).startsWith("DOWN"));
+        }
+    }
+
+    @Test
+    void metersCountAcquiresAndLosses() throws Exception {
+        try (var context = application().run()) {
+            MeterRegistry meters = new SimpleMeterRegistry();
+            context.getBean(MeterBinder.class).bindTo(meters);
+            MortiseClient client = context.getBean(MortiseClient.class);
+            Grant grant = client.lock(servers.prefix + "a");
+            assertTrue(client.tryLock(grant.name()).isEmpty());
+            assertThrows(MortiseException.class, () -> client.lock(""));
+            assertEquals(1, meters.get("mortise.holds").gauge().value());
+            Servers.lose(grant);
+            assertEquals(0, meters.get("mortise.holds").gauge().value());
+            assertEquals(1, meters.get("mortise.grants").functionTimer().count());
+            assertEquals(1, meters.get("mortise.acquires.busy").functionCounter().count());
+            assertEquals(1, meters.get("mortise.acquires.failed").functionCounter().count());
+            assertEquals(1, meters.get("mortise.losses").tag("reason", "max_hold").functionCounter().count());
+        }
+    }
+}

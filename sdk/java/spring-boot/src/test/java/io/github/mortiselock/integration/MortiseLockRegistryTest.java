@@ -1,0 +1,99 @@
+package io.github.mortiselock.integration;
+
+import static io.github.mortiselock.boot.Servers.lose;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import io.github.mortiselock.Grant;
+import io.github.mortiselock.MortiseClient;
+import io.github.mortiselock.boot.Servers;
+import java.io.IOException;
+import java.time.Duration;
+import java.util.concurrent.BlockingQueue;
+import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.locks.Lock;
+import org.junit.jupiter.api.Test;
+import org.springframework.dao.CannotAcquireLockException;
+import org.springframework.integration.leader.Context;
+import org.springframework.integration.leader.DefaultCandidate;
+import org.springframework.integration.support.leader.LockRegistryLeaderInitiator;
+
+class MortiseLockRegistryTest extends RegistryContract {
+    @Override
+    String url() {
+        return Servers.ENDPOINT;
+    }
+
+    @Override
+    MortiseLockRegistry instance(String url) {
+        MortiseClient client = url.equals(url()) ? servers.client() : servers.client(url, Servers.SHORT);
+        return new MortiseLockRegistry(client, servers.prefix, MortiseLockRegistry.DEFAULT_LOCK_DELAY);
+    }
+
+    @Override
+    void expire(Lock lock) throws Exception {
+        lose(((MortiseLock) lock).grant());
+    }
+
+    /** Most of this test is that it compiles with each version of Spring Integration. */
+    @Test
+    void executeLockedKeepsItsTypes() throws Exception {
+        MortiseLockRegistry registry = instance(url());
+        String name = registry.executeLocked("key", () -> registry.obtain("key").grant().name());
+        String timed = registry.executeLocked("key", Duration.ofMinutes(1), () -> name);
+        assertEquals(servers.prefix + "key", timed);
+        registry.executeLocked("key", Duration.ofMinutes(1), () -> {});
+        try {
+            registry.executeLocked("key", () -> {
+                if (registry.holds.size() == 1) {
+                    throw new IOException();
+                }
+            });
+        } catch (IOException e) {
+            assertTrue(registry.holds.isEmpty());
+        }
+    }
+
+    @Test
+    void onlyInterruptibleCallsThrowOnAnInterrupt() {
+        MortiseLock lock = instance(url()).obtain("key");
+        Thread.currentThread().interrupt();
+        lock.lock();
+        lock.unlock();
+        assertThrows(InterruptedException.class, () -> lock.tryLock(1, TimeUnit.SECONDS));
+    }
+
+    @Test
+    void lostLockCannotBeReentered() throws Exception {
+        MortiseLock lock = instance(url()).obtain("key");
+        lock.lockInterruptibly();
+        expire(lock);
+        assertThrows(CannotAcquireLockException.class, lock::lock);
+        assertThrows(CannotAcquireLockException.class, lock::lockInterruptibly);
+    }
+
+    @Test
+    void leaderCampaignsAgainAfterALoss() throws Exception {
+        MortiseLockRegistry registry = new MortiseLockRegistry(servers.client(), servers.prefix, Duration.ZERO);
+        BlockingQueue<Object> events = new LinkedBlockingQueue<>();
+        LockRegistryLeaderInitiator initiator = new LockRegistryLeaderInitiator(registry, new DefaultCandidate() {
+            @Override
+            public void onGranted(Context context) {
+                events.add(registry.obtain(getRole()).grant());
+            }
+
+            @Override
+            public void onRevoked(Context context) {
+                events.add("revoked");
+            }
+        });
+        initiator.start();
+        Grant first = (Grant) events.take();
+        lose(first);
+        assertEquals("revoked", events.take());
+        assertTrue(((Grant) events.take()).token() > first.token());
+        initiator.stop();
+    }
+}
