@@ -79,6 +79,8 @@ func TestWrongUsage(t *testing.T) {
 		{"lock run --grace -1s x -- true", "--grace must be between 0 and half of --ttl", "--grace 2s"},
 		{"lock run --grace 6s x -- true", "half of --ttl (10s), got 6s", "--grace 2s"},
 		{"lock run --max-hold -1s x -- true", "--max-hold must not be negative", "--help"},
+		{"lock run --max-suspend 11m x -- true", "--max-suspend must be 0s to 10m0s", "--help"},
+		{"lock run --max-suspend 1m --tier fast x -- true", "--max-suspend requires the strict tier", "--tier strict"},
 		{"lock run --lock-delay -1s x -- true", "--lock-delay must not be negative, got -1s", "--help"},
 		{"lock hold --lock-delay -1s x", "--lock-delay must not be negative, got -1s", "--help"},
 		{"lock run --try --timeout 1s x -- true", "mutually exclusive", "--timeout 1s"},

@@ -25,6 +25,17 @@
 // A lease lost early means TERM at once and KILL after the grace period or at the deadline, whichever comes first.
 // A deadline that has already passed, for example after a suspend, means KILL at once.
 //
+// # Pausing the job
+//
+// With Options.MaxSuspend, the guard pauses the job instead of the first TERM, and continues it when the supervisor
+// sends a later deadline. A paused job never gets a grace period: a loss, an interrupt, MaxHold or the death of the
+// supervisor kills it.
+//
+// The guard pauses threads by attaching to them with ptrace(2). STOP would not do, because any CONT undoes it: that of
+// a shell's fg, or the one that the kernel sends to a process group when the supervisor's death orphans it. A tracee
+// stays stopped, its parent sees no change, and the kernel kills it if the guard dies. If a process cannot be traced,
+// for example because it is setuid, the job is stopped as without MaxSuspend.
+//
 // # Processes that outlive the command
 //
 // If the command exits on its own, remaining processes are assumed to be daemons: Run warns and returns. If it was

@@ -21,18 +21,32 @@ const sendTimeout = time.Second
 type schedule struct {
 	KillAt time.Duration // on the clock of package bootclock, which all processes share
 	Grace  time.Duration
+	// If MaxSuspend is positive, the job is paused from PauseAt, and killed that much later than KillAt.
+	PauseAt    time.Duration
+	MaxSuspend time.Duration
 	// Command is the path followed by argv, in the first message only. It is not passed as arguments to the
 	// guard, because `pkill -f` aimed at the command would then match the guard too. It is bytes because JSON
 	// strings would corrupt invalid UTF-8.
 	Command [][]byte
 }
 
+// at returns what the schedule demands at the given time, and how long that lasts unless the job is to be killed.
+func (s schedule) at(now time.Duration) (pause, kill bool, wait time.Duration) {
+	if s.MaxSuspend > 0 && now < s.PauseAt {
+		return false, false, s.PauseAt - now
+	}
+	wait = s.KillAt + s.MaxSuspend - now
+	return s.MaxSuspend > 0, wait <= 0, wait
+}
+
 // jobState is the guard's message to the supervisor, sent on every change.
 type jobState struct {
 	PID        int           // of the command; 0 if it was not started
 	StartError syscall.Errno // the reason it was not started
-	Expired    bool          // KillAt passed
-	Exited     bool          // the command exited with Status
+	Expired    bool          // the schedule has ended, and the job is being killed
+	Paused     bool
+	PauseError string // why the job could not be paused; MaxSuspend is ignored from then on
+	Exited     bool   // the command exited with Status
 	Status     syscall.WaitStatus
 	Done       bool // no process of the job remains; this is the last message
 }
@@ -54,7 +68,8 @@ func receive[T any](r io.Reader) <-chan T {
 }
 
 // runGuard starts the command and returns when the whole job has exited. It kills the job when the schedule expires.
-// If the supervisor dies, it sends TERM at once and KILL after the grace period at the latest.
+// If the supervisor dies, it kills a paused job at once, and sends any other TERM, and KILL after the grace period at
+// the latest.
 func runGuard(conn *os.File) {
 	signals, childExited := notifyForwarded(), make(chan os.Signal, 1)
 	signal.Notify(childExited, syscall.SIGCHLD)
@@ -80,16 +95,12 @@ func runGuard(conn *os.File) {
 	// command's group from ever being orphaned, which changes job control.
 	_, _ = syscall.Setsid() // fails only for a group leader
 
-	j := &job{root: os.Getpid(), command: pid}
+	j := &job{root: os.Getpid(), command: pid, stops: map[int]syscall.WaitStatus{}}
 	var reported jobState
 	for state := (jobState{PID: pid}); ; {
 		j.track()
-		state.Done = !reap(&state) && (hasSubreaper || !j.running())
-		wait := min(pollInterval, current.KillAt-bootclock.Now())
-		if state.Expired = state.Expired || wait <= 0; state.Expired {
-			j.kill()
-			wait = pollInterval
-		}
+		state.Done = !j.reap(&state) && (hasSubreaper || !j.running())
+		wait := j.follow(current, &state)
 		if state != reported {
 			report(state)
 			reported = state
@@ -111,10 +122,34 @@ func runGuard(conn *os.File) {
 				break
 			}
 			schedules = nil
-			current.KillAt = min(current.KillAt, bootclock.Now()+current.Grace)
+			current.KillAt, current.MaxSuspend = min(current.KillAt, bootclock.Now()+current.Grace), 0
+			state.Expired = state.Expired || state.Paused
 			j.terminate()
 		}
 	}
+}
+
+// follow pauses, resumes or kills the job as the schedule demands, and returns the time until the next call is due.
+func (j *job) follow(s schedule, state *jobState) time.Duration {
+	if state.PauseError != "" {
+		s.MaxSuspend = 0
+	}
+	pause, kill, wait := s.at(bootclock.Now())
+	switch {
+	case kill || state.Expired:
+		state.Expired = true
+		j.kill()
+		return pollInterval
+	case pause:
+		if err := j.pause(); err != nil {
+			state.PauseError = err.Error()
+			return 0
+		}
+	default:
+		j.resume()
+	}
+	state.Paused = pause
+	return min(pollInterval, wait)
 }
 
 // startCommand starts the command and returns its PID or a syscall.Errno. Like execvp(3), it passes a script without
@@ -131,14 +166,20 @@ func startCommand(path string, argv []string) (int, error) {
 	return pid, err
 }
 
-// reap collects exited children, records the command's status, and reports whether any child remains.
-func reap(state *jobState) bool {
+// reap collects exited children and stopped threads, records the command's status, and reports whether any child
+// remains.
+func (j *job) reap(state *jobState) bool {
 	for {
 		var status syscall.WaitStatus
 		pid, err := syscall.Wait4(-1, &status, syscall.WNOHANG, nil)
 		if pid <= 0 {
 			return !errors.Is(err, syscall.ECHILD)
 		}
+		if !status.Exited() && !status.Signaled() {
+			j.stops[pid] = status
+			continue
+		}
+		delete(j.stops, pid)
 		if pid == state.PID && !state.Exited {
 			state.Exited, state.Status = true, status
 		}
@@ -166,13 +207,13 @@ func startGuard(c *exec.Cmd) (*guard, error) {
 	return &guard{cmd, conn, receive[jobState](conn), command}, nil
 }
 
-func (g *guard) schedule(killAt time.Time, grace time.Duration) {
+func (g *guard) schedule(message schedule) {
 	// The first message has no write deadline: a long command line can exceed the socket buffer, and the
 	// guard needs all of it to start the command.
 	if g.command == nil {
 		_ = g.conn.SetWriteDeadline(time.Now().Add(sendTimeout))
 	}
-	message := schedule{bootclock.Now() + time.Until(killAt), grace, g.command}
+	message.Command = g.command
 	_ = json.NewEncoder(g.conn).Encode(message) // a dead guard is detected when g.states closes
 	g.command = nil
 }

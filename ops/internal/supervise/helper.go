@@ -17,7 +17,7 @@ const (
 )
 
 // The helper processes (guard and witness) run inside init for two reasons. First, main has not yet changed
-// the inherited signal dispositions. Second, init is locked to the main thread, which runWitness and the
+// the inherited signal dispositions. Second, init is locked to the main thread, which runWitness, ptrace and the
 // command's parent-death signal rely on.
 func init() {
 	if len(os.Args) < 2 || os.Args[0] != guardName && os.Args[0] != witnessName {

@@ -1,6 +1,9 @@
 package supervise
 
-import "syscall"
+import (
+	"fmt"
+	"syscall"
+)
 
 // processID identifies a process even after its PID has been reused.
 type processID struct {
@@ -26,6 +29,8 @@ type job struct {
 	foreign map[processID]bool
 	// terminated holds the members that have received TERM.
 	terminated map[processID]bool
+	// stops holds the status of each thread that has stopped after pause. Only the guard uses it.
+	stops map[int]syscall.WaitStatus
 }
 
 // members returns the job's running processes in table. Parents precede their children, so that a shell receives a
@@ -108,6 +113,30 @@ func (j *job) terminateRemaining() {
 		}
 	}
 	j.terminated = terminated
+}
+
+// pause stops every member, and repeats like kill. A fork that is in progress can still complete, so pause must be
+// called again when a thread reports its stop.
+func (j *job) pause() error {
+	for again := true; again; {
+		again = false
+		for _, p := range j.members(processTable()) {
+			changed, err := pauseProcess(p.pid)
+			if err != nil {
+				return fmt.Errorf("process %d: %w", p.pid, err)
+			}
+			again = again || changed
+		}
+	}
+	return nil
+}
+
+// resume continues the threads that have reported their stop. It must be called again when another one does.
+func (j *job) resume() {
+	for tid, stop := range j.stops {
+		resumeThread(tid, stop)
+	}
+	clear(j.stops)
 }
 
 // kill sends KILL to every member. Members can fork during a scan, so it repeats until a scan finds no new ones.

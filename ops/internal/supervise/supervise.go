@@ -7,15 +7,20 @@ import (
 	"os/exec"
 	"syscall"
 	"time"
+
+	"github.com/mortise-lock/mortise/proto/bootclock"
 )
+
+// ErrSuspended is the error of a Lease whose deadline has passed, but that may become valid again.
+var ErrSuspended = errors.New("the lock was suspended")
 
 // Lease is the lock lease under which the command runs.
 type Lease interface {
 	// Deadline returns the time until which the lease is guaranteed. Renewals extend it.
 	Deadline() time.Time
-	// Err checks the clock and returns nil while the lease is valid.
+	// Err checks the clock and returns nil while the lease is valid. Every error except ErrSuspended is final.
 	Err() error
-	// Lost is closed when the lease has ended.
+	// Lost is closed when Err first returns an error.
 	Lost() <-chan struct{}
 	// Denial returns the error with which the server denies renewals, or nil.
 	Denial() error
@@ -43,6 +48,9 @@ type Options struct {
 	Grace time.Duration
 	// MaxHold stops the command after this time even if the lease is valid. Zero means no limit.
 	MaxHold time.Duration
+	// MaxSuspend, if positive, pauses the job instead of stopping it when the deadline approaches, for at most this
+	// time after the deadline. See CheckPause.
+	MaxSuspend time.Duration
 	// Signals are forwarded to the job.
 	Signals <-chan os.Signal
 	// Renewed, if not nil, is called with the initial deadline and after each renewal.
@@ -191,8 +199,9 @@ func (r *runner) start() {
 			left.Round(time.Millisecond), r.o.Grace)
 	}
 	r.publishDeadline()
-	var ok bool
-	if r.state, ok = <-r.guard.states; !ok {
+	if state, ok := <-r.guard.states; ok {
+		r.setState(state)
+	} else {
 		r.guardDied()
 	}
 	r.job.root, r.job.command = r.guard.cmd.Process.Pid, r.state.PID
@@ -200,7 +209,11 @@ func (r *runner) start() {
 
 func (r *runner) publishDeadline() {
 	r.o.Renewed(r.deadline)
-	r.guard.schedule(r.deadline.Add(guardDelay-r.lead), r.o.Grace)
+	deadline := bootclock.Now() + time.Until(r.deadline)
+	r.guard.schedule(schedule{
+		KillAt: deadline - r.lead + guardDelay, Grace: r.o.Grace,
+		PauseAt: deadline - r.notice(), MaxSuspend: r.o.MaxSuspend,
+	})
 }
 
 // wait returns when all processes of the job have exited, or when the command has exited of its own accord.
@@ -220,11 +233,10 @@ func (r *runner) wait() {
 				r.guardDied()
 				return
 			}
-			r.state = state
+			r.setState(state)
 		case s := <-r.o.Signals:
 			if n, ok := s.(syscall.Signal); ok {
-				r.received |= 1 << n
-				r.job.forward(n, syscall.Getpgrp(), r.witness.take(1<<n))
+				r.forward(n)
 			}
 		case <-lingering:
 			if r.undisturbed() {
@@ -252,6 +264,30 @@ func (r *runner) wait() {
 	}
 }
 
+// setState records a message of the guard.
+func (r *runner) setState(state jobState) {
+	switch {
+	case r.stop != NotStopped:
+	case state.PauseError != r.state.PauseError:
+		r.o.Logf("cannot pause the command: %s", state.PauseError)
+		r.o.MaxSuspend = 0
+	case state.Paused && !r.state.Paused:
+		r.o.Logf("the lease was not renewed in time: pausing the command for up to %v", r.o.MaxSuspend)
+	case !state.Paused && r.state.Paused:
+		r.o.Logf("the lease was renewed: continuing the command")
+	}
+	r.state = state
+}
+
+// forward passes a signal on to the job. A paused job must not run in order to exit, so an interrupt kills it.
+func (r *runner) forward(s syscall.Signal) {
+	r.received |= 1 << s
+	r.job.forward(s, syscall.Getpgrp(), r.witness.take(1<<s))
+	if interrupts&(1<<s) != 0 && r.pauseIsDue() {
+		r.beginStop(LeaseEnding)
+	}
+}
+
 // undisturbed reports whether the command exited of its own accord. It also queries the witness process, in
 // case a signal to the process group has not reached Options.Signals yet.
 func (r *runner) undisturbed() bool {
@@ -274,17 +310,20 @@ func (r *runner) guardDied() {
 func (r *runner) check() {
 	// The lease's clock advances during a host suspend but Go's monotonic clock does not, so a cached
 	// deadline would be too late after a resume. Reread it on every check.
-	if d := r.lease.Deadline(); !d.IsZero() {
-		renewed := d.Sub(r.deadline) > renewalStep
+	d := r.lease.Deadline()
+	err := r.lease.Err()
+	// A later deadline continues a paused job, so it counts only if the lease is still valid afterwards.
+	if !d.IsZero() && (err == nil || d.Before(r.deadline)) {
+		moved := d.Sub(r.deadline).Abs() > renewalStep
 		r.deadline = d
-		if renewed {
+		if moved {
 			r.publishDeadline()
 		}
 	}
 	switch {
-	case r.lease.Err() != nil:
+	case err != nil && !errors.Is(err, ErrSuspended):
 		r.beginStop(LeaseLost)
-	case !time.Now().Before(r.termAt()):
+	case r.o.MaxSuspend == 0 && !time.Now().Before(r.termAt()):
 		r.beginStop(LeaseEnding)
 	}
 	if r.stop == NotStopped {
@@ -302,8 +341,14 @@ func (r *runner) check() {
 	}
 }
 
-// termAt returns the time at which the job is stopped unless the lease is renewed.
-func (r *runner) termAt() time.Time { return r.deadline.Add(-max(r.o.Grace, r.lead)) }
+// notice returns how long before the deadline the job is stopped or paused.
+func (r *runner) notice() time.Duration { return max(r.o.Grace, r.lead) }
+
+// termAt returns the time at which that happens unless the lease is renewed.
+func (r *runner) termAt() time.Time { return r.deadline.Add(-r.notice()) }
+
+// pauseIsDue reports whether the guard's schedule has the job paused.
+func (r *runner) pauseIsDue() bool { return r.o.MaxSuspend > 0 && !time.Now().Before(r.termAt()) }
 
 // beginStop stops the command with TERM, once. The following check sends KILL when it is due.
 func (r *runner) beginStop(reason Stop) {
@@ -323,6 +368,12 @@ func (r *runner) beginStop(reason Stop) {
 	if reason == LeaseEnding && r.lease.Denial() != nil {
 		text = "the server denies the renewal of the lease"
 	}
+	if r.pauseIsDue() {
+		r.o.Logf("%s: sending KILL to the paused command", text)
+		r.killAt, r.killed = now, true
+		r.job.kill() // before a renewal can continue it
+		return
+	}
 	if !now.Before(r.killAt) {
 		r.o.Logf("%s: the deadline has passed, sending KILL to the command", text)
 		r.killed = true
@@ -335,11 +386,11 @@ func (r *runner) beginStop(reason Stop) {
 // nextCheck returns the delay until the next check.
 func (r *runner) nextCheck() time.Duration {
 	at := r.termAt()
-	if r.stop != NotStopped {
+	switch {
+	case r.killed, r.stop == NotStopped && r.o.MaxSuspend > 0:
+		return pollInterval
+	case r.stop != NotStopped:
 		at = r.killAt
-		if r.killed {
-			return pollInterval
-		}
 	}
 	return max(0, min(pollInterval, time.Until(at)))
 }

@@ -58,6 +58,10 @@ func TestMain(m *testing.M) {
 		d, _ := time.ParseDuration(os.Getenv("LEASE"))
 		res, _ := Run(lease(d), c, Options{Grace: 300 * time.Millisecond})
 		os.Exit(res.Code)
+	case "pausing":
+		runPausingSupervisor()
+	case "workers":
+		runWorkers()
 	case "try": // prints the error of Run
 		if _, err := Run(lease(time.Hour), command("exit"), Options{}); err != nil {
 			os.Stdout.WriteString(err.Error())
@@ -73,6 +77,7 @@ type fakeLease struct {
 	deadline time.Time
 	err      error
 	lost     chan struct{}
+	suspends bool
 }
 
 func lease(d time.Duration) *fakeLease {
@@ -89,6 +94,9 @@ func (l *fakeLease) Err() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.err == nil && !time.Now().Before(l.deadline) {
+		if l.suspends {
+			return ErrSuspended
+		}
 		return errors.New("lease expired")
 	}
 	return l.err

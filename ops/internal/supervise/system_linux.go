@@ -54,11 +54,16 @@ func processTable() []process {
 	return table
 }
 
+// statFields returns the status of a process or a thread, or nothing if it does not exist. The fields start after the
+// name, which is in parentheses and may contain any character.
+func statFields(id int) []string {
+	stat, _ := os.ReadFile("/proc/" + strconv.Itoa(id) + "/stat")
+	return strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
+}
+
 func readProcess(pid int) (process, bool) {
-	stat, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
-	// Indexes of the fields after the name, which is in parentheses and may contain any character.
 	const state, parent, group, threads, start = 0, 1, 2, 17, 19
-	fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
+	fields := statFields(pid)
 	if len(fields) <= start {
 		return process{}, false
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/mortise-lock/mortise/ops/internal/cli"
+	"github.com/mortise-lock/mortise/ops/internal/supervise"
 	"github.com/mortise-lock/mortise/proto/await"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
@@ -52,15 +53,16 @@ type lockSource interface {
 
 // lockRequest describes one acquire.
 type lockRequest struct {
-	name      string
-	try       bool
-	shared    bool
-	permits   mortise.Permits // zero unless the lock is counted
-	lockDelay time.Duration
-	minHold   time.Duration
-	value     string
-	fastTTL   time.Duration // 0 in the strict tier
-	queued    func(mortise.Queued)
+	name       string
+	try        bool
+	shared     bool
+	permits    mortise.Permits // zero unless the lock is counted
+	lockDelay  time.Duration
+	minHold    time.Duration
+	maxSuspend time.Duration
+	value      string
+	fastTTL    time.Duration // 0 in the strict tier
+	queued     func(mortise.Queued)
 }
 
 // heldLock is the part of an SDK grant that the CLI uses.
@@ -89,6 +91,7 @@ type sdkSource struct{ client *mortise.Client }
 func (s sdkSource) acquire(ctx context.Context, r lockRequest) (heldLock, error) {
 	opts := []mortise.AcquireOption{
 		mortise.WithLockDelay(r.lockDelay), mortise.WithMinHold(r.minHold), mortise.WithValue(r.value),
+		mortise.WithMaxSuspend(r.maxSuspend),
 	}
 	if r.fastTTL > 0 {
 		opts = append(opts, mortise.WithTier(mortise.Fast), mortise.WithLockTTL(r.fastTTL))
@@ -124,7 +127,16 @@ func (s sdkSource) close(ctx context.Context) error { return s.client.Close(ctx)
 
 type sdkGrant struct{ *mortise.Grant }
 
-// Lost returns a channel that is closed when the hold ends.
+// Err returns supervise.ErrSuspended while the hold is suspended.
+func (g sdkGrant) Err() error {
+	err := g.Grant.Err()
+	if lost, ok := errors.AsType[*mortise.LostError](err); ok && lost.Reason == mortise.LostSuspended {
+		return supervise.ErrSuspended
+	}
+	return err
+}
+
+// Lost returns a channel that is closed when the hold ends or is suspended.
 func (g sdkGrant) Lost() <-chan struct{} { return g.Context().Done() }
 
 // acquireFlags holds the flags shared by "lock run" and "lock hold".

@@ -16,13 +16,14 @@ import (
 	"github.com/mortise-lock/mortise/ops/internal/config"
 	"github.com/mortise-lock/mortise/ops/internal/server"
 	"github.com/mortise-lock/mortise/ops/internal/supervise"
+	mortise "github.com/mortise-lock/mortise/sdk"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 )
 
 func newLockRun(a app) *cobra.Command {
 	f := &acquireFlags{}
-	var grace, maxHold time.Duration
+	var grace, maxHold, maxSuspend time.Duration
 	c := &cobra.Command{
 		Use:   "run [flags] NAME -- COMMAND [ARGUMENTS]",
 		Short: "Run a command while holding a lock",
@@ -30,6 +31,7 @@ func newLockRun(a app) *cobra.Command {
 			mortise lock run invoice/7 -- ./pay.sh
 			mortise lock run --try nightly -- ./backup.sh
 			mortise lock run --try --min-hold 30s -E 0 cron/report -- ./report.sh
+			mortise lock run --max-suspend 5m reindex -- ./reindex.sh
 			mortise lock run --permits 2/10 gpu -- ./train
 			mortise lock run --tier fast --try cache/home -- ./rebuild.sh`) +
 			`Acquires the lock, runs the command without a shell, and releases the lock. As under
@@ -48,6 +50,12 @@ the lock can be granted again: TERM at the deadline minus --grace, and KILL at t
 deadline. The exit code is then 80. They are also stopped in time if mortise is
 killed or suspended. Processes of other users (sudo) cannot be signalled; macOS may
 miss a daemon.
+
+With --max-suspend they are paused instead of that TERM, and continue with the same
+token if the lock is confirmed within that time. If it is not, or if mortise is
+interrupted or killed meanwhile, they are killed without running again. Their
+connections and transactions stay open, and may time out. This needs Linux and
+ptrace(2); a job with a process that cannot be traced (setuid) is stopped as usual.
 
 To run a periodic job on one of many hosts, combine --try, -E 0 and --min-hold. The
 minimum hold must exceed the spread of the hosts' start times, and be shorter than
@@ -100,6 +108,8 @@ counted) or a different permit limit.
 		"time between TERM and KILL when the lease ends (default: 2s, at most --ttl/4)")
 	cli.Bounded(c, &maxHold, "max-hold", 0, 0,
 		"stop the command with TERM, then KILL, after this time, such as 1h (default: no limit)")
+	cli.Bounded(c, &maxSuspend, "max-suspend", 0, mortise.MaxSuspension,
+		"in an outage, pause the command for up to this time instead of stopping it; at most 10m")
 	c.RunE = func(cmd *cobra.Command, args []string) error {
 		r, err := f.request(cmd, args[0])
 		if !cmd.Flags().Changed("grace") {
@@ -113,8 +123,13 @@ counted) or a different permit limit.
 			// renewal.
 			return cli.Usagef("mortise lock run --grace 2s NAME -- COMMAND",
 				"--grace must be between 0 and half of --ttl (%v), got %v", f.ttl, grace)
+		case maxSuspend > 0 && r.fastTTL > 0:
+			return cli.Usagef("mortise lock run --tier strict NAME -- COMMAND",
+				"--max-suspend requires the strict tier")
 		}
-		return a.lockRun(cmd.Context(), f, r, commandOf(cmd, args), supervise.Options{Grace: grace, MaxHold: maxHold})
+		r.maxSuspend = maxSuspend
+		o := supervise.Options{Grace: grace, MaxHold: maxHold, MaxSuspend: maxSuspend}
+		return a.lockRun(cmd.Context(), f, r, commandOf(cmd, args), o)
 	}
 	return c
 }
@@ -134,6 +149,12 @@ func (a app) lockRun(ctx context.Context, f *acquireFlags, r lockRequest, argv [
 	path, err := supervise.Find(argv[0])
 	if err != nil {
 		return startError(err)
+	}
+	if o.MaxSuspend > 0 {
+		if err := supervise.CheckPause(); err != nil {
+			return &cli.Error{Kind: cli.NotStarted, Err: fmt.Errorf("cannot pause a command on this system: %w", err),
+				Next: "omit --max-suspend"}
+		}
 	}
 	cli.KeepIgnored(syscall.SIGINT)
 	// A full pipe or a paused terminal must delay neither stopping the command nor releasing the lock.
