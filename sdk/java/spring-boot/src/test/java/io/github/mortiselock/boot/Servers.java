@@ -42,12 +42,16 @@ public final class Servers implements BeforeEachCallback, AfterEachCallback {
 
     /** Returns a client that loses no lock on a starved machine. */
     public MortiseClient client() {
-        return client(ENDPOINT, Duration.ofMinutes(1));
+        Duration minute = Duration.ofMinutes(1);
+        return open(MortiseClient.builder().endpoints(ENDPOINT).ttl(minute).requestTimeout(minute));
     }
 
-    /** Returns a client with a TTL and a request timeout of the same length. */
-    public MortiseClient client(String endpoint, Duration time) {
-        ClientBuilder builder = MortiseClient.builder().endpoints(endpoint).ttl(time).requestTimeout(time);
+    /** Returns a client with the {@link #SHORT} TTL. */
+    public MortiseClient victim(String endpoint) {
+        return open(MortiseClient.builder().endpoints(endpoint).ttl(SHORT));
+    }
+
+    private MortiseClient open(ClientBuilder builder) {
         MortiseClient client = builder.build();
         opened.add(client::closeNow);
         return client;

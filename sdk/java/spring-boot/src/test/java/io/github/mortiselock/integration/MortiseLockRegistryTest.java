@@ -28,7 +28,7 @@ class MortiseLockRegistryTest extends RegistryContract {
 
     @Override
     MortiseLockRegistry instance(String url) {
-        MortiseClient client = url.equals(url()) ? servers.client() : servers.client(url, Servers.SHORT);
+        MortiseClient client = url.equals(url()) ? servers.client() : servers.victim(url);
         return new MortiseLockRegistry(client, servers.prefix, MortiseLockRegistry.DEFAULT_LOCK_DELAY);
     }
 

@@ -11,6 +11,7 @@ import io.github.mortiselock.boot.Link;
 import io.github.mortiselock.boot.Servers;
 import java.util.ConcurrentModificationException;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Executor;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.Lock;
 import org.junit.jupiter.api.Test;
@@ -25,6 +26,8 @@ import org.springframework.integration.support.locks.RenewableLockRegistry;
 /** The behaviour on which users of a registry rely. The JDBC registry must pass too, as a control. */
 @SuppressWarnings("rawtypes") // the interfaces are generic only in Spring Integration 7
 abstract class RegistryContract {
+    private static final Executor THREAD = task -> new Thread(task).start();
+
     @RegisterExtension
     final Servers servers = new Servers();
 
@@ -51,7 +54,7 @@ abstract class RegistryContract {
                     assertFalse(lock.tryLock());
                     assertThrows(IllegalMonitorStateException.class, lock::unlock);
                     assertThrows(IllegalMonitorStateException.class, () -> registry.renewLock("key"));
-                }, task -> new Thread(task).start())
+                }, THREAD)
                 .get();
         assertFalse(rival.tryLock());
         lock.unlock();
@@ -84,9 +87,12 @@ abstract class RegistryContract {
     void reportsAnOutage() throws Exception {
         try (Link link = new Link(url())) {
             Lock lock = instance(link.url()).obtain("key");
+            Lock other = instance(link.url()).obtain("key");
             link.cut();
-            assertThrows(CannotAcquireLockException.class, lock::tryLock);
-            assertThrows(CannotAcquireLockException.class, () -> lock.tryLock(1, TimeUnit.MILLISECONDS));
+            var untimed = CompletableFuture.runAsync(
+                    () -> assertThrows(CannotAcquireLockException.class, lock::tryLock), THREAD);
+            assertThrows(CannotAcquireLockException.class, () -> other.tryLock(1, TimeUnit.MILLISECONDS));
+            untimed.get();
         }
     }
 

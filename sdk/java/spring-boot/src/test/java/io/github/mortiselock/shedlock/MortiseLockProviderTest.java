@@ -42,7 +42,7 @@ class MortiseLockProviderTest extends ProviderContract {
 
     @Override
     ExtensibleLockProvider instance(String url) {
-        return new MortiseLockProvider(servers.client(url, Servers.SHORT), servers.prefix);
+        return new MortiseLockProvider(servers.victim(url), servers.prefix);
     }
 
     @Override
