@@ -25,11 +25,11 @@ import (
 // stepTimeout bounds each wait for an event that must occur.
 const stepTimeout = 40 * time.Second
 
-// ttl is the TTL of the clients of TestConformance. The default outlasts a stall of a few seconds.
+// ttl is the TTL of the clients of TestConformance and TestSuspension. The default outlasts a stall of a few seconds.
 var ttl time.Duration
 
 func init() {
-	flag.DurationVar(&ttl, "ttl", 12*time.Second, "the TTL in TestConformance; P12 holds from 6s")
+	flag.DurationVar(&ttl, "ttl", 12*time.Second, "the TTL in TestConformance and TestSuspension; P12 holds from 6s")
 }
 
 // now reads the history's clock. CLOCK_MONOTONIC is shared by all processes on the machine.

@@ -10,11 +10,8 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
-const (
-	// longSuspension outlasts the test, and shortSuspension ends during its outage.
-	longSuspension  = 10 * time.Minute
-	shortSuspension = 2 * time.Second
-)
+// longSuspension outlasts the test.
+const longSuspension = 10 * time.Minute
 
 // TestSuspension stops all nodes for longer than a TTL, and then recovers the cluster from one of them.
 //
@@ -23,11 +20,11 @@ func TestSuspension(t *testing.T) {
 	install(t)
 	c := cluster.Start(t, 3)
 	w := &world{Cluster: c, log: &history.Log{}, locks: lockv1.NewLockServiceClient(c.Dial(c.GRPC))}
-	rival := startProcess(t, golang, "rival", linkTTL, w.log, c.Endpoints())
+	rival := startProcess(t, golang, "rival", ttl, w.log, c.Endpoints())
 	var subjects []*subject
 	for _, l := range languages {
 		s := &subject{language: l, w: w, log: w.log, rival: rival}
-		s.holder = startProcess(t, l, l.name, linkTTL, w.log, l.addresses(c.Servers...))
+		s.holder = startProcess(t, l, l.name, ttl, w.log, l.addresses(c.Servers...))
 		s.holder.await(t, s.holder.started, "the start")
 		subjects = append(subjects, s)
 	}
@@ -69,7 +66,7 @@ func (a *acquire) awaitTransition(t *testing.T, want string) time.Duration {
 		if len(a.transitions) > 0 {
 			e = <-a.transitions
 		}
-	case <-time.After(stepTimeout):
+	case <-time.After(stepTimeout + ttl):
 	}
 	if e.Event != want {
 		t.Fatalf("%s: got the event %q, want %q", a.base.Name, e.Event, want)
@@ -89,9 +86,9 @@ func (a *acquire) requireLostBy(t *testing.T, reason string) {
 // outage covers each way in which a suspension ends. A second process stays cut off after the outage, until the rival
 // has had its lock.
 func outage(t *testing.T, s *subject, step func()) {
-	gateways := s.addresses(s.w.Servers...)
+	gateways, shortSuspension := s.addresses(s.w.Servers...), ttl/2
 	proxy := startProxy(t, gateways)
-	absent := startProcess(t, s.language, s.name+"-absent", linkTTL, s.log, proxy.endpoints)
+	absent := startProcess(t, s.language, s.name+"-absent", ttl, s.log, proxy.endpoints)
 	expired := absent.lockSuspendable(t, command{Name: "expired", Signal: true}, longSuspension)
 	p := s.holder
 	polled := p.lockSuspendable(t, command{Name: "polled"}, longSuspension)
