@@ -5,6 +5,7 @@ import static java.time.Duration.ZERO;
 import static java.time.Duration.ofDays;
 import static java.time.Duration.ofMillis;
 import static java.time.Duration.ofMinutes;
+import static org.assertj.core.api.Assertions.assertThat;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
@@ -17,6 +18,7 @@ import net.javacrumbs.shedlock.core.LockConfiguration;
 import net.javacrumbs.shedlock.core.LockProvider;
 import net.javacrumbs.shedlock.core.SimpleLock;
 import net.javacrumbs.shedlock.test.support.AbstractExtensibleLockProviderIntegrationTest;
+import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.RegisterExtension;
 
@@ -24,6 +26,12 @@ import org.junit.jupiter.api.extension.RegisterExtension;
 abstract class ProviderContract extends AbstractExtensibleLockProviderIntegrationTest {
     @RegisterExtension
     final Servers servers = new Servers();
+
+    /** Loading AssertJ can take longer than the locks of ShedLock's tests last. */
+    @BeforeAll
+    static void loadAssertJ() {
+        assertThat(Optional.of(0)).describedAs("").isNotEmpty();
+    }
 
     /** Returns the URL of the store. */
     abstract String url();
