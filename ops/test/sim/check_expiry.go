@@ -29,6 +29,13 @@ type deadSession struct {
 	diedAt, heardAt Time
 }
 
+// tenure is a shard's leader and term, which a poll first saw at the time since. leader is nil if there is none.
+type tenure struct {
+	leader *node
+	term   uint64
+	since  Time
+}
+
 // watchExpiry requires the holds of a session to end, now that its client has died.
 func (pc *progressChecker) watchExpiry(s *Session) {
 	if !pc.enabled() {
@@ -41,7 +48,7 @@ func (pc *progressChecker) watchExpiry(s *Session) {
 	}
 	for _, g := range s.list {
 		if g.State == Held {
-			pc.checkExpiry(d, heldToken{g.Req.Name, g.Token}, 0, 0)
+			pc.checkExpiry(d, heldToken{g.Req.Name, g.Token}, tenure{}, 0)
 		}
 	}
 }
@@ -68,11 +75,12 @@ func (pc *progressChecker) observeRequests(f *nodev1.ExchangeRequest) {
 }
 
 // checkExpiry polls a dead session's hold. It must end one TTL after the session's last request if its shard keeps a
-// leader with a working quorum. If only the quorum works throughout, a new leader may grant another TTL. A leader
-// that does not work, but keeps its role, is no excuse for more.
+// leader with a working quorum. If only the quorum works throughout, a new leader may grant another TTL, and so may
+// the successor of each further leader that fails. A leader that does not work, but keeps its role, is no excuse for
+// more.
 //
-// The leader at the previous poll has been in the given term since leaderSince.
-func (pc *progressChecker) checkExpiry(d *deadSession, hold heldToken, term uint64, leaderSince Time) {
+// t is the tenure at the previous poll, and failedSince the start of the latest one whose leader failed.
+func (pc *progressChecker) checkExpiry(d *deadSession, hold heldToken, t tenure, failedSince Time) {
 	w, id := pc.w, pc.w.shardOf(hold.name)
 	if w.rolledBack(hold.name) {
 		return
@@ -81,23 +89,26 @@ func (pc *progressChecker) checkExpiry(d *deadSession, hold heldToken, term uint
 		pc.countExpiry(d, hold.name)
 		return
 	}
-	leader := w.leader(id)
-	if leader == nil || w.term(id) != term {
-		term, leaderSince = w.term(id), w.now
+	if leader := w.leader(id); leader == nil || leader != t.leader || w.term(id) != t.term {
+		if t.leader != nil && !pc.keptQuorum(hold.name, t.leader.p.server, t.since) {
+			failedSince = t.since
+		}
+		t = tenure{leader, w.term(id), w.now}
 	}
 	lease := d.ttl*103/100 + expiryDelay + 3*w.roundTrip()
-	overdue := func(limit Time, required servers) bool {
+	overdue := func(since, limit Time, required servers) bool {
 		from := w.now - limit
-		return from > d.heardAt && w.currentState(id) != nil && pc.keptQuorum(hold.name, required, from) &&
-			!pc.importedLease(d, id, from)
+		return from > max(since, d.heardAt) && w.currentState(id) != nil &&
+			pc.keptQuorum(hold.name, required, from) && !pc.importedLease(d, id, from)
 	}
-	if w.now-leaderSince > lease && overdue(lease, leader.p.server) || overdue(2*lease+2*electionTime, 0) {
+	if t.leader != nil && overdue(t.since, lease, t.leader.p.server) ||
+		overdue(failedSince, 2*lease+2*electionTime, 0) {
 		w.violate("P4", fmt.Sprintf("shard %d still has the hold of %s (token %d) by %s (TTL %v), "+
 			"whose client died at %v and was last heard at %v",
 			id, hold.name, hold.token, d.name, d.ttl, d.diedAt, d.heardAt))
 		return
 	}
-	w.after(second/2, func() { pc.checkExpiry(d, hold, term, leaderSince) })
+	w.after(second/2, func() { pc.checkExpiry(d, hold, t, failedSince) })
 }
 
 // importedLease reports whether a lock of the session has migrated to a shard since the given time. All its holds there

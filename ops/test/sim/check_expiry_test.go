@@ -20,3 +20,19 @@ func TestExpiryCheck(t *testing.T) {
 		}
 	}
 }
+
+// TestExpiryCheckAllowsForEachFailover crashes two leaders of five voters in turn. Each successor grants a full TTL.
+func TestExpiryCheckAllowsForEachFailover(t *testing.T) {
+	const ttl = 30 * second
+	w := scenario(t, Config{Seed: 1, Shards: 1, Nodes: 5, Replicas: 5})
+	s := w.AddClient().Open(ttl)
+	w.Lock(s, exclusive("x", 0), 5*second)
+	s.c.Kill(false)
+	for range 2 {
+		w.Run(ttl - 3*second)
+		w.Crash(w.Leader(1))
+	}
+	if w.Run(2 * ttl); len(w.problems) > 0 || w.stats.JudgedExpiries != 1 {
+		t.Errorf("%d expiries were judged, with the violations %v", w.stats.JudgedExpiries, w.problems)
+	}
+}
