@@ -265,3 +265,18 @@ func TestRetryAfterUnavailable(t *testing.T) {
 	}
 	end(t, w)
 }
+
+// TestWaitFollowsLeader checks that the gateway sends a queued acquire to a new leader. Otherwise the grant would
+// arrive only with the client's next poll, which the check of P12 accepts.
+func TestWaitFollowsLeader(t *testing.T) {
+	const ttl = 30 * second
+	w := scenario(t, Config{Seed: 1, Shards: 1, Gateways: 1})
+	holder := w.Lock(w.AddClient().Open(ttl), exclusive("x", 0), 5*second)
+	waiter := w.AddClient().Open(ttl).Acquire(exclusive("x", Wait))
+	w.Run(second)
+	w.Crash(w.Leader(1))
+	holder.Release()
+	if !w.Until(electionTime, func() bool { return waiter.State == Held }) {
+		t.Fatal("the grant has not arrived after the election")
+	}
+}
