@@ -172,9 +172,8 @@ func fill(t *testing.T, leader *Node, id uint32, names []string, first int, head
 }
 
 // A lagging replica gets its snapshot even if the first transfer is cut or corrupted, or either node restarts
-// during it.
+// during it. The test runs alone: under the race detector, its load and that of others prevent elections.
 func TestSnapshotInterrupted(t *testing.T) {
-	t.Parallel()
 	const half = 500 << 10 // of a state of more than 1 MB
 	for name, c := range map[string]struct {
 		damage bool
