@@ -93,8 +93,8 @@ func (s *Session) Tick(now Time, out *Output) {
 	s.finish()
 }
 
-// Dialing reports that a dial is about to start. If the replies that have arrived since Output.Dial make it unnecessary,
-// the stream is dropped. The call is optional.
+// Dialing reports that a dial is about to start. If the replies that have arrived since Output.Dial make it
+// unnecessary, the stream is dropped. The call is optional.
 func (s *Session) Dialing(now Time, id StreamID, out *Output) {
 	if s.begin(now, out) && s.gateways.streams[id] != nil {
 		s.gateways.streams[id].onDialing()
