@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"sync"
@@ -30,6 +31,8 @@ const (
 	leaseFileInterval = time.Second
 	// maxLeaseFileLag bounds the allowance for slow updates, since a paused process would inflate it.
 	maxLeaseFileLag = 10 * time.Second
+	// maxLeaseFileBytes bounds what is read of a file that may belong to another program.
+	maxLeaseFileBytes = 4 << 10
 	// longestLease bounds the wait for an earlier cluster, whatever the file or the clock says.
 	longestLease = time.Duration(shard.MaxTTL+shard.MaxLockDelay) * 51 / 50
 	// predecessorTimeout bounds an init's wait for the lease files of the other nodes.
@@ -87,21 +90,55 @@ type leaseDemand struct {
 	endWait context.CancelFunc
 }
 
-// read returns the zero record if the file is missing or unreadable.
-func (f *leaseFile) read() (r leaseRecord) {
-	if b, err := os.ReadFile(f.proc.cfg.LeaseFile); err == nil {
-		_ = json.Unmarshal(b, &r)
+// readLeaseRecord returns the zero record if there is no regular file at path.
+func readLeaseRecord(path string) (r leaseRecord, _ error) {
+	if info, _ := os.Stat(path); info == nil || !info.Mode().IsRegular() {
+		return r, nil
 	}
+	file, err := os.Open(path)
+	if err != nil {
+		return r, err
+	}
+	defer file.Close()
+	err = json.NewDecoder(io.LimitReader(file, maxLeaseFileBytes)).Decode(&r)
+	return r, err
+}
+
+// read returns the zero record if the file is missing or unreadable.
+func (f *leaseFile) read() leaseRecord {
+	r, _ := readLeaseRecord(f.proc.cfg.LeaseFile)
 	return r
 }
 
-// load reads the file once the run has begun. It returns an error if the data directory is older than the file.
-func (f *leaseFile) load(id disk.Identity) error {
-	r := f.read()
-	if r.Cluster == id.ClusterID && r.Node == id.NodeID && !f.witness.contains(r.Position) {
-		return oldCopyError("lease_file " + f.proc.cfg.LeaseFile)
+// load reads the file. The node must not replace one that it cannot read, which may be the only proof of a rollback.
+func (f *leaseFile) load() (err error) {
+	f.record, err = readLeaseRecord(f.proc.cfg.LeaseFile)
+	if err != nil {
+		return fmt.Errorf("cannot read lease_file %s; delete it, unless the data directory may be a restored copy: %w",
+			f.proc.cfg.LeaseFile, err)
 	}
-	f.record = r
+	return nil
+}
+
+// checkRollback returns an error if the data directory is older than the file, or than one that the node has written
+// beside it. The default name changes with the node's address. The run must have begun.
+func (f *leaseFile) checkRollback(id disk.Identity) error {
+	if f.proc.cfg.LeaseFile == "" {
+		return nil
+	}
+	paths, dir := []string{f.proc.cfg.LeaseFile}, filepath.Dir(f.proc.cfg.LeaseFile)
+	entries, _ := os.ReadDir(dir)
+	for _, e := range entries {
+		if filepath.Ext(e.Name()) == ".json" {
+			paths = append(paths, filepath.Join(dir, e.Name()))
+		}
+	}
+	for _, path := range paths {
+		r, _ := readLeaseRecord(path)
+		if r.Cluster == id.ClusterID && r.Node == id.NodeID && !f.witness.contains(r.Position) {
+			return oldCopyError("lease_file " + path)
+		}
+	}
 	return nil
 }
 
@@ -255,7 +292,8 @@ func (f *leaseFile) write(m *placementv1.Map, until time.Time) {
 		err = pki.WriteFile(path, b, 0o600)
 	}
 	if err != nil && !f.failed {
-		f.proc.log.Info("cannot write lease_file; a reinstallation will need server init --longest-ttl", "error", err)
+		f.proc.log.Warn("cannot write lease_file; only a peer can expose a restored data directory, "+
+			"and a reinstallation will need server init --longest-ttl", "error", err.Error())
 	}
 	f.failed = err != nil
 }

@@ -225,7 +225,10 @@ func (n *Node) start(id disk.Identity, states []logstore.ReplicaState) error {
 	if err := n.identity.checkName(m); err != nil {
 		return err
 	}
-	if err := cmp.Or(n.leases.load(id), n.witness.checkPeers(id, m, n.peers)); err != nil {
+	if err := n.leases.load(); err != nil {
+		return err
+	}
+	if err := cmp.Or(n.leases.checkRollback(id), n.witness.checkPeers(id, m, n.peers)); err != nil {
 		err = n.quarantine(err)
 		n.reportExit(m, err)
 		return err

@@ -124,6 +124,32 @@ func TestLeaseFileDisprovesCopy(t *testing.T) {
 	mustSetAside(t, old)
 }
 
+// The default name of the file changes with the node's address.
+func TestLeaseFileOfAnotherAddressDisprovesCopy(t *testing.T) {
+	t.Parallel()
+	c, _ := startWithLeaseFile(t)
+	old := c.copyNode(0)
+	c.shutDown(0)
+	old.LeaseFile = filepath.Join(filepath.Dir(old.LeaseFile), "another address.json")
+	mustNotOpen(t, old, "has recorded a later state")
+}
+
+func TestDamagedLeaseFilePreventsStart(t *testing.T) {
+	t.Parallel()
+	c, _ := startWithLeaseFile(t)
+	c.shutDown(0)
+	cfg := c.config(0)
+	if err := os.Truncate(cfg.LeaseFile, 40); err != nil {
+		t.Fatal(err)
+	}
+	mustNotOpen(t, cfg, "cannot read lease_file")
+	if err := os.Remove(cfg.LeaseFile); err != nil {
+		t.Fatal(err)
+	}
+	c.start(0)
+	c.ready()
+}
+
 // The disk stalls while a node writes the mark of its quarantine. Its only peer must lose the quorum meanwhile.
 func TestDisprovedNodeSendsNothing(t *testing.T) {
 	t.Parallel()

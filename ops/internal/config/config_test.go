@@ -156,6 +156,18 @@ func TestLeasePath(t *testing.T) {
 	}
 }
 
+func TestLeaseFileInDataDirectory(t *testing.T) {
+	for path, valid := range map[string]bool{"/data/leases": false, "/a/../data/b/c": false, "/data-2/leases": true} {
+		_, err := Load(Sources{Set: []string{
+			"name=n1", "listen=127.0.0.1:7422", "cluster_key=" + strings.Repeat("01", 32),
+			"data_dir=/data", "lease_file=" + path,
+		}})
+		if valid != (err == nil) {
+			t.Errorf("lease_file=%s: got %v, want valid = %v", path, err, valid)
+		}
+	}
+}
+
 func TestNearest(t *testing.T) {
 	for key, want := range map[string]string{
 		"lisen": "listen", "gatway.grpc": "gateway.grpc", "Nmae": "name", "zzzzzzzz": "",

@@ -18,6 +18,9 @@ func (l *loader) check() {
 	c.DataDir, c.ClusterKeyFile = l.resolvePath("data_dir", c.DataDir),
 		l.resolvePath("cluster_key_file", c.ClusterKeyFile)
 	c.PIDFile = l.resolvePath("pid_file", c.PIDFile)
+	if c.LeaseFile != "none" {
+		c.LeaseFile = l.resolvePath("lease_file", c.LeaseFile)
+	}
 	if c.Mode == ModeGateway && l.Origin["data_dir"] == "" {
 		c.DataDir = "" // the default directory may belong to a node on the same host
 	}
@@ -61,6 +64,9 @@ func (l *loader) checkNode() {
 	if c.DataDir == "" {
 		l.errorAtSetting("data_dir", "data_dir must not be empty")
 	}
+	if c.LeaseFile != "" && c.LeaseFile != "none" && isWithin(c.LeaseFile, c.DataDir) {
+		l.errorAtSetting("lease_file", "lease_file must be outside data_dir, or a restore would roll it back too")
+	}
 	l.checkAdvertised("advertise", c.Advertise, "listen", c.Listen)
 	l.checkAdvertised("gossip.advertise", c.Gossip.Advertise, "gossip.listen", c.Gossip.Listen)
 	for i, a := range c.Gossip.Join {
@@ -83,6 +89,14 @@ func (l *loader) checkNode() {
 			}
 		}
 	}
+}
+
+// isWithin reports whether path is in the directory dir, without following symbolic links.
+func isWithin(path, dir string) bool {
+	path, _ = filepath.Abs(path)
+	dir, _ = filepath.Abs(dir)
+	relative, err := filepath.Rel(dir, path)
+	return err == nil && filepath.IsLocal(relative)
 }
 
 func (l *loader) checkGateway() {
