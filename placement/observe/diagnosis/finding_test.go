@@ -92,6 +92,12 @@ func TestFindings(t *testing.T) {
 			atRisk + "warning node-exited: "},
 		{"empty directory", func(f *fixture) { f.kill(3); f.nodes[2].EmptyDirectory = true },
 			atRisk + "warning data-lost: cluster status --wait 5m"},
+		{"empty directory and a stopped node", func(f *fixture) {
+			f.kill(2)
+			f.kill(3)
+			f.nodes[2].EmptyDirectory = true
+		}, "critical shard-unavailable: shard show 1; critical node-down: node show n2; " +
+			"critical data-lost: recover --help"},
 		{"quarantined files", func(f *fixture) { f.nodes[2].Quarantine = &placementv1.Quarantine{Path: "old"} },
 			"warning quarantined: "},
 		{"sole relay", func(f *fixture) { f.fail(1, 2, unreachable, false); f.fail(2, 1, unreachable, false) },

@@ -42,11 +42,20 @@ func dataLost(s *State, n node) *Finding {
 	if q := n.status.Quarantine; q != nil {
 		f.Cause = fmt.Sprintf("Node %s has moved its data to %s: %s.", n.Name, q.Path, q.Reason)
 	}
-	if s.unavailable() {
-		f.Severity, f.Commands = Critical, []string{command("recover", "--unsafe")}
-		f.Advice = "It cannot rejoin until its shards have a quorum. If its original volume still exists, restart it " +
-			"with that. Otherwise start all other nodes, and recover the shards from their newest replicas."
+	if !s.unavailable() {
+		return f
 	}
+	f.Severity = Critical
+	f.Advice = "It cannot rejoin until its shards have a quorum. If its original volume still exists, restart it " +
+		"with that. "
+	if stopped := s.nodes(func(n node) bool { return !n.responds() && !storageFault(n) }); len(stopped) > 0 {
+		f.Advice += "Otherwise start the nodes that are down, which may be enough. Recover the shards only if " +
+			"those nodes are lost, because a lock can then get a second holder."
+		f.Commands = []string{command("recover", "--help")}
+		return f
+	}
+	f.Advice += "Otherwise recover the shards from their newest replicas."
+	f.Commands = []string{command("recover", "--unsafe")}
 	return f
 }
 
