@@ -133,6 +133,24 @@ func TestIntermittentImpairment(t *testing.T) {
 	}
 }
 
+// TestRelayedLeaderHandsOver lets a leader reach its followers only through a fourth node, and the gateway reach only
+// those followers. It would need two relays to reach the leader.
+func TestRelayedLeaderHandsOver(t *testing.T) {
+	w := scenario(t, Config{Seed: 1, Nodes: 4, Replicas: 3, Shards: 1, Gateways: 1})
+	held := w.Lock(w.AddClient().Open(10*second), exclusive("x", 0), 5*second)
+	leader, voters := w.Leader(1), w.nodesOf(1)
+	for n := 1; n <= len(w.nodes); n++ {
+		if n != leader && slices.Contains(voters, n) {
+			w.CutLink(w.Node(leader), w.Node(n))
+		} else {
+			w.CutLink(w.Gateway(1), w.Node(n))
+		}
+	}
+	if w.Run(20 * second); !held.Protected() {
+		t.Errorf("the hold was lost; node %d leads", w.Leader(1))
+	}
+}
+
 // TestIntermittentRelay repeatedly cuts a leader's links to the other voters, whose disks are slow.
 func TestIntermittentRelay(t *testing.T) {
 	w := scenario(t, Config{Seed: 1, Nodes: 4, Replicas: 3})

@@ -270,13 +270,20 @@ func TestRetryAfterUnavailable(t *testing.T) {
 // arrive only with the client's next poll, which the check of P12 accepts.
 func TestWaitFollowsLeader(t *testing.T) {
 	const ttl = 30 * second
-	w := scenario(t, Config{Seed: 1, Shards: 1, Gateways: 1})
-	holder := w.Lock(w.AddClient().Open(ttl), exclusive("x", 0), 5*second)
-	waiter := w.AddClient().Open(ttl).Acquire(exclusive("x", Wait))
-	w.Run(second)
-	w.Crash(w.Leader(1))
-	holder.Release()
-	if !w.Until(electionTime, func() bool { return waiter.State == Held }) {
-		t.Fatal("the grant has not arrived after the election")
+	for name, depose := range map[string]func(w *World, leader int){
+		"crash":    (*World).Crash,
+		"pause":    (*World).Pause,
+		"transfer": func(w *World, leader int) { w.Transfer(1, leader%3+1) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := scenario(t, Config{Seed: 1, Shards: 1, Gateways: 1})
+			holder := w.Lock(w.AddClient().Open(ttl), exclusive("x", 0), 5*second)
+			waiter := w.Lock(w.AddClient().Open(ttl), exclusive("x", Wait), second)
+			depose(w, w.Leader(1))
+			holder.Release()
+			if !w.Until(electionTime, func() bool { return waiter.State == Held }) {
+				t.Fatal("the grant has not arrived after the change of leader")
+			}
+		})
 	}
 }
