@@ -1,4 +1,4 @@
-// Package jwtauth verifies the JWTs of OpenID Connect issuers with go-oidc.
+// Package jwtauth verifies the JWTs of OpenID Connect issuers.
 //
 // It caches signing keys itself. go-oidc's RemoteKeySet fetches them again for every invalid token, which would let any
 // client flood the issuer, and keeps trusting a withdrawn key for as long as all tokens are valid.
@@ -13,7 +13,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/coreos/go-oidc/v3/oidc"
 	"github.com/go-jose/go-jose/v4"
 	"github.com/go-jose/go-jose/v4/jwt"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
@@ -36,6 +35,10 @@ var algorithms = []jose.SignatureAlgorithm{
 // credentialTypes are the values of the header typ in ID tokens, access tokens (RFC 9068) and SPIFFE tokens. An issuer
 // signs tokens of other types with the same keys and audience, but not to authenticate their bearer (RFC 8725, 3.11).
 var credentialTypes = []string{"jwt", "at+jwt", "jose"}
+
+// otherUses are the values of the claims typ (Keycloak) and token_use (Cognito and others) that mark a token for
+// another purpose. Neither claim is standardized, so any other value is accepted.
+var otherUses = []string{"refresh", "offline", "logout"}
 
 // maxClockSkew is how far ahead of this host's clock a token may start, so that a new one works at once. An expiry
 // has no such allowance, since clients renew their tokens early.
@@ -83,16 +86,12 @@ func (v Verifier) Verify(ctx context.Context, raw string) (Token, error) {
 	if err != nil {
 		return Token{}, fmt.Errorf("%w: %w", ErrUnavailable, err)
 	}
-	verified, err := oidc.NewVerifier(cache.issuer.Url, &oidc.StaticKeySet{PublicKeys: keys}, &oidc.Config{
-		ClientID: cache.issuer.Audience, SupportedSigningAlgs: []string{header.Algorithm},
-		SkipExpiryCheck: true, // it would allow a start five minutes ahead
-	}).Verify(ctx, raw)
-	if err != nil {
-		return Token{}, errors.New("the JWT has an invalid signature or another audience")
-	}
-	t := Token{Issuer: cache.issuer.Name, Subject: verified.Subject, Expires: claims.Expiry.Time()}
-	if err := verified.Claims(&t.Claims); err != nil {
+	t := Token{Issuer: cache.issuer.Name, Subject: claims.Subject, Expires: claims.Expiry.Time()}
+	if t.Claims, err = verifySignature(parsed, keys); err != nil {
 		return Token{}, err
+	}
+	if !claims.Audience.Contains(cache.issuer.Audience) {
+		return Token{}, errors.New("the JWT is for another audience")
 	}
 	if err := cmp.Or(checkType(header, t.Claims), checkTimes(claims, time.Now())); err != nil {
 		return Token{}, err
@@ -100,17 +99,43 @@ func (v Verifier) Verify(ctx context.Context, raw string) (Token, error) {
 	return t, nil
 }
 
-// checkType rejects a token that is not a credential. Logout tokens and other security events (RFC 8417) need not
-// declare their type, but always have the claim events.
+// verifySignature returns the claims of a token that one of the keys has signed. A key that declares an algorithm
+// signs with no other (RFC 8725, 3.1).
+func verifySignature(token *jwt.JSONWebToken, keys []jose.JSONWebKey) (claims map[string]any, err error) {
+	err = errors.New("the JWT's issuer publishes no acceptable key for its key ID and algorithm")
+	for _, k := range keys {
+		if k.Algorithm != "" && k.Algorithm != token.Headers[0].Algorithm {
+			continue
+		}
+		if token.Claims(k.Key, &claims) == nil {
+			return claims, nil
+		}
+		err = errors.New("the JWT has an invalid signature")
+	}
+	return nil, err
+}
+
+// checkType rejects a token that is not a bearer credential. Logout tokens and other security events (RFC 8417) need
+// not declare their type, but always have the claim events.
 func checkType(header jose.Header, claims map[string]any) error {
 	_, isEvent := claims["events"]
 	declared, isDeclared := header.ExtraHeaders[jose.HeaderType]
-	mediaType, _ := declared.(string)
-	mediaType = strings.TrimPrefix(strings.ToLower(mediaType), "application/")
-	if isEvent || isDeclared && !slices.Contains(credentialTypes, mediaType) {
+	mediaType := strings.TrimPrefix(lowerCase(declared), "application/")
+	switch {
+	case isEvent, isDeclared && !slices.Contains(credentialTypes, mediaType),
+		slices.Contains(otherUses, lowerCase(claims["typ"])),
+		slices.Contains(otherUses, lowerCase(claims["token_use"])):
 		return errors.New("the JWT is neither an ID token nor an access token")
+	case claims["cnf"] != nil: // RFC 7800
+		return errors.New("the JWT is bound to a key of its holder (cnf), but only bearer tokens are supported")
 	}
 	return nil
+}
+
+// lowerCase returns "" for a JSON value that is not a string.
+func lowerCase(value any) string {
+	text, _ := value.(string)
+	return strings.ToLower(text)
 }
 
 func checkTimes(claims jwt.Claims, now time.Time) error {

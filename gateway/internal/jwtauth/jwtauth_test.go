@@ -2,6 +2,8 @@ package jwtauth
 
 import (
 	"crypto/ed25519"
+	"crypto/rand"
+	"crypto/rsa"
 	"encoding/base64"
 	"errors"
 	"fmt"
@@ -24,8 +26,8 @@ const issuerURL = "https://id.example.org"
 // provider is an issuer that is reached without a network, so that tests can use a virtual clock.
 type provider struct {
 	oidctest.Server
+	keySet   string // replaces the keys of Server
 	down     bool
-	noKeySet bool // respond with status 200 and an error object
 	requests int
 }
 
@@ -34,8 +36,8 @@ func (p *provider) RoundTrip(r *http.Request) (*http.Response, error) {
 		return nil, errors.New("connection refused")
 	}
 	w := httptest.NewRecorder()
-	if p.noKeySet && !strings.Contains(r.URL.Path, "well-known") {
-		fmt.Fprint(w, `{"error":"maintenance"}`)
+	if p.keySet != "" && !strings.Contains(r.URL.Path, "well-known") {
+		fmt.Fprint(w, p.keySet)
 	} else {
 		p.ServeHTTP(w, r)
 	}
@@ -114,6 +116,19 @@ func TestTimesAndTypes(t *testing.T) {
 			{"dpop+jwt", nil, "neither"},
 			{7, nil, "neither"},
 			{"JWT", fields{"events": fields{"backchannel-logout": fields{}}}, "neither"},
+			{"JWT", fields{"typ": "Bearer"}, ""},
+			{"JWT", fields{"typ": "ID"}, ""},
+			{"JWT", fields{"typ": "Refresh"}, "neither"},
+			{"JWT", fields{"typ": "Offline"}, "neither"},
+			{"JWT", fields{"typ": "Logout"}, "neither"},
+			{nil, fields{"token_use": "id"}, ""},
+			{nil, fields{"token_use": "refresh"}, "neither"},
+			{nil, fields{"aud": []string{"other", "mortise"}, "kubernetes.io": fields{"namespace": "pay"}}, ""},
+			{nil, fields{"aud": "other"}, "another audience"},
+			{nil, fields{"cnf": fields{"jkt": "abc"}}, "bound to a key"},
+			{nil, fields{"cnf": fields{"x5t#S256": "abc"}}, "bound to a key"},
+			{nil, fields{"iat": nil, "nbf": nil, "cnf": nil}, ""},
+			{nil, fields{"exp": nil}, "no expiry"},
 		} {
 			options := new(jose.SignerOptions).WithHeader("kid", "k1")
 			if c.typ != nil {
@@ -134,6 +149,38 @@ func TestTimesAndTypes(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestKeyRestrictions(t *testing.T) {
+	keys := map[int]*rsa.PrivateKey{}
+	for _, bits := range []int{1024, 2048} {
+		var err error
+		if keys[bits], err = rsa.GenerateKey(rand.Reader, bits); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, c := range []struct {
+		bits      int
+		declared  string // members of the published key
+		algorithm string // of the token
+		valid     bool
+	}{
+		{2048, ``, oidc.RS512, true},
+		{2048, `,"use":"sig","alg":"RS256","key_ops":["verify"]`, oidc.RS256, true},
+		{2048, `,"alg":"RS256"`, oidc.RS512, false},
+		{2048, `,"use":"enc"`, oidc.RS256, false},
+		{2048, `,"key_ops":["encrypt"]`, oidc.RS256, false},
+		{1024, ``, oidc.RS256, false},
+	} {
+		p, v := setUp()
+		p.keySet = fmt.Sprintf(`{"keys":[{"kty":"RSA","kid":"k","e":"AQAB","n":%q%s}]}`,
+			base64.RawURLEncoding.EncodeToString(keys[c.bits].N.Bytes()), c.declared)
+		token := oidctest.SignIDToken(keys[c.bits], "k", c.algorithm, claims(issuerURL, "mortise", time.Hour))
+		_, err := v.Verify(t.Context(), token)
+		if c.valid && err != nil || !c.valid && !strings.Contains(fmt.Sprint(err), "no acceptable key") {
+			t.Errorf("%+v: got %v", c, err)
+		}
+	}
 }
 
 func TestKeyCache(t *testing.T) {
@@ -167,13 +214,13 @@ func TestKeyCache(t *testing.T) {
 		if err := verify("k1"); err != nil {
 			t.Errorf("known key after an edit of the issuer: %v", err)
 		}
-		p.down, p.noKeySet = false, true
+		p.down, p.keySet = false, `{"error":"maintenance"}`
 		time.Sleep(minFetchInterval)
 		if err := verify("k1"); err != nil {
 			t.Errorf("known key after a response without a key set: %v", err)
 		}
 
-		p.noKeySet = false
+		p.keySet = ""
 		p.publish("k2")
 		time.Sleep(minFetchInterval)
 		if verify("k1") == nil {

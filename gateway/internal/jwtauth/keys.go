@@ -2,7 +2,7 @@ package jwtauth
 
 import (
 	"context"
-	"crypto"
+	"crypto/rsa"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/json"
@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"slices"
 	"sync"
 	"time"
 
@@ -29,6 +30,8 @@ const (
 	// slow issuer does not make calls late.
 	refreshWait      = 200 * time.Millisecond
 	maxResponseBytes = 1 << 20
+	// minRSABits is required by RFC 7518, 3.3.
+	minRSABits = 2048
 )
 
 // keyCache holds the signing keys of one issuer.
@@ -63,7 +66,7 @@ func newKeyCache(issuer *placementv1.Issuer, previous *keyCache) *keyCache {
 
 // get returns the keys with the given ID, or all keys for an empty ID. It fails only if there is no such key and the
 // issuer did not respond.
-func (c *keyCache) get(ctx context.Context, keyID string) ([]crypto.PublicKey, error) {
+func (c *keyCache) get(ctx context.Context, keyID string) ([]jose.JSONWebKey, error) {
 	c.mu.Lock()
 	known, stale := len(c.find(keyID)) > 0, time.Since(c.fetchedAt) > maxKeyAge
 	if (!known || stale) && c.fetching == nil && time.Since(c.triedAt) >= minFetchInterval {
@@ -94,10 +97,10 @@ func (c *keyCache) get(ctx context.Context, keyID string) ([]crypto.PublicKey, e
 }
 
 // find requires mu.
-func (c *keyCache) find(keyID string) (keys []crypto.PublicKey) {
+func (c *keyCache) find(keyID string) (keys []jose.JSONWebKey) {
 	for _, k := range c.keys {
 		if keyID == "" || k.KeyID == keyID {
-			keys = append(keys, k.Key)
+			keys = append(keys, k)
 		}
 	}
 	return keys
@@ -146,12 +149,25 @@ func (c *keyCache) fetch(ctx context.Context) ([]jose.JSONWebKey, error) {
 	}
 	var keys []jose.JSONWebKey
 	for _, raw := range set.Keys {
-		var k jose.JSONWebKey // a key of an unsupported type must not invalidate the others
-		if k.UnmarshalJSON(raw) == nil && k.IsPublic() && k.Use != "enc" {
+		if k, ok := parseSigningKey(raw); ok { // an unsuitable key must not invalidate the others
 			keys = append(keys, k)
 		}
 	}
 	return keys, nil
+}
+
+// parseSigningKey reports whether raw is a public key that is meant for signatures, and strong enough.
+func parseSigningKey(raw []byte) (k jose.JSONWebKey, ok bool) {
+	var allowed struct {
+		Operations []string `json:"key_ops"` // go-jose ignores it
+	}
+	if k.UnmarshalJSON(raw) != nil || json.Unmarshal(raw, &allowed) != nil || !k.IsPublic() {
+		return k, false
+	}
+	if key, isRSA := k.Key.(*rsa.PublicKey); isRSA && key.N.BitLen() < minRSABits {
+		return k, false
+	}
+	return k, k.Use != "enc" && (len(allowed.Operations) == 0 || slices.Contains(allowed.Operations, "verify"))
 }
 
 // guardedTransport bounds responses, and keeps discovery and redirects from leading to plaintext URLs.
