@@ -86,7 +86,8 @@ func TestDeniedRetryIsAmbiguous(t *testing.T) {
 		_, at, _ := strings.Cut(serve(t, f, failingSettings{f, status.Error(code, message)})[0], "=")
 		return at
 	}
-	lossy, denying := gateway(codes.Unavailable, "EOF"), gateway(codes.Unauthenticated, "revoked")
+	lossy := gateway(codes.Unavailable, "error reading from server: EOF")
+	denying := gateway(codes.Unauthenticated, "revoked")
 	for endpoints, ambiguous := range map[string]bool{lossy + "," + denying: true, denying: false} {
 		s := run(t, nil, "cluster", "rename", "prod", "--yes", "--endpoints", endpoints)
 		if !cli.Is(s.err, cli.Denied) || strings.Contains(s.err.Error(), "may still take effect") != ambiguous {

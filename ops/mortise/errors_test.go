@@ -72,6 +72,9 @@ func TestEndpointIsNotAGateway(t *testing.T) {
 				if !strings.Contains(text, "no response from "+c.at) || !strings.Contains(text, c.want) {
 					t.Errorf("got %q, want %q", text, c.want)
 				}
+				if c.want != cli.TimedOut && strings.Contains(text, "may still take effect") {
+					t.Errorf("got %q, but no request was sent", text)
+				}
 				checkNoRawErrors(t, text+s.errs)
 				if strings.Count(text, c.at) > 1 {
 					t.Errorf("the address appears twice in %q", text)

@@ -29,8 +29,8 @@ func TestPartialRevocation(t *testing.T) {
 		second revoker
 		want   string
 	}{
-		{revoker{resp: &lockv1.RevokeSessionResponse{HoldsReleased: 1}}, "session revoked; 3 holds released"},
-		{revoker{err: status.Error(codes.NotFound, "none")}, "session revoked; 2 holds released"},
+		{revoker{resp: &lockv1.RevokeSessionResponse{HoldsReleased: 1}}, "the session has ended"},
+		{revoker{err: status.Error(codes.NotFound, "none")}, "the session has ended"},
 		{revoker{err: status.Error(codes.Unavailable, "no leader")}, "2 holds released, but shards [7] did not"},
 		{partial, "4 holds released, but shards [7] did not"},
 	} {

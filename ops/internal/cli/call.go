@@ -37,16 +37,74 @@ func (conn) NewStream(context.Context, *grpc.StreamDesc, string, ...grpc.CallOpt
 }
 
 func (a *App) invoke(ctx context.Context, method string, req, resp proto.Message) error {
-	a.Sign(req)
-	err := a.Try(ctx, func(ctx context.Context, cc *grpc.ClientConn) error { return cc.Invoke(ctx, method, req, resp) })
+	return a.invokeRetrying(ctx, method, req, resp, responseLost)
+}
+
+// invokeDriver also retries while the meta shard has no leader. A change is applied once, and only if no other admin
+// has changed the same object since the command read the map.
+func (a *App) invokeDriver(ctx context.Context, method string, req, resp proto.Message) error {
+	return a.invokeRetrying(rpc.NewRequest(ctx, a.seen.GetGeneration()), method, req, resp, func(err error) bool {
+		return responseLost(err) || Responded(err)
+	})
+}
+
+func (a *App) invokeRetrying(
+	ctx context.Context, method string, req, resp proto.Message, transient func(error) bool,
+) error {
+	err := a.send(ctx, req, transient, func(ctx context.Context, cc *grpc.ClientConn) error {
+		return cc.Invoke(ctx, method, req, resp)
+	})
 	if r, ok := resp.(interface{ GetMap() *placementv1.Map }); ok && err == nil {
 		a.seen = r.GetMap()
 	}
 	return err
 }
 
-// Sign records the user and --reason in a request. If it has no field for the user, its reason names them.
-func (a *App) Sign(request proto.Message) {
+// Send is for a request that needs more than a call of App.Locks or App.Placement. do sends req to one gateway.
+func (a *App) Send(ctx context.Context, req proto.Message, do func(context.Context, *grpc.ClientConn) error) error {
+	return a.send(ctx, req, responseLost, do)
+}
+
+// send signs req and tries each endpoint. Once an attempt has failed with a transient error, it repeats that until the
+// request timeout. If the outcome of a change remains unknown, the error says so.
+func (a *App) send(
+	ctx context.Context, req proto.Message, transient func(error) bool,
+	do func(context.Context, *grpc.ClientConn) error,
+) error {
+	a.sign(req)
+	end, retry := time.Now().Add(a.Timeout), false
+	if d, ok := ctx.Deadline(); ok && d.Before(end) {
+		end = d
+	}
+	for {
+		err := a.Try(ctx, func(ctx context.Context, cc *grpc.ClientConn) error {
+			err := do(ctx, cc)
+			retry = retry || transient(err)
+			if isChange(req) && mayHaveArrived(err) {
+				a.unconfirmed = true
+			}
+			return err
+		})
+		if retry && status.Code(err) == codes.Unavailable && !needsInit(err) && time.Until(end) > PollInterval {
+			if err = a.Sleep(ctx, PollInterval); err == nil {
+				continue
+			}
+		}
+		// A change of the policy can deny its own retry.
+		e, ok := errors.AsType[*Error](err)
+		if ok && a.unconfirmed && isChange(req) && Is(e, Unreachable, Interrupted, Denied) {
+			e.Err = fmt.Errorf("%w; the change may still take effect", e.Err)
+		}
+		return err
+	}
+}
+
+// Unconfirmed reports whether an attempt at a change has failed but may have taken effect. The response to a later
+// attempt then tells the resulting state, but not what the command has changed.
+func (a *App) Unconfirmed() bool { return a.unconfirmed }
+
+// sign records the user and --reason in a request. If it has no field for the user, its reason names them.
+func (a *App) sign(request proto.Message) {
 	req := request.ProtoReflect()
 	fields, text := req.Descriptor().Fields(), a.Reason
 	if f := fields.ByName("actor"); f != nil {
@@ -67,35 +125,12 @@ func CurrentUser() string {
 	return "unknown"
 }
 
-// invokeDriver retries until the request timeout while the meta shard has no leader. A change is applied once, and
-// only if no other admin has changed the same object since the command read the map.
-func (a *App) invokeDriver(ctx context.Context, method string, req, resp proto.Message) error {
-	end, ctx := time.Now().Add(a.Timeout), rpc.NewRequest(ctx, a.seen.GetGeneration())
-	if d, ok := ctx.Deadline(); ok && d.Before(end) {
-		end = d
-	}
-	for sent := false; ; {
-		err := a.invoke(ctx, method, req, resp)
-		if sent = sent || Sent(err); status.Code(err) == codes.Unavailable && Responded(err) && !needsInit(err) &&
-			time.Until(end) > PollInterval {
-			if err = a.Sleep(ctx, PollInterval); err == nil {
-				continue
-			}
-		}
-		// A change of the policy can deny its own retry.
-		if e, ok := errors.AsType[*Error](err); ok && sent && isChange(req) && Is(e, Unreachable, Interrupted, Denied) {
-			e.Err = fmt.Errorf("%w; the change may still take effect", e.Err)
-		}
-		return err
-	}
-}
-
-// isChange reports whether a request of the placement service changes the cluster.
+// isChange reports whether a request changes the cluster.
 func isChange(q any) bool {
 	switch q := q.(type) {
 	case interface{ GetDryRun() bool }:
 		return !q.GetDryRun()
-	case interface{ GetActor() string }, *placementv1.CancelOperatorRequest, *placementv1.TransferLeaderRequest:
+	case interface{ GetActor() string }, interface{ GetReason() string }, *placementv1.TransferLeaderRequest:
 		return true
 	}
 	return false
@@ -112,7 +147,7 @@ func (a *App) Try(ctx context.Context, do func(context.Context, *grpc.ClientConn
 		ctx = metadata.AppendToOutgoingContext(ctx, lockv1.ClusterIDHeader, a.clusterID)
 	}
 	deadline, _ := ctx.Deadline()
-	timeout, sent := time.Until(deadline), false
+	timeout := time.Until(deadline)
 	var err error
 	var at []string // the endpoints that failed with err
 	for i, endpoint := range a.Endpoints {
@@ -121,7 +156,6 @@ func (a *App) Try(ctx context.Context, do func(context.Context, *grpc.ClientConn
 			limit /= 2 // a dead gateway may hang, so leave time for the remaining endpoints
 		}
 		failed := a.tryEndpoint(ctx, endpoint, limit, do)
-		sent = sent || mayHaveArrived(failed)
 		switch best, rank := responseRank(err), responseRank(failed); {
 		case len(at) == 0 || rank > best:
 			err, at = failed, []string{endpoint}
@@ -136,14 +170,12 @@ func (a *App) Try(ctx context.Context, do func(context.Context, *grpc.ClientConn
 		err = cmp.Or(a.uninitialised(ctx, at[0]), err)
 	}
 	if code := release(); code != 0 {
-		return &Error{Kind: Interrupted, Code: code, Err: errors.New(a.Op + ": interrupted"), sent: sent}
+		return &Error{Kind: Interrupted, Code: code, Err: errors.New(a.Op + ": interrupted")}
 	}
 	if err == nil {
 		return nil
 	}
-	e := fromRPC(err, a.Op, at)
-	e.sent = sent
-	return e
+	return fromRPC(err, a.Op, at)
 }
 
 func (a *App) tryEndpoint(
@@ -190,11 +222,16 @@ func Responded(err error) bool { return responseRank(err) == rankUnavailable }
 func mayHaveArrived(err error) bool {
 	switch rank := responseRank(err); {
 	case rank == rankNoConnection:
-		return RPCText(err) == closedByPeer
+		return responseLost(err)
 	case rank == rankDefinitive:
 		return status.Code(err) == codes.Canceled
 	}
-	return !needsInit(err)
+	return !needsInit(err) && reason.FromError(err) != reason.WrongCluster
+}
+
+// responseLost reports whether an established connection broke during a call.
+func responseLost(err error) bool {
+	return status.Code(err) == codes.Unavailable && RPCText(err) == connectionLost
 }
 
 // uninitialised returns the gateway's error if it belongs to no cluster yet, and otherwise nil.

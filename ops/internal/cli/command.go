@@ -96,7 +96,7 @@ func (a *App) Change(c *cobra.Command, flags ChangeFlags, run Runner) *cobra.Com
 func Group(use, short, id, examples string, children ...*cobra.Command) *cobra.Command {
 	c := &cobra.Command{
 		Use: use, Short: short, Long: Example(examples) + short + ".\n", GroupID: id, RunE: groupOnly,
-		Args: cobra.ArbitraryArgs, SuggestionsMinimumDistance: maxSuggestionDistance,
+		Args: cobra.ArbitraryArgs,
 	}
 	addCommands(c, children...)
 	return c
@@ -133,8 +133,8 @@ func ExactArgs(n int, description string) cobra.PositionalArgs { return RangeArg
 func RangeArgs(low, high int, description string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		if len(args) < low || len(args) > high {
-			return Usagef(cmd.CommandPath()+" --help", "%s takes %s, got %s", cmd.CommandPath(), description,
-				Plural(len(args), "argument"))
+			err := fmt.Errorf("%s takes %s, got %s", cmd.CommandPath(), description, Plural(len(args), "argument"))
+			return &Error{Kind: Usage, Err: err, Next: cmd.CommandPath() + " --help", extraArgs: len(args) > high}
 		}
 		return nil
 	}

@@ -46,8 +46,8 @@ type Error struct {
 	// Next is the command or the step to try next.
 	Next string
 
-	status *status.Status
-	sent   bool
+	status    *status.Status
+	extraArgs bool // the command got too many arguments
 }
 
 func (e *Error) Error() string {
@@ -81,12 +81,6 @@ func Usagef(next, format string, args ...any) error { return Errorf(Usage, next,
 func Is(err error, kinds ...Kind) bool {
 	e, ok := errors.AsType[*Error](err)
 	return ok && slices.Contains(kinds, e.Kind)
-}
-
-// Sent reports whether an attempt of the request that failed with err may have been executed.
-func Sent(err error) bool {
-	e, ok := errors.AsType[*Error](err)
-	return ok && e.sent
 }
 
 // WithHint replaces the suggested next step of a rejected request. Unreachable and Interrupted errors are unchanged.
@@ -132,6 +126,8 @@ var transportErrors = []struct{ pattern, text, hint string }{
 	{`remote error: tls: (expired certificate)`, rejected,
 		"renew your certificate with 'mortise cert create-client --overwrite'"},
 	{`remote error: tls: (.*?)"?$`, rejected, "pass a certificate of the cluster's CA with --cert-file and --key-file"},
+	{`^(connection error: desc = ")?(error reading from server|closing transport|transport is closing)`,
+		connectionLost, ""},
 	{`server preface: EOF|connection reset`, closedByPeer, trustHint},
 	{`frame too large|server preface|missing selected ALPN`,
 		"not a gRPC server; is this the HTTP port? The default gRPC port is 7420", ""},
@@ -168,8 +164,9 @@ func isGatewayMessage(text string) bool { return text != "" && SimplifyTransport
 
 const (
 	// TimedOut is the text of SimplifyTransportError for any timeout.
-	TimedOut     = "timed out"
-	closedByPeer = "connection closed by the peer; if the endpoint uses TLS, check --ca-file and --cert-file"
+	TimedOut       = "timed out"
+	connectionLost = "connection lost"
+	closedByPeer   = "connection closed by the peer; if the endpoint uses TLS, check --ca-file and --cert-file"
 )
 
 // NoResponseError returns the error for endpoints that did not respond.

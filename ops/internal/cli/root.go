@@ -1,12 +1,12 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"os"
-	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -21,10 +21,6 @@ import (
 
 // DefaultEndpoint is a gateway's default gRPC address.
 const DefaultEndpoint = "127.0.0.1:7420"
-
-// maxSuggestionDistance is the maximum edit distance of a command suggestion. Cobra does not inherit it, so every group
-// sets it.
-const maxSuggestionDistance = 2
 
 // Env is the process environment of a command.
 type Env struct {
@@ -58,9 +54,9 @@ func (e *Env) Logf(format string, args ...any) {
 // App is the state of one command line.
 type App struct {
 	*Env
-	// Locks and Placement try each endpoint in turn, and return an *Error. Driver is for the calls that need the
-	// meta shard's leader: it also waits for an election, and makes a change take effect only once. All three fill in
-	// the actor and reason of a request.
+	// Locks and Placement try each endpoint in turn, repeat a call whose response is lost, and return an *Error. Driver
+	// is for the calls that need the meta shard's leader: it also waits for an election, and makes a change take effect
+	// only once. All three fill in the actor and reason of a request.
 	Locks             lockv1.LockServiceClient
 	Placement, Driver placementv1.PlacementServiceClient
 	// Op names the running command in error messages, such as "node drain n2".
@@ -79,9 +75,10 @@ type App struct {
 	confirmed string // the cluster ID that confirms an unsafe change
 	waitLimit time.Duration
 
-	cmd       *cobra.Command   // nil until its arguments are parsed
-	seen      *placementv1.Map // the last map that the command has read
-	waitStart time.Time
+	cmd         *cobra.Command   // nil until its arguments are parsed
+	seen        *placementv1.Map // the last map that the command has read
+	waitStart   time.Time
+	unconfirmed bool
 }
 
 // Commands returns the top-level commands of one package.
@@ -99,7 +96,10 @@ func Run(ctx context.Context, env *Env, args []string, commands ...Commands) err
 	root.SetOut(env.Out)
 	root.SetErr(env.Err)
 	root.SetIn(env.In)
-	err := root.ExecuteContext(ctx)
+	cmd, err := root.ExecuteContextC(ctx)
+	if e, ok := errors.AsType[*Error](err); ok && e.extraArgs {
+		return cmp.Or(checkOptionalValues(cmd, args), err)
+	}
 	if _, ok := errors.AsType[*Error](err); ok || err == nil {
 		return err
 	}
@@ -145,11 +145,10 @@ increasing number that lets a store reject writes from a stale holder.
 Commands connect to --endpoints, $MORTISE_ENDPOINTS or ` + DefaultEndpoint + `, in that
 order of precedence. Durations require a unit: 500ms, 30s, 1h30m.
 `,
-		SilenceUsage:               true,
-		SilenceErrors:              true,
-		SuggestionsMinimumDistance: maxSuggestionDistance,
-		RunE:                       groupOnly,
-		Args:                       cobra.ArbitraryArgs,
+		SilenceUsage:  true,
+		SilenceErrors: true,
+		RunE:          groupOnly,
+		Args:          cobra.ArbitraryArgs,
 	}
 	f := root.PersistentFlags()
 	f.StringSliceVar(&a.Endpoints, "endpoints", nil,
@@ -270,7 +269,6 @@ func customizeBuiltins(root *cobra.Command) {
 installation instructions.
 `
 			c.RunE, c.Args, c.ValidArgs = groupOnly, cobra.ArbitraryArgs, nil
-			c.SuggestionsMinimumDistance = maxSuggestionDistance
 			for _, shell := range c.Commands() {
 				shell.Short = "Generate the completion script for " + shell.Name()
 			}
@@ -278,8 +276,13 @@ installation instructions.
 	}
 }
 
+const aDuration = "a duration such as 500ms, 30s or 1h30m"
+
 // FlagError converts a flag parsing error to a usage error that describes the expected format.
 func FlagError(cmd *cobra.Command, err error) error {
+	if unknown, ok := errors.AsType[*pflag.NotExistError](err); ok && hasFlagBelow(cmd, unknown.GetSpecifiedName()) {
+		err = fmt.Errorf("%s requires a command", cmd.CommandPath())
+	}
 	var bad *pflag.InvalidValueError
 	if errors.As(err, &bad) {
 		takes, name := "", "--"+bad.GetFlag().Name
@@ -288,7 +291,7 @@ func FlagError(cmd *cobra.Command, err error) error {
 		}
 		switch bad.GetFlag().Value.Type() {
 		case "duration":
-			takes = "a duration such as 500ms, 30s or 1h30m"
+			takes = aDuration
 		case "int":
 			takes = "an integer"
 		case "uint32", "uint64":
@@ -307,14 +310,8 @@ func groupOnly(cmd *cobra.Command, args []string) error {
 		return cmd.Help()
 	}
 	next := cmd.CommandPath() + " --help"
-	if s := cmd.SuggestionsFor(args[0]); len(s) > 0 {
-		next = cmd.CommandPath() + " " + strings.Join(s, ", or "+cmd.CommandPath()+" ")
-	}
-	if slices.Contains(statusSpellings, cmd.Name()+" "+args[0]) {
-		next = "mortise cluster status"
+	if s := suggestions(cmd, args[0]); len(s) > 0 {
+		next = strings.Join(s, ", or ")
 	}
 	return Usagef(next, "%s has no command %q", cmd.CommandPath(), args[0])
 }
-
-// statusSpellings are the commands under which an admin may look for a part of cluster status.
-var statusSpellings = []string{"node status", "hot nodes", "balance status", "cluster health"}

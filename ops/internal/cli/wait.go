@@ -6,7 +6,9 @@ import (
 	"errors"
 	"math"
 	"slices"
+	"strings"
 	"time"
+	"unicode"
 
 	"github.com/spf13/cobra"
 
@@ -33,7 +35,7 @@ var errInterrupted = errors.New("interrupted; operations already started continu
 func JoinOptionalValues(args []string) []string {
 	out := slices.Clone(args)
 	for i := 0; i+1 < len(out) && out[i] != "--"; i++ {
-		if f := out[i]; f != "--wait" && f != "--watch" && f != "-w" {
+		if !hasOptionalValue(out[i]) {
 			continue
 		}
 		if _, err := time.ParseDuration(out[i+1]); err == nil {
@@ -42,6 +44,19 @@ func JoinOptionalValues(args []string) []string {
 		}
 	}
 	return out
+}
+
+func hasOptionalValue(flag string) bool { return flag == "--wait" || flag == "--watch" || flag == "-w" }
+
+// checkOptionalValues reports a malformed duration that JoinOptionalValues has left as an argument. It is only for a
+// command with too many arguments, because a number after the flag can also be the ID of a shard or a node.
+func checkOptionalValues(cmd *cobra.Command, args []string) error {
+	for i := 0; i+1 < len(args) && args[i] != "--"; i++ {
+		if hasOptionalValue(args[i]) && strings.IndexFunc(args[i+1], unicode.IsDigit) == 0 {
+			return Usagef(cmd.CommandPath()+" --help", "%s must be %s, got %q", args[i], aDuration, args[i+1])
+		}
+	}
+	return nil
 }
 
 // WaitFlag adds --wait, whose optional value is a timeout.

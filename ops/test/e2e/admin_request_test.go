@@ -77,10 +77,10 @@ func TestAdminRequests(t *testing.T) {
 	}
 }
 
-// lossyGateway forwards calls to a cluster. It drops the response to a change, once that has run to completion.
+// lossyGateway forwards calls to a cluster. It can drop the response to a change, once that has run to completion.
 type lossyGateway struct {
-	cluster *grpc.ClientConn
-	dropped atomic.Int32
+	cluster  *grpc.ClientConn
+	dropNext atomic.Bool
 }
 
 func (g *lossyGateway) forward(_ any, stream grpc.ServerStream) error {
@@ -105,7 +105,9 @@ func (g *lossyGateway) forward(_ any, stream grpc.ServerStream) error {
 	if dryRun := fields.ByName("dry_run"); !isChange || dryRun != nil && req.Get(dryRun).Bool() {
 		return stream.SendMsg(resp)
 	}
-	g.dropped.Add(1)
+	if !g.dropNext.Swap(false) {
+		return stream.SendMsg(resp)
+	}
 	g.awaitOperators(ctx)
 	return status.Error(codes.Unavailable, "error reading from server: EOF")
 }
@@ -118,7 +120,8 @@ func (g *lossyGateway) awaitOperators(ctx context.Context) {
 	}
 }
 
-// TestDroppedAdminResponses requires that a command succeeds if only its retry at another gateway gets a response.
+// TestDroppedAdminResponses requires that a command succeeds if only its retry gets a response, whether at another
+// gateway or at the same one.
 func TestDroppedAdminResponses(t *testing.T) {
 	c := startStorageCluster(t)
 	lossy := &lossyGateway{cluster: c.Dial(c.GRPC)}
@@ -126,13 +129,13 @@ func TestDroppedAdminResponses(t *testing.T) {
 	listener := must(net.Listen("tcp", "127.0.0.1:0"))(t)
 	go server.Serve(listener)
 	defer server.Stop()
-	env := []string{"MORTISE_ENDPOINTS=" + listener.Addr().String() + "," + c.GRPC}
-	run := func(line string) {
+	run := func(endpoints, line, want string) {
 		t.Helper()
-		before := lossy.dropped.Load()
-		out, errs, code := cluster.CLI(t, env, strings.Fields(line+" --yes --request-timeout 1m")...)
-		if dropped := lossy.dropped.Load() - before; code != 0 || dropped != 1 {
-			t.Errorf("mortise %s: exit code %d after %d dropped responses: %s%s", line, code, dropped, out, errs)
+		lossy.dropNext.Store(true)
+		out, errs, code := cluster.CLI(t, []string{"MORTISE_ENDPOINTS=" + endpoints},
+			strings.Fields(line+" --yes --request-timeout 1m")...)
+		if dropped := !lossy.dropNext.Load(); code != 0 || !dropped || !strings.Contains(errs, want) {
+			t.Errorf("mortise %s: exit code %d, response dropped: %t: %s%s", line, code, dropped, out, errs)
 		}
 	}
 	c.hold("held", "5m")
@@ -144,6 +147,14 @@ func TestDroppedAdminResponses(t *testing.T) {
 		"quota set prefix pay/ --rate 5", "quota rm prefix pay/", "strict-only add pay/*", "strict-only rm pay/*",
 		"cluster rename prod", "lock release --force --reason test held",
 	} {
-		run(line)
+		run(listener.Addr().String()+","+c.GRPC, line, "")
+	}
+	c.hold("other", "5m")
+	for line, want := range map[string]string{
+		"lock release --force --reason test other": "1 hold of other ended",
+		"shard transfer-leader 1 --to n1":          "n1 is now the leader",
+		"quota set prefix pay/ --rate 6":           "",
+	} {
+		run(listener.Addr().String(), line, want)
 	}
 }

@@ -59,8 +59,7 @@ func TestAcquireTimeoutMessages(t *testing.T) {
 		{func(e error) error {
 			return fmt.Errorf("%w: %w: %w", e, mortise.ErrUnavailable,
 				errors.New("h:1: rpc error: code = Unavailable desc = error reading from server: EOF"))
-		}, cli.Unreachable, "lock x: no response from 127.0.0.1:1: connection closed by the peer; " +
-			"if the endpoint uses TLS, check --ca-file and --cert-file"},
+		}, cli.Unreachable, "lock x: no response from 127.0.0.1:1: connection lost"},
 	} {
 		env := &testEnv{In: in, Out: io.Discard, Err: io.Discard, Signals: make(chan os.Signal),
 			openLock: func(context.Context, mortise.Config) (lockSource, error) {

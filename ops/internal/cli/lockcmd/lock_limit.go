@@ -35,10 +35,15 @@ gateway logs the change and its reason with audit=true.
 				"LIMIT must be 1 to %d, got %q", mortise.MaxPermits, args[1])
 		}
 		r, err := a.Locks.SetLimit(ctx, &lockv1.SetLimitRequest{Name: name, Limit: uint32(limit)})
-		if err == nil {
-			a.Logf("changed the limit of %s from %d to %d; %s in use", name, r.PreviousLimit, limit,
-				cli.Plural(r.PermitsHeld, "permit"))
+		if err != nil {
+			return err
 		}
-		return err
+		inUse := cli.Plural(r.PermitsHeld, "permit")
+		if a.Unconfirmed() {
+			a.Logf("the limit of %s is now %d; %s in use", name, limit, inUse)
+		} else {
+			a.Logf("changed the limit of %s from %d to %d; %s in use", name, r.PreviousLimit, limit, inUse)
+		}
+		return nil
 	})
 }

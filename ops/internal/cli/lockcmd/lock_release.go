@@ -72,7 +72,7 @@ func (a app) forceRelease(ctx context.Context, l *lockv1.DescribeResponse, token
 	for _, t := range targets {
 		r, err := a.Locks.ForceRelease(ctx, &lockv1.ForceReleaseRequest{Name: l.Name, Token: &t})
 		switch {
-		case hasEnded(err) && token != 0 && !cli.Sent(err):
+		case hasEnded(err) && token != 0 && !a.Unconfirmed():
 			return cli.WithHint(err, show)
 		case err != nil && !hasEnded(err):
 			if ended > 0 {
@@ -82,8 +82,12 @@ func (a app) forceRelease(ctx context.Context, l *lockv1.DescribeResponse, token
 		}
 		ended += int(r.GetHoldsReleased())
 	}
+	if a.Unconfirmed() {
+		a.Logf("%s of %s ended", cli.Plural(len(targets), "hold"), l.Name)
+		return nil
+	}
 	others := ""
-	if n := len(targets) - ended; n > 0 { // by the holder, or by an attempt whose response was lost
+	if n := len(targets) - ended; n > 0 {
 		others = "; " + cli.Plural(n, "hold") + " had already ended"
 	}
 	a.Logf("released %s of %s%s", cli.Plural(ended, "hold"), l.Name, others)

@@ -91,10 +91,9 @@ it to confirm the outcome: 0 or 66 means that no shard has the session any more.
 
 // revoke revokes a session. A gateway that does not reach every shard counts as unavailable, so the next one is tried.
 func (a app) revoke(ctx context.Context, req *lockv1.RevokeSessionRequest) error {
-	a.Sign(req)
 	var released uint64
 	var unreachable []uint32
-	err := a.Try(ctx, func(ctx context.Context, cc *grpc.ClientConn) error {
+	err := a.Send(ctx, req, func(ctx context.Context, cc *grpc.ClientConn) error {
 		r, err := lockv1.NewLockServiceClient(cc).RevokeSession(ctx, req)
 		if released += r.GetHoldsReleased(); len(r.GetUnreachableShards()) > 0 {
 			unreachable = r.UnreachableShards
@@ -103,7 +102,10 @@ func (a app) revoke(ctx context.Context, req *lockv1.RevokeSessionRequest) error
 		return err
 	})
 	switch {
-	case err == nil, cli.Is(err, cli.NotFound) && cli.Sent(err): // an earlier attempt has completed meanwhile
+	case a.Unconfirmed() && (err == nil || cli.Is(err, cli.NotFound)):
+		a.Logf("the session has ended, and holds no locks")
+		return nil
+	case err == nil:
 		a.Logf("session revoked; %s released", cli.Plural(released, "hold"))
 		return nil
 	case unreachable != nil && !cli.Is(err, cli.Interrupted):

@@ -157,6 +157,9 @@ func (a app) checkExistingCluster(
 		cause = "it was not created from an export of cluster " + q.From.ClusterId
 	case q.GetTokenFloor() > floor:
 		cause = "its tokens started below --token-floor"
+	case a.Unconfirmed():
+		a.Logf("the cluster is initialised")
+		return m, nil
 	default:
 		a.Logf("the cluster is already initialised; nothing was changed")
 		return m, nil
