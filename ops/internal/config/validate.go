@@ -3,6 +3,7 @@ package config
 import (
 	"fmt"
 	"net"
+	"net/netip"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -228,7 +229,20 @@ func (l *loader) checkAddress(name, path, a string) bool {
 		l.errorAtSetting(path, "%s must include a host; use 0.0.0.0:%s for all interfaces", name, port)
 		return false
 	}
+	if _, err := netip.ParseAddr(host); err != nil && !isHostName(host) {
+		l.errorAtSetting(path, "%s must have an IP address or a host name, got %q", name, a)
+		return false
+	}
 	return true
+}
+
+// isHostName reports whether a name could ever resolve. Several labels that are all numbers are a mistyped IP address.
+func isHostName(host string) bool {
+	labels := strings.Split(strings.TrimSuffix(host, "."), ".")
+	if len(labels) > 1 && strings.Trim(host, "0123456789.") == "" {
+		return false
+	}
+	return !slices.ContainsFunc(labels, func(label string) bool { return !IsLabel(label) })
 }
 
 // checkAdvertised checks that the advertised address, which defaults to listen, is not a wildcard.

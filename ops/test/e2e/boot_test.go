@@ -58,6 +58,7 @@ func TestBootWaitsForAddresses(t *testing.T) {
 	parallelUnlessLong(t)
 	for setting, want := range map[string]string{
 		"MORTISE_LISTEN=192.0.2.1:7422":              "listen: cannot listen on 192.0.2.1:7422",
+		"MORTISE_LISTEN=[fe80::1%late9]:7422":        "listen: the host has no network interface late9",
 		"MORTISE_METRICS_LISTEN=late.invalid:7424":   "metrics_listen: cannot listen on late.invalid:7424",
 		"MORTISE_GOSSIP_ADVERTISE=late.invalid:7423": "gossip.advertise",
 	} {
@@ -70,6 +71,27 @@ func TestBootWaitsForAddresses(t *testing.T) {
 		if status := s.Proc.Wait(t, time.Minute); status != 0 {
 			t.Errorf("%s: exit status %d after SIGTERM", setting, status)
 		}
+	}
+}
+
+// A node waits for the target of a symbolic link in the path of its data directory.
+func TestBootWaitsForDataVolume(t *testing.T) {
+	parallelUnlessLong(t)
+	for _, below := range []string{"/", "/mortise/n1"} {
+		c := cluster.New(t)
+		s := c.AddNodes(cluster.NodeSpec{Name: "n1"})[0]
+		link, volume := filepath.Join(c.Dir, "link"), filepath.Join(c.Dir, "volume")
+		if err := os.Symlink(volume, link); err != nil {
+			t.Fatal(err)
+		}
+		s.Env = []string{"MORTISE_DATA_DIR=" + link + below}
+		c.Launch(s)
+		s.Proc.WaitLog(t, "waiting to start.*data_dir", time.Minute)
+		if err := os.Mkdir(volume, 0o700); err != nil {
+			t.Fatal(err)
+		}
+		c.Init("--shards=1")
+		c.WaitReady(s)
 	}
 }
 
