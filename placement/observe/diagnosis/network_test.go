@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/placement"
 	"github.com/mortise-lock/mortise/placement/observe/health"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
@@ -235,6 +236,20 @@ func TestCauses(t *testing.T) {
 		if len(found) != 1 || found[0].Kind != c.kind || !regexp.MustCompile(c.cause).MatchString(found[0].Cause) ||
 			strings.Contains(found[0].Cause, "%!") || len(found[0].Commands) == 0 {
 			t.Errorf("case %d: got %+v, want only %s that matches %q", i, found, c.kind, c.cause)
+		}
+	}
+}
+
+func TestDNSIsBlamedOnlyForHostNames(t *testing.T) {
+	for address, named := range map[string]bool{
+		"n3.example:7422": true, "10.0.0.3:7422": false, "[::3]:7422": false, placement.PlaceholderAddress(3): false,
+	} {
+		f := newFixture()
+		f.m.Nodes[2].Address = address
+		f.nodes[2] = &placementv1.NodeStatus{Node: 3, Error: health.OtherNodeAtAddress}
+		found := slices.DeleteFunc(f.findings(), func(x Finding) bool { return x.Kind != NodeDown })
+		if len(found) != 1 || strings.Contains(found[0].Advice, "DNS") != named {
+			t.Errorf("%s: got %+v", address, found)
 		}
 	}
 }
