@@ -63,7 +63,7 @@ type Config struct {
 	// OnMessage, if set, receives the data of other nodes' Send calls. It must not block or retain the data.
 	OnMessage func([]byte)
 	// OnSighting, if set, receives each announcement of a node. That includes outdated ones, and those from a new
-	// address, which Members lists only once the old one is declared dead. It must not block.
+	// address that Members does not list yet. It must not block.
 	OnSighting func(Member)
 
 	transport memberlist.Transport // replaces UDP and TCP in tests
@@ -87,6 +87,8 @@ type Gossip struct {
 	// suspects holds the name conflicts reported since the last checkNames; conflicts holds the confirmed
 	// ones.
 	suspects, conflicts map[string]NameConflict
+	// moves holds the reported conflicts that turned out to be changes of address, by name.
+	moves map[string]move
 	// strangers is keyed by gossip address.
 	strangers map[string]stranger
 }
@@ -111,7 +113,7 @@ func Start(cfg Config) (*Gossip, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
-	g := &Gossip{log: cfg.Logger, self: cfg.Self, members: map[string]Member{},
+	g := &Gossip{log: cfg.Logger, self: cfg.Self, members: map[string]Member{}, moves: map[string]move{},
 		suspects: map[string]NameConflict{}, conflicts: map[string]NameConflict{}, done: make(chan struct{})}
 	g.strangers, g.onMessage, g.onSighting = map[string]stranger{}, cfg.OnMessage, cfg.OnSighting
 	const maxMeta = memberlist.MetaMaxSize - 100 // the cluster ID and node ID are added later
@@ -191,7 +193,7 @@ func (g *Gossip) keepJoined(ctx context.Context, join []string) {
 func (g *Gossip) rejoin(ctx context.Context, locate func(context.Context, []Member) []string) {
 	for locate != nil && await.Sleep(ctx, locateInterval) {
 		// One join brings the members that its node knows. The choice is random, so that no address blocks the others.
-		if missing := locate(ctx, g.Members()); len(missing) > 0 {
+		if missing := locate(ctx, g.accepted()); len(missing) > 0 {
 			_, _ = g.list.Join([]string{missing[rand.IntN(len(missing))]}) // a failure is retried
 		}
 	}
@@ -229,13 +231,23 @@ func (g *Gossip) SetSelf(change func(*Member)) {
 	}
 }
 
-// Members returns the nodes considered alive, including this one, sorted by name.
+// Members returns the nodes considered alive, including this one, sorted by name. A node that has moved has its new
+// addresses.
 func (g *Gossip) Members() []Member {
 	g.mu.Lock()
-	all := slices.Collect(maps.Values(g.members))
+	all := maps.Clone(g.members)
+	for name, m := range g.moves {
+		all[name] = m.Other
+	}
 	g.mu.Unlock()
-	slices.SortFunc(all, func(a, b Member) int { return strings.Compare(a.Name, b.Name) })
-	return all
+	return slices.SortedFunc(maps.Values(all), func(a, b Member) int { return strings.Compare(a.Name, b.Name) })
+}
+
+// accepted returns the nodes that memberlist considers alive, in no order.
+func (g *Gossip) accepted() []Member {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return slices.Collect(maps.Values(g.members))
 }
 
 // Addr returns this node's advertised gossip address.

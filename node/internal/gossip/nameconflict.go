@@ -17,6 +17,16 @@ type NameConflict struct {
 	Known, Other Member
 }
 
+// move is a node that answers at Other, and no longer at Known. Memberlist accepts a new address only some time after
+// it has declared the old one dead, which takes longer than a lease.
+type move struct {
+	NameConflict
+	answered time.Time
+}
+
+// moveAge is how long a move is believed without an answer. It covers a few lost pings.
+const moveAge = 3 * nameCheckInterval
+
 // nameAdvice covers a node that has no cluster yet, and may be meant for another one.
 const nameAdvice = "if the new node is meant for another cluster, correct its gossip.join and cluster key; otherwise " +
 	"give it a unique name"
@@ -55,7 +65,7 @@ func memberOf(n *memberlist.Node) Member {
 const nameCheckInterval = time.Second
 
 // checkNames pings both addresses of each suspected or known conflict. A node acknowledges only pings for its
-// own name, so two acks confirm the conflict.
+// own name, so two acks confirm the conflict, and one from the other address alone shows a move.
 func (g *Gossip) checkNames() {
 	g.mu.Lock()
 	own, suspects := g.self.Name, g.suspects
@@ -65,10 +75,23 @@ func (g *Gossip) checkNames() {
 			suspects[name] = d
 		}
 	}
+	for name, m := range g.moves {
+		if _, again := suspects[name]; !again {
+			suspects[name] = m.NameConflict
+		}
+	}
 	g.mu.Unlock()
 	for name, s := range suspects {
-		confirmed := (name == own || g.ping(s.Known)) && g.ping(s.Other)
+		answered := g.ping(s.Other)
+		confirmed := answered && (name == own || g.ping(s.Known))
 		g.mu.Lock()
+		if answered && s.Other.Node != 0 && s.Other.Node == s.Known.Node {
+			g.moves[name] = move{s, time.Now()}
+		}
+		m := g.moves[name]
+		if confirmed || m.Other.Gossip == g.members[name].Gossip || time.Since(m.answered) > moveAge {
+			delete(g.moves, name)
+		}
 		_, logged := g.conflicts[name]
 		delete(g.conflicts, name)
 		if confirmed {

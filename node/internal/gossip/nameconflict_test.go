@@ -1,7 +1,9 @@
 package gossip
 
 import (
+	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -35,5 +37,48 @@ func TestNameConflict(t *testing.T) {
 		v.kill(second)
 		v.advance(5 * time.Second)
 		v.awaitConvergence("after stopping the duplicate", 2*time.Minute)
+	})
+}
+
+// Two members crash and restart on each other's address. Memberlist ignores that until they have been dead for a while.
+func TestMovedMembers(t *testing.T) {
+	withCluster(t, func(t *testing.T, v *cluster) {
+		v.startAll()
+		expect := func(when string, addresses ...int) {
+			t.Helper()
+			for name, g := range v.members {
+				var got, want []string
+				for _, m := range g.Members() {
+					got = append(got, m.Gossip)
+				}
+				for _, i := range addresses {
+					want = append(want, at(i))
+				}
+				if !slices.Equal(got, want) || len(g.NameConflicts()) > 0 {
+					t.Fatalf("%s: %s sees %v and the conflicts %v, want %v", when, name, got, g.NameConflicts(), want)
+				}
+			}
+		}
+		restart := func(n1, n2 int) {
+			v.kill(v.members["n1"])
+			v.kill(v.members["n2"])
+			v.start(1, at(n1), at(n2), at(3), at(4), at(5))
+			v.start(2, at(n2), at(n1), at(3), at(4), at(5))
+			v.advance(3 * time.Second)
+		}
+		restart(2, 1)
+		for i := range 90 {
+			expect(fmt.Sprintf("%d s after the swap", 3+i), 2, 1, 3, 4, 5)
+			v.advance(time.Second)
+		}
+
+		restart(8, 9)
+		expect("at unused addresses", 8, 9, 3, 4, 5)
+		for _, name := range []string{"n1", "n2"} {
+			v.kill(v.members[name])
+			delete(v.members, name)
+		}
+		v.advance(time.Minute)
+		expect("after a crash before memberlist has accepted the addresses", 3, 4, 5)
 	})
 }

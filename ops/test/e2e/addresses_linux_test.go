@@ -11,6 +11,7 @@ import (
 
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/ops/test/netns"
+	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
 // namedCluster has three nodes that advertise host names, and a standalone gateway. All resolve the names with a hosts
@@ -27,11 +28,9 @@ func startNamedCluster(t *testing.T) *namedCluster {
 	netns.SkipUnlessRoot(t)
 	parallelUnlessLong(t)
 	c := &namedCluster{Cluster: cluster.NewSecure(t), hosts: filepath.Join(t.TempDir(), "hosts")}
-	subnet, specs := fmt.Sprintf("127.%d.%d.", 1+rand.IntN(254), rand.IntN(256)), cluster.NodeSpecs(3)
+	specs := c.onOwnIPs()
 	for i := range specs {
-		specs[i].IP = fmt.Sprint(subnet, i+1)
 		specs[i].ExtraConfig = fmt.Sprintf("advertise: %s.test:7600\n", specs[i].Name)
-		c.ips = append(c.ips, specs[i].IP)
 	}
 	c.nodes = c.AddNodes(specs...)
 	c.publish(c.ips...)
@@ -49,6 +48,16 @@ func startNamedCluster(t *testing.T) *namedCluster {
 	c.Init("--shards=2")
 	c.WaitReady(c.Servers...)
 	return c
+}
+
+// onOwnIPs returns the specs of three nodes, each on a loopback address of its own, and records those in c.ips.
+func (c *namedCluster) onOwnIPs() []cluster.NodeSpec {
+	subnet, specs := fmt.Sprintf("127.%d.%d.", 1+rand.IntN(254), rand.IntN(256)), cluster.NodeSpecs(3)
+	for i := range specs {
+		specs[i].IP = fmt.Sprint(subnet, i+1)
+		c.ips = append(c.ips, specs[i].IP)
+	}
+	return specs
 }
 
 // publish sets the IP address of each node's name. It writes in place, because a bind mount does not follow a rename.
@@ -116,4 +125,38 @@ func TestSwappedAddressesWithoutDNS(t *testing.T) {
 	c := startNamedCluster(t)
 	c.swap(map[string]string{"LISTEN": "7600", "GOSSIP_LISTEN": "7601"})
 	c.awaitService()
+}
+
+// Two nodes that advertise IP addresses crash and swap them. Gossip still lists both at their old addresses, where the
+// other one answers. The long form has a TTL that ends before gossip would accept the new ones.
+func TestSwappedAddressesWithoutNames(t *testing.T) {
+	parallelUnlessLong(t)
+	c := &namedCluster{Cluster: cluster.New(t)}
+	c.nodes = c.AddNodes(c.onOwnIPs()...)
+	c.Launch(c.Servers...)
+	c.Init("--shards=2")
+	c.WaitReady(c.Servers...)
+	client := open(t, "holder", pick(2*time.Minute, 15*time.Second), c.Endpoints()...)
+	var held []*mortise.Grant
+	for _, name := range c.NamePerShard("held/") {
+		held = append(held, lock(t, client, name, 20*time.Second))
+	}
+	for range pick(1, 4) {
+		start := time.Now()
+		c.swap(map[string]string{"LISTEN": "7600", "GOSSIP_LISTEN": "7601"})
+		c.ips[0], c.ips[1] = c.ips[1], c.ips[0]
+		cluster.Eventually(t, time.Minute, "diagnose to find no problems", func() error {
+			out, status := c.run(c.nodes[2], "cluster", "diagnose")
+			if strings.Contains(out, "DNS") {
+				t.Fatalf("diagnose blames DNS:\n%s", out)
+			}
+			if status != 0 {
+				return fmt.Errorf("got %s", out)
+			}
+			return nil
+		})
+		figure(t, "the cluster had recovered after %v", time.Since(start).Round(100*time.Millisecond))
+		c.awaitService()
+	}
+	releaseAll(t, held)
 }
