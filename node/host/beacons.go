@@ -14,6 +14,8 @@ const (
 	beaconInterval = time.Second
 	// clockSamples is the number of beacons whose largest clock offset counts. Delays only lower an offset.
 	clockSamples = 4
+	// beaconHistory is the number of bits in beaconPeer.missed.
+	beaconHistory = 32
 	// maxBeaconBytes keeps a beacon within one packet.
 	maxBeaconBytes = 1000
 )
@@ -38,6 +40,9 @@ type beaconPeer struct {
 	missed  uint32
 	offsets []int64
 }
+
+// gaps returns the number of runs of lost beacons.
+func (p *beaconPeer) gaps() uint32 { return uint32(bits.OnesCount32(p.missed &^ (p.missed << 1))) }
 
 // send sends a round of beacons. The node must belong to a cluster.
 func (b *beacons) send() {
@@ -97,11 +102,18 @@ func (b *beacons) receive(data []byte) {
 	if p == nil {
 		return
 	}
+	p.heard = time.Now()
+	// Beacons that have queued up, as during a pause of this process, arrive in reverse order. The time of sending
+	// tells them from those of a node that has restarted.
+	if age := p.last.GetSeq() - beacon.Seq; age < beaconHistory && beacon.UnixMs <= p.last.GetUnixMs() {
+		p.missed &^= 1 << age
+		return
+	}
 	if p.last != nil && beacon.Seq > p.last.Seq {
 		step := beacon.Seq - p.last.Seq
 		p.missed = p.missed<<step | (1<<step-1)&^1
 	}
-	p.address, p.heard, p.last = beacon.GossipAddress, time.Now(), beacon
+	p.address, p.last = beacon.GossipAddress, beacon
 	offset := beacon.UnixMs - b.n.proc.cfg.wall().UnixMilli()
 	p.offsets = append(p.offsets[max(len(p.offsets)+1-clockSamples, 0):], offset)
 }
@@ -118,7 +130,7 @@ func (b *beacons) links() []*placementv1.Link {
 			continue
 		}
 		l.GossipSilentMs = uint64(time.Since(p.heard).Milliseconds())
-		l.GossipGaps = uint32(bits.OnesCount32(p.missed &^ (p.missed << 1)))
+		l.GossipGaps = p.gaps()
 		if len(p.offsets) > 0 {
 			l.ClockOffsetMs = new(slices.Max(p.offsets))
 		}

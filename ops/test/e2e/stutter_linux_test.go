@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -13,17 +14,17 @@ import (
 	"github.com/mortise-lock/mortise/placement/observe/diagnosis"
 )
 
-// stutter stops a server for 0.6 s of every 0.7 s, until the result is called or the test ends.
-func stutter(t *testing.T, s *cluster.Server) (stop func()) {
+// stutter repeatedly pauses a server and lets it run, until the result is called or the test ends.
+func stutter(t *testing.T, s *cluster.Server, pause, run time.Duration) (stop func()) {
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		for ctx.Err() == nil {
 			syscall.Kill(s.PID(), syscall.SIGSTOP)
-			time.Sleep(600 * time.Millisecond)
+			time.Sleep(pause)
 			syscall.Kill(s.PID(), syscall.SIGCONT)
-			time.Sleep(100 * time.Millisecond)
+			time.Sleep(run)
 		}
 	}()
 	stop = func() {
@@ -42,7 +43,7 @@ func expireDuringStutter(c *cluster.Cluster, s *cluster.Server) (stop func()) {
 	waiter := open(t, "waiter", time.Minute, c.GRPC)
 	h, _ := startHolder(t, holderSpec{Endpoints: []string{c.GRPC}, Owner: "doomed", TTL: ttl, Names: names})
 	h.Kill()
-	stop = stutter(t, s)
+	stop = stutter(t, s, 600*time.Millisecond, 100*time.Millisecond)
 	start, ctx := time.Now(), within(t, 3*ttl)
 	for _, name := range names {
 		if _, err := waiter.Lock(ctx, name); err != nil {
@@ -81,4 +82,23 @@ func TestStutteringOnlyNode(t *testing.T) {
 	parallelUnlessLong(t)
 	c := cluster.Start(t, 1)
 	expireDuringStutter(c, c.Servers[0])
+}
+
+// Beacons queue up during a long pause. The network must not be blamed for that once the pauses have ended.
+func TestPausesLeaveNoFindings(t *testing.T) {
+	parallelUnlessLong(t)
+	c := cluster.Start(t, 3)
+	stop := stutter(t, c.Servers[2], 3*time.Second, 300*time.Millisecond)
+	time.Sleep(30 * time.Second)
+	stop()
+	cluster.Eventually(t, time.Minute, "diagnose to find no problems", func() error {
+		out, _, status := cluster.CLI(t, nil, "cluster", "diagnose", "--endpoints", c.GRPC)
+		if strings.Contains(out, "loses packets") {
+			t.Fatalf("diagnose blames the network:\n%s", out)
+		}
+		if status != 0 {
+			return fmt.Errorf("got %s", out)
+		}
+		return nil
+	})
 }
