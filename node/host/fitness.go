@@ -64,6 +64,9 @@ func (s *fitnessSampler) sample() {
 		f.slowness = &placementv1.Slowness{
 			LostPercent: uint32(100 * r.Slowness.Total()), Disk: r.Slowness.MostlyDisk(), Cause: s.pauseCause,
 		}
+		if !f.slowness.Disk {
+			n.storage.log.ResetLatencies() // they include the pauses, and would blame the disk after those have ended
+		}
 	}
 	f.impairment, f.cause = r.Impairment()
 	switch previous := n.proc.fitness.Swap(f); {

@@ -3,7 +3,10 @@ package host
 import (
 	"sync/atomic"
 	"testing"
+	"time"
 
+	"github.com/mortise-lock/mortise/node/logstore"
+	"github.com/mortise-lock/mortise/node/logstore/disk"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
@@ -39,4 +42,39 @@ func TestMemoryPressureMovesLeaders(t *testing.T) {
 	}
 	c.eventually("all leaders on the node with enough memory", func() bool { return leads(spared) == shards+1 })
 	check()
+}
+
+// The latency of a sync includes the pauses of the process, so it says nothing about the disk of a node that pauses.
+func TestPausesResetSyncLatencies(t *testing.T) {
+	now := time.Second
+	proc := newProcess(Config{DataDir: t.TempDir(), now: func() time.Duration { return now }},
+		func(err error) { panic(err) })
+	n := &Node{proc: proc, peers: &peerDirectory{conns: newPool(proc)}}
+	n.storage.proc = proc
+	synced := make(chan struct{})
+	if err := n.storage.openLog(disk.Options{OnSynced: func([]logstore.Append) { close(synced) }}); err != nil {
+		t.Fatal(err)
+	}
+	defer n.storage.log.Close()
+	if _, err := n.storage.log.Load(); err != nil {
+		t.Fatal(err)
+	}
+	n.storage.log.Submit([]logstore.Append{
+		{Replica: 1, Base: &logstore.Base{}, HardState: &logstore.HardState{Term: 1}, NeedSync: true},
+	})
+	<-synced
+	s := &fitnessSampler{n: n}
+	medianAfter := func(interval time.Duration) time.Duration {
+		for range 10 {
+			now += interval
+			s.sample()
+		}
+		return n.storage.log.Stats().P50
+	}
+	if medianAfter(time.Millisecond) == 0 {
+		t.Error("no latency is reported without pauses")
+	}
+	if got := medianAfter(time.Minute); got != 0 {
+		t.Errorf("a median of %v is reported after the pauses", got)
+	}
 }

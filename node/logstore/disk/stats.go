@@ -36,6 +36,7 @@ type syncHistory struct {
 	mu      sync.Mutex
 	samples [latencySamples]syncSample
 	started time.Time // of the sync in progress, if any
+	reset   time.Time // the last call of ResetLatencies
 }
 
 type syncSample struct {
@@ -58,12 +59,12 @@ func (h *syncHistory) end() time.Duration {
 	return s.latency
 }
 
-// since returns the latencies of the recorded syncs that started after t.
+// since returns the latencies of the recorded syncs that started after t, and after the last reset.
 func (h *syncHistory) since(t time.Time) (latencies []time.Duration) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, s := range &h.samples {
-		if s.start.After(t) {
+		if s.start.After(t) && s.start.After(h.reset) {
 			latencies = append(latencies, s.latency)
 		}
 	}
@@ -78,6 +79,14 @@ func (s *Store) Stats() Stats {
 		st.P50, st.P99 = all[len(all)/2], all[len(all)*99/100]
 	}
 	return st
+}
+
+// ResetLatencies excludes the syncs that have started so far from the quantiles of Stats.
+func (s *Store) ResetLatencies() {
+	h := &s.syncs
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.reset = time.Now()
 }
 
 // SyncLatency returns the time that a sync currently takes: the age of the one in progress or, if that is more, the

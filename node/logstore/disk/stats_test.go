@@ -26,3 +26,21 @@ func TestSyncLatency(t *testing.T) {
 		expect("once the disk is idle", 0)
 	})
 }
+
+func TestResetLatencies(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, start := new(Store), time.Now()
+		time.Sleep(time.Second)
+		s.syncs.begin()
+		time.Sleep(time.Second)
+		s.ResetLatencies()
+		time.Sleep(time.Second)
+		s.syncs.end()
+		s.syncs.begin()
+		time.Sleep(time.Millisecond)
+		s.syncs.end()
+		if got := s.syncs.since(start); len(got) != 1 || got[0] != time.Millisecond {
+			t.Errorf("got the latencies %v, want only that of the sync after the reset", got)
+		}
+	})
+}
