@@ -3,6 +3,7 @@ package config
 import (
 	"fmt"
 	"net"
+	"net/netip"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -18,6 +19,9 @@ func (l *loader) check() {
 	c.DataDir, c.ClusterKeyFile = l.resolvePath("data_dir", c.DataDir),
 		l.resolvePath("cluster_key_file", c.ClusterKeyFile)
 	c.PIDFile = l.resolvePath("pid_file", c.PIDFile)
+	if c.LeaseFile != "none" {
+		c.LeaseFile = l.resolvePath("lease_file", c.LeaseFile)
+	}
 	if c.Mode == ModeGateway && l.Origin["data_dir"] == "" {
 		c.DataDir = "" // the default directory may belong to a node on the same host
 	}
@@ -61,6 +65,9 @@ func (l *loader) checkNode() {
 	if c.DataDir == "" {
 		l.errorAtSetting("data_dir", "data_dir must not be empty")
 	}
+	if c.LeaseFile != "" && c.LeaseFile != "none" && isWithin(c.LeaseFile, c.DataDir) {
+		l.errorAtSetting("lease_file", "lease_file must be outside data_dir, or a restore would roll it back too")
+	}
 	l.checkAdvertised("advertise", c.Advertise, "listen", c.Listen)
 	l.checkAdvertised("gossip.advertise", c.Gossip.Advertise, "gossip.listen", c.Gossip.Listen)
 	for i, a := range c.Gossip.Join {
@@ -83,6 +90,14 @@ func (l *loader) checkNode() {
 			}
 		}
 	}
+}
+
+// isWithin reports whether path is in the directory dir, without following symbolic links.
+func isWithin(path, dir string) bool {
+	path, _ = filepath.Abs(path)
+	dir, _ = filepath.Abs(dir)
+	relative, err := filepath.Rel(dir, path)
+	return err == nil && filepath.IsLocal(relative)
 }
 
 func (l *loader) checkGateway() {
@@ -214,7 +229,20 @@ func (l *loader) checkAddress(name, path, a string) bool {
 		l.errorAtSetting(path, "%s must include a host; use 0.0.0.0:%s for all interfaces", name, port)
 		return false
 	}
+	if _, err := netip.ParseAddr(host); err != nil && !isHostName(host) {
+		l.errorAtSetting(path, "%s must have an IP address or a host name, got %q", name, a)
+		return false
+	}
 	return true
+}
+
+// isHostName reports whether a name could ever resolve. Several labels that are all numbers are a mistyped IP address.
+func isHostName(host string) bool {
+	labels := strings.Split(strings.TrimSuffix(host, "."), ".")
+	if len(labels) > 1 && strings.Trim(host, "0123456789.") == "" {
+		return false
+	}
+	return !slices.ContainsFunc(labels, func(label string) bool { return !IsLabel(label) })
 }
 
 // checkAdvertised checks that the advertised address, which defaults to listen, is not a wildcard.
