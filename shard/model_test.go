@@ -473,7 +473,10 @@ func (m *model) report(a *mAcq, res *Result) {
 }
 
 // holders returns the holders for a result or event, of which only the first has its value.
-func (m *model) holders(name string) []HolderView { return m.holdersWithValues(name, 1) }
+func (m *model) holders(name string) []HolderView {
+	all := m.holdersWithValues(name, 1)
+	return all[:min(len(all), MaxHoldersShown)]
+}
 
 func (m *model) holdersWithValues(name string, values int) (out []HolderView) {
 	l := m.locks[name]
@@ -699,7 +702,9 @@ func (m *model) force(c Command, res *Result) {
 		views := m.holdersWithValues(c.Name, 0)
 		for i, h := range slices.Clone(l.holds) {
 			if c.Token == 0 || c.Token == h.token {
-				res.EndedHolds = append(res.EndedHolds, views[i])
+				if res.NumEnded < MaxHoldersShown {
+					res.EndedHolds = append(res.EndedHolds, views[i])
+				}
 				res.NumEnded++
 				m.endAcquire(h, ReasonForced, true)
 			}
