@@ -29,7 +29,7 @@
 // the test. An acquire yields either the first of these events, or the others in order:
 //
 //	abandoned  The acquire was cancelled, or not granted within timeout_ms.
-//	granted    The acquire returned "token".
+//	granted    The acquire returned "token". "lost" is set if the grant was not valid after at_us, as after a pause.
 //	suspect    The SDK warned of late renewals. This occurs any number of times.
 //	ended      The client stopped acting as holder, after a loss or the release command. With "signal", at_us is the
 //	           time of that notification. Otherwise the driver checks the grant's validity every 10 ms, and at_us is

@@ -98,7 +98,7 @@ func (d *goDriver) hold(ctx context.Context, c command) {
 		return
 	}
 	heldUntil := nowMicros()
-	d.emit(c, event{Event: "granted", AtUS: heldUntil, Token: uint64(g.Token())})
+	d.emit(c, event{Event: "granted", AtUS: heldUntil, Token: uint64(g.Token()), Lost: g.Err() != nil})
 	if c.Signal {
 		select {
 		case <-g.Context().Done():

@@ -90,6 +90,7 @@ type acquire struct {
 	returned, done chan struct{}
 	token          uint64 // valid once returned is closed; 0 if abandoned
 	release        uint64 // call ID of the release
+	believed       bool   // the client has acted as holder
 	lost           bool   // valid once done is closed
 	suspected      bool   // likewise
 }
@@ -272,7 +273,10 @@ func (a *acquire) handle(e event) {
 	case "granted":
 		a.token = e.Token
 		a.record(history.Return, history.Acquire, history.OK, at)
-		a.record(history.BeliefBegins, 0, 0, at)
+		a.believed = !e.Lost
+		if a.believed {
+			a.record(history.BeliefBegins, 0, 0, at)
+		}
 		close(a.returned)
 	case "suspect":
 		select {
@@ -282,7 +286,9 @@ func (a *acquire) handle(e event) {
 		}
 	case "ended":
 		a.release = lastID.Add(1)
-		a.record(history.BeliefEnds, 0, 0, at)
+		if a.believed {
+			a.record(history.BeliefEnds, 0, 0, at)
+		}
 		a.record(history.Invoke, history.Release, 0, at)
 	case "released":
 		outcome := history.OutcomeUnknown

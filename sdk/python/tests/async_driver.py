@@ -18,7 +18,7 @@ async def hold(acquire, command, stop):
     except mortise.MortiseError as e:
         return emit(command, "abandoned", error=repr(e))
     held_until = now()
-    emit(command, "granted", held_until, token=grant.token)
+    emit(command, "granted", held_until, token=grant.token, lost=not grant.valid)
     if command["signal"]:
         await stop.wait()
         held_until = now()

@@ -48,7 +48,7 @@ def hold(client, command, stop):
     except mortise.MortiseError as e:
         return emit(command, "abandoned", error=repr(e))
     held_until = now()
-    emit(command, "granted", held_until, token=grant.token)
+    emit(command, "granted", held_until, token=grant.token, lost=not grant.valid)
     if command["signal"]:  # a thread for each lock of a fleet would use up the machine's process IDs
         return stop.add_done_callback(lambda _: release(command, grant, now()))
     while (checked := now()) and grant.valid:

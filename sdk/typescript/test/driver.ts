@@ -41,7 +41,7 @@ async function hold(client: Client, command: Command, stop: AbortSignal) {
     clearTimeout(timer);
   }
   let heldUntil = now();
-  emit("granted", { at_us: heldUntil, token: grant.token });
+  emit("granted", { at_us: heldUntil, token: grant.token, lost: !grant.valid });
   if (command.signal) {
     if (!stop.aborted) await Promise.race([once(grant.signal, "abort"), once(stop, "abort")]);
     heldUntil = now();

@@ -87,7 +87,7 @@ public final class Driver {
             return;
         }
         long heldUntil = now();
-        emit("granted", heldUntil, Map.of("token", grant.token()));
+        emit("granted", heldUntil, Map.of("token", grant.token(), "lost", !grant.isValid()));
         grant.onSuspect(() -> emit("suspect", now(), Map.of()));
         if (command.bool("signal")) {
             grant.onLost(cause -> stop.complete(null));
