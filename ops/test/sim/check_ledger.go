@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -24,7 +25,9 @@ type ledgerEntry struct {
 	// copy is then granted, and the client cancels it after its next KeepAlive.
 	forgottenAt Time
 	// resent is set if a gateway may still have a copy of an acquire that the client has retried or cancelled.
-	resent    bool
+	resent bool
+	// resentAt is the first completion with resent set. Later acquires of the lock do not remove that copy.
+	resentAt  Time
 	requestID bool // the acquires have no seqs
 }
 
@@ -48,6 +51,9 @@ func (w *World) complete(entry *ledgerEntry, id uint64) {
 	if entry.open[id] {
 		delete(entry.open, id)
 		entry.last = w.now
+		if entry.resent && entry.resentAt == 0 {
+			entry.resentAt = w.now
+		}
 	}
 	if results := w.cfg.ShardLimits.Retention.Results; results < maxMessageAge && entry.forgottenAt == 0 {
 		entry.forgottenAt = entry.first + results*99/100
@@ -107,7 +113,8 @@ func (w *World) checkHolders(name string, sentAt Time, holders []*lockv1.Holder)
 // mayRepeat reports whether the exception of P6 applies: a gateway may still have a copy of a completed acquire, and
 // the lock's shard may not know of its completion.
 func (w *World) mayRepeat(entry *ledgerEntry, name string) bool {
-	return entry.resent && (w.migratedSince(name, entry.last) || w.hasDiscarded(name, shard.DiscardEvictedTombstone) ||
+	return entry.resent && (w.migratedSince(name, cmp.Or(entry.resentAt, entry.last)) ||
+		w.hasDiscarded(name, shard.DiscardEvictedTombstone) ||
 		entry.requestID && w.hasDiscarded(name, shard.DiscardEvictedResult))
 }
 
