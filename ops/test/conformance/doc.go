@@ -30,7 +30,7 @@
 // the test. An acquire yields either the first of these events, or the others in order:
 //
 //	abandoned  The acquire was cancelled, or not granted within timeout_ms.
-//	granted    The acquire returned "token".
+//	granted    The acquire returned "token". "lost" is set if the grant was not valid after at_us, as after a pause.
 //	suspect    The SDK warned of late renewals. This occurs any number of times.
 //	suspended  The grant stopped being valid, but may resume; at_us is as for "ended".
 //	resumed    It is valid again, with "token". Both events occur any number of times.

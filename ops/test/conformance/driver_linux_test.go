@@ -100,7 +100,7 @@ func (d *goDriver) hold(ctx context.Context, c command) {
 		d.emit(c, e)
 		return
 	}
-	e := event{Event: "granted", AtUS: nowMicros(), Token: uint64(g.Token())}
+	e := event{Event: "granted", AtUS: nowMicros(), Token: uint64(g.Token()), Lost: g.Err() != nil}
 	for e.Event != "ended" {
 		d.emit(c, e)
 		valid := g.Context()

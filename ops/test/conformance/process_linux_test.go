@@ -94,6 +94,7 @@ type acquire struct {
 	returned, done chan struct{}
 	token          uint64 // valid once returned is closed; 0 if abandoned
 	release        uint64 // call ID of the release
+	believed       bool   // the client has acted as holder
 	lost           bool   // valid once done is closed
 	suspected      bool   // likewise
 	ended          event  // likewise
@@ -284,7 +285,10 @@ func (a *acquire) handle(e event) {
 	case "granted":
 		a.token = e.Token
 		a.record(history.Return, history.Acquire, history.OK, at)
-		a.record(history.BeliefBegins, 0, 0, at)
+		a.believed = !e.Lost
+		if a.believed {
+			a.record(history.BeliefBegins, 0, 0, at)
+		}
 		close(a.returned)
 	case "suspect":
 		select {
@@ -295,17 +299,22 @@ func (a *acquire) handle(e event) {
 	case "suspended":
 		ends := a.base
 		ends.Kind, ends.At, ends.Token, ends.MaxSuspend = history.BeliefEnds, at, a.token, history.Time(a.maxSuspend)
-		a.p.record(ends)
+		if a.believed {
+			a.p.record(ends)
+		}
 		a.addTransition(e)
 	case "resumed":
 		if e.Token != a.token {
 			a.p.t.Errorf("%s: %s resumed with token %d, want %d", a.p.Name, a.base.Name, e.Token, a.token)
 		}
+		a.believed = true
 		a.record(history.BeliefBegins, 0, 0, at)
 		a.addTransition(e)
 	case "ended":
 		a.release, a.ended = lastID.Add(1), e
-		a.record(history.BeliefEnds, 0, 0, at)
+		if a.believed {
+			a.record(history.BeliefEnds, 0, 0, at)
+		}
 		a.record(history.Invoke, history.Release, 0, at)
 	case "released":
 		outcome := history.OutcomeUnknown

@@ -41,7 +41,7 @@ async def hold(acquire, command, stop):
     except mortise.MortiseError as e:
         return emit(command, "abandoned", error=repr(e))
     held_until = now()
-    emit(command, "granted", held_until, token=grant.token)
+    emit(command, "granted", held_until, token=grant.token, lost=not grant.valid)
     while True:
         held_until = await watch(grant, command, stop, held_until)
         if stop.is_set() or stop_reason(grant) not in ("suspended", ""):  # it may have resumed already

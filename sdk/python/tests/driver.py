@@ -58,7 +58,7 @@ class Holder:
             except mortise.MortiseError as e:
                 return emit(command, "abandoned", error=repr(e))
             held_until = now()
-            emit(command, "granted", held_until, token=self.grant.token)
+            emit(command, "granted", held_until, token=self.grant.token, lost=not self.grant.valid)
         if not command["signal"]:
             self.poll(held_until)
         elif self.stopped.is_set():

@@ -69,7 +69,7 @@ async function hold(client: Client, command: Command, stop: AbortSignal) {
     clearTimeout(timer);
   }
   let heldUntil = now();
-  emit("granted", { at_us: heldUntil, token: grant.token });
+  emit("granted", { at_us: heldUntil, token: grant.token, lost: !grant.valid });
   for (;;) {
     const { signal } = grant;
     heldUntil = await watch(grant, command, stop, heldUntil);

@@ -96,7 +96,7 @@ public final class Driver {
             return;
         }
         long heldUntil = now();
-        emit("granted", heldUntil, Map.of("token", grant.token()));
+        emit("granted", heldUntil, Map.of("token", grant.token(), "lost", !grant.isValid()));
         grant.onSuspect(() -> emit("suspect", now(), Map.of()));
         while (true) {
             heldUntil = command.bool("signal") ? awaitSignal(grant) : poll(grant, heldUntil);
