@@ -62,7 +62,7 @@ func canRun(tid int) bool {
 	return len(fields) > 0 && fields[0] != "Z" && fields[0] != "X" && fields[0] != "t"
 }
 
-// resumeThread detaches a thread that has reported a stop. If it stopped on its way to a signal, it receives the signal
+// resumeThread detaches a thread that has reported a stop. If it stopped at the delivery of a signal, it receives that
 // now. A thread of a process that job control has stopped stays stopped.
 func resumeThread(tid int, stop syscall.WaitStatus) {
 	var signal syscall.Signal
