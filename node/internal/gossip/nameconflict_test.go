@@ -44,9 +44,13 @@ func TestNameConflict(t *testing.T) {
 func TestMovedMembers(t *testing.T) {
 	withCluster(t, func(t *testing.T, v *cluster) {
 		v.startAll()
-		expect := func(when string, addresses ...int) {
+		// A moved member can miss the other for a while: the news of the old one's death also applies to the new one,
+		// which must first refute it. The placement map has both new addresses by then.
+		all, unmoved := []string{"n1", "n2", "n3", "n4", "n5"}, []string{"n3", "n4", "n5"}
+		expect := func(when string, observers []string, addresses ...int) {
 			t.Helper()
-			for name, g := range v.members {
+			for _, name := range observers {
+				g := v.members[name]
 				var got, want []string
 				for _, m := range g.Members() {
 					got = append(got, m.Gossip)
@@ -68,17 +72,18 @@ func TestMovedMembers(t *testing.T) {
 		}
 		restart(2, 1)
 		for i := range 90 {
-			expect(fmt.Sprintf("%d s after the swap", 3+i), 2, 1, 3, 4, 5)
+			expect(fmt.Sprintf("%d s after the swap", 3+i), unmoved, 2, 1, 3, 4, 5)
 			v.advance(time.Second)
 		}
+		expect("long after the swap", all, 2, 1, 3, 4, 5)
 
 		restart(8, 9)
-		expect("at unused addresses", 8, 9, 3, 4, 5)
+		expect("at unused addresses", unmoved, 8, 9, 3, 4, 5)
 		for _, name := range []string{"n1", "n2"} {
 			v.kill(v.members[name])
 			delete(v.members, name)
 		}
 		v.advance(time.Minute)
-		expect("after a crash before memberlist has accepted the addresses", 3, 4, 5)
+		expect("after a crash before memberlist has accepted the addresses", unmoved, 3, 4, 5)
 	})
 }
