@@ -7,7 +7,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/mortise-lock/mortise/node/peerrpc"
 	"github.com/mortise-lock/mortise/placement"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
@@ -150,7 +149,7 @@ func (d *Driver) countAtLeader(
 		if r, err = d.env.CountNames(ctx, node, q); err == nil || ctx.Err() != nil {
 			return r, err
 		}
-		likely = peerrpc.LeaderHint(err)
+		likely = nodev1.HintedLeader(err)
 	}
 	return nil, err
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"time"
 
-	"github.com/mortise-lock/mortise/node/peerrpc"
 	"github.com/mortise-lock/mortise/placement/controller"
 	"github.com/mortise-lock/mortise/placement/executor"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
@@ -87,7 +86,7 @@ func (lt *leaderTerm) execute(ctx context.Context, e executor.Effect) {
 		r.Migration, err = env.DriveMigration(ctx, e.Node, e.DriveMigration)
 	}
 	lt.d.mu.Lock()
-	lt.ctl.EffectDone(peerrpc.EffectResult(r, err))
+	lt.ctl.EffectDone(r.WithError(err))
 	lt.d.mu.Unlock()
 	lt.d.Wake()
 }

@@ -190,7 +190,7 @@ func (s peerService) CountNames(ctx context.Context, q *nodev1.CountNamesRequest
 			return nil, errStopping
 		}
 		if !st.Ready {
-			return nil, peerrpc.NotLeader(&nodev1.LeaderHint{Shard: q.Shard, Term: st.Term, Node: uint64(st.Leader)})
+			return nil, nodev1.NotLeader(&nodev1.LeaderHint{Shard: q.Shard, Term: st.Term, Node: uint64(st.Leader)})
 		}
 	}
 	return &nodev1.CountNamesResponse{Names: tally.Names, Holds: tally.Holds, Waits: tally.Waits}, nil

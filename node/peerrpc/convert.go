@@ -7,35 +7,11 @@ import (
 	"errors"
 
 	"github.com/mortise-lock/mortise/node/worker"
-	"github.com/mortise-lock/mortise/placement/executor"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
-
-// NotLeader returns FAILED_PRECONDITION with hint as a detail, for a call that only a shard's leader can serve.
-func NotLeader(hint *nodev1.LeaderHint) error {
-	st := status.Newf(codes.FailedPrecondition, "this node does not lead shard %d; node %d does", hint.Shard, hint.Node)
-	if hint.Node == 0 {
-		st = status.Newf(codes.FailedPrecondition, "this node does not lead shard %d; the leader is unknown",
-			hint.Shard)
-	}
-	if with, err := st.WithDetails(hint); err == nil {
-		st = with
-	}
-	return st.Err()
-}
-
-// LeaderHint returns the leader's node ID from a NotLeader error, or 0.
-func LeaderHint(err error) uint64 {
-	for _, d := range status.Convert(err).Details() {
-		if hint, ok := d.(*nodev1.LeaderHint); ok {
-			return hint.Node
-		}
-	}
-	return 0
-}
 
 // Error converts the error of a call to a shard, if any, to a gRPC error.
 func Error(id shard.ID, r worker.CallResult) error {
@@ -43,19 +19,11 @@ func Error(id shard.ID, r worker.CallResult) error {
 	case r.Err == nil:
 		return nil
 	case errors.Is(r.Err, worker.ErrNotLeader):
-		return NotLeader(&nodev1.LeaderHint{Shard: uint32(id), Node: uint64(r.Leader)})
+		return nodev1.NotLeader(&nodev1.LeaderHint{Shard: uint32(id), Node: uint64(r.Leader)})
 	case errors.Is(r.Err, worker.ErrOverloaded):
 		return status.Error(codes.ResourceExhausted, r.Err.Error())
 	}
 	return status.Error(codes.Unavailable, r.Err.Error())
-}
-
-// EffectResult returns the executor's response for an effect that ended with err, which may be nil.
-func EffectResult(r executor.Response, err error) executor.Response {
-	if err != nil {
-		return executor.Response{ID: r.ID, Err: status.Convert(err).Message(), Leader: LeaderHint(err)}
-	}
-	return r
 }
 
 // EncodeStep converts a migration step to a request.
@@ -99,7 +67,7 @@ func DecodeStepResult(r *nodev1.MigrationStepResponse, err error) worker.CallRes
 			},
 		}}
 	case codes.FailedPrecondition:
-		return worker.CallResult{Err: worker.ErrNotLeader, Leader: worker.NodeID(LeaderHint(err))}
+		return worker.CallResult{Err: worker.ErrNotLeader, Leader: worker.NodeID(nodev1.HintedLeader(err))}
 	case codes.ResourceExhausted:
 		return worker.CallResult{Err: worker.ErrOverloaded}
 	}

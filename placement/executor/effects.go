@@ -8,6 +8,7 @@ import (
 	"github.com/mortise-lock/mortise/placement/planner"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"google.golang.org/grpc/status"
 )
 
 // Input holds the current state and the responses received since the last Step.
@@ -58,4 +59,12 @@ type Response struct {
 	Group *nodev1.SetMembersResponse
 	// Migration is the result of a DriveMigration request.
 	Migration *nodev1.DriveMigrationResponse
+}
+
+// WithError returns r if err is nil, and otherwise the response of an effect that failed with that gRPC error.
+func (r Response) WithError(err error) Response {
+	if err != nil {
+		return Response{ID: r.ID, Err: status.Convert(err).Message(), Leader: nodev1.HintedLeader(err)}
+	}
+	return r
 }

@@ -137,9 +137,7 @@ func (d *driver) execute(e executor.Effect) {
 	}
 	done := func(response any, err error) {
 		r, _ := response.(worker.CallResult)
-		d.ctl.EffectDone(peerrpc.EffectResult(executor.Response{
-			ID: e.ID, Group: r.Members, Migration: r.Migration,
-		}, err))
+		d.ctl.EffectDone(executor.Response{ID: e.ID, Group: r.Members, Migration: r.Migration}.WithError(err))
 		d.wake()
 	}
 	var c worker.Call
