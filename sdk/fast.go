@@ -10,7 +10,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/mortise-lock/mortise/proto/await"
 	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
@@ -105,7 +104,11 @@ func (t *fastTier) retry(ctx context.Context, op fast.Op) (result fast.Result, a
 			op.Verb == fast.Describe && Reason(err) == reason.FastBackend {
 			return result, true, err
 		}
-		if !await.Sleep(ctx, delay) {
+		select {
+		case <-time.After(delay):
+		case <-ctx.Done():
+		}
+		if ctx.Err() != nil {
 			return result, true, fmt.Errorf("%w: %w", context.Cause(ctx), err)
 		}
 	}

@@ -6,7 +6,6 @@ import (
 	"sync"
 
 	"github.com/mortise-lock/mortise/proto/reason"
-	"github.com/mortise-lock/mortise/proto/rpc"
 	"github.com/mortise-lock/mortise/sdk/core"
 	"github.com/mortise-lock/mortise/sdk/internal/compat"
 	"google.golang.org/grpc"
@@ -51,7 +50,7 @@ type conn struct {
 }
 
 func (p *pool) options() []grpc.DialOption {
-	opts := append(rpc.SDKDialOptions(p.cfg.TLS), grpc.WithChainUnaryInterceptor(p.cluster.intercept))
+	opts := append(dialOptions(p.cfg.TLS), grpc.WithChainUnaryInterceptor(p.cluster.intercept))
 	if p.cfg.Credentials != nil {
 		opts = append(opts, grpc.WithPerRPCCredentials(recoveringCredentials{p.cfg.Credentials}))
 	}

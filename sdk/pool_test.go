@@ -9,7 +9,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/mortise-lock/mortise/proto/await"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/connectivity"
 )
@@ -50,7 +49,9 @@ func TestSlowGatewaysGetFewHandshakes(t *testing.T) {
 		var dials, open atomic.Int32
 		dialer := grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
 			dials.Add(1)
-			if !await.Sleep(ctx, 15*time.Second) {
+			select {
+			case <-time.After(15 * time.Second):
+			case <-ctx.Done():
 				return nil, ctx.Err()
 			}
 			c, err := b.dial(ctx, addr)

@@ -1,5 +1,4 @@
-// Package await has the waits that the goroutines of servers and tools share. Each ends with its context. It is not
-// intended for applications.
+// Package await has the waits that the goroutines of servers and tools share. Each ends with its context.
 package await
 
 import (

@@ -1,52 +1,15 @@
 package rpc
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 
 	"github.com/mortise-lock/mortise/proto/internal/wire"
-	"google.golang.org/grpc/encoding"
-	grpcproto "google.golang.org/grpc/encoding/proto"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
-
-// frameCodec is gRPC's protobuf codec, except that it passes the frames of session and node streams to package wire.
-type frameCodec struct{ encoding.CodecV2 }
-
-func newFrameCodec() frameCodec { return frameCodec{encoding.GetCodecV2(grpcproto.Name)} }
-
-// Name is empty so that clients send the default content type.
-func (frameCodec) Name() string { return "" }
-
-func (c frameCodec) Marshal(v any) (data mem.BufferSlice, err error) {
-	m, ok := v.(wire.Message)
-	if !ok {
-		return c.CodecV2.Marshal(v)
-	}
-	err = wire.Encode(m, func(b []byte) { data = copyToBuffer(b) })
-	return data, err
-}
-
-func copyToBuffer(b []byte) mem.BufferSlice {
-	if mem.IsBelowBufferPoolingThreshold(len(b)) {
-		return mem.BufferSlice{mem.SliceBuffer(bytes.Clone(b))}
-	}
-	return mem.BufferSlice{mem.Copy(b, mem.DefaultBufferPool())}
-}
-
-func (c frameCodec) Unmarshal(data mem.BufferSlice, v any) error {
-	m, ok := v.(wire.Message)
-	if !ok {
-		return c.CodecV2.Unmarshal(data, v)
-	}
-	buf := data.MaterializeToBuffer(mem.DefaultBufferPool())
-	defer buf.Free()
-	return wire.Decode(buf.ReadOnlyData(), m)
-}
 
 // A request may contain freeMessages nested messages, plus one for every bytesPerMessage bytes of its encoding.
 const (
@@ -59,7 +22,7 @@ const decodedMessageBytes = 96
 
 // boundedCodec rejects a request that would take far more memory decoded than encoded. An empty nested message has two
 // bytes on the wire and about a hundred in memory, and gRPC decodes a request before any interceptor can reject it.
-type boundedCodec struct{ frameCodec }
+type boundedCodec struct{ wire.Codec }
 
 func (c boundedCodec) Unmarshal(data mem.BufferSlice, v any) error {
 	measured, ok := v.(Measured)
@@ -80,7 +43,7 @@ func (c boundedCodec) Unmarshal(data mem.BufferSlice, v any) error {
 		}
 		data = mem.BufferSlice{buf}
 	}
-	return c.frameCodec.Unmarshal(data, v)
+	return c.Codec.Unmarshal(data, v)
 }
 
 // chargeMessages subtracts the number of nested messages in b from budget, and stops once the result is negative. It

@@ -1,4 +1,4 @@
-// Package rpc creates the gRPC connections and servers of nodes, gateways, the CLI and the SDK, so that TLS, name
+// Package rpc creates the gRPC connections and servers of nodes, gateways and the CLI, so that TLS, name
 // resolution, backoff, keepalive and flow control are configured in one place.
 package rpc
 
@@ -10,6 +10,7 @@ import (
 	"net/url"
 	"time"
 
+	"github.com/mortise-lock/mortise/proto/internal/wire"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/credentials"
@@ -26,8 +27,6 @@ const (
 	MaxBackoff = 500 * time.Millisecond
 	// MaxMessageBytes bounds a message in either direction. Maps and load reports can exceed gRPC's default.
 	MaxMessageBytes = 64 << 20
-	// SDKIdleTimeout closes a connection of the SDK that has no calls, as after a failover.
-	SDKIdleTimeout = 30 * time.Second
 
 	// Flow-control windows are static because dynamic ones cost about one ping per small frame.
 	nodeStreamWindow = 4 << 20
@@ -96,7 +95,7 @@ func newClient(address string, o NodeOptions, lookup lookupFunc) (*grpc.ClientCo
 		grpc.WithInitialWindowSize(nodeStreamWindow), grpc.WithInitialConnWindowSize(nodeConnWindow),
 		grpc.WithWriteBufferSize(nodeWriteBuffer),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(MaxMessageBytes), grpc.MaxCallSendMsgSize(MaxMessageBytes)),
-		grpc.WithDefaultCallOptions(grpc.ForceCodecV2(newFrameCodec())),
+		grpc.WithDefaultCallOptions(grpc.ForceCodecV2(wire.NewCodec())),
 	)
 }
 
@@ -107,25 +106,6 @@ func DialGateway(endpoint string, config *tls.Config, opts ...grpc.DialOption) (
 		grpc.WithDisableServiceConfig(), withTLS(config),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(MaxMessageBytes)),
 	}, opts...)...)
-}
-
-// SDKDialOptions returns the options for the SDK's long-lived connections to gateways. A nil config means plaintext.
-func SDKDialOptions(config *tls.Config) []grpc.DialOption {
-	return []grpc.DialOption{
-		withTLS(config),
-		// The SDK replaces a failed connection when it needs one. Redials by gRPC would only add handshakes.
-		grpc.WithConnectParams(grpc.ConnectParams{
-			MinConnectTimeout: 20 * time.Second,
-			Backoff:           backoff.Config{BaseDelay: 20 * time.Second, Multiplier: 1, MaxDelay: 20 * time.Second},
-		}),
-		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 30 * time.Second, Timeout: 10 * time.Second}),
-		grpc.WithIdleTimeout(SDKIdleTimeout),
-		grpc.WithDisableServiceConfig(),
-		grpc.WithInitialWindowSize(gatewayStreamWindow), grpc.WithInitialConnWindowSize(gatewayConnWindow),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(MaxMessageBytes)),
-		grpc.WithDefaultCallOptions(grpc.ForceCodecV2(newFrameCodec())),
-		grpc.WithDisableRetry(), // the SDK has its own retry logic
-	}
 }
 
 func withTLS(config *tls.Config) grpc.DialOption {

@@ -24,14 +24,14 @@ const maxPooledBytes = 32 << 10
 func (c boundedCodec) Marshal(v any) (data mem.BufferSlice, err error) {
 	m, ok := v.(Measured)
 	if !ok {
-		return c.frameCodec.Marshal(v)
+		return c.Codec.Marshal(v)
 	}
 	err = wire.Encode(m.Message, func(b []byte) {
 		m.Report(len(b))
 		if len(b) > maxPooledBytes {
 			data = mem.BufferSlice{mem.SliceBuffer(bytes.Clone(b))}
 		} else {
-			data = copyToBuffer(b)
+			data = wire.CopyToBuffer(b)
 		}
 	})
 	return data, err

@@ -4,6 +4,7 @@ import (
 	"crypto/tls"
 	"time"
 
+	"github.com/mortise-lock/mortise/proto/internal/wire"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/keepalive"
@@ -20,7 +21,7 @@ func NewNodeServer(config *tls.Config, opts ...grpc.ServerOption) *grpc.Server {
 	return newServer(config, append([]grpc.ServerOption{
 		grpc.MaxRecvMsgSize(16 << 20), grpc.MaxConcurrentStreams(10_000),
 		grpc.InitialWindowSize(nodeStreamWindow), grpc.InitialConnWindowSize(nodeConnWindow),
-		grpc.WriteBufferSize(nodeWriteBuffer), grpc.ForceServerCodecV2(newFrameCodec()),
+		grpc.WriteBufferSize(nodeWriteBuffer), grpc.ForceServerCodecV2(wire.NewCodec()),
 	}, opts...)...)
 }
 
@@ -30,7 +31,7 @@ func NewGatewayServer(opts ...grpc.ServerOption) *grpc.Server {
 	return newServer(nil, append([]grpc.ServerOption{
 		grpc.MaxRecvMsgSize(1 << 20), grpc.MaxConcurrentStreams(100_000),
 		grpc.InitialWindowSize(gatewayStreamWindow), grpc.InitialConnWindowSize(gatewayConnWindow),
-		grpc.WaitForHandlers(true), grpc.ForceServerCodecV2(boundedCodec{newFrameCodec()}),
+		grpc.WaitForHandlers(true), grpc.ForceServerCodecV2(boundedCodec{wire.NewCodec()}),
 	}, opts...)...)
 }
 

@@ -12,10 +12,7 @@ import (
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 )
 
-const (
-	module = "github.com/mortise-lock/mortise"
-	root   = "../../.."
-)
+const root = "../../.."
 
 // pinned are an application's own requirements, which adding the SDK must not change.
 var pinned = map[string]string{
@@ -91,6 +88,6 @@ func TestApplicationKeepsItsVersions(t *testing.T) {
 
 // The main module selects newer versions of gRPC and go-redis, so the other test runs do not cover the oldest.
 func TestOldestRequirements(t *testing.T) {
-	runGo(t, "local", root+"/sdk", "test", ".", "./mortisetest", module+"/proto/rpc")
+	runGo(t, "local", root+"/sdk", "test", ".", "./mortisetest")
 	runGo(t, "local", root+"/sdk/redislock", "test")
 }
