@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/api"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
-	"github.com/mortise-lock/mortise/proto/rpc"
+	"github.com/mortise-lock/mortise/internal/network/rpc"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"

@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/core"
+	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/placement/locality"
-	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/prometheus/client_golang/prometheus"
 )
 

@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mortise-lock/mortise/placement/clusterkey"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/internal/network/clusterkey"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"google.golang.org/protobuf/proto"
 )
 

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/mortise-lock/mortise/gateway/api"
-	"github.com/mortise-lock/mortise/placement/observe/scrape"
+	"github.com/mortise-lock/mortise/internal/observe/scrape"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 

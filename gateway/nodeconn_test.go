@@ -6,7 +6,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 )
 
 // When a node changes its address, the core must see NodeDown for the old connection before NodeUp for the

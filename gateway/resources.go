@@ -1,6 +1,6 @@
 package gateway
 
-import "github.com/mortise-lock/mortise/placement/tenancy/share"
+import "github.com/mortise-lock/mortise/internal/tenancy/share"
 
 // sampleResources is like core.Core.SampleResources, but includes the queues around the core. It waits for the loop,
 // and returns nil if the gateway is stopping.

@@ -3,8 +3,8 @@ package gateway
 import (
 	"testing"
 
-	"github.com/mortise-lock/mortise/placement/clusterkey"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/internal/network/clusterkey"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 )
 
 // A node of another cluster has taken over the address of the first seed, to which admin calls go.

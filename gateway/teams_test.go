@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/mortise-lock/mortise/placement/observe/monitor"
+	"github.com/mortise-lock/mortise/internal/observe/monitor"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc"

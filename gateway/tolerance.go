@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 )
 
 // toleranceTimeout bounds the query of CheckFaultTolerance, and toleranceMaxAge the reuse of its result. Probes are not

@@ -3,7 +3,7 @@
 // clock, randomness or I/O.
 //
 // The placement driver changes the map. Package planner decides on changes, package executor performs them step by
-// step, and package controller combines the two into a control loop. Package node/driver gives that loop timers and
+// step, and package controller combines the two into a control loop. Package placement/driver gives that loop timers and
 // RPCs. "The balancer" is the placement driver acting on its own, as opposed to on an admin's request.
 //
 // # The map

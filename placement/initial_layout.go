@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"slices"
 
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 )
 
 // layoutBuilder builds the initial map and counts the replicas placed per node and zone.

@@ -8,7 +8,7 @@ import (
 	"io"
 
 	"github.com/cespare/xxhash/v2"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"google.golang.org/protobuf/proto"
 )
 

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/cespare/xxhash/v2"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/protobuf/proto"
 	"pgregory.net/rapid"

@@ -3,7 +3,7 @@ package placement
 import (
 	"slices"
 
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"google.golang.org/protobuf/proto"
 )
 

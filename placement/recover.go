@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 )
 
 // QuorumLostAfter is how long a shard's replicas must have had no leader to count as without a quorum although a

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 )
 
 // TestRecoverShard checks that the survivor becomes the only replica under a new ID, that the shard's

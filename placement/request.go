@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/cespare/xxhash/v2"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 )
 
 // maxRequests bounds Map.Requests.

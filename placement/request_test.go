@@ -4,7 +4,7 @@ import (
 	"errors"
 	"testing"
 
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 )
 
 func TestRequested(t *testing.T) {

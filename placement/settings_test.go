@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 )
 
 func strictOnly(patterns ...string) *placementv1.Settings {

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"slices"
 
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 )
 
 // Spread holds the constraints on a shard's replicas. While no node is dead it is derived from the map alone, so the

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 )
 
 // TestTokenMarkFollowsClock checks that recoveries and promotions raise the tokens, but not beyond the floor of a

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 )
 
 // TestUnsupportedVersionStopsReplica checks that a replica neither adopts nor skips an upgrade beyond its build (M21).

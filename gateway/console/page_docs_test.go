@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/mortise-lock/mortise/placement/observe/diagnosis"
+	"github.com/mortise-lock/mortise/internal/observe/diagnosis"
 )
 
 // TestRunbookLinks follows each finding's link and each link of the runbook, without a credential or a cluster.

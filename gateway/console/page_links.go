@@ -4,9 +4,9 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/mortise-lock/mortise/placement/observe/diagnosis"
-	"github.com/mortise-lock/mortise/placement/observe/health"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/internal/observe/diagnosis"
+	"github.com/mortise-lock/mortise/internal/observe/health"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 )
 
 // maxMatrixNodes bounds the rows and the columns of the matrix (U3).

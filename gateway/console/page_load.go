@@ -1,6 +1,6 @@
 package console
 
-import placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+import placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 
 // loadRows is the number of rows in each table of the load page.
 const loadRows = 10

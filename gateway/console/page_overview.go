@@ -3,8 +3,8 @@ package console
 import (
 	"slices"
 
-	"github.com/mortise-lock/mortise/placement/observe/diagnosis"
-	"github.com/mortise-lock/mortise/placement/observe/diagnosis/collect"
+	"github.com/mortise-lock/mortise/internal/observe/diagnosis"
+	"github.com/mortise-lock/mortise/internal/observe/diagnosis/collect"
 )
 
 type overviewData struct {

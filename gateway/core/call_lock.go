@@ -5,8 +5,8 @@ import (
 	"fmt"
 
 	"github.com/mortise-lock/mortise/gateway/core/internal/route"
+	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 )
 
 // This file handles the unary calls that concern one lock and no session.

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/core/internal/route"
-	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 )
 
 // TestMisleadingHints checks that wrong leader hints cause a bounded number of attempts, and that the gateway

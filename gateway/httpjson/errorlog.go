@@ -6,7 +6,7 @@ import (
 	"log"
 	"log/slog"
 
-	"github.com/mortise-lock/mortise/placement/tenancy/connlimit"
+	"github.com/mortise-lock/mortise/internal/network/connlimit"
 )
 
 // ErrorLog returns a logger for http.Server.ErrorLog. It logs failed TLS handshakes at debug level, because every TCP

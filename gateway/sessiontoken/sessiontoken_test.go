@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/core"
-	"github.com/mortise-lock/mortise/placement/clusterkey"
+	"github.com/mortise-lock/mortise/internal/network/clusterkey"
 )
 
 func TestRoundTripAndRejections(t *testing.T) {

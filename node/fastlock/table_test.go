@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mortise-lock/mortise/placement/tenancy/share"
+	"github.com/mortise-lock/mortise/internal/tenancy/share"
 	"pgregory.net/rapid"
 )
 

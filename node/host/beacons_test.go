@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mortise-lock/mortise/placement/observe/diagnosis"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/internal/observe/diagnosis"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"google.golang.org/protobuf/proto"
 )
 

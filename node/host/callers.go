@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
+	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/placement/locality"
-	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 )
 
 const (

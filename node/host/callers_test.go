@@ -5,9 +5,9 @@ import (
 	"testing"
 	"time"
 
+	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement/locality"
-	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 )
 
 // Samples count toward the region that the gateway reported earlier. A region's RTT is that of its nearest

@@ -7,10 +7,10 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/mortise-lock/mortise/internal/observe/diagnosis"
+	"github.com/mortise-lock/mortise/internal/observe/scrape"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/placement"
-	"github.com/mortise-lock/mortise/placement/observe/diagnosis"
-	"github.com/mortise-lock/mortise/placement/observe/scrape"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
 const (

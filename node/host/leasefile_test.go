@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
+	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 )
 
 // startWithLeaseFile returns the only node of a cluster with one lock shard.

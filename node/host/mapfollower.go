@@ -3,13 +3,13 @@ package host
 import (
 	"time"
 
+	"github.com/mortise-lock/mortise/internal/network/relay"
+	"github.com/mortise-lock/mortise/internal/network/relay/paths"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/node/internal/gossip"
 	"github.com/mortise-lock/mortise/node/lifecycle"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
-	"github.com/mortise-lock/mortise/placement/relay"
-	"github.com/mortise-lock/mortise/placement/relay/paths"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
 // pullMapTimeout bounds the call that fetches a newer map from a peer.

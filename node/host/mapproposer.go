@@ -8,11 +8,11 @@ import (
 	"slices"
 	"time"
 
-	"github.com/mortise-lock/mortise/node/driver"
+	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
-	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/placement/driver"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )

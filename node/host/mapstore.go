@@ -5,9 +5,9 @@ import (
 	"sync"
 	"sync/atomic"
 
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/node/logstore"
 	"github.com/mortise-lock/mortise/placement"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
 // mapStore holds the node's copy of the placement map, in memory and on disk. It is safe for concurrent use.

@@ -9,11 +9,11 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/mortise-lock/mortise/internal/observe/scrape"
+	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/node/internal/transport"
 	"github.com/mortise-lock/mortise/node/logstore/disk"
 	"github.com/mortise-lock/mortise/node/worker"
-	"github.com/mortise-lock/mortise/placement/observe/scrape"
-	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 )
 
 // sampleInterval is the time between two samples of the workers' statistics.

@@ -11,14 +11,14 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/mortise-lock/mortise/node/driver"
+	"github.com/mortise-lock/mortise/internal/await"
+	"github.com/mortise-lock/mortise/internal/network/rpc"
+	"github.com/mortise-lock/mortise/internal/observe/health"
+	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
-	"github.com/mortise-lock/mortise/placement/observe/health"
-	"github.com/mortise-lock/mortise/proto/await"
-	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
-	"github.com/mortise-lock/mortise/proto/rpc"
+	"github.com/mortise-lock/mortise/placement/driver"
 	"github.com/mortise-lock/mortise/shard"
 )
 

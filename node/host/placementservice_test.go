@@ -4,7 +4,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 )
 
 // A follower applies a map change after the leader has acknowledged it, so its own copy is briefly out of date.

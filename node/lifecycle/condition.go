@@ -3,8 +3,8 @@ package lifecycle
 import (
 	"time"
 
+	"github.com/mortise-lock/mortise/internal/observe/health"
 	"github.com/mortise-lock/mortise/placement/load"
-	"github.com/mortise-lock/mortise/placement/observe/health"
 )
 
 // DrainTimeout bounds how long a graceful shutdown waits for leadership transfers.

@@ -4,9 +4,9 @@ import (
 	"slices"
 	"time"
 
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
 // MapPollInterval is how often a running node checks gossip for a newer map.

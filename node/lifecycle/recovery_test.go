@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 )
 
 // Recovery requires a lost quorum and the most up-to-date of the reachable replicas.

@@ -3,8 +3,8 @@ package worker
 import (
 	"testing"
 
+	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/node/logstore"
-	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 )
 
 // BenchmarkPairs measures the CPU cost of an acquire and a release on three workers, with zero-cost disk and

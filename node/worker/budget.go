@@ -1,8 +1,8 @@
 package worker
 
 import (
-	"github.com/mortise-lock/mortise/placement/tenancy/share"
-	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/internal/tenancy/share"
 	"google.golang.org/protobuf/proto"
 )
 

@@ -3,9 +3,9 @@ package worker
 import (
 	"slices"
 
+	"github.com/mortise-lock/mortise/internal/network/relay/paths"
 	"github.com/mortise-lock/mortise/node/raftgroup"
 	"github.com/mortise-lock/mortise/placement/load"
-	"github.com/mortise-lock/mortise/placement/relay/paths"
 	"go.etcd.io/raft/v3/raftpb"
 )
 

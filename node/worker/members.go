@@ -1,8 +1,8 @@
 package worker
 
 import (
+	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/node/raftgroup"
-	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 )
 
 // changeMembers proposes the next conf change towards the requested members and returns the current ones.

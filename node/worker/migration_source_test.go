@@ -3,7 +3,7 @@ package worker
 import (
 	"testing"
 
-	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 )

@@ -6,11 +6,11 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/mortise-lock/mortise/internal/tenancy/quota"
+	"github.com/mortise-lock/mortise/internal/tenancy/share"
 	"github.com/mortise-lock/mortise/node/fastlock"
 	"github.com/mortise-lock/mortise/node/logstore"
 	"github.com/mortise-lock/mortise/node/raftgroup"
-	"github.com/mortise-lock/mortise/placement/tenancy/quota"
-	"github.com/mortise-lock/mortise/placement/tenancy/share"
 	"github.com/mortise-lock/mortise/proto/indexheap"
 	"github.com/mortise-lock/mortise/shard"
 )

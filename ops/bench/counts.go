@@ -10,9 +10,9 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/mortise-lock/mortise/internal/network/rpc"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/placement"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
-	"github.com/mortise-lock/mortise/proto/rpc"
 	"github.com/mortise-lock/mortise/shard"
 	"github.com/prometheus/procfs"
 )

@@ -10,9 +10,9 @@ import (
 	"syscall"
 	"testing"
 
+	clusterhealth "github.com/mortise-lock/mortise/internal/observe/health"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/ops/internal/cli"
-	clusterhealth "github.com/mortise-lock/mortise/placement/observe/health"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"

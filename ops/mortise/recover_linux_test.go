@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/ops/internal/cli"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
 // lossyCluster has lost one of two nodes. It records the recovered replicas.

@@ -4,7 +4,7 @@ import (
 	"math"
 	"time"
 
-	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 )
 
 // Time constants of the moving averages: a sample of that age has 1/e of the weight of a new one.

@@ -4,8 +4,8 @@ import (
 	"math"
 	"math/bits"
 
-	"github.com/mortise-lock/mortise/placement/sketch"
-	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/internal/sketch"
 	lock "github.com/mortise-lock/mortise/shard"
 )
 

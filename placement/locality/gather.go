@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 )
 
 // Source is the newest report of a node.

@@ -4,7 +4,7 @@ import (
 	"sort"
 	"strings"
 
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 )
 
 // Pins is a longest-prefix index of pins, fast enough to query on every acquire. It is safe for concurrent

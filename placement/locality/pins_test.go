@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/placement"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"pgregory.net/rapid"
 )
 

@@ -4,8 +4,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/mortise-lock/mortise/placement/sketch"
-	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/internal/sketch"
 )
 
 // MaxPairs bounds the (prefix, region) pairs that a node reports.

@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"github.com/mortise-lock/mortise/gateway/api"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )

@@ -5,8 +5,8 @@ import (
 	"sync"
 
 	"github.com/mortise-lock/mortise/gateway/internal/jwtauth"
-	"github.com/mortise-lock/mortise/placement/tenancy/policy"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/internal/tenancy/policy"
 	"golang.org/x/time/rate"
 )
 

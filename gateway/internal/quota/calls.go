@@ -3,7 +3,7 @@ package quota
 import (
 	"cmp"
 
-	"github.com/mortise-lock/mortise/placement/tenancy/quota"
+	"github.com/mortise-lock/mortise/internal/tenancy/quota"
 	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"

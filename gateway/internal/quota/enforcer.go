@@ -1,6 +1,6 @@
 // Package quota limits the resources that one caller can use. Quotas are api.Service middleware, so they apply to gRPC
 // and HTTP alike. Enforcer applies the cluster's quotas on clients and prefixes, whose logic is in
-// placement/tenancy/quota. The gateway's own capacity needs no quota: package core divides it among the callers.
+// internal/tenancy/quota. The gateway's own capacity needs no quota: package core divides it among the callers.
 package quota
 
 import (
@@ -10,9 +10,9 @@ import (
 
 	"github.com/mortise-lock/mortise/gateway/api"
 	"github.com/mortise-lock/mortise/gateway/core"
-	"github.com/mortise-lock/mortise/placement/tenancy/quota"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/internal/tenancy/quota"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 	"github.com/prometheus/client_golang/prometheus"

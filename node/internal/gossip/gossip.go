@@ -17,9 +17,9 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"github.com/mortise-lock/mortise/placement/clusterkey"
-	"github.com/mortise-lock/mortise/placement/tenancy/connlimit"
-	"github.com/mortise-lock/mortise/proto/await"
+	"github.com/mortise-lock/mortise/internal/await"
+	"github.com/mortise-lock/mortise/internal/network/clusterkey"
+	"github.com/mortise-lock/mortise/internal/network/connlimit"
 )
 
 // Member is the metadata that a node advertises. Its JSON encoding must fit in memberlist.MetaMaxSize (512

@@ -2,7 +2,7 @@ package gossip
 
 import (
 	"bytes"
-	"github.com/mortise-lock/mortise/placement/clusterkey"
+	"github.com/mortise-lock/mortise/internal/network/clusterkey"
 	"log/slog"
 	"slices"
 	"strings"

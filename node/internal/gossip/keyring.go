@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/hashicorp/memberlist"
-	"github.com/mortise-lock/mortise/placement/clusterkey"
+	"github.com/mortise-lock/mortise/internal/network/clusterkey"
 )
 
 // newKeyring returns a memberlist keyring that follows ring, or nil if ring is nil.

@@ -5,7 +5,7 @@ import (
 	"net"
 
 	"github.com/hashicorp/memberlist"
-	"github.com/mortise-lock/mortise/placement/tenancy/connlimit"
+	"github.com/mortise-lock/mortise/internal/network/connlimit"
 )
 
 // limitedTransport passes incoming TCP connections through a limiter. Memberlist accepts any number of them, and reads

@@ -11,8 +11,8 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 
+	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/node/worker"
-	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 )
 
 // After a handshake mismatch no message is delivered, the sender backs off, and both sides rate-limit their

@@ -12,8 +12,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/mortise-lock/mortise/internal/await"
 	"github.com/mortise-lock/mortise/node/logstore"
-	"github.com/mortise-lock/mortise/proto/await"
 )
 
 const (

@@ -5,8 +5,8 @@ import (
 	"fmt"
 
 	"github.com/mortise-lock/mortise/gateway/api"
-	"github.com/mortise-lock/mortise/placement/observe/diagnosis/collect"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/internal/observe/diagnosis/collect"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 )

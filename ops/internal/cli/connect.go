@@ -5,8 +5,8 @@ import (
 	"crypto/tls"
 	"strconv"
 
+	"github.com/mortise-lock/mortise/internal/network/rpc"
 	"github.com/mortise-lock/mortise/ops/internal/loadgen"
-	"github.com/mortise-lock/mortise/proto/rpc"
 	mortise "github.com/mortise-lock/mortise/sdk"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"

@@ -6,9 +6,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/mortise-lock/mortise/internal/observe/diagnosis"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/placement"
-	"github.com/mortise-lock/mortise/placement/observe/diagnosis"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
 // Millis formats milliseconds as a duration, such as "1.84s".

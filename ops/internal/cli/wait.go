@@ -12,7 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/mortise-lock/mortise/proto/await"
+	"github.com/mortise-lock/mortise/internal/await"
 )
 
 // PollInterval is the polling interval of --wait and of retries.

@@ -9,8 +9,8 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/mortise-lock/mortise/placement/clusterkey"
-	"github.com/mortise-lock/mortise/placement/tenancy/policy"
+	"github.com/mortise-lock/mortise/internal/network/clusterkey"
+	"github.com/mortise-lock/mortise/internal/tenancy/policy"
 	"github.com/mortise-lock/mortise/proto/pki"
 )
 

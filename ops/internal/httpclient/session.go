@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/mortise-lock/mortise/proto/await"
+	"github.com/mortise-lock/mortise/internal/await"
 	"github.com/mortise-lock/mortise/proto/reason"
 	mortise "github.com/mortise-lock/mortise/sdk"
 )

@@ -17,10 +17,10 @@ import (
 	"github.com/KimMachineGun/automemlimit/memlimit"
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/mortise-lock/mortise/placement/observe/scrape"
-	"github.com/mortise-lock/mortise/placement/tenancy/share"
-	"github.com/mortise-lock/mortise/proto/await"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/internal/await"
+	"github.com/mortise-lock/mortise/internal/observe/scrape"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/internal/tenancy/share"
 )
 
 // The pressure levels.

@@ -3,7 +3,7 @@ package memory
 import (
 	"testing"
 
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 )
 
 func TestPressure(t *testing.T) {

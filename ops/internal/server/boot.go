@@ -14,8 +14,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/mortise-lock/mortise/internal/await"
 	"github.com/mortise-lock/mortise/ops/internal/config"
-	"github.com/mortise-lock/mortise/proto/await"
 )
 
 const (

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/httpjson"
-	"github.com/mortise-lock/mortise/placement/tenancy/connlimit"
+	"github.com/mortise-lock/mortise/internal/network/connlimit"
 )
 
 // serveHTTP serves h at the address of the named setting. An empty address disables the listener, and a nil config

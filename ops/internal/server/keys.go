@@ -1,9 +1,9 @@
 package server
 
 import (
+	"github.com/mortise-lock/mortise/internal/network/clusterkey"
+	"github.com/mortise-lock/mortise/internal/observe/scrape"
 	"github.com/mortise-lock/mortise/ops/internal/config"
-	"github.com/mortise-lock/mortise/placement/clusterkey"
-	"github.com/mortise-lock/mortise/placement/observe/scrape"
 )
 
 // openKeys returns the cluster keys, which follow cluster_key_file if that is their source.

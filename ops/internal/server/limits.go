@@ -2,8 +2,8 @@ package server
 
 import (
 	"github.com/mortise-lock/mortise/gateway/core"
+	"github.com/mortise-lock/mortise/internal/network/connlimit"
 	"github.com/mortise-lock/mortise/ops/internal/config"
-	"github.com/mortise-lock/mortise/placement/tenancy/connlimit"
 )
 
 // The memory of what the gateway's limits count. A session has a connection.

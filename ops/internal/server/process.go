@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"time"
 
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 )
 
 // cpuWindow is the shortest period over which the CPU usage is averaged.

@@ -21,6 +21,10 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 
 	"github.com/mortise-lock/mortise/gateway"
+	"github.com/mortise-lock/mortise/internal/network/connlimit"
+	"github.com/mortise-lock/mortise/internal/observe/monitor"
+	"github.com/mortise-lock/mortise/internal/observe/scrape"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/node/host"
 	"github.com/mortise-lock/mortise/node/logstore/disk"
 	"github.com/mortise-lock/mortise/ops/internal/config"
@@ -28,10 +32,6 @@ import (
 	"github.com/mortise-lock/mortise/ops/internal/loopback"
 	"github.com/mortise-lock/mortise/ops/internal/memory"
 	"github.com/mortise-lock/mortise/ops/internal/servertls"
-	"github.com/mortise-lock/mortise/placement/observe/monitor"
-	"github.com/mortise-lock/mortise/placement/observe/scrape"
-	"github.com/mortise-lock/mortise/placement/tenancy/connlimit"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/sdk/redislock"
 )
 

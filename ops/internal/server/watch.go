@@ -10,7 +10,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/mortise-lock/mortise/proto/await"
+	"github.com/mortise-lock/mortise/internal/await"
 )
 
 // watchInterval is the time between reads of a watched file. Polling, unlike file notifications, also follows

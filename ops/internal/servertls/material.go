@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/mortise-lock/mortise/placement/tenancy/policy"
+	"github.com/mortise-lock/mortise/internal/tenancy/policy"
 	"github.com/mortise-lock/mortise/proto/pki"
 )
 

@@ -25,9 +25,9 @@ import (
 
 	"golang.org/x/time/rate"
 
-	"github.com/mortise-lock/mortise/placement/observe/scrape"
-	"github.com/mortise-lock/mortise/placement/tenancy/policy"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/internal/observe/scrape"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/internal/tenancy/policy"
 )
 
 // Source holds the last valid version of a server's Files. It is safe for concurrent use. A nil Source stands for

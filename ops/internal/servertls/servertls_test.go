@@ -19,11 +19,11 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/mortise-lock/mortise/internal/network/connlimit"
+	"github.com/mortise-lock/mortise/internal/observe/scrape"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/internal/tenancy/policy"
 	"github.com/mortise-lock/mortise/ops/internal/certauth"
-	"github.com/mortise-lock/mortise/placement/observe/scrape"
-	"github.com/mortise-lock/mortise/placement/tenancy/connlimit"
-	"github.com/mortise-lock/mortise/placement/tenancy/policy"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/pki"
 )
 

@@ -20,9 +20,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/internal/tenancy/policy"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/ops/test/sqltest"
-	"github.com/mortise-lock/mortise/placement/tenancy/policy"
 )
 
 const (

@@ -8,8 +8,8 @@ import (
 	"regexp"
 	"syscall"
 
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
 // server is a node with its own host and disk.

@@ -9,9 +9,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/internal/network/rpc"
 	"github.com/mortise-lock/mortise/ops/internal/certauth"
 	"github.com/mortise-lock/mortise/proto/pki"
-	"github.com/mortise-lock/mortise/proto/rpc"
 	mortise "github.com/mortise-lock/mortise/sdk"
 	"google.golang.org/grpc"
 )

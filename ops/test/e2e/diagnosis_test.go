@@ -14,11 +14,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/internal/observe/diagnosis/collect"
+	"github.com/mortise-lock/mortise/internal/tenancy/policy"
 	"github.com/mortise-lock/mortise/node/logstore"
 	"github.com/mortise-lock/mortise/node/logstore/disk"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
-	"github.com/mortise-lock/mortise/placement/observe/diagnosis/collect"
-	"github.com/mortise-lock/mortise/placement/tenancy/policy"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	mortise "github.com/mortise-lock/mortise/sdk"
 	"google.golang.org/grpc/metadata"

@@ -16,8 +16,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/internal/observe/diagnosis"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
-	"github.com/mortise-lock/mortise/placement/observe/diagnosis"
 )
 
 // finding is the JSON output of `mortise cluster diagnose` for one problem.

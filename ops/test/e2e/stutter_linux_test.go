@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/internal/observe/diagnosis"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
-	"github.com/mortise-lock/mortise/placement/observe/diagnosis"
 )
 
 // stutter repeatedly pauses a server and lets it run, until the result is called or the test ends.

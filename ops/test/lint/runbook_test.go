@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/mortise-lock/mortise/placement/observe/diagnosis"
+	"github.com/mortise-lock/mortise/internal/observe/diagnosis"
 	"go.yaml.in/yaml/v3"
 )
 

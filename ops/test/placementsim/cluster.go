@@ -7,9 +7,9 @@ import (
 	"slices"
 	"time"
 
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/placement"
-	"github.com/mortise-lock/mortise/placement/planner"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/placement/driver/planner"
 	"github.com/mortise-lock/mortise/shard"
 )
 

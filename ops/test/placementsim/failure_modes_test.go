@@ -5,9 +5,9 @@ import (
 	"testing"
 	"time"
 
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/placement"
-	"github.com/mortise-lock/mortise/placement/planner"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/placement/driver/planner"
 	"google.golang.org/protobuf/proto"
 )
 

@@ -6,9 +6,9 @@ import (
 	"slices"
 	"time"
 
+	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/placement"
-	"github.com/mortise-lock/mortise/placement/executor"
-	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/placement/driver/executor"
 	"github.com/mortise-lock/mortise/shard"
 )
 

@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mortise-lock/mortise/placement/planner"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/placement/driver/planner"
 )
 
 // large returns the largest supported cluster: 498 nodes and 10,000 shards.

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/placement"
-	"github.com/mortise-lock/mortise/placement/planner"
+	"github.com/mortise-lock/mortise/placement/driver/planner"
 )
 
 // policies are the schedulers that BenchmarkPolicies compares. Once per second, the "greedy" policy transfers

@@ -5,8 +5,8 @@ import (
 	"math"
 	"time"
 
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/placement"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
 // maxImbalance bounds the busiest node's load in a balanced region, as a multiple of the mean node load or the

@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/cockroachdb/datadriven"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/placement"
-	"github.com/mortise-lock/mortise/placement/planner"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/placement/driver/planner"
 )
 
 // TestScenarios runs the data-driven scripts in testdata. scenario.command defines the commands, and -rewrite

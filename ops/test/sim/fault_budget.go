@@ -3,9 +3,9 @@ package sim
 import (
 	"slices"
 
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
 // lostNodes counts the nodes in the map that are permanently down or will fail their next start.

@@ -1,10 +1,10 @@
 package sim
 
 import (
+	"github.com/mortise-lock/mortise/internal/network/relay/paths"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/node/worker"
-	"github.com/mortise-lock/mortise/placement/relay/paths"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
 // router is the simulated counterpart of relay.Pool. It probes the nodes for one gateway or node.

@@ -5,17 +5,17 @@ import (
 	"errors"
 	"fmt"
 
+	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/node/lifecycle"
 	"github.com/mortise-lock/mortise/node/peerrpc"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
-	"github.com/mortise-lock/mortise/placement/controller"
-	"github.com/mortise-lock/mortise/placement/executor"
-	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/placement/driver/controller"
+	"github.com/mortise-lock/mortise/placement/driver/executor"
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// driver is the simulated placement driver, the counterpart of node/driver. It runs one controller on virtual
+// driver is the simulated placement driver, the counterpart of placement/driver. It runs one controller on virtual
 // time.
 type driver struct {
 	n   *node

@@ -1,8 +1,8 @@
 package route
 
 import (
+	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
 

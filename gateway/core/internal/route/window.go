@@ -5,8 +5,8 @@ import (
 	"slices"
 
 	"github.com/mortise-lock/mortise/gateway/core/internal/timer"
+	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/proto/indexheap"
-	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 )
 
 // Window is the number of an account's commands that may await their first response from one node. The queues from the

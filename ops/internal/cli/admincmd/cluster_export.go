@@ -7,8 +7,8 @@ import (
 	"fmt"
 	"os"
 
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/ops/internal/cli"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/pki"
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/encoding/protojson"

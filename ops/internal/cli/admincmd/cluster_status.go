@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/mortise-lock/mortise/internal/observe/health"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/ops/internal/cli"
-	"github.com/mortise-lock/mortise/placement/observe/health"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
 )

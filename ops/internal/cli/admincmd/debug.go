@@ -13,10 +13,10 @@ import (
 	"strings"
 	"time"
 
+	"github.com/mortise-lock/mortise/internal/observe/diagnosis/collect"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/ops/internal/cli"
 	"github.com/mortise-lock/mortise/ops/internal/cli/lockcmd"
-	"github.com/mortise-lock/mortise/placement/observe/diagnosis/collect"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/spf13/cobra"
 )
 

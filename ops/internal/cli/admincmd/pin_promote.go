@@ -12,9 +12,9 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/ops/internal/cli"
 	"github.com/mortise-lock/mortise/placement"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
 // promotionRow is the result of pin promote.

@@ -12,9 +12,9 @@ import (
 	"regexp"
 	"slices"
 
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/internal/tenancy/policy"
 	"github.com/mortise-lock/mortise/ops/internal/cli"
-	"github.com/mortise-lock/mortise/placement/tenancy/policy"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"go.yaml.in/yaml/v3"
 )
 

@@ -4,8 +4,8 @@ import (
 	"strings"
 	"testing"
 
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/ops/internal/cli"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
 // Two of five nodes survive. Shard 0 has a quorum. Shard 1 has a voter and a learner. Shard 2 has two of five

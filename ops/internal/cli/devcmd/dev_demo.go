@@ -4,9 +4,9 @@ import (
 	"context"
 	"crypto/tls"
 
+	"github.com/mortise-lock/mortise/internal/network/rpc"
 	"github.com/mortise-lock/mortise/ops/internal/demoload"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	"github.com/mortise-lock/mortise/proto/rpc"
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
 

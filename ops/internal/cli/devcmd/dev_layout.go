@@ -11,10 +11,10 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/mortise-lock/mortise/internal/network/clusterkey"
 	"github.com/mortise-lock/mortise/ops/internal/cli"
 	"github.com/mortise-lock/mortise/ops/internal/config"
 	"github.com/mortise-lock/mortise/ops/internal/loopback"
-	"github.com/mortise-lock/mortise/placement/clusterkey"
 )
 
 // maxDevNodes limits the size of a dev cluster across all regions.

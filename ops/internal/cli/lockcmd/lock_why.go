@@ -7,9 +7,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/mortise-lock/mortise/internal/observe/diagnosis"
+	"github.com/mortise-lock/mortise/internal/observe/diagnosis/collect"
 	"github.com/mortise-lock/mortise/ops/internal/cli"
-	"github.com/mortise-lock/mortise/placement/observe/diagnosis"
-	"github.com/mortise-lock/mortise/placement/observe/diagnosis/collect"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	mortise "github.com/mortise-lock/mortise/sdk"
 	"github.com/spf13/cobra"

@@ -7,8 +7,8 @@ import (
 	"strings"
 
 	"github.com/mortise-lock/mortise/gateway/sessiontoken"
+	"github.com/mortise-lock/mortise/internal/observe/diagnosis"
 	"github.com/mortise-lock/mortise/ops/internal/cli"
-	"github.com/mortise-lock/mortise/placement/observe/diagnosis"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/shard"
 	"github.com/spf13/cobra"

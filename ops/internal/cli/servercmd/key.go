@@ -6,9 +6,9 @@ import (
 	"path/filepath"
 	"syscall"
 
+	"github.com/mortise-lock/mortise/internal/network/clusterkey"
 	"github.com/mortise-lock/mortise/ops/internal/cli"
 	"github.com/mortise-lock/mortise/ops/internal/config"
-	"github.com/mortise-lock/mortise/placement/clusterkey"
 	"github.com/mortise-lock/mortise/proto/pki"
 	"github.com/spf13/cobra"
 )

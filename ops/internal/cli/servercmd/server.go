@@ -12,10 +12,10 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/mortise-lock/mortise/internal/await"
 	"github.com/mortise-lock/mortise/ops/internal/cli"
 	"github.com/mortise-lock/mortise/ops/internal/config"
 	"github.com/mortise-lock/mortise/ops/internal/server"
-	"github.com/mortise-lock/mortise/proto/await"
 )
 
 type app struct{ *cli.App }

@@ -5,10 +5,10 @@ import (
 	"fmt"
 	"time"
 
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/ops/internal/cli"
 	"github.com/mortise-lock/mortise/ops/internal/cli/admincmd"
 	"github.com/mortise-lock/mortise/placement"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"

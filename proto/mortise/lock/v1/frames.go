@@ -1,6 +1,6 @@
 package lockv1
 
-import "github.com/mortise-lock/mortise/proto/internal/wire"
+import "github.com/mortise-lock/mortise/proto/wire"
 
 // This file has the field lists of the frequent messages of a session stream; see package wire. A field that is added
 // to one of these messages must be added here, too. TestFieldLists in that package fails otherwise.

@@ -1,0 +1,333 @@
+// Package relay connects a gateway or node to the nodes of its cluster, and keeps calls working when the link to a node
+// fails: it then sends them through another node. Package paths decides when. See docs/internals/failed-links.md.
+package relay
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/mortise-lock/mortise/internal/network/relay/paths"
+	"github.com/mortise-lock/mortise/internal/network/rpc"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/grpc/status"
+)
+
+// seedRefresh is how often the host name of a seed is resolved. No check can tell that a seed's IP address is stale.
+const seedRefresh = 5 * time.Second
+
+// Config configures a Pool.
+type Config struct {
+	// NodeOptions apply to all connections. The pool sets Verify and Refresh.
+	rpc.NodeOptions
+	// ClusterID, if set, returns the caller's cluster, or "" while it has none. It must be safe for concurrent use.
+	ClusterID func() string
+	// OwnClusterOnly refuses connections to the nodes of other clusters, even at their advertised addresses.
+	OwnClusterOnly bool
+	// Seeds are addresses at which any node may answer. All others are the advertised address of one node.
+	Seeds []string
+	// Logger is optional.
+	Logger *slog.Logger
+}
+
+// Node is a node of the cluster and the address (host:port) of its internal listener.
+type Node struct {
+	paths.Node
+	Address string
+}
+
+// Pool holds lazily established connections to nodes. It is safe for concurrent use.
+type Pool struct {
+	cfg                Config
+	changes, forwarded atomic.Uint64
+
+	mu        sync.Mutex
+	table     *paths.Table
+	byID      map[uint64]*peer
+	byAddress map[string]*peer
+	conns     map[connKey]*grpc.ClientConn
+	closed    bool
+}
+
+type peer struct {
+	Node
+	// path ends when the node's path is replaced.
+	path    context.Context
+	endPath context.CancelFunc
+	link    link
+}
+
+// connKey identifies a connection. Streams have their own, so that their backlog delays neither calls nor probes.
+type connKey struct {
+	address string
+	streams bool
+	// seed is set if any node may answer. Such a connection must not be used once the address is known to be a node's.
+	seed bool
+}
+
+// NewPool returns a pool that knows no nodes, and therefore calls all addresses directly.
+func NewPool(cfg Config) *Pool {
+	if cfg.Logger == nil {
+		cfg.Logger = slog.New(slog.DiscardHandler)
+	}
+	if cfg.ClusterID == nil {
+		cfg.ClusterID = func() string { return "" }
+	}
+	p := &Pool{cfg: cfg, conns: map[connKey]*grpc.ClientConn{}}
+	p.table = paths.New(p.pathChanged)
+	return p
+}
+
+// SetNodes replaces the set of nodes that are probed, and that serve as relays and as targets of relayed calls. It must
+// not include the caller's own node.
+func (p *Pool) SetNodes(nodes []Node) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	previous := p.byAddress
+	byID, byAddress := map[uint64]*peer{}, map[string]*peer{}
+	var targets []paths.Node
+	for _, n := range nodes {
+		e := p.byID[n.ID]
+		if e == nil || e.Node != n || e.path.Err() != nil { // the path ends if another node takes over the address
+			e = &peer{Node: n, link: link{answered: time.Now()}}
+			e.path, e.endPath = context.WithCancel(context.Background())
+		}
+		byID[n.ID], byAddress[n.Address], targets = e, e, append(targets, n.Node)
+	}
+	p.byID, p.byAddress = byID, byAddress
+	p.table.SetNodes(targets)
+	for address, e := range previous {
+		if byAddress[address] != e {
+			e.endPath()
+		}
+		// Unary calls may finish: the one that removed the node may still be running there.
+		if key := (connKey{address: address, streams: true}); byAddress[address] == nil && p.conns[key] != nil {
+			_ = p.conns[key].Close()
+			delete(p.conns, key)
+		}
+	}
+}
+
+// Run probes the nodes until ctx is done.
+func (p *Pool) Run(ctx context.Context) {
+	var probes sync.WaitGroup
+	defer probes.Wait()
+	ticker := time.NewTicker(paths.ProbeInterval)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticker.C:
+		}
+		p.mu.Lock()
+		for _, probe := range p.table.Tick() {
+			address, method := p.route(p.byID[probe.Node], probe.Via, healthpb.Health_Check_FullMethodName)
+			if cc, err := p.dial(connKey{address: address}); err == nil {
+				probes.Go(func() { p.probe(ctx, cc, method, probe) })
+			}
+		}
+		for _, e := range p.byID {
+			if e.link.needsExamination() {
+				e.link.examining = true
+				probes.Go(func() { p.examine(ctx, e) })
+			}
+		}
+		p.mu.Unlock()
+	}
+}
+
+// probe sends a health check, whose result does not matter: an unready node may still lead shards.
+func (p *Pool) probe(ctx context.Context, cc *grpc.ClientConn, method string, probe paths.Probe) {
+	ctx, cancel := context.WithTimeout(ctx, paths.ProbeTimeout)
+	defer cancel()
+	sent := time.Now()
+	err := cc.Invoke(ctx, method, probeRequest, new(healthpb.HealthCheckResponse), grpc.WaitForReady(true))
+	if err != nil {
+		return
+	}
+	rtt := time.Since(sent)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.table.Answered(probe)
+	if e := p.byID[probe.Node]; e != nil && probe.Via == 0 {
+		e.link.onAnswer(rtt)
+	} else if e != nil && p.table.Via(e.ID) == 0 {
+		// The node may just have restarted. The relay must not win only because it reconnected sooner.
+		if direct := p.conns[connKey{address: e.Address}]; direct != nil {
+			direct.ResetConnectBackoff()
+		}
+	}
+}
+
+// pathChanged requires mu.
+func (p *Pool) pathChanged(node, via uint64) {
+	e := p.byID[node]
+	p.changes.Add(1)
+	e.endPath()
+	e.path, e.endPath = context.WithCancel(context.Background())
+	if via == 0 {
+		p.cfg.Logger.Info("calling a node directly again", "node_id", node, "address", e.Address)
+	} else {
+		p.cfg.Logger.Warn("the link to a node is down or slow; relaying through another node",
+			"node_id", node, "address", e.Address, "relay_node_id", via)
+	}
+}
+
+// route returns where to send a call to a node through the relay via, or directly if that is 0. It requires mu.
+func (p *Pool) route(to *peer, via uint64, method string) (address, fullMethod string) {
+	if via == 0 {
+		return to.Address, method
+	}
+	return p.byID[via].Address, relayedMethod(to.ID, method)
+}
+
+// dial requires mu.
+func (p *Pool) dial(key connKey) (*grpc.ClientConn, error) {
+	if p.closed {
+		return nil, status.Error(codes.Unavailable, "this server is stopping")
+	}
+	if cc := p.conns[key]; cc != nil {
+		return cc, nil
+	}
+	o := p.cfg.NodeOptions
+	o.Verify = p.verifier(key)
+	if key.seed {
+		o.Refresh = seedRefresh
+	}
+	cc, err := rpc.DialNode(key.address, o)
+	if err == nil {
+		p.conns[key] = cc
+	}
+	return cc, err
+}
+
+// verifier returns the check of the node that answers a connection, or nil if there is nothing to check. An IP address
+// has no alternative, so the calls themselves find out which node has it.
+func (p *Pool) verifier(key connKey) func(rpc.Identity) error {
+	named := !key.seed && rpc.HasHostName(key.address)
+	if !named && !p.cfg.OwnClusterOnly {
+		return nil
+	}
+	return func(got rpc.Identity) error {
+		want := rpc.Identity{Cluster: p.cfg.ClusterID(), Address: key.address}
+		if p.cfg.OwnClusterOnly && want.Cluster != "" && got.Cluster != "" && got.Cluster != want.Cluster {
+			return fmt.Errorf("%w, which belongs to cluster %.64s instead of %s",
+				rpc.ErrWrongNode, got.Cluster, want.Cluster)
+		}
+		if !named {
+			return nil
+		}
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		if e := p.byAddress[key.address]; e != nil {
+			want.Node = e.ID
+		}
+		return want.Verify(got)
+	}
+}
+
+// Close closes all connections. Later calls fail with UNAVAILABLE.
+func (p *Pool) Close() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, cc := range p.conns {
+		_ = cc.Close()
+	}
+	p.conns, p.closed = nil, true
+}
+
+// Stats describes the use of relays.
+type Stats struct {
+	// Relayed is the number of nodes that are currently reached through a relay.
+	Relayed int
+	// Changes counts the switches between paths, and Forwarded the calls other than probes that this pool relayed.
+	Changes, Forwarded uint64
+}
+
+// Stats returns the current statistics.
+func (p *Pool) Stats() Stats {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	s := Stats{Changes: p.changes.Load(), Forwarded: p.forwarded.Load()}
+	for id := range p.byID {
+		if p.table.Via(id) != 0 {
+			s.Relayed++
+		}
+	}
+	return s
+}
+
+// Delays returns the nodes that respond late or not at all.
+func (p *Pool) Delays() paths.Delays {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.table.Delays()
+}
+
+// Relayed reports whether calls to address currently pass through a relay.
+func (p *Pool) Relayed(address string) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	e := p.byAddress[address]
+	return e != nil && p.table.Via(e.ID) != 0
+}
+
+// PathContext returns a context that ends when the path to address is replaced.
+func (p *Pool) PathContext(address string) context.Context {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if e := p.byAddress[address]; e != nil {
+		return e.path
+	}
+	return context.Background()
+}
+
+// Conn returns a connection to address. Each call takes the path that is current at its start. A stream fails with
+// CANCELLED when its path is replaced. If the address is invalid, all calls fail.
+func (p *Pool) Conn(address string) grpc.ClientConnInterface { return conn{p, address} }
+
+type conn struct {
+	p       *Pool
+	address string
+}
+
+func (c conn) resolve(method string, stream bool) (*grpc.ClientConn, string, context.Context, error) {
+	c.p.mu.Lock()
+	defer c.p.mu.Unlock()
+	address, path := c.address, context.Background()
+	if e := c.p.byAddress[address]; e != nil {
+		address, method = c.p.route(e, c.p.table.Via(e.ID), method)
+		path = e.path
+	}
+	seed := c.p.byAddress[address] == nil && slices.Contains(c.p.cfg.Seeds, address)
+	cc, err := c.p.dial(connKey{address, stream, seed})
+	return cc, method, path, err
+}
+
+func (c conn) Invoke(ctx context.Context, method string, req, resp any, opts ...grpc.CallOption) error {
+	cc, method, _, err := c.resolve(method, false)
+	if err != nil {
+		return err
+	}
+	return cc.Invoke(ctx, method, req, resp, opts...)
+}
+
+func (c conn) NewStream(
+	ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption,
+) (grpc.ClientStream, error) {
+	cc, method, path, err := c.resolve(method, true)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	stop := context.AfterFunc(path, cancel)
+	release := grpc.OnFinish(func(error) { stop(); cancel() })
+	return cc.NewStream(ctx, desc, method, append([]grpc.CallOption{release}, opts...)...)
+}

@@ -1,0 +1,98 @@
+package diagnosis
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/mortise-lock/mortise/internal/observe/health"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+)
+
+// minFailures is the number of failed requests from which a streak is reported.
+const minFailures = 5
+
+// faultyGateways reports the standalone gateways that have vanished, cannot reach a node that responds, or are unready.
+func faultyGateways(s *State) (found []Finding) {
+	for _, g := range s.Cluster.Gateways {
+		if g.Embedded {
+			continue
+		}
+		evidence, accepted := "", true
+		missing := s.nodes(func(n node) bool {
+			i := slices.IndexFunc(g.FailedLinks, func(l *placementv1.Link) bool { return l.Node == n.Id })
+			if i < 0 || !n.responds() || millis(n.status.UptimeMs) < health.SettleTime || s.pausesOf(n) != nil {
+				return false
+			}
+			accepted = accepted && unanswered(g.FailedLinks[i])
+			evidence = n.Address + ": " + cmp.Or(g.FailedLinks[i].Error, "no answer")
+			return true
+		})
+		f := Finding{
+			Kind: GatewayIsolated, Severity: Warning, Object: g.Name, Commands: []string{command("cluster status", "")},
+		}
+		switch state := health.GatewayState(g); {
+		case state == health.Down && len(s.Cluster.Health.NodesDown) == 0: // or it may report to one of those
+			f.Kind = GatewayDown
+			f.Cause = fmt.Sprintf("Gateway %s on %s has not reported for %v, and did not shut down: it has crashed, "+
+				"is frozen, or is cut off from all nodes.", g.Name, g.Host, millis(g.AgeMs).Round(time.Second))
+			f.Advice = "If it is running, repair its network or firewall; otherwise start it. A gateway that stays " +
+				"away is forgotten after five minutes."
+		case state == health.Down:
+			continue
+		case len(missing) > 0 && accepted:
+			f.Cause = fmt.Sprintf("The connections of gateway %s to %v are accepted, but not answered in time.",
+				g.Name, s.placeOf(missing))
+			f.Advice = unansweredAdvice
+		case len(missing) > 0:
+			f.Cause = fmt.Sprintf("Gateway %s cannot connect to %v (%s).", g.Name, s.placeOf(missing), evidence)
+			f.Advice = "Repair what the error names: DNS, the gateway's certificate, or the route or the firewall " +
+				"from the gateway to those nodes." + noRestart
+		case state == health.Unready && !s.unavailable() && millis(g.UptimeMs) >= health.SettleTime:
+			f.Cause = fmt.Sprintf("Gateway %s is not ready: %s.", g.Name, g.NotReady)
+			f.Advice = "Read the gateway's log."
+		default:
+			continue
+		}
+		found = append(found, f)
+	}
+	return found
+}
+
+// remedies has the advice for the reasons that no other finding explains.
+var remedies = map[string]string{
+	reason.FastBackend:       "Check the Redis servers of the fast tier; the gateway's log names the one that fails.",
+	reason.IssuerUnavailable: "Check that the gateways can reach the OIDC issuer.",
+	reason.Overloaded:        "Limit the busiest clients with a quota, or add nodes.",
+	reason.ShardOverloaded:   "Limit the busiest clients with a quota, or split the busiest shard.",
+	reason.Frozen:            "A migration is blocked. Repair the link between its two shards' leaders.",
+}
+
+// failingRequests reports the requests that gateways keep failing through no fault of their clients.
+func failingRequests(s *State) (found []Finding) {
+	requests, gateways := map[string]uint64{}, map[string][]string{}
+	for _, g := range s.Cluster.Gateways {
+		for _, x := range g.Failures {
+			if health.GatewayState(g) != health.Down {
+				requests[x.Reason] += x.Requests
+				gateways[x.Reason] = append(gateways[x.Reason], g.Name)
+			}
+		}
+	}
+	for _, why := range slices.Sorted(maps.Keys(requests)) {
+		if requests[why] < minFailures || s.unavailable() && remedies[why] == "" {
+			continue
+		}
+		found = append(found, Finding{
+			Severity: Critical, Object: why,
+			Cause: fmt.Sprintf("Requests keep failing with %s: %d so far, at the gateways of %s.",
+				why, requests[why], listNames(gateways[why])),
+			Advice:   cmp.Or(remedies[why], "Resolve the other findings. If there are none, read the gateways' logs."),
+			Commands: []string{command("cluster status", "")},
+		})
+	}
+	return found
+}

@@ -1,0 +1,54 @@
+package diagnosis
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"google.golang.org/protobuf/proto"
+)
+
+// fullResources reports each full resource of a node or gateway, those with most denials first.
+func fullResources(s *State) (found []Finding) {
+	var all []*placementv1.FullResource
+	for _, n := range s.Cluster.Nodes {
+		all = append(all, n.FullResources...)
+	}
+	for _, g := range s.Cluster.Gateways {
+		for _, r := range g.FullResources {
+			r = proto.CloneOf(r)
+			r.Server, r.AgeMs = g.Name, r.AgeMs+g.AgeMs
+			if r.AgeMs < uint64(time.Minute.Milliseconds()) { // the last report of a lost gateway is kept for longer
+				all = append(all, r)
+			}
+		}
+	}
+	slices.SortStableFunc(all, func(a, b *placementv1.FullResource) int { return cmp.Compare(b.Denials, a.Denials) })
+	for _, r := range all {
+		found = append(found, fullResource(r))
+	}
+	return found
+}
+
+func fullResource(r *placementv1.FullResource) Finding {
+	f := Finding{
+		Severity: Warning, Object: r.Server,
+		Advice: "Ask the owner of that identity, client or address to reduce its use, or give it a quota. " +
+			"If the use is intended, raise the resource's limit.",
+		Commands: []string{command("hot clients", "")},
+	}
+	when := "is full"
+	if age := time.Duration(r.AgeMs) * time.Millisecond; age >= 10*time.Second {
+		when = fmt.Sprintf("was full %v ago", age.Truncate(time.Second))
+	}
+	f.Cause = fmt.Sprintf("The resource %s of %s %s: %q uses %d of its %d units, and others %d; %s so far.",
+		r.Resource, r.Server, when, r.Account, r.AccountUsed, r.Capacity, r.Used-r.AccountUsed,
+		plural(int(r.Denials), "denial"))
+	// The sharing rule leaves room for others unless very many accounts are greedy.
+	if r.AccountUsed < r.Capacity/10 {
+		f.Advice = "No single account fills it. Raise the resource's limit, or add servers."
+	}
+	return f
+}

@@ -1,0 +1,80 @@
+package diagnosis
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+)
+
+// maxListedShards bounds the shard IDs in a cause.
+const maxListedShards = 10
+
+func (s *State) unavailable() bool {
+	return s.Cluster.Health.State == placementv1.HealthState_HEALTH_STATE_UNAVAILABLE
+}
+
+func unavailableShards(s *State) []Finding {
+	if !s.unavailable() {
+		return nil
+	}
+	h := s.Cluster.Health
+	ids := slices.Sorted(slices.Values(slices.Concat(h.ShardsWithoutLeader, h.ShardsWithoutQuorum)))
+	f := Finding{
+		Severity: Critical, Cause: "No leader or no quorum in " + listShards(ids, h.Shards),
+		Advice:   "Check the network and the disks of the shards' nodes.",
+		Commands: []string{command("shard show", "", fmt.Sprint(ids[len(ids)-1]))},
+	}
+	if slices.Equal(ids, []uint32{0}) {
+		f.Cause += "; locks are served, but placement cannot change"
+	}
+	if f.Cause += "."; len(h.NodesDown) > 0 {
+		f.Advice = "Resolve the findings about the nodes that are down. The shards resume once they have a quorum."
+	}
+	if slices.ContainsFunc(s.Cluster.Nodes, (*placementv1.NodeStatus).GetEmptyDirectory) {
+		f.Advice = "Follow the findings for the nodes that have lost their data."
+	}
+	return []Finding{f}
+}
+
+func degradedShards(s *State) []Finding {
+	h := s.Cluster.Health
+	ids := slices.Sorted(slices.Values(slices.Concat(h.ShardsUnderReplicated, h.ShardsLagging)))
+	if !s.unavailable() { // these are spares, which own no names
+		ids = slices.Concat(ids, h.ShardsWithoutLeader, h.ShardsWithoutQuorum)
+	}
+	if len(ids) == 0 || len(h.NodesDown) > 0 || s.hasLinkFailure() {
+		return nil
+	}
+	return []Finding{{
+		Severity: Warning, Cause: "A replica is missing or behind in " + listShards(ids, h.Shards) + ".",
+		Advice:   "Find the replica's node, and check whether a repair is in progress or blocked.",
+		Commands: []string{command("shard show", "", fmt.Sprint(ids[0])), command("cluster status", "")},
+	}}
+}
+
+func balancerPaused(s *State) []Finding {
+	b := s.Cluster.Map.Settings.GetBalance()
+	if b.GetPausedBy() == "" {
+		return nil
+	}
+	return []Finding{{
+		Severity: Warning,
+		Cause: fmt.Sprintf("The balancer was paused by %s (%q), so failed nodes are not repaired.",
+			b.PausedBy, b.PauseReason),
+		Advice: "Resume it when the maintenance is over.", Commands: []string{command("shard balance resume", "")},
+	}}
+}
+
+// listShards returns a phrase such as "2 of 5 shards (3, 4)".
+func listShards(ids []uint32, total uint32) string {
+	var listed []string
+	for _, id := range ids[:min(len(ids), maxListedShards)] {
+		listed = append(listed, fmt.Sprint(id))
+	}
+	if len(ids) > maxListedShards {
+		listed = append(listed, "...")
+	}
+	return fmt.Sprintf("%d of %d shards (%s)", len(ids), total, strings.Join(listed, ", "))
+}

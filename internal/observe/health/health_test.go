@@ -1,0 +1,129 @@
+package health
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+)
+
+// fixture is a healthy cluster of three nodes in which n1 leads the meta shard and one lock shard.
+type fixture struct {
+	m     *placementv1.Map
+	nodes []*placementv1.NodeStatus
+}
+
+func newFixture() fixture {
+	f := fixture{m: &placementv1.Map{Shards: []*placementv1.Shard{
+		{Region: "eu"}, {Id: 1, Region: "eu", Owns: []*placementv1.Selector{{HashLast: 1}}}}}}
+	for id := uint64(1); id <= 3; id++ {
+		f.m.Nodes = append(f.m.Nodes, &placementv1.Node{Id: id, Name: fmt.Sprint("n", id), Region: "eu"})
+		n := &placementv1.NodeStatus{Node: id, Reachable: true, UptimeMs: 60_000}
+		f.nodes = append(f.nodes, n)
+		for i, s := range f.m.Shards {
+			s.Replicas = append(s.Replicas, &placementv1.Replica{Id: id, Node: id})
+			n.Replicas = append(n.Replicas, &placementv1.ReplicaStatus{Shard: s.Id, Replica: id, Role: "FOLLOWER",
+				Term: 5, CommitIndex: 9000, PastCommitIndex: 100})
+			l := f.replica(i, 1)
+			l.Role = "LEADER"
+			l.Voters = append(l.Voters,
+				&placementv1.VoterProgress{Replica: id, Node: id, Active: true, Replicating: true})
+		}
+	}
+	return f
+}
+
+func (f fixture) replica(shard, node int) *placementv1.ReplicaStatus {
+	return f.nodes[node-1].Replicas[shard]
+}
+
+func (f fixture) kill(node uint64) { f.nodes[node-1] = &placementv1.NodeStatus{Node: node} }
+
+// cut makes the probes from one node to another fail.
+func (f fixture) cut(from, to uint64) {
+	f.nodes[from-1].Links = append(f.nodes[from-1].Links,
+		&placementv1.Link{Node: to, Failure: placementv1.LinkFailure_LINK_FAILURE_UNREACHABLE})
+}
+
+func TestEvaluate(t *testing.T) {
+	const (
+		under   = "DEGRADED serving; 1 of 2 shards are under-replicated: 1"
+		lagging = "DEGRADED serving; 1 of 2 shards have a lagging replica: 1"
+		healthy = "HEALTHY healthy"
+	)
+	oneVoter := func(f fixture) { f.replica(1, 1).Voters = f.replica(1, 1).Voters[:1] }
+	for _, c := range []struct {
+		name   string
+		change func(fixture)
+		want   string
+	}{
+		{"no fault", func(fixture) {}, healthy},
+		{"follower sampled before a busy leader", func(f fixture) { f.replica(1, 3).CommitIndex = 100 }, healthy},
+		{"deposed leader", func(f fixture) { f.replica(1, 3).Role, f.replica(1, 3).Term = "LEADER", 4 }, healthy},
+		{"new shard", func(f fixture) { oneVoter(f); f.m.Shards[1].Owns = nil }, healthy},
+		{"one voter", oneVoter, under},
+		{"voter cut off from its leader", func(f fixture) { f.replica(1, 1).Voters[2].Active = false }, under},
+		{"node hosts another replica", func(f fixture) { f.replica(1, 3).Replica = 9 }, under},
+		{"voter lost one entry", func(f fixture) { f.replica(1, 3).CommitIndex = 99 }, lagging},
+		{"voter needs a snapshot", func(f fixture) { f.replica(1, 1).Voters[2].Replicating = false }, lagging},
+		{"node down", func(f fixture) { f.kill(3) },
+			"DEGRADED serving; 1 of 3 nodes are down: n3; 2 of 2 shards are under-replicated: 0, 1"},
+		{"link down", func(f fixture) { f.cut(2, 1) },
+			"DEGRADED serving; 1 of 3 links between nodes are down: n1 to n2"},
+		{"link to a node that has just started", func(f fixture) { f.cut(2, 1); f.nodes[0].UptimeMs = 900 }, healthy},
+		{"disk full", func(f fixture) { f.nodes[1].LowOnSpace = true },
+			"DEGRADED serving; 1 of 3 nodes have a nearly full disk: n2"},
+		{"node not ready", func(f fixture) { f.nodes[1].NotReady = "stopping" },
+			"DEGRADED serving; 1 of 3 nodes are not ready: n2 (stopping)"},
+		{"spare without leader", func(f fixture) { f.replica(1, 1).Role, f.m.Shards[1].Owns = "FOLLOWER", nil },
+			"DEGRADED serving; 1 of 2 shards have no leader: 1; those shards own no names"},
+		{"one voter down and one lagging", func(f fixture) {
+			f.replica(1, 1).Voters[1].Active, f.replica(1, 3).CommitIndex = false, 1
+		}, "UNAVAILABLE 1 of 2 shards have no quorum: 1"},
+		{"meta shard without leader", func(f fixture) { f.replica(0, 1).Role = "CANDIDATE" },
+			"UNAVAILABLE 1 of 2 shards have no leader: 0; " +
+				"locks are served, but placement cannot change without the meta shard (0)"},
+		{"no quorum anywhere", func(f fixture) { f.kill(2); f.kill(3); f.replica(0, 1).Role = "CANDIDATE" },
+			"UNAVAILABLE 1 of 2 shards have no leader: 0; 1 of 2 shards have no quorum: 1; " +
+				"2 of 3 nodes are down: n2, n3"},
+		{"balancer paused", func(f fixture) {
+			f.m.Settings = &placementv1.Settings{Balance: &placementv1.Balance{PausedBy: "ann"}}
+		},
+			healthy + "; the balancer is paused by ann"},
+	} {
+		f := newFixture()
+		c.change(f)
+		h := Evaluate(f.m, f.nodes).Health
+		if got := strings.TrimPrefix(h.State.String(), "HEALTH_STATE_") + " " + h.Summary; got != c.want {
+			t.Errorf("%s:\n got %s\nwant %s", c.name, got, c.want)
+		}
+	}
+}
+
+// TestNewShardIsUnderReplicated checks the shard's own state. TestEvaluate shows that the cluster stays healthy.
+func TestNewShardIsUnderReplicated(t *testing.T) {
+	f := newFixture()
+	f.replica(1, 1).Voters, f.m.Shards[1].Owns = f.replica(1, 1).Voters[:1], nil
+	if got := Evaluate(f.m, f.nodes).Shards[1].State; got != placementv1.ShardState_SHARD_STATE_UNDER_REPLICATED {
+		t.Errorf("got %v", got)
+	}
+}
+
+// TestSoleRelayIsARisk cuts the link between two of three voters, which then have a quorum only through the third.
+func TestSoleRelayIsARisk(t *testing.T) {
+	f := newFixture()
+	f.cut(1, 2)
+	if got := Evaluate(f.m, f.nodes).Health.ShardsAtRisk; len(got) != 2 {
+		t.Errorf("with one relay: got %v, want both shards", got)
+	}
+	f.m.Nodes = append(f.m.Nodes, &placementv1.Node{Id: 4, Name: "n4", Region: "eu"})
+	f.nodes = append(f.nodes, &placementv1.NodeStatus{Node: 4, Reachable: true, UptimeMs: 60_000})
+	if got := Evaluate(f.m, f.nodes).Health.ShardsAtRisk; len(got) != 0 {
+		t.Errorf("with two relays: got %v, want none", got)
+	}
+	f.cut(4, 2)
+	if got := Evaluate(f.m, f.nodes).Health.ShardsAtRisk; len(got) != 2 {
+		t.Errorf("with one usable relay: got %v, want both shards", got)
+	}
+}

@@ -1,0 +1,58 @@
+package health
+
+import (
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/placement"
+)
+
+// The states of a node, other than "draining" and "decommissioning". The CLI and the console use no other words.
+const (
+	Up      = "up"
+	Down    = "down"    // does not respond to the node that evaluates the cluster
+	Full    = "full"    // low on disk space
+	Unready = "unready" // fails its readiness check
+)
+
+// NodeState returns the state of a node in one word. s may be nil.
+func NodeState(n *placementv1.Node, s *placementv1.NodeStatus) string {
+	switch {
+	case !s.GetReachable():
+		return Down
+	case s.LowOnSpace:
+		return Full
+	case s.NotReady != "":
+		return Unready
+	}
+	return placement.StateName(n)
+}
+
+// OtherNodeAtAddress is the NodeStatus.error of a node at whose address another one responds.
+const OtherNodeAtAddress = "a different node is running at its address"
+
+// gatewaySilenceMS allows a gateway to miss a few reports while it changes nodes.
+const gatewaySilenceMS = 10_000
+
+// GatewayState returns Up, Down or Unready.
+func GatewayState(g *placementv1.GatewayStatus) string {
+	switch {
+	case g.AgeMs >= gatewaySilenceMS:
+		return Down
+	case g.NotReady != "":
+		return Unready
+	}
+	return Up
+}
+
+// StartingGateway describes a gateway that has just started and is not ready yet, or returns "" if there is none.
+func StartingGateway(st *placementv1.ClusterStatusResponse) string {
+	for _, g := range st.Gateways {
+		if GatewayState(g) == Unready && g.UptimeMs < uint64(SettleTime.Milliseconds()) {
+			return "gateway " + g.Name + " is starting"
+		}
+	}
+	return ""
+}
+
+// AwaitsInit explains why there is no cluster yet. Most servers cannot tell the two cases apart, and must not call for
+// an init: a second one without the flags of the first would not wait for the leases.
+const AwaitsInit = "mortise server init has yet to run, or is waiting for the leases of an earlier cluster"

@@ -1,0 +1,178 @@
+// Package history keeps the last hour of a cluster's activity in memory: rates, latencies, the load of each shard and
+// lost holds. It derives them from successive samples of the cluster's status, so it needs no quorum.
+//
+// Memory is bounded by MaxAge, by the rate of samples and by maxLosses. At one sample every 5 s, an hour takes about
+// 0.5 MB, and 6 KB more for each busy shard.
+package history
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/placement/locality"
+)
+
+const (
+	// MaxAge is the period for which samples are retained.
+	MaxAge    = time.Hour
+	maxLosses = 1000
+	// maxFirstUptime is the uptime up to which a node's first report counts as the activity of one interval. The first
+	// report of an older process is only the baseline for the next.
+	maxFirstUptime = 15 * time.Second
+)
+
+// Ring is the history of one cluster. The zero value is empty. It is not safe for concurrent use.
+type Ring struct {
+	samples []sample            // oldest first
+	dropped int                 // the number of samples before samples[0]
+	losses  []*placementv1.Loss // oldest first
+	// baselines has the last report of each node in the map.
+	baselines map[uint64]*baseline
+	gateways  map[gatewayKey]gatewayBaseline
+}
+
+// sample is the activity between two calls of Add.
+type sample struct {
+	unixMS                 int64
+	acquireRate, queueRate float64
+	failureRate            float64
+	latency                locality.Histogram
+	holds, waits           uint64
+	expired, forced        uint64
+	shards                 []shardRate // omits idle shards
+}
+
+type shardRate struct {
+	shard uint32
+	rate  float32
+}
+
+// baseline is the part of a node's report from which the next report's differences are computed.
+type baseline struct {
+	pid, uptimeMS uint64
+	activity      *placementv1.NodeActivity
+	acquires      map[leadership]uint64
+}
+
+type gatewayKey struct{ name, host, address string }
+
+type gatewayBaseline struct{ uptimeMS, failedRequests uint64 }
+
+// leadership identifies the period over which a leader counts a shard's acquires.
+type leadership struct {
+	shard uint32
+	term  uint64
+}
+
+// Add records the cluster's status at the given wall-clock time. It retains parts of st, which must not be modified.
+func (r *Ring) Add(now time.Time, st *placementv1.ClusterStatusResponse) {
+	s := sample{unixMS: now.UnixMilli()}
+	s.holds, s.waits = countLocks(st.Nodes)
+	baselines := make(map[uint64]*baseline, len(st.Nodes))
+	for _, n := range st.Nodes {
+		last := r.baselines[n.Node]
+		if n.Activity == nil {
+			baselines[n.Node] = last
+			continue
+		}
+		if last == nil || last.pid != n.Pid || last.uptimeMS > n.UptimeMs {
+			last = new(baseline)
+		}
+		if last.activity != nil || n.UptimeMs <= uint64(maxFirstUptime.Milliseconds()) {
+			s.add(last, n)
+		}
+		recent := n.Activity.RecentLosses
+		fresh := min(increase(last.activity.GetLosses(), n.Activity.Losses), uint64(len(recent)))
+		r.losses = append(r.losses, recent[len(recent)-int(fresh):]...)
+		baselines[n.Node] = newBaseline(n)
+	}
+	r.baselines = baselines
+	s.failureRate = r.addGateways(st.Gateways)
+
+	slices.SortStableFunc(r.losses, func(a, b *placementv1.Loss) int { return cmp.Compare(a.UnixMs, b.UnixMs) })
+	r.losses = slices.Delete(r.losses, 0, max(len(r.losses)-maxLosses, 0))
+	r.samples = append(r.samples, s)
+	// The second condition discards the samples that a step of the clock has put in the future.
+	kept := slices.DeleteFunc(r.samples, func(old sample) bool {
+		return old.unixMS <= s.unixMS-MaxAge.Milliseconds() || old.unixMS > s.unixMS
+	})
+	r.samples, r.dropped = kept, r.dropped+len(r.samples)-len(kept)
+}
+
+// addGateways returns the rate at which requests have failed since the gateways' last reports.
+func (r *Ring) addGateways(reports []*placementv1.GatewayStatus) (failureRate float64) {
+	baselines := make(map[gatewayKey]gatewayBaseline, len(reports))
+	for _, g := range reports {
+		key := gatewayKey{g.Name, g.Host, g.Address}
+		last := r.gateways[key]
+		if last.uptimeMS > g.UptimeMs {
+			last = gatewayBaseline{}
+		}
+		if last.uptimeMS > 0 || g.UptimeMs <= uint64(maxFirstUptime.Milliseconds()) {
+			seconds := float64(max(g.UptimeMs-last.uptimeMS, 1)) / 1e3
+			failureRate += float64(increase(last.failedRequests, g.FailedRequests)) / seconds
+		}
+		baselines[key] = gatewayBaseline{g.UptimeMs, g.FailedRequests}
+	}
+	r.gateways = baselines
+	return failureRate
+}
+
+func newBaseline(n *placementv1.NodeStatus) *baseline {
+	b := &baseline{pid: n.Pid, uptimeMS: n.UptimeMs, activity: n.Activity, acquires: map[leadership]uint64{}}
+	for _, r := range n.Replicas {
+		if r.Acquires > 0 {
+			b.acquires[leadership{r.Shard, r.Term}] = r.Acquires
+		}
+	}
+	return b
+}
+
+// add adds a node's activity since its last report. The period is measured by the node's own clock.
+func (s *sample) add(last *baseline, n *placementv1.NodeStatus) {
+	seconds := float64(max(n.UptimeMs-last.uptimeMS, 1)) / 1e3
+	before, after := last.activity, n.Activity
+	s.acquireRate += float64(increase(before.GetAcquires(), after.Acquires)) / seconds
+	s.queueRate += float64(increase(before.GetQueued(), after.Queued)) / seconds
+	s.expired += increase(before.GetHoldsExpired(), after.HoldsExpired)
+	s.forced += increase(before.GetHoldsForced(), after.HoldsForced)
+	earlier := locality.HistogramOf(before.GetLatencyBuckets(), 0)
+	for i, count := range locality.HistogramOf(after.LatencyBuckets, 0).Counts {
+		s.latency.Counts[i] += increase(earlier.Counts[i], count)
+	}
+	for _, r := range n.Replicas {
+		if count := increase(last.acquires[leadership{r.Shard, r.Term}], r.Acquires); count > 0 {
+			s.shards = append(s.shards, shardRate{r.Shard, float32(float64(count) / seconds)})
+		}
+	}
+}
+
+// increase returns the growth of a counter, or 0 if it was reset.
+func increase(before, after uint64) uint64 { return max(before, after) - before }
+
+// countLocks sums the state of each shard's most up-to-date replica, so that locks are also counted without a leader.
+func countLocks(nodes []*placementv1.NodeStatus) (holds, waits uint64) {
+	newest := map[uint32]*placementv1.ReplicaStatus{}
+	for _, n := range nodes {
+		for _, r := range n.Replicas {
+			if old := newest[r.Shard]; r.AppliedIndex >= old.GetAppliedIndex() {
+				holds, waits = holds+r.Holds-old.GetHolds(), waits+r.Waits-old.GetWaits()
+				newest[r.Shard] = r
+			}
+		}
+	}
+	return holds, waits
+}
+
+// Losses returns the retained losses of the locks with the given prefix, newest first. The caller must not modify them.
+func (r *Ring) Losses(prefix string) (losses []*placementv1.Loss) {
+	for _, l := range slices.Backward(r.losses) {
+		if strings.HasPrefix(l.Hold.GetName(), prefix) {
+			losses = append(losses, l)
+		}
+	}
+	return losses
+}

@@ -1,0 +1,53 @@
+// Package monitor tells admins and teams what each team does to a server: it exports metrics per team, logs lost locks,
+// and reports the shared resources that are full. The node and the gateway of a process share one Monitor.
+//
+// A team is an identity of the access policy, a client that a quota names, or a prefix that has a quota. Only these are
+// label values, so no caller can create a series. The series of a team start at zero when the settings first name it,
+// and are removed with it.
+package monitor
+
+import (
+	"cmp"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/mortise-lock/mortise/internal/observe/scrape"
+)
+
+// Config configures a Monitor. All fields are optional.
+type Config struct {
+	// Server is the name of the node or gateway.
+	Server string
+	// HasShards enables the metrics that only the leaders of shards update.
+	HasShards bool
+	Logger    *slog.Logger
+	Registry  prometheus.Registerer
+}
+
+// Monitor observes one process. It is safe for concurrent use.
+type Monitor struct {
+	metrics   teamMetrics
+	losses    *lossLogger
+	resources *resourceTable
+
+	updateMu sync.Mutex // serializes the writers of teams
+	teams    atomic.Pointer[teamIndex]
+}
+
+// New returns a Monitor that knows no teams until SetMap is called.
+func New(cfg Config) *Monitor {
+	log := cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
+	if cfg.Registry == nil {
+		cfg.Registry = prometheus.NewRegistry()
+	}
+	m := &Monitor{
+		metrics: newTeamMetrics(cfg.Registry, cfg.HasShards), losses: newLossLogger(log, cfg.Registry),
+		resources: &resourceTable{server: cfg.Server, log: log, byName: map[string]*resource{}},
+	}
+	cfg.Registry.MustRegister(scrape.Func(m.resources.export))
+	m.teams.Store(m.newIndex(nil, new(teamIndex)))
+	return m
+}

@@ -1,0 +1,167 @@
+// Package policy validates and evaluates the access policy: it maps verified credentials to identities, and decides
+// which verbs an identity has on a lock name. Gateways enforce the decisions; see gateway/internal/access.
+package policy
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"slices"
+	"strings"
+	"time"
+
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"google.golang.org/protobuf/proto"
+)
+
+// Policy is a validated policy document. It is immutable. The zero value has no identities.
+type Policy struct {
+	revoked      *Revocations // nil for none
+	identities   []*Identity
+	tokens       map[Hash]staticToken
+	certificates []match // in document order
+	claims       []match // in document order
+	anonymous    *Identity
+}
+
+type staticToken struct {
+	identity *Identity
+	expires  time.Time
+}
+
+// match assigns an identity to the certificates or JWTs with a matching name or claim.
+type match struct {
+	identity      *Identity
+	issuer, claim string
+	pattern       string
+}
+
+func (m *match) matches(value string) bool {
+	if prefix, wildcard := strings.CutSuffix(m.pattern, "*"); wildcard {
+		return strings.HasPrefix(value, prefix)
+	}
+	return value == m.pattern
+}
+
+func (m *match) matchesClaims(issuer string, claims map[string]any) bool {
+	values, isList := claims[m.claim].([]any)
+	if !isList {
+		values = []any{claims[m.claim]}
+	}
+	return m.issuer == issuer && slices.ContainsFunc(values, func(v any) bool {
+		s, ok := v.(string)
+		return ok && m.matches(s)
+	})
+}
+
+// Identities returns the identities in document order. The caller must not modify the slice.
+func (p *Policy) Identities() []*Identity { return p.identities }
+
+// ByName returns the named identity, or nil.
+func (p *Policy) ByName(name string) *Identity {
+	if i := slices.IndexFunc(p.identities, func(id *Identity) bool { return id.Name == name }); i >= 0 {
+		return p.identities[i]
+	}
+	return nil
+}
+
+// Anonymous returns the identity of clients without a credential, or nil.
+func (p *Policy) Anonymous() *Identity { return p.anonymous }
+
+// ByToken returns the identity of a static token, or nil, and the token's expiry, which is zero if it has none.
+func (p *Policy) ByToken(hash Hash) (*Identity, time.Time) {
+	t := p.tokens[hash]
+	return t.identity, t.expires
+}
+
+// ByCertificate returns the first identity that matches one of a verified certificate's SANs, and that SAN. It returns
+// nil if there is none.
+func (p *Policy) ByCertificate(sans []string) (*Identity, string) {
+	for i := range p.certificates {
+		if j := slices.IndexFunc(sans, p.certificates[i].matches); j >= 0 {
+			return p.certificates[i].identity, sans[j]
+		}
+	}
+	return nil, ""
+}
+
+// ByClaims returns the first identity that matches a verified JWT of the named issuer, or nil. claims is the decoded
+// JSON payload. The email claim counts only if email_verified is true, because some issuers let users choose it.
+func (p *Policy) ByClaims(issuer string, claims map[string]any) *Identity {
+	for i := range p.claims {
+		m := &p.claims[i]
+		if (m.claim != "email" || claims["email_verified"] == true) && m.matchesClaims(issuer, claims) {
+			return m.identity
+		}
+	}
+	return nil
+}
+
+// Hash is the SHA-256 hash of a bearer token or a public key. Tokens are random, so they need no salt or slow hash.
+type Hash [sha256.Size]byte
+
+const (
+	hashPrefix = "sha256:"
+	hashFormat = `"sha256:" and 64 lower-case hexadecimal digits`
+)
+
+// ParseHash is the inverse of Hash.String.
+func ParseHash(s string) (hash Hash, ok bool) {
+	raw, _ := hex.DecodeString(strings.TrimPrefix(s, hashPrefix))
+	copy(hash[:], raw)
+	return hash, hash.String() == s
+}
+
+// HashToken returns the hash of a bearer token.
+func HashToken(token string) Hash { return sha256.Sum256([]byte(token)) }
+
+// String returns the hash in the format of StaticToken.hash.
+func (h Hash) String() string { return hashPrefix + hex.EncodeToString(h[:]) }
+
+// Abbreviated returns the start of String, which identifies a token in logs.
+func (h Hash) Abbreviated() string { return hashPrefix + hex.EncodeToString(h[:4]) }
+
+// maxWithdrawn bounds Identity.withdrawn, except that one change can withdraw more.
+const maxWithdrawn = 16
+
+// RecordWithdrawals sets Identity.withdrawn in next, the successor of previous. Without it, a holder could not release
+// a lock after losing the right to acquire it, and its session would keep renewing the hold. previous may be nil.
+func RecordWithdrawals(previous, next *placementv1.Policy) {
+	before := map[string]*placementv1.Identity{}
+	for _, id := range previous.GetIdentities() {
+		before[id.Name] = id
+	}
+	for _, id := range next.GetIdentities() {
+		id.Withdrawn = nil
+		covered := acquirePrefixes(id)
+		granted := acquirePrefixes(before[id.Name])
+		for i, prefix := range slices.Concat(granted, before[id.Name].GetWithdrawn()) {
+			covers := func(p string) bool { return strings.HasPrefix(prefix, p) }
+			if (i < len(granted) || len(id.Withdrawn) < maxWithdrawn) && !slices.ContainsFunc(covered, covers) {
+				id.Withdrawn, covered = append(id.Withdrawn, prefix), append(covered, prefix)
+			}
+		}
+	}
+}
+
+func acquirePrefixes(id *placementv1.Identity) (prefixes []string) {
+	for _, g := range id.GetGrants() {
+		if slices.Contains(g.Verbs, Acquire.String()) {
+			prefixes = append(prefixes, g.GetPrefix())
+		}
+	}
+	return prefixes
+}
+
+// Digest returns 12 hexadecimal digits that identify a document in audit records. It ignores Identity.withdrawn.
+func Digest(doc *placementv1.Policy) string {
+	encoded, _ := proto.MarshalOptions{Deterministic: true}.Marshal(AsWritten(doc)) // fails only for invalid UTF-8
+	sum := sha256.Sum256(encoded)
+	return hex.EncodeToString(sum[:6])
+}
+
+// AsWritten returns a copy of doc without the fields that RecordWithdrawals adds.
+func AsWritten(doc *placementv1.Policy) *placementv1.Policy {
+	doc = proto.CloneOf(doc)
+	RecordWithdrawals(nil, doc)
+	return doc
+}

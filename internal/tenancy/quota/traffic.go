@@ -1,0 +1,65 @@
+package quota
+
+import (
+	"time"
+
+	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/internal/sketch"
+)
+
+const (
+	// A gateway tracks more subjects of each scope than it reports, because the least busy are mostly noise.
+	gatewayTracked, gatewayReported = 256, 64
+	ledgerTracked                   = 1024
+	trafficWindow                   = 10 * time.Second
+)
+
+// trafficScopes are the scopes whose traffic gateways count. Leaders count names.
+var trafficScopes = [...]Scope{Client, Prefix}
+
+// trafficCounter counts a gateway's operations in one scope and sync interval, in bounded memory.
+type trafficCounter struct{ offered, rejected *sketch.Sketch }
+
+func (c *trafficCounter) add(name string, rejected bool) {
+	if c.offered == nil {
+		c.offered, c.rejected = sketch.New(gatewayTracked), sketch.New(gatewayTracked)
+	}
+	if c.offered.Add(name, 1); rejected {
+		c.rejected.Add(name, 1)
+	}
+}
+
+// take returns the busiest subjects and resets the counter.
+func (c *trafficCounter) take(scope Scope) []*nodev1.Traffic {
+	if c.offered == nil {
+		return nil
+	}
+	defer func() { *c = trafficCounter{} }()
+	return busiest(scope, c.offered, c.rejected, gatewayReported)
+}
+
+// busiest returns the n most frequent subjects with their guaranteed counts. Upper bounds would accumulate errors from
+// gateway to ledger, and could blame an innocent client.
+func busiest(scope Scope, offered, rejected *sketch.Sketch, n int) []*nodev1.Traffic {
+	rejections := map[string]uint64{}
+	for _, it := range rejected.Top(ledgerTracked) {
+		rejections[it.Name] = it.Count - it.Error
+	}
+	var top []*nodev1.Traffic
+	for _, it := range offered.Top(n) {
+		top = append(top, &nodev1.Traffic{
+			Subject:  Subject{scope, it.Name}.Encode(),
+			Offered:  max(it.Count-it.Error, rejections[it.Name]),
+			Rejected: rejections[it.Name],
+		})
+	}
+	return top
+}
+
+// Encode returns the subject's wire form.
+func (s Subject) Encode() *nodev1.QuotaSubject {
+	return &nodev1.QuotaSubject{Scope: s.Scope, Name: s.Name}
+}
+
+// DecodeSubject is the inverse of Subject.Encode.
+func DecodeSubject(s *nodev1.QuotaSubject) Subject { return Subject{s.GetScope(), s.GetName()} }

@@ -1,8 +1,0 @@
-// Package driver is the I/O half of the placement driver, the scheduler that runs on the meta shard's leader.
-// The scheduling decisions are made by the other half, package placement/controller, which has no clock or
-// I/O. This package steps the controller on timers, makes the RPCs and map proposals that it requests through
-// an [Env], and passes the results back. It also serves the admin RPCs of PlacementService.
-//
-// Every node has a [Driver]. It is idle unless the node leads the meta shard, and starts a new controller in
-// each term. In a balanced cluster its only traffic is one load poll per node per second.
-package driver

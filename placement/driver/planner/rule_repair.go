@@ -1,0 +1,39 @@
+package planner
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/placement"
+)
+
+// repair replaces the replicas of dead nodes, or removes them if too few nodes remain (B12). The shard's leader must
+// also report the replica as inactive or lagging, because the node may only be partitioned from the placement
+// driver.
+func (ps *planState) repair() {
+	ps.replace(ps.dead, func(s *shard, n *node) bool { return !s.load.Eligible(n.Id) },
+		func(n *node) string {
+			return fmt.Sprintf("%s has been down for %s", n.Name, formatDuration(n.reportAge))
+		})
+}
+
+// dead reports whether n has been down long enough for its replicas to be replaced.
+func (ps *planState) dead(n *node) bool { return n.reportAge >= replaceAfter(ps.Map, n.Node) }
+
+// lost reports whether a node is dead, and no shard leader still replicates to it.
+func (ps *planState) lost(id uint64) bool {
+	n := &ps.nodes[ps.nodeIndex[id]]
+	return ps.dead(n) && !slices.ContainsFunc(n.hosted, func(i int) bool {
+		return ps.shards[i].leader >= 0 && ps.shards[i].load.Eligible(id)
+	})
+}
+
+// replaceAfter returns the downtime after which n counts as dead.
+func replaceAfter(m *placementv1.Map, n *placementv1.Node) time.Duration {
+	if n.State == placementv1.NodeState_NODE_STATE_DRAINING {
+		return placement.ReplaceAfter(m) * drainingGraceFactor
+	}
+	return placement.ReplaceAfter(m)
+}

@@ -1,0 +1,100 @@
+package planner
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/placement"
+)
+
+// TestEvenShardIsRepaired checks that a dead replica of a shard with an even replica count is removed rather
+// than swapped, which the map would reject.
+func TestEvenShardIsRepaired(t *testing.T) {
+	c := cluster{nodes: 4, shards: 1}
+	s := c.state(t, 0).Map.Shards[1]
+	var swap *placementv1.BeginMoveCommand // nodes 1 and 4 are in one zone
+	for _, r := range s.Replicas {
+		if r.Node == 1 || r.Node == 4 {
+			swap = &placementv1.BeginMoveCommand{
+				Shard: 1, Leave: []uint64{r.Id}, Join: []uint64{5 - r.Node}, Actor: "ann",
+			}
+		}
+	}
+	c.silent = map[uint64]time.Duration{2: 0}
+	c.lead = func(*placementv1.Shard) uint64 { return 3 }
+	p := c.state(t, 2*time.Minute, balanceUpdate(&placementv1.Balance{ReplaceAfterMs: 10_000}), swap,
+		&placementv1.EndMoveCommand{Operator: 1})
+	for _, m := range Make(p).Moves {
+		if m.Shard == 1 {
+			if len(m.Leave) != 1 || len(m.Join) != 0 || placement.ReplicaByID(p.Map.Shards[1], m.Leave[0]).Node != 2 {
+				t.Fatalf("got %+v", m.BeginMoveCommand)
+			}
+			return
+		}
+	}
+	t.Fatalf("nothing is planned for %v", p.Map.Shards[1])
+}
+
+func TestNoReplicaForNodeLowOnMemory(t *testing.T) {
+	c := cluster{nodes: 4, shards: 4, silent: map[uint64]time.Duration{1: 0}}
+	c.lead = func(*placementv1.Shard) uint64 { return 3 }
+	joins := func() (n int) {
+		p := c.state(t, 2*time.Minute, balanceUpdate(&placementv1.Balance{ReplaceAfterMs: 10_000}))
+		for _, m := range Make(p).Moves {
+			n += len(m.Join)
+		}
+		return n
+	}
+	before := joins()
+	c.lowOnMemory = true
+	if after := joins(); before == 0 || after > 0 {
+		t.Errorf("%d replicas are added with enough memory, and %d without", before, after)
+	}
+}
+
+// TestMetaShardSpansAddedRegion adds a second region, which could not be promoted without a replica of the meta shard.
+func TestMetaShardSpansAddedRegion(t *testing.T) {
+	for nodes, zones := range map[int][]string{3: {"", "", ""}, 5: {"a", "b", "c"}} {
+		c := cluster{nodes: nodes, shards: 1}
+		m := c.state(t, 0).Map
+		for i, zone := range zones {
+			m.Nodes[i].Zone = zone
+			m.Nodes = append(m.Nodes, &placementv1.Node{
+				Id: m.NextNodeId, Name: fmt.Sprint("u", i), Region: "us", Zone: zone, State: m.Nodes[0].State,
+			})
+			m.NextNodeId++
+		}
+		moved := 0
+		for ; moved < nodes; moved++ {
+			moves := Make(c.watch(t, m, 2*time.Minute)).Moves
+			if len(moves) == 0 {
+				break
+			}
+			if len(moves) > 1 || moves[0].Shard != 0 || placement.NodeByID(m, moves[0].Join[0]).Region != "us" {
+				t.Fatalf("%d nodes: got %+v", nodes, moves)
+			}
+			placement.ReplicaByID(m.Shards[0], moves[0].Leave[0]).Node = moves[0].Join[0]
+		}
+		if moved != nodes/2 {
+			t.Errorf("%d of %d replicas moved to the new region, want %d", moved, nodes, nodes/2)
+		}
+	}
+}
+
+// TestShrinkNeedsLeadersAgreement silences two of five nodes, which at first only the placement driver misses.
+func TestShrinkNeedsLeadersAgreement(t *testing.T) {
+	c := cluster{nodes: 5, shards: 1, silent: map[uint64]time.Duration{4: 0, 5: 0}, silentReplicate: true}
+	c.lead = func(*placementv1.Shard) uint64 { return 3 }
+	plan := func() []Move {
+		return Make(c.state(t, 2*time.Minute, balanceUpdate(&placementv1.Balance{ReplaceAfterMs: 10_000}))).Moves
+	}
+	if moves := plan(); len(moves) > 0 {
+		t.Errorf("while the leaders replicate to all nodes: got %+v", moves)
+	}
+	c.silentReplicate = false
+	if moves := plan(); len(moves) != 2 || len(moves[0].Leave) != 2 || len(moves[1].Leave) != 2 {
+		t.Errorf("got %+v, want both shards to drop two replicas", moves)
+	}
+}

@@ -1,0 +1,166 @@
+package wire_test
+
+import (
+	"bytes"
+	"math/rand/v2"
+	"strings"
+	"testing"
+
+	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/wire"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+)
+
+var frameTypes = []wire.Message{
+	&lockv1.SessionRequest{}, &lockv1.SessionResponse{}, &nodev1.ExchangeRequest{}, &nodev1.ExchangeResponse{},
+}
+
+func empty(m wire.Message) wire.Message { return m.ProtoReflect().New().Interface().(wire.Message) }
+
+func encode(m wire.Message) (b []byte, err error) {
+	err = wire.Encode(m, func(encoded []byte) { b = bytes.Clone(encoded) })
+	return b, err
+}
+
+// fill sets about half of the fields of m and of the messages in it, except in those that have no field list.
+func fill(m protoreflect.Message, rng *rand.Rand) {
+	if _, ok := m.Interface().(wire.Message); !ok {
+		return
+	}
+	fields := m.Descriptor().Fields()
+	for _, i := range rng.Perm(fields.Len()) {
+		f, n := fields.Get(i), rng.Uint64()>>rng.IntN(65)
+		text := strings.Repeat("é", []int{0, 5, 60, 64, 9000}[rng.IntN(5)]) // lengths of one to three bytes
+		switch {
+		case rng.IntN(2) == 0:
+		case f.IsList():
+			for range rng.IntN(4) {
+				fill(m.Mutable(f).List().AppendMutable().Message(), rng)
+			}
+		case f.Message() != nil:
+			fill(m.Mutable(f).Message(), rng)
+		default:
+			m.Set(f, protoreflect.ValueOf(map[protoreflect.Kind]any{
+				protoreflect.Uint64Kind: n, protoreflect.Uint32Kind: uint32(n), protoreflect.BoolKind: true,
+				protoreflect.EnumKind: protoreflect.EnumNumber(n), protoreflect.StringKind: text,
+				protoreflect.BytesKind: []byte(text), protoreflect.Int64Kind: int64(n),
+			}[f.Kind()]))
+		}
+	}
+}
+
+// checkDecode compares the decoding of b with the library's.
+func checkDecode(t *testing.T, typ wire.Message, b []byte) {
+	t.Helper()
+	got, want := empty(typ), empty(typ)
+	wantErr := proto.UnmarshalOptions{DiscardUnknown: true}.Unmarshal(b, want)
+	input := bytes.Clone(b)
+	err := wire.Decode(input, got)
+	clear(input)
+	if (err == nil) != (wantErr == nil) || err == nil && !proto.Equal(got, want) {
+		t.Fatalf("%T %x: decoded %v, %v; want %v, %v", typ, b, got, err, want, wantErr)
+	}
+}
+
+func TestFieldLists(t *testing.T) {
+	rng := rand.New(rand.NewPCG(1, 2))
+	for range 2000 {
+		for _, typ := range frameTypes {
+			m := empty(typ)
+			fill(m.ProtoReflect(), rng)
+			want, _ := proto.Marshal(m)
+			if got, err := encode(m); err != nil || !bytes.Equal(got, want) {
+				t.Fatalf("%T: a field is missing from a CodeFields method, or out of order: %v: %v", m, err, m)
+			}
+			checkDecode(t, typ, want)
+			if len(want) > 0 && len(want) < 1000 {
+				checkDecode(t, typ, append(want, want...)) // repeats every field
+				checkDecode(t, typ, want[:rng.IntN(len(want))])
+				want[rng.IntN(len(want))] = byte(rng.Uint32())
+				checkDecode(t, typ, want)
+			}
+		}
+	}
+}
+
+func TestEncodeUnusualMessages(t *testing.T) {
+	for _, c := range []*lockv1.Call{
+		nil, {}, {Request: &lockv1.Call_Acquire{}},
+		{Request: &lockv1.Call_Acquire{Acquire: &lockv1.AcquireRequest{Name: "\xff"}}},
+		{Request: &lockv1.Call_Cancel{Cancel: &lockv1.CancelRequest{Name: "\xff"}}},
+	} {
+		m := &lockv1.SessionRequest{Calls: []*lockv1.Call{c, {}}}
+		want, wantErr := proto.Marshal(m)
+		if got, err := encode(m); (err == nil) != (wantErr == nil) || err == nil && !bytes.Equal(got, want) {
+			t.Errorf("%v: encoded %x, %v; want %x, %v", c, got, err, want, wantErr)
+		}
+	}
+}
+
+// typicalFrames returns a frame of each type with n acquires or grants.
+func typicalFrames(n int) []wire.Message {
+	var (
+		name    = strings.Repeat("n", 60)
+		header  = &nodev1.SessionHeader{SessionId: make([]byte, 16), Client: "worker-7", TtlMs: 10_000}
+		granted = &nodev1.Granted{Token: 1 << 40, LeaseMs: 9000, Shard: 3, Registration: 7, Epoch: 1}
+		a, b    = &lockv1.SessionRequest{}, &lockv1.SessionResponse{}
+		c, d    = &nodev1.ExchangeRequest{EchoMs: 5000}, &nodev1.ExchangeResponse{NodeTimeMs: 5000}
+	)
+	for range n {
+		a.Calls = append(a.Calls, &lockv1.Call{Id: 1000, Request: &lockv1.Call_Acquire{
+			Acquire: &lockv1.AcquireRequest{Seq: 1000, Name: name, Mode: 1, Poll: true, WaitMs: proto.Uint64(3333)}}})
+		b.Replies = append(b.Replies, &lockv1.Reply{Id: 1000, Result: &lockv1.Reply_Acquire{
+			Acquire: &lockv1.AcquireResponse{Granted: true, Token: 1 << 40, LeaseForMs: 9000, Tag: "AwcB"}}})
+		c.Requests = append(c.Requests, &nodev1.Request{Id: 1000, Shard: 3, Op: &nodev1.Request_Acquire{
+			Acquire: &nodev1.Acquire{Header: header, Id: &nodev1.AcquireId{Seq: 1000},
+				Name: name, Mode: 1, Permits: 1, WaitMs: 10_000}}})
+		d.Responses = append(d.Responses, &nodev1.Response{Id: 1000, Result: &nodev1.Response_Acquire{
+			Acquire: &nodev1.AcquireResult{State: &nodev1.AcquireResult_Granted{Granted: granted}}}})
+	}
+	return []wire.Message{a, b, c, d}
+}
+
+func TestDecodeAllocations(t *testing.T) {
+	const n, perFrame = 100, 3
+	for i, perOp := range []int{4, 3, 5, 3} {
+		m := typicalFrames(n)[i]
+		b, _ := encode(m)
+		if got := testing.AllocsPerRun(10, func() { wire.Decode(b, m) }); int(got) > n*perOp+perFrame {
+			t.Errorf("%T: %v allocations for %d operations; want %d each", m, got, n, perOp)
+		}
+	}
+}
+
+func FuzzDecode(f *testing.F) {
+	for _, m := range typicalFrames(2) {
+		b, _ := encode(m)
+		f.Add(b)
+	}
+	f.Fuzz(func(t *testing.T, b []byte) {
+		for _, typ := range frameTypes {
+			checkDecode(t, typ, b)
+		}
+	})
+}
+
+// BenchmarkFrames encodes and decodes the four frames that carry 16 acquires.
+func BenchmarkFrames(b *testing.B) {
+	frames := typicalFrames(16)
+	b.Run("wire", func(b *testing.B) {
+		for b.Loop() {
+			for _, m := range frames {
+				wire.Encode(m, func(encoded []byte) { wire.Decode(encoded, empty(m)) })
+			}
+		}
+	})
+	b.Run("library", func(b *testing.B) {
+		for b.Loop() {
+			for _, m := range frames {
+				encoded, _ := proto.Marshal(m)
+				proto.Unmarshal(encoded, empty(m))
+			}
+		}
+	})
+}
