@@ -178,8 +178,8 @@ lint: tools ## Run golangci-lint and buf, and check the house rules, generated c
 	go test -count=1 -timeout 30m ./ops/test/lint
 
 .PHONY: generate
-generate: tools ## Regenerate the code that comes from proto/ and from go:generate lines
-	cd proto && buf generate
+generate: tools ## Regenerate the code that comes from .proto files and from go:generate lines
+	buf generate
 	go generate ./...
 
 .PHONY: fmt

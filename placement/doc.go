@@ -2,9 +2,8 @@
 // layout of a cluster, the constraints on replica spread, and the conversion of a map to a router. It uses no
 // clock, randomness or I/O.
 //
-// The placement driver changes the map. Package planner decides on changes, package executor performs them step by
-// step, and package controller combines the two into a control loop. Package placement/driver gives that loop timers and
-// RPCs. "The balancer" is the placement driver acting on its own, as opposed to on an admin's request.
+// The placement driver changes the map. It is in placement/driver, and its inputs are in placement/load and
+// placement/locality. "The balancer" is the placement driver acting on its own, as opposed to on an admin's request.
 //
 // # The map
 //

@@ -1,6 +1,17 @@
 // Package host runs a node. It supplies goroutines, disk and network to the pure packages (worker, eventloop,
 // lifecycle, exchange, peerrpc) and serves NodeService, PeerService and PlacementService.
 //
+// A file's name begins with the part of the node to which it belongs:
+//
+//   - node, config, process, shutdown: the Node type and the lifetime of its process
+//   - startup: how a node obtains and checks its identity
+//   - storage: the data directory, and the detection of its rollback
+//   - workers: the goroutines that run the workers, and their input and output
+//   - map: the node's copy of the placement map, and its proposals
+//   - peers: connections to other nodes
+//   - status: readiness, load reports and metrics
+//   - nodeservice, peerservice, placementservice: the calls of gateways, of other nodes and of admins
+//
 // # Startup
 //
 // Open locks the data directory, starts the listener and joins gossip. If the directory has an identity, the node
@@ -8,9 +19,8 @@
 // gossip, or waits to be bootstrapped by `mortise server init`.
 //
 // A replica that has lost its votes must never run again under its ID. So an empty directory always gets a new
-// node ID, even under a known name (join.go, docs/internals/recovery.md). A node exits if a peer or its lease file
-// proves that its directory was rolled back (witness.go, quarantine.go), or if an earlier process has the same identity
-// (identity.go).
+// node ID, even under a known name (docs/internals/recovery.md). A node exits if a peer or its lease file proves that
+// its directory was rolled back, or if an earlier process has the same identity.
 //
 // # Goroutines
 //

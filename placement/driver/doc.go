@@ -1,6 +1,6 @@
-// Package driver is the I/O half of the placement driver, the scheduler that runs on the meta shard's leader.
-// The scheduling decisions are made by the other half, package placement/driver/controller, which has no clock or
-// I/O. This package steps the controller on timers, makes the RPCs and map proposals that it requests through
+// Package driver is the placement driver, the scheduler that runs on the meta shard's leader. Its logic is in pure
+// subpackages: planner decides on changes, executor performs them step by step, and controller combines the two into a
+// control loop. This package steps the controller on timers, makes the RPCs and map proposals that it requests through
 // an [Env], and passes the results back. It also serves the admin RPCs of PlacementService.
 //
 // Every node has a [Driver]. It is idle unless the node leads the meta shard, and starts a new controller in

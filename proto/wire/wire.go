@@ -6,6 +6,8 @@
 // another oneof case or, when decoding, an unknown field or another field order, is passed to the library. The result
 // of decoding is therefore also the library's, including the rejection of invalid UTF-8. In both directions, unknown
 // fields are discarded.
+//
+// The package is not intended for applications.
 package wire
 
 import (

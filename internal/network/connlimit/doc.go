@@ -1,5 +1,5 @@
 // Package connlimit divides the connections of a listener, and the memory that their requests and responses occupy,
-// among its callers. It is exported for the servers and has no compatibility guarantee.
+// among its callers.
 //
 // A connection is charged to its source address until [Identify] names its account. Both resources follow the rule of
 // package share. When an account exceeds its share, a connection of the largest account is closed, which is that

@@ -40,7 +40,7 @@ var labels = map[string]string{
 	"subject":  "the [teams](../use/teams.md) that the policy and the quotas name, and `(other)`",
 	"cause":    "`quota`, `capacity`, `denied` or `invalid`",
 	"loss":     "`expired`, `forced`, `revoked` or `dropped`",
-	"method":   "the methods of the services in `proto/`, such as `Acquire`",
+	"method":   "the methods of the gRPC services, such as `Acquire`",
 	"code":     "the 17 codes of gRPC, such as `OK` and `Unavailable`",
 	"call":     "the kinds of calls on a session stream, 8 and `unknown`",
 	"reply":    "the kinds of replies on a session stream, 8 and `unknown`",

@@ -24,7 +24,7 @@ func read(t *testing.T, name string) string {
 var (
 	codeSpan = regexp.MustCompile("`([^`\n]+)`")
 	testName = regexp.MustCompile(`^(Test|Fuzz|Benchmark|Example)[A-Z_][A-Za-z0-9_]*$`)
-	repoPath = regexp.MustCompile(`^(proto|shard|placement|node|gateway|sdk|ops|tools|\.ci)(/[A-Za-z0-9_.*-]+)*/?$`)
+	repoPath = regexp.MustCompile(`^(proto|internal|shard|placement|node|gateway|sdk|ops|tools|\.ci)(/[A-Za-z0-9_.*-]+)*/?$`)
 	mdLink   = regexp.MustCompile(`\]\(([^)#:\s]*)(?:#([^)]*))?\)`)
 	notInID  = regexp.MustCompile(`[^\w\n #-]`)
 )

@@ -45,6 +45,8 @@ var pure = []string{
 // contracts lists packages of types, interfaces and pure functions. Pure packages may import these, proto and
 // each other.
 var contracts = []string{
+	"internal/proto/mortise/node/v1",
+	"internal/proto/mortise/placement/v1",
 	"node/logstore",
 	"sdk/internal/compat",
 	"gateway/sessiontoken",
@@ -76,7 +78,6 @@ var impureImports = map[string]string{
 	"golang.org/x/sys":                   "return an effect and let the caller do the I/O",
 	"golang.org/x/net":                   "return an effect and let the caller do the I/O",
 	module + "/proto/bootclock":          "take the time as an argument",
-	module + "/internal/network/rpc":     "return an effect and let the caller do the I/O",
 	"io/ioutil":                          "return an effect and let the caller do the I/O",
 	"log":                                "return log records as effects",
 	"math/rand":                          "take random numbers as an argument",

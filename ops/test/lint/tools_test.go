@@ -28,7 +28,7 @@ func TestToolGolangciLint(t *testing.T) {
 }
 
 func TestToolBufLint(t *testing.T) {
-	if out, err := try(tool(t, "buf"), "lint", "proto"); err != nil {
+	if out, err := try(tool(t, "buf"), "lint"); err != nil {
 		t.Errorf("buf lint: %v\n%s", err, out)
 	}
 }
@@ -53,17 +53,19 @@ func TestToolBenchModule(t *testing.T) {
 func TestToolBufBreaking(t *testing.T) {
 	const baseline = "ops/test/lint/testdata/protocols.binpb"
 	if *baselines {
-		run(t, tool(t, "buf"), "build", "proto", "--exclude-source-info", "-o", baseline)
+		run(t, tool(t, "buf"), "build", "--exclude-source-info", "-o", baseline)
 	}
-	if out, err := try(tool(t, "buf"), "breaking", "proto", "--against", baseline); err != nil {
+	current := filepath.Join(t.TempDir(), "current.binpb") // one image for both modules, like the baseline
+	run(t, tool(t, "buf"), "build", "-o", current)
+	if out, err := try(tool(t, "buf"), "breaking", current, "--against", baseline); err != nil {
 		t.Errorf("the wire contracts break clients of the last release: %v\n%s", err, out)
 	}
 }
 
 func TestToolGeneratedCodeIsFresh(t *testing.T) {
 	out := t.TempDir()
-	cmd := exec.Command(tool(t, "buf"), "generate", "-o", filepath.Join(out, "proto"))
-	cmd.Dir = filepath.Join(root, "proto")
+	cmd := exec.Command(tool(t, "buf"), "generate", "-o", out)
+	cmd.Dir = root
 	cmd.Env = append(os.Environ(), "PATH="+filepath.Dir(tool(t, "protoc-gen-go"))+string(os.PathListSeparator)+
 		os.Getenv("PATH"))
 	if msg, err := cmd.CombinedOutput(); err != nil {

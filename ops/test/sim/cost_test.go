@@ -182,7 +182,7 @@ func allocatingComponent(stack []uintptr) string {
 		switch dir := path[:strings.IndexAny(path, "/.")]; {
 		case dir == "ops" || strings.HasPrefix(path, "node/logstore/mem."):
 			return ""
-		case dir != "proto" && dir != "placement": // these serve the other components as libraries
+		case dir != "proto" && dir != "internal" && dir != "placement": // libraries of the other components
 			return dir
 		}
 	}

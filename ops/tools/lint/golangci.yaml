@@ -14,11 +14,20 @@ linters:
           deny: [{pkg: github.com/mortise-lock/mortise/, desc: see the import rules in ARCHITECTURE.md}]
           allow:
             - github.com/mortise-lock/mortise/shard
-        placement: # planning must not depend on how a plan is executed
-          files: ["${base-path}/placement/**"]
+        internal: # shared code must not depend on its users
+          files: ["${base-path}/internal/**", "!${base-path}/internal/observe/**"]
           list-mode: lax
           deny: [{pkg: github.com/mortise-lock/mortise/, desc: see the import rules in ARCHITECTURE.md}]
           allow:
+            - github.com/mortise-lock/mortise/internal
+            - github.com/mortise-lock/mortise/proto
+            - github.com/mortise-lock/mortise/shard
+        placement: # placement decides, and internal/observe describes the result; neither depends on a server
+          files: ["${base-path}/placement/**", "${base-path}/internal/observe/**"]
+          list-mode: lax
+          deny: [{pkg: github.com/mortise-lock/mortise/, desc: see the import rules in ARCHITECTURE.md}]
+          allow:
+            - github.com/mortise-lock/mortise/internal
             - github.com/mortise-lock/mortise/placement
             - github.com/mortise-lock/mortise/proto
             - github.com/mortise-lock/mortise/shard
@@ -27,6 +36,7 @@ linters:
           list-mode: lax
           deny: [{pkg: github.com/mortise-lock/mortise/, desc: see the import rules in ARCHITECTURE.md}]
           allow:
+            - github.com/mortise-lock/mortise/internal
             - github.com/mortise-lock/mortise/node
             - github.com/mortise-lock/mortise/proto
             - github.com/mortise-lock/mortise/shard
@@ -38,6 +48,7 @@ linters:
           allow:
             - github.com/mortise-lock/mortise/docs
             - github.com/mortise-lock/mortise/gateway
+            - github.com/mortise-lock/mortise/internal
             - github.com/mortise-lock/mortise/proto
             - github.com/mortise-lock/mortise/shard
             - github.com/mortise-lock/mortise/placement
@@ -62,7 +73,7 @@ linters:
       - path: _test\.go$
         text: "^stdversion:"
       # Their package comments are generated.
-      - path: ^proto/mortise/
+      - path: ^(internal/)?proto/mortise/
         text: "^ST1000:"
       - path-except: ^gateway/
         linters: [forbidigo]

@@ -3,8 +3,8 @@
 // removes decommissioned nodes and changes the home regions of automatic pins.
 //
 // The controller has no clock and does no I/O. [Controller.Step] returns the RPCs and map proposals to make,
-// and the caller makes them and reports their results. In a server that caller is package placement/driver, the
-// other half of the placement driver. The simulator runs the same controller over its virtual network.
+// and the caller makes them and reports their results. In a server that caller is package driver. The simulator
+// runs the same controller over its virtual network.
 //
 // A Controller lives for at most one term of the meta shard's leader. State that must survive a failover is
 // in the placement map. Lock requests never depend on the controller.

@@ -9,8 +9,8 @@
 package nodev1
 
 import (
-	v11 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	v1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	v11 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
@@ -7700,7 +7700,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\rMigrationStep\x12%.mortise.node.v1.MigrationStepRequest\x1a&.mortise.node.v1.MigrationStepResponse\x12C\n" +
 	"\x04Load\x12\x1c.mortise.node.v1.LoadRequest\x1a\x1d.mortise.node.v1.LoadResponse\x12[\n" +
 	"\fReportMemory\x12$.mortise.node.v1.ReportMemoryRequest\x1a%.mortise.node.v1.ReportMemoryResponse\x12C\n" +
-	"\x04Join\x12\x1c.mortise.node.v1.JoinRequest\x1a\x1d.mortise.node.v1.JoinResponseB>Z<github.com/mortise-lock/mortise/proto/mortise/node/v1;nodev1b\x06proto3"
+	"\x04Join\x12\x1c.mortise.node.v1.JoinRequest\x1a\x1d.mortise.node.v1.JoinResponseBGZEgithub.com/mortise-lock/mortise/internal/proto/mortise/node/v1;nodev1b\x06proto3"
 
 var (
 	file_mortise_node_v1_node_proto_rawDescOnce sync.Once

@@ -661,7 +661,7 @@ const file_mortise_placement_v1_activity_proto_rawDesc = "" +
 	"\n" +
 	"last_shard\x18\x03 \x01(\rR\tlastShard\x12\x14\n" +
 	"\x05rates\x18\x04 \x03(\x02R\x05rates\x12%\n" +
-	"\x0ebusiest_shards\x18\x05 \x03(\rR\rbusiestShardsBHZFgithub.com/mortise-lock/mortise/proto/mortise/placement/v1;placementv1b\x06proto3"
+	"\x0ebusiest_shards\x18\x05 \x03(\rR\rbusiestShardsBQZOgithub.com/mortise-lock/mortise/internal/proto/mortise/placement/v1;placementv1b\x06proto3"
 
 var (
 	file_mortise_placement_v1_activity_proto_rawDescOnce sync.Once

@@ -1263,7 +1263,7 @@ const file_mortise_placement_v1_command_proto_rawDesc = "" +
 	"\x16FinalizeUpgradeCommand\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12 \n" +
 	"\fnext_node_id\x18\x02 \x01(\x04R\n" +
-	"nextNodeIdBHZFgithub.com/mortise-lock/mortise/proto/mortise/placement/v1;placementv1b\x06proto3"
+	"nextNodeIdBQZOgithub.com/mortise-lock/mortise/internal/proto/mortise/placement/v1;placementv1b\x06proto3"
 
 var (
 	file_mortise_placement_v1_command_proto_rawDescOnce sync.Once

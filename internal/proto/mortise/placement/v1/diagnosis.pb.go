@@ -1380,7 +1380,7 @@ const file_mortise_placement_v1_diagnosis_proto_rawDesc = "" +
 	"\x14LINK_FAILURE_REFUSED\x10\x03\x12\x17\n" +
 	"\x13LINK_FAILURE_CLOSED\x10\x04\x12\x1e\n" +
 	"\x1aLINK_FAILURE_NOT_ANSWERING\x10\x05\x12\x14\n" +
-	"\x10LINK_FAILURE_TLS\x10\x06BHZFgithub.com/mortise-lock/mortise/proto/mortise/placement/v1;placementv1b\x06proto3"
+	"\x10LINK_FAILURE_TLS\x10\x06BQZOgithub.com/mortise-lock/mortise/internal/proto/mortise/placement/v1;placementv1b\x06proto3"
 
 var (
 	file_mortise_placement_v1_diagnosis_proto_rawDescOnce sync.Once

@@ -7589,7 +7589,7 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x0fFinalizeUpgrade\x12,.mortise.placement.v1.FinalizeUpgradeRequest\x1a-.mortise.placement.v1.FinalizeUpgradeResponse\x12h\n" +
 	"\rExportCluster\x12*.mortise.placement.v1.ExportClusterRequest\x1a+.mortise.placement.v1.ExportClusterResponse\x12Y\n" +
 	"\bListPins\x12%.mortise.placement.v1.ListPinsRequest\x1a&.mortise.placement.v1.ListPinsResponse\x12h\n" +
-	"\rRecoverShards\x12*.mortise.placement.v1.RecoverShardsRequest\x1a+.mortise.placement.v1.RecoverShardsResponseBHZFgithub.com/mortise-lock/mortise/proto/mortise/placement/v1;placementv1b\x06proto3"
+	"\rRecoverShards\x12*.mortise.placement.v1.RecoverShardsRequest\x1a+.mortise.placement.v1.RecoverShardsResponseBQZOgithub.com/mortise-lock/mortise/internal/proto/mortise/placement/v1;placementv1b\x06proto3"
 
 var (
 	file_mortise_placement_v1_placement_proto_rawDescOnce sync.Once

@@ -547,7 +547,7 @@ const file_mortise_placement_v1_policy_proto_rawDesc = "" +
 	"\x05Grant\x12\x1b\n" +
 	"\x06prefix\x18\x01 \x01(\tH\x00R\x06prefix\x88\x01\x01\x12\x14\n" +
 	"\x05verbs\x18\x02 \x03(\tR\x05verbsB\t\n" +
-	"\a_prefixBHZFgithub.com/mortise-lock/mortise/proto/mortise/placement/v1;placementv1b\x06proto3"
+	"\a_prefixBQZOgithub.com/mortise-lock/mortise/internal/proto/mortise/placement/v1;placementv1b\x06proto3"
 
 var (
 	file_mortise_placement_v1_policy_proto_rawDescOnce sync.Once

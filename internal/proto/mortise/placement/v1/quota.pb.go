@@ -507,7 +507,7 @@ const file_mortise_placement_v1_quota_proto_rawDesc = "" +
 	"\x17QUOTA_SCOPE_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12QUOTA_SCOPE_CLIENT\x10\x01\x12\x14\n" +
 	"\x10QUOTA_SCOPE_NAME\x10\x02\x12\x16\n" +
-	"\x12QUOTA_SCOPE_PREFIX\x10\x03BHZFgithub.com/mortise-lock/mortise/proto/mortise/placement/v1;placementv1b\x06proto3"
+	"\x12QUOTA_SCOPE_PREFIX\x10\x03BQZOgithub.com/mortise-lock/mortise/internal/proto/mortise/placement/v1;placementv1b\x06proto3"
 
 var (
 	file_mortise_placement_v1_quota_proto_rawDescOnce sync.Once

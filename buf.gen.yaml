@@ -3,7 +3,7 @@ version: v2
 plugins:
   - local: protoc-gen-go
     out: .
-    opt: paths=source_relative
+    opt: module=github.com/mortise-lock/mortise
   - local: protoc-gen-go-grpc
     out: .
-    opt: paths=source_relative
+    opt: module=github.com/mortise-lock/mortise

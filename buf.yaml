@@ -1,5 +1,8 @@
 # Lint and breaking-change rules of the wire contracts.
 version: v2
+modules:
+  - path: proto # the client API
+  - path: internal/proto # the protocols of servers and the CLI
 lint:
   use:
     - STANDARD

@@ -1,4 +1,4 @@
-package wire_test
+package nodev1_test
 
 import (
 	"bytes"
