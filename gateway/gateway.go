@@ -194,7 +194,8 @@ func New(cfg Config) (*Gateway, error) {
 	})
 	g.grants = newGrantStats(g.metrics.tiers.strictGrants)
 	var err error
-	if g.service, g.guard, err = newService(g); err != nil {
+	g.service, g.guard, err = newService(g)
+	if err != nil {
 		return nil, fmt.Errorf("gateway: superusers: %w", err)
 	}
 	limiter := func(name string, maxConns int) *connlimit.Limiter {
@@ -206,12 +207,14 @@ func New(cfg Config) (*Gateway, error) {
 	grpcConns, httpConns := limiter("grpc", cfg.MaxConns), limiter("http", cfg.MaxHTTPConns)
 	g.resources = append(g.resources, g.sampleResources, grpcConns.SampleResources, httpConns.SampleResources)
 	if cfg.Listen != "" {
-		if g.lis, err = grpcConns.Listen(cfg.Listen); err != nil {
+		g.lis, err = grpcConns.Listen(cfg.Listen)
+		if err != nil {
 			return nil, fmt.Errorf("gateway: listen for gRPC: %w", err)
 		}
 	}
 	if cfg.HTTPListen != "" {
-		if g.httpLis, err = httpConns.Listen(cfg.HTTPListen); err != nil {
+		g.httpLis, err = httpConns.Listen(cfg.HTTPListen)
+		if err != nil {
 			if g.lis != nil {
 				g.lis.Close()
 			}
@@ -375,7 +378,8 @@ func (g *Gateway) Shutdown(ctx context.Context) error {
 	g.health.SetServingStatus("", healthpb.HealthCheckResponse_NOT_SERVING)
 	g.ready.Store(false)
 	g.loop.post(core.Input{Kind: core.Shutdown})
-	if g.stopping.Store(true); g.cfg.Local == nil { // so that the cluster does not report it as down
+	g.stopping.Store(true)
+	if g.cfg.Local == nil { // so that the cluster does not report it as down
 		farewell, cancel := context.WithTimeout(ctx, statusTimeout)
 		g.sendStatus(farewell)
 		cancel()

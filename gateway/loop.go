@@ -90,7 +90,8 @@ func (l *loop) postFor(from *sender, account string, in core.Input, size int) {
 		l.mu.Unlock()
 		return
 	}
-	if from.queued++; from.queued == 1 {
+	from.queued++
+	if from.queued == 1 {
 		from.account = account
 	}
 	if from.account != account || !l.bytes.Take(account, c.bytes) {
@@ -98,7 +99,8 @@ func (l *loop) postFor(from *sender, account string, in core.Input, size int) {
 	}
 	l.clients.Push(from.account, c)
 	l.mu.Unlock()
-	if await.Notify(l.wake); c.taken != nil {
+	await.Notify(l.wake)
+	if c.taken != nil {
 		select {
 		case <-c.taken:
 		case <-l.done:
@@ -114,7 +116,8 @@ func (l *loop) take(previous []core.Input) (batch []core.Input) {
 	l.hasSpace.Broadcast()
 	l.clients.Serve(0, batchBytes, func(c *clientInput) (int, bool) {
 		batch = append(batch, c.Input)
-		if c.from.queued--; c.taken != nil {
+		c.from.queued--
+		if c.taken != nil {
 			close(c.taken)
 		} else {
 			l.bytes.Charge(c.from.account, -c.bytes)

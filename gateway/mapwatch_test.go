@@ -58,7 +58,8 @@ func TestRefreshPrefersHintedNode(t *testing.T) {
 	var lis [5]net.Listener // all but the last accept connections and never respond
 	for i := range lis {
 		var err error
-		if lis[i], err = net.Listen("tcp", "127.0.0.1:0"); err != nil {
+		lis[i], err = net.Listen("tcp", "127.0.0.1:0")
+		if err != nil {
 			t.Fatal(err)
 		}
 		defer lis[i].Close()

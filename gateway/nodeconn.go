@@ -225,7 +225,8 @@ func (nc *nodeConn) exchange(ctx context.Context, open func(context.Context) (No
 						Name: nc.g.cfg.Name, MaxClusterVersion: placement.MaxClusterVersion,
 					}
 				}
-				if f.Ping = rtt.nextPing(); f.Ping != 0 {
+				f.Ping = rtt.nextPing()
+				if f.Ping != 0 {
 					f.RttUs = uint64(rtt.minimum() / time.Microsecond)
 				}
 				if stream.Send(f) != nil {

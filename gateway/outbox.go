@@ -95,7 +95,8 @@ func (o *clientOutbox) currentAccount() string {
 // caller holds o.mu.
 func (o *clientOutbox) settle(account string) bool {
 	old, n := o.account, int64(max(o.bytes-freeStreamBytes, 0))
-	if o.account = account; n == 0 && o.charged == 0 {
+	o.account = account
+	if n == 0 && o.charged == 0 {
 		return true
 	}
 	o.pool.Lock()
@@ -103,7 +104,8 @@ func (o *clientOutbox) settle(account string) bool {
 	kept := min(n, o.charged)
 	o.pool.Charge(old, -o.charged)
 	o.pool.Charge(account, kept)
-	if o.charged = kept; n > kept && o.pool.Take(account, n-kept) {
+	o.charged = kept
+	if n > kept && o.pool.Take(account, n-kept) {
 		o.charged = n
 	}
 	return o.charged == n

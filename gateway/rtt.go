@@ -58,7 +58,8 @@ func (p *rttEstimator) onPong(pong uint64) time.Duration {
 	if p.count == minRTTWindow {
 		p.prevMin, p.count = p.windowMin, 0
 	}
-	if p.count++; p.count == 1 || rtt < p.windowMin {
+	p.count++
+	if p.count == 1 || rtt < p.windowMin {
 		p.windowMin = rtt
 	}
 	return p.smoothed

@@ -60,7 +60,8 @@ func Import(m *placementv1.Map, e *placementv1.ClusterExport) (*placementv1.Map,
 	next.Settings = cmp.Or(proto.CloneOf(e.Settings), new(placementv1.Settings))
 	b := cmp.Or(next.Settings.Balance, new(placementv1.Balance))
 	b.PausedBy, b.PauseReason, b.Replicas = "", "", m.Settings.GetBalance().GetReplicas()
-	if next.Settings.Balance = b; proto.Size(b) == 0 {
+	next.Settings.Balance = b
+	if proto.Size(b) == 0 {
 		next.Settings.Balance = nil
 	}
 	return next.Map, Validate(next.Map)

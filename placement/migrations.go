@@ -116,7 +116,8 @@ func (m *mutableMap) destination(c *placementv1.BeginMigrationCommand, from *pla
 		return 0, ruleErrorf("to", "must be another shard of the cluster; %d is not", c.ToShard)
 	}
 	if c.Kind == placementv1.MigrationKind_MIGRATION_KIND_HOME {
-		if region = to.GetRegion(); c.ToShard == 0 {
+		region = to.GetRegion()
+		if c.ToShard == 0 {
 			region = n.GetRegion()
 		}
 		if region == from.Region || !BelongTo(m.Map, region, DecodeSelectors(c.Names)) {

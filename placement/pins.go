@@ -93,7 +93,8 @@ func validatePins(m *placementv1.Map, regions map[string]bool) error {
 		if i > 0 && p.GetPrefix() <= m.Pins[i-1].GetPrefix() {
 			return ruleErrorf("pins", "must be strictly sorted by prefix")
 		}
-		if bytes += len(p.Prefix) + 1; bytes > MaxPinBytes {
+		bytes += len(p.Prefix) + 1
+		if bytes > MaxPinBytes {
 			return ruleErrorf("pins", "must have prefixes of at most %d bytes in total: remove some pins or use "+
 				"shorter prefixes", MaxPinBytes)
 		}

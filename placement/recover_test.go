@@ -140,7 +140,8 @@ func TestRecoverDuringMigration(t *testing.T) {
 		if before := machine.Map(); lose(order[0]).Generation != before.Generation {
 			t.Errorf("order %v: a repeated command changed the map", order)
 		}
-		if apply(&placementv1.RecordMigrationCommand{Migration: mig.Id, Completed: true}); !restarted(order[0]) {
+		apply(&placementv1.RecordMigrationCommand{Migration: mig.Id, Completed: true})
+		if !restarted(order[0]) {
 			t.Errorf("order %v: the end of the migration did not restart shard %d", order, order[0])
 		}
 	}

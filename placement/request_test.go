@@ -26,7 +26,8 @@ func TestRequested(t *testing.T) {
 	apply(2, seen, drain, nil) // another admin wants the same
 	apply(3, seen, undrain, ErrConflict)
 	apply(4, m.Generation, undrain, nil)
-	if apply(1, seen, drain, nil); !Active(m.Nodes[0]) {
+	apply(1, seen, drain, nil)
+	if !Active(m.Nodes[0]) {
 		t.Error("a late retry undid a later change")
 	}
 
@@ -40,7 +41,8 @@ func TestRequested(t *testing.T) {
 		apply(100+i, 0, balanceUpdate(&placementv1.Balance{MaxOperators: uint32(1 + i%2)}), nil)
 	}
 	apply(7, seen, pin, ErrConflict)
-	if apply(7, m.Generation, pin, nil); len(m.Requests) != maxRequests {
+	apply(7, m.Generation, pin, nil)
+	if len(m.Requests) != maxRequests {
 		t.Errorf("the map records %d requests, want %d", len(m.Requests), maxRequests)
 	}
 }

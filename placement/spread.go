@@ -34,7 +34,8 @@ func LiveSpreadOf(m *placementv1.Map, region string, meta bool, dead func(node u
 		return spreadOver(m, all, meta)
 	}
 	s := spreadOver(m, live, meta)
-	if s.Degraded = true; s.Replicas == 0 { // two zones remain
+	s.Degraded = true
+	if s.Replicas == 0 { // two zones remain
 		limit := int(BalanceOf(m).Replicas)
 		if meta {
 			limit = DefaultReplicas

@@ -21,7 +21,8 @@ func TestUnaryRetriesExpiredCredentialOncePerGateway(t *testing.T) {
 	for failures, want := range []error{nil, nil, nil, ErrDenied} {
 		attempts := 0
 		err := c.unary(t.Context(), 0, func(context.Context, lockv1.LockServiceClient) error {
-			if attempts++; attempts <= failures {
+			attempts++
+			if attempts <= failures {
 				return expired.Err()
 			}
 			return nil

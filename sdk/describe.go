@@ -171,7 +171,8 @@ func (c *Client) List(ctx context.Context, prefix string) iter.Seq2[LockInfo, er
 			}
 			req.PageToken, unreachable = page.NextPageToken, append(unreachable, page.UnreachableShards...)
 		}
-		if slices.Sort(unreachable); len(unreachable) > 0 {
+		slices.Sort(unreachable)
+		if len(unreachable) > 0 {
 			yield(LockInfo{}, fmt.Errorf("%w: the list lacks the locks of shards %v", ErrUnavailable,
 				slices.Compact(unreachable)))
 		}

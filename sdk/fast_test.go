@@ -80,7 +80,8 @@ func TestFastGrants(t *testing.T) {
 			if !g.Deadline().Before(sent.Add(DefaultLockTTL*98/100)) || g.Fenced() || g.Sequencer() != "" {
 				t.Errorf("deadline after %v, fenced %v", g.Deadline().Sub(sent), g.Fenced())
 			}
-			if time.Sleep(time.Minute); g.Err() != nil || time.Until(g.Deadline()) > DefaultLockTTL-2*time.Second {
+			time.Sleep(time.Minute)
+			if g.Err() != nil || time.Until(g.Deadline()) > DefaultLockTTL-2*time.Second {
 				t.Errorf("after renewals: %v, with %v left", g.Err(), time.Until(g.Deadline()))
 			}
 		},
@@ -105,7 +106,8 @@ func TestFastGrants(t *testing.T) {
 			if !errors.Is(err, ErrUnavailable) || Reason(err) != reason.FastBackend || time.Since(start) > 0 {
 				t.Errorf("TryLock: %v after %v", err, time.Since(start))
 			}
-			if awaitLoss(t, g, LostDeadline, DefaultLockTTL*9/10, DefaultLockTTL*98/100); suspects.Load() != 1 {
+			awaitLoss(t, g, LostDeadline, DefaultLockTTL*9/10, DefaultLockTTL*98/100)
+			if suspects.Load() != 1 {
 				t.Errorf("%d warnings, want 1", suspects.Load())
 			}
 		},
@@ -114,7 +116,8 @@ func TestFastGrants(t *testing.T) {
 			b.failing.Store(true)
 			time.Sleep(DefaultLockTTL * 3 / 4)
 			b.failing.Store(false)
-			if time.Sleep(time.Minute); g.Release(t.Context()) != nil || b.has("x") {
+			time.Sleep(time.Minute)
+			if g.Release(t.Context()) != nil || b.has("x") {
 				t.Errorf("error %v, held %v", g.Err(), b.has("x"))
 			}
 		},
@@ -132,7 +135,8 @@ func TestFastGrants(t *testing.T) {
 			}
 		},
 		"maximum hold": func(t *testing.T, c *Client, b *memoryBackend) {
-			if awaitLoss(t, try(t, c, WithMaxHold(time.Minute)), LostMaxHold, time.Minute, time.Minute); b.has("x") {
+			awaitLoss(t, try(t, c, WithMaxHold(time.Minute)), LostMaxHold, time.Minute, time.Minute)
+			if b.has("x") {
 				t.Error("the lock was not freed")
 			}
 		},
@@ -159,7 +163,8 @@ func TestFastGrants(t *testing.T) {
 		"close": func(t *testing.T, c *Client, b *memoryBackend) {
 			g := try(t, c)
 			_, err := c.Lock(t.Context(), "x", tier, WithOnQueued(func(Queued) { _ = c.Close(t.Context()) }))
-			if awaitLoss(t, g, LostClosed, 0, 0); !errors.Is(err, ErrSessionEnded) || b.has("x") {
+			awaitLoss(t, g, LostClosed, 0, 0)
+			if !errors.Is(err, ErrSessionEnded) || b.has("x") {
 				t.Errorf("the waiter got %v, held %v", err, b.has("x"))
 			}
 		},
@@ -269,7 +274,8 @@ func TestFastResponseAfterTimeout(t *testing.T) {
 				defer cancel()
 				_, _ = c.TryLock(ctx, "last", WithTier(Fast))
 				releases = sent[fast.Release].Load()
-				if cluster.close(c); sent[fast.Release].Load() == releases {
+				cluster.close(c)
+				if sent[fast.Release].Load() == releases {
 					t.Error("Close sent no release")
 				}
 				time.Sleep(ackGrace) // background releases
@@ -292,7 +298,8 @@ func TestFastTokenIsNotLogged(t *testing.T) {
 		defer cluster.close(c)
 		g, err := c.TryLock(t.Context(), "x", WithTier(Fast))
 		token := fmt.Sprint(must(t, g, err).Token())
-		if synctest.Wait(); !strings.Contains(log.String(), "lock granted") || strings.Contains(log.String(), token) {
+		synctest.Wait()
+		if !strings.Contains(log.String(), "lock granted") || strings.Contains(log.String(), token) {
 			t.Errorf("token %s, log:\n%s", token, &log)
 		}
 	})

@@ -278,7 +278,8 @@ func (g *Grant) lose(loss core.Loss) *LostError {
 		Actor: loss.Actor, Comment: loss.Comment, At: time.Now(),
 	}
 	if loss.Reason == core.LostDeadline || loss.Reason == core.LostSession {
-		if err.Cause = g.Denial(); err.Cause != nil {
+		err.Cause = g.Denial()
+		if err.Cause != nil {
 			err.Reason = LostDenied
 		}
 	}

@@ -49,10 +49,12 @@ func (f TLSFiles) Load() (*tls.Config, error) {
 	}
 	var pair pki.Pair
 	var err error
-	if pair.Cert, err = pki.ReadFile(f.Cert); err != nil {
+	pair.Cert, err = pki.ReadFile(f.Cert)
+	if err != nil {
 		return nil, err
 	}
-	if pair.Key, err = pki.ReadFile(f.Key); err != nil {
+	pair.Key, err = pki.ReadFile(f.Key)
+	if err != nil {
 		return nil, err
 	}
 	cert, _, err := pair.Parse(time.Now())

@@ -30,7 +30,8 @@ func (m *Machine) setOptions(h uint32, o acquireOptions) {
 	o.value = strings.Clone(o.value) // it shares memory with a log entry or a snapshot chunk
 	m.options.Set(&m.cow, h, o)
 	a := m.acqs.Mut(&m.cow, h)
-	if a.bits |= flagOptions; o == (acquireOptions{}) {
+	a.bits |= flagOptions
+	if o == (acquireOptions{}) {
 		a.bits &^= flagOptions
 	}
 }
@@ -50,7 +51,8 @@ func (m *Machine) countOptions(r *regRec, h uint32, sign int) {
 		return
 	}
 	o := m.options.At(h)
-	if r.valueBytes += sign * len(o.value); r.state == regLive {
+	r.valueBytes += sign * len(o.value)
+	if r.state == regLive {
 		m.valueBytes += sign * len(o.value)
 	}
 	if a.state() == acqGranted && o.minHold > 0 {

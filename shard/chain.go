@@ -16,7 +16,8 @@ var (
 // push appends record h to the list that has the given ends.
 func (links chain[T]) push(s *slab.Slab[T], cow *slab.COW, head, tail *uint32, h uint32) {
 	prev, next := links(s.Mut(cow, h))
-	if *prev, *next = *tail, none; *tail != none {
+	*prev, *next = *tail, none
+	if *tail != none {
 		_, head = links(s.Mut(cow, *tail))
 	}
 	*head, *tail = h, h

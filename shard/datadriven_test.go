@@ -220,7 +220,8 @@ func (s *scenario) parse(t *testing.T, d *datadriven.TestData, f []string) Comma
 		"force-release": KindForceRelease, "set-limit": KindSetLimit, "confirm": KindConfirm,
 		"set-min-hold": KindSetMinHold,
 	}
-	if c.Kind = kinds[f[0]]; c.Kind == 0 {
+	c.Kind = kinds[f[0]]
+	if c.Kind == 0 {
 		d.Fatalf(t, "unknown command %s", f[0])
 	}
 	if c.Kind == KindEndLockDelay || c.Kind == KindForceRelease || c.Kind == KindSetLimit ||

@@ -430,7 +430,8 @@ func (k *checker) values() {
 				size += len(m.optionsOf(h).value)
 			}
 		}
-		if total += size; size != r.valueBytes || size > int(m.limits.ValueBytesPerRegistration) {
+		total += size
+		if size != r.valueBytes || size > int(m.limits.ValueBytesPerRegistration) {
 			k.fail(8, "registration %d has %d bytes of values, counted %d", r.number, size, r.valueBytes)
 		}
 	}

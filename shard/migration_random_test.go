@@ -189,7 +189,8 @@ func (s *testShard) restart() {
 
 // setSender makes a command name the session's live registration, or else the session, as a leader does.
 func (s *testShard) setSender(c *Command, id SessionID) {
-	if c.Registration = s.regs[id]; c.Registration == 0 {
+	c.Registration = s.regs[id]
+	if c.Registration == 0 {
 		c.Session, c.Client, c.TTL = id, s.w.client(id), modelTTL
 	}
 }

@@ -50,7 +50,8 @@ func (x *Splitter) Spans(limit int) []Selector {
 	var out []Selector
 	rest, n := x.sel, 0
 	for i, c := range x.counts {
-		if n += int(c); c == 0 || n <= limit || n == int(c) {
+		n += int(c)
+		if c == 0 || n <= limit || n == int(c) {
 			continue
 		}
 		part := rest

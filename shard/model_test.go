@@ -691,7 +691,8 @@ func (m *model) force(c Command, res *Result) {
 	}
 	l := m.locks[c.Name]
 	if l != nil && l.inMinHold() && (c.Token == 0 || c.Token == l.delayToken) {
-		if l.delayUntil = l.lockDelayUntil; l.delayUntil <= m.time {
+		l.delayUntil = l.lockDelayUntil
+		if l.delayUntil <= m.time {
 			l.delayUntil, l.delayToken = 0, 0
 		}
 		m.grantWaiters(l)

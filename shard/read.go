@@ -71,7 +71,8 @@ func (m *Machine) describe(name string, l *lockRec, limit detail) LockView {
 	out.Mode, out.Limit, out.Waiters = v.mode, v.limit, int(v.waiters)
 	out.Holders, out.Version = m.holders(l, limit), m.holdersVersion(l)
 	if v.delay.until > m.time {
-		if out.Delayed = v.delay.until - m.time; v.delay.minHold > 0 {
+		out.Delayed = v.delay.until - m.time
+		if v.delay.minHold > 0 {
 			out.MinHoldToken = v.delay.token
 		}
 	}

@@ -227,7 +227,8 @@ func (m *Machine) forceRelease(c *Command, res *Result) {
 		}
 		return
 	}
-	if res.MinHoldEnded = m.endMinHold(lock, c.Token); res.MinHoldEnded {
+	res.MinHoldEnded = m.endMinHold(lock, c.Token)
+	if res.MinHoldEnded {
 		return
 	}
 	if c.Token != 0 {

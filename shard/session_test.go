@@ -318,7 +318,8 @@ func TestCollectionRacesWithTimeout(t *testing.T) {
 			t.Fatal(err)
 		}
 		granted := slices.ContainsFunc(r.out.Results, func(res Result) bool { return res.State == AcquireGranted })
-		if r.reload(t); granted != pollFirst || (r.m.Stats().Holds == 1) != pollFirst || r.m.HasClientTimers() {
+		r.reload(t)
+		if granted != pollFirst || (r.m.Stats().Holds == 1) != pollFirst || r.m.HasClientTimers() {
 			t.Errorf("poll first %v: granted %v, %+v", pollFirst, granted, r.m.Stats())
 		}
 	}

@@ -18,7 +18,8 @@ func (m *Machine) setLimit(c *Command, res *Result) {
 	for h := x.firstWaiter; h != none; h = m.acqs.At(h).lnext {
 		res.Permits = max(res.Permits, m.acqs.At(h).permits)
 	}
-	if res.Limit = x.limit; res.Permits > c.Limit { // that waiter would block the queue until its timeout
+	res.Limit = x.limit
+	if res.Permits > c.Limit { // that waiter would block the queue until its timeout
 		res.Status = StatusPermitLimitMismatch
 		return
 	}

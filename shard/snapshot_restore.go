@@ -146,7 +146,8 @@ func (l *loader) record(k recordKind, c *coder) error {
 // loadRecord decodes a record and, if that succeeds, adds it to the machine.
 func loadRecord[T any](c *coder, decode func(*T), add func(*T) error) error {
 	var x T
-	if decode(&x); c.err != nil {
+	decode(&x)
+	if c.err != nil {
 		return c.err
 	}
 	return add(&x)

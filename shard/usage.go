@@ -190,7 +190,8 @@ func (m *Machine) closeUsage(slot uint32) {
 	x, r := &m.usage, m.regs.At(slot)
 	u := &x.regs[slot]
 	u.account.Bytes -= u.bytes
-	if u.account.add(r.usage(), -1); u.account.Registrations == 0 {
+	u.account.add(r.usage(), -1)
+	if u.account.Registrations == 0 {
 		delete(x.accounts, AccountOf(r.session, r.client))
 	}
 	for _, share := range u.prefixes {
@@ -207,7 +208,8 @@ func (m *Machine) countAcquire(h uint32, sign int) {
 	}
 	u := m.acquireUsage(h)
 	x.regs[a.reg].bytes += sign * u.Bytes
-	if x.regs[a.reg].account.add(u, sign); len(x.prefixes) > 0 && a.state() != acqCached {
+	x.regs[a.reg].account.add(u, sign)
+	if len(x.prefixes) > 0 && a.state() != acqCached {
 		m.countInPrefixes(a, sign)
 	}
 }

@@ -52,7 +52,8 @@ func get(t *testing.T, responses map[string]proto.Message, path string, refresh 
 	if refresh {
 		r.Header.Set("HX-Request", "true")
 	}
-	if h.ServeHTTP(w, r); w.Code != http.StatusOK {
+	h.ServeHTTP(w, r)
+	if w.Code != http.StatusOK {
 		t.Fatalf("%s: status %d: %s", path, w.Code, w.Body)
 	}
 	if body := w.Body.String(); !strings.Contains(body, "<title>prod · ") || !strings.Contains(body, ">prod</b>") {
@@ -245,7 +246,8 @@ func TestOtherSitesMayOnlyLink(t *testing.T) {
 		w, r := httptest.NewRecorder(), httptest.NewRequest(http.MethodGet, Prefix, nil)
 		r.Header.Set("Sec-Fetch-Site", site)
 		r.Header.Set("Sec-Fetch-Dest", dest)
-		if h.ServeHTTP(w, r); w.Code != want {
+		h.ServeHTTP(w, r)
+		if w.Code != want {
 			t.Errorf("%s: got status %d, want %d", headers, w.Code, want)
 		}
 	}
@@ -265,7 +267,8 @@ func TestTenantsShareGraphSlots(t *testing.T) {
 		if !served(tenant) || len(slots) != 0 {
 			t.Fatal("a tenant did not take and return a free slot")
 		}
-		if slots <- struct{}{}; served(tenant) || !served(policy.Unrestricted("")) {
+		slots <- struct{}{}
+		if served(tenant) || !served(policy.Unrestricted("")) {
 			t.Error("only a tenant must wait for a slot")
 		}
 	})

@@ -49,7 +49,8 @@ func link(page string, pairs ...any) string {
 // setParam returns u with one query parameter replaced, or removed if the value is empty.
 func setParam(u *url.URL, name string, value any) string {
 	query := u.Query()
-	if query.Set(name, fmt.Sprint(value)); value == "" {
+	query.Set(name, fmt.Sprint(value))
+	if value == "" {
 		query.Del(name)
 	}
 	return (&url.URL{Path: u.Path, RawQuery: query.Encode()}).String()

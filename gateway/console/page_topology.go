@@ -107,7 +107,8 @@ func nodeCards(st *placementv1.ClusterStatusResponse, loads *placementv1.LoadsRe
 		if c.Node == nil {
 			continue
 		}
-		switch c.State = health.NodeState(c.Node, s); c.State {
+		c.State = health.NodeState(c.Node, s)
+		switch c.State {
 		case health.Up:
 			c.Level = "ok"
 		case health.Down:

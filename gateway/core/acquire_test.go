@@ -66,7 +66,8 @@ func TestWaitingAcquireIsRepeated(t *testing.T) {
 			t.Errorf("poll %v: got %v, want a grant with a renewed lease", poll, r)
 		}
 		*requests = nil
-		if w.run(lockv1.DefaultTTL); len(*requests) != 0 {
+		w.run(lockv1.DefaultTTL)
+		if len(*requests) != 0 {
 			t.Errorf("poll %v: got %v after the response", poll, *requests)
 		}
 		w.checkNoLeaks(t)
@@ -140,7 +141,8 @@ func TestGrantThatCannotBeConfirmed(t *testing.T) {
 		if a := w.await(t, call); reason.Of(a.Failure) != want {
 			t.Errorf("got %v, want %s", a, want)
 		}
-		if w.settle(); len(c.registration(1).holds()) != 1 {
+		w.settle()
+		if len(c.registration(1).holds()) != 1 {
 			t.Errorf("%s: the gateway cancelled under the caller's seq", want) // G8
 		}
 		w.checkNoLeaks(t)
@@ -170,7 +172,8 @@ func TestCommandIsRepeatedAfterNoRegistration(t *testing.T) {
 	w, _ := newCluster(1)
 	c, requests := w.openUnary(t), 0
 	w.reject = func(*nodev1.Request) *nodev1.Response {
-		if requests++; requests%2 == 1 {
+		requests++
+		if requests%2 == 1 {
 			return reject(codes.FailedPrecondition, reason.NoRegistration)
 		}
 		return nil

@@ -110,7 +110,8 @@ func TestAdmissionConverges(t *testing.T) {
 			t.Fatalf("%d clients are still waiting", waiting)
 		}
 		for range retries[i] {
-			if attempts++; attempts > 6*clients {
+			attempts++
+			if attempts > 6*clients {
 				t.Fatalf("%d clients are waiting after %d attempts", waiting, attempts)
 			} else if d := a.open(); d == 0 {
 				waiting--
@@ -272,7 +273,8 @@ func TestAdmissionUnderCongestion(t *testing.T) {
 	retries, admitted, late := map[Time]int{0: backlog}, 0, 0
 	for now := Time(0); now < rounds*admissionRound; now += time.Millisecond {
 		for i := range retries[now] {
-			if a.advance(now, 1000, true); a.window.Take(fmt.Sprint(now, i), 1) {
+			a.advance(now, 1000, true)
+			if a.window.Take(fmt.Sprint(now, i), 1) {
 				admitted++
 				continue
 			}

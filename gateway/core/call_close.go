@@ -153,7 +153,8 @@ func (x *closer) start() {
 			x.stop()
 		}
 	}
-	if x.retry.Fire = x.retryFailed; x.revoke != nil {
+	x.retry.Fire = x.retryFailed
+	if x.revoke != nil {
 		x.timers.After(&x.retry, revokeRetryDelay)
 	}
 }
@@ -168,7 +169,8 @@ func (x *closer) startSearch() {
 			x.add(&closeStep{shard: shard.ID(l.Shard)})
 		}
 	}, func() {
-		if x.search = nil; x.fencing {
+		x.search = nil
+		if x.fencing {
 			x.fenceShards()
 		}
 		x.progress()
@@ -315,7 +317,8 @@ func (x *closer) unfinished() (shards []uint32, f *lockv1.Failure) {
 			}
 		}
 	}
-	if slices.Sort(shards); f == nil && len(shards) > 0 {
+	slices.Sort(shards)
+	if f == nil && len(shards) > 0 {
 		f = x.routes.Unreachable(shard.ID(shards[0]))
 	}
 	return slices.Compact(shards), f

@@ -115,7 +115,8 @@ func TestInterruptedRevokeLeavesNoRegistration(t *testing.T) {
 		sent := 0
 		w.reject = func(req *nodev1.Request) *nodev1.Response {
 			if req.GetClose() != nil {
-				if sent++; sent > succeed {
+				sent++
+				if sent > succeed {
 					return reject(codes.Internal, "INTERNAL")
 				}
 			}
@@ -141,7 +142,8 @@ func TestCloseFollowsMigrations(t *testing.T) {
 				c := w.openUnary(t)
 				h := c.acquireIn(1)[0]
 				mv.move(h.name, 2)
-				if mv.freeze([]string{h.name}, w.shards[2]); !frozen {
+				mv.freeze([]string{h.name}, w.shards[2])
+				if !frozen {
 					mv.finish()
 				}
 				request := map[string]*lockv1.CloseSessionRequest{

@@ -83,7 +83,8 @@ func startListing(cl *call, p page, size int) *lockv1.Failure {
 	shards := len(l.shards())
 	l.rowBudget = min(shards*p.quota(shards), maxRowsInFlight)
 	var f *lockv1.Failure
-	if l.rows, f = cl.pools.listingRows.take(cl.account, l.rowBudget+2*size); f != nil {
+	l.rows, f = cl.pools.listingRows.take(cl.account, l.rowBudget+2*size)
+	if f != nil {
 		return f
 	}
 	cl.cleanup, cl.timer.Fire = l.cleanup, func() { cl.fail(l.timeoutFailure()) }
@@ -182,13 +183,15 @@ func (p *listingPart) OnResponse(resp *nodev1.Response) {
 	l.page.add(p.to.ID, resp)
 	l.responded = true
 	l.inFlight[p.leader]--
-	if delete(l.pending, p.to); len(l.pending) > 0 {
+	delete(l.pending, p.to)
+	if len(l.pending) > 0 {
 		l.send()
 		return
 	}
 	switch result := l.page.endRound(l.routes.Shards); {
 	case result == pageHasGap:
-		if l.gaps++; l.gaps < maxImmediateRounds {
+		l.gaps++
+		if l.gaps < maxImmediateRounds {
 			l.Reroute()
 		} else {
 			l.out.WantMap = true

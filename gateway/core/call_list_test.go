@@ -67,7 +67,8 @@ func TestListingsNameUnreachableShards(t *testing.T) {
 	list := func(id CallID, req any, wait time.Duration) CallResult {
 		t.Helper()
 		w.step(Input{Kind: CallStarted, Call: id, Request: req})
-		if w.run(wait); len(w.results[id]) != 1 {
+		w.run(wait)
+		if len(w.results[id]) != 1 {
 			t.Fatalf("%T: responses after %v: %v", req, wait, w.results[id])
 		}
 		return w.results[id][0]
@@ -235,10 +236,12 @@ func TestListDuringMigration(t *testing.T) {
 					w.deliverOne()
 				}
 			}
-			if pass(); k >= 0 {
+			pass()
+			if k >= 0 {
 				x = mv.freeze(names[k:k+1], w.shards[to])
 			}
-			if pass(); x != nil {
+			pass()
+			if x != nil {
 				mv.importSpan(x)
 				pass()
 				mv.endSpan(x)

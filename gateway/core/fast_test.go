@@ -78,14 +78,16 @@ func TestFastQueueShedsOnlyFastAcquires(t *testing.T) {
 	if f := c.rejection(&lockv1.FastOp{Verb: fast.Extend, Name: "x", Token: 1}); f != nil {
 		t.Errorf("fast extend: %v", f)
 	}
-	if c.acquire("strict", 0); n.in[len(n.in)-1].GetAcquire() == nil {
+	c.acquire("strict", 0)
+	if n.in[len(n.in)-1].GetAcquire() == nil {
 		t.Error("the strict acquire was not forwarded")
 	}
 	if routes := w.core.routes; routes.Busy() || routes.Shards[0].Congested() {
 		t.Error("fast operations tripped the overload signal")
 	}
 	w.now += FastTimeout
-	if w.step(Input{Kind: Tick}); w.core.Stats().FastOps != 0 || c.rejection(acquire) != nil {
+	w.step(Input{Kind: Tick})
+	if w.core.Stats().FastOps != 0 || c.rejection(acquire) != nil {
 		t.Errorf("no recovery after the timeout: %+v", w.core.Stats())
 	}
 }

@@ -345,7 +345,8 @@ func TestResultsOfTags(t *testing.T) {
 	respond(1, &nodev1.Renewed{Tags: []*nodev1.TagResult{{}}})
 	w.nodes[1].renew = second
 	r := success[lockv1.KeepAliveResponse](t, w.await(t, call))
-	if checkRenewed(t, r, holds...); len(r.Orphans) != 1 || r.Orphans[0].Seq != 7 {
+	checkRenewed(t, r, holds...)
+	if len(r.Orphans) != 1 || r.Orphans[0].Seq != 7 {
 		t.Errorf("got the orphans %v, want %v", r.Orphans, orphans)
 	}
 }

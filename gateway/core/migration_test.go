@@ -275,7 +275,8 @@ func TestReleaseAfterSourceExpiry(t *testing.T) {
 		seq := a.acquire(moved, 60_000)
 		w.settle()
 		mv.move(moved, 2)
-		if w.settle(); a.pending[seq] != waits {
+		w.settle()
+		if a.pending[seq] != waits {
 			t.Fatalf("waits %v: %v", waits, a.finals)
 		}
 		for _, r := range from.liveRegs() {

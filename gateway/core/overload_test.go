@@ -135,7 +135,8 @@ func TestWindowBoundsCommandsAtNode(t *testing.T) {
 	next := uint64(100)
 	for len(n.in) > 0 {
 		q := n.in[0]
-		if n.in = n.in[1:]; q.GetCancel() != nil {
+		n.in = n.in[1:]
+		if q.GetCancel() != nil {
 			if seq := q.GetCancel().Id.Seq; seq != next || len(n.in) > route.Window {
 				t.Fatalf("got cancel %d and %d more, want cancel %d and at most a window", seq, len(n.in), next)
 			}
@@ -174,10 +175,12 @@ func TestClosedStreamKeepsItsWindow(t *testing.T) {
 		first.acquire("a", 0)
 	}
 	first.disconnect()
-	if fillWindow(second, 10); len(n.in) != route.Window {
+	fillWindow(second, 10)
+	if len(n.in) != route.Window {
 		t.Fatalf("the node has %d requests, want one window", len(n.in))
 	}
-	if respondDone(w, n, n.in[0]); len(n.in) != route.Window+1 {
+	respondDone(w, n, n.in[0])
+	if len(n.in) != route.Window+1 {
 		t.Errorf("the node has %d requests after one response, want one more than a window", len(n.in))
 	}
 }

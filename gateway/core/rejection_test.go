@@ -34,7 +34,8 @@ func TestMiddlewareRejections(t *testing.T) {
 
 	for i, request := range []any{&lockv1.OpenSessionRequest{Client: "c"}, &lockv1.AttachRequest{SessionId: c.token}} {
 		first := w.connect(Input{Stream: StreamID(2 + i)})
-		if first.startRejected(request, denied); first.status != denied {
+		first.startRejected(request, denied)
+		if first.status != denied {
 			t.Errorf("%T: the stream's status is %v, want the rejection", request, first.status)
 		}
 	}
@@ -68,7 +69,8 @@ func TestQuotaRejections(t *testing.T) {
 			if !unary && (c.wasted == 1) != tc.forwarded {
 				t.Errorf("%v: %d calls were reported as wasted", tc.request(""), c.wasted)
 			}
-			if w.settle(); f != over || (len(*requests) == 1) != tc.forwarded {
+			w.settle()
+			if f != over || (len(*requests) == 1) != tc.forwarded {
 				t.Errorf("%v, unary %v: got %v, and the shard %v", tc.request(""), unary, f, *requests)
 			}
 		}

@@ -69,7 +69,8 @@ func TestRetryNotAdmitted(t *testing.T) {
 				if req.GetAcquire() == nil {
 					return nil
 				}
-				if attempts++; attempts == 1 {
+				attempts++
+				if attempts == 1 {
 					w.shards[0].apply(req)
 					return reject(codes.Unavailable, "OUTCOME_UNKNOWN")
 				}
@@ -120,7 +121,8 @@ func TestForceReleaseOnce(t *testing.T) {
 				case f.Token != token:
 					t.Errorf("got token %d, want %d", f.Token, token)
 				}
-				if attempts++; attempts > 1 {
+				attempts++
+				if attempts > 1 {
 					return &nodev1.Response{
 						Result: &nodev1.Response_ForceRelease{
 							ForceRelease: &lockv1.ForceReleaseResponse{HoldsReleased: 1},

@@ -42,7 +42,8 @@ func TestStreamBeyondTheLimit(t *testing.T) {
 		"invalid": func(c *streamClient) { c.start(&lockv1.AcquireRequest{}) },
 		"several": func(c *streamClient) {
 			c.send(&lockv1.AcquireRequest{}, c.byTag(), c.nextAcquire("y", 0))
-			if a.w.settleFor(admissionRound); len(c.finals) != 3 {
+			a.w.settleFor(admissionRound)
+			if len(c.finals) != 3 {
 				t.Errorf("got %v, want a reply to each of three calls", c.finals)
 			}
 		},
@@ -51,7 +52,8 @@ func TestStreamBeyondTheLimit(t *testing.T) {
 		if c.ended {
 			t.Fatalf("%s: the stream was rejected with %v", name, c.status)
 		}
-		if use(c); c.status.GetDetail().GetLimitName() != "streams" {
+		use(c)
+		if c.status.GetDetail().GetLimitName() != "streams" {
 			t.Errorf("%s: got the status %v after the last reply, want the limit of streams", name, c.status)
 		}
 	}

@@ -214,7 +214,8 @@ func TestRepliesOfUngrantedWait(t *testing.T) {
 	request := c.nextAcquire("x", 2000)
 	request.Poll = false
 	c.start(request)
-	if w.settle(); len(c.queued[c.seq]) > 0 {
+	w.settle()
+	if len(c.queued[c.seq]) > 0 {
 		t.Errorf("a wait without poll got %v", c.queued[c.seq])
 	}
 }
@@ -256,7 +257,8 @@ func TestEmptyKeepAliveRenewsNothing(t *testing.T) {
 	if r := c.finals[call].GetKeepAlive(); r.GetLeaseForMs() != millis(lockv1.DefaultTTL) || len(r.Holds) > 0 {
 		t.Errorf("got %v, want an empty response at once", c.finals[call])
 	}
-	if w.settle(); w.shards[0].lookup(c.session()).deadline != deadline {
+	w.settle()
+	if w.shards[0].lookup(c.session()).deadline != deadline {
 		t.Error("the registration was renewed")
 	}
 }
@@ -365,7 +367,8 @@ func TestHalfClosedStreamDrains(t *testing.T) {
 		c := w.open(1)
 		c.hold(t, "held")
 		call := c.start(request(c))
-		if w.step(Input{Kind: StreamHalfClosed, Stream: c.id}); c.ended {
+		w.step(Input{Kind: StreamHalfClosed, Stream: c.id})
+		if c.ended {
 			t.Fatalf("%s: the stream ended before the reply", kind)
 		}
 		if r := c.await(t, call); r.GetFailure() != nil || !c.ended || c.status != nil {
@@ -376,7 +379,8 @@ func TestHalfClosedStreamDrains(t *testing.T) {
 
 	w, _ := newCluster(1)
 	unused := w.connect(Input{Stream: 1})
-	if w.step(Input{Kind: StreamHalfClosed, Stream: 1}); !unused.ended || unused.status != nil {
+	w.step(Input{Kind: StreamHalfClosed, Stream: 1})
+	if !unused.ended || unused.status != nil {
 		t.Errorf("an unused stream: ended %v with %v, want an end with OK", unused.ended, unused.status)
 	}
 }
@@ -401,7 +405,8 @@ func TestIdleTimeout(t *testing.T) {
 	if active.ended {
 		t.Fatalf("the stream with a recent frame ended with %v", active.status)
 	}
-	if w.run(route.IdleTimeout); !active.ended {
+	w.run(route.IdleTimeout)
+	if !active.ended {
 		t.Error("a stream that became idle later is still open")
 	}
 	w.checkNoLeaks(t)

@@ -156,7 +156,8 @@ func (c *specCheck) checkValue(s *schema, at string, v any) {
 		}
 	case map[string]any:
 		for name, field := range v {
-			if c.unseen[at+"."+name] = false; s.Properties[name] == nil {
+			c.unseen[at+"."+name] = false
+			if s.Properties[name] == nil {
 				c.failf("add `%s: {type: %s}` to the properties of %s", name, jsonType(field), at)
 			} else {
 				c.checkValue(s.Properties[name], at+"."+name, field)

@@ -55,7 +55,8 @@ func NewWorkers(cfg worker.Config, count int) (workers []*worker.Worker, err err
 	workers = make([]*worker.Worker, count)
 	for i := range workers {
 		cfg.Tick, cfg.Replicas = TickInterval, byWorker[i]
-		if workers[i], err = worker.New(cfg); err != nil {
+		workers[i], err = worker.New(cfg)
+		if err != nil {
 			return nil, err
 		}
 	}

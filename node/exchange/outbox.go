@@ -82,7 +82,8 @@ func (o *Outbox) Put(replies []worker.Reply) error {
 	o.queued.replies = slices.Grow(o.queued.replies, len(replies))
 	for _, r := range replies {
 		if r.Response != nil {
-			if r.Response = o.mergeLocate(r.Response); r.Response == nil {
+			r.Response = o.mergeLocate(r.Response)
+			if r.Response == nil {
 				continue
 			}
 		}
@@ -162,7 +163,8 @@ func (o *Outbox) mergeLocate(r *nodev1.Response) *nodev1.Response {
 		merged.Located = append(merged.Located, r.GetLocate().GetLocated()...)
 		merged.LeaderHints = append(merged.LeaderHints, r.GetLocate().GetLeaderHints()...)
 	}
-	if l.missing--; l.missing > 0 {
+	l.missing--
+	if l.missing > 0 {
 		return nil
 	}
 	delete(o.locates, r.Id)

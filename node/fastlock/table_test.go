@@ -39,7 +39,8 @@ func TestTableMatchesModel(t *testing.T) {
 					model[name] = hold{token, max(current.until, now+ttl)}
 				}
 			case 2:
-				if got = table.Release(now, name, token); want {
+				got = table.Release(now, name, token)
+				if want {
 					delete(model, name)
 				}
 			case 3:
@@ -60,7 +61,8 @@ func TestTableMatchesModel(t *testing.T) {
 				t.Fatalf("got %v, want %v; model %v at %d", got, want, model, now)
 			}
 		}
-		if table.Clear(); budget.Bytes.Used() != 0 || budget.Locks != 0 {
+		table.Clear()
+		if budget.Bytes.Used() != 0 || budget.Locks != 0 {
 			t.Fatalf("an empty table uses %+v", budget)
 		}
 	})
@@ -77,7 +79,8 @@ func TestBudgetIsShared(t *testing.T) {
 	if b.Acquire(0, "y", 1, time.Minute, "c", "") == nil || !b.Extend(0, "y", 1, time.Minute) {
 		t.Error("an exhausted budget prevents the renewal of a hold")
 	}
-	if a.Expire(time.Second, 1); b.Acquire(time.Second, "z", 1, time.Second, "c", "") == nil {
+	a.Expire(time.Second, 1)
+	if b.Acquire(time.Second, "z", 1, time.Second, "c", "") == nil {
 		t.Error("an expiry did not free its share of the budget")
 	}
 }

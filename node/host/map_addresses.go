@@ -49,10 +49,13 @@ func (r *addressReporter) run() {
 		if err := r.report(q); err == nil {
 			lastError, failures = "", 0
 			log.Info("updated this node's addresses in the placement map")
-		} else if failures++; failures >= quietFailures && err.Error() != lastError && r.proc.ctx.Err() == nil {
-			lastError = err.Error()
-			log.Warn("failed to update this node's addresses in the placement map; retrying",
-				"error", status.Convert(err).Message())
+		} else {
+			failures++
+			if failures >= quietFailures && err.Error() != lastError && r.proc.ctx.Err() == nil {
+				lastError = err.Error()
+				log.Warn("failed to update this node's addresses in the placement map; retrying",
+					"error", status.Convert(err).Message())
+			}
 		}
 		if !await.Sleep(r.proc.ctx, reportBackoff) {
 			return

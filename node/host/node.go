@@ -117,7 +117,8 @@ func (n *Node) open() error {
 	if err := n.identity.checkStoredAddress(); err != nil {
 		return err
 	}
-	if n.storage.snapshots, err = openSnapshots(n.proc, n.storage.log.FS()); err != nil {
+	n.storage.snapshots, err = openSnapshots(n.proc, n.storage.log.FS())
+	if err != nil {
 		return err
 	}
 	if err := n.storage.log.Track(filepath.Join(n.proc.cfg.DataDir, snapshotDir), ".snap"); err != nil {
@@ -131,7 +132,8 @@ func (n *Node) open() error {
 		return err
 	}
 	limiter := cmp.Or(n.proc.cfg.PeerLimiter, connlimit.New(connlimit.Config{}))
-	if n.lis, err = limiter.Listen(n.proc.cfg.Listen); err != nil {
+	n.lis, err = limiter.Listen(n.proc.cfg.Listen)
+	if err != nil {
 		return fmt.Errorf("listen for nodes and gateways on %s: %w", n.proc.cfg.Listen, err)
 	}
 	n.proc.address = cmp.Or(n.proc.cfg.Advertise, n.lis.Addr().String())

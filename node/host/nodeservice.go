@@ -261,7 +261,8 @@ func (ns *nodeService) route(ctx context.Context, s *stream, f *nodev1.ExchangeR
 	if len(delayed) > 0 {
 		// Other requests may overtake these acquires, because the calls of a session have no order.
 		ns.proc.work.Go(func() {
-			if <-done; ctx.Err() == nil {
+			<-done
+			if ctx.Err() == nil {
 				s.post(delayed, loops)
 			}
 		})

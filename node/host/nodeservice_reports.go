@@ -55,7 +55,8 @@ func (ns *nodeService) ReportGateway(
 		r.reports = map[gatewayKey]gatewayReport{}
 	}
 	if _, known := r.reports[keyOf(q.Status)]; !known {
-		if r.expire(); len(r.reports) == maxGatewayReports {
+		r.expire()
+		if len(r.reports) == maxGatewayReports {
 			return nil, status.Errorf(codes.ResourceExhausted, "this node lists at most %d gateways", maxGatewayReports)
 		}
 	}

@@ -21,14 +21,16 @@ type pingStream struct {
 func (p *pingStream) Context() context.Context { return context.Background() }
 
 func (p *pingStream) Recv() (*nodev1.ExchangeRequest, error) {
-	if p.pings++; p.pings > 1 {
+	p.pings++
+	if p.pings > 1 {
 		return nil, context.Canceled
 	}
 	return &nodev1.ExchangeRequest{Ping: 9}, nil
 }
 
 func (p *pingStream) Send(f *nodev1.ExchangeResponse) error {
-	if p.sent = append(p.sent, f); len(f.Responses) > 0 {
+	p.sent = append(p.sent, f)
+	if len(f.Responses) > 0 {
 		return context.Canceled
 	}
 	return nil

@@ -54,7 +54,8 @@ func (b *beacons) send() {
 		Slowness: n.proc.fitness.Load().slowness,
 	}
 	for _, c := range n.proc.cfg.Certificates() {
-		if c.Key = ""; proto.Size(beacon)+proto.Size(c) < maxBeaconBytes/2 {
+		c.Key = ""
+		if proto.Size(beacon)+proto.Size(c) < maxBeaconBytes/2 {
 			beacon.Certificates = append(beacon.Certificates, c)
 		}
 	}
@@ -74,7 +75,8 @@ func (b *beacons) updatePeers() map[uint64]string {
 	defer b.mu.Unlock()
 	peers, addresses := map[uint64]*beaconPeer{}, map[uint64]string{}
 	for _, n := range m.Nodes {
-		if peers[n.Id] = b.peers[n.Id]; peers[n.Id] == nil {
+		peers[n.Id] = b.peers[n.Id]
+		if peers[n.Id] == nil {
 			peers[n.Id] = &beaconPeer{heard: time.Now()}
 		}
 	}

@@ -223,7 +223,8 @@ func TestSnapshotInterrupted(t *testing.T) {
 				ok = true
 				if passed > half {
 					once.Do(func() {
-						if ok = c.damage; c.damage {
+						ok = c.damage
+						if c.damage {
 							b[len(b)/2] ^= 0x10
 						}
 						close(hit)

@@ -53,7 +53,8 @@ func (p *driverClock) install(env *driver.Env) {
 		m, _ := env.Map()
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		if p.polled[node] = true; len(p.polled) >= len(m.Nodes) && p.busy == 0 {
+		p.polled[node] = true
+		if len(p.polled) >= len(m.Nodes) && p.busy == 0 {
 			p.now += time.Second
 			clear(p.polled)
 		}

@@ -151,7 +151,8 @@ func (v *verification) mostAdvanced(ctx context.Context) (best *nodev1.HashRepli
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 	v.callAll(ctx, 0, func(i int, r *nodev1.HashReplicaResponse, err error) {
-		if v.failed[i] = err; r.GetAppliedIndex() > best.GetAppliedIndex() {
+		v.failed[i] = err
+		if r.GetAppliedIndex() > best.GetAppliedIndex() {
 			best = r
 		}
 	})
@@ -196,7 +197,8 @@ func (v *verification) hashAll(
 	defer cancel()
 	results = make([]*nodev1.HashReplicaResponse, len(v.shard.Replicas))
 	v.callAll(ctx, index, func(i int, r *nodev1.HashReplicaResponse, err error) {
-		switch results[i] = r; {
+		results[i] = r
+		switch {
 		case passed:
 		case err != nil:
 			v.failed[i] = err
@@ -216,8 +218,11 @@ func (v *verification) response(index uint64, results []*nodev1.HashReplicaRespo
 		h := &placementv1.ReplicaHash{Replica: replica.Id, Node: placement.NodeName(v.m, replica.Node)}
 		if err := v.failed[i]; err != nil {
 			h.Error = status.Convert(err).Message()
-		} else if h.Hash = results[i].Hash; h.Hash == nil {
-			h.Error = fmt.Sprintf("the replica is behind, at index %d", results[i].AppliedIndex)
+		} else {
+			h.Hash = results[i].Hash
+			if h.Hash == nil {
+				h.Error = fmt.Sprintf("the replica is behind, at index %d", results[i].AppliedIndex)
+			}
 		}
 		resp.Replicas = append(resp.Replicas, h)
 	}

@@ -53,7 +53,8 @@ func (b *bootstrapper) discover() {
 		if err == nil || b.proc.ctx.Err() != nil {
 			continue
 		}
-		if failures++; status.Code(err) == codes.Unavailable && failures < quietFailures {
+		failures++
+		if status.Code(err) == codes.Unavailable && failures < quietFailures {
 			continue
 		}
 		if text := status.Convert(err).Message(); text != lastError {

@@ -61,7 +61,8 @@ type storage struct {
 // openLog locks the data directory and opens the log store. If the directory is quarantined, it starts an empty one.
 func (s *storage) openLog(o disk.Options) (err error) {
 	o.Dir, o.Logger, o.OnFatal = filepath.Join(s.proc.cfg.DataDir, logDir), s.proc.log, s.proc.fatal
-	if s.log, err = disk.Open(o); err != nil {
+	s.log, err = disk.Open(o)
+	if err != nil {
 		return err
 	}
 	s.quarantine = &quarantine{fs: cmp.Or(o.FS, vfs.Default), dir: s.proc.cfg.DataDir}

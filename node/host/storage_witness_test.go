@@ -190,7 +190,8 @@ func TestStartDoesNotExtendPreviousRun(t *testing.T) {
 	if !c.nodes[2].witness.contains(p) {
 		t.Errorf("the directory lacks its last position %v", p)
 	}
-	if p.Batch++; c.nodes[2].witness.contains(p) {
+	p.Batch++
+	if c.nodes[2].witness.contains(p) {
 		t.Errorf("the directory contains %v, which it never reached", p)
 	}
 }

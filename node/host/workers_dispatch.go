@@ -85,7 +85,8 @@ func (n *Node) onSynced(writes []logstore.Append) {
 
 // installSnapshot restores a received snapshot in the caller's goroutine and passes it to the shard's worker.
 func (n *Node) installSnapshot(m worker.RaftMessage) (err error) {
-	if m.Restored, m.RestoredMap, err = lifecycle.Restore(&n.storage, m.Shard, m.SnapshotFile); err != nil {
+	m.Restored, m.RestoredMap, err = lifecycle.Restore(&n.storage, m.Shard, m.SnapshotFile)
+	if err != nil {
 		_ = n.storage.snapshots.Remove(m.SnapshotFile)
 		return err
 	}

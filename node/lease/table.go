@@ -104,7 +104,8 @@ func (t *Table) Activate(reg shard.Registration, proposedAt Time, checkpointInFl
 	if e == nil {
 		return
 	}
-	if e.recorded = e.recorded && checkpointInFlight; !e.recorded {
+	e.recorded = e.recorded && checkpointInFlight
+	if !e.recorded {
 		e.deadline = max(e.deadline, proposedAt-t.shift+e.ttl)
 	}
 	t.arm(e)

@@ -96,7 +96,8 @@ func (mg *Manager) writeBase(m *placementv1.Map, r *worker.Replica) (err error) 
 		defer content.Close()
 		return mg.Storage.WriteSnapshot(base.Snapshot, r.Shard, base.Index, content)
 	}
-	if r.Meta, err = placement.NewMachine(m, base.Index); err != nil {
+	r.Meta, err = placement.NewMachine(m, base.Index)
+	if err != nil {
 		return err
 	}
 	return mg.Storage.WriteSnapshot(base.Snapshot, r.Shard, base.Index, r.Meta.Snapshot())

@@ -85,7 +85,8 @@ func (mg *Manager) Load(m *placementv1.Map, states []logstore.ReplicaState) ([]w
 		replica := worker.Replica{Shard: st.Shard, Replica: r.Id, State: *st, Peers: peersOf(s)}
 		if st.Base.Index != 0 { // otherwise it is waiting for its first snapshot
 			var err error
-			if replica.Machine, replica.Meta, err = Restore(mg.Storage, st.Shard, st.Base.Snapshot); err != nil {
+			replica.Machine, replica.Meta, err = Restore(mg.Storage, st.Shard, st.Base.Snapshot)
+			if err != nil {
 				return nil, err
 			}
 			keep[st.Base.Snapshot] = true

@@ -150,7 +150,8 @@ func (mg *Manager) Replay(
 	if lock != nil {
 		lock.SkipLostNumbers(tokenMark)
 	}
-	if apply(committed, math.MaxUint64, survivor.HardState.Term+RecoveryTermJump); err != nil {
+	apply(committed, math.MaxUint64, survivor.HardState.Term+RecoveryTermJump)
+	if err != nil {
 		return nil, nil, err
 	}
 	return lock, meta, nil
@@ -176,7 +177,8 @@ func CheckRecoverable(
 		if x.Role != "LEARNER" {
 			reachable = append(reachable, placement.NodeByID(m, r.Node).GetName())
 		}
-		if leaderless = min(leaderless, x.LeaderlessMs); x.Replica == chosen {
+		leaderless = min(leaderless, x.LeaderlessMs)
+		if x.Replica == chosen {
 			candidate = x
 		}
 		if best == nil || cmp.Or(cmp.Compare(x.LastTerm, best.LastTerm), cmp.Compare(x.LastIndex, best.LastIndex)) > 0 {

@@ -58,7 +58,8 @@ func (g *Group) Tick(budget *Budget) {
 		return
 	}
 	g.Raft.Tick()
-	if g.leaderSilence++; g.leaderSilence == 2*g.cfg.ElectionTick && !g.IsVoter(g.ID) {
+	g.leaderSilence++
+	if g.leaderSilence == 2*g.cfg.ElectionTick && !g.IsVoter(g.ID) {
 		// A learner never campaigns, so it would report a lost leader for ever, which prevents a recovery.
 		_ = g.Raft.ForgetLeader()
 	}

@@ -39,10 +39,12 @@ func TestVoterIgnoresPreVotesBriefly(t *testing.T) {
 	if !responds(raftpb.MsgPreVote, 2, 2) || !responds(raftpb.MsgVote, 2, 2) {
 		t.Fatal("the member ignored the first candidate")
 	}
-	if host.now += g.ElectionTimeout()/2 - 1; responds(raftpb.MsgPreVote, 3, 3) {
+	host.now += g.ElectionTimeout()/2 - 1
+	if responds(raftpb.MsgPreVote, 3, 3) {
 		t.Error("the member responded to a rival directly after its vote")
 	}
-	if host.now++; !responds(raftpb.MsgPreVote, 3, 3) {
+	host.now++
+	if !responds(raftpb.MsgPreVote, 3, 3) {
 		t.Error("the member still ignores the rival after half an election timeout")
 	}
 }

@@ -129,7 +129,8 @@ func (l *Log) Reset(base logstore.Base) {
 func (l *Log) CompactionIndex(base uint64, keepEntries uint64, keepBytes int64) uint64 {
 	i := base
 	for i > l.prevIndex && base-i < keepEntries {
-		if keepBytes -= l.at(i).size(); keepBytes < 0 {
+		keepBytes -= l.at(i).size()
+		if keepBytes < 0 {
 			break
 		}
 		i--
@@ -158,7 +159,8 @@ func (l *Log) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 	var sum uint64
 	for i, e := range es {
 		// maxSize is in encoded bytes. Overestimating the size is harmless.
-		if sum += uint64(len(e.data)) + 32; i > 0 && sum > maxSize {
+		sum += uint64(len(e.data)) + 32
+		if i > 0 && sum > maxSize {
 			es = es[:i]
 			break
 		}
@@ -191,7 +193,8 @@ func (l *Log) Snapshot() (*raftpb.Snapshot, error) {
 	if l.Base.Snapshot == "" {
 		return nil, raft.ErrSnapshotTemporarilyUnavailable
 	}
-	if l.SnapshotStale = !containsMembers(l.Base.ConfState, l.Conf); l.SnapshotStale {
+	l.SnapshotStale = !containsMembers(l.Base.ConfState, l.Conf)
+	if l.SnapshotStale {
 		return nil, raft.ErrSnapshotTemporarilyUnavailable
 	}
 	return &raftpb.Snapshot{Metadata: &raftpb.SnapshotMetadata{

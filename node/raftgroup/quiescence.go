@@ -84,7 +84,8 @@ func (q *Quiescence) wake(maxTicks int) {
 
 func (q *Quiescence) tick(b *Budget) {
 	g := q.g
-	switch q.silent++; {
+	q.silent++
+	switch {
 	case !q.TimedOut():
 	case g.leader != nil:
 		// A leader does not wait for the budget, because its beats would keep the followers from replacing it.
@@ -144,7 +145,8 @@ func (q *Quiescence) Repeat(from NodeID, b Beat) bool {
 func (q *Quiescence) Lead(idle bool) {
 	g, l := q.g, q.g.leader
 	previous := q.lastIndex
-	if q.lastIndex = l.LastIndex; !idle || previous != l.LastIndex || l.ConfChangePending() {
+	q.lastIndex = l.LastIndex
+	if !idle || previous != l.LastIndex || l.ConfChangePending() {
 		return
 	}
 	s := g.Raft.BasicStatus()

@@ -282,7 +282,8 @@ func TestFailures(t *testing.T) {
 				if op.Kind.ReadOrWrite() != errorfs.OpIsWrite || op.Kind == errorfs.OpRemove {
 					return nil
 				}
-				if ops++; ops == i+1 {
+				ops++
+				if ops == i+1 {
 					syncs = op.Kind == errorfs.OpFileSync || op.Kind == errorfs.OpFileSyncData
 					return cause
 				}
@@ -334,7 +335,8 @@ type corruptingFile struct {
 }
 
 func (f corruptingFile) Write(p []byte) (int, error) {
-	if *f.c.left--; *f.c.left == 0 {
+	*f.c.left--
+	if *f.c.left == 0 {
 		//nolint:staticcheck // modifying the caller's buffer is the simulated fault
 		p[f.c.rng.IntN(len(p))] ^= 1 << f.c.rng.IntN(8)
 	}

@@ -68,7 +68,8 @@ func TestBacklogShedsOnlyNewAcquires(t *testing.T) {
 			duplicate = s.send(n, c.stream, 1, c.acquireReq(1, "held", 0))
 		}
 		number := c.renew(n)
-		if s.run(100 * milli); acks.covered[c.stream]+5 < number {
+		s.run(100 * milli)
+		if acks.covered[c.stream]+5 < number {
 			t.Fatalf("renewal %d sent, only %d acknowledged", number, acks.covered[c.stream])
 		}
 	}

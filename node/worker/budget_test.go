@@ -171,7 +171,8 @@ func TestLocateCountsForEveryReplica(t *testing.T) {
 			SessionId: make([]byte, len(shard.SessionID{})),
 		}}})
 	}
-	if n.step(); n.w.Backlog() != locates-1 {
+	n.step()
+	if n.w.Backlog() != locates-1 {
 		t.Errorf("%d of %d requests wait after one step", n.w.Backlog(), locates)
 	}
 	s.until(second, "the last response", func() bool { return len(s.responses[id]) > 0 })

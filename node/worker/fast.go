@@ -82,7 +82,8 @@ func (s *fastServer) serve(req *nodev1.Request, resp *nodev1.Response) {
 	now, ttl, result := s.now, time.Duration(op.TtlMs)*time.Millisecond, &lockv1.FastResult{}
 	switch op.Verb {
 	case fast.Acquire:
-		if resp.Failure = s.quotas.checkFast(op.Name, ttl); resp.Failure != nil {
+		resp.Failure = s.quotas.checkFast(op.Name, ttl)
+		if resp.Failure != nil {
 			s.counters.QuotaRejected++
 			return
 		}
@@ -91,7 +92,8 @@ func (s *fastServer) serve(req *nodev1.Request, resp *nodev1.Response) {
 			resp.Failure = s.limitReached("fast_lock_bytes", uint64(s.budget.Bytes.Capacity))
 			return
 		}
-		if result.Ok = l.Token == op.Token; !result.Ok {
+		result.Ok = l.Token == op.Token
+		if !result.Ok {
 			result.Holder = s.holder(l)
 		}
 	case fast.Extend:

@@ -73,7 +73,8 @@ func TestFastLocksAreDroppedOnLeaderChange(t *testing.T) {
 	s.partition(old.id)
 	s.run(5 * second)
 	id := s.send(old, 9, 1, fastReq(fast.Extend, "x", 1))
-	if s.run(10 * milli); reason.Of(s.responses[id][0].Failure) != reason.NotLeader || old.w.fastBudget.Locks != 0 {
+	s.run(10 * milli)
+	if reason.Of(s.responses[id][0].Failure) != reason.NotLeader || old.w.fastBudget.Locks != 0 {
 		t.Errorf("the partitioned leader responded with %v and uses %+v", s.responses[id], old.w.fastBudget)
 	}
 	s.expectFast(1, fast.Extend, "x", 1, false)

@@ -65,7 +65,8 @@ func (c *condition) anyDelay() bool { return len(c.delays.Slow)+len(c.delays.Rel
 
 func (w *Worker) observeCondition(in *Input) {
 	c := &w.condition
-	if c.impairment, c.delays = in.Impairment, in.Delays; in.Draining || in.DiskStalled {
+	c.impairment, c.delays = in.Impairment, in.Delays
+	if in.Draining || in.DiskStalled {
 		c.impairment = load.Stopping
 	}
 	if c.impairment != load.Unimpaired {
@@ -262,10 +263,12 @@ func (l *leader) observeProgress() {
 // be called on every tick.
 func (l *leader) maybeResign() {
 	h, links := &l.handover, l.linkImpairment()
-	if h.isolatedFor++; links < load.Isolated {
+	h.isolatedFor++
+	if links < load.Isolated {
 		h.isolatedFor = 0
 	}
-	if h.relayedFor++; links < load.Relayed {
+	h.relayedFor++
+	if links < load.Relayed {
 		h.relayedFor = 0
 	}
 	// Followers stop responding to a leader that is resigning, so its successor then no longer looks available.

@@ -133,7 +133,8 @@ func (ls *lessor) expire() {
 	}
 	// One entry's worth at a time, so that client commands get their turn during a mass expiry.
 	for n, size := 0, 0; n < ls.cfg.Limits.ExpirePerEntry && size < ls.cfg.Limits.BatchBytes; n++ {
-		if ls.expired = ls.table.Expired(int64(ls.now), 1, ls.expired[:0]); len(ls.expired) == 0 {
+		ls.expired = ls.table.Expired(int64(ls.now), 1, ls.expired[:0])
+		if len(ls.expired) == 0 {
 			return
 		}
 		reg := ls.expired[0]

@@ -63,7 +63,8 @@ func (ls *lister) advance(rd *scheduledRead) (done bool) {
 		if len(q.Session) == len(shard.SessionID{}) {
 			rd.list.cursor.Session = new(shard.SessionID(q.Session))
 		}
-		if rd.list.cursor.WithWaiters = q.WithWaiters; !ls.checkOwnership(rd.list) {
+		rd.list.cursor.WithWaiters = q.WithWaiters
+		if !ls.checkOwnership(rd.list) {
 			return true
 		}
 	}
@@ -119,7 +120,8 @@ func listRegistrations(
 	res := &nodev1.ListRegistrationsResult{}
 	var page []shard.RegistrationView
 	trim := func() {
-		if slices.SortFunc(page, compare); len(page) > limit {
+		slices.SortFunc(page, compare)
+		if len(page) > limit {
 			page, res.More = page[:limit], true
 		}
 	}
@@ -127,7 +129,8 @@ func listRegistrations(
 		if !strings.HasPrefix(v.Client, q.ClientPrefix) || res.More && compare(v, page[limit-1]) > 0 {
 			continue
 		}
-		if page = append(page, v); len(page) == 2*limit {
+		page = append(page, v)
+		if len(page) == 2*limit {
 			trim()
 		}
 	}

@@ -110,7 +110,8 @@ func (t *loadStats) report() *nodev1.ShardLoadReport {
 	s.Histogram = slices.Clone(t.histogram)
 	now := t.now
 	recent := t.names.Recent(now)
-	if s.HotNames = load.HotNames(recent.Top(reportedNames)); len(s.HotNames) > 0 {
+	s.HotNames = load.HotNames(recent.Top(reportedNames))
+	if len(s.HotNames) > 0 {
 		s.WindowMs, s.WindowAcquires = uint64(t.names.Covers(now).Milliseconds()), recent.Total()
 	}
 	t.details.describe(now, s.HotNames)

@@ -33,7 +33,8 @@ func (l *leader) changeMembers(q *nodev1.SetMembersRequest) *nodev1.SetMembersRe
 	case l.leaving():
 		resp.RejectReason = transferInProgress
 	default:
-		if resp.RejectReason = l.raft.CheckMembers(members); resp.RejectReason == "" && !l.raft.ProposeConfChange(cc) {
+		resp.RejectReason = l.raft.CheckMembers(members)
+		if resp.RejectReason == "" && !l.raft.ProposeConfChange(cc) {
 			resp.RejectReason = "the leader is stepping down"
 		}
 	}

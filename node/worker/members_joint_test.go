@@ -110,7 +110,8 @@ func TestStepDownDuringConfChange(t *testing.T) {
 		lead = s.waitLeader(1)
 		s.setMembers(lead, 1, m.target())
 		s.run(Time(seed/2%8) * milli)
-		if lead.draining = seed%2 == 0; lead.draining {
+		lead.draining = seed%2 == 0
+		if lead.draining {
 			s.until(5*second, "the leader has drained", func() bool { return lead.drained })
 		} else {
 			lead.stuckDisk, lead.diskStalled = true, true

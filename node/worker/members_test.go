@@ -157,7 +157,8 @@ func TestLearnerThatNeverCatchesUp(t *testing.T) {
 	s.partition(4)
 	m := s.move(1, 1, 4)
 	for end := s.now + 5*second; s.now < end; s.run(5 * milli) {
-		if m.act(); m.step > moveLearner {
+		m.act()
+		if m.step > moveLearner {
 			t.Fatal("an unreachable learner was reported as caught up")
 		}
 	}
@@ -477,7 +478,8 @@ func TestRestartWithoutRemovedVoter(t *testing.T) {
 		m.until(moveSwap)
 		var target []Peer
 		for _, p := range s.listed(1) {
-			if p.Learner = false; p.Replica != m.from.Replica {
+			p.Learner = false
+			if p.Replica != m.from.Replica {
 				target = append(target, p)
 			}
 		}

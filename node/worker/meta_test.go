@@ -159,7 +159,8 @@ func TestSimultaneousPreVotes(t *testing.T) {
 					LogTerm: new(term - c.logTerm),
 				}})
 			}
-			if s.run(100 * milli); g.Term > term != want {
+			s.run(100 * milli)
+			if g.Term > term != want {
 				t.Errorf("%s, attempt %d: the term went from %d to %d", c.name, attempt+1, term, g.Term)
 			}
 		}

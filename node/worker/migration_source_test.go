@@ -145,7 +145,8 @@ func TestEmptiedSourceRegistrationGoesIdle(t *testing.T) {
 	if v, ok := h.leader(1).w.Machine(1).Lookup(h.c.session); !ok || v.NeedsLease() {
 		t.Fatalf("source registration after the migration: %+v, live=%v; want live and empty", v, ok)
 	}
-	if h.run(3 * second); !h.c.live() || len(acks.hints) > 0 {
+	h.run(3 * second)
+	if !h.c.live() || len(acks.hints) > 0 {
 		t.Errorf("live: %v, loss hints: %v; want true and none", h.c.live(), acks.hints)
 	}
 }
@@ -163,7 +164,8 @@ func TestMigrationReportsExceededLimit(t *testing.T) {
 	s.do(2, 9, &nodev1.Request{Op: &nodev1.Request_ForceRelease{ForceRelease: &nodev1.ForceRelease{
 		Name: name, Token: token, Actor: "ann", Reason: "make room",
 	}}})
-	if m.finish(20 * second); m.last.ExceededLimit != "" {
+	m.finish(20 * second)
+	if m.last.ExceededLimit != "" {
 		t.Errorf("after the migration, the exceeded limit is %q", m.last.ExceededLimit)
 	}
 }

@@ -78,7 +78,8 @@ func (s *migrationSource) exportChunk() {
 	if cmd == nil || cmd.Migration.Chunk <= f.ackedChunks {
 		return
 	}
-	if f.exported = done; done {
+	f.exported = done
+	if done {
 		f.closeExport()
 	}
 	f.sentAt = cmp.Or(f.sentAt, s.now)

@@ -181,7 +181,8 @@ func TestDeadDestination(t *testing.T) {
 	h := newMigrationFixture(t, 50, 60_000)
 	h.stepNet.lose = func(*Call, *CallResult) bool { return true }
 	for end := h.now + 4*second; h.now < end; h.run(milli) {
-		if h.act(); len(h.frozen()) > 0 {
+		h.act()
+		if len(h.frozen()) > 0 {
 			t.Fatal("a span was frozen")
 		}
 	}
@@ -286,7 +287,8 @@ func TestNoFreezeWhileDraining(t *testing.T) {
 	m := s.migrate(5, 1, 2, s.owned(1)...)
 	n.draining = true
 	for end := s.now + 2*second; s.now < end; s.run(milli) {
-		if m.act(); len(n.w.byShard[1].m.FrozenSpans()) > 0 {
+		m.act()
+		if len(n.w.byShard[1].m.FrozenSpans()) > 0 {
 			t.Fatal("a draining leader froze a span")
 		}
 	}
@@ -460,7 +462,8 @@ func TestImportTimeoutShrinksFreezes(t *testing.T) {
 	h := newMigrationFixture(t, 58, 60_000)
 	for i := len(h.names); i < names; i++ {
 		h.c.seq++
-		if h.send(h.leader(1), h.c.stream, 1, h.c.acquireReq(h.c.seq, h.nameIn(1, i), 0)); i%500 == 0 {
+		h.send(h.leader(1), h.c.stream, 1, h.c.acquireReq(h.c.seq, h.nameIn(1, i), 0))
+		if i%500 == 0 {
 			h.run(20 * milli)
 		}
 	}

@@ -47,7 +47,8 @@ func (s *migrationSource) maybeSend() {
 		return
 	}
 	s.lastStepID++
-	if c.attempts = append(c.attempts, stepAttempt{s.lastStepID, s.now}); len(c.attempts) > maxTrackedAttempts {
+	c.attempts = append(c.attempts, stepAttempt{s.lastStepID, s.now})
+	if len(c.attempts) > maxTrackedAttempts {
 		c.attempts = c.attempts[1:]
 	}
 	c.retryAt = s.now + s.job.timeout(stepTimeout)

@@ -81,7 +81,8 @@ func TestReadsDoNotStarveRenewals(t *testing.T) {
 		s.send(n, c.stream, 1, describeReq("x"))
 	}
 	id := c.probe(n, "x")
-	if s.run(second); s.responses[id][0].Failure != nil {
+	s.run(second)
+	if s.responses[id][0].Failure != nil {
 		t.Error(s.responses[id][0])
 	}
 }

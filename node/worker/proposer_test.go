@@ -125,7 +125,8 @@ func TestEnqueueOnlyAcquiresAreBatched(t *testing.T) {
 	}
 
 	before = proposals()
-	if request(0); n.w.byShard[1].leader.proposer.pendingCommands != 0 {
+	request(0)
+	if n.w.byShard[1].leader.proposer.pendingCommands != 0 {
 		t.Fatal("commands are still pending")
 	}
 	s.run(milli)

@@ -214,7 +214,8 @@ func (l *leader) serveRead(it *readItem) {
 // failUnlessServed sets resp.Failure and returns true if the name is invalid, frozen or owned by another
 // shard. It must run after the read index has applied, because ownership can change until then.
 func (r *shardEnv) failUnlessServed(name string, resp *nodev1.Response) bool {
-	if resp.Failure = ruleFailure(shard.ValidateName(name)); resp.Failure != nil {
+	resp.Failure = ruleFailure(shard.ValidateName(name))
+	if resp.Failure != nil {
 		return true
 	}
 	place, to := r.m.Locate(name)
@@ -291,7 +292,8 @@ func (w *Worker) locate(s StreamID, req *nodev1.Request) {
 
 // done records that one shard has finished, and responds after the last one.
 func (c *locateCall) done(e *env) {
-	if c.pending--; c.pending == 0 {
+	c.pending--
+	if c.pending == 0 {
 		e.respond(c.stream, &nodev1.Response{Id: c.id, Result: &nodev1.Response_Locate{Locate: c.result}})
 	}
 }

@@ -61,7 +61,8 @@ func (s *readScheduler) run() (next Time) {
 	now, budget := s.now, s.stepBudget()
 	for p := range s.queues {
 		q := &s.queues[p]
-		if q.LongWork = 2 * budget; priority(p) == priorityNew {
+		q.LongWork = 2 * budget
+		if priority(p) == priorityNew {
 			q.LongWork, q.RestPerWork = largeDescription, describePace
 		}
 		q.Serve(now, budget, (*scheduledRead).serve)

@@ -187,7 +187,8 @@ func TestTagsAtLeaderThatIsNotReady(t *testing.T) {
 		t.Fatal("the new leader has applied the registrations")
 	}
 	valid, stolen := owner.sendTag(n, tagOf(own)), thief.sendTag(n, tagOf(foreign))
-	if s.run(300 * milli); valid.known() || stolen.known() {
+	s.run(300 * milli)
+	if valid.known() || stolen.known() {
 		t.Fatalf("got %+v and %+v from a leader that is not ready", valid, stolen)
 	}
 	s.stickDisks(false)
@@ -212,10 +213,12 @@ func TestDeposedLeaderReportsNoTag(t *testing.T) {
 	u := s.session("u", 60_000)
 	o := u.sendTag(old, tagOf(u.mustGrant("x")))
 	old.resume()
-	if s.run(2 * milli); !old.w.byShard[1].readyLeader() {
+	s.run(2 * milli)
+	if !old.w.byShard[1].readyLeader() {
 		t.Fatal("the leader stepped down too early for this test")
 	}
-	if s.run(5 * second); o.known() {
+	s.run(5 * second)
+	if o.known() {
 		t.Errorf("got %+v without a quorum", o)
 	}
 }
@@ -266,7 +269,8 @@ func TestTagGetsNoResultDuringExpiry(t *testing.T) {
 	if !expiring() {
 		t.Fatal("the expiry applied too early for this test")
 	}
-	if s.run(second); o.known() {
+	s.run(second)
+	if o.known() {
 		t.Errorf("got %+v while the expiry was in flight", o)
 	}
 	if o := u.renewTag(tagOf(g)); !o.gone() {

@@ -65,7 +65,8 @@ func (t *renewalTable) begin(stream StreamID, req *nodev1.Renew) *renewal {
 
 // done records that one tag of x needs no further work.
 func (t *renewalTable) done(x *renewal) {
-	if x.pending--; x.pending == 0 {
+	x.pending--
+	if x.pending == 0 {
 		x.flush(t.out)
 	} else if !x.partial {
 		x.partial = true

@@ -52,7 +52,8 @@ func newReplica(w *Worker, c *Replica) (r *replica, err error) {
 		Tick: w.cfg.Tick, ElectionTick: w.cfg.ElectionTick, HeartbeatTick: w.cfg.HeartbeatTick,
 		DebugLog: w.cfg.DebugLog,
 	}
-	if r.group, err = raftgroup.New(cfg, r, &c.State, c.Peers); err != nil {
+	r.group, err = raftgroup.New(cfg, r, &c.State, c.Peers)
+	if err != nil {
 		return nil, err
 	}
 	r.snapshots = snapshotter{shardEnv: &r.shardEnv, logBytes: r.group.Log.Bytes}
@@ -130,7 +131,8 @@ func (r *replica) tick(budget *raftgroup.Budget) {
 	if r.group.Quiescence.TimedOut() && r.m != nil && r.m.Stats().Holds > 0 {
 		r.group.Expedite() // leases cannot be renewed without a leader
 	}
-	if r.leaderlessTicks++; r.group.Lead != raft.None {
+	r.leaderlessTicks++
+	if r.group.Lead != raft.None {
 		r.leaderlessTicks = 0
 	}
 	if r.leader != nil {
@@ -161,7 +163,8 @@ func (r *replica) run() {
 		if !rn.HasReady() {
 			break
 		}
-		if r.handleReady(); r.failed {
+		r.handleReady()
+		if r.failed {
 			return
 		}
 		if r.workLeft <= 0 && r.leader == nil && rn.HasReady() {

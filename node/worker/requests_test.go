@@ -139,7 +139,8 @@ func TestWaitThatEndsDuringItsRepeatIsProposed(t *testing.T) {
 	u.send(n, release)
 	s.run(milli)
 	id := u.send(n, poll)
-	if s.grantOf(id); len(s.responses[id]) != 1 {
+	s.grantOf(id)
+	if len(s.responses[id]) != 1 {
 		t.Errorf("got %v, want only the grant", s.responses[id])
 	}
 }
@@ -218,7 +219,8 @@ func TestEmptyRegistrationGoesIdle(t *testing.T) {
 	if g.Registration != first.Registration || !about(Time(g.LeaseMs)*milli, 2*second) {
 		t.Errorf("got %v after %v, want the same registration with a new lease", g, first)
 	}
-	if s.run(2100 * milli); s.leader(1).w.Machine(1).Stats().Holds != 0 {
+	s.run(2100 * milli)
+	if s.leader(1).w.Machine(1).Stats().Holds != 0 {
 		t.Error("the hold did not expire")
 	}
 }

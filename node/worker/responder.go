@@ -263,7 +263,8 @@ type closedStreams struct {
 
 func (c *closedStreams) add(s StreamID) {
 	c.set[s] = true
-	if c.order = append(c.order, s); len(c.order) > maxClosedStreams {
+	c.order = append(c.order, s)
+	if len(c.order) > maxClosedStreams {
 		delete(c.set, c.order[0])
 		c.order = c.order[1:]
 	}

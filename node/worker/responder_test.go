@@ -97,7 +97,8 @@ func TestLossHints(t *testing.T) {
 				if r.Hint == nil {
 					return
 				}
-				if hints++; r.Stream != c.stream || !bytes.Equal(r.Hint.SessionId, c.session[:]) {
+				hints++
+				if r.Stream != c.stream || !bytes.Equal(r.Hint.SessionId, c.session[:]) {
 					t.Errorf("got %v on stream %d, want the session %x on %d", r.Hint, r.Stream, c.session, c.stream)
 				}
 			}

@@ -20,7 +20,8 @@ func (x sessionIndex) remove(r *replica, s shard.SessionID, reg shard.Registrati
 	if v, ok := r.m.Lookup(s); ok && v.Registration != reg {
 		return
 	}
-	if x[s] = slices.DeleteFunc(x[s], func(o *replica) bool { return o == r }); len(x[s]) == 0 {
+	x[s] = slices.DeleteFunc(x[s], func(o *replica) bool { return o == r })
+	if len(x[s]) == 0 {
 		delete(x, s)
 	}
 }

@@ -181,7 +181,8 @@ func (s *stateShares) appendSamples(samples []share.Sample) []share.Sample {
 	for x := range stateResources {
 		sample := share.Sample{Resource: stateResourceNames[x], Used: int64(x.usedBy(&total)),
 			Capacity: int64(x.limit(&limits)), Denials: s.denials[x]}
-		if s.denials[x] = 0; sample.Denials > 0 || 2*sample.Used > sample.Capacity {
+		s.denials[x] = 0
+		if sample.Denials > 0 || 2*sample.Used > sample.Capacity {
 			for account, u := range s.m.Accounts {
 				if n := int64(x.usedBy(&u)); n > sample.AccountUsed ||
 					n == sample.AccountUsed && account.String() < sample.Account {

@@ -66,7 +66,8 @@ func TestMigrationWaitsForMemory(t *testing.T) {
 	s.lowOnMemory = map[NodeID]MemoryShortage{s.waitLeader(2).id%3 + 1: {}}
 	m := s.migrate(7, 1, 2, lowerHalf(s.owned(1)[0]))
 	before := s.leader(2).w.Machine(2).Generation()
-	if s.run(3 * second); s.leader(2).w.Machine(2).Generation() != before {
+	s.run(3 * second)
+	if s.leader(2).w.Machine(2).Generation() != before {
 		t.Fatal("the destination took part although a follower is low on memory")
 	}
 	s.lowOnMemory = nil

@@ -22,7 +22,8 @@ func (r *replica) Before(o *replica) bool {
 
 // setTimer schedules [replica.run], or cancels the timer if at is 0.
 func (r *replica) setTimer(at Time) {
-	if r.wakeAt = at; at == 0 {
+	r.wakeAt = at
+	if at == 0 {
 		r.w.timers.Remove(r)
 	} else {
 		r.w.timers.Set(r)

@@ -56,7 +56,8 @@ func (w *Worker) requestTransfer(r *replica, q *Call) {
 	case r.leader.unfitTarget(q.TransferTo):
 		done.Err = ErrTransferImpaired
 	default:
-		if done.Err = r.leader.startTransfer(q.ID, r.group.Peers[i].Replica); done.Err == nil {
+		done.Err = r.leader.startTransfer(q.ID, r.group.Peers[i].Replica)
+		if done.Err == nil {
 			return
 		}
 	}

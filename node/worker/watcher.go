@@ -109,7 +109,8 @@ func (wt *watcher) tick() {
 		if wt.stale {
 			wt.check(x)
 		}
-		if wt.wake(x, func(c *blockedCall) bool { return c.deadline <= wt.now }); len(x.calls) > 0 {
+		wt.wake(x, func(c *blockedCall) bool { return c.deadline <= wt.now })
+		if len(x.calls) > 0 {
 			return false
 		}
 		delete(wt.byName, x.name)
@@ -137,7 +138,8 @@ func (x *watchedLock) remove(match func(*blockedCall) bool, removed func(*blocke
 		}
 	}
 	clear(x.calls[len(kept):])
-	if x.calls = kept; len(kept) < cap(kept)/4 { // so that memory stays proportional to the number of calls
+	x.calls = kept
+	if len(kept) < cap(kept)/4 { // so that memory stays proportional to the number of calls
 		x.calls = append([]blockedCall(nil), kept...)
 	}
 }

@@ -158,7 +158,8 @@ func (l layout) hotNames() (names []shard.Selector, err error) {
 
 // addCounts completes a sample with the counts since before, and with the links between the nodes.
 func (c *cluster) addCounts(ctx context.Context, s *sample, before map[string]float64, pairs int) (err error) {
-	if s.PerPair, err = c.readCounts(ctx); err != nil {
+	s.PerPair, err = c.readCounts(ctx)
+	if err != nil {
 		return err
 	}
 	for label, total := range s.PerPair {

@@ -123,7 +123,8 @@ func (c *etcdClient) do(ctx context.Context, call func(context.Context) error) e
 func (c *etcdClient) Lock(ctx context.Context, name string) (loadgen.Grant, error) {
 	g := etcdGrant{client: c}
 	err := c.do(ctx, func(ctx context.Context) (err error) {
-		if g.session, err = c.liveSession(ctx); err != nil {
+		g.session, err = c.liveSession(ctx)
+		if err != nil {
 			return err
 		}
 		g.mutex = concurrency.NewMutex(g.session, name)

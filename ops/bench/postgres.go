@@ -28,7 +28,8 @@ func postgresProgram(name string) string {
 }
 
 func startPostgres(ctx context.Context, c *cluster, _ options) (err error) {
-	if c.endpoints, err = loopback.Addrs(1); err != nil {
+	c.endpoints, err = loopback.Addrs(1)
+	if err != nil {
 		return err
 	}
 	attributes := childAttributes(syscall.SIGQUIT) // unlike SIGKILL, it ends the backends and frees shared memory

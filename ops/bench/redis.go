@@ -22,7 +22,8 @@ var redisServer = &system{
 }
 
 func startRedis(_ context.Context, c *cluster, _ options) (err error) {
-	if c.endpoints, err = loopback.Addrs(1); err != nil {
+	c.endpoints, err = loopback.Addrs(1)
+	if err != nil {
 		return err
 	}
 	return c.launch(exec.Command("redis-server", "--bind", "127.0.0.1", "--port", port(c.endpoints[0]), "--dir", c.dir))

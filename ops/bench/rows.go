@@ -185,7 +185,8 @@ func (r row) plan(o options) (trials []trial, rounds int) {
 		rounds = 1
 	}
 	for _, t := range withBuilds(r.trials, o.baseline != "", rounds > 1) {
-		if t.load.Duration = cmp.Or(o.duration, t.load.Duration, defaultSlice); t.idle() {
+		t.load.Duration = cmp.Or(o.duration, t.load.Duration, defaultSlice)
+		if t.idle() {
 			t.load.Duration = o.idle
 		}
 		if !r.timeline {
@@ -196,7 +197,8 @@ func (r row) plan(o options) (trials []trial, rounds int) {
 		samples := max(int(o.timeline/t.load.Duration), 1)
 		for i := range samples {
 			step := t
-			if step.x = (i + 1) * int(t.load.Duration.Seconds()); i != samples/10 {
+			step.x = (i + 1) * int(t.load.Duration.Seconds())
+			if i != samples/10 {
 				step.join = 0 // nodes join after a tenth of the timeline
 			}
 			trials = append(trials, step)

@@ -236,7 +236,8 @@ func (r *runner) prepare(ctx context.Context, t trial) error {
 		if err != nil {
 			return err
 		}
-		if c.hot, err = l.hotNames(); err != nil {
+		c.hot, err = l.hotNames()
+		if err != nil {
 			return err
 		}
 	}
@@ -251,17 +252,21 @@ func (r *runner) prepare(ctx context.Context, t trial) error {
 		return err
 	}
 	r.fleets[t.setup] = fleet
-	if res, err := fleet.Fill(ctx); err != nil {
+	filled, err := fleet.Fill(ctx)
+	if err != nil {
 		return err
-	} else if r.lostEarly = res.Lost; res.Held != t.locks {
-		err = fmt.Errorf("acquired %d of %d locks: %s", res.Held, t.locks, res.FirstError)
+	}
+	r.lostEarly = filled.Lost
+	if filled.Held != t.locks {
+		err = fmt.Errorf("acquired %d of %d locks: %s", filled.Held, t.locks, filled.FirstError)
 		if !t.overload {
 			return err
 		}
 		log.Printf("  %s %v", t.system.name, err)
 	}
 	res, err := r.apply(ctx, "warm-up", t.setup, warmUp)
-	if r.lostEarly += res.Lost; err == nil && res.Lost > 0 && !t.overload {
+	r.lostEarly += res.Lost
+	if err == nil && res.Lost > 0 && !t.overload {
 		err = fmt.Errorf("lost %d locks: %s", res.Lost, res.FirstError)
 	}
 	return err

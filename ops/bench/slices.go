@@ -19,10 +19,12 @@ func withBuilds(trials []trial, addBaseline, addControl bool) []trial {
 		all = slices.DeleteFunc(all, func(t trial) bool { return !t.system.isMortise() && t.system != floor })
 	}
 	for i, t := range trials {
-		if t.build = baseline; addBaseline && t.system.isMortise() {
+		t.build = baseline
+		if addBaseline && t.system.isMortise() {
 			all = append(all, t)
 		}
-		if t.build = control; addControl && i == 0 {
+		t.build = control
+		if addControl && i == 0 {
 			all = append(all, t)
 		}
 	}

@@ -169,7 +169,8 @@ func summary(all results) string {
 	header := []string{"measurement"}
 	var each []key
 	for _, s := range allServices {
-		if header, each = append(header, s.name), append(each, key{System: s.name}); s == etcd || s == floor {
+		header, each = append(header, s.name), append(each, key{System: s.name})
+		if s == etcd || s == floor {
 			header = append(header, "Mortise ÷ "+s.name)
 		}
 	}
@@ -186,7 +187,8 @@ func summary(all results) string {
 			if i < len(keys) {
 				values = all[row].series(keys[i], m)
 			}
-			if line = append(line, ""); len(values) > 0 {
+			line = append(line, "")
+			if len(values) > 0 {
 				line[len(line)-1] = number(values.median())
 			}
 			if s == etcd || s == floor {

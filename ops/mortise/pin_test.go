@@ -145,7 +145,8 @@ func (f *fakePlacement) PromotePin(
 ) (*placementv1.PromotePinResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.failures--; f.failures >= 0 {
+	f.failures--
+	if f.failures >= 0 {
 		return nil, status.Error(codes.FailedPrecondition, "region us reported too recently")
 	}
 	return &placementv1.PromotePinResponse{

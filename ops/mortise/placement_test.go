@@ -82,7 +82,8 @@ func (f *fakePlacement) PlacementStatus(
 ) (*placementv1.PlacementStatusResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.failures--; f.failures >= 0 {
+	f.failures--
+	if f.failures >= 0 {
 		return nil, status.Error(codes.Unavailable, "the meta shard has no leader")
 	}
 	r := &placementv1.PlacementStatusResponse{LeaderNode: 1, LeaderUptimeMs: 90_000, MapGeneration: f.m.Generation,

@@ -20,7 +20,8 @@ type lagging struct {
 func (l *lagging) TransferLeader(
 	context.Context, *placementv1.TransferLeaderRequest,
 ) (*placementv1.TransferLeaderResponse, error) {
-	if l.left--; l.left >= 0 {
+	l.left--
+	if l.left >= 0 {
 		return nil, status.Error(codes.FailedPrecondition, "to_node: the target is not a caught-up voter of the shard")
 	}
 	return &placementv1.TransferLeaderResponse{LeaderNode: 2}, nil

@@ -135,7 +135,8 @@ func (d *Driver) Join(ctx context.Context, q *nodev1.JoinRequest) (*nodev1.JoinR
 	add := &placementv1.AddNodeCommand{Node: q.Node}
 	err := d.withTerm(func(lt *leaderTerm) (err error) {
 		state := lt.ctl.Executor.ClusterState(d.env.Now(), lt.ctl.Map, lt.ctl.Loads)
-		if add.Replaces, err = planner.CheckRejoin(state, q.Node); err != nil {
+		add.Replaces, err = planner.CheckRejoin(state, q.Node)
+		if err != nil {
 			return status.Error(codes.FailedPrecondition, err.Error())
 		}
 		return nil

@@ -71,9 +71,10 @@ func TestManualMigrations(t *testing.T) {
 		if _, err := d.StartMigration(ctx, split); status.Code(err) != codes.Aborted {
 			t.Errorf("retry of a completed split: got %v, want ABORTED", err)
 		}
-		if start(
+		start(
 			&placementv1.StartMigrationRequest{Kind: &placementv1.StartMigrationRequest_Merge{
-				Merge: &placementv1.MergeShards{FromShard: h.ToShard, ToShard: 1}}}); len(owns(1)) == 0 {
+				Merge: &placementv1.MergeShards{FromShard: h.ToShard, ToShard: 1}}})
+		if len(owns(1)) == 0 {
 			t.Fatal("the destination lost its names")
 		}
 		advance(10 * time.Second)

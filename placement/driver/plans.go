@@ -49,7 +49,8 @@ func (d *Driver) PlanBalance(
 			id: fmt.Sprintf("%d-%d", lt.ctl.Term, d.lastPlanID), generation: m.Generation,
 			Plan: planner.Make(lt.ctl.Executor.ClusterState(d.env.Now(), m, lt.ctl.Loads)),
 		}
-		if lt.plans = append(lt.plans, p); len(lt.plans) > maxPlans {
+		lt.plans = append(lt.plans, p)
+		if len(lt.plans) > maxPlans {
 			lt.plans = lt.plans[1:]
 		}
 		r = &placementv1.PlanBalanceResponse{Id: p.id, MapGeneration: p.generation, Notes: p.Notes}

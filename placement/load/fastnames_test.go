@@ -15,7 +15,8 @@ func TestSumFastNames(t *testing.T) {
 		for _, name := range sum.Names {
 			got += fmt.Sprintf("%s %v-%v; ", name.Name, name.Rate-name.ErrorBound, name.Rate)
 		}
-		if got += fmt.Sprint("others ", sum.MaxUnlistedRate); got != want {
+		got += fmt.Sprint("others ", sum.MaxUnlistedRate)
+		if got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
 		return sum

@@ -38,7 +38,8 @@ func (h *Heap[T]) Remove(x T) {
 	}
 	last := (*h)[n]
 	clear((*h)[n:])
-	if *h, x.slot().pos = (*h)[:n], 0; i < n {
+	*h, x.slot().pos = (*h)[:n], 0
+	if i < n {
 		h.settle(last, i)
 	}
 }

@@ -69,7 +69,8 @@ func Decode(b []byte, m proto.Message) error {
 func (c *Coder) encode(m proto.Message) {
 	start, outer := len(c.buf), c.declined
 	listed, ok := m.(Message)
-	if c.declined = !ok; ok {
+	c.declined = !ok
+	if ok {
 		listed.CodeFields(c)
 	}
 	if c.declined && c.err == nil {
@@ -81,7 +82,8 @@ func (c *Coder) encode(m proto.Message) {
 func (c *Coder) decode(b []byte, m proto.Message) {
 	rest := c.buf
 	listed, ok := m.(Message)
-	if c.buf = b; ok {
+	c.buf = b
+	if ok {
 		listed.CodeFields(c)
 	}
 	if (!ok || len(c.buf) > 0) && c.err == nil {
@@ -252,7 +254,8 @@ func Repeated[M any, P pointer[M]](c *Coder, number protowire.Number, p *[]P) {
 func (c *Coder) writeMessage(number protowire.Number, m proto.Message) {
 	c.writeField(number, protowire.BytesType, 0)
 	start := len(c.buf)
-	if c.encode(m); c.err != nil {
+	c.encode(m)
+	if c.err != nil {
 		return
 	}
 	size := uint64(len(c.buf) - start)

@@ -109,14 +109,16 @@ func TestOnlyAFreshRenewalResumes(t *testing.T) {
 	held := w.holdRenewals()
 	w.awaitResult(l, ResultSuspended, ttl)
 	w.serve((*held)[len(*held)-1])
-	if w.run(tickInterval); l.held || w.deadline(l) < w.now+ttl/2 {
+	w.run(tickInterval)
+	if l.held || w.deadline(l) < w.now+ttl/2 {
 		t.Fatalf("after a renewal that was sent before the deadline: %v left, %+v", w.deadline(l)-w.now, l.results)
 	}
 	*held = nil
 	w.await("a renewal", ttl, func() bool { return len(*held) > 0 })
 	w.run(ttl * 7 / 10)
 	w.serve((*held)[0])
-	if w.run(tickInterval); l.held || w.deadline(l) <= w.now {
+	w.run(tickInterval)
+	if l.held || w.deadline(l) <= w.now {
 		t.Fatalf("after a renewal with a short lease: %v left, %+v", w.deadline(l)-w.now, l.results)
 	}
 	w.intercept = nil
@@ -140,7 +142,8 @@ func TestChangeEndsOnlyTheAffectedSuspensions(t *testing.T) {
 		}
 	}
 	w.requireHeld(kept)
-	if w.run(ttl); w.model.Len() != 1 || len(w.sent(isNaming)) != 0 {
+	w.run(ttl)
+	if w.model.Len() != 1 || len(w.sent(isNaming)) != 0 {
 		t.Errorf("namings %v, service:\n%v", w.sent(isNaming), w.model)
 	}
 }
@@ -198,7 +201,8 @@ func TestSuspendedHoldIsReleasedOrClosed(t *testing.T) {
 	w.release(released)
 	w.awaitResult(released, ResultReleased, ttl)
 	w.close()
-	if w.run(ttl); closed.reported(ResultLost)[0].Loss.Reason != LostClosed || w.model.Len() != 0 {
+	w.run(ttl)
+	if closed.reported(ResultLost)[0].Loss.Reason != LostClosed || w.model.Len() != 0 {
 		t.Errorf("results %+v, service:\n%v", closed.results, w.model)
 	}
 }

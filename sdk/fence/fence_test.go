@@ -70,7 +70,8 @@ func TestKeyedMutexForgetsUnusedKeys(t *testing.T) {
 	if _, err := m.lock(cancelled, "a"); err == nil {
 		t.Fatal("a held mutex was locked again")
 	}
-	if unlock(); len(m.entries) != 0 {
+	unlock()
+	if len(m.entries) != 0 {
 		t.Errorf("%d mutexes are left", len(m.entries))
 	}
 }

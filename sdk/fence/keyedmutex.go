@@ -43,7 +43,8 @@ func (m *keyedMutex) addUsers(key string, n int) *mutexEntry {
 		e = &mutexEntry{held: make(chan struct{}, 1)}
 		m.entries[key] = e
 	}
-	if e.users += n; e.users == 0 {
+	e.users += n
+	if e.users == 0 {
 		delete(m.entries, key)
 	}
 	return e

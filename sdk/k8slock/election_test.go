@@ -214,7 +214,8 @@ func TestTermsDoNotOverlap(t *testing.T) {
 			t.Run(name+"/release="+strconv.FormatBool(release), func(t *testing.T) {
 				forEachElection(t, release, func(t *testing.T, e *election) {
 					fault(e)
-					if e.standby.awaitStart(t, e.takeover()); !closed(e.leader.stopped) {
+					e.standby.awaitStart(t, e.takeover())
+					if !closed(e.leader.stopped) {
 						t.Error("two replicas lead")
 					}
 				})
@@ -230,7 +231,8 @@ func TestCancelledLeaderKeepsItsLease(t *testing.T) {
 		e.leader.cancel()
 		<-e.leader.stopped
 		go e.a.closeClient()
-		if e.standby.awaitStart(t, e.takeover()); time.Since(start) < e.cfg.LeaseDuration-e.cfg.RetryPeriod {
+		e.standby.awaitStart(t, e.takeover())
+		if time.Since(start) < e.cfg.LeaseDuration-e.cfg.RetryPeriod {
 			t.Errorf("the standby led after %v", time.Since(start))
 		}
 	})
@@ -270,7 +272,8 @@ func TestReleaseOnCancelWaitsForLead(t *testing.T) {
 		standby := runLoop(t, b, cfg)
 		synctest.Wait()
 		leader.cancel()
-		if standby.awaitStart(t, time.Minute); !finished.Load() {
+		standby.awaitStart(t, time.Minute)
+		if !finished.Load() {
 			t.Error("the standby led while the work was running")
 		}
 	})

@@ -24,7 +24,8 @@ func newContest(t *testing.T, opts ...mortise.AcquireOption) *contest {
 	s := mortisetest.NewServer(t)
 	c := &contest{Server: s, a: s.Client("a"), next: make(chan *mortise.Grant, 1)}
 	var err error
-	if c.grant, err = c.a.Lock(t.Context(), "job", opts...); err != nil {
+	c.grant, err = c.a.Lock(t.Context(), "job", opts...)
+	if err != nil {
 		t.Fatal(err)
 	}
 	b, queued := s.Client("b"), make(chan struct{}, 1)
@@ -79,10 +80,12 @@ func TestExpireWakesBlockedGoroutines(t *testing.T) {
 		c := newContest(t, mortise.WithLockDelay(time.Minute))
 		done, start := c.grant.Context().Done(), time.Now()
 		c.Expire("a")
-		if <-done; time.Since(start) > 0 {
+		<-done
+		if time.Since(start) > 0 {
 			t.Errorf("Done was closed after %v", time.Since(start))
 		}
-		if <-c.next; time.Since(start) < time.Minute {
+		<-c.next
+		if time.Since(start) < time.Minute {
 			t.Errorf("granted after %v, within the lock-delay", time.Since(start))
 		}
 	})
@@ -92,7 +95,8 @@ func TestFreezeLastsUntilThaw(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newContest(t)
 		c.Freeze("a")
-		if time.Sleep(time.Minute); c.grant.Err() != nil {
+		time.Sleep(time.Minute)
+		if c.grant.Err() != nil {
 			t.Error(c.grant.Err())
 		}
 	})
@@ -104,11 +108,13 @@ func TestPartition(t *testing.T) {
 		c.Partition("a")
 		time.Sleep(mortise.DefaultSessionTTL / 3)
 		c.Heal("a")
-		if time.Sleep(time.Minute); c.grant.Err() != nil {
+		time.Sleep(time.Minute)
+		if c.grant.Err() != nil {
 			t.Fatalf("after a short partition: %v", c.grant.Err())
 		}
 		c.Partition("a")
-		if <-c.next; c.grant.Err() == nil {
+		<-c.next
+		if c.grant.Err() == nil {
 			t.Fatal("the lock has two holders")
 		}
 		c.Heal("a")

@@ -150,7 +150,8 @@ func TestLeaderOutlastsAnOutage(t *testing.T) {
 		}
 		first := <-terms
 		s.Suspend("a")
-		if time.Sleep(time.Minute); len(running) > 0 {
+		time.Sleep(time.Minute)
+		if len(running) > 0 {
 			t.Fatal("a candidate leads during the outage")
 		}
 		s.Heal("a")

@@ -49,7 +49,8 @@ func New(next api.Service, cfg Config) (*Guard, error) {
 	first := &snapshot{policy: new(policy.Policy), enforced: len(cfg.Superusers) > 0}
 	first.replaced, first.replace = context.WithCancel(context.Background())
 	var err error
-	if first.superusers, err = policy.Superusers(cfg.Superusers); err != nil {
+	first.superusers, err = policy.Superusers(cfg.Superusers)
+	if err != nil {
 		return nil, err
 	}
 	g := &Guard{next: next, cfg: cfg, audit: newAuditor(cfg.Logger, cfg.Registry)}

@@ -403,7 +403,8 @@ func TestListPagesAcrossPrefixes(t *testing.T) {
 			for _, l := range page.Locks {
 				names = append(names, l.Name)
 			}
-			if req.PageToken = page.NextPageToken; req.PageToken == "" {
+			req.PageToken = page.NextPageToken
+			if req.PageToken == "" {
 				break
 			}
 		}

@@ -166,7 +166,8 @@ func (c call) list(ctx context.Context) (api.Response, error) {
 		part := resp.Message.(*lockv1.ListResponse)
 		page.Locks = append(page.Locks, part.Locks...)
 		page.UnreachableShards = append(page.UnreachableShards, part.UnreachableShards...)
-		if page.NextPageToken = part.NextPageToken; page.NextPageToken != "" {
+		page.NextPageToken = part.NextPageToken
+		if page.NextPageToken != "" {
 			break
 		}
 	}
@@ -202,7 +203,8 @@ func (c call) updateSettings(ctx context.Context) (api.Response, error) {
 		return resp, err
 	}
 	result := resp.Message.(*placementv1.UpdateSettingsResponse)
-	if result.RemainingSuperusers = remaining; !dryRun {
+	result.RemainingSuperusers = remaining
+	if !dryRun {
 		c.guard.awaitSettings(ctx, result.Settings.GetVersion())
 	}
 	return resp, nil

@@ -124,7 +124,8 @@ func (c call) getUsage(ctx context.Context) (api.Response, error) {
 	}
 	req := c.req.(*placementv1.GetUsageRequest)
 	limit, byPrefix := int(cmp.Or(req.Limit, defaultRows)), req.Scope == placementv1.QuotaScope_QUOTA_SCOPE_PREFIX
-	if req.Limit = max(req.Limit, maxRows); !byPrefix {
+	req.Limit = max(req.Limit, maxRows)
+	if !byPrefix {
 		req.Subject = cmp.Or(req.Subject, c.identity.Name)
 	}
 	return forwardRedacted(ctx, c, func(r *placementv1.GetUsageResponse) *placementv1.GetUsageResponse {

@@ -87,7 +87,8 @@ func (v Verifier) Verify(ctx context.Context, raw string) (Token, error) {
 		return Token{}, fmt.Errorf("%w: %w", ErrUnavailable, err)
 	}
 	t := Token{Issuer: cache.issuer.Name, Subject: claims.Subject, Expires: claims.Expiry.Time()}
-	if t.Claims, err = verifySignature(parsed, keys); err != nil {
+	t.Claims, err = verifySignature(parsed, keys)
+	if err != nil {
 		return Token{}, err
 	}
 	if !claims.Audience.Contains(cache.issuer.Audience) {

@@ -32,7 +32,8 @@ type provider struct {
 }
 
 func (p *provider) RoundTrip(r *http.Request) (*http.Response, error) {
-	if p.requests++; p.down {
+	p.requests++
+	if p.down {
 		return nil, errors.New("connection refused")
 	}
 	w := httptest.NewRecorder()
@@ -155,7 +156,8 @@ func TestKeyRestrictions(t *testing.T) {
 	keys := map[int]*rsa.PrivateKey{}
 	for _, bits := range []int{1024, 2048} {
 		var err error
-		if keys[bits], err = rsa.GenerateKey(rand.Reader, bits); err != nil {
+		keys[bits], err = rsa.GenerateKey(rand.Reader, bits)
+		if err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -112,7 +112,8 @@ func (c *keyCache) refresh() {
 	keys, err := c.fetch(ctx)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.triedAt, c.err = time.Now(), err; err == nil {
+	c.triedAt, c.err = time.Now(), err
+	if err == nil {
 		c.keys, c.fetchedAt = keys, c.triedAt
 	}
 	close(c.fetching)

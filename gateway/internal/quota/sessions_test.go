@@ -89,7 +89,8 @@ func TestSessionOfStream(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			e, open := newEnforcer(oneSession()), &lockv1.OpenSessionRequest{Client: "c"}
 			failed := startStream(t, e)
-			if failed.send(open); admitsSession(e) {
+			failed.send(open)
+			if admitsSession(e) {
 				t.Fatal("an open in progress does not count")
 			}
 			failed.end()
@@ -104,10 +105,12 @@ func TestSessionOfStream(t *testing.T) {
 			if f := spare.send(&lockv1.AttachRequest{SessionId: "session"}); f != nil || reportedSessions(e) != 1 {
 				t.Errorf("a second stream was rejected with %v, or counts as another session", f)
 			}
-			if spare.end(); admitsSession(e) {
+			spare.end()
+			if admitsSession(e) {
 				t.Error("the session ended with its spare stream")
 			}
-			if first.end(); admitsSession(e) == c.stillCounts {
+			first.end()
+			if admitsSession(e) == c.stillCounts {
 				t.Errorf("a session that %s counts after its stream: %t", c.desc, !c.stillCounts)
 			}
 		})

@@ -85,7 +85,8 @@ func (e *Enforcer) broadcast(ctx context.Context, q *nodev1.SyncUsageRequest) []
 	var responses []*nodev1.SyncUsageResponse
 	for range requests {
 		if r := <-results; r != nil {
-			if responses = append(responses, r); len(responses) == 1 {
+			responses = append(responses, r)
+			if len(responses) == 1 {
 				defer time.AfterFunc(time.Until(due), cancel).Stop()
 			}
 		}

@@ -212,7 +212,8 @@ func (s *frameScanner) next(b *[]byte) (f frame, ok bool) {
 		return f, false
 	}
 	n := copy(s.header[s.filled:max(frameHeaderBytes, s.filled+1)], *b)
-	if s.filled, *b = s.filled+n, (*b)[n:]; s.filled < frameHeaderBytes {
+	s.filled, *b = s.filled+n, (*b)[n:]
+	if s.filled < frameHeaderBytes {
 		return f, false
 	}
 	f = frame{

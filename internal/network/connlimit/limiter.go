@@ -79,7 +79,8 @@ func (r *resource) set(c *conn, amount int64) int64 {
 	growth := amount - users[c]
 	r.Charge(c.account, growth)
 	if amount == 0 {
-		if delete(users, c); len(users) == 0 {
+		delete(users, c)
+		if len(users) == 0 {
 			delete(r.users, c.account)
 		}
 	} else if users == nil {

@@ -78,10 +78,12 @@ func (p *Pool) examine(ctx context.Context, e *peer) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	l := &e.link
-	if l.examining, l.examined = false, time.Now(); l.answered.After(began) {
+	l.examining, l.examined = false, time.Now()
+	if l.answered.After(began) {
 		return
 	}
-	if l.failure, l.err = failure, ""; err != nil {
+	l.failure, l.err = failure, ""
+	if err != nil {
 		if op, ok := errors.AsType[*net.OpError](err); ok && op.Addr != nil {
 			err = op.Err // without the addresses
 		}

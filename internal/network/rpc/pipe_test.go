@@ -34,7 +34,8 @@ func TestPipe(t *testing.T) {
 		}
 		_ = s.Send(sent) // leaves the handler blocked in Send
 		synctest.Wait()
-		if cancel(errEnd); s.Send(sent) != errEnd {
+		cancel(errEnd)
+		if s.Send(sent) != errEnd {
 			t.Error("Send did not fail with the context's cause")
 		}
 		for result, want := range map[error]error{nil: io.EOF, errEnd: errEnd} {

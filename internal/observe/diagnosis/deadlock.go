@@ -138,7 +138,8 @@ func (r *reduction) reduce(locks []*lockv1.DescribeResponse) {
 		holders := r.blockedHolders(l)
 		for ; r.first[l] < r.end[l] && !conflicts(l, l.Queue[r.first[l]], holders); r.first[l]++ {
 			session := l.Queue[r.first[l]].Session
-			if r.blockedWaits[session]--; r.blockedWaits[session] == 0 {
+			r.blockedWaits[session]--
+			if r.blockedWaits[session] == 0 {
 				pending = append(pending, r.held[session]...)
 			}
 		}
@@ -181,7 +182,8 @@ func (r *reduction) edgeFrom(session string) (e Edge) {
 			continue
 		}
 		for _, h := range r.blockedHolders(q.lock) {
-			if e = (Edge{q.lock.Name, q.waiter(), h}); h.Session != session {
+			e = (Edge{q.lock.Name, q.waiter(), h})
+			if h.Session != session {
 				return e
 			}
 		}

@@ -97,7 +97,8 @@ func (g *Graph) Why(lock *lockv1.DescribeResponse) (steps []Step, truncated bool
 			} else if step.State == "" {
 				step.State = Running
 			}
-			if steps = append(steps, step); expand {
+			steps = append(steps, step)
+			if expand {
 				states[h.Session] = InCycle
 				for _, q := range g.waits[h.Session] {
 					visit(q.lock, q.waiter(), depth+1)

@@ -80,7 +80,8 @@ func TestDeadlocks(t *testing.T) {
 				}
 				text += e.Waiter.Client + e.Lock + " "
 			}
-			if text += "!" + d.Victim.Lock; d.Suspected != "" {
+			text += "!" + d.Victim.Lock
+			if d.Suspected != "" {
 				text += "?"
 			}
 			got = append(got, text)
@@ -130,7 +131,8 @@ func TestLargeGraphsAreBounded(t *testing.T) {
 	if d, _ := NewGraph(ring(1000, 500), 0, 0).Deadlocks(); len(d) != maxDeadlocks {
 		t.Errorf("got %d of 500 cycles, want %d", len(d), maxDeadlocks)
 	}
-	if locks[0].Waiters++; g.Incomplete || !NewGraph(locks, 0, 0).Incomplete {
+	locks[0].Waiters++
+	if g.Incomplete || !NewGraph(locks, 0, 0).Incomplete {
 		t.Error("only a graph with a truncated queue is incomplete")
 	}
 }

@@ -157,7 +157,8 @@ func (s *State) failureBetween(a, b node) *edge {
 	e := &edge{from: a, to: b, evidence: cmp.Or(out.Error, "no answer")}
 	switch in, through := hears(out), hears(back); {
 	case out.Failure == placementv1.LinkFailure_LINK_FAILURE_TLS:
-		if e.fault = tlsFails; s.explainsTLS(a) || s.explainsTLS(b) {
+		e.fault = tlsFails
+		if s.explainsTLS(a) || s.explainsTLS(b) {
 			e.fault = nil
 		}
 	case unanswered(out):

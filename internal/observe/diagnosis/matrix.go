@@ -36,7 +36,8 @@ func LinkMatrix(st *placementv1.ClusterStatusResponse, limit int) (m Matrix) {
 	edges := map[[2]uint64]edge{}
 	for _, e := range s.edges() {
 		if e.fault != nil {
-			if edges[[2]uint64{e.from.Id, e.to.Id}] = e; e.fault.symmetric {
+			edges[[2]uint64{e.from.Id, e.to.Id}] = e
+			if e.fault.symmetric {
 				edges[[2]uint64{e.to.Id, e.from.Id}] = e
 			}
 		}

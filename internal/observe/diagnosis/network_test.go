@@ -53,7 +53,8 @@ func (f *fixture) link(from, to uint64) *placementv1.Link {
 // fail makes the probes from one node to another fail. If heard, the other's beacons still arrive.
 func (f *fixture) fail(from, to uint64, how placementv1.LinkFailure, heard bool) {
 	if l := f.link(from, to); l != nil {
-		if l.Failure, l.SilentMs = how, longMS; !heard {
+		l.Failure, l.SilentMs = how, longMS
+		if !heard {
 			l.GossipSilentMs = longMS
 		}
 	}

@@ -38,7 +38,8 @@ func (v server) String() string { return v.role + " " + v.name }
 // finding returns a finding about the server, with the command that shows it.
 func (v server) finding(severity Severity, cause, advice string) Finding {
 	f := Finding{Severity: severity, Object: v.name, Cause: cause, Advice: advice}
-	if f.Commands = []string{command("cluster status", "")}; v.role == "node" {
+	f.Commands = []string{command("cluster status", "")}
+	if v.role == "node" {
 		f.Nodes, f.Commands = []string{v.name}, []string{command("node show", "", v.name)}
 	}
 	return f
@@ -163,7 +164,8 @@ func renewalWindow(c *placementv1.Certificate) time.Duration {
 func dueCertificates(s *State) (found []Finding) {
 	for servers := s.servers(); len(servers) > 0; {
 		v, c := servers[0], s.dueCertificate(servers[0])
-		if servers = servers[1:]; c == nil {
+		servers = servers[1:]
+		if c == nil {
 			continue
 		}
 		owners := []string{v.String()}

@@ -29,7 +29,8 @@ func unavailableShards(s *State) []Finding {
 	if slices.Equal(ids, []uint32{0}) {
 		f.Cause += "; locks are served, but placement cannot change"
 	}
-	if f.Cause += "."; len(h.NodesDown) > 0 {
+	f.Cause += "."
+	if len(h.NodesDown) > 0 {
 		f.Advice = "Resolve the findings about the nodes that are down. The shards resume once they have a quorum."
 	}
 	if slices.ContainsFunc(s.Cluster.Nodes, (*placementv1.NodeStatus).GetEmptyDirectory) {

@@ -155,7 +155,8 @@ func (p *Policy) addToken(id *Identity, t *placementv1.StaticToken) error {
 	token := staticToken{identity: id}
 	if t.Expires != "" {
 		var err error
-		if token.expires, err = time.Parse(time.RFC3339, t.Expires); err != nil || token.expires.IsZero() {
+		token.expires, err = time.Parse(time.RFC3339, t.Expires)
+		if err != nil || token.expires.IsZero() {
 			return fmt.Errorf("expires must be a time such as 2030-01-31T00:00:00Z, got %.80q", t.Expires)
 		}
 	}

@@ -70,7 +70,8 @@ func (a *account) reached(r *Request) Resource {
 // check returns the rejection of r, or nil. It charges nothing.
 func (a *account) check(now time.Duration, r *Request) *lockv1.Failure {
 	b := &a.upkeep
-	if a.used = true; r.Kind != Upkeep {
+	a.used = true
+	if r.Kind != Upkeep {
 		b = &a.bucket
 		a.offered++
 	}

@@ -86,7 +86,8 @@ func (t *Buckets[K]) makeRoom(now time.Duration) bool {
 	if t.byKey == nil {
 		t.byKey = map[K]Bucket{}
 	}
-	if t.untilSweep--; t.untilSweep < 0 {
+	t.untilSweep--
+	if t.untilSweep < 0 {
 		before := len(t.byKey)
 		maps.DeleteFunc(t.byKey, func(_ K, b Bucket) bool { return b.emptyAt <= now })
 		if before > 4*minSweep { // a map never shrinks, and a sweep takes time proportional to its capacity

@@ -76,7 +76,8 @@ func (l *Ledger) Sync(now time.Duration, q *nodev1.SyncUsageRequest) *nodev1.Syn
 	}
 	for _, t := range q.Traffic {
 		if i := slices.Index(trafficScopes[:], t.Subject.GetScope()); i >= 0 {
-			if l.offered[i].Add(now, t.Subject.Name, t.Offered); t.Rejected > 0 {
+			l.offered[i].Add(now, t.Subject.Name, t.Offered)
+			if t.Rejected > 0 {
 				l.rejected[i].Add(now, t.Subject.Name, t.Rejected)
 			}
 		}

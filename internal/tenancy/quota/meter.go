@@ -129,7 +129,8 @@ func (m *Meter) Admit(now time.Duration, r *Request) (rejection *lockv1.Failure,
 	}
 	accounts := m.match(r.Client, charged)
 	for _, a := range accounts {
-		if counted = counted || a.limits.countsLocks(); rejection == nil {
+		counted = counted || a.limits.countsLocks()
+		if rejection == nil {
 			rejection = a.check(now, r)
 		}
 	}

@@ -152,7 +152,8 @@ func TestRejectionChargesNoQuota(t *testing.T) {
 		{Request{Name: "a/b/1", Kind: Upkeep}, ""},
 		{Request{Name: "a/b/1", Kind: Upkeep}, "prefix_rate"},
 	} {
-		if step.Client = "c"; c.admit(0, step.Request) != step.want {
+		step.Client = "c"
+		if c.admit(0, step.Request) != step.want {
 			t.Errorf("step %d: want %q", i, step.want)
 		}
 	}
@@ -205,7 +206,8 @@ func TestManyClientsAreBounded(t *testing.T) {
 		}
 	}
 	for _, r := range []Request{{Client: "named"}, {Client: "late", Name: "p/1"}} {
-		if c.admit(0, r); c.admit(0, r) == "" {
+		c.admit(0, r)
+		if c.admit(0, r) == "" {
 			t.Errorf("%+v is not limited", r)
 		}
 	}

@@ -24,7 +24,8 @@ func (c *trafficCounter) add(name string, rejected bool) {
 	if c.offered == nil {
 		c.offered, c.rejected = sketch.New(gatewayTracked), sketch.New(gatewayTracked)
 	}
-	if c.offered.Add(name, 1); rejected {
+	c.offered.Add(name, 1)
+	if rejected {
 		c.rejected.Add(name, 1)
 	}
 }

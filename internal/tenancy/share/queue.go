@@ -81,7 +81,8 @@ func (q *Queue[T]) Serve(now time.Duration, budget int, serve func(*T) (work int
 	})
 	for until := q.clock + int64(q.MinWork); len(q.ready) > 0 && (budget > 0 || q.ready[0].served < until); {
 		f := q.ready[0]
-		if q.clock = f.served; len(f.items) == 0 {
+		q.clock = f.served
+		if len(f.items) == 0 {
 			q.ready.Remove(f)
 			delete(q.flows, f.account)
 			continue
@@ -108,7 +109,8 @@ func (q *Queue[T]) Serve(now time.Duration, budget int, serve func(*T) (work int
 func (q *Queue[T]) Next(now time.Duration) (at time.Duration, ok bool) {
 	ready := q.len
 	for _, f := range q.resting {
-		if ready -= len(f.items); !ok || f.restUntil < at {
+		ready -= len(f.items)
+		if !ok || f.restUntil < at {
 			at, ok = f.restUntil, true
 		}
 	}

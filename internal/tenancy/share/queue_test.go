@@ -18,11 +18,13 @@ func TestQueueDividesWork(t *testing.T) {
 		q.Push("light", 1)
 	}
 	clear(served)
-	if q.Serve(0, 1000, serve); served[1] < 500 || served[100] < 4 || q.Len() != 1900-served[1]-served[100] {
+	q.Serve(0, 1000, serve)
+	if served[1] < 500 || served[100] < 4 || q.Len() != 1900-served[1]-served[100] {
 		t.Errorf("served %v, with %d left; want about 500 units of each", served, q.Len())
 	}
 	q.DeleteFunc(func(work *int) bool { return *work == 100 })
-	if q.Serve(0, 1000, serve); served[1] != 1000 || q.Len() != 0 || len(q.flows) != 0 {
+	q.Serve(0, 1000, serve)
+	if served[1] != 1000 || q.Len() != 0 || len(q.flows) != 0 {
 		t.Errorf("served %v, and %d items of %d accounts remain", served, q.Len(), len(q.flows))
 	}
 }

@@ -48,7 +48,8 @@ func (p *Pool[K]) Take(account K, amount int64) bool {
 // Deny records that an account was rejected, delayed or evicted for lack of room. [Pool.Take] calls it.
 func (p *Pool[K]) Deny(account K) {
 	d := &p.denials
-	if d.count++; p.byAccount[account] >= d.own {
+	d.count++
+	if p.byAccount[account] >= d.own {
 		d.account, d.own, d.used = account, p.byAccount[account], p.used
 	}
 }
@@ -59,7 +60,8 @@ func (p *Pool[K]) Charge(account K, amount int64) {
 		p.byAccount = make(map[K]int64)
 	}
 	p.used += amount
-	if p.byAccount[account] += amount; p.byAccount[account] == 0 {
+	p.byAccount[account] += amount
+	if p.byAccount[account] == 0 {
 		delete(p.byAccount, account)
 	}
 }

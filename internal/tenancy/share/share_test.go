@@ -45,7 +45,8 @@ func TestSampleAttributesBurst(t *testing.T) {
 	if got, want := sample(), (Sample{"r", 5, 100, "modest", 5, 0}); got != want || got.Full() {
 		t.Errorf("later: got %+v, want %+v and not full", got, want)
 	}
-	if p.Charge("greedy", 76); !sample().Full() {
+	p.Charge("greedy", 76)
+	if !sample().Full() {
 		t.Error("a pool whose largest account cannot grow is not full")
 	}
 }

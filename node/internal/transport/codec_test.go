@@ -155,7 +155,8 @@ func TestCodecCoversRaftFields(t *testing.T) {
 		for i := range fields.Len() {
 			got = append(got, string(fields.Get(i).Name()))
 		}
-		if slices.Sort(got); !slices.Equal(got, strings.Fields(want)) {
+		slices.Sort(got)
+		if !slices.Equal(got, strings.Fields(want)) {
 			t.Errorf("%T has fields %v, want [%s]", m, got, want)
 		}
 	}

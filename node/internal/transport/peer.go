@@ -61,7 +61,8 @@ func (p *peer) client(conn int, cancel context.CancelCauseFunc) (_ nodev1.PeerSe
 	var cc grpc.ClientConnInterface = p.conns[conn]
 	path := context.Background()
 	if relays := p.t.cfg.Relays; relays != nil {
-		if path = relays.PathContext(p.address); relays.Relayed(p.address) {
+		path = relays.PathContext(p.address)
+		if relays.Relayed(p.address) {
 			cc = relays.Conn(p.address)
 		}
 	}

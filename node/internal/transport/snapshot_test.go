@@ -101,7 +101,8 @@ type hookedFile struct {
 
 func (w *hookedFile) Write(b []byte) (int, error) {
 	n, err := w.File.Write(b)
-	if w.left -= n; w.left <= 0 && w.hook != nil {
+	w.left -= n
+	if w.left <= 0 && w.hook != nil {
 		w.hook()
 		w.hook = nil
 	}
@@ -245,7 +246,8 @@ type fullDisk struct {
 }
 
 func (f *fullDisk) Write(b []byte) (int, error) {
-	if f.left -= len(b); f.left < 0 {
+	f.left -= len(b)
+	if f.left < 0 {
 		return 0, errors.New("no space left on device")
 	}
 	return f.File.Write(b)

@@ -66,7 +66,8 @@ func TestCrashInALifecycle(t *testing.T) {
 		var fatal error
 		for _, appends := range lifecycle() {
 			s.Submit(appends)
-			if sent += len(appends); fatal == nil {
+			sent += len(appends)
+			if fatal == nil {
 				fatal = a.wait(sent)
 			}
 		}

@@ -42,7 +42,8 @@ func runWithFault(t *testing.T, seed uint64, cause error, when func(errorfs.Op) 
 		batch[len(batch)-1].NeedSync = true
 		submits = append(submits, batch)
 		s.Submit(batch)
-		if appends += len(batch); rng.IntN(3) == 0 && a.wait(appends) != nil {
+		appends += len(batch)
+		if rng.IntN(3) == 0 && a.wait(appends) != nil {
 			break
 		}
 	}

@@ -99,13 +99,15 @@ func (t *trackingFS) check(through vfs.FS) map[string]error {
 			if sys, ok := info.Sys().(*syscall.Stat_t); ok {
 				now.inode = sys.Ino
 			}
-			if now.size = info.Size(); was.inode != 0 && now.inode != was.inode || now.size < was.size {
+			now.size = info.Size()
+			if was.inode != 0 && now.inode != was.inode || now.size < was.size {
 				err = fmt.Errorf("%s was replaced or truncated", path)
 			}
 		}
 		t.mu.Lock()
 		if t.files[path] == was {
-			if t.files[path] = now; err != nil {
+			t.files[path] = now
+			if err != nil {
 				lost[path] = err
 				delete(t.files, path)
 			}
@@ -150,7 +152,8 @@ func (s *Store) checkFiles() {
 // write-ahead logs obsolete, and reads all tables from the disk.
 func (s *Store) Verify(ctx context.Context) error {
 	return s.use(func() error {
-		if s.checkFiles(); s.Failed() != nil {
+		s.checkFiles()
+		if s.Failed() != nil {
 			return s.Failed()
 		}
 		if err := s.db.Flush(); err != nil {

@@ -185,7 +185,8 @@ func (s *Store) open() error {
 		return err
 	}
 	var err error
-	if s.lock, err = pebble.LockDirectory(o.Dir, s.fs); err != nil {
+	s.lock, err = pebble.LockDirectory(o.Dir, s.fs)
+	if err != nil {
 		// Pebble exports no error value for a lock held within the process.
 		if errors.Is(err, syscall.EAGAIN) || err.Error() == "lock held by current process" {
 			return fmt.Errorf("%w (%w)", ErrInUse, err)

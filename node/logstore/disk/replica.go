@@ -120,7 +120,8 @@ func (c *encoder) write(b *pebble.Batch, a *logstore.Append, p *writePlan) error
 	if p.base {
 		var err error
 		c.key = shardKey(c.key[:0], prefixBase, a.Shard)
-		if c.value, err = appendBase(c.value[:0], p.next.id, p.next.truncated, &p.next.base); err != nil {
+		c.value, err = appendBase(c.value[:0], p.next.id, p.next.truncated, &p.next.base)
+		if err != nil {
 			return fmt.Errorf("shard %d: configuration cannot be encoded: %w", a.Shard, err)
 		}
 		if err := b.Set(c.key, seal(c.key, c.value), nil); err != nil {

@@ -19,7 +19,8 @@ type timedFS struct {
 
 // endWrite is stallDetector.end for an operation whose error must reach t.fail.
 func (t timedFS) endWrite(o *operation, err *error) {
-	if t.p.end(o); *err != nil && t.fail != nil {
+	t.p.end(o)
+	if *err != nil && t.fail != nil {
 		t.fail(fmt.Errorf("%s %s failed: %w", o.op, o.path, *err))
 		select {}
 	}

@@ -309,7 +309,8 @@ func TestStallDetector(t *testing.T) {
 	}
 	p.end(o)
 	short(1)
-	if <-x.ended; p.current.Load() != nil || p.slowOps.Load() != 1 {
+	<-x.ended
+	if p.current.Load() != nil || p.slowOps.Load() != 1 {
 		t.Errorf("after the end: %v, %d slow", p.current.Load(), p.slowOps.Load())
 	}
 	p.begin("syncing", "g")

@@ -147,7 +147,8 @@ func TestSyncMarkerAcrossBlocks(t *testing.T) {
 			if hasStart {
 				w.findMarker(walFirstType, marker[:split])
 			}
-			if w.findMarker(walMaxType, marker[split:]); w.gapWasSynced != hasStart {
+			w.findMarker(walMaxType, marker[split:])
+			if w.gapWasSynced != hasStart {
 				t.Errorf("split at %d, first chunk %v: found %v", split, hasStart, w.gapWasSynced)
 			}
 		}

@@ -32,7 +32,8 @@ func run(ctx context.Context) (err error) {
 	defer func() { err = errors.Join(err, tracers.Shutdown(ctx), meters.Shutdown(ctx)) }()
 
 	tracer := tracers.Tracer("example")
-	if cfg.Hook, err = newHook(tracer, meters.Meter("example")); err != nil {
+	cfg.Hook, err = newHook(tracer, meters.Meter("example"))
+	if err != nil {
 		return err
 	}
 	client, err := mortise.Open(ctx, cfg)

@@ -34,7 +34,8 @@ func demo(db *sql.DB) error {
 	var requests atomic.Int32
 	payments := newProvider()
 	api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if payments.ServeHTTP(w, r); requests.Add(1) == 1 {
+		payments.ServeHTTP(w, r)
+		if requests.Add(1) == 1 {
 			close(paid)
 			<-resumed
 		}

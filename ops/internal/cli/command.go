@@ -196,7 +196,8 @@ func Bounded[T number](c *cobra.Command, p *T, name string, low, high T, usage s
 func checkRange[T number](c *cobra.Command, name string, p *T, low, high T) {
 	rule := fmt.Sprintf("be %v to %v", low, high)
 	if high == 0 {
-		if rule = fmt.Sprint("be at least ", low); low == 0 {
+		rule = fmt.Sprint("be at least ", low)
+		if low == 0 {
 			rule = "not be negative"
 		}
 	}

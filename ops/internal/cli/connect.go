@@ -49,7 +49,8 @@ func (t *tlsFlags) resolve(f *pflag.FlagSet, getenv func(string) string) (err er
 		}
 	}
 	if text := getenv("MORTISE_TLS"); !f.Changed("tls") {
-		if t.enabled, err = strconv.ParseBool(cmp.Or(text, "false")); err != nil {
+		t.enabled, err = strconv.ParseBool(cmp.Or(text, "false"))
+		if err != nil {
 			return Usagef("mortise help", "MORTISE_TLS must be true or false, got %q", text)
 		}
 	}

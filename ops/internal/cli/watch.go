@@ -32,7 +32,8 @@ func (a *App) watch(ctx context.Context, interval time.Duration, list func() err
 		case err != nil && outage != reported:
 			a.Logf("%s; retrying", outage)
 		}
-		if reported = outage; a.Sleep(ctx, interval) != nil {
+		reported = outage
+		if a.Sleep(ctx, interval) != nil {
 			return nil
 		}
 	}

@@ -64,7 +64,8 @@ func (l *loader) readPassword(path string, file *string) string {
 
 // readSetting resolves the file of a setting and returns its content, or nil if it is unset or unusable.
 func (l *loader) readSetting(path string, file *string) []byte {
-	if *file = l.resolvePath(path, *file); *file == "" {
+	*file = l.resolvePath(path, *file)
+	if *file == "" {
 		return nil
 	}
 	b, err := os.ReadFile(*file)
@@ -89,7 +90,8 @@ func (l *loader) loadRedisTLS() *tls.Config {
 	}
 	config := &tls.Config{ServerName: c.ServerName, MinVersion: tls.VersionTLS12}
 	if ca := l.readSetting("redis.ca_file", &c.CAFile); ca != nil {
-		if config.RootCAs = x509.NewCertPool(); !config.RootCAs.AppendCertsFromPEM(ca) {
+		config.RootCAs = x509.NewCertPool()
+		if !config.RootCAs.AppendCertsFromPEM(ca) {
 			l.errorInFile("redis.ca_file", fmt.Errorf("redis.ca_file must contain a PEM certificate (%s)", c.CAFile))
 		}
 	}

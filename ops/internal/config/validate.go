@@ -130,7 +130,8 @@ func (l *loader) checkTLS() {
 		{"tls.cert_file", &t.CertFile, true}, {"tls.key_file", &t.KeyFile, true}, {"tls.ca_file", &t.CAFile, true},
 		{"tls.client_ca_file", &t.ClientCAFile, false},
 	} {
-		switch *f.value = l.resolvePath(f.path, *f.value); {
+		*f.value = l.resolvePath(f.path, *f.value)
+		switch {
 		case t.Enabled() && f.required && *f.value == "":
 			l.errorAtSetting("tls.cert_file", "tls.cert_file requires %s", f.path)
 		case !t.Enabled() && *f.value != "":
@@ -325,11 +326,13 @@ func (l *loader) loadKey() {
 	case c.ClusterKey != "" && c.ClusterKeyFile != "":
 		l.errorAtSetting("cluster_key", "cluster_key and cluster_key_file are both set; keep one")
 	case c.ClusterKey != "":
-		if l.Keys, err = clusterkey.Parse(c.ClusterKey); err != nil {
+		l.Keys, err = clusterkey.Parse(c.ClusterKey)
+		if err != nil {
 			l.errorAtSetting("cluster_key", "cluster_key: %v", err)
 		}
 	case c.ClusterKeyFile != "":
-		if l.Keys, err = ReadKeyFile(c.ClusterKeyFile); err != nil {
+		l.Keys, err = ReadKeyFile(c.ClusterKeyFile)
+		if err != nil {
 			l.errorInFile("cluster_key_file", fmt.Errorf("cannot read cluster_key_file: %w", err))
 		}
 	default:

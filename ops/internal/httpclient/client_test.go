@@ -108,7 +108,8 @@ func (f *fakeCluster) wantCalls(t *testing.T, want ...string) {
 	synctest.Wait()
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if slices.Sort(f.log); !slices.Equal(f.log, slices.Sorted(slices.Values(want))) {
+	slices.Sort(f.log)
+	if !slices.Equal(f.log, slices.Sorted(slices.Values(want))) {
 		t.Errorf("got the calls %q, want %q", f.log, want)
 	}
 	f.log = nil

@@ -135,7 +135,8 @@ func (m *Monitor) run(ctx context.Context) {
 		}
 		s := &placementv1.MemoryStatus{LimitBytes: limit, UsedBytes: used, FreeBytes: free(used, limit)}
 		s.Pressure = pressure(old.Pressure, used, limit)
-		if m.status.Store(s); s.Pressure != old.Pressure {
+		m.status.Store(s)
+		if s.Pressure != old.Pressure {
 			m.logChange(s)
 		}
 	}

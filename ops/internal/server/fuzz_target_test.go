@@ -142,7 +142,8 @@ func (x *target) checkHealth(t *testing.T, response []byte) {
 	default:
 	}
 	heap := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
-	if metrics.Read(heap); heap[0].Value.Uint64() > maxFuzzHeap || runtime.NumGoroutine() > maxFuzzGoroutines {
+	metrics.Read(heap)
+	if heap[0].Value.Uint64() > maxFuzzHeap || runtime.NumGoroutine() > maxFuzzGoroutines {
 		t.Fatalf("%d bytes of live heap and %d goroutines", heap[0].Value.Uint64(), runtime.NumGoroutine())
 	}
 	if line := x.leaked.Load(); line != nil {

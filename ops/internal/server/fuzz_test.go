@@ -202,7 +202,8 @@ func addGRPCSeeds(f *testing.F, methods []protoreflect.MethodDescriptor) {
 	for i, method := range methods {
 		f.Add(uint8(i%2), uint8(overTLS), http2Call(pathOf(method)))
 		for j, data := range seeds(method) {
-			if f.Add(uint8(tenant), uint8(firstMethod+i), data); j == 0 {
+			f.Add(uint8(tenant), uint8(firstMethod+i), data)
+			if j == 0 {
 				f.Add(uint8(anonymous), uint8(firstMethod+i), data)
 			}
 		}
@@ -216,7 +217,8 @@ func FuzzClientGRPC(f *testing.F) {
 	methods := methodsOf(lockv1.File_mortise_lock_v1_lock_proto, placementv1.File_mortise_placement_v1_placement_proto)
 	addGRPCSeeds(f, methods)
 	f.Fuzz(func(t *testing.T, who, layer uint8, data []byte) {
-		switch who %= 2; layer {
+		who %= 2
+		switch layer {
 		case overTCP:
 			x.check(t, exchange(t, address, nil, data))
 		case overTLS:
@@ -336,7 +338,8 @@ func FuzzHTTP(f *testing.F) {
 			head = httpRequest("POST", string(head), texts.Replace(body))
 		}
 		var config *tls.Config
-		if who %= uint8(len(attackers) + 1); int(who) < len(attackers) {
+		who %= uint8(len(attackers) + 1)
+		if int(who) < len(attackers) {
 			config = attackers[who]
 		}
 		response := exchange(t, x.cfg.Gateway.HTTP, config, head)

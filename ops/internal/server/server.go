@@ -222,7 +222,8 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 		if err := applyTestLimits(&h); err != nil {
 			return err
 		}
-		if s.node, err = openNode(h, deadline); err != nil {
+		s.node, err = openNode(h, deadline)
+		if err != nil {
 			return err
 		}
 		g.Seeds, g.Local = []string{s.node.Address()}, s.node
@@ -234,12 +235,14 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 	}
 	if c.Gateway.Enabled {
 		if len(c.RedisClient.Primaries) > 0 {
-			if s.redis, err = openRedis(c.RedisClient, g.Logger); err != nil {
+			s.redis, err = openRedis(c.RedisClient, g.Logger)
+			if err != nil {
 				return err
 			}
 			g.FastBackend = s.redis
 		}
-		if s.gateway, err = gateway.New(g); err != nil {
+		s.gateway, err = gateway.New(g)
+		if err != nil {
 			return err
 		}
 		own.Store(s.gateway)

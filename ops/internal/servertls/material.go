@@ -73,10 +73,12 @@ func (f Files) parse(text contents) (*material, error) {
 	for _, ip := range chain[0].IPAddresses {
 		m.hosts = append(m.hosts, ip.String())
 	}
-	if m.peers, err = parseAuthorities(text.ca); err != nil {
+	m.peers, err = parseAuthorities(text.ca)
+	if err != nil {
 		return nil, fmt.Errorf("%s: %w", f.CA, err)
 	}
-	if m.clients, err = parseAuthorities(text.clientCA); err != nil {
+	m.clients, err = parseAuthorities(text.clientCA)
+	if err != nil {
 		return nil, fmt.Errorf("%s: %w", f.ClientCA, err)
 	}
 	// This rejects rotation steps in the wrong order, such as removing a CA that still signs the certificate.

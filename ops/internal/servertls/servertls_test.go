@@ -221,7 +221,8 @@ func TestRemovedCA(t *testing.T) {
 	for conn := range s.accepted {
 		conn.Close()
 	}
-	if must(s.Reload()); len(s.accepted) > 0 {
+	must(s.Reload())
+	if len(s.accepted) > 0 {
 		t.Errorf("%d closed connections are still tracked", len(s.accepted))
 	}
 }
@@ -233,7 +234,8 @@ func TestRevokedPeer(t *testing.T) {
 	kept := must(connect(t, s.PeerListener(), presenting(other)))
 	key := policy.HashKey(must(pki.ParseCertificates(leaked.Cert))[0])
 	s.SetPolicy(&placementv1.Policy{Revoked: &placementv1.Revoked{Keys: []string{key.String()}}})
-	if must(s.Reload()); echo(doomed) == nil || echo(kept) != nil {
+	must(s.Reload())
+	if echo(doomed) == nil || echo(kept) != nil {
 		t.Error("want only the connection of the revoked key closed")
 	}
 	if _, err := connect(t, s.PeerListener(), presenting(leaked)); err == nil {

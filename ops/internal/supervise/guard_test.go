@@ -172,10 +172,12 @@ func TestGuardHidesCommandLine(t *testing.T) {
 	if _, err := Run(lease(time.Hour), cmd, Options{MaxHold: time.Minute}); err != nil {
 		t.Fatal(err)
 	}
-	if out.Scan(); out.Text() != "backup\xff,,102400" {
+	out.Scan()
+	if out.Text() != "backup\xff,,102400" {
 		t.Errorf("the command received %q", out.Text())
 	}
-	if out.Scan(); !strings.HasPrefix(out.Text(), guardName) || strings.Contains(out.Text(), "backup") {
+	out.Scan()
+	if !strings.HasPrefix(out.Text(), guardName) || strings.Contains(out.Text(), "backup") {
 		t.Errorf("the guard's command line is %q", out.Text())
 	}
 }

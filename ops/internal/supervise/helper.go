@@ -40,7 +40,8 @@ func init() {
 // startHelper starts this program as the named helper, with the files and environment of cmd, and returns a socket
 // connected to it.
 func startHelper(cmd *exec.Cmd, name string) (_ *os.File, err error) {
-	if cmd.Path, err = ownProgram(); err != nil {
+	cmd.Path, err = ownProgram()
+	if err != nil {
 		return nil, err
 	}
 	// The helper inherits its end of the socket under the same descriptor number. ExtraFiles would overwrite

@@ -109,7 +109,8 @@ func (p *pausable) send(line string) { fmt.Fprintln(p.input, line) }
 func (p *pausable) awaitMessage(text string) {
 	p.t.Helper()
 	for p.out.Scan() {
-		if p.t.Log(p.out.Text()); strings.Contains(p.out.Text(), text) {
+		p.t.Log(p.out.Text())
+		if strings.Contains(p.out.Text(), text) {
 			return
 		}
 	}
@@ -203,7 +204,8 @@ func TestPausedJobNeverRunsAgain(t *testing.T) {
 			guard, pids := p.processes()
 			kill(syscall.SIGCONT, pids...) // as from fg or a service manager
 			end(p, guard)
-			if p.awaitExit(); !slices.Equal(p.progress(), before) {
+			p.awaitExit()
+			if !slices.Equal(p.progress(), before) {
 				t.Errorf("the workers advanced from %v to %v", before, p.progress())
 			}
 		})

@@ -140,11 +140,13 @@ func Run(lease Lease, cmd *exec.Cmd, o Options) (Result, error) {
 	defer func() { _ = setSubreaper(false) }()
 	// Start the guard before the witness. The supervisor does not forward signals that the witness saw, so
 	// the guard must be there to catch any that arrive before the command exists.
-	if r.guard, err = startGuard(cmd); err != nil {
+	r.guard, err = startGuard(cmd)
+	if err != nil {
 		return Result{}, fmt.Errorf("starting the guard process: %w", err)
 	}
 	defer r.guard.stop()
-	if r.witness, err = startWitness(); err != nil {
+	r.witness, err = startWitness()
+	if err != nil {
 		return Result{}, fmt.Errorf("starting the witness process: %w", err)
 	}
 	defer r.witness.stop()

@@ -229,7 +229,8 @@ func (w *world) checkRepairs() {
 		{"shards with three voters", `members changed.* voters="\[\d+ \d+ \d+\]" learners=\[\] outgoing_voters=\[\]`},
 	} {
 		n := w.countLogged(r.pattern)
-		if w.t.Logf("figure: %d %s", n, r.what); n == 0 && *duration >= 10*time.Minute && *nodes > 3 {
+		w.t.Logf("figure: %d %s", n, r.what)
+		if n == 0 && *duration >= 10*time.Minute && *nodes > 3 {
 			w.t.Errorf("there were no %s", r.what)
 		}
 	}

@@ -62,7 +62,8 @@ func (s *server) fillDisk(leave int64) (undo func()) {
 	defer f.Close()
 	for block := make([]byte, 1<<20); err == nil; {
 		var fs syscall.Statfs_t
-		if s.host.net.must(syscall.Fstatfs(int(f.Fd()), &fs)); int64(fs.Bavail)*fs.Bsize <= leave {
+		s.host.net.must(syscall.Fstatfs(int(f.Fd()), &fs))
+		if int64(fs.Bavail)*fs.Bsize <= leave {
 			break
 		}
 		_, err = f.Write(block)

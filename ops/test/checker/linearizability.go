@@ -53,7 +53,8 @@ func (x *index) checkLinearizable(l *lock, holds []hold, seen []observation) {
 			if !x.searchWindow(l, holds, seen, &w) {
 				return
 			}
-			if w.cut(it.from, holds); len(w.holds) == maxWindowHolds {
+			w.cut(it.from, holds)
+			if len(w.holds) == maxWindowHolds {
 				// Too many concurrent holds: leave the older half out of the search.
 				w.holds = w.holds[maxWindowHolds/2:]
 			}
@@ -189,7 +190,8 @@ func (x *index) model(holds []hold, ranked []int, steps *int) porcupine.Model {
 		Init: func() any { return state{} },
 		Step: func(s, in, _ any) (bool, any) {
 			st, op := s.(state), in.(step)
-			if *steps++; *steps > x.opts.MaxSteps {
+			*steps++
+			if *steps > x.opts.MaxSteps {
 				return true, state{granted: -*steps} // a unique state, so that porcupine does not backtrack
 			}
 			bit := uint64(1) << op.hold

@@ -224,7 +224,8 @@ func (s *service) acquire(u *user, l *modelLock) {
 		case u.gone || w.cancelled:
 		case wait || len(l.queue) == 0 && s.free(w):
 			l.queue = append(l.queue, w)
-			if s.grant(l); w.token == 0 {
+			s.grant(l)
+			if w.token == 0 {
 				s.after(s.latency(), func() {
 					if !w.done && !u.dead {
 						e := w.event(history.Waiting, 0)
@@ -243,7 +244,8 @@ func (s *service) acquire(u *user, l *modelLock) {
 	if w.silent && s.r.IntN(2) == 0 {
 		s.after(s.latency()*3, func() {
 			w.silent = false
-			if s.respond(w, history.OutcomeUnknown); w.outcome == history.OutcomeUnknown {
+			s.respond(w, history.OutcomeUnknown)
+			if w.outcome == history.OutcomeUnknown {
 				s.after(200*ms, func() { s.drop(w) }) // the client cancels the orphan
 			}
 		})

@@ -12,7 +12,8 @@ func (x *index) checkMinHolds(l *lock, holds []hold) {
 	// next[i] is the hold after holds[i] that was observed first.
 	next := make([]*hold, len(holds))
 	for i := len(holds) - 2; i >= 0; i-- {
-		if next[i] = &holds[i+1]; next[i+1] != nil && next[i+1].grantHi < next[i].grantHi {
+		next[i] = &holds[i+1]
+		if next[i+1] != nil && next[i+1].grantHi < next[i].grantHi {
 			next[i] = next[i+1]
 		}
 	}

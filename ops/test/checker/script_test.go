@@ -47,7 +47,8 @@ func parse(text string) ([]history.Event, error) {
 			case ok:
 				args[k] = v
 			case strings.HasPrefix(a, "#"):
-				if e.Call, err = strconv.ParseUint(a[1:], 10, 64); err != nil {
+				e.Call, err = strconv.ParseUint(a[1:], 10, 64)
+				if err != nil {
 					return nil, err
 				}
 			default:

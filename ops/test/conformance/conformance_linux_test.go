@@ -106,7 +106,8 @@ func (w *world) describe(log *history.Log, name string) *lockv1.DescribeResponse
 	}
 	log.Record(e)
 	d, err := w.locks.Describe(ctx, &lockv1.DescribeRequest{Name: name})
-	if e.At, e.Kind = now(), history.Return; err == nil {
+	e.At, e.Kind = now(), history.Return
+	if err == nil {
 		e.Outcome, e.Waiters, e.Limit = history.OK, int(d.Waiters), d.Limit
 	}
 	for _, h := range d.GetHolders() {

@@ -34,7 +34,8 @@ func runGoDriver(name, ttlMS string) error {
 	cfg.ClientName, cfg.SessionTTL = name, time.Duration(ms)*time.Millisecond
 	d := &goDriver{}
 	d.emit(command{}, event{Event: "started"})
-	if d.client, err = mortise.Open(context.Background(), cfg); err != nil {
+	d.client, err = mortise.Open(context.Background(), cfg)
+	if err != nil {
 		return err
 	}
 	stops := map[uint64]context.CancelFunc{}
@@ -135,7 +136,8 @@ func watch(g *mortise.Grant, valid context.Context, signal bool, heldUntil int64
 		return nowMicros()
 	}
 	for checked := nowMicros(); g.Err() == nil && valid.Err() == nil; checked = nowMicros() {
-		if heldUntil = checked; isClosed(stop, 10*time.Millisecond) {
+		heldUntil = checked
+		if isClosed(stop, 10*time.Millisecond) {
 			break
 		}
 	}

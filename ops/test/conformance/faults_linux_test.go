@@ -82,7 +82,8 @@ func migratingName(t *testing.T, s *subject, migrate func()) {
 	prefix := "moving/" + s.name
 	s.survives(t, prefix, func() {
 		before := s.await(t, prefix+"/held", 1, 0).Shard
-		if migrate(); s.await(t, prefix+"/held", 1, 0).Shard == before {
+		migrate()
+		if s.await(t, prefix+"/held", 1, 0).Shard == before {
 			t.Errorf("the lock is still in shard %d", before)
 		}
 	})
@@ -108,7 +109,8 @@ func droppedResponse(t *testing.T, s *subject, _ func()) {
 	proxy.set(condition{mute: true}, gateways...)
 	abandoned := p.start(command{Name: prefix + "/abandoned", TimeoutMS: linkTTL.Milliseconds()})
 	s.await(t, prefix+"/abandoned", 1, 0)
-	if abandoned.await(t, abandoned.returned, "the timeout"); abandoned.token != 0 {
+	abandoned.await(t, abandoned.returned, "the timeout")
+	if abandoned.token != 0 {
 		t.Fatal("the acquire was granted although its responses were dropped")
 	}
 	proxy.set(condition{}, gateways...)

@@ -140,7 +140,8 @@ func (h *holders) release() {
 	}
 	lost, byClient := 0, map[string]int{}
 	for _, a := range h.held {
-		if a.await(t, a.done, "the release"); a.lost {
+		a.await(t, a.done, "the release")
+		if a.lost {
 			lost++
 			byClient[a.p.Name]++
 		}

@@ -169,7 +169,8 @@ func (h hangingAddress) run(c *caller) {
 		other.set(condition{frozen: true}, c.gateways[2])
 		endpoints = append(endpoints, other.endpoints...)
 	}
-	if dns.publish(first, second); h.moves {
+	dns.publish(first, second)
+	if h.moves {
 		dns.publish(first)
 	}
 	c.proxy.set(condition{down: true}, c.gateways[1])
@@ -212,7 +213,8 @@ func (c *caller) noGateway() {
 	c.proxy.set(condition{frozen: true}, c.gateways...)
 	released.startRelease()
 	try := c.holder.start(command{Name: c.prefix + "tried", Try: true})
-	if c.held.requireLost(c.t); !c.held.suspected {
+	c.held.requireLost(c.t)
+	if !c.held.suspected {
 		c.t.Error("no warning preceded the loss")
 	}
 	released.await(c.t, released.done, "the release")

@@ -156,7 +156,8 @@ func startProcess(
 
 // record adds an event of the process to the history. All sessions of a client count as one.
 func (p *process) record(e history.Event) {
-	if e.Client, e.Node, e.Session = p.index, -1, p.Name; e.At == 0 {
+	e.Client, e.Node, e.Session = p.index, -1, p.Name
+	if e.At == 0 {
 		e.At = now()
 	}
 	p.log.Record(e)
@@ -169,7 +170,8 @@ func (p *process) send(c command) {
 // start sends an acquire. The defaults are an exclusive lock and stepTimeout.
 func (p *process) start(c command) *acquire {
 	mode := map[string]history.Mode{"": history.Exclusive, "shared": history.Shared, "counted": history.Counted}[c.Mode]
-	if c.ID, c.Op, c.Mode = lastID.Add(1), "acquire", mode.String(); c.TimeoutMS == 0 {
+	c.ID, c.Op, c.Mode = lastID.Add(1), "acquire", mode.String()
+	if c.TimeoutMS == 0 {
 		c.TimeoutMS = stepTimeout.Milliseconds()
 	}
 	a := &acquire{
@@ -264,7 +266,8 @@ func (p *process) stop() {
 
 func (a *acquire) record(kind history.Kind, op history.Op, outcome history.Outcome, at history.Time) {
 	e := a.base
-	if e.Kind, e.Op, e.Outcome, e.At = kind, op, outcome, at; kind != history.Waiting {
+	e.Kind, e.Op, e.Outcome, e.At = kind, op, outcome, at
+	if kind != history.Waiting {
 		e.Token = a.token
 	}
 	if op == history.Release {
@@ -318,7 +321,8 @@ func (a *acquire) handle(e event) {
 		a.record(history.Invoke, history.Release, 0, at)
 	case "released":
 		outcome := history.OutcomeUnknown
-		if a.lost = e.Lost; e.Confirmed {
+		a.lost = e.Lost
+		if e.Confirmed {
 			outcome = history.OK
 		}
 		a.record(history.Return, history.Release, outcome, at)
@@ -349,7 +353,8 @@ func (a *acquire) await(t *testing.T, c <-chan struct{}, desc string) {
 // granted waits for the grant.
 func (a *acquire) granted(t *testing.T) *acquire {
 	t.Helper()
-	if a.await(t, a.returned, "the acquire"); a.token == 0 {
+	a.await(t, a.returned, "the acquire")
+	if a.token == 0 {
 		t.Fatalf("%s: %s was not granted", a.p.Name, a.base.Name)
 	}
 	return a
@@ -362,7 +367,8 @@ func (a *acquire) startRelease() { a.p.send(command{ID: a.base.Call, Op: "releas
 func (a *acquire) unlock(t *testing.T) {
 	t.Helper()
 	a.startRelease()
-	if a.await(t, a.done, "the release"); a.lost {
+	a.await(t, a.done, "the release")
+	if a.lost {
 		t.Errorf("%s lost %s", a.p.Name, a.base.Name)
 	}
 }
@@ -370,7 +376,8 @@ func (a *acquire) unlock(t *testing.T) {
 // requireLost waits until the client reports the loss of the grant.
 func (a *acquire) requireLost(t *testing.T) {
 	t.Helper()
-	if a.await(t, a.done, "the loss"); !a.lost {
+	a.await(t, a.done, "the loss")
+	if !a.lost {
 		t.Errorf("%s did not report the loss of %s", a.p.Name, a.base.Name)
 	}
 }

@@ -153,7 +153,8 @@ func (p *proxy) copy(to, from net.Conn, gateway string, responses bool) {
 		}
 		pass := !p.muted[to] && !c.down && p.stalled != from && p.stalled != to
 		p.mu.Unlock()
-		if time.Sleep(time.Until(next.read.Add(c.delay / 2))); pass {
+		time.Sleep(time.Until(next.read.Add(c.delay / 2)))
+		if pass {
 			to.Write(next.data)
 		}
 	}

@@ -33,7 +33,8 @@ func TestOpenOverloaded(t *testing.T) {
 		var first atomic.Pointer[time.Time]
 		relay := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: c.HTTP})
 		relay.ModifyResponse = func(r *http.Response) error {
-			if first.CompareAndSwap(nil, new(time.Now())); time.Since(*first.Load()) < 11*time.Second {
+			first.CompareAndSwap(nil, new(time.Now()))
+			if time.Since(*first.Load()) < 11*time.Second {
 				r.Body.Close()
 				r.Header.Set("Content-Length", fmt.Sprint(len(rejection)))
 				r.StatusCode, r.Body = http.StatusTooManyRequests, io.NopCloser(strings.NewReader(rejection))
@@ -136,7 +137,8 @@ func countRound(t *testing.T, c *cluster.Cluster) float64 {
 	const interval = 10 * time.Second // of all SDKs with longTTL
 	before := cluster.Metric(t, c.HTTP, renewalsMetric)
 	cluster.Eventually(t, stepTimeout, "a renewal", func() error {
-		if time.Sleep(interval / 20); cluster.Metric(t, c.HTTP, renewalsMetric) == before {
+		time.Sleep(interval / 20)
+		if cluster.Metric(t, c.HTTP, renewalsMetric) == before {
 			return errors.New("none yet")
 		}
 		return nil

@@ -77,7 +77,8 @@ func (a *acquire) awaitTransition(t *testing.T, want string) time.Duration {
 // requireLostBy is like requireLost for a given reason.
 func (a *acquire) requireLostBy(t *testing.T, reason string) {
 	t.Helper()
-	if a.requireLost(t); a.ended.Reason != reason || len(a.transitions) > 0 {
+	a.requireLost(t)
+	if a.ended.Reason != reason || len(a.transitions) > 0 {
 		t.Errorf("%s: lost by %q after %d more transitions, want %q", a.base.Name, a.ended.Reason, len(a.transitions),
 			reason)
 	}
@@ -129,7 +130,8 @@ func outage(t *testing.T, s *subject, step func()) {
 		if h := s.w.describe(s.log, a.base.Name).GetHolders(); len(h) != 1 || h[0].Token != a.token {
 			t.Errorf("%s has the holders %v, want token %d", a.base.Name, h, a.token)
 		}
-		if a.unlock(t); len(a.transitions) > 0 {
+		a.unlock(t)
+		if len(a.transitions) > 0 {
 			t.Errorf("%s: unexpected event %v", a.base.Name, <-a.transitions)
 		}
 	}

@@ -45,7 +45,8 @@ func recoverNode(fs vfs.FS) (*recovered, error) {
 		return nil, fmt.Errorf("close: %v, %v", err, fatal)
 	}
 	r := &recovered{node: worker.NodeID(id.NodeID), states: map[shard.ID]logstore.ReplicaState{}}
-	if r.folder, err = snapshot.Open(filepath.Join(dataDir, "snapshots"), fs); err != nil {
+	r.folder, err = snapshot.Open(filepath.Join(dataDir, "snapshots"), fs)
+	if err != nil {
 		return nil, err
 	}
 	keep := map[string]bool{}
@@ -76,8 +77,11 @@ func (r *recovered) config() (worker.Config, error) {
 		}
 		if s.Id == 0 {
 			rep.Meta = meta
-		} else if rep.Machine, err = r.machine(st.Shard); err != nil {
-			return cfg, err
+		} else {
+			rep.Machine, err = r.machine(st.Shard)
+			if err != nil {
+				return cfg, err
+			}
 		}
 		cfg.Replicas = append(cfg.Replicas, rep)
 	}

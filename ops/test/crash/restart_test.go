@@ -54,7 +54,8 @@ func restart(all []*recovered) (*restarted, error) {
 				n.machines[rep.Shard] = []*shard.Machine{rep.Machine}
 			}
 		}
-		if n.w, err = worker.New(cfg); err != nil {
+		n.w, err = worker.New(cfg)
+		if err != nil {
 			return nil, fmt.Errorf("node %d: %w", r.node, err)
 		}
 		c.nodes[r.node] = n

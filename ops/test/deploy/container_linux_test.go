@@ -78,7 +78,8 @@ func (n *network) create(name string) (*container, error) {
 	if err != nil {
 		return nil, err
 	}
-	if c.ns, err = netns.New(fmt.Sprint(n.t.Name(), id)); err != nil {
+	c.ns, err = netns.New(fmt.Sprint(n.t.Name(), id))
+	if err != nil {
 		return nil, err
 	}
 	port := fmt.Sprint("port", id)

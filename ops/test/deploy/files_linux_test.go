@@ -18,7 +18,8 @@ import (
 const repository = "../../.."
 
 func TestMain(m *testing.M) {
-	if cluster.Binary = os.Getenv("MORTISE_BIN"); cluster.Binary == "" {
+	cluster.Binary = os.Getenv("MORTISE_BIN")
+	if cluster.Binary == "" {
 		fmt.Println("skipped: run make deploy-check")
 		return
 	}

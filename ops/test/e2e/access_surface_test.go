@@ -290,7 +290,8 @@ func (c *tenantCluster) attackSurface(t *testing.T) {
 		inputs := map[string]protoreflect.MessageDescriptor{}
 		for _, m := range methods {
 			op := string(m.Name())
-			if inputs[op] = m.Input(); op != "Session" && !skip(m.Input()) {
+			inputs[op] = m.Input()
+			if op != "Session" && !skip(m.Input()) {
 				ownSession()
 				resp, err := a.invoke(t, m)
 				a.judge(t, "RPC", op, reasonOf(err), fmt.Sprint(resp, err))

@@ -149,7 +149,8 @@ func TestOtelExample(t *testing.T) {
 		if err := json.Unmarshal([]byte(line), &s); err != nil {
 			t.Fatalf("%v: %s", err, line)
 		}
-		if spans[s.Name] = s; s.Name == "" {
+		spans[s.Name] = s
+		if s.Name == "" {
 			metrics += line
 		}
 	}

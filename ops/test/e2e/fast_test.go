@@ -175,7 +175,8 @@ func testFastFlood(t *testing.T, c *cluster.Cluster) {
 				started := time.Now()
 				g, err := other.TryLock(t.Context(), fmt.Sprint("new/", id))
 				totalLatency.Add(int64(time.Since(started)))
-				if acquires.Add(1); err == nil {
+				acquires.Add(1)
+				if err == nil {
 					err = g.Release(t.Context())
 				}
 				if err != nil {

@@ -165,7 +165,8 @@ func measurePairs(t *testing.T, pair pairFunc, workers int, duration time.Durati
 			}
 		})
 	}
-	if wg.Wait(); t.Failed() {
+	wg.Wait()
+	if t.Failed() {
 		t.FailNow()
 	}
 	return slices.Sorted(slices.Values(slices.Concat(latencies...)))

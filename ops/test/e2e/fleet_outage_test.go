@@ -77,7 +77,8 @@ func TestFleetStarved(t *testing.T) {
 	start := time.Now()
 	cluster.Eventually(t, resumeTimeout, "the clients to recover", func() error {
 		r := f.offer(t, "recovering", 100, 5*time.Second)
-		if lost += r.Lost; r.Completed < r.Offered || r.Held+lost < f.cfg.Locks {
+		lost += r.Lost
+		if r.Completed < r.Offered || r.Held+lost < f.cfg.Locks {
 			return errors.New(r.String())
 		}
 		return nil
@@ -97,7 +98,8 @@ func (f *fleetCluster) awaitResumption(t *testing.T) (lost int) {
 	start := time.Now()
 	cluster.Eventually(t, resumeTimeout, "the suspensions to end", func() error {
 		r := f.offer(t, "resuming", 0, 2*time.Second)
-		if lost += r.Lost; r.Held+lost < f.cfg.Locks {
+		lost += r.Lost
+		if r.Held+lost < f.cfg.Locks {
 			return errors.New(r.String())
 		}
 		return nil

@@ -169,7 +169,8 @@ func TestIdleSessionsSurviveLeaderKill(t *testing.T) {
 		lost := 0
 		for _, g := range all {
 			if err := g.Err(); err != nil {
-				if lost++; lost <= 5 {
+				lost++
+				if lost <= 5 {
 					t.Errorf("%s: %v", g.Name(), err)
 				}
 			}

@@ -30,8 +30,9 @@ func contend(s holderSpec) error {
 	contenders := make([]*mortise.Client, s.Contenders)
 	for i := range contenders {
 		var err error
-		if contenders[i], err = mortise.Open(context.Background(), mortise.Config{Endpoints: s.Endpoints,
-			ClientName: fmt.Sprint(s.Owner, i), SessionTTL: s.TTL}); err != nil {
+		contenders[i], err = mortise.Open(context.Background(), mortise.Config{Endpoints: s.Endpoints,
+			ClientName: fmt.Sprint(s.Owner, i), SessionTTL: s.TTL})
+		if err != nil {
 			return err
 		}
 	}

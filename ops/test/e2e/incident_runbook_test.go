@@ -99,7 +99,8 @@ func awaitIncident(c *cluster.Cluster, kind diagnosis.Kind, object, pattern stri
 	})
 	figure(t, "%s was reported after %v", kind, time.Since(start).Round(100*time.Millisecond))
 	text := in.shell("mortise cluster diagnose", 3)
-	if t.Logf("mortise cluster diagnose:\n%s", text); !cause.MatchString(text) {
+	t.Logf("mortise cluster diagnose:\n%s", text)
+	if !cause.MatchString(text) {
 		t.Errorf("the text output does not match %s", cause)
 	}
 	cluster.Eventually(t, 20*time.Second, "the console to name the cause", func() error {

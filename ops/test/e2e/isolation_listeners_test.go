@@ -132,7 +132,8 @@ func h2Frame(kind, flags byte, stream int, payload ...[]byte) []byte {
 func hpackField(name, value string) []byte {
 	b := []byte{0x40}
 	for _, s := range []string{name, value} {
-		if b = append(b, byte(min(len(s), 127))); len(s) >= 127 {
+		b = append(b, byte(min(len(s), 127)))
+		if len(s) >= 127 {
 			b = binary.AppendUvarint(b, uint64(len(s)-127))
 		}
 		b = append(b, s...)
@@ -262,7 +263,8 @@ func (c *isolationCluster) sendHeaderBomb(t *testing.T) {
 	for sent := 0; sent < 90_000; most = max(most, used()) {
 		sent += c.repeatHeaders(t, "", 90_000-sent)
 	}
-	if figure(t, "live memory %.0f MiB, at most %.0f MiB", before, most); most-before > 96 {
+	figure(t, "live memory %.0f MiB, at most %.0f MiB", before, most)
+	if most-before > 96 {
 		t.Error("the live memory grew by more than 96 MiB")
 	}
 }

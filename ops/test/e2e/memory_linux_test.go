@@ -74,7 +74,8 @@ func (l leak) start(t *testing.T, prefix string, limitMiB int, sessions []*morti
 				}
 			})
 		}
-		if wg.Wait(); t.Failed() {
+		wg.Wait()
+		if t.Failed() {
 			t.FailNow()
 		}
 		return leaked.Load(), *rejection.Load()

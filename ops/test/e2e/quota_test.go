@@ -143,7 +143,8 @@ func (c quotaCluster) awaitReport(t *testing.T, report, name string, started tim
 		return nil
 	})
 	took := time.Since(started)
-	if figure(t, "hot %s named %s after %v", report, name, took.Round(100*time.Millisecond)); *long &&
+	figure(t, "hot %s named %s after %v", report, name, took.Round(100*time.Millisecond))
+	if *long &&
 		took > 10*time.Second {
 		t.Error("want the report within 10 s")
 	}
@@ -192,7 +193,8 @@ func (c quotaCluster) testGreedyClient(t *testing.T) {
 					seq++
 					frame.Calls = append(frame.Calls, acquireCall(seq, fmt.Sprint("greedy/", i, "/", seq)))
 				}
-				if offered.Add(int64(len(frame.Calls))); s.Send(frame) != nil {
+				offered.Add(int64(len(frame.Calls)))
+				if s.Send(frame) != nil {
 					return
 				}
 			}
@@ -313,7 +315,8 @@ func (c quotaCluster) testCounts(t *testing.T) {
 	// The count is periodic, and can include a hold that tryLock took before the quota applied.
 	cluster.Eventually(t, time.Minute, "quota usage", func() error {
 		var r map[string][]reportRow
-		if c.cli(t, &r, "quota", "usage", "prefix", "counted/"); len(r["usage"]) != 1 || r["usage"][0].Holds != 3 {
+		c.cli(t, &r, "quota", "usage", "prefix", "counted/")
+		if len(r["usage"]) != 1 || r["usage"][0].Holds != 3 {
 			return fmt.Errorf("got %+v", r)
 		}
 		return nil
@@ -570,12 +573,14 @@ func (c quotaCluster) testMetaShardDown(t *testing.T) {
 	for range 1000 {
 		if _, err := openStream(ctx, c.locks(t, 0), "during-outage"); err != nil {
 			var r rejections
-			if r.addError(err); !r.has("client_rate") {
+			r.addError(err)
+			if !r.has("client_rate") {
 				t.Fatal(err)
 			}
 			cluster.Eventually(t, time.Minute, "the report", func() error {
 				var r map[string][]reportRow
-				if c.cli(t, &r, "quota", "usage", "client", "during-outage"); r["usage"][0].RejectedPerS == 0 {
+				c.cli(t, &r, "quota", "usage", "client", "during-outage")
+				if r["usage"][0].RejectedPerS == 0 {
 					return fmt.Errorf("got %+v", r)
 				}
 				return nil

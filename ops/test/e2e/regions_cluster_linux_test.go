@@ -80,7 +80,8 @@ func (w *regions) requireHeld(held []*mortise.Grant, when string) {
 	lost := 0
 	for _, g := range held {
 		if err := g.Err(); err != nil {
-			if lost++; lost <= 3 {
+			lost++
+			if lost <= 3 {
 				w.T.Errorf("%s: %v", when, err)
 			}
 		}

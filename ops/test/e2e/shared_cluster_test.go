@@ -27,7 +27,8 @@ type sharedDev struct {
 func (s *sharedDev) use(t *testing.T) *sharedDev {
 	t.Helper()
 	s.once.Do(func() {
-		if s.dir, s.err = os.MkdirTemp("", "mortise-dev-"); s.err != nil {
+		s.dir, s.err = os.MkdirTemp("", "mortise-dev-")
+		if s.err != nil {
 			return
 		}
 		s.grpc, s.http = cluster.FreeAddr(t), cluster.FreeAddr(t)

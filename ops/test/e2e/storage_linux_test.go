@@ -186,7 +186,8 @@ func TestRestoredNodeWithLaggingPeer(t *testing.T) {
 	}
 	c.Launch(n1, n3)
 	cluster.Eventually(t, time.Minute, "n1 to exit", func() error {
-		if requireNoGrant(); n1.Proc.Running() {
+		requireNoGrant()
+		if n1.Proc.Running() {
 			return errors.New("it is running")
 		}
 		return nil

@@ -146,7 +146,8 @@ func (w *world) checkBounds() {
 	used := map[string]int{}
 	for _, s := range w.resources() {
 		// The cancel of an undelivered grant cannot be rejected.
-		if used[s.Resource] = int(s.Used); s.Used < 0 || s.Used > s.Capacity+int64(w.undelivered) {
+		used[s.Resource] = int(s.Used)
+		if s.Used < 0 || s.Used > s.Capacity+int64(w.undelivered) {
 			w.t.Fatalf("out of bounds: %+v", s)
 		}
 	}
@@ -246,7 +247,8 @@ func (w *world) finish() {
 		}
 	}
 	s := w.core.Stats()
-	if s.Timers, s.Nodes = max(s.Timers-s.Nodes, 0), 0; s != (core.Stats{}) || w.openCalls() > 0 {
+	s.Timers, s.Nodes = max(s.Timers-s.Nodes, 0), 0
+	if s != (core.Stats{}) || w.openCalls() > 0 {
 		w.t.Fatalf("leak: %d calls, %+v", w.openCalls(), s)
 	}
 }

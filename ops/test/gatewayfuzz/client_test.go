@@ -141,7 +141,8 @@ func (w *world) sendAcquire(c *client, a *acquire, rejection *lockv1.Failure) {
 		if resp.GetGranted() || resp.GetQueued() {
 			w.setTag(a, resp.Tag)
 		}
-		if a.abandoned = a.oneShot && !resp.GetGranted(); resp.GetGranted() {
+		a.abandoned = a.oneShot && !resp.GetGranted()
+		if resp.GetGranted() {
 			w.granted(a, resp.Token, cl.sentAt+millis(resp.LeaseForMs))
 		}
 	})

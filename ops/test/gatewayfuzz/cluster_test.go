@@ -98,7 +98,8 @@ func newNode(w *world, id shard.ID) *node {
 // start replaces the worker with one that recovers from the log.
 func (n *node) start() {
 	var err error
-	if n.worker, err = worker.New(worker.Config{Node: worker.NodeID(n.id)}); err != nil {
+	n.worker, err = worker.New(worker.Config{Node: worker.NodeID(n.id)})
+	if err != nil {
 		n.w.t.Fatal(err)
 	}
 	replica := &worker.Replica{Shard: n.shard, Replica: 1, State: n.disk,
@@ -117,11 +118,13 @@ func (n *node) step() {
 	for more := true; more; more = len(n.in.Synced) > 0 || n.out.Next == worker.Time(n.w.now) {
 		in := n.in
 		n.in, in.Now = worker.Input{}, worker.Time(n.w.now)
-		if n.worker.Step(&in, &n.out); n.out.Fatal != nil {
+		n.worker.Step(&in, &n.out)
+		if n.out.Fatal != nil {
 			n.w.t.Fatal(n.out.Fatal)
 		}
 		for _, a := range n.out.Appends {
-			if n.in.Synced = append(n.in.Synced, a); a.Base == nil { // a base only repeats the initial state
+			n.in.Synced = append(n.in.Synced, a)
+			if a.Base == nil { // a base only repeats the initial state
 				n.disk.Entries = append(n.disk.Entries, a.Entries...)
 			}
 			if a.HardState != nil {
@@ -193,7 +196,8 @@ func (n *node) disconnect() {
 
 // crash restarts the shard in a new term. If move is set, it gets another node ID, as after a failover.
 func (n *node) crash(move bool) {
-	if n.disconnect(); move {
+	n.disconnect()
+	if move {
 		n.id ^= 4
 		n.w.generation++
 	}

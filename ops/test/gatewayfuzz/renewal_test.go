@@ -110,7 +110,8 @@ type listed struct {
 func (w *world) checkTags(s *session, req *lockv1.KeepAliveRequest, resp *lockv1.KeepAliveResponse) {
 	results, renewed := slices.Clone(resp.RenewedTags), slices.Clone(resp.RenewedTags)
 	for _, c := range resp.ChangedTags {
-		if results = append(results, c.Tag); c.NextTag != "" {
+		results = append(results, c.Tag)
+		if c.NextTag != "" {
 			renewed = append(renewed, c.Tag)
 		}
 	}
@@ -173,7 +174,8 @@ func (w *world) renewed(h listed, how renewalResult, tag string, resp *lockv1.Ke
 	if h.token != h.a.token || h.a.givenUp { // the result concerns a wait or a hold that the client no longer has
 		return
 	}
-	if w.setTag(h.a, tag); h.token != 0 {
+	w.setTag(h.a, tag)
+	if h.token != 0 {
 		w.results[how]++
 		w.checkExists(hold{h.a.name, h.token}, cl)
 		w.granted(h.a, h.token, cl.sentAt+millis(resp.LeaseForMs))

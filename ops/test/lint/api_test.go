@@ -28,7 +28,8 @@ func TestGoAPI(t *testing.T) {
 			}
 		}
 	}
-	if slices.Sort(api); *baselines {
+	slices.Sort(api)
+	if *baselines {
 		if err := os.WriteFile(file, []byte(strings.Join(slices.Compact(api), "")), 0o644); err != nil {
 			t.Fatal(err)
 		}

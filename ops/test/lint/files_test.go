@@ -50,6 +50,42 @@ func TestNoSleepInTests(t *testing.T) {
 	}
 }
 
+// A reader skips the header of an if or switch statement as part of its condition, so the header may only set local
+// variables.
+func TestNoSideEffectsInHeaders(t *testing.T) {
+	for _, f := range goFiles(t) {
+		if f.generated {
+			continue
+		}
+		for n := range ast.Preorder(f.ast) {
+			var header ast.Stmt
+			switch n := n.(type) {
+			case *ast.IfStmt:
+				header = n.Init
+			case *ast.SwitchStmt:
+				header = n.Init
+			}
+			if header != nil && !setsVariables(header) {
+				t.Errorf("%s: put the statement before the semicolon on a line of its own", position(header.Pos()))
+			}
+		}
+	}
+}
+
+// setsVariables reports whether s is a declaration or a plain assignment, and has only identifiers on its left side.
+func setsVariables(s ast.Stmt) bool {
+	assign, ok := s.(*ast.AssignStmt)
+	if !ok || assign.Tok != token.DEFINE && assign.Tok != token.ASSIGN {
+		return false
+	}
+	for _, target := range assign.Lhs {
+		if _, ok := target.(*ast.Ident); !ok {
+			return false
+		}
+	}
+	return true
+}
+
 // nonstandardTerm matches wording for which docs/glossary.md or common usage has a precise term.
 var nonstandardTerm = regexp.MustCompile(
 	`(?i)\b(somebody|nobody|anybody|everybody|whoever|patience|handoffs?|founder|` +

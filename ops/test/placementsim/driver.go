@@ -81,7 +81,8 @@ func (c *Cluster) execute(d *driver, e executor.Effect) {
 		if !c.up(e.Node) {
 			return
 		}
-		if a.Err = c.transfer(e.Node, e.Transfer); a.Err == "" {
+		a.Err = c.transfer(e.Node, e.Transfer)
+		if a.Err == "" {
 			c.Result.Transfers++
 		}
 	}

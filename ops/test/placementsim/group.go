@@ -180,7 +180,8 @@ func (c *Cluster) setMembers(node uint64, q *nodev1.SetMembersRequest) executor.
 		g.changing = true
 		c.later(Tick, func() {
 			// The conf change is lost if the quorum is lost or the leader changes.
-			if g.changing = false; g.leader == node && c.hasQuorum(g.members) {
+			g.changing = false
+			if g.leader == node && c.hasQuorum(g.members) {
 				g.members, c.checkElections = desired, true
 			}
 		})

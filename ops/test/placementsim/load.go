@@ -27,7 +27,8 @@ func (c *Cluster) generateLoad() {
 	}
 	for _, g := range c.groups {
 		g.minute[int(c.now/time.Second)%len(g.minute)] = 0
-		if g.rate = 0; g.leader == 0 {
+		g.rate = 0
+		if g.leader == 0 {
 			continue
 		}
 		for _, p := range g.parts {

@@ -66,7 +66,8 @@ func (c *Cluster) driveMigration(node uint64, q *nodev1.DriveMigrationRequest) e
 				g.pendingSpans = append(g.pendingSpans, splitIntoSpans(s)...)
 			}
 		}
-		if g.lastPoll = c.now; h.CancelReason != "" {
+		g.lastPoll = c.now
+		if h.CancelReason != "" {
 			g.pendingSpans = nil
 		}
 		if len(g.pendingSpans) == 0 {

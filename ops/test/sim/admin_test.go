@@ -38,7 +38,8 @@ func TestForceReleaseAndRevoke(t *testing.T) {
 			}
 			// A new leader does not know the holder's gateway, so the notification may have to wait for the
 			// next renewal.
-			if w.Until(5*second, func() bool { return g.State == Done }); g.State != Done || g.Lost != want {
+			w.Until(5*second, func() bool { return g.State == Done })
+			if g.State != Done || g.Lost != want {
 				t.Errorf("%s, revoke %v: got holder state %d and loss reason %q, want Done and %q",
 					fault.name, revoke, g.State, g.Lost, want)
 			}
@@ -80,7 +81,8 @@ func TestRevokedWhileDisconnected(t *testing.T) {
 		}
 		w.Run(25 * second) // long enough for the holder's stream to time out
 		heal()
-		if w.Until(10*second, func() bool { return g.State == Done }); g.State != Done || g.Lost != core.LostRevoked {
+		w.Until(10*second, func() bool { return g.State == Done })
+		if g.State != Done || g.Lost != core.LostRevoked {
 			t.Errorf("leader crash %v: got holder state %d and loss reason %q, want Done and revoked",
 				leaderDies, g.State, g.Lost)
 		}

@@ -32,7 +32,8 @@ func TestExpiryCheckAllowsForEachFailover(t *testing.T) {
 		w.Run(ttl - 3*second)
 		w.Crash(w.Leader(1))
 	}
-	if w.Run(2 * ttl); len(w.problems) > 0 || w.stats.JudgedExpiries != 1 {
+	w.Run(2 * ttl)
+	if len(w.problems) > 0 || w.stats.JudgedExpiries != 1 {
 		t.Errorf("%d expiries were judged, with the violations %v", w.stats.JudgedExpiries, w.problems)
 	}
 }

@@ -82,7 +82,8 @@ func (oc *ownershipChecker) observe(id shard.ID, m *shard.Machine) {
 	if m.Applied() > o.applied && m.Generation() >= o.generation {
 		o.applied, o.latest = m.Applied(), m
 	}
-	if o.discarded = o.discarded && len(m.Selectors()) > 0; o.discarded || m.Generation() <= o.generation {
+	o.discarded = o.discarded && len(m.Selectors()) > 0
+	if o.discarded || m.Generation() <= o.generation {
 		return
 	}
 	oc.changes++
@@ -139,7 +140,8 @@ func (oc *ownershipChecker) observeSpans(o *shardOwnership, m *shard.Machine) {
 			if state == before {
 				continue
 			}
-			if oc.w.stats.Spans[state]++; state == shard.SpanUnfrozen {
+			oc.w.stats.Spans[state]++
+			if state == shard.SpanUnfrozen {
 				oc.w.cover(pathAbortedSpan)
 			}
 			if f := oc.w.faults.onSpanChange; f != nil {

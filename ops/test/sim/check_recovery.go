@@ -48,7 +48,8 @@ func (w *World) discardRegion(d *disaster) {
 		if s := placement.ShardByID(w.maps.newest, uint32(o.id)); s == nil || s.Region == d.region {
 			o.owns, o.serves, o.discarded = nil, nil, true
 		}
-		if r.names = shard.WithoutAll(r.names, o.owns); o.latest != nil {
+		r.names = shard.WithoutAll(r.names, o.owns)
+		if o.latest != nil {
 			r.firstToken = max(r.firstToken, uint64(o.latest.NextToken()))
 		}
 	}

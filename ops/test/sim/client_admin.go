@@ -164,7 +164,8 @@ func (c *Client) ReleaseByToken(name string, h *lockv1.Holder) {
 		}
 	}
 	c.unary(c.randomGateway(), req, 3*second, func(_ any, f *lockv1.Failure) {
-		if e.Kind = history.Return; f == nil {
+		e.Kind = history.Return
+		if f == nil {
 			e.Outcome = history.OK
 			w.cover(pathReleaseByToken)
 		}

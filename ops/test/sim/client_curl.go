@@ -203,7 +203,8 @@ func (h *curlHold) handleResponse(sent Time, resp any, f *lockv1.Failure) {
 			u.renewEarly(h)
 		}
 		h.checkExtension(sent, h.until)
-		if h.onGranted(h); !h.actsAsHolder {
+		h.onGranted(h)
+		if !h.actsAsHolder {
 			h.release()
 		}
 		return
@@ -251,7 +252,8 @@ func (h *curlHold) handleResponse(sent Time, resp any, f *lockv1.Failure) {
 func (h *curlHold) queued() {
 	u := h.u
 	h.tries--
-	if h.polls--; h.polls > 0 {
+	h.polls--
+	if h.polls > 0 {
 		u.c.p.later(u.w.upTo(u.w.upTo(2*u.ttl)), func() {
 			if u.live() && !h.done {
 				h.sendAcquire()

@@ -162,7 +162,8 @@ func (s *Session) handleResult(r *core.Result) {
 		g.finish(o)
 		g.markDone()
 	case core.ResultRetrying:
-		if g.overLimit = g.overLimit || isShardLimit(r.Failure); g.Queued && isShardLimit(r.Failure) {
+		g.overLimit = g.overLimit || isShardLimit(r.Failure)
+		if g.Queued && isShardLimit(r.Failure) {
 			g.recordWaiting(0) // the wait has ended, and the limit prevents another
 		}
 	case core.ResultQueued:

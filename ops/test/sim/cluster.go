@@ -80,7 +80,8 @@ func (w *World) shardOf(name string) shard.ID {
 	s := &w.maps
 	if s.router == nil || s.router.Generation() != s.newest.Generation {
 		var err error
-		if s.router, err = placement.RouterFromMap(s.newest); err != nil {
+		s.router, err = placement.RouterFromMap(s.newest)
+		if err != nil {
 			panic(err)
 		}
 	}
@@ -131,7 +132,8 @@ func (w *World) nameIn(prefix string, id shard.ID, k int) string {
 	for i := range maxNameAttempts {
 		name := fmt.Sprintf("%s/%d", prefix, i)
 		if w.shardOf(name) == id {
-			if k--; k < 0 {
+			k--
+			if k < 0 {
 				return name
 			}
 		}

@@ -10,7 +10,8 @@ func TestCPUCostLimitsThroughput(t *testing.T) {
 		w := scenario(t, Config{Seed: 300, Shards: 2, CPUCost: cost})
 		_, goodput = newFleet(t, w, 10, 2).offer(rate, second)
 		end(t, w)
-		if w.final.checkHistory(); len(w.problems) > 0 {
+		w.final.checkHistory()
+		if len(w.problems) > 0 {
 			t.Fatal(w.problems[0])
 		}
 		return goodput, w.Hash()

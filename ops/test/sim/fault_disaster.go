@@ -126,8 +126,11 @@ func (in *injector) afterMigrationStep(prepare func(*placementv1.Migration) (str
 		poll = func() {
 			if w.ownership.changes < changes && w.now < deadline {
 				w.after(w.upTo(4*ms), poll)
-			} else if in.disasterDue, w.maps.fetchesStopped = false, false; in.phase != nil {
-				strike()
+			} else {
+				in.disasterDue, w.maps.fetchesStopped = false, false
+				if in.phase != nil {
+					strike()
+				}
 			}
 		}
 		poll()
@@ -300,7 +303,8 @@ func (w *World) survivor(m *placementv1.Map, s *placementv1.Shard) (*placementv1
 	statuses := make([]*placementv1.ReplicaStatus, len(s.Replicas))
 	for i, r := range s.Replicas {
 		n := w.byID[worker.NodeID(r.Node)]
-		if nodes = append(nodes, n); !n.running() {
+		nodes = append(nodes, n)
+		if !n.running() {
 			continue
 		}
 		if x, _ := n.loopOf(id).w.Status(id); x.Replica == r.Id {
@@ -355,7 +359,8 @@ func (d *disaster) recoverMeta() {
 		panic(err)
 	}
 	w.note(n.p, fmt.Sprintf("recovering the meta shard from map %d of %d", newest.Generation, w.maps.newest.Generation))
-	if w.cover(pathMetaRecovery); newest.Generation < w.maps.newest.Generation {
+	w.cover(pathMetaRecovery)
+	if newest.Generation < w.maps.newest.Generation {
 		w.cover(pathStaleMap)
 		d.lostMaps = true
 	}
@@ -417,7 +422,8 @@ func (d *disaster) promote(m *placementv1.Map) {
 		w.propose(c, func(p worker.CallResult) {
 			if p.Err == nil {
 				w.note(nil, fmt.Sprintf("promoted %+v", c))
-				if w.cover(pathPromotion); migrating {
+				w.cover(pathPromotion)
+				if migrating {
 					w.cover(pathPromotionInMigration)
 				}
 				return

@@ -93,7 +93,8 @@ func (s *faultPhase) scheduleNext() {
 		}
 		x := s.w.rng.Float64() * s.totalWeight
 		for f, weight := range s.mix.Weights {
-			if x -= weight; x < 0 {
+			x -= weight
+			if x < 0 {
 				s.w.faults.inject(Fault(f))
 				break
 			}

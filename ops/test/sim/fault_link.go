@@ -162,7 +162,8 @@ func (in *injector) failLinkInMigration(faultArgs) bool {
 	w := in.w
 	skip := w.rng.IntN(6)
 	in.onSpanChange = func(id, peer shard.ID) {
-		if skip--; skip >= 0 {
+		skip--
+		if skip >= 0 {
 			return
 		}
 		in.onSpanChange = nil

@@ -67,7 +67,8 @@ func TestImpairedNodeLeadsNothing(t *testing.T) {
 				var heals []func()
 				for _, node := range []int{first, first%5 + 1} {
 					heals = append(heals, f.inject(w, node))
-					if w.Run(8 * second); w.leads(node) || w.leads(first) {
+					w.Run(8 * second)
+					if w.leads(node) || w.leads(first) {
 						t.Fatalf("node %d or %d still leads", first, node)
 					}
 				}
@@ -109,7 +110,8 @@ func TestNoHandoverAmongEquals(t *testing.T) {
 			}
 			w.Run(5 * second)
 			before := w.terms()
-			if w.Run(120 * second); w.terms() != before {
+			w.Run(120 * second)
+			if w.terms() != before {
 				t.Errorf("%d leader changes", w.terms()-before)
 			}
 		})
@@ -146,7 +148,8 @@ func TestRelayedLeaderHandsOver(t *testing.T) {
 			w.CutLink(w.Gateway(1), w.Node(n))
 		}
 	}
-	if w.Run(20 * second); !held.Protected() {
+	w.Run(20 * second)
+	if !held.Protected() {
 		t.Errorf("the hold was lost; node %d leads", w.Leader(1))
 	}
 }
@@ -188,7 +191,8 @@ func TestHandoverAvoidsDrainedNode(t *testing.T) {
 		if g := w.Lock(s, exclusive(w.NameIn(1, round), 0), 500*ms); g.State != Held {
 			t.Errorf("the acquire is in state %d", g.State)
 		}
-		if w.Run(second); w.Leader(1) != 3 {
+		w.Run(second)
+		if w.Leader(1) != 3 {
 			t.Errorf("node %d leads, want 3", w.Leader(1))
 		}
 		heal()
@@ -212,7 +216,8 @@ func TestSlowMajority(t *testing.T) {
 				}
 				w.Run(7 * second)
 				before := w.terms()
-				if w.Run(30 * second); w.leads(1) || w.terms() != before || !g.Protected() {
+				w.Run(30 * second)
+				if w.leads(1) || w.terms() != before || !g.Protected() {
 					t.Errorf("still leads: %v; %d leader changes; hold kept: %v; %v",
 						w.leads(1), w.terms()-before, g.Protected(), w.problems)
 				}
@@ -301,7 +306,8 @@ func TestShrinkAndRegrow(t *testing.T) {
 					n.restart()
 				}
 			}
-			if expectVoters(func(on []int) bool { return len(on) == 5 }); !g.Protected() {
+			expectVoters(func(on []int) bool { return len(on) == 5 })
+			if !g.Protected() {
 				t.Error("the hold was lost")
 			}
 			end(t, w)

@@ -45,7 +45,8 @@ func TestIdleRegistrations(t *testing.T) {
 		t.Fatal("the dead client's hold did not expire")
 	}
 	b.Session.Close()
-	if w.Run(w.cfg.ShardLimits.Retention.Idle + 10*second); registrations() != 0 {
+	w.Run(w.cfg.ShardLimits.Retention.Idle + 10*second)
+	if registrations() != 0 {
 		t.Errorf("%d registrations were not collected", registrations())
 	}
 	end(t, w)

@@ -117,7 +117,8 @@ func TestLateAcquireIsCancelled(t *testing.T) {
 			takeShortLocks(s, "a")
 			takeShortLocks(s, "b")
 		}
-		if w.Run(ttl); w.hasHolder(name) || !holds[0].Protected() {
+		w.Run(ttl)
+		if w.hasHolder(name) || !holds[0].Protected() {
 			t.Errorf("busy %v: after a TTL, orphan held: %v, other lock held: %v; %v",
 				busy, w.hasHolder(name), holds[0].Protected(), w.problems)
 		}
@@ -179,7 +180,8 @@ func TestLeaseSurvivesPausedGateway(t *testing.T) {
 		w.gws[0].p.pause(false)
 		w.Run(ttl / 2)
 		w.gws[0].p.resume()
-		if w.Run(2 * ttl); !h.actsAsHolder || !g.Protected() || len(w.problems) > 0 {
+		w.Run(2 * ttl)
+		if !h.actsAsHolder || !g.Protected() || len(w.problems) > 0 {
 			t.Errorf("phase %v: unary held: %v, stream held: %v; %v", phase, h.actsAsHolder, g.Protected(), w.problems)
 		}
 	}
@@ -197,7 +199,8 @@ func TestHoldsSurviveShardWithoutQuorum(t *testing.T) {
 				}
 			}
 		}
-		if w.Run(18 * second); holds[0].Protected() || !holds[1].Protected() {
+		w.Run(18 * second)
+		if holds[0].Protected() || !holds[1].Protected() {
 			t.Errorf("shard %d down: held there: %v, held in the other: %v; %v",
 				down, holds[0].Protected(), holds[1].Protected(), w.problems)
 		}

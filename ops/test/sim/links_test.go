@@ -216,7 +216,8 @@ func TestLeaderBehindSmallPackets(t *testing.T) {
 	for i := range 50 { // their requests are resent in one frame
 		s.Acquire(exclusive(w.NameIn(1, 1+i), 0))
 	}
-	if w.Run(20 * second); !held.Protected() {
+	w.Run(20 * second)
+	if !held.Protected() {
 		t.Fatalf("the hold was lost; node %d leads", w.Leader(1))
 	}
 	for _, heal := range heals {
@@ -271,7 +272,8 @@ func TestMigrationOverFailedLink(t *testing.T) {
 			if !w.Until(20*second, func() bool { return w.shardOf(g.Req.Name) == 2 }) {
 				t.Fatalf("the migration did not complete; %v", w.problems)
 			}
-			if w.Run(20 * second); !g.Protected() {
+			w.Run(20 * second)
+			if !g.Protected() {
 				t.Error("the hold was lost")
 			}
 			heal()
@@ -344,7 +346,8 @@ func TestFailoverToGatewayWithQuorum(t *testing.T) {
 					remote.Release()
 					want = Done
 				case "close":
-					if s.Close(); !w.Until(10*second, func() bool { return s.closed }) {
+					s.Close()
+					if !w.Until(10*second, func() bool { return s.closed }) {
 						t.Error("the session was not closed")
 					}
 					return
@@ -353,7 +356,8 @@ func TestFailoverToGatewayWithQuorum(t *testing.T) {
 				if remote.State != want {
 					t.Errorf("the remote lock is in state %d, want %d", remote.State, want)
 				}
-				if w.Run(30 * second); !local.Protected() || remote.State != want || remote.Lost != 0 {
+				w.Run(30 * second)
+				if !local.Protected() || remote.State != want || remote.Lost != 0 {
 					t.Errorf("local hold kept: %v; remote loss: %v; %v", local.Protected(), remote.Lost, w.problems)
 				}
 			})
@@ -462,7 +466,8 @@ func TestClientLinkFails(t *testing.T) {
 						w.Run(10 * ms)
 					}
 					f.inject(w, s.c.Host(), s.current().c.b.id)
-					if w.Run(20 * second); !g.Protected() {
+					w.Run(20 * second)
+					if !g.Protected() {
 						t.Errorf("seed %d: the hold was lost", seed)
 					}
 				}

@@ -234,7 +234,8 @@ func TestMigrationStallOutlastsRetention(t *testing.T) {
 			for _, heal := range heals {
 				heal()
 			}
-			if w.Run(ttl); !unary.actsAsHolder {
+			w.Run(ttl)
+			if !unary.actsAsHolder {
 				t.Fatalf("the hold was lost; %v", w.problems)
 			}
 			unary.release()

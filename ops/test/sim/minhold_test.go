@@ -92,7 +92,8 @@ func TestCron(t *testing.T) {
 func endAndCheck(t *testing.T, w *World) {
 	t.Helper()
 	end(t, w)
-	if w.final.checkHistory(); len(w.problems) > 0 {
+	w.final.checkHistory()
+	if len(w.problems) > 0 {
 		t.Fatal(w.problems[0])
 	}
 }

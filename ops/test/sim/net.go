@@ -169,7 +169,8 @@ func (p *pipe) fire(gen uint64) {
 		body := p.queue[p.head].body
 		p.queue[p.head] = packet{}
 		p.head++
-		if p.sink(body); gen != p.gen {
+		p.sink(body)
+		if gen != p.gen {
 			return
 		}
 	}

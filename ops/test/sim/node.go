@@ -205,7 +205,8 @@ func (l *loop) finishStep() {
 		uint64(len(out.Replies))<<8 ^ uint64(len(out.Logs)))
 	stage := -1
 	if n.crashIn > 0 {
-		if n.crashIn--; n.crashIn == 0 {
+		n.crashIn--
+		if n.crashIn == 0 {
 			stage = n.crashStage
 		}
 	}
@@ -324,7 +325,8 @@ func (l *loop) dispatch(out *worker.Output, crashAfter int) {
 func (n *node) crashOnVote(msgs []worker.RaftMessage) bool {
 	for i := range msgs {
 		if m := msgs[i].Msg; n.crashAfterVotes > 0 && m.GetType() == raftpb.MsgVoteResp && !m.GetReject() {
-			if n.crashAfterVotes--; n.crashAfterVotes == 0 {
+			n.crashAfterVotes--
+			if n.crashAfterVotes == 0 {
 				n.crash(false)
 				n.w.faults.undoAfter(ms+n.w.upTo(60*ms), n.restart)
 				return true

@@ -52,7 +52,8 @@ func newDisk(n *node) *disk {
 
 func (d *disk) open() {
 	var err error
-	if d.files, err = snapshot.Open(snapDir, d.fs); err != nil {
+	d.files, err = snapshot.Open(snapDir, d.fs)
+	if err != nil {
 		panic(err)
 	}
 	d.store.SetOnSynced(d.n.synced)
@@ -304,7 +305,8 @@ func (t *snapTransfer) receive() {
 	}
 	m := t.m
 	m.SnapshotFile = name
-	if m.Restored, m.RestoredMap, err = lifecycle.Restore(lifecycleEnv{n}, m.Shard, name); err != nil {
+	m.Restored, m.RestoredMap, err = lifecycle.Restore(lifecycleEnv{n}, m.Shard, name)
+	if err != nil {
 		w.violate("snapshot", fmt.Sprintf("node %d shard %d cannot restore a received snapshot: %v",
 			n.id, m.Shard, err))
 		return

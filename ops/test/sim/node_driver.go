@@ -57,7 +57,8 @@ func (d *driver) wake() {
 	}
 	d.armed = true
 	d.n.p.later(10*us+d.n.w.upTo(d.n.w.cfg.StepTime), func() {
-		if d.armed = false; !d.stopped() {
+		d.armed = false
+		if !d.stopped() {
 			d.step(false)
 		}
 	})
@@ -65,7 +66,8 @@ func (d *driver) wake() {
 
 func (d *driver) step(round bool) {
 	n, now := d.n, d.n.p.mono()
-	if n.updateDriver(); d.stopped() {
+	n.updateDriver()
+	if d.stopped() {
 		return
 	}
 	out := d.ctl.Step(now, uint64(n.p.wallMS()), n.currentMap, round)

@@ -269,7 +269,8 @@ func (n *node) serveJoin(from *node) {
 	}
 	state := ctl.Executor.ClusterState(n.p.mono(), ctl.Map, ctl.Loads)
 	var err error
-	if add.Replaces, err = planner.CheckRejoin(state, add.Node); err != nil {
+	add.Replaces, err = planner.CheckRejoin(state, add.Node)
+	if err != nil {
 		return
 	}
 	n.propose(add, func(p worker.CallResult) {

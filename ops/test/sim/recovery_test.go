@@ -70,7 +70,8 @@ func (w recoveryScenario) doom(id shard.ID, lag bool) []*node {
 func (w recoveryScenario) recover(victims []*node) {
 	w.t.Helper()
 	w.faults.destroy(FaultQuorumLoss, &disaster{victims: victims})
-	if w.faults.awaitDisaster(); len(w.problems) > 0 {
+	w.faults.awaitDisaster()
+	if len(w.problems) > 0 {
 		w.t.Fatal(w.problems[0])
 	}
 	w.Run(15 * second) // for the clients to resync

@@ -37,7 +37,8 @@ func (w *World) catchPanic(f func()) {
 }
 
 func (w *World) runPhases() {
-	if w.Start(); len(w.problems) > 0 {
+	w.Start()
+	if len(w.problems) > 0 {
 		return
 	}
 	for _, c := range w.Clients {

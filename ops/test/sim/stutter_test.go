@@ -33,7 +33,8 @@ func TestStutteringNode(t *testing.T) {
 				}
 			}
 			before := w.terms()
-			if w.Run(30 * second); w.terms() != before || !kept.Protected() {
+			w.Run(30 * second)
+			if w.terms() != before || !kept.Protected() {
 				t.Errorf("%d further leader changes; hold kept: %v", w.terms()-before, kept.Protected())
 			}
 			if w.stats.JudgedExpiries == 0 {
@@ -54,10 +55,12 @@ func TestStutterWithoutSuccessor(t *testing.T) {
 			for n := range nodes {
 				w.Stutter(n+1, 600*ms, 100*ms)
 			}
-			if w.Run(13 * second); w.Expired() < uint64(len(names)) {
+			w.Run(13 * second)
+			if w.Expired() < uint64(len(names)) {
 				t.Errorf("%d of %d registrations have expired", w.Expired(), len(names))
 			}
-			if w.Run(20 * second); w.terms() != before {
+			w.Run(20 * second)
+			if w.terms() != before {
 				t.Errorf("%d leader changes", w.terms()-before)
 			}
 		})
@@ -78,7 +81,8 @@ func TestLongPauseAfterStutter(t *testing.T) {
 		}
 		w.Run(200 * ms)
 	}
-	if w.Run(5 * second); w.Expired() != 0 {
+	w.Run(5 * second)
+	if w.Expired() != 0 {
 		t.Errorf("%d registrations have expired", w.Expired())
 	}
 }

@@ -37,7 +37,8 @@ func TestHoldsResumeAfterAnOutage(t *testing.T) {
 				for n := range outage.nodes {
 					outage.stop(w, n+1)
 				}
-				if w.Run(40 * second); slices.ContainsFunc(held, (*Grant).Protected) {
+				w.Run(40 * second)
+				if slices.ContainsFunc(held, (*Grant).Protected) {
 					t.Fatal("a hold is in use after its deadline")
 				}
 				for n := range outage.nodes {
@@ -51,7 +52,8 @@ func TestHoldsResumeAfterAnOutage(t *testing.T) {
 					t.Errorf("%d log entries; the waiter is in state %d", n, waiter.State)
 				}
 				end(t, w)
-				if w.final.checkHistory(); len(w.problems) > 0 {
+				w.final.checkHistory()
+				if len(w.problems) > 0 {
 					t.Error(w.problems[0])
 				}
 			})
@@ -75,7 +77,8 @@ func TestRecoveryEndsSuspension(t *testing.T) {
 		t.Fatalf("the recovery did not revive the suspended hold: %+v", h)
 	}
 	heal()
-	if w.Run(30 * second); len(w.problems) > 0 || g.Lost != core.LostUnconfirmed {
+	w.Run(30 * second)
+	if len(w.problems) > 0 || g.Lost != core.LostUnconfirmed {
 		t.Errorf("the hold was lost with %q; %v", g.Lost, w.problems)
 	}
 }

@@ -217,7 +217,8 @@ func swarmRegions(r *rand.Rand, c *Config) {
 		c.Regions = 3
 	}
 	c.Nodes, c.Workers, c.Shards, c.Zones = 3*c.Regions, 1, 1+r.IntN(2), 0
-	if c.Gateways = c.Regions * (1 + r.IntN(2)); c.Embedded {
+	c.Gateways = c.Regions * (1 + r.IntN(2))
+	if c.Embedded {
 		c.Gateways = c.Nodes
 	}
 	c.Latency, c.Jitter, c.Limits = between(100*us, ms), between(0, ms), worker.Limits{}

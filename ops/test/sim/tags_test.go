@@ -99,7 +99,8 @@ func TestPollsWriteNothing(t *testing.T) {
 		w.Until(second, func() bool { return g.Queued })
 	}
 	before := w.entries()
-	if w.Run(60 * second); w.entries() != before {
+	w.Run(60 * second)
+	if w.entries() != before {
 		t.Errorf("waiting for a minute took %d entries", w.entries()-before)
 	}
 	holder.Release()

@@ -34,7 +34,8 @@ func openScript(t *testing.T, c *Client, ttl Time) *script {
 	q := &lockv1.OpenSessionRequest{Client: "script", TtlMs: new(uint64(ttl / ms))}
 	s.token = invoke[lockv1.OpenSessionResponse](s, q).GetSessionId()
 	var err error
-	if s.Identity, err = s.w.codec.Verify(s.token); err != nil {
+	s.Identity, err = s.w.codec.Verify(s.token)
+	if err != nil {
 		t.Fatalf("OpenSession: %v, %v", s.failure, err)
 	}
 	return s
@@ -154,7 +155,8 @@ func TestUnaryLocalSessionIgnoresOtherRegion(t *testing.T) {
 		for range 10 {
 			w.Run(s.TTL / 4)
 			r := invoke[lockv1.KeepAliveResponse](s, &lockv1.KeepAliveRequest{SessionId: s.token, Tags: tags})
-			if local("KeepAlive", 250*ms); len(r.GetRenewedTags()) != len(tags) {
+			local("KeepAlive", 250*ms)
+			if len(r.GetRenewedTags()) != len(tags) {
 				t.Fatalf("region down %v: KeepAlive: %v", down, r)
 			}
 		}
@@ -306,7 +308,8 @@ func TestUnaryPollKeepsItsPosition(t *testing.T) {
 	if r := s.poll(name, 5*second); !r.GetGranted() {
 		t.Fatalf("last poll: %v, %v", r, s.failure)
 	}
-	if s.renewFor(30*second, 1); behind.State == Held {
+	s.renewFor(30*second, 1)
+	if behind.State == Held {
 		t.Error("a collected grant timed out")
 	}
 }
@@ -317,7 +320,8 @@ func TestUnaryAbandonedPollEnds(t *testing.T) {
 		name := w.NameIn(1, 0)
 		holder := w.Lock(w.AddClient().Open(10*second), exclusive(name, 0), 5*second)
 		s := openScript(t, w.AddClient(), 20*second)
-		if s.poll(name, 0); granted {
+		s.poll(name, 0)
+		if granted {
 			holder.Release()
 		}
 		w.merge(1, 2)

@@ -17,7 +17,8 @@ type observer struct {
 func observe(w *World, name string) *observer {
 	o := new(observer)
 	w.AddClient().Watch(name, 30*second, func(r *lockv1.DescribeResponse) bool {
-		if o.calls++; r != nil {
+		o.calls++
+		if r != nil {
 			o.last = r
 		} else {
 			o.failures++
@@ -60,7 +61,8 @@ func TestWatch(t *testing.T) {
 		expect("grant", g, 20*ms)
 		calls := o.calls
 		fault()
-		if w.Run(20 * second); o.calls != calls {
+		w.Run(20 * second)
+		if o.calls != calls {
 			t.Fatalf("%d calls returned without a change", o.calls-calls)
 		}
 		next := lock()
@@ -76,7 +78,8 @@ func TestWatch(t *testing.T) {
 	calls := o.calls
 	crashLeader(w, "x")
 	w.Run(second) // the retry restarts the wait at the next leader, but the call must end on time
-	if w.Run(30 * second); o.calls != calls+1 || !o.sees(g) {
+	w.Run(30 * second)
+	if o.calls != calls+1 || !o.sees(g) {
 		t.Errorf("%d calls returned within one wait, want 1", o.calls-calls)
 	}
 	g.s.c.Pause()
@@ -97,7 +100,8 @@ func TestWatchersAreBounded(t *testing.T) {
 	first, other := observe(w, "x"), observe(w, "y")
 	w.Run(second)
 	third := observe(w, "x")
-	if w.Run(second); first.failures+other.failures != 0 || third.failures == 0 {
+	w.Run(second)
+	if first.failures+other.failures != 0 || third.failures == 0 {
 		t.Fatalf("failures: %d, %d and %d; want some for the third only",
 			first.failures, other.failures, third.failures)
 	}
@@ -105,7 +109,8 @@ func TestWatchersAreBounded(t *testing.T) {
 	g := w.Lock(w.AddClient().Open(10*second), exclusive("x", 0), 5*second)
 	w.Run(second)
 	failures := third.failures
-	if w.Run(5 * second); !first.sees(g) || !third.sees(g) || third.failures != failures {
+	w.Run(5 * second)
+	if !first.sees(g) || !third.sees(g) || third.failures != failures {
 		t.Errorf("got %v and %v, and %d more failures", first.last, third.last, third.failures-failures)
 	}
 }

@@ -33,7 +33,8 @@ func (s *server) start(t testing.TB, stopSignal os.Signal, readyText string, pre
 	t.Helper()
 	s.once.Do(func() {
 		var cmd *exec.Cmd
-		if s.err = s.allocate(); s.err == nil {
+		s.err = s.allocate()
+		if s.err == nil {
 			cmd, s.err = prepare()
 		}
 		if s.err == nil {
@@ -52,7 +53,8 @@ func (s *server) allocate() error {
 		return err
 	}
 	_, s.port, _ = net.SplitHostPort(free[0])
-	if s.dir, err = os.MkdirTemp("", "sqltest-"); err != nil || os.Getuid() != 0 {
+	s.dir, err = os.MkdirTemp("", "sqltest-")
+	if err != nil || os.Getuid() != 0 {
 		return err
 	}
 	return os.Chown(s.dir, unprivileged, unprivileged)

@@ -70,7 +70,8 @@ func New(hosts ...int) (*Network, error) {
 			return nil, errors.Join(err, n.Close())
 		}
 	}
-	if n.relay, err = newRelay(n.Regions); err != nil {
+	n.relay, err = newRelay(n.Regions)
+	if err != nil {
 		return nil, errors.Join(err, n.Close())
 	}
 	return n, nil
@@ -107,7 +108,8 @@ func (n *Network) Close() error {
 // open creates the region's namespace, with routes to the test process and to the other regions.
 func (r *Region) open(all []*Region) (err error) {
 	port, testAddr := fmt.Sprint("mwan", r.subnet), r.addr(testHost)
-	if r.Namespace, err = netns.New(port); err != nil {
+	r.Namespace, err = netns.New(port)
+	if err != nil {
 		return err
 	}
 	var local netns.Namespace

@@ -121,7 +121,8 @@ func (r *relay) accept(p *packet, at int64) bool {
 		return false // not IPv4, for example IPv6 neighbor discovery
 	}
 	// The third octet of the destination address identifies the region; see Region.addr.
-	if p.to = int(p.data[18]) % maxRegions; p.to >= len(r.regions) || p.to == p.from {
+	p.to = int(p.data[18]) % maxRegions
+	if p.to >= len(r.regions) || p.to == p.from {
 		return false
 	}
 	armed := &r.triggers[p.from][p.to]
@@ -139,7 +140,8 @@ func (r *relay) accept(p *packet, at int64) bool {
 		return false
 	}
 	var ok bool
-	if p.due, ok = l.send(at, rand.Float64(), rand.Float64()); !ok {
+	p.due, ok = l.send(at, rand.Float64(), rand.Float64())
+	if !ok {
 		return false
 	}
 	r.sent++

@@ -21,7 +21,8 @@ type stuckRehoming struct {
 
 func (w *stuckRehoming) apply(c placement.Command) {
 	var err error
-	if w.m, err = placement.Preview(w.m, c); err != nil {
+	w.m, err = placement.Preview(w.m, c)
+	if err != nil {
 		w.t.Fatal(err)
 	}
 }

@@ -208,7 +208,8 @@ func (e *Executor) handleTaskResponse(t *task, a Response) {
 		t.match, t.progressed = match, e.in.Now
 	}
 	was := t.rejected
-	if t.rejected = a.Group.RejectReason != "" && len(t.requested) > 0; t.rejected {
+	t.rejected = a.Group.RejectReason != "" && len(t.requested) > 0
+	if t.rejected {
 		if !was {
 			t.progressed = e.in.Now // the stall timer starts at the first rejection
 		}

@@ -89,7 +89,8 @@ func (e *Executor) driveMigration(t *migration, mig *placementv1.Migration) {
 			t.due = e.in.Now + slowPollInterval
 			return
 		}
-		if t.generation = cmp.Or(t.generation, e.in.Map.Generation); e.awaitsMap(t, mig) {
+		t.generation = cmp.Or(t.generation, e.in.Map.Generation)
+		if e.awaitsMap(t, mig) {
 			e.wake(e.in.Now + migrationPollInterval)
 			return
 		}
@@ -115,7 +116,8 @@ func (e *Executor) awaitsMap(t *migration, mig *placementv1.Migration) bool {
 			if r.Learner {
 				continue
 			}
-			if voters++; e.in.Loads.Node(r.Node).Report.GetMapGeneration() >= t.generation {
+			voters++
+			if e.in.Loads.Node(r.Node).Report.GetMapGeneration() >= t.generation {
 				informed++
 			}
 		}

@@ -251,7 +251,8 @@ func TestMigrationAwaitsMap(t *testing.T) {
 		t.Fatalf("with one informed node of three: %d requests, step %q", len(w.polls), step)
 	}
 	w.uninformed = 1
-	if w.run(time.Second, 0); len(w.polls) == 0 {
+	w.run(time.Second, 0)
+	if len(w.polls) == 0 {
 		t.Error("the migration did not start with two informed nodes of three")
 	}
 }

@@ -48,7 +48,8 @@ func TestHalve(t *testing.T) {
 		}
 		below := 0.0
 		for _, rate := range rates[:load.Buckets-1] {
-			if below += rate; total > 0 && min(below, total-below)/total > lighter+1e-9 {
+			below += rate
+			if total > 0 && min(below, total-below)/total > lighter+1e-9 {
 				t.Fatalf("the best split has share %.2f, got %.2f: %v", min(below, total-below)/total, lighter, rates)
 			}
 		}

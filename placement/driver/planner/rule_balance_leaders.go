@@ -37,7 +37,8 @@ func (ps *planState) balanceLeaders() {
 			to[o.Id]++
 			ps.transfer(s, best, explainBalance(true, n, o, l.mean, s.leaderLoad))
 			started = true
-			if budget--; budget == 0 {
+			budget--
+			if budget == 0 {
 				break
 			}
 		}

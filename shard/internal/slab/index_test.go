@@ -16,7 +16,8 @@ func TestIndexReadsFewRecords(t *testing.T) {
 		return x.Find(hashes[h], func(other uint32) bool { reads++; return other == h })
 	}
 	for h := uint32(1); h <= n; h++ {
-		if hashes[h] = rng.Uint32(); find(h) != 0 {
+		hashes[h] = rng.Uint32()
+		if find(h) != 0 {
 			t.Fatalf("found handle %d before its insertion", h)
 		}
 		x.Insert(hashes[h], h)
@@ -25,7 +26,8 @@ func TestIndexReadsFewRecords(t *testing.T) {
 		if find(h) != h {
 			t.Fatalf("handle %d is missing", h)
 		}
-		if x.Remove(hashes[h], h); find(h) != 0 {
+		x.Remove(hashes[h], h)
+		if find(h) != 0 {
 			t.Fatalf("found handle %d after its removal", h)
 		}
 	}

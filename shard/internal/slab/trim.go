@@ -9,7 +9,8 @@ func (s *Slab[T]) Trim() {
 	free := make([]uint16, len(s.pages))
 	for _, h := range s.free {
 		k, _ := locate(h)
-		if free[k]++; free[k] < pageSize || s.version[k] == 0 {
+		free[k]++
+		if free[k] < pageSize || s.version[k] == 0 {
 			continue
 		}
 		if s.zeros == nil {
@@ -30,7 +31,8 @@ func (n *Strings) Trim() {
 		free := make([]uint32, len(cl.pages))
 		for _, cell := range cl.free {
 			i := cell / per
-			if free[i]++; free[i] == per && cl.pages[i].b != nil {
+			free[i]++
+			if free[i] == per && cl.pages[i].b != nil {
 				n.pageBytes -= len(cl.pages[i].b)
 				cl.pages[i] = new(stringPage) // a view may share the old one
 			}

@@ -54,7 +54,8 @@ func TestTrim(t *testing.T) {
 				add(i)
 			}
 		}
-		if check(&records, &names); bytes() != full {
+		check(&records, &names)
+		if bytes() != full {
 			t.Errorf("round %d: %d bytes after refilling, want %d", round, bytes(), full)
 		}
 	}

@@ -137,7 +137,8 @@ func (q *locateQuery) OnResponse(resp *nodev1.Response) {
 		d.Out.WantMap, d.Out.MapAt = true, q.to.ID
 	}
 	for _, located := range result.Located {
-		if l.onFound(located); l.stopped {
+		l.onFound(located)
+		if l.stopped {
 			return
 		}
 		l.pending = slices.DeleteFunc(l.pending, func(id shard.ID) bool { return id == shard.ID(located.Shard) })

@@ -40,7 +40,8 @@ func (d *Dispatcher) Owner(name string) (id shard.ID, ok bool) {
 // Resolve returns the shard for r.Name: the target of the last redirect, or else the owner according to the map. If
 // that shard is unknown, it returns nil and passes r.Owner, which must be a Rerouter, to AwaitMap.
 func (d *Dispatcher) Resolve(r *Request) *Shard {
-	if r.byName = true; d.Removed(r.Redirect.To) {
+	r.byName = true
+	if d.Removed(r.Redirect.To) {
 		r.Redirect.To = 0
 	}
 	id := r.Redirect.To
@@ -98,13 +99,16 @@ func (s *Shard) onMoved(r *Request, to shard.ID) {
 	r.Ambiguous = r.Ambiguous || r.Waiting // a queued acquire has migrated with its lock
 	if s.frozen.blocks(r) {
 		s.delay(r)
-	} else if r.Redirect.Count++; r.Redirect.Count > MaxRedirects || to == 0 || to == s.ID {
-		s.d.rerouteLater(r)
-	} else {
-		r.Redirect.To = to
-		r.Stop()
-		r.Owner.(Rerouter).Reroute()
+		return
 	}
+	r.Redirect.Count++
+	if r.Redirect.Count > MaxRedirects || to == 0 || to == s.ID {
+		s.d.rerouteLater(r)
+		return
+	}
+	r.Redirect.To = to
+	r.Stop()
+	r.Owner.(Rerouter).Reroute()
 }
 
 // frozenQueue holds the requests of one shard that are delayed because their names are being migrated.

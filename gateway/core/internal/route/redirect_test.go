@@ -33,10 +33,12 @@ func TestNotOwnerTriesMigrationDestination(t *testing.T) {
 	r := &namedRequest{Request: Request{Name: "a"}, d: d}
 	r.Owner = r
 	r.Reroute()
-	if r.Shard.onNotOwner(&r.Request); r.Shard != d.Shard(2) {
+	r.Shard.onNotOwner(&r.Request)
+	if r.Shard != d.Shard(2) {
 		t.Fatal("the request did not go to the destination")
 	}
-	if r.Shard.onNotOwner(&r.Request); len(d.Unrouted) != 1 {
+	r.Shard.onNotOwner(&r.Request)
+	if len(d.Unrouted) != 1 {
 		t.Fatal("the request does not wait for a map after both shards have rejected it")
 	}
 }

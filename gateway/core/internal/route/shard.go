@@ -134,7 +134,8 @@ func (s *Shard) dispatch() {
 		return
 	}
 	for r, next := s.requests.first, (*Request)(nil); r != nil; r = next {
-		if next = r.next; s.suspended[r.Msg.Account] {
+		next = r.next
+		if s.suspended[r.Msg.Account] {
 			continue
 		}
 		// A node responds to requests in flight even across a term change (G13). Queued acquires are the exception: a
@@ -198,8 +199,11 @@ func (d *Dispatcher) ApplyHint(h *nodev1.LeaderHint) {
 	}
 	if newTerm {
 		s.backoff, s.hops = 0, 0
-	} else if s.hops++; s.hops > MaxHops {
-		return // stale hints may form a cycle, so wait for the backoff
+	} else {
+		s.hops++
+		if s.hops > MaxHops {
+			return // stale hints may form a cycle, so wait for the backoff
+		}
 	}
 	d.timers.Stop(&s.backoffTimer)
 	s.dispatch()

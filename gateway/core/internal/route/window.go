@@ -63,7 +63,8 @@ func (n *Node) leaveBacklog(r *Request) {
 }
 
 func (n *Node) addToFrame(r *Request, msg *nodev1.Request, isCommand bool) {
-	if r.inWindow = isCommand; isCommand {
+	r.inWindow = isCommand
+	if isCommand {
 		n.windows.add(msg.Account, 1)
 	}
 	f := n.Frame()

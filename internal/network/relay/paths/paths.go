@@ -65,7 +65,8 @@ func New(onChange func(node, via uint64)) *Table { return &Table{onChange: onCha
 func (t *Table) SetNodes(nodes []Node) {
 	targets := make([]*target, len(nodes))
 	for i, n := range nodes {
-		if targets[i] = t.find(n.ID); targets[i] == nil {
+		targets[i] = t.find(n.ID)
+		if targets[i] == nil {
 			targets[i] = &target{Node: n, current: t.round, direct: t.round, heard: t.round}
 		}
 	}
@@ -124,13 +125,16 @@ func (t *Table) Tick() []Probe {
 	t.round++
 	probes := make([]Probe, 0, len(t.targets))
 	for _, n := range t.targets {
-		if n.missed++; n.current+1 >= t.round {
+		n.missed++
+		if n.current+1 >= t.round {
 			n.missed = 0
 		}
-		if n.missedDirect++; n.direct+1 >= t.round {
+		n.missedDirect++
+		if n.direct+1 >= t.round {
 			n.missedDirect = 0
 		}
-		if n.steady++; n.via == 0 || n.direct < n.current || !t.recent(n.direct) {
+		n.steady++
+		if n.via == 0 || n.direct < n.current || !t.recent(n.direct) {
 			n.steady = 0
 		} else if n.steady >= returnRounds {
 			t.switchTo(n, 0, n.direct)
@@ -187,7 +191,8 @@ func (t *Table) Answered(p Probe) {
 	}
 	switch {
 	case p.Via == n.via:
-		if n.current = max(n.current, p.round); n.current >= n.challengedAt {
+		n.current = max(n.current, p.round)
+		if n.current >= n.challengedAt {
 			n.challengedAt = 0
 		}
 	case p.round <= n.current+1: // not ahead by a whole round

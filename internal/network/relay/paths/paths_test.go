@@ -35,8 +35,11 @@ func (n *network) run(rounds int, delays map[uint64]int, others int) {
 			d, ok := delays[p.Via]
 			if p.Node != 1 {
 				d = 0
-			} else if n.probes++; !ok {
-				d = others
+			} else {
+				n.probes++
+				if !ok {
+					d = others
+				}
 			}
 			if d != lost {
 				n.due[n.round+uint64(d)] = append(n.due[n.round+uint64(d)], p)

@@ -34,7 +34,8 @@ func nodeRows(st *placementv1.ClusterStatusResponse) (rows []nodeRow) {
 	for _, n := range st.Map.Nodes {
 		s := cmp.Or(statuses[n.Id], new(placementv1.NodeStatus))
 		r := nodeRow{Node: n, NodeStatus: s, State: health.NodeState(n, s), Replicas: len(s.Replicas)}
-		if r.Leaders = leaders[n.Id]; !placement.Active(n) {
+		r.Leaders = leaders[n.Id]
+		if !placement.Active(n) {
 			r.AdminState = placement.StateName(n)
 		}
 		rows = append(rows, r)
@@ -98,7 +99,8 @@ func shardRows(st *placementv1.ClusterStatusResponse) (rows []shardRow) {
 				if x.Shard != s.Id {
 					continue
 				}
-				if r.ReplicaStatus, r.Role = x, strings.ToLower(x.Role); rep.Node == h.LeaderNode {
+				r.ReplicaStatus, r.Role = x, strings.ToLower(x.Role)
+				if rep.Node == h.LeaderNode {
 					row.Leader, row.Term, row.CommitIndex = r.Node, x.Term, x.CommitIndex
 					row.Holds, row.Waits, row.Sessions = x.Holds, x.Waits, x.Registrations
 				}

@@ -201,7 +201,8 @@ func (a app) verify(ctx context.Context, ids []uint32) (shards []verifiedShard, 
 	}
 	for i := range shards {
 		s := &shards[i]
-		if s.Ownership = ownershipFaults(m, s.Shard, verified); len(s.Ownership) > 0 && s.Result != verifyDiverged {
+		s.Ownership = ownershipFaults(m, s.Shard, verified)
+		if len(s.Ownership) > 0 && s.Result != verifyDiverged {
 			s.Result = verifyMisowned
 		}
 	}

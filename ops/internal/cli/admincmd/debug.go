@@ -120,7 +120,8 @@ func (b *bundle) collect(ctx context.Context, a app) error {
 		b.missing = append(b.missing, "data on "+subject)
 	}
 	for _, n := range nodeRows(s.Cluster) {
-		if a.Op = "files of node " + n.Name; !n.Reachable {
+		a.Op = "files of node " + n.Name
+		if !n.Reachable {
 			b.missing = append(b.missing, a.Op+": "+n.Error)
 			continue
 		}

@@ -78,7 +78,8 @@ func (a app) countWaiters(ctx context.Context, rows []hotName) error {
 				for i := next.Add(1) - 1; i < int64(len(rows)); i = next.Add(1) - 1 {
 					one, cancel := context.WithTimeout(ctx, describeTimeout)
 					r, err := lockv1.NewLockServiceClient(cc).Describe(one, &lockv1.DescribeRequest{Name: rows[i].Name})
-					if cancel(); err == nil {
+					cancel()
+					if err == nil {
 						rows[i].Waiters = &r.Waiters
 					}
 				}

@@ -49,7 +49,8 @@ func (a app) printNode(p placementState, n *placementv1.Node, text string) error
 		Node cli.Omit
 	}{ID: n.Id, Name: n.Name, State: "removed", NodePlacement: &placementv1.NodePlacement{SafeToStop: true}}
 	if now := placement.NodeByID(p.Map, n.Id); now != nil {
-		if r.State, r.NodePlacement = placement.StateName(now), p.node(n.Id); r.GetDown() && placement.Active(now) {
+		r.State, r.NodePlacement = placement.StateName(now), p.node(n.Id)
+		if r.GetDown() && placement.Active(now) {
 			r.State = health.Down
 		}
 	}

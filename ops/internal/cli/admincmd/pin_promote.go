@@ -156,7 +156,8 @@ Asks for confirmation and then for the cluster ID. In scripts, pass --yes and
 		if err != nil {
 			return err
 		}
-		if r.DryRun = a.DryRun; r.DryRun {
+		r.DryRun = a.DryRun
+		if r.DryRun {
 			return a.Print(r, r)
 		}
 		err = a.ConfirmDataLoss(r.String(), st.Map.ClusterId, "mortise pin promote --dry-run "+cli.Operand(r.Prefix))

@@ -61,10 +61,12 @@ func (a app) rehome(
 	if err := a.Confirm("%s\n%s", plan, r.effect()); err != nil {
 		return err
 	}
-	if r.Rehoming, err = send(false); err != nil {
+	r.Rehoming, err = send(false)
+	if err != nil {
 		return cli.WithHint(err, "mortise pin ls")
 	}
-	if r.Moved = a.Waits(); r.Moved {
+	r.Moved = a.Waits()
+	if r.Moved {
 		if err := a.waitMigrated(ctx, prefix); err != nil {
 			return err
 		}

@@ -256,7 +256,8 @@ func decide(p *policy.Policy, subject string, verb policy.Verb, name string) (po
 		return policyDecision{}, fmt.Sprintf("denied: no identity has the name or certificate %q", subject)
 	}
 	d := policyDecision{Identity: id.Name}
-	if d.Prefix, d.Allowed = id.GrantFor(verb, name); d.Allowed {
+	d.Prefix, d.Allowed = id.GrantFor(verb, name)
+	if d.Allowed {
 		return d, fmt.Sprintf("allowed: %s has %v on the prefix %q", id.Name, verb, d.Prefix)
 	}
 	return d, fmt.Sprintf("denied: %s has %v on no prefix of %q", id.Name, verb, name)

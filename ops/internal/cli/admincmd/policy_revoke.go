@@ -143,7 +143,8 @@ func newPolicyUnrevoke(a app) *cobra.Command {
 			if len(absent) > 0 {
 				return nil, cli.Errorf(cli.NotFound, "mortise policy show", "the policy has no %s", absent[0])
 			}
-			if doc.Revoked = mergeRevoked(doc.Revoked, nil, entries); proto.Size(doc) == 0 {
+			doc.Revoked = mergeRevoked(doc.Revoked, nil, entries)
+			if proto.Size(doc) == 0 {
 				return nil, cli.Failf("mortise policy apply FILE", "the policy would be empty; add an identity first")
 			}
 			return doc, nil

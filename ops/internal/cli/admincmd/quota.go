@@ -146,7 +146,8 @@ func describeQuota(q *placementv1.Quota) string {
 func parseScope(cmd *cobra.Command, name string, allowed ...quota.Scope) (quota.Scope, error) {
 	var names []string
 	for _, s := range allowed {
-		if names = append(names, quota.ScopeName(s)); name == quota.ScopeName(s) {
+		names = append(names, quota.ScopeName(s))
+		if name == quota.ScopeName(s) {
 			return s, nil
 		}
 	}
@@ -180,7 +181,8 @@ func editQuota(quotas []*placementv1.Quota, key, limits *placementv1.Quota) (*pl
 		return nil, cli.Errorf(cli.NotFound, "mortise quota ls", "no %s is set", describeQuota(key))
 	}
 	if limits != nil {
-		if proto.Merge(next, limits); next.GetRate() == 0 && limits.Burst == nil {
+		proto.Merge(next, limits)
+		if next.GetRate() == 0 && limits.Burst == nil {
 			next.Burst = nil
 		}
 		edited.Quotas = append(edited.Quotas, next)

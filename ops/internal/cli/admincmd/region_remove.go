@@ -38,7 +38,8 @@ func planRegionRemoval(st *placementv1.ClusterStatusResponse, region string) (re
 		if n.GetRegion() != region {
 			continue
 		}
-		if r.Nodes = append(r.Nodes, n.Name); s.Reachable {
+		r.Nodes = append(r.Nodes, n.Name)
+		if s.Reachable {
 			return r, cli.Failf("mortise cluster status --region "+region,
 				"region %s is not lost: node %s is reachable", region, n.Name)
 		}
@@ -97,7 +98,8 @@ and the name of the region.
 		if err != nil {
 			return err
 		}
-		if r.Removed = a.Waits(); !r.Removed {
+		r.Removed = a.Waits()
+		if !r.Removed {
 			return a.Printf(r, "region %s is being removed; see 'mortise cluster status'", r.Region)
 		}
 		if _, err := a.waitFor(ctx, func(p placementState) string {

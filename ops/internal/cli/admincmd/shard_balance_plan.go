@@ -28,7 +28,8 @@ func planTable(m *placementv1.Map, changes []*placementv1.PlannedChange) *cli.Ta
 		case placementv1.PlannedKind_PLANNED_KIND_CANCEL:
 			action = fmt.Sprint("cancel operator ", c.Operator)
 		case placementv1.PlannedKind_PLANNED_KIND_MIGRATION:
-			if action, to = "migrate locks", "new shard"; c.ToShard != 0 {
+			action, to = "migrate locks", "new shard"
+			if c.ToShard != 0 {
 				to = fmt.Sprint("shard ", c.ToShard)
 			}
 		}

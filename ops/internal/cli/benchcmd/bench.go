@@ -212,7 +212,8 @@ func (b *benchmark) run(ctx context.Context) error {
 		return err
 	}
 	if cfg.HTTP {
-		if cfg.Endpoints, err = b.httpAddresses(before.Map); err != nil {
+		cfg.Endpoints, err = b.httpAddresses(before.Map)
+		if err != nil {
 			return err
 		}
 	}

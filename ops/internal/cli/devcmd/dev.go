@@ -156,12 +156,16 @@ func (a app) dev(ctx context.Context, f *devFlags) (err error) {
 	ctx, stop := a.UntilSignal(ctx, nil)
 	defer stop()
 	if f.data == "" {
-		if f.data, err = os.MkdirTemp("", "mortise-dev-"); err != nil {
+		f.data, err = os.MkdirTemp("", "mortise-dev-")
+		if err != nil {
 			return err
 		}
 		defer os.RemoveAll(f.data)
-	} else if f.data, err = filepath.Abs(f.data); err != nil {
-		return err
+	} else {
+		f.data, err = filepath.Abs(f.data)
+		if err != nil {
+			return err
+		}
 	}
 	release, err := lockDataDir(f.data)
 	if err != nil {
@@ -272,7 +276,8 @@ func (a app) gatewayConfig(f *devFlags, nodes []*devNode) (_ *config.Loaded, err
 		gw.Auth.Superusers = append(gw.Auth.Superusers, hash)
 	}
 	if f.pprof {
-		if gw.PprofListen, err = a.pprofAddress(f, "dev"); err != nil {
+		gw.PprofListen, err = a.pprofAddress(f, "dev")
+		if err != nil {
 			return nil, err
 		}
 	}

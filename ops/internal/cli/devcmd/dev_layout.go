@@ -63,7 +63,8 @@ func (f *devFlags) loadOrCreate() (nodes []*devNode, err error) {
 		return nil, cli.Usagef("mortise dev --data "+f.data,
 			"the cluster in %s was created without --secure; omit --secure or use another directory", f.data)
 	}
-	if f.secure = f.secure || len(old) > 0 && f.certs().Has("ca"); f.secure {
+	f.secure = f.secure || len(old) > 0 && f.certs().Has("ca")
+	if f.secure {
 		if err := f.issueCerts(); err != nil {
 			return nil, err
 		}
@@ -71,7 +72,8 @@ func (f *devFlags) loadOrCreate() (nodes []*devNode, err error) {
 	if len(old) > 0 {
 		for i := range old {
 			n := f.node(i)
-			if n.loaded, err = config.Load(config.Sources{File: n.file}); err != nil {
+			n.loaded, err = config.Load(config.Sources{File: n.file})
+			if err != nil {
 				return nil, err
 			}
 			nodes = append(nodes, n)
@@ -103,7 +105,8 @@ func (f *devFlags) loadOrCreate() (nodes []*devNode, err error) {
 		if f.nodes < 3 {
 			c.Zone = "" // zone-aware placement needs three zones
 		}
-		if n.loaded, err = f.writeConfig(n.file, c); err != nil {
+		n.loaded, err = f.writeConfig(n.file, c)
+		if err != nil {
 			return nil, err
 		}
 		nodes = append(nodes, n)

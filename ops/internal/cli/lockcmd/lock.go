@@ -445,7 +445,8 @@ func (a app) acquireUntilSignal(ctx context.Context, f *acquireFlags, r lockRequ
 // lostError reports a lost lock. event is what happened to it.
 func lostError(name, event string, cause error, tier cli.TierFlag) *cli.Error {
 	e := &cli.Error{Kind: cli.LockLost, Err: fmt.Errorf("lock %s %s: %s", name, event, lostText(cause))}
-	if e.Next = tier.ShowCommand(name); errors.Is(cause, mortise.ErrDenied) {
+	e.Next = tier.ShowCommand(name)
+	if errors.Is(cause, mortise.ErrDenied) {
 		e.Next = cli.CredentialHint
 	}
 	return e

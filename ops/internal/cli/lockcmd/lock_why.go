@@ -72,7 +72,8 @@ Exits with 66 if the lock is free.
 		text := root.Name + " has " + cli.Plural(root.Waiters, "waiter")
 		for _, s := range steps {
 			indent := "\n" + strings.Repeat("  ", s.Depth)
-			if text += indent + describeEdge(s.Edge); s.Delay > 0 {
+			text += indent + describeEdge(s.Edge)
+			if s.Delay > 0 {
 				text += fmt.Sprintf("%s  a lock-delay or minimum hold has %v left", indent, s.Delay)
 			}
 			switch s.State {

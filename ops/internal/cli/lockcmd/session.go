@@ -95,7 +95,8 @@ func (a app) revoke(ctx context.Context, req *lockv1.RevokeSessionRequest) error
 	var unreachable []uint32
 	err := a.Send(ctx, req, func(ctx context.Context, cc *grpc.ClientConn) error {
 		r, err := lockv1.NewLockServiceClient(cc).RevokeSession(ctx, req)
-		if released += r.GetHoldsReleased(); len(r.GetUnreachableShards()) > 0 {
+		released += r.GetHoldsReleased()
+		if len(r.GetUnreachableShards()) > 0 {
 			unreachable = r.UnreachableShards
 			return status.Error(codes.Unavailable, "some shards did not respond")
 		}
@@ -148,7 +149,8 @@ Exits with 66 if the session has none in the locks that you may read.
 	q := &lockv1.ListRequest{PageSize: new(uint32(maxPage))}
 	c.Flags().StringVar(&q.Prefix, "prefix", "", "show only locks whose name has this prefix")
 	return a.Query(c, func(ctx context.Context, args []string) (err error) {
-		if q.Session, err = parseSessionID(args[0]); err != nil {
+		q.Session, err = parseSessionID(args[0])
+		if err != nil {
 			return err
 		}
 		r, err := a.Locks.List(ctx, q)

@@ -76,7 +76,8 @@ waits as with --longest-ttl.
 			return err
 		}
 		layout := "the default number of shards"
-		if q.From = from.export; *shards != 0 {
+		q.From = from.export
+		if *shards != 0 {
 			q.Shards, layout = shards, cli.Plural(*shards, "shard")
 		}
 		// Never fail over: Init on two different nodes could create two clusters.

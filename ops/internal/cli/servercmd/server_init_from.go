@@ -38,7 +38,8 @@ func (p *predecessor) load(f *pflag.FlagSet, now time.Time) (err error) {
 	const next = "mortise server init --help"
 	p.exists = f.Changed("from") || f.Changed("stopped-at") || f.Changed("longest-ttl")
 	if f.Changed("from") {
-		if p.export, err = admincmd.ReadExport(p.file); err != nil {
+		p.export, err = admincmd.ReadExport(p.file)
+		if err != nil {
 			return cli.Usagef(next, "--from: %v", err)
 		}
 	}
