@@ -8,7 +8,8 @@ MAKEFLAGS += --no-builtin-rules
 
 # Tools are pinned in the modules under ops/tools.
 BIN := $(CURDIR)/.cache/bin
-VERSION := $(shell git describe --tags --match 'v[0-9]*' --always --dirty 2>/dev/null || echo unknown)
+# The number in the file VERSION and, in a checkout, the commit. Git tags are ignored, because a clone may lack them.
+VERSION := v$(shell cat VERSION)$(addprefix +,$(shell git describe --always --dirty --exclude='*' 2>/dev/null))
 # The version comes from -ldflags: the go command's own stamping fails in a
 # checkout that belongs to another user.
 export GOFLAGS := -buildvcs=false
@@ -247,11 +248,11 @@ sim-scale: ## Run the simulated scale scenarios whose names begin with RUN (all)
 	go test -count=1 -v -timeout 0 ./ops/test/sim -run '^TestScale$(RUN)' -args -scale $(ARGS)
 
 .PHONY: bench
-bench: build bench-deps $(BIN)/bench ## Compare with etcd, ZooKeeper, Redis and PostgreSQL in ROWS (20 min), or scale out with ROWS=scale; see ARGS=-h
+bench: build bench-deps $(BIN)/bench ## Compare with etcd, ZooKeeper, Redis and PostgreSQL in ROWS (25 min), or scale out with ROWS=scale; see ARGS=-h
 	@$(BIN)/bench -rows '$(ROWS)' $(ARGS)
 
 .PHONY: bench-docs
-bench-docs: $(BIN)/bench ## Merge the results of `make bench` into docs/reference/benchmarks, and regenerate its tables and charts
+bench-docs: $(BIN)/bench ## Publish the results of `make bench ROWS=all` in docs/reference/benchmarks, with their tables and charts
 	@$(BIN)/bench -docs docs/reference $(ARGS)
 
 # etcd is built from its Go module, because the packaged versions are several releases old.

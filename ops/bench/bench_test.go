@@ -36,21 +36,40 @@ func TestRatiosAreComputedPerRound(t *testing.T) {
 	}
 }
 
-func TestLatestResultOfEachRowWins(t *testing.T) {
-	a, b := t.TempDir(), t.TempDir()
-	save := func(dir, name string, seconds int64) {
-		if err := (result{Date: time.Unix(seconds, 0)}).save(dir, name); err != nil {
-			t.Fatal(err)
-		}
+func TestPublishedResultsAreOfOneBuild(t *testing.T) {
+	all := results{}
+	for _, r := range rows {
+		all[r.name] = result{Date: time.Unix(2, 0), Binary: "new"}
 	}
-	save(a, "http", 1)
-	save(b, "http", 2)
-	save(a, "idle", 4)
-	save(b, "idle", 3)
-	save(a, "locks", 5)
-	all, err := loadResults(a, b)
-	if err != nil || len(all) != 3 || all["http"].Date.Unix() != 2 || all["idle"].Date.Unix() != 4 {
-		t.Errorf("got %v, %v", all, err)
+	if err := all.checkOneBuild(); err != nil {
+		t.Fatal(err)
+	}
+	delete(all, "http-1")
+	all["idle"] = result{Date: time.Unix(1, 0), Binary: "old"}
+	if err := all.checkOneBuild(); err == nil || !strings.Contains(err.Error(), "ROWS=http-1,idle`") {
+		t.Errorf("got %v, want the command that measures the missing and the old row", err)
+	}
+}
+
+func TestSummaryHasOneShardAndHTTP(t *testing.T) {
+	rates := map[*system]float64{mortise: 600, oneShard: 900, mortiseHTTP: 200, etcd: 300, etcdHTTP: 100, floor: 1800}
+	all := results{}
+	for _, name := range []string{"workers-256", "http-256"} {
+		var res result
+		for _, trial := range rowNamed(t, name).trials {
+			res.Samples = append(res.Samples, sample{key: trial.key(), PerSecond: rates[trial.system]})
+		}
+		all[name] = res
+	}
+	table := padding.ReplaceAllString(summary(all), "$1$2")
+	for _, want := range []string{
+		"| pairs/s, 256 workers | 600 | 300 | 2.00 | 1,800 | 0.33 |",
+		"| pairs/s, 256 workers, one shard | 900 | 300 | 3.00 | 1,800 | 0.50 |",
+		"| pairs/s, 256 workers, HTTP | 200 | 100 | 2.00 |",
+	} {
+		if !strings.Contains(table, want) {
+			t.Errorf("got\n%swant the line %s", table, want)
+		}
 	}
 }
 

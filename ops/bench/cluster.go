@@ -31,12 +31,11 @@ type system struct {
 	// start launches the servers and sets c.endpoints. It must wait for readiness only if dial is nil.
 	start func(ctx context.Context, c *cluster, o options) error
 	dial  loadgen.Dialer // nil selects Mortise's SDK
-	fast  *system        // serves the fast pairs of a load, if this system has no fast tier
 }
 
 var systems = []*system{
-	mortise, mortiseHTTP, independent, unbalanced, floor,
-	etcd, etcdHTTP, etcdAndRedis, zooKeeper, redisServer, postgres,
+	mortise, oneShard, mortiseHTTP, independent, unbalanced, floor,
+	etcd, etcdHTTP, zooKeeper, redisServer, postgres,
 }
 
 // systemIndex returns the position of a system in systems, or -1.

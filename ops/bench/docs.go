@@ -5,15 +5,19 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 )
 
-// updateDocs merges the results in resultsDir into docsDir/benchmarks, and regenerates the charts there and the tables
-// in docsDir/benchmarks.md.
+// updateDocs copies the results in resultsDir to docsDir/benchmarks, and regenerates the charts there and the tables in
+// docsDir/benchmarks.md.
 func updateDocs(docsDir, resultsDir string) error {
 	dir := filepath.Join(docsDir, "benchmarks")
-	all, err := loadResults(dir, resultsDir)
+	all, err := loadResults(resultsDir)
 	if err != nil {
+		return err
+	}
+	if err := all.checkOneBuild(); err != nil {
 		return err
 	}
 	old, err := os.ReadFile(dir + ".md")
@@ -25,37 +29,59 @@ func updateDocs(docsDir, resultsDir string) error {
 		return err
 	}
 	for _, r := range rows {
-		if res, ok := all[r.name]; ok {
-			if err := r.save(res, dir); err != nil {
-				return err
-			}
+		if err := r.save(all[r.name], dir); err != nil {
+			return err
 		}
 	}
 	return os.WriteFile(dir+".md", []byte(page), 0o644)
 }
 
+// checkOneBuild requires that every row was measured with the binary of the latest result.
+func (all results) checkOneBuild() error {
+	var latest result
+	for _, res := range all {
+		if res.Date.After(latest.Date) {
+			latest = res
+		}
+	}
+	var missing []string
+	for _, r := range rows {
+		if res, ok := all[r.name]; !ok || res.Binary != latest.Binary {
+			missing = append(missing, r.name)
+		}
+	}
+	if len(missing) > 0 {
+		return fmt.Errorf("the published results must be of one build: run `make bench ROWS=%s`",
+			strings.Join(missing, ","))
+	}
+	return nil
+}
+
+// builds names the versions of Mortise that the results were measured with.
+func (all results) builds() string {
+	var versions []string
+	for _, res := range all {
+		for label, version := range res.Versions {
+			if strings.HasPrefix(label, mortise.name) {
+				versions = append(versions, "`"+version+"`")
+			}
+		}
+	}
+	slices.Sort(versions)
+	return strings.Join(slices.Compact(versions), ", ")
+}
+
 // padding matches the alignment of a table, which only a terminal needs.
 var padding = regexp.MustCompile(`( ) +|(---)-+`)
 
-// fillTables replaces the text between the markers of each table. The page has the summary, the tables of the rows that
-// are marked as published, and the charts of those rows with a CPU limit that have been measured.
+// fillTables replaces the text between the markers of each table. The page has the summary, and the published columns
+// of each row.
 func fillTables(page string, all results) (string, error) {
-	tables := map[string]string{"summary": summary(all), "scale": ""}
+	tables := map[string]string{"summary": summary(all) + "\nMeasured with Mortise " + all.builds() + ".\n"}
 	for _, r := range rows {
-		res, ok := all[r.name]
-		if !ok && !r.limited() {
-			return "", fmt.Errorf("row %[1]s has no result: run `make bench ROWS=%[1]s`", r.name)
-		}
-		if r.published {
-			tables[r.name] = r.table(res)
-		}
-		if ok && r.limited() {
-			if !r.timeline {
-				tables["scale"] += r.table(res) + r.ratios(res) + "\n"
-			}
-			if len(r.panels) > 0 {
-				tables["scale"] += fmt.Sprintf("**%s**\n\n![%[1]s](benchmarks/%s.svg)\n\n", r.title, r.name)
-			}
+		if len(r.published) > 0 {
+			r.columns = r.published
+			tables[r.name] = r.table(all[r.name]) + r.ratios(all[r.name])
 		}
 	}
 	for name, table := range tables {

@@ -7,7 +7,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"time"
 
 	"github.com/mortise-lock/mortise/ops/internal/loadgen"
 	"github.com/mortise-lock/mortise/ops/internal/loopback"
@@ -18,21 +17,10 @@ import (
 
 var (
 	etcd = &system{
-		name: "etcd", version: versionFrom("etcd", "--version"), start: startEtcd, dial: dialEtcd(false),
+		name: "etcd", version: versionFrom("etcd", "--version"), start: startEtcd, dial: dialEtcd,
 	}
 	etcdHTTP = &system{name: "etcd HTTP", version: etcd.version, start: startEtcd, dial: dialEtcdHTTP}
-
-	// etcdAndRedis serves strict locks from etcd and fast locks from Redis.
-	etcdAndRedis = &system{
-		name: "etcd + Redis", version: etcdAndRedisVersion, start: startEtcd, dial: dialEtcd(true), fast: redisServer,
-	}
 )
-
-func etcdAndRedisVersion(ctx context.Context, o options) (string, error) {
-	strict, err := etcd.version(ctx, o)
-	fast, fastErr := redisServer.version(ctx, o)
-	return strict + " + " + fast, errors.Join(err, fastErr)
-}
 
 func startEtcd(_ context.Context, c *cluster, _ options) error {
 	addrs, err := loopback.Addrs(2 * members)
@@ -57,32 +45,24 @@ func startEtcd(_ context.Context, c *cluster, _ options) error {
 	return nil
 }
 
-// etcdRetryBackoff is the wait before a failed call is retried.
-const etcdRetryBackoff = 100 * time.Millisecond
-
 // etcdClient replaces an expired session, as Mortise's SDK does.
 type etcdClient struct {
 	client *clientv3.Client
 	ttl    int64 // in seconds
-	// retry repeats failed acquires and releases until their deadline. Without it, an error invalidates a closed-loop
-	// sample instead of silently lowering its throughput.
-	retry bool
 
 	mu      chan struct{} // a mutex whose waiters respect their deadlines
 	session *concurrency.Session
 }
 
-func dialEtcd(retry bool) loadgen.Dialer {
-	return func(ctx context.Context, cfg loadgen.Config, index int) (loadgen.Client, error) {
-		// Like the clients of the other systems, each one connects to a single member.
-		endpoint := cfg.Endpoints[index%len(cfg.Endpoints)]
-		client, err := clientv3.New(clientv3.Config{Context: ctx, Endpoints: []string{endpoint}, Logger: zap.NewNop()})
-		if err != nil {
-			return nil, err
-		}
-		// The first Lock creates the session, because thousands of clients would take minutes to do so in turn.
-		return &etcdClient{client: client, ttl: int64(cfg.TTL.Seconds()), retry: retry, mu: make(chan struct{}, 1)}, nil
+func dialEtcd(ctx context.Context, cfg loadgen.Config, index int) (loadgen.Client, error) {
+	// Like the clients of the other systems, each one connects to a single member.
+	endpoint := cfg.Endpoints[index%len(cfg.Endpoints)]
+	client, err := clientv3.New(clientv3.Config{Context: ctx, Endpoints: []string{endpoint}, Logger: zap.NewNop()})
+	if err != nil {
+		return nil, err
 	}
+	// The first Lock creates the session, because thousands of clients would take minutes to do so in turn.
+	return &etcdClient{client: client, ttl: int64(cfg.TTL.Seconds()), mu: make(chan struct{}, 1)}, nil
 }
 
 func (c *etcdClient) liveSession(ctx context.Context) (*concurrency.Session, error) {
@@ -106,34 +86,16 @@ func (c *etcdClient) liveSession(ctx context.Context) (*concurrency.Session, err
 	return c.session, nil
 }
 
-func (c *etcdClient) do(ctx context.Context, call func(context.Context) error) error {
-	for {
-		err := call(ctx)
-		if err == nil || !c.retry {
-			return err
-		}
-		select {
-		case <-ctx.Done():
-			return err
-		case <-time.After(etcdRetryBackoff):
-		}
-	}
-}
-
 func (c *etcdClient) Lock(ctx context.Context, name string) (loadgen.Grant, error) {
-	g := etcdGrant{client: c}
-	err := c.do(ctx, func(ctx context.Context) (err error) {
-		g.session, err = c.liveSession(ctx)
-		if err != nil {
-			return err
-		}
-		g.mutex = concurrency.NewMutex(g.session, name)
-		return g.mutex.Lock(ctx)
-	})
+	session, err := c.liveSession(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return g, nil
+	mutex := concurrency.NewMutex(session, name)
+	if err := mutex.Lock(ctx); err != nil {
+		return nil, err
+	}
+	return etcdGrant{mutex, session}, nil
 }
 
 // Close must not be called concurrently with Lock.
@@ -147,12 +109,11 @@ func (c *etcdClient) Close(ctx context.Context) error {
 }
 
 type etcdGrant struct {
-	client  *etcdClient
 	mutex   *concurrency.Mutex
 	session *concurrency.Session
 }
 
-func (g etcdGrant) Release(ctx context.Context) error { return g.client.do(ctx, g.mutex.Unlock) }
+func (g etcdGrant) Release(ctx context.Context) error { return g.mutex.Unlock(ctx) }
 
 func (g etcdGrant) Err() error {
 	if g.session.Ctx().Err() != nil {

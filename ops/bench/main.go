@@ -50,7 +50,7 @@ func main() {
 	flag.DurationVar(&o.idle, "idle", 6700*time.Millisecond, "length of an idle sample; renewals recur every 3.3s")
 	flag.DurationVar(&o.settle, "settle", 4*time.Second, "wait before an idle sample")
 	names := flag.String("rows", "", "comma-separated `names` of the rows to measure (default: those without *)")
-	docs := flag.String("docs", "", "measure nothing; merge the results into the documents in this `directory`")
+	docs := flag.String("docs", "", "measure nothing; publish the results in the documents in this `directory`")
 	loadProcess := flag.String("load-process", "", "internal: run as a load process for this `system`")
 	floorServer := flag.String("floor-server", "", "internal: serve the floor; the `addresses` of it and its followers")
 	flag.Usage = usage
@@ -87,9 +87,9 @@ Starts Mortise and its peers on this machine and measures them in turns. Progres
 standard error and tables to standard output. Ctrl-C stops all servers and keeps the finished
 rows. ZOOKEEPER_JAR overrides the path of Debian's zookeeper.jar.
 
-Rows with * run only if they are named. target needs about 25 minutes and more than 8 GB of
-memory. ROWS=scale selects nodes, clients, skew and grow, which need over 25 minutes, root
-and the cgroup CPU controller.
+Rows with * run only if they are named, or with ROWS=all. target needs several GB of memory.
+ROWS=scale selects nodes, skew and grow, which need about 25 minutes, root and the cgroup CPU
+controller.
 
 Rows:
 `)

@@ -20,6 +20,8 @@ var (
 	mortiseHTTP = &system{
 		name: "Mortise HTTP", version: mortiseVersion, start: startMortiseHTTP, dial: loadgen.DialHTTP,
 	}
+	// oneShard has one leader, like etcd and the floor.
+	oneShard = &system{name: "Mortise, one shard", version: mortiseVersion, start: startOneShard}
 	// independent divides its nodes into clusters that share only the machine, which shows how far the machine scales.
 	independent = &system{name: "Mortise, clusters of 3", version: mortiseVersion, start: startIndependent}
 	unbalanced  = &system{name: "Mortise, balancer off", version: mortiseVersion, start: startUnbalanced}
@@ -75,6 +77,12 @@ func startUnbalanced(ctx context.Context, c *cluster, o options) error {
 	return err
 }
 
+// startOneShard pauses the balancer, which would split a busy shard.
+func startOneShard(ctx context.Context, c *cluster, o options) error {
+	o.shards = 1
+	return startUnbalanced(ctx, c, o)
+}
+
 // initMortise adds a new Mortise cluster of n nodes.
 func (c *cluster) initMortise(ctx context.Context, o options, n int) error {
 	first := len(c.nodes)
@@ -104,7 +112,8 @@ func (c *cluster) launchNodes(o options, n, first int) error {
 		return err
 	}
 	for a := range slices.Chunk(addrs, 4) {
-		c.nodes, c.endpoints = append(c.nodes, node{a[0], a[1], a[2], a[3]}), append(c.endpoints, a[2])
+		c.nodes = append(c.nodes, node{a[0], a[1], a[2], a[3]})
+		c.endpoints = append(c.endpoints, a[2])
 	}
 	var join []string
 	for _, peer := range c.nodes[first:] {

@@ -23,9 +23,10 @@ type results map[string]result
 type result struct {
 	Date     time.Time         `json:"date"`
 	CPUs     int               `json:"cpus"`
-	Versions map[string]string `json:"versions"`            // by key.label
-	Shards   int               `json:"shards,omitempty"`    // 0 if they are the default or the row varies them
-	CPULimit float64           `json:"cpu_limit,omitempty"` // cores of each node
+	Binary   string            `json:"binary_sha256,omitempty"` // of the build under test
+	Versions map[string]string `json:"versions"`                // by key.label
+	Shards   int               `json:"shards,omitempty"`        // 0 if they are the default or the row varies them
+	CPULimit float64           `json:"cpu_limit,omitempty"`     // cores of each node
 	Rounds   int               `json:"rounds"`
 	Seconds  float64           `json:"sample_seconds"`
 	Samples  []sample          `json:"samples"` // in the order of measurement
@@ -168,26 +169,22 @@ func (r row) save(res result, dir string) error {
 	return r.saveChart(res, filepath.Join(dir, r.name+".svg"))
 }
 
-// loadResults returns the latest result of each row that has one in any of the directories.
-func loadResults(dirs ...string) (results, error) {
+// loadResults returns the results of the rows that have one in a directory.
+func loadResults(dir string) (results, error) {
 	all := results{}
 	for _, row := range rows {
-		for _, dir := range dirs {
-			file := filepath.Join(dir, row.name+".json")
-			text, err := os.ReadFile(file)
-			if errors.Is(err, fs.ErrNotExist) {
-				continue
-			} else if err != nil {
-				return nil, err
-			}
-			var r result
-			if err := json.Unmarshal(text, &r); err != nil {
-				return nil, fmt.Errorf("%s: %w", file, err)
-			}
-			if r.Date.After(all[row.name].Date) {
-				all[row.name] = r
-			}
+		file := filepath.Join(dir, row.name+".json")
+		text, err := os.ReadFile(file)
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
+		} else if err != nil {
+			return nil, err
 		}
+		var r result
+		if err := json.Unmarshal(text, &r); err != nil {
+			return nil, fmt.Errorf("%s: %w", file, err)
+		}
+		all[row.name] = r
 	}
 	return all, nil
 }

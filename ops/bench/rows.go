@@ -14,6 +14,9 @@ import (
 // parent nodes, but keeps a single worker below Mortise's default quota for one name.
 const privateNames = 4
 
+// defaultShards is the number of lock shards that `mortise server init` creates for three nodes.
+const defaultShards = 6
+
 // Many short samples resolve a difference better than a few long ones, because the speed of a machine drifts.
 const (
 	defaultRounds = 16
@@ -54,15 +57,15 @@ type row struct {
 	timeline    bool     // each trial is repeated for the length of -timeline, and x is the time under load
 	alone       bool     // each setup has a new cluster, and no other cluster runs
 	optional    bool     // measured only if it is selected by name
-	published   bool     // the page of results has the whole table
 	columns     []metric // of the table
+	published   []metric // the columns that the page of results shows, besides its summary
 	panels      []metric // of the chart, if there is one
 }
 
 var rows = []row{
-	closedLoop("workers-256", "256 workers, distinct names", 8, 256, privateNames, allServices...),
-	closedLoop("workers-64", "64 workers, distinct names", 8, 64, privateNames, allServices...),
-	closedLoop("workers-1", "one worker", 1, 1, privateNames, allServices...),
+	closedLoop("workers-256", "256 workers, distinct names", 8, 256, privateNames, withOneShard...),
+	closedLoop("workers-64", "64 workers, distinct names", 8, 64, privateNames, withOneShard...),
+	closedLoop("workers-1", "one worker", 1, 1, privateNames, withOneShard...),
 	{
 		name: "latency", title: "latency against offered load", variable: "offered pairs/s", rounds: 1,
 		columns: []metric{p50, p99}, panels: []metric{p50, p99},
@@ -72,7 +75,9 @@ var rows = []row{
 	},
 	// Each waiter has its own client, because etcd's mutex does not exclude callers that share a session.
 	closedLoop("handover", "hand-overs of one name, 50 waiters", 50, 50, 0, mortise, etcd, zooKeeper, postgres),
-	closedLoop("http", "HTTP/JSON, 64 workers", 8, 64, privateNames, mortiseHTTP, etcdHTTP),
+	closedLoop("http-256", "HTTP/JSON, 256 workers", 8, 256, privateNames, mortiseHTTP, etcdHTTP),
+	closedLoop("http-64", "HTTP/JSON, 64 workers", 8, 64, privateNames, mortiseHTTP, etcdHTTP),
+	closedLoop("http-1", "HTTP/JSON, one worker", 1, 1, privateNames, mortiseHTTP, etcdHTTP),
 	{
 		name: "shards", title: "throughput against shards", variable: "shards",
 		columns: []metric{throughput, p50, p99, cpuPerPair}, panels: []metric{throughput, cpuPerPair},
@@ -81,7 +86,7 @@ var rows = []row{
 			t.shards, t.clients, t.load = t.x, 8, loadgen.Load{Workers: 256, Names: 1000}
 		}),
 	},
-	idleCost("idle", "idle servers against shards", "shards", []int{256, 1024, 4096}, []int{1}, func(t *trial) {
+	idleCost("idle", "idle servers against shards", "shards", shardCounts, []int{1}, func(t *trial) {
 		t.shards, t.clients = t.x, 1
 	}),
 	idleCost("sessions", "idle servers against sessions", "sessions", sessionCounts, sessionCounts, func(t *trial) {
@@ -95,24 +100,16 @@ var rows = []row{
 	}),
 	{
 		name: "target", title: "the target workload", variable: "offered fast pairs/s", rounds: 1, alone: true,
-		columns: []metric{throughput, p50, p99, fastThroughput, fastP99, held, clientCPU, memory}, optional: true,
-		trials: append(targetTrials(mortise), targetTrials(etcdAndRedis)...), published: true,
+		optional: true, trials: targetTrials(),
+		columns:   []metric{throughput, p50, p99, fastThroughput, fastP99, held, clientCPU, memory},
+		published: []metric{throughput, p99, fastThroughput, fastP99, held, memory},
 	},
 	{
 		name: "nodes", title: "throughput against CPU-limited nodes", variable: "nodes", rounds: 3, alone: true,
 		optional: true, trials: append(nodeTrials(mortise, 3, 6, 12), nodeTrials(independent, 12)...),
-		columns: append([]metric{throughput, serverCPU, cpuPerPair, activeLinks, raftLinks}, countColumns()...),
-		panels:  []metric{throughput, cpuPerPair},
-	},
-	{
-		name: "clients", title: "clients of three CPU-limited nodes", variable: "clients", rounds: 1, alone: true,
-		optional: true, columns: []metric{held, lost, serverCPU, memory},
-		trials: sweep([]*system{mortise, etcd}, []int{1500, 4000, 8000}, func(t *trial) {
-			t.nodes, t.clients, t.locks, t.overload = members, t.x, t.x, true
-			if t.system == mortise { // as in the sessions row
-				t.locks *= 10
-			}
-		}),
+		columns:   append([]metric{throughput, serverCPU, cpuPerPair, activeLinks, raftLinks}, countColumns()...),
+		published: []metric{throughput, cpuPerPair},
+		panels:    []metric{throughput, cpuPerPair},
 	},
 	timeline("skew", "hot shards on one of six nodes", []*system{mortise, unbalanced}, 6, func(t *trial) {
 		t.shards, t.skewed = 24, true // four hot shards
@@ -124,6 +121,8 @@ var rows = []row{
 
 var (
 	allServices   = []*system{mortise, etcd, floor, zooKeeper, redisServer, postgres}
+	withOneShard  = append(slices.Clone(allServices), oneShard)
+	shardCounts   = []int{defaultShards, 256, 1024, 4096}
 	sessionCounts = []int{100, 400, 1200}
 	lockCounts    = []int{2000, 20_000, 200_000}
 
@@ -181,7 +180,8 @@ func (r row) limited() bool { return r.trials[0].nodes > 0 }
 
 // plan returns the trials of one round, and the number of rounds.
 func (r row) plan(o options) (trials []trial, rounds int) {
-	if rounds = cmp.Or(o.rounds, r.rounds, defaultRounds); r.rounds == 1 {
+	rounds = cmp.Or(o.rounds, r.rounds, defaultRounds)
+	if r.rounds == 1 {
 		rounds = 1
 	}
 	for _, t := range withBuilds(r.trials, o.baseline != "", rounds > 1) {
@@ -208,9 +208,9 @@ func (r row) plan(o options) (trials []trial, rounds int) {
 }
 
 // targetTrials returns the target workload without and with its fast pairs. The two share a fill, which takes minutes.
-func targetTrials(s *system) []trial {
+func targetTrials() []trial {
 	fleet := loadgen.FleetConfig()
-	return sweep([]*system{s}, []int{0, targetFastRate}, func(t *trial) {
+	return sweep([]*system{mortise}, []int{0, targetFastRate}, func(t *trial) {
 		t.clients, t.locks, t.overload = fleet.Clients, fleet.Locks, true
 		t.load = loadgen.Load{Rate: loadgen.FleetRate, FastRate: t.x, Duration: time.Minute}
 	})
@@ -229,12 +229,12 @@ func sweep(systems []*system, xs []int, configure func(*trial)) (trials []trial)
 }
 
 // selectRows returns the rows in a comma-separated list, or all but the optional rows if it is empty. The name
-// "scale" selects the rows with a CPU limit.
+// "scale" selects the rows with a CPU limit, and "all" every row.
 func selectRows(list string) ([]row, error) {
 	if list == "" {
 		return slices.DeleteFunc(slices.Clone(rows), func(r row) bool { return r.optional }), nil
 	}
-	known := []string{"scale"}
+	known := []string{"all", "scale"}
 	for _, r := range rows {
 		known = append(known, r.name)
 	}
@@ -243,6 +243,9 @@ func selectRows(list string) ([]row, error) {
 		if !slices.Contains(known, name) {
 			return nil, fmt.Errorf("unknown row %q; the rows are %s", name, strings.Join(known, ", "))
 		}
+	}
+	if slices.Contains(names, "all") {
+		return rows, nil
 	}
 	return slices.DeleteFunc(slices.Clone(rows), func(r row) bool {
 		return !slices.Contains(names, r.name) && !(r.limited() && slices.Contains(names, "scale"))

@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"log"
@@ -12,7 +13,6 @@ import (
 	"path/filepath"
 	"runtime"
 	"slices"
-	"sync"
 	"syscall"
 	"time"
 
@@ -93,8 +93,7 @@ func (r *runner) measureRow(ctx context.Context, row row) (result, error) {
 			}
 			log.Printf("  round %d of %d: %s", i+1, rounds, row.progress(s))
 			res.Samples, saturated[t.setup] = append(res.Samples, s), s.Saturated
-			// Without a load, the trial may have more clients than the cluster admits.
-			if row.limited() && t.system.isMortise() && (s.Lost > 0 || s.Held < t.locks && !t.idle()) {
+			if row.limited() && (s.Lost > 0 || s.Held < t.locks) {
 				lost = errLost
 			}
 		}
@@ -108,6 +107,11 @@ func (r *runner) describe(ctx context.Context, row row, trials []trial, rounds i
 		Date: time.Now().UTC().Truncate(time.Second), CPUs: runtime.NumCPU(), Versions: map[string]string{},
 		Rounds: rounds, Seconds: trials[0].load.Duration.Seconds(),
 	}
+	binary, err := os.ReadFile(r.mortise)
+	if err != nil {
+		return res, err
+	}
+	res.Binary = fmt.Sprintf("%x", sha256.Sum256(binary))
 	if trials[0].shards == 0 {
 		res.Shards = r.shards
 	}
@@ -180,38 +184,16 @@ func (s setup) servers() setup {
 	return s
 }
 
-// fast returns the setup that serves the fast pairs of s.
-func (s setup) fast() setup { return setup{system: s.system.fast, clients: s.clients} }
-
-// apply runs one phase. If another system serves the fast pairs, its clients run concurrently.
+// apply runs one phase.
 func (r *runner) apply(ctx context.Context, name string, s setup, load loadgen.Load) (loadgen.Result, error) {
 	load.Within = r.clusters[s.servers()].hot
-	if s.system.fast == nil || load.FastRate == 0 {
-		return r.fleets[s].Run(ctx, name, load)
-	}
-	var fast loadgen.Result
-	var fastErr error
-	var wg sync.WaitGroup
-	fastLoad := loadgen.Load{Rate: load.FastRate, Duration: load.Duration}
-	wg.Go(func() { fast, fastErr = r.fleets[s.fast()].Run(ctx, name+", fast", fastLoad) })
-	load.FastRate = 0
-	res, err := r.fleets[s].Run(ctx, name, load)
-	wg.Wait()
-	res.Fast, res.ClientCores = &fast, res.ClientCores+fast.ClientCores
-	return res, cmp.Or(err, fastErr)
+	return r.fleets[s].Run(ctx, name, load)
 }
 
 // prepare starts the trial's cluster and clients unless they are running, and warms up new clients.
 func (r *runner) prepare(ctx context.Context, t trial) error {
 	if r.fleets[t.setup] != nil {
 		return nil
-	}
-	if t.system.fast != nil {
-		// One worker for each client opens every connection before the sample.
-		fast := trial{setup: t.fast(), load: loadgen.Load{Workers: t.clients, Names: 1}}
-		if err := r.prepare(ctx, fast); err != nil {
-			return err
-		}
 	}
 	warmUp := t.load
 	warmUp.Duration = max(t.load.Duration/2, 2*time.Second)

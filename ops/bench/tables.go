@@ -198,15 +198,20 @@ func summary(all results) string {
 		lines = append(lines, line)
 	}
 	at := func(s *system, x int) key { return key{System: s.name, X: x} }
-	add("pairs/s, 256 workers", "workers-256", throughput, each...)
-	add("pairs/s, 64 workers", "workers-64", throughput, each...)
-	add("pairs/s, one worker", "workers-1", throughput, each...)
+	for _, load := range []struct{ label, workers string }{
+		{"pairs/s, 256 workers", "256"}, {"pairs/s, 64 workers", "64"}, {"pairs/s, one worker", "1"},
+	} {
+		add(load.label, "workers-"+load.workers, throughput, each...)
+		add(load.label+", one shard", "workers-"+load.workers, throughput, at(oneShard, 0), at(etcd, 0), at(floor, 0))
+		add(load.label+", HTTP", "http-"+load.workers, throughput, at(mortiseHTTP, 0), at(etcdHTTP, 0))
+	}
 	add("pairs/s, 50 waiters for one lock", "handover", throughput, each...)
-	add("pairs/s, 64 workers over HTTP", "http", throughput, at(mortiseHTTP, 0), at(etcdHTTP, 0))
 	add("acquire p50, one worker, ms", "workers-1", p50, each...)
 	add("acquire p99, 256 workers, ms", "workers-256", p99, each...)
 	add("server CPU per pair, 256 workers, µs", "workers-256", cpuPerPair, each...)
 	add("memory per server, 256 workers, MB", "workers-256", memory, each...)
+	add("idle server, % of a core", "idle", serverCPU, at(mortise, defaultShards), at(etcd, 1))
+	add("idle server, MB", "idle", memory, at(mortise, defaultShards), at(etcd, 1))
 	add("idle server, 1,024 shards, % of a core", "idle", serverCPU, at(mortise, 1024), at(etcd, 1))
 	add("idle server, 1,024 shards, MB", "idle", memory, at(mortise, 1024), at(etcd, 1))
 	add("1,200 idle sessions, % of a core", "sessions", serverCPU, at(mortise, 1200), at(etcd, 1200))
