@@ -21,7 +21,7 @@ import (
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
-// isolationCase tests one row of the table of shared resources in docs/operate/security.md.
+// isolationCase tests one row of the table of shared resources in ISOLATION.md.
 type isolationCase struct {
 	name string
 	// long restricts the case to runs with -long.

@@ -6,10 +6,9 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
-
-	"github.com/mortise-lock/mortise/ops/test/checker"
 )
 
 func read(t *testing.T, name string) string {
@@ -24,7 +23,7 @@ func read(t *testing.T, name string) string {
 var (
 	codeSpan = regexp.MustCompile("`([^`\n]+)`")
 	testName = regexp.MustCompile(`^(Test|Fuzz|Benchmark|Example)[A-Z_][A-Za-z0-9_]*$`)
-	repoPath = regexp.MustCompile(`^(proto|internal|shard|placement|node|gateway|sdk|ops|tools|\.ci)(/[A-Za-z0-9_.*-]+)*/?$`)
+	repoPath = regexp.MustCompile(`^(proto|internal|shard|placement|node|gateway|sdk|ops|\.ci)(/[A-Za-z0-9_.*-]+)*/?$`)
 	mdLink   = regexp.MustCompile(`\]\(([^)#:\s]*)(?:#([^)]*))?\)`)
 	notInID  = regexp.MustCompile(`[^\w\n #-]`)
 )
@@ -34,8 +33,8 @@ var (
 func TestDocumentReferences(t *testing.T) {
 	tests := testNames(t)
 	makefile := read(t, "Makefile")
-	docs := []string{"ops/bench/README.md", "ops/test/README.md", "ops/test/checker/README.md"}
-	for _, pattern := range []string{"*.md", "docs/*.md", "docs/*/*.md"} {
+	var docs []string
+	for _, pattern := range []string{"*.md", "docs/*.md", "docs/*/*.md", "ops/*/*.md", "ops/test/*/*.md"} {
 		found, _ := fs.Glob(os.DirFS(root), pattern) // fails only for a malformed pattern
 		docs = append(docs, found...)
 	}
@@ -80,29 +79,25 @@ func hasHeading(text, anchor string) bool {
 	return strings.Contains(ids, "#-"+anchor+"\n")
 }
 
-// promiseRow matches a row of the promise table in ARCHITECTURE.md.
-var promiseRow = regexp.MustCompile(`(?m)^\| (P\d+) \| ([^|]+) \| (.+) \|$`)
+// promiseRow matches a row of the tables of guarantees and tolerances in ARCHITECTURE.md.
+var promiseRow = regexp.MustCompile(`(?m)^\| (P\d+) \| .+ \| ([^|]+) \|$`)
 
-// TestPromisesHaveTests checks that each promise names an existing test or check of ops/test/checker, or is
-// marked as pending.
+// TestPromisesHaveTests checks that P1 to P12 are stated in order, and that each statement names an existing test.
 func TestPromisesHaveTests(t *testing.T) {
 	tests := testNames(t)
-	rows := promiseRow.FindAllStringSubmatch(read(t, "ARCHITECTURE.md"), -1)
-	for i, m := range rows {
-		if want := fmt.Sprint("P", i+1); m[1] != want {
-			t.Errorf("ARCHITECTURE.md: got promise %s, want %s", m[1], want)
-		}
-		proved := strings.Contains(m[3], "pending")
-		for _, c := range codeSpan.FindAllStringSubmatch(m[3], -1) {
-			proved = proved || tests[c[1]] || checker.Checks[c[1]] != ""
-		}
-		if !proved {
-			t.Errorf("ARCHITECTURE.md: promise %s must name an existing test or check of ops/test/checker, or be "+
-				"marked as pending", m[1])
+	var got, want []string
+	for _, row := range promiseRow.FindAllStringSubmatch(read(t, "ARCHITECTURE.md"), -1) {
+		got = append(got, row[1])
+		spans := codeSpan.FindAllStringSubmatch(row[2], -1)
+		if !slices.ContainsFunc(spans, func(span []string) bool { return tests[span[1]] }) {
+			t.Errorf("ARCHITECTURE.md: promise %s must name an existing test", row[1])
 		}
 	}
-	if len(rows) != 12 {
-		t.Errorf("ARCHITECTURE.md has %d promises, want P1 to P12", len(rows))
+	for i := range 12 {
+		want = append(want, fmt.Sprint("P", i+1))
+	}
+	if got = slices.Compact(got); !slices.Equal(got, want) { // a tolerance can have several rows
+		t.Errorf("ARCHITECTURE.md has the promises %v, want %v", got, want)
 	}
 }
 

@@ -10,7 +10,7 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// This file checks P12 as docs/internals/availability.md states it.
+// This file checks P12 as AVAILABILITY.md states it.
 
 const (
 	// electionTime bounds the replacement of a leader, without network latency.
