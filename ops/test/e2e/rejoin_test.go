@@ -17,7 +17,6 @@ import (
 )
 
 // TestRejoin makes each node of a three-node cluster lose its data directory, while one lock of each shard is held.
-// See docs/internals/recovery.md for the cases.
 func TestRejoin(t *testing.T) {
 	parallelUnlessLong(t)
 	c := cluster.Start(t, 3)
