@@ -57,22 +57,6 @@ var labels = map[string]string{
 	"version":      "the one version of the process",
 }
 
-// units lists the units of metrics without a unit suffix.
-var units = map[string]string{
-	"mortise_cluster_state":            "1 to 3",
-	"mortise_cluster_balancer_paused":  "0 or 1",
-	"mortise_resource_full":            "0 or 1",
-	"mortise_reload_failed":            "0 or 1",
-	"mortise_memory_pressure":          "0 to 2",
-	"mortise_cluster_info":             "always 1",
-	"mortise_key_info":                 "always 1",
-	"mortise_node_info":                "always 1",
-	"mortise_node_low_on_space":        "0 or 1",
-	"mortise_node_placement_is_leader": "0 or 1",
-	"mortise_node_map_generation":      "number",
-	"mortise_gateway_map_generation":   "number",
-}
-
 // startOne starts a single-node cluster with its gateway.
 func startOne(t *testing.T) (*Server, *grpc.ClientConn) {
 	t.Helper()
@@ -241,11 +225,11 @@ func TestMetricsDocument(t *testing.T) {
 				t.Errorf("%s has label %s, which has no documented cardinality bound", name, l)
 			}
 		}
-		rows = append(rows, fmt.Sprintf("| `%s` | %s | %s | %s | %s |",
-			name, m.kind, orNone(strings.Join(m.labels, ", ")), unit(name), m.help))
+		rows = append(rows, fmt.Sprintf("| `%s` | %s | %s | %s |",
+			name, m.kind, orNone(strings.Join(m.labels, ", ")), m.help))
 	}
 	slices.Sort(rows)
-	table := "\n| name | type | labels | unit | meaning |\n| --- | --- | --- | --- | --- |\n" +
+	table := "\n| name | type | labels | meaning |\n| --- | --- | --- | --- |\n" +
 		strings.Join(rows, "\n") + "\n"
 	var bounds []string
 	for l, b := range labels {
@@ -316,21 +300,6 @@ func orNone(s string) string {
 		return "none"
 	}
 	return s
-}
-
-func unit(name string) string {
-	switch base := strings.TrimSuffix(name, "_total"); {
-	case units[name] != "":
-		return units[name]
-	case strings.HasSuffix(base, "_seconds"):
-		return "seconds"
-	case strings.HasSuffix(base, "_ratio"):
-		return "0 to 1"
-	case strings.HasSuffix(base, "_bytes"):
-		return "bytes"
-	default:
-		return "count"
-	}
 }
 
 // The number of series does not grow with the number of locks, sessions or clients.

@@ -112,7 +112,7 @@ func TestScaleIdleTraffic(t *testing.T) {
 	}
 }
 
-// TestScaleNodes applies the same load to clusters of 3 to 15 nodes. docs/operate/sizing.md has the result.
+// TestScaleNodes applies the same load to clusters of 3 to 15 nodes.
 func TestScaleNodes(t *testing.T) {
 	var curve []nodeLoad
 	for nodes := 3; nodes <= 15; nodes += 3 {
