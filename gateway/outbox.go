@@ -180,7 +180,7 @@ func wireSize(m proto.Message) int {
 	if q, ok := m.(*nodev1.Request); ok && q.OverQuota == nil {
 		switch op := q.Op.(type) {
 		case *nodev1.Request_Acquire:
-			return numberBytes + len(op.Acquire.Name) + len(op.Acquire.Value)
+			return numberBytes + len(op.Acquire.Name) + len(op.Acquire.Options)
 		case *nodev1.Request_Release:
 			return numberBytes + len(op.Release.Name)
 		case *nodev1.Request_Fast:

@@ -65,13 +65,13 @@ func (t *clientTable) deliver(g *Gateway, s *core.StreamSend) {
 const messageBytes = 64
 
 // frameSize estimates the memory of a decoded frame and its work in the event loop, in bytes. Decoding has discarded
-// unknown fields.
+// unknown fields, except among the options of an acquire.
 func frameSize(f *lockv1.SessionRequest) int {
 	bytes := messageBytes * len(f.Calls)
 	for _, c := range f.Calls {
 		switch r := api.RequestOf(c).(type) { // proto.Size is too slow for the frequent calls
 		case *lockv1.AcquireRequest:
-			bytes += numberBytes + len(r.Name) + len(r.Value) + len(r.SessionId) + len(r.RequestId)
+			bytes += numberBytes + len(r.Name) + r.Options.EncodedSize() + len(r.SessionId) + len(r.RequestId)
 		case *lockv1.ReleaseRequest:
 			bytes += numberBytes + len(r.Name) + len(r.SessionId) + len(r.RequestId)
 		case *lockv1.FastOp:

@@ -28,7 +28,8 @@ type Holder struct {
 
 func holderFromProto(h *lockv1.Holder) Holder {
 	return Holder{ClientName: h.GetClient(), Token: Token(h.GetToken()), Mode: Mode(h.GetMode()),
-		Permits: int(h.GetPermits()), HeldFor: time.Duration(h.GetHeldForMs()) * time.Millisecond, Value: h.GetValue()}
+		Permits: int(h.GetPermits()), HeldFor: time.Duration(h.GetHeldForMs()) * time.Millisecond,
+		Value: h.GetOptions().GetValue()}
 }
 
 // LockInfo is a snapshot of a lock's state.

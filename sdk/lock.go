@@ -217,8 +217,8 @@ func (s *Session) acquire(
 		finish := trace.attach(&set, s.clock)
 		defer func() { finish(granted, err) }()
 	}
-	req := core.Request{Name: full, Mode: lockv1.Mode(w.mode), LockDelay: set.lockDelay, MaxHold: set.maxHold,
-		MinHold: set.minHold, Value: set.value, Wait: w.wait, Warn: set.onSuspect != nil}
+	req := core.Request{Name: full, Mode: lockv1.Mode(w.mode), Options: set.hold, MaxHold: set.maxHold,
+		Wait: w.wait, Warn: set.onSuspect != nil}
 	if w.mode == Counted {
 		if w.permits.Of < 1 || w.permits.Of > MaxPermits || w.permits.Take < 1 || w.permits.Take > w.permits.Of {
 			set.errs = append(set.errs, fmt.Errorf("%w: permits must have 1 <= Take <= Of <= %d (got %d of %d)",

@@ -15,10 +15,8 @@ type AcquireOption interface{ applyAcquire(*acquireSettings) }
 type acquireSettings struct {
 	tier      Tier
 	lockTTL   time.Duration
-	lockDelay time.Duration
+	hold      *lockv1.HoldOptions // nil until an option needs it
 	maxHold   time.Duration
-	minHold   time.Duration
-	value     string
 	onQueued  func(Queued)
 	onSuspect func(Suspect)
 	errs      []error
@@ -28,6 +26,15 @@ type acquireSettings struct {
 	onSuspended    func()
 	onResumed      func(time.Duration)
 }
+
+func (s *acquireSettings) holdOptions() *lockv1.HoldOptions {
+	if s.hold == nil {
+		s.hold = new(lockv1.HoldOptions)
+	}
+	return s.hold
+}
+
+func ceilMillis(d time.Duration) uint64 { return uint64((d + time.Millisecond - 1).Milliseconds()) }
 
 type acquireOption func(*acquireSettings)
 
@@ -45,7 +52,7 @@ func WithLockDelay(d time.Duration) AcquireOption {
 			s.errs = append(s.errs, fmt.Errorf("%w: lock delay must be 0 to %v (got %v)",
 				ErrInvalid, lockv1.MaxLockDelay, d))
 		}
-		s.lockDelay = d
+		s.holdOptions().LockDelayMs = ceilMillis(d)
 	})
 }
 
@@ -80,7 +87,7 @@ func WithMinHold(d time.Duration) AcquireOption {
 		if d < 0 || d > MaxMinHold {
 			s.errs = append(s.errs, fmt.Errorf("%w: minimum hold must be 0 to %v (got %v)", ErrInvalid, MaxMinHold, d))
 		}
-		s.minHold = d
+		s.holdOptions().MinHoldMs = ceilMillis(d)
 	})
 }
 
@@ -93,7 +100,7 @@ func WithValue(v string) AcquireOption {
 			s.errs = append(s.errs, fmt.Errorf("%w: value must be at most %d bytes of UTF-8 (got %d bytes)",
 				ErrInvalid, MaxValueBytes, len(v)))
 		}
-		s.value = v
+		s.holdOptions().Value = v
 	})
 }
 

@@ -69,11 +69,10 @@ func (s *acquireSettings) checkTier(mode Mode) error {
 		return fmt.Errorf("%w: WithLockTTL requires WithTier(Fast); a strict lock uses its session's TTL", ErrInvalid)
 	case s.tier == Fast && mode != Exclusive:
 		return fmt.Errorf("%w: a fast lock must be exclusive (got %v)", ErrInvalid, mode)
-	case s.tier == Fast && s.lockDelay != 0:
-		return fmt.Errorf("%w: a fast lock cannot have a lock-delay", ErrInvalid)
-	case s.tier == Fast && (s.minHold != 0 || s.value != ""):
-		return fmt.Errorf("%w: a fast lock cannot have a minimum hold or a value", ErrInvalid)
-	case mode != Exclusive && s.minHold != 0:
+	case s.tier == Fast && s.hold.EncodedSize() != 0:
+		return fmt.Errorf("%w: a fast lock cannot have options such as a lock-delay, a minimum hold or a value",
+			ErrInvalid)
+	case mode != Exclusive && s.hold.GetMinHoldMs() != 0:
 		return fmt.Errorf("%w: a lock with a minimum hold must be exclusive (got %v)", ErrInvalid, mode)
 	}
 	return nil

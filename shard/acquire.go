@@ -119,7 +119,7 @@ func (m *Machine) checkHoldLimits(slot uint32, c *Command) limitCode {
 	case r.numContended+r.numWaits >= m.limits.ContendedPerRegistration && c.Mode != Exclusive:
 		return limitContendedPerRegistration
 	}
-	return m.checkValueLimits(r, len(c.Value))
+	return m.checkValueLimits(r, c.Options.ValueBytes())
 }
 
 // checkWaitLimits returns the limit that one more wait would exceed, or limitNone.
@@ -150,15 +150,14 @@ func (m *Machine) checkWaitLimits(slot uint32, l *lockRec, x *lockExt) limitCode
 	return limitNone
 }
 
-// setParams stores the mode, lock-delay, options and fingerprint of c in acquire h.
+// setParams stores the mode, options and fingerprint of c in acquire h.
 func (m *Machine) setParams(h uint32, c *Command) {
 	a := m.acqs.Mut(&m.cow, h)
 	a.mode = c.Mode
-	a.delay = uint16((c.LockDelay + millisecond - 1) / millisecond)
 	if c.Provisional {
 		a.bits |= flagProvisional
 	}
-	m.setOptions(h, acquireOptions{value: c.Value, minHold: c.MinHold})
+	m.setOptions(h, newAcquireOptions(c.Options))
 	m.setFingerprint(h, fingerprintOf(c))
 }
 

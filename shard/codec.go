@@ -15,9 +15,9 @@ import (
 //	commands each a kind byte, then the fields that coder.command lists for the kind
 //
 // Integers are varints, zigzag-encoded if signed. Strings are length-prefixed. An AcquireID is a tag byte (0
-// none, 1 seq, 2 request ID) and its value. An unknown version or kind is an error, because a replica that
-// skipped a command would diverge.
-const batchVersion = 6
+// none, 1 seq, 2 request ID) and its value. An unknown version, kind or option is an error, because a replica
+// that ignored it could diverge.
+const batchVersion = 7
 
 // maxTime bounds leader time to about 146 years, so that adding a timeout cannot overflow.
 const maxTime = 1 << 62
@@ -97,11 +97,12 @@ func (c *coder) command(x *Command) {
 		c.uvarint32(&x.Permits)
 		c.uvarint32(&x.Limit)
 		c.varint(&x.Wait)
-		c.varint(&x.LockDelay)
 		c.flag(&x.Poll)
-		c.varint(&x.MinHold)
-		c.text(&x.Value)
+		c.text((*string)(&x.Options))
 		c.flag(&x.Provisional)
+		if c.reading && x.ClusterVersion() == unknownVersion {
+			c.fail("unknown option of an acquire: run the build that wrote it, or a newer one")
+		}
 	case KindConfirm:
 		c.sessionHeader(x)
 		c.id(&x.Acquire)
@@ -114,7 +115,7 @@ func (c *coder) command(x *Command) {
 		c.text(&x.Name)
 		c.uvarint((*uint64)(&x.Token))
 		c.uvarint((*uint64)(&x.Owner))
-		c.varint(&x.MinHold)
+		c.varint(&x.MinHoldLeft)
 		c.uvarint(&x.MinHoldSeq)
 	case KindWaitTimeout:
 		c.uvarint((*uint64)(&x.Registration))

@@ -12,7 +12,8 @@ func sampleBatch() Batch {
 	return Batch{Time: 5, WallMS: -3, Commands: []Command{
 		{
 			Kind: KindAcquire, Registration: 1, FirstIncompleteSeq: 3, Acquire: id, Name: "n",
-			Mode: Counted, Permits: 2, Limit: 3, Wait: 4, LockDelay: 5, MinHold: 6, Value: "v", Provisional: true,
+			Mode: Counted, Permits: 2, Limit: 3, Wait: 4, Provisional: true,
+			Options: testOptions{lockDelay: 5e6, minHold: 6e6, value: "v"}.encode(),
 		},
 		{Kind: KindConfirm, Registration: 1, Acquire: id, Name: "n", Token: 9},
 		{
@@ -22,7 +23,7 @@ func sampleBatch() Batch {
 		{Kind: KindCancel, Session: SessionID{8}, Client: "u", TTL: 1e10, Acquire: rid, Name: "n"},
 		{Kind: KindRelease, Session: SessionID{8}, Client: "u", TTL: 1e10, Acquire: id, Name: "n", Token: 2},
 		{Kind: KindSetLimit, Name: "n", Limit: 4},
-		{Kind: KindSetMinHold, Name: "n", Token: 9, Owner: 8, MinHold: 7, MinHoldSeq: 6},
+		{Kind: KindSetMinHold, Name: "n", Token: 9, Owner: 8, MinHoldLeft: 7, MinHoldSeq: 6},
 		{Kind: KindWaitTimeout, Registration: 1, Acquire: rid, Name: "n"},
 		{Kind: KindCancel, Registration: 1, FirstIncompleteSeq: 1, Acquire: rid, Name: "n"},
 		{

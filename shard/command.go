@@ -10,16 +10,14 @@ type Command struct {
 	Acquire            AcquireID
 	Name               string
 
-	// Parameters of KindAcquire. KindSetLimit also uses Limit, and KindSetMinHold uses MinHold, from now.
-	Mode      Mode
-	Permits   uint32
-	Limit     uint32
-	Wait      int64 // ns of leader time; 0: do not queue
-	LockDelay int64 // ns of leader time
-	Poll      bool  // stay queued after Wait; see acquire_poll.go
-	MinHold   int64 // ns of leader time from the grant until the lock may be granted again; exclusive mode only
-	Value     string
-	// Provisional suspends LockDelay and MinHold until KindConfirm.
+	// Parameters of KindAcquire. KindSetLimit also uses Limit.
+	Mode    Mode
+	Permits uint32
+	Limit   uint32
+	Wait    int64 // ns of leader time; 0: do not queue
+	Poll    bool  // stay queued after Wait; see acquire_poll.go
+	Options Options
+	// Provisional suspends the lock-delay and the minimum hold until KindConfirm.
 	Provisional bool
 
 	// Token selects the hold for KindConfirm, KindRelease, KindSetMinHold and KindForceRelease (where 0 selects all
@@ -27,8 +25,9 @@ type Command struct {
 	Token Token
 	// Owner, if not 0, restricts a KindRelease by token or a KindSetMinHold to the holds of that owner's sessions.
 	Owner Owner
-	// MinHoldSeq orders the KindSetMinHold commands of one grant.
-	MinHoldSeq uint64
+	// For KindSetMinHold, the minimum hold ends after MinHoldLeft ns. MinHoldSeq orders the commands of one grant.
+	MinHoldLeft int64
+	MinHoldSeq  uint64
 
 	// Parameters of an acquire, confirmation, cancel, release or close without a Registration.
 	Session SessionID
@@ -188,8 +187,8 @@ type HolderView struct {
 	Permits   uint32
 	HeldFor   int64 // ns of leader time
 	GrantedMS int64 // wall clock of the granting leader
-	// Value is set for all holders by Describe, for the first of Result.Holders and Event.Holders, and otherwise empty.
-	Value string
+	// Options is set for all holders by Describe, and for the first of Result.Holders and Event.Holders.
+	Options Options
 }
 
 // WaiterView describes a queued acquire.

@@ -163,6 +163,7 @@ func (s *scenario) parse(t *testing.T, d *datadriven.TestData, f []string) Comma
 	}
 	c := Command{}
 	var words []string
+	var options testOptions
 	for _, w := range f[1:] {
 		k, v, ok := strings.Cut(w, "=")
 		if !ok {
@@ -193,15 +194,15 @@ func (s *scenario) parse(t *testing.T, d *datadriven.TestData, f []string) Comma
 		case "wait":
 			c.Wait = int64(p)
 		case "lock-delay":
-			c.LockDelay = int64(p)
+			options.lockDelay = int64(p)
 		case "min-hold":
-			c.MinHold = int64(p)
+			options.minHold, c.MinHoldLeft = int64(p), int64(p)
 		case "change":
 			c.MinHoldSeq = n
 		case "provisional":
 			c.Provisional = v == "true"
 		case "value":
-			c.Value = v
+			options.value = v
 		case "mode":
 			c.Mode = map[string]Mode{"shared": Shared, "counted": Counted, "exclusive": Exclusive}[v]
 		case "reason":
@@ -214,6 +215,7 @@ func (s *scenario) parse(t *testing.T, d *datadriven.TestData, f []string) Comma
 			d.Fatalf(t, "unknown argument %s", w)
 		}
 	}
+	c.Options = options.encode()
 	kinds := map[string]Kind{
 		"acquire": KindAcquire, "cancel": KindCancel, "release": KindRelease,
 		"expire": KindExpire, "close": KindClose, "drop-idle": KindDropIdle, "end-lock-delay": KindEndLockDelay,
@@ -324,8 +326,8 @@ func (s *scenario) describe(out *strings.Builder, l LockView) {
 	for _, h := range l.Holders {
 		fmt.Fprintf(out, "  held by %s, token %d, permits %d, for %s\n",
 			h.Client, h.Token, h.Permits, time.Duration(h.HeldFor))
-		if h.Value != "" {
-			fmt.Fprintf(out, "    value %s\n", h.Value)
+		if value := decodeOptions(h.Options).value; value != "" {
+			fmt.Fprintf(out, "    value %s\n", value)
 		}
 	}
 	for _, w := range l.Queue {

@@ -33,7 +33,7 @@ func (m *Machine) cacheResult(h uint32, hash uint64, reason Reason, status Statu
 	m.setPollDeadline(h, 0)
 	a.bits &^= flagContended
 	a.at, a.aux = m.time, int64(hash)
-	a.lock, a.delay = none, 0
+	a.lock = none
 	a.permits = uint32(reason) | uint32(status)<<8
 	lockChain.push(&m.acqs, &m.cow, &m.results.head, &m.results.tail, h)
 	m.linkToRegistration(h)
@@ -136,9 +136,9 @@ func (m *Machine) setFingerprint(h uint32, fingerprint uint32) {
 	}
 }
 
-// fingerprintOf returns a non-zero hash of an acquire's permits, limit, wait timeout, lock-delay and options.
+// fingerprintOf returns a non-zero hash of an acquire's permits, limit, wait timeout and options.
 func fingerprintOf(c *Command) uint32 {
-	var b [40]byte
+	var b [24]byte
 	binary.LittleEndian.PutUint32(b[0:], permitsOf(c))
 	binary.LittleEndian.PutUint32(b[4:], c.Limit)
 	wait := c.Wait
@@ -146,9 +146,7 @@ func fingerprintOf(c *Command) uint32 {
 		wait = -1 // polls may differ in duration, but must never match a non-polling request
 	}
 	binary.LittleEndian.PutUint64(b[8:], uint64(wait))
-	binary.LittleEndian.PutUint64(b[16:], uint64(c.LockDelay))
-	binary.LittleEndian.PutUint64(b[24:], uint64(c.MinHold))
-	binary.LittleEndian.PutUint64(b[32:], xxhash.Sum64String(c.Value))
+	binary.LittleEndian.PutUint64(b[16:], xxhash.Sum64String(string(c.Options)))
 	return max(uint32(xxhash.Sum64(b[:])), 1)
 }
 

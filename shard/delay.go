@@ -20,14 +20,14 @@ func (s *state) delayAfter(h uint32, endedAt int64, reason Reason) delay {
 	if a.bits&flagProvisional != 0 { // no application has acted as its holder
 		return delay{}
 	}
-	d := delay{until: endedAt, token: Token(a.token)}
+	d, o := delay{until: endedAt, token: Token(a.token)}, s.optionsOf(h)
 	if isInvoluntary(reason) {
-		d.until += int64(a.delay) * millisecond
+		d.until += o.requested.LockDelay()
 	}
 	// After a cancel, or the timeout of an uncollected grant, the application has not seen the grant. A minimum hold
 	// would then suppress work that was never started.
 	unseen := reason == ReasonCancelled || reason == ReasonWaitTimeout
-	if o := s.optionsOf(h); o.minHold > 0 && !unseen && reason != ReasonForced {
+	if o.minHold > 0 && !unseen && reason != ReasonForced {
 		d.minHold = max(a.at+o.minHold-d.until, 0)
 		d.until += d.minHold
 		d.owner, d.minHoldSeq = s.regs.At(a.reg).session.Owner(), o.minHoldSeq
@@ -121,9 +121,9 @@ func (m *Machine) setMinHold(c *Command, res *Result) {
 	if h := m.holdByToken(lock, c.Token); h != none {
 		a, o := m.acqs.At(h), m.optionsOf(h)
 		if m.admitMinHoldChange(c, res, a.at+o.minHold, m.regs.At(a.reg).session.Owner(), o.minHoldSeq) {
-			o.minHold, o.minHoldSeq = m.time+c.MinHold-a.at, c.MinHoldSeq
+			o.minHold, o.minHoldSeq = m.time+c.MinHoldLeft-a.at, c.MinHoldSeq
 			m.setOptions(h, o)
-			m.minHoldsEnd = max(m.minHoldsEnd, m.time+c.MinHold)
+			m.minHoldsEnd = max(m.minHoldsEnd, m.time+c.MinHoldLeft)
 		}
 		return
 	}
@@ -135,7 +135,7 @@ func (m *Machine) setMinHold(c *Command, res *Result) {
 		res.Status = StatusTokenNotCurrent
 	} else if m.admitMinHoldChange(c, res, d.until, d.owner, d.minHoldSeq) {
 		d.minHoldSeq = c.MinHoldSeq
-		m.replaceMinHold(lock, d, c.MinHold)
+		m.replaceMinHold(lock, d, c.MinHoldLeft)
 	}
 }
 
@@ -150,7 +150,7 @@ func (m *Machine) admitMinHoldChange(c *Command, res *Result, end int64, owner O
 	case c.MinHoldSeq <= lastSeq:
 		res.Token, res.MinHoldLeft = c.Token, end-m.time
 	default:
-		res.Token, res.MinHoldLeft = c.Token, c.MinHold
+		res.Token, res.MinHoldLeft = c.Token, c.MinHoldLeft
 		return true
 	}
 	return false

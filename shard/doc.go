@@ -6,6 +6,7 @@
 //
 //	machine.go, command.go, types.go  Apply, with its inputs and outputs
 //	acquire*.go, release.go           lock commands
+//	acquire_options.go, version.go    a hold's options; the cluster versions of options and commands
 //	mode.go                           lock modes and their compatibility
 //	lock_table.go, queue_index.go     holders and wait queues
 //	delay.go                          lock-delays and minimum holds

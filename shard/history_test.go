@@ -148,34 +148,38 @@ func (h *history) commandOfRegistration() Command {
 		if r.Intn(3) > 0 {
 			c.Wait = int64(1+r.Intn(60)) * 1e9
 		}
+		var options testOptions
 		if r.Intn(4) == 0 {
-			c.LockDelay = int64(1+r.Intn(20)) * 1e9
+			options.lockDelay = int64(1+r.Intn(20)) * 1e9
 		}
 		if c.Mode == Exclusive && r.Intn(3) == 0 {
-			c.MinHold = int64(1+r.Intn(30)) * 1e9
+			options.minHold = int64(1+r.Intn(30)) * 1e9
 		}
 		c.Provisional = r.Intn(3) == 0
 		if r.Intn(3) == 0 {
-			c.Value = fmt.Sprint(r.Intn(100_000))
+			options.value = fmt.Sprint(r.Intn(100_000))
 		}
+		c.Options = options.encode()
 		if r.Intn(5) == 0 && len(h.old) > 0 { // reuse an acquire ID with different parameters
 			if o := pick(h, h.old); o.Kind == KindAcquire {
 				o.Registration = c.Registration
 				o.Session, o.Client, o.TTL = SessionID{}, "", 0
+				options = decodeOptions(o.Options)
 				switch r.Intn(6) {
 				case 4:
-					o.Value += "x"
+					options.value += "x"
 				case 5:
-					o.MinHold = 0
+					options.minHold = 0
 				case 0:
 					o.Wait += 1e9
 				case 1:
-					o.LockDelay += 1e9
+					options.lockDelay += 1e9
 				case 2:
 					if o.Mode == Counted {
 						o.Permits = 1 + o.Permits%o.Limit
 					}
 				}
+				o.Options = options.encode()
 				return o
 			}
 		}

@@ -427,7 +427,7 @@ func (k *checker) values() {
 		r, size := m.regs.At(slot), 0
 		for _, l := range []list{r.uncontended, r.contended, r.waits} {
 			for h := l.head; h != none; h = m.acqs.At(h).next {
-				size += len(m.optionsOf(h).value)
+				size += m.optionsOf(h).requested.ValueBytes()
 			}
 		}
 		total += size

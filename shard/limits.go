@@ -194,12 +194,12 @@ const (
 	MaxText = 512
 	// MaxWait is the longest wait timeout.
 	MaxWait = int64(24 * time.Hour)
-	// MaxLockDelay is the longest lock-delay. Lock-delays are rounded up to milliseconds.
+	// MaxLockDelay is the longest lock-delay.
 	MaxLockDelay = int64(time.Minute)
 	// MaxMinHold is the longest minimum hold.
 	MaxMinHold = int64(7 * 24 * time.Hour)
-	// MaxValue is the longest value of a hold in bytes.
-	MaxValue = 1024
+	// MaxOptions is the largest size of Options in bytes. It leaves room for further options.
+	MaxOptions = 4 << 10
 	// MinTTL and MaxTTL bound the TTL of a session.
 	MinTTL = int64(time.Second)
 	MaxTTL = int64(10 * time.Minute)

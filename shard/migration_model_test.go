@@ -36,7 +36,7 @@ type acquireModel struct {
 	mode       Mode
 	delay      int64
 	minHold    int64
-	value      string
+	options    Options
 	grantedAt  int64
 	token      Token
 	deadline   int64 // wait deadline
@@ -231,7 +231,7 @@ func (s *testShard) compare() {
 		}
 		for i, h := range v.Holders {
 			if h.Client != s.w.client(p.holds[i].session) || h.Token != p.holds[i].token || h.Mode != p.holds[i].mode ||
-				h.Value != p.holds[i].value {
+				h.Options != p.holds[i].options {
 				t.Fatalf("shard %d: %s: holder %+v, want %+v", s.id, name, h, p.holds[i])
 			}
 		}

@@ -269,15 +269,17 @@ func (w *world) acquire() {
 	if w.rng.Intn(4) > 0 {
 		c.Wait = int64(1+w.rng.Intn(40)) * 1e9
 	}
+	var options testOptions
 	if w.rng.Intn(3) == 0 {
-		c.LockDelay = int64(1+w.rng.Intn(5)) * 1e9
+		options.lockDelay = int64(1+w.rng.Intn(5)) * 1e9
 	}
 	if w.seq%3 == 0 && c.Mode == Exclusive {
-		c.MinHold = int64(1+w.seq%8) * 1e9
+		options.minHold = int64(1+w.seq%8) * 1e9
 	}
 	if w.seq%2 == 0 {
-		c.Value = fmt.Sprint("value ", w.seq)
+		options.value = fmt.Sprint("value ", w.seq)
 	}
+	c.Options = options.encode()
 	if w.seq%5 == 0 && c.Acquire.Seq != 0 {
 		c.Poll = true
 	}
@@ -319,8 +321,8 @@ func (w *world) sendAcquire(id SessionID, c Command) {
 			deadline = never
 		}
 		p.queue = append(p.queue, acquireModel{
-			session: id, seq: seq, mode: c.Mode, delay: c.LockDelay, deadline: deadline,
-			minHold: c.MinHold, value: c.Value,
+			session: id, seq: seq, mode: c.Mode, delay: decodeOptions(c.Options).lockDelay, deadline: deadline,
+			minHold: decodeOptions(c.Options).minHold, options: c.Options,
 		})
 		p.grantWaiters(now)
 		if n := len(p.holds); n > 0 && p.holds[n-1].is(id, seq) {

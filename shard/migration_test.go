@@ -286,7 +286,8 @@ func TestImportOverGarbage(t *testing.T) {
 	p.src.m.gcBudget = gcBudget{}
 	hold := func(r *rig, reg Registration, delay int64) {
 		c := Command{
-			Kind: KindAcquire, Registration: reg, Acquire: AcquireID{Seq: 1}, Name: "x", Mode: Shared, LockDelay: delay,
+			Kind: KindAcquire, Registration: reg, Acquire: AcquireID{Seq: 1}, Name: "x", Mode: Shared,
+			Options: testOptions{lockDelay: delay}.encode(),
 		}
 		if res := r.apply(c)[0]; res.State != AcquireGranted {
 			t.Fatal(res)

@@ -7,7 +7,7 @@ func (a *mAcq) endOfMinHold() int64 {
 	if a.minHoldSeq != 0 {
 		return a.minHoldEnd
 	}
-	return a.at + a.request.MinHold
+	return a.at + decodeOptions(a.request.Options).minHold
 }
 
 func (m *model) setMinHold(c Command) Result {
@@ -36,7 +36,7 @@ func (m *model) setMinHold(c Command) Result {
 		m.covered["old change of a minimum hold"]++
 		return Result{Token: c.Token, MinHoldLeft: end - m.time}
 	}
-	a.minHoldEnd, a.minHoldSeq = m.time+c.MinHold, c.MinHoldSeq
+	a.minHoldEnd, a.minHoldSeq = m.time+c.MinHoldLeft, c.MinHoldSeq
 	if i < 0 {
 		m.covered["changed minimum hold of an ended hold"]++
 		l.lockDelayUntil = max(l.lockDelayUntil, m.time)
@@ -46,13 +46,13 @@ func (m *model) setMinHold(c Command) Result {
 		}
 		m.grantWaiters(l)
 	}
-	return Result{Token: c.Token, MinHoldLeft: c.MinHold}
+	return Result{Token: c.Token, MinHoldLeft: c.MinHoldLeft}
 }
 
 // setMinHold returns a random KindSetMinHold, usually with the token of the lock's hold or delay.
 func (h *history) setMinHold(name string) Command {
 	r := h.rng
-	c := Command{Kind: KindSetMinHold, Name: name, Token: pick(h, h.tokens), MinHold: int64(r.Intn(4)) * 10e9,
+	c := Command{Kind: KindSetMinHold, Name: name, Token: pick(h, h.tokens), MinHoldLeft: int64(r.Intn(4)) * 10e9,
 		MinHoldSeq: uint64(1 + r.Intn(3)), Owner: Owner(r.Intn(8) / 7)}
 	if l := h.model.locks[name]; l != nil && r.Intn(8) > 0 {
 		c.Token = l.delayToken

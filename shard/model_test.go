@@ -43,7 +43,7 @@ func (l *mLock) inMinHold() bool { return l.delayUntil > l.lockDelayUntil }
 func (r *mReg) valueBytes() (n uint32) {
 	for _, a := range r.acqs {
 		if a.state != AcquireEnded {
-			n += uint32(len(a.request.Value))
+			n += uint32(len(decodeOptions(a.request.Options).value))
 		}
 	}
 	return n
@@ -270,8 +270,8 @@ func (m *model) acquire(c Command, res *Result) {
 		return
 	}
 	a := &mAcq{
-		reg: r, id: c.Acquire, name: c.Name, mode: c.Mode, permits: max(c.Permits, 1), delay: c.LockDelay, at: m.time,
-		request: c,
+		reg: r, id: c.Acquire, name: c.Name, mode: c.Mode, permits: max(c.Permits, 1), at: m.time,
+		delay: decodeOptions(c.Options).lockDelay, request: c,
 	}
 	exceed := func(limit string, v uint32) {
 		res.Status, res.LimitName, res.LimitValue = StatusLimitExceeded, limit, uint64(v)
@@ -289,7 +289,7 @@ func (m *model) acquire(c Command, res *Result) {
 	}
 	inUse := len(in.holds)+len(in.queue) > 0
 	lim := m.limits
-	valueBytes := uint32(len(c.Value))
+	valueBytes := uint32(len(decodeOptions(c.Options).value))
 	for _, r := range m.regs {
 		valueBytes += r.valueBytes()
 	}
@@ -306,7 +306,7 @@ func (m *model) acquire(c Command, res *Result) {
 	case valueBytes > lim.ValueBytes:
 		exceed("value_bytes", lim.ValueBytes)
 		return
-	case r.valueBytes()+uint32(len(c.Value)) > lim.ValueBytesPerRegistration:
+	case r.valueBytes()+uint32(len(decodeOptions(c.Options).value)) > lim.ValueBytesPerRegistration:
 		exceed("value_bytes_per_registration", lim.ValueBytesPerRegistration)
 		return
 	case inUse && (in.mode() == Counted) != (c.Mode == Counted):
@@ -404,7 +404,7 @@ func (m *model) poll(a *mAcq, c Command) {
 
 func sameParams(a, b Command) bool {
 	return max(a.Permits, 1) == max(b.Permits, 1) && a.Limit == b.Limit && a.Poll == b.Poll &&
-		(a.Poll || a.Wait == b.Wait) && a.LockDelay == b.LockDelay && a.MinHold == b.MinHold && a.Value == b.Value
+		(a.Poll || a.Wait == b.Wait) && a.Options == b.Options
 }
 
 func (l *mLock) mode() Mode {
@@ -443,7 +443,7 @@ func (m *model) emit(k EventKind, a *mAcq, reason Reason) {
 		e.LosesHolds = reason != ReasonCancelled
 	}
 	if k == EventGranted {
-		e.MinHold, e.Client = a.request.MinHold, a.reg.view.Client
+		e.MinHold, e.Client = decodeOptions(a.request.Options).minHold, a.reg.view.Client
 	}
 	if k != EventWaitEnded {
 		e.Token = a.token
@@ -489,7 +489,7 @@ func (m *model) holdersWithValues(name string, values int) (out []HolderView) {
 			HeldFor: m.time - a.at, GrantedMS: a.wall,
 		})
 		if len(out) <= values {
-			out[len(out)-1].Value = a.request.Value
+			out[len(out)-1].Options = a.request.Options
 		}
 	}
 	return out

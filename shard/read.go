@@ -25,12 +25,12 @@ func (m *Machine) waiterView(a *acqRec) WaiterView {
 	return WaiterView{Client: g.client, Session: g.session, Mode: a.mode, Permits: a.permits, Waiting: m.time - a.at}
 }
 
-// detail bounds the holders, the holders with a value, and the waiters in the description of a lock.
-type detail struct{ holders, values, waiters int }
+// detail bounds the holders, the holders with options, and the waiters in the description of a lock.
+type detail struct{ holders, options, waiters int }
 
 var (
-	describeDetail  = detail{holders: 1000, values: 1000, waiters: MaxQueueShown}
-	rejectionDetail = detail{holders: MaxHoldersShown, values: 1}
+	describeDetail  = detail{holders: 1000, options: 1000, waiters: MaxQueueShown}
+	rejectionDetail = detail{holders: MaxHoldersShown, options: 1}
 	listDetail      = detail{holders: MaxHoldersShown}
 )
 
@@ -45,8 +45,8 @@ func (m *Machine) holders(l *lockRec, limit detail) []HolderView {
 	out := make([]HolderView, 0, min(int(v.holders), limit.holders))
 	for h := v.holder; h != none && len(out) < limit.holders; h = m.acqs.At(h).lnext {
 		view := m.holderView(m.acqs.At(h))
-		if len(out) < limit.values {
-			view.Value = m.optionsOf(h).value
+		if len(out) < limit.options {
+			view.Options = m.optionsOf(h).requested
 		}
 		out = append(out, view)
 	}
@@ -169,7 +169,7 @@ func (m *Machine) Queue(name string) (waiters int, taken bool) {
 // Stats returns the size of the state without scanning it.
 func (m *Machine) Stats() Stats {
 	b := m.locks.Bytes(20) + m.exts.Bytes(64) + m.acqs.Bytes(64) + m.waits.Bytes(24) + m.requests.Bytes(32) +
-		m.regs.Bytes(200) + m.tombstones.Bytes(88) + m.names.Bytes() + m.options.Bytes(24) + m.valueBytes +
+		m.regs.Bytes(200) + m.tombstones.Bytes(88) + m.names.Bytes() + m.options.Bytes(32) + m.valueBytes +
 		int(m.numTombstones)*128 + int(m.numRegs)*64 +
 		m.byName.Bytes() + m.byID.Bytes() + m.byToken.Bytes() +
 		m.waitTimers.bytes() + m.delayTimers.bytes() + m.gcDelayTimers.bytes() + m.idleTimers.bytes()

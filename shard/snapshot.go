@@ -21,7 +21,7 @@ import (
 // end record with the record counts. Only the current format is readable.
 const (
 	snapshotMagic  = "mortshrd"
-	snapshotFormat = 12
+	snapshotFormat = 13
 	chunkTarget    = 256 << 10
 	maxChunk       = 4 << 20
 )

@@ -116,7 +116,6 @@ type acquireRecord struct {
 	at          int64
 	aux         int64
 	permits     uint32
-	delay       uint32
 	mode        Mode
 	deadline    int64
 	fingerprint uint32
@@ -140,22 +139,24 @@ func (c *coder) acquireRecord(k recordKind, x *acquireRecord) {
 		c.varint(&x.pollDeadline)
 	}
 	if k != recResult {
-		c.varint(&x.options.minHold)
-		if x.options.minHold != 0 {
-			c.uvarint(&x.options.minHoldSeq)
-		}
-		c.text(&x.options.value)
+		c.acquireOptions(&x.options)
 		c.flag(&x.provisional)
 	}
-	switch k {
-	case recHold:
-		c.varint(&x.aux)
-		c.uvarint32(&x.delay)
-	case recWait:
-		c.uvarint32(&x.delay)
+	if k == recWait {
 		c.varint(&x.deadline)
-	case recResult:
+	} else {
 		c.varint(&x.aux)
+	}
+}
+
+func (c *coder) acquireOptions(x *acquireOptions) {
+	c.text((*string)(&x.requested))
+	if c.reading {
+		*x = newAcquireOptions(x.requested)
+	}
+	c.uvarint(&x.minHoldSeq)
+	if x.minHoldSeq != 0 {
+		c.varint(&x.minHold)
 	}
 }
 
@@ -215,7 +216,7 @@ func (s *state) acquireRecord(h uint32) acquireRecord {
 	a := s.acqs.At(h)
 	r := acquireRecord{
 		reg: s.regs.At(a.reg).number, id: s.acquireID(a), token: a.token, at: a.at, aux: a.aux,
-		permits: a.permits, delay: uint32(a.delay), mode: a.mode, pollDeadline: s.pollDeadline(a),
+		permits: a.permits, mode: a.mode, pollDeadline: s.pollDeadline(a),
 		options: s.optionsOf(h), provisional: a.bits&flagProvisional != 0,
 	}
 	if a.bits&flagRequestID != 0 {

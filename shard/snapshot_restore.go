@@ -269,12 +269,8 @@ func (l *loader) isDuplicate(k recordKind, slot uint32, x *acquireRecord) bool {
 
 // addAcquire validates x and adds it to a registration.
 func (l *loader) addAcquire(k recordKind, slot uint32, x *acquireRecord) error {
-	m, options := l.m, x.options
-	if k == recHold && options.minHold > MaxMinHold { // KindSetMinHold limits only the time that remains
-		options.minHold = max(options.minHold-(m.time-x.at), 1)
-	}
-	if x.at < -maxTime || x.at > m.time || int64(x.delay) > MaxLockDelay/millisecond || x.mode > maxMode ||
-		options.validate(x.mode) != nil {
+	m := l.m
+	if x.at < -maxTime || x.at > m.time || x.mode > maxMode || !x.options.valid(k, x.mode, m.time-x.at) {
 		return errors.New("acquire field out of range")
 	}
 	if k == recResult {
@@ -285,7 +281,7 @@ func (l *loader) addAcquire(k recordKind, slot uint32, x *acquireRecord) error {
 	}
 	h := m.newAcquire(slot, x.id)
 	a := m.acqs.Mut(&m.cow, h)
-	a.token, a.at, a.permits, a.mode, a.delay, a.lock = x.token, x.at, x.permits, x.mode, uint16(x.delay), l.current
+	a.token, a.at, a.permits, a.mode, a.lock = x.token, x.at, x.permits, x.mode, l.current
 	if x.provisional {
 		a.bits |= flagProvisional
 	}

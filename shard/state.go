@@ -61,9 +61,8 @@ type acqRec struct {
 	lnext, lprev uint32
 	// permits is the number of permits. A cached result packs reason | status<<8 here.
 	permits uint32
-	delay   uint16 // lock-delay in ms
-	mode    Mode   // 0 if the acquire was cancelled before it arrived
-	bits    uint8  // acqState and flags
+	mode    Mode  // 0 if the acquire was cancelled before it arrived
+	bits    uint8 // acqState and flags
 }
 
 const (

@@ -9,7 +9,8 @@ func TestDueIsExact(t *testing.T) {
 	a, b := r.register(1), r.register(2)
 	r.apply(
 		Command{
-			Kind: KindAcquire, Registration: a, Acquire: AcquireID{Seq: 1}, Name: "x", Mode: Exclusive, LockDelay: 20e9,
+			Kind: KindAcquire, Registration: a, Acquire: AcquireID{Seq: 1}, Name: "x", Mode: Exclusive,
+			Options: testOptions{lockDelay: 20e9}.encode(),
 		},
 		Command{Kind: KindAcquire, Registration: b, Acquire: AcquireID{Seq: 1}, Name: "x", Mode: Exclusive, Wait: 5e9},
 		Command{Kind: KindAcquire, Registration: b, Acquire: AcquireID{Seq: 2}, Name: "x", Mode: Exclusive, Wait: 50e9},

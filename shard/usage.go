@@ -221,7 +221,7 @@ func (m *Machine) acquireUsage(h uint32) Usage {
 		return Usage{Bytes: resultBytes}
 	}
 	u := a.usage()
-	u.ValueBytes = len(m.optionsOf(h).value)
+	u.ValueBytes = m.optionsOf(h).requested.ValueBytes()
 	u.Bytes = holdOrWaitBytes + int(m.locks.At(a.lock).length) + u.ValueBytes
 	return u
 }

@@ -12,8 +12,7 @@ func (c *Command) Validate() error {
 	case KindAcquire:
 		return cmp.Or(ValidateName(c.Name), validateID(c.Acquire), c.validateSender(),
 			require(validModeArgs(c), "mode", "must be exclusive, shared, or counted with 1 to limit permits"),
-			inRange("wait_ms", c.Wait, 0, MaxWait), inRange("lock_delay_ms", c.LockDelay, 0, MaxLockDelay),
-			acquireOptions{value: c.Value, minHold: c.MinHold}.validate(c.Mode))
+			inRange("wait_ms", c.Wait, 0, MaxWait), c.Options.validate(c.Mode))
 	case KindCancel, KindConfirm:
 		return cmp.Or(ValidateName(c.Name), validateID(c.Acquire), c.validateSender())
 	case KindRelease:
@@ -31,7 +30,7 @@ func (c *Command) Validate() error {
 	case KindSetLimit:
 		return cmp.Or(ValidateName(c.Name), require(c.Limit != 0, "limit", "must not be 0"))
 	case KindSetMinHold:
-		return cmp.Or(ValidateName(c.Name), inRange("min_hold_ms", c.MinHold, 0, MaxMinHold),
+		return cmp.Or(ValidateName(c.Name), inRange("min_hold_ms", c.MinHoldLeft, 0, MaxMinHold),
 			require(c.MinHoldSeq != 0, "seq", "must not be 0"))
 	}
 	return nil

@@ -1,8 +1,25 @@
 package shard
 
+import "math"
+
 // kindVersions has the cluster version that introduced each kind of command. Those of version 1 are omitted.
 var kindVersions = [256]uint32{}
 
-// ClusterVersion returns the oldest cluster version in which a leader may propose a command of this kind. Replicas of
-// older builds stop at such a command, because they cannot decode it.
-func (k Kind) ClusterVersion() uint32 { return max(1, kindVersions[k]) }
+// optionVersions has the cluster version that introduced each field of lockv1.HoldOptions, by field number.
+var optionVersions = []uint32{1: 1, 2: 1, 3: 1}
+
+// unknownVersion is the version of an option that this build does not know. No cluster reaches it.
+const unknownVersion = math.MaxUint32
+
+func optionVersion(number uint64) uint32 {
+	if number >= uint64(len(optionVersions)) || optionVersions[number] == 0 {
+		return unknownVersion
+	}
+	return optionVersions[number]
+}
+
+// ClusterVersion returns the oldest cluster version in which a leader may propose the command. Replicas of older builds
+// stop at it, because they do not know its kind or one of its options.
+func (c *Command) ClusterVersion() uint32 {
+	return max(1, kindVersions[c.Kind], c.Options.parse().clusterVersion)
+}

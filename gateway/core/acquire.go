@@ -68,7 +68,7 @@ func (t *sessionTable) acquire(cl *call, r *lockv1.AcquireRequest) *lockv1.Failu
 		if !earlier.op.params.matches(params) {
 			return fail(codes.InvalidArgument, reason.RequestIDReused, field, "must not be used for two acquires",
 				field+" is in use by an acquire with different parameters (name, mode, permits, limit, "+
-					"lock_delay_ms, poll, value, min_hold_ms, provisional, or wait_ms without poll)")
+					"poll, an option of the hold, provisional, or wait_ms without poll)")
 		}
 		earlier.fail(fail(codes.Aborted, reason.CallSuperseded, field, "",
 			"a newer call with the same "+field+" replaced this one and will receive the result"))

@@ -1,6 +1,7 @@
 package core
 
 import (
+	"strings"
 	"testing"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
@@ -13,7 +14,6 @@ func TestBoundsMatchShard(t *testing.T) {
 		"name":         {lockv1.MaxNameBytes, shard.MaxName},
 		"client":       {lockv1.MaxClientBytes, shard.MaxClient},
 		"reason":       {lockv1.MaxReasonBytes, shard.MaxText},
-		"value":        {lockv1.MaxValueBytes, shard.MaxValue},
 		"token":        {lockv1.MaxToken, shard.MaxCounter - 1},
 		"shortest TTL": {int64(lockv1.MinTTL), shard.MinTTL},
 		"longest TTL":  {int64(lockv1.MaxTTL), shard.MaxTTL},
@@ -24,5 +24,14 @@ func TestBoundsMatchShard(t *testing.T) {
 		if pair[0] != pair[1] {
 			t.Errorf("%s: the API's bound is %d, and the shard's %d", name, pair[0], pair[1])
 		}
+	}
+	largest := &lockv1.HoldOptions{
+		LockDelayMs: millis(lockv1.MaxLockDelay), MinHoldMs: millis(lockv1.MaxMinHold),
+		Value: strings.Repeat("x", lockv1.MaxValueBytes),
+	}
+	o, f := encodeOptions(largest, lockv1.Mode_MODE_EXCLUSIVE)
+	if f != nil || len(o) > shard.MaxOptions || o.LockDelay() != shard.MaxLockDelay ||
+		o.MinHold() != shard.MaxMinHold || o.ValueBytes() != lockv1.MaxValueBytes {
+		t.Errorf("the shard rejects or misreads the largest options: %v", f)
 	}
 }

@@ -67,7 +67,7 @@ func (cl *call) admit(request any) (f *lockv1.Failure) {
 		p, units = &cl.pools.upkeepCalls, 1+(listBytes(r.Tags)+listBytes(r.Names))/callUnitBytes
 	case *lockv1.AcquireRequest:
 		if cl.stream != nil {
-			p, units = &cl.pools.ops, 1+(len(r.Name)+len(r.Value))/opUnitBytes
+			p, units = &cl.pools.ops, 1+(len(r.Name)+r.Options.EncodedSize())/opUnitBytes
 		}
 	case *lockv1.ReleaseRequest, *lockv1.CancelRequest, *lockv1.ExtendRequest, *lockv1.ForceReleaseRequest,
 		*lockv1.RevokeSessionRequest, *lockv1.SetMinHoldRequest:

@@ -115,12 +115,8 @@ func (t *fastTable) acquireOp(cl *call, r *lockv1.AcquireRequest) (fast.Op, *loc
 		return fast.Op{}, f
 	case params.mode != lockv1.Mode_MODE_EXCLUSIVE:
 		return fast.Op{}, invalid("mode", "must be exclusive in the fast tier")
-	case params.delayMS != 0:
-		return fast.Op{}, invalid("lock_delay_ms", "is for the strict tier only")
-	case params.minHoldMS != 0:
-		return fast.Op{}, invalid("min_hold_ms", "is for the strict tier only")
-	case params.value != "":
-		return fast.Op{}, invalid("value", "is for the strict tier only")
+	case params.options != "":
+		return fast.Op{}, invalid(firstOption(r.Options), "is for the strict tier only")
 	case r.Poll:
 		return fast.Op{}, invalid("poll", "is for the strict tier only; fast locks have no queue")
 	}

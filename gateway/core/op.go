@@ -167,8 +167,8 @@ func (o *op) encode(kind opKind) (header *nodev1.SessionHeader, id *nodev1.Acqui
 		msg := nodev1.NewAcquireOp()
 		o.Msg.Op, header, id = msg, msg.Acquire.Header, msg.Acquire.Id
 		*msg.Acquire = nodev1.Acquire{Header: header, Id: id, Name: o.Name, Mode: p.mode,
-			Permits: p.permits, Limit: p.limit, WaitMs: p.waitMS, LockDelayMs: p.delayMS, Poll: p.poll,
-			Value: p.value, MinHoldMs: p.minHoldMS, Provisional: p.provisional, Token: o.token}
+			Permits: p.permits, Limit: p.limit, WaitMs: p.waitMS, Poll: p.poll,
+			Options: []byte(p.options), Provisional: p.provisional, Token: o.token}
 	case opCancel:
 		header, id = new(nodev1.SessionHeader), new(nodev1.AcquireId)
 		o.Msg.Op = &nodev1.Request_Cancel{Cancel: &nodev1.Cancel{Header: header, Id: id, Name: o.Name}}

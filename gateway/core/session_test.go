@@ -55,7 +55,7 @@ func TestRequestIDReused(t *testing.T) {
 		{SessionId: s2, Name: "y", RequestId: hexID(4), WaitMs: &wait},
 		{SessionId: s2, Name: "x", RequestId: hexID(4), WaitMs: &longer},
 		{SessionId: s2, Name: "x", RequestId: hexID(4), WaitMs: &wait, Mode: lockv1.Mode_MODE_SHARED},
-		{SessionId: s2, Name: "x", RequestId: hexID(4), WaitMs: &wait, LockDelayMs: &wait},
+		{SessionId: s2, Name: "x", RequestId: hexID(4), WaitMs: &wait, Options: &lockv1.HoldOptions{LockDelayMs: 1}},
 	} {
 		if a := w.call(t, CallID(10+i), r); reason.Of(a.Failure) != reason.RequestIDReused ||
 			a.Failure.Detail.Field != "request_id" {

@@ -86,7 +86,7 @@ func TestInvalidCallsDoNotEndStream(t *testing.T) {
 		{&lockv1.AcquireRequest{Seq: 1, Name: "x", Tier: 9}, "tier"},
 		{&lockv1.AcquireRequest{Seq: 1, Name: "x", Mode: 9}, "mode"},
 		{&lockv1.AcquireRequest{Seq: 1, Name: "x", WaitMs: new(millis(lockv1.MaxWait) + 1)}, "wait_ms"},
-		{&lockv1.AcquireRequest{Seq: 1, Name: "x", LockDelayMs: new(millis(lockv1.MaxLockDelay) + 1)}, "lock_delay_ms"},
+		{&lockv1.AcquireRequest{Seq: 1, Name: "x", Options: &lockv1.HoldOptions{LockDelayMs: 60_001}}, "lock_delay_ms"},
 		{&lockv1.AcquireRequest{Seq: 1, Name: "x", Token: new(uint64(0))}, "token"},
 		{&lockv1.AcquireRequest{Seq: 1, Name: "x", Mode: counted}, "limit"},
 		{&lockv1.AcquireRequest{Seq: 1, Name: "x", Mode: counted, Limit: three, Permits: new(uint32(0))}, "permits"},
@@ -100,6 +100,11 @@ func TestInvalidCallsDoNotEndStream(t *testing.T) {
 	}
 	if f := c.rejection(nil); reason.Of(f) != reason.Unimplemented {
 		t.Errorf("a call of a newer client: got %v, want UNIMPLEMENTED", f)
+	}
+	newer := &lockv1.AcquireRequest{Seq: 1, Name: "x", Options: new(lockv1.HoldOptions)}
+	newer.Options.ProtoReflect().SetUnknown([]byte{0xf8, 0x07, 1})
+	if f := c.rejection(newer); reason.Of(f) != reason.Unimplemented {
+		t.Errorf("an option of a newer client: got %v, want UNIMPLEMENTED", f)
 	}
 	c.hold(t, "x")
 	c.disconnect()

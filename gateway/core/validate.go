@@ -93,9 +93,7 @@ type acquireParams struct {
 	permits     uint32
 	limit       uint32
 	waitMS      uint64
-	delayMS     uint64
-	minHoldMS   uint64
-	value       string
+	options     shard.Options
 	poll        bool
 	provisional bool
 }
@@ -111,8 +109,8 @@ func (p acquireParams) matches(q acquireParams) bool {
 func checkAcquire(m *lockv1.AcquireRequest) (acquireParams, *lockv1.Failure) {
 	permits, limit := m.Permits, m.Limit
 	p := acquireParams{
-		name: m.GetName(), mode: m.GetMode(), permits: 1, waitMS: m.GetWaitMs(), delayMS: m.GetLockDelayMs(),
-		minHoldMS: m.GetMinHoldMs(), value: m.GetValue(), poll: m.GetPoll(), provisional: m.GetProvisional(),
+		name: m.GetName(), mode: m.GetMode(), permits: 1, waitMS: m.GetWaitMs(),
+		poll: m.GetPoll(), provisional: m.GetProvisional(),
 	}
 	if f := checkName(p.name); f != nil {
 		return p, f
@@ -143,16 +141,11 @@ func checkAcquire(m *lockv1.AcquireRequest) (acquireParams, *lockv1.Failure) {
 			return p, invalid("permits", "is for counted locks only; set mode to counted or omit this field")
 		}
 	}
-	switch f := cmp.Or(checkMillis("wait_ms", p.waitMS, lockv1.MaxWait),
-		checkMillis("lock_delay_ms", p.delayMS, lockv1.MaxLockDelay),
-		checkMillis("min_hold_ms", p.minHoldMS, lockv1.MaxMinHold)); {
+	var badOptions *lockv1.Failure
+	p.options, badOptions = encodeOptions(m.Options, p.mode)
+	switch f := cmp.Or(checkMillis("wait_ms", p.waitMS, lockv1.MaxWait), badOptions); {
 	case f != nil:
 		return p, f
-	case p.minHoldMS > 0 && p.mode != lockv1.Mode_MODE_EXCLUSIVE:
-		return p, invalid("min_hold_ms", "is for exclusive locks only")
-	case len(p.value) > lockv1.MaxValueBytes || !utf8.ValidString(p.value):
-		return p, invalid("value", fmt.Sprintf("must be at most %d bytes of UTF-8 (is %d bytes)",
-			lockv1.MaxValueBytes, len(p.value)))
 	case m.Seq == 0 && (p.provisional || m.Token != nil):
 		return p, invalid("seq", "is required with provisional or token")
 	case m.Token != nil:

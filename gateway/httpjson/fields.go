@@ -140,10 +140,17 @@ var grpcOnly = []protoreflect.FullName{
 	"mortise.lock.v1.ListRequest.with_waiters", "mortise.lock.v1.ListRequest.session",
 }
 
+// inlined is the name of the field whose own fields are members of the request's object.
+const inlined = "options"
+
 // byName returns a field of the request, or nil if the HTTP API has none with that name.
 func (fs fields) byName(name string) protoreflect.FieldDescriptor {
-	f := fs.into.Descriptor().Fields().ByName(protoreflect.Name(name))
-	if f == nil || slices.Contains(grpcOnly, f.FullName()) {
+	own := fs.into.Descriptor().Fields()
+	f := own.ByName(protoreflect.Name(name))
+	if f == nil && own.ByName(inlined) != nil {
+		f = own.ByName(inlined).Message().Fields().ByName(protoreflect.Name(name))
+	}
+	if f == nil || name == inlined || slices.Contains(grpcOnly, f.FullName()) {
 		return nil
 	}
 	return f
@@ -153,16 +160,23 @@ func (fs fields) byName(name string) protoreflect.FieldDescriptor {
 func (fs fields) names() (names []string) {
 	all := fs.into.Descriptor().Fields()
 	for i := range all.Len() {
-		if name := string(all.Get(i).Name()); fs.byName(name) != nil {
-			names = append(names, name)
+		f := all.Get(i)
+		if f.Name() == inlined {
+			names = append(names, fields{fs.into.Get(f).Message()}.names()...)
+		} else if fs.byName(string(f.Name())) != nil {
+			names = append(names, string(f.Name()))
 		}
 	}
 	slices.Sort(names)
 	return names
 }
 
-// store decodes v into a field of m. After a violation of the rule that it returns, m must be discarded.
+// store decodes v into a field that byName returns for m. After a violation of the rule that it returns, m must be
+// discarded.
 func (v value) store(m protoreflect.Message, f protoreflect.FieldDescriptor) (rule string) {
+	if f.ContainingMessage() != m.Descriptor() {
+		m = m.Mutable(m.Descriptor().Fields().ByName(inlined)).Message()
+	}
 	switch {
 	case f.IsMap():
 		return v.checksums(m.Mutable(f).Map())

@@ -7,6 +7,9 @@ import (
 	"net/url"
 	"strings"
 	"testing"
+
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"google.golang.org/protobuf/proto"
 )
 
 // callFields lists the string and integer fields of a call.
@@ -100,6 +103,21 @@ func TestEveryField(t *testing.T) {
 				rejected(c, f, "0", "must be a whole number, "+r)
 			}
 		}
+	}
+}
+
+func TestOptionsAreInlined(t *testing.T) {
+	read := func(body string) (*lockv1.AcquireRequest, error) {
+		r := new(lockv1.AcquireRequest)
+		return r, fields{r.ProtoReflect()}.readObject(json.NewDecoder(strings.NewReader(body)), "the body")
+	}
+	want := &lockv1.AcquireRequest{Name: "x", Options: &lockv1.HoldOptions{LockDelayMs: 1, MinHoldMs: 2, Value: "v"}}
+	got, err := read(`{"lock_delay_ms":1,"name":"x","min_hold_ms":2,"value":"v"}`)
+	if err != nil || !proto.Equal(got, want) {
+		t.Errorf("got %v, %v; want %v", got, err, want)
+	}
+	if _, err := read(`{"options":{}}`); err == nil || !strings.Contains(err.Error(), "unknown field") {
+		t.Errorf("got %v, want an unknown field", err)
 	}
 }
 

@@ -45,7 +45,7 @@ func acquireOut(q *lockv1.AcquireRequest, a *lockv1.AcquireResponse) object {
 	queued := member{"queued", onlyIf(q.Poll, a.Queued)}
 	tag := member{"tag", nonzero(a.Tag)}
 	if h := first(a.Holders); !a.Granted {
-		return object{{"granted", false}, {"holder", h.GetClient()}, {"value", nonzero(h.GetValue())}, queued, tag}
+		return object{{"granted", false}, {"holder", h.GetClient()}, valueOut(h), queued, tag}
 	}
 	return object{
 		{"granted", true}, {"token", a.Token}, {"lease_until_ms", a.LeaseUntilUnixMs}, {"lease_for_ms", a.LeaseForMs},
@@ -67,16 +67,18 @@ func describeOut(_ *lockv1.DescribeRequest, a *lockv1.DescribeResponse) object {
 		{"holder", h.GetClient()}, {"token", h.GetToken()}, {"waiters", a.Waiters}, {"held_for_ms", h.GetHeldForMs()},
 		{"mode", a.Mode.Name()}, {"holders", each(a.Holders, holderOut)}, {"limit", a.Limit},
 		{"delayed_ms", a.DelayedMs}, {"queue", each(a.Queue, waiterOut)}, {"version", a.Version},
-		{"value", nonzero(h.GetValue())}, {"min_hold_token", nonzero(a.MinHoldToken)},
+		valueOut(h), {"min_hold_token", nonzero(a.MinHoldToken)},
 	}
 }
 
 func holderOut(h *lockv1.Holder) object {
 	return object{
 		{"holder", h.Client}, {"token", h.Token}, {"mode", h.Mode.Name()}, {"permits", h.Permits},
-		{"held_for_ms", h.HeldForMs}, {"session", h.Session}, {"value", nonzero(h.Value)},
+		{"held_for_ms", h.HeldForMs}, {"session", h.Session}, valueOut(h),
 	}
 }
+
+func valueOut(h *lockv1.Holder) member { return member{"value", nonzero(h.GetOptions().GetValue())} }
 
 func waiterOut(w *lockv1.Waiter) object {
 	return object{

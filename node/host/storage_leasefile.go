@@ -161,7 +161,8 @@ func (f *leaseFile) observe(requests []*nodev1.Request) (ready, delayed []*nodev
 	used := false
 	for _, q := range requests {
 		ttl = max(ttl, registrationTTL(q))
-		tail = max(tail, q.GetAcquire().GetLockDelayMs(), q.GetFast().GetTtlMs())
+		lockDelay := time.Duration(shard.Options(q.GetAcquire().GetOptions()).LockDelay())
+		tail = max(tail, uint64(lockDelay.Milliseconds()), q.GetFast().GetTtlMs())
 		used = used || q.GetAcquire() != nil || q.GetFast() != nil
 	}
 	if !used {

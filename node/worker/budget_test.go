@@ -58,12 +58,13 @@ func TestOneAccountCannotFill(t *testing.T) {
 		{"fast_lock_bytes", Limits{FastBytes: 8 << 10}, shard.Limits{}, func(_ *client, name string) *nodev1.Request {
 			return fastReq(fast.Acquire, name, 1)
 		}},
-		{"min_holds", Limits{MinHolds: 20}, shard.Limits{}, acquire(func(q *nodev1.Acquire) { q.MinHoldMs = 60_000 })},
+		{"min_holds", Limits{MinHolds: 20}, shard.Limits{},
+			acquire(withOptions(&lockv1.HoldOptions{MinHoldMs: 60_000}))},
 		{"holds", Limits{}, shard.Limits{Holds: 20}, plain},
 		{"waits", Limits{}, shard.Limits{Waits: 20}, wait},
 		{"waits", Limits{}, shard.Limits{WaitersPerName: 20}, wait},
 		{"value_bytes", Limits{}, shard.Limits{ValueBytes: 2000},
-			acquire(func(q *nodev1.Acquire) { q.Value = strings.Repeat("x", 100) })},
+			acquire(withOptions(&lockv1.HoldOptions{Value: strings.Repeat("x", 100)}))},
 	} {
 		t.Run(fmt.Sprint(i, "_", tc.resource), func(t *testing.T) {
 			s := newSim(t, 70, 3, 1, func(s *sim) { s.limits, s.shardLimits = tc.limits, tc.shard })
@@ -105,7 +106,8 @@ func TestExpensiveReadsAreSpreadOverSteps(t *testing.T) {
 	const holds, flood = 1000, 50
 	for i := range holds {
 		c.sendAs(n, "", c.nextAcquire("large", func(q *nodev1.Acquire) {
-			q.Mode, q.Value = lockv1.Mode_MODE_SHARED, strings.Repeat("x", shard.MaxValue)
+			q.Mode = lockv1.Mode_MODE_SHARED
+			q.Options = encodeOptions(&lockv1.HoldOptions{Value: strings.Repeat("x", lockv1.MaxValueBytes)})
 		}))
 		c.sendAs(n, "", c.nextAcquire(fmt.Sprintf("%0500d", i), func(*nodev1.Acquire) {}))
 	}
@@ -190,7 +192,7 @@ func TestWaitsCannotEvadeShareOfMinHolds(t *testing.T) {
 		token, seq := holder.mustAcquire(name), holder.seq
 		release = append(release, func() { holder.release(seq, name, token) })
 		hostile.sendAs(n, "hostile", hostile.nextAcquire(name, func(q *nodev1.Acquire) {
-			q.WaitMs, q.MinHoldMs = 600_000, 3000
+			q.WaitMs, q.Options = 600_000, encodeOptions(&lockv1.HoldOptions{MinHoldMs: 3000})
 		}))
 		if i%10 == 9 {
 			s.run(5 * second)

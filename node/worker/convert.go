@@ -4,6 +4,7 @@ import (
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/shard"
+	"google.golang.org/protobuf/proto"
 )
 
 // lostHolds converts the holds that ended with their registration to their wire form.
@@ -32,9 +33,21 @@ func holders(hs []shard.HolderView) []*lockv1.Holder {
 	out := make([]*lockv1.Holder, len(hs))
 	for i, h := range hs {
 		out[i] = &lockv1.Holder{Client: h.Client, Token: uint64(h.Token), Mode: lockv1.Mode(h.Mode), Permits: h.Permits,
-			HeldForMs: uint64(max(h.HeldFor, 0) / ms), GrantedUnixMs: h.GrantedMS, Value: h.Value}
+			HeldForMs: uint64(max(h.HeldFor, 0) / ms), GrantedUnixMs: h.GrantedMS, Options: holdOptions(h.Options)}
 	}
 	return out
+}
+
+// holdOptions returns nil for options that a gateway should have rejected, such as a value that is not UTF-8.
+func holdOptions(encoded shard.Options) *lockv1.HoldOptions {
+	if encoded == "" {
+		return nil
+	}
+	o := new(lockv1.HoldOptions)
+	if proto.Unmarshal([]byte(encoded), o) != nil {
+		return nil
+	}
+	return o
 }
 
 func endReason(x shard.Reason) nodev1.EndReason {

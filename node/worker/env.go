@@ -48,8 +48,8 @@ func (e *env) fatal(err error) {
 	}
 }
 
-// enabled reports whether every replica can decode commands of kind k. A stale cluster version errs on the safe side.
-func (e *env) enabled(k shard.Kind) bool { return k.ClusterVersion() <= max(1, e.clusterVersion) }
+// enabled reports whether every replica can decode the command. A stale cluster version errs on the safe side.
+func (e *env) enabled(c *shard.Command) bool { return c.ClusterVersion() <= max(1, e.clusterVersion) }
 
 // shardEnv is the context that the components of a replica share.
 type shardEnv struct {

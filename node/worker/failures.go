@@ -24,9 +24,9 @@ func invalid(field, rule string) *lockv1.Failure {
 	return f
 }
 
-func notEnabled(k shard.Kind) *lockv1.Failure {
+func notEnabled() *lockv1.Failure {
 	return fail(codes.Unimplemented, reason.Unimplemented,
-		"this operation needs cluster version %d; see mortise cluster upgrade status", k.ClusterVersion())
+		"this operation needs a newer cluster version; see mortise cluster upgrade status")
 }
 
 func (e *env) reject(s StreamID, id uint64, f *lockv1.Failure, leader *nodev1.LeaderHint) {
@@ -169,8 +169,7 @@ func (r *shardEnv) failure(o *op, res *shard.Result) *lockv1.Failure {
 			field = "seq"
 		}
 		f = fail(codes.InvalidArgument, reason.RequestIDReused, "%s was already used for an acquire with different "+
-			"parameters (name, mode, permits, limit, lock_delay_ms, poll, value, min_hold_ms, or wait_ms without poll)",
-			field)
+			"parameters (name, mode, permits, limit, poll, an option of the hold, or wait_ms without poll)", field)
 		f.Detail.Field, f.Detail.Rule = field, "must not be used for two acquires"
 	case shard.StatusNotOwner:
 		f = fail(codes.FailedPrecondition, reason.NotOwner, "shard %d does not own the name", r.shard)

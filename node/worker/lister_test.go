@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 )
@@ -95,7 +96,7 @@ func TestListSkipsElapsedLockDelays(t *testing.T) {
 	slices.Sort(names)
 	dying.seq++
 	req := dying.acquireReq(dying.seq, names[0], 0)
-	req.GetAcquire().LockDelayMs = 2000
+	req.GetAcquire().Options = encodeOptions(&lockv1.HoldOptions{LockDelayMs: 2000})
 	if r := s.do(1, dying.stream, req); r.GetAcquire().GetGranted() == nil {
 		t.Fatalf("not granted: %v", r)
 	}

@@ -81,7 +81,7 @@ type proposal struct {
 
 // commandSize estimates the encoded size of a command, in bytes.
 func commandSize(c *shard.Command) int {
-	n := 96 + len(c.Name) + len(c.Client) + len(c.Actor) + len(c.Comment) + 24*len(c.LeaseCheckpoint) + len(c.Value)
+	n := 96 + len(c.Name) + len(c.Client) + len(c.Actor) + len(c.Comment) + 24*len(c.LeaseCheckpoint) + len(c.Options)
 	if h := c.Migration; h != nil {
 		n += len(h.Data) + 26*len(h.Leases) + len(h.Selector.Prefix)
 		for _, x := range h.Selector.Excluded {
@@ -123,14 +123,14 @@ func (p *proposer) sheddable(c *shard.Command) bool {
 // admission queue.
 func (p *proposer) admit(stream StreamID, req *nodev1.Request, c *shard.Command, admissionDelay Time) bool {
 	o := op{stream: stream, id: req.Id, kind: c.Kind, reg: c.Registration, session: c.Session, acq: c.Acquire,
-		name: c.Name, minHold: time.Duration(c.MinHold), owner: c.Owner}
+		name: c.Name, minHold: time.Duration(c.Options.MinHold()), owner: c.Owner}
 	size, acquire := p.sizeOf(c), c.Kind == shard.KindAcquire
 	bytes := max(size, p.minCharge())
 	late := admissionDelay > maxQueueDelay ||
 		admissionDelay+p.queueDelay() > maxQueueDelay && !p.budget.modest(req.Account, bytes)
 	switch {
-	case !p.enabled(c.Kind):
-		p.reject(stream, req.Id, notEnabled(c.Kind), nil)
+	case !p.enabled(c):
+		p.reject(stream, req.Id, notEnabled(), nil)
 	case acquire && late && p.ready && p.sheddable(c):
 		p.budget.general.Deny(req.Account)
 		p.shed(stream, req.Id, p.shard)

@@ -52,7 +52,7 @@ func (w *Worker) setQuotas(t *quota.Table) {
 func (l *leader) checkQuotas(c *shard.Command, req *nodev1.Request) *lockv1.Failure {
 	if c.Kind == shard.KindSetMinHold {
 		s := quota.Subject{Scope: quota.Name, Name: c.Name}
-		return quota.CheckDurations(s, l.quotas.table.Limits(s), 0, time.Duration(c.MinHold))
+		return quota.CheckDurations(s, l.quotas.table.Limits(s), 0, time.Duration(c.MinHoldLeft))
 	}
 	f := req.OverQuota
 	if f == nil && c.NamesSession() && (c.Kind == shard.KindAcquire || c.Kind == shard.KindCancel) {
@@ -115,8 +115,8 @@ func (l *leader) mayConcernHold(c *shard.Command) bool {
 func (q *nameQuotas) check(r *shardEnv, c *shard.Command) *lockv1.Failure {
 	s := quota.Subject{Scope: quota.Name, Name: c.Name}
 	limits := q.table.Limits(s)
-	if limits.MaxTTL > 0 || c.MinHold > 0 {
-		if f := quota.CheckDurations(s, limits, time.Duration(r.sender(c).TTL), time.Duration(c.MinHold)); f != nil {
+	if minHold := time.Duration(c.Options.MinHold()); limits.MaxTTL > 0 || minHold > 0 {
+		if f := quota.CheckDurations(s, limits, time.Duration(r.sender(c).TTL), minHold); f != nil {
 			return f
 		}
 	}

@@ -137,7 +137,7 @@ func TestLongestMinHold(t *testing.T) {
 	c := s.client(1, 1_000)
 	acquire := func(name string, minHold time.Duration) *nodev1.Response {
 		id := s.send(n, c.stream, 1, c.nextAcquire(name, func(q *nodev1.Acquire) {
-			q.MinHoldMs = uint64(minHold.Milliseconds())
+			q.Options = encodeOptions(&lockv1.HoldOptions{MinHoldMs: uint64(minHold.Milliseconds())})
 		}))
 		s.run(50 * milli)
 		return s.responses[id][0]

@@ -151,7 +151,7 @@ func (r *shardEnv) command(req *nodev1.Request, c *shard.Command) *lockv1.Failur
 	case *nodev1.Request_SetMinHold:
 		q := op.SetMinHold
 		c.Kind, c.Name, c.Token, c.Owner = shard.KindSetMinHold, q.Name, shard.Token(q.Token), shard.Owner(q.Owner)
-		c.MinHold, c.MinHoldSeq = nanos(q.MinHoldMs), q.Seq
+		c.MinHoldLeft, c.MinHoldSeq = nanos(q.MinHoldMs), q.Seq
 	default:
 		return invalid("op", "must be an operation that this node supports")
 	}
@@ -164,9 +164,9 @@ func copyAcquire(q *nodev1.Acquire, c *shard.Command) {
 		c.Kind, c.Name, c.Token = shard.KindConfirm, q.Name, shard.Token(q.Token)
 		return
 	}
-	c.Kind, c.Name, c.Poll, c.Value = shard.KindAcquire, q.Name, q.Poll, q.Value
+	c.Kind, c.Name, c.Poll = shard.KindAcquire, q.Name, q.Poll
 	c.Mode, c.Provisional = narrow[shard.Mode](q.Mode), q.Provisional
-	c.Wait, c.LockDelay, c.MinHold = nanos(q.WaitMs), nanos(q.LockDelayMs), nanos(q.MinHoldMs)
+	c.Wait, c.Options = nanos(q.WaitMs), shard.Options(q.Options)
 	if c.Mode == shard.Counted {
 		c.Permits, c.Limit = q.Permits, q.Limit
 	}

@@ -79,9 +79,9 @@ func (s *stateShares) checkAcquire(c *shard.Command, caller string) *lockv1.Fail
 	switch {
 	case exceeds(sharedHolds, 1):
 		return s.deny(sharedHolds)
-	case exceeds(sharedValueBytes, len(c.Value)):
+	case exceeds(sharedValueBytes, c.Options.ValueBytes()):
 		return s.deny(sharedValueBytes)
-	case c.MinHold > 0 && !s.admitsMinHold(account, pending+own.Waits): // any wait may start one
+	case c.Options.MinHold() > 0 && !s.admitsMinHold(account, pending+own.Waits): // any wait may start one
 		s.minHolds.Deny(account)
 		return s.exceeded("min_holds", int(s.minHolds.Capacity))
 	case !c.MayWait() || 2*(total.Waits+pending) < int(min(limits.Waits, limits.WaitersPerName)):

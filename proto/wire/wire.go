@@ -5,7 +5,7 @@
 // oneofs last. The output is the library's, byte for byte. A message that does not fit its list, because it has
 // another oneof case or, when decoding, an unknown field or another field order, is passed to the library. The result
 // of decoding is therefore also the library's, including the rejection of invalid UTF-8. In both directions, unknown
-// fields are discarded.
+// fields are discarded, except as a Keeper requests.
 //
 // The package is not intended for applications.
 package wire
@@ -18,6 +18,7 @@ import (
 
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
 // Message is a protobuf message with a field list.
@@ -28,12 +29,19 @@ type Message interface {
 	CodeFields(c *Coder)
 }
 
+// Keeper is a frame in which Decode keeps the unknown fields of one message type, so that the receiver can reject them.
+// That type must not have a field list.
+type Keeper interface {
+	KeepsUnknownFieldsOf() protoreflect.FullName
+}
+
 // Coder is the state of one Encode or Decode.
 type Coder struct {
 	decoding bool
 	buf      []byte // the output, or the unread input of the current message
 	declined bool   // the current message needs the library
 	err      error
+	keep     protoreflect.FullName // see Keeper
 }
 
 // maxPooledBytes bounds the output buffer of an idle Coder.
@@ -62,6 +70,9 @@ func Encode(m proto.Message, use func([]byte)) error {
 func Decode(b []byte, m proto.Message) error {
 	proto.Reset(m)
 	c := &Coder{decoding: true}
+	if k, ok := m.(Keeper); ok {
+		c.keep = k.KeepsUnknownFieldsOf()
+	}
 	c.decode(b, m)
 	return c.err
 }
@@ -87,9 +98,34 @@ func (c *Coder) decode(b []byte, m proto.Message) {
 		listed.CodeFields(c)
 	}
 	if (!ok || len(c.buf) > 0) && c.err == nil {
-		c.err = proto.UnmarshalOptions{DiscardUnknown: true}.Unmarshal(b, m)
+		c.err = proto.UnmarshalOptions{DiscardUnknown: c.keep == ""}.Unmarshal(b, m)
+		if c.keep != "" {
+			discardUnknown(m.ProtoReflect(), c.keep)
+		}
 	}
 	c.buf = rest
+}
+
+// discardUnknown clears the unknown fields of m and of the messages in it, except in those of one type. The values of
+// maps must not be messages.
+func discardUnknown(m protoreflect.Message, except protoreflect.FullName) {
+	if m.Descriptor().FullName() == except {
+		return
+	}
+	m.SetUnknown(nil)
+	fields := m.Descriptor().Fields()
+	for i := range fields.Len() {
+		switch f := fields.Get(i); {
+		case f.Message() == nil || f.IsMap() || !m.Has(f):
+		case f.IsList():
+			list := m.Get(f).List()
+			for j := range list.Len() {
+				discardUnknown(list.Get(j).Message(), except)
+			}
+		default:
+			discardUnknown(m.Get(f).Message(), except)
+		}
+	}
 }
 
 // Next returns the number of the next field of the input, so that the caller can allocate a oneof case. It returns 0

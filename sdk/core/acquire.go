@@ -159,7 +159,9 @@ func (a *Acquire) recheck() {
 }
 
 // provisional reports whether the acquire's grant must be confirmed before it is delivered (H7).
-func (a *Acquire) provisional() bool { return a.req.MinHold > 0 || a.req.LockDelay > 0 }
+func (a *Acquire) provisional() bool {
+	return a.req.Options.GetMinHoldMs() > 0 || a.req.lockDelay() > 0
+}
 
 // confirm repeats the acquire with the token of its grant. That is a new call, because a reply to an attempt without
 // the token confirms nothing.
@@ -205,7 +207,7 @@ func (a acquireOp) encode(c *call) *lockv1.Call {
 	})
 	r := &m.msg
 	m.call.Request, m.kind.Acquire = &m.kind, r
-	r.Name, r.Mode, r.Value = req.Name, req.Mode, req.Value
+	r.Name, r.Mode, r.Options = req.Name, req.Mode, req.Options
 	r.Seq, r.FirstIncompleteSeq, r.FirstAttempt = a.seq, s.acquires.firstIncomplete(), c.unresolved == 0
 	if req.Mode == lockv1.Mode_MODE_COUNTED {
 		r.Permits, r.Limit = compat.New(req.Permits), compat.New(req.Limit)
@@ -213,12 +215,6 @@ func (a acquireOp) encode(c *call) *lockv1.Call {
 	if req.Wait {
 		m.waitMS = toMillis(s.cfg.renewInterval())
 		r.Poll, r.WaitMs = true, &m.waitMS
-	}
-	if req.LockDelay > 0 {
-		r.LockDelayMs = compat.New(toMillis(req.LockDelay))
-	}
-	if req.MinHold > 0 {
-		r.MinHoldMs = compat.New(toMillis(req.MinHold))
 	}
 	r.Provisional = a.provisional()
 	if a.token != 0 {

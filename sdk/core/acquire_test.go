@@ -67,7 +67,9 @@ func isConfirmation(r *request) bool { return r.GetAcquire().GetToken() != 0 }
 
 // H7: the repeat of a late attempt is granted too, and must not be taken for the confirmation.
 func TestGrantIsDeliveredAfterItsConfirmation(t *testing.T) {
-	for _, req := range []Request{{Name: "a", MinHold: time.Hour}, {Name: "a", LockDelay: time.Minute, Wait: true}} {
+	for _, req := range []Request{
+		{Name: "a", Options: delays(0, time.Hour)}, {Name: "a", Options: delays(time.Minute, 0), Wait: true},
+	} {
 		w := openWorld(t, 3)
 		w.intercept = isAcquire
 		l := w.acquire(req)
@@ -95,7 +97,7 @@ func TestGrantIsDeliveredAfterItsConfirmation(t *testing.T) {
 func TestFailedConfirmationTakesANewSeq(t *testing.T) {
 	w := openWorld(t, 1)
 	w.intercept = isConfirmation
-	l := w.acquire(Request{Name: "a", MinHold: time.Hour})
+	l := w.acquire(Request{Name: "a", Options: delays(0, time.Hour)})
 	w.await("the confirmation", ttl, func() bool { return len(w.sent(isConfirmation)) > 0 })
 	w.model.Expire(w.s.cfg.Client, w.now)
 	w.intercept = nil
@@ -176,7 +178,7 @@ func TestAcquireWithoutEffectNeedsNoCancel(t *testing.T) {
 func TestReleaseAndCancelAreRepeatedUntilAcknowledged(t *testing.T) {
 	w := openWorld(t, 3)
 	w.hold(Request{Name: "1a"}) // keeps the registration alive
-	released, cancelled := w.hold(Request{Name: "2a"}), w.acquire(Request{Name: "3a", MinHold: time.Hour})
+	released, cancelled := w.hold(Request{Name: "2a"}), w.acquire(Request{Name: "3a", Options: delays(0, time.Hour)})
 	w.reject(func(r *request) bool { return isRelease(r) || isCancel(r) }, noLeader)
 	w.release(released)
 	w.cancel(cancelled)

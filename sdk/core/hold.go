@@ -126,10 +126,10 @@ func (a *Acquire) loseLocally(loss LostReason) {
 	s := a.s
 	a.report(Result{Kind: ResultLost, Token: a.token, Loss: Loss{Reason: loss}})
 	switch {
-	case a.req.LockDelay > 0:
+	case a.req.lockDelay() > 0:
 		a.phase = phaseDelayed
 		a.join(&s.leases.untagged)
-		s.timers.set(&a.timer, s.now+a.req.LockDelay)
+		s.timers.set(&a.timer, s.now+a.req.lockDelay())
 	case loss == LostMaxHold:
 		a.end(phaseEnding, &s.calls.prompt)
 	default:
@@ -175,7 +175,7 @@ func (a *Acquire) end(p phase, w *window) {
 	if p == phaseEnding { // no caller limits the number or the duration of these calls
 		a.call.repeatWindow = &s.calls.cleanup
 		// A minimum hold is never left to be found as an orphan, whose cancel would end it.
-		if a.token == 0 || a.req.MinHold == 0 {
+		if a.token == 0 || a.req.Options.GetMinHoldMs() == 0 {
 			a.call.giveUpAt = s.now + s.cfg.cleanupPeriod()
 		}
 	}

@@ -83,14 +83,14 @@ func TestLossIsFinal(t *testing.T) {
 func TestLostHoldIsReleasedAfterItsLockDelay(t *testing.T) {
 	w := openWorld(t, 1)
 	w.hold(Request{Name: "1a"}) // keeps the registration alive
-	req := Request{Name: "2a", MaxHold: time.Second, LockDelay: 2 * ttl}
+	req := Request{Name: "2a", MaxHold: time.Second, Options: delays(2*ttl, 0)}
 	l := w.hold(req)
 	if loss := w.awaitResult(l, ResultLost, ttl).Loss; loss.Reason != LostMaxHold || w.now != l.grantedAt+req.MaxHold {
 		t.Fatalf("lost after %v: %v", w.now-l.grantedAt, loss)
 	}
 	w.run(3 * ttl)
 	releases := w.sent(isRelease)
-	if len(releases) != 1 || releases[0].sentAt != l.lostAt+req.LockDelay || len(w.sent(isCancel)) != 0 {
+	if len(releases) != 1 || releases[0].sentAt != l.lostAt+req.lockDelay() || len(w.sent(isCancel)) != 0 {
 		t.Fatalf("sent releases %v and cancels %v", releases, w.sent(isCancel))
 	}
 

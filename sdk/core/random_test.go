@@ -74,7 +74,8 @@ func (r *randomRun) act() {
 	r.locks = append(r.locks, r.acquire(Request{
 		Name: r.name(), Mode: pick(r, lockv1.Mode_MODE_EXCLUSIVE, lockv1.Mode_MODE_SHARED),
 		Wait: pick(r, true, false), Warn: pick(r, true, false),
-		LockDelay: pick(r, 0, 0, time.Second), MaxHold: pick(r, 0, 0, 0, ttl), MaxSuspend: pick(r, 0, ttl/2, 3*ttl),
+		Options: delays(pick(r, 0, 0, time.Second), 0),
+		MaxHold: pick(r, 0, 0, 0, ttl), MaxSuspend: pick(r, 0, ttl/2, 3*ttl),
 	}))
 }
 

@@ -67,7 +67,7 @@ func TestSuspensionEndsOnTime(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := openWorld(t, 1)
-			req := Request{Name: "a", MaxSuspend: maxSuspend, MaxHold: c.maxHold, MinHold: time.Hour, LockDelay: ttl}
+			req := Request{Name: "a", MaxSuspend: maxSuspend, MaxHold: c.maxHold, Options: delays(ttl, time.Hour)}
 			l := w.hold(req)
 			w.model.Preserve("client", true, w.now)
 			w.holdRenewals()
@@ -81,7 +81,7 @@ func TestSuspensionEndsOnTime(t *testing.T) {
 			}
 			w.run(2 * ttl)
 			releases := w.sent(isRelease)
-			if len(releases) == 0 || releases[0].sentAt < want+req.LockDelay || len(w.sent(isCancel)) != 0 {
+			if len(releases) == 0 || releases[0].sentAt < want+req.lockDelay() || len(w.sent(isCancel)) != 0 {
 				t.Errorf("sent releases %v and cancels %v", releases, w.sent(isCancel))
 			}
 			w.requireIdle()

@@ -33,19 +33,21 @@ type Request struct {
 	// Owner is returned in the acquire's Results, so that the caller needs no table of acquires.
 	Owner   any
 	Name    string
-	Value   string
+	Options *lockv1.HoldOptions // may be nil; must not be modified after the call
 	Mode    lockv1.Mode
 	Permits uint32 // counted only
 	Limit   uint32 // counted only
 	// Wait makes the acquire queue for the lock, and outlast overload and quotas, until it is cancelled.
 	Wait bool
 	// Warn requests ResultSuspect.
-	Warn      bool
-	LockDelay time.Duration
-	MaxHold   time.Duration // 0: no cap
-	MinHold   time.Duration
+	Warn    bool
+	MaxHold time.Duration // 0: no cap
 	// MaxSuspend, if positive, suspends the hold at its deadline for at most that long (H15).
 	MaxSuspend time.Duration
+}
+
+func (r *Request) lockDelay() time.Duration {
+	return fromMillis(r.Options.GetLockDelayMs(), lockv1.MaxLockDelay)
 }
 
 // Dial asks the caller to open a stream to a gateway. The caller reports the outcome with [Session.Connected]

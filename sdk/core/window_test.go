@@ -168,7 +168,7 @@ func TestRepeatsOfCancelsAreBounded(t *testing.T) {
 func TestReleasesOfLostHoldsAreGivenUp(t *testing.T) {
 	w := openWorld(t, 3)
 	w.intercept = isRelease
-	minHold := w.hold(Request{Name: "job", MinHold: time.Hour})
+	minHold := w.hold(Request{Name: "job", Options: delays(0, time.Hour)})
 	w.loseMany(500)
 	w.run(3 * ttl)
 	if sent := len(w.sent(isRelease)); sent > 32*maxCleanups || w.s.Len() != 1 || minHold.phase != phaseEnding {

@@ -79,8 +79,9 @@ func (e *Enforcer) begin(s session, req proto.Message) (pendingCall, *lockv1.Fai
 }
 
 func (e *Enforcer) beginAcquire(s session, a *lockv1.AcquireRequest) (pendingCall, *lockv1.Failure) {
-	r := quota.Request{Client: s.client, Name: lockName(a.Name), TTL: s.ttl, MinHold: millis(a.GetMinHoldMs()),
-		Adds: quota.Counts{Holds: 1, Waiters: int64(min(a.GetWaitMs(), 1))}}
+	r := quota.Request{Client: s.client, Name: lockName(a.Name), TTL: s.ttl,
+		MinHold: millis(a.GetOptions().GetMinHoldMs()),
+		Adds:    quota.Counts{Holds: 1, Waiters: int64(min(a.GetWaitMs(), 1))}}
 	// An acquire below its own watermark is the repeated poll of a wait, or else stale (T2). Like a confirmation,
 	// it starts nothing new.
 	if a.Seq != 0 && a.Seq < a.FirstIncompleteSeq || a.Token != nil {

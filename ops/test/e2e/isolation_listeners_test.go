@@ -374,7 +374,7 @@ func (c *isolationCluster) fillLock(t *testing.T, holds int) {
 	for range holds {
 		must(c.hostile.Acquire(t.Context(), &lockv1.AcquireRequest{
 			SessionId: openUnarySession(t, c.hostile), Name: "hostile/large", Mode: lockv1.Mode_MODE_SHARED,
-			Value: strings.Repeat("<", 1<<10),
+			Options: &lockv1.HoldOptions{Value: strings.Repeat("<", 1<<10)},
 		}))(t)
 	}
 }

@@ -44,9 +44,11 @@ var nodeCases = []isolationCase{
 	{name: "waiters_per_name", quiet: true, limits: `{"Shard": {"WaitersPerName": 1000}}`, maxGrowthMiB: growthFor(0),
 		attack: leakAcquires("share_waiters_per_name", waitCall(0, "shared/1").GetAcquire())},
 	{name: "value_bytes", quiet: true, limits: `{"Shard": {"ValueBytes": 1000000}}`, maxGrowthMiB: growthFor(0),
-		attack: leakAcquires("share_value_bytes", &lockv1.AcquireRequest{Value: strings.Repeat("x", 1000)})},
+		attack: leakAcquires("share_value_bytes",
+			&lockv1.AcquireRequest{Options: &lockv1.HoldOptions{Value: strings.Repeat("x", 1000)}})},
 	{name: "min_holds", quiet: true, limits: `{"Worker": {"MinHolds": 1000}}`, maxGrowthMiB: growthFor(0),
-		attack: leakAcquires("share_min_holds", &lockv1.AcquireRequest{MinHoldMs: new(uint64(600_000))})},
+		attack: leakAcquires("share_min_holds",
+			&lockv1.AcquireRequest{Options: &lockv1.HoldOptions{MinHoldMs: 600_000}})},
 	{name: "tombstones", quiet: true, limits: `{"Shard": {"Tombstones": 20}}`, maxGrowthMiB: growthFor(0),
 		attack: (*isolationCluster).closeManySessions},
 	{name: "mass_expiry", quiet: true, limits: `{}`, maxGrowthMiB: growthFor(32),
@@ -77,7 +79,7 @@ const largeLock = "hostile/large"
 // fillLargeLock gives largeLock a description of over 1 MiB.
 func (c *isolationCluster) fillLargeLock(t *testing.T) {
 	c.acquireMany(t, new(rejections), 1000, &lockv1.AcquireRequest{
-		Name: largeLock, Mode: lockv1.Mode_MODE_SHARED, Value: strings.Repeat("x", 1<<10),
+		Name: largeLock, Mode: lockv1.Mode_MODE_SHARED, Options: &lockv1.HoldOptions{Value: strings.Repeat("x", 1<<10)},
 	})
 }
 
@@ -226,7 +228,7 @@ func leakAcquires(limit string, template *lockv1.AcquireRequest) func(*isolation
 		for range 2 { // the second one waits
 			must(c.victim.Acquire(t.Context(), &lockv1.AcquireRequest{
 				SessionId: openUnarySession(t, c.victim), Name: "shared/1", WaitMs: new(uint64(100)),
-				Value: strings.Repeat("x", 1000), MinHoldMs: new(uint64(1000)),
+				Options: &lockv1.HoldOptions{Value: strings.Repeat("x", 1000), MinHoldMs: 1000},
 			}))(t)
 		}
 		r.await(t, limit)

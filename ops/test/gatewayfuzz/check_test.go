@@ -66,7 +66,7 @@ func (w *world) checkRead(response any, cl *call) {
 	w.versions[d.Name] = d.Version
 	for _, h := range d.Holders {
 		w.checkExists(hold{d.Name, h.Token}, cl)
-		id, _ := strconv.Atoi(h.Value)
+		id, _ := strconv.Atoi(h.Options.GetValue())
 		if a := w.acquires[id-1]; a.voidSince != 0 && a.voidSince < cl.step {
 			w.t.Fatalf("%v is an orphan of %+v", h, *a)
 		}

@@ -125,7 +125,7 @@ func (w *world) sendAcquire(c *client, a *acquire, rejection *lockv1.Failure) {
 	a.sends, a.voidSince = a.sends+1, 0
 	value := strconv.FormatUint(a.id, 10)
 	req := &lockv1.AcquireRequest{SessionId: a.sess.token, Name: a.name, Mode: a.mode, WaitMs: &a.waitMS, Poll: a.poll,
-		Value: value, FirstAttempt: a.sends == 1}
+		Options: &lockv1.HoldOptions{Value: value}, FirstAttempt: a.sends == 1}
 	req.RequestId, req.Seq, req.FirstIncompleteSeq = a.identify()
 	w.start(c, core.Input{Request: req, GeneratedID: a.oneShot, OverQuota: rejection}, func(r any, cl *call) {
 		resp, _ := r.(*lockv1.AcquireResponse)

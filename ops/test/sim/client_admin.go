@@ -220,7 +220,7 @@ func holdersOf(hs []*lockv1.Holder) []history.Holder {
 	for _, h := range hs {
 		all = append(all, history.Holder{
 			Session: h.Client, Client: h.Client, Token: h.Token, Mode: modeOf(h.Mode), Permits: h.Permits,
-			Value: h.Value,
+			Value: h.Options.GetValue(),
 		})
 	}
 	return all

@@ -120,7 +120,7 @@ func (u *curlSession) acquire(req Request, ownID bool) *curlHold {
 func (u *curlSession) request(req Request, ownID bool, polls int) *curlHold {
 	w := u.w
 	r := &lockv1.AcquireRequest{SessionId: u.id, Name: req.Name, Mode: req.Mode, Poll: polls > 0,
-		Value: req.Value, MinHoldMs: new(uint64(req.MinHold / ms))}
+		Options: &lockv1.HoldOptions{Value: req.Value, MinHoldMs: uint64(req.MinHold / ms)}}
 	if ownID {
 		r.RequestId = w.newRequestID()
 	}
@@ -158,7 +158,7 @@ func (h *curlHold) sendAcquire() {
 	r := &lockv1.AcquireRequest{
 		SessionId: h.req.SessionId, Name: h.req.Name, Mode: h.req.Mode, Permits: h.req.Permits,
 		Limit: h.req.Limit, WaitMs: h.req.WaitMs, RequestId: h.req.RequestId, Poll: h.req.Poll,
-		Value: h.req.Value, MinHoldMs: h.req.MinHoldMs,
+		Options: h.req.Options,
 	}
 	slack := u.timeoutSlack
 	if slack == 0 {

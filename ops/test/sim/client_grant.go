@@ -30,6 +30,16 @@ type Request struct {
 	Permits, Limit                    uint32
 	Wait, LockDelay, MaxHold, MinHold Time
 	MaxSuspend                        Time
+	// Options, if set, is sent instead of Value, LockDelay and MinHold. The history records only those.
+	Options *lockv1.HoldOptions
+}
+
+func (r Request) options() *lockv1.HoldOptions {
+	if r.Options != nil || r.Value == "" && r.LockDelay == 0 && r.MinHold == 0 {
+		return r.Options
+	}
+	ceil := func(d Time) uint64 { return uint64((d + ms - 1) / ms) }
+	return &lockv1.HoldOptions{Value: r.Value, LockDelayMs: ceil(r.LockDelay), MinHoldMs: ceil(r.MinHold)}
 }
 
 // Grant tracks one acquire and the resulting hold.
@@ -87,9 +97,8 @@ func (s *Session) Acquire(req Request) *Grant {
 	s.list = append(s.list, g)
 	s.do(func(now core.Time) {
 		g.acquire = s.core.Acquire(now, core.Request{
-			Owner: g, Name: req.Name, Value: req.Value, Mode: req.Mode, Permits: req.Permits, Limit: req.Limit,
-			Wait: req.Wait > 0, LockDelay: req.LockDelay, MaxHold: req.MaxHold, MinHold: req.MinHold,
-			MaxSuspend: req.MaxSuspend, Warn: len(s.list)%4 == 0,
+			Owner: g, Name: req.Name, Options: req.options(), Mode: req.Mode, Permits: req.Permits, Limit: req.Limit,
+			Wait: req.Wait > 0, MaxHold: req.MaxHold, MaxSuspend: req.MaxSuspend, Warn: len(s.list)%4 == 0,
 		}, &s.out)
 	})
 	w.progress.watchCall(s.subject(req.Name), "acquire", 0, func() bool { return g.pending() && !g.Queued })

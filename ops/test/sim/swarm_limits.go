@@ -4,6 +4,7 @@ import (
 	"math/rand/v2"
 	"slices"
 
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -33,10 +34,11 @@ func swarmLimits(c *Config) {
 	if r.IntN(3) == 0 {
 		l.HoldsPerRegistration, l.WaitsPerRegistration = maybe(6, 12), maybe(4, 10)
 		l.ContendedPerRegistration, l.WaitersPerName = maybe(6, 12), maybe(c.Clients, 4*c.Clients)
-		l.ValueBytesPerRegistration = maybe(shard.MaxValue, 2*shard.MaxValue)
+		l.ValueBytesPerRegistration = maybe(lockv1.MaxValueBytes, 2*lockv1.MaxValueBytes)
 		if c.Regions == 0 { // the region checks need room for their locks
 			l.Holds, l.Waits = maybe(2*c.Clients, 8*c.Clients), maybe(c.Clients, 6*c.Clients)
-			l.ResultsPerRegistration, l.ValueBytes = maybe(8, 64), maybe(2*shard.MaxValue, 8*shard.MaxValue)
+			l.ResultsPerRegistration = maybe(8, 64)
+			l.ValueBytes = maybe(2*lockv1.MaxValueBytes, 8*lockv1.MaxValueBytes)
 			if l.Retention.Idle > 0 { // otherwise idle registrations keep the table full for the rest of the run
 				l.Registrations = maybe(3*c.Clients/2, 3*c.Clients)
 			}

@@ -34,7 +34,7 @@ func (o *observer) sees(g *Grant) bool {
 	if g == nil {
 		return o.last != nil && len(hs) == 0
 	}
-	return len(hs) == 1 && hs[0].Token == g.Token && hs[0].Value == g.Req.Value
+	return len(hs) == 1 && hs[0].Token == g.Token && hs[0].Options.GetValue() == g.Req.Value
 }
 
 // TestWatch checks that a blocking Describe reports each way in which a hold begins and ends without delay, across

@@ -92,8 +92,8 @@ func (m *Model) waits(name string) []*acquire {
 func (m *Model) holders(name string) (list []*lockv1.Holder) {
 	for _, h := range m.holds(name) {
 		list = append(list, &lockv1.Holder{
-			Client: h.reg.session.client, Token: h.token, Mode: h.Mode, Permits: max(h.GetPermits(), 1), Value: h.Value,
-			HeldForMs: toMillis(m.now - h.grantedAt),
+			Client: h.reg.session.client, Token: h.token, Mode: h.Mode, Permits: max(h.GetPermits(), 1),
+			Options: h.Options, HeldForMs: toMillis(m.now - h.grantedAt),
 		})
 	}
 	return list
@@ -139,8 +139,8 @@ func (m *Model) grant(w *acquire) {
 
 func (m *Model) confirm(h *acquire) {
 	h.confirmed = true
-	if h.MinHoldMs != nil {
-		m.reserved[h.Name] = h.grantedAt + fromMillis(h.GetMinHoldMs())
+	if ms := h.Options.GetMinHoldMs(); ms != 0 {
+		m.reserved[h.Name] = h.grantedAt + fromMillis(ms)
 	}
 }
 
@@ -172,7 +172,7 @@ func (m *Model) expire(selected func(*acquire) bool) {
 	for _, a := range m.filter(selected) {
 		delete(a.reg.session.regs, a.reg.shard)
 		if a.confirmed {
-			m.delayed[a.Name] = max(m.delayed[a.Name], m.now+fromMillis(a.GetLockDelayMs()))
+			m.delayed[a.Name] = max(m.delayed[a.Name], m.now+fromMillis(a.Options.GetLockDelayMs()))
 		}
 		m.lose(a, lockv1.LostReason_LOST_REASON_EXPIRED)
 	}
@@ -272,7 +272,7 @@ func (m *Model) List(prefix string) (locks []*lockv1.DescribeResponse) {
 		d := m.Describe(name)
 		if strings.HasPrefix(name, prefix) && (len(d.Holders) > 0 || d.Waiters+d.DelayedMs > 0) {
 			for _, h := range d.Holders {
-				h.Value = ""
+				h.Options = nil
 			}
 			locks = append(locks, d)
 		}

@@ -124,7 +124,7 @@ func Waits(ctx context.Context, invoke Invoke, minAge time.Duration) (*diagnosis
 					return
 				}
 				for _, h := range l.GetHolders() {
-					h.Value = ""
+					h.Options = nil
 				}
 				locks[i] = l
 			}

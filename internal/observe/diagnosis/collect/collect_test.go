@@ -18,7 +18,7 @@ func TestWaitsBoundsTheGraph(t *testing.T) {
 			reads.Add(1)
 			l := &lockv1.DescribeResponse{Name: q.Name, Waiters: 1, Queue: []*lockv1.Waiter{{Session: "b"}}}
 			for range holders {
-				l.Holders = append(l.Holders, &lockv1.Holder{Session: "a", Value: "value"})
+				l.Holders = append(l.Holders, &lockv1.Holder{Session: "a", Options: &lockv1.HoldOptions{Value: "v"}})
 			}
 			return l, nil
 		}
@@ -35,7 +35,7 @@ func TestWaitsBoundsTheGraph(t *testing.T) {
 		t.Errorf("read %d locks; incomplete: %v", reads.Load(), g.Incomplete)
 	}
 	steps, _ := g.Why(&lockv1.DescribeResponse{Holders: []*lockv1.Holder{{Session: "b"}}})
-	if len(steps) < 2 || steps[1].Holder.Value != "" {
-		t.Errorf("got %d steps, want holders without values", len(steps))
+	if len(steps) < 2 || steps[1].Holder.Options != nil {
+		t.Errorf("got %d steps, want holders without options", len(steps))
 	}
 }

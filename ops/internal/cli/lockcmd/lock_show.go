@@ -22,7 +22,8 @@ func lockTable(details bool, locks ...*lockv1.DescribeResponse) *cli.Table {
 	header := []string{"NAME", "MODE", "PERMITS", "HOLDER", "TOKEN", "HELD", "WAITERS"}
 	if details {
 		header = append(header, "SESSION")
-		if slices.ContainsFunc(locks[0].Holders, func(h *lockv1.Holder) bool { return h.Value != "" }) {
+		hasValue := func(h *lockv1.Holder) bool { return h.Options.GetValue() != "" }
+		if slices.ContainsFunc(locks[0].Holders, hasValue) {
 			header = append(header, "VALUE")
 		}
 	}
@@ -32,7 +33,7 @@ func lockTable(details bool, locks ...*lockv1.DescribeResponse) *cli.Table {
 		for _, h := range l.Holders {
 			token := cli.If(h.Token != 0, h.Token) // not revealed in the fast tier
 			add(l.Name, h.Mode, permits(h.Permits, l.Limit), h.Client, token, cli.Millis(h.HeldForMs), l.Waiters,
-				h.Session, strconv.Quote(h.Value))
+				h.Session, strconv.Quote(h.Options.GetValue()))
 		}
 		if len(l.Holders) == 0 {
 			delay := "(lock-delay: "

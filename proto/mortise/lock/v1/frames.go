@@ -1,6 +1,9 @@
 package lockv1
 
-import "github.com/mortise-lock/mortise/proto/wire"
+import (
+	"github.com/mortise-lock/mortise/proto/wire"
+	"google.golang.org/protobuf/reflect/protoreflect"
+)
 
 // This file has the field lists of the frequent messages of a session stream; see package wire. A field that is added
 // to one of these messages must be added here, too. TestFieldLists in that package fails otherwise.
@@ -8,6 +11,11 @@ import "github.com/mortise-lock/mortise/proto/wire"
 // CodeFields is for internal use.
 func (m *SessionRequest) CodeFields(c *wire.Coder) {
 	wire.Repeated(c, 1, &m.Calls)
+}
+
+// KeepsUnknownFieldsOf is for internal use.
+func (*SessionRequest) KeepsUnknownFieldsOf() protoreflect.FullName {
+	return "mortise.lock.v1.HoldOptions"
 }
 
 // CodeFields is for internal use.
@@ -44,13 +52,11 @@ func (m *AcquireRequest) CodeFields(c *wire.Coder) {
 	wire.Optional(c, 4, &m.Permits)
 	wire.Optional(c, 5, &m.Limit)
 	wire.Optional(c, 6, &m.WaitMs)
-	wire.Optional(c, 7, &m.LockDelayMs)
+	wire.Nested(c, 7, &m.Options)
 	wire.Varint(c, 8, &m.Tier)
 	wire.String(c, 9, &m.RequestId)
 	wire.Bool(c, 10, &m.Poll)
 	wire.Optional(c, 11, &m.TtlMs)
-	wire.String(c, 12, &m.Value)
-	wire.Optional(c, 13, &m.MinHoldMs)
 	wire.Varint(c, 14, &m.Seq)
 	wire.Varint(c, 15, &m.FirstIncompleteSeq)
 	wire.Bool(c, 16, &m.FirstAttempt)

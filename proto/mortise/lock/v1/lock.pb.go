@@ -530,9 +530,9 @@ type Holder struct {
 	GrantedUnixMs int64 `protobuf:"varint,6,opt,name=granted_unix_ms,json=grantedUnixMs,proto3" json:"granted_unix_ms,omitempty"`
 	// The holder's SessionInfo.id. Set by Describe and List; empty in the response to an acquire.
 	Session string `protobuf:"bytes,7,opt,name=session,proto3" json:"session,omitempty"`
-	// The value of the hold's acquire. Describe sets it for every holder, the response to an acquire for the first
-	// holder only, and List for none.
-	Value         string `protobuf:"bytes,8,opt,name=value,proto3" json:"value,omitempty"`
+	// The options of the hold's acquire, if it had any. Describe sets them for every holder, the response to an acquire
+	// for the first holder only, and List for none.
+	Options       *HoldOptions `protobuf:"bytes,8,opt,name=options,proto3" json:"options,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -616,7 +616,74 @@ func (x *Holder) GetSession() string {
 	return ""
 }
 
-func (x *Holder) GetValue() string {
+func (x *Holder) GetOptions() *HoldOptions {
+	if x != nil {
+		return x.Options
+	}
+	return nil
+}
+
+// HoldOptions has the optional properties of a strict hold. A server that does not support one of them rejects the
+// acquire with UNIMPLEMENTED. Other clients can read them in Holder.options. Over HTTP they are members of the request.
+type HoldOptions struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// How long the lock stays unavailable if this hold expires. At most 60,000.
+	LockDelayMs uint64 `protobuf:"varint,1,opt,name=lock_delay_ms,json=lockDelayMs,proto3" json:"lock_delay_ms,omitempty"`
+	// For MODE_EXCLUSIVE only: the lock is not granted again until this long after the grant, even if the hold is
+	// released or expires earlier. At most 604,800,000 (7 days). A cancel or a forced release ends the minimum hold, so
+	// a client must release, not cancel, a hold that its application has seen. SetMinHold does not change this field.
+	MinHoldMs uint64 `protobuf:"varint,2,opt,name=min_hold_ms,json=minHoldMs,proto3" json:"min_hold_ms,omitempty"`
+	// Data for other clients, such as a leader's address. At most 1,024 bytes.
+	Value         string `protobuf:"bytes,3,opt,name=value,proto3" json:"value,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HoldOptions) Reset() {
+	*x = HoldOptions{}
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HoldOptions) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HoldOptions) ProtoMessage() {}
+
+func (x *HoldOptions) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HoldOptions.ProtoReflect.Descriptor instead.
+func (*HoldOptions) Descriptor() ([]byte, []int) {
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *HoldOptions) GetLockDelayMs() uint64 {
+	if x != nil {
+		return x.LockDelayMs
+	}
+	return 0
+}
+
+func (x *HoldOptions) GetMinHoldMs() uint64 {
+	if x != nil {
+		return x.MinHoldMs
+	}
+	return 0
+}
+
+func (x *HoldOptions) GetValue() string {
 	if x != nil {
 		return x.Value
 	}
@@ -634,7 +701,7 @@ type SessionRequest struct {
 
 func (x *SessionRequest) Reset() {
 	*x = SessionRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[3]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -646,7 +713,7 @@ func (x *SessionRequest) String() string {
 func (*SessionRequest) ProtoMessage() {}
 
 func (x *SessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[3]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -659,7 +726,7 @@ func (x *SessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionRequest.ProtoReflect.Descriptor instead.
 func (*SessionRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{3}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *SessionRequest) GetCalls() []*Call {
@@ -692,7 +759,7 @@ type Call struct {
 
 func (x *Call) Reset() {
 	*x = Call{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[4]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -704,7 +771,7 @@ func (x *Call) String() string {
 func (*Call) ProtoMessage() {}
 
 func (x *Call) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[4]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -717,7 +784,7 @@ func (x *Call) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Call.ProtoReflect.Descriptor instead.
 func (*Call) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{4}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Call) GetId() uint64 {
@@ -871,7 +938,7 @@ type AttachRequest struct {
 
 func (x *AttachRequest) Reset() {
 	*x = AttachRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[5]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -883,7 +950,7 @@ func (x *AttachRequest) String() string {
 func (*AttachRequest) ProtoMessage() {}
 
 func (x *AttachRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[5]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -896,7 +963,7 @@ func (x *AttachRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttachRequest.ProtoReflect.Descriptor instead.
 func (*AttachRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{5}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *AttachRequest) GetSessionId() string {
@@ -919,7 +986,7 @@ type SessionResponse struct {
 
 func (x *SessionResponse) Reset() {
 	*x = SessionResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[6]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -931,7 +998,7 @@ func (x *SessionResponse) String() string {
 func (*SessionResponse) ProtoMessage() {}
 
 func (x *SessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[6]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -944,7 +1011,7 @@ func (x *SessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionResponse.ProtoReflect.Descriptor instead.
 func (*SessionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{6}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *SessionResponse) GetReplies() []*Reply {
@@ -984,7 +1051,7 @@ type Reply struct {
 
 func (x *Reply) Reset() {
 	*x = Reply{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[7]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -996,7 +1063,7 @@ func (x *Reply) String() string {
 func (*Reply) ProtoMessage() {}
 
 func (x *Reply) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[7]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1009,7 +1076,7 @@ func (x *Reply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reply.ProtoReflect.Descriptor instead.
 func (*Reply) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{7}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Reply) GetId() uint64 {
@@ -1174,7 +1241,7 @@ type FastOp struct {
 
 func (x *FastOp) Reset() {
 	*x = FastOp{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[8]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1186,7 +1253,7 @@ func (x *FastOp) String() string {
 func (*FastOp) ProtoMessage() {}
 
 func (x *FastOp) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[8]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1199,7 +1266,7 @@ func (x *FastOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FastOp.ProtoReflect.Descriptor instead.
 func (*FastOp) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{8}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *FastOp) GetVerb() FastVerb {
@@ -1244,7 +1311,7 @@ type FastResult struct {
 
 func (x *FastResult) Reset() {
 	*x = FastResult{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[9]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1256,7 +1323,7 @@ func (x *FastResult) String() string {
 func (*FastResult) ProtoMessage() {}
 
 func (x *FastResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[9]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1269,7 +1336,7 @@ func (x *FastResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FastResult.ProtoReflect.Descriptor instead.
 func (*FastResult) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{9}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *FastResult) GetOk() bool {
@@ -1301,7 +1368,7 @@ type LostHold struct {
 
 func (x *LostHold) Reset() {
 	*x = LostHold{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[10]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1313,7 +1380,7 @@ func (x *LostHold) String() string {
 func (*LostHold) ProtoMessage() {}
 
 func (x *LostHold) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[10]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1326,7 +1393,7 @@ func (x *LostHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostHold.ProtoReflect.Descriptor instead.
 func (*LostHold) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{10}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *LostHold) GetName() string {
@@ -1377,7 +1444,7 @@ type OpenSessionRequest struct {
 
 func (x *OpenSessionRequest) Reset() {
 	*x = OpenSessionRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[11]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1389,7 +1456,7 @@ func (x *OpenSessionRequest) String() string {
 func (*OpenSessionRequest) ProtoMessage() {}
 
 func (x *OpenSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[11]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1402,7 +1469,7 @@ func (x *OpenSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenSessionRequest.ProtoReflect.Descriptor instead.
 func (*OpenSessionRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{11}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *OpenSessionRequest) GetClient() string {
@@ -1430,7 +1497,7 @@ type OpenSessionResponse struct {
 
 func (x *OpenSessionResponse) Reset() {
 	*x = OpenSessionResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[12]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1442,7 +1509,7 @@ func (x *OpenSessionResponse) String() string {
 func (*OpenSessionResponse) ProtoMessage() {}
 
 func (x *OpenSessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[12]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1455,7 +1522,7 @@ func (x *OpenSessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenSessionResponse.ProtoReflect.Descriptor instead.
 func (*OpenSessionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{12}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *OpenSessionResponse) GetSessionId() string {
@@ -1491,7 +1558,7 @@ type KeepAliveRequest struct {
 
 func (x *KeepAliveRequest) Reset() {
 	*x = KeepAliveRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[13]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1503,7 +1570,7 @@ func (x *KeepAliveRequest) String() string {
 func (*KeepAliveRequest) ProtoMessage() {}
 
 func (x *KeepAliveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[13]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1516,7 +1583,7 @@ func (x *KeepAliveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAliveRequest.ProtoReflect.Descriptor instead.
 func (*KeepAliveRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{13}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *KeepAliveRequest) GetSessionId() string {
@@ -1558,7 +1625,7 @@ type HoldRef struct {
 
 func (x *HoldRef) Reset() {
 	*x = HoldRef{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[14]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1570,7 +1637,7 @@ func (x *HoldRef) String() string {
 func (*HoldRef) ProtoMessage() {}
 
 func (x *HoldRef) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[14]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1583,7 +1650,7 @@ func (x *HoldRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldRef.ProtoReflect.Descriptor instead.
 func (*HoldRef) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{14}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *HoldRef) GetName() string {
@@ -1618,7 +1685,7 @@ type HoldStatus struct {
 
 func (x *HoldStatus) Reset() {
 	*x = HoldStatus{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[15]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1630,7 +1697,7 @@ func (x *HoldStatus) String() string {
 func (*HoldStatus) ProtoMessage() {}
 
 func (x *HoldStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[15]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1643,7 +1710,7 @@ func (x *HoldStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldStatus.ProtoReflect.Descriptor instead.
 func (*HoldStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{15}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *HoldStatus) GetName() string {
@@ -1724,7 +1791,7 @@ type KeepAliveResponse struct {
 
 func (x *KeepAliveResponse) Reset() {
 	*x = KeepAliveResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[16]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1736,7 +1803,7 @@ func (x *KeepAliveResponse) String() string {
 func (*KeepAliveResponse) ProtoMessage() {}
 
 func (x *KeepAliveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[16]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1749,7 +1816,7 @@ func (x *KeepAliveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAliveResponse.ProtoReflect.Descriptor instead.
 func (*KeepAliveResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{16}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *KeepAliveResponse) GetLeaseForMs() uint64 {
@@ -1823,7 +1890,7 @@ type ChangedTag struct {
 
 func (x *ChangedTag) Reset() {
 	*x = ChangedTag{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[17]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1835,7 +1902,7 @@ func (x *ChangedTag) String() string {
 func (*ChangedTag) ProtoMessage() {}
 
 func (x *ChangedTag) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[17]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1848,7 +1915,7 @@ func (x *ChangedTag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangedTag.ProtoReflect.Descriptor instead.
 func (*ChangedTag) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{17}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ChangedTag) GetTag() string {
@@ -1883,7 +1950,7 @@ type Orphan struct {
 
 func (x *Orphan) Reset() {
 	*x = Orphan{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[18]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1895,7 +1962,7 @@ func (x *Orphan) String() string {
 func (*Orphan) ProtoMessage() {}
 
 func (x *Orphan) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[18]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1908,7 +1975,7 @@ func (x *Orphan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Orphan.ProtoReflect.Descriptor instead.
 func (*Orphan) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{18}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Orphan) GetName() string {
@@ -1940,7 +2007,7 @@ type CloseSessionRequest struct {
 
 func (x *CloseSessionRequest) Reset() {
 	*x = CloseSessionRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[19]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1952,7 +2019,7 @@ func (x *CloseSessionRequest) String() string {
 func (*CloseSessionRequest) ProtoMessage() {}
 
 func (x *CloseSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[19]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1965,7 +2032,7 @@ func (x *CloseSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseSessionRequest.ProtoReflect.Descriptor instead.
 func (*CloseSessionRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{19}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *CloseSessionRequest) GetSessionId() string {
@@ -1997,7 +2064,7 @@ type CloseSessionResponse struct {
 
 func (x *CloseSessionResponse) Reset() {
 	*x = CloseSessionResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[20]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2009,7 +2076,7 @@ func (x *CloseSessionResponse) String() string {
 func (*CloseSessionResponse) ProtoMessage() {}
 
 func (x *CloseSessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[20]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2022,7 +2089,7 @@ func (x *CloseSessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseSessionResponse.ProtoReflect.Descriptor instead.
 func (*CloseSessionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{20}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{21}
 }
 
 // AcquireRequest requests a lock.
@@ -2036,17 +2103,15 @@ type AcquireRequest struct {
 	Permits *uint32 `protobuf:"varint,4,opt,name=permits,proto3,oneof" json:"permits,omitempty"`
 	Limit   *uint32 `protobuf:"varint,5,opt,name=limit,proto3,oneof" json:"limit,omitempty"`
 	// Unset or 0: do not queue. Over HTTP at most 30,000; over gRPC at most 86,400,000 (a day).
-	WaitMs *uint64 `protobuf:"varint,6,opt,name=wait_ms,json=waitMs,proto3,oneof" json:"wait_ms,omitempty"`
-	// How long the lock stays unavailable if this hold expires. At most 60,000.
-	LockDelayMs *uint64 `protobuf:"varint,7,opt,name=lock_delay_ms,json=lockDelayMs,proto3,oneof" json:"lock_delay_ms,omitempty"`
-	// With TIER_FAST the mode must be exclusive, waiters are not ordered, and lock_delay_ms, poll, value and min_hold_ms
-	// are not allowed. session_id is then optional and only names the holder. A retry with the same request_id gets the
-	// same token.
+	WaitMs  *uint64      `protobuf:"varint,6,opt,name=wait_ms,json=waitMs,proto3,oneof" json:"wait_ms,omitempty"`
+	Options *HoldOptions `protobuf:"bytes,7,opt,name=options,proto3" json:"options,omitempty"`
+	// With TIER_FAST the mode must be exclusive, waiters are not ordered, and options and poll are not allowed.
+	// session_id is then optional and only names the holder. A retry with the same request_id gets the same token.
 	Tier Tier `protobuf:"varint,8,opt,name=tier,proto3,enum=mortise.lock.v1.Tier" json:"tier,omitempty"`
 	// An optional idempotency key: 32 hexadecimal digits, not all zero, unique within the session. A retry
 	// returns the original result while the hold or wait lasts, and afterwards for four minutes or until the session has
-	// 65,536 newer results in the shard. It must have the same name, mode, permits, limit, wait_ms, lock_delay_ms, value
-	// and min_hold_ms. A later copy counts as a new acquire.
+	// 65,536 newer results in the shard. It must have the same name, mode, permits, limit, wait_ms and options. A later
+	// copy counts as a new acquire.
 	//
 	// With a request_id or a seq, the acquire may still hold or wait after a disconnect or timeout, so the client must
 	// retry or cancel it. With neither, a disconnect cancels the acquire.
@@ -2060,12 +2125,6 @@ type AcquireRequest struct {
 	Poll bool `protobuf:"varint,10,opt,name=poll,proto3" json:"poll,omitempty"`
 	// For TIER_FAST only: the lock's TTL, 100 to 600,000; unset: 8,000. See Extend.
 	TtlMs *uint64 `protobuf:"varint,11,opt,name=ttl_ms,json=ttlMs,proto3,oneof" json:"ttl_ms,omitempty"`
-	// Data that other clients see in Holder.value, such as a leader's address. At most 1,024 bytes.
-	Value string `protobuf:"bytes,12,opt,name=value,proto3" json:"value,omitempty"`
-	// For MODE_EXCLUSIVE only: the lock is not granted again until this long after the grant, even if the hold is
-	// released or expires earlier. At most 604,800,000 (7 days). A cancel or a forced release ends the minimum hold, so
-	// a client must release, not cancel, a hold that its application has seen.
-	MinHoldMs *uint64 `protobuf:"varint,13,opt,name=min_hold_ms,json=minHoldMs,proto3,oneof" json:"min_hold_ms,omitempty"`
 	// For the strict tier, instead of request_id: the acquire's number within the session, 1 to 2^53-1 and never reused.
 	// A retry returns the acquire's current state. It fails with STALE_REQUEST if the acquire neither holds nor waits,
 	// and the shard has discarded its result; the client then starts again with a new seq.
@@ -2087,7 +2146,7 @@ type AcquireRequest struct {
 
 func (x *AcquireRequest) Reset() {
 	*x = AcquireRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[21]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2099,7 +2158,7 @@ func (x *AcquireRequest) String() string {
 func (*AcquireRequest) ProtoMessage() {}
 
 func (x *AcquireRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[21]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2112,7 +2171,7 @@ func (x *AcquireRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcquireRequest.ProtoReflect.Descriptor instead.
 func (*AcquireRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{21}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *AcquireRequest) GetSessionId() string {
@@ -2157,11 +2216,11 @@ func (x *AcquireRequest) GetWaitMs() uint64 {
 	return 0
 }
 
-func (x *AcquireRequest) GetLockDelayMs() uint64 {
-	if x != nil && x.LockDelayMs != nil {
-		return *x.LockDelayMs
+func (x *AcquireRequest) GetOptions() *HoldOptions {
+	if x != nil {
+		return x.Options
 	}
-	return 0
+	return nil
 }
 
 func (x *AcquireRequest) GetTier() Tier {
@@ -2188,20 +2247,6 @@ func (x *AcquireRequest) GetPoll() bool {
 func (x *AcquireRequest) GetTtlMs() uint64 {
 	if x != nil && x.TtlMs != nil {
 		return *x.TtlMs
-	}
-	return 0
-}
-
-func (x *AcquireRequest) GetValue() string {
-	if x != nil {
-		return x.Value
-	}
-	return ""
-}
-
-func (x *AcquireRequest) GetMinHoldMs() uint64 {
-	if x != nil && x.MinHoldMs != nil {
-		return *x.MinHoldMs
 	}
 	return 0
 }
@@ -2266,7 +2311,7 @@ type AcquireResponse struct {
 
 func (x *AcquireResponse) Reset() {
 	*x = AcquireResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[22]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2278,7 +2323,7 @@ func (x *AcquireResponse) String() string {
 func (*AcquireResponse) ProtoMessage() {}
 
 func (x *AcquireResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[22]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2291,7 +2336,7 @@ func (x *AcquireResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcquireResponse.ProtoReflect.Descriptor instead.
 func (*AcquireResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{22}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *AcquireResponse) GetGranted() bool {
@@ -2369,7 +2414,7 @@ type ExtendRequest struct {
 
 func (x *ExtendRequest) Reset() {
 	*x = ExtendRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[23]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2381,7 +2426,7 @@ func (x *ExtendRequest) String() string {
 func (*ExtendRequest) ProtoMessage() {}
 
 func (x *ExtendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[23]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2394,7 +2439,7 @@ func (x *ExtendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExtendRequest.ProtoReflect.Descriptor instead.
 func (*ExtendRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{23}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ExtendRequest) GetName() string {
@@ -2428,7 +2473,7 @@ type ExtendResponse struct {
 
 func (x *ExtendResponse) Reset() {
 	*x = ExtendResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[24]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2440,7 +2485,7 @@ func (x *ExtendResponse) String() string {
 func (*ExtendResponse) ProtoMessage() {}
 
 func (x *ExtendResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[24]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2453,7 +2498,7 @@ func (x *ExtendResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExtendResponse.ProtoReflect.Descriptor instead.
 func (*ExtendResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{24}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ExtendResponse) GetLeaseForMs() uint64 {
@@ -2482,7 +2527,7 @@ type ReleaseRequest struct {
 
 func (x *ReleaseRequest) Reset() {
 	*x = ReleaseRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[25]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2494,7 +2539,7 @@ func (x *ReleaseRequest) String() string {
 func (*ReleaseRequest) ProtoMessage() {}
 
 func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[25]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2507,7 +2552,7 @@ func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{25}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ReleaseRequest) GetName() string {
@@ -2567,7 +2612,7 @@ type ReleaseResponse struct {
 
 func (x *ReleaseResponse) Reset() {
 	*x = ReleaseResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[26]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2579,7 +2624,7 @@ func (x *ReleaseResponse) String() string {
 func (*ReleaseResponse) ProtoMessage() {}
 
 func (x *ReleaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[26]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2592,7 +2637,7 @@ func (x *ReleaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{26}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{27}
 }
 
 type CancelRequest struct {
@@ -2610,7 +2655,7 @@ type CancelRequest struct {
 
 func (x *CancelRequest) Reset() {
 	*x = CancelRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[27]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2622,7 +2667,7 @@ func (x *CancelRequest) String() string {
 func (*CancelRequest) ProtoMessage() {}
 
 func (x *CancelRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[27]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2635,7 +2680,7 @@ func (x *CancelRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelRequest.ProtoReflect.Descriptor instead.
 func (*CancelRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{27}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *CancelRequest) GetSessionId() string {
@@ -2681,7 +2726,7 @@ type CancelResponse struct {
 
 func (x *CancelResponse) Reset() {
 	*x = CancelResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[28]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2693,7 +2738,7 @@ func (x *CancelResponse) String() string {
 func (*CancelResponse) ProtoMessage() {}
 
 func (x *CancelResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[28]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2706,7 +2751,7 @@ func (x *CancelResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelResponse.ProtoReflect.Descriptor instead.
 func (*CancelResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{28}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{29}
 }
 
 type SetMinHoldRequest struct {
@@ -2725,7 +2770,7 @@ type SetMinHoldRequest struct {
 
 func (x *SetMinHoldRequest) Reset() {
 	*x = SetMinHoldRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[29]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2737,7 +2782,7 @@ func (x *SetMinHoldRequest) String() string {
 func (*SetMinHoldRequest) ProtoMessage() {}
 
 func (x *SetMinHoldRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[29]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2750,7 +2795,7 @@ func (x *SetMinHoldRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMinHoldRequest.ProtoReflect.Descriptor instead.
 func (*SetMinHoldRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{29}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *SetMinHoldRequest) GetName() string {
@@ -2789,7 +2834,7 @@ type SetMinHoldResponse struct {
 
 func (x *SetMinHoldResponse) Reset() {
 	*x = SetMinHoldResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[30]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2801,7 +2846,7 @@ func (x *SetMinHoldResponse) String() string {
 func (*SetMinHoldResponse) ProtoMessage() {}
 
 func (x *SetMinHoldResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[30]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2814,7 +2859,7 @@ func (x *SetMinHoldResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMinHoldResponse.ProtoReflect.Descriptor instead.
 func (*SetMinHoldResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{30}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{31}
 }
 
 type DescribeRequest struct {
@@ -2832,7 +2877,7 @@ type DescribeRequest struct {
 
 func (x *DescribeRequest) Reset() {
 	*x = DescribeRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[31]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2844,7 +2889,7 @@ func (x *DescribeRequest) String() string {
 func (*DescribeRequest) ProtoMessage() {}
 
 func (x *DescribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[31]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2857,7 +2902,7 @@ func (x *DescribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeRequest.ProtoReflect.Descriptor instead.
 func (*DescribeRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{31}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *DescribeRequest) GetName() string {
@@ -2913,7 +2958,7 @@ type DescribeResponse struct {
 
 func (x *DescribeResponse) Reset() {
 	*x = DescribeResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[32]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2925,7 +2970,7 @@ func (x *DescribeResponse) String() string {
 func (*DescribeResponse) ProtoMessage() {}
 
 func (x *DescribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[32]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2938,7 +2983,7 @@ func (x *DescribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeResponse.ProtoReflect.Descriptor instead.
 func (*DescribeResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{32}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DescribeResponse) GetName() string {
@@ -3026,7 +3071,7 @@ type Waiter struct {
 
 func (x *Waiter) Reset() {
 	*x = Waiter{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[33]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3038,7 +3083,7 @@ func (x *Waiter) String() string {
 func (*Waiter) ProtoMessage() {}
 
 func (x *Waiter) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[33]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3051,7 +3096,7 @@ func (x *Waiter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Waiter.ProtoReflect.Descriptor instead.
 func (*Waiter) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{33}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Waiter) GetClient() string {
@@ -3107,7 +3152,7 @@ type ListRequest struct {
 
 func (x *ListRequest) Reset() {
 	*x = ListRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[34]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3119,7 +3164,7 @@ func (x *ListRequest) String() string {
 func (*ListRequest) ProtoMessage() {}
 
 func (x *ListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[34]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3132,7 +3177,7 @@ func (x *ListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequest.ProtoReflect.Descriptor instead.
 func (*ListRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{34}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ListRequest) GetWithWaiters() bool {
@@ -3186,7 +3231,7 @@ type ListResponse struct {
 
 func (x *ListResponse) Reset() {
 	*x = ListResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[35]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3198,7 +3243,7 @@ func (x *ListResponse) String() string {
 func (*ListResponse) ProtoMessage() {}
 
 func (x *ListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[35]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3211,7 +3256,7 @@ func (x *ListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResponse.ProtoReflect.Descriptor instead.
 func (*ListResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{35}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ListResponse) GetLocks() []*DescribeResponse {
@@ -3246,7 +3291,7 @@ type CheckTokenRequest struct {
 
 func (x *CheckTokenRequest) Reset() {
 	*x = CheckTokenRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[36]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3258,7 +3303,7 @@ func (x *CheckTokenRequest) String() string {
 func (*CheckTokenRequest) ProtoMessage() {}
 
 func (x *CheckTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[36]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3271,7 +3316,7 @@ func (x *CheckTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTokenRequest.ProtoReflect.Descriptor instead.
 func (*CheckTokenRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{36}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *CheckTokenRequest) GetName() string {
@@ -3304,7 +3349,7 @@ type CheckTokenResponse struct {
 
 func (x *CheckTokenResponse) Reset() {
 	*x = CheckTokenResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[37]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3316,7 +3361,7 @@ func (x *CheckTokenResponse) String() string {
 func (*CheckTokenResponse) ProtoMessage() {}
 
 func (x *CheckTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[37]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3329,7 +3374,7 @@ func (x *CheckTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTokenResponse.ProtoReflect.Descriptor instead.
 func (*CheckTokenResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{37}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *CheckTokenResponse) GetCurrent() bool {
@@ -3347,7 +3392,7 @@ type ListStrictOnlyRequest struct {
 
 func (x *ListStrictOnlyRequest) Reset() {
 	*x = ListStrictOnlyRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[38]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3359,7 +3404,7 @@ func (x *ListStrictOnlyRequest) String() string {
 func (*ListStrictOnlyRequest) ProtoMessage() {}
 
 func (x *ListStrictOnlyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[38]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3372,7 +3417,7 @@ func (x *ListStrictOnlyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStrictOnlyRequest.ProtoReflect.Descriptor instead.
 func (*ListStrictOnlyRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{38}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{39}
 }
 
 type ListStrictOnlyResponse struct {
@@ -3390,7 +3435,7 @@ type ListStrictOnlyResponse struct {
 
 func (x *ListStrictOnlyResponse) Reset() {
 	*x = ListStrictOnlyResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[39]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3402,7 +3447,7 @@ func (x *ListStrictOnlyResponse) String() string {
 func (*ListStrictOnlyResponse) ProtoMessage() {}
 
 func (x *ListStrictOnlyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[39]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3415,7 +3460,7 @@ func (x *ListStrictOnlyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStrictOnlyResponse.ProtoReflect.Descriptor instead.
 func (*ListStrictOnlyResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{39}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ListStrictOnlyResponse) GetPatterns() []string {
@@ -3454,7 +3499,7 @@ type ForceReleaseRequest struct {
 
 func (x *ForceReleaseRequest) Reset() {
 	*x = ForceReleaseRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[40]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3466,7 +3511,7 @@ func (x *ForceReleaseRequest) String() string {
 func (*ForceReleaseRequest) ProtoMessage() {}
 
 func (x *ForceReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[40]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3479,7 +3524,7 @@ func (x *ForceReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceReleaseRequest.ProtoReflect.Descriptor instead.
 func (*ForceReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{40}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ForceReleaseRequest) GetName() string {
@@ -3517,7 +3562,7 @@ type ForceReleaseResponse struct {
 
 func (x *ForceReleaseResponse) Reset() {
 	*x = ForceReleaseResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3529,7 +3574,7 @@ func (x *ForceReleaseResponse) String() string {
 func (*ForceReleaseResponse) ProtoMessage() {}
 
 func (x *ForceReleaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3542,7 +3587,7 @@ func (x *ForceReleaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceReleaseResponse.ProtoReflect.Descriptor instead.
 func (*ForceReleaseResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{41}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ForceReleaseResponse) GetReleased() []*Holder {
@@ -3579,7 +3624,7 @@ type SetLimitRequest struct {
 
 func (x *SetLimitRequest) Reset() {
 	*x = SetLimitRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3591,7 +3636,7 @@ func (x *SetLimitRequest) String() string {
 func (*SetLimitRequest) ProtoMessage() {}
 
 func (x *SetLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3604,7 +3649,7 @@ func (x *SetLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLimitRequest.ProtoReflect.Descriptor instead.
 func (*SetLimitRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{42}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *SetLimitRequest) GetName() string {
@@ -3640,7 +3685,7 @@ type SetLimitResponse struct {
 
 func (x *SetLimitResponse) Reset() {
 	*x = SetLimitResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3652,7 +3697,7 @@ func (x *SetLimitResponse) String() string {
 func (*SetLimitResponse) ProtoMessage() {}
 
 func (x *SetLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3665,7 +3710,7 @@ func (x *SetLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLimitResponse.ProtoReflect.Descriptor instead.
 func (*SetLimitResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{43}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *SetLimitResponse) GetPreviousLimit() uint32 {
@@ -3694,7 +3739,7 @@ type ListSessionsRequest struct {
 
 func (x *ListSessionsRequest) Reset() {
 	*x = ListSessionsRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3706,7 +3751,7 @@ func (x *ListSessionsRequest) String() string {
 func (*ListSessionsRequest) ProtoMessage() {}
 
 func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3719,7 +3764,7 @@ func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsRequest.ProtoReflect.Descriptor instead.
 func (*ListSessionsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{44}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ListSessionsRequest) GetClientPrefix() string {
@@ -3750,7 +3795,7 @@ type ListSessionsResponse struct {
 
 func (x *ListSessionsResponse) Reset() {
 	*x = ListSessionsResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3762,7 +3807,7 @@ func (x *ListSessionsResponse) String() string {
 func (*ListSessionsResponse) ProtoMessage() {}
 
 func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3775,7 +3820,7 @@ func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsResponse.ProtoReflect.Descriptor instead.
 func (*ListSessionsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{45}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ListSessionsResponse) GetSessions() []*SessionInfo {
@@ -3815,7 +3860,7 @@ type SessionInfo struct {
 
 func (x *SessionInfo) Reset() {
 	*x = SessionInfo{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3827,7 +3872,7 @@ func (x *SessionInfo) String() string {
 func (*SessionInfo) ProtoMessage() {}
 
 func (x *SessionInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3840,7 +3885,7 @@ func (x *SessionInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionInfo.ProtoReflect.Descriptor instead.
 func (*SessionInfo) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{46}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *SessionInfo) GetId() string {
@@ -3897,7 +3942,7 @@ type RevokeSessionRequest struct {
 
 func (x *RevokeSessionRequest) Reset() {
 	*x = RevokeSessionRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3909,7 +3954,7 @@ func (x *RevokeSessionRequest) String() string {
 func (*RevokeSessionRequest) ProtoMessage() {}
 
 func (x *RevokeSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3922,7 +3967,7 @@ func (x *RevokeSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeSessionRequest.ProtoReflect.Descriptor instead.
 func (*RevokeSessionRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{47}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *RevokeSessionRequest) GetId() string {
@@ -3957,7 +4002,7 @@ type RevokeSessionResponse struct {
 
 func (x *RevokeSessionResponse) Reset() {
 	*x = RevokeSessionResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3969,7 +4014,7 @@ func (x *RevokeSessionResponse) String() string {
 func (*RevokeSessionResponse) ProtoMessage() {}
 
 func (x *RevokeSessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3982,7 +4027,7 @@ func (x *RevokeSessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeSessionResponse.ProtoReflect.Descriptor instead.
 func (*RevokeSessionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{48}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *RevokeSessionResponse) GetHoldsReleased() uint64 {
@@ -4050,7 +4095,7 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"limitValue\x12\x14\n" +
 	"\x05actor\x18\n" +
 	" \x01(\tR\x05actor\x12\x18\n" +
-	"\acomment\x18\v \x01(\tR\acomment\"\xf3\x01\n" +
+	"\acomment\x18\v \x01(\tR\acomment\"\x95\x02\n" +
 	"\x06Holder\x12\x16\n" +
 	"\x06client\x18\x01 \x01(\tR\x06client\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\x12)\n" +
@@ -4058,8 +4103,12 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\apermits\x18\x04 \x01(\rR\apermits\x12\x1e\n" +
 	"\vheld_for_ms\x18\x05 \x01(\x04R\theldForMs\x12&\n" +
 	"\x0fgranted_unix_ms\x18\x06 \x01(\x03R\rgrantedUnixMs\x12\x18\n" +
-	"\asession\x18\a \x01(\tR\asession\x12\x14\n" +
-	"\x05value\x18\b \x01(\tR\x05value\"=\n" +
+	"\asession\x18\a \x01(\tR\asession\x126\n" +
+	"\aoptions\x18\b \x01(\v2\x1c.mortise.lock.v1.HoldOptionsR\aoptions\"g\n" +
+	"\vHoldOptions\x12\"\n" +
+	"\rlock_delay_ms\x18\x01 \x01(\x04R\vlockDelayMs\x12\x1e\n" +
+	"\vmin_hold_ms\x18\x02 \x01(\x04R\tminHoldMs\x12\x14\n" +
+	"\x05value\x18\x03 \x01(\tR\x05value\"=\n" +
 	"\x0eSessionRequest\x12+\n" +
 	"\x05calls\x18\x01 \x03(\v2\x15.mortise.lock.v1.CallR\x05calls\"\xfb\x03\n" +
 	"\x04Call\x12\x0e\n" +
@@ -4162,7 +4211,7 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\x12\x12\n" +
 	"\x04tags\x18\x02 \x03(\tR\x04tags\x12\x14\n" +
 	"\x05names\x18\x03 \x03(\tR\x05names\"\x16\n" +
-	"\x14CloseSessionResponse\"\xa3\x05\n" +
+	"\x14CloseSessionResponse\"\xd5\x04\n" +
 	"\x0eAcquireRequest\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\x12\x12\n" +
@@ -4170,29 +4219,25 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x04mode\x18\x03 \x01(\x0e2\x15.mortise.lock.v1.ModeR\x04mode\x12\x1d\n" +
 	"\apermits\x18\x04 \x01(\rH\x00R\apermits\x88\x01\x01\x12\x19\n" +
 	"\x05limit\x18\x05 \x01(\rH\x01R\x05limit\x88\x01\x01\x12\x1c\n" +
-	"\await_ms\x18\x06 \x01(\x04H\x02R\x06waitMs\x88\x01\x01\x12'\n" +
-	"\rlock_delay_ms\x18\a \x01(\x04H\x03R\vlockDelayMs\x88\x01\x01\x12)\n" +
+	"\await_ms\x18\x06 \x01(\x04H\x02R\x06waitMs\x88\x01\x01\x126\n" +
+	"\aoptions\x18\a \x01(\v2\x1c.mortise.lock.v1.HoldOptionsR\aoptions\x12)\n" +
 	"\x04tier\x18\b \x01(\x0e2\x15.mortise.lock.v1.TierR\x04tier\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\t \x01(\tR\trequestId\x12\x12\n" +
 	"\x04poll\x18\n" +
 	" \x01(\bR\x04poll\x12\x1a\n" +
-	"\x06ttl_ms\x18\v \x01(\x04H\x04R\x05ttlMs\x88\x01\x01\x12\x14\n" +
-	"\x05value\x18\f \x01(\tR\x05value\x12#\n" +
-	"\vmin_hold_ms\x18\r \x01(\x04H\x05R\tminHoldMs\x88\x01\x01\x12\x10\n" +
+	"\x06ttl_ms\x18\v \x01(\x04H\x03R\x05ttlMs\x88\x01\x01\x12\x10\n" +
 	"\x03seq\x18\x0e \x01(\x04R\x03seq\x120\n" +
 	"\x14first_incomplete_seq\x18\x0f \x01(\x04R\x12firstIncompleteSeq\x12#\n" +
 	"\rfirst_attempt\x18\x10 \x01(\bR\ffirstAttempt\x12 \n" +
 	"\vprovisional\x18\x11 \x01(\bR\vprovisional\x12\x19\n" +
-	"\x05token\x18\x12 \x01(\x04H\x06R\x05token\x88\x01\x01B\n" +
+	"\x05token\x18\x12 \x01(\x04H\x04R\x05token\x88\x01\x01B\n" +
 	"\n" +
 	"\b_permitsB\b\n" +
 	"\x06_limitB\n" +
 	"\n" +
-	"\b_wait_msB\x10\n" +
-	"\x0e_lock_delay_msB\t\n" +
-	"\a_ttl_msB\x0e\n" +
-	"\f_min_hold_msB\b\n" +
+	"\b_wait_msB\t\n" +
+	"\a_ttl_msB\b\n" +
 	"\x06_token\"\xa3\x02\n" +
 	"\x0fAcquireResponse\x12\x18\n" +
 	"\agranted\x18\x01 \x01(\bR\agranted\x12\x14\n" +
@@ -4394,7 +4439,7 @@ func file_mortise_lock_v1_lock_proto_rawDescGZIP() []byte {
 }
 
 var file_mortise_lock_v1_lock_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_mortise_lock_v1_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 50)
+var file_mortise_lock_v1_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 51)
 var file_mortise_lock_v1_lock_proto_goTypes = []any{
 	(Mode)(0),                      // 0: mortise.lock.v1.Mode
 	(Tier)(0),                      // 1: mortise.lock.v1.Tier
@@ -4404,139 +4449,142 @@ var file_mortise_lock_v1_lock_proto_goTypes = []any{
 	(*Failure)(nil),                // 5: mortise.lock.v1.Failure
 	(*ErrorDetail)(nil),            // 6: mortise.lock.v1.ErrorDetail
 	(*Holder)(nil),                 // 7: mortise.lock.v1.Holder
-	(*SessionRequest)(nil),         // 8: mortise.lock.v1.SessionRequest
-	(*Call)(nil),                   // 9: mortise.lock.v1.Call
-	(*AttachRequest)(nil),          // 10: mortise.lock.v1.AttachRequest
-	(*SessionResponse)(nil),        // 11: mortise.lock.v1.SessionResponse
-	(*Reply)(nil),                  // 12: mortise.lock.v1.Reply
-	(*FastOp)(nil),                 // 13: mortise.lock.v1.FastOp
-	(*FastResult)(nil),             // 14: mortise.lock.v1.FastResult
-	(*LostHold)(nil),               // 15: mortise.lock.v1.LostHold
-	(*OpenSessionRequest)(nil),     // 16: mortise.lock.v1.OpenSessionRequest
-	(*OpenSessionResponse)(nil),    // 17: mortise.lock.v1.OpenSessionResponse
-	(*KeepAliveRequest)(nil),       // 18: mortise.lock.v1.KeepAliveRequest
-	(*HoldRef)(nil),                // 19: mortise.lock.v1.HoldRef
-	(*HoldStatus)(nil),             // 20: mortise.lock.v1.HoldStatus
-	(*KeepAliveResponse)(nil),      // 21: mortise.lock.v1.KeepAliveResponse
-	(*ChangedTag)(nil),             // 22: mortise.lock.v1.ChangedTag
-	(*Orphan)(nil),                 // 23: mortise.lock.v1.Orphan
-	(*CloseSessionRequest)(nil),    // 24: mortise.lock.v1.CloseSessionRequest
-	(*CloseSessionResponse)(nil),   // 25: mortise.lock.v1.CloseSessionResponse
-	(*AcquireRequest)(nil),         // 26: mortise.lock.v1.AcquireRequest
-	(*AcquireResponse)(nil),        // 27: mortise.lock.v1.AcquireResponse
-	(*ExtendRequest)(nil),          // 28: mortise.lock.v1.ExtendRequest
-	(*ExtendResponse)(nil),         // 29: mortise.lock.v1.ExtendResponse
-	(*ReleaseRequest)(nil),         // 30: mortise.lock.v1.ReleaseRequest
-	(*ReleaseResponse)(nil),        // 31: mortise.lock.v1.ReleaseResponse
-	(*CancelRequest)(nil),          // 32: mortise.lock.v1.CancelRequest
-	(*CancelResponse)(nil),         // 33: mortise.lock.v1.CancelResponse
-	(*SetMinHoldRequest)(nil),      // 34: mortise.lock.v1.SetMinHoldRequest
-	(*SetMinHoldResponse)(nil),     // 35: mortise.lock.v1.SetMinHoldResponse
-	(*DescribeRequest)(nil),        // 36: mortise.lock.v1.DescribeRequest
-	(*DescribeResponse)(nil),       // 37: mortise.lock.v1.DescribeResponse
-	(*Waiter)(nil),                 // 38: mortise.lock.v1.Waiter
-	(*ListRequest)(nil),            // 39: mortise.lock.v1.ListRequest
-	(*ListResponse)(nil),           // 40: mortise.lock.v1.ListResponse
-	(*CheckTokenRequest)(nil),      // 41: mortise.lock.v1.CheckTokenRequest
-	(*CheckTokenResponse)(nil),     // 42: mortise.lock.v1.CheckTokenResponse
-	(*ListStrictOnlyRequest)(nil),  // 43: mortise.lock.v1.ListStrictOnlyRequest
-	(*ListStrictOnlyResponse)(nil), // 44: mortise.lock.v1.ListStrictOnlyResponse
-	(*ForceReleaseRequest)(nil),    // 45: mortise.lock.v1.ForceReleaseRequest
-	(*ForceReleaseResponse)(nil),   // 46: mortise.lock.v1.ForceReleaseResponse
-	(*SetLimitRequest)(nil),        // 47: mortise.lock.v1.SetLimitRequest
-	(*SetLimitResponse)(nil),       // 48: mortise.lock.v1.SetLimitResponse
-	(*ListSessionsRequest)(nil),    // 49: mortise.lock.v1.ListSessionsRequest
-	(*ListSessionsResponse)(nil),   // 50: mortise.lock.v1.ListSessionsResponse
-	(*SessionInfo)(nil),            // 51: mortise.lock.v1.SessionInfo
-	(*RevokeSessionRequest)(nil),   // 52: mortise.lock.v1.RevokeSessionRequest
-	(*RevokeSessionResponse)(nil),  // 53: mortise.lock.v1.RevokeSessionResponse
-	nil,                            // 54: mortise.lock.v1.KeepAliveRequest.TagsEntry
+	(*HoldOptions)(nil),            // 8: mortise.lock.v1.HoldOptions
+	(*SessionRequest)(nil),         // 9: mortise.lock.v1.SessionRequest
+	(*Call)(nil),                   // 10: mortise.lock.v1.Call
+	(*AttachRequest)(nil),          // 11: mortise.lock.v1.AttachRequest
+	(*SessionResponse)(nil),        // 12: mortise.lock.v1.SessionResponse
+	(*Reply)(nil),                  // 13: mortise.lock.v1.Reply
+	(*FastOp)(nil),                 // 14: mortise.lock.v1.FastOp
+	(*FastResult)(nil),             // 15: mortise.lock.v1.FastResult
+	(*LostHold)(nil),               // 16: mortise.lock.v1.LostHold
+	(*OpenSessionRequest)(nil),     // 17: mortise.lock.v1.OpenSessionRequest
+	(*OpenSessionResponse)(nil),    // 18: mortise.lock.v1.OpenSessionResponse
+	(*KeepAliveRequest)(nil),       // 19: mortise.lock.v1.KeepAliveRequest
+	(*HoldRef)(nil),                // 20: mortise.lock.v1.HoldRef
+	(*HoldStatus)(nil),             // 21: mortise.lock.v1.HoldStatus
+	(*KeepAliveResponse)(nil),      // 22: mortise.lock.v1.KeepAliveResponse
+	(*ChangedTag)(nil),             // 23: mortise.lock.v1.ChangedTag
+	(*Orphan)(nil),                 // 24: mortise.lock.v1.Orphan
+	(*CloseSessionRequest)(nil),    // 25: mortise.lock.v1.CloseSessionRequest
+	(*CloseSessionResponse)(nil),   // 26: mortise.lock.v1.CloseSessionResponse
+	(*AcquireRequest)(nil),         // 27: mortise.lock.v1.AcquireRequest
+	(*AcquireResponse)(nil),        // 28: mortise.lock.v1.AcquireResponse
+	(*ExtendRequest)(nil),          // 29: mortise.lock.v1.ExtendRequest
+	(*ExtendResponse)(nil),         // 30: mortise.lock.v1.ExtendResponse
+	(*ReleaseRequest)(nil),         // 31: mortise.lock.v1.ReleaseRequest
+	(*ReleaseResponse)(nil),        // 32: mortise.lock.v1.ReleaseResponse
+	(*CancelRequest)(nil),          // 33: mortise.lock.v1.CancelRequest
+	(*CancelResponse)(nil),         // 34: mortise.lock.v1.CancelResponse
+	(*SetMinHoldRequest)(nil),      // 35: mortise.lock.v1.SetMinHoldRequest
+	(*SetMinHoldResponse)(nil),     // 36: mortise.lock.v1.SetMinHoldResponse
+	(*DescribeRequest)(nil),        // 37: mortise.lock.v1.DescribeRequest
+	(*DescribeResponse)(nil),       // 38: mortise.lock.v1.DescribeResponse
+	(*Waiter)(nil),                 // 39: mortise.lock.v1.Waiter
+	(*ListRequest)(nil),            // 40: mortise.lock.v1.ListRequest
+	(*ListResponse)(nil),           // 41: mortise.lock.v1.ListResponse
+	(*CheckTokenRequest)(nil),      // 42: mortise.lock.v1.CheckTokenRequest
+	(*CheckTokenResponse)(nil),     // 43: mortise.lock.v1.CheckTokenResponse
+	(*ListStrictOnlyRequest)(nil),  // 44: mortise.lock.v1.ListStrictOnlyRequest
+	(*ListStrictOnlyResponse)(nil), // 45: mortise.lock.v1.ListStrictOnlyResponse
+	(*ForceReleaseRequest)(nil),    // 46: mortise.lock.v1.ForceReleaseRequest
+	(*ForceReleaseResponse)(nil),   // 47: mortise.lock.v1.ForceReleaseResponse
+	(*SetLimitRequest)(nil),        // 48: mortise.lock.v1.SetLimitRequest
+	(*SetLimitResponse)(nil),       // 49: mortise.lock.v1.SetLimitResponse
+	(*ListSessionsRequest)(nil),    // 50: mortise.lock.v1.ListSessionsRequest
+	(*ListSessionsResponse)(nil),   // 51: mortise.lock.v1.ListSessionsResponse
+	(*SessionInfo)(nil),            // 52: mortise.lock.v1.SessionInfo
+	(*RevokeSessionRequest)(nil),   // 53: mortise.lock.v1.RevokeSessionRequest
+	(*RevokeSessionResponse)(nil),  // 54: mortise.lock.v1.RevokeSessionResponse
+	nil,                            // 55: mortise.lock.v1.KeepAliveRequest.TagsEntry
 }
 var file_mortise_lock_v1_lock_proto_depIdxs = []int32{
 	6,  // 0: mortise.lock.v1.Failure.detail:type_name -> mortise.lock.v1.ErrorDetail
 	7,  // 1: mortise.lock.v1.ErrorDetail.holders:type_name -> mortise.lock.v1.Holder
 	0,  // 2: mortise.lock.v1.Holder.mode:type_name -> mortise.lock.v1.Mode
-	9,  // 3: mortise.lock.v1.SessionRequest.calls:type_name -> mortise.lock.v1.Call
-	16, // 4: mortise.lock.v1.Call.open:type_name -> mortise.lock.v1.OpenSessionRequest
-	10, // 5: mortise.lock.v1.Call.attach:type_name -> mortise.lock.v1.AttachRequest
-	18, // 6: mortise.lock.v1.Call.keep_alive:type_name -> mortise.lock.v1.KeepAliveRequest
-	26, // 7: mortise.lock.v1.Call.acquire:type_name -> mortise.lock.v1.AcquireRequest
-	30, // 8: mortise.lock.v1.Call.release:type_name -> mortise.lock.v1.ReleaseRequest
-	32, // 9: mortise.lock.v1.Call.cancel:type_name -> mortise.lock.v1.CancelRequest
-	24, // 10: mortise.lock.v1.Call.close:type_name -> mortise.lock.v1.CloseSessionRequest
-	13, // 11: mortise.lock.v1.Call.fast:type_name -> mortise.lock.v1.FastOp
-	12, // 12: mortise.lock.v1.SessionResponse.replies:type_name -> mortise.lock.v1.Reply
-	5,  // 13: mortise.lock.v1.Reply.failure:type_name -> mortise.lock.v1.Failure
-	17, // 14: mortise.lock.v1.Reply.open:type_name -> mortise.lock.v1.OpenSessionResponse
-	21, // 15: mortise.lock.v1.Reply.keep_alive:type_name -> mortise.lock.v1.KeepAliveResponse
-	27, // 16: mortise.lock.v1.Reply.acquire:type_name -> mortise.lock.v1.AcquireResponse
-	31, // 17: mortise.lock.v1.Reply.release:type_name -> mortise.lock.v1.ReleaseResponse
-	33, // 18: mortise.lock.v1.Reply.cancel:type_name -> mortise.lock.v1.CancelResponse
-	25, // 19: mortise.lock.v1.Reply.close:type_name -> mortise.lock.v1.CloseSessionResponse
-	14, // 20: mortise.lock.v1.Reply.fast:type_name -> mortise.lock.v1.FastResult
-	2,  // 21: mortise.lock.v1.FastOp.verb:type_name -> mortise.lock.v1.FastVerb
-	7,  // 22: mortise.lock.v1.FastResult.holder:type_name -> mortise.lock.v1.Holder
-	3,  // 23: mortise.lock.v1.LostHold.reason:type_name -> mortise.lock.v1.LostReason
-	19, // 24: mortise.lock.v1.KeepAliveRequest.holds:type_name -> mortise.lock.v1.HoldRef
-	54, // 25: mortise.lock.v1.KeepAliveRequest.tags:type_name -> mortise.lock.v1.KeepAliveRequest.TagsEntry
-	4,  // 26: mortise.lock.v1.HoldStatus.state:type_name -> mortise.lock.v1.HoldState
-	3,  // 27: mortise.lock.v1.HoldStatus.reason:type_name -> mortise.lock.v1.LostReason
-	22, // 28: mortise.lock.v1.KeepAliveResponse.changed_tags:type_name -> mortise.lock.v1.ChangedTag
-	20, // 29: mortise.lock.v1.KeepAliveResponse.holds:type_name -> mortise.lock.v1.HoldStatus
-	23, // 30: mortise.lock.v1.KeepAliveResponse.orphans:type_name -> mortise.lock.v1.Orphan
-	0,  // 31: mortise.lock.v1.AcquireRequest.mode:type_name -> mortise.lock.v1.Mode
-	1,  // 32: mortise.lock.v1.AcquireRequest.tier:type_name -> mortise.lock.v1.Tier
-	7,  // 33: mortise.lock.v1.AcquireResponse.holders:type_name -> mortise.lock.v1.Holder
-	1,  // 34: mortise.lock.v1.ReleaseRequest.tier:type_name -> mortise.lock.v1.Tier
-	1,  // 35: mortise.lock.v1.DescribeRequest.tier:type_name -> mortise.lock.v1.Tier
-	7,  // 36: mortise.lock.v1.DescribeResponse.holders:type_name -> mortise.lock.v1.Holder
-	0,  // 37: mortise.lock.v1.DescribeResponse.mode:type_name -> mortise.lock.v1.Mode
-	38, // 38: mortise.lock.v1.DescribeResponse.queue:type_name -> mortise.lock.v1.Waiter
-	0,  // 39: mortise.lock.v1.Waiter.mode:type_name -> mortise.lock.v1.Mode
-	37, // 40: mortise.lock.v1.ListResponse.locks:type_name -> mortise.lock.v1.DescribeResponse
-	1,  // 41: mortise.lock.v1.CheckTokenRequest.tier:type_name -> mortise.lock.v1.Tier
-	7,  // 42: mortise.lock.v1.ForceReleaseResponse.released:type_name -> mortise.lock.v1.Holder
-	51, // 43: mortise.lock.v1.ListSessionsResponse.sessions:type_name -> mortise.lock.v1.SessionInfo
-	15, // 44: mortise.lock.v1.RevokeSessionResponse.released:type_name -> mortise.lock.v1.LostHold
-	8,  // 45: mortise.lock.v1.LockService.Session:input_type -> mortise.lock.v1.SessionRequest
-	16, // 46: mortise.lock.v1.LockService.OpenSession:input_type -> mortise.lock.v1.OpenSessionRequest
-	18, // 47: mortise.lock.v1.LockService.KeepAlive:input_type -> mortise.lock.v1.KeepAliveRequest
-	24, // 48: mortise.lock.v1.LockService.CloseSession:input_type -> mortise.lock.v1.CloseSessionRequest
-	26, // 49: mortise.lock.v1.LockService.Acquire:input_type -> mortise.lock.v1.AcquireRequest
-	28, // 50: mortise.lock.v1.LockService.Extend:input_type -> mortise.lock.v1.ExtendRequest
-	30, // 51: mortise.lock.v1.LockService.Release:input_type -> mortise.lock.v1.ReleaseRequest
-	32, // 52: mortise.lock.v1.LockService.Cancel:input_type -> mortise.lock.v1.CancelRequest
-	34, // 53: mortise.lock.v1.LockService.SetMinHold:input_type -> mortise.lock.v1.SetMinHoldRequest
-	36, // 54: mortise.lock.v1.LockService.Describe:input_type -> mortise.lock.v1.DescribeRequest
-	39, // 55: mortise.lock.v1.LockService.List:input_type -> mortise.lock.v1.ListRequest
-	41, // 56: mortise.lock.v1.LockService.CheckToken:input_type -> mortise.lock.v1.CheckTokenRequest
-	43, // 57: mortise.lock.v1.LockService.ListStrictOnly:input_type -> mortise.lock.v1.ListStrictOnlyRequest
-	45, // 58: mortise.lock.v1.LockService.ForceRelease:input_type -> mortise.lock.v1.ForceReleaseRequest
-	47, // 59: mortise.lock.v1.LockService.SetLimit:input_type -> mortise.lock.v1.SetLimitRequest
-	49, // 60: mortise.lock.v1.LockService.ListSessions:input_type -> mortise.lock.v1.ListSessionsRequest
-	52, // 61: mortise.lock.v1.LockService.RevokeSession:input_type -> mortise.lock.v1.RevokeSessionRequest
-	11, // 62: mortise.lock.v1.LockService.Session:output_type -> mortise.lock.v1.SessionResponse
-	17, // 63: mortise.lock.v1.LockService.OpenSession:output_type -> mortise.lock.v1.OpenSessionResponse
-	21, // 64: mortise.lock.v1.LockService.KeepAlive:output_type -> mortise.lock.v1.KeepAliveResponse
-	25, // 65: mortise.lock.v1.LockService.CloseSession:output_type -> mortise.lock.v1.CloseSessionResponse
-	27, // 66: mortise.lock.v1.LockService.Acquire:output_type -> mortise.lock.v1.AcquireResponse
-	29, // 67: mortise.lock.v1.LockService.Extend:output_type -> mortise.lock.v1.ExtendResponse
-	31, // 68: mortise.lock.v1.LockService.Release:output_type -> mortise.lock.v1.ReleaseResponse
-	33, // 69: mortise.lock.v1.LockService.Cancel:output_type -> mortise.lock.v1.CancelResponse
-	35, // 70: mortise.lock.v1.LockService.SetMinHold:output_type -> mortise.lock.v1.SetMinHoldResponse
-	37, // 71: mortise.lock.v1.LockService.Describe:output_type -> mortise.lock.v1.DescribeResponse
-	40, // 72: mortise.lock.v1.LockService.List:output_type -> mortise.lock.v1.ListResponse
-	42, // 73: mortise.lock.v1.LockService.CheckToken:output_type -> mortise.lock.v1.CheckTokenResponse
-	44, // 74: mortise.lock.v1.LockService.ListStrictOnly:output_type -> mortise.lock.v1.ListStrictOnlyResponse
-	46, // 75: mortise.lock.v1.LockService.ForceRelease:output_type -> mortise.lock.v1.ForceReleaseResponse
-	48, // 76: mortise.lock.v1.LockService.SetLimit:output_type -> mortise.lock.v1.SetLimitResponse
-	50, // 77: mortise.lock.v1.LockService.ListSessions:output_type -> mortise.lock.v1.ListSessionsResponse
-	53, // 78: mortise.lock.v1.LockService.RevokeSession:output_type -> mortise.lock.v1.RevokeSessionResponse
-	62, // [62:79] is the sub-list for method output_type
-	45, // [45:62] is the sub-list for method input_type
-	45, // [45:45] is the sub-list for extension type_name
-	45, // [45:45] is the sub-list for extension extendee
-	0,  // [0:45] is the sub-list for field type_name
+	8,  // 3: mortise.lock.v1.Holder.options:type_name -> mortise.lock.v1.HoldOptions
+	10, // 4: mortise.lock.v1.SessionRequest.calls:type_name -> mortise.lock.v1.Call
+	17, // 5: mortise.lock.v1.Call.open:type_name -> mortise.lock.v1.OpenSessionRequest
+	11, // 6: mortise.lock.v1.Call.attach:type_name -> mortise.lock.v1.AttachRequest
+	19, // 7: mortise.lock.v1.Call.keep_alive:type_name -> mortise.lock.v1.KeepAliveRequest
+	27, // 8: mortise.lock.v1.Call.acquire:type_name -> mortise.lock.v1.AcquireRequest
+	31, // 9: mortise.lock.v1.Call.release:type_name -> mortise.lock.v1.ReleaseRequest
+	33, // 10: mortise.lock.v1.Call.cancel:type_name -> mortise.lock.v1.CancelRequest
+	25, // 11: mortise.lock.v1.Call.close:type_name -> mortise.lock.v1.CloseSessionRequest
+	14, // 12: mortise.lock.v1.Call.fast:type_name -> mortise.lock.v1.FastOp
+	13, // 13: mortise.lock.v1.SessionResponse.replies:type_name -> mortise.lock.v1.Reply
+	5,  // 14: mortise.lock.v1.Reply.failure:type_name -> mortise.lock.v1.Failure
+	18, // 15: mortise.lock.v1.Reply.open:type_name -> mortise.lock.v1.OpenSessionResponse
+	22, // 16: mortise.lock.v1.Reply.keep_alive:type_name -> mortise.lock.v1.KeepAliveResponse
+	28, // 17: mortise.lock.v1.Reply.acquire:type_name -> mortise.lock.v1.AcquireResponse
+	32, // 18: mortise.lock.v1.Reply.release:type_name -> mortise.lock.v1.ReleaseResponse
+	34, // 19: mortise.lock.v1.Reply.cancel:type_name -> mortise.lock.v1.CancelResponse
+	26, // 20: mortise.lock.v1.Reply.close:type_name -> mortise.lock.v1.CloseSessionResponse
+	15, // 21: mortise.lock.v1.Reply.fast:type_name -> mortise.lock.v1.FastResult
+	2,  // 22: mortise.lock.v1.FastOp.verb:type_name -> mortise.lock.v1.FastVerb
+	7,  // 23: mortise.lock.v1.FastResult.holder:type_name -> mortise.lock.v1.Holder
+	3,  // 24: mortise.lock.v1.LostHold.reason:type_name -> mortise.lock.v1.LostReason
+	20, // 25: mortise.lock.v1.KeepAliveRequest.holds:type_name -> mortise.lock.v1.HoldRef
+	55, // 26: mortise.lock.v1.KeepAliveRequest.tags:type_name -> mortise.lock.v1.KeepAliveRequest.TagsEntry
+	4,  // 27: mortise.lock.v1.HoldStatus.state:type_name -> mortise.lock.v1.HoldState
+	3,  // 28: mortise.lock.v1.HoldStatus.reason:type_name -> mortise.lock.v1.LostReason
+	23, // 29: mortise.lock.v1.KeepAliveResponse.changed_tags:type_name -> mortise.lock.v1.ChangedTag
+	21, // 30: mortise.lock.v1.KeepAliveResponse.holds:type_name -> mortise.lock.v1.HoldStatus
+	24, // 31: mortise.lock.v1.KeepAliveResponse.orphans:type_name -> mortise.lock.v1.Orphan
+	0,  // 32: mortise.lock.v1.AcquireRequest.mode:type_name -> mortise.lock.v1.Mode
+	8,  // 33: mortise.lock.v1.AcquireRequest.options:type_name -> mortise.lock.v1.HoldOptions
+	1,  // 34: mortise.lock.v1.AcquireRequest.tier:type_name -> mortise.lock.v1.Tier
+	7,  // 35: mortise.lock.v1.AcquireResponse.holders:type_name -> mortise.lock.v1.Holder
+	1,  // 36: mortise.lock.v1.ReleaseRequest.tier:type_name -> mortise.lock.v1.Tier
+	1,  // 37: mortise.lock.v1.DescribeRequest.tier:type_name -> mortise.lock.v1.Tier
+	7,  // 38: mortise.lock.v1.DescribeResponse.holders:type_name -> mortise.lock.v1.Holder
+	0,  // 39: mortise.lock.v1.DescribeResponse.mode:type_name -> mortise.lock.v1.Mode
+	39, // 40: mortise.lock.v1.DescribeResponse.queue:type_name -> mortise.lock.v1.Waiter
+	0,  // 41: mortise.lock.v1.Waiter.mode:type_name -> mortise.lock.v1.Mode
+	38, // 42: mortise.lock.v1.ListResponse.locks:type_name -> mortise.lock.v1.DescribeResponse
+	1,  // 43: mortise.lock.v1.CheckTokenRequest.tier:type_name -> mortise.lock.v1.Tier
+	7,  // 44: mortise.lock.v1.ForceReleaseResponse.released:type_name -> mortise.lock.v1.Holder
+	52, // 45: mortise.lock.v1.ListSessionsResponse.sessions:type_name -> mortise.lock.v1.SessionInfo
+	16, // 46: mortise.lock.v1.RevokeSessionResponse.released:type_name -> mortise.lock.v1.LostHold
+	9,  // 47: mortise.lock.v1.LockService.Session:input_type -> mortise.lock.v1.SessionRequest
+	17, // 48: mortise.lock.v1.LockService.OpenSession:input_type -> mortise.lock.v1.OpenSessionRequest
+	19, // 49: mortise.lock.v1.LockService.KeepAlive:input_type -> mortise.lock.v1.KeepAliveRequest
+	25, // 50: mortise.lock.v1.LockService.CloseSession:input_type -> mortise.lock.v1.CloseSessionRequest
+	27, // 51: mortise.lock.v1.LockService.Acquire:input_type -> mortise.lock.v1.AcquireRequest
+	29, // 52: mortise.lock.v1.LockService.Extend:input_type -> mortise.lock.v1.ExtendRequest
+	31, // 53: mortise.lock.v1.LockService.Release:input_type -> mortise.lock.v1.ReleaseRequest
+	33, // 54: mortise.lock.v1.LockService.Cancel:input_type -> mortise.lock.v1.CancelRequest
+	35, // 55: mortise.lock.v1.LockService.SetMinHold:input_type -> mortise.lock.v1.SetMinHoldRequest
+	37, // 56: mortise.lock.v1.LockService.Describe:input_type -> mortise.lock.v1.DescribeRequest
+	40, // 57: mortise.lock.v1.LockService.List:input_type -> mortise.lock.v1.ListRequest
+	42, // 58: mortise.lock.v1.LockService.CheckToken:input_type -> mortise.lock.v1.CheckTokenRequest
+	44, // 59: mortise.lock.v1.LockService.ListStrictOnly:input_type -> mortise.lock.v1.ListStrictOnlyRequest
+	46, // 60: mortise.lock.v1.LockService.ForceRelease:input_type -> mortise.lock.v1.ForceReleaseRequest
+	48, // 61: mortise.lock.v1.LockService.SetLimit:input_type -> mortise.lock.v1.SetLimitRequest
+	50, // 62: mortise.lock.v1.LockService.ListSessions:input_type -> mortise.lock.v1.ListSessionsRequest
+	53, // 63: mortise.lock.v1.LockService.RevokeSession:input_type -> mortise.lock.v1.RevokeSessionRequest
+	12, // 64: mortise.lock.v1.LockService.Session:output_type -> mortise.lock.v1.SessionResponse
+	18, // 65: mortise.lock.v1.LockService.OpenSession:output_type -> mortise.lock.v1.OpenSessionResponse
+	22, // 66: mortise.lock.v1.LockService.KeepAlive:output_type -> mortise.lock.v1.KeepAliveResponse
+	26, // 67: mortise.lock.v1.LockService.CloseSession:output_type -> mortise.lock.v1.CloseSessionResponse
+	28, // 68: mortise.lock.v1.LockService.Acquire:output_type -> mortise.lock.v1.AcquireResponse
+	30, // 69: mortise.lock.v1.LockService.Extend:output_type -> mortise.lock.v1.ExtendResponse
+	32, // 70: mortise.lock.v1.LockService.Release:output_type -> mortise.lock.v1.ReleaseResponse
+	34, // 71: mortise.lock.v1.LockService.Cancel:output_type -> mortise.lock.v1.CancelResponse
+	36, // 72: mortise.lock.v1.LockService.SetMinHold:output_type -> mortise.lock.v1.SetMinHoldResponse
+	38, // 73: mortise.lock.v1.LockService.Describe:output_type -> mortise.lock.v1.DescribeResponse
+	41, // 74: mortise.lock.v1.LockService.List:output_type -> mortise.lock.v1.ListResponse
+	43, // 75: mortise.lock.v1.LockService.CheckToken:output_type -> mortise.lock.v1.CheckTokenResponse
+	45, // 76: mortise.lock.v1.LockService.ListStrictOnly:output_type -> mortise.lock.v1.ListStrictOnlyResponse
+	47, // 77: mortise.lock.v1.LockService.ForceRelease:output_type -> mortise.lock.v1.ForceReleaseResponse
+	49, // 78: mortise.lock.v1.LockService.SetLimit:output_type -> mortise.lock.v1.SetLimitResponse
+	51, // 79: mortise.lock.v1.LockService.ListSessions:output_type -> mortise.lock.v1.ListSessionsResponse
+	54, // 80: mortise.lock.v1.LockService.RevokeSession:output_type -> mortise.lock.v1.RevokeSessionResponse
+	64, // [64:81] is the sub-list for method output_type
+	47, // [47:64] is the sub-list for method input_type
+	47, // [47:47] is the sub-list for extension type_name
+	47, // [47:47] is the sub-list for extension extendee
+	0,  // [0:47] is the sub-list for field type_name
 }
 
 func init() { file_mortise_lock_v1_lock_proto_init() }
@@ -4544,7 +4592,7 @@ func file_mortise_lock_v1_lock_proto_init() {
 	if File_mortise_lock_v1_lock_proto != nil {
 		return
 	}
-	file_mortise_lock_v1_lock_proto_msgTypes[4].OneofWrappers = []any{
+	file_mortise_lock_v1_lock_proto_msgTypes[5].OneofWrappers = []any{
 		(*Call_Open)(nil),
 		(*Call_Attach)(nil),
 		(*Call_KeepAlive)(nil),
@@ -4554,7 +4602,7 @@ func file_mortise_lock_v1_lock_proto_init() {
 		(*Call_Close)(nil),
 		(*Call_Fast)(nil),
 	}
-	file_mortise_lock_v1_lock_proto_msgTypes[7].OneofWrappers = []any{
+	file_mortise_lock_v1_lock_proto_msgTypes[8].OneofWrappers = []any{
 		(*Reply_Failure)(nil),
 		(*Reply_Open)(nil),
 		(*Reply_KeepAlive)(nil),
@@ -4564,20 +4612,20 @@ func file_mortise_lock_v1_lock_proto_init() {
 		(*Reply_Close)(nil),
 		(*Reply_Fast)(nil),
 	}
-	file_mortise_lock_v1_lock_proto_msgTypes[11].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[21].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[23].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[31].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[34].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[40].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[44].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[12].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[22].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[24].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[32].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[35].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[41].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[45].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_lock_v1_lock_proto_rawDesc), len(file_mortise_lock_v1_lock_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   50,
+			NumMessages:   51,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

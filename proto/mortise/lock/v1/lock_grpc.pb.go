@@ -49,6 +49,8 @@ const (
 //
 // LockService is served by every gateway. Each call of a session can go to any gateway.
 type LockServiceClient interface {
+	// Session and its frames are private to the Go SDK. Other clients must use the unary calls.
+	//
 	// Session carries the calls of one session in batches. They behave like the unary calls of the same names, except as
 	// noted in Call. A session can have any number of streams. The end of a stream does not affect the session, but
 	// leaves the outcome of its open calls unknown.
@@ -305,6 +307,8 @@ func (c *lockServiceClient) RevokeSession(ctx context.Context, in *RevokeSession
 //
 // LockService is served by every gateway. Each call of a session can go to any gateway.
 type LockServiceServer interface {
+	// Session and its frames are private to the Go SDK. Other clients must use the unary calls.
+	//
 	// Session carries the calls of one session in batches. They behave like the unary calls of the same names, except as
 	// noted in Call. A session can have any number of streams. The end of a stream does not affect the session, but
 	// leaves the outcome of its open calls unknown.

@@ -58,10 +58,8 @@ func (m *Acquire) CodeFields(c *wire.Coder) {
 	wire.Varint(c, 5, &m.Permits)
 	wire.Varint(c, 6, &m.Limit)
 	wire.Varint(c, 7, &m.WaitMs)
-	wire.Varint(c, 8, &m.LockDelayMs)
+	wire.Bytes(c, 8, &m.Options)
 	wire.Bool(c, 12, &m.Poll)
-	wire.String(c, 13, &m.Value)
-	wire.Varint(c, 14, &m.MinHoldMs)
 	wire.Bool(c, 15, &m.Provisional)
 	wire.Varint(c, 16, &m.Token)
 }

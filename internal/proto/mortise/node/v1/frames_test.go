@@ -59,6 +59,13 @@ func checkDecode(t *testing.T, typ wire.Message, b []byte) {
 	input := bytes.Clone(b)
 	err := wire.Decode(input, got)
 	clear(input)
+	if frame, ok := got.(*lockv1.SessionRequest); ok {
+		for _, c := range frame.Calls {
+			if o := c.GetAcquire().GetOptions(); o != nil {
+				o.ProtoReflect().SetUnknown(nil) // see TestUnknownOptionsAreKept
+			}
+		}
+	}
 	if (err == nil) != (wantErr == nil) || err == nil && !proto.Equal(got, want) {
 		t.Fatalf("%T %x: decoded %v, %v; want %v, %v", typ, b, got, err, want, wantErr)
 	}
@@ -81,6 +88,24 @@ func TestFieldLists(t *testing.T) {
 				want[rng.IntN(len(want))] = byte(rng.Uint32())
 				checkDecode(t, typ, want)
 			}
+		}
+	}
+}
+
+// An unknown field in any enclosing message passes that message to the library, which must keep unknown options too.
+func TestUnknownOptionsAreKept(t *testing.T) {
+	unknown := []byte{0xf8, 0x07, 1}
+	for level := range 4 {
+		acquire := &lockv1.AcquireRequest{Name: "x", Options: &lockv1.HoldOptions{Value: "v"}}
+		acquire.Options.ProtoReflect().SetUnknown(unknown)
+		call := &lockv1.Call{Request: &lockv1.Call_Acquire{Acquire: acquire}}
+		frame := &lockv1.SessionRequest{Calls: []*lockv1.Call{call}}
+		want := proto.Clone(frame)
+		[]proto.Message{acquire.Options, acquire, call, frame}[level].ProtoReflect().SetUnknown(unknown)
+		b, _ := proto.Marshal(frame)
+		got := new(lockv1.SessionRequest)
+		if err := wire.Decode(b, got); err != nil || !proto.Equal(got, want) {
+			t.Errorf("level %d: decoded %v, %v; want %v", level, got, err, want)
 		}
 	}
 }

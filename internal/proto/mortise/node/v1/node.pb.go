@@ -1180,21 +1180,20 @@ func (x *SessionHeader) GetFirstIncompleteSeq() uint64 {
 // Acquire yields at most one AcquireResult with `waiting`, then exactly one with a final state. A duplicate
 // (same registration and AcquireId) supersedes the earlier request and receives all further responses.
 type Acquire struct {
-	state       protoimpl.MessageState `protogen:"open.v1"`
-	Header      *SessionHeader         `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Id          *AcquireId             `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
-	Name        string                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
-	Mode        v11.Mode               `protobuf:"varint,4,opt,name=mode,proto3,enum=mortise.lock.v1.Mode" json:"mode,omitempty"`
-	Permits     uint32                 `protobuf:"varint,5,opt,name=permits,proto3" json:"permits,omitempty"`
-	Limit       uint32                 `protobuf:"varint,6,opt,name=limit,proto3" json:"limit,omitempty"`
-	WaitMs      uint64                 `protobuf:"varint,7,opt,name=wait_ms,json=waitMs,proto3" json:"wait_ms,omitempty"`
-	LockDelayMs uint64                 `protobuf:"varint,8,opt,name=lock_delay_ms,json=lockDelayMs,proto3" json:"lock_delay_ms,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Header  *SessionHeader         `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Id      *AcquireId             `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
+	Name    string                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
+	Mode    v11.Mode               `protobuf:"varint,4,opt,name=mode,proto3,enum=mortise.lock.v1.Mode" json:"mode,omitempty"`
+	Permits uint32                 `protobuf:"varint,5,opt,name=permits,proto3" json:"permits,omitempty"`
+	Limit   uint32                 `protobuf:"varint,6,opt,name=limit,proto3" json:"limit,omitempty"`
+	WaitMs  uint64                 `protobuf:"varint,7,opt,name=wait_ms,json=waitMs,proto3" json:"wait_ms,omitempty"`
+	// An encoded mortise.lock.v1.HoldOptions. The log and snapshots store these bytes.
+	Options []byte `protobuf:"bytes,8,opt,name=options,proto3" json:"options,omitempty"`
 	// As in AcquireRequest. A grant to a queued poll with a request_id is uncollected until the request is sent
 	// again.
-	Poll        bool   `protobuf:"varint,12,opt,name=poll,proto3" json:"poll,omitempty"`
-	Value       string `protobuf:"bytes,13,opt,name=value,proto3" json:"value,omitempty"`
-	MinHoldMs   uint64 `protobuf:"varint,14,opt,name=min_hold_ms,json=minHoldMs,proto3" json:"min_hold_ms,omitempty"`
-	Provisional bool   `protobuf:"varint,15,opt,name=provisional,proto3" json:"provisional,omitempty"`
+	Poll        bool `protobuf:"varint,12,opt,name=poll,proto3" json:"poll,omitempty"`
+	Provisional bool `protobuf:"varint,15,opt,name=provisional,proto3" json:"provisional,omitempty"`
 	// If not 0, the request confirms a grant, as in AcquireRequest.
 	Token         uint64 `protobuf:"varint,16,opt,name=token,proto3" json:"token,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1280,11 +1279,11 @@ func (x *Acquire) GetWaitMs() uint64 {
 	return 0
 }
 
-func (x *Acquire) GetLockDelayMs() uint64 {
+func (x *Acquire) GetOptions() []byte {
 	if x != nil {
-		return x.LockDelayMs
+		return x.Options
 	}
-	return 0
+	return nil
 }
 
 func (x *Acquire) GetPoll() bool {
@@ -1292,20 +1291,6 @@ func (x *Acquire) GetPoll() bool {
 		return x.Poll
 	}
 	return false
-}
-
-func (x *Acquire) GetValue() string {
-	if x != nil {
-		return x.Value
-	}
-	return ""
-}
-
-func (x *Acquire) GetMinHoldMs() uint64 {
-	if x != nil {
-		return x.MinHoldMs
-	}
-	return 0
 }
 
 func (x *Acquire) GetProvisional() bool {
@@ -7193,7 +7178,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"session_id\x18\x01 \x01(\fR\tsessionId\x12\x16\n" +
 	"\x06client\x18\x02 \x01(\tR\x06client\x12\x15\n" +
 	"\x06ttl_ms\x18\x03 \x01(\x04R\x05ttlMs\x120\n" +
-	"\x14first_incomplete_seq\x18\x04 \x01(\x04R\x12firstIncompleteSeq\"\x9b\x03\n" +
+	"\x14first_incomplete_seq\x18\x04 \x01(\x04R\x12firstIncompleteSeq\"\xdb\x02\n" +
 	"\aAcquire\x126\n" +
 	"\x06header\x18\x01 \x01(\v2\x1e.mortise.node.v1.SessionHeaderR\x06header\x12*\n" +
 	"\x02id\x18\x02 \x01(\v2\x1a.mortise.node.v1.AcquireIdR\x02id\x12\x12\n" +
@@ -7201,11 +7186,9 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x04mode\x18\x04 \x01(\x0e2\x15.mortise.lock.v1.ModeR\x04mode\x12\x18\n" +
 	"\apermits\x18\x05 \x01(\rR\apermits\x12\x14\n" +
 	"\x05limit\x18\x06 \x01(\rR\x05limit\x12\x17\n" +
-	"\await_ms\x18\a \x01(\x04R\x06waitMs\x12\"\n" +
-	"\rlock_delay_ms\x18\b \x01(\x04R\vlockDelayMs\x12\x12\n" +
-	"\x04poll\x18\f \x01(\bR\x04poll\x12\x14\n" +
-	"\x05value\x18\r \x01(\tR\x05value\x12\x1e\n" +
-	"\vmin_hold_ms\x18\x0e \x01(\x04R\tminHoldMs\x12 \n" +
+	"\await_ms\x18\a \x01(\x04R\x06waitMs\x12\x18\n" +
+	"\aoptions\x18\b \x01(\fR\aoptions\x12\x12\n" +
+	"\x04poll\x18\f \x01(\bR\x04poll\x12 \n" +
 	"\vprovisional\x18\x0f \x01(\bR\vprovisional\x12\x14\n" +
 	"\x05token\x18\x10 \x01(\x04R\x05token\"\x80\x01\n" +
 	"\x06Cancel\x126\n" +
