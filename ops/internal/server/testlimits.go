@@ -23,9 +23,10 @@ func applyTestLimits(h *host.Config) error {
 	d := json.NewDecoder(strings.NewReader(text))
 	d.DisallowUnknownFields()
 	if err := d.Decode(&struct {
-		Worker *worker.Limits
-		Shard  *shard.Limits
-	}{&h.WorkerLimits, &h.ShardLimits}); err != nil {
+		Worker    *worker.Limits
+		Shard     *shard.Limits
+		Snapshots *worker.SnapshotPolicy
+	}{&h.WorkerLimits, &h.ShardLimits, &h.Snapshots}); err != nil {
 		return fmt.Errorf("%s: %w", testLimitsVariable, err)
 	}
 	h.Logger.Warn("the limits of this node are changed for a test", "variable", testLimitsVariable)
