@@ -19,6 +19,7 @@ func TestOneVersion(t *testing.T) {
 		"sdk/java/shedlock/pom.xml":           pom,
 		"sdk/java/spring-boot/pom.xml":        pom,
 		"sdk/java/spring-integration/pom.xml": pom,
+		"CHANGELOG.md":                        "## %",
 		"docs/use/java.md":                    "<version>%</version>",
 		"sdk/java/spring-boot/latest/pom.xml": pom,
 		"docs/use/spring.md":                  "mortise-spring-boot:%",
