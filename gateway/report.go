@@ -32,12 +32,12 @@ const (
 // reportStatus sends the gateway's statistics to one node, until the gateway stops. Diagnosis and the placement
 // driver collect them from there. A change of readiness is reported at once.
 func (g *Gateway) reportStatus() {
-	for await.Sleep(g.ctx, minStatusInterval) {
+	for await.Receive(g.ctx, await.Next(minStatusInterval)) {
 		select {
 		case <-g.ctx.Done():
 			return
 		case <-g.readinessChanged:
-		case <-time.After(statusInterval - minStatusInterval):
+		case <-await.Next(statusInterval):
 		}
 		g.sendStatus(g.ctx)
 	}

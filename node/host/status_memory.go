@@ -16,7 +16,7 @@ import (
 
 const (
 	// memoryInterval is the time between two checks of the memory pressure.
-	memoryInterval = 250 * time.Millisecond
+	memoryInterval = 200 * time.Millisecond
 	// memoryReportInterval is the time between two reports with the same content.
 	memoryReportInterval = time.Second
 	// memoryReportLifetime ends the rejections for a node that has recovered, stopped or become unreachable.

@@ -209,15 +209,14 @@ func wholeSeconds(ms uint64) time.Duration {
 func leaseEnd(length time.Duration) time.Time { return time.Now().Add(length * 51 / 50).Round(0) }
 
 func (f *leaseFile) run(maps *mapStore, workers *workerPool) {
-	ticker := time.NewTicker(leaseFileInterval)
-	defer ticker.Stop()
 	for f.proc.cfg.LeaseFile != "" {
+		due := await.Next(leaseFileInterval) // before the update, whose duration must not delay the next one
 		f.update(maps.get(), workers, false)
 		select {
 		case <-f.proc.ctx.Done():
 			return
 		case <-f.wake:
-		case <-ticker.C:
+		case <-due:
 		}
 	}
 }

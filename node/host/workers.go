@@ -49,7 +49,8 @@ func (p *workerPool) start(dispatch func(*loop, *worker.Output), stepSeconds pro
 
 // tick generates Raft ticks in the background until the node stops.
 func (p *workerPool) tick() {
-	ticker := eventloop.Ticker{Last: p.proc.cfg.now()}
+	// Ticks must fall due just before the timer fires. Otherwise its jitter could yield none, and then two.
+	ticker := eventloop.Ticker{Last: p.proc.cfg.now() - await.Phase(eventloop.TickInterval)}
 	p.proc.every(eventloop.TickInterval, func() {
 		now, _ := p.proc.readClock()
 		ticks := ticker.Advance(now)

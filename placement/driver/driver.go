@@ -87,8 +87,7 @@ func (d *Driver) Wake() {
 // called at most once.
 func (d *Driver) Run(ctx context.Context, node uint64) {
 	d.node = node
-	round := time.NewTicker(d.env.RoundInterval)
-	defer round.Stop()
+	round := await.Next(d.env.RoundInterval)
 	next := time.NewTimer(0)
 	defer next.Stop()
 	defer d.work.Wait()
@@ -106,8 +105,8 @@ func (d *Driver) Run(ctx context.Context, node uint64) {
 		case <-d.wake:
 		case <-mapChanged:
 		case <-next.C:
-		case <-round.C:
-			due = true
+		case <-round:
+			round, due = await.Next(d.env.RoundInterval), true
 		}
 	}
 }

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"google.golang.org/grpc/resolver"
+
+	"github.com/mortise-lock/mortise/internal/await"
 )
 
 const (
@@ -75,11 +77,11 @@ func (r *hostResolver) ResolveNow(resolver.ResolveNowOptions) {
 func (r *hostResolver) Close() { r.cancel() }
 
 func (r *hostResolver) run(ctx context.Context) {
-	var refresh <-chan time.Time
-	if r.refresh > 0 {
-		refresh = time.Tick(r.refresh)
-	}
 	for {
+		var refresh <-chan time.Time
+		if r.refresh > 0 {
+			refresh = await.Next(r.refresh)
+		}
 		r.resolve(ctx)
 		select {
 		case <-ctx.Done():

@@ -46,7 +46,7 @@ func (r *resource) isFull(now time.Time) bool { return now.Sub(r.fullAt) < fullF
 
 // Watch samples shared resources once a second until ctx is done. All pools of one resource must be in the same call.
 func (m *Monitor) Watch(ctx context.Context, sources ...func() []share.Sample) {
-	for ticks := time.Tick(sampleInterval); ctx.Err() == nil; await.Receive(ctx, ticks) {
+	for ; ctx.Err() == nil; await.Receive(ctx, await.Next(sampleInterval)) {
 		var samples []share.Sample
 		for _, source := range sources {
 			samples = append(samples, source()...)

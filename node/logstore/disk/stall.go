@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/mortise-lock/mortise/internal/await"
 )
 
 // Stall describes a file operation that has been in flight for at least Options.StallThreshold.
@@ -94,13 +96,11 @@ func (p *stallDetector) oldest() Stall {
 func (p *stallDetector) run() {
 	defer close(p.done)
 	interval := max(min(stallCheckInterval, p.stallThreshold/4), time.Millisecond)
-	tick := time.NewTicker(interval)
-	defer tick.Stop()
 	for last := time.Now(); ; {
 		select {
 		case <-p.stop:
 			return
-		case <-tick.C:
+		case <-await.Next(interval):
 		}
 		now := time.Now()
 		if !p.tick(min(now.Sub(last), 2*interval)) {

@@ -8,7 +8,6 @@ import (
 	"io"
 	"io/fs"
 	"sync/atomic"
-	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
@@ -45,18 +44,15 @@ func (s *Store) startWatermarks() {
 	w.stop, w.done = make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(w.done)
-		probe, files := time.NewTicker(s.opts.ProbeInterval), time.NewTicker(s.opts.ProbeInterval/fileChecksPerProbe)
-		defer probe.Stop()
-		defer files.Stop()
-		for {
+		for checks := 0; ; {
 			write := true
 			select {
 			case <-w.stop:
 				return
 			case <-w.requests:
-			case <-probe.C:
-			case <-files.C:
-				write = false
+			case <-await.Next(s.opts.ProbeInterval / fileChecksPerProbe):
+				checks++
+				write = checks%fileChecksPerProbe == 0
 			}
 			if s.Failed() == nil {
 				s.checkFiles() // first, because it explains a failed write

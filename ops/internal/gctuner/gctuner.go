@@ -13,6 +13,8 @@ import (
 	"runtime/metrics"
 	"sync"
 	"time"
+
+	"github.com/mortise-lock/mortise/internal/await"
 )
 
 const (
@@ -21,7 +23,7 @@ const (
 	// minHeap is the runtime's minimum heap size, to which it also applies the GC percentage.
 	minHeap = 4 << 20
 	// pollInterval is how often the heap size is read. The runtime's own trigger covers faster growth.
-	pollInterval = 250 * time.Millisecond
+	pollInterval = 200 * time.Millisecond
 )
 
 var once sync.Once
@@ -32,7 +34,7 @@ func Start() {
 	if os.Getenv("GOGC") == "" {
 		once.Do(func() {
 			go func() {
-				for t := new(tuner); ; time.Sleep(pollInterval) {
+				for t := new(tuner); ; <-await.Next(pollInterval) {
 					t.poll()
 				}
 			}()

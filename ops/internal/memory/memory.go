@@ -122,7 +122,9 @@ func free(used, limit uint64) int64 {
 
 func (m *Monitor) run(ctx context.Context) {
 	defer close(m.done)
-	for collectedAt, ticks := time.Now(), time.Tick(pollInterval); ctx.Err() == nil; await.Receive(ctx, ticks) {
+	collectedAt := time.Now()
+	for ctx.Err() == nil {
+		due := await.Next(pollInterval) // before a collection, whose duration must not delay the next measurement
 		old := m.Status()
 		limit := old.LimitBytes
 		// Only a collection tells garbage from growth.
@@ -139,6 +141,7 @@ func (m *Monitor) run(ctx context.Context) {
 		if s.Pressure != old.Pressure {
 			m.logChange(s)
 		}
+		await.Receive(ctx, due)
 	}
 }
 

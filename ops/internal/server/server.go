@@ -25,6 +25,7 @@ import (
 	"github.com/mortise-lock/mortise/internal/observe/monitor"
 	"github.com/mortise-lock/mortise/internal/observe/scrape"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/internal/tenancy/share"
 	"github.com/mortise-lock/mortise/node/host"
 	"github.com/mortise-lock/mortise/node/logstore/disk"
 	"github.com/mortise-lock/mortise/ops/internal/config"
@@ -178,12 +179,13 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 	hosts := append([]string{c.Gateway.HTTP, c.Gateway.HTTPAdvertise, c.MetricsListen, c.PprofListen}, c.HTTPHosts...)
 	g.MaxConns, g.MaxHTTPConns, g.HTTPHosts = conns.grpc, conns.http, hosts
 	g.BufferBytes = bufferBytes(c.Limits.BufferMiB, memoryLimit)
+	var resources []func() []share.Sample
 	limiter := func(name string, maxConns int) *connlimit.Limiter {
 		l := connlimit.New(connlimit.Config{
 			Name: name, MaxConns: maxConns, BufferBytes: g.BufferBytes, Logger: s.log, Registry: reg,
 			FreeMemory: g.FreeMemory,
 		})
-		go s.monitor.Watch(s.watcher.ctx, l.SampleResources)
+		resources = append(resources, l.SampleResources)
 		return l
 	}
 	if c.DataDir != "" {
@@ -253,8 +255,9 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 	if err != nil {
 		return err
 	}
-	return s.serveHTTP("pprof_listen", c.PprofListen, certs.PeerListener(), limiter("pprof", conns.admin),
-		hosts, pprofHandler())
+	pprofConns := limiter("pprof", conns.admin)
+	go s.monitor.Watch(s.watcher.ctx, resources...)
+	return s.serveHTTP("pprof_listen", c.PprofListen, certs.PeerListener(), pprofConns, hosts, pprofHandler())
 }
 
 // openTLS loads and watches the TLS files. It returns nil for plaintext.

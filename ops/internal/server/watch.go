@@ -42,7 +42,7 @@ func newWatcher(log *slog.Logger, reg prometheus.Registerer) *watcher {
 func (w *watcher) watch(setting string, reload func() (changed bool, err error)) {
 	failed := w.failed.WithLabelValues(setting)
 	go func() {
-		for lastError := ""; await.Sleep(w.ctx, watchInterval); {
+		for lastError := ""; await.Receive(w.ctx, await.Next(watchInterval)); {
 			changed, err := reload()
 			switch {
 			case err == nil:
