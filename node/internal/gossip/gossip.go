@@ -137,6 +137,7 @@ func Start(cfg Config) (*Gossip, error) {
 	mc.Delegate, mc.Events, mc.Conflict, mc.Alive = g, g, g, g
 	mc.LogOutput = logWriter{connlimit.SampleLog(cfg.Logger), g.onKeyMismatch}
 	mc.Transport = cfg.transport
+	mc.EnableCompression = false // it would allocate and clear a table of 64 KiB for each packet
 	// Let a node that restarts with a new address reclaim its name.
 	mc.DeadNodeReclaimTime = 5 * time.Second
 	if cfg.Limiter != nil {
@@ -167,7 +168,7 @@ func Start(cfg Config) (*Gossip, error) {
 // keepJoined periodically joins the seeds that are missing.
 func (g *Gossip) keepJoined(ctx context.Context, join []string) {
 	warned := false
-	for last := (time.Time{}); ctx.Err() == nil; await.Sleep(ctx, joinInterval) {
+	for last := (time.Time{}); ctx.Err() == nil; await.Receive(ctx, await.Next(joinInterval)) {
 		alone := g.list.NumMembers() < 2
 		if missing := g.missing(join); len(missing) > 0 && (alone || time.Since(last) >= rejoinInterval) {
 			last = time.Now()
@@ -191,7 +192,7 @@ func (g *Gossip) keepJoined(ctx context.Context, join []string) {
 
 // rejoin periodically joins the nodes that locate finds. Unreachable seeds must not delay it.
 func (g *Gossip) rejoin(ctx context.Context, locate func(context.Context, []Member) []string) {
-	for locate != nil && await.Sleep(ctx, locateInterval) {
+	for locate != nil && await.Receive(ctx, await.Next(locateInterval)) {
 		// One join brings the members that its node knows. The choice is random, so that no address blocks the others.
 		if missing := locate(ctx, g.accepted()); len(missing) > 0 {
 			_, _ = g.list.Join([]string{missing[rand.IntN(len(missing))]}) // a failure is retried
