@@ -131,6 +131,8 @@ func (l *link) Write(b []byte) (int, error) {
 
 // node is a transport and its server, with a record of all callbacks.
 type node struct {
+	witness testWitness
+
 	t    *testing.T
 	net  *network
 	id   worker.NodeID
@@ -193,7 +195,7 @@ func (n *node) openFolder() {
 
 // start runs the node, until it is stopped or the test ends.
 func (n *node) start() *node {
-	n.tr = New(Config{ClusterID: n.cluster, Node: n.id, Dial: n.net.dial, Files: testFiles{n}, Witness: noWitness{},
+	n.tr = New(Config{ClusterID: n.cluster, Node: n.id, Dial: n.net.dial, Files: testFiles{n}, Witness: &n.witness,
 		Logger: slog.New(slog.NewTextHandler(&n.logs, nil)),
 		Deliver: func(ms []worker.RaftMessage) {
 			if n.deliver != nil {
@@ -278,14 +280,19 @@ func (n *node) list() []string {
 	return all
 }
 
-// noWitness accepts every directory.
-type noWitness struct{}
+// testWitness accepts every directory. It counts the frames from peers, and records the batch of the last one.
+type testWitness struct{ batch, frames, seen atomic.Uint64 }
 
-func (noWitness) Position() *nodev1.Position                       { return nil }
-func (noWitness) LastSeen(worker.NodeID) *nodev1.Position          { return nil }
-func (noWitness) Saw(worker.NodeID, *nodev1.Position, uint64) bool { return true }
-func (noWitness) Check(worker.NodeID, *nodev1.Position) error      { return nil }
-func (noWitness) Batch() uint64                                    { return 0 }
+func (*testWitness) Position() *nodev1.Position                  { return nil }
+func (*testWitness) LastSeen(worker.NodeID) *nodev1.Position     { return nil }
+func (*testWitness) Check(worker.NodeID, *nodev1.Position) error { return nil }
+func (w *testWitness) Batch() uint64                             { return w.batch.Load() }
+
+func (w *testWitness) Saw(_ worker.NodeID, _ *nodev1.Position, batch uint64) bool {
+	w.frames.Add(1)
+	w.seen.Store(batch)
+	return true
+}
 
 type peerService struct {
 	nodev1.UnimplementedPeerServiceServer

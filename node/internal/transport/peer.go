@@ -41,10 +41,12 @@ type outbox struct {
 	wake  chan struct{}
 	// retry interrupts the reconnect backoff.
 	retry chan struct{}
+	// moved signals that the node's position has changed.
+	moved chan struct{}
 }
 
 func newOutbox() *outbox {
-	return &outbox{wake: make(chan struct{}, 1), retry: make(chan struct{}, 1)}
+	return &outbox{wake: make(chan struct{}, 1), retry: make(chan struct{}, 1), moved: make(chan struct{}, 1)}
 }
 
 func (t *Transport) dial(node worker.NodeID, address string) (*grpc.ClientConn, error) {
@@ -133,6 +135,23 @@ func (t *Transport) resetBackoff(node worker.NodeID) {
 		}
 		o.mu.Unlock()
 	}
+}
+
+// announcePositions makes the control streams send each new position that no message has carried, until t is closed.
+func (t *Transport) announcePositions() {
+	var last uint64
+	await.Every(t.ctx, announceInterval, func() {
+		batch := t.cfg.Witness.Batch()
+		if batch == last {
+			return
+		}
+		last = batch
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		for _, p := range t.peers {
+			await.Notify(p.out[classControl].moved)
+		}
+	})
 }
 
 // run maintains the stream of one traffic class, reconnecting with backoff.
@@ -248,15 +267,11 @@ func (p *peer) stream(class int) (opened bool, err error) {
 		}
 	}
 	announce()
-	var ticks <-chan time.Time
-	if class == classControl {
-		ticks = time.Tick(announceInterval)
-	}
 	for {
 		select {
 		case <-ctx.Done():
 			return true, context.Cause(ctx)
-		case <-ticks:
+		case <-o.moved:
 			announce()
 			continue
 		case <-o.wake:
@@ -267,8 +282,9 @@ func (p *peer) stream(class int) (opened bool, err error) {
 			frame, n = appendFrame(frame[:0], batch[i:])
 			p.t.Stats.Sent.Add(uint64(n))
 			i += n
+			announced = witness.Batch()
 			// gRPC has marshalled the frame when Send returns.
-			if s.Send(&nodev1.RaftRequest{Messages: frame, Batch: witness.Batch()}) != nil {
+			if s.Send(&nodev1.RaftRequest{Messages: frame, Batch: announced}) != nil {
 				<-ctx.Done() // the Recv goroutine cancels ctx with the stream's error
 				return true, context.Cause(ctx)
 			}

@@ -26,6 +26,25 @@ func exchange(t *testing.T, a, b *node) {
 	}
 }
 
+func TestPositionIsAnnouncedUnlessMessagesCarryIt(t *testing.T) {
+	inBubble(t, func(t *testing.T, _ *network, a, b *node) {
+		pair(a, b)
+		check := func(frames, batch uint64) {
+			t.Helper()
+			settle(3 * announceInterval)
+			if got, seen := b.witness.frames.Load(), b.witness.seen.Load(); got != frames || seen != batch {
+				t.Errorf("got %d frames up to batch %d, want %d up to %d", got, seen, frames, batch)
+			}
+		}
+		check(0, 0)
+		a.witness.batch.Store(1)
+		check(1, 1)
+		a.witness.batch.Store(2)
+		a.tr.Send([]worker.RaftMessage{control(b, 1)})
+		check(2, 2)
+	})
+}
+
 func TestPeerRestarts(t *testing.T) {
 	inBubble(t, func(t *testing.T, net *network, a, b *node) {
 		pair(a, b)

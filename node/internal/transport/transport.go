@@ -145,7 +145,7 @@ type Transport struct {
 	Stats    Stats
 }
 
-// New returns a transport without peers.
+// New returns a transport without peers. The caller must close it.
 func New(cfg Config) *Transport {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
@@ -156,6 +156,7 @@ func New(cfg Config) *Transport {
 	}
 	t.incoming.init()
 	t.ctx, t.cancel = context.WithCancel(context.Background())
+	t.work.Go(t.announcePositions)
 	return t
 }
 
