@@ -254,9 +254,9 @@ func TestCallsLeaveNothingBehind(t *testing.T) {
 				w.await(t, call)
 				w.run(route.MaxBackoff) // the timers that all calls share are not stopped
 				w.checkNoLeaks(t)
-				if s := w.core.Stats(); s.Timers != s.Nodes || len(w.results[call]) != 1 {
-					t.Errorf("%d timers and %d responses, want the %d health checks and one response",
-						s.Timers, len(w.results[call]), s.Nodes)
+				if s := w.core.Stats(); s.Timers != 1 || len(w.results[call]) != 1 {
+					t.Errorf("%d timers and %d responses, want the health check and one response",
+						s.Timers, len(w.results[call]))
 				}
 			})
 		}

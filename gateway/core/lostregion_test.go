@@ -133,7 +133,7 @@ func TestCloseWithoutARegion(t *testing.T) {
 	a.hold(t, nameIn(w, 1))
 	call := a.start(&lockv1.CloseSessionRequest{})
 	w.run(time.Second)
-	if s := w.core.Stats(); s.Timers != s.Nodes+s.Streams+1 {
+	if s := w.core.Stats(); s.Timers != s.Streams+2 { // with the health check
 		t.Errorf("got %+v, want no timer of the close but its timeout", s)
 	}
 	if f := a.await(t, call).GetFailure(); reason.Of(f) != reason.NoLeader || f.Detail.Shard != 3 {

@@ -290,8 +290,8 @@ func TestEndOfStreamCancelsNothing(t *testing.T) {
 			if r := s.lookup(c.session()); len(r.holds()) != 2 || len(s.lock("held").queue) != 1 {
 				t.Errorf("the holds %v and %d waits remain, want two and one", r.holds(), len(s.lock("held").queue))
 			}
-			if s := w.core.Stats(); s.Timers != s.Nodes {
-				t.Errorf("%d timers remain, want the %d health checks", s.Timers, s.Nodes)
+			if s := w.core.Stats(); s.Timers != 1 {
+				t.Errorf("%d timers remain, want only the health check", s.Timers)
 			}
 			w.checkNoLeaks(t)
 		})

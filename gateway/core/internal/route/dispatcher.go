@@ -74,6 +74,7 @@ type Dispatcher struct {
 
 	renewalDelay recentMean // latency beyond network time
 
+	healthTimer  timer.Timer
 	rerouteTimer timer.Timer
 	locates      []*Locate
 }
@@ -83,7 +84,7 @@ func New(timers *timer.Queue, random func() uint64, region string) *Dispatcher {
 	d := &Dispatcher{timers: timers, random: random, region: region,
 		shards: map[shard.ID]*Shard{}, nodes: map[uint64]*Node{}, inFlight: map[uint64]*Request{},
 		load: load{}, fastLoad: load{}}
-	d.rerouteTimer.Fire = d.reroute
+	d.healthTimer.Fire, d.rerouteTimer.Fire = d.checkNodes, d.reroute
 	return d
 }
 

@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/mortise-lock/mortise/gateway/core/internal/timer"
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
@@ -38,7 +37,6 @@ type Node struct {
 	rtt          Time // smoothed; 0 if unknown
 	minRTT       Time // the smallest value of rtt on this stream; approximates the RTT without queueing
 	frameIndex   int  // index in Output.Nodes; stale after the Output is reset
-	healthTimer  timer.Timer
 	congestion   congestion
 	recoversAt   Time // see ObserveRenewal
 	fast         fastTraffic
@@ -61,12 +59,11 @@ func (d *Dispatcher) NodeUp(id uint64) {
 	n, now := d.nodes[id], d.timers.Now
 	if n == nil {
 		n = &Node{ID: id, d: d, windows: load{}, backlogs: map[string]*backlog{}, abandoned: map[uint64]slot{}}
-		n.healthTimer.Fire = n.checkHealth
 		i, _ := slices.BinarySearchFunc(d.Nodes, id, func(n *Node, id uint64) int { return cmp.Compare(n.ID, id) })
 		d.nodes[id], d.Nodes = n, slices.Insert(d.Nodes, i, n)
 	}
 	n.up, n.ConnectedAt, n.echo, n.lastReceived, n.lastPing = true, now, 0, now, now
-	d.timers.After(&n.healthTimer, healthCheckInterval)
+	d.timers.Within(&d.healthTimer, healthCheckInterval)
 	n.Frame() // the node responds to the first frame with its leader hints
 	for _, s := range d.Shards {
 		if s.LeaderID == id {
@@ -85,7 +82,6 @@ func (d *Dispatcher) NodeDown(id uint64) {
 		return
 	}
 	n.up, n.minRTT = false, 0
-	d.timers.Stop(&n.healthTimer)
 	for _, s := range d.Shards {
 		if s.LeaderID == id {
 			s.LeaderID = 0
@@ -137,6 +133,16 @@ func (n *Node) Frame() *NodeSend {
 // Timeout returns d plus four RTTs to the node, which allows for a retransmission and for head-of-line blocking.
 func (n *Node) Timeout(d time.Duration) time.Duration { return d + 4*n.rtt }
 
+// checkNodes checks the health of all connected nodes, and repeats while there are any.
+func (d *Dispatcher) checkNodes() {
+	for _, n := range d.Nodes {
+		if n.up {
+			n.checkHealth()
+			d.timers.Within(&d.healthTimer, healthCheckInterval)
+		}
+	}
+}
+
 // checkHealth drops the stream of an unresponsive node, and otherwise pings the node periodically.
 func (n *Node) checkHealth() {
 	d, now := n.d, n.d.timers.Now
@@ -150,7 +156,6 @@ func (n *Node) checkHealth() {
 		n.Frame()
 		n.lastPing = now
 	}
-	d.timers.After(&n.healthTimer, healthCheckInterval)
 }
 
 // responseOverdue reports whether a request to the node has timed out. Waiting requests never do. Abandoned commands
