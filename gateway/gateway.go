@@ -94,7 +94,7 @@ type Config struct {
 	MapPath string
 	// Dial, if set, replaces TCP for connections to nodes.
 	Dial func(ctx context.Context, address string) (net.Conn, error)
-	// Local, if set, is the node that runs in the same process.
+	// Local, if set, is the node that runs in the same process. Its connections take the place of NodeTLS and Dial.
 	Local LocalNode
 	// Logger and Registry are optional.
 	Logger   *slog.Logger
@@ -190,7 +190,7 @@ func New(cfg Config) (*Gateway, error) {
 	g.state.Store(&loopState{})
 	g.metrics = newMetrics(g, cfg.Registry)
 	g.quotas = quota.NewEnforcer(quota.Config{
-		Tokens: g.tokens, Conn: g.conns.Conn, Registry: cfg.Registry, OutOfMemory: cfg.OutOfMemory,
+		Tokens: g.tokens, Conn: g.connTo, Registry: cfg.Registry, OutOfMemory: cfg.OutOfMemory,
 	})
 	g.grants = newGrantStats(g.metrics.tiers.strictGrants)
 	var err error
@@ -335,7 +335,10 @@ func (g *Gateway) Serve(ctx context.Context) error {
 		}
 	})
 	g.work.Go(func() { g.quotas.Run(g.ctx) })
-	g.work.Go(func() { g.conns.Run(g.ctx) })
+	if g.cfg.Local == nil {
+		defer g.conns.Close()
+		g.work.Go(func() { g.conns.Run(g.ctx) })
+	}
 	g.work.Go(func() { g.cfg.Monitor.Watch(g.ctx, g.resources...) })
 	g.work.Go(g.reportStatus)
 	g.work.Go(func() { g.clients.disconnectSlowReaders(g.ctx) })
@@ -363,7 +366,6 @@ func (g *Gateway) Serve(ctx context.Context) error {
 	g.http.Close()
 	close(g.disconnected)
 	g.work.Wait()
-	g.conns.Close()
 	close(stop)
 	<-loopDone
 	return err

@@ -106,7 +106,9 @@ func (g *Gateway) applyMap(m *placementv1.Map, from string) error {
 	g.log.Info("placement map updated", "generation", m.Generation, "cluster", m.ClusterId, "nodes", len(m.Nodes),
 		"shards", len(m.Shards), "from", from)
 	g.loop.post(core.Input{Kind: core.MapUpdate, Map: m, Router: r})
-	g.conns.SetNodes(g.remoteNodes(m))
+	if g.cfg.Local == nil {
+		g.conns.SetNodes(poolNodes(m))
+	}
 	g.syncNodeConns(m)
 	return nil
 }

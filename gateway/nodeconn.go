@@ -1,10 +1,10 @@
 package gateway
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"math/rand/v2"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -16,25 +16,23 @@ import (
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/placement"
+	"google.golang.org/grpc"
 )
 
-const (
-	// nodeAckTimeout is short because requests wait on a broken connection until it is detected.
-	nodeAckTimeout = 2 * time.Second
-	// A failed node stream is reopened almost at once, and a restarted node is found within about a second. A stream
-	// that outlasts the longest delay resets the backoff.
-	minReconnectDelay, maxReconnectDelay = 50 * time.Millisecond, time.Second
-)
+// A failed node stream is reopened almost at once, and a restarted node is found within about a second. A stream that
+// outlasts the longest delay resets the backoff.
+const minReconnectDelay, maxReconnectDelay = 50 * time.Millisecond, time.Second
 
 // NodeStream is the gateway's end of a NodeService.Exchange call.
 type NodeStream = rpc.Stream[nodev1.ExchangeResponse, nodev1.ExchangeRequest]
 
 // LocalNode is a node to which the gateway can open its stream without a socket. Other calls still use gRPC.
 type LocalNode interface {
-	// Address returns the node's address in the placement map.
-	Address() string
-	// KnownHosts returns IP addresses at which the node that advertises address has been seen.
-	KnownHosts(address string) []string
+	// ID returns the node's ID in the placement map, or 0 if it has none yet.
+	ID() uint64
+	// Conns returns the node's pool, which the gateway uses instead of its own. The node sets its nodes, runs it and
+	// closes it.
+	Conns() *relay.Pool
 	// Exchange opens a stream that ends with ctx.
 	Exchange(ctx context.Context) NodeStream
 }
@@ -91,30 +89,31 @@ func (nc *nodeConn) checkKey(check string) {
 }
 
 func newPool(g *Gateway) *relay.Pool {
-	cfg := relay.Config{
-		NodeOptions: rpc.NodeOptions{TLS: g.cfg.NodeTLS, AckTimeout: nodeAckTimeout, Dialer: g.cfg.Dial},
-		// Admin calls do not name their cluster.
-		ClusterID: g.clusterID, OwnClusterOnly: true,
-		Seeds: slices.DeleteFunc(slices.Clone(g.cfg.Seeds), g.isLocal), Logger: g.log,
-	}
 	if g.cfg.Local != nil {
-		cfg.KnownHosts = g.cfg.Local.KnownHosts
+		return g.cfg.Local.Conns()
 	}
-	return relay.NewPool(cfg)
+	return relay.NewPool(relay.Config{
+		NodeOptions: rpc.NodeOptions{TLS: g.cfg.NodeTLS, Dialer: g.cfg.Dial},
+		ClusterID:   g.clusterID, OwnClusterOnly: true, Seeds: g.cfg.Seeds, Logger: g.log,
+	})
 }
 
-func (g *Gateway) isLocal(addr string) bool {
-	return g.cfg.Local != nil && g.cfg.Local.Address() == addr
-}
-
-// remoteNodes returns the nodes of m that the gateway reaches over the network.
-func (g *Gateway) remoteNodes(m *placementv1.Map) (nodes []relay.Node) {
+func poolNodes(m *placementv1.Map) (nodes []relay.Node) {
 	for _, n := range m.Nodes {
-		if !g.isLocal(n.Address) {
-			nodes = append(nodes, relay.Node{Node: paths.Node{ID: n.Id, Region: n.Region}, Address: n.Address})
-		}
+		nodes = append(nodes, relay.Node{Node: paths.Node{ID: n.Id, Region: n.Region}, Address: n.Address})
 	}
 	return nodes
+}
+
+// addressOf prefers the address in the pool to the one in the map, because the local node learns of a new address by
+// gossip, even while the map cannot change.
+func (g *Gateway) addressOf(id uint64, inMap string) string {
+	return cmp.Or(g.conns.Address(id), inMap)
+}
+
+// connTo returns a connection to a node of the map.
+func (g *Gateway) connTo(n *placementv1.Node) grpc.ClientConnInterface {
+	return g.conns.Conn(g.addressOf(n.Id, n.Address))
 }
 
 // syncNodeConns starts and stops connections to match the map. Only the followMap goroutine calls it.
@@ -153,16 +152,11 @@ func (nc *nodeConn) run(ctx context.Context) {
 		<-nc.prevDone
 	}
 	log := nc.g.log.With("node_id", nc.id, "address", nc.addr)
-	open := func(ctx context.Context) (NodeStream, error) {
-		if nc.g.isLocal(nc.addr) {
-			return nc.g.cfg.Local.Exchange(ctx), nil
-		}
-		return nodev1.NewNodeServiceClient(nc.g.conns.Conn(nc.addr)).Exchange(ctx)
-	}
 	wait, down := minReconnectDelay, outage{}
 	for ctx.Err() == nil {
-		began, path := time.Now(), nc.g.conns.PathContext(nc.addr)
-		up, err := nc.exchange(ctx, open)
+		addr := nc.g.addressOf(nc.id, nc.addr)
+		began, path := time.Now(), nc.g.conns.PathContext(addr)
+		up, err := nc.exchange(ctx, func(ctx context.Context) (NodeStream, error) { return nc.open(ctx, addr) })
 		if ctx.Err() != nil {
 			return
 		}
@@ -183,6 +177,13 @@ func (nc *nodeConn) run(ctx context.Context) {
 		}
 		wait = min(wait*2, maxReconnectDelay)
 	}
+}
+
+func (nc *nodeConn) open(ctx context.Context, addr string) (NodeStream, error) {
+	if local := nc.g.cfg.Local; local != nil && local.ID() == nc.id {
+		return local.Exchange(ctx), nil
+	}
+	return nodev1.NewNodeServiceClient(nc.g.conns.Conn(addr)).Exchange(ctx)
 }
 
 var errNodeTimeout = errors.New("timed out waiting for a frame from the node")

@@ -80,3 +80,30 @@ func TestRelaysAroundFailedLink(t *testing.T) {
 		t.Errorf("the gateway has %+v, and the relay %+v", own, other)
 	}
 }
+
+// poolOwner is a local node that the map does not list, so that the gateway uses only its pool.
+type poolOwner struct {
+	LocalNode
+	pool *relay.Pool
+}
+
+func (poolOwner) ID() uint64 { return 0 }
+
+func (o poolOwner) Conns() *relay.Pool { return o.pool }
+
+// The local node has learned a new address by gossip, and the map still has the old one.
+func TestEmbeddedGatewayUsesAddressesOfItsNode(t *testing.T) {
+	f, lis := newFakeNode(t, clusterA)
+	f.m.Nodes[0].Address = "127.0.0.1:1"
+	f.run(t, lis)
+	pool := relay.NewPool(relay.Config{})
+	t.Cleanup(pool.Close)
+	pool.SetNodes([]relay.Node{{Node: paths.Node{ID: 1}, Address: lis.Addr().String()}})
+	g := serve(t, Config{ClusterKeys: clusterkey.Fixed("0123456789abcdef"), Seeds: []string{lis.Addr().String()},
+		Listen: "127.0.0.1:0", Local: poolOwner{pool: pool}})
+	st, err := lockv1.NewLockServiceClient(dialGateway(t, g)).Session(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	acquireOnStream(t, st, "x")
+}

@@ -3,6 +3,7 @@ package host
 import (
 	"time"
 
+	"github.com/mortise-lock/mortise/internal/await"
 	"github.com/mortise-lock/mortise/internal/network/relay"
 	"github.com/mortise-lock/mortise/internal/network/relay/paths"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
@@ -53,7 +54,7 @@ func (f *mapFollower) run() {
 		case <-f.proc.ctx.Done():
 			return
 		case <-changed:
-		case <-time.After(lifecycle.MapPollInterval):
+		case <-await.Next(lifecycle.MapPollInterval):
 		}
 	}
 }
@@ -92,8 +93,9 @@ func (f *mapFollower) pull(current *placementv1.Map) {
 func (f *mapFollower) connectPeers(m *placementv1.Map) {
 	f.member.transport.KeepPeers(func(id worker.NodeID) bool { return placement.NodeByID(m, uint64(id)) != nil })
 	var peers []relay.Node
+	members := f.peers.gossip.Members()
 	for _, p := range m.Nodes {
-		address := f.peers.addressOf(p)
+		address := addressAmong(members, m.ClusterId, p)
 		if worker.NodeID(p.Id) != f.member.node {
 			peers = append(peers, relay.Node{Node: paths.Node{ID: p.Id, Region: p.Region}, Address: address})
 		}

@@ -11,12 +11,14 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/mortise-lock/mortise/internal/await"
 	"github.com/mortise-lock/mortise/internal/network/connlimit"
 	"github.com/mortise-lock/mortise/internal/network/relay"
 	"github.com/mortise-lock/mortise/internal/network/rpc"
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/node/eventloop"
+	"github.com/mortise-lock/mortise/node/exchange"
 	"github.com/mortise-lock/mortise/node/internal/gossip"
 	"github.com/mortise-lock/mortise/node/internal/transport"
 	"github.com/mortise-lock/mortise/node/lifecycle"
@@ -83,7 +85,7 @@ func Open(cfg Config) (*Node, error) {
 	proc := newProcess(cfg, n.fatal)
 	n.proc, n.storage.proc, n.beacons.n = proc, proc, n
 	n.maps = &mapStore{storage: &n.storage, changed: make(chan struct{})}
-	n.peers = &peerDirectory{proc: proc, storage: &n.storage, maps: n.maps, conns: newPool(proc)}
+	n.peers = &peerDirectory{proc: proc, storage: &n.storage, maps: n.maps, conns: newClusterPool(proc)}
 	n.witness = &witness{storage: &n.storage, maps: n.maps, rolledBack: func(err error) {
 		go n.fatal(n.quarantine(err)) // fatal waits for the transport, the caller
 	}}
@@ -152,6 +154,7 @@ func (n *Node) open() error {
 		return err
 	}
 	self.Nonce = n.boot.nonce
+	<-await.Next(eventloop.TickInterval) // memberlist's tickers, which start now, then share the wakeups of the others
 	n.peers.gossip, err = gossip.Start(gossip.Config{
 		Self: self, Listen: n.proc.cfg.Gossip.Listen, Advertise: n.proc.cfg.Gossip.Advertise,
 		Join: n.proc.cfg.Gossip.Join, Keys: n.proc.cfg.Gossip.Keys, Logger: n.proc.log,
@@ -180,7 +183,9 @@ func (n *Node) open() error {
 	}
 	n.proc.every(sampleInterval, n.metrics.sample)
 	n.proc.every(memoryInterval, n.checkMemory)
-	n.proc.every(sampleInterval, n.storage.refreshSetAside)
+	if n.storage.setAside.Load() != nil {
+		n.proc.every(sampleInterval, n.storage.refreshSetAside)
+	}
 	monitor := newHealthMonitor(n)
 	n.proc.every(healthInterval, monitor.evaluate)
 	return nil
@@ -294,6 +299,7 @@ func (n *Node) start(id disk.Identity, states []logstore.ReplicaState) error {
 	proc.work.Go(func() { n.peers.conns.Run(proc.ctx) })
 	proc.work.Go(reporter.run)
 	proc.every(beaconInterval, n.beacons.send)
+	proc.every(exchange.IdleFrameInterval, n.gateways.sendIdleFrames)
 	proc.work.Go(func() { n.leases.run(n.maps, mb.workers) })
 	proc.every(witnessInterval, func() { _ = n.witness.save() }) // the log store reports its own failure
 	proc.work.Go(func() { n.driver.Run(proc.ctx, id.NodeID) })
@@ -318,6 +324,12 @@ func explainLoadError(err error, dir string, id disk.Identity) error {
 
 // Address returns the advertised address of the internal listener.
 func (n *Node) Address() string { return n.proc.address }
+
+// ID returns the node's ID, or 0 until it belongs to a cluster.
+func (n *Node) ID() uint64 { return n.proc.self().Node }
+
+// Conns returns the node's connections to the other nodes. The node probes their links, and closes them when it stops.
+func (n *Node) Conns() *relay.Pool { return n.peers.conns }
 
 // clusterID returns "" until the node belongs to a cluster.
 func (n *Node) clusterID() string {

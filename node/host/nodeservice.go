@@ -49,6 +49,8 @@ type stream struct {
 	id     worker.StreamID
 	cancel context.CancelCauseFunc
 	wake   chan struct{}
+	// frameDue makes the writer send a frame even if the outbox is empty.
+	frameDue atomic.Bool
 
 	mu     sync.Mutex
 	outbox *exchange.Outbox
@@ -182,23 +184,28 @@ func (ns *nodeService) broadcastLeaders(hints []*nodev1.LeaderHint) {
 	}
 }
 
+// sendIdleFrames sends a frame on every stream.
+func (ns *nodeService) sendIdleFrames() {
+	ns.mu.RLock()
+	defer ns.mu.RUnlock()
+	for _, s := range ns.streams {
+		s.frameDue.Store(true)
+		await.Notify(s.wake)
+	}
+}
+
 func (ns *nodeService) writeLoop(ctx context.Context, g gatewayStream, s *stream) error {
-	ticker := time.NewTicker(exchange.IdleFrameInterval)
-	defer ticker.Stop()
 	var sentKeys clusterkey.Keys
 	for {
-		force := false
 		select {
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case <-ns.proc.ctx.Done():
 			return errStopping
 		case <-s.wake:
-		case <-ticker.C:
-			force = true
 		}
 		s.mu.Lock()
-		batch := s.outbox.Take(force)
+		batch := s.outbox.Take(s.frameDue.Swap(false))
 		if batch.More {
 			await.Notify(s.wake)
 		}

@@ -25,8 +25,8 @@ import (
 // locateTimeout bounds the calls of locateMissing.
 const locateTimeout = 2 * time.Second
 
-// peerDirectory resolves node addresses through gossip and the placement map, and provides connections for unary calls.
-// Raft traffic uses them only through relays. It is safe for concurrent use.
+// peerDirectory resolves node addresses through gossip and the placement map, and provides connections for unary calls
+// and for the node's gateway. Raft traffic uses them only through relays. It is safe for concurrent use.
 type peerDirectory struct {
 	proc    *process
 	storage *storage
@@ -38,8 +38,12 @@ type peerDirectory struct {
 // addressOf prefers the address in gossip to the one in the map: a node that restarted at a new address cannot update
 // the map until the meta shard has a quorum. The transport's handshake verifies the peer's identity.
 func (d *peerDirectory) addressOf(p *placementv1.Node) string {
-	for _, g := range d.gossip.Members() {
-		if g.Node == p.Id && g.ClusterID == d.maps.get().GetClusterId() {
+	return addressAmong(d.gossip.Members(), d.maps.get().GetClusterId(), p)
+}
+
+func addressAmong(members []gossip.Member, clusterID string, p *placementv1.Node) string {
+	for _, g := range members {
+		if g.Node == p.Id && g.ClusterID == clusterID {
 			return g.Address
 		}
 	}
@@ -132,14 +136,26 @@ func (d *peerDirectory) noClusterError() error {
 	return errNoCluster
 }
 
-// newPool returns a pool for the advertised addresses of nodes, and for the given seeds, at which any node may answer.
+// newClusterPool returns the pool that a node shares with its gateway.
+func newClusterPool(proc *process) *relay.Pool {
+	cfg := poolConfig(proc)
+	cfg.OwnClusterOnly = true
+	return relay.NewPool(cfg)
+}
+
+// newPool returns a pool for calls that may concern other clusters. It serves the advertised addresses of nodes, and
+// the given seeds, at which any node may answer.
 func newPool(proc *process, seeds ...string) *relay.Pool {
-	return relay.NewPool(relay.Config{
-		NodeOptions: rpc.NodeOptions{
-			TLS: proc.cfg.ClientTLS, AckTimeout: 5 * time.Second, KnownHosts: proc.sightings.hostsOf,
-		},
-		ClusterID: func() string { return proc.self().Cluster }, Seeds: seeds, Logger: proc.log,
-	})
+	cfg := poolConfig(proc)
+	cfg.Seeds = seeds
+	return relay.NewPool(cfg)
+}
+
+func poolConfig(proc *process) relay.Config {
+	return relay.Config{
+		NodeOptions: rpc.NodeOptions{TLS: proc.cfg.ClientTLS, KnownHosts: proc.sightings.hostsOf},
+		ClusterID:   func() string { return proc.self().Cluster }, Logger: proc.log,
+	}
 }
 
 // failedConn is a connection on which every call fails with err.

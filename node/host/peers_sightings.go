@@ -41,6 +41,3 @@ func (s *sightings) hostsOf(address string) []string {
 	defer s.mu.Unlock()
 	return s.hosts[address]
 }
-
-// KnownHosts returns the IP addresses at which gossip has seen the node that advertises address.
-func (n *Node) KnownHosts(address string) []string { return n.proc.sightings.hostsOf(address) }

@@ -72,6 +72,8 @@ func (in *initializer) run(ctx context.Context, q *placementv1.InitRequest) (*pl
 	} else if q.DryRun {
 		return &placementv1.InitResponse{}, nil
 	}
+	conns := newPool(in.proc) // a concurrent init may have made a node part of another cluster
+	defer conns.Close()
 	var failures []string
 	for _, p := range pendingNodes(plan) {
 		req := &nodev1.BootstrapRequest{Map: plan.Map, Node: p.Id, TokenFloor: plan.TokenFloor}
@@ -79,7 +81,7 @@ func (in *initializer) run(ctx context.Context, q *placementv1.InitRequest) (*pl
 		if p.Name == in.proc.cfg.Name {
 			err = in.boot.bootstrap(req)
 		} else {
-			_, err = nodev1.NewPeerServiceClient(in.peers.conns.Conn(p.Address)).Bootstrap(ctx, req)
+			_, err = nodev1.NewPeerServiceClient(conns.Conn(p.Address)).Bootstrap(ctx, req)
 		}
 		switch code := status.Code(err); {
 		case code == codes.FailedPrecondition:

@@ -24,8 +24,8 @@ import (
 // Config configures an Enforcer. All fields but OutOfMemory are required.
 type Config struct {
 	Tokens core.TokenSigner
-	// Conn returns the connection to a node's internal address, without blocking.
-	Conn     func(address string) grpc.ClientConnInterface
+	// Conn returns the connection to a node's internal listener, without blocking.
+	Conn     func(*placementv1.Node) grpc.ClientConnInterface
 	Registry prometheus.Registerer
 	// OutOfMemory reports whether to reject all new acquires of the strict tier, whose waits take the gateway's memory.
 	OutOfMemory func() bool

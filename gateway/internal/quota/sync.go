@@ -75,10 +75,14 @@ func (e *Enforcer) broadcast(ctx context.Context, q *nodev1.SyncUsageRequest) []
 	defer cancel()
 	due := time.Now().Add(quota.SyncInterval)
 	results := make(chan *nodev1.SyncUsageResponse, len(requests))
-	for address, request := range requests {
+	for _, n := range m.GetNodes() {
+		request := requests[n.Address]
+		if request == nil {
+			continue
+		}
 		go func() {
 			// The other nodes make up for a failure.
-			r, _ := nodev1.NewNodeServiceClient(e.cfg.Conn(address)).SyncUsage(ctx, request)
+			r, _ := nodev1.NewNodeServiceClient(e.cfg.Conn(n)).SyncUsage(ctx, request)
 			results <- r
 		}()
 	}

@@ -3,6 +3,7 @@
 package relay
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -11,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/mortise-lock/mortise/internal/await"
 	"github.com/mortise-lock/mortise/internal/network/relay/paths"
 	"github.com/mortise-lock/mortise/internal/network/rpc"
 	"google.golang.org/grpc"
@@ -19,16 +21,21 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// seedRefresh is how often the host name of a seed is resolved. No check can tell that a seed's IP address is stale.
-const seedRefresh = 5 * time.Second
+const (
+	// seedRefresh is how often the host name of a seed is resolved. No check can tell that its IP address is stale.
+	seedRefresh = 5 * time.Second
+	// defaultAckTimeout is short because requests wait on a broken connection until it is detected.
+	defaultAckTimeout = 2 * time.Second
+)
 
 // Config configures a Pool.
 type Config struct {
-	// NodeOptions apply to all connections. The pool sets Verify and Refresh.
+	// NodeOptions apply to all connections. The pool sets Verify and Refresh. AckTimeout is optional.
 	rpc.NodeOptions
 	// ClusterID, if set, returns the caller's cluster, or "" while it has none. It must be safe for concurrent use.
 	ClusterID func() string
-	// OwnClusterOnly refuses connections to the nodes of other clusters, even at their advertised addresses.
+	// OwnClusterOnly refuses connections to the nodes of other clusters, even at their advertised addresses. Admin
+	// calls need this, because they do not name their cluster.
 	OwnClusterOnly bool
 	// Seeds are addresses at which any node may answer. All others are the advertised address of one node.
 	Seeds []string
@@ -42,7 +49,8 @@ type Node struct {
 	Address string
 }
 
-// Pool holds lazily established connections to nodes. It is safe for concurrent use.
+// Pool holds lazily established connections to nodes. A node and its gateway share one, so that each link is probed
+// once. It is safe for concurrent use.
 type Pool struct {
 	cfg                Config
 	changes, forwarded atomic.Uint64
@@ -51,16 +59,28 @@ type Pool struct {
 	table     *paths.Table
 	byID      map[uint64]*peer
 	byAddress map[string]*peer
-	conns     map[connKey]*grpc.ClientConn
-	closed    bool
+	// unlisted has the paths to the addresses that are in use, but not in byAddress. A gateway can learn of a node
+	// before its own node has called SetNodes.
+	unlisted map[string]path
+	conns    map[connKey]*grpc.ClientConn
+	closed   bool
 }
 
 type peer struct {
 	Node
-	// path ends when the node's path is replaced.
-	path    context.Context
-	endPath context.CancelFunc
-	link    link
+	path path
+	link link
+}
+
+// path is the lifetime of a route to an address. It ends when the route is replaced.
+type path struct {
+	context.Context
+	end context.CancelFunc
+}
+
+func newPath() path {
+	ctx, cancel := context.WithCancel(context.Background())
+	return path{ctx, cancel}
 }
 
 // connKey identifies a connection. Streams have their own, so that their backlog delays neither calls nor probes.
@@ -79,7 +99,8 @@ func NewPool(cfg Config) *Pool {
 	if cfg.ClusterID == nil {
 		cfg.ClusterID = func() string { return "" }
 	}
-	p := &Pool{cfg: cfg, conns: map[connKey]*grpc.ClientConn{}}
+	cfg.AckTimeout = cmp.Or(cfg.AckTimeout, defaultAckTimeout)
+	p := &Pool{cfg: cfg, unlisted: map[string]path{}, conns: map[connKey]*grpc.ClientConn{}}
 	p.table = paths.New(p.pathChanged)
 	return p
 }
@@ -95,8 +116,8 @@ func (p *Pool) SetNodes(nodes []Node) {
 	for _, n := range nodes {
 		e := p.byID[n.ID]
 		if e == nil || e.Node != n || e.path.Err() != nil { // the path ends if another node takes over the address
-			e = &peer{Node: n, link: link{answered: time.Now()}}
-			e.path, e.endPath = context.WithCancel(context.Background())
+			e = &peer{Node: n, path: p.unlistedPath(n.Address), link: link{answered: time.Now()}}
+			delete(p.unlisted, n.Address)
 		}
 		byID[n.ID], byAddress[n.Address], targets = e, e, append(targets, n.Node)
 	}
@@ -104,7 +125,7 @@ func (p *Pool) SetNodes(nodes []Node) {
 	p.table.SetNodes(targets)
 	for address, e := range previous {
 		if byAddress[address] != e {
-			e.endPath()
+			e.path.end()
 		}
 		// Unary calls may finish: the one that removed the node may still be running there.
 		if key := (connKey{address: address, streams: true}); byAddress[address] == nil && p.conns[key] != nil {
@@ -118,15 +139,9 @@ func (p *Pool) SetNodes(nodes []Node) {
 func (p *Pool) Run(ctx context.Context) {
 	var probes sync.WaitGroup
 	defer probes.Wait()
-	ticker := time.NewTicker(paths.ProbeInterval)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-ticker.C:
-		}
+	await.Every(ctx, paths.ProbeInterval, func() {
 		p.mu.Lock()
+		defer p.mu.Unlock()
 		for _, probe := range p.table.Tick() {
 			address, method := p.route(p.byID[probe.Node], probe.Via, healthpb.Health_Check_FullMethodName)
 			if cc, err := p.dial(connKey{address: address}); err == nil {
@@ -139,8 +154,7 @@ func (p *Pool) Run(ctx context.Context) {
 				probes.Go(func() { p.examine(ctx, e) })
 			}
 		}
-		p.mu.Unlock()
-	}
+	})
 }
 
 // probe sends a health check, whose result does not matter: an unready node may still lead shards.
@@ -170,8 +184,8 @@ func (p *Pool) probe(ctx context.Context, cc *grpc.ClientConn, method string, pr
 func (p *Pool) pathChanged(node, via uint64) {
 	e := p.byID[node]
 	p.changes.Add(1)
-	e.endPath()
-	e.path, e.endPath = context.WithCancel(context.Background())
+	e.path.end()
+	e.path = newPath()
 	if via == 0 {
 		p.cfg.Logger.Info("calling a node directly again", "node_id", node, "address", e.Address)
 	} else {
@@ -283,10 +297,33 @@ func (p *Pool) Relayed(address string) bool {
 func (p *Pool) PathContext(address string) context.Context {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	return p.pathTo(address)
+}
+
+// pathTo requires mu.
+func (p *Pool) pathTo(address string) context.Context {
 	if e := p.byAddress[address]; e != nil {
-		return e.path
+		return e.path.Context
 	}
-	return context.Background()
+	return p.unlistedPath(address).Context
+}
+
+// unlistedPath requires mu.
+func (p *Pool) unlistedPath(address string) path {
+	if _, ok := p.unlisted[address]; !ok {
+		p.unlisted[address] = newPath()
+	}
+	return p.unlisted[address]
+}
+
+// Address returns the address at which the pool calls a node, or "" if it does not know the node.
+func (p *Pool) Address(node uint64) string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if e := p.byID[node]; e != nil {
+		return e.Address
+	}
+	return ""
 }
 
 // Conn returns a connection to address. Each call takes the path that is current at its start. A stream fails with
@@ -301,14 +338,13 @@ type conn struct {
 func (c conn) resolve(method string, stream bool) (*grpc.ClientConn, string, context.Context, error) {
 	c.p.mu.Lock()
 	defer c.p.mu.Unlock()
-	address, path := c.address, context.Background()
+	address := c.address
 	if e := c.p.byAddress[address]; e != nil {
 		address, method = c.p.route(e, c.p.table.Via(e.ID), method)
-		path = e.path
 	}
 	seed := c.p.byAddress[address] == nil && slices.Contains(c.p.cfg.Seeds, address)
 	cc, err := c.p.dial(connKey{address, stream, seed})
-	return cc, method, path, err
+	return cc, method, c.p.pathTo(c.address), err
 }
 
 func (c conn) Invoke(ctx context.Context, method string, req, resp any, opts ...grpc.CallOption) error {

@@ -65,7 +65,11 @@ func TestLinkThatDropsLargePacketsIsRelayed(t *testing.T) {
 			}
 			pool := NewPool(Config{NodeOptions: options})
 			defer pool.Close()
+			path := pool.PathContext(narrow) // a gateway can open a stream before its node knows the target
 			pool.SetNodes(nodes)
+			if path.Err() != nil {
+				t.Error("the path has ended although it is still direct")
+			}
 			var probing sync.WaitGroup
 			defer probing.Wait()
 			ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
@@ -75,6 +79,9 @@ func TestLinkThatDropsLargePacketsIsRelayed(t *testing.T) {
 				if !await.Sleep(ctx, paths.ProbeInterval/10) {
 					t.Fatal("the link is still in use")
 				}
+			}
+			if path.Err() == nil {
+				t.Error("streams remain on the failed link")
 			}
 		})
 	}

@@ -66,12 +66,28 @@ func (g *gateway) start() {
 	g.cpu, g.out = cpu{}, gwcore.Output{} // the previous process may have died during a step
 	g.generation, g.mapSource, g.mapAt, g.mapHint, g.lastMapRequest = 0, g.idx, 0, 0, 0
 	g.streams, g.calls, g.order = map[gwcore.StreamID]*gwStream{}, map[gwcore.CallID]*gwCall{}, nil
-	g.nodes, g.router = map[uint64]*nodeConn{}, newRouter(g.p, g.pathChanged)
+	g.nodes = map[uint64]*nodeConn{}
+	if n := g.localNode(); n != nil {
+		g.router = n.router
+	} else {
+		g.router = newRouter(g.p)
+	}
+	g.router.onChange = append(g.router.onChange, g.pathChanged)
 	g.p.later(5*ms+w.upTo(200*ms), func() {
 		g.setMap(w.initialMap) // models a stale cached map
 		g.watchMap()
 	})
 	w.note(g.p, "gateway started")
+}
+
+// localNode returns the node in the gateway's process, or nil.
+func (g *gateway) localNode() *node {
+	for _, n := range g.w.nodes {
+		if n.p == g.p {
+			return n
+		}
+	}
+	return nil
 }
 
 // crash kills a standalone gateway.

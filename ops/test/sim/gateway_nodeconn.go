@@ -38,7 +38,9 @@ func (g *gateway) syncNodeConns(m *placementv1.Map) {
 			delete(g.nodes, id)
 		}
 	}
-	g.router.setMap(m)
+	if g.localNode() == nil {
+		g.router.setMap(m)
+	}
 	for _, n := range m.Nodes {
 		if g.nodes[n.Id] == nil {
 			nc := &nodeConn{g: g, n: g.w.byID[worker.NodeID(n.Id)], backoff: 50 * ms}

@@ -7,15 +7,22 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
-// router is the simulated counterpart of relay.Pool. It probes the nodes for one gateway or node.
+// router is the simulated counterpart of relay.Pool. It probes the nodes for one process.
 type router struct {
 	p     *proc
 	table *paths.Table
+	// onChange has the callbacks of the process's node and gateways.
+	onChange []func(node, via uint64)
 }
 
 // newRouter returns a router that runs until the process exits.
-func newRouter(p *proc, onChange func(node, via uint64)) *router {
-	r := &router{p: p, table: paths.New(onChange)}
+func newRouter(p *proc) *router {
+	r := &router{p: p}
+	r.table = paths.New(func(node, via uint64) {
+		for _, f := range r.onChange {
+			f(node, via)
+		}
+	})
 	p.later(p.w.upTo(paths.ProbeInterval), r.tick)
 	return r
 }

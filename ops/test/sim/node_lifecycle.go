@@ -91,7 +91,8 @@ func (n *node) start() error {
 	n.loops, n.draining, n.currentMap, n.persisting = nil, false, nil, false
 	n.pending, n.steps, n.leaders = map[uint64]func(worker.CallResult){}, peerrpc.NewStepRouter(n.id),
 		exchange.NewLeaders(replicas)
-	n.router = newRouter(n.p, n.pathChanged)
+	n.router = newRouter(n.p)
+	n.router.onChange = append(n.router.onChange, n.pathChanged)
 	n.setMap(lifecycle.StartupMap(n.storedMap, replicas))
 	for _, wk := range workers {
 		n.loops = append(n.loops, &loop{
