@@ -119,9 +119,9 @@ func TestGrantAfterWaitRenewsNoOtherHold(t *testing.T) {
 }
 
 func TestGrantThatCannotBeConfirmed(t *testing.T) {
-	ended := &nodev1.ProbeResult{Named: []*nodev1.ProbedHold{{State: lost}}}
+	ended := &nodev1.HoldCheckResult{Named: []*nodev1.CheckedHold{{State: lost}}}
 	for want, response := range map[string]*nodev1.Response{
-		reason.HoldEnded:        {Result: &nodev1.Response_Probe{Probe: ended}},
+		reason.HoldEnded:        {Result: &nodev1.Response_HoldCheck{HoldCheck: ended}},
 		reason.LeaseUnconfirmed: reject(codes.Unavailable, reason.Frozen),
 	} {
 		w, _ := newCluster(1)
@@ -132,7 +132,7 @@ func TestGrantThatCannotBeConfirmed(t *testing.T) {
 		call := w.start(request)
 		w.run(lockv1.DefaultTTL)
 		w.reject = func(req *nodev1.Request) *nodev1.Response {
-			if req.GetProbe() == nil {
+			if req.GetHoldCheck() == nil {
 				return nil
 			}
 			return proto.CloneOf(response)
@@ -254,8 +254,8 @@ func TestCallsLeaveNothingBehind(t *testing.T) {
 				w.await(t, call)
 				w.run(route.MaxBackoff) // the timers that all calls share are not stopped
 				w.checkNoLeaks(t)
-				if s := w.core.Stats(); s.Timers != 1 || len(w.results[call]) != 1 {
-					t.Errorf("%d timers and %d responses, want the health check and one response",
+				if s := w.core.Stats(); s.Timers != min(s.Nodes, 1) || len(w.results[call]) != 1 {
+					t.Errorf("%d timers and %d responses, want at most the health check, and one response",
 						s.Timers, len(w.results[call]))
 				}
 			})

@@ -247,7 +247,7 @@ func (w *world) finish() {
 		}
 	}
 	s := w.core.Stats()
-	s.Timers, s.Nodes = max(s.Timers-1, 0), 0 // the health check remains
+	s.Timers, s.Nodes = max(s.Timers-min(s.Nodes, 1), 0), 0 // the health check remains
 	if s != (core.Stats{}) || w.openCalls() > 0 {
 		w.t.Fatalf("leak: %d calls, %+v", w.openCalls(), s)
 	}
