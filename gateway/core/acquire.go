@@ -29,8 +29,8 @@ type acquireCall struct {
 	repeatTimer timer.Timer // see repeat
 
 	grant        *nodev1.Granted
-	leaseEnd     Time    // of the grant
-	confirmation *prober // see confirmLease
+	leaseEnd     Time         // of the grant
+	confirmation *holdChecker // see confirmLease
 	confirmTimer timer.Timer
 }
 
@@ -227,9 +227,9 @@ func (a *acquireCall) onGranted(grant *nodev1.Granted) {
 // with other holds is then not renewed, and the grant gets the lease that remains from the client's own
 // KeepAlives.
 func (a *acquireCall) confirmLease() {
-	p := newProber(a.call, a.op.session.Session)
+	p := newHoldChecker(a.call, a.op.session.Session)
 	if a.queued {
-		p.renewal, p.waited = nodev1.ProbeRenewal_PROBE_RENEWAL_UNLESS_HOLDING, 0
+		p.renewal, p.waited = nodev1.CheckRenewal_CHECK_RENEWAL_UNLESS_HOLDING, 0
 	}
 	hold := &namedHold{HoldRef: &lockv1.HoldRef{Name: a.op.Name, Token: a.grant.Token}}
 	p.onResponse = func() {

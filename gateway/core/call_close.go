@@ -122,7 +122,7 @@ type closer struct {
 	total     lockv1.RevokeSessionResponse
 }
 
-// closeStep ends the session in one shard. It sends Close, and then a Probe to find the destinations of migrations.
+// closeStep ends the session in one shard. It sends Close, and then a HoldCheck to find the destinations of migrations.
 // If the session has no registration there, Close still leaves a record that the session has ended, with which the
 // shard rejects an acquire or an import that is still in flight.
 type closeStep struct {
@@ -250,14 +250,14 @@ func (x *closer) close(s *closeStep) {
 			t.WaitsEnded += r.WaitsEnded
 			t.Released, t.Client = append(t.Released, r.Lost...), cmp.Or(t.Client, r.Client)
 		}
-		x.probe(s)
+		x.holdCheck(s)
 	})
 }
 
-func (x *closer) probe(s *closeStep) {
-	q := probeRequest(&nodev1.Probe{SessionId: x.id.Session[:], Holds: s.names})
+func (x *closer) holdCheck(s *closeStep) {
+	q := holdCheckRequest(&nodev1.HoldCheck{SessionId: x.id.Session[:], Holds: s.names})
 	x.send(s, q, func(resp *nodev1.Response) {
-		p := resp.GetProbe()
+		p := resp.GetHoldCheck()
 		if p.GetRegistration() != 0 { // a migration has created a new registration
 			x.close(s)
 		}

@@ -10,8 +10,8 @@
 //   - admission.go: the rate of new sessions.
 //   - call*.go: the lifetime of calls, and the calls that need no session: reads, listings and forced releases. It also
 //     closes and revokes sessions.
-//   - session.go, acquire.go, op.go, keepalive*.go, probe.go, tag.go: the calls of sessions, of which a gateway keeps
-//     no state between calls (docs/internals/sessions.md).
+//   - session.go, acquire.go, op.go, keepalive*.go, holdcheck.go, tag.go: the calls of sessions, of which a gateway
+//     keeps no state between calls (docs/internals/sessions.md).
 //   - stream.go: the transport that carries a session's calls in batches.
 //   - timing.go: the deadlines of calls and the intervals that derive from a TTL, with their reasons.
 //   - fast*.go: the fast tier (docs/internals/fast-tier.md).

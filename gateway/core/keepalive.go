@@ -30,12 +30,12 @@ type keepAlive struct {
 	checksumBelow uint64
 	batches       []uint64 // keys of sessionTable.batches
 
-	probes *prober
+	checks *holdChecker
 	named  []*namedHold
 
 	searches bool
 	search   *route.Locate // nil once it is complete
-	probed   map[searchStep]bool
+	checked  map[searchStep]bool
 	found    map[holdID]tag
 	rows     []charge // for found
 }
@@ -64,12 +64,12 @@ func (t *sessionTable) keepAlive(cl *call, r *lockv1.KeepAliveRequest) *lockv1.F
 	} else {
 		t.admitter.countUnary(cl.account)
 	}
-	k := &keepAlive{call: cl, sessions: t, probes: newProber(cl, session.Session),
+	k := &keepAlive{call: cl, sessions: t, checks: newHoldChecker(cl, session.Session),
 		tags: tags, pendingTags: len(tags), checksumBelow: r.ChecksumBelow,
 		resp: &lockv1.KeepAliveResponse{
 			LeaseForMs: millis(max(session.TTL-cl.waited, 0)), SessionId: t.cfg.Tokens.Replace(token),
 		}}
-	k.probes.onResponse, k.stragglerTimer.Fire = k.onResult, k.onStragglerTimeout
+	k.checks.onResponse, k.stragglerTimer.Fire = k.onResult, k.onStragglerTimeout
 	cl.timer.Fire, cl.cleanup = k.finish, k.stop
 	t.timers.Set(&cl.timer, min(cl.deadline, t.now()+renewalTimeout(session.TTL)))
 	t.keepAlives[cl.id] = k
@@ -81,7 +81,7 @@ func (t *sessionTable) keepAlive(cl *call, r *lockv1.KeepAliveRequest) *lockv1.F
 	k.nameHolds(r.Holds)
 	if len(r.Tags) > 0 && len(r.Holds) == 0 {
 		t.forwardSoon(k)
-	} else { // probes are not delayed, and their results start the stragglerTimer
+	} else { // hold checks are not delayed, and their results start the stragglerTimer
 		k.forwardTags()
 	}
 	return nil
@@ -102,7 +102,7 @@ func checkHolds(holds []*lockv1.HoldRef) *lockv1.Failure {
 	return nil
 }
 
-// nameHolds probes each hold in the shard that the map routes its name to.
+// nameHolds checks each hold in the shard that the map routes its name to.
 func (k *keepAlive) nameHolds(holds []*lockv1.HoldRef) {
 	byShard := map[shard.ID][]*namedHold{}
 	for _, ref := range holds {
@@ -113,13 +113,13 @@ func (k *keepAlive) nameHolds(holds []*lockv1.HoldRef) {
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(byShard)) {
-		k.probes.name(id, byShard[id], 0)
+		k.checks.name(id, byShard[id], 0)
 	}
 }
 
 // startSearch renews the session in each shard as soon as it is found there (T10).
 func (k *keepAlive) startSearch() {
-	k.searches, k.probed, k.found = true, map[searchStep]bool{}, map[holdID]tag{}
+	k.searches, k.checked, k.found = true, map[searchStep]bool{}, map[holdID]tag{}
 	k.search = k.routes.Locate(k.account, k.session.Session, func(l *nodev1.Located) {
 		if l.Registration != 0 {
 			k.listHolds(searchStep{shard: shard.ID(l.Shard)})
@@ -131,13 +131,13 @@ func (k *keepAlive) startSearch() {
 }
 
 // listHolds renews the session in a shard and records its holds there. It then visits the destinations of migrations,
-// where an earlier probe may have preceded the import.
+// where an earlier hold check may have preceded the import.
 func (k *keepAlive) listHolds(step searchStep) {
-	if k.probed[step] {
+	if k.checked[step] {
 		return
 	}
-	k.probed[step] = true
-	k.probes.send(step.shard, &nodev1.Probe{ListHolds: true}, func(r *nodev1.ProbeResult) {
+	k.checked[step] = true
+	k.checks.send(step.shard, &nodev1.HoldCheck{ListHolds: true}, func(r *nodev1.HoldCheckResult) {
 		listed := r.Listed[:min(len(r.Listed), maxNamedHolds-len(k.found))]
 		if rows, f := k.pools.listingRows.take(k.account, len(listed)); f == nil {
 			k.rows = append(k.rows, rows)
@@ -162,7 +162,7 @@ func (k *keepAlive) onResult() {
 }
 
 func (k *keepAlive) finishIfComplete() {
-	if k.pendingTags == 0 && k.search == nil && len(k.probes.awaited()) == 0 {
+	if k.pendingTags == 0 && k.search == nil && len(k.checks.awaited()) == 0 {
 		k.finish()
 	}
 }
@@ -189,7 +189,7 @@ func (k *keepAlive) onStragglerTimeout() {
 
 // awaited returns the shards whose results are missing, in any order and possibly repeated.
 func (k *keepAlive) awaited() []shard.ID {
-	shards := k.probes.awaited()
+	shards := k.checks.awaited()
 	for i := range k.tags {
 		if !k.tags[i].done {
 			shards = append(shards, k.tags[i].shard)
@@ -227,7 +227,7 @@ func (k *keepAlive) addSearchResults() {
 			Name: h.name, Token: h.token, State: lockv1.HoldState_HOLD_STATE_HELD, Tag: k.found[h].String(),
 		})
 	}
-	unreachable := append(k.awaited(), k.probes.failed...)
+	unreachable := append(k.awaited(), k.checks.failed...)
 	slices.Sort(unreachable)
 	for _, id := range slices.Compact(unreachable) {
 		k.resp.UnreachableShards = append(k.resp.UnreachableShards, uint32(id))
@@ -239,7 +239,7 @@ func (k *keepAlive) stop() {
 	t := k.sessions
 	k.timers.Stop(&k.stragglerTimer)
 	k.search.Stop()
-	k.probes.stop()
+	k.checks.stop()
 	for i := range k.rows {
 		k.rows[i].refund()
 	}

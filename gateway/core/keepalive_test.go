@@ -351,7 +351,7 @@ func TestResultsOfTags(t *testing.T) {
 	}
 }
 
-// The gateway keeps its first map, so each probe starts at the former owner.
+// The gateway keeps its first map, so each hold check starts at the former owner.
 func TestNamedHoldFollowsMigrations(t *testing.T) {
 	w, mv := newCluster(3)
 	c := w.openUnary(t)
@@ -384,11 +384,11 @@ func TestNamedHoldWithoutOwner(t *testing.T) {
 		h := c.acquireIn(1)[0]
 		mv.move(h.name, 3)
 		mv.movedTo[h.name] = redirects
-		probes := 0
-		w.observe = func(any) { probes++ }
+		checks := 0
+		w.observe = func(any) { checks++ }
 		checkStates(t, c.keepAlive(c.byName(h)), unknown)
-		if probes > 1+route.MaxRedirects || w.mapRequests == 0 {
-			t.Errorf("%s: %d probes and %d requests for a map, want few and some", name, probes, w.mapRequests)
+		if checks > 1+route.MaxRedirects || w.mapRequests == 0 {
+			t.Errorf("%s: %d hold checks and %d requests for a map, want few and some", name, checks, w.mapRequests)
 		}
 	}
 }
@@ -435,7 +435,7 @@ func TestIncompleteSearch(t *testing.T) {
 		if req.Shard == 1 {
 			return reject(codes.ResourceExhausted, reason.Overloaded)
 		}
-		return &nodev1.Response{Result: &nodev1.Response_Probe{Probe: &nodev1.ProbeResult{Truncated: true}}}
+		return &nodev1.Response{Result: &nodev1.Response_HoldCheck{HoldCheck: &nodev1.HoldCheckResult{Truncated: true}}}
 	}
 	if r := c.keepAlive(c.search()); !r.Truncated || !slices.Equal(r.UnreachableShards, []uint32{1}) {
 		t.Errorf("got %v, want a truncated list and shard 1 unreachable", r)
@@ -460,7 +460,7 @@ func TestKeepAliveAfterPause(t *testing.T) {
 	w.now += pause
 	call := w.start(request)
 	n := w.nodes[0]
-	tagAge, nameAge := n.renew[0].AgeMs, n.in[0].GetProbe().AgeMs
+	tagAge, nameAge := n.renew[0].AgeMs, n.in[0].GetHoldCheck().AgeMs
 	r := success[lockv1.KeepAliveResponse](t, w.await(t, call))
 	if tagAge < millis(pause/2) || nameAge != tagAge || r.LeaseForMs+tagAge > millis(lockv1.DefaultTTL) {
 		t.Errorf("got the ages %d and %d ms and a lease of %d ms after a pause of %v",

@@ -20,10 +20,10 @@ func TestUnknownFieldsAreNotForwarded(t *testing.T) {
 	hold.ProtoReflect().SetUnknown(protowire.AppendBytes(field, make([]byte, 1<<19)))
 	c.start(&lockv1.KeepAliveRequest{Holds: []*lockv1.HoldRef{hold}})
 	if len(w.nodes[0].in) != 1 {
-		t.Fatalf("%d probes were forwarded, want 1", len(w.nodes[0].in))
+		t.Fatalf("%d hold checks were forwarded, want 1", len(w.nodes[0].in))
 	}
 	if size := proto.Size(w.nodes[0].in[0]); size > 100 {
-		t.Errorf("the forwarded probe has %d bytes", size)
+		t.Errorf("the forwarded hold check has %d bytes", size)
 	}
 }
 

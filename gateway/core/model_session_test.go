@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// This file models the commands that name their session, the renewal of tags, and probes.
+// This file models the commands that name their session, the renewal of tags, and hold checks.
 
 // markAffected records that an acquire leaves the registration with the next epoch.
 func (r *modelRegistration) markAffected(o *modelAcquire) { r.affectedAt[o] = r.epoch + 1 }
@@ -129,14 +129,14 @@ func (w *sim) serveRenew(n *modelNode, q *nodev1.Renew) {
 	n.out = append(n.out, &nodev1.ExchangeResponse{NodeTimeMs: millis(w.now), Renewed: []*nodev1.Renewed{a}})
 }
 
-func (s *modelShard) probe(q *nodev1.Probe) *nodev1.Response {
-	p := &nodev1.ProbeResult{}
+func (s *modelShard) holdCheck(q *nodev1.HoldCheck) *nodev1.Response {
+	p := &nodev1.HoldCheckResult{}
 	session := shard.SessionID(q.SessionId)
 	live, ended := s.lookup(session), s.lastEnd(session)
 	if live != nil {
 		p.Registration, p.Epoch = live.num, live.epoch
-		if q.Renewal == nodev1.ProbeRenewal_PROBE_RENEWAL_ALWAYS ||
-			q.Renewal == nodev1.ProbeRenewal_PROBE_RENEWAL_UNLESS_HOLDING && len(live.holds()) <= len(q.Holds) {
+		if q.Renewal == nodev1.CheckRenewal_CHECK_RENEWAL_ALWAYS ||
+			q.Renewal == nodev1.CheckRenewal_CHECK_RENEWAL_UNLESS_HOLDING && len(live.holds()) <= len(q.Holds) {
 			live.renew(s)
 			p.LeaseMs = millis(lockv1.DefaultTTL) - q.AgeMs
 		}
@@ -145,7 +145,7 @@ func (s *modelShard) probe(q *nodev1.Probe) *nodev1.Response {
 		}
 	}
 	for _, h := range q.Holds {
-		p.Named = append(p.Named, s.probeHold(h, live, ended))
+		p.Named = append(p.Named, s.checkHold(h, live, ended))
 	}
 	for _, r := range []*modelRegistration{live, ended} {
 		if r == nil || s.migrator == nil {
@@ -158,19 +158,19 @@ func (s *modelShard) probe(q *nodev1.Probe) *nodev1.Response {
 			}
 		}
 	}
-	return &nodev1.Response{Result: &nodev1.Response_Probe{Probe: p}}
+	return &nodev1.Response{Result: &nodev1.Response_HoldCheck{HoldCheck: p}}
 }
 
-// probeHold reports on a named hold (T7). Either registration may be nil.
-func (s *modelShard) probeHold(h *lockv1.HoldRef, live, ended *modelRegistration) *nodev1.ProbedHold {
+// checkHold reports on a named hold (T7). Either registration may be nil.
+func (s *modelShard) checkHold(h *lockv1.HoldRef, live, ended *modelRegistration) *nodev1.CheckedHold {
 	if live.has(h.Name, h.Token) {
-		return &nodev1.ProbedHold{State: lockv1.HoldState_HOLD_STATE_HELD}
+		return &nodev1.CheckedHold{State: lockv1.HoldState_HOLD_STATE_HELD}
 	}
 	read := &nodev1.Request{Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: h.Name}}}
 	if r := s.migrator.checkOwnership(s, read); r != nil && !s.migrator.isFrozen(s, h.Name) {
-		return &nodev1.ProbedHold{State: lockv1.HoldState_HOLD_STATE_UNKNOWN, MovedTo: r.MovedTo}
+		return &nodev1.CheckedHold{State: lockv1.HoldState_HOLD_STATE_UNKNOWN, MovedTo: r.MovedTo}
 	}
-	lost := &nodev1.ProbedHold{State: lockv1.HoldState_HOLD_STATE_LOST}
+	lost := &nodev1.CheckedHold{State: lockv1.HoldState_HOLD_STATE_LOST}
 	if ended != nil {
 		lost.Reason, lost.Actor, lost.Comment = ended.endReason, "op", "test"
 	}

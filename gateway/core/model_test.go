@@ -185,8 +185,8 @@ func (s *modelShard) apply(req *nodev1.Request) *nodev1.Response {
 	switch q := req.Op.(type) {
 	case *nodev1.Request_Fast:
 		return &nodev1.Response{Result: &nodev1.Response_Fast{Fast: &lockv1.FastResult{}}}
-	case *nodev1.Request_Probe:
-		return s.probe(q.Probe)
+	case *nodev1.Request_HoldCheck:
+		return s.holdCheck(q.HoldCheck)
 	case *nodev1.Request_Acquire:
 		r, rejection := s.useSession(q.Acquire.Header, q.Acquire.Id)
 		if rejection != nil {

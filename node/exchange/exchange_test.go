@@ -12,9 +12,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-func probeReply(bytes int) worker.Reply {
-	p := &nodev1.ProbeResult{Listed: slices.Repeat([]*lockv1.HoldRef{{Name: strings.Repeat("x", 506)}}, bytes/512)}
-	return worker.Reply{Response: &nodev1.Response{Id: 7, Result: &nodev1.Response_Probe{Probe: p}}}
+func holdCheckReply(bytes int) worker.Reply {
+	p := &nodev1.HoldCheckResult{Listed: slices.Repeat([]*lockv1.HoldRef{{Name: strings.Repeat("x", 506)}}, bytes/512)}
+	return worker.Reply{Response: &nodev1.Response{Id: 7, Result: &nodev1.Response_HoldCheck{HoldCheck: p}}}
 }
 
 // drain returns all frames of an outbox.
@@ -34,7 +34,7 @@ func TestBacklogRejectsListings(t *testing.T) {
 	o := NewOutbox(nil)
 	const part = 1 << 20
 	for range 3 * maxBulkBytes / part {
-		_ = o.Put([]worker.Reply{probeReply(part)})
+		_ = o.Put([]worker.Reply{holdCheckReply(part)})
 	}
 	lists, rejected := o.deferred.Len(), 0
 	for _, r := range o.queued.replies {
@@ -57,7 +57,7 @@ func TestBacklogRejectsListings(t *testing.T) {
 
 // One account's large results must not get the gateway disconnected, nor delay or displace other replies.
 func TestLargeResultsAffectOnlyTheirAccount(t *testing.T) {
-	holder := &lockv1.Holder{Value: strings.Repeat("x", 1024)}
+	holder := &lockv1.Holder{Options: &lockv1.HoldOptions{Value: strings.Repeat("x", 1024)}}
 	describe := func(account string, holders int) []worker.Reply {
 		d := &lockv1.DescribeResponse{Name: account, Holders: slices.Repeat([]*lockv1.Holder{holder}, holders)}
 		return []worker.Reply{{Account: account,

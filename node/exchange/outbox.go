@@ -180,7 +180,8 @@ func (o *Outbox) mergeLocate(r *nodev1.Response) *nodev1.Response {
 func replySize(r *worker.Reply) (size int, bulk bool) {
 	const overhead = 128
 	switch r.Response.GetResult().(type) {
-	case *nodev1.Response_Describe, *nodev1.Response_List, *nodev1.Response_ListRegistrations, *nodev1.Response_Probe:
+	case *nodev1.Response_Describe, *nodev1.Response_List, *nodev1.Response_ListRegistrations,
+		*nodev1.Response_HoldCheck:
 		size = overhead + proto.Size(r.Response)
 		return size, size > maxSmallBytes
 	case *nodev1.Response_ForceRelease, *nodev1.Response_Close:
@@ -198,7 +199,7 @@ func replySize(r *worker.Reply) (size int, bulk bool) {
 // leaseSuffix cannot be part of an account's name.
 const leaseSuffix = "\x00"
 
-func concernsLease(r *nodev1.Response) bool { return r.GetProbe() != nil }
+func concernsLease(r *nodev1.Response) bool { return r.GetHoldCheck() != nil }
 
 func bulkAccount(r *worker.Reply) string {
 	if r.Renewed != nil || concernsLease(r.Response) {

@@ -41,7 +41,7 @@ func (r *addressReporter) run() {
 			}
 			continue
 		}
-		if err := r.identity.checkClone(self.Address, backgroundCloneProbeTimeout); err != nil {
+		if err := r.identity.checkClone(self.Address, backgroundCloneCheckTimeout); err != nil {
 			r.proc.fatal(err)
 			return
 		}

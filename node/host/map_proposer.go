@@ -63,7 +63,7 @@ func (p *mapProposer) updateNode(ctx context.Context, q *nodev1.UpdateNodeReques
 	return &nodev1.UpdateNodeResponse{}, err
 }
 
-// reclaimAddress removes an address from the node that the map lists there, if a probe confirms that the claimant now
+// reclaimAddress removes an address from the node that the map lists there, if a call confirms that the claimant now
 // listens on it. The claimant is a node ID, or 0 for a joining node. This happens when a wiped machine rejoins or
 // container addresses are reused. The previous owner gets a placeholder until it reports its new address.
 func (p *mapProposer) reclaimAddress(ctx context.Context, address string, claimant uint64) {
@@ -75,9 +75,9 @@ func (p *mapProposer) reclaimAddress(ctx context.Context, address string, claima
 		return
 	}
 	old := m.Nodes[i]
-	probeCtx, cancel := context.WithTimeout(ctx, time.Second)
+	statusCtx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	r, err := nodev1.NewPeerServiceClient(p.peers.conns.Conn(address)).Status(probeCtx, &nodev1.StatusRequest{})
+	r, err := nodev1.NewPeerServiceClient(p.peers.conns.Conn(address)).Status(statusCtx, &nodev1.StatusRequest{})
 	if err != nil || r.Status.GetNode() != claimant {
 		return // the proposal will be rejected as a duplicate address
 	}

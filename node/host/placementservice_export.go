@@ -15,8 +15,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// predecessorProbeTimeout bounds each of the two steps with which an init probes a node of the exported cluster.
-const predecessorProbeTimeout = 2 * time.Second
+// predecessorCheckTimeout bounds each of the two steps with which an init checks a node of the exported cluster.
+const predecessorCheckTimeout = 2 * time.Second
 
 // ExportCluster implements PlacementService.
 func (a placementService) ExportCluster(
@@ -51,7 +51,7 @@ func (in *initializer) checkStopped(ctx context.Context, e *placementv1.ClusterE
 	errs := make([]error, len(e.NodeAddresses))
 	var wg sync.WaitGroup
 	for i, address := range e.NodeAddresses {
-		wg.Go(func() { errs[i] = probePredecessor(ctx, conns, address, e.ClusterId) })
+		wg.Go(func() { errs[i] = checkPredecessor(ctx, conns, address, e.ClusterId) })
 	}
 	wg.Wait()
 	for _, err := range errs {
@@ -62,15 +62,15 @@ func (in *initializer) checkStopped(ctx context.Context, e *placementv1.ClusterE
 	return status.FromContextError(ctx.Err()).Err()
 }
 
-// probePredecessor returns an error if a process accepts connections at address, unless it proves to be outside the
+// checkPredecessor returns an error if a process accepts connections at address, unless it proves to be outside the
 // given cluster. A node that is paused, or has certificates of another CA, accepts connections but does not respond.
-func probePredecessor(ctx context.Context, conns *relay.Pool, address, cluster string) error {
-	c, err := (&net.Dialer{Timeout: predecessorProbeTimeout}).DialContext(ctx, "tcp", address)
+func checkPredecessor(ctx context.Context, conns *relay.Pool, address, cluster string) error {
+	c, err := (&net.Dialer{Timeout: predecessorCheckTimeout}).DialContext(ctx, "tcp", address)
 	if err != nil {
 		return nil
 	}
 	_ = c.Close()
-	ctx, cancel := context.WithTimeout(ctx, predecessorProbeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, predecessorCheckTimeout)
 	defer cancel()
 	switch r, err := nodev1.NewPeerServiceClient(conns.Conn(address)).Identify(ctx, &nodev1.IdentifyRequest{}); {
 	case err != nil:

@@ -14,12 +14,12 @@ import (
 )
 
 const (
-	// cloneProbeTimeout bounds checkClone at startup. It is short because the check delays the start of a node whose
+	// cloneCheckTimeout bounds checkClone at startup. It is short because the check delays the start of a node whose
 	// previous address drops packets.
-	cloneProbeTimeout = 500 * time.Millisecond
-	// backgroundCloneProbeTimeout bounds checkClone on a running node. It is long enough to reach a slow or distant
+	cloneCheckTimeout = 500 * time.Millisecond
+	// backgroundCloneCheckTimeout bounds checkClone on a running node. It is long enough to reach a slow or distant
 	// process, since the check then delays only the report of a new address.
-	backgroundCloneProbeTimeout = 10 * time.Second
+	backgroundCloneCheckTimeout = 10 * time.Second
 	// checkSeeds runs every seedCheckInterval during the first seedCheckPeriod of uptime.
 	seedCheckInterval = 100 * time.Millisecond
 	seedCheckPeriod   = 15 * time.Second
@@ -37,7 +37,7 @@ type identityChecker struct {
 // which one is earlier, so clock offsets do not matter. If the two started within one RTT of each other, this process
 // may count as the clone.
 func (c *identityChecker) checkClone(address string, timeout time.Duration) error {
-	// A failed probe must not leave a shared connection to this node's own address in backoff.
+	// A failed check must not leave a shared connection to this node's own address in backoff.
 	conns := newPool(c.proc)
 	defer conns.Close()
 	ctx, cancel := context.WithTimeout(c.proc.ctx, timeout)
@@ -62,7 +62,7 @@ func (c *identityChecker) checkStoredAddress() error {
 	}
 	m, err := c.maps.load()
 	if self := placement.NodeByID(m, id.NodeID); self != nil {
-		return c.checkClone(self.Address, cmp.Or(c.proc.cfg.cloneTimeout, cloneProbeTimeout))
+		return c.checkClone(self.Address, cmp.Or(c.proc.cfg.cloneTimeout, cloneCheckTimeout))
 	}
 	return err
 }

@@ -112,7 +112,7 @@ func TestCloneOfSlowNodeExits(t *testing.T) {
 	}
 	slow := grpc.NewServer(grpc.UnaryInterceptor(
 		func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, h grpc.UnaryHandler) (any, error) {
-			<-time.After(2 * cloneProbeTimeout)
+			<-time.After(2 * cloneCheckTimeout)
 			return h(ctx, req)
 		}))
 	nodev1.RegisterPeerServiceServer(slow, peerService{n: c.nodes[0]})

@@ -53,7 +53,7 @@ func withStalledDisk(t *testing.T, giveUp time.Duration) (c *testCluster, m *pla
 	c = newTestClusterOf(t, 3, func(i int, cfg *Config) {
 		cfg.Store = disk.Options{
 			FS: disks[i], SlowThreshold: 200 * time.Millisecond, StallThreshold: 300 * time.Millisecond,
-			ProbeInterval: 100 * time.Millisecond, StallTimeout: giveUp,
+			WatermarkInterval: 100 * time.Millisecond, StallTimeout: giveUp,
 		}
 	})
 	m = c.init(6)

@@ -106,7 +106,7 @@ func (w *Worker) admit(requests []Request) {
 	direct := w.admission.len() == 0 && weight <= w.cfg.Limits.StepRequests
 	for _, q := range requests {
 		// A renewal skips the queue, or its lease could expire there.
-		if direct || q.Req.GetProbe().GetRenewal() != nodev1.ProbeRenewal_PROBE_RENEWAL_UNSPECIFIED {
+		if direct || q.Req.GetHoldCheck().GetRenewal() != nodev1.CheckRenewal_CHECK_RENEWAL_UNSPECIFIED {
 			w.request(&arrival{Request: q, at: w.now})
 		} else {
 			w.enqueue(arrival{Request: q, at: w.now})

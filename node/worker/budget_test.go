@@ -47,8 +47,8 @@ func TestOneAccountCannotFill(t *testing.T) {
 		{"pending_commands", Limits{PendingCommands: 20}, shard.Limits{}, plain},
 		{"pending_reads", Limits{ReadBytes: 8 << 10}, shard.Limits{}, describe},
 		{"pending_reads", Limits{ReadBytes: 8 << 10}, shard.Limits{}, func(c *client, _ string) *nodev1.Request {
-			q := &nodev1.Probe{SessionId: c.session[:], Renewal: nodev1.ProbeRenewal_PROBE_RENEWAL_ALWAYS}
-			return &nodev1.Request{Op: &nodev1.Request_Probe{Probe: q}}
+			q := &nodev1.HoldCheck{SessionId: c.session[:], Renewal: nodev1.CheckRenewal_CHECK_RENEWAL_ALWAYS}
+			return &nodev1.Request{Op: &nodev1.Request_HoldCheck{HoldCheck: q}}
 		}},
 		{"blocked_describes", Limits{WatchBytes: 8 << 10}, shard.Limits{}, func(*client, string) *nodev1.Request {
 			req := describeReq("free")
@@ -118,7 +118,9 @@ func TestExpensiveReadsAreSpreadOverSteps(t *testing.T) {
 		"describe": describeReq("large"),
 		"watch":    watch,
 		"list":     {Op: &nodev1.Request_List{List: &nodev1.List{}}},
-		"probe":    {Op: &nodev1.Request_Probe{Probe: &nodev1.Probe{SessionId: c.session[:], ListHolds: true}}},
+		"hold check": {Op: &nodev1.Request_HoldCheck{
+			HoldCheck: &nodev1.HoldCheck{SessionId: c.session[:], ListHolds: true},
+		}},
 	} {
 		var ids []uint64
 		for range flood {

@@ -87,7 +87,7 @@ type Limits struct {
 	Wakes int
 	// SpanNames is about the largest number of locks that a migration freezes at once. Default: 5,000.
 	SpanNames int
-	// ListedHoldBytes is about the largest size of the holds that a probe lists. Default: 256 KiB.
+	// ListedHoldBytes is about the largest size of the holds that a hold check lists. Default: 256 KiB.
 	ListedHoldBytes int
 	// FastBytes bounds the memory of the fast locks of all shards. Default: 256 MiB, or about a million locks.
 	FastBytes int

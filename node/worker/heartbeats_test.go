@@ -7,7 +7,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// In an active shard, tags share one ReadIndex round per raft heartbeat. A probe starts a round immediately.
+// In an active shard, tags share one ReadIndex round per raft heartbeat. A hold check starts a round immediately.
 func TestRenewalsShareHeartbeats(t *testing.T) {
 	s := newSim(t, 31, 3, 1)
 	n := s.waitLeader(1)
@@ -50,10 +50,10 @@ func TestRenewalsShareHeartbeats(t *testing.T) {
 	}
 	u := cs[0]
 	for range 10 {
-		id := u.probe(n, "")
+		id := u.holdCheck(n, "")
 		s.run(10 * milli)
 		if len(s.responses[id]) == 0 || s.responses[id][0].Failure != nil {
-			t.Fatal("a probe waited")
+			t.Fatal("a hold check waited")
 		}
 		s.run(37 * milli)
 	}

@@ -75,7 +75,7 @@ func (h *migrationFixture) request(req *nodev1.Request) *nodev1.Response {
 	return h.responses[id][0]
 }
 
-// Requests for frozen names and lists fail with FROZEN. Probes still list those names, and other names are served
+// Requests for frozen names and lists fail with FROZEN. Hold checks still list those names, and other names are served
 // normally.
 func TestWhileFrozen(t *testing.T) {
 	h := newMigrationFixture(t, 51, 60_000)
@@ -98,7 +98,7 @@ func TestWhileFrozen(t *testing.T) {
 			}
 		}
 	}
-	p := h.c.readProbe(&nodev1.Probe{ListHolds: true})
+	p := h.c.readHoldCheck(&nodev1.HoldCheck{ListHolds: true})
 	if len(p.GetListed()) != len(h.names) || len(p.MovedTo) != 0 {
 		t.Errorf("unexpected result: %v", p)
 	}
@@ -111,8 +111,9 @@ func TestWhileFrozen(t *testing.T) {
 		t.Fatal("the span was unfrozen before the checks finished")
 	}
 	h.request(h.c.closeReq(lockv1.LostReason_LOST_REASON_CLOSED, "", ""))
-	if p := h.c.readProbe(&nodev1.Probe{}); p.GetRegistration() != 0 || !slices.Equal(p.GetFrozenTo(), []uint32{2}) {
-		t.Errorf("after the close: got %v, want the destination of the frozen holds", p)
+	check := h.c.readHoldCheck(&nodev1.HoldCheck{})
+	if check.GetRegistration() != 0 || !slices.Equal(check.GetFrozenTo(), []uint32{2}) {
+		t.Errorf("after the close: got %v, want the destination of the frozen holds", check)
 	}
 	h.stepNet.lose = nil
 	h.finish(5 * second)
@@ -136,7 +137,8 @@ func TestWaitOutlivesItsRegistration(t *testing.T) {
 		t.Errorf("the waiter got %v, and its repeat %v", h.responses[wait], r)
 	}
 	b.shard = 2
-	b.readProbe(&nodev1.Probe{Renewal: nodev1.ProbeRenewal_PROBE_RENEWAL_ALWAYS}) // the source has no lease left
+	// The source has no lease left.
+	b.readHoldCheck(&nodev1.HoldCheck{Renewal: nodev1.CheckRenewal_CHECK_RENEWAL_ALWAYS})
 	h.stepNet.lose = nil
 	h.finish(5 * second)
 	if r := h.do(1, b.stream, again); r.MovedTo != 2 {

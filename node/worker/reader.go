@@ -36,10 +36,10 @@ type readItem struct {
 
 	stream  StreamID           // source of req
 	entry   int                // index in renew.req.Tags
-	reg     shard.Registration // live when the renewal or probe arrived
+	reg     shard.Registration // live when the renewal or hold check arrived
 	charge  charge
 	woken   bool // a Describe that has been blocked
-	renewed bool // a probe that has moved the deadline
+	renewed bool // a hold check that has moved the deadline
 }
 
 // pendingRenewals is the number of renewals that may wait for a ReadIndex round without a charge, which would add to
@@ -201,8 +201,8 @@ func (l *leader) serveRead(it *readItem) {
 		}
 	case *nodev1.Request_Fast:
 		l.fast.serve(it.req, resp)
-	case *nodev1.Request_Probe:
-		l.leases.serveProbe(it, resp)
+	case *nodev1.Request_HoldCheck:
+		l.leases.serveHoldCheck(it, resp)
 	case *nodev1.Request_ListRegistrations:
 		l.workLeft -= l.m.TotalUsage().Registrations
 		res := listRegistrations(l.m.Registrations, op.ListRegistrations)

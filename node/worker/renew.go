@@ -53,7 +53,8 @@ func (ls *lessor) moveDeadline(it readItem) {
 	ls.reads.add(it)
 }
 
-// renew raises a registration's deadline for a tag or probe of the given age, and directs its loss hints to the stream.
+// renew raises a registration's deadline for a tag or hold check of the given age, and directs its loss hints to the
+// stream.
 func (ls *lessor) renew(v *shard.RegistrationView, s StreamID, ageMS uint64) {
 	ls.table.Renew(v.Registration, int64(ls.now)-renewalAge(ageMS, v.TTL))
 	ls.responder.bindStream(v.Registration, s)

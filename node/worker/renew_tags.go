@@ -58,7 +58,7 @@ func (ls *lessor) acknowledgeTag(x *renewal, entry int, v *shard.RegistrationVie
 }
 
 // reportChange reports a tag whose epoch is not current (T6). If the account has used its share of this tick, all
-// acquires count as affected, and the client's probes take turns with other reads.
+// acquires count as affected, and the client's hold checks take turns with other reads.
 func (ls *lessor) reportChange(x *renewal, entry int, v *shard.RegistrationView) {
 	result, budget := &nodev1.TagResult{Entry: uint32(entry)}, ls.renewals.ackBudget()
 	x.addTagResult(result)

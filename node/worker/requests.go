@@ -37,8 +37,8 @@ func (w *Worker) request(q *arrival) {
 		r.admitFast(q.Stream, req, w.now-q.at)
 		return
 	}
-	if req.GetProbe() != nil {
-		r.admitProbe(q.Stream, req)
+	if req.GetHoldCheck() != nil {
+		r.admitHoldCheck(q.Stream, req)
 		return
 	}
 	if isRead(req) {

@@ -133,7 +133,7 @@ func (rs *responder) sendAcquire(s StreamID, id uint64, res *nodev1.AcquireResul
 }
 
 // granted builds a grant with the lease time that remained when its entry was proposed. proposedAt is 0 for another
-// leader's entry; the grant then carries no lease, and the gateway confirms it with a probe.
+// leader's entry; the grant then carries no lease, and the gateway confirms it with a hold check.
 //
 // Any successor honours this lease: it grants either a full TTL from a later time, or the time in a lease
 // checkpoint, after which no deadline moves (W6). If an expiry is in flight, the lease is 0.

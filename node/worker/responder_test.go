@@ -121,7 +121,7 @@ func TestLossHintFollowsSession(t *testing.T) {
 		"repeated poll": func(c *client, poll *nodev1.Request) { c.mustWait(poll) },
 		"cancel":        func(c *client, _ *nodev1.Request) { c.do(c.cancel(9, "y")) },
 		"tag":           func(c *client, _ *nodev1.Request) { c.renew() },
-		"probe":         func(c *client, _ *nodev1.Request) { c.probe(c.s.leader(1), "") },
+		"hold check":    func(c *client, _ *nodev1.Request) { c.holdCheck(c.s.leader(1), "") },
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newSim(t, 25, 3, 1)

@@ -23,12 +23,12 @@ type cpuController struct {
 // findCPUController returns the controller below root, if this process may create cgroups there.
 func findCPUController(root string) (cpuController, error) {
 	c := cpuController{dir: filepath.Join(root, "cpu")}
-	probe := filepath.Join(c.dir, "cpu.cfs_quota_us")
+	file := filepath.Join(c.dir, "cpu.cfs_quota_us")
 	control := filepath.Join(root, "cgroup.subtree_control")
 	if enabled, _ := os.ReadFile(control); slices.Contains(strings.Fields(string(enabled)), "cpu") {
-		c, probe = cpuController{dir: root, v2: true}, control
+		c, file = cpuController{dir: root, v2: true}, control
 	}
-	f, err := os.OpenFile(probe, os.O_WRONLY, 0)
+	f, err := os.OpenFile(file, os.O_WRONLY, 0)
 	if err != nil {
 		return c, fmt.Errorf("the cgroup CPU controller is unavailable: this row needs root, and either cpu in %s "+
 			"(cgroup v2) or a writable %s/cpu (cgroup v1): %w", control, root, err)

@@ -140,7 +140,7 @@ func (c *cluster) checkRunning() error {
 
 func (c *cluster) waitReady(ctx context.Context, dial loadgen.Dialer) error {
 	for _, endpoint := range c.endpoints {
-		for err := probe(ctx, dial, endpoint); err != nil; err = probe(ctx, dial, endpoint) {
+		for err := lockOnce(ctx, dial, endpoint); err != nil; err = lockOnce(ctx, dial, endpoint) {
 			if exited := c.checkRunning(); exited != nil || ctx.Err() != nil {
 				return cmp.Or(exited, err)
 			}
@@ -150,8 +150,8 @@ func (c *cluster) waitReady(ctx context.Context, dial loadgen.Dialer) error {
 	return nil
 }
 
-// probe acquires and releases one lock.
-func probe(ctx context.Context, dial loadgen.Dialer, endpoint string) error {
+// lockOnce acquires and releases one lock.
+func lockOnce(ctx context.Context, dial loadgen.Dialer, endpoint string) error {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	cfg := loadgen.FleetConfig()
@@ -161,7 +161,7 @@ func probe(ctx context.Context, dial loadgen.Dialer, endpoint string) error {
 		return err
 	}
 	defer client.Close(ctx)
-	g, err := client.Lock(ctx, "probe")
+	g, err := client.Lock(ctx, "ready")
 	if err != nil {
 		return err
 	}

@@ -32,10 +32,10 @@ type network struct {
 	mu    sync.Mutex
 	lis   map[string]*bufconn.Listener
 	mode  map[string]linkMode
-	conns map[string][]*link
+	conns map[string][]*faultyConn
 	dials map[string]int
 	// fault, if set, configures each new connection.
-	fault func(to string, l *link)
+	fault func(to string, l *faultyConn)
 }
 
 type linkMode int
@@ -48,7 +48,7 @@ const (
 
 func newNetwork() *network {
 	return &network{
-		lis: map[string]*bufconn.Listener{}, mode: map[string]linkMode{}, conns: map[string][]*link{},
+		lis: map[string]*bufconn.Listener{}, mode: map[string]linkMode{}, conns: map[string][]*faultyConn{},
 		dials: map[string]int{},
 	}
 }
@@ -69,7 +69,7 @@ func (n *network) dial(ctx context.Context, address string) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	l := &link{Conn: c, closed: make(chan struct{})}
+	l := &faultyConn{Conn: c, closed: make(chan struct{})}
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.conns[address] = append(n.conns[address], l)
@@ -98,8 +98,8 @@ func (n *network) dialled(address string) int {
 	return n.dials[address]
 }
 
-// link is the dialling end of a connection, with faults.
-type link struct {
+// faultyConn is the dialling end of a connection, with faults.
+type faultyConn struct {
 	net.Conn
 	cutAfter, stallAfter int64 // bytes written; 0: never
 	written              atomic.Int64
@@ -108,13 +108,13 @@ type link struct {
 }
 
 // Close implements net.Conn; it ends a stall.
-func (l *link) Close() error {
+func (l *faultyConn) Close() error {
 	l.once.Do(func() { close(l.closed) })
 	return l.Conn.Close()
 }
 
 // Write implements net.Conn. At cutAfter it truncates the write, usually in mid-frame.
-func (l *link) Write(b []byte) (int, error) {
+func (l *faultyConn) Write(b []byte) (int, error) {
 	at := l.written.Load()
 	if l.cutAfter > 0 && at+int64(len(b)) > l.cutAfter {
 		n, _ := l.Conn.Write(b[:max(l.cutAfter-at, 0)])

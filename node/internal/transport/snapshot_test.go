@@ -151,7 +151,7 @@ func TestInterruptedSnapshot(t *testing.T) {
 		"connection cut": func(net *network, a, b *node, at int) func() {
 			net.mu.Lock()
 			defer net.mu.Unlock()
-			net.fault = func(to string, l *link) { l.cutAfter = int64(at) }
+			net.fault = func(to string, l *faultyConn) { l.cutAfter = int64(at) }
 			return func() { net.mu.Lock(); defer net.mu.Unlock(); net.fault = nil }
 		},
 		"receiver unreachable": func(net *network, a, b *node, at int) func() {

@@ -104,7 +104,7 @@ func TestPeerUnreachableThenBack(t *testing.T) {
 func TestCutWithinFrames(t *testing.T) {
 	inBubble(t, func(t *testing.T, net *network, a, b *node) {
 		cut := int64(0)
-		net.fault = func(to string, l *link) {
+		net.fault = func(to string, l *faultyConn) {
 			if to == "n2" {
 				l.cutAfter = cut
 			}
@@ -226,7 +226,7 @@ func TestQueueWithoutStream(t *testing.T) {
 func TestHandshakeTimeout(t *testing.T) {
 	inBubble(t, func(t *testing.T, net *network, a, b *node) {
 		pair(a, b)
-		net.fault = func(to string, l *link) {
+		net.fault = func(to string, l *faultyConn) {
 			if to == "n2" {
 				// The client's preface and settings pass, its first stream does not.
 				l.stallAfter = 60

@@ -32,7 +32,7 @@
 // Pebble treats a damaged tail of its MANIFEST or newest WAL as a torn write and silently drops it. To detect
 // such a loss, the file "watermark" records a batch known to be durable, and Open rejects a store with a
 // lower "seq". The file holds a CRC-32C (4 bytes), a format byte and the sequence number (8 bytes), little
-// endian. It is replaced atomically after every flush, at Close, and periodically as a disk probe.
+// endian. It is replaced atomically after every flush, at Close, and periodically to test the disk.
 //
 // The file "watermark.live" has the same format. It is overwritten, without a sync, between each batch's sync
 // and its acknowledgement. After a process crash it is therefore exact; after power loss it lags by the

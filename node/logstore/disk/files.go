@@ -19,8 +19,8 @@ import (
 // ErrFileLost means that another program has deleted, replaced or truncated a file of an open store, or unmounted it.
 var ErrFileLost = errors.New("a file of the data directory was changed while the node was running")
 
-// fileChecksPerProbe is the number of times that the store looks for its files in each Options.ProbeInterval.
-const fileChecksPerProbe = 10
+// fileChecksPerWatermark is the number of times that the store looks for its files in each Options.WatermarkInterval.
+const fileChecksPerWatermark = 10
 
 // trackingFS records the files that should exist. Writes to an open file succeed after it is deleted, so nothing else
 // would notice that they are no longer durable. A file is dropped before it is removed, and added after it is created.

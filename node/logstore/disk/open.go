@@ -27,8 +27,8 @@ const (
 	defaultLowSpace      = 256 << 20
 	defaultSlowThreshold = 500 * time.Millisecond
 	// defaultStallThreshold is well above the sync latency of a busy disk, about 100 ms.
-	defaultStallThreshold = 2 * time.Second
-	defaultProbeInterval  = 10 * time.Second
+	defaultStallThreshold    = 2 * time.Second
+	defaultWatermarkInterval = 10 * time.Second
 	// defaultStallTimeout exceeds the 30 s that a controller reset or a network disk failover can take.
 	defaultStallTimeout = time.Minute
 	// maxBatchBytes caps the size of a batch. A batch larger than half a memtable would make Pebble start a
@@ -75,9 +75,9 @@ type Options struct {
 	// block.
 	OnStall        func(Stall)
 	StallThreshold time.Duration
-	// ProbeInterval is the interval at which the store rewrites its watermark to detect a disk failure.
+	// WatermarkInterval is the interval at which the store rewrites its watermark to detect a disk failure.
 	// Default 10 s.
-	ProbeInterval time.Duration
+	WatermarkInterval time.Duration
 	// StallTimeout is the duration of a file operation at which the store fails. Default 60 s.
 	StallTimeout time.Duration
 	// MemTableSize is Pebble's memtable size in bytes. Default 64 MiB.
@@ -148,7 +148,7 @@ func Open(o Options) (*Store, error) {
 	}
 	o.SlowThreshold = cmp.Or(o.SlowThreshold, defaultSlowThreshold)
 	o.StallThreshold = cmp.Or(o.StallThreshold, defaultStallThreshold)
-	o.ProbeInterval = cmp.Or(o.ProbeInterval, defaultProbeInterval)
+	o.WatermarkInterval = cmp.Or(o.WatermarkInterval, defaultWatermarkInterval)
 	o.StallTimeout = cmp.Or(o.StallTimeout, defaultStallTimeout)
 	o.MemTableSize = cmp.Or(o.MemTableSize, o.scaled(defaultMemTableSize, 2*maxBatchBytes))
 	o.LowSpace = cmp.Or(o.LowSpace, defaultLowSpace)

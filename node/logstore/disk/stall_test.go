@@ -227,12 +227,12 @@ func (s *safeBuffer) String() string {
 	return s.b.String()
 }
 
-// TestStallWhileIdle checks that the periodic probe detects a stall without any appends.
+// TestStallWhileIdle checks that the periodic watermark detects a stall without any appends.
 func TestStallWhileIdle(t *testing.T) {
 	h, x := hang(vfs.NewMem(), isWrite), newStalls()
 	defer h.end()
 	o := testOptions(h, newAcks())
-	o.StallThreshold, o.ProbeInterval, o.OnStall = 8*time.Millisecond, time.Millisecond, x.record
+	o.StallThreshold, o.WatermarkInterval, o.OnStall = 8*time.Millisecond, time.Millisecond, x.record
 	s, err := Open(o)
 	if err != nil {
 		t.Fatal(err)

@@ -50,9 +50,9 @@ func (s *Store) startWatermarks() {
 			case <-w.stop:
 				return
 			case <-w.requests:
-			case <-await.Next(s.opts.ProbeInterval / fileChecksPerProbe):
+			case <-await.Next(s.opts.WatermarkInterval / fileChecksPerWatermark):
 				checks++
-				write = checks%fileChecksPerProbe == 0
+				write = checks%fileChecksPerWatermark == 0
 			}
 			if s.Failed() == nil {
 				s.checkFiles() // first, because it explains a failed write

@@ -196,14 +196,14 @@ func TestChaos(t *testing.T) {
 	w.injectFaults(*duration)
 	w.waitAvailable(60 * time.Second)
 	w.log.Record(history.Event{At: now(), Kind: history.Healed, Client: -1, Node: -1})
-	w.startClient(w.clientHosts[0], clientSpec{Probe: true, Shards: lockShards}).wait(time.Minute)
+	w.startClient(w.clientHosts[0], clientSpec{Canary: true, Shards: lockShards}).wait(time.Minute)
 	// The liveness checks need a fault-free period longer than the TTL plus freeWithin.
 	pauseFor(*tail)
 	for _, c := range w.clients {
 		c.stop(40 * time.Second)
 	}
 	pauseFor(sessionTTL + freeWithin)
-	w.startClient(w.clientHosts[1], clientSpec{Probe: true}).wait(time.Minute)
+	w.startClient(w.clientHosts[1], clientSpec{Canary: true}).wait(time.Minute)
 	cluster.Eventually(t, 20*time.Second, "an empty cluster", func() error {
 		st, err := w.clusterStatus(w.servers[0].GRPC)
 		if err == nil && (st.Holds > 0 || st.Waits > 0) {

@@ -37,9 +37,9 @@ type clientSpec struct {
 	Sessions  int
 	Names     []string
 	Store     string // Unix socket of the fenced store
-	// Probe replaces the random load with a single pass: acquire one lock in every shard, call Describe on
+	// Canary replaces the random load with a single pass: acquire one lock in every shard, call Describe on
 	// each lock in Names, and exit.
-	Probe  bool
+	Canary bool
 	Shards int
 }
 
@@ -95,8 +95,8 @@ func runClient() int {
 		cancel()
 	}()
 	r := &recorder{out: json.NewEncoder(os.Stdout), index: o.Index}
-	if o.Probe {
-		return runProbe(ctx, &o, r)
+	if o.Canary {
+		return runCanary(ctx, &o, r)
 	}
 	var wg sync.WaitGroup
 	for i := range o.Sessions {
@@ -308,9 +308,9 @@ func describe(stop context.Context, c *mortise.Client, r *recorder, owner, name 
 	return info.Shard, err == nil
 }
 
-// runProbe records a Served event for each shard that grants a lock, and then describes all names of the
+// runCanary records a Served event for each shard that grants a lock, and then describes all names of the
 // load.
-func runProbe(ctx context.Context, o *clientSpec, r *recorder) int {
+func runCanary(ctx context.Context, o *clientSpec, r *recorder) int {
 	owner := fmt.Sprintf("p%d.probe", o.Index)
 	c := openClient(ctx, o, owner)
 	if c == nil {
@@ -328,7 +328,7 @@ func runProbe(ctx context.Context, o *clientSpec, r *recorder) int {
 		g, err := c.Lock(callCtx, name)
 		cancel()
 		if err != nil {
-			fmt.Fprintln(os.Stderr, "chaos client: probe:", err)
+			fmt.Fprintln(os.Stderr, "chaos client: canary:", err)
 			continue
 		}
 		r.record(history.Event{Kind: history.Served, Shard: uint32(shard)})

@@ -14,9 +14,9 @@ const outageTTL = time.Minute
 
 // isolateLast cuts the last of three nodes off from the others, and waits until those serve all shards.
 func (w *world) isolateLast() (heal func()) {
-	probes := w.names("probe/", 1)
+	canaries := w.names("probe/", 1)
 	heal = w.cut(slices.Concat(link{0, 2}.both(), link{1, 2}.both()))
-	for _, names := range probes {
+	for _, names := range canaries {
 		(&subject{w: w, log: w.log}).await(w.T, names[0], 0, 0)
 	}
 	return heal

@@ -23,7 +23,7 @@ func (v *verifier) checkRestart(all []*recovered) error {
 		return err
 	}
 	v.restarts++
-	s := &probeSession{v: v, c: c}
+	s := &canarySession{v: v, c: c}
 	for id := range all[0].states {
 		if id == 0 {
 			continue
@@ -41,21 +41,21 @@ func (v *verifier) checkRestart(all []*recovered) error {
 	if err := s.acquireAll(); err != nil {
 		return err
 	}
-	if err := c.until("replicas to converge after the probe", c.converged); err != nil {
+	if err := c.until("replicas to converge after the canary", c.converged); err != nil {
 		return err
 	}
 	return c.checkHashes()
 }
 
-// probeSession tries to acquire every held lock and one free lock per shard.
-type probeSession struct {
+// canarySession tries to acquire every held lock and one free lock per shard.
+type canarySession struct {
 	v      *verifier
 	c      *restarted
 	shards []shard.ID
 	seq    uint64
 }
 
-func (s *probeSession) acquireAll() error {
+func (s *canarySession) acquireAll() error {
 	type request struct {
 		m    *shard.Machine
 		name string
@@ -109,7 +109,7 @@ func (s *probeSession) acquireAll() error {
 	return nil
 }
 
-func (s *probeSession) acquire(id shard.ID, name string) (uint64, error) {
+func (s *canarySession) acquire(id shard.ID, name string) (uint64, error) {
 	s.seq++
 	header := &nodev1.SessionHeader{SessionId: bytes.Repeat([]byte{1}, 16), Client: "probe", TtlMs: 60_000}
 	return s.c.submit(id, &nodev1.Request{Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{

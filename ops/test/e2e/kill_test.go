@@ -83,10 +83,10 @@ func killUnderLoad(t *testing.T, c *cluster.Cluster, rounds int, victims func() 
 	names := c.NamePerShard("probe/")
 	l := startLoad(t, loadSpec{clients: 200, ttl: 10 * time.Second, think: 250 * time.Millisecond,
 		names: 8, contested: 20, timeout: 20 * time.Second}, c.GRPC)
-	probe := open(t, "probe", 10*time.Second, c.GRPC)
-	// The probe's session is registered in every shard before the first kill.
+	canary := open(t, "canary", 10*time.Second, c.GRPC)
+	// The canary's session is registered in every shard before the first kill.
 	for _, name := range names {
-		release(t, lock(t, probe, name, 10*time.Second))
+		release(t, lock(t, canary, name, 10*time.Second))
 	}
 	var all []time.Duration
 	for round := range rounds {
@@ -102,7 +102,7 @@ func killUnderLoad(t *testing.T, c *cluster.Cluster, rounds int, victims func() 
 		}
 		killed := time.Now()
 		c.Signal(syscall.SIGKILL, dead...)
-		times := failoverTimes(l, probe, names, affected, killed)
+		times := failoverTimes(l, canary, names, affected, killed)
 		t.Logf("round %d: killed %s, leaders of %d shards: first grants p50 %v, worst %v",
 			round, namesOfServers(dead), len(affected),
 			quantile(times, 0.5).Round(time.Millisecond), quantile(times, 1).Round(time.Millisecond))
@@ -145,11 +145,11 @@ func untilGranted(l *load, c *mortise.Client, name string, since time.Time) time
 	g, err := c.Lock(ctx, name)
 	took := time.Since(since)
 	if err != nil {
-		l.report("probe: lock %s: %v", name, err)
+		l.report("canary: lock %s: %v", name, err)
 		return took
 	}
 	if err := g.Release(ctx); err != nil {
-		l.report("probe: release %s: %v", name, err)
+		l.report("canary: release %s: %v", name, err)
 	}
 	return took
 }
@@ -169,18 +169,18 @@ func TestLeaderFrozen(t *testing.T) {
 	names := c.NamePerShard("probe/")
 	l := startLoad(t, loadSpec{clients: 60, ttl: 10 * time.Second, think: 100 * time.Millisecond,
 		names: 8, contested: 10, timeout: 20 * time.Second}, c.GRPC)
-	probe := open(t, "probe", 10*time.Second, c.GRPC)
+	canary := open(t, "canary", 10*time.Second, c.GRPC)
 	var kept []*mortise.Grant
 	for _, name := range names {
-		release(t, lock(t, probe, name, 10*time.Second))
-		kept = append(kept, lock(t, probe, name+"/kept", 10*time.Second))
+		release(t, lock(t, canary, name, 10*time.Second))
+		kept = append(kept, lock(t, canary, name+"/kept", 10*time.Second))
 	}
 	var all []time.Duration
 	for range pick(1, 5) {
 		s, led := c.Busiest()
 		stopped := time.Now()
 		c.Signal(syscall.SIGSTOP, s)
-		all = append(all, failoverTimes(l, probe, names, led, stopped)...)
+		all = append(all, failoverTimes(l, canary, names, led, stopped)...)
 		time.Sleep(time.Until(stopped.Add(6 * time.Second)))
 		c.Signal(syscall.SIGCONT, s)
 		c.WaitCaughtUp(30 * time.Second)

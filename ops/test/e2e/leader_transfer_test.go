@@ -19,15 +19,15 @@ func TestSIGTERMTransfersLeaders(t *testing.T) {
 	names := c.NamePerShard("probe/")
 	l := startLoad(t, loadSpec{clients: 60, ttl: 10 * time.Second, think: 100 * time.Millisecond, names: 8,
 		contested: 10, timeout: 20 * time.Second}, c.Endpoints()...)
-	probe := open(t, "probe", 10*time.Second, c.Endpoints()...)
+	canary := open(t, "canary", 10*time.Second, c.Endpoints()...)
 	for _, name := range names {
-		release(t, lock(t, probe, name, 10*time.Second))
+		release(t, lock(t, canary, name, 10*time.Second))
 	}
 	for round := range pick(2, 10) {
 		s, led := c.Busiest()
 		terminated := time.Now()
 		c.Signal(syscall.SIGTERM, s)
-		times := failoverTimes(l, probe, names, led, terminated)
+		times := failoverTimes(l, canary, names, led, terminated)
 		if status := s.Proc.Wait(t, 20*time.Second); status != 0 {
 			t.Errorf("%s exited with status %d after SIGTERM, want 0", s.Name, status)
 		}

@@ -28,15 +28,15 @@ type mover struct {
 	*cluster.Cluster
 	api    placementv1.PlacementServiceClient
 	mu     sync.Mutex
-	names  [2]string        // locks that two background clients (probes) acquire in a loop
-	worst  [2]time.Duration // each probe's longest call since the change began
-	pairs  [2]int           // acquire+release pairs completed by each probe
+	names  [2]string        // locks that two background clients (canaries) acquire in a loop
+	worst  [2]time.Duration // each canary's longest call since the change began
+	pairs  [2]int           // acquire+release pairs completed by each canary
 	pauses map[string][]time.Duration
 }
 
-// probe acquires and releases m.names[i] in a loop. Its longest call, plus the 5 ms between pairs, bounds the
+// canary acquires and releases m.names[i] in a loop. Its longest call, plus the 5 ms between pairs, bounds the
 // time for which the lock was unavailable.
-func (m *mover) probe(ctx context.Context, l *load, i int) {
+func (m *mover) canary(ctx context.Context, l *load, i int) {
 	for ; ctx.Err() == nil; pause(ctx, 5*time.Millisecond) {
 		m.mu.Lock()
 		name := m.names[i]
@@ -49,34 +49,34 @@ func (m *mover) probe(ctx context.Context, l *load, i int) {
 	}
 }
 
-// awaitProbes waits until every probe has completed its current acquire and release.
-func (m *mover) awaitProbes() {
+// awaitCanaries waits until every canary has completed its current acquire and release.
+func (m *mover) awaitCanaries() {
 	m.T.Helper()
 	m.mu.Lock()
 	before := m.pairs
 	m.mu.Unlock()
-	cluster.Eventually(m.T, time.Minute, "the probes", func() error {
+	cluster.Eventually(m.T, time.Minute, "the canaries", func() error {
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		for i, n := range m.pairs {
 			if n == before[i] {
-				return fmt.Errorf("the probe of %s is blocked", m.names[i])
+				return fmt.Errorf("the canary of %s is blocked", m.names[i])
 			}
 		}
 		return nil
 	})
 }
 
-// retarget switches the probes to other lock names.
+// retarget switches the canaries to other lock names.
 func (m *mover) retarget(names []string) {
 	m.mu.Lock()
 	copy(m.names[:], names)
 	m.mu.Unlock()
-	m.awaitProbes()
+	m.awaitCanaries()
 }
 
 // change starts a placement change and waits until the map shows it finished. It appends the longest call of
-// each affected probe to m.pauses[kind].
+// each affected canary to m.pauses[kind].
 func (m *mover) change(kind string, do func(context.Context) error, finished func(*placementv1.Map) bool) {
 	m.T.Helper()
 	before := m.newestMap()
@@ -96,7 +96,7 @@ func (m *mover) change(kind string, do func(context.Context) error, finished fun
 		}
 		return nil
 	})
-	m.awaitProbes()
+	m.awaitCanaries()
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	from, to := m.router(before), m.router(after)
@@ -199,7 +199,7 @@ func (m *mover) round(id uint32) {
 // released. No lock may be lost or granted twice, and queues must stay FIFO. With -long it also asserts
 // latency limits.
 //
-// The load is about 100 pairs/s plus as much from two probes. Nodes and clients share the CPUs, so a higher
+// The load is about 100 pairs/s plus as much from two canaries. Nodes and clients share the CPUs, so a higher
 // rate would measure CPU saturation instead. The balancer is paused.
 func TestMovesUnderLoad(t *testing.T) {
 	const ttl = 10 * time.Second
@@ -246,7 +246,7 @@ func TestMovesUnderLoad(t *testing.T) {
 	wg.Go(func() { l.checkExclusion(ctx, kept, 50*time.Millisecond) })
 	copy(m.names[:], under("probe", moving[0], len(m.names)))
 	for i := range m.names {
-		wg.Go(func() { m.probe(ctx, l, i) })
+		wg.Go(func() { m.canary(ctx, l, i) })
 	}
 
 	changed := 0

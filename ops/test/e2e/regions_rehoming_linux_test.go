@@ -42,9 +42,9 @@ func TestRehomingUnderLoad(t *testing.T) {
 	wg.Go(func() { l.checkExclusion(ctx, kept, 50*time.Millisecond) })
 	for i := range m.names {
 		m.names[i] = fmt.Sprintf("moving/probe/%d", i)
-		wg.Go(func() { m.probe(ctx, l, i) })
+		wg.Go(func() { m.canary(ctx, l, i) })
 	}
-	m.awaitProbes()
+	m.awaitCanaries()
 
 	var took []time.Duration
 	for range rounds {
@@ -74,7 +74,7 @@ func TestRehomingUnderLoad(t *testing.T) {
 		}
 	}
 	if want := len(m.names) * 2 * rounds; len(all) != want {
-		t.Errorf("%d probes saw their name move, want %d", len(all), want)
+		t.Errorf("%d canaries saw their name move, want %d", len(all), want)
 	}
 	figure(t, "%d migrations to a region at RTT %v and back, with %d holds and %d waiters: none lost or granted "+
 		"twice; duration p50 %v; locks blocked for p50 %v, max %v (%d samples)",

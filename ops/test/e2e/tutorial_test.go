@@ -15,8 +15,8 @@ import (
 // TestTutorial runs the tutorial's shell blocks in one shell, on ports of its own. The output of a block must have the
 // lines of the text block that follows it, in which an ellipsis stands for any text.
 func TestTutorial(t *testing.T) {
-	const probe = "import sqlite3, sys; assert sys.version_info >= (3, 11)"
-	if err := exec.Command("python3", "-c", probe).Run(); err != nil {
+	const versionCheck = "import sqlite3, sys; assert sys.version_info >= (3, 11)"
+	if err := exec.Command("python3", "-c", versionCheck).Run(); err != nil {
 		t.Skipf("install Python 3.11 or newer to enable: %v", err)
 	}
 	parallelUnlessLong(t)

@@ -83,8 +83,8 @@ func TestRemovedFix(t *testing.T) {
 
 		{"RegistrationNumberReused", tagsRegrant + "REUSE_REGISTRATION", "EXCLUSION"},
 		{"CacheMissAffectsNone", tagsRegrant + "MISS_AFFECTS_NONE", "EXCLUSION"},
-		{"ProbeIgnoresToken", tagsRegrant + "PROBE_ANY_TOKEN", "EXCLUSION"},
-		{"ProbeReportsUncollectedGrant", tagsRecovery + "PROBE_UNCOLLECTED", "EXCLUSION"},
+		{"HoldCheckIgnoresToken", tagsRegrant + "HOLD_CHECK_ANY_TOKEN", "EXCLUSION"},
+		{"HoldCheckReportsUncollectedGrant", tagsRecovery + "HOLD_CHECK_UNCOLLECTED", "EXCLUSION"},
 		{"FirstHoldStartsNoLease", tagsRegrant + "NO_FIRST_HOLD_LEASE", "EXCLUSION"},
 		{"ActivateKeepsEpoch", tagsMigration + "NO_ACTIVATE_EPOCH", "EXCLUSION"},
 

@@ -87,9 +87,9 @@ inline keepAlive(msg, t, cached) {
     fi
 }
 
-#if defined(PROBE_ANY_TOKEN)
+#if defined(HOLD_CHECK_ANY_TOKEN)
 #define matches(s) (!shard[s].uncollected)
-#elif defined(PROBE_UNCOLLECTED)
+#elif defined(HOLD_CHECK_UNCOLLECTED)
 #define matches(s) (shard[s].token == held)
 #else
 #define matches(s) (shard[s].token == held && !shard[s].uncollected)
@@ -97,7 +97,7 @@ inline keepAlive(msg, t, cached) {
 #define finds(s) (held && canRenew(s) && shard[s].hold == LIVE && matches(s))
 
 /* T7. The states lost and unknown extend nothing. */
-inline probe(msg) {
+inline holdCheck(msg) {
     renew(s);
     msg.named = 1; msg.next = currentTag(s); msg.current = sent
 }
@@ -163,14 +163,14 @@ end:
     :: d_step { up(s) && serves(s) && shard[s].hold == LIVE && shard[s].token != held -> dropHold(s) }
 #endif
 
-    :: d_step { finds(s) && maySendName -> probe(prompt); receivePrompt() }
+    :: d_step { finds(s) && maySendName -> holdCheck(prompt); receivePrompt() }
 #ifndef BY_NAME
     :: d_step { knows(tag) -> keepAlive(prompt, tag, true); receivePrompt() }
     :: d_step { knows(tag) -> keepAlive(prompt, tag, false); receivePrompt() }
 
     /* A result that extends the lease to T + TTL is not delayed, because that could only postpone the promise. */
     :: d_step { !late.next && !sent && knows(tag) && tag != currentTag(s) -> keepAlive(late, tag, true) }
-    :: d_step { !late.next && !sent && finds(s) && maySendName -> probe(late) }
+    :: d_step { !late.next && !sent && finds(s) && maySendName -> holdCheck(late) }
     /* The request lists the tag of another hold, which this one may take before the result arrives. */
     :: d_step { !late.next && sent && canRenew(s) && tag != currentTag(s) -> keepAlive(late, currentTag(s), true) }
     :: d_step { s == 0 && late.next -> receive(late) }

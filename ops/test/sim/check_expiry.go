@@ -69,7 +69,7 @@ func (pc *progressChecker) observeRequests(f *nodev1.ExchangeRequest) {
 		heard(r.SessionId)
 	}
 	for _, r := range f.Requests {
-		heard(r.GetProbe().GetSessionId())
+		heard(r.GetHoldCheck().GetSessionId())
 		heard(r.GetAcquire().GetHeader().GetSessionId())
 	}
 }

@@ -23,10 +23,10 @@ const (
 // of the complete history.
 type finalChecker struct {
 	w *World
-	// probeSession names the session that checkServing uses. The workload never revokes it.
-	probeSession string
-	// probed lists the shards that checkServing has probed.
-	probed []uint32
+	// canarySession names the session that checkServing uses. The workload never revokes it.
+	canarySession string
+	// tried lists the shards that checkServing has tried.
+	tried []uint32
 }
 
 // checkHistory runs package checker on the recorded history.
@@ -36,7 +36,7 @@ func (fc *finalChecker) checkHistory() {
 	}
 	opts := checker.Options{
 		ServeWithin: history.Time(serveTimeout), FreeWithin: history.Time(freeTimeout),
-		Shards: fc.probed, MaxViolations: 3, ForcesMarked: true, Stats: &checker.Stats{},
+		Shards: fc.tried, MaxViolations: 3, ForcesMarked: true, Stats: &checker.Stats{},
 	}
 	for _, r := range fc.w.rollbacks {
 		fc.w.history = r.excuse(fc.w.history)

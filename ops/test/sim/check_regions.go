@@ -55,15 +55,15 @@ func (rc regionChecker) run() {
 		a.scripted, b.scripted = true, true
 		a.Open(5 * second)
 		b.openCurl(5 * second)
-		rc.probeLocalNames(a, w.now+duration, maxLatency)
-		rc.probeLocalNames(b, w.now+duration, maxLatency)
+		rc.acquireLocalNames(a, w.now+duration, maxLatency)
+		rc.acquireLocalNames(b, w.now+duration, maxLatency)
 	}
 	w.Run(duration + w.upTo(5*second))
 }
 
-// probeLocalNames makes c acquire a fresh name of its own region every 500 ms, and reports a violation if a
+// acquireLocalNames makes c acquire a fresh name of its own region every 500 ms, and reports a violation if a
 // grant takes longer than maxLatency.
-func (rc regionChecker) probeLocalNames(c *Client, until, maxLatency Time) {
+func (rc regionChecker) acquireLocalNames(c *Client, until, maxLatency Time) {
 	w := rc.w
 	if w.now >= until || c.Session == nil && c.curlSession == nil {
 		return
@@ -98,7 +98,7 @@ func (rc regionChecker) probeLocalNames(c *Client, until, maxLatency Time) {
 			}
 		})
 	}
-	c.p.later(500*ms, func() { rc.probeLocalNames(c, until, maxLatency) })
+	c.p.later(500*ms, func() { rc.acquireLocalNames(c, until, maxLatency) })
 }
 
 // localName returns a fresh name and the shard in the client's region that serves it, or "" if it finds none.

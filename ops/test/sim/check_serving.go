@@ -18,18 +18,18 @@ func (fc *finalChecker) checkServing() {
 	c := w.AddClient()
 	c.scripted = true
 	s := c.Open(5 * second)
-	fc.probeSession = s.Name
+	fc.canarySession = s.Name
 	var left []shard.ID
-	fc.probed = []uint32{}
+	fc.tried = []uint32{}
 	for _, x := range w.maps.newest.Shards {
 		id := shard.ID(x.Id)
 		onServed := func() {
 			w.record(history.Event{Kind: history.Served, Client: c.Index, Node: -1, Shard: x.Id})
 			left = slices.DeleteFunc(left, func(o shard.ID) bool { return o == id })
 		}
-		if len(x.Owns) > 0 && fc.probe(s, id, onServed) {
+		if len(x.Owns) > 0 && fc.tryShard(s, id, onServed) {
 			left = append(left, id)
-			fc.probed = append(fc.probed, x.Id)
+			fc.tried = append(fc.tried, x.Id)
 		}
 	}
 	if !w.Until(serveTimeout, func() bool { return len(left) == 0 }) {
@@ -38,10 +38,10 @@ func (fc *finalChecker) checkServing() {
 	}
 }
 
-// probe acquires a fresh name of the shard and calls onServed on the grant, even if the name has migrated by
+// tryShard acquires a fresh name of the shard and calls onServed on the grant, even if the name has migrated by
 // then. A shard created to isolate a workload lock has no fresh name, and that lock may be held, so there a
-// successful Describe suffices. probe returns false if it finds no name in the shard.
-func (fc *finalChecker) probe(s *Session, id shard.ID, onServed func()) bool {
+// successful Describe suffices. tryShard returns false if it finds no name in the shard.
+func (fc *finalChecker) tryShard(s *Session, id shard.ID, onServed func()) bool {
 	name := fc.w.nameIn("probe", id, 0)
 	if name == "" {
 		i := slices.IndexFunc(fc.w.names, func(n lockName) bool { return fc.w.shardOf(n.name) == id })
@@ -78,7 +78,7 @@ func (fc *finalChecker) probe(s *Session, id shard.ID, onServed func()) bool {
 	})
 	g.onEnded = func(g *Grant) {
 		if g.Outcome != history.OK && !g.overLimit {
-			fc.w.violateIfFirst("liveness", fmt.Sprintf("the probe of shard %d ended with %s",
+			fc.w.violateIfFirst("liveness", fmt.Sprintf("the canary of shard %d ended with %s",
 				id, outcomeNames[g.Outcome]))
 		}
 	}

@@ -33,7 +33,7 @@ func (c *Client) randomAdminOp() {
 		})
 	case 3:
 		c.ListSessions(func(all []*lockv1.SessionInfo) {
-			all = slices.DeleteFunc(all, func(s *lockv1.SessionInfo) bool { return s.Client == w.final.probeSession })
+			all = slices.DeleteFunc(all, func(s *lockv1.SessionInfo) bool { return s.Client == w.final.canarySession })
 			if len(all) > 0 && !w.workloadStopped {
 				s := all[w.rng.IntN(len(all))]
 				c.Revoke(s.Id, s.Client)

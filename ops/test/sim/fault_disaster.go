@@ -447,7 +447,7 @@ func (d *disaster) promote(m *placementv1.Map) {
 			n.restart()
 			for _, o := range w.nodes {
 				if o.running() {
-					o.openLinks(n.idx) // the peers have stopped dialing
+					o.openRaftStreams(n.idx) // the peers have stopped dialing
 				}
 			}
 		}

@@ -13,9 +13,9 @@ const (
 	classes
 )
 
-// raftLink is one node's stream to a peer for one class of Raft traffic. Like the real transport, it drops
+// raftStream is one node's stream to a peer for one class of Raft traffic. Like the real transport, it drops
 // messages while the stream is down.
-type raftLink struct {
+type raftStream struct {
 	n            *node
 	to           *node
 	class        int
@@ -36,68 +36,73 @@ type raftBatch struct {
 	msgs []worker.RaftMessage
 }
 
-func newRaftLink(n, to *node, class int) *raftLink {
-	l := &raftLink{n: n, to: to, class: class}
-	l.pipe = pipe{w: n.w, from: n.p, to: to.p, timeout: 13 * second}
-	l.onward = l.pipe
-	l.onward.sink = func(body any) { l.arrive(body.(*raftBatch)) }
-	l.pipe.sink = func(body any) {
-		if l.via == nil {
-			l.onward.sink(body)
+// newRaftStreams returns the streams of all classes from n to a peer.
+func newRaftStreams(n, to *node) [classes]*raftStream {
+	return [classes]*raftStream{newRaftStream(n, to, classControl), newRaftStream(n, to, classAppend)}
+}
+
+func newRaftStream(n, to *node, class int) *raftStream {
+	rs := &raftStream{n: n, to: to, class: class}
+	rs.pipe = pipe{w: n.w, from: n.p, to: to.p, timeout: 13 * second}
+	rs.onward = rs.pipe
+	rs.onward.sink = func(body any) { rs.arrive(body.(*raftBatch)) }
+	rs.pipe.sink = func(body any) {
+		if rs.via == nil {
+			rs.onward.sink(body)
 		} else {
-			l.forward(body)
+			rs.forward(body)
 		}
 	}
-	l.pipe.broken, l.onward.broken = l.broken, l.broken
-	return l
+	rs.pipe.broken, rs.onward.broken = rs.broken, rs.broken
+	return rs
 }
 
 // forward passes a frame on at the relay.
-func (l *raftLink) forward(body any) {
-	stream := l.pipe.gen
-	switch p := l.via.p; {
-	case !p.up || p.inc != l.viaInc:
-		l.broken()
+func (rs *raftStream) forward(body any) {
+	stream := rs.pipe.gen
+	switch p := rs.via.p; {
+	case !p.up || p.inc != rs.viaInc:
+		rs.broken()
 	case p.paused:
 		p.whenAwake(false, func() {
-			if l.pipe.gen == stream {
-				l.onward.send(body)
+			if rs.pipe.gen == stream {
+				rs.onward.send(body)
 			}
 		})
 	default:
-		l.onward.send(body)
+		rs.onward.send(body)
 	}
 }
 
-// open resets the link and schedules its first dial.
-func (l *raftLink) open() {
-	l.up, l.reportedDown, l.redial = false, true, 50*ms
-	l.pipe.purge()
-	l.onward.purge()
-	l.dialSoon(l.n.w.upTo(20 * ms))
+// open resets the stream and schedules its first dial.
+func (rs *raftStream) open() {
+	rs.up, rs.reportedDown, rs.redial = false, true, 50*ms
+	rs.pipe.purge()
+	rs.onward.purge()
+	rs.dialSoon(rs.n.w.upTo(20 * ms))
 }
 
-func (l *raftLink) dialSoon(d Time) {
-	if l.dialling {
+func (rs *raftStream) dialSoon(d Time) {
+	if rs.dialling {
 		return
 	}
-	l.dialling = true
-	inc := l.n.p.inc
-	l.n.w.after(d, func() {
-		if l.n.p.inc != inc {
+	rs.dialling = true
+	inc := rs.n.p.inc
+	rs.n.w.after(d, func() {
+		if rs.n.p.inc != inc {
 			return
 		}
-		l.n.p.whenAwake(true, func() { l.dialling = false; l.dial() })
+		rs.n.p.whenAwake(true, func() { rs.dialling = false; rs.dial() })
 	})
 }
 
-func (l *raftLink) dial() {
-	w := l.n.w
-	if l.up || !l.n.p.up || l.to.dead {
+func (rs *raftStream) dial() {
+	w := rs.n.w
+	if rs.up || !rs.n.p.up || rs.to.dead {
 		return
 	}
-	via, first := l.n.router.relayTo(l.to), l.to
-	if l.n.unrelayed || l.to.unrelayed {
+	via, first := rs.n.router.relayTo(rs.to), rs.to
+	if rs.n.unrelayed || rs.to.unrelayed {
 		via = nil
 	} else if via != nil {
 		first = via
@@ -106,77 +111,77 @@ func (l *raftLink) dial() {
 		return w.net.isCut(a.p.id, b.p.id) || w.net.isCut(b.p.id, a.p.id) || b.p.paused
 	}
 	switch {
-	case blocked(l.n, first) || blocked(first, l.to):
-		l.dialSoon(second) // the dial timed out
-	case first.running() && l.to.running():
-		l.up, l.inc, l.redial = true, l.to.p.inc, 50*ms
-		l.via, l.viaInc, l.pipe.to, l.onward.from = via, first.p.inc, first.p, first.p
+	case blocked(rs.n, first) || blocked(first, rs.to):
+		rs.dialSoon(second) // the dial timed out
+	case first.running() && rs.to.running():
+		rs.up, rs.inc, rs.redial = true, rs.to.p.inc, 50*ms
+		rs.via, rs.viaInc, rs.pipe.to, rs.onward.from = via, first.p.inc, first.p, first.p
 	default:
-		if !l.reportedDown {
-			l.reportedDown = true
-			for _, o := range l.n.loops {
-				o.in.PeersDown = append(o.in.PeersDown, l.to.id)
+		if !rs.reportedDown {
+			rs.reportedDown = true
+			for _, o := range rs.n.loops {
+				o.in.PeersDown = append(o.in.PeersDown, rs.to.id)
 				o.wake()
 			}
 		}
-		l.dialSoon(l.redial)
-		l.redial = min(2*l.redial, second)
+		rs.dialSoon(rs.redial)
+		rs.redial = min(2*rs.redial, second)
 	}
 }
 
 // broken handles a reset or timeout of the stream: it reports the peer as unreachable and redials.
-func (l *raftLink) broken() {
-	l.pipe.purge()
-	l.onward.purge()
-	if !l.up || !l.n.p.up {
+func (rs *raftStream) broken() {
+	rs.pipe.purge()
+	rs.onward.purge()
+	if !rs.up || !rs.n.p.up {
 		return
 	}
-	l.up, l.reportedDown = false, false
-	l.n.p.whenAwake(false, func() {
-		l.n.unreachable(l.to.id)
-		l.dialSoon(l.n.w.upTo(20 * ms))
+	rs.up, rs.reportedDown = false, false
+	rs.n.p.whenAwake(false, func() {
+		rs.n.unreachable(rs.to.id)
+		rs.dialSoon(rs.n.w.upTo(20 * ms))
 	})
 }
 
-func (l *raftLink) send(msgs []worker.RaftMessage) {
-	w := l.n.w
-	if l.up && max(l.pipe.last, l.onward.last)-w.now > l.pipe.timeout {
-		l.broken() // the transport's keepalive would time out
+func (rs *raftStream) send(msgs []worker.RaftMessage) {
+	w := rs.n.w
+	if rs.up && max(rs.pipe.last, rs.onward.last)-w.now > rs.pipe.timeout {
+		rs.broken() // the transport's keepalive would time out
 	}
-	if !l.up || w.cfg.RaftDrop > 0 && w.chance(w.cfg.RaftDrop) {
-		if l.up {
+	if !rs.up || w.cfg.RaftDrop > 0 && w.chance(w.cfg.RaftDrop) {
+		if rs.up {
 			w.countFault(FaultRaftDrop)
 		}
-		l.n.unreachable(l.to.id)
+		rs.n.unreachable(rs.to.id)
 		return
 	}
-	b := w.newBatch(l.inc)
+	b := w.newBatch(rs.inc)
 	for i := range msgs {
 		m := msgs[i]
-		m.Peer = l.n.id
+		m.Peer = rs.n.id
 		if w.onRaftMessage != nil {
-			w.onRaftMessage(l.n, l.to, m.Msg)
+			w.onRaftMessage(rs.n, rs.to, m.Msg)
 		}
 		if w.cfg.Encode {
 			m.Msg = recode(m.Msg)
 		}
 		b.msgs = append(b.msgs, m)
 	}
-	l.pipe.send(b)
+	rs.pipe.send(b)
 	if w.cfg.RaftDup > 0 && w.chance(w.cfg.RaftDup) {
 		w.countFault(FaultRaftDup)
-		c := w.newBatch(l.inc)
+		c := w.newBatch(rs.inc)
 		c.msgs = append(c.msgs, b.msgs...)
-		l.duplicate(c)
+		rs.duplicate(c)
 	}
 }
 
 // duplicate delivers a copy of a frame later and out of order.
-func (l *raftLink) duplicate(b *raftBatch) {
-	w := l.n.w
-	w.after(w.net.delay(l.n.p, l.to.p)+w.upTo(50*ms), func() {
-		if !w.net.isCut(l.n.p.id, l.to.p.id) {
-			l.arrive(b)
+func (rs *raftStream) duplicate(b *raftBatch) {
+	w := rs.n.w
+	w.after(w.net.delay(rs.n.p, rs.to.p)+w.upTo(50*ms), func() {
+		if !w.net.isCut(rs.n.p.id, rs.to.p.id) {
+			rs.arrive(b)
 		}
 	})
 }
@@ -193,13 +198,13 @@ func recode(m *raftpb.Message) *raftpb.Message {
 	return out
 }
 
-func (l *raftLink) arrive(b *raftBatch) {
-	t := l.to
+func (rs *raftStream) arrive(b *raftBatch) {
+	t := rs.to
 	if !t.p.up || t.p.inc != b.inc || !t.running() {
 		// The process that accepted the stream has exited, so its host responds with a reset.
-		l.n.w.after(l.n.w.net.delay(t.p, l.n.p), func() {
-			if l.up && l.inc == b.inc && (l.via != nil || !l.n.w.net.isCut(t.p.id, l.n.p.id)) {
-				l.broken()
+		rs.n.w.after(rs.n.w.net.delay(t.p, rs.n.p), func() {
+			if rs.up && rs.inc == b.inc && (rs.via != nil || !rs.n.w.net.isCut(t.p.id, rs.n.p.id)) {
+				rs.broken()
 			}
 		})
 		return

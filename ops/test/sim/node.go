@@ -36,20 +36,20 @@ type node struct {
 	steps   *peerrpc.StepRouter
 	router  *router
 
-	loops    []*loop
-	driver   *driver // nil unless the node runs the placement driver
-	started  Time    // on the local clock
-	ticker   eventloop.Ticker
-	pauses   eventloop.PauseDetector
-	meter    lifecycle.SlownessMeter
-	slowness lifecycle.Slowness
-	links    [][classes]*raftLink // by node index; nil for the node itself
-	leaders  exchange.Leaders
-	info     *placementv1.Node // its name, address and zone
-	nonce    uint64            // join nonce; 0 for the initial nodes
-	draining bool
-	drainEnd Time
-	received int // snapshots received, for unique file names
+	loops       []*loop
+	driver      *driver // nil unless the node runs the placement driver
+	started     Time    // on the local clock
+	ticker      eventloop.Ticker
+	pauses      eventloop.PauseDetector
+	meter       lifecycle.SlownessMeter
+	slowness    lifecycle.Slowness
+	raftStreams [][classes]*raftStream // by node index; nil for the node itself
+	leaders     exchange.Leaders
+	info        *placementv1.Node // its name, address and zone
+	nonce       uint64            // join nonce; 0 for the initial nodes
+	draining    bool
+	drainEnd    Time
+	received    int // snapshots received, for unique file names
 
 	streams    []*nodeStream
 	lastStream worker.StreamID
@@ -396,7 +396,7 @@ func (n *node) sendAll(msgs []worker.RaftMessage) {
 	for i := range w.outbox {
 		for c := range w.outbox[i] {
 			if b := w.outbox[i][c]; len(b) > 0 {
-				n.links[i][c].send(b)
+				n.raftStreams[i][c].send(b)
 			}
 		}
 	}

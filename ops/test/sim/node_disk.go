@@ -116,16 +116,16 @@ func (d *disk) synced() {
 const (
 	diskStallThreshold = 2 * second  // sync latency at which the disk counts as stalled
 	diskFatalTimeout   = 60 * second // sync latency at which the node exits
-	diskProbeInterval  = 10 * second // interval at which an idle disk is probed
+	watermarkInterval  = 10 * second // interval at which an idle store writes its watermark
 )
 
-// pendingFor returns the age of the sync or idle probe in progress. It is not positive if there is none.
+// pendingFor returns the age of the sync or watermark write in progress. It is not positive if there is none.
 func (d *disk) pendingFor() Time {
 	switch {
 	case d.syncing:
 		return d.n.w.now - d.syncStart
 	case d.stalled:
-		return d.n.w.now - d.stalledAt - diskProbeInterval
+		return d.n.w.now - d.stalledAt - watermarkInterval
 	}
 	return 0
 }

@@ -25,7 +25,7 @@ func (w *World) nodeInfo(idx, region int) *placementv1.Node {
 	return i
 }
 
-// newNode creates a node without a cluster, and its links to all other nodes.
+// newNode creates a node without a cluster, and its streams to all other nodes.
 func (w *World) newNode(region int) *node {
 	idx := len(w.nodes)
 	n := &node{w: w, p: w.newProc(fmt.Sprintf("node%d", idx+1), region), idx: idx, info: w.nodeInfo(idx, region)}
@@ -33,13 +33,13 @@ func (w *World) newNode(region int) *node {
 	w.availability.addServer(n.p)
 	n.disk = newDisk(n)
 	for _, o := range w.nodes {
-		n.links = append(n.links, [classes]*raftLink{newRaftLink(n, o, classControl), newRaftLink(n, o, classAppend)})
-		o.links = append(o.links, [classes]*raftLink{newRaftLink(o, n, classControl), newRaftLink(o, n, classAppend)})
+		n.raftStreams = append(n.raftStreams, newRaftStreams(n, o))
+		o.raftStreams = append(o.raftStreams, newRaftStreams(o, n))
 		if o.running() {
-			o.openLinks(idx)
+			o.openRaftStreams(idx)
 		}
 	}
-	n.links = append(n.links, [classes]*raftLink{})
+	n.raftStreams = append(n.raftStreams, [classes]*raftStream{})
 	w.nodes = append(w.nodes, n)
 	w.outbox = append(w.outbox, [classes][]worker.RaftMessage{})
 	return n
@@ -48,18 +48,18 @@ func (w *World) newNode(region int) *node {
 // pathChanged moves the Raft streams to a node onto its new path.
 func (n *node) pathChanged(id, _ uint64) {
 	if o := n.w.byID[worker.NodeID(id)]; o != nil {
-		for _, l := range n.links[o.idx] {
-			l.broken()
-			l.dial()
+		for _, rs := range n.raftStreams[o.idx] {
+			rs.broken()
+			rs.dial()
 		}
 	}
 }
 
-func (n *node) openLinks(to int) {
-	for _, l := range n.links[to] {
-		if l != nil {
-			l.dialling = false
-			l.open()
+func (n *node) openRaftStreams(to int) {
+	for _, rs := range n.raftStreams[to] {
+		if rs != nil {
+			rs.dialling = false
+			rs.open()
 		}
 	}
 }
@@ -104,8 +104,8 @@ func (n *node) start() error {
 	n.pauses.Observe(n.ticker.Last)
 	n.streams, n.crashIn, n.crashAfterVotes, n.onExpire = nil, 0, 0, nil
 	n.p.accept[exchangeConn], n.p.accept[relayConn] = n.acceptExchange, n.acceptRelay
-	for i := range n.links {
-		n.openLinks(i)
+	for i := range n.raftStreams {
+		n.openRaftStreams(i)
 	}
 	for _, l := range n.loops {
 		l.wake()
@@ -137,17 +137,17 @@ func (n *node) teardown() {
 		if o == n {
 			continue
 		}
-		for _, l := range o.links[n.idx] {
-			if l.up && (l.via != nil || !w.net.isCut(n.p.id, o.p.id)) {
+		for _, rs := range o.raftStreams[n.idx] {
+			if rs.up && (rs.via != nil || !w.net.isCut(n.p.id, o.p.id)) {
 				w.after(w.net.delay(n.p, o.p), func() {
-					if l.up && l.inc != l.to.p.inc {
-						l.broken()
+					if rs.up && rs.inc != rs.to.p.inc {
+						rs.broken()
 					}
 				})
 			}
 		}
-		for _, l := range n.links[o.idx] {
-			l.up = false
+		for _, rs := range n.raftStreams[o.idx] {
+			rs.up = false
 		}
 	}
 	for _, g := range w.gws {

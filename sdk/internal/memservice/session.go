@@ -309,7 +309,7 @@ func (m *Model) keepAlive(s *session, r *lockv1.KeepAliveRequest) *lockv1.KeepAl
 		}
 	}
 	for _, ref := range r.Holds {
-		resp.Holds = append(resp.Holds, m.probe(s, ref))
+		resp.Holds = append(resp.Holds, m.checkHold(s, ref))
 	}
 	return resp
 }
@@ -326,7 +326,7 @@ func (m *Model) orphans(reg *registration, sum, below uint64) (list []*lockv1.Or
 	return list
 }
 
-func (m *Model) probe(s *session, ref *lockv1.HoldRef) *lockv1.HoldStatus {
+func (m *Model) checkHold(s *session, ref *lockv1.HoldRef) *lockv1.HoldStatus {
 	status := &lockv1.HoldStatus{Name: ref.Name, Token: ref.Token}
 	for _, h := range m.holds(ref.Name) {
 		if h.token == ref.Token && h.reg.session == s {

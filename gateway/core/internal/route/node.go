@@ -216,7 +216,7 @@ func (n *Node) HandleResponse(resp *nodev1.Response) {
 		n.observe(r, resp, d.timers.Now)
 	} else if r.Msg.GetFast() != nil {
 		n.fast.latency = d.timers.Now - r.sentAt
-	} else if r.Msg.GetProbe().GetRenewal() != nodev1.ProbeRenewal_PROBE_RENEWAL_UNSPECIFIED {
+	} else if r.Msg.GetHoldCheck().GetRenewal() != nodev1.CheckRenewal_CHECK_RENEWAL_UNSPECIFIED {
 		n.ObserveRenewal(d.timers.Now-r.sentAt, d.Busy())
 	}
 	switch {

@@ -13,8 +13,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// predecessorProbeInterval is how often an init checks that the exported cluster is still stopped.
-const predecessorProbeInterval = 5 * time.Second
+// predecessorCheckInterval is how often an init checks that the exported cluster is still stopped.
+const predecessorCheckInterval = 5 * time.Second
 
 // predecessor holds the flags with which server init replaces an earlier cluster.
 type predecessor struct {
@@ -92,7 +92,7 @@ func (p *predecessor) awaitLeases(ctx context.Context, a app, q *placementv1.Ini
 			time.Until(end).Round(time.Second))
 	}
 	for err == nil && time.Until(end) > 0 {
-		if err = a.Sleep(ctx, min(time.Until(end), predecessorProbeInterval)); err == nil {
+		if err = a.Sleep(ctx, min(time.Until(end), predecessorCheckInterval)); err == nil {
 			_, err = a.initCluster(ctx, check)
 		}
 	}

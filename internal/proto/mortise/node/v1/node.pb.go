@@ -89,56 +89,56 @@ func (EndReason) EnumDescriptor() ([]byte, []int) {
 	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{0}
 }
 
-// ProbeRenewal selects whether a Probe renews the session's registration.
-type ProbeRenewal int32
+// CheckRenewal selects whether a HoldCheck renews the session's registration.
+type CheckRenewal int32
 
 const (
 	// It does not.
-	ProbeRenewal_PROBE_RENEWAL_UNSPECIFIED ProbeRenewal = 0
-	ProbeRenewal_PROBE_RENEWAL_ALWAYS      ProbeRenewal = 1
-	// It does unless the registration has more holds than the probe names. A gateway confirms a grant like this
+	CheckRenewal_CHECK_RENEWAL_UNSPECIFIED CheckRenewal = 0
+	CheckRenewal_CHECK_RENEWAL_ALWAYS      CheckRenewal = 1
+	// It does unless the registration has more holds than the hold check names. A gateway confirms a grant like this
 	// after a wait, during which the client may have stalled.
-	ProbeRenewal_PROBE_RENEWAL_UNLESS_HOLDING ProbeRenewal = 2
+	CheckRenewal_CHECK_RENEWAL_UNLESS_HOLDING CheckRenewal = 2
 )
 
-// Enum value maps for ProbeRenewal.
+// Enum value maps for CheckRenewal.
 var (
-	ProbeRenewal_name = map[int32]string{
-		0: "PROBE_RENEWAL_UNSPECIFIED",
-		1: "PROBE_RENEWAL_ALWAYS",
-		2: "PROBE_RENEWAL_UNLESS_HOLDING",
+	CheckRenewal_name = map[int32]string{
+		0: "CHECK_RENEWAL_UNSPECIFIED",
+		1: "CHECK_RENEWAL_ALWAYS",
+		2: "CHECK_RENEWAL_UNLESS_HOLDING",
 	}
-	ProbeRenewal_value = map[string]int32{
-		"PROBE_RENEWAL_UNSPECIFIED":    0,
-		"PROBE_RENEWAL_ALWAYS":         1,
-		"PROBE_RENEWAL_UNLESS_HOLDING": 2,
+	CheckRenewal_value = map[string]int32{
+		"CHECK_RENEWAL_UNSPECIFIED":    0,
+		"CHECK_RENEWAL_ALWAYS":         1,
+		"CHECK_RENEWAL_UNLESS_HOLDING": 2,
 	}
 )
 
-func (x ProbeRenewal) Enum() *ProbeRenewal {
-	p := new(ProbeRenewal)
+func (x CheckRenewal) Enum() *CheckRenewal {
+	p := new(CheckRenewal)
 	*p = x
 	return p
 }
 
-func (x ProbeRenewal) String() string {
+func (x CheckRenewal) String() string {
 	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
 }
 
-func (ProbeRenewal) Descriptor() protoreflect.EnumDescriptor {
+func (CheckRenewal) Descriptor() protoreflect.EnumDescriptor {
 	return file_mortise_node_v1_node_proto_enumTypes[1].Descriptor()
 }
 
-func (ProbeRenewal) Type() protoreflect.EnumType {
+func (CheckRenewal) Type() protoreflect.EnumType {
 	return &file_mortise_node_v1_node_proto_enumTypes[1]
 }
 
-func (x ProbeRenewal) Number() protoreflect.EnumNumber {
+func (x CheckRenewal) Number() protoreflect.EnumNumber {
 	return protoreflect.EnumNumber(x)
 }
 
-// Deprecated: Use ProbeRenewal.Descriptor instead.
-func (ProbeRenewal) EnumDescriptor() ([]byte, []int) {
+// Deprecated: Use CheckRenewal.Descriptor instead.
+func (CheckRenewal) EnumDescriptor() ([]byte, []int) {
 	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{1}
 }
 
@@ -731,7 +731,7 @@ type Request struct {
 	//	*Request_Locate
 	//	*Request_CheckToken
 	//	*Request_ListRegistrations
-	//	*Request_Probe
+	//	*Request_HoldCheck
 	//	*Request_Fast
 	//	*Request_SetLimit
 	//	*Request_SetMinHold
@@ -902,10 +902,10 @@ func (x *Request) GetListRegistrations() *ListRegistrations {
 	return nil
 }
 
-func (x *Request) GetProbe() *Probe {
+func (x *Request) GetHoldCheck() *HoldCheck {
 	if x != nil {
-		if x, ok := x.Op.(*Request_Probe); ok {
-			return x.Probe
+		if x, ok := x.Op.(*Request_HoldCheck); ok {
+			return x.HoldCheck
 		}
 	}
 	return nil
@@ -982,8 +982,8 @@ type Request_ListRegistrations struct {
 	ListRegistrations *ListRegistrations `protobuf:"bytes,16,opt,name=list_registrations,json=listRegistrations,proto3,oneof"`
 }
 
-type Request_Probe struct {
-	Probe *Probe `protobuf:"bytes,20,opt,name=probe,proto3,oneof"`
+type Request_HoldCheck struct {
+	HoldCheck *HoldCheck `protobuf:"bytes,20,opt,name=hold_check,json=holdCheck,proto3,oneof"`
 }
 
 type Request_Fast struct {
@@ -1018,7 +1018,7 @@ func (*Request_CheckToken) isRequest_Op() {}
 
 func (*Request_ListRegistrations) isRequest_Op() {}
 
-func (*Request_Probe) isRequest_Op() {}
+func (*Request_HoldCheck) isRequest_Op() {}
 
 func (*Request_Fast) isRequest_Op() {}
 
@@ -2036,7 +2036,7 @@ type Response struct {
 	//	*Response_ForceRelease
 	//	*Response_ListRegistrations
 	//	*Response_Close
-	//	*Response_Probe
+	//	*Response_HoldCheck
 	//	*Response_Fast
 	//	*Response_SetLimit
 	Result        isResponse_Result `protobuf_oneof:"result"`
@@ -2190,10 +2190,10 @@ func (x *Response) GetClose() *CloseResult {
 	return nil
 }
 
-func (x *Response) GetProbe() *ProbeResult {
+func (x *Response) GetHoldCheck() *HoldCheckResult {
 	if x != nil {
-		if x, ok := x.Result.(*Response_Probe); ok {
-			return x.Probe
+		if x, ok := x.Result.(*Response_HoldCheck); ok {
+			return x.HoldCheck
 		}
 	}
 	return nil
@@ -2257,8 +2257,8 @@ type Response_Close struct {
 	Close *CloseResult `protobuf:"bytes,14,opt,name=close,proto3,oneof"`
 }
 
-type Response_Probe struct {
-	Probe *ProbeResult `protobuf:"bytes,20,opt,name=probe,proto3,oneof"`
+type Response_HoldCheck struct {
+	HoldCheck *HoldCheckResult `protobuf:"bytes,20,opt,name=hold_check,json=holdCheck,proto3,oneof"`
 }
 
 type Response_Fast struct {
@@ -2287,7 +2287,7 @@ func (*Response_ListRegistrations) isResponse_Result() {}
 
 func (*Response_Close) isResponse_Result() {}
 
-func (*Response_Probe) isResponse_Result() {}
+func (*Response_HoldCheck) isResponse_Result() {}
 
 func (*Response_Fast) isResponse_Result() {}
 
@@ -2842,15 +2842,15 @@ func (x *LocateResult) GetMapGeneration() uint64 {
 	return 0
 }
 
-// Probe reads a session's state in one shard, linearizably. See docs/internals/sessions.md.
-type Probe struct {
+// HoldCheck reads a session's state in one shard, linearizably. See docs/internals/sessions.md.
+type HoldCheck struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// 16 bytes.
 	SessionId []byte       `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
-	Renewal   ProbeRenewal `protobuf:"varint,2,opt,name=renewal,proto3,enum=mortise.node.v1.ProbeRenewal" json:"renewal,omitempty"`
+	Renewal   CheckRenewal `protobuf:"varint,2,opt,name=renewal,proto3,enum=mortise.node.v1.CheckRenewal" json:"renewal,omitempty"`
 	// Holds to report on individually.
 	Holds []*v11.HoldRef `protobuf:"bytes,3,rep,name=holds,proto3" json:"holds,omitempty"`
-	// List the registration's holds in ProbeResult.listed.
+	// List the registration's holds in HoldCheckResult.listed.
 	ListHolds bool `protobuf:"varint,4,opt,name=list_holds,json=listHolds,proto3" json:"list_holds,omitempty"`
 	// The renewal counts from this long before its arrival.
 	AgeMs         uint64 `protobuf:"varint,5,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
@@ -2858,20 +2858,20 @@ type Probe struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Probe) Reset() {
-	*x = Probe{}
+func (x *HoldCheck) Reset() {
+	*x = HoldCheck{}
 	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Probe) String() string {
+func (x *HoldCheck) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Probe) ProtoMessage() {}
+func (*HoldCheck) ProtoMessage() {}
 
-func (x *Probe) ProtoReflect() protoreflect.Message {
+func (x *HoldCheck) ProtoReflect() protoreflect.Message {
 	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -2883,48 +2883,48 @@ func (x *Probe) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Probe.ProtoReflect.Descriptor instead.
-func (*Probe) Descriptor() ([]byte, []int) {
+// Deprecated: Use HoldCheck.ProtoReflect.Descriptor instead.
+func (*HoldCheck) Descriptor() ([]byte, []int) {
 	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{32}
 }
 
-func (x *Probe) GetSessionId() []byte {
+func (x *HoldCheck) GetSessionId() []byte {
 	if x != nil {
 		return x.SessionId
 	}
 	return nil
 }
 
-func (x *Probe) GetRenewal() ProbeRenewal {
+func (x *HoldCheck) GetRenewal() CheckRenewal {
 	if x != nil {
 		return x.Renewal
 	}
-	return ProbeRenewal_PROBE_RENEWAL_UNSPECIFIED
+	return CheckRenewal_CHECK_RENEWAL_UNSPECIFIED
 }
 
-func (x *Probe) GetHolds() []*v11.HoldRef {
+func (x *HoldCheck) GetHolds() []*v11.HoldRef {
 	if x != nil {
 		return x.Holds
 	}
 	return nil
 }
 
-func (x *Probe) GetListHolds() bool {
+func (x *HoldCheck) GetListHolds() bool {
 	if x != nil {
 		return x.ListHolds
 	}
 	return false
 }
 
-func (x *Probe) GetAgeMs() uint64 {
+func (x *HoldCheck) GetAgeMs() uint64 {
 	if x != nil {
 		return x.AgeMs
 	}
 	return 0
 }
 
-// ProbedHold is the result for one entry of Probe.holds.
-type ProbedHold struct {
+// CheckedHold is the result for one entry of HoldCheck.holds.
+type CheckedHold struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// UNKNOWN if the shard cannot tell, because it does not own the name.
 	State v11.HoldState `protobuf:"varint,1,opt,name=state,proto3,enum=mortise.lock.v1.HoldState" json:"state,omitempty"`
@@ -2938,20 +2938,20 @@ type ProbedHold struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ProbedHold) Reset() {
-	*x = ProbedHold{}
+func (x *CheckedHold) Reset() {
+	*x = CheckedHold{}
 	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ProbedHold) String() string {
+func (x *CheckedHold) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ProbedHold) ProtoMessage() {}
+func (*CheckedHold) ProtoMessage() {}
 
-func (x *ProbedHold) ProtoReflect() protoreflect.Message {
+func (x *CheckedHold) ProtoReflect() protoreflect.Message {
 	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -2963,55 +2963,55 @@ func (x *ProbedHold) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ProbedHold.ProtoReflect.Descriptor instead.
-func (*ProbedHold) Descriptor() ([]byte, []int) {
+// Deprecated: Use CheckedHold.ProtoReflect.Descriptor instead.
+func (*CheckedHold) Descriptor() ([]byte, []int) {
 	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{33}
 }
 
-func (x *ProbedHold) GetState() v11.HoldState {
+func (x *CheckedHold) GetState() v11.HoldState {
 	if x != nil {
 		return x.State
 	}
 	return v11.HoldState(0)
 }
 
-func (x *ProbedHold) GetMovedTo() uint32 {
+func (x *CheckedHold) GetMovedTo() uint32 {
 	if x != nil {
 		return x.MovedTo
 	}
 	return 0
 }
 
-func (x *ProbedHold) GetReason() v11.LostReason {
+func (x *CheckedHold) GetReason() v11.LostReason {
 	if x != nil {
 		return x.Reason
 	}
 	return v11.LostReason(0)
 }
 
-func (x *ProbedHold) GetActor() string {
+func (x *CheckedHold) GetActor() string {
 	if x != nil {
 		return x.Actor
 	}
 	return ""
 }
 
-func (x *ProbedHold) GetComment() string {
+func (x *CheckedHold) GetComment() string {
 	if x != nil {
 		return x.Comment
 	}
 	return ""
 }
 
-type ProbeResult struct {
+type HoldCheckResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The live registration, or 0.
 	Registration uint64 `protobuf:"varint,1,opt,name=registration,proto3" json:"registration,omitempty"`
 	Epoch        uint64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// Remaining lease, counted from the sending of the probe.
+	// Remaining lease, counted from the sending of the hold check.
 	LeaseMs uint64 `protobuf:"varint,3,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
-	// One entry for each of Probe.holds.
-	Named []*ProbedHold `protobuf:"bytes,4,rep,name=named,proto3" json:"named,omitempty"`
+	// One entry for each of HoldCheck.holds.
+	Named []*CheckedHold `protobuf:"bytes,4,rep,name=named,proto3" json:"named,omitempty"`
 	// With list_holds. `truncated` is set if the registration has more.
 	Listed    []*v11.HoldRef `protobuf:"bytes,5,rep,name=listed,proto3" json:"listed,omitempty"`
 	Truncated bool           `protobuf:"varint,6,opt,name=truncated,proto3" json:"truncated,omitempty"`
@@ -3023,20 +3023,20 @@ type ProbeResult struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ProbeResult) Reset() {
-	*x = ProbeResult{}
+func (x *HoldCheckResult) Reset() {
+	*x = HoldCheckResult{}
 	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ProbeResult) String() string {
+func (x *HoldCheckResult) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ProbeResult) ProtoMessage() {}
+func (*HoldCheckResult) ProtoMessage() {}
 
-func (x *ProbeResult) ProtoReflect() protoreflect.Message {
+func (x *HoldCheckResult) ProtoReflect() protoreflect.Message {
 	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -3048,61 +3048,61 @@ func (x *ProbeResult) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ProbeResult.ProtoReflect.Descriptor instead.
-func (*ProbeResult) Descriptor() ([]byte, []int) {
+// Deprecated: Use HoldCheckResult.ProtoReflect.Descriptor instead.
+func (*HoldCheckResult) Descriptor() ([]byte, []int) {
 	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{34}
 }
 
-func (x *ProbeResult) GetRegistration() uint64 {
+func (x *HoldCheckResult) GetRegistration() uint64 {
 	if x != nil {
 		return x.Registration
 	}
 	return 0
 }
 
-func (x *ProbeResult) GetEpoch() uint64 {
+func (x *HoldCheckResult) GetEpoch() uint64 {
 	if x != nil {
 		return x.Epoch
 	}
 	return 0
 }
 
-func (x *ProbeResult) GetLeaseMs() uint64 {
+func (x *HoldCheckResult) GetLeaseMs() uint64 {
 	if x != nil {
 		return x.LeaseMs
 	}
 	return 0
 }
 
-func (x *ProbeResult) GetNamed() []*ProbedHold {
+func (x *HoldCheckResult) GetNamed() []*CheckedHold {
 	if x != nil {
 		return x.Named
 	}
 	return nil
 }
 
-func (x *ProbeResult) GetListed() []*v11.HoldRef {
+func (x *HoldCheckResult) GetListed() []*v11.HoldRef {
 	if x != nil {
 		return x.Listed
 	}
 	return nil
 }
 
-func (x *ProbeResult) GetTruncated() bool {
+func (x *HoldCheckResult) GetTruncated() bool {
 	if x != nil {
 		return x.Truncated
 	}
 	return false
 }
 
-func (x *ProbeResult) GetMovedTo() []uint32 {
+func (x *HoldCheckResult) GetMovedTo() []uint32 {
 	if x != nil {
 		return x.MovedTo
 	}
 	return nil
 }
 
-func (x *ProbeResult) GetFrozenTo() []uint32 {
+func (x *HoldCheckResult) GetFrozenTo() []uint32 {
 	if x != nil {
 		return x.FrozenTo
 	}
@@ -3347,7 +3347,7 @@ type Renew struct {
 	Tags []*ListedTag `protobuf:"bytes,3,rep,name=tags,proto3" json:"tags,omitempty"`
 	// See Request.account.
 	Account string `protobuf:"bytes,4,opt,name=account,proto3" json:"account,omitempty"`
-	// As in Probe and in mortise.lock.v1.KeepAliveRequest.
+	// As in HoldCheck and in mortise.lock.v1.KeepAliveRequest.
 	AgeMs         uint64 `protobuf:"varint,5,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
 	ChecksumBelow uint64 `protobuf:"varint,6,opt,name=checksum_below,json=checksumBelow,proto3" json:"checksum_below,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -5624,7 +5624,7 @@ type MemberStatus struct {
 	// In a joint configuration, both are set for a voter that is being demoted.
 	Voter   bool `protobuf:"varint,3,opt,name=voter,proto3" json:"voter,omitempty"`
 	Learner bool `protobuf:"varint,4,opt,name=learner,proto3" json:"learner,omitempty"`
-	// The member accepts appends: it is not being probed and needs no snapshot.
+	// The member accepts appends: the leader knows the end of its log, and it needs no snapshot.
 	Replicating bool `protobuf:"varint,5,opt,name=replicating,proto3" json:"replicating,omitempty"`
 	// The member responded within the last second.
 	Active bool `protobuf:"varint,6,opt,name=active,proto3" json:"active,omitempty"`
@@ -7141,7 +7141,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\tAcquireId\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x02 \x01(\fR\trequestId\"\xcb\a\n" +
+	"request_id\x18\x02 \x01(\fR\trequestId\"\xd8\a\n" +
 	"\aRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\rR\x05shard\x12\x1a\n" +
@@ -7160,8 +7160,9 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x06locate\x18\x0e \x01(\v2\x17.mortise.node.v1.LocateH\x00R\x06locate\x12>\n" +
 	"\vcheck_token\x18\x0f \x01(\v2\x1b.mortise.node.v1.CheckTokenH\x00R\n" +
 	"checkToken\x12S\n" +
-	"\x12list_registrations\x18\x10 \x01(\v2\".mortise.node.v1.ListRegistrationsH\x00R\x11listRegistrations\x12.\n" +
-	"\x05probe\x18\x14 \x01(\v2\x16.mortise.node.v1.ProbeH\x00R\x05probe\x12+\n" +
+	"\x12list_registrations\x18\x10 \x01(\v2\".mortise.node.v1.ListRegistrationsH\x00R\x11listRegistrations\x12;\n" +
+	"\n" +
+	"hold_check\x18\x14 \x01(\v2\x1a.mortise.node.v1.HoldCheckH\x00R\tholdCheck\x12+\n" +
 	"\x04fast\x18\x16 \x01(\v2\x15.mortise.node.v1.FastH\x00R\x04fast\x128\n" +
 	"\tset_limit\x18\x17 \x01(\v2\x19.mortise.node.v1.SetLimitH\x00R\bsetLimit\x12?\n" +
 	"\fset_min_hold\x18\x18 \x01(\v2\x1b.mortise.node.v1.SetMinHoldH\x00R\n" +
@@ -7240,7 +7241,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\"J\n" +
 	"\x11ListRegistrations\x12\x10\n" +
 	"\x03max\x18\x01 \x01(\rR\x03max\x12#\n" +
-	"\rclient_prefix\x18\x02 \x01(\tR\fclientPrefix\"\x90\a\n" +
+	"\rclient_prefix\x18\x02 \x01(\tR\fclientPrefix\"\x9d\a\n" +
 	"\bResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x122\n" +
 	"\afailure\x18\x02 \x01(\v2\x18.mortise.lock.v1.FailureR\afailure\x123\n" +
@@ -7256,8 +7257,9 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"checkToken\x12L\n" +
 	"\rforce_release\x18\f \x01(\v2%.mortise.lock.v1.ForceReleaseResponseH\x00R\fforceRelease\x12Y\n" +
 	"\x12list_registrations\x18\r \x01(\v2(.mortise.node.v1.ListRegistrationsResultH\x00R\x11listRegistrations\x124\n" +
-	"\x05close\x18\x0e \x01(\v2\x1c.mortise.node.v1.CloseResultH\x00R\x05close\x124\n" +
-	"\x05probe\x18\x14 \x01(\v2\x1c.mortise.node.v1.ProbeResultH\x00R\x05probe\x121\n" +
+	"\x05close\x18\x0e \x01(\v2\x1c.mortise.node.v1.CloseResultH\x00R\x05close\x12A\n" +
+	"\n" +
+	"hold_check\x18\x14 \x01(\v2 .mortise.node.v1.HoldCheckResultH\x00R\tholdCheck\x121\n" +
 	"\x04fast\x18\x16 \x01(\v2\x1b.mortise.lock.v1.FastResultH\x00R\x04fast\x12@\n" +
 	"\tset_limit\x18\x17 \x01(\v2!.mortise.lock.v1.SetLimitResponseH\x00R\bsetLimitB\b\n" +
 	"\x06result\"\x06\n" +
@@ -7296,27 +7298,26 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\fLocateResult\x122\n" +
 	"\alocated\x18\x01 \x03(\v2\x18.mortise.node.v1.LocatedR\alocated\x12>\n" +
 	"\fleader_hints\x18\x02 \x03(\v2\x1b.mortise.node.v1.LeaderHintR\vleaderHints\x12%\n" +
-	"\x0emap_generation\x18\x04 \x01(\x04R\rmapGeneration\"\xc5\x01\n" +
-	"\x05Probe\x12\x1d\n" +
+	"\x0emap_generation\x18\x04 \x01(\x04R\rmapGeneration\"\xc9\x01\n" +
+	"\tHoldCheck\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\fR\tsessionId\x127\n" +
-	"\arenewal\x18\x02 \x01(\x0e2\x1d.mortise.node.v1.ProbeRenewalR\arenewal\x12.\n" +
+	"\arenewal\x18\x02 \x01(\x0e2\x1d.mortise.node.v1.CheckRenewalR\arenewal\x12.\n" +
 	"\x05holds\x18\x03 \x03(\v2\x18.mortise.lock.v1.HoldRefR\x05holds\x12\x1d\n" +
 	"\n" +
 	"list_holds\x18\x04 \x01(\bR\tlistHolds\x12\x15\n" +
-	"\x06age_ms\x18\x05 \x01(\x04R\x05ageMs\"\xbe\x01\n" +
-	"\n" +
-	"ProbedHold\x120\n" +
+	"\x06age_ms\x18\x05 \x01(\x04R\x05ageMs\"\xbf\x01\n" +
+	"\vCheckedHold\x120\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x1a.mortise.lock.v1.HoldStateR\x05state\x12\x19\n" +
 	"\bmoved_to\x18\x02 \x01(\rR\amovedTo\x123\n" +
 	"\x06reason\x18\x03 \x01(\x0e2\x1b.mortise.lock.v1.LostReasonR\x06reason\x12\x14\n" +
 	"\x05actor\x18\x04 \x01(\tR\x05actor\x12\x18\n" +
-	"\acomment\x18\x05 \x01(\tR\acomment\"\x9d\x02\n" +
-	"\vProbeResult\x12\"\n" +
+	"\acomment\x18\x05 \x01(\tR\acomment\"\xa2\x02\n" +
+	"\x0fHoldCheckResult\x12\"\n" +
 	"\fregistration\x18\x01 \x01(\x04R\fregistration\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x19\n" +
-	"\blease_ms\x18\x03 \x01(\x04R\aleaseMs\x121\n" +
-	"\x05named\x18\x04 \x03(\v2\x1b.mortise.node.v1.ProbedHoldR\x05named\x120\n" +
+	"\blease_ms\x18\x03 \x01(\x04R\aleaseMs\x122\n" +
+	"\x05named\x18\x04 \x03(\v2\x1c.mortise.node.v1.CheckedHoldR\x05named\x120\n" +
 	"\x06listed\x18\x05 \x03(\v2\x18.mortise.lock.v1.HoldRefR\x06listed\x12\x1c\n" +
 	"\ttruncated\x18\x06 \x01(\bR\ttruncated\x12\x19\n" +
 	"\bmoved_to\x18\a \x03(\rR\amovedTo\x12\x1b\n" +
@@ -7654,10 +7655,10 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x14END_REASON_CANCELLED\x10\x03\x12\x19\n" +
 	"\x15END_REASON_HOLD_ENDED\x10\x04\x12!\n" +
 	"\x1dEND_REASON_REGISTRATION_ENDED\x10\x05*i\n" +
-	"\fProbeRenewal\x12\x1d\n" +
-	"\x19PROBE_RENEWAL_UNSPECIFIED\x10\x00\x12\x18\n" +
-	"\x14PROBE_RENEWAL_ALWAYS\x10\x01\x12 \n" +
-	"\x1cPROBE_RENEWAL_UNLESS_HOLDING\x10\x022\x96\x02\n" +
+	"\fCheckRenewal\x12\x1d\n" +
+	"\x19CHECK_RENEWAL_UNSPECIFIED\x10\x00\x12\x18\n" +
+	"\x14CHECK_RENEWAL_ALWAYS\x10\x01\x12 \n" +
+	"\x1cCHECK_RENEWAL_UNLESS_HOLDING\x10\x022\x96\x02\n" +
 	"\vNodeService\x12S\n" +
 	"\bExchange\x12 .mortise.node.v1.ExchangeRequest\x1a!.mortise.node.v1.ExchangeResponse(\x010\x01\x12R\n" +
 	"\tSyncUsage\x12!.mortise.node.v1.SyncUsageRequest\x1a\".mortise.node.v1.SyncUsageResponse\x12^\n" +
@@ -7701,7 +7702,7 @@ var file_mortise_node_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
 var file_mortise_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 95)
 var file_mortise_node_v1_node_proto_goTypes = []any{
 	(EndReason)(0),                   // 0: mortise.node.v1.EndReason
-	(ProbeRenewal)(0),                // 1: mortise.node.v1.ProbeRenewal
+	(CheckRenewal)(0),                // 1: mortise.node.v1.CheckRenewal
 	(*ReportGatewayRequest)(nil),     // 2: mortise.node.v1.ReportGatewayRequest
 	(*FastNames)(nil),                // 3: mortise.node.v1.FastNames
 	(*ReportGatewayResponse)(nil),    // 4: mortise.node.v1.ReportGatewayResponse
@@ -7734,9 +7735,9 @@ var file_mortise_node_v1_node_proto_goTypes = []any{
 	(*Ended)(nil),                    // 31: mortise.node.v1.Ended
 	(*ListResult)(nil),               // 32: mortise.node.v1.ListResult
 	(*LocateResult)(nil),             // 33: mortise.node.v1.LocateResult
-	(*Probe)(nil),                    // 34: mortise.node.v1.Probe
-	(*ProbedHold)(nil),               // 35: mortise.node.v1.ProbedHold
-	(*ProbeResult)(nil),              // 36: mortise.node.v1.ProbeResult
+	(*HoldCheck)(nil),                // 34: mortise.node.v1.HoldCheck
+	(*CheckedHold)(nil),              // 35: mortise.node.v1.CheckedHold
+	(*HoldCheckResult)(nil),          // 36: mortise.node.v1.HoldCheckResult
 	(*Located)(nil),                  // 37: mortise.node.v1.Located
 	(*ListRegistrationsResult)(nil),  // 38: mortise.node.v1.ListRegistrationsResult
 	(*RegistrationInfo)(nil),         // 39: mortise.node.v1.RegistrationInfo
@@ -7846,7 +7847,7 @@ var file_mortise_node_v1_node_proto_depIdxs = []int32{
 	22,  // 19: mortise.node.v1.Request.locate:type_name -> mortise.node.v1.Locate
 	23,  // 20: mortise.node.v1.Request.check_token:type_name -> mortise.node.v1.CheckToken
 	24,  // 21: mortise.node.v1.Request.list_registrations:type_name -> mortise.node.v1.ListRegistrations
-	34,  // 22: mortise.node.v1.Request.probe:type_name -> mortise.node.v1.Probe
+	34,  // 22: mortise.node.v1.Request.hold_check:type_name -> mortise.node.v1.HoldCheck
 	11,  // 23: mortise.node.v1.Request.fast:type_name -> mortise.node.v1.Fast
 	19,  // 24: mortise.node.v1.Request.set_limit:type_name -> mortise.node.v1.SetLimit
 	16,  // 25: mortise.node.v1.Request.set_min_hold:type_name -> mortise.node.v1.SetMinHold
@@ -7871,7 +7872,7 @@ var file_mortise_node_v1_node_proto_depIdxs = []int32{
 	106, // 44: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
 	38,  // 45: mortise.node.v1.Response.list_registrations:type_name -> mortise.node.v1.ListRegistrationsResult
 	27,  // 46: mortise.node.v1.Response.close:type_name -> mortise.node.v1.CloseResult
-	36,  // 47: mortise.node.v1.Response.probe:type_name -> mortise.node.v1.ProbeResult
+	36,  // 47: mortise.node.v1.Response.hold_check:type_name -> mortise.node.v1.HoldCheckResult
 	107, // 48: mortise.node.v1.Response.fast:type_name -> mortise.lock.v1.FastResult
 	108, // 49: mortise.node.v1.Response.set_limit:type_name -> mortise.lock.v1.SetLimitResponse
 	109, // 50: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
@@ -7885,12 +7886,12 @@ var file_mortise_node_v1_node_proto_depIdxs = []int32{
 	111, // 58: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
 	37,  // 59: mortise.node.v1.LocateResult.located:type_name -> mortise.node.v1.Located
 	8,   // 60: mortise.node.v1.LocateResult.leader_hints:type_name -> mortise.node.v1.LeaderHint
-	1,   // 61: mortise.node.v1.Probe.renewal:type_name -> mortise.node.v1.ProbeRenewal
-	112, // 62: mortise.node.v1.Probe.holds:type_name -> mortise.lock.v1.HoldRef
-	113, // 63: mortise.node.v1.ProbedHold.state:type_name -> mortise.lock.v1.HoldState
-	103, // 64: mortise.node.v1.ProbedHold.reason:type_name -> mortise.lock.v1.LostReason
-	35,  // 65: mortise.node.v1.ProbeResult.named:type_name -> mortise.node.v1.ProbedHold
-	112, // 66: mortise.node.v1.ProbeResult.listed:type_name -> mortise.lock.v1.HoldRef
+	1,   // 61: mortise.node.v1.HoldCheck.renewal:type_name -> mortise.node.v1.CheckRenewal
+	112, // 62: mortise.node.v1.HoldCheck.holds:type_name -> mortise.lock.v1.HoldRef
+	113, // 63: mortise.node.v1.CheckedHold.state:type_name -> mortise.lock.v1.HoldState
+	103, // 64: mortise.node.v1.CheckedHold.reason:type_name -> mortise.lock.v1.LostReason
+	35,  // 65: mortise.node.v1.HoldCheckResult.named:type_name -> mortise.node.v1.CheckedHold
+	112, // 66: mortise.node.v1.HoldCheckResult.listed:type_name -> mortise.lock.v1.HoldRef
 	39,  // 67: mortise.node.v1.ListRegistrationsResult.registrations:type_name -> mortise.node.v1.RegistrationInfo
 	41,  // 68: mortise.node.v1.RenewBatch.renewals:type_name -> mortise.node.v1.Renew
 	42,  // 69: mortise.node.v1.Renew.tags:type_name -> mortise.node.v1.ListedTag
@@ -7994,7 +7995,7 @@ func file_mortise_node_v1_node_proto_init() {
 		(*Request_Locate)(nil),
 		(*Request_CheckToken)(nil),
 		(*Request_ListRegistrations)(nil),
-		(*Request_Probe)(nil),
+		(*Request_HoldCheck)(nil),
 		(*Request_Fast)(nil),
 		(*Request_SetLimit)(nil),
 		(*Request_SetMinHold)(nil),
@@ -8009,7 +8010,7 @@ func file_mortise_node_v1_node_proto_init() {
 		(*Response_ForceRelease)(nil),
 		(*Response_ListRegistrations)(nil),
 		(*Response_Close)(nil),
-		(*Response_Probe)(nil),
+		(*Response_HoldCheck)(nil),
 		(*Response_Fast)(nil),
 		(*Response_SetLimit)(nil),
 	}

@@ -4910,7 +4910,7 @@ type VoterProgress struct {
 	Node    uint64                 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"`
 	// The voter responded within the election timeout.
 	Active bool `protobuf:"varint,3,opt,name=active,proto3" json:"active,omitempty"`
-	// The voter accepts appends: it is not being probed and needs no snapshot.
+	// The voter accepts appends: the leader knows the end of its log, and it needs no snapshot.
 	Replicating   bool `protobuf:"varint,4,opt,name=replicating,proto3" json:"replicating,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -8,10 +8,10 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// admitProbe handles a Probe, which reads a session's state in one shard. It renews the lease, if requested, and
-// queues the probe for the next ReadIndex round.
-func (r *replica) admitProbe(s StreamID, req *nodev1.Request) {
-	q := req.GetProbe()
+// admitHoldCheck handles a HoldCheck, which reads a session's state in one shard. It renews the lease, if requested,
+// and queues the check for the next ReadIndex round.
+func (r *replica) admitHoldCheck(s StreamID, req *nodev1.Request) {
+	q := req.GetHoldCheck()
 	it := readItem{stream: s, req: req}
 	switch {
 	case len(q.SessionId) != len(shard.SessionID{}):
@@ -19,39 +19,39 @@ func (r *replica) admitProbe(s StreamID, req *nodev1.Request) {
 	case r.leader == nil:
 		r.rejectNotLeader(s, req.Id)
 	case r.leader.leases.blocked():
-		r.reject(s, req.Id, retryProbe(), nil)
+		r.reject(s, req.Id, retryHoldCheck(), nil)
 	case !r.leader.reads.reserve(&it):
 		r.rejectRead(&it, ErrOverloaded)
 	default:
-		r.leader.leases.startProbe(&it)
+		r.leader.leases.startHoldCheck(&it)
 		r.leader.reads.enqueue(it)
 	}
 }
 
-// startProbe notes the session's live registration in the item, and renews its lease if the probe asks for that.
-func (ls *lessor) startProbe(it *readItem) {
-	q := it.req.GetProbe()
+// startHoldCheck notes the session's live registration in the item, and renews its lease if the check asks for that.
+func (ls *lessor) startHoldCheck(it *readItem) {
+	q := it.req.GetHoldCheck()
 	v, live := ls.m.Lookup(shard.SessionID(q.SessionId))
 	it.reg = v.Registration
-	it.renewed = live && (q.Renewal == nodev1.ProbeRenewal_PROBE_RENEWAL_ALWAYS ||
-		q.Renewal == nodev1.ProbeRenewal_PROBE_RENEWAL_UNLESS_HOLDING && v.Holds <= len(q.Holds))
+	it.renewed = live && (q.Renewal == nodev1.CheckRenewal_CHECK_RENEWAL_ALWAYS ||
+		q.Renewal == nodev1.CheckRenewal_CHECK_RENEWAL_UNLESS_HOLDING && v.Holds <= len(q.Holds))
 	if it.renewed {
 		ls.renew(&v, it.stream, q.AgeMs)
 	}
 }
 
-// retryProbe makes the gateway resend one probe shortly, without backing off the whole shard.
-func retryProbe() *lockv1.Failure {
+// retryHoldCheck makes the gateway resend one hold check shortly, without backing off the whole shard.
+func retryHoldCheck() *lockv1.Failure {
 	return fail(codes.Unavailable, reason.Frozen, "a change to the session's lease is in flight; retry")
 }
 
-// serveProbe responds to a probe after its ReadIndex round.
-func (ls *lessor) serveProbe(it *readItem, resp *nodev1.Response) {
-	q := it.req.GetProbe()
+// serveHoldCheck responds to a hold check after its ReadIndex round.
+func (ls *lessor) serveHoldCheck(it *readItem, resp *nodev1.Response) {
+	q := it.req.GetHoldCheck()
 	session := shard.SessionID(q.SessionId)
 	v, live := ls.m.Lookup(session)
 	if live && (v.Registration != it.reg || ls.table.Expiring(it.reg)) {
-		resp.Failure = retryProbe()
+		resp.Failure = retryHoldCheck()
 		return
 	}
 	left := ls.remaining(v.Registration, ls.now)
@@ -59,10 +59,10 @@ func (ls *lessor) serveProbe(it *readItem, resp *nodev1.Response) {
 		left = v.TTL - renewalAge(q.AgeMs, v.TTL)
 		ls.counters.Renewals++
 	}
-	res := &nodev1.ProbeResult{Registration: uint64(v.Registration), Epoch: v.Epoch, LeaseMs: uint64(left / ms)}
-	resp.Result = &nodev1.Response_Probe{Probe: res}
+	res := &nodev1.HoldCheckResult{Registration: uint64(v.Registration), Epoch: v.Epoch, LeaseMs: uint64(left / ms)}
+	resp.Result = &nodev1.Response_HoldCheck{HoldCheck: res}
 	for _, h := range q.Holds {
-		res.Named = append(res.Named, probeHold(ls.m, session, v.Registration, h))
+		res.Named = append(res.Named, checkHold(ls.m, session, v.Registration, h))
 	}
 	if q.ListHolds {
 		res.Listed, res.Truncated = listHolds(ls.m, v.Registration, ls.cfg.Limits.ListedHoldBytes)
@@ -75,20 +75,20 @@ func (ls *lessor) serveProbe(it *readItem, resp *nodev1.Response) {
 	}
 }
 
-// probeHold treats a frozen hold like any other, because both shards of its migration protect it (W15).
-func probeHold(m *shard.Machine, s shard.SessionID, reg shard.Registration, h *lockv1.HoldRef) *nodev1.ProbedHold {
+// checkHold treats a frozen hold like any other, because both shards of its migration protect it (W15).
+func checkHold(m *shard.Machine, s shard.SessionID, reg shard.Registration, h *lockv1.HoldRef) *nodev1.CheckedHold {
 	switch place, to := m.Locate(h.Name); {
 	case m.Holds(reg, h.Name, shard.Token(h.Token)):
-		return &nodev1.ProbedHold{State: lockv1.HoldState_HOLD_STATE_HELD}
+		return &nodev1.CheckedHold{State: lockv1.HoldState_HOLD_STATE_HELD}
 	case m.Owns(h.Name):
 		cause, actor, comment := m.CauseOfLoss(s, h.Name, shard.Token(h.Token))
-		return &nodev1.ProbedHold{
+		return &nodev1.CheckedHold{
 			State: lockv1.HoldState_HOLD_STATE_LOST, Reason: lostReason(cause), Actor: actor, Comment: comment,
 		}
 	case place == shard.LocationMoved:
-		return &nodev1.ProbedHold{State: lockv1.HoldState_HOLD_STATE_UNKNOWN, MovedTo: uint32(to)}
+		return &nodev1.CheckedHold{State: lockv1.HoldState_HOLD_STATE_UNKNOWN, MovedTo: uint32(to)}
 	}
-	return &nodev1.ProbedHold{State: lockv1.HoldState_HOLD_STATE_UNKNOWN}
+	return &nodev1.CheckedHold{State: lockv1.HoldState_HOLD_STATE_UNKNOWN}
 }
 
 // listedOverhead is the encoded size of a listed hold without its name, in bytes.

@@ -10,16 +10,17 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// prober renews a session with probes, on behalf of one call (T7). Its owner must stop it within renewalTimeout.
-type prober struct {
+// holdChecker renews a session with hold checks, on behalf of one call (T7). Its owner must stop it within
+// renewalTimeout.
+type holdChecker struct {
 	*env
 	account string
 	session shard.SessionID
-	renewal nodev1.ProbeRenewal
+	renewal nodev1.CheckRenewal
 	started Time
 	// waited is subtracted from the renewed leases; see call.waited.
 	waited Time
-	// onResponse is called after each response has been handled, and any further probe has been sent.
+	// onResponse is called after each response has been handled, and any further hold check has been sent.
 	onResponse func()
 
 	rpcs   []*route.RPC
@@ -29,31 +30,31 @@ type prober struct {
 // namedHold is a hold to renew by name.
 type namedHold struct {
 	*lockv1.HoldRef
-	result *nodev1.ProbedHold // nil until a shard has responded
+	result *nodev1.CheckedHold // nil until a shard has responded
 	// These are valid if the hold is held.
 	tag      tag
 	leaseEnd Time
 }
 
-func newProber(cl *call, session shard.SessionID) *prober {
-	return &prober{env: cl.env, account: cl.account, session: session, started: cl.now(), waited: cl.waited,
-		renewal: nodev1.ProbeRenewal_PROBE_RENEWAL_ALWAYS}
+func newHoldChecker(cl *call, session shard.SessionID) *holdChecker {
+	return &holdChecker{env: cl.env, account: cl.account, session: session, started: cl.now(), waited: cl.waited,
+		renewal: nodev1.CheckRenewal_CHECK_RENEWAL_ALWAYS}
 }
 
-func probeRequest(q *nodev1.Probe) *nodev1.Request {
-	return &nodev1.Request{Op: &nodev1.Request_Probe{Probe: q}}
+func holdCheckRequest(q *nodev1.HoldCheck) *nodev1.Request {
+	return &nodev1.Request{Op: &nodev1.Request_HoldCheck{HoldCheck: q}}
 }
 
-// send completes q and sends it to a shard. The callback runs only if the probe succeeds.
-func (p *prober) send(to shard.ID, q *nodev1.Probe, done func(*nodev1.ProbeResult)) {
+// send completes q and sends it to a shard. The callback runs only if the hold check succeeds.
+func (p *holdChecker) send(to shard.ID, q *nodev1.HoldCheck, done func(*nodev1.HoldCheckResult)) {
 	if p.routes.Removed(to) {
 		return
 	}
 	q.SessionId, q.Renewal, q.AgeMs = p.session[:], p.renewal, millis(p.now()-p.started+p.waited)
-	msg := probeRequest(q)
+	msg := holdCheckRequest(q)
 	msg.Account = p.account
 	p.rpcs = append(p.rpcs, p.routes.Call(to, msg, func(resp *nodev1.Response) {
-		if result := resp.GetProbe(); result != nil {
+		if result := resp.GetHoldCheck(); result != nil {
 			done(result)
 		} else {
 			p.failed = append(p.failed, to)
@@ -62,14 +63,14 @@ func (p *prober) send(to shard.ID, q *nodev1.Probe, done func(*nodev1.ProbeResul
 	}))
 }
 
-// name probes holds in a shard, and follows those whose locks have migrated. They have followed the given number of
+// name checks holds in a shard, and follows those whose locks have migrated. They have followed the given number of
 // redirects already.
-func (p *prober) name(to shard.ID, holds []*namedHold, redirects int) {
-	q := &nodev1.Probe{Holds: make([]*lockv1.HoldRef, len(holds))}
+func (p *holdChecker) name(to shard.ID, holds []*namedHold, redirects int) {
+	q := &nodev1.HoldCheck{Holds: make([]*lockv1.HoldRef, len(holds))}
 	for i, h := range holds {
 		q.Holds[i] = h.HoldRef
 	}
-	p.send(to, q, func(r *nodev1.ProbeResult) {
+	p.send(to, q, func(r *nodev1.HoldCheckResult) {
 		moved := map[shard.ID][]*namedHold{}
 		for i, result := range r.Named[:min(len(r.Named), len(holds))] {
 			h := holds[i]
@@ -87,8 +88,8 @@ func (p *prober) name(to shard.ID, holds []*namedHold, redirects int) {
 	})
 }
 
-// awaited returns the shard of each probe that has no response yet.
-func (p *prober) awaited() (shards []shard.ID) {
+// awaited returns the shard of each hold check that has no response yet.
+func (p *holdChecker) awaited() (shards []shard.ID) {
 	p.rpcs = slices.DeleteFunc(p.rpcs, func(r *route.RPC) bool { return !r.Pending() })
 	for _, r := range p.rpcs {
 		shards = append(shards, r.Target)
@@ -96,8 +97,8 @@ func (p *prober) awaited() (shards []shard.ID) {
 	return shards
 }
 
-// stop abandons the probes. p may be nil.
-func (p *prober) stop() {
+// stop abandons the hold checks. p may be nil.
+func (p *holdChecker) stop() {
 	if p == nil {
 		return
 	}
