@@ -36,6 +36,9 @@
 // stays stopped, its parent sees no change, and the kernel kills it if the guard dies. If a process cannot be traced,
 // for example because it is setuid, the job is stopped as without MaxSuspend.
 //
+// A nested job runs only while both leases allow it. Its guard is not paused, and whichever guard comes second sends
+// STOP, because a thread has only one tracer.
+//
 // # Processes that outlive the command
 //
 // If the command exits on its own, remaining processes are assumed to be daemons: Run warns and returns. If it was

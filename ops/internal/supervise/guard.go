@@ -71,6 +71,7 @@ func receive[T any](r io.Reader) <-chan T {
 // If the supervisor dies, it kills a paused job at once, and sends any other TERM, and KILL after the grace period at
 // the latest.
 func runGuard(conn *os.File) {
+	_ = os.WriteFile("/proc/self/comm", []byte(guardName), 0) // for the pauseProcess of an outer guard
 	signals, childExited := notifyForwarded(), make(chan os.Signal, 1)
 	signal.Notify(childExited, syscall.SIGCHLD)
 	schedules := receive[schedule](conn)
@@ -95,7 +96,7 @@ func runGuard(conn *os.File) {
 	// command's group from ever being orphaned, which changes job control.
 	_, _ = syscall.Setsid() // fails only for a group leader
 
-	j := &job{root: os.Getpid(), command: pid, stops: map[int]syscall.WaitStatus{}}
+	j := &job{root: os.Getpid(), command: pid, stops: map[int]syscall.WaitStatus{}, sentStop: map[processID]bool{}}
 	var reported jobState
 	for state := (jobState{PID: pid}); ; {
 		j.track()
@@ -123,8 +124,11 @@ func runGuard(conn *os.File) {
 			}
 			schedules = nil
 			current.KillAt, current.MaxSuspend = min(current.KillAt, bootclock.Now()+current.Grace), 0
-			state.Expired = state.Expired || state.Paused
-			j.terminate()
+			if state.Paused {
+				state.Expired = true
+			} else {
+				j.terminate()
+			}
 		}
 	}
 }

@@ -31,6 +31,8 @@ type job struct {
 	terminated map[processID]bool
 	// stops holds the status of each thread that has stopped after pause. Only the guard uses it.
 	stops map[int]syscall.WaitStatus
+	// sentStop holds the members to which pause has sent STOP.
+	sentStop map[processID]bool
 }
 
 // members returns the job's running processes in table. Parents precede their children, so that a shell receives a
@@ -121,11 +123,15 @@ func (j *job) pause() error {
 	for again := true; again; {
 		again = false
 		for _, p := range j.members(processTable()) {
-			changed, err := pauseProcess(p.pid)
+			attached, traced, err := pauseProcess(p.pid)
 			if err != nil {
 				return fmt.Errorf("process %d: %w", p.pid, err)
 			}
-			again = again || changed
+			if traced { // if the other tracer detaches, STOP keeps it paused until the next call attaches
+				_ = syscall.Kill(p.pid, syscall.SIGSTOP)
+				j.sentStop[p.processID] = true
+			}
+			again = again || attached
 		}
 	}
 	return nil
@@ -133,6 +139,14 @@ func (j *job) pause() error {
 
 // resume continues the threads that have reported their stop. It must be called again when another one does.
 func (j *job) resume() {
+	if len(j.sentStop) > 0 { // before detaching, so that no parent sees its child stopped
+		for _, p := range j.members(processTable()) {
+			if j.sentStop[p.processID] {
+				_ = syscall.Kill(p.pid, syscall.SIGCONT)
+			}
+		}
+		clear(j.sentStop)
+	}
 	for tid, stop := range j.stops {
 		resumeThread(tid, stop)
 	}

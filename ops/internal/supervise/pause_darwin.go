@@ -10,6 +10,6 @@ var errNoPause = errors.New("macOS cannot keep processes paused, because any CON
 // CheckPause returns the reason why Options.MaxSuspend is not supported.
 func CheckPause() error { return errNoPause }
 
-func pauseProcess(int) (changed bool, _ error) { return false, errNoPause }
+func pauseProcess(int) (attached, traced bool, _ error) { return false, false, errNoPause }
 
 func resumeThread(int, syscall.WaitStatus) {}

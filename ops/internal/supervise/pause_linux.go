@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"strconv"
+	"strings"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -36,30 +37,61 @@ func CheckPause() error {
 	return nil
 }
 
-// pauseProcess makes all threads of a process stop before they return to user mode, and reports whether any of them was
-// running. The calling thread becomes their tracer.
-func pauseProcess(pid int) (changed bool, _ error) {
-	threads, _ := os.ReadDir("/proc/" + strconv.Itoa(pid) + "/task") // it may have exited since the scan
+// pauseProcess makes all threads of a process stop before they return to user mode. The calling thread becomes their
+// tracer. It reports whether it has attached to any, and whether any has another tracer.
+//
+// It spares the guard of a nested job, which must go on enforcing its own lease.
+func pauseProcess(pid int) (attached, traced bool, _ error) {
+	dir := "/proc/" + strconv.Itoa(pid)
+	if name, _ := os.ReadFile(dir + "/comm"); string(name) == guardName+"\n" {
+		return false, false, nil
+	}
+	threads, _ := os.ReadDir(dir + "/task") // it may have exited since the scan
 	for _, thread := range threads {
 		tid, _ := strconv.Atoi(thread.Name())
 		if ptrace(unix.PTRACE_INTERRUPT, tid, 0) == nil { // it is a tracee already
 			continue
 		}
-		err := ptrace(unix.PTRACE_SEIZE, tid, unix.PTRACE_O_EXITKILL)
-		if err == nil {
-			changed = true
-			_ = ptrace(unix.PTRACE_INTERRUPT, tid, 0) // fails only if the thread has exited
-		} else if canRun(tid) {
-			return changed, err
+		err := attach(tid)
+		switch {
+		case err == nil:
+			attached = true
+		case tracerOf(tid) != 0:
+			traced = true
+		case attach(tid) == nil: // another tracer has just detached
+			attached = true
+		case !hasExited(tid):
+			return attached, traced, err
 		}
 	}
-	return changed, nil
+	return attached, traced, nil
 }
 
-// canRun reports whether a thread exists and is not held by another tracer, such as the guard of a nested job.
-func canRun(tid int) bool {
+func attach(tid int) error {
+	err := ptrace(unix.PTRACE_SEIZE, tid, unix.PTRACE_O_EXITKILL)
+	if err == nil {
+		_ = ptrace(unix.PTRACE_INTERRUPT, tid, 0) // fails only if the thread has exited
+	}
+	return err
+}
+
+func hasExited(tid int) bool {
 	fields := statFields(tid)
-	return len(fields) > 0 && fields[0] != "Z" && fields[0] != "X" && fields[0] != "t"
+	return len(fields) == 0 || fields[0] == "Z" || fields[0] == "X"
+}
+
+// tracerOf returns the thread that traces a thread, or 0.
+func tracerOf(tid int) int {
+	tracer, _ := strconv.Atoi(statusField(tid, "TracerPid"))
+	return tracer
+}
+
+// statusField returns a field of a thread's status, or "" if the thread does not exist.
+func statusField(tid int, name string) string {
+	status, _ := os.ReadFile("/proc/" + strconv.Itoa(tid) + "/status")
+	_, rest, _ := strings.Cut(string(status), "\n"+name+":\t")
+	value, _, _ := strings.Cut(rest, "\n")
+	return value
 }
 
 // resumeThread detaches a thread that has reported a stop. If it stopped at the delivery of a signal, it receives that

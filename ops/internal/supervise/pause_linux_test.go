@@ -45,8 +45,17 @@ func runWorkers() {
 }
 
 // runPausingSupervisor runs workerScript under a lease that obeys its input. It prints its messages and its result.
+// With INNER_MAX_SUSPEND it runs another such supervisor instead, whose input and output have the prefix "inner ".
 func runPausingSupervisor() {
 	const grace = 100 * time.Millisecond
+	self := "/proc/" + strconv.Itoa(os.Getpid()) + "/exe"
+	cmd := exec.Command("bash", "-c", workerScript, self)
+	var inner io.Writer
+	if limit := os.Getenv("INNER_MAX_SUSPEND"); limit != "" {
+		cmd = command("pausing", "MAX_SUSPEND="+limit, "INNER_MAX_SUSPEND=", "PREFIX=inner ")
+		cmd.Path, cmd.Stdout = self, os.Stdout
+		inner, _ = cmd.StdinPipe()
+	}
 	l := lease(time.Hour)
 	l.suspends = true
 	go func() {
@@ -54,19 +63,24 @@ func runPausingSupervisor() {
 			switch in.Text() {
 			case "expire":
 				l.renew(2 * time.Second)
+			case "expire now":
+				l.renew(0)
 			case "renew":
 				l.renew(time.Hour)
 			case "lose":
 				l.lose()
+			default:
+				fmt.Fprintln(inner, strings.TrimPrefix(in.Text(), "inner "))
 			}
 		}
 	}()
 	maxSuspend, _ := time.ParseDuration(os.Getenv("MAX_SUSPEND"))
-	res, err := Run(l, exec.Command("bash", "-c", workerScript, "/proc/"+strconv.Itoa(os.Getpid())+"/exe"), Options{
-		Grace: grace, MaxSuspend: maxSuspend, Signals: notifyForwarded(),
-		Logf: func(format string, args ...any) { fmt.Printf(format+"\n", args...) },
+	logf := func(format string, args ...any) { fmt.Printf(os.Getenv("PREFIX")+format+"\n", args...) }
+	res, err := Run(l, cmd, Options{
+		Grace: grace, MaxSuspend: maxSuspend, Signals: notifyForwarded(), Logf: logf,
+		Renewed: func(deadline time.Time) { logf("deadline in %d minutes", time.Until(deadline)/time.Minute) },
 	})
-	fmt.Println("result:", res.Stop, err)
+	logf("result: %v %v", res.Stop, err)
 }
 
 // pausable is a running runPausingSupervisor.
@@ -134,15 +148,20 @@ func (p *pausable) awaitProgress() {
 	}
 }
 
-// processes returns the PID of the guard, and those of the job.
+// processes returns the PID of the innermost guard, and those of its job.
 func (p *pausable) processes() (guard int, pids []int) {
-	for _, m := range p.job.members(processTable()) {
+	table := processTable()
+	for _, m := range p.job.members(table) {
 		name, _ := os.ReadFile("/proc/" + strconv.Itoa(m.pid) + "/cmdline")
-		if m.parent != p.pid {
-			pids = append(pids, m.pid)
-		} else if strings.HasPrefix(string(name), guardName) {
+		if strings.HasPrefix(string(name), guardName) {
 			guard = m.pid
 		}
+	}
+	if guard == 0 {
+		return 0, nil
+	}
+	for _, m := range (&job{root: guard}).members(table) {
+		pids = append(pids, m.pid)
 	}
 	return guard, pids
 }
@@ -150,16 +169,13 @@ func (p *pausable) processes() (guard int, pids []int) {
 // pause lets the lease expire, and returns the workers' progress once no thread of the job can run.
 func (p *pausable) pause() []int64 {
 	p.t.Helper()
-	p.send("expire")
+	p.send("expire now")
 	p.awaitMessage("pausing the command")
-	await(p.t, "all threads to stop", func() bool {
-		_, pids := p.processes()
-		return !slices.ContainsFunc(pids, func(pid int) bool {
-			threads, _ := os.ReadDir("/proc/" + strconv.Itoa(pid) + "/task")
-			return slices.ContainsFunc(threads, func(e os.DirEntry) bool {
-				tid, _ := strconv.Atoi(e.Name())
-				return canRun(tid)
-			})
+	p.awaitAll("all threads to stop", func(pid int) bool {
+		threads, _ := os.ReadDir("/proc/" + strconv.Itoa(pid) + "/task")
+		return !slices.ContainsFunc(threads, func(e os.DirEntry) bool {
+			tid, _ := strconv.Atoi(e.Name())
+			return !hasExited(tid) && !strings.HasPrefix(statusField(tid, "State"), "t")
 		})
 	})
 	return p.progress()
@@ -216,6 +232,55 @@ func TestGuardEndsThePause(t *testing.T) {
 	p.send("expire")
 	p.awaitMessage("result: " + LeaseLost.String())
 	p.awaitExit()
+}
+
+func TestStoppedGuardPausesTheJob(t *testing.T) {
+	p := startPausable(t, syscall.SysProcAttr{})
+	guard, _ := p.processes()
+	syscall.Kill(guard, syscall.SIGSTOP)
+	p.pause()
+}
+
+// startNested returns shortly before the inner lease expires.
+func startNested(t *testing.T, innerMaxSuspend string) (_ *pausable, innerGuard int) {
+	p := startPausable(t, syscall.SysProcAttr{}, "INNER_MAX_SUSPEND="+innerMaxSuspend)
+	innerGuard, _ = p.processes()
+	p.send("inner expire")
+	p.awaitMessage("inner deadline in 0 minutes")
+	return p, innerGuard
+}
+
+func TestNestedJobIsKilledWhilePaused(t *testing.T) {
+	t.Parallel()
+	p, guard := startNested(t, "0s")
+	p.pause()
+	await(t, "the inner job to exit, and then its guard", func() bool { return !alive(guard) })
+}
+
+func TestNestedJobAwaitsBothLeases(t *testing.T) {
+	t.Parallel()
+	p, guard := startNested(t, "1h")
+	before := p.pause()
+	p.awaitAll("the inner guard to send STOP", func(pid int) bool {
+		pending, _ := strconv.ParseUint(statusField(pid, "ShdPnd"), 16, 64)
+		return pending&(1<<(syscall.SIGSTOP-1)) != 0
+	})
+	p.send("renew")
+	p.awaitAll("the inner guard to attach", func(pid int) bool { return tracerOf(pid) == guard })
+	if !slices.Equal(p.progress(), before) {
+		t.Errorf("the workers advanced from %v to %v", before, p.progress())
+	}
+	p.send("inner renew")
+	p.awaitProgress()
+}
+
+// awaitAll waits until a condition holds for all processes of the job.
+func (p *pausable) awaitAll(event string, done func(pid int) bool) {
+	p.t.Helper()
+	await(p.t, event, func() bool {
+		_, pids := p.processes()
+		return !slices.ContainsFunc(pids, func(pid int) bool { return !done(pid) })
+	})
 }
 
 func TestResumptionKeepsAStoppedProcessStopped(t *testing.T) {

@@ -325,6 +325,8 @@ func (r *runner) check() {
 		r.beginStop(LeaseLost)
 	case r.o.MaxSuspend == 0 && !time.Now().Before(r.termAt()):
 		r.beginStop(LeaseEnding)
+	case r.pauseIsDue(): // only the guard can pause the job, so it must not stay stopped
+		_ = r.guard.cmd.Process.Signal(syscall.SIGCONT)
 	}
 	if r.stop == NotStopped {
 		return
@@ -387,7 +389,7 @@ func (r *runner) beginStop(reason Stop) {
 func (r *runner) nextCheck() time.Duration {
 	at := r.termAt()
 	switch {
-	case r.killed, r.stop == NotStopped && r.o.MaxSuspend > 0:
+	case r.killed, r.stop == NotStopped && r.pauseIsDue():
 		return pollInterval
 	case r.stop != NotStopped:
 		at = r.killAt
