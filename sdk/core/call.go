@@ -202,7 +202,7 @@ func (c *call) lateAt() Time {
 	if s.now-t.slowestAt <= s.cfg.renewInterval() {
 		lateness = max(lateness, slowCallFactor*t.slowest)
 	}
-	return c.startedAt + min(lateness, maxLateness)
+	return c.startedAt + max(min(lateness, maxLateness), s.renewer.patience())
 }
 
 func (c *call) onTimer() {

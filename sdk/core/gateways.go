@@ -58,9 +58,9 @@ type stream struct {
 	gateway *gateway
 	id      StreamID
 	// timer starts the dial, and then closes the stream after maxSilence.
-	timer        timer
-	lastReceived Time
-	replaces     StreamID
+	timer       timer
+	silentSince Time
+	replaces    StreamID
 
 	dialed, connected bool
 	hasSession        bool // its first call has been sent
@@ -229,19 +229,25 @@ func (g *gateway) replaceStream() {
 // is not open has no lease to save, and its handshakes would delay those of the sessions that do.
 func (st *stream) uselessForTooLong() bool {
 	s, limit := st.gateway.table.s, maxSilentUselessTime
+	if st.uselessSince == 0 || s.now-st.uselessSince <= max(minUselessTime, s.renewer.patience()) {
+		return false
+	}
 	if st.responded {
 		limit = maxUselessTime
+	}
+	if s.leases.anySuspended() { // H16
+		limit = min(limit, max(s.cfg.TTL/2, minUselessTime))
 	}
 	allowed := limit
 	if s.isOpen() {
 		allowed = doubled(s.cfg.uselessTime(), st.gateway.replacements, limit)
 	}
-	return st.uselessSince != 0 && s.now-st.uselessSince > allowed
+	return s.now-st.uselessSince > allowed
 }
 
 func (st *stream) dial() {
 	g, s := st.gateway, st.gateway.table.s
-	st.dialed, st.lastReceived, st.uselessSince = true, s.now, max(s.now, 1)
+	st.dialed, st.silentSince, st.uselessSince = true, s.now, max(s.now, 1)
 	s.timers.set(&st.timer, s.now+maxSilence)
 	s.out.Dial = append(s.out.Dial, Dial{
 		Stream: st.id, Gateway: g.index, Endpoint: (s.cfg.First + g.index) % s.cfg.Endpoints, Replaces: st.replaces,
@@ -253,8 +259,8 @@ func (st *stream) onTimer() {
 	switch {
 	case !st.dialed:
 		st.dial()
-	case s.now < st.lastReceived+maxSilence:
-		s.timers.set(&st.timer, st.lastReceived+maxSilence)
+	case s.now < st.silentSince+maxSilence:
+		s.timers.set(&st.timer, st.silentSince+maxSilence)
 	default:
 		st.drop(StreamEnded)
 	}
@@ -291,13 +297,15 @@ func (st *stream) write(at *attempt) {
 	t.lastCall++
 	call.Id = t.lastCall
 	at.sent, at.sentAt = true, s.now
-	st.uselessSince = earlier(st.uselessSince, s.now)
+	if st.uselessSince == 0 { // the time for which the stream was unused must not count against the reply
+		st.uselessSince, st.silentSince = s.now, s.now
+	}
 	st.hasSession, st.sent[call.Id] = true, at
 	s.out.Sends = append(s.out.Sends, Send{st.id, call})
 }
 
 func (st *stream) onFrame(frame *lockv1.SessionResponse) {
-	st.responded, st.lastReceived = true, st.gateway.table.s.now
+	st.responded, st.silentSince = true, st.gateway.table.s.now
 	for _, r := range frame.Replies {
 		at := st.sent[r.GetId()] // nil once the stream has been dropped
 		if at == nil {

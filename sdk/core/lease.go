@@ -77,6 +77,11 @@ func (t *leaseTable) anyMissing() bool {
 	return len(t.affected.members) > 0 || slices.ContainsFunc(t.tagged, (*Lease).missing)
 }
 
+// anySuspended reports whether a hold may be suspended.
+func (t *leaseTable) anySuspended() bool {
+	return slices.ContainsFunc(t.tagged, func(l *Lease) bool { return l.hasSuspended })
+}
+
 // knownSeqs returns the seqs of all acquires.
 func (t *leaseTable) knownSeqs() map[uint64]bool {
 	known := map[uint64]bool{}

@@ -31,6 +31,11 @@ type renewer struct {
 	// helper is the next of the other gateways to ask.
 	helper   *gateway
 	failures int // in a row
+	// latency is how slow the cluster is at every gateway, as far as the session knows. Only a repeat can raise it, so
+	// a gateway's own slowness never postpones the repeats that would replace it. Every faster result lowers it.
+	latency time.Duration
+	// postponed counts the repeats that were not sent because of it. The next one makes up for them.
+	postponed int
 
 	hintedAt Time // the latest round that a hint has caused
 	// From returnAt, each round also goes to one of the gateways before the preferred one, starting at returnTo.
@@ -48,6 +53,8 @@ type renewal struct {
 	tags   int
 	// trial is set if its purpose is to try a gateway. It then lists all tags.
 	trial bool
+	// isRepeat is set if it goes to another gateway because the preferred one is late.
+	isRepeat bool
 }
 
 // start begins the renewals of a session that was opened by a request sent at the given time.
@@ -109,7 +116,8 @@ func (r *renewer) beginRound() {
 }
 
 // repeat sends a late renewal to the next of the other gateways. The preferred one gets it too, unless it is still
-// working on it and does not need a new connection.
+// working on it and does not need a new connection. While the others are known to be as slow, a repeat would only add
+// to the load that is the likely cause.
 func (r *renewer) repeat() {
 	s, t := r.s, &r.s.gateways
 	r.repeatAt = 0
@@ -120,11 +128,21 @@ func (r *renewer) repeat() {
 	cutoff := s.now
 	if r.awaited == nil || r.awaited.gateway != t.preferred || t.preferred.needsConnection() {
 		r.ask(t.preferred, cutoff)
+	} else if r.waited() < r.patience() {
+		r.postponed = min(r.postponed+1, repeatSteps-1)
+		return
 	} else if lateAt := r.roundAt + s.cfg.repeatInterval(); s.now < lateAt { // only earlier rounds are late yet
 		r.repeatAt, cutoff = lateAt, r.roundAt-1
 	}
-	others := len(t.all) - 1
-	wanted := (others + repeatSteps - 1) / repeatSteps
+	r.askOthers(cutoff)
+}
+
+// askOthers sends a repeat to as many of the other gateways as are due.
+func (r *renewer) askOthers(cutoff Time) {
+	t := &r.s.gateways
+	perStep := (len(t.all) - 1 + repeatSteps - 1) / repeatSteps
+	wanted := (1 + r.postponed) * perStep
+	r.postponed = 0
 	for range t.all {
 		g := r.helper
 		if wanted == 0 {
@@ -138,12 +156,24 @@ func (r *renewer) repeat() {
 	}
 }
 
+// patience returns the time before which no request is late, because every gateway is slow (H5, H12).
+func (r *renewer) patience() time.Duration { return slowCallFactor * r.latency }
+
+// waited returns the longest time for which a tag has awaited its result, or else the age of the round.
+func (r *renewer) waited() time.Duration {
+	since := r.roundAt
+	for _, l := range r.s.leases.tagged {
+		since = earlier(since, l.missingSince)
+	}
+	return r.s.now - since
+}
+
 func (r *renewer) complete() bool { return r.answered && !r.s.leases.anyMissing() }
 
 // ask sends the affected holds to a gateway, and the tags that have been missing since cutoff.
 func (r *renewer) ask(g *gateway, cutoff Time) {
-	k := &renewal{renewer: r, gateway: g, cutoff: cutoff}
-	if g == r.s.gateways.preferred {
+	k := &renewal{renewer: r, gateway: g, cutoff: cutoff, isRepeat: g != r.s.gateways.preferred}
+	if !k.isRepeat {
 		r.awaited = k
 	}
 	g.send(k)
@@ -272,12 +302,15 @@ func (k *renewal) onReply(at *attempt, reply *lockv1.Reply) (useful bool) {
 // onResults chooses the gateways for the next renewals, and ends or continues the repeats.
 func (k *renewal) onResults(sentAt Time, results int) {
 	s := k.s
+	if took := s.now - sentAt; took < k.latency || k.isRepeat && sentAt > k.confirmedAt {
+		k.latency = took
+	}
 	k.confirmedAt, k.failures = max(k.confirmedAt, sentAt), 0
 	if k.trial && results == k.tags || !k.trial && k.mayAnswerRound() {
 		s.gateways.preferred, k.answered = k.gateway, true
 	}
 	if k.complete() {
-		k.repeatAt = 0
+		k.repeatAt, k.postponed = 0, 0
 		if k.gateway != s.gateways.preferred {
 			k.helper = k.gateway // it is the first choice if the cause persists
 		}

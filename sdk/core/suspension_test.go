@@ -202,3 +202,26 @@ func TestSuspendedHoldIsReleasedOrClosed(t *testing.T) {
 		t.Errorf("results %+v, service:\n%v", closed.results, w.model)
 	}
 }
+
+// H16: a new leader waits only one TTL, so a long outage must not slow down the search for a connection that works.
+func TestSilentOutageDoesNotDelayResumption(t *testing.T) {
+	for _, ttl := range []time.Duration{3 * time.Second, 10 * time.Second} {
+		for _, endpoints := range []int{1, 3} {
+			var worst time.Duration
+			for length := 30 * time.Second; length < 45*time.Second; length += time.Second / 2 {
+				w := openWorld(t, endpoints, withTTL(ttl))
+				l := w.hold(Request{Name: "1a", MaxSuspend: 5 * time.Minute})
+				w.model.Preserve("client", true, w.now)
+				w.silence(w.endpoints...)
+				w.run(length)
+				w.heal()
+				healed := w.now
+				w.await("the resumption", time.Minute, func() bool { return l.held })
+				worst = max(worst, w.now-healed)
+			}
+			if worst > ttl*2/3 {
+				t.Errorf("TTL %v, %d endpoints: resumed up to %v after the outage", ttl, endpoints, worst)
+			}
+		}
+	}
+}
