@@ -116,6 +116,10 @@
     </profile>
     <profile>
       <id>release</id>
+      <properties>
+        <!-- Users install with this profile, and the tests need servers. -->
+        <maven.test.skip>true</maven.test.skip>
+      </properties>
       <build>
         <plugins>
           <plugin>
