@@ -140,6 +140,7 @@ func TestPanicsInCallbacksCostNoLock(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+			synctest.Wait() // a fast grant can precede the opening of the session, until which a denial is final
 			dependency.Store(true)
 			server.Partition("c") // new connections need the credential
 			server.Heal("c")
