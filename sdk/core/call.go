@@ -202,7 +202,7 @@ func (c *call) lateAt() Time {
 	if s.now-t.slowestAt <= s.cfg.renewInterval() {
 		lateness = max(lateness, slowCallFactor*t.slowest)
 	}
-	return c.startedAt + max(min(lateness, maxLateness), s.renewer.patience())
+	return c.startedAt + max(min(lateness, maxLateness), base+s.renewer.latency)
 }
 
 func (c *call) onTimer() {

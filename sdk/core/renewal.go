@@ -128,8 +128,8 @@ func (r *renewer) repeat() {
 	cutoff := s.now
 	if r.awaited == nil || r.awaited.gateway != t.preferred || t.preferred.needsConnection() {
 		r.ask(t.preferred, cutoff)
-	} else if r.waited() < r.patience() {
-		r.postponed = min(r.postponed+1, repeatSteps-1)
+	} else if wait := r.patience() - r.waited(); wait > 0 && len(s.leases.affected.members) == 0 {
+		r.postpone(wait)
 		return
 	} else if lateAt := r.roundAt + s.cfg.repeatInterval(); s.now < lateAt { // only earlier rounds are late yet
 		r.repeatAt, cutoff = lateAt, r.roundAt-1
@@ -156,8 +156,17 @@ func (r *renewer) askOthers(cutoff Time) {
 	}
 }
 
-// patience returns the time before which no request is late, because every gateway is slow (H5, H12).
-func (r *renewer) patience() time.Duration { return slowCallFactor * r.latency }
+// patience returns the time after which a renewal is late (H5).
+func (r *renewer) patience() time.Duration { return r.latency + r.s.cfg.repeatInterval() }
+
+// postpone delays a repeat by up to one step. A delay of more than half a step counts as a skipped one.
+func (r *renewer) postpone(wait time.Duration) {
+	step := r.s.cfg.repeatInterval()
+	r.repeatAt = r.s.now + min(wait, step)
+	if wait > step/2 {
+		r.postponed = min(r.postponed+1, repeatSteps-1)
+	}
+}
 
 // waited returns the longest time for which a tag has awaited its result, or else the age of the round.
 func (r *renewer) waited() time.Duration {

@@ -80,3 +80,25 @@ func TestSlowClusterStillReachesEveryGateway(t *testing.T) {
 		})
 	}
 }
+
+// H5: a slow reply to a repeat must not postpone the next repeats until the lease has ended.
+func TestOneSlowGatewayDoesNotHideTheOthers(t *testing.T) {
+	for latency := ttl / 10; latency <= ttl*6/10; latency += ttl / 50 {
+		t.Run(latency.String(), func(t *testing.T) {
+			w := openWorld(t, 5)
+			preferred, slow, silent := w.endpoints[0], w.endpoints[1], w.endpoints[2]
+			l := w.hold(Request{Name: "a"})
+			w.run(ttl)
+			w.runToRound()
+			slowDown(ttl*12/100, preferred)
+			w.silence(silent)
+			slow.handshake = 0
+			w.run(ttl/9 + 500*time.Microsecond) // the first repeat has dialed, and is about to be sent
+			slowDown(latency, slow)
+			w.run(ttl / 9)
+			w.silence(preferred)
+			w.run(2 * ttl)
+			w.requireHeld(l)
+		})
+	}
+}
