@@ -7,6 +7,7 @@ import (
 	gwcore "github.com/mortise-lock/mortise/gateway/core"
 	"github.com/mortise-lock/mortise/ops/test/history"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/sdk/core"
 	"github.com/mortise-lock/mortise/shard"
 )
@@ -49,6 +50,8 @@ type Session struct {
 	closed       bool
 	closeCall    uint64
 	received     map[heldToken]bool // the grants that have reached the application
+	// shedAt is the latest time at which a gateway whose steps cost CPU time refused to open the session, or 0.
+	shedAt Time
 }
 
 // renewedLease is the deadline, on the client's clock, to which renewals have extended the holds with one tag.
@@ -270,6 +273,9 @@ func (st *clientStream) ended(_ *conn, f *lockv1.Failure) {
 	}
 	if !s.closed {
 		s.do(func(now core.Time) { s.core.Broken(now, st.id, f, &s.out) })
+		if s.w.cfg.CPUCost > 0 && reason.Of(s.core.Rejection()) == reason.Overloaded {
+			s.shedAt = s.w.now
+		}
 	}
 }
 

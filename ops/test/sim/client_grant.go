@@ -92,7 +92,10 @@ func (s *Session) Acquire(req Request) *Grant {
 			MaxSuspend: req.MaxSuspend, Warn: len(s.list)%4 == 0,
 		}, &s.out)
 	})
-	w.progress.watchCall(s.subject(req.Name), "acquire", 0, func() bool { return g.pending() && !g.Queued })
+	invokedAt := w.now
+	w.progress.watchCall(s.subject(req.Name), "acquire", 0, func() bool {
+		return g.pending() && !g.Queued && s.shedAt <= invokedAt // P12 excepts what overload rejects
+	})
 	if req.Wait > 0 && req.Wait < Wait {
 		s.c.p.later(req.Wait, g.Cancel)
 	}
