@@ -63,6 +63,8 @@ type Acquire struct {
 	ownEnd    Time   // the end of its lease, ignoring the renewals of its current tag
 	maxHoldAt Time
 	warnedFor Time // the end of its lease at the latest ResultSuspect
+	// staleSince is the first time at which a renewal has left it too little lease to be delivered, or 0.
+	staleSince Time
 	// suspendedAt is the deadline that began its latest suspension. Renewals that do not resume it still move deadline.
 	suspendedAt Time
 
@@ -186,7 +188,7 @@ func (a *Acquire) startAgain() {
 func (a *Acquire) dropSeq() {
 	a.join(&a.s.leases.untagged)
 	a.s.acquires.complete(a.seq)
-	a.seq, a.token, a.ownEnd = 0, 0, 0
+	a.seq, a.token, a.ownEnd, a.staleSince = 0, 0, 0, 0
 }
 
 // acquireOp asks for the lock, and polls while it is queued.

@@ -58,6 +58,20 @@ func (a *Acquire) deliverIfFresh() bool {
 	return true
 }
 
+// retryDelivery delivers a grant after its renewal. If the renewals keep arriving too late for a whole TTL, it passes
+// the lock on and starts again, because they would otherwise keep it from all other clients (H7).
+func (a *Acquire) retryDelivery() {
+	if a.deliverIfFresh() {
+		return
+	}
+	a.staleSince = earlier(a.staleSince, a.s.now)
+	if a.s.now-a.staleSince < a.s.cfg.TTL {
+		a.lease.hasUndelivered = true
+	} else {
+		a.startAgain()
+	}
+}
+
 // leaseEnd returns the earliest time at which the server may expire the hold, assuming no clock drift.
 func (a *Acquire) leaseEnd() Time { return max(a.ownEnd, a.lease.end) }
 
@@ -75,9 +89,7 @@ func (a *Acquire) move(to *Lease, end Time) {
 	case phaseSuspended:
 		to.hasSuspended = true
 	case phaseGranted:
-		if !a.deliverIfFresh() {
-			to.hasUndelivered = true
-		}
+		a.retryDelivery()
 	}
 }
 

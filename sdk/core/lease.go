@@ -140,8 +140,8 @@ func (l *Lease) extend(end Time) {
 	}
 	l.hasUndelivered = false
 	for _, a := range slices.Clone(l.members) {
-		if a.phase == phaseGranted && !a.deliverIfFresh() {
-			l.hasUndelivered = true
+		if a.phase == phaseGranted {
+			a.retryDelivery()
 		}
 	}
 }

@@ -102,3 +102,21 @@ func TestOneSlowGatewayDoesNotHideTheOthers(t *testing.T) {
 		})
 	}
 }
+
+// H7: a client whose replies are too slow for any grant to be delivered must not keep the lock from others.
+func TestUndeliverableGrantIsGivenUp(t *testing.T) {
+	w := openWorld(t, 1)
+	slowDown(ttl*8/10, w.endpoints...)
+	l := w.acquire(Request{Name: "a", Wait: true})
+	w.await("the grant", ttl, func() bool { return len(w.model.Describe("a").Holders) > 0 })
+	token := w.model.Describe("a").Holders[0].Token
+	w.await("the end of the hold", 4*ttl, func() bool {
+		holders := w.model.Describe("a").Holders
+		return len(holders) == 0 || holders[0].Token != token
+	})
+	if len(l.results) > 0 {
+		t.Fatalf("got %+v", l.results)
+	}
+	slowDown(time.Millisecond, w.endpoints...)
+	w.awaitResult(l, ResultGranted, 3*ttl)
+}
