@@ -88,6 +88,18 @@ public final class Link implements Closeable {
         cut = false;
     }
 
+    /** Cuts the link for longer than the lease of a victim, and repeats a check meanwhile. */
+    public void outage(Runnable check) throws IOException, InterruptedException {
+        cut();
+        long end = System.nanoTime() + Servers.SHORT.plusSeconds(2).toNanos();
+        while (System.nanoTime() < end) {
+            check.run();
+            Thread.sleep(250);
+        }
+        check.run();
+        heal();
+    }
+
     @Override
     public void close() throws IOException {
         listener.close();

@@ -20,6 +20,12 @@ class JdbcProviderTest extends ProviderContract {
         jdbc = new JdbcTemplate(Servers.dataSource(url));
         jdbc.execute("CREATE TABLE shedlock "
                 + "(name TEXT PRIMARY KEY, lock_until TIMESTAMP, locked_at TIMESTAMP, locked_by TEXT)");
+        useEmptyStore();
+    }
+
+    @Override
+    void useEmptyStore() {
+        jdbc.execute("DELETE FROM shedlock");
         provider = instance(url);
     }
 

@@ -18,6 +18,7 @@ import io.github.mortiselock.Tier;
 import io.github.mortiselock.boot.Link;
 import io.github.mortiselock.boot.Servers;
 import java.time.Instant;
+import java.util.UUID;
 import net.javacrumbs.shedlock.core.ExtensibleLockProvider;
 import net.javacrumbs.shedlock.core.LockConfiguration;
 import net.javacrumbs.shedlock.core.SimpleLock;
@@ -27,12 +28,19 @@ import org.junit.jupiter.api.Test;
 
 class MortiseLockProviderTest extends ProviderContract {
     private MortiseClient client;
+    private String prefix;
     private ExtensibleLockProvider provider;
 
     @BeforeEach
     void connect() {
         client = servers.client();
-        provider = new MortiseLockProvider(client, servers.prefix);
+        useEmptyStore();
+    }
+
+    @Override
+    void useEmptyStore() {
+        prefix = UUID.randomUUID() + "/";
+        provider = new MortiseLockProvider(client, prefix);
     }
 
     @Override
@@ -42,7 +50,7 @@ class MortiseLockProviderTest extends ProviderContract {
 
     @Override
     ExtensibleLockProvider instance(String url) {
-        return new MortiseLockProvider(servers.victim(url), servers.prefix);
+        return new MortiseLockProvider(servers.victim(url), prefix);
     }
 
     @Override
@@ -51,7 +59,7 @@ class MortiseLockProviderTest extends ProviderContract {
     }
 
     private LockInfo describe(String name) {
-        return client.describeAsync(servers.prefix + name, Tier.STRICT).join();
+        return client.describeAsync(prefix + name, Tier.STRICT).join();
     }
 
     private boolean locked(String name) {
@@ -78,7 +86,7 @@ class MortiseLockProviderTest extends ProviderContract {
         SimpleLock outer = lock(provider, "outer", ofHours(1)).orElseThrow();
         Grant grant = MortiseLockProvider.currentGrant();
         SimpleLock inner = lock(provider, "inner", ofHours(1)).orElseThrow().extend(ofHours(2), ZERO).orElseThrow();
-        assertEquals(servers.prefix + "inner", MortiseLockProvider.currentGrant().name());
+        assertEquals(prefix + "inner", MortiseLockProvider.currentGrant().name());
         inner.unlock();
         assertSame(grant, MortiseLockProvider.currentGrant());
         outer.unlock();
