@@ -77,7 +77,8 @@ public class MortiseAutoConfiguration {
         MortiseLockRegistry mortiseLockRegistry(MortiseClient client, MortiseProperties properties) {
             return new MortiseLockRegistry(client,
                     Objects.requireNonNullElse(properties.lockRegistryPrefix(), MortiseLockRegistry.DEFAULT_PREFIX),
-                    Objects.requireNonNullElse(properties.lockRegistryDelay(), MortiseLockRegistry.DEFAULT_LOCK_DELAY));
+                    Objects.requireNonNullElse(
+                            properties.lockRegistryTimeToLive(), MortiseLockRegistry.DEFAULT_TIME_TO_LIVE));
         }
     }
 

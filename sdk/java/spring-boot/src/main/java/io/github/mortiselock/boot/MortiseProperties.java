@@ -23,8 +23,8 @@ import org.springframework.boot.context.properties.ConfigurationProperties;
  * @param healthLock Name of the lock that the health indicator reads. The default is "health".
  * @param shedlockPrefix Prefix of the lock names of ShedLock. The default is "shedlock/".
  * @param lockRegistryPrefix Prefix of the lock names of the LockRegistry. The default is "spring/".
- * @param lockRegistryDelay Time for which a lost lock of the LockRegistry stays unavailable, up to 1m. The default is
- *     10s.
+ * @param lockRegistryTimeToLive Time for which a lock of the LockRegistry excludes others despite any fault, up to 7d.
+ *     The default is 10s.
  */
 @ConfigurationProperties(prefix = "mortise", ignoreUnknownFields = false)
 public record MortiseProperties(
@@ -42,7 +42,7 @@ public record MortiseProperties(
         String healthLock,
         String shedlockPrefix,
         String lockRegistryPrefix,
-        Duration lockRegistryDelay) {
+        Duration lockRegistryTimeToLive) {
     /** Omits the token. */
     @Override
     public String toString() {

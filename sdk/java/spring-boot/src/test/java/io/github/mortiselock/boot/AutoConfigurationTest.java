@@ -52,7 +52,7 @@ class AutoConfigurationTest {
         return new SpringApplicationBuilder(Application.class)
                 .properties("spring.main.banner-mode=off", "spring.main.log-startup-info=false")
                 .properties("mortise.http-endpoints=" + Servers.ENDPOINT, "mortise.ttl=1m")
-                .properties("mortise.request-timeout=1m", "mortise.lock-registry-delay=0")
+                .properties("mortise.request-timeout=1m", "mortise.lock-registry-time-to-live=0")
                 .properties("mortise.shedlock-prefix=" + servers.prefix)
                 .properties("mortise.lock-registry-prefix=" + servers.prefix)
                 .properties(properties);

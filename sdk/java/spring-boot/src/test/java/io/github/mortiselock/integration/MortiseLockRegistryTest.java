@@ -1,5 +1,6 @@
 package io.github.mortiselock.integration;
 
+import static io.github.mortiselock.boot.Servers.eventually;
 import static io.github.mortiselock.boot.Servers.lose;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
@@ -10,6 +11,7 @@ import io.github.mortiselock.MortiseClient;
 import io.github.mortiselock.boot.Servers;
 import java.io.IOException;
 import java.time.Duration;
+import java.util.ConcurrentModificationException;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
@@ -27,9 +29,14 @@ class MortiseLockRegistryTest extends RegistryContract {
     }
 
     @Override
-    MortiseLockRegistry instance(String url) {
+    MortiseLockRegistry instance(String url, Duration timeToLive) {
         MortiseClient client = url.equals(url()) ? servers.client() : servers.victim(url);
-        return new MortiseLockRegistry(client, servers.prefix, MortiseLockRegistry.DEFAULT_LOCK_DELAY);
+        return new MortiseLockRegistry(client, servers.prefix, timeToLive);
+    }
+
+    @Override
+    MortiseLockRegistry instance(String url) {
+        return instance(url, MortiseLockRegistry.DEFAULT_TIME_TO_LIVE);
     }
 
     @Override
@@ -72,6 +79,31 @@ class MortiseLockRegistryTest extends RegistryContract {
         expire(lock);
         assertThrows(CannotAcquireLockException.class, lock::lock);
         assertThrows(CannotAcquireLockException.class, lock::lockInterruptibly);
+    }
+
+    @Test
+    void renewalRejectsADurationThatItCannotKeep() {
+        MortiseLockRegistry registry = instance(url());
+        registry.obtain("key").lock();
+        registry.renewLock("key", MortiseLockRegistry.DEFAULT_TIME_TO_LIVE);
+        assertThrows(IllegalArgumentException.class, () -> registry.renewLock("key", Duration.ofMinutes(10)));
+    }
+
+    @Test
+    void longTimeToLiveRestartsOnlyWhileItRuns() throws Exception {
+        MortiseLockRegistry registry = instance(url(), Duration.ofHours(2));
+        MortiseLock lock = registry.obtain("key");
+        lock.lock();
+        lock.grant().setMinHoldAsync(Duration.ofMinutes(10)).join();
+        registry.renewLock("key");
+        expire(lock);
+        eventually(() -> !registry.client.describe(servers.prefix + "key").delay().isZero());
+        assertTrue(registry.client.describe(servers.prefix + "key").delay().toHours() > 0);
+
+        lock.grant().setMinHoldAsync(Duration.ZERO).join();
+        assertThrows(IllegalStateException.class, () -> registry.renewLock("key"));
+        assertThrows(CannotAcquireLockException.class, lock::lock);
+        assertThrows(ConcurrentModificationException.class, lock::unlock);
     }
 
     @Test

@@ -9,7 +9,10 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import io.github.mortiselock.boot.Link;
 import io.github.mortiselock.boot.Servers;
+import java.time.Duration;
 import java.util.ConcurrentModificationException;
+import java.util.Locale;
+import java.util.UUID;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Executor;
 import java.util.concurrent.TimeUnit;
@@ -34,8 +37,12 @@ abstract class RegistryContract {
     /** Returns the URL of the store. */
     abstract String url();
 
-    /** Returns the registry of another instance, with default settings. */
-    abstract RenewableLockRegistry instance(String url);
+    /** Returns the registry of another instance. */
+    abstract RenewableLockRegistry instance(String url, Duration timeToLive);
+
+    RenewableLockRegistry instance(String url) {
+        return instance(url, MortiseLockRegistry.DEFAULT_TIME_TO_LIVE);
+    }
 
     /** Takes a lock from the calling thread. */
     abstract void expire(Lock lock) throws Exception;
@@ -70,6 +77,33 @@ abstract class RegistryContract {
         }
         assertThrows(IllegalArgumentException.class, () -> registry.obtain(7));
         assertThrows(IllegalArgumentException.class, () -> registry.obtain(null));
+    }
+
+    @Test
+    void ignoresTheCaseOfAUuidOnly() {
+        RenewableLockRegistry registry = instance(url());
+        RenewableLockRegistry rival = instance(url());
+        String uuid = UUID.randomUUID().toString();
+        assertTrue(registry.obtain(uuid).tryLock() && registry.obtain("key").tryLock());
+        assertFalse(rival.obtain(uuid.toUpperCase(Locale.ROOT)).tryLock());
+        assertTrue(rival.obtain("KEY").tryLock());
+    }
+
+    @Test
+    void outageWithinALongTimeToLiveCostsNoLock() throws Exception {
+        Duration timeToLive = Duration.ofMinutes(10);
+        try (Link link = new Link(url())) {
+            RenewableLockRegistry registry = instance(link.url(), timeToLive);
+            Lock lock = registry.obtain("key");
+            Lock rival = instance(url(), timeToLive).obtain("key");
+            lock.lock();
+            link.outage(() -> assertFalse(rival.tryLock()));
+            registry.renewLock("key");
+            assertTrue(lock.tryLock());
+            lock.unlock();
+            lock.unlock();
+            eventually(rival::tryLock);
+        }
     }
 
     @Test

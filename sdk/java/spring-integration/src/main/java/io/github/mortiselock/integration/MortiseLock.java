@@ -88,7 +88,7 @@ public final class MortiseLock implements Lock {
         }
         registry.holds.remove(owner());
         try {
-            hold.grant().release();
+            registry.release(hold.grant());
         } catch (LockLostException e) {
             throw new ConcurrentModificationException(e.getMessage(), e);
         }
@@ -128,8 +128,8 @@ public final class MortiseLock implements Lock {
             return false;
         }
         try {
-            hold.grant().check();
-        } catch (LockLostException e) {
+            registry.renew(hold.grant());
+        } catch (MortiseException e) {
             throw cannotAcquire(e);
         }
         registry.holds.put(owner(), new Hold(hold.grant(), hold.count() + 1));

@@ -5,13 +5,19 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import io.github.mortiselock.Grant;
 import io.github.mortiselock.LockLostException;
 import io.github.mortiselock.LockOptions;
+import io.github.mortiselock.LossReason;
 import io.github.mortiselock.MortiseClient;
+import io.github.mortiselock.MortiseException;
 import java.time.Duration;
+import java.util.Locale;
 import java.util.Map;
 import java.util.Objects;
 import java.util.UUID;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.TimeoutException;
+import java.util.regex.Pattern;
 import org.springframework.integration.support.locks.ExpirableLockRegistry;
 import org.springframework.integration.support.locks.RenewableLockRegistry;
 import org.springframework.integration.util.CheckedCallable;
@@ -21,18 +27,22 @@ import org.springframework.util.Assert;
 /**
  * A Spring Integration registry of exclusive, strict Mortise locks. It is thread-safe.
  *
- * <p>The client renews a lock until its unlock. Code that uses a registry learns of a loss only in its next call, so a
- * lost lock stays unavailable for a lock-delay. Each successful lock, re-entry or {@link #renewLock} thus excludes
- * others for at least that long, as the JDBC registry does for its time to live.
+ * <p>The client renews a lock until its unlock. Code that uses a registry learns of a loss only in its next call, so
+ * each successful lock, re-entry or {@link #renewLock} excludes others for a time to live, as in the JDBC registry.
+ *
+ * <p>A time to live of up to a minute is a lock-delay, which needs no further requests. A longer one is a minimum hold.
+ * A re-entry or renewal then restarts it with a request, and fails if it has already passed.
  */
 public final class MortiseLockRegistry implements ExpirableLockRegistry, RenewableLockRegistry {
     /** The default prefix of lock names. */
     public static final String DEFAULT_PREFIX = "spring/";
-    /** The default lock-delay, which equals the JDBC registry's default time to live. */
-    public static final Duration DEFAULT_LOCK_DELAY = Duration.ofSeconds(10);
+    /** The default time to live, which equals that of the JDBC registry. */
+    public static final Duration DEFAULT_TIME_TO_LIVE = Duration.ofSeconds(10);
 
     private static final Duration LONGEST_LOCK_DELAY = Duration.ofMinutes(1);
+    private static final Duration LONGEST_MIN_HOLD = Duration.ofDays(7);
     private static final int MAX_NAME_BYTES = 512;
+    private static final Pattern UUID_KEY = Pattern.compile("\\p{XDigit}{8}(-\\p{XDigit}{4}){3}-\\p{XDigit}{12}");
 
     record Owner(String name, Thread thread) {}
 
@@ -44,34 +54,41 @@ public final class MortiseLockRegistry implements ExpirableLockRegistry, Renewab
     final Map<Owner, Hold> holds = new ConcurrentHashMap<>();
 
     private final String prefix;
+    private final Duration timeToLive;
+    private final boolean usesMinHold;
 
-    /** Creates a registry with the {@link #DEFAULT_PREFIX} and the {@link #DEFAULT_LOCK_DELAY}. */
+    /** Creates a registry with the {@link #DEFAULT_PREFIX} and the {@link #DEFAULT_TIME_TO_LIVE}. */
     public MortiseLockRegistry(MortiseClient client) {
-        this(client, DEFAULT_PREFIX, DEFAULT_LOCK_DELAY);
+        this(client, DEFAULT_PREFIX, DEFAULT_TIME_TO_LIVE);
     }
 
     /**
      * Creates a registry that adds a prefix to its keys.
      *
-     * @param lockDelay at most a minute. For a leader initiator, it must exceed the heartbeat.
+     * @param timeToLive at most seven days. For a leader initiator, it must exceed the heartbeat.
      */
-    public MortiseLockRegistry(MortiseClient client, String prefix, Duration lockDelay) {
-        Assert.isTrue(lockDelay.compareTo(LONGEST_LOCK_DELAY) <= 0, "lockDelay must be at most a minute");
+    public MortiseLockRegistry(MortiseClient client, String prefix, Duration timeToLive) {
+        Assert.isTrue(timeToLive.compareTo(LONGEST_MIN_HOLD) <= 0, "the time to live must be at most seven days");
         this.client = Objects.requireNonNull(client, "client");
         this.prefix = Objects.requireNonNull(prefix, "prefix");
-        options = LockOptions.exclusive().withLockDelay(lockDelay).withMaxSuspend(Duration.ZERO);
+        this.timeToLive = timeToLive;
+        usesMinHold = timeToLive.compareTo(LONGEST_LOCK_DELAY) > 0;
+        LockOptions exclusive = LockOptions.exclusive().withMaxSuspend(Duration.ZERO);
+        options = usesMinHold ? exclusive.withMinHold(timeToLive) : exclusive.withLockDelay(timeToLive);
     }
 
     /**
      * Returns the lock of a key. All results for one key are equal and interchangeable.
      *
      * @param key a String. Other types are rejected, because their text can differ between processes. A key that is too
-     *     long for a lock name, or has control characters, is replaced by a hash.
+     *     long for a lock name, or has control characters, is replaced by a hash. The case of a UUID is ignored, as in
+     *     the JDBC registry.
      */
     @Override
     public MortiseLock obtain(Object key) {
         Assert.isInstanceOf(String.class, key, "the key must be a String");
-        String name = prefix + key;
+        String text = (String) key;
+        String name = prefix + (UUID_KEY.matcher(text).matches() ? text.toLowerCase(Locale.ROOT) : text);
         boolean valid = name.getBytes(UTF_8).length <= MAX_NAME_BYTES && name.chars().noneMatch(Character::isISOControl)
                 && UTF_8.newEncoder().canEncode(name);
         return new MortiseLock(this, valid ? name : prefix + UUID.nameUUIDFromBytes(name.getBytes(UTF_8)));
@@ -82,23 +99,58 @@ public final class MortiseLockRegistry implements ExpirableLockRegistry, Renewab
     public void expireUnusedOlderThan(long age) {}
 
     /**
-     * Checks that the calling thread still has a lock. The client renews it without this call.
+     * Checks that the calling thread still has a lock, and restarts its time to live.
      *
      * @throws IllegalMonitorStateException if the thread does not own the lock
-     * @throws IllegalStateException if the lock was lost
+     * @throws IllegalStateException if the lock was lost, or the service is unavailable
      */
     @Override
     public void renewLock(Object key) {
         try {
-            obtain(key).grant().check();
-        } catch (LockLostException e) {
+            renew(obtain(key).grant());
+        } catch (MortiseException e) {
             throw new IllegalStateException(e.getMessage(), e);
         }
     }
 
-    /** Is like {@link #renewLock(Object)}, and ignores the duration. Spring Integration 7 declares this method. */
+    /**
+     * Is like {@link #renewLock(Object)}. Spring Integration 7 declares this method.
+     *
+     * @param ttl at most the registry's time to live, which applies instead
+     */
     public void renewLock(Object key, Duration ttl) {
+        Assert.isTrue(ttl.compareTo(timeToLive) <= 0, () -> ttl + " exceeds the registry's time to live " + timeToLive);
         renewLock(key);
+    }
+
+    /** Throws a MortiseException unless the lock excludes others for the time to live from now. */
+    void renew(Grant grant) {
+        if (!usesMinHold) {
+            grant.check();
+            return;
+        }
+        try {
+            if (!grant.setMinHoldAsync(timeToLive).join()) {
+                throw new LockLostException("the time to live of " + grant.name() + " has ended", LossReason.EXPIRED);
+            }
+        } catch (CompletionException e) {
+            throw (MortiseException) e.getCause();
+        }
+    }
+
+    /** Frees a lock, and throws a LockLostException if another process may have held it meanwhile. */
+    void release(Grant grant) {
+        CompletableFuture<Boolean> inMinHold = usesMinHold
+                ? grant.setMinHoldAsync(Duration.ZERO).exceptionally(unconfirmed -> false)
+                : CompletableFuture.completedFuture(false);
+        try {
+            grant.release();
+        } catch (LockLostException e) {
+            if (!inMinHold.join()) {
+                throw e;
+            }
+        }
+        inMinHold.join();
     }
 
     // The interfaces are generic only in Spring Integration 7. This class inherits from their raw types there, which
