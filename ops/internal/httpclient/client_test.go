@@ -15,6 +15,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/mortise-lock/mortise/proto/await"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
@@ -39,7 +40,9 @@ type fakeCluster struct {
 	mu sync.Mutex
 	// script has the next replies for each method, optionally after a status. Further calls succeed.
 	script   map[string][]string
-	down     map[string]string // the reply of a gateway to every call
+	down     map[string]string               // the reply of a gateway to every call
+	latency  func(port string) time.Duration // of a KeepAlive, if set
+	renewals int
 	sessions int
 	log      []string
 }
@@ -51,6 +54,9 @@ func (f *fakeCluster) RoundTrip(req *http.Request) (*http.Response, error) {
 		return nil, errors.New("connection refused")
 	case hang:
 		<-req.Context().Done()
+		return nil, req.Context().Err()
+	}
+	if path.Base(req.URL.Path) == "KeepAlive" && !await.Sleep(req.Context(), f.countRenewal(req.URL.Port())) {
 		return nil, req.Context().Err()
 	}
 	if reply[0] != '{' {
@@ -94,6 +100,37 @@ func (f *fakeCluster) reply(req *http.Request) string {
 		return `{"lease_for_ms":9000,"renewed_tags":["a"]}`
 	}
 	return "{}"
+}
+
+// countRenewal returns the time that the renewal takes.
+func (f *fakeCluster) countRenewal(port string) time.Duration {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.renewals++
+	if f.latency == nil {
+		return 0
+	}
+	return f.latency(port)
+}
+
+// takeRenewals returns the number of renewals since the previous call.
+func (f *fakeCluster) takeRenewals() int {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	count := f.renewals
+	f.renewals = 0
+	return count
+}
+
+func (f *fakeCluster) setLatency(latency func(port string) time.Duration) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.latency = latency
+}
+
+// slowDown delays the renewals at all gateways.
+func (f *fakeCluster) slowDown(latency time.Duration) {
+	f.setLatency(func(string) time.Duration { return latency })
 }
 
 func (f *fakeCluster) setDown(down map[string]string) {
@@ -222,11 +259,18 @@ func TestHoldSurvivesTwoFailedGateways(t *testing.T) {
 	})
 }
 
-func TestHoldSurvivesWithAnyOneOfManyGateways(t *testing.T) {
+func TestHoldSurvivesWithAnyOneOfManyGateways(t *testing.T) { testAnyOneGateway(t, 0) }
+
+// H5: the repeats that slowness has postponed are made up for.
+func TestSlowClusterStillReachesEveryGateway(t *testing.T) { testAnyOneGateway(t, ttl*12/100) }
+
+func testAnyOneGateway(t *testing.T, latency time.Duration) {
 	const gateways = 12
 	for working := 2; working <= gateways; working++ {
 		withGateways(t, gateways, nil, func(t *testing.T, f *fakeCluster, c *Client) {
 			grant, down := mustLock(t, c), map[string]string{}
+			f.slowDown(latency)
+			time.Sleep(2 * ttl)
 			for port := 1; port <= gateways; port++ {
 				if port != working {
 					down[fmt.Sprint(port)] = hang
@@ -238,6 +282,62 @@ func TestHoldSurvivesWithAnyOneOfManyGateways(t *testing.T) {
 				t.Error(err)
 			}
 			f.wantCalls(t, "Acquire@1 s1#1/1 wait 1", fmt.Sprintf("Release@%d s1#1/2 wait 0", working))
+		})
+	}
+}
+
+// H5: the clients of an overloaded cluster must not multiply its load.
+func TestUniformSlownessCausesNoRepeats(t *testing.T) {
+	const rounds = 30
+	for _, n := range []int{1, 3, 5, 12} {
+		for _, latency := range []time.Duration{ttl * 15 / 100, ttl * 3 / 10, ttl / 2} {
+			withGateways(t, n, nil, func(t *testing.T, f *fakeCluster, c *Client) {
+				grant := mustLock(t, c)
+				f.slowDown(latency)
+				time.Sleep(3 * ttl)
+				f.takeRenewals()
+				time.Sleep(rounds * regular)
+				if got := float64(f.takeRenewals()) / rounds; got > 1.2 {
+					t.Errorf("%d gateways that take %v: %.1f renewals per round", n, latency, got)
+				}
+				if err := grant.Err(); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+	}
+}
+
+// H5: a gateway's own slowness is no reason to wait for it.
+func TestSlowingGatewayIsLeft(t *testing.T) {
+	withClient(t, nil, func(t *testing.T, f *fakeCluster, c *Client) {
+		grant := mustLock(t, c)
+		for latency := ttl / 100; latency < ttl; latency += latency / 4 {
+			f.setLatency(func(port string) time.Duration { return map[string]time.Duration{"1": latency}[port] })
+			time.Sleep(regular)
+		}
+		if err := grant.Release(t.Context()); err != nil {
+			t.Error(err)
+		}
+		f.wantCalls(t, "Acquire@1 s1#1/1 wait 1", "Release@2 s1#1/2 wait 0")
+	})
+}
+
+// H5: a slow response to a repeat must not postpone the next repeats until the lease has ended.
+func TestOneSlowGatewayDoesNotHideTheOthers(t *testing.T) {
+	for latency := ttl / 5; latency <= ttl/2; latency += ttl / 10 {
+		withGateways(t, 5, nil, func(t *testing.T, f *fakeCluster, c *Client) {
+			grant := mustLock(t, c)
+			latencies := map[string]time.Duration{"1": ttl * 12 / 100, "2": latency, "3": time.Hour}
+			f.setLatency(func(port string) time.Duration {
+				d := latencies[port]
+				latencies["1"] = time.Hour // after the first renewal
+				return d
+			})
+			time.Sleep(3 * ttl)
+			if err := grant.Err(); err != nil {
+				t.Errorf("with a gateway that takes %v: %v", latency, err)
+			}
 		})
 	}
 }

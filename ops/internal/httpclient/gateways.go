@@ -73,6 +73,7 @@ type Gateways struct {
 	nextLookup time.Duration
 	// slowest is the longest recent response time beyond wait_ms, as observed at slowestAt.
 	slowest, slowestAt time.Duration
+	renewals           commonLatency
 }
 
 // Dial resolves the endpoints. Connections are opened by the calls that need them.
@@ -170,6 +171,18 @@ func (g *Gateways) slowestResponse(latency time.Duration) time.Duration {
 	return g.slowest
 }
 
+func (g *Gateways) observeRenewal(sent time.Duration, isRepeat bool) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.renewals.observe(sent, g.now(), g.cfg.TTL, isRepeat)
+}
+
+func (g *Gateways) commonLatency() time.Duration {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.renewals.at(g.now())
+}
+
 // after returns the successor of a gateway that failed or is late, and the number of gateways.
 func (g *Gateways) after(failed gateway) (gateway, int) {
 	g.mu.Lock()
@@ -178,15 +191,16 @@ func (g *Gateways) after(failed gateway) (gateway, int) {
 	return g.all[(slices.Index(g.all, failed)+1)%len(g.all)], len(g.all)
 }
 
-// alternatives returns the next quarter of the gateways other than the preferred one, for a late renewal (H5).
-func (g *Gateways) alternatives(after, preferred gateway) []gateway {
+// alternatives returns the next quarter of the gateways other than the preferred one for each step of a repeat (H5).
+func (g *Gateways) alternatives(after, preferred gateway, steps int) []gateway {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.refreshAddresses()
 	start := slices.Index(g.all, after) + 1
 	others := slices.Concat(g.all[start:], g.all[:start])
 	others = slices.DeleteFunc(others, func(gw gateway) bool { return gw == preferred })
-	return others[:(len(others)+repeatSteps-1)/repeatSteps]
+	perStep := (len(others) + repeatSteps - 1) / repeatSteps
+	return others[:min(steps*perStep, len(others))]
 }
 
 // refreshAddresses starts the lookups of the host names, unless the previous ones are recent. g.mu must be held.
@@ -314,7 +328,7 @@ func (g *Gateways) do(ctx context.Context, c call) result {
 	start := func(gateways int) time.Duration {
 		request, wait := c.body(attempts)
 		r := result{gateway: gw, attempt: attempts, sent: g.now(), wait: wait}
-		lateness := lateAfter(g.cfg.TTL, attempts, gateways, g.slowestResponse(0))
+		lateness := lateAfter(g.cfg.TTL, attempts, gateways, g.slowestResponse(0), g.commonLatency())
 		attempts++
 		go func() {
 			r.response, r.err = g.post(attemptCtx, r.gateway, c.method, encode(request), wait)

@@ -54,6 +54,8 @@ type renewal struct {
 	named []*acquire // in the order of Holds
 	// regular is set if it lists all tags, and mayPrefer if the latest regular renewal had no result yet.
 	regular, mayPrefer bool
+	// postponed is the number of earlier repeats that it makes up for.
+	postponed int
 }
 
 // leases is the state of one session. Its methods must be called with times that never decrease.
@@ -77,6 +79,10 @@ type leases struct {
 	checksumBelow, nextChecksumBelow uint64
 	hasResult                        bool  // of the latest regular renewal or one of its repeats
 	failure                          error // the likely cause if a lease expires
+
+	// pendingSince is the start of the oldest regular renewal whose results are still awaited.
+	pendingSince time.Duration
+	postponed    int // repeats since then
 }
 
 func newLeases(sessionID string, ttl, firstRenewal time.Duration) *leases {
@@ -211,14 +217,24 @@ func (l *leases) due() time.Duration {
 	return l.regularAt
 }
 
-// repeat returns the KeepAlive for the missing results, if one is due (H5). It must precede renew.
-func (l *leases) repeat(now time.Duration) *renewal {
+// repeat returns the KeepAlive for the missing results, if one is due (H5). It must precede renew. Until the tags have
+// waited for the patience, a repeat would only add to the load that is the likely cause.
+func (l *leases) repeat(now, patience time.Duration) *renewal {
 	if l.repeatAt == 0 || now < min(l.repeatAt, l.regularAt) {
 		return nil
 	}
 	l.repeatAt = 0
-	r := new(renewal)
+	r := &renewal{postponed: l.postponed}
 	l.addPendingTags(r)
+	if wait := l.pendingSince + patience - now; wait > 0 && len(r.tags) > 0 && len(l.affected) == 0 {
+		step := l.ttl / 9
+		l.repeatAt = now + min(wait, step)
+		if wait > step/2 {
+			l.postponed++
+		}
+		return nil
+	}
+	l.postponed = 0
 	return l.prepare(r, now)
 }
 
@@ -250,12 +266,17 @@ func (l *leases) prepare(r *renewal, now time.Duration) *renewal {
 func (l *leases) beginRegular(now time.Duration) {
 	l.lastRegular, l.regularAt, l.hasResult = now, now+l.ttl/3, false
 	l.checksumBelow, l.nextChecksumBelow = l.nextChecksumBelow, l.firstIncomplete()
+	anyPending := len(l.affected) > 0
 	for tag, g := range l.groups {
+		anyPending = anyPending || g.pending
 		l.expire(g, now)
 		if len(g.acquires) == 0 && !g.received {
 			delete(l.groups, tag)
 		}
 		g.pending, g.received = true, false
+	}
+	if !anyPending {
+		l.pendingSince, l.postponed = now, 0
 	}
 }
 
@@ -330,6 +351,9 @@ func (l *leases) renewed(r *renewal, resp *response, now time.Duration) (prefer 
 		if !l.knows(o.Seq) {
 			l.abandon(&acquire{name: o.Name, seq: o.Seq}, mortise.ErrReleased)
 		}
+	}
+	if len(r.tags) > 0 && len(resp.RenewedTags)+len(resp.ChangedTags) >= len(r.tags) {
+		l.pendingSince = l.lastRegular
 	}
 	prefer = useful && r.mayPrefer && !l.hasResult
 	l.hasResult = l.hasResult || prefer

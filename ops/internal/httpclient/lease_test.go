@@ -33,7 +33,7 @@ func hold(t *testing.T, l *leases, tag string, now time.Duration) *acquire {
 
 // nextRenewal returns the KeepAlive that is due. A regular one takes precedence over a repeat.
 func nextRenewal(l *leases, now time.Duration) *renewal {
-	repeat := l.repeat(now)
+	repeat := l.repeat(now, 0)
 	return cmp.Or(l.renew(now), repeat)
 }
 

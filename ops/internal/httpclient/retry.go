@@ -57,11 +57,36 @@ func retryDelay(err error, failures int, ttl time.Duration, jitter float64) time
 }
 
 // lateAfter returns the time after its wait_ms at which an attempt is late, given the number of earlier ones (H12).
-// slowest is the slowest recent response: if all calls are slow, repeats only add load.
-func lateAfter(ttl time.Duration, attempts, gateways int, slowest time.Duration) time.Duration {
+// slowest is the slowest recent response, and common the common latency: if all calls are slow, repeats only add load.
+func lateAfter(ttl time.Duration, attempts, gateways int, slowest, common time.Duration) time.Duration {
 	base := min(ttl/9, time.Second)
 	doubled := min(base<<min(attempts/gateways, maxDoublings), maxRoundTime/time.Duration(gateways))
-	return min(max(base, doubled, 2*slowest), maxLateness)
+	return max(min(max(base, doubled, 2*slowest), maxLateness), base+common)
+}
+
+// commonLatency is how slow the cluster is at every gateway, as far as the client knows (H5, H12).
+type commonLatency struct {
+	latency time.Duration
+	// until limits its use, because an idle client has no renewals that could lower it.
+	until time.Duration
+	// confirmed is the start of the newest renewal that had a result.
+	confirmed time.Duration
+}
+
+// observe records a result. Only a repeat raises the latency, so that a gateway's own slowness postpones no repeat.
+func (l *commonLatency) observe(sent, now, ttl time.Duration, isRepeat bool) {
+	l.latency = l.at(now)
+	if now-sent < l.latency || isRepeat && sent > l.confirmed {
+		l.latency = now - sent
+	}
+	l.confirmed, l.until = max(l.confirmed, sent), now+ttl
+}
+
+func (l *commonLatency) at(now time.Duration) time.Duration {
+	if now > l.until {
+		return 0
+	}
+	return l.latency
 }
 
 // acquireWait returns the wait_ms of an acquire. Only an attempt that directly follows a busy response waits for long,

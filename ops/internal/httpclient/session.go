@@ -76,18 +76,22 @@ func (s *session) renewLeases() {
 func (s *session) startRenewals(now time.Duration) {
 	preferred := s.gateways.first()
 	var alternatives []gateway
-	repeat := s.leases.repeat(now)
+	var patience time.Duration
+	if s.awaited[preferred] != nil {
+		patience = s.leases.ttl/9 + s.gateways.commonLatency()
+	}
+	repeat := s.leases.repeat(now, patience)
 	if repeat != nil {
-		alternatives = s.gateways.alternatives(s.cursor, preferred)
+		alternatives = s.gateways.alternatives(s.cursor, preferred, 1+repeat.postponed)
 	}
 	for _, gw := range alternatives {
 		s.cursor = gw
-		s.start(gw, repeat)
+		s.start(gw, repeat, true)
 	}
 	r := s.leases.renew(now)
 	if r != nil && r.regular {
 		clear(s.awaited)
-		if repeat == nil {
+		if s.leases.pendingSince == now { // no repeats are under way
 			s.cursor = preferred
 		}
 	}
@@ -96,17 +100,21 @@ func (s *session) startRenewals(now time.Duration) {
 		r = repeat
 	}
 	if r != nil {
-		s.start(preferred, r)
+		s.start(preferred, r, repeat != nil && len(alternatives) == 0)
 	}
 }
 
-func (s *session) start(gw gateway, r *renewal) {
+// start sends a renewal. isRepeat is set if it seeks another gateway than the preferred one.
+func (s *session) start(gw gateway, r *renewal, isRepeat bool) {
 	s.awaited[gw] = r
-	go s.keepAlive(gw, r)
+	go s.keepAlive(gw, r, isRepeat)
 }
 
-func (s *session) keepAlive(gw gateway, r *renewal) {
+func (s *session) keepAlive(gw gateway, r *renewal, isRepeat bool) {
 	resp, err := s.gateways.post(s.client.ctx, gw, "KeepAlive", r.encode(), 0)
+	if err == nil && len(resp.RenewedTags)+len(resp.ChangedTags) > 0 {
+		s.gateways.observeRenewal(r.sent, isRepeat)
+	}
 	s.update(func(now time.Duration) {
 		if s.awaited[gw] == r {
 			delete(s.awaited, gw)

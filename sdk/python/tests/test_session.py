@@ -1,5 +1,6 @@
 """The rules H5 to H12, with a simulated clock and gateway."""
 
+import bisect
 import gc
 import itertools
 import json
@@ -48,6 +49,8 @@ class World:
         self.busy = set()  # names whose acquires queue
         self.rejections = []  # of the next acquires
         self.ignores = lambda attempt: False  # such an attempt gets no response
+        self.latency = lambda attempt: 0
+        self.delayed = []  # the time of each response that is under way, and its attempt
 
     def respond(self, attempt):
         q = attempt.fields
@@ -97,9 +100,18 @@ class World:
                 elif isinstance(effect, Attempt):
                     self.attempts.append(effect)
                     blocks = effect.fields.get("wait_ms", 0) > 1
-                    if not blocks and not self.ignores(effect):
+                    if blocks or self.ignores(effect):
+                        continue
+                    if latency := self.latency(effect):
+                        bisect.insort(self.delayed, (scheduler.now + latency, effect), key=lambda entry: entry[0])
+                    else:
                         self.answer(effect)
-            if not effects:
+            if effects:
+                continue
+            if self.delayed and self.delayed[0][0] <= min(wake, end):
+                scheduler.now, attempt = self.delayed.pop(0)
+                self.answer(attempt)
+            else:
                 scheduler.now = min(wake, end)
                 if wake > end:
                     return
@@ -245,6 +257,68 @@ def test_only_gateway_is_retried_on_another_connection():
     w.run_until(7)
     assert [at for at, _ in w.renewals()] == [3, 4, 5, 6, 7]
     assert w.attempts[0].gateway.failed_at == 6
+
+
+@pytest.mark.parametrize("gateways", [1, 3, 5, 12])
+@pytest.mark.parametrize("latency", [0.15, 0.3, 0.5, 0.8])
+def test_uniform_slowness_causes_no_retries(gateways, latency):
+    w, rounds = World(gateways), 30
+    hold = w.lock("a", max_suspend=600)
+    w.latency = lambda _: latency * TTL
+    w.run_until(3 * TTL)
+    before = len(w.renewals())
+    w.run_until((3 + rounds / 3) * TTL)
+    assert len(w.renewals()) - before <= 1.2 * rounds
+    w.latency = lambda _: 0
+    w.run_until(w.engine.scheduler.now + 2 * TTL)
+    assert not hold.reason
+    assert not hold.suspended
+
+
+def test_slowing_gateway_is_left():
+    w = World(gateways=3)
+    hold, slow = w.lock("a"), w.engine.transport.choose(None)
+    for step in range(21):
+        w.latency = lambda attempt, step=step: TTL / 100 * 1.25**step if attempt.gateway is slow else 0
+        w.run_until((step + 1) * TTL / 3)
+    assert not hold.reason
+    assert w.engine.transport.choose(None) is not slow
+
+
+@pytest.mark.parametrize("position", range(1, 12))
+def test_slow_cluster_still_reaches_every_gateway(position):
+    w = World(gateways=12)
+    hold = w.lock("a")
+    w.latency = lambda _: 0.12 * TTL
+    w.run_until(2 * TTL - 0.1)
+    working = w.engine.transport._gateways()[position]
+    w.ignores = lambda attempt: attempt.gateway is not working
+    w.run_until(4 * TTL)
+    assert not hold.reason
+
+
+@pytest.mark.parametrize("latency", [0.2, 0.3, 0.4, 0.5])
+def test_one_slow_gateway_does_not_hide_the_others(latency):
+    w = World(gateways=5)
+    hold = w.lock("a")
+    preferred, slow, silent = w.engine.transport._gateways()[:3]
+    w.latency = lambda attempt: {preferred: 0.12, slow: latency}.get(attempt.gateway, 0) * TTL
+    w.ignores = lambda attempt: attempt.gateway is silent or (attempt.gateway is preferred and attempt.sent > TTL / 3)
+    w.run_until(3 * TTL)
+    assert not hold.reason
+
+
+@pytest.mark.parametrize(("idle", "attempts"), [(0, 1), (2 * TTL, 4)])
+def test_calls_allow_the_latency_of_recent_renewals(w, idle, attempts):
+    hold = w.lock("a")
+    w.latency = lambda attempt: TTL / 2 if attempt.method == "KeepAlive" else 0
+    w.run_until(3 * TTL)
+    w.release(hold)
+    w.run_until(3 * TTL + idle)
+    w.go_down()
+    w.start(lambda engine: engine.transport.call("Describe", dict))
+    w.run_until(3 * TTL + idle + 5)
+    assert len(w.sent("Describe")) == attempts
 
 
 def test_gateway_that_renews_only_the_late_tags_is_not_preferred(w):

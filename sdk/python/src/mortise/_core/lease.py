@@ -26,6 +26,7 @@ class Renewal:
     gateway: Gateway
     sent: float
     may_prefer: bool  # the latest regular renewal had no result yet
+    retry: bool  # it seeks another gateway than the preferred one
     responded: bool = False
 
 
@@ -50,7 +51,9 @@ class Lease(ABC):
         self._deadline = math.inf  # no hold that is not pending has an earlier one
         self._next_check = math.inf  # no hold has an earlier warning, suspension or loss
         self._regular = scheduler.now  # start of the latest regular renewal
-        self._attempted = scheduler.now  # start of the latest renewal of either kind
+        self._retry_at = math.inf
+        self._pending_since = scheduler.now  # start of the oldest regular renewal whose results are still awaited
+        self._postponed = 0  # steps of retries, which the next one makes up for
         self._answered = False  # the latest regular renewal or one of its retries has had a result
         self._latest: dict[Gateway, Renewal] = {}  # since the latest regular renewal
         self._cursor: Gateway | None = None  # the next retries go to the gateways after this one
@@ -103,7 +106,7 @@ class Lease(ABC):
             now, spacing = self.scheduler.now, self._interval / 3
             if self._next_check <= now:
                 self._check_holds()
-            retry = self._attempted + spacing if self._pending else math.inf
+            retry = self._retry_at if self._pending else math.inf
             regular = min(self._regular + self._interval, max(self._deadline - 0.6 * self.ttl, self._regular + spacing))
             if min(retry, regular) <= now:
                 self._start_renewals(regular <= now)
@@ -144,31 +147,49 @@ class Lease(ABC):
     def _is_pending(self, hold: Hold) -> bool:
         return hold in self._pending
 
+    def _affected(self) -> list[Hold]:
+        """Return the holds that must be named (H6)."""
+        return []
+
     def _start_renewals(self, regular: bool) -> None:
         """Retry what is pending, and then start a regular renewal if one is due."""
-        self._attempted = self.scheduler.now
+        now, step = self.scheduler.now, self._interval / 3
+        self._retry_at = now + step
+        late_at = self._pending_since + step + self.transport.common_latency()
         preferred = self.transport.choose(None)  # the lease began with a response, and addresses are kept
         alternatives: list[Gateway] = []
-        if self._pending:
+        late = False
+        if not self._pending:
+            self._pending_since, self._postponed, self._cursor = now, 0, preferred
+        elif now < late_at and self._awaits(preferred) and not self._affected():
+            # A retry would only add to the load that is the likely cause.
+            self._retry_at = min(self._retry_at, late_at)
+            if late_at - now > step / 2:
+                self._postponed += 1
+        else:
             for renewal in self._latest.values():
                 self.transport.report_late(renewal.gateway, renewal.sent)
-            alternatives = self.transport.alternatives(self._cursor)
-        self._cursor = alternatives[-1] if alternatives else preferred
+            alternatives = self.transport.alternatives(self._cursor, 1 + self._postponed)
+            late, self._postponed, self._cursor = True, 0, alternatives[-1] if alternatives else preferred
         if regular:
             self._latest = {}
         for gateway in alternatives:
-            self._start_renewal(gateway)
+            self._start_renewal(gateway, retry=True)
         if regular:
             self._regular, self._deadline, self._answered = self.scheduler.now, math.inf, False
             self._begin_regular()
-        awaited = preferred in self._latest and not self._latest[preferred].responded
         # An only gateway may be a load balancer, where another connection reaches another gateway.
-        if not awaited or not alternatives:
-            self._start_renewal(preferred)
+        if late and not alternatives:
+            self._start_renewal(preferred, retry=True)
+        elif not self._awaits(preferred):
+            self._start_renewal(preferred, retry=False)
 
-    def _start_renewal(self, gateway: Gateway) -> None:
+    def _awaits(self, gateway: Gateway) -> bool:
+        return gateway in self._latest and not self._latest[gateway].responded
+
+    def _start_renewal(self, gateway: Gateway, retry: bool) -> None:
         if self._pending and not self.stopped:
-            self._latest[gateway] = Renewal(gateway, self.scheduler.now, may_prefer=not self._answered)
+            self._latest[gateway] = Renewal(gateway, self.scheduler.now, may_prefer=not self._answered, retry=retry)
             self._renew(self._latest[gateway])
 
     async def _run_request(self, request: Callable[[], Coroutine[Any, Any, None]]) -> None:
@@ -190,6 +211,12 @@ class Lease(ABC):
             return await self.transport.response(attempt), attempt.sent
         finally:
             renewal.responded = True
+
+    def _observe(self, renewal: Renewal, complete: bool) -> None:
+        """Record that a response has results. If it has all, only the latest regular renewal can still be late."""
+        self.transport.observe_renewal(renewal.sent, renewal.retry)
+        if complete:
+            self._pending_since = self._regular
 
     def _settle(self, renewal: Renewal, results: Iterable[str | Hold]) -> None:
         """Record that some tags or holds have a result. The gateway that gives the first one becomes preferred."""
@@ -240,6 +267,7 @@ class FastLease(Lease):
                 raise
             hold.lose("expired")
             return
+        self._observe(renewal, complete=True)
         hold.extend(lease_end(sent, response["lease_for_ms"]), sent)
         if sent >= self._regular:
             self._settle(renewal, [hold])

@@ -123,13 +123,16 @@ class Session(Lease):
     def _is_pending(self, hold: Hold) -> bool:
         return hold in self._pending or self._acquire_of(hold).tag in self._pending
 
+    def _affected(self) -> list[Hold]:
+        return [key for key in self._pending if isinstance(key, Hold)]
+
     def _begin_regular(self) -> None:
         if not all(acquire.discarded for acquire in self._acquires.values()):
             self._used = self.scheduler.now
         elif self.retired or self.scheduler.now - self._used > self.ttl:
             self._close_session()
             return
-        affected = [key for key in self._pending if isinstance(key, Hold)]
+        affected = self._affected()
         self._pending = dict.fromkeys([*(acquire.tag for acquire in self._tagged()), *self._recent_tags, *affected])
         self._recent_tags = {}
         self._checksum_below, self._next_checksum_below = self._next_checksum_below, self._first_incomplete()
@@ -142,7 +145,7 @@ class Session(Lease):
         for tags in _batches(sums, str):
             body = {"tags": {tag: sums[tag] for tag in tags}, "checksum_below": self._checksum_below}
             self._spawn(self._run_request(partial(self._renew_tags, renewal, body)))
-        self._name(renewal, [key for key in self._pending if isinstance(key, Hold)])
+        self._name(renewal, self._affected())
 
     def _name(self, renewal: Renewal, holds: list[Hold]) -> None:
         for batch in _batches(holds, lambda hold: hold.name):
@@ -185,7 +188,10 @@ class Session(Lease):
         self._add_orphans(response["orphans"])
         if sent >= self._regular:
             self._settle(renewal, renewed | changed.keys())
-        if len(renewed) + len(changed) < len(body["tags"]):
+        complete = len(renewed) + len(changed) >= len(body["tags"])
+        if renewed or changed:
+            self._observe(renewal, complete)
+        if not complete:
             raise UnavailableError("the gateway did not reach all shards of the session")
 
     async def _renew_holds(self, renewal: Renewal, holds: list[Hold]) -> None:

@@ -103,6 +103,9 @@ class Transport:
         self._preferred: Gateway | None = None
         self._slowest = 0.0  # the longest recent response time beyond wait_ms
         self._slowest_until = -math.inf  # the time up to which it is recent
+        self._latency = 0.0  # see common_latency
+        self._latency_until = -math.inf  # an idle client has no renewals that could lower it
+        self._confirmed = -math.inf  # the start of the newest renewal that had a result
 
     def soon(self, until: float = math.inf) -> float:
         """Return the earlier of until and the end of a request timeout that starts now."""
@@ -147,12 +150,12 @@ class Transport:
             return self._preferred
         return gateways[(gateways.index(failed.gateway) + 1) % len(gateways)]
 
-    def alternatives(self, after: Gateway | None) -> list[Gateway]:
-        """Return the next quarter of the gateways other than the preferred one (H5)."""
+    def alternatives(self, after: Gateway | None, steps: int) -> list[Gateway]:
+        """Return, for each step, the next quarter of the gateways other than the preferred one (H5)."""
         gateways = self._gateways()
         start = gateways.index(after) + 1 if after in gateways else 0
         others = [g for g in gateways[start:] + gateways[:start] if g is not self._preferred]
-        return others[: math.ceil(len(others) / _RETRY_STEPS)]
+        return others[: steps * math.ceil(len(others) / _RETRY_STEPS)]
 
     def prefer(self, gateway: Gateway) -> None:
         """Start later calls and renewals at a gateway that has succeeded where another did not."""
@@ -214,6 +217,18 @@ class Transport:
         if latency >= self._slowest or now > self._slowest_until:
             self._slowest, self._slowest_until = latency, now + self._config.ttl / 3
 
+    def observe_renewal(self, sent: float, retry: bool) -> None:
+        """Record a result. Only a retry raises the latency, so that a gateway's own slowness postpones no retry."""
+        now = self._scheduler.now
+        self._latency = self.common_latency()
+        if now - sent < self._latency or (retry and sent > self._confirmed):
+            self._latency = now - sent
+        self._confirmed, self._latency_until = max(self._confirmed, sent), now + self._config.ttl
+
+    def common_latency(self) -> float:
+        """Return how slow the cluster is at every gateway, as far as the client knows (H5, H12)."""
+        return self._latency if self._scheduler.now <= self._latency_until else 0
+
     def _late_after(self, earlier_attempts: int) -> float:
         """Return the time after its wait_ms at which an attempt is late (H12).
 
@@ -223,7 +238,7 @@ class Transport:
         gateways = len(self._gateways())
         doubled = min(base * 2.0 ** min(earlier_attempts // gateways, 8), _MAX_ROUND_TIME / gateways)
         slowest = self._slowest if self._scheduler.now <= self._slowest_until else 0
-        return min(max(base, doubled, 2 * slowest), _MAX_LATENESS)
+        return max(min(max(base, doubled, 2 * slowest), _MAX_LATENESS), base + self.common_latency())
 
     async def call(
         self, method: str, body: Callable[[], Json], until: float | None = None, repeat: bool = True

@@ -46,6 +46,7 @@ final class FastLease extends Lease {
             } else if (result.error() != null) {
                 renewal.fail(result.error());
             } else {
+                renewal.observe(true);
                 extend(hold, result);
                 if (unconfirmed && renewal.current()) {
                     unconfirmed = false;

@@ -38,7 +38,10 @@ abstract sealed class Lease permits Session, FastLease {
     private final List<Transport.Attempt> inFlight = new ArrayList<>();
     private long regularStart; // of the latest regular renewal
     private long deadline = Core.FOREVER; // the earliest of the holds that were added or extended since regularStart
-    private long attempted; // the start of the latest renewal of either kind
+    private long retryAt;
+    private long suspectFrom; // the routes of earlier attempts have been reported as late, or have responded
+    private long unconfirmedSince; // the start of the oldest regular renewal whose results are still awaited
+    private int postponed; // steps of retries, which the next one makes up for
     private boolean hasResult; // of the latest regular renewal or one of its retries
     private final Map<Route, Renewal> latest = new HashMap<>(); // since the latest regular renewal
     private Route cursor; // the next retries take the routes after this one
@@ -65,10 +68,10 @@ abstract sealed class Lease permits Session, FastLease {
         schedule();
     }
 
-    /** Extends a hold by the response that has renewed it. */
+    /** Extends a hold by the response that has renewed it. One that awaits a newer renewal needs no early one. */
     final void extend(Hold hold, Result result) {
         hold.extend(result.sent(), leaseEnd(result));
-        if (holds.contains(hold)) {
+        if (holds.contains(hold) && (result.sent() >= regularStart || !isUnconfirmed(hold))) {
             deadline = Math.min(deadline, hold.deadline);
         }
     }
@@ -90,7 +93,7 @@ abstract sealed class Lease permits Session, FastLease {
     final void schedule() {
         if (!stopped) {
             core.leases.add(this);
-            timer.set(Math.min(regularAt(), unconfirmed() ? attempted + interval / 3 : Long.MAX_VALUE));
+            timer.set(Math.min(regularAt(), unconfirmed() ? retryAt : Long.MAX_VALUE));
         }
     }
 
@@ -100,13 +103,30 @@ abstract sealed class Lease permits Session, FastLease {
         Route preferred = transport.preferred;
         List<Route> alternatives = List.of();
         inFlight.removeIf(attempt -> !attempt.pending());
-        if (unconfirmed()) {
-            inFlight.stream().filter(attempt -> attempt.sent >= attempted).forEach(Transport.Attempt::suspectRoute);
-            alternatives = transport.alternatives(cursor);
+        long step = interval / 3;
+        long lateAt = unconfirmedSince + step + transport.commonLatency();
+        retryAt = loop.now + step;
+        boolean late = false;
+        if (!unconfirmed()) {
+            unconfirmedSince = loop.now;
+            suspectFrom = loop.now;
+            postponed = 0;
+            cursor = preferred;
+        } else if (loop.now < lateAt && awaits(preferred) && !anyAffected()) {
+            // A retry would only add to the load that is the likely cause.
+            retryAt = Math.min(retryAt, lateAt);
+            if (lateAt - loop.now > step / 2) {
+                postponed++;
+            }
+        } else {
+            inFlight.stream().filter(attempt -> attempt.sent >= suspectFrom).forEach(Transport.Attempt::suspectRoute);
+            suspectFrom = loop.now;
+            alternatives = transport.alternatives(cursor, 1 + postponed);
+            late = true;
+            postponed = 0;
+            cursor = alternatives.isEmpty() ? preferred : alternatives.get(alternatives.size() - 1);
         }
-        attempted = loop.now;
-        cursor = alternatives.isEmpty() ? preferred : alternatives.get(alternatives.size() - 1);
-        alternatives.forEach(this::startRenewal);
+        alternatives.forEach(route -> startRenewal(route, true));
         if (regular) {
             regularStart = loop.now;
             deadline = Core.FOREVER;
@@ -114,17 +134,22 @@ abstract sealed class Lease permits Session, FastLease {
             latest.clear();
             prepareRegular();
         }
-        boolean awaited = latest.containsKey(preferred) && !latest.get(preferred).responded;
         // An only route may lead to a load balancer, where another connection reaches another gateway.
-        if (!awaited || alternatives.isEmpty()) {
-            startRenewal(preferred);
+        if (late && alternatives.isEmpty()) {
+            startRenewal(preferred, true);
+        } else if (!awaits(preferred)) {
+            startRenewal(preferred, false);
         }
         schedule();
     }
 
-    private void startRenewal(Route route) {
+    private boolean awaits(Route route) {
+        return latest.containsKey(route) && !latest.get(route).responded;
+    }
+
+    private void startRenewal(Route route, boolean retry) {
         if (unconfirmed()) {
-            Renewal renewal = new Renewal(route);
+            Renewal renewal = new Renewal(route, retry);
             latest.put(route, renewal);
             renew(renewal);
         }
@@ -135,10 +160,12 @@ abstract sealed class Lease permits Session, FastLease {
         private final Route via;
         private final long started = loop.now;
         private final boolean mayPrefer = !hasResult;
+        private final boolean retry; // it seeks another gateway than the preferred one
         private boolean responded;
 
-        private Renewal(Route via) {
+        private Renewal(Route via, boolean retry) {
             this.via = via;
+            this.retry = retry;
         }
 
         /** Reports whether no regular renewal has started later. */
@@ -153,6 +180,14 @@ abstract sealed class Lease permits Session, FastLease {
                 warned &= unconfirmed();
                 schedule();
             }));
+        }
+
+        /** Records that a response has results. If it has all, only the latest regular renewal can still be late. */
+        void observe(boolean complete) {
+            transport.observeRenewal(started, retry);
+            if (complete) {
+                unconfirmedSince = regularStart;
+            }
         }
 
         /** Records that this renewal was the first to confirm something. The first result sets the preference. */
@@ -206,6 +241,16 @@ abstract sealed class Lease permits Session, FastLease {
 
     /** Records that the service has no hold or wait for an acquire. */
     void forget(long seq) {}
+
+    /** Reports whether any hold must be named (H6). */
+    boolean anyAffected() {
+        return false;
+    }
+
+    /** Reports whether the latest regular renewal covers a hold, and still lacks its result. */
+    boolean isUnconfirmed(Hold hold) {
+        return unconfirmed();
+    }
 
     /** Reports whether the latest regular renewal still lacks a result. */
     abstract boolean unconfirmed();

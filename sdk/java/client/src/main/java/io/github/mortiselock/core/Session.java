@@ -138,6 +138,16 @@ final class Session extends Lease {
     }
 
     @Override
+    boolean anyAffected() {
+        return !affected.isEmpty();
+    }
+
+    @Override
+    boolean isUnconfirmed(Hold hold) {
+        return unconfirmedTags.contains(entries.get(hold.seq).tag);
+    }
+
+    @Override
     boolean unconfirmed() {
         return !stopped && !(unconfirmedTags.isEmpty() && affected.isEmpty());
     }
@@ -218,6 +228,9 @@ final class Session extends Lease {
                 if (results.containsKey(tag) && renewal.current() && unconfirmedTags.remove(tag)) {
                     renewal.progress();
                 }
+            }
+            if (!results.isEmpty()) {
+                renewal.observe(results.size() >= tags.size());
             }
             renewByName(renewal, newlyAffected);
             if (results.size() < tags.size()) {

@@ -50,7 +50,7 @@ final class Transport {
 
     private final Loop loop;
     private final long maxBackoff;
-    private final long recentPeriod;
+    private final long ttl;
     private final Map<Long, Attempt> attempts = new HashMap<>();
     private final Set<Call> calls = new LinkedHashSet<>();
     private final Map<Route, Long> heard = new HashMap<>(); // the time of the latest response
@@ -58,6 +58,9 @@ final class Transport {
     private String clusterId;
     private long slowest; // the longest recent response time beyond the wait
     private long slowestUntil; // the time up to which it is recent
+    private long latency; // see commonLatency
+    private long latencyUntil; // an idle client has no renewals that could lower it
+    private long confirmed = Long.MIN_VALUE; // the start of the newest renewal that had a result
 
     Transport(Loop loop, Core.Config config) {
         this.loop = loop;
@@ -67,19 +70,20 @@ final class Transport {
         requestTimeout = config.requestTimeout();
         firstLateAfter = Math.min(config.ttl() / 9, SECOND);
         maxBackoff = Math.min(config.ttl() / 10, SECOND);
-        recentPeriod = config.ttl() / 3;
+        ttl = config.ttl();
     }
 
     private Route after(Route route) {
         return routes.get((routes.indexOf(route) + 1) % routes.size());
     }
 
-    /** Returns the next quarter of the routes other than the preferred one (H5). */
-    List<Route> alternatives(Route previous) {
+    /** Returns, for each step, the next quarter of the routes other than the preferred one (H5). */
+    List<Route> alternatives(Route previous, int steps) {
         List<Route> others = new ArrayList<>(routes);
         Collections.rotate(others, -(routes.indexOf(previous) + 1));
         others.remove(preferred);
-        return others.subList(0, (others.size() + RETRY_STEPS - 1) / RETRY_STEPS);
+        int perStep = (others.size() + RETRY_STEPS - 1) / RETRY_STEPS;
+        return others.subList(0, Math.min(steps * perStep, others.size()));
     }
 
     /** Returns the earlier of a time and the end of the request timeout. */
@@ -156,11 +160,26 @@ final class Transport {
     }
 
     /** Records the time beyond its wait that a call's successful attempt took. */
-    private void observe(long latency) {
-        if (latency >= slowest || loop.now > slowestUntil) {
-            slowest = latency;
-            slowestUntil = loop.now + recentPeriod;
+    private void observe(long took) {
+        if (took >= slowest || loop.now > slowestUntil) {
+            slowest = took;
+            slowestUntil = loop.now + ttl / 3;
         }
+    }
+
+    /** Records a result. Only a retry raises the latency, so that a gateway's own slowness postpones no retry. */
+    void observeRenewal(long sent, boolean retry) {
+        latency = commonLatency();
+        if (loop.now - sent < latency || retry && sent > confirmed) {
+            latency = loop.now - sent;
+        }
+        confirmed = Math.max(confirmed, sent);
+        latencyUntil = loop.now + ttl;
+    }
+
+    /** Returns how slow the cluster is at every gateway, as far as the client knows (H5, H12). */
+    long commonLatency() {
+        return loop.now <= latencyUntil ? latency : 0;
     }
 
     /**
@@ -171,7 +190,7 @@ final class Transport {
         long doubled = firstLateAfter << Math.min(earlierAttempts / routes.size(), 8);
         long bounded = Math.min(doubled, MAX_ROUND_TIME / routes.size());
         long allowed = Math.max(firstLateAfter, loop.now <= slowestUntil ? 2 * slowest : 0);
-        return Math.min(Math.max(bounded, allowed), MAX_LATENESS);
+        return Math.max(Math.min(Math.max(bounded, allowed), MAX_LATENESS), firstLateAfter + commonLatency());
     }
 
     /** Sends one request. */
