@@ -176,12 +176,12 @@ export class Gateways {
     return index < 0 ? this.preferred : all[(index + 1) % all.length];
   }
 
-  /** Returns the next quarter of the gateways other than the preferred one (H5). */
-  alternatives(after?: Gateway): Gateway[] {
+  /** Returns, for each step, the next quarter of the gateways other than the preferred one (H5). */
+  alternatives(after: Gateway | undefined, steps: number): Gateway[] {
     const all = this.all();
     const start = after ? all.indexOf(after) + 1 : 0;
     const others = [...all.slice(start), ...all.slice(0, start)].filter((gateway) => gateway !== this.preferred);
-    return others.slice(0, Math.ceil(others.length / retrySteps));
+    return others.slice(0, steps * Math.ceil(others.length / retrySteps));
   }
 
   /** Starts later calls and renewals at a gateway that has succeeded where another did not. */

@@ -27,6 +27,8 @@ export interface Context {
 export interface Renewal extends Attempt {
   /** The latest regular renewal had no result when this one started. */
   mayPrefer: boolean;
+  /** It seeks another gateway than the preferred one. */
+  retry: boolean;
   responded: boolean;
 }
 
@@ -53,6 +55,8 @@ export abstract class Lease {
   private deadline = Infinity; // the earliest of the holds that were added or extended since regularStart
   private nextCheck = Infinity; // no hold has an earlier warning, deadline or maximum hold
   private retryAt = Infinity;
+  private unconfirmedSince = now(); // the start of the oldest regular renewal whose results are still awaited
+  private postponed = 0; // steps of retries, which the next one makes up for
   private hasResult = false; // of the latest regular renewal or one of its retries
   private readonly latest = new Map<Gateway, Renewal>(); // since the latest regular renewal
   private cursor?: Gateway; // the next retries go to the gateways after this one
@@ -127,31 +131,44 @@ export abstract class Lease {
 
   /** Retries what is unconfirmed, and then starts a regular renewal if one is due. Earlier calls stay in flight. */
   private startRenewals(time: number, regular: boolean): void {
-    this.retryAt = time + this.intervalMs / 3;
+    const stepMs = this.intervalMs / 3;
+    this.retryAt = time + stepMs;
+    const lateAt = this.unconfirmedSince + stepMs + this.transport.commonLatencyMs;
     const { gateways } = this.transport;
     const preferred = gateways.choose() as Gateway; // the lease began with a response, and addresses are kept
     let alternatives: Gateway[] = [];
-    if (this.unconfirmed) {
+    let late = false;
+    if (!this.unconfirmed) {
+      [this.unconfirmedSince, this.postponed, this.cursor] = [time, 0, preferred];
+    } else if (time < lateAt && this.awaits(preferred) && !this.anyAffected()) {
+      // A retry would only add to the load that is the likely cause.
+      this.retryAt = Math.min(this.retryAt, lateAt);
+      if (lateAt - time > stepMs / 2) this.postponed++;
+    } else {
       for (const renewal of this.latest.values()) gateways.reportLate(renewal);
-      alternatives = gateways.alternatives(this.cursor);
+      alternatives = gateways.alternatives(this.cursor, 1 + this.postponed);
+      [late, this.postponed, this.cursor] = [true, 0, alternatives.at(-1) ?? preferred];
     }
-    this.cursor = alternatives.at(-1) ?? preferred;
     if (regular) this.latest.clear();
-    for (const gateway of alternatives) this.startRenewal(gateway, time);
+    for (const gateway of alternatives) this.startRenewal(gateway, time, true);
     if (regular) {
       this.regularStart = time;
       this.deadline = Infinity;
       this.hasResult = false;
       this.prepareRegular();
     }
-    const awaited = this.latest.get(preferred)?.responded === false;
     // An only gateway may be a load balancer, where another connection reaches another gateway.
-    if (!awaited || alternatives.length === 0) this.startRenewal(preferred, time);
+    if (late && alternatives.length === 0) this.startRenewal(preferred, time, true);
+    else if (!this.awaits(preferred)) this.startRenewal(preferred, time, false);
   }
 
-  private startRenewal(gateway: Gateway, sent: number): void {
+  private awaits(gateway: Gateway): boolean {
+    return this.latest.get(gateway)?.responded === false;
+  }
+
+  private startRenewal(gateway: Gateway, sent: number, retry: boolean): void {
     if (!this.unconfirmed) return;
-    const renewal = { gateway, sent, mayPrefer: !this.hasResult, responded: false };
+    const renewal = { gateway, sent, mayPrefer: !this.hasResult, retry, responded: false };
     this.latest.set(gateway, renewal);
     this.renew(renewal);
   }
@@ -173,10 +190,17 @@ export abstract class Lease {
     this.tick();
   }
 
-  /** Extends a hold, unless it has ended by `time`. */
+  /** Extends a hold, unless it has ended by `time`. One that awaits a newer renewal needs no early one. */
   protected extend(hold: Hold, deadline: number, sent: number, time: number): void {
     hold.extend(deadline, sent, time);
-    if (this.holds.has(hold)) this.deadline = Math.min(this.deadline, hold.deadline);
+    if (!this.holds.has(hold) || (sent < this.regularStart && this.isUnconfirmed(hold))) return;
+    this.deadline = Math.min(this.deadline, hold.deadline);
+  }
+
+  /** Records that a response has results. If it has all, only the latest regular renewal can still be late. */
+  protected observe({ sent, retry }: Renewal, complete: boolean): void {
+    this.transport.observeRenewal(sent, retry);
+    if (complete) this.unconfirmedSince = this.regularStart;
   }
 
   /** Records that a renewal was the first to confirm something. The gateway of the first result becomes preferred. */
@@ -220,6 +244,16 @@ export abstract class Lease {
     return false;
   }
 
+  /** Reports whether any hold must be named (H6). */
+  protected anyAffected(): boolean {
+    return false;
+  }
+
+  /** Reports whether the latest regular renewal covers a hold, and still lacks its result. */
+  protected isUnconfirmed(_hold: Hold): boolean {
+    return this.unconfirmed;
+  }
+
   /** Whether the latest regular renewal still lacks a result. */
   protected abstract get unconfirmed(): boolean;
 
@@ -261,6 +295,7 @@ export class FastLease extends Lease {
     const [hold] = this.holds;
     if (!hold) return;
     void this.send(renewal, "Extend", { name: hold.name, token: hold.token, ttl_ms: this.ttlMs }, (response) => {
+      this.observe(renewal, true);
       this.extend(hold, leaseEnd(renewal.sent, response.lease_for_ms), renewal.sent, now());
       if (this.unconfirmed && renewal.sent >= this.regularStart) {
         this.unconfirmed = false;

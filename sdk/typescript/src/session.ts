@@ -125,6 +125,14 @@ export class Session extends Lease {
     return this.affected.has(this.find(hold.request));
   }
 
+  protected override anyAffected(): boolean {
+    return this.affected.size > 0;
+  }
+
+  protected override isUnconfirmed(hold: Hold): boolean {
+    return this.unconfirmedTags.has(this.find(hold.request).tag!);
+  }
+
   protected get unconfirmed(): boolean {
     return !this.stopped.aborted && this.unconfirmedTags.size + this.affected.size > 0;
   }
@@ -210,6 +218,7 @@ export class Session extends Lease {
     for (const tag of tags.filter((tag) => results.has(tag))) {
       if (renewal.sent >= this.regularStart && this.unconfirmedTags.delete(tag)) this.progress(renewal);
     }
+    if (results.size > 0) this.observe(renewal, results.size >= tags.length);
     if (results.size < tags.length) this.fail(new UnavailableError("the gateway did not reach all shards"));
     return affected.filter(({ state }) => state === "live"); // the listener of a loss may have released some
   }

@@ -70,6 +70,9 @@ export class Transport {
   private clusterId: string;
   private slowestMs = 0; // the longest recent response time beyond wait_ms
   private slowestUntil = -Infinity; // the time up to which it is recent
+  private latencyMs = 0; // see commonLatencyMs
+  private latencyUntil = -Infinity; // an idle client has no renewals that could lower it
+  private confirmed = -Infinity; // the start of the newest renewal that had a result
 
   constructor(
     private readonly options: ClientOptions,
@@ -93,6 +96,20 @@ export class Transport {
     this.slowestUntil = now() + this.ttlMs / 3;
   }
 
+  /** Records a result. Only a retry raises the latency, so that a gateway's own slowness postpones no retry. */
+  observeRenewal(sent: number, retry: boolean): void {
+    const time = now();
+    this.latencyMs = this.commonLatencyMs;
+    if (time - sent < this.latencyMs || (retry && sent > this.confirmed)) this.latencyMs = time - sent;
+    this.confirmed = Math.max(this.confirmed, sent);
+    this.latencyUntil = time + this.ttlMs;
+  }
+
+  /** How slow the cluster is at every gateway, as far as the client knows (H5, H12). */
+  get commonLatencyMs(): number {
+    return now() <= this.latencyUntil ? this.latencyMs : 0;
+  }
+
   /**
    * Returns the time after its wait_ms at which an attempt is late (H12). It grows with the response times, because
    * repeats only add load if all calls are slow.
@@ -102,7 +119,7 @@ export class Transport {
     const { count } = this.gateways;
     const doubled = Math.min(base * 2 ** Math.floor(earlierAttempts / count), maxRoundMs / count);
     const slowest = now() <= this.slowestUntil ? this.slowestMs : 0;
-    return Math.min(Math.max(base, doubled, 2 * slowest), maxLatenessMs);
+    return Math.max(Math.min(Math.max(base, doubled, 2 * slowest), maxLatenessMs), base + this.commonLatencyMs);
   }
 
   /**

@@ -16,6 +16,7 @@ import type { SQLConnection } from "mortise-lock";
 import { DevServer } from "mortise-lock/testing";
 import mysql from "mysql2/promise";
 import pg from "pg";
+import "./patience.test.js";
 import "./session.test.js";
 
 const validToken = process.env.TEST_TOKEN!;
