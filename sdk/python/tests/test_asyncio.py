@@ -41,6 +41,19 @@ async def test_lock_and_read(a, b, name):
 
 
 @with_client
+async def test_grant_admits_one_block(a, b, name):
+    grant, released = await a.lock(name), await a.lock(name + "/released")
+    async with grant:
+        with pytest.raises(mortise.InvalidError):
+            await grant.__aenter__()
+    with pytest.raises(mortise.InvalidError, match="call lock"):
+        await grant.__aenter__()
+    await released.release()
+    with pytest.raises(mortise.LostError, match="released"):
+        await released.__aenter__()
+
+
+@with_client
 async def test_cancellation_withdraws_a_wait(a, b, name):
     with await asyncio.to_thread(b.lock, name):
         waiter = asyncio.create_task(a.lock(name))
@@ -104,6 +117,22 @@ async def test_campaign(a, b, name):
     assert campaign.cancelled()
     await until(lambda: not list(b.list(name)))
     assert await anext(a.observe(name)) is None
+
+
+@with_client
+async def test_error_after_the_term_does_not_end_the_campaign(a, b, name):
+    errors = [ConnectionError("the query was cancelled")]
+
+    async def lead(grant):
+        if errors:
+            try:
+                a._driver.step(lambda: grant._hold.lose("expired"))
+                await asyncio.Future()
+            finally:
+                raise errors.pop()
+        return "led"
+
+    assert await a.campaign(name, lead) == "led"
 
 
 @with_client

@@ -39,6 +39,17 @@ def test_exclusive(a, b, name, caplog):
     eventually(lambda: f"granted with token {first.token}" in caplog.text)
 
 
+def test_grant_admits_one_block(a, name):
+    """A threading.Lock, or a lock of redis-py, is acquired again by each with statement."""
+    grant, released = a.lock(name), a.lock(name + "/released")
+    with grant:
+        pytest.raises(mortise.InvalidError, grant.__enter__)
+        assert a.describe(name).holders
+    pytest.raises(mortise.InvalidError, grant.__enter__).match("call lock")
+    released.release()
+    pytest.raises(mortise.LostError, released.__enter__).match("released")
+
+
 def test_shared_and_counted(a, b, name):
     for client in (a, b):
         client.lock(name, mode="shared", timeout=0)
@@ -278,6 +289,20 @@ def test_campaign(a, b, name):
     pytest.raises(ZeroDivisionError, a.campaign, name, lambda _: 1 / 0)
     pytest.raises(mortise.InvalidError, a.campaign, name, lead, mode="shared")
     pytest.raises(mortise.MortiseError, a.campaign, name, lambda _: a.close()).match("closed")
+
+
+def test_error_after_the_term_does_not_end_the_campaign(a, name, caplog):
+    errors = [mortise.StaleTokenError("overtaken")]
+
+    def lead(grant):
+        if errors:
+            grant._driver._post(lambda: grant._hold.lose("expired"))
+            grant.wait()
+            raise errors.pop()
+        return "led"
+
+    assert a.campaign(name, lead) == "led"
+    assert "overtaken" in caplog.text
 
 
 def test_errors(a, connect, name):

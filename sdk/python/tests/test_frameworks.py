@@ -11,7 +11,7 @@ import sqlalchemy
 from django.conf import settings
 from django.db import connections, models, transaction
 from sqlalchemy import orm
-from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, async_sessionmaker, create_async_engine
 
 import mortise
 from mortise import fence
@@ -134,9 +134,11 @@ def test_sqlalchemy_with_asyncio(name):
                 await connection.exec_driver_sql(fence.ddl("postgres", TABLE))
                 await fence.async_check(connection, grant, table=TABLE)
                 await connection.exec_driver_sql(overtake(name))
-            with pytest.raises(mortise.StaleTokenError):
-                async with AsyncSession(engine) as session, session.begin():
-                    await fence.async_check(session, grant, table=TABLE)
+            scoped = async_scoped_session(async_sessionmaker(engine), asyncio.current_task)
+            for session in (AsyncSession(engine), scoped):
+                with pytest.raises(mortise.StaleTokenError):
+                    async with session.begin():
+                        await fence.async_check(session, grant, table=TABLE)
         await engine.dispose()
 
     asyncio.run(main())

@@ -70,6 +70,7 @@ def test_edges_of_the_with_statement(a, name):
     def lock():
         nonlocal grants
         grants += 1
+        grant._hold.scoped = False
         return grant
 
     try:

@@ -21,7 +21,6 @@ def server():
 def test_lost_lock(server, name):
     grant = server.client(ttl=18).lock(name)
     server.force_release(name)
-    assert grant.wait(20)
     assert pytest.raises(mortise.LostError, grant.check).value.reason == "forced"
     pytest.raises(mortise.MortiseError, server.force_release, name)
 
@@ -31,7 +30,7 @@ def test_binary_that_is_missing_or_fails():
     pytest.raises(mortise.MortiseError, DevServer, "false").match("status 1")
 
 
-def test_outage_stops_pauses_or_continues(server, name):
+def test_outage_stops_pauses_or_continues(server, name, caplog):
     client = server.client(ttl=6, max_suspend=120)
     stops = client.lock(name + "/stops", max_suspend=0)
     fenced = client.lock(name + "/fenced", continue_fenced=True)
@@ -52,6 +51,7 @@ def test_outage_stops_pauses_or_continues(server, name):
         assert grant.wait_resumed()  # the term was interrupted, although the grant is valid again
 
     client.campaign(name, lead)
+    assert "after its term" not in caplog.text
     assert tokens == [tokens[0]] * 2
     assert fenced.wait_resumed()
     assert pytest.raises(mortise.LostError, stops.wait_resumed).value.reason == "deadline"

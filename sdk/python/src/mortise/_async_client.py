@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-import os
 import types
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator
 from functools import partial
@@ -35,8 +34,8 @@ def _suspend_task(awaited: object) -> Generator[Any, None, BaseException | None]
 class AsyncGrant(BaseGrant):
     """One period of holding a lock. It is renewed until it is released or lost.
 
-    As a context manager it releases the lock on exit. If the grant becomes invalid, the block is cancelled and the exit
-    raises LostError, in the way that asyncio.timeout raises TimeoutError.
+    It is a context manager for one block, and releases the lock on exit. If the grant becomes invalid, the block is
+    cancelled and the exit raises LostError, in the way that asyncio.timeout raises TimeoutError.
     """
 
     def __init__(self, driver: AsyncioDriver, hold: Hold) -> None:
@@ -82,8 +81,10 @@ class AsyncGrant(BaseGrant):
                 self._watch()
 
     async def __aenter__(self) -> Self:
-        if self._hold.closing:  # close has freed the lock
-            raise self._hold.error("closed")
+        if self._hold.scoped:
+            raise self._reentry_error()
+        if self._hold.closing or self._hold.reason:
+            raise self._hold.error(self._hold.reason or "closed")
         self._hold.scoped = True
         self._task = asyncio.current_task()
         self._cancelling = self._task.cancelling() if self._task else 0
@@ -177,9 +178,9 @@ class AsyncClient(BaseClient):
 
     @property
     def _driver(self) -> AsyncioDriver:
-        driver: AsyncioDriver | None = self._drivers.get(os.getpid())
+        driver: AsyncioDriver | None = self._drivers.get(_base.process())
         if driver is None or (driver.loop.is_closed() and not driver.engine.closed):
-            driver = self._drivers[os.getpid()] = AsyncioDriver(self._config, self._tls)
+            driver = self._drivers[_base.process()] = AsyncioDriver(self._config, self._tls)
         return driver
 
     def lock(self, name: str, **options: Unpack[LockOptions]) -> Acquire:
@@ -206,9 +207,10 @@ class AsyncClient(BaseClient):
                         term = grant._term
                         try:
                             result = await grant._guard(lead(grant))
-                        except LostError:
+                        except Exception as e:
                             if leading := grant._continues(term):
                                 raise
+                            _base.log_late_error(name, e)
                         except asyncio.CancelledError:
                             if not grant._interrupted:
                                 raise

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import os
 import threading
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
@@ -30,7 +29,7 @@ class AsyncioDriver:
     """The engine runs in callbacks, so it survives the cancellation of all tasks."""
 
     def __init__(self, config: Config, tls: _network.TLSFiles) -> None:
-        self.pid, self.loop = os.getpid(), asyncio.get_running_loop()
+        self.loop = asyncio.get_running_loop()
         self.engine = _network.new_engine(config)
         self._config, self._tls = config, tls
         self._pool = _network.Pool(_close)

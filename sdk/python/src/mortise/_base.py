@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import math
 import os
 from collections.abc import Iterator, Sequence
@@ -11,10 +12,19 @@ from typing import Any, Self, Unpack
 
 from . import _clock, _network, _options
 from ._core.hold import Hold
-from ._core.scheduler import Flag
+from ._core.scheduler import Flag, Log
 from ._core.transport import Json
-from ._errors import InvalidError, UnavailableError
+from ._errors import InvalidError, LostError, UnavailableError
 from ._options import ClientOptions, LockOptions, Mode
+
+_forks: list[None] = []  # one for each fork that led to this process
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=lambda: _forks.append(None))
+
+
+def process() -> tuple[int, int]:
+    """Identify the process. A descendant can reuse a process ID, and a fork in C code runs no handlers."""
+    return os.getpid(), len(_forks)
 
 
 @dataclass(frozen=True)
@@ -96,6 +106,12 @@ def check_election(lead: object, options: LockOptions) -> None:
         raise InvalidError("an election requires an exclusive lock of the strict tier")
 
 
+def log_late_error(name: str, error: Exception) -> None:
+    """Report what a leader has raised after its term. A loss can surface as any error, such as a database's."""
+    if not isinstance(error, LostError):
+        _network.log(Log(logging.WARNING, "the leader of %r failed after its term", (name,), error))
+
+
 def time_limit(timeout: float | None) -> float:
     return math.inf if timeout is None else _options.seconds(-math.inf)("timeout", timeout)
 
@@ -104,7 +120,7 @@ class BaseClient:
     def __init__(self, endpoints: Sequence[str], **options: Unpack[ClientOptions]) -> None:
         self._config = config = _options.config(endpoints, options)
         self._tls = _network.TLSFiles(config)
-        self._drivers: dict[int, Any] = {}  # by process ID
+        self._drivers: dict[tuple[int, int], Any] = {}  # by process
         if config.ca_file or config.cert_file:
             try:
                 self._tls.context()
@@ -141,11 +157,14 @@ class BaseGrant:
     def __init__(self, hold: Hold) -> None:
         self.name, self.token, self.fenced = hold.name, hold.token, hold.request["tier"] == "strict"
         self.mode = hold.options.get("mode", "exclusive")
-        self._hold, self._pid = hold, os.getpid()
+        self._hold, self._process = hold, process()
 
     def _check_process(self) -> None:
-        if os.getpid() != self._pid:  # the child would not see the parent's release
+        if process() != self._process:  # the child would not see the parent's release
             raise InvalidError("a grant cannot be used after fork; the parent process holds the lock")
+
+    def _reentry_error(self) -> InvalidError:
+        return InvalidError(f"the grant of {self.name!r} has been used in a with statement; call lock for each one")
 
     @property
     def remaining(self) -> float:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import inspect
 import itertools
 import math
-import os
 from collections.abc import Callable, Iterator
 from functools import partial
 from opcode import opmap
@@ -15,7 +14,7 @@ from . import _base, _options
 from ._base import BaseClient, BaseGrant, Holder, ListedLock, LockInfo
 from ._core.hold import Hold
 from ._core.transport import Json
-from ._errors import InvalidTypeError, LostError
+from ._errors import InvalidTypeError, LostError, UnavailableError
 from ._options import LockOptions, Tier
 from ._thread_driver import ThreadDriver
 
@@ -49,8 +48,8 @@ def _lock_options(options: LockOptions, max_suspend: float) -> LockOptions:
 class Grant(BaseGrant):
     """One period of holding a lock. It is renewed until it is released or lost, and is thread-safe.
 
-    As a context manager it releases the lock on exit, whenever a signal handler raises. If the lock was lost and the
-    block raised nothing, the exit raises LostError.
+    It is a context manager for one block, and releases the lock on exit, whenever a signal handler raises. If the lock
+    was lost and the block raised nothing, the exit raises LostError.
     """
 
     def __init__(self, driver: ThreadDriver, hold: Hold) -> None:
@@ -60,10 +59,12 @@ class Grant(BaseGrant):
 
     @_no_signal_on_entry
     def __enter__(self) -> Self:
+        if self._hold.scoped:
+            raise self._reentry_error()
         self._hold.scoped = True
-        if self._hold.closing:  # close may have freed the lock, so the block must not run
+        if self._hold.closing or self._hold.reason:  # the lock may be free, so the block must not run
             self._start_release()
-            raise self._hold.error("closed")
+            raise self._hold.error(self._hold.reason or "closed")
         return self
 
     @_no_signal_on_entry
@@ -93,7 +94,7 @@ class Grant(BaseGrant):
         An unconfirmed release continues in the background. Raises LostError if the lock was lost earlier.
         """
         self._check_process()
-        return self._driver.run(lambda engine: engine.released(self._hold), cancellable=False)
+        return bool(self._driver.clean_up(lambda engine: engine.released(self._hold)))
 
     def wait(self, timeout: float | None = None) -> bool:
         """Block until the grant becomes invalid or the timeout passes, and return whether it became invalid."""
@@ -117,10 +118,13 @@ class Client(BaseClient):
 
     @property
     def _driver(self) -> ThreadDriver:
-        if (pid := os.getpid()) not in self._drivers:
+        if (process := _base.process()) not in self._drivers:
             _reject_coroutines(token=self._config.token)
-            self._drivers.setdefault(pid, ThreadDriver(self._config, self._tls))
-        return cast(ThreadDriver, self._drivers[pid])
+            try:
+                self._drivers.setdefault(process, ThreadDriver(self._config, self._tls))
+            except OSError as e:
+                raise UnavailableError(f"cannot start the client: {e}") from e
+        return cast(ThreadDriver, self._drivers[process])
 
     def lock(self, name: str, **options: Unpack[LockOptions]) -> Grant:
         """Acquire a lock. Locks are not reentrant. See LockOptions for the keyword arguments.
@@ -139,8 +143,9 @@ class Client(BaseClient):
         """Wait to become the leader, and call lead with the grant. lead must return soon once that is invalid.
 
         If the lock is lost, or lead resigns by releasing it, the client campaigns again. If a suspension has
-        interrupted lead, it is called again when the grant resumes. Otherwise campaign releases the lock, and returns
-        or raises as lead did. It also raises the errors of lock, as it does after close.
+        interrupted lead, it is called again when the grant resumes. In these cases an exception of lead is only logged.
+        Otherwise campaign releases the lock, and returns or raises as lead did. It also raises the errors of lock, as
+        it does after close.
         """
         _base.check_election(lead, options)
         _reject_coroutines(lead=lead)
@@ -154,9 +159,10 @@ class Client(BaseClient):
                         term = grant._term
                         try:
                             result = lead(grant)
-                        except LostError:
+                        except Exception as e:
                             if leading := grant._continues(term):
                                 raise
+                            _base.log_late_error(name, e)
                         else:
                             if leading := grant._continues(term):
                                 return result
@@ -195,7 +201,7 @@ class Client(BaseClient):
 
         The lock of a `with` block or leader that is still running stays held until that ends. close does not wait.
         """
-        self._driver.run(lambda engine: engine.close(), cancellable=False)
+        self._driver.clean_up(lambda engine: engine.close())
         self._driver.flush()
 
     def __enter__(self) -> Self:

@@ -63,8 +63,8 @@ def _converse(exchange: _Exchange, request: bytes, tls: ssl.SSLContext | None) -
     while unsent:
         sent = yield from _when_ready(partial(connection.send, unsent), selectors.EVENT_WRITE)
         unsent = unsent[sent:]
-    yield selectors.EVENT_READ
     while True:
+        yield selectors.EVENT_READ  # before every read, so that a long response does not delay the renewals
         data = yield from _when_ready(partial(connection.recv, 1 << 16), selectors.EVENT_READ)
         if response := exchange.decoder.feed(data):
             return response

@@ -91,6 +91,14 @@ def encode(attempt: Attempt, token: object) -> bytes:
     return "\r\n".join([*head, "", ""]).encode() + body
 
 
+def _is_from_gateway(status: str, body: object) -> bool:
+    """A proxy may report its own errors in JSON too."""
+    match body:
+        case {"error": {"reason": str()}}:
+            return True
+    return status == "200" and isinstance(body, dict)
+
+
 class Decoder:
     """Parses one HTTP/1.1 response."""
 
@@ -126,7 +134,8 @@ class Decoder:
             yield
         return (yield from self._read(end + 1)).decode("latin-1").strip()
 
-    def _parse(self) -> Generator[None, None, Response]:
+    def _head(self) -> Generator[None, None, tuple[str, str, dict[str, str]]]:
+        """Return the minor version, the status and the headers."""
         if (yield from self._read(7)) != b"HTTP/1.":
             raise ValueError("the response is not from a gateway's HTTP port")
         minor, status, *_ = (yield from self._line()).split()
@@ -134,6 +143,12 @@ class Decoder:
         while line := (yield from self._line()):
             key, _colon, value = line.partition(":")
             headers[key.lower()] = value.strip()
+        return minor, status, headers
+
+    def _parse(self) -> Generator[None, None, Response]:
+        minor, status, headers = yield from self._head()
+        while status.startswith("1"):  # an interim response of a proxy
+            minor, status, headers = yield from self._head()
         body = bytearray()
         if headers.get("transfer-encoding", "").lower() == "chunked":
             while size := int((yield from self._line()).partition(";")[0], 16):
@@ -146,12 +161,13 @@ class Decoder:
             while not self._eof:
                 yield
             body = self._buffer
-        if headers.get("content-type") != "application/json":
+        decoded = json.loads(body) if headers.get("content-type") == "application/json" else None
+        if not _is_from_gateway(status, decoded):
             raise ValueError(f"status {status} is not from a gateway's HTTP port: {bytes(body[:100])!r}")
         self.reusable = minor == "1" and not (
             self._eof or self._buffer or "close" in headers.get("connection", "").lower()
         )
-        return Response(int(status), headers.get("mortise-cluster-id", ""), json.loads(body))
+        return Response(int(status), headers.get("mortise-cluster-id", ""), decoded)
 
 
 class Pool(Generic[C]):

@@ -6,18 +6,20 @@ messages into a SimpleQueue, which is atomic, and wait for another.
 
 A process can be unable to start threads: at its limit, or while the interpreter shuts down. A client that is in use
 therefore needs no new thread to renew, to release, to close or to report a loss.
+
+gevent can replace the threads and queues after this module is imported, so it looks them up on each use.
 """
 
 from __future__ import annotations
 
 import _thread
+import queue
 import sys
 import threading
 import time
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
-from queue import Empty, SimpleQueue
 from typing import Any, TypeVar
 
 from . import _clock, _network
@@ -35,7 +37,7 @@ class _Mailbox:
     """A queue of functions, with a thread that exists only while serve runs."""
 
     def __init__(self, serve: Callable[[], None]) -> None:
-        self.queue: SimpleQueue[Callable[[], object]] = SimpleQueue()
+        self.queue: queue.SimpleQueue[Callable[[], object]] = queue.SimpleQueue()
         self.serving = _thread.allocate_lock()
         self._serve = serve
 
@@ -59,7 +61,7 @@ class _Mailbox:
 
     def drain(self) -> None:
         """Call the queued functions on the current thread."""
-        with suppress(Empty):
+        with suppress(queue.Empty):
             for _ in range(self.queue.qsize()):
                 self.queue.get_nowait()()
 
@@ -91,10 +93,24 @@ class ThreadDriver:
         self._callbacks = _Mailbox(self._serve_callbacks)
         self._config, self._tls = config, tls
         self._connections = Connections(self.engine.transport.finish)
+        self._thread_id: int | None = None  # of the engine
+
+    def _can_wait(self) -> bool:
+        """A finalizer can run on the engine's thread, or after the exiting interpreter has stopped that thread."""
+        return not sys.is_finalizing() and _thread.get_ident() != self._thread_id
+
+    def clean_up(self, run: Callable[[Engine], Coroutine[Any, Any, T]]) -> T | None:
+        """Like run, for a release or close. Where the caller cannot wait, it only queues the operation."""
+        if self._can_wait():
+            return self.run(run, cancellable=False)
+        self.mailbox.queue.put(partial(self.engine.start, Operation(run, lambda _: None, cancellable=False)))
+        return None
 
     def run(self, run: Callable[[Engine], Coroutine[Any, Any, T]], cancellable: bool = True) -> T:
         """Return the result of an operation. It is undone if this call raises, whatever the cause."""
-        reply: SimpleQueue[Task[T]] = SimpleQueue()
+        if not self._can_wait():
+            raise UnavailableError("a finalizer can only release a lock or close the client")
+        reply: queue.SimpleQueue[Task[T]] = queue.SimpleQueue()
         operation = Operation(run, reply.put, cancellable)
         abandon = partial(self.engine.abandon, operation)
         try:
@@ -116,21 +132,30 @@ class ThreadDriver:
 
     def flush(self) -> None:
         """Wait briefly until the pending callbacks have started and the log records are written."""
+        if not self._can_wait():
+            return
         for mailbox in (self._callbacks, self._log):
-            flushed: SimpleQueue[None] = SimpleQueue()
+            flushed: queue.SimpleQueue[None] = queue.SimpleQueue()
             mailbox.queue.put(partial(flushed.put, None))
             if not mailbox.start():
                 mailbox.drain()
-            with suppress(Empty):
+            with suppress(queue.Empty):
                 flushed.get(timeout=1)
 
     def _serve_callbacks(self) -> None:
         """Start a thread for each callback. For thousands of holds that takes longer than a renewal can wait."""
         while self.mailbox.serving.locked() or not self._callbacks.queue.empty():
-            with suppress(Empty):
+            with suppress(queue.Empty):
                 self._callbacks.queue.get(timeout=1)()
 
     def _serve(self) -> None:
+        self._thread_id = _thread.get_ident()
+        try:
+            self._run_engine()
+        finally:
+            self._thread_id = None
+
+    def _run_engine(self) -> None:
         scheduler = self.engine.scheduler
         while True:
             try:

@@ -235,6 +235,8 @@ def check(connection: Any, grant: BaseGrant, *, dialect: Dialect | None = None, 
 
 async def async_check(connection: Any, grant: BaseGrant, *, table: str = "mortise_fence") -> None:
     """Like check, for asyncpg, psycopg's AsyncConnection, and SQLAlchemy's AsyncSession and AsyncConnection."""
+    if hasattr(connection, "get_bind"):  # an AsyncSession, which may be scoped
+        connection = await connection.connection()
     if hasattr(connection, "run_sync"):
         await connection.run_sync(check, grant, table=table)
         return

@@ -3,7 +3,7 @@
     with DevServer() as server:
         grant = server.client().lock("job")
         server.force_release("job")
-        grant.wait()
+        assert not grant.valid
 
 It needs the binary mortise, and Linux or macOS.
 """
@@ -19,10 +19,13 @@ import socket
 import subprocess
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from functools import partial
 from typing import Self, Unpack
 
 from ._async_client import AsyncClient
 from ._client import Client
+from ._core.engine import Engine
+from ._core.scheduler import Flag
 from ._errors import MortiseError
 from ._options import ClientOptions
 
@@ -34,6 +37,11 @@ _TTL = 3  # a test waits a third of this for a forced release, and all of it for
 def _free_addresses() -> list[str]:
     with socket.create_server(("127.0.0.1", 0)) as first, socket.create_server(("127.0.0.1", 0)) as second:
         return [f"127.0.0.1:{listener.getsockname()[1]}" for listener in (first, second)]
+
+
+async def _stop_flags(name: str, engine: Engine) -> list[Flag]:
+    holds = [hold for lease in engine.leases for hold in lease.holds]
+    return [hold.period.stopped for hold in holds if (hold.name, hold.request["tier"]) == (name, "strict")]
 
 
 class DevServer:
@@ -74,13 +82,20 @@ class DevServer:
         return AsyncClient([self.endpoint], **options)
 
     def force_release(self, name: str) -> None:
-        """Take a strict lock from its holders. Their grants stay valid until their next renewal, and are then lost."""
+        """Take a strict lock from its holders, which learn of that at their next renewal.
+
+        It returns once the grants of the clients from the method client are lost.
+        """
+        drivers = [client._driver for client in self._clients]
+        stops = [(d, flag) for d in drivers for flag in d.run(partial(_stop_flags, name), cancellable=False)]
         with closing(http.client.HTTPConnection(self._address, timeout=30)) as connection:
             body = json.dumps({"name": name, "reason": "test"})
             connection.request("POST", "/v1/LockService/ForceRelease", body, {"Content-Type": "application/json"})
             result = json.load(connection.getresponse())
         if not result.get("holds_released"):
             raise MortiseError(f"no hold of {name!r} was released: {result}")
+        for driver, flag in stops:
+            driver.run(partial(Engine.wait, flag=flag), cancellable=False)
 
     @contextmanager
     def outage(self) -> Iterator[None]:

@@ -1,0 +1,105 @@
+"""Both clients against a peer that is slow, fails or is not a gateway."""
+
+import asyncio
+import json
+import socket
+import ssl
+import struct
+import threading
+from contextlib import contextmanager, suppress
+from unittest import mock
+
+import pytest
+
+import mortise
+from mortise import _connections, _network
+
+FREE = {"holders": [], "waiters": 0, "limit": 0, "delayed_ms": 0}
+
+
+def response(body, status=200, headers="Mortise-Cluster-Id: 1\r\n"):
+    text = json.dumps(body)
+    head = f"HTTP/1.1 {status} X\r\nContent-Type: application/json\r\nContent-Length: {len(text)}\r\n{headers}\r\n"
+    return (head + text).encode()
+
+
+@contextmanager
+def peer(*replies):
+    """Yield the URL of a server that sends one reply per connection, and then resets it."""
+
+    def serve():
+        with suppress(OSError):
+            for reply in replies:
+                with listener.accept()[0] as connection, connection.makefile("rb") as request:
+                    while request.readline().strip():
+                        pass
+                    connection.sendall(reply)
+                    connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        threading.Thread(target=serve, daemon=True).start()
+        yield f"http://127.0.0.1:{listener.getsockname()[1]}"
+
+
+def describe_blocking(url):
+    with mortise.Client([url], request_timeout=60) as client:
+        return client.describe("a")
+
+
+def describe_asyncio(url):
+    async def main():
+        async with mortise.AsyncClient([url], request_timeout=60) as client:
+            return await client.describe("a")
+
+    return asyncio.run(main())
+
+
+@pytest.mark.parametrize("describe", [describe_blocking, describe_asyncio])
+def test_call_outlasts_resets_and_the_errors_of_a_proxy(describe):
+    failures = (b"", response(FREE)[:-1], b"SSH-2.0-other\r\n", response({"message": "no upstream"}, 502, ""))
+    with peer(*failures, *[response(FREE)] * 20) as url:
+        assert describe(url).holders == ()
+
+
+@pytest.mark.parametrize("body", [{"message": "slow down"}, {"error": "slow down"}, {"error": {"text": "slow down"}}])
+def test_error_of_a_proxy_is_quoted(body):
+    pytest.raises(ValueError, _network.Decoder().feed, response(body, 429, "")).match("status 429 .* down")
+
+
+def test_interim_responses_are_skipped():
+    assert _network.Decoder().feed(b"HTTP/1.1 103 Early Hints\r\nLink: <a>\r\n\r\n" + response(FREE)).body == FREE
+
+
+def test_endless_response_does_not_occupy_the_thread():
+    chunks = mock.Mock(spec=socket.socket, send=len)
+    chunks.recv.side_effect = [b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n", *[b"1\r\nx\r\n"] * 100]
+    steps = _connections._converse(_connections._Exchange(mock.Mock(), chunks), b"request", None)
+    for count in range(10):
+        next(steps)
+        assert chunks.recv.call_count == count
+
+
+def test_request_that_needs_many_writes_over_tls(a, name):
+    sizes, send = [], ssl.SSLSocket.send
+
+    def send_part(connection, data):
+        sizes.append(len(data))
+        if len(sizes) % 2:
+            raise ssl.SSLWantWriteError
+        return send(connection, data[:50])
+
+    with mock.patch.object(ssl.SSLSocket, "send", send_part):
+        a.lock(name, value="v" * 200)
+    assert len(sizes) > 10
+    assert a.describe(name).holders[0].value == "v" * 200
+
+
+def test_lookup_that_hangs_delays_no_other_endpoint():
+    answer = threading.Event()
+    with (
+        mock.patch.object(socket, "getaddrinfo", lambda *_, **__: answer.wait() and []),
+        peer(*[response(FREE)] * 20) as url,
+        mortise.Client(["http://slow.invalid:1", url], request_timeout=60) as client,
+    ):
+        assert client.describe("a").holders == ()
+        answer.set()
