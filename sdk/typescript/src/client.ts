@@ -1,6 +1,3 @@
-import { setMaxListeners } from "node:events";
-import { readFile } from "node:fs/promises";
-import { hostname } from "node:os";
 import type { AcquireRequest, Fields, Mode, Responses, Tier } from "./api.js";
 import { leaseEnd, now } from "./clock.js";
 import { HeldError, InvalidError, MortiseError, UnavailableError } from "./errors.js";
@@ -20,6 +17,10 @@ import {
 import { runLeader, runScoped, type Work } from "./scope.js";
 import { Session, sessionOver } from "./session.js";
 import { hasReason, sleep, Transport } from "./transport.js";
+
+const { setMaxListeners } = process.getBuiltinModule("node:events");
+const { readFile } = process.getBuiltinModule("node:fs/promises");
+const { hostname } = process.getBuiltinModule("node:os");
 
 /** One hold of a lock. `token` is 0 in the fast tier. */
 export interface Holder {
@@ -242,8 +243,9 @@ export class Client implements AsyncDisposable {
    * Waits to become the leader of an election, and calls `lead` as `withLock` would.
    *
    * If the lock is lost, or `lead` resigns by releasing it, the client campaigns again. If a suspension has interrupted
-   * `lead`, it is called again when the grant resumes. Otherwise `campaign` releases the lock, and settles as `lead`
-   * did. It also rejects as `lock` does, which includes an abort and `close`.
+   * `lead`, it is called again when the grant resumes. In these cases an error of `lead` is only logged. Otherwise
+   * `campaign` releases the lock, and settles as `lead` did. It also rejects as `lock` does, which includes an abort
+   * and `close`.
    */
   async campaign<T>(name: string, lead: Work<T>, options: LockOptions = {}): Promise<T> {
     check("lead", lead, callable);
@@ -251,7 +253,7 @@ export class Client implements AsyncDisposable {
       throw new InvalidError("an election requires an exclusive lock of the strict tier");
     }
     for (;;) {
-      const finished = await runLeader(await this.lock(name, options), lead, options.signal);
+      const finished = await runLeader(await this.lock(name, options), lead, this.#context.log, options.signal);
       if (finished) return finished.result;
     }
   }
@@ -295,6 +297,12 @@ export class Client implements AsyncDisposable {
       pageToken = page.next_page_token;
     } while (pageToken);
     if (unreachable.size) throw new UnavailableError(`the list lacks the locks of shards ${[...unreachable]}`);
+  }
+
+  /** @internal Returns the signals of the client's grants of a strict lock. */
+  signalsOf(name: string): AbortSignal[] {
+    const holds = [...this.#context.leases].flatMap((lease) => [...lease.holds]);
+    return holds.filter((hold) => hold.name === name && hold.request.tier === "strict").map((hold) => hold.signal);
   }
 
   #call<M extends keyof Responses>(method: M, fields: Fields, signal?: AbortSignal, until?: number) {

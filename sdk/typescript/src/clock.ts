@@ -5,7 +5,7 @@
 // on Linux and Windows. Elsewhere the uptime counts whole seconds, so it is the wall clock: a step backwards is
 // ignored, and a step forwards ends leases early, which is safe.
 
-import os from "node:os";
+const os = process.getBuiltinModule("node:os");
 
 const hasPreciseUptime = process.platform === "linux" || process.platform === "win32";
 /** An upper bound of the coarse clock's tick. A suspend is undercounted by at most this, which leaseEnd allows for. */

@@ -99,7 +99,7 @@ class Fence {
     }
   }
 
-  /** MySQL's timeouts outlive the transaction, so they are lowered only if the caller will call `restore`. */
+  /** MySQL's timeouts outlive the transaction, so they are lowered only if the caller will restore them. */
   async check(willRestore: boolean): Promise<void> {
     const { dialect, table } = this;
     const { name, token } = this.grant;
@@ -138,12 +138,25 @@ class Fence {
     }
   }
 
-  async restore(): Promise<void> {
-    for (const statement of this.undo) await this.tryQuery(statement);
+  /** Runs `write` in a new transaction. */
+  async transact<T>(write: () => Promise<T>): Promise<T> {
+    await this.connection.query("BEGIN");
+    try {
+      await this.check(true);
+      const result = await write();
+      this.grant.check();
+      await this.connection.query("COMMIT");
+      return result;
+    } catch (e) {
+      await this.tryQuery("ROLLBACK");
+      throw e;
+    } finally {
+      for (const statement of this.undo) await this.tryQuery(statement);
+    }
   }
 
   /** Ignores errors, because the server may have closed the connection. */
-  async tryQuery(sql: string): Promise<void> {
+  private async tryQuery(sql: string): Promise<void> {
     await Promise.resolve(this.connection.query(sql)).catch(() => {});
   }
 }
@@ -166,6 +179,10 @@ export async function checkFence(connection: SQLConnection, grant: Grant, option
   await fence.check(false);
 }
 
+/** The connections of the running calls of fencedTransaction. The database shows a transaction only after BEGIN. */
+const busy = new WeakSet<SQLConnection>();
+const outerTransaction = "the connection has a transaction, which the commit would end; call checkFence in it";
+
 /**
  * Runs `write` in one transaction with a check of the grant's token, and commits if the grant is still valid. `write`
  * must use the same connection, and must not commit. In MySQL it must also run no DDL and stop at the first error.
@@ -184,20 +201,12 @@ export async function fencedTransaction<T>(
   options: FenceOptions = {},
 ): Promise<T> {
   const fence = new Fence(connection, grant, options);
-  if (await fence.inTransaction()) {
-    throw new InvalidError("the connection has a transaction, which the commit would end; call checkFence in it");
-  }
-  await connection.query("BEGIN");
+  if (busy.has(connection)) throw new InvalidError(outerTransaction);
+  busy.add(connection);
   try {
-    await fence.check(true);
-    const result = await write();
-    grant.check();
-    await connection.query("COMMIT");
-    return result;
-  } catch (e) {
-    await fence.tryQuery("ROLLBACK");
-    throw e;
+    if (await fence.inTransaction()) throw new InvalidError(outerTransaction);
+    return await fence.transact(write);
   } finally {
-    await fence.restore();
+    busy.delete(connection);
   }
 }

@@ -1,14 +1,17 @@
 // The addresses of the endpoints, the choice among them (H11), and their connections.
 
-import { lookup } from "node:dns/promises";
-import { readFileSync } from "node:fs";
-import http from "node:http";
-import https from "node:https";
-import { isIP } from "node:net";
-import tls from "node:tls";
+import type { Agent, IncomingMessage, RequestOptions } from "node:http";
+import type { ConnectionOptions, SecureContext } from "node:tls";
 import { now } from "./clock.js";
 import { InvalidError, UnavailableError } from "./errors.js";
 import type { ClientOptions, Log } from "./options.js";
+
+const { lookup } = process.getBuiltinModule("node:dns/promises");
+const { readFileSync } = process.getBuiltinModule("node:fs");
+const http = process.getBuiltinModule("node:http");
+const https = process.getBuiltinModule("node:https");
+const { isIP } = process.getBuiltinModule("node:net");
+const tls = process.getBuiltinModule("node:tls");
 
 const minLookupIntervalMs = 1000;
 /** The number of steps within which a late renewal reaches every gateway. */
@@ -39,8 +42,8 @@ function parseEndpoint(endpoint: string, options: ClientOptions): URL {
 }
 
 /** Returns a function that reads the TLS files, and parses them if they have changed. */
-function tlsFiles({ caFile, certFile, keyFile }: ClientOptions): () => tls.SecureContext {
-  let cached: [string, tls.SecureContext] | undefined;
+function tlsFiles({ caFile, certFile, keyFile }: ClientOptions): () => SecureContext {
+  let cached: [string, SecureContext] | undefined;
   return () => {
     const [ca, cert, key] = [caFile, certFile, keyFile].map((file) => (file ? readFileSync(file, "utf8") : undefined));
     const contents = [ca, cert, key].join();
@@ -58,25 +61,25 @@ function shuffled<T>(items: Iterable<T>): T[] {
 /** One address of an endpoint. */
 export class Gateway {
   private readonly protocol: typeof http | typeof https;
-  private readonly agent: http.Agent;
+  private readonly agent: Agent;
   private readonly idleSince = new WeakMap<object, number>(); // by socket
 
   constructor(
     private readonly url: URL,
     readonly address: string,
-    context: () => tls.SecureContext,
+    context: () => SecureContext,
   ) {
     this.protocol = url.protocol === "https:" ? https : http;
     this.agent = new this.protocol.Agent({ keepAlive: true, maxFreeSockets: Infinity });
     this.agent.on("free", (socket) => this.idleSince.set(socket, now()));
     if (this.protocol === https) {
-      const createConnection = (o: tls.ConnectionOptions) => tls.connect({ ...o, secureContext: context() });
+      const createConnection = (o: ConnectionOptions) => tls.connect({ ...o, secureContext: context() });
       Object.assign(this.agent, { createConnection });
     }
   }
 
   /** The Host header also supplies the name that the certificate must have. */
-  request(options: http.RequestOptions, body?: string): Promise<http.IncomingMessage> {
+  request(options: RequestOptions, body?: string): Promise<IncomingMessage> {
     const { agent, address: hostname, url } = this;
     const headers = { ...options.headers, host: url.host };
     this.closeIdle(now() - surplusIdleMs, keptConnections);
@@ -110,7 +113,7 @@ interface Endpoint {
 /** The gateways of a client. */
 export class Gateways {
   private readonly endpoints: Endpoint[];
-  private readonly context: () => tls.SecureContext;
+  private readonly context: () => SecureContext;
   private lookupError = "the lookup of the endpoints has not finished";
   private preferred?: Gateway;
 

@@ -1,5 +1,6 @@
-import { createHash } from "node:crypto";
 import { check } from "./options.js";
+
+const { createHash } = process.getBuiltinModule("node:crypto");
 
 /**
  * Returns a key for a resource that cannot check fencing tokens, such as a payment API.

@@ -7,6 +7,9 @@
  */
 /// <reference lib="esnext.disposable" preserve="true" />
 
+// The package has one CommonJS build, so that a process has one copy of each error class. It loads the modules of
+// Node.js with process.getBuiltinModule, because a bundler cannot put a require of them into an ES module.
+
 export type { Mode, Tier } from "./api.js";
 export { Client, type Holder, type ListedLock, type LockInfo, type ReadOptions } from "./client.js";
 export * from "./errors.js";

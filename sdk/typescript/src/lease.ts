@@ -1,7 +1,5 @@
 // The schedule of renewals, and the leases of the fast tier.
 
-import { randomBytes } from "node:crypto";
-import { setMaxListeners } from "node:events";
 import type { AcquireRequest, Fields, Responses } from "./api.js";
 import { leaseEnd, now } from "./clock.js";
 import { DeniedError } from "./errors.js";
@@ -9,6 +7,9 @@ import type { Attempt, Gateway } from "./gateways.js";
 import type { Hold } from "./hold.js";
 import type { Log } from "./options.js";
 import { hasReason, type Transport } from "./transport.js";
+
+const { randomBytes } = process.getBuiltinModule("node:crypto");
+const { setMaxListeners } = process.getBuiltinModule("node:events");
 
 /** Timers stop during suspend, so a lease reads the clock at least this often. */
 const maxSleepMs = 100;

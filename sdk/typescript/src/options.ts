@@ -1,9 +1,10 @@
 // The options of clients and acquires, and their validation.
 
-import { debuglog, inspect } from "node:util";
 import type { Mode, Tier } from "./api.js";
 import { InvalidError } from "./errors.js";
 import type { Grant } from "./grant.js";
+
+const { debuglog, inspect } = process.getBuiltinModule("node:util");
 
 /** `console`, and the loggers of pino and winston, fit this interface. */
 export interface Logger {

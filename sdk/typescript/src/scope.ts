@@ -3,6 +3,7 @@
 import { LostError } from "./errors.js";
 import type { Grant } from "./grant.js";
 import { refreshOnRead } from "./hold.js";
+import type { Log } from "./options.js";
 import { onAbort } from "./transport.js";
 
 /** Work under a lock. It must settle soon after its signal aborts. */
@@ -43,6 +44,7 @@ export async function runScoped<T>(grant: Grant, work: Work<T>, cancel?: AbortSi
 export async function runLeader<T>(
   grant: Grant,
   work: Work<T>,
+  log: Log,
   cancel?: AbortSignal,
 ): Promise<{ result: T } | undefined> {
   const dispose = grant[Symbol.asyncDispose];
@@ -54,7 +56,10 @@ export async function runLeader<T>(
         if (!signal.aborted && !cancel?.aborted) return { result };
       } catch (e) {
         cancel?.throwIfAborted();
-        if (!signal.aborted || !(e instanceof LostError || (e as Error)?.cause instanceof LostError)) throw e;
+        if (!signal.aborted) throw e;
+        // A loss can surface as any error, such as a database's.
+        const expected = e instanceof LostError || (e as Error)?.cause instanceof LostError;
+        if (!expected) log("warn", `the leader of "${grant.name}" failed after its term: ${e}`);
       }
       try {
         await grant.resumed({ signal: cancel });

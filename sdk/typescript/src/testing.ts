@@ -5,13 +5,16 @@
  */
 /// <reference lib="esnext.disposable" preserve="true" />
 
-import { type ChildProcess, spawn } from "node:child_process";
-import { once } from "node:events";
-import { type AddressInfo, createServer } from "node:net";
-import { createInterface } from "node:readline";
+import type { ChildProcess } from "node:child_process";
+import type { AddressInfo } from "node:net";
 import { Client } from "./client.js";
 import { MortiseError } from "./errors.js";
 import type { ClientOptions } from "./options.js";
+
+const { spawn } = process.getBuiltinModule("node:child_process");
+const { once } = process.getBuiltinModule("node:events");
+const { createServer } = process.getBuiltinModule("node:net");
+const { createInterface } = process.getBuiltinModule("node:readline");
 
 /** A test waits a third of this for a forced release, and all of it for the effect of an outage. */
 const ttlMs = 3000;
@@ -68,11 +71,16 @@ export class DevServer implements AsyncDisposable {
     return client;
   }
 
-  /** Takes a strict lock from its holders. Their grants stay valid until their next renewal, and are then lost. */
+  /**
+   * Takes a strict lock from its holders, which learn of that at their next renewal. It resolves once the grants of the
+   * clients from `client` are lost.
+   */
   async forceRelease(name: string): Promise<void> {
+    const signals = this.#clients.flatMap((client) => client.signalsOf(name));
     const request = { method: "POST", body: JSON.stringify({ name, reason: "test" }) };
     const result = await (await fetch(`${this.endpoint}/v1/LockService/ForceRelease`, request)).text();
     if (!JSON.parse(result).holds_released) throw new MortiseError(`no hold of "${name}" was released: ${result}`);
+    for (const signal of signals) if (!signal.aborted) await once(signal, "abort");
   }
 
   /** Pauses the server while `during` runs. Within a TTL, each grant is lost or, with maxSuspendMs, suspended. */

@@ -1,13 +1,14 @@
 // HTTP calls with retries and failover between gateways (H11 to H14).
 
 import type { OutgoingHttpHeaders } from "node:http";
-import { text } from "node:stream/consumers";
-import { setTimeout as delay } from "node:timers/promises";
 import type { ErrorBody, Fields, Responses } from "./api.js";
 import { now } from "./clock.js";
 import { DeniedError, InvalidError, MortiseError, QuotaError, UnavailableError } from "./errors.js";
 import { type Attempt, Gateways } from "./gateways.js";
 import type { ClientOptions, Log } from "./options.js";
+
+const { text } = process.getBuiltinModule("node:stream/consumers");
+const { setTimeout: delay } = process.getBuiltinModule("node:timers/promises");
 
 export interface CallOptions {
   /** The time up to which transient failures are retried. Default: requestTimeoutMs from now. */
@@ -211,10 +212,11 @@ export class Transport {
       const options = { method: get ? "GET" : "POST", path, headers, signal: controller.signal };
       const response = await gateway.request(options, get ? undefined : JSON.stringify(fields));
       const content = await text(response);
-      if (response.headers["content-type"] !== "application/json") {
+      if (response.headers["content-type"] === "application/json") decoded = JSON.parse(content);
+      // A proxy may report its own errors in JSON too.
+      if (!decoded || (response.statusCode !== 200 && typeof (decoded as ErrorBody).error?.reason !== "string")) {
         throw new Error(`status ${response.statusCode} is not from a gateway's HTTP port: ${content.slice(0, 100)}`);
       }
-      decoded = JSON.parse(content);
       clusterId = String(response.headers[clusterHeader] ?? "");
       if (response.statusCode !== 200) error = rejection(response.statusCode ?? 0, decoded as ErrorBody);
     } catch (e) {

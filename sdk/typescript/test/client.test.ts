@@ -216,13 +216,15 @@ lockTest("a grant that loses a race is reported", async (_a, _b, name) => {
 lockTest("bundles and both module systems", async (_a, _b, name) => {
   const contents = `import { Client } from "mortise-lock";
     const { HeldError } = require("mortise-lock");
+    require("mortise-lock/testing");
     const client = Client.fromEnv();
     client
       .withLock("${name}", () => client.lock("${name}", { timeoutMs: 0 }))
       .catch((e) => console.log(e.name, e instanceof HeldError));`;
   const stdin = { contents, resolveDir: "." };
-  await build({ stdin, bundle: true, minify: true, platform: "node", format: "esm", outfile: "bundle.mjs" });
-  await build({ stdin, bundle: true, minify: true, platform: "node", format: "cjs", outfile: "bundle.cjs" });
+  const options = { stdin, bundle: true, minify: true, platform: "node" as const, conditions: ["production"] };
+  await build({ ...options, format: "esm", outfile: "bundle.mjs" });
+  await build({ ...options, format: "cjs", outfile: "bundle.cjs" });
   const withRequire = `const require = (await import("node:module")).createRequire(import.meta.url); ${contents}`;
   for (const args of [["bundle.mjs"], ["bundle.cjs"], ["--input-type=module", "-e", withRequire]]) {
     assert.equal((await run(process.execPath, args)).stdout, "HeldError true\n");
@@ -234,18 +236,19 @@ test("the test helper causes a loss and a suspension", { timeout: 180_000 }, asy
   await assert.rejects(DevServer.start("false"), /status 1/);
   await using server = await DevServer.start();
   const grant = await server.client({ ttlMs: 18_000 }).lock("lost");
-  await Promise.all([once(grant.signal, "abort"), server.forceRelease("lost")]);
+  await server.forceRelease("lost");
   assert.equal(grant.signal.reason.reason, "forced");
   await assert.rejects(server.forceRelease("lost"), /no hold/);
 
   const tokens: number[] = [];
+  let reason = "";
   await server.client({ ttlMs: 6000, maxSuspendMs: 120_000 }).campaign("leader", async (leader, signal) => {
     if (tokens.push(leader.token) > 1) return;
     await server.outage(() => once(signal, "abort"));
-    assert.equal(signal.reason.reason, "suspended");
+    reason = signal.reason.reason;
     await leader.resumed(); // the term was interrupted, although the grant is valid again
   });
-  assert.deepEqual(tokens, [tokens[0], tokens[0]]);
+  assert.deepEqual([reason, ...tokens], ["suspended", tokens[0], tokens[0]]);
 });
 
 lockTest("callbacks that throw do not end the process", async (_a, _b, name) => {
@@ -300,6 +303,19 @@ lockTest("campaign", async (a, b, name) => {
   await assert.rejects(a.campaign(name, () => a.close()), /closed/);
 });
 
+lockTest("an error after the term does not end the campaign", async (_a, _b, name) => {
+  const log: string[] = [];
+  await using client = Client.fromEnv({ logger: { debug() {}, info() {}, warn: (message) => log.push(message) } });
+  const errors = [new Error("canceled")]; // some libraries do not pass on the reason of a signal
+  const lead = async (_: Grant, signal: AbortSignal) => {
+    if (errors.length === 0) return "led";
+    if (!signal.aborted) await once(signal, "abort");
+    throw errors.pop();
+  };
+  assert.equal(await client.campaign(name, lead, { maxHoldMs: 200 }), "led");
+  assert.ok(log.some((line) => line.includes("canceled")));
+});
+
 for (const dialect of ["postgres", "mysql"] as const) {
   lockTest(`fence in ${dialect} é'\\`, async (a, _, name) => {
     const postgres = new pg.Client(process.env.DATABASE_URL);
@@ -318,6 +334,9 @@ for (const dialect of ["postgres", "mysql"] as const) {
       await query("CREATE TEMPORARY TABLE writes (n INTEGER)");
       const [initial, first] = [await query(timeout), await a.lock(name)];
       for (const _ of [1, 2]) assert.notEqual(await write(first, () => query(timeout)), initial);
+      const running = write(first, () => Promise.reject(new RangeError()));
+      const concurrent = assert.rejects(write(first, () => query(timeout)), /has a transaction/);
+      await Promise.all([assert.rejects(running, RangeError), concurrent]);
       await assert.rejects(write(first, () => first.release()), LostError);
       await query("UPDATE typescript_fence SET token = 9007199254740991");
       const second = await a.lock(name);

@@ -418,6 +418,14 @@ scriptedTest("the signals of scoped work read the clock", async (s) => {
     await s.client.withLock("inner", work, { signal: outer.signal });
     assert.equal(terms, 4);
   }
+  assert.ok(!s.log.some((line) => line.includes("after its term")));
+});
+
+scriptedTest("the JSON error of a proxy does not end a call", async (s) => {
+  const failures = [{ status: 429, error: "slow down" }];
+  s.respond.OpenSession = () => failures.pop() ?? { session_id: "s" };
+  const ticker = setInterval(() => (s.time += 5), 5);
+  await s.lock("a").finally(() => clearInterval(ticker));
 });
 
 scriptedTest("close keeps the lock-delay of a lost hold", async (s) => {
