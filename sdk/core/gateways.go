@@ -229,7 +229,7 @@ func (g *gateway) replaceStream() {
 // is not open has no lease to save, and its handshakes would delay those of the sessions that do.
 func (st *stream) uselessForTooLong() bool {
 	s, limit := st.gateway.table.s, maxSilentUselessTime
-	if st.uselessSince == 0 || s.now-st.uselessSince <= max(minUselessTime, s.renewer.patience()) {
+	if st.uselessSince == 0 || s.now-st.uselessSince <= max(minUselessTime, s.renewer.lateAfter()) {
 		return false
 	}
 	if st.responded {

@@ -128,7 +128,7 @@ func (r *renewer) repeat() {
 	cutoff := s.now
 	if r.awaited == nil || r.awaited.gateway != t.preferred || t.preferred.needsConnection() {
 		r.ask(t.preferred, cutoff)
-	} else if wait := r.patience() - r.waited(); wait > 0 && len(s.leases.affected.members) == 0 {
+	} else if wait := r.lateAfter() - r.waited(); wait > 0 && len(s.leases.affected.members) == 0 {
 		r.postpone(wait)
 		return
 	} else if lateAt := r.roundAt + s.cfg.repeatInterval(); s.now < lateAt { // only earlier rounds are late yet
@@ -156,8 +156,8 @@ func (r *renewer) askOthers(cutoff Time) {
 	}
 }
 
-// patience returns the time after which a renewal is late (H5).
-func (r *renewer) patience() time.Duration { return r.latency + r.s.cfg.repeatInterval() }
+// lateAfter returns the time after which a renewal is late (H5).
+func (r *renewer) lateAfter() time.Duration { return r.latency + r.s.cfg.repeatInterval() }
 
 // postpone delays a repeat by up to one step. A delay of more than half a step counts as a skipped one.
 func (r *renewer) postpone(wait time.Duration) {

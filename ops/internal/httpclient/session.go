@@ -76,11 +76,11 @@ func (s *session) renewLeases() {
 func (s *session) startRenewals(now time.Duration) {
 	preferred := s.gateways.first()
 	var alternatives []gateway
-	var patience time.Duration
+	var lateAfter time.Duration
 	if s.awaited[preferred] != nil {
-		patience = s.leases.ttl/9 + s.gateways.commonLatency()
+		lateAfter = s.leases.ttl/9 + s.gateways.commonLatency()
 	}
-	repeat := s.leases.repeat(now, patience)
+	repeat := s.leases.repeat(now, lateAfter)
 	if repeat != nil {
 		alternatives = s.gateways.alternatives(s.cursor, preferred, 1+repeat.postponed)
 	}
