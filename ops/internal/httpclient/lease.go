@@ -218,15 +218,15 @@ func (l *leases) due() time.Duration {
 }
 
 // repeat returns the KeepAlive for the missing results, if one is due (H5). It must precede renew. Until the tags have
-// waited for lateAfter, a repeat would only add to the load that is the likely cause.
-func (l *leases) repeat(now, lateAfter time.Duration) *renewal {
+// waited for lateness, a repeat would only add to the load that is the likely cause.
+func (l *leases) repeat(now, lateness time.Duration) *renewal {
 	if l.repeatAt == 0 || now < min(l.repeatAt, l.regularAt) {
 		return nil
 	}
 	l.repeatAt = 0
 	r := &renewal{postponed: l.postponed}
 	l.addPendingTags(r)
-	if wait := l.pendingSince + lateAfter - now; wait > 0 && len(r.tags) > 0 && len(l.affected) == 0 {
+	if wait := l.pendingSince + lateness - now; wait > 0 && len(r.tags) > 0 && len(l.affected) == 0 {
 		step := l.ttl / 9
 		l.repeatAt = now + min(wait, step)
 		if wait > step/2 {

@@ -76,11 +76,11 @@ func (s *session) renewLeases() {
 func (s *session) startRenewals(now time.Duration) {
 	preferred := s.gateways.first()
 	var alternatives []gateway
-	var lateAfter time.Duration
+	var lateness time.Duration
 	if s.awaited[preferred] != nil {
-		lateAfter = s.leases.ttl/9 + s.gateways.commonLatency()
+		lateness = s.leases.ttl/9 + s.gateways.commonLatency()
 	}
-	repeat := s.leases.repeat(now, lateAfter)
+	repeat := s.leases.repeat(now, lateness)
 	if repeat != nil {
 		alternatives = s.gateways.alternatives(s.cursor, preferred, 1+repeat.postponed)
 	}
