@@ -218,7 +218,7 @@ func (l *leases) due() time.Duration {
 }
 
 // repeat returns the KeepAlive for the missing results, if one is due (H5). It must precede renew. Until the tags have
-// waited for lateness, a repeat would only add to the load that is the likely cause.
+// waited for the given time, a repeat would only add to the load that is the likely cause.
 func (l *leases) repeat(now, lateness time.Duration) *renewal {
 	if l.repeatAt == 0 || now < min(l.repeatAt, l.regularAt) {
 		return nil
