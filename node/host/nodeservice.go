@@ -94,7 +94,9 @@ func (ns *nodeService) serve(g gatewayStream) error {
 	if ns.proc.failed.Load() { // checked after addStream, so that disconnect cannot miss the stream
 		return errStopping
 	}
-	ns.proc.work.Go(func() { cancel(ns.readLoop(g, s, mb)) })
+	// The time precedes the first response. If the reader took it, a suspension before its start would not age a frame.
+	openedMS := ns.proc.uptimeMS()
+	ns.proc.work.Go(func() { cancel(ns.readLoop(g, s, mb, openedMS)) })
 	return ns.writeLoop(ctx, g, s)
 }
 
@@ -215,8 +217,7 @@ func (ns *nodeService) writeLoop(ctx context.Context, g gatewayStream, s *stream
 	}
 }
 
-func (ns *nodeService) readLoop(g gatewayStream, s *stream, mb *member) error {
-	openedMS := ns.proc.uptimeMS()
+func (ns *nodeService) readLoop(g gatewayStream, s *stream, mb *member, openedMS uint64) error {
 	for first := true; ; first = false {
 		f, err := g.Recv()
 		if err != nil {

@@ -59,7 +59,7 @@ func TestPongPrecedesQueuedReplies(t *testing.T) {
 	s := &stream{wake: make(chan struct{}, 1), outbox: exchange.NewOutbox(nil)}
 	_ = s.outbox.Put([]worker.Reply{{Response: &nodev1.Response{Id: 7}}})
 	ns, g := &nodeService{proc: newProcess(Config{}, nil)}, &pingStream{}
-	_ = ns.readLoop(g, s, &member{workers: &workerPool{}})
+	_ = ns.readLoop(g, s, &member{workers: &workerPool{}}, ns.proc.uptimeMS())
 	_ = ns.writeLoop(t.Context(), g, s)
 	if len(g.sent) != 2 || g.sent[0].Pong != 9 || len(g.sent[0].Responses) != 0 || g.sent[1].Pong != 0 {
 		t.Errorf("got frames %v, want the pong, then the response", g.sent)
