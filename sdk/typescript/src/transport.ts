@@ -1,13 +1,14 @@
 // HTTP calls with retries and failover between gateways (H11 to H14).
 
 import type { OutgoingHttpHeaders } from "node:http";
-import { text } from "node:stream/consumers";
-import { setTimeout as delay } from "node:timers/promises";
 import type { ErrorBody, Fields, Responses } from "./api.js";
 import { now } from "./clock.js";
 import { DeniedError, InvalidError, MortiseError, QuotaError, UnavailableError } from "./errors.js";
 import { type Attempt, Gateways } from "./gateways.js";
 import type { ClientOptions, Log } from "./options.js";
+
+const { text } = process.getBuiltinModule("node:stream/consumers");
+const { setTimeout: delay } = process.getBuiltinModule("node:timers/promises");
 
 export interface CallOptions {
   /** The time up to which transient failures are retried. Default: requestTimeoutMs from now. */
@@ -70,6 +71,9 @@ export class Transport {
   private clusterId: string;
   private slowestMs = 0; // the longest recent response time beyond wait_ms
   private slowestUntil = -Infinity; // the time up to which it is recent
+  private latencyMs = 0; // see commonLatencyMs
+  private latencyUntil = -Infinity; // an idle client has no renewals that could lower it
+  private confirmed = -Infinity; // the start of the newest renewal that had a result
 
   constructor(
     private readonly options: ClientOptions,
@@ -93,6 +97,20 @@ export class Transport {
     this.slowestUntil = now() + this.ttlMs / 3;
   }
 
+  /** Records a result. Only a retry raises the latency, so that a gateway's own slowness postpones no retry. */
+  observeRenewal(sent: number, retry: boolean): void {
+    const time = now();
+    this.latencyMs = this.commonLatencyMs;
+    if (time - sent < this.latencyMs || (retry && sent > this.confirmed)) this.latencyMs = time - sent;
+    this.confirmed = Math.max(this.confirmed, sent);
+    this.latencyUntil = time + this.ttlMs;
+  }
+
+  /** How slow the cluster is at every gateway, as far as the client knows (H5, H12). */
+  get commonLatencyMs(): number {
+    return now() <= this.latencyUntil ? this.latencyMs : 0;
+  }
+
   /**
    * Returns the time after its wait_ms at which an attempt is late (H12). It grows with the response times, because
    * repeats only add load if all calls are slow.
@@ -102,7 +120,7 @@ export class Transport {
     const { count } = this.gateways;
     const doubled = Math.min(base * 2 ** Math.floor(earlierAttempts / count), maxRoundMs / count);
     const slowest = now() <= this.slowestUntil ? this.slowestMs : 0;
-    return Math.min(Math.max(base, doubled, 2 * slowest), maxLatenessMs);
+    return Math.max(Math.min(Math.max(base, doubled, 2 * slowest), maxLatenessMs), base + this.commonLatencyMs);
   }
 
   /**
@@ -194,10 +212,11 @@ export class Transport {
       const options = { method: get ? "GET" : "POST", path, headers, signal: controller.signal };
       const response = await gateway.request(options, get ? undefined : JSON.stringify(fields));
       const content = await text(response);
-      if (response.headers["content-type"] !== "application/json") {
+      if (response.headers["content-type"] === "application/json") decoded = JSON.parse(content);
+      // A proxy may report its own errors in JSON too.
+      if (!decoded || (response.statusCode !== 200 && typeof (decoded as ErrorBody).error?.reason !== "string")) {
         throw new Error(`status ${response.statusCode} is not from a gateway's HTTP port: ${content.slice(0, 100)}`);
       }
-      decoded = JSON.parse(content);
       clusterId = String(response.headers[clusterHeader] ?? "");
       if (response.statusCode !== 200) error = rejection(response.statusCode ?? 0, decoded as ErrorBody);
     } catch (e) {
