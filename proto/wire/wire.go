@@ -29,8 +29,8 @@ type Message interface {
 	CodeFields(c *Coder)
 }
 
-// Keeper is a frame in which Decode keeps the unknown fields of one message type, so that the receiver can reject them.
-// That type must not have a field list.
+// Keeper is a message in which Decode keeps the unknown fields of one nested type, so that the receiver can reject
+// them. That type must not have a field list. Decode asks only the outermost message.
 type Keeper interface {
 	KeepsUnknownFieldsOf() protoreflect.FullName
 }

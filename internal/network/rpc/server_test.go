@@ -26,6 +26,11 @@ func (echoService) Session(s lockv1.LockService_SessionServer) error {
 	return s.Send(&lockv1.SessionResponse{})
 }
 
+// Acquire grants the lock if the request has an unknown option.
+func (echoService) Acquire(_ context.Context, q *lockv1.AcquireRequest) (*lockv1.AcquireResponse, error) {
+	return &lockv1.AcquireResponse{Granted: len(q.Options.ProtoReflect().GetUnknown()) > 0}, nil
+}
+
 func startGatewayServer(t *testing.T) *grpc.ClientConn {
 	lis, s := bufconn.Listen(1<<20), NewGatewayServer()
 	lockv1.RegisterLockServiceServer(s, echoService{})
@@ -64,5 +69,14 @@ func TestRequestBounds(t *testing.T) {
 	ctx := metadata.AppendToOutgoingContext(t.Context(), "padding", strings.Repeat("x", maxHeaderBytes))
 	if err := send(ctx, 0, nil); status.Code(err) == codes.OK {
 		t.Error("oversized headers were accepted")
+	}
+}
+
+// The gateway can reject an option that it does not know only if decoding keeps it.
+func TestUnaryAcquireKeepsUnknownOptions(t *testing.T) {
+	q := &lockv1.AcquireRequest{Name: "x", Options: new(lockv1.HoldOptions)}
+	q.Options.ProtoReflect().SetUnknown([]byte{0xf8, 0x07, 1})
+	if r, err := lockv1.NewLockServiceClient(startGatewayServer(t)).Acquire(t.Context(), q); !r.GetGranted() {
+		t.Errorf("the option did not reach the handler: %v", err)
 	}
 }

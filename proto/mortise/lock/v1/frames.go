@@ -8,15 +8,19 @@ import (
 // This file has the field lists of the frequent messages of a session stream; see package wire. A field that is added
 // to one of these messages must be added here, too. TestFieldLists in that package fails otherwise.
 
+// holdOptionsName names the message whose unknown fields a gateway must see, on streams and in unary calls.
+const holdOptionsName = "mortise.lock.v1.HoldOptions"
+
 // CodeFields is for internal use.
 func (m *SessionRequest) CodeFields(c *wire.Coder) {
 	wire.Repeated(c, 1, &m.Calls)
 }
 
 // KeepsUnknownFieldsOf is for internal use.
-func (*SessionRequest) KeepsUnknownFieldsOf() protoreflect.FullName {
-	return "mortise.lock.v1.HoldOptions"
-}
+func (*SessionRequest) KeepsUnknownFieldsOf() protoreflect.FullName { return holdOptionsName }
+
+// KeepsUnknownFieldsOf is for internal use.
+func (*AcquireRequest) KeepsUnknownFieldsOf() protoreflect.FullName { return holdOptionsName }
 
 // CodeFields is for internal use.
 func (m *Call) CodeFields(c *wire.Coder) {
