@@ -12,6 +12,7 @@ import (
 	"time"
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
@@ -30,6 +31,7 @@ type Omit struct{}
 //   - A time, X_unix_ms, becomes X_at in RFC 3339. A time.Duration becomes X_ms.
 //   - A node ID becomes the node's name in m.
 //   - A message XStatus has the keys of its field X in place of that field.
+//   - A holder has its value in place of its options, as over HTTP.
 //   - A 64-bit hash is 16 hexadecimal digits, because many JSON parsers would round it.
 func JSON(v any, m *placementv1.Map, indent string) []byte {
 	var b bytes.Buffer
@@ -102,6 +104,10 @@ func jsonObject(v reflect.Value, m *placementv1.Map) map[string]any {
 			key = strings.ToLower(wordStart.ReplaceAllString(f.Name, "${1}${3}_${2}${4}"))
 		}
 		field, _ := v.FieldByIndexErr(f.Index) // the fields of a nil embedded message are null
+		if f.Type == reflect.TypeFor[*lockv1.HoldOptions]() && field.IsValid() {
+			object["value"] = field.Interface().(*lockv1.HoldOptions).GetValue()
+			continue
+		}
 		value := jsonValue(key, field, m)
 		if inner, ok := value.(map[string]any); ok && v.Type().Name() == f.Name+"Status" {
 			maps.Copy(object, inner)

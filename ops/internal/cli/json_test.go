@@ -24,8 +24,10 @@ func TestJSON(t *testing.T) {
 		want  string
 	}{
 		{&lockv1.Holder{Client: "<a>", Token: 1<<53 - 1, Mode: lockv1.Mode_MODE_SHARED, GrantedUnixMs: 1790000000123},
-			`{"client":"<a>","granted_at":"2026-09-21T14:13:20.123Z","held_for_ms":0,"mode":"shared",` +
-				`"options":null,"permits":0,"session":"","token":9007199254740991}`},
+			`{"client":"<a>","granted_at":"2026-09-21T14:13:20.123Z","held_for_ms":0,"mode":"shared","permits":0,` +
+				`"session":"","token":9007199254740991,"value":""}`},
+		{&lockv1.Holder{Options: &lockv1.HoldOptions{Value: "v", MinHoldMs: 1}},
+			`{"client":"","granted_at":null,"held_for_ms":0,"mode":"","permits":0,"session":"","token":0,"value":"v"}`},
 		{&placementv1.Selector{HashLast: 1<<64 - 1},
 			`{"excluded":[],"hash_first":"0000000000000000","hash_last":"ffffffffffffffff","prefix":""}`},
 		{&placementv1.ShardHealth{DownNodes: []uint64{1, 2}},
