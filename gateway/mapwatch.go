@@ -61,13 +61,13 @@ func (k *mapCache) refresh(nodeID uint64) {
 	}
 }
 
-// takePreferred returns and clears the address of the node passed to refresh.
-func (k *mapCache) takePreferred() string {
+// takePreferred returns and clears the node passed to refresh. It returns nil if there is none.
+func (k *mapCache) takePreferred() *placementv1.Node {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	n := placement.NodeByID(k.m, k.preferred)
 	k.preferred = 0
-	return n.GetAddress()
+	return n
 }
 
 func (g *Gateway) generation() uint64 {
@@ -129,7 +129,7 @@ func (g *Gateway) followMap() error {
 	}
 	logged, down := "", outage{}
 	for i := 0; g.ctx.Err() == nil; i++ {
-		addr := g.maps.takePreferred()
+		addr := g.addressOf(g.maps.takePreferred())
 		if addr == "" {
 			addrs := g.nodeAddresses()
 			addr = addrs[i%len(addrs)]
@@ -180,7 +180,7 @@ func (g *Gateway) nodeAddresses() []string {
 	for _, near := range []bool{true, false} {
 		for _, n := range m.GetNodes() {
 			if (n.Region == g.cfg.Region) == near {
-				add(n.Address)
+				add(g.addressOf(n))
 			}
 		}
 	}

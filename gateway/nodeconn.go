@@ -1,7 +1,6 @@
 package gateway
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"math/rand/v2"
@@ -105,15 +104,15 @@ func poolNodes(m *placementv1.Map) (nodes []relay.Node) {
 	return nodes
 }
 
-// addressOf prefers the address in the pool to the one in the map, because the local node learns of a new address by
-// gossip, even while the map cannot change.
-func (g *Gateway) addressOf(id uint64, inMap string) string {
-	return cmp.Or(g.conns.Address(id), inMap)
+// addressOf returns the address of a node of the map, or "" for nil. The local node learns of a new address by gossip,
+// even while the map cannot change.
+func (g *Gateway) addressOf(n *placementv1.Node) string {
+	return g.conns.Address(n.GetId(), n.GetAddress())
 }
 
 // connTo returns a connection to a node of the map.
 func (g *Gateway) connTo(n *placementv1.Node) grpc.ClientConnInterface {
-	return g.conns.Conn(g.addressOf(n.Id, n.Address))
+	return g.conns.Conn(g.addressOf(n))
 }
 
 // syncNodeConns starts and stops connections to match the map. Only the followMap goroutine calls it.
@@ -154,7 +153,7 @@ func (nc *nodeConn) run(ctx context.Context) {
 	log := nc.g.log.With("node_id", nc.id, "address", nc.addr)
 	wait, down := minReconnectDelay, outage{}
 	for ctx.Err() == nil {
-		addr := nc.g.addressOf(nc.id, nc.addr)
+		addr := nc.g.conns.Address(nc.id, nc.addr)
 		began, path := time.Now(), nc.g.conns.PathContext(addr)
 		up, err := nc.exchange(ctx, func(ctx context.Context) (NodeStream, error) { return nc.open(ctx, addr) })
 		if ctx.Err() != nil {

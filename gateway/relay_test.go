@@ -3,6 +3,7 @@ package gateway
 import (
 	"context"
 	"net"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -91,19 +92,29 @@ func (poolOwner) ID() uint64 { return 0 }
 
 func (o poolOwner) Conns() *relay.Pool { return o.pool }
 
-// The local node has learned a new address by gossip, and the map still has the old one.
-func TestEmbeddedGatewayUsesAddressesOfItsNode(t *testing.T) {
-	f, lis := newFakeNode(t, clusterA)
-	f.m.Nodes[0].Address = "127.0.0.1:1"
-	f.run(t, lis)
-	pool := relay.NewPool(relay.Config{})
-	t.Cleanup(pool.Close)
-	pool.SetNodes([]relay.Node{{Node: paths.Node{ID: 1}, Address: lis.Addr().String()}})
-	g := serve(t, Config{ClusterKeys: clusterkey.Fixed("0123456789abcdef"), Seeds: []string{lis.Addr().String()},
-		Listen: "127.0.0.1:0", Local: poolOwner{pool: pool}})
-	st, err := lockv1.NewLockServiceClient(dialGateway(t, g)).Session(t.Context())
-	if err != nil {
-		t.Fatal(err)
+func TestEmbeddedGatewayUsesNewestAddress(t *testing.T) {
+	const old = "127.0.0.1:1"
+	for name, byGossip := range map[string]bool{"only gossip has it": true, "only the gateway's map has it": false} {
+		t.Run(name, func(t *testing.T) {
+			f, lis := newFakeNode(t, clusterA)
+			inPool := relay.Node{Node: paths.Node{ID: 1}, Address: old, MapAddress: old}
+			if byGossip {
+				f.m.Nodes[0].Address, inPool.Address = old, lis.Addr().String()
+			}
+			f.run(t, lis)
+			pool := relay.NewPool(relay.Config{})
+			t.Cleanup(pool.Close)
+			pool.SetNodes([]relay.Node{inPool})
+			g := serve(t, Config{ClusterKeys: clusterkey.Fixed("0123456789abcdef"),
+				Seeds: []string{lis.Addr().String()}, Listen: "127.0.0.1:0", Local: poolOwner{pool: pool}})
+			st, err := lockv1.NewLockServiceClient(dialGateway(t, g)).Session(t.Context())
+			if err != nil {
+				t.Fatal(err)
+			}
+			acquireOnStream(t, st, "x")
+			if addrs := g.nodeAddresses(); slices.Contains(addrs, old) {
+				t.Errorf("map watches and admin calls go to %v, which includes the old address", addrs)
+			}
+		})
 	}
-	acquireOnStream(t, st, "x")
 }

@@ -97,7 +97,9 @@ func (f *mapFollower) connectPeers(m *placementv1.Map) {
 	for _, p := range m.Nodes {
 		address := addressAmong(members, m.ClusterId, p)
 		if worker.NodeID(p.Id) != f.member.node {
-			peers = append(peers, relay.Node{Node: paths.Node{ID: p.Id, Region: p.Region}, Address: address})
+			peers = append(peers, relay.Node{
+				Node: paths.Node{ID: p.Id, Region: p.Region}, Address: address, MapAddress: p.Address,
+			})
 		}
 		err := f.member.transport.SetPeer(worker.NodeID(p.Id), address)
 		if err != nil && f.proc.ctx.Err() == nil {

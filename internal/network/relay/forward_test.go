@@ -49,7 +49,7 @@ func TestForward(t *testing.T) {
 	healthpb.RegisterHealthServer(srv, target{watchEnded: watchEnded})
 	pool := NewPool(Config{NodeOptions: rpc.NodeOptions{AckTimeout: time.Minute}})
 	defer pool.Close()
-	pool.SetNodes([]Node{{paths.Node{ID: 7}, listen(t, srv)}})
+	pool.SetNodes([]Node{{Node: paths.Node{ID: 7}, Address: listen(t, srv)}})
 	cc := pool.Conn(listen(t, rpc.NewNodeServer(nil, pool.ServerOption())))
 	ctx, cancel := context.WithTimeout(metadata.AppendToOutgoingContext(t.Context(), "key", "value"), time.Minute)
 	defer cancel()

@@ -15,6 +15,7 @@ import (
 	"github.com/mortise-lock/mortise/internal/await"
 	"github.com/mortise-lock/mortise/internal/network/relay/paths"
 	"github.com/mortise-lock/mortise/internal/network/rpc"
+	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
@@ -47,6 +48,8 @@ type Config struct {
 type Node struct {
 	paths.Node
 	Address string
+	// MapAddress is the address in the caller's placement map. Address may be newer. Only Pool.Address needs it.
+	MapAddress string
 }
 
 // Pool holds lazily established connections to nodes. A node and its gateway share one, so that each link is probed
@@ -83,10 +86,26 @@ func newPath() path {
 	return path{ctx, cancel}
 }
 
-// connKey identifies a connection. Streams have their own, so that their backlog delays neither calls nor probes.
+// class is a kind of traffic. Each has its own connection, so that its backlog does not delay the others.
+type class int
+
+const (
+	classCalls   class = iota // unary calls, probes, and all that this pool forwards for other servers
+	classStreams              // the streams of a gateway
+	classRaft                 // Raft messages and snapshots on their way to a relay
+)
+
+func streamClass(method string) class {
+	if method == nodev1.PeerService_Raft_FullMethodName || method == nodev1.PeerService_Snapshot_FullMethodName {
+		return classRaft
+	}
+	return classStreams
+}
+
+// connKey identifies a connection.
 type connKey struct {
 	address string
-	streams bool
+	class   class
 	// seed is set if any node may answer. Such a connection must not be used once the address is known to be a node's.
 	seed bool
 }
@@ -115,10 +134,12 @@ func (p *Pool) SetNodes(nodes []Node) {
 	var targets []paths.Node
 	for _, n := range nodes {
 		e := p.byID[n.ID]
-		if e == nil || e.Node != n || e.path.Err() != nil { // the path ends if another node takes over the address
+		// The path ends if another node takes over the address.
+		if e == nil || e.Region != n.Region || e.Address != n.Address || e.path.Err() != nil {
 			e = &peer{Node: n, path: p.unlistedPath(n.Address), link: link{answered: time.Now()}}
 			delete(p.unlisted, n.Address)
 		}
+		e.MapAddress = n.MapAddress
 		byID[n.ID], byAddress[n.Address], targets = e, e, append(targets, n.Node)
 	}
 	p.byID, p.byAddress = byID, byAddress
@@ -128,9 +149,11 @@ func (p *Pool) SetNodes(nodes []Node) {
 			e.path.end()
 		}
 		// Unary calls may finish: the one that removed the node may still be running there.
-		if key := (connKey{address: address, streams: true}); byAddress[address] == nil && p.conns[key] != nil {
-			_ = p.conns[key].Close()
-			delete(p.conns, key)
+		for _, c := range []class{classStreams, classRaft} {
+			if key := (connKey{address: address, class: c}); byAddress[address] == nil && p.conns[key] != nil {
+				_ = p.conns[key].Close()
+				delete(p.conns, key)
+			}
 		}
 	}
 }
@@ -316,14 +339,15 @@ func (p *Pool) unlistedPath(address string) path {
 	return p.unlisted[address]
 }
 
-// Address returns the address at which the pool calls a node, or "" if it does not know the node.
-func (p *Pool) Address(node uint64) string {
+// Address returns the newest known address of a node that the caller's map lists at inMap. The pool's address counts
+// only if it was derived from the same one, because a gateway's map can be newer than that of its node.
+func (p *Pool) Address(node uint64, inMap string) string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if e := p.byID[node]; e != nil {
+	if e := p.byID[node]; e != nil && e.MapAddress == inMap {
 		return e.Address
 	}
-	return ""
+	return inMap
 }
 
 // Conn returns a connection to address. Each call takes the path that is current at its start. A stream fails with
@@ -335,7 +359,7 @@ type conn struct {
 	address string
 }
 
-func (c conn) resolve(method string, stream bool) (*grpc.ClientConn, string, context.Context, error) {
+func (c conn) resolve(method string, class class) (*grpc.ClientConn, string, context.Context, error) {
 	c.p.mu.Lock()
 	defer c.p.mu.Unlock()
 	address := c.address
@@ -343,12 +367,12 @@ func (c conn) resolve(method string, stream bool) (*grpc.ClientConn, string, con
 		address, method = c.p.route(e, c.p.table.Via(e.ID), method)
 	}
 	seed := c.p.byAddress[address] == nil && slices.Contains(c.p.cfg.Seeds, address)
-	cc, err := c.p.dial(connKey{address, stream, seed})
+	cc, err := c.p.dial(connKey{address, class, seed})
 	return cc, method, c.p.pathTo(c.address), err
 }
 
 func (c conn) Invoke(ctx context.Context, method string, req, resp any, opts ...grpc.CallOption) error {
-	cc, method, _, err := c.resolve(method, false)
+	cc, method, _, err := c.resolve(method, classCalls)
 	if err != nil {
 		return err
 	}
@@ -358,7 +382,7 @@ func (c conn) Invoke(ctx context.Context, method string, req, resp any, opts ...
 func (c conn) NewStream(
 	ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption,
 ) (grpc.ClientStream, error) {
-	cc, method, path, err := c.resolve(method, true)
+	cc, method, path, err := c.resolve(method, streamClass(method))
 	if err != nil {
 		return nil, err
 	}

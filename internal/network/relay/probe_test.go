@@ -51,7 +51,7 @@ func TestLinkThatDropsLargePacketsIsRelayed(t *testing.T) {
 			for id := range uint64(2) {
 				srv := rpc.NewNodeServer(nil, forwarder.ServerOption())
 				healthpb.RegisterHealthServer(srv, ProbeServer{health.NewServer()})
-				nodes = append(nodes, Node{paths.Node{ID: id + 1}, listen(t, srv)})
+				nodes = append(nodes, Node{Node: paths.Node{ID: id + 1}, Address: listen(t, srv)})
 			}
 			forwarder.SetNodes(nodes)
 
