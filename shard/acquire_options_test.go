@@ -1,6 +1,7 @@
 package shard
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"slices"
@@ -111,6 +112,36 @@ func TestUnknownOptionStopsReplica(t *testing.T) {
 	}
 	if r.m.Hash() != hash {
 		t.Error("the entry changed the state")
+	}
+}
+
+// A replica can also meet an unknown option without the acquire's log entry.
+func TestUnknownOptionInSnapshotOrSpan(t *testing.T) {
+	known := optionVersions
+	defer func() { optionVersions = known }()
+	for _, waits := range []bool{false, true} {
+		optionVersions = append(slices.Clone(known), 2)
+		p := newPair(t, Limits{})
+		if waits {
+			holder := withNextOption(p.src.register(0), len(known))
+			holder.Options = ""
+			p.src.do(holder)
+		}
+		p.src.do(withNextOption(p.src.register(1), len(known)))
+		p.dst.step(KindBeginMigration, Migration{ID: 1, Peer: 1})
+		p.src.step(KindFreeze, Migration{ID: 1, Span: 1, Peer: 2, Selector: everything()[0]})
+		snapshot, x := encodeSnapshot(t, p.src.m), p.src.m.Export(1, 1)
+		c, _ := x.Next(1 << 30)
+		x.Close()
+		b := Batch{Commands: []Command{*c}}
+
+		optionVersions = known
+		if _, err := Restore(bytes.NewReader(snapshot)); !errors.Is(err, ErrNewerFormat) || errors.Is(err, ErrCorrupt) {
+			t.Errorf("snapshot, waits=%t: got %v, want ErrNewerFormat", waits, err)
+		}
+		if _, err := DecodeBatch(b.AppendTo(nil)); !errors.Is(err, ErrBadBatch) {
+			t.Errorf("span, waits=%t: got %v, want ErrBadBatch", waits, err)
+		}
 	}
 }
 

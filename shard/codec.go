@@ -100,7 +100,7 @@ func (c *coder) command(x *Command) {
 		c.flag(&x.Poll)
 		c.text((*string)(&x.Options))
 		c.flag(&x.Provisional)
-		if c.reading && x.ClusterVersion() == unknownVersion {
+		if c.reading && x.Options.hasUnknown() {
 			c.fail("unknown option of an acquire: run the build that wrote it, or a newer one")
 		}
 	case KindConfirm:
@@ -201,6 +201,9 @@ func (c *coder) migration(k Kind, h *Migration) {
 		c.text(&h.Data)
 		if c.reading && len(h.Data) > 0 && h.Data[0] > snapshotFormat {
 			c.fail(fmt.Sprintf("span has format %d, newer than the supported format %d", h.Data[0], snapshotFormat))
+		}
+		if c.reading && chunkHasUnknownOption(h.Data) {
+			c.fail("unknown option in a span: run the build that wrote it, or a newer one")
 		}
 	}
 }

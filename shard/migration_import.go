@@ -78,6 +78,39 @@ func (l *loader) chunk(data string) error {
 	return l.records(data[1:])
 }
 
+// chunkHasUnknownOption lets a replica stop before it applies an import chunk. It must not reject the chunk, because
+// newer builds accept it. A damaged chunk is left to the import.
+func chunkHasUnknownOption(data string) bool {
+	if len(data) == 0 || data[0] != snapshotFormat {
+		return false
+	}
+	c := coder{in: data[1:], reading: true}
+	for len(c.in) > 0 {
+		switch k := recordKind(c.byte()); k {
+		case recHeader:
+			c.header(new(headerRecord))
+		case recFrozen:
+			var f frozenSpan
+			c.span(&f.migration, &f.span, &f.peer, &f.sel)
+		case recRegistration:
+			c.registration(new(regRec))
+		case recRetained:
+			c.retainedRegistration(new(regRec))
+		case recLock:
+			c.lock(new(lockRecord))
+		case recHold, recWait:
+			var x acquireRecord
+			c.acquireRecord(k, &x)
+			if x.options.requested.hasUnknown() {
+				return true
+			}
+		default: // no holds or waits follow
+			return false
+		}
+	}
+	return false
+}
+
 // canMerge checks that staging machine t contains the span that h identifies, and that merging it violates
 // neither ownership nor limits. Otherwise it fills res.
 func (m *Machine) canMerge(t *Machine, h *Migration, res *Result) bool {

@@ -161,8 +161,11 @@ func (l *loader) migrationRecord(k recordKind, c *coder) error {
 		var data string
 		c.text(&data)
 		s := &m.staged[len(m.staged)-1]
-		if c.err == nil && (s.load.chunk(data) != nil || s.load.done) {
-			err = errors.New("invalid chunk of a staged span")
+		if c.err == nil {
+			err = s.load.chunk(data)
+		}
+		if s.load.done {
+			err = errors.New("a staged span is complete")
 		}
 		s.chunks = append(s.chunks, strings.Clone(data))
 		s.bytes += uint64(len(data))

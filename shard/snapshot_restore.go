@@ -26,7 +26,9 @@ func Restore(r io.Reader) (*Machine, error) {
 		if payload == nil {
 			break
 		}
-		if err := l.records(string(payload)); err != nil {
+		if err := l.records(string(payload)); errors.Is(err, ErrNewerFormat) {
+			return nil, err
+		} else if err != nil {
 			return nil, fmt.Errorf("%w: %w", ErrCorrupt, err)
 		}
 	}
@@ -270,6 +272,9 @@ func (l *loader) isDuplicate(k recordKind, slot uint32, x *acquireRecord) bool {
 // addAcquire validates x and adds it to a registration.
 func (l *loader) addAcquire(k recordKind, slot uint32, x *acquireRecord) error {
 	m := l.m
+	if x.options.requested.hasUnknown() {
+		return fmt.Errorf("%w: a hold or wait has an unknown option", ErrNewerFormat)
+	}
 	if x.at < -maxTime || x.at > m.time || x.mode > maxMode || !x.options.valid(k, x.mode, m.time-x.at) {
 		return errors.New("acquire field out of range")
 	}

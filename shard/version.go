@@ -18,6 +18,8 @@ func optionVersion(number uint64) uint32 {
 	return optionVersions[number]
 }
 
+func (o Options) hasUnknown() bool { return o.parse().clusterVersion == unknownVersion }
+
 // ClusterVersion returns the oldest cluster version in which a leader may propose the command. Replicas of older builds
 // stop at it, because they do not know its kind or one of its options.
 func (c *Command) ClusterVersion() uint32 {
