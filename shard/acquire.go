@@ -20,7 +20,7 @@ func (m *Machine) acquire(c *Command, res *Result) {
 			return
 		}
 		m.poll(h, c)
-		m.reportDuplicate(h, c.Name, hash, res)
+		m.reportDuplicate(h, c.Name, res)
 		return
 	}
 	if m.isStale(slot, c.Acquire) {
@@ -88,11 +88,10 @@ func (m *Machine) acquire(c *Command, res *Result) {
 // confirm makes the lock-delay and the minimum hold of a provisional hold effective. The token distinguishes the grant
 // that the client has seen from one to a delayed copy of the same acquire.
 func (m *Machine) confirm(c *Command, res *Result) {
-	hash := HashName(c.Name)
-	if !m.serves(c.Name, hash, res) {
+	if !m.serves(c.Name, HashName(c.Name), res) {
 		return
 	}
-	h := m.findHold(c.Name, hash, c.Token)
+	h := m.findHold(c.Name, c.Token)
 	if h == none || !m.isSender(c, m.acqs.At(h)) {
 		res.Status = StatusStaleSeq
 		return
@@ -184,12 +183,12 @@ func (m *Machine) reject(slot uint32, c *Command, hash uint64, reason Reason, st
 	h := m.newAcquire(slot, c.Acquire)
 	m.setParams(h, c)
 	m.endAcquire(h, hash, reason, status)
-	m.reportEnded(c.Name, hash, reason, status, res)
+	m.reportEnded(c.Name, reason, status, res)
 }
 
 // reportEnded fills res for an acquire that has ended. For a busy lock, a timeout or a conflict, it includes
 // the current holders.
-func (m *Machine) reportEnded(name string, hash uint64, reason Reason, status Status, res *Result) {
+func (m *Machine) reportEnded(name string, reason Reason, status Status, res *Result) {
 	res.Status, res.State, res.Reason = status, AcquireEnded, reason
 	if status != StatusModeConflict && status != StatusPermitLimitMismatch && reason != ReasonBusy &&
 		reason != ReasonWaitTimeout {
@@ -206,7 +205,7 @@ func (m *Machine) reportEnded(name string, hash uint64, reason Reason, status St
 }
 
 // reportDuplicate fills res with the current state of acquire h.
-func (m *Machine) reportDuplicate(h uint32, name string, hash uint64, res *Result) {
+func (m *Machine) reportDuplicate(h uint32, name string, res *Result) {
 	a := m.acqs.At(h)
 	switch a.state() {
 	case acqGranted:
@@ -216,7 +215,7 @@ func (m *Machine) reportDuplicate(h uint32, name string, hash uint64, res *Resul
 		res.Position = m.queues.position(a)
 		res.Holders = m.holdersOf(m.locks.At(a.lock))
 	case acqCached:
-		m.reportEnded(name, hash, a.reason(), a.status(), res)
+		m.reportEnded(name, a.reason(), a.status(), res)
 	}
 }
 

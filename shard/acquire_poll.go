@@ -34,7 +34,7 @@ func (m *Machine) RepeatedWait(c *Command) (res Result, ok bool) {
 		return Result{}, false
 	}
 	m.reportRegistration(slot, &res)
-	m.reportDuplicate(h, c.Name, hash, &res)
+	m.reportDuplicate(h, c.Name, &res)
 	return res, true
 }
 

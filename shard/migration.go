@@ -71,11 +71,10 @@ type MigrationResult struct {
 
 // migrationRec records a migration's progress on this shard until it completes.
 type migrationRec struct {
-	id         uint64
-	peer       ID
-	incoming   bool        // this shard is the destination
-	lastActive int64       // leader time of the last KindBeginMigration or KindImport
-	spans      []SpanState // indexed by span number minus 1
+	id       uint64
+	peer     ID
+	incoming bool        // this shard is the destination
+	spans    []SpanState // indexed by span number minus 1
 }
 
 // frozenSpan is a span that this shard owns but does not serve. It is outgoing at a migration's source, from the freeze
@@ -97,7 +96,6 @@ type frozenSpan struct {
 // then by token.
 type spanMember struct {
 	reg   Registration
-	token uint64 // for a wait, its arrival number
 	seq   uint64 // 0 for a request ID
 	acq   uint32
 	waits bool
@@ -105,12 +103,10 @@ type spanMember struct {
 
 // movedSpan is the redirect that the source keeps for a purged span.
 type movedSpan struct {
-	migration uint64
-	span      uint32
-	to        ID
-	sel       Selector
-	at        int64
-	regs      []Registration // sorted registrations that had holds or waits in the span
+	to   ID
+	sel  Selector
+	at   int64
+	regs []Registration // sorted registrations that had holds or waits in the span
 }
 
 // stagedSpan is a partially imported span.
@@ -255,10 +251,9 @@ func (m *Machine) beginMigration(h *Migration, rec *migrationRec, res *Result) {
 		return
 	}
 	if rec == nil || !rec.incoming {
+		m.mutableMigration(h).incoming = true
 		m.generation++
 	}
-	rec = m.mutableMigration(h)
-	rec.incoming, rec.lastActive = true, m.time
 }
 
 // mutableMigration finds or creates a migration's record, in a list that no snapshot shares.
@@ -304,20 +299,17 @@ func (m *Machine) dropMigrationsBelow(below uint64) {
 
 // MigrationView describes a migration's progress on one shard.
 type MigrationView struct {
-	ID   uint64
-	Peer ID
-	// Incoming is set at the destination. LastActive is the leader time of the last begin or import command
-	// there.
-	Incoming   bool
-	LastActive LeaderTime
-	Spans      []SpanState // indexed by span number minus 1; read-only
+	ID       uint64
+	Peer     ID
+	Incoming bool        // this shard is the destination
+	Spans    []SpanState // indexed by span number minus 1; read-only
 }
 
 // Migrations returns the migrations that are not known to be complete, oldest first.
 func (m *Machine) Migrations() []MigrationView {
 	out := make([]MigrationView, len(m.migrations))
 	for i, r := range m.migrations {
-		out[i] = MigrationView{r.id, r.peer, r.incoming, LeaderTime(r.lastActive), r.spans}
+		out[i] = MigrationView{r.id, r.peer, r.incoming, r.spans}
 	}
 	return out
 }

@@ -37,7 +37,6 @@ func (m *Machine) importChunk(h *Migration, res *Result) {
 	case int(h.Chunk) <= n:
 		return
 	}
-	m.mutableMigration(h).lastActive = m.time
 	m.unstage(h)
 	var held uint64
 	for i := range m.staged {
@@ -90,8 +89,7 @@ func chunkHasUnknownOption(data string) bool {
 		case recHeader:
 			c.header(new(headerRecord))
 		case recFrozen:
-			var f frozenSpan
-			c.span(&f.migration, &f.span, &f.peer, &f.sel)
+			c.frozenRecord(new(frozenSpan))
 		case recRegistration:
 			c.registration(new(regRec))
 		case recRetained:

@@ -81,7 +81,7 @@ func (m *Machine) collectMembers(f *frozenSpan) {
 			for a := first; a != none; a = m.acqs.At(a).lnext {
 				r := m.acqs.At(a)
 				f.members = append(f.members, spanMember{
-					m.regs.At(r.reg).number, r.token, r.checksum(), a, r.state() == acqWaiting,
+					reg: m.regs.At(r.reg).number, seq: r.checksum(), acq: a, waits: r.state() == acqWaiting,
 				})
 				if l.ext == none {
 					break
@@ -245,7 +245,7 @@ func (m *Machine) purge(h *Migration) {
 func (m *Machine) disownSpan(f *frozenSpan) {
 	m.recordOwnershipChange(f.sel)
 	m.owns = Without(m.owns, f.sel)
-	v := movedSpan{migration: f.migration, span: f.span, to: f.peer, sel: f.sel, at: m.time}
+	v := movedSpan{to: f.peer, sel: f.sel, at: m.time}
 	for _, x := range f.members {
 		// Include ended registrations: the destination may have imported their holds before they ended.
 		if n := len(v.regs); n == 0 || v.regs[n-1] != x.reg {
@@ -254,7 +254,7 @@ func (m *Machine) disownSpan(f *frozenSpan) {
 	}
 	m.removeAll(f)
 	m.moved = append(slices.Clone(m.moved), v)
-	// A client that misses a recent redirect would take its migrated hold for lost.
+	// A close needs the recent redirects to find the migrated holds of its session.
 	for len(m.moved) > int(m.limits.MovedSpans) && !m.movedRecently(&m.moved[0]) {
 		m.discards[DiscardEvictedRedirect]++
 		m.moved = m.moved[1:]

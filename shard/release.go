@@ -21,7 +21,7 @@ func (m *Machine) release(c *Command, res *Result) {
 		m.releaseByID(slot, c, hash, res)
 		return
 	}
-	h := m.findHold(c.Name, hash, c.Token)
+	h := m.findHold(c.Name, c.Token)
 	if h == none {
 		if slot == none || !m.releasedBefore(slot, c.Token, hash) {
 			res.Status = StatusTokenNotCurrent
@@ -43,7 +43,7 @@ func (m *Machine) releaseUnregistered(c *Command, hash uint64, res *Result) {
 	}
 	switch e, ended := m.Ended(c.Session); {
 	case !ended || e.Reason == ReasonIdle:
-		m.releaseUnknown(none, c.FirstIncompleteSeq, c, hash, res)
+		m.releaseUnknown(none, c.FirstIncompleteSeq, c, res)
 	case e.Reason == ReasonExpired && c.Acquire.Seq != 0: // the session continues
 		res.Status = StatusTokenNotCurrent
 	default:
@@ -53,12 +53,12 @@ func (m *Machine) releaseUnregistered(c *Command, hash uint64, res *Result) {
 
 // releaseUnknown handles the release of an acquire that has no record. A seq below the deduplication watermark has
 // already ended, so its release succeeds. Any other release fails.
-func (m *Machine) releaseUnknown(slot uint32, firstIncompleteSeq uint64, c *Command, hash uint64, res *Result) {
+func (m *Machine) releaseUnknown(slot uint32, firstIncompleteSeq uint64, c *Command, res *Result) {
 	if c.Acquire.Seq != 0 && c.Acquire.Seq < firstIncompleteSeq {
 		return
 	}
 	res.Status = StatusTokenNotCurrent
-	if h := m.findHold(c.Name, hash, c.Token); h != none && m.acqs.At(h).reg != slot {
+	if h := m.findHold(c.Name, c.Token); h != none && m.acqs.At(h).reg != slot {
 		res.Status = StatusNotHolder
 	}
 }
@@ -82,7 +82,7 @@ func isRelease(reason Reason) bool {
 func (m *Machine) releaseByID(slot uint32, c *Command, hash uint64, res *Result) {
 	h := m.findAcquire(slot, c.Acquire, c.Name, hash)
 	if h == none {
-		m.releaseUnknown(slot, m.regs.At(slot).firstIncompleteSeq, c, hash, res)
+		m.releaseUnknown(slot, m.regs.At(slot).firstIncompleteSeq, c, res)
 		return
 	}
 	a := m.acqs.At(h)
@@ -108,7 +108,7 @@ func (m *Machine) releaseByID(slot uint32, c *Command, hash uint64, res *Result)
 }
 
 // findHold returns the named lock's current hold with the given token, or none.
-func (m *Machine) findHold(name string, hash uint64, token Token) uint32 {
+func (m *Machine) findHold(name string, token Token) uint32 {
 	lock := m.findLiveLock(name)
 	if lock == none || token == 0 {
 		return none

@@ -14,22 +14,21 @@ func (c *coder) migrationRecord(r *migrationRec) {
 	c.uvarint(&r.id)
 	c.uvarint32((*uint32)(&r.peer))
 	c.flag(&r.incoming)
-	c.varint(&r.lastActive)
 	for i := range listLen(c, &r.spans) {
 		c.uint8((*uint8)(&r.spans[i]))
 	}
 }
 
-// span encodes or decodes the fields common to frozen and moved spans.
-func (c *coder) span(migration *uint64, span *uint32, to *ID, sel *Selector) {
-	c.uvarint(migration)
-	c.uvarint32(span)
-	c.uvarint32((*uint32)(to))
-	c.selector(sel)
+func (c *coder) frozenRecord(r *frozenSpan) {
+	c.uvarint(&r.migration)
+	c.uvarint32(&r.span)
+	c.uvarint32((*uint32)(&r.peer))
+	c.selector(&r.sel)
 }
 
 func (c *coder) movedRecord(r *movedSpan) {
-	c.span(&r.migration, &r.span, &r.to, &r.sel)
+	c.uvarint32((*uint32)(&r.to))
+	c.selector(&r.sel)
 	c.varint(&r.at)
 	for i := range listLen(c, &r.regs) {
 		c.uvarint((*uint64)(&r.regs[i]))
@@ -50,7 +49,7 @@ func (c *coder) retainedRegistration(r *regRec) {
 
 func writeFrozen(c *coder, f *frozenSpan, n *endRecord) {
 	c.kind(recFrozen)
-	c.span(&f.migration, &f.span, &f.peer, &f.sel)
+	c.frozenRecord(f)
 	n.migrations++
 }
 
@@ -125,15 +124,15 @@ func (l *loader) migrationRecord(k recordKind, c *coder) error {
 				err = errMigrations
 			}
 		}
-		if r.id == 0 || m.findMigration(r.id) != nil || r.lastActive < 0 || r.lastActive > m.time ||
-			len(m.migrations) >= int(m.limits.Migrations) || len(r.spans) > int(m.limits.SpansPerMigration) {
+		if r.id == 0 || m.findMigration(r.id) != nil || len(m.migrations) >= int(m.limits.Migrations) ||
+			len(r.spans) > int(m.limits.SpansPerMigration) {
 			err = errMigrations
 		}
 		m.migrations = append(m.migrations, r)
 		l.n.migrations++
 	case recFrozen:
 		var f frozenSpan
-		c.span(&f.migration, &f.span, &f.peer, &f.sel)
+		c.frozenRecord(&f)
 		if c.err == nil {
 			err = l.frozen(&f)
 		}

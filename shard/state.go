@@ -236,7 +236,6 @@ type lockState struct {
 	waiters  uint32
 	mode     Mode
 	limit    uint32
-	used     uint32
 	limitSet bool
 	delay    delay
 }
@@ -248,12 +247,12 @@ func (s *state) logicalLock(l *lockRec) (v lockState, ok bool) {
 		return v, v.delay.until != 0
 	}
 	if l.ext == none {
-		return lockState{holder: l.holder, holders: 1, mode: l.mode, used: 1}, true
+		return lockState{holder: l.holder, holders: 1, mode: l.mode}, true
 	}
 	x := s.exts.At(l.ext)
 	v = lockState{
 		holder: l.holder, holders: x.holders, waiter: x.firstWaiter, waiters: x.waiters,
-		mode: l.mode, limit: x.limit, used: x.used, limitSet: x.limitSet, delay: x.delay,
+		mode: l.mode, limit: x.limit, limitSet: x.limitSet, delay: x.delay,
 	}
 	if x.waiters == 0 {
 		if x.delay.until <= s.time {
