@@ -254,8 +254,8 @@ func newNodeOutbox() *nodeOutbox {
 	return o
 }
 
-// put queues a frame and returns the requests that did not fit. Renewals that do not fit are dropped: the core
-// resends them until they are acknowledged.
+// put queues a frame and returns the requests that did not fit. Renewals that do not fit are dropped: their
+// clients repeat the tags that get no result.
 func (o *nodeOutbox) put(s *core.NodeSend, callers []*nodev1.CallerSample) (rejected []*nodev1.Request) {
 	o.mu.Lock()
 	rejected = o.requests.push(s.Requests)

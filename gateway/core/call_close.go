@@ -207,7 +207,8 @@ func (x *closer) send(s *closeStep, q *nodev1.Request, next route.OwnerFunc) {
 	q.Account = x.cl.account
 	s.rpc = x.routes.Call(s.shard, q, func(resp *nodev1.Response) {
 		// LIMIT_REACHED means that there is nothing to close: a full shard rejects only new registrations.
-		if f := resp.Failure; f == nil || isRegistrationGone(f) || reason.Of(f) == reason.LimitReached && !s.fence {
+		f := resp.Failure
+		if f == nil || reason.Of(f) == reason.SessionEnded || reason.Of(f) == reason.LimitReached && !s.fence {
 			next(resp)
 		} else {
 			s.failure = f

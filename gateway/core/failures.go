@@ -45,13 +45,6 @@ func ambiguousAcquire(rejection *lockv1.Failure) *lockv1.Failure {
 	return f
 }
 
-// isRegistrationGone reports whether f means that the registration is not live. After MOVED, its holds and waits may
-// survive in another shard.
-func isRegistrationGone(f *lockv1.Failure) bool {
-	r := reason.Of(f)
-	return r == reason.NoRegistration || r == reason.SessionEnded || r == reason.Moved
-}
-
 // isOverQuota reports whether f is a rejection from which existing holds and waits are exempt.
 func isOverQuota(f *lockv1.Failure) bool {
 	return reason.Of(f) == reason.QuotaExceeded || reason.Of(f) == reason.MemoryLow

@@ -180,13 +180,6 @@ func (o *op) encode(kind opKind) (header *nodev1.SessionHeader, id *nodev1.Acqui
 	return header, id
 }
 
-// OnAssignment reroutes the operation if the map has assigned its lock name to another shard.
-func (o *op) OnAssignment(s *route.Shard) {
-	if !o.done {
-		s.Evict(&o.Request)
-	}
-}
-
 func (o *op) Reroute() {
 	if !o.done {
 		o.submit()

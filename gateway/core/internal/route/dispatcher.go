@@ -128,7 +128,7 @@ func (d *Dispatcher) UpdateMap(m *placementv1.Map, router Router) {
 	for i, s := range previous {
 		lost := func(names shard.Selector) bool { return !shard.Covers(s.Owns, names) }
 		if d.shards[s.ID] == nil || s.requests.len > 0 && slices.ContainsFunc(owned[i], lost) {
-			s.notifyAssignment()
+			s.evictReassigned()
 		}
 	}
 	for _, migration := range m.Migrations {
@@ -138,7 +138,7 @@ func (d *Dispatcher) UpdateMap(m *placementv1.Map, router Router) {
 	}
 	for _, desc := range m.Shards {
 		if s := d.shards[shard.ID(desc.Id)]; s != nil && desc.Assignment != nil {
-			s.notifyAssignment()
+			s.evictReassigned()
 		}
 	}
 	d.reroute()

@@ -165,31 +165,20 @@ func (s *Shard) retryDelayed() {
 	}
 }
 
-// AssignmentObserver is an Owner that reacts when the map takes names from its request's shard. That shard may be
-// unreachable or permanently lost, in which case it does not respond with MOVED.
-type AssignmentObserver interface {
-	// OnAssignment calls s.Evict for the requests that may be affected.
-	OnAssignment(s *Shard)
-}
-
-func (s *Shard) notifyAssignment() {
+// evictReassigned reroutes the commands whose names the map assigns to another shard. This shard may be unreachable or
+// permanently lost, in which case it does not respond with MOVED. The caller must call Dispatcher.reroute next.
+func (s *Shard) evictReassigned() {
 	for r, next := s.requests.first, (*Request)(nil); r != nil; r = next {
 		next = r.next
-		if o, ok := r.Owner.(AssignmentObserver); ok {
-			o.OnAssignment(s)
+		command, isCommand := r.Owner.(Command)
+		if !isCommand || r.Redirect.To != 0 && r.Redirect.To != s.ID {
+			continue
+		}
+		if id, ok := s.d.router.Route(r.Name); ok && id != s.ID {
+			r.Ambiguous = r.Ambiguous || r.InFlight()
+			r.Stop()
+			r.Redirect.To = 0
+			s.d.Unrouted = append(s.d.Unrouted, command)
 		}
 	}
-}
-
-// Evict reroutes r if the map assigns its name to a shard other than s, and reports whether it did. It may only be
-// called from OnAssignment. r need not be outstanding, but its owner must be a Rerouter.
-func (s *Shard) Evict(r *Request) bool {
-	if id, ok := s.d.router.Route(r.Name); !ok || id == s.ID || r.Redirect.To != 0 && r.Redirect.To != s.ID {
-		return false
-	}
-	r.Ambiguous = r.Ambiguous || r.InFlight()
-	r.Stop()
-	r.Redirect.To = 0
-	s.d.Unrouted = append(s.d.Unrouted, r.Owner.(Rerouter))
-	return true
 }

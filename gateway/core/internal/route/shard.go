@@ -1,6 +1,7 @@
 package route
 
 import (
+	"slices"
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/core/internal/timer"
@@ -73,20 +74,11 @@ func (s *Shard) setLeader(node uint64) {
 // Ready reports whether the leader is connected and the shard is not backing off.
 func (s *Shard) Ready() bool { return !s.backoffTimer.Active() && s.Leader() != nil }
 
-// Connected reports whether the gateway has a stream to the shard's leader or to a quorum of its voters.
-func (s *Shard) Connected() bool { return s.Leader() != nil || 2*s.connectedVoters() > len(s.Voters) }
-
 // Skippable reports whether the shard owns no names yet and its only replica is unreachable. Fan-out queries skip such
 // a shard, because the map takes minutes to drop it if that replica is permanently lost.
-func (s *Shard) Skippable() bool { return s.bootstrapping && s.connectedVoters() == 0 }
-
-func (s *Shard) connectedVoters() (n int) {
-	for _, id := range s.Voters {
-		if s.d.connectedNode(id) != nil {
-			n++
-		}
-	}
-	return n
+func (s *Shard) Skippable() bool {
+	connected := func(id uint64) bool { return s.d.connectedNode(id) != nil }
+	return s.bootstrapping && !slices.ContainsFunc(s.Voters, connected)
 }
 
 // LeaderOrVoter returns the leader or, if that is unknown or unreachable, a voter that can send a leader hint. rotation
