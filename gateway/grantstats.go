@@ -105,7 +105,6 @@ func (g *grantStats) count(n *nodeReport, name string, latency time.Duration) {
 		n.byPrefix[s.Prefix], n.samples = s, append(n.samples, s)
 	}
 	g.seconds.Observe(latency.Seconds())
-	s.Acquires++
 	s.LatencyBuckets[locality.BucketOf(latency)]++
 	s.LatencySumUs += uint64(latency / time.Microsecond)
 }

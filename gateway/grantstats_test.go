@@ -58,8 +58,8 @@ func TestGrantStats(t *testing.T) {
 	tr.respond(waits, grantedResult)
 	tr.respond(pinned, grantedResult)
 	got := tr.takeReport(1, tr.now)
-	if len(got) != 2 || got[0].Prefix != "orders/" || got[0].Acquires != 1 || got[0].LatencySumUs != 80_000 ||
-		got[1].Prefix != "jobs/eu/" || got[1].Acquires != 1 {
+	if len(got) != 2 || got[0].Prefix != "orders/" || acquiresOf(got[0]) != 1 || got[0].LatencySumUs != 80_000 ||
+		got[1].Prefix != "jobs/eu/" || acquiresOf(got[1]) != 1 {
 		t.Fatalf("got report %v, want one acquire each for orders/ and jobs/eu/", got)
 	}
 	if k := locality.HistogramOf(got[0].LatencyBuckets, got[0].LatencySumUs); k.Total() != 1 ||
@@ -70,12 +70,17 @@ func TestGrantStats(t *testing.T) {
 	if got := tr.takeReport(1, tr.now+reportInterval-1); got != nil {
 		t.Errorf("got report %v before the interval elapsed", got)
 	}
-	if got := tr.takeReport(1, tr.now+reportInterval); len(got) != 1 || got[0].Acquires != 1 {
+	if got := tr.takeReport(1, tr.now+reportInterval); len(got) != 1 || acquiresOf(got[0]) != 1 {
 		t.Errorf("got report %v, want one acquire", got)
 	}
 	if got := tr.takeReport(1, tr.now+time.Hour); got != nil {
 		t.Errorf("got report %v, want none", got)
 	}
+}
+
+func acquiresOf(s *nodev1.CallerSample) uint64 {
+	latencies := locality.HistogramOf(s.LatencyBuckets, s.LatencySumUs)
+	return latencies.Total()
 }
 
 // Beyond the prefix limit, acquires are counted under their pins and none is dropped.
@@ -87,8 +92,8 @@ func TestReportPrefixesAreBounded(t *testing.T) {
 	}
 	sum, byPrefix := uint64(0), map[string]uint64{}
 	for _, s := range tr.takeReport(1, time.Hour) {
-		sum += s.Acquires
-		byPrefix[s.Prefix] = s.Acquires
+		sum += acquiresOf(s)
+		byPrefix[s.Prefix] = acquiresOf(s)
 	}
 	if sum != 4*maxReportPrefixes || len(byPrefix) != maxReportPrefixes+2 || byPrefix[""] != 3*maxReportPrefixes/2 ||
 		byPrefix["b"] != 3*maxReportPrefixes/2 {

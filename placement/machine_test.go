@@ -57,20 +57,20 @@ func TestUpdateNode(t *testing.T) {
 	m := testMachine(t)
 	before, copied := m.Map(), proto.CloneOf(m.Map())
 	res, err := m.Apply(11, 6, encode(t, &placementv1.UpdateNodeCommand{
-		Node: 2, Address: new("10.9.9.9:1"), Zone: new("d"),
+		Node: 2, Address: new("10.9.9.9:1"), GatewayAddress: new("d:1"),
 	}))
 	if err != nil || !res.Changed || res.Rejected != nil || res.Map != m.Map() {
 		t.Fatalf("got %+v, %v", res, err)
 	}
-	if n := m.Map().Nodes[1]; n.Address != "10.9.9.9:1" || n.Zone != "d" || n.HttpAddress != "10.0.2.2:7421" ||
-		m.Map().Generation != 2 {
+	if n := m.Map().Nodes[1]; n.Address != "10.9.9.9:1" || n.GatewayAddress != "d:1" ||
+		n.HttpAddress != "10.0.2.2:7421" || m.Map().Generation != 2 {
 		t.Errorf("got node %v at generation %d", n, m.Map().Generation)
 	}
 	if !proto.Equal(before, copied) {
 		t.Error("a published map was modified")
 	}
 	present := m.Map()
-	res, err = m.Apply(12, 6, encode(t, &placementv1.UpdateNodeCommand{Node: 2, Zone: new("d")}))
+	res, err = m.Apply(12, 6, encode(t, &placementv1.UpdateNodeCommand{Node: 2, GatewayAddress: new("d:1")}))
 	if err != nil || res.Changed || res.Rejected != nil || m.Map() != present {
 		t.Errorf("repeated command: got %+v, %v; want a no-op", res, err)
 	}
@@ -85,17 +85,12 @@ func TestUpdateNodeRejected(t *testing.T) {
 		name, want string
 		cmd        *placementv1.UpdateNodeCommand
 	}{
-		{"unknown node", "node must be a node of the cluster", &placementv1.UpdateNodeCommand{Node: 9, Zone: new("a")}},
+		{"unknown node", "node must be a node of the cluster", &placementv1.UpdateNodeCommand{Node: 9}},
 		{"another's address", "address must be unique; 10.0.2.1:7422 is used by node eu-n1",
 			&placementv1.UpdateNodeCommand{Node: 2, Address: new("10.0.2.1:7422")}},
 		{"empty address", "address must be host:port", &placementv1.UpdateNodeCommand{Node: 2, Address: new("")}},
 		{"port 0", "port from 1 to 65535", &placementv1.UpdateNodeCommand{Node: 2, Address: new("h:0")}},
 		{"unspecified", "others can reach", &placementv1.UpdateNodeCommand{Node: 2, HttpAddress: new("[::]:1")}},
-		{"zone", "zone may have letters", &placementv1.UpdateNodeCommand{Node: 2, Zone: new("a/b")}},
-		{
-			"long zone", "zone must have 1 to 64 bytes",
-			&placementv1.UpdateNodeCommand{Node: 2, Zone: new(strings.Repeat("z", 65))},
-		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			m := testMachine(t)
@@ -114,7 +109,7 @@ func TestUpdateNodeRejected(t *testing.T) {
 
 // An entry that this build cannot fully decode must return an error and leave the state unchanged.
 func TestApplyUndecodableEntry(t *testing.T) {
-	good := encode(t, &placementv1.UpdateNodeCommand{Node: 2, Zone: new("d")})
+	good := encode(t, &placementv1.UpdateNodeCommand{Node: 2, GatewayAddress: new("d:1")})
 	for name, data := range map[string][]byte{
 		"one byte":             {1},
 		"unknown command":      {0xfa, 0x07, 0},
@@ -141,7 +136,8 @@ func TestSnapshotRoundTrip(t *testing.T) {
 	m := testMachine(t)
 	snapshot := m.Snapshot()
 	hash := m.Hash()
-	if _, err := m.Apply(11, 6, encode(t, &placementv1.UpdateNodeCommand{Node: 1, Zone: new("z")})); err != nil {
+	update := encode(t, &placementv1.UpdateNodeCommand{Node: 1, HttpAddress: new("h:1")})
+	if _, err := m.Apply(11, 6, update); err != nil {
 		t.Fatal(err)
 	}
 	if m.Hash() == hash {
@@ -154,8 +150,7 @@ func TestSnapshotRoundTrip(t *testing.T) {
 	if back.Hash() != hash || back.Applied() != 10 || snapshot.Index() != 10 {
 		t.Errorf("restored hash %x applied %d", back.Hash(), back.Applied())
 	}
-	if _, err := back.Apply(11, 6, encode(t, &placementv1.UpdateNodeCommand{Node: 1, Zone: new("z")})); err != nil ||
-		back.Hash() != m.Hash() {
+	if _, err := back.Apply(11, 6, update); err != nil || back.Hash() != m.Hash() {
 		t.Errorf("replicas differ after a restore (%v)", err)
 	}
 }
@@ -191,7 +186,7 @@ func TestReplicasAgree(t *testing.T) {
 		for i := range rapid.IntRange(1, 20).Draw(rt, "entries") {
 			data := encode(t, &placementv1.UpdateNodeCommand{
 				Node: rapid.Uint64Range(0, 4).Draw(rt, "node"), Address: str.Draw(rt, "address"),
-				HttpAddress: str.Draw(rt, "http"), GatewayAddress: str.Draw(rt, "gateway"), Zone: str.Draw(rt, "zone"),
+				HttpAddress: str.Draw(rt, "http"), GatewayAddress: str.Draw(rt, "gateway"),
 			})
 			ra, ea := a.Apply(uint64(11+i), 6, data)
 			rb, eb := b.Apply(uint64(11+i), 6, data)
@@ -212,7 +207,7 @@ func TestReplicasAgree(t *testing.T) {
 func FuzzDecodeCommand(f *testing.F) {
 	for _, c := range []Command{
 		&placementv1.UpdateNodeCommand{
-			Node: 2, Address: new("h:1"), HttpAddress: new("h:2"), GatewayAddress: new("h:3"), Zone: new(""),
+			Node: 2, Address: new("h:1"), HttpAddress: new("h:2"), GatewayAddress: new("h:3"),
 		},
 		&placementv1.AddNodeCommand{
 			Node: &placementv1.Node{

@@ -170,7 +170,6 @@ func (m *mutableMap) updateNode(c *placementv1.UpdateNodeCommand) (bool, error) 
 	set(&n.Address, c.Address)
 	set(&n.HttpAddress, c.HttpAddress)
 	set(&n.GatewayAddress, c.GatewayAddress)
-	set(&n.Zone, c.Zone)
 	for _, o := range m.Nodes {
 		if o.Id != n.Id && o.Address == n.Address {
 			return false, ruleErrorf("address", "must be unique; %s is used by node %s", n.Address, o.Name)

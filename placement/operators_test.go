@@ -274,7 +274,8 @@ func drawCommand(t *rapid.T, m *placementv1.Map) Command {
 	switch rapid.IntRange(0, 19).Draw(t, "command") {
 	case 0:
 		return &placementv1.UpdateNodeCommand{
-			Node: id("node"), Zone: rapid.Ptr(rapid.SampledFrom([]string{"", "a", "b", "x/y"}), true).Draw(t, "zone"),
+			Node:        id("node"),
+			HttpAddress: rapid.Ptr(rapid.SampledFrom([]string{"", "a:1", "b:1", "x/y"}), true).Draw(t, "address"),
 		}
 	case 1:
 		return join(rapid.SampledFrom([]string{"m1", "m2", "m3", "m4", "m5"}).Draw(t, "name"),
@@ -436,8 +437,8 @@ func BenchmarkApply(b *testing.B) {
 		b.Fatal(err)
 	}
 	b.ReportMetric(float64(proto.Size(initial)), "map-bytes")
-	zones := []string{"d", "e"}
+	addresses := []string{"h:1", "h:2"}
 	for i := 0; b.Loop(); i++ {
-		must(b, m, &placementv1.UpdateNodeCommand{Node: 1, Zone: &zones[i%2]})
+		must(b, m, &placementv1.UpdateNodeCommand{Node: 1, HttpAddress: &addresses[i%2]})
 	}
 }

@@ -33,7 +33,7 @@ func TestUpdateSettings(t *testing.T) {
 		t.Errorf("stale version: rejected with %v", res.Rejected)
 	}
 
-	must(t, m, &placementv1.UpdateNodeCommand{Node: 1, Zone: new("z")})
+	must(t, m, &placementv1.UpdateNodeCommand{Node: 1, HttpAddress: new("h:1")})
 	restored, err := Restore(bytes.NewReader(m.Snapshot().Bytes()))
 	if err != nil || !slices.Equal(restored.Map().Settings.GetStrictOnly().GetPatterns(), []string{"ledger/*"}) {
 		t.Fatalf("the patterns did not survive another command and a snapshot: %v", err)

@@ -130,7 +130,7 @@ func TestMoveToAnotherNode(t *testing.T) {
 			take()
 			r := c.setMembers(m, shard, append(slices.Clone(before), add))
 			return r.Converged && slices.ContainsFunc(r.Members, func(x *nodev1.MemberStatus) bool {
-				return x.Replica == add.Id && x.Learner && x.Replicating && x.LagEntries == 0
+				return x.Replica == add.Id && !x.Voter && x.Replicating && x.LagEntries == 0
 			})
 		})
 		// The outgoing replica may have become the leader.

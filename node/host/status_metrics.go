@@ -31,7 +31,7 @@ type metrics struct {
 type workerSample struct {
 	worker.Counters
 	replicas, quiescent, holds, waits, stateBytes, logBytes, pauses uint64
-	sessions, fastLocks, fastBytes                                  int
+	registrations, fastLocks, fastBytes                             int
 }
 
 func newMetrics(n *Node) *metrics {
@@ -74,7 +74,7 @@ func (s *workerSample) add(w *worker.Worker) {
 	for field, sum := range reflect.ValueOf(&s.Counters).Elem().Fields() {
 		sum.SetUint(sum.Uint() + reflect.ValueOf(c).FieldByIndex(field.Index).Uint())
 	}
-	s.FreezeTimeMax, s.sessions = longest, s.sessions+w.Sessions()
+	s.FreezeTimeMax = longest
 	locks, bytes := w.FastLocks()
 	s.fastLocks, s.fastBytes = s.fastLocks+locks, s.fastBytes+bytes
 	for _, id := range w.Shards() {
@@ -88,6 +88,7 @@ func (s *workerSample) add(w *worker.Worker) {
 		if x.Ready {
 			s.holds += uint64(x.Holds)
 			s.waits += uint64(x.Waits)
+			s.registrations += x.Sessions
 		}
 	}
 }
@@ -143,7 +144,7 @@ func (n *Node) export(m scrape.Metrics) {
 func (s *workerSample) export(m scrape.Metrics) {
 	m.Add("replicas", "Replicas on this node.", s.replicas)
 	m.Add("quiescent_replicas", "Replicas of idle shards, which share one heartbeat per pair of nodes.", s.quiescent)
-	m.Add("sessions", "Sessions registered in any shard on this node.", s.sessions)
+	m.Add("registrations", "Registrations of sessions in the shards that this node leads.", s.registrations)
 	m.Add("fast_locks", "Fast locks in the shards that this node leads; 0 with the Redis backend.", s.fastLocks)
 	m.Add("fast_lock_bytes", "Memory used by fast locks.", s.fastBytes)
 	m.Add("holds", "Strict holds in the shards that this node leads.", s.holds)

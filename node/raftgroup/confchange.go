@@ -29,8 +29,6 @@ type Member struct {
 	Replicating bool
 	// Active is set if the replica responded within an election timeout.
 	Active bool
-	// NeedsSnapshot is set if the entries that the replica lacks have been compacted.
-	NeedsSnapshot bool
 	// Match is the replica's match index, and Lag its distance from the leader's last index.
 	Match, Lag uint64
 }
@@ -255,7 +253,6 @@ func (l *Leader) Members() []Member {
 		}
 
 		m.Lag = last - min(m.Match, last)
-		m.NeedsSnapshot = p.State == tracker.StateSnapshot || m.Match < g.Log.prevIndex
 	})
 	return out
 }

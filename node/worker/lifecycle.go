@@ -135,7 +135,6 @@ func (w *Worker) destroy(r *replica) {
 		r.stepDown()
 	}
 	r.transfer.finish(0, ErrTransferFailed)
-	w.sessions.removeAll(r)
 	r.setTimer(0)
 	is := func(o *replica) bool { return o == r }
 	w.dirty, w.yielded = slices.DeleteFunc(w.dirty, is), slices.DeleteFunc(w.yielded, is)

@@ -9,14 +9,12 @@ import (
 func (l *leader) changeMembers(q *nodev1.SetMembersRequest) *nodev1.SetMembersResponse {
 	g := l.group
 	resp := &nodev1.SetMembersResponse{
-		LeaderNode: uint64(l.cfg.Node), Term: g.Term, Joint: g.Joint(),
-		Configuration: raftgroup.Fingerprint(g.Log.Conf),
+		LeaderNode: uint64(l.cfg.Node), Joint: g.Joint(), Configuration: raftgroup.Fingerprint(g.Log.Conf),
 	}
 	for _, m := range l.raft.Members() {
 		resp.Members = append(resp.Members, &nodev1.MemberStatus{
-			Replica: m.Replica, Node: uint64(m.Node), Voter: m.Voter, Learner: m.Learner,
+			Replica: m.Replica, Node: uint64(m.Node), Voter: m.Voter,
 			Replicating: m.Replicating, Active: m.Active, Match: m.Match, LagEntries: m.Lag,
-			NeedsSnapshot: m.NeedsSnapshot,
 		})
 	}
 	if l.raft.ConfChangePending() {

@@ -464,8 +464,8 @@ func TestDestroyFailsPendingRequests(t *testing.T) {
 	if s.results[1].Err == nil || s.results[members].Err == nil {
 		t.Errorf("transfer %v, members %v", s.results[1], s.results[members])
 	}
-	if r := n.w; len(r.sessions) != 0 || len(r.timers) > 1 {
-		t.Errorf("%d sessions and %d timers are left", len(r.sessions), len(r.timers))
+	if len(n.w.timers) > 1 {
+		t.Errorf("%d timers are left", len(n.w.timers))
 	}
 }
 
@@ -535,7 +535,7 @@ func TestUnlistedMember(t *testing.T) {
 		s.run(100 * milli)
 		var target []Peer
 		for _, m := range request(nil).Members.GetMembers() {
-			target = append(target, Peer{Replica: m.Replica, Node: NodeID(m.Node), Learner: m.Learner})
+			target = append(target, Peer{Replica: m.Replica, Node: NodeID(m.Node), Learner: !m.Voter})
 		}
 		settle(append(target, fresh))
 	}

@@ -11,13 +11,12 @@ import (
 // maxQueuedMapProposals bounds the placement commands that wait to be proposed.
 const maxQueuedMapProposals = 256
 
-// metaMachine is the stateMachine of the meta shard. It has no clock and no registrations.
+// metaMachine is the stateMachine of the meta shard. It has no clock.
 type metaMachine struct{ *placement.Machine }
 
-func (metaMachine) Time() shard.LeaderTime                          { return 0 }
-func (metaMachine) Registrations(func(shard.RegistrationView) bool) {}
-func (metaMachine) propose(p *proposer)                             { p.proposeEach() }
-func (m metaMachine) snapshot() MachineSnapshot                     { return m.Snapshot() }
+func (metaMachine) Time() shard.LeaderTime      { return 0 }
+func (metaMachine) propose(p *proposer)         { p.proposeEach() }
+func (m metaMachine) snapshot() MachineSnapshot { return m.Snapshot() }
 
 func (m metaMachine) apply(r *replica, e *raftpb.Entry, data []byte) error {
 	res, err := m.Apply(e.GetIndex(), e.GetTerm(), data)

@@ -22,37 +22,35 @@ func TestMapProposal(t *testing.T) {
 		s.until(second, "the proposal", func() bool { _, ok := s.results[id]; return ok })
 		return s.results[id]
 	}
-	p := propose(n, 1, &placementv1.UpdateNodeCommand{Node: 2, Zone: new("z9")})
+	p := propose(n, 1, &placementv1.UpdateNodeCommand{Node: 2, HttpAddress: new("h:9")})
 	if p.Err != nil || p.Map.GetGeneration() != 2 {
 		t.Fatalf("unexpected result: %+v", p)
 	}
 	s.run(300 * milli)
 	for _, o := range s.nodes {
-		if o.lastMap.GetGeneration() != 2 || o.lastMap.Nodes[1].Zone != "z9" {
+		if o.lastMap.GetGeneration() != 2 || o.lastMap.Nodes[1].HttpAddress != "h:9" {
 			t.Errorf("node %d has %v", o.id, o.lastMap)
 		}
 	}
 	var rule *placement.RuleError
-	if p := propose(n, 2, &placementv1.UpdateNodeCommand{Node: 77, Zone: new("z9")}); !errors.As(p.Err, &rule) ||
+	if p := propose(n, 2, &placementv1.UpdateNodeCommand{Node: 77}); !errors.As(p.Err, &rule) ||
 		p.Map.GetGeneration() != 2 {
 		t.Fatalf("unexpected result: %+v", p)
 	}
 	// An undecodable command must not be proposed.
 	if p := propose(n, 4, &placementv1.UpdateNodeCommand{Node: 2,
-		Zone: new(strings.Repeat("z", placement.MaxCommandBytes))}); !errors.Is(p.Err, ErrInvalid) {
+		HttpAddress: new(strings.Repeat("z", placement.MaxCommandBytes))}); !errors.Is(p.Err, ErrInvalid) {
 		t.Errorf("a command that is too long to be applied: %v, want ErrInvalid", p.Err)
 	}
-	if p := propose(s.nodes[int(n.id)%3], 3, &placementv1.UpdateNodeCommand{Node: 2,
-		Zone: new("z1")}); !errors.Is(p.Err,
-		ErrNotLeader) {
+	if p := propose(s.nodes[int(n.id)%3], 3, &placementv1.UpdateNodeCommand{Node: 2}); !errors.Is(p.Err, ErrNotLeader) {
 		t.Fatalf("unexpected result: %+v", p)
 	}
 	// A lagging follower receives the map in a snapshot.
 	away := s.nodes[int(n.id)%3]
 	away.crash()
 	for i := range uint64(30) {
-		zone := []string{"za", "zb"}[i%2]
-		if p := propose(s.waitLeader(0), 100+i, &placementv1.UpdateNodeCommand{Node: 2, Zone: &zone}); p.Err != nil {
+		update := &placementv1.UpdateNodeCommand{Node: 2, HttpAddress: new([]string{"h:1", "h:2"}[i%2])}
+		if p := propose(s.waitLeader(0), 100+i, update); p.Err != nil {
 			t.Fatalf("unexpected result: %+v", p)
 		}
 	}
@@ -90,9 +88,8 @@ func TestMetaShardSpansRegions(t *testing.T) {
 			var took []Time
 			for i := range uint64(60) {
 				at := s.now
-				n.in.Calls = append(n.in.Calls, Call{
-					ID: i + 1, Propose: &placementv1.UpdateNodeCommand{Node: 2, Zone: new([]string{"za", "zb"}[i%2])},
-				})
+				update := &placementv1.UpdateNodeCommand{Node: 2, HttpAddress: new([]string{"h:1", "h:2"}[i%2])}
+				n.in.Calls = append(n.in.Calls, Call{ID: i + 1, Propose: update})
 				s.until(5*second, "a change of the map", func() bool { _, ok := s.results[i+1]; return ok })
 				if p := s.results[i+1]; p.Err != nil {
 					t.Fatalf("%d ms delay, seed %d: %v", way/milli, seed, p.Err)

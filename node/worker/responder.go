@@ -254,8 +254,8 @@ func (rs *responder) streamClosed(s StreamID) {
 
 const maxClosedStreams = 4096
 
-// closedStreams remembers recently closed streams, so that a delayed request from one cannot divert responses
-// from the stream that replaced it.
+// closedStreams remembers recently closed streams, so that a request that outlives its stream leaves no waiter, and
+// does not divert loss hints from an open stream (W21).
 type closedStreams struct {
 	set   map[StreamID]bool
 	order []StreamID

@@ -233,7 +233,6 @@ func (r *replica) installSnapshot(md *raftpb.SnapshotMetadata) {
 		panic(fmt.Sprintf("worker: shard %d: raft accepted a snapshot at index %d that was not received",
 			r.shard, md.GetIndex()))
 	}
-	r.w.sessions.removeAll(r)
 	r.setMachine(in.Restored, in.RestoredMap)
 	r.incoming, r.lastCheckpoint = nil, leaseCheckpoint{}
 	if in.RestoredMap != nil {

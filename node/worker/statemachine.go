@@ -16,8 +16,6 @@ type stateMachine interface {
 	Hash() uint64
 	// Time returns the leader time of the last applied entry.
 	Time() shard.LeaderTime
-	// Registrations iterates over the live registrations.
-	Registrations(yield func(shard.RegistrationView) bool)
 	snapshot() MachineSnapshot
 	// propose encodes the queued commands as entries and proposes them.
 	propose(*proposer)
@@ -31,7 +29,6 @@ func (r *replica) setMachine(locks *shard.Machine, meta *placement.Machine) {
 	if locks == nil {
 		r.sm = metaMachine{meta}
 	}
-	r.w.sessions.addAll(r)
 }
 
 // apply handles a MsgStorageApply, whose entries are committed and locally durable.
@@ -90,10 +87,7 @@ func (m lockMachine) apply(r *replica, e *raftpb.Entry, data []byte) error {
 	for i := range out.Events {
 		ev := &out.Events[i]
 		switch ev.Kind {
-		case shard.EventRegistered:
-			r.w.sessions.add(r, ev.Session)
 		case shard.EventRegistrationEnded:
-			r.w.sessions.remove(r, ev.Session, ev.Registration)
 			if r.leader != nil && ev.Reason == shard.ReasonExpired {
 				r.counters.Expired++
 			}

@@ -129,9 +129,6 @@ func (w *Worker) Machine(id shard.ID) *shard.Machine {
 // Counters returns the counts since New.
 func (w *Worker) Counters() Counters { return w.counters }
 
-// Sessions is the number of sessions registered in any shard hosted here.
-func (w *Worker) Sessions() int { return len(w.sessions) }
-
 // FastLocks returns the number and the memory of the fast locks in the shards led here.
 func (w *Worker) FastLocks() (locks, bytes int) {
 	return w.fastBudget.Locks, int(w.fastBudget.Bytes.Used())

@@ -23,7 +23,6 @@ type Worker struct {
 	env
 	replicas []*replica // in shard order
 	byShard  map[shard.ID]*replica
-	sessions sessionIndex
 
 	dirty   []*replica // to run in this step
 	yielded []*replica // to run in the next step
@@ -58,10 +57,9 @@ func New(cfg Config) (*Worker, error) {
 		return nil, err
 	}
 	w := &Worker{
-		env:      env{cfg: cfg, numReplicas: len(cfg.Replicas), downUntil: make(map[NodeID]uint64)},
-		byShard:  make(map[shard.ID]*replica, len(cfg.Replicas)),
-		sessions: make(sessionIndex),
-		closed:   closedStreams{set: make(map[StreamID]bool)},
+		env:     env{cfg: cfg, numReplicas: len(cfg.Replicas), downUntil: make(map[NodeID]uint64)},
+		byShard: make(map[shard.ID]*replica, len(cfg.Replicas)),
+		closed:  closedStreams{set: make(map[StreamID]bool)},
 	}
 	w.heartbeats, w.reads, w.renewals = heartbeats{env: &w.env}, readScheduler{env: &w.env}, newRenewalTable(&w.env)
 	w.admission, w.quotas = newAdmission(&w.env), nameQuotas{env: &w.env, table: quota.NewTable(nil)}

@@ -30,6 +30,7 @@ type cluster struct {
 	mapChanged chan struct{}
 	term       uint64
 	groups     map[uint32]*nodev1.SetMembersResponse
+	elections  map[uint32]uint64 // by shard, after its first
 	// Calls to down nodes block until they time out.
 	down map[uint64]bool
 	// calls counts the calls by kind.
@@ -54,10 +55,10 @@ func newCluster(t *testing.T, nodes, shards int) *cluster {
 		t.Fatal(err)
 	}
 	c := &cluster{t: t, machine: machine, mapChanged: make(chan struct{}), term: 1,
-		groups: make(map[uint32]*nodev1.SetMembersResponse),
-		down:   make(map[uint64]bool), calls: make(map[string]int), start: time.Now()}
+		groups: make(map[uint32]*nodev1.SetMembersResponse), elections: make(map[uint32]uint64),
+		down: make(map[uint64]bool), calls: make(map[string]int), start: time.Now()}
 	for _, s := range m.Shards {
-		g := &nodev1.SetMembersResponse{LeaderNode: placement.PreferredLeader(s), Term: 1, Converged: true}
+		g := &nodev1.SetMembersResponse{LeaderNode: placement.PreferredLeader(s), Converged: true}
 		for _, r := range s.Replicas {
 			g.Members = append(g.Members, &nodev1.MemberStatus{
 				Replica: r.Id, Node: r.Node, Voter: true, Replicating: true, Active: true, Match: 100,
@@ -101,7 +102,7 @@ func (c *cluster) propose(ctx context.Context, cmd placement.Command) (*placemen
 	}
 	for _, s := range res.Map.Shards {
 		if c.groups[s.Id] == nil { // a new shard bootstraps instantly
-			c.groups[s.Id] = &nodev1.SetMembersResponse{LeaderNode: s.Replicas[0].Node, Term: 1, Converged: true,
+			c.groups[s.Id] = &nodev1.SetMembersResponse{LeaderNode: s.Replicas[0].Node, Converged: true,
 				Members: []*nodev1.MemberStatus{
 					{
 						Replica: s.BootstrapReplica, Node: s.Replicas[0].Node, Voter: true, Replicating: true,
@@ -147,7 +148,7 @@ func (c *cluster) load(ctx context.Context, node uint64) (*nodev1.LoadResponse, 
 			r.Replicas++
 		}
 		if g.LeaderNode == node {
-			x := &nodev1.ShardLoadReport{Shard: s.Id, Term: g.Term,
+			x := &nodev1.ShardLoadReport{Shard: s.Id, Term: 1 + c.elections[s.Id],
 				Counters: &nodev1.LoadCounters{Acquires: r.ClockUs / 10_000}, WindowMs: 30_000, WindowAcquires: 3000,
 				HotNames: []*nodev1.HotName{{Name: hotName(s), Count: 300 * uint64(s.Id), ErrorBound: 30}}}
 			for _, m := range g.Members {
@@ -178,13 +179,10 @@ func (c *cluster) setMembers(
 		g.Members = nil
 		for _, r := range q.Members {
 			g.Members = append(g.Members, &nodev1.MemberStatus{Replica: r.Id, Node: r.Node, Voter: !r.Learner,
-				Learner:     r.Learner,
 				Replicating: !c.down[r.Node], Active: !c.down[r.Node], Match: 100})
 		}
 	}
-	return &nodev1.SetMembersResponse{
-		Members: g.Members, Converged: len(q.Members) > 0, LeaderNode: node, Term: g.Term,
-	}, nil
+	return &nodev1.SetMembersResponse{Members: g.Members, Converged: len(q.Members) > 0, LeaderNode: node}, nil
 }
 
 func (c *cluster) transfer(ctx context.Context, node uint64, q *placementv1.TransferLeaderRequest) error {
@@ -193,7 +191,7 @@ func (c *cluster) transfer(ctx context.Context, node uint64, q *placementv1.Tran
 	}
 	defer c.lock()()
 	c.groups[q.Shard].LeaderNode = q.ToNode
-	c.groups[q.Shard].Term++
+	c.elections[q.Shard]++
 	return nil
 }
 
@@ -291,9 +289,10 @@ func TestDownNodeIsReplaced(t *testing.T) {
 		advance(2 * time.Minute)
 		c.mu.Lock()
 		c.down[4] = true
-		for _, g := range c.groups {
+		for id, g := range c.groups {
 			if g.LeaderNode == 4 {
-				g.LeaderNode, g.Term = g.Members[0].Node, g.Term+1
+				g.LeaderNode = g.Members[0].Node
+				c.elections[id]++
 				if g.LeaderNode == 4 {
 					g.LeaderNode = g.Members[1].Node
 				}
@@ -345,10 +344,11 @@ func TestProcessPause(t *testing.T) {
 		paused.Store(int64(placement.DefaultReplaceAfter + time.Minute))
 		c.mu.Lock()
 		c.down[4] = true
-		for _, g := range c.groups {
+		for id, g := range c.groups {
 			if g.LeaderNode == 4 {
 				i := slices.IndexFunc(g.Members, func(m *nodev1.MemberStatus) bool { return m.Node != 4 })
-				g.LeaderNode, g.Term = g.Members[i].Node, g.Term+1
+				g.LeaderNode = g.Members[i].Node
+				c.elections[id]++
 			}
 		}
 		c.mu.Unlock()

@@ -420,12 +420,11 @@ func (x *ExchangeRequest) GetRttUs() uint64 {
 	return 0
 }
 
-// CallerSample is the count and latency of one prefix's acquires at this node, as measured by the gateway.
+// CallerSample has the latencies of one prefix's acquires at this node, as measured by the gateway.
 type CallerSample struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// As in PrefixCallers of the placement service.
-	Prefix   string `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
-	Acquires uint64 `protobuf:"varint,2,opt,name=acquires,proto3" json:"acquires,omitempty"`
+	Prefix string `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
 	// A histogram of at most 64 buckets. The first counts latencies below 256 us, each following power of two
 	// is split into four equal buckets, and the last is unbounded. Trailing zeros are omitted.
 	LatencyBuckets []uint64 `protobuf:"varint,3,rep,packed,name=latency_buckets,json=latencyBuckets,proto3" json:"latency_buckets,omitempty"`
@@ -470,13 +469,6 @@ func (x *CallerSample) GetPrefix() string {
 		return x.Prefix
 	}
 	return ""
-}
-
-func (x *CallerSample) GetAcquires() uint64 {
-	if x != nil {
-		return x.Acquires
-	}
-	return 0
 }
 
 func (x *CallerSample) GetLatencyBuckets() []uint64 {
@@ -5528,7 +5520,6 @@ type SetMembersResponse struct {
 	// The membership equals the requested one and no conf change is pending.
 	Converged  bool   `protobuf:"varint,3,opt,name=converged,proto3" json:"converged,omitempty"`
 	LeaderNode uint64 `protobuf:"varint,4,opt,name=leader_node,json=leaderNode,proto3" json:"leader_node,omitempty"`
-	Term       uint64 `protobuf:"varint,5,opt,name=term,proto3" json:"term,omitempty"`
 	// Why the leader cannot propose the next conf change; empty if it is making progress or has converged.
 	RejectReason string `protobuf:"bytes,6,opt,name=reject_reason,json=rejectReason,proto3" json:"reject_reason,omitempty"`
 	// A fingerprint of the sets of voters and learners.
@@ -5595,13 +5586,6 @@ func (x *SetMembersResponse) GetLeaderNode() uint64 {
 	return 0
 }
 
-func (x *SetMembersResponse) GetTerm() uint64 {
-	if x != nil {
-		return x.Term
-	}
-	return 0
-}
-
 func (x *SetMembersResponse) GetRejectReason() string {
 	if x != nil {
 		return x.RejectReason
@@ -5621,18 +5605,15 @@ type MemberStatus struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Replica uint64                 `protobuf:"varint,1,opt,name=replica,proto3" json:"replica,omitempty"`
 	Node    uint64                 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"`
-	// In a joint configuration, both are set for a voter that is being demoted.
-	Voter   bool `protobuf:"varint,3,opt,name=voter,proto3" json:"voter,omitempty"`
-	Learner bool `protobuf:"varint,4,opt,name=learner,proto3" json:"learner,omitempty"`
+	// Unset for a learner. In a joint configuration, it is still set for a voter that is being demoted.
+	Voter bool `protobuf:"varint,3,opt,name=voter,proto3" json:"voter,omitempty"`
 	// The member accepts appends: the leader knows the end of its log, and it needs no snapshot.
 	Replicating bool `protobuf:"varint,5,opt,name=replicating,proto3" json:"replicating,omitempty"`
 	// The member responded within the last second.
 	Active bool `protobuf:"varint,6,opt,name=active,proto3" json:"active,omitempty"`
 	// The member's match index, and the number of entries after it in the leader's log.
-	Match      uint64 `protobuf:"varint,7,opt,name=match,proto3" json:"match,omitempty"`
-	LagEntries uint64 `protobuf:"varint,8,opt,name=lag_entries,json=lagEntries,proto3" json:"lag_entries,omitempty"`
-	// The leader has compacted entries that the member needs.
-	NeedsSnapshot bool `protobuf:"varint,9,opt,name=needs_snapshot,json=needsSnapshot,proto3" json:"needs_snapshot,omitempty"`
+	Match         uint64 `protobuf:"varint,7,opt,name=match,proto3" json:"match,omitempty"`
+	LagEntries    uint64 `protobuf:"varint,8,opt,name=lag_entries,json=lagEntries,proto3" json:"lag_entries,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5688,13 +5669,6 @@ func (x *MemberStatus) GetVoter() bool {
 	return false
 }
 
-func (x *MemberStatus) GetLearner() bool {
-	if x != nil {
-		return x.Learner
-	}
-	return false
-}
-
 func (x *MemberStatus) GetReplicating() bool {
 	if x != nil {
 		return x.Replicating
@@ -5721,13 +5695,6 @@ func (x *MemberStatus) GetLagEntries() uint64 {
 		return x.LagEntries
 	}
 	return 0
-}
-
-func (x *MemberStatus) GetNeedsSnapshot() bool {
-	if x != nil {
-		return x.NeedsSnapshot
-	}
-	return false
 }
 
 type DriveMigrationRequest struct {
@@ -7118,10 +7085,9 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\aversion\x18\x1e \x01(\v2$.mortise.placement.v1.GatewayVersionR\aversion\x12\x12\n" +
 	"\x04ping\x18\x06 \x01(\x04R\x04ping\x127\n" +
 	"\acallers\x18\a \x03(\v2\x1d.mortise.node.v1.CallerSampleR\acallers\x12\x15\n" +
-	"\x06rtt_us\x18\b \x01(\x04R\x05rttUs\"\x91\x01\n" +
+	"\x06rtt_us\x18\b \x01(\x04R\x05rttUs\"u\n" +
 	"\fCallerSample\x12\x16\n" +
-	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x1a\n" +
-	"\bacquires\x18\x02 \x01(\x04R\bacquires\x12'\n" +
+	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12'\n" +
 	"\x0flatency_buckets\x18\x03 \x03(\x04R\x0elatencyBuckets\x12$\n" +
 	"\x0elatency_sum_us\x18\x04 \x01(\x04R\flatencySumUs\"\xba\x02\n" +
 	"\x10ExchangeResponse\x12 \n" +
@@ -7452,8 +7418,8 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x1f\n" +
 	"\vtoken_floor\x18\x03 \x01(\x04R\n" +
 	"tokenFloor\"\x13\n" +
-	"\x11BootstrapResponse\"#\n" +
-	"\rStatusRequestJ\x04\b\x01\x10\x02R\fstate_hashes\"y\n" +
+	"\x11BootstrapResponse\"\x0f\n" +
+	"\rStatusRequest\"y\n" +
 	"\x12HashReplicaRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
@@ -7501,27 +7467,24 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\rR\x05shard\x127\n" +
 	"\amembers\x18\x03 \x03(\v2\x1d.mortise.placement.v1.ReplicaR\amembers\x12$\n" +
-	"\rconfiguration\x18\x04 \x01(\x06R\rconfiguration\"\x81\x02\n" +
+	"\rconfiguration\x18\x04 \x01(\x06R\rconfiguration\"\xed\x01\n" +
 	"\x12SetMembersResponse\x127\n" +
 	"\amembers\x18\x01 \x03(\v2\x1d.mortise.node.v1.MemberStatusR\amembers\x12\x14\n" +
 	"\x05joint\x18\x02 \x01(\bR\x05joint\x12\x1c\n" +
 	"\tconverged\x18\x03 \x01(\bR\tconverged\x12\x1f\n" +
 	"\vleader_node\x18\x04 \x01(\x04R\n" +
-	"leaderNode\x12\x12\n" +
-	"\x04term\x18\x05 \x01(\x04R\x04term\x12#\n" +
+	"leaderNode\x12#\n" +
 	"\rreject_reason\x18\x06 \x01(\tR\frejectReason\x12$\n" +
-	"\rconfiguration\x18\a \x01(\x06R\rconfiguration\"\x84\x02\n" +
+	"\rconfiguration\x18\a \x01(\x06R\rconfiguration\"\xc3\x01\n" +
 	"\fMemberStatus\x12\x18\n" +
 	"\areplica\x18\x01 \x01(\x04R\areplica\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x14\n" +
-	"\x05voter\x18\x03 \x01(\bR\x05voter\x12\x18\n" +
-	"\alearner\x18\x04 \x01(\bR\alearner\x12 \n" +
+	"\x05voter\x18\x03 \x01(\bR\x05voter\x12 \n" +
 	"\vreplicating\x18\x05 \x01(\bR\vreplicating\x12\x16\n" +
 	"\x06active\x18\x06 \x01(\bR\x06active\x12\x14\n" +
 	"\x05match\x18\a \x01(\x04R\x05match\x12\x1f\n" +
 	"\vlag_entries\x18\b \x01(\x04R\n" +
-	"lagEntries\x12%\n" +
-	"\x0eneeds_snapshot\x18\t \x01(\bR\rneedsSnapshot\"u\n" +
+	"lagEntries\"u\n" +
 	"\x15DriveMigrationRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12=\n" +

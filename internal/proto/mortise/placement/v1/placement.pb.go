@@ -7338,7 +7338,7 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\"T\n" +
 	"\x0eGatewayVersion\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12.\n" +
-	"\x13max_cluster_version\x18\x02 \x01(\rR\x11maxClusterVersion\"\xda\x04\n" +
+	"\x13max_cluster_version\x18\x02 \x01(\rR\x11maxClusterVersion\"\xc8\x04\n" +
 	"\rReplicaStatus\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x18\n" +
 	"\areplica\x18\x02 \x01(\x04R\areplica\x12\x12\n" +
@@ -7362,8 +7362,7 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\rleaderless_ms\x18\x0f \x01(\x04R\fleaderlessMs\x12*\n" +
 	"\x11past_commit_index\x18\x10 \x01(\x04R\x0fpastCommitIndex\x12;\n" +
 	"\x06voters\x18\x11 \x03(\v2#.mortise.placement.v1.VoterProgressR\x06voters\x12\x1a\n" +
-	"\bacquires\x18< \x01(\x04R\bacquiresJ\x04\b\r\x10\x0eR\n" +
-	"state_hash\"w\n" +
+	"\bacquires\x18< \x01(\x04R\bacquires\"w\n" +
 	"\rVoterProgress\x12\x18\n" +
 	"\areplica\x18\x01 \x01(\x04R\areplica\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x16\n" +
