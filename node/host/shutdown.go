@@ -9,8 +9,10 @@ import (
 
 	"github.com/mortise-lock/mortise/node/lifecycle"
 	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/proto/await"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 )
 
 const (
@@ -19,15 +21,17 @@ const (
 	// reportExitTimeout bounds how long it spends telling its peers why, in at most maxExitReason bytes.
 	reportExitTimeout = time.Second
 	maxExitReason     = 2 << 10
+	// reportExitRetry is the pause before it tells a starting peer again.
+	reportExitRetry = 50 * time.Millisecond
 	// leaderPollInterval is the polling interval of waits for a leadership change.
 	leaderPollInterval = 20 * time.Millisecond
 )
 
 // quarantine stops the node's votes and acknowledgements at once, and then marks its data directory, which can be slow.
 // The caller must stop the node with the returned error.
-func (n *Node) quarantine(reason error) error {
+func (n *Node) quarantine(cause error) error {
 	n.proc.failed.Store(true)
-	return n.storage.quarantine.impose(reason)
+	return n.storage.quarantine.impose(cause)
 }
 
 // fatal reports an unrecoverable error. It closes the connections first: a process that is blocked in a system call on
@@ -66,17 +70,27 @@ func (n *Node) reportExit(m *placementv1.Map, cause error) {
 	defer conns.Close()
 	ctx, cancel := context.WithTimeout(context.Background(), reportExitTimeout)
 	defer cancel()
-	reason := cause.Error()
+	text := cause.Error()
 	id, _ := n.storage.log.Identity()
 	q := &nodev1.ReportExitRequest{ClusterId: id.ClusterID, Node: id.NodeID, RunId: n.proc.id,
-		Reason: strings.ToValidUTF8(reason[:min(len(reason), maxExitReason)], "?")}
+		Reason: strings.ToValidUTF8(text[:min(len(text), maxExitReason)], "?")}
 	var wg sync.WaitGroup
 	for _, p := range m.GetNodes() {
 		if p.Id != q.Node {
-			wg.Go(func() { _, _ = nodev1.NewPeerServiceClient(conns.Conn(n.peers.addressOf(p))).ReportExit(ctx, q) })
+			wg.Go(func() { sendExit(ctx, nodev1.NewPeerServiceClient(conns.Conn(n.peers.addressOf(p))), q) })
 		}
 	}
 	wg.Wait()
+}
+
+// sendExit waits for a peer that is starting. Such a peer can already give the evidence for which a node exits.
+func sendExit(ctx context.Context, peer nodev1.PeerServiceClient, q *nodev1.ReportExitRequest) {
+	for {
+		_, err := peer.ReportExit(ctx, q)
+		if reason.FromError(err) != reason.NotInitialized || !await.Sleep(ctx, reportExitRetry) {
+			return
+		}
+	}
 }
 
 // ReportExit implements PeerService.
