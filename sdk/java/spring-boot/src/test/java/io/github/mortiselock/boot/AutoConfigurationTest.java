@@ -49,7 +49,11 @@ class AutoConfigurationTest {
     }
 
     private SpringApplicationBuilder application(String... properties) {
+        // The variables for the tests of TLS, such as MORTISE_CA_FILE, would set properties.
+        StandardEnvironment environment = new StandardEnvironment();
+        environment.getPropertySources().remove(StandardEnvironment.SYSTEM_ENVIRONMENT_PROPERTY_SOURCE_NAME);
         return new SpringApplicationBuilder(Application.class)
+                .environment(environment)
                 .properties("spring.main.banner-mode=off", "spring.main.log-startup-info=false")
                 .properties("mortise.http-endpoints=" + Servers.ENDPOINT, "mortise.ttl=1m")
                 .properties("mortise.request-timeout=1m", "mortise.lock-registry-time-to-live=0")
