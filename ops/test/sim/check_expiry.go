@@ -160,7 +160,11 @@ func (pc *progressChecker) keptQuorum(name string, required servers, from Time) 
 			}
 		}
 	}
+	// The replicas are the same throughout, but those that a move has added did not vote at first.
+	atFirst := always
+	atFirst.placement = log[0].placement
 	return slices.ContainsFunc(a.servers, func(p *proc) bool {
-		return required&^p.server == 0 && always.voting&p.server != 0 && a.reachesQuorum(&always, p, id)
+		return required&^p.server == 0 && always.voting&p.server != 0 &&
+			a.reachesQuorum(&always, p, id) && a.reachesQuorum(&atFirst, p, id)
 	})
 }

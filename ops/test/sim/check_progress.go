@@ -319,6 +319,11 @@ func (pc *progressChecker) countSurvivor(s subject, heldFor Time) {
 	}
 }
 
+// grownLateness returns the time for which a call that has been repeated often waits at its unusable endpoints (H12).
+func grownLateness(unusable, endpoints int) Time {
+	return Time(unusable) * min(4*second, 12*second/Time(endpoints))
+}
+
 // watchCall reports a violation if a call is still pending after a TTL, and at least minCallTime, without an
 // interruption. wait is the time for which the call may block.
 func (pc *progressChecker) watchCall(s subject, what string, wait Time, pending func() bool) {
@@ -334,11 +339,13 @@ func (pc *progressChecker) watchCall(s subject, what string, wait Time, pending 
 		if s.c.p.inc != inc || !pending() {
 			return
 		}
+		r := pc.measure(&s, w.now-limit, w.now)
 		if !counted {
 			counted = true
 			w.stats.SlowCalls++
+		} else if r.total == 0 && r.unusable > 0 { // an earlier interruption has made its repeats less frequent
+			r = pc.measure(&s, w.now-limit-grownLateness(r.unusable, len(s.c.gws)), w.now)
 		}
-		r := pc.measure(&s, w.now-limit, w.now)
 		if r.total > 0 || pc.tooShort(s.ttl) {
 			w.after(second, check)
 			return
