@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/internal/network/clusterkey"
+	"github.com/mortise-lock/mortise/internal/network/relay"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"google.golang.org/protobuf/proto"
 )
@@ -89,7 +90,7 @@ func TestRefreshPrefersHintedNode(t *testing.T) {
 }
 
 func TestLocalNodesFirst(t *testing.T) {
-	g := &Gateway{cfg: Config{Seeds: []string{"seed:1"}, Region: "eu"}}
+	g := &Gateway{cfg: Config{Seeds: []string{"seed:1"}, Region: "eu"}, conns: relay.NewPool(relay.Config{})}
 	g.maps.m = &placementv1.Map{Nodes: []*placementv1.Node{{Address: "us:1", Region: "us"},
 		{Address: "eu:1", Region: "eu"},
 		{Address: "seed:1", Region: "us"}, {Address: "eu:2", Region: "eu"}}}
