@@ -112,10 +112,11 @@ demo: build ## Show fencing: pause a lock holder past its lease and see its writ
 	bin/mortise dev --grpc $$MORTISE_ENDPOINTS --http 127.0.0.1:7431 >/dev/null & trap "kill $$!; wait" EXIT; \
 	bin/mortise cluster status --wait 1m >/dev/null 2>&1 && bin/payout -sqlite bin/demo.db demo
 
+# The slowest packages mostly wait for timers, so they overlap even on two cores.
 .PHONY: test
 test: build ## Run the unit tests, 20 simulated clusters and one real one; needs only Go
 	( failed=0; \
-	  go test -json -timeout $(UNIT_TIMEOUT) $(UNITS) || failed=1; \
+	  go test -json -p 4 -parallel 4 -timeout $(UNIT_TIMEOUT) $(UNITS) || failed=1; \
 	  go test -json -count=1 -skip '^TestTool' ./ops/test/lint || failed=1; \
 	  go test -json -run '^Test(Seeds|Determinism|CostPerPair)$$' ./ops/test/sim -args -seeds 20 || failed=1; \
 	  MORTISE_BIN=$(CURDIR)/bin/mortise go test -json -count=1 -run '^TestLeaderKilledUnderLoad$$' ./ops/test/e2e || failed=1; \
