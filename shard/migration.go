@@ -240,7 +240,7 @@ func (r *migrationRec) state(span uint32) SpanState {
 	return r.spans[span-1]
 }
 
-// beginMigration records this shard as a migration's destination. The source repeats the command to probe
+// beginMigration records this shard as a migration's destination. The source repeats the command to check
 // that the destination can commit.
 func (m *Machine) beginMigration(h *Migration, rec *migrationRec, res *Result) {
 	switch {

@@ -78,7 +78,8 @@ func (s *readScheduler) run() (next Time) {
 func (x *scheduledRead) serve() (work int, done bool) {
 	l := x.leader
 	budget, replies := l.workLeft, len(l.out.Replies)
-	switch done = true; {
+	done = true
+	switch {
 	case x.list == nil && l.now-x.since > maxReadDelay && !concernsLease(x.req):
 		l.rejectRead(&x.readItem, ErrOverloaded)
 	case x.req.GetList() != nil:

@@ -138,7 +138,7 @@ func TestSessionEndedFailsAllAcquires(t *testing.T) {
 func TestAcquireWithAnUnknownOutcomeIsCancelled(t *testing.T) {
 	w := openWorld(t, 3)
 	w.rewrite = func(f *lockv1.SessionResponse) { f.Replies, w.rewrite = nil, nil }
-	w.reject(func(r *request) bool { return isAcquire(r) && r.link.Gateway != 0 }, overloaded)
+	w.reject(func(r *request) bool { return isAcquire(r) && r.stream.Gateway != 0 }, overloaded)
 	w.awaitResult(w.acquire(Request{Name: "a"}), ResultFailed, 2*time.Second)
 	w.run(tickInterval)
 	if len(w.sent(isCancel)) != 1 || w.model.Len() != 0 {
@@ -203,7 +203,7 @@ func TestRejectedRelease(t *testing.T) {
 		w := openWorld(t, 3)
 		l := w.hold(Request{Name: "a"})
 		w.intercept = func(r *request) bool {
-			if isRelease(r) && r.link.Gateway == gateway {
+			if isRelease(r) && r.stream.Gateway == gateway {
 				w.fail(r, notCurrent)
 			}
 			return isRelease(r)
@@ -220,8 +220,8 @@ func TestTryLockWaitsOutOneQuotaDelay(t *testing.T) {
 	w := openWorld(t, 3)
 	w.reject(isAcquire, rejection(codes.ResourceExhausted, reason.QuotaExceeded, time.Second))
 	w.awaitResult(w.acquire(Request{Name: "a"}), ResultFailed, 2*time.Second)
-	if sent := w.sent(isAcquire); len(sent) != 2 || sent[1].sentAt-sent[0].sentAt < time.Second || len(w.links) != 1 {
-		t.Errorf("sent %v on %d streams", sent, len(w.links))
+	if sent := w.sent(isAcquire); len(sent) != 2 || sent[1].sentAt-sent[0].sentAt < time.Second || len(w.streams) != 1 {
+		t.Errorf("sent %v on %d streams", sent, len(w.streams))
 	}
 }
 
@@ -244,8 +244,8 @@ func TestClose(t *testing.T) {
 		t.Errorf("sent %v", request)
 	}
 	w.await("the close", time.Second, func() bool { return w.closed })
-	if w.failure != nil || w.model.Len() != 1 || len(w.openLinks()) != 0 || w.wake != 0 {
-		t.Errorf("closed with %v and %d streams; the service has:\n%v", w.failure, len(w.openLinks()), w.model)
+	if w.failure != nil || w.model.Len() != 1 || len(w.openStreams()) != 0 || w.wake != 0 {
+		t.Errorf("closed with %v and %d streams; the service has:\n%v", w.failure, len(w.openStreams()), w.model)
 	}
 	w.requireIdle()
 }
@@ -292,7 +292,7 @@ func (w *world) fast(verb lockv1.FastVerb) (*lock, *FastCall) {
 // H12.
 func TestLateFastCallIsRepeated(t *testing.T) {
 	w := openWorld(t, 3)
-	w.intercept = func(r *request) bool { return r.GetFast() != nil && r.link.Gateway == 0 }
+	w.intercept = func(r *request) bool { return r.GetFast() != nil && r.stream.Gateway == 0 }
 	l, _ := w.fast(lockv1.FastVerb_FAST_VERB_ACQUIRE)
 	if r := w.awaitResult(l, ResultFast, 2*usualLateness); !r.Fast.GetOk() || !r.Ambiguous {
 		t.Errorf("got %+v", r)

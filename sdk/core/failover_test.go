@@ -54,13 +54,14 @@ func TestDeadConnectionIsReplaced(t *testing.T) {
 			w.silence(w.endpoints[1:]...)
 			for range 5 {
 				w.runToRound()
-				for _, link := range w.openLinks() {
-					link.dead = true
+				for _, st := range w.openStreams() {
+					st.dead = true
 				}
 				w.run(3 * ttl)
 				w.requireHeld(l)
 			}
-			if n > 1 && !slices.ContainsFunc(w.links, func(l *link) bool { return l.Replaces == w.links[0].Stream }) {
+			replacesFirst := func(st *fakeStream) bool { return st.Replaces == w.streams[0].Stream }
+			if n > 1 && !slices.ContainsFunc(w.streams, replacesFirst) {
 				t.Error("no dial avoided the dead connection")
 			}
 		})
@@ -85,8 +86,8 @@ func TestTagsAreRenewedThroughDifferentGateways(t *testing.T) {
 			}
 			w.requireHeld(locks...)
 			for _, r := range w.sent(func(r *request) bool { return isAcquire(r) || isRelease(r) }) {
-				if r.link.Gateway != 0 {
-					t.Fatalf("sent %v to gateway %d", r.Call, r.link.Gateway)
+				if r.stream.Gateway != 0 {
+					t.Fatalf("sent %v to gateway %d", r.Call, r.stream.Gateway)
 				}
 			}
 		})
@@ -101,8 +102,8 @@ func TestHealthySessionUsesOneStream(t *testing.T) {
 		w.acquire(Request{Name: "b", Wait: true})
 		w.run(2 * time.Minute)
 		w.requireHeld(l)
-		if len(w.links) != 1 {
-			t.Errorf("TTL %v: dialed %d streams", ttl, len(w.links))
+		if len(w.streams) != 1 {
+			t.Errorf("TTL %v: dialed %d streams", ttl, len(w.streams))
 		}
 	}
 }
@@ -124,7 +125,7 @@ func TestReturnToTheFirstGateway(t *testing.T) {
 			w.heal()
 			w.run(2*(minReturnDelay+returnJitter) + maxSilence + ttl)
 			w.requireHeld(l)
-			if open := w.openLinks(); w.s.Gateway() != 0 || len(open) != 1 {
+			if open := w.openStreams(); w.s.Gateway() != 0 || len(open) != 1 {
 				t.Errorf("prefers gateway %d, and has %d streams", w.s.Gateway(), len(open))
 			}
 		})
@@ -134,7 +135,7 @@ func TestReturnToTheFirstGateway(t *testing.T) {
 // H11, H12.
 func TestCallMovesToTheGatewayThatResponds(t *testing.T) {
 	w := openWorld(t, 3)
-	w.intercept = func(r *request) bool { return isAcquire(r) && r.link.Gateway == 0 }
+	w.intercept = func(r *request) bool { return isAcquire(r) && r.stream.Gateway == 0 }
 	l := w.acquire(Request{Name: "a"})
 	w.awaitResult(l, ResultGranted, usualLateness+tickInterval)
 	sent := w.sent(isAcquire)
@@ -172,8 +173,8 @@ func TestSlowLinkCausesFewRepeats(t *testing.T) {
 		w.awaitResult(w.acquire(Request{Name: fmt.Sprint(i)}), ResultGranted, ttl)
 	}
 	w.requireHeld(held)
-	if sent := len(w.sent(isAcquire)); sent > calls+5 || len(w.links) > 10 {
-		t.Errorf("sent %d acquires for %d locks, and dialed %d streams", sent, calls, len(w.links))
+	if sent := len(w.sent(isAcquire)); sent > calls+5 || len(w.streams) > 10 {
+		t.Errorf("sent %d acquires for %d locks, and dialed %d streams", sent, calls, len(w.streams))
 	}
 }
 
@@ -206,7 +207,7 @@ func TestRepeatsDoNotAccumulateDuringAHandshake(t *testing.T) {
 	w.intercept = isAcquire
 	w.endpoints[1].handshake = 18 * time.Second
 	w.acquire(Request{Name: "a"})
-	isRepeat := func(r *request) bool { return isAcquire(r) && r.link.Gateway == 1 }
+	isRepeat := func(r *request) bool { return isAcquire(r) && r.stream.Gateway == 1 }
 	w.s.gateways.all[1].replacements = maxDoublings // so that the stream is not replaced before the next repeat
 	w.await("the handshake", maxSilence, func() bool { return len(w.sent(isRepeat)) > 0 })
 	if sent := len(w.sent(isRepeat)); sent != 1 {
@@ -224,8 +225,8 @@ func TestSlowHandshakeCompletes(t *testing.T) {
 		w.awaitResult(l, ResultGranted, 16*time.Second)
 		w.run(time.Minute)
 		w.requireHeld(l)
-		if len(w.links) > 16 || len(w.openLinks()) != 1 {
-			t.Errorf("%d endpoints: dialed %d streams, of which %d are open", n, len(w.links), len(w.openLinks()))
+		if len(w.streams) > 16 || len(w.openStreams()) != 1 {
+			t.Errorf("%d endpoints: dialed %d streams, of which %d are open", n, len(w.streams), len(w.openStreams()))
 		}
 	}
 }
@@ -241,13 +242,13 @@ func TestOutage(t *testing.T) {
 				w.awaitResult(l, ResultQueued, time.Second)
 				inject(w, w.endpoints...)
 				w.run(time.Minute)
-				dials, requests := len(w.links), len(w.requests)
+				dials, requests := len(w.streams), len(w.requests)
 				w.run(time.Minute)
-				dials, requests = len(w.links)-dials, len(w.requests)-requests
+				dials, requests = len(w.streams)-dials, len(w.requests)-requests
 				if limit := 60 * (n/repeatSteps + 5); dials > limit || requests > limit {
 					t.Errorf("%d dials and %d requests in a minute, want at most %d", dials, requests, limit)
 				}
-				if open := len(w.openLinks()); open > 2*Gateways(n) {
+				if open := len(w.openStreams()); open > 2*Gateways(n) {
 					t.Errorf("%d streams are open", open)
 				}
 				w.heal()
@@ -328,8 +329,8 @@ func TestOpenAwaitsTheRetryDelay(t *testing.T) {
 	w.model.Reject = func(*lockv1.Call) *lockv1.Failure { return busy }
 	l := w.acquire(Request{Name: "a", Wait: true})
 	w.run(30 * time.Second)
-	if len(w.links) != 1 || w.s.Rejection() != busy {
-		t.Errorf("dialed %d streams, and reports %v", len(w.links), w.s.Rejection())
+	if len(w.streams) != 1 || w.s.Rejection() != busy {
+		t.Errorf("dialed %d streams, and reports %v", len(w.streams), w.s.Rejection())
 	}
 	w.model.Reject = nil
 	w.awaitResult(l, ResultGranted, 30*time.Second)
@@ -367,10 +368,10 @@ func TestDialIsSkippedAfterReply(t *testing.T) {
 			} else {
 				w.endpoints[0].delay = 700 * time.Millisecond
 			}
-			w.await("the second dial", 2*time.Second, func() bool { return len(w.links) == 2 })
+			w.await("the second dial", 2*time.Second, func() bool { return len(w.streams) == 2 })
 			skipped := func() bool {
-				w.step(func(out *Output) { w.s.Dialing(w.now, w.links[1].Stream, out) })
-				return w.links[1].ended
+				w.step(func(out *Output) { w.s.Dialing(w.now, w.streams[1].Stream, out) })
+				return w.streams[1].ended
 			}
 			if skipped() {
 				t.Fatal("the dial was skipped while the reply was missing")
@@ -394,7 +395,7 @@ func TestRejectedOpenIsNotLate(t *testing.T) {
 		e.handshake = 10 * time.Second
 	}
 	w.await("the session to open", 15*time.Second, w.s.Live)
-	if len(w.links) != 2 {
-		t.Errorf("got %d dials, want 2", len(w.links))
+	if len(w.streams) != 2 {
+		t.Errorf("got %d dials, want 2", len(w.streams))
 	}
 }

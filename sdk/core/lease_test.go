@@ -339,7 +339,7 @@ func TestHintsArePaced(t *testing.T) {
 	w := openWorld(t, 1)
 	const spacing = 3 * ttl / 1000
 	for range 1000 {
-		w.frame(w.links[0], &lockv1.SessionResponse{Renew: true})
+		w.frame(w.streams[0], &lockv1.SessionResponse{Renew: true})
 		w.run(spacing)
 	}
 	renewals := w.sent(isRenewal)

@@ -190,7 +190,7 @@ func TestOutputIsDeterministic(t *testing.T) {
 		a.runWithFaults()
 		b.runWithFaults()
 		equal := func(a, b *request) bool {
-			return a.sentAt == b.sentAt && a.link.Dial == b.link.Dial && proto.Equal(a.Call, b.Call)
+			return a.sentAt == b.sentAt && a.stream.Dial == b.stream.Dial && proto.Equal(a.Call, b.Call)
 		}
 		if !slices.EqualFunc(a.requests, b.requests, equal) {
 			t.Errorf("two runs of seed %d sent different requests", seed)

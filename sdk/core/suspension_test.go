@@ -178,7 +178,7 @@ func TestSuspendedHoldIgnoresANaming(t *testing.T) {
 	w.holdRenewals()
 	w.awaitResult(l, ResultSuspended, ttl)
 	w.model.Move("a", w.now)
-	if naming.link.ended {
+	if naming.stream.ended {
 		t.Fatal("the stream of the naming has ended")
 	}
 	w.serve(naming)

@@ -90,8 +90,8 @@ func TestWindowUnderOverload(t *testing.T) {
 	w.run(2 * ttl)
 	sent := len(w.sent(isAcquire))
 	w.run(ttl)
-	if rejected := len(w.sent(isAcquire)) - sent; rejected == 0 || rejected > 10 || len(w.links) != 1 {
-		t.Errorf("sent %d acquires in a TTL, on %d streams", rejected, len(w.links))
+	if rejected := len(w.sent(isAcquire)) - sent; rejected == 0 || rejected > 10 || len(w.streams) != 1 {
+		t.Errorf("sent %d acquires in a TTL, on %d streams", rejected, len(w.streams))
 	}
 	newcomer := w.acquire(Request{Name: "newcomer", Wait: true})
 	if got := w.awaitResult(newcomer, ResultRetrying, 0).Failure; got != overloaded {

@@ -33,7 +33,7 @@ type world struct {
 	pausedUntil Time    // until then, the session gets no input
 	events      []event // by time, and then in the order of their creation
 	endpoints   []*endpoint
-	links       []*link // every stream that was dialed
+	streams     []*fakeStream // every stream that was dialed
 	requests    []*request
 	deadlines   map[*Lease]Time
 	late        int
@@ -63,8 +63,8 @@ type endpoint struct {
 	reaches func(shard uint32) bool
 }
 
-// A link is one stream.
-type link struct {
+// A fakeStream is the network and the gateway behind one stream.
+type fakeStream struct {
 	Dial
 	*endpoint
 	dialedAt Time
@@ -78,7 +78,7 @@ type link struct {
 // A request is a call that the session has sent.
 type request struct {
 	*lockv1.Call
-	link   *link
+	stream *fakeStream
 	sentAt Time
 }
 
@@ -187,10 +187,10 @@ func (w *world) step(input func(*Output)) {
 		w.dial(d)
 	}
 	for _, send := range out.Sends {
-		w.send(w.link(send.Stream), send.Call)
+		w.send(w.stream(send.Stream), send.Call)
 	}
 	for _, id := range out.Drop {
-		l := w.link(id)
+		l := w.stream(id)
 		l.ended = true
 		w.at(max(l.lastArrival, w.now), l.server.Close)
 	}
@@ -203,33 +203,33 @@ func (w *world) step(input func(*Output)) {
 	}
 }
 
-func (w *world) link(id StreamID) *link {
-	return w.links[slices.IndexFunc(w.links, func(l *link) bool { return l.Stream == id })]
+func (w *world) stream(id StreamID) *fakeStream {
+	return w.streams[slices.IndexFunc(w.streams, func(st *fakeStream) bool { return st.Stream == id })]
 }
 
 func (w *world) dial(d Dial) {
 	e := w.endpoints[d.Endpoint]
-	l := &link{Dial: d, endpoint: e, dialedAt: w.now, dead: e.silent, lastReturn: w.now + e.handshake}
-	l.server = memservice.NewStream(func(f *lockv1.SessionResponse) {
+	st := &fakeStream{Dial: d, endpoint: e, dialedAt: w.now, dead: e.silent, lastReturn: w.now + e.handshake}
+	st.server = memservice.NewStream(func(f *lockv1.SessionResponse) {
 		if w.rewrite != nil {
 			w.rewrite(f)
 		}
-		w.frame(l, f)
+		w.frame(st, f)
 	})
-	w.links = append(w.links, l)
+	w.streams = append(w.streams, st)
 	if e.refusal != nil {
-		w.breakLink(l, e.refusal)
+		w.breakStream(st, e.refusal)
 	} else {
-		w.toSession(l, func(out *Output) { w.s.Connected(w.now, l.Stream, out) })
+		w.toSession(st, func(out *Output) { w.s.Connected(w.now, st.Stream, out) })
 	}
 }
 
-func (w *world) send(l *link, c *lockv1.Call) {
-	r := &request{Call: c, link: l, sentAt: w.now}
+func (w *world) send(st *fakeStream, c *lockv1.Call) {
+	r := &request{Call: c, stream: st, sentAt: w.now}
 	w.requests = append(w.requests, r)
-	l.lastArrival = max(l.lastArrival, w.now+l.delay)
-	w.at(l.lastArrival, func() {
-		if !l.dead && (w.intercept == nil || !w.intercept(r)) {
+	st.lastArrival = max(st.lastArrival, w.now+st.delay)
+	w.at(st.lastArrival, func() {
+		if !st.dead && (w.intercept == nil || !w.intercept(r)) {
 			w.serve(r)
 		}
 	})
@@ -238,46 +238,46 @@ func (w *world) send(l *link, c *lockv1.Call) {
 // serve passes a request to the service.
 func (w *world) serve(r *request) {
 	c := r.Call
-	if c.GetKeepAlive() != nil && r.link.reaches != nil {
+	if c.GetKeepAlive() != nil && r.stream.reaches != nil {
 		c = proto.Clone(c).(*lockv1.Call)
 		for tag := range c.GetKeepAlive().Tags {
-			if !r.link.reaches(memservice.TagShard(tag)) {
+			if !r.stream.reaches(memservice.TagShard(tag)) {
 				delete(c.GetKeepAlive().Tags, tag)
 			}
 		}
 	}
-	if f := w.model.Call(r.link.server, c, w.now); f != nil {
-		w.breakLink(r.link, f)
+	if f := w.model.Call(r.stream.server, c, w.now); f != nil {
+		w.breakStream(r.stream, f)
 	}
 }
 
 // toSession delivers an input from a stream.
-func (w *world) toSession(l *link, input func(*Output)) {
+func (w *world) toSession(st *fakeStream, input func(*Output)) {
 	var deliver func()
 	deliver = func() {
 		if w.now < w.pausedUntil {
 			w.at(w.pausedUntil, deliver)
-		} else if !l.dead {
+		} else if !st.dead {
 			w.step(input)
 		}
 	}
-	l.lastReturn = max(l.lastReturn, w.now+l.delay)
-	w.at(l.lastReturn, deliver)
+	st.lastReturn = max(st.lastReturn, w.now+st.delay)
+	w.at(st.lastReturn, deliver)
 }
 
-func (w *world) frame(l *link, f *lockv1.SessionResponse) {
-	w.toSession(l, func(out *Output) { w.s.Frame(w.now, l.Stream, f, out) })
+func (w *world) frame(st *fakeStream, f *lockv1.SessionResponse) {
+	w.toSession(st, func(out *Output) { w.s.Frame(w.now, st.Stream, f, out) })
 }
 
-func (w *world) breakLink(l *link, f *lockv1.Failure) {
-	l.server.Close()
-	w.toSession(l, func(out *Output) { w.s.Broken(w.now, l.Stream, f, out) })
+func (w *world) breakStream(st *fakeStream, f *lockv1.Failure) {
+	st.server.Close()
+	w.toSession(st, func(out *Output) { w.s.Broken(w.now, st.Stream, f, out) })
 }
 
 // fail responds to an intercepted request.
 func (w *world) fail(r *request, f *lockv1.Failure) {
 	reply := &lockv1.Reply{Id: r.Id, Result: &lockv1.Reply_Failure{Failure: f}}
-	w.frame(r.link, &lockv1.SessionResponse{Replies: []*lockv1.Reply{reply}})
+	w.frame(r.stream, &lockv1.SessionResponse{Replies: []*lockv1.Reply{reply}})
 }
 
 // reject makes the selected calls fail.
@@ -291,9 +291,9 @@ func (w *world) reject(selected func(*request) bool, f *lockv1.Failure) {
 	}
 }
 
-// openLinks returns the streams that the session has not dropped.
-func (w *world) openLinks() []*link {
-	return slices.DeleteFunc(slices.Clone(w.links), func(l *link) bool { return l.ended })
+// openStreams returns the streams that the session has not dropped.
+func (w *world) openStreams() []*fakeStream {
+	return slices.DeleteFunc(slices.Clone(w.streams), func(st *fakeStream) bool { return st.ended })
 }
 
 // refuse ends the streams of some endpoints, and those that are dialed later.
@@ -301,9 +301,9 @@ func (w *world) refuse(f *lockv1.Failure, endpoints ...*endpoint) {
 	for _, e := range endpoints {
 		e.refusal = f
 	}
-	for _, l := range w.openLinks() {
-		if l.refusal != nil {
-			w.breakLink(l, f)
+	for _, st := range w.openStreams() {
+		if st.refusal != nil {
+			w.breakStream(st, f)
 		}
 	}
 }
@@ -313,8 +313,8 @@ func (w *world) silence(endpoints ...*endpoint) {
 	for _, e := range endpoints {
 		e.silent = true
 	}
-	for _, l := range w.openLinks() {
-		l.dead = l.dead || l.silent
+	for _, st := range w.openStreams() {
+		st.dead = st.dead || st.silent
 	}
 }
 
