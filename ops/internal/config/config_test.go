@@ -129,6 +129,30 @@ func TestReferenceIsFresh(t *testing.T) {
 	}
 }
 
+// The reference shows the default of a list, and puts no top-level setting under the heading of a section.
+func TestReferenceContent(t *testing.T) {
+	src, err := os.ReadFile("settings.go")
+	if err != nil {
+		t.Fatal(err)
+	}
+	text, err := Reference(src)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if want := "Default: `" + Default().TLS.PeerNames[0] + "`"; !strings.Contains(string(text), want) {
+		t.Errorf("the reference lacks %q for tls.peer_names", want)
+	}
+	prefix := ""
+	for line := range strings.Lines(string(text)) {
+		switch level, name, _ := strings.Cut(strings.TrimSpace(line), " "); {
+		case level == "##":
+			prefix = name + "."
+		case level == "###" && !strings.HasPrefix(name, prefix):
+			t.Errorf("%s is listed among the settings %s*", name, prefix)
+		}
+	}
+}
+
 // Errors do not repeat a secret that was put into the wrong place.
 func TestErrorsShowNoSecret(t *testing.T) {
 	key := strings.Repeat("0f", 32)

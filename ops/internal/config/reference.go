@@ -52,6 +52,7 @@ func section(b *bytes.Buffer, structs map[string]*ast.StructType, name, prefix s
 	if s == nil {
 		return fmt.Errorf("no struct %s in the source", name)
 	}
+	var sections bytes.Buffer // written last, so that no plain setting appears under a section's heading
 	for _, f := range s.Fields.List {
 		if f.Doc.Text() == "" || f.Tag == nil {
 			return fmt.Errorf("%s.%s must have a comment and a yaml tag", name, f.Names[0])
@@ -59,21 +60,25 @@ func section(b *bytes.Buffer, structs map[string]*ast.StructType, name, prefix s
 		path := prefix + reflect.StructTag(strings.Trim(f.Tag.Value, "`")).Get("yaml")
 		text := strings.TrimSpace(f.Doc.Text())
 		if t, ok := f.Type.(*ast.Ident); ok && structs[t.Name] != nil {
-			fmt.Fprintf(b, "\n## %s\n\n%s\n", path, text)
-			if err := section(b, structs, t.Name, path+".", defaults); err != nil {
+			fmt.Fprintf(&sections, "\n## %s\n\n%s\n", path, text)
+			if err := section(&sections, structs, t.Name, path+".", defaults); err != nil {
 				return err
 			}
 			continue
 		}
 		def := find(path)
 		value := fmt.Sprint(def.get(defaults))
+		list, isList := def.get(defaults).([]string)
+		if isList {
+			value = strings.Join(list, ",")
+		}
 		switch {
-		case def.typ.Kind() == reflect.Slice:
-			value = "empty"
-		case value == "":
-			value = "unset"
-		default:
+		case value != "":
 			value = "`" + value + "`"
+		case isList:
+			value = "empty"
+		default:
+			value = "unset"
 		}
 		reload := ""
 		if def.reloadable {
@@ -82,6 +87,7 @@ func section(b *bytes.Buffer, structs map[string]*ast.StructType, name, prefix s
 		fmt.Fprintf(b, "\n### %s\n\n%s. Default: %s. Variable: `%s`.%s\n\n%s\n",
 			path, capital(kindName(def.typ)), value, Env(path), reload, text)
 	}
+	b.Write(sections.Bytes())
 	return nil
 }
 
