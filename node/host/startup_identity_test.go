@@ -2,8 +2,11 @@ package host
 
 import (
 	"context"
+	"errors"
+	"log/slog"
 	"net"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -77,6 +80,39 @@ func TestCloneDoesNotStart(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.init(1)
 	mustNotOpen(t, c.copyNode(2), "already running at "+c.nodes[2].proc.address)
+}
+
+func TestRestartInAnotherLocation(t *testing.T) {
+	t.Parallel()
+	c := newTestCluster(t, 1)
+	c.init(1)
+	c.shutDown(0)
+
+	cfg := c.config(0)
+	cfg.Region = "us"
+	mustNotOpen(t, cfg, "in region eu, but region is now us: set region: eu")
+
+	for zone, wantWarning := range map[string]bool{"a": false, "b": true} {
+		path := filepath.Join(t.TempDir(), "log")
+		log, err := os.Create(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		cfg = c.config(0)
+		cfg.Zone, cfg.Logger = zone, slog.New(slog.NewTextHandler(log, nil))
+		n, err := Open(cfg)
+		if err != nil {
+			t.Fatalf("Open in zone %s: %v", zone, err)
+		}
+		killErr := n.Kill()
+		text, readErr := os.ReadFile(path)
+		if err := errors.Join(killErr, readErr, log.Close()); err != nil {
+			t.Fatal(err)
+		}
+		if got := strings.Contains(string(text), "map_zone=a configured_zone="+zone); got != wantWarning {
+			t.Errorf("zone %s: warned is %t, want %t", zone, got, wantWarning)
+		}
+	}
 }
 
 // The copied directory's map has an outdated address for the original node, so both run until the copy receives a newer

@@ -42,12 +42,12 @@ type Config struct {
 	// rotated without a restart.
 	ClusterKey string `yaml:"cluster_key"`
 
-	// The region of this process. A node stores only the locks of its own region. A gateway's region is taken
-	// as its clients' region in traffic statistics.
+	// The region of this process. A node stores only its region's locks, and cannot change region. A gateway's
+	// region is its clients' region in traffic statistics.
 	Region string `yaml:"region"`
 
 	// The zone (failure domain) within the region. Set it on all nodes of a region or on none. With at least
-	// three zones, replicas are placed so that every shard survives the loss of one zone.
+	// three zones, every shard survives the loss of one. A node keeps the zone it joined with.
 	Zone string `yaml:"zone"`
 
 	// The internal gRPC listen address, host:port, for other nodes and gateways. Clients do not connect here.
