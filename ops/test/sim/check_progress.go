@@ -319,6 +319,9 @@ func (pc *progressChecker) countSurvivor(s subject, heldFor Time) {
 	}
 }
 
+// firstLateness returns the time for which a call's first round of attempts waits at its unusable endpoints (H12).
+func firstLateness(unusable int, ttl Time) Time { return Time(unusable) * min(second, ttl/9) }
+
 // grownLateness returns the time for which a call that has been repeated often waits at its unusable endpoints (H12).
 func grownLateness(unusable, endpoints int) Time {
 	return Time(unusable) * min(4*second, 12*second/Time(endpoints))
@@ -333,7 +336,8 @@ func (pc *progressChecker) watchCall(s subject, what string, wait Time, pending 
 	}
 	s.isCall, s.needsSpace = true, what == "acquire"
 	w.stats.WatchedCalls++
-	limit, inc, counted := wait+max(s.ttl, minCallTime), s.c.p.inc, false
+	start, limit, inc := w.now, wait+max(s.ttl, minCallTime), s.c.p.inc
+	var counted, interrupted bool
 	var check func()
 	check = func() {
 		if s.c.p.inc != inc || !pending() {
@@ -343,10 +347,16 @@ func (pc *progressChecker) watchCall(s subject, what string, wait Time, pending 
 		if !counted {
 			counted = true
 			w.stats.SlowCalls++
-		} else if r.total == 0 && r.unusable > 0 { // an earlier interruption has made its repeats less frequent
-			r = pc.measure(&s, w.now-limit-grownLateness(r.unusable, len(s.c.gws)), w.now)
 		}
-		if r.total > 0 || pc.tooShort(s.ttl) {
+		searching := false
+		if r.total > 0 {
+			interrupted = true
+		} else if interrupted { // the interruption has made its repeats less frequent
+			r = pc.measure(&s, w.now-limit-grownLateness(r.unusable, len(s.c.gws)), w.now)
+		} else {
+			searching = w.now-start < limit+firstLateness(r.unusable, s.ttl)
+		}
+		if r.total > 0 || searching || pc.tooShort(s.ttl) {
 			w.after(second, check)
 			return
 		}
