@@ -197,12 +197,12 @@ func (c *call) lateAt() Time {
 		// Overloaded gateways are slow to connect, and each repeat of the open would cost them another handshake.
 		return c.startedAt + maxSilence
 	}
-	base, n := s.cfg.callLateness(), len(s.gateways.all)
-	lateness := doubled(base, c.repeats/n, max(maxRoundTime/time.Duration(n), base))
+	n := len(s.gateways.all)
+	lateness := doubled(usualLateness, c.repeats/n, max(maxRoundTime/time.Duration(n), usualLateness))
 	if s.now-t.slowestAt <= s.cfg.renewInterval() {
 		lateness = max(lateness, slowCallFactor*t.slowest)
 	}
-	return c.startedAt + max(min(lateness, maxLateness), base+s.renewer.latency)
+	return c.startedAt + max(min(lateness, maxLateness), usualLateness+s.renewer.latency)
 }
 
 func (c *call) onTimer() {

@@ -202,6 +202,17 @@ func TestRepeatsSlowDownDuringAnOutage(t *testing.T) {
 	}
 }
 
+// H12: clients with short TTLs must not multiply the load of a slow cluster (seed 71000961).
+func TestShortTTLDoesNotHastenRepeats(t *testing.T) {
+	w := openWorld(t, 8, withTTL(time.Second))
+	w.intercept = isAcquire
+	w.acquire(Request{Name: "a"})
+	w.run(3*usualLateness + usualLateness/2)
+	if sent := len(w.sent(isAcquire)); sent != 4 {
+		t.Errorf("sent %d attempts, want 4", sent)
+	}
+}
+
 func TestRepeatsDoNotAccumulateDuringAHandshake(t *testing.T) {
 	w := openWorld(t, 2)
 	w.intercept = isAcquire

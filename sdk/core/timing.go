@@ -14,11 +14,11 @@ const (
 	maxRenewInterval = 10 * time.Second
 	// repeatSteps is the number of repeats within which a late renewal has gone to every gateway (H5).
 	repeatSteps = 4
-	// usualLateness is the time after which a call is late, unless the TTL is short or all calls are slow. It exceeds
-	// a commit in another region.
+	// usualLateness is the time after which a call is late, unless all calls are slow (H12). It exceeds a commit in
+	// another region. A short TTL does not lower it: gateways retry an attempt for seconds, so more frequent repeats
+	// would multiply the load of a slow cluster.
 	usualLateness = time.Second
-	// maxLateness bounds the growth of that time, so that a call still finds a gateway that has recovered. A short TTL
-	// does not lower it: gateways retry an attempt for seconds, so more frequent repeats would only add load.
+	// maxLateness bounds the growth of that time, so that a call still finds a gateway that has recovered.
 	maxLateness = 4 * time.Second
 	// maxRoundTime bounds it further with many gateways, so that a round of them does not take too long.
 	maxRoundTime = 12 * time.Second
@@ -69,9 +69,6 @@ func (c *Config) renewInterval() time.Duration { return min(c.TTL/3, maxRenewInt
 
 // repeatInterval is the time after which a renewal is late. All repeatSteps then leave a fifth of the TTL (H5).
 func (c *Config) repeatInterval() time.Duration { return c.renewInterval() / 3 }
-
-// callLateness is the time after which the first attempt of a call is late (H12).
-func (c *Config) callLateness() time.Duration { return min(c.repeatInterval(), usualLateness) }
 
 // uselessTime is the time for which a stream may be useless. It lets a new connection still save a lease.
 func (c *Config) uselessTime() time.Duration { return max(c.renewInterval(), minUselessTime) }

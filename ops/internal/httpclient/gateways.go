@@ -328,7 +328,7 @@ func (g *Gateways) do(ctx context.Context, c call) result {
 	start := func(gateways int) time.Duration {
 		request, wait := c.body(attempts)
 		r := result{gateway: gw, attempt: attempts, sent: g.now(), wait: wait}
-		lateness := lateAfter(g.cfg.TTL, attempts, gateways, g.slowestResponse(0), g.commonLatency())
+		lateness := lateAfter(attempts, gateways, g.slowestResponse(0), g.commonLatency())
 		attempts++
 		go func() {
 			r.response, r.err = g.post(attemptCtx, r.gateway, c.method, encode(request), wait)

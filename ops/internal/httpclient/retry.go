@@ -16,7 +16,9 @@ const (
 	statusCancelled = 499
 	// maxDoublings keeps the exponential delays from overflowing.
 	maxDoublings = 8
-	// maxLateness bounds the growth of the time after which an attempt is late (H12).
+	// usualLateness is the time after which an attempt is late, unless all calls are slow (H12).
+	usualLateness = time.Second
+	// maxLateness bounds the growth of that time.
 	maxLateness = 4 * time.Second
 	// maxRoundTime bounds it further with many gateways, so that a round of them does not take too long.
 	maxRoundTime = 12 * time.Second
@@ -58,10 +60,9 @@ func retryDelay(err error, failures int, ttl time.Duration, jitter float64) time
 
 // lateAfter returns the time after its wait_ms at which an attempt is late, given the number of earlier ones (H12).
 // slowest is the slowest recent response, and common the common latency: if all calls are slow, repeats only add load.
-func lateAfter(ttl time.Duration, attempts, gateways int, slowest, common time.Duration) time.Duration {
-	base := min(ttl/9, time.Second)
-	doubled := min(base<<min(attempts/gateways, maxDoublings), maxRoundTime/time.Duration(gateways))
-	return max(min(max(base, doubled, 2*slowest), maxLateness), base+common)
+func lateAfter(attempts, gateways int, slowest, common time.Duration) time.Duration {
+	doubled := min(usualLateness<<min(attempts/gateways, maxDoublings), maxRoundTime/time.Duration(gateways))
+	return max(min(max(doubled, 2*slowest), maxLateness), usualLateness+common)
 }
 
 // commonLatency is how slow the cluster is at every gateway, as far as the client knows (H5, H12).

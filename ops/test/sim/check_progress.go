@@ -17,6 +17,8 @@ const (
 	electionTime = 3 * second
 	// minCallTime is the least time without an interruption that a call gets to complete.
 	minCallTime = 10 * second
+	// usualLateness is the time for which the first round of a call's attempts waits at an unusable endpoint (H12).
+	usualLateness = second
 )
 
 // Exception is a reason for which P12 permits the loss of a hold.
@@ -319,9 +321,6 @@ func (pc *progressChecker) countSurvivor(s subject, heldFor Time) {
 	}
 }
 
-// firstLateness returns the time for which a call's first round of attempts waits at its unusable endpoints (H12).
-func firstLateness(unusable int, ttl Time) Time { return Time(unusable) * min(second, ttl/9) }
-
 // grownLateness returns the time for which a call that has been repeated often waits at its unusable endpoints (H12).
 func grownLateness(unusable, endpoints int) Time {
 	return Time(unusable) * min(4*second, 12*second/Time(endpoints))
@@ -354,7 +353,7 @@ func (pc *progressChecker) watchCall(s subject, what string, wait Time, pending 
 		} else if interrupted { // the interruption has made its repeats less frequent
 			r = pc.measure(&s, w.now-limit-grownLateness(r.unusable, len(s.c.gws)), w.now)
 		} else {
-			searching = w.now-start < limit+firstLateness(r.unusable, s.ttl)
+			searching = w.now-start < limit+Time(r.unusable)*usualLateness
 		}
 		if r.total > 0 || searching || pc.tooShort(s.ttl) {
 			w.after(second, check)

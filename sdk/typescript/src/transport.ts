@@ -26,7 +26,9 @@ interface CallAttempt extends Attempt {
 
 /** How long an attempt stays in flight after its wait_ms. */
 const attemptTimeoutMs = 10_000;
-/** Bounds the time after which an attempt is late, so that a call still finds a gateway that has recovered. */
+/** The time after which an attempt is late, unless all calls are slow. */
+const usualLatenessMs = 1000;
+/** Bounds the growth of that time, so that a call still finds a gateway that has recovered. */
 const maxLatenessMs = 4000;
 /** Bounds it further with many gateways, so that a round of them does not take too long. */
 const maxRoundMs = 12_000;
@@ -116,11 +118,10 @@ export class Transport {
    * repeats only add load if all calls are slow.
    */
   private lateAfter(earlierAttempts: number): number {
-    const base = Math.min(this.ttlMs / 9, 1000);
     const { count } = this.gateways;
-    const doubled = Math.min(base * 2 ** Math.floor(earlierAttempts / count), maxRoundMs / count);
+    const doubled = Math.min(usualLatenessMs * 2 ** Math.floor(earlierAttempts / count), maxRoundMs / count);
     const slowest = now() <= this.slowestUntil ? this.slowestMs : 0;
-    return Math.max(Math.min(Math.max(base, doubled, 2 * slowest), maxLatenessMs), base + this.commonLatencyMs);
+    return Math.max(Math.min(Math.max(doubled, 2 * slowest), maxLatenessMs), usualLatenessMs + this.commonLatencyMs);
   }
 
   /**

@@ -18,6 +18,7 @@ Json = dict[str, Any]
 
 _MIN_LOOKUP_INTERVAL = 1
 _ATTEMPT_TIMEOUT = 10  # after wait_ms
+_USUAL_LATENESS = 1.0  # unless all calls are slow
 _MAX_LATENESS = 4  # lets a call still find a gateway that has recovered
 _MAX_ROUND_TIME = 12  # likewise, among many gateways
 _RETRY_STEPS = 4  # within which a late renewal reaches every gateway
@@ -234,11 +235,10 @@ class Transport:
 
         It grows with the response times, because repeats only add load if all calls are slow.
         """
-        base = min(self._config.ttl / 9, 1)
         gateways = len(self._gateways())
-        doubled = min(base * 2.0 ** min(earlier_attempts // gateways, 8), _MAX_ROUND_TIME / gateways)
+        doubled = min(_USUAL_LATENESS * 2.0 ** min(earlier_attempts // gateways, 8), _MAX_ROUND_TIME / gateways)
         slowest = self._slowest if self._scheduler.now <= self._slowest_until else 0
-        return max(min(max(base, doubled, 2 * slowest), _MAX_LATENESS), base + self.common_latency())
+        return max(min(max(doubled, 2 * slowest), _MAX_LATENESS), _USUAL_LATENESS + self.common_latency())
 
     async def call(
         self, method: str, body: Callable[[], Json], until: float | None = None, repeat: bool = True

@@ -35,7 +35,7 @@ final class Cancels {
 
         /** Tries briefly and at once, so that the repeats for an unavailable shard delay no other cancel. */
         void start() {
-            call = session.end(name, seq, 0, loop.now + session.transport.firstLateAfter, result -> {
+            call = session.end(name, seq, 0, loop.now + Transport.USUAL_LATENESS, result -> {
                 if (session.endsCleanup(result)) {
                     finish();
                 } else {

@@ -36,13 +36,13 @@ final class Transport {
         }
     }
 
+    static final long USUAL_LATENESS = SECOND; // unless all calls are slow
     private static final long ATTEMPT_TIMEOUT = 10 * SECOND; // after its wait
     private static final long MAX_LATENESS = 4 * SECOND; // lets a call still find a gateway that has recovered
     private static final long MAX_ROUND_TIME = 12 * SECOND; // likewise, among many routes
     private static final int RETRY_STEPS = 4; // within which a late renewal reaches every gateway
 
     final long requestTimeout;
-    final long firstLateAfter;
     List<Route> routes;
     Route preferred;
     /** Whether a gateway has ever responded. */
@@ -68,7 +68,6 @@ final class Transport {
         preferred = routes.get(0);
         clusterId = config.clusterId();
         requestTimeout = config.requestTimeout();
-        firstLateAfter = Math.min(config.ttl() / 9, SECOND);
         maxBackoff = Math.min(config.ttl() / 10, SECOND);
         ttl = config.ttl();
     }
@@ -187,10 +186,10 @@ final class Transport {
      * repeats only add load if all calls are slow.
      */
     private long lateAfter(int earlierAttempts) {
-        long doubled = firstLateAfter << Math.min(earlierAttempts / routes.size(), 8);
+        long doubled = USUAL_LATENESS << Math.min(earlierAttempts / routes.size(), 8);
         long bounded = Math.min(doubled, MAX_ROUND_TIME / routes.size());
-        long allowed = Math.max(firstLateAfter, loop.now <= slowestUntil ? 2 * slowest : 0);
-        return Math.max(Math.min(Math.max(bounded, allowed), MAX_LATENESS), firstLateAfter + commonLatency());
+        long allowed = Math.max(USUAL_LATENESS, loop.now <= slowestUntil ? 2 * slowest : 0);
+        return Math.max(Math.min(Math.max(bounded, allowed), MAX_LATENESS), USUAL_LATENESS + commonLatency());
     }
 
     /** Sends one request. */
