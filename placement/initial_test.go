@@ -142,7 +142,8 @@ func TestInitialMapRejects(t *testing.T) {
 		{"no port", edit(func(n *placementv1.Node) { n.Address = "10.0.0.1" }), 1, "address must be host:port"},
 		{"no region", edit(func(n *placementv1.Node) { n.Region = "" }), 1, "region must have 1 to 64 bytes"},
 		{"invalid zone", edit(func(n *placementv1.Node) { n.Zone = "a/b" }), 1, "zone may have letters"},
-		{"long zone", edit(func(n *placementv1.Node) { n.Zone = strings.Repeat("z", 65) }), 1, "zone must have 1 to 64"},
+		{"long zone", edit(func(n *placementv1.Node) { n.Zone = strings.Repeat("z", 65) }), 1,
+			"zone must have 1 to 64"},
 		{"odd name", edit(func(n *placementv1.Node) { n.Name = "a b" }), 1, `it has ' '`},
 		{"some ids", edit(func(n *placementv1.Node) { n.Id = 7 }), 1, "must have an id each"},
 	} {
