@@ -194,7 +194,9 @@ func (s *Session) handleResult(r *core.Result) {
 		if g.Lost == core.LostExpired {
 			s.w.progress.checkExpired(s, heldToken{g.Req.Name, g.Token})
 		}
-		if g.Lost == core.LostDeadline || g.Lost == core.LostExpired || g.Lost == core.LostSession {
+		// A loss record does not migrate with its lock, and a loss without a reason is reported as an expiry.
+		expired := g.Lost == core.LostExpired && !s.w.releasedByToken[heldToken{g.Req.Name, g.Token}]
+		if g.Lost == core.LostDeadline || expired || g.Lost == core.LostSession {
 			g.lapse()
 		}
 		g.endBelief()
