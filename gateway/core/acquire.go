@@ -68,7 +68,7 @@ func (t *sessionTable) acquire(cl *call, r *lockv1.AcquireRequest) *lockv1.Failu
 		if !earlier.op.params.matches(params) {
 			return fail(codes.InvalidArgument, reason.RequestIDReused, field, "must not be used for two acquires",
 				field+" is in use by an acquire with different parameters (name, mode, permits, limit, "+
-					"poll, an option of the hold, provisional, or wait_ms without poll)")
+					"poll, provisional, wait_ms without poll, or an option of the hold such as lock_delay_ms)")
 		}
 		earlier.fail(fail(codes.Aborted, reason.CallSuperseded, field, "",
 			"a newer call with the same "+field+" replaced this one and will receive the result"))

@@ -169,7 +169,8 @@ func (r *shardEnv) failure(o *op, res *shard.Result) *lockv1.Failure {
 			field = "seq"
 		}
 		f = fail(codes.InvalidArgument, reason.RequestIDReused, "%s was already used for an acquire with different "+
-			"parameters (name, mode, permits, limit, poll, an option of the hold, or wait_ms without poll)", field)
+			"parameters (name, mode, permits, limit, poll, wait_ms without poll, or an option of the hold such as "+
+			"lock_delay_ms)", field)
 		f.Detail.Field, f.Detail.Rule = field, "must not be used for two acquires"
 	case shard.StatusNotOwner:
 		f = fail(codes.FailedPrecondition, reason.NotOwner, "shard %d does not own the name", r.shard)
