@@ -56,6 +56,16 @@ func (w *World) discardRegion(d *disaster) {
 	w.rollbacks = append(w.rollbacks, r)
 }
 
+// discardUnlisted records that the shards which a recovery dropped own nothing. A recovered map can show a destination
+// as unused although it has received names, if it has lost its quorum (M15). One that has a leader remains checked.
+func (w *World) discardUnlisted() {
+	for _, o := range w.ownership.all {
+		if placement.ShardByID(w.maps.newest, uint32(o.id)) == nil && w.leader(o.id) == nil {
+			o.owns, o.serves = nil, nil
+		}
+	}
+}
+
 // affects reports whether a change of the lock was discarded.
 func (r *rollback) affects(name string) bool {
 	if !slices.ContainsFunc(r.names, func(s shard.Selector) bool { return s.Contains(name) }) {

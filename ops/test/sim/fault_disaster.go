@@ -228,6 +228,7 @@ func (d *disaster) step() {
 	}
 	w.note(nil, "the disaster is over")
 	w.faults.disaster = nil
+	w.discardUnlisted()
 	w.ownership.checkOwned()
 	if d.lostMaps {
 		w.faults.repeatProposals()
