@@ -31,12 +31,13 @@ func TestIdleCost(t *testing.T) {
 		3:  {wakeups: 700, writes: 75, kilobytes: 18},
 		12: {wakeups: 1600, writes: 220, kilobytes: 95},
 	}
-	for _, nodes := range []int{3, 12} {
+	sizes := []int{3}
+	if *long {
+		sizes = append(sizes, 12)
+	}
+	for _, nodes := range sizes {
 		limit := limits[nodes]
 		t.Run(fmt.Sprint(nodes, " nodes"), func(t *testing.T) {
-			if nodes > 3 && !*long {
-				t.Skip("needs -long")
-			}
 			c := cluster.New(t)
 			for _, s := range c.AddNodes(cluster.NodeSpecs(nodes)...) {
 				s.Env = []string{"GOMAXPROCS=2"} // the numbers of workers and threads depend on it
