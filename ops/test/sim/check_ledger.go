@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
@@ -24,7 +25,8 @@ type ledgerEntry struct {
 	// forgottenAt, if set, is when the shard may drop the result of an acquire of which a copy is in flight. That
 	// copy is then granted, and the client cancels it after its next KeepAlive.
 	forgottenAt Time
-	// resent is set if a gateway may still have a copy of an acquire that the client has retried or cancelled.
+	// resent is set if a copy of an acquire may still be in flight, because the client has retried or cancelled it, or
+	// because a gateway's stream ended before its response.
 	resent bool
 	// resentAt is the first completion with resent set. Later acquires of the lock do not remove that copy.
 	resentAt  Time
@@ -95,6 +97,34 @@ func (s *Session) trackReply(call *lockv1.Call, r *lockv1.Reply) {
 	delete(s.openAcquires, seq)
 }
 
+// unansweredAcquires holds the acquires that await their first response on a gateway's stream to a node, by the ID of
+// their request on that stream.
+type unansweredAcquires map[uint64]*ledgerEntry
+
+func (u unansweredAcquires) trackRequests(l ledger, requests []*nodev1.Request) {
+	for _, r := range requests {
+		a := r.GetAcquire()
+		if entry := l[ledgerKey{a.GetHeader().GetClient(), a.GetName()}]; entry != nil {
+			u[r.Id] = entry
+		}
+	}
+}
+
+func (u unansweredAcquires) trackResponses(responses []*nodev1.Response) {
+	for _, r := range responses {
+		delete(u, r.Id)
+	}
+}
+
+// abandon records the end of the stream. The gateway repeats its acquires without their clients' knowledge, and the
+// originals can still reach the node.
+func (u unansweredAcquires) abandon() {
+	for _, entry := range u {
+		entry.resent = true
+	}
+	clear(u)
+}
+
 // checkHolders reports a violation if a Describe shows a holder whose acquires had all completed before the
 // Describe was sent.
 func (w *World) checkHolders(name string, sentAt Time, holders []*lockv1.Holder) {
@@ -110,7 +140,7 @@ func (w *World) checkHolders(name string, sentAt Time, holders []*lockv1.Holder)
 	}
 }
 
-// mayRepeat reports whether the exception of P6 applies: a gateway may still have a copy of a completed acquire, and
+// mayRepeat reports whether the exception of P6 applies: a copy of a completed acquire may still be in flight, and
 // the lock's shard may not know of its completion.
 func (w *World) mayRepeat(entry *ledgerEntry, name string) bool {
 	return entry.resent && (w.migratedSince(name, cmp.Or(entry.resentAt, entry.last)) ||

@@ -25,6 +25,7 @@ type nodeConn struct {
 	removed  bool // the node is no longer in the map
 	lastPing Time // the stream's age when the latest ping was sent
 	rtt      Time // smoothed round-trip time
+	acquires unansweredAcquires
 }
 
 // syncNodeConns opens and closes node connections to match the map.
@@ -43,7 +44,7 @@ func (g *gateway) syncNodeConns(m *placementv1.Map) {
 	}
 	for _, n := range m.Nodes {
 		if g.nodes[n.Id] == nil {
-			nc := &nodeConn{g: g, n: g.w.byID[worker.NodeID(n.Id)], backoff: 50 * ms}
+			nc := &nodeConn{g: g, n: g.w.byID[worker.NodeID(n.Id)], backoff: 50 * ms, acquires: unansweredAcquires{}}
 			g.nodes[n.Id] = nc
 			nc.dial()
 		}
@@ -100,6 +101,7 @@ func (nc *nodeConn) received(_ *conn, body any) {
 		nc.g.post(gwcore.Input{Kind: gwcore.NodeUp, Node: uint64(nc.n.id)})
 	}
 	f := body.(*nodev1.ExchangeResponse)
+	nc.acquires.trackResponses(f.Responses)
 	if f.Pong != 0 {
 		rtt := max(nc.age()-Time(f.Pong), 1)
 		if nc.rtt == 0 {
@@ -119,6 +121,7 @@ func (nc *nodeConn) ended(*conn, *lockv1.Failure) { nc.disconnected() }
 // removed.
 func (nc *nodeConn) disconnected() {
 	g := nc.g
+	nc.acquires.abandon()
 	if nc.up {
 		nc.up = false
 		g.post(gwcore.Input{Kind: gwcore.NodeDown, Node: uint64(nc.n.id)})
@@ -150,6 +153,7 @@ func (nc *nodeConn) send(s *gwcore.NodeSend) {
 	if !nc.up {
 		return // production also drops frames queued while disconnected
 	}
+	nc.acquires.trackRequests(nc.g.w.ledger, s.Requests)
 	f := &nodev1.ExchangeRequest{EchoMs: s.Echo, Requests: s.Requests}
 	if age := nc.age(); nc.lastPing == 0 || age-nc.lastPing >= second {
 		nc.lastPing, f.Ping = age, uint64(age)
