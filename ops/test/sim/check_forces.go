@@ -130,10 +130,11 @@ func (ft *forceTracker) applied(m *shard.Machine) {
 }
 
 // watchRevocation counts each unreachable shard of a revocation as incomplete while it keeps its registration of the
-// session, unless the gateway exits or may give up.
+// session, unless the gateway exits or may give up, or a recovery discards the revocation after the shard applied it.
 func (ft *forceTracker) watchRevocation(g *gateway, id string, unreachable []uint32) {
 	w, inc, giveUp := ft.w, g.p.inc, ft.w.now+ft.w.cfg.ShardLimits.Retention.Tombstones*99/100
 	session, _ := hex.DecodeString(id)
+	earlierRollbacks := len(w.rollbacks)
 	w.cover(pathPartialRevocation)
 	for _, s := range unreachable {
 		var missed shard.Registration // a later one needs only the eviction of the revocation's tombstone
@@ -143,9 +144,10 @@ func (ft *forceTracker) watchRevocation(g *gateway, id string, unreachable []uin
 				missed = max(missed, v.Registration)
 			}
 		}
+		discarded := func(r *rollback) bool { return r.lostRevocation(shard.ID(s), shard.SessionID(session)) }
 		var poll func()
 		poll = func() {
-			done := g.p.inc != inc || w.now >= giveUp
+			done := g.p.inc != inc || w.now >= giveUp || slices.ContainsFunc(w.rollbacks[earlierRollbacks:], discarded)
 			if !slices.Contains(w.final.establishedShards(), shard.ID(s)) {
 				done = true
 			} else if m := w.currentState(shard.ID(s)); m != nil {

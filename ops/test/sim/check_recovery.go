@@ -89,6 +89,15 @@ func (r *rollback) lostGrant(name string, token uint64) bool {
 		(r.survivor == nil || !r.survivor.CheckToken(name, shard.Token(token)))
 }
 
+// lostRevocation reports whether the shard had applied the session's revocation, and the survivor had not.
+func (r *rollback) lostRevocation(id shard.ID, session shard.SessionID) bool {
+	revoked := func(m *shard.Machine) bool {
+		v, ended := m.Ended(session)
+		return ended && v.Reason == shard.ReasonRevoked
+	}
+	return r.survivor != nil && r.survivor.ID() == id && revoked(r.latest) && !revoked(r.survivor)
+}
+
 // restored reports whether the rollback may have brought back a hold or wait of the session.
 func (r *rollback) restored(name, session string) bool {
 	if r.survivor == nil || !r.affects(name) {
