@@ -42,9 +42,14 @@ func (l *Leader) BestTransferee(attempt int, filter func(Peer) bool) uint64 {
 	return best[(int(l.g.shard)+attempt)%len(best)]
 }
 
-// Replaceable reports whether the other voters that are active, and that the filter accepts, form a majority. Those
-// that wait for a snapshot do not count: another leader would have to start it again.
+// Replaceable reports whether the voters that ActiveVoters counts form a majority.
 func (l *Leader) Replaceable(filter func(Peer) bool) bool {
+	return l.ActiveVoters(filter) > len(l.g.Log.Conf.Voters)/2
+}
+
+// ActiveVoters counts the other voters that are active, and that the filter accepts. Those that wait for a snapshot do
+// not count: another leader would have to start it again.
+func (l *Leader) ActiveVoters(filter func(Peer) bool) int {
 	excluded := map[uint64]bool{l.g.ID: true}
 	l.g.Raft.WithProgress(func(id uint64, _ raft.ProgressType, p tracker.Progress) {
 		if p.State == tracker.StateSnapshot {
@@ -57,7 +62,7 @@ func (l *Leader) Replaceable(filter func(Peer) bool) bool {
 			voters++
 		}
 	}
-	return voters > len(l.g.Log.Conf.Voters)/2
+	return voters
 }
 
 // Transferring reports whether raft has a leadership transfer in progress.

@@ -271,8 +271,10 @@ func (l *leader) maybeResign() {
 	if links < load.Relayed {
 		h.relayedFor = 0
 	}
-	// Followers stop responding to a leader that is resigning, so its successor then no longer looks available.
-	isolated := h.isolatedFor >= linkTicks && (l.raft.Resigning() || l.successor(load.Isolated, 0) != 0)
+	// A follower that reaches a majority can take part in an election, even if this leader's appends do not reach it.
+	// Followers stop responding to a leader that is resigning, so they then no longer look active.
+	reachesMajority := func(p Peer) bool { return l.reportOf(p.Node) < load.Isolated }
+	isolated := h.isolatedFor >= linkTicks && (l.raft.Resigning() || l.raft.ActiveVoters(reachesMajority) > 0)
 	stalled := l.in.DiskStalled && !l.alone()
 	l.observeProgress()
 	if !stalled && !isolated && h.stuckFor < stuckTicks {

@@ -226,6 +226,41 @@ func TestSlowMajority(t *testing.T) {
 	}
 }
 
+// TestIsolatedLeaderWithoutTransferee lets a leader reach only one follower, which receives its heartbeats but cannot
+// catch up. The leader must resign if that follower reaches the third voter, and otherwise keep renewing.
+func TestIsolatedLeaderWithoutTransferee(t *testing.T) {
+	for _, replaceable := range []bool{true, false} {
+		t.Run(fmt.Sprint("replaceable=", replaceable), func(t *testing.T) {
+			w := leaderPerNode(t, Config{Seed: 1, Nodes: 3, Gateways: 1})
+			s := w.AddClient().Open(10 * second)
+			held := w.Lock(s, exclusive(w.NameIn(1, 0), 0), 5*second)
+			w.Crash(2)
+			for i := range 50 { // their entries are sent to node 2 in one frame
+				w.Lock(s, exclusive(w.NameIn(1, 1+i), 0), 5*second)
+			}
+			w.Run(3 * second)
+			heals := []func(){w.DropLarge(w.Node(1), w.Node(2))}
+			w.Restart(2)
+			if !w.Until(5*second, w.nodes[1].running) {
+				t.Fatal("node 2 did not start")
+			}
+			w.Run(500 * ms) // too short for a relay to replace the link
+			heals = append(heals, w.CutLink(w.Node(1), w.Node(3)))
+			if !replaceable {
+				heals = append(heals, w.CutLink(w.Node(2), w.Node(3)))
+			}
+			w.Run(12 * second)
+			if l := w.Leader(1); l == 0 || (l != 1) != replaceable || !held.Protected() {
+				t.Fatalf("node %d leads; hold kept: %v", l, held.Protected())
+			}
+			for _, heal := range heals {
+				heal()
+			}
+			end(t, w)
+		})
+	}
+}
+
 // TestSlowCandidateIsIgnored lets a shard lose its leader repeatedly while one voter is behind slow links.
 func TestSlowCandidateIsIgnored(t *testing.T) {
 	w := scenario(t, Config{Seed: 1, Nodes: 5, Shards: 8})
