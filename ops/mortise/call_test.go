@@ -43,19 +43,19 @@ func TestMostInformativeErrorWins(t *testing.T) {
 	}
 }
 
-// uninitialised is a gateway before there is a cluster.
-type uninitialised struct{ *fakeCluster }
+// uninitialized is a gateway before there is a cluster.
+type uninitialized struct{ *fakeCluster }
 
-func (uninitialised) GetMap(context.Context, *placementv1.GetMapRequest) (*placementv1.GetMapResponse, error) {
+func (uninitialized) GetMap(context.Context, *placementv1.GetMapRequest) (*placementv1.GetMapResponse, error) {
 	return nil, reason.Error(codes.Unavailable, reason.NotInitialized,
 		"this node belongs to no cluster yet: "+clusterhealth.AwaitsInit)
 }
 
-// Before initialisation, every command suggests server init, unless one is in progress.
+// Before initialization, every command suggests server init, unless one is in progress.
 func TestBeforeInit(t *testing.T) {
 	f := &fakeCluster{fail: status.Error(codes.Unavailable, "this gateway has no placement map yet")}
 	for _, line := range []string{"lock ls", "lock show x", "session ls"} {
-		s := run(t, serve(t, f, uninitialised{f}), strings.Fields(line)...)
+		s := run(t, serve(t, f, uninitialized{f}), strings.Fields(line)...)
 		if s.err == nil || !strings.Contains(s.err.Err.Error(), clusterhealth.AwaitsInit) ||
 			!strings.HasPrefix(s.err.Next, "wait if an init is in progress; otherwise, mortise server init ") {
 			t.Errorf("%s: got %v", line, s.err)

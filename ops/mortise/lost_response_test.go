@@ -83,7 +83,7 @@ func TestLostResponses(t *testing.T) {
 			status.Error(codes.NotFound, "none"), "the session has ended"},
 		{"shard transfer-leader 1 --to n2 --yes", "TransferLeader", &placementv1.TransferLeaderResponse{}, nil,
 			"n2 is now the leader"},
-		{"server init --yes", "Init", nil, status.Error(codes.AlreadyExists, "exists"), "the cluster is initialised\n"},
+		{"server init --yes", "Init", nil, status.Error(codes.AlreadyExists, "exists"), "the cluster is initialized\n"},
 		{"cluster rename prod --yes", "UpdateSettings", &placementv1.UpdateSettingsResponse{}, nil, "prod"},
 	} {
 		t.Run(c.method, func(t *testing.T) {

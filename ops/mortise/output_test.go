@@ -147,7 +147,7 @@ func (f *fakeCluster) GetMap(ctx context.Context, _ *placementv1.GetMapRequest) 
 }
 
 func (f *fakeCluster) Init(context.Context, *placementv1.InitRequest) (*placementv1.InitResponse, error) {
-	return nil, status.Error(codes.AlreadyExists, "cluster c1 is already initialised")
+	return nil, status.Error(codes.AlreadyExists, "cluster c1 is already initialized")
 }
 
 // serveFake serves f and returns an environment that points commands at it.

@@ -27,7 +27,7 @@ func TestInitAgain(t *testing.T) {
 		"--token-floor 0 --request-timeout 5s": "",
 	} {
 		s := run(t, env, strings.Fields("server init --yes "+line)...)
-		if cause == "" && (s.err != nil || !strings.Contains(s.errs, "is already initialised; nothing was changed") ||
+		if cause == "" && (s.err != nil || !strings.Contains(s.errs, "is already initialized; nothing was changed") ||
 			!strings.HasSuffix(s.errs, "all shards are ready\n")) {
 			t.Errorf("%s: got %v, and %q", line, s.err, s.errs)
 		}
@@ -67,24 +67,24 @@ func (e *electing) ClusterStatus(
 	return statusOf(map[uint32]bool{0: true, 1: e.polls.Add(1) > 1}, nil), nil
 }
 
-// unreadyGateway is a gateway of an uninitialised cluster.
+// unreadyGateway is a gateway of an uninitialized cluster.
 type unreadyGateway struct {
 	placementv1.UnimplementedPlacementServiceServer
 }
 
-var errUninitialised = reason.Error(codes.Unavailable, reason.NotInitialized, "this node belongs to no cluster yet")
+var errUninitialized = reason.Error(codes.Unavailable, reason.NotInitialized, "this node belongs to no cluster yet")
 
 func (unreadyGateway) GetMap(context.Context, *placementv1.GetMapRequest) (*placementv1.GetMapResponse, error) {
-	return nil, errUninitialised
+	return nil, errUninitialized
 }
 
 func (unreadyGateway) ClusterStatus(
 	context.Context, *placementv1.ClusterStatusRequest,
 ) (*placementv1.ClusterStatusResponse, error) {
-	return nil, errUninitialised
+	return nil, errUninitialized
 }
 
-// Before initialisation, cluster status suggests server init.
+// Before initialization, cluster status suggests server init.
 func TestStatusBeforeInit(t *testing.T) {
 	_, at, _ := strings.Cut(serve(t, &fakeCluster{}, unreadyGateway{})[0], "=")
 	s := run(t, []string{"MORTISE_ENDPOINTS=" + at}, "cluster", "status")

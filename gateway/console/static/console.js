@@ -37,7 +37,7 @@
     const insecure = document.getElementById("insecure");
     if (insecure) insecure.hidden = isSecureContext;
     if ("pending" in refresher.dataset) {
-      setTimeout(refresh); // after htmx has initialised
+      setTimeout(refresh); // after htmx has initialized
     } else if (periodic) {
       const [navigation] = performance.getEntriesByType("navigation");
       schedule(navigation.responseEnd - navigation.requestStart);

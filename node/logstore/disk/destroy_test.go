@@ -12,7 +12,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-func uninitialised(replica uint64) logstore.Append {
+func uninitialized(replica uint64) logstore.Append {
 	return logstore.Append{Shard: 1, Replica: replica, NeedSync: true, HardState: new(logstore.HardState),
 		Base: &logstore.Base{ConfState: new(raftpb.ConfState)}}
 }
@@ -29,7 +29,7 @@ func installSnapshot(replica uint64) logstore.Append {
 // lifecycle returns submits that create, initialize and destroy successive replicas of one shard.
 func lifecycle() [][]logstore.Append {
 	return [][]logstore.Append{
-		{uninitialised(7)},
+		{uninitialized(7)},
 		{{Shard: 1, Replica: 7, HardState: &logstore.HardState{Term: 6}, NeedSync: true}},
 		{installSnapshot(7)},
 		{
@@ -40,9 +40,9 @@ func lifecycle() [][]logstore.Append {
 			},
 		},
 		{{Shard: 1, Replica: 7, Destroy: true, NeedSync: true}},
-		{uninitialised(9)},
+		{uninitialized(9)},
 		{installSnapshot(9)},
-		{{Shard: 1, Replica: 9, Destroy: true, NeedSync: true}, uninitialised(10)},
+		{{Shard: 1, Replica: 9, Destroy: true, NeedSync: true}, uninitialized(10)},
 	}
 }
 
@@ -104,14 +104,14 @@ func TestCrashInALifecycle(t *testing.T) {
 func TestTombstoneRejectsAppends(t *testing.T) {
 	for _, restart := range []bool{false, true} {
 		for _, late := range []logstore.Append{
-			uninitialised(9), uninitialised(3), installSnapshot(9), {
+			uninitialized(9), uninitialized(3), installSnapshot(9), {
 				Shard: 1, Replica: 9, Destroy: true, NeedSync: true,
 			},
 		} {
 			fs, a := vfs.NewMem(), newAcks()
 			s := mustOpen(t, fs, a)
 			mustLoad(t, s)
-			s.Submit([]logstore.Append{uninitialised(9), {Shard: 1, Replica: 9, Destroy: true, NeedSync: true}})
+			s.Submit([]logstore.Append{uninitialized(9), {Shard: 1, Replica: 9, Destroy: true, NeedSync: true}})
 			if err := a.wait(2); err != nil {
 				t.Fatal(err)
 			}

@@ -166,8 +166,8 @@ func (a *App) Try(ctx context.Context, do func(context.Context, *grpc.ClientConn
 			break
 		}
 	}
-	if Responded(err) { // if the cluster is uninitialised, report that as the root cause
-		err = cmp.Or(a.uninitialised(ctx, at[0]), err)
+	if Responded(err) { // if the cluster is uninitialized, report that as the root cause
+		err = cmp.Or(a.uninitialized(ctx, at[0]), err)
 	}
 	if code := release(); code != 0 {
 		return &Error{Kind: Interrupted, Code: code, Err: errors.New(a.Op + ": interrupted")}
@@ -234,8 +234,8 @@ func responseLost(err error) bool {
 	return status.Code(err) == codes.Unavailable && RPCText(err) == connectionLost
 }
 
-// uninitialised returns the gateway's error if it belongs to no cluster yet, and otherwise nil.
-func (a *App) uninitialised(ctx context.Context, endpoint string) error {
+// uninitialized returns the gateway's error if it belongs to no cluster yet, and otherwise nil.
+func (a *App) uninitialized(ctx context.Context, endpoint string) error {
 	err := a.tryEndpoint(ctx, endpoint, time.Second, func(ctx context.Context, cc *grpc.ClientConn) error {
 		_, err := placementv1.NewPlacementServiceClient(cc).GetMap(ctx, &placementv1.GetMapRequest{})
 		return err
@@ -260,7 +260,7 @@ func (a *App) Unready(ctx context.Context) (cause error) {
 		case r.Status == healthpb.HealthCheckResponse_SERVING:
 			return nil
 		default:
-			cause = cmp.Or(a.uninitialised(ctx, endpoint),
+			cause = cmp.Or(a.uninitialized(ctx, endpoint),
 				fmt.Errorf("gateway %s cannot reach every shard's leader", endpoint))
 		}
 	}

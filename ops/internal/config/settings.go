@@ -187,7 +187,7 @@ func (t TLS) Files() servertls.Files {
 // Auth configures access control.
 type Auth struct {
 	// Credentials that have every permission unless the policy revokes them: SANs of client certificates, and token
-	// hashes from `mortise policy token`. They initialise a cluster, apply its first policy, and repair a policy that
+	// hashes from `mortise policy token`. They initialize a cluster, apply its first policy, and repair a policy that
 	// locks all admins out. If any is set, a cluster without a policy denies all other clients.
 	Superusers []string `yaml:"superusers"`
 }

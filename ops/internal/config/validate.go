@@ -149,7 +149,7 @@ func (l *loader) checkTLS() {
 }
 
 // checkAuth requires superusers of a reachable gateway. Without them, the first client to connect to a new cluster
-// could initialise it and install its own policy.
+// could initialize it and install its own policy.
 func (l *loader) checkAuth() {
 	for i, credential := range l.Auth.Superusers {
 		if _, err := policy.Superusers([]string{credential}); err != nil {

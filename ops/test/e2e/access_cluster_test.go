@@ -67,7 +67,7 @@ type tenantCluster struct {
 	policy string
 }
 
-// launchTenantCluster starts the servers, but does not initialise the cluster.
+// launchTenantCluster starts the servers, but does not initialize the cluster.
 func launchTenantCluster(t *testing.T) *tenantCluster {
 	c := &tenantCluster{Cluster: cluster.NewSecure(t), key: ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))}
 	provider := &oidctest.Server{

@@ -18,7 +18,7 @@ import (
 	"github.com/mortise-lock/mortise/sdk/redislock"
 )
 
-// TestAccess follows one secure cluster from before its initialisation to the loss of its meta shard.
+// TestAccess follows one secure cluster from before its initialization to the loss of its meta shard.
 func TestAccess(t *testing.T) {
 	parallelUnlessLong(t)
 	c := launchTenantCluster(t)

@@ -116,11 +116,11 @@ func (r *redisCluster) testFailsClosed(t *testing.T) {
 		return nil
 	})
 
-	uninitialised := cluster.New(t)
-	uninitialised.Launch(uninitialised.AddNodes(
+	uninitialized := cluster.New(t)
+	uninitialized.Launch(uninitialized.AddNodes(
 		cluster.NodeSpec{Name: "n1", ExtraConfig: fmt.Sprintf("redis: {primaries: [%q]}\n", r.primaries[0].Addr)})...)
 	cluster.Eventually(t, 30*time.Second, "a gateway without a map to reject the acquire", func() error {
-		_, o, err := tryCall(uninitialised.HTTP, "Acquire", object{"name": "unchecked", "tier": "fast"})
+		_, o, err := tryCall(uninitialized.HTTP, "Acquire", object{"name": "unchecked", "tier": "fast"})
 		if !strings.Contains(fmt.Sprint(o), reason.NoMap) {
 			return errors.Join(err, fmt.Errorf("got %v", o))
 		}

@@ -65,7 +65,7 @@ func TestRejoin(t *testing.T) {
 	lost := time.Now()
 	loseVolume(n1)
 	_, errs, status := cluster.CLI(t, nil, "server", "init", "--yes", "--endpoints", n1.GRPC, "--wait", "1m")
-	if status != 0 || !strings.Contains(errs, "already initialised") || !strings.Contains(errs, first.ClusterId) {
+	if status != 0 || !strings.Contains(errs, "already initialized") || !strings.Contains(errs, first.ClusterId) {
 		t.Fatalf("init at the empty node: exit status %d: %s", status, errs)
 	}
 	rebuilt(2, 3, 4)

@@ -100,7 +100,7 @@ func TestRemoveRegionAndReplaceCluster(t *testing.T) {
 	if waited := time.Since(stopped); waited < ttl {
 		t.Errorf("the new cluster started after %v, before the leases of %v had ended", waited, ttl)
 	}
-	c.cli(t, root, initFrom, 0, "already initialised; nothing was changed")
+	c.cli(t, root, initFrom, 0, "already initialized; nothing was changed")
 
 	c.cli(t, root, "quota ls", 0, "77")
 	c.cli(t, root, "strict-only ls", 0, "pay/*")

@@ -291,7 +291,7 @@ func listsGatewayAsUp(st *placementv1.ClusterStatusResponse) bool {
 	})
 }
 
-// initCluster initialises the cluster if necessary, and waits until every shard has a leader and the gateway enforces
+// initCluster initializes the cluster if necessary, and waits until every shard has a leader and the gateway enforces
 // the settings.
 func (a app) initCluster(ctx context.Context, f *devFlags, first *devNode, gateway *server.Server) error {
 	peer, err := peerTLS(first.loaded.TLS)
@@ -308,7 +308,7 @@ func (a app) initCluster(ctx context.Context, f *devFlags, first *devNode, gatew
 		q.Shards = &f.shards
 	}
 	if err := a.retry(ctx, f, func(ctx context.Context) error {
-		if _, err := client.Init(ctx, q); !servercmd.AlreadyInitialised(err) {
+		if _, err := client.Init(ctx, q); !servercmd.AlreadyInitialized(err) {
 			return err
 		}
 		return nil
@@ -358,7 +358,7 @@ func (a app) retry(ctx context.Context, f *devFlags, step func(context.Context) 
 		case err == nil || ctx.Err() != nil:
 			return err
 		case status.Code(err) == codes.InvalidArgument:
-			return fmt.Errorf("cannot initialise the cluster: %s", cli.RPCText(err))
+			return fmt.Errorf("cannot initialize the cluster: %s", cli.RPCText(err))
 		case servercmd.AwaitsLeases(err):
 			if !waited {
 				a.Logf("waiting: %s", cli.RPCText(err))

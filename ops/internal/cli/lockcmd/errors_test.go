@@ -84,7 +84,7 @@ func (leaderlessShard) Describe(context.Context, *lockv1.DescribeRequest) (*lock
 	return nil, status.Error(codes.Unavailable, "shard 22 timed out: no leader is known")
 }
 
-// unreadyGateway is a gateway of an uninitialised cluster.
+// unreadyGateway is a gateway of an uninitialized cluster.
 type unreadyGateway struct {
 	placementv1.UnimplementedPlacementServiceServer
 }
@@ -157,7 +157,7 @@ func (w *firstLine) Write(b []byte) (int, error) {
 	return w.Buffer.Write(b)
 }
 
-// Before initialisation, --try warns with the cause and its timeout, then fails and suggests server init.
+// Before initialization, --try warns with the cause and its timeout, then fails and suggests server init.
 func TestTryBeforeInit(t *testing.T) {
 	in, err := os.Open(os.DevNull)
 	if err != nil {

@@ -18,15 +18,15 @@ import (
 func newServerInit(a app) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "init",
-		Short: "Initialise a new cluster",
+		Short: "Initialize a new cluster",
 		Long: cli.Example("mortise server init --endpoints n1:7420 --nodes 3") +
 			`Creates a cluster from the nodes that have joined by gossip: generates a cluster ID,
 places the shards, and waits until each has a leader. Shards get five replicas if
 there are enough nodes and otherwise three, spread over zones. A single node is
 supported; two nodes are not.
 
-If a node fails during initialisation, fix it and rerun the command against the same
-endpoint. On an initialised cluster the command changes nothing. It then fails only
+If a node fails during initialization, fix it and rerun the command against the same
+endpoint. On an initialized cluster the command changes nothing. It then fails only
 if --shards or --replicas differ, the cluster has fewer than --nodes nodes, its
 tokens started below --token-floor, or --from names another predecessor.
 
@@ -82,7 +82,7 @@ waits as with --longest-ttl.
 		}
 		// Never fail over: Init on two different nodes could create two clusters.
 		a.Endpoints = a.Endpoints[:1]
-		if err := a.Confirm("this will initialise a cluster of at least %s with %s per region, through %s%s",
+		if err := a.Confirm("this will initialize a cluster of at least %s with %s per region, through %s%s",
 			cli.Plural(*q.Nodes, "node"), layout, a.Endpoints[0], from.warning()); err != nil {
 			return err
 		}
@@ -91,7 +91,7 @@ waits as with --longest-ttl.
 		if err == nil {
 			m, err = a.initCluster(ctx, q)
 		}
-		if AlreadyInitialised(err) {
+		if AlreadyInitialized(err) {
 			m, err = a.checkExistingCluster(ctx, q, f.Changed("nodes"))
 		}
 		if err != nil {
@@ -112,7 +112,7 @@ func ShardsFlag(c *cobra.Command, p *uint32) *uint32 {
 		"lock shards per region, 1 to 4096 (default 2 per node, at least 4)")
 }
 
-// initCluster initialises the cluster and returns its map. With --wait it retries while the endpoint is unreachable or
+// initCluster initializes the cluster and returns its map. With --wait it retries while the endpoint is unreachable or
 // nodes are missing. It always waits for the leases of an earlier cluster.
 func (a app) initCluster(ctx context.Context, q *placementv1.InitRequest) (*placementv1.Map, error) {
 	var r *placementv1.InitResponse
@@ -132,7 +132,7 @@ func (a app) initCluster(ctx context.Context, q *placementv1.InitRequest) (*plac
 	return r.GetMap(), err
 }
 
-// checkExistingCluster returns the map of an already initialised cluster, or an error if it conflicts with q.
+// checkExistingCluster returns the map of an already initialized cluster, or an error if it conflicts with q.
 func (a app) checkExistingCluster(
 	ctx context.Context, q *placementv1.InitRequest, nodesSet bool,
 ) (*placementv1.Map, error) {
@@ -159,14 +159,14 @@ func (a app) checkExistingCluster(
 	case q.GetTokenFloor() > floor:
 		cause = "its tokens started below --token-floor"
 	case a.Unconfirmed():
-		a.Logf("the cluster is initialised")
+		a.Logf("the cluster is initialized")
 		return m, nil
 	default:
-		a.Logf("the cluster is already initialised; nothing was changed")
+		a.Logf("the cluster is already initialized; nothing was changed")
 		return m, nil
 	}
 	return nil, cli.Failf("mortise cluster status --endpoints "+a.Endpoints[0],
-		"server init: cluster %s is already initialised and was not changed: %s", m.ClusterId, cause)
+		"server init: cluster %s is already initialized and was not changed: %s", m.ClusterId, cause)
 }
 
 // tokenFloor returns a lower bound for the fencing tokens that the cluster will issue. The token mark is one, until a
@@ -187,7 +187,7 @@ func (a app) tokenFloor(ctx context.Context) (uint64, error) {
 	return floor, nil
 }
 
-// ShardsPerRegion returns the number of lock shards per region at initialisation. Shards created later have a
+// ShardsPerRegion returns the number of lock shards per region at initialization. Shards created later have a
 // bootstrap replica and are not counted.
 func ShardsPerRegion(m *placementv1.Map) (n uint32) {
 	for _, s := range m.GetShards() {
@@ -211,15 +211,15 @@ func (a app) waitServing(ctx context.Context, cluster string) error {
 	})
 	if pending != "" {
 		return cli.Errorf(cli.Unreachable, "mortise cluster status --endpoints "+a.Endpoints[0],
-			"cluster %s is initialised, but some shards have no leader reachable from %s", cluster, a.Endpoints[0])
+			"cluster %s is initialized, but some shards have no leader reachable from %s", cluster, a.Endpoints[0])
 	} else if err == nil {
 		a.Logf("all shards are ready")
 	}
 	return err
 }
 
-// AlreadyInitialised reports whether Init failed because the cluster exists.
-func AlreadyInitialised(err error) bool { return status.Code(err) == codes.AlreadyExists }
+// AlreadyInitialized reports whether Init failed because the cluster exists.
+func AlreadyInitialized(err error) bool { return status.Code(err) == codes.AlreadyExists }
 
 // AwaitsLeases reports whether Init failed because a node knows of an earlier cluster whose leases may be valid.
 func AwaitsLeases(err error) bool { return reason.FromError(err) == reason.EarlierLeases }
