@@ -81,7 +81,7 @@ trap 'echo "soak: interrupted; run the same command to resume" >&2; exit 130' IN
 mkdir -p "$dir"
 if [[ $commit = *-dirty ]]; then rm -f "$dir"/*.results; fi
 echo "soak: commit $commit, logs in $dir"
-row='%-20s %-7s %8s  %s\n'
+row='%-22s %-7s %8s  %s\n'
 table=$(printf "$row" part result duration command) status=0 n=0
 for part in "${parts[@]}"; do
 	select_command "$part"
