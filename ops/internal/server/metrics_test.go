@@ -302,21 +302,23 @@ func orNone(s string) string {
 	return s
 }
 
-// The number of series does not grow with the number of locks, sessions or clients.
+// The number of series does not grow with the number of locks, sessions or clients. Periodic samplers add their series
+// at some time after the start, but only once, whereas a label for a lock or a client adds series in every round.
 func TestSeriesAreBounded(t *testing.T) {
 	s, cc := startOne(t)
-	use(t, cc, "first")
-	awaitHealthMetrics(t, s)
-	before := series(t, s.registry)
-	for i := range 100 {
-		use(t, cc, fmt.Sprintf("another-%d", i))
-	}
-	after := series(t, s.registry)
-	for _, x := range after {
-		if !slices.Contains(before, x) {
-			t.Errorf("unexpected new series %s", x)
+	const rounds, clients = 10, 100
+	var added []string
+	for round := range rounds {
+		before := series(t, s.registry)
+		for i := range clients {
+			use(t, cc, fmt.Sprintf("%d-%d", round, i))
+		}
+		added = slices.DeleteFunc(series(t, s.registry), func(x string) bool { return slices.Contains(before, x) })
+		if len(added) == 0 {
+			return
 		}
 	}
+	t.Errorf("each of %d rounds added series; the last added:\n%s", rounds, strings.Join(added, "\n"))
 }
 
 // series lists all series of this project, by name and labels.
