@@ -91,9 +91,9 @@ func adapterScript(module string) string {
 // TestChartUsesTheImage leaves the installation on Kubernetes to `make kube-test`.
 func TestChartUsesTheImage(t *testing.T) {
 	shell(t, nil, `
-		image=$(helm template "$DIST/mortise-$VERSION-chart.tgz" | sed -n 's/^ *image: //p' | sort -u)
-		[ "$image" = "\"mortise:$VERSION\"" ]
-		tar -xOf "$DIST/mortise-$VERSION-image-$ARCH.tar" manifest.json | grep -F "$image"`, "RepoTags")
+		image=$(helm template "$DIST/mortise-$VERSION-chart.tgz" | sed -n 's/^ *image: //p' | tr -d '"' | sort -u)
+		[ "$image" = "mortise:$VERSION" ]
+		tar -xOf "$DIST/mortise-$VERSION-image-$ARCH.tar" manifest.json | grep -F "\"$image\""`, "RepoTags")
 }
 
 func TestChecksumsCoverEveryFile(t *testing.T) {
