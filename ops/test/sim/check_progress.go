@@ -142,9 +142,7 @@ func (pc *progressChecker) measure(s *subject, from, to Time) (r interruptions) 
 			concerned = append(concerned, peer)
 		}
 		if s.name == "" {
-			for _, o := range e.placement.Shards[1:] {
-				concerned = append(concerned, shard.ID(o.Id))
-			}
+			concerned = append(concerned, e.lockShards()...)
 		}
 		for _, id := range concerned {
 			if id != 0 && !slices.Contains(r.shards, id) {
@@ -189,8 +187,22 @@ func (pc *progressChecker) mayBeRenewing(s *subject, e *environment, shards []sh
 	if s.dueAt == 0 || at <= s.dueAt {
 		return false
 	}
-	unusable := pc.unusableEndpoints(e, s, shards) % len(s.c.gws)
-	return at-s.dueAt <= pc.repeatTime(s, unusable)+maxDelay+pc.w.roundTrip()
+	unusable := pc.unusableEndpoints(e, s, shards)
+	inFlight := pc.repeatTime(s, unusable%len(s.c.gws)) + maxDelay + pc.w.roundTrip()
+	if pc.unusableEndpoints(e, s, e.lockShards()) > unusable {
+		inFlight += s.ttl/20 + 4*pc.w.maxWANRTT() // the gateway waits that long for the session's other shards (T5)
+	}
+	return at-s.dueAt <= inFlight
+}
+
+// lockShards returns the IDs of all shards but the meta shard.
+func (e *environment) lockShards() (ids []shard.ID) {
+	for _, o := range e.placement.GetShards() {
+		if o.Id != 0 {
+			ids = append(ids, shard.ID(o.Id))
+		}
+	}
+	return ids
 }
 
 // unusableEndpoints counts the client's endpoints that it does not reach, or that lack a quorum of one of the shards.
