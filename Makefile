@@ -173,7 +173,7 @@ adapters: build ## Test the Java SDK, and the adapters for ShedLock, Spring and 
 
 .PHONY: links
 links: build $(BIN)/.npm $(BIN)/.pip ## Check that all SDKs keep their locks while each link of 3 and 5 nodes is cut, in the cases matching RUN (needs root)
-	MORTISE_BIN=$(CURDIR)/bin/mortise go test -count=1 -v -timeout 0 -parallel 2 ./ops/test/conformance -run '^TestLinks$$/$(RUN)' -args -all-links
+	MORTISE_BIN=$(CURDIR)/bin/mortise go test -count=1 -v -timeout 0 ./ops/test/conformance -run '^TestLinks$$/$(RUN)' -args -all-links
 
 .PHONY: lint
 lint: tools ## Run golangci-lint and buf, and check the house rules, generated code and documents

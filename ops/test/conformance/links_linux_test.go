@@ -47,16 +47,14 @@ var importFaults = map[string]func(link) []link{
 // TestLinks checks P12 with all SDKs and default settings, while one link drops packets silently. By default it runs
 // one case of a failed link and one of a frozen span.
 //
-// It is not parallel to the other tests, because starting its processes could exhaust their short leases.
+// Its cases run alone, because the start of one case's clients occupies two cores for several seconds, which can use up
+// the leases of another case or test.
 func TestLinks(t *testing.T) {
 	netns.SkipUnlessRoot(t)
 	install(t)
 	run := func(name string, always bool, f func(t *testing.T)) {
 		if always || *allLinks {
-			t.Run(name, func(t *testing.T) {
-				t.Parallel()
-				f(t)
-			})
+			t.Run(name, f)
 		}
 	}
 	for _, nodes := range []int{5, 3} {
