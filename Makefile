@@ -136,8 +136,8 @@ test-all: test deps tools ## Also run the linters, the race detector and all sys
 	  exit $$failed ) | go run ./ops/test/report
 
 .PHONY: e2e
-e2e: build ## End-to-end tests only, with real processes; ARGS=-long runs the long forms
-	MORTISE_BIN=$(CURDIR)/bin/mortise go test -count=1 -v -timeout 180m ./ops/test/e2e -args $(ARGS)
+e2e: build ## Run the end-to-end tests matching RUN (all) on real processes; ARGS=-long runs the long forms
+	MORTISE_BIN=$(CURDIR)/bin/mortise go test -count=1 -v -timeout 180m ./ops/test/e2e -run '$(RUN)' -args $(ARGS)
 
 .PHONY: upgrade-test
 upgrade-test: build ## Upgrade a cluster under load to a build with a new log command, roll it back, and finalize
