@@ -136,6 +136,9 @@ func (s *snapshotter) setBase(base logstore.Base) {
 // baseDurable is called when the log store has durably switched to a new snapshot. Older snapshot files may then be
 // deleted.
 func (s *snapshotter) baseDurable(base *logstore.Base) {
+	if base.Snapshot == "" {
+		return // the base of an uninitialized replica precedes all files
+	}
 	for i := 0; i < len(s.obsolete) && s.obsolete[i].name != base.Snapshot; i++ {
 		s.obsolete[i].successorDurable = true
 	}

@@ -1,6 +1,10 @@
 package worker
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/mortise-lock/mortise/node/logstore"
+)
 
 // A follower behind the compacted log gets a snapshot, even if the first attempts fail.
 func TestSnapshotCatchUp(t *testing.T) {
@@ -111,4 +115,17 @@ func TestRestoredFileSurvivesCrash(t *testing.T) {
 		n = s.waitLeader(1)
 	}
 	s.checkReplicas()
+}
+
+// A replica can replace its first snapshot before the write that created it is durable. That write's base has no file,
+// and supersedes none (W10).
+func TestEmptyBaseSupersedesNoFile(t *testing.T) {
+	s := snapshotter{shardEnv: &shardEnv{env: new(env)}, obsolete: []obsoleteFile{{name: "first"}}}
+	s.out = new(Output)
+	for _, file := range []string{"", "first", "second"} {
+		s.baseDurable(&logstore.Base{Snapshot: file})
+		if removed := len(s.out.RemoveFiles) > 0; removed != (file == "second") {
+			t.Fatalf("with the durable base %q, the removed files are %q", file, s.out.RemoveFiles)
+		}
+	}
 }
