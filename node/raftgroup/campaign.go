@@ -57,6 +57,9 @@ func (g *Group) Tick(budget *Budget) {
 		g.leaderSilence = 0
 		return
 	}
+	if g.State == raft.StateCandidate && g.durableTerm < g.Term {
+		return // the election starts when the vote requests are sent
+	}
 	g.Raft.Tick()
 	g.leaderSilence++
 	if g.leaderSilence == 2*g.cfg.ElectionTick && !g.IsVoter(g.ID) {

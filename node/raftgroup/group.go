@@ -76,6 +76,9 @@ type Group struct {
 	shard  shard.ID
 	leader *Leader            // non-nil from BecomeLeader to StepDown
 	stored logstore.HardState // last submitted; its commit index may lag (W11)
+	// durableTerm is the term of the last synced write, and unsyncedBytes the size of the entries in later writes.
+	durableTerm   uint64
+	unsyncedBytes int64
 	// leaderSilence counts the ticks since the last message from a leader, or since quiescence ended.
 	leaderSilence int
 	early         earlyCampaign
@@ -89,7 +92,7 @@ type Group struct {
 // New starts a member from its stored state. The caller's state machine must be at state.Base.Index.
 func New(cfg Config, host Host, state *logstore.ReplicaState, peers []Peer) (g *Group, err error) {
 	g = &Group{ID: state.Replica, Peers: slices.Clone(peers), Log: newLog(state), Term: state.HardState.Term,
-		cfg: cfg, host: host, shard: state.Shard}
+		cfg: cfg, host: host, shard: state.Shard, durableTerm: state.HardState.Term}
 	g.Quiescence.g = g
 	g.Raft, err = raft.NewRawNode(&raft.Config{
 		ID:                        g.ID,
@@ -136,6 +139,9 @@ func (g *Group) node(replica uint64) NodeID {
 // committed entries and passes the other messages to Append or Send.
 func (g *Group) Ready() raft.Ready {
 	rd := g.Raft.Ready()
+	if rd.HardState.GetTerm() > g.Term {
+		rd.Messages = withholdVoteRequests(rd.Messages)
+	}
 	if !raft.IsEmptyHardState(rd.HardState) {
 		g.Term = rd.HardState.GetTerm()
 		g.Log.Hard = logstore.HardState{Term: g.Term, Vote: rd.HardState.GetVote(), Commit: rd.HardState.GetCommit()}
@@ -147,44 +153,4 @@ func (g *Group) Ready() raft.Ready {
 		g.voteSettles = 0
 	}
 	return rd
-}
-
-// Append handles a MsgStorageAppend. If it carries a snapshot, the caller must already have reset Log to it.
-// Its responses are withheld until [Group.Synced] reports the write as durable (W1).
-func (g *Group) Append(m *raftpb.Message) {
-	a := logstore.Append{Entries: m.GetEntries(), Responses: m.GetResponses(), NeedSync: len(m.GetResponses()) > 0}
-	if m.Term != nil || m.Vote != nil || m.Commit != nil || len(a.Entries) > 0 && g.Log.Hard.Commit > g.stored.Commit {
-		a.HardState = new(g.Log.Hard) // entries are stored with the current commit index (W12)
-	}
-	if !raft.IsEmptySnap(m.GetSnapshot()) {
-		a.Base, a.ResetLog, a.NeedSync = new(g.Log.Base), true, true
-	} else if h := a.HardState; len(a.Entries) == 0 && !a.NeedSync && h != nil && h.Term == g.stored.Term &&
-		h.Vote == g.stored.Vote {
-		return // only the commit index changed; the next write includes it (W11)
-	}
-	g.Log.append(a.Entries)
-	if g.leader != nil && g.State == raft.StateLeader {
-		g.leader.checkAppended(a.Entries)
-	}
-	g.Submit(a)
-}
-
-// Submit fills in the shard and replica of a write and passes it to the host.
-func (g *Group) Submit(a logstore.Append) {
-	a.Shard, a.Replica = g.shard, g.ID
-	if a.HardState != nil {
-		g.stored = *a.HardState
-	}
-	g.host.Persist(a)
-}
-
-// Synced delivers the responses of a write that has become durable.
-func (g *Group) Synced(a *logstore.Append) {
-	for _, m := range a.Responses {
-		if m.GetTo() == g.ID {
-			_ = g.Raft.Step(m)
-		} else {
-			g.Send(m)
-		}
-	}
 }

@@ -11,8 +11,8 @@ import (
 // entryOverhead is the memory that an entry occupies in addition to its data, in bytes.
 const entryOverhead = 48
 
-// Log implements raft.Storage with all uncompacted entries in memory. It may be ahead of the disk, since raft
-// tracks durability itself (W2). Entry data is shared with raft and is immutable.
+// Log implements raft.Storage with all uncompacted entries in memory. It may be ahead of the disk, because
+// only votes and acknowledgements must be durable (W2). Entry data is shared with raft and is immutable.
 type Log struct {
 	// Base describes the newest snapshot file.
 	Base logstore.Base

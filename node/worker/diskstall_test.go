@@ -1,26 +1,42 @@
 package worker
 
-import "testing"
+import (
+	"fmt"
+	"strings"
+	"testing"
+)
 
-// A leader whose writes hang resigns even if its host reports no stall, and the shard becomes available again.
+// A leader whose writes hang serves with the disks of its followers. Once its backlog has reached the limit, it resigns
+// even if its host reports no stall.
 func TestDiskStall(t *testing.T) {
 	s := newSim(t, 12, 3, 1)
 	n := s.waitLeader(1)
-	c := s.client(1, 60_000)
-	c.mustAcquire(s.nameIn(1, 1))
+	c := s.client(1, 600_000)
 	n.stuckDisk = true
-	at := s.now
-	id := s.send(n, c.stream, 1, c.acquireReq(100, s.nameIn(1, 2), 0))
-	s.until(10*second, "another leader", func() bool {
-		l := s.leader(1)
-		return l != nil && l != n
-	})
-	t.Logf("another leader after %d ms", (s.now-at)/milli)
-	s.run(200 * milli)
-	if rs := s.responses[id]; len(rs) != 1 {
-		t.Fatalf("the request at the stalled leader got %v", rs)
+	backlog := func() (bytes int) {
+		for _, batch := range n.unsynced {
+			for _, a := range batch.steps {
+				for _, e := range a.Entries {
+					bytes += len(e.GetData())
+				}
+			}
+		}
+		return bytes
 	}
-	c.mustAcquire(s.nameIn(1, 3))
+	for round := 0; s.leader(1) == n; round++ {
+		if backlog() > 5<<20 {
+			t.Fatalf("the leader has %d bytes of unsynced entries, and still serves", backlog())
+		}
+		var last uint64
+		for i := range 100 {
+			last = s.send(n, c.stream, 1, c.next(fmt.Sprint(strings.Repeat("x", 400), round, "/", i)))
+		}
+		s.until(10*second, "a response", func() bool { return len(s.responses[last]) > 0 })
+	}
+	if backlog() < 3<<20 {
+		t.Errorf("the leader resigned with only %d bytes of unsynced entries", backlog())
+	}
+	c.mustAcquire("y")
 	n.stuckDisk = false
 	s.checkReplicas()
 }

@@ -32,8 +32,8 @@
 //
 // A step handles a new placement map, raft messages, completed writes, ticks, renewals and requests, in that
 // order. Each replica with work then proposes, handles raft's Ready, applies committed entries inline and
-// responds, until it is idle. Confirmed reads are served last. A leader's appends are sent before the local sync.
-// Acknowledgements of appends and votes wait for Input.Synced.
+// responds, until it is idle. Confirmed reads are served last. A leader's appends are sent before the local sync, and
+// apply once any quorum has synced them. Acknowledgements, votes and vote requests wait for Input.Synced.
 //
 // # Overload
 //
@@ -69,10 +69,11 @@
 //
 // Comments cite these by number. A log's base is the snapshot that the log starts from.
 //
-//	W1  The responses of a write are delivered in order, and only after it and all
-//	    earlier writes of its shard are durable.
-//	W2  The in-memory log holds every uncompacted entry that raft has emitted. It may
-//	    be ahead of the disk, and is never behind raft's stable index.
+//	W1  The votes and acknowledgements of a write are delivered in order, and only after
+//	    it and all earlier writes of its shard are durable.
+//	W2  The in-memory log holds every uncompacted entry that raft has emitted. It is
+//	    never behind raft's stable index. Both, and the applied index, may be ahead of
+//	    the disk; whatever is stored about an entry is written after that entry.
 //	W3  A leader serves a read or acks a renewal only after the first entry of its term
 //	    has applied, and after a ReadIndex round that started after the request arrived.
 //	W4  A renewal ack requires, in order: the deadline moves; a ReadIndex round starts;
@@ -121,6 +122,8 @@
 //	W23 A round of beats counts as a ReadIndex round once a majority of the voters has
 //	    accepted it or a later one. A replica accepts a beat only in the beat's term, and
 //	    wakes before any input that can change its term (docs/internals/quiescence.md).
+//	W24 A vote request is sent only after the candidate's term and log are durable, so a
+//	    replica campaigns for each term at most once.
 //
 // # Time
 //

@@ -237,7 +237,9 @@ func TestDeposedBeforeReady(t *testing.T) {
 	s := newSim(t, 28, 3, 1)
 	n := s.waitLeader(1)
 	c := s.client(1, 60_000)
-	n.syncTime = 50 * milli
+	for _, node := range s.nodes {
+		node.syncTime = 50 * milli
+	}
 	id := s.send(n, c.stream, 1, c.acquireReq(1, "x", 0))
 	s.run(10 * milli)
 	r := n.w.byShard[1]

@@ -31,7 +31,7 @@ func (r *replica) setMachine(locks *shard.Machine, meta *placement.Machine) {
 	}
 }
 
-// apply handles a MsgStorageApply, whose entries are committed and locally durable.
+// apply handles a MsgStorageApply, whose entries are committed. The local disk may not have them yet (W2).
 func (r *replica) apply(m *raftpb.Message) {
 	for _, e := range m.GetEntries() {
 		if err := r.applyEntry(e); err != nil {

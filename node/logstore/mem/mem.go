@@ -82,6 +82,9 @@ func (s *Store) Submit(appends []logstore.Append) {
 // Destroyed implements logstore.Store.
 func (s *Store) Destroyed(id shard.ID, replica uint64) bool { return replica < s.written[id].next }
 
+// DurableTerm returns the term with which a shard's replica would restart after a power loss.
+func (s *Store) DurableTerm(id shard.ID) uint64 { return s.durable[id].hard.Term }
+
 // Pending returns the number of Submit calls whose appends are not durable yet.
 func (s *Store) Pending() int { return len(s.pending) }
 

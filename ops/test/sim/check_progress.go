@@ -310,7 +310,7 @@ func (pc *progressChecker) judgeLoss(s subject, heldFor Time) {
 func (pc *progressChecker) checkExpired(s *Session, hold heldToken) {
 	w, id := pc.w, pc.w.shardOf(hold.name)
 	isHold := func(h shard.HolderView) bool { return h.Session == s.id && uint64(h.Token) == hold.token }
-	for _, n := range w.replicaNodes(id) { // a leader with a slow disk applies later than its followers
+	for _, n := range w.replicaNodes(id) { // the one that has applied the most need not be the leader
 		if !n.running() || w.rolledBack(hold.name) {
 			continue
 		}

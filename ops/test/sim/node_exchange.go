@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"fmt"
 	"slices"
 
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
@@ -136,6 +137,13 @@ func (n *node) reply(rs []worker.Reply) {
 }
 
 func (n *node) leadersChanged(changes []worker.LeaderChange) {
+	for _, c := range changes {
+		// After a crash it could lead that term again, with other entries.
+		if c.Leader == n.id && c.Term > n.disk.store.DurableTerm(c.Shard) {
+			n.w.violate("election", fmt.Sprintf("node %d leads shard %d in term %d, which it has not synced",
+				n.id, c.Shard, c.Term))
+		}
+	}
 	hints := n.leaders.Update(changes)
 	if slices.ContainsFunc(changes, func(c worker.LeaderChange) bool { return c.Shard == 0 }) {
 		n.updateDriver()
