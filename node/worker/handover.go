@@ -231,6 +231,10 @@ func (w *Worker) handOver() {
 		if l.handover.relayedFor >= linkTicks {
 			limit = max(limit, load.Relayed)
 		}
+		// A slow node that every quorum needs would delay its successor too, and a slow transfer blocks renewals.
+		if limit == load.Slowed && !l.raft.Replaceable(func(Peer) bool { return true }) {
+			continue
+		}
 		if to := l.successor(limit, *attempts); to != 0 {
 			*attempts++
 			c.recoveredAt = w.ticks + recoveryTicks
@@ -245,7 +249,8 @@ func (w *Worker) handOver() {
 }
 
 // observeProgress counts the ticks for which the leader applies nothing, although a majority of other voters responds.
-// Its appends or its own writes can hang while heartbeats keep those voters from electing another leader.
+// Its appends, or a full backlog of its own writes, can hang while heartbeats keep those voters from electing
+// another leader.
 func (l *leader) observeProgress() {
 	h, applied := &l.handover, l.sm.Applied()
 	switch {
@@ -259,8 +264,8 @@ func (l *leader) observeProgress() {
 	}
 }
 
-// maybeResign gives up leadership without a planned transfer, which needs a working disk and timely responses. It must
-// be called on every tick.
+// maybeResign gives up leadership without a planned transfer, which needs timely responses, and the local disk if the
+// quorum or a snapshot does. It must be called on every tick.
 func (l *leader) maybeResign() {
 	h, links := &l.handover, l.linkImpairment()
 	h.isolatedFor++

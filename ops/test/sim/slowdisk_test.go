@@ -1,0 +1,130 @@
+package sim
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+)
+
+// keepBusy acquires a new name every 50 ms until stop is called, and releases the earlier ones. stop returns the time
+// that the slowest acquire has taken.
+func (w *World) keepBusy() (stop func() (slowest Time)) {
+	type call struct {
+		*Grant
+		start Time
+	}
+	var (
+		s       = w.AddClient().Open(60 * second)
+		pending []call
+		slowest Time
+		stopped bool
+		cycle   func()
+	)
+	cycle = func() {
+		if stopped {
+			return
+		}
+		for len(pending) > 0 && pending[0].State != Pending {
+			pending[0].Release()
+			pending = pending[1:]
+		}
+		if len(pending) > 0 {
+			slowest = max(slowest, w.Now()-pending[0].start)
+		}
+		pending = append(pending, call{s.Acquire(exclusive(fmt.Sprint("busy/", int64(w.Now()/ms)), 0)), w.Now()})
+		w.after(50*ms, cycle)
+	}
+	cycle()
+	return func() Time { stopped = true; return slowest }
+}
+
+// holdAcrossCheckpoints acquires locks whose renewals are spread over time. It also leaves the hold of a dead client,
+// for which each planned transfer logs a lease checkpoint, and so blocks renewals. check fails the test if a lock is
+// lost.
+func holdAcrossCheckpoints(t *testing.T, w *World, ttl Time) (check func()) {
+	dead := w.AddClient()
+	w.Lock(dead.Open(30*second), exclusive("dead", 0), 5*second)
+	dead.Kill(true)
+	var held []*Grant
+	for i := range 10 {
+		held = append(held, w.Lock(w.AddClient().Open(ttl), exclusive(fmt.Sprint("held/", i), 0), 5*second))
+		w.Run(1100 * ms)
+	}
+	return func() {
+		t.Helper()
+		for _, g := range held {
+			if !g.Protected() {
+				t.Errorf("%s was lost", g.Req.Name)
+			}
+		}
+	}
+}
+
+// TestSlowDiskOfBusyLeader slows the disk of a leader that always has entries in flight. The latencies range from one
+// that causes no handover to a stall. The other two voters are a quorum, so no call may wait for that disk.
+func TestSlowDiskOfBusyLeader(t *testing.T) {
+	for seed, latency := range []Time{180 * ms, 450 * ms, 750 * ms, 900 * ms, 1400 * ms, 1900 * ms, 5 * second} {
+		t.Run(fmt.Sprint(latency), func(t *testing.T) {
+			w := scenario(t, Config{Seed: uint64(seed), Nodes: 3, Shards: 1})
+			checkHolds := holdAcrossCheckpoints(t, w, 6*second)
+			leader, stop := w.Leader(1), w.keepBusy()
+			w.nodes[leader-1].disk.extra = latency
+			w.Run(15 * second)
+			if slowest := stop(); slowest >= 300*ms {
+				t.Errorf("an acquire took %v", slowest)
+			}
+			if moved := w.Leader(1) != leader; moved != (latency > 200*ms) {
+				t.Errorf("handed over: %v", moved)
+			}
+			checkHolds()
+			w.nodes[leader-1].disk.extra = 0
+			end(t, w)
+		})
+	}
+}
+
+// TestSlowDiskOfIndispensableLeader slows a leader's disk while a follower is down. Every entry then waits for that
+// disk, whoever leads, but renewals need no entry.
+func TestSlowDiskOfIndispensableLeader(t *testing.T) {
+	for seed, latency := range []Time{450 * ms, 900 * ms, 1900 * ms} {
+		t.Run(fmt.Sprint(latency), func(t *testing.T) {
+			w := scenario(t, Config{Seed: uint64(seed), Nodes: 3, Shards: 1})
+			checkHolds := holdAcrossCheckpoints(t, w, 10*second)
+			leader := w.Leader(1)
+			w.keepBusy()
+			w.Crash(leader%3 + 1)
+			w.nodes[leader-1].disk.extra = latency
+			w.Run(30 * second)
+			checkHolds()
+			w.Restart(leader%3 + 1)
+			if !w.Until(15*second, func() bool { return w.Leader(1) != 0 && w.Leader(1) != leader }) {
+				t.Errorf("no handover after the follower's return; %v", w.problems)
+			}
+		})
+	}
+}
+
+// TestElectionWithSlowDisks stops a leader while all disks are slow and busy. A vote needs the candidate's sync and
+// then the voter's, which together can exceed the election timeout.
+func TestElectionWithSlowDisks(t *testing.T) {
+	var took []Time
+	for seed := range uint64(9) {
+		w := scenario(t, Config{Seed: seed, Nodes: 3, Shards: 6})
+		w.keepBusy()
+		w.Run(second)
+		for _, n := range w.nodes {
+			n.disk.extra = 700 * ms
+		}
+		w.Run(5 * second)
+		start, leader := w.Now(), w.Leader(1)
+		w.Pause(leader)
+		w.Until(20*second, func() bool { return w.Leader(1) != 0 && w.Leader(1) != leader })
+		if len(w.problems) > 0 {
+			t.Fatal(w.problems)
+		}
+		took = append(took, w.Now()-start)
+	}
+	if slices.Sort(took); took[len(took)/2] > 7*second {
+		t.Errorf("the elections took %v", took)
+	}
+}
