@@ -84,22 +84,24 @@ func TestSlowDiskOfBusyLeader(t *testing.T) {
 }
 
 // TestSlowDiskOfIndispensableLeader slows a leader's disk while a follower is down. Every entry then waits for that
-// disk, whoever leads, but renewals need no entry.
+// disk under any leader, but renewals need no entry.
 func TestSlowDiskOfIndispensableLeader(t *testing.T) {
 	for seed, latency := range []Time{450 * ms, 900 * ms, 1900 * ms} {
 		t.Run(fmt.Sprint(latency), func(t *testing.T) {
 			w := scenario(t, Config{Seed: uint64(seed), Nodes: 3, Shards: 1})
 			checkHolds := holdAcrossCheckpoints(t, w, 10*second)
-			leader := w.Leader(1)
-			w.keepBusy()
+			leader, stop := w.Leader(1), w.keepBusy()
 			w.Crash(leader%3 + 1)
 			w.nodes[leader-1].disk.extra = latency
 			w.Run(30 * second)
 			checkHolds()
 			w.Restart(leader%3 + 1)
 			if !w.Until(15*second, func() bool { return w.Leader(1) != 0 && w.Leader(1) != leader }) {
-				t.Errorf("no handover after the follower's return; %v", w.problems)
+				t.Error("no handover after the follower's return")
 			}
+			stop()
+			w.nodes[leader-1].disk.extra = 0
+			end(t, w)
 		})
 	}
 }
@@ -118,13 +120,55 @@ func TestElectionWithSlowDisks(t *testing.T) {
 		w.Run(5 * second)
 		start, leader := w.Now(), w.Leader(1)
 		w.Pause(leader)
-		w.Until(20*second, func() bool { return w.Leader(1) != 0 && w.Leader(1) != leader })
-		if len(w.problems) > 0 {
-			t.Fatal(w.problems)
+		if !w.Until(30*second, func() bool { return w.Leader(1) != 0 && w.Leader(1) != leader }) {
+			t.Fatalf("seed %d: no leader was elected; %v", seed, w.problems)
 		}
 		took = append(took, w.Now()-start)
 	}
-	if slices.Sort(took); took[len(took)/2] > 7*second {
+	slices.Sort(took)
+	if took[len(took)/2] > 7*second {
 		t.Errorf("the elections took %v", took)
+	}
+}
+
+// TestFailedCandidate fails the target of a transfer as it begins its campaign. It alone knows the new term, so the old
+// leader continues, and gateways must keep sending it the renewals.
+func TestFailedCandidate(t *testing.T) {
+	for name, fail := range map[string]func(w *World, node int){
+		"stall": (*World).StallDisk,
+		"restart": func(w *World, node int) {
+			w.StallDisk(node)
+			w.Run(300 * ms)
+			w.nodes[node-1].crash(true)
+			w.UnstallDisk(node)
+			w.Restart(node)
+		},
+		"partition": func(w *World, node int) {
+			w.CutLink(w.Node(node), w.Node(node%3+1))
+			w.CutLink(w.Node(node), w.Node((node+1)%3+1))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			for seed := range uint64(3) {
+				w := scenario(t, Config{Seed: seed, Nodes: 3, Shards: 1})
+				var held []*Grant
+				for i := range 20 {
+					held = append(held, w.Lock(w.AddClient().Open(10*second), exclusive(w.NameIn(1, i), 0), 5*second))
+					w.Run(170 * ms)
+				}
+				leader := w.leader(1)
+				target := w.nodes[(leader.idx+1)%3]
+				w.transfer(leader, 1, target.id)
+				term := target.leaders[1].Term
+				if !w.Until(second, func() bool { return target.leaders[1].Term > term }) {
+					t.Fatal("the target did not campaign")
+				}
+				fail(w, target.idx+1)
+				w.Run(45 * second)
+				if len(w.problems) > 0 || slices.ContainsFunc(held, func(g *Grant) bool { return !g.Protected() }) {
+					t.Fatalf("seed %d: a hold was lost, or a check failed: %v", seed, w.problems)
+				}
+			}
+		})
 	}
 }

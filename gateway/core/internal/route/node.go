@@ -111,7 +111,7 @@ func (d *Dispatcher) BeginFrame(id uint64, f *nodev1.ExchangeResponse, rtt time.
 	n.minRTT = min(cmp.Or(n.minRTT, n.rtt), n.rtt)
 	n.lastReceived, n.echo = d.timers.Now, max(n.echo, f.NodeTimeMs)
 	for _, h := range f.Leaders {
-		if s := d.shards[shard.ID(h.Shard)]; s != nil && h.Node == 0 && h.Term == s.Term && s.LeaderID == id {
+		if s := d.shards[shard.ID(h.Shard)]; s != nil && h.Node == 0 && h.Term >= s.Term && s.LeaderID == id {
 			s.setLeader(0) // the leader itself reports that it stepped down; it cannot lead again in this term
 		}
 		d.ApplyHint(h)

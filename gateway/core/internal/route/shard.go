@@ -177,18 +177,16 @@ func (d *Dispatcher) nextDelay(backoff *Time, retryAfter time.Duration) Time {
 }
 
 // ApplyHint updates the leader cache from a hint, which may be nil. A higher term always wins (G5). Within a term, a
-// hint only fills in an unknown leader.
+// hint only fills in an unknown leader. One that names no leader is ignored: its term may be that of a failed
+// candidate, while the leader of an earlier term continues.
 func (d *Dispatcher) ApplyHint(h *nodev1.LeaderHint) {
 	s := d.shards[shard.ID(h.GetShard())]
-	if s == nil || h.Term < s.Term || h.Term == s.Term && (h.Node == 0 || s.LeaderID != 0) {
+	if s == nil || h.GetNode() == 0 || h.Term < s.Term || h.Term == s.Term && s.LeaderID != 0 {
 		return
 	}
 	newTerm := h.Term > s.Term
 	s.Term = h.Term
 	s.setLeader(h.Node)
-	if h.Node == 0 {
-		return
-	}
 	if newTerm {
 		s.backoff, s.hops = 0, 0
 	} else {

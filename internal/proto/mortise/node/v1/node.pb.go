@@ -582,7 +582,7 @@ func (x *ExchangeResponse) GetPong() uint64 {
 	return 0
 }
 
-// LeaderHint identifies a shard's leader. The hint with the highest term wins, regardless of its source.
+// LeaderHint identifies a shard's leader. Of those that name one, the highest term wins, regardless of its source.
 type LeaderHint struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Shard uint32                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
