@@ -48,7 +48,7 @@ func (g *Group) awaitsSync(r *raftpb.Message) bool {
 	switch r.GetType() {
 	case raftpb.MsgStorageAppendResp:
 		// It lets raft read the entries from Log, and apply those that a quorum has synced (W2). That quorum need not
-		// include the leader. A snapshot's response must not be overtaken by that of later entries.
+		// include the leader. A snapshot's response never waits, because that of later entries must not overtake it.
 		return g.unsyncedBytes > maxUnsyncedBytes && raft.IsEmptySnap(r.GetSnapshot())
 	case raftpb.MsgPreVoteResp:
 		// A rejection carries this member's term, which may be that of a campaign that its disk has stalled.
@@ -60,6 +60,8 @@ func (g *Group) awaitsSync(r *raftpb.Message) bool {
 // withholdVoteRequests moves the vote requests of a Ready into the responses of its write (W24). Raft sends them at
 // once, and accepts a majority that lacks the candidate's own vote. After a crash, the candidate could then lead the
 // same term again with other entries, or count a vote that was granted for entries that it has lost.
+//
+// The requests of a transfer's target can thus arrive after the transfer was aborted, and then cause an election.
 func withholdVoteRequests(msgs []*raftpb.Message) (rest []*raftpb.Message) {
 	var requests []*raftpb.Message
 	for _, m := range msgs {

@@ -38,6 +38,7 @@ func TestDiskStall(t *testing.T) {
 	}
 	c.mustAcquire("y")
 	n.stuckDisk = false
+	s.run(second)
 	s.checkReplicas()
 }
 

@@ -73,7 +73,7 @@
 //	    it and all earlier writes of its shard are durable.
 //	W2  The in-memory log holds every uncompacted entry that raft has emitted. It is
 //	    never behind raft's stable index. Both, and the applied index, may be ahead of
-//	    the disk; whatever is stored about an entry is written after that entry.
+//	    the disk. The log store receives a base or a commit index after its entry.
 //	W3  A leader serves a read or acks a renewal only after the first entry of its term
 //	    has applied, and after a ReadIndex round that started after the request arrived.
 //	W4  A renewal ack requires, in order: the deadline moves; a ReadIndex round starts;
@@ -123,7 +123,7 @@
 //	    accepted it or a later one. A replica accepts a beat only in the beat's term, and
 //	    wakes before any input that can change its term (docs/internals/quiescence.md).
 //	W24 A vote request is sent only after the candidate's term and log are durable, so a
-//	    replica campaigns for each term at most once.
+//	    replica requests the votes of each term at most once.
 //
 // # Time
 //

@@ -231,7 +231,7 @@ func (w *Worker) handOver() {
 		if l.handover.relayedFor >= linkTicks {
 			limit = max(limit, load.Relayed)
 		}
-		// A slow node that every quorum needs would delay its successor too, and a slow transfer blocks renewals.
+		// A successor would still depend on a node that every quorum needs, and a slow transfer blocks renewals.
 		if limit == load.Slowed && !l.raft.Replaceable(func(Peer) bool { return true }) {
 			continue
 		}
