@@ -73,7 +73,6 @@ type leaseFile struct {
 
 	mu       sync.Mutex
 	record   leaseRecord
-	tokens   uint64        // as in leasesOf, at the last update
 	lag      time.Duration // the duration of the last update
 	extended bool          // by this process
 	failed   bool
@@ -221,22 +220,20 @@ func (f *leaseFile) run(maps *mapStore, workers *workerPool) {
 	}
 }
 
-// leasesOf returns the longest TTL in the node's replicas, whether they may have any hold, and the sum of their token
-// counters.
-func leasesOf(workers *workerPool) (ttl time.Duration, held bool, tokens uint64) {
+// leasesOf returns the longest TTL in the node's replicas, and whether they may have any hold.
+func leasesOf(workers *workerPool) (ttl time.Duration, held bool) {
 	for _, l := range workers.loops {
 		running := l.call(func(w *worker.Worker) {
 			for _, id := range w.Shards() {
 				if m := w.Machine(id); m != nil {
 					longest, holds := m.LongestTTL()
 					ttl, held = max(ttl, time.Duration(longest)), held || holds
-					tokens += uint64(m.NextToken())
 				}
 			}
 		})
 		held = held || !running
 	}
-	return ttl, held, tokens
+	return ttl, held
 }
 
 // update extends the file while sessions or fast locks are in use. stopped means that the node serves no more requests:
@@ -248,7 +245,7 @@ func (f *leaseFile) update(m *placementv1.Map, workers *workerPool, stopped bool
 		return
 	}
 	began := time.Now()
-	ttl, held, tokens := leasesOf(workers)
+	ttl, held := leasesOf(workers)
 	f.demandMu.Lock()
 	d, tail := f.demand, f.tail
 	f.demand = leaseDemand{}
@@ -264,11 +261,11 @@ func (f *leaseFile) update(m *placementv1.Map, workers *workerPool, stopped bool
 	} else if end := leaseEnd(tail); stopped && f.extended && end.Before(until) {
 		until = end
 	}
-	// Even if the file already covers the new leases, it must disprove a copy from before their grants.
-	if !until.Equal(f.record.Until) || tokens != f.tokens {
+	// Even if the file already covers the new leases, it must disprove a copy from before their entries.
+	if !until.Equal(f.record.Until) || f.witness.Batch() != f.record.Position.GetBatch() {
 		f.write(m, until)
 	}
-	f.tokens, f.lag = tokens, min(time.Since(began), maxLeaseFileLag)
+	f.lag = min(time.Since(began), maxLeaseFileLag)
 
 	f.demandMu.Lock()
 	f.covered = f.record.Until

@@ -29,6 +29,14 @@ func acquireRequest(session byte, ttl time.Duration) *nodev1.Request {
 	}}}
 }
 
+// cancelRequest returns a request that registers its session without a grant.
+func cancelRequest(session byte, ttl time.Duration) *nodev1.Request {
+	q := acquireRequest(session, ttl)
+	a := q.GetAcquire()
+	q.Op = &nodev1.Request_Cancel{Cancel: &nodev1.Cancel{Header: a.Header, Id: a.Id, Name: a.Name}}
+	return q
+}
+
 // mustRegister sends an acquire or a cancel, and waits for its success.
 func mustRegister(t *testing.T, n *Node, q *nodev1.Request) {
 	t.Helper()
@@ -71,16 +79,30 @@ func TestStalledLeaseFileBlocksNoSession(t *testing.T) {
 // The file covers a session that holds nothing, so that its next acquire need not wait.
 func TestLeaseFileCoversSessionWithoutHolds(t *testing.T) {
 	c, n := startWithLeaseFile(t)
-	q := acquireRequest(1, time.Minute)
-	a := q.GetAcquire()
-	q.Op = &nodev1.Request_Cancel{Cancel: &nodev1.Cancel{Header: a.Header, Id: a.Id, Name: a.Name}}
-	mustRegister(t, n, q)
+	mustRegister(t, n, cancelRequest(1, time.Minute))
 	end := time.Now().Add(time.Minute*51/50 + 6*leaseFileInterval)
 	c.eventually("the file to be extended", func() bool { return n.leases.read().Until.After(end) })
 
 	c.nodes[0] = nil
 	if err := n.Kill(); err != nil || n.leases.read().Until.After(time.Now()) {
 		t.Errorf("after a stop without holds, the file ends at %v (error: %v)", n.leases.read().Until, err)
+	}
+}
+
+// A grant can apply before the node has synced it, so the file must follow the syncs and not the grants.
+func TestLeaseFileFollowsLog(t *testing.T) {
+	_, n := startWithLeaseFile(t)
+	update := func() { n.leases.update(n.maps.get(), n.member.Load().workers, false) }
+	n.leases.mu.Lock()
+	n.leases.record.Until = time.Now().Add(time.Hour) // no lease needs an update
+	n.leases.mu.Unlock()
+	update()
+
+	mustRegister(t, n, cancelRequest(1, time.Minute))
+	synced := n.witness.Batch()
+	update()
+	if got := n.leases.read().Position.GetBatch(); got < synced {
+		t.Errorf("the file records batch %d, but the node has synced batch %d", got, synced)
 	}
 }
 
