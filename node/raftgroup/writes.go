@@ -51,8 +51,9 @@ func (g *Group) awaitsSync(r *raftpb.Message) bool {
 		// include the leader. A snapshot's response never waits, because that of later entries must not overtake it.
 		return g.unsyncedBytes > maxUnsyncedBytes && raft.IsEmptySnap(r.GetSnapshot())
 	case raftpb.MsgPreVoteResp:
-		// A rejection carries this member's term, which may be that of a campaign that its disk has stalled.
-		return r.GetReject()
+		// While the member's last vote waits for the disk, a grant would start another election in which it cannot
+		// vote. A rejection would spread the term of a campaign that has not begun.
+		return g.durableTerm < g.Term
 	}
 	return true
 }

@@ -232,7 +232,8 @@ func (w *Worker) handOver() {
 			limit = max(limit, load.Relayed)
 		}
 		// A successor would still depend on a node that every quorum needs, and a slow transfer blocks renewals.
-		if limit == load.Slowed && !l.raft.Replaceable(func(Peer) bool { return true }) {
+		storesEntries := func(p Peer) bool { return l.reportOf(p.Node) < load.Stopping }
+		if limit == load.Slowed && !l.raft.Replaceable(storesEntries) {
 			continue
 		}
 		if to := l.successor(limit, *attempts); to != 0 {

@@ -83,26 +83,57 @@ func TestSlowDiskOfBusyLeader(t *testing.T) {
 	}
 }
 
-// TestSlowDiskOfIndispensableLeader slows a leader's disk while a follower is down. Every entry then waits for that
-// disk under any leader, but renewals need no entry.
+// TestSlowDiskOfIndispensableLeader slows a leader's disk while a follower can store nothing. Every entry then waits
+// for that disk under any leader, but renewals need no entry.
 func TestSlowDiskOfIndispensableLeader(t *testing.T) {
-	for seed, latency := range []Time{450 * ms, 900 * ms, 1900 * ms} {
-		t.Run(fmt.Sprint(latency), func(t *testing.T) {
-			w := scenario(t, Config{Seed: uint64(seed), Nodes: 3, Shards: 1})
-			checkHolds := holdAcrossCheckpoints(t, w, 10*second)
-			leader, stop := w.Leader(1), w.keepBusy()
-			w.Crash(leader%3 + 1)
-			w.nodes[leader-1].disk.extra = latency
-			w.Run(30 * second)
-			checkHolds()
-			w.Restart(leader%3 + 1)
-			if !w.Until(15*second, func() bool { return w.Leader(1) != 0 && w.Leader(1) != leader }) {
-				t.Error("no handover after the follower's return")
-			}
-			stop()
-			w.nodes[leader-1].disk.extra = 0
-			end(t, w)
-		})
+	for name, follower := range map[string]struct{ fail, repair func(w *World, node int) }{
+		"down":    {(*World).Crash, (*World).Restart},
+		"stalled": {(*World).StallDisk, (*World).UnstallDisk},
+	} {
+		for seed, latency := range []Time{450 * ms, 900 * ms, 1900 * ms} {
+			t.Run(fmt.Sprint(name, "/", latency), func(t *testing.T) {
+				w := scenario(t, Config{Seed: uint64(seed), Nodes: 3, Shards: 1})
+				checkHolds := holdAcrossCheckpoints(t, w, 10*second)
+				leader, stop := w.Leader(1), w.keepBusy()
+				follower.fail(w, leader%3+1)
+				w.nodes[leader-1].disk.extra = latency
+				w.Run(30 * second)
+				checkHolds()
+				follower.repair(w, leader%3+1)
+				if !w.Until(15*second, func() bool { return w.Leader(1) != 0 && w.Leader(1) != leader }) {
+					t.Error("no handover after the follower's return")
+				}
+				stop()
+				w.nodes[leader-1].disk.extra = 0
+				end(t, w)
+			})
+		}
+	}
+}
+
+// TestElectionWithStalledVoter stops a leader whose last entries have reached only one of the three voters that still
+// work. A PreVote from the fifth, whose vote cannot follow, lets the other two start an election that they cannot win.
+// That restarts the timeout of the one that can, so it must not recur.
+func TestElectionWithStalledVoter(t *testing.T) {
+	for seed := range uint64(50) {
+		w := scenario(t, Config{Seed: seed, Nodes: 5, Replicas: 5, Shards: 1})
+		w.keepBusy()
+		w.Run(second)
+		leader := w.Leader(1)
+		follower := func(i int) int { return (leader+i)%5 + 1 }
+		w.StallDisk(follower(0))
+		w.Run(3 * second)
+		for i := range 3 {
+			w.CutLink(w.Node(leader), w.Node(follower(i)))
+		}
+		w.Run(100 * ms)
+		w.Pause(leader)
+		winner := w.nodes[follower(3)-1]
+		term := winner.leaders[1].Term
+		elected := w.Until(4*second, func() bool { return w.leader(1) == winner })
+		if elections := winner.leaders[1].Term - term; !elected || elections > 2 {
+			t.Errorf("seed %d: elected: %v, after %d elections; %v", seed, elected, elections, w.problems)
+		}
 	}
 }
 
