@@ -112,7 +112,7 @@ func (d *Dispatcher) BeginFrame(id uint64, f *nodev1.ExchangeResponse, rtt time.
 	n.lastReceived, n.echo = d.timers.Now, max(n.echo, f.NodeTimeMs)
 	for _, h := range f.Leaders {
 		if s := d.shards[shard.ID(h.Shard)]; s != nil && h.Node == 0 && h.Term >= s.Term && s.LeaderID == id {
-			s.setLeader(0) // the leader itself reports that it stepped down; it cannot lead again in this term
+			s.setLeader(0) // the leader itself reports that it stepped down; it cannot lead again in s.Term
 		}
 		d.ApplyHint(h)
 	}

@@ -176,9 +176,9 @@ func (d *Dispatcher) nextDelay(backoff *Time, retryAfter time.Duration) Time {
 	return max(limit/2+Time(d.random()%uint64(limit/2+1)), min(retryAfter, maxRetryAfter))
 }
 
-// ApplyHint updates the leader cache from a hint, which may be nil. A higher term always wins (G5). Within a term, a
-// hint only fills in an unknown leader. One that names no leader is ignored: its term may be that of a failed
-// candidate, while the leader of an earlier term continues.
+// ApplyHint updates the leader cache from a hint, which may be nil. One that names no leader is ignored: its term may
+// be that of a failed candidate, while the leader of an earlier term continues. Otherwise a higher term wins (G5), and
+// within a term a hint only fills in an unknown leader.
 func (d *Dispatcher) ApplyHint(h *nodev1.LeaderHint) {
 	s := d.shards[shard.ID(h.GetShard())]
 	if s == nil || h.GetNode() == 0 || h.Term < s.Term || h.Term == s.Term && s.LeaderID != 0 {
