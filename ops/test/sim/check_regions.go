@@ -3,7 +3,6 @@ package sim
 import (
 	"fmt"
 
-	"github.com/mortise-lock/mortise/ops/test/history"
 	"github.com/mortise-lock/mortise/placement"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/shard"
@@ -48,8 +47,7 @@ func (rc regionChecker) run() {
 	} else {
 		w.faults.undoAfter(duration, w.CutRegion(w.rng.IntN(w.cfg.Regions), true, true))
 	}
-	w.countFault(f)
-	w.record(history.Event{Kind: history.Fault, Client: -1, Node: -1, Note: f.String()})
+	w.recordFault(f, -1, f.String())
 	for region := range w.cfg.Regions {
 		a, b := w.AddClientIn(region), w.AddClientIn(region)
 		a.scripted, b.scripted = true, true

@@ -202,8 +202,7 @@ func (in *injector) destroy(kind Fault, d *disaster) {
 			w.after(w.upTo(30*second), func() { w.rejoin(n) })
 		}
 	}
-	w.countFault(kind)
-	w.record(history.Event{Kind: history.Fault, Client: -1, Node: -1, Note: "disaster"})
+	w.recordFault(kind, -1, "disaster")
 	w.after(w.between(5*second, 5*second+w.upTo(20*second)), d.step)
 }
 

@@ -63,6 +63,13 @@ type repair struct {
 
 func (w *World) countFault(f Fault) { w.stats.Faults[f]++ }
 
+// recordFault counts a fault and adds it to the history, whose time limits apply only to a healthy cluster. node is an
+// index, or -1.
+func (w *World) recordFault(f Fault, node int, note string) {
+	w.countFault(f)
+	w.record(history.Event{Kind: history.Fault, Client: -1, Node: node, Note: note})
+}
+
 func (in *injector) startPhase(c *FaultMix) {
 	s := &faultPhase{w: in.w, mix: c, end: in.w.now + c.Length}
 	for _, x := range c.Weights {
@@ -122,8 +129,7 @@ func (in *injector) inject(kind Fault) {
 		f.duration, f.region = second+w.upTo(w.upTo(60*second)), w.rng.IntN(w.cfg.Regions)
 	}
 	if def.inject(in, f) {
-		w.countFault(kind)
-		w.record(history.Event{Kind: history.Fault, Client: -1, Node: f.node.idx, Note: def.name})
+		w.recordFault(kind, f.node.idx, def.name)
 	}
 }
 

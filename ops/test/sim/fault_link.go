@@ -176,7 +176,7 @@ func (in *injector) failLinkInMigration(faultArgs) bool {
 		}
 		to := pick(w, []*proc{other.p, pick(w, w.gws).p, pick(w, w.nodes).p})
 		if in.breakLink(pick(w, []Fault{FaultLinkCut, FaultLinkOneWay, FaultLinkSlow}), l.p, to) {
-			w.countFault(FaultLinkInMigration)
+			w.recordFault(FaultLinkInMigration, l.idx, "link fault in a migration")
 		}
 	}
 	return false // the fault is counted when it fires

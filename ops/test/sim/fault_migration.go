@@ -129,7 +129,7 @@ func (in *injector) disruptMigration(faultArgs) bool {
 			if in.phase == nil || a == nil || b == nil {
 				return
 			}
-			w.countFault(FaultDuringFreeze)
+			w.recordFault(FaultDuringFreeze, -1, "fault while a span is frozen")
 			if x, y := a.p.region, b.p.region; x != y && w.rng.IntN(2) == 0 {
 				direction := w.rng.IntN(3)
 				in.undoAfter(ms+w.upTo(w.upTo(40*second)), w.CutRegion(x, direction > 0, direction < 2))

@@ -250,7 +250,7 @@ func (l *loop) dispatch(out *worker.Output, crashAfter int) {
 		if stage != crashAfter {
 			return false
 		}
-		n.w.countFault(FaultCrashInStep)
+		n.w.recordFault(FaultCrashInStep, n.idx, "crash within a step")
 		n.crash(false)
 		if n.w.faults.phase != nil {
 			// Schedule the restart here rather than when the fault was armed. A process pause can delay the

@@ -99,7 +99,7 @@ func (d *disk) synced() {
 	}
 	if d.failing {
 		d.failing = false
-		d.n.w.countFault(FaultSyncFails)
+		d.n.w.recordFault(FaultSyncFails, d.n.idx, "failed sync")
 		d.n.fatal(errors.New("sync: input/output error"))
 		return
 	}
