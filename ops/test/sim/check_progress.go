@@ -19,6 +19,8 @@ const (
 	minCallTime = 10 * second
 	// usualLateness is the time for which the first round of a call's attempts waits at an unusable endpoint (H12).
 	usualLateness = second
+	// orphanSearchTime is the time beyond a TTL for which P6 lets an orphan last in a busy session.
+	orphanSearchTime = 60 * second
 )
 
 // Exception is a reason for which P12 permits the loss of a hold.
@@ -402,7 +404,11 @@ func (g *Grant) watchWait() {
 	}
 	w.after(minCallTime/2, func() {
 		if token := undelivered(); token != 0 {
-			w.progress.watchCall(s.subject(name), "grant", 0, func() bool { return undelivered() == token })
+			var wait Time
+			if s.gaveUpCancel(name) { // the hold may be that acquire's
+				wait = orphanSearchTime
+			}
+			w.progress.watchCall(s.subject(name), "grant", wait, func() bool { return undelivered() == token })
 		}
 		if g.State == Pending && !s.closed {
 			g.watchWait()
