@@ -51,8 +51,8 @@ func (g *Group) awaitsSync(r *raftpb.Message) bool {
 		// include the leader. A snapshot's response never waits, because that of later entries must not overtake it.
 		return g.unsyncedBytes > maxUnsyncedBytes && raft.IsEmptySnap(r.GetSnapshot())
 	case raftpb.MsgPreVoteResp:
-		// While the member's last vote waits for the disk, a grant would start another election in which it cannot
-		// vote. A rejection would spread the term of a campaign that has not begun.
+		// While the member's term waits for the disk, a grant could start another election in which it cannot vote.
+		// A rejection would spread the term of a campaign that has not begun.
 		return g.durableTerm < g.Term
 	}
 	return true
