@@ -15,10 +15,10 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/mortise-lock/mortise/gateway/core"
+	"github.com/mortise-lock/mortise/internal/atomicfile"
 	"github.com/mortise-lock/mortise/internal/await"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/placement"
-	"github.com/mortise-lock/mortise/proto/pki"
 	"github.com/mortise-lock/mortise/proto/reason"
 )
 
@@ -279,5 +279,5 @@ func writeMap(path string, m *placementv1.Map) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil { // may not exist on a standalone gateway
 		return err
 	}
-	return pki.WriteFile(path, b, 0o600)
+	return atomicfile.Write(path, b, 0o600)
 }

@@ -47,7 +47,8 @@ func TestTLSFilesReload(t *testing.T) {
 	// rotate writes the files of a new CA, and returns the configuration of a gateway under it.
 	rotate := func() *tls.Config {
 		pair := selfSigned(t, net.IPv4(10, 0, 0, 1))
-		check(errors.Join(pair.Write(files.Cert, files.Key), os.WriteFile(files.CA, pair.Cert, 0o600)))
+		check(errors.Join(os.WriteFile(files.Cert, pair.Cert, 0o600), os.WriteFile(files.Key, pair.Key, 0o600),
+			os.WriteFile(files.CA, pair.Cert, 0o600)))
 		cert, chain, err := pair.Parse(time.Now())
 		check(err)
 		return &tls.Config{

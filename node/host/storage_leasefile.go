@@ -14,13 +14,13 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/mortise-lock/mortise/internal/atomicfile"
 	"github.com/mortise-lock/mortise/internal/await"
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/node/logstore/disk"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
-	"github.com/mortise-lock/mortise/proto/pki"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 )
@@ -286,7 +286,7 @@ func (f *leaseFile) write(m *placementv1.Map, until time.Time) {
 	b, _ := json.Marshal(f.record)
 	err := disk.MakeDir(vfs.Default, filepath.Dir(path))
 	if err == nil {
-		err = pki.WriteFile(path, b, 0o600)
+		err = atomicfile.Write(path, b, 0o600)
 	}
 	if err != nil && !f.failed {
 		f.proc.log.Warn("cannot write lease_file; only a peer can expose a restored data directory, "+

@@ -21,6 +21,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/mortise-lock/mortise/internal/atomicfile"
 	"github.com/mortise-lock/mortise/proto/pki"
 )
 
@@ -138,4 +139,12 @@ func issue(ca *CA, template *x509.Certificate, validity time.Duration) (pki.Pair
 
 func encode(kind string, der []byte) []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der})
+}
+
+// WritePair replaces each of the two files atomically. Only the owner can read the key.
+func WritePair(p pki.Pair, certFile, keyFile string) error {
+	if err := atomicfile.Write(keyFile, p.Key, 0o600); err != nil {
+		return err
+	}
+	return atomicfile.Write(certFile, p.Cert, 0o644)
 }

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/internal/atomicfile"
 	"github.com/mortise-lock/mortise/ops/internal/certauth"
 	"github.com/mortise-lock/mortise/proto/pki"
 )
@@ -28,7 +29,8 @@ var (
 func tlsSettings(t testing.TB) []string {
 	dir := t.TempDir()
 	cert, key, ca := filepath.Join(dir, "crt"), filepath.Join(dir, "key"), filepath.Join(dir, "ca")
-	if err := errors.Join(nodePair.Write(cert, key), pki.WriteFile(ca, testCA.Cert, 0o600)); err != nil {
+	err := errors.Join(certauth.WritePair(nodePair, cert, key), atomicfile.Write(ca, testCA.Cert, 0o600))
+	if err != nil {
 		t.Fatal(err)
 	}
 	return []string{"tls.cert_file=" + cert, "tls.key_file=" + key, "tls.ca_file=" + ca}

@@ -9,9 +9,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/internal/atomicfile"
 	"github.com/mortise-lock/mortise/internal/network/rpc"
 	"github.com/mortise-lock/mortise/ops/internal/certauth"
-	"github.com/mortise-lock/mortise/proto/pki"
 	mortise "github.com/mortise-lock/mortise/sdk"
 	"google.golang.org/grpc"
 )
@@ -29,7 +29,7 @@ func NewSecure(t *testing.T) *Cluster {
 	var err error
 	c.CA, err = certauth.NewCA("test CA", 10*CertValidity)
 	c.must(err)
-	c.must(pki.WriteFile(c.CAFile(), c.CA.Cert, 0o600))
+	c.must(atomicfile.Write(c.CAFile(), c.CA.Cert, 0o600))
 	return c
 }
 
@@ -54,7 +54,7 @@ func (c *Cluster) IssueNode(name string, extraHosts ...string) {
 	c.T.Helper()
 	pair, err := c.CA.IssueNode(name, append([]string{"127.0.0.1", "localhost"}, extraHosts...), CertValidity)
 	c.must(err)
-	c.must(pair.Write(filepath.Join(c.Dir, name, "node.crt"), filepath.Join(c.Dir, name, "node.key")))
+	c.must(certauth.WritePair(pair, filepath.Join(c.Dir, name, "node.crt"), filepath.Join(c.Dir, name, "node.key")))
 }
 
 // provision writes the TLS files of a new server and returns their settings.
@@ -64,7 +64,7 @@ func (c *Cluster) provision(name string) string {
 		return ""
 	}
 	c.IssueNode(name)
-	c.must(pki.WriteFile(filepath.Join(c.Dir, name, "ca.crt"), c.CA.Cert, 0o600))
+	c.must(atomicfile.Write(filepath.Join(c.Dir, name, "ca.crt"), c.CA.Cert, 0o600))
 	return "tls: {cert_file: node.crt, key_file: node.key, ca_file: ca.crt}\n"
 }
 
@@ -73,7 +73,8 @@ func (c *Cluster) IssueClient(name string) {
 	c.T.Helper()
 	pair, err := c.CA.IssueClient(name, CertValidity)
 	c.must(err)
-	c.must(pair.Write(c.clientPaths(name)))
+	certFile, keyFile := c.clientPaths(name)
+	c.must(certauth.WritePair(pair, certFile, keyFile))
 }
 
 func (c *Cluster) clientPaths(name string) (cert, key string) {

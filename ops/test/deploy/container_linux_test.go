@@ -16,9 +16,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/internal/atomicfile"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/ops/test/netns"
-	"github.com/mortise-lock/mortise/proto/pki"
 )
 
 // The entry point and the user of the image. TestDockerfile compares them with the Dockerfile.
@@ -137,7 +137,7 @@ func (n *network) get(url string) error {
 // write creates a file that root owns, in the group of the image's user.
 func (c *container) write(path string, data []byte, mode os.FileMode) error {
 	path = filepath.Join(c.root, path)
-	return errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), pki.WriteFile(path, data, mode),
+	return errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), atomicfile.Write(path, data, mode),
 		os.Chown(path, 0, imageUser))
 }
 

@@ -14,11 +14,11 @@ import (
 
 	"github.com/coreos/go-oidc/v3/oidc"
 	"github.com/coreos/go-oidc/v3/oidc/oidctest"
+	"github.com/mortise-lock/mortise/internal/atomicfile"
 	"github.com/mortise-lock/mortise/internal/tenancy/policy"
 	"github.com/mortise-lock/mortise/ops/internal/certauth"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	"github.com/mortise-lock/mortise/proto/pki"
 	mortise "github.com/mortise-lock/mortise/sdk"
 	"google.golang.org/grpc/credentials"
 )
@@ -97,7 +97,7 @@ func (c *tenantCluster) jwt(subject string, expires time.Time) string {
 func (c *tenantCluster) write(t *testing.T, name, content string) string {
 	t.Helper()
 	path := filepath.Join(c.Dir, name)
-	if err := pki.WriteFile(path, []byte(content), 0o600); err != nil {
+	if err := atomicfile.Write(path, []byte(content), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	return path

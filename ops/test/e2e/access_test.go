@@ -11,6 +11,7 @@ import (
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/internal/tenancy/policy"
+	"github.com/mortise-lock/mortise/ops/internal/certauth"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
@@ -188,7 +189,8 @@ func (c *tenantCluster) refreshCredentials(t *testing.T) {
 	expires := time.Now().Add(validity)
 	tokenFile := c.write(t, "jwt", c.jwt("payouts:1", expires))
 	files := c.ClientFiles("spiffe://example.org/ledger/short-lived")
-	if err := must(c.CA.IssueClient(ledgerCert, validity))(t).Write(files.Cert, files.Key); err != nil {
+	pair := must(c.CA.IssueClient(ledgerCert, validity))(t)
+	if err := certauth.WritePair(pair, files.Cert, files.Key); err != nil {
 		t.Fatal(err)
 	}
 	var grants []*mortise.Grant

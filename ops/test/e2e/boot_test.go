@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/internal/atomicfile"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/proto/pki"
 )
@@ -21,7 +22,7 @@ func postdate(t *testing.T, c *cluster.Cluster, s *cluster.Server, start time.Ti
 	leaf.NotBefore = start
 	der := must(x509.CreateCertificate(rand.Reader, leaf, ca.Leaf, leaf.PublicKey, ca.PrivateKey))(t)
 	text := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
-	if err := pki.WriteFile(s.TLS.CertFile, text, 0o600); err != nil {
+	if err := atomicfile.Write(s.TLS.CertFile, text, 0o600); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/mortise-lock/mortise/internal/observe/diagnosis"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/ops/internal/certauth"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/placement"
 )
@@ -153,7 +154,7 @@ func TestExpiredCertificateMovesLeaders(t *testing.T) {
 	s, held := c.Servers[2], holdEveryShard(c)
 	base := filepath.Join(c.Dir, s.Name, "node")
 	pair := must(c.CA.IssueNode(s.Name, []string{"127.0.0.1"}, 8*time.Second))(t)
-	if err := pair.Write(base+".crt", base+".key"); err != nil {
+	if err := certauth.WritePair(pair, base+".crt", base+".key"); err != nil {
 		t.Fatal(err)
 	}
 	s.Proc.WaitLog(t, "impaired.*certificate has expired", time.Minute)

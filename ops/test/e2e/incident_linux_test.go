@@ -15,6 +15,7 @@ import (
 
 	"github.com/mortise-lock/mortise/internal/observe/diagnosis"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/ops/internal/certauth"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/pki"
@@ -99,7 +100,7 @@ func expiringCertificate(c *cluster.Cluster, s *cluster.Server) {
 	t := c.T
 	install := func(p pki.Pair) {
 		base := filepath.Join(c.Dir, s.Name, "node")
-		if err := p.Write(base+".crt", base+".key"); err != nil {
+		if err := certauth.WritePair(p, base+".crt", base+".key"); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -108,7 +109,8 @@ func expiringCertificate(c *cluster.Cluster, s *cluster.Server) {
 		"The certificate in tls.cert_file of node "+s.Name+` expires in \d minutes`,
 		"NODE", s.Name, "HOST", "127.0.0.1")
 	certs := filepath.Join(c.Dir, "certs")
-	if err := errors.Join(os.Mkdir(certs, 0o700), c.CA.Write(certs+"/ca.crt", certs+"/ca.key")); err != nil {
+	err := errors.Join(os.Mkdir(certs, 0o700), certauth.WritePair(c.CA.Pair, certs+"/ca.crt", certs+"/ca.key"))
+	if err != nil {
 		t.Fatal(err)
 	}
 	in.step()

@@ -180,7 +180,7 @@ func TestSlowIncidentProcesses(t *testing.T) {
 		defer c.Restart(n3)
 		defer c.IssueNode(n3.Name)
 		pair := must(c.CA.IssueNode(n3.Name, []string{"127.0.0.1"}, 6*time.Second))(t)
-		if err := pair.Write(base+".crt", base+".key"); err != nil {
+		if err := certauth.WritePair(pair, base+".crt", base+".key"); err != nil {
 			t.Fatal(err)
 		}
 		const want = "^certificate-expired: .*tls.cert_file of node n3 expired.*Issue a new certificate"
@@ -195,7 +195,7 @@ func TestSlowIncidentProcesses(t *testing.T) {
 		defer c.IssueNode(n3.Name)
 		other := must(certauth.NewCA("other", time.Hour))(t)
 		pair := must(other.IssueNode(n3.Name, []string{"127.0.0.1"}, time.Hour))(t)
-		if err := pair.Write(base+".crt", base+".key"); err != nil {
+		if err := certauth.WritePair(pair, base+".crt", base+".key"); err != nil {
 			t.Fatal(err)
 		}
 		awaitCauses(t, c, n2, "^reload-failed: Node n3 .*unknown authority")

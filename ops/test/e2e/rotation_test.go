@@ -11,11 +11,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/internal/atomicfile"
 	"github.com/mortise-lock/mortise/internal/network/rpc"
 	"github.com/mortise-lock/mortise/ops/internal/certauth"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	"github.com/mortise-lock/mortise/proto/pki"
 	"github.com/mortise-lock/mortise/proto/reason"
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
@@ -115,7 +115,7 @@ func (r *rotation) read(path string) []byte {
 
 func (r *rotation) write(path string, text []byte) {
 	r.t.Helper()
-	if err := pki.WriteFile(path, text, 0o600); err != nil {
+	if err := atomicfile.Write(path, text, 0o600); err != nil {
 		r.t.Fatal(err)
 	}
 }

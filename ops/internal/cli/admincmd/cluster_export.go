@@ -7,9 +7,9 @@ import (
 	"fmt"
 	"os"
 
+	"github.com/mortise-lock/mortise/internal/atomicfile"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/ops/internal/cli"
-	"github.com/mortise-lock/mortise/proto/pki"
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/encoding/protojson"
 )
@@ -68,7 +68,7 @@ func (a app) writeExport(path string, e *placementv1.ClusterExport) error {
 		_, err = text.WriteTo(a.Out)
 		return err
 	}
-	return pki.WriteFile(path, text.Bytes(), 0o600)
+	return atomicfile.Write(path, text.Bytes(), 0o600)
 }
 
 // ReadExport rejects unknown fields, because a new cluster must not lose part of its configuration silently.

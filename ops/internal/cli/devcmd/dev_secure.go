@@ -9,13 +9,13 @@ import (
 	"path/filepath"
 	"strings"
 
+	"github.com/mortise-lock/mortise/internal/atomicfile"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/internal/tenancy/policy"
 	"github.com/mortise-lock/mortise/ops/internal/cli"
 	"github.com/mortise-lock/mortise/ops/internal/cli/servercmd"
 	"github.com/mortise-lock/mortise/ops/internal/config"
 	"github.com/mortise-lock/mortise/ops/internal/servertls"
-	"github.com/mortise-lock/mortise/proto/pki"
 )
 
 // devClient is the name in the client certificate of a secure dev cluster.
@@ -58,7 +58,7 @@ func (f *devFlags) tokenFile() string { return filepath.Join(f.data, "console.to
 // than a client certificate.
 func (f *devFlags) issueToken() (hash string, err error) {
 	token := cli.NewToken()
-	return policy.HashToken(token).String(), pki.WriteFile(f.tokenFile(), []byte(token+"\n"), 0o600)
+	return policy.HashToken(token).String(), atomicfile.Write(f.tokenFile(), []byte(token+"\n"), 0o600)
 }
 
 // signInHint returns the text that follows the console's URL.

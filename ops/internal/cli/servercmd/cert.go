@@ -53,7 +53,8 @@ func (d CertDir) write(base string, pair pki.Pair) error {
 	if err := os.MkdirAll(string(d), 0o700); err != nil {
 		return err
 	}
-	return pair.Write(d.Files(base))
+	certFile, keyFile := d.Files(base)
+	return certauth.WritePair(pair, certFile, keyFile)
 }
 
 func (d CertDir) loadCA() (*certauth.CA, error) {

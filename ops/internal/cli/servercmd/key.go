@@ -6,10 +6,10 @@ import (
 	"path/filepath"
 	"syscall"
 
+	"github.com/mortise-lock/mortise/internal/atomicfile"
 	"github.com/mortise-lock/mortise/internal/network/clusterkey"
 	"github.com/mortise-lock/mortise/ops/internal/cli"
 	"github.com/mortise-lock/mortise/ops/internal/config"
-	"github.com/mortise-lock/mortise/proto/pki"
 	"github.com/spf13/cobra"
 )
 
@@ -130,7 +130,7 @@ func (a app) editKeys(file string, edit func(clusterkey.Keys) (clusterkey.Keys, 
 		return cli.Failf("mortise key ls "+file, "%w", err)
 	}
 	if file, err = filepath.EvalSymlinks(file); err == nil {
-		err = pki.WriteFile(file, keys.Encode(), 0o600)
+		err = atomicfile.Write(file, keys.Encode(), 0o600)
 	}
 	if err != nil {
 		return err
