@@ -262,7 +262,7 @@ func (f *leaseFile) update(m *placementv1.Map, workers *workerPool, stopped bool
 		until = end
 	}
 	// Even if the file already covers the new leases, it must disprove a copy from before their entries.
-	if !until.Equal(f.record.Until) || f.witness.Batch() != f.record.Position.GetBatch() {
+	if f.failed || !until.Equal(f.record.Until) || f.witness.Batch() != f.record.Position.GetBatch() {
 		f.write(m, until)
 	}
 	f.lag = min(time.Since(began), maxLeaseFileLag)

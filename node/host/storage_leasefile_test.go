@@ -2,7 +2,9 @@ package host
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
 	"slices"
 	"testing"
@@ -103,6 +105,23 @@ func TestLeaseFileFollowsLog(t *testing.T) {
 	update()
 	if got := n.leases.read().Position.GetBatch(); got < synced {
 		t.Errorf("the file records batch %d, but the node has synced batch %d", got, synced)
+	}
+}
+
+func TestFailedLeaseFileWriteIsRetried(t *testing.T) {
+	_, n := startWithLeaseFile(t)
+	path := n.proc.cfg.LeaseFile
+	n.leases.mu.Lock()
+	err := errors.Join(os.Remove(path), os.Mkdir(path, 0o700)) // a file cannot replace a directory
+	n.leases.write(n.maps.get(), n.leases.record.Until)
+	err = errors.Join(err, os.Remove(path))
+	n.leases.mu.Unlock()
+	if err != nil {
+		t.Fatal(err)
+	}
+	n.leases.update(n.maps.get(), n.member.Load().workers, false)
+	if n.leases.read().Cluster == "" {
+		t.Error("the file is still missing")
 	}
 }
 
