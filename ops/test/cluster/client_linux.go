@@ -99,7 +99,18 @@ func readiness(code int, body string, err error) error {
 // Metric returns the value of an unlabelled metric from /metrics at an HTTP address.
 func Metric(t *testing.T, addr, name string) float64 {
 	t.Helper()
-	code, body, err := Get(addr, "/metrics")
+	return metric(t, Get, addr, name)
+}
+
+// Metric is like the function Metric, but also works with TLS.
+func (c *Cluster) Metric(t *testing.T, addr, name string) float64 {
+	t.Helper()
+	return metric(t, c.Get, addr, name)
+}
+
+func metric(t *testing.T, fetch func(addr, path string) (int, string, error), addr, name string) float64 {
+	t.Helper()
+	code, body, err := fetch(addr, "/metrics")
 	if err != nil || code != http.StatusOK {
 		t.Fatalf("/metrics of %s: %d, %v", addr, code, err)
 	}
