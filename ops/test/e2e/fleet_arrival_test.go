@@ -3,7 +3,6 @@ package e2e
 import (
 	"context"
 	"fmt"
-	"os/exec"
 	"syscall"
 	"testing"
 	"time"
@@ -11,6 +10,9 @@ import (
 	"github.com/mortise-lock/mortise/ops/internal/loadgen"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 )
+
+// sessionsPerCore is the limit that docs/operate/sizing.md recommends.
+const sessionsPerCore = 2500
 
 // arrivals returns clients that start at the same time, each with its own connection and ten locks.
 func arrivals(clients int) loadgen.Config {
@@ -52,11 +54,40 @@ func TestFleetReconnectAtOnce(t *testing.T) {
 	f.checkGatewayRestart(t, gateway, fleetDuration(time.Minute))
 }
 
+// TestFleetStall stops nodes that have as many sessions as docs/operate/sizing.md recommends for their CPU. The clients
+// then repeat their renewals at other gateways (H5), so the nodes need a reserve for TLS handshakes. No lock may be
+// lost. Each case has its own clients, because they keep those connections.
+func TestFleetStall(t *testing.T) {
+	const nodes, cores = 3, 0.25
+	cfg := arrivals(nodes * cores * sessionsPerCore)
+	for _, c := range []struct {
+		name     string
+		stopped  int
+		duration time.Duration
+	}{
+		{"OneNode", 1, 2 * cfg.TTL},
+		{"AllNodes", nodes, cfg.TTL / 4},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			f := startFleetClusterWith(cluster.NewSecure(t), nodes, "")
+			f.fill(t, cfg)
+			for _, n := range f.nodes {
+				n.Proc.LimitCPU(t, cores)
+			}
+			f.checkNoLoss(t, f.offerWithFault(t, "stall", 0, cfg.TTL, func() {
+				f.Signal(syscall.SIGSTOP, f.nodes[:c.stopped]...)
+				time.Sleep(c.duration)
+				f.Signal(syscall.SIGCONT, f.nodes[:c.stopped]...)
+			}))
+		})
+	}
+}
+
 // TestFleetNewcomers starts more clients than three nodes with 0.11 cores each can serve. They have the session limit
 // that docs/operate/sizing.md recommends. The newcomers may wait or be rejected, but no client may lose a lock (P11).
 func TestFleetNewcomers(t *testing.T) {
-	const cores, sessionsPerCore = 0.11, 2500
-	f := startFleetClusterWith(t, 3, fmt.Sprintf("limits: {sessions: %.0f}\n", cores*sessionsPerCore))
+	const cores = 0.11
+	f := startFleetClusterWith(cluster.New(t), 3, fmt.Sprintf("limits: {sessions: %.0f}\n", cores*sessionsPerCore))
 	f.fill(t, arrivals(200))
 	for _, n := range f.nodes {
 		n.Proc.LimitCPU(t, cores)
@@ -65,9 +96,7 @@ func TestFleetNewcomers(t *testing.T) {
 
 	cfg := arrivals(scaled(6000))
 	cfg.Endpoints, cfg.TTL, cfg.Progress = f.cfg.Endpoints, f.cfg.TTL, f.cfg.Progress
-	newcomers, err := loadgen.Start(cfg, func() *exec.Cmd {
-		return exec.Command(cluster.Binary, "bench", "load-process")
-	})
+	newcomers, err := loadgen.Start(cfg, loadCommand)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -19,6 +19,7 @@ var (
 	fleetDurationFlag    = flag.Duration("duration", 0, "length of each fleet scenario's load; 0: its full length")
 	fleetScaleFlag       = flag.Float64("scale", 1, "factor for the clients, locks and rate of the fleet scenarios")
 	fleetProfilesFlag    = flag.String("profiles", "", "directory for profiles and node logs of the fleet scenarios")
+	fleetLoadCPUsFlag    = flag.String("load-cpus", "", "CPUs of the fleet's clients, such as 2-3; empty: the test's")
 	fleetLocksFlag       = flag.Int("locks", 0, "long-lived locks of the fleet scenarios; 0: their full number")
 	fleetHTTPRateFlag    = flag.Int("http-rate", 1000, "pairs/s of TestFleetHTTP")
 	fleetTTLFlag         = flag.Duration("ttl", 0, "session TTL of the fleet scenarios; 0: their own")
@@ -45,15 +46,16 @@ type fleetCluster struct {
 
 // startFleetCluster starts nodes with default settings.
 func startFleetCluster(t *testing.T, nodes int, initArgs ...string) *fleetCluster {
-	return startFleetClusterWith(t, nodes, "", initArgs...)
+	return startFleetClusterWith(cluster.New(t), nodes, "", initArgs...)
 }
 
-// startFleetClusterWith adds the YAML in config to the settings of each node.
-func startFleetClusterWith(t *testing.T, nodes int, config string, initArgs ...string) *fleetCluster {
+// startFleetClusterWith starts nodes in an empty cluster, and adds the YAML in config to the settings of each.
+func startFleetClusterWith(c *cluster.Cluster, nodes int, config string, initArgs ...string) *fleetCluster {
+	t := c.T
 	if !*fleetFlag {
 		t.Skip("needs the whole machine: run make fleet")
 	}
-	f := &fleetCluster{Cluster: cluster.New(t)}
+	f := &fleetCluster{Cluster: c}
 	f.StartTimeout = 3 * time.Minute // a restarted node loads two million locks on a saturated machine
 	if *fleetProfilesFlag != "" {
 		f.profiles = filepath.Join(*fleetProfilesFlag, t.Name())
@@ -68,8 +70,8 @@ func startFleetClusterWith(t *testing.T, nodes int, config string, initArgs ...s
 	f.nodes = f.AddNodes(specs...)
 	f.Launch(f.nodes...)
 	for _, s := range f.nodes {
-		t.Logf("%s: gRPC %s, http://%s/metrics, http://%s/debug/pprof/, log %s",
-			s.Name, s.GRPC, s.HTTP, s.PprofListen, s.Proc.Log)
+		t.Logf("%s: gRPC %s, %s, http://%s/debug/pprof/, log %s",
+			s.Name, s.GRPC, f.URL(s.HTTP, "/metrics"), s.PprofListen, s.Proc.Log)
 		if f.profiles != "" {
 			collectProfiles(t, s, s.PprofListen, f.profiles)
 		}
@@ -83,6 +85,9 @@ func startFleetClusterWith(t *testing.T, nodes int, config string, initArgs ...s
 // fill starts the clients, scaled by -scale, and acquires their long-lived locks.
 func (f *fleetCluster) fill(t *testing.T, cfg loadgen.Config) {
 	cfg.Clients, cfg.Locks = max(cfg.Processes, scaled(cfg.Clients)), scaled(cmp.Or(*fleetLocksFlag, cfg.Locks))
+	if cfg.AtOnce { // all sessions acquire the same number
+		cfg.Locks -= cfg.Locks % (cfg.Clients * cfg.Sessions)
+	}
 	cfg.Endpoints, cfg.Progress, cfg.ProfileDir = f.Endpoints(), os.Stdout, f.profiles
 	if cfg.HTTP {
 		cfg.Endpoints = nil
@@ -91,10 +96,10 @@ func (f *fleetCluster) fill(t *testing.T, cfg loadgen.Config) {
 		}
 	}
 	cfg.TTL = cmp.Or(*fleetTTLFlag, cfg.TTL)
+	cfg.TLSFiles = f.ClientFiles(cluster.Admin)
 	var commands []*exec.Cmd
 	fleet, err := loadgen.Start(cfg, func() *exec.Cmd {
-		cmd := exec.Command(cluster.Binary, "bench", "load-process")
-		cmd.Stderr = os.Stderr
+		cmd := loadCommand()
 		commands = append(commands, cmd)
 		return cmd
 	})
@@ -110,6 +115,17 @@ func (f *fleetCluster) fill(t *testing.T, cfg loadgen.Config) {
 	r, err := fleet.Fill(t.Context())
 	f.report(t, "fill", r, err)
 	f.checkNoLoss(t, r)
+}
+
+// loadCommand returns the command of a load process.
+func loadCommand() *exec.Cmd {
+	args := []string{cluster.Binary, "bench", "load-process"}
+	if *fleetLoadCPUsFlag != "" {
+		args = append([]string{"taskset", "--cpu-list", *fleetLoadCPUsFlag}, args...)
+	}
+	cmd := exec.Command(args[0], args[1:]...)
+	cmd.Stderr = os.Stderr
+	return cmd
 }
 
 // offer starts strict acquire+release pairs at the given rate per second, for the given duration.
@@ -211,7 +227,7 @@ func (f *fleetCluster) unplannedLeaderChanges(t *testing.T) int {
 func (f *fleetCluster) sum(t *testing.T, name string) (total int) {
 	t.Helper()
 	for _, n := range f.nodes {
-		total += int(cluster.Metric(t, n.HTTP, name))
+		total += int(f.Metric(t, n.HTTP, name))
 	}
 	return total
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"os/exec"
 	"slices"
 	"sync"
 	"testing"
@@ -52,9 +51,7 @@ func TestFleetFastFlood(t *testing.T) {
 		cfg := f.cfg
 		cfg.Clients, cfg.Locks, cfg.Progress, cfg.ProfileDir = 64, 0, nil, ""
 		cfg.MaxPending = loadgen.FleetConfig().MaxPending
-		flooders, err := loadgen.Start(cfg, func() *exec.Cmd {
-			return exec.Command(cluster.Binary, "bench", "load-process")
-		})
+		flooders, err := loadgen.Start(cfg, loadCommand)
 		if err != nil {
 			t.Fatal(err)
 		}
