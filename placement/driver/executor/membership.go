@@ -21,10 +21,16 @@ type task struct {
 	requested []*placementv1.Replica
 	// transferee is the target node of the leadership transfer in flight, or 0.
 	transferee uint64
-	// match is the highest sum of the learners' match indexes seen, used to detect progress.
-	match uint64
+	// learners has the progress of each learner, by replica ID.
+	learners map[uint64]learnerProgress
 	// rejected is set if the leader rejected the last requested change.
 	rejected bool
+}
+
+// learnerProgress is the furthest state in which a task has seen a learner.
+type learnerProgress struct {
+	match    uint64
+	caughtUp bool
 }
 
 // driveTasks creates, drops and advances membership tasks, in order of shard ID.
@@ -49,7 +55,10 @@ func (e *Executor) driveTasks() {
 	for _, shard := range slices.Sorted(maps.Keys(wanted)) {
 		t := e.tasks[shard]
 		if t == nil {
-			t = &task{poller: poller{shard: shard, operator: wanted[shard], began: e.in.Now, progressed: e.in.Now}}
+			t = &task{
+				poller:   poller{shard: shard, operator: wanted[shard], began: e.in.Now, progressed: e.in.Now},
+				learners: map[uint64]learnerProgress{},
+			}
 			e.tasks[shard] = t
 		}
 		e.driveTask(t)
@@ -198,15 +207,7 @@ func (e *Executor) handleTaskResponse(t *task, a Response) {
 	}
 	t.inFlight, t.failures, t.due = 0, 0, e.in.Now
 	t.group, t.leader = a.Group, a.Group.LeaderNode
-	match := uint64(0)
-	for _, m := range a.Group.Members {
-		if !m.Voter {
-			match += m.Match
-		}
-	}
-	if match > t.match {
-		t.match, t.progressed = match, e.in.Now
-	}
+	t.noteProgress(e.in.Now)
 	was := t.rejected
 	t.rejected = a.Group.RejectReason != "" && len(t.requested) > 0
 	if t.rejected {
@@ -214,6 +215,17 @@ func (e *Executor) handleTaskResponse(t *task, a Response) {
 			t.progressed = e.in.Now // the stall timer starts at the first rejection
 		}
 		e.reportStatus(&t.poller, StepBlocked+": "+a.Group.RejectReason)
+	}
+}
+
+// noteProgress resets the stall timer if a learner has advanced. A learner counts only until it has caught up, because
+// it then advances with every write to the shard, whatever the operator is waiting for.
+func (t *task) noteProgress(now time.Duration) {
+	for _, m := range t.group.Members {
+		if seen := t.learners[m.Replica]; !m.Voter && !seen.caughtUp && m.Match > seen.match {
+			t.learners[m.Replica] = learnerProgress{m.Match, caughtUp(m)}
+			t.progressed = now
+		}
 	}
 }
 

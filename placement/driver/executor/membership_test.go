@@ -78,6 +78,41 @@ func TestLeaderRejects(t *testing.T) {
 	}
 }
 
+// A learner that has caught up keeps receiving the entries of a busy shard. That must not hide a stalled operator (X4,
+// seed 73002499), but one whose learner is still catching up must continue.
+func TestProgressInBusyShard(t *testing.T) {
+	for _, c := range []struct {
+		name   string
+		update func(g *nodev1.SetMembersResponse, joining *nodev1.MemberStatus)
+		want   time.Duration
+	}{
+		{"dead learner", func(*nodev1.SetMembersResponse, *nodev1.MemberStatus) {}, StallTimeout},
+		{"slow learner", func(_ *nodev1.SetMembersResponse, l *nodev1.MemberStatus) { l.Match++ }, OperatorTimeout},
+		{"rejected promotion", func(g *nodev1.SetMembersResponse, l *nodev1.MemberStatus) {
+			g.RejectReason = "not now"
+			l.Replicating, l.Active = true, true
+			l.Match++
+		}, StallTimeout},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			m, group := beginMove(t)
+			joining := &nodev1.MemberStatus{Replica: m.Operators[0].NewReplicas[0]}
+			other := &nodev1.MemberStatus{Replica: joining.Replica + 1, Replicating: true, Active: true}
+			group.Members = append(group.Members, joining, other)
+			respond := func([]*placementv1.Replica) *nodev1.SetMembersResponse {
+				other.Match++
+				other.LagEntries = other.Match % 2 * 2 * maxPromotionLag // it falls behind in bursts
+				c.update(group, joining)
+				return group
+			}
+			got, now := runUntilProposal(t, 2*OperatorTimeout, m, respond)
+			if _, ok := got.(*placementv1.CancelOperatorRequest); !ok || now < c.want || now > c.want+time.Minute {
+				t.Errorf("got %T after %s, want CancelOperator after %s", got, now, c.want)
+			}
+		})
+	}
+}
+
 // TestDemotedDeadVoter covers a voter that a delayed request demoted before its node died. An unrelated operator must
 // still complete or roll back, so that the dead replica can be replaced.
 func TestDemotedDeadVoter(t *testing.T) {
