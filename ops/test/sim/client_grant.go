@@ -182,7 +182,7 @@ func (s *Session) handleResult(r *core.Result) {
 		if !g.Queued {
 			g.watchWait()
 		}
-		g.Queued, g.queuedIn = true, g.registration()
+		g.Queued, g.queuedIn = true, s.registration(s.w.shardOf(g.Req.Name))
 		s.w.stats.Queued++
 		g.recordWaiting(r.Seq)
 	case core.ResultLost:
@@ -223,11 +223,10 @@ type registrationID struct {
 	number shard.Registration
 }
 
-// registration returns that of the session in the lock's shard.
-func (g *Grant) registration() registrationID {
-	id := g.s.w.shardOf(g.Req.Name)
-	if m := g.s.w.currentState(id); m != nil {
-		if r, ok := m.Lookup(g.s.id); ok {
+// registration returns that of the session in a shard.
+func (s *Session) registration(id shard.ID) registrationID {
+	if m := s.w.currentState(id); m != nil {
+		if r, ok := m.Lookup(s.id); ok {
 			return registrationID{id, r.Registration}
 		}
 	}
@@ -235,13 +234,13 @@ func (g *Grant) registration() registrationID {
 }
 
 // rejoinedQueue reports whether the registration of a wait has expired. Its next poll then joins the back of the queue
-// under the same seq.
+// under the same seq. The lock may have migrated since, which by itself ends no registration.
 func (g *Grant) rejoinedQueue() bool {
 	if g.queuedIn.number == 0 {
 		return false
 	}
-	now := g.registration()
-	return now.shard == g.queuedIn.shard && now.number != g.queuedIn.number
+	id := g.queuedIn.shard
+	return g.s.w.currentState(id) != nil && g.s.registration(id) != g.queuedIn
 }
 
 // recordWaiting records that the acquire is queued under seq, or for 0 that it may not be queued.
