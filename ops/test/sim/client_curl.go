@@ -291,6 +291,9 @@ func (h *curlHold) disconnectOnceLost(g *gateway, wait *lockv1.AcquireRequest, s
 		return n != nil && n.loopOf(id).w.Machine(id).CheckToken(h.req.Name, shard.Token(h.token))
 	})
 	if !held {
+		if sinceLost == 0 {
+			w.hungHoldLostAt = w.now
+		}
 		sinceLost += second
 		for _, c := range g.calls {
 			q, ok := c.req.(*lockv1.AcquireRequest)

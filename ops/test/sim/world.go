@@ -72,6 +72,8 @@ type World struct {
 	faults          *injector
 	final           *finalChecker
 	workloadStopped bool
+	// hungHoldLostAt is the latest time at which a hung client lost its hold; see curlHold.hang.
+	hungHoldLostAt Time
 	// onFrame, if set, observes the frames sent on established client-gateway and gateway-node streams.
 	onFrame func(frame any)
 	// onRaftMessage, if set, observes the messages sent between nodes, except snapshots.
