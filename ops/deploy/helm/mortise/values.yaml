@@ -89,6 +89,9 @@ init:
 config:
   auth:
     superusers: [admin]
+  limits:
+    # For each node or standalone gateway. Allow 2,500 for each requested CPU, and at most 2 for each MiB of memory.
+    sessions: 2500
   log:
     format: json
 
@@ -112,7 +115,7 @@ persistence:
   retentionPolicy: {}
 
 # There is no CPU limit, because throttling delays lease renewals. Nodes reject new locks near the memory limit;
-# docs/operate/sizing.md has a sizing table.
+# docs/operate/sizing.md has a sizing table. Change config.limits.sessions together with these.
 resources:
   requests: {cpu: "1", memory: 2Gi}
   limits: {memory: 2Gi}
