@@ -58,29 +58,46 @@ func TestFleetReconnectAtOnce(t *testing.T) {
 // then repeat their renewals at other gateways (H5), so the nodes need a reserve for TLS handshakes. No lock may be
 // lost. Each case has its own clients, because they keep those connections.
 func TestFleetStall(t *testing.T) {
-	const nodes, cores = 3, 0.25
-	cfg := arrivals(nodes * cores * sessionsPerCore)
-	for _, c := range []struct {
-		name     string
-		stopped  int
-		duration time.Duration
-	}{
-		{"OneNode", 1, 2 * cfg.TTL},
-		{"AllNodes", nodes, cfg.TTL / 4},
-	} {
-		t.Run(c.name, func(t *testing.T) {
-			f := startFleetClusterWith(cluster.NewSecure(t), nodes, "")
-			f.fill(t, cfg)
-			for _, n := range f.nodes {
-				n.Proc.LimitCPU(t, cores)
-			}
-			f.checkNoLoss(t, f.offerWithFault(t, "stall", 0, cfg.TTL, func() {
-				f.Signal(syscall.SIGSTOP, f.nodes[:c.stopped]...)
-				time.Sleep(c.duration)
-				f.Signal(syscall.SIGCONT, f.nodes[:c.stopped]...)
-			}))
-		})
+	t.Run("OneNode", func(t *testing.T) {
+		f := startFullCluster(t)
+		victim, _ := f.Busiest()
+		f.checkStall(t, 2*f.cfg.TTL, victim)
+	})
+	t.Run("AllNodes", func(t *testing.T) {
+		f := startFullCluster(t)
+		f.checkStall(t, f.cfg.TTL/4, f.nodes...)
+	})
+}
+
+// startFullCluster starts nodes with TLS and a CPU limit, whose clients almost reach the limit of sessions.
+func startFullCluster(t *testing.T) *fleetCluster {
+	const (
+		nodes, cores = 3, 0.25
+		perNode      = cores * sessionsPerCore
+	)
+	limit := scaled(perNode) * 4 / 3 // the clients have one identity, which can use only 80% of it
+	f := startFleetClusterWith(cluster.NewSecure(t), nodes, fmt.Sprintf("limits: {sessions: %d}\n", limit))
+	f.fill(t, arrivals(nodes*perNode))
+	for _, n := range f.nodes {
+		n.Proc.LimitCPU(t, cores)
 	}
+	return f
+}
+
+// checkStall stops some nodes for the given time, which must cause new connections and cost no lock.
+func (f *fleetCluster) checkStall(t *testing.T, duration time.Duration, nodes ...*cluster.Server) {
+	before := f.sum(t, "process_open_fds")
+	f.checkNoLoss(t, f.offerWithFault(t, "stall", 0, fleetDuration(f.cfg.TTL), func() {
+		f.Signal(syscall.SIGSTOP, nodes...)
+		time.Sleep(duration)
+		f.Signal(syscall.SIGCONT, nodes...)
+	}))
+	opened := f.sum(t, "process_open_fds") - before
+	figure(t, "%d clients opened %d further connections", f.cfg.Clients, opened)
+	if opened < f.cfg.Clients/10 {
+		t.Error("the stall caused too few handshakes to test the reserve")
+	}
+	f.checkRecovered(t, 50)
 }
 
 // TestFleetNewcomers starts more clients than three nodes with 0.11 cores each can serve. They have the session limit

@@ -86,7 +86,8 @@ func startFleetClusterWith(c *cluster.Cluster, nodes int, config string, initArg
 func (f *fleetCluster) fill(t *testing.T, cfg loadgen.Config) {
 	cfg.Clients, cfg.Locks = max(cfg.Processes, scaled(cfg.Clients)), scaled(cmp.Or(*fleetLocksFlag, cfg.Locks))
 	if cfg.AtOnce { // all sessions acquire the same number
-		cfg.Locks -= cfg.Locks % (cfg.Clients * cfg.Sessions)
+		sessions := cfg.Clients * cfg.Sessions
+		cfg.Locks = max(cfg.Locks/sessions, 1) * sessions
 	}
 	cfg.Endpoints, cfg.Progress, cfg.ProfileDir = f.Endpoints(), os.Stdout, f.profiles
 	if cfg.HTTP {
