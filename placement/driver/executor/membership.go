@@ -21,16 +21,12 @@ type task struct {
 	requested []*placementv1.Replica
 	// transferee is the target node of the leadership transfer in flight, or 0.
 	transferee uint64
-	// learners has the progress of each learner, by replica ID.
-	learners map[uint64]learnerProgress
+	// started is the highest number of new replicas that have had a log, and match the highest index that the one
+	// furthest behind has reached.
+	started int
+	match   uint64
 	// rejected is set if the leader rejected the last requested change.
 	rejected bool
-}
-
-// learnerProgress is the furthest state in which a task has seen a learner.
-type learnerProgress struct {
-	match    uint64
-	caughtUp bool
 }
 
 // driveTasks creates, drops and advances membership tasks, in order of shard ID.
@@ -55,10 +51,7 @@ func (e *Executor) driveTasks() {
 	for _, shard := range slices.Sorted(maps.Keys(wanted)) {
 		t := e.tasks[shard]
 		if t == nil {
-			t = &task{
-				poller:   poller{shard: shard, operator: wanted[shard], began: e.in.Now, progressed: e.in.Now},
-				learners: map[uint64]learnerProgress{},
-			}
+			t = &task{poller: poller{shard: shard, operator: wanted[shard], began: e.in.Now, progressed: e.in.Now}}
 			e.tasks[shard] = t
 		}
 		e.driveTask(t)
@@ -207,7 +200,7 @@ func (e *Executor) handleTaskResponse(t *task, a Response) {
 	}
 	t.inFlight, t.failures, t.due = 0, 0, e.in.Now
 	t.group, t.leader = a.Group, a.Group.LeaderNode
-	t.noteProgress(e.in.Now)
+	t.noteProgress(e.in.Now, placement.OperatorByID(e.in.Map, t.operator).GetNewReplicas())
 	was := t.rejected
 	t.rejected = a.Group.RejectReason != "" && len(t.requested) > 0
 	if t.rejected {
@@ -218,14 +211,25 @@ func (e *Executor) handleTaskResponse(t *task, a Response) {
 	}
 }
 
-// noteProgress resets the stall timer if a learner has advanced. A learner counts only until it has caught up, because
-// it then advances with every write to the shard, whatever the operator is waiting for.
-func (t *task) noteProgress(now time.Duration) {
-	for _, m := range t.group.Members {
-		if seen := t.learners[m.Replica]; !m.Voter && !seen.caughtUp && m.Match > seen.match {
-			t.learners[m.Replica] = learnerProgress{m.Match, caughtUp(m)}
-			t.progressed = now
+// noteProgress resets the stall timer if a new replica has received its snapshot, or the one furthest behind has
+// advanced. The others advance with every write to the shard, whatever the operator is waiting for.
+func (t *task) noteProgress(now time.Duration, newReplicas []uint64) {
+	started := 0
+	var behind []uint64
+	for _, id := range newReplicas {
+		m := memberOf(t.group, id)
+		if m.GetMatch() > 0 {
+			started++
 		}
+		if m != nil && !m.Voter && !caughtUp(m) {
+			behind = append(behind, m.Match)
+		}
+	}
+	if started > t.started {
+		t.started, t.progressed = started, now
+	}
+	if len(behind) > 0 && slices.Min(behind) > t.match {
+		t.match, t.progressed = slices.Min(behind), now
 	}
 }
 

@@ -82,13 +82,22 @@ func TestLeaderRejects(t *testing.T) {
 // seed 73002499), but one whose learner is still catching up must continue.
 func TestProgressInBusyShard(t *testing.T) {
 	for _, c := range []struct {
-		name   string
-		update func(g *nodev1.SetMembersResponse, joining *nodev1.MemberStatus)
-		want   time.Duration
+		name       string
+		otherJoins bool // otherwise the other learner is a permanent one, as in the meta shard
+		update     func(g *nodev1.SetMembersResponse, joining *nodev1.MemberStatus)
+		want       time.Duration
 	}{
-		{"dead learner", func(*nodev1.SetMembersResponse, *nodev1.MemberStatus) {}, StallTimeout},
-		{"slow learner", func(_ *nodev1.SetMembersResponse, l *nodev1.MemberStatus) { l.Match++ }, OperatorTimeout},
-		{"rejected promotion", func(g *nodev1.SetMembersResponse, l *nodev1.MemberStatus) {
+		{"one of two dead", true, func(*nodev1.SetMembersResponse, *nodev1.MemberStatus) {}, StallTimeout},
+		{"dead learner", false, func(*nodev1.SetMembersResponse, *nodev1.MemberStatus) {}, StallTimeout},
+		{"slow learner", true, func(_ *nodev1.SetMembersResponse, l *nodev1.MemberStatus) {
+			l.Match++
+		}, OperatorTimeout},
+		{"learner falls behind", false, func(g *nodev1.SetMembersResponse, l *nodev1.MemberStatus) {
+			g.RejectReason = "not now"
+			l.Replicating, l.Active, l.LagEntries = true, true, l.Match*maxPromotionLag
+			l.Match++
+		}, OperatorTimeout},
+		{"rejected promotion", false, func(g *nodev1.SetMembersResponse, l *nodev1.MemberStatus) {
 			g.RejectReason = "not now"
 			l.Replicating, l.Active = true, true
 			l.Match++
@@ -99,6 +108,9 @@ func TestProgressInBusyShard(t *testing.T) {
 			joining := &nodev1.MemberStatus{Replica: m.Operators[0].NewReplicas[0]}
 			other := &nodev1.MemberStatus{Replica: joining.Replica + 1, Replicating: true, Active: true}
 			group.Members = append(group.Members, joining, other)
+			if c.otherJoins {
+				m.Operators[0].NewReplicas = append(m.Operators[0].NewReplicas, other.Replica)
+			}
 			respond := func([]*placementv1.Replica) *nodev1.SetMembersResponse {
 				other.Match++
 				other.LagEntries = other.Match % 2 * 2 * maxPromotionLag // it falls behind in bursts
