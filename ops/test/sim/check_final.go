@@ -96,10 +96,12 @@ func (fc *finalChecker) checkShutdown() {
 	if w.cfg.Load != nil {
 		longest = max(longest, slices.Max(w.cfg.Load.TTLs))
 	}
-	expiry := longest + 10*second
 	allFree := func() bool { return w.stats.Events%64 == 0 && fc.remainingLocks() == "" }
-	// When a hung client's hold expires, its open call can be granted the lock for another lease.
-	if !w.Until(expiry, allFree) && !w.Until(max(w.hungHoldLostAt+expiry-w.now, 0), allFree) {
+	freed := w.Until(longest+10*second, allFree)
+	if !freed && slices.ContainsFunc(w.hungHolds, (*curlHold).regranted) {
+		freed = w.Until(longest+10*second, allFree) // the open call was granted when the first hold expired
+	}
+	if !freed {
 		w.violateIfFirst("P6", "after all clients released their locks: "+fc.remainingLocks()+fc.formatHolders())
 		return
 	}

@@ -276,10 +276,25 @@ func (h *curlHold) hang() {
 	if u.live() && h.actsAsHolder {
 		wait := u.acquire(exclusive(h.req.Name, hour), true)
 		h.disconnectOnceLost(u.gateway(), wait.req, 0)
+		u.w.hungHolds = append(u.w.hungHolds, h)
 		u.end()
 		return
 	}
 	h.release()
+}
+
+// regranted reports whether the session holds the lock under another token.
+func (h *curlHold) regranted() bool {
+	w := h.u.w
+	id, _ := w.codec.Verify(h.u.id)
+	if m := w.currentState(w.shardOf(h.req.Name)); m != nil {
+		for _, holder := range m.Describe(h.req.Name).Holders {
+			if holder.Session == id.Session && uint64(holder.Token) != h.token {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // disconnectOnceLost ends a hung client's waiting call once its hold is gone, because the call would then
@@ -291,9 +306,6 @@ func (h *curlHold) disconnectOnceLost(g *gateway, wait *lockv1.AcquireRequest, s
 		return n != nil && n.loopOf(id).w.Machine(id).CheckToken(h.req.Name, shard.Token(h.token))
 	})
 	if !held {
-		if sinceLost == 0 {
-			w.hungHoldLostAt = w.now
-		}
 		sinceLost += second
 		for _, c := range g.calls {
 			q, ok := c.req.(*lockv1.AcquireRequest)

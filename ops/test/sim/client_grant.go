@@ -53,7 +53,8 @@ type Grant struct {
 	Token        uint64
 	Outcome      history.Outcome
 	Lost         core.LostReason // 0 unless the hold was lost
-	queuedIn     registrationID  // as of the latest report that it is waiting
+	queuedIn     registrationID  // the one that has its wait
+	waitExpired  bool            // since the latest report that it is waiting
 	relCall      uint64
 	seq          uint64
 	grantedAt    Time // or resumed, in world time
@@ -132,7 +133,10 @@ func (s *Session) handleResult(r *core.Result) {
 				s.c.Index, g.call, g.Req.Name, g.State))
 			return
 		}
-		if g.rejoinedQueue() {
+		if g.Queued {
+			g.observeRegistration()
+		}
+		if g.waitExpired {
 			g.recordWaiting(0)
 		}
 		g.seq, g.grantedAt, g.taggedAt = r.Seq, s.w.now, s.w.now
@@ -181,8 +185,9 @@ func (s *Session) handleResult(r *core.Result) {
 	case core.ResultQueued:
 		if !g.Queued {
 			g.watchWait()
+			g.watchRegistration()
 		}
-		g.Queued, g.queuedIn = true, s.registration(s.w.shardOf(g.Req.Name))
+		g.Queued, g.queuedIn, g.waitExpired = true, g.registration(), false
 		s.w.stats.Queued++
 		g.recordWaiting(r.Seq)
 	case core.ResultLost:
@@ -223,24 +228,38 @@ type registrationID struct {
 	number shard.Registration
 }
 
-// registration returns that of the session in a shard.
-func (s *Session) registration(id shard.ID) registrationID {
-	if m := s.w.currentState(id); m != nil {
-		if r, ok := m.Lookup(s.id); ok {
+// registration returns that of the session in the lock's shard.
+func (g *Grant) registration() registrationID {
+	id := g.s.w.shardOf(g.Req.Name)
+	if m := g.s.w.currentState(id); m != nil {
+		if r, ok := m.Lookup(g.s.id); ok {
 			return registrationID{id, r.Registration}
 		}
 	}
 	return registrationID{}
 }
 
-// rejoinedQueue reports whether the registration of a wait has expired. Its next poll then joins the back of the queue
-// under the same seq. The lock may have migrated since, which by itself ends no registration.
-func (g *Grant) rejoinedQueue() bool {
-	if g.queuedIn.number == 0 {
-		return false
+// observeRegistration records whether the registration of a wait has expired. Its next poll then joins the back of the
+// queue under the same seq.
+func (g *Grant) observeRegistration() {
+	id, now := g.s.w.shardOf(g.Req.Name), g.registration()
+	switch {
+	case g.s.w.currentState(id) == nil:
+	case id != g.queuedIn.shard: // the lock has migrated
+		g.queuedIn = now
+	case now != g.queuedIn:
+		g.waitExpired = true
 	}
-	id := g.queuedIn.shard
-	return g.s.w.currentState(id) != nil && g.s.registration(id) != g.queuedIn
+}
+
+// watchRegistration observes it throughout the wait, because a migration would hide an earlier expiry.
+func (g *Grant) watchRegistration() {
+	g.s.w.after(250*ms, func() {
+		if g.State == Pending && !g.s.closed && !g.s.c.dead {
+			g.observeRegistration()
+			g.watchRegistration()
+		}
+	})
 }
 
 // recordWaiting records that the acquire is queued under seq, or for 0 that it may not be queued.

@@ -72,8 +72,7 @@ type World struct {
 	faults          *injector
 	final           *finalChecker
 	workloadStopped bool
-	// hungHoldLostAt is the latest time at which a hung client lost its hold; see curlHold.hang.
-	hungHoldLostAt Time
+	hungHolds       []*curlHold // see curlHold.hang
 	// onFrame, if set, observes the frames sent on established client-gateway and gateway-node streams.
 	onFrame func(frame any)
 	// onRaftMessage, if set, observes the messages sent between nodes, except snapshots.
