@@ -128,6 +128,7 @@ func (pc *progressChecker) measure(s *subject, from, to Time) (r interruptions) 
 	}
 	// An earlier failure matters if its recovery time extends into the period.
 	log := a.since(from - pc.recoveryTime(s, len(s.c.gws)))
+	firstOfRenewal := 0 // the index of the environment at s.dueAt
 	for i, e := range log {
 		until := pc.w.now
 		if i+1 < len(log) {
@@ -156,7 +157,10 @@ func (pc *progressChecker) measure(s *subject, from, to Time) (r interruptions) 
 		r.unusable = max(r.unusable, unusable%len(s.c.gws))
 		stopped := s.c.p.id < len(e.running) && !e.running[s.c.p.id]
 		begin := e.at - sampleInterval
-		if i > 0 && pc.mayBeRenewing(s, log[i-1], r.shards, begin) {
+		delayedRenewal := func(before *environment) bool { return pc.mayBeRenewing(s, before, r.shards, begin) }
+		if e.at <= s.dueAt {
+			firstOfRenewal = i
+		} else if slices.ContainsFunc(log[firstOfRenewal:i], delayedRenewal) {
 			begin = s.dueAt
 		}
 		switch {
@@ -183,8 +187,8 @@ func (pc *progressChecker) measure(s *subject, from, to Time) (r interruptions) 
 	return r
 }
 
-// mayBeRenewing reports whether the renewal that began at s.dueAt may still be in flight at a later time, although the
-// environment has stayed e. An interruption then makes the time that it has taken useless.
+// mayBeRenewing reports whether the renewal that began at s.dueAt may still be in flight at a later time, after it
+// met the environment e. An interruption then makes the time that it has taken useless.
 func (pc *progressChecker) mayBeRenewing(s *subject, e *environment, shards []shard.ID, at Time) bool {
 	if s.dueAt == 0 || at <= s.dueAt {
 		return false
