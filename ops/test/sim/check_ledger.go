@@ -162,7 +162,8 @@ func (w *World) checkHolders(name string, sentAt Time, holders []*lockv1.Holder)
 // mayRepeat reports whether the exception of P6 applies: a copy of a completed acquire may still be in flight, and
 // the lock's shard may not know of its completion.
 func (w *World) mayRepeat(entry *ledgerEntry, name string) bool {
-	return entry.resent && (w.migratedSince(name, cmp.Or(entry.resentAt, entry.last)) ||
+	completedAt := cmp.Or(entry.resentAt, entry.last)
+	return entry.resent && (w.migratedSince(name, completedAt) || w.lostEntriesSince(name, completedAt) ||
 		w.hasDiscarded(name, shard.DiscardEvictedTombstone) ||
 		entry.requestID && w.hasDiscarded(name, shard.DiscardEvictedResult))
 }

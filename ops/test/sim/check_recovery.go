@@ -113,6 +113,14 @@ func (w *World) rolledBack(name string) bool {
 	return slices.ContainsFunc(w.rollbacks, func(r *rollback) bool { return r.affects(name) })
 }
 
+// lostEntriesSince reports whether a recovery after t has discarded entries of the lock's shard. They may include both
+// an acquire and its cancel, which together leave the lock unchanged.
+func (w *World) lostEntriesSince(name string, t Time) bool {
+	return slices.ContainsFunc(w.rollbacks, func(r *rollback) bool {
+		return r.at > t && r.survivor != nil && r.latest.Owns(name) && r.survivor.Applied() < r.latest.Applied()
+	})
+}
+
 // restored is [rollback.restored] for any rollback.
 func (w *World) restored(name, session string) bool {
 	return slices.ContainsFunc(w.rollbacks, func(r *rollback) bool { return r.restored(name, session) })
