@@ -164,23 +164,25 @@ func runEach(t *testing.T, languages []language, test func(*testing.T, language)
 type mutant struct {
 	name, fault string
 	language    language
-	// file is relative to the language's directory. Its only occurrence of old is replaced with new.
-	file, old, new string
+	edits       []edit
 }
 
+// An edit replaces the only occurrence of old in a file, whose path is relative to the language's directory.
+type edit struct{ file, old, new string }
+
 var mutants = []mutant{
-	{ // Its timers ignore the clock too. Otherwise one of them could end the grant before the driver's next check.
-		"validity-ignores-clock", "frozen client", typescript,
-		"node_modules/mortise-lock/dist/hold.js", "time < Math.min(this.deadline, this.limit)", "true",
-	},
-	{
-		"lease-counted-from-response", "frozen client", python,
-		"mortise/_core/engine.py", "lease_end(sent,", "lease_end(scheduler.now,",
-	},
-	{
-		"partial-renewal-extends-all", "cut region", python,
-		"mortise/_core/session.py", "acquire.tag in renewed", "acquire.tag not in changed",
-	},
+	{"validity-ignores-clock", "frozen client", typescript, []edit{
+		// Its timers ignore the clock too. Otherwise one of them could end the grant before the driver's next check.
+		{"node_modules/mortise-lock/dist/hold.js", "time < Math.min(this.deadline, this.limit)", "true"},
+	}},
+	{"lease-counted-from-response", "frozen client", python, []edit{
+		{"mortise/_core/engine.py", "lease_end(sent,", "lease_end(scheduler.now,"},
+		// The freeze can outlast the timeout, which would discard the stale grant before the fault applies to it.
+		{"mortise/_core/transport.py", "_ATTEMPT_TIMEOUT = 10 ", "_ATTEMPT_TIMEOUT = 600 "},
+	}},
+	{"partial-renewal-extends-all", "cut region", python, []edit{
+		{"mortise/_core/session.py", "acquire.tag in renewed", "acquire.tag not in changed"},
+	}},
 }
 
 // install returns the language with a directory that has the broken SDK.
@@ -193,11 +195,13 @@ func (m mutant) install(t *testing.T) language {
 	if out, err := exec.Command("cp", "-RP", filepath.Join(stage, m.language.dir), dir).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
-	path := filepath.Join(dir, m.file)
-	text, err := os.ReadFile(path)
-	if err != nil || strings.Count(string(text), m.old) != 1 {
-		t.Fatalf("update the mutant %s: %s must contain %q once (%v)", m.name, m.file, m.old, err)
+	for _, e := range m.edits {
+		path := filepath.Join(dir, e.file)
+		text, err := os.ReadFile(path)
+		if err != nil || strings.Count(string(text), e.old) != 1 {
+			t.Fatalf("update the mutant %s: %s must contain %q once (%v)", m.name, e.file, e.old, err)
+		}
+		os.WriteFile(path, []byte(strings.Replace(string(text), e.old, e.new, 1)), 0o600)
 	}
-	os.WriteFile(path, []byte(strings.Replace(string(text), m.old, m.new, 1)), 0o600)
 	return l
 }
