@@ -60,7 +60,7 @@ func (e *Executor) driveTasks() {
 
 func (e *Executor) driveTask(t *task) {
 	if e.timedOut(&t.poller, ResponseTimeout) {
-		e.retryTask(t, 0)
+		e.handleTaskResponse(t, Response{Err: "timed out"})
 	}
 	if !e.readyToSend(&t.poller, ResponseTimeout) {
 		return

@@ -44,6 +44,7 @@ func beginMove(t *testing.T) (*placementv1.Map, *nodev1.SetMembersResponse) {
 }
 
 // runUntilProposal steps an executor, serving its SetMembers requests with the callback, until it proposes a command.
+// Other requests get no response.
 func runUntilProposal(
 	t *testing.T, limit time.Duration, m *placementv1.Map,
 	respond func(desired []*placementv1.Replica) *nodev1.SetMembersResponse,
@@ -58,7 +59,9 @@ func runUntilProposal(
 			if f.Propose != nil {
 				return f.Propose, now
 			}
-			responses = append(responses, Response{ID: f.ID, Group: respond(f.SetMembers.Members)})
+			if f.SetMembers != nil {
+				responses = append(responses, Response{ID: f.ID, Group: respond(f.SetMembers.Members)})
+			}
 		}
 		now = max(out.Next, now+time.Millisecond)
 	}
@@ -71,6 +74,23 @@ func runUntilProposal(
 func TestLeaderRejects(t *testing.T) {
 	m, group := beginMove(t)
 	group.RejectReason = "not now"
+	c, now := runUntilProposal(t, 2*StallTimeout, m,
+		func([]*placementv1.Replica) *nodev1.SetMembersResponse { return group })
+	if _, ok := c.(*placementv1.CancelOperatorRequest); !ok || now < StallTimeout {
+		t.Errorf("got %T after %s, want CancelOperator after StallTimeout", c, now)
+	}
+}
+
+// A leadership transfer without a response has failed. Otherwise a move of the leader's replica would retry one target
+// for ever (X4).
+func TestUnansweredTransfer(t *testing.T) {
+	m, group := beginMove(t)
+	o, s := m.Operators[0], placement.ShardByID(m, 1)
+	joined := placement.ReplicaByID(s, o.NewReplicas[0])
+	group.LeaderNode = placement.ReplicaByID(s, o.OldReplicas[0]).Node
+	group.Members = append(group.Members, &nodev1.MemberStatus{
+		Replica: joined.Id, Node: joined.Node, Replicating: true, Active: true, Match: 10,
+	})
 	c, now := runUntilProposal(t, 2*StallTimeout, m,
 		func([]*placementv1.Replica) *nodev1.SetMembersResponse { return group })
 	if _, ok := c.(*placementv1.CancelOperatorRequest); !ok || now < StallTimeout {
