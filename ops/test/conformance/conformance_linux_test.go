@@ -2,6 +2,7 @@ package conformance
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -119,6 +120,19 @@ func (w *world) describe(log *history.Log, name string) *lockv1.DescribeResponse
 	return d
 }
 
+// mustDescribe is like describe, but repeats a call that fails.
+func (w *world) mustDescribe(t *testing.T, name string) (d *lockv1.DescribeResponse) {
+	t.Helper()
+	cluster.Eventually(t, stepTimeout, "a read of "+name, func() error {
+		d = w.describe(w.log, name)
+		if d == nil {
+			return errors.New("the call failed")
+		}
+		return nil
+	})
+	return d
+}
+
 // subject is an SDK under test, with two processes. The faults affect the holder, in "eu". The rival, in "us",
 // competes for its locks.
 type subject struct {
@@ -171,6 +185,12 @@ func (s *subject) contend(rng *rand.Rand, stop <-chan struct{}) {
 			return
 		}
 	}
+}
+
+// overlaps returns the overlapping holders that the checker finds in the subject's history.
+func (s *subject) overlaps() []checker.Violation {
+	found := checker.Check(s.log.Events(), checker.Options{})
+	return slices.DeleteFunc(found, func(v checker.Violation) bool { return v.Check != "belief" })
 }
 
 // inject runs the scenario of a fault for all its subjects concurrently.
@@ -245,6 +265,15 @@ func TestConformance(t *testing.T) {
 	}
 	for _, f := range faults {
 		w.inject(f, all)
+		// A fault can miss a mutant: a renewal may end a stale grant before the driver has acted on it.
+		for range 2 {
+			missed := slices.DeleteFunc(slices.Clone(broken), func(s *subject) bool {
+				return s.onlyFault != f.name || len(s.overlaps()) > 0
+			})
+			if len(missed) > 0 {
+				w.inject(f, missed)
+			}
+		}
 	}
 	stopLoad()
 	load.Wait()
@@ -269,11 +298,10 @@ func TestConformance(t *testing.T) {
 		}
 	}
 	for _, s := range broken {
-		found := checker.Check(s.log.Events(), checker.Options{})
-		if i := slices.IndexFunc(found, func(v checker.Violation) bool { return v.Check == "belief" }); i < 0 {
-			t.Errorf("the checker found no overlapping holders for the mutant %s, only %v", s.name, found)
+		if found := s.overlaps(); len(found) == 0 {
+			t.Errorf("the checker found no overlapping holders for the mutant %s", s.name)
 		} else {
-			t.Logf("rejected the mutant %s: %v", s.name, found[i])
+			t.Logf("rejected the mutant %s: %v", s.name, found[0])
 		}
 	}
 }

@@ -96,9 +96,15 @@ func pairCost(t *testing.T, c *cluster.Cluster, p *process, _ *spy) {
 	const pairs = 100
 	before := settledTotal(t, c, commandsMetric)
 	runPairs(t, p, pairs)
+	cluster.Eventually(t, stepTimeout, "two commands per pair", func() error {
+		if got := total(t, c, commandsMetric) - before; got < 2*pairs {
+			return fmt.Errorf("got %d for %d pairs", got, pairs)
+		}
+		return nil
+	})
 	commands := settledTotal(t, c, commandsMetric) - before
 	t.Logf("figure: %s: %d commands for %d pairs", p.Name, commands, pairs)
-	if commands < 2*pairs || commands > 2*pairs+pairs/10 { // a late attempt is repeated
+	if commands > 2*pairs+pairs/10 { // a late attempt is repeated
 		t.Errorf("got %d commands, want about %d", commands, 2*pairs)
 	}
 }

@@ -90,10 +90,13 @@ func stalledNodeStream(t *testing.T) {
 		// Only that stream carries the name of a read at n1.
 		marked := w.names("marked/", 1)[w.ledBy(1)][0]
 		sidecar.set(condition{stallAt: marked}, n2.Listen)
-		w.describe(w.log, marked)
-		if !sidecar.hasStalled() {
-			t.Fatalf("the read of %s did not pass the sidecar", marked)
-		}
+		cluster.Eventually(t, stepTimeout, "the sidecar to stall", func() error {
+			w.describe(w.log, marked)
+			if !sidecar.hasStalled() {
+				return fmt.Errorf("the read of %s did not pass it", marked)
+			}
+			return nil
+		})
 	})
 }
 

@@ -127,7 +127,7 @@ func outage(t *testing.T, s *subject, step func()) {
 	expired.requireLostBy(t, "unconfirmed")
 	absent.stop()
 	for _, a := range []*acquire{polled, shared, fenced} {
-		if h := s.w.describe(s.log, a.base.Name).GetHolders(); len(h) != 1 || h[0].Token != a.token {
+		if h := s.w.mustDescribe(t, a.base.Name).Holders; len(h) != 1 || h[0].Token != a.token {
 			t.Errorf("%s has the holders %v, want token %d", a.base.Name, h, a.token)
 		}
 		a.unlock(t)
