@@ -38,7 +38,14 @@ func TestNetworkFaults(t *testing.T) {
 	}
 	check := func(desc string, ab, ba bool) {
 		t.Helper()
-		if x, y := delivered(a, b), delivered(b, a); x != ab || y != ba {
+		// A cut also drops ARP replies, so the open direction is checked first, while its entry is still valid.
+		var x, y bool
+		if ab {
+			x, y = delivered(a, b), delivered(b, a)
+		} else {
+			y, x = delivered(b, a), delivered(a, b)
+		}
+		if x != ab || y != ba {
 			t.Errorf("%s: delivered a to b %v, b to a %v; want %v and %v", desc, x, y, ab, ba)
 		}
 	}
