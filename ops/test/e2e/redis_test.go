@@ -250,10 +250,18 @@ func (r *redisCluster) testDeadPrimary(t *testing.T) {
 				err := expectRefusal(t, c, lost, mortise.ErrUnavailable)
 				text := err.Error()
 				if mortise.Reason(err) != reason.FastBackend || !strings.Contains(text, dead.Addr) ||
-					i > 0 && !(strings.Contains(text, "is down") && strings.Contains(text, fault.cause)) {
-					t.Errorf("%s, attempt %d: got %v, want the primary's address and %q", path, i, err, fault.cause)
+					i > 0 && !strings.Contains(text, "is down") {
+					t.Errorf("%s, attempt %d: got %v, want %s to be down", path, i, err, dead.Addr)
 				}
 			}
+			// Until a probe has failed, the cause can be the reset of a pooled connection.
+			cluster.Eventually(t, 30*time.Second, path+" to report "+fault.cause, func() error {
+				err := expectRefusal(t, c, lost, mortise.ErrUnavailable)
+				if !strings.Contains(err.Error(), fault.cause) {
+					return err
+				}
+				return nil
+			})
 			release(t, tryFast(t, c, served))
 			release(t, lock(t, c, lost, 30*time.Second))
 		}
