@@ -329,9 +329,11 @@ func (c *isolationCluster) floodFastOps(t *testing.T) {
 	}
 }
 
-// floodInbox sends closes with empty names, which have the highest charge for their length.
+// floodInbox sends closes with empty names, which have the highest charge for their length. The charge of each exceeds
+// the whole inbox, so that it is denied even if the event loop keeps up.
 func (c *isolationCluster) floodInbox(t *testing.T) {
-	end := &lockv1.CloseSessionRequest{Names: make([]string, 60_000)}
+	const bytesPerName = 64
+	end := &lockv1.CloseSessionRequest{Names: make([]string, inboxMiB<<20/bytesPerName+1)}
 	call := always(&lockv1.Call{Request: &lockv1.Call_Close{Close: end}})
 	s := c.openHostileStream(t, new(rejections))
 	keepCalling(t, 1, 100*time.Millisecond, func() { s.send(1, call) })
