@@ -37,10 +37,13 @@ func (s peerService) authorize(clusterID string) (*member, error) {
 	case mb == nil:
 		return nil, errNoCluster
 	case mb.clusterID != clusterID:
-		return nil, status.Errorf(codes.PermissionDenied, "this node belongs to cluster %q, not %q",
-			mb.clusterID, clusterID)
+		return nil, otherClusterError(mb.clusterID, clusterID)
 	}
 	return mb, nil
+}
+
+func otherClusterError(own, caller string) error {
+	return status.Errorf(codes.PermissionDenied, "this node belongs to cluster %q, not %q", own, caller)
 }
 
 // Raft implements PeerService.

@@ -7,12 +7,10 @@ import (
 	"sync"
 	"time"
 
-	"github.com/mortise-lock/mortise/internal/await"
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/node/lifecycle"
 	"github.com/mortise-lock/mortise/placement"
-	"github.com/mortise-lock/mortise/proto/reason"
 )
 
 const (
@@ -21,8 +19,6 @@ const (
 	// reportExitTimeout bounds how long it spends telling its peers why, in at most maxExitReason bytes.
 	reportExitTimeout = time.Second
 	maxExitReason     = 2 << 10
-	// reportExitRetry is the pause before it tells a starting peer again.
-	reportExitRetry = 50 * time.Millisecond
 	// leaderPollInterval is the polling interval of waits for a leadership change.
 	leaderPollInterval = 20 * time.Millisecond
 )
@@ -77,29 +73,29 @@ func (n *Node) reportExit(m *placementv1.Map, cause error) {
 	var wg sync.WaitGroup
 	for _, p := range m.GetNodes() {
 		if p.Id != q.Node {
-			wg.Go(func() { sendExit(ctx, nodev1.NewPeerServiceClient(conns.Conn(n.peers.addressOf(p))), q) })
+			wg.Go(func() { _, _ = nodev1.NewPeerServiceClient(conns.Conn(n.peers.addressOf(p))).ReportExit(ctx, q) })
 		}
 	}
 	wg.Wait()
 }
 
-// sendExit waits for a peer that is starting. Such a peer can already give the evidence for which a node exits.
-func sendExit(ctx context.Context, peer nodev1.PeerServiceClient, q *nodev1.ReportExitRequest) {
-	for {
-		_, err := peer.ReportExit(ctx, q)
-		if reason.FromError(err) != reason.NotInitialized || !await.Sleep(ctx, reportExitRetry) {
-			return
+// ReportExit implements PeerService. A starting node serves it too, because it already gives the evidence for which a
+// peer exits.
+func (s peerService) ReportExit(_ context.Context, q *nodev1.ReportExitRequest) (*nodev1.ReportExitResponse, error) {
+	m := s.n.maps.get()
+	if m == nil {
+		var err error
+		if m, err = s.n.maps.load(); err != nil {
+			return nil, errNoCluster
 		}
 	}
-}
-
-// ReportExit implements PeerService.
-func (s peerService) ReportExit(_ context.Context, q *nodev1.ReportExitRequest) (*nodev1.ReportExitResponse, error) {
-	_, err := s.authorize(q.ClusterId)
-	if err == nil && len(q.Reason) <= maxExitReason && placement.NodeByID(s.n.maps.get(), q.Node) != nil {
+	if m.ClusterId != q.ClusterId {
+		return nil, otherClusterError(m.ClusterId, q.ClusterId)
+	}
+	if len(q.Reason) <= maxExitReason && placement.NodeByID(m, q.Node) != nil {
 		s.n.witness.recordExit(q)
 	}
-	return &nodev1.ReportExitResponse{}, err
+	return &nodev1.ReportExitResponse{}, nil
 }
 
 // Shutdown transfers all leaderships to other nodes and then stops the node. ctx and lifecycle.DrainTimeout bound only
