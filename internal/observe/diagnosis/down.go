@@ -3,7 +3,6 @@ package diagnosis
 import (
 	"cmp"
 	"fmt"
-	"net/netip"
 
 	"github.com/mortise-lock/mortise/internal/observe/health"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
@@ -161,13 +160,8 @@ func (s *State) nodeDown(n node, x symptom) Finding {
 	case displaced:
 		f.Cause = fmt.Sprintf("is not found at %s: %s", n.Address,
 			cmp.Or(evidence.GetError(), "another node, or one with another data directory, answers there"))
-		f.Advice = "If it is not running, start it with its own data directory, at a free address. "
-		if _, err := netip.ParseAddrPort(n.Address); err != nil && n.Address != placement.PlaceholderAddress(n.Id) {
-			f.Advice += addressAdvice
-		} else {
-			f.Advice += "If it runs at another address, the others learn that through gossip within seconds; if " +
-				"they do not, check its gossip.join. Leave them running."
-		}
+		f.Advice = "If it is not running, start it with its own data directory, at a free address. " +
+			addressAdvice(n)
 	default:
 		f.Cause = fmt.Sprintf("does not report its status at %s (%s), and the cause is not known yet",
 			n.Address, n.status.GetError())

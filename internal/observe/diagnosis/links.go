@@ -3,11 +3,13 @@ package diagnosis
 import (
 	"cmp"
 	"fmt"
+	"net/netip"
 	"slices"
 	"time"
 
 	"github.com/mortise-lock/mortise/internal/observe/health"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/placement"
 )
 
 const (
@@ -73,7 +75,8 @@ var (
 			"They reload the files without a restart.",
 	}
 	wrongAddress = &linkFault{
-		NodeUnreachable, false, "The advertised address %[3]s does not lead from %[1]v to %[2]v: %[4]s.", addressAdvice,
+		NodeUnreachable, false, "The advertised address %[3]s does not lead from %[1]v to %[2]v: %[4]s.",
+		"", // it depends on the address; see addressAdvice
 	}
 	linkFaults = []*linkFault{
 		tlsFails, wrongAddress, linkBroken, packetsDropped, connectsOneWay, portClosed, gossipBlocked, gossipOneWay,
@@ -84,9 +87,18 @@ var (
 const unansweredAdvice = "The port is open. Check whether either end is short of CPU, and then look for a proxy on " +
 	"the route or a link that drops large packets."
 
-// addressAdvice must not blame a node that answers at the address, which may be a healthy member.
-const addressAdvice = "If it is running, wait for DNS to catch up, or correct its DNS record or advertised address. " +
-	"The other nodes keep trying; leave them running."
+// addressAdvice is for nodes that are not found at their addresses. It must not blame a node that answers there, which
+// may be a healthy member.
+func addressAdvice(nodes ...node) string {
+	for _, n := range nodes {
+		if _, err := netip.ParseAddrPort(n.Address); err != nil && n.Address != placement.PlaceholderAddress(n.Id) {
+			return "If it is running, wait for DNS to catch up, or correct its DNS record or advertised address. " +
+				"The other nodes keep trying; leave them running."
+		}
+	}
+	return "If it runs at another address, the others learn that through gossip within seconds; if they do not, " +
+		"check its gossip.join. Leave them running."
+}
 
 const gossipAdvice = "Allow UDP and TCP to each node's gossip port in the firewall, or correct gossip.advertise. " +
 	"If that is a host name whose record has changed, restart the node; otherwise a restart will not help."
@@ -269,6 +281,9 @@ func (s *State) linkFinding(sample edge, from, to []node) Finding {
 		Nodes:  names(slices.Concat(from, to)),
 		Cause:  fmt.Sprintf(sample.fault.cause, s.placeOf(from), s.placeOf(to), listNames(addresses), sample.evidence),
 		Advice: sample.fault.advice, Commands: []string{command("node show", "", object.nodes[0].Name)},
+	}
+	if sample.fault == wrongAddress {
+		f.Advice = addressAdvice(to...)
 	}
 	if f.Kind == GossipBlocked || f.Kind == SlowLink {
 		f.Severity = Warning

@@ -252,5 +252,14 @@ func TestDNSIsBlamedOnlyForHostNames(t *testing.T) {
 		if len(found) != 1 || strings.Contains(found[0].Advice, "DNS") != named {
 			t.Errorf("%s: got %+v", address, found)
 		}
+
+		f = newFixture()
+		f.connect()
+		f.m.Nodes[2].Address = address
+		f.fail(1, 3, placementv1.LinkFailure_LINK_FAILURE_UNRESOLVED, true)
+		found = slices.DeleteFunc(f.findings(), func(x Finding) bool { return x.Kind != NodeUnreachable })
+		if len(found) != 1 || strings.Contains(found[0].Advice, "DNS") != named {
+			t.Errorf("%s, on one link: got %+v", address, found)
+		}
 	}
 }
