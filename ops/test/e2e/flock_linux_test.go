@@ -20,11 +20,11 @@ import (
 // synchronize with the test through other files.
 var shellScripts = map[string]string{
 	"await": `until [ -e "$1" ]; do sleep 0.02; done`,
-	// "started" creates the file "ready". If the command's parent is the guard process of `lock run`, it
-	// first waits for the guard to leave the command's process group, which happens just after the command
-	// starts.
-	"started": `while grep -q '^lock-run-guard' /proc/$1/cmdline && [ $(cut -d' ' -f5 /proc/$1/stat) != $1 ]; do
-		sleep 0.02; done; : >ready`,
+	// If its argument is the guard process of `lock run`, "detached" waits for the guard to leave the command's
+	// process group, which happens just after the command starts.
+	"detached": `while grep -q '^lock-run-guard' /proc/$1/cmdline && [ $(cut -d' ' -f5 /proc/$1/stat) != $1 ]; do
+		sleep 0.02; done`,
+	"started":  `detached $1; : >ready`,
 	"job":      `started $PPID; await go; echo finished >>out`,
 	"asker":    `started $PPID; read -r line </dev/tty; echo "read $line" >>out`,
 	"pager":    `await ready; stty -echo </dev/tty; read -r key </dev/tty; echo "key $key" >>out; : >go; cat`,
@@ -181,8 +181,9 @@ func flockScenarios() []shellScenario {
 			bash -c '(sleep 0.3; : >waiting) & $L true; echo continued >>out'
 			@waiting
 			^C` + recordStatus, "130"},
-		{"lock outlasts cleanup", "$L sh -c 'worker; true' &\n@ready\nkill %1; await stopping; sleep 0.3" + recordLock +
-			"\n: >go; $L echo next >>out", "held cleaned next"},
+		{"lock outlasts cleanup", `$L sh -c 'detached $PPID; worker; true' &
+			@ready
+			kill %1; await stopping; sleep 0.3` + recordLock + "\n: >go; $L echo next >>out", "held cleaned next"},
 		{"Ctrl-C arrives once", "$L counter INT\n@ready\n@armed\n^C\n@caught\n+go\n@counted", "INT"},
 		{"quit key arrives once", "ulimit -c 0; $L counter QUIT\n@ready\n@armed\n^\\\n@caught\n+go\n@counted", "QUIT"},
 	}
@@ -231,7 +232,7 @@ func TestLockRunStopsAllWork(t *testing.T) {
 			"80 stopped"},
 		{"lost lock with a daemon", `$M --grace 0.1s -- sh -c '(setsid stubborn &); sleep 600'` + revoke + "; check",
 			"80 stopped"},
-		{"Ctrl-Z past the deadline", `$M --ttl 6s -- sh -c 'setsid stubborn; true'
+		{"Ctrl-Z past the deadline", `$M --ttl 6s -- sh -c 'detached $PPID; setsid stubborn; true'
 			@ready
 			^Z
 			$L true; while kill -0 $(cat pid); do sleep 0.02; done; fg` + recordStatus, "80"},
