@@ -51,7 +51,8 @@ def test_interrupt_at_every_call(b, name, first_use):
                 sys.setprofile(profile)
                 use(client, name)
                 sys.setprofile(None)
-                break
+                if next(events) <= point:  # otherwise a finalizer has swallowed the interrupt
+                    break
             except Interrupt as e:
                 tracebacks.append(e)
             use(client, name)

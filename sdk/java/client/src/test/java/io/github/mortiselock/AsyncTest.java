@@ -71,8 +71,12 @@ class AsyncTest extends ServerTest {
             assertNull(BuildersKt.runBlocking(ExecutorsKt.from(thread), (outer, done) ->
                     TimeoutKt.<Object>withTimeoutOrNull(1000, (scope, resume) -> {
                         CompletableFuture<Object> future = cast(call.get());
-                        Object suspended = FutureKt.await(future, resume);
-                        busy.release();
+                        Object suspended;
+                        try {
+                            suspended = FutureKt.await(future, resume); // throws if a stall has used up the time
+                        } finally {
+                            busy.release();
+                        }
                         while (!future.isDone() || CoroutineScopeKt.isActive(scope)) {
                             LockSupport.parkNanos(1_000_000);
                         }

@@ -99,6 +99,9 @@ class AutoConfigurationTest {
             LockOptions patient = LockOptions.exclusive().withTimeout(Duration.ofSeconds(1));
             assertTrue(rival.tryLock(servers.prefix + "job", patient).isEmpty());
             assertTrue(rival.tryLock(servers.prefix + "item", patient).isEmpty());
+            for (String name : new String[] {"job", "item"}) { // a wait is cancelled in the background
+                eventually(() -> rival.describe(servers.prefix + name).waiters() == 0);
+            }
         } finally {
             finish.countDown();
         }
