@@ -159,11 +159,12 @@ func (p *Process) WaitLog(t *testing.T, pattern string, timeout time.Duration) s
 	var log []byte
 	re := regexp.MustCompile(pattern)
 	Eventually(t, timeout, fmt.Sprintf("%q in the log of %s", pattern, p.Name), func() error {
+		running := p.Running() // before the read, because the line may be its last
 		log, _ = os.ReadFile(p.Log)
 		if re.Match(log) {
 			return nil
 		}
-		if !p.Running() {
+		if !running {
 			t.Fatalf("%s exited (%v) without logging %q:\n%s", p.Name, p.Err, pattern, Tail(p.Log, 6000))
 		}
 		return errors.New("no match")

@@ -134,7 +134,6 @@ func holdLocks(s holderSpec) error {
 			if err := out.Encode(e); err != nil {
 				return err
 			}
-			now = time.Now()
 		}
 		last = now
 	}

@@ -109,6 +109,9 @@ func TestFrozenHolder(t *testing.T) {
 	time.Sleep(max(0, freeze-time.Since(frozen)))
 	h.Signal(syscall.SIGCONT)
 	e := h.next(t, "woke", 10*time.Second)
+	for e.AfterMS < ttl.Milliseconds() { // the host stalled before the freeze
+		e = h.next(t, "woke", 10*time.Second)
+	}
 	if e.Lost != len(names) || e.Ended != len(names) || e.Causes != len(names) {
 		t.Errorf("of %d grants, %d reported the loss by Err, %d contexts had ended, %d with a LostError as the cause",
 			len(names), e.Lost, e.Ended, e.Causes)

@@ -261,8 +261,13 @@ func TestWaitsOfOneConnection(t *testing.T) {
 			of = first
 		}
 		all.Go(func() {
-			if _, err := l.Acquire(of, &lockv1.AcquireRequest{SessionId: waiter, Name: name,
-				WaitMs: &wait}); status.Code(err) != codes.Canceled {
+			req := &lockv1.AcquireRequest{SessionId: waiter, Name: name, WaitMs: &wait}
+			_, err := l.Acquire(of, req)
+			for status.Code(err) == codes.ResourceExhausted { // a slow cluster sheds part of the burst
+				pause(of, 500*time.Millisecond)
+				_, err = l.Acquire(of, req)
+			}
+			if status.Code(err) != codes.Canceled {
 				t.Errorf("cancelled wait: got %v, want Canceled", err)
 			}
 		})

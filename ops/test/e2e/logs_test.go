@@ -20,7 +20,7 @@ func logOf(t *testing.T, s *cluster.Server) string {
 }
 
 // starved matches the warnings that a busy test machine causes.
-var starved = regexp.MustCompile(`process pause detected|slow worker step|disk stall|disk is slow`)
+var starved = regexp.MustCompile(`process pause detected|paused most of the time|slow worker step|disk stall|disk is slow`)
 
 func requireQuietLogs(t *testing.T, c *cluster.Cluster) {
 	t.Helper()
@@ -110,7 +110,8 @@ func TestForeignNodeWithSameName(t *testing.T) {
 	checkStartFails(t, "a node of another cluster",
 		edit(t, foreign.ConfigFile, "join: ["+foreign.Gossip.Join[0]+"]", "join: ["+own.Gossip.Listen+"]"),
 		`another cluster.*correct gossip.join`)
-	if log := logOf(t, own); strings.Contains(log, "name;") || !strings.Contains(log, "node of another cluster") {
+	own.Proc.WaitLog(t, "node of another cluster", time.Minute)
+	if log := logOf(t, own); strings.Contains(log, "name;") {
 		t.Errorf("the log must blame gossip.join, and not the name:\n%s", log)
 	}
 	out, _, _ := cluster.CLI(t, nil, "cluster", "diagnose", "--endpoints", own.GRPC)

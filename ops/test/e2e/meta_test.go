@@ -2,7 +2,6 @@ package e2e
 
 import (
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -32,7 +31,7 @@ func TestMetaShardStopped(t *testing.T) {
 	}
 	o := admin{t, []string{c.GRPC}}
 	const change = "shard balance set --replace-after 11m --yes --request-timeout 2s"
-	o.do(change, "replace-after 11m")
+	o.do(change+" --request-timeout 30s", "replace-after 11m")
 
 	names := c.NamePerShard("probe/")
 	holder := open(t, "holder", ttl, c.GRPC)
@@ -63,9 +62,7 @@ func TestMetaShardStopped(t *testing.T) {
 		release(t, lock(t, holder, name+"/new", ttl))
 	}
 	pause(t.Context(), pick(0, time.Minute)-time.Since(started))
-	if out, err := o.try(change); err == nil || !strings.Contains(err.Error(), "the meta shard has no leader") {
-		t.Errorf("placement change without meta quorum: got %s, %v; want an error that names the meta shard", out, err)
-	}
+	o.wantNoMetaLeader(change)
 	releaseAll(t, held)
 	figure(t, "no meta quorum for %v, leaders of %d shards killed: %d pairs completed, %d locks held throughout",
 		time.Since(started).Round(time.Second), led, l.pairs.Load()-before, len(held))
@@ -76,4 +73,17 @@ func TestMetaShardStopped(t *testing.T) {
 		return err
 	})
 	l.stop()
+}
+
+// wantNoMetaLeader checks that a command fails, and names the cause. It repeats the command, because the gateway
+// explains only shortly before the deadline, which a slow host can miss.
+func (o admin) wantNoMetaLeader(command string) {
+	o.t.Helper()
+	cluster.Eventually(o.t, time.Minute, "an error that names the meta shard", func() error {
+		out, err := o.try(command)
+		if err == nil {
+			o.t.Fatalf("%s succeeded without a quorum of the meta shard: %s", command, out)
+		}
+		return wantText(err.Error(), "the meta shard has no leader")
+	})
 }

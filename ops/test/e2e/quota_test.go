@@ -131,7 +131,7 @@ type reportRow struct {
 }
 
 // awaitReport waits until the first row of a hot report has the name and shows rejections.
-func (c quotaCluster) awaitReport(t *testing.T, report, name string, started time.Time) (row reportRow) {
+func (c quotaCluster) awaitReport(t *testing.T, report, name string, started time.Time) {
 	t.Helper()
 	cluster.Eventually(t, time.Minute, "hot "+report, func() error {
 		var r map[string][]reportRow
@@ -139,7 +139,6 @@ func (c quotaCluster) awaitReport(t *testing.T, report, name string, started tim
 		if rows := r[report]; len(rows) == 0 || rows[0].Name+rows[0].Subject != name || rows[0].RejectedPerS == 0 {
 			return fmt.Errorf("got %+v", rows)
 		}
-		row = r[report][0]
 		return nil
 	})
 	took := time.Since(started)
@@ -148,7 +147,6 @@ func (c quotaCluster) awaitReport(t *testing.T, report, name string, started tim
 		took > 10*time.Second {
 		t.Error("want the report within 10 s")
 	}
-	return row
 }
 
 // A client offers 50 times its limit through three gateways.
@@ -248,13 +246,17 @@ func (c quotaCluster) testContendedName(t *testing.T) {
 			}
 		})
 	}
-	row := c.awaitReport(t, "names", name, started)
-	if !strings.HasPrefix(row.BusiestClient, "contender-") || row.MeanWaitMS == 0 {
-		t.Errorf("hot names lacks the wait time or the busiest client: %+v", row)
-	}
+	c.awaitReport(t, "names", name, started)
 	pause(ctx, pick(3*time.Second, time.Minute)-time.Since(started))
 	var r map[string][]reportRow
-	c.cli(t, &r, "hot", "names")
+	cluster.Eventually(t, time.Minute, "the wait time and the busiest client", func() error {
+		c.cli(t, &r, "hot", "names")
+		if rows := r["names"]; len(rows) == 0 || rows[0].Name != name || rows[0].MeanWaitMS == 0 ||
+			!strings.HasPrefix(rows[0].BusiestClient, "contender-") {
+			return fmt.Errorf("got %+v", rows)
+		}
+		return nil
+	})
 	n, seconds := float64(grants.Load()), time.Since(started).Seconds()
 	figure(t, "300 clients contended for a name with a limit of %d/s: %.1f grants/s, %.0f rejections/s", rate,
 		n/seconds, r["names"][0].RejectedPerS)

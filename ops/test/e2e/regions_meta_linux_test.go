@@ -2,7 +2,6 @@ package e2e
 
 import (
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -62,11 +61,7 @@ func TestRegionsWithoutMeta(t *testing.T) {
 		if g := lock(t, open(t, "successor-in-"+s.region, ttl, at...), name, 3*ttl); uint64(g.Token()) <= tokens[name] {
 			t.Errorf("%s: token %d after %d", name, g.Token(), tokens[name])
 		}
-		if out, err := (admin{t, at}).try(change); err == nil ||
-			!strings.Contains(err.Error(), "the meta shard has no leader") {
-			t.Errorf("placement change in %s without meta quorum: got %s, %v; want an error that names the meta shard",
-				s.region, out, err)
-		}
+		admin{t, at}.wantNoMetaLeader(change)
 	}
 	pause(t.Context(), pick(0, time.Minute)-time.Since(started))
 	for i, s := range loads {

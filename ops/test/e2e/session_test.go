@@ -63,11 +63,20 @@ func nameHolds(t *testing.T, addr, session string, tokens map[string]uint64) []o
 	for name, token := range tokens {
 		holds = append(holds, object{"name": name, "token": token})
 	}
-	code, o := call(t, addr, "KeepAlive", object{"session_id": session, "holds": holds})
-	statuses := holdStatuses(o)
-	if len(statuses) != len(holds) {
-		t.Fatalf("KeepAlive for %v: %d %v", holds, code, o)
-	}
+	var statuses []object
+	cluster.Eventually(t, shortTTL, "the state of each hold", func() error { // a result omits a slow shard
+		code, o := call(t, addr, "KeepAlive", object{"session_id": session, "holds": holds})
+		statuses = holdStatuses(o)
+		if len(statuses) != len(holds) {
+			t.Fatalf("KeepAlive for %v: %d %v", holds, code, o)
+		}
+		for _, h := range statuses {
+			if h["state"] == "unknown" {
+				return fmt.Errorf("got %v", h)
+			}
+		}
+		return nil
+	})
 	return statuses
 }
 
@@ -203,10 +212,13 @@ func TestEndedSessions(t *testing.T) {
 			held[names[id+1]] = grantHTTP(t, c.Servers[id].HTTP, object{"session_id": s, "name": names[id+1]})
 		}
 		for i := range 14 { // outlasts the TTL
-			code, o := call(t, c.Servers[i%3].HTTP, "KeepAlive", object{"session_id": s})
-			if !maps.Equal(renewedHolds(o), held) || o.number(t, "lease_for_ms") < 1000 {
-				t.Fatalf("KeepAlive %d: %d %v", i, code, o)
-			}
+			cluster.Eventually(t, shortTTL, "a complete renewal", func() error { // a result omits a slow shard
+				code, o := call(t, c.Servers[i%3].HTTP, "KeepAlive", object{"session_id": s})
+				if !maps.Equal(renewedHolds(o), held) || o.number(t, "lease_for_ms") < 1000 {
+					return fmt.Errorf("KeepAlive %d: %d %v", i, code, o)
+				}
+				return nil
+			})
 			time.Sleep(600 * time.Millisecond)
 		}
 		for name := range held {

@@ -263,7 +263,8 @@ func TestFilesOfRunningNode(t *testing.T) {
 	c.WaitExited(n3)
 	c.check(errors.Join(os.RemoveAll(n3.DataDir), os.Rename(n3.DataDir+".away", n3.DataDir)))
 	c.Restart(n3)
-	c.check(os.RemoveAll(n3.DataDir))
+	// RemoveAll fails if the node creates a file meanwhile.
+	cluster.Eventually(t, time.Minute, "the deletion", func() error { return os.RemoveAll(n3.DataDir) })
 	c.WaitExited(n3)
 	c.Launch(n3)
 	c.await("cluster diagnose", "n3 has started with an empty data directory")

@@ -78,7 +78,7 @@ func (c *tenantCluster) teamRequests(t *testing.T) {
 	poll := &lockv1.AcquireRequest{
 		SessionId: session, Name: "ledger/a", RequestId: strings.Repeat("a", 32), Poll: true, WaitMs: new(uint64(200)),
 	}
-	for range 2 {
+	for range 3 { // after a slow commit, the first poll ends as soon as it is queued
 		must(unary.Acquire(ctx, poll))(t)
 	}
 	waitCtx, cancel := context.WithCancel(ctx)
@@ -163,9 +163,12 @@ func (c *tenantCluster) teamLosses(t *testing.T) {
 		`lock=ledger/a token=\d+ reason=forced .* actor=root comment="stuck`,
 		`lock=ledger/gone reason=dropped`,
 	} {
-		if n := len(c.logLines(t, line)); n != 1 {
-			t.Errorf("%d lines match %s, want 1", n, line)
-		}
+		cluster.Eventually(t, 20*time.Second, line, func() error {
+			if n := len(c.logLines(t, line)); n != 1 {
+				return fmt.Errorf("%d lines match, want 1", n)
+			}
+			return nil
+		})
 	}
 }
 
