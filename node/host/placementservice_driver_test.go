@@ -194,7 +194,12 @@ func TestJoinDrainDecommission(t *testing.T) {
 	}
 	c.nodes[0] = nil
 	check()
-	if err := state(2, placementv1.NodeState_NODE_STATE_DECOMMISSIONING); status.Code(err) != codes.InvalidArgument {
+	var err error
+	c.eventually("a leader decides on the decommission", func() bool {
+		err = state(2, placementv1.NodeState_NODE_STATE_DECOMMISSIONING)
+		return status.Code(err) != codes.Unavailable
+	})
+	if status.Code(err) != codes.InvalidArgument {
 		t.Errorf("decommissioning one of three nodes: got %v, want INVALID_ARGUMENT", err)
 	}
 }

@@ -188,7 +188,7 @@ func (c *isolationCluster) wakeWatchesOfStoppedGateway(t *testing.T) {
 	must(c.hostile.Acquire(t.Context(), &lockv1.AcquireRequest{
 		SessionId: openUnarySession(t, c.hostile), Name: largeLock, Mode: lockv1.Mode_MODE_SHARED,
 	}))(t)
-	must(c.hostile.Describe(t.Context(), &lockv1.DescribeRequest{Name: largeLock}))(t) // it follows the wake-ups
+	c.awaitDenials(t, "outbox_bytes")
 	c.Signal(syscall.SIGCONT, gateway)
 	must(victim.List(t.Context(), &lockv1.ListRequest{Prefix: "victim/"}))(t)
 	r.await(t, "outbox_bytes")
@@ -197,10 +197,14 @@ func (c *isolationCluster) wakeWatchesOfStoppedGateway(t *testing.T) {
 func (c *isolationCluster) leakFastLocks(t *testing.T) {
 	var r rejections
 	var n uint64
-	c.openHostileStream(t, &r).send(500, func() *lockv1.Call {
-		n++
-		return fastCall(&lockv1.FastOp{Verb: fast.Acquire, Name: fmt.Sprint("hostile/", n), Token: n, TtlMs: 600_000})
-	})
+	s := c.openHostileStream(t, &r)
+	for range 5 { // a congested gateway would shed part of a larger burst
+		s.sendAndWait(t, 100, func() *lockv1.Call {
+			n++
+			name := fmt.Sprint("hostile/", n)
+			return fastCall(&lockv1.FastOp{Verb: fast.Acquire, Name: name, Token: n, TtlMs: 600_000})
+		})
+	}
 	r.await(t, "fast_lock_bytes")
 	must(c.victim.Acquire(t.Context(), &lockv1.AcquireRequest{
 		Name: "victim/" + strings.Repeat("x", 100), Tier: lockv1.Tier_TIER_FAST,

@@ -214,6 +214,9 @@ func TestEndedSessions(t *testing.T) {
 		for i := range 14 { // outlasts the TTL
 			cluster.Eventually(t, shortTTL, "a complete renewal", func() error { // a result omits a slow shard
 				code, o := call(t, c.Servers[i%3].HTTP, "KeepAlive", object{"session_id": s})
+				if code != http.StatusOK {
+					t.Fatalf("KeepAlive %d: %d %v", i, code, o)
+				}
 				if !maps.Equal(renewedHolds(o), held) || o.number(t, "lease_for_ms") < 1000 {
 					return fmt.Errorf("KeepAlive %d: %d %v", i, code, o)
 				}

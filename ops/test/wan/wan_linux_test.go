@@ -148,7 +148,7 @@ func TestRoundTrip(t *testing.T) {
 		t.Errorf("the minimum RTT is off by %v", off)
 	}
 	for _, near := range []*Region{nil, n.Regions[1]} {
-		if rtts, _ := ping(t, dial(t, near, "udp", at), 20, 20, time.Millisecond); len(rtts) != 20 ||
+		if rtts, _ := ping(t, dial(t, near, "udp", at), 20, 20, oneWay); len(rtts) != 20 ||
 			slices.Min(rtts) > oneWay {
 			t.Errorf("local RTTs are %v, want 20 without the link's delay", rtts)
 		}
