@@ -50,6 +50,8 @@ func newTestClusterOf(t *testing.T, n int, change func(i int, cfg *Config)) *tes
 		t: t, dir: t.TempDir(), nodes: make([]*Node, n), gossip: make([]string, n), fatal: make(chan error, 16),
 		change: change,
 	}
+	// A failed log store can still create a file after its node has stopped.
+	t.Cleanup(func() { c.eventually("the directory is removed", func() bool { return os.RemoveAll(c.dir) == nil }) })
 	for i := range c.nodes {
 		c.start(i)
 	}

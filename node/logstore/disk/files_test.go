@@ -29,6 +29,8 @@ func TestVerifyReadsTheDisk(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
+			// A failed store can still create a file after Close.
+			defer eventually(t, "the directory is removed", func() bool { return os.RemoveAll(dir) == nil })
 			s, err := Open(Options{Dir: dir})
 			if err != nil {
 				t.Fatal(err)
