@@ -274,7 +274,7 @@ func (c *clientState) unary(
 func (c *clientState) attempt(
 	ctx context.Context, ep int, block time.Duration, call func(context.Context, lockv1.LockServiceClient) error,
 ) error {
-	cn, err := c.pool.get(ep, nil)
+	cn, err := c.pool.get(ep)
 	if err != nil {
 		return err
 	}

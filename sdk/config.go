@@ -33,8 +33,8 @@ const (
 	MaxNameBytes = lockv1.MaxNameBytes // 512
 	// MaxClientNameBytes is the maximum length of Config.ClientName.
 	MaxClientNameBytes = lockv1.MaxClientBytes // 256
-	// DefaultDriftPPM tolerates client and server clock rates that are each off by 1%.
-	DefaultDriftPPM = 21_000
+	// DefaultDriftPPM tolerates client and server clock rates that are each off by 1%, with a reserve.
+	DefaultDriftPPM = 30_000
 	// MaxPermits is the maximum capacity of a counted lock.
 	MaxPermits = lockv1.MaxPermits // 1,048,576
 )
@@ -42,8 +42,8 @@ const (
 // Config configures a [Client]. Only Endpoints is required.
 type Config struct {
 	// Endpoints are gateways, host:port; at least one. Each client prefers them in its own random order. A late call or
-	// renewal is repeated at the next ones. Sessions stay with a gateway that responds, and move back within about
-	// three minutes after an earlier one works again. They also fail over between the addresses of one host name, but
+	// renewal is hedged at the next ones. Sessions stay with a gateway that responds, and move back within about
+	// three minutes after their first one works again. They also fail over between the addresses of one host name, but
 	// do not move back between those.
 	Endpoints []string
 	// ClusterID is the expected cluster: 32 lowercase hexadecimal digits, as shown by "mortise cluster

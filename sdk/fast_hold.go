@@ -79,8 +79,8 @@ func (h *fastHold) renew() {
 	defer cancel()
 	defer context.AfterFunc(ctx, h.checkDeadline)() // the loss is on time even if the backend overruns ctx
 	if h.onSuspect != nil {
-		halfway := time.Duration(h.ownDeadline.Load()) - h.leaseEnd(0)/2
-		defer time.AfterFunc(halfway-s.clock(), func() {
+		warnAt := time.Duration(h.ownDeadline.Load()) - h.ttl/4
+		defer time.AfterFunc(warnAt-s.clock(), func() {
 			if h.Err() == nil {
 				h.onSuspect(Suspect{Name: h.name, Token: h.token, Deadline: h.Deadline()})
 			}

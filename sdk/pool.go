@@ -57,15 +57,15 @@ func (p *pool) options() []grpc.DialOption {
 	return append(opts, p.cfg.DialOptions...)
 }
 
-// get returns a connection to a gateway, other than avoid, which may be nil. The caller must hand it back to pool.put.
-func (p *pool) get(gateway int, avoid *conn) (*conn, error) {
+// get returns a connection to a gateway. The caller must hand it back to pool.put.
+func (p *pool) get(gateway int) (*conn, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.closed {
 		return nil, ErrSessionEnded
 	}
 	// After a failure, gRPC would apply its own backoff.
-	if c := p.conns[gateway]; c != nil && (c == avoid || c.cc.GetState() == connectivity.TransientFailure) {
+	if c := p.conns[gateway]; c != nil && c.cc.GetState() == connectivity.TransientFailure {
 		p.retire(c)
 	}
 	if p.conns[gateway] == nil {
@@ -95,6 +95,15 @@ func (p *pool) retire(c *conn) {
 	}
 	if c.users == 0 {
 		c.cc.Close()
+	}
+}
+
+// discard keeps a connection, which may be nil, from being handed out again.
+func (p *pool) discard(c *conn) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if c != nil && p.conns[c.gateway] == c {
+		p.retire(c)
 	}
 }
 

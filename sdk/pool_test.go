@@ -19,7 +19,8 @@ func TestPoolReplacesConnectionOnce(t *testing.T) {
 		p := newPool(b.config(Config{Endpoints: oneGateway}))
 		defer p.close()
 		get := func(gateway int, avoid *conn) *conn {
-			c, err := p.get(gateway, avoid)
+			p.discard(avoid)
+			c, err := p.get(gateway)
 			if err != nil {
 				t.Fatal(err)
 			}

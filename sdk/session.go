@@ -18,7 +18,7 @@ type State int
 
 // Session states. Lost and Closed are final.
 const (
-	// Healthy means that a renewal sent within the last half TTL was acknowledged.
+	// Healthy means that a renewal sent within the last three quarters of the TTL was acknowledged.
 	Healthy State = iota + 1
 	// Suspicious means that the session has not been opened yet, or that its renewals are late. Grants remain valid
 	// until their deadlines. The session keeps reconnecting, however long the outage lasts.
@@ -109,6 +109,11 @@ func (s *Session) execute(now core.Time) {
 	}
 	for _, e := range out.Extensions {
 		sharedLeaseOf(e.Lease).deadline.Store(int64(e.Deadline))
+	}
+	for _, id := range out.Drop {
+		if st := s.streams[id]; st != nil && !out.Closed {
+			s.c.pool.discard(st.conn.Load())
+		}
 	}
 	for _, d := range out.Dial {
 		s.dial(d)
@@ -257,7 +262,7 @@ func (s *Session) State() State {
 	if s.err != nil {
 		return s.state
 	}
-	if renewed, ok := s.core.Renewed(); !ok || s.clock()-renewed > s.core.TTL()/2 {
+	if renewed, ok := s.core.Renewed(); !ok || s.clock()-renewed > s.core.TTL()*3/4 {
 		return Suspicious
 	}
 	return Healthy

@@ -19,9 +19,6 @@ import (
 // maxFrameCalls keeps a frame within the gateway's limit of 1 MiB, even with the longest names and values.
 const maxFrameCalls = 500
 
-// dialTurns admits one dial per pass through the run queue of the process; see awaitDialTurn.
-var dialTurns = make(chan struct{}, 1)
-
 // stream runs one session stream, with a goroutine that dials and receives and another that sends. Calls
 // queued during a send are batched into the next frame.
 type stream struct {
@@ -29,8 +26,8 @@ type stream struct {
 	id     core.StreamID
 	ctx    context.Context
 	cancel context.CancelFunc
-	wake   chan bool // capacity 1; true if more calls are likely to follow
-	conn   atomic.Pointer[conn]
+	wake   chan bool            // capacity 1; true if more calls are likely to follow
+	conn   atomic.Pointer[conn] // nil before and after its use
 
 	// Guarded by Session.mu. The urgent calls are the renewals and those that select the session.
 	urgent, pending []*lockv1.Call
@@ -40,12 +37,8 @@ type stream struct {
 func (s *Session) dial(d core.Dial) {
 	ctx, cancel := context.WithCancel(context.Background())
 	st := &stream{s: s, id: d.Stream, ctx: ctx, cancel: cancel, wake: make(chan bool, 1)}
-	var avoid *conn
-	if replaced := s.streams[d.Replaces]; replaced != nil {
-		avoid = replaced.conn.Load()
-	}
 	s.streams[d.Stream] = st
-	compat.Go(&s.wg, func() { st.run(d, avoid) })
+	compat.Go(&s.wg, func() { st.run(d) })
 }
 
 // push queues a call for sending. It requires Session.mu.
@@ -66,10 +59,10 @@ func (st *stream) push(call *lockv1.Call) {
 }
 
 // run dials and receives until the stream ends.
-func (st *stream) run(d core.Dial, avoid *conn) {
+func (st *stream) run(d core.Dial) {
 	defer st.cancel()
 	s, endpoint := st.s, st.s.c.cfg.Endpoints[d.Endpoint]
-	err := st.receive(d, avoid)
+	err := st.receive(d)
 	f := failureOf(err)
 	s.step(func(c *core.Session, now core.Time, out *core.Output) {
 		if s.streams[st.id] != nil { // otherwise the session has dropped it
@@ -80,29 +73,15 @@ func (st *stream) run(d core.Dial, avoid *conn) {
 	s.c.log.Debug("stream ended", "endpoint", endpoint, "reason", err)
 }
 
-// awaitDialTurn lets the runnable goroutines go first, and returns an error if the stream is no longer needed then. A
-// busy process finds its calls late because it has not read the replies yet. With many clients, it would otherwise put
-// thousands of handshakes ahead of them. There is no delay while there is CPU to spare, and a turn never includes a
-// wait for a gateway.
-func (st *stream) awaitDialTurn() error {
-	dialTurns <- struct{}{}
-	runtime.Gosched()
-	<-dialTurns
-	st.s.step(func(c *core.Session, now core.Time, out *core.Output) { c.Dialing(now, st.id, out) })
-	return st.ctx.Err()
-}
-
-func (st *stream) receive(d core.Dial, avoid *conn) (err error) {
-	if err := st.awaitDialTurn(); err != nil {
-		return err
-	}
+func (st *stream) receive(d core.Dial) (err error) {
 	pool := st.s.c.pool
-	cn, err := pool.get(d.Gateway, avoid)
+	cn, err := pool.get(d.Gateway)
 	if err != nil {
 		return err
 	}
 	defer func() { pool.put(cn, err) }()
 	st.conn.Store(cn)
+	defer st.conn.Store(nil)
 	rpc, err := lockv1.NewLockServiceClient(cn.cc).Session(pool.cluster.outgoing(st.ctx))
 	if err != nil {
 		return err

@@ -14,7 +14,8 @@ type acquireTable struct {
 	lastName   string
 	incomplete []uint64 // the seqs that are neither answered nor abandoned, ascending
 	// lost has a lost hold for each name that has one whose release is not complete.
-	lost map[string]*Acquire
+	lost    map[string]*Acquire
+	cancels int // in progress
 }
 
 func (t *acquireTable) number(name string) uint64 {

@@ -255,7 +255,7 @@ func TestCloseFindsAWorkingGateway(t *testing.T) {
 	w.hold(Request{Name: "a"})
 	w.silence(w.endpoints[:2]...)
 	w.close()
-	w.await("the close", 3*usualLateness, func() bool { return w.closed })
+	w.await("the close", 3*hedgeDelay, func() bool { return w.closed })
 	if w.model.Len() != 0 {
 		t.Errorf("the service has:\n%v", w.model)
 	}
@@ -294,7 +294,7 @@ func TestLateFastCallIsRepeated(t *testing.T) {
 	w := openWorld(t, 3)
 	w.intercept = func(r *request) bool { return r.GetFast() != nil && r.stream.Gateway == 0 }
 	l, _ := w.fast(lockv1.FastVerb_FAST_VERB_ACQUIRE)
-	if r := w.awaitResult(l, ResultFast, 2*usualLateness); !r.Fast.GetOk() || !r.Ambiguous {
+	if r := w.awaitResult(l, ResultFast, 2*hedgeDelay); !r.Fast.GetOk() || !r.Ambiguous {
 		t.Errorf("got %+v", r)
 	}
 }
@@ -304,7 +304,7 @@ func TestAbandonedFastCallIsNotRepeated(t *testing.T) {
 	w.intercept = func(r *request) bool { return r.GetFast() != nil }
 	l, c := w.fast(lockv1.FastVerb_FAST_VERB_ACQUIRE)
 	w.step(func(out *Output) { w.s.AbandonFast(w.now, c, out) })
-	if r := w.awaitResult(l, ResultFast, 2*usualLateness); r.Failure != StreamEnded || !r.Ambiguous {
+	if r := w.awaitResult(l, ResultFast, 2*hedgeDelay); r.Failure != StreamEnded || !r.Ambiguous {
 		t.Errorf("got %+v", r)
 	}
 	if sent := w.sent(w.intercept); len(sent) != 1 {

@@ -13,6 +13,8 @@ const (
 	// maxCleanups is the limit for the releases of lost holds and the repeats of cancels. An outage leaves any number
 	// of both at all clients, and sending them at full speed would keep the cluster overloaded.
 	maxCleanups = 16
+	// maxCancels bounds the cancels that are repeated (H9). Every acquire that is abandoned in an outage adds one.
+	maxCancels = 1024
 )
 
 // callTable has what the session's calls share.
@@ -23,9 +25,8 @@ type callTable struct {
 	blocking, prompt, repeats, cleanup window
 	// extends is for the renewals of fast locks, which must not wait for other calls (K7).
 	extends window
-	// slowest is the longest recent time that a call's successful attempt took, as observed at slowestAt.
-	slowest   time.Duration
-	slowestAt Time
+	// fastFailingSince is the first inconclusive failure of a fast call since one succeeded, or 0.
+	fastFailingSince Time
 }
 
 // An operation is the purpose of a call.
@@ -43,7 +44,7 @@ type callState uint8
 const (
 	callPaused callState = iota // it queues when its timer fires
 	callQueued
-	callInFlight // it is late when its timer fires
+	callInFlight // it is due when its timer fires
 	callFinished
 )
 
@@ -60,16 +61,16 @@ type call struct {
 	element      *list.Element // in next.queue
 	slot         *window       // in which it has a slot, or nil
 
-	first  attempt  // saves an allocation, since most calls need no other
-	latest *attempt // nil if the next attempt goes to the preferred gateway
-	// startedAt is when the latest attempt started, plus the time for which the gateway is known to hold it.
-	startedAt Time
-	repeats   int // attempts since the latest reply
-	failures  int
+	first attempt // saves an allocation, since most calls need no other
+	// home is the latest attempt that was not a hedge. Both may be nil.
+	latest, home *attempt
+	hedgeAt      Time // the earliest time of a hedge, or 0 before the first attempt
+	pushback     bool // its latest failure was one
+	failures     int
 	// unresolved counts the attempts that were sent and may have taken effect.
 	unresolved int
-	// giveUpAt, if not 0, is the time from which the call makes no further attempt. Its operation then gets errGaveUp.
-	giveUpAt Time
+	// noRepeat ends the call when another attempt is due. Its operation then gets errGaveUp.
+	noRepeat bool
 }
 
 var errGaveUp = failure{Failure: &lockv1.Failure{Message: "the call was given up"}}
@@ -100,13 +101,6 @@ func (t *callTable) drain() {
 	}
 }
 
-// observe records the time that a successful attempt took.
-func (t *callTable) observe(latency time.Duration) {
-	if latency >= t.slowest || t.s.now-t.slowestAt > t.s.cfg.renewInterval() {
-		t.slowest, t.slowestAt = latency, t.s.now
-	}
-}
-
 // start queues the call, or makes an attempt if its window has room.
 func (c *call) start() {
 	c.leaveSlot()
@@ -127,7 +121,7 @@ func (c *call) startAfter(d time.Duration) {
 // restart makes a new first attempt in the given window. Earlier attempts can still give the result.
 func (c *call) restart(w *window) {
 	c.dequeue()
-	c.window, c.next, c.latest, c.repeats = w, w, nil, 0
+	c.window, c.next, c.latest, c.home, c.hedgeAt = w, w, nil, nil, 0
 	c.start()
 }
 
@@ -135,8 +129,8 @@ func (c *call) restart(w *window) {
 func (c *call) hold(at *attempt, d time.Duration) {
 	c.dequeue()
 	c.leaveSlot()
-	c.state, c.latest, c.repeats, c.startedAt = callInFlight, at, 0, at.sentAt+d
-	c.table.s.timers.set(&c.timer, c.lateAt())
+	c.state, c.latest, c.home, c.hedgeAt = callInFlight, at, at, at.sentAt+d+hedgeDelay
+	c.table.s.timers.set(&c.timer, c.hedgeAt)
 }
 
 // finish ends the call. A blocking one keeps its slot while it awaits a reply or waits out a rejection for overload.
@@ -169,55 +163,37 @@ func (c *call) leaveSlot() {
 
 func (c *call) attempt() {
 	s := c.table.s
-	if c.giveUpAt != 0 && s.now >= c.giveUpAt {
+	if c.noRepeat && c.hedgeAt != 0 {
 		c.finish()
 		c.op.onFailure(c, errGaveUp)
 		return
 	}
-	g := s.gateways.preferred
-	repeat := c.latest != nil
-	if repeat {
-		g = s.gateways.after(c.latest.stream.gateway)
-		c.repeats++
+	c.state, c.hedgeAt = callInFlight, earlier(c.hedgeAt, s.now+hedgeDelay)
+	g, isHedge := s.failover.route(c)
+	if g == nil {
+		s.timers.set(&c.timer, s.now+recheckDelay)
+		return
 	}
 	if c.next != nil {
 		c.slot = c.next
 		c.slot.inUse++
 	}
-	c.state, c.startedAt, c.latest = callInFlight, s.now, nil
-	s.timers.set(&c.timer, c.lateAt())
-	c.latest = g.send(c)
-	c.latest.repeat = repeat
-}
-
-// lateAt returns the time at which the latest attempt is late. A repeat would not help if all calls are slow.
-func (c *call) lateAt() Time {
-	t, s := c.table, c.table.s
-	if s.rejection != nil {
-		// Overloaded gateways are slow to connect, and each repeat of the open would cost them another handshake.
-		return c.startedAt + maxSilence
+	s.timers.set(&c.timer, s.now+hedgeDelay)
+	c.latest = s.streams.send(g, c)
+	if c.latest.hedge = isHedge; !isHedge {
+		c.home = c.latest
 	}
-	n := len(s.gateways.all)
-	lateness := doubled(usualLateness, c.repeats/n, max(maxRoundTime/time.Duration(n), usualLateness))
-	if s.now-t.slowestAt <= s.cfg.renewInterval() {
-		lateness = max(lateness, slowCallFactor*t.slowest)
-	}
-	return c.startedAt + max(min(lateness, maxLateness), usualLateness+s.renewer.latency)
 }
 
 func (c *call) onTimer() {
-	s := c.table.s
-	switch {
-	case c.state == callFinished:
+	if c.state == callFinished {
 		c.leaveSlot()
-	case c.state == callPaused:
-		c.start()
-	case s.now < c.lateAt():
-		s.timers.set(&c.timer, c.lateAt())
-	default:
-		c.next = c.repeatWindow
-		c.start()
+		return
 	}
+	if c.state == callInFlight && c.latest != nil {
+		c.next = c.repeatWindow
+	}
+	c.start()
 }
 
 func (c *call) newAttempt() *attempt {
@@ -227,9 +203,7 @@ func (c *call) newAttempt() *attempt {
 	return new(attempt)
 }
 
-func (c *call) wantsReply() bool { return c.state == callInFlight || c.state == callQueued }
-
-func (c *call) encode(*attempt) *lockv1.Call {
+func (c *call) encode() *lockv1.Call {
 	if c.state == callFinished {
 		return nil
 	}
@@ -238,26 +212,21 @@ func (c *call) encode(*attempt) *lockv1.Call {
 	return request
 }
 
-func (c *call) onReply(at *attempt, r *lockv1.Reply) (useful bool) {
+func (c *call) onReply(at *attempt, r *lockv1.Reply) {
 	if at == c.latest {
 		c.leaveSlot()
 	}
 	if c.state == callFinished {
-		return true
+		return
 	}
-	s := c.table.s
-	if !at.held {
-		c.table.observe(s.now - at.sentAt)
-		if at.repeat {
-			s.gateways.preferred = at.stream.gateway
-		}
+	if at.hedge && !at.held {
+		c.table.s.failover.prefer(at.stream.gateway)
 	}
 	if c.window == &c.table.blocking {
 		c.window.grow()
 	}
-	c.failures = 0
+	c.failures, c.pushback = 0, false
 	c.op.onResult(c, at, r)
-	return true
 }
 
 func (c *call) onFailure(at *attempt, f failure) {
@@ -275,7 +244,7 @@ func (c *call) onFailure(at *attempt, f failure) {
 	}
 	// An earlier attempt was repeated when it became late. If its timeout caused another repeat, the attempts in flight
 	// would multiply for as long as a shard is slow.
-	if at == c.latest || f.demandsPause() {
+	if at == c.latest || f.pushback() {
 		c.dequeue()
 		c.pause(at, f)
 	}
@@ -287,8 +256,9 @@ func (c *call) onFailure(at *attempt, f failure) {
 // pause prepares the attempt that follows a failure.
 func (c *call) pause(at *attempt, f failure) {
 	s := c.table.s
-	delay, hint := s.cfg.backoff(c.failures/len(s.gateways.all)), f.hint()
+	delay, hint := s.cfg.backoff(c.failures), f.hint()
 	c.failures++
+	c.pushback = f.pushback()
 	if f.broken && s.isOpen() {
 		hint = 0 // it applies to that gateway only
 	}
@@ -302,7 +272,7 @@ func (c *call) pause(at *attempt, f failure) {
 	if f.inconclusive() && !f.congested() {
 		c.next = c.repeatWindow
 	} else { // another gateway would reject it too
-		c.next, c.latest, c.repeats = c.window, nil, 0
+		c.next, c.latest, c.home = c.window, nil, nil
 	}
 	c.startAfter(max(delay, hint+s.cfg.jitter(hint/2)))
 }

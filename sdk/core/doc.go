@@ -10,12 +10,13 @@
 //
 // # Structure
 //
-//   - gateways.go: the streams, and the preferred gateway.
+//   - failover.go, renewal.go: the gateway of each request, and the times of renewals and their hedges.
+//   - stream.go: the streams to the gateways.
 //   - call.go, window.go: the repetition of a call until it has a result, and the limits of calls in flight.
 //   - acquire.go, hold.go, fast.go: the calls that the application causes, and the life of a hold.
-//   - lease.go, renewal.go: the acquires by tag, and their renewal.
+//   - lease.go, keepalive.go: the acquires by tag, and the requests that renew them.
 //   - suspension.go: the holds that outlive their deadline.
-//   - timing.go: all intervals, with their reasons.
+//   - timing.go: the other intervals, with their reasons.
 //
 // # Invariants
 //

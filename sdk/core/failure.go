@@ -56,8 +56,8 @@ func (f failure) congested() bool {
 	return f.reason() == reason.Overloaded || f.reason() == reason.LimitReached && f.Detail.Shard == 0
 }
 
-// demandsPause reports whether a server has rejected the call in order to reduce the rate of attempts.
-func (f failure) demandsPause() bool { return f.code() == codes.ResourceExhausted || f.congested() }
+// pushback reports whether a server has rejected the call in order to reduce the rate of attempts.
+func (f failure) pushback() bool { return f.code() == codes.ResourceExhausted || f.congested() }
 
 // overQuota reports whether a quota, or the client's share of a server's memory, has rejected the call.
 func (f failure) overQuota() bool {

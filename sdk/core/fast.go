@@ -40,7 +40,7 @@ func (s *Session) Fast(now Time, req FastRequest, out *Output) *FastCall {
 // or is late, so that the caller can release a late grant. It returns the overload that delays blocking calls, or nil.
 func (s *Session) AbandonFast(now Time, o *FastCall, out *Output) *lockv1.Failure {
 	if c := o.call; s.begin(now, out) && c.state != callFinished {
-		c.giveUpAt = max(now, 1)
+		c.noRepeat = true
 		if c.unresolved == 0 {
 			c.finish()
 			fastOp{o}.onFailure(c, errGaveUp)
@@ -63,18 +63,31 @@ func (o fastOp) encode(*call) *lockv1.Call {
 
 func (o fastOp) onResult(c *call, _ *attempt, r *lockv1.Reply) {
 	c.finish()
+	c.table.fastFailingSince = 0
 	o.report(Result{Fast: r.GetFast(), Ambiguous: c.unresolved > 1})
 }
 
 func (o fastOp) onFailure(c *call, f failure) (retry bool) {
 	if f.broken || f == errGaveUp {
 		f.Failure = StreamEnded
-	}
-	if g := &o.s.gateways; f.inconclusive() && c.latest != nil && c.latest.stream.gateway == g.preferred {
-		g.preferred = g.after(g.preferred) // the caller's retry goes to the next gateway (H11)
+	} else if f.inconclusive() {
+		o.leaveFailingGateway()
 	}
 	o.report(Result{Failure: f.Failure, Ambiguous: c.unresolved > 0})
 	return false
+}
+
+// leaveFailingGateway takes the place of a hedge. The caller retries with a new call, which would never become late at a
+// gateway that fails quickly.
+func (o fastOp) leaveFailingGateway() {
+	s := o.s
+	s.calls.fastFailingSince = earlier(s.calls.fastFailingSince, s.now)
+	if s.now-s.calls.fastFailingSince < hedgeDelay {
+		return
+	}
+	if g := s.failover.hedgeCall(); g != nil {
+		s.failover.prefer(g)
+	}
 }
 
 func (o fastOp) report(r Result) {

@@ -44,7 +44,7 @@ func (a *Acquire) onGranted(r *lockv1.AcquireResponse, sentAt Time) {
 // deliverIfFresh delivers a grant unless the application would lose it almost at once (H7).
 func (a *Acquire) deliverIfFresh() bool {
 	s := a.s
-	if a.leaseEnd()-s.now < s.cfg.deliveryReserve() || a.deadline() <= s.now {
+	if a.leaseEnd()-s.now < s.cfg.deliveryReserve() {
 		return false
 	}
 	a.phase = phaseHeld
@@ -165,10 +165,10 @@ func (a *Acquire) cleanUp() {
 	a.end(phaseEnding, &s.calls.cleanup)
 }
 
-// expedite releases a lost hold now, so that a new acquire of its lock follows the release. a may be nil.
+// expedite starts a release or cancel that waits for its turn, for example so that a new acquire of the lock follows it.
+// a may be nil.
 func (a *Acquire) expedite() {
-	if a != nil && a.call.state == callQueued && a.call.window == &a.s.calls.cleanup {
-		a.call.giveUpAt = 0
+	if a != nil && a.phase == phaseEnding && a.call.state == callQueued && a.call.next == &a.s.calls.cleanup {
 		a.call.restart(&a.s.calls.prompt)
 	}
 }
@@ -186,10 +186,10 @@ func (a *Acquire) end(p phase, w *window) {
 	a.phase, a.call = p, s.calls.newCall(endOp{a}, w)
 	if p == phaseEnding { // no caller limits the number or the duration of these calls
 		a.call.repeatWindow = &s.calls.cleanup
-		// A minimum hold is never left to be found as an orphan, whose cancel would end it.
-		if a.token == 0 || a.req.Options.GetMinHoldMs() == 0 {
-			a.call.giveUpAt = s.now + s.cfg.cleanupPeriod()
-		}
+	}
+	if a.token == 0 {
+		s.acquires.cancels++
+		a.call.noRepeat = s.acquires.cancels > maxCancels
 	}
 	a.call.start()
 }
@@ -203,6 +203,9 @@ func (a *Acquire) forget() {
 	s.timers.set(&a.timer, 0)
 	if a.phase == phaseEnding && s.acquires.lost[a.req.Name] == a {
 		delete(s.acquires.lost, a.req.Name)
+	}
+	if a.phase == phaseEnding && a.token == 0 {
+		s.acquires.cancels--
 	}
 	a.phase = phaseEnded
 }

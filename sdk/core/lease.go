@@ -8,7 +8,7 @@ type Lease struct {
 	Owner any
 
 	s       *Session
-	tag     string // empty for leaseTable.untagged and leaseTable.affected
+	tag     string // empty unless it is in leaseTable.tagged
 	members []*Acquire
 	// sum is that of the members' seqs, and maxSeq is at least the highest.
 	sum, maxSeq uint64
@@ -17,8 +17,9 @@ type Lease struct {
 	// timer fires when the renewal is overdue, and again at the deadline.
 	timer timer
 
-	// missingSince is the start of the earliest round that still needs a result for the tag, or 0.
-	missingSince   Time
+	item
+	nextNamingAt Time // see renewer.nameOmitted
+
 	received       bool // a reply had the tag since the previous round of renewals
 	hasUndelivered bool // a member may be in phaseGranted
 	hasSuspended   bool // a member may be in phaseSuspended
@@ -32,6 +33,8 @@ type leaseTable struct {
 	// affected has the holds that must be renewed by name (H6), and untagged the acquires that need no renewal. Neither
 	// is ever extended.
 	affected, untagged Lease
+	// heartbeat has no members. A session without tags renews it, which keeps the stream open and shows that it works.
+	heartbeat Lease
 }
 
 func (t *leaseTable) init(s *Session) { t.s, t.byTag = s, map[string]*Lease{} }
@@ -70,24 +73,35 @@ func (t *leaseTable) beginRound() {
 		l.missingSince, l.received = earlier(l.missingSince, t.s.now), false
 		return unused
 	})
+	if len(t.tagged)+len(t.affected.members) == 0 {
+		t.heartbeat.missingSince = earlier(t.heartbeat.missingSince, t.s.now)
+	} else {
+		t.heartbeat.item = item{}
+	}
 }
 
-// anyMissing reports whether a tag or an affected hold awaits its renewal.
-func (t *leaseTable) anyMissing() bool {
-	return len(t.affected.members) > 0 || slices.ContainsFunc(t.tagged, (*Lease).missing)
+// missing returns the items that await a result. The affected holds count as one item, which comes first.
+func (t *leaseTable) missing() (items []*Lease) {
+	if len(t.affected.members) > 0 {
+		items = append(items, &t.affected)
+	}
+	if t.heartbeat.missing() {
+		items = append(items, &t.heartbeat)
+	}
+	for _, l := range t.tagged {
+		if l.missing() {
+			items = append(items, l)
+		}
+	}
+	return items
 }
 
-// anySuspended reports whether a hold may be suspended.
-func (t *leaseTable) anySuspended() bool {
-	return slices.ContainsFunc(t.tagged, func(l *Lease) bool { return l.hasSuspended })
-}
-
-// knownSeqs returns the seqs of all acquires.
-func (t *leaseTable) knownSeqs() map[uint64]bool {
-	known := map[uint64]bool{}
+// bySeq returns all acquires.
+func (t *leaseTable) bySeq() map[uint64]*Acquire {
+	known := map[uint64]*Acquire{}
 	for _, l := range t.all() {
 		for _, a := range l.members {
-			known[a.seq] = true
+			known[a.seq] = a
 		}
 	}
 	return known
@@ -108,8 +122,6 @@ func (a *Acquire) join(to *Lease) {
 		to.sum, to.maxSeq = to.sum+a.seq, max(to.maxSeq, a.seq)
 	}
 }
-
-func (l *Lease) missing() bool { return l.missingSince != 0 }
 
 // sumBelow returns the sum of the members' seqs that are below a bound.
 func (l *Lease) sumBelow(bound uint64) uint64 {

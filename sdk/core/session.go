@@ -26,7 +26,8 @@ type Session struct {
 	closing, closed bool
 	failure         *lockv1.Failure // the cause, once it is closed
 
-	gateways gateways
+	failover failover
+	streams  streamTable
 	calls    callTable
 	acquires acquireTable
 	leases   leaseTable
@@ -37,7 +38,8 @@ type Session struct {
 func New(cfg Config, now Time) *Session {
 	cfg.RenewPhase = cmp.Or(cfg.RenewPhase, cfg.Rand())
 	s := &Session{cfg: cfg, now: now}
-	s.gateways.init(s)
+	s.failover.init(s)
+	s.streams.init(s)
 	s.calls.init(s)
 	s.leases.init(s)
 	s.renewer.s = s
@@ -52,10 +54,13 @@ func (s *Session) TTL() time.Duration { return s.cfg.TTL }
 func (s *Session) Renewed() (_ Time, ok bool) { return s.renewer.confirmedAt, s.isOpen() }
 
 // Live reports whether the session is open, and its preferred gateway has responded on the current stream.
-func (s *Session) Live() bool { return s.isOpen() && s.gateways.preferred.responsive() }
+func (s *Session) Live() bool {
+	g := s.failover.preferred
+	return s.isOpen() && g != nil && g.stream != nil && g.stream.responded
+}
 
-// Gateway returns the preferred gateway, as in Dial.
-func (s *Session) Gateway() int { return s.gateways.preferred.index }
+// Gateway returns the preferred gateway, as in Dial. While there is none, it returns the one that was tried last.
+func (s *Session) Gateway() int { return cmp.Or(s.failover.preferred, s.failover.cursor).index }
 
 // Len returns the number of tracked acquires, including those being released or cancelled.
 func (s *Session) Len() int { return s.leases.len() }
@@ -64,7 +69,7 @@ func (s *Session) Len() int { return s.leases.len() }
 func (s *Session) Rejection() *lockv1.Failure { return s.rejection }
 
 // Denial returns the failure with which a gateway has denied the session since one last served it, or nil.
-func (s *Session) Denial() *lockv1.Failure { return s.gateways.denial }
+func (s *Session) Denial() *lockv1.Failure { return s.streams.denial }
 
 func (s *Session) isOpen() bool { return s.token != "" }
 
@@ -93,27 +98,18 @@ func (s *Session) Tick(now Time, out *Output) {
 	s.finish()
 }
 
-// Dialing reports that a dial is about to start. If the replies that have arrived since Output.Dial make it
-// unnecessary, the stream is dropped. The call is optional.
-func (s *Session) Dialing(now Time, id StreamID, out *Output) {
-	if s.begin(now, out) && s.gateways.streams[id] != nil {
-		s.gateways.streams[id].onDialing()
-	}
-	s.finish()
-}
-
 // Connected reports that a dial has succeeded.
 func (s *Session) Connected(now Time, id StreamID, out *Output) {
-	if s.begin(now, out) && s.gateways.streams[id] != nil {
-		s.gateways.streams[id].onConnected()
+	if s.begin(now, out) && s.streams.byID[id] != nil {
+		s.streams.byID[id].onConnected()
 	}
 	s.finish()
 }
 
 // Frame handles a frame from a stream.
 func (s *Session) Frame(now Time, id StreamID, f *lockv1.SessionResponse, out *Output) {
-	if s.begin(now, out) && s.gateways.streams[id] != nil {
-		s.gateways.streams[id].onFrame(f)
+	if s.begin(now, out) && s.streams.byID[id] != nil {
+		s.streams.byID[id].onFrame(f)
 		if f.Renew {
 			s.renewer.onHint()
 		}
@@ -123,8 +119,8 @@ func (s *Session) Frame(now Time, id StreamID, f *lockv1.SessionResponse, out *O
 
 // Broken reports that a stream has ended or its dial has failed. f is the error, or nil for a clean end.
 func (s *Session) Broken(now Time, id StreamID, f *lockv1.Failure, out *Output) {
-	if s.begin(now, out) && s.gateways.streams[id] != nil {
-		s.gateways.streams[id].onBroken(f)
+	if s.begin(now, out) && s.streams.byID[id] != nil {
+		s.streams.byID[id].onBroken(f)
 	}
 	s.finish()
 }
@@ -191,7 +187,7 @@ func (s *Session) end(loss Loss, f *lockv1.Failure) {
 	}
 	s.stopAcquires(loss, f)
 	s.closed, s.failure = true, f
-	s.gateways.close()
+	s.streams.removeOthers(nil)
 	for len(s.timers.heap) > 0 {
 		s.timers.set(s.timers.heap[0], 0)
 	}
@@ -226,7 +222,8 @@ func (o openOp) onResult(c *call, at *attempt, r *lockv1.Reply) {
 	c.finish()
 	s.token, s.rejection = opened.SessionId, nil
 	s.cfg.TTL = cmp.Or(fromMillis(opened.TtlMs, maxLease), s.cfg.TTL)
-	s.gateways.keepOnly(at.stream) // the others have opened sessions of their own
+	s.failover.prefer(at.stream.gateway)
+	s.streams.removeOthers(at.stream) // the others have opened sessions of their own
 	s.renewer.start(at.sentAt)
 }
 
@@ -235,7 +232,7 @@ func (o openOp) onFailure(_ *call, f failure) (retry bool) {
 	if f.code() == codes.ResourceExhausted {
 		o.s.rejection = f.Failure
 	}
-	return true // gateways.isFatal has ended the session otherwise
+	return true // streamTable.isFatal has ended the session otherwise
 }
 
 // closeOp closes the session.

@@ -7,37 +7,9 @@ import (
 )
 
 const (
-	// minSchedulingMargin is the allowance for a late timer in a hold's deadline. A long TTL can afford more, and gives
-	// the fraction 1/schedulingMarginDivisor.
-	minSchedulingMargin, schedulingMarginDivisor = 20 * time.Millisecond, 200
-	// maxRenewInterval caps the renewal interval of long TTLs, so that a stream is never idle for maxSilence.
-	maxRenewInterval = 10 * time.Second
-	// repeatSteps is the number of repeats within which a late renewal has gone to every gateway (H5).
-	repeatSteps = 4
-	// usualLateness is the time after which a call is late, unless all calls are slow (H12). It exceeds a commit in
-	// another region. A short TTL does not lower it: gateways retry an attempt for seconds, so more frequent repeats
-	// would multiply the load of a slow cluster.
-	usualLateness = time.Second
-	// maxLateness bounds the growth of that time, so that a call still finds a gateway that has recovered.
-	maxLateness = 4 * time.Second
-	// maxRoundTime bounds it further with many gateways, so that a round of them does not take too long.
-	maxRoundTime = 12 * time.Second
-	// slowCallFactor relates the time after which a call is late to the slowest recent call, so that the usual
-	// variation of a slow cluster causes no repeats.
-	slowCallFactor = 2
-	// maxSilence is the time without a frame after which a stream is closed, whether it is unused or dead. It exceeds
-	// a handshake with an overloaded gateway, and is below the gateway's own idle timeout.
-	maxSilence = 20 * time.Second
-	// minUselessTime is the least time for which a stream may be useless before a new connection replaces it. It
-	// exceeds a handshake between regions.
-	minUselessTime = time.Second
-	// That time doubles with each replacement, up to maxSilentUselessTime, within which a call should find a gateway
-	// that has recovered. If the gateway does respond, the cause is probably a shard, and maxUselessTime applies.
-	maxSilentUselessTime, maxUselessTime = 10 * time.Second, time.Minute
-	// minDialBackoff and maxDialBackoff bound the pause between a gateway's failure and the next dial. A reset
-	// connection is replaced almost at once, and a restarted gateway is found within a second.
-	minDialBackoff, maxDialBackoff = 25 * time.Millisecond, time.Second
-	// minReturnDelay is the time after a failover from which a session tries its earlier gateways again. returnJitter
+	// timerMargin is the allowance for a late timer in a hold's deadline (H2).
+	timerMargin = 25 * time.Millisecond
+	// minReturnDelay is the time after a failover from which a session tries its first gateway again. returnJitter
 	// spreads the returns of sessions that failed over together.
 	minReturnDelay, returnJitter = 30 * time.Second, 150 * time.Second
 	// maxRetryHint bounds the retry delay that a server can demand. It is the longest that a gateway sends (H11).
@@ -50,7 +22,7 @@ const (
 
 // Margin returns the allowance for clock drift and scheduling delay that is subtracted from every lease (H2).
 func Margin(ttl time.Duration, driftPPM int) time.Duration {
-	return drift(ttl, driftPPM) + max(minSchedulingMargin, ttl/schedulingMarginDivisor)
+	return drift(ttl, driftPPM) + timerMargin
 }
 
 func drift(d time.Duration, ppm int) time.Duration { return d * time.Duration(ppm) / 1_000_000 }
@@ -65,28 +37,18 @@ func (c *Config) leaseEnd(sentAt Time, leaseMS uint64) Time {
 }
 
 // renewInterval leaves a renewal almost two thirds of the TTL to succeed (H5). It is also the length of a poll (H8).
-func (c *Config) renewInterval() time.Duration { return min(c.TTL/3, maxRenewInterval) }
+func (c *Config) renewInterval() time.Duration { return c.period() / 3 }
 
-// repeatInterval is the time after which a renewal is late. All repeatSteps then leave a fifth of the TTL (H5).
-func (c *Config) repeatInterval() time.Duration { return c.renewInterval() / 3 }
-
-// uselessTime is the time for which a stream may be useless. It lets a new connection still save a lease.
-func (c *Config) uselessTime() time.Duration { return max(c.renewInterval(), minUselessTime) }
-
-// renewalReserve is the least lease with which a hold's renewal starts (H5). It leaves time for all repeats, and is
+// renewalReserve is the least lease with which a hold's renewal starts (H5). It leaves time for all hedges, and is
 // below the two thirds that remain at a regular round, so that only a short lease causes an early one.
 func (c *Config) renewalReserve() time.Duration { return c.TTL * 6 / 10 }
 
-// warningReserve is the remaining lease at which a hold's renewal counts as overdue (H5). The first repeat has had its
+// warningReserve is the remaining lease at which a hold's renewal counts as overdue (H5). The first hedge has had its
 // chance by then, and the application still has time to stop.
-func (c *Config) warningReserve() time.Duration { return c.TTL / 2 }
+func (c *Config) warningReserve() time.Duration { return c.TTL/4 + c.margin() }
 
-// deliveryReserve is the least lease with which a grant is delivered (H7). It allows for a renewal and two repeats.
-func (c *Config) deliveryReserve() time.Duration { return c.TTL / 3 }
-
-// cleanupPeriod is the time for which an acquire that has no caller is worth ending. Afterwards it has expired, or is
-// reported as an orphan.
-func (c *Config) cleanupPeriod() time.Duration { return 2 * c.TTL }
+// deliveryReserve is the least lease with which a grant is delivered (H7). It allows for a renewal and its hedges.
+func (c *Config) deliveryReserve() time.Duration { return c.TTL/3 + c.margin() }
 
 // backoff returns the delay after the given number of earlier failures.
 func (c *Config) backoff(failures int) time.Duration {

@@ -57,8 +57,6 @@ type Dial struct {
 	// Gateway is below [Gateways]. Streams with the same value may share a connection; others must not.
 	Gateway  int
 	Endpoint int
-	// Replaces is a stream whose connection must not be used, or 0. That stream is not dropped before this dial.
-	Replaces StreamID
 }
 
 // Send is a call to send on a connected stream.
@@ -180,8 +178,10 @@ type Output struct {
 	Extensions []Extension
 	Dial       []Dial
 	Sends      []Send
-	Drop       []StreamID
-	Late       int // number of holds and waits whose renewals have just become overdue
+	// Drop has the streams to end. Unless the session has ended or the caller has reported the stream as broken, its
+	// connection is silent or unused, and no dial may use it, not even one of this Output.
+	Drop []StreamID
+	Late int // number of holds and waits whose renewals have just become overdue
 	// The numbers of ResultSuspended and ResultResumed.
 	Suspended, Resumed int
 	// Closed reports that the session has ended. Failure is nil unless the server reported an error.

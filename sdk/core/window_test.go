@@ -54,14 +54,14 @@ func TestCallsToADeadShardDoNotBlockOthers(t *testing.T) {
 	w := openWorld(t, 3)
 	w.intercept = func(r *request) bool { return strings.HasPrefix(r.GetAcquire().GetName(), "dead") }
 	w.acquireMany("dead", 3*maxInFlight, true)
-	w.run(4 * usualLateness)
+	w.run(4 * hedgeDelay)
 	sent := len(w.requests)
 	for range 10 {
 		l := w.acquire(Request{Name: "a", Wait: true})
 		w.awaitResult(l, ResultGranted, tickInterval)
 		w.release(l)
 		w.awaitResult(l, ResultReleased, tickInterval)
-		w.run(usualLateness)
+		w.run(hedgeDelay)
 	}
 	if repeats := len(w.requests) - sent; repeats > 11*maxInFlight {
 		t.Errorf("sent %d repeats in 10 s", repeats)
@@ -156,7 +156,7 @@ func TestRepeatsOfCancelsAreBounded(t *testing.T) {
 	for _, l := range locks {
 		w.cancel(l)
 	}
-	w.run(10 * usualLateness)
+	w.run(10 * hedgeDelay)
 	if repeats := len(w.sent(isCancel)) - len(locks); repeats <= 0 || repeats > 10*maxCleanups {
 		t.Errorf("sent %d repeats", repeats)
 	}

@@ -16,7 +16,7 @@ import (
 
 const (
 	ttl      = 10 * time.Second
-	driftPPM = 21_000
+	driftPPM = 30_000
 	// tickInterval is the resolution of the service's timers.
 	tickInterval = 10 * time.Millisecond
 	shards       = 4

@@ -1,0 +1,149 @@
+package core
+
+import "time"
+
+// This file chooses the gateway of every request. It follows the section Failover of the client protocol.
+
+const (
+	// maxPeriod keeps the failover of a long TTL prompt, and its streams within the gateway's idle timeout.
+	maxPeriod = 30 * time.Second
+	// minTimeout exceeds the time within which a working gateway responds, even if a shard does not.
+	minTimeout = 6 * time.Second
+	// hedgeDelay is the time after which a call is late. It exceeds an election.
+	hedgeDelay = 3 * time.Second
+	// recheckDelay is the time after which a call that got no gateway is due again.
+	recheckDelay = 500 * time.Millisecond
+	// budget is the number of gateways that can get hedges within one period.
+	budget = 5
+)
+
+func (c *Config) period() time.Duration { return min(c.TTL, maxPeriod) }
+
+// step is rounded up, so that a tag is late in the third step after its round.
+func (c *Config) step() time.Duration {
+	return time.Duration(toMillis(c.period()/9)) * time.Millisecond
+}
+
+func (c *Config) timeout() time.Duration { return max(c.period(), minTimeout) }
+
+// Gateways returns the number of gateways that a session with the given number of endpoints distinguishes. One or two
+// endpoints may be load balancers or names with several addresses, where another connection reaches another server.
+func Gateways(endpoints int) int {
+	if endpoints <= 2 {
+		return 1 + budget
+	}
+	return endpoints
+}
+
+// A gateway is one way to reach the cluster.
+type gateway struct {
+	index                 int
+	hedgedAt, respondedAt Time // 0 means never
+
+	// These belong to the streamTable.
+	stream   *stream // nil if it has none
+	failures int     // of its streams, since the latest reply
+	dialAt   Time    // the earliest time of the next dial
+}
+
+// failover holds the ring of gateways.
+type failover struct {
+	s    *Session
+	ring []*gateway
+	// preferred gets all requests but hedges. It is nil from its timeout until any gateway responds.
+	preferred       *gateway
+	cursor          *gateway
+	nextCallHedgeAt Time
+}
+
+func (f *failover) init(s *Session) {
+	f.s = s
+	for i := range Gateways(s.cfg.Endpoints) {
+		f.ring = append(f.ring, &gateway{index: i})
+	}
+	f.prefer(f.ring[0])
+}
+
+func (f *failover) after(g *gateway) *gateway { return f.ring[(g.index+1)%len(f.ring)] }
+
+func (f *failover) prefer(g *gateway) {
+	if g != f.preferred {
+		f.preferred, f.cursor = g, g
+	}
+}
+
+func (f *failover) isRecent(g *gateway) bool {
+	return g.hedgedAt != 0 && f.s.now-g.hedgedAt < f.s.cfg.period()
+}
+
+// hedge returns the gateway for a hedge, or nil. A gateway that has responded to a recent hedge has a connection, so
+// only the others need room in the budget.
+func (f *failover) hedge() *gateway {
+	recent := 0
+	for _, g := range f.ring {
+		if f.isRecent(g) {
+			recent++
+		}
+	}
+	g := f.cursor
+	for range f.ring {
+		g = f.after(g)
+		eligible := recent < budget
+		if f.isRecent(g) {
+			eligible = g.respondedAt > g.hedgedAt
+		}
+		if eligible && g != f.preferred {
+			g.hedgedAt, f.cursor = f.s.now, g
+			return g
+		}
+	}
+	return nil
+}
+
+// hedgeCall is like hedge, but serves one call per hedgeDelay. The other late calls follow that one if it succeeds.
+func (f *failover) hedgeCall() *gateway {
+	if f.s.now < f.nextCallHedgeAt {
+		return nil
+	}
+	g := f.hedge()
+	if g != nil {
+		f.nextCallHedgeAt = f.s.now + hedgeDelay
+	}
+	return g
+}
+
+// route returns the gateway for a call that is due, or nil if the call must wait.
+func (f *failover) route(c *call) (g *gateway, isHedge bool) {
+	if f.preferred != nil && (c.home == nil || c.home.stream.gateway != f.preferred) {
+		return f.preferred, false
+	}
+	if f.preferred == nil || f.s.now >= c.hedgeAt && !c.pushback {
+		if g := f.hedgeCall(); g != nil {
+			return g, true
+		}
+	}
+	if c.home.inFlightAt(f.preferred) {
+		return nil, false
+	}
+	return f.preferred, false
+}
+
+func (f *failover) onResponse(g *gateway) {
+	g.respondedAt = f.s.now
+	if f.preferred == nil {
+		f.prefer(g)
+	}
+}
+
+func (f *failover) onBroken(g *gateway) {
+	if g == f.preferred {
+		f.prefer(f.after(g))
+	}
+}
+
+// onTimeout handles a gateway that has not responded since it got a request, one timeout ago.
+func (f *failover) onTimeout(g *gateway) {
+	if g == f.preferred {
+		f.preferred = nil
+	}
+}

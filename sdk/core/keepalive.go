@@ -1,0 +1,229 @@
+package core
+
+import (
+	"slices"
+
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+)
+
+const (
+	// maxTags is the gateway's limit for one request.
+	maxTags = 16_384
+	// maxNamedHolds keeps a request with the longest names below the limit of a frame.
+	maxNamedHolds = 1024
+)
+
+// purpose is the reason for a KeepAlive.
+type purpose uint8
+
+const (
+	purposeAsk    purpose = iota // see renewer.ask
+	purposeHedge                 // see renewer.hedgeLateItems
+	purposeSearch                // see renewer.nameOmitted
+	purposeReturn                // see renewer.tryFirstGateway
+)
+
+// A renewal is one KeepAlive. It lists tags, names holds, or is an empty heartbeat.
+type renewal struct {
+	*renewer
+	purpose purpose
+	listed  []*Lease
+	named   []*Acquire
+}
+
+// send starts the renewals of some items at a gateway.
+func (r *renewer) send(g *gateway, p purpose, items []*Lease) {
+	if affected := &r.s.leases.affected; len(items) > 0 && items[0] == affected {
+		r.name(g, p, affected.members)
+		items = items[1:]
+	}
+	for chunk := range slices.Chunk(items, maxTags) {
+		at := r.s.streams.send(g, &renewal{renewer: r, purpose: p, listed: slices.Clone(chunk)})
+		if p == purposeAsk {
+			for _, l := range chunk {
+				l.asked = at
+			}
+		}
+	}
+}
+
+// name starts the renewals of some holds by name.
+func (r *renewer) name(g *gateway, p purpose, holds []*Acquire) {
+	for chunk := range slices.Chunk(holds, maxNamedHolds) {
+		at := r.s.streams.send(g, &renewal{renewer: r, purpose: p, named: slices.Clone(chunk)})
+		if p == purposeAsk {
+			r.s.leases.affected.asked = at
+		}
+	}
+}
+
+func (k *renewal) newAttempt() *attempt { return new(attempt) }
+
+// encode omits whatever has had a result or has ended while the stream was connecting.
+func (k *renewal) encode() *lockv1.Call {
+	k.listed = slices.DeleteFunc(k.listed, func(l *Lease) bool { return !l.missing() && k.purpose != purposeReturn })
+	k.named = slices.DeleteFunc(k.named, func(a *Acquire) bool { return a.phase != phaseHeld }) // K9
+	if k.s.closing || len(k.listed)+len(k.named) == 0 {
+		return nil
+	}
+	request := &lockv1.KeepAliveRequest{Tags: make(map[string]uint64, len(k.listed)), ChecksumBelow: k.checksumBelow}
+	for _, l := range k.listed {
+		if l.tag != "" {
+			request.Tags[l.tag] = l.sumBelow(k.checksumBelow)
+		}
+	}
+	for _, a := range k.named {
+		request.Holds = append(request.Holds, &lockv1.HoldRef{Name: a.req.Name, Token: a.token})
+	}
+	return &lockv1.Call{Request: &lockv1.Call_KeepAlive{KeepAlive: request}}
+}
+
+func (k *renewal) onFailure(at *attempt, f failure) {
+	if !f.broken { // otherwise the stream has reported its end
+		if f.pushback() {
+			return
+		}
+		k.s.failover.onBroken(at.stream.gateway)
+	}
+	if k.purpose == purposeAsk {
+		k.retry()
+	}
+}
+
+func (k *renewal) onReply(at *attempt, reply *lockv1.Reply) {
+	s, r := k.s, reply.GetKeepAlive()
+	if r == nil || s.closing {
+		return
+	}
+	if r.SessionId != "" {
+		s.token = r.SessionId
+	}
+	end := s.cfg.leaseEnd(at.sentAt, r.LeaseForMs)
+	k.applyTags(r, at, end)
+	k.applyHolds(r.Holds, at, end)
+	if !s.closed {
+		k.cancelOrphans(r.Orphans)
+		k.scheduleStep()
+	}
+}
+
+// applyTags applies the results for tags, and names the holds that a change affects.
+func (k *renewal) applyTags(r *lockv1.KeepAliveResponse, at *attempt, end Time) {
+	leases, sentAt, tags := &k.s.leases, at.sentAt, 0
+	for _, l := range k.listed {
+		if l == &leases.heartbeat {
+			k.settle(l, at)
+		} else {
+			l.omitted = l.missing() // until it is settled below
+			tags++
+		}
+	}
+	for _, tag := range r.RenewedTags {
+		if l := leases.byTag[tag]; l != nil {
+			k.settle(l, at)
+			l.extend(end)
+			l.resume(sentAt, end)
+		}
+	}
+	if len(leases.affected.members) == 0 {
+		leases.affected.item = item{missingSince: k.s.now}
+	}
+	var affected []*Acquire
+	for _, change := range r.ChangedTags {
+		if l := leases.byTag[change.GetTag()]; l != nil {
+			k.settle(l, at)
+			affected = append(affected, k.followChange(l, change, sentAt, end)...)
+		}
+	}
+	if k.purpose == purposeReturn && len(r.RenewedTags)+len(r.ChangedTags) == tags {
+		k.s.failover.prefer(at.stream.gateway)
+	}
+	k.name(k.s.failover.preferred, purposeAsk, affected)
+}
+
+// followChange empties a Lease, and returns the holds that must be named (H6).
+func (k *renewal) followChange(l *Lease, change *lockv1.ChangedTag, sentAt, end Time) (holds []*Acquire) {
+	leases := &k.s.leases
+	affected := map[uint64]bool{}
+	for _, seq := range change.Affected {
+		affected[seq] = true
+	}
+	var next *Lease
+	if change.NextTag != "" {
+		next = leases.received(change.NextTag)
+		next.missingSince = earlier(next.missingSince, l.missingSince)
+		next.extend(end)
+	}
+	l.missingSince, l.received = 0, false
+	for _, a := range slices.Clone(l.members) {
+		switch {
+		case next != nil && !affected[a.seq]:
+			a.move(next, 0)
+		case a.phase == phaseHeld:
+			a.move(&leases.affected, 0)
+			holds = append(holds, a)
+		case a.phase == phaseSuspended: // K9
+			a.loseLocally(LostUnconfirmed)
+		default:
+			a.recheck()
+		}
+	}
+	if next != nil {
+		next.resume(sentAt, end)
+	}
+	return holds
+}
+
+// applyHolds applies the states of the named holds.
+func (k *renewal) applyHolds(states []*lockv1.HoldStatus, at *attempt, end Time) {
+	s := k.s
+	for i, h := range states[:min(len(states), len(k.named))] {
+		a := k.named[i]
+		state := h.GetState()
+		if state != lockv1.HoldState_HOLD_STATE_HELD && state != lockv1.HoldState_HOLD_STATE_LOST {
+			continue
+		}
+		if l := a.lease; l == &s.leases.affected {
+			k.settle(l, at)
+			l.missingSince = s.now // for its other members
+		}
+		switch {
+		case a.phase != phaseHeld: // it has ended, or is suspended (K9)
+		case state == lockv1.HoldState_HOLD_STATE_HELD:
+			a.move(s.leases.received(h.Tag), end)
+			k.renewBy(end - s.cfg.renewalReserve())
+		case h.Reason == lockv1.LostReason_LOST_REASON_REVOKED:
+			s.endRevoked(h.Actor, h.Comment)
+		default:
+			a.loseAtServer(Loss{lostReason(h.Reason), h.Actor, h.Comment})
+		}
+	}
+}
+
+// cancelOrphans cancels the reported acquires that the session does not know (H9). It expedites the end of
+// the others, whose shard evidently works, because they may be queued behind calls to one that does not.
+func (k *renewal) cancelOrphans(orphans []*lockv1.Orphan) {
+	if len(orphans) == 0 {
+		return
+	}
+	s, known := k.s, k.s.leases.bySeq()
+	for _, o := range orphans {
+		if seq := o.GetSeq(); seq != 0 && known[seq] == nil {
+			s.cancelOrphan(o.Name, seq, &s.calls.cleanup)
+		} else {
+			known[seq].expedite()
+		}
+	}
+}
+
+func lostReason(r lockv1.LostReason) LostReason {
+	switch r {
+	case lockv1.LostReason_LOST_REASON_FORCED:
+		return LostForced
+	case lockv1.LostReason_LOST_REASON_RELEASED_BY_TOKEN:
+		return LostReleasedByToken
+	case lockv1.LostReason_LOST_REASON_CLOSED:
+		return LostClosed
+	}
+	return LostExpired
+}
