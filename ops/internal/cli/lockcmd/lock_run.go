@@ -118,11 +118,10 @@ counted) or a different permit limit.
 		switch {
 		case err != nil:
 			return err
-		case grace < 0 || grace > f.ttl/2:
-			// Leases are renewed every TTL/3. A longer grace period could trigger SIGTERM before the next
-			// renewal.
+		case grace < 0 || grace > f.ttl/4:
+			// A longer grace period would send TERM before the first hedge of a late renewal could succeed.
 			return cli.Usagef("mortise lock run --grace 2s NAME -- COMMAND",
-				"--grace must be between 0 and half of --ttl (%v), got %v", f.ttl, grace)
+				"--grace must be between 0 and a quarter of --ttl (%v), got %v", f.ttl, grace)
 		case maxSuspend > 0 && r.fastTTL > 0:
 			return cli.Usagef("mortise lock run --tier strict NAME -- COMMAND",
 				"--max-suspend requires the strict tier")
