@@ -43,7 +43,7 @@ const (
 type Config struct {
 	// Endpoints are gateways, host:port; at least one. Each client prefers them in its own random order. A late call or
 	// renewal is hedged at the next ones. Sessions stay with a gateway that responds, and move back within about
-	// three minutes after their first one works again. They also fail over between the addresses of one host name, but
+	// three minutes after an earlier one works again. They also fail over between the addresses of one host name, but
 	// do not move back between those.
 	Endpoints []string
 	// ClusterID is the expected cluster: 32 lowercase hexadecimal digits, as shown by "mortise cluster

@@ -144,7 +144,7 @@ func TestPanicsInCallbacksCostNoLock(t *testing.T) {
 			dependency.Store(true)
 			server.Partition("c") // new connections need the credential
 			server.Heal("c")
-			time.Sleep(6 * time.Second)
+			time.Sleep(7200 * time.Millisecond) // just past the warning
 			dependency.Store(false)
 			time.Sleep(time.Minute)
 			if err := grants.Release(ctx); err != nil || !warned.Load() {

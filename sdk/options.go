@@ -129,7 +129,7 @@ type Suspect struct {
 	Deadline time.Time
 }
 
-// WithOnSuspect calls fn on a new goroutine when less than half a TTL of the grant's lease remains. It may be
+// WithOnSuspect calls fn on a new goroutine when the grant's deadline is a quarter of the TTL away. It may be
 // called again if renewals recover and then fall behind. After a process pause, the grant can be lost without
 // this warning. A nil fn is ignored.
 func WithOnSuspect(fn func(Suspect)) AcquireOption {

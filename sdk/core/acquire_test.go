@@ -139,7 +139,7 @@ func TestAcquireWithAnUnknownOutcomeIsCancelled(t *testing.T) {
 	w := openWorld(t, 3)
 	w.rewrite = func(f *lockv1.SessionResponse) { f.Replies, w.rewrite = nil, nil }
 	w.reject(func(r *request) bool { return isAcquire(r) && r.stream.Gateway != 0 }, overloaded)
-	w.awaitResult(w.acquire(Request{Name: "a"}), ResultFailed, 2*time.Second)
+	w.awaitResult(w.acquire(Request{Name: "a"}), ResultFailed, hedgeDelay+time.Second)
 	w.run(tickInterval)
 	if len(w.sent(isCancel)) != 1 || w.model.Len() != 0 {
 		t.Errorf("the service has:\n%v", w.model)

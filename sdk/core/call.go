@@ -105,6 +105,9 @@ func (t *callTable) drain() {
 func (c *call) start() {
 	c.leaveSlot()
 	c.table.s.timers.set(&c.timer, 0)
+	if c.giveUp() {
+		return
+	}
 	if w := c.next; w != nil && (!c.table.s.isOpen() || !w.hasRoom() || w.queue.Len() > 0) {
 		c.state, c.element = callQueued, w.queue.PushBack(c)
 		return
@@ -161,11 +164,19 @@ func (c *call) leaveSlot() {
 	}
 }
 
+// giveUp ends a call that must not be repeated, and reports whether it did.
+func (c *call) giveUp() bool {
+	if !c.noRepeat || c.hedgeAt == 0 {
+		return false
+	}
+	c.finish()
+	c.op.onFailure(c, errGaveUp)
+	return true
+}
+
 func (c *call) attempt() {
 	s := c.table.s
-	if c.noRepeat && c.hedgeAt != 0 {
-		c.finish()
-		c.op.onFailure(c, errGaveUp)
+	if c.giveUp() {
 		return
 	}
 	c.state, c.hedgeAt = callInFlight, earlier(c.hedgeAt, s.now+hedgeDelay)

@@ -20,7 +20,7 @@ const (
 	purposeAsk    purpose = iota // see renewer.ask
 	purposeHedge                 // see renewer.hedgeLateItems
 	purposeSearch                // see renewer.nameOmitted
-	purposeReturn                // see renewer.tryFirstGateway
+	purposeReturn                // see renewer.tryEarlierGateway
 )
 
 // A renewal is one KeepAlive. It lists tags, names holds, or is an empty heartbeat.

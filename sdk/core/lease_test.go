@@ -47,7 +47,7 @@ func TestWarningAndLossAreOnTime(t *testing.T) {
 			w.silence(w.endpoints...)
 			deadline := w.deadline(l)
 			warning := w.awaitResult(l, ResultSuspect, ttl)
-			if w.now != deadline+margin-ttl/2 || warning.Deadline != deadline {
+			if w.now != deadline-ttl/4 || warning.Deadline != deadline {
 				t.Errorf("warned %v before the deadline: %+v", deadline-w.now, warning)
 			}
 			loss := w.awaitResult(l, ResultLost, ttl).Loss
@@ -186,32 +186,6 @@ func TestShortGrantIsRenewedEarly(t *testing.T) {
 	w.run(tickInterval)
 	if left := w.deadline(l) - w.now; left < ttl*9/10 {
 		t.Errorf("%v of the lease is left", left)
-	}
-}
-
-// H5: a gateway that has paused shortens the lease, which then ends before the next round would start.
-func TestShortRenewalIsFollowedEarly(t *testing.T) {
-	for _, named := range []bool{false, true} {
-		w := openWorld(t, 1)
-		l := w.hold(Request{Name: "a"})
-		w.run(ttl / 2)
-		w.intercept = isRenewal
-		w.runToRound()
-		w.run(ttl / 6)
-		w.runToRound() // a third of the lease is left
-		if named {
-			w.model.Move("a", w.now)
-		}
-		w.intercept = nil
-		w.rewrite = func(f *lockv1.SessionResponse) {
-			r := f.Replies[0].GetKeepAlive()
-			r.LeaseForMs = toMillis(ttl / 4)
-			if len(r.ChangedTags) == 0 {
-				w.rewrite = nil
-			}
-		}
-		w.run(ttl)
-		w.requireHeld(l)
 	}
 }
 

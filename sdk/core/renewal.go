@@ -29,7 +29,9 @@ type renewer struct {
 	// checksumBelow is the next seq at the start of the previous round, and nextChecksumBelow that of this one.
 	checksumBelow, nextChecksumBelow uint64
 	hintedAt                         Time // the latest round that a hint has caused
-	returnAt                         Time // see tryFirstGateway
+	// From returnAt, each round also goes to one of the gateways before the preferred one, starting at returnTo.
+	returnAt Time
+	returnTo int
 }
 
 // start begins the renewals of a session that was opened by a request sent at the given time.
@@ -96,7 +98,7 @@ func (r *renewer) beginRound() {
 	r.checksumBelow, r.nextChecksumBelow = r.nextChecksumBelow, s.acquires.lastSeq+1
 	r.scheduleRound()
 	s.leases.beginRound()
-	r.tryFirstGateway()
+	r.tryEarlierGateway()
 }
 
 // ask sends the preferred gateway the missing items on which it is not working already.
@@ -170,17 +172,17 @@ func (r *renewer) retry() {
 	r.failures++
 }
 
-// tryFirstGateway lets the session return some time after a failover. Otherwise a rolling restart would leave the last
-// gateway without sessions. It dials nothing while a renewal is missing.
-func (r *renewer) tryFirstGateway() {
-	s, first := r.s, r.s.failover.ring[0]
+// tryEarlierGateway lets the session return some time after a failover. Otherwise a rolling restart would leave the
+// last gateway without sessions. It dials nothing while a renewal is missing.
+func (r *renewer) tryEarlierGateway() {
+	s, f := r.s, &r.s.failover
 	switch {
-	case s.failover.preferred == first || r.stepAt != 0:
-		r.returnAt = 0
+	case f.preferred == nil || r.returnTo >= f.preferred.index || r.stepAt != 0:
+		r.returnAt, r.returnTo = 0, 0
 	case r.returnAt == 0:
 		r.returnAt = s.now + minReturnDelay + s.cfg.jitter(returnJitter)
 	case s.now >= r.returnAt:
-		r.returnAt, first.hedgedAt = 0, s.now
-		r.send(first, purposeReturn, s.leases.missing())
+		r.send(f.ring[r.returnTo], purposeReturn, s.leases.missing())
+		r.returnTo++
 	}
 }

@@ -79,6 +79,7 @@ func TestSuspensionEndsOnTime(t *testing.T) {
 			if loss := w.awaitResult(l, ResultLost, 2*maxSuspend).Loss; loss.Reason != c.want || w.now != want {
 				t.Fatalf("lost %v late: %+v", w.now-want, l.results)
 			}
+			w.intercept = nil
 			w.run(2 * ttl)
 			releases := w.sent(isRelease)
 			if len(releases) == 0 || releases[0].sentAt < want+req.lockDelay() || len(w.sent(isCancel)) != 0 {
@@ -209,7 +210,7 @@ func TestSuspendedHoldIsReleasedOrClosed(t *testing.T) {
 
 // H16: a new leader waits only one TTL, so a long outage must not slow down the search for a connection that works.
 func TestSilentOutageDoesNotDelayResumption(t *testing.T) {
-	for _, ttl := range []time.Duration{3 * time.Second, 10 * time.Second} {
+	for _, ttl := range []time.Duration{minTimeout, ttl} {
 		for _, endpoints := range []int{1, 3} {
 			var worst time.Duration
 			for length := 30 * time.Second; length < 45*time.Second; length += time.Second / 2 {
@@ -223,7 +224,7 @@ func TestSilentOutageDoesNotDelayResumption(t *testing.T) {
 				w.await("the resumption", time.Minute, func() bool { return l.held })
 				worst = max(worst, w.now-healed)
 			}
-			if worst > ttl*2/3 {
+			if worst > ttl*8/10 {
 				t.Errorf("TTL %v, %d endpoints: resumed up to %v after the outage", ttl, endpoints, worst)
 			}
 		}

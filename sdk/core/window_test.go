@@ -165,14 +165,32 @@ func TestRepeatsOfCancelsAreBounded(t *testing.T) {
 	w.requireIdle()
 }
 
-func TestReleasesOfLostHoldsAreGivenUp(t *testing.T) {
+// H9: the renewals of other holds would keep the locks of abandoned releases.
+func TestReleasesOfLostHoldsOutlastAnOutage(t *testing.T) {
 	w := openWorld(t, 3)
-	w.intercept = isRelease
-	minHold := w.hold(Request{Name: "job", Options: delays(0, time.Hour)})
-	w.loseMany(500)
-	w.run(3 * ttl)
-	if sent := len(w.sent(isRelease)); sent > 32*maxCleanups || w.s.Len() != 1 || minHold.phase != phaseEnding {
-		t.Errorf("sent %d releases, and tracks %d acquires; want only the one with a minimum hold", sent, w.s.Len())
+	w.reject(isRelease, noLeader)
+	locks := w.loseMany(100)
+	w.run(4 * ttl)
+	w.intercept, w.requests = nil, nil
+	w.run(ttl)
+	if sent := len(w.sent(isRelease)); sent != len(locks) {
+		t.Errorf("sent %d releases for %d holds after the outage", sent, len(locks))
+	}
+	w.requireIdle()
+}
+
+// H9.
+func TestCancelsAreBounded(t *testing.T) {
+	w := openWorld(t, 3)
+	w.intercept = func(r *request) bool { return isAcquire(r) || isCancel(r) }
+	for batch := range 4 {
+		for _, l := range w.acquireMany(fmt.Sprint(batch, "/"), maxCancels/2, false) {
+			w.cancel(l)
+		}
+		w.run(2 * hedgeDelay)
+	}
+	if sent := len(w.sent(isCancel)); w.s.Len() != maxCancels || sent < 2*maxCancels {
+		t.Errorf("sent %d cancels, and still repeats %d", sent, w.s.Len())
 	}
 }
 

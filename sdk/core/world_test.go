@@ -245,6 +245,10 @@ func (w *world) serve(r *request) {
 				delete(c.GetKeepAlive().Tags, tag)
 			}
 		}
+		unreachable := func(h *lockv1.HoldRef) bool { return !r.stream.reaches(w.model.Shard(h.Name)) }
+		if slices.ContainsFunc(c.GetKeepAlive().Holds, unreachable) {
+			c.GetKeepAlive().Holds = nil
+		}
 	}
 	if f := w.model.Call(r.stream.server, c, w.now); f != nil {
 		w.breakStream(r.stream, f)
