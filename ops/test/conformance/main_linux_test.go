@@ -178,7 +178,7 @@ var mutants = []mutant{
 	{"lease-counted-from-response", "frozen client", python, []edit{
 		{"mortise/_core/engine.py", "lease_end(sent,", "lease_end(scheduler.now,"},
 		// The freeze can outlast the timeout, which would discard the stale grant before the fault applies to it.
-		{"mortise/_core/transport.py", "_ATTEMPT_TIMEOUT = 10 ", "_ATTEMPT_TIMEOUT = 600 "},
+		{"mortise/_core/failover.py", "_MIN_TIMEOUT = 6 ", "_MIN_TIMEOUT = 600 "},
 	}},
 	{"partial-renewal-extends-all", "cut region", python, []edit{
 		{"mortise/_core/session.py", "acquire.tag in renewed", "acquire.tag not in changed"},

@@ -209,23 +209,6 @@ def test_callbacks_that_start_slowly_delay_no_call(a, name):
         gate.set()
 
 
-def test_pool_closes_connections_before_a_gateway_would():
-    closed, gateway = [], mock.Mock(failed_at=-1)
-    pool = _network.Pool(closed.append)
-    pool.put(gateway, "old", 0)
-    pool.put(gateway, "recent", 100)
-    assert (pool.take(gateway, 119), pool.take(gateway, 119), closed) == ("recent", None, ["old"])
-
-
-def test_pool_keeps_the_connections_of_polls_that_end_together():
-    closed, gateway = [], mock.Mock(failed_at=-1)
-    pool = _network.Pool(closed.append)
-    for connection in range(100):
-        pool.put(gateway, connection, 0)
-    assert ([pool.take(gateway, 0.5) for _ in range(50)], closed) == (list(range(99, 49, -1)), [])
-    assert (pool.take(gateway, 2), closed) == (49, list(range(42)))
-
-
 def test_ttl_below_the_latency_fails(connect, name):
     client = connect(request_timeout=2, token=lambda: time.sleep(0.05) or TOKEN, **NO_CERT)
     with pytest.raises(mortise.UnavailableError, match=r"raise the ttl|timed out"):

@@ -12,7 +12,8 @@ from unittest import mock
 import pytest
 
 import mortise
-from mortise import _connections, _network
+from mortise import _connections, _network, _options
+from mortise._core.scheduler import Flag
 
 FREE = {"holders": [], "waiters": 0, "limit": 0, "delayed_ms": 0}
 
@@ -103,3 +104,80 @@ def test_lookup_that_hangs_delays_no_other_endpoint():
     ):
         assert client.describe("a").holders == ()
         answer.set()
+
+
+@pytest.mark.parametrize("kind", [mortise.Client, mortise.AsyncClient])
+def test_attempt_that_outlives_its_call_times_out_and_breaks_no_gateway(kind):
+    async def abandon_attempt(engine):
+        failover = engine.transport.failover
+        failover.timing.timeout = 0.01
+        failover.prefer(failover.ring[0])
+        attempt = engine.transport.send(failover.preferred, "Describe", {}, Flag())
+        await engine.wait(attempt.finished)
+        return attempt.broken, failover.preferred
+
+    async def run_async(client):
+        async with client:
+            return await client._driver.run(abandon_attempt)
+
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        client = kind([f"http://127.0.0.1:{silent.getsockname()[1]}"])
+        if kind is mortise.AsyncClient:
+            assert asyncio.run(run_async(client)) == (False, None)
+        else:
+            with client:
+                assert client._driver.run(abandon_attempt) == (False, None)
+
+
+class Pool:
+    """The pool of a client with one address, whose first gateway is preferred."""
+
+    def __init__(self):
+        self.engine = _network.new_engine(_options.config(["http://10.0.0.1"], {}))
+        self.failover, self.closed = self.engine.transport.failover, []
+        self.failover.prefer(self.failover.ring[0])
+        self.pool = _network.Pool(self.failover, self.closed.append)
+
+    def attempt(self, now, method="Acquire", gateway=0):
+        self.engine.scheduler.now = now
+        return self.engine.transport.send(self.failover.ring[gateway], method, {}, Flag())
+
+    def put(self, connection, now, *request):
+        self.pool.put(self.attempt(now, *request), connection, now)
+
+    def take(self, now, *request):
+        return self.pool.take(self.attempt(now, *request))
+
+
+def test_pool_closes_connections_before_a_gateway_would():
+    pool = Pool()
+    pool.put("old", 0)
+    pool.put("recent", 100)
+    assert (pool.take(119), pool.take(119), pool.closed) == ("recent", None, ["old"])
+
+
+def test_pool_keeps_the_connections_of_polls_that_end_together():
+    pool = Pool()
+    for connection in range(100):
+        pool.put(connection, 0)
+    assert ([pool.take(0.5) for _ in range(50)], pool.closed) == (list(range(99, 49, -1)), [])
+    assert (pool.take(2), pool.closed) == (49, list(range(42)))
+
+
+def test_pool_reserves_the_connection_of_the_latest_renewal():
+    pool = Pool()
+    pool.put("earlier", 0, "KeepAlive")
+    pool.put("latest", 1, "KeepAlive")
+    pool.put("hedge", 1, "KeepAlive", 1)
+    assert [pool.take(2), pool.take(2), pool.take(2, "KeepAlive")] == ["earlier", None, "latest"]
+    assert [pool.take(2, "Acquire", 2), pool.take(2, "Acquire", 1)] == [None, "hedge"]
+
+
+def test_pool_closes_connections_that_may_be_dead():
+    pool = Pool()
+    pool.put("preferred", 0)
+    pool.put("other", 0, "Acquire", 1)
+    assert (pool.take(10, "Acquire", 1), pool.closed) == (None, ["other"])
+    pool.engine.transport.finish(pool.attempt(11), TimeoutError())
+    pool.failover.prefer(pool.failover.ring[0])
+    assert (pool.take(11), pool.closed) == (None, ["other", "preferred"])

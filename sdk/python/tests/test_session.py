@@ -14,9 +14,9 @@ import pytest
 from mortise import LostError, _options
 from mortise._core.engine import Engine, Operation
 from mortise._core.scheduler import Callback, Log
-from mortise._core.transport import Attempt, Response
+from mortise._core.transport import Attempt, Lookup, Response
 
-TTL = 9  # regular renewals start every 3 s, and retries 1 s after the previous renewal
+TTL = 9  # a round starts every 3 s, and a step lasts 1 s
 MAX_REQUEST_BYTES = 1 << 20
 
 
@@ -35,8 +35,9 @@ class Grant:
 class World:
     """An engine and its gateways. The first letter of a lock's name is its first tag, and its seq is its token."""
 
-    def __init__(self, gateways=2):
-        config = _options.config([f"http://10.0.0.{i}" for i in range(gateways)], {"ttl": TTL})
+    def __init__(self, gateways=2, endpoints=None):
+        config = _options.config(endpoints or [f"http://10.0.0.{i}" for i in range(gateways)], {"ttl": TTL})
+        self.resolve = lambda: ["10.0.0.1"]
         self.engine = Engine(config, "client", random.Random(1))
         self.attempts = []
         self.grants = []
@@ -47,7 +48,7 @@ class World:
         self.states = {}  # by name: the result of naming the hold
         self.orphans = []
         self.busy = set()  # names whose acquires queue
-        self.rejections = []  # of the next acquires
+        self.rejections = []  # of the next acquires and extends
         self.ignores = lambda attempt: False  # such an attempt gets no response
         self.latency = lambda attempt: 0
         self.delayed = []  # the time of each response that is under way, and its attempt
@@ -58,10 +59,12 @@ class World:
         match attempt.method:
             case "OpenSession":
                 return {"session_id": f"session{len(self.sent('OpenSession'))}"}
-            case "Acquire" if self.rejections:
+            case "Acquire" | "Extend" if self.rejections:
                 raise self.rejections.pop(0)
             case "Acquire" if q["name"] in self.busy:
                 return {"granted": False, "holder": "", "queued": True, "tag": q["name"][0]}
+            case "Acquire" | "Extend" if "seq" not in q:
+                return {"granted": True, "token": 1, "lease_for_ms": q["ttl_ms"]}
             case "Acquire":
                 return {"granted": True, "token": q["seq"], "lease_for_ms": TTL * 1000, "tag": q["name"][0]}
             case "KeepAlive":
@@ -97,6 +100,8 @@ class World:
                     self.log.append(effect.message % effect.args)
                 elif isinstance(effect, Callback):
                     effect.function(effect.argument)
+                elif isinstance(effect, Lookup):
+                    self.engine.transport.resolved(effect.endpoint, self.resolve())
                 elif isinstance(effect, Attempt):
                     self.attempts.append(effect)
                     blocks = effect.fields.get("wait_ms", 0) > 1
@@ -215,137 +220,38 @@ def test_watermark_passes_only_answered_and_abandoned_acquires(w):
     assert w.sent("Acquire")[-1].fields["first_incomplete_seq"] == 4
 
 
-def test_late_shard_is_retried_alone(w):
-    kept, late = w.lock("a"), w.lock("b")
-    w.late.add("b")
-    w.run_until(12)
-    assert [at for at, tags in w.renewals() if "a" in tags] == [3, 6, 9, 12]
-    assert [at for at, tags in w.renewals() if tags == "b"] == [4, 4, 5, 5, 6, 7, 7, 8, 8, 9]
-    assert len({a.gateway for a in w.sent("KeepAlive") if "a" in a.fields["tags"]}) == 1
-    assert (kept.reason, late.reason) == ("", "deadline")
-
-
-@pytest.mark.parametrize("gateways", [2, 3, 5, 12, 30])
-def test_retries_reach_every_gateway_in_four_steps_and_prefer_the_one_that_works(gateways):
-    for position in range(1, gateways):
-        w = World(gateways)
-        hold = w.lock("a")
-        working = w.engine.transport._gateways()[position]
-        w.ignores = lambda attempt, working=working: attempt.gateway is not working
-        w.run_until(7)
-        assert hold.deadline > TTL
-        assert w.engine.transport.choose(None) is working
-
-
-def test_retry_goes_to_the_preferred_gateway_only_once_it_has_responded():
-    w = World(gateways=9)
-    w.lock("a")
-    w.late.add("a")
-    w.ignores = lambda _: True
-    w.run_until(4)
-    w.answer(w.sent("KeepAlive")[0])
-    w.run_until(5)
-    order = w.engine.transport._gateways()
-    steps = [(a.sent, order.index(a.gateway)) for a in w.sent("KeepAlive")]
-    assert steps == [(3, 0), (4, 1), (4, 2), (5, 3), (5, 4), (5, 0)]
-
-
-def test_only_gateway_is_retried_on_another_connection():
-    w = World(gateways=1)
-    w.lock("a")
-    w.ignores = lambda _: True
-    w.run_until(7)
-    assert [at for at, _ in w.renewals()] == [3, 4, 5, 6, 7]
-    assert w.attempts[0].gateway.failed_at == 6
-
-
-@pytest.mark.parametrize("gateways", [1, 3, 5, 12])
-@pytest.mark.parametrize("latency", [0.15, 0.3, 0.5, 0.8])
-def test_uniform_slowness_causes_no_retries(gateways, latency):
-    w, rounds = World(gateways), 30
-    hold = w.lock("a", max_suspend=600)
-    w.latency = lambda _: latency * TTL
-    w.run_until(3 * TTL)
-    before = len(w.renewals())
-    w.run_until((3 + rounds / 3) * TTL)
-    assert len(w.renewals()) - before <= 1.2 * rounds
-    w.latency = lambda _: 0
-    w.run_until(w.engine.scheduler.now + 2 * TTL)
-    assert not hold.reason
-    assert not hold.suspended
-
-
 def test_slowing_gateway_is_left():
     w = World(gateways=3)
-    hold, slow = w.lock("a"), w.engine.transport.choose(None)
+    hold, slow = w.lock("a"), w.engine.transport.failover.preferred
     for step in range(21):
         w.latency = lambda attempt, step=step: TTL / 100 * 1.25**step if attempt.gateway is slow else 0
         w.run_until((step + 1) * TTL / 3)
     assert not hold.reason
-    assert w.engine.transport.choose(None) is not slow
-
-
-@pytest.mark.parametrize("position", range(1, 12))
-def test_slow_cluster_still_reaches_every_gateway(position):
-    w = World(gateways=12)
-    hold = w.lock("a")
-    w.latency = lambda _: 0.12 * TTL
-    w.run_until(2 * TTL - 0.1)
-    working = w.engine.transport._gateways()[position]
-    w.ignores = lambda attempt: attempt.gateway is not working
-    w.run_until(4 * TTL)
-    assert not hold.reason
+    assert w.engine.transport.failover.preferred is not slow
 
 
 @pytest.mark.parametrize("latency", [0.2, 0.3, 0.4, 0.5])
 def test_one_slow_gateway_does_not_hide_the_others(latency):
     w = World(gateways=5)
     hold = w.lock("a")
-    preferred, slow, silent = w.engine.transport._gateways()[:3]
+    preferred, slow, silent = w.engine.transport.failover.ring[:3]
     w.latency = lambda attempt: {preferred: 0.12, slow: latency}.get(attempt.gateway, 0) * TTL
     w.ignores = lambda attempt: attempt.gateway is silent or (attempt.gateway is preferred and attempt.sent > TTL / 3)
     w.run_until(3 * TTL)
     assert not hold.reason
 
 
-@pytest.mark.parametrize(("idle", "attempts"), [(0, 1), (2 * TTL, 4)])
-def test_calls_allow_the_latency_of_recent_renewals(w, idle, attempts):
-    hold = w.lock("a")
-    w.latency = lambda attempt: TTL / 2 if attempt.method == "KeepAlive" else 0
-    w.run_until(3 * TTL)
-    w.release(hold)
-    w.run_until(3 * TTL + idle)
-    w.go_down()
-    w.start(lambda engine: engine.transport.call("Describe", dict))
-    w.run_until(3 * TTL + idle + 5)
-    assert len(w.sent("Describe")) == attempts
-
-
-def test_gateway_that_renews_only_the_late_tags_is_not_preferred(w):
+def test_holds_survive_if_no_gateway_reaches_both_shards(w):
     holds = [w.lock("a"), w.lock("b")]
-    preferred = w.engine.transport.choose(None)
+    preferred = w.engine.transport.failover.preferred
 
     def divide_shards(attempt):
-        w.late = {"b" if attempt.gateway is preferred else "a"}
+        w.late = {"b" if attempt.gateway.address == preferred.address else "a"}
+        return World.respond(w, attempt)
 
-    w.ignores = divide_shards
-    w.run_until(4)
-    assert w.engine.transport.choose(None) is preferred
-    w.run_until(3 * TTL)
+    w.respond, w.latency = divide_shards, lambda _: 0.01
+    w.run_until(10 * TTL)
     assert not any(hold.reason for hold in holds)
-
-
-def test_calls_that_change_the_preferred_gateway_hide_none_from_the_retries():
-    for moves in itertools.product(range(5), repeat=4):
-        w = World(gateways=5)
-        w.lock("a")
-        w.ignores = lambda _: True
-        order = w.engine.transport._gateways()
-        for step, move in enumerate(moves):
-            w.run_until(3.5 + step)
-            w.engine.transport.prefer(order[move])
-        w.run_until(7)
-        assert {a.gateway for a in w.sent("KeepAlive")} == set(order)
 
 
 def test_only_affected_holds_are_named(w):
@@ -355,11 +261,11 @@ def test_only_affected_holds_are_named(w):
     w.changes["a"] = ("n", [2, 3, 4, 5])
     w.states = {"a2": {"state": "held", "tag": "m"}, "a3": {"state": "lost", "reason": "forced"}}
     w.run_until(4)
-    assert w.renewals() == [(3, "a"), (3, ["a2", "a3", "a4"]), (4, ["a4"]), (4, ["a4"])]
+    assert w.renewals() == [(3, "a"), (3, ["a2", "a3", "a4"]), (4, ["a4"])]
     assert [hold.deadline > TTL for hold in holds] == [True, True, False, False]
     assert holds[2].reason == "forced"
     w.run_until(6)
-    assert w.renewals()[-2:] == [(6, "nma"), (6, ["a4"])]
+    assert w.renewals()[-3:] == [(6, "nma"), (6, ["a4"]), (6, ["a4"])]
     assert holds[3].deadline < TTL
     w.states["a4"] = {"state": "held", "tag": "m"}
     w.run_until(20)
@@ -416,7 +322,8 @@ def test_release_that_fails_lets_the_next_of_its_tag_proceed(w):
     w.lock("a2")
     w.busy.add("b3")
     w.acquire("b3")  # keeps the session open
-    w.ignores = lambda attempt: attempt.method == "KeepAlive" or attempt.fields.get("name") == "a1"
+    w.late.add("a")
+    w.ignores = lambda attempt: attempt.fields.get("name") == "a1"
     w.run_until(3 * TTL)
     assert [name for name, _ in groupby(a.fields["name"] for a in w.sent("Release"))] == ["a1", "a2", "a1"]
 
@@ -467,40 +374,53 @@ def test_close_covers_every_acquire(w):
     ]
 
 
-def test_cancels_do_not_accumulate_in_an_outage(w):
-    w.lock("a", max_suspend=600)  # keeps the session open
-    (session,) = w.engine.leases
-    w.go_down()
-    for second in range(10 * TTL):
-        for _ in range(10):
-            w.acquire("b").cancel(Exception())
-        w.run_until(second + 1)
-        assert len(session._acquires) <= 1 + 10 * (3 * TTL + 1)
-    seqs = [a.fields["seq"] for a in w.sent("Cancel")]
-    assert len(set(seqs)) == 100 * TTL
-    assert len(seqs) - len(set(seqs)) <= 2 * 10 * TTL  # the repeats
-
-
-def test_release_of_a_minimum_hold_is_never_given_up(w):
-    w.lock("a", max_suspend=600)
-    w.lock("b", min_hold=600)
-    w.lock("c")
-    w.go_down()
-    w.run_until(10 * TTL)
+def test_only_1024_cancels_are_repeated(w):
+    w.lock("a")  # keeps the session open
+    w.ignores = lambda attempt: attempt.method != "KeepAlive"
+    for _ in range(1100):
+        w.acquire("b").cancel(Exception())
+    w.run_until(40)
+    assert len({a.fields["seq"] for a in w.sent("Cancel")}) == 1100
     w.attempts.clear()
     w.come_back()
-    w.run_until(12 * TTL)
-    assert [a.fields["name"] for a in w.sent("Release")] == ["b"]
+    w.run_until(40 + 2 * TTL)
+    assert len({a.fields["seq"] for a in w.sent("Cancel")}) == 1024
+
+
+def test_release_and_cancel_outlast_an_outage(w):
+    w.lock("a1", max_suspend=600)
+    released = w.lock("a2")
+    w.go_down()
+    w.engine.release(released)
+    w.acquire("a3").cancel(Exception())
+    w.run_until(40)
+    w.attempts.clear()
+    w.come_back()
+    w.run_until(40 + TTL)
+    assert [a.fields["name"] for a in w.sent("Release") + w.sent("Cancel")] == ["a2", "a3"]
+
+
+def test_reported_orphan_does_not_wait_for_the_cancels_of_a_dead_shard(w):
+    w.lock("a1")
+    w.ignores = lambda attempt: attempt.method != "KeepAlive"
+    for name in [*["dead"] * 10, "a12"]:
+        w.acquire(name).cancel(Exception())
+    w.run_until(4)
+    w.attempts.clear()
+    w.ignores = lambda attempt: attempt.fields.get("name") == "dead"
+    w.orphans = [{"name": "a12", "seq": 12}]
+    w.run_until(6)
+    assert [a.sent for a in w.sent("Cancel") if a.fields["seq"] == 12] == [6]
 
 
 @pytest.mark.parametrize("fault", [MemoryError(), KeyboardInterrupt()])
 def test_renewals_continue_after_a_fault(w, fault):
-    def fail(_):
-        del w.engine.transport.choose
+    def fail(*_):
+        del w.engine.transport.send
         raise fault
 
     hold = w.lock("a")
-    w.engine.transport.choose = fail
+    w.engine.transport.send = fail
     w.faults.append(fault)
     with suppress(KeyboardInterrupt):
         w.run_until(3)
@@ -537,44 +457,32 @@ def test_close_keeps_the_lock_delay_of_a_lost_hold(w):
     assert ([a.sent for a in w.sent("Release")], w.sent("CloseSession")) == ([5], [])
 
 
-def attempt_times(w, name):
-    return [round(a.sent, 1) for a in w.sent("Acquire") if a.fields["name"] == name]
+def test_fast_lease_stays_at_its_gateway_in_an_election_and_leaves_a_silent_one(w):
+    hold, ring = w.lock("a", tier="fast", ttl=TTL), w.engine.transport.failover.ring
+    w.rejections = [Rejection(503, "NO_LEADER")] * 2
+    w.ignores = lambda attempt: attempt.sent >= 6 and attempt.gateway is ring[0]
+    w.run_until(12)
+    sent = [(a.sent, ring.index(a.gateway)) for a in w.sent("Extend")]
+    assert (sent, hold.reason) == ([(3, 0), (4, 0), (5, 0), (6, 0), (9, 1), (12, 1)], "")
 
 
-def test_lateness_doubles_after_each_round_up_to_four_seconds(w):
-    w.ignores = lambda attempt: attempt.method == "Acquire"
-    w.acquire("silent")
-    w.run_until(19)
-    assert attempt_times(w, "silent") == [0, 1, 2, 4, 6, 10, 14, 18]
+@pytest.mark.parametrize("holds_lock", [True, False])
+def test_host_name_moves_while_its_old_address_hangs(holds_lock):
+    w = World(endpoints=["http://gateway"])
+    first = w.acquire("a") if holds_lock else w.start(lambda engine: engine.read("Describe", {}))
+    w.run_until(1)
+    w.resolve = lambda: ["10.0.0.2"]
+    w.ignores = lambda attempt: attempt.gateway.address == "10.0.0.1"
+    task = first if holds_lock else w.acquire("a", timeout=0)
+    w.run_until(3 * TTL)
+    assert not w.status(task.result().hold)
 
 
-def test_lateness_grows_less_with_many_gateways():
-    w = World(gateways=6)
-    w.ignores = lambda attempt: attempt.method == "Acquire"
-    w.acquire("silent")
-    w.run_until(21)
-    assert attempt_times(w, "silent")[11:] == [16, 18, 20]
-
-
-@pytest.mark.parametrize(("latency", "age", "late_after"), [(1.5, 0, 3), (2.5, 3, 4), (1.5, 3.5, 1)])
-def test_lateness_allows_twice_the_slowest_recent_response(w, latency, age, late_after):
-    w.ignores = lambda attempt: attempt.method == "Acquire"
-    w.acquire("slow")
-    w.run_until(latency)
-    w.answer(w.sent("Acquire")[0])
-    w.run_until(start := latency + age)
-    w.acquire("next")
-    w.run_until(start + late_after + 0.1)
-    assert attempt_times(w, "next") == [start, start + late_after]
-
-
-def test_only_a_repeat_changes_the_preferred_gateway(w):
-    w.ignores = lambda attempt: attempt.method == "Acquire"
-    w.acquire("a")
-    w.acquire("b")
-    w.run_until(1.5)
-    first_of_a, _, _, repeat_of_b = w.sent("Acquire")
-    for attempt in (repeat_of_b, first_of_a):
-        w.answer(attempt)
-        w.run_until(1.5)
-    assert w.engine.transport.choose(None) is repeat_of_b.gateway
+def test_changing_addresses_do_not_reset_the_budget():
+    w, hosts = World(endpoints=["http://gateway"]), itertools.count()
+    w.resolve = lambda: [f"10.0.0.{next(hosts)}"]
+    w.acquire("a", max_suspend=600)
+    w.run_until(1)
+    w.go_down()
+    w.run_until(2 * TTL)
+    assert [int(at) for at, _ in w.renewals() if at < 6 + TTL] == [3, 6, 7, 7, 8, 8]

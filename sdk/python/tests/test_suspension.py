@@ -31,10 +31,8 @@ def test_holds_resume_by_tag_with_one_log_line_each_way(w):
     term = first.period.stopped
     w.run_until(60)
     assert (first.stop_reason(60), first.remaining(60)) == ("suspended", 0)
-    times = sorted({at for at, _ in w.renewals()})
-    assert times == list(range(3, 61))
     w.come_back()
-    w.run_until(61)
+    w.run_until(60 + TTL)
     assert (w.status(first), w.status(second), term.is_set, first.period.stopped.is_set) == ("", "", True, False)
     assert events == ["on_suspend", "suspended"] * 2 + ["on_resume"] * 2
     assert [line for line in w.log if line.startswith("lock")] == ["locks suspended: 2", "locks resumed: 2"]
@@ -55,9 +53,9 @@ def test_response_to_a_renewal_from_before_the_deadline_does_not_resume(w):
 
 def test_response_with_little_lease_does_not_resume(w):
     (hold,) = suspend(w, "a")
-    w.run_until(15)
-    w.answer(next(a for a in w.sent("KeepAlive") if a.sent == 9))
-    w.run_until(15)
+    w.run_until(21)
+    w.answer(next(a for a in w.sent("KeepAlive") if a.sent == 15))
+    w.run_until(21)
     assert w.status(hold) == "suspended"
 
 
@@ -71,7 +69,7 @@ def test_affected_hold_is_lost_and_never_named(w, change, status):
     w.run_until(20)
     assert w.status(hold) == status
     assert not any("holds" in a.fields for a in w.sent("KeepAlive"))
-    assert [(a.sent, a.fields["token"]) for a in w.sent("Release")] == ([(12, 1)] if status else [])
+    assert [(a.sent, a.fields["token"]) for a in w.sent("Release")] == ([(17, 1)] if status else [])
     assert not w.sent("Cancel")
 
 
@@ -98,7 +96,7 @@ def test_naming_in_flight_is_ignored(w, state):
     hold = w.lock("a", max_suspend=100)
     w.changes["a"] = ("", [])
     w.ignores = lambda attempt: "holds" in attempt.fields
-    w.run_until(5)
+    w.run_until(6)
     first, *_, last = (a for a in w.sent("KeepAlive") if "holds" in a.fields)
     w.states["a"] = {"state": "held", "tag": "n"}
     w.go_down()
@@ -135,7 +133,9 @@ def test_fenced_hold_stays_usable(w):
     assert (w.status(hold), hold.remaining(TTL), hold.period.stopped.is_set) == ("suspended", TTL, False)
     w.run_until(25)
     assert hold.remaining(25) == pytest.approx(DEADLINE + 19.4 - 25)
+    w.come_back()
     assert w.start(lambda engine: engine.released(hold)).result() is False
+    w.run_until(25 + TTL)
     assert (hold.reason, len(w.sent("Release"))) == ("released", 1)
 
 

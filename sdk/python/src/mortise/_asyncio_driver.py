@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 from . import _clock, _network
 from ._core.engine import Engine, Operation
 from ._core.scheduler import Callback, Log, Task
-from ._core.transport import Abort, Attempt, Lookup, Response
+from ._core.transport import Abort, Attempt, Lookup, Response, aborted
 from ._errors import InvalidError
 from ._options import Config, Endpoint
 
@@ -32,7 +32,7 @@ class AsyncioDriver:
         self.loop = asyncio.get_running_loop()
         self.engine = _network.new_engine(config)
         self._config, self._tls = config, tls
-        self._pool = _network.Pool(_close)
+        self._pool = _network.Pool(self.engine.transport.failover, _close)
         self._exchanges: dict[Attempt, asyncio.Task[Response]] = {}
         self._callbacks: set[asyncio.Future[Any]] = set()  # the loop has only weak references
         self._timer: asyncio.TimerHandle | None = None
@@ -108,7 +108,7 @@ class AsyncioDriver:
             token = self._config.token() if callable(self._config.token) else self._config.token
             token = await token if inspect.isawaitable(token) else token
         request, gateway, decoder = _network.encode(attempt, token), attempt.gateway, _network.Decoder()
-        connection = self._pool.take(gateway, attempt.sent)
+        connection = self._pool.take(attempt)
         if not connection:
             endpoint = gateway.endpoint
             tls, name = (self._tls.context(), endpoint.host) if endpoint.tls else (None, None)
@@ -120,11 +120,12 @@ class AsyncioDriver:
             return response
         finally:
             if decoder.reusable:
-                self._pool.put(gateway, connection, _clock.now())
+                self._pool.put(attempt, connection, _clock.now())
             else:
                 _close(connection)
 
     def _finish(self, attempt: Attempt, task: asyncio.Task[Response]) -> None:
         del self._exchanges[attempt]
-        result = asyncio.CancelledError() if task.cancelled() else task.exception() or task.result()
+        cancellation = TimeoutError() if _clock.now() >= attempt.expires else aborted()
+        result = cancellation if task.cancelled() else task.exception() or task.result()
         self.step(partial(self.engine.transport.finish, attempt, result))

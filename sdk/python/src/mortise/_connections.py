@@ -13,7 +13,8 @@ from functools import partial
 from typing import TypeVar
 
 from . import _clock, _network
-from ._core.transport import Attempt, Response
+from ._core.failover import Failover
+from ._core.transport import Attempt, Response, aborted
 
 T = TypeVar("T")
 _Steps = Generator[int, None, T]  # yields the event of the socket for which it waits
@@ -80,10 +81,10 @@ class _WakeSocket(socket.socket):
 class Connections:
     """The attempts in flight, and the idle connections. Only wake is thread-safe."""
 
-    def __init__(self, finish: Callable[[Attempt, Response | BaseException], None]) -> None:
+    def __init__(self, failover: Failover, finish: Callable[[Attempt, Response | BaseException], None]) -> None:
         self.exchanges: dict[Attempt, _Exchange] = {}
         self._finish = finish
-        self._pool: _network.Pool[socket.socket] = _network.Pool(lambda connection: connection.close())
+        self._pool: _network.Pool[socket.socket] = _network.Pool(failover, lambda connection: connection.close())
         self._next_sweep = 0.0
         self._selector = selectors.DefaultSelector()
         self._wake_reader, self._wake_writer = (_WakeSocket(fileno=end.detach()) for end in socket.socketpair())
@@ -98,7 +99,7 @@ class Connections:
 
     def begin(self, attempt: Attempt) -> bool:
         """Add an attempt, and return whether it needs a new connection."""
-        exchange = self.exchanges[attempt] = _Exchange(attempt, self._pool.take(attempt.gateway, attempt.sent))
+        exchange = self.exchanges[attempt] = _Exchange(attempt, self._pool.take(attempt))
         return not exchange.socket
 
     def send(self, attempt: Attempt, request: bytes, tls: ssl.SSLContext | None) -> None:
@@ -114,7 +115,7 @@ class Connections:
             with suppress(KeyError, ValueError):  # it is not waiting, or a failed handshake has closed it
                 self._selector.unregister(connection)
             if isinstance(result, Response) and exchange.decoder.reusable:
-                self._pool.put(attempt.gateway, connection, _clock.now())
+                self._pool.put(attempt, connection, _clock.now())
             else:
                 connection.close()
         self._finish(attempt, result)
@@ -145,5 +146,5 @@ class Connections:
 
     def clear(self) -> None:
         for attempt in list(self.exchanges):
-            self.end(attempt, ConnectionAbortedError())
+            self.end(attempt, aborted())
         self._pool.clear()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import bisect
 import json
 import logging
 import os
@@ -14,8 +15,9 @@ from typing import Generic, TypeVar
 from urllib.parse import urlencode
 
 from ._core.engine import Engine
+from ._core.failover import Failover, Gateway
 from ._core.scheduler import Log
-from ._core.transport import Attempt, Gateway, Response
+from ._core.transport import Attempt, Response
 from ._errors import DeniedError
 from ._options import Config, Endpoint
 
@@ -171,25 +173,40 @@ class Decoder:
 
 
 class Pool(Generic[C]):
-    """The idle connections of a client. It is not thread-safe."""
+    """The idle connections of a client. It is not thread-safe.
 
-    def __init__(self, close: Callable[[C], object]) -> None:
-        self._close = close
-        self._idle: dict[Gateway, list[tuple[float, C]]] = {}  # with the time of the last use, in that order
+    The connection of a gateway's latest renewal is reserved for renewals and hedges, so that a call that is stuck in
+    an election does not make the next renewal dial.
+    """
 
-    def take(self, gateway: Gateway, now: float) -> C | None:
-        for known, idle in list(self._idle.items()):
+    def __init__(self, failover: Failover, close: Callable[[C], object]) -> None:
+        self._failover, self._close = failover, close
+        # By gateway and whether they are reserved. Each has the time of its last use, and a list is in that order.
+        self._idle: dict[tuple[Gateway, bool], list[tuple[float, C]]] = {}
+
+    def take(self, attempt: Attempt) -> C | None:
+        self._close_stale(attempt.sent)
+        reserved, others = self._idle.get((attempt.gateway, True)), self._idle.get((attempt.gateway, False))
+        if reserved and (attempt.is_renewal or (attempt.is_hedge and not others)):
+            return reserved.pop()[1]
+        return others.pop()[1] if others else None
+
+    def put(self, attempt: Attempt, connection: C, now: float) -> None:
+        idle = self._idle.setdefault((attempt.gateway, attempt.is_renewal), [])
+        if attempt.is_renewal and idle:
+            bisect.insort(self._idle.setdefault((attempt.gateway, False), []), idle.pop(), key=lambda entry: entry[0])
+        idle.append((now, connection))
+
+    def _close_stale(self, now: float) -> None:
+        for (gateway, reserved), idle in list(self._idle.items()):
+            kept_for = _MAX_IDLE_TIME if gateway is self._failover.preferred else self._failover.timing.timeout
             while idle:
-                max_idle_time = _SURPLUS_IDLE_TIME if len(idle) > _KEPT_CONNECTIONS else _MAX_IDLE_TIME
-                if idle[0][0] > max(known.failed_at, now - max_idle_time):
+                max_idle_time = _SURPLUS_IDLE_TIME if len(idle) > _KEPT_CONNECTIONS else kept_for
+                if idle[0][0] > max(gateway.failed_at, now - max_idle_time):
                     break
                 self._close(idle.pop(0)[1])
             if not idle:
-                del self._idle[known]
-        return self._idle[gateway].pop()[1] if gateway in self._idle else None
-
-    def put(self, gateway: Gateway, connection: C, now: float) -> None:
-        self._idle.setdefault(gateway, []).append((now, connection))
+                del self._idle[gateway, reserved]
 
     def clear(self) -> None:
         while self._idle:

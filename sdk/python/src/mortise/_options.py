@@ -59,7 +59,7 @@ class LockOptions(TypedDict, total=False):
         invalid meanwhile, and resumes with the same token if no other client has held the lock.
     continue_fenced: An exclusive grant stays valid while it is suspended. Every write must then check its token.
     value: Up to 1,024 bytes that describe and HeldError show to other clients.
-    on_suspect: Called with the grant when renewals are so late that less than half a TTL remains.
+    on_suspect: Called with the grant when renewals are so late that only a quarter of the TTL remains.
     on_lost: Called with a LostError if the grant becomes invalid other than by release, and again if a suspension
         ends in a loss.
     on_suspend, on_resume: Called with the grant when a suspension begins, and when the grant resumes.

@@ -26,7 +26,7 @@ from . import _clock, _network
 from ._connections import Connections
 from ._core.engine import Engine, Operation
 from ._core.scheduler import Callback, Log, Task
-from ._core.transport import Abort, Attempt, Lookup
+from ._core.transport import Abort, Attempt, Lookup, Response, aborted
 from ._errors import UnavailableError
 from ._options import Config
 
@@ -92,7 +92,7 @@ class ThreadDriver:
         self._log: _Mailbox = _Mailbox(lambda: self._log.drain())
         self._callbacks = _Mailbox(self._serve_callbacks)
         self._config, self._tls = config, tls
-        self._connections = Connections(self.engine.transport.finish)
+        self._connections = Connections(self.engine.transport.failover, self._finish)
         self._thread_id: int | None = None  # of the engine
 
     def _can_wait(self) -> bool:
@@ -191,7 +191,7 @@ class ThreadDriver:
                 if not (may_block and _start_thread(lambda: self._post(prepare()))):
                     prepare()()
             case Abort(attempt):
-                self._connections.end(attempt, ConnectionAbortedError())
+                self._connections.end(attempt, aborted())
             case Lookup(endpoint):
                 resolved = partial(self.engine.transport.resolved, endpoint)
                 if not _start_thread(lambda: self._post(partial(resolved, _network.look_up(endpoint)))):
@@ -201,6 +201,10 @@ class ThreadDriver:
             case Log(level) if level >= _network.logger.getEffectiveLevel():
                 self._log.queue.put(partial(_network.log, effect))
                 self._log.start()
+
+    def _finish(self, attempt: Attempt, result: Response | BaseException) -> None:
+        self.engine.scheduler.now = _clock.now()  # a response must be later than its request, and poll has waited
+        self.engine.transport.finish(attempt, result)
 
     def _prepare(self, attempt: Attempt, handshake: bool) -> Callable[[], None]:
         """Read the credentials of an attempt, and return the next step of the engine's thread."""

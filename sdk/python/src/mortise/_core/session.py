@@ -5,16 +5,18 @@ from __future__ import annotations
 import json
 import math
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import TypeVar
 
-from .._errors import InvalidError, MortiseError, UnavailableError
-from .hold import Hold, lease_end
-from .lease import Lease, Renewal
+from .._errors import DeniedError, MortiseError, UnavailableError
+from .failover import Gateway
+from .hold import Hold, Period, lease_end
+from .lease import Lease
+from .renewal import Item, Missing, Requests
 from .scheduler import Flag, Scheduler
-from .transport import Json, Transport
+from .transport import Attempt, Json, Transport, is_transient
 
 T = TypeVar("T")
 
@@ -25,7 +27,7 @@ _MAX_BATCH_ITEMS = 16_384
 _MAX_BATCH_BYTES = 1_000_000
 _ITEM_OVERHEAD = 40  # bytes for the token or sum, the keys and the punctuation
 
-_CLEANUP_TTLS = 2  # afterwards an ended acquire has expired, or is reported as an orphan
+_MAX_CANCELS = 1024  # that wait to be repeated; every acquire that is abandoned in an outage adds one (H9)
 
 
 def _batches(items: Iterable[T], text: Callable[[T], str]) -> Iterator[list[T]]:
@@ -54,6 +56,8 @@ class _Acquire:
     live: bool = True  # it is in flight, waiting or held
     delayed: bool = False  # it is lost, and its lock-delay has not passed
     discarded: bool = False  # only its cleanup remains, which closing the session completes too
+    token: int | None = None  # with which its cleanup releases it; None cancels it
+    orphaned: bool = False  # a renewal has reported it after it was discarded
 
 
 class Session(Lease):
@@ -71,11 +75,12 @@ class Session(Lease):
         self._next_seq = 1
         # Unlike a dict, an OrderedDict finds its first key in constant time after deletions.
         self._incomplete: OrderedDict[int, None] = OrderedDict()
-        self._recent_tags: dict[str, None] = {}  # received since the latest regular renewal
+        self._recent_tags: dict[str, None] = {}  # received since the latest round
         self._latest_name = ""  # of the latest acquire that had a response
-        self._checksum_below = 0  # of the latest regular renewal and its retries
+        self._checksum_below = 0  # of the latest round
         self._next_checksum_below = 0
         self._last_turn: dict[str, Flag] = {}  # by queue, the completion of the last cleanup
+        self._cancels = 0  # that wait to be repeated
         self._closing = False
 
     def _first_incomplete(self) -> int:
@@ -117,56 +122,57 @@ class Session(Lease):
         return self._acquires[hold.request["seq"]]
 
     def _tagged(self) -> list[_Acquire]:
-        """Return the live holds and waits."""
-        return [acquire for acquire in self._acquires.values() if acquire.live and acquire.tag]
+        """Return the live holds and waits, except the affected holds."""
+        return [a for a in self._acquires.values() if a.live and a.tag and a.hold not in self._renewer.missing]
 
-    def _is_pending(self, hold: Hold) -> bool:
-        return hold in self._pending or self._acquire_of(hold).tag in self._pending
+    def item_of(self, hold: Hold) -> Item:
+        return hold if self.must_name(hold) else self._acquire_of(hold).tag
 
-    def _affected(self) -> list[Hold]:
-        return [key for key in self._pending if isinstance(key, Hold)]
-
-    def _begin_regular(self) -> None:
+    def begin_round(self) -> Sequence[Item]:
         if not all(acquire.discarded for acquire in self._acquires.values()):
             self._used = self.scheduler.now
         elif self.retired or self.scheduler.now - self._used > self.ttl:
             self._close_session()
-            return
-        affected = self._affected()
-        self._pending = dict.fromkeys([*(acquire.tag for acquire in self._tagged()), *self._recent_tags, *affected])
+            return []
+        affected = [item for item in self._renewer.missing if isinstance(item, Hold)]
+        tags = [*(acquire.tag for acquire in self._tagged()), *self._recent_tags]
         self._recent_tags = {}
         self._checksum_below, self._next_checksum_below = self._next_checksum_below, self._first_incomplete()
+        return [*tags, *affected]
 
-    def _renew(self, renewal: Renewal) -> None:
-        sums = {key: 0 for key in self._pending if isinstance(key, str)}
+    def send(self, gateway: Gateway, items: Sequence[Item]) -> Requests:
+        requests: Requests = {}
+        sums = {item: 0 for item in items if isinstance(item, str)}
         for acquire in self._tagged():
             if acquire.seq < self._checksum_below and acquire.tag in sums:
                 sums[acquire.tag] += acquire.seq
         for tags in _batches(sums, str):
             body = {"tags": {tag: sums[tag] for tag in tags}, "checksum_below": self._checksum_below}
-            self._spawn(self._run_request(partial(self._renew_tags, renewal, body)))
-        self._name(renewal, self._affected())
+            body["session_id"] = self._id
+            requests[self._request(gateway, "KeepAlive", body, self._renew_tags)] = tags
+        for holds in _batches([item for item in items if isinstance(item, Hold)], lambda hold: hold.name):
+            body = {"holds": [{"name": hold.name, "token": hold.token} for hold in holds], "session_id": self._id}
+            handle = partial(self._renew_holds, {hold: hold.period for hold in holds})
+            requests[self._request(gateway, "KeepAlive", body, handle)] = holds
+        return requests
 
-    def _name(self, renewal: Renewal, holds: list[Hold]) -> None:
-        for batch in _batches(holds, lambda hold: hold.name):
-            self._spawn(self._run_request(partial(self._renew_holds, renewal, batch)))
-
-    async def _keep_alive(self, renewal: Renewal, body: Json) -> tuple[Json, float]:
+    async def _keep_alive(self, attempt: Attempt) -> Json:
         try:
-            response, sent = await self._attempt(renewal, "KeepAlive", {**body, "session_id": self._id})
+            response = await self.transport.response(attempt)
         except MortiseError as e:
             self.retired |= e.reason in SESSION_OVER
             raise
         self._id = response.get("session_id", self._id)
-        return response, sent
+        return response
 
-    async def _renew_tags(self, renewal: Renewal, body: Json) -> None:
+    async def _renew_tags(self, attempt: Attempt) -> None:
         """Renew by tag (H5), and follow the changes (H6).
 
         A result applies to whichever acquires have the tag when it arrives. That is safe in any order of responses,
         because a tag states a fact that stays true.
         """
-        response, sent = await self._keep_alive(renewal, body)
+        response = await self._keep_alive(attempt)
+        renewer, sent = self._renewer, attempt.sent
         deadline = lease_end(sent, response["lease_for_ms"])
         renewed = set(response["renewed_tags"])
         changed = {change["tag"]: (change["next_tag"], set(change["affected"])) for change in response["changed_tags"]}
@@ -181,34 +187,37 @@ class Session(Lease):
                 elif (hold := acquire.hold) and hold.check():  # a wait gets its tag from its next poll
                     if hold.suspended:
                         hold.lose("unconfirmed")  # H18
-                    elif hold not in self._pending:
-                        self._pending[hold] = None
+                    else:
+                        renewer.missing[hold] = Missing(self.scheduler.now)
                         unnamed.append(hold)
-        self._name(renewal, unnamed)
+        for tag in attempt.fields["tags"]:
+            if tag in renewed or tag in changed:
+                renewer.settle(tag, attempt)
+            elif tag in renewer.missing:
+                renewer.missing[tag].omitted = True
+        if unnamed:
+            renewer.ask(unnamed)
         self._add_orphans(response["orphans"])
-        if sent >= self._regular:
-            self._settle(renewal, renewed | changed.keys())
-        complete = len(renewed) + len(changed) >= len(body["tags"])
-        if renewed or changed:
-            self._observe(renewal, complete)
-        if not complete:
+        if len(renewed) + len(changed) < len(attempt.fields["tags"]):
             raise UnavailableError("the gateway did not reach all shards of the session")
 
-    async def _renew_holds(self, renewal: Renewal, holds: list[Hold]) -> None:
-        """Renew affected holds by name (H6). One without a result keeps its old tag, and stays pending."""
-        response, sent = await self._keep_alive(renewal, {"holds": [{"name": h.name, "token": h.token} for h in holds]})
-        deadline = lease_end(sent, response["lease_for_ms"])
+    async def _renew_holds(self, holds: dict[Hold, Period], attempt: Attempt) -> None:
+        """Renew holds by name (H6), given their periods at the send. One without a result keeps its old tag."""
+        response = await self._keep_alive(attempt)
+        deadline = lease_end(attempt.sent, response["lease_for_ms"])
         results = [(h, s) for h, s in zip(holds, response["holds"], strict=True) if s["state"] in ("held", "lost")]
-        # A hold that has reached its deadline without a tag is lost, so this check must precede _settle (H15, H18).
-        current = [(hold, status) for hold, status in results if hold.check() and not hold.suspended]
-        self._settle(renewal, [hold for hold, _ in results])
-        for hold, status in current:
+        for hold, status in results:
+            # An affected hold that has reached its deadline is lost, so this check must precede settle (H15, H18).
+            if not hold.check() or holds[hold].lapsed:
+                continue
+            self._renewer.settle(hold, attempt)
+            self._renewer.missing.pop(hold, None)  # even if a round has begun, because its tag is now the item
             if status["state"] == "held":
-                self._confirm(self._acquire_of(hold), status["tag"], deadline, sent)
+                self._confirm(self._acquire_of(hold), status["tag"], deadline, attempt.sent)
             else:
                 hold.lose("expired" if status["reason"] == "unspecified" else status["reason"])
         if len(results) < len(holds):
-            raise UnavailableError("the gateway did not reach the shards of all affected locks")
+            raise UnavailableError("the gateway did not reach the shards of all named locks")
 
     @staticmethod
     def _confirm(acquire: _Acquire, tag: str, deadline: float, sent: float) -> None:
@@ -217,10 +226,16 @@ class Session(Lease):
             acquire.hold.extend(deadline, sent)
 
     def _add_orphans(self, orphans: list[Json]) -> None:
+        """End the reported acquires that are unknown or discarded (H9).
+
+        The shard of a discarded one evidently works, but its cleanup may be queued behind calls to one that does not.
+        """
         for orphan in orphans:
-            if (seq := orphan["seq"]) not in self._acquires:  # H9
-                acquire = self._acquires[seq] = _Acquire(seq, orphan["name"], live=False)
-                self._spawn(self._clean_up(acquire, None, "orphans", 0))
+            unknown = _Acquire(orphan["seq"], orphan["name"], live=False, discarded=True)
+            acquire = self._acquires.setdefault(unknown.seq, unknown)
+            if acquire.discarded and not acquire.orphaned:
+                acquire.orphaned = True
+                self._spawn(self._clean_up(acquire, "orphans", 0))
 
     async def _end(self, acquire: _Acquire, token: int | None, until: float, repeat: bool = True) -> None:
         body = {"name": acquire.name, "seq": acquire.seq, "token": token}
@@ -245,9 +260,9 @@ class Session(Lease):
     def discard(self, request: Json, token: int | None, delay: float = 0) -> None:
         if not self.stopped:
             acquire = self._acquires[request["seq"]]
-            acquire.live, acquire.delayed = False, delay > 0
+            acquire.live, acquire.delayed, acquire.token = False, delay > 0, token
             self._incomplete.pop(acquire.seq, None)
-            cleanup = self._clean_up(acquire, token, acquire.tag, delay) if token else self._cancel(acquire)
+            cleanup = self._clean_up(acquire, acquire.tag, delay) if token else self._cancel(acquire)
             self._spawn(cleanup, daemon=acquire.delayed)
 
     async def _cancel(self, acquire: _Acquire) -> None:
@@ -256,41 +271,47 @@ class Session(Lease):
         try:
             await self._end(acquire, None, self.transport.soon(), repeat=False)
         except MortiseError:
-            await self._clean_up(acquire, None, acquire.tag, 0)
+            if self._cancels < _MAX_CANCELS:
+                self._cancels += 1
+                try:
+                    await self._clean_up(acquire, acquire.tag, 0)
+                finally:
+                    self._cancels -= 1
         finally:
             self.forget(acquire.seq)
 
-    async def _clean_up(self, acquire: _Acquire, token: int | None, queue: str, delay: float) -> None:
+    async def _clean_up(self, acquire: _Acquire, queue: str, delay: float) -> None:
         """Release or cancel an acquire that has no caller, after the earlier ones in its queue (H9).
 
-        An outage leaves any number of them. They must not add to an overload, nor wait for another shard.
+        An outage leaves any number of them. They must not add to an overload, nor wait for another shard. None is
+        given up while the session is open, because the renewals of its other holds would keep the acquire alive.
         """
         scheduler = self.scheduler
         await scheduler.wait(scheduler.now + delay)
         acquire.delayed, acquire.discarded = False, True
-        # The cancel of an orphan would end a minimum hold.
-        has_min_hold = acquire.hold and acquire.hold.options.get("min_hold")
-        give_up = math.inf if has_min_hold else scheduler.now + _CLEANUP_TTLS * self.ttl
         try:
-            while scheduler.now < give_up:
+            while True:
                 try:
-                    await self._end_in_turn(acquire, token, queue, give_up)
+                    await self._end_in_turn(acquire, queue)
                     return
                 except MortiseError as e:
                     self.retired |= e.reason in SESSION_OVER
-                    if isinstance(e, InvalidError) or e.reason in (*SESSION_OVER, "TOKEN_NOT_CURRENT", "ACCESS_DENIED"):
+                    unauthenticated = isinstance(e, DeniedError) and e.reason not in (*SESSION_OVER, "ACCESS_DENIED")
+                    if not (is_transient(e) or unauthenticated):  # H14
                         return
-                await scheduler.wait(scheduler.now + self.ttl / 10)
+                    retry_after = e.retry_after
+                await scheduler.wait(scheduler.now + max(self.transport.failover.timing.step, retry_after))
         finally:
             self.forget(acquire.seq)
 
-    async def _end_in_turn(self, acquire: _Acquire, token: int | None, queue: str, give_up: float) -> None:
+    async def _end_in_turn(self, acquire: _Acquire, queue: str) -> None:
         done = Flag()
         previous, self._last_turn[queue] = self._last_turn.get(queue), done
         try:
             if previous:
                 await self.scheduler.wait(math.inf, previous)
-            await self._end(acquire, token, min(self.scheduler.now + self.ttl, give_up))
+            if acquire.seq in self._acquires:  # an orphan can be in two queues
+                await self._end(acquire, acquire.token, self.scheduler.now + self.transport.failover.timing.timeout)
         finally:
             if self._last_turn.get(queue) is done:
                 del self._last_turn[queue]

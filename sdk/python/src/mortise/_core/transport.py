@@ -1,4 +1,4 @@
-"""The choice of a gateway, retries and failover (H11 to H13)."""
+"""Lookups, attempts and the retries of calls (H11 to H13)."""
 
 from __future__ import annotations
 
@@ -12,30 +12,14 @@ from typing import Any
 
 from .._errors import DeniedError, InvalidError, MortiseError, QuotaError, UnavailableError
 from .._options import Config, Endpoint
+from .failover import HEDGE_DELAY, RECHECK_DELAY, Failover, Gateway
 from .scheduler import Flag, Scheduler
 
 Json = dict[str, Any]
 
 _MIN_LOOKUP_INTERVAL = 1
-_ATTEMPT_TIMEOUT = 10  # after wait_ms
-_USUAL_LATENESS = 1.0  # unless all calls are slow
-_MAX_LATENESS = 4  # lets a call still find a gateway that has recovered
-_MAX_ROUND_TIME = 12  # likewise, among many gateways
-_RETRY_STEPS = 4  # within which a late renewal reaches every gateway
-
-
-@dataclass(eq=False)
-class Gateway:
-    """One address of an endpoint."""
-
-    endpoint: Endpoint
-    address: str
-    failed_at: float = -math.inf
-    """The start of the latest attempt that failed or was late. Connections idle since before then are not reused."""
-
-    def __str__(self) -> str:
-        url = self.endpoint.url
-        return url if self.address == self.endpoint.host else f"{url} ({self.address})"
+_MIN_BACKOFF = 0.02
+_MAX_BACKOFF = 1
 
 
 @dataclass(frozen=True)
@@ -47,7 +31,7 @@ class Response:
 
 @dataclass(eq=False)
 class Attempt:
-    """The effect of sending one request. The driver passes the result, or a timeout, to Transport.finish."""
+    """The effect of sending one request. The driver passes the result, or a TimeoutError, to Transport.finish."""
 
     gateway: Gateway
     method: str
@@ -56,7 +40,13 @@ class Attempt:
     sent: float
     expires: float
     finished: Flag  # shared by the attempts of a call
+    is_hedge: bool
     result: Json | MortiseError | None = None
+    broken: bool = False  # it has found its gateway broken
+
+    @property
+    def is_renewal(self) -> bool:
+        return self.method in ("KeepAlive", "Extend")
 
 
 @dataclass(frozen=True)
@@ -73,6 +63,11 @@ class Lookup:
     endpoint: Endpoint
 
 
+def aborted() -> MortiseError:
+    """Return the result of an attempt that the client itself has ended."""
+    return UnavailableError("the request was aborted")
+
+
 def _rejection(status: int, error: Json) -> MortiseError:
     kind = MortiseError
     if status in (401, 403):
@@ -86,8 +81,21 @@ def _rejection(status: int, error: Json) -> MortiseError:
     return kind(error["message"], error["reason"], error["retry_after_ms"] / 1000)
 
 
-def _is_transient(error: MortiseError) -> bool:
-    return isinstance(error, UnavailableError) or (isinstance(error, QuotaError) and error.retry_after > 0)
+def _is_pushback(error: MortiseError) -> bool:
+    return error.reason == "OVERLOADED" or (isinstance(error, QuotaError) and error.retry_after > 0)
+
+
+def is_transient(error: MortiseError) -> bool:
+    return isinstance(error, UnavailableError) or _is_pushback(error)
+
+
+def _breaks_gateway(method: str, error: MortiseError) -> bool:
+    """Classify an error response (H11). Unlike KeepAlive, Extend also fails if only its shard is unavailable."""
+    if error.reason in ("WRONG_CLUSTER", "SHUTTING_DOWN"):
+        return True
+    if method == "OpenSession":
+        return is_transient(error)
+    return method == "KeepAlive" and not _is_pushback(error)
 
 
 class Transport:
@@ -95,28 +103,30 @@ class Transport:
 
     def __init__(self, scheduler: Scheduler, config: Config, rng: random.Random) -> None:
         self.connected = False  # a gateway has responded at least once
+        self.failover = Failover(scheduler, config.ttl)
         self._scheduler, self._config, self._rng = scheduler, config, rng
         self._cluster_id = config.cluster_id
         endpoints = rng.sample(config.endpoints, len(config.endpoints))
-        self._addresses = {e: [Gateway(e, e.host)] if e.is_address else [] for e in endpoints}
+        self._addresses = {e: [e.host] if e.is_address else [] for e in endpoints}
         self._next_lookup = {e: -math.inf for e in endpoints if not e.is_address}
         self._lookup_error = "the lookup of the endpoints has not finished"
-        self._preferred: Gateway | None = None
-        self._slowest = 0.0  # the longest recent response time beyond wait_ms
-        self._slowest_until = -math.inf  # the time up to which it is recent
-        self._latency = 0.0  # see common_latency
-        self._latency_until = -math.inf  # an idle client has no renewals that could lower it
-        self._confirmed = -math.inf  # the start of the newest renewal that had a result
+        self._update_ring()
 
     def soon(self, until: float = math.inf) -> float:
         """Return the earlier of until and the end of a request timeout that starts now."""
         return min(until, self._scheduler.now + self._config.request_timeout)
 
-    def _gateways(self) -> list[Gateway]:
-        """Alternate between the endpoints, because the addresses of one may fail together."""
-        return [g for row in itertools.zip_longest(*self._addresses.values()) for g in row if g]
+    def backoff(self, failures: int) -> float:
+        """Return the delay after a failure, given the number of earlier ones (H11)."""
+        return min(_MIN_BACKOFF * 2.0 ** min(failures, 16), _MAX_BACKOFF) * self._rng.uniform(0.5, 1)
 
-    def _look_up(self) -> None:
+    def _update_ring(self) -> None:
+        """Alternate between the endpoints, because the addresses of one may fail together."""
+        columns = [[(endpoint, a) for a in addresses] for endpoint, addresses in self._addresses.items()]
+        self.failover.set_addresses([a for row in itertools.zip_longest(*columns) for a in row if a])
+
+    def look_up(self) -> None:
+        """Refresh the addresses of the host names in the background."""
         for endpoint, at in self._next_lookup.items():
             if at <= self._scheduler.now:
                 self._next_lookup[endpoint] = math.inf
@@ -128,50 +138,25 @@ class Transport:
         if isinstance(addresses, Exception):
             self._lookup_error = f"cannot resolve {endpoint.host}: {addresses}"
             return
-        kept = [g for g in self._addresses[endpoint] if g.address in addresses]
-        added = sorted(set(addresses) - {g.address for g in kept})
-        self._addresses[endpoint] = kept + [Gateway(endpoint, a) for a in self._rng.sample(added, len(added))]
+        kept = [a for a in self._addresses[endpoint] if a in addresses]
+        added = sorted(set(addresses) - set(kept))
+        self._addresses[endpoint] = kept + self._rng.sample(added, len(added))
+        self._update_ring()
 
-    def report_late(self, gateway: Gateway, sent: float) -> None:
-        """Refresh the connections and addresses after a request that failed or is late."""
-        gateway.failed_at = max(gateway.failed_at, sent)
-        self._look_up()
-
-    def choose(self, failed: Attempt | None) -> Gateway:
-        """Return the gateway for a first attempt, or for the one after an attempt that failed or is late."""
-        if failed:
-            self.report_late(failed.gateway, failed.sent)
-        elif not self._preferred:
-            self._look_up()
-        if not (gateways := self._gateways()):
-            raise UnavailableError(self._lookup_error)
-        if self._preferred is None or self._preferred not in gateways:
-            self._preferred = gateways[0]
-        if not failed or failed.gateway not in gateways:
-            return self._preferred
-        return gateways[(gateways.index(failed.gateway) + 1) % len(gateways)]
-
-    def alternatives(self, after: Gateway | None, steps: int) -> list[Gateway]:
-        """Return, for each step, the next quarter of the gateways other than the preferred one (H5)."""
-        gateways = self._gateways()
-        start = gateways.index(after) + 1 if after in gateways else 0
-        others = [g for g in gateways[start:] + gateways[:start] if g is not self._preferred]
-        return others[: steps * math.ceil(len(others) / _RETRY_STEPS)]
-
-    def prefer(self, gateway: Gateway) -> None:
-        """Start later calls and renewals at a gateway that has succeeded where another did not."""
-        if gateway is not self._preferred:
-            self._scheduler.log(logging.INFO, "switched to the gateway %s", gateway)
-            self._preferred = gateway
-
-    def send(self, gateway: Gateway, method: str, fields: Json, timeout: float, finished: Flag) -> Attempt:
+    def send(self, gateway: Gateway, method: str, fields: Json, finished: Flag) -> Attempt:
+        """Start an attempt. It is a hedge unless it goes to the preferred gateway."""
         now, fields = self._scheduler.now, {key: value for key, value in fields.items() if value is not None}
-        attempt = Attempt(gateway, method, fields, self._cluster_id, now, now + timeout, finished)  # H2
+        is_hedge = gateway is not self.failover.preferred
+        if is_hedge and fields.get("wait_ms"):
+            fields["wait_ms"] = 1  # the gateway gets no further hedge until it responds
+        timeout = self.failover.timing.timeout * (2 if method == "OpenSession" else 1)
+        expires = now + fields.get("wait_ms", 0) / 1000 + timeout
+        attempt = Attempt(gateway, method, fields, self._cluster_id, now, expires, finished, is_hedge)  # H2
         self._scheduler.effects.append(attempt)
         return attempt
 
     def finish(self, attempt: Attempt, response: Response | BaseException) -> None:
-        """Take the result of an Attempt."""
+        """Take the result of an Attempt. A MortiseError is the client's own failure, and not the gateway's."""
         if attempt.result is not None:
             return
         try:
@@ -180,8 +165,19 @@ class Transport:
             attempt.result = self._interpret(attempt.gateway, response)
         except MortiseError as e:
             attempt.result = e
+            attempt.broken = isinstance(response, Response) and _breaks_gateway(attempt.method, e)
+        except TimeoutError:
+            attempt.result = UnavailableError(f"{attempt.method} at {attempt.gateway}: timed out")
+            self.failover.on_timeout(attempt.gateway, attempt.sent)
+            self.look_up()
         except BaseException as e:
             attempt.result = UnavailableError(f"{attempt.method} at {attempt.gateway}: {e!r}")
+            attempt.broken = True
+        if attempt.broken:
+            self.failover.on_broken(attempt.gateway)
+            self.look_up()
+        elif isinstance(response, Response):
+            self.failover.on_response(attempt.gateway)
         if isinstance(attempt.result, MortiseError):
             self._scheduler.log(logging.DEBUG, "%s failed: %s", attempt.method, attempt.result)
         attempt.finished.set()
@@ -198,7 +194,7 @@ class Transport:
 
     def _abort(self, attempt: Attempt) -> None:
         if attempt.result is None:
-            attempt.result = UnavailableError(f"{attempt.method} at {attempt.gateway}: timed out")
+            self.finish(attempt, TimeoutError() if attempt.expires <= self._scheduler.now else aborted())
             self._scheduler.effects.append(Abort(attempt))
 
     async def response(self, attempt: Attempt) -> Json:
@@ -211,35 +207,6 @@ class Transport:
             raise attempt.result
         return attempt.result or {}
 
-    def _observe(self, attempt: Attempt) -> None:
-        """Record the response time of a call's successful attempt."""
-        now = self._scheduler.now
-        latency = now - attempt.sent - attempt.fields.get("wait_ms", 0) / 1000
-        if latency >= self._slowest or now > self._slowest_until:
-            self._slowest, self._slowest_until = latency, now + self._config.ttl / 3
-
-    def observe_renewal(self, sent: float, retry: bool) -> None:
-        """Record a result. Only a retry raises the latency, so that a gateway's own slowness postpones no retry."""
-        now = self._scheduler.now
-        self._latency = self.common_latency()
-        if now - sent < self._latency or (retry and sent > self._confirmed):
-            self._latency = now - sent
-        self._confirmed, self._latency_until = max(self._confirmed, sent), now + self._config.ttl
-
-    def common_latency(self) -> float:
-        """Return how slow the cluster is at every gateway, as far as the client knows (H5, H12)."""
-        return self._latency if self._scheduler.now <= self._latency_until else 0
-
-    def _late_after(self, earlier_attempts: int) -> float:
-        """Return the time after its wait_ms at which an attempt is late (H12).
-
-        It grows with the response times, because repeats only add load if all calls are slow.
-        """
-        gateways = len(self._gateways())
-        doubled = min(_USUAL_LATENESS * 2.0 ** min(earlier_attempts // gateways, 8), _MAX_ROUND_TIME / gateways)
-        slowest = self._slowest if self._scheduler.now <= self._slowest_until else 0
-        return max(min(max(doubled, 2 * slowest), _MAX_LATENESS), _USUAL_LATENESS + self.common_latency())
-
     async def call(
         self, method: str, body: Callable[[], Json], until: float | None = None, repeat: bool = True
     ) -> tuple[Json, float]:
@@ -248,56 +215,85 @@ class Transport:
         body is called for each attempt, and may raise to end the call. Transient failures are retried up to the
         time until, by default for request_timeout. Without repeat, the call ends when a second attempt is due.
         """
-        scheduler, finished = self._scheduler, Flag()
+        scheduler, call = self._scheduler, _Call(self, self._scheduler, method, body)
         # A client that has never reached a gateway is probably misconfigured, and must not retry silently.
         give_up, until = self.soon(), self.soon() if until is None else until
-        attempts: list[Attempt] = []  # in flight
-        first = latest = None
-        count, due, backoff = 0, scheduler.now, 0.02
-        error: MortiseError = UnavailableError(f"{method} timed out")
-
-        def retry_time() -> float:
-            nonlocal backoff
-            delay, backoff = backoff * self._rng.uniform(0.5, 1), min(2 * backoff, self._config.ttl / 10, 1)
-            return scheduler.now + error.retry_after + delay
-
         try:
             while True:
-                finished.is_set = False
-                for attempt in list(attempts):
+                for attempt in call.in_flight:
                     if attempt.expires <= scheduler.now:
                         self._abort(attempt)
-                    if isinstance(attempt.result, MortiseError):
-                        attempts.remove(attempt)
-                        if not _is_transient(error := attempt.result):
-                            raise error
-                        if attempt is latest:  # an earlier one may have failed only because this one superseded it
-                            due = retry_time()
-                    elif attempt.result is not None:
-                        self._observe(attempt)
-                        if attempt is not first:
-                            self.prefer(attempt.gateway)
-                        return attempt.result, attempt.sent
+                if result := call.collect():
+                    return result
                 end = until if self.connected else min(until, give_up)
-                if end <= (scheduler.now if attempts else max(due, scheduler.now)):
-                    raise error
-                if due <= scheduler.now:
-                    if count and not repeat:
-                        raise error
-                    fields = body()
-                    try:
-                        gateway = self.choose(latest)
-                    except UnavailableError as e:
-                        error = e
-                        due = retry_time()
+                if end <= (scheduler.now if call.in_flight else max(call.due, scheduler.now)):
+                    raise call.error
+                if call.look_up_at <= scheduler.now or not self.connected:
+                    call.look_up_at = scheduler.now + self.failover.timing.step
+                    self.look_up()
+                if call.due <= scheduler.now:
+                    if call.latest and not repeat:
+                        raise call.error
+                    if self.failover.ring:
+                        call.attempt()
                     else:
-                        wait = fields.get("wait_ms", 0) / 1000
-                        attempts.append(latest := self.send(gateway, method, fields, wait + _ATTEMPT_TIMEOUT, finished))
-                        first = first or latest
-                        due, count = scheduler.now + wait + self._late_after(count), count + 1
-                await scheduler.wait(min(due, end, *(a.expires for a in attempts)), finished)
+                        call.on_failure(UnavailableError(self._lookup_error), is_latest=True)
+                wake = min(call.due, call.look_up_at, end, *(a.expires for a in call.in_flight))
+                await scheduler.wait(wake, call.finished)
         finally:
             # A connection is expensive to replace. A poll ends when it is cancelled, and other attempts end soon.
-            for attempt in attempts:
+            for attempt in call.in_flight:
                 if "version" in attempt.fields or attempt.fields.get("tier") == "fast":
                     self._abort(attempt)
+
+
+class _Call:
+    """The attempts of one call, and the time at which the next is due (H12)."""
+
+    def __init__(self, transport: Transport, scheduler: Scheduler, method: str, body: Callable[[], Json]) -> None:
+        self.in_flight: list[Attempt] = []
+        self.finished = Flag()
+        self.due, self.look_up_at = scheduler.now, math.inf
+        self.latest: Attempt | None = None
+        self.error: MortiseError = UnavailableError(f"{method} timed out")  # the latest failure
+        self._home: Attempt | None = None  # the latest attempt that was not a hedge
+        self._hedge_at = scheduler.now + HEDGE_DELAY
+        self._failures = 0
+        self._transport, self._scheduler, self._method, self._body = transport, scheduler, method, body
+
+    def attempt(self) -> None:
+        now, failover, home = self._scheduler.now, self._transport.failover, self._home
+        may_hedge = now >= self._hedge_at and not _is_pushback(self.error)
+        gateway = failover.route(home.gateway if home else None, home not in self.in_flight, may_hedge)
+        if not gateway:
+            self.due = now + RECHECK_DELAY
+            return
+        self.latest = self._transport.send(gateway, self._method, self._body(), self.finished)
+        self.in_flight.append(self.latest)
+        if not self.latest.is_hedge:
+            self._home = self.latest
+        expected = now + self.latest.fields.get("wait_ms", 0) / 1000
+        self.due, self.look_up_at = expected + HEDGE_DELAY, expected + failover.timing.step
+
+    def collect(self) -> tuple[Json, float] | None:
+        """Handle the attempts that have ended. Return or raise the first definite result, if there is one."""
+        self.finished.is_set = False
+        for attempt in list(self.in_flight):
+            if isinstance(attempt.result, MortiseError):
+                self.in_flight.remove(attempt)
+                self.on_failure(attempt.result, attempt is self.latest)
+            elif attempt.result is not None:
+                if attempt.is_hedge:
+                    self._transport.failover.prefer(attempt.gateway)
+                return attempt.result, attempt.sent
+        return None
+
+    def on_failure(self, error: MortiseError, is_latest: bool) -> None:
+        if not is_transient(error):
+            raise error
+        self.error, earliest = error, self._scheduler.now + error.retry_after
+        if is_latest:
+            self.due = earliest + self._transport.backoff(self._failures)
+            self._failures += 1
+        else:  # it may have failed only because a later attempt superseded it
+            self.due = max(self.due, earliest)

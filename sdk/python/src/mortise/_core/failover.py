@@ -1,0 +1,121 @@
+"""The choice of a gateway for every request. It follows the section Failover of the client protocol."""
+
+from __future__ import annotations
+
+import logging
+import math
+from dataclasses import dataclass
+
+from .._options import Endpoint
+from .scheduler import Scheduler
+
+_MAX_PERIOD = 30  # keeps the failover of a long TTL prompt
+_MIN_TIMEOUT = 6  # a working gateway responds sooner, even if a shard does not
+HEDGE_DELAY = 3  # after which a call is late; an election takes less
+RECHECK_DELAY = 0.5  # after which a call that got no gateway is due again
+BUDGET = 5  # the number of gateways that can get hedges within one period
+
+
+class Timing:
+    """The durations that follow from a TTL."""
+
+    def __init__(self, ttl: float) -> None:
+        self.period = min(ttl, _MAX_PERIOD)
+        self.step = math.ceil(self.period * 1000 / 9) / 1000  # rounded up, so that a tag is late in its third step
+        self.timeout = max(self.period, _MIN_TIMEOUT)
+
+
+@dataclass(eq=False)
+class Gateway:
+    """One way to reach the cluster. Gateways can share an address, but never a connection."""
+
+    endpoint: Endpoint
+    address: str
+    hedged_at: float = -math.inf
+    responded_at: float = -math.inf
+    failed_at: float = -math.inf  # it was broken or let a request time out; connections idle since then are closed
+
+    def __str__(self) -> str:
+        url = self.endpoint.url
+        return url if self.address == self.endpoint.host else f"{url} ({self.address})"
+
+
+class Failover:
+    """The ring of gateways and the budget of one client."""
+
+    def __init__(self, scheduler: Scheduler, ttl: float) -> None:
+        self.timing = Timing(ttl)
+        self.ring: list[Gateway] = []
+        self.preferred: Gateway | None = None  # None from its timeout until any gateway responds
+        self._cursor: Gateway | None = None  # None until the first call
+        self._recent: set[Gateway] = set()
+        self._next_call_hedge_at = -math.inf
+        self._scheduler = scheduler
+
+    def set_addresses(self, addresses: list[tuple[Endpoint, str]]) -> None:
+        """Rebuild the ring.
+
+        A gateway that leaves the ring still counts against the budget, and can stay preferred. Otherwise a host name
+        whose addresses differ in each lookup would cause a dial each time.
+        """
+        if 0 < len(addresses) <= 2:  # they may be load balancers, where another connection reaches another server
+            addresses = addresses * ((1 + BUDGET) // len(addresses))
+        ring: list[Gateway] = []
+        for address in addresses:
+            kept = (g for g in self.ring if (g.endpoint, g.address) == address and g not in ring)
+            ring.append(next(kept, Gateway(*address)))
+        self.ring = ring
+
+    def _ring_after(self, gateway: Gateway | None) -> list[Gateway]:
+        start = self.ring.index(gateway) + 1 if gateway in self.ring else 0
+        return self.ring[start:] + self.ring[:start]
+
+    def prefer(self, gateway: Gateway) -> None:
+        if gateway is not self.preferred:
+            self._scheduler.log(logging.INFO, "switched to the gateway %s", gateway)
+            self.preferred = self._cursor = gateway
+
+    def hedge(self) -> Gateway | None:
+        """Return the gateway for a hedge. One that has responded to a recent hedge needs no dial, and so no budget."""
+        now = self._scheduler.now
+        self._recent = recent = {g for g in self._recent if now - g.hedged_at < self.timing.period}
+        for gateway in self._ring_after(self._cursor):
+            eligible = gateway.responded_at > gateway.hedged_at if gateway in recent else len(recent) < BUDGET
+            if eligible and gateway is not self.preferred:
+                gateway.hedged_at, self._cursor = now, gateway
+                recent.add(gateway)
+                return gateway
+        return None
+
+    def hedge_call(self) -> Gateway | None:
+        """Like hedge, but serve one call per HEDGE_DELAY. The other late calls follow that one if it succeeds."""
+        if self._scheduler.now < self._next_call_hedge_at:
+            return None
+        if gateway := self.hedge():
+            self._next_call_hedge_at = self._scheduler.now + HEDGE_DELAY
+        return gateway
+
+    def route(self, home: Gateway | None, home_ended: bool, may_hedge: bool) -> Gateway | None:
+        """Return the gateway for a call that is due, or None if it must wait. The ring must not be empty."""
+        if not self._cursor:
+            self.preferred = self._cursor = self.ring[0]
+        if self.preferred and home is not self.preferred:
+            return self.preferred
+        if (may_hedge or not self.preferred) and (gateway := self.hedge_call()):
+            return gateway
+        return self.preferred if home_ended else None
+
+    def on_response(self, gateway: Gateway) -> None:
+        gateway.responded_at = self._scheduler.now
+        if not self.preferred:
+            self.prefer(gateway)
+
+    def on_broken(self, gateway: Gateway) -> None:
+        gateway.failed_at = self._scheduler.now
+        if gateway is self.preferred:
+            self.prefer(self._ring_after(gateway)[0])
+
+    def on_timeout(self, gateway: Gateway, sent: float) -> None:
+        gateway.failed_at = self._scheduler.now
+        if gateway is self.preferred and gateway.responded_at <= sent:
+            self.preferred = None

@@ -1,0 +1,126 @@
+"""The schedule of renewals. It follows H5 and the section Failover of the client protocol."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from .failover import Timing
+from .hold import Hold
+from .transport import Attempt
+
+if TYPE_CHECKING:
+    from .lease import Lease
+
+Item = str | Hold  # a tag, an affected hold, or the hold of a fast lock
+Requests = dict[Attempt, Sequence[Item]]
+
+
+@dataclass
+class Missing:
+    """The state of an item that needs a result."""
+
+    since: float
+    late: bool = False
+    omitted: bool = False  # a gateway has responded without it since its latest result
+
+
+class Renewer:
+    """Decides when and where the items of one lease are renewed."""
+
+    def __init__(self, lease: Lease) -> None:
+        self.missing: dict[Item, Missing] = {}
+        self.renew_by = math.inf  # the time at which a hold whose item is not missing needs an early round
+        self._lease, self._scheduler, self._failover = lease, lease.scheduler, lease.transport.failover
+        timing = Timing(lease.ttl)
+        self._interval, self._step = timing.period / 3, timing.step
+        self._round_at = self._scheduler.now
+        self._next_round_at = self._round_at + self._interval
+        self._step_at = math.inf  # while no item is missing
+        self._retry_at = math.inf  # unless a request of ask has found its gateway broken
+        self._asked: Requests = {}  # those of ask that are in flight
+        self._named_at: dict[Item, float] = {}  # see _name_omitted
+        self._hedging = False  # an item was late in the previous step
+        self._failures = 0  # since the latest result
+
+    def tick(self) -> float:
+        """Send what is due, and return the time of the next tick."""
+        now = self._scheduler.now
+        self._schedule_step()
+        if self._next_tick() <= now:
+            if self._next_round() <= now:
+                self._begin_round()
+            self._retry_at = math.inf
+            self.ask(self.missing)
+            if self._step_at <= now:
+                self._step_at = math.inf
+                self._lease.transport.look_up()
+                self._hedge_late_items()
+            self._schedule_step()
+        return self._next_tick()
+
+    def _next_tick(self) -> float:
+        return min(self._next_round(), self._step_at, self._retry_at)
+
+    def _next_round(self) -> float:
+        return min(self._next_round_at, max(self.renew_by, self._round_at + self._step))
+
+    def _schedule_step(self) -> None:
+        if not self.missing:
+            self._step_at, self._hedging = math.inf, False
+        elif self._step_at == math.inf:
+            self._step_at = self._scheduler.now + self._step
+
+    def _begin_round(self) -> None:
+        now = self._scheduler.now
+        self.missing = {item: self.missing.get(item, Missing(now)) for item in self._lease.begin_round()}
+        self._round_at, self.renew_by = now, math.inf
+        if self._next_round_at <= now:
+            self._next_round_at = now + self._interval - (now - self._next_round_at) % self._interval
+
+    def ask(self, items: Iterable[Item]) -> None:
+        """Send the preferred gateway those of the items on which it is not working already."""
+        if gateway := self._failover.preferred:
+            in_flight = {item for attempt, asked in self._asked.items() if attempt.gateway is gateway for item in asked}
+            self._asked |= self._lease.send(gateway, [item for item in items if item not in in_flight])
+
+    def _hedge_late_items(self) -> None:
+        lease, now = self._lease, self._scheduler.now
+        expiring = {lease.item_of(hold) for hold in lease.holds if hold.deadline - now <= lease.ttl / 3}
+        for item, state in self.missing.items():
+            state.late |= now >= state.since + self._interval or item in expiring
+        if late := [item for item, state in self.missing.items() if state.late]:
+            for _ in range(2 if self._hedging else 1):
+                if gateway := self._failover.hedge():
+                    lease.send(gateway, late)
+            self._name_omitted(late)
+        self._hedging = bool(late)
+
+    def _name_omitted(self, late: list[Item]) -> None:
+        """Name the holds of late tags, because they may have migrated away from a shard that can no longer say so."""
+        lease, now = self._lease, self._scheduler.now
+        self._named_at = {tag: at for tag, at in self._named_at.items() if now - at < lease.ttl}
+        tags = {tag for tag in late if self.missing[tag].omitted and tag not in self._named_at}
+        if tags and (gateway := self._failover.preferred):
+            self._named_at |= dict.fromkeys(tags, now)
+            lease.send(gateway, [h for h in lease.holds if lease.item_of(h) in tags and not h.status(now)])  # H18
+
+    def settle(self, item: Item, attempt: Attempt) -> None:
+        """Record a result for an item. One that was requested before this round does not count for the round."""
+        self._failures = 0
+        if not (state := self.missing.get(item)):
+            return
+        if state.late:
+            self._failover.prefer(attempt.gateway)
+        if attempt.sent < self._round_at:
+            self.missing[item] = Missing(self._round_at)
+        else:
+            del self.missing[item]
+
+    def on_end(self, attempt: Attempt) -> None:
+        """Record that a request is no longer in flight."""
+        if self._asked.pop(attempt, None) and attempt.broken:
+            self._retry_at = min(self._retry_at, self._scheduler.now + self._lease.transport.backoff(self._failures))
+            self._failures += 1
