@@ -486,3 +486,14 @@ def test_changing_addresses_do_not_reset_the_budget():
     w.go_down()
     w.run_until(2 * TTL)
     assert [int(at) for at, _ in w.renewals() if at < 6 + TTL] == [3, 6, 7, 7, 8, 8]
+
+
+def test_poll_that_fails_in_an_election_is_not_hedged(w):
+    w.busy.add("a")
+    w.acquire("a")
+    w.run_until(3)
+    w.rejections = [Rejection(503, "NO_LEADER")] * 5
+    w.answer(w.sent("Acquire")[-1])
+    w.run_until(5)
+    assert not w.rejections
+    assert len({a.gateway for a in w.attempts}) == 1

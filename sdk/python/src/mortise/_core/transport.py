@@ -257,7 +257,8 @@ class _Call:
         self.latest: Attempt | None = None
         self.error: MortiseError = UnavailableError(f"{method} timed out")  # the latest failure
         self._home: Attempt | None = None  # the latest attempt that was not a hedge
-        self._hedge_at = scheduler.now + HEDGE_DELAY
+        # The age of a call excludes its wait_ms. Otherwise a poll that fails in an election would be hedged at once.
+        self._hedge_at = math.inf
         self._failures = 0
         self._transport, self._scheduler, self._method, self._body = transport, scheduler, method, body
 
@@ -274,6 +275,7 @@ class _Call:
             self._home = self.latest
         expected = now + self.latest.fields.get("wait_ms", 0) / 1000
         self.due, self.look_up_at = expected + HEDGE_DELAY, expected + failover.timing.step
+        self._hedge_at = min(self._hedge_at, self.due)
 
     def collect(self) -> tuple[Json, float] | None:
         """Handle the attempts that have ended. Return or raise the first definite result, if there is one."""
@@ -292,6 +294,7 @@ class _Call:
         if not is_transient(error):
             raise error
         self.error, earliest = error, self._scheduler.now + error.retry_after
+        self._hedge_at = min(self._hedge_at, self._scheduler.now + HEDGE_DELAY)
         if is_latest:
             self.due = earliest + self._transport.backoff(self._failures)
             self._failures += 1
