@@ -122,7 +122,7 @@ public final class Grant implements AutoCloseable {
     }
 
     /**
-     * Calls a listener when renewals are late, and less than half of the TTL {@linkplain #remaining remains}. It is
+     * Calls a listener when renewals are late, and only a quarter of the TTL {@linkplain #remaining remains}. It is
      * called again if they recover and then fall behind. After a pause, the grant can be lost without this warning.
      */
     public Subscription onSuspect(Runnable listener) {

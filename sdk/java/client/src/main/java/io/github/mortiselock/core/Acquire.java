@@ -64,7 +64,7 @@ final class Acquire implements Core.Operation {
 
     private Map<String, Object> body() {
         // A wait hides a gateway that does not respond, so only one that has just responded is asked to wait (H8).
-        long wait = justBusy ? Math.min(waitUntil - loop.now, Math.min(core.config.ttl() / 3, 10 * SECOND)) : 0;
+        long wait = justBusy ? Math.min(waitUntil - loop.now, core.transport.timing.period() / 3) : 0;
         justBusy = false;
         Map<String, Object> body = new HashMap<>(request.fields());
         body.put("poll", poll);

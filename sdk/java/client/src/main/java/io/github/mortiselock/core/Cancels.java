@@ -1,29 +1,30 @@
 package io.github.mortiselock.core;
 
 import java.lang.System.Logger.Level;
+import java.util.ArrayDeque;
+import java.util.Deque;
 import java.util.HashMap;
-import java.util.LinkedHashMap;
 import java.util.Map;
 
 /**
  * Cancels the abandoned acquires and the orphans of a session (H9).
  *
- * <p>An outage leaves any number of them, so only a few are repeated at a time, and none for longer than two TTLs. By
- * then the acquire has expired, or a renewal will report it as an orphan.
+ * <p>An outage leaves any number of them, so only a few are repeated at a time, and the queue for that is bounded. An
+ * acquire that finds no room either expires, or a renewal reports it as an orphan.
  */
 final class Cancels {
     private static final int MAX_CONCURRENT_REPEATS = 8;
+    private static final int MAX_QUEUED = 1024;
 
     private final Session session;
     private final Loop loop;
     private final Map<Long, Cancel> all = new HashMap<>(); // by seq
-    private final Map<Long, Cancel> queue = new LinkedHashMap<>();
+    private final Deque<Cancel> queue = new ArrayDeque<>();
     private int repeats; // in flight, or pausing after a failure
 
     private final class Cancel {
         final String name;
         final long seq;
-        final long until = loop.now + 2 * session.ttl;
         final Loop.Timer pause = loop.new Timer(this::endRepeat);
         Transport.Call call;
 
@@ -33,25 +34,26 @@ final class Cancels {
             all.put(seq, this);
         }
 
-        /** Tries briefly and at once, so that the repeats for an unavailable shard delay no other cancel. */
+        /** Makes one attempt at once, so that the repeats for an unavailable shard delay no other cancel. */
         void start() {
-            call = session.end(name, seq, 0, loop.now + Transport.USUAL_LATENESS, result -> {
-                if (session.endsCleanup(result)) {
+            call = session.end(name, seq, 0, Core.FOREVER, result -> {
+                if (session.endsCleanup(result) || queue.size() >= MAX_QUEUED) {
                     finish();
                 } else {
                     enqueue();
                 }
             });
+            call.singleAttempt = true;
         }
 
         void enqueue() {
-            queue.put(seq, this);
+            queue.add(this);
             startRepeats();
         }
 
         void repeat() {
             repeats++;
-            call = session.end(name, seq, 0, session.transport.soon(until), result -> {
+            call = session.end(name, seq, 0, loop.now + session.transport.timing.timeout(), result -> {
                 if (session.endsCleanup(result)) {
                     finish();
                     endRepeat();
@@ -64,7 +66,7 @@ final class Cancels {
         void endRepeat() {
             repeats--;
             if (all.get(seq) == this) {
-                queue.put(seq, this);
+                queue.add(this);
             }
             startRepeats();
         }
@@ -94,18 +96,26 @@ final class Cancels {
     void addOrphan(String name, long seq) {
         if (!all.containsKey(seq)) {
             loop.log(Level.INFO, "cancelling an orphaned acquire of " + name);
-            new Cancel(name, seq).enqueue();
+            Cancel cancel = new Cancel(name, seq);
+            if (queue.size() < MAX_QUEUED) {
+                cancel.enqueue();
+            } else {
+                cancel.start();
+            }
+        }
+    }
+
+    /** Lets the cancel of a reported orphan overtake the others, because its shard evidently works. */
+    void expedite(long seq) {
+        Cancel cancel = all.get(seq);
+        if (queue.remove(cancel)) {
+            queue.addFirst(cancel);
         }
     }
 
     private void startRepeats() {
         while (!queue.isEmpty() && repeats < MAX_CONCURRENT_REPEATS) {
-            Cancel next = queue.remove(queue.keySet().iterator().next());
-            if (loop.now < next.until) {
-                next.repeat();
-            } else {
-                next.finish();
-            }
+            queue.remove().repeat();
         }
     }
 

@@ -79,7 +79,7 @@ public final class Core {
 
     /** Replaces the routes, which must not be empty. */
     public void setRoutes(List<Route> routes) {
-        transport.setRoutes(routes);
+        transport.failover.setRoutes(routes);
     }
 
     /** Reports the response to a Send. The cluster ID is empty if the response has none. */
@@ -90,6 +90,11 @@ public final class Core {
     /** Reports that a Send has no response from a gateway. */
     public void onFailure(long id, MortiseException error) {
         transport.onFailure(id, error);
+    }
+
+    /** Reports that the HTTP client has timed a Send out before the core did. */
+    public void onTimeout(long id) {
+        transport.onTimeout(id);
     }
 
     /** Starts an acquire. */

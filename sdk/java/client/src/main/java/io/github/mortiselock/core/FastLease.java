@@ -2,16 +2,20 @@ package io.github.mortiselock.core;
 
 import io.github.mortiselock.LossReason;
 import io.github.mortiselock.MortiseException;
+import io.github.mortiselock.core.Renewer.Item;
+import io.github.mortiselock.core.Renewer.Named;
+import io.github.mortiselock.core.Renewer.Renewal;
+import java.util.Collection;
 import java.util.HashMap;
 import java.util.HexFormat;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
 import java.util.function.Consumer;
 
 /** The lease of one acquire in the fast tier. Its cleanup is best effort, because nothing else renews the hold. */
 final class FastLease extends Lease {
     private final String requestId;
-    private boolean unconfirmed;
 
     FastLease(Core core, long ttl) {
         super(core, ttl);
@@ -26,32 +30,34 @@ final class FastLease extends Lease {
         return signed;
     }
 
-    @Override
-    boolean unconfirmed() {
-        return unconfirmed;
+    private Hold hold() {
+        return holds.iterator().next(); // the lease stops when its hold ends
     }
 
     @Override
-    void prepareRegular() {
-        unconfirmed = true;
+    Item itemOf(Hold hold) {
+        return new Named(hold);
     }
 
     @Override
-    void renew(Renewal renewal) {
-        Hold hold = holds.iterator().next(); // the lease stops when its hold ends
+    Set<Item> beginRound() {
+        return Set.of(itemOf(hold()));
+    }
+
+    @Override
+    void renew(Renewal renewal, Collection<Item> items) {
+        Hold hold = hold();
+        Item item = itemOf(hold);
         Map<String, Object> body = Map.of("name", hold.name(), "token", hold.token(), "ttl_ms", ttl / Loop.MILLISECOND);
-        renewal.send("Extend", body, result -> {
+        renewal.send("Extend", body, List.of(item), result -> {
             if (result.failedWith("TOKEN_NOT_CURRENT", "STRICT_ONLY")) {
+                renewal.settle(item);
                 hold.lose(LossReason.EXPIRED);
             } else if (result.error() != null) {
-                renewal.fail(result.error());
+                onFailure(List.of(item), result.error());
             } else {
-                renewal.observe(true);
+                renewal.settle(item);
                 extend(hold, result);
-                if (unconfirmed && renewal.current()) {
-                    unconfirmed = false;
-                    renewal.progress();
-                }
             }
         });
     }

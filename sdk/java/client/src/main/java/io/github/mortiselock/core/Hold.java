@@ -16,7 +16,7 @@ import java.util.function.Consumer;
 public final class Hold {
     /** Receives the events of a hold, as effects. */
     public interface Listener {
-        /** Less than half of the TTL remains. */
+        /** Only a quarter of the TTL remains. */
         default void suspect() {}
 
         /** The hold has ended, by a release or otherwise, or a suspension has made it invalid. */
@@ -193,7 +193,7 @@ public final class Hold {
             return;
         }
         long lossTime = lossTime();
-        long warning = deadline - lease.ttl / 2;
+        long warning = deadline - lease.ttl / 4;
         if (loop.now >= Math.min(lossTime, limit)) {
             lose(limit < lossTime ? LossReason.MAX_HOLD : LossReason.DEADLINE);
         } else if (loop.now >= deadline) {

@@ -4,6 +4,10 @@ import io.github.mortiselock.InvalidRequestException;
 import io.github.mortiselock.LossReason;
 import io.github.mortiselock.MortiseException;
 import io.github.mortiselock.UnavailableException;
+import io.github.mortiselock.core.Renewer.Item;
+import io.github.mortiselock.core.Renewer.Named;
+import io.github.mortiselock.core.Renewer.Renewal;
+import io.github.mortiselock.core.Renewer.Tag;
 import io.github.mortiselock.core.Transport.Result;
 import java.util.ArrayDeque;
 import java.util.ArrayList;
@@ -60,9 +64,7 @@ final class Session extends Lease {
     private long nextSeq = 1;
     private final Set<Long> incomplete = new LinkedHashSet<>(); // neither answered nor abandoned; ascending
 
-    private Set<String> recentTags = new LinkedHashSet<>(); // received since the latest regular renewal
-    private Set<String> unconfirmedTags = new LinkedHashSet<>();
-    private final Set<Entry> affected = new LinkedHashSet<>(); // the holds that must be renewed by name (H6)
+    private final Set<String> recentTags = new LinkedHashSet<>(); // received since the latest round
     private long checksumBelow;
     private long nextChecksumBelow;
     private final Cancels cancels = new Cancels(this);
@@ -72,7 +74,7 @@ final class Session extends Lease {
         super(core, ttl);
         id = opened.body().string("session_id");
         used = loop.now;
-        schedule();
+        startRenewals();
     }
 
     /** Retires the session if a result rejects it for ever, and reports whether it does. */
@@ -128,28 +130,14 @@ final class Session extends Lease {
     }
 
     @Override
-    boolean hasCurrentTag(Hold hold) {
-        return !affected.contains(entries.get(hold.seq));
+    Item itemOf(Hold hold) {
+        Named affected = new Named(hold); // it is missing from the change of its tag until its own result (H6)
+        return renewer.isMissing(affected) ? affected : new Tag(entries.get(hold.seq).tag);
     }
 
     @Override
     void forget(long seq) {
         entries.remove(seq);
-    }
-
-    @Override
-    boolean anyAffected() {
-        return !affected.isEmpty();
-    }
-
-    @Override
-    boolean isUnconfirmed(Hold hold) {
-        return unconfirmedTags.contains(entries.get(hold.seq).tag);
-    }
-
-    @Override
-    boolean unconfirmed() {
-        return !stopped && !(unconfirmedTags.isEmpty() && affected.isEmpty());
     }
 
     private boolean inUse() {
@@ -165,43 +153,46 @@ final class Session extends Lease {
     }
 
     @Override
-    void prepareRegular() {
+    Set<Item> beginRound() {
         if (inUse()) {
             used = loop.now;
         } else if (retired || loop.now - used > ttl) {
             close();
-            return;
+            return Set.of();
         }
-        unconfirmedTags = recentTags;
-        recentTags = new LinkedHashSet<>();
+        Set<Item> items = new LinkedHashSet<>();
+        recentTags.forEach(tag -> items.add(new Tag(tag)));
+        recentTags.clear();
         for (Entry entry : entries.values()) {
             if (entry.state == State.LIVE && !entry.tag.isEmpty()) {
-                unconfirmedTags.add(entry.tag);
+                items.add(entry.hold != null ? itemOf(entry.hold) : new Tag(entry.tag));
             }
         }
         checksumBelow = nextChecksumBelow;
         nextChecksumBelow = firstIncomplete();
+        return items;
     }
 
     @Override
-    void renew(Renewal renewal) {
+    void renew(Renewal renewal, Collection<Item> items) {
         Map<String, Long> sums = new HashMap<>();
         for (Entry entry : entries.values()) {
             if (entry.state == State.LIVE && entry.seq < checksumBelow) {
                 sums.merge(entry.tag, entry.seq, Long::sum);
             }
         }
-        for (List<String> tags : Batches.of(unconfirmedTags, tag -> Map.of(tag, Long.MAX_VALUE))) {
-            renewTags(renewal, tags, sums);
-        }
-        renewByName(renewal, affected);
+        List<Tag> tags = items.stream().filter(Tag.class::isInstance).map(Tag.class::cast).toList();
+        Batches.of(tags, tag -> Map.of(tag.value(), Long.MAX_VALUE)).forEach(batch -> renewTags(renewal, batch, sums));
+        List<Named> named = items.stream().filter(Named.class::isInstance).map(Named.class::cast).toList();
+        Batches.of(named, Session::holdRef).forEach(batch -> renewByName(renewal, batch));
     }
 
-    private void keepAlive(Renewal renewal, Map<String, Object> body, Consumer<Result> apply) {
-        renewal.send("KeepAlive", withId(body), result -> {
+    private void keepAlive(
+            Renewal renewal, List<? extends Item> items, Map<String, Object> body, Consumer<Result> apply) {
+        renewal.send("KeepAlive", withId(body), items, result -> {
             if (result.error() != null) {
                 retireIfOver(result);
-                renewal.fail(result.error());
+                onFailure(items, result.error());
                 return;
             }
             String replacement = result.body().string("session_id");
@@ -210,34 +201,34 @@ final class Session extends Lease {
         });
     }
 
-    private static void failPartly(Renewal renewal) {
-        renewal.fail(new UnavailableException("the gateway did not reach all shards"));
+    private void failPartly(List<? extends Item> items) {
+        onFailure(items, new UnavailableException("the gateway did not reach all shards"));
     }
 
     /** Sends one KeepAlive with tags (H5). */
-    private void renewTags(Renewal renewal, List<String> tags, Map<String, Long> allSums) {
+    private void renewTags(Renewal renewal, List<Tag> tags, Map<String, Long> allSums) {
         Map<String, Long> sums = new LinkedHashMap<>();
-        tags.forEach(tag -> sums.put(tag, allSums.getOrDefault(tag, 0L)));
+        tags.forEach(tag -> sums.put(tag.value(), allSums.getOrDefault(tag.value(), 0L)));
         // An acquire that ends while the call is in flight can be reported, but is not an orphan.
         Set<Long> knownSeqs = new HashSet<>(entries.keySet());
         long firstNewSeq = nextSeq;
-        keepAlive(renewal, Map.of("tags", sums, "checksum_below", checksumBelow), result -> {
+        keepAlive(renewal, tags, Map.of("tags", sums, "checksum_below", checksumBelow), result -> {
             Map<String, TagResult> results = tagResults(result.body());
-            List<Entry> newlyAffected = applyTags(results, result);
-            for (String tag : tags) {
-                if (results.containsKey(tag) && renewal.current() && unconfirmedTags.remove(tag)) {
-                    renewal.progress();
+            for (Tag tag : tags) {
+                if (results.containsKey(tag.value())) {
+                    renewal.settle(tag);
+                    renewer.follow(tag, results.get(tag.value()).nextTag);
+                } else {
+                    renewer.markOmitted(tag);
                 }
             }
-            if (!results.isEmpty()) {
-                renewal.observe(results.size() >= tags.size());
-            }
-            renewByName(renewal, newlyAffected);
+            renewer.ask(applyTags(results, result));
             if (results.size() < tags.size()) {
-                failPartly(renewal);
+                failPartly(tags);
             }
             for (Json orphan : result.body().list("orphans")) {
                 long seq = orphan.number("seq");
+                cancels.expedite(seq);
                 if (!knownSeqs.contains(seq) && !(firstNewSeq <= seq && seq < nextSeq)) {
                     cancels.addOrphan(orphan.string("name"), seq);
                 }
@@ -259,8 +250,8 @@ final class Session extends Lease {
      * Extends the holds that were renewed, and returns those that are newly affected (H6). A result applies to
      * whichever acquires have the tag when it arrives, because a tag states a fact that stays true.
      */
-    private List<Entry> applyTags(Map<String, TagResult> results, Result result) {
-        List<Entry> newlyAffected = new ArrayList<>();
+    private List<Item> applyTags(Map<String, TagResult> results, Result result) {
+        List<Item> newlyAffected = new ArrayList<>();
         for (Entry entry : entries.values()) {
             TagResult tagResult = results.get(entry.tag);
             if (tagResult == null || entry.state != State.LIVE) {
@@ -274,45 +265,46 @@ final class Session extends Lease {
             } else if (entry.hold != null && entry.hold.suspended()) {
                 // A name could find a hold that a recovery has revived after another client held the lock (H18).
                 entry.hold.lose(LossReason.UNCONFIRMED);
-            } else if (entry.hold != null && affected.add(entry)) {
-                newlyAffected.add(entry);
+            } else if (entry.hold != null && hasCurrentTag(entry.hold)) {
+                Named affected = new Named(entry.hold);
+                renewer.markMissing(affected);
+                newlyAffected.add(affected);
             }
         }
         return newlyAffected;
     }
 
-    /** Renews affected holds (H6). Those without a result remain affected. */
-    private void renewByName(Renewal renewal, Collection<Entry> holds) {
-        for (List<Entry> batch : Batches.of(holds, Session::holdRef)) {
-            keepAlive(renewal, Map.of("holds", batch.stream().map(Session::holdRef).toList()), result -> {
-                List<Json> statuses = result.body().list("holds");
-                for (int i = 0; i < Math.min(batch.size(), statuses.size()); i++) {
-                    applyStatus(renewal, batch.get(i), statuses.get(i), result);
-                }
-                if (batch.stream().anyMatch(affected::contains)) {
-                    failPartly(renewal);
-                }
-            });
-        }
+    /** Sends one KeepAlive with holds (H6). */
+    private void renewByName(Renewal renewal, List<Named> batch) {
+        keepAlive(renewal, batch, Map.of("holds", batch.stream().map(Session::holdRef).toList()), result -> {
+            List<Json> statuses = result.body().list("holds");
+            for (int i = 0; i < Math.min(batch.size(), statuses.size()); i++) {
+                applyStatus(renewal, batch.get(i), statuses.get(i), result);
+            }
+            if (batch.stream().anyMatch(renewer::isMissing)) {
+                failPartly(batch);
+            }
+        });
     }
 
-    private static Object holdRef(Entry entry) {
-        return Map.of("name", entry.name, "token", entry.hold.token());
+    private static Object holdRef(Named item) {
+        return Map.of("name", item.hold().name(), "token", item.hold().token());
     }
 
-    private void applyStatus(Renewal renewal, Entry entry, Json status, Result result) {
+    private void applyStatus(Renewal renewal, Named item, Json status, Result result) {
+        Hold hold = item.hold();
         boolean held = status.string("state").equals("held");
-        if (!held && !status.string("state").equals("lost") || entry.hold.suspendedSince(result.sent())) { // H18
+        boolean known = held || status.string("state").equals("lost");
+        if (!known || !holds.contains(hold) || hold.suspendedSince(result.sent())) { // H18
             return;
         }
-        if (affected.remove(entry)) {
-            renewal.progress();
-        }
+        renewal.settle(item);
+        renewer.drop(item); // unlike a tag, it needs no result in each round
         if (held) {
-            entry.tag = status.string("tag");
-            extend(entry.hold, result);
+            entries.get(hold.seq).tag = status.string("tag");
+            extend(hold, result);
         } else {
-            entry.hold.lose(lossReason(status.string("reason")));
+            hold.lose(lossReason(status.string("reason")));
         }
     }
 
@@ -328,7 +320,7 @@ final class Session extends Lease {
     private Entry withdraw(long seq) {
         Entry entry = entries.get(seq);
         entry.state = State.ENDING;
-        affected.remove(entry);
+        renewer.drop(new Named(entry.hold));
         incomplete.remove(seq);
         return entry;
     }

@@ -8,11 +8,12 @@ import io.github.mortiselock.InvalidRequestException;
 import io.github.mortiselock.MortiseException;
 import io.github.mortiselock.QuotaException;
 import io.github.mortiselock.UnavailableException;
+import io.github.mortiselock.core.Connections.Use;
+import io.github.mortiselock.core.Failover.Gateway;
 import java.lang.System.Logger.Level;
 import java.net.URI;
 import java.time.Duration;
 import java.util.ArrayList;
-import java.util.Collections;
 import java.util.HashMap;
 import java.util.LinkedHashMap;
 import java.util.LinkedHashSet;
@@ -23,10 +24,10 @@ import java.util.StringJoiner;
 import java.util.function.Consumer;
 import java.util.function.Supplier;
 
-/** Requests with timeouts, retries and failover between routes (H11 to H13). */
+/** Requests with timeouts, retries and hedges (H11 to H13). */
 final class Transport {
-    /** A response and the time before its request was sent, or else an error. */
-    record Result(Json body, long sent, MortiseException error, boolean responded) {
+    /** A response and the time before its request was sent, or else an error and whether the gateway is broken. */
+    record Result(Json body, long sent, MortiseException error, boolean broken) {
         static Result failure(MortiseException error) {
             return new Result(null, 0, error, false);
         }
@@ -36,53 +37,26 @@ final class Transport {
         }
     }
 
-    static final long USUAL_LATENESS = SECOND; // unless all calls are slow
-    private static final long ATTEMPT_TIMEOUT = 10 * SECOND; // after its wait
-    private static final long MAX_LATENESS = 4 * SECOND; // lets a call still find a gateway that has recovered
-    private static final long MAX_ROUND_TIME = 12 * SECOND; // likewise, among many routes
-    private static final int RETRY_STEPS = 4; // within which a late renewal reaches every gateway
-
     final long requestTimeout;
-    List<Route> routes;
-    Route preferred;
+    final Timing timing;
+    final Failover failover;
+    final Connections connections;
     /** Whether a gateway has ever responded. */
     boolean connected;
 
     private final Loop loop;
-    private final long maxBackoff;
-    private final long ttl;
     private final Map<Long, Attempt> attempts = new HashMap<>();
     private final Set<Call> calls = new LinkedHashSet<>();
-    private final Map<Route, Long> heard = new HashMap<>(); // the time of the latest response
     private final Map<URI, Long> nextLookup = new HashMap<>();
     private String clusterId;
-    private long slowest; // the longest recent response time beyond the wait
-    private long slowestUntil; // the time up to which it is recent
-    private long latency; // see commonLatency
-    private long latencyUntil; // an idle client has no renewals that could lower it
-    private long confirmed = Long.MIN_VALUE; // the start of the newest renewal that had a result
 
     Transport(Loop loop, Core.Config config) {
         this.loop = loop;
-        routes = config.routes();
-        preferred = routes.get(0);
         clusterId = config.clusterId();
         requestTimeout = config.requestTimeout();
-        maxBackoff = Math.min(config.ttl() / 10, SECOND);
-        ttl = config.ttl();
-    }
-
-    private Route after(Route route) {
-        return routes.get((routes.indexOf(route) + 1) % routes.size());
-    }
-
-    /** Returns, for each step, the next quarter of the routes other than the preferred one (H5). */
-    List<Route> alternatives(Route previous, int steps) {
-        List<Route> others = new ArrayList<>(routes);
-        Collections.rotate(others, -(routes.indexOf(previous) + 1));
-        others.remove(preferred);
-        int perStep = (others.size() + RETRY_STEPS - 1) / RETRY_STEPS;
-        return others.subList(0, Math.min(steps * perStep, others.size()));
+        timing = new Timing(config.ttl());
+        failover = new Failover(loop, timing, config.routes());
+        connections = new Connections(loop);
     }
 
     /** Returns the earlier of a time and the end of the request timeout. */
@@ -92,20 +66,6 @@ final class Transport {
 
     boolean idle() {
         return calls.isEmpty();
-    }
-
-    /** Makes a route the first choice of calls and renewals, after it has won against an earlier one. */
-    void prefer(Route route) {
-        if (!route.equals(preferred)) {
-            loop.log(Level.INFO, "switching from " + preferred + " to " + route);
-            preferred = route;
-        }
-    }
-
-    void setRoutes(List<Route> current) {
-        routes = List.copyOf(current);
-        heard.keySet().retainAll(routes);
-        calls.stream().filter(call -> call.sends > 1 && call.latest != null).forEach(call -> call.timer.set(loop.now));
     }
 
     private void lookUp(URI endpoint) {
@@ -120,23 +80,40 @@ final class Transport {
         if (attempt == null) {
             return;
         }
-        heard.put(attempt.route, loop.now);
-        MortiseException error = status == 200 ? null : rejection(attempt.route, status, body.object("error"));
+        Route route = attempt.gateway.route;
+        MortiseException error = status == 200 ? null : rejection(route, status, body.object("error"));
         clusterId = clusterId.isEmpty() ? cluster : clusterId; // H13
         if (!cluster.isEmpty() && cluster.equals(clusterId)) {
             connected = true;
         } else if (error == null) {
-            String message = attempt.route + " does not serve the cluster " + clusterId;
+            String message = route + " does not serve the cluster " + clusterId;
             error = new UnavailableException(message, "WRONG_CLUSTER", Duration.ZERO);
         }
-        attempt.finish(new Result(body, attempt.sent, error, true));
+        boolean fromGateway = status == 200 || !body.object("error").string("code").isEmpty();
+        if (!fromGateway || error != null && breaksGateway(attempt.method, error)) {
+            attempt.onBroken(error);
+        } else {
+            failover.onResponse(attempt.gateway);
+            attempt.finish(new Result(body, attempt.sent, error, false));
+        }
     }
 
     void onFailure(long id, MortiseException error) {
         Attempt attempt = attempts.get(id);
-        if (attempt != null) {
-            attempt.suspectRoute();
+        if (attempt == null) {
+            return;
+        }
+        if (error instanceof UnavailableException) {
+            attempt.onBroken(error);
+        } else { // the request was not sent, for example because it had no credential
             attempt.finish(Result.failure(error));
+        }
+    }
+
+    void onTimeout(long id) {
+        Attempt attempt = attempts.get(id);
+        if (attempt != null) {
+            attempt.onTimeout();
         }
     }
 
@@ -158,47 +135,37 @@ final class Transport {
         return new MortiseException(message, reason, retryAfter);
     }
 
-    /** Records the time beyond its wait that a call's successful attempt took. */
-    private void observe(long took) {
-        if (took >= slowest || loop.now > slowestUntil) {
-            slowest = took;
-            slowestUntil = loop.now + ttl / 3;
-        }
+    private static boolean isPushback(MortiseException error) {
+        return error instanceof QuotaException && !error.retryAfter().isZero() || error.reason().equals("OVERLOADED");
     }
 
-    /** Records a result. Only a retry raises the latency, so that a gateway's own slowness postpones no retry. */
-    void observeRenewal(long sent, boolean retry) {
-        latency = commonLatency();
-        if (loop.now - sent < latency || retry && sent > confirmed) {
-            latency = loop.now - sent;
-        }
-        confirmed = Math.max(confirmed, sent);
-        latencyUntil = loop.now + ttl;
+    private static boolean isTransient(MortiseException error) {
+        return error instanceof UnavailableException || isPushback(error);
     }
 
-    /** Returns how slow the cluster is at every gateway, as far as the client knows (H5, H12). */
-    long commonLatency() {
-        return loop.now <= latencyUntil ? latency : 0;
+    /** Applies H11. An Extend counts as a call, because it fails where a KeepAlive would only omit a tag. */
+    private static boolean breaksGateway(String method, MortiseException error) {
+        return switch (method) {
+            case "OpenSession" -> isTransient(error);
+            case "KeepAlive" -> !isPushback(error);
+            default -> Set.of("WRONG_CLUSTER", "SHUTTING_DOWN").contains(error.reason());
+        };
     }
 
-    /**
-     * Returns the time after its wait at which an attempt is late (H12). It grows with the response times, because
-     * repeats only add load if all calls are slow.
-     */
-    private long lateAfter(int earlierAttempts) {
-        long doubled = USUAL_LATENESS << Math.min(earlierAttempts / routes.size(), 8);
-        long bounded = Math.min(doubled, MAX_ROUND_TIME / routes.size());
-        long allowed = Math.max(USUAL_LATENESS, loop.now <= slowestUntil ? 2 * slowest : 0);
-        return Math.max(Math.min(Math.max(bounded, allowed), MAX_LATENESS), USUAL_LATENESS + commonLatency());
+    private static long waitOf(Map<String, Object> body) {
+        return (Long) body.getOrDefault("wait_ms", 0L) * MILLISECOND;
     }
 
     /** Sends one request. */
-    Attempt attempt(Route route, String method, Map<String, Object> body, long timeout, Consumer<Result> done) {
-        Attempt attempt = new Attempt(route, method, done);
+    Attempt attempt(Gateway gateway, Use use, String method, Map<String, Object> body, Consumer<Result> done) {
+        connections.discardIdle(failover.preferred, timing.timeout());
+        Attempt attempt = new Attempt(connections.take(gateway, use), method, done);
         attempt.harmless = !body.containsKey("version") && !"fast".equals(body.get("tier"));
         attempts.put(attempt.id, attempt);
-        attempt.timer.set(loop.now + timeout);
-        loop.effects.add(new Effect.Send(attempt.id, route, method, body, clusterId));
+        long waitEnd = loop.now + waitOf(body);
+        attempt.lookUpTimer.set(waitEnd + timing.step());
+        attempt.timer.set(waitEnd + (method.equals("OpenSession") ? 2 : 1) * timing.timeout());
+        loop.effects.add(new Effect.Send(attempt.id, gateway.route, attempt.pool.id, method, body, clusterId));
         return attempt;
     }
 
@@ -216,64 +183,81 @@ final class Transport {
 
     final class Attempt {
         final long sent = loop.now; // H2
+        final Gateway gateway;
 
-        private final Route route;
+        private final Connections.Pool pool;
+        private final String method;
         private final long id = loop.nextId();
-        private final Loop.Timer timer;
+        private final Loop.Timer timer = loop.new Timer(this::onTimeout);
+        private final Loop.Timer lookUpTimer;
         private Consumer<Result> done;
         private boolean harmless; // it is neither a watch nor of the fast tier, which no Cancel ends
 
-        private Attempt(Route route, String method, Consumer<Result> done) {
-            this.route = route;
+        private Attempt(Connections.Pool pool, String method, Consumer<Result> done) {
+            this.pool = pool;
+            this.method = method;
             this.done = done;
-            timer = loop.new Timer(() -> {
-                loop.effects.add(new Effect.Abort(id));
-                onFailure(id, new UnavailableException(method + " at " + route + " timed out"));
-            });
+            gateway = pool.gateway;
+            lookUpTimer = loop.new Timer(() -> lookUp(gateway.route.endpoint()));
         }
 
         boolean pending() {
             return attempts.containsKey(id);
         }
 
-        /** Reacts to a response that is overdue or will not come. */
-        void suspectRoute() {
-            lookUp(route.endpoint());
-            // A silent route may lead to a load balancer, which gives a new connection another gateway. The HTTP client
-            // may also have stopped, as it does for good after an OutOfMemoryError.
-            if (heard.getOrDefault(route, 0L) < sent) {
-                loop.effects.add(new Effect.Reconnect(route));
-            }
+        private void onBroken(MortiseException error) {
+            failover.onBroken(gateway);
+            connections.reconnect(gateway);
+            lookUp(gateway.route.endpoint());
+            finish(new Result(null, sent, error, true));
+        }
+
+        private void onTimeout() {
+            loop.effects.add(new Effect.Abort(id));
+            failover.onTimeout(gateway, sent);
+            connections.reconnect(gateway);
+            finish(Result.failure(new UnavailableException(method + " at " + gateway.route + " timed out")));
         }
 
         /** Ends the attempt without its callback. A harmless one may finish, which saves its connection (H12). */
         void abort() {
             done = result -> {};
-            if (!harmless && attempts.remove(id) != null) {
-                timer.stop();
+            if (!harmless && pending()) {
                 loop.effects.add(new Effect.Abort(id));
+                finish(null);
             }
         }
 
         private void finish(Result result) {
             attempts.remove(id);
             timer.stop();
+            lookUpTimer.stop();
+            pool.release();
             done.accept(result);
         }
     }
 
-    /** A request that is also sent on the next route whenever its latest attempt fails or is late (H12). */
+    /** A request that is repeated until it has a definite response (H11, H12). */
     final class Call {
+        /** The earliest time of a hedge. A wait does not count, or a poll that fails in an election would dial. */
+        long hedgeAt = Long.MAX_VALUE;
+        /** The latest attempt that was not a hedge, or null. */
+        Attempt home;
+        /** Whether the latest failure was pushback. */
+        boolean pushback;
+        /** Whether the call fails instead of making a second attempt, or of waiting for a gateway. */
+        boolean singleAttempt;
+
         private final String method;
         private final Supplier<Map<String, Object>> body;
+        private final long started = loop.now;
         private final long until;
         private final Consumer<Result> done;
-        private final Loop.Timer timer = loop.new Timer(this::send);
+        private final Loop.Timer timer = loop.new Timer(this::onDue);
         private final List<Attempt> inFlight = new ArrayList<>();
-        private Attempt latest; // null once it has failed
-        private Route route;
         private int sends;
-        private long backoff = 20 * MILLISECOND;
+        private int retries;
+        private long notBefore; // the end of every retry_after_ms
         private MortiseException failure; // the latest
         private final Map<Route, String> failures = new LinkedHashMap<>(); // null for a route that has not failed
 
@@ -306,54 +290,66 @@ final class Transport {
             return all;
         }
 
-        private void send() {
+        private void dueAt(long time) {
+            timer.set(Math.min(time, until));
+        }
+
+        private void onDue() {
+            if (loop.now >= until || singleAttempt && loop.now > started) {
+                finish(Result.failure(failure()));
+                return;
+            }
+            Gateway gateway = loop.now >= notBefore ? failover.route(this) : null;
+            if (gateway == null) {
+                dueAt(loop.now + Timing.RECHECK_DELAY);
+            } else {
+                send(gateway, gateway != failover.preferred);
+            }
+        }
+
+        private void send(Gateway gateway, boolean hedge) {
             Map<String, Object> fields;
             try {
-                if (loop.now >= until) {
-                    throw failure();
-                }
-                fields = body.get();
+                fields = new HashMap<>(body.get());
             } catch (MortiseException e) {
                 finish(Result.failure(e));
                 return;
             }
-            if (latest != null) {
-                latest.suspectRoute();
+            if (hedge && waitOf(fields) > 0) {
+                fields.put("wait_ms", 1L); // the gateway gets no further hedge until it responds
             }
-            route = sends == 0 ? preferred : after(route);
             int number = ++sends;
-            Route via = route;
-            failures.putIfAbsent(via, null);
-            long wait = (Long) fields.getOrDefault("wait_ms", 0L) * MILLISECOND;
-            latest = attempt(via, method, fields, wait + ATTEMPT_TIMEOUT, result -> {
-                if (result.error() == null) {
-                    observe(loop.now - result.sent() - wait);
+            failures.putIfAbsent(gateway.route, null);
+            Attempt attempt = attempt(gateway, hedge ? Use.HEDGED_CALL : Use.CALL, method, fields, result -> {
+                if (hedge && result.error() == null) {
+                    failover.prefer(gateway);
                 }
-                onResult(number, via, result);
+                onResult(number, gateway.route, result);
             });
-            inFlight.removeIf(attempt -> !attempt.pending());
-            inFlight.add(latest);
-            timer.set(Math.min(loop.now + wait + lateAfter(number - 1), until));
+            if (!hedge) {
+                home = attempt;
+            }
+            inFlight.removeIf(earlier -> !earlier.pending());
+            inFlight.add(attempt);
+            long lateAt = loop.now + waitOf(fields) + Timing.HEDGE_DELAY;
+            hedgeAt = Math.min(hedgeAt, lateAt);
+            dueAt(lateAt);
         }
 
         private void onResult(int number, Route via, Result result) {
             MortiseException error = result.error();
-            if (!(error instanceof UnavailableException
-                    || error instanceof QuotaException && !error.retryAfter().isZero())) { // H11
-                if (number > 1 && result.responded()) {
-                    prefer(via);
-                }
+            if (error == null || !isTransient(error)) {
                 finish(result);
                 return;
             }
             failure = error;
             failures.put(via, error.getMessage());
+            hedgeAt = Math.min(hedgeAt, loop.now + Timing.HEDGE_DELAY);
+            pushback = isPushback(error);
+            notBefore = Math.max(notBefore, loop.now + error.retryAfter().toNanos());
             if (number == sends) {
                 loop.log(Level.DEBUG, "retrying " + method + ": " + error.getMessage());
-                long at = loop.now + error.retryAfter().toNanos() + backoff / 2 + loop.random.nextLong(backoff / 2);
-                backoff = Math.min(2 * backoff, maxBackoff);
-                latest = null;
-                timer.set(Math.min(at, until));
+                dueAt(notBefore + Timing.backoff(retries++, loop.random));
             }
         }
 
@@ -368,5 +364,6 @@ final class Transport {
         attempts.keySet().forEach(id -> loop.effects.add(new Effect.Abort(id)));
         attempts.clear();
         calls.clear();
+        connections.reset();
     }
 }

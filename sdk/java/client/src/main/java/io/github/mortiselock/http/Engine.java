@@ -160,7 +160,9 @@ public final class Engine {
         } else if (effect instanceof Effect.Abort abort) {
             network.abort(abort.id());
         } else if (effect instanceof Effect.Reconnect reconnect) {
-            network.reconnect(reconnect.route());
+            network.reconnect(reconnect.pool());
+        } else if (effect instanceof Effect.Disconnect disconnect) {
+            network.disconnect(disconnect.pool());
         } else if (effect instanceof Effect.LookUp lookUp) {
             network.lookUp(lookUp.endpoint());
         } else if (effect instanceof Effect.Log log) {

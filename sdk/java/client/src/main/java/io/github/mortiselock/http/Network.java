@@ -15,6 +15,7 @@ import java.net.URLEncoder;
 import java.net.http.HttpClient;
 import java.net.http.HttpRequest;
 import java.net.http.HttpResponse;
+import java.net.http.HttpTimeoutException;
 import java.nio.channels.UnresolvedAddressException;
 import java.time.Duration;
 import java.util.List;
@@ -42,7 +43,7 @@ final class Network {
     private final Tls tls;
     private final Supplier<String> token;
     private final Resolver resolver;
-    private final Map<Route, Pool> pools = new ConcurrentHashMap<>();
+    private final Map<Long, Pool> pools = new ConcurrentHashMap<>();
     /** By ID, a future that completes when the request is aborted. */
     private final Map<Long, CompletableFuture<Void>> aborts = new ConcurrentHashMap<>();
 
@@ -51,15 +52,13 @@ final class Network {
         this.executor = executor;
         this.tls = tls;
         this.token = token;
-        resolver = new Resolver(engine, executor, routes, current -> {
-            pools.keySet().stream().filter(route -> !current.contains(route)).forEach(this::retire);
-        });
+        resolver = new Resolver(engine, executor, routes);
     }
 
     void send(Effect.Send send) {
         resolver.start();
         CompletableFuture<Void> aborted = new CompletableFuture<>();
-        Pool pool = pools.computeIfAbsent(send.route(), route -> new Pool(route, MIN_PATIENCE));
+        Pool pool = pools.computeIfAbsent(send.pool(), id -> new Pool(send.route(), MIN_PATIENCE));
         aborts.put(send.id(), aborted);
         executor.execute(() -> {
             try {
@@ -84,14 +83,14 @@ final class Network {
     }
 
     /**
-     * Replaces the HTTP client of a route. One that has never had a response has no idle connections, but may have
-     * stopped. It is replaced after a time that doubles, because each costs a thread.
+     * Replaces the HTTP client of a pool. One that has never had a success may have stopped, as it does for good after
+     * an OutOfMemoryError. It is replaced after a time that doubles, because each costs a thread.
      */
-    void reconnect(Route route) {
-        Pool pool = pools.get(route);
-        if (pool != null && (pool.used || System.nanoTime() - pool.created > pool.patience)) {
-            retire(route);
-            pools.put(route, new Pool(route, pool.used ? MIN_PATIENCE : Math.min(2 * pool.patience, MAX_PATIENCE)));
+    void reconnect(long id) {
+        Pool pool = pools.get(id);
+        if (pool != null && (pool.worked || System.nanoTime() - pool.created > pool.patience)) {
+            disconnect(id);
+            pools.put(id, new Pool(pool.route, pool.worked ? MIN_PATIENCE : Math.min(2 * pool.patience, MAX_PATIENCE)));
         }
     }
 
@@ -101,11 +100,11 @@ final class Network {
 
     void close() {
         aborts.keySet().forEach(this::abort);
-        pools.keySet().forEach(this::retire);
+        pools.keySet().forEach(this::disconnect);
     }
 
-    private void retire(Route route) {
-        Pool pool = pools.remove(route);
+    void disconnect(long id) {
+        Pool pool = pools.remove(id);
         if (pool != null) {
             executor.execute(pool::shutdown);
         }
@@ -158,7 +157,9 @@ final class Network {
      * where the application's tasks could delay a renewal.
      */
     private HttpResponse.BodySubscriber<Void> read(Effect.Send send, Pool pool, HttpResponse.ResponseInfo info) {
-        pool.used = true;
+        if (info.statusCode() == 200) {
+            pool.worked = true;
+        }
         ByteArrayOutputStream body = new ByteArrayOutputStream();
         return HttpResponse.BodySubscribers.ofByteArrayConsumer(chunk -> {
             if (body.size() > MAX_RESPONSE_BYTES) {
@@ -192,7 +193,11 @@ final class Network {
             failure.initCause(cause);
         }
         aborts.remove(send.id());
-        engine.run(core -> core.onFailure(send.id(), failure));
+        if (cause instanceof HttpTimeoutException) {
+            engine.run(core -> core.onTimeout(send.id()));
+        } else {
+            engine.run(core -> core.onFailure(send.id(), failure));
+        }
         return null;
     }
 
@@ -210,11 +215,11 @@ final class Network {
         return included ? error.toString() : error + ": " + root;
     }
 
-    /** The connections of a route. An HttpClient cannot close its idle ones, so the pool is replaced instead. */
+    /** Connections to one gateway. An HttpClient cannot close its idle ones, so the pool is replaced instead. */
     private final class Pool {
         final long created = System.nanoTime();
         final long patience;
-        volatile boolean used;
+        volatile boolean worked;
         private final ReentrantLock lock = new ReentrantLock();
         private final Route route;
         private HttpClient client;

@@ -14,7 +14,6 @@ import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Executor;
-import java.util.function.Consumer;
 
 /**
  * Gives the core a route for each address of each endpoint. Call it with the engine's lock.
@@ -26,16 +25,14 @@ final class Resolver {
     private final Engine engine;
     private final Executor executor;
     private final List<Route> byName;
-    private final Consumer<List<Route>> changed;
     private final Map<URI, List<Route>> byAddress = new LinkedHashMap<>();
     private final Set<URI> resolving = ConcurrentHashMap.newKeySet();
     private boolean started;
 
-    Resolver(Engine engine, Executor executor, List<Route> byName, Consumer<List<Route>> changed) {
+    Resolver(Engine engine, Executor executor, List<Route> byName) {
         this.engine = engine;
         this.executor = executor;
         this.byName = byName;
-        this.changed = changed;
     }
 
     /** Looks all endpoints up once, ahead of any failover. */
@@ -79,24 +76,21 @@ final class Resolver {
             // The route by name reports the error, and the last known addresses remain.
         }
         Collections.rotate(routes, -1); // the route by name has already tried the first address
+        Collections.shuffle(routes.subList(0, Math.max(routes.size() - 1, 0)));
         return routes;
     }
 
     private void update(URI endpoint, List<Route> found) {
-        List<Route> current = engine.get(core -> {
+        engine.run(core -> {
             // A name server that rotates its answer must not reorder the routes during a search.
             List<Route> known = byAddress.getOrDefault(endpoint, List.of());
             if (found.isEmpty() || Set.copyOf(found).equals(Set.copyOf(known))) {
-                return null;
+                return;
             }
             byAddress.put(endpoint, found);
             Set<Route> routes = new LinkedHashSet<>(byName);
             byName.forEach(route -> routes.addAll(byAddress.getOrDefault(route.endpoint(), List.of())));
             core.setRoutes(List.copyOf(routes));
-            return List.copyOf(routes);
         });
-        if (current != null) {
-            changed.accept(current);
-        }
     }
 }

@@ -7,9 +7,11 @@ import io.github.mortiselock.MortiseException;
 import io.github.mortiselock.core.Effect.Send;
 import java.net.URI;
 import java.util.ArrayList;
+import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Random;
+import java.util.stream.LongStream;
 
 /** Drives the core on virtual time, with a TTL of 10 s, through orders of events that real processes rarely produce. */
 abstract class CoreHarness {
@@ -17,19 +19,36 @@ abstract class CoreHarness {
     static final Route B = new Route(URI.create("http://b"), "b");
     static final String GRANT = "{'granted':true,'token':7,'lease_for_ms':10000,'tag':'a'}";
 
-    final Core core =
-            new Core(new Core.Config(List.of(A, B), "", "test", 10 * SECOND, 10 * SECOND), new Random(1));
+    Core core = newCore(List.of(A, B), 10 * SECOND);
+    final Map<Long, Long> sentAt = new HashMap<>(); // by ID
     final List<Send> sent = new ArrayList<>();
     final List<Effect> others = new ArrayList<>();
     long now;
     Hold hold;
     MortiseException failure;
 
+    static Core newCore(List<Route> routes, long ttl) {
+        return new Core(new Core.Config(routes, "", "test", ttl, 10 * SECOND), new Random(1));
+    }
+
+    static List<Route> routes(String prefix, long count) {
+        return LongStream.range(0, count)
+                .mapToObj(i -> new Route(URI.create("http://" + prefix + i), prefix + i))
+                .toList();
+    }
+
+    /** Returns the position in the ring of the gateway whose connections a request uses. */
+    int gateway(Send send) {
+        var pool = core.transport.connections.pools.stream().filter(p -> p.id == send.pool()).findFirst().orElseThrow();
+        return core.transport.failover.ring.indexOf(pool.gateway);
+    }
+
     void step() {
         core.advance(now);
         for (Effect effect; (effect = core.effects().poll()) != null; ) {
             if (effect instanceof Send send) {
                 sent.add(send);
+                sentAt.put(send.id(), now);
             } else if (effect instanceof Effect.Notify notify) {
                 notify.task().run();
             } else {

@@ -11,7 +11,6 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import io.github.mortiselock.LossReason;
 import io.github.mortiselock.UnavailableException;
 import io.github.mortiselock.core.Effect.Send;
-import java.net.URI;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
@@ -46,7 +45,7 @@ class CoreTest extends CoreHarness {
         start(0, Core.FOREVER);
         respond(take("Acquire"), 200, GRANT.replace('7', '6'));
         lock();
-        runUntil(6000);
+        runUntil(8000);
         var warnings = others.stream().filter(e -> e instanceof Effect.Log log && log.message().contains("are late"));
         assertEquals(1, warnings.count());
     }
@@ -65,127 +64,15 @@ class CoreTest extends CoreHarness {
     }
 
     @Test
-    void lateRenewalIsRepeatedAtTheNextGatewayWhichThenServesCalls() {
-        lock();
-        runUntil(4500);
-        assertEquals(A, take("KeepAlive").route());
-        Send second = take("KeepAlive");
-        assertEquals(B, second.route());
-        assertTrue(holds(second) == null && others.contains(new Effect.Reconnect(A)));
-        confirm(second, "a");
-        start(0, Core.FOREVER);
-        assertEquals(B, take("Acquire").route());
-    }
-
-    /** Removes the renewals that have been sent, and returns the hosts of their routes. */
-    private String takeRenewals() {
-        StringBuilder hosts = new StringBuilder();
-        while (count("KeepAlive") > 0) {
-            hosts.append(take("KeepAlive").route().host());
-        }
-        return hosts.toString();
-    }
-
-    private void useRoutes(String hosts) {
-        core.setRoutes(Stream.of(hosts.split("")).map(host -> new Route(URI.create("http://" + host), host)).toList());
-    }
-
-    @Test
-    void retriesReachEveryRouteInFourSteps() {
-        useRoutes("abcdefghijkl");
-        lock();
-        runUntil(3334);
-        Send first = take("KeepAlive");
-        runUntil(4445);
-        assertEquals("bcd", takeRenewals());
-        confirm(first); // without a result
-        runUntil(5556);
-        assertEquals("efga", takeRenewals());
-        runUntil(6667);
-        assertEquals("hija", takeRenewals());
-        runUntil(7778);
-        take("KeepAlive");
-        confirm(take("KeepAlive"), "a");
-        assertEquals("b", takeRenewals());
-        runUntil(10_000);
-        assertEquals("l", takeRenewals());
-    }
-
-    @Test
-    void onlyRouteIsRetriedBeforeItHasResponded() {
-        useRoutes("a");
-        lock();
-        runUntil(7778);
-        assertEquals("aaaaa", takeRenewals());
-    }
-
-    @Test
-    void routeThatRenewsOnlyTheLateTagsIsNotPreferred() {
-        lock("prompt", "a");
-        Hold late = lock("late", "b");
-        runUntil(3334);
-        confirm(take("KeepAlive"), "a");
-        runUntil(4445);
-        Send retry = take("KeepAlive");
-        confirm(retry, "b");
-        assertTrue(retry.route().equals(B) && renewedAt(4444, late));
-        start("next");
-        assertEquals(A, take("Acquire").route());
-    }
-
-    @Test
     void lateAcquireIsAlsoSentToTheNextGatewayAndTheFirstResponseWins() {
         start(0, Core.FOREVER);
-        runUntil(1100);
+        runUntil(3100);
         Send first = take("Acquire");
         Send second = take("Acquire");
         assertEquals(List.of(B, first.body()), List.of(second.route(), second.body()));
         respond(first, 200, GRANT);
         reject(second, 400, "HOLD_ENDED");
         assertTrue(hold.remaining() > 0 && sent.isEmpty());
-    }
-
-    /** Starts an acquire that gets no response, and returns the times from then of its attempts, in milliseconds. */
-    private List<Long> attemptsWithin(long millis) {
-        sent.clear();
-        long start = now / MILLISECOND;
-        Core.Operation operation = start("silent");
-        List<Long> times = new ArrayList<>();
-        for (long elapsed = 0; elapsed <= millis; elapsed += 500) {
-            runUntil(start + elapsed + 100); // each attempt may also wait for 1 ms
-            if (sent.removeIf(send -> send.method().equals("Acquire"))) {
-                times.add(elapsed);
-            }
-        }
-        operation.withdraw();
-        return times;
-    }
-
-    private void lockSlowly(long millis) {
-        sent.clear();
-        start("slow");
-        runUntil(now / MILLISECOND + millis);
-        respond(take("Acquire"), 200, GRANT);
-    }
-
-    @Test
-    void latenessDoublesAfterEachRoundUpToFourSeconds() {
-        assertEquals(List.of(0L, 1000L, 2000L, 4000L, 6000L, 10_000L, 14_000L, 18_000L), attemptsWithin(18_000));
-    }
-
-    @Test
-    void latenessGrowsLessWithManyRoutes() {
-        useRoutes("abcdef");
-        assertEquals(List.of(16_000L, 18_000L, 20_000L), attemptsWithin(20_000).stream().skip(11).toList());
-    }
-
-    @Test
-    void latenessAllowsTwiceTheSlowestRecentResponse() {
-        lockSlowly(1500);
-        assertEquals(List.of(0L, 3000L), attemptsWithin(3500));
-        assertEquals(List.of(0L, 1000L), attemptsWithin(1000));
-        lockSlowly(2500);
-        assertEquals(List.of(0L, 4000L), attemptsWithin(4000));
     }
 
     @Test
@@ -203,7 +90,7 @@ class CoreTest extends CoreHarness {
         runUntil(5000);
         reject(take("KeepAlive"), 503, "NO_LEADER");
         runUntil(10_000);
-        assertEquals(List.of(4675L), warnings);
+        assertEquals(List.of(7175L), warnings);
         assertEquals(LossReason.DENIED, hold.cause().lossReason());
     }
 
@@ -269,31 +156,6 @@ class CoreTest extends CoreHarness {
     }
 
     @Test
-    void onlyUnknownTagsAreRetriedAndTheOthersKeepTheirSchedule() {
-        Hold prompt = lock("prompt", "a");
-        Hold late = lock("late", "b");
-        List<String> requests = new ArrayList<>();
-        for (long millis : List.of(3334, 4445, 5556, 6667)) {
-            runUntil(millis);
-            while (!sent.isEmpty()) {
-                Send send = take("KeepAlive");
-                assertNull(holds(send));
-                requests.add(millis + " " + send.route().host() + " " + tags(send).keySet());
-                confirm(send, tags(send).containsKey("a") ? new String[] {"a"} : new String[0]);
-            }
-        }
-        assertEquals(
-                "3334 a [a, b]; 4445 b [b]; 4445 a [b]; 5556 b [b]; 5556 a [b]; 6667 b [b]; 6667 a [a, b]",
-                String.join("; ", requests));
-        assertTrue(renewedAt(6666, prompt) && renewedAt(0, late));
-        runUntil(7778);
-        confirm(take("KeepAlive"), "b");
-        assertEquals("a", takeRenewals());
-        runUntil(9999);
-        assertTrue(renewedAt(7777, late) && sent.isEmpty());
-    }
-
-    @Test
     void renewalExtendsAGrantThatArrivesWhileItIsInFlight() {
         lock("early", "a");
         start("slow");
@@ -322,11 +184,10 @@ class CoreTest extends CoreHarness {
                 + "{'state':'lost','reason':'forced'},{'state':'held','tag':'d'},{'state':'unknown'}]}");
         assertEquals(LossReason.FORCED, forced.cause().lossReason());
         assertTrue(renewedAt(3334, moved) && renewedAt(0, late));
-        runUntil(4445);
+        runUntil(4446);
         Send retry = take("KeepAlive");
         assertEquals(List.of(Map.of("name", "late", "token", 7L)), holds(retry));
         respond(retry, 200, "{'lease_for_ms':10000,'holds':[{'state':'held','tag':'e'}]}");
-        assertEquals("a", takeRenewals());
         runUntil(6667);
         assertEquals(Set.of("c", "d", "e"), tags(take("KeepAlive")).keySet());
         assertEquals(0, count("KeepAlive"));

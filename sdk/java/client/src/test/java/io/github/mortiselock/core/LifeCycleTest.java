@@ -10,10 +10,8 @@ import io.github.mortiselock.LossReason;
 import io.github.mortiselock.UnavailableException;
 import io.github.mortiselock.core.Effect.Send;
 import java.util.ArrayList;
-import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
-import java.util.Set;
 import org.junit.jupiter.api.Test;
 
 class LifeCycleTest extends CoreHarness {
@@ -55,13 +53,14 @@ class LifeCycleTest extends CoreHarness {
     }
 
     @Test
-    void failureReplacesTheConnectionsOfASilentRoute() {
+    void failureReplacesTheConnectionsOfItsGateway() {
         runUntil(1);
         core.read("Describe", Map.of(), json -> {}, error -> {});
         step();
-        core.onFailure(take("Describe").id(), new UnavailableException("selector manager closed"));
+        Send describe = take("Describe");
+        core.onFailure(describe.id(), new UnavailableException("selector manager closed"));
         step();
-        assertTrue(others.contains(new Effect.Reconnect(A)));
+        assertTrue(others.contains(new Effect.Reconnect(describe.pool())));
     }
 
     @Test
@@ -71,46 +70,5 @@ class LifeCycleTest extends CoreHarness {
         core.onFailure(take("OpenSession").id(), new UnavailableException("refused at a"));
         runUntil(10_000);
         assertEquals("refused at a; OpenSession at http://b timed out", failure.getMessage());
-    }
-
-    /** Returns the seqs of the cancels that are sent up to a time. */
-    private Set<Object> cancelsUntil(long millis) {
-        sent.clear();
-        runUntil(millis);
-        Set<Object> seqs = new HashSet<>();
-        sent.stream().filter(send -> send.method().equals("Cancel")).forEach(send -> seqs.add(send.body().get("seq")));
-        return seqs;
-    }
-
-    @Test
-    void cancelsOfAnOutageAreRepeatedAFewAtATimeAndGivenUp() {
-        start("wait"); // keeps the session open
-        for (int i = 0; i < 100; i++) {
-            start("job").withdraw();
-        }
-        step();
-        assertEquals(100, count("Cancel"));
-        assertEquals(8, cancelsUntil(10_000).size());
-        runUntil(20_000);
-        assertEquals(Set.of(), cancelsUntil(60_000));
-        core.closeNow();
-        step();
-        assertEquals(List.of("wait"), take("CloseSession").body().get("names"));
-    }
-
-    @Test
-    void queuedCancelsCompleteAfterTheOutage() {
-        for (int i = 0; i < 20; i++) {
-            start("job").withdraw();
-        }
-        step();
-        cancelsUntil(1000);
-        Set<Object> cancelled = new HashSet<>();
-        while (count("Cancel") > 0) {
-            Send cancel = take("Cancel");
-            cancelled.add(cancel.body().get("seq"));
-            respond(cancel, 200, "{}");
-        }
-        assertEquals(20, cancelled.size());
     }
 }

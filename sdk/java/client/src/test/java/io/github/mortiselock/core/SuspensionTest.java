@@ -94,9 +94,9 @@ class SuspensionTest extends CoreHarness {
         runUntil(20_500);
         sent.clear();
         runUntil(30_500);
-        assertEquals(9 + 3, sent.size());
+        assertEquals(5, sent.size());
         confirm(renewalAfter(31_000), "a");
-        runUntil(33_000);
+        runUntil(now / MILLISECOND + 2000);
         assertEquals(List.of("locks suspended: 50", "locks resumed: 50"), logs("locks"));
         assertEquals(List.of(), logs("the lock"));
     }
@@ -163,6 +163,15 @@ class SuspensionTest extends CoreHarness {
     }
 
     @Test
+    void holdOfAnOmittedTagIsNotNamedAfterAPauseBeyondItsDeadline() {
+        lock(false);
+        confirm(renewalAfter(3000));
+        now = 11 * SECOND;
+        step();
+        assertTrue(hold.suspended() && sent.stream().allMatch(send -> holds(send) == null));
+    }
+
+    @Test
     void longPauseGoesStraightToTheLoss() {
         lock(false);
         now = 106_675 * MILLISECOND;
@@ -180,7 +189,7 @@ class SuspensionTest extends CoreHarness {
     @Test
     void releaseWhileSuspendedIsALossUnlessTheHoldContinuesFenced() {
         List<Hold> both = List.of(lock(false), lock(true));
-        runUntil(20_000);
+        runUntil(12_000);
         List<Object> results = new ArrayList<>();
         both.forEach(held -> held.release(results::add, lost -> results.add(lost.lossReason())));
         step();

@@ -1,0 +1,243 @@
+package io.github.mortiselock.core;
+
+import io.github.mortiselock.core.Failover.Gateway;
+import io.github.mortiselock.core.Transport.Attempt;
+import io.github.mortiselock.core.Transport.Result;
+import java.util.Collection;
+import java.util.HashMap;
+import java.util.HashSet;
+import java.util.LinkedHashMap;
+import java.util.LinkedHashSet;
+import java.util.List;
+import java.util.Map;
+import java.util.Set;
+import java.util.function.Consumer;
+
+/** Decides when and where a lease is renewed (H5, and the section Renewals of the client protocol). */
+final class Renewer {
+    private static final long UNSCHEDULED = Long.MAX_VALUE;
+
+    /** What needs a result: a tag, or a hold that is affected (H6) or fast. */
+    sealed interface Item permits Tag, Named {}
+
+    record Tag(String value) implements Item {}
+
+    record Named(Hold hold) implements Item {}
+
+    /** The state of a missing item. */
+    private static final class Progress {
+        final long missingSince;
+        boolean late;
+        boolean omitted; // a gateway has responded without it
+
+        Progress(long missingSince) {
+            this.missingSince = missingSince;
+        }
+    }
+
+    private final Lease lease;
+    private final Loop loop;
+    private final Failover failover;
+    private final Timing timing;
+    private final Loop.Timer timer;
+    private final long openedAt;
+
+    private final Map<Item, Progress> missing = new LinkedHashMap<>();
+    private final Map<Attempt, List<? extends Item>> asked = new HashMap<>(); // the requests of ask
+    private final Map<Item, Long> namedAt = new HashMap<>(); // see nameOmitted
+    private long roundAt;
+    private long nextRoundAt;
+    private long stepAt = UNSCHEDULED;
+    private long retryAt = UNSCHEDULED;
+    private boolean hedging; // an item was late in the previous step
+    private int failures; // since the latest result
+
+    Renewer(Lease lease) {
+        this.lease = lease;
+        loop = lease.loop;
+        failover = lease.transport.failover;
+        timing = new Timing(lease.ttl);
+        timer = loop.new Timer(this::tick);
+        openedAt = loop.now;
+        scheduleRound();
+    }
+
+    private void scheduleRound() {
+        long interval = timing.period() / 3;
+        roundAt = loop.now;
+        nextRoundAt = loop.now + interval - (loop.now - openedAt) % interval;
+    }
+
+    /** Brings the next round forward for a hold with little lease, but not so far that rounds follow each other. */
+    void renewInTime(Hold hold) {
+        if (!isMissing(lease.itemOf(hold))) {
+            long at = Math.max(hold.deadline - lease.ttl / 10 * 6, roundAt + timing.step());
+            nextRoundAt = Math.min(nextRoundAt, at);
+        }
+    }
+
+    /** Sets the timer. The steps run for as long as an item is missing. */
+    void schedule() {
+        if (missing.isEmpty()) {
+            stepAt = UNSCHEDULED;
+            hedging = false;
+            lease.warned = false;
+        } else if (stepAt == UNSCHEDULED) {
+            stepAt = loop.now + timing.step();
+        }
+        if (!lease.stopped) {
+            timer.set(Math.min(nextRoundAt, Math.min(stepAt, retryAt)));
+        }
+    }
+
+    private void tick() {
+        if (loop.now >= nextRoundAt) {
+            scheduleRound();
+            Set<Item> listed = lease.beginRound();
+            missing.keySet().retainAll(listed);
+            listed.forEach(this::markMissing);
+        }
+        retryAt = UNSCHEDULED;
+        ask(missing.keySet());
+        if (loop.now >= stepAt) {
+            stepAt = UNSCHEDULED;
+            hedgeLateItems();
+        }
+        schedule();
+    }
+
+    /** Sends the preferred gateway those of some missing items on which it is not working already. */
+    void ask(Collection<Item> candidates) {
+        Set<Item> items = new LinkedHashSet<>(candidates);
+        asked.keySet().removeIf(attempt -> !attempt.pending());
+        asked.forEach((attempt, inFlight) -> {
+            if (attempt.gateway == failover.preferred) {
+                inFlight.forEach(items::remove);
+            }
+        });
+        renew(failover.preferred, true, items);
+    }
+
+    private void hedgeLateItems() {
+        Set<Item> expiring = new HashSet<>();
+        for (Hold hold : lease.holds) {
+            if (hold.deadline - loop.now <= lease.ttl / 3) {
+                expiring.add(lease.itemOf(hold));
+            }
+        }
+        missing.forEach((item, progress) -> {
+            progress.late |= loop.now - progress.missingSince >= timing.period() / 3 || expiring.contains(item);
+        });
+        List<Item> late = missing.keySet().stream().filter(item -> missing.get(item).late).toList();
+        int hedges = hedging ? 2 : 1;
+        hedging = !late.isEmpty();
+        if (hedging) {
+            for (int i = 0; i < hedges; i++) {
+                renew(failover.hedge(), false, late);
+            }
+            nameOmitted(late);
+        }
+    }
+
+    /** Looks for the holds of late tags by name, because they may have left a shard that can no longer say so. */
+    private void nameOmitted(List<Item> late) {
+        namedAt.values().removeIf(at -> loop.now - at >= lease.ttl);
+        Set<Item> tags = new HashSet<>();
+        for (Item item : late) {
+            if (failover.preferred != null && missing.get(item).omitted && !namedAt.containsKey(item)) {
+                namedAt.put(item, loop.now);
+                tags.add(item);
+            }
+        }
+        // H18 needs the deadline here, because after a pause this runs before the timer that suspends the hold.
+        List<Item> holds = lease.holds.stream()
+                .filter(hold -> loop.now < hold.deadline && tags.contains(lease.itemOf(hold)))
+                .<Item>map(Named::new)
+                .toList();
+        renew(failover.preferred, false, holds);
+    }
+
+    private void renew(Gateway gateway, boolean isAsk, Collection<Item> items) {
+        if (gateway != null && !items.isEmpty()) {
+            lease.renew(new Renewal(gateway, isAsk), items);
+        }
+    }
+
+    boolean isMissing(Item item) {
+        return missing.containsKey(item);
+    }
+
+    void markMissing(Item item) {
+        missing.putIfAbsent(item, new Progress(loop.now));
+    }
+
+    void markOmitted(Tag tag) {
+        if (isMissing(tag)) {
+            missing.get(tag).omitted = true;
+        }
+    }
+
+    /** Forgets a hold that has ended or is no longer affected. */
+    void drop(Named item) {
+        if (missing.remove(item) != null) {
+            schedule();
+        }
+    }
+
+    /** Lets the next tag, which may be empty, take the place of a changed one that is still missing. */
+    void follow(Tag tag, String nextTag) {
+        Progress progress = missing.remove(tag);
+        if (progress != null && !nextTag.isEmpty()) {
+            missing.putIfAbsent(new Tag(nextTag), progress);
+        }
+    }
+
+    void stop() {
+        timer.stop();
+        missing.clear();
+    }
+
+    /** The requests that go to one gateway at one time. */
+    final class Renewal {
+        private final Gateway gateway;
+        private final boolean isAsk;
+        private final long sent = loop.now;
+
+        private Renewal(Gateway gateway, boolean isAsk) {
+            this.gateway = gateway;
+            this.isAsk = isAsk;
+        }
+
+        void send(String method, Map<String, Object> body, List<? extends Item> items, Consumer<Result> done) {
+            Attempt attempt = lease.transport.attempt(gateway, Connections.Use.RENEWAL, method, body, result -> {
+                if (lease.stopped) {
+                    return;
+                }
+                if (isAsk && result.broken()) {
+                    retryAt = Math.min(retryAt, loop.now + Timing.backoff(failures++, loop.random));
+                }
+                done.accept(result);
+                schedule();
+            });
+            if (isAsk) {
+                asked.put(attempt, items);
+            }
+        }
+
+        /** Records a result for an item. One that was requested before the latest round does not count for it. */
+        void settle(Item item) {
+            Progress progress = missing.remove(item);
+            if (progress == null) {
+                return;
+            }
+            if (progress.late) {
+                failover.prefer(gateway);
+            }
+            if (sent < roundAt) {
+                missing.put(item, new Progress(roundAt));
+            }
+            failures = 0;
+            lease.failure = null;
+        }
+    }
+}

@@ -1,0 +1,124 @@
+package io.github.mortiselock.core;
+
+import static io.github.mortiselock.core.Loop.SECOND;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertNotEquals;
+import static org.junit.jupiter.api.Assertions.assertNull;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import io.github.mortiselock.UnavailableException;
+import io.github.mortiselock.core.Effect.Send;
+import java.util.List;
+import java.util.Map;
+import org.junit.jupiter.api.Test;
+
+/** Covers what the traces cannot express: connections, host names, watches and fast locks. */
+class FailoverTest extends CoreHarness {
+    private boolean anyConnectionClosed() {
+        return others.stream().anyMatch(e -> e instanceof Effect.Reconnect || e instanceof Effect.Disconnect);
+    }
+
+    @Test
+    void renewalTakesOverAnIdleConnectionAndCallsLeaveItAlone() {
+        start("first");
+        Send acquire = take("Acquire");
+        respond(acquire, 200, GRANT);
+        runUntil(5900);
+        Send renewal = take("KeepAlive");
+        assertEquals(acquire.pool(), renewal.pool());
+        confirm(renewal, "a");
+        start("second");
+        assertNotEquals(renewal.pool(), take("Acquire").pool());
+        runUntil(6700);
+        assertEquals(renewal.pool(), take("KeepAlive").pool());
+        assertFalse(anyConnectionClosed());
+    }
+
+    @Test
+    void gatewaysOfOneAddressShareNoConnectionAndIdleOnesAreClosed() {
+        core.setRoutes(List.of(A));
+        lock();
+        runUntil(9000);
+        List<Send> renewals = List.copyOf(sent);
+        assertEquals(6, renewals.stream().map(Send::pool).distinct().count());
+        renewals.forEach(renewal -> confirm(renewal, "a"));
+        sent.clear();
+        for (int round = 3; round <= 6; round++) {
+            assertFalse(anyConnectionClosed());
+            runUntil(round * 3334);
+            confirm(take("KeepAlive"), "a");
+        }
+        for (Send renewal : renewals) {
+            assertEquals(renewal != renewals.get(0), others.contains(new Effect.Disconnect(renewal.pool())));
+        }
+    }
+
+    @Test
+    void hedgeReachesTheNewAddressOfAHost() {
+        core = newCore(List.of(new Route(A.endpoint(), "old")), 10 * SECOND);
+        lock();
+        runUntil(4500);
+        assertTrue(others.contains(new Effect.LookUp(A.endpoint())));
+        core.setRoutes(List.of(new Route(A.endpoint(), "new")));
+        runUntil(6700);
+        assertEquals(List.of("old", "new"), sent.stream().map(send -> send.route().host()).toList());
+    }
+
+    @Test
+    void newAddressesDoNotResetTheBudget() {
+        lock();
+        start("late");
+        runUntil(8000);
+        sent.clear();
+        core.setRoutes(routes("new", 30));
+        runUntil(9600);
+        assertEquals(List.of(), sent);
+    }
+
+    @Test
+    void timeoutAfterTheEndOfACallLeavesNoGatewayPreferred() {
+        Core.Operation read = core.read("Describe", Map.of(), json -> {}, error -> {});
+        step();
+        read.withdraw();
+        core.onTimeout(take("Describe").id());
+        assertNull(core.transport.failover.preferred);
+    }
+
+    @Test
+    void hedgeOfAWatchDoesNotWaitAndAnAbortIsNoFailure() {
+        Core.Operation watch = core.read("Describe", Map.of("version", 1L, "wait_ms", 2000L), json -> {}, error -> {});
+        runUntil(5000);
+        Send home = take("Describe");
+        assertEquals(1L, take("Describe").body().get("wait_ms"));
+        watch.withdraw();
+        core.onFailure(home.id(), new UnavailableException("cancelled"));
+        runUntil(30_000);
+        assertEquals(A, core.transport.failover.preferred.route);
+        assertFalse(anyConnectionClosed());
+    }
+
+    @Test
+    void watchThatFailsDuringItsWaitIsNotHedgedAtOnce() {
+        core.read("Describe", Map.of("version", 1L, "wait_ms", 20_000L), json -> {}, error -> {});
+        runUntil(5000);
+        reject(take("Describe"), 503, "NO_LEADER");
+        runUntil(5100);
+        assertEquals(0, gateway(take("Describe")));
+    }
+
+    @Test
+    void fastLockHasTheScheduleOfATag() {
+        Request request = new Request("job", Map.of("tier", "fast"), 10 * SECOND, 0, 0, Core.FOREVER, 0, false);
+        core.acquire(request, granted -> hold = granted, error -> failure = error);
+        step();
+        respond(take("Acquire"), 200, GRANT);
+        runUntil(3400);
+        reject(take("Extend"), 503, "NO_LEADER");
+        runUntil(6700);
+        assertEquals(List.of(0, 1), sent.stream().map(this::gateway).toList());
+        respond(sent.get(1), 200, GRANT);
+        assertTrue(renewedAt(6669, hold));
+        assertEquals(B, core.transport.failover.preferred.route);
+    }
+}
