@@ -52,7 +52,7 @@ rm -rf "$STAGE/source/build" # pip would prefer the output of an earlier install
 cp python/tests/*.py python/pyproject.toml "$STAGE/python"
 javac -encoding UTF-8 -d "$STAGE/java" \
 	$(find java/client/src/main/java/io java/client/src/test/java/conformance -type f)
-cp typescript/test/* "$STAGE/node"
+cp -R typescript/test/* testdata/traces "$STAGE/node"
 cd typescript
 mkdir -p "$STAGE/node/node_modules/mortise-lock"
 ln -s "$PWD"/node_modules/* "$STAGE/node/node_modules"

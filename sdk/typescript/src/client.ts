@@ -84,6 +84,7 @@ export class Client implements AsyncDisposable {
   #opening?: Promise<void>; // lets concurrent acquires share a new session
   #closing?: Promise<void>;
   readonly #closed = new AbortController();
+  readonly #openBounds = { until: 0, signals: [this.#closed.signal] }; // each waiting acquire prolongs the call
 
   constructor(options: ClientOptions) {
     checkClientOptions(options);
@@ -164,6 +165,7 @@ export class Client implements AsyncDisposable {
         await sleep(100, signals[0]);
         continue;
       }
+      this.#openBounds.until = Math.max(this.#openBounds.until, transport.soon(until));
       this.#opening ??= this.#openSession().finally(() => (this.#opening = undefined));
       try {
         await Promise.race([this.#opening, sleep(100, signals[0])]);
@@ -176,7 +178,8 @@ export class Client implements AsyncDisposable {
   }
 
   async #openSession(): Promise<void> {
-    const [response, sent] = await this.#call("OpenSession", { client: this.#name, ttl_ms: this.#ttlMs });
+    const body = () => ({ client: this.#name, ttl_ms: this.#ttlMs });
+    const [response, sent] = await this.#context.transport.call("OpenSession", body, this.#openBounds);
     this.#closed.signal.throwIfAborted();
     this.#session = new Session(this.#context, this.#ttlMs, response.session_id, sent);
     this.#session.tick();
@@ -322,7 +325,7 @@ export class Client implements AsyncDisposable {
     this.#closing = new Promise((resolve) => (settle = resolve)); // before any listener can call close again
     this.#closed.abort(new MortiseError("the client is closed"));
     const closes = [...leases].map((lease) => lease.close());
-    settle(Promise.all([...closes, ...releases]).then(() => transport.gateways.close()));
+    settle(Promise.all([...closes, ...releases]).then(() => transport.close()));
     return this.#closing;
   }
 

@@ -1,31 +1,21 @@
-// The addresses of the endpoints, the choice among them (H11), and their connections.
+// The addresses of the endpoints, and the gateways that they make.
 
-import type { Agent, IncomingMessage, RequestOptions } from "node:http";
-import type { ConnectionOptions, SecureContext } from "node:tls";
+import type { SecureContext } from "node:tls";
 import { now } from "./clock.js";
 import { InvalidError, UnavailableError } from "./errors.js";
+import { budget, Failover, period, timeout } from "./failover.js";
+import { Gateway } from "./gateway.js";
 import type { ClientOptions, Log } from "./options.js";
 
-const { lookup } = process.getBuiltinModule("node:dns/promises");
+const dns = process.getBuiltinModule("node:dns/promises");
 const { readFileSync } = process.getBuiltinModule("node:fs");
-const http = process.getBuiltinModule("node:http");
-const https = process.getBuiltinModule("node:https");
 const { isIP } = process.getBuiltinModule("node:net");
 const tls = process.getBuiltinModule("node:tls");
 
 const minLookupIntervalMs = 1000;
-/** The number of steps within which a late renewal reaches every gateway. */
-const retrySteps = 4;
-/** The number of idle connections to a gateway that stay open. */
-const keptConnections = 8;
-/** How long the others do. Many polls can end together, and the next ones need their connections. */
-const surplusIdleMs = 1000;
 
-/** One request. `sent` is a time before it was sent (H2). */
-export interface Attempt {
-  gateway: Gateway;
-  sent: number;
-}
+/** What the end of a request shows about its gateway. The client's own abort or failure shows nothing. */
+export type Outcome = "response" | "broken" | "timeout" | "nothing";
 
 function parseEndpoint(endpoint: string, options: ClientOptions): URL {
   const url = URL.canParse(endpoint) ? new URL(endpoint) : undefined;
@@ -58,69 +48,33 @@ function shuffled<T>(items: Iterable<T>): T[] {
   return result;
 }
 
-/** One address of an endpoint. */
-export class Gateway {
-  private readonly protocol: typeof http | typeof https;
-  private readonly agent: Agent;
-  private readonly idleSince = new WeakMap<object, number>(); // by socket
-
-  constructor(
-    private readonly url: URL,
-    readonly address: string,
-    context: () => SecureContext,
-  ) {
-    this.protocol = url.protocol === "https:" ? https : http;
-    this.agent = new this.protocol.Agent({ keepAlive: true, maxFreeSockets: Infinity });
-    this.agent.on("free", (socket) => this.idleSince.set(socket, now()));
-    if (this.protocol === https) {
-      const createConnection = (o: ConnectionOptions) => tls.connect({ ...o, secureContext: context() });
-      Object.assign(this.agent, { createConnection });
-    }
-  }
-
-  /** The Host header also supplies the name that the certificate must have. */
-  request(options: RequestOptions, body?: string): Promise<IncomingMessage> {
-    const { agent, address: hostname, url } = this;
-    const headers = { ...options.headers, host: url.host };
-    this.closeIdle(now() - surplusIdleMs, keptConnections);
-    return new Promise((resolve, reject) => {
-      this.protocol.request(url, { ...options, agent, hostname, headers }, resolve).on("error", reject).end(body);
-    });
-  }
-
-  /** Closes the connections that have been idle since before a time, except for the `kept` most recently used. */
-  closeIdle(before: number, kept = 0): void {
-    for (const socket of Object.values(this.agent.freeSockets).flat().reverse().slice(kept)) {
-      if (socket && (this.idleSince.get(socket) ?? 0) <= before) socket.destroy();
-    }
-  }
-
-  close(): void {
-    this.agent.destroy();
-  }
-
-  toString(): string {
-    return this.url.host.includes(this.address) ? this.url.origin : `${this.url.origin} (${this.address})`;
-  }
+interface Address {
+  url: URL;
+  ip: string;
+  gateways: Gateway[];
 }
 
 interface Endpoint {
   url: URL;
-  gateways: Gateway[];
+  addresses: Address[];
   nextLookup: number;
 }
 
 /** The gateways of a client. */
 export class Gateways {
+  readonly failover: Failover<Gateway>;
   private readonly endpoints: Endpoint[];
   private readonly context: () => SecureContext;
   private lookupError = "the lookup of the endpoints has not finished";
-  private preferred?: Gateway;
+  private readonly used = new Set<Gateway>(); // those that may have idle connections, also outside the ring
+  private logged?: Gateway; // the latest that has responded while it was preferred
 
   constructor(
     options: ClientOptions,
+    private readonly ttlMs: number,
     private readonly log: Log,
   ) {
+    this.failover = new Failover(period(ttlMs));
     this.context = tlsFiles(options);
     try {
       if (options.caFile || options.certFile) this.context();
@@ -130,70 +84,86 @@ export class Gateways {
     this.endpoints = shuffled(options.endpoints).map((endpoint) => {
       const url = parseEndpoint(endpoint, options);
       const host = url.hostname.replace(/^\[|\]$/g, "");
-      if (isIP(host)) return { url, gateways: [new Gateway(url, host, this.context)], nextLookup: Infinity };
-      return { url, gateways: [], nextLookup: 0 };
+      if (isIP(host)) return { url, addresses: [{ url, ip: host, gateways: [] }], nextLookup: Infinity };
+      return { url, addresses: [], nextLookup: 0 };
     });
-  }
-
-  get count(): number {
-    return this.endpoints.reduce((n, { gateways }) => n + gateways.length, 0);
+    this.buildRing();
   }
 
   /** Alternates between the endpoints, because the addresses of one may fail together. */
-  private all(): Gateway[] {
-    const ranked = this.endpoints.flatMap(({ gateways }) => [...gateways.entries()]);
-    return ranked.sort(([a], [b]) => a - b).map(([, gateway]) => gateway);
+  private buildRing(): void {
+    const ranked = this.endpoints.flatMap(({ addresses }) => [...addresses.entries()]);
+    const addresses = ranked.sort(([a], [b]) => a - b).map(([, address]) => address);
+    if (addresses.length === 0) return;
+    // One or two addresses may be load balancers, where another connection reaches another server.
+    const ring = Array.from({ length: addresses.length <= 2 ? 1 + budget : addresses.length }, (_, i) => {
+      const { url, ip, gateways } = addresses[i % addresses.length];
+      return (gateways[Math.floor(i / addresses.length)] ??= new Gateway(url, ip, this.context));
+    });
+    this.failover.setRing(ring);
   }
 
   /** Refreshes the addresses of an endpoint. A failure keeps the cached ones. */
   private async lookUp(endpoint: Endpoint): Promise<void> {
     endpoint.nextLookup = Infinity;
     try {
-      const added = new Set((await lookup(endpoint.url.hostname, { all: true })).map(({ address }) => address));
-      const kept = endpoint.gateways.filter((gateway) => added.delete(gateway.address) || gateway.closeIdle(Infinity));
-      endpoint.gateways = [...kept, ...shuffled(added).map((a) => new Gateway(endpoint.url, a, this.context))];
+      const added = new Set((await dns.lookup(endpoint.url.hostname, { all: true })).map(({ address }) => address));
+      const kept = endpoint.addresses.filter(({ ip }) => added.delete(ip));
+      endpoint.addresses = [...kept, ...shuffled(added).map((ip) => ({ url: endpoint.url, ip, gateways: [] }))];
+      this.buildRing();
     } catch (e) {
       this.lookupError = `cannot resolve ${endpoint.url.hostname}: ${e}`;
     }
     endpoint.nextLookup = now() + minLookupIntervalMs;
   }
 
-  private lookUpAll(): void {
+  lookUpAll(): void {
     for (const endpoint of this.endpoints) if (endpoint.nextLookup <= now()) void this.lookUp(endpoint);
   }
 
-  /** Refreshes the connections and addresses after an attempt that failed or is late. */
-  reportLate({ gateway, sent }: Attempt): void {
-    gateway.closeIdle(sent);
+  /** Chooses the first preferred gateway, unless that is done. Returns an error while no address is known. */
+  start(): UnavailableError | undefined {
+    const { cursor, ring } = this.failover;
+    if (cursor) return undefined;
     this.lookUpAll();
+    if (ring.length === 0) return new UnavailableError(this.lookupError);
+    this.failover.prefer(ring[0]);
+    this.logged = ring[0];
+    return undefined;
   }
 
-  /** Returns the gateway for a first attempt, or for the one after an attempt that failed or is late. */
-  choose(failed?: Attempt): Gateway | UnavailableError {
-    if (failed) this.reportLate(failed);
-    else if (!this.preferred) this.lookUpAll();
-    const all = this.all();
-    if (all.length === 0) return new UnavailableError(this.lookupError);
-    if (!this.preferred || !all.includes(this.preferred)) this.preferred = all[0];
-    const index = failed ? all.indexOf(failed.gateway) : -1;
-    return index < 0 ? this.preferred : all[(index + 1) % all.length];
+  /** Records the end of a request that was sent at the given time. */
+  report(gateway: Gateway, sent: number, outcome: Outcome): void {
+    this.used.add(gateway);
+    switch (outcome) {
+      case "response":
+        this.failover.onResponse(gateway, now());
+        if (gateway === this.failover.preferred && gateway !== this.logged) {
+          this.logged = gateway;
+          this.log("info", `switched to the gateway ${gateway}`);
+        }
+        break;
+      case "broken":
+        gateway.closeIdle();
+        this.closeStale(); // before the next gateway becomes preferred
+        this.failover.onBroken(gateway);
+        this.lookUpAll();
+        break;
+      case "timeout":
+        gateway.closeIdle();
+        this.failover.onTimeout(gateway, sent);
+    }
   }
 
-  /** Returns, for each step, the next quarter of the gateways other than the preferred one (H5). */
-  alternatives(after: Gateway | undefined, steps: number): Gateway[] {
-    const all = this.all();
-    const start = after ? all.indexOf(after) + 1 : 0;
-    const others = [...all.slice(start), ...all.slice(0, start)].filter((gateway) => gateway !== this.preferred);
-    return others.slice(0, steps * Math.ceil(others.length / retrySteps));
+  /** Closes the connections that have been idle for so long that they may be dead, except at the preferred gateway. */
+  closeStale(): void {
+    for (const gateway of this.used) {
+      if (gateway !== this.failover.preferred) gateway.closeIdle(now() - timeout(this.ttlMs));
+      if (!gateway.hasIdle) this.used.delete(gateway);
+    }
   }
 
-  /** Starts later calls and renewals at a gateway that has succeeded where another did not. */
-  prefer(gateway: Gateway): void {
-    if (gateway !== this.preferred) this.log("info", `switched to the gateway ${gateway}`);
-    this.preferred = gateway;
-  }
-
-  close(): void {
-    for (const gateway of this.all()) gateway.close();
+  closeIdle(): void {
+    for (const gateway of this.used) gateway.closeIdle();
   }
 }

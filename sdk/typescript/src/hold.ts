@@ -110,13 +110,13 @@ export class Hold {
   /** The time of the next warning, suspension or loss, unless a renewal succeeds. */
   get nextCheck(): number {
     if (this.suspension) return Math.min(this.deadline + this.maxSuspendMs, this.limit);
-    return Math.min(this.deadline - (this.suspect ? 0 : this.lease.ttlMs / 2), this.limit);
+    return Math.min(this.deadline - (this.suspect ? 0 : this.lease.ttlMs / 4), this.limit);
   }
 
-  /** Warns if less than half a TTL remains, once until a renewal succeeds. Returns whether that is so. */
+  /** Warns if at most a quarter of the TTL remains, once until a renewal succeeds. Returns whether that is so. */
   warn(time: number): boolean {
     const warned = this.suspect;
-    this.suspect = this.deadline - this.lease.ttlMs / 2 <= time;
+    this.suspect = this.deadline - this.lease.ttlMs / 4 <= time;
     if (this.suspect && !warned) this.callHook(this.options.onSuspect);
     return this.suspect;
   }

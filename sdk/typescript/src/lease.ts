@@ -1,12 +1,12 @@
-// The schedule of renewals, and the leases of the fast tier.
+// What the leases of both tiers share, and the leases of the fast tier.
 
 import type { AcquireRequest, Fields, Responses } from "./api.js";
 import { leaseEnd, now } from "./clock.js";
 import { DeniedError } from "./errors.js";
-import type { Attempt, Gateway } from "./gateways.js";
 import type { Hold } from "./hold.js";
 import type { Log } from "./options.js";
-import { hasReason, type Transport } from "./transport.js";
+import { type Item, type Renewable, type Renewal, Renewer } from "./renewal.js";
+import { type Attempt, hasReason, type Transport } from "./transport.js";
 
 const { randomBytes } = process.getBuiltinModule("node:crypto");
 const { setMaxListeners } = process.getBuiltinModule("node:events");
@@ -24,23 +24,8 @@ export interface Context {
   log: Log;
 }
 
-/** One try at renewing, at one gateway. */
-export interface Renewal extends Attempt {
-  /** The latest regular renewal had no result when this one started. */
-  mayPrefer: boolean;
-  /** It seeks another gateway than the preferred one. */
-  retry: boolean;
-  responded: boolean;
-}
-
-/**
- * A set of holds that are renewed together, and the schedule of their renewals (H5).
- *
- * A regular renewal covers all holds, and goes to the preferred gateway. Retries cover what is still unconfirmed, and
- * go round the gateways whichever of them the calls prefer. They never postpone a regular renewal, so a late shard does
- * not affect the others.
- */
-export abstract class Lease {
+/** A set of holds that are renewed together. It drives their Renewer with a timer and the transport. */
+export abstract class Lease implements Renewable {
   readonly holds = new Set<Hold>();
   /** Since a renewal last confirmed something: the latest denial, or else the latest error. */
   failure?: unknown;
@@ -50,17 +35,8 @@ export abstract class Lease {
   /** The client is closed. */
   protected closing = false;
   protected readonly transport: Transport;
-  /** The start of the latest regular renewal. */
-  protected regularStart = now();
-  private readonly intervalMs: number;
-  private deadline = Infinity; // the earliest of the holds that were added or extended since regularStart
+  protected readonly renewer: Renewer;
   private nextCheck = Infinity; // no hold has an earlier warning, deadline or maximum hold
-  private retryAt = Infinity;
-  private unconfirmedSince = now(); // the start of the oldest regular renewal whose results are still awaited
-  private postponed = 0; // steps of retries, which the next one makes up for
-  private hasResult = false; // of the latest regular renewal or one of its retries
-  private readonly latest = new Map<Gateway, Renewal>(); // since the latest regular renewal
-  private cursor?: Gateway; // the next retries go to the gateways after this one
   private warned = false; // the log has reported the current outage
   private readonly controller = new AbortController();
   readonly stopped: AbortSignal = this.controller.signal;
@@ -71,7 +47,7 @@ export abstract class Lease {
     readonly ttlMs: number,
   ) {
     this.transport = context.transport;
-    this.intervalMs = Math.min(ttlMs / 3, 10_000);
+    this.renewer = new Renewer(this, this.transport.gateways.failover, now());
     this.log = context.log;
     setMaxListeners(0, this.stopped);
   }
@@ -79,18 +55,26 @@ export abstract class Lease {
   /** Starts renewing a hold. */
   add(hold: Hold): void {
     this.holds.add(hold);
-    this.deadline = Math.min(this.deadline, hold.deadline);
+    this.reportDeadline(hold);
     this.nextCheck = Math.min(this.nextCheck, hold.nextCheck);
     this.tick();
   }
 
-  /** Ends the holds whose time has run out, and warns about those with less than half a TTL. */
+  /** Lets a hold with little lease cause an early round, unless it is being renewed (H5). */
+  private reportDeadline(hold: Hold): void {
+    const { renewer } = this;
+    if (!renewer.isMissing(this.itemOf(hold))) renewer.deadline = Math.min(renewer.deadline, hold.deadline);
+  }
+
+  /** Ends the holds whose time has run out, and warns about those with at most a quarter of the TTL. */
   private checkHolds(): void {
     const time = now();
     let late = false;
     let nextCheck = Infinity;
+    this.renewer.deadline = Infinity;
     for (const hold of this.holds) {
       if (!hold.update(time)) continue;
+      this.reportDeadline(hold);
       hold.reportIfAbandoned();
       if (hold.warn(time)) late = true;
       nextCheck = Math.min(nextCheck, hold.nextCheck);
@@ -107,7 +91,7 @@ export abstract class Lease {
   tick(): void {
     let delay = maxSleepMs;
     try {
-      delay = Math.min(this.step(), delay);
+      delay = Math.min(this.runDue(), delay);
     } catch (e) {
       this.log("warn", `internal error: ${e}`);
     }
@@ -119,102 +103,48 @@ export abstract class Lease {
   }
 
   /** Ends expired holds, starts a renewal if one is due, and returns the time until the next such event (H3). */
-  private step(): number {
+  private runDue(): number {
     if (this.nextCheck <= now()) this.checkHolds();
     if (this.stopped.aborted) return Infinity;
-    const early = Math.max(this.deadline - 0.6 * this.ttlMs, this.regularStart + this.intervalMs / 3);
-    const regularAt = Math.min(this.regularStart + this.intervalMs, early);
-    const due = Math.min(regularAt, this.unconfirmed ? this.retryAt : Infinity);
     const time = now();
-    if (due <= time) this.startRenewals(time, regularAt <= time);
-    return Math.min(due, this.nextCheck) - time;
+    this.renewer.tick(time);
+    return Math.min(this.renewer.next, this.nextCheck) - time;
   }
 
-  /** Retries what is unconfirmed, and then starts a regular renewal if one is due. Earlier calls stay in flight. */
-  private startRenewals(time: number, regular: boolean): void {
-    const stepMs = this.intervalMs / 3;
-    this.retryAt = time + stepMs;
-    const lateAt = this.unconfirmedSince + stepMs + this.transport.commonLatencyMs;
-    const { gateways } = this.transport;
-    const preferred = gateways.choose() as Gateway; // the lease began with a response, and addresses are kept
-    let alternatives: Gateway[] = [];
-    let late = false;
-    if (!this.unconfirmed) {
-      [this.unconfirmedSince, this.postponed, this.cursor] = [time, 0, preferred];
-    } else if (time < lateAt && this.awaits(preferred) && !this.anyAffected()) {
-      // A retry would only add to the load that is the likely cause.
-      this.retryAt = Math.min(this.retryAt, lateAt);
-      if (lateAt - time > stepMs / 2) this.postponed++;
-    } else {
-      for (const renewal of this.latest.values()) gateways.reportLate(renewal);
-      alternatives = gateways.alternatives(this.cursor, 1 + this.postponed);
-      [late, this.postponed, this.cursor] = [true, 0, alternatives.at(-1) ?? preferred];
-    }
-    if (regular) this.latest.clear();
-    for (const gateway of alternatives) this.startRenewal(gateway, time, true);
-    if (regular) {
-      this.regularStart = time;
-      this.deadline = Infinity;
-      this.hasResult = false;
-      this.prepareRegular();
-    }
-    // An only gateway may be a load balancer, where another connection reaches another gateway.
-    if (late && alternatives.length === 0) this.startRenewal(preferred, time, true);
-    else if (!this.awaits(preferred)) this.startRenewal(preferred, time, false);
+  itemsEndingBy(time: number): Set<Item> {
+    return new Set([...this.holds].filter((hold) => hold.deadline <= time).map((hold) => this.itemOf(hold)));
   }
 
-  private awaits(gateway: Gateway): boolean {
-    return this.latest.get(gateway)?.responded === false;
-  }
-
-  private startRenewal(gateway: Gateway, sent: number, retry: boolean): void {
-    if (!this.unconfirmed) return;
-    const renewal = { gateway, sent, mayPrefer: !this.hasResult, retry, responded: false };
-    this.latest.set(gateway, renewal);
-    this.renew(renewal);
-  }
-
-  /** Sends one call of a renewal, and passes its response to `apply`. */
+  /** Sends one request of a renewal, and passes its response to `apply`. */
   protected async send<M extends "KeepAlive" | "Extend">(
     renewal: Renewal,
     method: M,
     body: Fields,
     apply: (response: Responses[M]) => void,
   ): Promise<void> {
+    const { gateway, sent } = renewal;
+    const attempt: Attempt = { gateway, kind: "renewal", sent, ttlMs: this.ttlMs, signal: this.stopped };
+    const { outcome, response, error } = await this.transport.send(attempt, method, body);
     try {
-      apply(await this.transport.send(renewal, method, body, Math.min(this.ttlMs, 30_000), this.stopped));
+      if (response) apply(response);
+      else this.fail(error);
     } catch (e) {
-      this.fail(e);
+      this.fail(e); // a malformed response must not end the process
     }
-    renewal.responded = true;
+    this.renewer.onEnd(renewal, outcome === "broken", now());
     this.nextCheck = -Infinity;
     this.tick();
   }
 
-  /** Extends a hold, unless it has ended by `time`. One that awaits a newer renewal needs no early one. */
-  protected extend(hold: Hold, deadline: number, sent: number, time: number): void {
-    hold.extend(deadline, sent, time);
-    if (!this.holds.has(hold) || (sent < this.regularStart && this.isUnconfirmed(hold))) return;
-    this.deadline = Math.min(this.deadline, hold.deadline);
+  /** Records a gateway's result for an item. */
+  protected settle(item: Item, renewal: Renewal): void {
+    if (this.renewer.isMissing(item)) this.failure = undefined;
+    this.renewer.settle(item, renewal);
   }
 
-  /** Records that a response has results. If it has all, only the latest regular renewal can still be late. */
-  protected observe({ sent, retry }: Renewal, complete: boolean): void {
-    this.transport.observeRenewal(sent, retry);
-    if (complete) this.unconfirmedSince = this.regularStart;
-  }
-
-  /** Records that a renewal was the first to confirm something. The gateway of the first result becomes preferred. */
-  protected progress({ gateway, mayPrefer }: Renewal): void {
-    this.failure = undefined;
-    if (!mayPrefer || this.hasResult) return;
-    this.hasResult = true;
-    this.transport.gateways.prefer(gateway);
-  }
-
-  /** Records why a renewal has left something unconfirmed. */
+  /** Records why a renewal has left an item missing. */
   protected fail(e: unknown): void {
-    if (!this.unconfirmed) return;
+    if (this.renewer.missing().length === 0) return;
     if (e instanceof DeniedError || !(this.failure instanceof DeniedError)) this.failure = e; // H14
   }
 
@@ -245,24 +175,12 @@ export abstract class Lease {
     return false;
   }
 
-  /** Reports whether any hold must be named (H6). */
-  protected anyAffected(): boolean {
-    return false;
-  }
+  /** Returns the item whose result extends a hold. */
+  protected abstract itemOf(hold: Hold): Item;
 
-  /** Reports whether the latest regular renewal covers a hold, and still lacks its result. */
-  protected isUnconfirmed(_hold: Hold): boolean {
-    return this.unconfirmed;
-  }
+  abstract beginRound(): Set<Item>;
 
-  /** Whether the latest regular renewal still lacks a result. */
-  protected abstract get unconfirmed(): boolean;
-
-  /** Marks everything that needs a renewal as unconfirmed. */
-  protected abstract prepareRegular(): void;
-
-  /** Sends the calls for what is unconfirmed. */
-  protected abstract renew(renewal: Renewal): void;
+  abstract renew(renewal: Renewal): void;
 
   /** Implements Grant.release for a hold that has just ended. */
   abstract release(hold: Hold): Promise<boolean>;
@@ -282,26 +200,24 @@ export abstract class Lease {
 
 /** The lease of one acquire in the fast tier. Its cleanup is best effort, because nothing else renews the hold. */
 export class FastLease extends Lease {
-  protected unconfirmed = false;
-
   admit(request: AcquireRequest): AcquireRequest {
     return { ...request, request_id: randomBytes(16).toString("hex") };
   }
 
-  protected prepareRegular(): void {
-    this.unconfirmed = true;
+  protected itemOf(hold: Hold): Item {
+    return hold;
   }
 
-  protected renew(renewal: Renewal): void {
+  beginRound(): Set<Item> {
+    return this.holds;
+  }
+
+  renew(renewal: Renewal): void {
     const [hold] = this.holds;
     if (!hold) return;
     void this.send(renewal, "Extend", { name: hold.name, token: hold.token, ttl_ms: this.ttlMs }, (response) => {
-      this.observe(renewal, true);
-      this.extend(hold, leaseEnd(renewal.sent, response.lease_for_ms), renewal.sent, now());
-      if (this.unconfirmed && renewal.sent >= this.regularStart) {
-        this.unconfirmed = false;
-        this.progress(renewal);
-      }
+      this.settle(hold, renewal);
+      hold.extend(leaseEnd(renewal.sent, response.lease_for_ms), renewal.sent, now());
     });
   }
 

@@ -77,7 +77,7 @@ export interface LockOptions {
   onSuspend?: (grant: Grant) => unknown;
   /** Called when the grant resumes. */
   onResume?: (grant: Grant) => unknown;
-  /** Called when renewals are so late that less than half a TTL of the lease remains. */
+  /** Called when renewals are so late that only a quarter of the TTL remains. */
   onSuspect?: (grant: Grant) => unknown;
 }
 

@@ -2,16 +2,19 @@
 
 import type { AcquireRequest, Fields, Responses } from "./api.js";
 import { leaseEnd, now } from "./clock.js";
-import { InvalidError, LostError, UnavailableError } from "./errors.js";
+import { DeniedError, LostError, type MortiseError, UnavailableError } from "./errors.js";
+import { CallState, period, step } from "./failover.js";
+import type { Gateway } from "./gateway.js";
 import type { Hold } from "./hold.js";
-import { type Context, Lease, type Renewal } from "./lease.js";
-import { hasReason, sleep } from "./transport.js";
+import { type Context, Lease } from "./lease.js";
+import type { Item, Renewal } from "./renewal.js";
+import { hasReason, isTransient, sleep } from "./transport.js";
 
 /** The limits of a list in one request. The bytes leave room for the other fields in the gateway's 1 MiB. */
 const maxBatchItems = 16_384;
 const maxBatchBytes = 1_000_000;
-/** After this many TTLs, an ended acquire has expired, or is reported as an orphan. */
-const cleanupTTLs = 2;
+/** Bounds the cancels that are repeated (H9). Every acquire that is abandoned in an outage adds one. */
+const maxCancels = 1024;
 
 /** The reasons with which a gateway rejects a session for ever. */
 export const sessionOver = ["SESSION_ENDED", "SESSION_INVALID", "SESSION_FOREIGN"];
@@ -26,7 +29,12 @@ interface Acquire {
    */
   state: "live" | "ending" | "delayed" | "discarded";
   tag?: string;
+  /** Set if the application has seen the grant, so that the acquire ends with a release. */
   hold?: Hold;
+  /** The state of its release or cancel. */
+  ending?: CallState<Gateway>;
+  /** The service has reported it as an orphan. */
+  orphan?: boolean;
 }
 
 /** Splits items into lists that fit in one request each. `encoded` returns the value that is sent for an item. */
@@ -57,13 +65,12 @@ export class Session extends Lease {
   private readonly incomplete = new Set<number>(); // the seqs that are neither answered nor abandoned
   private firstIncomplete = 1;
 
-  private recentTags = new Set<string>(); // received since the latest regular renewal
-  private unconfirmedTags = new Set<string>();
-  private readonly affected = new Set<Acquire>(); // the holds that must be renewed by name (H6)
+  private recentTags = new Set<string>(); // received since the latest round
   private checksumBelow = 0;
   private nextChecksumBelow = 0;
 
   private readonly lastTurn = new Map<string | undefined, Promise<void>>(); // by queue, the last cleanup
+  private repeatedCancels = 0;
 
   constructor(
     context: Context,
@@ -122,43 +129,42 @@ export class Session extends Lease {
   }
 
   override mustName(hold: Hold): boolean {
-    return this.affected.has(this.find(hold.request));
+    return this.renewer.isMissing(hold);
   }
 
-  protected override anyAffected(): boolean {
-    return this.affected.size > 0;
+  protected itemOf(hold: Hold): Item {
+    return this.mustName(hold) ? hold : this.find(hold.request).tag!;
   }
 
-  protected override isUnconfirmed(hold: Hold): boolean {
-    return this.unconfirmedTags.has(this.find(hold.request).tag!);
-  }
-
-  protected get unconfirmed(): boolean {
-    return !this.stopped.aborted && this.unconfirmedTags.size + this.affected.size > 0;
-  }
-
-  protected prepareRegular(): void {
+  beginRound(): Set<Item> {
     const acquires = [...this.acquires.values()];
     if (acquires.some(({ state }) => state !== "discarded")) {
       this.used = now();
     } else if (this.retired || now() - this.used > this.ttlMs) {
       void this.closeSession();
-      return;
+      return new Set();
     }
-    this.unconfirmedTags = this.recentTags;
+    const items = new Set<Item>(this.recentTags);
     this.recentTags = new Set();
-    for (const { state, tag } of acquires) if (state === "live" && tag) this.unconfirmedTags.add(tag);
+    for (const { state, tag, hold } of acquires) if (state === "live" && tag) items.add(hold ? this.itemOf(hold) : tag);
     this.checksumBelow = this.nextChecksumBelow;
     this.nextChecksumBelow = this.firstIncomplete;
+    return items;
   }
 
-  protected renew(renewal: Renewal): void {
-    const sums = new Map([...this.unconfirmedTags].map((tag) => [tag, 0]));
+  renew(renewal: Renewal): void {
+    if (renewal.purpose === "search") {
+      const tags = new Set(renewal.items);
+      const valid = [...this.holds].filter((hold) => renewal.sent < hold.deadline && !hold.suspension); // H18
+      this.renewByName(renewal, valid.filter((hold) => tags.has(this.itemOf(hold))));
+      return;
+    }
+    const sums = new Map(renewal.items.filter((item) => typeof item === "string").map((tag) => [tag, 0]));
     for (const { state, tag = "", seq } of this.acquires.values()) {
       if (state === "live" && seq < this.checksumBelow && sums.has(tag)) sums.set(tag, sums.get(tag)! + seq);
     }
     for (const batch of batches(sums, (entry) => entry)) this.renewTags(renewal, Object.fromEntries(batch));
-    this.renewByName(renewal, this.affected);
+    this.renewByName(renewal, renewal.items.filter((item) => typeof item !== "string"));
   }
 
   private keepAlive(renewal: Renewal, fields: Fields, apply: (response: Responses["KeepAlive"]) => void): void {
@@ -179,15 +185,19 @@ export class Session extends Lease {
     const knownSeqs = new Set(this.acquires.keys());
     const firstNewSeq = this.nextSeq;
     const known = (seq: number) => knownSeqs.has(seq) || (firstNewSeq <= seq && seq < this.nextSeq);
-    this.keepAlive(renewal, { tags, checksum_below: this.checksumBelow }, (response) => {
-      const affected = this.applyTags(renewal, Object.keys(tags), response);
-      for (const acquire of affected) this.affected.add(acquire);
-      this.renewByName({ ...renewal, sent: now() }, affected);
+    const items = Object.keys(tags);
+    this.keepAlive({ ...renewal, items }, { tags, checksum_below: this.checksumBelow }, (response) => {
+      const affected = this.applyTags(renewal, items, response);
+      const time = now();
+      for (const hold of affected) this.renewer.markMissing(hold, time);
+      this.renewer.ask(affected, time);
       for (const { name, seq } of response.orphans ?? []) {
-        if (known(seq) || this.acquires.has(seq)) continue; // H9
-        const orphan: Acquire = { name, seq, state: "discarded" };
-        this.acquires.set(seq, orphan);
-        void this.cleanUp(orphan, undefined, "orphans");
+        if (!known(seq) && !this.acquires.has(seq)) this.acquires.set(seq, { name, seq, state: "discarded" }); // H9
+        // The shard of an orphan works, so even a known one must not wait behind calls to a shard that does not.
+        const acquire = this.acquires.get(seq);
+        if (acquire?.state !== "discarded" || acquire.orphan) continue;
+        acquire.orphan = true;
+        void this.cleanUp(acquire, "orphans");
       }
     });
   }
@@ -196,51 +206,53 @@ export class Session extends Lease {
    * Extends the holds that were renewed, and returns the holds that are newly affected (H6). A result applies to
    * whichever acquires have the tag when it arrives, because a tag states a fact that stays true.
    */
-  private applyTags(renewal: Renewal, tags: string[], response: Responses["KeepAlive"]): Acquire[] {
+  private applyTags(renewal: Renewal, tags: string[], response: Responses["KeepAlive"]): Hold[] {
     const results = new Map<string | undefined, { nextTag?: string; seqs?: Set<number> }>();
     for (const tag of response.renewed_tags ?? []) results.set(tag, { nextTag: tag });
     for (const { tag, next_tag, affected } of response.changed_tags ?? []) {
       results.set(tag, { nextTag: next_tag, seqs: new Set(affected) });
     }
     const [deadline, time] = [leaseEnd(renewal.sent, response.lease_for_ms), now()];
-    const affected: Acquire[] = [];
+    const affected: Hold[] = [];
     for (const acquire of this.acquires.values()) {
       const result = results.get(acquire.tag);
       if (!result || acquire.state !== "live") continue;
       if (result.nextTag && !result.seqs?.has(acquire.seq)) {
         acquire.tag = result.nextTag;
-        if (acquire.hold) this.extend(acquire.hold, deadline, renewal.sent, time);
+        acquire.hold?.extend(deadline, renewal.sent, time);
       } else if (acquire.hold?.update(time)) {
         if (acquire.hold.suspension) acquire.hold.lose("unconfirmed"); // H18
-        else if (!this.affected.has(acquire)) affected.push(acquire);
+        else if (!this.mustName(acquire.hold)) affected.push(acquire.hold);
       }
     }
-    for (const tag of tags.filter((tag) => results.has(tag))) {
-      if (renewal.sent >= this.regularStart && this.unconfirmedTags.delete(tag)) this.progress(renewal);
+    for (const tag of tags) {
+      if (results.has(tag)) this.settle(tag, renewal);
+      else this.renewer.onOmitted(tag);
     }
-    if (results.size > 0) this.observe(renewal, results.size >= tags.length);
+    for (const { tag, next_tag } of response.changed_tags ?? []) this.renewer.remove(tag, next_tag);
     if (results.size < tags.length) this.fail(new UnavailableError("the gateway did not reach all shards"));
-    return affected.filter(({ state }) => state === "live"); // the listener of a loss may have released some
+    return affected.filter((hold) => this.holds.has(hold)); // the listener of a loss may have released some
   }
 
-  /** Renews affected holds (H6). Those without a result remain affected. */
-  private renewByName(renewal: Renewal, holds: Iterable<Acquire>): void {
-    const holdRef = ({ name, hold }: Acquire) => ({ name, token: hold!.token });
-    for (const batch of batches(holds, holdRef)) {
-      this.keepAlive(renewal, { holds: batch.map(holdRef) }, ({ holds: statuses = [], lease_for_ms }) => {
+  /** Names holds (H6). An affected one without a result remains affected. */
+  private renewByName(renewal: Renewal, holds: Hold[]): void {
+    const holdRef = ({ name, token }: Hold) => ({ name, token });
+    for (const items of batches(holds, holdRef)) {
+      this.keepAlive({ ...renewal, items }, { holds: items.map(holdRef) }, ({ holds: statuses = [], lease_for_ms }) => {
         const [deadline, time] = [leaseEnd(renewal.sent, lease_for_ms), now()];
         for (const [i, status] of statuses.entries()) {
-          const acquire = batch[i];
-          if (status.state === "unknown" || !acquire.hold!.update(time) || acquire.hold!.suspension) continue; // H18
-          if (this.affected.delete(acquire)) this.progress(renewal);
+          const hold = items[i];
+          if (status.state === "unknown" || !hold.update(time) || hold.suspension) continue; // H18
+          this.settle(hold, renewal);
+          this.renewer.remove(hold);
           if (status.state === "held") {
-            acquire.tag = status.tag;
-            this.extend(acquire.hold!, deadline, renewal.sent, time);
+            this.find(hold.request).tag = status.tag;
+            hold.extend(deadline, renewal.sent, time);
           } else {
-            acquire.hold!.lose(status.reason === "unspecified" ? "expired" : status.reason);
+            hold.lose(status.reason === "unspecified" ? "expired" : status.reason);
           }
         }
-        if (batch.some((acquire) => this.affected.has(acquire))) {
+        if (items.some((hold) => this.mustName(hold))) {
           this.fail(new UnavailableError("the gateway did not reach all shards"));
         }
       });
@@ -251,19 +263,23 @@ export class Session extends Lease {
   private withdraw(request: AcquireRequest): Acquire {
     const acquire = this.find(request);
     acquire.state = "ending";
-    this.affected.delete(acquire);
+    if (acquire.hold) this.renewer.remove(acquire.hold);
     this.complete(acquire);
     return acquire;
   }
 
-  private async end({ name, seq }: Acquire, token: number | undefined, until: number, once = false): Promise<void> {
-    const body = () => this.sign({ name, seq, token });
-    await this.transport.call(token ? "Release" : "Cancel", body, { until, once, signals: [this.stopped] });
+  /** Releases or cancels an acquire, unless that is done. */
+  private async end(acquire: Acquire, until: number, once = false): Promise<void> {
+    const { name, seq, hold } = acquire;
+    if (!this.acquires.has(seq)) return;
+    const body = () => this.sign({ name, seq, token: hold?.token });
+    const state = (acquire.ending ??= new CallState());
+    await this.transport.call(hold ? "Release" : "Cancel", body, { until, once, state, signals: [this.stopped] });
   }
 
   async release(hold: Hold): Promise<boolean> {
     try {
-      await this.end(this.withdraw(hold.request), hold.token, this.transport.soon(hold.deadline));
+      await this.end(this.withdraw(hold.request), this.transport.soon(hold.deadline));
       this.forget(hold.request);
       return true;
     } catch (e) {
@@ -282,33 +298,35 @@ export class Session extends Lease {
       await sleep(delayMs, this.stopped, false);
     }
     acquire.state = "discarded";
-    if (token) return this.cleanUp(acquire, token, acquire.tag);
+    if (token) return this.cleanUp(acquire, acquire.tag);
     try {
-      await this.end(acquire, undefined, this.transport.soon(), true); // only the first attempt starts at once
-      this.forget(acquire);
+      await this.end(acquire, this.transport.soon(), true); // only the first attempt starts at once
     } catch {
-      await this.cleanUp(acquire, undefined, acquire.tag);
+      if (this.repeatedCancels < maxCancels) {
+        this.repeatedCancels++;
+        await this.cleanUp(acquire, acquire.tag);
+        this.repeatedCancels--;
+      }
     }
+    this.forget(acquire);
   }
 
   /**
    * Releases or cancels an acquire that has no caller, after the earlier ones in its queue (H9). An outage leaves any
-   * number of them. They must not add to an overload, nor wait for another shard. It never rejects.
+   * number of them. They must not add to an overload, nor wait for another shard. It keeps trying while the session
+   * is open, because the renewals of other holds keep the acquire alive. It never rejects.
    */
-  private async cleanUp(acquire: Acquire, token: number | undefined, queue: string | undefined): Promise<void> {
-    let giveUp: number | undefined;
+  private async cleanUp(acquire: Acquire, queue: string | undefined): Promise<void> {
     while (!this.stopped.aborted) {
       try {
-        // The cancel of an orphan would end a minimum hold.
-        giveUp ??= acquire.hold?.options.minHoldMs ? Infinity : now() + cleanupTTLs * this.ttlMs;
-        if (now() >= giveUp) break;
-        await this.inTurn(queue, () => this.end(acquire, token, Math.min(now() + this.ttlMs, giveUp!)));
+        await this.inTurn(queue, () => this.end(acquire, now() + period(this.ttlMs)));
         break;
       } catch (e) {
         this.retired ||= hasReason(e, ...sessionOver);
-        if (e instanceof InvalidError || hasReason(e, ...sessionOver, "TOKEN_NOT_CURRENT", "ACCESS_DENIED")) break;
+        const unauthenticated = e instanceof DeniedError && !hasReason(e, ...sessionOver, "ACCESS_DENIED"); // H14
+        if (!isTransient(e) && !unauthenticated) break;
+        await sleep(Math.max(step(this.ttlMs), (e as MortiseError).retryAfterMs), this.stopped);
       }
-      await sleep(this.ttlMs / 10, this.stopped);
     }
     this.forget(acquire);
   }

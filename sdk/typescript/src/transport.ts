@@ -4,39 +4,47 @@ import type { OutgoingHttpHeaders } from "node:http";
 import type { ErrorBody, Fields, Responses } from "./api.js";
 import { now } from "./clock.js";
 import { DeniedError, InvalidError, MortiseError, QuotaError, UnavailableError } from "./errors.js";
-import { type Attempt, Gateways } from "./gateways.js";
+import { backoff, CallState, hedgeDelay, recheckDelay, step, timeout } from "./failover.js";
+import type { Gateway, RequestKind } from "./gateway.js";
+import { Gateways, type Outcome } from "./gateways.js";
 import type { ClientOptions, Log } from "./options.js";
 
-const { text } = process.getBuiltinModule("node:stream/consumers");
-const { setTimeout: delay } = process.getBuiltinModule("node:timers/promises");
+const timers = process.getBuiltinModule("node:timers/promises");
 
 export interface CallOptions {
-  /** The time up to which transient failures are retried. Default: requestTimeoutMs from now. */
+  /** The time up to which transient failures are retried; it may grow. Default: requestTimeoutMs from now. */
   until?: number;
   /** The call rejects with the reason of the first that aborts. */
   signals?: (AbortSignal | undefined)[];
   /** The call rejects when a second attempt is due. */
   once?: boolean;
+  /** Continues an earlier call, so that its attempt in flight is not repeated on a new connection. */
+  state?: CallState<Gateway>;
 }
 
-interface CallAttempt extends Attempt {
-  waitMs: number;
-  repeat: boolean;
+/** One request. */
+export interface Attempt {
+  gateway: Gateway;
+  kind: RequestKind;
+  /** A time before it was sent (H2). */
+  sent: number;
+  /** Determines its step and timeout. */
+  ttlMs: number;
+  signal?: AbortSignal;
 }
 
-/** How long an attempt stays in flight after its wait_ms. */
-const attemptTimeoutMs = 10_000;
-/** The time after which an attempt is late, unless all calls are slow. */
-const usualLatenessMs = 1000;
-/** Bounds the growth of that time, so that a call still finds a gateway that has recovered. */
-const maxLatenessMs = 4000;
-/** Bounds it further with many gateways, so that a round of them does not take too long. */
-const maxRoundMs = 12_000;
+/** The end of a request. It has a response or an error. */
+interface Result<M extends keyof Responses> {
+  outcome: Outcome;
+  response?: Responses[M];
+  error?: MortiseError;
+}
+
 const clusterHeader = "mortise-cluster-id";
 
 /** Resolves after ms, or as soon as the signal aborts. Without `ref`, it does not keep the process alive. */
 export function sleep(ms: number, signal?: AbortSignal, ref = true): Promise<void> {
-  return delay(ms, undefined, { signal, ref }).catch(() => {});
+  return timers.setTimeout(ms, undefined, { signal, ref }).catch(() => {});
 }
 
 /** Reports whether e is a MortiseError with one of the reasons. */
@@ -50,8 +58,19 @@ export function onAbort(signals: (AbortSignal | undefined)[], listener: () => vo
   return () => signals.forEach((signal) => signal?.removeEventListener("abort", listener));
 }
 
-function isTransient(e: unknown): e is MortiseError {
-  return e instanceof UnavailableError || (e instanceof QuotaError && e.retryAfterMs > 0);
+function isPushback(e: unknown): boolean {
+  return (e instanceof QuotaError && e.retryAfterMs > 0) || hasReason(e, "OVERLOADED");
+}
+
+export function isTransient(e: unknown): boolean {
+  return e instanceof UnavailableError || isPushback(e);
+}
+
+/** Reports whether a gateway's error shows that it is broken (H11). An error of Extend usually concerns one shard. */
+function isBroken(method: keyof Responses, e: MortiseError): boolean {
+  if (method === "OpenSession") return isTransient(e);
+  if (method === "KeepAlive") return !isPushback(e);
+  return hasReason(e, "WRONG_CLUSTER", "SHUTTING_DOWN");
 }
 
 function rejection(status: number, { error }: ErrorBody): MortiseError {
@@ -71,11 +90,7 @@ export class Transport {
   /** A gateway has responded at least once. */
   connected = false;
   private clusterId: string;
-  private slowestMs = 0; // the longest recent response time beyond wait_ms
-  private slowestUntil = -Infinity; // the time up to which it is recent
-  private latencyMs = 0; // see commonLatencyMs
-  private latencyUntil = -Infinity; // an idle client has no renewals that could lower it
-  private confirmed = -Infinity; // the start of the newest renewal that had a result
+  private readonly requests = new Set<AbortController>(); // in flight
 
   constructor(
     private readonly options: ClientOptions,
@@ -84,44 +99,12 @@ export class Transport {
   ) {
     this.clusterId = options.clusterId ?? "";
     this.requestTimeoutMs = options.requestTimeoutMs ?? 10_000;
-    this.gateways = new Gateways(options, log);
+    this.gateways = new Gateways(options, ttlMs, log);
   }
 
   /** Returns the earlier of `until` and the end of a request timeout that starts now. */
   soon(until = Infinity): number {
     return Math.min(until, now() + this.requestTimeoutMs);
-  }
-
-  /** Records the time beyond its wait_ms that a call's successful attempt took. */
-  private observe(latencyMs: number): void {
-    if (latencyMs < this.slowestMs && now() <= this.slowestUntil) return;
-    this.slowestMs = latencyMs;
-    this.slowestUntil = now() + this.ttlMs / 3;
-  }
-
-  /** Records a result. Only a retry raises the latency, so that a gateway's own slowness postpones no retry. */
-  observeRenewal(sent: number, retry: boolean): void {
-    const time = now();
-    this.latencyMs = this.commonLatencyMs;
-    if (time - sent < this.latencyMs || (retry && sent > this.confirmed)) this.latencyMs = time - sent;
-    this.confirmed = Math.max(this.confirmed, sent);
-    this.latencyUntil = time + this.ttlMs;
-  }
-
-  /** How slow the cluster is at every gateway, as far as the client knows (H5, H12). */
-  get commonLatencyMs(): number {
-    return now() <= this.latencyUntil ? this.latencyMs : 0;
-  }
-
-  /**
-   * Returns the time after its wait_ms at which an attempt is late (H12). It grows with the response times, because
-   * repeats only add load if all calls are slow.
-   */
-  private lateAfter(earlierAttempts: number): number {
-    const { count } = this.gateways;
-    const doubled = Math.min(usualLatenessMs * 2 ** Math.floor(earlierAttempts / count), maxRoundMs / count);
-    const slowest = now() <= this.slowestUntil ? this.slowestMs : 0;
-    return Math.max(Math.min(Math.max(doubled, 2 * slowest), maxLatenessMs), usualLatenessMs + this.commonLatencyMs);
   }
 
   /**
@@ -131,109 +114,145 @@ export class Transport {
   async call<M extends keyof Responses>(
     method: M,
     body: () => Fields,
-    { until = this.soon(), signals = [], once = false }: CallOptions = {},
+    options: CallOptions = {},
   ): Promise<[Responses[M], number]> {
-    // A client that has never reached a gateway is probably misconfigured, and must not retry silently.
-    const giveUp = this.soon(until);
-    const inFlight = new Map<Attempt, AbortController | undefined>();
-    const finished: { attempt: CallAttempt; response?: Responses[M]; failure?: unknown }[] = [];
-    let [count, due, backoff] = [0, 0, 20];
+    const { signals = [], once = false, state = new CallState<Gateway>() } = options;
+    const { failover } = this.gateways;
+    const soon = this.soon();
+    const ended = new AbortController();
+    const finished: [Attempt, Result<M>][] = [];
+    let [inFlight, failures, due] = [0, 0, 0];
     let latest: Attempt | undefined, error: MortiseError | undefined, timer: NodeJS.Timeout | undefined;
     let wake = () => {};
-    const retry = (after: number) => {
-      due = now() + after + (backoff * (1 + Math.random())) / 2;
-      backoff = Math.min(2 * backoff, this.ttlMs / 10, 1000);
+
+    /** Sends the call if it gets a gateway, and returns the time at which it is due again. */
+    const onDue = (time: number): number => {
+      const unresolved = this.gateways.start();
+      if (unresolved) {
+        error = unresolved;
+        return time + backoff(failures++);
+      }
+      const route = failover.route(state, time);
+      if (!route) return time + recheckDelay;
+      const { gateway, isHedge } = route;
+      const fields = { ...body() };
+      if (isHedge && fields.wait_ms) fields.wait_ms = 1;
+      // A connection is expensive to replace. A poll ends when it is cancelled, and other attempts end soon (H12).
+      const signal = fields.version || fields.tier === "fast" ? ended.signal : undefined;
+      const started: Attempt = { gateway, kind: isHedge ? "hedge" : "call", sent: time, ttlMs: this.ttlMs, signal };
+      const status = { gateway, ended: false };
+      if (!isHedge) state.home = status;
+      latest = started;
+      inFlight++;
+      void this.send(started, method, fields).then((result) => {
+        status.ended = true;
+        finished.push([started, result]);
+        wake();
+      });
+      const lateAt = time + (fields.wait_ms ?? 0) + hedgeDelay;
+      state.hedgeAt = Math.min(state.hedgeAt, lateAt);
+      return lateAt;
     };
+
     const unsubscribe = onAbort(signals, () => wake());
     try {
       for (;;) {
         for (const signal of signals) signal?.throwIfAborted();
-        for (const { attempt, response, failure } of finished.splice(0)) {
-          inFlight.delete(attempt);
-          if (response) {
-            this.observe(now() - attempt.sent - attempt.waitMs);
-            if (attempt.repeat) this.gateways.prefer(attempt.gateway);
-            return [response, attempt.sent];
+        const time = now();
+        for (const [attempt, result] of finished.splice(0)) {
+          inFlight--;
+          if (result.response) {
+            if (attempt.kind === "hedge") failover.prefer(attempt.gateway);
+            return [result.response, attempt.sent];
           }
-          if (!isTransient(failure)) throw failure;
-          error = failure;
+          error = result.error!;
+          if (!isTransient(error)) throw error;
+          state.pushback = isPushback(error);
+          state.hedgeAt = Math.min(state.hedgeAt, time + hedgeDelay); // a failure ends the wait of a poll
           // An earlier attempt may have failed only because the latest one superseded it.
-          if (attempt === latest) retry(error.retryAfterMs);
+          if (attempt === latest) due = time + error.retryAfterMs + backoff(failures++);
+          else due = Math.max(due, time + error.retryAfterMs);
         }
-        const [time, end] = [now(), this.connected ? until : giveUp];
-        if (end <= Math.max(inFlight.size ? 0 : due, time)) throw error ?? new UnavailableError(`${method} timed out`);
-        if (due <= time) {
-          if (once && count > 0) throw error ?? new UnavailableError(`${method} timed out`);
-          const fields = body();
-          const gateway = this.gateways.choose(latest);
-          if (gateway instanceof UnavailableError) {
-            error = gateway;
-            retry(0);
-            continue;
-          }
-          const attempt = { gateway, sent: time, waitMs: fields.wait_ms ?? 0, repeat: count > 0 };
-          latest = attempt;
-          // A connection is expensive to replace. A poll ends when it is cancelled, and other attempts end soon.
-          const controller = fields.version || fields.tier === "fast" ? new AbortController() : undefined;
-          inFlight.set(attempt, controller);
-          this.send(attempt, method, fields, attempt.waitMs + attemptTimeoutMs, controller?.signal)
-            .then(
-              (response) => finished.push({ attempt, response }),
-              (failure) => finished.push({ attempt, failure }),
-            )
-            .then(() => wake());
-          due = time + attempt.waitMs + this.lateAfter(count++);
+        // A client that has never reached a gateway is probably misconfigured, and must not retry silently.
+        const end = Math.min(options.until ?? soon, this.connected ? Infinity : soon);
+        if (end <= Math.max(inFlight ? 0 : due, time) || (once && latest && due <= time)) {
+          throw error ?? new UnavailableError(`${method} timed out`);
         }
+        if (due <= time) due = onDue(time);
         await new Promise<void>((resolve) => (timer = setTimeout((wake = resolve), Math.min(due, end) - time)));
         clearTimeout(timer);
       }
     } finally {
       unsubscribe();
-      for (const controller of inFlight.values()) controller?.abort();
+      if (inFlight) ended.abort();
     }
   }
 
-  /** Sends one request. */
-  async send<M extends keyof Responses>(
-    { gateway }: Attempt,
+  /** Sends one request, and reports its outcome to the gateways, even if its call has ended. It never rejects. */
+  async send<M extends keyof Responses>(attempt: Attempt, method: M, fields: Fields): Promise<Result<M>> {
+    const { gateway, sent, ttlMs } = attempt;
+    const waitMs = fields.wait_ms ?? 0;
+    const controller = new AbortController();
+    const { signal } = controller;
+    const timeoutMs = waitMs + timeout(ttlMs) * (method === "OpenSession" ? 2 : 1);
+    const timer = setTimeout(() => controller.abort("timed out"), timeoutMs);
+    const lookUp = () => {
+      this.gateways.lookUpAll(); // the host name may have moved
+      lookupTimer = setTimeout(lookUp, step(ttlMs));
+    };
+    let lookupTimer = setTimeout(lookUp, waitMs + step(ttlMs));
+    const unsubscribe = onAbort([attempt.signal], () => controller.abort());
+    this.requests.add(controller);
+    let result: Result<M>;
+    try {
+      result = await this.exchange(attempt, method, fields, signal);
+    } catch (e) {
+      const error = new UnavailableError(`${method} at ${gateway}: ${signal.reason ?? e}`);
+      if (signal.aborted && signal.reason !== "timed out") result = { outcome: "nothing", error };
+      else if (e instanceof DeniedError) result = { outcome: "nothing", error: e };
+      else result = { outcome: signal.aborted ? "timeout" : "broken", error };
+      if (result.outcome !== "nothing") this.log("debug", error.message);
+    }
+    clearTimeout(timer);
+    clearTimeout(lookupTimer);
+    unsubscribe();
+    this.requests.delete(controller);
+    this.gateways.report(gateway, sent, result.outcome);
+    return result;
+  }
+
+  /** Encodes a request and decodes its response. It rejects unless a gateway responds. */
+  private async exchange<M extends keyof Responses>(
+    { gateway, kind }: Attempt,
     method: M,
     fields: Fields,
-    timeoutMs: number,
-    signal?: AbortSignal,
-  ): Promise<Responses[M]> {
-    const controller = new AbortController();
-    const timer = setTimeout(() => controller.abort(), timeoutMs);
-    const unsubscribe = onAbort([signal], () => controller.abort());
-    let error: MortiseError | undefined, clusterId: string, decoded: unknown;
-    try {
-      const headers = { "content-type": "application/json", ...(await this.authorization(controller.signal)) };
-      if (this.clusterId) Object.assign(headers, { [clusterHeader]: this.clusterId });
-      const get = method === "Describe" || method === "List";
-      const path = `/v1/LockService/${method}` + (get ? `?${new URLSearchParams(fields as {})}` : "");
-      const options = { method: get ? "GET" : "POST", path, headers, signal: controller.signal };
-      const response = await gateway.request(options, get ? undefined : JSON.stringify(fields));
-      const content = await text(response);
-      if (response.headers["content-type"] === "application/json") decoded = JSON.parse(content);
-      // A proxy may report its own errors in JSON too.
-      if (!decoded || (response.statusCode !== 200 && typeof (decoded as ErrorBody).error?.reason !== "string")) {
-        throw new Error(`status ${response.statusCode} is not from a gateway's HTTP port: ${content.slice(0, 100)}`);
-      }
-      clusterId = String(response.headers[clusterHeader] ?? "");
-      if (response.statusCode !== 200) error = rejection(response.statusCode ?? 0, decoded as ErrorBody);
-    } catch (e) {
-      if (e instanceof DeniedError) throw e;
-      error = new UnavailableError(`${method} at ${gateway}: ${controller.signal.aborted ? "timed out" : e}`);
-      if (!signal?.aborted) this.log("debug", error.message);
-      throw error;
-    } finally {
-      clearTimeout(timer);
-      unsubscribe();
+    signal: AbortSignal,
+  ): Promise<Result<M>> {
+    const headers = { "content-type": "application/json", ...(await this.authorization(signal)) };
+    if (this.clusterId) Object.assign(headers, { [clusterHeader]: this.clusterId });
+    const get = method === "Describe" || method === "List";
+    const path = `/v1/LockService/${method}` + (get ? `?${new URLSearchParams(fields as {})}` : "");
+    const options = { method: get ? "GET" : "POST", path, headers, signal };
+    this.gateways.closeStale();
+    const [response, content] = await gateway.request(kind, options, get ? undefined : JSON.stringify(fields));
+    const decoded: unknown = response.headers["content-type"] === "application/json" && JSON.parse(content);
+    // A proxy may report its own errors in JSON too.
+    if (!decoded || (response.statusCode !== 200 && typeof (decoded as ErrorBody).error?.reason !== "string")) {
+      throw new Error(`status ${response.statusCode} is not from a gateway's HTTP port: ${content.slice(0, 100)}`);
     }
+    let error = response.statusCode === 200 ? undefined : rejection(response.statusCode ?? 0, decoded as ErrorBody);
+    const clusterId = String(response.headers[clusterHeader] ?? "");
     this.clusterId ||= clusterId;
     if (clusterId && clusterId === this.clusterId) this.connected = true;
     else error ??= new UnavailableError(`${gateway} does not serve cluster ${this.clusterId}`, "WRONG_CLUSTER"); // H13
-    if (error) throw error;
-    return decoded as Responses[M];
+    if (error) return { outcome: isBroken(method, error) ? "broken" : "response", error };
+    return { outcome: "response", response: decoded as Responses[M] };
+  }
+
+  /** Closes all connections. A later request, such as the release at the end of a scope, opens another. */
+  close(): void {
+    for (const controller of this.requests) controller.abort();
+    this.gateways.closeIdle();
   }
 
   private async authorization(signal: AbortSignal): Promise<OutgoingHttpHeaders> {

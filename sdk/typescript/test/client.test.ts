@@ -16,7 +16,9 @@ import type { SQLConnection } from "mortise-lock";
 import { DevServer } from "mortise-lock/testing";
 import mysql from "mysql2/promise";
 import pg from "pg";
-import "./patience.test.js";
+// The simulations run first, because they would capture the timers of a session that another test has left open.
+import "./failover.test.js";
+import "./trace.test.js";
 import "./session.test.js";
 
 const validToken = process.env.TEST_TOKEN!;

@@ -11,7 +11,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { Client, type Grant, HeldError, InvalidError, type LockOptions } from "mortise-lock";
 
 const ttlMs = 9000;
-const [retryMs, intervalMs] = [ttlMs / 9, ttlMs / 3];
+const [stepMs, intervalMs] = [ttlMs / 9, ttlMs / 3];
 
 interface Call {
   method: string;
@@ -65,7 +65,7 @@ class Script {
   async advance(ms: number, count: number): Promise<Call[]> {
     const before = this.calls.length;
     const keepAlives = () => this.calls.slice(before).filter(({ method }) => method === "KeepAlive");
-    this.time += ms;
+    this.time += ms + 0.001; // so that a rounding error cannot postpone a renewal
     await eventually(() => keepAlives().length >= count);
     await sleep(250); // the client reads the clock every 100 ms
     assert.equal(keepAlives().length, count);
@@ -171,56 +171,21 @@ scriptedTest(
   1,
 );
 
-scriptedTest("only unknown tags are retried, and the others keep their schedule", async (s) => {
-  const [a, b] = await s.lock("a", "b");
-  s.respond.KeepAlive = ({ tags }) => renewed(...Object.keys(tags).filter((tag) => tag !== "b"));
-  const [first] = await s.advance(intervalMs, 1);
-  await eventually(() => fresh(a));
-  assert.ok(!fresh(b));
-  const other = 1 - first.gateway;
-  const step = async () => (await s.advance(retryMs, 2)).map((call) => `${tagsOf(call)}@${call.gateway}`).sort();
-  assert.deepEqual([tagsOf(first), await step(), await step()], ["ab", ["b@0", "b@1"], ["b@0", "b@1"]]);
-  assert.deepEqual(await step(), [`ab@${first.gateway}`, `b@${other}`]);
-  await eventually(() => fresh(a));
-
-  // A gateway that renews only the late tags does not become preferred.
-  s.respond.KeepAlive = (_, gateway) => renewed(gateway === other ? "b" : "a");
-  await step();
-  await eventually(() => fresh(b));
-  await s.advance(retryMs, 0);
-  assert.equal((await s.advance(retryMs, 1))[0].gateway, first.gateway);
-  assert.ok(s.sent("KeepAlive").every(({ holds }) => !holds));
+scriptedTest("a call that is stuck leaves the connection of the renewals alone", async (s) => {
+  let dials = 0;
+  for (const server of s.servers) server.on("connection", () => dials++);
+  const [grant] = await s.lock("a");
+  await s.advance(intervalMs, 1);
+  await eventually(() => fresh(grant));
+  assert.equal(dials, 1);
+  await s.advance(intervalMs - stepMs, 0);
+  s.respond.Acquire = () => new Promise(() => {});
+  s.client.lock("b").catch(() => {});
+  await eventually(() => s.sent("Acquire").length === 2);
+  assert.equal(dials, 2);
+  await s.advance(stepMs, 1);
+  assert.equal(dials, 2);
 });
-
-scriptedTest(
-  "retries reach 12 gateways in four steps, and the one that works becomes preferred",
-  async (s) => {
-    const [grant] = await s.lock("a");
-    const silent = new Set<number>();
-    s.respond.KeepAlive = (_, gateway) => {
-      if (silent.size < 11) silent.add(gateway);
-      return silent.has(gateway) ? new Promise(() => {}) : renewed("a");
-    };
-    await s.advance(intervalMs, 1);
-    // The third step coincides with a regular renewal.
-    for (const count of [3, 3, 4, 3]) await s.advance(retryMs, count);
-    await eventually(() => fresh(grant));
-    const [next] = await s.advance(2 * retryMs, 1);
-    assert.ok(!silent.has(next.gateway));
-  },
-  12,
-);
-
-scriptedTest(
-  "an only gateway is retried before it has responded",
-  async (s) => {
-    await s.lock("a");
-    s.respond.KeepAlive = () => new Promise(() => {});
-    await s.advance(intervalMs, 1);
-    await s.advance(retryMs, 1);
-  },
-  1,
-);
 
 scriptedTest("a renewal extends a grant that arrives while it is in flight", async (s) => {
   const [early] = await s.lock("a1");
@@ -251,10 +216,10 @@ scriptedTest("a changed tag names only the affected holds", async (s) => {
   assert.deepEqual([fresh(kept), forced.signal.reason.reason, fresh(late)], [true, "forced", false]);
 
   states.b4 = held("e");
-  assert.deepEqual((await s.advance(retryMs, 2)).map(names), [["b4:4"], ["b4:4"]]);
+  assert.deepEqual((await s.advance(stepMs, 1)).map(names), [["b4:4"]]);
   await eventually(() => fresh(late));
   s.respond.KeepAlive = () => renewed("c", "d", "e");
-  assert.deepEqual((await s.advance(2 * retryMs, 1)).map(tagsOf), ["cde"]);
+  assert.deepEqual((await s.advance(2 * stepMs, 1)).map(tagsOf), ["cde"]);
 });
 
 scriptedTest("affected holds are named in batches", async (s) => {
@@ -358,33 +323,6 @@ scriptedTest("close lists tags, and the names of the latest and the unanswered a
   assert.deepEqual(s.sent("CloseSession"), [{ session_id: "s1", tags: ["a", "b"], names: ["busy", "silent"] }]);
 });
 
-scriptedTest("the cancels of an outage are repeated one at a time, and given up", async (s) => {
-  await s.lockBeforeOutage("a"); // keeps the session open
-  s.respond.Acquire = () => new Promise(() => {});
-  s.respond.Cancel = () => rejection(503, "UNAVAILABLE");
-  const cancel = new AbortController();
-  for (let i = 0; i < 8; i++) s.client.lock("b", { signal: cancel.signal }).catch(() => {});
-  await eventually(() => s.sent("Acquire").length === 9);
-  cancel.abort();
-  const cancelled = () => s.sent("Cancel").map(({ seq }) => seq);
-  const repeated = () => new Set(cancelled().filter((seq, i, all) => all.indexOf(seq) < i));
-  for (let i = 0; i < 4; i++) {
-    await s.advance(100, 0);
-    assert.ok(repeated().size <= 1);
-  }
-  await eventually(() => {
-    s.time += 1;
-    return new Set(cancelled()).size === 8 && repeated().size;
-  });
-  // The service now reports the acquires as orphans, which the client cancels only once it has forgotten them.
-  s.time += 3 * ttlMs;
-  s.respond.KeepAlive = () => ({ ...renewed("a"), orphans: [{ name: "orphan", seq: 9 }] });
-  await eventually(() => {
-    s.time += 50;
-    return s.sent("Cancel").some(({ name }) => name === "orphan");
-  });
-});
-
 scriptedTest("renewals continue after a fault of the runtime", async (s) => {
   const [grant] = await s.lock("a");
   const clock = performance.now;
@@ -451,7 +389,7 @@ scriptedTest("suspended grants resume by tag, with new signals and one log line 
   await sleep(250);
   await s.advance(0, 0);
   s.respond.KeepAlive = () => ({ ...renewed("a"), changed_tags: [{ tag: "b", next_tag: "n", affected: [99] }] });
-  s.time += retryMs;
+  s.time += stepMs;
   await Promise.all([paused.resumed(), fenced.resumed()]);
   assert.deepEqual([pausedSignal.aborted, paused.signal.aborted, fenced.signal === fencedSignal], [true, false, true]);
   await eventually(() => s.log.includes("locks resumed: 2"));
@@ -513,9 +451,9 @@ scriptedTest("a suspended hold ignores a naming in flight", async (s) => {
     return { ...renewed(), changed_tags: [{ tag: "a", next_tag: "", affected: [] }] };
   };
   await s.advance(intervalMs, 2);
-  await s.advance(retryMs, 2);
+  await s.advance(intervalMs, 1); // a hedge
   answers[0](held("n"));
-  await eventually(() => grant.remainingMs > deadlineMs - retryMs - 1);
+  await eventually(() => grant.remainingMs > deadlineMs - intervalMs - 1);
   await s.advanceToRenewal(ttlMs);
   answers[1]({ state: "lost", reason: "forced" });
   await sleep(250);
@@ -547,26 +485,3 @@ scriptedTest("a suspension ends with its time, the maximum hold or a release", a
   ];
   for (const options of invalid) await assert.rejects(s.client.lock("e", options), InvalidError);
 });
-
-for (const [latencyMs, lateAfterMs] of [
-  [1500, 3000],
-  [2500, 4000],
-]) {
-  scriptedTest(`after a response time of ${latencyMs} ms, an attempt is late after ${lateAfterMs} ms`, async (s) => {
-    const grant = s.respond.Acquire;
-    s.respond.Acquire = (body, gateway) => {
-      if (body.name === "silent") return new Promise(() => {});
-      s.time += latencyMs;
-      return grant(body, gateway);
-    };
-    await s.lock("slow");
-    const attempts = () => s.sent("Acquire").filter(({ name }) => name === "silent").length;
-    s.client.lock("silent").catch(() => {});
-    await eventually(attempts);
-    s.time += lateAfterMs - 10;
-    await sleep(retryMs + 250); // the timer of a call runs in real time
-    assert.equal(attempts(), 1);
-    s.time += 20;
-    await eventually(() => attempts() === 2);
-  });
-}

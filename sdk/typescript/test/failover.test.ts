@@ -1,0 +1,157 @@
+// Tests of what the traces do not cover: dials, host names, fast locks, and the cleanup after an outage.
+
+import assert from "node:assert/strict";
+import dns from "node:dns/promises";
+import { type Request, simulatedTest, type Simulation } from "./simulation.js";
+
+const ttlMs = 10_000;
+const suspendable = { maxSuspendMs: 600_000 };
+
+function succeed({ body, respond }: Request, more = {}): void {
+  const renewed_tags = Object.keys(body.tags ?? {});
+  const response = { session_id: "s", granted: true, token: 1, tag: "x", lease_for_ms: ttlMs, renewed_tags, ...more };
+  setTimeout(() => respond(response), 5);
+}
+
+function reject({ respond }: Request): void {
+  setTimeout(() => respond({ error: { code: "UNAVAILABLE", reason: "NO_LEADER", message: "" } }, 503), 5);
+}
+
+/** Acquires a lock from working gateways. */
+async function lock(s: Simulation, name: string, options = {}) {
+  s.serve = succeed;
+  const grant = s.client.lock(name, options);
+  await s.runUntil(s.time + 100);
+  return grant;
+}
+
+/** Starts acquires, and abandons them while they are in flight. */
+async function abandon(s: Simulation, names: string[]): Promise<void> {
+  const controllers = names.map(() => new AbortController());
+  names.forEach((name, i) => s.client.lock(name, { signal: controllers[i].signal }).catch(() => {}));
+  await s.runUntil(s.time);
+  for (const controller of controllers) controller.abort();
+}
+
+const since = (s: Simulation, start: number) => s.requests.filter(({ time }) => time >= start);
+const dialTimes = (s: Simulation, start: number) => since(s, start).flatMap(({ dialed, time }) => (dialed ? time : []));
+
+function assertWithinBudget(dials: number[]): void {
+  assert.ok(dials.length > 5 && dials.slice(5).every((time, i) => time - dials[i] >= ttlMs), `dials at ${dials}`);
+}
+
+for (const busy of [false, true]) {
+  simulatedTest(`pauses and elections cause no dial in ${busy ? "a busy" : "an idle"} client`, async (s) => {
+    s.start(3);
+    const grant = await lock(s, "a");
+    void (async () => {
+      while (busy) await s.client.withLock("b", () => new Promise((resolve) => setTimeout(resolve, 200)));
+    })();
+    await s.runUntil(ttlMs);
+    // Each iteration starts at another time within a round.
+    for (let i = 0; i < 10; i++) {
+      const pauseEnd = s.time + ttlMs / 4;
+      s.serve = (request) => setTimeout(() => succeed(request), pauseEnd - s.time);
+      await s.runUntil(s.time + ttlMs);
+      const electionEnd = s.time + 2000;
+      s.serve = (request) => {
+        if (s.time >= electionEnd) succeed(request);
+        else if (request.method === "KeepAlive") succeed(request, { renewed_tags: [] });
+        else setTimeout(() => reject(request), 400);
+      };
+      await s.runUntil(s.time + ttlMs + ttlMs / 30);
+    }
+    assert.deepEqual(dialTimes(s, ttlMs), []);
+    assert.ok(grant.valid);
+  });
+}
+
+for (const addresses of [1, 3, 30]) {
+  simulatedTest(`${addresses} silent addresses get at most five dials per TTL`, async (s) => {
+    s.start(addresses);
+    const grant = await lock(s, "a", suspendable);
+    await s.runUntil(ttlMs / 2);
+    s.serve = () => {};
+    await abandon(s, ["b"]);
+    await s.runUntil(6 * ttlMs);
+    assertWithinBudget(dialTimes(s, ttlMs / 2 + 1));
+    assert.ok(grant.suspended);
+  });
+}
+
+simulatedTest("a host name that moves while its old address hangs costs no lock", async (s, t) => {
+  t.mock.method(dns, "lookup", async () => [{ address: s.time < 6000 ? "10.0.0.1" : "10.0.0.2" }]);
+  s.start(1, { endpoints: ["http://gateway:7421"] });
+  const grant = await lock(s, "a");
+  s.serve = (request) => request.address === "10.0.0.2" && succeed(request);
+  await s.runUntil(3 * ttlMs);
+  assert.ok(grant.valid);
+});
+
+simulatedTest("changing addresses do not reset the budget", async (s, t) => {
+  let lookups = 0;
+  t.mock.method(dns, "lookup", async () => [{ address: `10.0.0.${++lookups}` }]);
+  s.start(1, { endpoints: ["http://gateway:7421"] });
+  const grant = await lock(s, "a", suspendable);
+  s.serve = () => {};
+  await s.runUntil(5 * ttlMs);
+  assertWithinBudget(dialTimes(s, 100));
+  assert.ok(grant.suspended);
+});
+
+simulatedTest("a fast lock survives a silent gateway", async (s) => {
+  s.start(3);
+  const grant = await lock(s, "a", { tier: "fast", ttlMs });
+  s.serve = (request) => request.address !== s.requests[0].address && succeed(request);
+  await s.runUntil(3 * ttlMs);
+  assert.ok(grant.valid);
+  assert.equal(dialTimes(s, 100).length, 1);
+});
+
+simulatedTest("an aborted watch does not break its gateway", async (s) => {
+  s.start(3);
+  s.serve = (request) => s.requests.length === 1 && succeed(request, { holders: [], version: "v" });
+  const controller = new AbortController();
+  const watch = s.client.watch("a", { signal: controller.signal });
+  watch.next().then(() => watch.next()).catch(() => {});
+  await s.runUntil(100);
+  controller.abort();
+  await s.runUntil(200);
+  await lock(s, "a");
+  assert.equal(new Set(s.requests.map(({ address }) => address)).size, 1);
+});
+
+for (const [fault, serve] of Object.entries({ silence: () => {}, errors: reject })) {
+  simulatedTest(`a release and a cancel outlast 40 s of ${fault}`, async (s) => {
+    s.start(3);
+    const [kept, released] = [await lock(s, "a", suspendable), await lock(s, "b")];
+    s.serve = serve;
+    void released.release();
+    await abandon(s, ["c"]);
+    await s.runUntil(40_000);
+    s.serve = succeed;
+    await s.runUntil(40_000 + ttlMs);
+    const calls = since(s, 40_000).filter(({ method }) => method !== "KeepAlive");
+    assert.deepEqual(calls.map(({ method, body }) => `${method} ${body.name}`).sort(), ["Cancel c", "Release b"]);
+    assert.ok(kept.valid);
+  });
+}
+
+simulatedTest("at most 1,024 cancels are repeated, one at a time, and a reported orphan does not wait", async (s) => {
+  s.start(3);
+  const grant = await lock(s, "a");
+  const cancelled = (start: number) => {
+    return new Set(since(s, start).flatMap(({ method, body }) => (method === "Cancel" ? body.seq : [])));
+  };
+  const orphans = [{ name: "b", seq: 500 }];
+  s.serve = (request) => (request.method === "KeepAlive" ? succeed(request, { orphans }) : reject(request));
+  await abandon(s, Array(1100).fill("b"));
+  await s.runUntil(3000);
+  assert.deepEqual([cancelled(0).size, cancelled(200).size], [1100, 1]);
+  await s.runUntil(4000);
+  assert.ok(cancelled(3000).has(500));
+  s.serve = succeed;
+  await s.runUntil(2 * ttlMs);
+  assert.equal(cancelled(4000).size, 1024);
+  assert.ok(grant.valid);
+});

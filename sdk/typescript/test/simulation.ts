@@ -1,0 +1,123 @@
+// Runs a real client with a simulated clock, timers and HTTP requests.
+
+import { EventEmitter } from "node:events";
+import http from "node:http";
+import os from "node:os";
+import { Readable } from "node:stream";
+import { test, type TestContext } from "node:test";
+import timers from "node:timers/promises";
+import { Client, type ClientOptions } from "mortise-lock";
+
+/** A timer fires this late, so that a rounding error cannot make it early. */
+const timerLatencyMs = 0.001;
+
+export interface Request {
+  time: number;
+  address: string;
+  method: string;
+  body: any;
+  /** The request is the first on its connection. */
+  dialed: boolean;
+  respond(body: object, status?: number): void;
+  reset(): void;
+}
+
+export class Simulation {
+  time = 0;
+  client!: Client;
+  readonly requests: Request[] = [];
+  /** Receives each request. It may respond at any time, or never. */
+  serve = (_request: Request) => {};
+  private readonly timers = new Set<{ at: number; callback: () => void }>();
+  private readonly agents = new Set<unknown>(); // the client has one for each connection
+
+  start(addresses: number, options: Partial<ClientOptions> = {}): void {
+    const endpoints = Array.from({ length: addresses }, (_, i) => `http://127.0.0.${i + 1}:7421`);
+    this.client = new Client({ endpoints, ...options });
+  }
+
+  /** Advances the clock to `end`, but no further once `done` holds. */
+  async runUntil(end: number, done: () => unknown = () => false): Promise<void> {
+    for (;;) {
+      await timers.setImmediate();
+      if (done()) return;
+      let [next] = this.timers;
+      for (const timer of this.timers) if (timer.at < next.at) next = timer;
+      if (!next || next.at > end) break;
+      this.time = next.at;
+      this.timers.delete(next);
+      next.callback();
+    }
+    this.time = Math.max(this.time, end);
+  }
+
+  /** Replaces the runtime's functions, and returns a function that restores them. */
+  install(): () => void {
+    const origin = performance.now();
+    const restores = [
+      replace(performance, "now", () => origin + this.time),
+      replace(Date, "now", () => origin + this.time),
+      replace(os, "uptime", () => (origin + this.time) / 1000),
+      replace(Math, "random", () => 0.5),
+      replace(globalThis, "setTimeout", this.setTimeout.bind(this)),
+      replace(globalThis, "clearTimeout", this.timers.delete.bind(this.timers)),
+      replace(timers, "setTimeout", this.sleep.bind(this)),
+      replace(http, "request", this.request.bind(this)),
+    ];
+    return () => restores.forEach((restore) => restore());
+  }
+
+  private setTimeout(callback: () => void, ms: number) {
+    const timer = { at: this.time + Math.max(ms, 1) + timerLatencyMs, callback, unref() {} };
+    this.timers.add(timer);
+    return timer;
+  }
+
+  private sleep(ms: number, _value: unknown, { signal }: { signal?: AbortSignal }): Promise<void> {
+    return new Promise((resolve, reject) => {
+      signal?.throwIfAborted();
+      signal?.addEventListener("abort", reject);
+      this.setTimeout(resolve, ms);
+    });
+  }
+
+  private request(_url: URL, options: http.RequestOptions, onResponse: (response: Readable) => void) {
+    const events = new EventEmitter();
+    const reset = () => events.emit("error", new Error("connection reset"));
+    const respond = (body: object, statusCode = 200) => {
+      const headers = { "content-type": "application/json", "mortise-cluster-id": "c" };
+      onResponse(Object.assign(Readable.from([JSON.stringify(body)]), { statusCode, headers }));
+    };
+    const end = (content = "{}") => {
+      const [address, method] = [options.hostname!, options.path!.split(/[/?]/)[3]];
+      const dialed = !this.agents.has(options.agent);
+      const request = { time: this.time, address, method, body: JSON.parse(content), dialed, respond, reset };
+      this.agents.add(options.agent);
+      this.requests.push(request);
+      this.serve(request);
+    };
+    options.signal?.addEventListener("abort", reset);
+    return Object.assign(events, { end });
+  }
+}
+
+/** Unlike a mock of node:test, a replacement does not record each of the many calls. */
+function replace(object: any, key: string, value: unknown): () => void {
+  const original = object[key];
+  object[key] = value;
+  return () => (object[key] = original);
+}
+
+/** Declares a test. Its client needs no closing, because it has no real timer or connection. */
+export function simulatedTest(title: string, body: (s: Simulation, t: TestContext) => Promise<void>): void {
+  test(title, async (t) => {
+    const s = new Simulation();
+    const restore = s.install();
+    try {
+      await body(s, t);
+    } finally {
+      await timers.setImmediate();
+      restore();
+    }
+  });
+}
