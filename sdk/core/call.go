@@ -69,6 +69,8 @@ type call struct {
 	failures     int
 	// unresolved counts the attempts that were sent and may have taken effect.
 	unresolved int
+	// renews is the TTL of the fast lock that the call extends, or 0. Such a call is hedged like a renewal.
+	renews time.Duration
 	// noRepeat ends the call when another attempt is due. Its operation then gets errGaveUp.
 	noRepeat bool
 }
@@ -166,7 +168,7 @@ func (c *call) leaveSlot() {
 
 // giveUp ends a call that must not be repeated, and reports whether it did.
 func (c *call) giveUp() bool {
-	if !c.noRepeat || c.hedgeAt == 0 {
+	if !c.noRepeat || c.first.sender == nil {
 		return false
 	}
 	c.finish()
@@ -174,22 +176,33 @@ func (c *call) giveUp() bool {
 	return true
 }
 
+// delays returns the age at which the call is late, and the time between its attempts from then on.
+func (c *call) delays() (lateAfter, interval time.Duration) {
+	if c.renews == 0 {
+		return hedgeDelay, hedgeDelay
+	}
+	period := min(c.renews, maxPeriod)
+	return period / 3, period / 9
+}
+
 func (c *call) attempt() {
 	s := c.table.s
 	if c.giveUp() {
 		return
 	}
-	c.state, c.hedgeAt = callInFlight, earlier(c.hedgeAt, s.now+hedgeDelay)
+	lateAfter, interval := c.delays()
+	c.state, c.hedgeAt = callInFlight, earlier(c.hedgeAt, s.now+lateAfter)
 	g, isHedge := s.failover.route(c)
-	if g == nil {
-		s.timers.set(&c.timer, s.now+recheckDelay)
-		return
-	}
-	if c.next != nil {
+	// While no call has a gateway, the slot keeps the others in the queue.
+	if c.next != nil && (g != nil || s.failover.preferred == nil) {
 		c.slot = c.next
 		c.slot.inUse++
 	}
-	s.timers.set(&c.timer, s.now+hedgeDelay)
+	if g == nil {
+		s.timers.set(&c.timer, s.now+min(recheckDelay, interval))
+		return
+	}
+	s.timers.set(&c.timer, max(c.hedgeAt, s.now+interval))
 	c.latest = s.streams.send(g, c)
 	if c.latest.hedge = isHedge; !isHedge {
 		c.home = c.latest
@@ -269,7 +282,11 @@ func (c *call) pause(at *attempt, f failure) {
 	s := c.table.s
 	delay, hint := s.cfg.backoff(c.failures), f.hint()
 	c.failures++
-	c.pushback = f.pushback()
+	lateAfter, interval := c.delays()
+	c.pushback, c.hedgeAt = f.pushback(), earlier(c.hedgeAt, s.now+lateAfter)
+	if c.renews != 0 {
+		delay = min(delay, interval)
+	}
 	if f.broken && s.isOpen() {
 		hint = 0 // it applies to that gateway only
 	}

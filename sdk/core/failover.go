@@ -118,7 +118,11 @@ func (f *failover) route(c *call) (g *gateway, isHedge bool) {
 		return f.preferred, false
 	}
 	if f.preferred == nil || f.s.now >= c.hedgeAt && !c.pushback {
-		if g := f.hedgeCall(); g != nil {
+		hedge := f.hedgeCall
+		if c.renews != 0 {
+			hedge = f.hedge
+		}
+		if g := hedge(); g != nil {
 			return g, true
 		}
 	}
@@ -136,7 +140,7 @@ func (f *failover) onResponse(g *gateway) {
 }
 
 func (f *failover) onBroken(g *gateway) {
-	if g == f.preferred {
+	if g == f.preferred || f.preferred == nil {
 		f.prefer(f.after(g))
 	}
 }

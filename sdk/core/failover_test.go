@@ -383,3 +383,37 @@ func TestRejectedOpenIsNotLate(t *testing.T) {
 		t.Errorf("got %d dials, want 2", len(w.streams))
 	}
 }
+
+// The Extend of a fast lock is hedged within its lease, whether the gateways are silent or fail it.
+func TestExtendIsHedgedLikeARenewal(t *testing.T) {
+	for _, lockTTL := range []time.Duration{3 * time.Second, 8 * time.Second} {
+		for _, silent := range []bool{true, false} {
+			w, l := openWorld(t, 3), &lock{name: "a"}
+			w.intercept = func(r *request) bool {
+				useless := r.GetFast() != nil && r.stream.Gateway < 2
+				if useless && !silent {
+					w.at(w.now+2*time.Second, func() { w.fail(r, noLeader) })
+				}
+				return useless
+			}
+			op := &lockv1.FastOp{Verb: lockv1.FastVerb_FAST_VERB_EXTEND, Name: "a", Token: 1, TtlMs: toMillis(lockTTL)}
+			w.step(func(out *Output) { w.s.Fast(w.now, FastRequest{Owner: l, Op: op}, out) })
+			if r := w.awaitResult(l, ResultFast, lockTTL/2); r.Failure != nil || w.s.Gateway() != 2 {
+				t.Errorf("TTL %v, silent %t: got %v at gateway %d", lockTTL, silent, r.Failure, w.s.Gateway())
+			}
+		}
+	}
+}
+
+// Calls that have no gateway stay in the queues of their windows, where they need no timer.
+func TestCallsWithoutAGatewayStayQueued(t *testing.T) {
+	w := openWorld(t, 3)
+	for i := range 200 {
+		w.hold(Request{Name: fmt.Sprint(i)})
+	}
+	w.silence(w.endpoints...)
+	w.run(3 * ttl)
+	if timers := len(w.s.timers.heap); timers > maxCleanups+budget {
+		t.Errorf("%d timers are running", timers)
+	}
+}

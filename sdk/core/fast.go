@@ -11,7 +11,8 @@ type FastRequest struct {
 	Blocking bool
 }
 
-// A FastCall is an operation of the fast tier. It is repeated if it is late, but a failure is left to the caller.
+// A FastCall is an operation of the fast tier. It is hedged if it is late. A failure is left to the caller, except that
+// an Extend with an unknown outcome continues until it is abandoned.
 type FastCall struct {
 	s    *Session
 	req  FastRequest
@@ -29,6 +30,9 @@ func (s *Session) Fast(now Time, req FastRequest, out *Output) *FastCall {
 	}
 	o := &FastCall{s: s, req: req}
 	o.call = s.calls.newCall(fastOp{o}, w)
+	if w == &s.calls.extends {
+		o.call.renews = fromMillis(req.Op.TtlMs, maxLease)
+	}
 	if !s.closed {
 		o.call.start()
 	}
@@ -71,6 +75,9 @@ func (o fastOp) onFailure(c *call, f failure) (retry bool) {
 	if f.broken || f == errGaveUp {
 		f.Failure = StreamEnded
 	} else if f.inconclusive() {
+		if c.renews != 0 {
+			return true
+		}
 		o.leaveFailingGateway()
 	}
 	o.report(Result{Failure: f.Failure, Ambiguous: c.unresolved > 0})

@@ -188,7 +188,7 @@ func (k *renewal) applyHolds(states []*lockv1.HoldStatus, at *attempt, end Time)
 			l.missingSince = s.now // for its other members
 		}
 		switch {
-		case a.phase != phaseHeld: // it has ended, or is suspended (K9)
+		case a.phase != phaseHeld || at.sentAt < a.suspendedAt: // it has ended, or has been suspended since (K9)
 		case state == lockv1.HoldState_HOLD_STATE_HELD:
 			a.move(s.leases.received(h.Tag), end)
 			k.renewBy(end - s.cfg.renewalReserve())

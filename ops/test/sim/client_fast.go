@@ -97,6 +97,10 @@ func (h *fastHold) send(verb fast.Verb, done func(ok bool)) {
 		})
 	} else if s := c.Session; s != nil && s.current() != nil {
 		op := &lockv1.FastOp{Verb: verb, Name: h.name, Token: h.token, TtlMs: ttlMS}
-		s.do(func(now core.Time) { s.core.Fast(now, core.FastRequest{Owner: done, Op: op}, &s.out) })
+		s.do(func(now core.Time) {
+			call := s.core.Fast(now, core.FastRequest{Owner: done, Op: op}, &s.out)
+			// Package sdk abandons the call when the lease has ended.
+			c.p.later(h.ttl, func() { s.do(func(now core.Time) { s.core.AbandonFast(now, call, &s.out) }) })
+		})
 	}
 }

@@ -98,7 +98,7 @@ export class Failover<G extends { respondedAt: number }> {
   }
 
   onBroken(g: G): void {
-    if (g === this.preferred) this.prefer(this.after(g));
+    if (g === this.preferred || !this.preferred) this.prefer(this.after(g));
   }
 
   onTimeout(g: G, sent: number): void {

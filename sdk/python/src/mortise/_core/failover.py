@@ -112,7 +112,7 @@ class Failover:
 
     def on_broken(self, gateway: Gateway) -> None:
         gateway.failed_at = self._scheduler.now
-        if gateway is self.preferred:
+        if self.preferred in (gateway, None):
             self.prefer(self._ring_after(gateway)[0])
 
     def on_timeout(self, gateway: Gateway, sent: float) -> None:

@@ -112,7 +112,7 @@ final class Failover {
     }
 
     void onBroken(Gateway gateway) {
-        if (gateway == preferred) {
+        if (gateway == preferred || preferred == null) {
             prefer(after(gateway));
         }
     }
