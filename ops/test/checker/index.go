@@ -32,6 +32,9 @@ type acquire struct {
 	cancelling bool    // a Cancel was invoked
 	floor      uint64  // greatest fencing token of the lock observed before the call
 	floorEvent int     // the event in which that fencing token was observed
+
+	minHoldChanges []int  // the Invoke events of SetMinHold calls for its grant
+	minHoldSeq     uint64 // the greatest seq among those that succeeded, or 0
 }
 
 // belief is an interval in which a client acts as the holder of a lock.
@@ -109,6 +112,7 @@ func newIndex(events []history.Event, opts Options) *index {
 	returned := map[uint64]bool{}
 	var cancels, forced []int
 	forceReturns := map[uint64]int{} // Returns of forced releases and revocations, by call
+	changed := map[uint64]*acquire{} // the targets of SetMinHold, by call
 	var releases []int
 	for i := range events {
 		e := &events[i]
@@ -128,6 +132,11 @@ func newIndex(events []history.Event, opts Options) *index {
 			case history.Cancel:
 				if a := x.acquires[e.Of]; a != nil {
 					a.cancelling = true
+				}
+			case history.SetMinHold:
+				if a := x.lock(e.Name).granted[e.Token]; a != nil {
+					a.minHoldChanges = append(a.minHoldChanges, i)
+					changed[e.Call] = a
 				}
 			case history.CloseSession:
 				if s := x.session(e.Session); s.closing == none {
@@ -173,6 +182,10 @@ func newIndex(events []history.Event, opts Options) *index {
 			case history.Cancel:
 				if e.Outcome == history.OK {
 					cancels = append(cancels, i)
+				}
+			case history.SetMinHold:
+				if a := changed[e.Call]; a != nil && e.Outcome == history.OK {
+					a.minHoldSeq = max(a.minHoldSeq, events[inv].Seq)
 				}
 			case history.Release:
 				if e.Outcome == history.OK {

@@ -110,6 +110,10 @@ func parse(text string) ([]history.Event, error) {
 			e.Kind, e.Op, e.Of = history.Invoke, history.Cancel, number("of")
 		case "cancelled":
 			respond(history.Cancel, history.OK)
+		case "sets-min-hold":
+			e.Kind, e.Op, e.MinHold = history.Invoke, history.SetMinHold, duration("min-hold")
+		case "min-hold-set":
+			respond(history.SetMinHold, history.OK)
 		case "describes":
 			e.Kind, e.Op = history.Invoke, history.Describe
 		case "described", "force-released":

@@ -75,6 +75,9 @@ const (
 	ForceRelease
 	// Revoke is an admin's termination of Event.Session, which releases all of its holds.
 	Revoke
+	// SetMinHold makes the minimum hold of the grant with Event.Name and Event.Token end after Event.MinHold. Event.Seq
+	// numbers the changes of one grant from 1.
+	SetMinHold
 )
 
 // Mode of a lock.

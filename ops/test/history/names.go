@@ -7,7 +7,9 @@ var (
 		"", "invoke", "return", "belief begins", "belief ends", "paused", "resumed", "client died", "session opened",
 		"session over", "write", "applied", "fault", "healed", "served", "baseline", "waiting", "forced",
 	}
-	opNames      = [...]string{"", "acquire", "release", "cancel", "describe", "close", "force release", "revoke"}
+	opNames = [...]string{
+		"", "acquire", "release", "cancel", "describe", "close", "force release", "revoke", "set minimum hold",
+	}
 	modeNames    = [...]string{"", "exclusive", "shared", "counted"}
 	outcomeNames = [...]string{"unknown", "ok", "busy", "cancelled", "rejected", "lost"}
 )

@@ -14,6 +14,7 @@ import (
 //   - A missed release: a hold or wait can reappear, and lasts until its session ends. A retry of its acquire
 //     returns its old token.
 //   - A missed wait loses its queue position.
+//   - A missed change of a minimum hold has no effect. This is assumed of all earlier grants in the recovered shard.
 //
 // Tokens must still increase, and all checks apply to later acquires and to locks in shards that kept their quorum.
 
@@ -66,9 +67,14 @@ func (w *World) discardUnlisted() {
 	}
 }
 
+// covers reports whether the recovered shard or the promoted region took over the lock.
+func (r *rollback) covers(name string) bool {
+	return slices.ContainsFunc(r.names, func(s shard.Selector) bool { return s.Contains(name) })
+}
+
 // affects reports whether a change of the lock was discarded.
 func (r *rollback) affects(name string) bool {
-	if !slices.ContainsFunc(r.names, func(s shard.Selector) bool { return s.Contains(name) }) {
+	if !r.covers(name) {
 		return false
 	}
 	if r.survivor == nil || !r.latest.Owns(name) {
@@ -179,6 +185,8 @@ func (r *rollback) excuse(events []history.Event) []history.Event {
 			continue
 		case revived[nameToken{e.Name, e.Token}] && e.Kind == history.Return && e.Op == history.Acquire:
 			e.Outcome, e.Token = history.OutcomeUnknown, 0
+		case e.Op == history.SetMinHold && e.Token < r.firstToken && r.covers(e.Name):
+			e.Outcome = history.OutcomeUnknown
 		case e.Kind == history.Return && e.Op == history.Describe && !before(&e) &&
 			slices.ContainsFunc(e.Holders, restored):
 			e.Outcome = history.OutcomeUnknown

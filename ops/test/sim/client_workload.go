@@ -151,6 +151,12 @@ func (c *Client) useLock(g *Grant, l *Load) {
 			})
 		}
 	}
+	if g.Req.MinHold > 0 {
+		c.changeMinHold(g)
+	}
+	if l.CheckToken > 0 && w.chance(l.CheckToken) {
+		c.p.later(w.upTo(2*hold), func() { c.checkToken(heldToken{g.Req.Name, g.Token}) })
+	}
 	if g.Req.MaxSuspend > 0 && w.rng.IntN(4) > 0 {
 		c.p.later(hold, g.releaseWhenValid)
 		return

@@ -13,6 +13,8 @@ type path uint8
 
 const (
 	pathReleaseByToken path = path(shard.NumDiscards) + iota
+	pathSetMinHold
+	pathCheckToken
 	pathMultiChunkImport
 	pathImportOverLimit
 	pathAbortedSpan
@@ -50,6 +52,8 @@ var pathNames = [numPaths]string{
 	shard.DiscardEvictedResult:    "cached result evicted",
 
 	pathReleaseByToken:    "release by token",
+	pathSetMinHold:        "minimum hold changed",
+	pathCheckToken:        "token checked",
 	pathMultiChunkImport:  "import in several chunks",
 	pathImportOverLimit:   "import refused by a limit",
 	pathAbortedSpan:       "span aborted",
