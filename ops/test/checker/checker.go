@@ -27,8 +27,8 @@ type Options struct {
 	// MaxViolations limits the length of the result. The default is 20.
 	MaxViolations int
 	// MaxSteps limits each linearizability search. A lock's history is cut into windows of consecutive
-	// operations, with one search per window. A search that reaches the limit passes and is counted in
-	// Stats.Undecided. The default is 100,000.
+	// operations, with one search per window. A search that reaches the limit has proved nothing, so it is reported
+	// as a violation of the check "undecided". The default is 1,000,000.
 	MaxSteps int
 	// Stats, if set, is filled in.
 	Stats *Stats
@@ -39,9 +39,8 @@ type Stats struct {
 	Locks, Grants, Describes, Beliefs, Writes int
 	// Orphans are holds that appear in a Describe result but were returned by no acquire.
 	Orphans int
-	// Windows counts the linearizability searches, Undecided those that reached MaxSteps, and Steps their
-	// total steps.
-	Windows, Undecided, Steps int
+	// Windows counts the linearizability searches, and Steps their total steps.
+	Windows, Steps int
 }
 
 // Violation is a broken guarantee, with the events that prove it.
@@ -78,6 +77,7 @@ var Checks = map[string]string{
 	"death":     "A dead session's holds are freed within its TTL plus FreeWithin.",
 	"baseline":  "No state remains after all clients have gone.",
 	"same-hash": "Replicas have equal states at equal indexes.",
+	"undecided": "Every linearizability search finishes within MaxSteps.",
 	"serve":     "Every shard grants a lock within ServeWithin after faults are healed.",
 }
 
@@ -88,7 +88,7 @@ func Check(events []history.Event, opts Options) []Violation {
 		opts.MaxViolations = 20
 	}
 	if opts.MaxSteps <= 0 {
-		opts.MaxSteps = 100_000
+		opts.MaxSteps = 1_000_000
 	}
 	if opts.Stats == nil {
 		opts.Stats = &Stats{}

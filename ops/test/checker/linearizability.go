@@ -118,7 +118,7 @@ const (
 )
 
 // searchWindow runs the porcupine linearizability checker on the part w of a lock's history. If that part is
-// not linearizable, searchWindow reports a violation and returns false.
+// not linearizable, or the search does not finish, searchWindow reports a violation and returns false.
 func (x *index) searchWindow(l *lock, holds []hold, seen []observation, w *window) bool {
 	if len(w.seen) == 0 && len(w.holds) < 2 {
 		return true
@@ -173,8 +173,11 @@ func (x *index) searchWindow(l *lock, holds []hold, seen []observation, w *windo
 	ok := porcupine.CheckOperations(m, ops)
 	x.opts.Stats.Steps += steps
 	if steps > x.opts.MaxSteps {
-		x.opts.Stats.Undecided++
-		return true
+		from := int(ops[0].Call)
+		x.report("P3", "undecided", from, []int{from},
+			"lock %q: the linearizability search of %d holds and %d describes near %s did not finish in %d steps",
+			l.name, len(w.holds), len(w.seen), x.at(from), x.opts.MaxSteps)
+		return false
 	}
 	if ok {
 		return true

@@ -28,10 +28,9 @@ func TestCorrectHistories(t *testing.T) {
 		sum.Grants += st.Grants
 		sum.Describes += st.Describes
 		sum.Windows += st.Windows
-		sum.Undecided += st.Undecided
 	}
 	t.Logf("%+v", sum)
-	if sum.Orphans == 0 || sum.Describes == 0 || sum.Windows == 0 || sum.Undecided > sum.Windows/100 {
+	if sum.Orphans == 0 || sum.Describes == 0 || sum.Windows == 0 {
 		t.Errorf("the histories do not exercise the checker enough: %+v", sum)
 	}
 }
@@ -87,7 +86,8 @@ func TestMutations(t *testing.T) {
 					continue
 				}
 				tried++
-				if len(Check(events, modelOptions)) > 0 {
+				proved := func(v Violation) bool { return v.Check != "undecided" }
+				if slices.ContainsFunc(Check(events, modelOptions), proved) {
 					caught++
 				}
 			}

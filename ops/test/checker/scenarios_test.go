@@ -28,6 +28,7 @@ func TestScenarios(t *testing.T) {
 			o.ForcesMarked = d.HasArg("marked")
 			o.FreeWithin = argument(t, d, "free")
 			o.ServeWithin = argument(t, d, "serve")
+			d.MaybeScanArgs(t, "steps", &o.MaxSteps)
 			var b strings.Builder
 			found := Check(events, o)
 			for _, v := range found {

@@ -36,16 +36,13 @@ func (fc *finalChecker) checkHistory() {
 	}
 	opts := checker.Options{
 		ServeWithin: history.Time(serveTimeout), FreeWithin: history.Time(freeTimeout),
-		Shards: fc.tried, MaxViolations: 3, ForcesMarked: true, Stats: &checker.Stats{},
+		Shards: fc.tried, MaxViolations: 3, ForcesMarked: true,
 	}
 	for _, r := range fc.w.rollbacks {
 		fc.w.history = r.excuse(fc.w.history)
 	}
 	for _, v := range checker.Check(fc.w.history, opts) {
 		fc.w.problems = append(fc.w.problems, Problem{Time(v.At), v.Promise, v.String() + fc.formatEvents(v.Events)})
-	}
-	if n := opts.Stats.Undecided; n > 0 {
-		fc.w.violateIfFirst("P3", fmt.Sprintf("%d linearizability searches reached their step limit", n))
 	}
 }
 
