@@ -5,9 +5,11 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/node/logstore/disk"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
@@ -113,48 +115,55 @@ func (q *queued) waitQueue(t *testing.T, c *cluster.Cluster, n int) {
 	})
 }
 
-// TestGrowthIsBounded loads a cluster, then prints the size of the data
-// directories and the time that a restart takes.
+// TestGrowthIsBounded writes many times the amount that triggers a snapshot. The nodes must keep only a short log and
+// their latest snapshots. The size of a data directory would not show that, because Pebble reclaims space only after
+// hundreds of megabytes; TestTruncationBoundsGrowth in node/logstore/disk checks that it does.
 func TestGrowthIsBounded(t *testing.T) {
+	const (
+		shards        = 2 // one lock shard and the meta shard
+		snapshotBytes = 32 << 10
+		// The factor allows for the threshold's jitter, and for the entry that compaction keeps.
+		maxLogBytes = shards * 2 * snapshotBytes
+	)
 	parallelUnlessLong(t)
-	c := cluster.Start(t, 3)
-	l := startLoad(t, loadSpec{clients: 64, ttl: 10 * time.Second, think: pick(20*time.Millisecond, 0), names: 100,
-		timeout: 30 * time.Second}, c.Endpoints()...)
-	began := time.Now()
-	time.Sleep(pick(8*time.Second, 10*time.Minute))
-	l.stop()
-	took := time.Since(began)
-	var sizes []int64
-	for _, s := range c.Servers {
-		sizes = append(sizes, dirSize(t, s.DataDir))
+	c := cluster.New(t)
+	limits := fmt.Sprintf(`MORTISE_TEST_LIMITS={"Snapshots": {"Bytes": %d, "KeepEntries": 1}}`, snapshotBytes)
+	for _, s := range c.AddNodes(cluster.NodeSpecs(3)...) {
+		s.Env = append(s.Env, limits)
 	}
-	s := c.Servers[2]
-	c.Kill(s)
-	started := time.Now()
-	c.Restart(s)
-	c.WaitCaughtUp(30 * time.Second)
-	figure(t, "after %v and %d pairs the data directories have %d, %d and %d MiB; restart to caught up took %v",
-		took.Round(time.Second), l.pairs.Load(), sizes[0]>>20, sizes[1]>>20, sizes[2]>>20,
-		time.Since(started).Round(time.Millisecond))
-}
+	c.Launch(c.Servers...)
+	c.Init("--shards", "1")
+	c.WaitReady(c.Servers...)
 
-func dirSize(t *testing.T, dir string) int64 {
-	t.Helper()
-	var n int64
-	err := filepath.WalkDir(dir, func(_ string, d os.DirEntry, err error) error {
-		if err != nil {
-			if os.IsNotExist(err) {
-				return nil // deleted concurrently by the node
-			}
-			return err
-		}
-		if i, err := d.Info(); err == nil && i.Mode().IsRegular() {
-			n += i.Size()
-		}
-		return nil
-	})
-	if err != nil {
-		t.Fatal(err)
+	client, value := open(t, "writer", time.Minute, c.Endpoints()...), strings.Repeat("v", 1024)
+	for i := range pick(4, 400) * maxLogBytes / len(value) {
+		release(t, must(client.Lock(within(t, time.Minute), fmt.Sprint("job/", i), mortise.WithValue(value)))(t))
 	}
-	return n
+
+	for _, s := range c.Servers {
+		cluster.Eventually(t, 30*time.Second, s.Name+" to be within its bounds", func() error {
+			if n := c.Metric(t, s.HTTP, "mortise_node_log_bytes"); n > maxLogBytes {
+				return fmt.Errorf("the logs have %.0f bytes, want at most %d", n, maxLogBytes)
+			}
+			if n := len(must(os.ReadDir(filepath.Join(s.DataDir, "snapshots")))(t)); n > shards {
+				return fmt.Errorf("got %d snapshot files, want at most %d", n, shards)
+			}
+			return nil
+		})
+	}
+
+	// The metric covers only memory, so the entries on disk are counted in the store of a stopped node.
+	stopped := c.Servers[0]
+	c.Kill(stopped)
+	store := must(disk.Open(disk.Options{Dir: filepath.Join(stopped.DataDir, "log")}))(t)
+	defer store.Close()
+	stored := 0
+	for _, replica := range must(store.Load())(t) {
+		for _, e := range replica.Entries {
+			stored += len(e.GetData())
+		}
+	}
+	if stored == 0 || stored > maxLogBytes {
+		t.Errorf("the stored logs have %d bytes, want 1 to %d", stored, maxLogBytes)
+	}
 }
