@@ -52,15 +52,12 @@ class MortiseLockRegistryTest extends RegistryContract {
         String timed = registry.executeLocked("key", Duration.ofMinutes(1), () -> name);
         assertEquals(servers.prefix + "key", timed);
         registry.executeLocked("key", Duration.ofMinutes(1), () -> {});
-        try {
-            registry.executeLocked("key", () -> {
-                if (registry.holds.size() == 1) {
-                    throw new IOException();
-                }
-            });
-        } catch (IOException e) {
-            assertTrue(registry.holds.isEmpty());
-        }
+        assertThrows(IOException.class, () -> registry.executeLocked("key", () -> {
+            if (registry.holds.size() == 1) {
+                throw new IOException();
+            }
+        }));
+        assertTrue(registry.holds.isEmpty());
     }
 
     @Test

@@ -29,13 +29,15 @@ import org.junit.platform.commons.support.ReflectionSupport;
 /** ShedLock's own tests of a provider, and tests of faults. The JDBC provider must pass them too, as a control. */
 abstract class ProviderContract extends AbstractExtensibleLockProviderIntegrationTest {
     private static final int ATTEMPTS = 5;
+    /** ShedLock's tests make a few calls within locks of 2 s, so a shorter delay of each explains no failure. */
+    private static final Duration STALL = ofMillis(500);
 
     @RegisterExtension
     final Servers servers = new Servers();
 
     /**
-     * Repeats a failed test of ShedLock with an empty store, because a stall can outlast its locks of a second or two.
-     * The fuzz test has no such locks, and may find a fault only once.
+     * Repeats a failed test of ShedLock with an empty store if a stall was measured during it, because a stall can
+     * outlast its locks of two seconds. The tests of mutual exclusion have no such locks, and are never repeated.
      */
     @RegisterExtension
     final InvocationInterceptor repeatTimedTests = new InvocationInterceptor() {
@@ -44,17 +46,23 @@ abstract class ProviderContract extends AbstractExtensibleLockProviderIntegratio
                 Invocation<Void> invocation, ReflectiveInvocationContext<Method> call, ExtensionContext context)
                 throws Throwable {
             Method test = call.getExecutable();
-            if (ProviderContract.class.isAssignableFrom(test.getDeclaringClass()) || test.getName().contains("fuzz")) {
+            boolean hasShortLocks = test.getName().matches(".*(Extend|AtLeastFor|Timeout).*");
+            if (ProviderContract.class.isAssignableFrom(test.getDeclaringClass()) || !hasShortLocks) {
                 invocation.proceed();
                 return;
             }
             for (int attempt = 1; attempt < ATTEMPTS; attempt++) {
-                try {
+                StallMeter meter = new StallMeter(getLockProvider());
+                try (meter) {
                     ReflectionSupport.invokeMethod(test, ProviderContract.this);
                     invocation.skip();
                     return;
                 } catch (AssertionError | NoSuchElementException e) {
-                    System.out.println("figure: repeating " + test.getName() + " after " + e);
+                    if (meter.longest().compareTo(STALL) < 0) {
+                        throw e;
+                    }
+                    System.out.printf("figure: repeating %s after a stall of %d ms and %s%n",
+                            test.getName(), meter.longest().toMillis(), e);
                     useEmptyStore();
                 }
             }
