@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"syscall"
@@ -26,9 +27,21 @@ func arrivals(clients int) loadgen.Config {
 func TestFleetStartAtOnce(t *testing.T) {
 	f := startFleetCluster(t, 3)
 	f.fill(t, arrivals(10_000))
-	f.checkNoLoss(t, f.offer(t, "idle", 0, fleetDuration(5*time.Minute)))
+	t.Run("Idle", func(t *testing.T) {
+		f.checkNoLoss(t, f.offer(t, "idle", 0, fleetDuration(5*time.Minute)))
+	})
+	t.Run("BriefPause", f.checkBriefPause)
+	t.Run("LongPause", f.checkLongPause) // last, because it loses the locks
+}
 
-	// All clients lose their locks and try all gateways. Their handshakes must not keep the cluster overloaded.
+// checkBriefPause stops all nodes for a time that the leases must outlast.
+func (f *fleetCluster) checkBriefPause(t *testing.T) {
+	f.checkStall(t, cmp.Or(*fleetPauseFlag, f.cfg.TTL/4), f.nodes...)
+}
+
+// checkLongPause stops all nodes for two TTLs. All clients lose their locks and try all gateways. Their handshakes must
+// not keep the cluster overloaded.
+func (f *fleetCluster) checkLongPause(t *testing.T) {
 	f.Signal(syscall.SIGSTOP, f.nodes...)
 	time.Sleep(2 * f.cfg.TTL)
 	f.Signal(syscall.SIGCONT, f.nodes...)
@@ -61,21 +74,21 @@ func TestFleetStall(t *testing.T) {
 	t.Run("OneNode", func(t *testing.T) {
 		f := startFullCluster(t)
 		victim, _ := f.Busiest()
+		before := acceptedConnections(t)
 		f.checkStall(t, 2*f.cfg.TTL, victim)
+		if opened := acceptedConnections(t) - before; opened < f.cfg.Clients/10 {
+			t.Errorf("the stall caused %d handshakes, too few to test the reserve", opened)
+		}
 	})
-	t.Run("AllNodes", func(t *testing.T) {
-		f := startFullCluster(t)
-		f.checkStall(t, f.cfg.TTL/4, f.nodes...)
-	})
+	t.Run("AllNodes", func(t *testing.T) { startFullCluster(t).checkBriefPause(t) })
 }
 
 // startFullCluster starts nodes with TLS and a CPU limit, whose clients almost reach the limit of sessions.
 func startFullCluster(t *testing.T) *fleetCluster {
-	const (
-		nodes, cores = 3, 0.25
-		perNode      = cores * sessionsPerCore
-	)
-	limit := scaled(perNode) * 4 / 3 // the clients have one identity, which can use only 80% of it
+	const nodes = 3
+	cores := *fleetNodeCoresFlag
+	perNode := int(cores * sessionsPerCore)
+	limit := scaled(t, perNode) * 4 / 3 // the clients have one identity, which can use only 80% of it
 	f := startFleetClusterWith(cluster.NewSecure(t), nodes, fmt.Sprintf("limits: {sessions: %d}\n", limit))
 	f.fill(t, arrivals(nodes*perNode))
 	for _, n := range f.nodes {
@@ -84,18 +97,18 @@ func startFullCluster(t *testing.T) *fleetCluster {
 	return f
 }
 
-// checkStall stops some nodes for the given time, which must cause new connections and cost no lock.
+// checkStall stops some nodes for the given time, which must cost no lock.
 func (f *fleetCluster) checkStall(t *testing.T, duration time.Duration, nodes ...*cluster.Server) {
-	before := f.sum(t, "process_open_fds")
-	f.checkNoLoss(t, f.offerWithFault(t, "stall", 0, fleetDuration(f.cfg.TTL), func() {
+	r := f.offerWithFault(t, "stall", 0, fleetDuration(f.cfg.TTL), func() {
 		f.Signal(syscall.SIGSTOP, nodes...)
 		time.Sleep(duration)
 		f.Signal(syscall.SIGCONT, nodes...)
-	}))
-	opened := f.sum(t, "process_open_fds") - before
-	figure(t, "%d clients opened %d further connections", f.cfg.Clients, opened)
-	if opened < f.cfg.Clients/10 {
-		t.Error("the stall caused too few handshakes to test the reserve")
+	})
+	lost := f.cfg.Locks - r.Held
+	percent := 100 * float64(lost) / float64(f.cfg.Locks)
+	figure(t, "a stall of %v cost %d of %d locks (%.2f%%)", duration, lost, f.cfg.Locks, percent)
+	if percent >= *fleetLostUnderFlag { // always, unless the flag is set
+		f.checkNoLoss(t, r)
 	}
 	f.checkRecovered(t, 50)
 }
@@ -111,7 +124,7 @@ func TestFleetNewcomers(t *testing.T) {
 	}
 	f.checkNoLoss(t, f.offer(t, "limited", 0, f.cfg.TTL))
 
-	cfg := arrivals(scaled(6000))
+	cfg := arrivals(scaled(t, 6000))
 	cfg.Endpoints, cfg.TTL, cfg.Progress = f.cfg.Endpoints, f.cfg.TTL, f.cfg.Progress
 	newcomers, err := loadgen.Start(cfg, loadCommand)
 	if err != nil {
@@ -126,6 +139,9 @@ func TestFleetNewcomers(t *testing.T) {
 	defer cancel()
 	arrived, err := newcomers.Fill(ctx)
 	f.report(t, "newcomers", arrived, err)
+	if arrived.Held == cfg.Locks {
+		t.Errorf("all %d newcomers were admitted, so the session limit was not reached or not enforced", cfg.Clients)
+	}
 	if arrived.Lost > 0 {
 		t.Errorf("the newcomers lost locks after obtaining them: %v", arrived)
 	}

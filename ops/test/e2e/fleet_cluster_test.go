@@ -4,9 +4,13 @@ import (
 	"cmp"
 	"context"
 	"flag"
+	"fmt"
+	"math"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
+	"strings"
 	"testing"
 	"time"
 
@@ -17,7 +21,8 @@ import (
 var (
 	fleetFlag            = flag.Bool("fleet", false, "run the TestFleet scenarios, which need the whole machine")
 	fleetDurationFlag    = flag.Duration("duration", 0, "length of each fleet scenario's load; 0: its full length")
-	fleetScaleFlag       = flag.Float64("scale", 1, "factor for the clients, locks and rate of the fleet scenarios")
+	fleetScaleFlag       = flag.Float64("scale", 0, "fraction of each fleet scenario's full size; 0: by the cores")
+	fleetFullFlag        = flag.Bool("full", false, "run the fleet scenarios at their full size, unless -scale is set")
 	fleetProfilesFlag    = flag.String("profiles", "", "directory for profiles and node logs of the fleet scenarios")
 	fleetLoadCPUsFlag    = flag.String("load-cpus", "", "CPUs of the fleet's clients, such as 2-3; empty: the test's")
 	fleetLocksFlag       = flag.Int("locks", 0, "long-lived locks of the fleet scenarios; 0: their full number")
@@ -25,11 +30,40 @@ var (
 	fleetTTLFlag         = flag.Duration("ttl", 0, "session TTL of the fleet scenarios; 0: their own")
 	fleetConnectionsFlag = flag.Int("connections", 1250, "clients of TestFleetManySessions; a divisor of 10,000")
 	fleetSustainableFlag = flag.Int("sustainable", 0, "pairs/s that TestFleetOverload triples; 0: search for the rate")
+	fleetNodeCoresFlag   = flag.Float64("node-cores", 0.25, "CPU limit of each node in TestFleetStall")
+	fleetPauseFlag       = flag.Duration("pause", 0, "length of a brief pause of all nodes; 0: a quarter of the TTL")
+	fleetLostUnderFlag   = flag.Float64("lost-under", 0, "a stall passes if it costs under this percentage of locks")
 )
 
 func fleetDuration(full time.Duration) time.Duration { return cmp.Or(*fleetDurationFlag, full) }
 
-func scaled(n int) int { return max(1, int(float64(n)**fleetScaleFlag)) }
+// fullSizeCores returns the number of cores from which the scenario of t runs at its full size.
+func fullSizeCores(t *testing.T) float64 {
+	switch scenario, _, _ := strings.Cut(t.Name(), "/"); scenario {
+	case "TestFleetStall": // its nodes have a CPU limit, which a smaller load would not approach
+		return 2
+	case "TestFleetManySessions":
+		return 6
+	default:
+		return 8
+	}
+}
+
+// fleetScale returns the fraction of its full size at which the scenario of t runs. It counts the cores by GOMAXPROCS,
+// which respects the CPU limit of a container.
+func fleetScale(t *testing.T) float64 {
+	switch {
+	case *fleetScaleFlag > 0:
+		return *fleetScaleFlag
+	case *fleetFullFlag:
+		return 1
+	default:
+		return min(1, float64(runtime.GOMAXPROCS(0))/fullSizeCores(t))
+	}
+}
+
+// scaled converts a count or rate from the full size of a scenario to the size of this run.
+func scaled(t *testing.T, n int) int { return max(1, int(math.Round(float64(n)*fleetScale(t)))) }
 
 // fleetCluster is a cluster under the load of a loadgen.Fleet.
 type fleetCluster struct {
@@ -40,8 +74,9 @@ type fleetCluster struct {
 	fleet    *loadgen.Fleet
 	usage    *usageMonitor
 
-	initialElections int
-	allowedExpiries  int // registrations of clients that the test killed
+	initialElections   int
+	initialConnections int // acceptedConnections before the clients started
+	allowedExpiries    int // registrations of clients that the test killed
 }
 
 // startFleetCluster starts nodes with default settings.
@@ -82,9 +117,10 @@ func startFleetClusterWith(c *cluster.Cluster, nodes int, config string, initArg
 	return f
 }
 
-// fill starts the clients, scaled by -scale, and acquires their long-lived locks.
+// fill starts the clients, reduced by fleetScale, and acquires their long-lived locks.
 func (f *fleetCluster) fill(t *testing.T, cfg loadgen.Config) {
-	cfg.Clients, cfg.Locks = max(cfg.Processes, scaled(cfg.Clients)), scaled(cmp.Or(*fleetLocksFlag, cfg.Locks))
+	cfg.Clients = max(cfg.Processes, scaled(t, cfg.Clients))
+	cfg.Locks = scaled(t, cmp.Or(*fleetLocksFlag, cfg.Locks))
 	if cfg.AtOnce { // all sessions acquire the same number
 		sessions := cfg.Clients * cfg.Sessions
 		cfg.Locks = max(cfg.Locks/sessions, 1) * sessions
@@ -98,6 +134,9 @@ func (f *fleetCluster) fill(t *testing.T, cfg loadgen.Config) {
 	}
 	cfg.TTL = cmp.Or(*fleetTTLFlag, cfg.TTL)
 	cfg.TLSFiles = f.ClientFiles(cluster.Admin)
+	figure(t, "size: %.0f%% of full on %d cores; %d clients, %d sessions, %d locks",
+		100*fleetScale(t), runtime.GOMAXPROCS(0), cfg.Clients, cfg.Clients*cfg.Sessions, cfg.Locks)
+	f.initialConnections = acceptedConnections(t)
 	var commands []*exec.Cmd
 	fleet, err := loadgen.Start(cfg, func() *exec.Cmd {
 		cmd := loadCommand()
@@ -161,6 +200,7 @@ func (f *fleetCluster) offerWithFault(
 		f.report(t, name, r, err)
 	}()
 	time.Sleep(duration / 2)
+	f.reportConnections(t, "before "+name)
 	t.Logf("injecting the fault: %s", name)
 	fault()
 	time.Sleep(max(duration/2, f.cfg.TTL))
@@ -173,12 +213,26 @@ func (f *fleetCluster) report(t *testing.T, name string, r loadgen.Result, err e
 		t.Fatal(err)
 	}
 	figure(t, "%s, %.0f s: %v", name, r.Seconds, r)
+	f.reportConnections(t, "after "+name)
 	if r.FirstError != "" {
 		t.Logf("first error: %s", r.FirstError)
 	}
 	if r.Offered > 0 && r.Completed == 0 {
 		t.Errorf("%s: none of %d operations completed", name, r.Offered)
 	}
+}
+
+// reportConnections prints the connections that were opened since the clients started, and the servers' descriptors,
+// nearly all of which are open connections. It reads /proc, because an overloaded server may not serve its metrics.
+func (f *fleetCluster) reportConnections(t *testing.T, when string) {
+	t.Helper()
+	descriptors := 0
+	for _, s := range f.Servers {
+		entries, _ := os.ReadDir(fmt.Sprintf("/proc/%d/fd", s.PID())) // a killed server has none
+		descriptors += len(entries)
+	}
+	figure(t, "%s: %d connections opened so far; the servers have %d descriptors open",
+		when, acceptedConnections(t)-f.initialConnections, descriptors)
 }
 
 // checkNoLoss requires the clients and the servers to agree that exactly the long-lived locks are held.

@@ -26,16 +26,16 @@ const (
 
 // TestFleetConsole loads every page of the console from a cluster with 1,000 shards and two million locks.
 func TestFleetConsole(t *testing.T) {
-	f := startFleetCluster(t, 3, "--shards", fmt.Sprint(scaled(1000)))
+	f := startFleetCluster(t, 3, "--shards", fmt.Sprint(scaled(t, 1000)))
 	// The balancer would merge the shards, which are small and idle.
 	admin{t, f.Endpoints()}.do("shard balance pause --reason test --yes", "")
 	cfg := loadgen.FleetConfig()
-	locksToHold := scaled(cfg.Locks)
+	locksToHold := scaled(t, cfg.Locks)
 	// Each client has a registration in every shard. The fleet's 1,200 clients would need 1.2 million.
 	cfg.Processes, cfg.Clients, cfg.Locks = 4, 100, 1000
 	f.fill(t, cfg)
 	f.fillShardByShard(t, locksToHold)
-	f.offer(t, "traffic for the charts", scaled(200), fleetDuration(30*time.Second))
+	f.offer(t, "traffic for the charts", scaled(t, 200), fleetDuration(30*time.Second))
 	figure(t, "%d lock shards, %d locks", len(f.Status().Map.Shards)-1, f.cfg.Locks+locksToHold)
 
 	locks, _ := f.consolePage(t, "locks", true)

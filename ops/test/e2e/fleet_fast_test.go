@@ -21,7 +21,7 @@ import (
 func TestFleetMix(t *testing.T) {
 	f := startFleetCluster(t, 3)
 	f.fill(t, loadgen.FleetConfig())
-	rate := scaled(loadgen.FleetRate)
+	rate := scaled(t, loadgen.FleetRate)
 	r := f.runMix(t, "mix", rate, loadgen.MixFastRate(rate), fleetDuration(2*time.Minute))
 	figure(t, "%.0f operations/s; acquire p99 %.1f ms strict, %.1f ms fast",
 		2*(r.PerSecond+r.Fast.PerSecond), r.Acquire.P99, r.Fast.Acquire.P99)
@@ -37,7 +37,7 @@ func TestFleetFastFlood(t *testing.T) {
 	// goroutines that they go unresponsive for longer than a TTL, whatever the servers do.
 	cfg.Locks, cfg.Timeout, cfg.MaxPending = 60_000, 2*time.Second, 8192
 	f.fill(t, cfg)
-	rate, flood, duration := scaled(loadgen.FleetRate), scaled(100_000), fleetDuration(time.Minute)
+	rate, flood, duration := scaled(t, loadgen.FleetRate), scaled(t, 100_000), fleetDuration(time.Minute)
 	check := func(t *testing.T, r loadgen.Result) {
 		f.checkNoLoss(t, r)
 		f.checkStableLeaders(t)

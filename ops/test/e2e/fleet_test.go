@@ -22,7 +22,7 @@ import (
 func TestFleetThreeNodes(t *testing.T) {
 	f := startFleetCluster(t, 3)
 	f.fill(t, loadgen.FleetConfig())
-	rate := scaled(loadgen.FleetRate)
+	rate := scaled(t, loadgen.FleetRate)
 
 	t.Run("Idle", func(t *testing.T) {
 		f.checkNoLoss(t, f.offer(t, "idle", 0, min(fleetDuration(30*time.Second), 30*time.Second)))
@@ -105,7 +105,7 @@ func lockAll(
 func TestFleetFiveNodes(t *testing.T) {
 	f := startFleetCluster(t, 5)
 	f.fill(t, loadgen.FleetConfig())
-	rate, duration := scaled(loadgen.FleetRate), fleetDuration(2*time.Minute)
+	rate, duration := scaled(t, loadgen.FleetRate), fleetDuration(2*time.Minute)
 
 	t.Run("NodeRestart", func(t *testing.T) {
 		f.checkNodeRestart(t, rate, duration)
@@ -137,7 +137,7 @@ func TestFleetHTTP(t *testing.T) {
 	cfg.MaxPending = loadgen.HTTPMaxPending
 	cfg.Processes = 6 // with more locks, a process can pause for most of a lease to collect garbage
 	f.fill(t, cfg)
-	f.checkNodeRestart(t, scaled(*fleetHTTPRateFlag), fleetDuration(5*time.Minute))
+	f.checkNodeRestart(t, scaled(t, *fleetHTTPRateFlag), fleetDuration(5*time.Minute))
 }
 
 // TestFleetOverload offers three times the sustainable rate while 60,000 locks are held.
@@ -183,7 +183,7 @@ func TestFleetOverload(t *testing.T) {
 // TestFleetManySessions holds ten locks in each of 10,000 sessions on 256 shards. A quarter of the sessions use a
 // standalone gateway, which is killed and restarted.
 func TestFleetManySessions(t *testing.T) {
-	f := startFleetCluster(t, 3, "--shards", fmt.Sprint(scaled(256)))
+	f := startFleetCluster(t, 3, "--shards", fmt.Sprint(scaled(t, 256)))
 	gateway := f.StartGateway("g1", cluster.FreeAddr(t))
 	cfg := loadgen.FleetConfig()
 	cfg.Processes = 4 // their heaps are small, and fewer processes need fewer wakeups

@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -91,6 +92,18 @@ func processUsage(pid int) (cpu time.Duration, rssBytes int) {
 		return n
 	}
 	return time.Duration(field(utime)+field(stime)) * 10 * time.Millisecond, field(rss) * os.Getpagesize()
+}
+
+// acceptedConnections returns the number of TCP connections that all processes of the machine have accepted, including
+// those that have been closed since.
+func acceptedConnections(t *testing.T) int {
+	var rows [][]string // the names of the counters, and their values
+	for line := range strings.Lines(string(must(os.ReadFile("/proc/net/snmp"))(t))) {
+		if strings.HasPrefix(line, "Tcp:") {
+			rows = append(rows, strings.Fields(line))
+		}
+	}
+	return must(strconv.Atoi(rows[1][slices.Index(rows[0], "PassiveOpens")]))(t)
 }
 
 // collectProfiles saves consecutive CPU and heap profiles of a node, named by their start, and finally its log.
