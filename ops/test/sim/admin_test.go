@@ -77,7 +77,7 @@ func TestRevokedWhileDisconnected(t *testing.T) {
 		}
 		if leaderDies {
 			w.Crash(w.Leader(1))
-			w.Until(5*second, func() bool { return w.Leader(1) != 0 })
+			mustReach(t, w, 5*second, func() bool { return w.Leader(1) != 0 })
 		}
 		w.Run(25 * second) // long enough for the holder's stream to time out
 		heal()

@@ -18,6 +18,7 @@ func TestExpiryCheck(t *testing.T) {
 		if got := len(w.problems) > 0; got != violates || got && w.problems[0].Promise != "P4" {
 			t.Errorf("%d followers are down: got the violations %v", crashed, w.problems)
 		}
+		w.problems = nil // they were expected
 	}
 }
 

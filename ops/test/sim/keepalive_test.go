@@ -48,7 +48,7 @@ func TestGatewayCancelChangesTag(t *testing.T) {
 	w := scenario(t, Config{Seed: 1, Gateways: 2})
 	s, first := openScript(t, w.AddClient(), 10*second), w.gws[0]
 	s.c.unary(first, &lockv1.AcquireRequest{SessionId: s.token, Name: "x"}, 0, func(any, *lockv1.Failure) {})
-	w.Until(second, func() bool { return w.hasHolder("x") })
+	mustReach(t, w, second, func() bool { return w.hasHolder("x") })
 	for n := range w.nodes {
 		w.Slow(first.p.id, w.Node(n+1), second)
 	}

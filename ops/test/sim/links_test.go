@@ -460,7 +460,7 @@ func TestClientLinkFails(t *testing.T) {
 							s.Acquire(exclusive("x", (i+1)*500*ms))
 						}
 						if seed%2 == 0 { // the fault begins between a renewal and its ack
-							w.Until(5*second, func() bool { return sent })
+							mustReach(t, w, 5*second, func() bool { return sent })
 							s.Acquire(exclusive("x", 0))
 						}
 						w.Run(10 * ms)

@@ -224,7 +224,7 @@ func TestOrphanLeavesNoDelay(t *testing.T) {
 			blocker.Release()
 			source := w.shardOf("x")
 			migrate(w, "x")
-			w.Until(5*second, func() bool { return w.shardOf("x") != source })
+			mustReach(t, w, 5*second, func() bool { return w.shardOf("x") != source })
 			for _, heal := range heals {
 				heal()
 			}

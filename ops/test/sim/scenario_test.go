@@ -8,7 +8,8 @@ import (
 )
 
 // scenario starts a world without random faults. It also seeds crypto/rand, from which Raft draws election
-// timeouts.
+// timeouts. A violation fails the test even if it never calls end: the world stops at a violation, so a later check
+// that nothing was lost would pass.
 func scenario(t *testing.T, c Config) *World {
 	t.Helper()
 	cryptotest.SetGlobalRandom(t, c.Seed)
@@ -16,8 +17,21 @@ func scenario(t *testing.T, c Config) *World {
 		c.Trace = func(s string) { t.Log(s) }
 	}
 	w := New(c)
+	t.Cleanup(func() {
+		if len(w.problems) > 0 && !t.Failed() {
+			t.Error(w.problems[0])
+		}
+	})
 	w.Start()
 	return w
+}
+
+// mustReach runs the world until a precondition of the test holds, and fails the test if that takes longer than d.
+func mustReach(t *testing.T, w *World, d Time, ok func() bool) {
+	t.Helper()
+	if !w.Until(d, ok) {
+		t.Fatalf("the condition did not hold within %v; violations: %v", d, w.problems)
+	}
 }
 
 // end runs the end-of-run checks and fails the test on any violation.
@@ -257,10 +271,10 @@ func TestRetryAfterUnavailable(t *testing.T) {
 	heal := w.CutOneWay(w.Gateway(1), w.Node(w.Leader(1)))
 	h := u.acquire(Request{Name: "x", Mode: lockv1.Mode_MODE_EXCLUSIVE, Wait: second}, true)
 	h.onGranted = func(*curlHold) {}
-	w.Until(30*second, func() bool { return h.token != 0 || h.done })
+	mustReach(t, w, 30*second, func() bool { return h.token != 0 })
 	heal()
 	w.Run(15 * second)
-	if h.token != 0 && w.final.remainingLocks() == "" {
+	if w.final.remainingLocks() == "" {
 		t.Fatal("the hold was released after the partition healed")
 	}
 	end(t, w)

@@ -154,6 +154,9 @@ func TestSeeds(t *testing.T) {
 				seed-first+1, n, first, virtual.Round(time.Second))
 		}
 	}
+	if ran == 0 {
+		t.Fatalf("none of %d seeds matches -with %q", n, *withFlag)
+	}
 	took := time.Since(began)
 	fmt.Printf("sim: %d seeds from %d: %v simulated in %v (%.0f times real time), %d events (%.0f a second), %d "+
 		"operations, %d grants, %d describes, %d writes (%d rejected)\n",

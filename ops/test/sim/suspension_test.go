@@ -121,6 +121,9 @@ func TestPromotionAwaitsSuspensions(t *testing.T) {
 			if resumed != (wait == ttl) || !resumed && g.Lost != core.LostDeadline {
 				t.Errorf("the hold was lost with %q; %v", g.Lost, w.problems)
 			}
+			if resumed {
+				w.problems = nil // they were expected
+			}
 		})
 	}
 }

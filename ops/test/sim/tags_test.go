@@ -96,7 +96,7 @@ func TestPollsWriteNothing(t *testing.T) {
 		g := w.AddClient().Open(10 * second).Acquire(exclusive("busy", Wait))
 		g.onGranted = (*Grant).Release
 		waits = append(waits, g)
-		w.Until(second, func() bool { return g.Queued })
+		mustReach(t, w, second, func() bool { return g.Queued })
 	}
 	before := w.entries()
 	w.Run(60 * second)
@@ -131,7 +131,7 @@ func TestBusyClientNamesNoHolds(t *testing.T) {
 
 	// The node fails just before a renewal, so that a third of the tags are late.
 	renewals := w.stats.KeepAlives
-	w.Until(ttl, func() bool { return w.stats.KeepAlives != renewals })
+	mustReach(t, w, ttl, func() bool { return w.stats.KeepAlives != renewals })
 	w.Run(ttl * 32 / 100)
 	terms := w.terms()
 	w.Crash(w.Leader(busy))
@@ -152,7 +152,7 @@ func TestSplitUnderLoad(t *testing.T) {
 		for _, name := range numberedNames(s.Name+"/", locks) {
 			holds = append(holds, s.Acquire(exclusive(name, Wait)))
 		}
-		w.Until(ttl, holds[len(holds)-1].Protected)
+		mustReach(t, w, ttl, holds[len(holds)-1].Protected)
 	}
 	for _, c := range w.Clients[:clients/2] {
 		takeShortLocks(c.Session, c.Session.Name)

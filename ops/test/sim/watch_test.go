@@ -67,7 +67,7 @@ func TestWatch(t *testing.T) {
 		}
 		next := lock()
 		g.Release()
-		w.Until(second, func() bool { return next.State == Held })
+		mustReach(t, w, second, func() bool { return next.State == Held })
 		expect("handover", next, 20*ms)
 		next.s.Close()
 		expect("close", nil, 150*ms)
