@@ -229,7 +229,7 @@ func (a *acquireCall) onGranted(grant *nodev1.Granted) {
 func (a *acquireCall) confirmLease() {
 	p := newHoldChecker(a.call, a.op.session.Session)
 	if a.queued {
-		p.renewal, p.waited = nodev1.CheckRenewal_CHECK_RENEWAL_UNLESS_HOLDING, 0
+		p.renewal = nodev1.CheckRenewal_CHECK_RENEWAL_UNLESS_HOLDING
 	}
 	hold := &namedHold{HoldRef: &lockv1.HoldRef{Name: a.op.Name, Token: a.grant.Token}}
 	p.onResponse = func() {

@@ -29,7 +29,6 @@ type call struct {
 	account   string
 	charge    charge
 	arrived   Time
-	waited    Time            // how long before arrived the request may have reached the process; see pauseDetector
 	overQuota *lockv1.Failure // see Input.OverQuota
 	// generatedID is Input.GeneratedID. Only this gateway can then cancel the acquire (G8).
 	generatedID bool
@@ -115,7 +114,7 @@ func (t *callTable) add(in *Input) *call {
 // setDeadline records the call's arrival and starts its timer. limit is the caller's deadline, or 0.
 func (cl *call) setDeadline(request any, limit Time) {
 	now := cl.now()
-	cl.arrived, cl.waited, cl.deadline = now, cl.pauses.maxWait(now), now+callTimeout
+	cl.arrived, cl.deadline = now, now+callTimeout
 	if a, ok := request.(interface{ GetWaitMs() uint64 }); ok && a.GetWaitMs() <= millis(lockv1.MaxWait) {
 		cl.deadline += fromMillis(a.GetWaitMs())
 	}

@@ -26,7 +26,6 @@ type Core struct {
 type env struct {
 	cfg      Config
 	timers   timer.Queue
-	pauses   pauseDetector
 	routes   *route.Dispatcher
 	pools    pools
 	out      *Output
@@ -62,7 +61,6 @@ func New(cfg Config) *Core {
 // Step handles one input and appends its effects to out. now must never decrease. Due timers fire both before and after
 // the input is handled.
 func (c *Core) Step(in *Input, now Time, out *Output) {
-	c.pauses.observe(&c.timers, now)
 	c.timers.Now, c.out, c.routes.Out = now, out, &out.Output
 	c.timers.FireDue()
 	switch in.Kind {

@@ -18,8 +18,6 @@ type holdChecker struct {
 	session shard.SessionID
 	renewal nodev1.CheckRenewal
 	started Time
-	// waited is subtracted from the renewed leases; see call.waited.
-	waited Time
 	// onResponse is called after each response has been handled, and any further hold check has been sent.
 	onResponse func()
 
@@ -37,7 +35,7 @@ type namedHold struct {
 }
 
 func newHoldChecker(cl *call, session shard.SessionID) *holdChecker {
-	return &holdChecker{env: cl.env, account: cl.account, session: session, started: cl.now(), waited: cl.waited,
+	return &holdChecker{env: cl.env, account: cl.account, session: session, started: cl.now(),
 		renewal: nodev1.CheckRenewal_CHECK_RENEWAL_ALWAYS}
 }
 
@@ -50,7 +48,7 @@ func (p *holdChecker) send(to shard.ID, q *nodev1.HoldCheck, done func(*nodev1.H
 	if p.routes.Removed(to) {
 		return
 	}
-	q.SessionId, q.Renewal, q.AgeMs = p.session[:], p.renewal, millis(p.now()-p.started+p.waited)
+	q.SessionId, q.Renewal = p.session[:], p.renewal
 	msg := holdCheckRequest(q)
 	msg.Account = p.account
 	p.rpcs = append(p.rpcs, p.routes.Call(to, msg, func(resp *nodev1.Response) {

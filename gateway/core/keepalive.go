@@ -66,9 +66,7 @@ func (t *sessionTable) keepAlive(cl *call, r *lockv1.KeepAliveRequest) *lockv1.F
 	}
 	k := &keepAlive{call: cl, sessions: t, checks: newHoldChecker(cl, session.Session),
 		tags: tags, pendingTags: len(tags), checksumBelow: r.ChecksumBelow,
-		resp: &lockv1.KeepAliveResponse{
-			LeaseForMs: millis(max(session.TTL-cl.waited, 0)), SessionId: t.cfg.Tokens.Replace(token),
-		}}
+		resp: &lockv1.KeepAliveResponse{LeaseForMs: millis(session.TTL), SessionId: t.cfg.Tokens.Replace(token)}}
 	k.checks.onResponse, k.stragglerTimer.Fire = k.onResult, k.onStragglerTimeout
 	cl.timer.Fire, cl.cleanup = k.finish, k.stop
 	t.timers.Set(&cl.timer, min(cl.deadline, t.now()+renewalTimeout(session.TTL)))

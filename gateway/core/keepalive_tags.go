@@ -159,8 +159,7 @@ func (k *keepAlive) send(b *tagBatch) {
 	table.batches[table.lastBatch] = b
 	k.batches = append(k.batches, table.lastBatch)
 	msg := &nodev1.Renew{SessionId: k.session.Session[:], Number: table.lastBatch, Account: k.account,
-		AgeMs: millis(k.now() - k.arrived + k.waited), ChecksumBelow: k.checksumBelow,
-		Tags: make([]*nodev1.ListedTag, len(b.tags))}
+		ChecksumBelow: k.checksumBelow, Tags: make([]*nodev1.ListedTag, len(b.tags))}
 	entries := make([]nodev1.ListedTag, len(b.tags))
 	for i, t := range b.tags {
 		e := &entries[i]

@@ -192,8 +192,8 @@ func TestKeepAlivesShareFrames(t *testing.T) {
 	}
 	w.now += forwardInterval - 3*gap
 	w.step(Input{Kind: Tick})
-	if len(n.renew) != 3 || n.renew[1].AgeMs != millis(forwardInterval-gap) {
-		t.Fatalf("got %v, want those of the connected callers, with their ages", n.renew)
+	if len(n.renew) != 3 {
+		t.Fatalf("got %v, want those of the connected callers", n.renew)
 	}
 	checkRenewed(t, success[lockv1.KeepAliveResponse](t, w.await(t, calls[0])), holds...)
 	checkRenewed(t, success[lockv1.KeepAliveResponse](t, w.await(t, calls[2])), holds...)
@@ -226,8 +226,8 @@ func TestKeepAliveResendsAfterRouteChange(t *testing.T) {
 			w.now += resendDelay
 			w.step(Input{Kind: Tick})
 			resent := slices.Concat(w.nodes[0].renew, w.nodes[1].renew, w.nodes[2].renew)
-			if len(resent) != 1 || len(resent[0].Tags) != 1 || resent[0].AgeMs < millis(delay) {
-				t.Errorf("got %v, want only the tag of shard 1 again, with its age", resent)
+			if len(resent) != 1 || len(resent[0].Tags) != 1 {
+				t.Errorf("got %v, want only the tag of shard 1 again", resent)
 			}
 			w.nodes[1].renew = append(w.nodes[1].renew, unaffected...)
 			checkRenewed(t, success[lockv1.KeepAliveResponse](t, w.await(t, call)), holds...)
@@ -449,7 +449,7 @@ func TestIncompleteSearch(t *testing.T) {
 	}
 }
 
-// A request that may have waited in a paused gateway must not extend the lease of a client that died meanwhile.
+// The client counts its lease from before the pause, so a shorter lease would deduct the pause twice.
 func TestKeepAliveAfterPause(t *testing.T) {
 	const pause = 4 * time.Second
 	w, _ := newCluster(1)
@@ -458,12 +458,8 @@ func TestKeepAliveAfterPause(t *testing.T) {
 	request := c.byTag()
 	request.Holds = c.byName(h).Holds
 	w.now += pause
-	call := w.start(request)
-	n := w.nodes[0]
-	tagAge, nameAge := n.renew[0].AgeMs, n.in[0].GetHoldCheck().AgeMs
-	r := success[lockv1.KeepAliveResponse](t, w.await(t, call))
-	if tagAge < millis(pause/2) || nameAge != tagAge || r.LeaseForMs+tagAge > millis(lockv1.DefaultTTL) {
-		t.Errorf("got the ages %d and %d ms and a lease of %d ms after a pause of %v",
-			tagAge, nameAge, r.LeaseForMs, pause)
+	r := c.keepAlive(request)
+	if len(r.RenewedTags) != 1 || r.LeaseForMs != millis(lockv1.DefaultTTL) {
+		t.Errorf("got %v after a pause of %v, want the tag renewed for a full TTL", r, pause)
 	}
 }

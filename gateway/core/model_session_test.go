@@ -138,7 +138,7 @@ func (s *modelShard) holdCheck(q *nodev1.HoldCheck) *nodev1.Response {
 		if q.Renewal == nodev1.CheckRenewal_CHECK_RENEWAL_ALWAYS ||
 			q.Renewal == nodev1.CheckRenewal_CHECK_RENEWAL_UNLESS_HOLDING && len(live.holds()) <= len(q.Holds) {
 			live.renew(s)
-			p.LeaseMs = millis(lockv1.DefaultTTL) - q.AgeMs
+			p.LeaseMs = millis(lockv1.DefaultTTL)
 		}
 		if q.ListHolds {
 			p.Listed = live.holds()

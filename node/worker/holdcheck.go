@@ -36,7 +36,7 @@ func (ls *lessor) startHoldCheck(it *readItem) {
 	it.renewed = live && (q.Renewal == nodev1.CheckRenewal_CHECK_RENEWAL_ALWAYS ||
 		q.Renewal == nodev1.CheckRenewal_CHECK_RENEWAL_UNLESS_HOLDING && v.Holds <= len(q.Holds))
 	if it.renewed {
-		ls.renew(&v, it.stream, q.AgeMs)
+		ls.renew(it.reg, it.stream)
 	}
 }
 
@@ -56,7 +56,7 @@ func (ls *lessor) serveHoldCheck(it *readItem, resp *nodev1.Response) {
 	}
 	left := ls.remaining(v.Registration, ls.now)
 	if live && it.renewed {
-		left = v.TTL - renewalAge(q.AgeMs, v.TTL)
+		left = v.TTL
 		ls.counters.Renewals++
 	}
 	res := &nodev1.HoldCheckResult{Registration: uint64(v.Registration), Epoch: v.Epoch, LeaseMs: uint64(left / ms)}

@@ -63,7 +63,7 @@ func TestHoldCheckRenewsOnlyAsAsked(t *testing.T) {
 			6 * second},
 		{&nodev1.HoldCheck{Renewal: nodev1.CheckRenewal_CHECK_RENEWAL_UNLESS_HOLDING, Holds: []*lockv1.HoldRef{a, b}},
 			10 * second},
-		{&nodev1.HoldCheck{Renewal: nodev1.CheckRenewal_CHECK_RENEWAL_ALWAYS, AgeMs: 1000}, 9 * second},
+		{&nodev1.HoldCheck{Renewal: nodev1.CheckRenewal_CHECK_RENEWAL_ALWAYS}, 10 * second},
 	} {
 		s.run(2 * second)
 		promised := Time(u.readHoldCheck(step.check).LeaseMs) * milli

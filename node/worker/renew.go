@@ -48,20 +48,16 @@ func (ls *lessor) moveDeadline(it readItem) {
 	it.reg = 0
 	if v, ok := ls.m.Get(shard.Registration(x.req.Tags[it.entry].Registration)); ok && v.Session == x.session {
 		it.reg = v.Registration
-		ls.renew(&v, x.stream, x.req.AgeMs)
+		ls.renew(it.reg, x.stream)
 	}
 	ls.reads.add(it)
 }
 
-// renew raises a registration's deadline for a tag or hold check of the given age, and directs its loss hints to the
-// stream.
-func (ls *lessor) renew(v *shard.RegistrationView, s StreamID, ageMS uint64) {
-	ls.table.Renew(v.Registration, int64(ls.now)-renewalAge(ageMS, v.TTL))
-	ls.responder.bindStream(v.Registration, s)
+// renew raises a registration's deadline to one TTL from now, and directs its loss hints to the stream.
+func (ls *lessor) renew(reg shard.Registration, s StreamID) {
+	ls.table.Renew(reg, int64(ls.now))
+	ls.responder.bindStream(reg, s)
 }
-
-// renewalAge returns the time, in nanoseconds, by which a renewal is backdated.
-func renewalAge(ageMS uint64, ttl int64) int64 { return min(nanos(ageMS), ttl) }
 
 // acknowledge acks a renewal whose ReadIndex round, started after the deadline moved, has completed in this
 // term. It checks the rest of W4: no lease checkpoint is in flight, the registration is live, and no expiry of it is in

@@ -223,12 +223,11 @@ func TestDeposedLeaderReportsNoTag(t *testing.T) {
 	}
 }
 
-func TestAgeShortensRenewal(t *testing.T) {
+func TestRenewalGivesFullTTL(t *testing.T) {
 	for _, deferred := range []bool{false, true} {
 		s := newSim(t, 85, 3, 1)
 		u := s.session("u", 10_000)
 		q := tagOf(u.mustGrant("x"))
-		q.AgeMs = 2000
 		s.run(5 * second)
 		n := s.leader(1)
 		if deferred {
@@ -246,8 +245,8 @@ func TestAgeShortensRenewal(t *testing.T) {
 		s.run(10 * milli)
 		s.stickDisks(false)
 		s.until(second, "the result", o.known)
-		if !o.renewed || !about(u.left(), 8*second) {
-			t.Errorf("deferred %v: got %+v and a lease of %v, want 8 s", deferred, o, u.left())
+		if !o.renewed || !about(u.left(), 10*second) {
+			t.Errorf("deferred %v: got %+v and a lease of %v, want 10 s", deferred, o, u.left())
 		}
 	}
 }

@@ -16,7 +16,7 @@ const (
 	PingInterval = 5 * time.Second
 	// responseTimeout replaces IdleTimeout for a node from which a response is overdue.
 	responseTimeout = 5 * time.Second
-	// healthCheckInterval is the resolution of these timeouts. The detection of pauses relies on a timer this frequent.
+	// healthCheckInterval is the resolution of these timeouts.
 	healthCheckInterval = time.Second
 	// maxRTT caps measured RTTs at that of a path around the world. A higher value indicates an overloaded node, which
 	// must not get longer timeouts.

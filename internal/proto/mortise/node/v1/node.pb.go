@@ -2843,9 +2843,7 @@ type HoldCheck struct {
 	// Holds to report on individually.
 	Holds []*v11.HoldRef `protobuf:"bytes,3,rep,name=holds,proto3" json:"holds,omitempty"`
 	// List the registration's holds in HoldCheckResult.listed.
-	ListHolds bool `protobuf:"varint,4,opt,name=list_holds,json=listHolds,proto3" json:"list_holds,omitempty"`
-	// The renewal counts from this long before its arrival.
-	AgeMs         uint64 `protobuf:"varint,5,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
+	ListHolds     bool `protobuf:"varint,4,opt,name=list_holds,json=listHolds,proto3" json:"list_holds,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2906,13 +2904,6 @@ func (x *HoldCheck) GetListHolds() bool {
 		return x.ListHolds
 	}
 	return false
-}
-
-func (x *HoldCheck) GetAgeMs() uint64 {
-	if x != nil {
-		return x.AgeMs
-	}
-	return 0
 }
 
 // CheckedHold is the result for one entry of HoldCheck.holds.
@@ -3339,8 +3330,7 @@ type Renew struct {
 	Tags []*ListedTag `protobuf:"bytes,3,rep,name=tags,proto3" json:"tags,omitempty"`
 	// See Request.account.
 	Account string `protobuf:"bytes,4,opt,name=account,proto3" json:"account,omitempty"`
-	// As in HoldCheck and in mortise.lock.v1.KeepAliveRequest.
-	AgeMs         uint64 `protobuf:"varint,5,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
+	// As in mortise.lock.v1.KeepAliveRequest.
 	ChecksumBelow uint64 `protobuf:"varint,6,opt,name=checksum_below,json=checksumBelow,proto3" json:"checksum_below,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3402,13 +3392,6 @@ func (x *Renew) GetAccount() string {
 		return x.Account
 	}
 	return ""
-}
-
-func (x *Renew) GetAgeMs() uint64 {
-	if x != nil {
-		return x.AgeMs
-	}
-	return 0
 }
 
 func (x *Renew) GetChecksumBelow() uint64 {
@@ -7264,15 +7247,14 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\fLocateResult\x122\n" +
 	"\alocated\x18\x01 \x03(\v2\x18.mortise.node.v1.LocatedR\alocated\x12>\n" +
 	"\fleader_hints\x18\x02 \x03(\v2\x1b.mortise.node.v1.LeaderHintR\vleaderHints\x12%\n" +
-	"\x0emap_generation\x18\x04 \x01(\x04R\rmapGeneration\"\xc9\x01\n" +
+	"\x0emap_generation\x18\x04 \x01(\x04R\rmapGeneration\"\xb2\x01\n" +
 	"\tHoldCheck\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\fR\tsessionId\x127\n" +
 	"\arenewal\x18\x02 \x01(\x0e2\x1d.mortise.node.v1.CheckRenewalR\arenewal\x12.\n" +
 	"\x05holds\x18\x03 \x03(\v2\x18.mortise.lock.v1.HoldRefR\x05holds\x12\x1d\n" +
 	"\n" +
-	"list_holds\x18\x04 \x01(\bR\tlistHolds\x12\x15\n" +
-	"\x06age_ms\x18\x05 \x01(\x04R\x05ageMs\"\xbf\x01\n" +
+	"list_holds\x18\x04 \x01(\bR\tlistHolds\"\xbf\x01\n" +
 	"\vCheckedHold\x120\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x1a.mortise.lock.v1.HoldStateR\x05state\x12\x19\n" +
 	"\bmoved_to\x18\x02 \x01(\rR\amovedTo\x123\n" +
@@ -7303,14 +7285,13 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x05waits\x18\x05 \x01(\x04R\x05waits\"@\n" +
 	"\n" +
 	"RenewBatch\x122\n" +
-	"\brenewals\x18\x01 \x03(\v2\x16.mortise.node.v1.RenewR\brenewals\"\xc6\x01\n" +
+	"\brenewals\x18\x01 \x03(\v2\x16.mortise.node.v1.RenewR\brenewals\"\xaf\x01\n" +
 	"\x05Renew\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\fR\tsessionId\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\x04R\x06number\x12.\n" +
 	"\x04tags\x18\x03 \x03(\v2\x1a.mortise.node.v1.ListedTagR\x04tags\x12\x18\n" +
-	"\aaccount\x18\x04 \x01(\tR\aaccount\x12\x15\n" +
-	"\x06age_ms\x18\x05 \x01(\x04R\x05ageMs\x12%\n" +
+	"\aaccount\x18\x04 \x01(\tR\aaccount\x12%\n" +
 	"\x0echecksum_below\x18\x06 \x01(\x04R\rchecksumBelow\"w\n" +
 	"\tListedTag\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\"\n" +
