@@ -19,6 +19,9 @@ func (m *Machine) acquire(c *Command, res *Result) {
 			res.Status = StatusRequestMismatch
 			return
 		}
+		if m.withholdRecovered(h, res) {
+			return
+		}
 		m.poll(h, c)
 		m.reportDuplicate(h, c.Name, res)
 		return
@@ -96,8 +99,11 @@ func (m *Machine) confirm(c *Command, res *Result) {
 		res.Status = StatusStaleSeq
 		return
 	}
-	m.acqs.Mut(&m.cow, h).bits &^= flagProvisional
 	m.reportRegistration(m.acqs.At(h).reg, res)
+	if m.withholdRecovered(h, res) {
+		return
+	}
+	m.acqs.Mut(&m.cow, h).bits &^= flagProvisional
 	m.reportGranted(h, res)
 }
 

@@ -352,16 +352,23 @@ func listLen[T any](c *coder, list *[]T) int {
 	return len(*list)
 }
 
-func (c *coder) flag(x *bool) {
+func (c *coder) flag(x *bool) { c.flags(x) }
+
+// flags codes up to eight booleans as one byte, the first in its lowest bit.
+func (c *coder) flags(xs ...*bool) {
 	var b uint8
-	if *x {
-		b = 1
+	for i, x := range xs {
+		if *x {
+			b |= 1 << i
+		}
 	}
 	c.uint8(&b)
 	if c.reading {
-		if b > 1 {
+		if b>>len(xs) != 0 {
 			c.fail("invalid boolean")
 		}
-		*x = b == 1
+		for i, x := range xs {
+			*x = b&(1<<i) != 0
+		}
 	}
 }

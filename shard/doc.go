@@ -69,6 +69,8 @@
 //  15. A hold leaves a live registration, and a wait migrates, only together with a rise of
 //     the registration's epoch. The exception is the holder's own release under the
 //     acquire's ID, or its cancel under the seq.
+//  16. No acquire or confirmation returns a hold from before a recovery, even after a
+//     migration. Lost entries may have ended that hold and granted a higher token.
 //
 // # Migrations
 //

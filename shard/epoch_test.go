@@ -95,9 +95,8 @@ func TestAssignmentRaisesEpochs(t *testing.T) {
 // The survivor may have missed the end of any hold, and clients may have tags with the epochs of the lost entries.
 func TestRecoveryRaisesEpochs(t *testing.T) {
 	r := newRig(t)
-	r.mustHold(numbered(1), "x")
-	for range 2 {
-		tag := r.mustHold(numbered(1), "x")
+	for i, name := range []string{"x", "y"} {
+		tag := r.mustHold(numbered(uint64(i+1)), name)
 		r.m.SkipLostNumbers(1)
 		r.m.Recover(1, 0, nil)
 		if err := r.m.Check(); err != nil {

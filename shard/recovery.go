@@ -32,11 +32,12 @@ func jump(counter, minCounter uint64) uint64 {
 // command and must be called after [Machine.SkipLostNumbers] and before the replica starts.
 //
 // Epochs and generations jump by 2^32, and epochs to at least minCounter. Every tag is then reported as changed, with
-// all of its acquires affected.
+// all of its acquires affected. Holds remain, but no acquire returns them any more (invariant 16).
 //
 // The replica may also have missed migrations. Those with IDs below completedBelow are ended. The shard then gains the
 // names that owners gives to it, and redirects those that it gives to others. Other names keep their local ownership.
 func (m *Machine) Recover(minCounter, completedBelow uint64, owners []Ownership) {
+	m.markRecovered()
 	m.firstEpoch = jump(m.firstEpoch, minCounter)
 	m.out, m.cmd = new(ApplyResult), new(Command) // events are discarded
 	m.dropMigrationsBelow(completedBelow)
@@ -62,4 +63,30 @@ func (m *Machine) Recover(minCounter, completedBelow uint64, owners []Ownership)
 	for slot := m.firstReg; slot != none; slot = m.regs.At(slot).next {
 		m.regs.Mut(&m.cow, slot).epoch = m.firstEpoch + 1
 	}
+}
+
+// markRecovered flags all holds, because the survivor cannot tell which of them the lost entries have ended.
+func (m *Machine) markRecovered() {
+	for h := uint32(1); h < m.acqs.End(); h++ {
+		if m.acqs.At(h).state() == acqGranted {
+			m.acqs.Mut(&m.cow, h).bits |= flagRecovered
+		}
+	}
+}
+
+// withholdRecovered reports whether acquire h is a hold from before a recovery, and if so fills res as if it had ended.
+// The hold remains until its client cancels it, because the command may be a delayed copy from a client that has
+// received the grant and relies on it.
+func (m *Machine) withholdRecovered(h uint32, res *Result) bool {
+	if a := m.acqs.At(h); a.state() != acqGranted || a.bits&flagRecovered == 0 {
+		return false
+	}
+	res.State, res.Reason = AcquireEnded, ReasonRecovered
+	return true
+}
+
+// Recovered reports whether a hold predates a recovery of this shard, or of one from which it has migrated. The result
+// is defined only for a hold that [Machine.Holds] reports.
+func (m *Machine) Recovered(name string, t Token) bool {
+	return m.acqs.At(m.holdByToken(m.findLock(name), t)).bits&flagRecovered != 0
 }

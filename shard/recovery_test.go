@@ -92,3 +92,47 @@ func TestRecoverOwnership(t *testing.T) {
 	}
 	r.reload(t)
 }
+
+// TestRecoveredHoldIsNotReturned repeats each kind of acquire after a recovery, a snapshot and a migration. The hold
+// must remain, because its client may have received the grant (invariant 16).
+func TestRecoveredHoldIsNotReturned(t *testing.T) {
+	seq, requestID := AcquireID{Seq: 1}, AcquireID{RequestID: [16]byte{1}}
+	for kind, c := range map[string]Command{
+		"seq":               {Acquire: seq, Mode: Exclusive},
+		"shared":            {Acquire: seq, Mode: Shared},
+		"request ID":        {Acquire: requestID, Mode: Exclusive},
+		"polled seq":        {Acquire: seq, Mode: Exclusive, Poll: true, Wait: 60e9},
+		"polled request ID": {Acquire: requestID, Mode: Exclusive, Poll: true, Wait: 60e9},
+		"confirmation":      {Acquire: seq, Mode: Exclusive, Provisional: true},
+	} {
+		t.Run(kind, func(t *testing.T) {
+			p := newPair(t, Limits{})
+			atSource, atDestination := p.src.register(1), p.dst.register(1)
+			c.Kind, c.Name, c.Registration = KindAcquire, "x", atSource
+			token := p.src.do(c).Token
+			if c.Provisional {
+				c = Command{Kind: KindConfirm, Acquire: seq, Name: "x", Token: token}
+			}
+			repeat := func(after string, r *rig, reg Registration) {
+				c.Registration = reg
+				if res := r.do(c); res.State != AcquireEnded || res.Reason != ReasonRecovered {
+					t.Errorf("after %s: got %+v", after, res)
+				}
+				if !r.m.Holds(reg, "x", token) {
+					t.Errorf("after %s: the hold has ended", after)
+				}
+			}
+			p.src.m.SkipLostNumbers(1)
+			p.src.m.Recover(1, 0, nil)
+			repeat("the recovery", p.src, atSource)
+			p.src.reload(t)
+			repeat("a snapshot", p.src, atSource)
+
+			p.dst.step(KindBeginMigration, Migration{ID: 1, Peer: 1})
+			p.src.step(KindFreeze, Migration{ID: 1, Span: 1, Peer: 2, Selector: everything()[0]})
+			p.transfer(1, 1)
+			p.activate(1, 1)
+			repeat("a migration", p.dst, atDestination)
+		})
+	}
+}

@@ -123,6 +123,7 @@ type acquireRecord struct {
 	pollDeadline int64
 	options      acquireOptions
 	provisional  bool
+	recovered    bool
 }
 
 func (c *coder) acquireRecord(k recordKind, x *acquireRecord) {
@@ -140,7 +141,7 @@ func (c *coder) acquireRecord(k recordKind, x *acquireRecord) {
 	}
 	if k != recResult {
 		c.acquireOptions(&x.options)
-		c.flag(&x.provisional)
+		c.flags(&x.provisional, &x.recovered)
 	}
 	if k == recWait {
 		c.varint(&x.deadline)
@@ -217,7 +218,7 @@ func (s *state) acquireRecord(h uint32) acquireRecord {
 	r := acquireRecord{
 		reg: s.regs.At(a.reg).number, id: s.acquireID(a), token: a.token, at: a.at, aux: a.aux,
 		permits: a.permits, mode: a.mode, pollDeadline: s.pollDeadline(a),
-		options: s.optionsOf(h), provisional: a.bits&flagProvisional != 0,
+		options: s.optionsOf(h), provisional: a.bits&flagProvisional != 0, recovered: a.bits&flagRecovered != 0,
 	}
 	if a.bits&flagRequestID != 0 {
 		r.fingerprint = s.requests.At(uint32(a.id)).fingerprint

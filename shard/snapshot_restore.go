@@ -290,6 +290,9 @@ func (l *loader) addAcquire(k recordKind, slot uint32, x *acquireRecord) error {
 	if x.provisional {
 		a.bits |= flagProvisional
 	}
+	if x.recovered {
+		a.bits |= flagRecovered
+	}
 	m.setFingerprint(h, x.fingerprint)
 	m.setPollDeadline(h, x.pollDeadline)
 	m.setOptions(h, x.options)

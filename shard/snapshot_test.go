@@ -114,7 +114,7 @@ func FuzzRestoreRecords(f *testing.F) {
 		}
 		m, err := Restore(bytes.NewReader(frameOf(payload)))
 		if err != nil {
-			if !errors.Is(err, ErrCorrupt) {
+			if !errors.Is(err, ErrCorrupt) && !errors.Is(err, ErrNewerFormat) { // the latter for an unknown option
 				t.Fatal(err)
 			}
 			return
@@ -146,7 +146,7 @@ func TestMutatedRecords(t *testing.T) {
 				bad[i] ^= x
 				m, err := Restore(bytes.NewReader(frameOf(bad)))
 				if err != nil {
-					if !errors.Is(err, ErrCorrupt) {
+					if !errors.Is(err, ErrCorrupt) && !errors.Is(err, ErrNewerFormat) {
 						t.Fatal(err)
 					}
 					continue

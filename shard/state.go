@@ -72,6 +72,7 @@ const (
 	flagRetained    = 0x10 // the registration has ended, but the acquire is kept because its span is frozen
 	flagOptions     = 0x20 // state.options has a record for the acquire
 	flagProvisional = 0x40 // the hold or wait awaits KindConfirm, and leaves no delay until then
+	flagRecovered   = 0x80 // the hold predates a recovery, so no acquire returns it (invariant 16)
 )
 
 func (a *acqRec) state() acqState { return acqState(a.bits & stateMask) }

@@ -86,6 +86,7 @@ const (
 	ReasonReleased          Reason = 9 // released by the session itself
 	ReasonRegistrationEnded Reason = 10
 	ReasonIdle              Reason = 11 // the empty registration reached Retention.Idle
+	ReasonRecovered         Reason = 12 // only in a Result: the hold remains, but is not returned (invariant 16)
 )
 
 // Status is the result code of a command.

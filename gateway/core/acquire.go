@@ -149,9 +149,10 @@ func (a *acquireCall) onEnded(e *nodev1.Ended) {
 	case nodev1.EndReason_END_REASON_CANCELLED:
 		a.fail(fail(codes.Aborted, reason.Cancelled, "", "",
 			"this acquire was cancelled; retry with a new seq or request_id"))
-	case nodev1.EndReason_END_REASON_HOLD_ENDED:
-		a.fail(fail(codes.FailedPrecondition, reason.HoldEnded, "", "",
-			"this acquire was granted, but the hold has since ended; retry with a new seq or request_id"))
+	case nodev1.EndReason_END_REASON_HOLD_ENDED: // after a recovery the hold remains, and needs a cancel (G8)
+		a.abort(fail(codes.FailedPrecondition, reason.HoldEnded, "", "",
+			"this acquire was granted, but the hold has since ended or predates a recovery; "+
+				"cancel the acquire, and retry with a new seq or request_id"))
 	case nodev1.EndReason_END_REASON_REGISTRATION_ENDED:
 		a.op.submit() // the shard then decides whether the session may register again
 	default:
@@ -235,7 +236,7 @@ func (a *acquireCall) confirmLease() {
 	p.onResponse = func() {
 		switch {
 		case len(p.awaited()) > 0:
-		case hold.result.GetState() == lockv1.HoldState_HOLD_STATE_LOST:
+		case hold.result.GetState() == lockv1.HoldState_HOLD_STATE_LOST, hold.result.GetRecovered():
 			a.onEnded(&nodev1.Ended{Reason: nodev1.EndReason_END_REASON_HOLD_ENDED})
 		case hold.result.GetState() == lockv1.HoldState_HOLD_STATE_HELD:
 			a.tag, a.leaseEnd = hold.tag, max(a.leaseEnd, hold.leaseEnd)

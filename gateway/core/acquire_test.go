@@ -262,3 +262,34 @@ func TestCallsLeaveNothingBehind(t *testing.T) {
 		}
 	}
 }
+
+// A grant can wait in a paused gateway while its hold ends and a recovery revives it. The gateway must not return it,
+// and must cancel it if the caller has no ID to cancel it with (G8).
+func TestRecoveredGrantIsNotReturned(t *testing.T) {
+	w, _ := newCluster(1)
+	holder, c := w.openUnary(t), w.openUnary(t)
+	h := holder.acquire("x")
+	const call CallID = 1000
+	w.step(Input{Kind: CallStarted, Call: call, GeneratedID: true, Request: &lockv1.AcquireRequest{
+		SessionId: c.token, Name: "x", RequestId: hexID(1), WaitMs: new(uint64(30_000)),
+	}})
+	w.run(lockv1.DefaultTTL)
+	w.reject = func(req *nodev1.Request) *nodev1.Response {
+		if req.GetHoldCheck() == nil {
+			return nil
+		}
+		return &nodev1.Response{Result: &nodev1.Response_HoldCheck{HoldCheck: &nodev1.HoldCheckResult{
+			LeaseMs: millis(lockv1.DefaultTTL),
+			Named:   []*nodev1.CheckedHold{{State: lockv1.HoldState_HOLD_STATE_HELD, Recovered: true}},
+		}}}
+	}
+	holder.release(h)
+	if a := w.await(t, call); reason.Of(a.Failure) != reason.HoldEnded {
+		t.Errorf("got %v, want %s", a, reason.HoldEnded)
+	}
+	w.settle()
+	if holds := c.registration(1).holds(); len(holds) > 0 {
+		t.Errorf("got the holds %v, want the acquire cancelled", holds)
+	}
+	w.checkNoLeaks(t)
+}

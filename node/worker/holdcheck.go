@@ -79,7 +79,9 @@ func (ls *lessor) serveHoldCheck(it *readItem, resp *nodev1.Response) {
 func checkHold(m *shard.Machine, s shard.SessionID, reg shard.Registration, h *lockv1.HoldRef) *nodev1.CheckedHold {
 	switch place, to := m.Locate(h.Name); {
 	case m.Holds(reg, h.Name, shard.Token(h.Token)):
-		return &nodev1.CheckedHold{State: lockv1.HoldState_HOLD_STATE_HELD}
+		return &nodev1.CheckedHold{
+			State: lockv1.HoldState_HOLD_STATE_HELD, Recovered: m.Recovered(h.Name, shard.Token(h.Token)),
+		}
 	case m.Owns(h.Name):
 		cause, actor, comment := m.CauseOfLoss(s, h.Name, shard.Token(h.Token))
 		return &nodev1.CheckedHold{

@@ -101,3 +101,15 @@ func TestRenewingHoldChecksAreNotQueued(t *testing.T) {
 	}
 	s.run(second)
 }
+
+func TestHoldCheckReportsRecovery(t *testing.T) {
+	s := newSim(t, 31, 1, 1)
+	u := s.session("u", 10_000)
+	before := &lockv1.HoldRef{Name: "before", Token: u.mustGrant("before").Token}
+	s.leader(1).w.Machine(1).Recover(1, 0, nil)
+	after := &lockv1.HoldRef{Name: "after", Token: u.mustGrant("after").Token}
+	named := u.readHoldCheck(&nodev1.HoldCheck{Holds: []*lockv1.HoldRef{before, after}}).Named
+	if !named[0].Recovered || named[1].Recovered {
+		t.Errorf("got %v, want only the first hold reported as recovered", named)
+	}
+}

@@ -37,7 +37,7 @@ const (
 	ModeConflict = "MODE_CONFLICT"
 	// LimitMismatch means that the semaphore is in use with a different limit.
 	LimitMismatch = "LIMIT_MISMATCH"
-	// HoldEnded means that the retried acquire was granted, but its hold has since ended.
+	// HoldEnded means that the retried acquire was granted, but its hold has since ended or predates a recovery.
 	HoldEnded = "HOLD_ENDED"
 	// Cancelled means that the acquire or call was cancelled.
 	Cancelled = "CANCELLED"

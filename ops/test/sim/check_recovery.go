@@ -11,8 +11,7 @@ import (
 // This file relaxes the checks by what docs/operate/recovery.md gives up, and only for the locks that lost a change:
 //
 //   - A missed grant: the lock can have two holders until one TTL after the failure.
-//   - A missed release: a hold or wait can reappear, and lasts until its session ends. A retry of its acquire
-//     returns its old token.
+//   - A missed release: a hold or wait can reappear, and lasts until its session ends.
 //   - A missed wait loses its queue position.
 //   - A missed change of a minimum hold has no effect. This is assumed of all earlier grants in the recovered shard.
 //
@@ -151,7 +150,6 @@ func (r *rollback) excuse(events []history.Event) []history.Event {
 	before := func(e *history.Event) bool { return Time(e.At) < r.at }
 	earlier := map[uint64]bool{} // the acquires of affected locks that were invoked before the rollback, by call ID
 	later := map[nameToken]bool{}
-	revived := map[nameToken]bool{} // the holds that had ended, and whose callers first learned of them afterwards
 	var forced []history.Event
 	for i := range events {
 		switch e := &events[i]; {
@@ -165,9 +163,6 @@ func (r *rollback) excuse(events []history.Event) []history.Event {
 			forced = append(forced, history.Event{
 				At: history.Time(r.at), Kind: history.Forced, Client: -1, Node: -1, Name: e.Name, Token: e.Token,
 			})
-		case !before(e) && e.Token < r.firstToken && r.latest.Owns(e.Name) &&
-			!r.latest.CheckToken(e.Name, shard.Token(e.Token)):
-			revived[nameToken{e.Name, e.Token}] = true
 		}
 	}
 	var out []history.Event
@@ -181,10 +176,6 @@ func (r *rollback) excuse(events []history.Event) []history.Event {
 		switch {
 		case e.Kind == history.Waiting && earlier[e.Call]:
 			continue
-		case revived[nameToken{e.Name, e.Token}] && (e.Kind == history.BeliefBegins || e.Kind == history.BeliefEnds):
-			continue
-		case revived[nameToken{e.Name, e.Token}] && e.Kind == history.Return && e.Op == history.Acquire:
-			e.Outcome, e.Token = history.OutcomeUnknown, 0
 		case e.Op == history.SetMinHold && e.Token < r.firstToken && r.covers(e.Name):
 			e.Outcome = history.OutcomeUnknown
 		case e.Kind == history.Return && e.Op == history.Describe && !before(&e) &&

@@ -10,6 +10,7 @@ import (
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -222,6 +223,57 @@ func TestRecoveryFromDeposedLeader(t *testing.T) {
 	g := w.Lock(s, exclusive(name, Wait), 10*second)
 	if h := w.currentState(w.a).Describe(name).Holders; g.State != Held || len(h) != 1 || h[0].Client != s.Name {
 		t.Errorf("the acquire of %s is in state %d, and the holders are %+v; %v", s.Name, g.State, h, w.problems)
+	}
+}
+
+// revive ends the hold of a lock of shard a, grants the lock to another client, and recovers the shard from a survivor
+// that has missed both. It returns the token of the other client.
+func (w recoveryScenario) revive(name string) uint64 {
+	w.t.Helper()
+	admin := openScript(w.t, w.AddClient(), 10*second)
+	victims := w.doom(w.a, true)
+	invoke[lockv1.ForceReleaseResponse](admin, &lockv1.ForceReleaseRequest{Name: name, Reason: "test"})
+	next := admin.lock(name)
+	admin.release(next)
+	w.recover(victims)
+	if h := w.currentState(w.a).Describe(name).Holders; len(h) != 1 || uint64(h[0].Token) >= next.Token {
+		w.t.Fatalf("the recovery did not revive the hold: %+v", h)
+	}
+	return next.Token
+}
+
+// A client misses its grant, and repeats the acquire after a recovery has revived the hold. Its token must exceed that
+// of the holder in between (P2).
+func TestRevivedHoldIsNotGranted(t *testing.T) {
+	w := newRecoveryScenario(t)
+	c, name := w.AddClient(), w.NameIn(w.a, 0)
+	first := w.Lock(w.AddClient().Open(10*second), exclusive(name, 0), 5*second)
+	g := w.Lock(c.Open(300*second), exclusive(name, Wait), second)
+	heal := w.CutLink(c.Host(), w.Gateway(1))
+	first.Release()
+	w.Run(second)
+	w.KillGateway(1) // with the response that it could not deliver
+	w.StartGateway(1)
+	between := w.revive(name)
+	heal()
+	if !w.Until(120*second, g.Protected) || g.Token <= between {
+		t.Errorf("clients saw the tokens %d, %d and %d; %v", first.Token, between, g.Token, w.problems)
+	}
+}
+
+// A caller without an SDK is told to give up the acquire of a revived hold, and its cancel frees the lock.
+func TestRevivedHoldCanBeCancelled(t *testing.T) {
+	w := newRecoveryScenario(t)
+	s, name := openScript(t, w.AddClient(), 300*second), w.NameIn(w.a, 0)
+	q := &lockv1.AcquireRequest{SessionId: s.token, Name: name, RequestId: fmt.Sprintf("%032x", 1)}
+	invoke[lockv1.AcquireResponse](s, q)
+	between := w.revive(name)
+	if r := invoke[lockv1.AcquireResponse](s, q); reason.Of(s.failure) != reason.HoldEnded {
+		t.Fatalf("got %v, %v after token %d", r, s.failure, between)
+	}
+	invoke[lockv1.CancelResponse](s, &lockv1.CancelRequest{SessionId: s.token, Name: name, RequestId: q.RequestId})
+	if h := s.lock(name); h.Token <= between {
+		t.Errorf("got token %d after %d", h.Token, between)
 	}
 }
 

@@ -36,7 +36,7 @@ const (
 	EndReason_END_REASON_WAIT_TIMEOUT EndReason = 2
 	// The client cancelled the acquire.
 	EndReason_END_REASON_CANCELLED EndReason = 3
-	// A resent acquire had been granted, and its hold has since ended.
+	// A resent acquire had been granted, and its hold has since ended or predates a recovery.
 	EndReason_END_REASON_HOLD_ENDED EndReason = 4
 	// The registration ended.
 	EndReason_END_REASON_REGISTRATION_ENDED EndReason = 5
@@ -2914,9 +2914,11 @@ type CheckedHold struct {
 	// With UNKNOWN: the shard to which the name has migrated, or 0.
 	MovedTo uint32 `protobuf:"varint,2,opt,name=moved_to,json=movedTo,proto3" json:"moved_to,omitempty"`
 	// With LOST: as in mortise.lock.v1.HoldStatus.
-	Reason        v11.LostReason `protobuf:"varint,3,opt,name=reason,proto3,enum=mortise.lock.v1.LostReason" json:"reason,omitempty"`
-	Actor         string         `protobuf:"bytes,4,opt,name=actor,proto3" json:"actor,omitempty"`
-	Comment       string         `protobuf:"bytes,5,opt,name=comment,proto3" json:"comment,omitempty"`
+	Reason  v11.LostReason `protobuf:"varint,3,opt,name=reason,proto3,enum=mortise.lock.v1.LostReason" json:"reason,omitempty"`
+	Actor   string         `protobuf:"bytes,4,opt,name=actor,proto3" json:"actor,omitempty"`
+	Comment string         `protobuf:"bytes,5,opt,name=comment,proto3" json:"comment,omitempty"`
+	// With HELD: the hold predates a recovery, so it may be renewed but must not be returned as a grant.
+	Recovered     bool `protobuf:"varint,6,opt,name=recovered,proto3" json:"recovered,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2984,6 +2986,13 @@ func (x *CheckedHold) GetComment() string {
 		return x.Comment
 	}
 	return ""
+}
+
+func (x *CheckedHold) GetRecovered() bool {
+	if x != nil {
+		return x.Recovered
+	}
+	return false
 }
 
 type HoldCheckResult struct {
@@ -7254,13 +7263,14 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\arenewal\x18\x02 \x01(\x0e2\x1d.mortise.node.v1.CheckRenewalR\arenewal\x12.\n" +
 	"\x05holds\x18\x03 \x03(\v2\x18.mortise.lock.v1.HoldRefR\x05holds\x12\x1d\n" +
 	"\n" +
-	"list_holds\x18\x04 \x01(\bR\tlistHolds\"\xbf\x01\n" +
+	"list_holds\x18\x04 \x01(\bR\tlistHolds\"\xdd\x01\n" +
 	"\vCheckedHold\x120\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x1a.mortise.lock.v1.HoldStateR\x05state\x12\x19\n" +
 	"\bmoved_to\x18\x02 \x01(\rR\amovedTo\x123\n" +
 	"\x06reason\x18\x03 \x01(\x0e2\x1b.mortise.lock.v1.LostReasonR\x06reason\x12\x14\n" +
 	"\x05actor\x18\x04 \x01(\tR\x05actor\x12\x18\n" +
-	"\acomment\x18\x05 \x01(\tR\acomment\"\xa2\x02\n" +
+	"\acomment\x18\x05 \x01(\tR\acomment\x12\x1c\n" +
+	"\trecovered\x18\x06 \x01(\bR\trecovered\"\xa2\x02\n" +
 	"\x0fHoldCheckResult\x12\"\n" +
 	"\fregistration\x18\x01 \x01(\x04R\fregistration\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x19\n" +
