@@ -1,6 +1,8 @@
 package server
 
 import (
+	"math"
+
 	"github.com/mortise-lock/mortise/gateway/core"
 	"github.com/mortise-lock/mortise/internal/network/connlimit"
 	"github.com/mortise-lock/mortise/ops/internal/config"
@@ -9,10 +11,14 @@ import (
 // The memory of what the gateway's limits count. A session has a connection.
 const sessionBytes, callBytes, opBytes = 128 << 10, 32 << 10, 2 << 10
 
+// sessionsPerCore leaves a node that is also a gateway the CPU for the sessions of a failed node, and for the renewals
+// that queue during a stall (docs/operate/sizing.md).
+const sessionsPerCore = 2500
+
 // gatewayLimits lowers each limit that is not set explicitly so that what it counts takes at most a quarter of the
 // memory limit. A client that fills it then reaches its share before the server must reject all clients. The sessions
-// must also fit into the file descriptors.
-func gatewayLimits(c *config.Loaded, memoryLimit int64, descriptors connLimits) core.Limits {
+// must also fit into the file descriptors and the cores.
+func gatewayLimits(c *config.Loaded, memoryLimit int64, cores float64, descriptors connLimits) core.Limits {
 	fit := func(key string, value int, bytesEach int64) int {
 		if c.Origin["limits."+key] != "" {
 			return value
@@ -25,7 +31,7 @@ func gatewayLimits(c *config.Loaded, memoryLimit int64, descriptors connLimits) 
 		Ops:      fit("ops", c.Limits.Ops, opBytes),
 	}
 	if c.Origin["limits.sessions"] == "" {
-		l.Sessions = min(l.Sessions, descriptors.sessions())
+		l.Sessions = min(l.Sessions, descriptors.sessions(), int(math.Ceil(cores*sessionsPerCore)))
 	}
 	return l
 }

@@ -163,7 +163,7 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 	if err != nil {
 		return err
 	}
-	limits := gatewayLimits(c, memoryLimit, conns)
+	limits := gatewayLimits(c, memoryLimit, cpuLimit(s.log), conns)
 	if c.Gateway.Enabled && limits.Sessions > conns.sessions() {
 		s.log.Warn("limits.sessions needs more file descriptors; raise ulimit -Hn, or a failover can close connections",
 			"sessions", limits.Sessions, "supported", conns.sessions())

@@ -35,19 +35,6 @@ func TestChartValues(t *testing.T) {
 	}
 }
 
-// The servers' own default follows their memory, and would exceed what docs/operate/sizing.md allows for one CPU.
-func TestChartLimitsSessions(t *testing.T) {
-	need(t, "helm")
-	for _, file := range []string{"statefulset.yaml", "gateways.yaml"} {
-		out := run(t, repository, "helm", "template", chart, "--set", "gateways.replicas=2", "-s", "templates/"+file)
-		for _, want := range []string{`cpu: "1"`, "sessions: 2500\n"} {
-			if !strings.Contains(out, want) {
-				t.Errorf("%s lacks %q", file, want)
-			}
-		}
-	}
-}
-
 func TestChartOverrides(t *testing.T) {
 	need(t, "helm")
 	const values = "ops/test/deploy/testdata/overrides.yaml"

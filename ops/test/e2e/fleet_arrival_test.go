@@ -12,7 +12,7 @@ import (
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 )
 
-// sessionsPerCore is the limit that docs/operate/sizing.md recommends.
+// sessionsPerCore is the servers' default limit. Tests set it, because they limit a node's CPU only after its start.
 const sessionsPerCore = 2500
 
 // arrivals returns clients that start at the same time, each with its own connection and ten locks.

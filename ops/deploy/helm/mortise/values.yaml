@@ -89,9 +89,6 @@ init:
 config:
   auth:
     superusers: [admin]
-  limits:
-    # For each node or standalone gateway. Allow 2,500 for each requested CPU, and at most 2 for each MiB of memory.
-    sessions: 2500
   log:
     format: json
 
@@ -115,7 +112,8 @@ persistence:
   retentionPolicy: {}
 
 # There is no CPU limit, because throttling delays lease renewals. Nodes reject new locks near the memory limit;
-# docs/operate/sizing.md has a sizing table. Change config.limits.sessions together with these.
+# docs/operate/sizing.md has a sizing table. Without a CPU limit, a server admits sessions by its host's cores and its
+# memory limit, up to 4,096 with 2Gi. Request one CPU for every 2,500 sessions that a pod serves.
 resources:
   requests: {cpu: "1", memory: 2Gi}
   limits: {memory: 2Gi}
