@@ -408,6 +408,8 @@ func (g *Gateway) Shutdown(ctx context.Context) error {
 type loopState struct {
 	core.Stats
 	shards, led    int
+	sessions       int
+	sessionLimit   int
 	routingVersion uint64
 	at             time.Time
 }
@@ -449,8 +451,10 @@ func (g *Gateway) dispatch(out *core.Output, now core.Time) {
 func (g *Gateway) publish() {
 	ok, shards, led := g.core.Ready()
 	ok = ok && !g.hasWrongKey() && g.guard.HasSettings()
+	sessions, limit := g.core.Sessions()
 	g.state.Store(&loopState{
 		Stats: g.core.Stats(), shards: shards, led: led, routingVersion: g.core.RoutingVersion(), at: time.Now(),
+		sessions: sessions, sessionLimit: limit,
 	})
 	if g.ctx.Err() == nil && g.ready.Swap(ok) != ok {
 		s := healthpb.HealthCheckResponse_NOT_SERVING

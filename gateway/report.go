@@ -60,11 +60,12 @@ func (g *Gateway) sendStatus(ctx context.Context) {
 }
 
 func (g *Gateway) status() *placementv1.GatewayStatus {
+	state := g.state.Load()
 	s := &placementv1.GatewayStatus{
 		Name: g.cfg.Name, Address: g.cfg.Listen, Region: g.cfg.Region, Embedded: g.cfg.Local != nil,
 		NotReady: g.Unready(), Stopped: g.stopping.Load(), UptimeMs: uint64(time.Since(g.started).Milliseconds()),
-		Streams: uint64(g.state.Load().Streams), Failures: g.metrics.failures.report(time.Now()),
-		FailedRequests: g.metrics.failures.total.Load(),
+		Streams: uint64(state.Streams), Sessions: uint64(state.sessions), SessionLimit: uint64(state.sessionLimit),
+		Failures: g.metrics.failures.report(time.Now()), FailedRequests: g.metrics.failures.total.Load(),
 	}
 	s.Host, _ = os.Hostname() // only distinguishes gateways with the same configuration
 	s.Name = cmp.Or(s.Name, s.Host, s.Address)

@@ -84,11 +84,17 @@ func (c *Core) admitFirstAcquire() *lockv1.Failure {
 	return overloaded(tooFast, c.admission.pausedUntil-c.now()+c.jitter(minRetrySpread))
 }
 
+// Sessions returns the number of sessions that count for Limits.Sessions, and that limit.
+func (c *Core) Sessions() (counted, limit int) {
+	return c.admission.unary.estimate(c.now()) + int(c.admission.streaming.Used()), c.cfg.Limits.Sessions
+}
+
 // countedSessions returns an account's part of Limits.Sessions, and the part that no account uses.
 func (c *Core) countedSessions(account string) (own, free int64) {
 	a := &c.admission
 	own = a.streaming.UsedBy(account) + a.unary.estimateOf(c.now(), account)
-	return own, int64(c.cfg.Limits.Sessions-a.unary.estimate(c.now())) - a.streaming.Used()
+	counted, limit := c.Sessions()
+	return own, int64(limit - counted)
 }
 
 // countStream counts a session that has a stream, unless its account has its share.

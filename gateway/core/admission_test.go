@@ -186,6 +186,7 @@ func TestSessionsLimit(t *testing.T) {
 	for id := range StreamID(limit) {
 		attached = append(attached, a.attach(other.open(id)))
 		attached[id].hold(t, fmt.Sprint(id))
+		attached[id].mustRenew(t)
 	}
 	for _, c := range attached {
 		c.disconnect()

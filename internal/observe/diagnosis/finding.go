@@ -66,6 +66,7 @@ const (
 	SlowDisk            Kind = "slow-disk"
 	CertificateExpiring Kind = "certificate-expiring"
 	ResourceFull        Kind = "resource-full"
+	SessionLimit        Kind = "session-limit"
 	Deadlocked          Kind = "deadlock"
 	HotName             Kind = "hot-name"
 	ClientThrottled     Kind = "client-throttled"
@@ -135,6 +136,7 @@ var rules = []struct {
 	{ShardDegraded, degradedShards},
 	{SlowDisk, eachNode(slowDisk)},
 	{ResourceFull, fullResources},
+	{SessionLimit, nearSessionLimit},
 	{CertificateExpiring, dueCertificates},
 	{ReloadFailed, failedReloads},
 	{ClockSkew, skewedClocks},

@@ -62,6 +62,28 @@ func faultyGateways(s *State) (found []Finding) {
 	return found
 }
 
+// sessionWarningPercent is below the 80% of limits.sessions from which the sessions of a single identity are rejected.
+const sessionWarningPercent = 70
+
+// nearSessionLimit reports the gateways that reject new sessions, or soon will.
+func nearSessionLimit(s *State) (found []Finding) {
+	for _, g := range s.Cluster.Gateways {
+		if g.Stopped || health.GatewayState(g) == health.Down ||
+			g.Sessions*100 <= g.SessionLimit*sessionWarningPercent {
+			continue
+		}
+		found = append(found, Finding{
+			Severity: Warning, Object: g.Name,
+			Cause: fmt.Sprintf("Gateway %s has %d sessions. Its limit is %d, of which one identity can use 80%%.",
+				g.Name, g.Sessions, g.SessionLimit),
+			Advice: "Give the server more CPU and memory, or spread the clients over more servers. " +
+				"Raise limits.sessions only if the CPU is mostly idle.",
+			Commands: []string{command("cluster status", ""), command("session ls", "")},
+		})
+	}
+	return found
+}
+
 // remedies has the advice for the reasons that no other finding explains.
 var remedies = map[string]string{
 	reason.FastBackend:       "Check the Redis servers of the fast tier; the gateway's log names the one that fails.",

@@ -196,6 +196,10 @@ var causeCases = []struct {
 		CertificateExpired, "gateway edge"},
 	{func(f *fixture) { f.gateway(&placementv1.GatewayStatus{AgeMs: 20_000}) }, GatewayDown, "edge .* 20s"},
 	{func(f *fixture) {
+		f.gateway(&placementv1.GatewayStatus{Embedded: true, Sessions: 700, SessionLimit: 1000})
+		f.gateway(&placementv1.GatewayStatus{Embedded: true, Sessions: 701, SessionLimit: 1000})
+	}, SessionLimit, "edge has 701 sessions. Its limit is 1000"},
+	{func(f *fixture) {
 		f.gateway(&placementv1.GatewayStatus{FailedLinks: []*placementv1.Link{{Node: 2, Failure: unreachable}}})
 	}, GatewayIsolated, "edge cannot connect to node n2"},
 	{func(f *fixture) {

@@ -1021,8 +1021,11 @@ type GatewayStatus struct {
 	FailedLinks   []*Link         `protobuf:"bytes,11,rep,name=failed_links,json=failedLinks,proto3" json:"failed_links,omitempty"`
 	FullResources []*FullResource `protobuf:"bytes,18,rep,name=full_resources,json=fullResources,proto3" json:"full_resources,omitempty"`
 	// Open session streams.
-	Streams  uint64           `protobuf:"varint,12,opt,name=streams,proto3" json:"streams,omitempty"`
-	Failures []*FailureStreak `protobuf:"bytes,13,rep,name=failures,proto3" json:"failures,omitempty"`
+	Streams uint64 `protobuf:"varint,12,opt,name=streams,proto3" json:"streams,omitempty"`
+	// The sessions that count for limits.sessions, and that limit.
+	Sessions     uint64           `protobuf:"varint,20,opt,name=sessions,proto3" json:"sessions,omitempty"`
+	SessionLimit uint64           `protobuf:"varint,21,opt,name=session_limit,json=sessionLimit,proto3" json:"session_limit,omitempty"`
+	Failures     []*FailureStreak `protobuf:"bytes,13,rep,name=failures,proto3" json:"failures,omitempty"`
 	// The requests that have failed through no fault of their client since the gateway started.
 	FailedRequests uint64 `protobuf:"varint,19,opt,name=failed_requests,json=failedRequests,proto3" json:"failed_requests,omitempty"`
 	// Set in the last report of a gateway that shuts down.
@@ -1152,6 +1155,20 @@ func (x *GatewayStatus) GetFullResources() []*FullResource {
 func (x *GatewayStatus) GetStreams() uint64 {
 	if x != nil {
 		return x.Streams
+	}
+	return 0
+}
+
+func (x *GatewayStatus) GetSessions() uint64 {
+	if x != nil {
+		return x.Sessions
+	}
+	return 0
+}
+
+func (x *GatewayStatus) GetSessionLimit() uint64 {
+	if x != nil {
+		return x.SessionLimit
 	}
 	return 0
 }
@@ -1341,7 +1358,7 @@ const file_mortise_placement_v1_diagnosis_proto_rawDesc = "" +
 	"\tcpu_cores\x18\x01 \x01(\x01R\bcpuCores\x12\x12\n" +
 	"\x04cpus\x18\x02 \x01(\rR\x04cpus\x12%\n" +
 	"\x0eresident_bytes\x18\x03 \x01(\x04R\rresidentBytes\x12#\n" +
-	"\rreload_errors\x18\x04 \x03(\tR\freloadErrors\"\xe7\x05\n" +
+	"\rreload_errors\x18\x04 \x03(\tR\freloadErrors\"\xa8\x06\n" +
 	"\rGatewayStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04host\x18\x02 \x01(\tR\x04host\x12\x18\n" +
@@ -1356,7 +1373,9 @@ const file_mortise_placement_v1_diagnosis_proto_rawDesc = "" +
 	" \x03(\v2!.mortise.placement.v1.CertificateR\fcertificates\x12=\n" +
 	"\ffailed_links\x18\v \x03(\v2\x1a.mortise.placement.v1.LinkR\vfailedLinks\x12I\n" +
 	"\x0efull_resources\x18\x12 \x03(\v2\".mortise.placement.v1.FullResourceR\rfullResources\x12\x18\n" +
-	"\astreams\x18\f \x01(\x04R\astreams\x12?\n" +
+	"\astreams\x18\f \x01(\x04R\astreams\x12\x1a\n" +
+	"\bsessions\x18\x14 \x01(\x04R\bsessions\x12#\n" +
+	"\rsession_limit\x18\x15 \x01(\x04R\fsessionLimit\x12?\n" +
 	"\bfailures\x18\r \x03(\v2#.mortise.placement.v1.FailureStreakR\bfailures\x12'\n" +
 	"\x0ffailed_requests\x18\x13 \x01(\x04R\x0efailedRequests\x12\x18\n" +
 	"\astopped\x18\x0e \x01(\bR\astopped\x12\x1f\n" +
