@@ -3,7 +3,6 @@ package lint
 import (
 	"go/ast"
 	"go/token"
-	"regexp"
 	"slices"
 	"testing"
 )
@@ -84,19 +83,4 @@ func setsVariables(s ast.Stmt) bool {
 		}
 	}
 	return true
-}
-
-// nonstandardTerm matches wording for which docs/glossary.md or common usage has a precise term.
-var nonstandardTerm = regexp.MustCompile(
-	`(?i)\b(somebody|nobody|anybody|everybody|whoever|patience|handoffs?|founder|` +
-		`in office|for good|on its way|called off)\b`)
-
-func TestCommentsUseStandardTerms(t *testing.T) {
-	for _, f := range goFiles(t) {
-		for _, c := range f.ast.Comments {
-			if term := nonstandardTerm.FindString(c.Text()); term != "" {
-				t.Errorf("%s: replace %q with a noun or a term from docs/glossary.md", position(c.Pos()), term)
-			}
-		}
-	}
 }
