@@ -1,0 +1,38 @@
+# The go.mod files of proto and sdk are omitted on purpose. They name the oldest supported versions, and an update would
+# force every application to upgrade.
+version: 2
+updates:
+  - package-ecosystem: gomod
+    directories: [/, /ops/bench, /ops/tools, "/ops/tools/*"]
+    schedule: {interval: weekly}
+    groups:
+      gomod: {update-types: [minor, patch]}
+  - package-ecosystem: pip
+    directories: [/sdk/python]
+    schedule: {interval: weekly}
+    groups:
+      pip: {update-types: [minor, patch]}
+  - package-ecosystem: npm
+    directories: [/sdk/typescript]
+    schedule: {interval: weekly}
+    groups:
+      npm: {update-types: [minor, patch]}
+  - package-ecosystem: maven
+    directories: [/sdk/java]
+    schedule: {interval: weekly}
+    groups:
+      maven: {update-types: [minor, patch]}
+    # The adapters are compiled against the oldest supported major version of each framework.
+    ignore:
+      - dependency-name: "*"
+        update-types: ["version-update:semver-major"]
+  - package-ecosystem: docker
+    directories: [/ops/deploy/docker]
+    schedule: {interval: weekly}
+    groups:
+      docker: {update-types: [minor, patch]}
+  - package-ecosystem: github-actions
+    directories: [/]
+    schedule: {interval: weekly}
+    groups:
+      github-actions: {update-types: [minor, patch]}
