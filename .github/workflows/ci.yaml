@@ -26,10 +26,10 @@ jobs:
         env:
           CI: "false" # "true" would turn the skips of tests that need other programs into failures
 
-  # `make deps` installs Debian's packages, and the system tests create network namespaces and mounts.
-  test-all:
+  # The gate installs Debian's packages, and some of its tests create PID namespaces.
+  check:
     runs-on: ubuntu-latest
-    timeout-minutes: 120
+    timeout-minutes: 60
     container:
       image: golang:1.26-trixie
       options: --privileged --init

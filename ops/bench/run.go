@@ -125,7 +125,7 @@ func (r *runner) describe(ctx context.Context, row row, trials []trial, rounds i
 		if label := t.key().label(); res.Versions[label] == "" {
 			version, err := t.system.version(ctx, r.of(t.setup))
 			if err != nil {
-				return res, fmt.Errorf("%s does not run; see `make bench-deps`: %w", label, err)
+				return res, fmt.Errorf("%s does not run; see ops/bench/README.md: %w", label, err)
 			}
 			res.Versions[label] = version
 		}

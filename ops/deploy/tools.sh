@@ -1,20 +1,37 @@
 #!/usr/bin/env bash
-# Usage: tools.sh DIRECTORY PROGRAM:PACKAGE... [-- PROGRAM:DEBIAN_PACKAGE...]
-# Prints a PATH with the given programs. It installs missing ones from conda-forge into the directory if micromamba is
-# available, and otherwise lists them and fails. It only lists Debian packages, because some would start a service.
+# Usage: tools.sh release|deploy|kube [COMMAND...]
+# Provides a set of programs, and runs the command with them on its PATH. It installs missing ones from conda-forge into
+# .cache/deploy if micromamba is available, and otherwise lists them and fails. It only lists Debian packages, because some
+# would start a service.
 set -euo pipefail
-prefix=$1
-PATH=$PATH:$prefix/bin
+prefix=$PWD/.cache/deploy
+PATH=$PATH:/usr/lib/cni:$prefix/bin # Debian installs the network plugins in /usr/lib/cni
+
+# missing PROGRAM:PACKAGE... prints the packages of the programs that are not installed.
+missing() {
+  for pair in "$@"; do
+    command -v "${pair%:*}" >/dev/null || echo "${pair#*:}"
+  done
+}
+
+case $1 in
+release)
+  packages=($(missing helm:kubernetes-helm syft:syft crane:crane))
+  debian=()
+  ;;
+deploy)
+  packages=($(missing helm:kubernetes-helm docker-compose:docker-compose))
+  debian=($(missing systemd-analyze:systemd promtool:prometheus ip:iproute2 unshare:util-linux))
+  ;;
+kube)
+  packages=($(missing helm:kubernetes-helm etcd:etcd kubectl:kubernetes-client kube-apiserver:kubernetes-server=1.34 \
+    kubelet:kubernetes-node=1.34 coredns:coredns))
+  debian=($(missing containerd:containerd runc:runc host-local:containernetworking-plugins iptables:iptables \
+    conntrack:conntrack busybox:busybox-static openssl:openssl ip:iproute2 unshare:util-linux))
+  ;;
+esac
 shift
 
-packages=() debian=() list=packages
-for pair in "$@"; do
-  if [ "$pair" = -- ]; then
-    list=debian
-  elif ! command -v "${pair%:*}" >/dev/null; then
-    if [ $list = packages ]; then packages+=("${pair#*:}"); else debian+=("${pair#*:}"); fi
-  fi
-done
 if ((${#debian[@]})); then
   echo "install these Debian packages, or their equivalents: ${debian[*]}" >&2
   exit 1
@@ -28,4 +45,4 @@ if ((${#packages[@]})); then
   micromamba "$verb" -y -q -p "$prefix" -c conda-forge "${packages[@]}" >&2
 fi
 
-echo "$PATH"
+exec "$@"

@@ -34,7 +34,7 @@ select_command() {
 	chaos) cmd=(make chaos "DURATION=${DURATION:-30m}" ARGS=-tls) ;;
 	links) cmd=(make links RUN=) ;;
 	sim-scale) cmd=(make sim-scale ${RUN:+"RUN=$RUN"}) ;;
-	fleet-*) cmd=(make fleet "RUN=${1#fleet-}\$\$" ${SCALE:+"ARGS=-scale $SCALE"}) ;;
+	fleet-*) cmd=(make fleet "RUN=${1#fleet-}\$\$" "ARGS=-scale ${SCALE:-1}") ;;
 	esac
 }
 

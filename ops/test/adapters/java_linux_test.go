@@ -74,14 +74,19 @@ var buildOnce = sync.OnceValues(func() (string, error) {
 	return maven(nil, "-DskipTests", "package", "dependency:build-classpath", "-Dmdep.outputFile=target/classpath")
 })
 
-// build packages sdk/java, or skips the test if a toolchain is missing.
-func build(t *testing.T) {
+func requireMaven(t *testing.T) {
 	t.Helper()
 	for _, tool := range []string{"java", "javac", "mvn"} {
 		if _, err := exec.LookPath(tool); err != nil {
 			t.Skipf("install a JDK and Maven to enable: %v", err)
 		}
 	}
+}
+
+// build packages sdk/java, or skips the test if a toolchain is missing.
+func build(t *testing.T) {
+	t.Helper()
+	requireMaven(t)
 	if out, err := buildOnce(); err != nil {
 		t.Fatalf("building sdk/java: %v\n%s", err, out)
 	}
@@ -154,9 +159,15 @@ func sec1Key(t *testing.T, c *cluster.Cluster) string {
 }
 
 // TestJava runs the JUnit tests with a plaintext node, a node with TLS and an access policy, and three databases. Those
-// of the adapters run with the oldest and the latest major version of each framework.
+// of the adapters run with the oldest and the latest major version of each framework. The flag -short omits the
+// adapters, because ShedLock's provider tests have time limits that a busy machine can miss.
 func TestJava(t *testing.T) {
-	build(t)
+	requireMaven(t)
+	modules := "--projects=client"
+	if !testing.Short() {
+		build(t)
+		modules = "-Platest"
+	}
 	var postgres sqltest.Postgres
 	defer postgres.Stop()
 	var mariadb sqltest.MariaDB
@@ -172,7 +183,7 @@ func TestJava(t *testing.T) {
 		"TEST_TOKEN="+bearerToken, "TEST_SEC1_KEY_FILE="+sec1Key(t, secure), "MORTISE_BIN="+cluster.Binary,
 		"TEST_JDBC_POSTGRES="+jdbcURL(t, &postgres), "TEST_JDBC_MYSQL=jdbc:mariadb://"+mariadb.Addr(t)+"/test",
 		"TEST_JDBC_SQLITE=jdbc:sqlite:"+filepath.Join(t.TempDir(), "fence.db"),
-	), "test", "-Platest", "--fail-at-end")
+	), "test", modules, "--fail-at-end")
 	if err != nil || regexp.MustCompile(`Skipped: [1-9]`).MatchString(out) {
 		t.Fatalf("a test failed or was skipped: %v\n%s", err, out)
 	}

@@ -39,7 +39,7 @@ func holdEveryShard(c *cluster.Cluster) (held []*mortise.Grant) {
 	return held
 }
 
-// TestIncidents stages the incidents that are quick to resolve. `make incidents` adds the others.
+// TestIncidents stages the incidents that are quick to resolve. `make e2e RUN=Incident` adds the others.
 func TestIncidents(t *testing.T) {
 	t.Parallel()
 	c := cluster.StartSecure(t, cluster.NodeSpecs(3)...)

@@ -14,17 +14,19 @@ import (
 
 func TestToolGolangciLint(t *testing.T) {
 	t.Parallel()
-	config, err := filepath.Abs(filepath.Join(root, "ops/tools/lint/golangci.yaml"))
-	if err != nil {
-		t.Fatal(err)
-	}
 	for _, dir := range moduleDirs {
-		cmd := exec.Command(tool(t, "golangci-lint"), "run", "--config", config)
+		cmd := exec.Command(tool(t, "golangci-lint"), "run")
 		cmd.Dir = filepath.Join(root, dir)
 		if out, err := cmd.CombinedOutput(); err != nil {
 			t.Errorf("golangci-lint in %s: %v\n%s", dir, err, out)
 		}
 	}
+}
+
+// TestToolActionlint turns the optional linters off, so that its result does not depend on what the machine has.
+func TestToolActionlint(t *testing.T) {
+	workflows, _ := fs.Glob(os.DirFS(root), ".github/workflows/*") // fails only for a malformed pattern
+	run(t, tool(t, "actionlint"), append([]string{"-shellcheck=", "-pyflakes="}, workflows...)...)
 }
 
 func TestToolBufLint(t *testing.T) {

@@ -1,6 +1,6 @@
 version: "2"
 run:
-  relative-path-mode: gitroot
+  relative-path-mode: cfg
   allow-parallel-runners: true
 linters:
   default: none

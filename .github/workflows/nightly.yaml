@@ -1,0 +1,34 @@
+name: Nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  # Each entry has a runner of its own, because the tests of real processes need an idle machine.
+  make:
+    strategy:
+      fail-fast: false
+      matrix:
+        targets:
+          - test-all
+          - sim chaos power-loss fuzz SEEDS=3000 # these draw new seeds, and print the seed or input that fails
+          - sim-mutants
+          - sim-scale
+          - fleet # sizes itself by the runner's cores, and includes both tests of P11
+    runs-on: ubuntu-latest
+    timeout-minutes: 300
+    # `make deps` installs Debian's packages, and the tests create network namespaces, mounts and cgroups.
+    # Without the cgroups of the host, the tests that limit the CPU would be skipped.
+    container:
+      image: golang:1.26-trixie
+      options: --privileged --init --cgroupns=host
+    steps:
+      - uses: actions/checkout@v4
+      - run: git config --global --add safe.directory "$PWD"
+      - run: make deps
+      - run: make --keep-going ${{ matrix.targets }}

@@ -1,0 +1,156 @@
+#!/usr/bin/env bash
+# Usage: suites.sh SUITE
+# Runs one suite of `make check` or `make test-all`, and prints the events of `go test -json` for gotestsum. Run it through
+# the make target of the same name, which builds what the suite needs. With CI=true, a skipped test is an error.
+set -euo pipefail
+
+module=github.com/mortise-lock/mortise
+export MORTISE_BIN=$PWD/bin/mortise
+export RAPID_SEED=1 # property tests would draw a random seed
+
+# The end-to-end tests of the gate. They must pass on a busy machine, so none may depend on a short TTL or a latency.
+first_e2e=TestLeaderKilledUnderLoad
+smoke_e2e=(
+	TestEverythingKilledAndRestarted
+	TestMigrationsKeepHoldsAndQueues
+	TestRecoverFromQuorumLoss
+	TestBaselineDataDirectory
+	TestRepeatedRequests
+	TestReadme
+	TestEveryScriptIsRun
+	TestNextBuildPatchApplies
+)
+# The mutants of the gate, which a short test or the first seeds detect. They show that the simulator's checks can fail.
+smoke_mutants=(
+	TestMutants/acquire-not-deduplicated
+	TestMutants/orphan-not-cancelled
+	TestMutants/release-sent-before-grant-ends
+	TestMutants/renewal-pause-ignored
+	TestMutants/wait-overtaken
+)
+sdk_tests=(TestSDKs TestPackages)
+
+main() {
+	case $1 in
+	# The suites of the gate.
+	test)
+		if [ "${RACE:-}" = 1 ]; then
+			unit_test $(unit_packages serial)
+			race_test $(unit_packages concurrent)
+			# The race detector can crash when two threads run the timers of one bubble (golang/go#78156).
+			race_test -cpu 1 $(unit_packages synctest)
+		else
+			unit_test $(unit_packages serial concurrent synctest)
+		fi
+		system_test lint -skip '^TestTool'
+		named_tests sim "TestSeeds TestDeterminism TestCostPerPair" -args -seeds 20
+		named_tests e2e $first_e2e
+		;;
+	lint)
+		system_test lint
+		;;
+	test-sdks)
+		race_test ./ops/test/fence
+		named_tests conformance "${sdk_tests[*]}"
+		named_tests adapters TestJava -short
+		;;
+	test-smoke)
+		# This checks P11. `make sim-scale RUN=Overload` searches for the sustainable rate, and overloads for longer.
+		named_tests sim TestScaleOverload -args -scale -duration 12s -sustainable 4000
+		named_tests mutants "${smoke_mutants[*]}" -args -seeds 50
+		named_tests e2e "${smoke_e2e[*]}" -parallel 2
+		;;
+
+	# The suites that `make test-all` adds.
+	test-sim)
+		system_test sim -skip '^TestScale' -args -seeds 200
+		system_test model
+		;;
+	test-builds)
+		system_test modules
+		unit_test $(unit_packages concurrent synctest) # the gate runs them only with the race detector
+		;;
+	test-servers)
+		system_test e2e -skip "^TestFleet|^TestSlowIncident|$(pattern $first_e2e "${smoke_e2e[@]}")"
+		system_test browser
+		system_test chaos
+		system_test wan
+		;;
+	test-clients)
+		system_test conformance -skip "^TestFleet|$(pattern "${sdk_tests[@]}")"
+		system_test adapters
+		;;
+	*)
+		fail "unknown suite $1"
+		;;
+	esac
+}
+
+# unit_packages KIND... prints the packages of these kinds whose tests need only Go. The imports decide the kind: synctest,
+# concurrent or serial. Serial packages have no goroutines, so the race detector would only slow them down.
+unit_packages() {
+	local package imports kind
+	# The pattern ./... would not match the modules proto, sdk and sdk/redislock.
+	go list -e -f '{{.ImportPath}} {{join .Imports " "}} {{join .TestImports " "}} {{join .XTestImports " "}}' $module/... |
+		grep -vE "^$module/ops/test/(adapters|browser|chaos|conformance|deploy|e2e|fence|kube|lint|model|modules|mutants|release|sim|wan) " |
+		while read -r package imports; do
+			case "$package $imports " in
+			# These take minutes with the detector. shard is pure, and node/host covers the goroutines of ops/test/crash.
+			"$module/shard "* | "$module/ops/test/crash "*) kind=serial ;;
+			*" testing/synctest "*) kind=synctest ;;
+			*" sync "* | *" sync/atomic "* | *" context "* | *" net "* | *" net/http "*) kind=concurrent ;;
+			*) kind=serial ;;
+			esac
+			if [[ " $* " = *" $kind "* ]]; then echo "$package"; fi
+		done
+}
+
+# The slowest packages mostly wait for timers, so four of them overlap even on two cores.
+unit_test() {
+	go_test -p 4 -timeout 15m "$@"
+}
+
+# The race detector needs cgo, which also builds zstd from C; -O0 cuts that build to a third.
+race_test() {
+	CGO_ENABLED=1 CGO_CFLAGS=-O0 go_test -race -p 2 -timeout 15m "$@"
+}
+
+# system_test DIRECTORY FLAG... tests one package of ops/test. These packages run one at a time, because some flood their
+# servers, which would starve the leases of others.
+system_test() {
+	go_test -count=1 -timeout 40m "./ops/test/$1" "${@:2}"
+}
+
+# named_tests DIRECTORY 'NAME...' FLAG... is like system_test, but runs only the named tests. Each of them must exist.
+named_tests() {
+	local name
+	system_test "$1" -run "$(pattern $2)" "${@:3}"
+	for name in $2; do
+		grep -qF "\"Test\":\"$name\"" "$events" || fail "$name did not run in ops/test/$1; if it was renamed, update $0"
+	done
+}
+
+# pattern NAME... prints the value of -run or -skip that matches exactly these tests or subtests.
+pattern() {
+	echo "^$*\$" | sed -e 's, ,$|^,g' -e 's,/,$/^,g'
+}
+
+# go_test runs `go test`, and keeps its output in the file $events. A failure does not end the suite. `make lint` runs vet.
+go_test() {
+	go test -json -vet=off -parallel 4 "$@" | tee "$events" || status=1
+	if [ "${CI:-}" = true ] && grep -q '"Action":"skip".*"Test":' "$events"; then
+		fail "a test was skipped, which CI=true forbids"
+	fi
+}
+
+fail() {
+	echo "$1" >&2
+	status=1
+}
+
+if [ "${CI:-}" = true ]; then export GOFLAGS="${GOFLAGS:-} -count=1"; fi # a cached result would hide a flaky test
+events=$(mktemp)
+trap 'rm -f "$events"' EXIT
+status=0
+main "$1"
+exit $status

@@ -1,0 +1,76 @@
+#!/usr/bin/env bash
+# Usage: deps.sh check|all|bench
+# Installs the missing Debian packages for `make check`, for all tests, or for `make bench`. Without root or apt-get it only
+# lists them, which is an error with CI=true. The tests start their own servers, so no system service is left running.
+set -euo pipefail
+PATH=$PATH:/usr/sbin:/sbin
+missing=
+
+# need PROGRAM PACKAGE...
+need() {
+	command -v "$1" >/dev/null || missing+=" ${*:2}"
+}
+
+need_postgres() {
+	compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null || need postgres postgresql
+}
+
+need_for_check() {
+	need gcc gcc libc6-dev # for the race detector
+	need curl curl         # for the commands in the documents
+	need_postgres          # the SDKs' fencing helpers are tested with both databases
+	need mariadbd mariadb-server-core
+	python3 -c 'import ensurepip' 2>/dev/null || missing+=" python3-venv"
+	need node nodejs
+	need npm npm
+	need javac default-jdk-headless
+	need mvn maven
+}
+
+case $1 in
+check)
+	need_for_check
+	;;
+all)
+	need_for_check
+	need redis-server redis-server # for the fast tier; it also acts as Sentinel
+	need ip iproute2
+	need tc iproute2
+	need mkfs.ext4 e2fsprogs
+	need prometheus prometheus # for the dashboard and the alerts
+	need promtool prometheus
+	need "${CHROMIUM:-chromium}" chromium # for the web console
+	need spin spin                        # for the protocol model
+	;;
+bench)
+	need_postgres
+	need redis-server redis-server
+	need java default-jre-headless
+	[ -f "${ZOOKEEPER_JAR:-/usr/share/java/zookeeper.jar}" ] || missing+=" libzookeeper-java"
+	;;
+*)
+	echo "usage: $0 check|all|bench" >&2
+	exit 2
+	;;
+esac
+
+if [ -z "$missing" ]; then exit 0; fi
+if [ "$(id -u)" != 0 ] || ! command -v apt-get >/dev/null; then
+	echo "install these Debian packages, or their equivalents, to enable the tests that need them:$missing" >&2
+	if [ "${CI:-}" = true ]; then exit 1; fi
+	exit 0
+fi
+
+export DEBIAN_FRONTEND=noninteractive
+apt-get update -q
+if [[ $missing = *postgresql* ]]; then
+	apt-get install -q -y --no-install-recommends postgresql-common
+	sed -i -E 's/^#? *create_main_cluster.*/create_main_cluster = false/' /etc/postgresql-common/createcluster.conf
+fi
+apt-get install -q -y --no-install-recommends $missing
+for service in redis-server prometheus; do
+	if [[ $missing = *$service* ]]; then
+		invoke-rc.d $service stop
+		update-rc.d $service disable
+	fi
+done
