@@ -84,13 +84,13 @@ lint: $(BIN)/.gotestsum lint-tools ## golangci-lint, buf, actionlint, the house 
 test-sdks: check-deps build $(BIN)/.gotestsum sdk-tools ## Each SDK's own tests, with real servers and databases
 	$(SUITE) $@
 
-test-smoke: build $(BIN)/.gotestsum ## A simulated overload, a few mutants, and the end-to-end tests that cover most
+test-smoke: build $(BIN)/.gotestsum ## A simulated overload, a few mutants, power losses, and the end-to-end tests that cover most
 	$(SUITE) $@
 
 ##@ The suites that `make test-all` adds
 .PHONY: test-sim test-builds test-servers test-clients
 
-test-sim: deps $(BIN)/.gotestsum ## The simulator's scenarios and 200 seeds, and the protocol model
+test-sim: deps $(BIN)/.gotestsum ## The simulator's scenarios and 200 seeds, the placement simulator, and the protocol model
 	$(SUITE) $@
 
 test-builds: build $(BIN)/.gotestsum ## Other platforms, the Go SDK's oldest requirements, and unit tests without the race detector
@@ -99,7 +99,7 @@ test-builds: build $(BIN)/.gotestsum ## Other platforms, the Go SDK's oldest req
 	CGO_ENABLED=0 GOOS=windows GOARCH=amd64 go build github.com/mortise-lock/mortise/sdk/...
 	$(SUITE) $@
 
-test-servers: deps build $(BIN)/.gotestsum $(BIN)/.tools sdk-tools ## The other end-to-end tests, the web console, and network faults
+test-servers: deps build $(BIN)/.gotestsum $(BIN)/.tools sdk-tools ## The other end-to-end tests, the web console, and faults of disks and networks
 	$(SUITE) $@
 
 test-clients: deps build $(BIN)/.gotestsum sdk-tools ## All SDKs under faults, and the adapters for ShedLock, Spring and client-go

@@ -8,6 +8,10 @@ module=github.com/mortise-lock/mortise
 export MORTISE_BIN=$PWD/bin/mortise
 export RAPID_SEED=1 # property tests would draw a random seed
 
+# The packages of ops/test that are not unit tests: they run servers, need other programs, or take minutes.
+system_packages='adapters|browser|chaos|conformance|crash|deploy|e2e|fence|kube|lint|model|modules|mutants'
+system_packages+='|placementsim|release|sim|wan'
+
 # The end-to-end tests of the gate. They must pass on a busy machine, so none may depend on a short TTL or a latency.
 first_e2e=TestLeaderKilledUnderLoad
 smoke_e2e=(
@@ -58,12 +62,14 @@ main() {
 		# This checks P11. `make sim-scale RUN=Overload` searches for the sustainable rate, and overloads for longer.
 		named_tests sim TestScaleOverload -args -scale -duration 12s -sustainable 4000
 		named_tests mutants "${smoke_mutants[*]}" -args -seeds 50
+		named_tests crash TestPowerLoss
 		named_tests e2e "${smoke_e2e[*]}" -parallel 2
 		;;
 
 	# The suites that `make test-all` adds.
 	test-sim)
 		system_test sim -skip '^TestScale' -args -seeds 200
+		system_test placementsim
 		system_test model
 		;;
 	test-builds)
@@ -72,6 +78,7 @@ main() {
 		;;
 	test-servers)
 		system_test e2e -skip "^TestFleet|^TestSlowIncident|$(pattern $first_e2e "${smoke_e2e[@]}")"
+		system_test crash -skip "$(pattern TestPowerLoss)" -parallel 2
 		system_test browser
 		system_test chaos
 		system_test wan
@@ -92,11 +99,10 @@ unit_packages() {
 	local package imports kind
 	# The pattern ./... would not match the modules proto, sdk and sdk/redislock.
 	go list -e -f '{{.ImportPath}} {{join .Imports " "}} {{join .TestImports " "}} {{join .XTestImports " "}}' $module/... |
-		grep -vE "^$module/ops/test/(adapters|browser|chaos|conformance|deploy|e2e|fence|kube|lint|model|modules|mutants|release|sim|wan) " |
+		grep -vE "^$module/ops/test/($system_packages) " |
 		while read -r package imports; do
 			case "$package $imports " in
-			# These take minutes with the detector. shard is pure, and node/host covers the goroutines of ops/test/crash.
-			"$module/shard "* | "$module/ops/test/crash "*) kind=serial ;;
+			"$module/shard "*) kind=serial ;; # it is pure, and would take minutes with the detector
 			*" testing/synctest "*) kind=synctest ;;
 			*" sync "* | *" sync/atomic "* | *" context "* | *" net "* | *" net/http "*) kind=concurrent ;;
 			*) kind=serial ;;
