@@ -227,7 +227,7 @@ $(BIN)/.%: ops/tools/%/go.mod ops/tools/%/go.sum
 # Without npm or Python, the tests that need them are skipped.
 $(BIN)/.npm: sdk/typescript/package-lock.json
 	@mkdir -p $(BIN)
-	if command -v npm >/dev/null; then cd sdk/typescript && npm ci --no-audit --no-fund --ignore-scripts && touch $@; fi
+	if command -v npm >/dev/null; then cd sdk/typescript && npm ci --prefer-offline --no-audit --no-fund --ignore-scripts && touch $@; fi
 
 $(BIN)/.pip: sdk/python/requirements-dev.txt
 	@mkdir -p $(BIN)
