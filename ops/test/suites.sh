@@ -29,7 +29,7 @@ smoke_mutants=(
 	TestMutants/acquire-not-deduplicated
 	TestMutants/orphan-not-cancelled
 	TestMutants/release-sent-before-grant-ends
-	TestMutants/renewal-pause-ignored
+	TestMutants/renewal-backdated
 	TestMutants/wait-overtaken
 )
 sdk_tests=(TestSDKs TestPackages)
