@@ -43,20 +43,58 @@ func (g *generator) connectWith(ctx context.Context, dial Dialer, i int) error {
 
 func (g *generator) clientName(i int) string { return fmt.Sprintf("bench-%s-%d-%d", g.Run, g.Index, i) }
 
-func (g *generator) connectSDK(ctx context.Context, i int) error {
-	endpoints := g.Endpoints
-	if g.Pinned {
-		endpoints = []string{endpoints[(i*g.Processes+g.Index)%len(endpoints)]}
+// openSDK opens the client with the given number within its Fleet.
+func openSDK(
+	ctx context.Context, cfg Config, index int, name string, interceptors ...grpc.StreamClientInterceptor,
+) (*mortise.Client, error) {
+	endpoints := cfg.Endpoints
+	if cfg.Pinned {
+		endpoints = []string{endpoints[index%len(endpoints)]}
 	}
-	c, err := mortise.Open(ctx, mortise.Config{
+	if cfg.HTTP {
+		transport, err := newHTTPTransport(cfg)
+		if err != nil {
+			return nil, err
+		}
+		interceptors = append(interceptors, transport.openStream)
+	}
+	return mortise.Open(ctx, mortise.Config{
 		Endpoints:   endpoints,
-		TLSFiles:    g.TLSFiles,
-		Credentials: g.Token.Credentials(),
-		ClientName:  g.clientName(i),
-		SessionTTL:  g.TTL,
-		MaxSuspend:  g.MaxSuspend,
-		DialOptions: []grpc.DialOption{grpc.WithChainStreamInterceptor(g.intercept)},
+		TLSFiles:    cfg.TLSFiles,
+		Credentials: cfg.Token.Credentials(),
+		ClientName:  name,
+		SessionTTL:  cfg.TTL,
+		MaxSuspend:  cfg.MaxSuspend,
+		DialOptions: []grpc.DialOption{grpc.WithChainStreamInterceptor(interceptors...)},
 	})
+}
+
+// DialHTTP is a Dialer for the client that Config.HTTP selects.
+func DialHTTP(ctx context.Context, cfg Config, index int) (Client, error) {
+	cfg.HTTP = true
+	c, err := openSDK(ctx, cfg, index, "bench")
+	if err != nil {
+		return nil, err
+	}
+	return sdkClient{c}, nil
+}
+
+type sdkClient struct{ *mortise.Client }
+
+func (c sdkClient) Lock(ctx context.Context, name string) (Grant, error) {
+	return asGrant(c.Client.Lock(ctx, name))
+}
+
+// asGrant returns a nil Grant if there is an error.
+func asGrant(grant Grant, err error) (Grant, error) {
+	if err != nil {
+		return nil, err
+	}
+	return grant, nil
+}
+
+func (g *generator) connectSDK(ctx context.Context, i int) error {
+	c, err := openSDK(ctx, g.Config, i*g.Processes+g.Index, g.clientName(i), g.intercept)
 	if err != nil {
 		return err
 	}

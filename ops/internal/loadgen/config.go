@@ -15,7 +15,7 @@ const MinNameBytes = 32
 // Config describes the clients of a Fleet. Counts are totals over all load processes.
 type Config struct {
 	Endpoints []string // gateways, host:port
-	// HTTP replaces the Go SDK with a client of the HTTP API. Endpoints are then HTTP addresses.
+	// HTTP makes the Go SDK send its calls to the HTTP API. Endpoints are then HTTP addresses.
 	HTTP bool
 	// Pinned gives each SDK client a single endpoint, in turn, instead of letting it choose one at random.
 	Pinned    bool

@@ -53,12 +53,9 @@ type generator struct {
 func (g *generator) connect(ctx context.Context, dial Dialer) error {
 	for i := range g.share(g.Clients) {
 		var err error
-		switch {
-		case dial != nil:
+		if dial != nil {
 			err = g.connectWith(ctx, dial, i)
-		case g.HTTP:
-			err = g.connectHTTP(ctx, i)
-		default:
+		} else {
 			err = g.connectSDK(ctx, i)
 		}
 		if err != nil {

@@ -1,113 +1,207 @@
 package loadgen
 
 import (
+	"bytes"
 	"context"
-	"errors"
+	"crypto/tls"
+	"encoding/json"
 	"fmt"
-	"math/rand/v2"
-	"slices"
+	"io"
+	"net/http"
+	"net/url"
+	"path"
+	"sync"
+	"sync/atomic"
+	"time"
 
-	"github.com/mortise-lock/mortise/ops/internal/httpclient"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	mortise "github.com/mortise-lock/mortise/sdk"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
 )
 
-// HTTPInFlight is a Config.InFlight for HTTP, where each acquire in flight occupies a connection, and is repeated at
-// the next gateway if it queues for a second.
+// HTTPInFlight is a Config.InFlight for HTTP, where each acquire in flight occupies a connection.
 const HTTPInFlight = 512
 
 // HTTPMaxPending is a Config.MaxPending for HTTP. On a saturated machine, the connections for a larger backlog cost so
 // much that it never drains.
 const HTTPMaxPending = 1200
 
-// httpConfig returns the configuration of a client. The clients start at the gateways in turn, and fail over in random
-// order.
-func httpConfig(cfg Config, index int) (c httpclient.Config, err error) {
-	c = httpclient.Config{Endpoints: slices.Clone(cfg.Endpoints), Name: "bench", TTL: cfg.TTL}
-	first := index % len(c.Endpoints)
-	c.Endpoints[0], c.Endpoints[first] = c.Endpoints[first], c.Endpoints[0]
-	others := c.Endpoints[1:]
-	rand.Shuffle(len(others), func(i, j int) { others[i], others[j] = others[j], others[i] })
-	c.Token, _ = cfg.Token.Credentials().(mortise.BearerTokenFunc)
-	if cfg.TLSFiles != nil {
-		c.TLS, err = cfg.TLSFiles.Load()
-	}
-	return c, err
+// httpTimeout closes connections that are idle or stuck. It is below the gateway's idle timeout, and exceeds the time
+// after which the SDK stops waiting for a request.
+const httpTimeout = time.Minute
+
+// httpTransport makes one client of the Go SDK use the HTTP API. It replaces the SDK's session streams, and sends each
+// of their calls as a request. All decisions on leases, retries and failover stay in the SDK.
+type httpTransport struct {
+	tls       *tls.Config             // nil for plaintext
+	token     mortise.BearerTokenFunc // may be nil
+	clusterID atomic.Pointer[string]  // H13
+	// fastTokens maps the token that the SDK has chosen for a fast hold to the one that the gateway has returned.
+	fastTokens sync.Map
 }
 
-func (g *generator) connectHTTP(ctx context.Context, i int) error {
-	cfg, err := httpConfig(g.Config, i*g.Processes+g.Index)
-	if err != nil {
-		return err
+func newHTTPTransport(cfg Config) (t *httpTransport, err error) {
+	t = &httpTransport{}
+	t.token, _ = cfg.Token.Credentials().(mortise.BearerTokenFunc)
+	if cfg.TLSFiles != nil {
+		t.tls, err = cfg.TLSFiles.Load()
 	}
-	cfg.Name = g.clientName(i)
-	cfg.Rejected = func(tier mortise.Tier) { g.rejections[tier].Add(1) }
-	c, err := dialHTTP(ctx, cfg, g.Sessions)
+	return t, err
+}
+
+// openStream is a stream interceptor. It never calls the streamer, so gRPC opens no connection.
+func (t *httpTransport) openStream(
+	ctx context.Context, _ *grpc.StreamDesc, cc *grpc.ClientConn, _ string, _ grpc.Streamer, _ ...grpc.CallOption,
+) (grpc.ClientStream, error) {
+	target, err := url.Parse(cc.Target())
 	if err != nil {
-		return err
+		return nil, err
 	}
-	g.closers = append(g.closers, c.Close)
-	for _, s := range c.sessions {
-		g.sessions = append(g.sessions, func(ctx context.Context, name string, tier mortise.Tier) (Grant, error) {
-			if tier == mortise.Fast {
-				return asGrant(s.LockFast(ctx, name))
-			}
-			return asGrant(s.Lock(ctx, name))
-		})
+	base := url.URL{Scheme: "http", Host: path.Base(target.Path), Path: "/v1/LockService/"}
+	if t.tls != nil {
+		base.Scheme = "https"
+	}
+	s := &httpStream{httpTransport: t, baseURL: base.String(), replies: make(chan *lockv1.Reply)}
+	s.client = http.Client{Timeout: httpTimeout, Transport: &http.Transport{
+		TLSClientConfig: t.tls, TLSHandshakeTimeout: httpTimeout, DisableCompression: true,
+		MaxIdleConnsPerHost: HTTPMaxPending, IdleConnTimeout: httpTimeout,
+	}}
+	s.ctx, s.end = context.WithCancelCause(ctx)
+	context.AfterFunc(s.ctx, s.client.CloseIdleConnections)
+	return s, nil
+}
+
+// httpStream is a grpc.ClientStream with its own connections to one gateway. It ends when that gateway is broken (H11).
+type httpStream struct {
+	*httpTransport
+	ctx       context.Context
+	end       context.CancelCauseFunc
+	client    http.Client
+	baseURL   string
+	sessionID atomic.Value // a string; set by the first call or by its reply
+	replies   chan *lockv1.Reply
+}
+
+func (s *httpStream) Context() context.Context   { return s.ctx }
+func (*httpStream) Header() (metadata.MD, error) { return metadata.MD{}, nil }
+func (*httpStream) Trailer() metadata.MD         { return nil }
+func (*httpStream) CloseSend() error             { return nil }
+
+func (s *httpStream) SendMsg(m any) error {
+	for _, call := range m.(*lockv1.SessionRequest).Calls {
+		if attach := call.GetAttach(); attach != nil {
+			s.sessionID.Store(attach.SessionId)
+		} else {
+			go s.serve(call)
+		}
 	}
 	return nil
 }
 
-// DialHTTP is a Dialer for the client that Config.HTTP selects.
-func DialHTTP(ctx context.Context, cfg Config, index int) (Client, error) {
-	config, err := httpConfig(cfg, index)
-	if err != nil {
-		return nil, err
+func (s *httpStream) RecvMsg(m any) error {
+	select {
+	case reply := <-s.replies:
+		m.(*lockv1.SessionResponse).Replies = []*lockv1.Reply{reply}
+		return nil
+	case <-s.ctx.Done():
+		return context.Cause(s.ctx)
 	}
-	return dialHTTP(ctx, config, 1)
 }
 
-// httpClient is a set of sessions that share connections.
-type httpClient struct {
-	gateways *httpclient.Gateways
-	sessions []*httpclient.Client
+func (s *httpStream) deliver(reply *lockv1.Reply) {
+	select {
+	case s.replies <- reply:
+	case <-s.ctx.Done():
+	}
 }
 
-func dialHTTP(ctx context.Context, cfg httpclient.Config, sessions int) (*httpClient, error) {
-	ctx, cancel := context.WithTimeout(ctx, processTimeout/2)
-	defer cancel()
-	gateways, err := httpclient.Dial(ctx, cfg)
-	if err != nil {
-		return nil, err
-	}
-	c := &httpClient{gateways: gateways}
-	for range sessions {
-		s, err := httpclient.Open(ctx, gateways)
-		if err != nil {
-			gateways.Close()
-			return nil, fmt.Errorf("opening a session over HTTP: %w", err)
+// serve delivers the last reply to a call, or ends the stream where a gateway would end a real one.
+func (s *httpStream) serve(call *lockv1.Call) {
+	reply := &lockv1.Reply{Id: call.Id}
+	if err := s.translate(call, reply); err != nil {
+		rejection, fromGateway := status.FromError(err)
+		why := reason.FromError(err)
+		if !fromGateway || call.GetOpen() != nil || rejection.Code() == codes.Unauthenticated ||
+			why == reason.WrongCluster || why == reason.ShuttingDown {
+			s.end(err)
+			return
 		}
-		c.sessions = append(c.sessions, s)
+		failure := &lockv1.Failure{Code: int32(rejection.Code()), Message: rejection.Message()}
+		for _, detail := range rejection.Details() {
+			failure.Detail, _ = detail.(*lockv1.ErrorDetail)
+		}
+		reply.Result = &lockv1.Reply_Failure{Failure: failure}
 	}
-	return c, nil
+	s.deliver(reply)
 }
 
-func (c *httpClient) Lock(ctx context.Context, name string) (Grant, error) {
-	return asGrant(c.sessions[0].Lock(ctx, name))
-}
-
-func (c *httpClient) Close(ctx context.Context) error {
-	defer c.gateways.Close()
-	var errs []error
-	for _, s := range c.sessions {
-		errs = append(errs, s.Close(ctx))
+// post makes one request. It returns a gateway's rejection as a gRPC status, and a failure of the network as it is.
+func (s *httpStream) post(method string, request, response any) error {
+	req, err := s.newRequest(method, request)
+	if err != nil {
+		return err
 	}
-	return errors.Join(errs...)
+	resp, err := s.client.Do(req)
+	if err != nil {
+		return err
+	}
+	defer resp.Body.Close()
+	body, err := io.ReadAll(resp.Body)
+	if err != nil {
+		return err
+	}
+	if id := resp.Header.Get(lockv1.ClusterIDHeader); id != "" {
+		s.clusterID.CompareAndSwap(nil, &id)
+	}
+	if resp.StatusCode == http.StatusOK {
+		return json.Unmarshal(body, response)
+	}
+	var rejection struct {
+		Error struct {
+			lockv1.ErrorDetail
+			Code    codes.Code
+			Message string
+		}
+	}
+	e := &rejection.Error
+	if json.Unmarshal(body, &rejection) != nil || e.Code == codes.OK {
+		return fmt.Errorf("the response %q is not from a gateway", resp.Status)
+	}
+	return (&lockv1.Failure{Code: int32(e.Code), Message: e.Message, Detail: &e.ErrorDetail}).Err()
 }
 
-// asGrant returns a nil Grant if there is an error.
-func asGrant(grant Grant, err error) (Grant, error) {
+func (s *httpStream) newRequest(method string, request any) (*http.Request, error) {
+	body, err := json.Marshal(request)
 	if err != nil {
 		return nil, err
 	}
-	return grant, nil
+	req, err := http.NewRequestWithContext(s.ctx, http.MethodPost, s.baseURL+method, bytes.NewReader(body))
+	if err != nil {
+		return nil, err
+	}
+	req.Header.Set("Content-Type", "application/json")
+	if id := s.clusterID.Load(); id != nil {
+		req.Header.Set(lockv1.ClusterIDHeader, *id)
+	}
+	if s.token != nil {
+		authorization, err := s.authorization()
+		if err != nil {
+			return nil, status.Error(codes.Unauthenticated, err.Error())
+		}
+		req.Header.Set("Authorization", authorization)
+	}
+	return req, nil
+}
+
+func (s *httpStream) authorization() (string, error) {
+	if s.tls == nil { // GetRequestMetadata then allows only loopback (H14)
+		headers, err := s.token.GetRequestMetadata(s.ctx, s.baseURL)
+		return headers["authorization"], err
+	}
+	token, err := s.token(s.ctx)
+	return "Bearer " + token, err
 }

@@ -3,6 +3,7 @@ package e2e
 import (
 	"bytes"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -14,6 +15,8 @@ import (
 
 	"github.com/mortise-lock/mortise/ops/internal/loadgen"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
 type benchCommand struct {
@@ -159,4 +162,26 @@ func TestBench(t *testing.T) {
 			t.Errorf("got %+v, want 10 losses by the clients' deadline", last.Counts)
 		}
 	})
+}
+
+// TestBenchHTTPClient covers what a healthy load does not: TLS with a token, a rejection, and the
+// naming of a hold whose tag has changed.
+func TestBenchHTTPClient(t *testing.T) {
+	parallelUnlessLong(t)
+	c := launchTenantCluster(t)
+	c.Init()
+	c.WaitReady(c.Servers...)
+	c.apply(t, cluster.Admin, c.policy)
+	ctx := within(t, time.Minute)
+	client := must(loadgen.DialHTTP(ctx, loadgen.Config{
+		Endpoints: []string{c.HTTP}, TLSFiles: c.ClientFiles(""),
+		Token: loadgen.BearerToken{Value: payoutsToken},
+	}, 0))(t)
+	defer client.Close(ctx)
+	if _, err := client.Lock(ctx, "ledger/denied"); !errors.Is(err, mortise.ErrDenied) {
+		t.Errorf("got %v, want a denial", err)
+	}
+	grant := must(client.Lock(ctx, "payouts/forced"))(t)
+	must(c.locks("root").ForceRelease(ctx, &lockv1.ForceReleaseRequest{Name: "payouts/forced", Reason: "test"}))(t)
+	expectLoss(t, grant.(*mortise.Grant), mortise.LostForced, time.Minute)
 }
