@@ -4,6 +4,8 @@
 //   - TestNetwork has the faults of DNS and of a client's links, cancellation, shutdown and a disaster recovery.
 //   - TestLinks requires that the SDKs keep their locks while one link between nodes drops all packets.
 //   - TestLateRenewals requires the same under faults that no server diagnoses or repairs.
+//   - TestDials counts the connections that the SDKs open during short and long outages.
+//   - TestBalancers measures how many holds are lost behind a shared load balancer with a silent gateway.
 //   - TestSuspension has each way in which a suspension ends, after an outage and after a recovery.
 //   - TestRenewals checks that the cost of renewals depends neither on the number of locks nor on other calls.
 //   - TestCosts counts the commands and sessions that short locks and waits need.

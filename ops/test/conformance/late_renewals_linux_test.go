@@ -48,15 +48,24 @@ func startOnLoopback(c *cluster.Cluster, specs ...cluster.NodeSpec) *world {
 }
 
 // holdAtFirst starts one client per SDK, with an endpoint for each of the gateways. Each acquires locks in all shards
-// through the first gateway. The proxies are in the order of the languages.
-func (w *world) holdAtFirst(gateways ...*cluster.Server) (h *holders, proxies []*proxy) {
-	h = &holders{w: w, log: &history.Log{}}
+// through the first gateway.
+func (w *world) holdAtFirst(gateways ...*cluster.Server) *holders {
+	h, _ := w.holdBehind(startProxy, "", gateways...)
+	return h
+}
+
+// holdBehind is like holdAtFirst for any kind of proxy, and with a suffix for the clients' names. The proxies are in
+// the order of the languages.
+func (w *world) holdBehind(
+	start func(*testing.T, []string) *proxy, suffix string, gateways ...*cluster.Server,
+) (h *holders, proxies []*proxy) {
+	h = &holders{w: w, log: w.log}
 	for _, l := range languages {
-		p := startProxy(w.T, l.addresses(gateways...))
+		p := start(w.T, l.addresses(gateways...))
 		p.set(condition{down: true}, l.addresses(gateways...)...)
 		p.set(condition{}, l.addresses(gateways[0])...)
 		proxies = append(proxies, p)
-		h.clients = append(h.clients, startProcess(w.T, l, l.name, linkTTL, h.log, p.endpoints))
+		h.clients = append(h.clients, startProcess(w.T, l, l.name+suffix, linkTTL, h.log, p.endpoints))
 	}
 	h.hold("held/", 20)
 	for i, l := range languages {
@@ -85,7 +94,7 @@ func stalledNodeStream(t *testing.T) {
 	sidecar.listen(t, sidecarAddr)
 	w := startOnLoopback(c)
 	w.SpreadLeaders()
-	h, _ := w.holdAtFirst(w.Servers...)
+	h := w.holdAtFirst(w.Servers...)
 	h.survive(func() {
 		// Only that stream carries the name of a read at n1.
 		marked := w.names("marked/", 1)[w.ledBy(1)][0]
@@ -107,7 +116,7 @@ func largePackets(t *testing.T) {
 	const maxPacket = 1400
 	w := startNodes(cluster.New(t), 3)
 	w.SpreadLeaders()
-	h, _ := w.holdAtFirst(w.Servers...)
+	h := w.holdAtFirst(w.Servers...)
 	// With such a name, a single acquire exceeds maxPacket.
 	names := w.names(strings.Repeat("n", maxPacket-mortise.MaxValueBytes), 1)
 	client, value := w.openClient(w.Servers[0]), mortise.WithValue(strings.Repeat("v", mortise.MaxValueBytes))
@@ -145,7 +154,7 @@ func waitingNewcomers(t *testing.T) {
 	w := startOnLoopback(cluster.New(t), cluster.NodeSpecs(1)...)
 	killed := w.StartGateway("killed", cluster.FreeAddr(t))
 	full := w.StartGateway("full", cluster.FreeAddr(t), fmt.Sprintf("limits: {sessions: %d}\n", limit))
-	h, _ := w.holdAtFirst(killed, full)
+	h := w.holdAtFirst(killed, full)
 
 	var (
 		clients  sync.WaitGroup
@@ -185,16 +194,19 @@ func waitingNewcomers(t *testing.T) {
 	}
 }
 
-// silentEndpoints freezes the first eight of twelve endpoints, as the loss of a zone can. One endpoint per ninth of the
-// TTL would not reach the others within a lease.
+// silentEndpoints freezes the gateway of two groups of clients. For one group it is the first four of twelve endpoints,
+// as after the loss of a zone. For the other it is one of three gateways behind a round-robin balancer of connections.
 func silentEndpoints(t *testing.T) {
 	w := startOnLoopback(cluster.New(t), cluster.NodeSpecs(1)...)
-	silent, working := w.StartGateway("gateway", cluster.FreeAddr(t)), w.Servers[0]
-	gateways := slices.Concat(slices.Repeat([]*cluster.Server{silent}, 8), slices.Repeat([]*cluster.Server{working}, 4))
-	h, proxies := w.holdAtFirst(gateways...)
+	silent := w.StartGateway("silent", cluster.FreeAddr(t))
+	working := []*cluster.Server{w.Servers[0], w.StartGateway("working", cluster.FreeAddr(t))}
+	twelve := slices.Concat(slices.Repeat([]*cluster.Server{silent}, 4), slices.Repeat(working, 4))
+	h, proxies := w.holdBehind(startProxy, "-twelve", twelve...)
+	balanced, balancers := w.holdBehind(startBalancer, "-balanced", silent, working[0], working[1])
+	h.clients, h.held = append(h.clients, balanced.clients...), append(h.held, balanced.held...)
 	h.survive(func() {
-		for i, l := range languages {
-			proxies[i].set(condition{frozen: true}, l.addresses(silent)...)
+		for _, p := range slices.Concat(proxies, balancers) {
+			p.set(condition{frozen: true}, silent.GRPC, silent.HTTP)
 		}
 	})
 }

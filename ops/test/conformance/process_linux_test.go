@@ -29,7 +29,7 @@ const stepTimeout = 40 * time.Second
 var ttl time.Duration
 
 func init() {
-	flag.DurationVar(&ttl, "ttl", 12*time.Second, "the TTL in TestConformance and TestSuspension; P12 holds from 6s")
+	flag.DurationVar(&ttl, "ttl", 12*time.Second, "the TTL in TestConformance and TestSuspension; P12 holds from 10s")
 }
 
 // now reads the history's clock. CLOCK_MONOTONIC is shared by all processes on the machine.

@@ -3,7 +3,9 @@ package conformance
 import (
 	"bytes"
 	"net"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 )
@@ -24,6 +26,7 @@ type condition struct {
 // first use, which makes the first gateway the one that the client prefers.
 type proxy struct {
 	endpoints []string
+	dials     atomic.Int64 // the connections that it has accepted
 
 	mu         sync.Mutex
 	changed    sync.Cond // of conditions
@@ -43,6 +46,23 @@ func startProxy(t *testing.T, gateways []string) *proxy {
 	return p
 }
 
+// startBalancer starts a proxy with one endpoint, which passes its connections to the gateways in turn. It skips those
+// that are down, but does not notice a frozen one.
+func startBalancer(t *testing.T, gateways []string) *proxy {
+	p, turn := newProxy(t, gateways), 0
+	p.accept(t, "127.0.0.1:0", func() string {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		up := slices.DeleteFunc(slices.Clone(gateways), func(g string) bool { return p.conditions[g].down })
+		if len(up) == 0 {
+			return gateways[0]
+		}
+		turn++
+		return up[turn%len(up)]
+	})
+	return p
+}
+
 func newProxy(t *testing.T, gateways []string) *proxy {
 	p := &proxy{
 		unassigned: gateways, conditions: map[string]condition{}, gatewayOf: map[net.Conn]string{},
@@ -55,6 +75,11 @@ func newProxy(t *testing.T, gateways []string) *proxy {
 
 // listen adds an endpoint, and returns its address.
 func (p *proxy) listen(t *testing.T, addr string) string {
+	return p.accept(t, addr, sync.OnceValue(p.assign))
+}
+
+// accept is like listen, with a function that chooses the gateway of each connection.
+func (p *proxy) accept(t *testing.T, addr string, gateway func() string) string {
 	l, err := net.Listen("tcp", addr)
 	if err != nil {
 		t.Fatal(err)
@@ -62,8 +87,8 @@ func (p *proxy) listen(t *testing.T, addr string) string {
 	t.Cleanup(func() { l.Close() })
 	p.endpoints = append(p.endpoints, l.Addr().String())
 	go func() {
-		gateway := sync.OnceValue(p.assign)
 		for client, err := l.Accept(); err == nil; client, err = l.Accept() {
+			p.dials.Add(1)
 			go p.relay(client, gateway())
 		}
 	}()

@@ -68,8 +68,8 @@ func TestFleetReconnectAtOnce(t *testing.T) {
 }
 
 // TestFleetStall stops nodes that have as many sessions as docs/operate/sizing.md recommends for their CPU. The clients
-// then repeat their renewals at other gateways (H5), so the nodes need a reserve for TLS handshakes. No lock may be
-// lost. Each case has its own clients, because they keep those connections.
+// of a stopped node hedge their renewals at other gateways, so the nodes need a reserve for TLS handshakes. No lock may
+// be lost. Each case has its own clients, because they stay at those gateways.
 func TestFleetStall(t *testing.T) {
 	t.Run("OneNode", func(t *testing.T) {
 		f := startFullCluster(t)

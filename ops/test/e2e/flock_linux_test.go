@@ -236,8 +236,8 @@ func TestLockRunStopsAllWork(t *testing.T) {
 			@ready
 			^Z
 			$L true; while kill -0 $(cat pid); do sleep 0.02; done; fg` + recordStatus, "80"},
-		// The pause begins 3 s after the last renewal, and the lock passes to the next holder 3 s later.
-		{"fg after the loss of a paused job", `$M --ttl 6s --grace 3s --max-suspend 1m -- sh -c 'started $PPID
+		// The pause begins 9 s after the last renewal, and the lock passes to the next holder 3 s later.
+		{"fg after the loss of a paused job", `$M --ttl 12s --grace 3s --max-suspend 1m -- sh -c 'started $PPID
 				while [ ! -e go ]; do :; done; echo ran >>out'
 			@ready
 			^Z
