@@ -170,11 +170,13 @@ func (d *dialTest) longOutage(t *testing.T, nodes []*cluster.Server) {
 	voters := d.in(t).withReplica(shard, nodes)
 	start := time.Now()
 	dials := d.countDials(func() {
-		d.Kill(voters[1:]...)
 		for _, c := range d.dialers {
 			if c.silenced {
 				c.proxy.set(condition{frozen: true}, c.sdk.addresses(d.gateway)...)
 			}
+		}
+		d.Kill(voters[1:]...)
+		for _, c := range d.dialers {
 			if c.calling {
 				c.start(command{Name: d.probes[shard], TimeoutMS: longSuspension.Milliseconds(), Signal: true})
 			}
