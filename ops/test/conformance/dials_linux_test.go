@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// maxDialsPerTTL is the most that lateness may cause.
+	// maxDialsPerTTL is the most that lateness may cause, on average over an outage.
 	maxDialsPerTTL = 5
 	// shortOutage is the longest outage that must cause no dial: a pause of TTL/4, and the time to resume and probe.
 	shortOutage = linkTTL/4 + 250*time.Millisecond
