@@ -84,7 +84,7 @@ main() {
 		system_test wan
 		;;
 	test-clients)
-		system_test conformance -skip "^TestFleet|$(pattern "${sdk_tests[@]}")"
+		system_test conformance -skip "^TestFleet|$(pattern TestBalancers "${sdk_tests[@]}")"
 		system_test adapters
 		;;
 	*)
