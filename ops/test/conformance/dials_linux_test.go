@@ -161,7 +161,7 @@ func (d *dialTest) requireNoDials(t *testing.T, fault func()) {
 		t.Logf("the outage lasted %v, and caused dials: %v", outage, dials)
 		time.Sleep(linkTTL) // until then, hedges could reuse those connections
 	}
-	t.Logf("figure: no verdict, because every outage lasted longer than %v", shortOutage)
+	t.Fatalf("every outage lasted longer than %v", shortOutage)
 }
 
 // longOutage takes the quorum of a shard for almost two TTLs, and silences all endpoints of some clients meanwhile.
