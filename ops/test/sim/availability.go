@@ -34,6 +34,8 @@ type availability struct {
 	lateUntil map[[2]int]Time
 	// starvedUntil has, by process, the end of its latest step that took longer than maxDelay.
 	starvedUntil map[int]Time
+	// pausedAt and pausedFor describe the latest pause of all nodes.
+	pausedAt, pausedFor Time
 	// The values of network.changes and ownershipChecker.changes at the latest sample.
 	networkChanges, ownershipChanges int
 }
@@ -52,6 +54,8 @@ type environment struct {
 	stalled servers
 	// full has the nodes that are low on disk space.
 	full servers
+	// dropsSteps is set while a fault stalls a migration by dropping the results of its steps.
+	dropsSteps bool
 	// unrecovered has the recovered shards whose survivors have not received the map with the recovery, and the
 	// shards that lack a leader after the meta shard was recovered from a map that may omit their voters.
 	unrecovered []shard.ID
@@ -123,7 +127,7 @@ func (a *availability) sample() {
 			e.full |= n.p.server
 		}
 	}
-	e.stalled = 0
+	e.stalled, e.dropsSteps = 0, len(w.faults.dropStepResults) > 0
 	for _, g := range w.gws {
 		if g.hasStalledConn() {
 			e.stalled |= g.p.server
@@ -145,7 +149,7 @@ func (a *availability) sample() {
 		}
 	}
 	if changed || e.placement != last.placement || e.voting != last.voting || e.full != last.full ||
-		e.stalled != last.stalled {
+		e.stalled != last.stalled || e.dropsSteps != last.dropsSteps {
 		a.log = append(a.log, new(e))
 	}
 }
@@ -237,16 +241,21 @@ func (a *availability) replicas(e *environment, id shard.ID) servers {
 	return before | after
 }
 
-// reachesQuorum reports whether p reaches a majority of a shard's voters that have working disks and reach each other.
-func (a *availability) reachesQuorum(e *environment, p *proc, id shard.ID) bool {
+// isQuorum reports whether the nodes q are a majority of a shard's voters.
+func (a *availability) isQuorum(e *environment, id shard.ID, q servers) bool {
 	if m := placement.MigrationOf(e.placement, uint32(id)); m != nil && m.RecoveringShard == uint32(id) ||
 		slices.Contains(e.unrecovered, id) {
 		return false // the map lists only the survivor, which has not restarted yet
 	}
 	before, after := a.voters(e, id)
-	candidates := (before | after) & e.voting & a.reachOf(e, p)
+	return 2*(q&before).len() > before.len() && 2*(q&after).len() > after.len()
+}
+
+// reachesQuorum reports whether p reaches a majority of a shard's voters that have working disks and reach each other.
+func (a *availability) reachesQuorum(e *environment, p *proc, id shard.ID) bool {
+	candidates := a.replicas(e, id) & e.voting & a.reachOf(e, p)
 	for q := candidates; q != 0; q = (q - 1) & candidates {
-		if 2*(q&before).len() > before.len() && 2*(q&after).len() > after.len() && a.connected(e, q, q) {
+		if a.isQuorum(e, id, q) && a.connected(e, q, q) {
 			return true
 		}
 	}

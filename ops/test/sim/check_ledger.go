@@ -65,9 +65,8 @@ func (w *World) complete(entry *ledgerEntry, id uint64) {
 // sentAcquire is one seq of a session of the SDK.
 type sentAcquire struct {
 	*ledgerEntry
-	unanswered int // requests without a final reply that has a result
-	// cancelledAt is when the first cancel was sent, or 0.
-	cancelledAt Time
+	unanswered int  // requests without a final reply that has a result
+	ending     bool // a release or a cancel has been sent
 }
 
 // trackCall updates the ledger from an outgoing call.
@@ -78,23 +77,11 @@ func (s *Session) trackCall(call *lockv1.Call) {
 		}
 		s.openAcquires[r.Seq].unanswered++
 	}
-	if a := s.openAcquires[call.GetCancel().GetSeq()]; a != nil && a.cancelledAt == 0 {
-		a.cancelledAt = s.w.now
+	seq := max(call.GetRelease().GetSeq(), call.GetCancel().GetSeq())
+	if a := s.openAcquires[seq]; a != nil && !a.ending {
+		a.ending = true
+		s.watchCleanup(cmp.Or(call.GetRelease().GetName(), call.GetCancel().GetName()), seq)
 	}
-}
-
-// gaveUpCancel reports whether the lock's shard still has an acquire that the session has failed to cancel for two
-// TTLs. The SDK leaves it to be reported as an orphan (H9).
-func (s *Session) gaveUpCancel(name string) bool {
-	m := s.w.currentState(s.w.shardOf(name))
-	v, _ := m.Lookup(s.id)
-	for seq, a := range s.openAcquires {
-		if a.cancelledAt != 0 && s.w.now-a.cancelledAt > 2*s.core.TTL() &&
-			m.HoldsOrWaits(v.Registration, shard.AcquireID{Seq: seq}, name) {
-			return true
-		}
-	}
-	return false
 }
 
 // trackReply updates the ledger from a reply. A busy lock does not complete an acquire of which another copy may still

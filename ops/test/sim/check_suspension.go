@@ -28,3 +28,11 @@ func (g *Grant) checkResumption() {
 		}
 	}
 }
+
+// watchSuspension requires a hold that has just been suspended to resume, or to be reported as lost.
+func (g *Grant) watchSuspension() {
+	first := g.firstDeadline // a later suspension has another
+	g.s.w.progress.watchCall(g.s.subject(g.Req.Name), "resumption", func() bool {
+		return g.suspended && g.firstDeadline == first && g.State == Held && !g.s.closed
+	})
+}

@@ -310,7 +310,7 @@ func (s *Session) Close() {
 		s.c.Session = nil
 	}
 	s.do(func(now core.Time) { s.core.Close(now, &s.out) })
-	s.w.progress.watchCall(s.subject(""), "close", 0, func() bool { return !s.closed })
+	s.w.progress.watchCall(s.subject(""), "close", func() bool { return !s.closed })
 }
 
 // abandon stops waiting for the response to Close, as the SDK's Session.Close does when its context ends.

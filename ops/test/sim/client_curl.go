@@ -11,20 +11,20 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// curlSession models a script that makes unary calls with request IDs, and renews with only its session ID.
+// curlSession models a script that makes unary calls with request IDs, and renews with only its session ID. It
+// does not hedge, so P12 does not apply to it.
 type curlSession struct {
-	c       *Client
-	w       *World
-	Name    string
-	id      string // session token; "" until opened
-	ttl     Time
-	inc     uint64
-	holds   []*curlHold
-	ended   bool
-	gw      int
-	renewal curlRenewal
-	ending  []*curlHold // the acquires whose Release or Cancel is being retried
-	roams   bool        // sends each KeepAlive to the next gateway
+	c      *Client
+	w      *World
+	Name   string
+	id     string // session token; "" until opened
+	ttl    Time
+	inc    uint64
+	holds  []*curlHold
+	ended  bool
+	gw     int
+	ending []*curlHold // the acquires whose Release or Cancel is being retried
+	roams  bool        // sends each KeepAlive to the next gateway
 	// timeoutSlack is added to an acquire's wait to form the call's timeout. If 0, it is random for each
 	// call.
 	timeoutSlack Time
@@ -41,15 +41,11 @@ type curlHold struct {
 	tries        int
 	token        uint64
 	until        Time // lease deadline, on the client's clock
-	grantedAt    Time // in world time
-	stale        bool // an SDK would not have returned the grant (H7), and no renewal has extended it
 	endpoint     int  // of the first Release or Cancel; each retry uses the next
 	endedBy      Time // when the hold was first seen to have ended in its shard, on the client's clock; or 0
 	polls        int  // polls remaining until the client abandons the wait without a Cancel
 	actsAsHolder bool
 	done         bool // released or cancelled; later responses are ignored
-	cleaningUp   bool // a Release or Cancel is being retried
-	overLimit    bool // a limit of the shard has rejected that call
 	onGranted    func(*curlHold)
 	ledgerEntry  *ledgerEntry
 }
@@ -75,14 +71,14 @@ func (u *curlSession) open() {
 	u.w.record(history.Event{
 		Kind: history.SessionOpened, Client: u.c.Index, Node: -1, Session: u.Name, TTL: history.Time(u.ttl),
 	})
-	q, sent := &lockv1.OpenSessionRequest{Client: u.Name, TtlMs: new(uint64(u.ttl / ms))}, u.c.p.local()
+	q := &lockv1.OpenSessionRequest{Client: u.Name, TtlMs: new(uint64(u.ttl / ms))}
 	u.c.unary(u.gateway(), q, 2*second, func(resp any, f *lockv1.Failure) {
 		if !u.live() {
 			return
 		}
 		if r, ok := resp.(*lockv1.OpenSessionResponse); ok && f == nil {
-			u.id, u.renewal = r.SessionId, curlRenewal{gateway: u.gw, started: sent}
-			u.tick()
+			u.id = r.SessionId
+			u.keepRenewing()
 			return
 		}
 		u.gw++
@@ -183,9 +179,8 @@ func (h *curlHold) handleResponse(sent Time, resp any, f *lockv1.Failure) {
 			u.drop(h)
 			return
 		}
-		h.token, h.grantedAt = r.Token, u.w.now
+		h.token = r.Token
 		h.until = leaseDeadline(sent, r.LeaseForMs)
-		h.stale = h.until-u.c.p.local() <= u.ttl/3
 		h.finish(history.OK)
 		u.w.stats.Grants++
 		if u.w.tracing() {
@@ -200,7 +195,6 @@ func (h *curlHold) handleResponse(sent Time, resp any, f *lockv1.Failure) {
 				Permits: h.req.GetPermits(), Limit: h.req.GetLimit(), Token: h.token,
 			})
 			u.w.q.push(u.c.p.at(h.until), curlDeadline{h}, u.inc)
-			u.renewEarly(h)
 		}
 		h.checkExtension(sent, h.until)
 		h.onGranted(h)
@@ -343,12 +337,11 @@ func (h *curlHold) cancel(tries int) {
 		h.cancelCall = u.w.newCall()
 		e.Call = h.cancelCall
 		u.w.record(e)
-		h.watchCleanup("cancel")
+		u.ending = append(u.ending, h)
 		h.ledgerEntry.resent = true
 	}
 	req := &lockv1.CancelRequest{SessionId: u.id, Name: h.req.Name, RequestId: h.req.RequestId}
 	u.c.unary(h.cleanupGateway(tries), req, 3*second, func(resp any, f *lockv1.Failure) {
-		h.overLimit = h.overLimit || isShardLimit(f)
 		if f == nil || tries > 50 {
 			h.cleanedUp()
 		}
@@ -392,16 +385,8 @@ func (b curlDeadline) fire(inc uint64) {
 		p.w.q.push(p.at(h.until), b, inc)
 		return
 	}
-	h.lapse()
-	p.whenAwake(true, h.release)
-}
-
-// lapse ends a hold that the application still wants, and judges the loss.
-func (h *curlHold) lapse() {
-	if h.actsAsHolder && !h.stale {
-		h.u.w.progress.judgeLoss(h.u.subject(h.req.Name), h.u.w.now-h.grantedAt)
-	}
 	h.endBelief()
+	p.whenAwake(true, h.release)
 }
 
 // release releases the hold, retrying after ambiguous failures.
@@ -420,7 +405,7 @@ func (h *curlHold) release() {
 		Name: h.req.Name, Token: h.token,
 	})
 	h.sendRelease(call, 0)
-	h.watchCleanup("release")
+	u.ending = append(u.ending, h)
 }
 
 // cleanupGateway returns the endpoint for an attempt at the hold's Release or Cancel.
@@ -431,16 +416,8 @@ func (h *curlHold) cleanupGateway(tries int) *gateway {
 	return h.u.c.gws[(h.endpoint+tries)%len(h.u.c.gws)]
 }
 
-// watchCleanup checks that the hold's Release or Cancel gets a final response. It may time out at all other endpoints.
-func (h *curlHold) watchCleanup(what string) {
-	h.cleaningUp, h.u.ending = true, append(h.u.ending, h)
-	pending := func() bool { return h.cleaningUp && !h.overLimit && h.u.live() }
-	h.u.w.progress.watchCall(h.u.subject(h.req.Name), what, Time(len(h.u.c.gws)-1)*3500*ms, pending)
-}
-
 // cleanedUp records that the hold's Release or Cancel is no longer retried.
 func (h *curlHold) cleanedUp() {
-	h.cleaningUp = false
 	h.u.ending = slices.DeleteFunc(h.u.ending, func(other *curlHold) bool { return other == h })
 }
 
@@ -461,7 +438,6 @@ func (h *curlHold) sendRelease(call uint64, tries int) {
 			Kind: history.Return, Client: u.c.Index, Node: -1, Op: history.Release, Call: call, Session: u.Name,
 			Name: h.req.Name, Token: h.token,
 		}
-		h.cleaningUp, h.overLimit = false, h.overLimit || isShardLimit(f)
 		switch cause := f.GetDetail().GetReason(); {
 		case f == nil:
 			ret.Outcome = history.OK
@@ -471,13 +447,11 @@ func (h *curlHold) sendRelease(call uint64, tries int) {
 			ret.Outcome = history.Lost
 			u.w.record(ret)
 		case tries < 50:
-			h.cleaningUp = true
 			u.gw++
 			u.c.p.later(u.w.upTo(500*ms), func() { h.sendRelease(call, tries+1) })
+			return
 		}
-		if !h.cleaningUp {
-			h.cleanedUp()
-		}
+		h.cleanedUp()
 	})
 }
 

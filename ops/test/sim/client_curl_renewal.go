@@ -7,58 +7,18 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
-// curlRenewal is the state of a script's renewals. Times are on the client's clock.
-type curlRenewal struct {
-	// gateway is like curlSession.gw, which other calls advance. They must not make the renewals skip an endpoint.
-	gateway int
-	started Time // of the latest regular renewal
-	pending bool // that renewal has not confirmed all holds yet
-	ticks   int  // the number of the only scheduled tick that is valid
-}
-
-// tick starts an attempt to renew the session if one is due. It runs a ninth of the TTL after the last attempt.
-func (u *curlSession) tick() {
-	if u.live() {
-		u.scheduleTick()
-		u.renewIfDue()
-	}
-}
-
-// scheduleTick replaces the next tick.
-func (u *curlSession) scheduleTick() {
-	u.renewal.ticks++
-	n := u.renewal.ticks
-	u.c.p.later(u.ttl/9, func() {
-		if u.renewal.ticks == n {
-			u.tick()
+// keepRenewing renews the session every quarter of the TTL, whatever has become of the previous renewal.
+func (u *curlSession) keepRenewing() {
+	u.c.p.later(u.ttl/4, func() {
+		if !u.live() {
+			return
 		}
-	})
-}
-
-// renewEarly schedules a renewal for the time at which a new grant would have 60% of the TTL left.
-func (u *curlSession) renewEarly(h *curlHold) {
-	u.c.p.later(max(h.until-u.ttl*6/10-u.c.p.local(), 0)+ms, func() {
-		if u.live() && !u.renewal.pending {
-			u.renewIfDue()
+		if u.roams {
+			u.gw++
 		}
+		u.renew(u.gateway())
+		u.keepRenewing()
 	})
-}
-
-func (u *curlSession) renewIfDue() {
-	r, now := &u.renewal, u.c.p.local()
-	retry := r.pending
-	short := func(h *curlHold) bool { return h.actsAsHolder && h.until-now < u.ttl*6/10 }
-	if now-r.started >= u.ttl*3/10 || !retry && slices.ContainsFunc(u.holds, short) {
-		r.started, r.pending = now, true
-	}
-	if !r.pending {
-		return
-	}
-	if retry || u.roams {
-		r.gateway++
-	}
-	u.scheduleTick()
-	u.renew(u.c.gws[r.gateway%len(u.c.gws)])
 }
 
 // keepAlive sends a KeepAlive, and extends the holds that its response lists as held. It then calls done with the
@@ -81,6 +41,7 @@ func (u *curlSession) keepAlive(
 			u.w.note(u.c.p, fmt.Sprintf("keepalive of %s sent %v ago: %v %v", u.Name, u.c.p.local()-sent, r, f))
 		}
 		if !u.live() || r == nil || f != nil {
+			u.gw++
 			return
 		}
 		holds := named
@@ -94,16 +55,9 @@ func (u *curlSession) keepAlive(
 // renew sends only the session ID. It names the holds that the response lacks, and releases those that the script
 // does not know.
 func (u *curlSession) renew(g *gateway) {
-	started := u.renewal.started
-	complete := func(_ *lockv1.KeepAliveResponse, missing []*curlHold) {
-		if len(missing) == 0 && u.renewal.started == started {
-			u.renewal.pending = false
-		}
-	}
 	u.keepAlive(g, nil, func(r *lockv1.KeepAliveResponse, missing []*curlHold) {
-		complete(r, missing)
 		if len(missing) > 0 {
-			u.keepAlive(g, missing, complete)
+			u.keepAlive(g, missing, func(*lockv1.KeepAliveResponse, []*curlHold) {})
 		}
 		for _, s := range r.Holds {
 			same := func(h *curlHold) bool { return h.req.Name == s.Name && (h.token == 0 || h.token == s.Token) }
@@ -124,11 +78,11 @@ func (h *curlHold) follow(r *lockv1.KeepAliveResponse, sent Time) bool {
 	case i < 0:
 		return false
 	case r.Holds[i].State == lockv1.HoldState_HOLD_STATE_LOST:
-		h.lose(r.Holds[i].Reason)
+		h.release()
 	case h.u.c.p.local() < h.until: // H4
 		until := leaseDeadline(sent, r.LeaseForMs)
 		h.checkExtension(sent, until)
-		h.until, h.stale = max(h.until, until), false
+		h.until = max(h.until, until)
 	}
 	return true
 }
@@ -139,14 +93,4 @@ func (h *curlHold) checkExtension(sent, until Time) {
 	u.w.checkNotEnded(u.Name, heldToken{h.req.Name, h.token}, h.endedBy, sent)
 	id, _ := u.w.codec.Verify(u.id)
 	u.w.checkLease(id.Session, h.req.Name, h.token, until-u.c.p.local())
-}
-
-// lose ends a hold that the session no longer has. The loss is judged unless another party has ended the hold.
-func (h *curlHold) lose(why lockv1.LostReason) {
-	byOther := why == lockv1.LostReason_LOST_REASON_FORCED || why == lockv1.LostReason_LOST_REASON_REVOKED ||
-		h.u.w.releasedByToken[heldToken{h.req.Name, h.token}]
-	if !byOther {
-		h.lapse()
-	}
-	h.release()
 }

@@ -44,25 +44,25 @@ func (r Request) options() *lockv1.HoldOptions {
 
 // Grant tracks one acquire and the resulting hold.
 type Grant struct {
-	s            *Session
-	acquire      *core.Acquire
-	call         uint64
-	Req          Request
-	State        GrantState
-	Queued       bool // the service reported the acquire as waiting
-	Token        uint64
-	Outcome      history.Outcome
-	Lost         core.LostReason // 0 unless the hold was lost
-	queuedIn     registrationID  // the one that has its wait
-	waitExpired  bool            // since the latest report that it is waiting
-	relCall      uint64
-	seq          uint64
-	grantedAt    Time // or resumed, in world time
-	taggedAt     Time // when it last got a tag within its lease, in world time
-	grantedUntil Time
-	maxHoldAt    Time
-	lease        *renewedLease
-	endedBy      Time // when the hold was first seen to have ended in its shard, on the client's clock; or 0
+	s             *Session
+	acquire       *core.Acquire
+	call          uint64
+	Req           Request
+	State         GrantState
+	Queued        bool // the service reported the acquire as waiting
+	Token         uint64
+	Outcome       history.Outcome
+	Lost          core.LostReason // 0 unless the hold was lost
+	queuedIn      registrationID  // the one that has its wait
+	waitExpired   bool            // since the latest report that it is waiting
+	relCall       uint64
+	seq           uint64
+	firstDeadline Time // when it was granted or resumed
+	taggedAt      Time // when it last got a tag within its lease, in world time
+	grantedUntil  Time
+	maxHoldAt     Time
+	lease         *renewedLease
+	endedBy       Time // when the hold was first seen to have ended in its shard, on the client's clock; or 0
 	// actsAsHolder is set while the application considers itself the lock's holder.
 	actsAsHolder bool
 	// suspended is set while the SDK reports a suspension. The state is Held meanwhile.
@@ -103,8 +103,8 @@ func (s *Session) Acquire(req Request) *Grant {
 		}, &s.out)
 	})
 	invokedAt := w.now
-	w.progress.watchCall(s.subject(req.Name), "acquire", 0, func() bool {
-		return g.pending() && !g.Queued && s.shedAt <= invokedAt // P12 excepts what overload rejects
+	w.progress.watchCall(s.subject(req.Name), "acquire", func() bool {
+		return g.pending() && !g.Queued && s.shedAt <= invokedAt // a rejection by overload is a response
 	})
 	if req.Wait > 0 && req.Wait < Wait {
 		s.c.p.later(req.Wait, g.Cancel)
@@ -139,7 +139,7 @@ func (s *Session) handleResult(r *core.Result) {
 		if g.waitExpired {
 			g.recordWaiting(0)
 		}
-		g.seq, g.grantedAt, g.taggedAt = r.Seq, s.w.now, s.w.now
+		g.seq, g.taggedAt = r.Seq, s.w.now
 		g.State, g.Token, g.grantedUntil, g.maxHoldAt = Held, r.Token, r.Deadline, r.MaxHoldAt
 		g.lease = leaseOf(r.Lease)
 		s.received[heldToken{g.Req.Name, r.Token}] = true
@@ -161,8 +161,9 @@ func (s *Session) handleResult(r *core.Result) {
 	case core.ResultSuspended:
 		g.suspended = true
 		g.lapse()
+		g.watchSuspension()
 	case core.ResultResumed:
-		g.grantedUntil, g.lease, g.grantedAt, g.suspended = r.Deadline, leaseOf(r.Lease), s.w.now, false
+		g.grantedUntil, g.lease, g.suspended = r.Deadline, leaseOf(r.Lease), false
 		s.w.cover(pathResumption)
 		g.checkResumption()
 		g.beginBelief()
@@ -313,13 +314,16 @@ func (g *Grant) deadline() Time {
 	return d
 }
 
+// renewed reports whether a renewal has extended the hold since it was granted or resumed.
+func (g *Grant) renewed() bool { return g.deadline() > g.firstDeadline }
+
 // beginBelief records that the application starts to act as holder, and schedules the check of its deadline.
 func (g *Grant) beginBelief() {
 	s := g.s
 	if s.c.p.local() >= g.deadline() {
 		return // the lease expired before the grant arrived
 	}
-	g.actsAsHolder = true
+	g.actsAsHolder, g.firstDeadline = true, g.deadline()
 	s.w.record(history.Event{
 		Kind: history.BeliefBegins, Client: s.c.Index, Node: -1, Call: g.call, Session: s.Name,
 		Name: g.Req.Name, Mode: modeOf(g.Req.Mode), Permits: g.Req.Permits, Limit: g.Req.Limit, Token: g.Token,
@@ -348,7 +352,7 @@ func (g *Grant) suspendBelief(maxSuspend Time) {
 // suspended, unless the maximum hold time has passed.
 func (g *Grant) lapse() {
 	if g.actsAsHolder && (g.maxHoldAt == 0 || g.s.c.p.local() < g.maxHoldAt) {
-		g.s.w.progress.judgeLoss(g.s.subject(g.Req.Name), g.s.w.now-g.grantedAt)
+		g.s.w.progress.judgeLoss(g.s.subject(g.Req.Name), g.renewed())
 	}
 	g.suspendBelief(g.Req.MaxSuspend)
 }
@@ -399,7 +403,6 @@ func (g *Grant) Release() {
 		})
 		return
 	}
-	s.w.progress.countSurvivor(s.subject(g.Req.Name), s.w.now-g.grantedAt)
 	g.endBelief()
 	g.State, g.relCall = Releasing, s.w.newCall()
 	s.w.stats.Ops++
@@ -408,8 +411,7 @@ func (g *Grant) Release() {
 		Name: g.Req.Name, Token: g.Token,
 	})
 	s.do(func(now core.Time) { s.core.Release(now, g.acquire, &s.out) })
-	s.w.progress.watchCall(s.subject(g.Req.Name), "release", 0,
-		func() bool { return g.State == Releasing && !s.closed })
+	s.w.progress.watchCall(s.subject(g.Req.Name), "release", func() bool { return g.State == Releasing && !s.closed })
 }
 
 // Cancel cancels the acquire. It does nothing unless the state is Pending.

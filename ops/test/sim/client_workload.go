@@ -196,7 +196,7 @@ func (c *Client) write(name string, token uint64) {
 // Describe requests the holders of a lock and records the response in the history.
 func (c *Client) Describe(name string) { c.describe(name, nil) }
 
-// describeUntilAnswered repeats a Describe at one endpoint after the other, like an SDK. To bound the load during an
+// describeUntilAnswered repeats a Describe at one endpoint after the other. To bound the load during an
 // outage, a client repeats one call at a time.
 func (c *Client) describeUntilAnswered(name string) {
 	if c.describing {
@@ -217,7 +217,7 @@ func (c *Client) describeUntilAnswered(name string) {
 		}
 	}
 	attempt()
-	c.w.progress.watchCall(subject{c: c, session: c.p.name, ttl: minCallTime, name: name}, "Describe", 0, pending)
+	c.w.progress.watchCall(subject{c: c, session: c.p.name, ttl: defaultTTL, name: name}, "Describe", pending)
 }
 
 func (c *Client) describe(name string, onSuccess func([]*lockv1.Holder)) {

@@ -37,6 +37,23 @@ func (w *World) leader(id shard.ID) *node {
 	return best
 }
 
+func zoneName(zone int) string { return fmt.Sprint("zone", zone) }
+
+// serversInZone returns the nodes and standalone gateways of a zone. Those gateways are spread evenly over the zones.
+func (w *World) serversInZone(zone int) (procs []*proc) {
+	for _, n := range w.nodes {
+		if n.info.Zone == zoneName(zone) {
+			procs = append(procs, n.p)
+		}
+	}
+	for i, g := range w.gws {
+		if !w.cfg.Embedded && i*w.cfg.Zones/len(w.gws) == zone {
+			procs = append(procs, g.p)
+		}
+	}
+	return procs
+}
+
 func (w *World) isDeadNode(p *proc) bool {
 	return p.node >= 0 && w.nodes[p.node].dead
 }

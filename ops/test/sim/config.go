@@ -143,12 +143,10 @@ type Stats struct {
 	MaxFreeze Time
 	// MaxLocalGrant is the highest latency of an uncontended local acquire during a region partition.
 	MaxLocalGrant Time
-	// ExcusedLosses counts the holds that were lost under an exception to P12, and SlowCalls the calls that an
-	// interruption delayed by more than a TTL.
+	// ExcusedLosses counts the holds that were lost under an exception to P12.
 	ExcusedLosses [numExceptions]uint64
-	SlowCalls     uint64
-	// WatchedCalls counts the calls that P12 was applied to, and SurvivingHolds the holds that were kept for a TTL
-	// after a failure.
+	// WatchedCalls counts the calls whose completion was checked, and SurvivingHolds the holds that were kept for a TTL
+	// after a failure that P12 covers.
 	WatchedCalls, SurvivingHolds uint64
 	// JudgedExpiries counts the holds of dead clients that ended while P4 applied to them, and DegradedExpiries those
 	// of them whose shard had a failed replica or link at that time.
@@ -170,7 +168,6 @@ func (s *Stats) add(o *Stats) {
 		{&s.Snapshots, &o.Snapshots}, {&s.Installed, &o.Installed}, {&s.Transfers, &o.Transfers},
 		{&s.ProcessPauses, &o.ProcessPauses}, {&s.Stale, &o.Stale}, {&s.CorruptDisks, &o.CorruptDisks},
 		{&s.MapChanges, &o.MapChanges}, {&s.Operators, &o.Operators}, {&s.NamedHolds, &o.NamedHolds},
-		{&s.SlowCalls, &o.SlowCalls},
 		{&s.WatchedCalls, &o.WatchedCalls}, {&s.SurvivingHolds, &o.SurvivingHolds},
 		{&s.JudgedExpiries, &o.JudgedExpiries}, {&s.DegradedExpiries, &o.DegradedExpiries},
 		{&s.RepeatedHeartbeats, &o.RepeatedHeartbeats},

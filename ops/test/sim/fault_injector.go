@@ -15,6 +15,8 @@ type FaultMix struct {
 	Length, Interval Time
 	// Weights are the relative frequencies of the kinds of faults; 0 disables a kind.
 	Weights [numFaults]float64
+	// Single lists further kinds of faults, which are injected one at a time, as P12 assumes.
+	Single []Fault
 	// MaxDuration bounds the duration of faults that do not choose their own.
 	MaxDuration Time
 	// DeathInterval is the mean time between two deaths of holders, or 0 for none. They are independent of the other
@@ -78,6 +80,9 @@ func (in *injector) startPhase(c *FaultMix) {
 	in.phase = s
 	if s.totalWeight > 0 {
 		s.scheduleNext()
+	}
+	if len(c.Single) > 0 {
+		s.scheduleSingle()
 	}
 	if c.DeathInterval > 0 {
 		s.scheduleDeath()

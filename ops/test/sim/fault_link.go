@@ -6,7 +6,7 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// Link faults affect one pair of peers, and outlast a lease. Everything else keeps working, so P12 applies to them.
+// Link faults affect one pair of peers, and outlast a lease.
 
 // failLink fails a random link between a client and its endpoint, a gateway and a node, or two nodes.
 func (in *injector) failLink(f faultArgs) bool {
@@ -69,7 +69,7 @@ func (in *injector) stallConnection(faultArgs) bool {
 	w.note(c.a, "one connection to "+c.b.name+" stalls for "+duration.String())
 	in.undoAfter(duration, c.ends()[w.rng.IntN(2)].out.stall())
 	if c.kind == sessionConn {
-		w.availability.late(c.a, c.b, maxDelay+sampleInterval) // P12 counts one failure, and then a working link
+		w.availability.late(c.a, c.b, duration) // the check of P12 counts it as a failed link
 	}
 	return true
 }

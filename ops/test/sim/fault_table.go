@@ -84,6 +84,8 @@ const (
 	FaultHolderDeath
 	FaultStutter
 	FaultOutage
+	FaultZone
+	FaultClusterPause
 	numFaults
 
 	// numBasicFaults is the number of kinds from which Swarm draws at random. It enables the others explicitly.
@@ -198,4 +200,6 @@ var faultTable = [numFaults]struct {
 	FaultHolderDeath:          {"death of a holder", needsNothing, nil},
 	FaultStutter:              {"lasting series of pauses", needsNothing, (*injector).stutterNode},
 	FaultOutage:               {"outage", needsNothing, (*injector).outage},
+	FaultZone:                 {"lasting loss of a zone", needsNothing, (*injector).loseZone},
+	FaultClusterPause:         {"pause of all nodes", needsNothing, (*injector).pauseCluster},
 }

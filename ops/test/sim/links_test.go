@@ -146,7 +146,7 @@ func TestOneFailedLink(t *testing.T) {
 }
 
 // TestManyFailedLinks fails each link among the nodes with a probability of one half. Some clients know all gateways
-// and others only one. The check of P12 judges the holds that they lose.
+// and others only one. A client must keep its hold if one of its endpoints still reaches a quorum.
 func TestManyFailedLinks(t *testing.T) {
 	faults := append(slices.Clone(linkFaults), linkFault{"late", func(w *World, a, b int) func() {
 		return w.Slow(a, b, 400*ms+w.upTo(3*second))
@@ -159,10 +159,12 @@ func TestManyFailedLinks(t *testing.T) {
 				c.Seed, c.Shards, c.Embedded = seed, c.Nodes, true
 				w := scenario(t, c)
 				w.Run(second)
+				var held []*Grant
 				for i, g := range w.gws {
 					for _, id := range w.lockShards() {
-						w.Lock(w.clientOf(g).Open(10*second), exclusive(w.NameIn(id, 2*i), 0), 5*second)
-						w.Lock(w.clientOf(w.gws...).Open(10*second), exclusive(w.NameIn(id, 2*i+1), 0), 5*second)
+						for k, c := range []*Client{w.clientOf(g), w.AddClient()} {
+							held = append(held, w.Lock(c.Open(10*second), exclusive(w.NameIn(id, 2*i+k), 0), 5*second))
+						}
 					}
 				}
 				w.Run(w.upTo(4 * second))
@@ -187,9 +189,11 @@ func TestManyFailedLinks(t *testing.T) {
 						t.Errorf("the leader of shard %d still changes", id)
 					}
 				}
-				if len(w.problems) > 0 {
-					t.Error(w.problems[0])
-				}
+				expectProtected(t, w, slices.DeleteFunc(held, func(h *Grant) bool {
+					return !slices.ContainsFunc(h.s.c.gws, func(g *gateway) bool {
+						return a.reachesQuorum(a.log[len(a.log)-1], g.p, w.shardOf(h.Req.Name))
+					})
+				}))
 			})
 		}
 	}

@@ -283,3 +283,29 @@ func TestWaitSurvivesExpiryAtSource(t *testing.T) {
 	}
 	end(t, w)
 }
+
+// TestSourceFailsAfterMigration makes a shard unreachable as soon as some of its locks have migrated. It cannot tell
+// their holders that their tags have changed, so the holders must find the new shard by naming the holds.
+func TestSourceFailsAfterMigration(t *testing.T) {
+	for _, silent := range []bool{false, true} {
+		t.Run(fmt.Sprint("silent=", silent), func(t *testing.T) {
+			w := newRecoveryScenario(t)
+			name := w.NameIn(w.a, 0)
+			var held []*Grant
+			for range 10 {
+				req := Request{Name: name, Mode: lockv1.Mode_MODE_SHARED}
+				held = append(held, w.Lock(w.AddClient().Open(defaultTTL), req, 5*second))
+				w.Run(defaultTTL / 30)
+			}
+			w.startMerge(w.a, w.b, selectName(name))
+			if !w.Until(30*second, func() bool { return w.shardOf(name) == w.b && len(w.maps.newest.Migrations) == 0 }) {
+				t.Fatalf("the migration did not finish; %v", w.problems)
+			}
+			for _, n := range w.replicaNodes(w.a) {
+				n.crash(silent)
+			}
+			w.Run(3 * defaultTTL)
+			expectProtected(t, w.World, held)
+		})
+	}
+}

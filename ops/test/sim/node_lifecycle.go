@@ -20,7 +20,7 @@ func (w *World) nodeInfo(idx, region int) *placementv1.Node {
 		Name: fmt.Sprintf("n%d", idx+1), Address: fmt.Sprintf("127.0.0.1:%d", 7000+idx), Region: regionNames[region],
 	}
 	if w.cfg.Zones > 0 {
-		i.Zone = fmt.Sprintf("zone%d", min(idx-region*w.cfg.Nodes/w.cfg.Regions, w.cfg.Zones-1))
+		i.Zone = zoneName(min(idx-region*w.cfg.Nodes/w.cfg.Regions, w.cfg.Zones-1))
 	}
 	return i
 }

@@ -53,6 +53,7 @@ func (w *World) runPhases() {
 	w.faults.awaitDisaster()
 	w.final.checkServing()
 	w.forces.checkRevocations()
+	w.progress.awaitCalls()
 	w.Run(2 * second)
 	if w.cfg.Tail > 0 {
 		w.faults.keepMigrating(w.now + w.cfg.Tail)

@@ -35,6 +35,15 @@ func (w *World) Restart(node int) { w.nodes[node-1].restart() }
 func (w *World) Pause(node int)  { w.nodes[node-1].p.pause(false) }
 func (w *World) Resume(node int) { w.nodes[node-1].p.resume() }
 
+// PauseAll pauses all nodes, and resumes them after d.
+func (w *World) PauseAll(d Time) {
+	w.availability.pausedAt, w.availability.pausedFor = w.now, d
+	for _, n := range w.nodes {
+		n.p.pause(false)
+		w.after(d, n.p.resume)
+	}
+}
+
 // Stutter alternately pauses a node's process and lets it run, for the given times, until stop is called.
 func (w *World) Stutter(node int, pause, run Time) (stop func()) {
 	p, stopped := w.nodes[node-1].p, false
@@ -86,6 +95,16 @@ func (w *World) Cut(hosts ...int) (heal func()) {
 	}
 	set(1)
 	return func() { set(-1) }
+}
+
+// CutZone partitions the nodes and gateways of a zone, numbered from 0, from all other hosts until heal is called.
+func (w *World) CutZone(zone int) (heal func()) {
+	var hosts []int
+	for _, p := range w.serversInZone(zone) {
+		w.note(p, "its zone is cut off")
+		hosts = append(hosts, p.id)
+	}
+	return w.Cut(hosts...)
 }
 
 // CutOneWay blocks all traffic from one host to another until heal is called.

@@ -28,6 +28,7 @@ func runSeed(t *testing.T, seed uint64, trace func(string)) Result {
 	cryptotest.SetGlobalRandom(t, seed) // raft's election jitter
 	c := Swarm(seed)
 	if *onlyFlag != "" {
+		c.Faults.Single = nil
 		for f := range c.Faults.Weights {
 			c.Faults.Weights[f] = 0
 			if strings.Contains(faultTable[f].name, *onlyFlag) {
@@ -47,6 +48,9 @@ func wanted(seed uint64) bool {
 		if weight > 0 && (c.Driver || f < int(FaultMoveReplica)) {
 			enabled = append(enabled, faultTable[f].name)
 		}
+	}
+	if len(c.Faults.Single) > 0 {
+		enabled = append(enabled, "single failures")
 	}
 	all := strings.Join(enabled, ",")
 	return !slices.ContainsFunc(strings.Split(*withFlag, ","), func(s string) bool { return !strings.Contains(all, s) })
@@ -115,6 +119,7 @@ func TestSeeds(t *testing.T) {
 	var hash uint64 // equal for two builds if they run the seeds identically
 	var with [numFaults]int
 	var withPath [numPaths]int
+	var withSurvivors int
 	ran, began, lastReport := 0, time.Now(), time.Now()
 	for seed := first; seed < first+uint64(n); seed++ {
 		if n > 1 && !wanted(seed) {
@@ -126,6 +131,7 @@ func TestSeeds(t *testing.T) {
 			sum.add(&r.Stats)
 			virtual += r.Elapsed
 			hash ^= r.Hash
+			withSurvivors += int(min(r.Stats.SurvivingHolds, 1))
 			for f, k := range r.Stats.Faults {
 				if k > 0 {
 					with[f]++
@@ -179,8 +185,11 @@ func TestSeeds(t *testing.T) {
 	if ran >= 200 && *withFlag+*onlyFlag == "" && sum.DegradedExpiries < uint64(ran/4) {
 		t.Errorf("%d seeds judged only %d expiries during a failure", ran, sum.DegradedExpiries)
 	}
-	fmt.Printf("sim: P12: %d calls judged, %d of them slow; %d holds survived a failure; losses by exception",
-		sum.WatchedCalls, sum.SlowCalls, sum.SurvivingHolds)
+	if ran >= 200 && *withFlag+*onlyFlag == "" && withSurvivors < ran/5 {
+		t.Errorf("only %d of %d seeds had a hold that P12 required to survive a failure", withSurvivors, ran)
+	}
+	fmt.Printf("sim: P12: %d calls judged; %d holds in %d seeds survived a single failure; losses by exception",
+		sum.WatchedCalls, sum.SurvivingHolds, withSurvivors)
 	for e, k := range sum.ExcusedLosses {
 		fmt.Printf("; %s %d", Exception(e), k)
 	}

@@ -173,38 +173,42 @@ func Swarm(seed uint64) Config {
 	if outages := rand.New(rand.NewPCG(seed, 0x6f7574616765)); outages.IntN(3) == 0 {
 		c.Load.Suspend, c.Faults.Weights[FaultOutage] = 0.2+0.8*outages.Float64(), max(0, outages.Float64()-0.6)
 	}
+	if one := rand.New(rand.NewPCG(seed, 0x6f6e65)); c.Faults.Weights[FaultQuorumLoss] == 0 && one.IntN(3) == 0 {
+		swarmSingleFailures(one, &c)
+	}
 	swarmLimits(&c)
 	return c
 }
 
-// swarmLinks adds lasting link faults to a quarter of the seeds. Another quarter gets few other faults, long holds and
-// TTLs of 10 to 30 s, so that the exceptions to P12 rarely apply.
+// swarmLinks adds lasting link faults to a third of the seeds.
 func swarmLinks(r *rand.Rand, c *Config) {
-	s, scale := c.Faults, 0.3
-	switch r.IntN(4) {
-	case 0:
-	case 1:
-		clear(s.Weights[:])
-		c.Load.TTLs = []Time{10 * second, second * Time(10+r.IntN(21))}
-		c.Load.LongHold, c.Load.Admin, c.Names = 0.1+0.3*r.Float64(), 0, max(c.Names, 16)
-		s.Interval, s.MaxDuration, scale = second*Time(8+r.IntN(12)), 60*second, 1
-		for range 3 {
-			s.Weights[r.IntN(int(FaultMapChange))] += 0.2
+	if r.IntN(3) == 0 {
+		for f := FaultLinkCut; f <= FaultLinkInMigration; f++ {
+			c.Faults.Weights[f] = 0.5 * r.Float64()
 		}
-		if c.Driver && r.IntN(3) > 0 {
-			s.Interval /= 2
-			for _, f := range []Fault{FaultSplit, FaultMerge, FaultIsolate, FaultMoveReplica, FaultDuringFreeze} {
-				s.Weights[f] = r.Float64()
-			}
-			if c.Regions > 1 {
-				s.Weights[FaultPin], s.Weights[FaultRegionCut] = 2, 0.2
-			}
-		}
-	default:
-		return
 	}
-	for f := FaultLinkCut; f <= FaultLinkInMigration; f++ {
-		s.Weights[f] = scale * r.Float64()
+}
+
+// swarmSingleFailures makes c meet the conditions of P12: the default TTL, several gateways and one failure at a time.
+// Many holds are long, and planned changes such as migrations continue during the failures.
+func swarmSingleFailures(r *rand.Rand, c *Config) {
+	c.Gateways, c.Names = max(c.Gateways, 2, 2*c.Regions), max(c.Names, 32)
+	if c.Regions == 0 {
+		c.Zones = 3
+	}
+	c.Load.TTLs, c.Load.LongHold, c.Load.Admin = []Time{defaultTTL}, 0.2+0.4*r.Float64(), 0
+	c.Load.Reopen /= 4
+	s := c.Faults
+	clear(s.Weights[:])
+	s.Single, s.Interval, s.MaxDuration = singleFailures, second*Time(4+r.IntN(12)), 120*second
+	s.Length = max(s.Length, 120*second)
+	if r.IntN(3) > 0 {
+		for _, f := range []Fault{FaultTransfer, FaultSplit, FaultMerge, FaultIsolate, FaultMoveReplica} {
+			s.Weights[f] = r.Float64()
+		}
+		if c.Regions > 1 {
+			s.Weights[FaultPin] = 2
+		}
 	}
 }
 
