@@ -351,12 +351,12 @@ func TestFailoverToGatewayWithQuorum(t *testing.T) {
 					want = Done
 				case "close":
 					s.Close()
-					if !w.Until(10*second, func() bool { return s.closed }) {
+					if !w.Until(callTimeout(defaultTTL), func() bool { return s.closed }) {
 						t.Error("the session was not closed")
 					}
 					return
 				}
-				w.Run(10 * second)
+				w.Run(callTimeout(defaultTTL))
 				if remote.State != want {
 					t.Errorf("the remote lock is in state %d, want %d", remote.State, want)
 				}
