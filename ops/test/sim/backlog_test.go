@@ -3,7 +3,7 @@ package sim
 import "testing"
 
 // TestBacklogOfAnOutageDrains lets slow nodes lose their quorum while clients keep abandoning acquires.
-// Afterwards the repeats of those calls must leave the leader the capacity to answer them (P12).
+// Afterwards the repeats of those calls must leave the leader the capacity to answer them.
 func TestBacklogOfAnOutageDrains(t *testing.T) {
 	c := Config{Seed: 1, Shards: 1, Gateways: 4, Clients: 17, Names: 9, CPUCost: 128}
 	c.Limits.StepRequests = productionStepRequests / int(c.CPUCost)

@@ -281,7 +281,7 @@ func TestRetryAfterUnavailable(t *testing.T) {
 }
 
 // TestWaitFollowsLeader checks that the gateway sends a queued acquire to a new leader. Otherwise the grant would
-// arrive only with the client's next poll, which the check of P12 accepts.
+// arrive only with the client's next poll, which the liveness check accepts.
 func TestWaitFollowsLeader(t *testing.T) {
 	const ttl = 30 * second
 	for name, depose := range map[string]func(w *World, leader int){
