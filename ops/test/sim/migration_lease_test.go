@@ -298,7 +298,8 @@ func TestSourceFailsAfterMigration(t *testing.T) {
 				w.Run(defaultTTL / 30)
 			}
 			w.startMerge(w.a, w.b, selectName(name))
-			if !w.Until(30*second, func() bool { return w.shardOf(name) == w.b && len(w.maps.newest.Migrations) == 0 }) {
+			finished := func() bool { return w.shardOf(name) == w.b && len(w.maps.newest.Migrations) == 0 }
+			if !w.Until(30*second, finished) {
 				t.Fatalf("the migration did not finish; %v", w.problems)
 			}
 			for _, n := range w.replicaNodes(w.a) {
