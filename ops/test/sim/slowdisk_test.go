@@ -199,6 +199,9 @@ func TestFailedCandidate(t *testing.T) {
 				if len(w.problems) > 0 || slices.ContainsFunc(held, func(g *Grant) bool { return !g.Protected() }) {
 					t.Fatalf("seed %d: a hold was lost, or a check failed: %v", seed, w.problems)
 				}
+				if n := w.stats.NamedHolds; n > 0 {
+					t.Fatalf("seed %d: clients had to name %d holds, because their tags got no result", seed, n)
+				}
 			}
 		})
 	}
