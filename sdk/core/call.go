@@ -204,7 +204,8 @@ func (c *call) attempt() {
 	}
 	s.timers.set(&c.timer, max(c.hedgeAt, s.now+interval))
 	c.latest = s.streams.send(g, c)
-	if c.latest.hedge = isHedge; !isHedge {
+	c.latest.hedge = isHedge
+	if !isHedge {
 		c.home = c.latest
 	}
 }

@@ -113,7 +113,8 @@ func (r *renewer) ask() {
 func (r *renewer) hedgeLateItems() {
 	var late []*Lease
 	for _, l := range r.s.leases.missing() {
-		if l.late = l.late || r.isLate(l); l.late {
+		l.late = l.late || r.isLate(l)
+		if l.late {
 			late = append(late, l)
 		}
 	}
@@ -121,7 +122,8 @@ func (r *renewer) hedgeLateItems() {
 	if r.hedging {
 		hedges = 2
 	}
-	if r.hedging = len(late) > 0; !r.hedging {
+	r.hedging = len(late) > 0
+	if !r.hedging {
 		return
 	}
 	for range hedges {

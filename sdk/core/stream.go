@@ -215,7 +215,8 @@ func (st *stream) onFrame(frame *lockv1.SessionResponse) {
 		if at == nil {
 			continue
 		}
-		if at.ended = !r.More; at.ended {
+		at.ended = !r.More
+		if at.ended {
 			delete(st.sent, r.Id)
 		}
 		if f := r.GetFailure(); f != nil {
