@@ -19,6 +19,9 @@ import (
 // maxFrameCalls keeps a frame within the gateway's limit of 1 MiB, even with the longest names and values.
 const maxFrameCalls = 500
 
+// dialTurns admits one dial per pass through the run queue of the process; see awaitDialTurn.
+var dialTurns = make(chan struct{}, 1)
+
 // stream runs one session stream, with a goroutine that dials and receives and another that sends. Calls
 // queued during a send are batched into the next frame.
 type stream struct {
@@ -73,7 +76,22 @@ func (st *stream) run(d core.Dial) {
 	s.c.log.Debug("stream ended", "endpoint", endpoint, "reason", err)
 }
 
+// awaitDialTurn lets the runnable goroutines go first, and returns an error if the stream is no longer needed then. A
+// busy process finds its calls late because it has not read the replies yet. With many clients, it would otherwise put
+// thousands of handshakes ahead of them. There is no delay while there is CPU to spare, and a turn never includes a
+// wait for a gateway.
+func (st *stream) awaitDialTurn() error {
+	dialTurns <- struct{}{}
+	runtime.Gosched()
+	<-dialTurns
+	st.s.step(func(c *core.Session, now core.Time, out *core.Output) { c.Dialing(now, st.id, out) })
+	return st.ctx.Err()
+}
+
 func (st *stream) receive(d core.Dial) (err error) {
+	if err := st.awaitDialTurn(); err != nil {
+		return err
+	}
 	pool := st.s.c.pool
 	cn, err := pool.get(d.Gateway)
 	if err != nil {

@@ -228,6 +228,8 @@ func (c *call) newAttempt() *attempt {
 	return new(attempt)
 }
 
+func (c *call) wantsReply() bool { return c.state == callInFlight || c.state == callQueued }
+
 func (c *call) encode() *lockv1.Call {
 	if c.state == callFinished {
 		return nil

@@ -369,6 +369,38 @@ func TestDialsStayWithinTheBudget(t *testing.T) {
 	}
 }
 
+// A dial that starts late is skipped if the preferred gateway has replied meanwhile.
+func TestDialIsSkippedAfterReply(t *testing.T) {
+	for _, late := range []string{"renewal", "call"} {
+		t.Run(late, func(t *testing.T) {
+			w := openWorld(t, 2)
+			l := w.hold(Request{Name: "a"})
+			w.endpoints[1].handshake = time.Hour
+			w.runToRound()
+			if late == "call" {
+				w.run(10 * time.Millisecond) // the round ends first
+				w.endpoints[0].delay = 1700 * time.Millisecond
+				w.acquire(Request{Name: "b"})
+			} else {
+				w.endpoints[0].delay = 1700 * time.Millisecond
+			}
+			w.await("the second dial", 4*time.Second, func() bool { return len(w.streams) == 2 })
+			skipped := func() bool {
+				w.step(func(out *Output) { w.s.Dialing(w.now, w.streams[1].Stream, out) })
+				return w.streams[1].ended
+			}
+			if skipped() {
+				t.Fatal("the dial was skipped while the reply was missing")
+			}
+			w.run(500 * time.Millisecond)
+			if !skipped() {
+				t.Error("the dial was not skipped after the reply")
+			}
+			w.requireHeld(l)
+		})
+	}
+}
+
 // After a rejection, a slow handshake causes no further ones.
 func TestRejectedOpenIsNotLate(t *testing.T) {
 	w := newWorld(t, 3)

@@ -59,11 +59,17 @@ func (r *renewer) name(g *gateway, p purpose, holds []*Acquire) {
 
 func (k *renewal) newAttempt() *attempt { return new(attempt) }
 
-// encode omits whatever has had a result or has ended while the stream was connecting.
-func (k *renewal) encode() *lockv1.Call {
-	k.listed = slices.DeleteFunc(k.listed, func(l *Lease) bool { return !l.missing() && k.purpose != purposeReturn })
+// wantsReply drops whatever has had a result or has ended while the stream was connecting.
+func (k *renewal) wantsReply() bool {
+	k.listed = slices.DeleteFunc(k.listed, func(l *Lease) bool {
+		return k.purpose == purposeAsk && !l.missing() || k.purpose == purposeHedge && !l.late
+	})
 	k.named = slices.DeleteFunc(k.named, func(a *Acquire) bool { return a.phase != phaseHeld }) // K9
-	if k.s.closing || len(k.listed)+len(k.named) == 0 {
+	return !k.s.closing && len(k.listed)+len(k.named) > 0
+}
+
+func (k *renewal) encode() *lockv1.Call {
+	if !k.wantsReply() {
 		return nil
 	}
 	request := &lockv1.KeepAliveRequest{Tags: make(map[string]uint64, len(k.listed)), ChecksumBelow: k.checksumBelow}

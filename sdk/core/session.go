@@ -98,6 +98,15 @@ func (s *Session) Tick(now Time, out *Output) {
 	s.finish()
 }
 
+// Dialing reports that a dial is about to start. If the replies that have arrived since Output.Dial make it
+// unnecessary, the stream is dropped. The call is optional.
+func (s *Session) Dialing(now Time, id StreamID, out *Output) {
+	if s.begin(now, out) && s.streams.byID[id] != nil {
+		s.streams.byID[id].onDialing()
+	}
+	s.finish()
+}
+
 // Connected reports that a dial has succeeded.
 func (s *Session) Connected(now Time, id StreamID, out *Output) {
 	if s.begin(now, out) && s.streams.byID[id] != nil {

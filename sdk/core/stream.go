@@ -56,6 +56,8 @@ type attempt struct {
 type sender interface {
 	// newAttempt returns a zero attempt.
 	newAttempt() *attempt
+	// wantsReply reports whether an attempt that has not been sent is still worth a handshake.
+	wantsReply() bool
 	// encode returns the request when the stream can take it, or nil if it is no longer needed.
 	encode() *lockv1.Call
 	// onReply receives a reply other than a failure.
@@ -163,6 +165,13 @@ func (st *stream) onTimer() {
 		if st.awaited { // otherwise it is only unused
 			s.failover.onTimeout(st.gateway)
 		}
+		st.drop(StreamEnded)
+	}
+}
+
+func (st *stream) onDialing() {
+	if !slices.ContainsFunc(st.unsent, func(at *attempt) bool { return at.sender.wantsReply() }) {
+		st.gateway.hedgedAt = 0 // the budget is for dials
 		st.drop(StreamEnded)
 	}
 }
