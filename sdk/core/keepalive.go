@@ -85,6 +85,11 @@ func (k *renewal) encode() *lockv1.Call {
 }
 
 func (k *renewal) onFailure(at *attempt, f failure) {
+	for _, a := range k.named {
+		if a.phase == phaseHeld {
+			a.lease.nextNamingAt = 0 // a naming that fails does not count, so the next step repeats it
+		}
+	}
 	if !f.broken { // otherwise the stream has reported its end
 		if f.pushback() {
 			return

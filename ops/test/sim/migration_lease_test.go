@@ -287,8 +287,8 @@ func TestWaitSurvivesExpiryAtSource(t *testing.T) {
 // TestSourceFailsAfterMigration makes a shard unreachable as soon as some of its locks have migrated. It cannot tell
 // their holders that their tags have changed, so the holders must find the new shard by naming the holds.
 func TestSourceFailsAfterMigration(t *testing.T) {
-	for _, silent := range []bool{false, true} {
-		t.Run(fmt.Sprint("silent=", silent), func(t *testing.T) {
+	for _, failure := range []string{"crash", "host crash", "crash, and a rejected naming"} {
+		t.Run(failure, func(t *testing.T) {
 			w := newRecoveryScenario(t)
 			name := w.NameIn(w.a, 0)
 			var held []*Grant
@@ -303,7 +303,15 @@ func TestSourceFailsAfterMigration(t *testing.T) {
 				t.Fatalf("the migration did not finish; %v", w.problems)
 			}
 			for _, n := range w.replicaNodes(w.a) {
-				n.crash(silent)
+				n.crash(failure == "host crash")
+			}
+			if failure == "crash, and a rejected naming" {
+				w.Run(second)
+				named := w.stats.NamedHolds
+				mustReach(t, w.World, defaultTTL, func() bool { return w.stats.NamedHolds > named })
+				w.cfg.OverQuota = 1
+				w.Run(10 * ms)
+				w.cfg.OverQuota = 0
 			}
 			w.Run(3 * defaultTTL)
 			expectProtected(t, w.World, held)
