@@ -80,7 +80,10 @@ func TestFleetStall(t *testing.T) {
 			t.Errorf("the stall caused %d handshakes, too few to test the reserve", opened)
 		}
 	})
-	t.Run("AllNodes", func(t *testing.T) { startFullCluster(t).checkBriefPause(t) })
+	t.Run("AllNodes", func(t *testing.T) {
+		f := startFullCluster(t)
+		f.checkStall(t, cmp.Or(*fleetPauseFlag, f.cfg.TTL/3), f.nodes...)
+	})
 }
 
 // startFullCluster starts nodes with TLS and a CPU limit, whose clients almost reach the limit of sessions.
