@@ -35,8 +35,8 @@ func renewalTimeout(ttl time.Duration) time.Duration {
 }
 
 // stragglerTimeout is how long after one shard's result a KeepAlive waits for the next, because the leases that were
-// renewed run down meanwhile. It leaves time for the response to arrive before the client, after a ninth of the TTL,
-// repeats all tags at another gateway.
+// renewed run down meanwhile. It leaves time for the response to arrive before the client's next step, a ninth of
+// the TTL later, which asks again for the missing tags.
 func stragglerTimeout(ttl time.Duration) time.Duration { return max(ttl/20, minStragglerTimeout) }
 
 // waitRetryInterval is the time after which a waiting acquire's renewal is tried again. Several tries fit into the rest

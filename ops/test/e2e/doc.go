@@ -3,7 +3,7 @@
 //
 // Multi-region tests use package wan. They need root and are skipped without it.
 //
-// Log lines that begin with "figure: " are measurements for the test report. Latency limits are asserted only
+// Log lines that begin with "figure: " are measurements, which `make e2e` prints. Latency limits are asserted only
 // with -long, which runs the tests sequentially and needs an idle machine:
 //
 //	go test ./ops/test/e2e -timeout 180m -args -long
