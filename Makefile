@@ -70,10 +70,12 @@ clean: ## Remove build outputs and cached tools
 test: build $(BIN)/.gotestsum ## While you work: unit tests, 20 simulated clusters and a real one; RACE=1 adds the race detector
 	$(SUITE) $@
 
-check: export RACE := 1
+ifneq ($(filter check test-all,$(MAKECMDGOALS)),)
+export RACE := 1
+endif
 check: check-deps test lint test-sdks test-smoke ## Before you push: the gate, which CI runs on every change
 
-test-all: check test-sim test-builds test-servers test-clients ## Before you resolve an issue: all suites (needs root)
+test-all: check test-sim test-builds test-servers test-clients ## Before you resolve an issue: all suites (skips some tests without root)
 
 ##@ The suites of `make check`, after `make test RACE=1`
 .PHONY: lint test-sdks test-smoke

@@ -16,9 +16,10 @@ jobs:
       matrix:
         targets:
           - test-all
-          - sim chaos power-loss fuzz SEEDS=3000 # these draw new seeds, and print the seed or input that fails
+          - sim chaos power-loss fuzz SEEDS=3000 # these draw new seeds, and print the one that fails
           - sim-mutants
           - sim-scale
+          - e2e upgrade-test RUN=SlowIncident
           - fleet # sizes itself by the runner's cores, and includes both tests of P11
     runs-on: ubuntu-latest
     timeout-minutes: 300
@@ -32,3 +33,8 @@ jobs:
       - run: git config --global --add safe.directory "$PWD"
       - run: make deps
       - run: make --keep-going ${{ matrix.targets }}
+      - uses: actions/upload-artifact@v4
+        if: failure() && contains(matrix.targets, 'fuzz')
+        with:
+          name: fuzz-inputs
+          path: "**/testdata/fuzz"

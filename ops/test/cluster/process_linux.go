@@ -250,8 +250,12 @@ func CLI(t *testing.T, env []string, args ...string) (stdout, stderr string, sta
 // LimitCPU limits the process to a fraction of one core, with cgroup v1 or v2.
 func (p *Process) LimitCPU(t *testing.T, share float64) {
 	t.Helper()
+	skip := t.Skip
+	if os.Getenv("CI") == "true" { // the nightly fleet would otherwise pass without its tests of P11 and P12
+		skip = t.Fatal
+	}
 	if os.Getuid() != 0 {
-		t.Skip("run as root to enable: the test creates a cgroup")
+		skip("run as root to enable: the test creates a cgroup")
 	}
 	const period = 20_000 // µs; short, so that throttling slows the process without pausing it
 	quota := int(share * period)
@@ -263,7 +267,7 @@ func (p *Process) LimitCPU(t *testing.T, share float64) {
 	}
 	dir = filepath.Join(dir, fmt.Sprintf("mortise-test-%d", p.PID))
 	if err := os.Mkdir(dir, 0o755); err != nil {
-		t.Skip("needs a writable /sys/fs/cgroup:", err)
+		skip("needs a writable /sys/fs/cgroup:", err)
 	}
 	t.Cleanup(func() {
 		p.Kill() // only an empty cgroup can be removed
@@ -274,7 +278,7 @@ func (p *Process) LimitCPU(t *testing.T, share float64) {
 	limits["cgroup.procs"] = strconv.Itoa(p.PID)
 	for file, value := range limits {
 		if err := os.WriteFile(filepath.Join(dir, file), []byte(value), 0); err != nil {
-			t.Skip("needs the cgroup cpu controller:", err)
+			skip("needs the cgroup cpu controller:", err)
 		}
 	}
 }

@@ -97,7 +97,7 @@ lockTest("loss is signalled when credentials expire", async (_a, _b, name) => {
 });
 
 lockTest("blocked event loop", async (_a, _b, name) => {
-  await using client = Client.fromEnv({ ttlMs: 1000 });
+  await using client = Client.fromEnv({ ttlMs: 3000 });
   const [x, y, z] = await Promise.all([1, 2, 3].map((i) => client.lock(`${name}/${i}`)));
   Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, Math.max(...[x, y, z].map((g) => g.remainingMs)) + 5);
   assert.ok(!x.valid && y.signal.aborted);
