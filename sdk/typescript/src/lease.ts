@@ -131,6 +131,10 @@ export abstract class Lease implements Renewable {
     } catch (e) {
       this.fail(e); // a malformed response must not end the process
     }
+    if (!response && renewal.purpose === "search") {
+      const named = new Set(renewal.items);
+      for (const hold of this.holds) if (named.has(hold)) this.renewer.onNamingFailed(this.itemOf(hold));
+    }
     this.renewer.onEnd(renewal, outcome === "broken", now());
     this.nextCheck = -Infinity;
     this.tick();

@@ -179,6 +179,12 @@ export class Renewer {
     if (this.isMissing(tag)) this.items.get(tag)!.omitted = true;
   }
 
+  /** Lets the next step name the holds of a tag again, because a naming that fails does not count. */
+  onNamingFailed(tag: Item): void {
+    const progress = this.items.get(tag);
+    if (progress) progress.nextNamingAt = -Infinity;
+  }
+
   /** Records the end of a request, after its results. */
   onEnd({ gateway, purpose, items }: Renewal, broken: boolean, now: number): void {
     if (purpose === "ask") {

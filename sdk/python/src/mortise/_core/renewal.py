@@ -42,6 +42,7 @@ class Renewer:
         self._retry_at = math.inf  # unless a request of ask has found its gateway broken
         self._asked: Requests = {}  # those of ask that are in flight
         self._named_at: dict[Item, float] = {}  # see _name_omitted
+        self._namings: Requests = {}  # those of _name_omitted that are in flight
         self._hedging = False  # an item was late in the previous step
         self._failures = 0  # since the latest result
 
@@ -105,7 +106,8 @@ class Renewer:
         tags = {tag for tag in late if self.missing[tag].omitted and tag not in self._named_at}
         if tags and (gateway := self._failover.preferred):
             self._named_at |= dict.fromkeys(tags, now)
-            lease.send(gateway, [h for h in lease.holds if lease.item_of(h) in tags and not h.status(now)])  # H18
+            holds = [h for h in lease.holds if lease.item_of(h) in tags and not h.status(now)]  # H18
+            self._namings |= lease.send(gateway, holds)
 
     def settle(self, item: Item, attempt: Attempt) -> None:
         """Record a result for an item. One that was requested before this round does not count for the round."""
@@ -121,6 +123,12 @@ class Renewer:
 
     def on_end(self, attempt: Attempt) -> None:
         """Record that a request is no longer in flight."""
+        named = set(self._namings.pop(attempt, ()))
+        if named and not isinstance(attempt.result, dict):
+            # A naming that fails does not count, so the next step repeats it.
+            for hold in self._lease.holds:
+                if hold in named:
+                    self._named_at.pop(self._lease.item_of(hold), None)
         if self._asked.pop(attempt, None) and attempt.broken:
             self._retry_at = min(self._retry_at, self._scheduler.now + self._lease.transport.backoff(self._failures))
             self._failures += 1

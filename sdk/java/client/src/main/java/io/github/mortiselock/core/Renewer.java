@@ -157,6 +157,15 @@ final class Renewer {
         renew(failover.preferred, false, holds);
     }
 
+    /** Lets the next step name the holds of a failed request again, because a naming that fails does not count. */
+    private void forgetNaming(List<? extends Item> items) {
+        for (Item item : items) {
+            if (item instanceof Named named && lease.holds.contains(named.hold())) {
+                namedAt.remove(lease.itemOf(named.hold()));
+            }
+        }
+    }
+
     private void renew(Gateway gateway, boolean isAsk, Collection<Item> items) {
         if (gateway != null && !items.isEmpty()) {
             lease.renew(new Renewal(gateway, isAsk), items);
@@ -215,6 +224,9 @@ final class Renewer {
                 }
                 if (isAsk && result.broken()) {
                     retryAt = Math.min(retryAt, loop.now + Timing.backoff(failures++, loop.random));
+                }
+                if (result.error() != null) {
+                    forgetNaming(items);
                 }
                 done.accept(result);
                 schedule();
