@@ -60,10 +60,11 @@ export abstract class Lease implements Renewable {
     this.tick();
   }
 
-  /** Lets a hold with little lease cause an early round, unless it is being renewed (H5). */
+  /** Lets a hold with little lease cause an early round, unless it is suspended or being renewed (H5). */
   private reportDeadline(hold: Hold): void {
     const { renewer } = this;
-    if (!renewer.isMissing(this.itemOf(hold))) renewer.deadline = Math.min(renewer.deadline, hold.deadline);
+    if (hold.suspension || renewer.isMissing(this.itemOf(hold))) return;
+    renewer.deadline = Math.min(renewer.deadline, hold.deadline);
   }
 
   /** Ends the holds whose time has run out, and warns about those with at most a quarter of the TTL. */

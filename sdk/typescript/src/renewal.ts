@@ -44,7 +44,7 @@ export class Renewer {
   private readonly interval: number;
   private readonly step: number;
   private regularRoundAt: number;
-  /** The earliest deadline of the holds whose item is not missing. The lease keeps it current. */
+  /** The earliest deadline of the valid holds whose item is not missing. The lease keeps it current. */
   deadline = Infinity;
   private stepAt = Infinity;
   private retryAt = Infinity;

@@ -113,7 +113,7 @@ class Lease(ABC):
         if hold.suspect and not self._warned:
             self.scheduler.log(logging.WARNING, "renewals are late: %s", self.failure or "no response")
             self._warned = True
-        if self.item_of(hold) not in self._renewer.missing:
+        if not hold.suspended and self.item_of(hold) not in self._renewer.missing:
             self._renewer.renew_by = min(self._renewer.renew_by, hold.deadline - 0.6 * self.ttl)
         end = hold.suspension_end if hold.suspended else hold.deadline
         self._next_check = min(self._next_check, end if hold.suspect else warning, hold.limit)

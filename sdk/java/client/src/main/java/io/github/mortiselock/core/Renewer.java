@@ -70,7 +70,7 @@ final class Renewer {
 
     /** Brings the next round forward for a hold with little lease, but not so far that rounds follow each other. */
     void renewInTime(Hold hold) {
-        if (!isMissing(lease.itemOf(hold))) {
+        if (!hold.suspended() && !isMissing(lease.itemOf(hold))) {
             long at = Math.max(hold.deadline - lease.ttl / 10 * 6, roundAt + timing.step());
             nextRoundAt = Math.min(nextRoundAt, at);
         }
