@@ -31,7 +31,7 @@ var (
 	fleetConnectionsFlag = flag.Int("connections", 1250, "clients of TestFleetManySessions; a divisor of 10,000")
 	fleetSustainableFlag = flag.Int("sustainable", 0, "pairs/s that TestFleetOverload triples; 0: search for the rate")
 	fleetNodeCoresFlag   = flag.Float64("node-cores", 0.25, "CPU limit of each node in TestFleetStall")
-	fleetPauseFlag       = flag.Duration("pause", 0, "length of a brief pause of all nodes; 0: a quarter of the TTL")
+	fleetPauseFlag       = flag.Duration("pause", 0, "length of a brief pause of all nodes; 0: that of the scenario")
 	fleetLostUnderFlag   = flag.Float64("lost-under", 0, "a stall passes if it costs under this percentage of locks")
 )
 
