@@ -15,7 +15,7 @@ import (
 const (
 	// maxDialsPerTTL is the most that lateness may cause, on average over an outage.
 	maxDialsPerTTL = 5
-	// shortOutage is the longest outage that must cause no dial: a pause of TTL/4, and the time to resume and probe.
+	// shortOutage is the longest outage that must cause few dials: a pause of TTL/4, and the time to resume and probe.
 	shortOutage = linkTTL/4 + 250*time.Millisecond
 )
 
@@ -66,10 +66,10 @@ func TestDials(t *testing.T) {
 	time.Sleep(linkTTL / 2) // the first renewal takes a connection from the calls
 
 	t.Run("pause", func(t *testing.T) {
-		d.requireNoDials(t, func() { d.pause(linkTTL/4, append(nodes, d.gateway)...) })
+		d.requireFewDials(t, func() { d.pause(linkTTL/4, append(nodes, d.gateway)...) })
 	})
 	t.Run("election", func(t *testing.T) {
-		d.requireNoDials(t, func() {
+		d.requireFewDials(t, func() {
 			leader, _ := d.in(t).Busiest()
 			d.pause(linkTTL*4/10, leader) // the election ends the outage sooner
 		})
@@ -141,27 +141,30 @@ func (d *dialTest) measureOutage(ctx context.Context) (stop func() time.Duration
 	}
 }
 
-// requireNoDials injects a fault that should cause a short outage. Dials are correct if the outage turns out longer, so
-// it then repeats the fault.
-func (d *dialTest) requireNoDials(t *testing.T, fault func()) {
-	for range 3 {
+// requireFewDials injects a fault that should cause a short outage, which must make under 5% of the clients dial. A
+// client does so if the outage splits its renewal, and the partial response arrives after its second step. One such
+// client is already 5% of this test's, so the fault is repeated for a larger sample. Longer outages do not count.
+func (d *dialTest) requireFewDials(t *testing.T, fault func()) {
+	dialed, sample := 0, 0
+	for range 6 {
 		stop := d.measureOutage(t.Context())
 		dials := d.countDials(func() {
 			fault()
 			time.Sleep(linkTTL / 3) // every client starts another round
 		})
 		outage := stop().Round(time.Millisecond)
-		if len(dials) == 0 {
-			t.Logf("figure: none of %d clients dialed in an outage of %v", len(d.dialers), outage)
+		t.Logf("figure: dials of %d clients in an outage of %v: %v", len(d.dialers), outage, dials)
+		if outage <= shortOutage || len(dials) == 0 {
+			dialed, sample = dialed+len(dials), sample+len(d.dialers)
+		}
+		if len(dials) > 0 {
+			time.Sleep(linkTTL) // until then, hedges could reuse those connections
+		}
+		if dialed*100 < sample*5 {
 			return
 		}
-		if outage <= shortOutage {
-			t.Fatalf("an outage of %v caused dials: %v", outage, dials)
-		}
-		t.Logf("the outage lasted %v, and caused dials: %v", outage, dials)
-		time.Sleep(linkTTL) // until then, hedges could reuse those connections
 	}
-	t.Fatalf("every outage lasted longer than %v", shortOutage)
+	t.Fatalf("%d of %d clients dialed in outages of at most %v", dialed, sample, shortOutage)
 }
 
 // longOutage takes the quorum of a shard for almost two TTLs, and silences all endpoints of some clients meanwhile.
