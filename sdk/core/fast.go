@@ -84,8 +84,8 @@ func (o fastOp) onFailure(c *call, f failure) (retry bool) {
 	return false
 }
 
-// leaveFailingGateway takes the place of a hedge. The caller retries with a new call, which would never become late at a
-// gateway that fails quickly.
+// leaveFailingGateway takes the place of a hedge. The caller retries with a new call, which would never become late
+// at a gateway that fails quickly.
 func (o fastOp) leaveFailingGateway() {
 	s := o.s
 	s.calls.fastFailingSince = earlier(s.calls.fastFailingSince, s.now)

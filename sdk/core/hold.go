@@ -165,8 +165,8 @@ func (a *Acquire) cleanUp() {
 	a.end(phaseEnding, &s.calls.cleanup)
 }
 
-// expedite starts a release or cancel that waits for its turn, for example so that a new acquire of the lock follows it.
-// a may be nil.
+// expedite starts a release or cancel that waits for its turn, for example so that a new acquire of the lock
+// follows it. a may be nil.
 func (a *Acquire) expedite() {
 	if a != nil && a.phase == phaseEnding && a.call.state == callQueued && a.call.next == &a.s.calls.cleanup {
 		a.call.restart(&a.s.calls.prompt)

@@ -152,7 +152,8 @@ func (st *stream) dial() {
 	s, index := st.s, st.gateway.index
 	st.dialed, st.awaited, st.silentSince = true, true, s.now
 	s.timers.set(&st.timer, s.now+s.cfg.timeout())
-	s.out.Dial = append(s.out.Dial, Dial{Stream: st.id, Gateway: index, Endpoint: (s.cfg.First + index) % s.cfg.Endpoints})
+	endpoint := (s.cfg.First + index) % s.cfg.Endpoints
+	s.out.Dial = append(s.out.Dial, Dial{Stream: st.id, Gateway: index, Endpoint: endpoint})
 }
 
 func (st *stream) onTimer() {

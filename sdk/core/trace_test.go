@@ -196,7 +196,8 @@ func (p *replay) record(send Send) {
 	for _, h := range c.GetKeepAlive().GetHolds() {
 		holds = append(holds, h.Name)
 	}
-	name, tags := c.GetAcquire().GetName()+c.GetRelease().GetName(), slices.Collect(maps.Keys(c.GetKeepAlive().GetTags()))
+	name := c.GetAcquire().GetName() + c.GetRelease().GetName()
+	tags := slices.Collect(maps.Keys(c.GetKeepAlive().GetTags()))
 	summary := summarize(strconv.Itoa(p.gateways[send.Stream]), method, name, tags, holds)
 	p.unmatched = append(p.unmatched, tracedRequest{send, p.now, summary})
 }
@@ -205,7 +206,8 @@ func (p *replay) reply(c *lockv1.Call, args map[string]string) *lockv1.Reply {
 	lease := toMillis(cmp.Or(p.millis(args["lease"]), p.s.TTL()))
 	switch {
 	case c.GetOpen() != nil:
-		return &lockv1.Reply{Result: &lockv1.Reply_Open{Open: &lockv1.OpenSessionResponse{SessionId: "s", TtlMs: lease}}}
+		r := &lockv1.OpenSessionResponse{SessionId: "s", TtlMs: lease}
+		return &lockv1.Reply{Result: &lockv1.Reply_Open{Open: r}}
 	case c.GetAcquire() != nil:
 		p.lastToken++
 		r := &lockv1.AcquireResponse{Granted: true, Token: p.lastToken, Tag: args["tag"], LeaseForMs: lease}
