@@ -42,7 +42,8 @@ main() {
 			unit_test $(unit_packages serial)
 			race_test $(unit_packages concurrent)
 			# The race detector can crash when two threads run the timers of one bubble (golang/go#78156).
-			race_test -cpu 1 $(unit_packages synctest)
+			# On a busy machine, that one thread is too slow for four clusters of node/host at a time.
+			race_test -cpu 1 -parallel 2 $(unit_packages synctest)
 		else
 			unit_test $(unit_packages serial concurrent synctest)
 		fi
