@@ -76,6 +76,9 @@ func (f *failover) isRecent(g *gateway) bool {
 	return g.hedgedAt != 0 && f.s.now-g.hedgedAt < f.s.cfg.period()
 }
 
+// charge counts a gateway against the budget for one period.
+func (f *failover) charge(g *gateway) { g.hedgedAt = f.s.now }
+
 // hedge returns the gateway for a hedge, or nil. A gateway that has responded to a recent hedge has a connection, so
 // only the others need room in the budget.
 func (f *failover) hedge() *gateway {
@@ -93,7 +96,8 @@ func (f *failover) hedge() *gateway {
 			eligible = g.respondedAt > g.hedgedAt
 		}
 		if eligible && g != f.preferred {
-			g.hedgedAt, f.cursor = f.s.now, g
+			f.charge(g)
+			f.cursor = g
 			return g
 		}
 	}

@@ -40,6 +40,7 @@ func (r *renewer) send(g *gateway, p purpose, items []*Lease) {
 	for chunk := range slices.Chunk(items, maxTags) {
 		at := r.s.streams.send(g, &renewal{renewer: r, purpose: p, listed: slices.Clone(chunk)})
 		if p == purposeAsk {
+			r.asked = append(r.asked, at)
 			for _, l := range chunk {
 				l.asked = at
 			}
@@ -51,8 +52,15 @@ func (r *renewer) send(g *gateway, p purpose, items []*Lease) {
 func (r *renewer) name(g *gateway, p purpose, holds []*Acquire) {
 	for chunk := range slices.Chunk(holds, maxNamedHolds) {
 		at := r.s.streams.send(g, &renewal{renewer: r, purpose: p, named: slices.Clone(chunk)})
-		if p == purposeAsk {
+		switch p {
+		case purposeAsk:
+			r.asked = append(r.asked, at)
 			r.s.leases.affected.asked = at
+		case purposeSearch:
+			r.asked = append(r.asked, at)
+			for _, a := range chunk {
+				a.lease.searched = at
+			}
 		}
 	}
 }
@@ -96,7 +104,7 @@ func (k *renewal) onFailure(at *attempt, f failure) {
 		}
 		k.s.failover.onBroken(at.stream.gateway)
 	}
-	if k.purpose == purposeAsk {
+	if k.purpose == purposeAsk || k.purpose == purposeSearch {
 		k.retry()
 	}
 }
@@ -146,10 +154,17 @@ func (k *renewal) applyTags(r *lockv1.KeepAliveResponse, at *attempt, end Time) 
 			affected = append(affected, k.followChange(l, change, sentAt, end)...)
 		}
 	}
-	if k.purpose == purposeReturn && len(r.RenewedTags)+len(r.ChangedTags) == tags {
+	results := len(r.RenewedTags) + len(r.ChangedTags)
+	if results > 0 && results < tags { // the next step may already be the one that dials
+		k.retryAt = k.s.now
+	}
+	if k.purpose == purposeReturn && results == tags {
 		k.s.failover.prefer(at.stream.gateway)
 	}
 	k.name(k.s.failover.preferred, purposeAsk, affected)
+	if len(affected) > 0 {
+		k.chargeOverlap(k.s.failover.preferred)
+	}
 }
 
 // followChange empties a Lease, and returns the holds that must be named (H6).

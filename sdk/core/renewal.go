@@ -9,6 +9,7 @@ import (
 type item struct {
 	missingSince Time     // 0 unless it needs a result
 	asked        *attempt // the latest request for it that was not a hedge, or nil
+	searched     *attempt // the latest request of nameOmitted that stands for it, or nil
 	late         bool
 	omitted      bool // a gateway has responded without it since its latest result
 }
@@ -21,9 +22,12 @@ type renewer struct {
 
 	roundAt, nextRoundAt Time
 	stepAt               Time // 0 if no item is missing
-	retryAt              Time // 0 unless a request has found its gateway broken
+	retryAt              Time // 0 unless a request has found its gateway broken, or has had a partial response
 	hedging              bool // an item was late in the previous step
 	failures             int  // since the latest result
+
+	// asked has the requests of ask and nameOmitted that may be in flight at the preferred gateway.
+	asked []*attempt
 
 	confirmedAt Time // see Session.Renewed
 	// checksumBelow is the next seq at the start of the previous round, and nextChecksumBelow that of this one.
@@ -75,6 +79,9 @@ func (r *renewer) tick() {
 	if isDue(r.nextRoundAt) {
 		r.beginRound()
 	}
+	if isDue(r.stepAt) {
+		r.nameOmitted()
+	}
 	r.ask()
 	if isDue(r.stepAt) {
 		r.stepAt = 0
@@ -104,9 +111,23 @@ func (r *renewer) beginRound() {
 // ask sends the preferred gateway the missing items on which it is not working already.
 func (r *renewer) ask() {
 	r.retryAt = 0
-	if g := r.s.failover.preferred; g != nil {
-		items := slices.DeleteFunc(r.s.leases.missing(), func(l *Lease) bool { return l.asked.inFlightAt(g) })
-		r.send(g, purposeAsk, items)
+	g := r.s.failover.preferred
+	if g == nil {
+		return
+	}
+	items := slices.DeleteFunc(r.s.leases.missing(), func(l *Lease) bool {
+		return l.asked.inFlightAt(g) || l.searched.inFlightAt(g)
+	})
+	r.send(g, purposeAsk, items)
+	r.chargeOverlap(g)
+}
+
+// chargeOverlap counts the preferred gateway against the budget if it has several requests in flight. They would need
+// a second connection over HTTP/1.1, and all SDKs follow one rule.
+func (r *renewer) chargeOverlap(g *gateway) {
+	r.asked = slices.DeleteFunc(r.asked, func(at *attempt) bool { return !at.inFlightAt(g) })
+	if len(r.asked) > 1 {
+		r.s.failover.charge(g)
 	}
 }
 
@@ -131,7 +152,6 @@ func (r *renewer) hedgeLateItems() {
 			r.send(g, purposeHedge, late)
 		}
 	}
-	r.nameOmitted(late)
 }
 
 func (r *renewer) isLate(l *Lease) bool {
@@ -143,14 +163,15 @@ func (r *renewer) isLate(l *Lease) bool {
 
 // nameOmitted looks for the holds of late tags by name, because they may have migrated away from a shard that can no
 // longer report that.
-func (r *renewer) nameOmitted(late []*Lease) {
+func (r *renewer) nameOmitted() {
 	s, g := r.s, r.s.failover.preferred
 	var holds []*Acquire
-	for _, l := range late {
-		if g != nil && l.omitted && s.now >= l.nextNamingAt {
+	for _, l := range s.leases.missing() {
+		if g != nil && l.late && l.omitted && s.now >= l.nextNamingAt {
 			l.nextNamingAt, holds = s.now+s.cfg.TTL, append(holds, l.members...)
 		}
 	}
+	holds = slices.DeleteFunc(holds, func(a *Acquire) bool { return a.phase != phaseHeld })
 	r.name(g, purposeSearch, holds)
 }
 

@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// maxDialsPerTTL is the most that lateness may cause, on average over an outage.
+	// maxDialsPerTTL is the most that lateness may cause.
 	maxDialsPerTTL = 5
 	// shortOutage is the longest outage that must cause few dials: a pause of TTL/4, and the time to resume and probe.
 	shortOutage = linkTTL/4 + 250*time.Millisecond
@@ -141,9 +141,8 @@ func (d *dialTest) measureOutage(ctx context.Context) (stop func() time.Duration
 	}
 }
 
-// requireFewDials injects a fault that should cause a short outage, which must make under 5% of the clients dial. A
-// client does so if the outage splits its renewal, and the partial response arrives after its second step. One such
-// client is already 5% of this test's, so the fault is repeated for a larger sample. Longer outages do not count.
+// requireFewDials injects a fault that should cause a short outage, which must make under 5% of the clients dial. One
+// client is already 5% of this test's, so the fault is then repeated for a larger sample. Longer outages do not count.
 func (d *dialTest) requireFewDials(t *testing.T, fault func()) {
 	dialed, sample := 0, 0
 	for range 6 {
@@ -182,6 +181,13 @@ func (d *dialTest) longOutage(t *testing.T, nodes []*cluster.Server) {
 		for _, c := range d.dialers {
 			if c.calling {
 				c.start(command{Name: d.probes[shard], TimeoutMS: longSuspension.Milliseconds(), Signal: true})
+			}
+		}
+		// Nothing is late in the first quarter of a TTL, so these dials all fall within one TTL.
+		time.Sleep(time.Until(start.Add(linkTTL * 120 / 100)))
+		for _, c := range d.dialers {
+			if n := c.proxy.dials.Load(); n > maxDialsPerTTL {
+				t.Errorf("%s dialed %d times within one TTL, want at most %d", c.Name, n, maxDialsPerTTL)
 			}
 		}
 		time.Sleep(time.Until(start.Add(linkTTL * 195 / 100)))

@@ -57,6 +57,11 @@ export class Failover<G extends { respondedAt: number }> {
     if (g !== this.preferred) this.preferred = this.cursor = g;
   }
 
+  /** Counts a gateway against the budget for one period. */
+  charge(g: G, now: number): void {
+    this.hedgedAt.set(g, now);
+  }
+
   /** Returns the gateway for a hedge. One that has responded to a recent hedge needs no dial, and so no budget. */
   hedge(now: number): G | undefined {
     for (const [g, hedgedAt] of this.hedgedAt) if (now - hedgedAt >= this.period) this.hedgedAt.delete(g);
@@ -66,7 +71,7 @@ export class Failover<G extends { respondedAt: number }> {
       const hedgedAt = this.hedgedAt.get(g);
       const eligible = hedgedAt === undefined ? this.hedgedAt.size < budget : g.respondedAt > hedgedAt;
       if (eligible && g !== this.preferred) {
-        this.hedgedAt.set(g, now);
+        this.charge(g, now);
         this.cursor = g;
         return g;
       }

@@ -125,6 +125,7 @@ export abstract class Lease implements Renewable {
   ): Promise<void> {
     const { gateway, sent } = renewal;
     const attempt: Attempt = { gateway, kind: "renewal", sent, ttlMs: this.ttlMs, signal: this.stopped };
+    this.renewer.onSend(renewal);
     const { outcome, response, error } = await this.transport.send(attempt, method, body);
     try {
       if (response) apply(response);
@@ -133,8 +134,7 @@ export abstract class Lease implements Renewable {
       this.fail(e); // a malformed response must not end the process
     }
     if (!response && renewal.purpose === "search") {
-      const named = new Set(renewal.items);
-      for (const hold of this.holds) if (named.has(hold)) this.renewer.onNamingFailed(this.itemOf(hold));
+      for (const tag of renewal.items) this.renewer.onNamingFailed(tag);
     }
     this.renewer.onEnd(renewal, outcome === "broken", now());
     this.nextCheck = -Infinity;

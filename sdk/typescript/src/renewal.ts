@@ -23,7 +23,7 @@ export interface Renewable {
   beginRound(): Set<Item>;
   /** Returns the items that have a hold whose deadline is no later than the given time. */
   itemsEndingBy(time: number): Set<Item>;
-  /** Sends a renewal, in one request or several. The end of each must be reported to Renewer.onEnd. */
+  /** Sends a renewal, in one request or several. Each must be reported to Renewer.onSend and Renewer.onEnd. */
   renew(renewal: Renewal): void;
 }
 
@@ -31,8 +31,6 @@ export interface Renewable {
 class Progress {
   /** Infinity unless the item needs a result. */
   missingSince = Infinity;
-  /** The gateways at which ask has the item in flight. */
-  readonly asked = new Set<Gateway>();
   late = false;
   /** A gateway has responded without the tag since its latest result. */
   omitted = false;
@@ -41,6 +39,8 @@ class Progress {
 
 export class Renewer {
   private readonly items = new Map<Item, Progress>();
+  /** The requests of ask and nameOmitted that are in flight. */
+  private readonly asked = new Set<Renewal>();
   private readonly interval: number;
   private readonly step: number;
   private regularRoundAt: number;
@@ -96,6 +96,7 @@ export class Renewer {
     if (now < this.next) return;
     if (this.nextRoundAt <= now) this.beginRound(now);
     this.retryAt = Infinity;
+    if (this.stepAt <= now) this.nameOmitted(now);
     this.ask(this.missing(), now);
     if (this.stepAt <= now) {
       this.stepAt = Infinity;
@@ -127,9 +128,14 @@ export class Renewer {
   ask(missing: Item[], now: number): void {
     const gateway = this.failover.preferred;
     if (!gateway) return;
-    const items = missing.filter((item) => !this.items.get(item)!.asked.has(gateway));
+    const inFlight = new Set(this.askedAt(gateway).flatMap((request) => request.items));
+    const items = missing.filter((item) => !inFlight.has(item));
     if (items.length > 0) this.lease.renew({ gateway, sent: now, purpose: "ask", items });
-    for (const item of items) this.items.get(item)!.asked.add(gateway);
+    if (this.askedAt(gateway).length > 1) this.failover.charge(gateway, now); // they need a second connection
+  }
+
+  private askedAt(gateway: Gateway): Renewal[] {
+    return [...this.asked].filter((request) => request.gateway === gateway);
   }
 
   private hedgeLateItems(now: number): void {
@@ -147,17 +153,15 @@ export class Renewer {
       const gateway = this.failover.hedge(now);
       if (gateway) this.lease.renew({ gateway, sent: now, purpose: "hedge", items: late });
     }
-    this.nameOmitted(late, now);
   }
 
   /** Looks for the holds of late tags by name, because they may have left a shard that can no longer report that. */
-  private nameOmitted(late: Item[], now: number): void {
+  private nameOmitted(now: number): void {
     const gateway = this.failover.preferred;
     if (!gateway) return;
     const items: Item[] = [];
-    for (const item of late) {
-      const progress = this.items.get(item)!;
-      if (!progress.omitted || now < progress.nextNamingAt) continue;
+    for (const [item, progress] of this.items) {
+      if (!progress.late || !progress.omitted || now < progress.nextNamingAt) continue;
       progress.nextNamingAt = now + this.lease.ttlMs;
       items.push(item);
     }
@@ -179,18 +183,25 @@ export class Renewer {
     if (this.isMissing(tag)) this.items.get(tag)!.omitted = true;
   }
 
+  /** Asks again at once, because the next step may already be the one that dials. */
+  onPartialResponse(now: number): void {
+    this.retryAt = now;
+  }
+
   /** Lets the next step name the holds of a tag again, because a naming that fails does not count. */
   onNamingFailed(tag: Item): void {
     const progress = this.items.get(tag);
     if (progress) progress.nextNamingAt = -Infinity;
   }
 
+  /** Records the start of a request. */
+  onSend(request: Renewal): void {
+    if (request.purpose !== "hedge") this.asked.add(request);
+  }
+
   /** Records the end of a request, after its results. */
-  onEnd({ gateway, purpose, items }: Renewal, broken: boolean, now: number): void {
-    if (purpose === "ask") {
-      for (const item of items) this.items.get(item)?.asked.delete(gateway);
-      if (broken) this.retryAt = Math.min(this.retryAt, now + backoff(this.failures++));
-    }
+  onEnd(request: Renewal, broken: boolean, now: number): void {
+    if (this.asked.delete(request) && broken) this.retryAt = Math.min(this.retryAt, now + backoff(this.failures++));
     this.scheduleStep(now);
   }
 }

@@ -190,7 +190,7 @@ export class Session extends Lease {
       const affected = this.applyTags(renewal, items, response);
       const time = now();
       for (const hold of affected) this.renewer.markMissing(hold, time);
-      this.renewer.ask(affected, time);
+      if (affected.length > 0) this.renewer.ask(affected, time);
       for (const { name, seq } of response.orphans ?? []) {
         if (!known(seq) && !this.acquires.has(seq)) this.acquires.set(seq, { name, seq, state: "discarded" }); // H9
         // The shard of an orphan works, so even a known one must not wait behind calls to a shard that does not.
@@ -230,6 +230,7 @@ export class Session extends Lease {
       else this.renewer.onOmitted(tag);
     }
     for (const { tag, next_tag } of response.changed_tags ?? []) this.renewer.remove(tag, next_tag);
+    if (results.size > 0 && results.size < tags.length) this.renewer.onPartialResponse(time);
     if (results.size < tags.length) this.fail(new UnavailableError("the gateway did not reach all shards"));
     return affected.filter((hold) => this.holds.has(hold)); // the listener of a loss may have released some
   }
@@ -237,11 +238,12 @@ export class Session extends Lease {
   /** Names holds (H6). An affected one without a result remains affected. */
   private renewByName(renewal: Renewal, holds: Hold[]): void {
     const holdRef = ({ name, token }: Hold) => ({ name, token });
-    for (const items of batches(holds, holdRef)) {
-      this.keepAlive({ ...renewal, items }, { holds: items.map(holdRef) }, ({ holds: statuses = [], lease_for_ms }) => {
+    for (const batch of batches(holds, holdRef)) {
+      const items = renewal.purpose === "search" ? batch.map((hold) => this.itemOf(hold)) : batch;
+      this.keepAlive({ ...renewal, items }, { holds: batch.map(holdRef) }, ({ holds: statuses = [], lease_for_ms }) => {
         const [deadline, time] = [leaseEnd(renewal.sent, lease_for_ms), now()];
         for (const [i, status] of statuses.entries()) {
-          const hold = items[i];
+          const hold = batch[i];
           if (status.state === "unknown" || !hold.update(time) || hold.suspension) continue; // H18
           this.settle(hold, renewal);
           this.renewer.remove(hold);
@@ -252,7 +254,7 @@ export class Session extends Lease {
             hold.lose(status.reason === "unspecified" ? "expired" : status.reason);
           }
         }
-        if (items.some((hold) => this.mustName(hold))) {
+        if (batch.some((hold) => this.mustName(hold))) {
           this.fail(new UnavailableError("the gateway did not reach all shards"));
         }
       });

@@ -75,6 +75,11 @@ class Failover:
             self._scheduler.log(logging.INFO, "switched to the gateway %s", gateway)
             self.preferred = self._cursor = gateway
 
+    def charge(self, gateway: Gateway) -> None:
+        """Count a gateway against the budget for one period."""
+        gateway.hedged_at = self._scheduler.now
+        self._recent.add(gateway)
+
     def hedge(self) -> Gateway | None:
         """Return the gateway for a hedge. One that has responded to a recent hedge needs no dial, and so no budget."""
         now = self._scheduler.now
@@ -82,8 +87,8 @@ class Failover:
         for gateway in self._ring_after(self._cursor):
             eligible = gateway.responded_at > gateway.hedged_at if gateway in recent else len(recent) < BUDGET
             if eligible and gateway is not self.preferred:
-                gateway.hedged_at, self._cursor = now, gateway
-                recent.add(gateway)
+                self.charge(gateway)
+                self._cursor = gateway
                 return gateway
         return None
 

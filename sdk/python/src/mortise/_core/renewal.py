@@ -39,10 +39,9 @@ class Renewer:
         self._round_at = self._scheduler.now
         self._next_round_at = self._round_at + self._interval
         self._step_at = math.inf  # while no item is missing
-        self._retry_at = math.inf  # unless a request of ask has found its gateway broken
-        self._asked: Requests = {}  # those of ask that are in flight
+        self._retry_at = math.inf  # unless a request of ask has found its gateway broken, or a response was partial
+        self._asked: Requests = {}  # those of ask and _name_omitted that are in flight
         self._named_at: dict[Item, float] = {}  # see _name_omitted
-        self._namings: Requests = {}  # those of _name_omitted that are in flight
         self._hedging = False  # an item was late in the previous step
         self._failures = 0  # since the latest result
 
@@ -54,6 +53,8 @@ class Renewer:
             if self._next_round() <= now:
                 self._begin_round()
             self._retry_at = math.inf
+            if self._step_at <= now:
+                self._name_omitted()
             self.ask(self.missing)
             if self._step_at <= now:
                 self._step_at = math.inf
@@ -86,6 +87,8 @@ class Renewer:
         if gateway := self._failover.preferred:
             in_flight = {item for attempt, asked in self._asked.items() if attempt.gateway is gateway for item in asked}
             self._asked |= self._lease.send(gateway, [item for item in items if item not in in_flight])
+            if sum(attempt.gateway is gateway for attempt in self._asked) > 1:  # they need a second connection
+                self._failover.charge(gateway)
 
     def _hedge_late_items(self) -> None:
         lease, now = self._lease, self._scheduler.now
@@ -96,18 +99,19 @@ class Renewer:
             for _ in range(2 if self._hedging else 1):
                 if gateway := self._failover.hedge():
                     lease.send(gateway, late)
-            self._name_omitted(late)
         self._hedging = bool(late)
 
-    def _name_omitted(self, late: list[Item]) -> None:
+    def _name_omitted(self) -> None:
         """Name the holds of late tags, because they may have migrated away from a shard that can no longer say so."""
         lease, now = self._lease, self._scheduler.now
         self._named_at = {tag: at for tag, at in self._named_at.items() if now - at < lease.ttl}
-        tags = {tag for tag in late if self.missing[tag].omitted and tag not in self._named_at}
+        tags = {tag for tag, state in self.missing.items() if state.late and state.omitted} - self._named_at.keys()
         if tags and (gateway := self._failover.preferred):
             self._named_at |= dict.fromkeys(tags, now)
             holds = [h for h in lease.holds if lease.item_of(h) in tags and not h.status(now)]  # H18
-            self._namings |= lease.send(gateway, holds)
+            tag_of: dict[Item, Item] = {hold: lease.item_of(hold) for hold in holds}
+            for attempt, named in lease.send(gateway, holds).items():
+                self._asked[attempt] = [tag_of[hold] for hold in named]
 
     def settle(self, item: Item, attempt: Attempt) -> None:
         """Record a result for an item. One that was requested before this round does not count for the round."""
@@ -121,14 +125,16 @@ class Renewer:
         else:
             del self.missing[item]
 
+    def on_partial_response(self) -> None:
+        """Ask again at once, because the next step may already be the one that dials."""
+        self._retry_at = self._scheduler.now
+
     def on_end(self, attempt: Attempt) -> None:
         """Record that a request is no longer in flight."""
-        named = set(self._namings.pop(attempt, ()))
-        if named and not isinstance(attempt.result, dict):
-            # A naming that fails does not count, so the next step repeats it.
-            for hold in self._lease.holds:
-                if hold in named:
-                    self._named_at.pop(self._lease.item_of(hold), None)
-        if self._asked.pop(attempt, None) and attempt.broken:
+        items = self._asked.pop(attempt, ())
+        if "holds" in attempt.fields and not isinstance(attempt.result, dict):
+            for tag in items:  # a naming that fails does not count, so the next step repeats it
+                self._named_at.pop(tag, None)
+        if items and attempt.broken:
             self._retry_at = min(self._retry_at, self._scheduler.now + self._lease.transport.backoff(self._failures))
             self._failures += 1

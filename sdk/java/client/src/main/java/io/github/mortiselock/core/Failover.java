@@ -61,6 +61,12 @@ final class Failover {
         return ring.get((ring.indexOf(gateway) + 1) % ring.size());
     }
 
+    /** Counts a gateway against the budget for one period. */
+    void charge(Gateway gateway) {
+        gateway.hedgedAt = loop.now;
+        recent.add(gateway);
+    }
+
     /**
      * Returns the gateway for a hedge, or null. A gateway that has responded to a recent hedge has a connection, so
      * only the others need room in the budget.
@@ -72,8 +78,7 @@ final class Failover {
             g = after(g);
             boolean eligible = recent.contains(g) ? g.respondedAt > g.hedgedAt : recent.size() < BUDGET;
             if (eligible && g != preferred) {
-                g.hedgedAt = loop.now;
-                recent.add(g);
+                charge(g);
                 cursor = g;
                 return g;
             }

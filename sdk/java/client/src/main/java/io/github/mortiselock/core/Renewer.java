@@ -43,7 +43,7 @@ final class Renewer {
     private final long openedAt;
 
     private final Map<Item, Progress> missing = new LinkedHashMap<>();
-    private final Map<Attempt, List<? extends Item>> asked = new HashMap<>(); // the requests of ask
+    private final Map<Attempt, List<? extends Item>> asked = new HashMap<>(); // by ask and nameOmitted
     private final Map<Item, Long> namedAt = new HashMap<>(); // see nameOmitted
     private long roundAt;
     private long nextRoundAt;
@@ -98,6 +98,9 @@ final class Renewer {
             listed.forEach(this::markMissing);
         }
         retryAt = UNSCHEDULED;
+        if (loop.now >= stepAt) {
+            nameOmitted();
+        }
         ask(missing.keySet());
         if (loop.now >= stepAt) {
             stepAt = UNSCHEDULED;
@@ -116,6 +119,9 @@ final class Renewer {
             }
         });
         renew(failover.preferred, true, items);
+        if (asked.keySet().stream().filter(attempt -> attempt.gateway == failover.preferred).count() > 1) {
+            failover.charge(failover.preferred); // the requests need a second connection
+        }
     }
 
     private void hedgeLateItems() {
@@ -135,16 +141,16 @@ final class Renewer {
             for (int i = 0; i < hedges; i++) {
                 renew(failover.hedge(), false, late);
             }
-            nameOmitted(late);
         }
     }
 
     /** Looks for the holds of late tags by name, because they may have left a shard that can no longer say so. */
-    private void nameOmitted(List<Item> late) {
+    private void nameOmitted() {
         namedAt.values().removeIf(at -> loop.now - at >= lease.ttl);
         Set<Item> tags = new HashSet<>();
-        for (Item item : late) {
-            if (failover.preferred != null && missing.get(item).omitted && !namedAt.containsKey(item)) {
+        for (Item item : missing.keySet()) {
+            Progress progress = missing.get(item);
+            if (failover.preferred != null && progress.late && progress.omitted && !namedAt.containsKey(item)) {
                 namedAt.put(item, loop.now);
                 tags.add(item);
             }
@@ -154,7 +160,12 @@ final class Renewer {
                 .filter(hold -> loop.now < hold.deadline && tags.contains(lease.itemOf(hold)))
                 .<Item>map(Named::new)
                 .toList();
-        renew(failover.preferred, false, holds);
+        renew(failover.preferred, true, holds);
+    }
+
+    /** Returns the tag of a hold that nameOmitted has named, and any other item itself. */
+    private Item standsFor(Item item) {
+        return item instanceof Named named && !isMissing(item) ? lease.itemOf(named.hold()) : item;
     }
 
     /** Lets the next step name the holds of a failed request again, because a naming that fails does not count. */
@@ -178,6 +189,11 @@ final class Renewer {
 
     void markMissing(Item item) {
         missing.putIfAbsent(item, new Progress(loop.now));
+    }
+
+    /** Asks again at once, because the next step may already be the one that dials. */
+    void onPartialResponse() {
+        retryAt = loop.now;
     }
 
     void markOmitted(Tag tag) {
@@ -232,7 +248,7 @@ final class Renewer {
                 schedule();
             });
             if (isAsk) {
-                asked.put(attempt, items);
+                asked.put(attempt, items.stream().map(Renewer.this::standsFor).toList());
             }
         }
 

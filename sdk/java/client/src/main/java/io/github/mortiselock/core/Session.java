@@ -222,9 +222,15 @@ final class Session extends Lease {
                     renewer.markOmitted(tag);
                 }
             }
-            renewer.ask(applyTags(results, result));
+            var affected = applyTags(results, result);
+            if (!affected.isEmpty()) {
+                renewer.ask(affected);
+            }
             if (results.size() < tags.size()) {
                 failPartly(tags);
+                if (!results.isEmpty()) {
+                    renewer.onPartialResponse();
+                }
             }
             for (Json orphan : result.body().list("orphans")) {
                 long seq = orphan.number("seq");
