@@ -194,7 +194,7 @@ deploy-check: ## Validate ops/deploy with the real tools, and run the processes 
 	$(MAKE) binaries PLATFORMS=linux/$(ARCH)
 	ops/deploy/tools.sh deploy $(TEST_DIST) -timeout 20m ./ops/test/deploy
 
-kube-test: ## Test the image and chart under a real kubelet, in the steps matching RUN (needs root, cgroups v1)
+kube-test: $(BIN)/.pip ## Test the image and chart under a real kubelet, in the steps matching RUN (needs root, cgroups v1)
 	ops/deploy/tools.sh kube
 	$(MAKE) release PLATFORMS=linux/$(ARCH)
 	ops/deploy/tools.sh kube $(TEST_DIST) -timeout 60m ./ops/test/kube -run '$(RUN)' \

@@ -77,7 +77,7 @@ cp "$work/mortise-$version.tgz" "$dist/mortise-$version-chart.tgz"
 
 python3 -m venv "$work/python"
 "$work/python/bin/pip" install -q --disable-pip-version-check -c sdk/python/requirements-dev.txt setuptools
-"$work/python/bin/pip" wheel -q --disable-pip-version-check --no-build-isolation -w "$dist" ./sdk/python
+"$work/python/bin/pip" wheel -q --disable-pip-version-check --no-build-isolation --no-deps -w "$dist" ./sdk/python
 
 (cd sdk/typescript && npm ci --no-audit --no-fund --ignore-scripts && npm pack --loglevel error --pack-destination "$dist")
 

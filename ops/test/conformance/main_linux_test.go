@@ -48,7 +48,8 @@ cd "$REPOSITORY/sdk"
 cp -R python "$STAGE/source" # the build writes to it
 rm -rf "$STAGE/source/build" # pip would prefer the output of an earlier install to the source
 "$REPOSITORY/` + pythonTools + `pip" install -q --disable-pip-version-check --no-index --no-build-isolation \
-	--target "$STAGE/python" "$STAGE/source"
+	--no-deps --target "$STAGE/python" "$STAGE/source"
+cp -R "$REPOSITORY/` + pythonTools + `"../lib/python*/site-packages/h11 "$STAGE/python" # needs no network
 cp python/tests/*.py python/pyproject.toml "$STAGE/python"
 javac -encoding UTF-8 -d "$STAGE/java" \
 	$(find java/client/src/main/java/io java/client/src/test/java/conformance -type f)

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
@@ -15,16 +16,18 @@ import (
 // TestTutorial runs the tutorial's shell blocks in one shell, on ports of its own. The output of a block must have the
 // lines of the text block that follows it, in which an ellipsis stands for any text.
 func TestTutorial(t *testing.T) {
-	const versionCheck = "import sqlite3, sys; assert sys.version_info >= (3, 11)"
-	if err := exec.Command("python3", "-c", versionCheck).Run(); err != nil {
-		t.Skipf("install Python 3.11 or newer to enable: %v", err)
+	// The environment of the tools has the SDK's dependency, so the test needs no network.
+	root := must(filepath.Abs(repository))(t)
+	python := filepath.Join(root, ".cache/python/bin/python3")
+	if err := exec.Command(python, "-c", "import h11, sqlite3").Run(); err != nil {
+		t.Skipf("run `make deps tools` to enable: %v", err)
 	}
 	parallelUnlessLong(t)
 	const tethered, separator = "setpriv --pdeathsig KILL ", "==end-of-block==\n"
 	grpc, http := cluster.FreeAddr(t), cluster.FreeAddr(t)
 	here := strings.NewReplacer(
 		"mortise dev", fmt.Sprintf("%smortise dev --grpc %s --http %s", tethered, grpc, http),
-		"mortise server", tethered+"mortise server", "python3 pay.py", tethered+"python3 pay.py")
+		"mortise server", tethered+"mortise server", "python3 pay.py", tethered+"'"+python+"' pay.py")
 	blocks := codeBlocks(t, "docs/tutorial.md", "sh", "python", "text")
 	script := "set -euo pipefail\ntrap 'tail *.log' EXIT\n"
 	for _, b := range blocks {
@@ -40,7 +43,7 @@ func TestTutorial(t *testing.T) {
 	}
 	cmd := exec.Command("bash", "-c", script)
 	cmd.Dir, cmd.Env = builtCheckout(t), append(os.Environ(), "TMPDIR="+t.TempDir(), "PYTHONDONTWRITEBYTECODE=1",
-		"MORTISE_ENDPOINTS="+grpc, "MORTISE_HTTP_ENDPOINTS=http://"+http)
+		"MORTISE_ENDPOINTS="+grpc, "MORTISE_HTTP_ENDPOINTS=http://"+http, "PYTHONPATH="+root+"/sdk/python/src")
 	shell := cluster.StartProcess(t, "the tutorial", cmd)
 	if status := shell.Wait(t, 5*time.Minute); status != 0 {
 		t.Fatalf("exit status %d", status)

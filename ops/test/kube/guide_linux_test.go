@@ -73,11 +73,15 @@ type guide struct {
 // service as the admin.
 func newGuide(t *testing.T, service string) *guide {
 	g := &guide{dir: t.TempDir(), scripts: readScripts(t)}
+	pythonTools, err := filepath.Abs("../../../.cache/python")
+	if err != nil {
+		t.Fatal(err)
+	}
 	for name, value := range map[string]string{
 		"PATH": g.dir + ":" + os.Getenv("PATH"), "IMAGE": "mortise", "PYTHONPATH": g.dir + "/wheel",
 		"MORTISE_ENDPOINTS": service + ":7420", "MORTISE_HTTP_ENDPOINTS": "https://" + service + ":7421",
 		"MORTISE_CA_FILE": g.dir + "/certs/ca.crt", "MORTISE_CERT_FILE": g.dir + "/certs/client-admin.crt",
-		"MORTISE_KEY_FILE": g.dir + "/certs/client-admin.key",
+		"MORTISE_KEY_FILE": g.dir + "/certs/client-admin.key", "PYTHON_TOOLS": pythonTools,
 	} {
 		t.Setenv(name, value)
 	}
@@ -85,7 +89,8 @@ func newGuide(t *testing.T, service string) *guide {
 		ln -s "$MORTISE_BIN" mortise
 		mkdir -p ops/deploy/helm
 		tar -xf "$dist"/mortise-*-chart.tgz -C ops/deploy/helm
-		python3 -m zipfile -e "$dist"/mortise_lock-*.whl wheel`)
+		python3 -m zipfile -e "$dist"/mortise_lock-*.whl wheel
+		cp -R "$PYTHON_TOOLS"/lib/python*/site-packages/h11 wheel # pip has no network here`)
 	t.Cleanup(func() {
 		g.run(t, `kubectl -n locks delete statefulsets,deployments,jobs --all
 			kubectl -n locks delete pods --all --now

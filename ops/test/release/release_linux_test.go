@@ -50,7 +50,7 @@ func TestArtifactsTakeLocks(t *testing.T) {
 			cd usr/local && example sh | bash`,
 		"wheel": `
 			python3 -m venv venv
-			venv/bin/pip install -q --no-index "$DIST/mortise_lock-$VERSION-py3-none-any.whl"
+			venv/bin/pip install -q "$DIST/mortise_lock-$VERSION-py3-none-any.whl"
 			example python | venv/bin/python`,
 		"npm": `
 			echo {} >package.json

@@ -374,19 +374,3 @@ def test_fork(a, connect, name):
 def test_idempotency_key():
     assert mortise.idempotency_key("payout", "INV-7") == "0a8db23c-c495-8c20-b410-0383668c7dee"
     assert mortise.idempotency_key("payé", "🔒", "") == "590b99c5-701e-8ff6-a398-592a31614138"
-
-
-@pytest.mark.parametrize(
-    "rest",
-    [
-        b"Content-Length: 7\r\n\r\n{  \r\n }",
-        b"Transfer-Encoding: chunked\r\n\r\n1;x\r\n{\r\n1\r\n}\r\n0\r\nA: b\r\n\r\n",
-        b"Connection: close\r\n\r\n{}",
-    ],
-)
-def test_responses_of_proxies_in_any_fragments(rest):
-    data, decoder = b"HTTP/1.1 200 OK\r\ncontent-type: application/json\r\n" + rest, _network.Decoder()
-    *incomplete, last = [decoder.feed(bytes([byte])) for byte in data]
-    assert not any(incomplete)
-    assert (last or decoder.feed(b"")).body == {}
-    assert decoder.reusable == (b"close" not in rest)

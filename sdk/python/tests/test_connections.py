@@ -12,7 +12,7 @@ from unittest import mock
 import pytest
 
 import mortise
-from mortise import _connections, _network, _options
+from mortise import _connections, _http, _network, _options
 from mortise._core.scheduler import Flag
 
 FREE = {"holders": [], "waiters": 0, "limit": 0, "delayed_ms": 0}
@@ -24,16 +24,21 @@ def response(body, status=200, headers="Mortise-Cluster-Id: 1\r\n"):
     return (head + text).encode()
 
 
+def codec(url="http://10.0.0.1"):
+    (endpoint,) = _options.config([url], {}).endpoints
+    return _http.Codec(mock.Mock(gateway=mock.Mock(endpoint=endpoint), method="List", fields={}, cluster_id=""), "")
+
+
 @contextmanager
-def peer(*replies):
+def peer(*replies, on_line=lambda _: None):
     """Yield the URL of a server that sends one reply per connection, and then resets it."""
 
     def serve():
         with suppress(OSError):
             for reply in replies:
                 with listener.accept()[0] as connection, connection.makefile("rb") as request:
-                    while request.readline().strip():
-                        pass
+                    while line := request.readline().strip():
+                        on_line(line.decode())
                     connection.sendall(reply)
                     connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
 
@@ -62,19 +67,80 @@ def test_call_outlasts_resets_and_the_errors_of_a_proxy(describe):
         assert describe(url).holders == ()
 
 
-@pytest.mark.parametrize("body", [{"message": "slow down"}, {"error": "slow down"}, {"error": {"text": "slow down"}}])
+@pytest.mark.parametrize("body", [{"message": "slow down"}, {"error": "slow down"}, {"error": {"reason": "slow down"}}])
 def test_error_of_a_proxy_is_quoted(body):
-    pytest.raises(ValueError, _network.Decoder().feed, response(body, 429, "")).match("status 429 .* down")
+    pytest.raises(ValueError, codec().feed, response(body, 429, "")).match("status 429 .* down")
+
+
+@pytest.mark.parametrize("describe", [describe_blocking, describe_asyncio])
+def test_proxy_with_a_path_prefix_and_its_own_headers(describe):
+    lines = []
+    headers = f"MORTISE-CLUSTER-ID: 1\r\nVia: a\r\nVia: b\r\nSet-Cookie: {'x' * 20_000}\r\n"
+    reply = response(FREE, 200, headers).replace(b"application/json", b"Application/JSON; charset=utf-8")
+    with peer(*[reply] * 20, on_line=lines.append) as url:
+        assert describe(url.upper() + "/Locks/").holders == ()
+    assert lines[0].startswith("GET /Locks/v1/LockService/Describe?")
+    assert "Accept-Encoding: identity" in lines
+
+
+@pytest.mark.parametrize(
+    ("url", "host", "server_name"),
+    [
+        ("http://app_mortise_1:80", "app_mortise_1", "app_mortise_1"),
+        ("https://mortise.svc./locks", "mortise.svc.", "mortise.svc"),
+        ("https://[::1]:80", "[::1]:80", "::1"),
+    ],
+)
+def test_host_and_server_name(url, host, server_name):
+    assert f"\r\nHost: {host}\r\n".encode() in codec(url).request
+    assert _options.config([url], {}).endpoints[0].server_name == server_name
+
+
+@pytest.mark.parametrize(
+    "url", ["http://u:secret@a", "http://a?secret", "http://a/#secret", "http://a:0", "http://a b"]
+)
+def test_invalid_endpoint(url):
+    assert "secret" not in str(pytest.raises(mortise.InvalidError, mortise.Client, [url]).value)
+
+
+def test_token_over_plaintext_needs_the_option(monkeypatch):
+    def connect(**options):
+        return mortise.Client.from_env(["http://mesh"], token="t", ca_file=None, cert_file=None, **options)
+
+    pytest.raises(mortise.InvalidError, connect).match("allow_plaintext_token")
+    connect(allow_plaintext_token=True)
+    monkeypatch.setenv("MORTISE_ALLOW_PLAINTEXT_TOKEN", "1")
+    connect()
+    monkeypatch.setenv("MORTISE_ALLOW_PLAINTEXT_TOKEN", "yes")
+    pytest.raises(mortise.InvalidError, connect).match("must be true")
+
+
+@pytest.mark.parametrize(
+    ("data", "reusable"),
+    [
+        (b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}", True),
+        (b"HTTP/1.1 200\r\nTransfer-Encoding: chunked\r\n\r\n1;x\r\n{\r\n1\r\n}\r\n0\r\nA: b\r\n\r\n", True),
+        (b"HTTP/1.1 200 OK\r\nConnection: close\r\nConnection: x\r\nContent-Length: 2\r\n\r\n{}", False),
+        (b"HTTP/1.0 200 OK\r\nContent-Length: 2\r\n\r\n{}", False),
+        (b"HTTP/1.1 200 OK\r\n\r\n{}", False),
+    ],
+)
+def test_responses_of_proxies_in_any_fragments(data, reusable):
+    decoder = codec()
+    *incomplete, last = [decoder.feed(bytes([byte])) for byte in data]
+    assert not any(incomplete)
+    assert (last or decoder.feed(b"")).body == {}
+    assert decoder.reusable == reusable
 
 
 def test_interim_responses_are_skipped():
-    assert _network.Decoder().feed(b"HTTP/1.1 103 Early Hints\r\nLink: <a>\r\n\r\n" + response(FREE)).body == FREE
+    assert codec().feed(b"HTTP/1.1 103 Early Hints\r\nLink: <a>\r\n\r\n" + response(FREE)).body == FREE
 
 
 def test_endless_response_does_not_occupy_the_thread():
     chunks = mock.Mock(spec=socket.socket, send=len)
     chunks.recv.side_effect = [b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n", *[b"1\r\nx\r\n"] * 100]
-    steps = _connections._converse(_connections._Exchange(mock.Mock(), chunks), b"request", None)
+    steps = _connections._converse(_connections._Exchange(mock.Mock(), chunks), codec(), None)
     for count in range(10):
         next(steps)
         assert chunks.recv.call_count == count

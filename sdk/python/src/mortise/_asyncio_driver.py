@@ -15,6 +15,7 @@ from ._core.engine import Engine, Operation
 from ._core.scheduler import Callback, Log, Task
 from ._core.transport import Abort, Attempt, Lookup, Response, aborted
 from ._errors import InvalidError
+from ._http import Codec
 from ._options import Config, Endpoint
 
 T = TypeVar("T")
@@ -107,19 +108,19 @@ class AsyncioDriver:
         with _network.fetching_token():
             token = self._config.token() if callable(self._config.token) else self._config.token
             token = await token if inspect.isawaitable(token) else token
-        request, gateway, decoder = _network.encode(attempt, token), attempt.gateway, _network.Decoder()
+        codec, gateway = Codec(attempt, token), attempt.gateway
         connection = self._pool.take(attempt)
         if not connection:
             endpoint = gateway.endpoint
-            tls, name = (self._tls.context(), endpoint.host) if endpoint.tls else (None, None)
+            tls, name = (self._tls.context(), endpoint.server_name) if endpoint.tls else (None, None)
             connection = await asyncio.open_connection(gateway.address, endpoint.port, ssl=tls, server_hostname=name)
         try:
-            connection[1].write(request)
-            while not (response := decoder.feed(await connection[0].read(1 << 16))):
+            connection[1].write(codec.request)
+            while not (response := codec.feed(await connection[0].read(1 << 16))):
                 pass
             return response
         finally:
-            if decoder.reusable:
+            if codec.reusable:
                 self._pool.put(attempt, connection, _clock.now())
             else:
                 _close(connection)

@@ -116,6 +116,13 @@ def time_limit(timeout: float | None) -> float:
     return math.inf if timeout is None else _options.seconds(-math.inf)("timeout", timeout)
 
 
+def _env_flag(variable: str) -> bool:
+    value = os.environ.get(variable, "")
+    if value not in ("true", "1", "false", "0", ""):
+        raise InvalidError(f"{variable} must be true, 1, false or 0 (is {value!r})")
+    return value in ("true", "1")
+
+
 class BaseClient:
     def __init__(self, endpoints: Sequence[str], **options: Unpack[ClientOptions]) -> None:
         self._config = config = _options.config(endpoints, options)
@@ -132,8 +139,8 @@ class BaseClient:
         """Return a client configured by the environment. The arguments take precedence.
 
         MORTISE_HTTP_ENDPOINTS lists URLs, separated by commas; the default is port 7421 of 127.0.0.1. The other
-        variables are MORTISE_CA_FILE, MORTISE_CERT_FILE, MORTISE_KEY_FILE, MORTISE_CLUSTER_ID, and
-        MORTISE_AUTH_TOKEN_FILE (read for every request) or MORTISE_AUTH_TOKEN.
+        variables are MORTISE_CA_FILE, MORTISE_CERT_FILE, MORTISE_KEY_FILE, MORTISE_CLUSTER_ID,
+        MORTISE_ALLOW_PLAINTEXT_TOKEN, and MORTISE_AUTH_TOKEN_FILE (read for every request) or MORTISE_AUTH_TOKEN.
         """
         env = os.environ.get
         found: Json = {key: env(f"MORTISE_{key.upper()}") or None for key in ("ca_file", "cert_file", "key_file")}
@@ -141,6 +148,7 @@ class BaseClient:
             local = "https://127.0.0.1:7421" if any(found.values()) else "http://127.0.0.1:7421"
             endpoints = (env("MORTISE_HTTP_ENDPOINTS") or local).replace(",", " ").split()
         found["cluster_id"] = env("MORTISE_CLUSTER_ID")
+        found["allow_plaintext_token"] = _env_flag("MORTISE_ALLOW_PLAINTEXT_TOKEN")
         token_file = env("MORTISE_AUTH_TOKEN_FILE")
         found["token"] = Path(token_file).read_text if token_file else env("MORTISE_AUTH_TOKEN")
         found.update(options)

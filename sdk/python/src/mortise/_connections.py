@@ -8,13 +8,14 @@ import socket
 import ssl
 from collections.abc import Callable, Generator
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
 from typing import TypeVar
 
 from . import _clock, _network
 from ._core.failover import Failover
 from ._core.transport import Attempt, Response, aborted
+from ._http import Codec
 
 T = TypeVar("T")
 _Steps = Generator[int, None, T]  # yields the event of the socket for which it waits
@@ -24,7 +25,7 @@ _Steps = Generator[int, None, T]  # yields the event of the socket for which it 
 class _Exchange:
     attempt: Attempt
     socket: socket.socket | None
-    decoder: _network.Decoder = field(default_factory=_network.Decoder)
+    reusable: bool = False  # the socket can carry another request
     steps: _Steps[Response] | None = None  # None until the request is known
 
 
@@ -52,22 +53,23 @@ def _connect(exchange: _Exchange, tls: ssl.SSLContext | None) -> _Steps[socket.s
     if code := connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
         raise OSError(code, os.strerror(code))
     if tls:
-        connection = tls.wrap_socket(connection, server_hostname=endpoint.host, do_handshake_on_connect=False)
+        connection = tls.wrap_socket(connection, server_hostname=endpoint.server_name, do_handshake_on_connect=False)
         exchange.socket = connection
         yield from _when_ready(connection.do_handshake, selectors.EVENT_READ)
     return connection
 
 
-def _converse(exchange: _Exchange, request: bytes, tls: ssl.SSLContext | None) -> _Steps[Response]:
+def _converse(exchange: _Exchange, codec: Codec, tls: ssl.SSLContext | None) -> _Steps[Response]:
     connection = exchange.socket or (yield from _connect(exchange, tls))
-    unsent = memoryview(request)
+    unsent = memoryview(codec.request)
     while unsent:
         sent = yield from _when_ready(partial(connection.send, unsent), selectors.EVENT_WRITE)
         unsent = unsent[sent:]
     while True:
         yield selectors.EVENT_READ  # before every read, so that a long response does not delay the renewals
         data = yield from _when_ready(partial(connection.recv, 1 << 16), selectors.EVENT_READ)
-        if response := exchange.decoder.feed(data):
+        if response := codec.feed(data):
+            exchange.reusable = codec.reusable
             return response
 
 
@@ -102,9 +104,9 @@ class Connections:
         exchange = self.exchanges[attempt] = _Exchange(attempt, self._pool.take(attempt))
         return not exchange.socket
 
-    def send(self, attempt: Attempt, request: bytes, tls: ssl.SSLContext | None) -> None:
+    def send(self, attempt: Attempt, codec: Codec, tls: ssl.SSLContext | None) -> None:
         if exchange := self.exchanges.get(attempt):
-            exchange.steps = _converse(exchange, request, tls)
+            exchange.steps = _converse(exchange, codec, tls)
             self._advance(exchange)
 
     def end(self, attempt: Attempt, result: Response | BaseException) -> None:
@@ -114,7 +116,7 @@ class Connections:
         if connection := exchange.socket:
             with suppress(KeyError, ValueError):  # it is not waiting, or a failed handshake has closed it
                 self._selector.unregister(connection)
-            if isinstance(result, Response) and exchange.decoder.reusable:
+            if exchange.reusable:
                 self._pool.put(attempt, connection, _clock.now())
             else:
                 connection.close()

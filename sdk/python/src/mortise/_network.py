@@ -1,9 +1,8 @@
-"""What both drivers need of HTTP, TLS and DNS."""
+"""What both drivers need of connections, TLS and DNS."""
 
 from __future__ import annotations
 
 import bisect
-import json
 import logging
 import os
 import random
@@ -12,12 +11,11 @@ import ssl
 from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
 from typing import Generic, TypeVar
-from urllib.parse import urlencode
 
 from ._core.engine import Engine
 from ._core.failover import Failover, Gateway
 from ._core.scheduler import Log
-from ._core.transport import Attempt, Response
+from ._core.transport import Attempt
 from ._errors import DeniedError
 from ._options import Config, Endpoint
 
@@ -28,7 +26,6 @@ logger = logging.getLogger("mortise")
 _MAX_IDLE_TIME = 60  # a gateway closes a connection after twice this, which only the next request would notice
 _KEPT_CONNECTIONS = 8  # per gateway, for _MAX_IDLE_TIME
 _SURPLUS_IDLE_TIME = 1  # of the others; many polls can end together, and the next ones need their connections
-_MAX_RESPONSE_BYTES = 64 << 20
 
 
 def new_engine(config: Config) -> Engine:
@@ -73,103 +70,6 @@ def fetching_token() -> Generator[None]:
         yield
     except Exception as e:
         raise DeniedError(f"cannot get the bearer token: {e}") from e
-
-
-def encode(attempt: Attempt, token: object) -> bytes:
-    """Return the HTTP/1.1 request of an attempt."""
-    if not isinstance(token, str) or not (token.isascii() and token.strip().isprintable()):
-        raise DeniedError("the bearer token must be a str of printable ASCII")
-    endpoint, path = attempt.gateway.endpoint, f"/v1/LockService/{attempt.method}"
-    if attempt.method in ("Describe", "List"):
-        head, body = [f"GET {path}?{urlencode(attempt.fields)} HTTP/1.1"], b""
-    else:
-        body = json.dumps(attempt.fields, ensure_ascii=False, separators=(",", ":")).encode()
-        head = [f"POST {path} HTTP/1.1", "Content-Type: application/json", f"Content-Length: {len(body)}"]
-    head.append(f"Host: {f'[{endpoint.host}]' if ':' in endpoint.host else endpoint.host}:{endpoint.port}")
-    if token:
-        head.append(f"Authorization: Bearer {token.strip()}")
-    if attempt.cluster_id:
-        head.append(f"Mortise-Cluster-Id: {attempt.cluster_id}")
-    return "\r\n".join([*head, "", ""]).encode() + body
-
-
-def _is_from_gateway(status: str, body: object) -> bool:
-    """A proxy may report its own errors in JSON too."""
-    match body:
-        case {"error": {"reason": str()}}:
-            return True
-    return status == "200" and isinstance(body, dict)
-
-
-class Decoder:
-    """Parses one HTTP/1.1 response."""
-
-    def __init__(self) -> None:
-        self.reusable = False  # the connection can carry another request
-        self._buffer, self._size, self._eof = bytearray(), 0, False
-        self._parser = self._parse()
-
-    def feed(self, data: bytes) -> Response | None:
-        """Take the result of a read, and return the response once it is complete."""
-        self._buffer += data
-        self._size, self._eof = self._size + len(data), not data
-        if self._size > _MAX_RESPONSE_BYTES:
-            raise ValueError(f"the response exceeds {_MAX_RESPONSE_BYTES} bytes")
-        try:
-            next(self._parser)
-        except StopIteration as e:
-            response: Response = e.value
-            return response
-        if self._eof:
-            raise ConnectionError("the connection was closed")
-        return None
-
-    def _read(self, size: int) -> Generator[None, None, bytes]:
-        while len(self._buffer) < size:
-            yield
-        data = bytes(self._buffer[:size])
-        del self._buffer[:size]
-        return data
-
-    def _line(self) -> Generator[None, None, str]:
-        while (end := self._buffer.find(b"\n")) < 0:
-            yield
-        return (yield from self._read(end + 1)).decode("latin-1").strip()
-
-    def _head(self) -> Generator[None, None, tuple[str, str, dict[str, str]]]:
-        """Return the minor version, the status and the headers."""
-        if (yield from self._read(7)) != b"HTTP/1.":
-            raise ValueError("the response is not from a gateway's HTTP port")
-        minor, status, *_ = (yield from self._line()).split()
-        headers = {}
-        while line := (yield from self._line()):
-            key, _colon, value = line.partition(":")
-            headers[key.lower()] = value.strip()
-        return minor, status, headers
-
-    def _parse(self) -> Generator[None, None, Response]:
-        minor, status, headers = yield from self._head()
-        while status.startswith("1"):  # an interim response of a proxy
-            minor, status, headers = yield from self._head()
-        body = bytearray()
-        if headers.get("transfer-encoding", "").lower() == "chunked":
-            while size := int((yield from self._line()).partition(";")[0], 16):
-                body += (yield from self._read(size + 2))[:-2]
-            while (yield from self._line()):  # trailers
-                pass
-        elif "content-length" in headers:
-            body += yield from self._read(int(headers["content-length"]))
-        else:
-            while not self._eof:
-                yield
-            body = self._buffer
-        decoded = json.loads(body) if headers.get("content-type") == "application/json" else None
-        if not _is_from_gateway(status, decoded):
-            raise ValueError(f"status {status} is not from a gateway's HTTP port: {bytes(body[:100])!r}")
-        self.reusable = minor == "1" and not (
-            self._eof or self._buffer or "close" in headers.get("connection", "").lower()
-        )
-        return Response(int(status), headers.get("mortise-cluster-id", ""), decoded)
 
 
 class Pool(Generic[C]):

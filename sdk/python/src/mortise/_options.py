@@ -6,10 +6,11 @@ import ipaddress
 import math
 import numbers
 import os
+import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Literal, TypedDict, cast, get_args
-from urllib.parse import urlsplit
+from urllib.parse import quote, urlsplit
 
 from ._errors import InvalidError, InvalidTypeError, LostError
 
@@ -27,6 +28,7 @@ class ClientOptions(TypedDict, total=False):
     request_timeout: How long a call that does not wait for a lock is retried. Default: 10.
     token: A bearer token, or a function that is called for every request. Client calls it on other threads.
         AsyncClient calls it on the event loop, and accepts a coroutine function.
+    allow_plaintext_token: Send the token over http beyond loopback, as in a mesh that encrypts the traffic.
     ca_file: The CAs to trust for https. Default: those of the system.
     cert_file, key_file: A client certificate. New connections use the files' current contents.
     cluster_id: The expected cluster. Default: the first one that responds.
@@ -37,6 +39,7 @@ class ClientOptions(TypedDict, total=False):
     max_suspend: float | None
     request_timeout: float | None
     token: Token | None
+    allow_plaintext_token: bool | None
     ca_file: str | os.PathLike[str] | None
     cert_file: str | os.PathLike[str] | None
     key_file: str | os.PathLike[str] | None
@@ -150,6 +153,7 @@ _CLIENT_CHECKS: _Checks = {
     "max_suspend": seconds(0, 600),
     "request_timeout": seconds(0.001),
     "token": _token,
+    "allow_plaintext_token": _boolean,
     "ca_file": _path,
     "cert_file": _path,
     "key_file": _path,
@@ -202,6 +206,18 @@ class Endpoint:
     port: int
     tls: bool
     is_address: bool  # host needs no lookup
+    prefix: str  # of every path; it has no trailing slash
+
+    @property
+    def authority(self) -> str:
+        """The value of the Host header."""
+        host = f"[{self.host}]" if ":" in self.host else self.host
+        return host if self.port == (443 if self.tls else 80) else f"{host}:{self.port}"
+
+    @property
+    def server_name(self) -> str:
+        """The name for SNI and for the check of the certificate."""
+        return self.host.removesuffix(".")
 
 
 @dataclass(frozen=True)
@@ -212,6 +228,7 @@ class Config:
     max_suspend: float = 0
     request_timeout: float = 10
     token: Token = field(default="", repr=False)
+    allow_plaintext_token: bool = False
     ca_file: str = ""
     cert_file: str = ""
     key_file: str = ""
@@ -219,10 +236,12 @@ class Config:
 
 
 def _endpoint(url: str, options: dict[str, Any]) -> Endpoint:
+    if re.search(r"^[^/]*(//)?[^/]*@|[?#]", url):  # the error omits the URL, because these parts may have a secret
+        raise InvalidError("an endpoint must not have userinfo (a user name or password), a query or a fragment")
     try:
         parts = urlsplit(url)
         tls, host, port = parts.scheme == "https", (parts.hostname or "").encode("idna").decode(), parts.port
-        valid = parts.scheme in ("http", "https") and host and not parts.path.strip("/")
+        valid = parts.scheme in ("http", "https") and re.fullmatch(r"[\w.:%-]+", host) and port != 0
     except ValueError:
         valid = False
     if not valid:
@@ -233,9 +252,13 @@ def _endpoint(url: str, options: dict[str, Any]) -> Endpoint:
         loopback, is_address = host == "localhost", False
     if not tls and (options.get("ca_file") or options.get("cert_file")):
         raise InvalidError(f"ca_file and cert_file require https endpoints (got {url})")
-    if not tls and options.get("token") and not loopback:
-        raise InvalidError(f"a bearer token requires https, unless the endpoint is on loopback (got {url})")
-    return Endpoint(url, host, port or (443 if tls else 80), tls, is_address)
+    if options.get("token") and not (tls or loopback or options.get("allow_plaintext_token")):
+        raise InvalidError(
+            f"a bearer token requires https or loopback (got {url}); if a mesh encrypts the traffic, "
+            "set allow_plaintext_token or MORTISE_ALLOW_PLAINTEXT_TOKEN"
+        )
+    prefix = quote(parts.path.rstrip("/"), safe="/%:@!$&'()*+,;=")
+    return Endpoint(url, host, port or (443 if tls else 80), tls, is_address, prefix)
 
 
 def config(endpoints: Sequence[str], options: ClientOptions) -> Config:

@@ -28,6 +28,7 @@ from ._core.engine import Engine, Operation
 from ._core.scheduler import Callback, Log, Task
 from ._core.transport import Abort, Attempt, Lookup, Response, aborted
 from ._errors import UnavailableError
+from ._http import Codec
 from ._options import Config
 
 T = TypeVar("T")
@@ -212,6 +213,6 @@ class ThreadDriver:
             with _network.fetching_token():
                 token = self._config.token() if callable(self._config.token) else self._config.token
             tls = self._tls.context() if handshake else None
-            return partial(self._connections.send, attempt, _network.encode(attempt, token), tls)
+            return partial(self._connections.send, attempt, Codec(attempt, token), tls)
         except BaseException as e:
             return partial(self._connections.end, attempt, e)
