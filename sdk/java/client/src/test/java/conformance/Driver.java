@@ -51,7 +51,7 @@ public final class Driver {
                 }
             }
         } finally {
-            client.closeNow();
+            client.close();
         }
     }
 

@@ -10,8 +10,6 @@ import java.util.concurrent.atomic.AtomicBoolean;
 final class CallFuture<T> extends CompletableFuture<T> {
     private final CallFuture<?> root;
     private final AtomicBoolean decided;
-    /** Set by every cancel of this stage, also by one that is too late. */
-    final AtomicBoolean unwanted = new AtomicBoolean();
     /** Set on the root before the application receives it. */
     volatile Runnable withdraw;
 
@@ -23,6 +21,14 @@ final class CallFuture<T> extends CompletableFuture<T> {
     private CallFuture(CallFuture<?> root) {
         this.root = root;
         decided = root.decided;
+    }
+
+    /** Returns the result of a call that was rejected before it started. */
+    static <T> CallFuture<T> failed(Throwable error) {
+        CallFuture<T> future = new CallFuture<>();
+        future.withdraw = () -> {};
+        future.fail(error);
+        return future;
     }
 
     void deliver(T value) {
@@ -44,7 +50,6 @@ final class CallFuture<T> extends CompletableFuture<T> {
 
     @Override
     public boolean cancel(boolean mayInterruptIfRunning) {
-        unwanted.set(true);
         return finish(preempt(), super.cancel(mayInterruptIfRunning));
     }
 

@@ -31,6 +31,7 @@ public final class ClientBuilder {
     private Duration requestTimeout = Duration.ofSeconds(10);
     private long maxSuspend;
     private Supplier<String> token;
+    private boolean allowPlaintextToken;
     private SSLContext sslContext;
     private Path caFile;
     private Path certFile;
@@ -41,7 +42,8 @@ public final class ClientBuilder {
     /**
      * Applies those of these environment variables that are set: {@code MORTISE_HTTP_ENDPOINTS} (URLs, separated by
      * commas), {@code MORTISE_CA_FILE}, {@code MORTISE_CERT_FILE}, {@code MORTISE_KEY_FILE},
-     * {@code MORTISE_CLUSTER_ID}, and {@code MORTISE_AUTH_TOKEN_FILE} or else {@code MORTISE_AUTH_TOKEN}.
+     * {@code MORTISE_CLUSTER_ID}, {@code MORTISE_ALLOW_PLAINTEXT_TOKEN} (true, 1, false or 0), and
+     * {@code MORTISE_AUTH_TOKEN_FILE} or else {@code MORTISE_AUTH_TOKEN}.
      */
     public ClientBuilder fromEnv() {
         env("HTTP_ENDPOINTS", value -> endpoints(value.split("[,\\s]+")));
@@ -51,6 +53,11 @@ public final class ClientBuilder {
         env("CLUSTER_ID", this::clusterId);
         env("AUTH_TOKEN", this::token);
         env("AUTH_TOKEN_FILE", value -> tokenFile(Path.of(value)));
+        env("ALLOW_PLAINTEXT_TOKEN", value -> {
+            String rule = "MORTISE_ALLOW_PLAINTEXT_TOKEN must be true, 1, false or 0";
+            Arguments.require(value.matches("true|1|false|0"), rule, value);
+            allowPlaintextToken(value.matches("true|1"));
+        });
         return this;
     }
 
@@ -105,7 +112,16 @@ public final class ClientBuilder {
         return this;
     }
 
-    /** Sets a bearer token. It is sent only over TLS or to loopback. */
+    /**
+     * Allows a bearer token with http endpoints beyond loopback. Anyone who can read the traffic can then use the
+     * token, so enable this only where something else, such as a service mesh, encrypts it. The default is false.
+     */
+    public ClientBuilder allowPlaintextToken(boolean allow) {
+        allowPlaintextToken = allow;
+        return this;
+    }
+
+    /** Sets a bearer token. Without {@link #allowPlaintextToken}, it is sent only over TLS or to loopback. */
     public ClientBuilder token(String token) {
         Objects.requireNonNull(token, "token");
         return token(() -> token);
@@ -176,8 +192,9 @@ public final class ClientBuilder {
         Arguments.require(uri.getHost() != null && uri.getPort() <= 65535, rule, url);
         if (uri.getScheme().equals("http")) {
             Arguments.require(!tls, "TLS settings require an https endpoint", url);
-            Arguments.require(token == null || uri.getHost().matches(LOOPBACK),
-                    "a bearer token requires an endpoint that is https or on loopback", url);
+            Arguments.require(token == null || allowPlaintextToken || uri.getHost().matches(LOOPBACK),
+                    "a bearer token requires an endpoint that is https or on loopback, or the option "
+                            + "allowPlaintextToken (MORTISE_ALLOW_PLAINTEXT_TOKEN)", url);
         }
         return new Route(uri, uri.getHost());
     }

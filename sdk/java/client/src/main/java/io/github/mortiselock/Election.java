@@ -105,6 +105,7 @@ public final class Election implements AutoCloseable {
             Faults.log(Level.WARNING, "campaigning again for " + name + ": " + e.getMessage(), null);
             return false;
         }
+        unreleased.setOwner(thread, true);
         boolean told = serve(unreleased);
         release();
         return told;

@@ -36,15 +36,18 @@ public final class Grant implements AutoCloseable {
     private final Engine engine;
     private final Hold hold;
     private final LockOptions options;
-    private final AtomicBoolean unwanted; // the application has tried to cancel or release the grant
+    private final Owners owners;
+    private final AtomicBoolean releaseCalled;
     private long minHoldSeq; // guarded by the engine
 
-    Grant(Engine engine, Hold hold, LockOptions options, AtomicBoolean unwanted) {
+    Grant(Engine engine, Owners owners, Hold hold, LockOptions options) {
         this.engine = engine;
+        this.owners = owners;
         this.hold = hold;
         this.options = options;
-        this.unwanted = unwanted;
-        engine.whenUnreachable(this, () -> hold.onUnreachable(unwanted.get()));
+        AtomicBoolean called = new AtomicBoolean(); // the lambda must not refer to the grant
+        releaseCalled = called;
+        engine.whenUnreachable(this, () -> hold.onUnreachable(called.get()));
     }
 
     /** Returns the lock's name. */
@@ -89,15 +92,37 @@ public final class Grant implements AutoCloseable {
      * @throws LockLostException if the grant is not valid
      */
     public void check() {
-        LockLostException cause = engine.get(core -> hold.cause());
+        LockLostException cause = cause();
         if (cause != null) {
             throw cause;
         }
     }
 
+    /**
+     * Declares that the calling thread works under this grant until its release, as {@link MortiseClient#withLock}
+     * does. It is meant for adapters whose framework has separate calls to lock and to unlock.
+     *
+     * @throws LockLostException if the grant is not valid. The work must not start. A suspended grant can still resume.
+     */
+    public void beginScope() {
+        check();
+        setOwner(Thread.currentThread(), true);
+        check(); // the client may have been closed before it knew of the scope
+    }
+
+    /** Records the thread that uses the grant, which is null for asynchronous work, and whether it is in a scope. */
+    void setOwner(Thread thread, boolean scope) {
+        owners.set(hold, new Owners.Owner(options, thread, scope));
+    }
+
     /** Reports whether the grant is {@linkplain LockOptions#withMaxSuspend suspended}. */
     public boolean isSuspended() {
-        return engine.get(core -> hold.suspended());
+        return engine.get(core -> hold.suspended() && !hold.over());
+    }
+
+    /** Returns why the grant is not valid, or null. */
+    LockLostException cause() {
+        return engine.get(core -> hold.cause());
     }
 
     /** Returns a number that identifies the current period of unbroken validity, or 0 if the grant is not valid. */
@@ -209,7 +234,7 @@ public final class Grant implements AutoCloseable {
 
     private boolean hasResumed() {
         boolean suspended = isSuspended();
-        LockLostException cause = engine.get(core -> hold.cause());
+        LockLostException cause = cause();
         if (cause != null && cause.lossReason() != LossReason.SUSPENDED) {
             throw cause;
         }
@@ -248,10 +273,10 @@ public final class Grant implements AutoCloseable {
      * Ends the grant at once, and releases the lock. An unconfirmed release continues in the background.
      *
      * @return whether the service confirmed the release in this call, which takes at most the request timeout. The
-     *     future fails with a {@link LockLostException} if the lock was lost earlier, or a suspension made it invalid.
+     *     future fails with a {@link LockLostException} if a loss, a suspension or a close made the grant invalid.
      */
     public CompletableFuture<Boolean> releaseAsync() {
-        unwanted.set(true); // the next steps fail if the heap is full
+        releaseCalled.set(true); // the next steps fail if the heap is full
         CompletableFuture<Boolean> result = new CompletableFuture<>();
         engine.run(core -> hold.release(result::complete, result::completeExceptionally));
         Reference.reachabilityFence(this); // or the release of unreachable grants could come first

@@ -2,7 +2,7 @@ package io.github.mortiselock;
 
 import java.time.Duration;
 
-/** The service rejected an argument. Retrying cannot succeed. */
+/** The service rejected an argument, or a scope would wait for its own lock. Retrying cannot succeed. */
 public final class InvalidRequestException extends MortiseException {
     private static final long serialVersionUID = 1;
 

@@ -4,6 +4,7 @@ import io.github.mortiselock.core.Core;
 import io.github.mortiselock.core.Request;
 import java.time.Duration;
 import java.util.HashMap;
+import java.util.List;
 import java.util.Locale;
 import java.util.Map;
 
@@ -71,17 +72,18 @@ public final class LockOptions {
     }
 
     /**
-     * Limits the wait for a busy lock. Zero does not queue. If no gateway responds, the call lasts at least the
-     * client's request timeout. By default {@code lock} waits without limit, also through an outage, and
-     * {@code tryLock} does not wait.
+     * Limits the whole acquire, including the time to connect. At the limit, the call fails with a
+     * {@link LockHeldException} if the service has reported the lock as busy, and otherwise with an
+     * {@link UnavailableException}. Zero does not queue, and lasts at most the client's request timeout. By default
+     * {@code lock} waits without limit, also through an outage, and {@code tryLock} does not wait.
      */
     public LockOptions withTimeout(Duration timeout) {
         return new LockOptions(mode, fields, Arguments.nanos("timeout", timeout), maxHold, maxSuspend, continueFenced);
     }
 
     /**
-     * Ends the grant with {@link LossReason#MAX_HOLD} once it has been held for a positive duration, and then frees the
-     * lock. The client enforces the limit; if the process is paused, the lock stays held until the lease expires.
+     * Ends the grant with {@link LossReason#MAX_HOLD} once it has been held for a positive duration, and frees the lock
+     * one lock-delay later. The client enforces the limit, so a paused process keeps the lock until its lease expires.
      */
     public LockOptions withMaxHold(Duration maxHold) {
         long nanos = Arguments.positiveNanos("maxHold", maxHold);
@@ -121,7 +123,7 @@ public final class LockOptions {
 
     /**
      * Keeps the lock unavailable for up to a minute after the grant is lost, so that writes in flight can drain from a
-     * resource that cannot check fencing tokens. {@link MortiseClient#closeNow} can skip the delay.
+     * resource that cannot check fencing tokens. The release of a valid grant has no delay.
      */
     public LockOptions withLockDelay(Duration lockDelay) {
         return with("lock_delay_ms", Arguments.millis("lockDelay", lockDelay));
@@ -146,9 +148,27 @@ public final class LockOptions {
         return fields.containsKey("tier") ? Tier.FAST : Tier.STRICT;
     }
 
+    /** Reports whether an acquire with these options cannot be granted beside some holds of the same lock. */
+    boolean conflictsWith(List<LockOptions> held) {
+        if (held.stream().anyMatch(other -> other.mode != mode || other.mode == Mode.EXCLUSIVE)) {
+            return true;
+        }
+        return mode == Mode.COUNTED
+                && permits() + held.stream().mapToLong(LockOptions::permits).sum() > (Integer) fields.get("limit");
+    }
+
+    private int permits() {
+        return (Integer) fields.get("permits");
+    }
+
+    /** Returns the timeout in nanoseconds. */
+    long timeoutOr(long defaultTimeout) {
+        return timeout == UNSET ? defaultTimeout : timeout;
+    }
+
     Request request(String name, long defaultTimeout, long defaultMaxSuspend) {
         Map<String, Object> all = with("name", Arguments.text("name", name)).fields;
-        long wait = timeout == UNSET ? defaultTimeout : timeout;
+        long wait = timeoutOr(defaultTimeout);
         long suspension = maxSuspend == UNSET ? defaultMaxSuspend : maxSuspend;
         Arguments.require(suspension > 0 || !continueFenced, "continueFenced needs a positive maxSuspend", suspension);
         return new Request(

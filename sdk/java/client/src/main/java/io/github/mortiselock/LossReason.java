@@ -20,7 +20,7 @@ public enum LossReason {
     MAX_HOLD,
     /** An error, such as running out of memory, interrupted an update of the client's state. The client recovers. */
     FAULT,
-    /** {@link MortiseClient#closeNow} was called. */
+    /** The client was {@linkplain MortiseClient#close closed}. */
     CLOSED,
     /** The application released the grant. */
     RELEASED

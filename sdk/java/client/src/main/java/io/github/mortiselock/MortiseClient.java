@@ -6,6 +6,7 @@ import io.github.mortiselock.core.Request;
 import io.github.mortiselock.http.Engine;
 import java.time.Duration;
 import java.util.ArrayList;
+import java.util.Collection;
 import java.util.List;
 import java.util.Locale;
 import java.util.Map;
@@ -22,20 +23,34 @@ import java.util.function.Function;
 /**
  * A client of one cluster. It is thread-safe, connects on first use, and is meant to be shared by a whole process.
  *
- * <p>Locks are not reentrant, and are granted in FIFO order. Calls are retried at other gateways, and fail with a
- * {@link MortiseException}. An acquire that fails, is interrupted or is cancelled leaves no hold and no wait. Blocking
- * calls do not pin virtual threads. Futures complete on threads of the client, which may be blocked.
+ * <p>Locks are granted in FIFO order. Calls are retried at other gateways, and fail with a {@link MortiseException}. An
+ * acquire that fails, is interrupted or is cancelled leaves no hold and no wait. Blocking calls do not pin virtual
+ * threads. Futures complete on threads of the client, which may be blocked.
+ *
+ * <p>A <em>scope</em> is work that the client knows to run under a lock: that of {@link #withLock},
+ * {@link #withLockAsync} or {@link #campaign}. Locks are not reentrant, so an acquire that would wait for a scope of
+ * its own thread fails with an {@link InvalidRequestException}. If the thread got the grant from {@link #lock}, it may
+ * have passed it to another thread, so the acquire logs a warning and waits.
  */
 public final class MortiseClient implements AutoCloseable {
+    /** The work of {@link #withLock}, which returns a T or throws an E. */
+    @FunctionalInterface
+    public interface Work<T, E extends Exception> {
+        /** Does the work, which must be complete when this method returns. */
+        T run(Grant grant) throws E;
+    }
+
     private static final long WATCH_WAIT_MILLIS = 10_000;
 
     final Set<Election> elections = ConcurrentHashMap.newKeySet();
     private final Engine engine;
+    private final Owners owners;
     private final long maxSuspend;
 
     MortiseClient(Engine engine, long maxSuspend) {
         this.engine = engine;
         this.maxSuspend = maxSuspend;
+        owners = new Owners(engine);
     }
 
     /** Returns a builder with the default settings. */
@@ -43,7 +58,7 @@ public final class MortiseClient implements AutoCloseable {
         return new ClientBuilder();
     }
 
-    /** Acquires an exclusive lock. It waits without limit, also through an outage. */
+    /** Acquires an exclusive lock. It waits without limit, also while the service is unreachable. */
     public Grant lock(String name) throws InterruptedException {
         return lock(name, LockOptions.exclusive());
     }
@@ -53,10 +68,11 @@ public final class MortiseClient implements AutoCloseable {
      *
      * @param name 1 to 512 bytes of UTF-8 without control characters
      * @throws LockHeldException if the lock was busy until the {@linkplain LockOptions#withTimeout timeout}
+     * @throws UnavailableException if the timeout passed before the service responded
      */
     public Grant lock(String name, LockOptions options) throws InterruptedException {
         checkInterrupt();
-        return await(acquire(name, options, Core.FOREVER));
+        return awaitGrant(acquire(name, options, Core.FOREVER));
     }
 
     /** Acquires an exclusive lock if it is free. */
@@ -68,10 +84,49 @@ public final class MortiseClient implements AutoCloseable {
     public Optional<Grant> tryLock(String name, LockOptions options) throws InterruptedException {
         checkInterrupt();
         try {
-            return Optional.of(await(acquire(name, options, 0)));
+            return Optional.of(awaitGrant(acquire(name, options, 0)));
         } catch (LockHeldException e) {
             return Optional.empty();
         }
+    }
+
+    /** Runs work under an exclusive lock, as {@link #withLock(String, LockOptions, Work)} does. */
+    public <T, E extends Exception> T withLock(String name, Work<T, E> work) throws E, InterruptedException {
+        return withLock(name, LockOptions.exclusive(), work);
+    }
+
+    /**
+     * Acquires a lock as {@link #lock(String, LockOptions)} does, runs the work on the calling thread, and releases the
+     * lock. A loss does not interrupt the thread, so the work must {@linkplain Grant#check check} its grant.
+     *
+     * @throws LockLostException if the lock was lost before the work returned. The work starts only with a valid grant.
+     */
+    public <T, E extends Exception> T withLock(String name, LockOptions options, Work<T, E> work)
+            throws E, InterruptedException {
+        Objects.requireNonNull(work, "work");
+        try (Grant grant = lock(name, options)) {
+            grant.beginScope();
+            return work.run(grant);
+        }
+    }
+
+    /** Acquires several exclusive locks, as {@link #lockAll(Collection, LockOptions)} does. */
+    public Grants lockAll(Collection<String> names) throws InterruptedException {
+        return lockAll(names, LockOptions.exclusive());
+    }
+
+    /**
+     * Acquires exclusive locks on all names, or on none. It takes them one at a time in the order of their UTF-8 bytes,
+     * as every SDK does, so concurrent calls cannot deadlock each other. Other clients see the first locks held while
+     * it waits for the rest. After a failure it releases them, but their minimum holds still apply.
+     *
+     * @param names at least one name. A repeated name is locked once.
+     * @param options the options of each acquire, which must be exclusive. The timeout limits the whole call.
+     * @throws LockLostException if one of the first locks was lost or suspended during the call
+     */
+    public Grants lockAll(Collection<String> names, LockOptions options) throws InterruptedException {
+        checkInterrupt();
+        return Grants.acquire(this, names, options);
     }
 
     /** Acquires an exclusive lock, as {@link #lockAsync(String, LockOptions)} does. */
@@ -83,18 +138,36 @@ public final class MortiseClient implements AutoCloseable {
      * Is like {@link #lock(String, LockOptions)}, but does not block.
      *
      * <p>Cancelling or completing the future, or a stage derived from it, withdraws an acquire that is still waiting.
-     * A timeout or a cancellation can coincide with the grant, and the caller then drops a lock that is held. After a
-     * {@code cancel} of this future, such a grant is released once the garbage collector finds it; any other is only
-     * logged. To avoid that, use {@link #withLockAsync} or {@link LockOptions#withTimeout}.
+     * A timeout or a cancellation can coincide with the grant, and the caller then drops a lock that is held. It stays
+     * held until the client is closed. To avoid that, use {@link #withLockAsync} or {@link LockOptions#withTimeout}.
      */
     public CompletableFuture<Grant> lockAsync(String name, LockOptions options) {
         return acquire(name, options, Core.FOREVER);
     }
 
-    private CallFuture<Grant> acquire(String name, LockOptions options, long defaultTimeout) {
+    CallFuture<Grant> acquire(String name, LockOptions options, long defaultTimeout) {
         Request request = options.request(name, defaultTimeout, maxSuspend);
-        return start((core, future) -> core.acquire(
-                request, hold -> future.deliver(new Grant(engine, hold, options, future.unwanted)), future::fail));
+        if (request.timeout() > 0) {
+            try {
+                owners.checkReentry(name, options);
+            } catch (InvalidRequestException e) {
+                return CallFuture.failed(e);
+            }
+        }
+        return start((core, future) ->
+                core.acquire(request, hold -> future.deliver(new Grant(engine, owners, hold, options)), future::fail));
+    }
+
+    /** Waits for an acquire, and makes the calling thread the owner of its grant. */
+    static Grant awaitGrant(CallFuture<Grant> acquire) throws InterruptedException {
+        Grant grant = await(acquire);
+        grant.setOwner(Thread.currentThread(), false);
+        LockLostException cause = grant.cause();
+        if (cause != null && cause.lossReason() == LossReason.CLOSED) { // while the grant was being delivered
+            grant.releaseAsync();
+            throw Core.closedError();
+        }
+        return grant;
     }
 
     /** Runs work under an exclusive lock, as {@link #withLockAsync(String, LockOptions, Function)} does. */
@@ -109,7 +182,7 @@ public final class MortiseClient implements AutoCloseable {
      * keeps the lock, and its stage is not cancelled, because that would not stop it.
      *
      * @return the work's result, after the release. If the work succeeds but the lock was lost, the future fails with a
-     *     {@link LockLostException}.
+     *     {@link LockLostException}. The work starts only with a valid grant.
      */
     public <T> CompletableFuture<T> withLockAsync(
             String name, LockOptions options, Function<Grant, ? extends CompletionStage<T>> work) {
@@ -129,7 +202,14 @@ public final class MortiseClient implements AutoCloseable {
 
     private static <T> CompletionStage<T> runAndRelease(
             Grant grant, Function<Grant, ? extends CompletionStage<T>> work) {
-        CompletableFuture<T> done = CompletableFuture.completedFuture(grant).thenCompose(work);
+        CompletableFuture<T> done = CompletableFuture.completedFuture(grant).thenCompose(granted -> {
+            try {
+                granted.beginScope();
+                return work.apply(granted);
+            } finally {
+                granted.setOwner(null, true); // the work continues on unknown threads
+            }
+        });
         CompletableFuture<Boolean> released = done.handle((value, error) -> grant).thenCompose(Grant::releaseAsync);
         return done.thenCombine(released, (value, confirmed) -> value);
     }
@@ -251,24 +331,21 @@ public final class MortiseClient implements AutoCloseable {
     }
 
     /**
-     * Fails all waits and later calls, and {@linkplain Election#close closes} all elections. It never frees a lock that
-     * may be in use: grants stay valid, and are renewed until they are released or the process exits. Releases in
-     * progress are awaited for up to the request timeout.
+     * Fails all waits and later calls, {@linkplain Election#close closes} all elections, and makes all grants invalid
+     * with {@link LossReason#CLOSED}, which tells their work to stop.
+     *
+     * <p>The lock of a running scope stays held until the scope ends. The client cannot see a try-with-resources block,
+     * so a lock that a blocking call returned to another thread, which is still alive, also stays held until its
+     * release. All other locks are freed at once, except that a lost or suspended one keeps its lock-delay. The call
+     * waits for those releases for up to the request timeout.
      */
     @Override
     public void close() {
-        engine.run(Core::rejectOperations);
+        Thread closer = Thread.currentThread();
         List<Election> open = List.copyOf(elections);
         open.forEach(Election::leave);
+        engine.run(core -> core.close(hold -> owners.mayBeInUse(hold, closer)));
         open.forEach(Election::close);
-        engine.close(Core::close);
-    }
-
-    /**
-     * Closes the client, ends all grants and frees their locks, so stop the work that depends on them first. Locks that
-     * cannot be released within the request timeout expire instead.
-     */
-    public void closeNow() {
-        engine.close(Core::closeNow);
+        engine.awaitSettled();
     }
 }

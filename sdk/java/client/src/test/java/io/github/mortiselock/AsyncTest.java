@@ -99,32 +99,27 @@ class AsyncTest extends ServerTest {
     }
 
     @Test
-    void grantThatKotlinsTimeoutDropsIsReleased() throws Exception {
-        timeOutInKotlin("kotlin/grant", () -> client.lockAsync("kotlin/grant"));
-        eventually(() -> {
-            System.gc();
-            return rival.describe("kotlin/grant").holders().isEmpty();
-        });
-    }
-
-    @Test
-    void droppedGrantIsReportedAndStaysHeld() throws Exception {
+    void droppedGrantIsReportedAndStaysHeldEvenAfterALateCancel() throws Exception {
         CountDownLatch reported = new CountDownLatch(1);
         Logger logger = Logger.getLogger("io.github.mortiselock");
         logger.setFilter(record -> {
-            if (record.getMessage().contains("the grant of dropped ")) {
+            if (record.getMessage().contains("grant of dropped")) {
                 reported.countDown();
             }
             return true;
         });
         try {
-            client.lockAsync("dropped").get();
+            CompletableFuture<Grant> future = client.lockAsync("dropped");
+            future.get();
+            future.cancel(true);
+            future = null; // lets the collector find the grant
             do {
                 System.gc();
             } while (!reported.await(200, TimeUnit.MILLISECONDS));
         } finally {
             logger.setFilter(null);
         }
+        assertEquals(1, client.stats().holds());
         assertTrue(rival.tryLock("dropped").isEmpty());
     }
 }

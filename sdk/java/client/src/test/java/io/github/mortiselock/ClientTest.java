@@ -36,7 +36,7 @@ class ClientTest extends ServerTest {
         try (Grant grant = client.lock(name, EXCLUSIVE.withValue("10.0.0.7"))) {
             first = grant.token();
             assertTrue(client.tryLock(name).isEmpty());
-            LockOptions brief = EXCLUSIVE.withTimeout(Duration.ofMillis(50));
+            LockOptions brief = EXCLUSIVE.withTimeout(Duration.ZERO);
             LockHeldException held = assertThrows(LockHeldException.class, () -> rival.lock(name, brief));
             assertEquals(List.of("client", "10.0.0.7"), List.of(held.holder(), held.value()));
             assertEquals(first, rival.describe(name).holders().get(0).token());
@@ -69,7 +69,7 @@ class ClientTest extends ServerTest {
         assertFalse(next.isDone());
         grant.close();
         assertEquals(Tier.FAST, next.get().tier());
-        rival.closeNow();
+        rival.close();
         assertTrue(client.describe("fast", Tier.FAST).holders().isEmpty());
     }
 

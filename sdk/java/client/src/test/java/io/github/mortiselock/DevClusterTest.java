@@ -6,8 +6,10 @@ import static org.junit.jupiter.api.Assertions.assertSame;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import io.github.mortiselock.GrantStatesTest.State;
 import io.github.mortiselock.testing.DevCluster;
 import java.time.Duration;
+import java.util.List;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.Semaphore;
@@ -59,6 +61,9 @@ class DevClusterTest {
             Grant stopping = client.lock("stop", LockOptions.exclusive().withMaxSuspend(Duration.ZERO));
             Grant pausing = client.lock("pause");
             Grant fenced = client.lock("fenced", LockOptions.exclusive().withContinueFenced());
+            Grant abandoned = client.lock("abandoned");
+            Grant finishing = client.lock("finishing", LockOptions.exclusive().withContinueFenced());
+            Grants all = client.lockAll(List.of("all"));
             Semaphore hooks = new Semaphore(0);
             fenced.onSuspend(hooks::release);
             fenced.onResume(hooks::release);
@@ -69,6 +74,10 @@ class DevClusterTest {
                 hooks.acquire();
                 assertTrue(fenced.isSuspended() && fenced.isValid());
                 assertFalse(fenced.awaitResume(Duration.ZERO));
+                ServerTest.eventually(() -> abandoned.isSuspended() && finishing.isSuspended() && !all.isValid());
+                new State(stopping, LossReason.DEADLINE, false, LossReason.DEADLINE, LossReason.DEADLINE).verify();
+                new State(abandoned, LossReason.SUSPENDED, true, false, LossReason.DEADLINE).verify();
+                new State(finishing, null, true, false, false).verify();
             } finally {
                 cluster.resume();
             }
@@ -76,7 +85,8 @@ class DevClusterTest {
             hooks.acquire();
             assertThrows(LockLostException.class, () -> stopping.awaitResume(MINUTE));
             assertEquals(pausing.token(), client.describe("pause").holders().get(0).token());
-            client.closeNow();
+            new State(pausing, null, false, true, true).verify();
+            assertTrue(all.get("all").awaitResume(MINUTE) && !all.isValid());
         }
     }
 

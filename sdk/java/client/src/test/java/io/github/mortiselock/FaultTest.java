@@ -13,20 +13,60 @@ import java.util.List;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.ExecutorService;
+import java.util.concurrent.Executors;
+import java.util.concurrent.FutureTask;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.concurrent.locks.LockSupport;
 import java.util.stream.Collectors;
 import org.junit.jupiter.api.Test;
 
 /** Tests shutdowns, and faults of the runtime, of callbacks and of connections. */
 class FaultTest extends ServerTest {
     @Test
-    void closeLeavesAGrantValidUntilItsRelease() throws Exception {
-        Grant grant = client.lock("close/grant");
-        client.close();
-        assertTrue(rival.tryLock("close/grant").isEmpty() && grant.isValid());
-        assertTrue(grant.release());
-        assertTrue(rival.tryLock("close/grant").isPresent());
+    void closeFreesAllLocksButThoseOfOtherLiveThreads() throws Exception {
+        ExecutorService worker = Executors.newSingleThreadExecutor();
+        try {
+            Grant inUse = worker.submit(() -> client.lock("close/worker")).get();
+            FutureTask<Grant> task = new FutureTask<>(() -> client.lock("close/ended"));
+            Thread ended = new Thread(task);
+            ended.start();
+            ended.join();
+            Grant own = client.lock("close/own", EXCLUSIVE.withLockDelay(MINUTE));
+            List<Grant> grants = List.of(inUse, task.get(), own, client.lockAsync("close/async").get());
+            client.close();
+            for (Grant grant : grants) {
+                assertEquals(LossReason.CLOSED, assertThrows(LockLostException.class, grant::check).lossReason());
+                assertEquals(grant == inUse, rival.tryLock(grant.name()).isEmpty(), grant.name());
+            }
+            assertThrows(LockLostException.class, inUse::release);
+            assertTrue(rival.tryLock(inUse.name()).isPresent());
+        } finally {
+            worker.shutdown();
+        }
+    }
+
+    /** Cancels a wait and exits without closing its client. The slow token lets the exit overtake the Cancel. */
+    static final class CancelAndExit {
+        public static void main(String[] args) throws Exception {
+            AtomicInteger delay = new AtomicInteger();
+            MortiseClient client = builder("exiting").token(() -> {
+                LockSupport.parkNanos(delay.get());
+                return "";
+            }).build();
+            CompletableFuture<Grant> wait = client.lockAsync("exit");
+            eventually(() -> client.describe("exit").waiters() == 1);
+            delay.set(500_000_000);
+            wait.cancel(true);
+        }
+    }
+
+    @Test
+    void exitWithdrawsACancelledWait() throws Exception {
+        rival.lock("exit");
+        String output = runProgram(CancelAndExit.class);
+        assertEquals(0, rival.describe("exit").waiters(), output);
     }
 
     @Test
@@ -36,7 +76,7 @@ class FaultTest extends ServerTest {
         Election election = client.campaign("close/leader", term -> {
             leading.countDown();
             assertThrows(InterruptedException.class, () -> Thread.sleep(Long.MAX_VALUE));
-            heldWhileStopping.complete(rival.tryLock("close/leader").isEmpty() && term.isValid());
+            heldWhileStopping.complete(rival.tryLock("close/leader").isEmpty());
         });
         leading.await();
         client.close();
@@ -64,15 +104,22 @@ class FaultTest extends ServerTest {
 
     @Test
     void clientOutlastsAFullHeap() throws Exception {
+        String output = runProgram(FullHeap.class);
+        assertTrue(output.contains("released true"), output);
+        output.lines().filter(line -> line.startsWith("released")).forEach(l -> System.out.println("figure: " + l));
+    }
+
+    /** Runs a program with a small heap, and returns its output. */
+    private static String runProgram(Class<?> main) throws Exception {
         String java = Path.of(System.getProperty("java.home"), "bin", "java").toString();
         Process process = new ProcessBuilder(java, "-Xmx16m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-cp",
-                System.getProperty("java.class.path"), FullHeap.class.getName(), System.getenv("TEST_ENDPOINT"))
+                System.getProperty("java.class.path"), main.getName(), System.getenv("TEST_ENDPOINT"))
                 .redirectErrorStream(true)
                 .start();
         try {
             String output = new String(process.getInputStream().readAllBytes(), UTF_8);
-            assertTrue(output.contains("released true"), output);
-            output.lines().filter(line -> line.startsWith("released")).forEach(l -> System.out.println("figure: " + l));
+            assertEquals(0, process.waitFor(), output);
+            return output;
         } finally {
             process.destroyForcibly();
         }

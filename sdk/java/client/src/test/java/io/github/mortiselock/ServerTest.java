@@ -32,8 +32,8 @@ abstract class ServerTest {
     @AfterEach
     void disconnect() {
         if (client != null) {
-            client.closeNow();
-            rival.closeNow();
+            client.close();
+            rival.close();
         }
     }
 

@@ -1,7 +1,6 @@
 package io.github.mortiselock.core;
 
 import static io.github.mortiselock.core.Loop.MILLISECOND;
-import static io.github.mortiselock.core.Loop.SECOND;
 
 import io.github.mortiselock.LockHeldException;
 import io.github.mortiselock.MortiseException;
@@ -19,14 +18,14 @@ final class Acquire implements Core.Operation {
     private final Consumer<Hold> granted;
     private final Consumer<MortiseException> failed;
     private final long waitUntil;
-    private final long until; // the end of all retries
     private final boolean poll;
-    private final Loop.Timer sessionTimeout;
+    private final Loop.Timer limit;
 
     private long seq;
     private long token; // of the provisional grant that the next attempt confirms, or 0
     private Lease lease; // set while the service may have a hold or wait that no Hold represents
     private Transport.Call call;
+    private Json busy; // the latest response that reported the lock as busy, or null
     private boolean justBusy;
     private long staleUntil;
     private Hold hold;
@@ -38,9 +37,9 @@ final class Acquire implements Core.Operation {
         this.failed = failed;
         loop = core.loop;
         waitUntil = loop.now + request.timeout();
-        until = Math.max(waitUntil + SECOND, loop.now + core.transport.requestTimeout);
         poll = request.fastTtl() == 0 && request.timeout() > 0;
-        sessionTimeout = loop.new Timer(() -> fail(core.openFailure()));
+        limit = loop.new Timer(this::giveUp);
+        limit.set(request.timeout() > 0 ? waitUntil : core.transport.soon(Core.FOREVER));
     }
 
     /** Starts with a new seq, or in the fast tier with a new request ID. */
@@ -53,13 +52,12 @@ final class Acquire implements Core.Operation {
             seq = lease.admit(request.name());
             send();
         } else {
-            sessionTimeout.set(until);
             core.awaitSession(this);
         }
     }
 
     private void send() {
-        call = core.transport.call("Acquire", this::body, until, this::onResult);
+        call = core.transport.call("Acquire", this::body, Core.FOREVER, this::onResult);
     }
 
     private Map<String, Object> body() {
@@ -112,6 +110,7 @@ final class Acquire implements Core.Operation {
         staleUntil = core.transport.soon(staleUntil);
         if (deadline - loop.now > lease.ttl / 3) { // H7
             Hold created = new Hold(lease, request, seq, result.body().number("token"), deadline);
+            limit.stop();
             hold = created;
             lease = null;
             loop.notify(() -> granted.accept(created));
@@ -126,15 +125,14 @@ final class Acquire implements Core.Operation {
 
     private void onBusy(Json response) {
         boolean queued = response.bool("queued");
+        busy = response;
         justBusy = true;
         if (!queued) {
             lease.forget(seq);
             lease = null;
         }
         if (loop.now >= waitUntil) {
-            String holder = response.string("holder");
-            String message = "the lock " + request.name() + " is held" + (holder.isEmpty() ? "" : " by " + holder);
-            fail(new LockHeldException(message, holder, response.string("value")));
+            giveUp();
         } else if (queued) {
             send();
         } else {
@@ -142,9 +140,19 @@ final class Acquire implements Core.Operation {
         }
     }
 
+    /** Fails the acquire at its limit. Its cleanup continues in the background. */
+    private void giveUp() {
+        if (busy == null) {
+            fail(lease == null ? core.openFailure() : call.failure());
+            return;
+        }
+        String holder = busy.string("holder");
+        String message = "the lock " + request.name() + " is held" + (holder.isEmpty() ? "" : " by " + holder);
+        fail(new LockHeldException(message, holder, busy.string("value")));
+    }
+
     /** Ends the current seq or request ID (H9). */
     private void leave() {
-        sessionTimeout.stop();
         core.sessionWaiters.remove(this);
         if (call != null) {
             call.cancel();
@@ -167,6 +175,7 @@ final class Acquire implements Core.Operation {
     @Override
     public void withdraw() {
         core.operations.remove(this);
+        limit.stop();
         leave();
         if (hold != null) {
             hold.abandon();

@@ -12,6 +12,7 @@ import java.util.Map;
 import java.util.Queue;
 import java.util.Set;
 import java.util.function.Consumer;
+import java.util.function.Predicate;
 import java.util.random.RandomGenerator;
 
 /** The state of a client. Call {@link #advance} before and after every other input, also those of its holds. */
@@ -146,7 +147,7 @@ public final class Core {
         return !closed;
     }
 
-    private static MortiseException closedError() {
+    public static MortiseException closedError() {
         return new MortiseException("the client is closed", "CLIENT_CLOSED", Duration.ZERO);
     }
 
@@ -177,12 +178,19 @@ public final class Core {
                 loop.new Timer(this::retryOpen).set(loop.now + openFailure.retryAfter().toNanos());
                 return;
             }
+            boolean retry = openFailure instanceof UnavailableException;
+            if (retry && !sessionWaiters.isEmpty()) {
+                transport.warnUnavailable(result::error);
+            }
             for (Acquire waiter : List.copyOf(sessionWaiters)) {
-                if (openFailure == null || openFailure instanceof UnavailableException && transport.connected) {
+                if (openFailure == null || retry) {
                     waiter.start();
                 } else {
                     waiter.fail(openFailure);
                 }
+            }
+            if (!retry) {
+                openFailure = null; // a definite error must not explain the timeout of a later acquire
             }
         });
     }
@@ -199,31 +207,29 @@ public final class Core {
         return openFailure != null ? openFailure : opening.failure();
     }
 
-    /** Fails all current and later operations. */
-    public void rejectOperations() {
+    /**
+     * Fails all current and later operations, makes all holds invalid, and closes each session once its holds have
+     * ended. A hold that is in use is renewed until its release, and the others are freed.
+     */
+    public void close(Predicate<Hold> inUse) {
+        if (closed) {
+            return;
+        }
         closed = true;
+        settleBy = transport.soon(FOREVER);
         List.copyOf(operations).forEach(operation -> operation.fail(closedError()));
         if (opening != null) {
             opening.cancel();
         }
-    }
-
-    /** Rejects operations, and closes each session once its holds have ended. */
-    public void close() {
-        rejectOperations();
-        List.copyOf(leases).forEach(Lease::retire);
-        settleBy = transport.soon(FOREVER);
-        int held = stats().holds();
-        if (held > 0) {
-            loop.log(Level.WARNING, "the client is closed, but renews its locks until their release: " + held);
+        for (Lease lease : List.copyOf(leases)) {
+            List.copyOf(lease.holds).forEach(hold -> hold.close(inUse.test(hold)));
+            lease.retire();
         }
     }
 
-    /** Is like {@link #close}, but ends all holds and starts freeing their locks. */
-    public void closeNow() {
-        rejectOperations();
-        List.copyOf(leases).forEach(Lease::close);
-        close();
+    /** Reports whether a call that ends a wait or a hold is in progress. */
+    public boolean cleaningUp() {
+        return transport.cleaningUp();
     }
 
     /** Reports whether the calls that followed a close have ended, or have had the request timeout. */

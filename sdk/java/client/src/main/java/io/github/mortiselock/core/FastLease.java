@@ -81,15 +81,11 @@ final class FastLease extends Lease {
             return;
         }
         Map<String, Object> body = sign(request.fields(), seq); // the tier has no Cancel
-        transport.call("Acquire", () -> body, transport.soon(Core.FOREVER), result -> {
+        Transport.Call call = transport.call("Acquire", () -> body, transport.soon(Core.FOREVER), result -> {
             if (result.error() == null && result.body().bool("granted")) {
                 release(request.name(), result.body().number("token"), Core.FOREVER, error -> {});
             }
         });
-    }
-
-    @Override
-    void close() {
-        List.copyOf(holds).forEach(hold -> hold.lose(LossReason.CLOSED));
+        call.cleanup = true;
     }
 }

@@ -41,6 +41,7 @@ public final class Hold {
     private boolean suspended;
     private long suspendedAt = -1; // the deadline at which the latest suspension began
     private int period = 1;
+    private boolean closing; // the client is closed, and renews the hold only until its work has stopped
     private LossReason ended;
     private String detail = "";
 
@@ -80,11 +81,26 @@ public final class Hold {
     }
 
     private LossReason invalidity() {
-        return suspended && !request.continueFenced() ? LossReason.SUSPENDED : ended;
+        if (ended != null) {
+            return ended;
+        } else if (closing) {
+            return LossReason.CLOSED;
+        }
+        return paused() ? LossReason.SUSPENDED : null;
+    }
+
+    /** Reports whether a suspension has interrupted the work. */
+    private boolean paused() {
+        return suspended && !request.continueFenced();
     }
 
     public boolean suspended() {
         return suspended;
+    }
+
+    /** Reports whether the hold will never be valid again. */
+    public boolean over() {
+        return ended != null || closing;
     }
 
     /** Returns a number that identifies the current period of unbroken validity, or 0 if the hold is not valid. */
@@ -99,8 +115,8 @@ public final class Hold {
 
     /** Adds a listener, which also learns of the current state. */
     public void listen(Listener listener) {
-        if (ended != null) {
-            notifyInvalidated(listener, ended);
+        if (over()) {
+            notifyInvalidated(listener, invalidity());
             return;
         }
         listeners.add(listener);
@@ -115,18 +131,20 @@ public final class Hold {
         listeners.remove(listener);
     }
 
-    /** Restarts the maximum hold. It has no effect on a hold that has ended. */
+    /** Restarts the maximum hold. It has no effect on a hold that is not valid. */
     public void setMaxHold(long duration) {
-        limit = loop.now + duration;
-        update();
+        if (invalidity() == null) {
+            limit = loop.now + duration;
+            update();
+        }
     }
 
     /**
      * Ends the hold. The first callback learns whether the service confirmed that in this call. The second runs instead
-     * if the hold had been lost.
+     * if the hold had stopped being valid.
      */
     public void release(Consumer<Boolean> done, Consumer<LockLostException> lost) {
-        if (invalidity() == LossReason.SUSPENDED) {
+        if (paused()) {
             lose(LossReason.DEADLINE);
         }
         if (ended == LossReason.RELEASED) {
@@ -141,6 +159,9 @@ public final class Hold {
             lease.release(this, error -> {
                 if (error instanceof LockLostException loss) {
                     loop.notify(() -> lost.accept(loss));
+                } else if (closing) { // the work was told to stop, so it may be incomplete
+                    LockLostException cause = error(LossReason.CLOSED);
+                    loop.notify(() -> lost.accept(cause));
                 } else {
                     loop.notify(() -> done.accept(error == null));
                 }
@@ -151,14 +172,25 @@ public final class Hold {
 
     /**
      * Reports that the application can no longer reach the grant. Its work may still rely on the lock, so the hold ends
-     * only if the application has tried to end it.
+     * only if the application has called release, which fails if the heap is full.
      */
-    public void onUnreachable(boolean unwanted) {
-        if (ended == null && unwanted) {
+    public void onUnreachable(boolean releaseCalled) {
+        if (ended == null && releaseCalled) {
             loop.log(Level.INFO, "releasing the abandoned grant of " + name());
             release(confirmed -> {}, lost -> {});
         } else if (ended == null) {
             loop.log(Level.WARNING, "the grant of " + name() + " was dropped without a release, and stays held");
+        }
+    }
+
+    /** Makes the hold invalid because the client is closing, and frees its lock unless work may still use it. */
+    void close(boolean inUse) {
+        if (inUse) {
+            listeners.forEach(listener -> notifyInvalidated(listener, LossReason.CLOSED));
+            closing = true;
+            listeners.clear();
+        } else {
+            lose(LossReason.CLOSED);
         }
     }
 
@@ -174,6 +206,9 @@ public final class Hold {
     void extend(long sent, long until) {
         if (ended != null || suspended && (sent < deadline || until - loop.now < lease.ttl / 3)) { // H17
             return;
+        }
+        if (closing && paused()) {
+            return; // the work will not resume, so its release must keep the lock-delay
         }
         deadline = Math.max(deadline, until);
         if (suspended) {
@@ -239,13 +274,14 @@ public final class Hold {
         if (ended != null) {
             return;
         }
+        boolean interrupted = reason != LossReason.CLOSED || paused();
         MortiseException failure = reason == LossReason.DEADLINE ? lease.failure : null;
         detail = failure == null ? "" : " (last renewal: " + failure.getMessage() + ")";
         end(failure instanceof DeniedException ? LossReason.DENIED : reason); // H14
         lease.core.counters.onLoss(ended);
         loop.log(reason == LossReason.CLOSED ? Level.DEBUG : Level.WARNING, message(ended));
         if (reason != LossReason.FAULT) {
-            lease.discard(request, seq, token, request.lockDelay());
+            lease.discard(request, seq, token, interrupted ? request.lockDelay() : 0);
         }
     }
 
@@ -268,7 +304,11 @@ public final class Hold {
     }
 
     private String message(LossReason reason) {
-        String state = reason == LossReason.SUSPENDED ? "suspended" : "no longer held: " + reason + detail;
+        String state = switch (reason) {
+            case SUSPENDED -> "suspended";
+            case CLOSED -> "no longer valid, because the client is closed";
+            default -> "no longer held: " + reason + detail;
+        };
         return "the lock " + name() + " with token " + token + " is " + state;
     }
 }

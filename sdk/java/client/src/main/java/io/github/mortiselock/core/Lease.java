@@ -125,7 +125,4 @@ abstract sealed class Lease permits Session, FastLease {
 
     /** Ends an acquire in the background (H9). The token is 0 unless the application has seen the grant. */
     abstract void discard(Request request, long seq, long token, long delay);
-
-    /** Stops the lease, and frees its locks if that is possible within the request timeout. */
-    abstract void close();
 }

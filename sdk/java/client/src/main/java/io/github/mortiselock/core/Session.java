@@ -392,6 +392,7 @@ final class Session extends Lease {
             this.entry = entry;
             this.token = token;
             tag = entry.tag;
+            entry.state = delay > 0 ? State.ENDING : State.DISCARDED;
             timer.set(loop.now + delay);
         }
 
@@ -442,8 +443,7 @@ final class Session extends Lease {
     }
 
     /** Closes the session in the shards that it may use (H10). With nothing to list, it sends nothing. */
-    @Override
-    void close() {
+    private void close() {
         stop(LossReason.CLOSED);
         Set<String> tags = new LinkedHashSet<>(recentTags);
         Set<String> names = new LinkedHashSet<>(latestName.isEmpty() ? List.of() : List.of(latestName));

@@ -37,18 +37,19 @@ final class Transport {
         }
     }
 
+    private static final long WARNING_INTERVAL = 30 * SECOND;
+
     final long requestTimeout;
     final Timing timing;
     final Failover failover;
     final Connections connections;
-    /** Whether a gateway has ever responded. */
-    boolean connected;
 
     private final Loop loop;
     private final Map<Long, Attempt> attempts = new HashMap<>();
     private final Set<Call> calls = new LinkedHashSet<>();
     private final Map<URI, Long> nextLookup = new HashMap<>();
     private String clusterId;
+    private long nextWarning;
 
     Transport(Loop loop, Core.Config config) {
         this.loop = loop;
@@ -68,6 +69,18 @@ final class Transport {
         return calls.isEmpty();
     }
 
+    boolean cleaningUp() {
+        return calls.stream().anyMatch(call -> call.cleanup);
+    }
+
+    /** Logs why calls are waiting, because a wrong endpoint would otherwise look like a busy lock. */
+    void warnUnavailable(Supplier<MortiseException> cause) {
+        if (loop.now >= nextWarning) {
+            nextWarning = loop.now + WARNING_INTERVAL;
+            loop.log(Level.WARNING, "the service is unavailable, retrying: " + cause.get().getMessage());
+        }
+    }
+
     private void lookUp(URI endpoint) {
         if (loop.now >= nextLookup.getOrDefault(endpoint, 0L)) {
             nextLookup.put(endpoint, loop.now + SECOND);
@@ -83,9 +96,7 @@ final class Transport {
         Route route = attempt.gateway.route;
         MortiseException error = status == 200 ? null : rejection(route, status, body.object("error"));
         clusterId = clusterId.isEmpty() ? cluster : clusterId; // H13
-        if (!cluster.isEmpty() && cluster.equals(clusterId)) {
-            connected = true;
-        } else if (error == null) {
+        if (error == null && (cluster.isEmpty() || !cluster.equals(clusterId))) {
             String message = route + " does not serve the cluster " + clusterId;
             error = new UnavailableException(message, "WRONG_CLUSTER", Duration.ZERO);
         }
@@ -174,8 +185,7 @@ final class Transport {
      * throw a MortiseException to end the call. The callback runs from a later event or timer.
      */
     Call call(String method, Supplier<Map<String, Object>> body, long until, Consumer<Result> done) {
-        // A client that has never reached a gateway is probably misconfigured, and must not retry silently.
-        Call call = new Call(method, body, connected ? until : soon(until), done);
+        Call call = new Call(method, body, until, done);
         calls.add(call);
         call.timer.set(loop.now);
         return call;
@@ -247,6 +257,8 @@ final class Transport {
         boolean pushback;
         /** Whether the call fails instead of making a second attempt, or of waiting for a gateway. */
         boolean singleAttempt;
+        /** Whether the call ends a wait or a hold. */
+        boolean cleanup;
 
         private final String method;
         private final Supplier<Map<String, Object>> body;
@@ -266,6 +278,7 @@ final class Transport {
             this.body = body;
             this.until = until;
             this.done = done;
+            cleanup = method.equals("Cancel") || method.equals("Release");
         }
 
         /** Ends the call without its callback. */
@@ -298,6 +311,9 @@ final class Transport {
             if (loop.now >= until || singleAttempt && loop.now > started) {
                 finish(Result.failure(failure()));
                 return;
+            }
+            if (loop.now >= hedgeAt) {
+                warnUnavailable(this::failure);
             }
             Gateway gateway = loop.now >= notBefore ? failover.route(this) : null;
             if (gateway == null) {

@@ -15,6 +15,7 @@ import java.util.concurrent.SynchronousQueue;
 import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.Condition;
+import java.util.concurrent.locks.LockSupport;
 import java.util.concurrent.locks.ReentrantLock;
 import java.util.function.Consumer;
 import java.util.function.Function;
@@ -32,6 +33,7 @@ import java.util.function.Supplier;
 public final class Engine {
     /** Timers stop during suspend, so the timer thread reads the clock at least this often. */
     private static final long MAX_SLEEP = TimeUnit.MILLISECONDS.toNanos(100);
+    private static final long MAX_EXIT_DELAY = TimeUnit.SECONDS.toNanos(2);
 
     private final ReentrantLock lock = new ReentrantLock();
     private final Condition timerChanged = lock.newCondition();
@@ -49,6 +51,7 @@ public final class Engine {
     private final ReferenceQueue<Object> unreachable = new ReferenceQueue<>();
     private final Map<Reference<?>, Runnable> unreachableInputs = new ConcurrentHashMap<>();
 
+    private final Thread exitHook = thread("mortise-exit", this::awaitCleanup);
     private final Core core;
     private final Network network;
     private long wakeAt = Long.MAX_VALUE; // of the timer thread
@@ -127,6 +130,7 @@ public final class Engine {
         if (!timerRunning) {
             thread("mortise-timer", () -> Faults.persist(this::runTimers)).start();
             timerRunning = true;
+            setExitHook(true);
         }
     }
 
@@ -172,7 +176,8 @@ public final class Engine {
         }
     }
 
-    private void log(Level level, String message, Throwable cause) {
+    /** Logs a message without waiting for the handlers. The cause may be null. */
+    public void log(Level level, String message, Throwable cause) {
         try {
             logger.execute(() -> Faults.log(level, message, cause));
         } catch (OutOfMemoryError e) {
@@ -196,6 +201,7 @@ public final class Engine {
             } while (!core.effects().isEmpty()
                     || listeners.pending()
                     || !core.finished() && core.nextTimer() < Long.MAX_VALUE);
+            setExitHook(false);
             timerRunning = false;
         } finally {
             lock.unlock();
@@ -208,11 +214,34 @@ public final class Engine {
         }
     }
 
-    /** Applies an input that closes the core, and waits for its calls, at most for the request timeout. */
-    public void close(Consumer<Core> input) {
+    /** Adds or removes the exit hook. It exists only while timers run, so that it keeps no unused client alive. */
+    private void setExitHook(boolean wanted) {
+        try {
+            if (wanted) {
+                Runtime.getRuntime().addShutdownHook(exitHook);
+            } else {
+                Runtime.getRuntime().removeShutdownHook(exitHook);
+            }
+        } catch (IllegalStateException | SecurityException e) {
+            // The JVM is already exiting, or allows no hooks.
+        }
+    }
+
+    /**
+     * Delays the JVM's exit until cancelled waits are withdrawn, which could otherwise be granted and block their locks
+     * for a TTL. It ends no call or grant, because the application's own hooks may still use them.
+     */
+    private void awaitCleanup() {
+        long start = System.nanoTime();
+        while (get(Core::cleaningUp) && System.nanoTime() - start < MAX_EXIT_DELAY) {
+            LockSupport.parkNanos(MAX_SLEEP);
+        }
+    }
+
+    /** Waits for the calls of a closed core, at most for the request timeout. */
+    public void awaitSettled() {
         lock.lock();
         try {
-            run(input);
             while (!core.settled()) {
                 settled.awaitUninterruptibly();
             }

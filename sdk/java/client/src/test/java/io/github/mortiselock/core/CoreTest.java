@@ -8,6 +8,7 @@ import static org.junit.jupiter.api.Assertions.assertNull;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import io.github.mortiselock.LockHeldException;
 import io.github.mortiselock.LossReason;
 import io.github.mortiselock.UnavailableException;
 import io.github.mortiselock.core.Effect.Send;
@@ -332,7 +333,7 @@ class CoreTest extends CoreHarness {
         lock("second", "a");
         release(lock("latest", "b"));
         start("silent");
-        core.closeNow();
+        core.close(held -> false);
         step();
         assertEquals(
                 Map.of("session_id", "s", "tags", List.of("a", "b"), "names", List.of("latest", "silent")),
@@ -341,19 +342,43 @@ class CoreTest extends CoreHarness {
     }
 
     @Test
-    void clientThatHasNeverConnectedDoesNotWaitForever() {
+    void clientThatHasNeverConnectedWaitsAndWarns() {
         Request request = new Request("job", Map.of(), 0, Core.FOREVER, 0, Core.FOREVER, 0, false);
         core.acquire(request, granted -> {}, error -> failure = error);
         step();
-        runUntil(10_000);
-        assertInstanceOf(UnavailableException.class, failure);
+        runUntil(60_000);
+        assertNull(failure);
+        var warnings = others.stream().filter(e -> e instanceof Effect.Log log && log.message().contains("retrying:"));
+        assertEquals(2, warnings.count());
+    }
+
+    @Test
+    void limitEndsAnAcquireInEveryPhase() {
+        Request request = new Request("job", Map.of(), 0, SECOND, SECOND, Core.FOREVER, 0, false);
+        List<Runnable> phases = List.of(
+                () -> {},
+                () -> respond(take("OpenSession"), 200, "{'session_id':'s'}"),
+                () -> respond(sent.get(sent.size() - 1), 200, GRANT), // which is provisional
+                () -> respond(sent.get(sent.size() - 1), 200, "{'queued':true,'tag':'a'}"));
+        for (int i = 0; i < phases.size(); i++) {
+            failure = null;
+            core.acquire(request, granted -> {}, error -> failure = error);
+            step();
+            phases.get(i).run();
+            runUntil(i * 1000 + 999);
+            assertNull(failure);
+            runUntil(i * 1000 + 1000);
+            Class<?> expected = i == 3 ? LockHeldException.class : UnavailableException.class;
+            assertInstanceOf(expected, failure);
+            assertEquals(i, count("Cancel"));
+        }
     }
 
     @Test
     void closeEndsWithinTheRequestTimeout() {
         lock();
         start(0, Core.FOREVER);
-        core.closeNow();
+        core.close(held -> false);
         step();
         assertEquals(LossReason.CLOSED, hold.cause().lossReason());
         assertEquals("CLIENT_CLOSED", failure.reason());

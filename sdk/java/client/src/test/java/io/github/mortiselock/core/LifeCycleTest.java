@@ -6,6 +6,7 @@ import static org.junit.jupiter.api.Assertions.assertInstanceOf;
 import static org.junit.jupiter.api.Assertions.assertNull;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import io.github.mortiselock.LockLostException;
 import io.github.mortiselock.LossReason;
 import io.github.mortiselock.UnavailableException;
 import io.github.mortiselock.core.Effect.Send;
@@ -13,13 +14,15 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
 
 class LifeCycleTest extends CoreHarness {
     @Test
     void closedCoreRenewsAHoldUntilItsRelease() {
         Hold held = lock("held", "a");
         start("wait");
-        core.close();
+        core.close(inUse -> true);
         step();
         assertEquals("CLIENT_CLOSED", failure.reason());
         assertFalse(core.settled());
@@ -29,10 +32,36 @@ class LifeCycleTest extends CoreHarness {
             runUntil(round * 3334);
             confirm(take("KeepAlive"), "a");
         }
-        assertTrue(held.cause() == null && count("CloseSession") == 0 && !core.finished());
+        assertEquals(LossReason.CLOSED, held.cause().lossReason());
+        assertTrue(count("CloseSession") == 0 && !core.finished());
         release(held);
         runUntil(7 * 3334);
         respond(take("CloseSession"), 200, "{}");
+        assertTrue(core.finished());
+    }
+
+    @ParameterizedTest
+    @CsvSource({
+        "1000, 0, 1000, false", // the maximum hold
+        "99000, 0, 9675, false", // the deadline
+        "99000, 60, 9675, false", // a suspension
+        "99000, 60, 9675, true",
+    })
+    void closeAndReleaseKeepTheLockDelayOfAnInterruptedHold(long maxHold, long maxSuspend, long at, boolean inUse) {
+        Request request = new Request("job", Map.of(), 0, Core.FOREVER, 8 * Loop.SECOND, maxHold * Loop.MILLISECOND,
+                maxSuspend * Loop.SECOND, false);
+        core.acquire(request, granted -> hold = granted, error -> {});
+        step();
+        respond(take("OpenSession"), 200, "{'session_id':'s'}");
+        respond(take("Acquire"), 200, GRANT);
+        respond(take("Acquire"), 200, GRANT);
+        runUntil(at);
+        core.close(held -> inUse);
+        hold.release(confirmed -> {}, lost -> failure = lost);
+        runUntil(at + 7999);
+        assertInstanceOf(LockLostException.class, failure);
+        assertEquals(0, count("Release") + count("Cancel") + count("CloseSession"));
+        runUntil(at + 60_000);
         assertTrue(core.finished());
     }
 

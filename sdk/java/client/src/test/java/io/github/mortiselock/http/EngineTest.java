@@ -33,6 +33,6 @@ class EngineTest {
             throw new OutOfMemoryError();
         }));
         assertTrue(failure.get().getMessage().contains("a fault"));
-        engine.close(Core::close);
+        engine.run(core -> core.close(hold -> false));
     }
 }

@@ -3,6 +3,7 @@ package io.github.mortiselock.shedlock;
 import io.github.mortiselock.Grant;
 import io.github.mortiselock.LockLostException;
 import io.github.mortiselock.LockOptions;
+import io.github.mortiselock.LossReason;
 import io.github.mortiselock.MortiseClient;
 import io.github.mortiselock.MortiseException;
 import java.time.Duration;
@@ -65,7 +66,7 @@ public final class MortiseLockProvider implements ExtensibleLockProvider {
     /**
      * Takes a lock if it is free, and the thread is not interrupted.
      *
-     * @throws LockException if the service is unavailable or rejects the acquire
+     * @throws LockException if the service is unavailable or rejects the acquire, or the lock is lost at once
      */
     @Override
     public Optional<SimpleLock> lock(LockConfiguration configuration) {
@@ -75,6 +76,7 @@ public final class MortiseLockProvider implements ExtensibleLockProvider {
                 .withMinHold(minHold(configuration));
         try {
             return client.tryLock(prefix + configuration.getName(), options).map(grant -> {
+                beginScope(grant);
                 CURRENT.get().push(grant);
                 return new HeldLock(configuration, grant, CURRENT.get());
             });
@@ -83,6 +85,19 @@ public final class MortiseLockProvider implements ExtensibleLockProvider {
             return Optional.empty();
         } catch (MortiseException e) {
             throw failure("lock", configuration, e);
+        }
+    }
+
+    private static void beginScope(Grant grant) {
+        try {
+            grant.beginScope();
+        } catch (LockLostException e) {
+            // ShedLock expects a free lock to be granted even if lockAtMostFor is shorter than the call.
+            if (e.lossReason() != LossReason.MAX_HOLD) {
+                grant.setMinHoldAsync(Duration.ZERO);
+                grant.releaseAsync();
+                throw e;
+            }
         }
     }
 

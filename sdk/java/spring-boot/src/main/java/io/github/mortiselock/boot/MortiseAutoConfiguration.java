@@ -49,6 +49,7 @@ public class MortiseAutoConfiguration {
         apply(properties.certFile(), file -> builder.certificate(Path.of(file), Path.of(properties.keyFile())));
         apply(properties.authToken(), builder::token);
         apply(properties.authTokenFile(), file -> builder.tokenFile(Path.of(file)));
+        apply(properties.allowPlaintextToken(), builder::allowPlaintextToken);
         return builder.build();
     }
 

@@ -20,6 +20,8 @@ import org.springframework.boot.context.properties.ConfigurationProperties;
  * @param keyFile PEM file of that certificate's key.
  * @param authToken Bearer token.
  * @param authTokenFile File with a bearer token, which is read for every request and replaces auth-token.
+ * @param allowPlaintextToken Whether to send the token to http endpoints beyond loopback, as in a service mesh. The
+ *     default is false.
  * @param healthLock Name of the lock that the health indicator reads. The default is "health".
  * @param shedlockPrefix Prefix of the lock names of ShedLock. The default is "shedlock/".
  * @param lockRegistryPrefix Prefix of the lock names of the LockRegistry. The default is "spring/".
@@ -39,6 +41,7 @@ public record MortiseProperties(
         String keyFile,
         String authToken,
         String authTokenFile,
+        Boolean allowPlaintextToken,
         String healthLock,
         String shedlockPrefix,
         String lockRegistryPrefix,

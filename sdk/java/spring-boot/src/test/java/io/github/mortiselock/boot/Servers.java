@@ -53,7 +53,7 @@ public final class Servers implements BeforeEachCallback, AfterEachCallback {
 
     private MortiseClient open(ClientBuilder builder) {
         MortiseClient client = builder.build();
-        opened.add(client::closeNow);
+        opened.add(client::close);
         return client;
     }
 

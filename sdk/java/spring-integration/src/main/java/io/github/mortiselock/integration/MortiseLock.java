@@ -50,7 +50,7 @@ public final class MortiseLock implements Lock {
     public void lockInterruptibly() throws InterruptedException {
         checkInterrupt();
         try {
-            if (!reenter()) {
+            if (!reenter(Duration.ZERO)) {
                 enter(registry.client.lock(name, registry.options));
             }
         } catch (MortiseException e) {
@@ -66,10 +66,10 @@ public final class MortiseLock implements Lock {
     @Override
     public boolean tryLock(long time, TimeUnit unit) throws InterruptedException {
         checkInterrupt();
-        if (reenter()) {
+        Duration timeout = Duration.ofNanos(Math.max(unit.toNanos(time), 0));
+        if (reenter(timeout)) {
             return true;
         }
-        Duration timeout = Duration.ofNanos(Math.max(unit.toNanos(time), 0));
         try {
             Optional<Grant> grant = registry.client.tryLock(name, registry.options.withTimeout(timeout));
             grant.ifPresent(this::enter);
@@ -102,7 +102,7 @@ public final class MortiseLock implements Lock {
 
     private boolean acquireUninterruptibly(LockOptions options) {
         try {
-            if (!reenter()) {
+            if (!reenter(Duration.ZERO)) {
                 enter(registry.client.lockAsync(name, options).join());
             }
             return true;
@@ -119,16 +119,24 @@ public final class MortiseLock implements Lock {
     }
 
     private void enter(Grant grant) {
+        try {
+            grant.beginScope();
+        } catch (LockLostException e) {
+            registry.endMinHold(grant);
+            grant.releaseAsync();
+            throw cannotAcquire(e);
+        }
         registry.holds.put(owner(), new Hold(grant, 1));
     }
 
-    private boolean reenter() {
+    /** Re-enters the lock if the thread owns it. A timeout of zero stands for the request timeout. */
+    private boolean reenter(Duration timeout) {
         Hold hold = registry.holds.get(owner());
         if (hold == null) {
             return false;
         }
         try {
-            registry.renew(hold.grant());
+            registry.renew(hold.grant(), timeout);
         } catch (MortiseException e) {
             throw cannotAcquire(e);
         }

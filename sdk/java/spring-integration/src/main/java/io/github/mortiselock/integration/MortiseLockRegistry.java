@@ -8,6 +8,7 @@ import io.github.mortiselock.LockOptions;
 import io.github.mortiselock.LossReason;
 import io.github.mortiselock.MortiseClient;
 import io.github.mortiselock.MortiseException;
+import io.github.mortiselock.UnavailableException;
 import java.time.Duration;
 import java.util.Locale;
 import java.util.Map;
@@ -16,6 +17,7 @@ import java.util.UUID;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
 import java.util.regex.Pattern;
 import org.springframework.integration.support.locks.ExpirableLockRegistry;
@@ -107,7 +109,7 @@ public final class MortiseLockRegistry implements ExpirableLockRegistry, Renewab
     @Override
     public void renewLock(Object key) {
         try {
-            renew(obtain(key).grant());
+            renew(obtain(key).grant(), Duration.ZERO);
         } catch (MortiseException e) {
             throw new IllegalStateException(e.getMessage(), e);
         }
@@ -123,30 +125,44 @@ public final class MortiseLockRegistry implements ExpirableLockRegistry, Renewab
         renewLock(key);
     }
 
-    /** Throws a MortiseException unless the lock excludes others for the time to live from now. */
-    void renew(Grant grant) {
+    /**
+     * Throws a MortiseException unless the lock excludes others for the time to live from now. The call lasts at most
+     * the request timeout, or a shorter timeout that is positive.
+     */
+    void renew(Grant grant, Duration timeout) {
         if (!usesMinHold) {
             grant.check();
             return;
         }
+        CompletableFuture<Boolean> restarted = grant.setMinHoldAsync(timeToLive);
+        if (!timeout.isZero()) {
+            restarted.orTimeout(timeout.toNanos(), TimeUnit.NANOSECONDS);
+        }
         try {
-            if (!grant.setMinHoldAsync(timeToLive).join()) {
+            if (!restarted.join()) {
                 throw new LockLostException("the time to live of " + grant.name() + " has ended", LossReason.EXPIRED);
             }
         } catch (CompletionException e) {
-            throw (MortiseException) e.getCause();
+            throw e.getCause() instanceof MortiseException failure
+                    ? failure
+                    : new UnavailableException("the service did not respond within " + timeout);
         }
+    }
+
+    /** Ends the minimum hold of a grant, and reports whether one is known to have been running. */
+    CompletableFuture<Boolean> endMinHold(Grant grant) {
+        return usesMinHold
+                ? grant.setMinHoldAsync(Duration.ZERO).exceptionally(unconfirmed -> false)
+                : CompletableFuture.completedFuture(false);
     }
 
     /** Frees a lock, and throws a LockLostException if another process may have held it meanwhile. */
     void release(Grant grant) {
-        CompletableFuture<Boolean> inMinHold = usesMinHold
-                ? grant.setMinHoldAsync(Duration.ZERO).exceptionally(unconfirmed -> false)
-                : CompletableFuture.completedFuture(false);
+        CompletableFuture<Boolean> inMinHold = endMinHold(grant);
         try {
             grant.release();
         } catch (LockLostException e) {
-            if (!inMinHold.join()) {
+            if (!inMinHold.join() && e.lossReason() != LossReason.CLOSED) { // a close keeps the lock of a scope
                 throw e;
             }
         }
