@@ -128,9 +128,8 @@ func TestSDKs(t *testing.T) {
 		s := shell{t, filepath.Join(stage, typescript.dir), env}
 		s.run("fail 0", "node", "client.test.js")
 		s.checkGuide([]string{"node", "guide0.js"}, []string{"psql", "-c"})
-		for i := range s.programs("typescript", "ts")[1:] { // install has compiled them
-			s.run("leading with token", "node", fmt.Sprint("guide", i+1, ".js"))
-		}
+		s.programs("typescript", "ts") // install has compiled them, and process.test.ts runs the third
+		s.run("leading with token", "node", "guide1.js")
 		s.run("", "node", "node_modules/typescript/bin/tsc", "--strict", "--target", "es2022", "--module", "commonjs",
 			"--types", "node", "--skipLibCheck", "commonjs.cts")
 		s.run("1 passed", "node", "node_modules/jest/bin/jest.js", "--no-cache", "--testMatch", "**/commonjs.cjs")

@@ -2,9 +2,12 @@ import type { AcquireRequest, Fields, Mode, Responses, Tier } from "./api.js";
 import { leaseEnd, now } from "./clock.js";
 import { HeldError, InvalidError, MortiseError, UnavailableError } from "./errors.js";
 import type { Grant } from "./grant.js";
+import { Grants } from "./grants.js";
 import { Hold } from "./hold.js";
 import { type Context, FastLease, type Lease } from "./lease.js";
+import { inOwnContext, warnIfNested } from "./nesting.js";
 import {
+  booleanFromEnv,
   callable,
   check,
   checkClientOptions,
@@ -16,7 +19,8 @@ import {
 } from "./options.js";
 import { runLeader, runScoped, type Work } from "./scope.js";
 import { Session, sessionOver } from "./session.js";
-import { hasReason, sleep, Transport } from "./transport.js";
+import { type CallOptions, hasReason, isTransient, Transport } from "./transport.js";
+import { keepAlive, onAbort, type Signals, sleep } from "./waiting.js";
 
 const { setMaxListeners } = process.getBuiltinModule("node:events");
 const { readFile } = process.getBuiltinModule("node:fs/promises");
@@ -62,11 +66,20 @@ function lockInfo(r: Responses["Describe"]): LockInfo {
   return { holders, waiters: r.waiters, limit: r.limit, delayedMs: r.delayed_ms };
 }
 
-/** The bounds of one `lock` call: it waits for the lock up to `waitUntil`, and for a gateway up to `until`. */
+/** The bounds of one `lock` or `lockAll` call. */
 interface Bounds {
-  waitUntil: number;
   until: number;
-  signals: (AbortSignal | undefined)[];
+  /** False for a try. */
+  waits: boolean;
+  signals: Signals;
+}
+
+/** A call of OpenSession, which concurrent acquires share. */
+interface Opening extends CallOptions {
+  waiters: number;
+  ended: AbortSignal;
+  /** The latest failure. */
+  error?: unknown;
 }
 
 /** Reports whether an acquire has ended in the service, and must start again under a new identity (H8). */
@@ -81,10 +94,10 @@ export class Client implements AsyncDisposable {
   readonly #ttlMs: number;
   readonly #maxSuspendMs: number;
   #session?: Session; // for new acquires
-  #opening?: Promise<void>; // lets concurrent acquires share a new session
+  #opening?: Opening;
   #closing?: Promise<void>;
   readonly #closed = new AbortController();
-  readonly #openBounds = { until: 0, signals: [this.#closed.signal] }; // each waiting acquire prolongs the call
+  readonly #acquiring = new Set<Promise<unknown>>(); // the running calls of lock and lockAll
 
   constructor(options: ClientOptions) {
     checkClientOptions(options);
@@ -101,8 +114,8 @@ export class Client implements AsyncDisposable {
    * Returns a client configured by the environment. `options` take precedence.
    *
    * MORTISE_HTTP_ENDPOINTS lists URLs, separated by commas; the default is port 7421 of 127.0.0.1. The other variables
-   * are MORTISE_CA_FILE, MORTISE_CERT_FILE, MORTISE_KEY_FILE, MORTISE_CLUSTER_ID, and MORTISE_AUTH_TOKEN_FILE (read for
-   * every request) or MORTISE_AUTH_TOKEN.
+   * are MORTISE_CA_FILE, MORTISE_CERT_FILE, MORTISE_KEY_FILE, MORTISE_CLUSTER_ID, MORTISE_ALLOW_PLAINTEXT_TOKEN, and
+   * MORTISE_AUTH_TOKEN_FILE (read for every request) or MORTISE_AUTH_TOKEN.
    */
   static fromEnv(options: Partial<ClientOptions> = {}): Client {
     const { env } = process;
@@ -115,82 +128,156 @@ export class Client implements AsyncDisposable {
       keyFile: env.MORTISE_KEY_FILE,
       clusterId: env.MORTISE_CLUSTER_ID,
       token: tokenFile ? () => readFile(tokenFile, "utf8") : env.MORTISE_AUTH_TOKEN,
+      allowPlaintextToken: booleanFromEnv("MORTISE_ALLOW_PLAINTEXT_TOKEN"),
       ...options,
     });
   }
 
   /**
-   * Acquires a lock. Locks are not reentrant.
+   * Acquires a lock. Locks are not reentrant: within a scope of the same lock, the call warns and waits.
    *
-   * Rejects with HeldError if the lock was busy until the timeout. After any other failure the acquire is cancelled.
+   * At the timeout it rejects with HeldError if the service has said that the lock is busy, and otherwise with
+   * UnavailableError. After any failure the acquire is cancelled in the background.
    *
    * A caller that stops awaiting the result, as with Promise.race, leaves the lock held. Use `signal` or `withLock`.
    */
   async lock(name: string, options: LockOptions = {}): Promise<Grant> {
     checkLockOptions(name, options);
     options = withSuspension(options, this.#maxSuspendMs);
-    const { timeoutMs = Infinity, signal, mode, permits, limit, tier = "strict", ttlMs, value } = options;
+    return this.#bounded(options, (bounds) => this.#lock(name, options, bounds));
+  }
+
+  /**
+   * Acquires exclusive locks on all names, or on none. It takes them one at a time in the order of their UTF-8 bytes,
+   * like every Mortise SDK, so concurrent calls cannot deadlock each other. Repeated names are locked once. `timeoutMs`
+   * limits the whole call, and the other options apply to each lock.
+   *
+   * Other clients see the first locks held while it waits for the rest. If an acquire fails, or one of the first locks
+   * is lost meanwhile, it releases the others and rejects with that error. A minimum hold still applies to them.
+   */
+  async lockAll(names: readonly string[], options: LockOptions = {}): Promise<Grants> {
+    check("names", names, ["an array of at least one name", (v) => Array.isArray(v) && v.length > 0]);
+    for (const name of names) checkLockOptions(name, options);
+    if ((options.mode ?? "exclusive") !== "exclusive") throw new InvalidError("lockAll takes only exclusive locks");
+    options = withSuspension(options, this.#maxSuspendMs);
+    const sorted = [...new Set(names)].sort((a, b) => Buffer.compare(Buffer.from(a), Buffer.from(b)));
+    return this.#bounded(options, (bounds) => this.#lockInOrder(sorted, options, bounds));
+  }
+
+  /** Runs a call of lock or lockAll with the bounds that its options set. */
+  #bounded<T>({ timeoutMs = Infinity, signal }: LockOptions, run: (bounds: Bounds) => Promise<T>): Promise<T> {
+    const waits = timeoutMs > 0;
+    const until = waits ? now() + timeoutMs : this.#context.transport.soon();
+    const call = inOwnContext(() => run({ until, waits, signals: [signal, this.#closed.signal] }));
+    this.#acquiring.add(call);
+    return keepAlive(call).finally(() => this.#acquiring.delete(call));
+  }
+
+  async #lockInOrder(names: string[], options: LockOptions, bounds: Bounds): Promise<Grants> {
+    const grants: Grant[] = [];
+    const lost = new AbortController();
+    try {
+      for (const name of names) {
+        const grant = await this.#lock(name, options, { ...bounds, signals: [...bounds.signals, lost.signal] });
+        grants.push(grant);
+        const { signal } = grant;
+        onAbort([signal], () => lost.abort(signal.reason));
+        grant.check();
+      }
+      const all = new Grants(grants);
+      all.check();
+      return all;
+    } catch (e) {
+      const released = new AbortController();
+      void Promise.allSettled(grants.map((grant) => grant.release())).then(() => released.abort());
+      await sleep(bounds.until - now(), released.signal, ...bounds.signals);
+      throw e;
+    }
+  }
+
+  /** Starts acquires until one is granted, or fails for good. */
+  async #lock(name: string, options: LockOptions, bounds: Bounds): Promise<Grant> {
+    const { mode, permits, limit, tier = "strict", ttlMs, value } = options;
     const fields = {
-      ...{ name, mode, permits, limit, tier, value, poll: tier === "strict" && timeoutMs > 0 },
+      ...{ name, mode, permits, limit, tier, value, poll: tier === "strict" && bounds.waits },
       ...{ ttl_ms: ttlMs, lock_delay_ms: options.lockDelayMs, min_hold_ms: options.minHoldMs },
       provisional: options.lockDelayMs || options.minHoldMs ? (true as const) : undefined,
     };
-    const [started, signals] = [now(), [signal, this.#closed.signal]];
-    const waitUntil = started + timeoutMs;
-    const bounds = { waitUntil, until: Math.max(waitUntil + 1000, this.#context.transport.soon()), signals };
+    const started = now();
+    let held: HeldError | undefined;
+    const onBusy = (error: HeldError) => {
+      held = error;
+      if (bounds.waits) warnIfNested(fields, this.#context.log);
+    };
     for (;;) {
-      for (const signal of signals) signal?.throwIfAborted();
-      const lease = tier === "fast" ? new FastLease(this.#context, ttlMs ?? 8000) : await this.#usableSession(bounds);
+      for (const signal of bounds.signals) signal?.throwIfAborted();
+      let lease: Lease | undefined;
       try {
-        return await this.#acquire(lease, lease.admit(fields), options, bounds);
+        lease = tier === "fast" ? new FastLease(this.#context, ttlMs ?? 8000) : await this.#usableSession(bounds);
+        return await this.#acquire(lease, lease.admit(fields), options, bounds, onBusy);
       } catch (e) {
         // A new session cannot help if the one that this call opened is already rejected.
         const reasons = lease instanceof Session && lease.opened < started ? sessionOver : ["SESSION_ENDED"];
-        if (lease instanceof Session && hasReason(e, ...reasons)) lease.retired = true; // H8
-        else if (e instanceof HeldError ? now() >= waitUntil : !mustRestart(e)) throw e;
+        if (lease instanceof Session && hasReason(e, ...reasons)) {
+          lease.retired = true; // H8
+        } else if (bounds.waits && (e instanceof HeldError || isTransient(e))) {
+          const { message, reason, retryAfterMs } = e as MortiseError;
+          if (now() >= bounds.until) throw held ?? new UnavailableError(message, reason, retryAfterMs);
+          if (e !== held) this.#context.transport.warnOfWait(message);
+        } else if (!mustRestart(e)) {
+          throw e;
+        }
       }
     }
   }
 
   /** Returns the session for new acquires, and opens one if necessary. */
   async #usableSession({ until, signals }: Bounds): Promise<Session> {
-    const { transport } = this.#context;
-    let error: MortiseError | undefined;
-    let retryAt = 0;
+    let error: unknown;
     for (;;) {
       for (const signal of signals) signal?.throwIfAborted();
       if (this.#session?.use()) return this.#session;
+      if (error && !isTransient(error)) throw error;
       if (now() >= until) throw error ?? new UnavailableError("OpenSession timed out");
-      if (now() < retryAt) {
-        await sleep(100, signals[0]);
-        continue;
-      }
-      this.#openBounds.until = Math.max(this.#openBounds.until, transport.soon(until));
-      this.#opening ??= this.#openSession().finally(() => (this.#opening = undefined));
-      try {
-        await Promise.race([this.#opening, sleep(100, signals[0])]);
-      } catch (e) {
-        if (!(e instanceof MortiseError && transport.connected)) throw e;
-        if (!(e instanceof UnavailableError || e.reason === "OVERLOADED")) throw e;
-        [error, retryAt] = [e, now() + e.retryAfterMs];
-      }
+      if (!this.#opening || this.#opening.ended.aborted) this.#opening = this.#openSession();
+      const opening = this.#opening;
+      opening.waiters++;
+      opening.until = Infinity;
+      await sleep(until - now(), opening.ended, ...signals);
+      // The call outlasts its waiters, or else acquires whose limit is below the time to connect would never succeed.
+      if (--opening.waiters === 0) opening.until = this.#context.transport.soon();
+      error = opening.error;
     }
   }
 
-  async #openSession(): Promise<void> {
-    const body = () => ({ client: this.#name, ttl_ms: this.#ttlMs });
-    const [response, sent] = await this.#context.transport.call("OpenSession", body, this.#openBounds);
-    this.#closed.signal.throwIfAborted();
-    this.#session = new Session(this.#context, this.#ttlMs, response.session_id, sent);
-    this.#session.tick();
+  #openSession(): Opening {
+    const done = new AbortController();
+    setMaxListeners(0, done.signal);
+    const onFailure = (e: unknown) => (opening.error = e);
+    const opening: Opening = { waiters: 0, ended: done.signal, waits: true, signals: [this.#closed.signal], onFailure };
+    const open = async () => {
+      const body = () => ({ client: this.#name, ttl_ms: this.#ttlMs });
+      const [response, sent] = await this.#context.transport.call("OpenSession", body, opening);
+      this.#closed.signal.throwIfAborted();
+      this.#session = new Session(this.#context, this.#ttlMs, response.session_id, sent);
+      this.#session.tick();
+    };
+    void open().catch(onFailure).finally(() => done.abort());
+    return opening;
   }
 
-  /** Runs one acquire to its grant or its end. */
-  async #acquire(lease: Lease, request: AcquireRequest, options: LockOptions, bounds: Bounds): Promise<Grant> {
+  /** Runs one acquire to its grant or its end. `onBusy` is called whenever the service reports the lock as busy. */
+  async #acquire(
+    lease: Lease,
+    request: AcquireRequest,
+    options: LockOptions,
+    bounds: Bounds,
+    onBusy: (error: HeldError) => void,
+  ): Promise<Grant> {
     let block = false; // the next attempt waits at the gateway; any other shows at once whether the gateway works (H8)
     let token: number | undefined; // of the provisional grant that the next attempt confirms (H7)
     const body = () => {
-      const wait = block ? Math.min(bounds.waitUntil - now(), this.#ttlMs / 3, 10_000) : 0;
+      const wait = block ? Math.min(bounds.until - now(), this.#ttlMs / 3, 10_000) : 0;
       block = false;
       return lease.sign({ ...request, token, wait_ms: Math.max(Math.ceil(wait), Number(request.poll)) });
     };
@@ -221,10 +308,12 @@ export class Client implements AsyncDisposable {
           lease.log("debug", `lock "${grant.name}" granted` + (grant.fenced ? ` with token ${grant.token}` : ""));
           return grant;
         }
-        if (block && now() < bounds.waitUntil) continue;
+        const held = new HeldError(request.name, response.holder, response.value ?? "");
+        onBusy(held);
+        if (block && bounds.waits && now() < bounds.until) continue;
         pending = !!response.queued;
         if (!pending) lease.forget(request);
-        throw new HeldError(request.name, response.holder, response.value ?? "");
+        throw held;
       }
     } finally {
       if (pending) void lease.discard(request); // H9
@@ -235,7 +324,8 @@ export class Client implements AsyncDisposable {
    * Acquires a lock, calls `work`, and releases the lock once that has settled, whether or not the caller still waits.
    * The signal of `work` aborts when the grant becomes invalid or `options.signal` aborts.
    *
-   * Settles as `work` did, or rejects as `lock` does. If `work` succeeds without the lock, it rejects with LostError.
+   * Settles as `work` did, or rejects as `lock` does. It rejects with LostError if `work` succeeds without the lock,
+   * or fails with the AbortError of the loss.
    */
   async withLock<T>(name: string, work: Work<T>, options: LockOptions = {}): Promise<T> {
     check("work", work, callable);
@@ -309,14 +399,15 @@ export class Client implements AsyncDisposable {
   }
 
   #call<M extends keyof Responses>(method: M, fields: Fields, signal?: AbortSignal, until?: number) {
-    return this.#context.transport.call(method, () => fields, { until, signals: [signal, this.#closed.signal] });
+    const options = { until, waits: until === Infinity, signals: [signal, this.#closed.signal] };
+    return keepAlive(this.#context.transport.call(method, () => fields, options));
   }
 
   /**
    * Ends all grants and waits, and frees the locks. Those that take longer than requestTimeoutMs expire instead.
    *
    * The lock of a running `withLock`, `campaign` or `await using` scope stays held until that ends. `close` does not
-   * wait for it.
+   * wait for it. A lost or suspended grant keeps its lock-delay.
    */
   close(): Promise<void> {
     if (this.#closing) return this.#closing;
@@ -325,7 +416,9 @@ export class Client implements AsyncDisposable {
     this.#closing = new Promise((resolve) => (settle = resolve)); // before any listener can call close again
     this.#closed.abort(new MortiseError("the client is closed"));
     const closes = [...leases].map((lease) => lease.close());
-    settle(Promise.all([...closes, ...releases]).then(() => transport.close()));
+    // An acquire of the fast tier adds its cancel to `releases` as it ends.
+    const cleanup = Promise.allSettled([...closes, ...this.#acquiring]).then(() => Promise.all(releases));
+    settle(keepAlive(cleanup).then(() => transport.close()));
     return this.#closing;
   }
 

@@ -13,6 +13,8 @@ const tls = process.getBuiltinModule("node:tls");
 const keptConnections = 8;
 /** How long the others do. Many polls can end together, and the next ones need their connections. */
 const surplusIdleMs = 1000;
+/** The cookies and tracing headers that proxies add can exceed the 16 KiB that Node.js accepts by default. */
+const maxHeaderSize = 2 ** 20;
 
 /** Decides which connections a request may use. A "hedge" is that of a call. */
 export type RequestKind = "call" | "hedge" | "renewal";
@@ -37,12 +39,17 @@ export class Gateway {
   async request(kind: RequestKind, options: RequestOptions, body?: string): Promise<[IncomingMessage, string]> {
     const { address: hostname, url } = this;
     const headers = { ...options.headers, host: url.host };
+    const path = url.pathname.replace(/\/+$/, "") + options.path;
     const agent = this.idleConnection(kind) ?? this.newConnection();
     this.idleSince.delete(agent);
     if (kind === "renewal") this.reserved = agent;
     // A request that fails or is aborted closes its socket.
     const response = await new Promise<IncomingMessage>((resolve, reject) => {
-      this.protocol.request(url, { ...options, agent, hostname, headers }, resolve).on("error", reject).end(body);
+      this.protocol
+        .request(url, { ...options, agent, hostname, path, headers, maxHeaderSize }, resolve)
+        .on("socket", (socket) => socket.unref())
+        .on("error", reject)
+        .end(body);
     });
     const content = await text(response);
     this.idleSince.set(agent, now());
@@ -58,7 +65,10 @@ export class Gateway {
 
   private newConnection(): Agent {
     const agent = new this.protocol.Agent({ keepAlive: true, maxSockets: 1 });
-    const createConnection = (o: ConnectionOptions) => tls.connect({ ...o, secureContext: this.context() });
+    const createConnection = (o: ConnectionOptions) => {
+      const servername = o.servername?.replace(/\.$/, ""); // RFC 6066 forbids a trailing dot
+      return tls.connect({ ...o, servername, secureContext: this.context() });
+    };
     return this.protocol === https ? Object.assign(agent, { createConnection }) : agent;
   }
 

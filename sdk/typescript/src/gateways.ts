@@ -19,14 +19,20 @@ export type Outcome = "response" | "broken" | "timeout" | "nothing";
 
 function parseEndpoint(endpoint: string, options: ClientOptions): URL {
   const url = URL.canParse(endpoint) ? new URL(endpoint) : undefined;
-  if (!url || !/^https?:$/.test(url.protocol) || url.pathname !== "/") {
+  if (url?.username || url?.password || /[?#]/.test(endpoint)) {
+    // The message omits the endpoint, because these parts may be secret.
+    throw new InvalidError("an endpoint must not have userinfo, a query or a fragment");
+  }
+  if (!url || !/^https?:$/.test(url.protocol)) {
     throw new InvalidError(`an endpoint must be a URL such as http://127.0.0.1:7421 (is "${endpoint}")`);
   }
   if (url.protocol === "http:" && (options.caFile || options.certFile)) {
     throw new InvalidError(`caFile and certFile require https endpoints (got ${endpoint})`);
   }
-  if (url.protocol === "http:" && options.token && !/^(localhost|127(\.\d+){3}|\[::1\])$/.test(url.hostname)) {
-    throw new InvalidError(`a bearer token requires https, unless the endpoint is on loopback (got ${endpoint})`);
+  const loopback = /^(localhost\.?|127(\.\d+){3}|\[::1\])$/.test(url.hostname);
+  if (url.protocol === "http:" && options.token && !loopback && !options.allowPlaintextToken) {
+    const remedy = "if a service mesh encrypts the traffic, set allowPlaintextToken or MORTISE_ALLOW_PLAINTEXT_TOKEN";
+    throw new InvalidError(`a bearer token requires https beyond loopback (got ${endpoint}); ${remedy}`);
   }
   return url;
 }

@@ -2,13 +2,15 @@ import type { Mode } from "./api.js";
 import { now } from "./clock.js";
 import { LostError } from "./errors.js";
 import type { Hold } from "./hold.js";
-import { onAbort } from "./transport.js";
+import { enterScope } from "./nesting.js";
+import { keepAlive, sleep } from "./waiting.js";
 
 /**
  * One period of holding a lock. It is renewed until it is released or lost.
  *
  * `await using` releases it at the end of the scope. That throws LostError if the lock was lost, unless `check` or
- * `signal.throwIfAborted` has already thrown it.
+ * `signal.throwIfAborted` has already thrown it. With a grant that is not valid, the declaration itself throws
+ * LostError, and releases nothing.
  */
 export class Grant implements AsyncDisposable {
   readonly name: string;
@@ -61,10 +63,9 @@ export class Grant implements AsyncDisposable {
   /** Resolves once the grant is not suspended. Rejects with LostError if it has ended, or as the signal aborts. */
   async resumed({ signal }: { signal?: AbortSignal } = {}): Promise<void> {
     while (this.suspended) {
+      const ended = this.#hold.suspension!.signal;
       signal?.throwIfAborted();
-      let unsubscribe = () => {};
-      await new Promise<void>((resolve) => (unsubscribe = onAbort([signal, this.#hold.suspension?.signal], resolve)));
-      unsubscribe();
+      await sleep(Infinity, signal, ended);
     }
     this.check();
   }
@@ -74,12 +75,18 @@ export class Grant implements AsyncDisposable {
    * the background. Throws LostError if the grant was not valid.
    */
   release(): Promise<boolean> {
-    return this.#hold.release();
+    return keepAlive(this.#hold.release());
   }
 
-  /** `await using` reads this property where its scope begins, which tells Client.close that work uses the lock. */
+  /** `await using` reads this property where its scope begins. Other code should call `release` instead. */
   get [Symbol.asyncDispose](): () => Promise<void> {
-    this.#hold.scoped = true;
+    this.check();
+    return this.enter();
+  }
+
+  /** @internal Begins a scope, which tells Client.close that work uses the lock. Returns the function that ends it. */
+  enter(): () => Promise<void> {
+    enterScope(this.#hold);
     return async () => {
       const { reported } = this.#hold;
       try {

@@ -72,6 +72,15 @@ export class Hold {
     return this.controller.signal;
   }
 
+  get ended(): boolean {
+    return !!this.endError;
+  }
+
+  /** A suspension has told the work to stop. Unless the hold resumes, it must end as a lost one (H19). */
+  private get paused(): boolean {
+    return !!this.suspension && !this.options.continueFenced;
+  }
+
   /** Returns the application's handle. */
   grant(): Grant {
     const grant = this.handle?.deref() ?? new Grant(this);
@@ -146,6 +155,7 @@ export class Hold {
   /** Applies a renewal that was sent at the given time. Only a renewal by tag may reach a suspended hold (H17). */
   extend(deadline: number, sent: number, time: number): void {
     if (!this.update(time)) return; // H4
+    if (this.paused && this.closing) return; // the grant of a closed client never becomes valid again
     if (this.suspension) {
       if (sent < this.deadline || deadline - time < this.lease.ttlMs / 3) return;
       this.resume();
@@ -157,7 +167,7 @@ export class Hold {
     this.endSuspension();
     this.lease.unloggedResumptions++;
     this.callHook(this.options.onResume);
-    if (this.options.continueFenced || this.closing) return;
+    if (this.options.continueFenced) return;
     this.stopError = undefined;
     this.reported = false;
     this.controller = this.newController();
@@ -165,15 +175,17 @@ export class Hold {
 
   /** Tells the application to stop. The lock stays held until a scope that uses it has ended. */
   close(): void {
+    if (!this.update(now())) return;
     this.closing = true;
     this.stopError = new LostError(this.name, "closed");
     this.suspension?.abort();
     this.controller.abort(this.stopError);
+    if (this.paused && !this.scoped) this.lose("deadline");
   }
 
   /** Implements Grant.release. */
   async release(): Promise<boolean> {
-    if (this.update(now()) && this.suspension && !this.options.continueFenced) this.lose("deadline");
+    if (this.update(now()) && this.paused) this.lose("deadline");
     let confirmed = false;
     if (!this.endError) {
       this.end("released"); // H10

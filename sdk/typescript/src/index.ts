@@ -16,6 +16,7 @@ export * from "./errors.js";
 export { checkFence, fencedTransaction, fenceDDL } from "./fence.js";
 export type { Dialect, FenceOptions, SQLConnection } from "./fence.js";
 export type { Grant } from "./grant.js";
+export type { Grants } from "./grants.js";
 export { idempotencyKey } from "./idempotency.js";
 export type { ClientOptions, LockOptions, Logger } from "./options.js";
 export type { Work } from "./scope.js";

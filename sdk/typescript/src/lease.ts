@@ -7,6 +7,7 @@ import type { Hold } from "./hold.js";
 import type { Log } from "./options.js";
 import { type Item, type Renewable, type Renewal, Renewer } from "./renewal.js";
 import { type Attempt, hasReason, type Transport } from "./transport.js";
+import { cleanupGraceMs, keepAlive } from "./waiting.js";
 
 const { randomBytes } = process.getBuiltinModule("node:crypto");
 const { setMaxListeners } = process.getBuiltinModule("node:events");
@@ -19,8 +20,8 @@ export interface Context {
   transport: Transport;
   /** The leases that are being renewed. */
   leases: Set<Lease>;
-  /** The releases of fast locks in flight. Those of strict locks end with their session. */
-  releases: Set<Promise<boolean>>;
+  /** The releases and cancels of fast locks in flight. Those of strict locks end with their session. */
+  releases: Set<Promise<unknown>>;
   log: Log;
 }
 
@@ -194,9 +195,11 @@ export abstract class Lease implements Renewable {
   abstract discard(request: AcquireRequest, token?: number, delayMs?: number): Promise<void>;
 
   /** Ends all grants, and frees the locks that no running work may use. It never rejects: the locks expire instead. */
-  close(): Promise<void> {
+  async close(): Promise<void> {
     this.closing = true;
     for (const hold of this.holds) hold.close();
+    // The caller may be the listener of a loss, whose lock-delay starts only after the listener has returned.
+    await Promise.resolve();
     return this.freeUnused();
   }
 
@@ -237,6 +240,11 @@ export class FastLease extends Lease {
       () => true,
       () => false,
     );
+    return this.track(release);
+  }
+
+  /** Makes Client.close wait for a release or cancel. */
+  private track<T>(release: Promise<T>): Promise<T> {
     this.context.releases.add(release);
     return release.finally(() => this.context.releases.delete(release));
   }
@@ -246,12 +254,13 @@ export class FastLease extends Lease {
   }
 
   async discard(request: AcquireRequest, token?: number): Promise<void> {
-    if (!token) {
-      const [response] = await this.transport.call("Acquire", () => request).catch(() => []);
-      if (!response?.granted) return;
-      token = response.token;
-    }
-    await this.end(request.name, token);
+    await keepAlive<unknown>(token ? this.end(request.name, token) : this.track(this.cancel(request)), cleanupGraceMs);
+  }
+
+  private async cancel(request: AcquireRequest): Promise<void> {
+    const until = this.transport.soon();
+    const [response] = await this.transport.call("Acquire", () => request, { until }).catch(() => []);
+    if (response?.granted) await this.end(request.name, response.token, until);
   }
 
   protected async freeUnused(): Promise<void> {

@@ -12,12 +12,12 @@ export interface Logger {
   debug(message: string): unknown;
   /** Changes of the gateway, and resumptions. */
   info(message: string): unknown;
-  /** Late renewals, suspensions and lost locks. */
+  /** Late renewals, suspensions, lost locks, and waits for an unavailable service or for an enclosing scope. */
   warn(message: string): unknown;
 }
 
 export interface ClientOptions {
-  /** URLs of the gateways' HTTP ports. */
+  /** URLs of the gateways' HTTP ports, or of a proxy, which may have a path: http://proxy/locks. */
   endpoints: readonly string[];
   /** Shown to admins and waiters. Default: "hostname/pid". */
   name?: string;
@@ -29,6 +29,8 @@ export interface ClientOptions {
   requestTimeoutMs?: number;
   /** A bearer token, or a function that is called for every request. */
   token?: string | (() => string | Promise<string>);
+  /** Allows a token with http endpoints beyond loopback, for a service mesh that encrypts traffic. Default: false. */
+  allowPlaintextToken?: boolean;
   /** The CAs to trust for https. Default: those of Node.js. */
   caFile?: string;
   /** A client certificate. The files are read again for every new connection. */
@@ -36,14 +38,14 @@ export interface ClientOptions {
   keyFile?: string;
   /** The expected cluster. Default: the first one that responds. */
   clusterId?: string;
-  /** Default: stderr if the variable NODE_DEBUG includes "mortise". */
+  /** By default, warnings become process warnings, and the rest goes to stderr if NODE_DEBUG includes "mortise". */
   logger?: Logger;
 }
 
 export interface LockOptions {
   /**
-   * How long to wait for a busy lock. 0 does not queue. The default waits without limit, also through an outage. If no
-   * gateway responds, the call lasts at least requestTimeoutMs.
+   * The limit of the whole call, including the time to connect. The default waits without limit, also through an
+   * outage. 0 tries without queueing, for at most requestTimeoutMs.
    */
   timeoutMs?: number;
   /** Cancels the acquire, which then rejects with the signal's reason. It has no effect on a returned grant. */
@@ -93,8 +95,9 @@ export function notify(callback: () => unknown): void {
 
 /** @internal */
 export function logTo(logger?: Logger): Log {
+  if (logger) return (level, message) => notify(() => logger[level](message));
   const debug = debuglog("mortise");
-  return (level, message) => (logger ? notify(() => logger[level](message)) : debug("%s", message));
+  return (level, message) => (level === "warn" ? process.emitWarning(message, "MortiseWarning") : debug("%s", message));
 }
 
 /** A description of the valid values, and the test for them. */
@@ -106,6 +109,7 @@ const whole = (min: number, max: number): Rule => [
 ];
 const atLeast = (min: number): Rule => [`a number, at least ${min}`, (v) => typeof v === "number" && v >= min];
 const oneOf = (...values: string[]): Rule => [`one of ${values.join(", ")}`, (v) => values.includes(v)];
+const boolean: Rule = ["a boolean", (v) => typeof v === "boolean"];
 const string: Rule = ["a string without lone surrogates", (v) => typeof v === "string" && !/\p{Surrogate}/u.test(v)];
 /** @internal */
 export const callable: Rule = ["a function", (v) => typeof v === "function"];
@@ -117,6 +121,7 @@ const clientRules: Record<keyof ClientOptions, Rule> = {
   maxSuspendMs: whole(0, 600_000),
   requestTimeoutMs: atLeast(1),
   token: ["a string or a function", (v) => string[1](v) || callable[1](v)],
+  allowPlaintextToken: boolean,
   caFile: string,
   certFile: string,
   keyFile: string,
@@ -137,7 +142,7 @@ const lockRules: Record<keyof LockOptions, Rule> = {
   maxHoldMs: atLeast(1),
   value: string,
   maxSuspendMs: whole(0, 600_000),
-  continueFenced: ["a boolean", (v) => typeof v === "boolean"],
+  continueFenced: boolean,
   onSuspect: callable,
   onSuspend: callable,
   onResume: callable,
@@ -167,6 +172,13 @@ export function checkClientOptions(options: ClientOptions): void {
 export function checkLockOptions(name: string, options: LockOptions): void {
   check("name", name);
   checkOptions(options, lockRules);
+}
+
+/** @internal Returns the value of a boolean environment variable. */
+export function booleanFromEnv(variable: string): boolean {
+  const value = process.env[variable] || "false";
+  check(variable, value, oneOf("true", "1", "false", "0"));
+  return value === "true" || value === "1";
 }
 
 /** @internal Returns a copy of valid options with the client's default for suspension. */

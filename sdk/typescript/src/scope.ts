@@ -1,10 +1,12 @@
 // Work that runs under a grant.
 
-import { LostError } from "./errors.js";
+import { InvalidError, LostError } from "./errors.js";
 import type { Grant } from "./grant.js";
 import { refreshOnRead } from "./hold.js";
 import type { Log } from "./options.js";
-import { onAbort } from "./transport.js";
+import { onAbort } from "./waiting.js";
+
+const { isGeneratorObject } = process.getBuiltinModule("node:util").types;
 
 /** Work under a lock. It must settle soon after its signal aborts. */
 export type Work<T> = (grant: Grant, signal: AbortSignal) => T | Promise<T>;
@@ -19,7 +21,15 @@ async function runTerm<T>(grant: Grant, work: Work<T>, cancel?: AbortSignal): Pr
   const refresh = () => (signal.aborted || cancel?.aborted) && abort(); // `cancel` may belong to another grant
   const unsubscribe = onAbort([cancel, signal], abort);
   try {
-    return await work(grant, refreshOnRead(term.signal, refresh));
+    const result = await work(grant, refreshOnRead(term.signal, refresh));
+    if (isGeneratorObject(result)) {
+      throw new InvalidError("the work returned a generator, which would run after the release; lock inside it");
+    }
+    return result;
+  } catch (e) {
+    // The functions of Node.js wrap the reason of a signal, which would hide the loss from the caller.
+    const { name, cause } = Object(e);
+    throw name === "AbortError" && cause instanceof LostError ? cause : e;
   } finally {
     unsubscribe();
     term.abort(new LostError(grant.name, "released")); // for anything that the work has left running
@@ -28,7 +38,7 @@ async function runTerm<T>(grant: Grant, work: Work<T>, cancel?: AbortSignal): Pr
 
 /** @internal Implements Client.withLock for a new grant. */
 export async function runScoped<T>(grant: Grant, work: Work<T>, cancel?: AbortSignal): Promise<T> {
-  const dispose = grant[Symbol.asyncDispose];
+  const dispose = grant.enter();
   let result: T;
   try {
     result = await runTerm(grant, work, cancel);
@@ -47,7 +57,7 @@ export async function runLeader<T>(
   log: Log,
   cancel?: AbortSignal,
 ): Promise<{ result: T } | undefined> {
-  const dispose = grant[Symbol.asyncDispose];
+  const dispose = grant.enter();
   try {
     for (;;) {
       const { signal } = grant; // a resumption does not undo its abort

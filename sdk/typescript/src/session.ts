@@ -8,7 +8,8 @@ import type { Gateway } from "./gateway.js";
 import type { Hold } from "./hold.js";
 import { type Context, Lease } from "./lease.js";
 import type { Item, Renewal } from "./renewal.js";
-import { hasReason, isTransient, sleep } from "./transport.js";
+import { hasReason, isTransient } from "./transport.js";
+import { cleanupGraceMs, keepAlive, sleep } from "./waiting.js";
 
 /** The limits of a list in one request. The bytes leave room for the other fields in the gateway's 1 MiB. */
 const maxBatchItems = 16_384;
@@ -297,10 +298,13 @@ export class Session extends Lease {
     const acquire = this.withdraw(request);
     if (delayMs > 0) {
       acquire.state = "delayed";
-      await sleep(delayMs, this.stopped, false);
+      await sleep(delayMs, this.stopped);
     }
     acquire.state = "discarded";
-    if (token) return this.cleanUp(acquire, acquire.tag);
+    await keepAlive(token ? this.cleanUp(acquire, acquire.tag) : this.cancel(acquire), cleanupGraceMs);
+  }
+
+  private async cancel(acquire: Acquire): Promise<void> {
     try {
       await this.end(acquire, this.transport.soon(), true); // only the first attempt starts at once
     } catch {

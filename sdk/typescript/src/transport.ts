@@ -8,14 +8,19 @@ import { backoff, CallState, hedgeDelay, recheckDelay, step, timeout } from "./f
 import type { Gateway, RequestKind } from "./gateway.js";
 import { Gateways, type Outcome } from "./gateways.js";
 import type { ClientOptions, Log } from "./options.js";
+import { onAbort, type Signals } from "./waiting.js";
 
-const timers = process.getBuiltinModule("node:timers/promises");
+const { validateHeaderValue } = process.getBuiltinModule("node:http");
 
 export interface CallOptions {
-  /** The time up to which transient failures are retried; it may grow. Default: requestTimeoutMs from now. */
+  /** The time up to which transient failures are retried; it may change. Default: requestTimeoutMs from now. */
   until?: number;
   /** The call rejects with the reason of the first that aborts. */
-  signals?: (AbortSignal | undefined)[];
+  signals?: Signals;
+  /** The application waits through outages. The call logs why, and lasts to `until` even if no further attempt fits. */
+  waits?: boolean;
+  /** Receives each transient failure, and undefined once the endpoints have been resolved. */
+  onFailure?: (error?: MortiseError) => void;
   /** The call rejects when a second attempt is due. */
   once?: boolean;
   /** Continues an earlier call, so that its attempt in flight is not repeated on a new connection. */
@@ -42,20 +47,14 @@ interface Result<M extends keyof Responses> {
 
 const clusterHeader = "mortise-cluster-id";
 
-/** Resolves after ms, or as soon as the signal aborts. Without `ref`, it does not keep the process alive. */
-export function sleep(ms: number, signal?: AbortSignal, ref = true): Promise<void> {
-  return timers.setTimeout(ms, undefined, { signal, ref }).catch(() => {});
-}
+/** How long a call is retried before it warns, so that an ordinary failover stays silent. */
+const warnAfterMs = 1000;
+/** The least time between two such warnings of a client. */
+const warnIntervalMs = 10_000;
 
 /** Reports whether e is a MortiseError with one of the reasons. */
 export function hasReason(e: unknown, ...reasons: string[]): boolean {
   return e instanceof MortiseError && reasons.includes(e.reason);
-}
-
-/** Calls `listener` when one of the signals aborts. Unlike AbortSignal.any, it can be undone, and retains nothing. */
-export function onAbort(signals: (AbortSignal | undefined)[], listener: () => void): () => void {
-  for (const signal of signals) signal?.addEventListener("abort", listener);
-  return () => signals.forEach((signal) => signal?.removeEventListener("abort", listener));
 }
 
 function isPushback(e: unknown): boolean {
@@ -83,12 +82,23 @@ function rejection(status: number, { error }: ErrorBody): MortiseError {
   return new kind(error.message, error.reason, error.retry_after_ms);
 }
 
+/** Returns the decoded body of a gateway's response, or undefined for a proxy's own page, which may be JSON too. */
+function decode(status: number | undefined, clusterId: string, content: string): unknown {
+  try {
+    const body = JSON.parse(content);
+    if (status === 200) return clusterId ? body : undefined;
+    const { code, message, reason } = body.error;
+    return [code, message, reason].every((field) => typeof field === "string") ? body : undefined;
+  } catch {
+    return undefined;
+  }
+}
+
 /** Calls the gateways of one cluster. */
 export class Transport {
   readonly requestTimeoutMs: number;
   readonly gateways: Gateways;
-  /** A gateway has responded at least once. */
-  connected = false;
+  private nextWarningAt = -Infinity;
   private clusterId: string;
   private readonly requests = new Set<AbortController>(); // in flight
 
@@ -107,6 +117,13 @@ export class Transport {
     return Math.min(until, now() + this.requestTimeoutMs);
   }
 
+  /** Logs why the application is still waiting, unless the client has done so recently. */
+  warnOfWait(cause: string): void {
+    if (now() < this.nextWarningAt) return;
+    this.nextWarningAt = now() + warnIntervalMs;
+    this.log("warn", `the service is unavailable, still waiting: ${cause}`);
+  }
+
   /**
    * Returns the first definite response, and the time before its request was sent. `body` runs for each attempt, and
    * may throw.
@@ -116,7 +133,7 @@ export class Transport {
     body: () => Fields,
     options: CallOptions = {},
   ): Promise<[Responses[M], number]> {
-    const { signals = [], once = false, state = new CallState<Gateway>() } = options;
+    const { signals = [], once = false, waits = false, state = new CallState<Gateway>() } = options;
     const { failover } = this.gateways;
     const soon = this.soon();
     const ended = new AbortController();
@@ -124,13 +141,14 @@ export class Transport {
     let [inFlight, failures, due] = [0, 0, 0];
     let latest: Attempt | undefined, error: MortiseError | undefined, timer: NodeJS.Timeout | undefined;
     let wake = () => {};
+    let warnAt = Infinity;
 
     /** Sends the call if it gets a gateway, and returns the time at which it is due again. */
     const onDue = (time: number): number => {
-      const unresolved = this.gateways.start();
-      if (unresolved) {
-        error = unresolved;
-        return time + backoff(failures++);
+      if (!latest) {
+        error = this.gateways.start();
+        options.onFailure?.(error);
+        if (error) return time + backoff(failures++);
       }
       const route = failover.route(state, time);
       if (!route) return time + recheckDelay;
@@ -167,19 +185,21 @@ export class Transport {
           }
           error = result.error!;
           if (!isTransient(error)) throw error;
+          options.onFailure?.(error);
           state.pushback = isPushback(error);
           state.hedgeAt = Math.min(state.hedgeAt, time + hedgeDelay); // a failure ends the wait of a poll
           // An earlier attempt may have failed only because the latest one superseded it.
           if (attempt === latest) due = time + error.retryAfterMs + backoff(failures++);
           else due = Math.max(due, time + error.retryAfterMs);
         }
-        // A client that has never reached a gateway is probably misconfigured, and must not retry silently.
-        const end = Math.min(options.until ?? soon, this.connected ? Infinity : soon);
-        if (end <= Math.max(inFlight ? 0 : due, time) || (once && latest && due <= time)) {
+        const end = options.until ?? soon;
+        if (end <= Math.max(inFlight || waits ? 0 : due, time) || (once && latest && due <= time)) {
           throw error ?? new UnavailableError(`${method} timed out`);
         }
+        if (error || (latest && due <= time)) warnAt = Math.min(warnAt, time + warnAfterMs);
+        if (waits && warnAt <= time) this.warnOfWait(error?.message ?? `${method} at ${latest?.gateway}: no response`);
         if (due <= time) due = onDue(time);
-        await new Promise<void>((resolve) => (timer = setTimeout((wake = resolve), Math.min(due, end) - time)));
+        await new Promise<void>((resolve) => (timer = setTimeout((wake = resolve), Math.min(due, end) - time).unref()));
         clearTimeout(timer);
       }
     } finally {
@@ -195,12 +215,12 @@ export class Transport {
     const controller = new AbortController();
     const { signal } = controller;
     const timeoutMs = waitMs + timeout(ttlMs) * (method === "OpenSession" ? 2 : 1);
-    const timer = setTimeout(() => controller.abort("timed out"), timeoutMs);
+    const timer = setTimeout(() => controller.abort("timed out"), timeoutMs).unref();
     const lookUp = () => {
       this.gateways.lookUpAll(); // the host name may have moved
-      lookupTimer = setTimeout(lookUp, step(ttlMs));
+      lookupTimer = setTimeout(lookUp, step(ttlMs)).unref();
     };
-    let lookupTimer = setTimeout(lookUp, waitMs + step(ttlMs));
+    let lookupTimer = setTimeout(lookUp, waitMs + step(ttlMs)).unref();
     const unsubscribe = onAbort([attempt.signal], () => controller.abort());
     this.requests.add(controller);
     let result: Result<M>;
@@ -228,23 +248,28 @@ export class Transport {
     fields: Fields,
     signal: AbortSignal,
   ): Promise<Result<M>> {
-    const headers = { "content-type": "application/json", ...(await this.authorization(signal)) };
+    const headers = {
+      "content-type": "application/json",
+      "accept-encoding": "identity",
+      ...(await this.authorization(signal)),
+    };
     if (this.clusterId) Object.assign(headers, { [clusterHeader]: this.clusterId });
     const get = method === "Describe" || method === "List";
     const path = `/v1/LockService/${method}` + (get ? `?${new URLSearchParams(fields as {})}` : "");
     const options = { method: get ? "GET" : "POST", path, headers, signal };
     this.gateways.closeStale();
     const [response, content] = await gateway.request(kind, options, get ? undefined : JSON.stringify(fields));
-    const decoded: unknown = response.headers["content-type"] === "application/json" && JSON.parse(content);
-    // A proxy may report its own errors in JSON too.
-    if (!decoded || (response.statusCode !== 200 && typeof (decoded as ErrorBody).error?.reason !== "string")) {
-      throw new Error(`status ${response.statusCode} is not from a gateway's HTTP port: ${content.slice(0, 100)}`);
+    const [clusterId] = String(response.headers[clusterHeader] ?? "").split(","); // Node.js joins repeated headers
+    const decoded = decode(response.statusCode, clusterId, content);
+    if (!decoded) {
+      const excerpt = content.slice(0, 200).replace(/\s+/g, " ");
+      throw new Error(`status ${response.statusCode} is not from a gateway's HTTP port: ${excerpt}`);
     }
     let error = response.statusCode === 200 ? undefined : rejection(response.statusCode ?? 0, decoded as ErrorBody);
-    const clusterId = String(response.headers[clusterHeader] ?? "");
     this.clusterId ||= clusterId;
-    if (clusterId && clusterId === this.clusterId) this.connected = true;
-    else error ??= new UnavailableError(`${gateway} does not serve cluster ${this.clusterId}`, "WRONG_CLUSTER"); // H13
+    if (clusterId !== this.clusterId) {
+      error ??= new UnavailableError(`${gateway} does not serve cluster ${this.clusterId}`, "WRONG_CLUSTER"); // H13
+    }
     if (error) return { outcome: isBroken(method, error) ? "broken" : "response", error };
     return { outcome: "response", response: decoded as Responses[M] };
   }
@@ -261,7 +286,9 @@ export class Transport {
     try {
       const timedOut = new Promise<never>((_, reject) => signal.addEventListener("abort", () => reject("timed out")));
       const value = await Promise.race([(async () => (typeof token === "string" ? token : token()))(), timedOut]);
-      return { authorization: `Bearer ${value.trim()}` };
+      const authorization = `Bearer ${value.trim()}`;
+      validateHeaderValue("authorization", authorization); // a later failure would count as a network error
+      return { authorization };
     } catch (e) {
       throw new DeniedError(`cannot get the bearer token: ${e}`);
     }

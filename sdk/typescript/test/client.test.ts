@@ -19,7 +19,10 @@ import pg from "pg";
 // The simulations run first, because they would capture the timers of a session that another test has left open.
 import "./failover.test.js";
 import "./trace.test.js";
+import "./contract.test.js";
 import "./session.test.js";
+import "./network.test.js";
+import "./process.test.js";
 
 const validToken = process.env.TEST_TOKEN!;
 const mysqlURL = `mysql://u@${process.env.TEST_MYSQL}/test`;
@@ -43,7 +46,7 @@ async function eventually(condition: () => Promise<unknown>) {
 lockTest("exclusive", async (a, b, name) => {
   const first = await b.lock(name);
   assert.ok(first.fenced && first.valid && first.remainingMs <= 582_000);
-  for (const timeoutMs of [0, 50]) {
+  for (const timeoutMs of [0, 3000]) {
     await assert.rejects(a.lock(name, { timeoutMs }), { name: "HeldError", holder: "b" });
   }
   assert.ok(await first.release());
@@ -101,10 +104,7 @@ lockTest("blocked event loop", async (_a, _b, name) => {
   const [x, y, z] = await Promise.all([1, 2, 3].map((i) => client.lock(`${name}/${i}`)));
   Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, Math.max(...[x, y, z].map((g) => g.remainingMs)) + 5);
   assert.ok(!x.valid && y.signal.aborted);
-  await assert.rejects(async () => {
-    await using grant = z;
-    grant.signal.throwIfAborted();
-  }, LostError);
+  assert.throws(() => z.signal.throwIfAborted(), LostError);
 });
 
 lockTest("suspend frees the lock after its delay", async (a, b, name) => {
@@ -121,7 +121,7 @@ lockTest("suspend frees the lock after its delay", async (a, b, name) => {
 
 lockTest("TTL below the latency fails", async (_a, _b, name) => {
   await using client = Client.fromEnv({ ...noCert, requestTimeoutMs: 2000, token: () => sleep(50, validToken) });
-  await assert.rejects(client.lock(name, { tier: "fast", ttlMs: 100 }), /raise ttlMs|timed out/);
+  await assert.rejects(client.lock(name, { tier: "fast", ttlMs: 100, ...noWait }), /raise ttlMs|timed out/);
 });
 
 lockTest("forced release", async (a, _, name) => {
@@ -401,7 +401,8 @@ lockTest("errors", async (a, _, name) => {
   await assert.rejects(a.lock(name, { tier: "fast", mode: "shared" }), InvalidError);
   assert.throws(() => new Client({ endpoints: ["127.0.0.1:7421"] }), InvalidError);
   assert.throws(() => new Client({ endpoints: ["http://10.0.0.1:7421"], token: validToken }), InvalidError);
-  await assert.rejects(Client.fromEnv({ caFile: undefined, requestTimeoutMs: 500 }).lock(name), /certificate|timed/);
+  const untrusting = Client.fromEnv({ caFile: undefined, requestTimeoutMs: 500 });
+  await assert.rejects(untrusting.lock(name, noWait), /certificate|timed/);
   const foreign = Client.fromEnv({ clusterId: "1".repeat(32), requestTimeoutMs: 300 });
-  await assert.rejects(foreign.lock(name), UnavailableError);
+  await assert.rejects(foreign.lock(name, noWait), UnavailableError);
 });

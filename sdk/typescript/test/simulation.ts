@@ -44,7 +44,7 @@ export class Simulation {
       let [next] = this.timers;
       for (const timer of this.timers) if (timer.at < next.at) next = timer;
       if (!next || next.at > end) break;
-      this.time = next.at;
+      this.time = Math.max(this.time, next.at); // a test may have moved the clock past the timer
       this.timers.delete(next);
       next.callback();
     }
@@ -61,24 +61,15 @@ export class Simulation {
       replace(Math, "random", () => 0.5),
       replace(globalThis, "setTimeout", this.setTimeout.bind(this)),
       replace(globalThis, "clearTimeout", this.timers.delete.bind(this.timers)),
-      replace(timers, "setTimeout", this.sleep.bind(this)),
       replace(http, "request", this.request.bind(this)),
     ];
     return () => restores.forEach((restore) => restore());
   }
 
   private setTimeout(callback: () => void, ms: number) {
-    const timer = { at: this.time + Math.max(ms, 1) + timerLatencyMs, callback, unref() {} };
+    const timer = { at: this.time + Math.max(ms, 1) + timerLatencyMs, callback, unref: (): object => timer };
     this.timers.add(timer);
     return timer;
-  }
-
-  private sleep(ms: number, _value: unknown, { signal }: { signal?: AbortSignal }): Promise<void> {
-    return new Promise((resolve, reject) => {
-      signal?.throwIfAborted();
-      signal?.addEventListener("abort", reject);
-      this.setTimeout(resolve, ms);
-    });
   }
 
   private request(_url: URL, options: http.RequestOptions, onResponse: (response: Readable) => void) {

@@ -1,0 +1,82 @@
+import { InvalidError } from "./errors.js";
+import type { Grant } from "./grant.js";
+import { refreshOnRead } from "./hold.js";
+import { onAbort } from "./waiting.js";
+
+/** Is like AbortSignal.any, but reads the signals whenever the result is read, so that they compare the clock. */
+function firstOf(signals: AbortSignal[], onThrow: () => void): AbortSignal {
+  const controller = new AbortController();
+  const refresh = () => {
+    const aborted = signals.find((signal) => signal.aborted);
+    if (aborted) controller.abort(aborted.reason);
+  };
+  for (const signal of signals) onAbort([signal], () => controller.abort(signal.reason));
+  return refreshOnRead(controller.signal, refresh, onThrow);
+}
+
+/** Is like Promise.all, but waits for the others if one rejects. */
+async function finishAll<T>(promises: Promise<T>[]): Promise<T[]> {
+  await Promise.allSettled(promises);
+  return Promise.all(promises);
+}
+
+/**
+ * The result of Client.lockAll. `await using` treats it like a Grant.
+ *
+ * It becomes invalid as soon as one of its grants does, and the other locks then stay held until it is released. It
+ * stays invalid after a suspension; only the grants from `get` resume.
+ */
+export class Grants implements AsyncDisposable {
+  /** Aborts with the LostError of the first grant that becomes invalid. Reading it compares the clock. */
+  readonly signal: AbortSignal;
+  readonly #grants: Grant[];
+  readonly #loss = { reported: false };
+
+  /** @internal */
+  constructor(grants: Grant[]) {
+    this.#grants = grants;
+    const loss = this.#loss; // a listener that referred to `this` would hide abandoned grants from the collector
+    const signals = grants.map((grant) => grant.signal);
+    this.signal = firstOf(signals, () => (loss.reported = true));
+  }
+
+  /** Returns the grant of one lock, which has its own token. Throws InvalidError if lockAll did not get that name. */
+  get(name: string): Grant {
+    const grant = this.#grants.find((grant) => grant.name === name);
+    if (!grant) throw new InvalidError(`lock "${name}" was not passed to lockAll`);
+    return grant;
+  }
+
+  /** Whether all grants have been valid without interruption. */
+  get valid(): boolean {
+    return !this.signal.aborted;
+  }
+
+  /** The time for which all locks are held without another renewal; 0 unless `valid`. */
+  get remainingMs(): number {
+    return this.valid ? this.#grants.reduce((least, grant) => Math.min(least, grant.remainingMs), Infinity) : 0;
+  }
+
+  /** Throws LostError unless `valid`. */
+  check(): void {
+    this.signal.throwIfAborted();
+  }
+
+  /** Releases all locks, and returns whether the service confirmed each. Throws LostError if a grant was not valid. */
+  async release(): Promise<boolean> {
+    const confirmed = await finishAll(this.#grants.map((grant) => grant.release()));
+    return confirmed.every(Boolean);
+  }
+
+  get [Symbol.asyncDispose](): () => Promise<void> {
+    this.check();
+    const exits = this.#grants.map((grant) => grant.enter());
+    return async () => {
+      try {
+        await finishAll(exits.map((exit) => exit()));
+      } catch (e) {
+        if (!this.#loss.reported) throw e;
+      }
+    };
+  }
+}

@@ -1,0 +1,309 @@
+// Tests of scopes, time limits, close and lockAll, with a simulated clock.
+
+import assert from "node:assert/strict";
+import dns from "node:dns/promises";
+import { once } from "node:events";
+import { setImmediate } from "node:timers/promises";
+import { type ClientOptions, type Grant, type LockOptions, LostError } from "mortise-lock";
+import { type Request, simulatedTest, type Simulation } from "./simulation.js";
+
+const ttlMs = 10_000;
+const silence = () => {};
+const refuse = (request: Request) => request.reset();
+const forever = () => new Promise<never>(() => {});
+const delay = (ms: number) => new Promise((resolve) => setTimeout(resolve, ms));
+
+/** Starts a client of a working gateway. A lock is busy while its name is in `held`. */
+function start(s: Simulation, options: Partial<ClientOptions> = {}) {
+  const held = new Set<string>();
+  const warnings: string[] = [];
+  const serve = ({ method, body, respond }: Request) => {
+    if (method === "Acquire" && held.has(body.name) && !body.token) {
+      setTimeout(() => respond({ granted: false, queued: body.poll, holder: "rival" }), body.wait_ms ?? 0);
+      return;
+    }
+    if (method === "Acquire") held.add(body.name);
+    if (method === "Release") held.delete(body.name);
+    if (method === "CloseSession") held.clear();
+    const grant = { granted: true, token: 1, tag: "x", lease_for_ms: ttlMs };
+    setTimeout(() => respond({ ...grant, session_id: "s", renewed_tags: ["x"], holders: [], version: "v" }), 1);
+  };
+  s.serve = serve;
+  s.start(1, { logger: { debug() {}, info() {}, warn: (message) => warnings.push(message) }, ...options });
+  return { held, warnings, serve };
+}
+
+/** Advances the clock until a promise settles, which it must do within `ms`. */
+async function settle<T>(s: Simulation, promise: Promise<T>, ms = 100): Promise<T> {
+  let settled = false;
+  void Promise.allSettled([promise]).then(() => (settled = true));
+  await s.runUntil(s.time + ms, () => settled);
+  assert.ok(settled, `still pending after ${ms} ms`);
+  return promise;
+}
+
+const sent = (s: Simulation, ...methods: string[]) => s.requests.filter(({ method }) => methods.includes(method));
+
+interface State {
+  options?: LockOptions;
+  reach(s: Simulation, grant: Grant): unknown;
+  /** That of the LostError, unless the grant is valid. */
+  reason?: string;
+  suspended?: true;
+}
+
+/** Passes the deadline without running a timer, like a blocked event loop. */
+const block = (s: Simulation) => (s.time += ttlMs);
+const suspendable = { maxSuspendMs: 60_000 };
+const states: Record<string, State> = {
+  held: { reach() {} },
+  suspended: { options: suspendable, reach: block, reason: "suspended", suspended: true },
+  "continuing fenced": { options: { ...suspendable, continueFenced: true }, reach: block, suspended: true },
+  resumed: { options: suspendable, reach: (s, grant) => block(s) && settle(s, grant.resumed()) },
+  "past its deadline": { reach: block, reason: "deadline" },
+  "past its maximum hold": { options: { maxHoldMs: 1000 }, reach: block, reason: "max_hold" },
+  released: { reach: (s, grant) => settle(s, grant.release()), reason: "released" },
+  closed: { reach: (s) => settle(s, s.client.close()), reason: "closed" },
+};
+
+/** Returns the reason of the LostError with which `f` fails, if it does. */
+async function lossOf(f: () => unknown): Promise<string | undefined> {
+  try {
+    await f();
+  } catch (e) {
+    assert.ok(e instanceof LostError, String(e));
+    return e.reason;
+  }
+}
+
+const members: Record<string, (grant: Grant, state: State, s: Simulation) => unknown> = {
+  valid: (grant, { reason }) => assert.equal(grant.valid, !reason),
+  remainingMs: (grant, { reason }) => assert.equal(Math.sign(grant.remainingMs), reason ? 0 : 1),
+  suspended: (grant, { suspended }) => assert.equal(grant.suspended, !!suspended),
+  signal: (grant, { reason }) => assert.equal(grant.signal.reason?.reason, reason),
+  check: async (grant, { reason }) => assert.equal(await lossOf(() => grant.check()), reason),
+  async resumed(grant, { reason, suspended }, s) {
+    assert.equal(await lossOf(() => settle(s, grant.resumed())), suspended ? undefined : reason);
+  },
+  async release(grant, { reason }, s) {
+    const loss = reason === "suspended" ? "deadline" : reason;
+    assert.equal(await lossOf(() => settle(s, grant.release())), reason === "released" ? undefined : loss);
+  },
+  async "await using"(grant, { reason }, s) {
+    let ran = false;
+    const scope = async () => {
+      await using _ = grant;
+      ran = true;
+    };
+    assert.deepEqual([await lossOf(() => settle(s, scope())), ran], [reason, !reason]);
+    assert.equal(grant.suspended, reason === "suspended");
+  },
+};
+
+for (const [title, state] of Object.entries(states)) {
+  for (const [member, verify] of Object.entries(members)) {
+    simulatedTest(`${member} of a grant that is ${title}`, async (s) => {
+      start(s);
+      const acquiring = new AbortController();
+      const grant = await settle(s, s.client.lock("a", { ...state.options, signal: acquiring.signal }));
+      acquiring.abort(); // has no effect on a returned grant
+      await state.reach(s, grant);
+      await verify(grant, state, s);
+    });
+  }
+}
+
+const endings: Record<string, (s: Simulation, grant: Grant) => Promise<unknown>> = {
+  async release(s, grant) {
+    block(s);
+    await assert.rejects(grant.release(), LostError);
+  },
+  async close(s) {
+    block(s);
+    await s.client.close();
+  },
+  async "close by a listener"(s, grant) {
+    grant.signal.addEventListener("abort", () => s.client.close());
+    block(s);
+    assert.ok(!grant.valid);
+  },
+  "close in a scope": (s, grant) =>
+    assert.rejects(async () => {
+      await using _ = grant;
+      block(s);
+      await s.client.close();
+      await delay(50); // a renewal succeeds meanwhile
+    }, LostError),
+};
+
+for (const state of ["suspended", "past its deadline", "past its maximum hold"]) {
+  for (const [ending, end] of Object.entries(endings)) {
+    simulatedTest(`${ending} keeps the lock-delay of a grant that is ${state}`, async (s) => {
+      const { held } = start(s);
+      const grant = await settle(s, s.client.lock("a", { ...states[state].options, lockDelayMs: 8000 }));
+      await settle(s, end(s, grant));
+      await s.runUntil(ttlMs + 8000);
+      assert.ok(held.has("a"));
+      await s.runUntil(ttlMs + 8200);
+      assert.ok(!held.has("a"));
+    });
+  }
+}
+
+simulatedTest("withLock reports the loss that aborted its work", async (s) => {
+  start(s);
+  const work = (_: Grant, signal: AbortSignal) => once(new EventTarget(), "never", { signal });
+  await assert.rejects(settle(s, s.client.withLock("a", work, { maxHoldMs: 10 })), { reason: "max_hold" });
+});
+
+simulatedTest("work must not be a generator", async (s) => {
+  const { held } = start(s);
+  for (const scope of ["withLock", "campaign"] as const) {
+    await assert.rejects(settle(s, s.client[scope]("a", async function* () {})), /InvalidError.*generator/);
+  }
+  assert.equal(held.size, 0);
+});
+
+const waits: Record<string, (s: Simulation) => Promise<unknown>> = {
+  lock: (s) => s.client.lock("a"),
+  "a fast lock": (s) => s.client.lock("a", { tier: "fast" }),
+  campaign: (s) => s.client.campaign("a", () => {}),
+  observe: (s) => s.client.observe("a").next(),
+};
+
+for (const [title, wait] of Object.entries(waits)) {
+  for (const cause of ["connection reset", "no response", "ENOTFOUND"]) {
+    simulatedTest(`${title} waits for a service that starts late: ${cause}`, async (s, t) => {
+      const down = () => s.time < 18_000;
+      t.mock.method(dns, "lookup", async () => {
+        if (cause === "ENOTFOUND" && down()) throw new Error(cause);
+        return [{ address: "10.0.0.1" }];
+      });
+      const { serve, warnings } = start(s, { endpoints: ["http://gateway"] });
+      const fail = cause === "no response" ? silence : refuse;
+      s.serve = (request) => (down() ? fail : serve)(request);
+      await settle(s, wait(s), 30_000);
+      assert.ok(warnings.length <= 3 && warnings[0].includes(cause), String(warnings));
+    });
+  }
+}
+
+simulatedTest("a wait outlasts a service whose grants arrive too late", async (s) => {
+  const { serve, held, warnings } = start(s);
+  s.serve = (request) => {
+    if (request.method !== "Acquire" || s.time > 18_000) return serve(request);
+    setTimeout(() => request.respond({ granted: true, token: 1, tag: "x", lease_for_ms: 2000 }), 1000);
+  };
+  await settle(s, s.client.lock("a"), 20_000);
+  assert.ok(held.has("a") && warnings[0].includes("raise ttlMs"));
+});
+
+simulatedTest("a token that cannot be sent is a definite error", async (s) => {
+  start(s, { token: "two\nlines" });
+  await assert.rejects(settle(s, s.client.lock("a")), { name: "DeniedError" });
+});
+
+async function assertTimesOut(s: Simulation, call: Promise<unknown>, error: RegExp): Promise<void> {
+  const limit = s.time + 1000;
+  await assert.rejects(settle(s, call, 1005), error);
+  assert.ok(s.time >= limit, `failed ${limit - s.time} ms early`);
+}
+
+for (const [fault, fail] of Object.entries({ silence, refuse })) {
+  for (const [answered, stage] of ["the session", "the acquire", "the confirmation", "a poll"].entries()) {
+    simulatedTest(`a timeout limits ${stage}: ${fault}`, async (s) => {
+      const { serve, held } = start(s);
+      if (stage === "a poll") held.add("a");
+      s.serve = (request) => (s.requests.length <= Math.min(answered, 2) ? serve : fail)(request);
+      const unavailable = fail === refuse ? /UnavailableError.*connection reset/ : /UnavailableError/;
+      const call = s.client.lock("a", { timeoutMs: 1000, lockDelayMs: 1 });
+      await assertTimesOut(s, call, stage === "a poll" ? /HeldError/ : unavailable);
+      assert.equal(sent(s, "Cancel").length > 0, answered > 0);
+    });
+  }
+}
+
+for (const [stage, options] of Object.entries({ token: { token: forever }, lookup: { endpoints: ["http://gw"] } })) {
+  simulatedTest(`a timeout limits the ${stage}`, async (s, t) => {
+    t.mock.method(dns, "lookup", forever);
+    start(s, { ...options, requestTimeoutMs: 3000 });
+    await assertTimesOut(s, s.client.lock("a", { timeoutMs: 1000 }), /UnavailableError/);
+    await assert.rejects(settle(s, s.client.lock("a", { timeoutMs: 0 }), 3005), /UnavailableError/);
+  });
+}
+
+simulatedTest("close withdraws the wait for a fast lock", async (s) => {
+  const { serve } = start(s);
+  s.serve = silence;
+  const wait = assert.rejects(s.client.lock("a", { tier: "fast" }), /closed/);
+  await setImmediate();
+  s.serve = serve;
+  await settle(s, Promise.all([wait, s.client.close()]));
+  assert.equal(sent(s, "Release").length, 1);
+});
+
+const scopes: Record<string, (s: Simulation, work: () => Promise<unknown>) => Promise<unknown>> = {
+  withLock: (s, work) => s.client.withLock("a", work),
+  campaign: (s, work) => s.client.campaign("a", work),
+  async "await using"(s, work) {
+    await using _ = await s.client.lock("a");
+    await work();
+  },
+  async lockAll(s, work) {
+    await using _ = await s.client.lockAll(["a", "b"]);
+    await work();
+  },
+};
+
+for (const [title, scope] of Object.entries(scopes)) {
+  simulatedTest(`only a wait that is nested in ${title} warns`, async (s) => {
+    const { warnings } = start(s);
+    const nest = (timeoutMs: number) => assert.rejects(s.client.lock("a", { timeoutMs }), /HeldError/);
+    await settle(s, Promise.all([1, 2, 3].map(() => scope(s, () => delay(100)))), ttlMs);
+    await settle(s, scope(s, () => nest(0)));
+    assert.equal(warnings.length, 0);
+    await settle(s, scope(s, () => s.client.withLock("other", () => nest(5000))), ttlMs);
+    assert.deepEqual(warnings.map((warning) => warning.includes("not reentrant")), [true]);
+  });
+}
+
+simulatedTest("lockAll takes each name once, in the order of UTF-8", async (s) => {
+  const { held } = start(s);
+  const grants = await settle(s, s.client.lockAll(["🔒", "\uff5e", "a", "Z", "a"]));
+  assert.deepEqual([...held], ["Z", "a", "\uff5e", "🔒"]);
+  assert.ok(grants.valid && grants.remainingMs === grants.get("Z").remainingMs);
+  assert.throws(() => grants.get("b"), /InvalidError/);
+  assert.deepEqual([await settle(s, grants.release()), grants.valid, held.size], [true, false, 0]);
+  for (const names of [[], "ab", ["a", 1]]) await assert.rejects(s.client.lockAll(names as never), /InvalidError/);
+  await assert.rejects(s.client.lockAll(["a"], { mode: "shared" }), /InvalidError/);
+});
+
+simulatedTest("lockAll keeps no lock after a try, a loss or its one timeout", async (s) => {
+  const { held, serve } = start(s);
+  const lockAll = (options: LockOptions) => s.client.lockAll(["a", "b", "c"], options);
+  held.add("c");
+  await assert.rejects(settle(s, lockAll({ timeoutMs: 0 })), /HeldError: lock "c"/);
+  await assert.rejects(settle(s, lockAll({ maxHoldMs: 50 })), /LostError: lock "a"/);
+  s.serve = (request) => setTimeout(() => serve(request), 300);
+  await assertTimesOut(s, lockAll({ timeoutMs: 1000 }), /HeldError: lock "c"/);
+  await s.runUntil(s.time + 400);
+  assert.deepEqual([...held], ["c"]);
+});
+
+simulatedTest("the grants of lockAll read the clock, and their scope outlasts close", async (s) => {
+  const { held } = start(s);
+  const lost = await settle(s, s.client.lockAll(["c", "d"]));
+  block(s);
+  assert.deepEqual([lost.valid, lost.remainingMs], [false, 0]);
+  await assert.rejects(async () => {
+    await using _ = lost;
+    assert.fail("the scope has started");
+  }, LostError);
+  await assert.rejects(lost.release(), LostError);
+  const scope = scopes.lockAll(s, async () => {
+    await s.client.close();
+    assert.deepEqual([...held], ["a", "b"]);
+  });
+  await assert.rejects(settle(s, scope), { reason: "closed" });
+  assert.equal(held.size, 0);
+});

@@ -1,0 +1,61 @@
+// Tests of whole programs against a real server: their warnings, their end, and the guide's example of an outage.
+
+import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
+import { on } from "node:events";
+import { test } from "node:test";
+import { promisify } from "node:util";
+import { DevServer } from "mortise-lock/testing";
+
+test("programs", async (t) => {
+  await using server = await DevServer.start();
+  const rival = server.client({ ttlMs: 600_000 });
+  await using _busy = await rival.lock("busy");
+
+  function run(...args: string[]) {
+    const env = { MORTISE_HTTP_ENDPOINTS: server.endpoint };
+    const ended = promisify(execFile)(process.execPath, args, { env, timeout: 60_000 });
+    const output = async (text: string) => {
+      for await (const [chunk] of on(ended.child.stdout!, "data")) if (chunk.includes(text)) return;
+    };
+    return { ended, prints: (text: string) => Promise.race([output(text), ended]) };
+  }
+
+  // With this TTL, nothing expires during the test.
+  const prelude = `import { Client } from "mortise-lock"; const client = Client.fromEnv({ ttlMs: 600000 });`;
+  const script = (body: string) => run("--input-type=module", "-e", prelude + body);
+  const cancelAtEndOfInput = `const stop = new AbortController();
+    client.lock("busy", { signal: stop.signal }).catch(() => {});
+    while (!(await client.describe("busy")).waiters);
+    console.log("queued");
+    process.stdin.resume().on("end", () => stop.abort());`;
+
+  await t.test("a program that ends without close withdraws its cancelled wait", async () => {
+    const { ended } = script(cancelAtEndOfInput);
+    ended.child.stdin!.end();
+    await ended;
+    assert.equal((await rival.describe("busy")).waiters, 0);
+  });
+
+  await t.test("a nested acquire warns without a logger", async () => {
+    const { ended } = script(`process.on("warning", ({ message }) => /reentrant/.test(message) && client.close());
+      await client.withLock("nested", () => client.lock("nested")).catch(() => {});`);
+    assert.match((await ended).stderr, /MortiseWarning.*not reentrant/);
+  });
+
+  await t.test("the guide's program rides out an outage", async () => {
+    const { ended, prints } = run("guide2.js");
+    await prints("page 1 ");
+    await server.outage(() => prints("paused"));
+    assert.match((await ended).stdout, /page 1 with token (\d+)\n.*paused\n.*page 10 with token \1\n$/s);
+  });
+
+  await t.test("an outage does not keep a program from ending", async () => {
+    const { ended, prints } = script(cancelAtEndOfInput);
+    await prints("queued");
+    await server.outage(() => {
+      ended.child.stdin!.end();
+      return ended;
+    });
+  });
+});
