@@ -114,7 +114,8 @@ func TestSDKs(t *testing.T) {
 	// t.Parallel would make the subtests queue behind those of TestRenewals on a machine with few CPUs.
 	subtest := func(name string, f func(t *testing.T)) { running.Go(func() { t.Run(name, f) }) }
 	subtest("python", func(t *testing.T) {
-		env := append(slices.Clip(env), "TEST_TRACES="+filepath.Join(root, "sdk/testdata/traces"))
+		env := append(slices.Clip(env), "TEST_TRACES="+filepath.Join(root, "sdk/testdata/traces"),
+			"TEST_GUIDE="+filepath.Join(root, "docs/use/python.md"))
 		t.Log(shell{t, filepath.Join(stage, python.dir), env}.run("passed", tools+"pytest", "-q", "--durations=3"))
 		s := shell{t, t.TempDir(), env}
 		programs := s.programs("python", "python")

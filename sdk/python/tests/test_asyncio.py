@@ -46,7 +46,7 @@ async def test_grant_admits_one_block(a, b, name):
     async with grant:
         with pytest.raises(mortise.InvalidError):
             await grant.__aenter__()
-    with pytest.raises(mortise.InvalidError, match="call lock"):
+    with pytest.raises(mortise.LostError, match="call lock"):
         await grant.__aenter__()
     await released.release()
     with pytest.raises(mortise.LostError, match="released"):
@@ -215,7 +215,6 @@ def test_coroutine_token_and_successive_loops(name):
     async def use():
         async with client.lock(name):
             pass
-        client._driver._pool.clear()  # a connection cannot be closed after its loop
 
     client = mortise.AsyncClient.from_env(token=token, **NO_CERT)
     for _ in range(2):

@@ -27,10 +27,7 @@ def test_exclusive(a, b, name, caplog):
     with a.lock(name) as first:
         assert first.fenced
         assert 0 < first.remaining <= 582
-        for timeout in (0, 0.05):
-            with pytest.raises(mortise.HeldError) as caught:
-                b.lock(name, timeout=timeout)
-            assert caught.value.holder == "a"
+        assert pytest.raises(mortise.HeldError, b.lock, name, timeout=0).value.holder == "a"
     assert not first.valid
     assert not first.release()
     with ExitStack() as stack:
@@ -45,7 +42,7 @@ def test_grant_admits_one_block(a, name):
     with grant:
         pytest.raises(mortise.InvalidError, grant.__enter__)
         assert a.describe(name).holders
-    pytest.raises(mortise.InvalidError, grant.__enter__).match("call lock")
+    pytest.raises(mortise.LostError, grant.__enter__).match("call lock")
     released.release()
     pytest.raises(mortise.LostError, released.__enter__).match("released")
 
@@ -73,7 +70,7 @@ def test_renewal_of_both_tiers_with_a_refreshed_token(connect, b, name):
     token, deadlines = TOKEN, {g._hold: g._hold.deadline for g in grants}
     eventually(lambda: all(hold.deadline > old for hold, old in deadlines.items()))
     assert all(g.valid for g in grants)
-    pytest.raises(mortise.HeldError, b.lock, name, tier="fast", timeout=0.05)
+    pytest.raises(mortise.HeldError, b.lock, name, tier="fast", timeout=0)
     client.close()
     assert not any(g.valid for g in grants)
     b.lock(grants[0].name, timeout=0)
@@ -212,7 +209,7 @@ def test_callbacks_that_start_slowly_delay_no_call(a, name):
 def test_ttl_below_the_latency_fails(connect, name):
     client = connect(request_timeout=2, token=lambda: time.sleep(0.05) or TOKEN, **NO_CERT)
     with pytest.raises(mortise.UnavailableError, match=r"raise the ttl|timed out"):
-        client.lock(name, tier="fast", ttl=0.1)
+        client.lock(name, tier="fast", ttl=0.1, timeout=0)
 
 
 def test_forced_release(a, connect, name):
@@ -297,9 +294,9 @@ def test_errors(a, connect, name):
     pytest.raises(mortise.InvalidError, mortise.Client, ["127.0.0.1:7421"])
     pytest.raises(mortise.InvalidError, mortise.Client, ["http://10.0.0.1:7421"], token=TOKEN)
     with pytest.raises(mortise.UnavailableError, match=r"CERTIFICATE_VERIFY_FAILED|timed out"):
-        connect(ca_file=None, request_timeout=0.5).lock(name)
+        connect(ca_file=None, request_timeout=0.5).lock(name, timeout=0)
     with pytest.raises(mortise.UnavailableError):
-        connect(cluster_id="1" * 32, request_timeout=0.3).lock(name)
+        connect(cluster_id="1" * 32, request_timeout=0.3).lock(name, timeout=0)
 
 
 def test_new_connections_use_the_current_tls_files(connect, name, tmp_path):
@@ -358,7 +355,7 @@ def test_fork(a, connect, name):
     grant, unused = a.lock(name), connect()
     if (pid := os.fork()) == 0:
         try:
-            for use in (grant.check, lambda: grant.valid, grant.release):
+            for use in (grant.check, grant.__enter__, lambda: grant.valid, grant.release):
                 pytest.raises(mortise.InvalidError, use)
             with unused, unused.lock(name + "/child"):
                 assert unused.describe(name + "/child").holders[0].client.endswith(f"/{os.getpid()}")

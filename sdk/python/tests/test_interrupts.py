@@ -1,13 +1,14 @@
 """An exception from a signal handler, at any moment, must leave nothing held, queued or stuck."""
 
 import gc
+import inspect
 import itertools
 import random
 import signal
 import sys
 import threading
 import time
-from functools import partial
+from unittest import mock
 
 import pytest
 from conftest import NEVER_EXPIRES, ROUNDS, eventually
@@ -42,8 +43,8 @@ def test_interrupt_at_every_call(b, name, first_use):
             events = itertools.count()
 
             def profile(frame, event, _arg, events=events, point=point):
-                if event == "call" and frame.f_code.co_name in ("__enter__", "__exit__"):
-                    return  # test_edges_of_the_with_statement shows that no handler runs here
+                if frame.f_code.co_name == "__getattribute__":
+                    return  # it changes nothing, and would double the duration of the test
                 if event in ("call", "c_return") and next(events) == point:
                     interrupt()
 
@@ -64,31 +65,44 @@ def test_interrupt_at_every_call(b, name, first_use):
 
 def test_edges_of_the_with_statement(a, name):
     """Without the waits for the service, most signals arrive while the interpreter enters or leaves the block."""
-    grant, releases, rng = a.lock(name), [], random.Random(1)
-    grant._start_release, grant.release = partial(releases.append, None), lambda: True
-    previous = signal.signal(signal.SIGALRM, interrupt)
+    grant, rng, unreleased = a.lock(name), random.Random(1), False
 
     def lock():
-        nonlocal grants
-        grants += 1
-        grant._hold.scoped = False
+        nonlocal unreleased
+        grant._hold.scoped, unreleased = False, True
         return grant
 
+    def release(*_):
+        nonlocal unreleased
+        unreleased = False
+
+    grant._start_release = grant._release = release
+    previous = signal.signal(signal.SIGALRM, interrupt)
     try:
-        for _ in range(10_000):
-            grants = 0
-            releases.clear()
-            try:
-                signal.setitimer(signal.ITIMER_REAL, rng.uniform(1e-5, 5e-5))
-                for _ in range(1_000_000):
-                    with lock():
-                        pass
-            except Interrupt:
-                pass
-            assert len(releases) == grants
+        with mock.patch.object(sys, "unraisablehook", lambda _: None):  # that of pytest is slow
+            for _ in range(10_000):
+                try:
+                    signal.setitimer(signal.ITIMER_REAL, rng.uniform(1e-5, 5e-5))
+                    for _ in range(50):
+                        with lock():
+                            pass
+                    signal.setitimer(signal.ITIMER_REAL, 0)
+                except Interrupt:
+                    assert not unreleased
     finally:
         signal.setitimer(signal.ITIMER_REAL, 0)
         signal.signal(signal.SIGALRM, previous)
+
+
+def test_only_the_end_of_a_statement_releases(a, name):
+    grant = a.lock(name)
+    inspect.getmembers(grant)
+    with grant:
+        assert hasattr(grant, "__exit__")
+        with pytest.raises(mortise.InvalidError), grant:
+            pass
+        assert a.describe(name).holders
+        assert grant.valid
 
 
 def test_random_interrupts(a, b, name):

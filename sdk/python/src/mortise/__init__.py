@@ -7,9 +7,9 @@ AsyncClient is the same for asyncio. Durations are in seconds. The logger is nam
 """
 
 from . import fence
-from ._async_client import AsyncClient, AsyncGrant
+from ._async_client import AsyncClient, AsyncGrant, AsyncGrants
 from ._base import Holder, ListedLock, LockInfo
-from ._client import Client, Grant
+from ._client import Client, Grant, Grants
 from ._errors import (
     DeniedError,
     HeldError,
@@ -26,10 +26,12 @@ from ._options import ClientOptions, LockOptions, Mode, Tier
 __all__ = [
     "AsyncClient",
     "AsyncGrant",
+    "AsyncGrants",
     "Client",
     "ClientOptions",
     "DeniedError",
     "Grant",
+    "Grants",
     "HeldError",
     "Holder",
     "InvalidError",

@@ -5,18 +5,21 @@ from __future__ import annotations
 import asyncio
 import math
 import types
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator
+import weakref
+from abc import abstractmethod
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Iterable, Sequence
 from functools import partial
 from typing import Any, Self, TypeVar, Unpack
 
 from . import _base, _options
 from ._asyncio_driver import AsyncioDriver
-from ._base import BaseClient, BaseGrant, Holder, ListedLock, LockInfo
-from ._core.engine import Operation
+from ._base import BaseClient, BaseGrant, BaseGrants, Handle, Holder, ListedLock, LockInfo
+from ._core.engine import Engine, Operation
 from ._core.hold import Hold
-from ._core.scheduler import Flag
+from ._core.scheduler import Callback, Flag
 from ._core.transport import Json
-from ._errors import LostError
+from ._errors import InvalidError, LostError
+from ._generators import reject_block_in_generator
 from ._options import LockOptions, Tier
 
 T = TypeVar("T")
@@ -31,35 +34,101 @@ def _suspend_task(awaited: object) -> Generator[Any, None, BaseException | None]
     return None
 
 
-class AsyncGrant(BaseGrant):
-    """One period of holding a lock. It is renewed until it is released or lost.
+def _owner() -> object:
+    """Identify the calling task. The reference is weak, because the task's result may be a grant that is dropped."""
+    task = asyncio.current_task()
+    return weakref.ref(task) if task else None
 
-    It is a context manager for one block, and releases the lock on exit. If the grant becomes invalid, the block is
-    cancelled and the exit raises LostError, in the way that asyncio.timeout raises TimeoutError.
-    """
 
-    def __init__(self, driver: AsyncioDriver, hold: Hold) -> None:
-        super().__init__(hold)
-        self._driver = driver
-        self._task: asyncio.Task[Any] | None = None  # while it runs the block
-        self._cancelling = 0  # its count of cancellations on entry
-        self._watched: Flag | None = None  # the term whose end cancels it
-        self._awaited: Flag | None = None  # the latest term for which an operation waits
-        self._interrupted = False
+class _AsyncHandle(Handle):
+    _driver: AsyncioDriver
+    _task: asyncio.Task[Any] | None = None  # while it runs the block, except in wait_resumed
+    _cancelling = 0  # its count of cancellations on entry
+    _interrupts = 0  # the cancellations by this handle that it still counts
+    _reported: Flag | None = None  # the latest term of whose end the block has been told
 
     async def release(self) -> bool:
         """Release the lock, and return whether the service confirmed it in this call.
 
         An unconfirmed or cancelled release continues in the background. Raises LostError if the lock was lost earlier.
         """
+        return await self._release(math.inf)
+
+    async def _release(self, within: float) -> bool:
         self._check_process()
-        return await self._driver.run(lambda engine: engine.released(self._hold), cancellable=False)
+        return await self._driver.run(lambda engine: engine.released(*self._holds, within=within), cancellable=False)
 
     async def wait(self) -> None:
         """Return once the grant has become invalid."""
-        term = self._term
+        terms = self._terms
         if self.valid:
-            await self._driver.run(lambda engine: engine.wait(term), cancellable=False)
+            await self._driver.run(lambda engine: engine.wait_any(terms), cancellable=False)
+
+    async def __aenter__(self) -> Self:
+        reject_block_in_generator()
+        return self._enter()
+
+    def _enter(self) -> Self:
+        driver = self._driver
+        driver.check_loop()
+        self._begin_block(_owner())
+        self._task = asyncio.current_task()
+        self._cancelling = self._task.cancelling() if self._task else 0
+        driver.step(partial(driver.engine.start, Operation(self._watch, lambda _: None, cancellable=False)))
+        return self
+
+    @abstractmethod
+    async def _watch(self, engine: Engine) -> None:
+        """Have _interrupt called whenever the block must stop. It runs in the engine."""
+
+    def _interrupt(self, term: Flag) -> bool:
+        """Cancel the block at the end of a term, and return whether this call did so."""
+        released = all(hold.reason == "released" for hold in self._holds)
+        if not self._task or term is self._reported or released or not self._task.cancel():
+            return False
+        self._reported = term
+        self._interrupts += 1
+        return True
+
+    def _detach(self) -> bool:
+        """Stop cancelling the block, and return whether this handle alone has cancelled it."""
+        task, interrupts = self._task, self._interrupts
+        self._task, self._interrupts = None, 0
+        if not task or not interrupts:
+            return False
+        for _ in range(interrupts):
+            task.uncancel()
+        return task.cancelling() <= self._cancelling
+
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        interrupted = self._detach() and kind is asyncio.CancelledError
+        try:
+            if interrupted:
+                self.check()
+                raise self._holds[0].error("suspended")  # the grant resumed while the block was ending
+        finally:
+            await self._leave(None if interrupted else kind)
+
+    async def _leave(self, kind: type[BaseException] | None) -> None:
+        try:
+            await self._release(_base.release_limit(kind))
+        except LostError:
+            if kind is None:
+                raise
+
+
+class AsyncGrant(BaseGrant, _AsyncHandle):
+    """One period of holding a lock. It is renewed until it is released or lost.
+
+    It is a context manager for one block, and releases the lock on exit. If the grant becomes invalid, the block is
+    cancelled and the exit raises LostError, in the way that asyncio.timeout raises TimeoutError. Entering raises
+    LostError unless the grant is valid, and InvalidError in an async generator other than that of a context manager or
+    a pytest fixture.
+    """
+
+    def __init__(self, driver: AsyncioDriver, hold: Hold) -> None:
+        super().__init__(hold)
+        self._driver = driver
 
     async def wait_resumed(self, timeout: float | None = None) -> bool:  # noqa: ASYNC109
         """Like Grant.wait_resumed.
@@ -67,49 +136,27 @@ class AsyncGrant(BaseGrant):
         To outlast a suspension, an `async with` block catches the CancelledError and calls this method. That raises
         CancelledError again if the task was also cancelled for another reason.
         """
-        limit, task = _base.time_limit(timeout), asyncio.current_task()
+        resumed = partial(Engine.resumed, hold=self._hold, within=_base.time_limit(timeout))
         self._check_process()
-        in_block = task is self._task
-        if task and in_block:
-            self._unwatch()
+        task = asyncio.current_task()
+        if not task or task is not self._task:
+            return await self._driver.run(resumed, cancellable=False)
+        self._detach()
         try:
-            if task and in_block and task.cancelling() > self._cancelling:
+            if task.cancelling() > self._cancelling:
                 raise asyncio.CancelledError
-            return await self._driver.run(lambda engine: engine.resumed(self._hold, limit), cancellable=False)
+            self._reported = None
+            return await self._driver.run(resumed, cancellable=False)
+        except LostError:
+            self._reported = self._term
+            raise
         finally:
-            if in_block and not self._hold.reason:
-                self._watch()
+            self._task = task
+            if self._term.is_set:  # as after the timeout, when the block must still not go on
+                self._driver.loop.call_soon(self._interrupt, self._term)
 
-    async def __aenter__(self) -> Self:
-        if self._hold.scoped:
-            raise self._reentry_error()
-        if self._hold.closing or self._hold.reason:
-            raise self._hold.error(self._hold.reason or "closed")
-        self._hold.scoped = True
-        self._task = asyncio.current_task()
-        self._cancelling = self._task.cancelling() if self._task else 0
-        self._watch()
-        return self
-
-    def _watch(self) -> None:
-        driver, term = self._driver, self._term
-        self._watched = term
-        if term.is_set or term is not self._awaited:
-            self._awaited = term
-            wait = Operation(lambda e: e.wait(term), lambda _: driver.loop.call_soon(self._interrupt, term), False)
-            driver.step(partial(driver.engine.start, wait))
-
-    def _unwatch(self) -> bool:
-        """Stop cancelling the block, and return whether this grant alone has cancelled it."""
-        interrupted, self._interrupted, self._watched = self._interrupted, False, None
-        return interrupted and self._task is not None and self._task.uncancel() <= self._cancelling
-
-    def _interrupt(self, term: Flag) -> bool:
-        """Cancel the block at the end of its term, and return whether this call did so."""
-        if not self._task or term is not self._watched or self._interrupted or self._hold.reason == "released":
-            return False
-        self._interrupted = self._task.cancel()
-        return self._interrupted
+    async def _watch(self, engine: Engine) -> None:
+        await engine.follow(self._hold, self._interrupt)
 
     @types.coroutine
     def _guard(self, work: Awaitable[T]) -> Generator[Any, None, T]:
@@ -130,27 +177,30 @@ class AsyncGrant(BaseGrant):
                 result: T = e.value
                 return result
             error = yield from _suspend_task(awaited)
-            term = self._watched
-            if term and not isinstance(error, GeneratorExit) and not self._continues(term) and self._interrupt(term):
+            term = self._term
+            if not isinstance(error, GeneratorExit) and not self._continues(term) and self._interrupt(term):
                 error = yield from _suspend_task(None)  # receives the cancellation
 
-    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        interrupted = self._unwatch() and kind is asyncio.CancelledError
-        self._task = None
-        try:
-            await self.release()
-        except LostError:
-            if kind is None or interrupted:
-                raise
-        else:
-            if interrupted:  # the grant resumed while the block was ending
-                raise self._hold.error("suspended")
+
+class AsyncGrants(BaseGrants[AsyncGrant], _AsyncHandle):
+    """Like Grants. Its `async with` block is cancelled as soon as one of the grants is invalid."""
+
+    def __init__(self, driver: AsyncioDriver, grants: list[AsyncGrant]) -> None:
+        super().__init__(grants)
+        self._driver = driver
+
+    async def _watch(self, engine: Engine) -> None:
+        await engine.wait_any(self._terms)
+        engine.scheduler.effects.append(Callback(self._interrupt, next(t for t in self._terms if t.is_set)))
 
 
-class Acquire(Coroutine[Any, Any, AsyncGrant]):
-    """The result of AsyncClient.lock: a coroutine that returns the grant, and can be used in `async with` directly."""
+H = TypeVar("H", bound=_AsyncHandle)
 
-    def __init__(self, coroutine: Coroutine[Any, Any, AsyncGrant]) -> None:
+
+class Acquire(Coroutine[Any, Any, H]):
+    """The result of lock or lock_all: a coroutine that returns the grant, and can be used in `async with` directly."""
+
+    def __init__(self, coroutine: Coroutine[Any, Any, H]) -> None:
         self._coroutine = coroutine
 
     def send(self, value: Any) -> Any:
@@ -162,12 +212,21 @@ class Acquire(Coroutine[Any, Any, AsyncGrant]):
     def close(self) -> None:
         self._coroutine.close()
 
-    def __await__(self) -> Generator[Any, Any, AsyncGrant]:
+    def __await__(self) -> Generator[Any, Any, H]:
         return self._coroutine.__await__()
 
-    async def __aenter__(self) -> AsyncGrant:
+    async def __aenter__(self) -> H:
+        try:
+            reject_block_in_generator()
+        except InvalidError:
+            self.close()  # avoids the warning that it was never awaited
+            raise
         self._grant = await self._coroutine
-        return await self._grant.__aenter__()
+        try:
+            return self._grant._enter()
+        except LostError:
+            await self._grant._leave(LostError)  # the caller has no grant to release
+            raise
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         await self._grant.__aexit__(kind)
@@ -183,16 +242,28 @@ class AsyncClient(BaseClient):
             driver = self._drivers[_base.process()] = AsyncioDriver(self._config, self._tls)
         return driver
 
-    def lock(self, name: str, **options: Unpack[LockOptions]) -> Acquire:
+    def lock(self, name: str, **options: Unpack[LockOptions]) -> Acquire[AsyncGrant]:
         """Like Client.lock, for `async with` or `await`. Cancelling the task withdraws the acquire."""
         name, options = _options.text("name", name), _options.lock_options(options, self._config.max_suspend)
         return Acquire(self._lock(name, options))
 
     async def _lock(self, name: str, options: LockOptions) -> AsyncGrant:
-        driver = self._driver
-        acquired = await driver.run(lambda engine: engine.acquire(name, options, partial(AsyncGrant, driver)))
+        driver, owner = self._driver, _owner()
+        acquired = await driver.run(lambda engine: engine.acquire(name, options, partial(AsyncGrant, driver), owner))
         grant: AsyncGrant = acquired.grant
         return grant
+
+    def lock_all(self, names: Iterable[str], **options: Unpack[LockOptions]) -> Acquire[AsyncGrants]:
+        """Like Client.lock_all, for `async with` or `await`."""
+        options = _options.lock_options(options, self._config.max_suspend)
+        return Acquire(self._lock_all(_options.lock_names(names, options), options))
+
+    async def _lock_all(self, names: Sequence[str], options: LockOptions) -> AsyncGrants:
+        driver, owner = self._driver, _owner()
+        wrap, wrap_all = partial(AsyncGrant, driver), partial(AsyncGrants, driver)
+        acquired = await driver.run(lambda engine: engine.acquire_all(names, options, wrap, wrap_all, owner))
+        grants: AsyncGrants = acquired.grants
+        return grants
 
     async def campaign(
         self, name: str, lead: Callable[[AsyncGrant], Awaitable[T]], **options: Unpack[LockOptions]
@@ -206,13 +277,14 @@ class AsyncClient(BaseClient):
                     while True:
                         term = grant._term
                         try:
+                            grant.check()
                             result = await grant._guard(lead(grant))
                         except Exception as e:
                             if leading := grant._continues(term):
                                 raise
                             _base.log_late_error(name, e)
                         except asyncio.CancelledError:
-                            if not grant._interrupted:
+                            if not grant._interrupts:
                                 raise
                         else:
                             if leading := grant._continues(term):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import threading
-from collections.abc import Callable, Coroutine
+from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
@@ -26,6 +26,12 @@ def _close(connection: _Connection) -> None:
     connection[1].transport.abort()
 
 
+def _advance(generator: AsyncGenerator[None]) -> None:
+    """Run a step of a generator that awaits nothing in that step."""
+    with suppress(StopIteration, StopAsyncIteration):
+        generator.asend(None).send(None)
+
+
 class AsyncioDriver:
     """The engine runs in callbacks, so it survives the cancellation of all tasks."""
 
@@ -37,13 +43,37 @@ class AsyncioDriver:
         self._exchanges: dict[Attempt, asyncio.Task[Response]] = {}
         self._callbacks: set[asyncio.Future[Any]] = set()  # the loop has only weak references
         self._timer: asyncio.TimerHandle | None = None
+        self._shutting_down = False
+        self._shutdown_hook = self._clean_up_at_shutdown()
+        _advance(self._shutdown_hook)
 
-    async def run(self, run: Callable[[Engine], Coroutine[Any, Any, T]], cancellable: bool = True) -> T:
-        """Return the result of an operation. It starts before the first suspension, and is undone if this raises."""
+    async def _clean_up_at_shutdown(self) -> AsyncGenerator[None]:
+        """Withdraw the waits that were cancelled as the loop ends, which the service would otherwise still grant.
+
+        An event loop has no exit handlers, but asyncio.run closes its async generators after all tasks have ended.
+        """
+        try:
+            yield
+        except GeneratorExit:
+            self._shutting_down = True
+            await self.run(lambda engine: engine.drain(_clock.CLEANUP_WAIT), cancellable=False)
+            self._disconnect()
+            await asyncio.gather(*self._exchanges.values(), return_exceptions=True)
+
+    def _disconnect(self) -> None:
+        self._pool.clear()
+        for task in self._exchanges.values():
+            task.cancel()
+
+    def check_loop(self) -> None:
         if self.loop is not asyncio.get_running_loop():
             if not (self.engine.closed and self.loop.is_closed()):
                 raise InvalidError("the AsyncClient is in use on another event loop")
             self.loop = asyncio.get_running_loop()  # a closed client reports that on any loop
+
+    async def run(self, run: Callable[[Engine], Coroutine[Any, Any, T]], cancellable: bool = True) -> T:
+        """Return the result of an operation. It starts before the first suspension, and is undone if this raises."""
+        self.check_loop()
         reply: asyncio.Future[Task[T]] = self.loop.create_future()
         operation = Operation(run, lambda task: None if reply.done() else reply.set_result(task), cancellable)
         try:
@@ -71,9 +101,9 @@ class AsyncioDriver:
             if scheduler.tasks:
                 self._timer = self.loop.call_later(delay, self.step)
         if self.engine.closed and not scheduler.tasks:
-            self._pool.clear()
-            for task in self._exchanges.values():
-                task.cancel()
+            self._disconnect()
+            if not self._shutting_down:
+                _advance(self._shutdown_hook)  # ends it, so that the loop needs no task to close it
 
     def _perform(self, effect: object) -> None:
         match effect:

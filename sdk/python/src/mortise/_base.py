@@ -5,10 +5,11 @@ from __future__ import annotations
 import logging
 import math
 import os
-from collections.abc import Iterator, Sequence
+from abc import ABC, abstractmethod
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Self, Unpack
+from typing import Any, Self, TypeVar, Unpack
 
 from . import _clock, _network, _options
 from ._core.hold import Hold
@@ -116,6 +117,11 @@ def time_limit(timeout: float | None) -> float:
     return math.inf if timeout is None else _options.seconds(-math.inf)("timeout", timeout)
 
 
+def release_limit(kind: type[BaseException] | None) -> float:
+    """Return how long the exit of a block waits for its release. A cancellation or interrupt must be prompt."""
+    return math.inf if kind is None or issubclass(kind, Exception) else _clock.CLEANUP_WAIT
+
+
 def _env_flag(variable: str) -> bool:
     value = os.environ.get(variable, "")
     if value not in ("true", "1", "false", "0", ""):
@@ -155,7 +161,51 @@ class BaseClient:
         return cls(endpoints, **found)
 
 
-class BaseGrant:
+class Handle(ABC):
+    """What the results of lock and lock_all have in common."""
+
+    def __init__(self, holds: list[Hold]) -> None:
+        self._holds, self._process = holds, process()
+
+    @property
+    @abstractmethod
+    def remaining(self) -> float: ...
+
+    @abstractmethod
+    def check(self) -> None: ...
+
+    @property
+    @abstractmethod
+    def _terms(self) -> list[Flag]:
+        """The flags of which any one tells the work that starts now to stop."""
+
+    @property
+    def valid(self) -> bool:
+        """Whether the lock is still held. Once false, it stays false, unless the grant is suspended and resumes."""
+        return self.remaining > 0
+
+    def _check_process(self) -> None:
+        if process() != self._process:  # the child would not see the parent's release
+            raise InvalidError("a grant cannot be used after fork; the parent process holds the lock")
+
+    def _begin_block(self, owner: object) -> None:
+        """Record that a thread or task enters a block, or raise if the block must not run."""
+        entered = any(hold.scoped for hold in self._holds)
+        try:
+            self.check()
+            if entered:
+                raise InvalidError(f"{self!r} is in use by another with statement, and is not reentrant")
+        except (LostError, InvalidError) as e:
+            for hold in self._holds:
+                hold.refused = True
+            if entered:
+                e.add_note("A grant serves one with statement; call lock for each one.")
+            raise
+        for hold in self._holds:
+            hold.owner, hold.scoped = owner, True
+
+
+class BaseGrant(Handle):
     name: str
     token: int
     """The fencing token. It exceeds all earlier tokens of the lock if fenced is true, and is random otherwise."""
@@ -165,25 +215,14 @@ class BaseGrant:
     def __init__(self, hold: Hold) -> None:
         self.name, self.token, self.fenced = hold.name, hold.token, hold.request["tier"] == "strict"
         self.mode = hold.options.get("mode", "exclusive")
-        self._hold, self._process = hold, process()
-
-    def _check_process(self) -> None:
-        if process() != self._process:  # the child would not see the parent's release
-            raise InvalidError("a grant cannot be used after fork; the parent process holds the lock")
-
-    def _reentry_error(self) -> InvalidError:
-        return InvalidError(f"the grant of {self.name!r} has been used in a with statement; call lock for each one")
+        self._hold = hold
+        super().__init__([hold])
 
     @property
     def remaining(self) -> float:
         """Seconds for which the lock is held without another renewal; 0 unless the grant is valid."""
         self._check_process()
         return self._hold.remaining(_clock.now())
-
-    @property
-    def valid(self) -> bool:
-        """Whether the lock is still held. Once false, it stays false, unless the grant is suspended and resumes."""
-        return self.remaining > 0
 
     @property
     def suspended(self) -> bool:
@@ -202,9 +241,52 @@ class BaseGrant:
         """The flag that tells the work that starts now to stop. A resumption does not clear it."""
         return self._hold.period.stopped
 
+    @property
+    def _terms(self) -> list[Flag]:
+        return [self._term]
+
     def _continues(self, term: Flag) -> bool:
         """Whether the grant has been valid throughout a term."""
         return self.valid and not term.is_set
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name!r}{f' token={self.token}' if self.fenced else ''}>"
+
+
+G = TypeVar("G", bound=BaseGrant)
+
+
+class BaseGrants(Handle, Mapping[str, G]):
+    def __init__(self, grants: list[G]) -> None:
+        self._grants = {grant.name: grant for grant in grants}
+        self._first_terms = {grant: grant._term for grant in grants}
+        super().__init__([grant._hold for grant in grants])
+
+    @property
+    def remaining(self) -> float:
+        """Seconds for which all locks are held without another renewal; 0 once any grant has been invalid."""
+        remaining = min(grant.remaining for grant in self.values())
+        return 0 if any(term.is_set for term in self._terms) else remaining
+
+    def check(self) -> None:
+        """Raise LostError unless all grants have been valid throughout."""
+        for grant, term in self._first_terms.items():
+            if not grant._continues(term):
+                grant.check()
+                raise grant._hold.error("suspended")  # it has resumed
+
+    @property
+    def _terms(self) -> list[Flag]:
+        return list(self._first_terms.values())
+
+    def __getitem__(self, name: str) -> G:
+        return self._grants[name]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._grants)
+
+    def __len__(self) -> int:
+        return len(self._grants)
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {list(self)}>"

@@ -5,32 +5,37 @@ from __future__ import annotations
 import inspect
 import itertools
 import math
-from collections.abc import Callable, Iterator
+import threading
+from collections.abc import Callable, Iterable, Iterator
+from contextvars import ContextVar
 from functools import partial
-from opcode import opmap
-from typing import TYPE_CHECKING, Any, NoReturn, Self, TypeVar, Unpack, cast
+from typing import TYPE_CHECKING, NoReturn, Self, TypeVar, Unpack, cast
 
 from . import _base, _options
-from ._base import BaseClient, BaseGrant, Holder, ListedLock, LockInfo
+from ._base import BaseClient, BaseGrant, BaseGrants, Handle, Holder, ListedLock, LockInfo
 from ._core.hold import Hold
 from ._core.transport import Json
 from ._errors import InvalidTypeError, LostError, UnavailableError
 from ._options import LockOptions, Tier
+from ._statement import SignalSafeContext
 from ._thread_driver import ThreadDriver
 
 T = TypeVar("T")
-F = TypeVar("F", bound=Callable[..., Any])
+
+_current_owner: ContextVar[tuple[int, object]] = ContextVar("mortise_owner")
 
 
-def _no_signal_on_entry(function: F) -> F:
-    """Keep CPython from running signal handlers when a function starts, where no try statement can cover them.
+def _owner() -> object:
+    """Identify the calling thread within its context.
 
-    The first instruction, RESUME, runs them unless its argument says that it follows a `yield from`.
+    The thread alone is not enough. FastAPI, for example, enters a dependency's block on a thread of a pool, which then
+    serves other requests, each in a context of its own.
     """
-    code = function.__code__
-    if code.co_code[0] == opmap.get("RESUME"):
-        function.__code__ = code.replace(co_code=bytes([code.co_code[0], 2]) + code.co_code[2:])
-    return function
+    owner = _current_owner.get(None)
+    if owner is None or owner[0] != threading.get_ident():
+        owner = threading.get_ident(), object()
+        _current_owner.set(owner)
+    return owner
 
 
 def _reject_coroutines(**functions: object) -> None:
@@ -45,41 +50,41 @@ def _lock_options(options: LockOptions, max_suspend: float) -> LockOptions:
     return options
 
 
-class Grant(BaseGrant):
-    """One period of holding a lock. It is renewed until it is released or lost, and is thread-safe.
+class _BlockingHandle(Handle, SignalSafeContext):
+    _driver: ThreadDriver
 
-    It is a context manager for one block, and releases the lock on exit, whenever a signal handler raises. If the lock
-    was lost and the block raised nothing, the exit raises LostError.
-    """
-
-    def __init__(self, driver: ThreadDriver, hold: Hold) -> None:
-        super().__init__(hold)
-        self._driver = driver
-        self._start_release = partial(driver.mailbox.queue.put, partial(driver.engine.release, hold))
-
-    @_no_signal_on_entry
     def __enter__(self) -> Self:
-        if self._hold.scoped:
-            raise self._reentry_error()
-        self._hold.scoped = True
-        if self._hold.closing or self._hold.reason:  # the lock may be free, so the block must not run
-            self._start_release()
-            raise self._hold.error(self._hold.reason or "closed")
+        self._begin_block(_owner())
+        for hold in self._holds:
+            if hold.closing:  # a concurrent close may not have seen the block, and frees the lock
+                self._start_release()
+                raise hold.error("closed")
         return self
 
-    @_no_signal_on_entry
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        self._start_release()  # atomic, and before any point at which a signal handler can run
+    def _exit(self, kind: type[BaseException] | None) -> None:
         try:
-            self.release()
+            self._release(_base.release_limit(kind))
         except LostError:
             if kind is None:
                 raise
 
+    def _statement_ended(self) -> None:
+        if not any(hold.refused for hold in self._holds):
+            self._start_release()
+
+    def _start_release(self) -> None:
+        if not all(hold.reason for hold in self._holds):
+            self._driver.mailbox.queue.put(partial(self._driver.engine.release, *self._holds))
+
+    def _release(self, within: float) -> bool:
+        self._check_process()
+        self._start_release()  # an interrupt undoes the operation below if that has not started yet
+        return bool(self._driver.clean_up(lambda engine: engine.released(*self._holds, within=within)))
+
     if not TYPE_CHECKING:
 
         async def __aenter__(self) -> NoReturn:
-            self.__exit__(TypeError)
+            self._exit(TypeError)
             raise InvalidTypeError("a Client blocks the event loop; use AsyncClient with `async with` and `await`")
 
         async def __aexit__(self, *_: object) -> None:
@@ -93,21 +98,43 @@ class Grant(BaseGrant):
 
         An unconfirmed release continues in the background. Raises LostError if the lock was lost earlier.
         """
-        self._check_process()
-        return bool(self._driver.clean_up(lambda engine: engine.released(self._hold)))
+        return self._release(math.inf)
 
     def wait(self, timeout: float | None = None) -> bool:
         """Block until the grant becomes invalid or the timeout passes, and return whether it became invalid."""
-        limit, term = _base.time_limit(timeout), self._term
+        limit, terms = _base.time_limit(timeout), self._terms
         if self.valid:
-            self._driver.run(lambda engine: engine.wait(term, limit), cancellable=False)
-        return not self._continues(term)
+            self._driver.run(lambda engine: engine.wait_any(terms, limit), cancellable=False)
+        return not self.valid or any(term.is_set for term in terms)
+
+
+class Grant(BaseGrant, _BlockingHandle):
+    """One period of holding a lock. It is renewed until it is released or lost, and is thread-safe.
+
+    It is a context manager for one block, and releases the lock on exit, also if a signal handler raises. Entering
+    raises LostError unless the grant is valid. So does the exit, if the lock was lost and the block raised nothing.
+    """
+
+    def __init__(self, driver: ThreadDriver, hold: Hold) -> None:
+        super().__init__(hold)
+        self._driver = driver
 
     def wait_resumed(self, timeout: float | None = None) -> bool:
         """Block while the grant is suspended, and return False after the timeout. Raises LostError if it ends."""
         limit = _base.time_limit(timeout)
         self._check_process()
         return self._driver.run(lambda engine: engine.resumed(self._hold, limit), cancellable=False)
+
+
+class Grants(BaseGrants[Grant], _BlockingHandle):
+    """The result of Client.lock_all, which maps each name to its grant. Its other members cover all the grants.
+
+    Once one grant is invalid or suspended, it stays invalid, and the other locks stay held until it is released.
+    """
+
+    def __init__(self, driver: ThreadDriver, grants: list[Grant]) -> None:
+        super().__init__(grants)
+        self._driver = driver
 
 
 class Client(BaseClient):
@@ -127,17 +154,35 @@ class Client(BaseClient):
         return cast(ThreadDriver, self._drivers[process])
 
     def lock(self, name: str, **options: Unpack[LockOptions]) -> Grant:
-        """Acquire a lock. Locks are not reentrant. See LockOptions for the keyword arguments.
+        """Acquire a lock. See LockOptions for the keyword arguments.
 
         Raises:
-            HeldError: The lock was busy until the timeout.
+            HeldError: The timeout has passed, and the service has reported the lock as busy.
+            UnavailableError: The timeout has passed without such a response.
+            InvalidError: The call would wait for an enclosing block of this thread. Locks are not reentrant.
             MortiseError: Any other failure. The acquire is then cancelled, as it is after KeyboardInterrupt.
         """
         name, options = _options.text("name", name), _lock_options(options, self._config.max_suspend)
-        driver = self._driver
+        return self._lock(name, options)
+
+    def _lock(self, name: str, options: LockOptions) -> Grant:
+        driver, owner = self._driver, _owner()
         # No call may follow, because a signal handler could raise in it.
-        grant: Grant = driver.run(lambda engine: engine.acquire(name, options, partial(Grant, driver))).grant
+        grant: Grant = driver.run(lambda engine: engine.acquire(name, options, partial(Grant, driver), owner)).grant
         return grant
+
+    def lock_all(self, names: Iterable[str], **options: Unpack[LockOptions]) -> Grants:
+        """Acquire exclusive locks on all names, or on none. timeout limits the whole call.
+
+        It takes each name once, in the order of their UTF-8 bytes, so concurrent calls cannot deadlock each other.
+        Other clients see the first locks held while it waits for the rest. It raises the errors of lock, or LostError
+        if one of the first grants becomes invalid meanwhile, and then releases the locks that it has acquired.
+        """
+        options = _lock_options(options, self._config.max_suspend)
+        ordered, driver, owner = _options.lock_names(names, options), self._driver, _owner()
+        wrap, wrap_all = partial(Grant, driver), partial(Grants, driver)
+        grants: Grants = driver.run(lambda engine: engine.acquire_all(ordered, options, wrap, wrap_all, owner)).grants
+        return grants
 
     def campaign(self, name: str, lead: Callable[[Grant], T], **options: Unpack[LockOptions]) -> T:
         """Wait to become the leader, and call lead with the grant. lead must return soon once that is invalid.
@@ -150,14 +195,14 @@ class Client(BaseClient):
         _base.check_election(lead, options)
         _reject_coroutines(lead=lead)
         name, options = _options.text("name", name), _lock_options(options, self._config.max_suspend)
-        driver = self._driver
         while True:
             leading = False
             try:
-                with driver.run(lambda engine: engine.acquire(name, options, partial(Grant, driver))).grant as grant:
+                with self._lock(name, options) as grant:
                     while True:
                         term = grant._term
                         try:
+                            grant.check()
                             result = lead(grant)
                         except Exception as e:
                             if leading := grant._continues(term):

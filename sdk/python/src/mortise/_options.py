@@ -7,7 +7,7 @@ import math
 import numbers
 import os
 import re
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Literal, TypedDict, cast, get_args
 from urllib.parse import quote, urlsplit
@@ -47,10 +47,10 @@ class ClientOptions(TypedDict, total=False):
 
 
 class LockOptions(TypedDict, total=False):
-    """The keyword arguments of lock and campaign.
+    """The keyword arguments of lock, lock_all and campaign.
 
-    timeout: How long to wait for a busy lock. 0 does not queue. The default waits without limit, also through an
-        outage. If no gateway responds, the call lasts at least request_timeout.
+    timeout: The limit of the whole call. 0 does not queue, and takes at most request_timeout. The default waits
+        without limit, also while the service is unavailable or has not started yet.
     mode: Default: "exclusive".
     permits, limit: For mode "counted": the permits to take (default 1), and the semaphore's capacity.
     tier: A "fast" lock is exclusive and not fenced, and can have two holders after a failover. Default: "strict".
@@ -99,6 +99,17 @@ def text(argument: str, value: Any) -> str:
         return str.encode(value).decode()  # a subclass, such as an enum, may format differently
     except UnicodeError:
         raise InvalidError(f"{argument} must not contain surrogates") from None
+
+
+def lock_names(names: Iterable[str], options: LockOptions) -> list[str]:
+    """Return the names of lock_all in the order of their code points, which is also that of their UTF-8 bytes."""
+    _require(isinstance(names, Iterable) and not isinstance(names, str), "names", "an iterable of str", names)
+    if options.get("mode", "exclusive") != "exclusive":
+        raise InvalidError("lock_all takes only exclusive locks")
+    ordered = sorted({text("each of names", name) for name in names})
+    if not ordered:
+        raise InvalidError("names must not be empty")
+    return ordered
 
 
 def function(argument: str, value: Any) -> Any:

@@ -13,16 +13,18 @@ gevent can replace the threads and queues after this module is imported, so it l
 from __future__ import annotations
 
 import _thread
+import atexit
 import queue
 import sys
 import threading
 import time
+import weakref
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
-from . import _clock, _network
+from . import _base, _clock, _network
 from ._connections import Connections
 from ._core.engine import Engine, Operation
 from ._core.scheduler import Callback, Log, Task
@@ -32,6 +34,18 @@ from ._http import Codec
 from ._options import Config
 
 T = TypeVar("T")
+
+
+_drivers: weakref.WeakKeyDictionary[ThreadDriver, object] = weakref.WeakKeyDictionary()  # with the process of each
+
+
+@atexit.register
+def _finish_cleanup() -> None:
+    """Withdraw the waits that have just ended. Otherwise the service would grant them to a process that has exited."""
+    until = _clock.now() + _clock.CLEANUP_WAIT
+    for reference in _drivers.keyrefs():
+        if (driver := reference()) and _drivers[driver] == _base.process() and driver.mailbox.serving.locked():
+            driver.clean_up(lambda engine: engine.drain(until - _clock.now()))
 
 
 class _Mailbox:
@@ -95,6 +109,7 @@ class ThreadDriver:
         self._config, self._tls = config, tls
         self._connections = Connections(self.engine.transport.failover, self._finish)
         self._thread_id: int | None = None  # of the engine
+        _drivers[self] = _base.process()
 
     def _can_wait(self) -> bool:
         """A finalizer can run on the engine's thread, or after the exiting interpreter has stopped that thread."""

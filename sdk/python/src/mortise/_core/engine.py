@@ -5,16 +5,19 @@ from __future__ import annotations
 import logging
 import math
 import random
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
+from dataclasses import dataclass
+from functools import partial
 from typing import Any, Generic, NamedTuple, TypeVar
 
-from .._errors import HeldError, MortiseError, UnavailableError
+from .._errors import HeldError, InvalidError, MortiseError, UnavailableError
 from .._options import Config, LockOptions
+from .failover import HEDGE_DELAY
 from .hold import Hold, lease_end
 from .lease import FastLease, Lease
-from .scheduler import Flag, Scheduler, Task
+from .scheduler import Callback, Flag, Scheduler, Task
 from .session import SESSION_OVER, Session
-from .transport import Json, Transport
+from .transport import Json, Transport, is_transient
 
 T = TypeVar("T")
 
@@ -34,6 +37,34 @@ class Operation(Generic[T]):
 class Acquired(NamedTuple):
     hold: Hold
     grant: Any  # the hold has only a weak reference
+
+
+class AcquiredAll(NamedTuple):
+    holds: list[Hold]
+    grants: Any
+
+
+@dataclass
+class _Wait:
+    """The state of one call for one lock, which can take several seqs and sessions."""
+
+    until: float  # the call ends then, whatever it is waiting for
+    queues: bool  # it is not a try
+    nested: bool  # the caller may be waiting for a hold of its own
+    busy: HeldError | None = None  # the latest such response
+
+
+class _StaleGrantsError(UnavailableError):
+    """An acquire has been repeated for as long as H7 allows."""
+
+
+def _conflicts(options: LockOptions, holds: list[Hold]) -> bool:
+    """Return whether the holds alone keep an acquire of their lock from being granted."""
+    mode = options.get("mode", "exclusive")
+    if any(mode == "exclusive" or hold.options.get("mode") != mode for hold in holds):
+        return True
+    taken = sum(hold.options.get("permits") or 1 for hold in holds)
+    return taken > 0 and taken + (options.get("permits") or 1) > (options.get("limit") or math.inf)
 
 
 def _ms(seconds: float | None) -> int | None:
@@ -71,29 +102,113 @@ class Engine:
             if isinstance(task.value, Acquired) and not (hold := task.value.hold).reason:
                 hold.end("released")
                 hold.lease.discard(hold.request, None)  # H9
+            elif isinstance(task.value, AcquiredAll):
+                self.release(*task.value.holds)
 
-    async def acquire(self, name: str, options: LockOptions, wrap: Callable[[Hold], object]) -> Acquired:
-        """Return the hold of a lock, whose handle wrap creates."""
-        timeout, tier, started = options.get("timeout"), options.get("tier", "strict"), self.scheduler.now
+    def _limit(self, options: LockOptions) -> float:
+        """Return the time at which an acquire that starts now must end."""
+        timeout = options.get("timeout")
+        return self.transport.soon() if timeout == 0 else self.scheduler.now + (timeout or math.inf)
+
+    def _check_nesting(self, name: str, options: LockOptions, owner: object) -> bool:
+        """Raise if an acquire is certain to wait for its own caller, and otherwise return whether it may."""
+        if owner is None or options.get("timeout") == 0:
+            return False
+        tier = options.get("tier", "strict")
+        holds = [hold for lease in self.leases for hold in lease.holds_by_name.get(name, ())]
+        own = [hold for hold in holds if hold.owner == owner and hold.request["tier"] == tier]
+        if _conflicts(options, [hold for hold in own if hold.scoped]):
+            raise InvalidError(f"locks are not reentrant, and an enclosing block of the caller holds {name!r}")
+        return bool(own)
+
+    async def acquire(
+        self,
+        name: str,
+        options: LockOptions,
+        wrap: Callable[[Hold], object],
+        owner: object = None,
+        until: float | None = None,
+    ) -> Acquired:
+        """Return the hold of a lock, whose handle wrap creates. owner identifies the calling thread or task."""
+        nested = self._check_nesting(name, options, owner)
+        wait = _Wait(self._limit(options) if until is None else until, options.get("timeout") != 0, nested)
+        try:
+            acquired = await self._acquire_in_any_lease(name, options, wrap, wait)
+        except MortiseError as e:
+            if wait.busy and is_transient(e):
+                raise wait.busy from None
+            raise
+        acquired.hold.owner = owner
+        return acquired
+
+    async def acquire_all(
+        self,
+        names: Sequence[str],
+        options: LockOptions,
+        wrap: Callable[[Hold], object],
+        wrap_all: Callable[[list[Any]], object],
+        owner: object = None,
+    ) -> AcquiredAll:
+        """Acquire locks in the given order. If that fails, release those that it has acquired."""
+        for name in names:
+            self._check_nesting(name, options, owner)
+        until = self._limit(options)
+        acquire = partial(Engine.acquire, options=options, wrap=wrap, owner=owner, until=until)
+        holds: list[Hold] = []
+        grants: list[Any] = []
+        try:
+            for name in names:
+                acquired = await self._while_valid(holds, partial(acquire, name=name))
+                holds.append(acquired.hold)
+                grants.append(acquired.grant)
+            return AcquiredAll(holds, wrap_all(grants))
+        except Exception:
+            self.release(*holds)
+            for task in filter(None, [hold.releasing for hold in holds]):
+                await self.scheduler.wait(until, task.done)
+            raise
+
+    async def _while_valid(self, holds: list[Hold], run: Callable[[Engine], Coroutine[Any, Any, T]]) -> T:
+        """Return the result of an operation, or undo it and raise LostError once one of the holds is invalid."""
+        operation = Operation(run, lambda _: None, cancellable=True)
+        self.start(operation)
+        assert operation.task
+        try:
+            await self.wait_any([operation.task.done, *(hold.period.stopped for hold in holds)])
+            for hold in holds:
+                if reason := hold.stop_reason(self.scheduler.now):
+                    raise hold.error(reason)
+            return operation.task.result()
+        except Exception:
+            self.abandon(operation)
+            raise
+
+    async def _acquire_in_any_lease(
+        self, name: str, options: LockOptions, wrap: Callable[[Hold], object], wait: _Wait
+    ) -> Acquired:
+        """Start again with a new seq, request ID or session until the call has a result (H8)."""
+        tier, started = options.get("tier", "strict"), self.scheduler.now
         fields: Json = {key: options.get(key) for key in ("mode", "permits", "limit", "value")}
         fields.update(ttl_ms=_ms(options.get("ttl")), min_hold_ms=_ms(options.get("min_hold")))
-        fields.update(lock_delay_ms=_ms(options.get("lock_delay")), poll=tier == "strict" and timeout != 0)
+        fields.update(lock_delay_ms=_ms(options.get("lock_delay")), poll=tier == "strict" and wait.queues)
         fields["provisional"] = bool(fields["min_hold_ms"] or fields["lock_delay_ms"]) or None
-        wait_until = math.inf if timeout is None else started + timeout
-        until = max(wait_until + 1, self.transport.soon())
         while True:
             request = {**fields, "name": name, "tier": tier}
             if tier == "fast":
                 lease: Lease = FastLease(self.scheduler, self.transport, self.leases, options.get("ttl") or 8)
                 request["request_id"] = self._rng.randbytes(16).hex()
             else:
-                lease = await self._current_session(until)
+                lease = await self._current_session(wait.until)
                 request["seq"] = lease.begin(name)
             try:
-                token, deadline = await self._acquire(lease, request, wait_until, until)
+                token, deadline = await self._acquire(lease, request, wait)
             except HeldError:
-                if self.scheduler.now >= wait_until:
+                if not wait.queues or self.scheduler.now >= wait.until:
                     raise
+            except _StaleGrantsError as e:
+                if self.scheduler.now >= wait.until:
+                    raise
+                self.transport.warn_unavailable(e, wait.until)
             except MortiseError as e:
                 # A new session cannot help if the one that this call opened is already rejected.
                 renewable = isinstance(lease, Session) and (e.reason == "SESSION_ENDED" or lease.opened < started)
@@ -111,18 +226,23 @@ class Engine:
 
     async def _current_session(self, until: float) -> Session:
         """Return the session for new acquires, which it opens if necessary."""
+        scheduler, transport = self.scheduler, self.transport
+        late_at = scheduler.now + HEDGE_DELAY
         while not self._session or self._session.retired:
+            cause = transport.failure or "no response"
+            if scheduler.now >= until:
+                raise UnavailableError(f"OpenSession timed out: {cause}", getattr(cause, "reason", ""))
+            if scheduler.now >= late_at:
+                transport.warn_unavailable(cause, until)
             if not self._opening or self._opening.done.is_set:
-                self._opening = self.scheduler.spawn(self._open_session())
+                self._opening = scheduler.spawn(self._open_session(), daemon=True)
             opening = self._opening
-            await self.scheduler.wait(until, opening.done)
-            error = opening.error if opening.done.is_set else UnavailableError("OpenSession timed out")
-            if error:
-                retry_at = self.scheduler.now + max(getattr(error, "retry_after", 0), 0.1)
-                transient = isinstance(error, UnavailableError) or getattr(error, "reason", "") == "OVERLOADED"
-                if not (transient and self.transport.connected and retry_at < until):
+            await scheduler.wait(min(until, scheduler.now + HEDGE_DELAY), opening.done)
+            if error := opening.error:
+                retry_at = scheduler.now + max(getattr(error, "retry_after", 0), 0.1)
+                if not (isinstance(error, MortiseError) and is_transient(error) and retry_at < until):
                     raise error
-                await self.scheduler.wait(retry_at)
+                await scheduler.wait(retry_at)
         return self._session
 
     async def _open_session(self) -> None:
@@ -131,26 +251,26 @@ class Engine:
         self._session = Session(self.scheduler, self.transport, self.leases, ttl, response["session_id"], sent)
         self._session.start()
 
-    async def _acquire(self, lease: Lease, request: Json, wait_until: float, until: float) -> tuple[int, float]:
+    async def _acquire(self, lease: Lease, request: Json, wait: _Wait) -> tuple[int, float]:
         """Run one seq or request ID to its end, or return the token and deadline of its grant."""
         scheduler, session = self.scheduler, lease if isinstance(lease, Session) else None
         block = False  # the next attempt waits at the gateway; any other shows at once whether the gateway works (H8)
         pending = True  # the service may have a hold or wait
         token: int | None = None  # of the provisional grant that the next attempt confirms (H7)
-        stale_until = math.inf
+        stale_until = wait.until
 
         def body() -> Json:
             nonlocal block
-            wait, block = min(wait_until - scheduler.now, self._config.ttl / 3, 10) if block else 0, False
-            fields = {**request, "token": token, "wait_ms": max(math.ceil(wait * 1000), int(request["poll"]))}
+            seconds, block = min(wait.until - scheduler.now, self._config.ttl / 3, 10) if block else 0, False
+            fields = {**request, "token": token, "wait_ms": max(math.ceil(seconds * 1000), int(request["poll"]))}
             return session.sign(fields) if session else fields
 
         try:
             while True:
-                response, sent = await self.transport.call("Acquire", body, until)
+                response, sent = await self.transport.call("Acquire", body, wait.until)
                 if session:
                     session.answered(request["seq"], response.get("tag", ""))
-                busy = block = response.get("queued", not session and not response["granted"])
+                block = response.get("queued", not session and not response["granted"])
                 if response["granted"] and request["provisional"] and not token:
                     token = response["token"]
                 elif response["granted"]:
@@ -159,11 +279,12 @@ class Engine:
                         return response["token"], deadline
                     stale_until = self.transport.soon(stale_until)
                     if scheduler.now >= stale_until:
-                        raise UnavailableError("every grant arrived with too little of its lease left; raise the ttl")
-                elif not busy or scheduler.now >= wait_until:
-                    pending, holder = response.get("queued", False), response["holder"]
-                    by = f" by {holder!r}" if holder else ""
-                    raise HeldError(f"lock {request['name']!r} is held{by}", holder, response.get("value", ""))
+                        raise _StaleGrantsError("every grant arrived with too little of its lease left; raise the ttl")
+                else:
+                    error = self._note_busy(wait, request["name"], response)
+                    if not (block and wait.queues) or scheduler.now >= wait.until:
+                        pending = response.get("queued", False)
+                        raise error
         except Exception:
             if pending:
                 lease.discard(request, None)  # H9
@@ -171,27 +292,53 @@ class Engine:
                 session.forget(request["seq"])
             raise
 
-    def release(self, hold: Hold) -> None:
-        """Start the release of a hold, unless it has ended."""
-        if hold.check() and hold.suspended and not hold.continues:
-            hold.lose("deadline")
-        if not hold.reason:
-            hold.end("released")  # H10
-            hold.releasing = self.scheduler.spawn(hold.lease.release(hold))
-            self.scheduler.log(logging.DEBUG, "lock %r released", hold.name)
+    def _note_busy(self, wait: _Wait, name: str, response: Json) -> HeldError:
+        if wait.nested and not wait.busy:
+            message = "lock %r is not reentrant, and the thread or task that waits for it has acquired it before"
+            self.scheduler.log(logging.WARNING, message, name)
+        holder = response["holder"]
+        by = f" by {holder!r}" if holder else ""
+        wait.busy = HeldError(f"lock {name!r} is held{by}", holder, response.get("value", ""))
+        return wait.busy
 
-    async def released(self, hold: Hold) -> bool:
-        """Release a hold, and return whether the service confirmed it. Later calls return False."""
-        self.release(hold)
-        task, hold.releasing = hold.releasing, None
-        if task:
-            await self.scheduler.wait(math.inf, task.done)
-        if hold.reason != "released":
-            raise hold.error(hold.reason)
-        return task.result() if task else False
+    def release(self, *holds: Hold) -> None:
+        """Start the release of each hold that has not ended."""
+        for hold in holds:
+            hold.lose_if_interrupted()
+            if not hold.reason:
+                hold.end("released")  # H10
+                hold.releasing = self.scheduler.spawn(hold.lease.release(hold))
+                self.scheduler.log(logging.DEBUG, "lock %r released", hold.name)
 
-    async def wait(self, flag: Flag, within: float = math.inf) -> None:
-        await self.scheduler.wait(self.scheduler.now + within, flag)
+    async def released(self, *holds: Hold, within: float = math.inf) -> bool:
+        """Release holds, and return whether the service confirmed all of them in time. Later calls return False."""
+        self.release(*holds)
+        until = self.scheduler.now + within
+        tasks = [hold.releasing for hold in holds if hold.releasing]
+        for hold in holds:
+            hold.releasing = None
+        for task in tasks:
+            await self.scheduler.wait(until, task.done)
+        for hold in holds:
+            if hold.reason != "released":
+                raise hold.error(hold.reason)
+        return sum(task.result() for task in tasks if task.done.is_set) == len(holds)
+
+    async def wait(self, flag: Flag) -> None:
+        await self.wait_any([flag])
+
+    async def wait_any(self, flags: Sequence[Flag], within: float = math.inf) -> None:
+        await self.scheduler.wait(self.scheduler.now + within, *flags)
+
+    async def follow(self, hold: Hold, on_stop: Callable[[Flag], object]) -> None:
+        """Call back at the end of each term of a hold, with the flag of that term."""
+        while True:
+            period = hold.period
+            await self.wait(period.stopped)
+            self.scheduler.effects.append(Callback(on_stop, period.stopped))
+            await self.wait(period.over)
+            if hold.period.stopped is period.stopped:  # no further term has begun
+                return
 
     async def resumed(self, hold: Hold, within: float) -> bool:
         """Wait while a hold is suspended, and return whether it is within its lease. Raise if it has ended."""
@@ -213,14 +360,16 @@ class Engine:
             for task in filter(None, [*cancellable, self._opening]):
                 task.cancel(MortiseError("the client is closed"))
             for lease in list(self.leases):
-                for hold in lease.holds:
+                for hold in list(lease.holds):
                     hold.close()
                 lease.close()
-            self._closing = self.scheduler.spawn(self._drain())  # runs after the cancelled tasks
+            self._closing = self.scheduler.spawn(self.drain(self._config.request_timeout))
         await self.scheduler.wait(math.inf, self._closing.done)
 
-    async def _drain(self) -> None:
-        until = self.transport.soon()
+    async def drain(self, within: float) -> None:
+        """Wait for the releases and cancels that continue in the background."""
+        until = self.scheduler.now + within
+        await self.scheduler.wait(self.scheduler.now)  # lets the cancelled tasks start their cleanup
         for task in list(self.scheduler.tasks):
             if not task.daemon and task is not self._closing and task not in self._operations:
                 await self.scheduler.wait(until, task.done)

@@ -56,6 +56,8 @@ class Hold:
         self.limit = lease.scheduler.now + (options.get("max_hold") or math.inf)
         self.period = Period(deadline, Flag())
         self.scoped = False  # the application has entered a block that will release it
+        self.refused = False  # a with statement has failed to enter its grant
+        self.owner: object = None  # the thread or task that has entered it, or else acquired it
         self.closing = False  # the client is closed
         self.suspect = False
         self.suspended = False  # as last reported by the engine
@@ -131,12 +133,25 @@ class Hold:
             self.lose(status)
         return not self.reason
 
-    def report_if_abandoned(self) -> None:
-        """Warn once if the application can no longer release the hold. It may still rely on the lock."""
-        if self._grant and self._grant() is None:
-            self._grant = None
+    def check_dropped(self) -> None:
+        """Warn once if the application can no longer release the hold. It may still rely on the lock.
+
+        It cannot rely on a grant that its with statement has refused. If the process pauses between the two steps of
+        `with client.lock(name)`, such a grant is suspended, and would resume with no one to release it.
+        """
+        if not self._grant or self._grant() is not None:
+            return
+        self._grant = None
+        if self.refused and not self.scoped:
+            self.lose("deadline")
+        else:
             message = "lock %r stays held until the client is closed: its grant was dropped without a release"
             self.lease.scheduler.log(logging.WARNING, message, self.name)
+
+    def lose_if_interrupted(self) -> None:
+        """Precedes a release, which must not void the lock-delay of a hold whose time has run out (H19)."""
+        if self.check() and self.suspended and not self.continues:
+            self.lose("deadline")
 
     def _suspend(self) -> None:
         if self.suspended:
@@ -164,8 +179,12 @@ class Hold:
 
     def close(self) -> None:
         """Tell the application to stop. The lock stays held until a block that uses it has ended."""
+        if not self.check():
+            return
         self.notify(self.options.get("on_lost"), lambda: self.error("closed"))
         self.closing = True  # before any read of scoped; Grant.__enter__ uses the opposite order
+        if not self.scoped:
+            self.lose_if_interrupted()
         self.period.stopped.set()
         self.period.over.set()
 

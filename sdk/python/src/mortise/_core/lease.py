@@ -29,6 +29,7 @@ class Lease(ABC):
     def __init__(self, scheduler: Scheduler, transport: Transport, leases: dict[Lease, None], ttl: float) -> None:
         self.scheduler, self.transport, self.ttl = scheduler, transport, ttl
         self.holds: dict[Hold, None] = {}
+        self.holds_by_name: dict[str, list[Hold]] = {}
         self.stopped = False
         self.failure: MortiseError | None = None  # since the last renewal: the latest denial, or else error
         self.unlogged_suspensions = self.unlogged_resumptions = 0
@@ -57,11 +58,15 @@ class Lease(ABC):
     def add(self, hold: Hold) -> None:
         self.start()
         self.holds[hold] = None
+        self.holds_by_name.setdefault(hold.name, []).append(hold)
         self._check(hold)
         self._changed.set()
 
     def remove(self, hold: Hold) -> None:
         del self.holds[hold]
+        self.holds_by_name[hold.name].remove(hold)
+        if not self.holds_by_name[hold.name]:
+            del self.holds_by_name[hold.name]
         self._renewer.missing.pop(hold, None)
 
     def must_name(self, hold: Hold) -> bool:
@@ -95,7 +100,7 @@ class Lease(ABC):
         for hold in list(self.holds):
             if hold.check():
                 self._check(hold)
-                hold.report_if_abandoned()
+                hold.check_dropped()
                 late |= hold.suspect
         self._warned = late
         if self.unlogged_suspensions:

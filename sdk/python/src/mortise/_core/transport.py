@@ -20,6 +20,7 @@ Json = dict[str, Any]
 _MIN_LOOKUP_INTERVAL = 1
 _MIN_BACKOFF = 0.02
 _MAX_BACKOFF = 1
+_WARNING_INTERVAL = 30
 
 
 @dataclass(frozen=True)
@@ -103,6 +104,8 @@ class Transport:
 
     def __init__(self, scheduler: Scheduler, config: Config, rng: random.Random) -> None:
         self.connected = False  # a gateway has responded at least once
+        self.failure: MortiseError | None = None  # of the latest attempt or lookup, for messages
+        self._next_warning = -math.inf
         self.failover = Failover(scheduler, config.ttl)
         self._scheduler, self._config, self._rng = scheduler, config, rng
         self._cluster_id = config.cluster_id
@@ -119,6 +122,12 @@ class Transport:
     def backoff(self, failures: int) -> float:
         """Return the delay after a failure, given the number of earlier ones (H11)."""
         return min(_MIN_BACKOFF * 2.0 ** min(failures, 16), _MAX_BACKOFF) * self._rng.uniform(0.5, 1)
+
+    def warn_unavailable(self, cause: object, until: float) -> None:
+        """Log why a call with the given limit makes no progress, unless it will soon fail with that cause."""
+        if until > self.soon() and self._scheduler.now >= self._next_warning:
+            self._next_warning = self._scheduler.now + _WARNING_INTERVAL
+            self._scheduler.log(logging.WARNING, "waiting for the service, which is unavailable: %s", cause)
 
     def _update_ring(self) -> None:
         """Alternate between the endpoints, because the addresses of one may fail together."""
@@ -178,7 +187,8 @@ class Transport:
             self.look_up()
         elif isinstance(response, Response):
             self.failover.on_response(attempt.gateway)
-        if isinstance(attempt.result, MortiseError):
+        self.failure = attempt.result if isinstance(attempt.result, MortiseError) else None
+        if self.failure:
             self._scheduler.log(logging.DEBUG, "%s failed: %s", attempt.method, attempt.result)
         attempt.finished.set()
 
@@ -216,8 +226,7 @@ class Transport:
         time until, by default for request_timeout. Without repeat, the call ends when a second attempt is due.
         """
         scheduler, call = self._scheduler, _Call(self, self._scheduler, method, body)
-        # A client that has never reached a gateway is probably misconfigured, and must not retry silently.
-        give_up, until = self.soon(), self.soon() if until is None else until
+        until = self.soon() if until is None else until
         try:
             while True:
                 for attempt in call.in_flight:
@@ -225,9 +234,11 @@ class Transport:
                         self._abort(attempt)
                 if result := call.collect():
                     return result
-                end = until if self.connected else min(until, give_up)
-                if end <= (scheduler.now if call.in_flight else max(call.due, scheduler.now)):
+                pushed_back = _is_pushback(call.error) and not call.in_flight
+                if until <= scheduler.now or (pushed_back and until <= call.due):
                     raise call.error
+                if call.is_late:
+                    self.warn_unavailable(call.error, until)
                 if call.look_up_at <= scheduler.now or not self.connected:
                     call.look_up_at = scheduler.now + self.failover.timing.step
                     self.look_up()
@@ -237,8 +248,9 @@ class Transport:
                     if self.failover.ring:
                         call.attempt()
                     else:
-                        call.on_failure(UnavailableError(self._lookup_error), is_latest=True)
-                wake = min(call.due, call.look_up_at, end, *(a.expires for a in call.in_flight))
+                        self.failure = UnavailableError(self._lookup_error)
+                        call.on_failure(self.failure, is_latest=True)
+                wake = min(call.due, call.look_up_at, until, *(a.expires for a in call.in_flight))
                 await scheduler.wait(wake, call.finished)
         finally:
             # A connection is expensive to replace. A poll ends when it is cancelled, and other attempts end soon.
@@ -262,9 +274,13 @@ class _Call:
         self._failures = 0
         self._transport, self._scheduler, self._method, self._body = transport, scheduler, method, body
 
+    @property
+    def is_late(self) -> bool:
+        return self._scheduler.now >= self._hedge_at
+
     def attempt(self) -> None:
         now, failover, home = self._scheduler.now, self._transport.failover, self._home
-        may_hedge = now >= self._hedge_at and not _is_pushback(self.error)
+        may_hedge = self.is_late and not _is_pushback(self.error)
         gateway = failover.route(home.gateway if home else None, home not in self.in_flight, may_hedge)
         if not gateway:
             self.due = now + RECHECK_DELAY
