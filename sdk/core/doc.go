@@ -23,7 +23,8 @@
 //   - K1: A lease counts from a time before its request was handed to the stream.
 //   - K2: Expired timers fire before any input is handled. After a process pause, holds are reported lost
 //     or suspended before buffered replies are read.
-//   - K3: A loss is final. If the server may still have the hold, it is released after its lock-delay.
+//   - K3: A loss is final. If the server may still have the hold, it is released after its lock-delay. Neither
+//     Release nor Close frees its lock sooner.
 //   - K4: An acquire that may hold or wait without the application's knowledge is cancelled until that is acknowledged.
 //   - K5: A seq is never reused.
 //   - K6: A hold's lease is extended only by a response about that hold, or by a renewal of its tag.

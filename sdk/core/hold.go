@@ -8,15 +8,12 @@ import (
 
 // This file has the life of an Acquire after its grant.
 
-// Release releases a hold; ResultReleased reports completion. For a hold already reported as lost it only
-// skips the rest of the lock-delay.
+// Release releases a hold; ResultReleased reports completion. It has no effect on a hold that has been reported as
+// lost, which is released after its lock-delay (K3).
 func (s *Session) Release(now Time, a *Acquire, out *Output) {
 	s.begin(now, out)
-	switch a.phase {
-	case phaseHeld, phaseSuspended:
+	if a.phase == phaseHeld || a.phase == phaseSuspended {
 		a.end(phaseReleasing, &s.calls.prompt)
-	case phaseDelayed:
-		a.end(phaseEnding, &s.calls.prompt)
 	}
 	s.finish()
 }
@@ -221,6 +218,26 @@ func (a *Acquire) onSessionEnd(loss Loss, f *lockv1.Failure) {
 		a.report(Result{Kind: ResultReleased, Token: a.token})
 	}
 	a.forget()
+}
+
+// needsLockDelay reports whether the hold was interrupted, so that its lock must not be freed now (K3).
+func (a *Acquire) needsLockDelay() bool {
+	return a.phase == phaseDelayed || a.phase == phaseSuspended && a.req.lockDelay() > 0
+}
+
+// closeSeparately ends the acquire in a session that closes without CloseSession.
+func (a *Acquire) closeSeparately() {
+	loss := Loss{Reason: LostClosed}
+	switch {
+	case a.needsLockDelay():
+		a.onSessionEnd(loss, nil) // the server starts the lock-delay when the lease expires
+	case a.phase == phasePending || a.phase == phaseGranted:
+		a.report(Result{Kind: ResultFailed})
+		a.cancel()
+	case a.phase == phaseHeld || a.phase == phaseSuspended:
+		a.report(Result{Kind: ResultLost, Token: a.token, Loss: loss})
+		a.end(phaseEnding, &a.s.calls.prompt)
+	}
 }
 
 // endOp releases or cancels an acquire.

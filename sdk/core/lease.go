@@ -96,6 +96,14 @@ func (t *leaseTable) missing() (items []*Lease) {
 	return items
 }
 
+// members returns all acquires in a new slice.
+func (t *leaseTable) members() (acquires []*Acquire) {
+	for _, l := range t.all() {
+		acquires = append(acquires, l.members...)
+	}
+	return acquires
+}
+
 // bySeq returns all acquires.
 func (t *leaseTable) bySeq() map[uint64]*Acquire {
 	known := map[uint64]*Acquire{}

@@ -97,8 +97,36 @@ func TestLostHoldIsReleasedAfterItsLockDelay(t *testing.T) {
 	l = w.hold(req)
 	w.awaitResult(l, ResultLost, ttl)
 	w.release(l)
-	if len(w.sent(isRelease)) != 2 {
-		t.Error("Release did not skip the lock-delay")
+	w.run(3 * ttl)
+	if releases := w.sent(isRelease); len(releases) != 2 || releases[1].sentAt != l.lostAt+req.lockDelay() {
+		t.Errorf("Release changed the lock-delay: sent %v", releases)
+	}
+}
+
+// H9, K3.
+func TestCloseLeavesAnInterruptedHoldToExpire(t *testing.T) {
+	for kind, req := range map[ResultKind]Request{
+		ResultLost:      {Name: "a", Options: delays(ttl, 0), MaxHold: time.Second},
+		ResultSuspended: {Name: "a", Options: delays(ttl, 0), MaxSuspend: maxSuspend},
+	} {
+		w := openWorld(t, 1)
+		interrupted := w.hold(req)
+		w.model.Preserve("client", true, w.now)
+		w.holdRenewals()
+		w.awaitResult(interrupted, kind, ttl)
+		w.occupy("c")
+		held := w.hold(Request{Name: "b", Options: delays(ttl, 0)})
+		waiting := w.acquire(Request{Name: "c", Wait: true})
+		w.awaitResult(waiting, ResultQueued, time.Second)
+		w.close()
+		w.awaitResult(interrupted, ResultLost, 0)
+		w.awaitResult(held, ResultLost, 0)
+		w.awaitResult(waiting, ResultFailed, 0)
+		w.await("the close", time.Second, func() bool { return w.closed })
+		if _, ok := w.model.Lease("a", interrupted.token); !ok || w.model.Len() != 2 || w.failure != nil {
+			t.Errorf("closed with %v; want only the holds of a and c, but the service has:\n%v", w.failure, w.model)
+		}
+		w.requireIdle()
 	}
 }
 

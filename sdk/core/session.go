@@ -3,6 +3,7 @@ package core
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
@@ -25,6 +26,8 @@ type Session struct {
 	rejection       *lockv1.Failure // of the latest attempt to open it
 	closing, closed bool
 	failure         *lockv1.Failure // the cause, once it is closed
+	// closesSeparately means that the session sends no CloseSession, and ends with its last acquire.
+	closesSeparately bool
 
 	failover failover
 	streams  streamTable
@@ -83,12 +86,17 @@ func (s *Session) begin(now Time, out *Output) bool {
 // finish starts the calls and renewals that have become due.
 func (s *Session) finish() {
 	s.timers.fire(s.now)
+	if !s.closed {
+		s.renewer.tick()
+		s.calls.drain()
+	}
+	if s.closesSeparately && s.Len() == 0 {
+		s.end(Loss{Reason: LostClosed}, nil)
+	}
 	if s.closed {
 		s.out.Wake = 0
 		return
 	}
-	s.renewer.tick()
-	s.calls.drain()
 	s.out.Wake = earlier(s.timers.next(), s.renewer.next())
 }
 
@@ -136,17 +144,28 @@ func (s *Session) Broken(now Time, id StreamID, f *lockv1.Failure, out *Output) 
 
 // Close fails all pending acquires, reports all holds as lost and requests that the server release them.
 // Output.Closed reports completion.
+//
+// CloseSession frees all locks at once. While an interrupted hold needs its lock-delay, the session therefore ends its
+// other acquires one by one, and leaves that hold to expire (H9).
 func (s *Session) Close(now Time, out *Output) {
-	if s.begin(now, out) && !s.closing {
-		request := s.closeRequest()
-		s.stopAcquires(Loss{Reason: LostClosed}, nil)
-		if request == nil {
-			s.end(Loss{Reason: LostClosed}, nil)
-		} else {
-			s.calls.newCall(closeOp{s, request}, &s.calls.prompt).start()
-		}
+	defer s.finish()
+	if !s.begin(now, out) || s.closing {
+		return
 	}
-	s.finish()
+	if acquires := s.leases.members(); slices.ContainsFunc(acquires, (*Acquire).needsLockDelay) {
+		s.closing, s.closesSeparately = true, true
+		for _, a := range acquires {
+			a.closeSeparately()
+		}
+		return
+	}
+	request := s.closeRequest()
+	s.stopAcquires(Loss{Reason: LostClosed}, nil)
+	if request == nil {
+		s.end(Loss{Reason: LostClosed}, nil)
+	} else {
+		s.calls.newCall(closeOp{s, request}, &s.calls.prompt).start()
+	}
 }
 
 // Abandon ends the session without notifying the server, where its holds expire.

@@ -397,10 +397,7 @@ func (g *Grant) Release() {
 	}
 	if !g.actsAsHolder {
 		// The lease expired locally, but the service may still have the hold.
-		s.do(func(now core.Time) {
-			s.core.MarkLost(now, g.acquire, core.LostDeadline, &s.out)
-			s.core.Release(now, g.acquire, &s.out)
-		})
+		s.do(func(now core.Time) { s.core.MarkLost(now, g.acquire, core.LostDeadline, &s.out) })
 		return
 	}
 	g.endBelief()
