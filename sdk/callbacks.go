@@ -8,7 +8,6 @@ import (
 	"runtime/debug"
 
 	"github.com/mortise-lock/mortise/proto/fast"
-	"google.golang.org/grpc/credentials"
 )
 
 // This file isolates the client from panics in the application's callbacks. On a goroutine of the SDK a panic would end
@@ -51,11 +50,4 @@ type recoveringHandler struct{ slog.Handler }
 func (h recoveringHandler) Handle(ctx context.Context, r slog.Record) (err error) {
 	defer recoverCallback(&err)
 	return h.Handler.Handle(ctx, r)
-}
-
-type recoveringCredentials struct{ credentials.PerRPCCredentials }
-
-func (c recoveringCredentials) GetRequestMetadata(ctx context.Context, uri ...string) (_ map[string]string, err error) {
-	defer recoverCallback(&err)
-	return c.PerRPCCredentials.GetRequestMetadata(ctx, uri...)
 }

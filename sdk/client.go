@@ -1,6 +1,7 @@
 package mortise
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -32,9 +33,10 @@ type Client struct {
 
 // clientState is shared by a Client and the namespace views that [Client.In] derives from it.
 type clientState struct {
-	cfg  Config
-	log  *slog.Logger
-	pool *pool
+	cfg   Config
+	log   *slog.Logger
+	waits waitLog
+	pool  *pool
 	// renewPhase makes all sessions renew together; see core.Config.
 	renewPhase uint64
 	// strictOnly is nil unless Config.FastBackend is set.
@@ -58,6 +60,7 @@ func Open(ctx context.Context, cfg Config) (*Client, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
+	visible := cmp.Or(cfg.Logger, slog.Default())
 	cfg = cfg.WithDefaults()
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -78,6 +81,7 @@ func Open(ctx context.Context, cfg Config) (*Client, error) {
 	c := &Client{ns: cfg.Namespace, clientState: &clientState{
 		cfg: cfg, log: cfg.Logger, pool: newPool(cfg), renewPhase: cfg.rand(), sessions: map[*Session]struct{}{},
 	}}
+	c.waits.log = slog.New(recoveringHandler{visible.Handler()})
 	c.open, c.cancelOpen = context.WithCancel(context.Background())
 	if cfg.FastBackend != nil {
 		c.strictOnly = newStrictOnlyCache(c.listStrictOnly, cfg.rand)
@@ -224,6 +228,7 @@ func (c *clientState) unary(
 	ctx context.Context, block time.Duration, call func(context.Context, lockv1.LockServiceClient) error,
 ) error {
 	var last error
+	var failingSince time.Time
 	gateways := core.Gateways(len(c.cfg.Endpoints))
 	foreign := map[int]bool{} // gateways that serve another cluster
 	expired := map[int]bool{} // gateways that reported an expired or revoked credential
@@ -260,6 +265,11 @@ func (c *clientState) unary(
 			return failureError(f)
 		}
 		last = failureError(f)
+		if try == 0 {
+			failingSince = time.Now()
+		} else if time.Since(failingSince) >= warningDelay {
+			c.waits.unavailable(last)
+		}
 		c.preferred.Store(int32((ep + 1) % gateways))
 		if try+1 < len(c.cfg.Endpoints) && f.Detail.GetRetryAfterMs() == 0 {
 			continue // no backoff during the first pass over the endpoints

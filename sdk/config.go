@@ -64,6 +64,9 @@ type Config struct {
 	// Credentials, if set, are attached to every RPC, and take precedence over a client certificate. See [BearerToken],
 	// [BearerTokenFile] and [BearerTokenFunc].
 	Credentials credentials.PerRPCCredentials
+	// AllowPlaintextToken lets those bearer tokens be sent without TLS to endpoints other than loopback. Set it only if
+	// something else encrypts the connection, such as a service mesh.
+	AllowPlaintextToken bool
 	// SessionTTL is the lease duration, and so roughly how long a crashed client's locks stay held. Leases
 	// are renewed at least every third of it. Range: 1 s to 10 min. Default: 10 s.
 	SessionTTL time.Duration
@@ -84,7 +87,9 @@ type Config struct {
 	// server-side limit or policy applies. Default: the backend of the gateways.
 	FastBackend fast.Backend
 	// Logger receives stream failures (Debug), grants, releases and resumptions (Info), late renewals, suspended and
-	// lost locks and invalid TLSFiles (Warn), and rejected sessions (Error). Default: no logging.
+	// lost locks and invalid TLSFiles (Warn), and rejected sessions (Error). It also receives a warning, at most every 30 s,
+	// while calls wait for an unavailable service, and one for an acquire that may be waiting for its own caller.
+	// Default: those two warnings go to [slog.Default], and nothing else is logged.
 	Logger *slog.Logger
 	// Hook, if set, observes every acquire and its grant, for metrics and traces.
 	Hook Hook
@@ -192,7 +197,7 @@ func (c Config) Validate() error {
 
 func isHostPort(s string) bool {
 	host, port, err := net.SplitHostPort(s)
-	if err != nil || host == "" || strings.ContainsFunc(host, unicode.IsSpace) {
+	if err != nil || host == "" || strings.ContainsFunc(host, unicode.IsSpace) || strings.ContainsAny(host, "/@?#") {
 		return false
 	}
 	n, err := strconv.ParseUint(port, 10, 16)

@@ -11,10 +11,12 @@ import (
 	"sync"
 
 	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/status"
 )
 
 // BearerToken returns a value for Config.Credentials that sends a fixed token: a static token from "mortise policy
-// token", or a JWT. Tokens are sent only over TLS or to a loopback endpoint; other requests fail with [ErrDenied].
+// token", or a JWT. Unless Config.AllowPlaintextToken is set, tokens are sent only over TLS or to a loopback endpoint,
+// and other requests fail with [ErrDenied].
 func BearerToken(token string) credentials.PerRPCCredentials {
 	return BearerTokenFunc(func(context.Context) (string, error) { return token, nil })
 }
@@ -48,8 +50,12 @@ type BearerTokenFunc func(context.Context) (token string, err error)
 // GetRequestMetadata implements [credentials.PerRPCCredentials].
 func (f BearerTokenFunc) GetRequestMetadata(ctx context.Context, uri ...string) (map[string]string, error) {
 	info, _ := credentials.RequestInfoFromContext(ctx)
-	if _, secure := info.AuthInfo.(credentials.TLSInfo); !secure && (len(uri) == 0 || !isLoopbackURL(uri[0])) {
-		return nil, errors.New("a bearer token requires TLS, unless the endpoint is on loopback")
+	_, secure := info.AuthInfo.(credentials.TLSInfo)
+	allowed, _ := ctx.Value(allowPlaintextKey{}).(bool)
+	if !secure && !allowed && (len(uri) == 0 || !isLoopbackURL(uri[0])) {
+		return nil, errors.New("a bearer token requires TLS, unless the endpoint is on loopback; if a service " +
+			"mesh encrypts the connection, set AllowPlaintextToken (--allow-plaintext-token, " +
+			"MORTISE_ALLOW_PLAINTEXT_TOKEN)")
 	}
 	token, err := f(ctx)
 	if err != nil {
@@ -71,5 +77,35 @@ func isLoopbackURL(s string) bool {
 		return false
 	}
 	addr, _ := netip.ParseAddr(u.Hostname())
-	return addr.IsLoopback() || u.Hostname() == "localhost"
+	return addr.IsLoopback() || strings.EqualFold(u.Hostname(), "localhost")
+}
+
+// allowPlaintextKey is the context key by which Config.AllowPlaintextToken reaches a BearerTokenFunc.
+type allowPlaintextKey struct{}
+
+// clientCredentials wraps Config.Credentials. They run on a goroutine of their own, so that those that ignore their
+// context delay neither a call beyond its limit nor Close.
+type clientCredentials struct {
+	credentials.PerRPCCredentials
+	allowPlaintext bool
+}
+
+func (c clientCredentials) GetRequestMetadata(ctx context.Context, uri ...string) (map[string]string, error) {
+	ctx = context.WithValue(ctx, allowPlaintextKey{}, c.allowPlaintext)
+	var headers map[string]string
+	var err error
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		defer recoverCallback(&err)
+		headers, err = c.PerRPCCredentials.GetRequestMetadata(ctx, uri...)
+	}()
+	select {
+	case <-done:
+	case <-ctx.Done():
+	}
+	if ctx.Err() != nil { // gRPC would report an error without a status as a denial
+		return nil, status.FromContextError(fmt.Errorf("get the credentials: %w", ctx.Err())).Err()
+	}
+	return headers, err
 }

@@ -91,7 +91,8 @@ func (c *Client) runTerm(ctx context.Context, cand *Candidate, opts []AcquireOpt
 		// After a revocation, the next acquire starts a new session.
 		return Reason(err) == reason.SessionRevoked || Reason(err) == reason.SessionEnded, err
 	}
-	t := &Term{g, resign}
+	defer g.discard() // run leaves a grant that is suspended before the term starts
+	t, again := &Term{g, resign}, true
 	err = g.run(ctx, func(ctx context.Context) (err error) {
 		for {
 			again, err = c.lead(ctx, cand, t)

@@ -19,8 +19,9 @@ import (
 //	MORTISE_TLS           "true" enables TLS even if none of the four variables above is set
 //
 // MORTISE_AUTH_TOKEN_FILE or else MORTISE_AUTH_TOKEN sets Credentials; see [BearerTokenFile] and [BearerToken].
+// MORTISE_ALLOW_PLAINTEXT_TOKEN sets AllowPlaintextToken, and must be true, 1, false, 0 or empty.
 //
-// The error wraps [ErrInvalid] if MORTISE_TLS is not a boolean. [Open] validates the other values.
+// The error wraps [ErrInvalid] if a boolean variable has another value. [Open] validates the other values.
 func ConfigFromEnv() (Config, error) {
 	cfg := Config{ClusterID: os.Getenv("MORTISE_CLUSTER_ID")}
 	for _, e := range strings.Split(cmp.Or(os.Getenv("MORTISE_ENDPOINTS"), "127.0.0.1:7420"), ",") {
@@ -44,6 +45,14 @@ func ConfigFromEnv() (Config, error) {
 		cfg.Credentials = BearerTokenFile(file)
 	} else if token := os.Getenv("MORTISE_AUTH_TOKEN"); token != "" {
 		cfg.Credentials = BearerToken(token)
+	}
+	switch text := os.Getenv("MORTISE_ALLOW_PLAINTEXT_TOKEN"); text {
+	case "true", "1":
+		cfg.AllowPlaintextToken = true
+	case "false", "0", "":
+	default:
+		return Config{}, fmt.Errorf("%w: MORTISE_ALLOW_PLAINTEXT_TOKEN must be true or false (got %q)",
+			ErrInvalid, text)
 	}
 	return cfg, nil
 }

@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/mortise-lock/mortise/proto/fast"
@@ -157,10 +158,15 @@ func (t *fastTier) acquire(ctx context.Context, name string, wait bool, set *acq
 			t.releaseInBackground(name, op.Token)
 		}
 	}()
+	var outage atomic.Pointer[error] // the result of the latest attempt
+	if wait {
+		defer t.s.c.waits.monitor(func() error { return t.outageCause(outage.Load()) })()
+	}
 	var last error // why the lock has not been granted yet
 	for try := 0; t.ctx.Err() == nil; try++ {
 		sentAt := t.s.clock()
 		result, ambiguous, err := t.attempt(ctx, op, wait)
+		outage.Store(&err)
 		mayHold = mayHold || ambiguous
 		delay, again := t.pollDelay(try), wait
 		switch {
@@ -172,7 +178,10 @@ func (t *fastTier) acquire(ctx context.Context, name string, wait bool, set *acq
 				return nil, context.Cause(ctx)
 			}
 			delay, again = t.retryAfter(err, try)
-			last, again = err, again && (wait || unreachable && Reason(err) != reason.FastBackend)
+			again = again && (wait || unreachable && Reason(err) != reason.FastBackend)
+			if !again || !errors.Is(last, ErrHeld) {
+				last = err
+			}
 		case !result.OK:
 			holder := holderFromProto(result.Holder)
 			last = &HeldError{Name: name, Holder: holder, SameClient: holder.ClientName == cfg.ClientName}
@@ -199,6 +208,16 @@ func (t *fastTier) acquire(ctx context.Context, name string, wait bool, set *acq
 		}
 	}
 	return nil, context.Cause(t.ctx)
+}
+
+// outageCause returns what keeps an acquire from the backend, or nil. latest is nil until an attempt has ended.
+func (t *fastTier) outageCause(latest *error) error {
+	t.s.mu.Lock()
+	defer t.s.mu.Unlock()
+	if latest == nil || t.external == nil && !t.s.core.Live() {
+		return t.s.unavailable()
+	}
+	return *latest
 }
 
 // describe reads a fast lock.
@@ -229,12 +248,13 @@ func (t *fastTier) releaseInBackground(name string, token uint64) {
 	}()
 }
 
-// stop fails all acquires with cause, and ends all grants. It returns the grants that it ended.
-func (t *fastTier) stop(cause error, loss core.LostReason) []*fastHold {
+// stop fails all acquires with cause, and ends all grants that are not in keep. It returns those that it ended.
+func (t *fastTier) stop(cause error, loss core.LostReason, keep map[*Grant]bool) []*fastHold {
 	t.mu.Lock()
 	t.cancel(cause)
 	holds := slices.Collect(maps.Keys(t.holds))
 	t.mu.Unlock()
+	holds = slices.DeleteFunc(holds, func(h *fastHold) bool { return keep[&h.Grant] })
 	for _, h := range holds {
 		h.stopRenewing()
 		if err := h.lose(core.Loss{Reason: loss}); err != nil {
@@ -245,9 +265,10 @@ func (t *fastTier) stop(cause error, loss core.LostReason) []*fastHold {
 }
 
 // close stops the tier, and releases its locks and those that abandoned acquires may take. It takes at most ackGrace.
-func (t *fastTier) close() {
+// The grants in keep are renewed until they are released.
+func (t *fastTier) close(keep map[*Grant]bool) {
 	var ops []fast.Op
-	for _, h := range t.stop(errSessionClosed, core.LostClosed) {
+	for _, h := range t.stop(errSessionClosed, core.LostClosed, keep) {
 		ops = append(ops, h.op(fast.Release))
 	}
 	t.mu.Lock()

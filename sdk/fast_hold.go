@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math"
 	"sync/atomic"
 	"time"
 
@@ -35,7 +36,7 @@ func (t *fastTier) hold(op fast.Op, sentAt time.Duration, set *acquireSettings) 
 	h.fast = h
 	now := t.s.clock()
 	if set.maxHold != 0 {
-		h.maxHoldAt = now + set.maxHold
+		h.maxHoldAt = now + min(set.maxHold, math.MaxInt64-now)
 	}
 	h.setLease(h.leaseEnd(sentAt), noLease)
 	t.mu.Lock()
@@ -107,10 +108,13 @@ func (h *fastHold) renew() {
 		case err == nil:
 			h.ownDeadline.Store(int64(h.leaseEnd(sentAt)))
 			h.renewAt(h.renewalTime(sentAt))
-		case t.sleep(ctx, min(t.pollDelay(try), h.ttl/10)) == nil:
-			continue
 		default:
-			h.renewAt(h.deadline()) // detects the loss if ctx ended slightly early
+			select {
+			case <-time.After(min(t.pollDelay(try), h.ttl/10)):
+				continue
+			case <-ctx.Done():
+				h.renewAt(h.deadline()) // detects the loss if ctx ended slightly early
+			}
 		}
 		return
 	}

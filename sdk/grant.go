@@ -64,6 +64,8 @@ type Grant struct {
 
 	// settled is set once the grant takes no further results from the core. Session.mu guards it.
 	settled bool
+
+	permits uint32 // 0 unless the mode is Counted
 }
 
 // grantEnd is the state that signals the end of a grant. It is allocated on first
@@ -256,15 +258,14 @@ func (g *Grant) checkDeadline() {
 	g.markLost(loss)
 }
 
-// markLost ends the grant without waiting for the core, and frees its lock in the background.
+// markLost ends the grant without waiting for a timer, and frees its lock in the background.
 func (g *Grant) markLost(loss core.LostReason) {
-	if err := g.lose(core.Loss{Reason: loss}); err != nil {
-		g.logLost(err)
-		if g.fast != nil {
-			g.fast.abandon()
-			return
-		}
+	if g.fast == nil {
+		// The core reports the loss within the step, so no Release or Close can find the hold intact afterwards.
 		g.s.step(func(c *core.Session, now core.Time, out *core.Output) { c.MarkLost(now, g.acquire, loss, out) })
+	} else if err := g.lose(core.Loss{Reason: loss}); err != nil {
+		g.logLost(err)
+		g.fast.abandon()
 	}
 }
 
@@ -355,9 +356,9 @@ func awaitAck(ctx context.Context, acked <-chan struct{}, lease time.Duration) e
 // acknowledgement until ctx ends or [Grant.Deadline] passes, but allows at least two seconds, so it works
 // with a cancelled context.
 //
-// It returns [ErrNotHeld] at once if the grant was no longer valid, which also ends a suspension, and [ErrUnknown] if
-// the wait timed out. In the latter case the release is retried in the background until the session ends. The release
-// of a [Fast] lock is tried for two seconds, and the lock otherwise expires.
+// It returns [ErrNotHeld] at once if the grant was no longer valid. That ends a suspension, and does not shorten a
+// lock-delay. It returns [ErrUnknown] if the wait timed out; the release is then retried in the background until the
+// session ends. The release of a [Fast] lock is tried for two seconds, and the lock otherwise expires.
 func (g *Grant) Release(ctx context.Context) error {
 	e := g.endState()
 	if e.traceEnd != nil {
@@ -366,32 +367,43 @@ func (g *Grant) Release(ctx context.Context) error {
 	if g.fast != nil {
 		return g.fast.release(ctx)
 	}
-	e.releaseOnce.Do(func() {
-		e.releaseDone = make(chan struct{})
-		if g.Err() != nil {
-			g.markLost(core.LostDeadline) // in case it is suspended
-		}
-		e.cancel(ErrReleased)
-		cause := g.cause()
-		if cause != ErrReleased {
-			e.releaseErr = fmt.Errorf("%w: %w", ErrNotHeld, cause)
-			close(e.releaseDone)
-		}
-		g.s.step(func(c *core.Session, now core.Time, out *core.Output) {
-			if cause == ErrReleased {
-				e.releasing = true
-				if g.settled {
-					g.finishRelease(nil) // the hold was lost concurrently, so no ack will arrive
-				}
-			}
-			c.Release(now, g.acquire, out) // after a loss, this skips the remaining lock-delay
-		})
-	})
+	e.releaseOnce.Do(g.startRelease)
 	if err := awaitAck(ctx, e.releaseDone, g.deadline()-g.s.clock()); err != nil {
 		return fmt.Errorf("%w: release of %q was not acknowledged; retrying in the background: %w",
 			ErrUnknown, g.name, err)
 	}
 	return e.releaseErr
+}
+
+// startRelease ends a strict grant and sends its release, without waiting. It must run under grantEnd.releaseOnce.
+func (g *Grant) startRelease() {
+	e := g.endState()
+	e.releaseDone = make(chan struct{})
+	if g.Err() != nil {
+		g.markLost(core.LostDeadline) // in case it is suspended
+	}
+	e.cancel(ErrReleased)
+	cause := g.cause()
+	if cause != ErrReleased {
+		e.releaseErr = fmt.Errorf("%w: %w", ErrNotHeld, cause)
+		close(e.releaseDone)
+		return
+	}
+	g.s.step(func(c *core.Session, now core.Time, out *core.Output) {
+		e.releasing = true
+		if g.settled {
+			g.finishRelease(nil) // the hold was lost concurrently, so no ack will arrive
+		}
+		c.Release(now, g.acquire, out)
+	})
+}
+
+// discard releases a strict grant that the application will not receive, without waiting. It has no effect if the
+// grant has been released already.
+func (g *Grant) discard() {
+	if g.fast == nil {
+		g.endState().releaseOnce.Do(g.startRelease)
+	}
 }
 
 // finishRelease completes a pending Release, with an error if f is not nil. It requires Session.mu.

@@ -79,8 +79,8 @@ func TestNoWorkStartsAfterClose(t *testing.T) {
 			t.Fatal(err)
 		}
 		err = g.Do(t.Context(), func(context.Context, *mortise.Grant) error { panic("the function ran") })
-		if !errors.Is(err, mortise.ErrSessionEnded) {
-			t.Errorf("got %v, want ErrSessionEnded", err)
+		if !errors.Is(err, mortise.ErrNotHeld) {
+			t.Errorf("got %v, want ErrNotHeld", err)
 		}
 	})
 }

@@ -57,12 +57,15 @@ func (s *Session) Do(
 
 // Lock acquires an exclusive lock, waiting in FIFO order until it is granted or ctx ends. ctx bounds only the
 // wait, not the grant. A waiter rejoins the back of the queue if its lease expires.
-// Locks are not reentrant: a second Lock of the same name blocks, even on the same client.
+//
+// Locks are not reentrant. If ctx descends from that of a [Grant.Do] or [Client.Campaign] of this client whose hold
+// conflicts with the request, Lock returns [ErrInvalid]. Any other second Lock of a name waits for the first.
 //
 // name must be non-empty UTF-8 without control characters, at most [MaxNameBytes] long including the
 // namespace.
 //
-// Transient failures are retried. If ctx ends during the call, the error wraps its cause and, where known,
+// Lock waits through any outage, also before the first contact, and logs a warning; see Config.Logger.
+// If ctx ends during the call, the error wraps its cause and, where known,
 // the reason for the delay: a [*HeldError], [ErrQuota] or [ErrUnavailable]. Permanent failures include
 // [ErrInvalid], [ErrDenied], [ErrQuota] and [ErrSessionEnded]. After an error there is nothing to release; a
 // grant that arrives late is cancelled in the background.
@@ -119,6 +122,7 @@ func runLocked(
 	if err != nil {
 		return err
 	}
+	defer g.discard() // Do leaves a grant that is suspended before fn starts
 	return g.Do(ctx, fn)
 }
 
@@ -126,9 +130,11 @@ func runLocked(
 // stops being valid, or the session begins to close. Neither cancelling ctx nor closing the session frees the lock
 // while fn runs. The context stays cancelled if a suspended grant resumes.
 //
-// Do returns the error of fn, or [ErrSessionEnded] without calling it if the session is closing. If the lock is lost
-// or suspended when fn returns, the result also matches [ErrNotHeld], even if fn returned nil. An unacknowledged
-// release is retried in the background and is not an error.
+// Do returns the error of fn. If the lock is lost or suspended when fn returns, the result also matches [ErrNotHeld],
+// even if fn returned nil. An unacknowledged release is retried in the background and is not an error.
+//
+// If the grant is not valid, Do returns [Grant.Err], and if the session is closing, [ErrSessionEnded]. It then neither
+// calls fn nor releases the grant, so a suspended grant can still resume.
 func (g *Grant) Do(ctx context.Context, fn func(context.Context, *Grant) error) error {
 	return g.run(ctx, func(ctx context.Context) error {
 		if fn == nil {
@@ -142,12 +148,16 @@ func (g *Grant) Do(ctx context.Context, fn func(context.Context, *Grant) error) 
 
 // run is like Do, but fn's context does not depend on the grant.
 func (g *Grant) run(ctx context.Context, fn func(context.Context) error) (err error) {
+	if err := g.Err(); err != nil {
+		return err
+	}
 	inner, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	admitted := g.s.running.add(&cancel)
-	if admitted {
-		defer g.s.running.remove(&cancel) // after the release, which a close would turn into a loss
+	running := &scope{grant: g, cancel: cancel, outer: scopeOf(ctx)}
+	if !g.s.running.add(running) {
+		return errSessionClosed
 	}
+	defer g.s.running.remove(running) // after the release, which a close would turn into a loss
 	defer func() {
 		// Deferred so that a panic in fn releases the lock.
 		lost := g.Err()
@@ -161,10 +171,7 @@ func (g *Grant) run(ctx context.Context, fn func(context.Context) error) (err er
 			err = errors.Join(err, released)
 		}
 	}()
-	if !admitted {
-		return errSessionClosed
-	}
-	return fn(inner)
+	return fn(context.WithValue(inner, scopeKey{}, running))
 }
 
 // TryLimit is the timeout of TryLock, TryRLock and TryAcquire, including retries. An earlier context deadline
@@ -240,6 +247,10 @@ func (s *Session) acquire(
 		limited, cancel := context.WithTimeoutCause(ctx, TryLimit, errTryLimit)
 		defer cancel()
 		ctx = limited
+	} else if nested, err := s.c.checkNesting(ctx, full, set.tier, w); err != nil {
+		return nil, err
+	} else if nested {
+		set.onQueued = chain(s.c.waits.nestedWait, set.onQueued)
 	}
 	if set.tier == Fast {
 		return s.fast.acquire(ctx, full, w.wait, &set)
@@ -248,11 +259,32 @@ func (s *Session) acquire(
 	if set.onQueued != nil {
 		call.queuedChanged = make(chan struct{}, 1)
 	}
-	g := &Grant{s: s, name: full, mode: w.mode, onSuspect: set.onSuspect, suspender: suspender, call: call}
+	g := &Grant{
+		s: s, name: full, mode: w.mode, permits: req.Permits, onSuspect: set.onSuspect, suspender: suspender,
+		call: call,
+	}
 	req.Owner = g
 	s.step(func(c *core.Session, now core.Time, out *core.Output) {
 		call.startedAt, g.acquire = now, c.Acquire(now, req, out)
 	})
+	if w.wait {
+		defer s.c.waits.monitor(func() error { return s.outageCause(call) })()
+	}
+	return g.await(ctx, call, set.onQueued)
+}
+
+// outageCause returns what keeps an acquire from the lock's queue, or nil if it is queued at a gateway that works.
+func (s *Session) outageCause(call *acquireCall) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if call.queued != nil && s.core.Live() {
+		return nil
+	}
+	return cmp.Or(failureError(cmp.Or(call.rejection, s.core.Rejection())), s.unavailable())
+}
+
+// await returns the result of the acquire, or cancels it when ctx ends.
+func (g *Grant) await(ctx context.Context, call *acquireCall, onQueued func(Queued)) (*Grant, error) {
 	for {
 		select {
 		case <-call.ready:
@@ -261,11 +293,11 @@ func (s *Session) acquire(
 			}
 			return g, nil
 		case <-call.queuedChanged:
-			s.mu.Lock()
+			g.s.mu.Lock()
 			q := call.queued
-			s.mu.Unlock()
-			g.notifyQueued(ctx, call, set.onQueued,
-				Queued{Name: full, Position: int(q.Position), Holder: firstHolder(q.Holders)})
+			g.s.mu.Unlock()
+			g.notifyQueued(ctx, call, onQueued,
+				Queued{Name: g.name, Position: int(q.Position), Holder: firstHolder(q.Holders)})
 		case <-ctx.Done():
 			return nil, g.cancelAcquire(ctx, call)
 		}
@@ -328,7 +360,7 @@ func (g *Grant) cancelAcquire(ctx context.Context, call *acquireCall) error {
 	})
 	cause := context.Cause(ctx)
 	switch {
-	case live && queued != nil:
+	case queued != nil:
 		return fmt.Errorf("%w: %w", cause, g.heldError(queued))
 	case rejected != nil && codes.Code(rejected.Code) == codes.ResourceExhausted:
 		return fmt.Errorf("%w: %w", cause, failureError(rejected))

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/mortise-lock/mortise/sdk/core"
 	"github.com/mortise-lock/mortise/sdk/internal/compat"
 )
 
@@ -16,8 +17,8 @@ import (
 // acquire. names must not be empty.
 //
 // LockAll is not atomic: other clients see the first locks held while it waits for the rest. If an acquire fails, or
-// one of the first locks is lost meanwhile, LockAll releases the others and returns that error. With
-// [WithMinHold], the released locks stay unavailable for their minimum hold.
+// one of the first locks is lost meanwhile, LockAll releases the others and returns that error. Once ctx has ended,
+// it does not wait for those releases. With [WithMinHold], the released locks stay unavailable for their minimum hold.
 func (c *Client) LockAll(ctx context.Context, names []string, opts ...AcquireOption) (*Grants, error) {
 	return lockAll(ctx, c.Lock, c.ns, names, opts)
 }
@@ -53,7 +54,7 @@ func lockAll(ctx context.Context, lock lockFunc, ns string, names []string, opts
 	complete := false
 	defer func() {
 		if !complete { // deferred, because a callback in opts may panic
-			_ = gs.Release(ctx) // an unacknowledged release continues in the background
+			gs.undo(ctx)
 		}
 	}()
 	wait, stopWaiting := context.WithCancel(ctx)
@@ -73,6 +74,22 @@ func lockAll(ctx context.Context, lock lockFunc, ns string, names []string, opts
 	}
 	complete = true
 	return gs, nil
+}
+
+// undo releases the grants of a failed LockAll. It waits for that only until ctx ends, which is the caller's limit.
+func (gs *Grants) undo(ctx context.Context) {
+	for _, g := range gs.grants {
+		g.discard() // so that the release precedes the caller's next acquire
+	}
+	released := make(chan struct{})
+	go func() {
+		defer close(released)
+		_ = gs.Release(ctx) // an unacknowledged release continues in the background
+	}()
+	select {
+	case <-released:
+	case <-ctx.Done():
+	}
 }
 
 // checkDeadlines ends gs if one of its grants has stopped being valid.
@@ -100,12 +117,48 @@ func (gs *Grants) Context() context.Context { return &gs.ctx }
 // Err returns nil while all grants are valid, and afterwards the [Grant.Err] of the first that was not.
 func (gs *Grants) Err() error { return context.Cause(&gs.ctx) }
 
-// Release releases all grants concurrently, as by [Grant.Release], and returns their errors joined.
+// Check verifies all grants concurrently, as by [Grant.Check]. It returns [Grants.Err], or else their errors joined.
+func (gs *Grants) Check(ctx context.Context) error {
+	if err := gs.Err(); err != nil {
+		return err
+	}
+	err := gs.each(ctx, (*Grant).Check)
+	return cmp.Or(gs.Err(), err)
+}
+
+// Release releases all grants concurrently, as by [Grant.Release], and returns their errors joined. If one of them is
+// past its deadline or its maximum hold, the work under all was interrupted, so all end as lost and keep their
+// lock-delay.
 func (gs *Grants) Release(ctx context.Context) error {
+	if loss, ok := gs.interruption(); ok {
+		for _, g := range gs.grants {
+			g.markLost(loss)
+		}
+	}
+	return gs.each(ctx, (*Grant).Release)
+}
+
+// interruption reports whether a grant is invalid because its time has run out, and the final reason for that.
+func (gs *Grants) interruption() (_ core.LostReason, ok bool) {
+	for _, g := range gs.grants {
+		if lost, ok := compat.AsType[*LostError](g.Err()); ok {
+			switch lost.Reason {
+			case LostMaxHold:
+				return core.LostMaxHold, true
+			case LostDeadline, LostSuspended, LostUnconfirmed, LostDenied:
+				return core.LostDeadline, true
+			}
+		}
+	}
+	return 0, false
+}
+
+// each calls a method of all grants concurrently, and returns their errors joined.
+func (gs *Grants) each(ctx context.Context, method func(*Grant, context.Context) error) error {
 	errs := make([]error, len(gs.grants))
 	var wg sync.WaitGroup
 	for i, g := range gs.grants {
-		compat.Go(&wg, func() { errs[i] = g.Release(ctx) })
+		compat.Go(&wg, func() { errs[i] = method(g, ctx) })
 	}
 	wg.Wait()
 	return errors.Join(errs...)

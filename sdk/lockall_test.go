@@ -70,6 +70,7 @@ func TestLockAllIsUndone(t *testing.T) {
 				if !errors.Is(err, tc.want) || tc.want == mortise.ErrNotHeld && ctx.Err() != nil {
 					t.Errorf("got %v (context: %v), want %v", err, ctx.Err(), tc.want)
 				}
+				synctest.Wait() // after a timeout, the release runs in the background
 				for _, name := range []string{"a", "b"} {
 					if _, err := other.TryLock(t.Context(), name); err != nil {
 						t.Error(err)

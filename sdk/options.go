@@ -44,8 +44,8 @@ func (f acquireOption) applyAcquire(s *acquireSettings) { f(s) }
 // reached. Like Chubby's lock-delay, this lets in-flight writes drain from a resource that cannot check
 // fencing tokens. d must be 0 to 60 s and is rounded up to a millisecond.
 //
-// A release causes no delay. Releasing a lost grant that the server has not yet expired skips the remaining
-// delay, so call [Grant.Release] only after work has stopped.
+// The release of a valid grant causes no delay. Once the grant is lost or suspended, neither [Grant.Release] nor
+// [Client.Close] shortens the delay. If the lease expires meanwhile, as after Close, the delay counts from then.
 func WithLockDelay(d time.Duration) AcquireOption {
 	return acquireOption(func(s *acquireSettings) {
 		if d < 0 || d > lockv1.MaxLockDelay {
@@ -56,9 +56,9 @@ func WithLockDelay(d time.Duration) AcquireOption {
 	})
 }
 
-// WithMaxHold ends the grant with [LostMaxHold] once it has been held for d, and then frees the lock. d must
-// be positive. The client enforces the limit; if the process is paused, the lock stays held until the lease
-// expires.
+// WithMaxHold ends the grant with [LostMaxHold] once it has been held for d, and frees the lock after any
+// [WithLockDelay]. d must be positive. The client enforces the limit; if the process is paused, the lock stays held
+// until the lease expires.
 func WithMaxHold(d time.Duration) AcquireOption {
 	return acquireOption(func(s *acquireSettings) {
 		if d <= 0 {

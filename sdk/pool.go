@@ -52,7 +52,7 @@ type conn struct {
 func (p *pool) options() []grpc.DialOption {
 	opts := append(dialOptions(p.cfg.TLS), grpc.WithChainUnaryInterceptor(p.cluster.intercept))
 	if p.cfg.Credentials != nil {
-		opts = append(opts, grpc.WithPerRPCCredentials(recoveringCredentials{p.cfg.Credentials}))
+		opts = append(opts, grpc.WithPerRPCCredentials(clientCredentials{p.cfg.Credentials, p.cfg.AllowPlaintextToken}))
 	}
 	return append(opts, p.cfg.DialOptions...)
 }

@@ -54,7 +54,7 @@ type Session struct {
 	ttl   time.Duration // as requested
 	fast  *fastTier
 	// running has the functions of Grant.Do, which Close waits for.
-	running workSet
+	running scopeSet
 	// denial is a copy of core.Session.Denial, which grants read with and without mu.
 	denial atomic.Pointer[lockv1.Failure]
 
@@ -190,7 +190,7 @@ func (s *Session) markEnded(f *lockv1.Failure) {
 	if s.timer != nil {
 		s.timer.Stop()
 	}
-	s.logs = append(s.logs, func() { s.fast.stop(s.err, core.LostSession) })
+	s.logs = append(s.logs, func() { s.fast.stop(s.err, core.LostSession, nil) })
 	close(s.done)
 }
 
@@ -223,7 +223,7 @@ func (s *Session) applyResult(r *core.Result, now core.Time) {
 		g.settled = true
 		close(g.call.ready)
 	case core.ResultQueued:
-		g.call.queued = compat.New(*r)
+		g.call.queued, g.call.rejection = compat.New(*r), nil
 		select {
 		case g.call.queuedChanged <- struct{}{}:
 		default:
@@ -281,18 +281,27 @@ func (s *Session) Err() error {
 
 // Close ends the session and releases its locks. It is idempotent.
 //
-// It first cancels the contexts of the functions that run under [Grant.Do], [Client.Do] or [Client.Campaign], and keeps
-// renewing until they have returned. If ctx ends or a TTL passes before that, it returns [ErrUnknown] and continues
-// in the background. Other work is unknown to the session, so stop it before Close.
+// Pending and later acquires fail with [ErrSessionEnded]. The contexts of the functions that run under [Grant.Do],
+// [Client.Do] or [Client.Campaign] are cancelled, and their locks stay held until they have returned. If ctx ends or a
+// TTL passes before that, Close returns [ErrUnknown] and continues in the background. All other grants end at once
+// with [LostClosed]. Their work is unknown to the session, so stop it before Close. A lost or suspended grant keeps
+// its lock-delay; see [WithLockDelay].
 //
-// The remaining grants then end with [LostClosed], and pending acquires fail with [ErrSessionEnded]. [Fast] locks are
-// released first, which can delay the rest by up to two seconds. Close waits for the server's response until ctx or the
-// session's lease ends. Without a response, or if the server reports a failure, it returns [ErrUnknown], and the locks
-// expire with their leases.
+// [Fast] locks are released first, which can delay the rest by up to two seconds. Close waits for the server's response
+// until ctx or the session's lease ends. Without a response, or if the server reports a failure, it returns
+// [ErrUnknown], and the locks expire with their leases.
 //
 // Each wait allows at least two seconds, so Close works with a cancelled context.
 func (s *Session) Close(ctx context.Context) error {
-	returned := s.running.stop(errSessionClosed)
+	inUse, returned := s.running.stop(errSessionClosed)
+	if len(inUse) > 0 {
+		keep := func(owner any) bool {
+			g, _ := owner.(*Grant)
+			return inUse[g]
+		}
+		s.step(func(c *core.Session, now core.Time, out *core.Output) { c.BeginClose(now, keep, out) })
+	}
+	s.fast.close(inUse)
 	if awaitAck(ctx, returned, s.ttl) == nil {
 		return s.close(ctx)
 	}
@@ -305,7 +314,6 @@ func (s *Session) Close(ctx context.Context) error {
 
 // close ends the session, and waits for its stream goroutines.
 func (s *Session) close(ctx context.Context) error {
-	s.fast.close()
 	var lease time.Duration
 	var wasOpen bool
 	s.step(func(c *core.Session, now core.Time, out *core.Output) {

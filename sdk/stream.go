@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/sdk/core"
 	"github.com/mortise-lock/mortise/sdk/internal/compat"
 	"google.golang.org/grpc/status"
@@ -169,7 +170,7 @@ func failureOf(err error) *lockv1.Failure {
 	if err == nil || errors.Is(err, io.EOF) {
 		return nil
 	}
-	st := status.Convert(err)
+	st := status.Convert(reason.ProxyErrorAsUnavailable(err))
 	f := &lockv1.Failure{Code: int32(st.Code()), Message: st.Message()}
 	for _, d := range st.Details() {
 		if d, ok := d.(*lockv1.ErrorDetail); ok {

@@ -78,7 +78,7 @@ type Acquire struct {
 func (s *Session) Acquire(now Time, req Request, out *Output) *Acquire {
 	s.begin(now, out)
 	a := s.newAcquire(req)
-	if s.closing {
+	if s.closing || s.refusesAcquires {
 		a.onSessionEnd(Loss{}, s.failure)
 	} else {
 		s.acquires.lost[req.Name].expedite()

@@ -225,18 +225,17 @@ func (a *Acquire) needsLockDelay() bool {
 	return a.phase == phaseDelayed || a.phase == phaseSuspended && a.req.lockDelay() > 0
 }
 
-// closeSeparately ends the acquire in a session that closes without CloseSession.
+// closeSeparately ends an acquire of a closing session with a call of its own, instead of CloseSession.
 func (a *Acquire) closeSeparately() {
-	loss := Loss{Reason: LostClosed}
-	switch {
-	case a.needsLockDelay():
-		a.onSessionEnd(loss, nil) // the server starts the lock-delay when the lease expires
-	case a.phase == phasePending || a.phase == phaseGranted:
+	switch a.phase {
+	case phasePending, phaseGranted:
 		a.report(Result{Kind: ResultFailed})
 		a.cancel()
-	case a.phase == phaseHeld || a.phase == phaseSuspended:
-		a.report(Result{Kind: ResultLost, Token: a.token, Loss: loss})
+	case phaseHeld:
+		a.report(Result{Kind: ResultLost, Token: a.token, Loss: Loss{Reason: LostClosed}})
 		a.end(phaseEnding, &a.s.calls.prompt)
+	case phaseSuspended:
+		a.loseLocally(LostClosed)
 	}
 }
 

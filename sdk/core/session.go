@@ -24,6 +24,7 @@ type Session struct {
 
 	token           string          // empty until the session is open
 	rejection       *lockv1.Failure // of the latest attempt to open it
+	refusesAcquires bool            // set by BeginClose
 	closing, closed bool
 	failure         *lockv1.Failure // the cause, once it is closed
 	// closesSeparately means that the session sends no CloseSession, and ends with its last acquire.
@@ -142,6 +143,18 @@ func (s *Session) Broken(now Time, id StreamID, f *lockv1.Failure, out *Output) 
 	s.finish()
 }
 
+// BeginClose is like Close, but the session stays open for the holds whose Request.Owner keep selects.
+func (s *Session) BeginClose(now Time, keep func(owner any) bool, out *Output) {
+	s.begin(now, out)
+	s.refusesAcquires = true
+	for _, a := range s.leases.members() {
+		if !keep(a.req.Owner) {
+			a.closeSeparately()
+		}
+	}
+	s.finish()
+}
+
 // Close fails all pending acquires, reports all holds as lost and requests that the server release them.
 // Output.Closed reports completion.
 //
@@ -156,6 +169,9 @@ func (s *Session) Close(now Time, out *Output) {
 		s.closing, s.closesSeparately = true, true
 		for _, a := range acquires {
 			a.closeSeparately()
+			if a.phase == phaseDelayed {
+				a.forget() // the server starts the lock-delay when the lease expires
+			}
 		}
 		return
 	}
