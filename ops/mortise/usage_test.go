@@ -168,6 +168,7 @@ func TestWrongUsage(t *testing.T) {
 		{"shard transfer-leader --to n2", "takes one shard ID", "mortise shard transfer-leader --help"},
 		{"shard transfer-leader three --to n2", `the shard must be a number, got "three"`, "mortise shard ls"},
 		{"shard transfer-leader 3", "--to is required", "mortise shard transfer-leader SHARD --to NODE"},
+		{"dev --for-tests --demo", "cannot be combined with other flags", "mortise dev --for-tests"},
 		{"dev --nodes 0", "--nodes must be 1, or 3 to 64, got 0", "mortise dev --nodes 3"},
 		{"dev --nodes 2", "--nodes must be 1, or 3 to 64, got 2", "mortise dev --nodes 3"},
 		{"dev --shards 0", "--shards must be 1 to 4096, got 0", "--help"},

@@ -6,61 +6,55 @@
 /// <reference lib="esnext.disposable" preserve="true" />
 
 import type { ChildProcess } from "node:child_process";
-import type { AddressInfo } from "node:net";
+import type { Socket } from "node:net";
 import { Client } from "./client.js";
 import { MortiseError } from "./errors.js";
 import type { ClientOptions } from "./options.js";
 
 const { spawn } = process.getBuiltinModule("node:child_process");
 const { once } = process.getBuiltinModule("node:events");
-const { createServer } = process.getBuiltinModule("node:net");
+const { request } = process.getBuiltinModule("node:http");
 const { createInterface } = process.getBuiltinModule("node:readline");
+const { text } = process.getBuiltinModule("node:stream/consumers");
 
 /** A test waits a third of this for a forced release, and all of it for the effect of an outage. */
 const ttlMs = 3000;
+const readyLine = /^mortise is ready: .*HTTP (\S+), PID (\d+)/;
 
-async function freeAddresses(): Promise<string[]> {
-  const listeners = [createServer(), createServer()];
-  await Promise.all(listeners.map((listener) => once(listener.listen(0, "127.0.0.1"), "listening")));
-  const addresses = listeners.map((listener) => `127.0.0.1:${(listener.address() as AddressInfo).port}`);
-  await Promise.all(listeners.map((listener) => once(listener.close(), "close")));
-  return addresses;
-}
-
-/** Runs `mortise dev` with one node, free ports and temporary data, until `close` or the end of the process. */
+/**
+ * Runs `mortise dev` with one node, free ports and temporary data, until `close` or the end of this process, even if
+ * that is killed. The server does not keep the process alive.
+ */
 export class DevServer implements AsyncDisposable {
   readonly #process: ChildProcess;
-  readonly #exited: Promise<unknown>;
+  readonly #nodePid: number;
   readonly #clients: Client[] = [];
-  readonly #terminate = () => {
-    this.#process.kill("SIGCONT");
-    this.#process.kill("SIGTERM");
-  };
 
   private constructor(
     child: ChildProcess,
+    nodePid: number,
     /** The URL for a client that the application creates, for example through MORTISE_HTTP_ENDPOINTS. */
     readonly endpoint: string,
   ) {
     this.#process = child;
-    this.#exited = once(this.#process, "exit");
-    process.once("exit", this.#terminate);
+    this.#nodePid = nodePid;
+    child.unref();
+    (child.stdout as Socket).unref();
   }
 
   /** Starts a server. `binary` defaults to the variable MORTISE_BIN, or else to mortise in the PATH. */
   static async start(binary = process.env.MORTISE_BIN || "mortise"): Promise<DevServer> {
-    const [grpc, http] = await freeAddresses();
     const env = Object.fromEntries(Object.entries(process.env).filter(([key]) => !key.startsWith("MORTISE_")));
-    const args = ["dev", "--nodes", "1", "--grpc", grpc, "--http", http];
-    const child = spawn(binary, args, { env, stdio: ["ignore", "pipe", "inherit"] });
+    const child = spawn(binary, ["dev", "--for-tests"], { env, stdio: ["pipe", "pipe", "inherit"] });
     await once(child, "spawn").catch((e) => {
       throw new MortiseError(`cannot run ${binary}; add mortise to the PATH, or set MORTISE_BIN: ${e}`);
     });
-    const server = new DevServer(child, `http://${http}`);
+    const exited = once(child, "exit");
     for await (const line of createInterface(child.stdout)) {
-      if (line.startsWith("mortise is ready")) return server;
+      const ready = readyLine.exec(line);
+      if (ready) return new DevServer(child, Number(ready[2]), ready[1]);
     }
-    await server.close();
+    await exited;
     throw new MortiseError(`mortise dev exited with status ${child.exitCode}; see its stderr`);
   }
 
@@ -77,29 +71,43 @@ export class DevServer implements AsyncDisposable {
    */
   async forceRelease(name: string): Promise<void> {
     const signals = this.#clients.flatMap((client) => client.signalsOf(name));
-    const request = { method: "POST", body: JSON.stringify({ name, reason: "test" }) };
-    const result = await (await fetch(`${this.endpoint}/v1/LockService/ForceRelease`, request)).text();
+    // Tests often replace the global fetch, and jsdom has none.
+    const call = request(`${this.endpoint}/v1/LockService/ForceRelease`, { method: "POST", agent: false });
+    const [response] = await once(call.end(JSON.stringify({ name, reason: "test" })), "response");
+    const result = await text(response);
     if (!JSON.parse(result).holds_released) throw new MortiseError(`no hold of "${name}" was released: ${result}`);
     for (const signal of signals) if (!signal.aborted) await once(signal, "abort");
   }
 
   /** Pauses the server while `during` runs. Within a TTL, each grant is lost or, with maxSuspendMs, suspended. */
   async outage<T>(during: () => T | Promise<T>): Promise<T> {
-    this.#process.kill("SIGSTOP");
+    this.#signal("SIGSTOP");
     try {
       return await during();
     } finally {
-      this.#process.kill("SIGCONT");
+      this.#signal("SIGCONT");
     }
   }
 
   /** Closes the clients, stops the server and deletes its data. */
   async close(): Promise<void> {
-    this.#process.kill("SIGCONT");
-    await Promise.all(this.#clients.splice(0).map((client) => client.close()));
-    process.off("exit", this.#terminate);
-    this.#terminate();
-    await this.#exited;
+    this.#signal("SIGCONT");
+    try {
+      await Promise.all(this.#clients.splice(0).map((client) => client.close()));
+    } finally {
+      this.#process.ref();
+      this.#process.stdin?.destroy();
+      if (this.#running) await once(this.#process, "exit");
+    }
+  }
+
+  get #running(): boolean {
+    return this.#process.exitCode === null && this.#process.signalCode === null;
+  }
+
+  #signal(name: "SIGSTOP" | "SIGCONT"): void {
+    // The input is closed when the server is stopped or exits, after which the PID may belong to another process.
+    if (this.#process.stdin?.writable) process.kill(this.#nodePid, name);
   }
 
   [Symbol.asyncDispose](): Promise<void> {

@@ -44,6 +44,7 @@ type devFlags struct {
 	pprof      bool
 	secure     bool
 	demo       bool
+	forTests   bool
 	data       string
 	grpc, http string
 	strictOnly []string
@@ -86,12 +87,25 @@ all other clients; see 'mortise policy'. DATA/console.token signs in to the cons
 With several --regions, each has --nodes nodes and --shards shards. The first region
 hosts the gateway and owns all locks until 'mortise pin set' moves some. To act as a
 client in another region, use a gateway from 'mortise cluster status'.
+
+With --for-tests, which the SDKs' test helpers use, one node runs on free ports. The
+"ready" line has its addresses and its PID, to which a test can send SIGSTOP and
+SIGCONT for an outage. The node is killed and its data deleted when standard input
+ends or the parent process exits, even during an outage.
 `,
 		GroupID: "run",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			f.environ = a.Environ
 			f.nodesSet, f.regionsSet = cmd.Flags().Changed("nodes"), cmd.Flags().Changed("regions")
-			return servercmd.WithLogSink(a.App, config.Default().Log, func() error { return a.dev(cmd.Context(), f) })
+			if f.forTests && cmd.Flags().NFlag() > 1 {
+				return cli.Usagef("mortise dev --for-tests", "--for-tests cannot be combined with other flags")
+			}
+			return servercmd.WithLogSink(a.App, config.Default().Log, func() error {
+				if f.forTests {
+					return a.supervise(cmd.Context())
+				}
+				return a.dev(cmd.Context(), f)
+			})
 		},
 	}
 	fl := c.Flags()
@@ -101,6 +115,7 @@ client in another region, use a gateway from 'mortise cluster status'.
 	fl.BoolVar(&f.processes, "processes", false, "run each node as a separate process")
 	fl.BoolVar(&f.secure, "secure", false, "use TLS, with a generated CA and certificates")
 	fl.BoolVar(&f.demo, "demo", false, "generate sample traffic")
+	fl.BoolVar(&f.forTests, "for-tests", false, "run one node on free ports until standard input ends")
 	fl.BoolVar(&f.pprof, "pprof", false,
 		"serve Go profiles of each process on a free loopback port, and print the URLs")
 	fl.StringVar(&f.data, "data", "", "data directory (default: a temporary directory, removed on exit)")
@@ -242,7 +257,7 @@ func (a app) dev(ctx context.Context, f *devFlags) (err error) {
 		f.printClientEnv(a.Out)
 	}
 	fmt.Fprintf(a.Out, "console: %s://%s/ui/%s\n", f.scheme(), f.http, f.signInHint())
-	fmt.Fprintf(a.Out, "mortise is ready: gRPC %s, HTTP %s://%s, %s, data in %s (%v)\n", f.grpc, f.scheme(), f.http,
+	fmt.Fprintf(a.Out, readyPrefix+"gRPC %s, HTTP %s://%s, %s, data in %s (%v)\n", f.grpc, f.scheme(), f.http,
 		f.summary(nodes), f.data, time.Since(start).Round(time.Millisecond))
 	<-ctx.Done()
 	a.Logf("stopping")

@@ -14,11 +14,11 @@ import atexit
 import http.client
 import json
 import os
+import re
 import signal
-import socket
 import subprocess
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from functools import partial
 from typing import Self, Unpack
 
@@ -32,11 +32,7 @@ from ._options import ClientOptions
 __all__ = ["DevServer"]
 
 _TTL = 3  # a test waits a third of this for a forced release, and all of it for the effect of an outage
-
-
-def _free_addresses() -> list[str]:
-    with socket.create_server(("127.0.0.1", 0)) as first, socket.create_server(("127.0.0.1", 0)) as second:
-        return [f"127.0.0.1:{listener.getsockname()[1]}" for listener in (first, second)]
+_READY = re.compile(r"mortise is ready: .*HTTP http://(\S+), PID (\d+)")
 
 
 async def _stop_flags(name: str, engine: Engine) -> list[Flag]:
@@ -47,6 +43,7 @@ async def _stop_flags(name: str, engine: Engine) -> list[Flag]:
 class DevServer:
     """Runs `mortise dev` with one node, free ports and temporary data, until close or the end of the process.
 
+    The server also ends if this process is killed. A forked child can use the server, but does not stop it.
     binary defaults to the variable MORTISE_BIN, or else to mortise in the PATH.
     """
 
@@ -55,20 +52,24 @@ class DevServer:
 
     def __init__(self, binary: str | os.PathLike[str] | None = None) -> None:
         binary = binary or os.environ.get("MORTISE_BIN") or "mortise"
-        grpc, self._address = _free_addresses()
-        self.endpoint = f"http://{self._address}"
         self._clients: list[Client] = []
         self._owner = os.getpid()
-        command = [os.fspath(binary), "dev", "--nodes", "1", "--grpc", grpc, "--http", self._address]
+        self._closed = False
+        command = [os.fspath(binary), "dev", "--for-tests"]
         env = {key: value for key, value in os.environ.items() if not key.startswith("MORTISE_")}
         try:
-            self._process = subprocess.Popen(command, env=env, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE)
+            self._process = subprocess.Popen(command, env=env, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         except OSError as e:
             raise MortiseError(f"cannot run {binary}; add mortise to the PATH, or set MORTISE_BIN: {e}") from e
-        atexit.register(self.close)
-        if not any(line.startswith(b"mortise is ready") for line in self._process.stdout or ()):
-            self.close()
+        for line in self._process.stdout or ():
+            if ready := _READY.match(line):
+                break
+        else:
+            self._process.communicate()
             raise MortiseError(f"mortise dev exited with status {self._process.returncode}; see its stderr")
+        self._address, self._node_pid = ready[1], int(ready[2])
+        self.endpoint = f"http://{self._address}"
+        atexit.register(self.close)
 
     def client(self, **options: Unpack[ClientOptions]) -> Client:
         """Return a new client, which is closed with the server. Its ttl defaults to 3."""
@@ -100,11 +101,16 @@ class DevServer:
     @contextmanager
     def outage(self) -> Iterator[None]:
         """Pause the server during the block. Within a TTL, each grant is lost or, with max_suspend, suspended."""
-        self._process.send_signal(signal.SIGSTOP)
+        self._signal(signal.SIGSTOP)
         try:
             yield
         finally:
-            self._process.send_signal(signal.SIGCONT)
+            self._signal(signal.SIGCONT)
+
+    def _signal(self, number: int) -> None:
+        if not self._closed:  # otherwise the PID may belong to another process
+            with suppress(ProcessLookupError):
+                os.kill(self._node_pid, number)
 
     def close(self) -> None:
         """Close the clients, stop the server and delete its data."""
@@ -112,12 +118,13 @@ class DevServer:
             return
         atexit.unregister(self.close)
         with self._process:
-            self._process.send_signal(signal.SIGCONT)
+            self._signal(signal.SIGCONT)
             try:
                 while self._clients:
                     self._clients.pop().close()
             finally:
-                self._process.terminate()
+                self._closed = True
+                self._process.terminate()  # a forked child may keep its input open
 
     def __enter__(self) -> Self:
         return self

@@ -3,87 +3,61 @@ package io.github.mortiselock.testing;
 import io.github.mortiselock.ClientBuilder;
 import io.github.mortiselock.MortiseClient;
 import io.github.mortiselock.core.Json;
-import java.io.File;
+import java.io.BufferedReader;
 import java.io.IOException;
-import java.net.InetAddress;
-import java.net.ServerSocket;
+import java.io.InputStreamReader;
 import java.net.URI;
 import java.net.http.HttpClient;
 import java.net.http.HttpRequest;
 import java.net.http.HttpResponse;
-import java.nio.file.Files;
-import java.nio.file.Path;
+import java.nio.charset.StandardCharsets;
 import java.time.Duration;
-import java.util.Comparator;
 import java.util.Map;
-import java.util.stream.Stream;
+import java.util.regex.Matcher;
+import java.util.regex.Pattern;
 
 /**
  * A {@code mortise dev} process with one node, free ports and temporary data. It runs until it is closed or the JVM
- * exits. It needs the program that the environment variable {@code MORTISE_BIN} names, or else {@code mortise} on the
- * path.
+ * ends, even if that is killed. It needs Linux or macOS, and the program that the environment variable
+ * {@code MORTISE_BIN} names, or else {@code mortise} on the path.
  */
 public final class DevCluster implements AutoCloseable {
-    private static final String HOST = "127.0.0.1";
+    private static final Pattern READY = Pattern.compile("mortise is ready: .*HTTP (\\S+), PID (\\d+)");
     private static final Duration TIMEOUT = Duration.ofMinutes(2);
 
-    private final Path directory;
-    private final String endpoint;
     private final Process process;
-    private final Thread exitHook = new Thread(this::stop);
+    private final String endpoint;
+    private final long nodePid;
 
-    private DevCluster(Path directory, String endpoint, Process process) {
-        this.directory = directory;
-        this.endpoint = endpoint;
+    private DevCluster(Process process, String endpoint, long nodePid) {
         this.process = process;
+        this.endpoint = endpoint;
+        this.nodePid = nodePid;
     }
 
     /** Starts a cluster, and waits until it serves requests. */
     public static DevCluster start() throws IOException, InterruptedException {
-        String grpc;
-        String http;
-        try (ServerSocket first = listen(); ServerSocket second = listen()) {
-            grpc = HOST + ":" + first.getLocalPort();
-            http = HOST + ":" + second.getLocalPort();
-        }
-        String program = System.getenv().getOrDefault("MORTISE_BIN", "mortise");
-        Path directory = Files.createTempDirectory("mortise-test-");
-        ProcessBuilder command = new ProcessBuilder(program, "dev", "--nodes", "1", "--grpc", grpc, "--http", http,
-                "--data", directory.resolve("data").toString());
-        command.redirectErrorStream(true).redirectOutput(directory.resolve("log").toFile());
+        String configured = System.getenv().getOrDefault("MORTISE_BIN", "");
+        String program = configured.isEmpty() ? "mortise" : configured;
+        ProcessBuilder command = new ProcessBuilder(program, "dev", "--for-tests").redirectErrorStream(true);
         command.environment().keySet().removeIf(name -> name.startsWith("MORTISE_"));
-        // The cluster must not wait for the leases of an earlier one that had the same port.
-        command.environment().put("XDG_STATE_HOME", directory.toString());
-        DevCluster cluster;
+        Process process;
         try {
-            cluster = new DevCluster(directory, "http://" + http, command.start());
+            process = command.start();
         } catch (IOException e) {
-            delete(directory);
             throw new IOException("cannot run " + program + "; install it, or set MORTISE_BIN to its path", e);
         }
-        try {
-            Runtime.getRuntime().addShutdownHook(cluster.exitHook);
-            cluster.awaitReady();
-            return cluster;
-        } catch (IOException | InterruptedException e) {
-            cluster.close();
-            throw e;
-        }
-    }
-
-    private static ServerSocket listen() throws IOException {
-        return new ServerSocket(0, 1, InetAddress.getByName(HOST));
-    }
-
-    private void awaitReady() throws IOException, InterruptedException {
-        long start = System.nanoTime();
-        Path log = directory.resolve("log");
-        while (!Files.readString(log).contains("mortise is ready")) {
-            if (!process.isAlive() || System.nanoTime() - start > TIMEOUT.toNanos()) {
-                throw new IOException("mortise dev did not become ready:\n" + Files.readString(log));
+        BufferedReader lines =
+                new BufferedReader(new InputStreamReader(process.getInputStream(), StandardCharsets.UTF_8));
+        StringBuilder output = new StringBuilder();
+        for (String line = lines.readLine(); line != null; line = lines.readLine()) {
+            Matcher ready = READY.matcher(line);
+            if (ready.lookingAt()) {
+                return new DevCluster(process, ready.group(1), Long.parseLong(ready.group(2)));
             }
-            Thread.sleep(20);
+            output.append('\n').append(line);
         }
+        throw new IOException("mortise dev exited with status " + process.waitFor() + output);
     }
 
     /** Returns the URL of the HTTP port. */
@@ -120,32 +94,16 @@ public final class DevCluster implements AutoCloseable {
     }
 
     private void signal(String name) throws IOException, InterruptedException {
-        if (new ProcessBuilder("sh", "-c", "kill -" + name + " " + process.pid()).start().waitFor() != 0) {
+        ProcessBuilder kill = new ProcessBuilder("sh", "-c", "kill -" + name + " " + nodePid);
+        if (!process.isAlive() || kill.start().waitFor() != 0) {
             throw new IOException("cannot send SIG" + name + " to mortise dev");
         }
     }
 
     /** Kills the process and deletes its data. Close the clients first, or they wait for their request timeout. */
     @Override
-    public void close() {
-        stop();
-        try {
-            Runtime.getRuntime().removeShutdownHook(exitHook);
-        } catch (IllegalStateException e) {
-            // The JVM is exiting.
-        }
-    }
-
-    private void stop() {
-        process.destroyForcibly().onExit().join();
-        delete(directory);
-    }
-
-    private static void delete(Path directory) {
-        try (Stream<Path> files = Files.walk(directory)) {
-            files.sorted(Comparator.reverseOrder()).map(Path::toFile).forEach(File::delete);
-        } catch (IOException e) {
-            // An earlier call has deleted it.
-        }
+    public synchronized void close() {
+        process.destroy();
+        process.onExit().join();
     }
 }
