@@ -8,6 +8,7 @@ import signal
 import sys
 import threading
 import time
+from contextlib import ExitStack
 from unittest import mock
 
 import pytest
@@ -140,3 +141,12 @@ def test_interrupt_withdraws_a_wait(a, b, name):
         pytest.raises(KeyboardInterrupt, b.lock, name)
         eventually(lambda: not a.describe(name).waiters)
     assert not list(a.list(name))
+
+
+def test_exit_stack_that_is_dropped_releases_nothing(a, name):
+    with ExitStack() as stack:
+        grant = stack.enter_context(a.lock(name))
+        stack.pop_all()
+    gc.collect()
+    assert a.describe(name).holders
+    assert grant.valid

@@ -143,6 +143,7 @@ def test_options():
     for options in (
         {"max_suspend": 601},
         {"max_suspend": 1, "tier": "fast"},
+        {"lock_delay": 1, "tier": "fast"},
         {"continue_fenced": True, "max_suspend": 0},
         {"continue_fenced": True, "mode": "shared"},
         {"continue_fenced": True, "tier": "fast"},

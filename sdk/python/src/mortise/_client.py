@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import itertools
 import math
+import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextvars import ContextVar
@@ -52,8 +53,12 @@ def _lock_options(options: LockOptions, max_suspend: float) -> LockOptions:
 
 class _BlockingHandle(Handle, SignalSafeContext):
     _driver: ThreadDriver
+    _on_exit_stack = False
 
     def __enter__(self) -> Self:
+        # In Python 3.15, ExitStack looks up __exit__ as a with statement does, but pop_all drops it to keep the lock.
+        caller = sys._getframe().f_back
+        self._on_exit_stack = caller is not None and caller.f_code.co_name == "enter_context"
         self._begin_block(_owner())
         for hold in self._holds:
             if hold.closing:  # a concurrent close may not have seen the block, and frees the lock
@@ -69,7 +74,7 @@ class _BlockingHandle(Handle, SignalSafeContext):
                 raise
 
     def _statement_ended(self) -> None:
-        if not any(hold.refused for hold in self._holds):
+        if not self._on_exit_stack and not any(hold.refused for hold in self._holds):
             self._start_release()
 
     def _start_release(self) -> None:

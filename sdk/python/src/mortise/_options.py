@@ -200,8 +200,9 @@ def lock_options(options: LockOptions, max_suspend: float = 0) -> LockOptions:
     """Return the options in their plain types and without None, or raise InvalidError. max_suspend is the default."""
     checked = _check(options, _LOCK_CHECKS)
     if checked.get("tier") == "fast":
-        if checked.get("max_suspend"):
-            raise InvalidError("max_suspend requires a lock of the strict tier")
+        for key in ("max_suspend", "lock_delay", "min_hold"):
+            if checked.get(key):
+                raise InvalidError(f"{key} requires a lock of the strict tier")
     elif max_suspend:
         checked.setdefault("max_suspend", max_suspend)
     exclusive = checked.get("mode", "exclusive") == "exclusive"
