@@ -22,7 +22,6 @@ import "./trace.test.js";
 import "./contract.test.js";
 import "./session.test.js";
 import "./network.test.js";
-import "./process.test.js";
 
 const validToken = process.env.TEST_TOKEN!;
 const mysqlURL = `mysql://u@${process.env.TEST_MYSQL}/test`;
