@@ -6,6 +6,19 @@
 // ignored, and a step forwards ends leases early, which is safe.
 
 const os = process.getBuiltinModule("node:os");
+const { performance } = process.getBuiltinModule("node:perf_hooks");
+const timers = process.getBuiltinModule("node:timers");
+
+/**
+ * The clocks and timers as they were when the SDK was loaded. The service counts leases in real time, so the fake
+ * timers of an application's tests must neither stop the renewals nor advance the deadlines.
+ */
+export const realTime = {
+  monotonic: performance.now.bind(performance),
+  wall: Date.now,
+  setTimeout: timers.setTimeout,
+  clearTimeout: timers.clearTimeout,
+};
 
 const hasPreciseUptime = process.platform === "linux" || process.platform === "win32";
 /** An upper bound of the coarse clock's tick. A suspend is undercounted by at most this, which leaseEnd allows for. */
@@ -16,9 +29,9 @@ let suspended = 0;
 
 /** Returns milliseconds on a monotonic clock that includes suspend. */
 export function now(): number {
-  const before = performance.now();
-  const coarse = hasPreciseUptime ? os.uptime() * 1000 : Date.now();
-  const after = performance.now();
+  const before = realTime.monotonic();
+  const coarse = hasPreciseUptime ? os.uptime() * 1000 : realTime.wall();
+  const after = realTime.monotonic();
   // The true offset is in this interval, even if the process was preempted between the readings.
   const low = coarse - after;
   const high = coarse + resolution - before;

@@ -1,7 +1,7 @@
 // What the leases of both tiers share, and the leases of the fast tier.
 
 import type { AcquireRequest, Fields, Responses } from "./api.js";
-import { leaseEnd, now } from "./clock.js";
+import { leaseEnd, now, realTime } from "./clock.js";
 import { DeniedError } from "./errors.js";
 import type { Hold } from "./hold.js";
 import type { Log } from "./options.js";
@@ -97,10 +97,10 @@ export abstract class Lease implements Renewable {
     } catch (e) {
       this.log("warn", `internal error: ${e}`);
     }
-    clearTimeout(this.timer);
+    realTime.clearTimeout(this.timer);
     if (this.stopped.aborted) return;
     this.context.leases.add(this);
-    this.timer = setTimeout(() => this.tick(), Math.max(delay, 1));
+    this.timer = realTime.setTimeout(() => this.tick(), Math.max(delay, 1));
     if (this.holds.size === 0 || this.closing) this.timer.unref(); // only a valid lock keeps the process alive
   }
 
@@ -158,7 +158,7 @@ export abstract class Lease implements Renewable {
   stop(reason: string): void {
     this.controller.abort();
     this.context.leases.delete(this);
-    clearTimeout(this.timer);
+    realTime.clearTimeout(this.timer);
     for (const hold of this.holds) hold.lose(reason);
   }
 

@@ -71,7 +71,7 @@ export class DevServer implements AsyncDisposable {
    */
   async forceRelease(name: string): Promise<void> {
     const signals = this.#clients.flatMap((client) => client.signalsOf(name));
-    // Tests often replace the global fetch, and jsdom has none.
+    // Tests often replace the global fetch.
     const call = request(`${this.endpoint}/v1/LockService/ForceRelease`, { method: "POST", agent: false });
     const [response] = await once(call.end(JSON.stringify({ name, reason: "test" })), "response");
     const result = await text(response);

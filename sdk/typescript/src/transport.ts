@@ -2,7 +2,7 @@
 
 import type { OutgoingHttpHeaders } from "node:http";
 import type { ErrorBody, Fields, Responses } from "./api.js";
-import { now } from "./clock.js";
+import { now, realTime } from "./clock.js";
 import { DeniedError, InvalidError, MortiseError, QuotaError, UnavailableError } from "./errors.js";
 import { backoff, CallState, hedgeDelay, recheckDelay, step, timeout } from "./failover.js";
 import type { Gateway, RequestKind } from "./gateway.js";
@@ -199,8 +199,11 @@ export class Transport {
         if (error || (latest && due <= time)) warnAt = Math.min(warnAt, time + warnAfterMs);
         if (waits && warnAt <= time) this.warnOfWait(error?.message ?? `${method} at ${latest?.gateway}: no response`);
         if (due <= time) due = onDue(time);
-        await new Promise<void>((resolve) => (timer = setTimeout((wake = resolve), Math.min(due, end) - time).unref()));
-        clearTimeout(timer);
+        await new Promise<void>((resolve) => {
+          wake = resolve;
+          timer = realTime.setTimeout(resolve, Math.min(due, end) - time).unref();
+        });
+        realTime.clearTimeout(timer);
       }
     } finally {
       unsubscribe();
@@ -215,12 +218,12 @@ export class Transport {
     const controller = new AbortController();
     const { signal } = controller;
     const timeoutMs = waitMs + timeout(ttlMs) * (method === "OpenSession" ? 2 : 1);
-    const timer = setTimeout(() => controller.abort("timed out"), timeoutMs).unref();
+    const timer = realTime.setTimeout(() => controller.abort("timed out"), timeoutMs).unref();
     const lookUp = () => {
       this.gateways.lookUpAll(); // the host name may have moved
-      lookupTimer = setTimeout(lookUp, step(ttlMs)).unref();
+      lookupTimer = realTime.setTimeout(lookUp, step(ttlMs)).unref();
     };
-    let lookupTimer = setTimeout(lookUp, waitMs + step(ttlMs)).unref();
+    let lookupTimer = realTime.setTimeout(lookUp, waitMs + step(ttlMs)).unref();
     const unsubscribe = onAbort([attempt.signal], () => controller.abort());
     this.requests.add(controller);
     let result: Result<M>;
@@ -233,8 +236,8 @@ export class Transport {
       else result = { outcome: signal.aborted ? "timeout" : "broken", error };
       if (result.outcome !== "nothing") this.log("debug", error.message);
     }
-    clearTimeout(timer);
-    clearTimeout(lookupTimer);
+    realTime.clearTimeout(timer);
+    realTime.clearTimeout(lookupTimer);
     unsubscribe();
     this.requests.delete(controller);
     this.gateways.report(gateway, sent, result.outcome);

@@ -1,6 +1,8 @@
 // Timers and signals. Those of the client do not keep the process alive, and neither do its sockets, so that an outage
 // cannot delay the end of a program. A held lock does, and so does anything that is passed to keepAlive.
 
+import { realTime } from "./clock.js";
+
 export type Signals = (AbortSignal | undefined)[];
 
 /** The longest delay of setTimeout, about 25 days. A longer one would fire at once. */
@@ -20,11 +22,11 @@ export async function sleep(ms: number, ...signals: Signals): Promise<void> {
   if (signals.some((signal) => signal?.aborted)) return;
   await new Promise<void>((resolve) => {
     const wake = () => {
-      clearTimeout(timer);
+      realTime.clearTimeout(timer);
       unsubscribe();
       resolve();
     };
-    const timer = setTimeout(wake, Math.min(Math.max(Math.ceil(ms), 1), maxTimerMs)).unref();
+    const timer = realTime.setTimeout(wake, Math.min(Math.max(Math.ceil(ms), 1), maxTimerMs)).unref();
     const unsubscribe = onAbort(signals, wake);
   });
 }
@@ -33,8 +35,8 @@ export async function sleep(ms: number, ...signals: Signals): Promise<void> {
 export function keepAlive<T>(operation: Promise<T>, limitMs = Infinity): Promise<T> {
   let timer: NodeJS.Timeout | undefined;
   const start = (ms: number) => {
-    if (ms > 0) timer = setTimeout(() => start(ms - maxTimerMs), Math.min(ms, maxTimerMs));
+    if (ms > 0) timer = realTime.setTimeout(() => start(ms - maxTimerMs), Math.min(ms, maxTimerMs));
   };
   start(limitMs);
-  return operation.finally(() => clearTimeout(timer));
+  return operation.finally(() => realTime.clearTimeout(timer));
 }

@@ -16,6 +16,7 @@ import type { SQLConnection } from "mortise-lock";
 import { DevServer } from "mortise-lock/testing";
 import mysql from "mysql2/promise";
 import pg from "pg";
+import { realTime } from "./simulation.js";
 // The simulations run first, because they would capture the timers of a session that another test has left open.
 import "./failover.test.js";
 import "./trace.test.js";
@@ -109,10 +110,10 @@ lockTest("blocked event loop", async (_a, _b, name) => {
 lockTest("suspend frees the lock after its delay", async (a, b, name) => {
   await b.close(); // its session would not survive the jump of the clock
   const grant = await a.lock(name, { lockDelayMs: 300 });
-  const [uptime, wall, suspended] = [os.uptime, Date.now, performance.now()];
-  [os.uptime, Date.now] = [() => uptime() + 600, () => wall() + 600_000];
+  const [uptime, wall, suspended] = [os.uptime, realTime.wall, performance.now()];
+  [os.uptime, realTime.wall] = [() => uptime() + 600, () => wall() + 600_000];
   assert.ok(!grant.valid);
-  [os.uptime, Date.now] = [uptime, wall]; // a step backwards must not revive it
+  [os.uptime, realTime.wall] = [uptime, wall]; // a step backwards must not revive it
   assert.throws(() => grant.check(), LostError);
   await a.lock(name);
   assert.ok(performance.now() - suspended > 290);

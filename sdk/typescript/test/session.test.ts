@@ -9,6 +9,7 @@ import { text } from "node:stream/consumers";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Client, type Grant, HeldError, InvalidError, type LockOptions } from "mortise-lock";
+import { realTime } from "./simulation.js";
 
 const ttlMs = 9000;
 const [stepMs, intervalMs] = [ttlMs / 9, ttlMs / 3];
@@ -98,9 +99,9 @@ class Script {
 function scriptedTest(title: string, body: (s: Script) => Promise<void>, gateways = 2) {
   test(title, { timeout: 180_000 }, async (t) => {
     const s = new Script(gateways);
-    t.mock.method(performance, "now", () => s.time);
+    t.mock.method(realTime, "monotonic", () => s.time);
     t.mock.method(os, "uptime", () => s.time / 1000);
-    t.mock.method(Date, "now", () => s.time);
+    t.mock.method(realTime, "wall", () => s.time);
     await Promise.all(s.servers.map((server) => once(server.listen(0, "127.0.0.1"), "listening")));
     const endpoints = s.servers.map((server) => `http://127.0.0.1:${(server.address() as AddressInfo).port}`);
     const log = (message: string) => s.log.push(message);
@@ -325,12 +326,12 @@ scriptedTest("close lists tags, and the names of the latest and the unanswered a
 
 scriptedTest("renewals continue after a fault of the runtime", async (s) => {
   const [grant] = await s.lock("a");
-  const clock = performance.now;
-  performance.now = () => assert.fail("a passing fault");
+  const clock = realTime.monotonic;
+  realTime.monotonic = () => assert.fail("a passing fault");
   try {
     await eventually(() => s.log.some((line) => line.includes("a passing fault")));
   } finally {
-    performance.now = clock;
+    realTime.monotonic = clock;
   }
   await s.advance(intervalMs, 1);
   await eventually(() => fresh(grant));

@@ -2,11 +2,16 @@
 
 import { EventEmitter } from "node:events";
 import http from "node:http";
+import { createRequire } from "node:module";
 import os from "node:os";
 import { Readable } from "node:stream";
 import { test, type TestContext } from "node:test";
 import timers from "node:timers/promises";
 import { Client, type ClientOptions } from "mortise-lock";
+
+/** Loads a module that the package does not export. */
+export const internal = createRequire(createRequire(import.meta.url).resolve("mortise-lock"));
+export const { realTime } = internal("./clock.js");
 
 /** A timer fires this late, so that a rounding error cannot make it early. */
 const timerLatencyMs = 0.001;
@@ -55,12 +60,13 @@ export class Simulation {
   install(): () => void {
     const origin = performance.now();
     const restores = [
-      replace(performance, "now", () => origin + this.time),
-      replace(Date, "now", () => origin + this.time),
+      replace(realTime, "monotonic", () => origin + this.time),
+      replace(realTime, "wall", () => origin + this.time),
       replace(os, "uptime", () => (origin + this.time) / 1000),
       replace(Math, "random", () => 0.5),
-      replace(globalThis, "setTimeout", this.setTimeout.bind(this)),
-      replace(globalThis, "clearTimeout", this.timers.delete.bind(this.timers)),
+      replace(globalThis, "setTimeout", this.setTimeout.bind(this)), // for the delays of the tests
+      replace(realTime, "setTimeout", this.setTimeout.bind(this)),
+      replace(realTime, "clearTimeout", this.timers.delete.bind(this.timers)),
       replace(http, "request", this.request.bind(this)),
     ];
     return () => restores.forEach((restore) => restore());

@@ -2,17 +2,13 @@
 
 import assert from "node:assert/strict";
 import { readdirSync, readFileSync } from "node:fs";
-import { createRequire } from "node:module";
 import type { TestContext } from "node:test";
 import type { Grant } from "mortise-lock";
-import { type Request, simulatedTest, type Simulation } from "./simulation.js";
+import { internal, type Request, simulatedTest, type Simulation } from "./simulation.js";
 
 /** `make conformance` copies the traces beside the tests. */
 const directory = new URL("traces/", import.meta.url);
 const toleranceMs = 5;
-
-/** Loads a module that the package does not export. */
-const internal = createRequire(createRequire(import.meta.url).resolve("mortise-lock"));
 
 type Args = Record<string, string>;
 
