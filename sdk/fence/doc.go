@@ -9,7 +9,7 @@
 //	})
 //	if errors.Is(err, fence.ErrStale) { ... } // a newer holder has written
 //
-// [Table.Join] does the same check in a transaction that the caller has begun.
+// [Table.Join] does the same check in a transaction that the caller has begun, with database/sql or [Pgx].
 //
 // [Table.Check] locks the resource's row (in SQLite, the database) until the transaction ends. A stale holder
 // therefore either commits before the new holder's check or is rejected. Equal tokens are accepted, so a

@@ -90,7 +90,8 @@ func (t Table) DDL() string {
 	case SQLite:
 		columns = "(resource TEXT PRIMARY KEY, token INTEGER NOT NULL) WITHOUT ROWID"
 	case MySQL: // a text column would ignore case and trailing spaces, and so merge the rows of different locks
-		columns = "(resource VARBINARY(1024) PRIMARY KEY, token BIGINT NOT NULL) ENGINE = InnoDB"
+		columns = "(resource VARBINARY(1024) PRIMARY KEY, token BIGINT NOT NULL, version BIGINT NOT NULL) " +
+			"ENGINE = InnoDB"
 	}
 	return "CREATE TABLE IF NOT EXISTS " + name + " " + columns
 }
@@ -102,12 +103,12 @@ func (t Table) DDL() string {
 // Check locks the resource's row until tx ends. Unlike [Table.Tx] it sets no timeouts, so a caller that
 // pauses inside tx blocks the next holder.
 //
-// In PostgreSQL at REPEATABLE READ or SERIALIZABLE, concurrent checks can fail with a serialization error
-// (SQLSTATE 40001); retry the transaction. MySQL reports a deadlock with the same SQLSTATE.
+// Check fails if tx reads from a snapshot that lacks the last fenced write: with [ErrStaleSnapshot] in MySQL, SQLSTATE
+// 40001 in PostgreSQL, and SQLITE_BUSY in SQLite. Retry in a new transaction that starts with the check.
 //
 // In MySQL a deadlock or a DDL statement ends the transaction, and later statements on tx then commit without the
 // fence. Stop at the first error, and run no DDL.
-func (t Table) Check(ctx context.Context, tx *sql.Tx, resource string, tok mortise.Token) error {
+func (t Table) Check(ctx context.Context, tx Tx, resource string, tok mortise.Token) error {
 	name, err := t.name()
 	if err != nil {
 		return err
@@ -117,6 +118,9 @@ func (t Table) Check(ctx context.Context, tx *sql.Tx, resource string, tok morti
 	}
 	if tok <= 0 || tok >= 1<<53 { // a larger value would fence out all future grants
 		return fmt.Errorf("fence: token must be 1 to 2^53-1 (got %d)", tok)
+	}
+	if tx == nil || tx == (*sql.Tx)(nil) {
+		return errors.New("fence: tx must not be nil")
 	}
 	record := recordToken
 	if t.Dialect == MySQL {
@@ -131,8 +135,9 @@ func (t Table) Check(ctx context.Context, tx *sql.Tx, resource string, tok morti
 	return nil
 }
 
-// recordToken locks the resource's row, and stores tok unless the row has a higher token.
-func recordToken(ctx context.Context, tx *sql.Tx, table, resource string, tok int64) (accepted bool, err error) {
+// recordToken locks the resource's row, and stores tok unless the row has a higher token. PostgreSQL and SQLite
+// themselves refuse this write if the snapshot lacks the previous one.
+func recordToken(ctx context.Context, tx Tx, table, resource string, tok int64) (accepted bool, err error) {
 	r, err := tx.ExecContext(ctx, "INSERT INTO "+table+" AS f (resource, token) VALUES ($1, $2) "+
 		"ON CONFLICT (resource) DO UPDATE SET token = excluded.token WHERE f.token <= excluded.token", resource, tok)
 	if err != nil {
@@ -140,19 +145,6 @@ func recordToken(ctx context.Context, tx *sql.Tx, table, resource string, tok in
 	}
 	n, err := r.RowsAffected()
 	return n > 0, err
-}
-
-// recordTokenMySQL is like recordToken. It reads the row back, because MySQL's count of affected rows is the same for
-// an equal and a lower token. FOR UPDATE makes the read see the latest version instead of the transaction's snapshot.
-func recordTokenMySQL(ctx context.Context, tx *sql.Tx, table, resource string, tok int64) (accepted bool, err error) {
-	_, err = tx.ExecContext(ctx, "INSERT INTO "+table+" (resource, token) VALUES (?, ?) "+
-		"ON DUPLICATE KEY UPDATE token = GREATEST(token, ?)", resource, tok, tok)
-	if err != nil {
-		return false, err
-	}
-	var highest int64
-	err = tx.QueryRowContext(ctx, "SELECT token FROM "+table+" WHERE resource = ? FOR UPDATE", resource).Scan(&highest)
-	return highest == tok, err
 }
 
 // ErrNotExclusive is returned for a shared or counted grant, for which a lower token does not imply a stale holder.
@@ -175,7 +167,8 @@ type Grant interface {
 
 // Tx begins a transaction, calls [Table.Check] with the grant's name and token, runs fn and commits. It rolls back and
 // returns the cause if the check or fn fails, or if the grant ends before the commit starts. A grant that is not
-// exclusive yields [ErrNotExclusive], and one that is not fenced yields [ErrUnfenced].
+// exclusive yields [ErrNotExclusive], and one that is not fenced yields [ErrUnfenced]. Tx also fails if a statement
+// of fn has ended the transaction, but cannot undo what has committed since.
 //
 // A paused holder must not block the next one on the fence row. Tx therefore limits each statement, and each gap
 // between statements, to the lease that remains when the transaction begins (normally at least 60% of the session's
@@ -205,7 +198,7 @@ func (t Table) Tx(ctx context.Context, db *sql.DB, g Grant, fn func(*sql.Tx) err
 	}
 	defer tx.Rollback() // a no-op after Commit
 	if err = t.checkWithTimeouts(ctx, session, tx, g); err == nil {
-		err = fn(tx)
+		err = t.runInside(ctx, tx, fn)
 	}
 	stop() // interrupting the commit would leave its outcome unknown
 	if lost := g.Err(); lost != nil {
@@ -220,23 +213,35 @@ func (t Table) Tx(ctx context.Context, db *sql.DB, g Grant, fn func(*sql.Tx) err
 	return nil
 }
 
+// runInside calls fn, and returns an error if tx has not stayed open throughout.
+func (t Table) runInside(ctx context.Context, tx *sql.Tx, fn func(*sql.Tx) error) error {
+	fenced := marker{tx, t.Dialect, "fenced"}
+	if err := fenced.set(ctx); err != nil {
+		return fmt.Errorf("fence: %w", err)
+	}
+	if err := fn(tx); err != nil {
+		return err
+	}
+	if err := fenced.verify(ctx); err != nil {
+		return fmt.Errorf("fence: %w", err)
+	}
+	return nil
+}
+
 // Join fences a transaction that the caller or its framework owns, and neither commits it nor rolls it back. Call it
 // before the statements that the lock protects, and roll back on any error. It accepts the same grants as [Table.Tx].
 // A rollback to an earlier savepoint undoes the check.
 //
-// In PostgreSQL, Join sets the timeouts of [Table.Tx] for the rest of tx. In MySQL they would outlive tx, so it sets
-// none, and a holder that pauses inside tx blocks the next one until the server's own limits end its connection.
-func (t Table) Join(ctx context.Context, tx *sql.Tx, g Grant) error {
+// Join returns the errors of [Table.Check]. It sets no timeouts, so a holder that pauses inside tx blocks the next one
+// until the database's own limits end the transaction.
+func (t Table) Join(ctx context.Context, tx Tx, g Grant) error {
 	if err := checkGrant(g); err != nil {
 		return err
 	}
-	if tx == nil {
-		return errors.New("fence: tx must not be nil")
+	if err := t.Check(ctx, tx, g.Name(), g.Token()); err != nil {
+		return err
 	}
-	if t.Dialect == Postgres {
-		return t.checkWithTimeouts(ctx, postgresSession{}, tx, g)
-	}
-	return t.Check(ctx, tx, g.Name(), g.Token())
+	return g.Err() // the wait for the row may have outlasted the grant
 }
 
 // checkGrant returns an error unless g is valid and its token can fence a write.
@@ -253,13 +258,13 @@ func checkGrant(g Grant) error {
 	return g.Err()
 }
 
-// checkWithTimeouts calls [Table.Check], and sets timeouts that make the database abort tx if the client
+// checkWithTimeouts calls [Table.Join], and sets timeouts that make the database abort tx if the client
 // stops responding.
 func (t Table) checkWithTimeouts(ctx context.Context, s session, tx *sql.Tx, g Grant) error {
 	if err := s.limit(ctx, tx, clientTimeouts, time.Until(g.Deadline())); err != nil {
 		return fmt.Errorf("fence: set timeouts: %w", err)
 	}
-	if err := t.Check(ctx, tx, g.Name(), g.Token()); err != nil {
+	if err := t.Join(ctx, tx, g); err != nil {
 		return err
 	}
 	if err := s.limit(ctx, tx, statementTimeouts, time.Until(g.Deadline())); err != nil {

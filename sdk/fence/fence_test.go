@@ -2,6 +2,7 @@ package fence
 
 import (
 	"context"
+	"database/sql"
 	"errors"
 	"strings"
 	"testing"
@@ -35,7 +36,7 @@ func TestValidation(t *testing.T) {
 		t.Error(got)
 	}
 	for _, tok := range []mortise.Token{0, -1, 1 << 53} {
-		if err := (Table{Dialect: SQLite}).Check(t.Context(), nil, "d", tok); err == nil {
+		if err := (Table{Dialect: SQLite}).Check(t.Context(), new(sql.Tx), "d", tok); err == nil {
 			t.Errorf("invalid token %d was accepted", tok)
 		}
 	}

@@ -44,7 +44,7 @@ func TestDocumentedSQL(t *testing.T) {
 		mustExec(t, db, "DROP TABLE mortise_fence")
 		mustExec(t, db, create)
 		if table.Dialect == fence.MySQL {
-			testDocumentedMySQL(t, db, all["MySQL: the check; a higher result means stale"])
+			testDocumentedMySQL(t, db, table, all["MySQL: the check"])
 			return
 		}
 		for _, step := range []struct{ token, rows int64 }{{10, 1}, {10, 1}, {9, 0}, {11, 1}, {10, 0}} {
@@ -59,15 +59,36 @@ func TestDocumentedSQL(t *testing.T) {
 	})
 }
 
-func testDocumentedMySQL(t *testing.T, db *sql.DB, check string) {
-	upsert, query, _ := strings.Cut(check, ";\n")
-	for _, step := range []struct{ token, want int64 }{{10, 10}, {10, 10}, {9, 10}, {11, 11}} {
-		mustExec(t, db, upsert, "d", step.token, step.token)
-		var got int64
-		if err := db.QueryRow(query, "d").Scan(&got); err != nil || got != step.want {
-			t.Errorf("token %d: got %d, want %d; %v", step.token, got, step.want, err)
+// testDocumentedMySQL runs the documented statements between those of the SDK. Each must notice the other's writes.
+func testDocumentedMySQL(t *testing.T, db *sql.DB, table fence.Table, check string) {
+	statements := strings.Split(check, ";\n")
+	mustExec(t, db, "CREATE TABLE IF NOT EXISTS unrelated (n BIGINT)")
+	c := counter{isolations["MySQL/repeatable read"], t, db, table}
+	run := func(tx *sql.Tx, token int64, want bool) {
+		t.Helper()
+		defer tx.Rollback()
+		var highest, version, visible int64
+		_, err := tx.Exec(statements[0], "d")
+		must(t, err)
+		must(t, tx.QueryRow(statements[1], "d").Scan(&highest, &version))
+		must(t, tx.QueryRow(statements[2], "d", version).Scan(&visible))
+		if accepted := highest <= token && visible > 0; accepted != want {
+			t.Fatalf("token %d: accepted is %v, want %v", token, accepted, want)
+		}
+		if want {
+			_, err := tx.Exec(statements[3], token, "d")
+			must(t, err)
+			must(t, tx.Commit())
 		}
 	}
+	run(c.begin(), 10, true)
+	run(c.begin(), 9, false)
+	early := c.beginAndRead()
+	must(t, c.increment(c.begin(), 10))
+	run(early, 11, false)
+	early = c.beginAndRead()
+	run(c.begin(), 10, true)
+	c.retryIfStale(c.increment(early, 11), 11)
 }
 
 // TestDocumentedScripts runs the shell and Python examples with current and stale tokens.

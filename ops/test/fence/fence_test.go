@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	mortise "github.com/mortise-lock/mortise/sdk"
 	"github.com/mortise-lock/mortise/sdk/fence"
 	"github.com/mortise-lock/mortise/sdk/mortisetest"
@@ -309,24 +310,28 @@ func TestJoinRejectsGrantsThatCannotFence(t *testing.T) {
 	})
 }
 
-// The first holder never ends its transaction.
-func TestJoinedHolderDoesNotBlockTheNext(t *testing.T) {
-	withTables(t, fence.Postgres, func(t *testing.T, db *sql.DB, table fence.Table) {
-		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-		defer cancel()
-		// On a saturated machine, the transaction may time out within Join.
-		for remaining := time.Second; ; remaining *= 2 {
-			tx, err := db.BeginTx(t.Context(), nil)
-			if err != nil || ctx.Err() != nil {
-				t.Fatal(err, ctx.Err())
+func TestJoinWithPgx(t *testing.T) {
+	withTables(t, fence.Postgres, func(t *testing.T, _ *sql.DB, table fence.Table) {
+		ctx := t.Context()
+		conn, err := pgx.Connect(ctx, postgres.URL(t))
+		must(t, err)
+		defer conn.Close(ctx)
+		for _, step := range []struct {
+			tok  mortise.Token
+			end  func(pgx.Tx, context.Context) error
+			want error
+		}{
+			{5, pgx.Tx.Commit, nil},
+			{6, pgx.Tx.Rollback, nil},
+			{5, pgx.Tx.Commit, nil},
+			{4, pgx.Tx.Rollback, fence.ErrStale},
+		} {
+			tx, err := conn.Begin(ctx)
+			must(t, err)
+			if err := table.Join(ctx, fence.Pgx(tx), grant{"d", step.tok, validLease}); !errors.Is(err, step.want) {
+				t.Errorf("token %d: got %v, want %v", step.tok, err, step.want)
 			}
-			defer tx.Rollback()
-			if table.Join(ctx, tx, grant{"d", 1, testLease{ctx, remaining}}) == nil {
-				break
-			}
-		}
-		if err := table.Tx(ctx, db, grant{"d", 2, validLease}, write(ctx, 2)); err != nil {
-			t.Fatal(err)
+			must(t, step.end(tx, ctx))
 		}
 	})
 }
@@ -335,7 +340,7 @@ func TestJoinedHolderDoesNotBlockTheNext(t *testing.T) {
 func TestCheckIgnoresSnapshot(t *testing.T) {
 	forEachServer(t, func(t *testing.T, db *sql.DB, table fence.Table) {
 		ctx := t.Context()
-		mustExec(t, db, "INSERT INTO mortise_fence VALUES ('d', 1)")
+		must(t, table.Tx(ctx, db, grant{"d", 1, validLease}, write(ctx, 1)))
 		old, err := db.BeginTx(ctx, nil)
 		if err != nil {
 			t.Fatal(err)

@@ -114,5 +114,12 @@ func TestTimeoutsAreLocalAndOnlyLowered(t *testing.T) {
 				t.Errorf("timeouts after the transaction: %q, want %q; error: %v", after, before, err)
 			}
 		}
+		tx, err := db.BeginTx(t.Context(), nil)
+		must(t, err)
+		defer tx.Rollback()
+		must(t, table.Join(t.Context(), tx, grant{"d", 1, validLease}))
+		if got := read(tx.QueryRow(query)); got != before {
+			t.Errorf("timeouts after Join: %q, want %q", got, before)
+		}
 	})
 }

@@ -51,7 +51,11 @@ func forEachDatabase(t *testing.T, test databaseTest) {
 
 // withTables runs test with an empty fence table, and a table doc that has the row 'd'.
 func withTables(t *testing.T, d fence.Dialect, test databaseTest) {
-	db, err := sql.Open(drivers[d], dataSource(t, d))
+	withTablesAt(t, d, dataSource(t, d), test)
+}
+
+func withTablesAt(t *testing.T, d fence.Dialect, source string, test databaseTest) {
+	db, err := sql.Open(drivers[d], source)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,7 +1,7 @@
 import asyncio
 import os
 import sqlite3
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 
 import asyncpg
@@ -74,6 +74,65 @@ def test_only_check_joins_a_transaction(a, name, dialect, autocommit):
         assert query(db, count) == 0
 
 
+@pytest.mark.parametrize("level", ["READ UNCOMMITTED", "READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"])
+@pytest.mark.parametrize("dialect", ["postgres", "mysql"])
+def test_stale_snapshot_is_rejected(a, name, dialect, level):
+    rejection = {
+        ("mysql", "REPEATABLE READ"): mortise.StaleSnapshotError,
+        ("postgres", "REPEATABLE READ"): psycopg.errors.SerializationFailure,
+        ("postgres", "SERIALIZABLE"): psycopg.errors.SerializationFailure,
+    }.get((dialect, level))
+    with closing(DRIVERS[dialect](False)) as db, closing(DRIVERS[dialect](True)) as other, a.lock(name) as grant:
+        check = partial(fence.check, db, grant, table="python_fence")
+        query(other, fence.ddl(dialect, "python_fence"))
+        query(other, "CREATE TABLE IF NOT EXISTS python_user (n INTEGER)")
+        for _ in ("the row is new", "the token is unchanged"):
+            query(db, f"SET TRANSACTION ISOLATION LEVEL {level}")
+            query(db, "SELECT count(*) FROM python_user")
+            with fence.transaction(other, grant, table="python_fence"):
+                pass
+            if rejection:
+                pytest.raises(rejection, check)
+                db.rollback()
+            check()
+            check()
+            db.commit()
+
+
+@pytest.mark.parametrize("table", ["python_myisam", "test.python_myisam"])
+def test_table_must_use_innodb(a, name, table):
+    with closing(DRIVERS["mysql"](False)) as db, a.lock(name) as grant:
+        query(db, fence.ddl("mysql", table).replace("InnoDB", "MyISAM").replace("1024", "255"))
+        pytest.raises(mortise.InvalidError, fence.check, db, grant, table=table).match("InnoDB")
+
+
+@pytest.mark.parametrize(
+    ("dialect", "statement", "message"),
+    [
+        *[(dialect, "ROLLBACK", "ended early") for dialect in DRIVERS],
+        ("mysql", "DROP TABLE IF EXISTS missing", "ended early"),
+        ("postgres", "SELECT 1 / 0", "aborted"),
+    ],
+)
+def test_transaction_that_ends_early_fails(a, name, dialect, statement, message):
+    with closing(DRIVERS[dialect](True)) as db, a.lock(name) as grant:
+        query(db, fence.ddl(dialect, "python_fence"))
+        with (
+            pytest.raises((mortise.InvalidError, psycopg.Error), match=message),
+            fence.transaction(db, grant, table="python_fence"),
+            suppress(psycopg.errors.DivisionByZero),
+        ):
+            query(db, statement)
+
+
+def test_grant_that_ends_during_the_check_is_rejected(a, name):
+    with closing(DRIVERS["sqlite"](False)) as db:
+        query(db, fence.ddl("sqlite"))
+        grant = a.lock(name)
+        db.set_trace_callback(lambda statement: statement.startswith("INSERT") and grant.release())
+        pytest.raises(mortise.LostError, fence.check, db, grant)
+
+
 def test_stalled_holder_does_not_block_the_next(connect, b, name):
     def stall():
         with fence.transaction(stalled, grant, table="python_fence"):
@@ -95,6 +154,9 @@ def test_async_transaction(name, open_db):
         db = await open_db(URL)
         await db.execute(fence.ddl("postgres", "python_fence"))
         async with mortise.AsyncClient.from_env() as client, client.lock(name) as grant:
+            with pytest.raises(mortise.InvalidError, match="ended early"):
+                async with fence.async_transaction(db, grant, table="python_fence"):
+                    await db.execute("ROLLBACK")
             async with fence.async_transaction(db, grant, table="python_fence"):
                 await db.execute(f"UPDATE python_fence SET token = token + 1 WHERE resource = '{name}'")
             with pytest.raises(mortise.StaleTokenError):

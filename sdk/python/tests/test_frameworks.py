@@ -2,10 +2,11 @@
 
 import asyncio
 import os
+import unittest
 from contextlib import suppress
 from urllib.parse import urlsplit
 
-import django
+import django.test
 import pytest
 import sqlalchemy
 from django.conf import settings
@@ -41,8 +42,27 @@ class Payment(models.Model):
         app_label = "billing"
 
 
+class Base(orm.DeclarativeBase):
+    pass
+
+
+class Counter(Base):
+    __tablename__ = "counter"
+    id: orm.Mapped[str] = orm.mapped_column(sqlalchemy.String(8), primary_key=True)
+    n: orm.Mapped[int] = orm.mapped_column(default=0)
+
+
 class RollbackError(Exception):
     pass
+
+
+def create_engine(dialect, sqlite_file=""):
+    urls = {
+        "postgres": f"postgresql+psycopg://{AUTHORITY}",
+        "mysql": f"mysql+pymysql://test@{os.environ['TEST_MYSQL']}/test",
+        "sqlite": f"sqlite:///{sqlite_file}",
+    }
+    return sqlalchemy.create_engine(urls[dialect])
 
 
 def overtake(name):
@@ -82,6 +102,28 @@ def test_django(a, name, alias):
     assert payments.count() == 2
 
 
+@pytest.mark.parametrize("alias", ["postgres"], indirect=True)
+def test_check_leaves_no_timeouts_in_a_django_test_case(a, name, alias):
+    """A TestCase runs in one transaction, so an atomic block in it is only a savepoint."""
+
+    def timeouts():
+        with connections[alias].cursor() as cursor:
+            cursor.execute("SELECT name, setting FROM pg_settings WHERE name ~ 'timeout'")
+            return dict(cursor.fetchall())
+
+    class Case(django.test.TestCase):
+        databases = frozenset([alias])
+
+        def test_view(self):
+            before = timeouts()
+            with a.lock(name) as grant, transaction.atomic(alias):
+                fence.check(connections[alias], grant, table=TABLE)
+            assert timeouts() == before
+
+    result = unittest.TestSuite([Case("test_view")]).run(unittest.TestResult())
+    assert (result.testsRun, result.errors, result.failures) == (1, [], [])
+
+
 @pytest.mark.parametrize("earlier_writes", [0, 1])
 def test_transaction_does_not_commit_that_of_django(a, name, alias, earlier_writes):
     payments = Payment.objects.using(alias)
@@ -98,8 +140,7 @@ def test_transaction_does_not_commit_that_of_django(a, name, alias, earlier_writ
 @pytest.mark.parametrize("kind", [orm.Session, sqlalchemy.Engine.connect], ids=["Session", "Connection"])
 @pytest.mark.parametrize("dialect", ["postgres", "mysql", "sqlite"])
 def test_sqlalchemy(a, name, dialect, kind):
-    urls = {"postgres": f"postgresql+psycopg://{AUTHORITY}", "sqlite": "sqlite://"}
-    engine = sqlalchemy.create_engine(urls.get(dialect, f"mysql+pymysql://test@{os.environ['TEST_MYSQL']}/test"))
+    engine = create_engine(dialect)
 
     def execute(*statements):
         with engine.begin() as connection:
@@ -124,6 +165,68 @@ def test_sqlalchemy(a, name, dialect, kind):
         pytest.raises(TypeError, fence.check, engine, grant)
     assert execute("SELECT count(*) FROM payment") == 1
     engine.dispose()
+
+
+@pytest.fixture(params=["postgres", "mysql", "sqlite"])
+def counters(request, tmp_path):
+    """An engine with SQLAlchemy's defaults, and the counters "user" and "visits"."""
+    engine = create_engine(request.param, tmp_path / "db")
+    Base.metadata.drop_all(engine)
+    Base.metadata.create_all(engine)
+    with orm.Session(engine) as session, session.begin():
+        session.execute(sqlalchemy.text(fence.ddl(request.param, TABLE)))
+        session.add_all([Counter(id="user"), Counter(id="visits")])
+    yield engine
+    engine.dispose()
+
+
+@pytest.mark.parametrize("read_first", ["user", "visits"])
+def test_sqlalchemy_counts_20_requests(a, name, counters, read_first):
+    """Any read before the lock takes MySQL's snapshot. A read of the counter also puts it into the identity map."""
+
+    def count(session):
+        with a.lock(name) as grant:
+            try:
+                fence.check(session, grant, table=TABLE)
+            except mortise.StaleSnapshotError:
+                session.rollback()
+                fence.check(session, grant, table=TABLE)
+            session.get(Counter, "visits").n += 1
+            session.commit()
+
+    for _ in range(10):
+        with orm.Session(counters) as first, orm.Session(counters) as second:
+            _referenced = [session.get(Counter, read_first) for session in (first, second)]
+            count(first)
+            count(second)
+    with orm.Session(counters) as session:
+        assert session.get(Counter, "visits").n == 20
+
+
+def test_check_keeps_pending_changes(a, name, counters):
+    with a.lock(name) as grant, orm.Session(counters) as session:
+        user = session.get(Counter, "user")
+        user.n = 7
+        fence.check(session, grant, table=TABLE)
+        session.commit()
+        assert user.n == 7
+
+
+@pytest.mark.parametrize("counters", ["postgres"], indirect=True)
+def test_async_session_reads_again_after_the_check(name, counters):
+    async def main():
+        engine = create_async_engine(f"postgresql+asyncpg://{AUTHORITY}")
+        async with mortise.AsyncClient.from_env() as client, AsyncSession(engine) as session:
+            _referenced = await session.get(Counter, "visits")
+            with counters.begin() as previous_holder:
+                previous_holder.exec_driver_sql("UPDATE counter SET n = 1")
+            async with client.lock(name) as grant:
+                await fence.async_check(session, grant, table=TABLE)
+                n = (await session.get(Counter, "visits")).n
+        await engine.dispose()
+        return n
+
+    assert asyncio.run(main()) == 1
 
 
 def test_sqlalchemy_with_asyncio(name):

@@ -39,6 +39,11 @@ export class StaleTokenError extends MortiseError {
   override readonly name = "StaleTokenError";
 }
 
+/** The transaction cannot see the last fenced write. Roll it back, and check the fence first in a new one. */
+export class StaleSnapshotError extends MortiseError {
+  override readonly name = "StaleSnapshotError";
+}
+
 /** The lock was busy until the timeout. `holder` is "" during a lock-delay or minimum hold. */
 export class HeldError extends MortiseError {
   override readonly name = "HeldError";

@@ -1,7 +1,7 @@
 // Transactions that the database rejects once a later holder of the lock has written. The table is that of the other
 // SDKs; docs/use/fencing.md explains it.
 
-import { InvalidError, StaleTokenError } from "./errors.js";
+import { InvalidError, StaleSnapshotError, StaleTokenError } from "./errors.js";
 import type { Grant } from "./grant.js";
 import { check } from "./options.js";
 
@@ -32,7 +32,7 @@ const dialects = {
     statementTimeouts: "'statement_timeout'",
   },
   mysql: {
-    columns: "(resource VARBINARY(1024) PRIMARY KEY, token BIGINT NOT NULL) ENGINE = InnoDB",
+    columns: "(resource VARBINARY(1024) PRIMARY KEY, token BIGINT NOT NULL, version BIGINT NOT NULL) ENGINE = InnoDB",
     clientTimeouts: "'wait_timeout', 'net_write_timeout'",
     statementTimeouts: "'max_statement_time', 'max_execution_time'",
   },
@@ -49,6 +49,15 @@ function withDefaults({ dialect = "postgres", table = "mortise_fence" }: FenceOp
 export function fenceDDL(options: FenceOptions = {}): string {
   const { dialect, table } = withDefaults(options);
   return `CREATE TABLE IF NOT EXISTS ${table} ${dialects[dialect].columns}`;
+}
+
+/** Returns a query for MySQL whose result is 0 if the table uses InnoDB. */
+function countOtherEngines(table: string): string {
+  const [name, schema] = table.split(".").reverse();
+  return (
+    "SELECT count(*) FROM information_schema.tables " +
+    `WHERE table_schema = ${schema ? `'${schema}'` : "DATABASE()"} AND table_name = '${name}' AND engine <> 'InnoDB'`
+  );
 }
 
 /** The statements that check a grant's token on one connection. */
@@ -83,42 +92,81 @@ class Fence {
     return found.map((row) => Object.values(row).map(String));
   }
 
-  /** A savepoint, or a local setting, reaches the next statement only within a transaction. */
-  async inTransaction(): Promise<boolean> {
+  /** A marker is a savepoint, or in PostgreSQL a local setting. It exists only until its transaction ends. */
+  private async setMarker(name: string): Promise<void> {
+    await this.connection.query(
+      this.dialect === "postgres" ? `SELECT set_config('mortise.${name}', 'set', true)` : `SAVEPOINT mortise_${name}`,
+    );
+  }
+
+  /** Reports whether the transaction of setMarker is still open. It can be asked only once. */
+  private async hasMarker(name: string): Promise<boolean> {
     if (this.dialect === "postgres") {
-      await this.connection.query("SELECT set_config('mortise.probe', 'set', true)");
-      return (await this.rows("SELECT current_setting('mortise.probe', true)"))[0][0] === "set";
+      return (await this.rows(`SELECT current_setting('mortise.${name}', true)`))[0][0] === "set";
     }
-    await this.connection.query("SAVEPOINT mortise_probe");
     try {
-      await this.connection.query("RELEASE SAVEPOINT mortise_probe");
+      await this.connection.query(`RELEASE SAVEPOINT mortise_${name}`);
       return true;
     } catch (e) {
-      if (String(e).includes("mortise_probe")) return false;
+      if (String(e).includes(`mortise_${name}`)) return false;
       throw e;
     }
   }
 
-  /** MySQL's timeouts outlive the transaction, so they are lowered only if the caller will restore them. */
-  async check(willRestore: boolean): Promise<void> {
-    const { dialect, table } = this;
-    const { name, token } = this.grant;
+  async inTransaction(): Promise<boolean> {
+    await this.setMarker("probe");
+    return this.hasMarker("probe");
+  }
+
+  async check(): Promise<void> {
     // Drivers disagree on placeholders, so the lock name is a hexadecimal literal.
-    const hex = Buffer.from(name).toString("hex");
-    const resource = dialect === "mysql" ? `x'${hex}'` : `convert_from(decode('${hex}', 'hex'), 'UTF8')`;
-    const row = `(resource, token) VALUES (${resource}, ${token})`;
-    const record =
-      dialect === "mysql"
-        ? `${row} ON DUPLICATE KEY UPDATE token = GREATEST(token, ${token})`
-        : `AS f ${row} ON CONFLICT (resource) DO UPDATE SET token = GREATEST(f.token, ${token})`;
-    const limits = dialect === "postgres" || willRestore;
-    if (limits) await this.limit(dialects[dialect].clientTimeouts);
-    await this.connection.query(`INSERT INTO ${table} ${record}`);
-    const [[highest]] = await this.rows(`SELECT token FROM ${table} WHERE resource = ${resource} FOR UPDATE`);
-    if (Number(highest) !== token) {
+    const hex = Buffer.from(this.grant.name).toString("hex");
+    if (this.dialect === "mysql") await this.recordMySQL(`x'${hex}'`);
+    else await this.recordPostgres(`convert_from(decode('${hex}', 'hex'), 'UTF8')`);
+    this.grant.check(); // the wait for the row may have outlasted the grant
+  }
+
+  /** PostgreSQL itself refuses this write if the snapshot lacks the previous one. */
+  private async recordPostgres(resource: string): Promise<void> {
+    await this.connection.query(
+      `INSERT INTO ${this.table} AS f (resource, token) VALUES (${resource}, ${this.grant.token}) ` +
+        "ON CONFLICT (resource) DO UPDATE SET token = excluded.token WHERE f.token <= excluded.token",
+    );
+    const [[highest]] = await this.rows(`SELECT token FROM ${this.table} WHERE resource = ${resource}`);
+    this.checkToken(highest);
+  }
+
+  /** docs/use/fencing.md gives the reason for each statement, and for their order. */
+  private async recordMySQL(resource: string): Promise<void> {
+    const { table, grant } = this;
+    const where = `WHERE resource = ${resource}`;
+    await this.connection.query(
+      `INSERT INTO ${table} (resource, token, version) VALUES (${resource}, 0, 0) ` +
+        "ON DUPLICATE KEY UPDATE token = token",
+    );
+    const [[highest, version]] = await this.rows(`SELECT token, version FROM ${table} ${where} FOR UPDATE`);
+    this.checkToken(highest);
+    const [[visible, otherEngines]] = await this.rows(
+      `SELECT (SELECT count(*) FROM ${table} ${where} AND version = ${version}) AS visible, ` +
+        `(${countOtherEngines(table)}) AS other_engines`,
+    );
+    if (otherEngines !== "0") {
+      throw new InvalidError(`the fence needs row locks; run ALTER TABLE ${table} ENGINE = InnoDB`);
+    }
+    if (visible !== "1") {
+      throw new StaleSnapshotError(
+        `stale snapshot for "${grant.name}": the transaction cannot see the last fenced write; ` +
+          "roll back, and check the fence before the first read of a new transaction",
+      );
+    }
+    await this.connection.query(`UPDATE ${table} SET token = ${grant.token}, version = version + 1 ${where}`);
+  }
+
+  private checkToken(highest: string): void {
+    const { name, token } = this.grant;
+    if (BigInt(highest) > token) {
       throw new StaleTokenError(`stale token ${token} for "${name}": a higher token was already accepted`);
     }
-    if (limits) await this.limit(dialects[dialect].statementTimeouts);
   }
 
   /** Lowers a group of timeouts to the remaining lease. */
@@ -142,9 +190,18 @@ class Fence {
   async transact<T>(write: () => Promise<T>): Promise<T> {
     await this.connection.query("BEGIN");
     try {
-      await this.check(true);
+      await this.limit(dialects[this.dialect].clientTimeouts);
+      await this.check();
+      await this.limit(dialects[this.dialect].statementTimeouts);
+      await this.setMarker("fenced");
       const result = await write();
       this.grant.check();
+      if (!(await this.hasMarker("fenced"))) {
+        throw new InvalidError(
+          "the fenced transaction ended early, so later statements were not fenced; " +
+            "do not commit, roll back, run DDL or continue after an error in it",
+        );
+      }
       await this.connection.query("COMMIT");
       return result;
     } catch (e) {
@@ -165,18 +222,19 @@ class Fence {
  * Checks the grant's token in the caller's transaction, which it neither commits nor rolls back. Await it before the
  * statements that the lock protects, and roll back after any error. A rollback to an earlier savepoint undoes it.
  *
- * In PostgreSQL it sets the timeouts of `fencedTransaction` for the rest of the caller's. In MySQL it sets none, so a
- * holder that pauses before its commit blocks the next one.
+ * It sets no timeouts, so a holder that pauses before its commit blocks the next one until the database's own limits
+ * end the transaction.
  *
  * Rejects with StaleTokenError if a later holder has written, with LostError if the grant is not valid, and with
- * InvalidError if the connection has no transaction.
+ * InvalidError if the connection has no transaction. If the transaction's snapshot lacks the last fenced write, it
+ * rejects with StaleSnapshotError in MySQL, and with the driver's serialization failure in PostgreSQL.
  */
 export async function checkFence(connection: SQLConnection, grant: Grant, options: FenceOptions = {}): Promise<void> {
   const fence = new Fence(connection, grant, options);
   if (!(await fence.inTransaction())) {
     throw new InvalidError("the fence must be checked in the transaction of the write, but the connection has none");
   }
-  await fence.check(false);
+  await fence.check();
 }
 
 /** The connections of the running calls of fencedTransaction. The database shows a transaction only after BEGIN. */
@@ -192,7 +250,8 @@ const outerTransaction = "the connection has a transaction, which the commit wou
  * the lease that remains at the start. MySQL, unlike MariaDB, limits only SELECT statements.
  *
  * Rejects with StaleTokenError if a later holder has written, and with LostError if the grant ends before the commit.
- * The transaction is rolled back after any error.
+ * The transaction is rolled back after any error. If `write` has ended it, the error is an InvalidError, and some
+ * statements may have committed without the fence.
  */
 export async function fencedTransaction<T>(
   connection: SQLConnection,

@@ -23,6 +23,7 @@ import "./trace.test.js";
 import "./contract.test.js";
 import "./session.test.js";
 import "./network.test.js";
+import "./fence.test.js";
 
 const validToken = process.env.TEST_TOKEN!;
 const mysqlURL = `mysql://u@${process.env.TEST_MYSQL}/test`;

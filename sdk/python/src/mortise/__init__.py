@@ -17,6 +17,7 @@ from ._errors import (
     LostError,
     MortiseError,
     QuotaError,
+    StaleSnapshotError,
     StaleTokenError,
     UnavailableError,
 )
@@ -42,6 +43,7 @@ __all__ = [
     "Mode",
     "MortiseError",
     "QuotaError",
+    "StaleSnapshotError",
     "StaleTokenError",
     "Tier",
     "UnavailableError",

@@ -55,5 +55,9 @@ class LostError(MortiseError):
     """
 
 
+class StaleSnapshotError(MortiseError):
+    """The transaction cannot see the last fenced write. Roll it back, and check the fence first in a new one."""
+
+
 class StaleTokenError(MortiseError):
     """The database has accepted a higher fencing token, so the lock has had a newer holder."""

@@ -18,7 +18,7 @@ from typing import Any, Literal
 
 from . import _options
 from ._base import BaseGrant
-from ._errors import InvalidError, InvalidTypeError, StaleTokenError
+from ._errors import InvalidError, InvalidTypeError, StaleSnapshotError, StaleTokenError
 
 __all__ = ["Dialect", "async_check", "async_transaction", "check", "ddl", "transaction"]
 
@@ -33,10 +33,15 @@ _DRIVERS: dict[str, Dialect] = {
     "sqlite3": "sqlite",
 }
 _VENDORS = {"postgresql": "postgres", "mariadb": "mysql"}  # the names that differ in Django and SQLAlchemy
-# A savepoint, or a local setting, reaches the next statement only within a transaction.
-_SAVEPOINT = "mortise_probe"
-_SET_PROBE = "SELECT set_config('mortise.probe', 'set', true)"
-_GET_PROBE = "SELECT current_setting('mortise.probe', true)"
+# A marker is a savepoint, or in PostgreSQL a local setting. It exists only until its transaction ends.
+_PROBE = "probe"  # shows that a connection has a transaction
+_FENCED = "fenced"  # shows that the transaction of the check is still open
+_SET_MARKER = "SELECT set_config('mortise.{}', 'set', true)"
+_GET_MARKER = "SELECT current_setting('mortise.{}', true)"
+_ENDED_EARLY = (
+    "the fenced transaction ended early, so later statements were not fenced; "
+    "do not commit, roll back, run DDL or continue after an error in it"
+)
 _NO_TRANSACTION = "the fence must be checked in the transaction of the write, but the connection has none"
 _OUTER_TRANSACTION = (
     "a fenced transaction requires a driver's connection in autocommit mode without an open transaction; "
@@ -44,7 +49,7 @@ _OUTER_TRANSACTION = (
 )
 _COLUMNS = {
     "postgres": "(resource TEXT PRIMARY KEY, token BIGINT NOT NULL)",
-    "mysql": "(resource VARBINARY(1024) PRIMARY KEY, token BIGINT NOT NULL) ENGINE = InnoDB",
+    "mysql": "(resource VARBINARY(1024) PRIMARY KEY, token BIGINT NOT NULL, version BIGINT NOT NULL) ENGINE = InnoDB",
     "sqlite": "(resource TEXT PRIMARY KEY, token INTEGER NOT NULL) WITHOUT ROWID",
 }
 # Drivers disagree on placeholders, so the statements have none: the lock name is a hexadecimal literal.
@@ -68,11 +73,21 @@ def ddl(dialect: Dialect, table: str = "mortise_fence") -> str:
     return f"CREATE TABLE IF NOT EXISTS {_table(table)} {_COLUMNS[_options.one_of(Dialect)('dialect', dialect)]}"
 
 
+def _count_other_engines(table: str) -> str:
+    """Return a query for MySQL whose result is 0 if the table uses InnoDB."""
+    schema, _, name = table.rpartition(".")
+    schema = f"'{schema}'" if schema else "DATABASE()"
+    return (
+        "SELECT count(*) FROM information_schema.tables "
+        f"WHERE table_schema = {schema} AND table_name = '{name}' AND engine <> 'InnoDB'"
+    )
+
+
 def _values(row: Any) -> list[Any]:
     return list(row.values() if isinstance(row, dict) else row)
 
 
-def _is_probe_set(rows: _Rows) -> bool:
+def _is_set(rows: _Rows) -> bool:
     return bool(_values(rows[0])[0] == "set")
 
 
@@ -111,20 +126,27 @@ class _Connection:
             while True:
                 rows = self.execute(steps.send(rows))
 
+    def set_marker(self, name: str) -> None:
+        self.execute(_SET_MARKER.format(name) if self.dialect == "postgres" else f"SAVEPOINT mortise_{name}")
+
+    def has_marker(self, name: str) -> bool:
+        """Return whether the transaction of set_marker is still open. It can be asked only once."""
+        if self.dialect == "postgres":
+            return _is_set(self.execute(_GET_MARKER.format(name)))
+        try:
+            self.execute(f"RELEASE SAVEPOINT mortise_{name}")
+        except Exception as e:
+            # SQLAlchemy adds the statement, and with it the name, to the message of every error of the driver.
+            if f"mortise_{name}" not in str(getattr(e, "orig", e)):
+                raise
+            return False
+        return True
+
     def in_transaction(self) -> bool:
         """Return whether the next write belongs to a transaction, which the driver may not have begun yet."""
-        if self.dialect == "postgres":
-            self.execute(_SET_PROBE)
-            return _is_probe_set(self.execute(_GET_PROBE))
-        if self.dialect == "mysql":
-            self.execute(f"SAVEPOINT {_SAVEPOINT}")
-            try:
-                self.execute(f"RELEASE SAVEPOINT {_SAVEPOINT}")
-            except Exception as e:
-                if _SAVEPOINT not in str(e):
-                    raise
-                return False  # the savepoint has ended with its statement
-            return True
+        if self.dialect != "sqlite":  # in SQLite a savepoint begins a transaction
+            self.set_marker(_PROBE)
+            return self.has_marker(_PROBE)
         self.execute("SELECT 1")  # makes a framework connect and begin
         native = self._connection.connection if self.has_framework else self._connection
         native = getattr(native, "driver_connection", native)
@@ -155,9 +177,15 @@ class _AsyncConnection:
             while True:
                 rows = await self.execute(steps.send(rows))
 
+    async def set_marker(self, name: str) -> None:
+        await self.execute(_SET_MARKER.format(name))
+
+    async def has_marker(self, name: str) -> bool:
+        return _is_set(await self.execute(_GET_MARKER.format(name)))
+
     async def in_transaction(self) -> bool:
-        await self.execute(_SET_PROBE)
-        return _is_probe_set(await self.execute(_GET_PROBE))
+        await self.set_marker(_PROBE)
+        return await self.has_marker(_PROBE)
 
 
 class _Check:
@@ -172,24 +200,54 @@ class _Check:
         self._undo: list[str] = []
         grant.check()
 
-    def steps(self, dialect: str, will_restore: bool = False) -> _Steps:
-        """MySQL's timeouts outlive the transaction, so they are lowered only if the caller will run restore."""
-        table, token = self._table, self._grant.token
-        limits = dialect == "postgres" or (dialect == "mysql" and will_restore)
-        if limits:
-            yield from self._limit(dialect, 0)
+    def steps(self, dialect: str) -> _Steps:
         resource = _LITERAL[dialect].format(self._grant.name.encode().hex())
-        row = f"(resource, token) VALUES ({resource}, {token})"
-        if dialect == "mysql":
-            yield f"INSERT INTO {table} {row} ON DUPLICATE KEY UPDATE token = GREATEST(token, {token})"
-        else:
-            update = f"DO UPDATE SET token = {token} WHERE f.token <= {token}"
-            yield f"INSERT INTO {table} AS f {row} ON CONFLICT (resource) {update}"
-        rows = yield f"SELECT token FROM {table} WHERE resource = {resource}" + " FOR UPDATE" * (dialect == "mysql")
-        if _values(rows[0])[0] != token:
+        yield from self._record_mysql(resource) if dialect == "mysql" else self._record(resource)
+        self._grant.check()  # the wait for the row may have outlasted the grant
+
+    def steps_with_timeouts(self, dialect: str) -> _Steps:
+        """The caller must end the transaction and then run restore, or the timeouts would apply to other work."""
+        yield from self._limit(dialect, 0)
+        yield from self.steps(dialect)
+        yield from self._limit(dialect, 1)
+
+    def _record(self, resource: str) -> _Steps:
+        """PostgreSQL and SQLite themselves refuse this write if the snapshot lacks the previous one."""
+        yield (
+            f"INSERT INTO {self._table} AS f (resource, token) VALUES ({resource}, {self._grant.token}) "
+            "ON CONFLICT (resource) DO UPDATE SET token = excluded.token WHERE f.token <= excluded.token"
+        )
+        rows = yield f"SELECT token FROM {self._table} WHERE resource = {resource}"
+        self._check_token(_values(rows[0])[0])
+
+    def _record_mysql(self, resource: str) -> _Steps:
+        """docs/use/fencing.md gives the reason for each statement, and for their order."""
+        table, where = self._table, f"WHERE resource = {resource}"
+        yield (
+            f"INSERT INTO {table} (resource, token, version) VALUES ({resource}, 0, 0) "
+            "ON DUPLICATE KEY UPDATE token = token"
+        )
+        rows = yield f"SELECT token, version FROM {table} {where} FOR UPDATE"
+        highest, version = _values(rows[0])
+        self._check_token(highest)
+        rows = yield (
+            f"SELECT (SELECT count(*) FROM {table} {where} AND version = {version}) AS visible, "
+            f"({_count_other_engines(table)}) AS other_engines"
+        )
+        visible, other_engines = _values(rows[0])
+        if other_engines:
+            raise InvalidError(f"the fence needs row locks; run ALTER TABLE {table} ENGINE = InnoDB")
+        if not visible:
+            raise StaleSnapshotError(
+                f"stale snapshot for {self._grant.name!r}: the transaction cannot see the last fenced write; "
+                "roll back, and check the fence before the first read of a new transaction"
+            )
+        yield f"UPDATE {table} SET token = {self._grant.token}, version = version + 1 {where}"
+
+    def _check_token(self, highest: int) -> None:
+        token = self._grant.token
+        if highest > token:
             raise StaleTokenError(f"stale token {token} for {self._grant.name!r}: a higher token was already accepted")
-        if limits:
-            yield from self._limit(dialect, 1)
 
     def _limit(self, dialect: str, group: int) -> _Steps:
         """Lower a group of timeouts to the remaining lease. 0 would disable one."""
@@ -199,7 +257,7 @@ class _Check:
             value = f"CAST(LEAST(NULLIF(CAST(setting AS bigint), 0), {max(int(remaining * 1000), 1)}) AS text)"
             names = _TIMEOUTS["postgres"][group]
             yield f"SELECT set_config(name, {value}, true) FROM pg_settings WHERE name IN ({names})"
-        else:
+        elif dialect == "mysql":
             rows = yield f"SHOW SESSION VARIABLES WHERE Variable_name IN ({_TIMEOUTS['mysql'][group]})"
             for name, current in map(_values, rows):
                 limit = max(math.ceil(remaining), 1) * (1000 if name == "max_execution_time" else 1)
@@ -219,24 +277,35 @@ def check(connection: Any, grant: BaseGrant, *, dialect: Dialect | None = None, 
     before the statements that the lock protects, and roll back after any exception. A rollback to an earlier savepoint
     undoes the check.
 
-    In PostgreSQL it sets the timeouts of transaction for the rest of the caller's. In MySQL it sets none, so a holder
-    that pauses before its commit blocks the next one.
+    A Session is flushed and its objects are expired, as by a commit, because it would otherwise answer later queries
+    with values from before the lock.
+
+    It sets no timeouts, so a holder that pauses before its commit blocks the next one until the database's own limits
+    end the transaction.
 
     Raises:
         StaleTokenError: A later holder has written.
+        StaleSnapshotError: In MySQL, the transaction began to read before the last fenced write. Other databases raise
+            an error of their own.
         LostError: The grant is not valid.
-        InvalidError: The connection commits each statement.
+        InvalidError: The connection commits each statement, or in MySQL the table does not use InnoDB.
     """
     fence, db = _Check(grant, table), _Connection(connection, dialect)
     if not db.in_transaction():
         raise InvalidError(_NO_TRANSACTION)
     db.run(fence.steps(db.dialect))
+    if hasattr(connection, "expire_all"):  # a Session of SQLAlchemy
+        connection.flush()  # expire_all would discard pending changes
+        connection.expire_all()
 
 
 async def async_check(connection: Any, grant: BaseGrant, *, table: str = "mortise_fence") -> None:
-    """Like check, for asyncpg, psycopg's AsyncConnection, and SQLAlchemy's AsyncSession and AsyncConnection."""
-    if hasattr(connection, "get_bind"):  # an AsyncSession, which may be scoped
-        connection = await connection.connection()
+    """Like check, for asyncpg, psycopg's AsyncConnection, and SQLAlchemy's AsyncSession and AsyncConnection.
+
+    An AsyncSession cannot load an expired attribute on access, so query or refresh its objects again after the check.
+    """
+    if hasattr(connection, "session_factory"):  # an async_scoped_session
+        connection = connection()
     if hasattr(connection, "run_sync"):
         await connection.run_sync(check, grant, table=table)
         return
@@ -262,25 +331,28 @@ def transaction(
     Raises:
         StaleTokenError: A later holder has written. The block does not run.
         LostError: The grant ended before the commit. The transaction is rolled back, as after any exception.
+        InvalidError: The block has ended the transaction. Some of its statements may have committed without the fence.
     """
     fence, db = _Check(grant, table), _Connection(connection, dialect)
     if db.has_framework or db.in_transaction():
         raise InvalidError(_OUTER_TRANSACTION)
 
-    def end(verb: str) -> _Steps:
-        yield verb
-        yield from fence.restore()
-
     try:
         db.execute("BEGIN IMMEDIATE" if db.dialect == "sqlite" else "BEGIN")
-        db.run(fence.steps(db.dialect, will_restore=True))
+        db.run(fence.steps_with_timeouts(db.dialect))
+        db.set_marker(_FENCED)
         yield
         grant.check()
-        db.run(end("COMMIT"))
+        if not db.has_marker(_FENCED):
+            raise InvalidError(_ENDED_EARLY)
+        db.execute("COMMIT")
     except BaseException:
         with suppress(Exception):  # the server may have closed the connection
-            db.run(end("ROLLBACK"))
+            db.execute("ROLLBACK")
         raise
+    finally:
+        with suppress(Exception):  # a failure after the commit must not be mistaken for one of the transaction
+            db.run(fence.restore())
 
 
 @asynccontextmanager
@@ -290,6 +362,9 @@ async def async_transaction(connection: Any, grant: BaseGrant, *, table: str = "
     if await db.in_transaction():
         raise InvalidError(_OUTER_TRANSACTION)
     async with connection.transaction():
-        await db.run(fence.steps("postgres"))
+        await db.run(fence.steps_with_timeouts("postgres"))
+        await db.set_marker(_FENCED)
         yield
         grant.check()
+        if not await db.has_marker(_FENCED):
+            raise InvalidError(_ENDED_EARLY)

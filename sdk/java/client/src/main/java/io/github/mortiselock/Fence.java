@@ -7,6 +7,8 @@ import java.sql.Connection;
 import java.sql.PreparedStatement;
 import java.sql.ResultSet;
 import java.sql.SQLException;
+import java.sql.Statement;
+import java.util.HexFormat;
 import java.util.Objects;
 import java.util.concurrent.locks.ReentrantLock;
 import javax.sql.DataSource;
@@ -63,7 +65,8 @@ public final class Fence {
             case POSTGRES -> "(resource TEXT PRIMARY KEY, token BIGINT NOT NULL)";
             case SQLITE -> "(resource TEXT PRIMARY KEY, token INTEGER NOT NULL) WITHOUT ROWID";
             // A text column would ignore case and trailing spaces, and so merge the rows of different locks.
-            case MYSQL -> "(resource VARBINARY(1024) PRIMARY KEY, token BIGINT NOT NULL) ENGINE = InnoDB";
+            case MYSQL -> "(resource VARBINARY(1024) PRIMARY KEY, token BIGINT NOT NULL, version BIGINT NOT NULL) "
+                    + "ENGINE = InnoDB";
         };
     }
 
@@ -80,7 +83,8 @@ public final class Fence {
      * @return the result of the work
      * @throws StaleTokenException if a newer holder has written
      * @throws LockLostException if the grant ended before the commit
-     * @throws IllegalStateException if the source's connection is not in auto-commit mode
+     * @throws IllegalStateException if the source's connection is not in auto-commit mode, or if the work has ended the
+     *     transaction
      */
     public <T> T transaction(DataSource source, Grant grant, Work<T> work) throws SQLException {
         checkGrant(grant);
@@ -90,8 +94,16 @@ public final class Fence {
             connection.setAutoCommit(false);
             T result;
             try {
-                check(connection, grant, transaction.timeouts);
+                transaction.timeouts.limitClient(grant.remaining());
+                check(connection, grant);
+                // The check may have had to wait until the previous holder's transaction timed out.
+                transaction.timeouts.limitStatements(grant.remaining());
+                transaction.setMarker();
                 result = work.run(connection);
+                if (!transaction.hasMarker()) {
+                    throw new IllegalStateException("the fenced transaction ended early, so later statements were not "
+                            + "fenced; do not commit, roll back, run DDL or continue after an error in it");
+                }
             } catch (SQLException e) {
                 transaction.checkLoss(grant, e);
                 throw e;
@@ -122,21 +134,19 @@ public final class Fence {
 
     /**
      * Checks a grant's token in a transaction that the caller or a framework manages, and neither commits nor rolls
-     * back. Call it before the protected write, and roll back on any exception. For PostgreSQL it sets the timeouts of
-     * {@link #transaction}. For MySQL it sets none, because they would outlive the transaction, so a caller that pauses
-     * blocks the next holder.
+     * back. Call it before the statements that the lock protects, and roll back on any exception. It sets no timeouts,
+     * so a caller that pauses blocks the next holder until the database's own limits end the transaction.
      *
      * @throws StaleTokenException if a newer holder has written
+     * @throws StaleSnapshotException if a transaction of MySQL began to read before the last fenced write; other
+     *     databases report that with an SQLException
      * @throws LockLostException if the grant has ended
-     * @throws IllegalStateException if the connection is in auto-commit mode
+     * @throws IllegalStateException if the connection is in auto-commit mode, or in MySQL the table does not use InnoDB
      */
     public void check(Connection connection, Grant grant) throws SQLException {
         checkGrant(grant);
-        if (dialect == Dialect.MYSQL) {
-            check(connection, grant.name(), grant.token());
-        } else {
-            check(connection, grant, new SqlTimeouts(connection, dialect));
-        }
+        check(connection, grant.name(), grant.token());
+        grant.check(); // the wait for the row may have outlasted the grant
     }
 
     private static void checkGrant(Grant grant) {
@@ -145,15 +155,8 @@ public final class Fence {
         grant.check();
     }
 
-    private void check(Connection connection, Grant grant, SqlTimeouts timeouts) throws SQLException {
-        timeouts.limitClient(grant.remaining());
-        check(connection, grant.name(), grant.token());
-        // The check may have had to wait until the previous holder's transaction timed out.
-        timeouts.limitStatements(grant.remaining());
-    }
-
     /**
-     * Checks a token that arrived from elsewhere, in the caller's transaction. It sets no timeouts.
+     * Like {@link #check(Connection, Grant)}, for a token that arrived from elsewhere.
      *
      * @param resource 1 to 1,024 bytes, usually the lock's name
      * @throws StaleTokenException if the resource has accepted a higher token
@@ -166,12 +169,16 @@ public final class Fence {
         if (connection.getAutoCommit()) {
             throw new IllegalStateException("a fence needs a transaction, but the connection is in auto-commit mode");
         }
-        if (!(dialect == Dialect.MYSQL ? recordMysql(connection, bytes, token) : record(connection, resource, token))) {
+        boolean accepted = dialect == Dialect.MYSQL
+                ? recordMysql(connection, resource, token)
+                : record(connection, resource, token);
+        if (!accepted) {
             throw new StaleTokenException(
                     "stale token " + token + " for " + resource + ": a higher token was already accepted");
         }
     }
 
+    /** PostgreSQL and SQLite themselves refuse this write if the snapshot lacks the previous one. */
     private boolean record(Connection connection, String resource, long token) throws SQLException {
         try (PreparedStatement upsert = connection.prepareStatement("INSERT INTO " + table + " AS f (resource, token) "
                 + "VALUES (?, ?) ON CONFLICT (resource) DO UPDATE SET token = excluded.token "
@@ -182,21 +189,46 @@ public final class Fence {
         }
     }
 
-    /** Reads the row back, because MySQL's count of affected rows is the same for an equal and a lower token. */
-    private boolean recordMysql(Connection connection, byte[] resource, long token) throws SQLException {
-        try (PreparedStatement upsert = connection.prepareStatement("INSERT INTO " + table + " (resource, token) "
-                        + "VALUES (?, ?) ON DUPLICATE KEY UPDATE token = GREATEST(token, ?)");
-                PreparedStatement select =
-                        connection.prepareStatement("SELECT token FROM " + table + " WHERE resource = ? FOR UPDATE")) {
-            upsert.setBytes(1, resource);
-            upsert.setLong(2, token);
-            upsert.setLong(3, token);
-            upsert.executeUpdate();
-            select.setBytes(1, resource);
-            try (ResultSet row = select.executeQuery()) {
-                return row.next() && row.getLong(1) == token;
+    /** docs/use/fencing.md gives the reason for each statement, and for their order. */
+    private boolean recordMysql(Connection connection, String resource, long token) throws SQLException {
+        String key = "x'" + HexFormat.of().formatHex(resource.getBytes(StandardCharsets.UTF_8)) + "'";
+        String where = " WHERE resource = " + key;
+        try (Statement statement = connection.createStatement()) {
+            statement.executeUpdate("INSERT INTO " + table + " (resource, token, version) VALUES (" + key + ", 0, 0) "
+                    + "ON DUPLICATE KEY UPDATE token = token");
+            ResultSet latest = queryRow(statement, "SELECT token, version FROM " + table + where + " FOR UPDATE");
+            if (latest.getLong("token") > token) {
+                return false;
             }
+            ResultSet counts = queryRow(statement, "SELECT (SELECT count(*) FROM " + table + where + " AND version = "
+                    + latest.getLong("version") + ") AS visible, (" + countOtherEngines() + ") AS other_engines");
+            if (counts.getLong("other_engines") > 0) {
+                throw new IllegalStateException(
+                        "the fence needs row locks; run ALTER TABLE " + table + " ENGINE = InnoDB");
+            }
+            if (counts.getLong("visible") == 0) {
+                throw new StaleSnapshotException("stale snapshot for " + resource
+                        + ": the transaction cannot see the last fenced write; "
+                        + "roll back, and check the fence before the first read of a new transaction");
+            }
+            statement.executeUpdate("UPDATE " + table + " SET token = " + token + ", version = version + 1" + where);
+            return true;
         }
+    }
+
+    /** Returns a query for MySQL whose result is 0 if the table uses InnoDB. */
+    private String countOtherEngines() {
+        int dot = table.indexOf('.');
+        String schema = dot < 0 ? "DATABASE()" : "'" + table.substring(0, dot) + "'";
+        return "SELECT count(*) FROM information_schema.tables WHERE table_schema = " + schema
+                + " AND table_name = '" + table.substring(dot + 1) + "' AND engine <> 'InnoDB'";
+    }
+
+    /** Returns the only row of a query. The statement closes it. */
+    private static ResultSet queryRow(Statement statement, String query) throws SQLException {
+        ResultSet row = statement.executeQuery(query);
+        row.next();
+        return row;
     }
 
     /** A borrowed connection, which another thread may abort until it is disarmed. */
@@ -211,6 +243,32 @@ public final class Fence {
         Transaction(Connection connection) {
             this.connection = connection;
             timeouts = new SqlTimeouts(connection, dialect);
+        }
+
+        /** The marker is a savepoint, or in PostgreSQL a local setting. It exists only until its transaction ends. */
+        void setMarker() throws SQLException {
+            try (Statement statement = connection.createStatement()) {
+                statement.execute(dialect == Dialect.POSTGRES
+                        ? "SELECT set_config('mortise.fenced', 'set', true)"
+                        : "SAVEPOINT mortise_fenced");
+            }
+        }
+
+        /** Reports whether the transaction of setMarker is still open. It can be asked only once. */
+        boolean hasMarker() throws SQLException {
+            try (Statement statement = connection.createStatement()) {
+                if (dialect == Dialect.POSTGRES) {
+                    ResultSet setting = queryRow(statement, "SELECT current_setting('mortise.fenced', true)");
+                    return "set".equals(setting.getString(1));
+                }
+                statement.execute("RELEASE SAVEPOINT mortise_fenced");
+                return true;
+            } catch (SQLException e) {
+                if (e.toString().contains("mortise_fenced")) {
+                    return false;
+                }
+                throw e;
+            }
         }
 
         /** Unlocks the fence's row, even if the work keeps running. */

@@ -13,7 +13,10 @@ import java.sql.ResultSet;
 import java.sql.SQLException;
 import java.sql.Statement;
 import javax.sql.DataSource;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.function.Executable;
 import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
 import org.junit.jupiter.params.provider.EnumSource;
 
 class FenceTest extends ServerTest {
@@ -123,7 +126,95 @@ class FenceTest extends ServerTest {
             }
             assertEquals(before, query(connection, read));
             assertTrue(connection.getAutoCommit());
+
+            connection.setAutoCommit(false); // as in a test of Spring, whose transaction outlives the lock
+            fence.check(connection, client.lock("fence/timeouts/joined"));
+            assertEquals(before, query(connection, read));
         }
+    }
+
+    @ParameterizedTest
+    @CsvSource({
+        "POSTGRES, READ UNCOMMITTED,",
+        "POSTGRES, READ COMMITTED,",
+        "POSTGRES, REPEATABLE READ, could not serialize",
+        "POSTGRES, SERIALIZABLE, could not serialize",
+        "MYSQL, READ UNCOMMITTED,",
+        "MYSQL, READ COMMITTED,",
+        "MYSQL, REPEATABLE READ, StaleSnapshotException",
+        "MYSQL, SERIALIZABLE,",
+    })
+    void staleSnapshotIsRejected(Dialect dialect, String level, String rejection) throws Exception {
+        open(dialect, "snapshot_" + level.replace(' ', '_'));
+        Grant grant = client.lock("fence/snapshot");
+        try (Connection connection = source.getConnection()) {
+            connection.setAutoCommit(false);
+            for (int i = 0; i < 2; i++) { // first the row is new, and then its token is unchanged
+                update(connection, "SET TRANSACTION ISOLATION LEVEL " + level);
+                query(connection, "SELECT COUNT(*) FROM " + table);
+                fence.transaction(source, grant, other -> 0);
+                if (rejection != null) {
+                    assertFails(rejection, () -> fence.check(connection, grant));
+                    connection.rollback();
+                }
+                fence.check(connection, grant);
+                fence.check(connection, grant);
+                connection.commit();
+            }
+        }
+    }
+
+    @ParameterizedTest
+    @EnumSource
+    void transactionThatEndsEarlyFails(Dialect dialect) throws Exception {
+        open(dialect, "early");
+        Grant grant = client.lock("fence/early");
+        assertFails("ended early", () -> fence.transaction(source, grant, connection -> {
+            connection.rollback();
+            return insert(connection);
+        }));
+        assertRows(0);
+    }
+
+    @Test
+    void abortedTransactionIsNotReportedAsCommitted() throws Exception {
+        open(Dialect.POSTGRES, "aborted");
+        Grant grant = client.lock("fence/aborted");
+        assertFails("aborted", () -> fence.transaction(source, grant,
+                connection -> assertThrows(SQLException.class, () -> query(connection, "SELECT 1 / 0"))));
+    }
+
+    @Test
+    void grantThatEndsDuringTheCheckIsRejected() throws Exception {
+        open(Dialect.POSTGRES, "ending");
+        Grant grant = client.lock("fence/ending");
+        try (Connection connection = source.getConnection()) {
+            connection.setAutoCommit(false);
+            Connection slow = proxy(Connection.class, (proxy, method, args) -> {
+                if (method.getName().equals("prepareStatement")) {
+                    lose(grant);
+                }
+                return method.invoke(connection, args);
+            });
+            assertThrows(LockLostException.class, () -> fence.check(slow, grant));
+        }
+    }
+
+    @Test
+    void tableMustUseInnoDb() throws Exception {
+        open(Dialect.MYSQL, "myisam");
+        Grant grant = client.lock("fence/myisam");
+        try (Connection connection = source.getConnection()) {
+            update(connection, "ALTER TABLE fence_myisam MODIFY resource VARBINARY(255), ENGINE = MyISAM");
+        }
+        assertFails("InnoDB", () -> fence.transaction(source, grant, this::insert));
+        Fence qualified = new Fence(Dialect.MYSQL, "test.fence_myisam");
+        assertFails("InnoDB", () -> qualified.transaction(source, grant, this::insert));
+    }
+
+    private static void assertFails(String text, Executable call) {
+        String failure = assertThrows(Exception.class, call).toString();
+        assertTrue(failure.contains(text), failure);
     }
 
     /** Returns a source of one connection, which stays open. */
