@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -71,7 +72,7 @@ func TestNestedReaderBehindAWriterWarns(t *testing.T) {
 		defer cancel()
 		g, err := c.RLock(ctx, "x")
 		go c.Lock(ctx, "x")
-		time.Sleep(time.Second)
+		synctest.Wait()
 		must(t, g, err).Do(ctx, func(ctx context.Context, _ *Grant) error {
 			_, err := c.RLock(ctx, "x")
 			return err

@@ -8,6 +8,7 @@ import (
 	"net"
 	"os/user"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/mortise-lock/mortise/internal/network/rpc"
@@ -188,7 +189,7 @@ func (a *App) tryEndpoint(
 	defer cc.Close()
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	return do(ctx, cc)
+	return reason.ProxyErrorAsUnavailable(do(ctx, cc))
 }
 
 // Ranks of an endpoint's response, from least to most informative.
@@ -270,7 +271,7 @@ func (a *App) Unready(ctx context.Context) (cause error) {
 // IsHostPort reports whether s is a host and a port other than 0.
 func IsHostPort(s string) bool {
 	host, port, err := net.SplitHostPort(s)
-	if err != nil || host == "" {
+	if err != nil || host == "" || strings.ContainsAny(host, "/@?#") {
 		return false
 	}
 	n, err := strconv.ParseUint(port, 10, 16)

@@ -17,13 +17,14 @@ import (
 var clientVariables = []string{
 	"MORTISE_ENDPOINTS", "MORTISE_CLUSTER_ID",
 	"MORTISE_TLS", "MORTISE_CA_FILE", "MORTISE_CERT_FILE", "MORTISE_KEY_FILE", "MORTISE_SERVER_NAME",
-	"MORTISE_AUTH_TOKEN", "MORTISE_AUTH_TOKEN_FILE",
+	"MORTISE_AUTH_TOKEN", "MORTISE_AUTH_TOKEN_FILE", "MORTISE_ALLOW_PLAINTEXT_TOKEN",
 }
 
 // tlsFlags holds the TLS options of commands that connect to a cluster.
 type tlsFlags struct {
-	enabled bool
-	files   mortise.TLSFiles
+	enabled             bool
+	files               mortise.TLSFiles
+	allowPlaintextToken bool
 }
 
 func (t *tlsFlags) register(f *pflag.FlagSet) {
@@ -33,6 +34,8 @@ func (t *tlsFlags) register(f *pflag.FlagSet) {
 	f.StringVar(&t.files.ServerName, "server-name", "",
 		"name in the gateways' certificates (default $MORTISE_SERVER_NAME or the host)")
 	f.BoolVar(&t.enabled, "tls", false, "use TLS, by default with the system's CAs (default $MORTISE_TLS)")
+	f.BoolVar(&t.allowPlaintextToken, "allow-plaintext-token", false,
+		"send the token without TLS, as in a mesh (default $MORTISE_ALLOW_PLAINTEXT_TOKEN)")
 	for _, name := range []string{"ca-file", "cert-file", "key-file"} {
 		_ = cobra.MarkFlagFilename(f, name) // fails only for unknown flags
 	}
@@ -52,6 +55,15 @@ func (t *tlsFlags) resolve(f *pflag.FlagSet, getenv func(string) string) (err er
 		t.enabled, err = strconv.ParseBool(cmp.Or(text, "false"))
 		if err != nil {
 			return Usagef("mortise help", "MORTISE_TLS must be true or false, got %q", text)
+		}
+	}
+	if text := getenv("MORTISE_ALLOW_PLAINTEXT_TOKEN"); !f.Changed("allow-plaintext-token") {
+		switch text {
+		case "true", "1":
+			t.allowPlaintextToken = true
+		case "false", "0", "":
+		default:
+			return Usagef("mortise help", "MORTISE_ALLOW_PLAINTEXT_TOKEN must be true or false, got %q", text)
 		}
 	}
 	t.enabled = t.enabled || t.files != mortise.TLSFiles{}
@@ -76,6 +88,7 @@ func (t *tlsFlags) load() (*tls.Config, error) {
 func (a *App) BearerToken() loadgen.BearerToken {
 	return loadgen.BearerToken{
 		File: cmp.Or(a.tokenFile, a.getenv("MORTISE_AUTH_TOKEN_FILE")), Value: a.getenv("MORTISE_AUTH_TOKEN"),
+		AllowPlaintext: a.tls.allowPlaintextToken,
 	}
 }
 

@@ -6,6 +6,7 @@ package demoload
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"math"
 	"math/rand/v2"
 	"sync"
@@ -87,6 +88,7 @@ func Quotas() *placementv1.Quotas {
 // Run generates traffic until ctx is done, and then closes its clients. cfg configures the SDK clients, and unary is a
 // client of the same cluster. It returns an error only if cfg is invalid; failed acquires are retried.
 func Run(ctx context.Context, cfg mortise.Config, unary lockv1.LockServiceClient) error {
+	cfg.Logger = slog.New(slog.DiscardHandler) // every client would warn of an outage
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	ctx, cancel := context.WithCancel(ctx)

@@ -3,6 +3,7 @@ package loadgen
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"sync"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
@@ -63,6 +64,7 @@ func openSDK(
 		TLSFiles:    cfg.TLSFiles,
 		Credentials: cfg.Token.Credentials(),
 		ClientName:  name,
+		Logger:      slog.New(slog.DiscardHandler), // every client would warn of an outage
 		SessionTTL:  cfg.TTL,
 		MaxSuspend:  cfg.MaxSuspend,
 		DialOptions: []grpc.DialOption{grpc.WithChainStreamInterceptor(interceptors...)},

@@ -1,6 +1,7 @@
 package loadgen
 
 import (
+	"context"
 	"io"
 	"time"
 
@@ -45,17 +46,34 @@ type Config struct {
 }
 
 // BearerToken is a token, or the file that has it, in a form that can be passed to a load process.
-type BearerToken struct{ File, Value string }
+type BearerToken struct {
+	File, Value string
+	// AllowPlaintext is like mortise.Config.AllowPlaintextToken, but also applies to connections outside the SDK.
+	AllowPlaintext bool
+}
 
-// Credentials returns nil for the zero value. File takes precedence over Value.
+// Credentials returns nil if there is no token. File takes precedence over Value.
 func (t BearerToken) Credentials() credentials.PerRPCCredentials {
+	var token credentials.PerRPCCredentials
 	switch {
 	case t.File != "":
-		return mortise.BearerTokenFile(t.File)
+		token = mortise.BearerTokenFile(t.File)
 	case t.Value != "":
-		return mortise.BearerToken(t.Value)
+		token = mortise.BearerToken(t.Value)
+	default:
+		return nil
 	}
-	return nil
+	if t.AllowPlaintext {
+		return plaintextToken{token}
+	}
+	return token
+}
+
+// plaintextToken treats every endpoint like loopback, to which the SDK sends a token without TLS.
+type plaintextToken struct{ credentials.PerRPCCredentials }
+
+func (t plaintextToken) GetRequestMetadata(ctx context.Context, _ ...string) (map[string]string, error) {
+	return t.PerRPCCredentials.GetRequestMetadata(ctx, "http://localhost")
 }
 
 // FleetRate is the number of strict acquire+release pairs per second in the fleet workload.

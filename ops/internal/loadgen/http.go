@@ -16,9 +16,9 @@ import (
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
-	mortise "github.com/mortise-lock/mortise/sdk"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 )
@@ -37,16 +37,17 @@ const httpTimeout = time.Minute
 // httpTransport makes one client of the Go SDK use the HTTP API. It replaces the SDK's session streams, and sends each
 // of their calls as a request. All decisions on leases, retries and failover stay in the SDK.
 type httpTransport struct {
-	tls       *tls.Config             // nil for plaintext
-	token     mortise.BearerTokenFunc // may be nil
-	clusterID atomic.Pointer[string]  // H13
+	tls       *tls.Config                   // nil for plaintext
+	token     credentials.PerRPCCredentials // may be nil
+	clusterID atomic.Pointer[string]        // H13
 	// fastTokens maps the token that the SDK has chosen for a fast hold to the one that the gateway has returned.
 	fastTokens sync.Map
 }
 
 func newHTTPTransport(cfg Config) (t *httpTransport, err error) {
-	t = &httpTransport{}
-	t.token, _ = cfg.Token.Credentials().(mortise.BearerTokenFunc)
+	token := cfg.Token
+	token.AllowPlaintext = token.AllowPlaintext || cfg.TLSFiles != nil // the credentials recognize only gRPC's TLS
+	t = &httpTransport{token: token.Credentials()}
 	if cfg.TLSFiles != nil {
 		t.tls, err = cfg.TLSFiles.Load()
 	}
@@ -188,20 +189,11 @@ func (s *httpStream) newRequest(method string, request any) (*http.Request, erro
 		req.Header.Set(lockv1.ClusterIDHeader, *id)
 	}
 	if s.token != nil {
-		authorization, err := s.authorization()
+		headers, err := s.token.GetRequestMetadata(s.ctx, s.baseURL)
 		if err != nil {
 			return nil, status.Error(codes.Unauthenticated, err.Error())
 		}
-		req.Header.Set("Authorization", authorization)
+		req.Header.Set("Authorization", headers["authorization"])
 	}
 	return req, nil
-}
-
-func (s *httpStream) authorization() (string, error) {
-	if s.tls == nil { // GetRequestMetadata then allows only loopback (H14)
-		headers, err := s.token.GetRequestMetadata(s.ctx, s.baseURL)
-		return headers["authorization"], err
-	}
-	token, err := s.token(s.ctx)
-	return "Bearer " + token, err
 }

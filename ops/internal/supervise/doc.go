@@ -12,11 +12,11 @@
 // child subreaper, so no process can leave the job. On macOS the process table is polled, which misses a process
 // that is started and orphaned between two polls.
 //
-// The guard can leave the process group only after it has started the command. A signal to the group between those
-// two system calls also reaches the guard: the job can get it twice, and a stop signal suspends the guard, so that a
-// process of the job that did not stop can outlive the lease.
+// A signal to that group must not stop or kill the guard, but the guard can leave the group only after its child has
+// inherited it. The child therefore begins as a launcher, which executes the command once the guard has left.
 //
-// The guard and the witness are the running program executed again; this package's init function takes them over.
+// The guard, the witness and the launcher are the running program executed again; this package's init function takes
+// them over.
 //
 // # Stopping the job
 //

@@ -41,8 +41,8 @@ func (s schedule) at(now time.Duration) (pause, kill bool, wait time.Duration) {
 
 // jobState is the guard's message to the supervisor, sent on every change.
 type jobState struct {
-	PID        int           // of the command; 0 if it was not started
-	StartError syscall.Errno // the reason it was not started
+	PID        int           // of the command; 0 if no process was started
+	StartError syscall.Errno // the reason why the command was not executed
 	Expired    bool          // the schedule has ended, and the job is being killed
 	Paused     bool
 	PauseError string // why the job could not be paused; MaxSuspend is ignored from then on
@@ -82,11 +82,7 @@ func runGuard(conn *os.File) {
 		return
 	}
 	group := syscall.Getpgrp()
-	var words []string
-	for _, word := range current.Command {
-		words = append(words, string(word))
-	}
-	pid, err := startCommand(words[0], words[1:])
+	launcher, err := startLauncher(current.Command)
 	if err != nil {
 		errno, _ := errors.AsType[syscall.Errno](err)
 		report(jobState{StartError: errno, Done: true})
@@ -96,12 +92,20 @@ func runGuard(conn *os.File) {
 	// command's group from ever being orphaned, which changes job control.
 	_, _ = syscall.Setsid() // fails only for a group leader
 
-	j := &job{root: os.Getpid(), command: pid, stops: map[int]syscall.WaitStatus{}, sentStop: map[processID]bool{}}
+	j := &job{
+		root: os.Getpid(), command: launcher.pid, stops: map[int]syscall.WaitStatus{}, sentStop: map[processID]bool{},
+	}
 	var reported jobState
-	for state := (jobState{PID: pid}); ; {
+	for state := (jobState{PID: launcher.pid}); ; {
 		j.track()
 		state.Done = !j.reap(&state) && (hasSubreaper || !j.running())
 		wait := j.follow(current, &state)
+		if !state.Expired && !state.Paused {
+			launcher.launch()
+		}
+		if state.Exited && !reported.Exited {
+			state.StartError = launcher.execError()
+		}
 		if state != reported {
 			report(state)
 			reported = state
@@ -154,20 +158,6 @@ func (j *job) follow(s schedule, state *jobState) time.Duration {
 	}
 	state.Paused = pause
 	return min(pollInterval, wait)
-}
-
-// startCommand starts the command and returns its PID or a syscall.Errno. Like execvp(3), it passes a script without
-// a #! line to the shell.
-func startCommand(path string, argv []string) (int, error) {
-	if err := setSubreaper(true); err != nil {
-		return 0, err
-	}
-	attr := &syscall.ProcAttr{Env: os.Environ(), Files: []uintptr{0, 1, 2}, Sys: commandAttributes()}
-	pid, err := syscall.ForkExec(path, argv, attr)
-	if errors.Is(err, syscall.ENOEXEC) {
-		return syscall.ForkExec("/bin/sh", append([]string{"/bin/sh", path}, argv[1:]...), attr)
-	}
-	return pid, err
 }
 
 // reap collects exited children and stopped threads, records the command's status, and reports whether any child

@@ -39,7 +39,6 @@ func orphan(t *testing.T, lease string) (supervisor *os.Process, grandchild int)
 			syscall.Kill(pid, syscall.SIGKILL)
 		}
 	})
-	await(t, "the guard to leave the process group", func() bool { return guardOf(t, pid).group != c.Process.Pid })
 	return c.Process, pid
 }
 
@@ -97,6 +96,41 @@ func TestSupervisorStopped(t *testing.T) {
 	await(t, "the job to exit", func() bool { return !alive(pid) })
 	if took := time.Since(stopped); *long && took > 8*time.Second {
 		t.Errorf("the job ran for %v with a lease of 8s", took)
+	}
+}
+
+// No signal that the job sends to its process group reaches the guard, even if it is the job's first action.
+func TestGuardLeavesTheGroupBeforeTheJobStarts(t *testing.T) {
+	for _, name := range slices.Repeat([]string{"TSTP", "TTIN", "TTOU", "STOP"}, 8) {
+		t.Run(name, func(t *testing.T) {
+			c := command("script", "SCRIPT=trap '' TSTP TTIN TTOU; echo $PPID; kill -"+name+" 0; exec sleep 600")
+			c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+			out := lines(t, c)
+			if err := c.Start(); err != nil {
+				t.Fatal(err)
+			}
+			defer c.Wait()
+			defer syscall.Kill(-c.Process.Pid, syscall.SIGKILL)
+			out.Scan()
+			guard, err := strconv.Atoi(out.Text())
+			if err != nil {
+				t.Fatal(err)
+			}
+			await(t, "the supervisor to stop", func() bool { return statFields(c.Process.Pid)[0] == "T" })
+			if p, ok := readProcess(guard); !ok || p.group == c.Process.Pid {
+				t.Fatal("the guard was in the job's process group")
+			}
+		})
+	}
+}
+
+// A forced release ends a lease long before its deadline.
+func TestCommandDoesNotStartAfterALoss(t *testing.T) {
+	l := lease(time.Hour)
+	l.lose()
+	// An attempt to start this command would return an error.
+	if res, err := Run(l, exec.Command("/missing"), Options{}); err != nil || res.Stop != LeaseLost {
+		t.Errorf("got %+v, %v", res, err)
 	}
 }
 

@@ -4,23 +4,25 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
+	"slices"
 	"strconv"
 	"syscall"
 
 	"golang.org/x/sys/unix"
 )
 
-// The values of argv[0] that select a helper. argv[1] is the descriptor of its socket to the supervisor.
+// The values of argv[0] that select a helper. argv[1] is the descriptor of its socket to its parent.
 const (
-	guardName   = "lock-run-guard"
-	witnessName = "lock-run-witness"
+	guardName    = "lock-run-guard"
+	witnessName  = "lock-run-witness"
+	launcherName = "lock-run-launcher"
 )
 
-// The helper processes (guard and witness) run inside init for two reasons. First, main has not yet changed
+// The helper processes run inside init for two reasons. First, main has not yet changed
 // the inherited signal dispositions. Second, init is locked to the main thread, which runWitness, ptrace and the
 // command's parent-death signal rely on.
 func init() {
-	if len(os.Args) < 2 || os.Args[0] != guardName && os.Args[0] != witnessName {
+	if len(os.Args) < 2 || !slices.Contains([]string{guardName, witnessName, launcherName}, os.Args[0]) {
 		return
 	}
 	fd, err := strconv.Atoi(os.Args[1])
@@ -28,11 +30,14 @@ func init() {
 		return
 	}
 	syscall.CloseOnExec(fd)
-	conn := os.NewFile(uintptr(fd), "supervisor")
-	if os.Args[0] == guardName {
+	conn := os.NewFile(uintptr(fd), "parent")
+	switch os.Args[0] {
+	case guardName:
 		runGuard(conn)
-	} else {
+	case witnessName:
 		runWitness(conn)
+	case launcherName:
+		runLauncher(conn, os.Args[2], os.Args[3:])
 	}
 	syscall.Exit(0) // os.Exit sleeps for a second under the race detector
 }

@@ -85,6 +85,8 @@ type Result struct {
 	// Code is the command's status, or 128 + n if signal n killed it.
 	Code int
 	Stop Stop
+	// GuardDied means that the job was killed because its guard process had died.
+	GuardDied bool
 	// Cause is the lease's error, if the lease has ended, or else the denial of its renewals.
 	Cause error
 }
@@ -152,12 +154,15 @@ func Run(lease Lease, cmd *exec.Cmd, o Options) (Result, error) {
 	defer r.witness.stop()
 	r.witness.take(0) // returns once the witness has installed its signal handlers
 
+	if err := lease.Err(); err != nil {
+		return Result{Code: 128 + int(syscall.SIGKILL), Stop: LeaseLost, Cause: err}, nil
+	}
 	r.start()
+	r.wait()
 	if err := r.state.StartError; err != 0 {
 		return Result{}, &StartError{errors.Is(err, os.ErrNotExist), fmt.Errorf("command %s: %w", cmd.Path, err)}
 	}
-	r.wait()
-	res := Result{Code: r.state.Status.ExitStatus(), Stop: r.stop, Cause: lease.Err()}
+	res := Result{Code: r.state.Status.ExitStatus(), Stop: r.stop, GuardDied: r.unguarded, Cause: lease.Err()}
 	if r.state.Status.Signaled() {
 		res.Code = 128 + int(r.state.Status.Signal())
 	}
@@ -190,9 +195,11 @@ type runner struct {
 	// killAt is when KILL is due. It is zero until the supervisor begins to stop the job.
 	killAt time.Time
 	killed bool
+	// unguarded is set if the guard has died.
+	unguarded bool
 }
 
-// start has the guard start the command and waits for the result.
+// start has the guard start the command and waits until its process exists.
 func (r *runner) start() {
 	r.deadline = r.lease.Deadline()
 	if left := time.Until(r.deadline); left < r.o.Grace {
@@ -301,7 +308,7 @@ func (r *runner) undisturbed() bool {
 func (r *runner) guardDied() {
 	r.guard.stop()
 	r.o.Logf("the guard process died (%v): sending KILL to the command", r.guard.cmd.ProcessState)
-	r.job.root = os.Getpid()
+	r.job.root, r.unguarded = os.Getpid(), true
 	for r.job.kill(); r.job.running(); r.job.kill() {
 		time.Sleep(pollInterval)
 	}

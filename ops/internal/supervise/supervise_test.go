@@ -58,6 +58,10 @@ func TestMain(m *testing.M) {
 		d, _ := time.ParseDuration(os.Getenv("LEASE"))
 		res, _ := Run(lease(d), c, Options{Grace: 300 * time.Millisecond})
 		os.Exit(res.Code)
+	case "script": // runs $SCRIPT under Run
+		c := exec.Command("/bin/sh", "-c", os.Getenv("SCRIPT"))
+		c.Stdout = os.Stdout
+		Run(lease(time.Hour), c, Options{})
 	case "pausing":
 		runPausingSupervisor()
 	case "workers":

@@ -249,7 +249,7 @@ func TestLockRunStopsAllWork(t *testing.T) {
 		{"INT to mortise in the foreground", `(await ready; kill -INT $(cat supervisor)) &
 			sh -c 'echo $$ >supervisor; exec $L sh -c "stubborn; true"'` + recordStatus, "130"},
 		{"closed stderr", `set -o pipefail; $M --max-hold 0.3s -- sleep 600 2>&1 | :` + recordStatus + recordLock,
-			"143 free"},
+			"80 free"},
 		{"full stderr", `$M --max-hold 1s -- sh -c ': >ready; exec cat /dev/zero' 2>&1 | sleep 600 &
 			@ready
 			$L echo next >>out`, "next"},

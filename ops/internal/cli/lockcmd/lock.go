@@ -6,8 +6,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"os/signal"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -91,13 +93,10 @@ type sdkSource struct{ client *mortise.Client }
 func (s sdkSource) acquire(ctx context.Context, r lockRequest) (heldLock, error) {
 	opts := []mortise.AcquireOption{
 		mortise.WithLockDelay(r.lockDelay), mortise.WithMinHold(r.minHold), mortise.WithValue(r.value),
-		mortise.WithMaxSuspend(r.maxSuspend),
+		mortise.WithMaxSuspend(r.maxSuspend), mortise.WithOnQueued(r.queued),
 	}
 	if r.fastTTL > 0 {
 		opts = append(opts, mortise.WithTier(mortise.Fast), mortise.WithLockTTL(r.fastTTL))
-	}
-	if r.queued != nil {
-		opts = append(opts, mortise.WithOnQueued(r.queued))
 	}
 	take := s.client.Lock
 	switch {
@@ -165,7 +164,7 @@ func (f *acquireFlags) add(c *cobra.Command) {
 	fl.BoolVar(&f.shared, "shared", false, "acquire in shared mode")
 	fl.StringVar(&f.permits, "permits", "", "acquire permits of a counted lock (semaphore): 2/10 takes two of ten")
 	cli.Bounded(c, &f.lockDelay, "lock-delay", 0, 0,
-		"keep the lock unavailable for this long if the session expires, such as 5s")
+		"keep the lock unavailable for this long after it is lost, such as 5s")
 	fl.DurationVar(&f.minHold, "min-hold", 0,
 		"keep the lock unavailable until this long after the grant, even once released; at most 168h")
 	fl.StringVar(&f.value, "value", "", "text that others see while the lock is held, at most 1 KiB")
@@ -241,6 +240,7 @@ func (a app) acquire(ctx context.Context, f *acquireFlags, r lockRequest) (lockS
 		return nil, nil, err
 	}
 	cfg.ClientName, cfg.SessionTTL = f.owner, f.ttl
+	cfg.Logger = slog.New(slog.DiscardHandler) // warnIfUnavailable replaces the SDK's warning
 	src, err := a.openLock(ctx, cfg)
 	if err != nil {
 		return nil, nil, a.sdkError(err, f, r.name, nil)
@@ -249,8 +249,13 @@ func (a app) acquire(ctx context.Context, f *acquireFlags, r lockRequest) (lockS
 	defer stopCheck()
 	healthErr := make(chan error, 1)
 	go func() { healthErr <- a.warnIfUnavailable(checkCtx, f) }()
-	if f.verbose {
-		r.queued = func(q mortise.Queued) { a.Logf("waiting for %s: %d ahead in the queue", r.name, q.Position) }
+	r.queued = func(q mortise.Queued) {
+		if slices.Contains(enclosingLocks(a.Environ), r.name) {
+			a.Logf("waiting for %s, which an enclosing 'lock run' may hold; locks are not reentrant", r.name)
+		}
+		if f.verbose {
+			a.Logf("waiting for %s: %d ahead in the queue", r.name, q.Position)
+		}
 	}
 	wait := ctx
 	// Even --try needs a deadline, because the SDK retries while the shard has no leader.

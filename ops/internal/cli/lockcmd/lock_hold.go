@@ -47,6 +47,9 @@ func (a app) lockHold(ctx context.Context, f *acquireFlags, r lockRequest) error
 		return err
 	}
 	defer a.releaseAndClose(src, held, f.ttl)
+	if err := held.Err(); err != nil {
+		return lostError(r.name, "was lost", err, f.tier)
+	}
 	grant := cli.Object{
 		"name": r.name, "token": int64(held.Token()), "fenced": r.fastTTL == 0, "mode": held.Mode(),
 		"sequencer": held.Sequencer(), "lease_for_ms": time.Until(held.Deadline()).Milliseconds(), "pid": os.Getpid(),

@@ -7,7 +7,6 @@ import (
 	"io"
 	"os"
 	"os/exec"
-	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -44,6 +43,7 @@ environment includes:
   MORTISE_SEQUENCER      the name, mode and token as one string
   MORTISE_FENCED         true, or false with --tier fast
   MORTISE_DEADLINE_FILE  a file whose modification time is the lease deadline
+  MORTISE_OUTER_LOCKS    in a nested run, the enclosing runs' locks, one per line
 
 If the lease cannot be renewed, the command and its descendants are stopped before
 the lock can be granted again: TERM at the deadline minus --grace, and KILL at the
@@ -56,6 +56,11 @@ token if the lock is confirmed within that time. If it is not, or if mortise is
 interrupted or killed meanwhile, they are killed without running again. Their
 connections and transactions stay open, and may time out. This needs Linux and
 ptrace(2); a job with a process that cannot be traced (setuid) is stopped as usual.
+
+A command that exceeds --max-hold is stopped too, with exit code 80. With --lock-delay,
+the lock of a stopped command is not released: its lease expires, and the delay follows.
+
+Locks are not reentrant. A nested run of the same lock warns if it has to wait.
 
 To run a periodic job on one of many hosts, combine --try, -E 0 and --min-hold. The
 minimum hold must exceed the spread of the hosts' start times, and be shorter than
@@ -165,7 +170,6 @@ func (a app) lockRun(ctx context.Context, f *acquireFlags, r lockRequest, argv [
 	if err != nil {
 		return err
 	}
-	defer a.releaseAndClose(src, held, f.ttl)
 	deadlines := a.deadlineFile()
 	if deadlines != "" {
 		defer os.Remove(deadlines)
@@ -174,10 +178,8 @@ func (a app) lockRun(ctx context.Context, f *acquireFlags, r lockRequest, argv [
 	cmd := exec.Command(path, argv[1:]...)
 	cmd.Args[0] = argv[0]
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = a.In, asFile(a.Out), stderr
-	cmd.Env = append(slices.DeleteFunc(slices.Clone(a.Environ), func(kv string) bool {
-		return strings.HasPrefix(kv, deadlineVariable)
-	}),
-		"MORTISE_LOCK="+r.name, fmt.Sprintf("MORTISE_TOKEN=%d", held.Token()), "MORTISE_SEQUENCER="+held.Sequencer(),
+	cmd.Env = append(commandEnvironment(a.Environ, r.name),
+		fmt.Sprintf("MORTISE_TOKEN=%d", held.Token()), "MORTISE_SEQUENCER="+held.Sequencer(),
 		fmt.Sprintf("MORTISE_FENCED=%t", r.fastTTL == 0))
 	if deadlines != "" {
 		cmd.Env = append(cmd.Env, deadlineVariable+deadlines)
@@ -185,13 +187,15 @@ func (a app) lockRun(ctx context.Context, f *acquireFlags, r lockRequest, argv [
 	o.Signals = a.Signals
 	o.Logf = a.Logf
 	res, err := supervise.Run(held, cmd, o)
+	// An interrupted job can have writes in flight, but its grant may still be valid, so that a release or a close would
+	// void the lock-delay. The lease expires instead, because this process is about to exit.
+	if interrupted := res.Stop != supervise.NotStopped || res.GuardDied; !interrupted || r.lockDelay == 0 {
+		a.releaseAndClose(src, held, f.ttl)
+	}
 	switch {
 	case err != nil:
 		return startError(err)
-	case res.Stop == supervise.HeldTooLong, res.Stop == supervise.NotStopped:
-		if res.Stop == supervise.HeldTooLong {
-			a.Logf("the command was stopped: %v", res.Stop)
-		}
+	case res.Stop == supervise.NotStopped:
 		return &cli.Error{Kind: cli.CommandStatus, Code: res.Code}
 	default:
 		cause := res.Cause

@@ -149,8 +149,8 @@ func newLockWatch(a app) *cobra.Command {
 			`Prints a lock whenever its holders or waiters have changed, until interrupted. A
 change of holders is reported at once; waiters and fast locks are polled. Short-lived
 states can be missed. With -o json, prints one line per change, with a timestamp in
-"at".
-` + cli.ExitCodes(69),
+"at". While the cluster is unreachable, it warns and keeps retrying.
+`,
 		Args: cli.ExactArgs(1, "one name"),
 	}
 	var tier cli.TierFlag
@@ -160,12 +160,18 @@ states can be missed. With -o json, prints one line per change, with a timestamp
 		"polling interval for waiters and fast locks, at least 100ms")
 	return a.Query(c, func(ctx context.Context, args []string) error {
 		q := &lockv1.DescribeRequest{Name: args[0], Tier: tier.Proto()}
+		reported := "" // the current outage
 		for last := new(lockv1.DescribeResponse); ; {
 			l, err := a.Locks.Describe(ctx, q)
 			if now := withoutTimes(l); err == nil && !proto.Equal(now, last) {
 				last, err = now, a.PrintUpdate(l, lockTable(true, l))
 			}
-			if err == nil && l.Version == "" {
+			outage, _ := cli.PendingIf(cli.Is(err, cli.Unreachable), err)
+			if outage != "" && outage != reported {
+				a.Logf("%s; retrying", outage)
+			}
+			reported = outage
+			if outage != "" || err == nil && l.Version == "" {
 				err = a.Sleep(ctx, *interval)
 			} else if err == nil { // the next call blocks while the holders are the same
 				q.Version, q.WaitMs = l.Version, new(uint64(min(*interval, 30*time.Second).Milliseconds()))
