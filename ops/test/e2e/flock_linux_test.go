@@ -19,21 +19,16 @@ import (
 // shellScripts are the programs that shell scenarios run. They record observations in the file "out" and
 // synchronize with the test through other files.
 var shellScripts = map[string]string{
-	"await": `until [ -e "$1" ]; do sleep 0.02; done`,
-	// If its argument is the guard process of `lock run`, "detached" waits for the guard to leave the command's
-	// process group, which happens just after the command starts.
-	"detached": `while grep -q '^lock-run-guard' /proc/$1/cmdline && [ $(cut -d' ' -f5 /proc/$1/stat) != $1 ]; do
-		sleep 0.02; done`,
-	"started":  `detached $1; : >ready`,
-	"job":      `started $PPID; await go; echo finished >>out`,
-	"asker":    `started $PPID; read -r line </dev/tty; echo "read $line" >>out`,
+	"await":    `until [ -e "$1" ]; do sleep 0.02; done`,
+	"job":      `: >ready; await go; echo finished >>out`,
+	"asker":    `: >ready; read -r line </dev/tty; echo "read $line" >>out`,
 	"pager":    `await ready; stty -echo </dev/tty; read -r key </dev/tty; echo "key $key" >>out; : >go; cat`,
 	"worker":   `trap ': >stopping; await go; echo cleaned >>out; exit' TERM; : >ready; while :; do sleep 0.02; done`,
 	"stubborn": `trap '' TERM; echo $$ >pid; : >ready; exec sleep 600`,
 	"check":    `if kill -0 $(cat pid); then echo running; else echo stopped; fi >>out`,
 	// "counter" records each signal that it receives. It blocks in a shell builtin, so that its trap runs at
 	// once and a duplicate signal is not coalesced.
-	"counter": `trap "echo $1 >>out; : >caught" $1; started $PPID & (trap '' $1; : >armed; await go; sleep 0.2) &
+	"counter": `trap "echo $1 >>out; : >caught" $1; : >ready & (trap '' $1; : >armed; await go; sleep 0.2) &
 		until wait; do :; done; : >counted`,
 }
 
@@ -181,7 +176,7 @@ func flockScenarios() []shellScenario {
 			bash -c '(sleep 0.3; : >waiting) & $L true; echo continued >>out'
 			@waiting
 			^C` + recordStatus, "130"},
-		{"lock outlasts cleanup", `$L sh -c 'detached $PPID; worker; true' &
+		{"lock outlasts cleanup", `$L sh -c 'worker; true' &
 			@ready
 			kill %1; await stopping; sleep 0.3` + recordLock + "\n: >go; $L echo next >>out", "held cleaned next"},
 		{"Ctrl-C arrives once", "$L counter INT\n@ready\n@armed\n^C\n@caught\n+go\n@counted", "INT"},
@@ -232,12 +227,12 @@ func TestLockRunStopsAllWork(t *testing.T) {
 			"80 stopped"},
 		{"lost lock with a daemon", `$M --grace 0.1s -- sh -c '(setsid stubborn &); sleep 600'` + revoke + "; check",
 			"80 stopped"},
-		{"Ctrl-Z past the deadline", `$M --ttl 6s -- sh -c 'detached $PPID; setsid stubborn; true'
+		{"Ctrl-Z past the deadline", `$M --ttl 6s -- sh -c 'setsid stubborn; true'
 			@ready
 			^Z
 			$L true; while kill -0 $(cat pid); do sleep 0.02; done; fg` + recordStatus, "80"},
 		// The pause begins 9 s after the last renewal, and the lock passes to the next holder 3 s later.
-		{"fg after the loss of a paused job", `$M --ttl 12s --grace 3s --max-suspend 1m -- sh -c 'started $PPID
+		{"fg after the loss of a paused job", `$M --ttl 12s --grace 3s --max-suspend 1m -- sh -c ': >ready
 				while [ ! -e go ]; do :; done; echo ran >>out'
 			@ready
 			^Z

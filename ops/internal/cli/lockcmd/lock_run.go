@@ -187,8 +187,8 @@ func (a app) lockRun(ctx context.Context, f *acquireFlags, r lockRequest, argv [
 	o.Signals = a.Signals
 	o.Logf = a.Logf
 	res, err := supervise.Run(held, cmd, o)
-	// An interrupted job can have writes in flight, but its grant may still be valid, so that a release or a close would
-	// void the lock-delay. The lease expires instead, because this process is about to exit.
+	// An interrupted job can have writes in flight, but its grant may still be valid, so that a release or a close
+	// would void the lock-delay. The lease expires instead, because this process is about to exit.
 	if interrupted := res.Stop != supervise.NotStopped || res.GuardDied; !interrupted || r.lockDelay == 0 {
 		a.releaseAndClose(src, held, f.ttl)
 	}
