@@ -41,6 +41,8 @@ all)
 	need promtool prometheus
 	need "${CHROMIUM:-chromium}" chromium # for the web console
 	need spin spin                        # for the protocol model
+	need nginx nginx                      # for docs/operate/proxies.md
+	need haproxy haproxy
 	;;
 bench)
 	need_postgres
@@ -68,7 +70,7 @@ if [[ $missing = *postgresql* ]]; then
 	sed -i -E 's/^#? *create_main_cluster.*/create_main_cluster = false/' /etc/postgresql-common/createcluster.conf
 fi
 apt-get install -q -y --no-install-recommends $missing
-for service in redis-server prometheus; do
+for service in redis-server prometheus nginx haproxy; do
 	if [[ $missing = *$service* ]]; then
 		invoke-rc.d $service stop
 		update-rc.d $service disable

@@ -6,6 +6,7 @@
 //   - TestLateRenewals requires the same under faults that no server diagnoses or repairs.
 //   - TestDials counts the connections that the SDKs open during short and long outages.
 //   - TestBalancers measures how many holds are lost behind a shared load balancer with a silent gateway.
+//   - TestProxies runs the SDKs through nginx and HAProxy, as docs/operate/proxies.md configures them.
 //   - TestKilledRunner requires that the server of a test helper ends with its test runner.
 //   - TestSuspension has each way in which a suspension ends, after an outage and after a recovery.
 //   - TestRenewals checks that the cost of renewals depends neither on the number of locks nor on other calls.
