@@ -32,6 +32,8 @@
     <!-- The last version in which ShedLock published its tests of a provider. -->
     <shedlock-tests.version>6.6.1</shedlock-tests.version>
     <junit.version>5.14.4</junit.version>
+    <jackson-core.version>2.21.9</jackson-core.version>
+    <httpcore5.version>5.4.4</httpcore5.version>
   </properties>
 
   <dependencies>
@@ -39,6 +41,19 @@
       <groupId>org.junit.jupiter</groupId>
       <artifactId>junit-jupiter</artifactId>
       <version>${junit.version}</version>
+      <scope>test</scope>
+    </dependency>
+    <!-- In `mvn test`, the adapters use the client's classes before they are shaded. -->
+    <dependency>
+      <groupId>com.fasterxml.jackson.core</groupId>
+      <artifactId>jackson-core</artifactId>
+      <version>${jackson-core.version}</version>
+      <scope>test</scope>
+    </dependency>
+    <dependency>
+      <groupId>org.apache.httpcomponents.core5</groupId>
+      <artifactId>httpcore5</artifactId>
+      <version>${httpcore5.version}</version>
       <scope>test</scope>
     </dependency>
   </dependencies>
@@ -101,6 +116,7 @@
           <configuration>
             <doclint>all,-missing</doclint>
             <detectOfflineLinks>false</detectOfflineLinks>
+            <excludePackageNames>io.github.mortiselock.core:io.github.mortiselock.http</excludePackageNames>
           </configuration>
         </plugin>
       </plugins>

@@ -23,7 +23,7 @@ const (
 
 // stage is a directory with the installed SDKs. Its subdirectory "python" has the Python SDK as pip installs it, and
 // its tests. Its subdirectory "node" is an application that has the packed TypeScript SDK as a dependency. Its
-// subdirectory "java" has the classes of the Java SDK and its driver.
+// subdirectory "java" has the classes of the Java SDK, its libraries and its driver.
 var stage string
 
 func TestMain(m *testing.M) {
@@ -51,7 +51,10 @@ rm -rf "$STAGE/source/build" # pip would prefer the output of an earlier install
 	--no-deps --target "$STAGE/python" "$STAGE/source"
 cp -R "$REPOSITORY/` + pythonTools + `"../lib/python*/site-packages/h11 "$STAGE/python" # needs no network
 cp python/tests/*.py python/pyproject.toml "$STAGE/python"
-javac -encoding UTF-8 -d "$STAGE/java" \
+MAVEN_OPTS="-XX:TieredStopAtLevel=1 $MAVEN_OPTS" mvn --batch-mode --quiet -f java/client \
+	dependency:unpack-dependencies -DincludeScope=runtime \
+	-DoutputDirectory="$STAGE/java" -DmarkersDirectory="$STAGE/markers"
+javac -encoding UTF-8 -cp "$STAGE/java" -d "$STAGE/java" \
 	$(find java/client/src/main/java/io java/client/src/test/java/conformance -type f)
 cp -R typescript/test/* testdata/traces "$STAGE/node"
 cd typescript
@@ -85,7 +88,7 @@ var installOnce = sync.OnceValue(func() error {
 func install(t *testing.T) {
 	t.Helper()
 	requireTools(t, "python3", "node", "npm", filepath.Join(repository, "sdk/typescript/node_modules/.bin/tsc"),
-		"java", "javac", filepath.Join(repository, pythonTools, "pip"))
+		"java", "javac", "mvn", filepath.Join(repository, pythonTools, "pip"))
 	if err := installOnce(); err != nil {
 		t.Fatal(err)
 	}
@@ -125,12 +128,9 @@ var (
 	python     = language{name: "python", dir: "python", driver: []string{"python3", "driver.py"}}
 	asyncio    = language{name: "asyncio", dir: "python", driver: []string{"python3", "async_driver.py"}}
 	typescript = language{name: "typescript", dir: "node", driver: []string{"node", "driver.js"}}
-	// The flags save CPU time and memory, and turn the JVM's DNS cache off. With the default parallelism of two CPUs,
-	// the JDK starts a thread for each response.
+	// The flags save CPU time and memory.
 	java = language{name: "java", dir: "java", driver: []string{
-		"java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmx64m", "-Dsun.net.inetaddr.ttl=0",
-		"-Dsun.net.inetaddr.negative.ttl=0", "-Djava.util.concurrent.ForkJoinPool.common.parallelism=2",
-		"-cp", ".", "conformance.Driver",
+		"java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmx64m", "-cp", ".", "conformance.Driver",
 	}}
 	languages = []language{golang, python, asyncio, typescript, java}
 )

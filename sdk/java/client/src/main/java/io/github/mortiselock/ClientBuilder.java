@@ -15,14 +15,20 @@ import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Collections;
 import java.util.List;
+import java.util.Locale;
 import java.util.Objects;
 import java.util.function.Consumer;
 import java.util.function.Supplier;
+import java.util.regex.Matcher;
+import java.util.regex.Pattern;
 import javax.net.ssl.SSLContext;
 
 /** The settings of a {@link MortiseClient}. A later call replaces an earlier one. It is not thread-safe. */
 public final class ClientBuilder {
-    private static final String LOOPBACK = "(?i)localhost|127(\\.[0-9]+){3}|\\[::1]";
+    private static final String LOOPBACK = "(?i)localhost|127(\\.(1?\\d?\\d|2[0-4]\\d|25[0-5])){3}|\\[::1]";
+    /** URI cannot parse a host with an underscore. The path excludes trailing slashes. */
+    private static final Pattern ENDPOINT = Pattern.compile(
+            "(?i)(?<scheme>https?)://(?<host>[\\w.-]+|\\[[^\\]]+])(:(?<port>\\d{1,5}))?(?<path>(/[^/]+)*)/*");
 
     private List<String> endpoints;
     private String name;
@@ -69,8 +75,8 @@ public final class ClientBuilder {
     }
 
     /**
-     * Sets the URLs of the gateways' HTTP ports, such as {@code https://gw1:7421}. Every address of a host counts as a
-     * gateway. The default is port 7421 of 127.0.0.1.
+     * Sets the URLs of the gateways' HTTP ports, such as {@code https://gw1:7421}, or {@code http://proxy/locks} behind
+     * a proxy. Every address of a host counts as a gateway. The default is port 7421 of 127.0.0.1.
      */
     public ClientBuilder endpoints(String... urls) {
         endpoints = List.of(urls);
@@ -186,17 +192,26 @@ public final class ClientBuilder {
     }
 
     private Route route(String url, boolean tls) {
+        Arguments.require(!url.matches(".*[@?#].*"), "an endpoint must have no userinfo, query or fragment",
+                url.replaceAll("(?<=//).*(?=@)|(?<=[?#]).*", "...")); // they may hold a secret
         String rule = "an endpoint must be a URL such as http://127.0.0.1:7421";
-        Arguments.require(url.matches("https?://[^/?#@\\s]+/?"), rule, url);
-        URI uri = URI.create(url);
-        Arguments.require(uri.getHost() != null && uri.getPort() <= 65535, rule, url);
-        if (uri.getScheme().equals("http")) {
+        Matcher parts = ENDPOINT.matcher(url);
+        Arguments.require(parts.matches(), rule, url);
+        String scheme = parts.group("scheme").toLowerCase(Locale.ROOT);
+        String host = parts.group("host");
+        int defaultPort = scheme.equals("https") ? 443 : 80;
+        int port = parts.group("port") == null ? defaultPort : Integer.parseInt(parts.group("port"));
+        Arguments.require(port <= 65535, rule, url);
+        if (scheme.equals("https")) {
+            Arguments.require(!host.contains("_"), "the JDK cannot verify a host name with an underscore", url);
+        } else {
             Arguments.require(!tls, "TLS settings require an https endpoint", url);
-            Arguments.require(token == null || allowPlaintextToken || uri.getHost().matches(LOOPBACK),
+            Arguments.require(token == null || allowPlaintextToken || host.matches(LOOPBACK),
                     "a bearer token requires an endpoint that is https or on loopback, or the option "
                             + "allowPlaintextToken (MORTISE_ALLOW_PLAINTEXT_TOKEN)", url);
         }
-        return new Route(uri, uri.getHost());
+        URI uri = URI.create(scheme + "://" + host + (port == defaultPort ? "" : ":" + port) + parts.group("path"));
+        return new Route(URI.create(uri.toASCIIString()), host);
     }
 
     private static String defaultName() {

@@ -127,11 +127,11 @@ class FaultTest extends ServerTest {
 
     private static Set<Thread> selectorsExcept(Set<Thread> others) {
         return Thread.getAllStackTraces().keySet().stream()
-                .filter(thread -> thread.getName().endsWith("-SelectorManager") && !others.contains(thread))
+                .filter(thread -> thread.getName().startsWith("requester-dispatch") && !others.contains(thread))
                 .collect(Collectors.toSet());
     }
 
-    /** An interrupt stops the JDK's HTTP client in the same way as an OutOfMemoryError. */
+    /** An interrupt stops the thread of a pool in the same way as an OutOfMemoryError. */
     @Test
     void stoppedHttpClientIsReplacedEvenIfItNeverWorked() throws Exception {
         Set<Thread> others = selectorsExcept(Set.of());

@@ -4,8 +4,8 @@ import java.time.Duration;
 import java.util.concurrent.locks.LockSupport;
 
 /**
- * A program of FaultTest. It keeps its heap full until the JDK's HTTP client has woken up, which takes at most 3 s, and
- * then uses its client.
+ * A program of FaultTest. It keeps its heap full until the threads of its connections have woken up, and then
+ * uses its client.
  */
 final class FullHeap {
     private static Object[] garbage;

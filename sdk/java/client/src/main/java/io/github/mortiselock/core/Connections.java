@@ -7,7 +7,7 @@ import java.util.List;
 /**
  * Assigns requests to pools of connections, as the section Gateways of the client protocol describes.
  *
- * <p>The JDK's HTTP client cannot reserve a connection, so a gateway has up to two pools. Only renewals and hedges use
+ * <p>The HTTP library cannot reserve a connection, so a gateway has up to two pools. Only renewals and hedges use
  * the reserved one, so that a call that is stuck in an election does not make the next renewal dial.
  */
 final class Connections {

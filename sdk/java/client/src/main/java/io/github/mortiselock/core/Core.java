@@ -93,11 +93,6 @@ public final class Core {
         transport.onFailure(id, error);
     }
 
-    /** Reports that the HTTP client has timed a Send out before the core did. */
-    public void onTimeout(long id) {
-        transport.onTimeout(id);
-    }
-
     /** Starts an acquire. */
     public Operation acquire(Request request, Consumer<Hold> granted, Consumer<MortiseException> failed) {
         Acquire acquire = new Acquire(this, request, granted, failed);

@@ -1,5 +1,14 @@
 package io.github.mortiselock.core;
 
+import com.fasterxml.jackson.core.JsonFactory;
+import com.fasterxml.jackson.core.JsonGenerator;
+import com.fasterxml.jackson.core.JsonParser;
+import com.fasterxml.jackson.core.JsonToken;
+import com.fasterxml.jackson.core.StreamReadConstraints;
+import com.fasterxml.jackson.core.util.JsonRecyclerPools;
+import java.io.IOException;
+import java.io.StringWriter;
+import java.io.UncheckedIOException;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
@@ -8,7 +17,11 @@ import java.util.stream.Stream;
 
 /** A JSON object. A field that is absent or has another type reads as empty, zero or false. */
 public final class Json {
-    private static final int MAX_DEPTH = 32;
+    private static final JsonFactory FACTORY = JsonFactory.builder()
+            .streamReadConstraints(StreamReadConstraints.builder().maxNestingDepth(32).build())
+            .recyclerPool(JsonRecyclerPools.newBoundedPool(4)) // the default leaves buffers in the callers' threads
+            .build();
+
     private final Map<?, ?> fields;
 
     private Json(Object value) {
@@ -17,21 +30,27 @@ public final class Json {
 
     /** Parses an object, or throws IllegalArgumentException. */
     public static Json parse(String text) {
-        Parser parser = new Parser(text);
-        try {
-            if (parser.value(0) instanceof Map<?, ?> map && text.substring(parser.at).isBlank()) {
-                return new Json(map);
+        try (JsonParser parser = FACTORY.createParser(text)) {
+            if (parser.nextToken() == JsonToken.START_OBJECT) {
+                Json json = new Json(read(parser));
+                if (parser.nextToken() == null) {
+                    return json;
+                }
             }
-        } catch (IndexOutOfBoundsException e) {
-            throw new IllegalArgumentException("truncated JSON", e);
+        } catch (IOException e) {
+            throw new IllegalArgumentException("invalid JSON", e);
         }
         throw new IllegalArgumentException("not a JSON object");
     }
 
     /** Encodes maps, lists, strings, numbers and booleans. */
     public static String encode(Object value) {
-        StringBuilder out = new StringBuilder();
-        write(out, value);
+        StringWriter out = new StringWriter();
+        try (JsonGenerator generator = FACTORY.createGenerator(out)) {
+            write(generator, value);
+        } catch (IOException e) {
+            throw new UncheckedIOException(e);
+        }
         return out.toString();
     }
 
@@ -40,7 +59,7 @@ public final class Json {
     }
 
     public long number(String key) {
-        return fields.get(key) instanceof Double n ? n.longValue() : 0; // the API's integers fit in 53 bits
+        return fields.get(key) instanceof Number n ? n.longValue() : 0;
     }
 
     public boolean bool(String key) {
@@ -60,7 +79,7 @@ public final class Json {
     }
 
     public List<Long> numbers(String key) {
-        return items(key, Double.class).map(Double::longValue).toList();
+        return items(key, Number.class).map(Number::longValue).toList();
     }
 
     private <T> Stream<T> items(String key, Class<T> type) {
@@ -68,116 +87,46 @@ public final class Json {
         return items.stream().filter(type::isInstance).map(type::cast);
     }
 
-    private static void write(StringBuilder out, Object value) {
-        String separator = "";
-        if (value instanceof Map<?, ?> map) {
-            out.append('{');
-            for (Map.Entry<?, ?> entry : map.entrySet()) {
-                write(out.append(separator), entry.getKey());
-                write(out.append(':'), entry.getValue());
-                separator = ",";
-            }
-            out.append('}');
-        } else if (value instanceof List<?> list) {
-            out.append('[');
-            for (Object item : list) {
-                write(out.append(separator), item);
-                separator = ",";
-            }
-            out.append(']');
-        } else if (value instanceof String text) {
-            out.append('"');
-            for (char c : text.toCharArray()) {
-                if (c < ' ') {
-                    out.append(String.format("\\u%04x", (int) c));
-                } else {
-                    out.append(c == '"' || c == '\\' ? "\\" : "").append(c);
+    /** Reads the value that starts at the parser's current token. */
+    private static Object read(JsonParser parser) throws IOException {
+        return switch (parser.currentToken()) {
+            case START_OBJECT -> {
+                Map<String, Object> map = new HashMap<>();
+                while (parser.nextValue() != JsonToken.END_OBJECT) {
+                    map.put(parser.currentName(), read(parser));
                 }
+                yield map;
             }
-            out.append('"');
-        } else {
-            out.append(value);
-        }
+            case START_ARRAY -> {
+                List<Object> list = new ArrayList<>();
+                while (parser.nextValue() != JsonToken.END_ARRAY) {
+                    list.add(read(parser));
+                }
+                yield list;
+            }
+            case VALUE_STRING -> parser.getText();
+            case VALUE_NUMBER_INT, VALUE_NUMBER_FLOAT -> parser.getNumberValue();
+            case VALUE_TRUE, VALUE_FALSE -> parser.getBooleanValue();
+            default -> null;
+        };
     }
 
-    private static final class Parser {
-        private final String text;
-        private int at;
-
-        Parser(String text) {
-            this.text = text;
-        }
-
-        Object value(int depth) {
-            if (depth > MAX_DEPTH) {
-                throw new IllegalArgumentException("JSON nested deeper than " + MAX_DEPTH);
-            } else if (accept('"')) {
-                return string();
-            } else if (accept('{')) {
-                Map<Object, Object> map = new HashMap<>();
-                for (boolean first = true; more('}', first); first = false) {
-                    expect('"');
-                    String key = string();
-                    expect(':');
-                    map.put(key, value(depth + 1));
-                }
-                return map;
-            } else if (accept('[')) {
-                List<Object> list = new ArrayList<>();
-                while (more(']', list.isEmpty())) {
-                    list.add(value(depth + 1));
-                }
-                return list;
+    private static void write(JsonGenerator out, Object value) throws IOException {
+        if (value instanceof Map<?, ?> map) {
+            out.writeStartObject();
+            for (Map.Entry<?, ?> entry : map.entrySet()) {
+                out.writeFieldName((String) entry.getKey());
+                write(out, entry.getValue());
             }
-            int start = at;
-            while (",]} \t\r\n".indexOf(text.charAt(at)) < 0) {
-                at++;
+            out.writeEndObject();
+        } else if (value instanceof List<?> list) {
+            out.writeStartArray();
+            for (Object item : list) {
+                write(out, item);
             }
-            String word = text.substring(start, at);
-            return switch (word) {
-                case "null" -> null;
-                case "true", "false" -> Boolean.valueOf(word);
-                default -> Double.valueOf(word);
-            };
-        }
-
-        private boolean more(char end, boolean first) {
-            if (accept(end)) {
-                return false;
-            } else if (!first) {
-                expect(',');
-            }
-            return true;
-        }
-
-        private boolean accept(char c) {
-            while (Character.isWhitespace(text.charAt(at))) {
-                at++;
-            }
-            boolean found = text.charAt(at) == c;
-            at += found ? 1 : 0;
-            return found;
-        }
-
-        private void expect(char c) {
-            if (!accept(c)) {
-                throw new IllegalArgumentException("expected " + c + " at offset " + at + " of the JSON");
-            }
-        }
-
-        private String string() {
-            StringBuilder out = new StringBuilder();
-            for (char c = text.charAt(at++); c != '"'; c = text.charAt(at++)) {
-                if (c != '\\') {
-                    out.append(c);
-                } else if (text.charAt(at) == 'u') {
-                    out.append((char) Integer.parseInt(text, at + 1, at + 5, 16));
-                    at += 5;
-                } else {
-                    out.append("\"\\/\b\f\n\r\t".charAt("\"\\/bfnrt".indexOf(text.charAt(at++))));
-                }
-            }
-            return out.toString();
+            out.writeEndArray();
+        } else {
+            out.writeObject(value);
         }
     }
 }

@@ -121,13 +121,6 @@ final class Transport {
         }
     }
 
-    void onTimeout(long id) {
-        Attempt attempt = attempts.get(id);
-        if (attempt != null) {
-            attempt.onTimeout();
-        }
-    }
-
     private static MortiseException rejection(Route route, int status, Json error) {
         String message = error.string("message");
         String reason = error.string("reason");

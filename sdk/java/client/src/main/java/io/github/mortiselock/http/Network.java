@@ -8,35 +8,35 @@ import io.github.mortiselock.UnavailableException;
 import io.github.mortiselock.core.Effect;
 import io.github.mortiselock.core.Json;
 import io.github.mortiselock.core.Route;
-import java.io.ByteArrayOutputStream;
-import java.net.ConnectException;
 import java.net.URI;
 import java.net.URLEncoder;
-import java.net.http.HttpClient;
-import java.net.http.HttpRequest;
-import java.net.http.HttpResponse;
-import java.net.http.HttpTimeoutException;
-import java.nio.channels.UnresolvedAddressException;
-import java.time.Duration;
+import java.net.UnknownHostException;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.CompletionException;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Executor;
 import java.util.concurrent.TimeUnit;
-import java.util.concurrent.locks.ReentrantLock;
 import java.util.function.Supplier;
 import java.util.stream.Collectors;
 import java.util.stream.Stream;
+import org.apache.hc.core5.http.ContentType;
+import org.apache.hc.core5.http.Header;
+import org.apache.hc.core5.http.HttpRequest;
+import org.apache.hc.core5.http.HttpResponse;
+import org.apache.hc.core5.http.Message;
+import org.apache.hc.core5.http.message.BasicHttpRequest;
+import org.apache.hc.core5.http.nio.AsyncEntityProducer;
+import org.apache.hc.core5.http.nio.AsyncRequestProducer;
+import org.apache.hc.core5.http.nio.entity.BasicAsyncEntityProducer;
+import org.apache.hc.core5.http.nio.support.BasicRequestProducer;
 
-/** Performs the core's requests with the JDK's HTTP client. Its methods do not block. */
+/** Performs the core's requests. Its methods do not block. */
 final class Network {
     private static final String CLUSTER_HEADER = "Mortise-Cluster-Id";
-    private static final int MAX_RESPONSE_BYTES = 64 << 20;
-    private static final long MIN_PATIENCE = TimeUnit.SECONDS.toNanos(2);
-    private static final long MAX_PATIENCE = TimeUnit.SECONDS.toNanos(32);
+    private static final int MAX_QUOTED_CHARS = 200;
+    private static final long MIN_POOL_AGE = TimeUnit.SECONDS.toNanos(2);
 
     private final Engine engine;
     private final Executor executor;
@@ -44,8 +44,7 @@ final class Network {
     private final Supplier<String> token;
     private final Resolver resolver;
     private final Map<Long, Pool> pools = new ConcurrentHashMap<>();
-    /** By ID, a future that completes when the request is aborted. */
-    private final Map<Long, CompletableFuture<Void>> aborts = new ConcurrentHashMap<>();
+    private final Map<Long, CompletableFuture<?>> responses = new ConcurrentHashMap<>(); // pending, by ID
 
     Network(Engine engine, Executor executor, List<Route> routes, Tls tls, Supplier<String> token) {
         this.engine = engine;
@@ -57,40 +56,49 @@ final class Network {
 
     void send(Effect.Send send) {
         resolver.start();
-        CompletableFuture<Void> aborted = new CompletableFuture<>();
-        Pool pool = pools.computeIfAbsent(send.pool(), id -> new Pool(send.route(), MIN_PATIENCE));
-        aborts.put(send.id(), aborted);
-        executor.execute(() -> {
-            try {
-                HttpRequest request = request(send);
-                if (!aborted.isDone()) {
-                    CompletableFuture<?> response = pool.client().sendAsync(request, info -> read(send, pool, info));
-                    response.exceptionally(error -> fail(send, error));
-                    aborted.thenRun(() -> response.cancel(true));
-                }
-            } catch (RuntimeException | Error e) {
-                fail(send, e);
+        Pool pool = pools.computeIfAbsent(send.pool(), id -> new Pool(send.route(), resolver, tls, executor));
+        CompletableFuture<Message<HttpResponse, String>> response = pool.newResponse();
+        responses.put(send.id(), response);
+        response.whenComplete((message, error) -> {
+            if (error == null) {
+                report(send, message);
+            } else if (!response.isCancelled()) {
+                fail(send, error);
             }
+            responses.remove(send.id(), response);
         });
+        try {
+            executor.execute(() -> {
+                try {
+                    pool.send(request(send), response);
+                } catch (UnknownHostException | RuntimeException | Error e) {
+                    response.completeExceptionally(e);
+                }
+            });
+        } catch (OutOfMemoryError e) {
+            response.cancel(false); // the engine repeats the effect
+            throw e;
+        }
     }
 
     void abort(long id) {
-        CompletableFuture<Void> aborted = aborts.get(id);
-        if (aborted != null) {
-            executor.execute(() -> aborted.complete(null));
-            aborts.remove(id);
+        CompletableFuture<?> response = responses.get(id);
+        if (response != null) {
+            executor.execute(() -> response.cancel(false));
+            responses.remove(id);
         }
     }
 
     /**
-     * Replaces the HTTP client of a pool. One that has never had a success may have stopped, as it does for good after
-     * an OutOfMemoryError. It is replaced after a time that doubles, because each costs a thread.
+     * Replaces a pool, because its thread may have stopped, as it does after an OutOfMemoryError. A young pool only
+     * replaces its connections, so that a burst of failures does not start a thread for each.
      */
     void reconnect(long id) {
         Pool pool = pools.get(id);
-        if (pool != null && (pool.worked || System.nanoTime() - pool.created > pool.patience)) {
+        if (pool != null && System.nanoTime() - pool.created < MIN_POOL_AGE) {
+            pool.reconnect();
+        } else {
             disconnect(id);
-            pools.put(id, new Pool(pool.route, pool.worked ? MIN_PATIENCE : Math.min(2 * pool.patience, MAX_PATIENCE)));
         }
     }
 
@@ -99,44 +107,39 @@ final class Network {
     }
 
     void close() {
-        aborts.keySet().forEach(this::abort);
+        responses.keySet().forEach(this::abort);
         pools.keySet().forEach(this::disconnect);
     }
 
     void disconnect(long id) {
         Pool pool = pools.remove(id);
         if (pool != null) {
-            executor.execute(pool::shutdown);
+            pool.close();
         }
     }
 
-    private HttpRequest request(Effect.Send send) {
+    private AsyncRequestProducer request(Effect.Send send) {
         URI endpoint = send.route().endpoint();
-        String port = endpoint.getPort() < 0 ? "" : ":" + endpoint.getPort();
-        String url = endpoint.getScheme() + "://" + send.route().host() + port + "/v1/LockService/" + send.method();
-        HttpRequest.Builder request = HttpRequest.newBuilder();
+        String path = endpoint.getRawPath() + "/v1/LockService/" + send.method();
+        AsyncEntityProducer body = null;
         if (send.method().equals("Describe") || send.method().equals("List")) {
-            url += send.body().entrySet().stream()
+            path += send.body().entrySet().stream()
                     .map(field -> field.getKey() + "=" + URLEncoder.encode(field.getValue().toString(), UTF_8))
                     .collect(Collectors.joining("&", "?", ""));
         } else {
-            request.header("Content-Type", "application/json");
-            request.POST(HttpRequest.BodyPublishers.ofString(Json.encode(send.body())));
+            body = new BasicAsyncEntityProducer(Json.encode(send.body()).getBytes(UTF_8), ContentType.APPLICATION_JSON);
         }
+        HttpRequest request = new BasicHttpRequest(body == null ? "GET" : "POST", null, null, path);
+        request.addHeader("Host", endpoint.getRawAuthority());
+        request.addHeader("User-Agent", "mortise-java");
+        request.addHeader("Accept-Encoding", "identity");
         if (!send.clusterId().isEmpty()) {
-            request.header(CLUSTER_HEADER, send.clusterId());
+            request.addHeader(CLUSTER_HEADER, send.clusterId());
         }
         if (token != null) {
-            request.header("Authorization", "Bearer " + bearerToken()); // H14
+            request.addHeader("Authorization", "Bearer " + bearerToken()); // H14
         }
-        if (!send.route().host().equals(endpoint.getHost())) {
-            try {
-                request.header("Host", endpoint.getRawAuthority());
-            } catch (IllegalArgumentException e) {
-                // The JDK restricts this header by default. Only a proxy that routes by it needs the name.
-            }
-        }
-        return request.uri(URI.create(url)).build();
+        return new BasicRequestProducer(request, body);
     }
 
     private String bearerToken() {
@@ -146,122 +149,59 @@ final class Network {
         } catch (RuntimeException e) {
             throw new DeniedException("cannot get the bearer token: " + e, "");
         }
-        if (!value.chars().allMatch(c -> c >= ' ' && c <= '~')) { // the JDK would quote it in an exception
+        if (!value.chars().allMatch(c -> c >= ' ' && c <= '~')) {
             throw new DeniedException("the bearer token must be printable ASCII", "");
         }
         return value;
     }
 
-    /**
-     * Reports a response from its body's subscriber. The future of sendAsync completes in the common ForkJoinPool,
-     * where the application's tasks could delay a renewal.
-     */
-    private HttpResponse.BodySubscriber<Void> read(Effect.Send send, Pool pool, HttpResponse.ResponseInfo info) {
-        if (info.statusCode() == 200) {
-            pool.worked = true;
+    private void report(Effect.Send send, Message<HttpResponse, String> response) {
+        int status = response.getHead().getCode();
+        String text = Objects.requireNonNullElse(response.getBody(), "");
+        Header header = response.getHead().getFirstHeader(CLUSTER_HEADER);
+        String cluster = header == null ? "" : header.getValue();
+        Json json = gatewayBody(status, cluster, text);
+        if (json != null) {
+            engine.run(core -> core.onResponse(send.id(), status, cluster, json));
+            return;
         }
-        ByteArrayOutputStream body = new ByteArrayOutputStream();
-        return HttpResponse.BodySubscribers.ofByteArrayConsumer(chunk -> {
-            if (body.size() > MAX_RESPONSE_BYTES) {
-                throw new IllegalStateException("the response exceeds " + MAX_RESPONSE_BYTES + " bytes");
-            } else if (chunk.isPresent()) {
-                body.writeBytes(chunk.get());
-                return;
-            }
-            String text = body.toString(UTF_8);
-            Json json;
-            try {
-                json = Json.parse(text);
-            } catch (IllegalArgumentException e) {
-                String start = text.substring(0, Math.min(text.length(), 100)).strip();
-                fail(send, new UnavailableException(send.route() + " is not a gateway's HTTP port: status "
-                        + info.statusCode() + ": " + start));
-                return;
-            }
-            aborts.remove(send.id());
-            String cluster = info.headers().firstValue(CLUSTER_HEADER).orElse("");
-            engine.run(core -> core.onResponse(send.id(), info.statusCode(), cluster, json));
-        });
+        String start = text.substring(0, Math.min(text.length(), MAX_QUOTED_CHARS)).replaceAll("\\p{Cntrl}+", " ");
+        fail(send, new UnavailableException(
+                "the response from " + send.route() + " is not a gateway's: status " + status + ": " + start.strip()));
     }
 
-    private <T> T fail(Effect.Send send, Throwable error) {
-        Throwable cause = error instanceof CompletionException ? error.getCause() : error;
+    /** Parses a body, or returns null if it is not from a gateway, such as the error page of a proxy. */
+    private static Json gatewayBody(int status, String cluster, String text) {
+        try {
+            Json json = Json.parse(text);
+            Json error = json.object("error");
+            // The JSON errors of some proxies have a code too, but neither a reason nor a cluster ID.
+            boolean marked = !cluster.isEmpty() || !error.string("reason").isEmpty();
+            return marked && (status == 200 || !error.string("code").isEmpty()) ? json : null;
+        } catch (IllegalArgumentException e) {
+            return null;
+        }
+    }
+
+    private void fail(Effect.Send send, Throwable cause) {
         MortiseException failure = cause instanceof MortiseException known
                 ? known
                 : new UnavailableException(send.method() + " at " + send.route() + ": " + explain(cause));
         if (failure != cause) {
             failure.initCause(cause);
         }
-        aborts.remove(send.id());
-        if (cause instanceof HttpTimeoutException) {
-            engine.run(core -> core.onTimeout(send.id()));
-        } else {
-            engine.run(core -> core.onFailure(send.id(), failure));
-        }
-        return null;
+        engine.run(core -> core.onFailure(send.id(), failure));
     }
 
-    /** Describes a failure by its root cause too, because the JDK's own exceptions often have no message. */
+    /** Describes a failure by its root cause too, because the outer exception often omits it. */
     private static String explain(Throwable error) {
         Throwable root = Stream.iterate(error, Objects::nonNull, Throwable::getCause)
                 .limit(16) // causes can form a cycle
                 .reduce(error, (outer, inner) -> inner);
-        if (root instanceof UnresolvedAddressException) {
-            return "unknown host";
-        } else if (error instanceof ConnectException && root.getMessage() == null) {
-            return "connection refused or host unreachable";
+        if (root instanceof UnknownHostException) {
+            return "unknown host " + root.getMessage();
         }
         boolean included = root == error || root.getMessage() != null && error.toString().contains(root.getMessage());
         return included ? error.toString() : error + ": " + root;
-    }
-
-    /** Connections to one gateway. An HttpClient cannot close its idle ones, so the pool is replaced instead. */
-    private final class Pool {
-        final long created = System.nanoTime();
-        final long patience;
-        volatile boolean worked;
-        private final ReentrantLock lock = new ReentrantLock();
-        private final Route route;
-        private HttpClient client;
-
-        Pool(Route route, long patience) {
-            this.route = route;
-            this.patience = patience;
-        }
-
-        HttpClient client() {
-            lock.lock();
-            try {
-                if (client == null) {
-                    String host = route.endpoint().getHost();
-                    client = HttpClient.newBuilder()
-                            .version(HttpClient.Version.HTTP_1_1) // a request can then be aborted with its connection
-                            .proxy(HttpClient.Builder.NO_PROXY)
-                            .connectTimeout(Duration.ofSeconds(30))
-                            .executor(executor)
-                            .sslContext(tls.contextFor(host))
-                            .sslParameters(Tls.parametersFor(host))
-                            .build();
-                }
-                return client;
-            } finally {
-                lock.unlock();
-            }
-        }
-
-        /** Frees the client once its requests have ended. Before Java 21, only the garbage collector can. */
-        void shutdown() {
-            lock.lock();
-            try {
-                if (client != null) {
-                    HttpClient.class.getMethod("shutdown").invoke(client);
-                }
-            } catch (ReflectiveOperationException e) {
-                // Java 17 to 20
-            } finally {
-                client = null;
-                lock.unlock();
-            }
-        }
     }
 }

@@ -16,10 +16,8 @@ import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Executor;
 
 /**
- * Gives the core a route for each address of each endpoint. Call it with the engine's lock.
- *
- * <p>The JDK's HTTP client tries only the first address of a name, and looks the name up for every request. With routes
- * by address, neither a gateway nor a name server that hangs can stop renewals.
+ * Gives the core a route for each address of each endpoint. With routes by address, neither a gateway nor a name server
+ * that hangs can stop renewals. Call it with the engine's lock, except for {@link #addressOf}.
  */
 final class Resolver {
     private final Engine engine;
@@ -27,6 +25,7 @@ final class Resolver {
     private final List<Route> byName;
     private final Map<URI, List<Route>> byAddress = new LinkedHashMap<>();
     private final Set<URI> resolving = ConcurrentHashMap.newKeySet();
+    private final Map<URI, InetAddress> firstAddresses = new ConcurrentHashMap<>(); // of the latest lookups
     private boolean started;
 
     Resolver(Engine engine, Executor executor, List<Route> byName) {
@@ -62,13 +61,21 @@ final class Resolver {
         }
     }
 
-    private static List<Route> lookUp(URI endpoint) {
+    /** Returns the address to dial for a route. It waits for a name server only if no lookup has succeeded yet. */
+    InetAddress addressOf(Route route) throws UnknownHostException {
+        InetAddress known = byName.contains(route) ? firstAddresses.get(route.endpoint()) : null;
+        return known != null ? known : InetAddress.getByName(route.host());
+    }
+
+    private List<Route> lookUp(URI endpoint) {
         List<Route> routes = new ArrayList<>();
-        if (endpoint.getHost().startsWith("[")) {
+        if (Route.hostOf(endpoint).startsWith("[")) {
             return routes;
         }
         try {
-            for (InetAddress address : InetAddress.getAllByName(endpoint.getHost())) {
+            List<InetAddress> addresses = Hosts.lookUp(Route.hostOf(endpoint));
+            firstAddresses.put(endpoint, addresses.get(0));
+            for (InetAddress address : addresses) {
                 String text = address.getHostAddress();
                 routes.add(new Route(endpoint, address instanceof Inet6Address ? "[" + text + "]" : text));
             }

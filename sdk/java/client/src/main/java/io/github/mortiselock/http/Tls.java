@@ -15,7 +15,6 @@ import java.security.KeyFactory;
 import java.security.KeyStore;
 import java.security.PrivateKey;
 import java.security.PublicKey;
-import java.security.SecureRandom;
 import java.security.cert.Certificate;
 import java.security.cert.CertificateFactory;
 import java.security.spec.PKCS8EncodedKeySpec;
@@ -28,14 +27,12 @@ import javax.net.ssl.KeyManager;
 import javax.net.ssl.KeyManagerFactory;
 import javax.net.ssl.SNIHostName;
 import javax.net.ssl.SSLContext;
-import javax.net.ssl.SSLContextSpi;
 import javax.net.ssl.SSLEngine;
 import javax.net.ssl.SSLParameters;
-import javax.net.ssl.SSLServerSocketFactory;
-import javax.net.ssl.SSLSessionContext;
-import javax.net.ssl.SSLSocketFactory;
 import javax.net.ssl.TrustManager;
 import javax.net.ssl.TrustManagerFactory;
+import org.apache.hc.core5.http.nio.ssl.TlsStrategy;
+import org.apache.hc.core5.net.NamedEndpoint;
 
 /** The TLS settings of a client. Its PEM files are read again for every new connection. It is thread-safe. */
 public final class Tls {
@@ -163,60 +160,21 @@ public final class Tls {
         return out.toByteArray();
     }
 
-    /** Returns parameters that send the host's name, also on a route by address. */
-    static SSLParameters parametersFor(String host) {
-        SSLParameters parameters = new SSLParameters();
-        if (!host.startsWith("[") && !host.matches("[0-9.]+")) {
-            parameters.setServerNames(List.of(new SNIHostName(host.replaceFirst("\\.$", ""))));
-        }
-        return parameters;
+    /** Returns the strategy that starts TLS on a new connection, with the current files. */
+    TlsStrategy strategy() {
+        return (session, host, localAddress, remoteAddress, attachment, timeout) -> {
+            session.startTls(current(), host, null, Tls::setHostName, null, timeout);
+            return true;
+        };
     }
 
-    /** Returns a context that verifies certificates against the host, also on a route by address. */
-    SSLContext contextFor(String host) {
-        return new SSLContext(new Spi(host), null, "TLS") {};
-    }
-
-    private final class Spi extends SSLContextSpi {
-        private final String host;
-
-        Spi(String host) {
-            this.host = host;
+    /** Sends the host's name and verifies the certificate against it, also on a route by address. */
+    private static void setHostName(NamedEndpoint host, SSLEngine engine) {
+        SSLParameters parameters = engine.getSSLParameters();
+        parameters.setEndpointIdentificationAlgorithm("HTTPS");
+        if (!host.getHostName().matches("[0-9.]+|.*:.*")) { // the JDK would omit a name without a dot
+            parameters.setServerNames(List.of(new SNIHostName(host.getHostName())));
         }
-
-        @Override
-        protected SSLEngine engineCreateSSLEngine(String address, int port) {
-            return current().createSSLEngine(host, port);
-        }
-
-        @Override
-        protected SSLEngine engineCreateSSLEngine() {
-            return engineCreateSSLEngine(host, -1);
-        }
-
-        @Override
-        protected void engineInit(KeyManager[] keys, TrustManager[] trust, SecureRandom random) {
-            throw new UnsupportedOperationException("the context is already initialized");
-        }
-
-        @Override
-        protected SSLSocketFactory engineGetSocketFactory() {
-            return current().getSocketFactory();
-        }
-
-        @Override
-        protected SSLServerSocketFactory engineGetServerSocketFactory() {
-            return current().getServerSocketFactory();
-        }
-
-        @Override
-        protected SSLSessionContext engineGetServerSessionContext() {
-            return current().getServerSessionContext();
-        }
-
-        @Override
-        protected SSLSessionContext engineGetClientSessionContext() {
-            return current().getClientSessionContext();
-        }
+        engine.setSSLParameters(parameters);
     }
 }

@@ -81,7 +81,7 @@ class FailoverTest extends CoreHarness {
         Core.Operation read = core.read("Describe", Map.of(), json -> {}, error -> {});
         step();
         read.withdraw();
-        core.onTimeout(take("Describe").id());
+        runUntil(10_000);
         assertNull(core.transport.failover.preferred);
     }
 

@@ -2,6 +2,7 @@
 module io.github.mortiselock {
     requires java.net.http;
     requires transitive java.sql;
+    requires jdk.net;
 
     exports io.github.mortiselock;
     exports io.github.mortiselock.testing;
