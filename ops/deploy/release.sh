@@ -82,7 +82,7 @@ python3 -m venv "$work/python"
 (cd sdk/typescript && npm ci --no-audit --no-fund --ignore-scripts && npm pack --loglevel error --pack-destination "$dist")
 
 mvn --batch-mode --quiet -f sdk/java -Prelease -Dproject.build.outputTimestamp="$created" package
-cp sdk/java/*/target/mortise-*.jar "$dist"
+install -m 644 sdk/java/*/target/mortise-*.jar "$dist"
 cp sdk/java/pom.xml "$dist/mortise-parent-$version.pom"
 for pom in sdk/java/*/pom.xml; do cp "$pom" "$dist/mortise-$(basename "${pom%/*}")-$version.pom"; done
 

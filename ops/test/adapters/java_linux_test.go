@@ -17,6 +17,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -201,6 +202,12 @@ func TestJarsHaveTheLicence(t *testing.T) {
 		if text, err := fs.ReadFile(jar, "META-INF/LICENSE"); string(text) != read(t, path(t, "LICENSE")) {
 			t.Errorf("the jar of %s lacks the repository's LICENSE (%v)", module, err)
 		}
+		notice, _ := fs.ReadFile(jar, "META-INF/NOTICE")
+		for _, library := range []string{"Jackson", "HttpComponents"} {
+			if module == "client" && !strings.Contains(string(notice), library) {
+				t.Errorf("the client's jar lacks the notice of %s", library)
+			}
+		}
 		jar.Close()
 	}
 }
@@ -210,7 +217,8 @@ func TestJavaGuide(t *testing.T) {
 	build(t)
 	guide, spring := read(t, path(t, "docs/use/java.md")), read(t, path(t, "docs/use/spring.md"))
 	dir := t.TempDir()
-	client := append(classPath(t, "client"), dir)
+	shaded := regexp.MustCompile(`/(jackson-core|httpcore5)/`) // the client's jar must work without them
+	client := slices.DeleteFunc(append(classPath(t, "client"), dir), shaded.MatchString)
 	// The guide's application must start without the optional libraries.
 	optional := regexp.MustCompile(`^(spring-(integration|boot-actuator|jdbc|tx)|micrometer-core)`)
 	boot := slices.DeleteFunc(append(classPath(t, "spring-boot"), dir), func(jar string) bool {
@@ -240,7 +248,16 @@ func TestJavaGuide(t *testing.T) {
 	if out := run(t, db.Env(t), "psql", "-Atc", "SELECT count(*) FROM payment"); out != "1\n" {
 		t.Errorf("got %q payments, want 1", out)
 	}
-	start(t, "Leader", env, java(client, "Leader")).WaitLog(t, "leading with token", stepTimeout)
+	module := path(t, "sdk/java/client/target/mortise-client-0.1.0.jar")
+	leader := java([]string{dir}, "--module-path", module, "--add-modules", "io.github.mortiselock", "Leader")
+	start(t, "Leader", env, leader).WaitLog(t, "leading with token", stepTimeout)
 	report := start(t, "Report", env, java(boot, "report.Report", "--report.cron=* * * * * *"))
 	report.WaitLog(t, "reporting with token", stepTimeout)
+
+	importer := start(t, "Importer", env, java(client, "Importer"))
+	importer.WaitLog(t, "importing batch", stepTimeout)
+	syscall.Kill(c.Servers[0].PID(), syscall.SIGSTOP)
+	importer.WaitLog(t, "pausing", stepTimeout)
+	syscall.Kill(c.Servers[0].PID(), syscall.SIGCONT)
+	importer.WaitLog(t, "(?s)pausing.*importing batch", stepTimeout)
 }

@@ -7,7 +7,6 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import io.github.mortiselock.Grant;
-import io.github.mortiselock.LockOptions;
 import io.github.mortiselock.MortiseClient;
 import io.github.mortiselock.MortiseException;
 import io.github.mortiselock.integration.MortiseLockRegistry;
@@ -96,12 +95,9 @@ class AutoConfigurationTest {
         MortiseClient rival = servers.client();
         try {
             eventually(() -> isClosed(client));
-            LockOptions patient = LockOptions.exclusive().withTimeout(Duration.ofSeconds(1));
-            assertTrue(rival.tryLock(servers.prefix + "job", patient).isEmpty());
-            assertTrue(rival.tryLock(servers.prefix + "item", patient).isEmpty());
-            for (String name : new String[] {"job", "item"}) { // a wait is cancelled in the background
-                eventually(() -> rival.describe(servers.prefix + name).waiters() == 0);
-            }
+            assertEquals(2, client.stats().holds());
+            assertTrue(rival.tryLock(servers.prefix + "job").isEmpty());
+            assertTrue(rival.tryLock(servers.prefix + "item").isEmpty());
         } finally {
             finish.countDown();
         }

@@ -8,10 +8,12 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import io.github.mortiselock.Grant;
 import io.github.mortiselock.MortiseClient;
+import io.github.mortiselock.boot.Link;
 import io.github.mortiselock.boot.Servers;
 import java.io.IOException;
 import java.time.Duration;
 import java.util.ConcurrentModificationException;
+import java.util.List;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
@@ -67,6 +69,24 @@ class MortiseLockRegistryTest extends RegistryContract {
         lock.lock();
         lock.unlock();
         assertThrows(InterruptedException.class, () -> lock.tryLock(1, TimeUnit.SECONDS));
+    }
+
+    @Test
+    void timeLimitBoundsAnAcquireAndAReentryInAnOutage() throws Exception {
+        try (Link link = new Link(url());
+                var client = MortiseClient.builder().endpoints(link.url()).requestTimeout(Duration.ofDays(1)).build()) {
+            MortiseLockRegistry registry = new MortiseLockRegistry(client, servers.prefix, Duration.ofHours(1));
+            registry.obtain("held").lock();
+            link.cut();
+            try {
+                for (Lock lock : List.of(registry.obtain("held"), registry.obtain("free"))) {
+                    assertThrows(CannotAcquireLockException.class, () -> lock.tryLock(100, TimeUnit.MILLISECONDS));
+                }
+            } finally {
+                link.heal();
+            }
+            registry.obtain("held").unlock();
+        }
     }
 
     @Test
