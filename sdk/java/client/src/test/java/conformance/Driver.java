@@ -17,6 +17,7 @@ import java.time.Duration;
 import java.util.HashMap;
 import java.util.Locale;
 import java.util.Map;
+import java.util.concurrent.CancellationException;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.locks.LockSupport;
 
@@ -87,12 +88,15 @@ public final class Driver {
     private void hold(MortiseClient client) {
         Grant grant;
         try {
-            grant = client.lock(command.string("name"), options());
-        } catch (InterruptedException | LockHeldException | UnavailableException e) {
-            emit("abandoned", now(), Map.of());
-            return;
+            // The grant of a blocking call would belong to this thread, and close would not free it.
+            CompletableFuture<Grant> acquire = client.lockAsync(command.string("name"), options());
+            stop.thenRun(() -> acquire.cancel(false));
+            grant = acquire.join();
         } catch (RuntimeException e) {
-            emit("abandoned", now(), Map.of("error", e.toString()));
+            boolean expected = e instanceof CancellationException
+                    || e.getCause() instanceof LockHeldException
+                    || e.getCause() instanceof UnavailableException;
+            emit("abandoned", now(), expected ? Map.of() : Map.of("error", e.toString()));
             return;
         }
         long heldUntil = now();
