@@ -88,6 +88,29 @@ func TestGoGuide(t *testing.T) {
 	}
 }
 
+// TestGoGuideRidesOutAnOutage stops the only server until the program of docs/use/go.md has been suspended.
+func TestGoGuideRidesOutAnOutage(t *testing.T) {
+	parallelUnlessLong(t)
+	c, program := cluster.Start(t, 1), ""
+	for _, block := range codeBlocks(t, "docs/use/go.md", "go") {
+		if strings.Contains(block.text, "AwaitResume") {
+			program = strings.ReplaceAll(block.text, "127.0.0.1:7420", c.GRPC)
+		}
+	}
+	source := filepath.Join(t.TempDir(), "main.go")
+	if err := os.WriteFile(source, []byte(program), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	job := cluster.StartProcess(t, "reindex", exec.Command(buildExample(t, source)))
+	job.WaitLog(t, "finished batch 1 ", time.Minute)
+	c.Kill(c.Servers...)
+	job.WaitLog(t, "interrupted: .*suspended", time.Minute)
+	c.Restart(c.Servers...)
+	if out := outputOf(t, job); strings.Count(out, "finished batch") != 15 {
+		t.Errorf("want 15 batches, got:\n%s", out)
+	}
+}
+
 // newSchema creates an empty PostgreSQL schema. It returns a connection to it, and the equivalent environment.
 func newSchema(t *testing.T) (*sql.DB, []string) {
 	name := fmt.Sprint("test", schemas.Add(1))
