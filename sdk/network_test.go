@@ -87,10 +87,11 @@ func TestLimitCoversASlowTokenFunction(t *testing.T) {
 	endpoints := []string{"127.0.0.1:1"}
 	for name, call := range waitingCalls {
 		withCluster(t, endpoints, func(t *testing.T, b *testCluster) {
-			c := b.open(Config{Endpoints: endpoints, Credentials: BearerTokenFunc(func(context.Context) (string, error) {
+			slow := BearerTokenFunc(func(context.Context) (string, error) {
 				time.Sleep(time.Minute)
 				return "token", nil
-			})})
+			})
+			c := b.open(Config{Endpoints: endpoints, Credentials: slow})
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()
 			start := time.Now()

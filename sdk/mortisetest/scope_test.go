@@ -306,7 +306,8 @@ func TestLimitHoldsInAnOutage(t *testing.T) {
 			defer cancel()
 			start := time.Now()
 			_, err := a.LockAll(ctx, []string{"first", "second"}, tier)
-			if !errors.Is(err, context.DeadlineExceeded) || !errors.Is(err, mortise.ErrHeld) || time.Since(start) != limit {
+			if !errors.Is(err, context.DeadlineExceeded) || !errors.Is(err, mortise.ErrHeld) ||
+				time.Since(start) != limit {
 				t.Errorf("got %v after %v", err, time.Since(start))
 			}
 			s.Heal("a")

@@ -150,7 +150,7 @@ func newLockWatch(a app) *cobra.Command {
 change of holders is reported at once; waiters and fast locks are polled. Short-lived
 states can be missed. With -o json, prints one line per change, with a timestamp in
 "at". While the cluster is unreachable, it warns and keeps retrying.
-`,
+` + cli.ExitCodes(77),
 		Args: cli.ExactArgs(1, "one name"),
 	}
 	var tier cli.TierFlag
