@@ -9,6 +9,8 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -17,10 +19,17 @@ import (
 // hostName is the name of the gateways in DNS, and in their certificates.
 const hostName = "gateway.test"
 
-// nameServer is the DNS server of one client. It answers every query with the same IPv4 addresses.
+// nameServer is a DNS server for drivers. All names without a hostEntry have the same IPv4 addresses.
 type nameServer struct {
 	ip      netip.Addr
 	records atomic.Pointer[[]netip.Addr] // if there are none, queries fail
+	hosts   sync.Map                     // hostEntry by first label, which a search domain does not change
+}
+
+// hostEntry is the state of one name. With the zero value, the name does not exist.
+type hostEntry struct {
+	ip     netip.Addr
+	silent bool // queries get no response
 }
 
 // startNameServer starts a server that responds after a delay. resolv.conf cannot name a port, so each server has a
@@ -40,7 +49,11 @@ func startNameServer(t *testing.T, delay time.Duration) *nameServer {
 			if err != nil {
 				return
 			}
-			time.AfterFunc(delay, func() { conn.WriteTo(s.answer(query[:n]), from) })
+			time.AfterFunc(delay, func() {
+				if response := s.answer(query[:n]); response != nil {
+					conn.WriteTo(response, from)
+				}
+			})
 		}
 	}()
 	return s
@@ -48,13 +61,27 @@ func startNameServer(t *testing.T, delay time.Duration) *nameServer {
 
 func (s *nameServer) publish(records ...netip.Addr) { s.records.Store(&records) }
 
-// answer returns the response to a query, in the format of RFC 1035.
+func (s *nameServer) setHost(name string, e hostEntry) {
+	label, _, _ := strings.Cut(name, ".")
+	s.hosts.Store(label, e)
+}
+
+// answer returns the response to a query, in the format of RFC 1035, or nil.
 func (s *nameServer) answer(query []byte) []byte {
-	const header, typeA, serverFailure = 12, 1, 2
+	const header, typeA, serverFailure, nameError = 12, 1, 2, 3
 	end := header + bytes.IndexByte(query[header:], 0) + 5 // the question has a name, a type and a class
 	out := slices.Concat(query[:2], []byte{0x81, 0x80, 0, 1, 0, 0, 0, 0, 0, 0}, query[header:end])
 	records := *s.records.Load()
-	if len(records) == 0 {
+	found, _ := s.hosts.Load(strings.ToLower(string(query[header+1:][:query[header]])))
+	switch host, ok := found.(hostEntry); {
+	case host.silent:
+		return nil
+	case host.ip.IsValid():
+		records = []netip.Addr{host.ip}
+	case ok:
+		out[3] |= nameError
+		return out
+	case len(records) == 0:
 		out[3] |= serverFailure
 	}
 	if query[end-3] == typeA {

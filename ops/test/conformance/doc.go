@@ -1,5 +1,6 @@
 // Package conformance tests the SDKs as real processes.
 //
+//   - TestContract runs one table of scenarios against the public API of every SDK; see docs/reference/sdks.md.
 //   - TestConformance injects faults of the cluster, and passes the history to package checker.
 //   - TestNetwork has the faults of DNS and of a client's links, cancellation, shutdown and a disaster recovery.
 //   - TestLinks requires that the SDKs keep their locks while one link between nodes drops all packets.
@@ -18,6 +19,9 @@
 // -sdks selects the drivers, as in -sdks=python,asyncio.
 //
 // # Drivers
+//
+// The drivers of TestContract make single calls on many clients, and contract_protocol_linux_test.go defines their
+// protocol. All other tests use the following one, which records when a client acts as holder.
 //
 // A driver is a program that wraps one client. Its arguments are the client name and the TTL in milliseconds; all other
 // settings come from the SDK's environment variables. It reads commands from stdin and writes events to stdout, as

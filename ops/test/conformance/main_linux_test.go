@@ -27,6 +27,10 @@ const (
 var stage string
 
 func TestMain(m *testing.M) {
+	if os.Getenv(contractDriverEnv) != "" {
+		runGoContractDriver()
+		return
+	}
 	if os.Getenv(driverEnv) != "" {
 		if err := runGoDriver(os.Args[1], os.Args[2]); err != nil {
 			fmt.Fprintln(os.Stderr, err)

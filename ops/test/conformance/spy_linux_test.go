@@ -21,8 +21,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// request has the fields of a call that a spy reads.
-type request struct {
+// spiedRequest has the fields of a call that a spy reads.
+type spiedRequest struct {
 	SessionID          string `json:"session_id"`
 	Seq                uint64 `json:"seq"`
 	FirstIncompleteSeq uint64 `json:"first_incomplete_seq"`
@@ -31,7 +31,7 @@ type request struct {
 }
 
 // searches reports whether a KeepAlive or CloseSession makes the gateway search all shards.
-func (q request) searches() bool {
+func (q spiedRequest) searches() bool {
 	sums, _ := q.Tags.(map[string]any)
 	tags, _ := q.Tags.([]any)
 	return len(sums)+len(tags)+len(q.Holds)+len(q.Names) == 0
@@ -39,10 +39,10 @@ func (q request) searches() bool {
 
 // traffic summarizes the calls of one client.
 type traffic struct {
-	acquires         int     // attempts and polls
-	acquire          request // the one with the highest seq in the latest session
-	sessions         int     // those that acquires have used
-	largestKeepAlive int     // in bytes
+	acquires         int          // attempts and polls
+	acquire          spiedRequest // the one with the highest seq in the latest session
+	sessions         int          // those that acquires have used
+	largestKeepAlive int          // in bytes
 	namedHolds       int
 }
 
@@ -66,7 +66,7 @@ func startHTTPSpy(t *testing.T, gateway string) *spy {
 	relay.ErrorLog = log.New(io.Discard, "", 0) // a client that exits cancels its polls
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
-		var q request
+		var q spiedRequest
 		if json.Unmarshal(body, &q) == nil {
 			method := path.Base(r.URL.Path)
 			if (method == "KeepAlive" || method == "CloseSession") && q.searches() {
@@ -140,15 +140,15 @@ func (r *streamRelay) Session(client lockv1.LockService_SessionServer) error {
 
 func (r *streamRelay) record(sessionID string, call *lockv1.Call) {
 	if a := call.GetAcquire(); a != nil {
-		q := request{SessionID: sessionID, Seq: a.Seq, FirstIncompleteSeq: a.FirstIncompleteSeq}
+		q := spiedRequest{SessionID: sessionID, Seq: a.Seq, FirstIncompleteSeq: a.FirstIncompleteSeq}
 		r.spy.record("Acquire", q, proto.Size(a))
 	}
 	if k := call.GetKeepAlive(); k != nil {
-		r.spy.record("KeepAlive", request{Holds: make([]any, len(k.Holds))}, proto.Size(k))
+		r.spy.record("KeepAlive", spiedRequest{Holds: make([]any, len(k.Holds))}, proto.Size(k))
 	}
 }
 
-func (s *spy) record(method string, q request, size int) {
+func (s *spy) record(method string, q spiedRequest, size int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch seen := &s.traffic; method {

@@ -221,7 +221,7 @@ public final class MortiseClient implements AutoCloseable {
 
     /**
      * Joins an election, whose leader is the holder of a lock, and returns at once. Other clients find the leader and
-     * its {@linkplain LockOptions#withValue value} with {@link #describe} and {@link #awaitChange}.
+     * its {@linkplain LockOptions#withValue value} with {@link #awaitState} and {@link #awaitChange}.
      *
      * @param options the options of each term's acquire, which must be exclusive and strict
      */
@@ -249,6 +249,15 @@ public final class MortiseClient implements AutoCloseable {
         Map<String, Object> query =
                 Map.of("name", Arguments.text("name", name), "tier", tier.name().toLowerCase(Locale.ROOT));
         return read("Describe", query, json -> LockInfo.of(name, json));
+    }
+
+    /**
+     * Is like {@link #describe(String)}, but waits without limit for the service, also if that has not started yet. Use
+     * it for the first result in a loop around {@link #awaitChange}.
+     */
+    public LockInfo awaitState(String name) throws InterruptedException {
+        Map<String, Object> query = Map.of("name", Arguments.text("name", name), "wait_ms", 0L);
+        return await(read("Describe", query, json -> LockInfo.of(name, json)));
     }
 
     /**

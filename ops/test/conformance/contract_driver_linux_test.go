@@ -1,0 +1,216 @@
+package conformance
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"runtime"
+	"sync"
+	"time"
+
+	mortise "github.com/mortise-lock/mortise/sdk"
+)
+
+// contractDriverEnv makes the test binary run as the contract driver of the Go SDK.
+const contractDriverEnv = "MORTISE_CONTRACT_DRIVER"
+
+// goCall is a request in the Go driver, with what it has produced.
+type goCall struct {
+	request
+	on     *goCall
+	inbox  chan *goCall // the requests for its body
+	cancel context.CancelFunc
+	done   chan struct{}
+	result reply
+
+	client *mortise.Client
+	grant  *mortise.Grant
+	held   interface { // the grant, or the result of LockAll
+		Err() error
+		Release(context.Context) error
+	}
+}
+
+func runGoContractDriver() {
+	calls := map[uint64]*goCall{}
+	var cancellable *goCall
+	for in := json.NewDecoder(os.Stdin); ; {
+		ctx, cancel := context.WithCancel(context.Background())
+		c := &goCall{inbox: make(chan *goCall, 16), cancel: cancel, done: make(chan struct{})}
+		if in.Decode(&c.request) != nil {
+			return
+		}
+		calls[c.ID], c.on = c, calls[c.On]
+		if c.Cancellable {
+			cancellable = c
+		}
+		switch {
+		case c.Op == opExit:
+			cancellable.cancel()
+			<-cancellable.done
+			if c.Close {
+				c.on.client.Close(ctx)
+			}
+			return
+		case c.In != 0:
+			calls[c.In].inbox <- c
+		default:
+			go c.serve(ctx)
+		}
+	}
+}
+
+var stdoutMutex sync.Mutex
+
+func (c *goCall) emit(r reply) {
+	stdoutMutex.Lock()
+	defer stdoutMutex.Unlock()
+	r.ID = c.ID
+	json.NewEncoder(os.Stdout).Encode(r)
+}
+
+func (c *goCall) serve(ctx context.Context) {
+	defer close(c.done)
+	if c.Timeout > 0 {
+		limited, cancel := context.WithTimeout(ctx, c.Timeout.duration())
+		defer cancel()
+		ctx = limited
+	}
+	err := c.run(ctx)
+	c.result.Outcome, c.result.Message = outcomeOf(err), fmt.Sprint(err)
+	c.emit(c.result)
+}
+
+func outcomeOf(err error) outcome {
+	switch {
+	case err == nil:
+		return succeeded
+	case errors.Is(err, mortise.ErrNotHeld), errors.Is(err, mortise.ErrReleased):
+		return errLost
+	case errors.Is(err, context.Canceled):
+		return errCancelled
+	case errors.Is(err, mortise.ErrInvalid):
+		return errInvalid
+	case errors.Is(err, mortise.ErrDenied):
+		return errDenied
+	case errors.Is(err, mortise.ErrHeld):
+		return errHeld
+	case errors.Is(err, mortise.ErrUnavailable):
+		return errUnavailable
+	case errors.Is(err, mortise.ErrSessionEnded):
+		return errClosed
+	}
+	return "other"
+}
+
+func (c *goCall) run(ctx context.Context) error {
+	switch on := c.on; c.Op {
+	case opOpen:
+		return c.open(ctx)
+	case opLock:
+		return c.lock(ctx)
+	case opLockAll:
+		return c.lockAll(ctx)
+	case opScope:
+		return on.client.Do(ctx, c.Name, c.body, c.options()...)
+	case opCampaign:
+		lead := func(ctx context.Context, t *mortise.Term) error { return c.body(ctx, t.Grant()) }
+		return on.client.Campaign(ctx, mortise.Candidate{Name: c.Name, Lead: lead, Options: c.options()})
+	case opWatch:
+		for _, err := range on.client.Watch(ctx, c.Name) {
+			return err
+		}
+	case opClose:
+		return on.client.Close(ctx)
+	case opCheck:
+		return on.held.Err()
+	case opRelease:
+		return on.held.Release(ctx)
+	case opState:
+		g := on.grant
+		c.result.accessors = accessors{g.Context().Err() == nil, g.Suspended()}
+		c.result.TimeLeft = time.Until(g.Deadline()) > 0
+	case opEnter:
+		return on.grant.Do(ctx, c.body)
+	case opAwaitStop:
+		if c.In == 0 {
+			ctx = on.grant.Context()
+		}
+		<-ctx.Done()
+	case opAwaitResume:
+		return on.grant.AwaitResume(context.WithoutCancel(ctx))
+	case opForget:
+		on.grant, on.held = nil, nil
+		runtime.GC()
+	case opCancel:
+		on.cancel()
+	default:
+		return errors.ErrUnsupported
+	}
+	return nil
+}
+
+func (c *goCall) open(ctx context.Context) (err error) {
+	cfg := mortise.Config{
+		Endpoints: []string{c.Endpoint}, SessionTTL: c.TTL.duration(), AllowPlaintextToken: c.AllowPlaintextToken,
+	}
+	if c.CAFile != "" {
+		cfg.TLSFiles = &mortise.TLSFiles{CA: c.CAFile}
+	}
+	if c.Token != "" {
+		cfg.Credentials = mortise.BearerToken(c.Token)
+	}
+	if c.HangingToken {
+		cfg.Credentials = mortise.BearerTokenFunc(func(context.Context) (string, error) {
+			time.Sleep(time.Minute)
+			return "late", nil
+		})
+	}
+	c.client, err = mortise.Open(ctx, cfg)
+	return err
+}
+
+func (c *goCall) options() []mortise.AcquireOption {
+	opts := []mortise.AcquireOption{
+		mortise.WithLockDelay(c.LockDelay.duration()), mortise.WithMaxSuspend(c.MaxSuspend.duration()),
+	}
+	if c.MaxHold > 0 {
+		opts = append(opts, mortise.WithMaxHold(c.MaxHold.duration()))
+	}
+	return opts
+}
+
+func (c *goCall) lock(ctx context.Context) error {
+	lock := c.on.client.Lock
+	if c.Try {
+		lock = c.on.client.TryLock
+	}
+	g, err := lock(ctx, c.Name, c.options()...)
+	if err == nil {
+		c.grant, c.held, c.result.Token = g, g, uint64(g.Token())
+	}
+	return err
+}
+
+func (c *goCall) lockAll(ctx context.Context) error {
+	grants, err := c.on.client.LockAll(ctx, c.Names, c.options()...)
+	if err != nil {
+		return err
+	}
+	c.held = grants
+	for _, name := range c.Names {
+		c.result.Tokens = append(c.result.Tokens, uint64(grants.Get(name).Token()))
+	}
+	return nil
+}
+
+func (c *goCall) body(ctx context.Context, g *mortise.Grant) error {
+	c.grant, c.held = g, g
+	c.emit(reply{Entered: true, Token: uint64(g.Token())})
+	for inner := <-c.inbox; inner.Op != opLeave; inner = <-c.inbox {
+		inner.serve(ctx)
+	}
+	return nil
+}

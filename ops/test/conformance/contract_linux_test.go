@@ -1,0 +1,155 @@
+package conformance
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/mortise-lock/mortise/ops/test/netns"
+)
+
+// A scenario is one statement about the public API of every SDK, with the steps that check it.
+type scenario struct {
+	name string
+	run  func(*trial)
+}
+
+// contract is the behaviour that all SDKs share. contractPage describes it for users.
+var contract = []scenario{
+	// Nothing acts on a lock that may be free. The steps are in contract_holds_linux_test.go.
+	{"max hold, then release, keeps the lock-delay", keepsLockDelay(opLock, byMaxHold, thenRelease)},
+	{"max hold, then scope exit, keeps the lock-delay", keepsLockDelay(opScope, byMaxHold, thenLeave)},
+	{"max hold of a leader keeps the lock-delay", keepsLockDelay(opCampaign, byMaxHold, thenStepDown)},
+	{"max hold, then close, keeps the lock-delay", keepsLockDelay(opLock, byMaxHold, thenClose)},
+	{"max hold, then scope exit and close, keeps the lock-delay",
+		keepsLockDelay(opScope, byMaxHold, thenLeave, thenClose)},
+	{"deadline, then scope exit, keeps the lock-delay", keepsLockDelay(opScope, byDeadline, thenReconnect, thenLeave)},
+	{"deadline, then close, keeps the lock-delay", keepsLockDelay(opLock, byDeadline, thenReconnect, thenClose)},
+	{"suspension, then release, keeps the lock-delay",
+		keepsLockDelay(opLock, bySuspension, thenRelease, thenReconnect)},
+	{"a completed scope leaves no lock-delay", completedScope},
+	{"the accessors agree in each state", inEachState(accessorsAgree)},
+	{"only a valid grant has time left", inEachState(timeLeftOnlyIfValid)},
+	{"a scope starts only on a valid grant", inEachState(scopeNeedsValidGrant)},
+	{"cancelling a finished acquire keeps the lock", keepsLock(opCancel, opForget)},
+	{"dropping a grant keeps the lock", keepsLock(opForget)},
+	{"a loss stops a scope", lossStopsScope},
+	{"a loss stops a leader, which campaigns again", lossStopsLeader},
+	{"a scope in a generator stops at a loss, or is refused", lossStopsGenerator},
+	{"a scope rides out a suspension", scopeRidesOutSuspension},
+	{"a leader rides out a suspension", leaderRidesOutSuspension},
+	{"close frees a bare grant", closeFreesBareGrant},
+	{"close frees the bare grant of a running thread", closeFreesGrantOfRunningThread},
+	{"close stops a scope, and keeps its lock until it ends", closeDuring(opScope)},
+	{"close stops a leader, and keeps its lock until it ends", closeDuring(opCampaign)},
+
+	// Waiting and time limits. The steps are in contract_waits_linux_test.go.
+	{"lock waits for a service that is reachable late", waitsThrough(refusedConnections, opLock)},
+	{"lock waits for a host name that resolves late", waitsThrough(unknownHost, opLock)},
+	{"campaign waits for a service that is reachable late", waitsThrough(refusedConnections, opCampaign)},
+	{"campaign waits through an outage", waitsThrough(silenceAfterContact, opCampaign)},
+	{"watch waits for a service that is reachable late", waitsThrough(refusedConnections, opWatch)},
+	{"a wait for the service logs the cause", waitWarns},
+	{"an invalid request fails at once", invalidRequest},
+	{"a limit holds if connections are refused", limitHolds(refusedConnections)},
+	{"a limit holds if the service is silent from the start", limitHolds(silence)},
+	{"a limit holds if the service falls silent", limitHolds(silenceAfterContact)},
+	{"a limit holds if DNS is silent", limitHolds(silentDNS)},
+	{"a limit holds if the token callback hangs", limitHolds(hangingToken)},
+	{"a limit on a busy lock reports held, also in an outage", limitOnBusyLock},
+	{"a grant that misses the limit is freed", missedGrant},
+	{"a try ends in an outage", tryInOutage},
+	{"cancelling returns at once in an outage", cancelInOutage},
+	{"exit with close withdraws a cancelled wait", exitWithdrawsWait(request{Op: opExit, Close: true})},
+	{"exit without close withdraws a cancelled wait", exitWithdrawsWait(request{Op: opExit})},
+	{"a nested acquire fails at once", nestedAcquireFails},
+	{"a nested acquire is never silent", nestedAcquireIsReported},
+	{"a nested try reports held", nestedTry},
+	{"another thread of the client queues silently", otherThreadQueues},
+	{"lock-all takes each name once, in UTF-8 order", lockAllOrder},
+	{"lock-all has one limit, and takes all or none", lockAllLimit},
+	{"lock-all stops waiting at a loss", lockAllLossWhileWaiting},
+	{"lock-all is invalid after any loss", lockAllLossWhileHolding},
+
+	// Networks. The steps are in contract_networks_linux_test.go.
+	{"an endpoint may have a path prefix", pathPrefix},
+	{"a URL may have an upper-case scheme and the default port", urlForms},
+	{"userinfo, a query and a fragment are refused", refusedEndpoints},
+	{"a host name may have an underscore", hostNamed("lock_service.example.com")},
+	{"a host name may have a trailing dot", hostNamed("dotted.example.com.")},
+	{"a host may be an IPv6 literal", ipv6Literal},
+	{"SNI has the host name without its trailing dot", serverName},
+	{"a host name that moves costs no lock", movedHost},
+	{"every form of an HTTP response is accepted", acceptsResponseForms},
+	{"a proxy's error page is transient", errorPagesAreTransient},
+	{"a proxy's error page is quoted", errorPagesAreQuoted},
+	{"a redirect is not followed", redirect},
+	{"a token over plaintext needs the option", plaintextToken},
+}
+
+const (
+	contractPage = "docs/reference/sdks.md"
+	// maxTrials bounds the scenarios that one SDK runs at a time.
+	maxTrials = 12
+)
+
+// TestContract runs every scenario of the contract with every SDK. A scenario must pass unless contractPage lists an
+// exception for the SDK, and must fail if it does, so the page cannot become stale.
+//
+// It is not parallel to the other tests, because their load could exceed its time bounds.
+func TestContract(t *testing.T) {
+	exceptions := readExceptions(t)
+	netns.SkipUnlessRoot(t)
+	install(t)
+	bed := startTestbed(t)
+	runEach(t, languages, func(t *testing.T, l language) {
+		driver := bed.startDriver(t, l)
+		var running sync.WaitGroup
+		defer running.Wait()
+		slots := make(chan struct{}, maxTrials)
+		for _, s := range contract {
+			slots <- struct{}{}
+			running.Go(func() {
+				defer func() { <-slots }()
+				t.Run(s.name, func(t *testing.T) {
+					err := bed.try(t, driver, s.run)
+					switch excepted := slices.Contains(exceptions[s.name], l.name); {
+					case excepted && err == nil:
+						t.Errorf("the scenario passes; remove its exception from %s", contractPage)
+					case excepted:
+						t.Logf("%s lists this exception: %v", contractPage, err)
+					case err != nil:
+						t.Error(err)
+					}
+				})
+			})
+		}
+	})
+}
+
+// readExceptions returns the names of the SDKs that contractPage exempts, by scenario.
+func readExceptions(t *testing.T) map[string][]string {
+	page, err := os.ReadFile(filepath.Join(repository, contractPage))
+	_, table, found := strings.Cut(string(page), "| scenario | clients | reason |\n|---|---|---|\n")
+	if !found {
+		t.Fatalf("%s has no table of exceptions (%v)", contractPage, err)
+	}
+	table, _, _ = strings.Cut(table, "\n\n")
+	exceptions := map[string][]string{}
+	for row := range strings.Lines(table) {
+		cells := strings.Split(strings.Trim(row, "| \n"), " | ")
+		if len(cells) != 3 || !slices.ContainsFunc(contract, func(s scenario) bool { return s.name == cells[0] }) {
+			t.Fatalf("%s: want the name of a scenario, clients and a reason in %q", contractPage, row)
+		}
+		for name := range strings.SplitSeq(strings.ToLower(cells[1]), ", ") {
+			if contractDrivers[name] == nil {
+				t.Fatalf("%s: unknown client %q in %q", contractPage, name, row)
+			}
+			exceptions[cells[0]] = append(exceptions[cells[0]], name)
+		}
+	}
+	return exceptions
+}

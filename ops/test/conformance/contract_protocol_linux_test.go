@@ -1,0 +1,113 @@
+package conformance
+
+import "time"
+
+// This file defines the protocol of the contract drivers. Such a driver reads requests from stdin and writes replies to
+// stdout, as lines of JSON. A request is one call of the SDK's public API, and runs on a thread or task of its own. The
+// driver only reports what happened; all expectations are in the scenarios. The SDK's warnings go to stderr.
+
+// An op is the kind of a request.
+type op string
+
+const (
+	opOpen op = "open" // creates a client
+
+	// Calls on a client.
+	opLock      op = "lock"      // acquires a bare grant
+	opLockAll   op = "lock_all"  // acquires Names, and reports their Tokens
+	opScope     op = "scope"     // acquires a lock, and runs a body under it
+	opCampaign  op = "campaign"  // runs a body in each term, until one returns with a valid grant
+	opGenerator op = "generator" // reads a generator that yields an item every 100 ms from within a scope
+	opWatch     op = "watch"     // returns at the first state of a lock
+	opClose     op = "close"
+	opExit      op = "exit" // cancels the Cancellable call, and ends the program as soon as that has returned
+
+	// Calls on a grant. The first two also apply to the result of opLockAll.
+	opCheck       op = "check"
+	opRelease     op = "release"
+	opState       op = "state"        // reads the accessors
+	opEnter       op = "enter"        // runs a body under the grant
+	opAwaitStop   op = "await_stop"   // waits until the SDK tells the body, or else the grant's holder, to stop
+	opAwaitResume op = "await_resume" // waits while the grant is suspended
+	opForget      op = "forget"       // drops all references to the grant, and runs the garbage collector
+
+	opCancel op = "cancel" // cancels a Cancellable call
+
+	// A body reports that it was Entered, and then runs the requests that name it as In. It does so even after it was
+	// told to stop, like work that is slow to end, and returns without an error at opLeave. That has no reply.
+	opLeave op = "leave"
+)
+
+type request struct {
+	ID uint64 `json:"id"`
+	Op op     `json:"op"`
+	// On is the ID of the request that has produced the client or grant, or that is to be cancelled.
+	On uint64 `json:"on,omitempty"`
+	// In is the ID of the request whose body makes the call, on its thread or task, or with its context.
+	In uint64 `json:"in,omitempty"`
+
+	// The settings of opOpen.
+	Endpoint            string `json:"endpoint,omitempty"`
+	TTL                 millis `json:"ttl_ms,omitempty"`
+	CAFile              string `json:"ca_file,omitempty"`
+	Token               string `json:"token,omitempty"`
+	HangingToken        bool   `json:"hanging_token,omitempty"` // the token callback takes a minute
+	AllowPlaintextToken bool   `json:"allow_plaintext_token,omitempty"`
+
+	// The arguments of an acquire.
+	Name       string   `json:"name,omitempty"`
+	Names      []string `json:"names,omitempty"`
+	Try        bool     `json:"try,omitempty"`
+	Timeout    millis   `json:"timeout_ms,omitempty"`
+	LockDelay  millis   `json:"lock_delay_ms,omitempty"`
+	MaxHold    millis   `json:"max_hold_ms,omitempty"`
+	MaxSuspend millis   `json:"max_suspend_ms,omitempty"`
+	// Only one Cancellable opLock may wait in a process, because Python can interrupt only its main thread.
+	Cancellable bool `json:"cancellable,omitempty"`
+
+	Close bool `json:"close,omitempty"` // opExit closes the client
+}
+
+// A reply reports that a call has returned with an Outcome, or that its body was Entered.
+type reply struct {
+	ID      uint64  `json:"id"`
+	Entered bool    `json:"entered"`
+	Outcome outcome `json:"outcome"`
+	Message string  `json:"message"` // of the error
+
+	Token  uint64   `json:"token"`
+	Tokens []uint64 `json:"tokens"` // parallel to Names
+	// LateItems counts the items that opGenerator has produced with an invalid grant.
+	LateItems int `json:"late_items"`
+	// The result of opState.
+	accessors
+	TimeLeft bool `json:"time_left"`
+}
+
+// accessors is the state of a grant, as the application sees it.
+type accessors struct {
+	Valid     bool `json:"valid"`
+	Suspended bool `json:"suspended"`
+}
+
+// An outcome is success, or a kind of error. A driver reports any other error as "other", which includes a request for
+// a construct that its language lacks.
+type outcome string
+
+const (
+	succeeded      outcome = "ok"
+	errHeld        outcome = "held"
+	errUnavailable outcome = "unavailable"
+	errLost        outcome = "lost"
+	errInvalid     outcome = "invalid"
+	errDenied      outcome = "denied"
+	errClosed      outcome = "closed"
+	errCancelled   outcome = "cancelled"
+)
+
+// millis is a duration in milliseconds.
+type millis int64
+
+const second millis = 1000
+
+func (m millis) duration() time.Duration { return time.Duration(m) * time.Millisecond }

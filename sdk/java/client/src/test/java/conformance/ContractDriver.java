@@ -1,0 +1,220 @@
+package conformance;
+
+import io.github.mortiselock.ClientBuilder;
+import io.github.mortiselock.Election;
+import io.github.mortiselock.Grant;
+import io.github.mortiselock.Grants;
+import io.github.mortiselock.LockOptions;
+import io.github.mortiselock.MortiseClient;
+import io.github.mortiselock.MortiseException;
+import io.github.mortiselock.core.Json;
+import java.io.BufferedReader;
+import java.io.IOException;
+import java.io.InputStreamReader;
+import java.nio.charset.StandardCharsets;
+import java.nio.file.Path;
+import java.time.Duration;
+import java.util.HashMap;
+import java.util.Map;
+import java.util.concurrent.BlockingQueue;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.TimeUnit;
+
+/**
+ * The contract driver. ops/test/conformance/contract_protocol_linux_test.go defines its protocol. An instance is a
+ * request, with the client or grant that it has produced.
+ */
+public final class ContractDriver {
+    private static final Duration NO_LIMIT = Duration.ofDays(1);
+    private static final Map<String, String> OUTCOMES = Map.of(
+            "LockHeldException", "held",
+            "UnavailableException", "unavailable",
+            "LockLostException", "lost",
+            "InvalidRequestException", "invalid",
+            "IllegalArgumentException", "invalid",
+            "DeniedException", "denied",
+            "CancellationException", "cancelled");
+
+    private final Json request;
+    private final String op;
+    private final ContractDriver on;
+    private final BlockingQueue<ContractDriver> inbox = new LinkedBlockingQueue<>(); // the requests for its body
+    private final Map<String, Object> result = new HashMap<>(Map.of("outcome", "ok"));
+    private volatile MortiseClient client;
+    private volatile CompletableFuture<Grant> future;
+    private volatile Grant grant;
+    private volatile Grants grants;
+    private boolean interrupted; // while the body waited for a request
+
+    private ContractDriver(Json request, ContractDriver on) {
+        this.request = request;
+        this.op = request.string("op");
+        this.on = on;
+    }
+
+    public static void main(String[] args) throws IOException {
+        BufferedReader in = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
+        Map<Long, ContractDriver> calls = new HashMap<>();
+        ContractDriver cancellable = null;
+        for (String line; (line = in.readLine()) != null; ) {
+            Json request = Json.parse(line);
+            ContractDriver call = new ContractDriver(request, calls.get(request.number("on")));
+            calls.put(request.number("id"), call);
+            if (request.bool("cancellable")) {
+                cancellable = call;
+            }
+            if (call.op.equals("exit")) {
+                cancellable.future.cancel(true);
+                if (request.bool("close")) {
+                    call.on.client.close();
+                }
+                return;
+            } else if (request.number("in") != 0) {
+                calls.get(request.number("in")).inbox.add(call);
+            } else {
+                new Thread(call::serveOnOwnThread).start();
+            }
+        }
+    }
+
+    /** Replies only once the calling thread has ended, because close keeps the grants of a running thread. */
+    private void serveOnOwnThread() {
+        Thread caller = new Thread(this::serve);
+        caller.start();
+        try {
+            caller.join();
+        } catch (InterruptedException e) {
+            throw new AssertionError(e);
+        }
+        emit(result);
+    }
+
+    private void emit(Map<String, Object> fields) {
+        Map<String, Object> all = new HashMap<>(fields);
+        all.put("id", request.number("id"));
+        System.out.println(Json.encode(all));
+    }
+
+    private void serve() {
+        try {
+            run(request.string("name"));
+        } catch (Exception e) {
+            boolean closed = e instanceof MortiseException m && m.reason().equals("CLIENT_CLOSED");
+            result.put("outcome", OUTCOMES.getOrDefault(e.getClass().getSimpleName(), closed ? "closed" : "other"));
+            result.put("message", e.toString());
+        }
+    }
+
+    private void run(String name) throws Exception {
+        switch (op) {
+            case "open" -> open();
+            case "lock" -> {
+                future = request.bool("cancellable") ? on.client.lockAsync(name, options()) : null;
+                grant = future != null ? future.get() : on.client.lock(name, options());
+                result.put("token", grant.token());
+            }
+            case "lock_all" -> {
+                grants = on.client.lockAll(request.strings("names"), options());
+                result.put("tokens", request.strings("names").stream().map(n -> grants.get(n).token()).toList());
+            }
+            case "scope" -> on.client.withLock(name, options(), this::body);
+            case "campaign" -> campaign(name);
+            case "watch" -> on.client.awaitState(name);
+            case "close" -> on.client.close();
+            case "check" -> {
+                Runnable check = on.grants != null ? on.grants::check : on.grant::check;
+                check.run();
+            }
+            case "release" -> (on.grants != null ? on.grants : on.grant).close();
+            case "state" -> {
+                result.put("valid", on.grant.isValid());
+                result.put("suspended", on.grant.isSuspended());
+                result.put("time_left", !on.grant.remaining().isZero());
+            }
+            case "await_stop" -> awaitStop();
+            case "await_resume" -> on.grant.awaitResume(NO_LIMIT);
+            case "forget" -> {
+                on.grant = null;
+                on.future = null;
+                System.gc();
+            }
+            case "cancel" -> on.future.cancel(true);
+            default -> throw new UnsupportedOperationException(op);
+        }
+    }
+
+    private Duration duration(String key) {
+        return Duration.ofMillis(request.number(key));
+    }
+
+    private void open() {
+        ClientBuilder builder = MortiseClient.builder().endpoints(request.string("endpoint")).ttl(duration("ttl_ms"));
+        if (!request.string("ca_file").isEmpty()) {
+            builder.caFile(Path.of(request.string("ca_file")));
+        }
+        if (!request.string("token").isEmpty()) {
+            builder.token(request.string("token"));
+        }
+        if (request.bool("hanging_token")) {
+            builder.token(() -> new CompletableFuture<String>().completeOnTimeout("late", 1, TimeUnit.MINUTES).join());
+        }
+        client = builder.allowPlaintextToken(request.bool("allow_plaintext_token")).build();
+    }
+
+    private LockOptions options() {
+        LockOptions options = LockOptions.exclusive()
+                .withLockDelay(duration("lock_delay_ms"))
+                .withMaxSuspend(duration("max_suspend_ms"));
+        if (request.number("max_hold_ms") > 0) {
+            options = options.withMaxHold(duration("max_hold_ms"));
+        }
+        boolean limited = request.bool("try") || request.number("timeout_ms") > 0;
+        return limited ? options.withTimeout(duration("timeout_ms")) : options;
+    }
+
+    private void campaign(String name) throws InterruptedException {
+        CompletableFuture<Election> election = new CompletableFuture<>();
+        election.complete(on.client.campaign(name, options(), term -> {
+            body(term);
+            if (term.isValid()) {
+                election.join().close();
+            }
+        }));
+        election.join().await();
+    }
+
+    private Void body(Grant held) {
+        grant = held;
+        interrupted = false;
+        emit(Map.of("entered", true, "token", held.token()));
+        for (ContractDriver inner = nextRequest(); !inner.op.equals("leave"); inner = nextRequest()) {
+            inner.serve();
+            inner.emit(inner.result);
+        }
+        return null;
+    }
+
+    private ContractDriver nextRequest() {
+        while (true) {
+            try {
+                return inbox.take();
+            } catch (InterruptedException e) {
+                interrupted = true;
+            }
+        }
+    }
+
+    /** A leader is told to stop by an interrupt, and other work by its grant. */
+    private void awaitStop() {
+        try {
+            if (request.number("in") == 0 || !on.op.equals("campaign")) {
+                on.grant.awaitEnd(NO_LIMIT);
+            } else if (!on.interrupted) {
+                Thread.sleep(NO_LIMIT.toMillis());
+            }
+        } catch (InterruptedException e) {
+            on.interrupted = true;
+        }
+    }
+}

@@ -1,0 +1,114 @@
+"""The contract driver of AsyncClient. ops/test/conformance/contract_protocol_linux_test.go defines its protocol."""
+
+import asyncio
+import sys
+from contextlib import suppress
+
+from contract_driver import BaseCall
+
+import mortise
+
+
+class Call(BaseCall):
+    def __init__(self, line):
+        super().__init__(line)
+        self.inbox = asyncio.Queue()  # the requests for its body
+        self.task = None
+        self.stopped = False  # the body was cancelled while it waited for a request
+
+    async def serve(self):
+        try:
+            if coroutine := getattr(self, self.op)():
+                await coroutine
+        except (Exception, asyncio.CancelledError) as e:
+            self.fail(e)
+        self.emit(**self.result)
+
+    async def body(self, grant):
+        self.stopped = False
+        self.entered(grant)
+        while (inner := await self.next_request()).op != "leave":
+            await inner.serve()
+
+    async def next_request(self):
+        while True:
+            try:
+                return await self.inbox.get()
+            except asyncio.CancelledError:
+                self.stopped = True
+
+    def open(self):
+        self.connect(mortise.AsyncClient, lambda: asyncio.sleep(60, "late"))
+
+    async def lock(self):
+        self.grant = await self.on.client.lock(self.name, **self.options)
+        self.result["token"] = self.grant.token
+
+    async def lock_all(self):
+        self.grant = await self.on.client.lock_all(self.names, **self.options)
+        self.result["tokens"] = [self.grant[name].token for name in self.names]
+
+    async def scope(self):
+        async with self.on.client.lock(self.name, **self.options) as grant:
+            await self.body(grant)
+
+    async def campaign(self):
+        await self.on.client.campaign(self.name, self.body, **self.options)
+
+    async def generator(self):
+        async def items():
+            async with self.on.client.lock(self.name) as grant:
+                self.entered(grant)
+                while True:
+                    await asyncio.sleep(0.1)
+                    yield grant.valid
+
+        source = items()
+        while True:
+            valid = await asyncio.ensure_future(anext(source))  # a task per item, as with wait_for before Python 3.12
+            self.result["late_items"] += not valid
+
+    async def watch(self):
+        await anext(self.on.client.watch(self.name))
+
+    async def close(self):
+        await self.on.client.close()
+
+    async def release(self):
+        await self.on.grant.release()
+
+    async def enter(self):
+        async with self.on.grant as grant:
+            await self.body(grant)
+
+    async def await_stop(self):
+        if not self.within:
+            await self.on.grant.wait()
+        elif not self.within.stopped:
+            with suppress(asyncio.CancelledError):
+                await asyncio.Future()
+
+    async def await_resume(self):
+        await self.on.grant.wait_resumed()
+
+    def cancel(self):
+        self.on.task.cancel()
+
+
+async def main():
+    stdin, cancellable = asyncio.StreamReader(), None
+    await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(stdin), sys.stdin)
+    while (call := Call(await stdin.readline())).op != "exit":
+        if call.within:
+            call.within.inbox.put_nowait(call)
+        else:
+            call.task = asyncio.create_task(call.serve())
+        if call.request.get("cancellable"):
+            cancellable = call.task
+    if call.request.get("close"):  # otherwise asyncio.run cancels the task
+        cancellable.cancel()
+        await cancellable
+        await call.close()
+
+
+asyncio.run(main())

@@ -1,0 +1,165 @@
+"""The contract driver of Client. ops/test/conformance/contract_protocol_linux_test.go defines its protocol."""
+
+import asyncio
+import gc
+import json
+import os
+import queue
+import signal
+import sys
+import threading
+import time
+
+import mortise
+
+OUTCOMES = {
+    mortise.HeldError: "held",
+    mortise.UnavailableError: "unavailable",
+    mortise.LostError: "lost",
+    mortise.InvalidError: "invalid",
+    mortise.DeniedError: "denied",
+    KeyboardInterrupt: "cancelled",
+    asyncio.CancelledError: "cancelled",
+}
+calls = {}  # by ID
+
+
+class BaseCall:
+    """A request, with the client or grant that it has produced. Each op is a method."""
+
+    def __init__(self, line):
+        self.request = request = json.loads(line)
+        self.op, self.name, self.names = request["op"], request["name"], request.get("names", [])
+        self.on, self.within = calls.get(request.get("on")), calls.get(request.get("in"))
+        self.options = {key.removesuffix("_ms"): ms / 1000 for key, ms in request.items() if key.endswith("_ms")}
+        if request.get("try"):
+            self.options["timeout"] = 0
+        self.client = self.grant = None
+        self.result = {"outcome": "ok", "late_items": 0}
+        calls[request["id"]] = self
+
+    def emit(self, **fields):
+        os.write(1, f"{json.dumps({'id': self.request['id'], **fields})}\n".encode())
+
+    def fail(self, error):
+        other = "closed" if str(error) == "the client is closed" else "other"
+        outcome = next((name for kind, name in OUTCOMES.items() if isinstance(error, kind)), other)
+        self.result.update(outcome=outcome, message=repr(error))
+
+    def connect(self, kind, hanging_token):
+        settings = {key: self.request.get(key) for key in ("ca_file", "token", "allow_plaintext_token")}
+        if self.request.get("hanging_token"):
+            settings["token"] = hanging_token
+        self.client = kind([self.request["endpoint"]], **self.options, **settings)
+
+    def entered(self, grant):
+        self.grant = grant
+        self.emit(entered=True, token=grant.token)
+
+    def check(self):
+        self.on.grant.check()
+
+    def state(self):
+        grant = self.on.grant
+        self.result.update(valid=grant.valid, suspended=grant.suspended, time_left=grant.remaining > 0)
+
+    def forget(self):
+        self.on.grant = None
+        gc.collect()
+
+
+class Call(BaseCall):
+    def __init__(self, line):
+        super().__init__(line)
+        self.inbox = queue.SimpleQueue()  # the requests for its body
+
+    def serve(self):
+        try:
+            getattr(self, self.op)()
+        except (Exception, KeyboardInterrupt) as e:
+            self.fail(e)
+        self.emit(**self.result)
+
+    def body(self, grant):
+        self.entered(grant)
+        while (inner := self.inbox.get()).op != "leave":
+            inner.serve()
+
+    def open(self):
+        self.connect(mortise.Client, lambda: time.sleep(60) or "late")
+
+    def lock(self):
+        self.grant = self.on.client.lock(self.name, **self.options)
+        self.result["token"] = self.grant.token
+
+    def lock_all(self):
+        self.grant = self.on.client.lock_all(self.names, **self.options)
+        self.result["tokens"] = [self.grant[name].token for name in self.names]
+
+    def scope(self):
+        with self.on.client.lock(self.name, **self.options) as grant:
+            self.body(grant)
+
+    def campaign(self):
+        self.on.client.campaign(self.name, self.body, **self.options)
+
+    def generator(self):
+        def items():
+            with self.on.client.lock(self.name) as grant:
+                self.entered(grant)
+                while not grant.wait(0.1):
+                    yield grant.valid
+
+        for valid in items():
+            self.result["late_items"] += not valid
+
+    def watch(self):
+        next(self.on.client.watch(self.name))
+
+    def close(self):
+        self.on.client.close()
+
+    def release(self):
+        self.on.grant.release()
+
+    def enter(self):
+        with self.on.grant as grant:
+            self.body(grant)
+
+    def await_stop(self):
+        self.on.grant.wait()
+
+    def await_resume(self):
+        self.on.grant.wait_resumed()
+
+    def cancel(self):
+        if self.on.grant:
+            raise NotImplementedError("a blocking call cannot be cancelled after it has returned")
+        signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
+
+
+def read_requests(main_inbox):
+    for call in map(Call, sys.stdin):
+        if call.op == "exit":
+            call.cancel()
+            return main_inbox.put(call)
+        if call.within:
+            call.within.inbox.put(call)
+        elif call.request.get("cancellable"):
+            main_inbox.put(call)
+        else:
+            threading.Thread(target=call.serve, daemon=True).start()
+
+
+def main():
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job starts with SIGINT ignored
+    inbox = queue.SimpleQueue()
+    threading.Thread(target=read_requests, args=(inbox,), daemon=True).start()
+    while (call := inbox.get()).op != "exit":
+        call.serve()
+    if call.request.get("close"):
+        call.close()
+
+
+if __name__ == "__main__":
+    main()

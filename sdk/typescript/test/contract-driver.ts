@@ -1,0 +1,178 @@
+// The contract driver. ops/test/conformance/contract_protocol_linux_test.go defines its protocol.
+
+import { EventEmitter, on, once } from "node:events";
+import { createInterface } from "node:readline";
+import { setTimeout as sleep } from "node:timers/promises";
+import { Client, type Grant, type Grants, type LockOptions } from "mortise-lock";
+
+interface Request {
+  id: number;
+  op: string;
+  on: number;
+  in?: number;
+  endpoint: string;
+  ttl_ms?: number;
+  ca_file?: string;
+  token?: string;
+  hanging_token?: boolean;
+  allow_plaintext_token?: boolean;
+  name: string;
+  names?: string[];
+  try?: boolean;
+  timeout_ms?: number;
+  lock_delay_ms?: number;
+  max_hold_ms?: number;
+  max_suspend_ms?: number;
+  cancellable?: boolean;
+  close?: boolean;
+}
+
+const outcomes: Record<string, string> = {
+  HeldError: "held",
+  UnavailableError: "unavailable",
+  LostError: "lost",
+  InvalidError: "invalid",
+  DeniedError: "denied",
+  AbortError: "cancelled",
+};
+const calls = new Map<number, Call>();
+
+/** A request, with the client or grant that it has produced. */
+class Call {
+  readonly inbox = new EventEmitter(); // the requests for its body
+  readonly cancel = new AbortController();
+  readonly result = { outcome: "ok", message: "", token: 0, tokens: [] as number[], late_items: 0 };
+  client!: Client;
+  grant?: Grant;
+  grants?: Grants;
+
+  constructor(readonly request: Request) {}
+
+  emit(fields: object) {
+    console.log(JSON.stringify({ id: this.request.id, ...fields }));
+  }
+
+  /** `stop` is the signal of the body that makes the call. */
+  async serve(stop?: AbortSignal) {
+    try {
+      await this.run(calls.get(this.request.on)!, stop);
+    } catch (e) {
+      const { name, message } = e as Error;
+      this.result.outcome = outcomes[name] ?? (message === "the client is closed" ? "closed" : "other");
+      this.result.message = message;
+    }
+    this.emit(this.result);
+  }
+
+  async run(target: Call, stop?: AbortSignal): Promise<unknown> {
+    const { op, name, names = [] } = this.request;
+    switch (op) {
+      case "open":
+        return this.open();
+      case "lock":
+        this.grant = await target.client.lock(name, this.options());
+        this.result.token = this.grant.token;
+        return;
+      case "lock_all":
+        this.grants = await target.client.lockAll(names, this.options());
+        this.result.tokens = names.map((name) => this.grants!.get(name)!.token);
+        return;
+      case "scope":
+        return target.client.withLock(name, this.body, this.options());
+      case "campaign":
+        return target.client.campaign(name, this.body, this.options());
+      case "generator":
+        for await (const valid of this.items(target.client)) this.result.late_items += Number(!valid);
+        return;
+      case "watch":
+        return target.client.watch(name).next();
+      case "close":
+        return target.client.close();
+      case "check":
+        return (target.grants ?? target.grant!).check();
+      case "release":
+        return (target.grants ?? target.grant!).release();
+      case "state": {
+        const { valid, suspended, remainingMs } = target.grant!;
+        return Object.assign(this.result, { valid, suspended, time_left: remainingMs > 0 });
+      }
+      case "enter": {
+        await using grant = target.grant!;
+        return await this.body(grant, grant.signal);
+      }
+      case "await_stop":
+        stop ??= target.grant!.signal;
+        return stop.aborted || once(stop, "abort");
+      case "await_resume":
+        return target.grant!.resumed();
+      case "forget":
+        target.grant = undefined;
+        return gc!();
+      case "cancel":
+        return target.cancel.abort();
+      default:
+        throw new Error(`${op} is not supported`);
+    }
+  }
+
+  open() {
+    const r = this.request;
+    this.client = new Client({
+      endpoints: [r.endpoint],
+      ttlMs: r.ttl_ms,
+      caFile: r.ca_file,
+      token: r.hanging_token ? () => sleep(60_000, "late") : r.token,
+      allowPlaintextToken: r.allow_plaintext_token,
+    });
+  }
+
+  options(): LockOptions {
+    const r = this.request;
+    return {
+      timeoutMs: r.try ? 0 : r.timeout_ms,
+      lockDelayMs: r.lock_delay_ms,
+      maxHoldMs: r.max_hold_ms,
+      maxSuspendMs: r.max_suspend_ms,
+      signal: r.cancellable ? this.cancel.signal : undefined,
+    };
+  }
+
+  readonly body = async (grant: Grant, stop: AbortSignal) => {
+    this.grant = grant;
+    this.emit({ entered: true, token: grant.token });
+    for await (const [inner] of on(this.inbox, "call")) {
+      if (inner.request.op === "leave") return;
+      await inner.serve(stop);
+    }
+  };
+
+  async *items(client: Client) {
+    await using grant = await client.lock(this.request.name);
+    this.emit({ entered: true, token: grant.token });
+    while (await sleep(100, true, { signal: grant.signal }).catch(() => false)) yield grant.valid;
+  }
+}
+
+let cancelWait = async () => {};
+for await (const line of createInterface({ input: process.stdin })) {
+  const request: Request = JSON.parse(line);
+  if (request.op === "exit") {
+    await cancelWait();
+    if (request.close) await calls.get(request.on)!.client.close();
+    break;
+  }
+  const call = new Call(request);
+  calls.set(request.id, call);
+  if (request.in) {
+    calls.get(request.in)!.inbox.emit("call", call);
+    continue;
+  }
+  const returned = call.serve();
+  if (request.cancellable) {
+    cancelWait = () => {
+      call.cancel.abort();
+      return returned;
+    };
+  }
+}
+process.stdin.destroy();
