@@ -5,7 +5,6 @@ import type { Grant } from "./grant.js";
 import { Grants } from "./grants.js";
 import { Hold } from "./hold.js";
 import { type Context, FastLease, type Lease } from "./lease.js";
-import { inOwnContext, warnIfNested } from "./nesting.js";
 import {
   booleanFromEnv,
   callable,
@@ -25,6 +24,9 @@ import { keepAlive, onAbort, type Signals, sleep } from "./waiting.js";
 const { setMaxListeners } = process.getBuiltinModule("node:events");
 const { readFile } = process.getBuiltinModule("node:fs/promises");
 const { hostname } = process.getBuiltinModule("node:os");
+
+/** How long a wait behind a hold of its own client stays silent, because tasks that take turns are normal. */
+const nestingWarningMs = 5000;
 
 /** One hold of a lock. `token` is 0 in the fast tier. */
 export interface Holder {
@@ -134,7 +136,7 @@ export class Client implements AsyncDisposable {
   }
 
   /**
-   * Acquires a lock. Locks are not reentrant: within a scope of the same lock, the call warns and waits.
+   * Acquires a lock. Locks are not reentrant: the call also waits for this client's holds, and warns if that lasts.
    *
    * At the timeout it rejects with HeldError if the service has said that the lock is busy, and otherwise with
    * UnavailableError. After any failure the acquire is cancelled in the background.
@@ -168,7 +170,7 @@ export class Client implements AsyncDisposable {
   #bounded<T>({ timeoutMs = Infinity, signal }: LockOptions, run: (bounds: Bounds) => Promise<T>): Promise<T> {
     const waits = timeoutMs > 0;
     const until = waits ? now() + timeoutMs : this.#context.transport.soon();
-    const call = inOwnContext(() => run({ until, waits, signals: [signal, this.#closed.signal] }));
+    const call = run({ until, waits, signals: [signal, this.#closed.signal] });
     this.#acquiring.add(call);
     return keepAlive(call).finally(() => this.#acquiring.delete(call));
   }
@@ -205,9 +207,12 @@ export class Client implements AsyncDisposable {
     };
     const started = now();
     let held: HeldError | undefined;
+    let checkNestingAt = bounds.waits ? started + nestingWarningMs : Infinity;
     const onBusy = (error: HeldError) => {
       held = error;
-      if (bounds.waits) warnIfNested(fields, this.#context.log);
+      if (now() < checkNestingAt) return;
+      checkNestingAt = Infinity;
+      this.#holdsOf(name, tier).find((hold) => hold.grantedAt <= started)?.warnOfNesting();
     };
     for (;;) {
       for (const signal of bounds.signals) signal?.throwIfAborted();
@@ -394,8 +399,12 @@ export class Client implements AsyncDisposable {
 
   /** @internal Returns the signals of the client's grants of a strict lock. */
   signalsOf(name: string): AbortSignal[] {
+    return this.#holdsOf(name, "strict").map((hold) => hold.signal);
+  }
+
+  #holdsOf(name: string, tier: Tier): Hold[] {
     const holds = [...this.#context.leases].flatMap((lease) => [...lease.holds]);
-    return holds.filter((hold) => hold.name === name && hold.request.tier === "strict").map((hold) => hold.signal);
+    return holds.filter((hold) => hold.name === name && hold.request.tier === tier);
   }
 
   #call<M extends keyof Responses>(method: M, fields: Fields, signal?: AbortSignal, until?: number) {

@@ -2,7 +2,6 @@ import type { Mode } from "./api.js";
 import { now } from "./clock.js";
 import { LostError } from "./errors.js";
 import type { Hold } from "./hold.js";
-import { enterScope } from "./nesting.js";
 import { keepAlive, sleep } from "./waiting.js";
 
 /**
@@ -86,7 +85,7 @@ export class Grant implements AsyncDisposable {
 
   /** @internal Begins a scope, which tells Client.close that work uses the lock. Returns the function that ends it. */
   enter(): () => Promise<void> {
-    enterScope(this.#hold);
+    this.#hold.scoped = true;
     return async () => {
       const { reported } = this.#hold;
       try {

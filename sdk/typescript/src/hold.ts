@@ -31,6 +31,7 @@ export function refreshOnRead(signal: AbortSignal, refresh: () => unknown, onThr
 /** A delivered grant. */
 export class Hold {
   readonly name: string;
+  readonly grantedAt = now();
   /** The application has entered a scope that will release the hold. */
   scoped = false;
   /** Why the application must not act as holder. A resumption clears it. */
@@ -42,6 +43,7 @@ export class Hold {
   private endError?: LostError;
   private closing = false;
   private suspect = false;
+  private warnedOfNesting = false;
   private controller: AbortController;
   private handle?: WeakRef<Grant>;
   private readonly limit: number; // the end of the maximum hold
@@ -55,7 +57,7 @@ export class Hold {
     public deadline: number,
   ) {
     this.name = request.name;
-    this.limit = now() + (options.maxHoldMs ?? Infinity);
+    this.limit = this.grantedAt + (options.maxHoldMs ?? Infinity);
     this.maxSuspendMs = clockMargin * (options.maxSuspendMs ?? 0);
     this.controller = this.newController();
   }
@@ -70,10 +72,6 @@ export class Hold {
   /** Aborts with the next stopError. */
   get signal(): AbortSignal {
     return this.controller.signal;
-  }
-
-  get ended(): boolean {
-    return !!this.endError;
   }
 
   /** A suspension has told the work to stop. Unless the hold resumes, it must end as a lost one (H19). */
@@ -94,6 +92,14 @@ export class Hold {
     this.handle = undefined;
     const cause = "its grant was dropped without a release";
     process.emitWarning(`lock "${this.name}" stays held until the client is closed: ${cause}`, "MortiseWarning");
+  }
+
+  /** Warns once that the client waits for this hold. Only the application knows whether that is a deadlock. */
+  warnOfNesting(): void {
+    if (this.warnedOfNesting) return;
+    this.warnedOfNesting = true;
+    const risk = "locks are not reentrant, so the holder can deadlock if it awaits that acquire";
+    this.lease.log("warn", `an acquire is still waiting for lock "${this.name}", which this client holds: ${risk}`);
   }
 
   /**

@@ -12,7 +12,7 @@ export interface Logger {
   debug(message: string): unknown;
   /** Changes of the gateway, and resumptions. */
   info(message: string): unknown;
-  /** Late renewals, suspensions, lost locks, and waits for an unavailable service or for an enclosing scope. */
+  /** Late renewals, suspensions, lost locks, and waits for an unavailable service or for the client's own hold. */
   warn(message: string): unknown;
 }
 

@@ -242,30 +242,18 @@ simulatedTest("close withdraws the wait for a fast lock", async (s) => {
   assert.equal(sent(s, "Release").length, 1);
 });
 
-const scopes: Record<string, (s: Simulation, work: () => Promise<unknown>) => Promise<unknown>> = {
-  withLock: (s, work) => s.client.withLock("a", work),
-  campaign: (s, work) => s.client.campaign("a", work),
-  async "await using"(s, work) {
-    await using _ = await s.client.lock("a");
-    await work();
-  },
-  async lockAll(s, work) {
-    await using _ = await s.client.lockAll(["a", "b"]);
-    await work();
-  },
-};
-
-for (const [title, scope] of Object.entries(scopes)) {
-  simulatedTest(`only a wait that is nested in ${title} warns`, async (s) => {
-    const { warnings } = start(s);
-    const nest = (timeoutMs: number) => assert.rejects(s.client.lock("a", { timeoutMs }), /HeldError/);
-    await settle(s, Promise.all([1, 2, 3].map(() => scope(s, () => delay(100)))), ttlMs);
-    await settle(s, scope(s, () => nest(0)));
-    assert.equal(warnings.length, 0);
-    await settle(s, scope(s, () => s.client.withLock("other", () => nest(5000))), ttlMs);
-    assert.deepEqual(warnings.map((warning) => warning.includes("not reentrant")), [true]);
-  });
-}
+simulatedTest("only a long wait behind one hold of the same client warns, and only once", async (s) => {
+  const { held, warnings } = start(s);
+  const wait = (name: string, timeoutMs: number) => assert.rejects(s.client.lock(name, { timeoutMs }), /HeldError/);
+  const takeTurn = () => s.client.withLock("a", () => delay(4000));
+  await settle(s, Promise.all([1, 2, 3].map(takeTurn)), 3 * ttlMs);
+  held.add("rival's");
+  await settle(s, s.client.lock("a"));
+  await settle(s, Promise.all([wait("a", 0), wait("a", 4000), wait("rival's", ttlMs)]), 2 * ttlMs);
+  assert.equal(warnings.length, 0);
+  await settle(s, Promise.all([wait("a", ttlMs), wait("a", ttlMs)]), 2 * ttlMs);
+  assert.deepEqual(warnings.map((warning) => /"a".*not reentrant/.test(warning)), [true]);
+});
 
 simulatedTest("lockAll takes each name once, in the order of UTF-8", async (s) => {
   const { held } = start(s);
@@ -300,10 +288,11 @@ simulatedTest("the grants of lockAll read the clock, and their scope outlasts cl
     assert.fail("the scope has started");
   }, LostError);
   await assert.rejects(lost.release(), LostError);
-  const scope = scopes.lockAll(s, async () => {
+  const scope = async () => {
+    await using _ = await s.client.lockAll(["a", "b"]);
     await s.client.close();
     assert.deepEqual([...held], ["a", "b"]);
-  });
-  await assert.rejects(settle(s, scope), { reason: "closed" });
+  };
+  await assert.rejects(settle(s, scope()), { reason: "closed" });
   assert.equal(held.size, 0);
 });

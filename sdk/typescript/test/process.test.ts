@@ -1,4 +1,4 @@
-// Tests of whole programs against a real server: their warnings, their end, and the guide's example of an outage.
+// Tests of whole programs against a real server: their end, and the guide's example of an outage.
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
@@ -35,12 +35,6 @@ test("programs", async (t) => {
     ended.child.stdin!.end();
     await ended;
     assert.equal((await rival.describe("busy")).waiters, 0);
-  });
-
-  await t.test("a nested acquire warns without a logger", async () => {
-    const { ended } = script(`process.on("warning", ({ message }) => /reentrant/.test(message) && client.close());
-      await client.withLock("nested", () => client.lock("nested")).catch(() => {});`);
-    assert.match((await ended).stderr, /MortiseWarning.*not reentrant/);
   });
 
   await t.test("the guide's program rides out an outage", async () => {
