@@ -83,6 +83,11 @@ export class Grant implements AsyncDisposable {
     return this.enter();
   }
 
+  /** @internal */
+  get hold(): Hold {
+    return this.#hold;
+  }
+
   /** @internal Begins a scope, which tells Client.close that work uses the lock. Returns the function that ends it. */
   enter(): () => Promise<void> {
     this.#hold.scoped = true;

@@ -14,12 +14,6 @@ function firstOf(signals: AbortSignal[], onThrow: () => void): AbortSignal {
   return refreshOnRead(controller.signal, refresh, onThrow);
 }
 
-/** Is like Promise.all, but waits for the others if one rejects. */
-async function finishAll<T>(promises: Promise<T>[]): Promise<T[]> {
-  await Promise.allSettled(promises);
-  return Promise.all(promises);
-}
-
 /**
  * The result of Client.lockAll. `await using` treats it like a Grant.
  *
@@ -62,20 +56,27 @@ export class Grants implements AsyncDisposable {
     this.signal.throwIfAborted();
   }
 
-  /** Releases all locks, and returns whether the service confirmed each. Throws LostError if a grant was not valid. */
+  /**
+   * Releases all locks, and returns whether the service confirmed each. Throws LostError if a grant was not valid. If
+   * the time of one has run out, the work under all was interrupted, so all end as lost and keep their lock-delay.
+   */
   async release(): Promise<boolean> {
-    const confirmed = await finishAll(this.#grants.map((grant) => grant.release()));
-    return confirmed.every(Boolean);
+    const interruption = this.#grants.map(({ hold }) => hold.interruption()).find(Boolean);
+    if (interruption) for (const { hold } of this.#grants) hold.lose(interruption);
+    const releases = this.#grants.map((grant) => grant.release());
+    await Promise.allSettled(releases); // a loss must not end the wait for the others
+    return (await Promise.all(releases)).every(Boolean);
   }
 
   get [Symbol.asyncDispose](): () => Promise<void> {
     this.check();
-    const exits = this.#grants.map((grant) => grant.enter());
+    for (const { hold } of this.#grants) hold.scoped = true;
     return async () => {
+      const reported = this.#loss.reported || this.#grants.some(({ hold }) => hold.reported);
       try {
-        await finishAll(exits.map((exit) => exit()));
+        await this.release();
       } catch (e) {
-        if (!this.#loss.reported) throw e;
+        if (!reported) throw e;
       }
     };
   }

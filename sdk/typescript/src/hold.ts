@@ -79,6 +79,13 @@ export class Hold {
     return !!this.suspension && !this.options.continueFenced;
   }
 
+  /** If the hold is invalid because its time has run out, returns the reason with which a release ends it. */
+  interruption(): string | undefined {
+    if (this.update(now())) return this.paused ? "deadline" : undefined;
+    const { reason } = this.endError!;
+    return ["max_hold", "deadline", "denied", "unconfirmed"].includes(reason) ? reason : undefined;
+  }
+
   /** Returns the application's handle. */
   grant(): Grant {
     const grant = this.handle?.deref() ?? new Grant(this);

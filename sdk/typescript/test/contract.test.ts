@@ -296,3 +296,22 @@ simulatedTest("the grants of lockAll read the clock, and their scope outlasts cl
   await assert.rejects(settle(s, scope()), { reason: "closed" });
   assert.equal(held.size, 0);
 });
+
+for (const ending of ["release", "await using"]) {
+  simulatedTest(`${ending} keeps the lock-delay of all locks of lockAll if one is interrupted`, async (s) => {
+    const { held } = start(s);
+    const grants = await settle(s, s.client.lockAll(["a", "b"], { maxHoldMs: 1000, lockDelayMs: 8000 }));
+    const work = async () => {
+      await using _ = ending === "release" ? undefined : grants;
+      await once(grants.signal, "abort");
+      assert.ok(grants.get("b").valid); // it was granted later
+      if (ending === "release") await grants.release();
+      else grants.get("a").check();
+    };
+    await assert.rejects(settle(s, work(), 1100), { reason: "max_hold" });
+    await s.runUntil(9000);
+    assert.deepEqual([...held], ["a", "b"]);
+    await s.runUntil(9200);
+    assert.equal(held.size, 0);
+  });
+}
