@@ -247,10 +247,12 @@ export class Client implements AsyncDisposable {
       if (!this.#opening || this.#opening.ended.aborted) this.#opening = this.#openSession();
       const opening = this.#opening;
       opening.waiters++;
+      opening.waits = true;
       opening.until = Infinity;
       await sleep(until - now(), opening.ended, ...signals);
       // The call outlasts its waiters, or else acquires whose limit is below the time to connect would never succeed.
-      if (--opening.waiters === 0) opening.until = this.#context.transport.soon();
+      opening.waits = --opening.waiters > 0;
+      if (!opening.waits) opening.until = this.#context.transport.soon();
       error = opening.error;
     }
   }

@@ -133,7 +133,7 @@ export class Transport {
     body: () => Fields,
     options: CallOptions = {},
   ): Promise<[Responses[M], number]> {
-    const { signals = [], once = false, waits = false, state = new CallState<Gateway>() } = options;
+    const { signals = [], once = false, state = new CallState<Gateway>() } = options;
     const { failover } = this.gateways;
     const soon = this.soon();
     const ended = new AbortController();
@@ -192,7 +192,7 @@ export class Transport {
           if (attempt === latest) due = time + error.retryAfterMs + backoff(failures++);
           else due = Math.max(due, time + error.retryAfterMs);
         }
-        const end = options.until ?? soon;
+        const { until: end = soon, waits } = options; // the caller may have changed them
         if (end <= Math.max(inFlight || waits ? 0 : due, time) || (once && latest && due <= time)) {
           throw error ?? new UnavailableError(`${method} timed out`);
         }

@@ -1,5 +1,6 @@
 // Timers and signals. Those of the client do not keep the process alive, and neither do its sockets, so that an outage
-// cannot delay the end of a program. A held lock does, and so does anything that is passed to keepAlive.
+// cannot prevent the end of a program. A held lock does, and so does anything that is passed to keepAlive. Node.js
+// itself always waits for a pending connect or DNS lookup.
 
 import { realTime } from "./clock.js";
 

@@ -232,6 +232,14 @@ for (const [stage, options] of Object.entries({ token: { token: forever }, looku
   });
 }
 
+simulatedTest("a wait that has ended causes no warning", async (s) => {
+  const { warnings } = start(s);
+  s.serve = silence;
+  await assertTimesOut(s, s.client.lock("a", { timeoutMs: 1000 }), /UnavailableError/);
+  await s.runUntil(2 * ttlMs);
+  assert.deepEqual(warnings, []);
+});
+
 simulatedTest("close withdraws the wait for a fast lock", async (s) => {
   const { serve } = start(s);
   s.serve = silence;
