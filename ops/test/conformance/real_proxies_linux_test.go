@@ -229,7 +229,11 @@ func loseGateways(w *world, clients []*proxiedClient) {
 			})
 		}
 		running.Wait()
+		if w.T.Failed() {
+			w.T.FailNow() // further faults would bury the cause in the logs
+		}
 	}
+	requirePairs("before any fault")
 	for _, s := range w.Servers {
 		w.Kill(s)
 		requirePairs(s.Name + " is killed")
