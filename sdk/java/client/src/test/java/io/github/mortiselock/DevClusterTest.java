@@ -8,6 +8,7 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import io.github.mortiselock.GrantStatesTest.State;
 import io.github.mortiselock.testing.DevCluster;
+import java.io.IOException;
 import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.BlockingQueue;
@@ -52,6 +53,7 @@ class DevClusterTest {
             Grant grant = client.lock("forced");
             cluster.forceRelease("forced");
             assertEquals(LossReason.FORCED, loss(grant));
+            assertThrows(IOException.class, () -> cluster.forceRelease("forced"));
         }
     }
 

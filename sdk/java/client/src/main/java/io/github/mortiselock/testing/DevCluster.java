@@ -70,7 +70,11 @@ public final class DevCluster implements AutoCloseable {
         return MortiseClient.builder().endpoints(endpoint);
     }
 
-    /** Takes a strict lock from its holders. They lose their grants within a third of their TTL. */
+    /**
+     * Takes a strict lock from its holders. They lose their grants within a third of their TTL.
+     *
+     * @throws IOException if the lock has no holder, so that a test with a wrong name does not pass
+     */
     public void forceRelease(String name) throws IOException, InterruptedException {
         HttpRequest request = HttpRequest.newBuilder(URI.create(endpoint + "/v1/LockService/ForceRelease"))
                 .POST(HttpRequest.BodyPublishers.ofString(Json.encode(Map.of("name", name, "reason", "test"))))
@@ -78,8 +82,8 @@ public final class DevCluster implements AutoCloseable {
                 .build();
         HttpClient client = HttpClient.newBuilder().proxy(HttpClient.Builder.NO_PROXY).build();
         HttpResponse<String> response = client.send(request, HttpResponse.BodyHandlers.ofString());
-        if (response.statusCode() != 200) {
-            throw new IOException("cannot release " + name + ": " + response.body());
+        if (response.statusCode() != 200 || Json.parse(response.body()).number("holds_released") == 0) {
+            throw new IOException("no hold of " + name + " was released: " + response.body());
         }
     }
 
