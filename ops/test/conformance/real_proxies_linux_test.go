@@ -135,15 +135,15 @@ func testProxies(t *testing.T, c *cluster.Cluster) {
 	}
 	checks.Wait()
 
-	loseGateways(w, clients)
+	killGateways(w, clients)
 	<-waited
 	if err := blocker.Release(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	for _, client := range clients { // a client that has lost its position blocks this loop
 		client.waiting.granted(t).unlock(t)
-		client.held.unlock(t)
 	}
+	freezeGateway(w, clients)
 	rideOutOutage(w, clients)
 	for _, client := range clients {
 		client.stop()
@@ -214,37 +214,49 @@ func (p documentedProxy) startBehind(w *world, ip string) (clients []*proxiedCli
 	return clients
 }
 
-// loseGateways kills each gateway in turn, so that every client loses its own. It then freezes one for over a TTL.
-func loseGateways(w *world, clients []*proxiedClient) {
-	requirePairs := func(fault string) {
-		var running sync.WaitGroup
-		for _, client := range clients {
-			running.Go(func() {
-				if err := client.pair("short/" + client.Name); err != nil {
-					w.T.Errorf("%s: %v", fault, err)
-				}
-				if isClosed(client.held.done, time.Millisecond) {
-					w.T.Errorf("%s: %s has lost its lock", fault, client.Name)
-				}
-			})
-		}
-		running.Wait()
-		if w.T.Failed() {
-			w.T.FailNow() // further faults would bury the cause in the logs
+// requireService requires that every client can acquire a lock, and that at most mayLose have lost their first one.
+func requireService(t *testing.T, when string, clients []*proxiedClient, mayLose int) {
+	var running sync.WaitGroup
+	for _, client := range clients {
+		running.Go(func() {
+			if err := client.pair("short/" + client.Name); err != nil {
+				t.Errorf("%s: %v", when, err)
+			}
+		})
+	}
+	running.Wait()
+	var lost []string
+	for _, client := range clients {
+		if isClosed(client.held.done, time.Millisecond) {
+			lost = append(lost, client.Name)
 		}
 	}
-	requirePairs("before any fault")
+	t.Logf("%s, %d clients have lost their locks: %v", when, len(lost), lost)
+	if len(lost) > mayLose {
+		t.Fatalf("want at most %d", mayLose)
+	}
+}
+
+// killGateways kills each gateway in turn, so that every client loses its own.
+func killGateways(w *world, clients []*proxiedClient) {
+	requireService(w.T, "before any fault", clients, 0)
 	for _, s := range w.Servers {
 		w.Kill(s)
-		requirePairs(s.Name + " is killed")
+		requireService(w.T, "while "+s.Name+" is down", clients, 0)
 		w.Restart(s)
 		time.Sleep(ttl / 2) // a renewal must succeed between the failures, or they count as several at once
 	}
-	frozen := w.Servers[0]
-	w.Signal(syscall.SIGSTOP, frozen)
-	defer w.Signal(syscall.SIGCONT, frozen)
+	time.Sleep(ttl / 2) // a loss shows within a TTL, after which the budget of hedges is also whole again
+	requireService(w.T, "after the restarts", clients, 0)
+}
+
+// freezeGateway makes one gateway silent for over a TTL. A balancer gives it a client's renewal and all five hedges
+// with a probability of 1/729, so one of 15 clients loses its lock in 2% of the runs, and two do in 0.02%.
+func freezeGateway(w *world, clients []*proxiedClient) {
+	w.Signal(syscall.SIGSTOP, w.Servers[0])
+	defer w.Signal(syscall.SIGCONT, w.Servers[0])
 	time.Sleep(ttl)
-	requirePairs(frozen.Name + " is frozen")
+	requireService(w.T, "while a gateway is silent", clients, 1)
 }
 
 // rideOutOutage requires that the proxies return to the gateways in time for suspended holds to resume.
