@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -121,13 +122,16 @@ type trial struct {
 // breach is the panic that ends a trial whose expectation has failed. A listed exception must not fail the test.
 type breach struct{ error }
 
+// errTooSlow marks the breach of a call that had the right outcome, but exceeded its time.
+var errTooSlow = errors.New("took too long")
+
 // try runs a scenario, and returns the first of its expectations that has failed.
 func (b *testbed) try(t *testing.T, d *contractDriver, run func(*trial)) (err error) {
 	defer func() {
 		switch p := recover().(type) {
 		case nil:
 		case breach:
-			err = p
+			err = p.error
 		default:
 			panic(p)
 		}
@@ -252,7 +256,7 @@ func (c *call) succeeds() *call { return c.returns(succeeded) }
 
 // within requires that a call that has returned took at most the limit, plus slack.
 func (c *call) within(limit millis) *call {
-	c.t.require(c.took <= (limit+slack).duration(), "%s took %v, want %v", c.Op, c.took, limit.duration())
+	c.t.require(c.took <= (limit+slack).duration(), "%s %w: %v, want %v", c.Op, errTooSlow, c.took, limit.duration())
 	return c
 }
 
