@@ -187,9 +187,11 @@ func (a app) lockRun(ctx context.Context, f *acquireFlags, r lockRequest, argv [
 	o.Signals = a.Signals
 	o.Logf = a.Logf
 	res, err := supervise.Run(held, cmd, o)
-	// An interrupted job can have writes in flight, but its grant may still be valid, so that a release or a close
-	// would void the lock-delay. The lease expires instead, because this process is about to exit.
-	if interrupted := res.Stop != supervise.NotStopped || res.GuardDied; !interrupted || r.lockDelay == 0 {
+	if interrupted := res.Stop != supervise.NotStopped || res.GuardDied; interrupted && r.lockDelay > 0 {
+		// The job can have writes in flight, but its grant may still be valid, so that a release now would void the
+		// lock-delay. Usually this process exits first and the lease expires, but a full stderr can block the exit.
+		time.AfterFunc(r.lockDelay, func() { a.releaseAndClose(src, held, f.ttl) })
+	} else {
 		a.releaseAndClose(src, held, f.ttl)
 	}
 	switch {

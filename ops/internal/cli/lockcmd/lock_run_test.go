@@ -76,6 +76,20 @@ func TestStoppedCommandKeepsTheLockDelay(t *testing.T) {
 	}
 }
 
+// The process can outlive its command for any time, because its last message blocks if stderr is a full pipe.
+func TestLockOfAStoppedCommandPassesOnBeforeTheExit(t *testing.T) {
+	server := mortisetest.NewServer(t)
+	args := strings.Fields("lock run --lock-delay 100ms --max-hold 10ms x -- sleep 600")
+	if err := execute(t.Context(), envOf(t, server), args); !cli.Is(err, cli.LockLost) {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	defer cancel()
+	if _, err := server.Client("rival").Lock(ctx, "x"); err != nil {
+		t.Error(err)
+	}
+}
+
 func TestNestedRunWarns(t *testing.T) {
 	server := mortisetest.NewServer(t)
 	if _, err := server.Client("outer").Lock(t.Context(), "x"); err != nil {
