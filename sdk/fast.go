@@ -117,24 +117,27 @@ func (t *fastTier) retry(ctx context.Context, op fast.Op) (result fast.Result, a
 
 // attempt sends an acquire once, and reports whether it may have taken the lock although it has no grant.
 //
-// If ctx ends while the acquire is in flight on the stream, attempt returns at once but still awaits the response in
-// the background. Under overload most callers time out first, and their rejections must still slow the session down.
-// Only a late grant or an unknown outcome needs a release, which a gateway cannot shed.
+// If ctx ends or the tier stops while the acquire is in flight on the stream, attempt returns at once but still awaits
+// the response in the background. Under overload most callers time out first, and their rejections must still slow the
+// session down. Only a late grant or an unknown outcome needs a release, which a gateway cannot shed.
 func (t *fastTier) attempt(ctx context.Context, op fast.Op, wait bool) (_ fast.Result, mayHold bool, _ error) {
 	if t.external != nil {
 		result, err := t.do(ctx, op)
 		return result, errors.Is(err, ErrUnavailable), err
 	}
 	call := t.s.startFast(op, wait)
-	if call.await(ctx) {
+	select {
+	case <-call.done:
 		return call.result, call.ambiguous, call.err
+	case <-ctx.Done():
+	case <-t.ctx.Done():
 	}
 	t.mu.Lock()
 	t.abandoned[call] = struct{}{}
 	t.mu.Unlock()
 	err := call.abandon()
 	go t.settle(call)
-	return fast.Result{}, false, err
+	return fast.Result{}, false, cmp.Or(context.Cause(t.ctx), err)
 }
 
 // settle awaits the response to an abandoned acquire, and releases the lock if it may have been granted.

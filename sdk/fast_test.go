@@ -204,6 +204,16 @@ type slowFastStream struct {
 	sent    *[fast.Describe + 1]atomic.Int32 // by verb
 }
 
+func withSlowFastStreams(failure *lockv1.Failure, sent *[fast.Describe + 1]atomic.Int32) grpc.DialOption {
+	return grpc.WithChainStreamInterceptor(func(
+		ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer,
+		opts ...grpc.CallOption,
+	) (grpc.ClientStream, error) {
+		s, err := open(ctx, desc, cc, method, opts...)
+		return slowFastStream{s, failure, sent}, err
+	})
+}
+
 func (s slowFastStream) SendMsg(m any) error {
 	for _, c := range m.(*lockv1.SessionRequest).Calls {
 		s.sent[c.GetFast().GetVerb()].Add(1)
@@ -245,13 +255,7 @@ func TestFastResponseAfterTimeout(t *testing.T) {
 				var sent [fast.Describe + 1]atomic.Int32
 				cluster := newTestCluster(t, "g1:1")
 				cfg := cluster.config(Config{Endpoints: []string{"g1:1"}})
-				cfg.DialOptions = append(cfg.DialOptions, grpc.WithChainStreamInterceptor(func(
-					ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer,
-					opts ...grpc.CallOption,
-				) (grpc.ClientStream, error) {
-					s, err := open(ctx, desc, cc, method, opts...)
-					return slowFastStream{s, test.failure, &sent}, err
-				}))
+				cfg.DialOptions = append(cfg.DialOptions, withSlowFastStreams(test.failure, &sent))
 				c, err := Open(t.Context(), cfg)
 				if err != nil {
 					t.Fatal(err)
@@ -282,6 +286,30 @@ func TestFastResponseAfterTimeout(t *testing.T) {
 			})
 		})
 	}
+}
+
+// Close waits for the scope, so it must not leave the scope waiting for a response.
+func TestCloseEndsTheFastAcquireOfAScope(t *testing.T) {
+	withCluster(t, oneGateway, func(t *testing.T, b *testCluster) {
+		var sent [fast.Describe + 1]atomic.Int32
+		cfg := b.config(Config{Endpoints: oneGateway})
+		cfg.DialOptions = append(cfg.DialOptions, withSlowFastStreams(nil, &sent))
+		c, err := Open(t.Context(), cfg)
+		if err != nil {
+			t.Fatal(err)
+		}
+		c.Do(t.Context(), "job", func(context.Context, *Grant) error {
+			start := time.Now()
+			time.AfterFunc(time.Millisecond, func() { c.Close(t.Context()) })
+			_, err := c.Lock(t.Context(), "x", WithTier(Fast))
+			if took := time.Since(start); !errors.Is(err, ErrSessionEnded) || took != time.Millisecond {
+				t.Errorf("got %v after %v", err, took)
+			}
+			return nil
+		})
+		time.Sleep(2 * ackGrace)
+		b.lock(b.open(Config{Endpoints: oneGateway}), "x", WithTier(Fast))
+	})
 }
 
 // The token alone releases a fast lock.

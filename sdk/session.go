@@ -300,8 +300,8 @@ func (s *Session) Close(ctx context.Context) error {
 			return inUse[g]
 		}
 		s.step(func(c *core.Session, now core.Time, out *core.Output) { c.BeginClose(now, keep, out) })
+		s.fast.close(inUse)
 	}
-	s.fast.close(inUse)
 	if awaitAck(ctx, returned, s.ttl) == nil {
 		return s.close(ctx)
 	}
@@ -314,6 +314,7 @@ func (s *Session) Close(ctx context.Context) error {
 
 // close ends the session, and waits for its stream goroutines.
 func (s *Session) close(ctx context.Context) error {
+	s.fast.close(nil) // also after the call in Close, because the scopes may have abandoned acquires since
 	var lease time.Duration
 	var wasOpen bool
 	s.step(func(c *core.Session, now core.Time, out *core.Output) {
