@@ -8,13 +8,14 @@ import signal
 import sys
 import threading
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 from unittest import mock
 
 import pytest
 from conftest import NEVER_EXPIRES, ROUNDS, eventually
 
 import mortise
+from mortise import _options
 
 # A signal can also arrive in a finalizer, which swallows its exception.
 pytestmark = pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
@@ -34,19 +35,20 @@ def use(client, name):
 
 
 @pytest.mark.parametrize("first_use", [True, False])
-def test_interrupt_at_every_call(b, name, first_use):
+def test_interrupt_at_every_call(a, b, name, first_use):
     """A profile function runs where the interpreter runs signal handlers, except for the jumps of loops."""
     tracebacks = []  # no cleanup may depend on garbage collection
+    use(a, name)
     for point in itertools.count():
-        with mortise.Client.from_env(ttl=NEVER_EXPIRES) as client:
-            if not first_use:
-                use(client, name)
+        with mortise.Client.from_env(ttl=NEVER_EXPIRES) if first_use else nullcontext(a) as client:
             events = itertools.count()
 
             def profile(frame, event, _arg, events=events, point=point):
-                if frame.f_code.co_name == "__getattribute__":
-                    return  # it changes nothing, and would double the duration of the test
-                if event in ("call", "c_return") and next(events) == point:
+                if frame.f_code.co_name == "__getattribute__" or frame.f_globals is vars(_options):
+                    return  # this code changes nothing, so an interrupt in it is like one in its caller
+                if first_use and frame.f_code is mortise.Grant.__enter__.__code__:
+                    sys.setprofile(None)  # from here on, the first use is like any other
+                elif event in ("call", "c_return") and next(events) == point:
                     interrupt()
 
             try:
@@ -58,7 +60,7 @@ def test_interrupt_at_every_call(b, name, first_use):
             except Interrupt as e:
                 tracebacks.append(e)
             use(client, name)
-            eventually(lambda: not list(b.list(name)))
+            eventually(lambda: not b.describe(name).holders)
     assert point > 20
     tracebacks.clear()
     gc.collect()  # an interrupted socketpair warns of its sockets, which must not fail a later test
