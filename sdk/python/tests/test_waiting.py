@@ -101,11 +101,30 @@ def test_close_directly_after_a_pause_keeps_the_lock_delay(w, options):
     assert [(a.method, a.sent) for a in w.sent("Release") + w.sent("CloseSession")] == [("Release", TTL + 4)]
 
 
-def test_grant_that_is_refused_and_dropped_is_released(w):
-    w.lock("a", max_suspend=100).refused = True
-    w.grants.clear()
-    gc.collect()
+@pytest.mark.parametrize("closed", [False, True])
+def test_interrupted_lock_all_keeps_every_lock_delay(w, closed):
+    w.latency = lambda attempt: attempt.method == "Acquire" and attempt.fields["name"] == "b"
+    task = w.start(lambda engine: engine.acquire_all(["a", "b"], {"max_hold": 3, "lock_delay": 4}, Grant, list))
+    w.run_until(2)
+    holds = task.result().holds
+    for hold in holds:
+        hold.scoped = True
+    if closed:
+        w.start(lambda engine: engine.close())
+    w.run_until(3)  # only the first lock has reached its limit
+    assert type(w.start(lambda engine: engine.released(*holds)).error) is mortise.LostError
     w.run_until(TTL)
+    assert {a.fields["name"]: a.sent for a in w.sent("Release")} == {"a": 7, "b": 7}
+
+
+def test_grant_that_is_refused_and_dropped_is_released(w):
+    gc.disable()  # an idle process may never collect its oldest objects
+    try:
+        w.lock("a", max_suspend=100).refused = True
+        w.grants.clear()
+        w.run_until(2 * TTL)
+    finally:
+        gc.enable()
     assert w.sent("Release")
 
 
@@ -166,6 +185,11 @@ def test_orderly_end_without_close_withdraws_a_wait(b, name, program):
         assert not b.describe(name).waiters
 
 
+def next_token(output):
+    """A busy host can cause further suspensions, whose lines this skips."""
+    return next(line for line in output if "token" in line).split("token")[1]
+
+
 def test_programs_of_the_guide_ride_out_an_outage():
     section = GUIDE.read_text().split("## Riding out an outage")[1].split("\n## ")[0]
     programs = re.findall("```py\n(.*?)```", section, re.DOTALL)
@@ -178,7 +202,7 @@ def test_programs_of_the_guide_ride_out_an_outage():
             process = subprocess.Popen([sys.executable, "-uc", program], env=env, stdout=subprocess.PIPE, text=True)
             outputs.append(stack.enter_context(process).stdout)
             stack.callback(process.kill)
-        tokens = [next(output).split("token")[1] for output in outputs]
+        tokens = [next_token(output) for output in outputs]
         with server.outage():
             assert all("paused\n" in output for output in outputs)
-        assert [next(output).split("token")[1] for output in outputs] == tokens
+        assert [next_token(output) for output in outputs] == tokens

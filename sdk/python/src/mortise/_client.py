@@ -134,7 +134,8 @@ class Grant(BaseGrant, _BlockingHandle):
 class Grants(BaseGrants[Grant], _BlockingHandle):
     """The result of Client.lock_all, which maps each name to its grant. Its other members cover all the grants.
 
-    Once one grant is invalid or suspended, it stays invalid, and the other locks stay held until it is released.
+    Once one grant is invalid or suspended, it stays invalid, and the other locks stay held until it is released. If the
+    time of that grant ran out, the others then end as lost too, and keep their lock-delay.
     """
 
     def __init__(self, driver: ThreadDriver, grants: list[Grant]) -> None:

@@ -163,7 +163,8 @@ class Engine:
                 grants.append(acquired.grant)
             return AcquiredAll(holds, wrap_all(grants))
         except Exception:
-            self.release(*holds)
+            for hold in holds:
+                self.release(hold)  # separately, because no work has run under them
             for task in filter(None, [hold.releasing for hold in holds]):
                 await self.scheduler.wait(until, task.done)
             raise
@@ -302,10 +303,14 @@ class Engine:
         return wait.busy
 
     def release(self, *holds: Hold) -> None:
-        """Start the release of each hold that has not ended."""
+        """Start the release of the holds of one piece of work. If one was interrupted, all end as lost (H19)."""
         for hold in holds:
             hold.lose_if_interrupted()
-            if not hold.reason:
+        interruption = next((hold.interruption for hold in holds if hold.interruption), "")
+        for hold in holds:
+            if interruption:
+                hold.lose(interruption)
+            elif not hold.reason:
                 hold.end("released")  # H10
                 hold.releasing = self.scheduler.spawn(hold.lease.release(hold))
                 self.scheduler.log(logging.DEBUG, "lock %r released", hold.name)

@@ -63,6 +63,7 @@ class Hold:
         self.suspended = False  # as last reported by the engine
         self.releasing: Task[bool] | None = None
         self.reason = ""  # why it ended
+        self.interruption = ""  # the reason for its loss, if that was because its time ran out
         self.continues = bool(options.get("continue_fenced"))
         self._max_suspend = _CLOCK_MARGIN * (options.get("max_suspend") or 0)
         self._expiry = ""  # the reason, once some thread has seen its time run out
@@ -197,6 +198,8 @@ class Hold:
     def lose(self, reason: str) -> None:
         if self.reason:
             return
+        if reason in ("max_hold", "deadline", "unconfirmed"):
+            self.interruption = reason
         reason, self._detail = self._explain(reason)
         self.end(reason)
         self.notify(self.options.get("on_lost"), lambda: self.error(reason))

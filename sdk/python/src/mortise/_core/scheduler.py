@@ -109,8 +109,9 @@ class Task(Generic[T]):
     def _finish(self) -> None:
         del self._scheduler.tasks[self]
         self.done.set()
-        if self.on_done:
-            self.on_done(self)
+        on_done, self.on_done = self.on_done, None  # a reference cycle would hide that a grant has been dropped
+        if on_done:
+            on_done(self)
 
 
 class _Cancelled(Exception):
