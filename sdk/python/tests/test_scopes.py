@@ -140,6 +140,35 @@ def test_block_is_cancelled_again_after_another_task_has_awaited_the_resumption(
     pytest.raises(mortise.LostError, rig.run, test)
 
 
+@pytest.mark.parametrize("cancelled", [False, True])
+@pytest.mark.parametrize("max_suspend", [0, 600])
+def test_campaign_continues_if_a_task_group_reports_the_loss(name, max_suspend, cancelled):
+    rig, terms = Rig(mortise.AsyncClient), []
+
+    async def job(grant):
+        if len(terms) == 1:
+            rig.skipped += NEVER_EXPIRES
+        grant.check()
+
+    async def lead(grant):
+        terms.append(grant)
+        try:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(job(grant))
+        finally:
+            if cancelled:
+                asyncio.current_task().cancel()
+                with suppress(asyncio.CancelledError):
+                    await asyncio.Future()
+
+    async def test():
+        campaign = asyncio.create_task(rig.client.campaign(name, lead, max_suspend=max_suspend))
+        await asyncio.wait([campaign])
+        assert (campaign.cancelled(), len(terms)) == (cancelled, 1 if cancelled else 2)
+
+    rig.run(test)
+
+
 def test_nested_acquire_fails_at_once(rig, name):
     async def test():
         lock = rig.client.lock
@@ -223,8 +252,48 @@ async def test_generator_cannot_start_a_block(a, b, name):
             with pytest.raises(mortise.InvalidError, match=r"async generator .*rows"):
                 await read(rows(context()))
     assert not b.describe(name).holders
-    with pytest.raises(mortise.InvalidError, match="async generator"):
-        await anext(rows(await a.lock(name)))
+
+
+def test_grant_that_a_generator_cannot_enter_is_not_held_for_ever(b, name):
+    rig = Rig(mortise.AsyncClient)
+
+    async def rows():
+        async with await rig.client.lock(name):
+            yield
+
+    async def test():
+        with pytest.raises(mortise.InvalidError, match="async generator"):
+            await anext(rows())
+        rig.skipped += NEVER_EXPIRES / 2  # to the next renewal
+        await until(lambda: not b.describe(name).holders)
+
+    rig.run(test)
+
+
+@with_client
+async def test_context_manager_may_lock_in_its_exit(a, b, name):
+    @asynccontextmanager
+    async def lifespan():
+        yield
+        async with a.lock(name):
+            pass
+
+    async with lifespan():
+        pass
+
+
+@with_client
+async def test_context_manager_may_lock_after_a_failed_await(a, b, name):
+    @asynccontextmanager
+    async def lifespan():
+        with suppress(TimeoutError):
+            async with asyncio.timeout(0):
+                await asyncio.Future()
+        async with a.lock(name) as grant:
+            yield grant
+
+    async with lifespan() as grant:
+        assert grant.valid
 
 
 @with_client
@@ -244,6 +313,8 @@ def async_grant(b, name):
     async def fixture():
         async with mortise.AsyncClient.from_env(ttl=NEVER_EXPIRES) as client, client.lock(name) as grant:
             yield grant
+            async with client.lock(name + "/teardown"):
+                pass
 
     async def step(generator):
         return await anext(generator, None)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import sys
 import types
 import weakref
 from abc import abstractmethod
@@ -18,7 +19,7 @@ from ._core.engine import Engine, Operation
 from ._core.hold import Hold
 from ._core.scheduler import Callback, Flag
 from ._core.transport import Json
-from ._errors import InvalidError, LostError
+from ._errors import LostError
 from ._generators import reject_block_in_generator
 from ._options import LockOptions, Tier
 
@@ -65,7 +66,11 @@ class _AsyncHandle(Handle):
             await self._driver.run(lambda engine: engine.wait_any(terms), cancellable=False)
 
     async def __aenter__(self) -> Self:
-        reject_block_in_generator()
+        try:
+            await reject_block_in_generator()
+        except BaseException:
+            self._mark_refused()
+            raise
         return self._enter()
 
     def _enter(self) -> Self:
@@ -158,6 +163,15 @@ class AsyncGrant(BaseGrant, _AsyncHandle):
     async def _watch(self, engine: Engine) -> None:
         await engine.follow(self._hold, self._interrupt)
 
+    def _uncancel_task_group(self, error: Exception) -> None:
+        """Before Python 3.13, a TaskGroup whose child fails during its exit leaves its own cancellation counted.
+
+        wait_resumed would take that for a request to end the campaign.
+        """
+        may_be_counted = sys.version_info < (3, 13) and isinstance(error, ExceptionGroup)
+        if may_be_counted and self._task and self._task.cancelling() > self._cancelling + self._interrupts:
+            self._task.uncancel()
+
     @types.coroutine
     def _guard(self, work: Awaitable[T]) -> Generator[Any, None, T]:
         """Await work in the block, and compare the clock before each of its steps (H3).
@@ -217,8 +231,8 @@ class Acquire(Coroutine[Any, Any, H]):
 
     async def __aenter__(self) -> H:
         try:
-            reject_block_in_generator()
-        except InvalidError:
+            await reject_block_in_generator()
+        except BaseException:
             self.close()  # avoids the warning that it was never awaited
             raise
         self._grant = await self._coroutine
@@ -283,6 +297,7 @@ class AsyncClient(BaseClient):
                             if leading := grant._continues(term):
                                 raise
                             _base.log_late_error(name, e)
+                            grant._uncancel_task_group(e)
                         except asyncio.CancelledError:
                             if not grant._interrupts:
                                 raise

@@ -188,6 +188,10 @@ class Handle(ABC):
         if process() != self._process:  # the child would not see the parent's release
             raise InvalidError("a grant cannot be used after fork; the parent process holds the lock")
 
+    def _mark_refused(self) -> None:
+        for hold in self._holds:
+            hold.refused = True
+
     def _begin_block(self, owner: object) -> None:
         """Record that a thread or task enters a block, or raise if the block must not run."""
         entered = any(hold.scoped for hold in self._holds)
@@ -196,8 +200,7 @@ class Handle(ABC):
             if entered:
                 raise InvalidError(f"{self!r} is in use by another with statement, and is not reentrant")
         except (LostError, InvalidError) as e:
-            for hold in self._holds:
-                hold.refused = True
+            self._mark_refused()
             if entered:
                 e.add_note("A grant serves one with statement; call lock for each one.")
             raise
