@@ -152,3 +152,4 @@ def test_exit_stack_that_is_dropped_releases_nothing(a, name):
     gc.collect()
     assert a.describe(name).holders
     assert grant.valid
+    assert grant.release()
