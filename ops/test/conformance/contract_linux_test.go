@@ -1,7 +1,6 @@
 package conformance
 
 import (
-	"errors"
 	"os"
 	"path/filepath"
 	"slices"
@@ -95,9 +94,6 @@ const (
 	contractPage = "docs/reference/sdks.md"
 	// maxTrials bounds the scenarios that one SDK runs at a time.
 	maxTrials = 12
-	// maxRepeats bounds the repeats of a scenario in which a call was too slow. A starved machine delays some calls by
-	// more than the slack, whereas an SDK that ignores a limit does so every time. No other failure is repeated.
-	maxRepeats = 2
 )
 
 // TestContract runs every scenario of the contract with every SDK. A scenario must pass unless contractPage lists an
@@ -120,10 +116,6 @@ func TestContract(t *testing.T) {
 				defer func() { <-slots }()
 				t.Run(s.name, func(t *testing.T) {
 					err := bed.try(t, driver, s.run)
-					for i := 0; i < maxRepeats && errors.Is(err, errTooSlow); i++ {
-						t.Log("repeating the scenario:", err)
-						err = bed.try(t, driver, s.run)
-					}
 					switch excepted := slices.Contains(exceptions[s.name], l.name); {
 					case excepted && err == nil:
 						t.Errorf("the scenario passes; remove its exception from %s", contractPage)

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -121,9 +120,6 @@ type trial struct {
 
 // breach is the panic that ends a trial whose expectation has failed. A listed exception must not fail the test.
 type breach struct{ error }
-
-// errTooSlow marks the breach of a call that had the right outcome, but exceeded its time.
-var errTooSlow = errors.New("took too long")
 
 // try runs a scenario, and returns the first of its expectations that has failed.
 func (b *testbed) try(t *testing.T, d *contractDriver, run func(*trial)) (err error) {
@@ -256,7 +252,7 @@ func (c *call) succeeds() *call { return c.returns(succeeded) }
 
 // within requires that a call that has returned took at most the limit, plus slack.
 func (c *call) within(limit millis) *call {
-	c.t.require(c.took <= (limit+slack).duration(), "%s %w: %v, want %v", c.Op, errTooSlow, c.took, limit.duration())
+	c.t.require(c.took <= (limit+slack).duration(), "%s took %v, want at most %v", c.Op, c.took, limit.duration())
 	return c
 }
 
