@@ -77,8 +77,12 @@ export class Grant implements AsyncDisposable {
     return keepAlive(this.#hold.release());
   }
 
-  /** `await using` reads this property where its scope begins. Other code should call `release` instead. */
+  /**
+   * `await using` reads this property where its scope begins. If the grant is not valid, it throws LostError and starts
+   * the release, because no disposal will follow, and a suspended grant would resume without an owner.
+   */
   get [Symbol.asyncDispose](): () => Promise<void> {
+    if (!this.valid && !this.#hold.scoped) this.release().catch(() => {}); // check reports the loss
     this.check();
     return this.enter();
   }

@@ -69,6 +69,8 @@ export class Grants implements AsyncDisposable {
   }
 
   get [Symbol.asyncDispose](): () => Promise<void> {
+    const scoped = this.#grants.some(({ hold }) => hold.scoped);
+    if (!this.valid && !scoped) this.release().catch(() => {}); // as in Grant
     this.check();
     for (const { hold } of this.#grants) hold.scoped = true;
     return async () => {

@@ -95,8 +95,9 @@ const members: Record<string, (grant: Grant, state: State, s: Simulation) => unk
       await using _ = grant;
       ran = true;
     };
-    assert.deepEqual([await lossOf(() => settle(s, scope())), ran], [reason, !reason]);
-    assert.equal(grant.suspended, reason === "suspended");
+    const loss = reason === "suspended" ? "deadline" : reason;
+    assert.deepEqual([await lossOf(() => settle(s, scope())), ran], [loss, !reason]);
+    assert.ok(!grant.suspended, "the grant would resume without an owner");
   },
 };
 
