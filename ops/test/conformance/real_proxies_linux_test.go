@@ -246,7 +246,6 @@ func killGateways(w *world, clients []*proxiedClient) {
 		w.Restart(s)
 		time.Sleep(ttl / 2) // a renewal must succeed between the failures, or they count as several at once
 	}
-	time.Sleep(ttl / 2) // a loss shows within a TTL, after which the budget of hedges is also whole again
 	requireService(w.T, "after the restarts", clients, 0)
 }
 
