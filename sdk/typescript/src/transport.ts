@@ -266,7 +266,7 @@ export class Transport {
     const decoded = decode(response.statusCode, clusterId, content);
     if (!decoded) {
       const excerpt = content.slice(0, 200).replace(/\s+/g, " ");
-      throw new Error(`status ${response.statusCode} is not from a gateway's HTTP port: ${excerpt}`);
+      throw new Error(`status ${response.statusCode} is from a proxy, or not from a gateway's HTTP port: ${excerpt}`);
     }
     let error = response.statusCode === 200 ? undefined : rejection(response.statusCode ?? 0, decoded as ErrorBody);
     this.clusterId ||= clusterId;

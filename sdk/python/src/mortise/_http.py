@@ -46,7 +46,8 @@ def _response(head: h11.Response, body: bytearray) -> Response:
     cluster_id = dict(head.headers).get(b"mortise-cluster-id", b"").decode()
     response = Response(head.status_code, cluster_id, decoded)
     if not _is_from_gateway(response):
-        raise ValueError(f"status {head.status_code} is not from a gateway's HTTP port: {bytes(body[:200])!r}")
+        excerpt = " ".join(body[:200].decode(errors="replace").split())
+        raise ValueError(f"status {head.status_code} is from a proxy, or not from a gateway's HTTP port: {excerpt!r}")
     return response
 
 

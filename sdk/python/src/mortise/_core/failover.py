@@ -48,6 +48,7 @@ class Failover:
         self.ring: list[Gateway] = []
         self.preferred: Gateway | None = None  # None from its timeout until any gateway responds
         self._cursor: Gateway | None = None  # None until the first call
+        self._in_use: Gateway | None = None  # the latest one that has responded while it was preferred
         self._recent: set[Gateway] = set()
         self._next_call_hedge_at = -math.inf
         self._scheduler = scheduler
@@ -72,7 +73,6 @@ class Failover:
 
     def prefer(self, gateway: Gateway) -> None:
         if gateway is not self.preferred:
-            self._scheduler.log(logging.INFO, "switched to the gateway %s", gateway)
             self.preferred = self._cursor = gateway
 
     def charge(self, gateway: Gateway) -> None:
@@ -114,6 +114,10 @@ class Failover:
         gateway.responded_at = self._scheduler.now
         if not self.preferred:
             self.prefer(gateway)
+        if gateway is self.preferred and gateway is not self._in_use:
+            if self._in_use:
+                self._scheduler.log(logging.INFO, "switched to the gateway %s", gateway)
+            self._in_use = gateway
 
     def on_broken(self, gateway: Gateway) -> None:
         gateway.failed_at = self._scheduler.now

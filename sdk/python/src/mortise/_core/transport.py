@@ -180,7 +180,7 @@ class Transport:
             self.failover.on_timeout(attempt.gateway, attempt.sent)
             self.look_up()
         except BaseException as e:
-            attempt.result = UnavailableError(f"{attempt.method} at {attempt.gateway}: {e!r}")
+            attempt.result = UnavailableError(f"{attempt.method} at {attempt.gateway}: {str(e) or repr(e)}")
             attempt.broken = True
         if attempt.broken:
             self.failover.on_broken(attempt.gateway)
