@@ -119,7 +119,9 @@ final class Acquire implements Core.Operation {
         } else if (loop.now < staleUntil) {
             send();
         } else {
-            fail(new UnavailableException("every grant arrived with too little of its lease left; raise the TTL"));
+            core.transport.warnUnavailable(() ->
+                    new UnavailableException("every grant arrived with too little of its lease left; raise the TTL"));
+            start(); // passes the lock on, because other clients may be able to use it
         }
     }
 

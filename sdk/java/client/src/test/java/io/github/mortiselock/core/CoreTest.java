@@ -65,6 +65,20 @@ class CoreTest extends CoreHarness {
     }
 
     @Test
+    void persistentlyStaleGrantIsPassedOnAndTheWaitContinues() {
+        start(0, Core.FOREVER);
+        for (long millis = 0; millis <= 10_000; millis += 1000) {
+            runUntil(millis);
+            respond(take("Acquire"), 200, GRANT.replace("10000", "3000"));
+        }
+        assertNull(failure);
+        assertEquals(1L, take("Cancel").body().get("seq"));
+        assertTrue(others.stream().anyMatch(e -> e instanceof Effect.Log log && log.message().contains("the TTL")));
+        respond(take("Acquire"), 200, GRANT);
+        assertEquals(2, hold.seq);
+    }
+
+    @Test
     void lateAcquireIsAlsoSentToTheNextGatewayAndTheFirstResponseWins() {
         start(0, Core.FOREVER);
         runUntil(3100);
