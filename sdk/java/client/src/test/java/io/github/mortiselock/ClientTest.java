@@ -221,7 +221,10 @@ class ClientTest extends ServerTest {
     void certificateMustMatchTheHostName() {
         String endpoint = System.getenv("TEST_TLS_ENDPOINT").replace("127.0.0.1", "impostor.test");
         try (MortiseClient secure = secure().endpoints(endpoint).requestTimeout(Duration.ofSeconds(3)).build()) {
-            assertThrows(UnavailableException.class, () -> secure.describe("tls"));
+            String message;
+            do { // a timeout on a starved machine says nothing about the certificate
+                message = assertThrows(UnavailableException.class, () -> secure.describe("tls")).getMessage();
+            } while (!message.contains("matching impostor.test"));
         }
     }
 }
