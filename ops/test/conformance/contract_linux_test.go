@@ -30,6 +30,7 @@ var contract = []scenario{
 	{"deadline, then close, keeps the lock-delay", keepsLockDelay(opLock, byDeadline, thenReconnect, thenClose)},
 	{"suspension, then release, keeps the lock-delay",
 		keepsLockDelay(opLock, bySuspension, thenRelease, thenReconnect)},
+	{"max hold of a lock-all, then release, keeps every lock-delay", lockAllKeepsLockDelay},
 	{"a completed scope leaves no lock-delay", completedScope},
 	{"the accessors agree in each state", inEachState(accessorsAgree)},
 	{"only a valid grant has time left", inEachState(timeLeftOnlyIfValid)},

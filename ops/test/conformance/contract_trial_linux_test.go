@@ -288,6 +288,12 @@ func (c *call) proceeds() uint64 {
 	}
 }
 
+// becomesInvalid waits until the result of opLockAll fails its check.
+func (c *call) becomesInvalid() {
+	noticed := becomesTrue(func() bool { return c.do(opCheck).returns(succeeded, errLost).result.Outcome == errLost })
+	c.t.require(noticed, "the grants stay valid")
+}
+
 // sdkClient is a client in a driver.
 type sdkClient struct {
 	*call

@@ -259,8 +259,7 @@ func lockAllLossWhileHolding(t *trial) {
 	a, b := t.name+"/a", t.name+"/b"
 	all := t.open(request{}).start(request{Op: opLockAll, Names: []string{a, b}}).succeeds()
 	t.forceRelease(b)
-	noticed := becomesTrue(func() bool { return all.do(opCheck).returns(succeeded, errLost).result.Outcome == errLost })
-	t.require(noticed, "the grants stay valid")
+	all.becomesInvalid()
 	t.staysHeld(a, all.result.Tokens[0])
 	all.do(opRelease).returns(errLost)
 	t.awaitFree(a)

@@ -132,6 +132,12 @@ public final class ContractDriver {
                 result.put("suspended", on.grant.isSuspended());
                 result.put("time_left", !on.grant.remaining().isZero());
             }
+            case "enter" -> {
+                on.grant.beginScope();
+                try (Grant held = on.grant) {
+                    body(held);
+                }
+            }
             case "await_stop" -> awaitStop();
             case "await_resume" -> on.grant.awaitResume(NO_LIMIT);
             case "forget" -> {

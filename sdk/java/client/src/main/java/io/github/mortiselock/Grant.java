@@ -6,6 +6,8 @@ import io.github.mortiselock.http.Engine;
 import io.github.mortiselock.http.Faults;
 import java.lang.ref.Reference;
 import java.time.Duration;
+import java.util.Collection;
+import java.util.List;
 import java.util.Objects;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
@@ -100,7 +102,8 @@ public final class Grant implements AutoCloseable {
 
     /**
      * Declares that the calling thread works under this grant until its release, as {@link MortiseClient#withLock}
-     * does. It is meant for adapters whose framework has separate calls to lock and to unlock.
+     * does. Call it before {@code try (grant)} on a grant that was acquired earlier, and in an adapter whose framework
+     * has separate calls to lock and to unlock.
      *
      * @throws LockLostException if the grant is not valid. The work must not start. A suspended grant can still resume.
      */
@@ -267,6 +270,15 @@ public final class Grant implements AutoCloseable {
             change.start(token(), ++minHoldSeq, nanos);
             return result;
         });
+    }
+
+    /** Prepares the release of the grants of one piece of work. They must be of one client, and at least one. */
+    static void prepareRelease(Collection<Grant> grants) {
+        for (Grant grant : grants) {
+            grant.releaseCalled.set(true); // the engine refuses the next steps if the heap is nearly full
+        }
+        List<Hold> holds = grants.stream().map(grant -> grant.hold).toList();
+        grants.iterator().next().engine.run(core -> Hold.loseAllIfInterrupted(holds));
     }
 
     /**

@@ -42,7 +42,8 @@ public final class Grants implements AutoCloseable {
             grants.check();
             return grants;
         } catch (InterruptedException | RuntimeException | Error e) {
-            grants.releaseAsync(); // to wait for it could exceed the caller's limit
+            // No work has run, so a loss does not extend to the other locks. To wait could exceed the caller's limit.
+            grants.byName.values().forEach(Grant::releaseAsync);
             throw e;
         }
     }
@@ -111,12 +112,14 @@ public final class Grants implements AutoCloseable {
     }
 
     /**
-     * Releases all locks concurrently, as {@link Grant#releaseAsync} does.
+     * Releases all locks concurrently, as {@link Grant#releaseAsync} does. If one is suspended, or past its deadline or
+     * its maximum hold, the work under all was interrupted, so all end as lost and keep their lock-delay.
      *
      * @return whether the service confirmed all releases. The future fails with a {@link LockLostException} if a lock
      *     was lost earlier.
      */
     public CompletableFuture<Boolean> releaseAsync() {
+        Grant.prepareRelease(byName.values());
         CompletableFuture<Boolean> all = CompletableFuture.completedFuture(true);
         for (Grant grant : byName.values()) {
             all = all.thenCombine(grant.releaseAsync(), Boolean::logicalAnd);

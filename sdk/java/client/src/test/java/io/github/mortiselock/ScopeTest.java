@@ -133,7 +133,15 @@ class ScopeTest extends ServerTest {
         assertEquals(LossReason.MAX_HOLD, loss.get().lossReason());
         assertTrue(!grants.isValid() && grants.get(second).isValid());
         assertThrows(LockLostException.class, grants::close);
-        assertTrue(rival.tryLock(second).isPresent());
+        awaitState(second, 0, 0);
+    }
+
+    @Test
+    void interruptedLockAllKeepsEveryLockDelay() throws Exception {
+        Grants grants = client.lockAll(List.of("delay/a", "delay/b", "delay/c"), EXCLUSIVE.withLockDelay(MINUTE));
+        lose(grants.get("delay/b"));
+        assertEquals(LossReason.MAX_HOLD, assertThrows(LockLostException.class, grants::close).lossReason());
+        assertTrue(rival.tryLock("delay/a").isEmpty() && rival.tryLock("delay/c").isEmpty());
     }
 
     @Test

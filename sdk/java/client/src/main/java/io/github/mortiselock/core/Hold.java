@@ -5,7 +5,9 @@ import io.github.mortiselock.LockLostException;
 import io.github.mortiselock.LossReason;
 import io.github.mortiselock.MortiseException;
 import java.lang.System.Logger.Level;
+import java.util.EnumSet;
 import java.util.LinkedHashSet;
+import java.util.List;
 import java.util.Set;
 import java.util.function.Consumer;
 
@@ -26,6 +28,9 @@ public final class Hold {
 
         default void resumed() {}
     }
+
+    private static final Set<LossReason> OUT_OF_TIME =
+            EnumSet.of(LossReason.MAX_HOLD, LossReason.DEADLINE, LossReason.DENIED, LossReason.UNCONFIRMED);
 
     final long seq;
     long deadline;
@@ -168,6 +173,15 @@ public final class Hold {
                 lease.core.releases.remove(unconfirmed);
             });
         }
+    }
+
+    /** Ends all holds of one piece of work as lost if the time of one has run out, which has interrupted that work. */
+    public static void loseAllIfInterrupted(List<Hold> holds) {
+        holds.stream()
+                .map(hold -> hold.paused() ? LossReason.DEADLINE : hold.ended)
+                .filter(OUT_OF_TIME::contains)
+                .findFirst()
+                .ifPresent(reason -> holds.forEach(hold -> hold.lose(reason)));
     }
 
     /**
