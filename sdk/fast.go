@@ -251,13 +251,14 @@ func (t *fastTier) releaseInBackground(name string, token uint64) {
 	}()
 }
 
-// stop fails all acquires with cause, and ends all grants that are not in keep. It returns those that it ended.
-func (t *fastTier) stop(cause error, loss core.LostReason, keep map[*Grant]bool) []*fastHold {
+// stop fails all acquires with cause, and ends all grants except those that keep, which may be nil, selects.
+// It returns those that it ended.
+func (t *fastTier) stop(cause error, loss core.LostReason, keep func(*Grant) bool) []*fastHold {
 	t.mu.Lock()
 	t.cancel(cause)
 	holds := slices.Collect(maps.Keys(t.holds))
 	t.mu.Unlock()
-	holds = slices.DeleteFunc(holds, func(h *fastHold) bool { return keep[&h.Grant] })
+	holds = slices.DeleteFunc(holds, func(h *fastHold) bool { return keep != nil && keep(&h.Grant) })
 	for _, h := range holds {
 		h.stopRenewing()
 		if err := h.lose(core.Loss{Reason: loss}); err != nil {
@@ -268,8 +269,8 @@ func (t *fastTier) stop(cause error, loss core.LostReason, keep map[*Grant]bool)
 }
 
 // close stops the tier, and releases its locks and those that abandoned acquires may take. It takes at most ackGrace.
-// The grants in keep are renewed until they are released.
-func (t *fastTier) close(keep map[*Grant]bool) {
+// The grants that keep selects are renewed until they are released.
+func (t *fastTier) close(keep func(*Grant) bool) {
 	var ops []fast.Op
 	for _, h := range t.stop(errSessionClosed, core.LostClosed, keep) {
 		ops = append(ops, h.op(fast.Release))

@@ -47,6 +47,7 @@ type Grant struct {
 	acquire   *core.Acquire
 	name      string
 	mode      Mode
+	inScope   atomic.Bool // it was returned to a caller whose context descends from that of a scope
 	onSuspect func(Suspect)
 	fast      *fastHold  // nil in the strict tier
 	suspender *suspender // nil unless it can be suspended

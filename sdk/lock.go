@@ -252,6 +252,11 @@ func (s *Session) acquire(
 	} else if nested {
 		set.onQueued = chain(s.c.waits.nestedWait, set.onQueued)
 	}
+	defer func() {
+		if granted != nil {
+			granted.inScope.Store(scopeOf(ctx) != nil)
+		}
+	}()
 	if set.tier == Fast {
 		return s.fast.acquire(ctx, full, w.wait, &set)
 	}

@@ -282,10 +282,10 @@ func (s *Session) Err() error {
 // Close ends the session and releases its locks. It is idempotent.
 //
 // Pending and later acquires fail with [ErrSessionEnded]. The contexts of the functions that run under [Grant.Do],
-// [Client.Do] or [Client.Campaign] are cancelled, and their locks stay held until they have returned. If ctx ends or a
-// TTL passes before that, Close returns [ErrUnknown] and continues in the background. All other grants end at once
-// with [LostClosed]. Their work is unknown to the session, so stop it before Close. A lost or suspended grant keeps
-// its lock-delay; see [WithLockDelay].
+// [Client.Do] or [Client.Campaign] are cancelled, and their locks stay held until they have returned. So do the locks
+// that were acquired with those contexts. If ctx ends or a TTL passes before that, Close returns [ErrUnknown] and
+// continues in the background. All other grants end at once with [LostClosed]. Their work is unknown to the session,
+// so stop it before Close. A lost or suspended grant keeps its lock-delay; see [WithLockDelay].
 //
 // [Fast] locks are released first, which can delay the rest by up to two seconds. Close waits for the server's response
 // until ctx or the session's lease ends. Without a response, or if the server reports a failure, it returns
@@ -295,12 +295,13 @@ func (s *Session) Err() error {
 func (s *Session) Close(ctx context.Context) error {
 	inUse, returned := s.running.stop(errSessionClosed)
 	if len(inUse) > 0 {
+		isInUse := func(g *Grant) bool { return g != nil && (inUse[g] || g.inScope.Load()) }
 		keep := func(owner any) bool {
 			g, _ := owner.(*Grant)
-			return inUse[g]
+			return isInUse(g)
 		}
 		s.step(func(c *core.Session, now core.Time, out *core.Output) { c.BeginClose(now, keep, out) })
-		s.fast.close(inUse)
+		s.fast.close(isInUse)
 	}
 	if awaitAck(ctx, returned, s.ttl) == nil {
 		return s.close(ctx)

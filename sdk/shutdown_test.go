@@ -118,3 +118,26 @@ func TestCloseReportsServerFailure(t *testing.T) {
 		})
 	}
 }
+
+func TestCloseKeepsTheLocksThatARunningFunctionHasTaken(t *testing.T) {
+	withCluster(t, oneGateway, func(t *testing.T, b *testCluster) {
+		c, rival := b.open(Config{Endpoints: oneGateway}), b.open(Config{Endpoints: oneGateway})
+		closed := make(chan error, 1)
+		err := c.Do(t.Context(), "outer", func(ctx context.Context, _ *Grant) error {
+			if _, err := c.LockAll(ctx, []string{"a", "b"}); err != nil {
+				t.Fatal(err)
+			}
+			go func() { closed <- c.Close(t.Context()) }()
+			<-ctx.Done()
+			synctest.Wait()
+			if _, err := rival.TryLock(t.Context(), "b"); !errors.Is(err, ErrHeld) {
+				t.Errorf("the rival's TryLock returned %v while the function ran, want ErrHeld", err)
+			}
+			return nil
+		})
+		if err := errors.Join(err, <-closed); err != nil {
+			t.Fatal(err)
+		}
+		b.lock(rival, "b")
+	})
+}
