@@ -112,14 +112,16 @@ func inEachState(inspect func(t *trial, grant *call, want accessors)) func(*tria
 		inspect(t, g, ended)
 
 		expired := lock("past its deadline", request{})
-		g = lock("suspended, and then resumed", request{MaxSuspend: maxSuspend})
+		g = lock("suspended", request{MaxSuspend: maxSuspend})
+		resumed := lock("resumed", request{MaxSuspend: maxSuspend})
 		c.setLink(condition{mute: true})
 		expired.do(opAwaitStop).succeeds()
 		g.do(opAwaitStop).succeeds()
+		resumed.do(opAwaitStop).succeeds()
 		inspect(t, g, suspended)
 		c.setLink(condition{})
-		g.do(opAwaitResume).succeeds() // so the inspection has not released it
-		inspect(t, g, valid)
+		resumed.do(opAwaitResume).succeeds()
+		inspect(t, resumed, valid)
 		inspect(t, expired, ended)
 
 		g = lock("closed", request{})
@@ -157,6 +159,16 @@ func scopeNeedsValidGrant(t *trial, grant *call, state accessors) {
 	isClosed(scope.done, slack.duration())
 	t.require(len(scope.entries) == 0, "%s: the body ran", grant.Name)
 	scope.returns(errLost)
+}
+
+func refusedGrantResumes(t *trial) {
+	c := t.open(request{TTL: expiringTTL})
+	grant, _ := c.hold(request{Op: opLock, MaxSuspend: maxSuspend})
+	c.setLink(condition{mute: true})
+	grant.do(opAwaitStop).succeeds()
+	grant.do(opEnter).returns(errLost)
+	c.setLink(condition{})
+	grant.do(opAwaitResume).succeeds()
 }
 
 // keepsLock requires that some calls do not free a lock whose grant the application has received. Its work may need

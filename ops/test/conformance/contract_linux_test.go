@@ -35,6 +35,7 @@ var contract = []scenario{
 	{"the accessors agree in each state", inEachState(accessorsAgree)},
 	{"only a valid grant has time left", inEachState(timeLeftOnlyIfValid)},
 	{"a scope starts only on a valid grant", inEachState(scopeNeedsValidGrant)},
+	{"a suspended grant that a scope has refused can resume", refusedGrantResumes},
 	{"cancelling a finished acquire keeps the lock", keepsLock(opCancel, opForget)},
 	{"dropping a grant keeps the lock", keepsLock(opForget)},
 	{"a loss stops a scope", lossStopsScope},
