@@ -57,7 +57,7 @@ class FaultTest extends ServerTest {
             }).build();
             CompletableFuture<Grant> wait = client.lockAsync("exit");
             eventually(() -> client.describe("exit").waiters() == 1);
-            delay.set(500_000_000);
+            delay.set(200_000_000);
             wait.cancel(true);
         }
     }
