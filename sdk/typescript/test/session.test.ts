@@ -474,7 +474,7 @@ scriptedTest("a suspension ends with its time, the maximum hold or a release", a
   await assert.rejects(async () => {
     await using grant = released;
     grant.check();
-  }, /suspended/);
+  }, { reason: "deadline" });
   await assert.rejects(released.release(), { reason: "deadline" });
   assert.equal(await fenced.release(), false);
   await eventually(() => s.sent("Release").length === 4);
