@@ -180,7 +180,8 @@ class Transport:
             self.failover.on_timeout(attempt.gateway, attempt.sent)
             self.look_up()
         except BaseException as e:
-            attempt.result = UnavailableError(f"{attempt.method} at {attempt.gateway}: {str(e) or repr(e)}")
+            cause = e if type(e) is ValueError else repr(e)  # only its class says that a connection was refused
+            attempt.result = UnavailableError(f"{attempt.method} at {attempt.gateway}: {cause}")
             attempt.broken = True
         if attempt.broken:
             self.failover.on_broken(attempt.gateway)
