@@ -256,13 +256,17 @@ func (st *gwStream) received(_ *conn, body any) {
 }
 
 // overQuota stands in for the quota middleware. It rejects calls at random, which must break no promise.
+//
+// The real middleware always admits the renewals of an SDK (TestRenewalsOfLateSessionPass). Rejecting them here tests
+// pushback, but is a failure of the gateway, so it is omitted from the runs that inject one failure at a time.
 func (g *gateway) overQuota(calls []*lockv1.Call) []*lockv1.Failure {
 	if g.w.cfg.OverQuota == 0 {
 		return nil
 	}
 	rejections := make([]*lockv1.Failure, len(calls))
 	for i, c := range calls {
-		limited := c.GetAcquire() != nil || c.GetCancel() != nil || c.GetRelease() != nil || c.GetKeepAlive() != nil
+		limited := c.GetAcquire() != nil || c.GetCancel() != nil || c.GetRelease() != nil ||
+			c.GetKeepAlive() != nil && len(g.w.cfg.Faults.Single) == 0
 		if limited && g.w.rng.Float64() < g.w.cfg.OverQuota {
 			rejections[i] = quota.Exceeded(quota.Subject{Scope: quota.Client}, quota.Limits{}, quota.Rate, 20*ms)
 		}

@@ -49,6 +49,9 @@ func wanted(seed uint64) bool {
 			enabled = append(enabled, faultTable[f].name)
 		}
 	}
+	if c.OverQuota > 0 {
+		enabled = append(enabled, "quota rejections")
+	}
 	if len(c.Faults.Single) > 0 {
 		enabled = append(enabled, "single failures")
 	}
