@@ -168,7 +168,7 @@ type Grant interface {
 // Tx begins a transaction, calls [Table.Check] with the grant's name and token, runs fn and commits. It rolls back and
 // returns the cause if the check or fn fails, or if the grant ends before the commit starts. A grant that is not
 // exclusive yields [ErrNotExclusive], and one that is not fenced yields [ErrUnfenced]. Tx also fails if a statement
-// of fn has ended the transaction, but cannot undo what has committed since.
+// of fn has ended the transaction. Any later statements of fn have then been committed without the fence.
 //
 // A paused holder must not block the next one on the fence row. Tx therefore limits each statement, and each gap
 // between statements, to the lease that remains when the transaction begins (normally at least 60% of the session's
