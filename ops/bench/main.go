@@ -30,6 +30,7 @@ type options struct {
 	mortise, baseline, dataDir, results string
 	rounds, shards                      int
 	duration, timeline, settle, idle    time.Duration
+	onlyMortise                         bool
 	cpuLimit                            float64
 	nodes                               int // of a setup; not a flag
 }
@@ -53,6 +54,7 @@ func main() {
 	docs := flag.String("docs", "", "measure nothing; publish the results in the documents in this `directory`")
 	loadProcess := flag.String("load-process", "", "internal: run as a load process for this `system`")
 	floorServer := flag.String("floor-server", "", "internal: serve the floor; the `addresses` of it and its followers")
+	flag.BoolVar(&o.onlyMortise, "only-mortise", false, "omit the other systems and the floor")
 	flag.Usage = usage
 	flag.Parse()
 	selected, err := selectRows(*names)

@@ -11,15 +11,12 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/mortise-lock/mortise/ops/internal/loadgen"
 	"github.com/mortise-lock/mortise/ops/internal/loopback"
 )
 
 var (
 	mortise     = &system{name: "Mortise", version: mortiseVersion, start: startMortise}
-	mortiseHTTP = &system{
-		name: "Mortise HTTP", version: mortiseVersion, start: startMortiseHTTP, dial: loadgen.DialHTTP,
-	}
+	mortiseHTTP = &system{name: "Mortise HTTP", version: mortiseVersion, start: startMortiseHTTP}
 	// oneShard has one leader, like etcd and the floor.
 	oneShard = &system{name: "Mortise, one shard", version: mortiseVersion, start: startOneShard}
 	// independent divides its nodes into clusters that share only the machine, which shows how far the machine scales.

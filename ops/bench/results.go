@@ -47,12 +47,16 @@ type sample struct {
 	PerSecond   float64 `json:"pairs_per_s,omitempty"`
 	P50         float64 `json:"acquire_p50_ms,omitempty"`
 	P99         float64 `json:"acquire_p99_ms,omitempty"`
+	Max         float64 `json:"acquire_max_ms,omitempty"`
 	CPUPerPair  float64 `json:"server_cpu_us_per_pair,omitempty"` // sum over the servers
 	CPUPercent  float64 `json:"server_cpu_percent"`               // of one core; mean over the servers
 	MemoryMB    float64 `json:"server_memory_mb"`                 // resident; mean over the servers
 	ClientCores float64 `json:"client_cores"`
 	Held        int     `json:"held,omitempty"` // long-lived locks at the end of the sample
 	Lost        int     `json:"lost,omitempty"`
+
+	ClientCPUPerPair float64 `json:"client_cpu_us_per_pair,omitempty"`
+	ClientKB         float64 `json:"server_kb_per_idle_client,omitempty"` // resident; sum over the servers
 
 	// Only in a counted trial.
 	PerPair     map[string]float64 `json:"per_pair,omitempty"` // sums over the servers
@@ -72,7 +76,7 @@ func round(v float64) float64 { return math.Round(v*100) / 100 }
 func newSample(t trial, r loadgen.Result, before, after resourceUsage) sample {
 	cpu, servers := after.cpuSeconds-before.cpuSeconds, float64(after.servers)
 	s := sample{
-		key: t.key(), PerSecond: round(r.PerSecond), P50: r.Acquire.P50, P99: r.Acquire.P99,
+		key: t.key(), PerSecond: round(r.PerSecond), P50: r.Acquire.P50, P99: r.Acquire.P99, Max: r.Acquire.Max,
 		CPUPercent:  round(100 * cpu / after.at.Sub(before.at).Seconds() / servers),
 		MemoryMB:    round(float64(after.residentBytes) / 1e6 / servers),
 		ClientCores: round(r.ClientCores), Held: r.Held, Lost: r.Lost,
@@ -82,9 +86,13 @@ func newSample(t trial, r loadgen.Result, before, after resourceUsage) sample {
 	}
 	if r.Completed > 0 && r.Fast == nil {
 		s.CPUPerPair = round(1e6 * cpu / float64(r.Completed))
+		s.ClientCPUPerPair = round(1e6 * r.ClientCores / r.PerSecond)
 	}
 	if rate := float64(t.load.Rate); rate > 0 && !t.overload {
 		s.Saturated = (r.Failed+r.Dropped)*100 >= r.Offered || r.PerSecond < 0.9*rate
+	}
+	if t.search {
+		s.Saturated = r.Completed < r.Offered || r.Acquire.P99 >= latencyLimit
 	}
 	return s
 }
@@ -105,6 +113,11 @@ var (
 	memory     = metric{"memory per server, MB", func(s sample) float64 { return s.MemoryMB }}
 	held       = metric{"held locks", func(s sample) float64 { return float64(s.Held) }}
 	lost       = metric{"lost locks", func(s sample) float64 { return float64(s.Lost) }}
+
+	slowest          = metric{"acquire max, ms", func(s sample) float64 { return s.Max }}
+	cpuPerCall       = metric{"server CPU per call, µs", func(s sample) float64 { return s.CPUPerPair / 2 }}
+	clientCPUPerCall = metric{"client CPU per call, µs", func(s sample) float64 { return s.ClientCPUPerPair / 2 }}
+	memoryPerClient  = metric{"server memory per idle client, KB", func(s sample) float64 { return s.ClientKB }}
 
 	activeLinks = metric{"active links", func(s sample) float64 { return float64(s.ActiveLinks) }}
 	raftLinks   = metric{"Raft links", func(s sample) float64 { return float64(s.RaftLinks) }}

@@ -41,6 +41,8 @@ type trial struct {
 	overload bool
 	skewed   bool // the load uses only the shards that one node led at the start
 	counted  bool // the sample has the servers' counts per pair
+	weighed  bool // the sample has the servers' memory per idle client
+	search   bool // the sample is that of the highest rate within latencyLimit; load.Rate is the first one tried
 	join     int  // nodes that start before the sample
 }
 
@@ -72,6 +74,18 @@ var rows = []row{
 		trials: sweep(allServices, []int{500, 1000, 2000, 4000, 8000, 16_000, 32_000, 64_000}, func(t *trial) {
 			t.clients, t.load = 8, loadgen.Load{Rate: t.x, Names: privateNames, Duration: 3 * time.Second}
 		}),
+	},
+	{
+		name: "connections", title: "1,200 connections, each with one call in flight", rounds: 3, alone: true,
+		// A caller that starves for seconds shows only in a long sample.
+		trials:  connectionTrials(loadgen.Load{Workers: fleetClients, Names: 1000, Duration: 10 * time.Second}),
+		columns: []metric{throughput, p50, p99, slowest, cpuPerCall, clientCPUPerCall, memoryPerClient, lost},
+	},
+	{
+		name: "rate", title: "1,200 connections, highest rate with p99 below 100 ms", rounds: 1, alone: true,
+		// With fresh names, an open loop uses the connections in turn.
+		trials:  connectionTrials(loadgen.Load{Rate: 1000, Duration: 5 * time.Second}),
+		columns: []metric{throughput, p50, p99, cpuPerCall, clientCPUPerCall},
 	},
 	// Each waiter has its own client, because etcd's mutex does not exclude callers that share a session.
 	closedLoop("handover", "hand-overs of one name, 50 waiters", 50, 50, 0, mortise, etcd, zooKeeper, postgres),
@@ -184,7 +198,11 @@ func (r row) plan(o options) (trials []trial, rounds int) {
 	if r.rounds == 1 {
 		rounds = 1
 	}
-	for _, t := range withBuilds(r.trials, o.baseline != "", rounds > 1) {
+	// With new clusters in every round, the intervals already include the differences that a control would show.
+	for _, t := range withBuilds(r.trials, o.baseline != "", rounds > 1 && !r.alone) {
+		if o.onlyMortise && !t.system.isMortise() {
+			continue
+		}
 		t.load.Duration = cmp.Or(o.duration, t.load.Duration, defaultSlice)
 		if t.idle() {
 			t.load.Duration = o.idle

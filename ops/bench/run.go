@@ -26,6 +26,8 @@ type runner struct {
 	fleets   map[setup]*loadgen.Fleet
 	// lostEarly counts the locks that the latest setup lost before its first sample, which reports them.
 	lostEarly int
+	// clientKB is the servers' memory per idle client of the latest weighed setup.
+	clientKB float64
 }
 
 // errLost fails a row whose result is nevertheless complete.
@@ -36,7 +38,7 @@ const jvmWarmUp = 24 * time.Second
 
 // run measures, saves and prints the selected rows. A row that fails does not prevent the others.
 func run(ctx context.Context, o options, selected []row) error {
-	if o.baseline != "" { // out of reach of `make bench-docs`
+	if o.baseline != "" || o.onlyMortise { // out of reach of `make bench-docs`
 		o.results = filepath.Join(o.results, "baseline")
 	}
 	r := &runner{options: o, clusters: map[setup]*cluster{}, fleets: map[setup]*loadgen.Fleet{}}
@@ -87,7 +89,12 @@ func (r *runner) measureRow(ctx context.Context, row row) (result, error) {
 			if row.alone && (j == 0 || t.setup != order[j-1].setup) {
 				r.stop(nil)
 			}
-			s, err := r.measure(ctx, t)
+			var s sample
+			if t.search {
+				s, err = r.searchRate(ctx, row, t)
+			} else {
+				s, err = r.measure(ctx, t)
+			}
 			if err = cmp.Or(ctx.Err(), err); err != nil {
 				return res, fmt.Errorf("%s: %w", t.key().label(), err)
 			}
@@ -172,6 +179,9 @@ func (r *runner) measure(ctx context.Context, t trial) (sample, error) {
 	}
 	s := newSample(t, res, before, after)
 	s.Lost, r.lostEarly = s.Lost+r.lostEarly, 0
+	if t.weighed {
+		s.ClientKB = r.clientKB
+	}
 	if t.counted {
 		err = c.addCounts(ctx, &s, counts, res.Completed)
 	}
@@ -199,6 +209,8 @@ func (r *runner) prepare(ctx context.Context, t trial) error {
 	warmUp.Duration = max(t.load.Duration/2, 2*time.Second)
 	if t.idle() {
 		warmUp.Duration = r.settle
+	} else if t.search { // registers every session in nearly every shard
+		warmUp.Workers, warmUp.Names, warmUp.Duration = t.clients, 1000, t.load.Duration
 	} else if t.load.Rate > 0 && t.load.Names > 0 { // without names, the workers would contend for one
 		warmUp.Workers = 256
 	}
@@ -224,10 +236,19 @@ func (r *runner) prepare(ctx context.Context, t trial) error {
 		}
 	}
 	cfg := loadgen.FleetConfig()
-	cfg.Endpoints, cfg.Clients, cfg.Locks, cfg.Pinned = c.endpoints, t.clients, t.locks, t.nodes > 0
+	cfg.Endpoints, cfg.Clients, cfg.Locks = c.endpoints, t.clients, t.locks
+	cfg.HTTP = t.system == mortiseHTTP
+	cfg.Pinned = t.nodes > 0 || cfg.HTTP
 	cfg.Processes, cfg.InFlight, cfg.MaxPending = max(1+t.clients/1000, t.locks/250_000), 512, 4096
 	if t.locks >= 1_000_000 { // the fill and the samples take minutes
 		cfg.Progress = os.Stderr
+	}
+	if t.weighed { // the timeout must not hide the slowest acquire
+		cfg.Timeout = time.Minute
+	}
+	withoutClients, err := c.usage()
+	if err != nil {
+		return err
 	}
 	fleet, err := loadgen.Start(cfg, func() *exec.Cmd { return r.loadProcess(t.setup) })
 	if err != nil {
@@ -245,6 +266,12 @@ func (r *runner) prepare(ctx context.Context, t trial) error {
 			return err
 		}
 		log.Printf("  %s %v", t.system.name, err)
+	}
+	if t.weighed {
+		r.clientKB, err = r.weighClients(t, withoutClients)
+		if err != nil {
+			return err
+		}
 	}
 	res, err := r.apply(ctx, "warm-up", t.setup, warmUp)
 	r.lostEarly += res.Lost
