@@ -125,6 +125,17 @@
 
   <profiles>
     <profile>
+      <id>test-server</id>
+      <activation>
+        <property>
+          <name>test-server.dir</name>
+        </property>
+      </activation>
+      <modules>
+        <module>test-server</module>
+      </modules>
+    </profile>
+    <profile>
       <id>latest</id>
       <modules>
         <module>spring-boot/latest</module>

@@ -1,5 +1,6 @@
 /**
- * A real server for the tests of an application. It needs the binary mortise, and Linux or macOS.
+ * A real server for the tests of an application. It needs Linux or macOS, and the server binary, which comes with the
+ * package `@mortise-lock/test-server`.
  *
  * @module
  */
@@ -10,6 +11,7 @@ import type { Socket } from "node:net";
 import { Client } from "./client.js";
 import { MortiseError } from "./errors.js";
 import type { ClientOptions } from "./options.js";
+import { findBinary } from "./server-binary.js";
 
 const { spawn } = process.getBuiltinModule("node:child_process");
 const { once } = process.getBuiltinModule("node:events");
@@ -42,12 +44,16 @@ export class DevServer implements AsyncDisposable {
     (child.stdout as Socket).unref();
   }
 
-  /** Starts a server. `binary` defaults to the variable MORTISE_BIN, or else to mortise in the PATH. */
-  static async start(binary = process.env.MORTISE_BIN || "mortise"): Promise<DevServer> {
+  /**
+   * Starts a server. `binary` defaults to the variable MORTISE_BIN, or else to the server of
+   * `@mortise-lock/test-server`, or else to mortise in the PATH. It rejects with MortiseError if there is none, or if
+   * that package has another version than the SDK.
+   */
+  static async start(binary = findBinary()): Promise<DevServer> {
     const env = Object.fromEntries(Object.entries(process.env).filter(([key]) => !key.startsWith("MORTISE_")));
     const child = spawn(binary, ["dev", "--for-tests"], { env, stdio: ["pipe", "pipe", "inherit"] });
     await once(child, "spawn").catch((e) => {
-      throw new MortiseError(`cannot run ${binary}; add mortise to the PATH, or set MORTISE_BIN: ${e}`);
+      throw new MortiseError(`cannot run ${binary}; set MORTISE_BIN to a working mortise binary: ${e}`);
     });
     const exited = once(child, "exit");
     for await (const line of createInterface(child.stdout)) {

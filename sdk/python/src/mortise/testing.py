@@ -5,7 +5,7 @@
         server.force_release("job")
         assert not grant.valid
 
-It needs the binary mortise, and Linux or macOS.
+It needs Linux or macOS, and the server binary, which comes with mortise-lock[testing].
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ from ._core.engine import Engine
 from ._core.scheduler import Flag
 from ._errors import MortiseError
 from ._options import ClientOptions
+from ._server_binary import find_binary
 
 __all__ = ["DevServer"]
 
@@ -44,14 +45,15 @@ class DevServer:
     """Runs `mortise dev` with one node, free ports and temporary data, until close or the end of the process.
 
     The server also ends if this process is killed. A forked child can use the server, but does not stop it.
-    binary defaults to the variable MORTISE_BIN, or else to mortise in the PATH.
+    binary defaults to the variable MORTISE_BIN, or else to the server of mortise-lock[testing], or else to mortise in
+    the PATH. The constructor raises MortiseError if there is none, or if that package has another version than the SDK.
     """
 
     endpoint: str
     """The URL for a client that the application creates, for example through MORTISE_HTTP_ENDPOINTS."""
 
     def __init__(self, binary: str | os.PathLike[str] | None = None) -> None:
-        binary = binary or os.environ.get("MORTISE_BIN") or "mortise"
+        binary = binary or find_binary()
         self._clients: list[Client] = []
         self._owner = os.getpid()
         self._closed = False
@@ -60,7 +62,7 @@ class DevServer:
         try:
             self._process = subprocess.Popen(command, env=env, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         except OSError as e:
-            raise MortiseError(f"cannot run {binary}; add mortise to the PATH, or set MORTISE_BIN: {e}") from e
+            raise MortiseError(f"cannot run {binary}; set MORTISE_BIN to a working mortise binary: {e}") from e
         for line in self._process.stdout or ():
             if ready := _READY.match(line):
                 break

@@ -18,8 +18,9 @@ import java.util.regex.Pattern;
 
 /**
  * A {@code mortise dev} process with one node, free ports and temporary data. It runs until it is closed or the JVM
- * ends, even if that is killed. It needs Linux or macOS, and the program that the environment variable
- * {@code MORTISE_BIN} names, or else {@code mortise} on the path.
+ * ends, even if that is killed. It needs Linux or macOS. It runs the program that the environment variable
+ * {@code MORTISE_BIN} names, or else the server of the artifact {@code io.github.mortise-lock:mortise-test-server}, or
+ * else {@code mortise} in the {@code PATH}.
  */
 public final class DevCluster implements AutoCloseable {
     private static final Pattern READY = Pattern.compile("mortise is ready: .*HTTP (\\S+), PID (\\d+)");
@@ -35,18 +36,35 @@ public final class DevCluster implements AutoCloseable {
         this.nodePid = nodePid;
     }
 
-    /** Starts a cluster, and waits until it serves requests. */
-    public static DevCluster start() throws IOException, InterruptedException {
-        String configured = System.getenv().getOrDefault("MORTISE_BIN", "");
-        String program = configured.isEmpty() ? "mortise" : configured;
-        ProcessBuilder command = new ProcessBuilder(program, "dev", "--for-tests").redirectErrorStream(true);
-        command.environment().keySet().removeIf(name -> name.startsWith("MORTISE_"));
-        Process process;
-        try {
-            process = command.start();
-        } catch (IOException e) {
-            throw new IOException("cannot run " + program + "; install it, or set MORTISE_BIN to its path", e);
+    /**
+     * Starts a cluster, and waits until it serves requests. Concurrent calls take turns.
+     *
+     * @throws IOException if there is no server binary, if its artifact has another version than the client, or if the
+     *     server fails to start
+     */
+    public static synchronized DevCluster start() throws IOException, InterruptedException {
+        // The method is synchronized because a new process briefly inherits the copy that another thread is writing,
+        // and Linux refuses to run a file that is open for writing.
+        String platform = ServerBinary.platform(System.getProperty("os.name"), System.getProperty("os.arch"));
+        try (ServerBinary binary = ServerBinary.find(System.getenv(), DevCluster.class.getClassLoader(), platform)) {
+            return awaitReady(run(binary));
         }
+    }
+
+    private static Process run(ServerBinary binary) throws IOException {
+        ProcessBuilder command = new ProcessBuilder(binary.path().toString(), "dev", "--for-tests");
+        command.environment().keySet().removeIf(name -> name.startsWith("MORTISE_"));
+        try {
+            return command.redirectErrorStream(true).start();
+        } catch (IOException e) {
+            String advice = binary.temporary()
+                    ? "set java.io.tmpdir to a directory from which programs may run"
+                    : "set MORTISE_BIN to a working mortise binary";
+            throw new IOException("cannot run " + binary.path() + "; " + advice, e);
+        }
+    }
+
+    private static DevCluster awaitReady(Process process) throws IOException, InterruptedException {
         BufferedReader lines =
                 new BufferedReader(new InputStreamReader(process.getInputStream(), StandardCharsets.UTF_8));
         StringBuilder output = new StringBuilder();
