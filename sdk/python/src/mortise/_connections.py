@@ -26,6 +26,7 @@ class _Exchange:
     attempt: Attempt
     socket: socket.socket | None
     reusable: bool = False  # the socket can carry another request
+    registered: bool = False  # the selector has the socket
     steps: _Steps[Response] | None = None  # None until the request is known
 
 
@@ -114,7 +115,7 @@ class Connections:
         if not (exchange := self.exchanges.pop(attempt, None)):
             return
         if connection := exchange.socket:
-            with suppress(KeyError, ValueError):  # it is not waiting, or a failed handshake has closed it
+            if exchange.registered:
                 self._selector.unregister(connection)
             if exchange.reusable:
                 self._pool.put(attempt, connection, _clock.now())
@@ -127,6 +128,7 @@ class Connections:
         for key, _ in self._selector.select(timeout):
             if key.data:
                 self._selector.unregister(key.fileobj)
+                key.data.registered = False
                 self._advance(key.data)
             else:
                 self._wake_reader.recv(1 << 16)
@@ -141,6 +143,7 @@ class Connections:
             event = next(exchange.steps)
             assert exchange.socket
             self._selector.register(exchange.socket, event, exchange)
+            exchange.registered = True
         except StopIteration as e:
             self.end(exchange.attempt, e.value)
         except Exception as e:

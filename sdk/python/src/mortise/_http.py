@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from functools import lru_cache
 from urllib.parse import urlencode
 
 import h11
@@ -11,6 +12,12 @@ from ._core.transport import Attempt, Response
 from ._errors import DeniedError
 
 _MAX_RESPONSE_BYTES = 64 << 20
+
+
+@lru_cache(maxsize=256)
+def _post(path: str, *headers: tuple[str, str]) -> h11.Request:
+    """h11 takes longer to validate a head than to encode it, and few heads differ. The result is immutable."""
+    return h11.Request(method="POST", target=path, headers=list(headers))
 
 
 def _request(attempt: Attempt, token: object) -> tuple[h11.Request, bytes]:
@@ -27,7 +34,7 @@ def _request(attempt: Attempt, token: object) -> tuple[h11.Request, bytes]:
         return h11.Request(method="GET", target=f"{path}?{urlencode(attempt.fields)}", headers=headers), b""
     body = json.dumps(attempt.fields, ensure_ascii=False, separators=(",", ":")).encode()
     headers += [("Content-Type", "application/json"), ("Content-Length", str(len(body)))]
-    return h11.Request(method="POST", target=path, headers=headers), body
+    return _post(path, *headers), body
 
 
 def _is_from_gateway(response: Response) -> bool:
