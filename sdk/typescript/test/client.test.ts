@@ -24,6 +24,7 @@ import "./contract.test.js";
 import "./session.test.js";
 import "./network.test.js";
 import "./fence.test.js";
+import "./server-binary.test.js";
 
 const validToken = process.env.TEST_TOKEN!;
 const mysqlURL = `mysql://u@${process.env.TEST_MYSQL}/test`;
