@@ -73,6 +73,19 @@ func TestDocumentReferences(t *testing.T) {
 	}
 }
 
+// TestGuidesShowReleaseTests checks that each guide's example of a test is the one that `make release-test` runs.
+func TestGuidesShowReleaseTests(t *testing.T) {
+	for guide, example := range map[string]string{
+		"docs/use/java.md":       "ops/test/release/testdata/maven/src/test/java/LostLockTest.java",
+		"docs/use/python.md":     "ops/test/release/testdata/python/test_lost_lock.py",
+		"docs/use/typescript.md": "ops/test/release/testdata/node/lost-lock.test.mjs",
+	} {
+		if !strings.Contains(read(t, guide), read(t, example)) {
+			t.Errorf("%s does not show the text of %s", guide, example)
+		}
+	}
+}
+
 // hasHeading reports whether a document has a heading from which GitHub derives the anchor.
 func hasHeading(text, anchor string) bool {
 	ids := strings.ReplaceAll(notInID.ReplaceAllString(strings.ToLower(text), ""), " ", "-")

@@ -8,8 +8,7 @@ import (
 // TestOneVersion checks that each manifest has the number in the file VERSION.
 func TestOneVersion(t *testing.T) {
 	const pom = "<artifactId>mortise-parent</artifactId> <version>%</version>"
-	version := strings.TrimSpace(read(t, "VERSION"))
-	for file, text := range map[string]string{
+	checkVersions(t, map[string]string{
 		"ops/deploy/helm/mortise/Chart.yaml":  `version: % appVersion: "%"`,
 		"ops/deploy/helm/mortise/values.yaml": `tag: "%"`,
 		"sdk/python/pyproject.toml":           `version = "%"`,
@@ -26,7 +25,28 @@ func TestOneVersion(t *testing.T) {
 		"sdk/go.mod":                          module + "/proto v%",
 		"sdk/k8slock/go.mod":                  module + "/sdk v%",
 		"sdk/redislock/go.mod":                module + "/sdk v%",
-	} {
+	})
+}
+
+// TestOneTestServerVersion checks the manifests that name the test server, whose version must equal that of the SDKs.
+func TestOneTestServerVersion(t *testing.T) {
+	const dependency = "<artifactId>mortise-test-server</artifactId> <version>%</version>"
+	texts := map[string]string{
+		"docs/use/java.md":                        dependency,
+		"ops/test/release/testdata/maven/pom.xml": dependency,
+		"sdk/python/pyproject.toml":               "mortise-lock-test-server==%;",
+	}
+	for _, dir := range []string{".", "all", "linux-amd64", "linux-arm64", "darwin-amd64", "darwin-arm64"} {
+		texts["sdk/java/test-server/"+dir+"/pom.xml"] = "-parent</artifactId> <version>%</version>"
+	}
+	checkVersions(t, texts)
+}
+
+// checkVersions requires each file to contain its text, with the version in place of %.
+func checkVersions(t *testing.T, texts map[string]string) {
+	t.Helper()
+	version := strings.TrimSpace(read(t, "VERSION"))
+	for file, text := range texts {
 		want := strings.ReplaceAll(text, "%", version)
 		if !strings.Contains(strings.Join(strings.Fields(read(t, file)), " "), want) {
 			t.Errorf("%s disagrees with the file VERSION: it lacks %s", file, want)
