@@ -44,28 +44,24 @@ func TestPublishedResultsAreOfOneBuild(t *testing.T) {
 	if err := all.checkOneBuild(); err != nil {
 		t.Fatal(err)
 	}
-	delete(all, "http-1")
+	delete(all, "python")
 	all["idle"] = result{Date: time.Unix(1, 0), Binary: "old"}
-	if err := all.checkOneBuild(); err == nil || !strings.Contains(err.Error(), "ROWS=http-1,idle`") {
+	if err := all.checkOneBuild(); err == nil || !strings.Contains(err.Error(), "ROWS=python,idle`") {
 		t.Errorf("got %v, want the command that measures the missing and the old row", err)
 	}
 }
 
-func TestSummaryHasOneShardAndHTTP(t *testing.T) {
-	rates := map[*system]float64{mortise: 600, oneShard: 900, mortiseHTTP: 200, etcd: 300, etcdHTTP: 100, floor: 1800}
-	all := results{}
-	for _, name := range []string{"workers-256", "http-256"} {
-		var res result
-		for _, trial := range rowNamed(t, name).trials {
-			res.Samples = append(res.Samples, sample{key: trial.key(), PerSecond: rates[trial.system]})
-		}
-		all[name] = res
+func TestSummaryHasOneShard(t *testing.T) {
+	rates := map[*system]float64{mortise: 600, oneShard: 900, etcd: 300, floor: 1800}
+	var res result
+	for _, trial := range rowNamed(t, "workers-256").trials {
+		res.Samples = append(res.Samples, sample{key: trial.key(), PerSecond: rates[trial.system]})
 	}
+	all := results{"workers-256": res}
 	table := padding.ReplaceAllString(summary(all), "$1$2")
 	for _, want := range []string{
 		"| pairs/s, 256 workers | 600 | 300 | 2.00 | 1,800 | 0.33 |",
 		"| pairs/s, 256 workers, one shard | 900 | 300 | 3.00 | 1,800 | 0.50 |",
-		"| pairs/s, 256 workers, HTTP | 200 | 100 | 2.00 |",
 	} {
 		if !strings.Contains(table, want) {
 			t.Errorf("got\n%swant the line %s", table, want)
@@ -83,6 +79,21 @@ func TestSaturation(t *testing.T) {
 		r := loadgen.Result{Counts: loadgen.Counts{Offered: 1000, Dropped: c.dropped}, PerSecond: c.perSecond}
 		if got := newSample(open, r, resourceUsage{}, resourceUsage{}).Saturated; got != c.want {
 			t.Errorf("%+v: got %v", c, got)
+		}
+	}
+}
+
+func TestSearchRequiresEveryPairAndLowLatency(t *testing.T) {
+	for _, c := range []struct {
+		completed int
+		p99       float64
+		saturated bool
+	}{{1000, 99, false}, {1000, 100, true}, {999, 99, true}} {
+		r := loadgen.Result{Counts: loadgen.Counts{Offered: 1000, Completed: c.completed}}
+		r.Acquire.P99 = c.p99
+		s := newSample(rowNamed(t, "rate").trials[0], r, resourceUsage{}, resourceUsage{})
+		if s.Saturated != c.saturated {
+			t.Errorf("%+v: got %v", c, s.Saturated)
 		}
 	}
 }

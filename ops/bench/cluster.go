@@ -34,8 +34,8 @@ type system struct {
 }
 
 var systems = []*system{
-	mortise, oneShard, mortiseHTTP, independent, unbalanced, floor,
-	etcd, etcdHTTP, zooKeeper, redisServer, postgres,
+	mortise, oneShard, mortiseHTTP, directRedis, independent, unbalanced, floor,
+	etcd, zooKeeper, redisServer, postgres,
 }
 
 // systemIndex returns the position of a system in systems, or -1.
@@ -52,6 +52,7 @@ type cluster struct {
 	// Only for Mortise:
 	nodes []node           // in the order of servers
 	admin []string         // a gRPC endpoint of each Mortise cluster
+	redis string           // the address of the clients' fast backend, which is the last of the servers
 	hot   []shard.Selector // the names of a skewed load
 }
 
@@ -171,13 +172,13 @@ func lockOnce(ctx context.Context, dial loadgen.Dialer, endpoint string) error {
 // resourceUsage is a reading of the servers and their children, of which PostgreSQL has one for each connection.
 type resourceUsage struct {
 	at            time.Time
-	servers       int
+	servers       int     // without a fast backend, whose usage is charged to the nodes
 	cpuSeconds    float64 // since the start, in total
 	residentBytes int     // in total, without the children
 }
 
 func (c *cluster) usage() (resourceUsage, error) {
-	u := resourceUsage{at: time.Now(), servers: len(c.servers)}
+	u := resourceUsage{at: time.Now(), servers: cmp.Or(len(c.nodes), len(c.servers))}
 	all, err := procfs.AllProcs()
 	for _, p := range all {
 		stat, err := p.Stat()

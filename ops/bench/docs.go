@@ -28,7 +28,7 @@ func updateDocs(docsDir, resultsDir string) error {
 	if err != nil {
 		return err
 	}
-	for _, r := range rows {
+	for _, r := range publishedRows() {
 		if err := r.save(all[r.name], dir); err != nil {
 			return err
 		}
@@ -36,7 +36,7 @@ func updateDocs(docsDir, resultsDir string) error {
 	return os.WriteFile(dir+".md", []byte(page), 0o644)
 }
 
-// checkOneBuild requires that every row was measured with the binary of the latest result.
+// checkOneBuild requires that every published row was measured with the binary of the latest result.
 func (all results) checkOneBuild() error {
 	var latest result
 	for _, res := range all {
@@ -45,7 +45,7 @@ func (all results) checkOneBuild() error {
 		}
 	}
 	var missing []string
-	for _, r := range rows {
+	for _, r := range publishedRows() {
 		if res, ok := all[r.name]; !ok || res.Binary != latest.Binary {
 			missing = append(missing, r.name)
 		}
@@ -74,12 +74,13 @@ func (all results) builds() string {
 // padding matches the alignment of a table, which only a terminal needs.
 var padding = regexp.MustCompile(`( ) +|(---)-+`)
 
-// fillTables replaces the text between the markers of each table. The page has the summary, and the published columns
-// of each row.
+// fillTables replaces the text between the markers of each table. The page has the summaries, and the published
+// columns of each row.
 func fillTables(page string, all results) (string, error) {
 	tables := map[string]string{"summary": summary(all) + "\nMeasured with Mortise " + all.builds() + ".\n"}
+	tables["sdks"] = sdkSummary(all)
 	for _, r := range rows {
-		if len(r.published) > 0 {
+		if len(r.published) > 0 && len(all[r.name].Samples) > 0 {
 			r.columns = r.published
 			tables[r.name] = r.table(all[r.name]) + r.ratios(all[r.name])
 		}

@@ -15,12 +15,7 @@ import (
 	"go.uber.org/zap"
 )
 
-var (
-	etcd = &system{
-		name: "etcd", version: versionFrom("etcd", "--version"), start: startEtcd, dial: dialEtcd,
-	}
-	etcdHTTP = &system{name: "etcd HTTP", version: etcd.version, start: startEtcd, dial: dialEtcdHTTP}
-)
+var etcd = &system{name: "etcd", version: versionFrom("etcd", "--version"), start: startEtcd, dial: dialEtcd}
 
 func startEtcd(_ context.Context, c *cluster, _ options) error {
 	addrs, err := loopback.Addrs(2 * members)
@@ -120,33 +115,4 @@ func (g etcdGrant) Err() error {
 		return errors.New("the session's lease has expired")
 	}
 	return nil
-}
-
-type etcdHTTPClient struct {
-	*jsonClient
-	lease string
-}
-
-func dialEtcdHTTP(ctx context.Context, cfg loadgen.Config, index int) (loadgen.Client, error) {
-	c := newJSONClient(cfg, index, "/v3/")
-	var lease struct{ ID string }
-	if err := c.call(ctx, "lease/grant", object{"TTL": int(cfg.TTL.Seconds())}, &lease); err != nil {
-		return nil, err
-	}
-	c.keepAlive(ctx, cfg.TTL, "lease/keepalive", object{"ID": lease.ID})
-	return etcdHTTPClient{c, lease.ID}, nil
-}
-
-func (c etcdHTTPClient) Lock(ctx context.Context, name string) (loadgen.Grant, error) {
-	var r struct{ Key string }
-	if err := c.call(ctx, "lock/lock", object{"name": []byte(name), "lease": c.lease}, &r); err != nil {
-		return nil, err
-	}
-	return releaseFunc(func(ctx context.Context) error {
-		return c.call(ctx, "lock/unlock", object{"key": r.Key}, nil)
-	}), nil
-}
-
-func (c etcdHTTPClient) Close(ctx context.Context) error {
-	return c.close(ctx, "lease/revoke", object{"ID": c.lease})
 }

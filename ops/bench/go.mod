@@ -36,6 +36,7 @@ require (
 	github.com/jackc/puddle/v2 v2.2.3 // indirect
 	github.com/mortise-lock/mortise/proto v0.1.0 // indirect
 	github.com/mortise-lock/mortise/sdk v0.1.0 // indirect
+	github.com/mortise-lock/mortise/sdk/redislock v0.1.0 // indirect
 	go.etcd.io/etcd/api/v3 v3.7.5 // indirect
 	go.etcd.io/etcd/client/pkg/v3 v3.7.5 // indirect
 	go.uber.org/atomic v1.12.0 // indirect

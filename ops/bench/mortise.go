@@ -17,6 +17,8 @@ import (
 var (
 	mortise     = &system{name: "Mortise", version: mortiseVersion, start: startMortise}
 	mortiseHTTP = &system{name: "Mortise HTTP", version: mortiseVersion, start: startMortiseHTTP}
+	// directRedis has one Redis server, in which the clients store their fast locks without a gateway.
+	directRedis = &system{name: "Mortise, direct Redis", version: mortiseVersion, start: startDirectRedis}
 	// oneShard has one leader, like etcd and the floor.
 	oneShard = &system{name: "Mortise, one shard", version: mortiseVersion, start: startOneShard}
 	// independent divides its nodes into clusters that share only the machine, which shows how far the machine scales.
@@ -52,6 +54,14 @@ func startMortiseHTTP(ctx context.Context, c *cluster, o options) error {
 	err := startMortise(ctx, c, o)
 	for i, n := range c.nodes {
 		c.endpoints[i] = n.http
+	}
+	return err
+}
+
+func startDirectRedis(ctx context.Context, c *cluster, o options) error {
+	err := startMortise(ctx, c, o)
+	if err == nil {
+		c.redis, err = c.launchRedis() // it is ready long before the fill ends
 	}
 	return err
 }

@@ -21,12 +21,19 @@ var redisServer = &system{
 	name: "Redis", version: versionFrom("redis-server", "--version"), start: startRedis, dial: dialRedis,
 }
 
-func startRedis(_ context.Context, c *cluster, _ options) (err error) {
-	c.endpoints, err = loopback.Addrs(1)
+func startRedis(_ context.Context, c *cluster, _ options) error {
+	address, err := c.launchRedis()
+	c.endpoints = []string{address}
+	return err
+}
+
+func (c *cluster) launchRedis() (address string, err error) {
+	addrs, err := loopback.Addrs(1)
 	if err != nil {
-		return err
+		return "", err
 	}
-	return c.launch(exec.Command("redis-server", "--bind", "127.0.0.1", "--port", port(c.endpoints[0]), "--dir", c.dir))
+	cmd := exec.Command("redis-server", "--bind", "127.0.0.1", "--port", port(addrs[0]), "--dir", c.dir)
+	return addrs[0], c.launch(cmd)
 }
 
 type redisClient struct {

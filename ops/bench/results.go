@@ -21,26 +21,28 @@ type results map[string]result
 
 // result is the JSON file of one row.
 type result struct {
-	Date     time.Time         `json:"date"`
-	CPUs     int               `json:"cpus"`
-	Binary   string            `json:"binary_sha256,omitempty"` // of the build under test
-	Versions map[string]string `json:"versions"`                // by key.label
-	Shards   int               `json:"shards,omitempty"`        // 0 if they are the default or the row varies them
-	CPULimit float64           `json:"cpu_limit,omitempty"`     // cores of each node
-	Rounds   int               `json:"rounds"`
-	Seconds  float64           `json:"sample_seconds"`
-	Samples  []sample          `json:"samples"` // in the order of measurement
+	Date      time.Time         `json:"date"`
+	CPUs      int               `json:"cpus"`
+	Binary    string            `json:"binary_sha256,omitempty"` // of the build under test
+	Versions  map[string]string `json:"versions"`                // by key.label
+	Libraries map[string]string `json:"libraries,omitempty"`     // by key.Client
+	Shards    int               `json:"shards,omitempty"`        // 0 if they are the default or the row varies them
+	CPULimit  float64           `json:"cpu_limit,omitempty"`     // cores of each node
+	Rounds    int               `json:"rounds"`
+	Seconds   float64           `json:"sample_seconds"`
+	Samples   []sample          `json:"samples"` // in the order of measurement
 }
 
 // key identifies a trial within its row.
 type key struct {
 	System string `json:"system"`
+	Client string `json:"client,omitempty"` // of a language's load program
 	Build  string `json:"build,omitempty"`
 	X      int    `json:"x,omitempty"`
 }
 
-// label names the system and its build.
-func (k key) label() string { return strings.TrimSpace(k.System + " " + k.Build) }
+// label names the system or the client, and its build.
+func (k key) label() string { return strings.TrimSpace(cmp.Or(k.Client, k.System) + " " + k.Build) }
 
 type sample struct {
 	key
@@ -51,6 +53,7 @@ type sample struct {
 	CPUPerPair  float64 `json:"server_cpu_us_per_pair,omitempty"` // sum over the servers
 	CPUPercent  float64 `json:"server_cpu_percent"`               // of one core; mean over the servers
 	MemoryMB    float64 `json:"server_memory_mb"`                 // resident; mean over the servers
+	ServerCores float64 `json:"server_cores"`                     // sum over the servers
 	ClientCores float64 `json:"client_cores"`
 	Held        int     `json:"held,omitempty"` // long-lived locks at the end of the sample
 	Lost        int     `json:"lost,omitempty"`
@@ -65,6 +68,7 @@ type sample struct {
 
 	// The fast pairs of a mixed load. PerSecond, P50 and P99 then describe its strict pairs.
 	FastPerSecond float64 `json:"fast_pairs_per_s,omitempty"`
+	FastP50       float64 `json:"fast_acquire_p50_ms,omitempty"`
 	FastP99       float64 `json:"fast_acquire_p99_ms,omitempty"`
 
 	// Saturated means that the system did not sustain the rate of an open loop.
@@ -75,14 +79,15 @@ func round(v float64) float64 { return math.Round(v*100) / 100 }
 
 func newSample(t trial, r loadgen.Result, before, after resourceUsage) sample {
 	cpu, servers := after.cpuSeconds-before.cpuSeconds, float64(after.servers)
+	cores := cpu / after.at.Sub(before.at).Seconds()
 	s := sample{
 		key: t.key(), PerSecond: round(r.PerSecond), P50: r.Acquire.P50, P99: r.Acquire.P99, Max: r.Acquire.Max,
-		CPUPercent:  round(100 * cpu / after.at.Sub(before.at).Seconds() / servers),
+		CPUPercent: round(100 * cores / servers), ServerCores: round(cores),
 		MemoryMB:    round(float64(after.residentBytes) / 1e6 / servers),
 		ClientCores: round(r.ClientCores), Held: r.Held, Lost: r.Lost,
 	}
 	if r.Fast != nil {
-		s.FastPerSecond, s.FastP99 = round(r.Fast.PerSecond), r.Fast.Acquire.P99
+		s.FastPerSecond, s.FastP50, s.FastP99 = round(r.Fast.PerSecond), r.Fast.Acquire.P50, r.Fast.Acquire.P99
 	}
 	if r.Completed > 0 && r.Fast == nil {
 		s.CPUPerPair = round(1e6 * cpu / float64(r.Completed))
@@ -117,16 +122,19 @@ var (
 	slowest          = metric{"acquire max, ms", func(s sample) float64 { return s.Max }}
 	cpuPerCall       = metric{"server CPU per call, µs", func(s sample) float64 { return s.CPUPerPair / 2 }}
 	clientCPUPerCall = metric{"client CPU per call, µs", func(s sample) float64 { return s.ClientCPUPerPair / 2 }}
+	clientCPUPerPair = metric{"client CPU per pair, µs", func(s sample) float64 { return s.ClientCPUPerPair }}
+	serverCores      = metric{"server CPU, cores", func(s sample) float64 { return s.ServerCores }}
 	memoryPerClient  = metric{"server memory per idle client, KB", func(s sample) float64 { return s.ClientKB }}
 
 	activeLinks = metric{"active links", func(s sample) float64 { return float64(s.ActiveLinks) }}
 	raftLinks   = metric{"Raft links", func(s sample) float64 { return float64(s.RaftLinks) }}
 
 	fastThroughput = metric{"fast pairs/s", func(s sample) float64 { return s.FastPerSecond }}
+	fastP50        = metric{"fast acquire p50, ms", func(s sample) float64 { return s.FastP50 }}
 	fastP99        = metric{"fast acquire p99, ms", func(s sample) float64 { return s.FastP99 }}
 )
 
-// keys returns the trials that have a sample, ordered by system, variable and build.
+// keys returns the trials that have a sample, ordered by system, client, variable and build.
 func (r result) keys() (keys []key) {
 	for _, s := range r.Samples {
 		if !slices.Contains(keys, s.key) {
@@ -134,7 +142,8 @@ func (r result) keys() (keys []key) {
 		}
 	}
 	slices.SortFunc(keys, func(a, b key) int {
-		return cmp.Or(systemIndex(a.System)-systemIndex(b.System), a.X-b.X, cmp.Compare(a.Build, b.Build))
+		return cmp.Or(systemIndex(a.System)-systemIndex(b.System), cmp.Compare(a.Client, b.Client),
+			a.X-b.X, cmp.Compare(a.Build, b.Build))
 	})
 	return keys
 }
@@ -182,10 +191,10 @@ func (r row) save(res result, dir string) error {
 	return r.saveChart(res, filepath.Join(dir, r.name+".svg"))
 }
 
-// loadResults returns the results of the rows that have one in a directory.
+// loadResults returns the results of the published rows that have one in a directory.
 func loadResults(dir string) (results, error) {
 	all := results{}
-	for _, row := range rows {
+	for _, row := range publishedRows() {
 		file := filepath.Join(dir, row.name+".json")
 		text, err := os.ReadFile(file)
 		if errors.Is(err, fs.ErrNotExist) {

@@ -30,6 +30,9 @@ type setup struct {
 	shards         int    // overrides the option
 	nodes          int    // if not 0, this many nodes run under the CPU limit, and each serves equally many clients
 	clients, locks int
+	// If client is not empty, that client of the language's load program replaces the Go clients.
+	language language
+	client   string
 }
 
 // A trial is one setup under one load. Without a load, its clients only renew their leases.
@@ -46,7 +49,7 @@ type trial struct {
 	join     int  // nodes that start before the sample
 }
 
-func (t trial) key() key { return key{t.system.name, t.build, t.x} }
+func (t trial) key() key { return key{System: t.system.name, Client: t.client, Build: t.build, X: t.x} }
 
 func (t trial) idle() bool { return t.load.Workers == 0 && t.load.Rate == 0 }
 
@@ -59,6 +62,7 @@ type row struct {
 	timeline    bool     // each trial is repeated for the length of -timeline, and x is the time under load
 	alone       bool     // each setup has a new cluster, and no other cluster runs
 	optional    bool     // measured only if it is selected by name
+	unpublished bool     // only serves to compare builds, so ROWS=all omits it
 	columns     []metric // of the table
 	published   []metric // the columns that the page of results shows, besides its summary
 	panels      []metric // of the chart, if there is one
@@ -75,23 +79,26 @@ var rows = []row{
 			t.clients, t.load = 8, loadgen.Load{Rate: t.x, Names: privateNames, Duration: 3 * time.Second}
 		}),
 	},
+	// Each waiter has its own client, because etcd's mutex does not exclude callers that share a session.
+	closedLoop("handover", "hand-overs of one name, 50 waiters", 50, 50, 0, mortise, etcd, zooKeeper, postgres),
+	sdkRow(java, "mortise", "etcd", "zookeeper"),
+	sdkRow(python, "mortise", "mortise-asyncio", "etcd"),
+	sdkRow(typeScript, "mortise", "etcd"),
 	{
 		name: "connections", title: "1,200 connections, each with one call in flight", rounds: 3, alone: true,
 		// A caller that starves for seconds shows only in a long sample.
 		trials:  connectionTrials(loadgen.Load{Workers: fleetClients, Names: 1000, Duration: 10 * time.Second}),
-		columns: []metric{throughput, p50, p99, slowest, cpuPerCall, clientCPUPerCall, memoryPerClient, lost},
+		columns: connectionColumns, published: connectionColumns,
 	},
 	{
 		name: "rate", title: "1,200 connections, highest rate with p99 below 100 ms", rounds: 1, alone: true,
 		// With fresh names, an open loop uses the connections in turn.
 		trials:  connectionTrials(loadgen.Load{Rate: 1000, Duration: 5 * time.Second}),
-		columns: []metric{throughput, p50, p99, cpuPerCall, clientCPUPerCall},
+		columns: rateColumns, published: rateColumns,
 	},
-	// Each waiter has its own client, because etcd's mutex does not exclude callers that share a session.
-	closedLoop("handover", "hand-overs of one name, 50 waiters", 50, 50, 0, mortise, etcd, zooKeeper, postgres),
-	closedLoop("http-256", "HTTP/JSON, 256 workers", 8, 256, privateNames, mortiseHTTP, etcdHTTP),
-	closedLoop("http-64", "HTTP/JSON, 64 workers", 8, 64, privateNames, mortiseHTTP, etcdHTTP),
-	closedLoop("http-1", "HTTP/JSON, one worker", 1, 1, privateNames, mortiseHTTP, etcdHTTP),
+	httpRow("http-256", "HTTP/JSON, 256 workers", 8, 256),
+	httpRow("http-64", "HTTP/JSON, 64 workers", 8, 64),
+	httpRow("http-1", "HTTP/JSON, one worker", 1, 1),
 	{
 		name: "shards", title: "throughput against shards", variable: "shards",
 		columns: []metric{throughput, p50, p99, cpuPerPair}, panels: []metric{throughput, cpuPerPair},
@@ -115,8 +122,7 @@ var rows = []row{
 	{
 		name: "target", title: "the target workload", variable: "offered fast pairs/s", rounds: 1, alone: true,
 		optional: true, trials: targetTrials(),
-		columns:   []metric{throughput, p50, p99, fastThroughput, fastP99, held, clientCPU, memory},
-		published: []metric{throughput, p99, fastThroughput, fastP99, held, memory},
+		columns: targetColumns, published: targetColumns,
 	},
 	{
 		name: "nodes", title: "throughput against CPU-limited nodes", variable: "nodes", rounds: 3, alone: true,
@@ -140,6 +146,12 @@ var (
 	sessionCounts = []int{100, 400, 1200}
 	lockCounts    = []int{2000, 20_000, 200_000}
 
+	connectionColumns = []metric{throughput, p50, p99, slowest, cpuPerCall, clientCPUPerCall, memoryPerClient, lost}
+	rateColumns       = []metric{throughput, p50, p99, cpuPerCall, clientCPUPerCall}
+	targetColumns     = []metric{
+		throughput, p50, p99, fastThroughput, fastP50, fastP99, serverCores, clientCPU, held, memory,
+	}
+
 	targetFastRate = loadgen.MixFastRate(loadgen.FleetRate)
 )
 
@@ -150,6 +162,18 @@ func closedLoop(name, title string, clients, workers, names int, systems ...*sys
 			t.clients, t.load = clients, loadgen.Load{Workers: workers, Names: names}
 		}),
 	}
+}
+
+// httpRow loads the HTTP API from Go, which leaves more of the machine to the servers than the HTTP SDKs do.
+func httpRow(name, title string, clients, workers int) row {
+	r := closedLoop(name, title, clients, workers, privateNames, mortiseHTTP)
+	r.optional, r.unpublished = true, true
+	return r
+}
+
+// publishedRows returns the rows whose results are in the documents.
+func publishedRows() []row {
+	return slices.DeleteFunc(slices.Clone(rows), func(r row) bool { return r.unpublished })
 }
 
 func idleCost(name, title, variable string, mortiseXs, etcdXs []int, configure func(*trial)) row {
@@ -199,9 +223,13 @@ func (r row) plan(o options) (trials []trial, rounds int) {
 		rounds = 1
 	}
 	// With new clusters in every round, the intervals already include the differences that a control would show.
-	for _, t := range withBuilds(r.trials, o.baseline != "", rounds > 1 && !r.alone) {
+	addControl := rounds > 1 && !r.alone && !r.ofSDKs()
+	for _, t := range withBuilds(r.trials, o.baseline != "", addControl) {
 		if o.onlyMortise && !t.system.isMortise() {
 			continue
+		}
+		if r.name == "target" {
+			t.locks = o.targetLocks
 		}
 		t.load.Duration = cmp.Or(o.duration, t.load.Duration, defaultSlice)
 		if t.idle() {
@@ -225,13 +253,15 @@ func (r row) plan(o options) (trials []trial, rounds int) {
 	return trials, rounds
 }
 
-// targetTrials returns the target workload without and with its fast pairs. The two share a fill, which takes minutes.
+// targetTrials returns the target workload without its fast pairs, and with them on each backend. The first two share
+// a fill, which takes minutes. The third needs its own, because a client chooses its backend when it is opened.
 func targetTrials() []trial {
-	fleet := loadgen.FleetConfig()
-	return sweep([]*system{mortise}, []int{0, targetFastRate}, func(t *trial) {
-		t.clients, t.locks, t.overload = fleet.Clients, fleet.Locks, true
+	configure := func(t *trial) {
+		t.clients, t.overload = fleetClients, true // plan sets the locks
 		t.load = loadgen.Load{Rate: loadgen.FleetRate, FastRate: t.x, Duration: time.Minute}
-	})
+	}
+	embedded := sweep([]*system{mortise}, []int{0, targetFastRate}, configure)
+	return append(embedded, sweep([]*system{directRedis}, []int{targetFastRate}, configure)...)
 }
 
 // sweep returns a trial for each value and system, in an order that alternates the systems.
@@ -247,7 +277,7 @@ func sweep(systems []*system, xs []int, configure func(*trial)) (trials []trial)
 }
 
 // selectRows returns the rows in a comma-separated list, or all but the optional rows if it is empty. The name
-// "scale" selects the rows with a CPU limit, and "all" every row.
+// "scale" selects the rows with a CPU limit, and "all" the published rows.
 func selectRows(list string) ([]row, error) {
 	if list == "" {
 		return slices.DeleteFunc(slices.Clone(rows), func(r row) bool { return r.optional }), nil
@@ -262,10 +292,8 @@ func selectRows(list string) ([]row, error) {
 			return nil, fmt.Errorf("unknown row %q; the rows are %s", name, strings.Join(known, ", "))
 		}
 	}
-	if slices.Contains(names, "all") {
-		return rows, nil
-	}
 	return slices.DeleteFunc(slices.Clone(rows), func(r row) bool {
-		return !slices.Contains(names, r.name) && !(r.limited() && slices.Contains(names, "scale"))
+		inGroup := r.limited() && slices.Contains(names, "scale") || !r.unpublished && slices.Contains(names, "all")
+		return !inGroup && !slices.Contains(names, r.name)
 	}), nil
 }

@@ -13,17 +13,24 @@ import (
 	"path/filepath"
 	"runtime"
 	"slices"
+	"strings"
 	"syscall"
 	"time"
 
 	"github.com/mortise-lock/mortise/ops/internal/loadgen"
 )
 
+// A driver controls the clients of a setup. It is a loadgen.Fleet or a program.
+type driver interface {
+	Run(ctx context.Context, name string, load loadgen.Load) (loadgen.Result, error)
+	Close() error
+}
+
 // runner measures rows one at a time.
 type runner struct {
 	options
 	clusters map[setup]*cluster
-	fleets   map[setup]*loadgen.Fleet
+	drivers  map[setup]driver
 	// lostEarly counts the locks that the latest setup lost before its first sample, which reports them.
 	lostEarly int
 	// clientKB is the servers' memory per idle client of the latest weighed setup.
@@ -41,7 +48,7 @@ func run(ctx context.Context, o options, selected []row) error {
 	if o.baseline != "" || o.onlyMortise { // out of reach of `make bench-docs`
 		o.results = filepath.Join(o.results, "baseline")
 	}
-	r := &runner{options: o, clusters: map[setup]*cluster{}, fleets: map[setup]*loadgen.Fleet{}}
+	r := &runner{options: o, clusters: map[setup]*cluster{}, drivers: map[setup]driver{}}
 	defer r.stop(nil)
 	start, measured := time.Now(), results{}
 	var failures []error
@@ -63,7 +70,7 @@ func run(ctx context.Context, o options, selected []row) error {
 			r.stop(nil)
 		}
 	}
-	fmt.Print(summary(measured))
+	fmt.Println(strings.TrimSpace(summary(measured) + "\n" + sdkSummary(measured)))
 	log.Printf("measured %d of %d rows in %v; the results are in %s",
 		len(measured), len(selected), time.Since(start).Round(time.Second), o.results)
 	return errors.Join(failures...)
@@ -76,6 +83,11 @@ func (r *runner) measureRow(ctx context.Context, row row) (result, error) {
 		return res, err
 	}
 	r.stop(trials)
+	if row.ofSDKs() {
+		if err := trials[0].language.install(ctx); err != nil {
+			return res, err
+		}
+	}
 	if row.alone {
 		defer r.stop(nil)
 	}
@@ -98,6 +110,9 @@ func (r *runner) measureRow(ctx context.Context, row row) (result, error) {
 			if err = cmp.Or(ctx.Err(), err); err != nil {
 				return res, fmt.Errorf("%s: %w", t.key().label(), err)
 			}
+			if p, ok := r.drivers[t.setup].(*program); ok {
+				res.Libraries[t.client] = p.library
+			}
 			log.Printf("  round %d of %d: %s", i+1, rounds, row.progress(s))
 			res.Samples, saturated[t.setup] = append(res.Samples, s), s.Saturated
 			if row.limited() && (s.Lost > 0 || s.Held < t.locks) {
@@ -112,7 +127,7 @@ func (r *runner) measureRow(ctx context.Context, row row) (result, error) {
 func (r *runner) describe(ctx context.Context, row row, trials []trial, rounds int) (result, error) {
 	res := result{
 		Date: time.Now().UTC().Truncate(time.Second), CPUs: runtime.NumCPU(), Versions: map[string]string{},
-		Rounds: rounds, Seconds: trials[0].load.Duration.Seconds(),
+		Rounds: rounds, Seconds: trials[0].load.Duration.Seconds(), Libraries: map[string]string{},
 	}
 	binary, err := os.ReadFile(r.mortise)
 	if err != nil {
@@ -148,6 +163,11 @@ func (r *runner) measure(ctx context.Context, t trial) (sample, error) {
 	if t.join > 0 {
 		log.Printf("  starting %d more nodes", t.join)
 		if err := errors.Join(c.launchNodes(r.of(t.setup), t.join, 0), c.limitCPU(r.cpuLimit)); err != nil {
+			return sample{}, err
+		}
+	}
+	if t.client != "" {
+		if _, err := r.apply(ctx, "lead-in", t.setup, loadgen.Load{Workers: t.x, Duration: leadIn}); err != nil {
 			return sample{}, err
 		}
 	}
@@ -190,19 +210,18 @@ func (r *runner) measure(ctx context.Context, t trial) (sample, error) {
 
 // servers returns the part of a setup that determines its cluster.
 func (s setup) servers() setup {
-	s.clients, s.locks = 0, 0
-	return s
+	return setup{system: s.system, build: s.build, shards: s.shards, nodes: s.nodes}
 }
 
 // apply runs one phase.
 func (r *runner) apply(ctx context.Context, name string, s setup, load loadgen.Load) (loadgen.Result, error) {
 	load.Within = r.clusters[s.servers()].hot
-	return r.fleets[s].Run(ctx, name, load)
+	return r.drivers[s].Run(ctx, name, load)
 }
 
 // prepare starts the trial's cluster and clients unless they are running, and warms up new clients.
 func (r *runner) prepare(ctx context.Context, t trial) error {
-	if r.fleets[t.setup] != nil {
+	if r.drivers[t.setup] != nil {
 		return nil
 	}
 	warmUp := t.load
@@ -224,6 +243,9 @@ func (r *runner) prepare(ctx context.Context, t trial) error {
 			warmUp.Duration = jvmWarmUp
 		}
 	}
+	if t.client != "" {
+		return r.prepareProgram(ctx, t.setup)
+	}
 	c := r.clusters[t.servers()]
 	if t.skewed {
 		l, err := readLayout(ctx, c.admin[0])
@@ -235,26 +257,15 @@ func (r *runner) prepare(ctx context.Context, t trial) error {
 			return err
 		}
 	}
-	cfg := loadgen.FleetConfig()
-	cfg.Endpoints, cfg.Clients, cfg.Locks = c.endpoints, t.clients, t.locks
-	cfg.HTTP = t.system == mortiseHTTP
-	cfg.Pinned = t.nodes > 0 || cfg.HTTP
-	cfg.Processes, cfg.InFlight, cfg.MaxPending = max(1+t.clients/1000, t.locks/250_000), 512, 4096
-	if t.locks >= 1_000_000 { // the fill and the samples take minutes
-		cfg.Progress = os.Stderr
-	}
-	if t.weighed { // the timeout must not hide the slowest acquire
-		cfg.Timeout = time.Minute
-	}
 	withoutClients, err := c.usage()
 	if err != nil {
 		return err
 	}
-	fleet, err := loadgen.Start(cfg, func() *exec.Cmd { return r.loadProcess(t.setup) })
+	fleet, err := loadgen.Start(t.fleetConfig(c), func() *exec.Cmd { return r.loadProcess(t.setup) })
 	if err != nil {
 		return err
 	}
-	r.fleets[t.setup] = fleet
+	r.drivers[t.setup] = fleet
 	filled, err := fleet.Fill(ctx)
 	if err != nil {
 		return err
@@ -281,6 +292,24 @@ func (r *runner) prepare(ctx context.Context, t trial) error {
 	return err
 }
 
+// fleetConfig describes the trial's Go clients.
+func (t trial) fleetConfig(c *cluster) loadgen.Config {
+	cfg := loadgen.FleetConfig()
+	cfg.Endpoints, cfg.Redis, cfg.Clients, cfg.Locks = c.endpoints, c.redis, t.clients, t.locks
+	cfg.HTTP = t.system == mortiseHTTP
+	cfg.Pinned = t.nodes > 0 || cfg.HTTP
+	cfg.Processes, cfg.MaxPending = max(1+t.clients/1000, t.locks/250_000), 4096
+	if t.locks > 200_000 { // the fill and the samples take minutes
+		cfg.Progress = os.Stderr
+	} else {
+		cfg.InFlight = 512 // the fleet's default would inflate the memory of servers that hold few locks
+	}
+	if t.weighed { // the timeout must not hide the slowest acquire
+		cfg.Timeout = time.Minute
+	}
+	return cfg
+}
+
 func (r *runner) loadProcess(s setup) *exec.Cmd {
 	cmd := exec.Command("/proc/self/exe", "-load-process", s.system.name)
 	if s.system.dial == nil { // the SDK then has the same version as the servers
@@ -293,12 +322,12 @@ func (r *runner) loadProcess(s setup) *exec.Cmd {
 // stop ends all clients and clusters. It keeps ZooKeeper if one of the given trials uses it, so that its JVM warms up
 // only once. The copies of Mortise must be of the same age.
 func (r *runner) stop(keep []trial) {
-	for s, f := range r.fleets {
+	for s, f := range r.drivers {
 		if err := f.Close(); err != nil {
 			log.Printf("stopping the clients of %s: %v", s.system.name, err)
 		}
 	}
-	clear(r.fleets)
+	clear(r.drivers)
 	for s, c := range r.clusters {
 		if s.system != zooKeeper || !slices.ContainsFunc(keep, func(t trial) bool { return t.servers() == s }) {
 			c.stop()

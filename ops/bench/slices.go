@@ -20,7 +20,8 @@ func withBuilds(trials []trial, addBaseline, addControl bool) []trial {
 	}
 	for i, t := range trials {
 		t.build = baseline
-		if addBaseline && t.system.isMortise() {
+		// An older binary ignores loadgen.Config.Redis, and would measure the embedded backend again.
+		if addBaseline && t.system.isMortise() && t.system != directRedis {
 			all = append(all, t)
 		}
 		t.build = control

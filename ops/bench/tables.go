@@ -93,6 +93,9 @@ func (r row) progress(s sample) string {
 	return text
 }
 
+// blankIfZero has the labels of the metrics for which 0 means that nothing was measured.
+var blankIfZero = []string{fastP50.label, fastP99.label, serverCores.label}
+
 // table formats a result, below a caption with its command and circumstances.
 func (r row) table(res result) string {
 	header := []string{"system"}
@@ -112,7 +115,7 @@ func (r row) table(res result) string {
 			switch values := res.series(k, m); {
 			case len(values) == 0:
 				line = append(line, "saturated")
-			case m.label == fastP99.label && k.X == 0:
+			case values.median() == 0 && slices.Contains(blankIfZero, m.label):
 				line = append(line, "")
 			case i == 0:
 				line = append(line, values.String())
@@ -135,7 +138,7 @@ func (r row) table(res result) string {
 
 // ratios compares the trials of a row that has several rounds, round by round.
 func (r row) ratios(res result) string {
-	if res.Rounds < 2 {
+	if res.Rounds < 2 || len(res.keys()) < 2 || r.ofSDKs() { // sdkSummary compares the SDKs
 		return ""
 	}
 	metrics := []metric{throughput, p50, p99, cpuPerPair}
@@ -146,7 +149,7 @@ func (r row) ratios(res result) string {
 	lines, keys := [][]string{header}, res.keys()
 	for _, k := range keys[1:] {
 		a, b := k, keys[0]
-		tested, base := key{k.System, "", k.X}, key{k.System, baseline, k.X}
+		tested, base := key{System: k.System, X: k.X}, key{System: k.System, Build: baseline, X: k.X}
 		switch {
 		case k.Build == control && slices.Contains(keys, base):
 			b = base
@@ -203,7 +206,6 @@ func summary(all results) string {
 	} {
 		add(load.label, "workers-"+load.workers, throughput, each...)
 		add(load.label+", one shard", "workers-"+load.workers, throughput, at(oneShard, 0), at(etcd, 0), at(floor, 0))
-		add(load.label+", HTTP", "http-"+load.workers, throughput, at(mortiseHTTP, 0), at(etcdHTTP, 0))
 	}
 	add("pairs/s, 50 waiters for one lock", "handover", throughput, each...)
 	add("acquire p50, one worker, ms", "workers-1", p50, each...)

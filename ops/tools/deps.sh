@@ -20,6 +20,10 @@ need_for_check() {
 	need curl curl         # for the commands in the documents
 	need_postgres          # the SDKs' fencing helpers are tested with both databases
 	need mariadbd mariadb-server-core
+	need_for_sdks
+}
+
+need_for_sdks() {
 	python3 -c 'import ensurepip' 2>/dev/null || missing+=" python3-venv"
 	need node nodejs
 	need npm npm
@@ -47,7 +51,7 @@ all)
 bench)
 	need_postgres
 	need redis-server redis-server
-	need java default-jre-headless
+	need_for_sdks
 	[ -f "${ZOOKEEPER_JAR:-/usr/share/java/zookeeper.jar}" ] || missing+=" libzookeeper-java"
 	;;
 *)

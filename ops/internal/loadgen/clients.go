@@ -6,8 +6,10 @@ import (
 	"log/slog"
 	"sync"
 
+	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	mortise "github.com/mortise-lock/mortise/sdk"
+	"github.com/mortise-lock/mortise/sdk/redislock"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 )
@@ -46,7 +48,8 @@ func (g *generator) clientName(i int) string { return fmt.Sprintf("bench-%s-%d-%
 
 // openSDK opens the client with the given number within its Fleet.
 func openSDK(
-	ctx context.Context, cfg Config, index int, name string, interceptors ...grpc.StreamClientInterceptor,
+	ctx context.Context, cfg Config, index int, name string, backend fast.Backend,
+	interceptors ...grpc.StreamClientInterceptor,
 ) (*mortise.Client, error) {
 	endpoints := cfg.Endpoints
 	if cfg.Pinned {
@@ -67,6 +70,7 @@ func openSDK(
 		Logger:      slog.New(slog.DiscardHandler), // every client would warn of an outage
 		SessionTTL:  cfg.TTL,
 		MaxSuspend:  cfg.MaxSuspend,
+		FastBackend: backend,
 		DialOptions: []grpc.DialOption{grpc.WithChainStreamInterceptor(interceptors...)},
 	})
 }
@@ -74,7 +78,7 @@ func openSDK(
 // DialHTTP is a Dialer for the client that Config.HTTP selects.
 func DialHTTP(ctx context.Context, cfg Config, index int) (Client, error) {
 	cfg.HTTP = true
-	c, err := openSDK(ctx, cfg, index, "bench")
+	c, err := openSDK(ctx, cfg, index, "bench", nil)
 	if err != nil {
 		return nil, err
 	}
@@ -95,8 +99,19 @@ func asGrant(grant Grant, err error) (Grant, error) {
 	return grant, nil
 }
 
+// redisPoolSize keeps the clients of the fleet workload below Redis's default limit of 10,000 connections.
+const redisPoolSize = 8
+
 func (g *generator) connectSDK(ctx context.Context, i int) error {
-	c, err := openSDK(ctx, g.Config, i*g.Processes+g.Index, g.clientName(i), g.intercept)
+	var backend fast.Backend
+	if g.Redis != "" {
+		b, err := redislock.New(redislock.Config{Primaries: []string{g.Redis}, PoolSize: redisPoolSize})
+		if err != nil {
+			return err
+		}
+		backend, g.backends = b, append(g.backends, b)
+	}
+	c, err := openSDK(ctx, g.Config, i*g.Processes+g.Index, g.clientName(i), backend, g.intercept)
 	if err != nil {
 		return err
 	}

@@ -18,6 +18,8 @@ type Config struct {
 	Endpoints []string // gateways, host:port
 	// HTTP makes the Go SDK send its calls to the HTTP API. Endpoints are then HTTP addresses.
 	HTTP bool
+	// Redis, if not empty, is the host:port of a server in which the SDK clients store their fast locks directly.
+	Redis string
 	// Pinned gives each SDK client a single endpoint, in turn, instead of letting it choose one at random.
 	Pinned    bool
 	TLSFiles  *mortise.TLSFiles // nil means plaintext

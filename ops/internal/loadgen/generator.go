@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -36,6 +37,7 @@ type lockFunc func(ctx context.Context, name string, tier mortise.Tier) (Grant, 
 type generator struct {
 	assignment
 	closers  []func(context.Context) error // one for each client
+	backends []io.Closer                   // of the clients that use Redis
 	sessions []lockFunc
 	serial   atomic.Int64 // counter that makes lock names unique
 	// rejections is not guarded by mu: waiting for mu in a stream's receiver would delay its renewals.
@@ -76,6 +78,9 @@ func (g *generator) close() {
 		wg.Go(func() { _ = closeClient(ctx) }) // on failure the session expires instead
 	}
 	wg.Wait()
+	for _, b := range g.backends {
+		b.Close()
+	}
 }
 
 func (g *generator) run(ctx context.Context, ph phase) {
