@@ -24,17 +24,9 @@ final class Owners {
 
     /** Sets or replaces the owner of a hold, until the hold is over. */
     void set(Hold hold, Owner owner) {
-        Hold.Listener remover = new Hold.Listener() {
-            @Override
-            public void invalidated(LockLostException cause) {
-                if (cause.lossReason() != LossReason.SUSPENDED) {
-                    engine.run(core -> remove(hold));
-                }
-            }
-        };
         engine.run(core -> {
             if (byName.computeIfAbsent(hold.name(), name -> new HashMap<>()).put(hold, owner) == null) {
-                hold.listen(remover);
+                hold.whenOver(() -> remove(hold));
             }
         });
     }

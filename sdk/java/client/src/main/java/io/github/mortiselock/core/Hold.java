@@ -41,6 +41,7 @@ public final class Hold {
     private final long token;
     private final Loop.Timer timer;
     private final Set<Listener> listeners = new LinkedHashSet<>();
+    private Runnable onOver = () -> {};
     private long limit; // the end of the maximum hold
     private boolean suspect;
     private boolean suspended;
@@ -136,6 +137,17 @@ public final class Hold {
         listeners.remove(listener);
     }
 
+    /**
+     * Sets the one task that runs as soon as the hold is {@link #over}. Unlike a listener, it runs within the core's
+     * step, so it must not block. It may run more than once.
+     */
+    public void whenOver(Runnable task) {
+        onOver = task;
+        if (over()) {
+            task.run();
+        }
+    }
+
     /** Restarts the maximum hold. It has no effect on a hold that is not valid. */
     public void setMaxHold(long duration) {
         if (invalidity() == null) {
@@ -203,6 +215,7 @@ public final class Hold {
             listeners.forEach(listener -> notifyInvalidated(listener, LossReason.CLOSED));
             closing = true;
             listeners.clear();
+            onOver.run();
         } else {
             lose(LossReason.CLOSED);
         }
@@ -306,6 +319,7 @@ public final class Hold {
         timer.stop();
         lease.holds.remove(this);
         listeners.clear();
+        onOver.run();
     }
 
     private void notifyInvalidated(Listener listener, LossReason reason) {

@@ -53,7 +53,7 @@ final class Pool {
     private final Tls tls;
     private final Executor executor;
     private final AtomicInteger references = new AtomicInteger(1); // one until close, and one for each request
-    private volatile InetAddress address; // is kept while it works, even if the name has moved
+    private volatile HttpHost target; // is kept while it works, even if the name has moved
     private volatile boolean suspect; // the idle connections must not be used
     private HttpAsyncRequester requester; // guarded by this
 
@@ -75,14 +75,14 @@ final class Pool {
     /** Starts a request, and later completes a future from {@link #newResponse}. It may wait for a name server. */
     void send(AsyncRequestProducer request, CompletableFuture<Message<HttpResponse, String>> response)
             throws UnknownHostException {
-        HttpHost target = target();
+        HttpHost host = target();
         CompletableFuture<AsyncClientEndpoint> connection = new CompletableFuture<>();
         synchronized (this) {
             if (response.isDone()) {
                 return; // the pool may have shut down
             }
             closeSuspectConnections();
-            requester().connect(target, IDLE_TIMEOUT, null, completing(connection));
+            requester().connect(host, IDLE_TIMEOUT, null, completing(connection));
         }
         connection.thenCompose(endpoint -> exchange(endpoint, request, response)).whenComplete((message, error) -> {
             if (error == null) {
@@ -94,17 +94,21 @@ final class Pool {
     }
 
     private HttpHost target() throws UnknownHostException {
-        InetAddress current = address;
+        HttpHost current = target;
         if (current == null) {
-            current = resolver.addressOf(route);
-            address = current;
+            current = hostAt(resolver.addressOf(route));
+            target = current;
         }
+        return current;
+    }
+
+    private HttpHost hostAt(InetAddress address) {
         URI endpoint = route.endpoint();
         int defaultPort = endpoint.getScheme().equals("https") ? 443 : 80;
         String name = Route.hostOf(endpoint);
         String port = endpoint.getRawAuthority().substring(name.length());
         // Certificates and SNI have neither the brackets of an IPv6 address nor a trailing dot.
-        return new HttpHost(endpoint.getScheme(), current, name.replaceAll("^\\[|[\\].]$", ""),
+        return new HttpHost(endpoint.getScheme(), address, name.replaceAll("^\\[|[\\].]$", ""),
                 port.isEmpty() ? defaultPort : Integer.parseInt(port.substring(1)));
     }
 
@@ -142,7 +146,7 @@ final class Pool {
 
     /** Makes later requests use new connections, to the current address of the route. */
     void reconnect() {
-        address = null;
+        target = null;
         suspect = true;
         executor.execute(this::closeSuspectConnections);
     }
