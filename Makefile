@@ -183,11 +183,11 @@ bench-docs: $(BIN)/bench ## Publish the results of `make bench ROWS=all` in docs
 binaries: ## Build static binaries for PLATFORMS (Linux and macOS, amd64 and arm64) into dist/
 	ops/deploy/binaries.sh $(VERSION) $(PLATFORMS)
 
-release: ## Build the binaries, images, chart and SDK packages from HEAD into dist/ (needs Linux)
-	ops/deploy/tools.sh release ops/deploy/release.sh $(PLATFORMS)
+release: ## Build the binaries, image, chart, SDKs and test servers from HEAD into dist/ (needs Linux)
+	ops/deploy/tools.sh release ops/deploy/release/build.sh $(PLATFORMS)
 
-release-test: release ## Install those artifacts and take locks with them; check that the binary is reproducible
-	ops/deploy/tools.sh release $(TEST_DIST) -timeout 30m ./ops/test/release
+release-test: release $(BIN)/.registries ## Publish those artifacts to local registries and use them, in the tests matching RUN (all)
+	ops/deploy/tools.sh release-test $(TEST_DIST) -timeout 45m ./ops/test/release -run '$(RUN)'
 
 deploy-check: ## Validate ops/deploy with the real tools, and run the processes that it describes (needs root)
 	ops/deploy/tools.sh deploy
@@ -235,6 +235,15 @@ $(BIN)/.pip: sdk/python/requirements-dev.txt
 	@mkdir -p $(BIN)
 	if python3 -c 'import ensurepip'; then python3 -m venv --clear .cache/python && \
 	  .cache/python/bin/pip install -q --disable-pip-version-check --no-compile -r $< && touch $@; fi
+
+# The Python and npm registries of `make release-test`. Debian provides the other two.
+$(BIN)/.registries: ops/tools/registries/requirements.txt ops/tools/registries/package.json
+	@mkdir -p $(BIN)
+	python3 -m venv --clear .cache/registries
+	.cache/registries/bin/pip install -q --disable-pip-version-check --no-compile -r $<
+	cp ops/tools/registries/package.json .cache/registries
+	cd .cache/registries && npm install --no-audit --no-fund --ignore-scripts
+	@touch $@
 
 # etcd is built from its Go module, because the packaged versions are several releases old.
 $(BIN)/etcd: ops/tools/etcd/go.mod ops/tools/etcd/go.sum

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Usage: tools.sh release|deploy|kube [COMMAND...]
+# Usage: tools.sh release|release-test|publish|deploy|kube [COMMAND...]
 # Provides a set of programs, and runs the command with them on its PATH. It installs missing ones from conda-forge into
 # .cache/deploy if micromamba is available, and otherwise lists them and fails. It only lists Debian packages, because some
 # would start a service.
 set -euo pipefail
 prefix=$PWD/.cache/deploy
-PATH=$PATH:/usr/lib/cni:$prefix/bin # Debian installs the network plugins in /usr/lib/cni
+PATH=$PATH:/usr/sbin:/usr/lib/cni:$prefix/bin # Debian installs the network plugins in /usr/lib/cni
 
 # missing PROGRAM:PACKAGE... prints the packages of the programs that are not installed.
 missing() {
@@ -14,17 +14,27 @@ missing() {
   done
 }
 
+helm=helm:kubernetes-helm=4.2 uv=uv:uv=0.12 crane=crane:crane=0.21
+
 case $1 in
 release)
-  packages=($(missing helm:kubernetes-helm syft:syft crane:crane))
+  packages=($(missing "$helm" "$uv" syft:syft=1.44))
+  debian=($(missing buildah:buildah))
+  ;;
+release-test)
+  packages=($(missing "$helm" "$uv" "$crane" jq:jq))
+  debian=($(missing docker-registry:docker-registry nginx:nginx curl:curl))
+  ;;
+publish)
+  packages=($(missing "$helm" "$uv" "$crane" jq:jq cosign:cosign=3.0))
   debian=()
   ;;
 deploy)
-  packages=($(missing helm:kubernetes-helm docker-compose:docker-compose))
+  packages=($(missing "$helm" docker-compose:docker-compose))
   debian=($(missing systemd-analyze:systemd promtool:prometheus ip:iproute2 unshare:util-linux))
   ;;
 kube)
-  packages=($(missing helm:kubernetes-helm etcd:etcd kubectl:kubernetes-client kube-apiserver:kubernetes-server=1.34 \
+  packages=($(missing "$helm" etcd:etcd kubectl:kubernetes-client kube-apiserver:kubernetes-server=1.34 \
     kubelet:kubernetes-node=1.34 coredns:coredns))
   debian=($(missing containerd:containerd runc:runc host-local:containernetworking-plugins iptables:iptables \
     conntrack:conntrack busybox:busybox-static openssl:openssl ip:iproute2 unshare:util-linux))

@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<project xmlns="http://maven.apache.org/POM/4.0.0">
+<project xmlns="http://maven.apache.org/POM/4.0.0" child.project.url.inherit.append.path="false">
   <modelVersion>4.0.0</modelVersion>
   <groupId>io.github.mortise-lock</groupId>
   <artifactId>mortise-parent</artifactId>
@@ -7,11 +7,23 @@
   <packaging>pom</packaging>
   <name>Mortise for Java</name>
   <description>The client of the Mortise lock service, and its adapters</description>
+  <url>https://mortise-lock.github.io/mortise/</url>
   <licenses>
     <license>
       <name>Apache-2.0</name>
+      <url>https://www.apache.org/licenses/LICENSE-2.0.txt</url>
     </license>
   </licenses>
+  <developers>
+    <developer>
+      <name>The Mortise authors</name>
+      <url>https://github.com/mortise-lock/mortise</url>
+    </developer>
+  </developers>
+  <scm child.scm.connection.inherit.append.path="false" child.scm.url.inherit.append.path="false">
+    <connection>scm:git:https://github.com/mortise-lock/mortise.git</connection>
+    <url>https://github.com/mortise-lock/mortise</url>
+  </scm>
 
   <modules>
     <module>client</module>
@@ -104,6 +116,10 @@
         </plugin>
         <plugin>
           <artifactId>maven-install-plugin</artifactId>
+          <version>3.1.4</version>
+        </plugin>
+        <plugin>
+          <artifactId>maven-deploy-plugin</artifactId>
           <version>3.1.4</version>
         </plugin>
         <plugin>

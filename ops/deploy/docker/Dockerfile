@@ -5,14 +5,11 @@ WORKDIR /src
 COPY . .
 ARG TARGETARCH
 ARG VERSION=unknown
-# The CAs verify OIDC issuers and Redis servers. A new named volume inherits the owner of its directory.
 RUN make binaries PLATFORMS="linux/$TARGETARCH" VERSION="$VERSION" \
- && install -D "dist/mortise-linux-$TARGETARCH" /image/usr/local/bin/mortise \
- && install -D -m 0644 LICENSE /image/usr/share/doc/mortise/LICENSE \
- && install -D -m 0644 /etc/ssl/certs/ca-certificates.crt /image/etc/ssl/certs/ca-certificates.crt \
- && install -d /volume/mortise /volume/mortise-state
+ && ops/deploy/docker/stage.sh / "dist/mortise-linux-$TARGETARCH" LICENSE
 
 FROM scratch
+LABEL org.opencontainers.image.source=https://github.com/mortise-lock/mortise
 COPY --from=build /image /
 COPY --from=build --chown=65532:65532 /volume /var/lib
 ENV PATH=/usr/local/bin

@@ -134,7 +134,7 @@ func TestCompose(t *testing.T) {
 			}
 			// A new volume is writable only if the image has its directory.
 			if dir := "/volume/" + filepath.Base(v.Target); s.Image == "mortise" &&
-				!slices.Contains(strings.Fields(read(t, "ops/deploy/docker/Dockerfile")), dir) {
+				!slices.Contains(strings.Fields(read(t, "ops/deploy/docker/stage.sh")), `"$1`+dir+`"`) {
 				t.Errorf("the image lacks %s", v.Target)
 			}
 		}

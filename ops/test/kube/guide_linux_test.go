@@ -96,7 +96,7 @@ func newGuide(t *testing.T, service string) *guide {
 		ln -s "$MORTISE_BIN" mortise
 		mkdir -p ops/deploy/helm
 		tar -xf "$dist"/mortise-*-chart.tgz -C ops/deploy/helm
-		python3 -m zipfile -e "$dist"/mortise_lock-*.whl wheel
+		python3 -m zipfile -e "$dist"/python/mortise_lock-*.whl wheel
 		cp -R "$PYTHON_TOOLS"/lib/python*/site-packages/h11 wheel # pip has no network here`)
 	t.Cleanup(func() {
 		g.run(t, `kubectl -n locks delete statefulsets,deployments,jobs --all --cascade=orphan

@@ -7,6 +7,7 @@
     <version>0.1.0</version>
   </parent>
   <artifactId>mortise-client</artifactId>
+  <name>Mortise client</name>
   <description>The client of the Mortise lock service</description>
 
   <dependencies>

@@ -7,6 +7,7 @@
     <version>0.1.0</version>
   </parent>
   <artifactId>mortise-shedlock</artifactId>
+  <name>Mortise for ShedLock</name>
   <description>A ShedLock LockProvider for Mortise</description>
 
   <dependencies>

@@ -7,6 +7,7 @@
     <version>0.1.0</version>
   </parent>
   <artifactId>mortise-spring-boot</artifactId>
+  <name>Mortise for Spring Boot</name>
   <description>Spring Boot auto-configuration of the Mortise client and its adapters</description>
 
   <dependencies>

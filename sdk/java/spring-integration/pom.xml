@@ -7,6 +7,7 @@
     <version>0.1.0</version>
   </parent>
   <artifactId>mortise-spring-integration</artifactId>
+  <name>Mortise for Spring Integration</name>
   <description>A Spring Integration LockRegistry for Mortise</description>
 
   <dependencies>

@@ -1,7 +1,8 @@
 # docs/operate/kubernetes.md describes the installation, and how to create the secrets and the trust bundle.
 # FULLNAME is the release's name, preceded by "mortise-" unless it contains "mortise".
 
-# No image is published yet. Build it with `make release` or ops/deploy/docker/Dockerfile, and push it to your registry.
+# A chart from a registry names the image that was published with it. With a chart from the source, build the image with
+# `make release` or ops/deploy/docker/Dockerfile, push it to your registry, and set its repository here.
 image:
   repository: mortise
   tag: "0.1.0"

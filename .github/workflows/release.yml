@@ -1,0 +1,234 @@
+# "Releasing" in CONTRIBUTING.md lists the accounts and secrets, and says how to resume a failed release.
+#
+# The jobs that build and test run third-party dependencies, so they have no credentials. Each later job uploads the
+# tested files to one destination, and has only that destination's credentials.
+name: Release
+
+on:
+  push:
+    tags: ["v*"]
+
+permissions:
+  contents: read
+
+concurrency:
+  group: publish-${{ github.ref }}
+
+defaults:
+  run:
+    shell: bash
+
+jobs:
+  preconditions:
+    runs-on: ubuntu-latest
+    timeout-minutes: 5
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: ops/deploy/release/check-tag.sh "$GITHUB_REF_NAME"
+      - if: vars.OCI_NAMESPACE == '' || vars.MAVEN_STAGING_API == ''
+        run: |
+          echo "::error::Set the repository variables OCI_NAMESPACE and MAVEN_STAGING_API; see CONTRIBUTING.md."
+          exit 1
+
+  gate:
+    needs: preconditions
+    uses: ./.github/workflows/ci.yaml
+
+  build:
+    needs: preconditions
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    container:
+      image: golang:1.26-trixie
+      options: --privileged --init # Buildah creates mounts
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: git config --global --add safe.directory "$PWD"
+      - run: make check-deps
+      - run: apt-get update -q && apt-get install -q -y --no-install-recommends buildah netavark docker-registry nginx
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: make release
+      - uses: actions/upload-artifact@v4
+        with:
+          name: dist
+          path: dist
+          overwrite: true # for a rerun after a failure of the next step
+      - run: make --assume-old=release release-test
+
+  # All uploads wait for these tags. If the version's tag is later moved to another commit, its run therefore ends here.
+  go:
+    needs: [gate, build]
+    runs-on: ubuntu-latest
+    timeout-minutes: 5
+    environment: release
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/checkout@v4
+      - run: ops/deploy/release/publish.sh go origin
+
+  image-and-chart:
+    needs: go
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    environment: release
+    permissions:
+      contents: read
+      packages: write
+      id-token: write # for cosign
+    env:
+      NAMESPACE: ${{ vars.OCI_NAMESPACE }}
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v4
+        with:
+          name: dist
+          path: dist
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - name: Log in # Helm and cosign read the file that crane writes
+        run: ops/deploy/tools.sh publish crane auth login "${NAMESPACE%%/*}" -u "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
+        env:
+          TOKEN: ${{ github.token }}
+      - name: Publish and sign
+        run: |
+          for kind in image chart; do
+            reference=$(ops/deploy/tools.sh publish ops/deploy/release/publish.sh "$kind" "$NAMESPACE")
+            ops/deploy/tools.sh publish cosign sign --yes "$reference"
+          done
+
+  python:
+    needs: go
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    environment: pypi
+    permissions:
+      contents: read
+      id-token: write # for trusted publishing and the attestations
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v4
+        with:
+          name: dist
+          path: dist
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - name: Sign # uv uploads the attestation that is beside a file
+        run: ops/deploy/tools.sh publish uvx pypi-attestations@0.0.30 sign dist/python/*
+      - run: ops/deploy/tools.sh publish ops/deploy/release/publish.sh python
+
+  npm:
+    needs: go
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    environment: npm
+    permissions:
+      contents: read
+      id-token: write # for trusted publishing and the signed provenance
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v4
+        with:
+          name: dist
+          path: dist
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 24 # older versions come with an npm that lacks trusted publishing
+      - name: Log in with a token, if there is one
+        run: |
+          registry=$(npm config get registry)
+          if [ -n "$TOKEN" ]; then npm config set "${registry#https:}:_authToken" "$TOKEN"; fi
+        env:
+          TOKEN: ${{ secrets.NPM_TOKEN }}
+      - run: ops/deploy/release/publish.sh npm
+        env:
+          NPM_CONFIG_PROVENANCE: "true"
+
+  maven:
+    needs: go
+    runs-on: ubuntu-latest
+    timeout-minutes: 40
+    environment: maven
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v4
+        with:
+          name: dist
+          path: dist
+      - name: Sign
+        run: |
+          gpg --batch --import <<<"$KEY"
+          find dist/maven -name '*.jar' -o -name '*.pom' | while read -r file; do
+            gpg --batch --pinentry-mode loopback --passphrase-fd 0 --armor --detach-sign "$file" <<<"$PASSPHRASE"
+          done
+        env:
+          KEY: ${{ secrets.MAVEN_GPG_KEY }}
+          PASSPHRASE: ${{ secrets.MAVEN_GPG_PASSPHRASE }}
+      # Maven Central keeps the files private until the second request, which must come from the same IP address.
+      - name: Upload and release
+        run: |
+          ops/deploy/release/publish.sh maven "$API/service/local/staging/deploy/maven2"
+          token=$(printf %s "$MAVEN_USERNAME:$MAVEN_PASSWORD" | base64 --wrap=0)
+          curl --fail-with-body --request POST --oauth2-bearer "$token" \
+            "$API/manual/upload/defaultRepository/io.github.mortise-lock?publishing_type=automatic"
+        env:
+          API: ${{ vars.MAVEN_STAGING_API }}
+          MAVEN_USERNAME: ${{ secrets.MAVEN_USERNAME }}
+          MAVEN_PASSWORD: ${{ secrets.MAVEN_PASSWORD }}
+
+  # The GitHub release notifies users, so it comes last, and is a draft until it has all its files.
+  binaries:
+    needs: [image-and-chart, python, npm, maven]
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    environment: release
+    permissions:
+      contents: write
+      id-token: write # for cosign
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v4
+        with:
+          name: dist
+          path: dist
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - name: Sign
+        run: ops/deploy/tools.sh publish cosign sign-blob --yes --bundle dist/SHA256SUMS.sigstore.json dist/SHA256SUMS
+      - name: Publish
+        run: |
+          if ! gh release view "$TAG" >/dev/null; then
+            gh release create "$TAG" --draft --verify-tag --prerelease="$PRERELEASE" --title "$TAG" \
+              --notes "See the [changelog]($GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$TAG/CHANGELOG.md)."
+          fi
+          draft=$(gh release view "$TAG" --json isDraft --jq .isDraft)
+          if [ "$draft" = true ]; then
+            find dist -maxdepth 1 -type f -exec gh release upload "$TAG" --clobber {} +
+            gh release edit "$TAG" --draft=false
+          else
+            # The release is public, so its files must be those of this build.
+            gh release download "$TAG" --pattern SHA256SUMS --output - | cmp - dist/SHA256SUMS
+          fi
+        env:
+          GH_TOKEN: ${{ github.token }}
+          TAG: ${{ github.ref_name }}
+          PRERELEASE: ${{ contains(github.ref_name, '-') }}
