@@ -15,7 +15,7 @@ type Order uint8
 const (
 	ByName Order = iota
 	// ByAge compares the wall-clock times of the oldest grants. HeldFor would not be comparable between shards, whose
-	// clocks stand still during a failover.
+	// clocks do not advance during a failover.
 	ByAge
 	ByWaiters
 )
