@@ -34,7 +34,7 @@ PLATFORMS := linux/amd64 linux/arm64 darwin/amd64 darwin/arm64
 WAITERS := 10000
 
 ##@ Build and run
-.PHONY: help build run demo generate fmt deps tools clean
+.PHONY: help build run demo site site-serve generate fmt deps tools clean
 
 help: ## Show this text
 	@awk -F ':.*## ' '/^##@/ { print "\n" substr($$0, 5) } /^[a-z0-9-]+:.*## / { printf "  %-14s %s\n", $$1, $$2 }' Makefile
@@ -49,6 +49,12 @@ demo: build ## Show fencing: pause a lock holder past its lease and see its writ
 	go build -o bin/ ./ops/examples/payout
 	@ops/examples/payout/demo.sh
 
+site: site-tools ## Build the documentation site with the SDKs' API references, and check its links
+	ops/site/build.sh
+
+site-serve: site ## Build the site and serve it on http://127.0.0.1:7480/mortise/
+	python3 -m http.server --bind 127.0.0.1 --directory ops/site/.build/html 7480
+
 generate: $(BIN)/.tools $(BIN)/.buf ## Regenerate the code that comes from .proto files and from go:generate lines
 	buf generate
 	go generate ./...
@@ -62,7 +68,7 @@ deps: ## Install the missing Debian packages of all tests; without root, list th
 tools: $(BIN)/.gotestsum lint-tools sdk-tools ## Install the pinned tools into the checkout
 
 clean: ## Remove build outputs and cached tools
-	rm -rf bin dist .cache sdk/typescript/node_modules sdk/typescript/dist
+	rm -rf bin dist .cache sdk/typescript/node_modules sdk/typescript/dist ops/site/node_modules ops/site/.build
 
 ##@ Test a change
 .PHONY: test check test-all
@@ -75,7 +81,7 @@ export RACE := 1
 endif
 check: check-deps test lint test-sdks test-smoke ## Before you push: the gate, which CI runs on every change
 
-test-all: check test-sim test-builds test-servers test-clients ## Before you resolve an issue: all suites (skips some tests without root)
+test-all: check test-sim test-builds test-servers test-clients site ## Before you resolve an issue: all suites (skips some tests without root)
 
 ##@ The suites of `make check`, after `make test RACE=1`
 .PHONY: lint test-sdks test-smoke
@@ -208,14 +214,19 @@ soak: deps ## Run the long tests, or those in PARTS, on one commit; takes hours,
 	@ops/test/soak.sh
 
 # The remaining targets are prerequisites of those above. The Go tools are pinned by the modules under ops/tools.
-.PHONY: check-deps lint-tools sdk-tools $(BIN)/bench
+.PHONY: check-deps site-deps lint-tools sdk-tools site-tools $(BIN)/bench
 
 check-deps:
 	@ops/tools/deps.sh check
 
+site-deps:
+	@ops/tools/deps.sh site
+
 lint-tools: $(BIN)/.tools $(BIN)/.buf $(BIN)/.lint $(BIN)/.actionlint
 
 sdk-tools: $(BIN)/.npm $(BIN)/.pip
+
+site-tools: site-deps $(BIN)/.npm $(BIN)/.site-pip ops/site/node_modules/.package-lock.json
 
 # Omitting the debug information with -w shortens the link.
 $(BIN)/.tools: ops/tools/go.mod ops/tools/go.sum
@@ -244,6 +255,15 @@ $(BIN)/.registries: ops/tools/registries/requirements.txt ops/tools/registries/p
 	cp ops/tools/registries/package.json .cache/registries
 	cd .cache/registries && npm install --no-audit --no-fund --ignore-scripts
 	@touch $@
+
+$(BIN)/.site-pip: ops/site/requirements.txt
+	@mkdir -p $(BIN)
+	python3 -m venv --clear .cache/site-python
+	.cache/site-python/bin/pip install -q --disable-pip-version-check --no-compile -r $<
+	@touch $@
+
+ops/site/node_modules/.package-lock.json: ops/site/package-lock.json
+	cd ops/site && npm ci --prefer-offline --no-audit --no-fund --ignore-scripts
 
 # etcd is built from its Go module, because the packaged versions are several releases old.
 $(BIN)/etcd: ops/tools/etcd/go.mod ops/tools/etcd/go.sum

@@ -8,12 +8,12 @@ updates:
     groups:
       gomod: {update-types: [minor, patch]}
   - package-ecosystem: pip
-    directories: [/sdk/python]
+    directories: [/ops/site, /sdk/python]
     schedule: {interval: weekly}
     groups:
       pip: {update-types: [minor, patch]}
   - package-ecosystem: npm
-    directories: [/sdk/typescript]
+    directories: [/ops/site, /sdk/typescript]
     schedule: {interval: weekly}
     groups:
       npm: {update-types: [minor, patch]}

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Usage: deps.sh check|all|bench
-# Installs the missing Debian packages for `make check`, for all tests, or for `make bench`. Without root or apt-get it only
+# Usage: deps.sh check|all|bench|site
+# Installs the missing Debian packages for `make check`, all tests, `make bench` or `make site`. Without root or apt-get it only
 # lists them, which is an error with CI=true. The tests start their own servers, so no system service is left running.
 set -euo pipefail
 PATH=$PATH:/usr/sbin:/sbin
@@ -54,8 +54,11 @@ bench)
 	need_for_sdks
 	[ -f "${ZOOKEEPER_JAR:-/usr/share/java/zookeeper.jar}" ] || missing+=" libzookeeper-java"
 	;;
+site)
+	need_for_sdks
+	;;
 *)
-	echo "usage: $0 check|all|bench" >&2
+	echo "usage: $0 check|all|bench|site" >&2
 	exit 2
 	;;
 esac

@@ -3,7 +3,7 @@
  *
  * Durations are in milliseconds. Comments cite the rules H1 to H19 of docs/reference/client-protocol.md.
  *
- * @module
+ * @module mortise-lock
  */
 /// <reference lib="esnext.disposable" preserve="true" />
 

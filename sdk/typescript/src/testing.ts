@@ -2,7 +2,7 @@
  * A real server for the tests of an application. It needs Linux or macOS, and the server binary, which comes with the
  * package `@mortise-lock/test-server`.
  *
- * @module
+ * @module mortise-lock/testing
  */
 /// <reference lib="esnext.disposable" preserve="true" />
 

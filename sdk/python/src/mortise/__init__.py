@@ -1,5 +1,7 @@
 """Client for the Mortise distributed lock service.
 
+Example::
+
     with mortise.Client(["http://127.0.0.1:7421"]) as client, client.lock("invoice/INV-7") as grant:
         pay(fencing_token=grant.token)
 

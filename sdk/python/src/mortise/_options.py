@@ -22,16 +22,17 @@ Token = str | Callable[[], str | Awaitable[str]]
 class ClientOptions(TypedDict, total=False):
     """The keyword arguments of Client and AsyncClient. None selects the default.
 
-    name: Shown to admins and waiters. Default: "hostname/pid".
-    ttl: The lease of strict locks, 1 to 600. A crashed client's locks stay held for about this long. Default: 10.
-    max_suspend: The default of that option for strict locks; see LockOptions. Default: 0.
-    request_timeout: How long a call that does not wait for a lock is retried. Default: 10.
-    token: A bearer token, or a function that is called for every request. Client calls it on other threads.
-        AsyncClient calls it on the event loop, and accepts a coroutine function.
-    allow_plaintext_token: Send the token over http beyond loopback, as in a mesh that encrypts the traffic.
-    ca_file: The CAs to trust for https. Default: those of the system.
-    cert_file, key_file: A client certificate. New connections use the files' current contents.
-    cluster_id: The expected cluster. Default: the first one that responds.
+    Keyword Args:
+        name: Shown to admins and waiters. Default: "hostname/pid".
+        ttl: The lease of strict locks, 1 to 600. A crashed client's locks stay held for about this long. Default: 10.
+        max_suspend: The default of that option for strict locks; see LockOptions. Default: 0.
+        request_timeout: How long a call that does not wait for a lock is retried. Default: 10.
+        token: A bearer token, or a function that is called for every request. Client calls it on other threads.
+            AsyncClient calls it on the event loop, and accepts a coroutine function.
+        allow_plaintext_token: Send the token over http beyond loopback, as in a mesh that encrypts the traffic.
+        ca_file: The CAs to trust for https. Default: those of the system.
+        cert_file, key_file: A client certificate. New connections use the files' current contents.
+        cluster_id: The expected cluster. Default: the first one that responds.
     """
 
     name: str | None
@@ -49,23 +50,24 @@ class ClientOptions(TypedDict, total=False):
 class LockOptions(TypedDict, total=False):
     """The keyword arguments of lock, lock_all and campaign.
 
-    timeout: The limit of the whole call. 0 does not queue, and takes at most request_timeout. The default waits
-        without limit, also while the service is unavailable or has not started yet.
-    mode: Default: "exclusive".
-    permits, limit: For mode "counted": the permits to take (default 1), and the semaphore's capacity.
-    tier: A "fast" lock is exclusive and not fenced, and can have two holders after a failover. Default: "strict".
-    ttl: The lease of a fast lock, 0.1 to 600. Default: 8.
-    lock_delay: How long the lock stays unavailable if its lease is lost or max_hold is reached, at most 60.
-    min_hold: How long after the grant the lock stays unavailable, even if it is released. At most seven days.
-    max_hold: The grant is lost once it has been held for this long.
-    max_suspend: If no renewal succeeds in time, a strict grant is suspended for up to this long, at most 600. It is
-        invalid meanwhile, and resumes with the same token if no other client has held the lock.
-    continue_fenced: An exclusive grant stays valid while it is suspended. Every write must then check its token.
-    value: Up to 1,024 bytes that describe and HeldError show to other clients.
-    on_suspect: Called with the grant when renewals are so late that only a quarter of the TTL remains.
-    on_lost: Called with a LostError if the grant becomes invalid other than by release, and again if a suspension
-        ends in a loss.
-    on_suspend, on_resume: Called with the grant when a suspension begins, and when the grant resumes.
+    Keyword Args:
+        timeout: The limit of the whole call. 0 does not queue, and takes at most request_timeout. The default waits
+            without limit, also while the service is unavailable or has not started yet.
+        mode: Default: "exclusive".
+        permits, limit: For mode "counted": the permits to take (default 1), and the semaphore's capacity.
+        tier: A "fast" lock is exclusive and not fenced, and can have two holders after a failover. Default: "strict".
+        ttl: The lease of a fast lock, 0.1 to 600. Default: 8.
+        lock_delay: How long the lock stays unavailable if its lease is lost or max_hold is reached, at most 60.
+        min_hold: How long after the grant the lock stays unavailable, even if it is released. At most seven days.
+        max_hold: The grant is lost once it has been held for this long.
+        max_suspend: If no renewal succeeds in time, a strict grant is suspended for up to this long, at most 600. It is
+            invalid meanwhile, and resumes with the same token if no other client has held the lock.
+        continue_fenced: An exclusive grant stays valid while it is suspended. Every write must then check its token.
+        value: Up to 1,024 bytes that describe and HeldError show to other clients.
+        on_suspect: Called with the grant when renewals are so late that only a quarter of the TTL remains.
+        on_lost: Called with a LostError if the grant becomes invalid other than by release, and again if a suspension
+            ends in a loss.
+        on_suspend, on_resume: Called with the grant when a suspension begins, and when the grant resumes.
 
     Client runs each callback on a new thread. AsyncClient runs it on the event loop, and accepts a coroutine function.
     """

@@ -1,5 +1,7 @@
 """Transactions that the database rejects once a later holder of the lock has written.
 
+Example::
+
     with client.lock("invoice/INV-7") as grant, django.db.transaction.atomic():
         fence.check(django.db.connection, grant)
         Invoice.objects.filter(id="INV-7").update(paid=True)

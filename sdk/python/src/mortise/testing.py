@@ -1,5 +1,7 @@
 """A real server for the tests of an application.
 
+Example::
+
     with DevServer() as server:
         grant = server.client().lock("job")
         server.force_release("job")

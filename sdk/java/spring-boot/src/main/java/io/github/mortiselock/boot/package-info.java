@@ -1,0 +1,2 @@
+/** Auto-configuration, a health check and metrics for Spring Boot. */
+package io.github.mortiselock.boot;
