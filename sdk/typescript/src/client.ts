@@ -200,10 +200,18 @@ export class Client implements AsyncDisposable {
   /** Starts acquires until one is granted, or fails for good. */
   async #lock(name: string, options: LockOptions, bounds: Bounds): Promise<Grant> {
     const { mode, permits, limit, tier = "strict", ttlMs, value } = options;
-    const fields = {
-      ...{ name, mode, permits, limit, tier, value, poll: tier === "strict" && bounds.waits },
-      ...{ ttl_ms: ttlMs, lock_delay_ms: options.lockDelayMs, min_hold_ms: options.minHoldMs },
-      provisional: options.lockDelayMs || options.minHoldMs ? (true as const) : undefined,
+    const fields: AcquireRequest = {
+      name,
+      mode,
+      permits,
+      limit,
+      tier,
+      value,
+      poll: tier === "strict" && bounds.waits,
+      ttl_ms: ttlMs,
+      lock_delay_ms: options.lockDelayMs,
+      min_hold_ms: options.minHoldMs,
+      provisional: options.lockDelayMs || options.minHoldMs ? true : undefined,
     };
     const started = now();
     let held: HeldError | undefined;

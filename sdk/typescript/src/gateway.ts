@@ -1,12 +1,11 @@
 // One gateway and its connections.
 
-import type { Agent, IncomingMessage, RequestOptions } from "node:http";
+import type { Agent, IncomingMessage, OutgoingHttpHeaders } from "node:http";
 import type { ConnectionOptions, SecureContext } from "node:tls";
 import { now } from "./clock.js";
 
 const http = process.getBuiltinModule("node:http");
 const https = process.getBuiltinModule("node:https");
-const { text } = process.getBuiltinModule("node:stream/consumers");
 const tls = process.getBuiltinModule("node:tls");
 
 /** The number of idle connections to a gateway that stay open, in addition to that of the renewals. */
@@ -19,13 +18,33 @@ const maxHeaderSize = 2 ** 20;
 /** Decides which connections a request may use. A "hedge" is that of a call. */
 export type RequestKind = "call" | "hedge" | "renewal";
 
+export interface Request {
+  method: "GET" | "POST";
+  /** Follows the path of the endpoint. */
+  path: string;
+  headers: OutgoingHttpHeaders;
+  body?: string;
+  signal: AbortSignal;
+}
+
+interface IdleConnection {
+  agent: Agent;
+  since: number;
+}
+
+/** Closes and removes the connections that have been idle since before a time, but leaves at least `kept`. */
+function closeOldest(connections: IdleConnection[], before: number, kept = 0): void {
+  while (connections.length > kept && connections[0].since <= before) connections.shift()!.agent.destroy();
+}
+
 /** One way to reach the cluster. Each connection has its own Agent, because that lets a request choose one. */
 export class Gateway {
   respondedAt = -Infinity;
   private readonly protocol: typeof http | typeof https;
-  private readonly idleSince = new Map<Agent, number>(); // oldest first
   /** The connection of the latest renewal. A call that got stuck on it would make the next renewal dial. */
   private reserved?: Agent;
+  /** The idle connections, oldest first. At most one is reserved. */
+  private readonly idle: Record<"reserved" | "others", IdleConnection[]> = { reserved: [], others: [] };
 
   constructor(
     private readonly url: URL,
@@ -35,32 +54,46 @@ export class Gateway {
     this.protocol = url.protocol === "https:" ? https : http;
   }
 
-  /** Returns the response and its body. The Host header also supplies the name that the certificate must have. */
-  async request(kind: RequestKind, options: RequestOptions, body?: string): Promise<[IncomingMessage, string]> {
-    const { address: hostname, url } = this;
-    const headers = { ...options.headers, host: url.host };
-    const path = url.pathname.replace(/\/+$/, "") + options.path;
-    const agent = this.idleConnection(kind) ?? this.newConnection();
-    this.idleSince.delete(agent);
+  /** Returns the response and its body. `time` is the start of the attempt. */
+  async request(kind: RequestKind, time: number, request: Request): Promise<[IncomingMessage, Buffer]> {
+    request.signal.throwIfAborted();
+    const { reserved, others } = this.idle;
+    closeOldest(others, time - surplusIdleMs, keptConnections);
+    const usable = kind !== "call" && reserved.length > 0 ? reserved : others;
+    const agent = usable.pop()?.agent ?? this.newConnection();
     if (kind === "renewal") this.reserved = agent;
-    // A request that fails or is aborted closes its socket.
-    const response = await new Promise<IncomingMessage>((resolve, reject) => {
-      this.protocol
-        .request(url, { ...options, agent, hostname, path, headers, maxHeaderSize }, resolve)
-        .on("socket", (socket) => socket.unref())
-        .on("error", reject)
-        .end(body);
-    });
-    const content = await text(response);
-    this.idleSince.set(agent, now());
-    return [response, content];
+    const result = await this.roundTrip(agent, request);
+    (agent === this.reserved ? reserved : others).push({ agent, since: now() });
+    return result;
   }
 
-  private idleConnection(kind: RequestKind): Agent | undefined {
-    const { reserved } = this;
-    const others = [...this.idleSince.keys()].filter((agent) => agent !== reserved);
-    this.closeIdle(now() - surplusIdleMs, others.slice(0, -keptConnections));
-    return kind !== "call" && reserved && this.idleSince.has(reserved) ? reserved : others.at(-1);
+  /**
+   * Sends a request on a connection, which is closed if the request fails or is aborted. It uses plain events, because
+   * the `signal` option and the stream consumers of Node.js each add many listeners to every request.
+   */
+  private roundTrip(agent: Agent, { method, path, headers, body, signal }: Request) {
+    const { url } = this;
+    return new Promise<[IncomingMessage, Buffer]>((resolve, reject) => {
+      const request = this.protocol.request({
+        agent,
+        hostname: this.address,
+        port: url.port,
+        method,
+        path: url.pathname.replace(/\/+$/, "") + path,
+        headers: { host: url.host, ...headers }, // Host also supplies the name that the certificate must have
+        maxHeaderSize,
+      });
+      signal.addEventListener("abort", () => request.destroy(new Error("aborted")));
+      request.on("socket", (socket) => socket.unref());
+      request.on("error", reject);
+      request.on("response", (response) => {
+        const chunks: Buffer[] = [];
+        response.on("data", (chunk) => chunks.push(chunk));
+        response.on("error", reject);
+        response.on("end", () => resolve([response, Buffer.concat(chunks)]));
+      });
+      request.end(body);
+    });
   }
 
   private newConnection(): Agent {
@@ -73,16 +106,13 @@ export class Gateway {
   }
 
   get hasIdle(): boolean {
-    return this.idleSince.size > 0;
+    return this.idle.reserved.length + this.idle.others.length > 0;
   }
 
-  /** Closes those of some idle connections, by default all, that have been idle since before a time. */
-  closeIdle(before = Infinity, connections: Iterable<Agent> = this.idleSince.keys()): void {
-    for (const agent of connections) {
-      if (this.idleSince.get(agent)! > before) return;
-      this.idleSince.delete(agent);
-      agent.destroy();
-    }
+  /** Closes the connections that have been idle since before a time, by default all idle ones. */
+  closeIdle(before = Infinity): void {
+    closeOldest(this.idle.reserved, before);
+    closeOldest(this.idle.others, before);
   }
 
   toString(): string {

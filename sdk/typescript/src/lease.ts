@@ -106,9 +106,12 @@ export abstract class Lease implements Renewable {
 
   /** Ends expired holds, starts a renewal if one is due, and returns the time until the next such event (H3). */
   private runDue(): number {
-    if (this.nextCheck <= now()) this.checkHolds();
+    let time = now();
+    if (this.nextCheck <= time) {
+      this.checkHolds();
+      time = now(); // the listeners of a loss may have run for long
+    }
     if (this.stopped.aborted) return Infinity;
-    const time = now();
     this.renewer.tick(time);
     return Math.min(this.renewer.next, this.nextCheck) - time;
   }

@@ -5,12 +5,13 @@ import type { ErrorBody, Fields, Responses } from "./api.js";
 import { now, realTime } from "./clock.js";
 import { DeniedError, InvalidError, MortiseError, QuotaError, UnavailableError } from "./errors.js";
 import { backoff, CallState, hedgeDelay, recheckDelay, step, timeout } from "./failover.js";
-import type { Gateway, RequestKind } from "./gateway.js";
+import type { Gateway, Request, RequestKind } from "./gateway.js";
 import { Gateways, type Outcome } from "./gateways.js";
 import type { ClientOptions, Log } from "./options.js";
 import { onAbort, type Signals } from "./waiting.js";
 
 const { validateHeaderValue } = process.getBuiltinModule("node:http");
+const { TextDecoder } = process.getBuiltinModule("node:util");
 
 export interface CallOptions {
   /** The time up to which transient failures are retried; it may change. Default: requestTimeoutMs from now. */
@@ -46,6 +47,7 @@ interface Result<M extends keyof Responses> {
 }
 
 const clusterHeader = "mortise-cluster-id";
+const utf8 = new TextDecoder();
 
 /** How long a call is retried before it warns, so that an ordinary failover stays silent. */
 const warnAfterMs = 1000;
@@ -135,7 +137,8 @@ export class Transport {
   ): Promise<[Responses[M], number]> {
     const { signals = [], once = false, state = new CallState<Gateway>() } = options;
     const { failover } = this.gateways;
-    const soon = this.soon();
+    let time = now();
+    const soon = time + this.requestTimeoutMs;
     const ended = new AbortController();
     const finished: [Attempt, Result<M>][] = [];
     let [inFlight, failures, due] = [0, 0, 0];
@@ -176,7 +179,6 @@ export class Transport {
     try {
       for (;;) {
         for (const signal of signals) signal?.throwIfAborted();
-        const time = now();
         for (const [attempt, result] of finished.splice(0)) {
           inFlight--;
           if (result.response) {
@@ -204,6 +206,7 @@ export class Transport {
           timer = realTime.setTimeout(resolve, Math.min(due, end) - time).unref();
         });
         realTime.clearTimeout(timer);
+        time = now();
       }
     } finally {
       unsubscribe();
@@ -246,7 +249,7 @@ export class Transport {
 
   /** Encodes a request and decodes its response. It rejects unless a gateway responds. */
   private async exchange<M extends keyof Responses>(
-    { gateway, kind }: Attempt,
+    { gateway, kind, sent }: Attempt,
     method: M,
     fields: Fields,
     signal: AbortSignal,
@@ -259,9 +262,11 @@ export class Transport {
     if (this.clusterId) Object.assign(headers, { [clusterHeader]: this.clusterId });
     const get = method === "Describe" || method === "List";
     const path = `/v1/LockService/${method}` + (get ? `?${new URLSearchParams(fields as {})}` : "");
-    const options = { method: get ? "GET" : "POST", path, headers, signal };
+    const body = get ? undefined : JSON.stringify(fields);
+    const request: Request = { method: get ? "GET" : "POST", path, headers, body, signal };
     this.gateways.closeStale();
-    const [response, content] = await gateway.request(kind, options, get ? undefined : JSON.stringify(fields));
+    const [response, bytes] = await gateway.request(kind, sent, request);
+    const content = utf8.decode(bytes);
     const [clusterId] = String(response.headers[clusterHeader] ?? "").split(","); // Node.js joins repeated headers
     const decoded = decode(response.statusCode, clusterId, content);
     if (!decoded) {

@@ -78,12 +78,12 @@ export class Simulation {
     return timer;
   }
 
-  private request(_url: URL, options: http.RequestOptions, onResponse: (response: Readable) => void) {
+  private request(options: http.RequestOptions) {
     const events = new EventEmitter();
     const reset = () => events.emit("error", new Error("connection reset"));
     const respond = (body: object, statusCode = 200) => {
       const headers = { "content-type": "application/json", "mortise-cluster-id": "c" };
-      onResponse(Object.assign(Readable.from([JSON.stringify(body)]), { statusCode, headers }));
+      events.emit("response", Object.assign(Readable.from(Buffer.from(JSON.stringify(body))), { statusCode, headers }));
     };
     const end = (content = "{}") => {
       const [address, method] = [options.hostname!, options.path!.split(/[/?]/)[3]];
@@ -93,8 +93,7 @@ export class Simulation {
       this.requests.push(request);
       this.serve(request);
     };
-    options.signal?.addEventListener("abort", reset);
-    return Object.assign(events, { end });
+    return Object.assign(events, { end, destroy: reset });
   }
 }
 
