@@ -2,7 +2,8 @@
 
 import assert from "node:assert/strict";
 import dns from "node:dns/promises";
-import { type Request, simulatedTest, type Simulation } from "./simulation.js";
+import os from "node:os";
+import { realTime, type Request, simulatedTest, type Simulation } from "./simulation.js";
 
 const ttlMs = 10_000;
 const suspendable = { maxSuspendMs: 600_000 };
@@ -154,4 +155,19 @@ simulatedTest("at most 1,024 cancels are repeated, one at a time, and a reported
   await s.runUntil(2 * ttlMs);
   assert.equal(cancelled(4000).size, 1024);
   assert.ok(grant.valid);
+});
+
+simulatedTest("a pair has a bounded cost in requests, dials, timers and clock reads", async (s, t) => {
+  s.start(1);
+  await lock(s, "opens the session");
+  s.serve = ({ respond }) => respond({ granted: true, token: 1, tag: "x", lease_for_ms: ttlMs });
+  s.requests.length = 0;
+  const timers = t.mock.method(realTime, "setTimeout").mock;
+  const reads = t.mock.method(os, "uptime").mock; // each is three system calls on Linux
+  await (await s.client.lock("a")).release();
+  t.mock.reset();
+  assert.deepEqual(s.requests.map(({ method }) => method), ["Acquire", "Release"]);
+  assert.ok(!s.requests.some(({ dialed }) => dialed));
+  assert.ok(timers.callCount() <= 9, `${timers.callCount()} timers`);
+  assert.ok(reads.callCount() <= 16, `${reads.callCount()} clock reads`);
 });

@@ -49,6 +49,16 @@ for (const [title, response] of Object.entries(accepted)) {
   });
 }
 
+test("a truncated response is retried without waiting for a timeout", async (t) => {
+  const { port, requests } = await proxy(t, success.slice(0, -1), success);
+  const log: string[] = [];
+  const logger = { debug: (line: string) => log.push(line), info() {}, warn() {} };
+  await using client = new Client({ endpoints: [`http://127.0.0.1:${port}`], logger });
+  assert.equal((await client.describe("a")).waiters, 7);
+  assert.equal(requests.length, 2);
+  assert.match(log.join(), /Describe at .*aborted/);
+});
+
 const pages = {
   HTML: message(["HTTP/1.1 502 Bad Gateway"], "<h1>no upstream here</h1>"),
   "a redirect": message(["HTTP/1.1 307 Temporary Redirect", "Location: /login"], "no upstream here"),
