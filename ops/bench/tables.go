@@ -117,6 +117,8 @@ func (r row) table(res result) string {
 				line = append(line, "saturated")
 			case values.median() == 0 && slices.Contains(blankIfZero, m.label):
 				line = append(line, "")
+			case m.label == lost.label || m.label == slowest.label: // a median would hide one bad round
+				line = append(line, number(slices.Max(values)))
 			case i == 0:
 				line = append(line, values.String())
 			default:
