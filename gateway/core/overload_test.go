@@ -49,12 +49,14 @@ func TestShedOnlyUnderStandingQueue(t *testing.T) {
 			return w.results[w.calls][0].Failure
 		}
 	}
-	w.now += time.Second
+	w.now += 2 * route.TargetLatency
 	expect("unresponsive leader", true, acquire)
 	respondAfter(0)
 	expect("one slow response", true, acquire)
 	respondAfter(route.TargetLatency)
-	expect("standing queue", false, acquire)
+	expect("short standing queue", true, acquire)
+	respondAfter(route.MaxLatency)
+	expect("long standing queue", false, acquire)
 	expect("release", true, func() *lockv1.Failure { return c.finals[c.release(held)].GetFailure() })
 	// Only a first attempt cannot hold or wait yet (G4).
 	expect("repeated acquire", true, func() *lockv1.Failure { return c.rejection(c.repeatOf(c.seq)) })

@@ -17,7 +17,7 @@ const (
 	// the budget is spent, applying on followers waits for the next step. Each priority of reads has an equal budget.
 	recordsPerRequest = 4
 	// maxQueueDelay is the time that an acquire may wait for its proposal before it is
-	// rejected. It exceeds the gateways' latency target, since rejecting at a gateway is cheaper.
+	// rejected. It is below the latency at which gateways shed, which also covers the commit and their own queues.
 	maxQueueDelay = 500 * time.Millisecond
 )
 

@@ -10,7 +10,7 @@ import (
 
 const (
 	// fastTargetLatency is the latency, beyond network time, at which fast acquires are shed. It is well below
-	// TargetLatency, so that a queue of fast operations never makes the gateway shed strict acquires.
+	// TargetLatency, so that a queue of fast operations never makes a node count as congested.
 	fastTargetLatency = TargetLatency / 4
 	// maxFastInFlight bounds the fast acquires in flight at one node, whose latency is unknown until it responds.
 	maxFastInFlight = 4096

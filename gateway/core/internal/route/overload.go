@@ -16,9 +16,10 @@ const (
 	// MinInFlight is the number of requests in flight below which a gateway sheds no acquires. With so few
 	// requests, the gateway's own traffic cannot be the cause of high latency.
 	MinInFlight = 256
-	// slowRenewal is the latency, beyond network time, above which a renewal indicates congestion. Unlike a command, a
-	// renewal also waits for the next ReadIndex round.
-	slowRenewal = 300*time.Millisecond + 2*TargetLatency
+	// MaxLatency is the latency of commands or renewals, beyond network time, above which acquires are shed. Below it
+	// they wait their turn, because a rejected caller loses its place to later ones. It exceeds a renewal's wait for
+	// the next ReadIndex round, and is below the interval at which a client with the default TTL hedges its renewal.
+	MaxLatency = 700 * time.Millisecond
 	// maxRecovery bounds the time for which one slow renewal makes a node count as congested.
 	maxRecovery = 3 * time.Second
 )
@@ -50,8 +51,10 @@ func (n *Node) networkTime() Time { return 2 * n.minRTT }
 // observe feeds the latency of a command's first response to the congestion detector.
 func (n *Node) observe(r *Request, resp *nodev1.Response, now Time) {
 	latency := now - r.sentAt - r.Shard.QuorumTime()
-	if latency > TargetLatency+n.networkTime() || reason.Of(resp.Failure) == reason.Overloaded {
-		n.congestion.slow(max(latency, TargetLatency), now)
+	if reason.Of(resp.Failure) == reason.Overloaded {
+		n.congestion.slow(max(latency, MaxLatency+n.networkTime()), now)
+	} else if latency > TargetLatency+n.networkTime() {
+		n.congestion.slow(latency, now)
 	} else if r.Msg.GetAcquire() != nil && resp.Failure == nil { // other commands may bypass the node's queue
 		n.congestion = congestion{}
 	}
@@ -63,7 +66,7 @@ func (n *Node) observe(r *Request, resp *nodev1.Response, now Time) {
 func (n *Node) ObserveRenewal(latency time.Duration, loaded bool) {
 	now := n.d.timers.Now
 	n.d.renewalDelay.add(now, latency-n.networkTime())
-	if loaded && latency > slowRenewal+n.networkTime() {
+	if loaded && latency > MaxLatency+n.networkTime() {
 		n.recoversAt = max(n.recoversAt, now+min(latency, maxRecovery))
 	}
 }
@@ -101,7 +104,7 @@ func (m *recentMean) get(now Time) time.Duration {
 // few seconds' renewals. A busy gateway tolerates more, because shedding its acquires would free capacity.
 func (d *Dispatcher) RenewalsSlow() bool {
 	delay := d.renewalDelay.get(d.timers.Now)
-	return delay > slowRenewal || delay > 2*TargetLatency && !d.Busy()
+	return delay > MaxLatency || delay > 2*TargetLatency && !d.Busy()
 }
 
 // Congested reports whether there is a standing queue on the path to the shard's leader, or its renewals were slow.
@@ -125,8 +128,11 @@ func (d *Dispatcher) Shed(account, name string) *lockv1.Failure {
 	if s == nil || !s.Congested() {
 		return nil
 	}
-	s.shedding = true
+	s.wasCongested = true
 	n := d.nodes[s.LeaderID]
+	if n.congestion.latency < MaxLatency+n.networkTime() && d.timers.Now >= n.recoversAt {
+		return nil
+	}
 	delay := max(n.congestion.latency, n.recoversAt-d.timers.Now, TargetLatency)
 	retryAfter := uint64(min(delay, maxRetryAfter).Milliseconds())
 	return &lockv1.Failure{
