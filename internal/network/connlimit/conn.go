@@ -79,8 +79,12 @@ func (c *conn) Read(b []byte) (int, error) {
 		c.mu.Lock()
 		c.add(int64(n) * c.weight)
 		c.mu.Unlock()
-		if c.stage.Load() == handshaking && !c.released.Load() {
-			c.limiter.awaitTurn()
+		switch {
+		case c.released.Load():
+		case c.stage.Load() == handshaking:
+			c.limiter.turns.await()
+		default:
+			c.limiter.turns.countRead()
 		}
 	}
 	return n, err

@@ -6,7 +6,6 @@ import (
 	"maps"
 	"math"
 	"net"
-	"runtime"
 	"slices"
 	"sync"
 	"time"
@@ -28,8 +27,6 @@ const (
 	connBytes = 96 << 10
 	// minConns is the number of connections that an account may have whatever Config.FreeMemory returns.
 	minConns = 64
-	// handshakeTurns is the number of steps of handshakes per pass through the run queue. They take a few milliseconds.
-	handshakeTurns = 4
 )
 
 // Config configures a Limiter.
@@ -53,7 +50,7 @@ type Config struct {
 // all connections stay unidentified, and are charged for all that they send. Safe for concurrent use.
 type Limiter struct {
 	cfg   Config
-	turns chan struct{} // see awaitTurn
+	turns *turns
 
 	mu                       sync.Mutex
 	unidentified, identified class
@@ -111,7 +108,7 @@ func (r *resource) victim() (victim *conn) {
 func New(cfg Config) *Limiter {
 	cfg.BufferBytes = cmp.Or(cfg.BufferBytes, DefaultBufferBytes)
 	cfg.MaxConns = cmp.Or(cfg.MaxConns, math.MaxInt32)
-	l := &Limiter{cfg: cfg, turns: make(chan struct{}, handshakeTurns)}
+	l := &Limiter{cfg: cfg, turns: newTurns()}
 	l.define(&l.unidentified.slots, "unidentified_connections", 0, l.byProgress)
 	l.define(&l.unidentified.bytes, "unidentified_bytes", cfg.BufferBytes/4, byCharge)
 	// The last slots stay free, so that a new client can prove that its account is a modest one.
@@ -241,15 +238,6 @@ func (l *Limiter) evict(r *resource, v *conn) *conn {
 	return v
 }
 
-// awaitTurn precedes each step of a handshake, and lets the runnable goroutines go first. A burst of connections would
-// otherwise put all of its handshakes ahead of the next renewal or heartbeat. It causes no delay while there is CPU to
-// spare, and a turn never includes a wait for the peer.
-func (l *Limiter) awaitTurn() {
-	l.turns <- struct{}{}
-	runtime.Gosched()
-	<-l.turns
-}
-
 // Admit starts to account for an accepted connection, and returns the connection to use in its place. If there is no
 // room, it closes the connection and returns nil.
 func (l *Limiter) Admit(accepted net.Conn) net.Conn {
@@ -294,7 +282,7 @@ type listener struct {
 
 func (l *listener) Accept() (net.Conn, error) {
 	for {
-		l.limiter.awaitTurn()
+		l.limiter.turns.await()
 		c, err := l.Listener.Accept()
 		if err != nil {
 			return nil, err
