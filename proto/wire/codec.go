@@ -30,7 +30,9 @@ func (c Codec) Marshal(v any) (data mem.BufferSlice, err error) {
 // CopyToBuffer copies b, into a buffer of gRPC's pool if it is large enough.
 func CopyToBuffer(b []byte) mem.BufferSlice {
 	if mem.IsBelowBufferPoolingThreshold(len(b)) {
-		return mem.BufferSlice{mem.SliceBuffer(bytes.Clone(b))}
+		list, buffer := Pair[[1]mem.Buffer, mem.SliceBuffer]()
+		list[0], *buffer = buffer, bytes.Clone(b)
+		return list[:]
 	}
 	return mem.BufferSlice{mem.Copy(b, mem.DefaultBufferPool())}
 }

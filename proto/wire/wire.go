@@ -69,12 +69,16 @@ func Encode(m proto.Message, use func([]byte)) error {
 // Decode replaces m with the message in b. It keeps no reference to b.
 func Decode(b []byte, m proto.Message) error {
 	proto.Reset(m)
-	c := &Coder{decoding: true}
+	c := coders.Get().(*Coder)
+	c.decoding = true
 	if k, ok := m.(Keeper); ok {
 		c.keep = k.KeepsUnknownFieldsOf()
 	}
 	c.decode(b, m)
-	return c.err
+	err := c.err
+	*c = Coder{buf: c.buf} // decode has restored the empty output buffer
+	coders.Put(c)
+	return err
 }
 
 func (c *Coder) encode(m proto.Message) {
@@ -301,7 +305,7 @@ func (c *Coder) writeMessage(number protowire.Number, m proto.Message) {
 	protowire.AppendVarint(c.buf[:start-1], size)
 }
 
-// Pair allocates a oneof case and its message together.
+// Pair allocates two values together, such as a oneof case and its message.
 func Pair[C, M any]() (*C, *M) {
 	x := new(struct {
 		c C

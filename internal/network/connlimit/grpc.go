@@ -15,6 +15,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
+// readBufferBytes fits a typical request. Every plaintext connection keeps this buffer, and longer reads bypass it.
+const readBufferBytes = 1 << 10
+
 // ClientOptions make a server from rpc.NewGatewayServer, whose listener must come from a Limiter, account for its
 // calls. A nil config means plaintext. Earlier interceptors must not inspect responses.
 func ClientOptions(config *tls.Config) []grpc.ServerOption {
@@ -25,7 +28,7 @@ func ClientOptions(config *tls.Config) []grpc.ServerOption {
 			h := &http2Conn{Conn: secured, base: c, reader: secured, calls: map[uint32]*call{}}
 			h.in.skip = prefaceBytes
 			if config == nil { // TLS has a buffer
-				h.reader = bufio.NewReader(secured)
+				h.reader = bufio.NewReaderSize(secured, readBufferBytes)
 			}
 			return h
 		})),
@@ -91,7 +94,16 @@ func startCall(ctx context.Context, info *tap.Info) (context.Context, error) {
 	c := h.latest
 	decoded := headerBytes(info.Header) + echoWeight*int64(len(info.FullMethodName))
 	c.add(max(decoded-c.encodedHeaders, 0))
+	ctx, c.abort = context.WithCancel(ctx)
 	return context.WithValue(ctx, requestKey{}, c), nil
+}
+
+// Abort cancels the gRPC call that ctx belongs to, so that a blocked Send or Recv returns. A handler cannot do that by
+// itself, because gRPC observes only the context from its tap handle. The client gets the code CANCELLED.
+func Abort(ctx context.Context) {
+	if c, ok := ctx.Value(requestKey{}).(*call); ok {
+		c.abort()
+	}
 }
 
 // MeterRequest wraps the function with which a unary handler decodes its request, so that the result is charged until
@@ -102,7 +114,7 @@ func MeterRequest(ctx context.Context, decode func(any) error) func(any) error {
 		return decode
 	}
 	return func(m any) error {
-		return decode(rpc.Measured{Message: m.(proto.Message), Report: func(int) {}, Reserve: c.decoding})
+		return decode(&rpc.Measured{Message: m.(proto.Message), Report: func(int) {}, Reserve: c.decoding})
 	}
 }
 
@@ -111,31 +123,33 @@ func meterUnary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, h grpc.Un
 	if err != nil {
 		return nil, err
 	}
-	return rpc.Measured{Message: resp.(proto.Message), Report: ctx.Value(requestKey{}).(*call).queued}, nil
+	return &rpc.Measured{Message: resp.(proto.Message), Report: ctx.Value(requestKey{}).(*call).queued}, nil
 }
 
 func meterStream(srv any, s grpc.ServerStream, _ *grpc.StreamServerInfo, h grpc.StreamHandler) error {
 	m := &meteredStream{ServerStream: s, call: s.Context().Value(requestKey{}).(*call)}
-	m.queued, m.received = m.call.queued, func(bytes int) { m.lastReceived = messageHeaderBytes + bytes }
-	m.reserve = m.call.decoding
+	m.out.Report, m.in.Reserve = m.call.queued, m.call.decoding
+	m.in.Report = func(bytes int) { m.lastReceived = messageHeaderBytes + bytes }
 	return h(srv, m)
 }
 
 type meteredStream struct {
 	grpc.ServerStream
-	call             *call
-	queued, received func(bytes int)
-	reserve          func(bytes int) bool
-	lastReceived     int
+	call         *call
+	in, out      rpc.Measured // reused for each message
+	lastReceived int
 }
 
 func (s *meteredStream) SendMsg(m any) error {
-	return s.ServerStream.SendMsg(rpc.Measured{Message: m.(proto.Message), Report: s.queued})
+	s.out.Message = m.(proto.Message)
+	defer func() { s.out.Message = nil }()
+	return s.ServerStream.SendMsg(&s.out)
 }
 
 // RecvMsg returns the charge for the previous message, which the handler has kept until now.
 func (s *meteredStream) RecvMsg(m any) error {
 	s.call.consumed(s.lastReceived)
 	s.lastReceived = 0
-	return s.ServerStream.RecvMsg(rpc.Measured{Message: m.(proto.Message), Report: s.received, Reserve: s.reserve})
+	s.in.Message = m.(proto.Message)
+	return s.ServerStream.RecvMsg(&s.in)
 }

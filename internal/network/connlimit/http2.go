@@ -1,6 +1,7 @@
 package connlimit
 
 import (
+	"context"
 	"encoding/binary"
 	"errors"
 	"io"
@@ -52,6 +53,7 @@ type call struct {
 	base  *conn
 	id    uint32
 	ended bool
+	abort context.CancelFunc // set before the handler starts
 	// cost is the call's whole charge, of which the other amounts are parts.
 	cost, goroutine, encodedHeaders, decoded int64
 	// unread is the length of the request messages that the handler has not consumed, and unreadCost their charge.
@@ -110,9 +112,15 @@ func (c *call) queued(bytes int) {
 
 // written returns the charge for each response that is complete. gRPC frees no part of one earlier.
 func (c *call) written(bytes int64) {
-	for c.sent += bytes; len(c.unsent) > 0 && c.sent >= c.unsent[0]; c.unsent = c.unsent[1:] {
-		c.sent -= c.unsent[0]
-		c.add(-c.unsent[0] - bufferBytes)
+	n := 0
+	for c.sent += bytes; n < len(c.unsent) && c.sent >= c.unsent[n]; n++ {
+		c.sent -= c.unsent[n]
+		c.add(-c.unsent[n] - bufferBytes)
+	}
+	if n == 1 && len(c.unsent) == 1 { // the usual case, in which the next response needs no allocation
+		c.unsent = c.unsent[:0]
+	} else {
+		c.unsent = c.unsent[n:]
 	}
 }
 

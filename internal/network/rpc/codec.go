@@ -25,7 +25,7 @@ const decodedMessageBytes = 96
 type boundedCodec struct{ wire.Codec }
 
 func (c boundedCodec) Unmarshal(data mem.BufferSlice, v any) error {
-	measured, ok := v.(Measured)
+	measured, ok := v.(*Measured)
 	if ok {
 		measured.Report(data.Len())
 		v = measured.Message
@@ -38,7 +38,7 @@ func (c boundedCodec) Unmarshal(data mem.BufferSlice, v any) error {
 		if nested > limit {
 			return fmt.Errorf("a request of %d bytes must have at most %d nested messages", buf.Len(), limit)
 		}
-		if measured.Reserve != nil && !measured.Reserve(buf.Len()+nested*decodedMessageBytes) {
+		if measured != nil && measured.Reserve != nil && !measured.Reserve(buf.Len()+nested*decodedMessageBytes) {
 			return errors.New("the server has no memory for the request")
 		}
 		data = mem.BufferSlice{buf}

@@ -9,7 +9,7 @@ import (
 )
 
 // Measured is a message whose encoded length is reported. An interceptor of a server from NewGatewayServer may send or
-// receive it in place of the message, which saves computing the length again.
+// receive a *Measured in place of the message, which saves computing the length again.
 type Measured struct {
 	Message proto.Message
 	// Report is called with the length in bytes, before the message is queued or decoded.
@@ -22,7 +22,7 @@ type Measured struct {
 const maxPooledBytes = 32 << 10
 
 func (c boundedCodec) Marshal(v any) (data mem.BufferSlice, err error) {
-	m, ok := v.(Measured)
+	m, ok := v.(*Measured)
 	if !ok {
 		return c.Codec.Marshal(v)
 	}

@@ -13,6 +13,14 @@ import (
 // maxHeaderBytes bounds the metadata of a call. The default is 16 MiB.
 const maxHeaderBytes = 64 << 10
 
+// gatewayWriteBuffer fits a frame of about a hundred replies. gRPC pools these buffers, but a writer yields before it
+// flushes, so a burst of replies takes one for each connection.
+const gatewayWriteBuffer = 4 << 10
+
+// pingAfter is the silence after which a server pings. The SDKs renew at least every 10 s, so a connection that carries
+// renewals has no pings.
+const pingAfter = 11 * time.Second
+
 // PingTimeout is how long a server waits for the response to a ping, or for the acknowledgement of its data.
 const PingTimeout = 5 * time.Second
 
@@ -31,6 +39,7 @@ func NewGatewayServer(opts ...grpc.ServerOption) *grpc.Server {
 	return newServer(nil, append([]grpc.ServerOption{
 		grpc.MaxRecvMsgSize(1 << 20), grpc.MaxConcurrentStreams(100_000),
 		grpc.InitialWindowSize(gatewayStreamWindow), grpc.InitialConnWindowSize(gatewayConnWindow),
+		grpc.WriteBufferSize(gatewayWriteBuffer),
 		grpc.WaitForHandlers(true), grpc.ForceServerCodecV2(boundedCodec{wire.NewCodec()}),
 	}, opts...)...)
 }
@@ -44,7 +53,7 @@ func newServer(config *tls.Config, opts ...grpc.ServerOption) *grpc.Server {
 		grpc.ConnectionTimeout(10*time.Second), // by default a stalled handshake holds a descriptor for two minutes
 		grpc.MaxHeaderListSize(maxHeaderBytes),
 		// Pings detect a dead client host, whose waiting unary acquire would otherwise keep its session alive.
-		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 10 * time.Second, Timeout: PingTimeout}),
+		grpc.KeepaliveParams(keepalive.ServerParameters{Time: pingAfter, Timeout: PingTimeout}),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{
 			MinTime: 5 * time.Second, PermitWithoutStream: true,
 		}),

@@ -10,6 +10,9 @@ import (
 // maxRest bounds a rest, so that a process pause is not mistaken for the duration of an item.
 const maxRest = 2 * time.Second
 
+// maxSpareFlows bounds the memory of an empty Queue.
+const maxSpareFlows = 64
+
 // Queue divides work equally among the accounts that have items queued, and serves each account's items in FIFO order.
 // This is start-time fair queueing (Goyal, Vin and Cheng, SIGCOMM 1996), which needs an item's work only after the item
 // has been served. The zero value is ready to use. A Queue is not safe for concurrent use.
@@ -26,7 +29,8 @@ type Queue[T any] struct {
 	flows   map[string]*flow[T]
 	ready   indexheap.Heap[*flow[T]]
 	resting []*flow[T]
-	clock   int64 // flow.served of the flow that was served last
+	spare   []*flow[T] // for reuse, because most accounts queue one item at a time
+	clock   int64      // flow.served of the flow that was served last
 	turns   uint64
 	len     int
 }
@@ -36,6 +40,7 @@ type flow[T any] struct {
 	indexheap.Slot
 	account string
 	items   []T
+	first   [1]T // the initial storage of items
 	served  int64
 	turn    uint64 // breaks ties in round-robin order
 	// restUntil is 0 until the first call of Serve after restFrom.
@@ -52,12 +57,31 @@ func (q *Queue[T]) Push(account string, item T) {
 		if q.flows == nil {
 			q.flows = make(map[string]*flow[T])
 		}
-		f = &flow[T]{account: account}
+		f = q.newFlow(account)
 		q.flows[account] = f
 		q.schedule(f)
 	}
 	f.items = append(f.items, item)
 	q.len++
+}
+
+func (q *Queue[T]) newFlow(account string) (f *flow[T]) {
+	if last := len(q.spare) - 1; last >= 0 {
+		f, q.spare = q.spare[last], q.spare[:last]
+	} else {
+		f = new(flow[T])
+	}
+	f.account, f.items = account, f.first[:0]
+	return f
+}
+
+func (q *Queue[T]) removeFlow(f *flow[T]) {
+	q.ready.Remove(f)
+	delete(q.flows, f.account)
+	*f = flow[T]{}
+	if len(q.spare) < maxSpareFlows {
+		q.spare = append(q.spare, f)
+	}
 }
 
 func (q *Queue[T]) schedule(f *flow[T]) {
@@ -83,8 +107,7 @@ func (q *Queue[T]) Serve(now time.Duration, budget int, serve func(*T) (work int
 		f := q.ready[0]
 		q.clock = f.served
 		if len(f.items) == 0 {
-			q.ready.Remove(f)
-			delete(q.flows, f.account)
+			q.removeFlow(f)
 			continue
 		}
 		work, done := serve(&f.items[0])
