@@ -51,16 +51,18 @@ type clientOutbox struct {
 	renew    bool      // as in SessionResponse
 	end      bool
 	failure  *lockv1.Failure
-	wake     chan struct{}
-	slow     chan struct{} // signalled when the backlog exceeds its limits or a Send times out
+	hasFrame sync.Cond // signalled when there is something to take or the outbox is closed
+	// disconnect ends the stream of a slow reader, and abortSend also makes a blocked Send return. Neither blocks.
+	disconnect, abortSend func()
+
 	throttle throttle
 	// sendChecks is 0 between Sends, and otherwise 1 plus the number of sweeps that found the current Send blocked.
 	sendChecks atomic.Int32
 }
 
 func newClientOutbox(pool *backlogPool) *clientOutbox {
-	o := &clientOutbox{pool: pool, wake: make(chan struct{}, 1), slow: make(chan struct{}, 1)}
-	o.hasSpace.L = &o.mu
+	o := &clientOutbox{pool: pool}
+	o.hasSpace.L, o.hasFrame.L = &o.mu, &o.mu
 	return o
 }
 
@@ -82,6 +84,16 @@ func (o *clientOutbox) waitForSpace() {
 	for o.bytes > pauseStreamBytes && !o.closed {
 		o.hasSpace.Wait()
 	}
+}
+
+// waitForFrame blocks until take has a result. It returns false if the outbox is closed.
+func (o *clientOutbox) waitForFrame() bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	for len(o.replies) == 0 && !o.renew && !o.end && !o.closed {
+		o.hasFrame.Wait()
+	}
+	return !o.closed
 }
 
 // currentAccount returns the stream's account, or "" before the first frame.
@@ -111,7 +123,7 @@ func (o *clientOutbox) settle(account string) bool {
 	return o.charged == n
 }
 
-// close drops the backlog and all later frames, and unblocks waitForSpace.
+// close drops the backlog and all later frames, and unblocks waitForSpace and waitForFrame.
 func (o *clientOutbox) close() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -123,6 +135,7 @@ func (o *clientOutbox) discard() {
 	o.closed, o.replies, o.bytes, o.renew, o.end = true, nil, 0, false, false
 	o.settle(o.account)
 	o.hasSpace.Broadcast()
+	o.hasFrame.Signal()
 }
 
 // put queues a frame without blocking. It takes ownership of s.Replies.
@@ -147,9 +160,9 @@ func (o *clientOutbox) put(s *core.StreamSend) {
 	}
 	if !o.settle(s.Account) || len(o.replies) > maxStreamBacklog {
 		o.discard()
-		await.Notify(o.slow)
+		o.disconnect()
 	}
-	await.Notify(o.wake)
+	o.hasFrame.Signal()
 }
 
 // take returns the next frame, if any, and whether the stream ends after it.

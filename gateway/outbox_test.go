@@ -94,19 +94,19 @@ func TestSlowReaderIsDisconnected(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			o := newClientOutbox(newBacklogPool())
+			disconnected := false
+			o.disconnect = func() { disconnected = true }
 			for n := 0; ; n++ {
 				s := &core.StreamSend{Stream: 1}
 				for range c.each {
 					s.Replies = append(s.Replies, c.reply)
 				}
 				o.put(s)
-				select {
-				case <-o.slow:
+				if disconnected {
 					if n < c.want/2 || n > c.want+1 {
 						t.Errorf("disconnected after %d frames, want about %d", n, c.want)
 					}
 					return
-				default:
 				}
 				if n > 2*c.want {
 					t.Fatal("the client was not disconnected")
@@ -122,9 +122,11 @@ func TestBacklogsAreShared(t *testing.T) {
 	var outboxes []*clientOutbox
 	queue := func(account string) bool {
 		o := newClientOutbox(pool)
+		connected := true
+		o.disconnect = func() { connected = false }
 		outboxes = append(outboxes, o)
 		o.put(&core.StreamSend{Account: account, Replies: []*lockv1.Reply{reply}})
-		return len(o.slow) == 0
+		return connected
 	}
 	for queue("greedy") {
 		if len(outboxes) > testBacklogBytes>>20 {

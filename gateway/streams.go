@@ -15,6 +15,7 @@ import (
 	"github.com/mortise-lock/mortise/gateway/api"
 	"github.com/mortise-lock/mortise/gateway/core"
 	"github.com/mortise-lock/mortise/internal/await"
+	"github.com/mortise-lock/mortise/internal/network/connlimit"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
@@ -27,15 +28,13 @@ type clientTable struct {
 	backlogs backlogPool
 }
 
-func (t *clientTable) add(id core.StreamID) *clientOutbox {
-	o := newClientOutbox(&t.backlogs)
+func (t *clientTable) add(id core.StreamID, o *clientOutbox) {
 	t.mu.Lock()
 	if t.m == nil {
 		t.m = map[core.StreamID]*clientOutbox{}
 	}
 	t.m[id] = o
 	t.mu.Unlock()
-	return o
 }
 
 func (t *clientTable) remove(id core.StreamID) {
@@ -87,102 +86,139 @@ func frameSize(f *lockv1.SessionRequest) int {
 	return bytes
 }
 
-// writeTimeout is how long a Send may block before the client is disconnected.
-const writeTimeout = 20 * time.Second
+const (
+	// writeTimeout is how long a Send may block before the client is disconnected.
+	writeTimeout     = 20 * time.Second
+	sweepsPerTimeout = 2
+)
 
 // disconnectSlowReaders ends the streams whose Send has blocked for at least writeTimeout, until ctx is done. One
 // sweep is much cheaper than a timer for each stream.
 func (t *clientTable) disconnectSlowReaders(ctx context.Context) {
-	const checks = 2 // per writeTimeout
-	await.Every(ctx, writeTimeout/checks, func() {
-		t.mu.Lock()
-		for _, o := range t.m {
-			if n := o.sendChecks.Load(); n > checks {
-				await.Notify(o.slow)
-			} else if n > 0 {
-				o.sendChecks.CompareAndSwap(n, n+1)
-			}
-		}
-		t.mu.Unlock()
-	})
+	await.Every(ctx, writeTimeout/sweepsPerTimeout, t.sweep)
 }
 
-// serveSession runs a session stream with one reader and one writer goroutine. The handler itself does no blocking
-// I/O, so it can always return, which makes gRPC unblock both goroutines.
+func (t *clientTable) sweep() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, o := range t.m {
+		if n := o.sendChecks.Load(); n > sweepsPerTimeout {
+			o.disconnect()
+			o.abortSend()
+		} else if n > 0 {
+			o.sendChecks.CompareAndSwap(n, n+1)
+		}
+	}
+}
+
+var errSlowReader = status.Error(codes.ResourceExhausted,
+	"the client reads its stream too slowly; attach the session to a new one")
+
+// sessionStream connects a client's session stream to the loop. The handler's goroutine writes, and another reads.
+type sessionStream struct {
+	g      *Gateway
+	id     core.StreamID
+	caller api.Caller
+	name   string // of the caller
+	rpc    lockv1.LockService_SessionServer
+	hooks  *api.Hooks
+	out    *clientOutbox
+	sender sender
+	closed sync.Once
+}
+
+// serveSession runs a session stream. Whatever ends the stream cancels one context, which frees its calls and its
+// backlog at once, even if the handler is blocked in a Send. [clientTable.disconnectSlowReaders] ends such a Send.
 func (b backend) serveSession(caller api.Caller, stream lockv1.LockService_SessionServer) error {
 	g := b.g
-	id := core.StreamID(g.lastID.Add(1))
-	out := g.clients.add(id)
-	defer g.clients.remove(id)
-	defer out.close()
-	name, from := caller.String(), new(sender)
-	post := func(in core.Input, size int) {
-		in.Stream = id
-		g.loop.postFor(from, cmp.Or(out.currentAccount(), name), in, size)
+	ctx, cancel := context.WithCancelCause(stream.Context())
+	defer cancel(nil)
+	s := &sessionStream{
+		g: g, id: core.StreamID(g.lastID.Add(1)), caller: caller, name: caller.String(), rpc: stream,
+		hooks: api.HooksOf(stream), out: newClientOutbox(&g.clients.backlogs),
 	}
-	post(core.Input{Kind: core.StreamOpened, Caller: name, Owner: shard.OwnerOf(caller.Identity)}, 0)
-	defer post(core.Input{Kind: core.StreamClosed}, 0)
-	ended := make(chan error, 2)
+	defer s.hooks.Close()
+	s.out.disconnect = func() { cancel(errSlowReader) }
+	s.out.abortSend = func() { connlimit.Abort(ctx) }
+	g.clients.add(s.id, s.out)
+	defer g.clients.remove(s.id)
+
+	s.post(core.Input{Kind: core.StreamOpened, Caller: s.name, Owner: shard.OwnerOf(caller.Identity)}, 0)
+	closeOnce := func() { s.closed.Do(func() { s.close(context.Cause(ctx)) }) }
+	defer closeOnce()
+	context.AfterFunc(ctx, closeOnce)
 	go func() {
-		for {
-			f, err := stream.Recv()
-			if err != nil {
-				if errors.Is(err, io.EOF) {
-					post(core.Input{Kind: core.StreamHalfClosed}, 0)
-					return
-				}
-				ended <- err
-				return
-			}
-			g.metrics.received(f.Calls)
-			out.waitForSpace()
-			out.throttle.wait(stream.Context())
-			in := core.Input{Kind: core.StreamFrame, Frame: f}
-			if len(f.Calls) <= core.MaxFrameCalls { // the core rejects a larger frame as a whole
-				in.Rejections = api.Rejections(stream, f.Calls)
-			}
-			post(in, frameSize(f))
+		if err := s.read(ctx); err != nil {
+			cancel(err)
 		}
 	}()
-	go func() {
-		for {
-			f, end, failure := out.take()
-			if f != nil {
-				if len(f.Replies) > 0 && f.Replies[0].GetOpen() != nil { // an open is the first call of its stream
-					g.origins.add(caller, f.Replies[0].GetOpen())
-				}
-				out.sendChecks.Store(1)
-				err := stream.Send(f)
-				out.sendChecks.Store(0)
-				if err != nil {
-					ended <- err
-					return
-				}
-			}
-			if end {
-				ended <- failure.Err()
-				return
-			}
-			if f != nil {
-				continue
-			}
-			select {
-			case <-out.wake:
-			case <-stream.Context().Done():
-				return
+	return s.write(ctx)
+}
+
+// close frees the stream's backlog and calls, and makes the writer return.
+func (s *sessionStream) close(cause error) {
+	if errors.Is(cause, errSlowReader) {
+		s.g.metrics.slowReaders.Inc()
+	}
+	s.out.close()
+	s.post(core.Input{Kind: core.StreamClosed}, 0)
+}
+
+func (s *sessionStream) post(in core.Input, size int) {
+	in.Stream = s.id
+	s.g.loop.postFor(&s.sender, cmp.Or(s.out.currentAccount(), s.name), in, size)
+}
+
+// read passes the client's frames to the loop. It returns nil once the client has closed its side or ctx has ended.
+func (s *sessionStream) read(ctx context.Context) error {
+	for {
+		f, err := s.rpc.Recv()
+		if errors.Is(err, io.EOF) {
+			s.post(core.Input{Kind: core.StreamHalfClosed}, 0)
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		s.g.metrics.received(f.Calls)
+		s.out.waitForSpace()
+		s.out.throttle.wait(ctx)
+		if ctx.Err() != nil {
+			return nil
+		}
+		in := core.Input{Kind: core.StreamFrame, Frame: f}
+		if len(f.Calls) <= core.MaxFrameCalls { // the core rejects a larger frame as a whole
+			in.Rejections = s.hooks.Admit(f.Calls)
+		}
+		s.post(in, frameSize(f))
+	}
+}
+
+// write sends the frames of the outbox until the stream ends, and returns the stream's status.
+func (s *sessionStream) write(ctx context.Context) error {
+	for s.out.waitForFrame() {
+		f, end, failure := s.out.take()
+		if f != nil {
+			if err := s.send(f); err != nil {
+				return err
 			}
 		}
-	}()
-	select {
-	case err := <-ended:
-		return err
-	case <-stream.Context().Done():
-		return status.FromContextError(stream.Context().Err()).Err()
-	case <-g.ctx.Done():
-		return errStopping
-	case <-out.slow:
-		g.metrics.slowReaders.Inc()
-		return status.Error(codes.ResourceExhausted,
-			"the client reads its stream too slowly; attach the session to a new one")
+		if end {
+			return failure.Err()
+		}
 	}
+	if cause, ok := status.FromError(context.Cause(ctx)); ok {
+		return cause.Err()
+	}
+	return status.FromContextError(ctx.Err()).Err()
+}
+
+func (s *sessionStream) send(f *lockv1.SessionResponse) error {
+	if len(f.Replies) > 0 && f.Replies[0].GetOpen() != nil { // an open is the first call of its stream
+		s.g.origins.add(s.caller, f.Replies[0].GetOpen())
+	}
+	s.hooks.Sending(f.Replies)
+	s.out.sendChecks.Store(1)
+	defer s.out.sendChecks.Store(0)
+	return s.rpc.Send(f)
 }

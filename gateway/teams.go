@@ -3,7 +3,6 @@ package gateway
 import (
 	"cmp"
 	"context"
-	"sync"
 
 	"github.com/mortise-lock/mortise/gateway/api"
 	"github.com/mortise-lock/mortise/gateway/core"
@@ -110,11 +109,9 @@ func (s monitored) Stream(caller api.Caller, method api.Method, stream grpc.Serv
 	if method != lockv1.LockService_Session_FullMethodName {
 		return s.next.Stream(caller, method, stream)
 	}
-	st := &monitoredStream{ServerStream: stream, service: s, identity: caller.Identity}
-	err := s.next.Stream(caller, method, st)
+	st := &monitoredStream{service: s, identity: caller.Identity}
+	err := s.next.Stream(caller, method, api.WithHook(stream, api.Hook{Received: st.received, Sending: st.sending}))
 	if err != nil {
-		st.mu.Lock()
-		defer st.mu.Unlock()
 		st.record(monitoredCall{}, nil, lockv1.FailureOf(err))
 	}
 	return err
@@ -123,11 +120,9 @@ func (s monitored) Stream(caller api.Caller, method api.Method, stream grpc.Serv
 // monitoredStream matches the calls of a session stream with their replies. An acquire that is incomplete when the
 // stream ends is counted by the stream that repeats it.
 type monitoredStream struct {
-	grpc.ServerStream
 	service  monitored
 	identity string
 
-	mu      sync.Mutex
 	started bool   // the first call has been received
 	client  string // the session's client name
 	pending api.Pending[monitoredCall]
@@ -137,14 +132,8 @@ func (st *monitoredStream) record(c monitoredCall, resp proto.Message, f *lockv1
 	st.service.record(cmp.Or(st.identity, st.client), st.client, c, resp, f)
 }
 
-func (st *monitoredStream) RecvMsg(m any) error {
-	if err := st.ServerStream.RecvMsg(m); err != nil {
-		return err
-	}
-	frame, _ := m.(*lockv1.SessionRequest)
-	st.mu.Lock()
-	defer st.mu.Unlock()
-	for _, call := range frame.GetCalls() {
+func (st *monitoredStream) received(calls []*lockv1.Call) {
+	for _, call := range calls {
 		req := api.RequestOf(call)
 		if !st.started {
 			st.started, st.client = true, st.service.clientName(req)
@@ -154,17 +143,12 @@ func (st *monitoredStream) RecvMsg(m any) error {
 			st.pending.Add(call.Id, c)
 		}
 	}
-	return nil
 }
 
-func (st *monitoredStream) SendMsg(m any) error {
-	frame, _ := m.(*lockv1.SessionResponse)
-	st.mu.Lock()
-	for _, r := range frame.GetReplies() {
+func (st *monitoredStream) sending(replies []*lockv1.Reply) {
+	for _, r := range replies {
 		if !r.More {
 			st.record(st.pending.Take(r.Id), api.ResponseOf(r), r.GetFailure())
 		}
 	}
-	st.mu.Unlock()
-	return st.ServerStream.SendMsg(m)
 }

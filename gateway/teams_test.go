@@ -9,22 +9,8 @@ import (
 	"github.com/mortise-lock/mortise/internal/observe/monitor"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/prometheus/client_golang/prometheus"
-	"google.golang.org/grpc"
 	"google.golang.org/protobuf/encoding/prototext"
-	"google.golang.org/protobuf/proto"
 )
-
-// textStream receives a frame in the text format, and discards the replies.
-type textStream struct {
-	grpc.ServerStream
-	frame string
-}
-
-func (s textStream) RecvMsg(m any) error {
-	return prototext.Unmarshal([]byte(s.frame), m.(proto.Message))
-}
-
-func (textStream) SendMsg(any) error { return nil }
 
 // teamCounts returns the team counters that are not 0, by their labels other than scope and subject.
 func teamCounts(t *testing.T, reg *prometheus.Registry) map[string]float64 {
@@ -77,17 +63,16 @@ func TestTeamMetricsOfStream(t *testing.T) {
 	} {
 		reg := prometheus.NewRegistry()
 		m := monitor.New(monitor.Config{Logger: slog.New(slog.DiscardHandler), Registry: reg})
-		st := &monitoredStream{
-			ServerStream: textStream{frame: `calls {open {client: "c"}} ` + tc.calls}, service: monitored{monitor: m},
-		}
-		response := new(lockv1.SessionResponse)
+		request, response := new(lockv1.SessionRequest), new(lockv1.SessionResponse)
 		if err := prototext.Unmarshal([]byte(tc.replies), response); err != nil {
 			t.Fatal(err)
 		}
-		if err := st.RecvMsg(new(lockv1.SessionRequest)); err != nil {
+		if err := prototext.Unmarshal([]byte(`calls {open {client: "c"}} `+tc.calls), request); err != nil {
 			t.Fatal(err)
 		}
-		_ = st.SendMsg(response)
+		st := &monitoredStream{service: monitored{monitor: m}}
+		st.received(request.Calls)
+		st.sending(response.Replies)
 		if got := teamCounts(t, reg); !maps.Equal(got, tc.want) {
 			t.Errorf("%s with %s: got %v, want %v", tc.calls, tc.replies, got, tc.want)
 		}

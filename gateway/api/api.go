@@ -18,7 +18,7 @@ type Service interface {
 	// Call handles a unary call. It takes ownership of req and may modify it.
 	Call(ctx context.Context, caller Caller, method Method, req proto.Message) (Response, error)
 	// Stream handles a streaming call and returns when it ends. Middleware that needs to see the individual
-	// calls of a session uses FilterCalls.
+	// calls of a session uses WithHook.
 	Stream(caller Caller, method Method, stream grpc.ServerStream) error
 }
 

@@ -1,11 +1,9 @@
 package api
 
 import (
-	"context"
 	"maps"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -51,56 +49,6 @@ func ResponseOf(reply *lockv1.Reply) proto.Message {
 		return r.Fast
 	}
 	return nil
-}
-
-// CallFilter inspects one call of a session stream, and returns nil to admit it or the failure with which to reject
-// it. It is called in stream order from one goroutine, and must not block or modify the call.
-//
-// The rejection of the first call ends the stream. See core.Input.Rejections for the treatment of the others.
-type CallFilter func(*lockv1.Call) *lockv1.Failure
-
-type filterKey struct{}
-
-// FilterCalls returns a session stream whose calls must also pass filter. Filters run in the order in which they were
-// added, until one rejects the call.
-func FilterCalls(stream grpc.ServerStream, filter CallFilter) grpc.ServerStream {
-	ctx, combined := stream.Context(), filter
-	if outer, ok := ctx.Value(filterKey{}).(CallFilter); ok {
-		combined = func(c *lockv1.Call) *lockv1.Failure {
-			if f := outer(c); f != nil {
-				return f
-			}
-			return filter(c)
-		}
-	}
-	return filteredStream{stream, context.WithValue(ctx, filterKey{}, combined)}
-}
-
-// filteredStream carries the filters in its context, so that other middleware can wrap the stream freely.
-type filteredStream struct {
-	grpc.ServerStream
-	ctx context.Context
-}
-
-func (s filteredStream) Context() context.Context { return s.ctx }
-
-// Rejections applies the stream's filters to the calls of a frame. It returns one entry per call, or nil if all are
-// admitted.
-func Rejections(stream grpc.ServerStream, calls []*lockv1.Call) []*lockv1.Failure {
-	filter, ok := stream.Context().Value(filterKey{}).(CallFilter)
-	if !ok {
-		return nil
-	}
-	var rejections []*lockv1.Failure
-	for i, c := range calls {
-		if f := filter(c); f != nil {
-			if rejections == nil {
-				rejections = make([]*lockv1.Failure, len(calls))
-			}
-			rejections[i] = f
-		}
-	}
-	return rejections
 }
 
 const (

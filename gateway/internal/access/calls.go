@@ -86,7 +86,7 @@ func (c call) acquire(ctx context.Context) (api.Response, error) {
 	w := &watch{guard: c.guard, caller: c.caller, method: c.method, rule: anyIdentity, ignoreExpiry: true}
 	w.principal.Store(new(c.principal))
 	w.start(ctx)
-	defer w.cancel()
+	defer w.stop()
 	resp, err := c.forward(w.ctx)
 	if cause := w.err(); err != nil && cause != nil {
 		err = status.Errorf(codes.Unavailable, "the wait was interrupted: %s; retry or cancel the acquire if it has a "+

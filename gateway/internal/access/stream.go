@@ -18,14 +18,14 @@ func (g *Guard) Stream(caller api.Caller, method api.Method, stream grpc.ServerS
 	}
 	s := &guardedStream{stream, &watch{guard: g, caller: caller, method: method, rule: methodRules[method]}}
 	s.start(stream.Context())
-	defer s.cancel()
+	defer s.stop()
 	if err := s.err(); err != nil {
 		return err
 	}
 	p, inner := *s.principal.Load(), grpc.ServerStream(s)
 	// Without access control the calls need no filter, since the first policy ends the stream (A5).
 	if p.identity != unrestricted && method == lockv1.LockService_Session_FullMethodName {
-		inner = api.FilterCalls(s, s.checkCall)
+		inner = api.WithHook(s, api.Hook{Filter: s.checkCall})
 	}
 	err := g.next.Stream(identified(caller, p), method, inner)
 	return cmp.Or(s.err(), err)
@@ -46,7 +46,7 @@ func (s *guardedStream) SendMsg(m any) error {
 	return s.ServerStream.SendMsg(m)
 }
 
-// checkCall is the stream's api.CallFilter.
+// checkCall is the filter of the stream's api.Hook.
 func (s *guardedStream) checkCall(c *lockv1.Call) *lockv1.Failure {
 	p, req := s.principal.Load(), api.RequestOf(c)
 	f := streamRule(req).check(p.identity, req)

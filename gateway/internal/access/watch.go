@@ -2,7 +2,9 @@ package access
 
 import (
 	"context"
+	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/mortise-lock/mortise/gateway/api"
 	"google.golang.org/grpc/codes"
@@ -24,12 +26,25 @@ type watch struct {
 	cancel    context.CancelFunc
 	principal atomic.Pointer[principal]
 	failure   atomic.Pointer[error]
+
+	mu         sync.Mutex
+	unschedule func() // cancels the next check; nil if none was scheduled
 }
 
-// start makes the first check. The caller must call w.cancel when the request ends.
+// start makes the first check. The caller must call stop when the request ends.
 func (w *watch) start(ctx context.Context) {
 	w.ctx, w.cancel = context.WithCancel(ctx)
 	w.verify()
+}
+
+// stop ends the watch and its context.
+func (w *watch) stop() {
+	w.cancel()
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.unschedule != nil {
+		w.unschedule()
+	}
 }
 
 // err returns the reason why the watch ended the request, or nil.
@@ -61,19 +76,27 @@ func (w *watch) verify() {
 		return
 	}
 	w.principal.Store(&p)
+	w.schedule(s.replaced, p.recheckAt)
+}
 
-	var due context.Context
-	var cancel context.CancelFunc
-	if p.recheckAt.IsZero() || w.ignoreExpiry {
-		due, cancel = context.WithCancel(w.ctx)
-	} else {
-		due, cancel = context.WithDeadline(w.ctx, p.recheckAt)
+// schedule calls verify when the policy is replaced, or at recheckAt unless that is zero.
+func (w *watch) schedule(replaced context.Context, recheckAt time.Time) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.ctx.Err() != nil {
+		return
 	}
-	stop := context.AfterFunc(s.replaced, cancel)
-	context.AfterFunc(due, func() {
-		stop()
+	due, cancel := replaced, func() {}
+	if !recheckAt.IsZero() && !w.ignoreExpiry {
+		due, cancel = context.WithDeadline(replaced, recheckAt)
+	}
+	stop := context.AfterFunc(due, func() {
 		if w.ctx.Err() == nil {
 			w.verify()
 		}
 	})
+	w.unschedule = func() {
+		stop()
+		cancel()
+	}
 }

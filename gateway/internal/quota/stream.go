@@ -1,8 +1,6 @@
 package quota
 
 import (
-	"sync"
-
 	"github.com/mortise-lock/mortise/gateway/api"
 	"github.com/mortise-lock/mortise/internal/tenancy/quota"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
@@ -13,20 +11,19 @@ func (s service) Stream(caller api.Caller, method api.Method, ss grpc.ServerStre
 	if method != lockv1.LockService_Session_FullMethodName {
 		return s.next.Stream(caller, method, ss)
 	}
-	st := &stream{ServerStream: ss, e: s.Enforcer, caller: caller}
+	st := &stream{e: s.Enforcer, caller: caller}
 	defer st.end()
-	err := s.next.Stream(caller, method, api.FilterCalls(st, st.filter))
+	hook := api.Hook{Received: st.received, Filter: st.filter, Sending: st.sending}
+	err := s.next.Stream(caller, method, api.WithHook(ss, hook))
 	s.countRejection(lockv1.FailureOf(err))
 	return err
 }
 
-// stream applies the quotas to one session stream. Lock order: mu, Enforcer.mu.
+// stream applies the quotas to one session stream.
 type stream struct {
-	grpc.ServerStream
 	e      *Enforcer
 	caller api.Caller
 
-	mu      sync.Mutex
 	session session // zero until the first call
 	pending api.Pending[pendingCall]
 	// reserved is set from the admission of an open until its reply.
@@ -34,23 +31,12 @@ type stream struct {
 	// unused is set while a session that this stream has opened has sent no strict acquire on it. Such a session needs
 	// no CloseSession, so the end of the stream stands for one.
 	unused bool
-	ended  bool // the reader and the writer can outlive the handler
 }
 
-// RecvMsg counts the session as used by a whole frame, which is cheaper than by each call.
-func (st *stream) RecvMsg(m any) error {
-	err := st.ServerStream.RecvMsg(m)
-	if err == nil {
-		st.mu.Lock()
-		defer st.mu.Unlock()
-		st.e.observe(st.session, (*quota.Meter).SessionUsed)
-	}
-	return err
-}
+// received counts the session as used by a whole frame, which is cheaper than by each call.
+func (st *stream) received([]*lockv1.Call) { st.e.observe(st.session, (*quota.Meter).SessionUsed) }
 
 func (st *stream) filter(c *lockv1.Call) *lockv1.Failure {
-	st.mu.Lock()
-	defer st.mu.Unlock()
 	if st.session.client == "" {
 		return st.selectSession(c)
 	}
@@ -66,7 +52,7 @@ func (st *stream) filter(c *lockv1.Call) *lockv1.Failure {
 // the stream if the call is neither an open nor an attach.
 func (st *stream) selectSession(c *lockv1.Call) *lockv1.Failure {
 	open := c.GetOpen()
-	if open == nil || st.ended {
+	if open == nil {
 		st.session = st.e.sessionOf(st.caller, c.GetAttach().GetSessionId())
 		st.e.observe(st.session, (*quota.Meter).SessionUsed)
 		st.e.countTraffic(st.session.client, false)
@@ -78,19 +64,15 @@ func (st *stream) selectSession(c *lockv1.Call) *lockv1.Failure {
 	return f
 }
 
-// SendMsg observes the results before the client can, so that its next request finds the counts up to date.
-func (st *stream) SendMsg(m any) error {
-	frame, _ := m.(*lockv1.SessionResponse)
-	st.mu.Lock()
-	for _, r := range frame.GetReplies() {
+// sending observes the results before the client can, so that its next request finds the counts up to date.
+func (st *stream) sending(replies []*lockv1.Reply) {
+	for _, r := range replies {
 		if opened := r.GetOpen(); opened != nil {
 			st.endReservation(opened.SessionId)
 		} else if !r.More {
 			st.e.end(st.session, st.pending.Take(r.Id), api.ResponseOf(r), r.GetFailure())
 		}
 	}
-	st.mu.Unlock()
-	return st.ServerStream.SendMsg(m)
 }
 
 // endReservation takes the token of the session that was opened, or "".
@@ -103,9 +85,6 @@ func (st *stream) endReservation(token string) {
 }
 
 func (st *stream) end() {
-	st.mu.Lock()
-	defer st.mu.Unlock()
-	st.ended = true
 	st.endReservation("")
 	if st.unused {
 		st.e.observe(st.session, (*quota.Meter).SessionClosed)

@@ -62,8 +62,6 @@ type testStream struct {
 type idleStream struct{ grpc.ServerStream }
 
 func (idleStream) Context() context.Context { return context.Background() }
-func (idleStream) RecvMsg(any) error        { return nil }
-func (idleStream) SendMsg(any) error        { return nil }
 
 func startStream(t *testing.T, e *Enforcer) *testStream {
 	s := &testStream{done: make(chan struct{}, 1)}
@@ -75,6 +73,7 @@ func startStream(t *testing.T, e *Enforcer) *testStream {
 
 func (s *testStream) Stream(_ api.Caller, _ api.Method, stream grpc.ServerStream) error {
 	s.inner = stream
+	defer api.HooksOf(stream).Close()
 	<-s.done
 	return io.EOF
 }
@@ -99,14 +98,13 @@ func (s *testStream) send(req proto.Message) *lockv1.Failure {
 	s.lastID++
 	c := &lockv1.Call{Id: s.lastID}
 	setOneof(c, req)
-	_ = s.inner.RecvMsg(new(lockv1.SessionRequest))
-	return append(api.Rejections(s.inner, []*lockv1.Call{c}), nil)[0]
+	return append(api.HooksOf(s.inner).Admit([]*lockv1.Call{c}), nil)[0]
 }
 
 func (s *testStream) reply(id uint64, result proto.Message, more bool) {
 	r := &lockv1.Reply{Id: id, More: more}
 	setOneof(r, result)
-	_ = s.inner.SendMsg(&lockv1.SessionResponse{Replies: []*lockv1.Reply{r}})
+	api.HooksOf(s.inner).Sending([]*lockv1.Reply{r})
 }
 
 // callFunc makes a call of one session, which succeeds with resp unless it is over quota. It returns the name of the
