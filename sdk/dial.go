@@ -2,6 +2,7 @@ package mortise
 
 import (
 	"crypto/tls"
+	"slices"
 	"time"
 
 	"github.com/mortise-lock/mortise/proto/wire"
@@ -17,31 +18,36 @@ const (
 	connIdleTimeout = 30 * time.Second
 	// maxResponseBytes is the most that a gateway sends in one message.
 	maxResponseBytes = 64 << 20
+	// bufferBytes fits a frame of about a hundred calls. gRPC's default is four times as much.
+	bufferBytes = 8 << 10
 
 	// Flow-control windows are static because dynamic ones cost about one ping per small frame.
 	streamWindow = 1 << 20
 	connWindow   = 4 << 20
 )
 
+var commonDialOptions = []grpc.DialOption{
+	// The SDK replaces a failed connection when it needs one. Redials by gRPC would only add handshakes.
+	grpc.WithConnectParams(grpc.ConnectParams{
+		MinConnectTimeout: 20 * time.Second,
+		Backoff:           backoff.Config{BaseDelay: 20 * time.Second, Multiplier: 1, MaxDelay: 20 * time.Second},
+	}),
+	// gRPC pings only after this much silence, so a connection that carries renewals has no pings.
+	grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 30 * time.Second, Timeout: 10 * time.Second}),
+	grpc.WithIdleTimeout(connIdleTimeout),
+	grpc.WithDisableServiceConfig(),
+	grpc.WithInitialWindowSize(streamWindow), grpc.WithInitialConnWindowSize(connWindow),
+	grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxResponseBytes), grpc.ForceCodecV2(wire.NewCodec())),
+	grpc.WithDisableRetry(), // the SDK has its own retry logic
+	grpc.WithWriteBufferSize(bufferBytes),
+}
+
 // dialOptions returns the options for long-lived connections to gateways. A nil config means plaintext.
 func dialOptions(config *tls.Config) []grpc.DialOption {
-	creds := insecure.NewCredentials()
+	creds, readBuffer := insecure.NewCredentials(), bufferBytes
 	if config != nil {
-		creds = credentials.NewTLS(config)
+		creds, readBuffer = credentials.NewTLS(config), 0 // TLS has a buffer
 	}
-	return []grpc.DialOption{
-		grpc.WithTransportCredentials(creds),
-		// The SDK replaces a failed connection when it needs one. Redials by gRPC would only add handshakes.
-		grpc.WithConnectParams(grpc.ConnectParams{
-			MinConnectTimeout: 20 * time.Second,
-			Backoff:           backoff.Config{BaseDelay: 20 * time.Second, Multiplier: 1, MaxDelay: 20 * time.Second},
-		}),
-		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 30 * time.Second, Timeout: 10 * time.Second}),
-		grpc.WithIdleTimeout(connIdleTimeout),
-		grpc.WithDisableServiceConfig(),
-		grpc.WithInitialWindowSize(streamWindow), grpc.WithInitialConnWindowSize(connWindow),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxResponseBytes)),
-		grpc.WithDefaultCallOptions(grpc.ForceCodecV2(wire.NewCodec())),
-		grpc.WithDisableRetry(), // the SDK has its own retry logic
-	}
+	return append(slices.Clip(commonDialOptions), grpc.WithTransportCredentials(creds),
+		grpc.WithReadBufferSize(readBuffer))
 }

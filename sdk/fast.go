@@ -163,7 +163,7 @@ func (t *fastTier) acquire(ctx context.Context, name string, wait bool, set *acq
 	}()
 	var outage atomic.Pointer[error] // the result of the latest attempt
 	if wait {
-		defer t.s.c.waits.monitor(func() error { return t.outageCause(outage.Load()) })()
+		defer t.s.c.waits.monitor(func() error { return t.outageCause(outage.Load()) }).stop()
 	}
 	var last error // why the lock has not been granted yet
 	for try := 0; t.ctx.Err() == nil; try++ {

@@ -273,7 +273,7 @@ func (s *Session) acquire(
 		call.startedAt, g.acquire = now, c.Acquire(now, req, out)
 	})
 	if w.wait {
-		defer s.c.waits.monitor(func() error { return s.outageCause(call) })()
+		defer s.c.waits.monitor(func() error { return s.outageCause(call) }).stop()
 	}
 	return g.await(ctx, call, set.onQueued)
 }

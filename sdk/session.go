@@ -62,6 +62,7 @@ type Session struct {
 	core      *core.Session
 	out       core.Output
 	streams   map[core.StreamID]*stream
+	direct    *stream  // whose frame the current step sends once mu is released, or nil
 	logs      []func() // log calls and other work deferred until mu is released
 	timer     *time.Timer
 	timerAt   time.Duration
@@ -92,9 +93,12 @@ func (s *Session) step(fn func(c *core.Session, now core.Time, out *core.Output)
 	now := s.clock()
 	fn(s.core, now, &s.out)
 	s.execute(now)
-	logs := s.logs
-	s.logs = nil
+	direct, logs := s.direct, s.logs
+	s.direct, s.logs = nil, nil
 	s.mu.Unlock()
+	if direct != nil {
+		direct.sendDirect()
+	}
 	for _, f := range logs {
 		f()
 	}

@@ -7,7 +7,6 @@ import (
 	"io"
 	"runtime"
 	"slices"
-	"sync"
 	"sync/atomic"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
@@ -23,24 +22,32 @@ const maxFrameCalls = 500
 // dialTurns admits one dial per pass through the run queue of the process; see awaitDialTurn.
 var dialTurns = make(chan struct{}, 1)
 
-// stream runs one session stream, with a goroutine that dials and receives and another that sends. Calls
-// queued during a send are batched into the next frame.
+// stream runs one session stream, with a goroutine that dials and receives.
+//
+// Most clients make one call at a time. If the gateway has answered the previous call, gRPC has nothing left to write
+// and cannot block, so the goroutine that queued the next call sends it. Otherwise a goroutine is started that batches
+// the queued calls into frames, and ends when there are none.
 type stream struct {
 	s      *Session
 	id     core.StreamID
 	ctx    context.Context
 	cancel context.CancelFunc
-	wake   chan bool            // capacity 1; true if more calls are likely to follow
 	conn   atomic.Pointer[conn] // nil before and after its use
+
+	// rpc is set before the first call is queued.
+	rpc lockv1.LockService_SessionClient
 
 	// Guarded by Session.mu. The urgent calls are the renewals and those that select the session.
 	urgent, pending []*lockv1.Call
+	sending         bool   // a goroutine is sending, and sees to the calls that are queued meanwhile
+	loneCall        uint64 // the ID of the latest frame's call, or 0 if the frame had several
+	answered        bool   // loneCall has a reply
 }
 
 // dial starts a stream in the background. It requires Session.mu.
 func (s *Session) dial(d core.Dial) {
 	ctx, cancel := context.WithCancel(context.Background())
-	st := &stream{s: s, id: d.Stream, ctx: ctx, cancel: cancel, wake: make(chan bool, 1)}
+	st := &stream{s: s, id: d.Stream, ctx: ctx, cancel: cancel}
 	s.streams[d.Stream] = st
 	compat.Go(&s.wg, func() { st.run(d) })
 }
@@ -53,12 +60,14 @@ func (st *stream) push(call *lockv1.Call) {
 	} else {
 		st.pending = append(st.pending, call)
 	}
-	if len(st.urgent)+len(st.pending) > 1 {
+	if st.sending {
 		return
 	}
-	select {
-	case st.wake <- !urgent:
-	default:
+	st.sending = true
+	if st.answered && st.s.direct == nil {
+		st.s.direct = st
+	} else {
+		st.startSender()
 	}
 }
 
@@ -105,51 +114,65 @@ func (st *stream) receive(d core.Dial) (err error) {
 	if err != nil {
 		return err
 	}
+	st.rpc = rpc
 	st.s.step(func(c *core.Session, now core.Time, out *core.Output) { c.Connected(now, st.id, out) })
-	var sender sync.WaitGroup
-	compat.Go(&sender, func() { st.send(rpc) })
-	defer sender.Wait()
 	defer st.cancel()
 	// Without a header the stream has ended, and Recv returns its status.
 	header, _ := rpc.Header()
 	if err := pool.cluster.check(header); err != nil {
 		return err
 	}
+	f := new(lockv1.SessionResponse) // the core retains only replies, which decoding replaces
 	for {
-		f, err := rpc.Recv()
-		if err != nil {
+		if err := rpc.RecvMsg(f); err != nil {
 			return err
 		}
-		st.s.step(func(c *core.Session, now core.Time, out *core.Output) { c.Frame(now, st.id, f, out) })
+		st.s.step(func(c *core.Session, now core.Time, out *core.Output) {
+			st.answered = st.answered ||
+				slices.ContainsFunc(f.Replies, func(r *lockv1.Reply) bool { return r.Id == st.loneCall })
+			c.Frame(now, st.id, f, out)
+		})
 	}
 }
 
-// send writes pending calls in as few frames as possible until the stream ends.
-func (st *stream) send(rpc lockv1.LockService_SessionClient) {
-	for {
-		select {
-		case more := <-st.wake:
-			if more {
-				runtime.Gosched() // lets runnable callers add their calls to this frame
-			}
-		case <-st.ctx.Done():
-			return
-		}
-		for more := true; more; {
-			var calls []*lockv1.Call
-			calls, more = st.nextFrame()
-			if len(calls) > 0 && rpc.Send(&lockv1.SessionRequest{Calls: calls}) != nil {
-				return // Recv returns the error
-			}
-		}
-	}
-}
-
-// nextFrame takes the calls for one frame, and reports whether others remain. Renewals overtake the calls that wait for
-// a slow link. A call with a list can need a frame to itself.
-func (st *stream) nextFrame() (calls []*lockv1.Call, more bool) {
+// sendDirect sends one frame from the goroutine that queued its calls. A further Send could block.
+func (st *stream) sendDirect() {
+	st.sendFrame()
 	st.s.mu.Lock()
 	defer st.s.mu.Unlock()
+	st.sending = len(st.urgent)+len(st.pending) > 0 && st.ctx.Err() == nil
+	if st.sending {
+		st.startSender()
+	}
+}
+
+// startSender sends the queued calls in the background, in as few frames as possible. It requires Session.mu.
+func (st *stream) startSender() {
+	urgent := len(st.urgent) > 0
+	compat.Go(&st.s.wg, func() {
+		if !urgent {
+			runtime.Gosched() // lets runnable callers add their calls to the first frame
+		}
+		for st.sendFrame() {
+		}
+	})
+}
+
+// sendFrame reports whether it has sent a frame. Recv returns the error of a Send.
+func (st *stream) sendFrame() bool {
+	calls := st.nextFrame()
+	return len(calls) > 0 && st.rpc.Send(&lockv1.SessionRequest{Calls: calls}) == nil
+}
+
+// nextFrame takes the calls for one frame. If there are none, the sender must end. Renewals overtake the calls that
+// wait for a slow link. A call with a list can need a frame to itself.
+func (st *stream) nextFrame() (calls []*lockv1.Call) {
+	st.s.mu.Lock()
+	defer st.s.mu.Unlock()
+	if len(st.urgent)+len(st.pending) == 0 {
+		st.sending = false
+		return nil
+	}
 	queue, n := &st.urgent, 1
 	if len(st.urgent) == 0 {
 		queue, n = &st.pending, min(len(st.pending), maxFrameCalls)
@@ -161,7 +184,11 @@ func (st *stream) nextFrame() (calls []*lockv1.Call, more bool) {
 	if len(*queue) == 0 {
 		*queue = nil
 	}
-	return calls, len(st.urgent)+len(st.pending) > 0
+	st.loneCall, st.answered = 0, false
+	if n == 1 {
+		st.loneCall = calls[0].Id
+	}
+	return calls
 }
 
 // failureOf converts a gRPC error to a Failure. It returns nil for nil and for io.EOF, the clean end of a

@@ -36,23 +36,33 @@ func (w *waitLog) unavailable(cause error) {
 	}
 }
 
-// monitor calls cause periodically on another goroutine, and warns of its errors, until stop is called.
-func (w *waitLog) monitor(cause func() error) (stop func()) {
-	var stopped atomic.Bool
-	var check func()
-	check = func() {
-		if err := cause(); !stopped.Load() {
-			if err != nil {
-				w.unavailable(err)
-			}
-			time.AfterFunc(warningInterval, check)
+// A waitMonitor warns periodically of what delays a call.
+type waitMonitor struct {
+	log     *waitLog
+	cause   func() error
+	first   *time.Timer
+	stopped atomic.Bool
+}
+
+// monitor calls cause periodically on another goroutine, and warns of its errors, until the result is stopped.
+func (w *waitLog) monitor(cause func() error) *waitMonitor {
+	m := &waitMonitor{log: w, cause: cause}
+	m.first = time.AfterFunc(warningDelay, m.check)
+	return m
+}
+
+func (m *waitMonitor) check() {
+	if err := m.cause(); !m.stopped.Load() {
+		if err != nil {
+			m.log.unavailable(err)
 		}
+		time.AfterFunc(warningInterval, m.check)
 	}
-	first := time.AfterFunc(warningDelay, check)
-	return func() {
-		stopped.Store(true)
-		first.Stop()
-	}
+}
+
+func (m *waitMonitor) stop() {
+	m.stopped.Store(true)
+	m.first.Stop()
 }
 
 // nestedWait warns of an acquire that is compatible with the hold of its enclosing scope, but has to queue. The waiters
