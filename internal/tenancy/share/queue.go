@@ -62,6 +62,9 @@ func (q *Queue[T]) Push(account string, item T) {
 		q.schedule(f)
 	}
 	f.items = append(f.items, item)
+	if cap(f.items) > 1 {
+		clear(f.first[:]) // append has moved it
+	}
 	q.len++
 }
 
