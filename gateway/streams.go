@@ -128,7 +128,8 @@ type sessionStream struct {
 }
 
 // serveSession runs a session stream. Whatever ends the stream cancels one context, which frees its calls and its
-// backlog at once, even if the handler is blocked in a Send. [clientTable.disconnectSlowReaders] ends such a Send.
+// backlog at once, even if the handler is blocked in a Send. [clientTable.disconnectSlowReaders] ends such a Send,
+// and gRPC then reports CANCELLED instead of the cause.
 func (b backend) serveSession(caller api.Caller, stream lockv1.LockService_SessionServer) error {
 	g := b.g
 	ctx, cancel := context.WithCancelCause(stream.Context())

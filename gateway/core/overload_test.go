@@ -58,6 +58,9 @@ func TestShedOnlyUnderStandingQueue(t *testing.T) {
 	respondAfter(route.MaxLatency)
 	expect("long standing queue", false, acquire)
 	expect("release", true, func() *lockv1.Failure { return c.finals[c.release(held)].GetFailure() })
+	w.now += route.TargetLatency + time.Millisecond
+	respondDone(w, n, n.in[len(n.in)-1])
+	expect("after a faster release", false, acquire)
 	// Only a first attempt cannot hold or wait yet (G4).
 	expect("repeated acquire", true, func() *lockv1.Failure { return c.rejection(c.repeatOf(c.seq)) })
 	expect("unary first attempt", false, unary(true, false))

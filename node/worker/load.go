@@ -73,8 +73,8 @@ func (w *Worker) AddLoad(r *nodev1.LoadResponse) {
 	r.Total.Waits += c.Waits
 	r.Total.Bytes += c.AppliedBytes
 	r.Impairment = max(r.Impairment, uint32(w.reportedImpairment()))
-	r.Overloaded = r.Overloaded || w.gatewayCongested || c.Rejected > w.reportedRejections
-	w.reportedRejections, w.gatewayCongested = c.Rejected, false
+	r.Overloaded = r.Overloaded || w.gatewayShed || c.Rejected > w.reportedRejections
+	w.reportedRejections, w.gatewayShed = c.Rejected, false
 }
 
 // Loads returns a report for each shard with a ready leader on this worker, in shard order. Call it only between steps.

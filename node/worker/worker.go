@@ -45,8 +45,8 @@ type Worker struct {
 
 	// reportedRejections is the number of capacity rejections at the previous AddLoad.
 	reportedRejections uint64
-	// gatewayCongested is set if a gateway has found a shard of this worker congested since the previous AddLoad.
-	gatewayCongested bool
+	// gatewayShed is set if a gateway has rejected acquires for a shard of this worker since the previous AddLoad.
+	gatewayShed bool
 }
 
 // New returns a worker for restored replicas. It fails if the configuration is invalid or the stored state is

@@ -194,7 +194,7 @@ func (n *Node) send(r *Request) {
 	msg := &nodev1.Request{Id: r.id, Op: r.Msg.Op, OverQuota: r.Msg.OverQuota, Account: r.Msg.Account}
 	if s != nil {
 		msg.Shard, r.term = uint32(s.ID), s.Term
-		msg.Congested, s.wasCongested = s.wasCongested, false
+		msg.Shedding, s.shedding = s.shedding, false
 	}
 	n.transmit(r, msg)
 }

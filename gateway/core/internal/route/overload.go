@@ -16,9 +16,9 @@ const (
 	// MinInFlight is the number of requests in flight below which a gateway sheds no acquires. With so few
 	// requests, the gateway's own traffic cannot be the cause of high latency.
 	MinInFlight = 256
-	// MaxLatency is the latency of commands or renewals, beyond network time, above which acquires are shed. Below it
-	// they wait their turn, because a rejected caller loses its place to later ones. It exceeds a renewal's wait for
-	// the next ReadIndex round, and is below the interval at which a client with the default TTL hedges its renewal.
+	// MaxLatency is the latency of commands or renewals, beyond network time, above which the gateway sheds acquires.
+	// It queues them until then, because a rejected caller loses its place to later ones. The limit exceeds a renewal's
+	// wait for the next ReadIndex round, and is below the time after which a client with the default TTL hedges one.
 	MaxLatency = 700 * time.Millisecond
 	// maxRecovery bounds the time for which one slow renewal makes a node count as congested.
 	maxRecovery = 3 * time.Second
@@ -31,11 +31,13 @@ type congestion struct {
 	// first and last delimit the current run of slow responses.
 	first, last Time
 	latency     Time // of the last response, if it was slow
+	// excessive is set if a response of the run has exceeded MaxLatency, and no acquire has been faster since.
+	excessive bool
 }
 
 func (q *congestion) slow(latency, now Time) {
 	if now-q.last > q.latency+latency || q.latency == 0 {
-		q.first = now
+		q.first, q.excessive = now, false
 	}
 	q.last, q.latency = now, latency
 }
@@ -51,12 +53,14 @@ func (n *Node) networkTime() Time { return 2 * n.minRTT }
 // observe feeds the latency of a command's first response to the congestion detector.
 func (n *Node) observe(r *Request, resp *nodev1.Response, now Time) {
 	latency := now - r.sentAt - r.Shard.QuorumTime()
-	if reason.Of(resp.Failure) == reason.Overloaded {
-		n.congestion.slow(max(latency, MaxLatency+n.networkTime()), now)
-	} else if latency > TargetLatency+n.networkTime() {
-		n.congestion.slow(latency, now)
-	} else if r.Msg.GetAcquire() != nil && resp.Failure == nil { // other commands may bypass the node's queue
-		n.congestion = congestion{}
+	excessive := latency > MaxLatency+n.networkTime() || reason.Of(resp.Failure) == reason.Overloaded
+	// Other commands may bypass the node's queue, so only an acquire shows that it has become shorter.
+	admitted := r.Msg.GetAcquire() != nil && resp.Failure == nil
+	if q := &n.congestion; excessive || latency > TargetLatency+n.networkTime() {
+		q.slow(max(latency, TargetLatency), now)
+		q.excessive = excessive || q.excessive && !admitted
+	} else if admitted {
+		*q = congestion{}
 	}
 }
 
@@ -128,11 +132,11 @@ func (d *Dispatcher) Shed(account, name string) *lockv1.Failure {
 	if s == nil || !s.Congested() {
 		return nil
 	}
-	s.wasCongested = true
 	n := d.nodes[s.LeaderID]
-	if n.congestion.latency < MaxLatency+n.networkTime() && d.timers.Now >= n.recoversAt {
+	if !n.congestion.excessive && d.timers.Now >= n.recoversAt {
 		return nil
 	}
+	s.shedding = true
 	delay := max(n.congestion.latency, n.recoversAt-d.timers.Now, TargetLatency)
 	retryAfter := uint64(min(delay, maxRetryAfter).Milliseconds())
 	return &lockv1.Failure{

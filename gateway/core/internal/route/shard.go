@@ -43,7 +43,7 @@ type Shard struct {
 	spansRegions  bool
 	requests      requestList // outstanding, in order of Seq
 	frozen        frozenQueue
-	wasCongested  bool // for an acquire since the last request was sent
+	shedding      bool // an acquire was shed since the last request was sent
 
 	backoffTimer timer.Timer // suspends sending while active
 	backoff      Time        // upper bound of the next delay

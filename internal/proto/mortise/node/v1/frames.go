@@ -25,7 +25,7 @@ func (m *ExchangeRequest) CodeFields(c *wire.Coder) {
 func (m *Request) CodeFields(c *wire.Coder) {
 	wire.Varint(c, 1, &m.Id)
 	wire.Varint(c, 2, &m.Shard)
-	wire.Bool(c, 5, &m.Congested)
+	wire.Bool(c, 5, &m.Shedding)
 	wire.Nested(c, 50, &m.OverQuota)
 	wire.String(c, 51, &m.Account)
 	switch c.Next() {

@@ -926,8 +926,8 @@ type Request struct {
 	// Assigned by the gateway; increasing and unique on this stream.
 	Id    uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
 	Shard uint32 `protobuf:"varint,2,opt,name=shard,proto3" json:"shard,omitempty"`
-	// An acquire has found the path to this shard congested since the gateway's previous request.
-	Congested bool `protobuf:"varint,5,opt,name=congested,proto3" json:"congested,omitempty"`
+	// The gateway has rejected acquires for this shard since its previous request.
+	Shedding bool `protobuf:"varint,5,opt,name=shedding,proto3" json:"shedding,omitempty"`
 	// Set if the acquire, cancel or release exceeds a quota of its client or prefix. The leader responds with this
 	// failure unless the request concerns an existing hold or wait.
 	OverQuota *v11.Failure `protobuf:"bytes,50,opt,name=over_quota,json=overQuota,proto3" json:"over_quota,omitempty"`
@@ -999,9 +999,9 @@ func (x *Request) GetShard() uint32 {
 	return 0
 }
 
-func (x *Request) GetCongested() bool {
+func (x *Request) GetShedding() bool {
 	if x != nil {
-		return x.Congested
+		return x.Shedding
 	}
 	return false
 }
@@ -7465,11 +7465,11 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\tAcquireId\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x02 \x01(\fR\trequestId\"\xda\a\n" +
+	"request_id\x18\x02 \x01(\fR\trequestId\"\xd8\a\n" +
 	"\aRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
-	"\x05shard\x18\x02 \x01(\rR\x05shard\x12\x1c\n" +
-	"\tcongested\x18\x05 \x01(\bR\tcongested\x127\n" +
+	"\x05shard\x18\x02 \x01(\rR\x05shard\x12\x1a\n" +
+	"\bshedding\x18\x05 \x01(\bR\bshedding\x127\n" +
 	"\n" +
 	"over_quota\x182 \x01(\v2\x18.mortise.lock.v1.FailureR\toverQuota\x12\x18\n" +
 	"\aaccount\x183 \x01(\tR\aaccount\x124\n" +
