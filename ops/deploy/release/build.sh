@@ -27,8 +27,8 @@ build_image() {
   ops/deploy/docker/stage.sh "$stage" "$dist/mortise-linux-$arch" LICENSE "$dist/THIRD_PARTY_NOTICES"
   buildah build --quiet --file ops/deploy/docker/Dockerfile --build-context "build=$stage" --platform "linux/$arch" \
     --label "org.opencontainers.image.version=$version" --label "org.opencontainers.image.revision=$commit" \
-    --timestamp "$SOURCE_DATE_EPOCH" --tag "mortise-$arch" --manifest mortise-index .
-  buildah push --quiet "mortise-$arch" "docker-archive:$dist/mortise-$version-image-$arch.tar:mortise:$version"
+    --timestamp "$SOURCE_DATE_EPOCH" --iidfile "$work/id" --manifest mortise-index .
+  buildah push --quiet "$(<"$work/id")" "docker-archive:$dist/mortise-$version-image-$arch.tar:mortise:$version"
 }
 
 umask 022
