@@ -18,6 +18,7 @@ export const realTime = {
   wall: Date.now,
   setTimeout: timers.setTimeout,
   clearTimeout: timers.clearTimeout,
+  setImmediate: timers.setImmediate,
 };
 
 const hasPreciseUptime = process.platform === "linux" || process.platform === "win32";

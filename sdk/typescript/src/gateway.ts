@@ -2,7 +2,7 @@
 
 import type { Agent, IncomingMessage, OutgoingHttpHeaders } from "node:http";
 import type { ConnectionOptions, SecureContext } from "node:tls";
-import { now } from "./clock.js";
+import { now, realTime } from "./clock.js";
 
 const http = process.getBuiltinModule("node:http");
 const https = process.getBuiltinModule("node:https");
@@ -64,6 +64,9 @@ export class Gateway {
     if (kind === "renewal") this.reserved = agent;
     const result = await this.roundTrip(agent, request);
     (agent === this.reserved ? reserved : others).push({ agent, since: now() });
+    // While 1,024 sockets are ready, Node.js polls again, up to 48 times, before it runs a timer. If each response
+    // caused the next request at once, a busy client would thus delay its own renewals for seconds.
+    await new Promise((resolve) => realTime.setImmediate(resolve));
     return result;
   }
 

@@ -171,3 +171,18 @@ simulatedTest("a pair has a bounded cost in requests, dials, timers and clock re
   assert.ok(timers.callCount() <= 9, `${timers.callCount()} timers`);
   assert.ok(reads.callCount() <= 16, `${reads.callCount()} clock reads`);
 });
+
+// With over a thousand callers, some response is always ready. One caller whose responses need no timer models that.
+simulatedTest("a client that always has a response to process still renews", async (s) => {
+  s.start(1);
+  const grant = await lock(s, "a");
+  s.serve = ({ respond }) => {
+    s.time += 100;
+    respond({ holders: [], renewed_tags: ["x"], lease_for_ms: ttlMs });
+  };
+  const work = async () => {
+    while (s.time < 3 * ttlMs) await s.client.describe("b");
+  };
+  await Promise.all([work(), s.runUntil(3 * ttlMs)]);
+  assert.ok(grant.valid);
+});

@@ -35,6 +35,7 @@ export class Simulation {
   serve = (_request: Request) => {};
   private readonly timers = new Set<{ at: number; callback: () => void }>();
   private readonly agents = new Set<unknown>(); // the client has one for each connection
+  private pendingImmediates = 0;
 
   start(addresses: number, options: Partial<ClientOptions> = {}): void {
     const endpoints = Array.from({ length: addresses }, (_, i) => `http://127.0.0.${i + 1}:7421`);
@@ -48,6 +49,8 @@ export class Simulation {
       if (done()) return;
       let [next] = this.timers;
       for (const timer of this.timers) if (timer.at < next.at) next = timer;
+      const isDue = next && next.at <= Math.min(this.time, end);
+      if (this.pendingImmediates > 0 && !isDue) continue; // the clock advances only while the client is idle
       if (!next || next.at > end) break;
       this.time = Math.max(this.time, next.at); // a test may have moved the clock past the timer
       this.timers.delete(next);
@@ -67,6 +70,7 @@ export class Simulation {
       replace(globalThis, "setTimeout", this.setTimeout.bind(this)), // for the delays of the tests
       replace(realTime, "setTimeout", this.setTimeout.bind(this)),
       replace(realTime, "clearTimeout", this.timers.delete.bind(this.timers)),
+      replace(realTime, "setImmediate", this.setImmediate.bind(this)),
       replace(http, "request", this.request.bind(this)),
     ];
     return () => restores.forEach((restore) => restore());
@@ -76,6 +80,14 @@ export class Simulation {
     const timer = { at: this.time + Math.max(ms, 1) + timerLatencyMs, callback, unref: (): object => timer };
     this.timers.add(timer);
     return timer;
+  }
+
+  private setImmediate(callback: () => void): void {
+    this.pendingImmediates++;
+    setImmediate(() => {
+      this.pendingImmediates--;
+      callback();
+    });
   }
 
   private request(options: http.RequestOptions) {
