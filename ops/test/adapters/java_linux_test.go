@@ -120,11 +120,16 @@ func write(t *testing.T, dir, name, text string) string {
 	return name
 }
 
+func moduleJar(t *testing.T, module string) string {
+	version := strings.TrimSpace(read(t, path(t, "VERSION")))
+	return path(t, "sdk/java/"+module+"/target/mortise-"+module+"-"+version+".jar")
+}
+
 // classPath returns the jar of a Maven module and those of its dependencies.
 func classPath(t *testing.T, module string) []string {
 	target := path(t, "sdk/java/"+module+"/target")
 	dependencies := filepath.SplitList(read(t, filepath.Join(target, "classpath")))
-	return append(dependencies, filepath.Join(target, "mortise-"+module+"-0.1.0.jar"))
+	return append(dependencies, moduleJar(t, module))
 }
 
 func java(classPath []string, args ...string) []string {
@@ -248,7 +253,7 @@ func TestJavaGuide(t *testing.T) {
 	if out := run(t, db.Env(t), "psql", "-Atc", "SELECT count(*) FROM payment"); out != "1\n" {
 		t.Errorf("got %q payments, want 1", out)
 	}
-	module := path(t, "sdk/java/client/target/mortise-client-0.1.0.jar")
+	module := moduleJar(t, "client")
 	leader := java([]string{dir}, "--module-path", module, "--add-modules", "io.github.mortiselock", "Leader")
 	start(t, "Leader", env, leader).WaitLog(t, "leading with token", stepTimeout)
 	report := start(t, "Report", env, java(boot, "report.Report", "--report.cron=* * * * * *"))
