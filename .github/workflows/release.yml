@@ -54,6 +54,14 @@ jobs:
         with:
           init-shell: none
       - run: make release
+      - name: Check that each platform's jar has its server # Maven builds an empty jar for a platform that PLATFORMS omits
+        run: |
+          for module in sdk/java/test-server/*-*; do
+            platform=${module##*/} version=$(<VERSION)
+            name=mortise-test-server-$platform
+            jar tf "dist/maven/io/github/mortise-lock/$name/$version/$name-$version.jar" |
+              grep -x "META-INF/mortise/$platform/mortise" || { echo "::error::$name has no server."; exit 1; }
+          done
       - uses: actions/upload-artifact@v4
         with:
           name: dist
@@ -61,9 +69,46 @@ jobs:
           overwrite: true # for a rerun after a failure of the next step
       - run: make --assume-old=release release-test
 
-  # All uploads wait for these tags. If the version's tag is later moved to another commit, its run therefore ends here.
-  go:
+  # Maven Central comes first, because it differs most from the registry that the tests use. If it refuses the upload,
+  # no other registry has the version yet.
+  maven:
     needs: [gate, build]
+    runs-on: ubuntu-latest
+    timeout-minutes: 40
+    environment: maven
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v4
+        with:
+          name: dist
+          path: dist
+      - name: Sign
+        run: |
+          gpg --batch --import <<<"$KEY"
+          find dist/maven -name '*.jar' -o -name '*.pom' | while read -r file; do
+            gpg --batch --pinentry-mode loopback --passphrase-fd 0 --armor --detach-sign "$file" <<<"$PASSPHRASE"
+          done
+        env:
+          KEY: ${{ secrets.MAVEN_GPG_KEY }}
+          PASSPHRASE: ${{ secrets.MAVEN_GPG_PASSPHRASE }}
+      # Maven Central keeps the files private until the second request, which must come from the same IP address.
+      - name: Upload and release
+        run: |
+          ops/deploy/release/publish.sh maven "$API/service/local/staging/deploy/maven2"
+          token=$(printf %s "$MAVEN_USERNAME:$MAVEN_PASSWORD" | base64 --wrap=0)
+          curl --fail-with-body --request POST --oauth2-bearer "$token" \
+            "$API/manual/upload/defaultRepository/io.github.mortise-lock?publishing_type=automatic"
+        env:
+          API: ${{ vars.MAVEN_STAGING_API }}
+          MAVEN_USERNAME: ${{ secrets.MAVEN_USERNAME }}
+          MAVEN_PASSWORD: ${{ secrets.MAVEN_PASSWORD }}
+
+  # Git refuses to move the modules' tags. If someone moves the version's tag to another commit, this job fails, and the
+  # jobs that wait for it upload nothing.
+  go:
+    needs: maven
     runs-on: ubuntu-latest
     timeout-minutes: 5
     environment: release
@@ -125,8 +170,9 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-      - name: Sign # uv uploads the attestation that is beside a file
-        run: ops/deploy/tools.sh publish uvx pypi-attestations@0.0.30 sign dist/python/*
+      # uv uploads the attestation that is beside a file. The date fixes the versions of the signer's dependencies.
+      - name: Sign
+        run: ops/deploy/tools.sh publish uvx --exclude-newer 2026-12-01 pypi-attestations@0.0.30 sign dist/python/*
       - run: ops/deploy/tools.sh publish ops/deploy/release/publish.sh python
 
   npm:
@@ -148,53 +194,13 @@ jobs:
       - uses: actions/setup-node@v4
         with:
           node-version: 24 # older versions come with an npm that lacks trusted publishing
-      - name: Log in with a token, if there is one
-        run: |
-          registry=$(npm config get registry)
-          if [ -n "$TOKEN" ]; then npm config set "${registry#https:}:_authToken" "$TOKEN"; fi
-        env:
-          TOKEN: ${{ secrets.NPM_TOKEN }}
       - run: ops/deploy/release/publish.sh npm
         env:
           NPM_CONFIG_PROVENANCE: "true"
 
-  maven:
-    needs: go
-    runs-on: ubuntu-latest
-    timeout-minutes: 40
-    environment: maven
-    steps:
-      - uses: actions/checkout@v4
-        with:
-          persist-credentials: false
-      - uses: actions/download-artifact@v4
-        with:
-          name: dist
-          path: dist
-      - name: Sign
-        run: |
-          gpg --batch --import <<<"$KEY"
-          find dist/maven -name '*.jar' -o -name '*.pom' | while read -r file; do
-            gpg --batch --pinentry-mode loopback --passphrase-fd 0 --armor --detach-sign "$file" <<<"$PASSPHRASE"
-          done
-        env:
-          KEY: ${{ secrets.MAVEN_GPG_KEY }}
-          PASSPHRASE: ${{ secrets.MAVEN_GPG_PASSPHRASE }}
-      # Maven Central keeps the files private until the second request, which must come from the same IP address.
-      - name: Upload and release
-        run: |
-          ops/deploy/release/publish.sh maven "$API/service/local/staging/deploy/maven2"
-          token=$(printf %s "$MAVEN_USERNAME:$MAVEN_PASSWORD" | base64 --wrap=0)
-          curl --fail-with-body --request POST --oauth2-bearer "$token" \
-            "$API/manual/upload/defaultRepository/io.github.mortise-lock?publishing_type=automatic"
-        env:
-          API: ${{ vars.MAVEN_STAGING_API }}
-          MAVEN_USERNAME: ${{ secrets.MAVEN_USERNAME }}
-          MAVEN_PASSWORD: ${{ secrets.MAVEN_PASSWORD }}
-
   # The GitHub release notifies users, so it comes last, and is a draft until it has all its files.
   binaries:
-    needs: [image-and-chart, python, npm, maven]
+    needs: [image-and-chart, python, npm]
     runs-on: ubuntu-latest
     timeout-minutes: 20
     environment: release

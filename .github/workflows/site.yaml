@@ -1,4 +1,4 @@
-# Builds the documentation site for every change, which fails on a broken link, and deploys that of the main branch.
+# Builds the documentation site for every change, and fails on a broken link. On the main branch, it also deploys the site.
 # The deployment needs "GitHub Actions" as the source in the repository's Pages settings.
 name: Site
 

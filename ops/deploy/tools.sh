@@ -5,12 +5,15 @@
 # would start a service.
 set -euo pipefail
 prefix=$PWD/.cache/deploy
-PATH=$PATH:/usr/sbin:/usr/lib/cni:$prefix/bin # Debian installs the network plugins in /usr/lib/cni
+PATH=$prefix/bin:$PATH:/usr/sbin:/usr/lib/cni # Debian installs the network plugins in /usr/lib/cni
 
-# missing PROGRAM:PACKAGE... prints the packages of the programs that are not installed.
+# missing PROGRAM:PACKAGE... prints the packages of the programs that are not installed. If micromamba can install a
+# package with a pinned version, the machine's own program does not count, because it may have another version.
 missing() {
   for pair in "$@"; do
-    command -v "${pair%:*}" >/dev/null || echo "${pair#*:}"
+    local program=${pair%:*}
+    if [[ $pair = *=* ]] && command -v micromamba >/dev/null; then program=$prefix/bin/$program; fi
+    command -v "$program" >/dev/null || echo "${pair#*:}"
   done
 }
 

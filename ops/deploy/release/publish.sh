@@ -15,6 +15,15 @@ conflict() {
   exit 1
 }
 
+# lookup COMMAND... prints the result of a query by crane or npm, or nothing if the registry responds that it has no such
+# package or version. Any other error is a failure, because an upload could then replace what is already published.
+lookup() {
+  if ! "$@" 2>"$work/error" && ! grep -qE 'MANIFEST_UNKNOWN|NAME_UNKNOWN|code E404' "$work/error"; then
+    cat "$work/error" >&2
+    return 1
+  fi
+}
+
 # publish_go adds the tags by which `go get` finds the nested modules. Git refuses to move an existing tag.
 publish_go() {
   local file tags=()
@@ -28,7 +37,8 @@ publish_go() {
 publish_image() {
   local image=$1/mortise built published
   built=$(jq -r '.manifests[0].digest' dist/image/index.json)
-  if published=$(crane digest "$image:$version" 2>/dev/null); then
+  published=$(lookup crane digest "$image:$version")
+  if [ -n "$published" ]; then
     [ "$published" = "$built" ] || conflict "$image:$version"
   else
     crane push dist/image "$image:$version" >&2
@@ -39,11 +49,13 @@ publish_image() {
 # publish_chart makes the published image the chart's default, and prints the reference to sign. The chart does not pin
 # the image's digest, because a digest would silently override a user's change of image.tag.
 publish_chart() {
-  local chart=$1/charts/mortise flags=()
+  local chart=$1/charts/mortise flags=() published
   if [[ $1 = 127.0.0.1:* ]]; then flags=(--plain-http); fi # crane does the same without a flag
   tar -xf "dist/mortise-$version-chart.tgz" -C "$work"
   sed -i "s|^  repository: mortise\$|  repository: $1/mortise|" "$work/mortise/values.yaml"
-  if helm pull "${flags[@]}" "oci://$chart" --version "$version" --untar --untardir "$work/published" &>/dev/null; then
+  published=$(lookup crane digest "$chart:$version")
+  if [ -n "$published" ]; then
+    helm pull "${flags[@]}" "oci://$chart" --version "$version" --untar --untardir "$work/published" >&2
     diff -r "$work/mortise" "$work/published/mortise" >&2 || conflict "$chart:$version"
   else
     helm package "$work/mortise" -d "$work" >&2
@@ -63,7 +75,7 @@ publish_python() {
 # prerelease nor back to a fix of an older release.
 npm_tag() {
   local latest
-  latest=$(npm view "$1" dist-tags.latest 2>/dev/null) || latest=0
+  latest=$(lookup npm view "$1" dist-tags.latest) || return
   if [[ $version = *-* ]]; then
     echo next
   elif printf '%s\n' "${latest%%-*}" "$version" | sort --version-sort --check=quiet; then
@@ -75,13 +87,15 @@ npm_tag() {
 
 # publish_npm uploads the packages of the platforms first, because npm silently omits a missing optional dependency.
 publish_npm() {
-  local file name published
+  local file name published tag
   for file in ./dist/npm/mortise-lock-{test-server-*-,test-server-,}"$version.tgz"; do
     name=$(tar -xOf "$file" package/package.json | jq -r .name)
-    if published=$(npm view "$name@$version" dist.shasum 2>/dev/null) && [ -n "$published" ]; then
+    published=$(lookup npm view "$name@$version" dist.shasum)
+    if [ -n "$published" ]; then
       sha1sum --check --status <<<"$published  $file" || conflict "$name@$version"
     else
-      npm publish "$file" --access public --tag "$(npm_tag "$name")"
+      tag=$(npm_tag "$name")
+      npm publish "$file" --access public --tag "$tag"
     fi
   done
 }
@@ -89,10 +103,14 @@ publish_npm() {
 # publish_maven copies the repository that `mvn deploy` wrote, with any signatures in it, as MAVEN_USERNAME with
 # MAVEN_PASSWORD. A second `mvn deploy` would build new jars, which no test has run. A repetition uploads every file
 # again; it is Maven Central that refuses to replace a released version.
+# The lists of versions, maven-metadata.xml, are omitted, because Maven Central writes its own.
 publish_maven() {
-  mvn --batch-mode --no-transfer-progress --global-settings "$(dirname "$0")/maven-settings.xml" \
-    org.codehaus.mojo:wagon-maven-plugin:2.0.2:merge-maven-repos -Djava.io.tmpdir="$work" \
-    -Dwagon.source="file://$PWD/dist/maven" -Dwagon.target="$1" -Dwagon.targetId=release
+  local file
+  find dist/maven -type f ! -name 'maven-metadata.xml*' | sort | while read -r file; do
+    echo "$file"
+    curl --silent --show-error --fail-with-body --user "$MAVEN_USERNAME:$MAVEN_PASSWORD" \
+      --upload-file "$file" "$1/${file#dist/maven/}"
+  done
 }
 
 case ${1:-}/$# in

@@ -1,6 +1,10 @@
 package release
 
-import "testing"
+import (
+	"net/http"
+	"net/http/httptest"
+	"testing"
+)
 
 // conflict matches the error of publish.sh for a second build of a published version.
 const conflict = "already exists with other contents"
@@ -33,7 +37,12 @@ func TestPublishGoModules(t *testing.T) {
 
 		publish go "$remote"
 		publish go "$remote"
-		go mod download github.com/mortise-lock/mortise/{proto,sdk,sdk/k8slock,sdk/redislock}"@v$VERSION"
+		# Each module gets its own application, so that only the module's requirements select the other modules.
+		for module in proto sdk sdk/k8slock sdk/redislock; do
+			application=$(mktemp -d ../application.XXXX)
+			go -C "$application" mod init example.com/application
+			go -C "$application" get "github.com/mortise-lock/mortise/$module@v$VERSION"
+		done
 
 		git commit -q --allow-empty -m fix
 		fails publish go "$remote"`, "already exists")
@@ -82,6 +91,30 @@ func TestPublishImageAndChart(t *testing.T) {
 			crane copy "$NAMESPACE/charts/mortise:$VERSION" "$NAMESPACE/other/charts/mortise:$VERSION"
 			fails publish chart "$NAMESPACE/other"`, conflict)
 	})
+}
+
+// TestFailedLookupUploadsNothing uses a registry that refuses every read of a package.
+func TestFailedLookupUploadsNothing(t *testing.T) {
+	registry := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch {
+		case r.URL.Path == "/v2/": // an OCI client checks the API's version first
+		case r.Method == http.MethodGet:
+			w.WriteHeader(http.StatusForbidden)
+		case r.Method == http.MethodHead: // lets an upload begin; a lookup repeats its request with GET
+			w.WriteHeader(http.StatusNotFound)
+		default:
+			t.Errorf("got the upload %s %s", r.Method, r.URL)
+			w.WriteHeader(http.StatusForbidden)
+		}
+	}))
+	defer registry.Close()
+	for _, args := range []string{"image $ADDRESS/team", "chart $ADDRESS/team", "npm"} {
+		shell(t, []string{"ADDRESS=" + registry.Listener.Addr().String()}, `
+			export npm_config_registry=http://$ADDRESS npm_config_userconfig=$PWD/npmrc
+			echo "//$ADDRESS/:_authToken=unused" >npmrc
+			cd "$REPOSITORY"
+			fails publish `+args, "403 Forbidden")
+	}
 }
 
 func TestPublishPython(t *testing.T) {
