@@ -63,10 +63,11 @@ export class Gateway {
     const agent = usable.pop()?.agent ?? this.newConnection();
     if (kind === "renewal") this.reserved = agent;
     const result = await this.roundTrip(agent, request);
-    (agent === this.reserved ? reserved : others).push({ agent, since: now() });
     // While 1,024 sockets are ready, Node.js polls again, up to 48 times, before it runs a timer. If each response
     // caused the next request at once, a busy client would thus delay its own renewals for seconds.
     await new Promise((resolve) => realTime.setImmediate(resolve));
+    if (request.signal.aborted) agent.destroy(); // the client may have been closed meanwhile
+    else (agent === this.reserved ? reserved : others).push({ agent, since: now() });
     return result;
   }
 

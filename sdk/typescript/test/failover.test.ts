@@ -186,3 +186,17 @@ simulatedTest("a client that always has a response to process still renews", asy
   await Promise.all([work(), s.runUntil(3 * ttlMs)]);
   assert.ok(grant.valid);
 });
+
+simulatedTest("a slow turn of the event loop does not close the connections of busy callers", async (s) => {
+  const callers = 20;
+  s.start(1);
+  const work = async () => {
+    for (const _ of [1, 2]) await s.client.describe("a");
+  };
+  for (let i = 0; i < callers; i++) void work();
+  await s.runUntil(0);
+  setImmediate(() => (s.time += 2000));
+  for (const { respond } of s.requests) respond({ holders: [] });
+  await s.runUntil(2000);
+  assert.deepEqual([s.requests.length, dialTimes(s, 0).length], [2 * callers, callers]);
+});
