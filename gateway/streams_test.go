@@ -30,10 +30,13 @@ func TestBlockedSendIsAborted(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	for deadline := time.Now().Add(writeTimeout); g.clients.count() > 0; time.Sleep(50 * time.Millisecond) {
-		if time.Now().After(deadline) {
+	sweeps, deadline := time.Tick(50*time.Millisecond), time.After(writeTimeout)
+	for g.clients.count() > 0 {
+		select {
+		case <-sweeps:
+			g.clients.sweep()
+		case <-deadline:
 			t.Fatal("the handler has not returned")
 		}
-		g.clients.sweep()
 	}
 }
