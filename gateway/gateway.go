@@ -204,7 +204,7 @@ func New(cfg Config) (*Gateway, error) {
 	limiter := func(name string, maxConns int) *connlimit.Limiter {
 		return connlimit.New(connlimit.Config{
 			Name: name, MaxConns: maxConns, BufferBytes: cfg.BufferBytes, Logger: g.log, Registry: cfg.Registry,
-			FreeMemory: cfg.FreeMemory,
+			FreeMemory: cfg.FreeMemory, ConnPerCall: name == "http",
 		})
 	}
 	grpcConns, httpConns := limiter("grpc", cfg.MaxConns), limiter("http", cfg.MaxHTTPConns)

@@ -8,11 +8,11 @@ import (
 const (
 	// stepsPerPass is the least number of steps per pass through the run queue. They take a few milliseconds.
 	stepsPerPass = 4
-	// readsPerStep is the number of reads from established connections that earn one step of a handshake. A step with
-	// TLS costs about as much as two requests, so handshakes get about a fifth of a saturated server.
-	readsPerStep = 8
-	// maxSavedSteps bounds the steps that run in a row.
-	maxSavedSteps = 64
+	// defaultReadsPerStep is the number of reads from established connections that earn one step of a handshake. A step
+	// with TLS costs as much as a few requests, so established connections keep most of a saturated server.
+	defaultReadsPerStep = 8
+	// maxSavedReads bounds the steps that run in a row.
+	maxSavedReads = 512
 )
 
 // turns divides a saturated server's CPU between handshakes and established connections. A burst of connections would
@@ -22,15 +22,23 @@ const (
 // a few steps per pass through a long run queue would starve new connections, on which renewals can depend too. The
 // work for established connections therefore earns steps that do not yield. A turn never includes a wait for the peer.
 type turns struct {
-	queue chan struct{}
-	reads atomic.Int64 // not yet spent on steps
+	readsPerStep int64
+	queue        chan struct{}
+	reads        atomic.Int64 // not yet spent on steps
 }
 
-func newTurns() *turns { return &turns{queue: make(chan struct{}, stepsPerPass)} }
+// newTurns takes Config.ConnPerCall.
+func newTurns(connPerCall bool) *turns {
+	t := &turns{readsPerStep: defaultReadsPerStep, queue: make(chan struct{}, stepsPerPass)}
+	if connPerCall {
+		t.readsPerStep = 1
+	}
+	return t
+}
 
 // countRead records a read from an established connection.
 func (t *turns) countRead() {
-	if t.reads.Load() < readsPerStep*maxSavedSteps {
+	if t.reads.Load() < maxSavedReads {
 		t.reads.Add(1)
 	}
 }
@@ -38,8 +46,8 @@ func (t *turns) countRead() {
 // await precedes each step of a handshake.
 func (t *turns) await() {
 	t.queue <- struct{}{}
-	if t.reads.Load() >= readsPerStep {
-		t.reads.Add(-readsPerStep)
+	if t.reads.Load() >= t.readsPerStep {
+		t.reads.Add(-t.readsPerStep)
 	} else {
 		runtime.Gosched()
 	}

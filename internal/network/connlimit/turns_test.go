@@ -10,8 +10,16 @@ import (
 // On a saturated processor, neither handshakes nor established connections starve the others, however many there are.
 func TestHandshakesGetTheirShare(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
+	if share := stepsPerRead(newTurns(false)); share < 0.05 || share > 0.25 {
+		t.Errorf("got %.2f steps of handshakes per read, want about an eighth", share)
+	}
+	if share := stepsPerRead(newTurns(true)); share < 0.5 || share > 1.5 {
+		t.Errorf("with a connection per call: got %.2f steps of handshakes per read, want about one", share)
+	}
+}
+
+func stepsPerRead(turns *turns) float64 {
 	const connections, totalReads = 400, 40_000
-	turns := newTurns()
 	var reads, steps atomic.Int64
 	var work sync.WaitGroup
 	for range connections {
@@ -28,7 +36,5 @@ func TestHandshakesGetTheirShare(t *testing.T) {
 		})
 	}
 	work.Wait()
-	if got := steps.Load(); got < totalReads/20 || got > totalReads/4 {
-		t.Errorf("got %d steps of handshakes for %d reads, want 5 to 25%%", got, totalReads)
-	}
+	return float64(steps.Load()) / totalReads
 }
