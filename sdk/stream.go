@@ -24,7 +24,7 @@ var dialTurns = make(chan struct{}, 1)
 
 // stream runs one session stream, with a goroutine that dials and receives.
 //
-// Most clients make one call at a time. If the gateway has answered the previous call, gRPC has nothing left to write
+// Most clients make one call at a time. If the gateway has answered all earlier calls, gRPC has nothing left to write
 // and cannot block, so the goroutine that queued the next call sends it. Otherwise a goroutine is started that batches
 // the queued calls into frames, and ends when there are none.
 type stream struct {
@@ -39,9 +39,11 @@ type stream struct {
 
 	// Guarded by Session.mu. The urgent calls are the renewals and those that select the session.
 	urgent, pending []*lockv1.Call
-	sending         bool   // a goroutine is sending, and sees to the calls that are queued meanwhile
-	loneCall        uint64 // the ID of the latest frame's call, or 0 if the frame had several
-	answered        bool   // loneCall has a reply
+	sending         bool // a goroutine is sending, and sees to the calls that are queued meanwhile
+	unanswered      int  // calls that were queued and have no final reply
+	// idle is set if the latest frame had the reply to the only unanswered call. After a frame with several replies,
+	// several callers are about to continue, and should share a frame.
+	idle bool
 }
 
 // dial starts a stream in the background. It requires Session.mu.
@@ -60,11 +62,16 @@ func (st *stream) push(call *lockv1.Call) {
 	} else {
 		st.pending = append(st.pending, call)
 	}
+	if call.GetAttach() == nil { // an attach has no reply
+		st.unanswered++
+	}
+	idle := st.idle
+	st.idle = false
 	if st.sending {
 		return
 	}
 	st.sending = true
-	if st.answered && st.s.direct == nil {
+	if idle && st.s.direct == nil {
 		st.s.direct = st
 	} else {
 		st.startSender()
@@ -128,11 +135,20 @@ func (st *stream) receive(d core.Dial) (err error) {
 			return err
 		}
 		st.s.step(func(c *core.Session, now core.Time, out *core.Output) {
-			st.answered = st.answered ||
-				slices.ContainsFunc(f.Replies, func(r *lockv1.Reply) bool { return r.Id == st.loneCall })
+			st.countReplies(f.Replies)
 			c.Frame(now, st.id, f, out)
 		})
 	}
+}
+
+// countReplies requires Session.mu.
+func (st *stream) countReplies(replies []*lockv1.Reply) {
+	for _, r := range replies {
+		if !r.More {
+			st.unanswered--
+		}
+	}
+	st.idle = st.unanswered == 0 && len(replies) == 1
 }
 
 // sendDirect sends one frame from the goroutine that queued its calls. A further Send could block.
@@ -183,10 +199,6 @@ func (st *stream) nextFrame() (calls []*lockv1.Call) {
 	calls, *queue = (*queue)[:n], (*queue)[n:]
 	if len(*queue) == 0 {
 		*queue = nil
-	}
-	st.loneCall, st.answered = 0, false
-	if n == 1 {
-		st.loneCall = calls[0].Id
 	}
 	return calls
 }
