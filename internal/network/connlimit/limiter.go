@@ -41,8 +41,8 @@ type Config struct {
 	// FreeMemory, if set, returns the bytes that the process can still use, which may be negative. An account, or all
 	// unidentified connections together, can then grow only within its share of them. It must not block.
 	FreeMemory func() int64
-	// ConnPerCall is set if clients need a connection for each concurrent call, as in HTTP/1.1. Handshakes are then part
-	// of ordinary calls, and a saturated server takes as many steps of them as reads from established connections.
+	// ConnPerCall is set if clients need a connection for each concurrent call, as in HTTP/1.1. Handshakes are then
+	// part of ordinary calls, and a saturated server takes one of their steps per read of an established connection.
 	ConnPerCall bool
 	// Logger and Registry are optional.
 	Logger   *slog.Logger
