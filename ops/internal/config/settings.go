@@ -257,7 +257,7 @@ type Limits struct {
 	BufferMiB int `yaml:"buffer_mib"`
 
 	// The number of sessions at which the gateway stops opening new ones, 1 to 1,000,000. One identity can use 80% of
-	// them. Sessions that are already open are served regardless. The default is lowered to 2,500 for each core that
+	// them. Sessions that are already open are served regardless. The default is lowered to 2,000 for each core that
 	// the process may use, and to fit its memory and file descriptors. See docs/operate/sizing.md.
 	Sessions int `yaml:"sessions"`
 

@@ -13,7 +13,7 @@ const sessionBytes, callBytes, opBytes = 128 << 10, 32 << 10, 2 << 10
 
 // sessionsPerCore leaves a node that is also a gateway the CPU for the sessions of a failed node, and for the renewals
 // that queue during a stall (docs/operate/sizing.md).
-const sessionsPerCore = 2500
+const sessionsPerCore = 2000
 
 // gatewayLimits lowers each limit that is not set explicitly so that what it counts takes at most a quarter of the
 // memory limit. A client that fills it then reaches its share before the server must reject all clients. The sessions

@@ -33,7 +33,7 @@ func TestConnectionsLeaveRoomForSessions(t *testing.T) {
 func TestSessionsFollowCPU(t *testing.T) {
 	const memory = 64 << 30
 	conns := divideDescriptors(65_536)
-	for cores, want := range map[float64]int{0.15: 375, 1: 2500, 2: 5000} {
+	for cores, want := range map[float64]int{0.15: 300, 1: 2000, 2: 4000} {
 		c := &config.Loaded{Config: config.Default()}
 		l := gatewayLimits(c, memory, cores, conns)
 		if left := conns.fitMemory(memory, l); l.Sessions != want || left != conns {

@@ -13,7 +13,7 @@ import (
 )
 
 // sessionsPerCore is the servers' default limit. Tests set it, because they limit a node's CPU only after its start.
-const sessionsPerCore = 2500
+const sessionsPerCore = 2000
 
 // arrivals returns clients that start at the same time, each with its own connection and ten locks.
 func arrivals(clients int) loadgen.Config {

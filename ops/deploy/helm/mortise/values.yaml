@@ -88,9 +88,9 @@ config:
   auth:
     superusers: [admin]
   limits:
-    # For each node or standalone gateway. Allow 2,500 for each requested CPU, and at most 2 for each MiB of memory. A
+    # For each node or standalone gateway. Allow 2,000 for each requested CPU, and at most 2 for each MiB of memory. A
     # server cannot see its CPU request, so its own default would count all cores of the host.
-    sessions: 2500
+    sessions: 2000
   log:
     format: json
 
