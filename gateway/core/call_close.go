@@ -217,12 +217,13 @@ func (x *closer) send(s *closeStep, q *nodev1.Request, next route.OwnerFunc) {
 	})
 }
 
-// retryFailed repeats the failed steps, and drops those whose shards have left the map.
+// retryFailed repeats the failed steps. It drops those whose shards have left the map, and those that fenceShards would
+// no longer start.
 func (x *closer) retryFailed() {
 	x.timers.After(&x.retry, revokeRetryDelay)
 	x.steps = slices.DeleteFunc(x.steps, func(s *closeStep) bool {
-		switch {
-		case x.routes.Removed(s.shard):
+		switch sh := x.routes.Shard(s.shard); {
+		case x.routes.Removed(s.shard), s.fence && sh != nil && sh.Skippable():
 			s.rpc.Stop()
 			return true
 		case s.failure != nil:

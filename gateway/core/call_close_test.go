@@ -71,6 +71,40 @@ func TestRevokeFencesEveryShardThatItReaches(t *testing.T) {
 	}
 }
 
+// The destination of a split owns no names while it has one replica. If that replica is lost during a revocation, the
+// revocation is complete without it, as it would be if the replica had been lost before.
+func TestRevokeSkipsLostNewShard(t *testing.T) {
+	w := newSim(1, 3, 3)
+	s := w.m.Shards[3]
+	s.Replicas, s.BootstrapReplica = s.Replicas[2:], 3
+	w.boot()
+	c := w.open(1)
+	c.hold(t, nameIn(w, 1))
+	id := c.session()
+	w.reject = func(req *nodev1.Request) *nodev1.Response {
+		if req.GetClose() != nil && req.Shard == s.Id {
+			return reject(codes.Unavailable, reason.NotLeader)
+		}
+		return nil
+	}
+	revoke := &lockv1.RevokeSessionRequest{Id: fmt.Sprintf("%x", id[:]), Reason: "test"}
+	w.step(Input{Kind: CallStarted, Call: 10, Request: revoke})
+	w.run(time.Second)
+	if len(w.results[10]) > 0 {
+		t.Fatalf("revoke: got %v, want it to wait for the new shard while its node is connected", w.results[10])
+	}
+
+	w.down(w.nodes[2])
+	w.run(callTimeout)
+	r := success[lockv1.RevokeSessionResponse](t, w.results[10][0])
+	if r.HoldsReleased != 1 || len(r.UnreachableShards) > 0 {
+		t.Errorf("revoke: got %v, want one hold and no unreachable shard", r)
+	}
+	if n := w.core.Stats().Outstanding; n > 0 {
+		t.Errorf("%d requests are outstanding, want none", n)
+	}
+}
+
 // A revocation outlasts the rejections of a shard, but not Retention.Tombstones. Repeating it adds no work.
 func TestRevokeRetriesRejectedSteps(t *testing.T) {
 	for outage, want := range map[time.Duration]bool{time.Minute: true, 16 * time.Minute: false} {
