@@ -13,11 +13,12 @@
 //   - B2. A new placement driver measures a node's downtime from its own start. It decommissions, resizes and balances
 //     only after all nodes have reported or FirstReportTimeout has passed. Balancing uses only nodes that
 //     have been up for a minute, or longer if they flap.
-//   - B3. A balancing change must clearly reduce the higher of the two nodes' loads on all time scales, and
-//     starts a cooldown for the shard. Steady or rapidly alternating load therefore converges, and slowly
-//     alternating load moves a shard at most once per cooldown. Leadership may follow a replica move
-//     immediately; otherwise a new node would lead nothing.
-//   - B4. Changes in flight count as completed.
+//   - B3. A balancing change must clearly reduce the higher of the two nodes' loads in both the short and the long
+//     averages, so that a brief spike moves nothing. It also starts a cooldown for the shard. Steady or rapidly
+//     alternating load therefore converges, and slowly alternating load moves a shard at most once per cooldown.
+//     Leadership may follow a replica move immediately; otherwise a new node would lead nothing.
+//   - B4. The planner computes loads as if the changes in flight had completed. Otherwise each pass would start
+//     another move to correct the same imbalance.
 //   - B5. A transferee is a voter that the leader reports as eligible, on a node that is up, ready and
 //     active. A failed target is not retried for FailureBackoff.
 //   - B6. While the balancer is paused, only the rules "stale", "drain" and "home-leader" act, plus
