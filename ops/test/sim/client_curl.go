@@ -12,7 +12,7 @@ import (
 )
 
 // curlSession models a script that makes unary calls with request IDs, and renews with only its session ID. It
-// does not hedge, so P12 does not apply to it.
+// does not hedge, so it must keep its holds only while nothing fails.
 type curlSession struct {
 	c      *Client
 	w      *World
@@ -41,6 +41,7 @@ type curlHold struct {
 	tries        int
 	token        uint64
 	until        Time // lease deadline, on the client's clock
+	stale        bool // the grant arrived with under half of its lease, and no renewal has extended it
 	endpoint     int  // of the first Release or Cancel; each retry uses the next
 	endedBy      Time // when the hold was first seen to have ended in its shard, on the client's clock; or 0
 	polls        int  // polls remaining until the client abandons the wait without a Cancel
@@ -181,6 +182,7 @@ func (h *curlHold) handleResponse(sent Time, resp any, f *lockv1.Failure) {
 		}
 		h.token = r.Token
 		h.until = leaseDeadline(sent, r.LeaseForMs)
+		h.stale = h.until-u.c.p.local() < u.ttl/2
 		h.finish(history.OK)
 		u.w.stats.Grants++
 		if u.w.tracing() {
@@ -385,8 +387,21 @@ func (b curlDeadline) fire(inc uint64) {
 		p.w.q.push(p.at(h.until), b, inc)
 		return
 	}
+	h.judgeLoss()
 	h.endBelief()
 	p.whenAwake(true, h.release)
+}
+
+// judgeLoss reports a violation if the lease of a hold in use has ended although nothing had failed.
+func (h *curlHold) judgeLoss() {
+	u, w := h.u, h.u.w
+	if !h.actsAsHolder || h.stale || !w.progress.enabled() || w.releasedByToken[heldToken{h.req.Name, h.token}] {
+		return
+	}
+	s := subject{c: u.c, session: u.Name, ttl: u.ttl, name: h.req.Name}
+	if w.availability.classify(s, w.now-separation(u.ttl)) == noFailure {
+		w.progress.judgeLoss(s, true)
+	}
 }
 
 // release releases the hold, retrying after ambiguous failures.

@@ -82,11 +82,12 @@ func (h *curlHold) follow(r *lockv1.KeepAliveResponse, sent Time) bool {
 	case i < 0:
 		return false
 	case r.Holds[i].State == lockv1.HoldState_HOLD_STATE_LOST:
+		h.judgeLoss()
 		h.release()
 	case h.u.c.p.local() < h.until: // H4
 		until := leaseDeadline(sent, r.LeaseForMs)
 		h.checkExtension(sent, until)
-		h.until = max(h.until, until)
+		h.until, h.stale = max(h.until, until), false
 	}
 	return true
 }

@@ -229,7 +229,9 @@ func TestSeeds(t *testing.T) {
 
 // regressionSeeds lists the seeds that have failed. A seed's schedule changes with the code under test, so a
 // fix also needs a test of its own.
-var regressionSeeds = []uint64{51, 90, 110, 167, 200172, 310430, 71000300, 71000961, 71011625, 73000049, 78002285}
+var regressionSeeds = []uint64{
+	51, 90, 110, 167, 200172, 310430, 71000300, 71000961, 71011625, 73000049, 78002285, 81001033, 10966598004390,
+}
 
 func TestRegressionSeeds(t *testing.T) {
 	for _, seed := range regressionSeeds {
