@@ -1,7 +1,7 @@
 // Package chaos injects faults into a cluster of real processes and checks the history that its clients
 // record.
 //
-// Each node and each client host has its own network namespace. The faults are SIGKILL, SIGINT, SIGSTOP,
+// Each node and each client host has its own network namespace. The faults are SIGKILL, SIGTERM, SIGSTOP,
 // one-way and two-way partitions and failed links, full and nearly full disks, CPU starvation, leadership transfers,
 // and the loss of two nodes for long enough to shrink the shards. Clients timestamp their events (package history)
 // with the machine's monotonic clock, and package checker verifies the merged history.

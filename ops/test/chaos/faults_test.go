@@ -60,8 +60,9 @@ var faults = []fault{
 	})},
 	{"stop a node gracefully", "node", onNode(func(w *world, s *server) func() {
 		p := s.Proc
-		p.Signal(syscall.SIGINT) // after SIGTERM, the node would wait for the end of other faults
+		p.Signal(syscall.SIGTERM)
 		return func() {
+			p.Signal(syscall.SIGINT) // the node may still wait for the end of other faults
 			select {
 			case <-p.Done:
 			case <-time.After(30 * time.Second):
