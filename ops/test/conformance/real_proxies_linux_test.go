@@ -143,7 +143,7 @@ func testProxies(t *testing.T, c *cluster.Cluster) {
 	for _, client := range clients { // a client that has lost its position blocks this loop
 		client.waiting.granted(t).unlock(t)
 	}
-	freezeGateway(w, clients)
+	freezeGateways(w, clients)
 	rideOutOutage(w, clients)
 	for _, client := range clients {
 		client.stop()
@@ -215,7 +215,8 @@ func (p documentedProxy) startBehind(w *world, ip string) (clients []*proxiedCli
 }
 
 // requireService requires that every client can acquire a lock, and that at most mayLose have lost their first one.
-func requireService(t *testing.T, when string, clients []*proxiedClient, mayLose int) {
+// It returns the names of those clients.
+func requireService(t *testing.T, when string, clients []*proxiedClient, mayLose int) []string {
 	var running sync.WaitGroup
 	for _, client := range clients {
 		running.Go(func() {
@@ -235,6 +236,7 @@ func requireService(t *testing.T, when string, clients []*proxiedClient, mayLose
 	if len(lost) > mayLose {
 		t.Fatalf("want at most %d", mayLose)
 	}
+	return lost
 }
 
 // killGateways kills each gateway in turn, so that every client loses its own.
@@ -249,13 +251,25 @@ func killGateways(w *world, clients []*proxiedClient) {
 	requireService(w.T, "after the restarts", clients, 0)
 }
 
-// freezeGateway makes one gateway silent for over a TTL. A balancer gives it a client's renewal and all five hedges
-// with a probability of 1/729, so one of 15 clients loses its lock in 2% of the runs, and two do in 0.02%.
-func freezeGateway(w *world, clients []*proxiedClient) {
-	w.Signal(syscall.SIGSTOP, w.Servers[0])
-	defer w.Signal(syscall.SIGCONT, w.Servers[0])
+// freezeGateways makes one gateway silent for over a TTL. A balancer gives it a client's renewal and all five hedges
+// with a probability of 1/729, so one of 15 clients loses its lock in 2% of the runs, and two do in 0.02%. To tell
+// chance from a fault, that client must then keep a new lock while each gateway in turn is silent.
+func freezeGateways(w *world, clients []*proxiedClient) {
+	for _, name := range freezeGateway(w, w.Servers[0], clients, 1) {
+		client := clients[slices.IndexFunc(clients, func(c *proxiedClient) bool { return c.Name == name })]
+		client.held = client.start(command{Name: "again/" + name, Signal: true}).granted(w.T)
+		for _, s := range w.Servers {
+			time.Sleep(ttl) // the failures must not count as several at once
+			freezeGateway(w, s, []*proxiedClient{client}, 0)
+		}
+	}
+}
+
+func freezeGateway(w *world, s *cluster.Server, clients []*proxiedClient, mayLose int) (lost []string) {
+	w.Signal(syscall.SIGSTOP, s)
+	defer w.Signal(syscall.SIGCONT, s)
 	time.Sleep(ttl)
-	requireService(w.T, "while a gateway is silent", clients, 1)
+	return requireService(w.T, "while "+s.Name+" is silent", clients, mayLose)
 }
 
 // rideOutOutage requires that the proxies return to the gateways in time for suspended holds to resume.
