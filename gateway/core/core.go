@@ -102,6 +102,7 @@ func (c *Core) Step(in *Input, now Time, out *Output) {
 	case MapUpdate:
 		c.fast.updateMap(in.Map)
 		c.routes.UpdateMap(in.Map, in.Router)
+		c.sessions.rerouteNamedHolds()
 	case Shutdown:
 		c.stopping = true
 		c.streams.shutdown()

@@ -28,10 +28,17 @@ type holdChecker struct {
 // namedHold is a hold to renew by name.
 type namedHold struct {
 	*lockv1.HoldRef
+	owner  shard.ID            // in the map by which a KeepAlive last routed the hold
 	result *nodev1.CheckedHold // nil until a shard has responded
 	// These are valid if the hold is held.
 	tag      tag
 	leaseEnd Time
+}
+
+// decided reports whether a shard has found the hold to be held or lost.
+func (h *namedHold) decided() bool {
+	state := h.result.GetState()
+	return state == lockv1.HoldState_HOLD_STATE_HELD || state == lockv1.HoldState_HOLD_STATE_LOST
 }
 
 func newHoldChecker(cl *call, session shard.SessionID) *holdChecker {
@@ -72,6 +79,9 @@ func (p *holdChecker) name(to shard.ID, holds []*namedHold, redirects int) {
 		moved := map[shard.ID][]*namedHold{}
 		for i, result := range r.Named[:min(len(r.Named), len(holds))] {
 			h := holds[i]
+			if h.decided() { // after a change of the map, two shards may respond
+				continue
+			}
 			h.result, h.tag, h.leaseEnd = result, tag{to, r.Registration, r.Epoch}, p.started+fromMillis(r.LeaseMs)
 			if result.State == lockv1.HoldState_HOLD_STATE_UNKNOWN {
 				p.out.WantMap = true

@@ -101,13 +101,27 @@ func checkHolds(holds []*lockv1.HoldRef) *lockv1.Failure {
 	return nil
 }
 
-// nameHolds checks each hold in the shard that the map routes its name to.
 func (k *keepAlive) nameHolds(holds []*lockv1.HoldRef) {
-	byShard := map[shard.ID][]*namedHold{}
 	for _, ref := range holds {
-		h := &namedHold{HoldRef: ref}
-		k.named = append(k.named, h)
-		if id, ok := k.routes.Owner(h.Name); ok {
+		k.named = append(k.named, &namedHold{HoldRef: ref})
+	}
+	k.routeNamedHolds()
+}
+
+// rerouteNamedHolds must be called after a change of the map. The former owner of a name may be unreachable, and then
+// sends no redirect. A client has too little of its lease left to wait for the timeout and ask again.
+func (t *sessionTable) rerouteNamedHolds() {
+	for _, id := range slices.Sorted(maps.Keys(t.keepAlives)) {
+		t.keepAlives[id].routeNamedHolds()
+	}
+}
+
+// routeNamedHolds checks each undecided hold in the shard that the map routes its name to, if that has changed.
+func (k *keepAlive) routeNamedHolds() {
+	byShard := map[shard.ID][]*namedHold{}
+	for _, h := range k.named {
+		if id, ok := k.routes.Owner(h.Name); ok && id != h.owner && !h.decided() {
+			h.owner = id
 			byShard[id] = append(byShard[id], h)
 		}
 	}
@@ -161,9 +175,14 @@ func (k *keepAlive) onResult() {
 }
 
 func (k *keepAlive) finishIfComplete() {
-	if k.pendingTags == 0 && k.search == nil && len(k.checks.awaited()) == 0 {
+	if k.pendingTags == 0 && k.search == nil && (len(k.checks.awaited()) == 0 || k.namedHoldsDecided()) {
 		k.finish()
 	}
+}
+
+// namedHoldsDecided reports whether the call names holds and has their states. A former owner may never respond.
+func (k *keepAlive) namedHoldsDecided() bool {
+	return len(k.named) > 0 && !slices.ContainsFunc(k.named, func(h *namedHold) bool { return !h.decided() })
 }
 
 // onTimeout responds, unless the TTL is so short that a shard that spans regions has had no time for the two reads of a

@@ -435,6 +435,24 @@ func TestNamedHoldFollowsMigrations(t *testing.T) {
 	w.checkNoLeaks(t)
 }
 
+// The former owner is unreachable and cannot redirect, so only the map can lead a waiting hold check to the new one.
+func TestNamedHoldFollowsNewMap(t *testing.T) {
+	w, mv := newCluster(2)
+	c := w.openUnary(t)
+	h := c.acquireIn(1)[0]
+	mv.move(h.name, 2)
+	w.down(w.nodes[0])
+	call := w.start(c.byName(h))
+	w.run(100 * time.Millisecond)
+	mv.publish()
+	published := w.now
+	checkStates(t, success[lockv1.KeepAliveResponse](t, w.await(t, call)), held)
+	if took := w.now - published; took >= stragglerTimeout(lockv1.DefaultTTL) {
+		t.Errorf("the response waited %v for the former owner", took)
+	}
+	w.checkNoLeaks(t)
+}
+
 func TestNamedHoldWithoutOwner(t *testing.T) {
 	for name, redirects := range map[string]map[uint32]uint32{"no redirect": nil, "cycle": {1: 2, 2: 1}} {
 		w, mv := newCluster(3)

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"fmt"
 	"maps"
 	"slices"
 
@@ -403,6 +404,9 @@ func (g *gateway) setMap(m *placementv1.Map) {
 		return
 	}
 	g.generation = m.Generation
+	if g.w.tracing() {
+		g.w.note(g.p, fmt.Sprint("map of generation ", m.Generation))
+	}
 	g.post(gwcore.Input{Kind: gwcore.MapUpdate, Map: m, Router: r})
 	g.syncNodeConns(m)
 }
