@@ -57,8 +57,11 @@ func (g *Group) Step(m *raftpb.Message) {
 	case raftpb.MsgApp, raftpb.MsgHeartbeat, raftpb.MsgSnap:
 		g.leaderSilence = 0
 	case raftpb.MsgVote, raftpb.MsgPreVote:
-		if g.leader == nil && g.Lead != raft.None && g.host.NodeDown(g.LeaderNode()) {
-			// With CheckQuorum, raft would ignore candidates until the unreachable leader's lease expires.
+		// With CheckQuorum, raft ignores candidates for an election timeout after a heartbeat. That only delays the
+		// election if the leader is unreachable, or if the candidate has won its PreVote, because its higher term then
+		// deposes the leader anyway. No read depends on that timeout.
+		wonPreVote := m.GetType() == raftpb.MsgVote && m.GetTerm() > g.Raft.BasicStatus().GetTerm()
+		if g.leader == nil && g.Lead != raft.None && (wonPreVote || g.host.NodeDown(g.LeaderNode())) {
 			_ = g.Raft.ForgetLeader()
 		}
 	case raftpb.MsgAppResp, raftpb.MsgHeartbeatResp:
