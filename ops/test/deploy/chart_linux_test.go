@@ -41,6 +41,19 @@ func TestChartDependsOnlyOnValues(t *testing.T) {
 	}
 }
 
+// A server cannot see its CPU request, so its own default would count all cores of the host.
+func TestChartLimitsSessions(t *testing.T) {
+	need(t, "helm")
+	for _, file := range []string{"statefulset.yaml", "gateways.yaml"} {
+		out := run(t, repository, "helm", "template", chart, "--set", "gateways.replicas=2", "-s", "templates/"+file)
+		for _, want := range []string{`cpu: "1"`, "sessions: 2000\n"} {
+			if !strings.Contains(out, want) {
+				t.Errorf("%s lacks %q", file, want)
+			}
+		}
+	}
+}
+
 func TestChartOverrides(t *testing.T) {
 	need(t, "helm")
 	const values = "ops/test/deploy/testdata/overrides.yaml"

@@ -54,7 +54,7 @@ func TestSingleFailure(t *testing.T) {
 			t.Run(fmt.Sprintf("%s/%d gateways", failure.name, c.Gateways), func(t *testing.T) {
 				c.Seed, c.Shards, c.Zones, c.ClockPPM = 1, 3, 3, 10_000
 				w := scenario(t, c)
-				held := renewedHolds(w, 50)
+				held := renewedHolds(w, 100)
 				failure.inject(w, w.Leader(1))
 				w.Run(callTimeout(defaultTTL) + defaultTTL/2)
 				expectProtected(t, w, held)
