@@ -74,12 +74,14 @@ func randomID() uint64 {
 	return binary.BigEndian.Uint64(b[:]) | 1
 }
 
-// readClock returns the current time and the total length of the process pauses that extend leases.
-func (p *process) readClock() (worker.Time, time.Duration) {
+// readClock returns the current time, the total length of the process pauses that extend leases, and the number of
+// pauses since the process last ran for a second.
+func (p *process) readClock() (now worker.Time, paused time.Duration, streak int) {
 	p.pausesMu.Lock()
 	defer p.pausesMu.Unlock()
-	now := p.cfg.now()
-	return now, p.pauses.Observe(now)
+	now = p.cfg.now()
+	paused = p.pauses.Observe(now)
+	return now, paused, p.pauses.Streak()
 }
 
 func (p *process) pauseCount() uint64 {

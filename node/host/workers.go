@@ -52,7 +52,7 @@ func (p *workerPool) tick() {
 	// Ticks must fall due just before the timer fires. Otherwise its jitter could yield none, and then two.
 	ticker := eventloop.Ticker{Last: p.proc.cfg.now() - await.Phase(eventloop.TickInterval)}
 	p.proc.every(eventloop.TickInterval, func() {
-		now, _ := p.proc.readClock()
+		now, _, _ := p.proc.readClock()
 		ticks := ticker.Advance(now)
 		p.postAll(func(in *worker.Input) { in.Ticks += ticks })
 	})

@@ -119,7 +119,7 @@ func (l *loop) run(proc *process, dispatch func(*loop, *worker.Output), stepSeco
 	var alarm bootclock.Alarm
 	defer alarm.Stop()
 	var due <-chan time.Time
-	_, paused := proc.readClock()
+	_, paused, _ := proc.readClock()
 	for {
 		select {
 		case <-l.stop:
@@ -138,7 +138,7 @@ func (l *loop) run(proc *process, dispatch func(*loop, *worker.Output), stepSeco
 		l.mu.Unlock()
 		l.notFull.Broadcast()
 
-		now, total := proc.readClock()
+		now, total, streak := proc.readClock()
 		in.Now, in.ProcessPause, paused = now, int64(total-paused), total
 		wall := time.Now()
 		in.WallMS = wall.UnixMilli()
@@ -147,6 +147,7 @@ func (l *loop) run(proc *process, dispatch func(*loop, *worker.Output), stepSeco
 				"for", time.Duration(in.ProcessPause).Round(time.Millisecond))
 		}
 		in.Ticks = min(in.Ticks, eventloop.MaxTicksPerStep)
+		in.PauseStreak = streak
 		in.Draining = proc.draining.Load()
 		in.DiskStalled = proc.diskStall.Load() != nil
 		fit := proc.fitness.Load()

@@ -52,6 +52,7 @@ func (g *Group) ReportDown(n NodeID, budget *Budget) {
 
 // Tick advances raft's clock, or the timeout of a quiescent member.
 func (g *Group) Tick(budget *Budget) {
+	g.ticks++
 	if g.Quiescence.active {
 		g.Quiescence.tick(budget)
 		g.leaderSilence = 0

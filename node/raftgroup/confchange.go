@@ -247,7 +247,9 @@ func (l *Leader) Members() []Member {
 		}
 
 		m := &out[i]
-		m.Match, m.Replicating, m.Active = p.Match, p.State == tracker.StateReplicate, l.active(id)
+		m.Match, m.Replicating = p.Match, p.State == tracker.StateReplicate
+		// A conf change can wait for a response that is also recent by the clock.
+		m.Active = l.active(id) && l.g.host.Now()-l.followers[id].lastResponse <= l.g.ElectionTimeout()
 		if id == g.ID {
 			m.Match, m.Replicating, m.Active = last, true, true
 		}

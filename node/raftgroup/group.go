@@ -72,6 +72,7 @@ type Group struct {
 	// durableTerm is the term of the last synced write, and unsyncedBytes the size of the entries in later writes.
 	durableTerm   uint64
 	unsyncedBytes int64
+	ticks         uint64 // calls of Tick
 	// leaderSilence counts the ticks since the last message from a leader, or since quiescence ended.
 	leaderSilence int
 	early         earlyCampaign

@@ -33,6 +33,7 @@ type Leader struct {
 type follower struct {
 	ackedIndex, sentIndex uint64
 	lastResponse          Time
+	lastResponseTick      uint64
 	lastAppend            Time
 	lastReadHeartbeat     Time // last heartbeat with a ReadIndex context
 }
@@ -82,17 +83,20 @@ func (l *Leader) recordResponse(m *raftpb.Message) {
 		f = &follower{lastAppend: now - CommitNotifyInterval}
 		l.followers[m.GetFrom()] = f
 	}
-	f.lastResponse = now
+	f.responded(l.g)
 	if m.GetType() == raftpb.MsgAppResp && !m.GetReject() {
 		f.ackedIndex = max(f.ackedIndex, m.GetIndex())
 	}
 }
 
-// active reports whether a follower responded within an election timeout. Raft's RecentActive is unsuitable,
-// because CheckQuorum periodically clears it for all followers.
+func (f *follower) responded(g *Group) { f.lastResponse, f.lastResponseTick = g.host.Now(), g.ticks }
+
+// active reports whether a follower responded within an election timeout. It counts ticks, so that a pause of this
+// process does not make all followers seem silent. Raft's RecentActive is unsuitable, because CheckQuorum periodically
+// clears it for all followers.
 func (l *Leader) active(replica uint64) bool {
 	f := l.followers[replica]
-	return f != nil && l.g.host.Now()-f.lastResponse <= l.g.ElectionTimeout()
+	return f != nil && l.g.ticks-f.lastResponseTick <= uint64(l.g.cfg.ElectionTick)
 }
 
 // suppress reports whether to drop an outbound message.

@@ -232,7 +232,8 @@ func (q *Quiescence) Accepted(from NodeID, round uint64, b Beat) {
 	switch m := q.currentMember(b.To); {
 	case m == nil:
 	case q.active:
-		m.round, m.current.lastResponse = max(m.round, round), g.host.Now()
+		m.round = max(m.round, round)
+		m.current.responded(g)
 		q.tally()
 	case q.silent >= g.cfg.ElectionTick:
 		// The leader has timed out, but a late response still counts for CheckQuorum. Without a context it confirms no

@@ -27,6 +27,8 @@ const (
 	// stuckTicks is the time without an applied entry after which a leader resigns. It allows for the replacement of a
 	// failed connection, and for a follower's report of a stalled disk.
 	stuckTicks = 50
+	// repeatedPauses is the Input.PauseStreak from which a process is unfit to lead.
+	repeatedPauses = 2
 	// slowCandidateTicks is the time without a leader for which a voter ignores candidates behind slow links.
 	slowCandidateTicks = 50
 	// A drain gives up on a shard after drainAttemptsPerPeer transfers per replica or after maxDrainTicks.
@@ -53,6 +55,8 @@ type handover struct {
 	// stuckFor is the ticks for which the applied index has stayed at stuckAt; see leader.observeProgress.
 	stuckFor int
 	stuckAt  uint64
+	// ledWithoutPauses is set once a tick of this term was outside a streak of process pauses.
+	ledWithoutPauses bool
 }
 
 type impairmentReport struct {
@@ -70,7 +74,7 @@ func (w *Worker) observeCondition(in *Input) {
 	if in.Draining || in.DiskStalled {
 		c.impairment = load.Stopping
 	}
-	if c.impairment != load.Unimpaired {
+	if c.impairment != load.Unimpaired || in.PauseStreak >= repeatedPauses {
 		c.recoveredAt = w.ticks + recoveryTicks
 	}
 	if w.draining && !in.Draining {
@@ -128,7 +132,7 @@ func (r *replica) ignoresCandidate(from NodeID) bool {
 // reportImpairments tells the leaders of all impaired followers. It runs once per heartbeat interval.
 func (w *Worker) reportImpairments() {
 	least := w.reportedImpairment()
-	if w.in.Strained || w.ticks < w.condition.stuckUntil {
+	if w.in.Strained || w.in.PauseStreak > 0 || w.ticks < w.condition.stuckUntil {
 		least = max(least, load.Strained)
 	}
 	if least == load.Unimpaired && !w.condition.anyDelay() {
@@ -266,6 +270,17 @@ func (l *leader) observeProgress() {
 	}
 }
 
+// pausesAlone reports whether this process keeps pausing, and a majority of other voters is unimpaired. Its heartbeats
+// between the pauses can prevent an election, while each round trip of a renewal takes a whole pause.
+//
+// Followers report their first pause and a leader acts on its second, so pauses of all nodes normally move nothing. A
+// report can be late, however. A leader that was elected during the pauses therefore stays, or else one election
+// after another could restart the leases (P4).
+func (l *leader) pausesAlone() bool {
+	fit := func(p Peer) bool { return l.reportOf(p.Node) == load.Unimpaired && !l.NodeDown(p.Node) }
+	return l.in.PauseStreak >= repeatedPauses && l.handover.ledWithoutPauses && l.raft.Replaceable(fit)
+}
+
 // maybeResign gives up leadership without a planned transfer, which needs timely responses, and the local disk if the
 // quorum or a snapshot does. It must be called on every tick.
 func (l *leader) maybeResign() {
@@ -283,8 +298,10 @@ func (l *leader) maybeResign() {
 	reachesMajority := func(p Peer) bool { return l.reportOf(p.Node) < load.Isolated }
 	isolated := h.isolatedFor >= linkTicks && (l.raft.Resigning() || l.raft.ActiveVoters(reachesMajority) > 0)
 	stalled := l.in.DiskStalled && !l.alone()
+	h.ledWithoutPauses = h.ledWithoutPauses || l.in.PauseStreak == 0
+	pauses := l.pausesAlone()
 	l.observeProgress()
-	if !stalled && !isolated && h.stuckFor < stuckTicks {
+	if !stalled && !isolated && !pauses && h.stuckFor < stuckTicks {
 		l.raft.CancelResign()
 		return
 	}
@@ -295,6 +312,8 @@ func (l *leader) maybeResign() {
 			l.Log(raftgroup.LevelWarn, "disk is slow: giving up the leadership")
 		case isolated:
 			l.Log(raftgroup.LevelWarn, "the links to a majority are slow: giving up the leadership")
+		case pauses:
+			l.Log(raftgroup.LevelWarn, "the process keeps pausing: giving up the leadership")
 		default:
 			l.condition.recoveredAt = l.ticks + recoveryTicks
 			l.condition.stuckUntil = l.condition.recoveredAt
@@ -305,7 +324,11 @@ func (l *leader) maybeResign() {
 		}
 	}
 	l.group.Quiescence.Wake()
-	l.raft.Resign(func(attempt int) uint64 { return l.successor(l.impairment(), attempt) })
+	limit := l.impairment()
+	if pauses {
+		limit = max(limit, load.Slowed)
+	}
+	l.raft.Resign(func(attempt int) uint64 { return l.successor(limit, attempt) })
 }
 
 // drainExhausted reports whether a drain has given up on this shard, whose leader must be local.

@@ -183,6 +183,8 @@ type Input struct {
 	Impairment load.Impairment
 	// Strained is set while the node's own waits are too long for it to take over from a slow or stuck leader.
 	Strained bool
+	// PauseStreak is the number of process pauses since the process last ran for a second.
+	PauseStreak int
 	// Delays has the nodes that currently respond late or not at all. Its slices must not be modified afterwards.
 	Delays paths.Delays
 	// LowOnSpace is set while this node's disk is nearly full. LowOnMemory has the nodes under memory pressure, which

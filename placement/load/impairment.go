@@ -9,8 +9,8 @@ const (
 	Unimpaired Impairment = iota
 	// Slowed means that the node is slow or short of memory, or that another impairment has ended recently.
 	Slowed
-	// Strained means that the node currently has long waits, or has just resigned because it applied no entries. Only
-	// followers report it: unlike Slowed, it shows that an election would not help a leader that is stuck.
+	// Strained means that the node currently has long waits, has just paused, or has just resigned because it applied
+	// no entries. Only followers report it: unlike Slowed, it shows that an election would not help a stuck leader.
 	Strained
 	// Relayed means that the replica reaches a majority of its shard's voters in time only through relays.
 	Relayed

@@ -180,6 +180,7 @@ func (l *loop) step() {
 		n.w.stats.ProcessPauses++
 	}
 	in.Ticks = min(in.Ticks, eventloop.MaxTicksPerStep)
+	in.PauseStreak = n.pauses.Streak()
 	in.Draining = n.draining
 	in.DiskStalled = n.disk.pendingFor() > diskStallThreshold
 	in.Impairment, _ = lifecycle.Resources{Slow: n.performance.slow, LowOnSpace: n.disk.low}.Impairment()

@@ -231,6 +231,7 @@ func TestSeeds(t *testing.T) {
 // fix also needs a test of its own.
 var regressionSeeds = []uint64{
 	51, 90, 110, 167, 200172, 310430, 71000300, 71000961, 71011625, 73000049, 78002285, 81001033, 10966598004390,
+	6626542011795, 6626542012403,
 }
 
 func TestRegressionSeeds(t *testing.T) {

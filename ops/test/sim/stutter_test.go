@@ -46,6 +46,43 @@ func TestStutteringNode(t *testing.T) {
 	}
 }
 
+// TestPausesNearElectionTimeout checks P12 for a node whose pauses are too short for many followers to start an
+// election. It leads more shards than it could transfer at once, and resumes in the middle of some of their elections.
+func TestPausesNearElectionTimeout(t *testing.T) {
+	for _, c := range []struct{ rtt, run Time }{{ms, 10 * ms}, {30 * ms, 20 * ms}, {150 * ms, 310 * ms}} {
+		for _, pause := range []Time{950 * ms, 1100 * ms, 1500 * ms} {
+			t.Run(fmt.Sprintf("RTT %v/pause %v", c.rtt, pause), func(t *testing.T) {
+				w := scenario(t, Config{Seed: 1, Shards: 48, Latency: c.rtt / 2})
+				held := renewedHolds(w, 50)
+				slow := w.Leader(1)
+				w.Stutter(slow, pause, c.run)
+				w.Run(2 * defaultTTL)
+				expectProtected(t, w, held)
+				for _, id := range w.allShards() {
+					if leader := w.Leader(id); leader == 0 || leader == slow {
+						t.Errorf("no other node leads shard %d", id)
+					}
+				}
+			})
+		}
+	}
+}
+
+// TestStaggeredPauses lets all nodes pause repeatedly, at different times. None would be a better leader, and each
+// election would restart the leases.
+func TestStaggeredPauses(t *testing.T) {
+	w := scenario(t, Config{Seed: 1, Nodes: 3, Shards: 12})
+	names, before := w.holdAndDie(), w.terms()
+	for n := range 3 {
+		w.Stutter(n+1, 600*ms, 200*ms)
+		w.Run(250 * ms)
+	}
+	w.Run(15 * second)
+	if w.terms() != before || w.Expired() < uint64(len(names)) {
+		t.Errorf("%d leader changes; %d of %d registrations have expired", w.terms()-before, w.Expired(), len(names))
+	}
+}
+
 // TestStutterWithoutSuccessor covers the leaders that stay: the pauses must not add up to a longer lease.
 func TestStutterWithoutSuccessor(t *testing.T) {
 	for _, nodes := range []int{1, 3} {
