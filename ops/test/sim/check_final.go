@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/ops/test/checker"
 	"github.com/mortise-lock/mortise/ops/test/history"
@@ -129,6 +130,7 @@ func (fc *finalChecker) checkShutdown() {
 		w.violateIfFirst("P6", "after all sessions closed: "+fc.leakedState())
 		return
 	}
+	fc.retryBlockedPins()
 	if !w.Until(quiesceTimeout, fc.placementQuiescent) {
 		w.violateIfFirst("placement", fmt.Sprintf("placement did not quiesce within %v: %s",
 			quiesceTimeout, fc.pendingPlacement()))
@@ -142,6 +144,18 @@ func (fc *finalChecker) checkShutdown() {
 		w.violateIfFirst("P9", "placement maps did not converge: "+fc.staleMap(upTo))
 	}
 	fc.recordBaseline()
+}
+
+// retryBlockedPins follows the runbook for pins whose names did not fit in their home region. The end of the workload
+// has made room, so an admin sets them again. Only a reduced limit can have been reached.
+func (fc *finalChecker) retryBlockedPins() {
+	for _, p := range fc.w.maps.newest.Pins {
+		if p.BlockedReason != "" && reducesRegistrations(fc.w.cfg.ShardLimits) {
+			fc.w.faults.proposeWithRetry(0, &placementv1.SetPinRequest{
+				Prefix: p.Prefix, Region: p.Region, Actor: "simadmin",
+			})
+		}
+	}
 }
 
 // remainingLocks describes a shard that has holds or waits or lacks a leader, or returns "".

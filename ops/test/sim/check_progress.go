@@ -48,6 +48,7 @@ type progressChecker struct {
 	adminCalls map[string]Time
 	dead       map[shard.SessionID]*deadSession
 	calls      []*watchedCall
+	cleanups   []func() (pending bool)
 }
 
 // subject is a hold or a call.
@@ -198,17 +199,28 @@ func (pc *progressChecker) awaitCalls() {
 
 // watchCleanup requires an acquire to end in its shard, now that the session has begun to release or cancel it (P6).
 func (s *Session) watchCleanup(name string, seq uint64) {
-	s.w.progress.watchCall(s.subject(name), "cleanup", func() bool {
+	remains := true
+	pending := func() bool {
 		if s.closed || s.openAcquires[seq] == nil {
 			return false
 		}
-		m := s.w.currentState(s.w.shardOf(name))
-		if m == nil {
-			return true
+		if m := s.w.currentState(s.w.shardOf(name)); m != nil {
+			v, ok := m.Lookup(s.id)
+			remains = ok && m.HoldsOrWaits(v.Registration, shard.AcquireID{Seq: seq}, name)
 		}
-		v, ok := m.Lookup(s.id)
-		return ok && m.HoldsOrWaits(v.Registration, shard.AcquireID{Seq: seq}, name)
-	})
+		return remains
+	}
+	pc := s.w.progress
+	if pc.enabled() {
+		pc.cleanups = append(pc.cleanups, pending)
+	}
+	pc.watchCall(s.subject(name), "cleanup", pending)
+}
+
+// observeCleanups looks at each cleanup until it has completed. Its shard may have no leader when the cleanup is
+// judged, and the latest observation then decides.
+func (pc *progressChecker) observeCleanups() {
+	pc.cleanups = slices.DeleteFunc(pc.cleanups, func(pending func() bool) bool { return !pending() })
 }
 
 // heldToken identifies a hold.

@@ -88,7 +88,7 @@ type traceTail struct {
 }
 
 func (l *traceTail) add(s string) {
-	if len(l.lines) < *tailFlag {
+	if len(l.lines) < max(*tailFlag, 1) {
 		l.lines = append(l.lines, s)
 		return
 	}
@@ -231,7 +231,7 @@ func TestSeeds(t *testing.T) {
 // fix also needs a test of its own.
 var regressionSeeds = []uint64{
 	51, 90, 110, 167, 200172, 310430, 71000300, 71000961, 71011625, 73000049, 78002285, 81001033, 10966598004390,
-	6626542011795, 6626542012403,
+	6626542011795, 6626542012403, 4446094341484, 4446094342696, 4446094343175,
 }
 
 func TestRegressionSeeds(t *testing.T) {

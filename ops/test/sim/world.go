@@ -156,7 +156,10 @@ func New(cfg Config) *World {
 	}
 	w.every(second, w.net.expireBlocked)
 	if w.progress.enabled() {
-		w.every(sampleInterval, w.availability.sample)
+		w.every(sampleInterval, func() {
+			w.availability.sample()
+			w.progress.observeCleanups()
+		})
 	}
 	return w
 }
