@@ -59,7 +59,7 @@ func (g *Group) Step(m *raftpb.Message) {
 	case raftpb.MsgVote, raftpb.MsgPreVote:
 		// With CheckQuorum, raft ignores candidates for an election timeout after a heartbeat. That only delays the
 		// election if the leader is unreachable, or if the candidate has won its PreVote, because its higher term then
-		// deposes the leader anyway. No read depends on that timeout.
+		// deposes the leader as soon as the two exchange a message. No read depends on that timeout.
 		wonPreVote := m.GetType() == raftpb.MsgVote && m.GetTerm() > g.Raft.BasicStatus().GetTerm()
 		if g.leader == nil && g.Lead != raft.None && (wonPreVote || g.host.NodeDown(g.LeaderNode())) {
 			_ = g.Raft.ForgetLeader()
