@@ -78,6 +78,7 @@ func (t *sessionTable) acquire(cl *call, r *lockv1.AcquireRequest) *lockv1.Failu
 		pollEnd: min(cl.arrived+fromMillis(params.waitMS), cl.softDeadline)}
 	o.params, o.firstIncompleteSeq, o.call, o.acquire = params, r.FirstIncompleteSeq, cl, a
 	o.token, o.Msg.OverQuota, o.Ambiguous = r.GetToken(), cl.overQuota, earlier != nil
+	o.FailFast = cl.failFast
 	cl.timer.Fire, cl.onDisconnect, cl.cleanup = a.onDeadline, a.abandon, a.stop
 	t.acquires[key] = a
 	t.timers.Set(&cl.timer, cl.softDeadline)

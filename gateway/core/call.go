@@ -32,6 +32,7 @@ type call struct {
 	overQuota *lockv1.Failure // see Input.OverQuota
 	// generatedID is Input.GeneratedID. Only this gateway can then cancel the acquire (G8).
 	generatedID bool
+	failFast    bool
 	// session is nil if the request has no valid session token, and badSession is then the reason.
 	session    *Identity
 	badSession *lockv1.Failure
@@ -83,7 +84,7 @@ func (cl *call) admit(request any) (f *lockv1.Failure) {
 // the client name of its session or else its address.
 func (t *callTable) newCall(in *Input) *call {
 	cl := &call{env: t.env, table: t, id: in.Call, caller: in.Caller, owner: in.Owner, account: in.Caller,
-		overQuota: in.OverQuota, generatedID: in.GeneratedID}
+		overQuota: in.OverQuota, generatedID: in.GeneratedID, failFast: in.FailFast}
 	var client string
 	switch r := in.Request.(type) {
 	case *lockv1.OpenSessionRequest:
@@ -158,5 +159,6 @@ func (cl *call) disconnect() {
 
 // await ties an RPC to the call: it is stopped when the call completes, and supplies the failure if the call times out.
 func (cl *call) await(rpc *route.RPC) {
+	rpc.FailFast = cl.failFast
 	cl.cleanup, cl.timer.Fire = rpc.Stop, func() { cl.fail(rpc.TimeoutFailure()) }
 }

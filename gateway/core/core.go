@@ -119,6 +119,11 @@ func (c *Core) startCall(cl *call, request any) *lockv1.Failure {
 	if _, ok := request.(*lockv1.AcquireRequest); ok && c.stopping {
 		return shuttingDown()
 	}
+	if r, ok := request.(interface{ GetName() string }); ok && cl.failFast {
+		if f := c.stalled(r.GetName(), isFastCall(request)); f != nil {
+			return f
+		}
+	}
 	if f := cl.admit(request); f != nil {
 		return f
 	}
@@ -159,6 +164,14 @@ func (c *Core) startCall(cl *call, request any) *lockv1.Failure {
 		return listSessions(cl, r)
 	}
 	return fail(codes.Unimplemented, reason.Unimplemented, "", "", "this gateway does not implement the call")
+}
+
+// stalled returns the rejection of a call with fail_fast, or nil.
+func (e *env) stalled(name string, fastTier bool) *lockv1.Failure {
+	if fastTier && e.cfg.ExternalFast {
+		return nil
+	}
+	return e.routes.Stalled(name)
 }
 
 // undoAcquire ends the hold of an acquire whose response could not be written (G8).

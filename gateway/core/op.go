@@ -109,7 +109,7 @@ func (t *sessionTable) cancelUndelivered(cl *call, r *lockv1.AcquireRequest) {
 // serve submits the operation of a Release or Cancel call.
 func (o *op) serve(cl *call) {
 	o.call, cl.timer.Fire = cl, func() { cl.fail(timeoutFailure(o)) }
-	o.Msg.OverQuota = cl.overQuota
+	o.Msg.OverQuota, o.FailFast = cl.overQuota, cl.failFast
 	cl.cleanup = func() {
 		if !o.background {
 			o.drop()
@@ -122,6 +122,7 @@ func (o *op) serve(cl *call) {
 // a call meanwhile, so it displaces new acquires of its account but no upkeep.
 func (o *op) moveToBackground() {
 	o.call, o.acquire, o.background, o.backgroundTimer.Fire = nil, nil, true, o.drop
+	o.FailFast = false
 	o.pools.calls.Charge(o.Msg.Account, 1)
 	o.timers.After(&o.backgroundTimer, cancelTimeout(o.session.TTL))
 }

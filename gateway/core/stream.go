@@ -361,6 +361,9 @@ func (st *stream) handleCall(c *lockv1.Call, rejection *lockv1.Failure) {
 		return
 	}
 	if op := c.GetFast(); op != nil {
+		if rejection == nil && c.FailFast {
+			rejection = st.stalled(op.Name, true)
+		}
 		st.table.fast.serveStream(st, c.Id, op, rejection)
 		return
 	}
@@ -379,7 +382,7 @@ func (st *stream) handleCall(c *lockv1.Call, rejection *lockv1.Failure) {
 	}
 	st.table.lastCall++
 	cl := &call{env: st.env, id: streamCallIDs + st.table.lastCall, account: st.account, overQuota: rejection,
-		session: &st.session, stream: st, streamIndex: len(st.calls), replyID: c.Id}
+		session: &st.session, stream: st, streamIndex: len(st.calls), replyID: c.Id, failFast: c.FailFast}
 	st.calls, st.group.latest = append(st.calls, cl), st
 	if isClose {
 		st.closeCall = cl

@@ -35,7 +35,8 @@ const (
 	StreamHalfClosed
 	// StreamClosed reports that the client cancelled the stream or the connection failed (Stream).
 	StreamClosed
-	// CallStarted reports a new unary call (Call, Caller, Owner, Request, Deadline, GeneratedID, OverQuota).
+	// CallStarted reports a new unary call (Call, Caller, Owner, Request, Deadline, GeneratedID, OverQuota,
+	// FailFast).
 	CallStarted
 	// CallDisconnected reports that the caller disconnected. A call that has no response yet fails with CANCELLED
 	// (Call).
@@ -82,6 +83,7 @@ type Input struct {
 	OverQuota *lockv1.Failure
 	// GeneratedID is set if the gateway generated the acquire's request ID because the caller supplied none.
 	GeneratedID bool
+	FailFast    bool // as in lockv1.Call
 	Node        uint64
 	Response    *nodev1.ExchangeResponse
 	// RTT is the smoothed RTT to the node, or 0 if unknown.

@@ -107,6 +107,9 @@ const (
 	NoMap = "NO_MAP"
 	// NoLeader means that the gateway did not reach the shard's leader in time.
 	NoLeader = "NO_LEADER"
+	// ShardStalled means that a call with fail_fast was rejected, because the shard in ErrorDetail.shard has stopped
+	// responding to the gateway or is migrating the lock. It had no effect.
+	ShardStalled = "SHARD_STALLED"
 	// Frozen means that the lock is in a span that is being migrated.
 	Frozen = "FROZEN"
 	// FastBackend means that the external store of a fast lock, such as a Redis primary, failed or did not respond.

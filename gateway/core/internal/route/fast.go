@@ -28,23 +28,19 @@ type fastTraffic struct {
 // ShedFast returns the rejection of an account's new fast acquire, or nil. Any congestion of strict traffic suffices
 // for it, if the account has much in flight in either tier.
 func (d *Dispatcher) ShedFast(account, name string) *lockv1.Failure {
-	if !d.HasMap() {
-		return nil
-	}
-	id, _ := d.router.Route(name)
-	s := d.shards[id]
+	s := d.shardOf(name)
 	if s == nil {
 		return nil
 	}
 	switch n := s.Leader(); {
 	case n == nil && s.requests.len >= maxFastParked:
 		return s.failure(codes.Unavailable, reason.NoLeader, RetryAfterMS,
-			fmt.Sprintf("shard %d has no reachable leader; retry later", id))
+			fmt.Sprintf("shard %d has no reachable leader; retry later", s.ID))
 	case n == nil, !d.fastLoad.heavy(account) && !d.load.heavy(account):
 	case s.Congested(), n.fast.inFlight >= maxFastInFlight,
 		n.fast.inFlight >= MinInFlight && n.fast.latency > fastTargetLatency+n.networkTime():
 		return s.failure(codes.ResourceExhausted, reason.Overloaded, RetryAfterMS,
-			fmt.Sprintf("shard %d has no capacity for fast locks; retry later", id))
+			fmt.Sprintf("shard %d has no capacity for fast locks; retry later", s.ID))
 	}
 	return nil
 }

@@ -233,7 +233,8 @@ func (n *Node) HandleResponse(resp *nodev1.Response) {
 		d.timers.Stop(&s.backoffTimer)
 		defer s.dispatch()
 	}
-	s.backoff, s.hops, r.Frozen = 0, 0, false
+	s.backoff, s.hops, r.Frozen, r.FailFast = 0, 0, false, false
+	s.silence.onResponse(r, d.timers.Now)
 	if resp.GetAcquire().GetWaiting() != nil {
 		n.count(r, -1)
 		r.Waiting = true

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/core/internal/timer"
+	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -35,6 +36,12 @@ func (d *Dispatcher) Owner(name string) (id shard.ID, ok bool) {
 		return 0, false
 	}
 	return d.router.Route(name)
+}
+
+// shardOf is like Owner, but returns the shard or nil.
+func (d *Dispatcher) shardOf(name string) *Shard {
+	id, _ := d.Owner(name)
+	return d.shards[id]
 }
 
 // Resolve returns the shard for r.Name: the target of the last redirect, or else the owner according to the map. If
@@ -124,6 +131,11 @@ func (q *frozenQueue) blocks(r *Request) bool {
 }
 
 func (s *Shard) onFrozen(r *Request, dest shard.ID) {
+	if r.FailFast && !r.Ambiguous { // a migration can stall although this shard responds
+		r.Stop()
+		r.Owner.OnResponse(&nodev1.Response{Failure: s.stalled("is migrating the lock")})
+		return
+	}
 	s.backoff, s.hops, r.Frozen, r.frozenDest = 0, 0, true, dest
 	s.delay(r)
 }

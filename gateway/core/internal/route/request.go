@@ -42,6 +42,8 @@ type Request struct {
 	Redirect Redirect
 	// Ambiguous is set if an earlier attempt may have been applied.
 	Ambiguous bool
+	// FailFast makes the request fail with SHARD_STALLED if its name is frozen, provided that it has had no effect.
+	FailFast bool
 
 	// The remaining exported fields are read-only.
 

@@ -43,6 +43,7 @@ type Shard struct {
 	spansRegions  bool
 	requests      requestList // outstanding, in order of Seq
 	frozen        frozenQueue
+	silence       silence
 	shedding      bool // an acquire was shed since the last request was sent
 
 	backoffTimer timer.Timer // suspends sending while active
@@ -120,6 +121,7 @@ func (s *Shard) Start(r *Request) {
 	s.d.lastSeq++
 	r.Shard, r.Seq, r.Frozen = s, s.d.lastSeq, false
 	s.requests.push(r)
+	s.silence.onStart(r, s.d.timers.Now)
 	if s.frozen.blocks(r) {
 		s.delay(r)
 	} else if s.readyFor(r) {

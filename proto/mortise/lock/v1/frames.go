@@ -46,6 +46,7 @@ func (m *Call) CodeFields(c *wire.Coder) {
 	default:
 		c.Decline()
 	}
+	wire.Bool(c, 10, &m.FailFast)
 }
 
 // CodeFields is for internal use.

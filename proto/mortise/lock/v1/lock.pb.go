@@ -806,7 +806,9 @@ type Call struct {
 	//	*Call_Cancel
 	//	*Call_Close
 	//	*Call_Fast
-	Request       isCall_Request `protobuf_oneof:"request"`
+	Request isCall_Request `protobuf_oneof:"request"`
+	// If the lock's shard has stopped responding, the call fails at once with SHARD_STALLED instead of waiting for it.
+	FailFast      bool `protobuf:"varint,10,opt,name=fail_fast,json=failFast,proto3" json:"fail_fast,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -925,6 +927,13 @@ func (x *Call) GetFast() *FastOp {
 		}
 	}
 	return nil
+}
+
+func (x *Call) GetFailFast() bool {
+	if x != nil {
+		return x.FailFast
+	}
+	return false
 }
 
 type isCall_Request interface {
@@ -4209,7 +4218,7 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\vmin_hold_ms\x18\x02 \x01(\x04R\tminHoldMs\x12\x14\n" +
 	"\x05value\x18\x03 \x01(\tR\x05value\"=\n" +
 	"\x0eSessionRequest\x12+\n" +
-	"\x05calls\x18\x01 \x03(\v2\x15.mortise.lock.v1.CallR\x05calls\"\xfb\x03\n" +
+	"\x05calls\x18\x01 \x03(\v2\x15.mortise.lock.v1.CallR\x05calls\"\x98\x04\n" +
 	"\x04Call\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x129\n" +
 	"\x04open\x18\x02 \x01(\v2#.mortise.lock.v1.OpenSessionRequestH\x00R\x04open\x128\n" +
@@ -4220,7 +4229,9 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\arelease\x18\x06 \x01(\v2\x1f.mortise.lock.v1.ReleaseRequestH\x00R\arelease\x128\n" +
 	"\x06cancel\x18\a \x01(\v2\x1e.mortise.lock.v1.CancelRequestH\x00R\x06cancel\x12<\n" +
 	"\x05close\x18\b \x01(\v2$.mortise.lock.v1.CloseSessionRequestH\x00R\x05close\x12-\n" +
-	"\x04fast\x18\t \x01(\v2\x17.mortise.lock.v1.FastOpH\x00R\x04fastB\t\n" +
+	"\x04fast\x18\t \x01(\v2\x17.mortise.lock.v1.FastOpH\x00R\x04fast\x12\x1b\n" +
+	"\tfail_fast\x18\n" +
+	" \x01(\bR\bfailFastB\t\n" +
 	"\arequest\".\n" +
 	"\rAttachRequest\x12\x1d\n" +
 	"\n" +
