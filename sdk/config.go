@@ -42,9 +42,8 @@ const (
 // Config configures a [Client]. Only Endpoints is required.
 type Config struct {
 	// Endpoints are gateways, host:port; at least one. Each client prefers them in its own random order. A late call or
-	// renewal is hedged at the next ones. Sessions stay with a gateway that responds, and move back within about
-	// three minutes after an earlier one works again. They also fail over between the addresses of one host name, but
-	// do not move back between those.
+	// renewal is hedged at the next ones. Sessions stay with a gateway that responds. They also fail over between the
+	// addresses of one host name.
 	Endpoints []string
 	// ClusterID is the expected cluster: 32 lowercase hexadecimal digits, as shown by "mortise cluster
 	// status". Default: the first cluster that responds. A client never changes clusters. It skips gateways

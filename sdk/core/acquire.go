@@ -13,9 +13,6 @@ type acquireTable struct {
 	lastSeq    uint64
 	lastName   string
 	incomplete []uint64 // the seqs that are neither answered nor abandoned, ascending
-	// lost has a lost hold for each name that has one whose release is not complete.
-	lost    map[string]*Acquire
-	cancels int // in progress
 }
 
 func (t *acquireTable) number(name string) uint64 {
@@ -81,10 +78,9 @@ func (s *Session) Acquire(now Time, req Request, out *Output) *Acquire {
 	if s.closing || s.refusesAcquires {
 		a.onSessionEnd(Loss{}, s.failure)
 	} else {
-		s.acquires.lost[req.Name].expedite()
 		c := a.newCall()
 		c.start()
-		if rejection := c.window.rejection.Failure; rejection != nil && c.state == callQueued {
+		if rejection := c.tier.rejection; rejection != nil && c.state == callQueued {
 			a.report(Result{Kind: ResultRetrying, Failure: rejection})
 		}
 	}
@@ -109,10 +105,10 @@ func (s *Session) newAcquire(req Request) *Acquire {
 }
 
 // cancelOrphan cancels a seq that belongs to no request of the application.
-func (s *Session) cancelOrphan(name string, seq uint64, w *window) {
+func (s *Session) cancelOrphan(name string, seq uint64) {
 	a := s.newAcquire(Request{Name: name})
 	a.seq = seq
-	a.end(phaseEnding, w)
+	a.end(phaseEnding)
 }
 
 func (a *Acquire) report(r Result) {
@@ -123,11 +119,7 @@ func (a *Acquire) report(r Result) {
 // newCall replaces the acquire's call with one that asks for the lock.
 func (a *Acquire) newCall() *call {
 	a.stopCall()
-	w := &a.s.calls.prompt
-	if a.req.Wait {
-		w = &a.s.calls.blocking
-	}
-	a.phase, a.call = phasePending, a.s.calls.newCall(acquireOp{a}, w)
+	a.phase, a.call = phasePending, a.s.calls.newCall(acquireOp{a}, &a.s.calls.strict)
 	return a.call
 }
 
@@ -148,7 +140,7 @@ func (a *Acquire) cancel() {
 		return
 	}
 	a.token = 0
-	a.end(phaseEnding, &a.s.calls.prompt)
+	a.end(phaseEnding)
 }
 
 // recheck repeats an undelivered acquire whose tag no longer renews it (H6).
@@ -158,7 +150,8 @@ func (a *Acquire) recheck() {
 		a.token, a.ownEnd = 0, 0
 		a.newCall().unresolved = 1
 	}
-	a.call.restart(&a.s.calls.prompt)
+	a.call.reset()
+	a.call.start()
 }
 
 // provisional reports whether the acquire's grant must be confirmed before it is delivered (H7).
@@ -172,14 +165,14 @@ func (a *Acquire) confirm(grant *lockv1.AcquireResponse) {
 	a.join(a.s.leases.received(grant.Tag))
 	a.token = grant.Token
 	a.newCall().unresolved = 1
-	a.call.restart(&a.s.calls.prompt)
+	a.call.start()
 }
 
 // startAgain continues under a new seq, at the end of the lock's queue (H8).
 func (a *Acquire) startAgain() {
 	s, old := a.s, a.seq
 	a.dropSeq()
-	s.cancelOrphan(a.req.Name, old, &s.calls.prompt) // a copy may still be in flight to another shard
+	s.cancelOrphan(a.req.Name, old) // a copy may still be in flight to another shard
 	if a.restarts == 0 {
 		a.newCall().start()
 	} else {
@@ -247,11 +240,11 @@ func (a acquireOp) onQueued(c *call, at *attempt, r *lockv1.AcquireResponse, mor
 		a.report(Result{Kind: ResultQueued, Seq: a.seq, Position: r.Position, Holders: r.Holders})
 	}
 	a.join(a.s.leases.received(r.Tag))
-	c.window = &a.s.calls.prompt // a poll is no new work
 	if more {
 		c.hold(at, a.s.cfg.renewInterval())
 	} else if at == c.latest {
-		c.restart(c.window)
+		c.reset()
+		c.attempt(nil) // a poll takes no slot
 	}
 }
 
@@ -271,7 +264,7 @@ func (a acquireOp) onFailure(c *call, f failure) (retry bool) {
 		return false
 	}
 	// A try-lock waits out one retry delay of a quota, which also paces a caller that loops.
-	impatient := !a.req.Wait && (f.congested() || f.overQuota() && c.failures > 1)
+	impatient := !a.req.Wait && (f.congested() || f.pushback() && c.failures > 1)
 	if impatient || !f.transient() {
 		a.report(Result{Kind: ResultFailed, Failure: f.Failure})
 		a.cancel()

@@ -2,29 +2,20 @@ package core
 
 import (
 	"container/list"
+	"slices"
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-)
-
-const (
-	// maxInFlight is the limit of a window. It bounds the time for which a renewal queues behind calls on its stream.
-	maxInFlight = 1024
-	// maxCleanups is the limit for the releases of lost holds and the repeats of cancels. An outage leaves any number
-	// of both at all clients, and sending them at full speed would keep the cluster overloaded.
-	maxCleanups = 16
-	// maxCancels bounds the cancels that are repeated (H9). Every acquire that is abandoned in an outage adds one.
-	maxCancels = 1024
+	"google.golang.org/grpc/codes"
 )
 
 // callTable has what the session's calls share.
 type callTable struct {
 	s *Session
-	// blocking is for the acquires whose callers wait, and is the only window that adapts to overload. prompt is for
-	// the other calls that have a caller, and repeats for the later attempts of both. cleanup is for the rest.
-	blocking, prompt, repeats, cleanup window
-	// extends is for the renewals of fast locks, which must not wait for other calls (K7).
-	extends window
+	// Each tier has a window, because the fast tier is shed first and can have a backend of its own.
+	strict, fast window
+	// stalled has the windows of stalled shards, for as long as they are in use.
+	stalled []*window
 	// fastFailingSince is the first inconclusive failure of a fast call since one succeeded, or 0.
 	fastFailingSince Time
 }
@@ -42,9 +33,9 @@ type operation interface {
 type callState uint8
 
 const (
-	callPaused callState = iota // it queues when its timer fires
+	callPaused callState = iota // its latest attempt has failed, or it has had none
 	callQueued
-	callInFlight // it is due when its timer fires
+	callInFlight
 	callFinished
 )
 
@@ -53,13 +44,18 @@ type call struct {
 	table *callTable
 	op    operation
 	state callState
-	timer timer
+	timer timer // fires at the earlier of dueAt and slotEnd
+	dueAt Time  // 0 if it is queued or finished
 
-	// window is where the call starts, and next is where it queues next. The call that opens the session has none.
-	window, next *window
-	repeatWindow *window       // where it queues after an attempt that was late or may have taken effect
-	element      *list.Element // in next.queue
-	slot         *window       // in which it has a slot, or nil
+	tier         *window // nil if the call needs no slots
+	stalledShard uint32  // selects a window in place of tier, unless it is 0
+	ends         bool    // it is a release or a cancel
+
+	queue    *list.List // nil unless it is queued
+	element  *list.Element
+	queuedAt Time
+	slot     *window // in which it has a slot until slotEnd, or nil
+	slotEnd  Time
 
 	first attempt // saves an allocation, since most calls need no other
 	// home is the latest attempt that was not a hedge. Both may be nil.
@@ -69,8 +65,10 @@ type call struct {
 	failures     int
 	// unresolved counts the attempts that were sent and may have taken effect.
 	unresolved int
-	// renews is the TTL of the fast lock that the call extends, or 0. Such a call is hedged like a renewal.
-	renews time.Duration
+	// renews is the TTL of the fast lock that the call extends, or 0. Such a call is hedged like a renewal, for which
+	// it keeps its attempts in renewals.
+	renews   time.Duration
+	renewals attempts
 	// noRepeat ends the call when another attempt is due. Its operation then gets errGaveUp.
 	noRepeat bool
 }
@@ -78,91 +76,127 @@ type call struct {
 var errGaveUp = failure{Failure: &lockv1.Failure{Message: "the call was given up"}}
 
 func (t *callTable) init(s *Session) {
-	t.s = s
-	t.blocking, t.prompt, t.repeats = newWindow(maxInFlight), newWindow(maxInFlight), newWindow(maxInFlight)
-	t.cleanup, t.extends = newWindow(maxCleanups), newWindow(maxInFlight)
+	t.s, t.strict.base, t.fast.base = s, baseSlots, baseSlots
 }
 
-func (t *callTable) newCall(op operation, w *window) *call {
-	c := &call{table: t, op: op, window: w, next: w, repeatWindow: w}
-	if w == &t.blocking || w == &t.prompt {
-		c.repeatWindow = &t.repeats
-	}
+func (t *callTable) newCall(op operation, tier *window) *call {
+	c := &call{table: t, op: op, tier: tier}
 	c.timer.owner = c
 	return c
 }
 
 // drain starts the queued calls for which there is room.
 func (t *callTable) drain() {
-	for _, w := range [...]*window{&t.extends, &t.repeats, &t.prompt, &t.cleanup, &t.blocking} {
-		for t.s.isOpen() && w.hasRoom() && w.queue.Len() > 0 {
-			c := w.queue.Front().Value.(*call)
-			c.dequeue()
-			c.attempt()
-		}
+	t.drainWindow(&t.strict)
+	t.drainWindow(&t.fast)
+	for _, w := range t.stalled {
+		t.drainWindow(w)
+	}
+	t.stalled = slices.DeleteFunc(t.stalled, (*window).idle)
+}
+
+func (t *callTable) drainWindow(w *window) {
+	for w.queued() > 0 && t.s.isOpen() && w.hasRoom(t.s.now) {
+		c := w.next(t.s.now)
+		c.dequeue()
+		c.attempt(w)
 	}
 }
 
-// start queues the call, or makes an attempt if its window has room.
+// window returns where the call gets its slots, or nil.
+func (c *call) window() *window {
+	if c.stalledShard == 0 {
+		return c.tier
+	}
+	t := c.table
+	if i := slices.IndexFunc(t.stalled, func(w *window) bool { return w.shard == c.stalledShard }); i >= 0 {
+		return t.stalled[i]
+	}
+	w := &window{shard: c.stalledShard, base: stalledSlots}
+	t.stalled = append(t.stalled, w)
+	return w
+}
+
+// start handles a call that is due. It makes an attempt, or queues the call for a slot.
 func (c *call) start() {
+	s := c.table.s
+	c.dueAt = 0
 	c.leaveSlot()
-	c.table.s.timers.set(&c.timer, 0)
 	if c.giveUp() {
 		return
 	}
-	if w := c.next; w != nil && (!c.table.s.isOpen() || !w.hasRoom() || w.queue.Len() > 0) {
-		c.state, c.element = callQueued, w.queue.PushBack(c)
-		return
+	switch w := c.window(); {
+	case w == nil || c.home.inFlightAt(s.failover.preferred):
+		c.attempt(nil)
+	case w.queued() == 0 && s.isOpen() && w.hasRoom(s.now):
+		c.attempt(w)
+	case c.ends || c.unresolved > 0:
+		c.enqueue(&w.started)
+	default:
+		c.enqueue(&w.fresh)
 	}
-	c.attempt()
 }
 
 // startAfter is like start after a delay.
 func (c *call) startAfter(d time.Duration) {
 	c.state = callPaused
-	c.table.s.timers.set(&c.timer, max(c.table.s.now+d, 1))
+	c.setDue(max(c.table.s.now+d, 1))
 }
 
-// restart makes a new first attempt in the given window. Earlier attempts can still give the result.
-func (c *call) restart(w *window) {
+// reset lets the next attempt count as the first. Earlier attempts can still give the result.
+func (c *call) reset() {
 	c.dequeue()
-	c.window, c.next, c.latest, c.home, c.hedgeAt = w, w, nil, nil, 0
-	c.start()
+	c.leaveSlot()
+	c.stalledShard, c.latest, c.home, c.hedgeAt = 0, nil, nil, 0
 }
 
 // hold records that the gateway has accepted an attempt, and keeps it for the given time.
 func (c *call) hold(at *attempt, d time.Duration) {
-	c.dequeue()
-	c.leaveSlot()
+	c.reset()
 	c.state, c.latest, c.home, c.hedgeAt = callInFlight, at, at, at.sentAt+d+hedgeDelay
-	c.table.s.timers.set(&c.timer, c.hedgeAt)
+	c.setDue(c.hedgeAt)
 }
 
-// finish ends the call. A blocking one keeps its slot while it awaits a reply or waits out a rejection for overload.
-// Otherwise callers that give up soon after their turn would start calls and cancels at any rate.
+// finish ends the call, but not its slot. Otherwise callers that give up soon after their turn would start calls and
+// cancels at any rate.
 func (c *call) finish() {
-	if c.state == callFinished {
-		return
-	}
-	if c.slot != &c.table.blocking {
-		c.leaveSlot()
-		c.table.s.timers.set(&c.timer, 0)
+	if w, now := c.window(), c.table.s.now; w != nil && c.queue == &w.fresh {
+		w.onAbandoned(now-c.queuedAt, now)
 	}
 	c.dequeue()
 	c.state = callFinished
+	c.setDue(0)
+}
+
+func (c *call) enqueue(queue *list.List) {
+	c.state, c.queue, c.element, c.queuedAt = callQueued, queue, queue.PushBack(c), c.table.s.now
 }
 
 func (c *call) dequeue() {
-	if c.element != nil {
-		c.next.queue.Remove(c.element)
-		c.element = nil
+	if c.queue != nil {
+		c.queue.Remove(c.element)
+		c.queue, c.element = nil, nil
 	}
+}
+
+func (c *call) setDue(at Time) {
+	c.dueAt = at
+	c.table.s.timers.set(&c.timer, earlier(c.dueAt, c.slotEnd))
 }
 
 func (c *call) leaveSlot() {
 	if c.slot != nil {
 		c.slot.inUse--
-		c.slot = nil
+		c.slot, c.slotEnd = nil, 0
+	}
+	c.setDue(c.dueAt)
+}
+
+func (c *call) onTimer() {
+	if c.dueAt != 0 && c.dueAt <= c.table.s.now {
+		c.start()
+	} else {
+		c.leaveSlot()
 	}
 }
 
@@ -185,53 +219,46 @@ func (c *call) delays() (lateAfter, interval time.Duration) {
 	return period / 3, period / 9
 }
 
-func (c *call) attempt() {
+// attempt takes a slot of w, unless that is nil, and sends the call if it gets a gateway.
+func (c *call) attempt(w *window) {
 	s := c.table.s
 	if c.giveUp() {
 		return
 	}
+	if w != nil {
+		w.inUse++
+		c.slot, c.slotEnd = w, s.now+slotTime
+	}
 	lateAfter, interval := c.delays()
 	c.state, c.hedgeAt = callInFlight, earlier(c.hedgeAt, s.now+lateAfter)
 	g, isHedge := s.failover.route(c)
-	// While no call has a gateway, the slot keeps the others in the queue.
-	if c.next != nil && (g != nil || s.failover.preferred == nil) {
-		c.slot = c.next
-		c.slot.inUse++
-	}
 	if g == nil {
-		s.timers.set(&c.timer, s.now+min(recheckDelay, interval))
+		c.setDue(s.now + min(recheckDelay, interval))
 		return
 	}
-	s.timers.set(&c.timer, max(c.hedgeAt, s.now+interval))
-	c.latest = s.streams.send(g, c)
-	c.latest.hedge = isHedge
+	c.setDue(max(c.hedgeAt, s.now+interval))
+	at := &c.first
+	if at.sender != nil {
+		at = new(attempt)
+	}
+	at.sender, at.hedge = c, isHedge
+	at.earnsCredit = w != nil || isHedge && c.tier != nil
+	at.failFast = w != nil && w == c.tier && !isHedge
+	c.latest = at
 	if !isHedge {
-		c.home = c.latest
+		c.home = at
 	}
-}
-
-func (c *call) onTimer() {
-	if c.state == callFinished {
-		c.leaveSlot()
-		return
+	s.streams.send(g, at)
+	if c.renews != 0 {
+		c.renewals.add(at)
 	}
-	if c.state == callInFlight && c.latest != nil {
-		c.next = c.repeatWindow
-	}
-	c.start()
-}
-
-func (c *call) newAttempt() *attempt {
-	if c.first.sender == nil {
-		return &c.first
-	}
-	return new(attempt)
 }
 
 func (c *call) wantsReply() bool { return c.state == callInFlight || c.state == callQueued }
 
 func (c *call) encode() *lockv1.Call {
 	if c.state == callFinished {
+		c.leaveSlot()
 		return nil
 	}
 	request := c.op.encode(c)
@@ -239,8 +266,17 @@ func (c *call) encode() *lockv1.Call {
 	return request
 }
 
+// credit lets the window grow after a response, unless that was slow.
+func (c *call) credit(at *attempt) {
+	if now := c.table.s.now; at.earnsCredit && !at.held && now-at.sentAt < slotTime {
+		c.window().addCredit(now)
+	}
+}
+
 func (c *call) onReply(at *attempt, r *lockv1.Reply) {
-	if at == c.latest {
+	c.credit(at)
+	if at == c.latest && c.slot != nil {
+		c.slot.rejection = nil
 		c.leaveSlot()
 	}
 	if c.state == callFinished {
@@ -248,9 +284,6 @@ func (c *call) onReply(at *attempt, r *lockv1.Reply) {
 	}
 	if at.hedge && !at.held {
 		c.table.s.failover.prefer(at.stream.gateway)
-	}
-	if c.window == &c.table.blocking {
-		c.window.grow()
 	}
 	c.failures, c.pushback = 0, false
 	c.op.onResult(c, at, r)
@@ -260,10 +293,8 @@ func (c *call) onFailure(at *attempt, f failure) {
 	if at.sent && !at.held && !f.inconclusive() {
 		c.unresolved--
 	}
-	if c.state == callFinished && c.slot != nil && at == c.latest { // the window still adapts
-		c.pause(at, f)
-		c.finish()
-	}
+	delay := c.retryDelay(f)
+	c.settleSlot(at, f, delay)
 	// An earlier attempt may have failed only because a later one has superseded it.
 	superseded := f.transient() && (c.state != callInFlight || at != c.latest && f.hint() == 0)
 	if c.state == callFinished || superseded {
@@ -272,38 +303,64 @@ func (c *call) onFailure(at *attempt, f failure) {
 	// An earlier attempt was repeated when it became late. If its timeout caused another repeat, the attempts in flight
 	// would multiply for as long as a shard is slow.
 	if at == c.latest || f.pushback() {
-		c.dequeue()
-		c.pause(at, f)
+		c.pause(f, delay)
 	}
 	if !c.op.onFailure(c, f) {
 		c.finish()
 	}
 }
 
-// pause prepares the attempt that follows a failure.
-func (c *call) pause(at *attempt, f failure) {
+// settleSlot applies a failure to the window. If any other call would fail in the same way, the slot lasts for the
+// delay, so that the rate of such failures does not grow with the number of callers.
+func (c *call) settleSlot(at *attempt, f failure, delay time.Duration) {
+	concernsAll := f.broken || f.congested()
+	if !concernsAll {
+		c.credit(at)
+	}
+	if at != c.latest || c.slot == nil {
+		return
+	}
+	if f.congested() {
+		c.slot.rejection = f.Failure
+	}
+	if concernsAll {
+		c.slotEnd = c.table.s.now + delay
+		c.setDue(c.dueAt)
+	} else {
+		c.leaveSlot()
+	}
+}
+
+// retryDelay returns the time from a failure until the call is due.
+func (c *call) retryDelay(f failure) time.Duration {
+	if f.stalled() {
+		return 0
+	}
 	s := c.table.s
 	delay, hint := s.cfg.backoff(c.failures), f.hint()
-	c.failures++
-	lateAfter, interval := c.delays()
-	c.pushback, c.hedgeAt = f.pushback(), earlier(c.hedgeAt, s.now+lateAfter)
-	if c.renews != 0 {
+	if _, interval := c.delays(); c.renews != 0 {
 		delay = min(delay, interval)
 	}
 	if f.broken && s.isOpen() {
 		hint = 0 // it applies to that gateway only
 	}
-	if w := c.window; f.congested() && w == &c.table.blocking {
-		// The call keeps its slot meanwhile. Rejections also cost the servers time, so their delays grow.
-		w.shrink(f, at.sentAt, s.now)
-		hint = max(hint, doubled(hint, w.setbacks-1, s.cfg.renewInterval()))
-	} else {
-		c.leaveSlot()
+	return max(delay, hint+s.cfg.jitter(hint/2))
+}
+
+// pause prepares the attempt that follows a failure.
+func (c *call) pause(f failure, delay time.Duration) {
+	c.dequeue()
+	c.pushback = f.pushback()
+	if shard := f.GetDetail().GetShard(); shard != 0 && f.code() == codes.Unavailable && c.tier != nil {
+		c.stalledShard = shard
 	}
-	if f.inconclusive() && !f.congested() {
-		c.next = c.repeatWindow
-	} else { // another gateway would reject it too
-		c.next, c.latest, c.home = c.window, nil, nil
+	if !f.stalled() {
+		c.failures++
 	}
-	c.startAfter(max(delay, hint+s.cfg.jitter(hint/2)))
+	lateAfter, _ := c.delays()
+	c.hedgeAt = earlier(c.hedgeAt, c.table.s.now+lateAfter)
+	if c.pushback { // another gateway would reject it too
+		c.latest, c.home = nil, nil
+	}
+	c.startAfter(delay)
 }

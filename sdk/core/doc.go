@@ -34,7 +34,7 @@
 //     lock-delay, because the interrupted work may have writes in flight. Neither Release nor Close frees the lock
 //     sooner.
 //   - K4: If an acquire may hold or wait without the application's knowledge, the session repeats a cancel until it is
-//     acknowledged. H9 limits the number of such cancels.
+//     acknowledged. Cancels get their slots before new acquires, which limits their number.
 //   - K5: A seq is never reused, because a shard would take the new acquire for a retry of the old one.
 //   - K6: A hold's lease is extended only by a response about that hold, or by a renewal of its tag. Any other response
 //     may come from another shard, and proves nothing about this hold.

@@ -76,12 +76,9 @@ func (f *failover) isRecent(g *gateway) bool {
 	return g.hedgedAt != 0 && f.s.now-g.hedgedAt < f.s.cfg.period()
 }
 
-// charge counts a gateway against the budget for one period.
-func (f *failover) charge(g *gateway) { g.hedgedAt = f.s.now }
-
-// hedge returns the gateway for a hedge, or nil. A gateway that has responded to a recent hedge has a connection, so
-// only the others need room in the budget.
-func (f *failover) hedge() *gateway {
+// hedge returns the gateway for a hedge, or nil. It skips those that have the request in flight. Other requests do not
+// matter, so the hedges for a dead shard cannot use up the gateways that a renewal needs.
+func (f *failover) hedge(inFlightAt func(*gateway) bool) *gateway {
 	recent := 0
 	for _, g := range f.ring {
 		if f.isRecent(g) {
@@ -91,15 +88,14 @@ func (f *failover) hedge() *gateway {
 	g := f.cursor
 	for range f.ring {
 		g = f.after(g)
-		eligible := recent < budget
-		if f.isRecent(g) {
-			eligible = g.respondedAt > g.hedgedAt
+		if g == f.preferred || !f.isRecent(g) && recent >= budget || inFlightAt(g) {
+			continue
 		}
-		if eligible && g != f.preferred {
-			f.charge(g)
-			f.cursor = g
-			return g
+		if !f.isRecent(g) || g.respondedAt > g.hedgedAt { // a silent gateway must leave the budget after one period
+			g.hedgedAt = f.s.now
 		}
+		f.cursor = g
+		return g
 	}
 	return nil
 }
@@ -109,7 +105,7 @@ func (f *failover) hedgeCall() *gateway {
 	if f.s.now < f.nextCallHedgeAt {
 		return nil
 	}
-	g := f.hedge()
+	g := f.hedge(func(*gateway) bool { return false })
 	if g != nil {
 		f.nextCallHedgeAt = f.s.now + hedgeDelay
 	}
@@ -122,11 +118,12 @@ func (f *failover) route(c *call) (g *gateway, isHedge bool) {
 		return f.preferred, false
 	}
 	if f.preferred == nil || f.s.now >= c.hedgeAt && !c.pushback {
-		hedge := f.hedgeCall
 		if c.renews != 0 {
-			hedge = f.hedge
+			g = f.hedge(c.renewals.inFlightAt)
+		} else {
+			g = f.hedgeCall()
 		}
-		if g := hedge(); g != nil {
+		if g != nil {
 			return g, true
 		}
 	}

@@ -95,30 +95,6 @@ func TestHealthySessionUsesOneStream(t *testing.T) {
 	}
 }
 
-func TestReturnToTheFirstGateway(t *testing.T) {
-	for name, inject := range faults {
-		t.Run(name, func(t *testing.T) {
-			w := openWorld(t, 3)
-			l := w.hold(Request{Name: "a"})
-			inject(w, w.endpoints[:2]...)
-			w.run(ttl)
-			w.afterStep = func() {
-				if w.s.Gateway() != 2 {
-					t.Fatalf("returned to gateway %d, which does not work", w.s.Gateway())
-				}
-			}
-			w.run(minReturnDelay + returnJitter + ttl)
-			w.afterStep = nil
-			w.heal()
-			w.run(2*(minReturnDelay+returnJitter) + 2*ttl)
-			w.requireHeld(l)
-			if open := w.openStreams(); w.s.Gateway() != 0 || len(open) != 1 {
-				t.Errorf("prefers gateway %d, and has %d streams", w.s.Gateway(), len(open))
-			}
-		})
-	}
-}
-
 // H11, H12.
 func TestCallMovesToTheGatewayThatResponds(t *testing.T) {
 	w := openWorld(t, 3)
@@ -231,8 +207,8 @@ func TestOutage(t *testing.T) {
 				w.run(time.Minute)
 				dials, requests = len(w.streams)-dials, len(w.requests)-requests
 				limit := 6 * budget
-				if name == "dead" { // the renewal and the call replace a broken connection about once per second each
-					limit += 3 * 60
+				if name == "dead" { // the renewal, its two hedges and the call each dial about once per second
+					limit = 4 * 60
 				}
 				if dials > limit || requests > 4*60 {
 					t.Errorf("%d dials and %d requests in a minute", dials, requests)
@@ -445,7 +421,7 @@ func TestCallsWithoutAGatewayStayQueued(t *testing.T) {
 	}
 	w.silence(w.endpoints...)
 	w.run(3 * ttl)
-	if timers := len(w.s.timers.heap); timers > maxCleanups+budget {
+	if timers := len(w.s.timers.heap); timers > 3*baseSlots+budget {
 		t.Errorf("%d timers are running", timers)
 	}
 }

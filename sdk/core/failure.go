@@ -35,17 +35,20 @@ func (f failure) transient() bool {
 	case codes.Aborted:
 		return f.broken || f.reason() != reason.Cancelled
 	}
-	return f.inconclusive()
+	return f.inconclusive() || f.stalled()
 }
 
 // inconclusive reports whether the attempt may have taken effect.
 func (f failure) inconclusive() bool {
 	switch f.code() {
 	case codes.Unavailable, codes.DeadlineExceeded, codes.Canceled, codes.Aborted, codes.Internal, codes.Unknown:
-		return true
+		return !f.stalled()
 	}
 	return f.broken
 }
+
+// stalled reports whether a gateway has rejected the attempt because its shard does not respond.
+func (f failure) stalled() bool { return !f.broken && f.reason() == reason.ShardStalled }
 
 // congested reports whether a gateway has rejected the call for overload or for one of its own limits. Other
 // rejections, such as by a quota or a shard's limit, may concern only some names.
@@ -58,8 +61,3 @@ func (f failure) congested() bool {
 
 // pushback reports whether a server has rejected the call in order to reduce the rate of attempts.
 func (f failure) pushback() bool { return f.code() == codes.ResourceExhausted || f.congested() }
-
-// overQuota reports whether a quota, or the client's share of a server's memory, has rejected the call.
-func (f failure) overQuota() bool {
-	return !f.inconclusive() && (f.reason() == reason.QuotaExceeded || f.reason() == reason.MemoryLow)
-}

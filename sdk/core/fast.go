@@ -7,8 +7,6 @@ type FastRequest struct {
 	// Owner is returned in the call's Result.
 	Owner any
 	Op    *lockv1.FastOp
-	// Blocking marks an acquire whose caller retries it after a rejection for overload.
-	Blocking bool
 }
 
 // A FastCall is an operation of the fast tier. It is hedged if it is late. A failure is left to the caller, except that
@@ -22,16 +20,13 @@ type FastCall struct {
 // Fast starts a fast call. It reports one ResultFast, unless the session ends first.
 func (s *Session) Fast(now Time, req FastRequest, out *Output) *FastCall {
 	s.begin(now, out)
-	w := &s.calls.prompt
-	if req.Blocking {
-		w = &s.calls.blocking
-	} else if req.Op.Verb == lockv1.FastVerb_FAST_VERB_EXTEND {
-		w = &s.calls.extends
-	}
 	o := &FastCall{s: s, req: req}
-	o.call = s.calls.newCall(fastOp{o}, w)
-	if w == &s.calls.extends {
+	if req.Op.Verb == lockv1.FastVerb_FAST_VERB_EXTEND {
+		o.call = s.calls.newCall(fastOp{o}, nil) // K7
 		o.call.renews = fromMillis(req.Op.TtlMs, maxLease)
+	} else {
+		o.call = s.calls.newCall(fastOp{o}, &s.calls.fast)
+		o.call.ends = req.Op.Verb == lockv1.FastVerb_FAST_VERB_RELEASE
 	}
 	if !s.closed {
 		o.call.start()
@@ -41,7 +36,7 @@ func (s *Session) Fast(now Time, req FastRequest, out *Output) *FastCall {
 }
 
 // AbandonFast starts no further attempt of a fast call. If one is in flight, the Result follows when that has a reply
-// or is late, so that the caller can release a late grant. It returns the overload that delays blocking calls, or nil.
+// or is late, so that the caller can release a late grant. It returns the overload that delays fast calls, or nil.
 func (s *Session) AbandonFast(now Time, o *FastCall, out *Output) *lockv1.Failure {
 	if c := o.call; s.begin(now, out) && c.state != callFinished {
 		c.noRepeat = true
@@ -51,7 +46,7 @@ func (s *Session) AbandonFast(now Time, o *FastCall, out *Output) *lockv1.Failur
 		}
 	}
 	s.finish()
-	return s.calls.blocking.rejection.Failure
+	return s.calls.fast.rejection
 }
 
 type fastOp struct{ *FastCall }
@@ -72,6 +67,9 @@ func (o fastOp) onResult(c *call, _ *attempt, r *lockv1.Reply) {
 }
 
 func (o fastOp) onFailure(c *call, f failure) (retry bool) {
+	if f.stalled() {
+		return true
+	}
 	if f.broken || f == errGaveUp {
 		f.Failure = StreamEnded
 	} else if f.inconclusive() {

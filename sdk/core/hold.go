@@ -13,7 +13,7 @@ import (
 func (s *Session) Release(now Time, a *Acquire, out *Output) {
 	s.begin(now, out)
 	if a.phase == phaseHeld || a.phase == phaseSuspended {
-		a.end(phaseReleasing, &s.calls.prompt)
+		a.end(phaseReleasing)
 	}
 	s.finish()
 }
@@ -126,7 +126,7 @@ func (a *Acquire) onTimer() {
 	case phaseSuspended:
 		a.checkSuspension()
 	default:
-		a.cleanUp()
+		a.end(phaseEnding)
 	}
 }
 
@@ -134,16 +134,13 @@ func (a *Acquire) onTimer() {
 func (a *Acquire) loseLocally(loss LostReason) {
 	s := a.s
 	a.report(Result{Kind: ResultLost, Token: a.token, Loss: Loss{Reason: loss}})
-	switch {
-	case a.req.lockDelay() > 0:
-		a.phase = phaseDelayed
-		a.join(&s.leases.untagged)
-		s.timers.set(&a.timer, s.now+a.req.lockDelay())
-	case loss == LostMaxHold:
-		a.end(phaseEnding, &s.calls.prompt)
-	default:
-		a.cleanUp()
+	if a.req.lockDelay() == 0 {
+		a.end(phaseEnding)
+		return
 	}
+	a.phase = phaseDelayed
+	a.join(&s.leases.untagged)
+	s.timers.set(&a.timer, s.now+a.req.lockDelay())
 }
 
 // loseAtServer handles a shard's report that the hold has ended.
@@ -152,26 +149,8 @@ func (a *Acquire) loseAtServer(loss Loss) {
 	a.forget()
 }
 
-// cleanUp releases a lost hold in the background.
-func (a *Acquire) cleanUp() {
-	s := a.s
-	if s.acquires.lost == nil {
-		s.acquires.lost = map[string]*Acquire{}
-	}
-	s.acquires.lost[a.req.Name] = a
-	a.end(phaseEnding, &s.calls.cleanup)
-}
-
-// expedite starts a release or cancel that waits for its turn, for example so that a new acquire of the lock
-// follows it. a may be nil.
-func (a *Acquire) expedite() {
-	if a != nil && a.phase == phaseEnding && a.call.state == callQueued && a.call.next == &a.s.calls.cleanup {
-		a.call.restart(&a.s.calls.prompt)
-	}
-}
-
 // end stops renewing the acquire, and releases it or, if it has no token, cancels it (H9, H10).
-func (a *Acquire) end(p phase, w *window) {
+func (a *Acquire) end(p phase) {
 	s := a.s
 	a.stopCall()
 	a.join(&s.leases.untagged)
@@ -180,14 +159,8 @@ func (a *Acquire) end(p phase, w *window) {
 	if p == phaseEnding {
 		a.req.Owner = nil
 	}
-	a.phase, a.call = p, s.calls.newCall(endOp{a}, w)
-	if p == phaseEnding { // no caller limits the number or the duration of these calls
-		a.call.repeatWindow = &s.calls.cleanup
-	}
-	if a.token == 0 {
-		s.acquires.cancels++
-		a.call.noRepeat = s.acquires.cancels > maxCancels
-	}
+	a.phase, a.call = p, s.calls.newCall(endOp{a}, &s.calls.strict)
+	a.call.ends = true
 	a.call.start()
 }
 
@@ -198,12 +171,6 @@ func (a *Acquire) forget() {
 	a.join(nil)
 	s.acquires.complete(a.seq)
 	s.timers.set(&a.timer, 0)
-	if a.phase == phaseEnding && s.acquires.lost[a.req.Name] == a {
-		delete(s.acquires.lost, a.req.Name)
-	}
-	if a.phase == phaseEnding && a.token == 0 {
-		s.acquires.cancels--
-	}
 	a.phase = phaseEnded
 }
 
@@ -233,7 +200,7 @@ func (a *Acquire) closeSeparately() {
 		a.cancel()
 	case phaseHeld:
 		a.report(Result{Kind: ResultLost, Token: a.token, Loss: Loss{Reason: LostClosed}})
-		a.end(phaseEnding, &a.s.calls.prompt)
+		a.end(phaseEnding)
 	case phaseSuspended:
 		a.loseLocally(LostClosed)
 	}

@@ -20,7 +20,6 @@ const (
 	purposeAsk    purpose = iota // see renewer.ask
 	purposeHedge                 // see renewer.hedgeLateItems
 	purposeSearch                // see renewer.nameOmitted
-	purposeReturn                // see renewer.tryEarlierGateway
 )
 
 // A renewal is one KeepAlive. It lists tags, names holds, or is an empty heartbeat.
@@ -38,12 +37,10 @@ func (r *renewer) send(g *gateway, p purpose, items []*Lease) {
 		items = items[1:]
 	}
 	for chunk := range slices.Chunk(items, maxTags) {
-		at := r.s.streams.send(g, &renewal{renewer: r, purpose: p, listed: slices.Clone(chunk)})
-		if p == purposeAsk {
-			r.asked = append(r.asked, at)
-			for _, l := range chunk {
-				l.asked = at
-			}
+		at := &attempt{sender: &renewal{renewer: r, purpose: p, listed: slices.Clone(chunk)}}
+		r.s.streams.send(g, at)
+		for _, l := range chunk {
+			l.requests.add(at)
 		}
 	}
 }
@@ -51,21 +48,13 @@ func (r *renewer) send(g *gateway, p purpose, items []*Lease) {
 // name starts the renewals of some holds by name.
 func (r *renewer) name(g *gateway, p purpose, holds []*Acquire) {
 	for chunk := range slices.Chunk(holds, maxNamedHolds) {
-		at := r.s.streams.send(g, &renewal{renewer: r, purpose: p, named: slices.Clone(chunk)})
-		switch p {
-		case purposeAsk:
-			r.asked = append(r.asked, at)
-			r.s.leases.affected.asked = at
-		case purposeSearch:
-			r.asked = append(r.asked, at)
-			for _, a := range chunk {
-				a.lease.searched = at
-			}
+		at := &attempt{sender: &renewal{renewer: r, purpose: p, named: slices.Clone(chunk)}}
+		r.s.streams.send(g, at)
+		for _, a := range chunk {
+			a.lease.requests.add(at)
 		}
 	}
 }
-
-func (k *renewal) newAttempt() *attempt { return new(attempt) }
 
 // wantsReply drops whatever has had a result or has ended while the stream was connecting.
 func (k *renewal) wantsReply() bool {
@@ -128,13 +117,12 @@ func (k *renewal) onReply(at *attempt, reply *lockv1.Reply) {
 
 // applyTags applies the results for tags, and names the holds that a change affects.
 func (k *renewal) applyTags(r *lockv1.KeepAliveResponse, at *attempt, end Time) {
-	leases, sentAt, tags := &k.s.leases, at.sentAt, 0
+	leases, sentAt := &k.s.leases, at.sentAt
 	for _, l := range k.listed {
 		if l == &leases.heartbeat {
 			k.settle(l, at)
 		} else {
 			l.omitted = l.missing() // until it is settled below
-			tags++
 		}
 	}
 	for _, tag := range r.RenewedTags {
@@ -154,14 +142,7 @@ func (k *renewal) applyTags(r *lockv1.KeepAliveResponse, at *attempt, end Time) 
 			affected = append(affected, k.followChange(l, change, sentAt, end)...)
 		}
 	}
-	results := len(r.RenewedTags) + len(r.ChangedTags)
-	if k.purpose == purposeReturn && results == tags {
-		k.s.failover.prefer(at.stream.gateway)
-	}
 	k.name(k.s.failover.preferred, purposeAsk, affected)
-	if len(affected) > 0 {
-		k.chargeOverlap(k.s.failover.preferred)
-	}
 }
 
 // followChange empties a Lease, and returns the holds that must be named (H6).
@@ -223,8 +204,7 @@ func (k *renewal) applyHolds(states []*lockv1.HoldStatus, at *attempt, end Time)
 	}
 }
 
-// cancelOrphans cancels the reported acquires that the session does not know (H9). It expedites the end of
-// the others, whose shard evidently works, because they may be queued behind calls to one that does not.
+// cancelOrphans cancels the reported acquires that the session does not know (H9).
 func (k *renewal) cancelOrphans(orphans []*lockv1.Orphan) {
 	if len(orphans) == 0 {
 		return
@@ -232,9 +212,7 @@ func (k *renewal) cancelOrphans(orphans []*lockv1.Orphan) {
 	s, known := k.s, k.s.leases.bySeq()
 	for _, o := range orphans {
 		if seq := o.GetSeq(); seq != 0 && known[seq] == nil {
-			s.cancelOrphan(o.Name, seq, &s.calls.cleanup)
-		} else {
-			known[seq].expedite()
+			s.cancelOrphan(o.Name, seq)
 		}
 	}
 }

@@ -8,8 +8,7 @@ import (
 // An item is the progress of one Lease's renewal.
 type item struct {
 	missingSince Time     // 0 unless it needs a result
-	asked        *attempt // the latest request for it that was not a hedge, or nil
-	searched     *attempt // the latest request of nameOmitted that stands for it, or nil
+	requests     attempts // those that renew it, or that name its holds in its place
 	late         bool
 	omitted      bool // a gateway has responded without it since its latest result
 }
@@ -26,16 +25,10 @@ type renewer struct {
 	hedging              bool // an item was late in the previous step
 	failures             int  // since the latest result
 
-	// asked has the requests of ask and nameOmitted that may be in flight at the preferred gateway.
-	asked []*attempt
-
 	confirmedAt Time // see Session.Renewed
 	// checksumBelow is the next seq at the start of the previous round, and nextChecksumBelow that of this one.
 	checksumBelow, nextChecksumBelow uint64
 	hintedAt                         Time // the latest round that a hint has caused
-	// From returnAt, each round also goes to one of the gateways before the preferred one, starting at returnTo.
-	returnAt Time
-	returnTo int
 }
 
 // start begins the renewals of a session that was opened by a request sent at the given time.
@@ -105,30 +98,19 @@ func (r *renewer) beginRound() {
 	r.checksumBelow, r.nextChecksumBelow = r.nextChecksumBelow, s.acquires.lastSeq+1
 	r.scheduleRound()
 	s.leases.beginRound()
-	r.tryEarlierGateway()
 }
 
 // ask sends the preferred gateway the missing items on which it is not working already.
 func (r *renewer) ask() {
 	r.retryAt = 0
-	g := r.s.failover.preferred
-	if g == nil {
-		return
+	if g := r.s.failover.preferred; g != nil {
+		r.send(g, purposeAsk, notInFlight(r.s.leases.missing(), g))
 	}
-	items := slices.DeleteFunc(r.s.leases.missing(), func(l *Lease) bool {
-		return l.asked.inFlightAt(g) || l.searched.inFlightAt(g)
-	})
-	r.send(g, purposeAsk, items)
-	r.chargeOverlap(g)
 }
 
-// chargeOverlap counts the preferred gateway against the budget if it has several requests in flight. They would need
-// a second connection over HTTP/1.1, and all SDKs follow one rule.
-func (r *renewer) chargeOverlap(g *gateway) {
-	r.asked = slices.DeleteFunc(r.asked, func(at *attempt) bool { return !at.inFlightAt(g) })
-	if len(r.asked) > 1 {
-		r.s.failover.charge(g)
-	}
+// notInFlight returns those of some items on which a gateway is not working.
+func notInFlight(items []*Lease, g *gateway) []*Lease {
+	return slices.DeleteFunc(slices.Clone(items), func(l *Lease) bool { return l.requests.inFlightAt(g) })
 }
 
 func (r *renewer) hedgeLateItems() {
@@ -147,9 +129,10 @@ func (r *renewer) hedgeLateItems() {
 	if !r.hedging {
 		return
 	}
+	allInFlightAt := func(g *gateway) bool { return len(notInFlight(late, g)) == 0 }
 	for range hedges {
-		if g := r.s.failover.hedge(); g != nil {
-			r.send(g, purposeHedge, late)
+		if g := r.s.failover.hedge(allInFlightAt); g != nil {
+			r.send(g, purposeHedge, notInFlight(late, g))
 		}
 	}
 }
@@ -193,19 +176,4 @@ func (r *renewer) settle(l *Lease, at *attempt) {
 func (r *renewer) retry() {
 	r.retryAt = earlier(r.retryAt, r.s.now+r.s.cfg.backoff(r.failures))
 	r.failures++
-}
-
-// tryEarlierGateway lets the session return some time after a failover. Otherwise a rolling restart would leave the
-// last gateway without sessions. It dials nothing while a renewal is missing.
-func (r *renewer) tryEarlierGateway() {
-	s, f := r.s, &r.s.failover
-	switch {
-	case f.preferred == nil || r.returnTo >= f.preferred.index || r.stepAt != 0:
-		r.returnAt, r.returnTo = 0, 0
-	case r.returnAt == 0:
-		r.returnAt = s.now + minReturnDelay + s.cfg.jitter(returnJitter)
-	case s.now >= r.returnAt:
-		r.send(f.ring[r.returnTo], purposeReturn, s.leases.missing())
-		r.returnTo++
-	}
 }

@@ -180,7 +180,7 @@ func (s *Session) Close(now Time, out *Output) {
 	if request == nil {
 		s.end(Loss{Reason: LostClosed}, nil)
 	} else {
-		s.calls.newCall(closeOp{s, request}, &s.calls.prompt).start()
+		s.calls.newCall(closeOp{s, request}, nil).start()
 	}
 }
 

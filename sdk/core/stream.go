@@ -50,12 +50,24 @@ type attempt struct {
 	sent, ended bool
 	held        bool // it has had a reply with More
 	hedge       bool // it is the hedge of a call
+	earnsCredit bool // a prompt response lets its call's window grow
+	failFast    bool // see Call.fail_fast
+}
+
+// attempts has the requests for one item that may be in flight.
+type attempts []*attempt
+
+func (list *attempts) add(at *attempt) {
+	over := func(old *attempt) bool { return old == at || !old.inFlightAt(old.stream.gateway) }
+	*list = append(slices.DeleteFunc(*list, over), at)
+}
+
+func (list *attempts) inFlightAt(g *gateway) bool {
+	return slices.ContainsFunc(*list, func(at *attempt) bool { return at.inFlightAt(g) })
 }
 
 // A sender owns attempts.
 type sender interface {
-	// newAttempt returns a zero attempt.
-	newAttempt() *attempt
 	// wantsReply reports whether an attempt that has not been sent is still worth a handshake.
 	wantsReply() bool
 	// encode returns the request when the stream can take it, or nil if it is no longer needed.
@@ -112,19 +124,18 @@ func (t *streamTable) isFatal(g *gateway, f failure) bool {
 	return false
 }
 
-// send starts an attempt.
-func (t *streamTable) send(g *gateway, from sender) *attempt {
+// send starts an attempt, which must have its sender.
+func (t *streamTable) send(g *gateway, at *attempt) {
 	if g.stream == nil {
 		t.open(g)
 	}
-	st, at := g.stream, from.newAttempt()
-	at.sender, at.stream = from, st
+	st := g.stream
+	at.stream = st
 	if st.connected {
 		st.write(at)
 	} else {
 		st.unsent = append(st.unsent, at)
 	}
-	return at
 }
 
 func (t *streamTable) open(g *gateway) {
@@ -205,7 +216,7 @@ func (st *stream) write(at *attempt) {
 		s.out.Sends = append(s.out.Sends, Send{st.id, &lockv1.Call{Request: attach}})
 	}
 	s.streams.lastCall++
-	call.Id = s.streams.lastCall
+	call.Id, call.FailFast = s.streams.lastCall, at.failFast
 	at.sent, at.sentAt = true, s.now
 	if !st.awaited {
 		st.awaited, st.silentSince = true, s.now

@@ -9,9 +9,6 @@ import (
 const (
 	// timerMargin is the allowance for a late timer in a hold's deadline (H2).
 	timerMargin = 25 * time.Millisecond
-	// minReturnDelay is the time after a failover from which a session tries its earlier gateways again. returnJitter
-	// spreads the returns of sessions that failed over together.
-	minReturnDelay, returnJitter = 30 * time.Second, 150 * time.Second
 	// maxRetryHint bounds the retry delay that a server can demand. It is the longest that a gateway sends (H11).
 	maxRetryHint = time.Minute
 	// maxLease bounds the lease and the TTL that a server can grant, so that no deadline overflows.

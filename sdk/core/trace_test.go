@@ -95,6 +95,7 @@ func (p *replay) run(fields []string) {
 	}
 	if verb == "expect" {
 		p.labelled[subject] = p.expect(at, args)
+		p.checkFields(p.labelled[subject].Call, args)
 		return
 	}
 	for p.now < at {
@@ -120,6 +121,12 @@ func (p *replay) apply(verb, subject string, args map[string]string) {
 		req := Request{Owner: l, Name: subject, Wait: true, Warn: true, MaxSuspend: p.millis(args["max_suspend"])}
 		p.locks[subject] = l
 		p.step(func(out *Output) { l.Acquire = p.s.Acquire(p.now, req, out) })
+	case "try":
+		l := &lock{name: subject}
+		p.locks[subject] = l
+		p.step(func(out *Output) { l.Acquire = p.s.Acquire(p.now, Request{Owner: l, Name: subject}, out) })
+	case "cancel":
+		p.step(func(out *Output) { p.s.Cancel(p.now, p.locks[subject].Acquire, out) })
 	case "release":
 		p.step(func(out *Output) { p.s.Release(p.now, p.locks[subject].Acquire, out) })
 	case "check":
@@ -131,6 +138,7 @@ func (p *replay) apply(verb, subject string, args map[string]string) {
 	case "fail":
 		code := map[string]codes.Code{"429": codes.ResourceExhausted, "503": codes.Unavailable}[args["status"]]
 		f := rejection(code, args["reason"], p.millis(args["retry_after"]))
+		f.Detail.Shard = uint32(p.number(args["shard"]))
 		p.respond(r, &lockv1.Reply{Result: &lockv1.Reply_Failure{Failure: f}})
 	case "break":
 		p.step(func(out *Output) { p.s.Broken(p.now, r.Stream, refused, out) })
@@ -154,6 +162,19 @@ func (p *replay) expect(at Time, args map[string]string) tracedRequest {
 			p.Fatalf("%s: the client has sent %v", p.line, p.unmatched)
 		}
 		p.advance(limit)
+	}
+}
+
+// checkFields compares the fields of a request that a line gives.
+func (p *replay) checkFields(c *lockv1.Call, args map[string]string) {
+	a := c.GetAcquire()
+	for field, got := range map[string]any{
+		"fail_fast": c.FailFast, "first_attempt": a.GetFirstAttempt(), "seq": a.GetSeq(),
+		"first_incomplete_seq": a.GetFirstIncompleteSeq(),
+	} {
+		if want, ok := args[field]; ok && fmt.Sprint(got) != want {
+			p.Fatalf("%s: %s is %v", p.line, field, got)
+		}
 	}
 }
 
@@ -196,7 +217,7 @@ func (p *replay) record(send Send) {
 	for _, h := range c.GetKeepAlive().GetHolds() {
 		holds = append(holds, h.Name)
 	}
-	name := c.GetAcquire().GetName() + c.GetRelease().GetName()
+	name := c.GetAcquire().GetName() + c.GetRelease().GetName() + c.GetCancel().GetName()
 	tags := slices.Collect(maps.Keys(c.GetKeepAlive().GetTags()))
 	summary := summarize(strconv.Itoa(p.gateways[send.Stream]), method, name, tags, holds)
 	p.unmatched = append(p.unmatched, tracedRequest{send, p.now, summary})
@@ -208,10 +229,15 @@ func (p *replay) reply(c *lockv1.Call, args map[string]string) *lockv1.Reply {
 	case c.GetOpen() != nil:
 		r := &lockv1.OpenSessionResponse{SessionId: "s", TtlMs: lease}
 		return &lockv1.Reply{Result: &lockv1.Reply_Open{Open: r}}
+	case args["queued"] != "":
+		r := &lockv1.AcquireResponse{Queued: true, Tag: args["tag"]}
+		return &lockv1.Reply{Result: &lockv1.Reply_Acquire{Acquire: r}}
 	case c.GetAcquire() != nil:
 		p.lastToken++
 		r := &lockv1.AcquireResponse{Granted: true, Token: p.lastToken, Tag: args["tag"], LeaseForMs: lease}
 		return &lockv1.Reply{Result: &lockv1.Reply_Acquire{Acquire: r}}
+	case c.GetCancel() != nil:
+		return &lockv1.Reply{Result: &lockv1.Reply_Cancel{Cancel: &lockv1.CancelResponse{}}}
 	case c.GetRelease() != nil:
 		return &lockv1.Reply{Result: &lockv1.Reply_Release{Release: &lockv1.ReleaseResponse{}}}
 	}

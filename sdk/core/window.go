@@ -1,36 +1,74 @@
 package core
 
-import "container/list"
+import (
+	"container/list"
+	"slices"
+	"time"
 
-// A window limits the attempts in flight of one class of calls, and queues the other calls in FIFO order. An attempt
-// has its slot until it has a reply or is late, so calls to an unavailable shard do not keep others waiting.
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+)
+
+// This file follows the section Flow control of the client protocol, which gives the reasons for these values.
+const (
+	baseSlots    = 4
+	stalledSlots = 1
+	maxSlots     = 1024
+	creditTime   = 500 * time.Millisecond
+	slotTime     = 2 * time.Second
+)
+
+// A window limits the attempts in flight of some calls, and queues the other calls.
 //
-// The limit adapts like TCP's congestion window: a rejection for overload halves it, once for all attempts that were
-// in flight, and each success adds one. Queued calls cost the servers nothing, so the rate of rejections does not grow
-// with their number.
+// Beyond its base, it has as many slots as it has had responses within creditTime. By Little's law, those attempts add
+// at most creditTime to the servers' queues, however fast the servers are and however many clients they have.
 type window struct {
-	limit, maxLimit int
-	inUse           int
-	queue           list.List // of *call
+	shard       uint32 // the stalled shard whose calls it has, or 0
+	base, inUse int
+	credits     []Time // when they expire, ascending
 
-	shrunkAt Time
-	// setbacks counts the reductions since the latest success, and rejection is the cause of the latest.
-	setbacks  int
-	rejection failure
+	// started has the queued calls that continue or end earlier work, and fresh the others. Both are oldest first.
+	started, fresh list.List
+	// patience is how long a caller has waited in fresh before it gave up. It applies until patienceEnd.
+	patience    time.Duration
+	patienceEnd Time
+
+	// rejection tells the callers in the queue why they wait. It is nil if an attempt has succeeded since.
+	rejection *lockv1.Failure
 }
 
-func newWindow(limit int) window { return window{limit: limit, maxLimit: limit} }
+func (w *window) hasRoom(now Time) bool {
+	expired, _ := slices.BinarySearch(w.credits, now+1)
+	w.credits = w.credits[expired:]
+	return w.inUse < w.base+len(w.credits)
+}
 
-func (w *window) hasRoom() bool { return w.inUse < w.limit }
-
-// shrink handles the rejection of an attempt that was sent at the given time.
-func (w *window) shrink(f failure, sentAt, now Time) {
-	if sentAt >= w.shrunkAt {
-		w.limit, w.shrunkAt, w.rejection = max(min(w.limit, w.inUse)/2, 1), now+1, f
-		w.setbacks++
+func (w *window) addCredit(now Time) {
+	if w.base+len(w.credits) == maxSlots {
+		w.credits = w.credits[1:]
 	}
+	w.credits = append(w.credits, now+creditTime)
 }
 
-func (w *window) grow() {
-	w.limit, w.setbacks, w.rejection = min(w.limit+1, w.maxLimit), 0, failure{}
+func (w *window) queued() int { return w.started.Len() + w.fresh.Len() }
+
+func (w *window) idle() bool { return w.inUse+w.queued() == 0 }
+
+// next returns the queued call that gets the next slot. While callers give up in the queue, the oldest is about to do
+// so too, and serving it would waste the slot. One that has waited much longer evidently has no such limit.
+func (w *window) next(now Time) *call {
+	if first := w.started.Front(); first != nil {
+		return first.Value.(*call)
+	}
+	oldest := w.fresh.Front().Value.(*call)
+	if now < w.patienceEnd && now-oldest.queuedAt < 2*w.patience {
+		return w.fresh.Back().Value.(*call)
+	}
+	return oldest
+}
+
+// onAbandoned records that a caller has given up after waiting in fresh.
+func (w *window) onAbandoned(waited time.Duration, now Time) {
+	if now+waited > w.patienceEnd {
+		w.patience, w.patienceEnd = waited, now+waited
+	}
 }

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+	"google.golang.org/grpc/codes"
 )
 
 // acquireMany starts acquires of different locks whose names have a prefix.
@@ -34,7 +36,7 @@ func TestPendingCallsDoNotDelayRenewals(t *testing.T) {
 			inject(w)
 			w.acquireMany("wait", 60_000, true)
 			w.acquireMany("try", 5_000, false)
-			if sent := len(w.sent(isAcquire)) - 1; sent != 2*maxInFlight {
+			if sent := len(w.sent(isAcquire)) - 1; sent != baseSlots+1 {
 				t.Errorf("%d acquires are in flight", sent)
 			}
 			extend, _ := w.fast(lockv1.FastVerb_FAST_VERB_EXTEND)
@@ -50,28 +52,9 @@ func TestPendingCallsDoNotDelayRenewals(t *testing.T) {
 	}
 }
 
-func TestCallsToADeadShardDoNotBlockOthers(t *testing.T) {
-	w := openWorld(t, 3)
-	w.intercept = func(r *request) bool { return strings.HasPrefix(r.GetAcquire().GetName(), "dead") }
-	w.acquireMany("dead", 3*maxInFlight, true)
-	w.run(4 * hedgeDelay)
-	sent := len(w.requests)
-	for range 10 {
-		l := w.acquire(Request{Name: "a", Wait: true})
-		w.awaitResult(l, ResultGranted, tickInterval)
-		w.release(l)
-		w.awaitResult(l, ResultReleased, tickInterval)
-		w.run(hedgeDelay)
-	}
-	if repeats := len(w.requests) - sent; repeats > 11*maxInFlight {
-		t.Errorf("sent %d repeats in 10 s", repeats)
-	}
-}
-
 // Waits give up their slots once they are queued.
 func TestQueuedWaitsDoNotBlockOthers(t *testing.T) {
 	w := openWorld(t, 1)
-	w.s.calls.blocking, w.s.calls.prompt = newWindow(2), newWindow(2)
 	w.occupy("busy")
 	for range 10 {
 		w.acquire(Request{Name: "busy", Wait: true})
@@ -85,44 +68,21 @@ func TestQueuedWaitsDoNotBlockOthers(t *testing.T) {
 // The rate of rejected acquires does not grow with the number of callers, and all proceed after the overload.
 func TestWindowUnderOverload(t *testing.T) {
 	w := openWorld(t, 3)
+	overloaded := rejection(codes.ResourceExhausted, reason.Overloaded, time.Second)
 	w.reject(isAcquire, overloaded)
-	locks := w.acquireMany("", 2*maxInFlight, true)
+	locks := w.acquireMany("", 2*maxSlots, true)
 	w.run(2 * ttl)
 	sent := len(w.sent(isAcquire))
 	w.run(ttl)
-	if rejected := len(w.sent(isAcquire)) - sent; rejected == 0 || rejected > 10 || len(w.streams) != 1 {
+	if rejected := len(w.sent(isAcquire)) - sent; rejected == 0 || rejected > 10*baseSlots || len(w.streams) != 1 {
 		t.Errorf("sent %d acquires in a TTL, on %d streams", rejected, len(w.streams))
 	}
 	newcomer := w.acquire(Request{Name: "newcomer", Wait: true})
 	if got := w.awaitResult(newcomer, ResultRetrying, 0).Failure; got != overloaded {
 		t.Errorf("a queued caller got %v", got)
 	}
-	w.awaitResult(w.acquire(Request{Name: "try"}), ResultFailed, tickInterval)
 	w.intercept = nil
 	w.await("all grants", ttl, func() bool { return allHeld(locks) })
-}
-
-// Callers that give up while their acquires are in flight neither free the window nor hide the rejections from it.
-func TestWindowLimitsCallersThatGiveUp(t *testing.T) {
-	w := openWorld(t, 3)
-	w.s.calls.blocking = newWindow(4)
-	w.reject(isAcquire, overloaded)
-	for _, l := range w.acquireMany("", 100, true) {
-		w.cancel(l)
-	}
-	if sent := len(w.sent(isAcquire)); sent != 4 {
-		t.Errorf("sent %d acquires, want the window's 4", sent)
-	}
-	w.run(tickInterval)
-	if limit := w.s.calls.blocking.limit; limit != 2 {
-		t.Errorf("the window's limit is %d after the rejections, want 2", limit)
-	}
-	w.intercept = nil
-	w.run(ttl)
-	if inUse := w.s.calls.blocking.inUse; inUse != 0 {
-		t.Errorf("%d slots are still in use", inUse)
-	}
-	w.requireIdle()
 }
 
 // loseMany acquires n locks, and then pauses the session until they are lost.
@@ -138,30 +98,13 @@ func (w *world) loseMany(n int) []*lock {
 func TestReleasesAfterAMassLossAreBounded(t *testing.T) {
 	w := openWorld(t, 3)
 	locks := w.loseMany(500)
-	if sent := len(w.sent(isRelease)); sent != maxCleanups {
-		t.Errorf("%d releases are in flight, want %d", sent, maxCleanups)
+	if sent := len(w.sent(isRelease)); sent != baseSlots {
+		t.Errorf("%d releases are in flight, want %d", sent, baseSlots)
 	}
 	w.run(time.Second)
 	if sent := len(w.sent(isRelease)); sent != len(locks) {
 		t.Errorf("sent %d releases for %d holds", sent, len(locks))
 	}
-	w.requireIdle()
-}
-
-// K4: every cancel is sent at once and repeated until it succeeds, but the rate of repeats is bounded.
-func TestRepeatsOfCancelsAreBounded(t *testing.T) {
-	w := openWorld(t, 3)
-	w.intercept = func(r *request) bool { return isAcquire(r) || isCancel(r) }
-	locks := w.acquireMany("", 500, true)
-	for _, l := range locks {
-		w.cancel(l)
-	}
-	w.run(10 * hedgeDelay)
-	if repeats := len(w.sent(isCancel)) - len(locks); repeats <= 0 || repeats > 10*maxCleanups {
-		t.Errorf("sent %d repeats", repeats)
-	}
-	w.intercept = nil
-	w.run(ttl)
 	w.requireIdle()
 }
 
@@ -179,58 +122,82 @@ func TestReleasesOfLostHoldsOutlastAnOutage(t *testing.T) {
 	w.requireIdle()
 }
 
-// H9.
-func TestCancelsAreBounded(t *testing.T) {
-	w := openWorld(t, 3)
-	w.intercept = func(r *request) bool { return isAcquire(r) || isCancel(r) }
-	for batch := range 4 {
-		for _, l := range w.acquireMany(fmt.Sprint(batch, "/"), maxCancels/2, false) {
-			w.cancel(l)
+// stall makes the gateways treat the names with the prefix "dead" as those of a shard that does not respond.
+func (w *world) stall() {
+	stalled, timeout := rejection(codes.Unavailable, reason.ShardStalled, 0), rejection(codes.Unavailable, reason.NoLeader, 0)
+	stalled.Detail.Shard, timeout.Detail.Shard = 9, 9
+	w.intercept = func(r *request) bool {
+		dead := strings.HasPrefix(r.GetAcquire().GetName()+r.GetCancel().GetName()+r.GetRelease().GetName(), "dead")
+		if dead && r.FailFast {
+			w.fail(r, stalled)
+		} else if dead {
+			w.at(w.now+5*time.Second, func() { w.fail(r, timeout) })
 		}
-		w.run(2 * hedgeDelay)
+		return dead
 	}
-	if sent := len(w.sent(isCancel)); w.s.Len() != maxCancels || sent < 2*maxCancels {
-		t.Errorf("sent %d cancels, and still repeats %d", sent, w.s.Len())
+}
+
+func TestCallsToADeadShardDoNotBlockOthers(t *testing.T) {
+	w := openWorld(t, 3)
+	held := w.acquireMany("dead/held", maxSlots, true)
+	w.await("all grants", time.Second, func() bool { return allHeld(held) })
+	w.stall()
+	for _, l := range held {
+		w.release(l)
+	}
+	waiting := w.acquireMany("dead", 3*maxSlots, true)
+	w.run(time.Second)
+	sent := len(w.requests)
+	for range 10 {
+		l := w.acquire(Request{Name: "a", Wait: true})
+		w.awaitResult(l, ResultGranted, tickInterval)
+		w.release(l)
+		w.awaitResult(l, ResultReleased, tickInterval)
+		w.run(hedgeDelay)
+	}
+	if sent = len(w.requests) - sent; sent > 60 {
+		t.Errorf("sent %d requests in 30 s", sent)
+	}
+	w.intercept = nil
+	w.await("all grants", hedgeDelay, func() bool { return allHeld(waiting) })
+}
+
+// K4: however many acquires are abandoned during an outage, few need a cancel, and all of those complete after it.
+func TestCancelsAreBounded(t *testing.T) {
+	for name, inject := range map[string]func(*world){
+		"dead shard":      (*world).stall,
+		"silent gateways": func(w *world) { w.silence(w.endpoints...) },
+		"dead gateways":   func(w *world) { w.refuse(refused, w.endpoints...) },
+		"no replies":      func(w *world) { w.intercept = func(r *request) bool { return isAcquire(r) || isCancel(r) } },
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := openWorld(t, 3)
+			inject(w)
+			for range 300 {
+				locks := w.acquireMany("dead", 10, true)
+				w.run(time.Second)
+				for _, l := range locks {
+					w.cancel(l)
+				}
+			}
+			if w.s.Len() > 8*baseSlots {
+				t.Errorf("%d cancels are in progress", w.s.Len())
+			}
+			w.intercept = nil
+			w.heal()
+			w.run(3 * ttl)
+			w.requireIdle()
+		})
 	}
 }
 
 func TestNewAcquireFollowsTheReleaseOfItsLostHold(t *testing.T) {
 	w := openWorld(t, 1)
-	w.intercept = isRelease
 	locks := w.loseMany(100)
 	queued := locks[slices.IndexFunc(locks, func(l *lock) bool { return l.call.state == callQueued })]
-	sent := len(w.requests)
-	w.acquire(Request{Name: queued.name})
-	if got := w.requests[sent:]; len(got) != 2 || got[0].GetRelease().GetToken() != queued.token {
-		t.Errorf("sent %v, want the release and the acquire", got)
+	w.requests = nil
+	w.hold(Request{Name: queued.name})
+	if last := w.requests[len(w.requests)-1]; !isAcquire(last) {
+		t.Errorf("sent %v after the acquire", last)
 	}
-}
-
-// The cancels for an unavailable shard delay the cleanup in other shards for a bounded time, whatever their number.
-func TestCancelsDoNotStarveCleanup(t *testing.T) {
-	w := openWorld(t, 3)
-	kept := w.hold(Request{Name: "1a"})
-	unavailable := func(r *request) bool {
-		return strings.HasPrefix(r.GetAcquire().GetName(), "dead") || strings.HasPrefix(r.GetCancel().GetName(), "dead")
-	}
-	w.intercept = unavailable
-	for _, l := range w.acquireMany("dead", 1000, true) {
-		w.cancel(l)
-	}
-	w.run(5 * time.Second)
-	l := w.hold(Request{Name: "2a", MaxHold: time.Second})
-	w.intercept = func(r *request) bool {
-		if !isRelease(r) {
-			return unavailable(r)
-		}
-		w.intercept = unavailable
-		w.fail(r, noLeader)
-		return true
-	}
-	w.awaitResult(l, ResultLost, ttl)
-	w.await("the release", 2*ttl, func() bool {
-		_, held := w.model.Lease("2a", l.token)
-		return !held
-	})
-	w.requireHeld(kept)
 }

@@ -438,12 +438,12 @@ func (w *world) requireHeld(locks ...*lock) {
 func (w *world) requireIdle() {
 	w.Helper()
 	s := w.s
-	if s.Len()+len(s.acquires.incomplete)+len(s.acquires.lost) != 0 {
-		w.Errorf("%d acquires, incomplete %v, lost %v", s.Len(), s.acquires.incomplete, s.acquires.lost)
+	if s.Len()+len(s.acquires.incomplete) != 0 {
+		w.Errorf("%d acquires, incomplete %v", s.Len(), s.acquires.incomplete)
 	}
-	for i, win := range []*window{&s.calls.blocking, &s.calls.prompt, &s.calls.repeats, &s.calls.cleanup} {
-		if win.inUse != 0 || win.queue.Len() != 0 {
-			w.Errorf("window %d has %d slots in use and %d calls queued", i, win.inUse, win.queue.Len())
+	for i, win := range append([]*window{&s.calls.strict, &s.calls.fast}, s.calls.stalled...) {
+		if !win.idle() {
+			w.Errorf("window %d has %d slots in use and %d calls queued", i, win.inUse, win.queued())
 		}
 	}
 	for _, t := range s.timers.heap {
