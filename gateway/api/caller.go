@@ -23,6 +23,8 @@ type Caller struct {
 	// Identity is the name of the caller's entry in the access policy. It is empty if the cluster has no access
 	// control, and does not change during a stream.
 	Identity string
+	// FailFast is set if the client prefers a rejection of this unary call to a wait for a stalled shard.
+	FailFast bool
 }
 
 // Credential is the proof of identity that a client presented. The zero value means none.

@@ -271,12 +271,12 @@ func (v value) holdRefs(list protoreflect.List) (rule string) {
 	return ""
 }
 
-// readBody decodes a body that consists of one JSON object with known fields. A null value counts as unset.
+// readBody decodes a body of at most limit bytes.
 func readBody(w http.ResponseWriter, r *http.Request, fs fields, limit int64) error {
 	b, err := io.ReadAll(http.MaxBytesReader(w, r.Body, limit))
 	var tooBig *http.MaxBytesError
 	if errors.As(err, &tooBig) {
-		return invalid("", fmt.Sprintf("the body must be at most %d bytes", limit))
+		return errBodyTooLarge(limit)
 	}
 	if err != nil {
 		return invalid("", "the body could not be read: "+err.Error())
@@ -284,6 +284,15 @@ func readBody(w http.ResponseWriter, r *http.Request, fs fields, limit int64) er
 	if r.URL.RawQuery != "" {
 		return invalid("", "this call takes its fields in a JSON body, not in the query")
 	}
+	return fs.decode(b)
+}
+
+func errBodyTooLarge(limit int64) error {
+	return invalid("", fmt.Sprintf("the body must be at most %d bytes", limit))
+}
+
+// decode decodes a body that consists of one JSON object with known fields. A null value counts as unset.
+func (fs fields) decode(b []byte) error {
 	if !utf8.Valid(b) {
 		// encoding/json would substitute U+FFFD, yielding a different lock name.
 		return invalid("", "the body must be UTF-8")

@@ -20,7 +20,6 @@ import (
 	"context"
 	"io"
 	"net/http"
-	"slices"
 	"strconv"
 	"strings"
 
@@ -88,6 +87,15 @@ func (e endpoint) newRequest() (proto.Message, fields) {
 	return req.Interface(), fields{req}
 }
 
+// maxBody returns the limit of a request's body in bytes.
+func (e endpoint) maxBody() int64 {
+	if e.method == lockv1.LockService_KeepAlive_FullMethodName ||
+		e.method == lockv1.LockService_CloseSession_FullMethodName {
+		return maxSessionBody
+	}
+	return maxBody
+}
+
 func empty[Req proto.Message](Req, proto.Message) object { return nil }
 
 var endpoints = []endpoint{
@@ -108,11 +116,20 @@ var endpoints = []endpoint{
 	newEndpoint(http.MethodGet, lockv1.LockService_List_FullMethodName, listOut),
 }
 
+var endpointByName = func() map[string]endpoint {
+	byName := map[string]endpoint{}
+	for _, e := range endpoints {
+		byName[e.method.Name()] = e
+	}
+	return byName
+}()
+
 // New returns the handler. It is safe for concurrent use.
 func New(cfg Config) http.Handler {
 	h := &handler{cfg: cfg, origin: http.NewCrossOriginProtection()}
 	mux := http.NewServeMux()
 	mux.HandleFunc(prefix, h.call)
+	mux.HandleFunc(socketPath, h.upgrade)
 	for path, serve := range monitoring {
 		mux.HandleFunc(path, func(w http.ResponseWriter, r *http.Request) { serve(h, w, r) })
 	}
@@ -189,12 +206,11 @@ func plain(w http.ResponseWriter, code int, text string) {
 }
 
 func (h *handler) call(w http.ResponseWriter, r *http.Request) {
-	i := slices.IndexFunc(endpoints, func(e endpoint) bool { return e.method.Name() == r.URL.Path[len(prefix):] })
-	if i < 0 {
+	e, ok := endpointByName[r.URL.Path[len(prefix):]]
+	if !ok {
 		writeError(w, status.Errorf(codes.NotFound, "no such call %q", r.URL.Path))
 		return
 	}
-	e := endpoints[i]
 	if r.Method != e.httpMethod {
 		w.Header().Set("Allow", e.httpMethod)
 		writeErrorStatus(w, http.StatusMethodNotAllowed,
@@ -206,57 +222,65 @@ func (h *handler) call(w http.ResponseWriter, r *http.Request) {
 		writeError(w, status.Errorf(codes.PermissionDenied, "cross-origin requests are not allowed: %v", err))
 		return
 	}
+	if body, err := h.serveRequest(w, r, e); err != nil {
+		writeError(w, err)
+	} else {
+		// A grant is not undone if the write fails, because the client may have received the fencing token.
+		writeJSON(w, http.StatusOK, body)
+	}
+}
+
+// checkHeaders checks a request's cluster ID and credential, and sets the cluster ID of the response.
+func (h *handler) checkHeaders(w http.ResponseWriter, r *http.Request, method api.Method) error {
 	if h.cfg.Cluster != nil {
 		id, err := h.cfg.Cluster(r.Header.Values(lockv1.ClusterIDHeader))
 		if id != "" {
 			w.Header().Set(lockv1.ClusterIDHeader, id)
 		}
 		if err != nil {
-			writeError(w, err)
-			return
-		}
-	}
-	if err := h.invoke(w, r, e); err != nil {
-		writeError(w, err)
-	}
-}
-
-// invoke authenticates and decodes the request, calls the service and writes a successful response.
-func (h *handler) invoke(w http.ResponseWriter, r *http.Request, e endpoint) (err error) {
-	ctx, caller := r.Context(), api.HTTPCaller(r)
-	if h.cfg.Authenticate != nil {
-		if err := h.cfg.Authenticate(ctx, caller, e.method); err != nil {
 			return err
 		}
 	}
+	if h.cfg.Authenticate != nil {
+		return h.cfg.Authenticate(r.Context(), api.HTTPCaller(r), method)
+	}
+	return nil
+}
+
+// serveRequest authenticates and decodes a request, and returns the body of its response.
+func (h *handler) serveRequest(w http.ResponseWriter, r *http.Request, e endpoint) (object, error) {
+	err := h.checkHeaders(w, r, e.method)
+	if err != nil {
+		return nil, err
+	}
 	req, fs := e.newRequest()
-	switch {
-	case r.Method == http.MethodGet:
+	if r.Method == http.MethodGet {
 		err = readQuery(r, fs)
-	case e.method == lockv1.LockService_KeepAlive_FullMethodName,
-		e.method == lockv1.LockService_CloseSession_FullMethodName:
-		err = readBody(w, r, fs, maxSessionBody)
-	default:
-		err = readBody(w, r, fs, maxBody)
+	} else {
+		err = readBody(w, r, fs, e.maxBody())
 	}
 	if err != nil {
-		return err
+		return nil, err
 	}
+	return h.invoke(r.Context(), api.HTTPCaller(r), e, req)
+}
+
+// invoke calls the service and returns the body of the response. ctx ends when the client abandons the call.
+func (h *handler) invoke(ctx context.Context, caller api.Caller, e endpoint, req proto.Message) (object, error) {
 	acquire, isAcquire := req.(*lockv1.AcquireRequest)
 	if wait := acquire.GetWaitMs(); wait > maxWaitMS {
-		return fieldError("wait_ms", integerBounds["wait_ms"].rule(strconv.FormatUint(wait, 10)))
+		return nil, fieldError("wait_ms", integerBounds["wait_ms"].rule(strconv.FormatUint(wait, 10)))
 	}
 	resp, err := h.cfg.Service.Call(ctx, caller, e.method, req)
 	if isAcquire && ctx.Err() != nil {
 		resp.Discard()
-		// A client that only half-closed its socket still reads, and must not see an empty 200.
-		return status.FromContextError(ctx.Err()).Err()
+		// A client that has aborted the call, or only half-closed its connection, still reads.
+		return nil, status.FromContextError(ctx.Err()).Err()
 	}
-	if err == nil {
-		// A grant is not undone if the write fails, because the client may have received the fencing token.
-		writeJSON(w, http.StatusOK, e.encode(req, resp.Message))
+	if err != nil {
+		return nil, err
 	}
-	return err
+	return e.encode(req, resp.Message), nil
 }
 
 func writeJSON(w http.ResponseWriter, code int, body object) {
@@ -280,25 +304,27 @@ func writeError(w http.ResponseWriter, err error) { writeErrorStatus(w, 0, err) 
 
 // writeErrorStatus writes a gRPC status error. An HTTP status of 0 selects the standard one.
 func writeErrorStatus(w http.ResponseWriter, code int, err error) {
-	st, d := status.Convert(err), new(lockv1.ErrorDetail)
-	for _, detail := range st.Details() {
-		if detail, ok := detail.(*lockv1.ErrorDetail); ok {
-			d = detail
-		}
-	}
-	standard := cmp.Or(httpStatuses[st.Code()], httpStatuses[codes.Unknown])
-	if code = cmp.Or(code, standard.code); code == http.StatusUnauthorized {
+	f := lockv1.FailureOf(err)
+	standard, body := failureOut(f)
+	if code = cmp.Or(code, standard); code == http.StatusUnauthorized {
 		w.Header().Set("WWW-Authenticate", "Bearer")
 		w.Header().Set("Connection", "close") // a new client certificate needs a new handshake
 	}
-	if d.RetryAfterMs > 0 {
-		w.Header().Set("Retry-After", strconv.FormatUint((d.RetryAfterMs+999)/1000, 10))
+	if ms := f.GetDetail().GetRetryAfterMs(); ms > 0 {
+		w.Header().Set("Retry-After", strconv.FormatUint((ms+999)/1000, 10))
 	}
-	writeJSON(w, code, object{{"error", object{
-		{"code", standard.name}, {"message", st.Message()}, {"field", d.Field},
-		{"reason", cmp.Or(d.Reason, standard.name)}, {"retry_after_ms", d.RetryAfterMs},
-		{"limit_name", nonzero(d.LimitName)}, {"limit_value", nonzero(d.LimitValue)},
-	}}})
+	writeJSON(w, code, body)
+}
+
+// failureOut returns the standard HTTP status and the JSON shape of a failure.
+func failureOut(f *lockv1.Failure) (code int, body object) {
+	standard, d := cmp.Or(httpStatuses[codes.Code(f.Code)], httpStatuses[codes.Unknown]), f.GetDetail()
+	return standard.code, object{{"error", object{
+		{"code", standard.name}, {"message", f.Message}, {"field", d.GetField()},
+		{"reason", cmp.Or(d.GetReason(), standard.name)}, {"retry_after_ms", d.GetRetryAfterMs()},
+		{"limit_name", nonzero(d.GetLimitName())}, {"limit_value", nonzero(d.GetLimitValue())},
+		{"shard", nonzero(d.GetShard())},
+	}}}
 }
 
 // httpStatuses has the standard HTTP status and the canonical name of each gRPC code.

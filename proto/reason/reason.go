@@ -118,6 +118,8 @@ const (
 	OutcomeUnknown = "OUTCOME_UNKNOWN"
 	// ShuttingDown means that the gateway is shutting down; use another one.
 	ShuttingDown = "SHUTTING_DOWN"
+	// UpgradeRequired means that a request for the socket arrived without its upgrade headers, usually through a proxy.
+	UpgradeRequired = "UPGRADE_REQUIRED"
 	// Internal means that the server reached an unexpected state.
 	Internal = "INTERNAL"
 )

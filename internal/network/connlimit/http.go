@@ -30,6 +30,8 @@ func ConfigureHTTP(s *http.Server) {
 	s.ConnState = func(c net.Conn, state http.ConnState) {
 		if state == http.StateIdle {
 			unwrap(c).reset(0, headerWeight)
+		} else if state == http.StateHijacked {
+			unwrap(c).reset(0, 0)
 		}
 	}
 	next := s.Handler
