@@ -58,7 +58,7 @@ func (b backend) lockCall(
 	arrived := time.Now()
 	in := core.Input{Kind: core.CallStarted, Caller: caller.String(), Request: req}
 	in.Owner = shard.OwnerOf(caller.Identity)
-	in.OverQuota = quota.Deferred(ctx)
+	in.OverQuota, in.FailFast = quota.Deferred(ctx), caller.FailFast
 	if acquire, ok := req.(*lockv1.AcquireRequest); ok && acquire.RequestId == "" && acquire.Seq == 0 {
 		var id [16]byte
 		rand.Read(id[:]) // never fails
