@@ -153,13 +153,16 @@ upgrade-test: build ## Upgrade a cluster under load to a build with a new log co
 	$(TEST_BIN) -timeout 20m ./ops/test/e2e -run '^TestFleetUpgrade$$' -args -upgrade
 
 ##@ Test scale and measure speed on an idle machine (see ops/test/README.md and ops/bench/README.md)
-.PHONY: fleet sim-scale sdk-scale sdk-waiters security-cost placement-sim bench bench-docs
+.PHONY: fleet sim-scale sdk-overload sdk-scale sdk-waiters security-cost placement-sim bench bench-docs
 
 fleet: build ## The fleet scenarios that begin with RUN (all), sized by the cores; ARGS=-full for the full size
 	$(TEST_BIN) -timeout 0 ./ops/test/e2e -run '^TestFleet$(RUN)' -args -fleet $(ARGS)
 
 sim-scale: ## The simulated scale scenarios that begin with RUN (all)
 	go test -count=1 -v -timeout 0 ./ops/test/sim -run '^TestScale$(RUN)' -args -scale $(ARGS)
+
+sdk-overload: build sdk-tools ## Offer three times the sustainable rate with each SDK for two minutes (needs root)
+	$(TEST_BIN) -timeout 0 -parallel 1 ./ops/test/conformance -run '^TestOverload$$' -args -overload 2m $(ARGS)
 
 sdk-scale: build sdk-tools ## Check that CLIENTS (120) clients of the HTTP SDKs keep 1,667 locks each for DURATION (5m)
 	$(TEST_BIN) -timeout 0 ./ops/test/conformance -run '^TestFleetOfClients$$' \

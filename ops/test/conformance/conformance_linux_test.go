@@ -57,7 +57,7 @@ func newWorld(c *cluster.Cluster, hosts ...int) *world {
 func (w *world) start(specs []cluster.NodeSpec, initFlags ...string) {
 	w.AddNodes(specs...)
 	for _, n := range specs {
-		if w.CA != nil {
+		if w.CA != nil && n.IP != "" {
 			w.IssueNode(n.Name, n.IP, hostName)
 		}
 	}

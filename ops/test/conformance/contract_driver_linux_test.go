@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"runtime"
+	"strings"
 	"sync"
 	"time"
 
@@ -95,6 +96,8 @@ func outcomeOf(err error) outcome {
 		return errInvalid
 	case errors.Is(err, mortise.ErrDenied):
 		return errDenied
+	case errors.Is(err, mortise.ErrQuota):
+		return errQuota
 	case errors.Is(err, mortise.ErrHeld):
 		return errHeld
 	case errors.Is(err, mortise.ErrUnavailable):
@@ -154,7 +157,8 @@ func (c *goCall) run(ctx context.Context) error {
 
 func (c *goCall) open(ctx context.Context) (err error) {
 	cfg := mortise.Config{
-		Endpoints: []string{c.Endpoint}, SessionTTL: c.TTL.duration(), AllowPlaintextToken: c.AllowPlaintextToken,
+		Endpoints: strings.Split(c.Endpoint, ","), SessionTTL: c.TTL.duration(),
+		AllowPlaintextToken: c.AllowPlaintextToken,
 	}
 	if c.CAFile != "" {
 		cfg.TLSFiles = &mortise.TLSFiles{CA: c.CAFile}

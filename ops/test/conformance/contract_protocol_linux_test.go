@@ -47,7 +47,7 @@ type request struct {
 	In uint64 `json:"in,omitempty"`
 
 	// The settings of opOpen.
-	Endpoint            string `json:"endpoint,omitempty"`
+	Endpoint            string `json:"endpoint,omitempty"` // or several, separated by commas
 	TTL                 millis `json:"ttl_ms,omitempty"`
 	CAFile              string `json:"ca_file,omitempty"`
 	Token               string `json:"token,omitempty"`
@@ -55,7 +55,7 @@ type request struct {
 	AllowPlaintextToken bool   `json:"allow_plaintext_token,omitempty"`
 
 	// The arguments of an acquire.
-	Name       string   `json:"name,omitempty"`
+	Name       string   `json:"name"`
 	Names      []string `json:"names,omitempty"`
 	Try        bool     `json:"try,omitempty"`
 	Timeout    millis   `json:"timeout_ms,omitempty"`
@@ -101,6 +101,7 @@ const (
 	errLost        outcome = "lost"
 	errInvalid     outcome = "invalid"
 	errDenied      outcome = "denied"
+	errQuota       outcome = "quota"
 	errClosed      outcome = "closed"
 	errCancelled   outcome = "cancelled"
 )

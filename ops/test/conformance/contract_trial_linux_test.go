@@ -73,7 +73,14 @@ func (b *testbed) startDriver(t *testing.T, l language) *contractDriver {
 	b.starting.Lock()
 	defer b.starting.Unlock()
 	l.driver = contractDrivers[l.name]
-	args := b.dns.serve(t, l).driver
+	d := startContractDriver(t, l, b.dns.serve(t, l).driver)
+	if err := b.try(t, d, func(t *trial) { t.open(request{}).works() }); err != nil {
+		t.Fatal(err)
+	}
+	return d
+}
+
+func startContractDriver(t *testing.T, l language, args []string) *contractDriver {
 	cmd := exec.Command(args[0], args[1:]...)
 	cmd.Dir, cmd.Env = filepath.Join(stage, l.dir), append(os.Environ(), contractDriverEnv+"=1")
 	in, err := cmd.StdinPipe()
@@ -86,10 +93,16 @@ func (b *testbed) startDriver(t *testing.T, l language) *contractDriver {
 	}
 	d := &contractDriver{Process: cluster.StartProcess(t, l.name, cmd), sdk: l, in: in}
 	go d.readReplies(out)
-	if err := b.try(t, d, func(t *trial) { t.open(request{}).works() }); err != nil {
-		t.Fatal(err)
-	}
 	return d
+}
+
+// send starts a call that belongs to no trial.
+func (d *contractDriver) send(r request) *call {
+	r.ID = lastID.Add(1)
+	c := &call{request: r, sent: time.Now(), entries: make(chan uint64, 16), done: make(chan struct{})}
+	d.calls.Store(r.ID, c)
+	json.NewEncoder(d.in).Encode(r) // if the process has exited, the wait for the reply fails
+	return c
 }
 
 func (d *contractDriver) readReplies(out io.Reader) {
@@ -215,10 +228,9 @@ type call struct {
 
 // send starts a call. Its lock is by default that of the trial.
 func (t *trial) send(r request) *call {
-	r.ID, r.Name = lastID.Add(1), cmp.Or(r.Name, t.name)
-	c := &call{request: r, t: t, sent: time.Now(), entries: make(chan uint64, 16), done: make(chan struct{})}
-	t.driver.calls.Store(r.ID, c)
-	json.NewEncoder(t.driver.in).Encode(r) // if the process has exited, the wait for the reply fails
+	r.Name = cmp.Or(r.Name, t.name)
+	c := t.driver.send(r)
+	c.t = t
 	return c
 }
 

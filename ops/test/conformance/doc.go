@@ -6,6 +6,11 @@
 //   - TestLinks requires that the SDKs keep their locks while one link between nodes drops all packets.
 //   - TestLateRenewals requires the same under faults that no server diagnoses or repairs.
 //   - TestSurvival cuts off, kills and removes a region while locks with the survival goal region are held.
+//   - TestBursts starts thousands of calls at once in a process that must keep another lock.
+//   - TestOverload offers three times the sustainable rate.
+//   - TestDeadShard requires that calls for a shard without a quorum displace neither other calls nor renewals.
+//   - TestCuts ends connections by a proxy, by reloads of nginx and by a rolling restart.
+//   - TestCredentials has tokens that expire or are revoked while their connections are open.
 //   - TestDials counts the connections that the SDKs open during short and long outages.
 //   - TestBalancers measures how many holds are lost behind a shared load balancer with a silent gateway.
 //   - TestProxies runs the SDKs through nginx and HAProxy, as docs/operate/proxies.md configures them.
@@ -16,13 +21,13 @@
 //   - TestFleetOfClients holds 200,000 locks through a node restart, and TestFleetOfWaiters has 10,000 waiters.
 //   - TestSDKs runs the own tests and the guides of the Python and TypeScript SDKs, and TestPackages their linters.
 //
-// TestConformance, TestNetwork and TestSDKs use TLS. Most others read the traffic, and do not. The flag
-// -sdks selects the drivers, as in -sdks=python,asyncio.
+// TestConformance, TestNetwork, TestSDKs and those from TestBursts to TestCredentials use TLS. Most others read the
+// traffic, and do not. The flag -sdks selects the drivers, as in -sdks=python,asyncio.
 //
 // # Drivers
 //
 // The drivers of TestContract make single calls on many clients, and contract_protocol_linux_test.go defines their
-// protocol. All other tests use the following one, which records when a client acts as holder.
+// protocol. Tests with one client per process use the following one, which records when a client acts as holder.
 //
 // A driver is a program that wraps one client. Its arguments are the client name and the TTL in milliseconds; all other
 // settings come from the SDK's environment variables. It reads commands from stdin and writes events to stdout, as

@@ -51,7 +51,7 @@ class Runner {
 
 // TestKilledRunner requires that the SDKs' test helpers leave neither a server nor a file behind.
 func TestKilledRunner(t *testing.T) {
-	install(t)
+	install(t, python, typescript, java)
 	source := filepath.Join(t.TempDir(), "Runner.java")
 	os.WriteFile(source, []byte(javaRunner), 0o600)
 	runners := map[string][]string{

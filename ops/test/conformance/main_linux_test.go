@@ -1,6 +1,7 @@
 package conformance
 
 import (
+	"errors"
 	"flag"
 	"fmt"
 	"os"
@@ -38,28 +39,41 @@ func TestMain(m *testing.M) {
 		}
 		return
 	}
-	var err error
-	if stage, err = os.MkdirTemp("", "mortise-sdks-"); err != nil {
+	flag.StringVar(&stage, "stage", "", "an absolute path that keeps the installed SDKs; delete it when they change")
+	flag.Parse()
+	if stage == "" {
+		var err error
+		if stage, err = os.MkdirTemp("", "mortise-sdks-"); err != nil {
+			panic(err)
+		}
+		defer os.RemoveAll(stage)
+	} else if err := os.MkdirAll(stage, 0o700); err != nil {
 		panic(err)
 	}
-	defer os.RemoveAll(stage)
 	cluster.Main(m)
 }
 
-// installScript fills the stage. It compiles the TypeScript tests and guide against the package as published.
-const installScript = `
-cd "$REPOSITORY/sdk"
+// These scripts fill the stage from the directory sdk.
+const installPython = `
+rm -rf "$STAGE/source"
 cp -R python "$STAGE/source" # the build writes to it
 rm -rf "$STAGE/source/build" # pip would prefer the output of an earlier install to the source
 "$REPOSITORY/` + pythonTools + `pip" install -q --disable-pip-version-check --no-index --no-build-isolation \
 	--no-deps --target "$STAGE/python" "$STAGE/source"
 cp -R "$REPOSITORY/` + pythonTools + `"../lib/python*/site-packages/h11 "$STAGE/python" # needs no network
 cp python/tests/*.py python/pyproject.toml "$STAGE/python"
+`
+
+const installJava = `
 MAVEN_OPTS="-XX:TieredStopAtLevel=1 $MAVEN_OPTS" mvn --batch-mode --quiet -f java/client \
 	dependency:unpack-dependencies -DincludeScope=runtime \
-	-DoutputDirectory="$STAGE/java" -DmarkersDirectory="$STAGE/markers"
+	-DoutputDirectory="$STAGE/java" -DmarkersDirectory="$STAGE/java/markers"
 javac -encoding UTF-8 -cp "$STAGE/java" -d "$STAGE/java" \
 	$(find java/client/src/main/java/io java/client/src/test/java/conformance -type f)
+`
+
+// installNode compiles the TypeScript tests and guide against the package as published.
+const installNode = `
 cp -R typescript/test/* testdata/traces "$STAGE/node"
 cd typescript
 mkdir -p "$STAGE/node/node_modules/mortise-lock"
@@ -71,30 +85,48 @@ echo '{"type":"module"}' > package.json
 node_modules/typescript/bin/tsc --strict --skipLibCheck --target es2022 --module nodenext *.ts
 `
 
-var installOnce = sync.OnceValue(func() error {
+// installers fill one subdirectory of the stage each.
+var installers = map[string]func() error{
+	python.dir:     sync.OnceValue(func() error { return fillStage(python.dir, installPython) }),
+	java.dir:       sync.OnceValue(func() error { return fillStage(java.dir, installJava) }),
+	typescript.dir: sync.OnceValue(func() error { return fillStage(typescript.dir, installNode) }),
+}
+
+func fillStage(subdirectory, script string) error {
+	dir := filepath.Join(stage, subdirectory)
+	marker := filepath.Join(dir, ".installed")
+	if _, err := os.Stat(marker); err == nil {
+		return nil
+	}
 	root, err := filepath.Abs(repository)
-	if err != nil {
+	if err := errors.Join(err, os.RemoveAll(dir), os.MkdirAll(dir, 0o700)); err != nil {
 		return err
 	}
-	os.Mkdir(filepath.Join(stage, "node"), 0o700)
-	for i, program := range guidePrograms("typescript", "ts") {
-		os.WriteFile(filepath.Join(stage, "node", fmt.Sprint("guide", i, ".ts")), []byte(program), 0o600)
+	if subdirectory == typescript.dir {
+		for i, program := range guidePrograms("typescript", "ts") {
+			os.WriteFile(filepath.Join(dir, fmt.Sprint("guide", i, ".ts")), []byte(program), 0o600)
+		}
 	}
-	cmd := exec.Command("sh", "-ec", installScript)
-	cmd.Env = append(os.Environ(), "REPOSITORY="+root, "STAGE="+stage)
+	cmd := exec.Command("sh", "-ec", script)
+	cmd.Dir, cmd.Env = filepath.Join(root, "sdk"), append(os.Environ(), "REPOSITORY="+root, "STAGE="+stage)
 	if out, err := cmd.CombinedOutput(); err != nil {
-		return fmt.Errorf("installing the SDKs: %w\n%s", err, out)
+		return fmt.Errorf("installing the SDK for %s: %w\n%s", subdirectory, err, out)
 	}
-	return nil
-})
+	return os.WriteFile(marker, nil, 0o600)
+}
 
-// install fills the stage, or skips the test if a toolchain is missing.
-func install(t *testing.T) {
+// install puts the given SDKs on the stage, by default those of -sdks. It skips the test if a toolchain is missing.
+func install(t *testing.T, sdks ...language) {
 	t.Helper()
 	requireTools(t, "python3", "node", "npm", filepath.Join(repository, "sdk/typescript/node_modules/.bin/tsc"),
 		"java", "javac", "mvn", filepath.Join(repository, pythonTools, "pip"))
-	if err := installOnce(); err != nil {
-		t.Fatal(err)
+	if len(sdks) == 0 {
+		sdks = httpLanguages()
+	}
+	for _, l := range sdks {
+		if err := installers[l.dir](); err != nil {
+			t.Fatal(err)
+		}
 	}
 }
 

@@ -117,6 +117,16 @@ func (p *proxy) set(c condition, gateways ...string) {
 	p.changed.Broadcast()
 }
 
+// cut closes all open connections, and returns their number.
+func (p *proxy) cut() int {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for client := range p.gatewayOf {
+		client.Close()
+	}
+	return len(p.gatewayOf)
+}
+
 func (p *proxy) hasStalled() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

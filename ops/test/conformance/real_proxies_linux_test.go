@@ -3,6 +3,7 @@ package conformance
 import (
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -33,10 +34,12 @@ const (
 // documentedProxy is a configuration in docs/operate/proxies.md.
 type documentedProxy struct{ heading, program, pathPrefix string }
 
+var documentedNginx = documentedProxy{"nginx", nginx, "/locks"}
+
 var documentedProxies = []documentedProxy{
 	{"HAProxy for TCP", haproxy, ""},
 	{"HAProxy for HTTP", haproxy, "/locks"},
-	{"nginx", nginx, "/locks"},
+	documentedNginx,
 }
 
 // proxiesBlock returns the first code block under a heading of the page.
@@ -56,12 +59,18 @@ func withoutTLS(config string) string {
 	return strings.NewReplacer("https://", "http://", "grpcs://", "grpc://").Replace(config)
 }
 
-// start runs the proxy at an address of the nodes' namespace.
-func (p documentedProxy) start(w *world, ip string) {
-	t, region, dir := w.T, w.net.Regions[0], w.T.TempDir()
-	config := strings.NewReplacer("10.0.0.10:", ip+":", "10.0.0.1:", region.Addrs[0]+":",
-		"10.0.0.2:", region.Addrs[1]+":", "10.0.0.3:", region.Addrs[2]+":",
-		"/etc/mortise/ca.crt", w.CAFile(), "/etc/mortise", dir).Replace(proxiesBlock(t, p.heading))
+// config returns the configuration for a proxy at two addresses of one IP, and writes its certificate to dir.
+func (p documentedProxy) config(w *world, dir, grpcAddr, httpAddr string) string {
+	t := w.T
+	ip, _, _ := net.SplitHostPort(httpAddr)
+	replacements := []string{
+		"10.0.0.10:7420", grpcAddr, "10.0.0.10:7421", httpAddr, "/etc/mortise/ca.crt", w.CAFile(), "/etc/mortise", dir,
+	}
+	for i, s := range w.Servers {
+		documented := fmt.Sprint("10.0.0.", i+1)
+		replacements = append(replacements, documented+":7420", s.GRPC, documented+":7421", s.HTTP)
+	}
+	config := strings.NewReplacer(replacements...).Replace(proxiesBlock(t, p.heading))
 	if w.CA == nil {
 		config = withoutTLS(config)
 	} else {
@@ -71,7 +80,13 @@ func (p documentedProxy) start(w *world, ip string) {
 		}
 		os.WriteFile(filepath.Join(dir, "proxy.pem"), slices.Concat(pair.Cert, pair.Key), 0o600)
 	}
-	file := filepath.Join(dir, "config")
+	return config
+}
+
+// start runs the proxy at an address of the nodes' namespace.
+func (p documentedProxy) start(w *world, ip string) {
+	t, region, dir := w.T, w.net.Regions[0], w.T.TempDir()
+	config, file := p.config(w, dir, ip+":7420", ip+":7421"), filepath.Join(dir, "config")
 	args := []string{"-f", file}
 	if p.program == nginx {
 		config, args = fmt.Sprintf(nginxMain, config), []string{"-p", dir, "-e", "stderr", "-c", file}

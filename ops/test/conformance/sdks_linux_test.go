@@ -90,7 +90,7 @@ func (s shell) checkGuide(program, sql []string) {
 
 // TestSDKs runs the tests and guides of the Python and TypeScript SDKs against a node with TLS and an access policy.
 func TestSDKs(t *testing.T) {
-	install(t)
+	install(t, python, typescript)
 	t.Parallel()
 	c := cluster.StartSecure(t, cluster.NodeSpec{Name: "n1", ExtraConfig: "auth: {superusers: [admin]}\n"})
 	var (
@@ -142,7 +142,7 @@ func TestSDKs(t *testing.T) {
 
 // TestPackages runs the linters of the Python and TypeScript SDKs, and checks the licences of what users install.
 func TestPackages(t *testing.T) {
-	install(t)
+	install(t, python, typescript)
 	root, _ := filepath.Abs(repository)
 	tools := filepath.Join(root, pythonTools) + "/"
 	s := shell{t, filepath.Join(root, "sdk/python"), nil}

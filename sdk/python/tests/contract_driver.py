@@ -18,6 +18,7 @@ OUTCOMES = {
     mortise.LostError: "lost",
     mortise.InvalidError: "invalid",
     mortise.DeniedError: "denied",
+    mortise.QuotaError: "quota",
     KeyboardInterrupt: "cancelled",
     asyncio.CancelledError: "cancelled",
 }
@@ -50,7 +51,7 @@ class BaseCall:
         settings = {key: self.request.get(key) for key in ("ca_file", "token", "allow_plaintext_token")}
         if self.request.get("hanging_token"):
             settings["token"] = hanging_token
-        self.client = kind([self.request["endpoint"]], **self.options, **settings)
+        self.client = kind(self.request["endpoint"].split(","), **self.options, **settings)
 
     def entered(self, grant):
         self.grant = grant

@@ -33,6 +33,7 @@ const outcomes: Record<string, string> = {
   LostError: "lost",
   InvalidError: "invalid",
   DeniedError: "denied",
+  QuotaError: "quota",
   AbortError: "cancelled",
 };
 const calls = new Map<number, Call>();
@@ -118,7 +119,7 @@ class Call {
   open() {
     const r = this.request;
     this.client = new Client({
-      endpoints: [r.endpoint],
+      endpoints: r.endpoint.split(","),
       ttlMs: r.ttl_ms,
       caFile: r.ca_file,
       token: r.hanging_token ? () => sleep(60_000, "late") : r.token,

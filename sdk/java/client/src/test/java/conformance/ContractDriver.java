@@ -34,6 +34,7 @@ public final class ContractDriver {
             "InvalidRequestException", "invalid",
             "IllegalArgumentException", "invalid",
             "DeniedException", "denied",
+            "QuotaException", "quota",
             "CancellationException", "cancelled");
 
     private final Json request;
@@ -155,7 +156,8 @@ public final class ContractDriver {
     }
 
     private void open() {
-        ClientBuilder builder = MortiseClient.builder().endpoints(request.string("endpoint")).ttl(duration("ttl_ms"));
+        String[] endpoints = request.string("endpoint").split(",");
+        ClientBuilder builder = MortiseClient.builder().endpoints(endpoints).ttl(duration("ttl_ms"));
         if (!request.string("ca_file").isEmpty()) {
             builder.caFile(Path.of(request.string("ca_file")));
         }

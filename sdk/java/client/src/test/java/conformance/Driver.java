@@ -19,6 +19,7 @@ import java.util.Locale;
 import java.util.Map;
 import java.util.concurrent.CancellationException;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
 import java.util.concurrent.locks.LockSupport;
 
 /** The conformance driver. ops/test/conformance/doc.go defines its protocol. */
@@ -44,9 +45,7 @@ public final class Driver {
                 Driver acquire = new Driver(Json.parse(line));
                 if (acquire.command.string("op").equals("acquire")) {
                     acquires.put(acquire.command.number("id"), acquire);
-                    Thread thread = new Thread(() -> acquire.hold(client));
-                    thread.start();
-                    acquire.stop.thenRun(thread::interrupt);
+                    acquire.start(client);
                 } else {
                     acquires.remove(acquire.command.number("id")).stop.complete(null);
                 }
@@ -85,25 +84,45 @@ public final class Driver {
         return options.withTimeout(Duration.ofMillis(command.bool("try") ? 0 : command.number("timeout_ms")));
     }
 
-    private void hold(MortiseClient client) {
-        Grant grant;
-        try {
-            // The grant of a blocking call would belong to this thread, and close would not free it.
-            CompletableFuture<Grant> acquire = client.lockAsync(command.string("name"), options());
-            stop.thenRun(() -> acquire.cancel(false));
-            grant = acquire.join();
-        } catch (RuntimeException e) {
-            boolean expected = e instanceof CancellationException
-                    || e.getCause() instanceof LockHeldException
-                    || e.getCause() instanceof UnavailableException;
-            emit("abandoned", now(), expected ? Map.of() : Map.of("error", e.toString()));
+    private void start(MortiseClient client) {
+        // The grant of a blocking call would belong to its thread, and close would not free it.
+        CompletableFuture<Grant> acquire = client.lockAsync(command.string("name"), options());
+        stop.thenRun(() -> acquire.cancel(false));
+        acquire.whenComplete((grant, error) -> {
+            if (error == null) {
+                granted(grant);
+            } else {
+                abandoned(error instanceof CompletionException ? error.getCause() : error);
+            }
+        });
+    }
+
+    private void abandoned(Throwable e) {
+        boolean expected = e instanceof CancellationException
+                || e instanceof LockHeldException
+                || e instanceof UnavailableException;
+        emit("abandoned", now(), expected ? Map.of() : Map.of("error", e.toString()));
+    }
+
+    private void granted(Grant grant) {
+        long since = now();
+        emit("granted", since, Map.of("token", grant.token(), "lost", !grant.isValid()));
+        grant.onSuspect(() -> emit("suspect", now(), Map.of()));
+        if (command.bool("signal") && command.number("max_suspend_ms") == 0) {
+            // A burst has too many holds to give each a thread.
+            nextSignal(grant).thenAccept(at -> release(grant, at));
             return;
         }
-        long heldUntil = now();
-        emit("granted", heldUntil, Map.of("token", grant.token(), "lost", !grant.isValid()));
-        grant.onSuspect(() -> emit("suspect", now(), Map.of()));
+        Thread thread = new Thread(() -> hold(grant, since));
+        thread.setDaemon(false);
+        thread.start();
+        stop.thenRun(thread::interrupt);
+    }
+
+    private void hold(Grant grant, long since) {
+        long heldUntil = since;
         while (true) {
-            heldUntil = command.bool("signal") ? awaitSignal(grant) : poll(grant, heldUntil);
+            heldUntil = command.bool("signal") ? nextSignal(grant).join() : poll(grant, heldUntil);
             if (!reason.equals("suspended")) {
                 break;
             }
@@ -122,15 +141,17 @@ public final class Driver {
         reason = cause == null ? "" : cause.lossReason().name().toLowerCase(Locale.ROOT);
     }
 
-    /** Waits for a notification or the release command, and returns its time. */
-    private long awaitSignal(Grant grant) {
+    /** Returns the time of the next notification or of the release command. */
+    private CompletableFuture<Long> nextSignal(Grant grant) {
         record Signal(long at, LockLostException cause) {}
         CompletableFuture<Signal> signal = new CompletableFuture<>();
         stop.thenRun(() -> signal.complete(new Signal(now(), null)));
-        try (Grant.Subscription subscription = grant.onLost(cause -> signal.complete(new Signal(now(), cause)))) {
-            setReason(signal.join().cause());
-            return signal.join().at();
-        }
+        Grant.Subscription subscription = grant.onLost(cause -> signal.complete(new Signal(now(), cause)));
+        return signal.thenApply(first -> {
+            subscription.close();
+            setReason(first.cause());
+            return first.at();
+        });
     }
 
     /** Checks the grant until it is invalid or the release command arrives. It returns the time of the last success. */

@@ -1,0 +1,208 @@
+package conformance
+
+import (
+	"fmt"
+	"sync"
+	"testing"
+	"time"
+
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/ops/test/cluster"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+)
+
+// hedgeDelay is hedge_delay of docs/reference/client-protocol.md.
+const hedgeDelay = 3 * time.Second
+
+// TestDeadShard requires that the calls for a shard without a quorum displace neither other calls nor renewals.
+func TestDeadShard(t *testing.T) {
+	install(t)
+	t.Run("renewals", renewalsBesideDeadShard)
+	t.Run("calls", func(t *testing.T) {
+		for _, l := range languages {
+			t.Run(l.name, func(t *testing.T) {
+				t.Parallel()
+				callsBesideDeadShard(t, l)
+			})
+		}
+	})
+}
+
+// partialOutage is a cluster in which killing two nodes takes the quorum of one shard, and leaves that of another.
+type partialOutage struct {
+	*world
+	victims    []*cluster.Server
+	gateways   []*cluster.Server // three that survive
+	dead, live uint32
+	shards     int
+}
+
+// preparePartialOutage starts four nodes. The first and last share a zone, so each shard has a replica on only one.
+func preparePartialOutage(t *testing.T) *partialOutage {
+	o := &partialOutage{world: startTenants(t, 4, 1)}
+	survivor, victim, leader := o.Servers[0], o.Servers[3], o.Servers[2]
+	onVictim := func(shard uint32) bool { return len(o.withReplica(shard, []*cluster.Server{victim})) > 0 }
+	if onVictim(0) {
+		survivor, victim = victim, survivor
+	}
+	o.GRPC, o.HTTP, o.locks = leader.GRPC, leader.HTTP, lockv1.NewLockServiceClient(o.Dial(leader.GRPC))
+	o.victims = []*cluster.Server{o.Servers[1], victim}
+	o.gateways = []*cluster.Server{survivor, leader, o.StartGateway("gateway", cluster.FreeAddr(t))}
+	for shard := range o.names("", 1) {
+		o.shards++
+		if onVictim(shard) {
+			o.dead = max(o.dead, shard)
+		} else {
+			o.live = max(o.live, shard)
+		}
+	}
+	if o.dead == 0 || o.live == 0 {
+		t.Fatal("all shards have the same nodes")
+	}
+	return o
+}
+
+// namesIn returns n names of a shard.
+func (o *partialOutage) namesIn(shard uint32, prefix string, n int) []string {
+	return o.names(prefix, n*o.shards)[shard]
+}
+
+// begin kills the victims. Both leaders survive, so the live shard has no election, and the dead one is at first
+// silent.
+func (o *partialOutage) begin() {
+	leader := o.gateways[1]
+	for _, shard := range []uint32{o.live, o.dead} {
+		cluster.Eventually(o.T, stepTimeout, "a leader transfer", func() error {
+			if o.Leaders()[shard] == leader {
+				return nil
+			}
+			_, err := o.Placement().TransferLeader(o.T.Context(),
+				&placementv1.TransferLeaderRequest{Shard: shard, ToNode: o.NodeID(leader)})
+			return err
+		})
+	}
+	o.Kill(o.victims...)
+}
+
+// callsBesideDeadShard sends the dead shard a burst of releases and acquires, and then a steady stream of acquires.
+func callsBesideDeadShard(t *testing.T, l language) {
+	const (
+		burst, streamed = 2000, 500
+		interval        = 20 * time.Millisecond
+	)
+	o := preparePartialOutage(t)
+	live, dead := o.namesIn(o.live, "live/", 2), o.namesIn(o.dead, "dead/", 2*burst+streamed)
+	p, leadership := o.startLeader(l.withFewDescriptors(), live[0], l.addresses(o.gateways...))
+	held := p.startAll(dead[:burst], command{TimeoutMS: noLimitMS})
+	for _, a := range held {
+		a.granted(t)
+	}
+
+	o.begin()
+	for _, a := range held {
+		a.startRelease()
+	}
+	waiting := p.startAll(dead[burst:2*burst], command{TimeoutMS: noLimitMS})
+	afterBurst := p.slowestCall(t, live[1], 2*time.Second)
+	var (
+		streaming sync.WaitGroup
+		stream    []*acquire
+	)
+	streaming.Go(func() {
+		for _, name := range dead[2*burst:] {
+			stream = append(stream, p.start(command{Name: name, TimeoutMS: int64(acquireLimit), Signal: true}))
+			time.Sleep(interval)
+		}
+	})
+	duringStream := p.slowestCall(t, live[1], streamed*interval)
+	streaming.Wait()
+	t.Logf("figure: %s: a call to a live shard took at most %v after the burst, and %v during the stream", l.name,
+		afterBurst, duringStream)
+	if max(afterBurst, duringStream) > hedgeDelay {
+		t.Errorf("want at most %v", hedgeDelay)
+	}
+	awaitEnds(t, stream) // a grant would block this
+
+	o.Restart(o.victims...)
+	releaseWhenGranted(t, waiting)
+	if granted := awaitEnds(t, waiting); granted < burst {
+		t.Errorf("only %d of %d acquires were granted after the outage", granted, burst)
+	}
+	leadership.requireKept(t)
+	o.WaitHolds(t, 1)
+	p.stop()
+}
+
+// slowestCall acquires and releases a lock for some time, and returns the longest that one of those calls took.
+func (p *process) slowestCall(t *testing.T, name string, length time.Duration) (slowest time.Duration) {
+	t.Helper()
+	for end := time.Now().Add(length); time.Now().Before(end); time.Sleep(100 * time.Millisecond) {
+		start := time.Now()
+		a := p.start(command{Name: name, Signal: true}).granted(t)
+		granted := time.Now()
+		a.unlock(t)
+		slowest = max(slowest, granted.Sub(start), time.Since(granted))
+	}
+	return slowest.Round(time.Millisecond)
+}
+
+// A stuckWaiter is a client that holds a lock in the live shard, and waits for one in the dead shard.
+type stuckWaiter struct {
+	*crowd
+	link          *proxy
+	client, grant uint64
+	wait          *call
+	queued        bool          // it began to wait before the outage
+	silenceAt     time.Duration // when its gateway falls silent, from the start of the outage
+}
+
+// renewalsBesideDeadShard silences the gateway of clients whose hedges for the dead shard are already in flight at the
+// other two. The silence begins at several phases of those hedges.
+func renewalsBesideDeadShard(t *testing.T) {
+	const clientsPerSDK = 8
+	o := preparePartialOutage(t)
+	contested := o.namesIn(o.dead, "dead/", 1)[0]
+	live := o.namesIn(o.live, "live/", clientsPerSDK*len(languages))
+	o.startLeader(golang, contested, golang.addresses(o.gateways...))
+	var waiters []*stuckWaiter
+	for _, l := range languages {
+		c, gateways := o.startCrowd(l), l.addresses(o.gateways...)
+		for i := range clientsPerSDK {
+			s := &stuckWaiter{
+				crowd: c, link: startProxy(t, gateways), queued: i%2 == 0,
+				silenceAt: 3*time.Second + time.Duration(i/2)*2500*time.Millisecond,
+			}
+			s.link.set(condition{down: true}, gateways[1:]...)
+			s.client = c.open(0, s.link.endpoints)
+			s.grant = c.mustSucceed(c.startLock(s.client, live[len(waiters)]))
+			s.link.set(condition{}, gateways...)
+			if s.queued {
+				s.wait = c.startLock(s.client, contested)
+			}
+			waiters = append(waiters, s)
+		}
+	}
+	(&subject{w: o.world, log: o.log}).await(t, contested, 1, len(waiters)/2)
+
+	o.begin()
+	var running sync.WaitGroup
+	for _, s := range waiters {
+		if !s.queued {
+			s.wait = s.startLock(s.client, contested)
+		}
+		running.Go(func() { s.outlastSilence(o.gateways[0]) })
+	}
+	running.Wait()
+}
+
+func (s *stuckWaiter) outlastSilence(gateway *cluster.Server) {
+	desc := fmt.Sprintf("%s (queued before the outage: %t; silence after %v)", s.Name, s.queued, s.silenceAt)
+	time.Sleep(s.silenceAt)
+	s.link.set(condition{frozen: true}, s.sdk.addresses(gateway)...)
+	if isClosed(s.wait.done, linkTTL*12/10) {
+		s.t.Errorf("%s: the wait returned %q: %s", desc, s.wait.result.Outcome, s.wait.result.Message)
+	}
+	if r := s.awaitReply(s.send(request{Op: opCheck, On: s.grant})); r.Outcome != succeeded {
+		s.t.Errorf("%s lost its lock: %s", desc, r.Message)
+	}
+}

@@ -1,0 +1,285 @@
+package conformance
+
+import (
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/mortise-lock/mortise/ops/test/netns"
+	"github.com/prometheus/procfs"
+)
+
+var (
+	overloadTime   = flag.Duration("overload", 25*time.Second, "the duration of the overload in TestOverload")
+	overloadFactor = flag.Float64("overload-factor", 3, "the offered rate in TestOverload, over the sustainable one")
+	nodeCores      = flag.Float64("node-cores", 0.06, "the CPU quota of each node in TestOverload")
+	sustainable    = flag.Float64("sustainable", 0, "the sustainable pairs/s in TestOverload; 0 measures them")
+)
+
+const (
+	overloadClients = 30
+	locksPerClient  = 20
+	acquireLimit    = 2 * second
+	// unlimitedEvery is the number of offered acquires for each that has no limit.
+	unlimitedEvery = 100
+	// drainTime bounds the wait for a backlog of calls.
+	drainTime = 2 * time.Minute
+)
+
+// TestOverload checks P11 with each SDK on a cluster of its own. The nodes have a small CPU quota, so that they
+// saturate before the clients do. The flag -parallel sets how many SDKs run at a time.
+func TestOverload(t *testing.T) {
+	netns.SkipUnlessRoot(t)
+	install(t)
+	for _, l := range languages {
+		t.Run(l.name, func(t *testing.T) {
+			t.Parallel()
+			testOverload(t, l)
+		})
+	}
+}
+
+func testOverload(t *testing.T, l language) {
+	w := startTenants(t, 3, overloadClients+1)
+	w.SpreadLeaders()
+	crowd, modest := w.startCrowd(l), w.startCrowd(l)
+	for tenant := range overloadClients {
+		crowd.open(tenant, l.addresses(w.Servers...))
+	}
+	modest.open(overloadClients, l.addresses(w.Servers...))
+	held := crowd.hold(locksPerClient)
+	modest.closedLoop(1, time.Second, request{}) // loads the SDK
+	for _, s := range w.Servers {
+		s.Proc.LimitCPUPerPeriod(t, *nodeCores, 100*time.Millisecond)
+	}
+	rate := *sustainable
+	if rate == 0 {
+		rate = crowd.sustainableRate()
+	}
+
+	var (
+		running      sync.WaitGroup
+		tries, locks *tally
+	)
+	running.Go(func() {
+		tries = modest.closedLoop(1, *overloadTime/2, request{Try: true})
+		locks = modest.closedLoop(1, *overloadTime/2, request{})
+	})
+	start, cpu := time.Now(), crowd.cpuSeconds()
+	limited, unlimited := crowd.offer(rate**overloadFactor, *overloadTime)
+	took := time.Since(start)
+	running.Wait()
+
+	goodput := float64(limited.inTime()) / overloadTime.Seconds()
+	t.Logf("figure: %s: offered %.0f pairs/s for %v; goodput %.0f, or %.0f%% of the sustainable rate; %v", l.name,
+		rate**overloadFactor, *overloadTime, goodput, 100*goodput/rate, limited)
+	t.Logf("figure: %s: without a limit: %v; the last pair ended %v after the load; the clients used %.2f cores",
+		l.name, unlimited, (took - *overloadTime).Round(time.Millisecond), (crowd.cpuSeconds()-cpu)/took.Seconds())
+	t.Logf("figure: %s: a modest client's tries: %v; its locks: %v", l.name, tries, locks)
+	if limited.refused == 0 {
+		t.Error("every acquire met its limit, so the cluster was not overloaded")
+	}
+	if unlimited.refused+locks.refused > 0 {
+		t.Errorf("%d acquires without a limit have failed", unlimited.refused+locks.refused)
+	}
+	crowd.requireHeld(held)
+	w.WaitHolds(t, len(held))
+}
+
+// A crowd is a process with several clients.
+type crowd struct {
+	*contractDriver
+	t       *testing.T
+	w       *world
+	clients []uint64
+}
+
+func (w *world) startCrowd(l language) *crowd {
+	return &crowd{contractDriver: startContractDriver(w.T, l, contractDrivers[l.name]), t: w.T, w: w}
+}
+
+// open adds a client with the default TTL.
+func (c *crowd) open(tenant int, addresses []string) (client uint64) {
+	c.t.Helper()
+	endpoints := slices.Clone(addresses)
+	if !c.sdk.grpc {
+		for i, addr := range addresses {
+			endpoints[i] = c.w.URL(addr, "")
+		}
+	}
+	r := request{Op: opOpen, Endpoint: strings.Join(endpoints, ","), TTL: millis(linkTTL.Milliseconds())}
+	if c.w.CA != nil {
+		r.CAFile, r.Token = c.w.CAFile(), tenantToken(tenant)
+	}
+	client = c.mustSucceed(c.send(r))
+	c.clients = append(c.clients, client)
+	return client
+}
+
+// startLock starts an acquire without a limit.
+func (c *crowd) startLock(client uint64, name string) *call {
+	return c.send(request{Op: opLock, On: client, Name: name})
+}
+
+// awaitReply waits for the end of a call, which may have to outlast the overload.
+func (c *crowd) awaitReply(sent *call) reply {
+	select {
+	case <-sent.done:
+		return sent.result
+	case <-c.Done:
+		return reply{Message: "the driver has exited"}
+	case <-time.After(*overloadTime + drainTime):
+		return reply{Message: "the call did not return"}
+	}
+}
+
+// mustSucceed waits for the end of a call, and returns the ID of its client or grant.
+func (c *crowd) mustSucceed(sent *call) uint64 {
+	c.t.Helper()
+	if r := c.awaitReply(sent); r.Outcome != succeeded {
+		c.t.Fatalf("%s: %s", sent.Op, r.Message)
+	}
+	return sent.ID
+}
+
+// hold makes each client acquire n locks.
+func (c *crowd) hold(n int) (grants []uint64) {
+	for i := range n {
+		var calls []*call
+		for _, client := range c.clients {
+			calls = append(calls, c.startLock(client, fmt.Sprint("held/", client, "/", i)))
+		}
+		for _, sent := range calls {
+			grants = append(grants, c.mustSucceed(sent))
+		}
+	}
+	return grants
+}
+
+func (c *crowd) requireHeld(grants []uint64) {
+	c.t.Helper()
+	var losses []string
+	for _, grant := range grants {
+		if r := c.awaitReply(c.send(request{Op: opCheck, On: grant})); r.Outcome != succeeded {
+			losses = append(losses, r.Message)
+		}
+	}
+	if len(losses) > 0 {
+		c.t.Fatalf("%d of %d long-lived locks were lost; the first: %s", len(losses), len(grants), losses[0])
+	}
+}
+
+func (c *crowd) cpuSeconds() float64 {
+	p, err := procfs.NewProc(c.PID)
+	if err != nil {
+		return 0 // the calls report that the driver has exited
+	}
+	stat, _ := p.Stat()
+	return stat.CPUTime()
+}
+
+// pair acquires a fresh name with the options of r, and releases it.
+func (c *crowd) pair(client uint64, r request, results *tally) {
+	r.Op, r.On, r.Name = opLock, client, fmt.Sprint("short/", lastID.Add(1))
+	lock := c.send(r)
+	last := c.awaitReply(lock)
+	refused := last.Outcome == errUnavailable || last.Outcome == errQuota
+	if last.Outcome == succeeded {
+		last = c.awaitReply(c.send(request{Op: opRelease, On: lock.ID}))
+	}
+	results.mu.Lock()
+	defer results.mu.Unlock()
+	switch {
+	case refused:
+		results.refused++
+	case last.Outcome == succeeded:
+		results.latencies = append(results.latencies, lock.took)
+	default:
+		if results.failed++; results.failed == 1 {
+			c.t.Errorf("the pair of %s ended with %q: %s", r.Name, last.Outcome, last.Message)
+		}
+	}
+}
+
+// closedLoop gives each client some workers, which start one pair after another, but at most ten per second.
+func (c *crowd) closedLoop(workers int, length time.Duration, r request) *tally {
+	var running sync.WaitGroup
+	results, end := &tally{}, time.Now().Add(length)
+	for _, client := range slices.Repeat(c.clients, workers) {
+		running.Go(func() {
+			for pace := time.Tick(100 * time.Millisecond); time.Now().Before(end); <-pace {
+				c.pair(client, r, results)
+			}
+		})
+	}
+	running.Wait()
+	return results
+}
+
+// sustainableRate returns the most pairs/s that meet the limit in a closed loop. The nodes make larger batches for more
+// workers, so it doubles those until over 1% of the acquires miss the limit.
+func (c *crowd) sustainableRate() (best float64) {
+	for workers := 4; ; workers *= 2 {
+		start := time.Now()
+		results := c.closedLoop(workers, 4*time.Second, request{Timeout: acquireLimit})
+		rate := float64(results.inTime()) / time.Since(start).Seconds()
+		c.t.Logf("figure: %s: %d workers complete %.0f pairs/s; %v", c.Name, workers*len(c.clients), rate, results)
+		best = max(best, rate)
+		if results.inTime()*100 <= (len(results.latencies)+results.refused)*99 {
+			return best
+		}
+	}
+}
+
+// offer starts pairs at a fixed rate, however slowly they complete, and waits for all of them.
+func (c *crowd) offer(rate float64, length time.Duration) (limited, unlimited *tally) {
+	var running sync.WaitGroup
+	defer running.Wait()
+	limited, unlimited = &tally{}, &tally{}
+	start, pairs := time.Now(), int(rate*length.Seconds())
+	for i := range pairs {
+		// Batches spare this process and the driver a wake-up for each pair.
+		due := (length * time.Duration(i) / time.Duration(pairs)).Truncate(10 * time.Millisecond)
+		time.Sleep(due - time.Since(start))
+		client := c.clients[rand.N(len(c.clients))]
+		if i%unlimitedEvery == 0 {
+			running.Go(func() { c.pair(client, request{}, unlimited) })
+		} else {
+			running.Go(func() { c.pair(client, request{Timeout: acquireLimit}, limited) })
+		}
+	}
+	return limited, unlimited
+}
+
+// A tally has the results of pairs.
+type tally struct {
+	mu        sync.Mutex
+	latencies []time.Duration // of the acquires of the completed pairs
+	refused   int             // acquires that were rejected, or missed their limit
+	failed    int
+}
+
+// inTime counts the pairs whose acquire met acquireLimit, including any wait for a busy driver.
+func (r *tally) inTime() (n int) {
+	for _, latency := range r.latencies {
+		if latency <= acquireLimit.duration() {
+			n++
+		}
+	}
+	return n
+}
+
+func (r *tally) String() string {
+	text := fmt.Sprintf("%d completed, %d refused, %d failed", len(r.latencies), r.refused, r.failed)
+	if len(r.latencies) == 0 {
+		return text
+	}
+	sorted := slices.Sorted(slices.Values(r.latencies))
+	return fmt.Sprintf("%s, p50 %v, p99 %v", text, sorted[len(sorted)/2].Round(time.Millisecond),
+		sorted[len(sorted)*99/100].Round(time.Millisecond))
+}
