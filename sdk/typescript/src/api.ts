@@ -11,15 +11,17 @@ export interface AcquireRequest extends Fields {
   poll: boolean;
   /** The grant must be confirmed (H7). */
   provisional?: true;
-  /** Identifies a strict acquire within its session. */
+  /** Identifies a strict acquire within its session, while it may exist. */
   seq?: number;
   /** Identifies a fast acquire. */
   request_id?: string;
 }
 
 export interface ErrorBody {
-  error: { code: string; message: string; reason: string; retry_after_ms: number };
+  error: { code: string; message: string; reason: string; retry_after_ms: number; shard?: number };
 }
+
+export type Method = keyof Responses;
 
 /** The response of each call. */
 export interface Responses {

@@ -1,10 +1,13 @@
-import type { AcquireRequest, Fields, Mode, Responses, Tier } from "./api.js";
+import type { AcquireRequest, Fields, Method, Mode, Responses, Tier } from "./api.js";
+import type { CallOptions } from "./call.js";
 import { leaseEnd, now } from "./clock.js";
 import { HeldError, InvalidError, MortiseError, UnavailableError } from "./errors.js";
+import { hasReason, isTransient } from "./failures.js";
 import type { Grant } from "./grant.js";
 import { Grants } from "./grants.js";
 import { Hold } from "./hold.js";
 import { type Context, FastLease, type Lease } from "./lease.js";
+import { Leases } from "./leases.js";
 import {
   booleanFromEnv,
   callable,
@@ -18,10 +21,10 @@ import {
 } from "./options.js";
 import { runLeader, runScoped, type Work } from "./scope.js";
 import { Session, sessionOver } from "./session.js";
-import { type CallOptions, hasReason, isTransient, Transport } from "./transport.js";
+import { Transport } from "./transport.js";
+import { startInTurn } from "./turns.js";
 import { keepAlive, onAbort, type Signals, sleep } from "./waiting.js";
 
-const { setMaxListeners } = process.getBuiltinModule("node:events");
 const { readFile } = process.getBuiltinModule("node:fs/promises");
 const { hostname } = process.getBuiltinModule("node:os");
 
@@ -108,8 +111,7 @@ export class Client implements AsyncDisposable {
     this.#name = name ?? `${hostname()}/${process.pid}`;
     this.#ttlMs = ttlMs;
     this.#maxSuspendMs = options.maxSuspendMs ?? 0;
-    this.#context = { transport: new Transport(options, ttlMs, log), leases: new Set(), releases: new Set(), log };
-    setMaxListeners(0, this.#closed.signal);
+    this.#context = { transport: new Transport(options, ttlMs, log), leases: new Leases(), releases: new Set(), log };
   }
 
   /**
@@ -117,7 +119,7 @@ export class Client implements AsyncDisposable {
    *
    * MORTISE_HTTP_ENDPOINTS lists URLs, separated by commas; the default is port 7421 of 127.0.0.1. The other variables
    * are MORTISE_CA_FILE, MORTISE_CERT_FILE, MORTISE_KEY_FILE, MORTISE_CLUSTER_ID, MORTISE_ALLOW_PLAINTEXT_TOKEN, and
-   * MORTISE_AUTH_TOKEN_FILE (read for every request) or MORTISE_AUTH_TOKEN.
+   * MORTISE_AUTH_TOKEN_FILE (read for every new connection) or MORTISE_AUTH_TOKEN.
    */
   static fromEnv(options: Partial<ClientOptions> = {}): Client {
     const { env } = process;
@@ -170,7 +172,7 @@ export class Client implements AsyncDisposable {
   #bounded<T>({ timeoutMs = Infinity, signal }: LockOptions, run: (bounds: Bounds) => Promise<T>): Promise<T> {
     const waits = timeoutMs > 0;
     const until = waits ? now() + timeoutMs : this.#context.transport.soon();
-    const call = run({ until, waits, signals: [signal, this.#closed.signal] });
+    const call = startInTurn(() => run({ until, waits, signals: [signal, this.#closed.signal] }));
     this.#acquiring.add(call);
     return keepAlive(call).finally(() => this.#acquiring.delete(call));
   }
@@ -220,7 +222,8 @@ export class Client implements AsyncDisposable {
       held = error;
       if (now() < checkNestingAt) return;
       checkNestingAt = Infinity;
-      this.#holdsOf(name, tier).find((hold) => hold.grantedAt <= started)?.warnOfNesting();
+      const [oldest] = this.#context.leases.holdsOf(name, tier);
+      if (oldest?.grantedAt <= started) oldest.warnOfNesting();
     };
     for (;;) {
       for (const signal of bounds.signals) signal?.throwIfAborted();
@@ -235,7 +238,9 @@ export class Client implements AsyncDisposable {
           lease.retired = true; // H8
         } else if (bounds.waits && (e instanceof HeldError || isTransient(e))) {
           const { message, reason, retryAfterMs } = e as MortiseError;
-          if (now() >= bounds.until) throw held ?? new UnavailableError(message, reason, retryAfterMs);
+          if (now() >= bounds.until) {
+            throw held ?? (e instanceof UnavailableError ? e : new UnavailableError(message, reason, retryAfterMs));
+          }
           if (e !== held) this.#context.transport.warnOfWait(message);
         } else if (!mustRestart(e)) {
           throw e;
@@ -267,7 +272,6 @@ export class Client implements AsyncDisposable {
 
   #openSession(): Opening {
     const done = new AbortController();
-    setMaxListeners(0, done.signal);
     const onFailure = (e: unknown) => (opening.error = e);
     const opening: Opening = { waiters: 0, ended: done.signal, waits: true, signals: [this.#closed.signal], onFailure };
     const open = async () => {
@@ -291,16 +295,29 @@ export class Client implements AsyncDisposable {
   ): Promise<Grant> {
     let block = false; // the next attempt waits at the gateway; any other shows at once whether the gateway works (H8)
     let token: number | undefined; // of the provisional grant that the next attempt confirms (H7)
+    let unrejected = 0; // the acquire may exist while it has such attempts
     const body = () => {
-      const wait = block ? Math.min(bounds.until - now(), this.#ttlMs / 3, 10_000) : 0;
       block = false;
-      return lease.sign({ ...request, token, wait_ms: Math.max(Math.ceil(wait), Number(request.poll)) });
+      return { token, first_attempt: unrejected++ === 0 || undefined, ...lease.attempt(request) };
+    };
+    const callOptions: CallOptions = {
+      tier: request.tier,
+      isTry: !bounds.waits,
+      isNew: () => unrejected === 0,
+      waitMs: () => {
+        const wait = block ? Math.min(bounds.until - now(), this.#ttlMs / 3, 10_000) : 0;
+        return Math.max(Math.ceil(wait), Number(request.poll));
+      },
+      onFailure: (_, withoutEffect) => {
+        if (withoutEffect && --unrejected === 0) lease.rejected(request);
+      },
+      ...bounds,
     };
     let pending = true; // the service may have a hold or wait that no Grant represents
     let staleUntil = Infinity;
     try {
       for (;;) {
-        const [response, sent] = await this.#context.transport.call("Acquire", body, bounds);
+        const [response, sent] = await this.#context.transport.call("Acquire", body, callOptions);
         for (const signal of bounds.signals) signal?.throwIfAborted();
         lease.answered(request, response.tag);
         block = !response.granted && (!!response.queued || request.tier === "fast");
@@ -331,7 +348,8 @@ export class Client implements AsyncDisposable {
         throw held;
       }
     } finally {
-      if (pending) void lease.discard(request); // H9
+      if (unrejected === 0) lease.forget(request);
+      else if (pending) void lease.discard(request); // H9
     }
   }
 
@@ -374,17 +392,19 @@ export class Client implements AsyncDisposable {
   /** Returns the state of a lock. In the strict tier the read is linearizable. */
   async describe(name: string, options: ReadOptions & { tier?: Tier } = {}): Promise<LockInfo> {
     checkLockOptions(name, options);
-    return lockInfo((await this.#call("Describe", { name, tier: options.tier ?? "strict" }, options.signal))[0]);
+    const { tier = "strict", signal } = options;
+    return lockInfo((await this.#read("Describe", { name, tier }, signal, { tier }))[0]);
   }
 
   /** Yields the state of a strict lock now and whenever its holders change. Brief holds may be skipped. */
   async *watch(name: string, options: ReadOptions = {}): AsyncGenerator<LockInfo, never> {
     checkLockOptions(name, options);
-    let query: Fields = { name };
+    let version: string | undefined;
+    const polling = { until: Infinity, waits: true, waitMs: () => (version === undefined ? 0 : 10_000) };
     for (;;) {
-      const [response] = await this.#call("Describe", query, options.signal, Infinity);
-      if (response.version !== query.version) yield lockInfo(response);
-      query = { name, version: response.version, wait_ms: 10_000 };
+      const [response] = await this.#read("Describe", { name, version }, options.signal, polling);
+      if (response.version !== version) yield lockInfo(response);
+      version = response.version;
     }
   }
 
@@ -397,7 +417,7 @@ export class Client implements AsyncDisposable {
     const unreachable = new Set<number>();
     let pageToken = "";
     do {
-      const [page] = await this.#call("List", { prefix, page_size: 1000, page_token: pageToken }, options.signal);
+      const [page] = await this.#read("List", { prefix, page_size: 1000, page_token: pageToken }, options.signal);
       for (const { name, mode, holder, token, held_for_ms, waiters } of page.locks) {
         yield { name, mode: mode || undefined, client: holder, token, heldForMs: held_for_ms, waiters };
       }
@@ -409,17 +429,12 @@ export class Client implements AsyncDisposable {
 
   /** @internal Returns the signals of the client's grants of a strict lock. */
   signalsOf(name: string): AbortSignal[] {
-    return this.#holdsOf(name, "strict").map((hold) => hold.signal);
+    return [...this.#context.leases.holdsOf(name, "strict")].map((hold) => hold.signal);
   }
 
-  #holdsOf(name: string, tier: Tier): Hold[] {
-    const holds = [...this.#context.leases].flatMap((lease) => [...lease.holds]);
-    return holds.filter((hold) => hold.name === name && hold.request.tier === tier);
-  }
-
-  #call<M extends keyof Responses>(method: M, fields: Fields, signal?: AbortSignal, until?: number) {
-    const options = { until, waits: until === Infinity, signals: [signal, this.#closed.signal] };
-    return keepAlive(this.#context.transport.call(method, () => fields, options));
+  #read<M extends Method>(method: M, fields: Fields, signal?: AbortSignal, more?: CallOptions) {
+    const options = { isNew: () => true, signals: [signal, this.#closed.signal], ...more };
+    return keepAlive(this.#context.transport.call(method, () => ({ ...fields }), options));
   }
 
   /**
@@ -434,10 +449,10 @@ export class Client implements AsyncDisposable {
     let settle!: (cleanup: Promise<void>) => void;
     this.#closing = new Promise((resolve) => (settle = resolve)); // before any listener can call close again
     this.#closed.abort(new MortiseError("the client is closed"));
-    const closes = [...leases].map((lease) => lease.close());
+    const closes = [...leases.all].map((lease) => lease.close());
     // An acquire of the fast tier adds its cancel to `releases` as it ends.
     const cleanup = Promise.allSettled([...closes, ...this.#acquiring]).then(() => Promise.all(releases));
-    settle(keepAlive(cleanup).then(() => transport.close()));
+    settle(keepAlive(cleanup).then(() => transport.gateways.close()));
     return this.#closing;
   }
 

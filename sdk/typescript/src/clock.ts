@@ -27,11 +27,17 @@ const resolution = 20;
 
 let offset: number | undefined;
 let suspended = 0;
+/** The other clocks before the latest reading of the coarse one. */
+let checked = { monotonic: NaN, wall: NaN };
 
 /** Returns milliseconds on a monotonic clock that includes suspend. */
 export function now(): number {
   const before = realTime.monotonic();
-  const coarse = hasPreciseUptime ? os.uptime() * 1000 : realTime.wall();
+  const wall = realTime.wall();
+  // The uptime costs three system calls. A suspend also advances the wall clock, so none hides within one of its ticks.
+  if (wall === checked.wall && before - checked.monotonic < 1) return before + suspended;
+  checked = { monotonic: before, wall };
+  const coarse = hasPreciseUptime ? os.uptime() * 1000 : wall;
   const after = realTime.monotonic();
   // The true offset is in this interval, even if the process was preempted between the readings.
   const low = coarse - after;

@@ -22,7 +22,7 @@ export function backoff(failures: number): number {
   return (Math.min(20 * 2 ** failures, 1000) * (1 + Math.random())) / 2;
 }
 
-/** What decides the gateway of a call's next attempt. */
+/** What decides the gateway and the window of a call's next attempt. */
 export class CallState<G> {
   /** The latest attempt that was not a hedge. */
   home?: { gateway: G; ended: boolean };
@@ -30,6 +30,8 @@ export class CallState<G> {
   hedgeAt = Infinity;
   /** The latest failure was pushback. */
   pushback = false;
+  /** Set once the call has moved to the window of a shard. */
+  stalledShard?: number;
 }
 
 /** The ring of a client's gateways. */
@@ -57,21 +59,15 @@ export class Failover<G extends { respondedAt: number }> {
     if (g !== this.preferred) this.preferred = this.cursor = g;
   }
 
-  /** Counts a gateway against the budget for one period. */
-  charge(g: G, now: number): void {
-    this.hedgedAt.set(g, now);
-  }
-
-  /** Returns the gateway for a hedge. One that has responded to a recent hedge needs no dial, and so no budget. */
-  hedge(now: number): G | undefined {
+  /** Returns a useful gateway for a hedge. A recent one has a connection, and so needs no budget. */
+  hedge(now: number, isUseful: (g: G) => boolean = () => true): G | undefined {
     for (const [g, hedgedAt] of this.hedgedAt) if (now - hedgedAt >= this.period) this.hedgedAt.delete(g);
     let g = this.cursor!;
     for (const _ of this.ring) {
       g = this.after(g);
       const hedgedAt = this.hedgedAt.get(g);
-      const eligible = hedgedAt === undefined ? this.hedgedAt.size < budget : g.respondedAt > hedgedAt;
-      if (eligible && g !== this.preferred) {
-        this.charge(g, now);
+      if (g !== this.preferred && (hedgedAt !== undefined || this.hedgedAt.size < budget) && isUseful(g)) {
+        if (hedgedAt === undefined || g.respondedAt > hedgedAt) this.hedgedAt.set(g, now);
         this.cursor = g;
         return g;
       }

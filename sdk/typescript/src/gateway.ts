@@ -1,122 +1,59 @@
-// One gateway and its connections.
+// One gateway, and the handshake of a connection to it.
 
-import type { Agent, IncomingMessage, OutgoingHttpHeaders } from "node:http";
-import type { ConnectionOptions, SecureContext } from "node:tls";
-import { now, realTime } from "./clock.js";
+import type { IncomingMessage } from "node:http";
+import type { Socket } from "node:net";
+import type { SecureContext } from "node:tls";
+import type { ClientOptions } from "ws";
+import { WebSocket } from "./ws.js";
 
-const http = process.getBuiltinModule("node:http");
-const https = process.getBuiltinModule("node:https");
+const net = process.getBuiltinModule("node:net");
 const tls = process.getBuiltinModule("node:tls");
 
-/** The number of idle connections to a gateway that stay open, in addition to that of the renewals. */
-const keptConnections = 8;
-/** How long the others do. Many polls can end together, and the next ones need their connections. */
-const surplusIdleMs = 1000;
 /** The cookies and tracing headers that proxies add can exceed the 16 KiB that Node.js accepts by default. */
 const maxHeaderSize = 2 ** 20;
+const maxMessageBytes = 64 * 2 ** 20;
 
-/** Decides which connections a request may use. A "hedge" is that of a call. */
-export type RequestKind = "call" | "hedge" | "renewal";
+export const clusterHeader = "mortise-cluster-id";
 
-export interface Request {
-  method: "GET" | "POST";
-  /** Follows the path of the endpoint. */
-  path: string;
-  headers: OutgoingHttpHeaders;
-  body?: string;
-  signal: AbortSignal;
-}
+/** Returns the cluster ID in the response to a handshake, or "". Node.js joins repeated headers with commas. */
+export const clusterOf = ({ headers }: IncomingMessage) => String(headers[clusterHeader] ?? "").split(",")[0];
 
-interface IdleConnection {
-  agent: Agent;
-  since: number;
-}
+/** Returns the host name or IP address of a URL. */
+export const hostOf = (url: URL) => url.hostname.replace(/^\[|\]$/g, "");
 
-/** Closes and removes the connections that have been idle since before a time, but leaves at least `kept`. */
-function closeOldest(connections: IdleConnection[], before: number, kept = 0): void {
-  while (connections.length > kept && connections[0].since <= before) connections.shift()!.agent.destroy();
-}
-
-/** One way to reach the cluster. Each connection has its own Agent, because that lets a request choose one. */
+/** One way to reach the cluster. */
 export class Gateway {
   respondedAt = -Infinity;
-  private readonly protocol: typeof http | typeof https;
-  /** The connection of the latest renewal. A call that got stuck on it would make the next renewal dial. */
-  private reserved?: Agent;
-  /** The idle connections, oldest first. At most one is reserved. */
-  private readonly idle: Record<"reserved" | "others", IdleConnection[]> = { reserved: [], others: [] };
 
   constructor(
     private readonly url: URL,
     private readonly address: string,
     private readonly context: () => SecureContext,
-  ) {
-    this.protocol = url.protocol === "https:" ? https : http;
-  }
+  ) {}
 
-  /** Returns the response and its body. `time` is the start of the attempt. */
-  async request(kind: RequestKind, time: number, request: Request): Promise<[IncomingMessage, Buffer]> {
-    request.signal.throwIfAborted();
-    const { reserved, others } = this.idle;
-    closeOldest(others, time - surplusIdleMs, keptConnections);
-    const usable = kind !== "call" && reserved.length > 0 ? reserved : others;
-    const agent = usable.pop()?.agent ?? this.newConnection();
-    if (kind === "renewal") this.reserved = agent;
-    const result = await this.roundTrip(agent, request);
-    // While 1,024 sockets are ready, Node.js polls again, up to 48 times, before it runs a timer. If each response
-    // caused the next request at once, a busy client would thus delay its own renewals for seconds.
-    await new Promise((resolve) => realTime.setImmediate(resolve));
-    if (request.signal.aborted) agent.destroy(); // the client may have been closed meanwhile
-    else (agent === this.reserved ? reserved : others).push({ agent, since: now() });
-    return result;
-  }
-
-  /**
-   * Sends a request on a connection, which is closed if the request fails or is aborted. It uses plain events, because
-   * the `signal` option and the stream consumers of Node.js each add many listeners to every request.
-   */
-  private roundTrip(agent: Agent, { method, path, headers, body, signal }: Request) {
-    const { url } = this;
-    return new Promise<[IncomingMessage, Buffer]>((resolve, reject) => {
-      const request = this.protocol.request({
-        agent,
-        hostname: this.address,
-        port: url.port,
-        method,
-        path: url.pathname.replace(/\/+$/, "") + path,
-        headers: { host: url.host, ...headers }, // Host also supplies the name that the certificate must have
-        maxHeaderSize,
-      });
-      signal.addEventListener("abort", () => request.destroy(new Error("aborted")));
-      request.on("socket", (socket) => socket.unref());
-      request.on("error", reject);
-      request.on("response", (response) => {
-        const chunks: Buffer[] = [];
-        response.on("data", (chunk) => chunks.push(chunk));
-        response.on("error", reject);
-        response.on("end", () => resolve([response, Buffer.concat(chunks)]));
-      });
-      request.end(body);
-    });
-  }
-
-  private newConnection(): Agent {
-    const agent = new this.protocol.Agent({ keepAlive: true, maxSockets: 1 });
-    const createConnection = (o: ConnectionOptions) => {
-      const servername = o.servername?.replace(/\.$/, ""); // RFC 6066 forbids a trailing dot
-      return tls.connect({ ...o, servername, secureContext: this.context() });
+  /** @internal Starts a handshake. It throws if the TLS files are unusable. */
+  dial(headers: Record<string, string>): WebSocket {
+    const { origin, pathname } = this.url;
+    const socket = this.connect().setNoDelay().unref();
+    const options: ClientOptions & { maxHeaderSize: number; closeTimeout: number } = {
+      headers: { "accept-encoding": "identity", ...headers },
+      createConnection: () => socket,
+      // The library would take an interim response, such as 103, for a refusal.
+      finishRequest: (request) => request.removeAllListeners("information").end(),
+      maxHeaderSize,
+      maxPayload: maxMessageBytes,
+      perMessageDeflate: false,
+      closeTimeout: 1, // no reply follows a close frame, so the requests in flight must not wait for the peer's FIN
     };
-    return this.protocol === https ? Object.assign(agent, { createConnection }) : agent;
+    return new WebSocket(`${origin}${pathname.replace(/\/+$/, "")}/v1/socket`, options);
   }
 
-  get hasIdle(): boolean {
-    return this.idle.reserved.length + this.idle.others.length > 0;
-  }
-
-  /** Closes the connections that have been idle since before a time, by default all idle ones. */
-  closeIdle(before = Infinity): void {
-    closeOldest(this.idle.reserved, before);
-    closeOldest(this.idle.others, before);
+  private connect(): Socket {
+    const { url, address: host } = this;
+    if (url.protocol === "http:") return net.connect({ host, port: Number(url.port || 80) });
+    // The certificate must have this name, or else the address. RFC 6066 forbids addresses and a trailing dot.
+    const servername = net.isIP(hostOf(url)) ? undefined : url.hostname.replace(/\.$/, "");
+    return tls.connect({ host, port: Number(url.port || 443), servername, secureContext: this.context() });
   }
 
   toString(): string {

@@ -1,10 +1,11 @@
-// The addresses of the endpoints, and the gateways that they make.
+// The addresses of the endpoints, the gateways that they make, and the connections to those.
 
 import type { SecureContext } from "node:tls";
 import { now } from "./clock.js";
+import { Connection, type Identity, type Outcome } from "./connection.js";
 import { InvalidError, UnavailableError } from "./errors.js";
 import { budget, Failover, period, timeout } from "./failover.js";
-import { Gateway } from "./gateway.js";
+import { Gateway, hostOf } from "./gateway.js";
 import type { ClientOptions, Log } from "./options.js";
 
 const dns = process.getBuiltinModule("node:dns/promises");
@@ -13,9 +14,6 @@ const { isIP } = process.getBuiltinModule("node:net");
 const tls = process.getBuiltinModule("node:tls");
 
 const minLookupIntervalMs = 1000;
-
-/** What the end of a request shows about its gateway. The client's own abort or failure shows nothing. */
-export type Outcome = "response" | "broken" | "timeout" | "nothing";
 
 function parseEndpoint(endpoint: string, options: ClientOptions): URL {
   const url = URL.canParse(endpoint) ? new URL(endpoint) : undefined;
@@ -72,7 +70,8 @@ export class Gateways {
   private readonly endpoints: Endpoint[];
   private readonly context: () => SecureContext;
   private lookupError = "the lookup of the endpoints has not finished";
-  private readonly used = new Set<Gateway>(); // those that may have idle connections, also outside the ring
+  private readonly identity: Identity;
+  private readonly connections = new Map<Gateway, Connection>(); // also of gateways that have left the ring
   private logged?: Gateway; // the latest that has responded while it was preferred
 
   constructor(
@@ -81,6 +80,7 @@ export class Gateways {
     private readonly log: Log,
   ) {
     this.failover = new Failover(period(ttlMs));
+    this.identity = { token: options.token, clusterId: options.clusterId ?? "" };
     this.context = tlsFiles(options);
     try {
       if (options.caFile || options.certFile) this.context();
@@ -89,7 +89,7 @@ export class Gateways {
     }
     this.endpoints = shuffled(options.endpoints).map((endpoint) => {
       const url = parseEndpoint(endpoint, options);
-      const host = url.hostname.replace(/^\[|\]$/g, "");
+      const host = hostOf(url);
       if (isIP(host)) return { url, addresses: [{ url, ip: host, gateways: [] }], nextLookup: Infinity };
       return { url, addresses: [], nextLookup: 0 };
     });
@@ -140,7 +140,6 @@ export class Gateways {
 
   /** Records the end of a request that was sent at the given time. */
   report(gateway: Gateway, sent: number, outcome: Outcome): void {
-    this.used.add(gateway);
     switch (outcome) {
       case "response":
         this.failover.onResponse(gateway, now());
@@ -150,26 +149,35 @@ export class Gateways {
         }
         break;
       case "broken":
-        gateway.closeIdle();
-        this.closeStale(); // before the next gateway becomes preferred
+        this.closeUnused(gateway, Infinity); // behind a load balancer, a new one may reach a server that works
         this.failover.onBroken(gateway);
         this.lookUpAll();
         break;
       case "timeout":
-        gateway.closeIdle();
         this.failover.onTimeout(gateway, sent);
     }
   }
 
-  /** Closes the connections that have been idle for so long that they may be dead, except at the preferred gateway. */
-  closeStale(): void {
-    for (const gateway of this.used) {
-      if (gateway !== this.failover.preferred) gateway.closeIdle(now() - timeout(this.ttlMs));
-      if (!gateway.hasIdle) this.used.delete(gateway);
-    }
+  /** Returns the connection to a gateway. It dials if there is none, or one so long idle that it may be dead. */
+  connectionTo(gateway: Gateway, time: number): Connection {
+    const staleAt = time - timeout(this.ttlMs);
+    let connection = this.connections.get(gateway);
+    if (connection && !connection.isUnusedSince(staleAt)) return connection;
+    for (const other of this.connections.keys()) this.closeUnused(other, staleAt);
+    connection = new Connection(gateway, this.identity);
+    this.connections.set(gateway, connection);
+    return connection;
   }
 
-  closeIdle(): void {
-    for (const gateway of this.used) gateway.closeIdle();
+  private closeUnused(gateway: Gateway, since: number): void {
+    const connection = this.connections.get(gateway);
+    if (!connection?.isUnusedSince(since)) return;
+    this.connections.delete(gateway);
+    connection.close();
+  }
+
+  /** Closes all connections. A later request, such as the release at the end of a scope, opens another. */
+  close(): void {
+    for (const connection of [...this.connections.values()]) connection.close();
   }
 }

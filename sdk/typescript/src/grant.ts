@@ -43,20 +43,21 @@ export class Grant implements AsyncDisposable {
 
   /** Whether the lock is still held. Once false, it stays false, unless the grant is suspended and resumes. */
   get valid(): boolean {
-    return !this.signal.aborted;
+    this.#hold.update(now());
+    return !this.#hold.stopCause;
   }
 
   /** Whether the lease has run out, but the grant may still resume. See LockOptions.maxSuspendMs. */
   get suspended(): boolean {
     this.#hold.update(now());
-    return !!this.#hold.suspension && this.#hold.stopError?.reason !== "closed";
+    return !!this.#hold.suspension && this.#hold.stopCause?.reason !== "closed";
   }
 
   /** Throws LostError unless the lock is still held. */
   check(): void {
     if (this.valid) return;
     this.#hold.reported = true;
-    throw this.#hold.stopError;
+    throw this.#hold.stopCause!.error;
   }
 
   /** Resolves once the grant is not suspended. Rejects with LostError if it has ended, or as the signal aborts. */

@@ -1,14 +1,19 @@
+import { now } from "./clock.js";
 import { InvalidError } from "./errors.js";
 import type { Grant } from "./grant.js";
-import { refreshOnRead } from "./hold.js";
+import { type Hold, refreshOnRead } from "./hold.js";
 import { onAbort } from "./waiting.js";
 
-/** Is like AbortSignal.any, but reads the signals whenever the result is read, so that they compare the clock. */
-function firstOf(signals: AbortSignal[], onThrow: () => void): AbortSignal {
+/** Is like AbortSignal.any for the signals of some holds, but compares the clock whenever the result is read. */
+function firstOf(holds: Hold[], onThrow: () => void): AbortSignal {
   const controller = new AbortController();
+  const signals = holds.map((hold) => hold.signal);
+  let safeUntil = -Infinity; // saves a scan for each read, of which there may be one for each hold
   const refresh = () => {
+    if (now() < safeUntil) return;
     const aborted = signals.find((signal) => signal.aborted);
     if (aborted) controller.abort(aborted.reason);
+    safeUntil = aborted ? Infinity : holds.reduce((least, hold) => Math.min(least, hold.safeUntil), Infinity);
   };
   for (const signal of signals) onAbort([signal], () => controller.abort(signal.reason));
   return refreshOnRead(controller.signal, refresh, onThrow);
@@ -24,19 +29,21 @@ export class Grants implements AsyncDisposable {
   /** Aborts with the LostError of the first grant that becomes invalid. Reading it compares the clock. */
   readonly signal: AbortSignal;
   readonly #grants: Grant[];
+  readonly #byName: Map<string, Grant>;
   readonly #loss = { reported: false };
 
   /** @internal */
   constructor(grants: Grant[]) {
     this.#grants = grants;
+    this.#byName = new Map(grants.map((grant) => [grant.name, grant]));
     const loss = this.#loss; // a listener that referred to `this` would hide abandoned grants from the collector
-    const signals = grants.map((grant) => grant.signal);
-    this.signal = firstOf(signals, () => (loss.reported = true));
+    const holds = grants.map((grant) => grant.hold);
+    this.signal = firstOf(holds, () => (loss.reported = true));
   }
 
   /** Returns the grant of one lock, which has its own token. Throws InvalidError if lockAll did not get that name. */
   get(name: string): Grant {
-    const grant = this.#grants.find((grant) => grant.name === name);
+    const grant = this.#byName.get(name);
     if (!grant) throw new InvalidError(`lock "${name}" was not passed to lockAll`);
     return grant;
   }
@@ -48,7 +55,8 @@ export class Grants implements AsyncDisposable {
 
   /** The time for which all locks are held without another renewal; 0 unless `valid`. */
   get remainingMs(): number {
-    return this.valid ? this.#grants.reduce((least, grant) => Math.min(least, grant.remainingMs), Infinity) : 0;
+    const time = now();
+    return this.valid ? this.#grants.reduce((least, { hold }) => Math.min(least, hold.remainingAt(time)), Infinity) : 0;
   }
 
   /** Throws LostError unless `valid`. */

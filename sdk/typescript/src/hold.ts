@@ -28,6 +28,21 @@ export function refreshOnRead(signal: AbortSignal, refresh: () => unknown, onThr
   });
 }
 
+/** Why a grant is invalid. Its error is made on demand, because a stack trace costs more than a release. */
+class Cause {
+  private cached?: LostError;
+
+  constructor(
+    private readonly lock: string,
+    readonly reason: string,
+    private readonly renewalError?: unknown,
+  ) {}
+
+  get error(): LostError {
+    return (this.cached ??= new LostError(this.lock, this.reason, this.renewalError));
+  }
+}
+
 /** A delivered grant. */
 export class Hold {
   readonly name: string;
@@ -35,16 +50,16 @@ export class Hold {
   /** The application has entered a scope that will release the hold. */
   scoped = false;
   /** Why the application must not act as holder. A resumption clears it. */
-  stopError?: LostError;
-  /** The application has been thrown stopError. */
+  stopCause?: Cause;
+  /** The application has been thrown the error of stopCause. */
   reported = false;
   /** Set while the hold is suspended. It aborts when that ends, and when the client is closed. */
   suspension?: AbortController;
-  private endError?: LostError;
+  private endReason?: string;
   private closing = false;
   private suspect = false;
   private warnedOfNesting = false;
-  private controller: AbortController;
+  private controller?: AbortController; // made on demand, because a signal costs more than a request
   private handle?: WeakRef<Grant>;
   private readonly limit: number; // the end of the maximum hold
   private readonly maxSuspendMs: number;
@@ -59,19 +74,19 @@ export class Hold {
     this.name = request.name;
     this.limit = this.grantedAt + (options.maxHoldMs ?? Infinity);
     this.maxSuspendMs = clockMargin * (options.maxSuspendMs ?? 0);
-    this.controller = this.newController();
   }
 
   private newController(): AbortController {
     const controller = new AbortController();
+    if (this.stopCause) controller.abort(this.stopCause.error);
     const onThrow = () => (this.reported ||= controller === this.controller);
     refreshOnRead(controller.signal, () => this.update(now()), onThrow);
     return controller;
   }
 
-  /** Aborts with the next stopError. */
+  /** Aborts with the next stopCause. */
   get signal(): AbortSignal {
-    return this.controller.signal;
+    return (this.controller ??= this.newController()).signal;
   }
 
   /** A suspension has told the work to stop. Unless the hold resumes, it must end as a lost one (H19). */
@@ -82,7 +97,7 @@ export class Hold {
   /** If the hold is invalid because its time has run out, returns the reason with which a release ends it. */
   interruption(): string | undefined {
     if (this.update(now())) return this.paused ? "deadline" : undefined;
-    const { reason } = this.endError!;
+    const reason = this.endReason!;
     return ["max_hold", "deadline", "denied", "unconfirmed"].includes(reason) ? reason : undefined;
   }
 
@@ -109,22 +124,24 @@ export class Hold {
     this.lease.log("warn", `an acquire is still waiting for lock "${this.name}", which this client holds: ${risk}`);
   }
 
-  /**
-   * Suspends or loses the hold if its time has run out, and returns whether it still exists (H3, H15). Reading the
-   * clock is a system call, so a lease reads it once for all its holds.
-   */
+  /** Before this time, which never decreases, the clock alone cannot invalidate the hold. */
+  get safeUntil(): number {
+    return Math.min(this.deadline, this.limit);
+  }
+
+  /** Suspends or loses the hold if its time has run out, and returns whether it still exists (H3, H15). */
   update(time: number): boolean {
-    if (this.endError) return false;
-    if (time < Math.min(this.deadline, this.limit)) return true;
+    if (this.endReason) return false;
+    if (time < this.safeUntil) return true;
     const end = this.deadline + (this.lease.mustName(this) ? 0 : this.maxSuspendMs);
     if (time >= Math.min(end, this.limit)) this.lose(this.limit <= end ? "max_hold" : "deadline");
     else if (!this.suspension) this.suspend();
-    return !this.endError;
+    return !this.endReason;
   }
 
   remainingAt(time: number): number {
     this.update(time);
-    if (this.stopError) return 0;
+    if (this.stopCause) return 0;
     const fencedEnd = Math.min(this.deadline + this.maxSuspendMs, time + this.lease.ttlMs);
     return Math.min(this.options.continueFenced ? fencedEnd : this.deadline, this.limit) - time;
   }
@@ -147,17 +164,17 @@ export class Hold {
     if (hook && !this.closing) notify(() => hook(this.grant()));
   }
 
-  private stop(error: LostError): void {
+  private stop(cause: Cause): void {
     if (this.closing) return;
-    this.stopError = error;
-    this.controller.abort(error);
+    this.stopCause = cause;
+    this.controller?.abort(cause.error);
   }
 
   private suspend(): void {
     this.suspension = new AbortController();
     this.lease.unloggedSuspensions++;
     this.callHook(this.options.onSuspend);
-    if (!this.options.continueFenced) this.stop(new LostError(this.name, "suspended", this.lease.failure));
+    if (!this.options.continueFenced) this.stop(new Cause(this.name, "suspended", this.lease.failure));
   }
 
   private endSuspension(): void {
@@ -181,18 +198,18 @@ export class Hold {
     this.lease.unloggedResumptions++;
     this.callHook(this.options.onResume);
     if (this.options.continueFenced) return;
-    this.stopError = undefined;
+    this.stopCause = undefined;
     this.reported = false;
-    this.controller = this.newController();
+    this.controller = undefined;
   }
 
   /** Tells the application to stop. The lock stays held until a scope that uses it has ended. */
   close(): void {
     if (!this.update(now())) return;
     this.closing = true;
-    this.stopError = new LostError(this.name, "closed");
+    this.stopCause = new Cause(this.name, "closed");
     this.suspension?.abort();
-    this.controller.abort(this.stopError);
+    this.controller?.abort(this.stopCause.error);
     if (this.paused && !this.scoped) this.lose("deadline");
   }
 
@@ -200,31 +217,31 @@ export class Hold {
   async release(): Promise<boolean> {
     if (this.update(now()) && this.paused) this.lose("deadline");
     let confirmed = false;
-    if (!this.endError) {
+    if (!this.endReason) {
       this.end("released"); // H10
       this.lease.log("debug", `lock "${this.name}" released`);
       confirmed = await this.lease.release(this);
     }
-    if (this.stopError?.reason === "released") return confirmed;
+    if (this.stopCause?.reason === "released") return confirmed;
     this.reported = true;
-    throw this.stopError;
+    throw this.stopCause!.error;
   }
 
   lose(reason: string): void {
-    if (this.endError) return;
-    const { message } = this.end(reason);
-    if (reason !== "closed") this.lease.log("warn", message);
-    else if (this.lease.stopped.aborted) return;
+    if (this.endReason) return;
+    const cause = this.end(reason);
+    if (reason !== "closed") this.lease.log("warn", cause.error.message);
+    else if (this.lease.stopped) return;
     void this.lease.discard(this.request, this.token, reason === "closed" ? 0 : this.options.lockDelayMs);
   }
 
-  private end(reason: string): LostError {
+  private end(reason: string): Cause {
     const failure = reason === "deadline" ? this.lease.failure : undefined;
-    const error = new LostError(this.name, failure instanceof DeniedError ? "denied" : reason, failure);
-    this.endError = error;
-    this.lease.holds.delete(this);
+    const cause = new Cause(this.name, failure instanceof DeniedError ? "denied" : reason, failure);
+    this.endReason = cause.reason;
+    this.lease.remove(this);
     this.endSuspension();
-    this.stop(error);
-    return error;
+    this.stop(cause);
+    return cause;
   }
 }

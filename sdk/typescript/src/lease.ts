@@ -2,24 +2,22 @@
 
 import type { AcquireRequest, Fields, Responses } from "./api.js";
 import { leaseEnd, now, realTime } from "./clock.js";
+import type { Result } from "./connection.js";
 import { DeniedError } from "./errors.js";
+import { hasReason } from "./failures.js";
 import type { Hold } from "./hold.js";
+import { type Leases, maxSleepMs } from "./leases.js";
 import type { Log } from "./options.js";
 import { type Item, type Renewable, type Renewal, Renewer } from "./renewal.js";
-import { type Attempt, hasReason, type Transport } from "./transport.js";
+import type { Transport } from "./transport.js";
 import { cleanupGraceMs, keepAlive } from "./waiting.js";
 
 const { randomBytes } = process.getBuiltinModule("node:crypto");
-const { setMaxListeners } = process.getBuiltinModule("node:events");
-
-/** Timers stop during suspend, so a lease reads the clock at least this often. */
-const maxSleepMs = 100;
 
 /** The state that the leases of one client share. */
 export interface Context {
   transport: Transport;
-  /** The leases that are being renewed. */
-  leases: Set<Lease>;
+  leases: Leases;
   /** The releases and cancels of fast locks in flight. Those of strict locks end with their session. */
   releases: Set<Promise<unknown>>;
   log: Log;
@@ -32,6 +30,8 @@ export abstract class Lease implements Renewable {
   failure?: unknown;
   unloggedSuspensions = 0;
   unloggedResumptions = 0;
+  /** The time at which tick must run. */
+  tickAt = Infinity;
   readonly log: Log;
   /** The client is closed. */
   protected closing = false;
@@ -39,8 +39,7 @@ export abstract class Lease implements Renewable {
   protected readonly renewer: Renewer;
   private nextCheck = Infinity; // no hold has an earlier warning, deadline or maximum hold
   private warned = false; // the log has reported the current outage
-  private readonly controller = new AbortController();
-  readonly stopped: AbortSignal = this.controller.signal;
+  stopped = false;
   private timer?: NodeJS.Timeout;
 
   constructor(
@@ -50,15 +49,22 @@ export abstract class Lease implements Renewable {
     this.transport = context.transport;
     this.renewer = new Renewer(this, this.transport.gateways.failover, now());
     this.log = context.log;
-    setMaxListeners(0, this.stopped);
   }
 
   /** Starts renewing a hold. */
   add(hold: Hold): void {
     this.holds.add(hold);
+    this.context.leases.addHold(hold);
     this.reportDeadline(hold);
     this.nextCheck = Math.min(this.nextCheck, hold.nextCheck);
     this.tick();
+  }
+
+  /** Forgets a hold that has ended. */
+  remove(hold: Hold): void {
+    this.holds.delete(hold);
+    this.context.leases.removeHold(hold);
+    if (this.holds.size === 0) this.timer?.unref();
   }
 
   /** Lets a hold with little lease cause an early round, unless it is suspended or being renewed (H5). */
@@ -93,12 +99,12 @@ export abstract class Lease implements Renewable {
   tick(): void {
     let delay = maxSleepMs;
     try {
-      delay = Math.min(this.runDue(), delay);
+      delay = this.runDue();
     } catch (e) {
       this.log("warn", `internal error: ${e}`);
     }
     realTime.clearTimeout(this.timer);
-    if (this.stopped.aborted) return;
+    if (this.stopped) return;
     this.context.leases.add(this);
     this.timer = realTime.setTimeout(() => this.tick(), Math.max(delay, 1));
     if (this.holds.size === 0 || this.closing) this.timer.unref(); // only a valid lock keeps the process alive
@@ -111,9 +117,10 @@ export abstract class Lease implements Renewable {
       this.checkHolds();
       time = now(); // the listeners of a loss may have run for long
     }
-    if (this.stopped.aborted) return Infinity;
+    if (this.stopped) return Infinity;
     this.renewer.tick(time);
-    return Math.min(this.renewer.next, this.nextCheck) - time;
+    this.tickAt = Math.min(this.renewer.next, this.nextCheck);
+    return this.tickAt - time;
   }
 
   itemsEndingBy(time: number): Set<Item> {
@@ -127,10 +134,11 @@ export abstract class Lease implements Renewable {
     body: Fields,
     apply: (response: Responses[M]) => void,
   ): Promise<void> {
-    const { gateway, sent } = renewal;
-    const attempt: Attempt = { gateway, kind: "renewal", sent, ttlMs: this.ttlMs, signal: this.stopped };
     this.renewer.onSend(renewal);
-    const { outcome, response, error } = await this.transport.send(attempt, method, body);
+    const { outcome, response, error } = await new Promise<Result<Responses[M]>>((resolve) => {
+      this.transport.send<M>(renewal, this.ttlMs, { method, body }, resolve);
+    });
+    if (this.stopped) return;
     try {
       if (response) apply(response);
       else this.fail(error);
@@ -159,19 +167,22 @@ export abstract class Lease implements Renewable {
 
   /** Stops renewing, and loses the remaining holds. */
   stop(reason: string): void {
-    this.controller.abort();
-    this.context.leases.delete(this);
+    this.stopped = true;
+    this.context.leases.all.delete(this);
     realTime.clearTimeout(this.timer);
     for (const hold of this.holds) hold.lose(reason);
   }
 
-  /** Returns the request with the identity of a new acquire. */
+  /** Returns a copy of the request, which represents a new acquire from then on. */
   abstract admit(request: AcquireRequest): AcquireRequest;
 
-  /** Returns the body of one attempt to acquire, release or cancel. */
-  sign(fields: Fields): Fields {
-    return fields;
+  /** Returns the body of an attempt, from which on the acquire may exist. */
+  attempt(request: AcquireRequest): Fields {
+    return { ...request };
   }
+
+  /** Records that all attempts of an acquire were rejected or unsent, so that it cannot exist. */
+  rejected(_request: AcquireRequest): void {}
 
   /** Records a response to an acquire. */
   answered(_request: AcquireRequest, _tag?: string): void {}
@@ -200,6 +211,7 @@ export abstract class Lease implements Renewable {
   /** Ends all grants, and frees the locks that no running work may use. It never rejects: the locks expire instead. */
   async close(): Promise<void> {
     this.closing = true;
+    this.timer?.unref();
     for (const hold of this.holds) hold.close();
     // The caller may be the listener of a loss, whose lock-delay starts only after the listener has returned.
     await Promise.resolve();
@@ -212,7 +224,7 @@ export abstract class Lease implements Renewable {
 /** The lease of one acquire in the fast tier. Its cleanup is best effort, because nothing else renews the hold. */
 export class FastLease extends Lease {
   admit(request: AcquireRequest): AcquireRequest {
-    return { ...request, request_id: randomBytes(16).toString("hex") };
+    return { request_id: randomBytes(16).toString("hex"), ...request };
   }
 
   protected itemOf(hold: Hold): Item {
@@ -239,7 +251,8 @@ export class FastLease extends Lease {
 
   private end(name: string, token: number, until?: number): Promise<boolean> {
     this.stop("closed"); // H10
-    const release = this.transport.call("Release", () => ({ name, token, tier: "fast" }), { until }).then(
+    const tier = "fast";
+    const release = this.transport.call("Release", () => ({ name, token, tier }), { until, tier }).then(
       () => true,
       () => false,
     );
@@ -262,7 +275,7 @@ export class FastLease extends Lease {
 
   private async cancel(request: AcquireRequest): Promise<void> {
     const until = this.transport.soon();
-    const [response] = await this.transport.call("Acquire", () => request, { until }).catch(() => []);
+    const [response] = await this.transport.call("Acquire", () => ({ ...request }), { until, tier: "fast" }).catch(() => []);
     if (response?.granted) await this.end(request.name, response.token, until);
   }
 

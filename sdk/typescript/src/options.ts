@@ -27,7 +27,7 @@ export interface ClientOptions {
   maxSuspendMs?: number;
   /** How long a call that does not wait for a lock is retried. Default: 10,000. */
   requestTimeoutMs?: number;
-  /** A bearer token, or a function that is called for every request. */
+  /** A bearer token, or a function that is called for every new connection. */
   token?: string | (() => string | Promise<string>);
   /** Allows a token with http endpoints beyond loopback, for a service mesh that encrypts traffic. Default: false. */
   allowPlaintextToken?: boolean;
@@ -157,7 +157,7 @@ export function check(argument: string, value: unknown, [expected, valid]: Rule 
 function checkOptions(options: object, rules: Record<string, Rule>): void {
   check("options", options, ["an object", (v) => typeof v === "object" && v !== null]);
   for (const [key, value] of Object.entries(options)) {
-    check("an option", key, oneOf(...Object.keys(rules)));
+    if (!Object.hasOwn(rules, key)) check("an option", key, oneOf(...Object.keys(rules)));
     if (value !== undefined) check(key, value, rules[key]);
   }
 }
@@ -189,5 +189,5 @@ export function withSuspension(options: LockOptions, defaultMs: number): LockOpt
   if (options.continueFenced && !(maxSuspendMs && mode === "exclusive")) {
     throw new InvalidError("continueFenced requires maxSuspendMs, and an exclusive lock of the strict tier");
   }
-  return { ...options, maxSuspendMs };
+  return Object.assign({}, options, { maxSuspendMs });
 }

@@ -39,8 +39,7 @@ class Progress {
 
 export class Renewer {
   private readonly items = new Map<Item, Progress>();
-  /** The requests of ask and nameOmitted that are in flight. */
-  private readonly asked = new Set<Renewal>();
+  private readonly inFlight = new Set<Renewal>();
   private readonly interval: number;
   private readonly step: number;
   private regularRoundAt: number;
@@ -128,14 +127,13 @@ export class Renewer {
   ask(missing: Item[], now: number): void {
     const gateway = this.failover.preferred;
     if (!gateway) return;
-    const inFlight = new Set(this.askedAt(gateway).flatMap((request) => request.items));
-    const items = missing.filter((item) => !inFlight.has(item));
+    const items = this.notInFlightAt(gateway, missing);
     if (items.length > 0) this.lease.renew({ gateway, sent: now, purpose: "ask", items });
-    if (this.askedAt(gateway).length > 1) this.failover.charge(gateway, now); // they need a second connection
   }
 
-  private askedAt(gateway: Gateway): Renewal[] {
-    return [...this.asked].filter((request) => request.gateway === gateway);
+  private notInFlightAt(gateway: Gateway, items: Item[]): Item[] {
+    const sent = new Set([...this.inFlight].flatMap((request) => (request.gateway === gateway ? request.items : [])));
+    return items.filter((item) => !sent.has(item));
   }
 
   private hedgeLateItems(now: number): void {
@@ -150,8 +148,8 @@ export class Renewer {
     this.hedging = late.length > 0;
     if (!this.hedging) return;
     for (let i = 0; i < hedges; i++) {
-      const gateway = this.failover.hedge(now);
-      if (gateway) this.lease.renew({ gateway, sent: now, purpose: "hedge", items: late });
+      const gateway = this.failover.hedge(now, (g) => this.notInFlightAt(g, late).length > 0);
+      if (gateway) this.lease.renew({ gateway, sent: now, purpose: "hedge", items: this.notInFlightAt(gateway, late) });
     }
   }
 
@@ -191,12 +189,13 @@ export class Renewer {
 
   /** Records the start of a request. */
   onSend(request: Renewal): void {
-    if (request.purpose !== "hedge") this.asked.add(request);
+    this.inFlight.add(request);
   }
 
   /** Records the end of a request, after its results. */
   onEnd(request: Renewal, broken: boolean, now: number): void {
-    if (this.asked.delete(request) && broken) this.retryAt = Math.min(this.retryAt, now + backoff(this.failures++));
+    this.inFlight.delete(request);
+    if (broken && request.purpose !== "hedge") this.retryAt = Math.min(this.retryAt, now + backoff(this.failures++));
     this.scheduleStep(now);
   }
 }

@@ -2,20 +2,18 @@
 
 import type { AcquireRequest, Fields, Responses } from "./api.js";
 import { leaseEnd, now } from "./clock.js";
-import { DeniedError, LostError, type MortiseError, UnavailableError } from "./errors.js";
-import { CallState, period, step } from "./failover.js";
+import { DeniedError, LostError, UnavailableError } from "./errors.js";
+import { CallState, step } from "./failover.js";
+import { hasReason } from "./failures.js";
 import type { Gateway } from "./gateway.js";
 import type { Hold } from "./hold.js";
 import { type Context, Lease } from "./lease.js";
 import type { Item, Renewal } from "./renewal.js";
-import { hasReason, isTransient } from "./transport.js";
 import { cleanupGraceMs, keepAlive, sleep } from "./waiting.js";
 
 /** The limits of a list in one request. The bytes leave room for the other fields in the gateway's 1 MiB. */
 const maxBatchItems = 16_384;
 const maxBatchBytes = 1_000_000;
-/** Bounds the cancels that are repeated (H9). Every acquire that is abandoned in an outage adds one. */
-const maxCancels = 1024;
 
 /** The reasons with which a gateway rejects a session for ever. */
 export const sessionOver = ["SESSION_ENDED", "SESSION_INVALID", "SESSION_FOREIGN"];
@@ -34,8 +32,6 @@ interface Acquire {
   hold?: Hold;
   /** The state of its release or cancel. */
   ending?: CallState<Gateway>;
-  /** The service has reported it as an orphan. */
-  orphan?: boolean;
 }
 
 /** Splits items into lists that fit in one request each. `encoded` returns the value that is sent for an item. */
@@ -62,6 +58,8 @@ export class Session extends Lease {
   private latestName?: string;
 
   private readonly acquires = new Map<number, Acquire>(); // by seq
+  /** The acquires that cannot exist. They have no seq, so that a long queue does not hold back the watermark. */
+  private readonly unnumbered = new Set<AcquireRequest>();
   private nextSeq = 1;
   private readonly incomplete = new Set<number>(); // the seqs that are neither answered nor abandoned
   private firstIncomplete = 1;
@@ -70,8 +68,7 @@ export class Session extends Lease {
   private checksumBelow = 0;
   private nextChecksumBelow = 0;
 
-  private readonly lastTurn = new Map<string | undefined, Promise<void>>(); // by queue, the last cleanup
-  private repeatedCancels = 0;
+  private readonly controller = new AbortController(); // ends the cleanups
 
   constructor(
     context: Context,
@@ -84,24 +81,45 @@ export class Session extends Lease {
 
   /** Reports whether the session takes new acquires, and if so keeps it open for another TTL. */
   use(): boolean {
-    if (this.retired || this.stopped.aborted) return false;
+    if (this.retired || this.stopped) return false;
     this.used = now();
     return true;
   }
 
-  admit(request: AcquireRequest): AcquireRequest {
-    const seq = this.nextSeq++;
-    this.acquires.set(seq, { name: request.name, seq, state: "live" });
-    this.incomplete.add(seq);
-    return { ...request, seq };
+  override stop(reason: string): void {
+    this.controller.abort();
+    super.stop(reason);
+  }
+
+  admit(fields: AcquireRequest): AcquireRequest {
+    const request = { seq: undefined, ...fields }; // V8 is slow to add a field after a spread
+    this.unnumbered.add(request);
+    return request;
+  }
+
+  override attempt(request: AcquireRequest): Fields {
+    if (this.unnumbered.delete(request)) {
+      const seq = (request.seq = this.nextSeq++);
+      this.acquires.set(seq, { name: request.name, seq, state: "live" });
+      this.incomplete.add(seq);
+    }
+    return this.sign(request);
+  }
+
+  override rejected(request: AcquireRequest): void {
+    const acquire = this.find(request);
+    this.complete(acquire);
+    this.acquires.delete(acquire.seq);
+    this.unnumbered.add(request);
+    request.seq = undefined;
   }
 
   private find(request: AcquireRequest): Acquire {
     return this.acquires.get(request.seq!)!;
   }
 
-  override sign(fields: Fields): Fields {
-    return { ...fields, session_id: this.id, first_incomplete_seq: this.firstIncomplete };
+  private sign(fields: Fields): Fields {
+    return { session_id: this.id, first_incomplete_seq: this.firstIncomplete, ...fields };
   }
 
   /** Lets the watermark pass an acquire (H8). */
@@ -124,8 +142,12 @@ export class Session extends Lease {
     super.add(hold);
   }
 
-  override forget({ seq }: { seq?: number }): void {
-    this.acquires.delete(seq!);
+  override forget(request: AcquireRequest): void {
+    if (!this.unnumbered.delete(request)) this.delete(request.seq!);
+  }
+
+  private delete(seq: number): void {
+    this.acquires.delete(seq);
     if (this.closing && this.acquires.size === 0) this.stop("closed");
   }
 
@@ -139,7 +161,7 @@ export class Session extends Lease {
 
   beginRound(): Set<Item> {
     const acquires = [...this.acquires.values()];
-    if (acquires.some(({ state }) => state !== "discarded")) {
+    if (this.unnumbered.size > 0 || acquires.some(({ state }) => state !== "discarded")) {
       this.used = now();
     } else if (this.retired || now() - this.used > this.ttlMs) {
       void this.closeSession();
@@ -193,12 +215,10 @@ export class Session extends Lease {
       for (const hold of affected) this.renewer.markMissing(hold, time);
       if (affected.length > 0) this.renewer.ask(affected, time);
       for (const { name, seq } of response.orphans ?? []) {
-        if (!known(seq) && !this.acquires.has(seq)) this.acquires.set(seq, { name, seq, state: "discarded" }); // H9
-        // The shard of an orphan works, so even a known one must not wait behind calls to a shard that does not.
-        const acquire = this.acquires.get(seq);
-        if (acquire?.state !== "discarded" || acquire.orphan) continue;
-        acquire.orphan = true;
-        void this.cleanUp(acquire, "orphans");
+        if (known(seq) || this.acquires.has(seq)) continue;
+        const orphan: Acquire = { name, seq, state: "discarded" };
+        this.acquires.set(seq, orphan);
+        void this.cleanUp(orphan);
       }
     });
   }
@@ -270,13 +290,12 @@ export class Session extends Lease {
     return acquire;
   }
 
-  /** Releases or cancels an acquire, unless that is done. */
-  private async end(acquire: Acquire, until: number, once = false): Promise<void> {
+  /** Releases or cancels an acquire. */
+  private async end(acquire: Acquire, until: number): Promise<void> {
     const { name, seq, hold } = acquire;
-    if (!this.acquires.has(seq)) return;
     const body = () => this.sign({ name, seq, token: hold?.token });
     const state = (acquire.ending ??= new CallState());
-    await this.transport.call(hold ? "Release" : "Cancel", body, { until, once, state, signals: [this.stopped] });
+    await this.transport.call(hold ? "Release" : "Cancel", body, { until, state, signals: [this.controller.signal] });
   }
 
   async release(hold: Hold): Promise<boolean> {
@@ -286,64 +305,40 @@ export class Session extends Lease {
       return true;
     } catch (e) {
       void this.discard(hold.request, hold.token);
-      if (hasReason(e, "TOKEN_NOT_CURRENT", "SESSION_ENDED") && now() < hold.deadline && !this.stopped.aborted) {
+      if (hasReason(e, "TOKEN_NOT_CURRENT", "SESSION_ENDED") && now() < hold.deadline && !this.stopped) {
         throw new LostError(hold.name, "forced"); // only another party can end a hold within its lease
       }
       return false;
     }
   }
 
-  async discard(request: AcquireRequest, token?: number, delayMs = 0): Promise<void> {
+  async discard(request: AcquireRequest, _token?: number, delayMs = 0): Promise<void> {
     const acquire = this.withdraw(request);
     if (delayMs > 0) {
       acquire.state = "delayed";
-      await sleep(delayMs, this.stopped);
+      await sleep(delayMs, this.controller.signal);
     }
     acquire.state = "discarded";
-    await keepAlive(token ? this.cleanUp(acquire, acquire.tag) : this.cancel(acquire), cleanupGraceMs);
-  }
-
-  private async cancel(acquire: Acquire): Promise<void> {
-    try {
-      await this.end(acquire, this.transport.soon(), true); // only the first attempt starts at once
-    } catch {
-      if (this.repeatedCancels < maxCancels) {
-        this.repeatedCancels++;
-        await this.cleanUp(acquire, acquire.tag);
-        this.repeatedCancels--;
-      }
-    }
-    this.forget(acquire);
+    await keepAlive(this.cleanUp(acquire), cleanupGraceMs);
   }
 
   /**
-   * Releases or cancels an acquire that has no caller, after the earlier ones in its queue (H9). An outage leaves any
-   * number of them. They must not add to an overload, nor wait for another shard. It keeps trying while the session
-   * is open, because the renewals of other holds keep the acquire alive. It never rejects.
+   * Releases or cancels an acquire that has no caller (H9). It keeps trying while the session is open, because the
+   * renewals of other holds keep the acquire alive. It never rejects.
    */
-  private async cleanUp(acquire: Acquire, queue: string | undefined): Promise<void> {
-    while (!this.stopped.aborted) {
+  private async cleanUp(acquire: Acquire): Promise<void> {
+    while (!this.stopped) {
       try {
-        await this.inTurn(queue, () => this.end(acquire, now() + period(this.ttlMs)));
+        await this.end(acquire, Infinity);
         break;
       } catch (e) {
         this.retired ||= hasReason(e, ...sessionOver);
         const unauthenticated = e instanceof DeniedError && !hasReason(e, ...sessionOver, "ACCESS_DENIED"); // H14
-        if (!isTransient(e) && !unauthenticated) break;
-        await sleep(Math.max(step(this.ttlMs), (e as MortiseError).retryAfterMs), this.stopped);
+        if (!unauthenticated) break;
+        await sleep(step(this.ttlMs), this.controller.signal);
       }
     }
-    this.forget(acquire);
-  }
-
-  private async inTurn(queue: string | undefined, call: () => Promise<void>): Promise<void> {
-    const turn = Promise.resolve(this.lastTurn.get(queue)).then(call, call);
-    this.lastTurn.set(queue, turn);
-    try {
-      await turn;
-    } finally {
-      if (this.lastTurn.get(queue) === turn) this.lastTurn.delete(queue);
-    }
+    this.delete(acquire.seq);
   }
 
   protected async freeUnused(): Promise<void> {
@@ -353,7 +348,7 @@ export class Session extends Lease {
     this.retired = true;
     for (const hold of this.holds) if (!hold.scoped) hold.lose("closed");
     const until = this.transport.soon();
-    while (!this.stopped.aborted && !acquires().every(inUse) && now() < until) await sleep(10);
+    while (!this.stopped && !acquires().every(inUse) && now() < until) await sleep(10);
   }
 
   /** Closes the session in the shards that it may use (H10). With nothing to list, it sends nothing. */

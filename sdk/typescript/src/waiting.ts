@@ -3,19 +3,41 @@
 // itself always waits for a pending connect or DNS lookup.
 
 import { realTime } from "./clock.js";
+import { inTurn } from "./turns.js";
 
 export type Signals = (AbortSignal | undefined)[];
 
 /** The longest delay of setTimeout, about 25 days. A longer one would fire at once. */
-const maxTimerMs = 2 ** 31 - 1;
+export const maxTimerMs = 2 ** 31 - 1;
 
 /** How long a cancel or release that has no caller can delay the end of the process. It exceeds an election. */
 export const cleanupGraceMs = 3000;
 
+type Listener = (signal: AbortSignal) => void;
+
+/** A signal compares each new listener with all that it has, so the calls that share a signal share one listener. */
+const subscriptions = new WeakMap<AbortSignal, { listeners: Set<Listener>; dispatch: () => void }>();
+
+function subscribe(signal: AbortSignal, listener: Listener): void {
+  let subscription = subscriptions.get(signal);
+  if (!subscription) {
+    const listeners = new Set<Listener>();
+    subscription = { listeners, dispatch: () => listeners.forEach((notify) => notify(signal)) };
+    subscriptions.set(signal, subscription);
+  }
+  if (subscription.listeners.size === 0) signal.addEventListener("abort", subscription.dispatch);
+  subscription.listeners.add(listener);
+}
+
+function unsubscribe(signal: AbortSignal, listener: Listener): void {
+  const { listeners, dispatch } = subscriptions.get(signal)!;
+  if (listeners.delete(listener) && listeners.size === 0) signal.removeEventListener("abort", dispatch);
+}
+
 /** Calls `listener` when one of the signals aborts. Unlike AbortSignal.any, it can be undone, and retains nothing. */
-export function onAbort(signals: Signals, listener: () => void): () => void {
-  for (const signal of signals) signal?.addEventListener("abort", listener);
-  return () => signals.forEach((signal) => signal?.removeEventListener("abort", listener));
+export function onAbort(signals: Signals, listener: Listener): () => void {
+  for (const signal of signals) if (signal) subscribe(signal, listener);
+  return () => signals.forEach((signal) => signal && unsubscribe(signal, listener));
 }
 
 /** Resolves after ms, at most maxTimerMs, or as soon as one of the signals aborts. */
@@ -24,11 +46,11 @@ export async function sleep(ms: number, ...signals: Signals): Promise<void> {
   await new Promise<void>((resolve) => {
     const wake = () => {
       realTime.clearTimeout(timer);
-      unsubscribe();
-      resolve();
+      undo();
+      inTurn(resolve);
     };
     const timer = realTime.setTimeout(wake, Math.min(Math.max(Math.ceil(ms), 1), maxTimerMs)).unref();
-    const unsubscribe = onAbort(signals, wake);
+    const undo = onAbort(signals, wake);
   });
 }
 

@@ -16,6 +16,7 @@ import type { SQLConnection } from "mortise-lock";
 import { DevServer } from "mortise-lock/testing";
 import mysql from "mysql2/promise";
 import pg from "pg";
+import { link } from "./link.js";
 import { realTime } from "./simulation.js";
 // The simulations run first, because they would capture the timers of a session that another test has left open.
 import "./failover.test.js";
@@ -70,11 +71,13 @@ lockTest("shared and counted", async (a, b, name) => {
 });
 
 lockTest("renewal of both tiers with a refreshed token", async (_, b, name) => {
+  using network = link();
   let failures = 0;
   await using client = Client.fromEnv({ ...noCert, ttlMs: 18_000, token: () => (failures-- > 0 ? "old" : validToken) });
   const grants = await Promise.all(Array.from({ length: 20 }, (_, i) => client.lock(`${name}/${i}`)));
   grants.push(await client.lock(name, { tier: "fast", ttlMs: 18_000 }));
   failures = 2;
+  network.cut();
   await sleep(18_200);
   assert.ok(failures < 0 && grants.every((g) => g.valid));
   await assert.rejects(b.lock(name, { tier: "fast", ...noWait }), HeldError);
@@ -85,6 +88,7 @@ lockTest("renewal of both tiers with a refreshed token", async (_, b, name) => {
 });
 
 lockTest("loss is signalled when credentials expire", async (_a, _b, name) => {
+  using network = link();
   let token = validToken;
   const log: string[] = [];
   const logger = { debug: () => {}, info: () => {}, warn: (message: string) => log.push(message) };
@@ -95,6 +99,7 @@ lockTest("loss is signalled when credentials expire", async (_a, _b, name) => {
     token = validToken;
     const { signal } = await client.lock(name);
     token = "expired";
+    network.cut();
     if (!signal.aborted) await once(signal, "abort");
     return /denied \(last renewal/.test((message = signal.reason.message));
   });
@@ -122,7 +127,8 @@ lockTest("suspend frees the lock after its delay", async (a, b, name) => {
 });
 
 lockTest("TTL below the latency fails", async (_a, _b, name) => {
-  await using client = Client.fromEnv({ ...noCert, requestTimeoutMs: 2000, token: () => sleep(50, validToken) });
+  using _network = link(50);
+  await using client = Client.fromEnv({ requestTimeoutMs: 2000 });
   await assert.rejects(client.lock(name, { tier: "fast", ttlMs: 100, ...noWait }), /raise ttlMs|timed out/);
 });
 
@@ -151,7 +157,9 @@ lockTest("abort and close end waits", async (a, b, name) => {
 });
 
 lockTest("close settles after all cleanup", async (_, b, name) => {
-  const client = Client.fromEnv({ ...noCert, ttlMs: 600_000, token: () => sleep(100, validToken) });
+  await b.describe(name); // its connection has no latency
+  using _network = link(100);
+  const client = Client.fromEnv({ ttlMs: 600_000 });
   const fast = { tier: "fast", ttlMs: 600_000 } as const;
   const grant = await client.lock(name);
   const closed = new Promise((resolve) => grant.signal.addEventListener("abort", () => resolve(client.close())));
@@ -159,7 +167,7 @@ lockTest("close settles after all cleanup", async (_, b, name) => {
   await closed;
   assert.deepEqual((await b.describe(name)).holders, []);
 
-  const other = Client.fromEnv({ ...noCert, token: () => sleep(100, validToken) });
+  const other = Client.fromEnv();
   void (await other.lock(name, fast)).release();
   await other.close();
   assert.deepEqual((await b.describe(name, { tier: "fast" })).holders, []);
@@ -257,13 +265,16 @@ test("the test helper causes a loss and a suspension", { timeout: 180_000 }, asy
 
 lockTest("callbacks that throw do not end the process", async (_a, _b, name) => {
   const script = `import { Client } from "mortise-lock";
+    import { link } from "./link.js";
+    const network = link();
     let token = process.env.TEST_TOKEN;
     const fail = () => { throw new Error("from a callback"); };
     const logger = { debug: fail, info: fail, warn: async (message) => (console.log(message), fail()) };
     const client = Client.fromEnv({ certFile: "", keyFile: "", ttlMs: 6000, token: () => token, logger });
     const lock = (i, onSuspect) => client.lock("${name}/" + i, { onSuspect });
     await Promise.all([lock(1, fail), lock(2, async () => fail())]);
-    token = "expired";`;
+    token = "expired";
+    network.cut();`;
   const { stdout } = await run(process.execPath, ["--input-type=module", "-e", script]);
   assert.match(stdout, /is no longer held/);
 });

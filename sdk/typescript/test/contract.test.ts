@@ -219,6 +219,7 @@ for (const [fault, fail] of Object.entries({ silence, refuse })) {
       const unavailable = fail === refuse ? /UnavailableError.*connection reset/ : /UnavailableError/;
       const call = s.client.lock("a", { timeoutMs: 1000, lockDelayMs: 1 });
       await assertTimesOut(s, call, stage === "a poll" ? /HeldError/ : unavailable);
+      await s.runUntil(s.time);
       assert.equal(sent(s, "Cancel").length > 0, answered > 0);
     });
   }

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import dns from "node:dns/promises";
+import { getEventListeners } from "node:events";
 import os from "node:os";
 import { realTime, type Request, simulatedTest, type Simulation } from "./simulation.js";
 
@@ -118,6 +119,8 @@ simulatedTest("an aborted watch does not break its gateway", async (s) => {
   await s.runUntil(100);
   controller.abort();
   await s.runUntil(200);
+  assert.ok(s.requests[1].aborted);
+  s.requests[1].respond({ error: { code: "CANCELLED", reason: "", message: "" } }, 499);
   await lock(s, "a");
   assert.equal(new Set(s.requests.map(({ address }) => address)).size, 1);
 });
@@ -138,22 +141,19 @@ for (const [fault, serve] of Object.entries({ silence: () => {}, errors: reject 
   });
 }
 
-simulatedTest("at most 1,024 cancels are repeated, one at a time, and a reported orphan does not wait", async (s) => {
+simulatedTest("abandoned acquires cause few cancels in an outage, and none is dropped", async (s) => {
   s.start(3);
   const grant = await lock(s, "a");
-  const cancelled = (start: number) => {
-    return new Set(since(s, start).flatMap(({ method, body }) => (method === "Cancel" ? body.seq : [])));
+  const seqs = (of: string, start: number) => {
+    return new Set(since(s, start).flatMap(({ method, body }) => (method === of ? body.seq : [])));
   };
-  const orphans = [{ name: "b", seq: 500 }];
-  s.serve = (request) => (request.method === "KeepAlive" ? succeed(request, { orphans }) : reject(request));
+  s.serve = (request) => (request.method === "KeepAlive" ? succeed : reject)(request);
   await abandon(s, Array(1100).fill("b"));
-  await s.runUntil(3000);
-  assert.deepEqual([cancelled(0).size, cancelled(200).size], [1100, 1]);
   await s.runUntil(4000);
-  assert.ok(cancelled(3000).has(500));
   s.serve = succeed;
   await s.runUntil(2 * ttlMs);
-  assert.equal(cancelled(4000).size, 1024);
+  assert.equal(seqs("Acquire", 100).size, 5); // the base and one credit
+  assert.deepEqual(seqs("Cancel", 4000), seqs("Acquire", 100));
   assert.ok(grant.valid);
 });
 
@@ -169,7 +169,7 @@ simulatedTest("a pair has a bounded cost in requests, dials, timers and clock re
   assert.deepEqual(s.requests.map(({ method }) => method), ["Acquire", "Release"]);
   assert.ok(!s.requests.some(({ dialed }) => dialed));
   assert.ok(timers.callCount() <= 9, `${timers.callCount()} timers`);
-  assert.ok(reads.callCount() <= 16, `${reads.callCount()} clock reads`);
+  assert.ok(reads.callCount() <= 1, `${reads.callCount()} clock reads`);
 });
 
 // With over a thousand callers, some response is always ready. One caller whose responses need no timer models that.
@@ -187,16 +187,66 @@ simulatedTest("a client that always has a response to process still renews", asy
   assert.ok(grant.valid);
 });
 
-simulatedTest("a slow turn of the event loop does not close the connections of busy callers", async (s) => {
-  const callers = 20;
+simulatedTest("calls share the listener of a signal, and fast locks share the watch for a suspend", async (s, t) => {
   s.start(1);
-  const work = async () => {
-    for (const _ of [1, 2]) await s.client.describe("a");
-  };
-  for (let i = 0; i < callers; i++) void work();
-  await s.runUntil(0);
-  setImmediate(() => (s.time += 2000));
-  for (const { respond } of s.requests) respond({ holders: [] });
-  await s.runUntil(2000);
-  assert.deepEqual([s.requests.length, dialTimes(s, 0).length], [2 * callers, callers]);
+  s.serve = succeed;
+  const { signal } = new AbortController();
+  const grants = Array.from({ length: 200 }, (_, i) => s.client.lock(`a${i}`, { tier: "fast", ttlMs, signal }));
+  assert.equal(getEventListeners(signal, "abort").length, 1);
+  await s.runUntil(100);
+  assert.equal(getEventListeners(signal, "abort").length, 0);
+  const timers = t.mock.method(realTime, "setTimeout").mock;
+  await s.runUntil(1100);
+  t.mock.reset();
+  assert.ok(timers.callCount() <= 11, `${timers.callCount()} timers`);
+  assert.ok((await Promise.all(grants)).every((grant) => grant.valid));
 });
+
+simulatedTest("a connection that has been idle for a timeout is replaced, with a new token", async (s) => {
+  let tokens = 0;
+  s.start(3, { token: () => `t${++tokens}` });
+  s.serve = (request) => succeed(request, { holders: [] });
+  for (const pause of [ttlMs - 100, ttlMs + 100, 100]) {
+    await Promise.all([s.client.describe("a"), s.runUntil(s.time + pause)]);
+  }
+  assert.deepEqual([tokens, ...s.requests.map(({ dialed }) => dialed)], [2, true, false, true]);
+  assert.equal(s.requests[2].address, s.requests[0].address);
+});
+
+simulatedTest("the end of an idle connection breaks no gateway", async (s) => {
+  s.start(3);
+  const grant = await lock(s, "a");
+  s.requests[0].reset();
+  await s.runUntil(2 * ttlMs);
+  assert.deepEqual([grant.valid, new Set(s.requests.map(({ address }) => address)).size], [true, 1]);
+});
+
+simulatedTest("a timeout aborts its request, and keeps a connection that delivers", async (s) => {
+  s.start(3);
+  const grant = await lock(s, "a");
+  s.serve = (request) => request.method === "KeepAlive" && succeed(request);
+  s.client.describe("b").catch(() => {});
+  await s.runUntil(2 * ttlMs);
+  const atHome = since(s, 100).filter(({ address }) => address === s.requests[0].address);
+  assert.ok(atHome[0].aborted && !atHome.some(({ dialed }) => dialed) && grant.valid);
+});
+
+for (const ending of ["time out", "are aborted"]) {
+  simulatedTest(`the event loop turns while many calls ${ending} together`, async (s) => {
+    const calls = 3100;
+    s.start(1);
+    await lock(s, "a");
+    s.serve = () => {};
+    const controller = new AbortController();
+    const options = { timeoutMs: 1000, signal: controller.signal };
+    let ended = 0;
+    for (let i = 0; i < calls; i++) s.client.lock("b", options).catch(() => ended++);
+    await s.runUntil(200);
+    if (ending === "are aborted") controller.abort();
+    else s.block(1100);
+    await s.runUntil(s.time, () => ended > 0);
+    assert.ok(ended < calls);
+    await s.runUntil(s.time);
+    assert.equal(ended, calls);
+  });
+}

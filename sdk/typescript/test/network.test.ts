@@ -3,15 +3,17 @@
 import assert from "node:assert/strict";
 import dns from "node:dns/promises";
 import { once } from "node:events";
+import type { IncomingMessage } from "node:http";
 import net from "node:net";
 import { test, type TestContext } from "node:test";
 import tls from "node:tls";
 import { Client } from "mortise-lock";
+import { type Respond, socketServer } from "./sockets.js";
 
-const body = JSON.stringify({ holders: [], waiters: 7 });
+const body = { holders: [], waiters: 7 };
 const [ok, json, cluster] = ["HTTP/1.1 200 OK", "Content-Type: application/json", "Mortise-Cluster-Id: c"];
-const message = (head: string[], content = body) => [...head, "", content].join("\r\n");
-const success = message([ok, json, cluster, `Content-Length: ${body.length}`]);
+const message = (head: string[], content: string) => [...head, "", content].join("\r\n");
+const error = (reason: string) => JSON.stringify({ error: { code: "X", reason, message: `about ${reason}` } });
 
 /** Returns the port of a server to which every host name resolves. */
 async function listen(t: TestContext, server: net.Server): Promise<number> {
@@ -21,46 +23,89 @@ async function listen(t: TestContext, server: net.Server): Promise<number> {
   return (server.address() as net.AddressInfo).port;
 }
 
-/** Starts a server that sends one response on each connection, and closes it. It repeats the last response. */
-async function proxy(t: TestContext, ...responses: string[]) {
-  const requests: string[] = [];
-  const server = net.createServer((socket) => {
-    socket.on("error", () => {});
-    socket.once("data", (data) => socket.end(responses[requests.push(String(data)) - 1] ?? responses.at(-1)));
+/** Starts a server that refuses one handshake with each of the responses, and then accepts them. Returns its client. */
+async function proxy(t: TestContext, refusals: string[] = [], respond: Respond = () => body) {
+  const server = socketServer(respond);
+  const handshakes: IncomingMessage[] = [];
+  const [accept] = server.listeners("upgrade");
+  server.removeAllListeners("upgrade").on("upgrade", (request, socket, head) => {
+    const refusal = refusals[handshakes.push(request) - 1];
+    if (refusal) socket.on("error", () => {}).end(refusal);
+    else accept(request, socket, head);
   });
-  return { port: await listen(t, server), requests };
-}
-
-const accepted = {
-  "a charset": message([ok, "CONTENT-TYPE: Application/JSON; charset=utf-8", "mortise-cluster-id: c"]),
-  chunks: message([ok, json, cluster, "Transfer-Encoding: chunked"], `1a\r\n${body}\r\n0\r\n\r\n`),
-  "HTTP/1.0": message(["HTTP/1.0 200 OK", json, cluster, "Connection: close"]),
-  "interim responses": message(["HTTP/1.1 100 Continue"], message(["HTTP/1.1 103 Early Hints"], success)),
-  "repeated headers": message([ok, json, json, cluster, cluster]),
-  "a large header": message([ok, json, cluster, `Set-Cookie: ${"x".repeat(100_000)}`]),
-  "an unannounced close": success,
-};
-
-for (const [title, response] of Object.entries(accepted)) {
-  test(`a response with ${title} is accepted`, async (t) => {
-    const { port } = await proxy(t, response);
-    await using client = new Client({ endpoints: [`http://127.0.0.1:${port}`], clusterId: "c" });
-    for (const _ of [1, 2]) assert.equal((await client.describe("a")).waiters, 7);
-  });
-}
-
-test("a truncated response is retried without waiting for a timeout", async (t) => {
-  const { port, requests } = await proxy(t, success.slice(0, -1), success);
+  const port = await listen(t, server);
   const log: string[] = [];
   const logger = { debug: (line: string) => log.push(line), info() {}, warn() {} };
-  await using client = new Client({ endpoints: [`http://127.0.0.1:${port}`], logger });
-  assert.equal((await client.describe("a")).waiters, 7);
-  assert.equal(requests.length, 2);
-  assert.match(log.join(), /Describe at .*aborted/);
+  const client = new Client({ endpoints: [`http://127.0.0.1:${port}`], ttlMs: 30_000, logger });
+  t.after(() => client.close());
+  return { port, handshakes, sockets: server.sockets, client, log };
+}
+
+const accepted: Record<string, (lines: string[]) => unknown> = {
+  "interim responses": (lines) => lines.unshift("HTTP/1.1 100 Continue", "", "HTTP/1.1 103 Early Hints", ""),
+  "repeated headers": (lines) => lines.push(cluster),
+  "a large header": (lines) => lines.push(`Set-Cookie: ${"x".repeat(100_000)}`),
+};
+
+for (const [title, change] of Object.entries(accepted)) {
+  test(`a handshake with ${title} is accepted`, async (t) => {
+    const { port, sockets } = await proxy(t);
+    sockets.on("headers", change);
+    await using client = new Client({ endpoints: [`http://127.0.0.1:${port}`], clusterId: "c" });
+    assert.equal((await client.describe("a")).waiters, 7);
+  });
+}
+
+const [denied, denial] = ["HTTP/1.1 403 Forbidden", error("ACCESS_DENIED")];
+const denials = {
+  "a charset": message([denied, "CONTENT-TYPE: Application/JSON; charset=utf-8"], denial),
+  chunks: message([denied, "Transfer-Encoding: chunked"], `${denial.length.toString(16)}\r\n${denial}\r\n0\r\n\r\n`),
+  "HTTP/1.0": message(["HTTP/1.0 403 Forbidden", json, "Connection: close"], denial),
+};
+
+for (const [title, refusal] of Object.entries(denials)) {
+  test(`a refusal with ${title} is the response to every waiting request`, async (t) => {
+    const { client } = await proxy(t, [refusal]);
+    await Promise.all(["a", "b"].map((name) => assert.rejects(client.describe(name), { reason: "ACCESS_DENIED" })));
+  });
+}
+
+test("a dropped upgrade is reported and retried", async (t) => {
+  const { client, log } = await proxy(t, [message(["HTTP/1.1 426 Upgrade Required"], error("UPGRADE_REQUIRED"))]);
+  await client.describe("a");
+  assert.deepEqual(log, ["about UPGRADE_REQUIRED"]);
+});
+
+for (const ending of ["close", "terminate"] as const) {
+  test(`a call is retried in the same cluster after a ${ending}, without waiting for a timeout`, async (t) => {
+    let calls = 0;
+    const { client, log, handshakes } = await proxy(t, [], (_, socket) => (calls++ ? body : socket[ending]()));
+    await client.describe("a");
+    assert.match(log.join(), /Describe at .*the connection ended/);
+    assert.deepEqual(handshakes.map(({ headers }) => headers["mortise-cluster-id"]), [undefined, "c"]);
+  });
+}
+
+test("another cluster gets no call", async (t) => {
+  const { port, sockets } = await proxy(t);
+  await using client = new Client({ endpoints: [`http://127.0.0.1:${port}`], clusterId: "d" });
+  client.describe("a").catch(() => {});
+  const [socket] = await once(sockets, "connection");
+  assert.equal(await Promise.race(["close", "message"].map((e) => once(socket, e).then(() => e))), "close");
+});
+
+test("small calls share a message, large ones do not, and an oversized one fails alone", async (t) => {
+  const { client, sockets, log } = await proxy(t);
+  const batches: number[] = [];
+  sockets.on("connection", (socket) => socket.on("message", (text) => batches.push(JSON.parse(String(text)).length)));
+  const [oversized, ...others] = [2 ** 20, 1, 1, 40_000].map((length) => client.describe("é".repeat(length)));
+  await Promise.all([assert.rejects(oversized, /InvalidError.*2 MiB/), ...others]);
+  assert.deepEqual([batches, log], [[2, 1], []]);
 });
 
 const pages = {
   HTML: message(["HTTP/1.1 502 Bad Gateway"], "<h1>no upstream here</h1>"),
+  "a truncated body": message(["HTTP/1.1 502 Bad Gateway", "Content-Length: 99"], "no upstream here"),
   "a redirect": message(["HTTP/1.1 307 Temporary Redirect", "Location: /login"], "no upstream here"),
   "JSON with a reason": message(["HTTP/1.1 404 Not Found", json], '{"error":{"reason":"no upstream here"}}'),
   "JSON with status 200": message([ok, json], '{"message":"no upstream here"}'),
@@ -69,27 +114,22 @@ const pages = {
 
 for (const [title, page] of Object.entries(pages)) {
   test(`a proxy's own page is quoted and retried: ${title}`, async (t) => {
-    const { port, requests } = await proxy(t, page, success);
-    const log: string[] = [];
-    const logger = { debug: (line: string) => log.push(line), info() {}, warn() {} };
-    await using client = new Client({ endpoints: [`http://127.0.0.1:${port}`], logger });
+    const { client, log, handshakes } = await proxy(t, [page]);
     await client.describe("a");
-    assert.match(log.join(), /status \d+.*no upstream here/);
-    assert.equal(requests[1], requests[0]);
+    assert.match(log.join(), /status \d+.*no upstream here.*a proxy that passes WebSocket upgrades/);
+    assert.equal(handshakes[1].url, "/v1/socket");
   });
 }
 
 for (const path of ["/team/locks", "/team/locks/"]) {
-  test(`a request has the endpoint's host name and the path ${path}`, async (t) => {
-    const { port, requests } = await proxy(t, success);
+  test(`a handshake has the endpoint's host name and the path ${path}`, async (t) => {
+    const { port, handshakes } = await proxy(t);
     const endpoints = [`HTTP://my_proxy.svc.:${port}${path}`];
     await using client = new Client({ endpoints, token: "secret", allowPlaintextToken: true });
     await client.describe("a");
-    const [first, ...headers] = requests[0].split("\r\n");
-    assert.match(first, /^GET \/team\/locks\/v1\/LockService\/Describe\?/);
-    for (const header of [`host: my_proxy.svc.:${port}`, "accept-encoding: identity", "authorization: Bearer secret"]) {
-      assert.ok(headers.includes(header), `${headers} lacks ${header}`);
-    }
+    const [{ url, headers }] = handshakes;
+    assert.deepEqual([url, headers.host], ["/team/locks/v1/socket", `my_proxy.svc.:${port}`]);
+    assert.deepEqual([headers["accept-encoding"], headers.authorization], ["identity", "Bearer secret"]);
   });
 }
 

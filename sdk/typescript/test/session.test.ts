@@ -2,14 +2,14 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import http from "node:http";
+import type http from "node:http";
 import type { AddressInfo } from "node:net";
 import os from "node:os";
-import { text } from "node:stream/consumers";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Client, type Grant, HeldError, InvalidError, type LockOptions } from "mortise-lock";
 import { realTime } from "./simulation.js";
+import { socketServer } from "./sockets.js";
 
 const ttlMs = 9000;
 const [stepMs, intervalMs] = [ttlMs / 9, ttlMs / 3];
@@ -47,14 +47,10 @@ class Script {
   }
 
   private serve(gateway: number): http.Server {
-    return http.createServer(async (request, response) => {
-      const [method, content] = [request.url!.split("/").at(-1)!, await text(request)];
-      assert.ok(Buffer.byteLength(content) <= 2 ** 20);
-      const body = JSON.parse(content);
+    return socketServer(({ method, body }) => {
+      assert.ok(Buffer.byteLength(JSON.stringify(body)) <= 2 ** 20);
       this.calls.push({ method, gateway, body });
-      const result: any = (await this.respond[method]?.(body, gateway)) ?? {};
-      response.writeHead(result.status ?? 200, { "content-type": "application/json", "mortise-cluster-id": "c" });
-      response.end(JSON.stringify(result));
+      return this.respond[method]?.(body, gateway);
     });
   }
 
@@ -96,9 +92,9 @@ class Script {
   }
 }
 
-function scriptedTest(title: string, body: (s: Script) => Promise<void>, gateways = 2) {
+function scriptedTest(title: string, body: (s: Script) => Promise<void>) {
   test(title, { timeout: 180_000 }, async (t) => {
-    const s = new Script(gateways);
+    const s = new Script(2);
     t.mock.method(realTime, "monotonic", () => s.time);
     t.mock.method(os, "uptime", () => s.time / 1000);
     t.mock.method(realTime, "wall", () => s.time);
@@ -110,7 +106,7 @@ function scriptedTest(title: string, body: (s: Script) => Promise<void>, gateway
       await body(s);
     } finally {
       await s.client.close();
-      for (const server of s.servers) server.close().closeAllConnections();
+      for (const server of s.servers) server.close();
     }
   });
 }
@@ -146,46 +142,6 @@ scriptedTest("a busy client names no holds", async (s) => {
     { session_id: "s1", checksum_below: 201, tags: { a: 10_000, b: 10_100 } },
     { session_id: "s1", checksum_below: 202, tags: { a: 10_000, b: 10_100 } },
   ]);
-});
-
-scriptedTest(
-  "connections that become idle together are reused, and the surplus is closed later",
-  async (s) => {
-    const burst = 50;
-    let [opened, closed] = [0, 0];
-    s.servers[0].on("connection", (socket) => {
-      opened++;
-      socket.on("close", () => closed++);
-    });
-    const grant = s.respond.Acquire;
-    for (const round of [1, 2]) {
-      s.respond.Acquire = async (body, gateway) => {
-        await eventually(() => s.sent("Acquire").length >= round * burst);
-        return grant(body, gateway);
-      };
-      await Promise.all(Array.from({ length: burst }, (_, i) => s.client.lock(`a${round}/${i}`)));
-    }
-    assert.deepEqual([opened, closed], [burst, 0]);
-    await s.advance(intervalMs, 1);
-    await eventually(() => opened - closed <= 8);
-  },
-  1,
-);
-
-scriptedTest("a call that is stuck leaves the connection of the renewals alone", async (s) => {
-  let dials = 0;
-  for (const server of s.servers) server.on("connection", () => dials++);
-  const [grant] = await s.lock("a");
-  await s.advance(intervalMs, 1);
-  await eventually(() => fresh(grant));
-  assert.equal(dials, 1);
-  await s.advance(intervalMs - stepMs, 0);
-  s.respond.Acquire = () => new Promise(() => {});
-  s.client.lock("b").catch(() => {});
-  await eventually(() => s.sent("Acquire").length === 2);
-  assert.equal(dials, 2);
-  await s.advance(stepMs, 1);
-  assert.equal(dials, 2);
 });
 
 scriptedTest("a renewal extends a grant that arrives while it is in flight", async (s) => {
@@ -265,22 +221,7 @@ scriptedTest("the tags of short holds are renewed once, and an unused session cl
   assert.deepEqual(s.sent("Acquire").map(({ session_id }) => session_id), ["s1", "s1", "s1", "s1", "s2"]);
 });
 
-scriptedTest("the lost holds of one tag are released one at a time", async (s) => {
-  await s.lock("a1", "a2", "a3", "b4", "b5");
-  const gate = new AbortController();
-  const opened = once(gate.signal, "abort");
-  s.respond.Release = ({ name }) => (name === "a1" ? opened.then(() => ({})) : {});
-  const released = () => s.sent("Release").map(({ name }) => name);
-  s.time += ttlMs;
-  await eventually(() => released().length >= 3);
-  await s.advance(0, 0);
-  assert.deepEqual(released().sort(), ["a1", "b4", "b5"]);
-  gate.abort();
-  await eventually(() => released().length >= 5);
-  assert.deepEqual(released().slice(3), ["a2", "a3"]);
-});
-
-scriptedTest("only unknown orphans are cancelled, one at a time", async (s) => {
+scriptedTest("only unknown orphans are cancelled", async (s) => {
   const [, released] = await s.lock("a1", "a2");
   const unknown = Array.from({ length: 20 }, (_, i) => 100 + i);
   s.respond.KeepAlive = async () => {
@@ -288,14 +229,7 @@ scriptedTest("only unknown orphans are cancelled, one at a time", async (s) => {
     await (await s.client.lock("a3")).release();
     return { ...renewed("a"), orphans: [1, 2, 3, ...unknown].map((seq) => ({ name: `a${seq}`, seq })) };
   };
-  const gate = new AbortController();
-  const opened = once(gate.signal, "abort");
-  s.respond.Cancel = () => opened.then(() => ({}));
   await s.advance(intervalMs, 1);
-  await eventually(() => s.sent("Cancel").length);
-  await s.advance(0, 0);
-  assert.equal(s.sent("Cancel").length, 1);
-  gate.abort();
   await eventually(() => s.sent("Cancel").length >= unknown.length);
   await s.advance(0, 0);
   assert.deepEqual(s.sent("Cancel").map(({ seq }) => seq).sort(), unknown);
@@ -360,7 +294,7 @@ scriptedTest("the signals of scoped work read the clock", async (s) => {
   assert.ok(!s.log.some((line) => line.includes("after its term")));
 });
 
-scriptedTest("the JSON error of a proxy does not end a call", async (s) => {
+scriptedTest("a malformed reply does not end a call", async (s) => {
   const failures = [{ status: 429, error: "slow down" }];
   s.respond.OpenSession = () => failures.pop() ?? { session_id: "s" };
   const ticker = setInterval(() => (s.time += 5), 5);

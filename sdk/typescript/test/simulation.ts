@@ -1,10 +1,8 @@
-// Runs a real client with a simulated clock, timers and HTTP requests.
+// Runs a real client with a simulated clock, timers and WebSockets.
 
 import { EventEmitter } from "node:events";
-import http from "node:http";
 import { createRequire } from "node:module";
 import os from "node:os";
-import { Readable } from "node:stream";
 import { test, type TestContext } from "node:test";
 import timers from "node:timers/promises";
 import { Client, type ClientOptions } from "mortise-lock";
@@ -18,12 +16,17 @@ const timerLatencyMs = 0.001;
 
 export interface Request {
   time: number;
+  /** The client's own object. */
+  gateway: unknown;
   address: string;
   method: string;
   body: any;
+  failFast: boolean;
+  aborted: boolean;
   /** The request is the first on its connection. */
   dialed: boolean;
   respond(body: object, status?: number): void;
+  /** Resets the connection. */
   reset(): void;
 }
 
@@ -34,7 +37,6 @@ export class Simulation {
   /** Receives each request. It may respond at any time, or never. */
   serve = (_request: Request) => {};
   private readonly timers = new Set<{ at: number; callback: () => void }>();
-  private readonly agents = new Set<unknown>(); // the client has one for each connection
   private pendingImmediates = 0;
 
   start(addresses: number, options: Partial<ClientOptions> = {}): void {
@@ -59,9 +61,19 @@ export class Simulation {
     this.time = Math.max(this.time, end);
   }
 
+  /** Advances the clock like a blocked event loop, which then runs all timers that are due in one turn. */
+  block(ms: number): void {
+    this.time += ms;
+    for (const timer of this.timers) if (timer.at <= this.time && this.timers.delete(timer)) timer.callback();
+  }
+
   /** Replaces the runtime's functions, and returns a function that restores them. */
   install(): () => void {
     const origin = performance.now();
+    const s = this;
+    function dial(this: { address: string }) {
+      return new Socket(s, this);
+    }
     const restores = [
       replace(realTime, "monotonic", () => origin + this.time),
       replace(realTime, "wall", () => origin + this.time),
@@ -71,7 +83,7 @@ export class Simulation {
       replace(realTime, "setTimeout", this.setTimeout.bind(this)),
       replace(realTime, "clearTimeout", this.timers.delete.bind(this.timers)),
       replace(realTime, "setImmediate", this.setImmediate.bind(this)),
-      replace(http, "request", this.request.bind(this)),
+      replace(internal("./gateway.js").Gateway.prototype, "dial", dial),
     ];
     return () => restores.forEach((restore) => restore());
   }
@@ -89,24 +101,51 @@ export class Simulation {
       callback();
     });
   }
+}
 
-  private request(options: http.RequestOptions) {
-    const events = new EventEmitter();
-    const reset = () => events.emit("error", new Error("connection reset"));
-    const respond = (body: object, statusCode = 200) => {
-      const headers = { "content-type": "application/json", "mortise-cluster-id": "c" };
-      events.emit("response", Object.assign(Readable.from(Buffer.from(JSON.stringify(body))), { statusCode, headers }));
-    };
-    const end = (content = "{}") => {
-      const [address, method] = [options.hostname!, options.path!.split(/[/?]/)[3]];
-      const dialed = !this.agents.has(options.agent);
-      const request = { time: this.time, address, method, body: JSON.parse(content), dialed, respond, reset };
-      this.agents.add(options.agent);
-      this.requests.push(request);
-      this.serve(request);
-    };
-    return Object.assign(events, { end, destroy: reset });
+/** A WebSocket that opens at once. */
+class Socket extends EventEmitter {
+  readonly bufferedAmount = 0;
+  private readonly requests = new Map<number, Request>();
+
+  constructor(
+    private readonly s: Simulation,
+    private readonly gateway: { address: string },
+  ) {
+    super();
+    this.deliver("upgrade", { headers: { "mortise-cluster-id": "c" } });
+    this.deliver("open");
   }
+
+  private deliver(event: string, ...args: unknown[]): void {
+    queueMicrotask(() => this.emit(event, ...args));
+  }
+
+  send(message: string): void {
+    for (const { id, method, body, fail_fast, abort } of JSON.parse(message)) {
+      if (abort) {
+        this.requests.get(id)!.aborted = true;
+        continue;
+      }
+      const request: Request = {
+        time: this.s.time,
+        gateway: this.gateway,
+        address: this.gateway.address,
+        method,
+        body,
+        failFast: !!fail_fast,
+        aborted: false,
+        dialed: this.requests.size === 0,
+        respond: (body, status = 200) => this.deliver("message", JSON.stringify([{ id, status, body }])),
+        reset: () => this.deliver("error", new Error("connection reset")),
+      };
+      this.requests.set(id, request);
+      this.s.requests.push(request);
+      this.s.serve(request);
+    }
+  }
+
+  terminate(): void {}
 }
 
 /** Unlike a mock of node:test, a replacement does not record each of the many calls. */

@@ -1,4 +1,4 @@
-// Replays the traces of the failover rule. sdk/testdata/traces/README.md describes their format.
+// Replays the traces of flow control and failover. sdk/testdata/traces/README.md describes their format.
 
 import assert from "node:assert/strict";
 import { readdirSync, readFileSync } from "node:fs";
@@ -13,6 +13,7 @@ const toleranceMs = 5;
 type Args = Record<string, string>;
 
 interface Lock {
+  cancel: AbortController;
   grant?: Grant;
   /** The deadline at the latest warning. */
   warnedDeadline?: number;
@@ -35,16 +36,10 @@ class Replay {
     private readonly s: Simulation,
     t: TestContext,
   ) {
-    // A request does not show its gateway's place in the ring, so two spies observe it.
+    // A request does not show its gateway's place in the ring, so a spy observes it.
     const rings = t.mock.method(internal("./failover.js").Failover.prototype, "setRing").mock;
-    const { prototype } = internal("./gateway.js").Gateway;
-    const { request } = prototype;
-    let gateway: number;
-    t.mock.method(prototype, "request", function (this: unknown, ...args: unknown[]) {
-      gateway = (rings.calls[0].arguments[0] as unknown[]).indexOf(this);
-      return request.apply(this, args);
-    });
     s.serve = (request) => {
+      const gateway = (rings.calls[0].arguments[0] as unknown[]).indexOf(request.gateway);
       const { name, tags = {}, holds = [] } = request.body;
       const names = holds.map((hold: { name: string }) => hold.name);
       this.unmatched.set(request, summary(gateway, request.method, name, Object.keys(tags), names));
@@ -62,6 +57,10 @@ class Replay {
         return this.s.start(Number(args.addresses), { ttlMs: this.ttlMs });
       case "acquire":
         return this.acquire(subject, Number(args.max_suspend ?? 0));
+      case "try":
+        return void this.s.client.lock(subject, { timeoutMs: 0 }).catch(() => {});
+      case "cancel":
+        return this.locks.get(subject)!.cancel.abort();
       case "release":
         return void this.locks.get(subject)!.grant!.release().catch(() => {});
       case "check":
@@ -71,7 +70,7 @@ class Replay {
       case "fail": {
         const code = args.status === "429" ? "RESOURCE_EXHAUSTED" : "UNAVAILABLE";
         const error = { code, reason: args.reason, message: "", retry_after_ms: Number(args.retry_after ?? 0) };
-        return request.respond({ error }, Number(args.status));
+        return request.respond({ error: { ...error, shard: args.shard && Number(args.shard) } }, Number(args.status));
       }
       case "break":
         return request.reset();
@@ -88,6 +87,10 @@ class Replay {
     const request = find();
     assert.ok(request, `the client has sent only: ${this.describeUnmatched()}`);
     assert.ok(time - toleranceMs <= request.time && request.time <= latest, `the client sent it at ${request.time}`);
+    const fields = { first_attempt: false, fail_fast: request.failFast, ...request.body };
+    for (const key of ["fail_fast", "first_attempt", "seq", "first_incomplete_seq"]) {
+      if (key in args) assert.equal(`${key}=${fields[key]}`, `${key}=${args[key]}`);
+    }
     this.unmatched.delete(request);
     this.labelled.set(label, request);
   }
@@ -97,10 +100,14 @@ class Replay {
   }
 
   private acquire(name: string, maxSuspendMs: number): void {
-    const lock: Lock = {};
+    const lock: Lock = { cancel: new AbortController() };
+    const { signal } = lock.cancel;
     const onSuspect = (grant: Grant) => (lock.warnedDeadline = this.deadline(grant));
     this.locks.set(name, lock);
-    void this.s.client.lock(name, { maxSuspendMs, onSuspect }).then((grant) => (lock.grant = grant));
+    void this.s.client.lock(name, { maxSuspendMs, onSuspect, signal }).then(
+      (grant) => (lock.grant = grant),
+      (e) => assert.equal(e, signal.reason),
+    );
   }
 
   private deadline(grant: Grant): number {
@@ -120,6 +127,7 @@ class Replay {
       case "OpenSession":
         return { session_id: "s", ttl_ms: this.ttlMs };
       case "Acquire":
+        if (args.queued) return { granted: false, queued: true, holder: "rival", tag: args.tag };
         return { granted: true, token: ++this.token, tag: args.tag, lease_for_ms };
       case "KeepAlive":
         return {

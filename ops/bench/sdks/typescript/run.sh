@@ -20,9 +20,10 @@ if ! cmp -s "$here/package-lock.json" installed-lock.json; then
 	"${npm_ci[@]}"
 	cp package-lock.json installed-lock.json
 fi
-if [[ ! -x $sdk/node_modules/.bin/tsc ]]; then
+if [[ ! -d $sdk/node_modules/ws ]]; then
 	(cd "$sdk" && "${npm_ci[@]}")
 fi
 "$sdk/node_modules/.bin/tsc" --project "$sdk" --noCheck --declaration false --outDir node_modules/mortise-lock/dist
+node "$sdk/build.mjs" node_modules/mortise-lock/dist
 cp "$sdk/package.json" node_modules/mortise-lock
 cp "$here/load.mjs" .

@@ -1,0 +1,246 @@
+// The attempts of one call: their slots, retries and hedges (H11, H12).
+
+import type { Fields, Method, Responses, Tier } from "./api.js";
+import { now, realTime } from "./clock.js";
+import type { Envelope, Result } from "./connection.js";
+import { type MortiseError, UnavailableError } from "./errors.js";
+import { backoff, CallState, hedgeDelay, recheckDelay } from "./failover.js";
+import { hasReason, isOverload, isPushback, isTransient, isWithoutEffect } from "./failures.js";
+import type { Gateway } from "./gateway.js";
+import type { Transport } from "./transport.js";
+import { inTurn } from "./turns.js";
+import { maxTimerMs, onAbort, type Signals } from "./waiting.js";
+import { type Slot, slotTime } from "./window.js";
+import type { Queued, TimedWindow } from "./windows.js";
+
+/** How long a call is retried before it warns, so that an ordinary failover stays silent. */
+const warnAfterMs = 1000;
+
+const slotless: Method[] = ["OpenSession", "CloseSession"];
+
+export interface CallOptions {
+  /** The time up to which transient failures are retried; it may change. Default: requestTimeoutMs from now. */
+  until?: number;
+  /** The call rejects with the reason of the first that aborts. */
+  signals?: Signals;
+  /** The application waits through outages. The call logs why, and lasts to `until` even if no further attempt fits. */
+  waits?: boolean;
+  /** The call is an acquire that does not wait, so it ends at an overload or at repeated pushback (H8). */
+  isTry?: boolean;
+  /** Default: "strict". */
+  tier?: Tier;
+  /** Returns the wait_ms of the next attempt. It runs before the function that returns the body. */
+  waitMs?: () => number;
+  /** Reports whether the next attempt is new work. By default it is started work. */
+  isNew?: () => boolean;
+  /** Receives each failure, and undefined once the endpoints have been resolved. */
+  onFailure?: (error?: MortiseError, withoutEffect?: boolean) => void;
+  /** Continues an earlier call, so that its attempt in flight is not repeated. */
+  state?: CallState<Gateway>;
+}
+
+interface Attempt {
+  gateway: Gateway;
+  sent: number;
+  isHedge: boolean;
+  blocks: boolean;
+  ended: boolean;
+  abort?: () => void;
+  window: TimedWindow;
+  slot?: Slot;
+}
+
+export class Call<M extends Method> implements Queued {
+  queuedAt = 0;
+  /** Infinity while the call waits for a slot. */
+  private due = -Infinity;
+  private ended = false;
+  private failures = 0;
+  private error?: MortiseError;
+  private latest?: Attempt;
+  private inFlight: Attempt[] = [];
+  private warnAt = Infinity;
+  private timer?: NodeJS.Timeout;
+  private readonly state: CallState<Gateway>;
+  private readonly defaultUntil: number;
+  private readonly unsubscribe: () => void;
+
+  constructor(
+    private readonly transport: Transport,
+    private readonly method: M,
+    private readonly body: () => Fields,
+    private readonly options: CallOptions,
+    private readonly resolve: (result: [Responses[M], number]) => void,
+    private readonly reject: (error: unknown) => void,
+  ) {
+    this.state = options.state ?? new CallState();
+    this.defaultUntil = options.until ?? transport.soon();
+    this.unsubscribe = onAbort(options.signals ?? [], (signal) => this.abandon(() => signal.reason));
+  }
+
+  private get until(): number {
+    return this.options.until ?? this.defaultUntil;
+  }
+
+  private get window(): TimedWindow {
+    const { windows } = this.transport;
+    const { stalledShard } = this.state;
+    return stalledShard ? windows.ofShard(stalledShard) : windows[this.options.tier ?? "strict"];
+  }
+
+  /** Does what is due, and sets the timer. */
+  advance(time: number): void {
+    const awaitsRetry = this.inFlight.length === 0 && this.due < Infinity;
+    const retryIsTooLate = awaitsRetry && !this.options.waits && this.until <= this.due;
+    if (this.until <= time || retryIsTooLate) return this.abandon(() => this.timeoutError());
+    if (this.due > time) return this.setTimer(time);
+    this.warnIfWaiting(time);
+    if (!this.needsSlot()) return this.route(time);
+    this.due = Infinity;
+    this.queuedAt = time;
+    this.window.enqueue(this, this.options.isNew?.() ?? false);
+    this.window.run(time);
+    if (this.due === Infinity && !this.ended) this.setTimer(time);
+  }
+
+  private setTimer(time: number): void {
+    realTime.clearTimeout(this.timer);
+    const delay = Math.max(Math.min(this.due, this.until) - time, 1);
+    if (delay === Infinity) return;
+    this.timer = realTime.setTimeout(() => this.advance(now()), Math.min(delay, maxTimerMs)).unref();
+  }
+
+  private warnIfWaiting(time: number): void {
+    const { error, latest } = this;
+    if (error || latest) this.warnAt = Math.min(this.warnAt, time + warnAfterMs);
+    if (!this.options.waits || time < this.warnAt) return;
+    this.transport.warnOfWait(error?.message ?? `${this.method} at ${latest?.gateway}: no response`);
+  }
+
+  private needsSlot(): boolean {
+    const { home } = this.state;
+    if (home && !home.ended && home.gateway === this.transport.gateways.failover.preferred) return false;
+    return !slotless.includes(this.method) && (this.options.waitMs?.() ?? 0) <= 1;
+  }
+
+  onSlot(slot: Slot, time: number): void {
+    if (time < this.until) return this.route(time, slot);
+    this.window.free(slot);
+    this.abandon(() => this.timeoutError()); // its timer is late
+  }
+
+  /** Sends the call if it gets a gateway, and sets the time at which it is due again. */
+  private route(time: number, slot?: Slot): void {
+    const { gateways } = this.transport;
+    const lookupError = gateways.start();
+    if (!this.latest) {
+      this.error = lookupError;
+      this.options.onFailure?.(lookupError);
+    }
+    const route = lookupError ? undefined : gateways.failover.route(this.state, time);
+    if (route) {
+      this.send(route.gateway, route.isHedge, time, slot);
+    } else {
+      this.due = time + (lookupError ? backoff(this.failures++) : recheckDelay);
+      if (slot) this.window.keep(slot, this.due);
+    }
+    this.setTimer(time);
+  }
+
+  private send(gateway: Gateway, isHedge: boolean, sent: number, slot?: Slot): void {
+    const { state, transport, window } = this;
+    const waitMs = Math.min(this.options.waitMs?.() ?? 0, isHedge ? 1 : Infinity);
+    const envelope: Envelope = { method: this.method, body: this.body() };
+    if (waitMs > 0) envelope.body.wait_ms = waitMs;
+    if (slot && !isHedge && !state.stalledShard) envelope.fail_fast = true;
+    const attempt: Attempt = { gateway, sent, isHedge, blocks: waitMs > 1, ended: false, window, slot };
+    if (!isHedge) state.home = attempt;
+    this.latest = attempt;
+    this.due = sent + waitMs + hedgeDelay;
+    state.hedgeAt = Math.min(state.hedgeAt, this.due);
+    attempt.abort = transport.send<M>(attempt, transport.ttlMs, envelope, (result) => this.onResult(attempt, result));
+    this.inFlight.push(attempt);
+  }
+
+  /** Handles the end of an attempt, also after the end of the call. */
+  private onResult(attempt: Attempt, result: Result<Responses[M]>): void {
+    const time = now();
+    const { response, error } = result;
+    attempt.ended = true;
+    this.inFlight = this.inFlight.filter((other) => other !== attempt);
+    let retryAt = time;
+    if (error && !hasReason(error, "SHARD_STALLED")) {
+      // An earlier attempt may have failed only because the latest one superseded it.
+      retryAt += error.retryAfterMs + (attempt === this.latest ? backoff(this.failures++) : 0);
+    }
+    if (time - attempt.sent < slotTime) this.updateWindow(attempt, result, time, retryAt);
+    if (!this.ended) {
+      if (response) this.succeed(attempt, response);
+      else this.onFailure(attempt, result, time, retryAt);
+    }
+    // The caller continues first, so that the next request has the watermark that this result allows.
+    void Promise.resolve().then(() => attempt.window.run(now()));
+  }
+
+  private updateWindow({ window, slot, blocks }: Attempt, result: Result, time: number, retryAt: number): void {
+    if (blocks || slotless.includes(this.method)) return;
+    if (result.outcome === "broken" || isOverload(result)) {
+      window.failure = result.error;
+      if (slot) window.keep(slot, retryAt);
+      return;
+    }
+    if (slot) window.free(slot);
+    if (result.response) window.failure = undefined;
+    if (result.outcome === "response") window.credit(time);
+  }
+
+  private succeed({ isHedge, gateway, sent }: Attempt, response: Responses[M]): void {
+    if (isHedge) this.transport.gateways.failover.prefer(gateway);
+    this.end();
+    this.resolve([response, sent]);
+  }
+
+  private onFailure(attempt: Attempt, result: Result, time: number, retryAt: number): void {
+    const { state } = this;
+    const { error, status, shard } = result;
+    this.options.onFailure?.(error, isWithoutEffect(result));
+    const endsTry = isOverload(result) || (isPushback(error) && this.failures > 1);
+    if (!isTransient(error) || (this.options.isTry && endsTry)) {
+      this.end();
+      return this.reject(error);
+    }
+    this.error = error;
+    state.pushback = isPushback(error);
+    state.hedgeAt = Math.min(state.hedgeAt, time + hedgeDelay); // a failure ends the wait of a poll
+    if (attempt === this.latest) {
+      this.window.remove(this);
+      if (status === 503 && shard) state.stalledShard = shard;
+      this.due = retryAt;
+    } else {
+      this.due = Math.max(this.due, retryAt);
+    }
+    this.advance(time);
+  }
+
+  private timeoutError(): MortiseError {
+    if (this.error) return this.error;
+    if (this.latest || this.due < Infinity) return new UnavailableError(`${this.method} timed out`);
+    const { failure } = this.window;
+    const message = `${this.method} timed out behind the client's other calls${failure ? `: ${failure.message}` : ""}`;
+    return new UnavailableError(message, failure?.reason, failure?.retryAfterMs);
+  }
+
+  private abandon(error: () => unknown): void {
+    this.window.abandon(this, now());
+    this.end();
+    inTurn(() => this.reject(error()));
+  }
+
+  private end(): void {
+    this.ended = true;
+    this.window.remove(this);
+    this.unsubscribe();
+    realTime.clearTimeout(this.timer);
+    for (const { blocks, abort } of this.inFlight) if (blocks) abort!(); // H12
+  }
+}

@@ -1,0 +1,280 @@
+// The WebSocket that carries all requests to one gateway. It follows the section "The socket" of the client protocol.
+
+import type { IncomingMessage } from "node:http";
+import type { ErrorBody, Fields, Method } from "./api.js";
+import { now, realTime } from "./clock.js";
+import { DeniedError, InvalidError, type MortiseError, UnavailableError } from "./errors.js";
+import { errorOf, isBroken, isErrorBody, isTransient } from "./failures.js";
+import { clusterHeader, clusterOf, type Gateway } from "./gateway.js";
+import type { ClientOptions } from "./options.js";
+import type { WebSocket } from "./ws.js";
+
+const { validateHeaderValue } = process.getBuiltinModule("node:http");
+
+/** Requests share a message up to this size. It also bounds the buffered bytes that a renewal has to wait for. */
+const batchBytes = 64 * 1024;
+/** The gateway closes the connection after a message of more than 2 MiB, which includes two brackets. */
+const maxRequestBytes = 2 * 2 ** 20 - 2;
+const maxRefusalLength = 64 * 1024;
+
+const remedy = "the endpoint must be a gateway's HTTP port, or a proxy that passes WebSocket upgrades to one";
+
+/** What the end of a request shows about its gateway. The client's own abort or failure shows nothing. */
+export type Outcome = "response" | "broken" | "timeout" | "nothing";
+
+/** The end of a request. It has a response or an error. */
+export interface Result<R = unknown> {
+  outcome: Outcome;
+  response?: R;
+  error?: MortiseError;
+  /** Those of a gateway's error. Shards are numbered from 1. */
+  status?: number;
+  shard?: number;
+  /** The request has not left the client. */
+  unsent?: boolean;
+}
+
+/** What the handshakes of one client share. */
+export interface Identity {
+  readonly token: ClientOptions["token"];
+  /** Unless it is configured, it is "" until the first response (H13). */
+  clusterId: string;
+}
+
+export interface Envelope {
+  method: Method;
+  body: Fields;
+  fail_fast?: true;
+}
+
+interface Reply {
+  id: number;
+  status: number;
+  body: unknown;
+}
+
+interface Request {
+  method: Method;
+  /** The number of messages that the connection had delivered before. */
+  delivered: number;
+  aborted: boolean;
+  done: (result: Result) => void;
+}
+
+function parse(text: string): unknown {
+  try {
+    return JSON.parse(text);
+  } catch {
+    return undefined;
+  }
+}
+
+const excerpt = (text: string) => text.slice(0, 200).replace(/\s+/g, " ");
+const isReply = (reply?: Reply) => (reply?.status === 200 ? !!reply.body : isErrorBody(reply?.body));
+
+/** A connection dials when it is created, and is never reopened. */
+export class Connection {
+  private state: "authorizing" | "dialing" | "open" | "closed" = "authorizing";
+  private socket?: WebSocket;
+  private readonly requests = new Map<number, Request>(); // in flight, by ID
+  /** The unsent elements of messages, by ID, in the order of their priority. */
+  private readonly outbox = {
+    keepAlives: new Map<number, string>(),
+    extensions: new Map<number, string>(),
+    others: new Map<number, string>(),
+  };
+  private flushScheduled = false;
+  private lastId = 0;
+  private delivered = 0;
+  private emptiedAt = now();
+
+  constructor(
+    private readonly gateway: Gateway,
+    private readonly identity: Identity,
+  ) {
+    this.authorization()
+      .then((headers) => this.dial(headers), (e) => this.onTokenError(e))
+      .catch((e) => this.close("broken", String(e)));
+  }
+
+  /** Reports whether the connection has ended, or has had no request in flight since the given time. */
+  isUnusedSince(time: number): boolean {
+    return this.state === "closed" || (this.requests.size === 0 && this.emptiedAt <= time);
+  }
+
+  private async authorization(): Promise<Record<string, string>> {
+    const { token } = this.identity;
+    if (!token) return {};
+    const authorization = `Bearer ${(typeof token === "string" ? token : await token()).trim()}`;
+    validateHeaderValue("authorization", authorization); // a later failure would count as a network error
+    return { authorization };
+  }
+
+  private onTokenError(e: unknown): void {
+    this.end(() => ({ outcome: "nothing", error: new DeniedError(`cannot get the bearer token: ${e}`) }));
+  }
+
+  private dial(headers: Record<string, string>): void {
+    if (this.state === "closed") return;
+    this.state = "dialing";
+    if (this.identity.clusterId) headers[clusterHeader] = this.identity.clusterId;
+    this.socket = this.gateway
+      .dial(headers)
+      .on("unexpected-response", (_, response) => this.readRefusal(response))
+      .on("upgrade", (response) => this.checkCluster(clusterOf(response)))
+      .on("open", () => {
+        this.state = "open";
+        this.flush();
+      })
+      .on("message", (data) => this.onMessage(String(data)))
+      .on("error", (e) => this.close("broken", String(e)))
+      .on("close", (code, reason) => this.close("broken", `the connection ended with code ${code} ${reason}`.trim()));
+  }
+
+  private checkCluster(clusterId: string): void {
+    if (!clusterId) return this.close("broken", `the handshake's response has no Mortise-Cluster-Id; ${remedy}`);
+    this.identity.clusterId ||= clusterId;
+    if (clusterId === this.identity.clusterId) return;
+    const message = `${this.gateway} does not serve cluster ${this.identity.clusterId}`;
+    this.end(() => ({ outcome: "broken", error: new UnavailableError(message, "WRONG_CLUSTER") }));
+  }
+
+  private readRefusal(response: IncomingMessage): void {
+    let content = "";
+    const finish = () => this.onRefusal(response.statusCode!, content);
+    response.setEncoding("utf8").on("end", finish).on("error", finish);
+    response.on("data", (chunk) => {
+      content += chunk;
+      if (content.length > maxRefusalLength) finish();
+    });
+  }
+
+  private onRefusal(status: number, content: string): void {
+    const body = parse(content);
+    if (!isErrorBody(body)) {
+      return this.close("broken", `status ${status} is not from a gateway (${excerpt(content)}); ${remedy}`);
+    }
+    this.end((method) => {
+      const error = errorOf(status, body);
+      return { outcome: isTransient(error) || isBroken(method, error) ? "broken" : "response", error };
+    });
+  }
+
+  /** Starts a request, and returns its ID. `done` is called once, and not before that. */
+  send(envelope: Envelope, done: (result: Result) => void): number {
+    const { method } = envelope;
+    const id = ++this.lastId;
+    const text = JSON.stringify({ id, ...envelope });
+    this.requests.set(id, { method, delivered: this.delivered, aborted: false, done });
+    if (Buffer.byteLength(text) > maxRequestBytes) {
+      const error = new InvalidError(`the request of ${method} exceeds 2 MiB; shorten the name or value`);
+      realTime.setImmediate(() => this.finish(id, { outcome: "nothing", error, unsent: true }));
+    } else if (method === "KeepAlive") {
+      this.outbox.keepAlives.set(id, text);
+      this.flush(); // the application's callbacks may make this turn of the event loop long
+    } else {
+      this.outbox[method === "Extend" ? "extensions" : "others"].set(id, text);
+      this.scheduleFlush();
+    }
+    return id;
+  }
+
+  /** Asks the gateway to end a request early. The request stays in flight until its reply, unless it is unsent. */
+  abort(id: number): void {
+    const request = this.requests.get(id);
+    if (!request || request.aborted) return;
+    request.aborted = true;
+    if (Object.values(this.outbox).some((queue) => queue.delete(id))) {
+      realTime.setImmediate(() => this.finish(id, this.failure(request.method, "nothing", "aborted")));
+    } else {
+      this.outbox.others.set(id, JSON.stringify({ id, abort: true }));
+      this.scheduleFlush();
+    }
+  }
+
+  /** Ends a request in flight whose time has run out, and the connection too if that has been silent since. */
+  timeOut(id: number): void {
+    const { method, delivered } = this.requests.get(id)!;
+    if (this.state === "authorizing") return this.onTokenError("timed out");
+    if (delivered === this.delivered) return this.close("timeout", "timed out");
+    this.abort(id);
+    this.finish(id, this.failure(method, "timeout", "timed out"));
+  }
+
+  /** Waiting for the end of the event loop's turn forms batches, and lets the timers of a busy client run. */
+  private scheduleFlush(): void {
+    if (this.flushScheduled || !Object.values(this.outbox).some((queue) => queue.size > 0)) return;
+    this.flushScheduled = true;
+    realTime.setImmediate(() => {
+      this.flushScheduled = false;
+      this.flush();
+    });
+  }
+
+  private flush(): void {
+    while (this.state === "open" && this.socket!.bufferedAmount < batchBytes) {
+      const batch = this.takeBatch();
+      if (batch.length === 0) return;
+      this.socket!.send(`[${batch.join()}]`, () => this.scheduleFlush());
+    }
+  }
+
+  private takeBatch(): string[] {
+    const batch: string[] = [];
+    let bytes = 0;
+    for (const queue of Object.values(this.outbox)) {
+      for (const [id, text] of queue) {
+        bytes += Buffer.byteLength(text) + 1;
+        if (bytes >= batchBytes && batch.length > 0) return batch;
+        batch.push(text);
+        queue.delete(id);
+      }
+    }
+    return batch;
+  }
+
+  private onMessage(text: string): void {
+    const replies = parse(text);
+    if (!Array.isArray(replies) || !replies.every(isReply)) {
+      return this.close("broken", `a message is not from a gateway (${excerpt(text)}); ${remedy}`);
+    }
+    this.delivered++;
+    for (const reply of replies) this.onReply(reply);
+  }
+
+  private onReply({ id, status, body }: Reply): void {
+    const request = this.requests.get(id);
+    if (!request) return; // it has timed out
+    if (status === 200) return this.finish(id, { outcome: "response", response: body });
+    const error = errorOf(status, body as ErrorBody);
+    if (request.aborted && status === 499) return this.finish(id, { outcome: "nothing", error });
+    const { shard } = (body as ErrorBody).error;
+    this.finish(id, { outcome: isBroken(request.method, error) ? "broken" : "response", error, status, shard });
+  }
+
+  private finish(id: number, result: Result): void {
+    const request = this.requests.get(id);
+    if (!request) return;
+    this.requests.delete(id);
+    if (this.requests.size === 0) this.emptiedAt = now();
+    request.done(result);
+  }
+
+  private failure(method: Method, outcome: Outcome, cause: string): Result {
+    return { outcome, error: new UnavailableError(`${method} at ${this.gateway}: ${cause}`) };
+  }
+
+  /** Closes the connection at once, and fails its requests. */
+  close(outcome: Outcome = "nothing", cause = "the client has closed the connection"): void {
+    this.end((method) => this.failure(method, outcome, cause));
+  }
+
+  private end(resultOf: (method: Method) => Result): void {
+    if (this.state === "closed") return;
+    const unsent = this.state !== "open";
+    this.state = "closed";
+    this.socket?.terminate();
+    for (const queue of Object.values(this.outbox)) queue.clear();
+    for (const [id, { method }] of this.requests) this.finish(id, { unsent, ...resultOf(method) });
+  }
+}

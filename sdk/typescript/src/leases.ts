@@ -1,0 +1,52 @@
+import type { Tier } from "./api.js";
+import { now, realTime } from "./clock.js";
+import type { Hold } from "./hold.js";
+import type { Lease } from "./lease.js";
+
+/** Timers stop during suspend, so a client with leases reads the clock at least this often. */
+export const maxSleepMs = 100;
+
+/** The leases that a client is renewing, and their holds. Each fast lock is a lease, so there can be very many. */
+export class Leases {
+  readonly all = new Set<Lease>();
+  private readonly holds = { strict: new Map<string, Set<Hold>>(), fast: new Map<string, Set<Hold>>() }; // by name
+  private watching = false;
+
+  add(lease: Lease): void {
+    this.all.add(lease);
+    if (!this.watching) this.watchClock();
+  }
+
+  private watchClock(): void {
+    this.watching = this.all.size > 0;
+    if (this.watching) realTime.setTimeout(() => this.tickOverdue(), maxSleepMs).unref();
+  }
+
+  private tickOverdue(): void {
+    let time = Infinity;
+    try {
+      time = now();
+    } catch {
+      // The leases meet the same fault of the runtime, and log it.
+    }
+    for (const lease of this.all) if (lease.tickAt <= time) lease.tick();
+    this.watchClock();
+  }
+
+  /** Returns the holds of a lock, oldest first. */
+  holdsOf(name: string, tier: Tier): Iterable<Hold> {
+    return this.holds[tier].get(name) ?? [];
+  }
+
+  addHold(hold: Hold): void {
+    const byName = this.holds[hold.request.tier];
+    byName.set(hold.name, (byName.get(hold.name) ?? new Set<Hold>()).add(hold));
+  }
+
+  removeHold(hold: Hold): void {
+    const byName = this.holds[hold.request.tier];
+    const holds = byName.get(hold.name)!;
+    holds.delete(hold);
+    if (holds.size === 0) byName.delete(hold.name);
+  }
+}

@@ -1,0 +1,20 @@
+import type { WebSocket } from "ws";
+import { internal } from "./simulation.js";
+
+/** Puts a latency on the real connections that are dialed until its disposal, and lets a test cut them. */
+export function link(latencyMs = 0) {
+  const { prototype } = internal("./gateway.js").Gateway;
+  const { dial } = prototype;
+  const sockets: WebSocket[] = [];
+  prototype.dial = function (...args: unknown[]) {
+    const socket = dial.apply(this, args);
+    const send = socket.send.bind(socket);
+    socket.send = (...args: unknown[]) => setTimeout(send, latencyMs, ...args);
+    sockets.push(socket);
+    return socket;
+  };
+  return {
+    cut: () => sockets.splice(0).forEach((socket) => socket.terminate()),
+    [Symbol.dispose]: () => void (prototype.dial = dial),
+  };
+}
