@@ -85,11 +85,15 @@ var contract = []scenario{
 	{"a host may be an IPv6 literal", ipv6Literal},
 	{"SNI has the host name without its trailing dot", serverName},
 	{"a host name that moves costs no lock", movedHost},
-	{"every form of an HTTP response is accepted", acceptsResponseForms},
 	{"a proxy's error page is transient", errorPagesAreTransient},
 	{"a proxy's error page is quoted", errorPagesAreQuoted},
 	{"a redirect is not followed", redirect},
 	{"a token over plaintext needs the option", plaintextToken},
+
+	// Connections. The steps are in contract_handshakes_linux_test.go.
+	{"every form of an HTTP response is accepted", acceptsResponseForms},
+	{"a proxy that drops the upgrade is reported with the remedy", droppedUpgrade},
+	{"concurrent calls share one connection", oneConnection},
 }
 
 const (

@@ -161,68 +161,6 @@ func movedHost(t *trial) {
 	c.works()
 }
 
-// A responseForm is one way in which a proxy may pass on a response of the gateway.
-type responseForm struct {
-	name, template string
-	closes         bool // the proxy then closes the connection
-}
-
-const (
-	usualHead = "HTTP/1.1 {status} OK\nContent-Type: application/json\nMortise-Cluster-Id: {cluster}\n"
-	usualBody = "Content-Length: {length}\n\n{body}"
-)
-
-var responseForms = []responseForm{
-	{"lower-case headers", "HTTP/1.1 {status} \ncontent-type:application/json\nmortise-cluster-id:{cluster}\n" +
-		"content-length:{length}\n\n{body}", false},
-	{"charset", strings.Replace(usualHead, "json", "json; charset=utf-8", 1) + usualBody, false},
-	{"chunked", usualHead + "Transfer-Encoding: Chunked\n\n1;a=b\n \n{hex length}\n{body}\n0\nX-Trailer: a\n\n", false},
-	{"1xx", "HTTP/1.1 100 Continue\n\nHTTP/1.1 103 Early Hints\nLink: </a>\n\n" + usualHead + usualBody, false},
-	{"repeated headers", usualHead + "Via: 1.1 a\nVia: 1.1 b\nSet-Cookie: a=1\nSet-Cookie: b=2\n" + usualBody, false},
-	{"large headers", usualHead + strings.Repeat("X-Trace: "+strings.Repeat("a", 8000)+"\n", 4) + usualBody, false},
-	{"close-delimited", usualHead + "\n{body}", true},
-	{"HTTP/1.0", strings.Replace(usualHead, "1.1", "1.0", 1) + usualBody, true},
-	{"Connection: close", usualHead + "Connection: close\n" + usualBody, true},
-	{"idle connection closed", usualHead + usualBody, true},
-}
-
-// wrap is a middleware. It takes the connection over, because package http would normalize the response.
-func (form responseForm) wrap(gateway http.Handler) http.Handler {
-	respond := func(r *http.Request) string {
-		got := httptest.NewRecorder()
-		gateway.ServeHTTP(got, r)
-		return strings.NewReplacer("\n", "\r\n", "{status}", fmt.Sprint(got.Code), "{body}", got.Body.String(),
-			"{length}", fmt.Sprint(got.Body.Len()), "{hex length}", fmt.Sprintf("%X", got.Body.Len()),
-			"{cluster}", got.Header().Get("Mortise-Cluster-Id")).Replace(form.template)
-	}
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		response := respond(r)
-		conn, buffered, err := http.NewResponseController(w).Hijack()
-		if err != nil {
-			return
-		}
-		defer conn.Close()
-		io.WriteString(conn, response)
-		for !form.closes {
-			next, err := http.ReadRequest(buffered.Reader)
-			if err != nil {
-				return
-			}
-			io.WriteString(conn, respond(next))
-		}
-	})
-}
-
-func acceptsResponseForms(t *trial) {
-	for _, form := range responseForms {
-		t.test.Log("form:", form.name)
-		f := t.startFront(anyPort, form.wrap)
-		c := t.open(request{Endpoint: f.URL})
-		c.do(opLock).succeeds().atOnce().do(opRelease).succeeds().atOnce()
-		t.requireEqual("Accept-Encoding", f.latest.Load().Header.Get("Accept-Encoding"), "identity")
-	}
-}
-
 // An errorPage is a response of the proxy itself.
 type errorPage struct {
 	status            int

@@ -63,7 +63,6 @@ func TestDials(t *testing.T) {
 		}
 	}
 	stopCalls := startPairs(t, 200*time.Millisecond, callers...)
-	time.Sleep(linkTTL / 2) // the first renewal takes a connection from the calls
 
 	t.Run("pause", func(t *testing.T) {
 		d.requireFewDials(t, func() { d.pause(linkTTL/4, append(nodes, d.gateway)...) })
@@ -78,8 +77,8 @@ func TestDials(t *testing.T) {
 	t.Run("long outage", func(t *testing.T) { d.longOutage(t, nodes) })
 }
 
-// startDialer starts a client with a lock in each shard. It acquires them one at a time, which leaves it no spare
-// connection. The holds can be suspended, so that their renewals continue throughout an outage.
+// startDialer starts a client with a lock in each shard. The holds can be suspended, so that their renewals continue
+// throughout an outage.
 func (d *dialTest) startDialer(l language, g dialGroup) *process {
 	t, name := d.T, fmt.Sprint(l.name, "-", g.endpoints)
 	if g.calling {

@@ -12,7 +12,6 @@
 //   - TestCuts ends connections by a proxy, by reloads of nginx and by a rolling restart.
 //   - TestCredentials has tokens that expire or are revoked while their connections are open.
 //   - TestDials counts the connections that the SDKs open during short and long outages.
-//   - TestBalancers measures how many holds are lost behind a shared load balancer with a silent gateway.
 //   - TestProxies runs the SDKs through nginx and HAProxy, as docs/operate/proxies.md configures them.
 //   - TestKilledRunner requires that the server of a test helper ends with its test runner.
 //   - TestSuspension has each way in which a suspension ends, after an outage and after a recovery.

@@ -1,6 +1,7 @@
 package conformance
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"net"
@@ -15,6 +16,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/coder/websocket"
+	"github.com/coder/websocket/wsjson"
 	"github.com/mortise-lock/mortise/internal/tenancy/policy"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/ops/test/netns"
@@ -353,9 +356,41 @@ func checkLongPoll(t *testing.T, w *world, endpoint string) {
 	}
 	describe("", "", http.StatusUnauthorized)
 	version := regexp.MustCompile(`"version":"(.*?)"`).FindSubmatch(describe("", bearerToken, http.StatusOK))[1]
+	var socket sync.WaitGroup
+	defer socket.Wait()
+	socket.Go(func() {
+		if err := pollOnSocket(t.Context(), w.HTTPClient(""), endpoint, version); err != nil {
+			t.Errorf("a long poll on a socket: %v", err)
+		}
+	})
 	start := time.Now()
 	describe("&wait_ms=30000&version="+string(version), bearerToken, http.StatusOK)
 	if took := time.Since(start); took < 25*time.Second {
 		t.Errorf("the poll returned after %v, so it has tested no timeout", took)
 	}
+}
+
+// pollOnSocket sends the longest poll in the largest message, and so leaves a socket silent for 30 s.
+func pollOnSocket(ctx context.Context, client *http.Client, endpoint string, version []byte) error {
+	ctx, cancel := context.WithTimeout(ctx, longWait)
+	defer cancel()
+	conn, _, err := websocket.Dial(ctx, endpoint+socketPath, &websocket.DialOptions{
+		HTTPClient: client, HTTPHeader: http.Header{"Authorization": {"Bearer " + bearerToken}},
+	})
+	if err != nil {
+		return err
+	}
+	defer conn.CloseNow()
+	poll := fmt.Sprintf(`[{"id":1,"method":"Describe","body":{"name":"a/b","wait_ms":30000,"version":%q}}]`, version)
+	poll += strings.Repeat(" ", maxMessageBytes-len(poll))
+	start := time.Now()
+	conn.Write(ctx, websocket.MessageText, []byte(poll)) // the read reports its error
+	var replies []socketReply
+	if err := wsjson.Read(ctx, conn, &replies); err != nil {
+		return err
+	}
+	if took := time.Since(start); replies[0].Status != http.StatusOK || took < 25*time.Second {
+		return fmt.Errorf("got %s after %v", replies[0].Body, took)
+	}
+	return nil
 }

@@ -6,9 +6,6 @@ import (
 	"io"
 	"maps"
 	"net/http"
-	"net/http/httptest"
-	"net/http/httputil"
-	"net/url"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -31,19 +28,14 @@ func TestOpenOverloaded(t *testing.T) {
 	var waiting []*acquire
 	for _, l := range httpLanguages() {
 		var first atomic.Pointer[time.Time]
-		relay := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: c.HTTP})
-		relay.ModifyResponse = func(r *http.Response) error {
+		endpoint := startSocketRelay(t, c.HTTP, func(c socketCall) *socketReply {
 			first.CompareAndSwap(nil, new(time.Now()))
-			if time.Since(*first.Load()) < 11*time.Second {
-				r.Body.Close()
-				r.Header.Set("Content-Length", fmt.Sprint(len(rejection)))
-				r.StatusCode, r.Body = http.StatusTooManyRequests, io.NopCloser(strings.NewReader(rejection))
+			if time.Since(*first.Load()) >= 11*time.Second {
+				return nil
 			}
-			return nil
-		}
-		server := httptest.NewServer(relay)
-		t.Cleanup(server.Close)
-		p := startProcess(t, l, l.name, longTTL, &history.Log{}, []string{server.Listener.Addr().String()})
+			return &socketReply{ID: c.ID, Status: http.StatusTooManyRequests, Body: []byte(rejection)}
+		})
+		p := startProcess(t, l, l.name, longTTL, &history.Log{}, []string{endpoint})
 		waiting = append(waiting, p.start(command{Name: l.name, Signal: true}))
 	}
 	for _, a := range waiting {
@@ -65,14 +57,11 @@ func testRenewals(t *testing.T, l language) {
 	p := startProcess(t, l, l.name, longTTL, &history.Log{}, []string{spy.endpoint})
 	var held []*acquire
 	hold := func(locks int) {
-		const batch = 5 // the SDKs keep this many connections open
 		for len(held) < locks {
-			for range batch {
-				held = append(held, p.start(command{Name: fmt.Sprint("clé/🔒", len(held)), Signal: true}))
-			}
-			for _, a := range held[len(held)-batch:] {
-				a.granted(t)
-			}
+			held = append(held, p.start(command{Name: fmt.Sprint("clé/🔒", len(held)), Signal: true}))
+		}
+		for _, a := range held {
+			a.granted(t)
 		}
 	}
 	hold(50)
@@ -98,6 +87,9 @@ func testRenewals(t *testing.T, l language) {
 // checkBusyRenewals requires that short locks do not make a client name its holds, or send larger renewals.
 func checkBusyRenewals(t *testing.T, c *cluster.Cluster, p *process, spy *spy) {
 	idleBytes := spy.seen().largestKeepAlive
+	if idleBytes == 0 {
+		t.Fatal("the spy has seen no renewal")
+	}
 	stop := startPairs(t, 5*time.Millisecond, p, p)
 	defer stop()
 	// The second round is the first whose sums include the short locks.

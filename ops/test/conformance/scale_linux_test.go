@@ -40,14 +40,11 @@ func TestFleetOfClients(t *testing.T) {
 			name := fmt.Sprint(l.name, "-", len(clients))
 			clients = append(clients, startProcess(t, l, name, *scaleTTL, &history.Log{}, l.addresses(c.Servers...)))
 		}
-		window := 8 * len(clients[first:]) // acquires in flight, for which the SDKs keep connections open
-		for k := range *scaleLocks {
-			for _, p := range clients[first:] {
-				held = append(held, p.start(command{Name: fmt.Sprint(p.Name, "/", k), Signal: true}))
-				if len(held) > window {
-					held[len(held)-1-window].granted(t)
-				}
-			}
+		for _, p := range clients[first:] {
+			held = append(held, p.startAll(numberedNames(p.Name+"/", *scaleLocks), command{})...)
+		}
+		for _, a := range held[first**scaleLocks:] {
+			a.granted(t)
 		}
 		t.Logf("%d clients have acquired their locks after %v", len(clients), time.Since(start).Round(time.Second))
 	}

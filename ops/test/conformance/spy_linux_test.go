@@ -1,16 +1,9 @@
 package conformance
 
 import (
-	"bytes"
 	"encoding/json"
 	"io"
-	"log"
 	"net"
-	"net/http"
-	"net/http/httptest"
-	"net/http/httputil"
-	"net/url"
-	"path"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -46,7 +39,7 @@ type traffic struct {
 	namedHolds       int
 }
 
-// spy relays the calls of one client to a gateway, and observes them. No HTTP call may search all shards.
+// spy relays the calls of one client to a gateway, and observes them. No call on a socket may search all shards.
 type spy struct {
 	endpoint string
 
@@ -54,31 +47,31 @@ type spy struct {
 	traffic traffic
 }
 
-func startSpy(t *testing.T, l language, gateway *cluster.Server) *spy {
+func startSpy(t *testing.T, l language, gateway *cluster.Server) (s *spy) {
+	t.Cleanup(func() {
+		if s != nil && s.seen().acquire.Seq == 0 {
+			t.Error("the spy has decoded no acquire")
+		}
+	})
 	if l.grpc {
 		return startStreamSpy(t, gateway.GRPC)
 	}
-	return startHTTPSpy(t, gateway.HTTP)
+	return startSocketSpy(t, gateway.HTTP)
 }
 
-func startHTTPSpy(t *testing.T, gateway string) *spy {
-	s, relay := &spy{}, httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: gateway})
-	relay.ErrorLog = log.New(io.Discard, "", 0) // a client that exits cancels its polls
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		body, _ := io.ReadAll(r.Body)
+func startSocketSpy(t *testing.T, gateway string) *spy {
+	s := &spy{}
+	s.endpoint = startSocketRelay(t, gateway, func(c socketCall) *socketReply {
 		var q spiedRequest
-		if json.Unmarshal(body, &q) == nil {
-			method := path.Base(r.URL.Path)
-			if (method == "KeepAlive" || method == "CloseSession") && q.searches() {
-				t.Errorf("a %s searches all shards", method)
-			}
-			s.record(method, q, len(body))
+		if err := json.Unmarshal(c.Body, &q); err != nil {
+			t.Errorf("the spy cannot decode a %s: %v", c.Method, err)
 		}
-		r.Body = io.NopCloser(bytes.NewReader(body))
-		relay.ServeHTTP(w, r)
-	}))
-	t.Cleanup(server.Close)
-	s.endpoint = server.Listener.Addr().String()
+		if (c.Method == "KeepAlive" || c.Method == "CloseSession") && q.searches() {
+			t.Errorf("a %s searches all shards", c.Method)
+		}
+		s.record(c.Method, q, len(c.Body))
+		return nil
+	})
 	return s
 }
 
