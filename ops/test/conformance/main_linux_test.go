@@ -61,6 +61,7 @@ rm -rf "$STAGE/source/build" # pip would prefer the output of an earlier install
 "$REPOSITORY/` + pythonTools + `pip" install -q --disable-pip-version-check --no-index --no-build-isolation \
 	--no-deps --target "$STAGE/python" "$STAGE/source"
 cp -R "$REPOSITORY/` + pythonTools + `"../lib/python*/site-packages/h11 "$STAGE/python" # needs no network
+cp -R "$REPOSITORY/` + pythonTools + `"../lib/python*/site-packages/wsproto "$STAGE/python"
 cp python/tests/*.py python/pyproject.toml "$STAGE/python"
 `
 

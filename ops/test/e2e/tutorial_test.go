@@ -20,7 +20,7 @@ func TestTutorial(t *testing.T) {
 	// The environment of the tools has the SDK's dependency, so the test needs no network.
 	root := must(filepath.Abs(repository))(t)
 	python := filepath.Join(root, ".cache/python/bin/python3")
-	if err := exec.Command(python, "-c", "import h11, sqlite3").Run(); err != nil {
+	if err := exec.Command(python, "-c", "import sqlite3, wsproto").Run(); err != nil {
 		t.Skipf("run `make deps tools` to enable: %v", err)
 	}
 	parallelUnlessLong(t)

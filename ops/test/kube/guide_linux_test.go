@@ -97,7 +97,9 @@ func newGuide(t *testing.T, service string) *guide {
 		mkdir -p ops/deploy/helm
 		tar -xf "$dist"/mortise-*-chart.tgz -C ops/deploy/helm
 		python3 -m zipfile -e "$dist"/python/mortise_lock-*.whl wheel
-		cp -R "$PYTHON_TOOLS"/lib/python*/site-packages/h11 wheel # pip has no network here`)
+		for package in h11 wsproto; do # pip has no network here
+			cp -R "$PYTHON_TOOLS"/lib/python*/site-packages/$package wheel
+		done`)
 	t.Cleanup(func() {
 		g.run(t, `kubectl -n locks delete statefulsets,deployments,jobs --all --cascade=orphan
 			kubectl -n locks delete replicasets,pods --all --now

@@ -19,6 +19,12 @@ def force_release(name):
     subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
 
 
+def disconnect(client):
+    """End a client's connections, as the gateways do when its token expires."""
+    driver = client._driver
+    (driver._post if isinstance(client, mortise.Client) else driver.post)(driver._connections.clear)
+
+
 def eventually(condition):
     until = time.monotonic() + 40
     while not condition():

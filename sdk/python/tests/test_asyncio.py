@@ -196,7 +196,7 @@ async def test_close_frees_no_lock_under_a_running_block(a, b, name):
 
 @with_client
 async def test_fault_of_the_runtime_ends_no_client(a, b, name):
-    def fail_once():
+    def fail_once(_):
         del scheduler.run
         raise MemoryError
 

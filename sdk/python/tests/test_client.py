@@ -16,7 +16,7 @@ from contextlib import ExitStack, contextmanager
 from unittest import mock
 
 import pytest
-from conftest import NO_CERT, TOKEN, eventually, force_release
+from conftest import NO_CERT, TOKEN, disconnect, eventually, force_release
 
 import mortise
 from mortise import _clock, _network
@@ -66,6 +66,7 @@ def test_renewal_of_both_tiers_with_a_refreshed_token(connect, b, name):
     grants.append(client.lock(name, tier="fast", ttl=18))
     assert not grants[-1].fenced
     token = "expired"
+    disconnect(client)
     eventually(lambda: grants[0]._hold.lease.failure)
     token, deadlines = TOKEN, {g._hold: g._hold.deadline for g in grants}
     eventually(lambda: all(hold.deadline > old for hold, old in deadlines.items()))
@@ -84,6 +85,7 @@ def test_loss_is_signalled_when_credentials_expire(connect, name, caplog):
         token = TOKEN
         client.lock(name, on_lost=losses.put)
         token = "expired"
+        disconnect(client)
         if (error := losses.get(timeout=20)).reason == "denied":
             break
     assert error.reason == "denied"
@@ -117,6 +119,7 @@ def test_client_in_use_needs_no_new_thread(connect, b, name):
     client, idle, losses = connect(ttl=18, token=lambda: TOKEN, **NO_CERT), connect(), queue.Queue()
     kept = client.lock(name)
     with no_new_threads():
+        disconnect(client)
         deadline = kept._hold.deadline
         client.lock(name + "/lost", max_hold=0.01, on_lost=losses.put)
         assert losses.get(timeout=20).reason == "max_hold"
@@ -168,11 +171,11 @@ def test_close_frees_no_lock_under_a_running_block(a, b, name, tier):
 
 def test_fault_of_the_runtime_or_the_log_ends_no_client(a, name, caplog):
     def fail_once(*_):
-        del a._driver._connections.poll
+        del a._driver._poller.poll
         raise MemoryError
 
     grant = a.lock(name)
-    a._driver._connections.poll = fail_once
+    a._driver._poller.poll = fail_once
     eventually(lambda: "internal error" in caplog.text)
     caplog.set_level(logging.DEBUG, "mortise")
     with mock.patch.object(_network.logger, "filter", side_effect=ZeroDivisionError) as broken:
@@ -204,12 +207,6 @@ def test_callbacks_that_start_slowly_delay_no_call(a, name):
         assert starting.wait(20)
         assert a.lock(name).valid
         gate.set()
-
-
-def test_ttl_below_the_latency_fails(connect, name):
-    client = connect(request_timeout=2, token=lambda: time.sleep(0.05) or TOKEN, **NO_CERT)
-    with pytest.raises(mortise.UnavailableError, match=r"raise the ttl|timed out"):
-        client.lock(name, tier="fast", ttl=0.1, timeout=0)
 
 
 def test_forced_release(a, connect, name):
@@ -289,6 +286,8 @@ def test_errors(a, connect, name):
     pytest.raises(mortise.DeniedError, connect(**NO_CERT).lock, name)
     pytest.raises(mortise.DeniedError, connect(token=TOKEN, **NO_CERT).lock, "other/lock")
     pytest.raises(mortise.InvalidError, a.lock, "")
+    for size in (3 << 19, 3 << 20):  # beyond the limit of a call, and of a message
+        pytest.raises(mortise.MortiseError, a.lock, name, value="v" * size).match("bytes|large")
     pytest.raises(mortise.InvalidError, a.lock, name + "\ud800")
     pytest.raises(mortise.InvalidError, a.lock, name, tier="fast", mode="shared")
     pytest.raises(mortise.InvalidError, mortise.Client, ["127.0.0.1:7421"])

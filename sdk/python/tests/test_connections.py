@@ -10,9 +10,12 @@ from contextlib import contextmanager, suppress
 from unittest import mock
 
 import pytest
+from conftest import eventually
+from wsproto import ConnectionType, WSConnection
+from wsproto.events import AcceptConnection, TextMessage
 
 import mortise
-from mortise import _connections, _http, _network, _options
+from mortise import _options, _sockets, _wire
 from mortise._core.scheduler import Flag
 
 FREE = {"holders": [], "waiters": 0, "limit": 0, "delayed_ms": 0}
@@ -24,23 +27,48 @@ def response(body, status=200, headers="Mortise-Cluster-Id: 1\r\n"):
     return (head + text).encode()
 
 
-def codec(url="http://10.0.0.1"):
-    (endpoint,) = _options.config([url], {}).endpoints
-    return _http.Codec(mock.Mock(gateway=mock.Mock(endpoint=endpoint), method="List", fields={}, cluster_id=""), "")
+def handshake(url="http://10.0.0.1"):
+    return _wire.Handshake(_options.config([url], {}).endpoints[0], "", "")
+
+
+def accept(request, headers=(), cluster_id=b"1"):
+    """Return the server's end of a socket, and its response to the handshake."""
+    server = WSConnection(ConnectionType.SERVER)
+    server.receive_data(request)
+    next(server.events())
+    return server, server.send(AcceptConnection(extra_headers=[(b"MORTISE-CLUSTER-ID", cluster_id), *headers]))
+
+
+def gateway(interim=b"", headers=(), end=None):
+    """Return a reply for peer that upgrades the connection, and answers one call with the bytes up to end."""
+
+    def serve(connection, request):
+        server, accepted = accept(request, headers)
+        connection.sendall(interim + accepted)
+        server.receive_data(connection.recv(1 << 16))
+        for message in server.events():
+            replies = [{"id": call["id"], "status": 200, "body": FREE} for call in json.loads(message.data)]
+            connection.sendall(server.send(TextMessage(json.dumps(replies)))[:end])
+
+    return serve
 
 
 @contextmanager
-def peer(*replies, on_line=lambda _: None):
+def peer(*replies, on_request=lambda _: None, on_reset=lambda: None):
     """Yield the URL of a server that sends one reply per connection, and then resets it."""
 
     def serve():
         with suppress(OSError):
             for reply in replies:
-                with listener.accept()[0] as connection, connection.makefile("rb") as request:
-                    while line := request.readline().strip():
-                        on_line(line.decode())
-                    connection.sendall(reply)
+                with listener.accept()[0] as connection:
+                    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                    on_request(request := connection.recv(1 << 16))
+                    if callable(reply):
+                        reply(connection, request)
+                    else:
+                        connection.sendall(reply)
                     connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+                on_reset()
 
     with socket.create_server(("127.0.0.1", 0)) as listener:
         threading.Thread(target=serve, daemon=True).start()
@@ -63,24 +91,41 @@ def describe_asyncio(url):
 @pytest.mark.parametrize("describe", [describe_blocking, describe_asyncio])
 def test_call_outlasts_resets_and_the_errors_of_a_proxy(describe):
     failures = (b"", response(FREE)[:-1], b"SSH-2.0-other\r\n", response({"message": "no upstream"}, 502, ""))
-    with peer(*failures, *[response(FREE)] * 20) as url:
+    with peer(*failures, gateway(end=0), gateway(end=-1), *[gateway()] * 20) as url:
         assert describe(url).holders == ()
 
 
 @pytest.mark.parametrize("body", [{"message": "slow down"}, {"error": "slow down"}, {"error": {"reason": "slow down"}}])
 def test_error_of_a_proxy_is_quoted(body):
-    pytest.raises(ValueError, codec().feed, response(body, 429, "")).match("status 429 .* down")
+    pytest.raises(ValueError, handshake().feed, response(body, 429, "")).match("status 429 .* down.* pass WebSocket")
 
 
 @pytest.mark.parametrize("describe", [describe_blocking, describe_asyncio])
 def test_proxy_with_a_path_prefix_and_its_own_headers(describe):
-    lines = []
-    headers = f"MORTISE-CLUSTER-ID: 1\r\nVia: a\r\nVia: b\r\nSet-Cookie: {'x' * 20_000}\r\n"
-    reply = response(FREE, 200, headers).replace(b"application/json", b"Application/JSON; charset=utf-8")
-    with peer(*[reply] * 20, on_line=lines.append) as url:
+    requests = []
+    interim = b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early Hints\r\nLink: <a>\r\n\r\n"
+    headers = [(b"Via", b"a"), (b"Via", b"b"), (b"Set-Cookie", b"x" * 200_000)]
+    with peer(*[gateway(interim, headers)] * 20, on_request=requests.append) as url:
         assert describe(url.upper() + "/Locks/").holders == ()
-    assert lines[0].startswith("GET /Locks/v1/LockService/Describe?")
-    assert "Accept-Encoding: identity" in lines
+    assert requests[0].startswith(b"GET /Locks/v1/socket ")
+    assert b"Accept-Encoding: identity" in requests[0]
+
+
+def test_connection_that_ends_while_the_client_has_no_thread_breaks_no_gateway():
+    idle, reset = threading.Event(), threading.Event()
+
+    def serve(*args):
+        gateway()(*args)
+        idle.wait()
+
+    with peer(serve, gateway(), on_reset=reset.set) as url, mortise.Client([url], request_timeout=60) as client:
+        client.describe("a")
+        eventually(lambda: not client._driver.mailbox.serving.locked())
+        idle.set()
+        reset.wait()
+        with mock.patch.object(client._driver.engine.transport.failover, "on_broken") as on_broken:
+            client.describe("a")
+        assert not on_broken.called
 
 
 @pytest.mark.parametrize(
@@ -92,7 +137,7 @@ def test_proxy_with_a_path_prefix_and_its_own_headers(describe):
     ],
 )
 def test_host_and_server_name(url, host, server_name):
-    assert f"\r\nHost: {host}\r\n".encode() in codec(url).request
+    assert f"\r\nHost: {host}\r\n".encode() in handshake(url).request
     assert _options.config([url], {}).endpoints[0].server_name == server_name
 
 
@@ -116,34 +161,30 @@ def test_token_over_plaintext_needs_the_option(monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("data", "reusable"),
+    "data",
     [
-        (b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}", True),
-        (b"HTTP/1.1 200\r\nTransfer-Encoding: chunked\r\n\r\n1;x\r\n{\r\n1\r\n}\r\n0\r\nA: b\r\n\r\n", True),
-        (b"HTTP/1.1 200 OK\r\nConnection: close\r\nConnection: x\r\nContent-Length: 2\r\n\r\n{}", False),
-        (b"HTTP/1.0 200 OK\r\nContent-Length: 2\r\n\r\n{}", False),
-        (b"HTTP/1.1 200 OK\r\n\r\n{}", False),
+        b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}",
+        b"HTTP/1.1 200\r\nTransfer-Encoding: chunked\r\n\r\n1;x\r\n{\r\n1\r\n}\r\n0\r\nA: b\r\n\r\n",
+        b"HTTP/1.1 200 OK\r\nConnection: close\r\nConnection: x\r\nContent-Length: 2\r\n\r\n{}",
+        b"HTTP/1.0 200 OK\r\nContent-Length: 2\r\n\r\n{}",
+        b"HTTP/1.1 200 OK\r\n\r\n{}",
     ],
 )
-def test_responses_of_proxies_in_any_fragments(data, reusable):
-    decoder = codec()
-    *incomplete, last = [decoder.feed(bytes([byte])) for byte in data]
-    assert not any(incomplete)
-    assert (last or decoder.feed(b"")).body == {}
-    assert decoder.reusable == reusable
+def test_responses_of_proxies_in_any_fragments(data):
+    decoder = handshake()
+    with pytest.raises(ValueError, match=r"status 200 .* '{}'"):
+        any(decoder.feed(data[i : i + 1]) for i in range(len(data) + 1))
 
 
-def test_interim_responses_are_skipped():
-    assert codec().feed(b"HTTP/1.1 103 Early Hints\r\nLink: <a>\r\n\r\n" + response(FREE)).body == FREE
+def test_upgrade_for_another_request_is_rejected():
+    pytest.raises(ValueError, handshake().feed, accept(handshake().request)[1]).match("Sec-WebSocket-Accept")
 
 
 def test_endless_response_does_not_occupy_the_thread():
-    chunks = mock.Mock(spec=socket.socket, send=len)
-    chunks.recv.side_effect = [b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n", *[b"1\r\nx\r\n"] * 100]
-    steps = _connections._converse(_connections._Exchange(mock.Mock(), chunks), codec(), None)
-    for count in range(10):
-        next(steps)
-        assert chunks.recv.call_count == count
+    stream = _sockets.SocketStream(mock.Mock(), None, mock.Mock())
+    stream._socket = mock.Mock(**{"recv.side_effect": [bytes(1 << 16)] * 1000})
+    stream._read()
+    assert 0 < stream.connection.receive.call_count < 100
 
 
 def test_request_that_needs_many_writes_over_tls(a, name):
@@ -165,7 +206,7 @@ def test_lookup_that_hangs_delays_no_other_endpoint():
     answer = threading.Event()
     with (
         mock.patch.object(socket, "getaddrinfo", lambda *_, **__: answer.wait() and []),
-        peer(*[response(FREE)] * 20) as url,
+        peer(*[gateway()] * 20) as url,
         mortise.Client(["http://slow.invalid:1", url], request_timeout=60) as client,
     ):
         assert client.describe("a").holders == ()
@@ -193,57 +234,3 @@ def test_attempt_that_outlives_its_call_times_out_and_breaks_no_gateway(kind):
         else:
             with client:
                 assert client._driver.run(abandon_attempt) == (False, None)
-
-
-class Pool:
-    """The pool of a client with one address, whose first gateway is preferred."""
-
-    def __init__(self):
-        self.engine = _network.new_engine(_options.config(["http://10.0.0.1"], {}))
-        self.failover, self.closed = self.engine.transport.failover, []
-        self.failover.prefer(self.failover.ring[0])
-        self.pool = _network.Pool(self.failover, self.closed.append)
-
-    def attempt(self, now, method="Acquire", gateway=0):
-        self.engine.scheduler.now = now
-        return self.engine.transport.send(self.failover.ring[gateway], method, {}, Flag())
-
-    def put(self, connection, now, *request):
-        self.pool.put(self.attempt(now, *request), connection, now)
-
-    def take(self, now, *request):
-        return self.pool.take(self.attempt(now, *request))
-
-
-def test_pool_closes_connections_before_a_gateway_would():
-    pool = Pool()
-    pool.put("old", 0)
-    pool.put("recent", 100)
-    assert (pool.take(119), pool.take(119), pool.closed) == ("recent", None, ["old"])
-
-
-def test_pool_keeps_the_connections_of_polls_that_end_together():
-    pool = Pool()
-    for connection in range(100):
-        pool.put(connection, 0)
-    assert ([pool.take(0.5) for _ in range(50)], pool.closed) == (list(range(99, 49, -1)), [])
-    assert (pool.take(2), pool.closed) == (49, list(range(42)))
-
-
-def test_pool_reserves_the_connection_of_the_latest_renewal():
-    pool = Pool()
-    pool.put("earlier", 0, "KeepAlive")
-    pool.put("latest", 1, "KeepAlive")
-    pool.put("hedge", 1, "KeepAlive", 1)
-    assert [pool.take(2), pool.take(2), pool.take(2, "KeepAlive")] == ["earlier", None, "latest"]
-    assert [pool.take(2, "Acquire", 2), pool.take(2, "Acquire", 1)] == [None, "hedge"]
-
-
-def test_pool_closes_connections_that_may_be_dead():
-    pool = Pool()
-    pool.put("preferred", 0)
-    pool.put("other", 0, "Acquire", 1)
-    assert (pool.take(10, "Acquire", 1), pool.closed) == (None, ["other"])
-    pool.engine.transport.finish(pool.attempt(11), TimeoutError())
-    pool.failover.prefer(pool.failover.ring[0])
-    assert (pool.take(11), pool.closed) == (None, ["other", "preferred"])

@@ -1,12 +1,13 @@
 """Counts of the work that a pair of acquire and release takes on an open connection."""
 
+import asyncio
 import selectors
 import threading
 from unittest import mock
 
-import h11
+from test_asyncio import with_client
 
-from mortise import _http
+from mortise import _connections, _wire
 
 PAIRS = 20
 
@@ -20,22 +21,25 @@ def run_pairs(client, name):
         client.lock(name).release()
 
 
-def test_pair_takes_two_requests_and_no_new_thread_or_head(a, name):
+def test_pair_takes_two_requests_and_no_new_thread_or_dial(a, name):
     """The bounds allow for renewals and retries, but not for additional work in every pair."""
     a.lock(name).release()
     with (
-        spy(_http.Codec, "__init__") as requests,
-        spy(h11.Request, "__init__") as heads,
+        spy(_connections.Connection, "send") as requests,
+        spy(_wire.Handshake, "__init__") as dials,
         spy(threading.Thread, "start") as threads,
+        spy(selectors.DefaultSelector, "register") as registrations,
     ):
         run_pairs(a, name)
     assert 2 * PAIRS <= requests.call_count < 3 * PAIRS
-    assert heads.call_count < PAIRS
+    assert dials.call_count < PAIRS
     assert threads.call_count < PAIRS
+    assert registrations.call_count < PAIRS
 
 
-def test_socket_is_unregistered_once(a, name):
-    """A redundant call costs two system calls, because its KeyError has both addresses of the socket."""
-    with spy(selectors.DefaultSelector, "register") as added, spy(selectors.DefaultSelector, "unregister") as removed:
-        run_pairs(a, name)
-    assert 2 * PAIRS <= removed.call_count < added.call_count + PAIRS
+@with_client
+async def test_calls_of_one_iteration_share_a_message(a, b, name):
+    await a.describe(name)
+    with spy(_wire.Frames, "send") as messages:
+        await asyncio.gather(*(a.describe(name) for _ in range(3)))
+    assert 3 in [len(call.args[1]) for call in messages.call_args_list]

@@ -1,10 +1,18 @@
 """The client in a process that forks, exits, collects garbage or lacks descriptors."""
 
-import queue
+import asyncio
+import os
+import signal
 import subprocess
 import sys
 import textwrap
-from unittest import mock
+import threading
+
+import pytest
+from test_connections import gateway, peer
+from test_scopes import call
+
+import mortise
 
 
 def run(program, name):
@@ -80,9 +88,50 @@ def test_descriptor_exhaustion_passes(name):
     assert run(program, name) == "True\nTrue\n"
 
 
-def test_queues_that_are_replaced_after_the_import(a, name):
-    """A worker of gunicorn with --preload applies gevent's patches then. A native queue would block all greenlets."""
-    a.describe(name)
-    with mock.patch.object(queue, "SimpleQueue", wraps=queue.SimpleQueue) as replacement:
-        a.describe(name)
-    assert replacement.called
+def test_gevent_with_a_fork(name):
+    """A worker of gunicorn with --preload applies the patches after the import. Greenlets survive a fork."""
+    program = """
+        import gevent, gevent.monkey, warnings
+        warnings.simplefilter("ignore", gevent.monkey.MonkeyPatchWarning)
+        gevent.monkey.patch_all()
+        client = mortise.Client.from_env(ttl=600)
+        def work():
+            with client.lock(name, mode="counted", limit=2):
+                gevent.sleep(0.001)
+        def work_together():
+            gevent.joinall([gevent.spawn(work) for _ in range(20)], raise_error=True)
+        work_together()
+        parent = client._driver
+        if (pid := os.fork()) == 0:
+            work_together()
+            while parent.mailbox.serving.locked():
+                gevent.sleep(0.01)
+            os._exit(0)
+        work_together()
+        print(os.waitpid(pid, 0)[1])
+        client.close()
+    """
+    assert run(program, name) == "0\n"
+
+
+@pytest.mark.parametrize("kind", [mortise.Client, mortise.AsyncClient])
+def test_close_ends_a_connection_that_a_child_has_inherited(kind):
+    ended = threading.Event()
+
+    def serve(connection, request):
+        gateway()(connection, request)
+        connection.recv(1)
+
+    async def main(client):
+        await call(client.describe, "a")
+        if (pid := os.fork()) == 0:
+            threading.Event().wait(60)
+            os._exit(0)
+        await call(client.close)
+        return pid
+
+    with peer(serve, on_reset=ended.set) as url:
+        pid = asyncio.run(main(kind([url], request_timeout=60)))
+        assert ended.wait(40)
+        os.kill(pid, signal.SIGKILL)
+        os.waitpid(pid, 0)

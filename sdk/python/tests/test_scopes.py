@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, supp
 from unittest import mock
 
 import pytest
-from conftest import NEVER_EXPIRES, NO_CERT, TOKEN
+from conftest import NEVER_EXPIRES, NO_CERT, TOKEN, disconnect
 from test_asyncio import until, with_client
 
 import mortise
@@ -23,6 +23,7 @@ class Rig:
 
     def run_out(self):
         self.token = "expired"
+        disconnect(self.client)
         self.skipped += NEVER_EXPIRES
 
     def restore(self):

@@ -7,7 +7,6 @@ import json
 import logging
 import random
 from contextlib import suppress
-from itertools import groupby
 
 import pytest
 
@@ -215,6 +214,7 @@ def test_watermark_passes_only_answered_and_abandoned_acquires(w):
     w.release(w.lock("a"))
     assert w.sent("Release")[-1].fields["first_incomplete_seq"] == 2
     slow.cancel(Exception())
+    w.run_until(0)
     w.lock("b")
     assert w.sent("Cancel")[-1].fields["seq"] == 2
     assert w.sent("Acquire")[-1].fields["first_incomplete_seq"] == 4
@@ -306,36 +306,21 @@ def test_hold_that_gets_its_next_tag_from_a_late_response_is_renewed_early(w):
     assert hold.deadline > 15
 
 
-def test_lost_holds_of_one_tag_are_released_one_at_a_time(w):
-    for name in ("a1", "a2", "a3", "b4", "b5"):
-        w.lock(name)
+def test_release_of_a_lost_hold_that_hangs_delays_no_other(w):
+    names = {w.lock(f"a{i}").name for i in range(10)}
     w.ignores = lambda attempt: attempt.method == "KeepAlive" or attempt.fields.get("name") == "a1"
     w.run_until(TTL)
-    assert {a.fields["name"] for a in w.sent("Release")} == {"a1", "b4", "b5"}
-    w.answer(w.sent("Release")[0])
-    w.run_until(TTL)
-    assert [a.fields["name"] for a in w.sent("Release")[-2:]] == ["a2", "a3"]
+    assert {a.fields["name"] for a in w.sent("Release")} == names
 
 
-def test_release_that_fails_lets_the_next_of_its_tag_proceed(w):
-    w.lock("a1")
-    w.lock("a2")
-    w.busy.add("b3")
-    w.acquire("b3")  # keeps the session open
-    w.late.add("a")
-    w.ignores = lambda attempt: attempt.fields.get("name") == "a1"
-    w.run_until(3 * TTL)
-    assert [name for name, _ in groupby(a.fields["name"] for a in w.sent("Release"))] == ["a1", "a2", "a1"]
-
-
-def test_unknown_orphans_are_cancelled_one_at_a_time(w):
+def test_unknown_orphans_are_cancelled_within_the_window(w):
     for _ in range(100):
         w.release(w.lock("a"))
     w.lock("a")
     w.ignores = lambda attempt: attempt.method == "Cancel"
     w.orphans = [{"name": "a", "seq": seq} for seq in range(101, 0, -1)]
     w.run_until(3)
-    assert len(w.sent("Cancel")) == 1
+    assert len(w.sent("Cancel")) == 4
     w.ignores = lambda _: False
     for attempt in w.sent("Cancel"):
         w.answer(attempt)
@@ -374,17 +359,18 @@ def test_close_covers_every_acquire(w):
     ]
 
 
-def test_only_1024_cancels_are_repeated(w):
+def test_cancels_do_not_accumulate_in_an_outage(w):
     w.lock("a")  # keeps the session open
     w.ignores = lambda attempt: attempt.method != "KeepAlive"
-    for _ in range(1100):
-        w.acquire("b").cancel(Exception())
-    w.run_until(40)
-    assert len({a.fields["seq"] for a in w.sent("Cancel")}) == 1100
+    for i in range(1000):
+        w.acquire("b", timeout=0.01)
+        w.run_until(i / 10)
+    sent = {a.fields["seq"] for a in w.sent("Acquire")[1:]}
+    assert 4 <= len(sent) < 50
     w.attempts.clear()
     w.come_back()
-    w.run_until(40 + 2 * TTL)
-    assert len({a.fields["seq"] for a in w.sent("Cancel")}) == 1024
+    w.run_until(100 + 2 * TTL)
+    assert {a.fields["seq"] for a in w.sent("Cancel")} == sent
 
 
 def test_release_and_cancel_outlast_an_outage(w):
@@ -398,19 +384,6 @@ def test_release_and_cancel_outlast_an_outage(w):
     w.come_back()
     w.run_until(40 + TTL)
     assert [a.fields["name"] for a in w.sent("Release") + w.sent("Cancel")] == ["a2", "a3"]
-
-
-def test_reported_orphan_does_not_wait_for_the_cancels_of_a_dead_shard(w):
-    w.lock("a1")
-    w.ignores = lambda attempt: attempt.method != "KeepAlive"
-    for name in [*["dead"] * 10, "a12"]:
-        w.acquire(name).cancel(Exception())
-    w.run_until(4)
-    w.attempts.clear()
-    w.ignores = lambda attempt: attempt.fields.get("name") == "dead"
-    w.orphans = [{"name": "a12", "seq": 12}]
-    w.run_until(6)
-    assert [a.sent for a in w.sent("Cancel") if a.fields["seq"] == 12] == [6]
 
 
 @pytest.mark.parametrize("fault", [MemoryError(), KeyboardInterrupt()])

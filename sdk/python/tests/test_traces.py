@@ -1,6 +1,7 @@
-"""Replays the traces of the failover rule against the core. sdk/testdata/traces/README.md has their format."""
+"""Replays the traces of flow control and failover against the core. sdk/testdata/traces/README.md has their format."""
 
 import itertools
+import json
 import os
 import random
 from pathlib import Path
@@ -60,7 +61,7 @@ class Replay:
                 if attempt.expires <= self.scheduler.now:
                     self.transport.finish(attempt, TimeoutError())
 
-    def expect(self, at_ms, label, gateway, method, name=None, tags="", holds="", within=TOLERANCE_MS):
+    def expect(self, at_ms, label, gateway, method, name=None, tags="", holds="", within=TOLERANCE_MS, **fields):
         def find():
             wanted = int(gateway), method, name, set(split(tags)), set(split(holds))
             return next((attempt for attempt in self.unmatched if self.describe(attempt) == wanted), None)
@@ -69,30 +70,40 @@ class Replay:
         attempt = self.attempts[label] = find()
         assert attempt, self.unexpected()
         assert (at_ms - TOLERANCE_MS) / 1000 <= attempt.sent <= (at_ms + int(within)) / 1000
+        sent = {"first_attempt": False, "fail_fast": attempt.fail_fast, **attempt.fields}
+        assert {key: json.dumps(sent[key]) for key in fields} == fields
         self.unmatched.remove(attempt)
 
-    def on_acquire(self, name, max_suspend=0):
-        options = {"max_suspend": int(max_suspend) / 1000}
+    def on_acquire(self, name, max_suspend=0, timeout=None):
+        options = {"max_suspend": int(max_suspend) / 1000, "timeout": timeout}
         operation = Operation(lambda engine: engine.acquire(name, options, Grant), lambda _: None, cancellable=True)
         self.engine.start(operation)
-        self.acquires[name] = operation.task
+        self.acquires[name] = operation
+
+    def on_try(self, name):
+        self.on_acquire(name, timeout=0)
+
+    def on_cancel(self, name):
+        self.engine.abandon(self.acquires[name])
 
     def on_release(self, name):
-        self.engine.release(self.acquires[name].result().hold)
+        self.engine.release(self.acquires[name].task.result().hold)
 
     def on_check(self, name, state):
-        if not self.acquires[name].done.is_set:
+        if not self.acquires[name].task.done.is_set:
             assert state == "pending"
             return
-        hold = self.acquires[name].result().hold
+        hold = self.acquires[name].task.result().hold
         states = {"": "suspect" if hold.suspect else "held", "suspended": "suspended"}
         assert states.get(hold.status(self.scheduler.now), "lost") == state
 
-    def on_reply(self, label, tag="", lease=None, renewed="", changed="", held=""):
+    def on_reply(self, label, tag="", lease=None, renewed="", changed="", held="", queued=""):
         attempt = self.attempts[label]
         match attempt.method:
             case "OpenSession":
                 body = {"session_id": "session", "ttl_ms": self.ttl_ms}
+            case "Acquire" if queued:
+                body = {"granted": False, "queued": True, "holder": "", "tag": tag}
             case "Acquire":
                 lease_ms = int(lease or self.ttl_ms)
                 body = {"granted": True, "token": next(self.tokens), "tag": tag, "lease_for_ms": lease_ms}
@@ -105,13 +116,15 @@ class Replay:
                     "holds": [hold | status for hold in attempt.fields.get("holds", ())],
                     "orphans": [],
                 }
-            case "Release":
+            case "Release" | "Cancel":
                 body = {"released": True}
         self.transport.finish(attempt, Response(200, "cluster", body))
 
-    def on_fail(self, label, status, reason, retry_after=0):
+    def on_fail(self, label, status, reason, retry_after=0, shard=0):
         code = {"429": "RESOURCE_EXHAUSTED", "503": "UNAVAILABLE"}[status]
         error = {"code": code, "reason": reason, "message": reason, "retry_after_ms": int(retry_after)}
+        if shard:
+            error["shard"] = int(shard)
         self.transport.finish(self.attempts[label], Response(int(status), "cluster", {"error": error}))
 
     def on_break(self, label):

@@ -10,7 +10,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from conftest import NEVER_EXPIRES, NO_CERT, TOKEN
+from conftest import NEVER_EXPIRES, NO_CERT, TOKEN, disconnect
 from test_process import run
 from test_session import TTL, Grant, World
 
@@ -56,6 +56,13 @@ def test_call_without_a_limit_outlasts_grants_that_arrive_too_late(w):
     w.run_until(60)
     assert not w.status(task.result().hold)
     assert w.sent("Cancel")
+
+
+def test_ttl_below_the_latency_fails(w):
+    w.latency = lambda _: 0.0625
+    task = w.acquire("a", tier="fast", ttl=0.1, timeout=0)
+    w.run_until(11)
+    pytest.raises(mortise.UnavailableError, task.result).match("raise the ttl")
 
 
 @pytest.mark.parametrize("stuck", ["OpenSession", "Acquire", "confirmation", "poll"])
@@ -139,6 +146,7 @@ def test_cancelled_block_does_not_wait_out_an_outage(name, monkeypatch):
     async def work(client):
         async with client.lock(name):
             reachable.clear()
+            disconnect(client)
             asyncio.current_task().cancel()
             await asyncio.Future()
 

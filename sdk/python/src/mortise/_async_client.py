@@ -79,7 +79,7 @@ class _AsyncHandle(Handle):
         self._begin_block(_owner())
         self._task = asyncio.current_task()
         self._cancelling = self._task.cancelling() if self._task else 0
-        driver.step(partial(driver.engine.start, Operation(self._watch, lambda _: None, cancellable=False)))
+        driver.post(partial(driver.engine.start, Operation(self._watch, lambda _: None, cancellable=False)))
         return self
 
     @abstractmethod

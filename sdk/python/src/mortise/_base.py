@@ -146,7 +146,7 @@ class BaseClient:
 
         MORTISE_HTTP_ENDPOINTS lists URLs, separated by commas; the default is port 7421 of 127.0.0.1. The other
         variables are MORTISE_CA_FILE, MORTISE_CERT_FILE, MORTISE_KEY_FILE, MORTISE_CLUSTER_ID,
-        MORTISE_ALLOW_PLAINTEXT_TOKEN, and MORTISE_AUTH_TOKEN_FILE (read for every request) or MORTISE_AUTH_TOKEN.
+        MORTISE_ALLOW_PLAINTEXT_TOKEN, and MORTISE_AUTH_TOKEN_FILE (read for every dial) or MORTISE_AUTH_TOKEN.
         """
         env = os.environ.get
         found: Json = {key: env(f"MORTISE_{key.upper()}") or None for key in ("ca_file", "cert_file", "key_file")}

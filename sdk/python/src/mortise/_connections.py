@@ -1,155 +1,208 @@
-"""HTTP exchanges on non-blocking sockets, for a single thread."""
+"""One connection for each gateway. It follows the section "The socket" of the client protocol, and performs no I/O."""
 
 from __future__ import annotations
 
-import os
-import selectors
-import socket
-import ssl
-from collections.abc import Callable, Generator
-from contextlib import suppress
-from dataclasses import dataclass
-from functools import partial
-from typing import TypeVar
+import itertools
+from collections import OrderedDict
+from collections.abc import Callable
+from typing import NamedTuple, Protocol
 
-from . import _clock, _network
-from ._core.failover import Failover
-from ._core.transport import Attempt, Response, aborted
-from ._http import Codec
+from ._core.failover import Gateway
+from ._core.scheduler import Scheduler
+from ._core.transport import Attempt, Json, Response, Transport, aborted
+from ._errors import InvalidError
+from ._wire import Frames, Handshake, encode
 
-T = TypeVar("T")
-_Steps = Generator[int, None, T]  # yields the event of the socket for which it waits
+_MESSAGE_BYTES = 64 << 10  # after which the next message starts
+_MAX_REQUEST_BYTES = (2 << 20) - 2 * _MESSAGE_BYTES  # a gateway closes the connection after a message of 2 MiB
+_SWEEP_INTERVAL = 0.1
 
 
-@dataclass(eq=False)
-class _Exchange:
+class Stream(Protocol):
+    """The I/O of a Connection, which a driver supplies. It calls start, receive and end."""
+
+    def dial(self) -> None:
+        """Fetch the credentials and connect, in the background."""
+
+    def flush(self) -> None:
+        """Write the results of Connection.take for as long as that does not block."""
+
+    def close(self) -> None: ...
+
+
+class _Request(NamedTuple):
     attempt: Attempt
-    socket: socket.socket | None
-    reusable: bool = False  # the socket can carry another request
-    registered: bool = False  # the selector has the socket
-    steps: _Steps[Response] | None = None  # None until the request is known
+    fragments: int  # that the connection had delivered before it
 
 
-def _when_ready(operation: Callable[[], T], event: int) -> _Steps[T]:
-    while True:
-        try:
-            return operation()
-        except ssl.SSLWantReadError:
-            needed = selectors.EVENT_READ
-        except ssl.SSLWantWriteError:
-            needed = selectors.EVENT_WRITE
-        except BlockingIOError:
-            needed = event
-        yield needed
+class Connection:
+    """The requests to one gateway. They are encoded only when the stream can take them, so renewals pass a backlog."""
 
+    def __init__(self, owner: Connections, gateway: Gateway) -> None:
+        self.gateway = gateway
+        self.ended = False
+        self.in_flight: dict[Attempt, int] = {}  # with their IDs; it includes the unsent and aborted ones
+        self._owner, self._transport, self._scheduler = owner, owner.transport, owner.scheduler
+        self._requests: dict[int, _Request] = {}
+        self._ids = itertools.count(1)
+        # The unsent entries by ID. An entry is None if its request was aborted before it was sent.
+        self._keep_alives: OrderedDict[int, Json | None] = OrderedDict()
+        self._extends: OrderedDict[int, Json | None] = OrderedDict()
+        self._calls: OrderedDict[int, Json | None] = OrderedDict()
+        self._used = self._scheduler.now
+        self._handshake: Handshake | None = None
+        self._unsent_handshake = b""
+        self._frames: Frames | None = None
+        self.stream = owner.new_stream(self)
 
-def _connect(exchange: _Exchange, tls: ssl.SSLContext | None) -> _Steps[socket.socket]:
-    endpoint, address = exchange.attempt.gateway.endpoint, exchange.attempt.gateway.address
-    connection = exchange.socket = socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET)
-    connection.setblocking(False)
-    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    with suppress(BlockingIOError):
-        connection.connect((address, endpoint.port))
-    yield selectors.EVENT_WRITE
-    if code := connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
-        raise OSError(code, os.strerror(code))
-    if tls:
-        connection = tls.wrap_socket(connection, server_hostname=endpoint.server_name, do_handshake_on_connect=False)
-        exchange.socket = connection
-        yield from _when_ready(connection.do_handshake, selectors.EVENT_READ)
-    return connection
+    @property
+    def may_be_dead(self) -> bool:
+        return not self.in_flight and self._scheduler.now - self._used >= self._transport.failover.timing.timeout
 
+    @property
+    def _fragments(self) -> int:
+        return self._frames.fragments if self._frames else 0
 
-def _converse(exchange: _Exchange, codec: Codec, tls: ssl.SSLContext | None) -> _Steps[Response]:
-    connection = exchange.socket or (yield from _connect(exchange, tls))
-    unsent = memoryview(codec.request)
-    while unsent:
-        sent = yield from _when_ready(partial(connection.send, unsent), selectors.EVENT_WRITE)
-        unsent = unsent[sent:]
-    while True:
-        yield selectors.EVENT_READ  # before every read, so that a long response does not delay the renewals
-        data = yield from _when_ready(partial(connection.recv, 1 << 16), selectors.EVENT_READ)
-        if response := codec.feed(data):
-            exchange.reusable = codec.reusable
-            return response
+    def _outbox(self, attempt: Attempt) -> OrderedDict[int, Json | None]:
+        if attempt.method == "KeepAlive":
+            return self._keep_alives
+        return self._extends if attempt.method == "Extend" else self._calls
 
+    def send(self, attempt: Attempt) -> None:
+        id = next(self._ids)
+        self._requests[id], self.in_flight[attempt] = _Request(attempt, self._fragments), id
+        entry = {"id": id, "method": attempt.method, "body": attempt.fields}
+        if attempt.fail_fast:
+            entry["fail_fast"] = True
+        self._outbox(attempt)[id], attempt.unsent = entry, True
 
-class _WakeSocket(socket.socket):
-    """Any thread may use it at any time, also after close, so the garbage collector closes it without a warning."""
+    def abort(self, attempt: Attempt) -> None:
+        """Abort an attempt. It stays in flight until its reply or timeout, which shows whether the connection works."""
+        if not (id := self.in_flight.get(attempt)):
+            return
+        outbox, timed_out = self._outbox(attempt), attempt.expires <= self._scheduler.now
+        if timed_out and self._requests[id].fragments == self._fragments:
+            self.end(TimeoutError())
+            return
+        if not attempt.unsent:
+            outbox[id] = {"id": id, "abort": True}
+        elif timed_out:
+            outbox.pop(id, None)
+        else:
+            outbox[id] = None
+        if timed_out:
+            self._finish(id, TimeoutError())
 
-    def __del__(self) -> None:
-        self.close()
+    def start(self, token: object) -> None:
+        """Prepare the handshake, or raise DeniedError."""
+        self._handshake = Handshake(self.gateway.endpoint, token, self._transport.cluster_id)
+        self._unsent_handshake = self._handshake.request
+
+    def take(self) -> bytes:
+        """Return the next bytes to write, if there are any."""
+        if self.ended:
+            return b""
+        if not self._frames:
+            data, self._unsent_handshake = self._unsent_handshake, b""
+            return data
+        entries, size = [], 0
+        while size < _MESSAGE_BYTES and (outbox := self._keep_alives or self._extends or self._calls):
+            id, entry = outbox.popitem(last=False)
+            if not entry:
+                self._finish(id, aborted())
+                continue
+            text = encode(entry)
+            if (length := len(text.encode())) > _MAX_REQUEST_BYTES:
+                self._finish(id, InvalidError(f"a request of {length} bytes is too large; shorten its name or value"))
+                continue
+            if request := self._requests.get(id):
+                request.attempt.unsent = False
+            entries.append(text)
+            size += length + 1
+        return self._frames.send(entries)
+
+    def receive(self, data: bytes) -> None:
+        """Take the result of a read, which is empty at the end of the stream. The caller passes exceptions to end."""
+        if self._frames:
+            self._frames.feed(data)
+        else:
+            self._receive_handshake(data)
+        if self._frames:
+            for id, response in self._frames.replies():
+                self._finish(id, response)
+
+    def _receive_handshake(self, data: bytes) -> None:
+        assert self._handshake
+        match self._handshake.feed(data):
+            case Frames() as frames if self._transport.join(frames.cluster_id):
+                self._frames, self._handshake = frames, None
+            case Frames() as frames:  # the dial may have begun before the client knew its cluster (H13)
+                self.end(Response(101, frames.cluster_id, {}, is_refusal=True))
+            case Response() as refusal:
+                self.end(refusal)
+
+    def _finish(self, id: int, result: Response | BaseException) -> None:
+        if request := self._requests.get(id):
+            del self.in_flight[request.attempt], self._requests[id]
+            self._used = self._scheduler.now
+            self._transport.finish(request.attempt, result)
+            if request.attempt.broken and not self.in_flight:  # a new connection may reach another server
+                self.end(aborted())
+
+    def end(self, result: Response | BaseException) -> None:
+        """Close the connection, and give all its requests the result."""
+        if self.ended:
+            return
+        self.ended = True
+        del self._owner.by_gateway[self.gateway]
+        self.stream.close()
+        for id in list(self._requests):
+            self._finish(id, result)
 
 
 class Connections:
-    """The attempts in flight, and the idle connections. Only wake is thread-safe."""
+    """The connections of a client. It is not thread-safe."""
 
-    def __init__(self, failover: Failover, finish: Callable[[Attempt, Response | BaseException], None]) -> None:
-        self.exchanges: dict[Attempt, _Exchange] = {}
-        self._finish = finish
-        self._pool: _network.Pool[socket.socket] = _network.Pool(failover, lambda connection: connection.close())
+    def __init__(self, scheduler: Scheduler, transport: Transport, new_stream: Callable[[Connection], Stream]) -> None:
+        self.scheduler, self.transport, self.new_stream = scheduler, transport, new_stream
+        self.by_gateway: dict[Gateway, Connection] = {}
         self._next_sweep = 0.0
-        self._selector = selectors.DefaultSelector()
-        self._wake_reader, self._wake_writer = (_WakeSocket(fileno=end.detach()) for end in socket.socketpair())
-        self._wake_reader.setblocking(False)
-        self._wake_writer.setblocking(False)
-        self._selector.register(self._wake_reader, selectors.EVENT_READ)
 
-    def wake(self) -> None:
-        """End the current or next poll."""
-        with suppress(BlockingIOError):
-            self._wake_writer.send(b"\0")
+    @property
+    def busy(self) -> bool:
+        return any(connection.in_flight for connection in self.by_gateway.values())
 
-    def begin(self, attempt: Attempt) -> bool:
-        """Add an attempt, and return whether it needs a new connection."""
-        exchange = self.exchanges[attempt] = _Exchange(attempt, self._pool.take(attempt))
-        return not exchange.socket
-
-    def send(self, attempt: Attempt, codec: Codec, tls: ssl.SSLContext | None) -> None:
-        if exchange := self.exchanges.get(attempt):
-            exchange.steps = _converse(exchange, codec, tls)
-            self._advance(exchange)
-
-    def end(self, attempt: Attempt, result: Response | BaseException) -> None:
-        """Report the result of an attempt, unless it has ended."""
-        if not (exchange := self.exchanges.pop(attempt, None)):
+    def send(self, attempt: Attempt) -> None:
+        connection = self.by_gateway.get(attempt.gateway)
+        if connection and connection.may_be_dead:
+            connection.end(aborted())
+        if connection and not connection.ended:
+            connection.send(attempt)
             return
-        if connection := exchange.socket:
-            if exchange.registered:
-                self._selector.unregister(connection)
-            if exchange.reusable:
-                self._pool.put(attempt, connection, _clock.now())
-            else:
-                connection.close()
-        self._finish(attempt, result)
+        connection = self.by_gateway[attempt.gateway] = Connection(self, attempt.gateway)
+        connection.send(attempt)
+        connection.stream.dial()
 
-    def poll(self, timeout: float) -> None:
-        """Wait for a socket or for wake, and continue the exchanges that are ready."""
-        for key, _ in self._selector.select(timeout):
-            if key.data:
-                self._selector.unregister(key.fileobj)
-                key.data.registered = False
-                self._advance(key.data)
-            else:
-                self._wake_reader.recv(1 << 16)
-        if (now := _clock.now()) >= self._next_sweep:  # a call that has ended leaves its other attempts in flight
-            self._next_sweep = now + _clock.MAX_SLEEP
-            for attempt in [a for a in self.exchanges if a.expires <= now]:
-                self.end(attempt, TimeoutError("timed out"))
+    def abort(self, attempt: Attempt) -> None:
+        if connection := self.by_gateway.get(attempt.gateway):
+            connection.abort(attempt)
 
-    def _advance(self, exchange: _Exchange) -> None:
-        assert exchange.steps
-        try:
-            event = next(exchange.steps)
-            assert exchange.socket
-            self._selector.register(exchange.socket, event, exchange)
-            exchange.registered = True
-        except StopIteration as e:
-            self.end(exchange.attempt, e.value)
-        except Exception as e:
-            self.end(exchange.attempt, e)
+    def flush(self) -> None:
+        """Write what is ready. A driver calls it regularly while the connections are busy."""
+        if self._next_sweep <= self.scheduler.now:
+            self._sweep(self.scheduler.now)
+        for connection in list(self.by_gateway.values()):
+            connection.stream.flush()
+
+    def _sweep(self, now: float) -> None:
+        """Time out the attempts that have outlived their calls, and close the connections that will not be used."""
+        self._next_sweep = now + _SWEEP_INTERVAL
+        for connection in list(self.by_gateway.values()):
+            for attempt in [a for a in connection.in_flight if a.expires <= now]:
+                connection.abort(attempt)
+            if connection.may_be_dead:
+                connection.end(aborted())
 
     def clear(self) -> None:
-        for attempt in list(self.exchanges):
-            self.end(attempt, aborted())
-        self._pool.clear()
+        for connection in list(self.by_gateway.values()):
+            connection.end(aborted())

@@ -1,8 +1,7 @@
-"""What both drivers need of connections, TLS and DNS."""
+"""What both drivers need of the engine, TLS and DNS."""
 
 from __future__ import annotations
 
-import bisect
 import logging
 import os
 import random
@@ -10,22 +9,19 @@ import socket
 import ssl
 from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
-from typing import Generic, TypeVar
 
+from . import _clock
+from ._connections import Connections
 from ._core.engine import Engine
-from ._core.failover import Failover, Gateway
-from ._core.scheduler import Log
-from ._core.transport import Attempt
+from ._core.scheduler import Log, Scheduler
+from ._core.transport import Abort, Attempt
 from ._errors import DeniedError
 from ._options import Config, Endpoint
 
-C = TypeVar("C")
-
 logger = logging.getLogger("mortise")
 
-_MAX_IDLE_TIME = 60  # a gateway closes a connection after twice this, which only the next request would notice
-_KEPT_CONNECTIONS = 8  # per gateway, for _MAX_IDLE_TIME
-_SURPLUS_IDLE_TIME = 1  # of the others; many polls can end together, and the next ones need their connections
+_SLICE = 0.05
+_STEPS_PER_WRITE = 128
 
 
 def new_engine(config: Config) -> Engine:
@@ -72,43 +68,26 @@ def fetching_token() -> Generator[None]:
         raise DeniedError(f"cannot get the bearer token: {e}") from e
 
 
-class Pool(Generic[C]):
-    """The idle connections of a client. It is not thread-safe.
+def run_slice(scheduler: Scheduler, connections: Connections, perform: Callable[[object], None]) -> float:
+    """Run tasks and perform their effects for a limited time, and return the time at which to continue.
 
-    The connection of a gateway's latest renewal is reserved for renewals and hedges, so that a call that is stuck in
-    an election does not make the next renewal dial.
+    The driver reads between slices, so no number of calls keeps a renewal from being sent or answered.
     """
-
-    def __init__(self, failover: Failover, close: Callable[[C], object]) -> None:
-        self._failover, self._close = failover, close
-        # By gateway and whether they are reserved. Each has the time of its last use, and a list is in that order.
-        self._idle: dict[tuple[Gateway, bool], list[tuple[float, C]]] = {}
-
-    def take(self, attempt: Attempt) -> C | None:
-        self._close_stale(attempt.sent)
-        reserved, others = self._idle.get((attempt.gateway, True)), self._idle.get((attempt.gateway, False))
-        if reserved and (attempt.is_renewal or (attempt.is_hedge and not others)):
-            return reserved.pop()[1]
-        return others.pop()[1] if others else None
-
-    def put(self, attempt: Attempt, connection: C, now: float) -> None:
-        idle = self._idle.setdefault((attempt.gateway, attempt.is_renewal), [])
-        if attempt.is_renewal and idle:
-            bisect.insort(self._idle.setdefault((attempt.gateway, False), []), idle.pop(), key=lambda entry: entry[0])
-        idle.append((now, connection))
-
-    def _close_stale(self, now: float) -> None:
-        for (gateway, reserved), idle in list(self._idle.items()):
-            kept_for = _MAX_IDLE_TIME if gateway is self._failover.preferred else self._failover.timing.timeout
-            while idle:
-                max_idle_time = _SURPLUS_IDLE_TIME if len(idle) > _KEPT_CONNECTIONS else kept_for
-                if idle[0][0] > max(gateway.failed_at, now - max_idle_time):
-                    break
-                self._close(idle.pop(0)[1])
-            if not idle:
-                del self._idle[gateway, reserved]
-
-    def clear(self) -> None:
-        while self._idle:
-            for _, connection in self._idle.popitem()[1]:
-                self._close(connection)
+    scheduler.now = _clock.now()  # not before any response that the tasks are about to see (H4)
+    until = scheduler.now + _SLICE
+    while True:
+        wake = scheduler.run(_STEPS_PER_WRITE)
+        while scheduler.effects:
+            match effect := scheduler.effects.popleft():
+                case Attempt():
+                    connections.send(effect)
+                case Abort(attempt):
+                    connections.abort(attempt)
+                case _:
+                    perform(effect)
+        connections.flush()
+        scheduler.now = _clock.now()
+        if wake > scheduler.now and scheduler.idle:
+            return wake
+        if scheduler.now >= until:
+            return scheduler.now

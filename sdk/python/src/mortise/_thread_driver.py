@@ -28,13 +28,14 @@ from . import _base, _clock, _network
 from ._connections import Connections
 from ._core.engine import Engine, Operation
 from ._core.scheduler import Callback, Log, Task
-from ._core.transport import Abort, Attempt, Lookup, Response, aborted
+from ._core.transport import Lookup
 from ._errors import UnavailableError
-from ._http import Codec
 from ._options import Config
+from ._sockets import Poller, SocketStream
 
 T = TypeVar("T")
 
+_MESSAGES_PER_STEP = 1024
 
 _drivers: weakref.WeakKeyDictionary[ThreadDriver, object] = weakref.WeakKeyDictionary()  # with the process of each
 
@@ -107,9 +108,12 @@ class ThreadDriver:
         self._log: _Mailbox = _Mailbox(lambda: self._log.drain())
         self._callbacks = _Mailbox(self._serve_callbacks)
         self._config, self._tls = config, tls
-        self._connections = Connections(self.engine.transport.failover, self._finish)
+        self._poller = Poller()
+        self._polling = False  # otherwise the engine's thread looks at the mailbox before it waits
+        new_stream = partial(SocketStream, self._poller, self._prepare)
+        self._connections = Connections(self.engine.scheduler, self.engine.transport, new_stream)
         self._thread_id: int | None = None  # of the engine
-        _drivers[self] = _base.process()
+        _drivers[self] = self._process = _base.process()
 
     def _can_wait(self) -> bool:
         """A finalizer can run on the engine's thread, or after the exiting interpreter has stopped that thread."""
@@ -138,13 +142,14 @@ class ThreadDriver:
             return reply.get().result()
         except BaseException:
             self.mailbox.queue.put(abandon)  # the first call of this handler, so a second signal cannot prevent it
-            self._connections.wake()
+            self._poller.wake()
             self.mailbox.start()
             raise
 
     def _post(self, message: Callable[[], object]) -> None:
         self.mailbox.queue.put(message)
-        self._connections.wake()
+        if self._polling:
+            self._poller.wake()
 
     def flush(self) -> None:
         """Wait briefly until the pending callbacks have started and the log records are written."""
@@ -173,41 +178,44 @@ class ThreadDriver:
 
     def _run_engine(self) -> None:
         scheduler = self.engine.scheduler
+        wake = 0.0  # the first poll finds the connections that were closed while the client had no thread
         while True:
             try:
-                wake = self._step()
-                if not (scheduler.tasks or self._connections.exchanges):
+                handlers = self._poll(wake)
+                if self._process != _base.process():  # a greenlet survives a fork, but the sockets are the parent's
+                    self.mailbox.queue = queue.SimpleQueue()
                     return
-                ready = scheduler.ready or not self.mailbox.queue.empty()
-                self._connections.poll(0 if ready else min(max(wake - _clock.now(), 0), _clock.MAX_SLEEP))
+                wake = self._step(handlers)
+                if not (scheduler.tasks or self._connections.busy):
+                    return
             except Exception as e:  # such as MemoryError, which may pass
                 time.sleep(_clock.MAX_SLEEP)
                 scheduler.log_fault(e)
 
-    def _step(self) -> float:
-        """Pass the messages to the engine, perform the effects, and return the time of its next timer."""
+    def _poll(self, until: float) -> list[Callable[[], None]]:
+        self._polling = True
+        timeout = min(max(until - _clock.now(), 0), _clock.MAX_SLEEP) if self.mailbox.queue.empty() else 0
+        handlers = self._poller.poll(timeout)
+        self._polling = False
+        return handlers
+
+    def _step(self, handlers: list[Callable[[], None]]) -> float:
+        """Pass the responses and messages to the engine, run it, and return the time at which to continue."""
         scheduler = self.engine.scheduler
         self._callbacks.start()
         scheduler.now = _clock.now()
-        self.mailbox.drain()
-        scheduler.now = _clock.now()  # not before any response that the tasks are about to see (H4)
-        wake = scheduler.run()
-        while scheduler.effects:
-            self._perform(scheduler.effects.popleft())
+        for handler in handlers:
+            handler()
+        for _ in range(min(self.mailbox.queue.qsize(), _MESSAGES_PER_STEP)):
+            scheduler.now = _clock.now()
+            self.mailbox.queue.get_nowait()()
+        wake = _network.run_slice(scheduler, self._connections, self._perform)
         if self.engine.closed and not scheduler.tasks:
             self._connections.clear()
         return wake
 
     def _perform(self, effect: object) -> None:
         match effect:
-            case Attempt():
-                handshake = self._connections.begin(effect) and effect.gateway.endpoint.tls
-                prepare = partial(self._prepare, effect, handshake)
-                may_block = handshake or callable(self._config.token)
-                if not (may_block and _start_thread(lambda: self._post(prepare()))):
-                    prepare()()
-            case Abort(attempt):
-                self._connections.end(attempt, aborted())
             case Lookup(endpoint):
                 resolved = partial(self.engine.transport.resolved, endpoint)
                 if not _start_thread(lambda: self._post(partial(resolved, _network.look_up(endpoint)))):
@@ -218,16 +226,17 @@ class ThreadDriver:
                 self._log.queue.put(partial(_network.log, effect))
                 self._log.start()
 
-    def _finish(self, attempt: Attempt, result: Response | BaseException) -> None:
-        self.engine.scheduler.now = _clock.now()  # a response must be later than its request, and poll has waited
-        self.engine.transport.finish(attempt, result)
+    def _prepare(self, stream: SocketStream) -> None:
+        may_block = stream.connection.gateway.endpoint.tls or callable(self._config.token)
+        if not (may_block and _start_thread(lambda: self._post(self._read_credentials(stream)))):
+            self._read_credentials(stream)()
 
-    def _prepare(self, attempt: Attempt, handshake: bool) -> Callable[[], None]:
-        """Read the credentials of an attempt, and return the next step of the engine's thread."""
+    def _read_credentials(self, stream: SocketStream) -> Callable[[], None]:
+        """Read the credentials of a dial, and return the next step of the engine's thread."""
         try:
             with _network.fetching_token():
                 token = self._config.token() if callable(self._config.token) else self._config.token
-            tls = self._tls.context() if handshake else None
-            return partial(self._connections.send, attempt, Codec(attempt, token), tls)
+            tls = self._tls.context() if stream.connection.gateway.endpoint.tls else None
+            return partial(stream.connect, token, tls)
         except BaseException as e:
-            return partial(self._connections.end, attempt, e)
+            return partial(stream.connection.end, e)

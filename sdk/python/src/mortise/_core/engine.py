@@ -12,9 +12,11 @@ from typing import Any, Generic, NamedTuple, TypeVar
 
 from .._errors import HeldError, InvalidError, MortiseError, UnavailableError
 from .._options import Config, LockOptions
+from .acquire import AcquireCall, PendingAcquire
+from .call import Call
 from .failover import HEDGE_DELAY
 from .hold import Hold, lease_end
-from .lease import FastLease, Lease
+from .lease import FastLease, Lease, Leases
 from .scheduler import Callback, Flag, Scheduler, Task
 from .session import SESSION_OVER, Session
 from .transport import Json, Transport, is_transient
@@ -25,7 +27,10 @@ _ACQUIRE_OVER = ("HOLD_ENDED", "STALE_REQUEST", "CANCELLED")
 
 
 class Operation(Generic[T]):
-    """A call of the application. If it is cancellable, closing the client ends it."""
+    """A call of the application. If it is cancellable, closing the client ends it.
+
+    Any other takes its first step when it starts, so that a release or close takes effect even if it is abandoned.
+    """
 
     def __init__(
         self, run: Callable[[Engine], Coroutine[Any, Any, T]], on_done: Callable[[Task[T]], object], cancellable: bool
@@ -77,7 +82,7 @@ class Engine:
     def __init__(self, config: Config, name: str, rng: random.Random) -> None:
         self.scheduler = Scheduler()
         self.transport = Transport(self.scheduler, config, rng)
-        self.leases: dict[Lease, None] = {}
+        self.leases = Leases()
         self.closed = False
         self._config, self._name, self._rng = config, name, rng
         self._operations: dict[Task[Any], Operation[Any]] = {}
@@ -90,9 +95,12 @@ class Engine:
             del self._operations[task]
             operation.on_done(task)
 
-        operation.task = task = self.scheduler.spawn(operation.run(self))
+        add = self.scheduler.spawn if operation.cancellable else self.scheduler.add
+        operation.task = task = add(operation.run(self))
         self._operations[task], task.on_done = operation, on_done
-        if operation.cancellable and self.closed:
+        if not operation.cancellable:
+            task.step()
+        elif self.closed:
             task.cancel(MortiseError("the client is closed"))
 
     def abandon(self, operation: Operation[Any]) -> None:
@@ -115,7 +123,7 @@ class Engine:
         if owner is None or options.get("timeout") == 0:
             return False
         tier = options.get("tier", "strict")
-        holds = [hold for lease in self.leases for hold in lease.holds_by_name.get(name, ())]
+        holds = self.leases.holds_by_name.get(name, ())
         own = [hold for hold in holds if hold.owner == owner and hold.request["tier"] == tier]
         if _conflicts(options, [hold for hold in own if hold.scoped]):
             raise InvalidError(f"locks are not reentrant, and an enclosing block of the caller holds {name!r}")
@@ -200,7 +208,6 @@ class Engine:
                 request["request_id"] = self._rng.randbytes(16).hex()
             else:
                 lease = await self._current_session(wait.until)
-                request["seq"] = lease.begin(name)
             try:
                 token, deadline = await self._acquire(lease, request, wait)
             except HeldError:
@@ -248,32 +255,25 @@ class Engine:
 
     async def _open_session(self) -> None:
         ttl = self._config.ttl
-        response, sent = await self.transport.call("OpenSession", lambda: {"client": self._name, "ttl_ms": _ms(ttl)})
+        body = {"client": self._name, "ttl_ms": _ms(ttl)}
+        response, sent = await Call(self.transport, "OpenSession", lambda: body, tier=None).run()
         self._session = Session(self.scheduler, self.transport, self.leases, ttl, response["session_id"], sent)
         self._session.start()
 
     async def _acquire(self, lease: Lease, request: Json, wait: _Wait) -> tuple[int, float]:
         """Run one seq or request ID to its end, or return the token and deadline of its grant."""
-        scheduler, session = self.scheduler, lease if isinstance(lease, Session) else None
-        block = False  # the next attempt waits at the gateway; any other shows at once whether the gateway works (H8)
-        pending = True  # the service may have a hold or wait
-        token: int | None = None  # of the provisional grant that the next attempt confirms (H7)
+        acquire = PendingAcquire(lease, request, wait.queues, wait.until, min(self._config.ttl / 3, 10))
+        scheduler, session = self.scheduler, acquire.session
+        refused = False  # the service has responded that it has neither a hold nor a wait
         stale_until = wait.until
-
-        def body() -> Json:
-            nonlocal block
-            seconds, block = min(wait.until - scheduler.now, self._config.ttl / 3, 10) if block else 0, False
-            fields = {**request, "token": token, "wait_ms": max(math.ceil(seconds * 1000), int(request["poll"]))}
-            return session.sign(fields) if session else fields
-
         try:
             while True:
-                response, sent = await self.transport.call("Acquire", body, wait.until)
+                response, sent = await AcquireCall(acquire).run(wait.until)
                 if session:
                     session.answered(request["seq"], response.get("tag", ""))
-                block = response.get("queued", not session and not response["granted"])
-                if response["granted"] and request["provisional"] and not token:
-                    token = response["token"]
+                acquire.block = response.get("queued", not session and not response["granted"])
+                if response["granted"] and request["provisional"] and not acquire.token:
+                    acquire.token = response["token"]
                 elif response["granted"]:
                     deadline = lease_end(sent, response["lease_for_ms"])
                     if deadline - scheduler.now > lease.ttl / 3:  # H7
@@ -283,15 +283,17 @@ class Engine:
                         raise _StaleGrantsError("every grant arrived with too little of its lease left; raise the ttl")
                 else:
                     error = self._note_busy(wait, request["name"], response)
-                    if not (block and wait.queues) or scheduler.now >= wait.until:
-                        pending = response.get("queued", False)
+                    if not (acquire.block and wait.queues) or scheduler.now >= wait.until:
+                        refused = not response.get("queued", False)
                         raise error
         except Exception:
-            if pending:
+            if acquire.may_exist and not refused:
                 lease.discard(request, None)  # H9
-            elif session:
+            elif session and refused:
                 session.forget(request["seq"])
             raise
+        finally:
+            acquire.end()
 
     def _note_busy(self, wait: _Wait, name: str, response: Json) -> HeldError:
         if wait.nested and not wait.busy:
@@ -355,7 +357,10 @@ class Engine:
         raise hold.error(hold.reason or "closed")
 
     async def read(self, method: str, query: Json, until: float | None = None) -> Json:
-        return (await self.transport.call(method, lambda: query, until))[0]
+        windows = self.transport.windows
+        tier = windows.fast if query.get("tier") == "fast" else windows.strict
+        call = Call(self.transport, method, lambda: query, None if "wait_ms" in query else tier)
+        return (await call.run(until))[0]
 
     async def close(self) -> None:
         """End all grants and waits, and wait for the cleanup. That continues if this operation is abandoned."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import math
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from .._options import Endpoint
@@ -33,7 +34,6 @@ class Gateway:
     address: str
     hedged_at: float = -math.inf
     responded_at: float = -math.inf
-    failed_at: float = -math.inf  # it was broken or let a request time out; connections idle since then are closed
 
     def __str__(self) -> str:
         url = self.endpoint.url
@@ -75,19 +75,16 @@ class Failover:
         if gateway is not self.preferred:
             self.preferred = self._cursor = gateway
 
-    def charge(self, gateway: Gateway) -> None:
-        """Count a gateway against the budget for one period."""
-        gateway.hedged_at = self._scheduler.now
-        self._recent.add(gateway)
-
-    def hedge(self) -> Gateway | None:
-        """Return the gateway for a hedge. One that has responded to a recent hedge needs no dial, and so no budget."""
+    def hedge(self, has_all_items: Callable[[Gateway], bool] = lambda _: False) -> Gateway | None:
+        """Return the gateway for a hedge. A recent one has been dialed already, and so needs no budget."""
         now = self._scheduler.now
         self._recent = recent = {g for g in self._recent if now - g.hedged_at < self.timing.period}
         for gateway in self._ring_after(self._cursor):
-            eligible = gateway.responded_at > gateway.hedged_at if gateway in recent else len(recent) < BUDGET
-            if eligible and gateway is not self.preferred:
-                self.charge(gateway)
+            affordable = gateway in recent or len(recent) < BUDGET
+            if affordable and gateway is not self.preferred and not has_all_items(gateway):
+                if gateway not in recent or gateway.responded_at > gateway.hedged_at:
+                    gateway.hedged_at = now
+                recent.add(gateway)
                 self._cursor = gateway
                 return gateway
         return None
@@ -120,11 +117,9 @@ class Failover:
             self._in_use = gateway
 
     def on_broken(self, gateway: Gateway) -> None:
-        gateway.failed_at = self._scheduler.now
         if self.preferred in (gateway, None):
             self.prefer(self._ring_after(gateway)[0])
 
     def on_timeout(self, gateway: Gateway, sent: float) -> None:
-        gateway.failed_at = self._scheduler.now
         if gateway is self.preferred and gateway.responded_at <= sent:
             self.preferred = None

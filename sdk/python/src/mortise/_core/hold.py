@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from .._errors import DeniedError, LostError
 from .._options import LockOptions
-from .scheduler import Callback, Flag, Task
+from .scheduler import Callback, Flag, Priority, Task
 from .transport import Json
 
 if TYPE_CHECKING:
@@ -54,7 +54,8 @@ class Hold:
         self.lease, self.request, self.options, self.token = lease, request, options, token
         self.name: str = request["name"]
         self.limit = lease.scheduler.now + (options.get("max_hold") or math.inf)
-        self.period = Period(deadline, Flag())
+        self.period = Period(deadline, Flag(Priority.HOLD))
+        self.ended = Flag()
         self.scoped = False  # the application has entered a block that will release it
         self.refused = False  # a with statement has failed to enter its grant
         self.owner: object = None  # the thread or task that has entered it, or else acquired it
@@ -173,7 +174,7 @@ class Hold:
             period.deadline = max(period.deadline, deadline)
         elif sent >= period.deadline and deadline - self.lease.scheduler.now >= self.lease.ttl / 3:
             self.suspended = False
-            self.period = Period(deadline, period.stopped if self.continues else Flag())
+            self.period = Period(deadline, period.stopped if self.continues else Flag(Priority.HOLD))
             period.over.set()
             self.lease.unlogged_resumptions += 1
             self.notify(self.options.get("on_resume"), self.grant)
@@ -192,6 +193,7 @@ class Hold:
     def end(self, reason: str) -> None:
         self.reason = "closed" if self.closing else reason
         self.lease.remove(self)
+        self.ended.set()
         self.period.stopped.set()
         self.period.over.set()
 

@@ -5,16 +5,17 @@ from __future__ import annotations
 import logging
 import math
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any
 
 from .._errors import DeniedError, MortiseError
+from .call import Call
 from .failover import Gateway
 from .hold import Hold, lease_end
 from .renewal import Item, Renewer, Requests
-from .scheduler import Flag, Scheduler, Task
+from .scheduler import Flag, Priority, Scheduler, Task
 from .transport import Attempt, Json, Transport
 
 _RESTART_DELAY = 0.1  # of the renewals, after a fault
@@ -23,50 +24,74 @@ _RESTART_DELAY = 0.1  # of the renewals, after a fault
 _Handler = Callable[[Attempt], Coroutine[Any, Any, None]]
 
 
+class Leases:
+    """The leases of a client that are being renewed. Each fast lock has one, so no call may iterate over them."""
+
+    def __init__(self) -> None:
+        self.running: dict[Lease, None] = {}
+        self.holds_by_name: dict[str, dict[Hold, None]] = {}
+
+    def __iter__(self) -> Iterator[Lease]:
+        return iter(list(self.running))
+
+
 class Lease(ABC):
     """A set of holds that are renewed together (H5)."""
 
-    def __init__(self, scheduler: Scheduler, transport: Transport, leases: dict[Lease, None], ttl: float) -> None:
+    priority = Priority.HOLD  # of its renewals
+
+    def __init__(self, scheduler: Scheduler, transport: Transport, leases: Leases, ttl: float) -> None:
         self.scheduler, self.transport, self.ttl = scheduler, transport, ttl
         self.holds: dict[Hold, None] = {}
-        self.holds_by_name: dict[str, list[Hold]] = {}
         self.stopped = False
         self.failure: MortiseError | None = None  # since the last renewal: the latest denial, or else error
         self.unlogged_suspensions = self.unlogged_resumptions = 0
         self._renewer = Renewer(self)
-        self._leases = leases  # those of the client that are being renewed
+        self._leases = leases
         self._tasks: dict[Task[None], None] = {}
         self._changed = Flag()
-        self._next_check = math.inf  # no hold has an earlier warning, suspension or loss
+        self._next_check = math.inf  # no hold has an earlier warning, suspension or expiry
         self._warned = False  # the log has reported the current outage
 
-    def _spawn(self, coroutine: Coroutine[Any, Any, None], daemon: bool = True) -> None:
+    def _spawn(
+        self, coroutine: Coroutine[Any, Any, None], daemon: bool = True, priority: Priority = Priority.CALL
+    ) -> None:
         """Start a task that ends with the lease."""
-        task = self.scheduler.spawn(coroutine, daemon)
+        task = self.scheduler.spawn(coroutine, daemon, priority)
         self._tasks[task], task.on_done = None, self._tasks.pop
 
     def start(self) -> None:
-        if self not in self._leases:
-            self._leases[self] = None
+        if self not in self._leases.running:
+            self._leases.running[self] = None
             self._keep_running()
 
     def _keep_running(self, failed: Task[None] | None = None) -> None:
         """Run the renewals until the lease stops, also after a fault such as MemoryError."""
         if not self.stopped:
-            self.scheduler.spawn(self._run(_RESTART_DELAY if failed else 0), daemon=True).on_done = self._keep_running
+            run = self._run(_RESTART_DELAY if failed else 0)
+            self.scheduler.spawn(run, daemon=True, priority=self.priority).on_done = self._keep_running
 
     def add(self, hold: Hold) -> None:
         self.start()
         self.holds[hold] = None
-        self.holds_by_name.setdefault(hold.name, []).append(hold)
+        self._leases.holds_by_name.setdefault(hold.name, {})[hold] = None
+        timers = self._next_check, self._renewer.renew_by
         self._check(hold)
-        self._changed.set()
+        if timers != (self._next_check, self._renewer.renew_by):
+            self._changed.set()
+        if hold.limit < math.inf:
+            self._spawn(self._enforce_limit(hold), priority=Priority.HOLD)
+
+    async def _enforce_limit(self, hold: Hold) -> None:
+        """End a hold at its maximum. That time differs for each hold, so _check_holds would take quadratic time."""
+        while hold.check():
+            await self.scheduler.wait(hold.limit, hold.ended)
 
     def remove(self, hold: Hold) -> None:
-        del self.holds[hold]
-        self.holds_by_name[hold.name].remove(hold)
-        if not self.holds_by_name[hold.name]:
-            del self.holds_by_name[hold.name]
+        by_name = self._leases.holds_by_name
+        del self.holds[hold], by_name[hold.name][hold]
+        if not by_name[hold.name]:
+            del by_name[hold.name]
         self._renewer.missing.pop(hold, None)
 
     def must_name(self, hold: Hold) -> bool:
@@ -77,7 +102,7 @@ class Lease(ABC):
         """Stop renewing, and lose the remaining holds."""
         self.stopped = True
         self._changed.set()
-        self._leases.pop(self, None)
+        self._leases.running.pop(self, None)
         for hold in list(self.holds):
             hold.lose("closed")
         for task in list(self._tasks):
@@ -121,12 +146,12 @@ class Lease(ABC):
         if not hold.suspended and self.item_of(hold) not in self._renewer.missing:
             self._renewer.renew_by = min(self._renewer.renew_by, hold.deadline - 0.6 * self.ttl)
         end = hold.suspension_end if hold.suspended else hold.deadline
-        self._next_check = min(self._next_check, end if hold.suspect else warning, hold.limit)
+        self._next_check = min(self._next_check, end if hold.suspect else warning)
 
     def _request(self, gateway: Gateway, method: str, fields: Json, handle: _Handler) -> Attempt:
         """Send one request of a renewal."""
         attempt = self.transport.send(gateway, method, fields, Flag())
-        self._spawn(self._run_request(attempt, handle))
+        self._spawn(self._run_request(attempt, handle), priority=self.priority)
         return attempt
 
     async def _run_request(self, attempt: Attempt, handle: _Handler) -> None:
@@ -152,7 +177,7 @@ class Lease(ABC):
 
     @abstractmethod
     def send(self, gateway: Gateway, items: Sequence[Item]) -> Requests:
-        """Start the requests that renew the items, if there are any."""
+        """Start the requests that renew the items."""
 
     @abstractmethod
     async def release(self, hold: Hold) -> bool:
@@ -177,8 +202,6 @@ class FastLease(Lease):
         return list(self.holds)
 
     def send(self, gateway: Gateway, items: Sequence[Item]) -> Requests:
-        if not items:
-            return {}
         (hold,) = self.holds
         body = {"name": hold.name, "token": hold.token, "ttl_ms": round(self.ttl * 1000)}
         return {self._request(gateway, "Extend", body, partial(self._extend, hold)): items}
@@ -196,11 +219,12 @@ class FastLease(Lease):
 
     async def _release(self, request: Json, token: int | None, until: float | None = None) -> bool:
         self.stop()
+        call = partial(Call, self.transport, tier=self.transport.windows.fast, cleanup=True)
         with suppress(MortiseError):
-            token = token or (await self.transport.call("Acquire", lambda: request))[0].get("token")
+            token = token or (await call("Acquire", lambda: request).run())[0].get("token")
             if token:
                 body = {"name": request["name"], "token": token, "tier": "fast"}
-                await self.transport.call("Release", lambda: body, until)
+                await call("Release", lambda: body).run(until)
                 return True
         return False
 

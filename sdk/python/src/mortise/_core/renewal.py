@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from .failover import Timing
+from .failover import Gateway, Timing
 from .hold import Hold
 from .transport import Attempt
 
@@ -40,7 +40,7 @@ class Renewer:
         self._next_round_at = self._round_at + self._interval
         self._step_at = math.inf  # while no item is missing
         self._retry_at = math.inf  # unless a request of ask has found its gateway broken, or a response was partial
-        self._asked: Requests = {}  # those of ask and _name_omitted that are in flight
+        self._in_flight: Requests = {}
         self._named_at: dict[Item, float] = {}  # see _name_omitted
         self._hedging = False  # an item was late in the previous step
         self._failures = 0  # since the latest result
@@ -85,10 +85,15 @@ class Renewer:
     def ask(self, items: Iterable[Item]) -> None:
         """Send the preferred gateway those of the items on which it is not working already."""
         if gateway := self._failover.preferred:
-            in_flight = {item for attempt, asked in self._asked.items() if attempt.gateway is gateway for item in asked}
-            self._asked |= self._lease.send(gateway, [item for item in items if item not in in_flight])
-            if sum(attempt.gateway is gateway for attempt in self._asked) > 1:  # they need a second connection
-                self._failover.charge(gateway)
+            self._send(gateway, items)
+
+    def _not_in_flight(self, gateway: Gateway, items: Iterable[Item]) -> list[Item]:
+        in_flight = {item for attempt, sent in self._in_flight.items() if attempt.gateway is gateway for item in sent}
+        return [item for item in items if item not in in_flight]
+
+    def _send(self, gateway: Gateway, items: Iterable[Item]) -> None:
+        if unsent := self._not_in_flight(gateway, items):
+            self._in_flight |= self._lease.send(gateway, unsent)
 
     def _hedge_late_items(self) -> None:
         lease, now = self._lease, self._scheduler.now
@@ -97,8 +102,8 @@ class Renewer:
             state.late |= now >= state.since + self._interval or item in expiring
         if late := [item for item, state in self.missing.items() if state.late]:
             for _ in range(2 if self._hedging else 1):
-                if gateway := self._failover.hedge():
-                    lease.send(gateway, late)
+                if gateway := self._failover.hedge(lambda g: not self._not_in_flight(g, late)):
+                    self._send(gateway, late)
         self._hedging = bool(late)
 
     def _name_omitted(self) -> None:
@@ -111,7 +116,7 @@ class Renewer:
             holds = [h for h in lease.holds if lease.item_of(h) in tags and not h.status(now)]  # H18
             tag_of: dict[Item, Item] = {hold: lease.item_of(hold) for hold in holds}
             for attempt, named in lease.send(gateway, holds).items():
-                self._asked[attempt] = [tag_of[hold] for hold in named]
+                self._in_flight[attempt] = [tag_of[hold] for hold in named]
 
     def settle(self, item: Item, attempt: Attempt) -> None:
         """Record a result for an item. One that was requested before this round does not count for the round."""
@@ -127,10 +132,10 @@ class Renewer:
 
     def on_end(self, attempt: Attempt) -> None:
         """Record that a request is no longer in flight."""
-        items = self._asked.pop(attempt, ())
+        items = self._in_flight.pop(attempt, ())
         if "holds" in attempt.fields and not isinstance(attempt.result, dict):
             for tag in items:  # a naming that fails does not count, so the next step repeats it
                 self._named_at.pop(tag, None)
-        if items and attempt.broken:
+        if attempt.broken and not attempt.is_hedge:
             self._retry_at = min(self._retry_at, self._scheduler.now + self._lease.transport.backoff(self._failures))
             self._failures += 1

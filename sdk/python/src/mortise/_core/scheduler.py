@@ -11,12 +11,14 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Generator
 from contextlib import suppress
 from dataclasses import dataclass
+from enum import IntEnum
 from typing import Any, Generic, TypeVar, cast
 
 from .._errors import MortiseError
 
 T = TypeVar("T")
 _Wait = tuple[float, tuple["Flag", ...]]
+_Timer = tuple[float, int, "Task[Any]", _Wait | None]
 
 
 @dataclass(frozen=True)
@@ -37,24 +39,37 @@ class Callback:
     argument: object
 
 
-class Flag:
-    """A condition for which tasks can wait."""
+class Priority(IntEnum):
+    """A task runs only while none with a lower value is ready, so that no backlog displaces a renewal."""
 
-    def __init__(self) -> None:
+    SESSION = 0  # the renewals of all strict holds
+    HOLD = 1  # the renewal of one fast lock, or the signal that one hold has ended
+    CALL = 2
+
+
+class Flag:
+    """A condition for which tasks can wait. Their next step has at least its priority."""
+
+    __slots__ = ("_priority", "is_set", "waiters")
+
+    def __init__(self, priority: Priority = Priority.CALL) -> None:
+        self._priority = priority
         self.is_set = False
         self.waiters: dict[Task[Any], None] = {}  # an ordered set
 
     def set(self) -> None:
         self.is_set = True
         for task in list(self.waiters):
-            task.wake()
+            task.wake(self._priority)
 
 
 class Task(Generic[T]):
     """A running coroutine. Closing the client does not wait for a daemon."""
 
-    def __init__(self, scheduler: Scheduler, coroutine: Coroutine[Any, Any, T], daemon: bool) -> None:
-        self.daemon = daemon
+    def __init__(
+        self, scheduler: Scheduler, coroutine: Coroutine[Any, Any, T], daemon: bool, priority: Priority
+    ) -> None:
+        self.daemon, self.priority = daemon, priority
         self.done = Flag()
         self.value: T | None = None
         self.error: Exception | None = None
@@ -74,12 +89,12 @@ class Task(Generic[T]):
         self._cancellation = error
         self.wake()
 
-    def wake(self) -> None:
+    def wake(self, priority: Priority = Priority.CALL) -> None:
         if self.waiting:
             for flag in self.waiting[1]:
                 del flag.waiters[self]
             self.waiting = None
-            self._scheduler.ready.append(self)
+            self._scheduler.ready[min(priority, self.priority)].append(self)
 
     def step(self) -> None:
         try:
@@ -125,14 +140,27 @@ class Scheduler:
         self.now = 0.0
         self.effects: deque[object] = deque()
         self.tasks: dict[Task[Any], None] = {}
-        self.ready: deque[Task[Any]] = deque()
-        self._timers: list[tuple[float, int, Task[Any], _Wait | None]] = []  # a heap, which includes ended waits
+        self.ready: list[deque[Task[Any]]] = [deque() for _ in Priority]
+        self._timers: list[list[_Timer]] = [[] for _ in Priority]  # heaps, which include ended waits
         self._sequence = itertools.count()
 
-    def spawn(self, coroutine: Coroutine[Any, Any, T], daemon: bool = False) -> Task[T]:
-        task = Task(self, coroutine, daemon)
+    @property
+    def idle(self) -> bool:
+        return not (self.effects or any(self.ready))
+
+    def add(
+        self, coroutine: Coroutine[Any, Any, T], daemon: bool = False, priority: Priority = Priority.CALL
+    ) -> Task[T]:
+        """Like spawn, but the caller runs the first step."""
+        task = Task(self, coroutine, daemon, priority)
         self.tasks[task] = None
-        self.ready.append(task)
+        return task
+
+    def spawn(
+        self, coroutine: Coroutine[Any, Any, T], daemon: bool = False, priority: Priority = Priority.CALL
+    ) -> Task[T]:
+        task = self.add(coroutine, daemon, priority)
+        self.ready[priority].append(task)
         return task
 
     @types.coroutine
@@ -141,10 +169,11 @@ class Scheduler:
         yield until, flags
 
     def set_timer(self, at: float, task: Task[Any]) -> None:
-        if len(self._timers) > 2 * len(self.tasks) + 64:
-            self._timers = sorted(timer for timer in self._timers if timer[2].waiting is timer[3])
+        timers = self._timers[task.priority]
+        if len(timers) > 2 * len(self.tasks) + 64:
+            timers[:] = sorted(timer for timer in timers if timer[2].waiting is timer[3])
         if at < math.inf:
-            heapq.heappush(self._timers, (at, next(self._sequence), task, task.waiting))
+            heapq.heappush(timers, (at, next(self._sequence), task, task.waiting))
 
     def log(self, level: int, message: str, *args: object) -> None:
         self.effects.append(Log(level, message, args))
@@ -153,16 +182,22 @@ class Scheduler:
         with suppress(MemoryError):
             self.effects.append(Log(logging.ERROR, "internal error", (), fault))
 
-    def run(self) -> float:
-        """Run tasks until all of them wait, and return the time of the next timer."""
-        while True:
-            while self.ready:
-                self.ready.popleft().step()
-            if not self._timers:
-                return math.inf
-            at, _, task, wait = self._timers[0]
-            if task.waiting is wait:
-                if at > self.now:
-                    return at
-                task.wake()
-            heapq.heappop(self._timers)
+    def run(self, steps: float = math.inf) -> float:
+        """Run tasks until all of them wait, or for a number of steps. Return the time at which to run again."""
+        while steps > 0:
+            if not (task := self._next_task()):
+                return min([timers[0][0] for timers in self._timers if timers], default=math.inf)
+            task.step()
+            steps -= 1
+        return self.now
+
+    def _next_task(self) -> Task[Any] | None:
+        for priority, timers in enumerate(self._timers):
+            while timers and timers[0][0] <= self.now:
+                _, _, task, wait = timers[0]
+                if task.waiting is wait:
+                    task.wake()
+                heapq.heappop(timers)
+            if ready := self.ready[priority]:
+                return ready.popleft()
+        return None

@@ -11,12 +11,13 @@ from functools import partial
 from typing import TypeVar
 
 from .._errors import DeniedError, MortiseError, UnavailableError
+from .call import Call
 from .failover import Gateway
 from .hold import Hold, Period, lease_end
-from .lease import Lease
+from .lease import Lease, Leases
 from .renewal import Item, Missing, Requests
-from .scheduler import Flag, Scheduler
-from .transport import Attempt, Json, Transport, is_transient
+from .scheduler import Priority, Scheduler
+from .transport import Attempt, Json, Transport
 
 T = TypeVar("T")
 
@@ -26,8 +27,6 @@ SESSION_OVER = ("SESSION_ENDED", "SESSION_INVALID", "SESSION_FOREIGN")
 _MAX_BATCH_ITEMS = 16_384
 _MAX_BATCH_BYTES = 1_000_000
 _ITEM_OVERHEAD = 40  # bytes for the token or sum, the keys and the punctuation
-
-_MAX_CANCELS = 1024  # that wait to be repeated; every acquire that is abandoned in an outage adds one (H9)
 
 
 def _batches(items: Iterable[T], text: Callable[[T], str]) -> Iterator[list[T]]:
@@ -56,19 +55,20 @@ class _Acquire:
     live: bool = True  # it is in flight, waiting or held
     delayed: bool = False  # it is lost, and its lock-delay has not passed
     discarded: bool = False  # only its cleanup remains, which closing the session completes too
-    token: int | None = None  # with which its cleanup releases it; None cancels it
-    orphaned: bool = False  # a renewal has reported it after it was discarded
 
 
 class Session(Lease):
     """A unary session. It closes itself after one TTL without use."""
 
+    priority = Priority.SESSION
+
     def __init__(
-        self, scheduler: Scheduler, transport: Transport, leases: dict[Lease, None], ttl: float, id: str, sent: float
+        self, scheduler: Scheduler, transport: Transport, leases: Leases, ttl: float, id: str, sent: float
     ) -> None:
         super().__init__(scheduler, transport, leases, ttl)
         self.opened = sent
         self.retired = False  # it takes no new acquires (H8)
+        self.callers = 0  # the pending acquires, including those without a seq
         self._id = id
         self._used = scheduler.now
         self._acquires: dict[int, _Acquire] = {}  # by seq
@@ -79,8 +79,6 @@ class Session(Lease):
         self._latest_name = ""  # of the latest acquire that had a response
         self._checksum_below = 0  # of the latest round
         self._next_checksum_below = 0
-        self._last_turn: dict[str, Flag] = {}  # by queue, the completion of the last cleanup
-        self._cancels = 0  # that wait to be repeated
         self._closing = False
 
     def _first_incomplete(self) -> int:
@@ -92,6 +90,8 @@ class Session(Lease):
 
     def begin(self, name: str) -> int:
         """Add an acquire, and return its seq (H8)."""
+        if self.retired:
+            raise MortiseError("the session has ended while the acquire waited for a slot", "SESSION_ENDED")
         seq = self._next_seq
         self._next_seq += 1
         self._acquires[seq] = _Acquire(seq, name)
@@ -115,6 +115,7 @@ class Session(Lease):
     def forget(self, seq: int) -> None:
         """Record that the service has no hold or wait for an acquire."""
         self._acquires.pop(seq, None)
+        self._incomplete.pop(seq, None)
         if self._closing and not self._acquires:
             self.stop()
 
@@ -129,7 +130,7 @@ class Session(Lease):
         return hold if self.must_name(hold) else self._acquire_of(hold).tag
 
     def begin_round(self) -> Sequence[Item]:
-        if not all(acquire.discarded for acquire in self._acquires.values()):
+        if self.callers or not all(acquire.discarded for acquire in self._acquires.values()):
             self._used = self.scheduler.now
         elif self.retired or self.scheduler.now - self._used > self.ttl:
             self._close_session()
@@ -226,20 +227,16 @@ class Session(Lease):
             acquire.hold.extend(deadline, sent)
 
     def _add_orphans(self, orphans: list[Json]) -> None:
-        """End the reported acquires that are unknown or discarded (H9).
-
-        The shard of a discarded one evidently works, but its cleanup may be queued behind calls to one that does not.
-        """
+        """Cancel the reported acquires that are unknown (H9)."""
         for orphan in orphans:
-            unknown = _Acquire(orphan["seq"], orphan["name"], live=False, discarded=True)
-            acquire = self._acquires.setdefault(unknown.seq, unknown)
-            if acquire.discarded and not acquire.orphaned:
-                acquire.orphaned = True
-                self._spawn(self._clean_up(acquire, "orphans", 0))
+            if (seq := orphan["seq"]) not in self._acquires:
+                self._acquires[seq] = _Acquire(seq, orphan["name"], live=False)
+                self._spawn(self._clean_up(self._acquires[seq], None, 0))
 
-    async def _end(self, acquire: _Acquire, token: int | None, until: float, repeat: bool = True) -> None:
-        body = {"name": acquire.name, "seq": acquire.seq, "token": token}
-        await self.transport.call("Release" if token else "Cancel", lambda: self.sign(body), until, repeat)
+    async def _end(self, acquire: _Acquire, token: int | None, until: float) -> None:
+        method = "Release" if token else "Cancel"
+        body = partial(self.sign, {"name": acquire.name, "seq": acquire.seq, "token": token})
+        await Call(self.transport, method, body, self.transport.windows.strict, cleanup=True).run(until)
 
     async def release(self, hold: Hold) -> bool:
         acquire = self._acquire_of(hold)
@@ -260,62 +257,32 @@ class Session(Lease):
     def discard(self, request: Json, token: int | None, delay: float = 0) -> None:
         if not self.stopped:
             acquire = self._acquires[request["seq"]]
-            acquire.live, acquire.delayed, acquire.token = False, delay > 0, token
+            acquire.live, acquire.delayed = False, delay > 0
             self._incomplete.pop(acquire.seq, None)
-            cleanup = self._clean_up(acquire, acquire.tag, delay) if token else self._cancel(acquire)
-            self._spawn(cleanup, daemon=acquire.delayed)
+            self._spawn(self._clean_up(acquire, token, delay), daemon=acquire.delayed)
 
-    async def _cancel(self, acquire: _Acquire) -> None:
-        """Cancel an abandoned acquire. Only the first attempt starts at once."""
-        acquire.discarded = True
-        try:
-            await self._end(acquire, None, self.transport.soon(), repeat=False)
-        except MortiseError:
-            if self._cancels < _MAX_CANCELS:
-                self._cancels += 1
-                try:
-                    await self._clean_up(acquire, acquire.tag, 0)
-                finally:
-                    self._cancels -= 1
-        finally:
-            self.forget(acquire.seq)
+    async def _clean_up(self, acquire: _Acquire, token: int | None, delay: float) -> None:
+        """Release an acquire that has no caller, or cancel it if token is None (H9).
 
-    async def _clean_up(self, acquire: _Acquire, queue: str, delay: float) -> None:
-        """Release or cancel an acquire that has no caller, after the earlier ones in its queue (H9).
-
-        An outage leaves any number of them. They must not add to an overload, nor wait for another shard. None is
-        given up while the session is open, because the renewals of its other holds would keep the acquire alive.
+        It is not given up while the session is open, because the renewals of its other holds would keep it alive.
         """
         scheduler = self.scheduler
-        await scheduler.wait(scheduler.now + delay)
+        if delay:
+            await scheduler.wait(scheduler.now + delay)
         acquire.delayed, acquire.discarded = False, True
         try:
             while True:
                 try:
-                    await self._end_in_turn(acquire, queue)
+                    await self._end(acquire, token, math.inf)
                     return
                 except MortiseError as e:
                     self.retired |= e.reason in SESSION_OVER
                     unauthenticated = isinstance(e, DeniedError) and e.reason not in (*SESSION_OVER, "ACCESS_DENIED")
-                    if not (is_transient(e) or unauthenticated):  # H14
+                    if not unauthenticated:  # H14
                         return
-                    retry_after = e.retry_after
-                await scheduler.wait(scheduler.now + max(self.transport.failover.timing.step, retry_after))
+                await scheduler.wait(scheduler.now + self.transport.failover.timing.step)
         finally:
             self.forget(acquire.seq)
-
-    async def _end_in_turn(self, acquire: _Acquire, queue: str) -> None:
-        done = Flag()
-        previous, self._last_turn[queue] = self._last_turn.get(queue), done
-        try:
-            if previous:
-                await self.scheduler.wait(math.inf, previous)
-            if acquire.seq in self._acquires:  # an orphan can be in two queues
-                await self._end(acquire, acquire.token, self.scheduler.now + self.transport.failover.timing.timeout)
-        finally:
-            if self._last_turn.get(queue) is done:
-                del self._last_turn[queue]
-            done.set()
 
     def close(self) -> None:
         if not any(hold.scoped for hold in self.holds) and not any(a.delayed for a in self._acquires.values()):
@@ -334,4 +301,5 @@ class Session(Lease):
         names = dict.fromkeys([self._latest_name, *(a.name for a in self._acquires.values() if not a.tag)])
         for batch in _batches(filter(None, {**tags, **names}), str):
             body = {"tags": [x for x in batch if x in tags], "names": [x for x in batch if x in names]}
-            self.scheduler.spawn(self.transport.call("CloseSession", partial(dict, body, session_id=self._id)))
+            call = Call(self.transport, "CloseSession", partial(dict, body, session_id=self._id), tier=None)
+            self.scheduler.spawn(call.run())

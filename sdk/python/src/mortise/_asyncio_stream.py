@@ -1,0 +1,98 @@
+"""The streams of the asyncio client."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import socket
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, cast
+
+from . import _network
+from ._connections import Connection
+from ._core.transport import aborted
+
+if TYPE_CHECKING:
+    from ._asyncio_driver import AsyncioDriver
+
+
+class AsyncioStream(asyncio.Protocol):
+    """Implements Stream. Only the dial is a task, so an open connection survives the cancellation of all tasks."""
+
+    def __init__(self, driver: AsyncioDriver, connection: Connection) -> None:
+        self._driver, self._connection = driver, connection
+        self._dialing: asyncio.Task[None] | None = None
+        self._transport: asyncio.Transport | None = None
+        self._paused = False
+
+    def dial(self) -> None:
+        self._dialing = self._driver.loop.create_task(self._dial(), name="mortise")
+        self._driver.dials.add(self._dialing)
+        self._dialing.add_done_callback(self._dialed)
+
+    async def _dial(self) -> None:
+        driver, address, endpoint = self._driver, self._connection.gateway.address, self._connection.gateway.endpoint
+        with _network.fetching_token():
+            token = driver.config.token() if callable(driver.config.token) else driver.config.token
+            token = await token if inspect.isawaitable(token) else token
+        self._connection.start(token)
+        tls, name = (driver.tls.context(), endpoint.server_name) if endpoint.tls else (None, None)
+        await driver.loop.create_connection(lambda: self, address, endpoint.port, ssl=tls, server_hostname=name)
+
+    def _dialed(self, task: asyncio.Task[None]) -> None:
+        self._driver.dials.discard(task)
+        if error := aborted() if task.cancelled() else task.exception():
+            self._driver.post(partial(self._connection.end, error))
+
+    def _guard(self, function: Callable[..., None], *args: object) -> None:
+        """End the connection after any exception, because even that of a signal handler can leave half a frame."""
+        try:
+            if not self._connection.ended:
+                function(*args)
+        except Exception as e:
+            self._connection.end(e)
+        except BaseException:
+            self._connection.end(aborted())
+            raise
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast(asyncio.Transport, transport)
+        self._driver.post(self.close if self._connection.ended else self.flush)
+
+    def data_received(self, data: bytes) -> None:
+        self._driver.step(partial(self._guard, self._connection.receive, data))
+
+    def eof_received(self) -> None:
+        self.data_received(b"")
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self._transport = None
+        if not self._connection.ended:
+            self._driver.post(partial(self._connection.end, error or ConnectionError("the connection was closed")))
+
+    def pause_writing(self) -> None:
+        self._paused = True
+
+    def resume_writing(self) -> None:
+        self._paused = False
+        self._driver.post()
+
+    def flush(self) -> None:
+        self._guard(self._write)
+
+    def _write(self) -> None:
+        transport = self._transport
+        while transport and not (self._paused or transport.is_closing()) and (data := self._connection.take()):
+            transport.write(data)
+
+    def close(self) -> None:
+        if transport := self._transport:
+            self._transport = None
+            if raw := transport.get_extra_info("socket"):
+                with suppress(OSError), raw.dup() as copy:  # the socket of uvloop has no shutdown
+                    copy.shutdown(socket.SHUT_RDWR)  # a forked child may have the descriptor too
+            transport.abort()
+        elif self._dialing:
+            self._dialing.cancel()

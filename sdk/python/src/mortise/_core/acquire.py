@@ -1,0 +1,82 @@
+"""The requests of an acquire, and whether they may have had an effect (H8, H9)."""
+
+from __future__ import annotations
+
+import math
+
+from .._errors import MortiseError
+from .call import Call
+from .lease import Lease
+from .session import Session
+from .transport import Attempt, Json, is_pushback, is_transient
+
+
+class PendingAcquire:
+    """An acquire until it is granted or given up. Its request has a seq only while the acquire may exist."""
+
+    def __init__(self, lease: Lease, request: Json, waits: bool, until: float, max_block: float) -> None:
+        self.lease, self.waits = lease, waits
+        self.session = lease if isinstance(lease, Session) else None
+        # The next attempt waits at the gateway. Any other shows at once whether the gateway works.
+        self.block = False
+        self.token: int | None = None  # of the provisional grant that the next attempt confirms (H7)
+        self._request, self._until, self._max_block = request, until, max_block
+        self._unrejected = 0  # the attempts that may have had an effect
+        self._ended = False
+        if self.session:
+            self.session.callers += 1
+
+    @property
+    def may_exist(self) -> bool:
+        return self._unrejected > 0
+
+    @property
+    def wait_ms(self) -> int:
+        seconds = min(self._until - self.lease.scheduler.now, self._max_block) if self.block else 0
+        return max(math.ceil(seconds * 1000), int(self._request["poll"]))
+
+    def next_body(self) -> Json:
+        if self.session and not self.may_exist:
+            self._request["seq"] = self.session.begin(self._request["name"])
+        fields = {**self._request, "token": self.token, "wait_ms": self.wait_ms}
+        if not self.may_exist:
+            fields["first_attempt"] = True
+        self._unrejected += 1
+        self.block = False
+        return self.session.sign(fields) if self.session else fields
+
+    def on_rejected(self) -> None:
+        self._unrejected -= 1
+        if self.session and not (self.may_exist or self._ended):
+            self.session.forget(self._request.pop("seq"))
+
+    def end(self) -> None:
+        """Leave the seq to the hold or to the cancel."""
+        self._ended = True
+        if self.session:
+            self.session.callers -= 1
+
+
+class AcquireCall(Call):
+    """The first call, a poll or the confirmation of an acquire."""
+
+    def __init__(self, acquire: PendingAcquire) -> None:
+        transport = acquire.lease.transport
+        tier = transport.windows.strict if acquire.session else transport.windows.fast
+        super().__init__(transport, "Acquire", acquire.next_body, tier)
+        self._acquire = acquire
+
+    def _is_started_work(self) -> bool:
+        return self._acquire.may_exist
+
+    def _will_block(self) -> bool:
+        return self._acquire.wait_ms > 1
+
+    def _retries(self, attempt: Attempt, error: MortiseError) -> bool:
+        ends_try = attempt.overloaded or (is_pushback(error) and self._failures > 1)
+        return is_transient(error) and (self._acquire.waits or not ends_try)
+
+    def _on_failure(self, attempt: Attempt, error: MortiseError, is_current: bool) -> None:
+        if attempt.unsent or attempt.status == 429 or error.reason == "SHARD_STALLED":
+            self._acquire.on_rejected()
+        super()._on_failure(attempt, error, is_current)

@@ -1,0 +1,213 @@
+"""The slots, retries and hedges of a call (H11, H12)."""
+
+from __future__ import annotations
+
+import copy
+import math
+from collections.abc import Callable
+
+from .._errors import MortiseError, UnavailableError
+from .failover import HEDGE_DELAY, RECHECK_DELAY
+from .flow import ScheduledWindow
+from .scheduler import Flag
+from .transport import Attempt, Json, Transport, is_pushback, is_transient
+from .window import SLOT_TIME
+
+
+class Call:
+    """Any request but a renewal, with its attempts.
+
+    body is called for each attempt, and may raise to end the call. tier is the window of the call's tier, or None if
+    the call needs no slots. cleanup marks a release or a cancel.
+    """
+
+    def __init__(
+        self,
+        transport: Transport,
+        method: str,
+        body: Callable[[], Json],
+        tier: ScheduledWindow | None,
+        cleanup: bool = False,
+    ) -> None:
+        self._transport, self._scheduler = transport, transport.scheduler
+        self._method, self._body, self._tier, self._cleanup = method, body, tier, cleanup
+        self._changed = Flag()
+        self._in_flight: list[Attempt] = []
+        self._latest: Attempt | None = None
+        self._home: Attempt | None = None  # the latest attempt that was not a hedge
+        self._decisive: Attempt | None = None  # the attempt whose result ends the call
+        self._error: MortiseError | None = None  # the latest failure
+        self._failures = 0
+        self._due, self._look_up_at = self._scheduler.now, math.inf
+        # The age of a call excludes its wait_ms. Otherwise a poll that fails in an election would be hedged at once.
+        self._hedge_at = math.inf
+        self._stalled_shard = 0
+        self._slot: ScheduledWindow | None = None  # in which it has, awaits or last had a slot
+        self._queued = False  # from its entry into the queue until it uses its slot
+        self._admitted = False  # the queue has given it a slot
+
+    def _is_started_work(self) -> bool:
+        return self._cleanup
+
+    def _will_block(self) -> bool:
+        return False
+
+    def _retries(self, attempt: Attempt, error: MortiseError) -> bool:
+        return is_transient(error)
+
+    async def run(self, until: float | None = None) -> tuple[Json, float]:
+        """Return the first definite response, and the time before its request was sent.
+
+        Transient failures are retried up to the time until, by default for request_timeout.
+        """
+        scheduler, transport = self._scheduler, self._transport
+        until = transport.soon() if until is None else until
+        try:
+            while True:
+                for attempt in list(self._in_flight):
+                    if attempt.expires <= scheduler.now:
+                        transport.abort(attempt)
+                if self._decisive:
+                    return self._result(self._decisive)
+                if until <= scheduler.now or (until <= self._due and self._pushed_back and not self._in_flight):
+                    raise self._cause()
+                if self._hedge_at <= scheduler.now and not self._cleanup:
+                    transport.warn_unavailable(self._cause(), until)
+                self._changed.is_set = False
+                await scheduler.wait(min(self._advance(), until), self._changed)
+        finally:
+            self._end()
+
+    @property
+    def _pushed_back(self) -> bool:
+        return self._error is not None and is_pushback(self._error)
+
+    def _result(self, attempt: Attempt) -> tuple[Json, float]:
+        if isinstance(attempt.result, MortiseError):
+            raise attempt.result
+        if attempt.is_hedge:
+            self._transport.failover.prefer(attempt.gateway)
+        return attempt.result or {}, attempt.sent
+
+    def _cause(self) -> MortiseError:
+        """Return why the call has no result yet."""
+        if self._error or not (self._queued and self._slot):
+            return self._error or UnavailableError(f"{self._method} timed out")
+        if self._slot.overload:
+            return copy.copy(self._slot.overload)
+        detail = f": {self._transport.failure}" if self._transport.failure else ""
+        return UnavailableError(f"{self._method} timed out behind the client's other calls{detail}")
+
+    def _advance(self) -> float:
+        """Do what is due, and return the time at which to continue."""
+        now, transport = self._scheduler.now, self._transport
+        if self._look_up_at <= now or not transport.connected:
+            self._look_up_at = now + transport.failover.timing.step
+            transport.look_up()
+        if self._admitted or (self._due <= now and not self._queued and self._get_slot()):
+            self._attempt()
+        wake = math.inf if self._queued else min(self._due, self._look_up_at)
+        for attempt in self._in_flight:
+            wake = min(wake, attempt.expires)
+        return wake
+
+    def _window(self) -> ScheduledWindow | None:
+        if self._tier and self._stalled_shard:
+            return self._transport.windows.of_stalled(self._stalled_shard)
+        return self._tier
+
+    def _get_slot(self) -> bool:
+        """Return whether the call may make an attempt now. Otherwise it joins a queue."""
+        now, home = self._scheduler.now, self._home
+        self._vacate()
+        only_hedges = home and home.result is None and home.gateway is self._transport.failover.preferred
+        self._slot = window = None if only_hedges or self._will_block() else self._window()
+        if window and (window.has_queue or not window.has_room(now)):
+            self._queued = True
+            window.enqueue(self, self._is_started_work(), now)
+        return not self._queued
+
+    def on_slot(self) -> None:
+        self._admitted = True
+        self._changed.set()
+
+    def _occupy(self, until: float) -> None:
+        if self._slot:
+            self._slot.occupy(self, until)
+            self._slot.changed.set()
+
+    def _vacate(self) -> None:
+        if self._slot:
+            self._slot.vacate(self)
+            self._slot.changed.set()
+            self._slot = None
+
+    def _attempt(self) -> None:
+        now, transport, failover, home = self._scheduler.now, self._transport, self._transport.failover, self._home
+        may_hedge = self._hedge_at <= now and not self._pushed_back
+        if not failover.ring:
+            self._error = transport.failure = UnavailableError(transport.lookup_error)
+            self._back_off(self._error)
+        elif gateway := failover.route(home.gateway if home else None, home not in self._in_flight, may_hedge):
+            self._track(transport.send(gateway, self._method, self._body(), self._changed))
+        else:
+            self._due = now + RECHECK_DELAY
+        self._occupy(min(self._due, now + SLOT_TIME))
+        self._queued = self._admitted = False
+
+    def _track(self, attempt: Attempt) -> None:
+        self._latest, attempt.on_result = attempt, self._on_result
+        self._in_flight.append(attempt)
+        if not attempt.is_hedge:
+            self._home = attempt
+            attempt.fail_fast = self._slot is not None and self._slot is self._tier
+        expected = attempt.sent + attempt.fields.get("wait_ms", 0) / 1000
+        self._due, self._look_up_at = expected + HEDGE_DELAY, expected + self._transport.failover.timing.step
+        self._hedge_at = min(self._hedge_at, self._due)
+
+    def _on_result(self, attempt: Attempt) -> None:
+        """Apply the end of an attempt. The call may have ended, but its slot has not."""
+        now, error = self._scheduler.now, attempt.result if isinstance(attempt.result, MortiseError) else None
+        self._in_flight.remove(attempt)
+        is_current, is_prompt = attempt is self._latest and not self._queued, now - attempt.sent < SLOT_TIME
+        concerns_all = attempt.broken or attempt.overloaded
+        if is_prompt and attempt.status and not (concerns_all or attempt.blocks) and (window := self._window()):
+            window.credit(now)
+            window.changed.set()
+        if error:
+            self._on_failure(attempt, error, is_current)
+        if not (self._decisive or (error and self._retries(attempt, error))):
+            self._decisive = attempt
+        if is_current and self._slot:
+            if attempt.overloaded or not error:
+                self._slot.overload = copy.copy(error)
+            if concerns_all and is_prompt:
+                self._occupy(self._due)
+            else:
+                self._vacate()
+
+    def _on_failure(self, attempt: Attempt, error: MortiseError, is_current: bool) -> None:
+        self._error = error
+        if not is_current:  # it may have failed only because a later attempt superseded it
+            self._due = max(self._due, self._scheduler.now + error.retry_after)
+            return
+        if attempt.status == 503 and attempt.shard:
+            self._stalled_shard = attempt.shard
+        if error.reason == "SHARD_STALLED" and attempt.shard:
+            self._due = self._scheduler.now
+        else:
+            self._back_off(error)
+
+    def _back_off(self, error: MortiseError) -> None:
+        now = self._scheduler.now
+        self._hedge_at = min(self._hedge_at, now + HEDGE_DELAY)
+        self._due = now + error.retry_after + self._transport.backoff(self._failures)
+        self._failures += 1
+
+    def _end(self) -> None:
+        if self._queued and self._slot:
+            self._slot.abandon(self, self._scheduler.now)
+            self._vacate()
+        for attempt in list(self._in_flight):
+            if attempt.blocks or attempt.unsent:
+                self._transport.abort(attempt)

@@ -1,0 +1,146 @@
+"""The bytes of the socket: its handshake, its frames and their JSON."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from typing import Any
+
+import h11
+from wsproto.connection import CLIENT, Connection
+from wsproto.events import CloseConnection, Ping, Pong, TextMessage
+from wsproto.utilities import generate_accept_token, generate_nonce
+
+from ._core.transport import Response
+from ._errors import DeniedError
+from ._options import Endpoint
+
+_MAX_RESPONSE_BYTES = 64 << 20
+_REMEDY = "a proxy must pass WebSocket upgrades of /v1/socket, with the headers Upgrade and Connection"
+
+encode = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
+
+
+def _cluster_id(head: h11.Response | h11.InformationalResponse) -> str:
+    return dict(head.headers).get(b"mortise-cluster-id", b"").decode()
+
+
+def _refusal(head: h11.Response, body: bytearray) -> Response:
+    """Return the refusal of a gateway, or raise ValueError. A proxy may report its own errors in JSON too."""
+    try:
+        decoded = json.loads(body)
+    except ValueError:
+        decoded = None
+    match decoded:
+        case {"error": {"reason": "UPGRADE_REQUIRED", "message": str(message)}}:
+            raise ValueError(message)
+        case {"error": {"code": str(), "reason": str(), "message": str(), "retry_after_ms": int()}}:
+            if head.status_code >= 400:
+                return Response(head.status_code, _cluster_id(head), decoded, is_refusal=True)
+    excerpt = " ".join(body[:200].decode(errors="replace").split())
+    raise ValueError(
+        f"status {head.status_code} is from a proxy, or not from a gateway's HTTP port: {excerpt!r}; {_REMEDY}"
+    )
+
+
+class Handshake:
+    """The request that opens a socket. It uses h11, because wsproto takes the statuses 100 and 103 for refusals."""
+
+    def __init__(self, endpoint: Endpoint, token: object, cluster_id: str) -> None:
+        if not isinstance(token, str) or not (token.isascii() and token.strip().isprintable()):
+            raise DeniedError("the bearer token must be a str of printable ASCII")
+        self._nonce = generate_nonce()
+        headers = [
+            ("Host", endpoint.authority),
+            ("Accept-Encoding", "identity"),
+            ("Connection", "Upgrade"),
+            ("Upgrade", "websocket"),
+            ("Sec-WebSocket-Version", "13"),
+            ("Sec-WebSocket-Key", self._nonce.decode()),
+        ]
+        if token.strip():
+            headers.append(("Authorization", f"Bearer {token.strip()}"))
+        if cluster_id:
+            headers.append(("Mortise-Cluster-Id", cluster_id))
+        self._http = http = h11.Connection(h11.CLIENT, max_incomplete_event_size=_MAX_RESPONSE_BYTES)
+        head = h11.Request(method="GET", target=f"{endpoint.prefix}/v1/socket", headers=headers)
+        self.request = http.send(head) + http.send(h11.EndOfMessage())
+        self._head: h11.Response | None = None
+        self._body = bytearray()
+        self._received = 0
+
+    def feed(self, data: bytes) -> Frames | Response | None:
+        """Take the result of a read. Once the response is complete, return the open socket or the refusal."""
+        self._received += len(data)
+        if self._received > _MAX_RESPONSE_BYTES:
+            raise ValueError(f"the response exceeds {_MAX_RESPONSE_BYTES} bytes")
+        self._http.receive_data(data)
+        try:
+            return self._decode()
+        except h11.RemoteProtocolError as e:
+            if not data:
+                raise ConnectionError("the connection was closed") from e
+            raise ValueError(f"the response is not from a gateway's HTTP port: {e}") from e
+
+    def _decode(self) -> Frames | Response | None:
+        while (event := self._http.next_event()) is not h11.NEED_DATA:
+            if isinstance(event, h11.InformationalResponse) and event.status_code == 101:
+                if dict(event.headers).get(b"sec-websocket-accept") != generate_accept_token(self._nonce):
+                    raise ValueError(f"the response has a wrong Sec-WebSocket-Accept; {_REMEDY}")
+                return Frames(_cluster_id(event), self._http.trailing_data[0])
+            if isinstance(event, h11.Response):
+                self._head = event
+            elif isinstance(event, h11.Data):
+                self._body += event.data
+            elif isinstance(event, h11.EndOfMessage):
+                assert self._head
+                return _refusal(self._head, self._body)
+        return None
+
+
+class Frames:
+    """The messages of an open socket."""
+
+    def __init__(self, cluster_id: str, received: bytes) -> None:
+        self.cluster_id = cluster_id
+        self.fragments = 0  # of all messages so far; unlike the pings of a proxy, they show that the gateway works
+        self._socket = Connection(CLIENT, trailing_data=received)
+        self._message = bytearray()
+        self._pong = b""
+
+    def send(self, entries: list[str]) -> bytes:
+        """Return the answer to the latest ping and a message with the entries. Either can be absent."""
+        data, self._pong = self._pong, b""
+        if entries:
+            data += self._socket.send(TextMessage(f"[{','.join(entries)}]"))
+        return data
+
+    def feed(self, data: bytes) -> None:
+        """Take the result of a read."""
+        if not data:
+            raise ConnectionError("the connection was closed")
+        self._socket.receive_data(data)
+
+    def replies(self) -> Iterator[tuple[int, Response]]:
+        """Yield the replies that have arrived, with their IDs. Raise at the end of the socket."""
+        for event in self._socket.events():
+            if isinstance(event, TextMessage):
+                self.fragments += 1
+                self._message += event.data.encode()
+                if len(self._message) > _MAX_RESPONSE_BYTES:
+                    raise ValueError(f"a message exceeds {_MAX_RESPONSE_BYTES} bytes")
+                if event.message_finished:
+                    message, self._message = self._message, bytearray()
+                    yield from map(self._reply, json.loads(message.decode()))
+            elif isinstance(event, Ping):
+                self._pong = self._socket.send(event.response())
+            elif isinstance(event, CloseConnection):
+                raise ConnectionError(f"the connection was closed: {event.reason or int(event.code)}")
+            elif not isinstance(event, Pong):
+                raise ValueError("a binary message is not from a gateway")
+
+    def _reply(self, entry: Any) -> tuple[int, Response]:
+        try:
+            return entry["id"], Response(entry["status"], self.cluster_id, entry["body"])
+        except (KeyError, TypeError):
+            raise ValueError("a message is not from a gateway") from None

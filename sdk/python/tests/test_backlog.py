@@ -1,0 +1,83 @@
+"""A client with more calls than it can send, with a simulated clock and gateway."""
+
+from unittest import mock
+
+import pytest
+from test_session import TTL, Grant, Rejection, World
+
+import mortise
+from mortise import _clock, _network
+from mortise._core.engine import Operation
+from mortise._core.scheduler import Task
+from mortise._core.transport import Attempt
+
+
+@pytest.fixture
+def w():
+    world = World()
+    yield world
+    world.engine.scheduler.run()  # a coroutine that has never started would warn
+
+
+def start_acquires(w, count):
+    for _ in range(count):
+        w.engine.start(Operation(lambda engine: engine.acquire("b", {}, Grant), lambda _: None, cancellable=True))
+
+
+def test_session_is_renewed_before_fast_locks_and_those_before_calls(w):
+    for _ in range(100):
+        w.lock("f", tier="fast", ttl=TTL)
+    hold, scheduler = w.lock("a"), w.engine.scheduler
+    start_acquires(w, 100)
+    scheduler.now = TTL / 3
+    scheduler.run(10)
+    first, *others = [effect for effect in scheduler.effects if isinstance(effect, Attempt)]
+    assert (first.method, {attempt.method for attempt in others}) == ("KeepAlive", {"Extend"})
+    w.answer(first)
+    scheduler.run(1)
+    assert hold.deadline > TTL
+
+
+def test_loss_is_signalled_before_calls(w):
+    hold = w.lock("a", max_hold=1)
+    waiter = w.start(lambda engine: engine.wait(hold.period.stopped))
+    start_acquires(w, 100)
+    w.engine.scheduler.now = 1
+    w.engine.scheduler.run(10)
+    assert waiter.done.is_set
+
+
+def test_driver_writes_and_reads_before_the_backlog_ends(w):
+    start_acquires(w, 1000)
+    connections = mock.Mock()
+    with mock.patch.object(_clock, "now", lambda: connections.flush.call_count):
+        assert _network.run_slice(w.engine.scheduler, connections, mock.Mock()) == 1
+    assert any(w.engine.scheduler.ready)
+
+
+def test_queued_calls_take_no_steps(w):
+    w.lock("a")
+    w.ignores = lambda attempt: attempt.method == "Acquire"
+    start_acquires(w, 1000)
+    w.run_until(0)
+    with mock.patch.object(Task, "step", autospec=True, side_effect=Task.step) as steps:
+        w.run_until(TTL)
+    assert steps.call_count < 1000
+
+
+def test_caller_that_times_out_in_the_queue_learns_of_the_overload(w):
+    w.rejections = [Rejection(429, "OVERLOADED")] * 4
+    start_acquires(w, 4)
+    w.run_until(0)
+    task = w.acquire("a", timeout=0.001)
+    w.run_until(0.001)
+    assert pytest.raises(mortise.QuotaError, task.result).value.reason == "OVERLOADED"
+    assert len(w.sent("Acquire")) == 4
+
+
+def test_queued_acquires_move_to_the_next_session(w):
+    w.latency = lambda _: 0.01
+    w.rejections = [Rejection(409, "SESSION_ENDED")] * 4
+    tasks = [w.acquire("a") for _ in range(20)]
+    w.run_until(1)
+    assert {task.result().hold.lease._id for task in tasks} == {"session2"}
