@@ -46,6 +46,7 @@
     <junit.version>5.14.4</junit.version>
     <jackson-core.version>2.21.9</jackson-core.version>
     <httpcore5.version>5.4.4</httpcore5.version>
+    <java-websocket.version>1.6.0</java-websocket.version>
   </properties>
 
   <dependencies>
@@ -67,6 +68,18 @@
       <artifactId>httpcore5</artifactId>
       <version>${httpcore5.version}</version>
       <scope>test</scope>
+    </dependency>
+    <dependency>
+      <groupId>org.java-websocket</groupId>
+      <artifactId>Java-WebSocket</artifactId>
+      <version>${java-websocket.version}</version>
+      <scope>test</scope>
+      <exclusions>
+        <exclusion>
+          <groupId>org.slf4j</groupId>
+          <artifactId>slf4j-api</artifactId>
+        </exclusion>
+      </exclusions>
     </dependency>
   </dependencies>
 

@@ -208,7 +208,7 @@ func TestJarsHaveTheLicence(t *testing.T) {
 			t.Errorf("the jar of %s lacks the repository's LICENSE (%v)", module, err)
 		}
 		notice, _ := fs.ReadFile(jar, "META-INF/NOTICE")
-		for _, library := range []string{"Jackson", "HttpComponents"} {
+		for _, library := range []string{"Jackson", "HttpComponents", "Java-WebSocket", "SLF4J"} {
 			if module == "client" && !strings.Contains(string(notice), library) {
 				t.Errorf("the client's jar lacks the notice of %s", library)
 			}
@@ -222,7 +222,8 @@ func TestJavaGuide(t *testing.T) {
 	build(t)
 	guide, spring := read(t, path(t, "docs/use/java.md")), read(t, path(t, "docs/use/spring.md"))
 	dir := t.TempDir()
-	shaded := regexp.MustCompile(`/(jackson-core|httpcore5)/`) // the client's jar must work without them
+	// The client's jar must work without the libraries that it contains.
+	shaded := regexp.MustCompile(`/(jackson-core|httpcore5|Java-WebSocket|slf4j)/`)
 	client := slices.DeleteFunc(append(classPath(t, "client"), dir), shaded.MatchString)
 	// The guide's application must start without the optional libraries.
 	optional := regexp.MustCompile(`^(spring-(integration|boot-actuator|jdbc|tx)|micrometer-core)`)

@@ -11,7 +11,7 @@
   <description>The client of the Mortise lock service</description>
 
   <dependencies>
-    <!-- The jar contains relocated copies of these two. They are optional so that applications do not inherit them. -->
+    <!-- The jar contains relocated copies of the optional dependencies, which applications do not inherit. -->
     <dependency>
       <groupId>com.fasterxml.jackson.core</groupId>
       <artifactId>jackson-core</artifactId>
@@ -23,6 +23,28 @@
       <groupId>org.apache.httpcomponents.core5</groupId>
       <artifactId>httpcore5</artifactId>
       <version>${httpcore5.version}</version>
+      <scope>compile</scope>
+      <optional>true</optional>
+    </dependency>
+    <dependency>
+      <groupId>org.java-websocket</groupId>
+      <artifactId>Java-WebSocket</artifactId>
+      <version>${java-websocket.version}</version>
+      <scope>compile</scope>
+      <optional>true</optional>
+    </dependency>
+    <!-- Java-WebSocket needs SLF4J. Even a relocated version 2 would obey the application's slf4j.provider. -->
+    <dependency>
+      <groupId>org.slf4j</groupId>
+      <artifactId>slf4j-api</artifactId>
+      <version>1.7.36</version>
+      <scope>compile</scope>
+      <optional>true</optional>
+    </dependency>
+    <dependency>
+      <groupId>org.slf4j</groupId>
+      <artifactId>slf4j-nop</artifactId>
+      <version>1.7.36</version>
       <scope>compile</scope>
       <optional>true</optional>
     </dependency>
@@ -73,6 +95,7 @@
         </executions>
         <configuration>
           <createDependencyReducedPom>false</createDependencyReducedPom>
+          <minimizeJar>true</minimizeJar>
           <relocations>
             <relocation>
               <pattern>com.fasterxml.jackson.core</pattern>
@@ -82,8 +105,23 @@
               <pattern>org.apache.hc.core5</pattern>
               <shadedPattern>io.github.mortiselock.shaded.httpcore</shadedPattern>
             </relocation>
+            <relocation>
+              <pattern>org.java_websocket</pattern>
+              <shadedPattern>io.github.mortiselock.shaded.websocket</shadedPattern>
+            </relocation>
+            <relocation>
+              <pattern>org.slf4j</pattern>
+              <shadedPattern>io.github.mortiselock.shaded.slf4j</shadedPattern>
+            </relocation>
           </relocations>
           <filters>
+            <filter>
+              <artifact>org.*:*</artifact>
+              <excludes>
+                <exclude>META-INF/MANIFEST.MF</exclude>
+                <exclude>META-INF/versions/**</exclude>
+              </excludes>
+            </filter>
             <filter>
               <artifact>*:*core*</artifact>
               <excludes>

@@ -2,7 +2,6 @@
 module io.github.mortiselock {
     requires java.net.http;
     requires transitive java.sql;
-    requires jdk.net;
 
     exports io.github.mortiselock;
     exports io.github.mortiselock.testing;

@@ -133,13 +133,13 @@ public final class ClientBuilder {
         return token(() -> token);
     }
 
-    /** Sets a thread-safe source of bearer tokens, which is called for every request. */
+    /** Sets a thread-safe source of bearer tokens, which is called for every new connection. */
     public ClientBuilder token(Supplier<String> source) {
         token = Objects.requireNonNull(source, "source");
         return this;
     }
 
-    /** Sets a file with a bearer token, which is read for every request. */
+    /** Sets a file with a bearer token, which is read for every new connection. */
     public ClientBuilder tokenFile(Path file) {
         Objects.requireNonNull(file, "file");
         return token(() -> {

@@ -4,8 +4,10 @@ import io.github.mortiselock.core.Hold;
 import io.github.mortiselock.http.Engine;
 import java.lang.System.Logger.Level;
 import java.util.HashMap;
+import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
 
 /**
  * Records which thread or scope uses each hold of a client, in order to detect a thread that waits for itself and to
@@ -15,8 +17,12 @@ final class Owners {
     /** The user of a hold. The thread is null for an asynchronous scope. */
     record Owner(LockOptions options, Thread thread, boolean scope) {}
 
-    private final Engine engine;
-    private final Map<String, Map<Hold, Owner>> byName = new HashMap<>(); // guarded by the engine
+    private record Use(String name, Thread thread) {}
+
+    private final Engine engine; // guards both maps
+    private final Map<Hold, Owner> byHold = new HashMap<>();
+    /** It lets an acquire ignore the other threads' holds, of which a shared lock can have thousands. */
+    private final Map<Use, Set<Hold>> byUse = new HashMap<>();
 
     Owners(Engine engine) {
         this.engine = engine;
@@ -25,22 +31,27 @@ final class Owners {
     /** Sets or replaces the owner of a hold, until the hold is over. */
     void set(Hold hold, Owner owner) {
         engine.run(core -> {
-            if (byName.computeIfAbsent(hold.name(), name -> new HashMap<>()).put(hold, owner) == null) {
-                hold.whenOver(() -> remove(hold));
-            }
+            remove(hold);
+            byHold.put(hold, owner);
+            byUse.computeIfAbsent(new Use(hold.name(), owner.thread), use -> new HashSet<>()).add(hold);
+            hold.whenOver(() -> remove(hold));
         });
     }
 
     private void remove(Hold hold) {
-        byName.computeIfPresent(hold.name(), (name, owners) -> {
-            owners.remove(hold);
-            return owners.isEmpty() ? null : owners;
-        });
+        Owner owner = byHold.get(hold);
+        if (owner != null) {
+            byUse.computeIfPresent(new Use(hold.name(), owner.thread), (use, holds) -> {
+                holds.remove(hold);
+                return holds.isEmpty() ? null : holds;
+            });
+            byHold.remove(hold);
+        }
     }
 
     /** Reports whether work may rely on a hold while a thread closes the client. Call it with the engine's lock. */
     boolean mayBeInUse(Hold hold, Thread closer) {
-        Owner owner = byName.getOrDefault(hold.name(), Map.of()).get(hold);
+        Owner owner = byHold.get(hold);
         return owner != null && (owner.scope || owner.thread != closer && owner.thread.isAlive());
     }
 
@@ -50,10 +61,10 @@ final class Owners {
      */
     void checkReentry(String name, LockOptions options) {
         Thread thread = Thread.currentThread();
-        List<Owner> own = engine.get(core -> byName.getOrDefault(name, Map.of()).entrySet().stream()
-                .filter(entry -> !entry.getKey().over())
-                .map(Map.Entry::getValue)
-                .filter(owner -> owner.thread == thread && owner.options.tier() == options.tier())
+        List<Owner> own = engine.get(core -> byUse.getOrDefault(new Use(name, thread), Set.of()).stream()
+                .filter(hold -> !hold.over())
+                .map(byHold::get)
+                .filter(owner -> owner.options.tier() == options.tier())
                 .toList());
         if (!options.conflictsWith(own.stream().map(Owner::options).toList())) {
             return;

@@ -48,6 +48,14 @@ class ClientTest extends ServerTest {
     }
 
     @Test
+    void oversizedCallFailsAlone() throws Exception {
+        for (int length : List.of(1_500_000, 3_000_000)) {
+            assertThrows(InvalidRequestException.class, () -> client.lock("x".repeat(length)));
+        }
+        assertTrue(client.lock("oversized").release());
+    }
+
+    @Test
     void sharedAndCountedLocks() throws Exception {
         client.lock("modes/rw", LockOptions.shared());
         rival.lock("modes/rw", LockOptions.shared());
@@ -206,7 +214,7 @@ class ClientTest extends ServerTest {
     }
 
     @Test
-    void tokenFileIsReadForEveryRequest(@TempDir Path dir) throws Exception {
+    void tokenFileIsReadForEveryConnection(@TempDir Path dir) throws Exception {
         Path file = Files.writeString(dir.resolve("token"), "wrong");
         try (MortiseClient secure = secure().tokenFile(file).build()) {
             assertThrows(DeniedException.class, () -> secure.lock("java/token"));

@@ -5,7 +5,6 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
-import io.github.mortiselock.testing.DevCluster;
 import java.net.ServerSocket;
 import java.nio.file.Path;
 import java.time.Duration;
@@ -18,7 +17,6 @@ import java.util.concurrent.Executors;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.atomic.AtomicInteger;
-import java.util.concurrent.locks.LockSupport;
 import java.util.stream.Collectors;
 import org.junit.jupiter.api.Test;
 
@@ -47,17 +45,15 @@ class FaultTest extends ServerTest {
         }
     }
 
-    /** Cancels a wait and exits without closing its client. The slow token lets the exit overtake the Cancel. */
+    /** Cancels a wait and exits without closing its client. The Cancel waits behind other calls. */
     static final class CancelAndExit {
         public static void main(String[] args) throws Exception {
-            AtomicInteger delay = new AtomicInteger();
-            MortiseClient client = builder("exiting").token(() -> {
-                LockSupport.parkNanos(delay.get());
-                return "";
-            }).build();
+            MortiseClient client = builder("exiting").build();
             CompletableFuture<Grant> wait = client.lockAsync("exit");
             eventually(() -> client.describe("exit").waiters() == 1);
-            delay.set(200_000_000);
+            for (int i = 0; i < 1000; i++) {
+                client.describeAsync("exit", Tier.STRICT);
+            }
             wait.cancel(true);
         }
     }
@@ -125,27 +121,30 @@ class FaultTest extends ServerTest {
         }
     }
 
-    private static Set<Thread> selectorsExcept(Set<Thread> others) {
+    private static Set<Thread> threadsExcept(Set<Thread> others) {
         return Thread.getAllStackTraces().keySet().stream()
-                .filter(thread -> thread.getName().startsWith("requester-dispatch") && !others.contains(thread))
+                .filter(thread -> thread.getName().startsWith("mortise-") && !others.contains(thread))
                 .collect(Collectors.toSet());
     }
 
-    /** An interrupt stops the thread of a pool in the same way as an OutOfMemoryError. */
+    /** An interrupt stops the writer of a connection in the same way as an OutOfMemoryError. */
     @Test
-    void stoppedHttpClientIsReplacedEvenIfItNeverWorked() throws Exception {
-        Set<Thread> others = selectorsExcept(Set.of());
-        try (DevCluster cluster = DevCluster.start();
-                MortiseClient own = cluster.builder().requestTimeout(MINUTE.multipliedBy(2)).build()) {
-            cluster.pause();
-            CompletableFuture<LockInfo> info = own.describeAsync("job", Tier.STRICT);
-            eventually(() -> !selectorsExcept(others).isEmpty());
-            for (Thread selector : selectorsExcept(others)) {
-                selector.interrupt();
-                selector.join();
-            }
-            cluster.resume();
-            assertEquals(List.of(), info.get().holders());
+    void connectionWhoseThreadHasStoppedIsReplaced() throws Exception {
+        Set<Thread> others = threadsExcept(Set.of());
+        Grant grant = client.lock("stopped");
+        threadsExcept(others).forEach(Thread::interrupt);
+        assertTrue(client.lock("stopped/next").release() && grant.release());
+    }
+
+    @Test
+    void closeEndsAllThreads() throws Exception {
+        Set<Thread> others = threadsExcept(Set.of());
+        client.lock("threads");
+        Set<Thread> threads = threadsExcept(others);
+        assertTrue(threads.size() >= 3, threads.toString());
+        client.close();
+        for (Thread thread : threads) {
+            thread.join();
         }
     }
 

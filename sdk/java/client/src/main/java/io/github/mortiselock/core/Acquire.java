@@ -5,13 +5,13 @@ import static io.github.mortiselock.core.Loop.MILLISECOND;
 import io.github.mortiselock.LockHeldException;
 import io.github.mortiselock.MortiseException;
 import io.github.mortiselock.UnavailableException;
-import io.github.mortiselock.core.Transport.Result;
+import java.time.Duration;
 import java.util.HashMap;
 import java.util.Map;
 import java.util.function.Consumer;
 
 /** One call for a lock, from its start to its grant or failure. It may use several seqs and sessions (H8). */
-final class Acquire implements Core.Operation {
+final class Acquire implements Core.Operation, Call.Source {
     private final Core core;
     private final Loop loop;
     private final Request request;
@@ -21,10 +21,12 @@ final class Acquire implements Core.Operation {
     private final boolean poll;
     private final Loop.Timer limit;
 
+    /** The attempts that were sent and not rejected. Without any, the acquire cannot exist and has no seq (H8). */
+    private long attempts;
     private long seq;
     private long token; // of the provisional grant that the next attempt confirms, or 0
-    private Lease lease; // set while the service may have a hold or wait that no Hold represents
-    private Transport.Call call;
+    private Lease lease; // null while it waits for a session, and once it has a result
+    private Call call;
     private Json busy; // the latest response that reported the lock as busy, or null
     private boolean justBusy;
     private long staleUntil;
@@ -45,11 +47,11 @@ final class Acquire implements Core.Operation {
     /** Starts with a new seq, or in the fast tier with a new request ID. */
     void start() {
         leave();
+        attempts = 0;
         token = 0;
         staleUntil = Core.FOREVER;
-        lease = request.fastTtl() > 0 ? new FastLease(core, request.fastTtl()) : core.usableSession();
+        lease = fast() ? new FastLease(core, request.fastTtl()) : core.usableSession();
         if (lease != null) {
-            seq = lease.admit(request.name());
             send();
         } else {
             core.awaitSession(this);
@@ -57,14 +59,54 @@ final class Acquire implements Core.Operation {
     }
 
     private void send() {
-        call = core.transport.call("Acquire", this::body, Core.FOREVER, this::onResult);
+        call = core.transport.call("Acquire", this, Core.FOREVER, this::onResult);
+        call.endsAtPushback = request.timeout() == 0;
     }
 
-    private Map<String, Object> body() {
-        // A wait hides a gateway that does not respond, so only one that has just responded is asked to wait (H8).
-        long wait = justBusy ? Math.min(waitUntil - loop.now, core.transport.timing.period() / 3) : 0;
-        justBusy = false;
+    boolean uses(Session session) {
+        return lease == session;
+    }
+
+    /** A wait hides a gateway that does not respond, so only one that has just responded is asked to wait (H8). */
+    private long nextWait() {
+        return justBusy ? Math.min(waitUntil - loop.now, core.transport.timing.period() / 3) : 0;
+    }
+
+    @Override
+    public boolean blocks() {
+        return nextWait() > MILLISECOND;
+    }
+
+    @Override
+    public boolean fast() {
+        return request.fastTtl() > 0;
+    }
+
+    @Override
+    public boolean mayExist() {
+        return attempts > 0;
+    }
+
+    @Override
+    public void onRejected() {
+        if (--attempts == 0) {
+            lease.forget(seq);
+        }
+    }
+
+    @Override
+    public Map<String, Object> body() {
         Map<String, Object> body = new HashMap<>(request.fields());
+        if (!mayExist()) {
+            if (!fast() && lease != core.usableSession()) { // the acquire starts again with a new session
+                throw new MortiseException("the session has ended", "SESSION_ENDED", Duration.ZERO);
+            }
+            seq = lease.admit(request.name());
+            body.put("first_attempt", true);
+        }
+        attempts++;
+        long wait = nextWait();
+        justBusy = false;
         body.put("poll", poll);
         body.put("wait_ms", Math.max((wait + MILLISECOND - 1) / MILLISECOND, poll ? 1 : 0));
         if (request.provisional()) {
@@ -159,10 +201,10 @@ final class Acquire implements Core.Operation {
         if (call != null) {
             call.cancel();
         }
-        if (lease != null) {
+        if (lease != null && mayExist()) {
             lease.discard(request, seq, 0, 0);
-            lease = null;
         }
+        lease = null;
     }
 
     @Override

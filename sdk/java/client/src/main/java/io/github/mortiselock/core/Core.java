@@ -45,7 +45,7 @@ public final class Core {
     final Set<Runnable> releases = new LinkedHashSet<>();
 
     private Session session; // for new acquires
-    private Transport.Call opening;
+    private Call opening;
     private MortiseException openFailure;
     private boolean openDelayed; // an overloaded gateway's retry delay is running
     private boolean closed;
@@ -59,9 +59,15 @@ public final class Core {
         resumptions = new Tally(loop, Level.INFO, "locks resumed");
     }
 
-    /** Sets the time, and runs the timers that are due. */
+    /** Sets the time, runs the timers that are due, and sends the calls that have slots. */
     public void advance(long now) {
-        loop.advance(now);
+        do {
+            loop.advance(now);
+            transport.flow.drain(); // after the timers, so that all calls that are due compete for the slots
+        } while (loop.nextTimer() <= loop.now);
+        if (finished()) {
+            transport.disconnect();
+        }
     }
 
     /** Returns the time of the next timer, or Long.MAX_VALUE. */
@@ -83,14 +89,24 @@ public final class Core {
         transport.failover.setRoutes(routes);
     }
 
-    /** Reports the response to a Send. The cluster ID is empty if the response has none. */
-    public void onResponse(long id, int status, String clusterId, Json body) {
-        transport.onResponse(id, status, clusterId, body);
+    /** Reports the response to a Send. The cluster ID is that of the handshake, or empty if that has none. */
+    public void onResponse(long connection, long id, int status, String clusterId, Json body) {
+        transport.onResponse(connection, id, status, clusterId, body);
     }
 
-    /** Reports that a Send has no response from a gateway. */
-    public void onFailure(long id, MortiseException error) {
-        transport.onFailure(id, error);
+    /** Reports that a gateway has refused the handshake of a connection. */
+    public void onRefused(long connection, int status, Json body) {
+        transport.onRefused(connection, status, body);
+    }
+
+    /** Reports any other end of a connection. It has sent no request unless it was upgraded. */
+    public void onDisconnected(long connection, boolean upgraded, MortiseException error) {
+        transport.onDisconnected(connection, upgraded, error);
+    }
+
+    /** Reports that one request cannot be sent. */
+    public void onUnsent(long connection, long id, MortiseException error) {
+        transport.onUnsent(connection, id, error);
     }
 
     /** Starts an acquire. */
@@ -107,7 +123,7 @@ public final class Core {
             String method, Map<String, Object> query, Consumer<Json> done, Consumer<MortiseException> failed) {
         long until = query.containsKey("wait_ms") ? FOREVER : transport.soon(FOREVER);
         Operation read = new Operation() {
-            private final Transport.Call call = transport.call(method, () -> query, until, result -> {
+            private final Call call = transport.call(method, new Call.Fixed(query), until, result -> {
                 if (result.error() != null) {
                     fail(result.error());
                 } else {

@@ -5,6 +5,7 @@ import java.util.ArrayList;
 import java.util.HashSet;
 import java.util.List;
 import java.util.Set;
+import java.util.function.Predicate;
 
 /** Chooses the gateway of every request of a client. It follows the section Failover of the client protocol. */
 final class Failover {
@@ -61,24 +62,16 @@ final class Failover {
         return ring.get((ring.indexOf(gateway) + 1) % ring.size());
     }
 
-    /** Counts a gateway against the budget for one period. */
-    void charge(Gateway gateway) {
-        gateway.hedgedAt = loop.now;
-        recent.add(gateway);
-    }
-
-    /**
-     * Returns the gateway for a hedge, or null. A gateway that has responded to a recent hedge has a connection, so
-     * only the others need room in the budget.
-     */
-    Gateway hedge() {
+    /** Returns the gateway for a hedge, or null. A recent gateway has been dialed, so it needs no more budget. */
+    Gateway hedge(Predicate<Gateway> useful) {
         recent.removeIf(gateway -> loop.now - gateway.hedgedAt >= timing.period());
         Gateway g = cursor;
         for (int i = 0; i < ring.size(); i++) {
             g = after(g);
-            boolean eligible = recent.contains(g) ? g.respondedAt > g.hedgedAt : recent.size() < BUDGET;
-            if (eligible && g != preferred) {
-                charge(g);
+            if (g != preferred && (recent.contains(g) || recent.size() < BUDGET) && useful.test(g)) {
+                if (recent.add(g) || g.respondedAt > g.hedgedAt) {
+                    g.hedgedAt = loop.now;
+                }
                 cursor = g;
                 return g;
             }
@@ -88,7 +81,7 @@ final class Failover {
 
     /** Is like {@link #hedge}, but serves one call per hedge delay. The others follow that one if it succeeds. */
     private Gateway hedgeCall() {
-        Gateway gateway = loop.now >= nextCallHedgeAt ? hedge() : null;
+        Gateway gateway = loop.now >= nextCallHedgeAt ? hedge(any -> true) : null;
         if (gateway != null) {
             nextCallHedgeAt = loop.now + Timing.HEDGE_DELAY;
         }
@@ -96,7 +89,7 @@ final class Failover {
     }
 
     /** Returns the gateway for a call that is due, or null if it must wait. Any but the preferred one gets a hedge. */
-    Gateway route(Transport.Call call) {
+    Gateway route(Call call) {
         if (preferred != null && (call.home == null || call.home.gateway != preferred)) {
             return preferred;
         }

@@ -70,7 +70,7 @@ final class FastLease extends Lease {
 
     private void release(String name, long token, long until, Consumer<MortiseException> done) {
         Map<String, Object> body = Map.of("name", name, "token", token, "tier", "fast");
-        transport.call("Release", () -> body, transport.soon(until), result -> done.accept(result.error()));
+        transport.call("Release", new Call.Fixed(body), transport.soon(until), result -> done.accept(result.error()));
     }
 
     @Override
@@ -81,7 +81,7 @@ final class FastLease extends Lease {
             return;
         }
         Map<String, Object> body = sign(request.fields(), seq); // the tier has no Cancel
-        Transport.Call call = transport.call("Acquire", () -> body, transport.soon(Core.FOREVER), result -> {
+        Call call = transport.call("Acquire", new Call.Fixed(body), transport.soon(Core.FOREVER), result -> {
             if (result.error() == null && result.body().bool("granted")) {
                 release(request.name(), result.body().number("token"), Core.FOREVER, error -> {});
             }

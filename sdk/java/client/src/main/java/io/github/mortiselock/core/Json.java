@@ -30,17 +30,26 @@ public final class Json {
 
     /** Parses an object, or throws IllegalArgumentException. */
     public static Json parse(String text) {
+        return new Json(parse(text, JsonToken.START_OBJECT));
+    }
+
+    /** Parses an array of objects, or throws IllegalArgumentException. */
+    public static List<Json> parseList(String text) {
+        return ((List<?>) parse(text, JsonToken.START_ARRAY)).stream().map(Json::new).toList();
+    }
+
+    private static Object parse(String text, JsonToken start) {
         try (JsonParser parser = FACTORY.createParser(text)) {
-            if (parser.nextToken() == JsonToken.START_OBJECT) {
-                Json json = new Json(read(parser));
+            if (parser.nextToken() == start) {
+                Object value = read(parser);
                 if (parser.nextToken() == null) {
-                    return json;
+                    return value;
                 }
             }
         } catch (IOException e) {
             throw new IllegalArgumentException("invalid JSON", e);
         }
-        throw new IllegalArgumentException("not a JSON object");
+        throw new IllegalArgumentException("not one JSON value that starts with " + start.asString());
     }
 
     /** Encodes maps, lists, strings, numbers and booleans. */

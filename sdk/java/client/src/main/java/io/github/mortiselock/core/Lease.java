@@ -7,7 +7,6 @@ import io.github.mortiselock.LossReason;
 import io.github.mortiselock.MortiseException;
 import io.github.mortiselock.core.Renewer.Item;
 import io.github.mortiselock.core.Renewer.Renewal;
-import io.github.mortiselock.core.Transport.Result;
 import java.lang.System.Logger.Level;
 import java.util.Collection;
 import java.util.LinkedHashSet;

@@ -22,7 +22,7 @@ public final class MinHoldChange {
     private final Consumer<MortiseException> failed;
     private final Runnable interrupted;
     private final Loop.Timer timeout;
-    private Transport.Call call;
+    private Call call;
 
     /** Exactly one callback runs, within the request timeout. The first learns whether the minimum hold was running. */
     public MinHoldChange(Core core, String name, Consumer<Boolean> done, Consumer<MortiseException> failed) {
@@ -46,7 +46,7 @@ public final class MinHoldChange {
         }, loop.now + LONGEST_MIN_HOLD, this::onResult);
     }
 
-    private void onResult(Transport.Result result) {
+    private void onResult(Result result) {
         timeout.stop();
         if (result.error() == null || result.failedWith("TOKEN_NOT_CURRENT")) {
             report(() -> done.accept(result.error() == null));

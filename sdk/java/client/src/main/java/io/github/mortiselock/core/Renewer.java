@@ -2,7 +2,6 @@ package io.github.mortiselock.core;
 
 import io.github.mortiselock.core.Failover.Gateway;
 import io.github.mortiselock.core.Transport.Attempt;
-import io.github.mortiselock.core.Transport.Result;
 import java.util.Collection;
 import java.util.HashMap;
 import java.util.HashSet;
@@ -43,7 +42,7 @@ final class Renewer {
     private final long openedAt;
 
     private final Map<Item, Progress> missing = new LinkedHashMap<>();
-    private final Map<Attempt, List<? extends Item>> asked = new HashMap<>(); // by ask and nameOmitted
+    private final Map<Attempt, List<? extends Item>> inFlight = new HashMap<>();
     private final Map<Item, Long> namedAt = new HashMap<>(); // see nameOmitted
     private long roundAt;
     private long nextRoundAt;
@@ -111,17 +110,18 @@ final class Renewer {
 
     /** Sends the preferred gateway those of some missing items on which it is not working already. */
     void ask(Collection<Item> candidates) {
+        renew(failover.preferred, true, notInFlight(failover.preferred, candidates));
+    }
+
+    private Set<Item> notInFlight(Gateway gateway, Collection<Item> candidates) {
         Set<Item> items = new LinkedHashSet<>(candidates);
-        asked.keySet().removeIf(attempt -> !attempt.pending());
-        asked.forEach((attempt, inFlight) -> {
-            if (attempt.gateway == failover.preferred) {
-                inFlight.forEach(items::remove);
+        inFlight.keySet().removeIf(attempt -> !attempt.pending());
+        inFlight.forEach((attempt, sent) -> {
+            if (attempt.gateway == gateway) {
+                sent.forEach(items::remove);
             }
         });
-        renew(failover.preferred, true, items);
-        if (asked.keySet().stream().filter(attempt -> attempt.gateway == failover.preferred).count() > 1) {
-            failover.charge(failover.preferred); // the requests need a second connection
-        }
+        return items;
     }
 
     private void hedgeLateItems() {
@@ -139,7 +139,8 @@ final class Renewer {
         hedging = !late.isEmpty();
         if (hedging) {
             for (int i = 0; i < hedges; i++) {
-                renew(failover.hedge(), false, late);
+                Gateway gateway = failover.hedge(candidate -> !notInFlight(candidate, late).isEmpty());
+                renew(gateway, false, notInFlight(gateway, late));
             }
         }
     }
@@ -229,7 +230,7 @@ final class Renewer {
         }
 
         void send(String method, Map<String, Object> body, List<? extends Item> items, Consumer<Result> done) {
-            Attempt attempt = lease.transport.attempt(gateway, Connections.Use.RENEWAL, method, body, result -> {
+            Attempt attempt = lease.transport.attempt(gateway, method, body, false, result -> {
                 if (lease.stopped) {
                     return;
                 }
@@ -242,9 +243,7 @@ final class Renewer {
                 done.accept(result);
                 schedule();
             });
-            if (isAsk) {
-                asked.put(attempt, items.stream().map(Renewer.this::standsFor).toList());
-            }
+            inFlight.put(attempt, items.stream().map(Renewer.this::standsFor).toList());
         }
 
         /** Records a result for an item. One that was requested before the latest round does not count for it. */

@@ -8,8 +8,7 @@ import io.github.mortiselock.core.Renewer.Item;
 import io.github.mortiselock.core.Renewer.Named;
 import io.github.mortiselock.core.Renewer.Renewal;
 import io.github.mortiselock.core.Renewer.Tag;
-import io.github.mortiselock.core.Transport.Result;
-import java.util.ArrayDeque;
+import java.lang.System.Logger.Level;
 import java.util.ArrayList;
 import java.util.Collection;
 import java.util.HashMap;
@@ -18,7 +17,6 @@ import java.util.LinkedHashMap;
 import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
-import java.util.Queue;
 import java.util.Set;
 import java.util.function.Consumer;
 
@@ -40,7 +38,6 @@ final class Session extends Lease {
         State state = State.LIVE;
         String tag = "";
         Hold hold;
-        Cleanup cleanup;
 
         Entry(String name, long seq) {
             this.name = name;
@@ -67,8 +64,7 @@ final class Session extends Lease {
     private final Set<String> recentTags = new LinkedHashSet<>(); // received since the latest round
     private long checksumBelow;
     private long nextChecksumBelow;
-    private final Cancels cancels = new Cancels(this);
-    private final Map<String, Queue<Cleanup>> releases = new HashMap<>(); // by tag; only the first is in flight
+    private final Map<Long, Cleanup> cleanups = new HashMap<>(); // by seq
 
     Session(Core core, long ttl, Result opened) {
         super(core, ttl);
@@ -138,10 +134,16 @@ final class Session extends Lease {
     @Override
     void forget(long seq) {
         entries.remove(seq);
+        incomplete.remove(seq);
     }
 
     private boolean inUse() {
         return entries.values().stream().anyMatch(entry -> entry.state != State.DISCARDED);
+    }
+
+    /** Also counts the acquires that wait for a slot, which have no entry yet. */
+    private boolean hasAcquires() {
+        return core.operations.stream().anyMatch(call -> call instanceof Acquire acquire && acquire.uses(this));
     }
 
     @Override
@@ -154,7 +156,7 @@ final class Session extends Lease {
 
     @Override
     Set<Item> beginRound() {
-        if (inUse()) {
+        if (inUse() || hasAcquires()) {
             used = loop.now;
         } else if (retired || loop.now - used > ttl) {
             close();
@@ -231,9 +233,9 @@ final class Session extends Lease {
             }
             for (Json orphan : result.body().list("orphans")) {
                 long seq = orphan.number("seq");
-                cancels.expedite(seq);
-                if (!knownSeqs.contains(seq) && !(firstNewSeq <= seq && seq < nextSeq)) {
-                    cancels.addOrphan(orphan.string("name"), seq);
+                if (!knownSeqs.contains(seq) && !(firstNewSeq <= seq && seq < nextSeq) && !cleanups.containsKey(seq)) {
+                    loop.log(Level.INFO, "cancelling an orphaned acquire of " + orphan.string("name"));
+                    cleanUp(new Entry(orphan.string("name"), seq), 0, 0);
                 }
             }
         });
@@ -329,7 +331,7 @@ final class Session extends Lease {
     }
 
     /** Sends a Release, or without a token a Cancel. */
-    Transport.Call end(String name, long seq, long token, long until, Consumer<Result> done) {
+    private Call end(String name, long seq, long token, long until, Consumer<Result> done) {
         Map<String, Object> body = token == 0 ? Map.of("name", name) : Map.of("name", name, "token", token);
         return transport.call(token == 0 ? "Cancel" : "Release", () -> sign(body, seq), until, done);
     }
@@ -351,20 +353,13 @@ final class Session extends Lease {
 
     @Override
     void discard(Request request, long seq, long token, long delay) {
-        if (stopped) {
-            return;
-        }
-        Entry entry = withdraw(seq);
-        if (token != 0) {
-            cleanUp(entry, token, delay);
-        } else {
-            entry.state = State.DISCARDED;
-            cancels.addAbandoned(entry.name, seq);
+        if (!stopped) {
+            cleanUp(withdraw(seq), token, delay);
         }
     }
 
     /** Reports whether repeating a Release or Cancel in the background would be useless after a result. */
-    boolean endsCleanup(Result result) {
+    private boolean endsCleanup(Result result) {
         return retireIfOver(result)
                 || result.error() == null
                 || result.error() instanceof InvalidRequestException
@@ -373,54 +368,33 @@ final class Session extends Lease {
 
     private void cleanUp(Entry entry, long token, long delay) {
         if (!stopped) {
-            entry.cleanup = new Cleanup(entry, token, delay);
+            cleanups.put(entry.seq, new Cleanup(entry, token, delay));
         }
     }
 
-    /** Repeats a Release until it succeeds or the session stops. */
+    /** Repeats a Release or Cancel until it succeeds or the session stops (H9). */
     private final class Cleanup {
         private final Entry entry;
         private final long token;
-        private final String tag;
         private final Loop.Timer timer = loop.new Timer(this::start);
-        private Transport.Call call;
+        private Call call;
 
         Cleanup(Entry entry, long token, long delay) {
             this.entry = entry;
             this.token = token;
-            tag = entry.tag;
             entry.state = delay > 0 ? State.ENDING : State.DISCARDED;
             timer.set(loop.now + delay);
         }
 
-        /** All holds can be lost at once. Releases must not add to an overload, nor wait for another shard (H9). */
         private void start() {
             entry.state = State.DISCARDED;
-            Queue<Cleanup> queue = releases.computeIfAbsent(tag, key -> new ArrayDeque<>());
-            queue.add(this);
-            if (queue.size() == 1) {
-                send();
-            }
-        }
-
-        private void startNext() {
-            Queue<Cleanup> queue = releases.get(tag);
-            queue.remove();
-            if (queue.isEmpty()) {
-                releases.remove(tag);
-            } else {
-                queue.element().send();
-            }
-        }
-
-        private void send() {
-            call = end(entry.name, entry.seq, token, loop.now + ttl, result -> {
+            call = end(entry.name, entry.seq, token, Core.FOREVER, result -> {
                 if (endsCleanup(result)) {
+                    cleanups.remove(entry.seq);
                     forget(entry.seq);
                 } else {
                     timer.set(loop.now + ttl / 10);
                 }
-                startNext();
             });
         }
 
@@ -435,8 +409,7 @@ final class Session extends Lease {
     @Override
     void stop(LossReason reason) {
         super.stop(reason);
-        cancels.stop();
-        entries.values().stream().filter(entry -> entry.cleanup != null).forEach(entry -> entry.cleanup.stop());
+        cleanups.values().forEach(Cleanup::stop);
     }
 
     /** Closes the session in the shards that it may use (H10). With nothing to list, it sends nothing. */

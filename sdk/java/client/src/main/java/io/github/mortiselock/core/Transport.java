@@ -3,50 +3,33 @@ package io.github.mortiselock.core;
 import static io.github.mortiselock.core.Loop.MILLISECOND;
 import static io.github.mortiselock.core.Loop.SECOND;
 
-import io.github.mortiselock.DeniedException;
-import io.github.mortiselock.InvalidRequestException;
 import io.github.mortiselock.MortiseException;
-import io.github.mortiselock.QuotaException;
 import io.github.mortiselock.UnavailableException;
-import io.github.mortiselock.core.Connections.Use;
 import io.github.mortiselock.core.Failover.Gateway;
 import java.lang.System.Logger.Level;
 import java.net.URI;
 import java.time.Duration;
-import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.LinkedHashMap;
 import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
-import java.util.StringJoiner;
 import java.util.function.Consumer;
 import java.util.function.Supplier;
 
-/** Requests with timeouts, retries and hedges (H11 to H13). */
+/** The connections of a client, and their requests. It follows the section The socket of the client protocol. */
 final class Transport {
-    /** A response and the time before its request was sent, or else an error and whether the gateway is broken. */
-    record Result(Json body, long sent, MortiseException error, boolean broken) {
-        static Result failure(MortiseException error) {
-            return new Result(null, 0, error, false);
-        }
-
-        boolean failedWith(String... reasons) {
-            return error != null && List.of(reasons).contains(error.reason());
-        }
-    }
-
     private static final long WARNING_INTERVAL = 30 * SECOND;
 
+    final Loop loop;
     final long requestTimeout;
     final Timing timing;
     final Failover failover;
-    final Connections connections;
+    final Set<Call> calls = new LinkedHashSet<>();
+    final Map<Long, Connection> connections = new LinkedHashMap<>(); // by ID
+    FlowControl flow;
 
-    private final Loop loop;
-    private final Map<Long, Attempt> attempts = new HashMap<>();
-    private final Set<Call> calls = new LinkedHashSet<>();
     private final Map<URI, Long> nextLookup = new HashMap<>();
     private String clusterId;
     private long nextWarning;
@@ -57,7 +40,7 @@ final class Transport {
         requestTimeout = config.requestTimeout();
         timing = new Timing(config.ttl());
         failover = new Failover(loop, timing, config.routes());
-        connections = new Connections(loop);
+        flow = new FlowControl(loop);
     }
 
     /** Returns the earlier of a time and the end of the request timeout. */
@@ -88,291 +71,212 @@ final class Transport {
         }
     }
 
-    void onResponse(long id, int status, String cluster, Json body) {
-        Attempt attempt = attempts.get(id);
-        if (attempt == null) {
+    void onResponse(long connectionId, long id, int status, String cluster, Json body) {
+        Connection connection = connections.get(connectionId);
+        if (connection == null) {
             return;
         }
-        Route route = attempt.gateway.route;
-        MortiseException error = status == 200 ? null : rejection(route, status, body.object("error"));
+        Route route = connection.gateway.route;
         clusterId = clusterId.isEmpty() ? cluster : clusterId; // H13
-        if (error == null && (cluster.isEmpty() || !cluster.equals(clusterId))) {
+        if (cluster.isEmpty() ? status == 200 : !cluster.equals(clusterId)) {
             String message = route + " does not serve the cluster " + clusterId;
-            error = new UnavailableException(message, "WRONG_CLUSTER", Duration.ZERO);
-        }
-        boolean fromGateway = status == 200 || !body.object("error").string("code").isEmpty();
-        if (!fromGateway || error != null && breaksGateway(attempt.method, error)) {
-            attempt.onBroken(error);
-        } else {
-            failover.onResponse(attempt.gateway);
-            attempt.finish(new Result(body, attempt.sent, error, false));
-        }
-    }
-
-    void onFailure(long id, MortiseException error) {
-        Attempt attempt = attempts.get(id);
-        if (attempt == null) {
+            onDisconnected(connectionId, true, new UnavailableException(message, "WRONG_CLUSTER", Duration.ZERO));
             return;
         }
-        if (error instanceof UnavailableException) {
-            attempt.onBroken(error);
-        } else { // the request was not sent, for example because it had no credential
-            attempt.finish(Result.failure(error));
+        connection.responses++;
+        Attempt attempt = connection.attempts.get(id);
+        if (attempt != null) {
+            MortiseException error = status == 200 ? null : Result.rejection(route, status, body);
+            boolean broken = error != null && Result.breaksGateway(attempt.method, error);
+            if (broken && connection.attempts.size() == 1) {
+                connection.close(); // through a load balancer, the next connection may reach another server
+            }
+            attempt.finish(new Result(body, attempt.sent, error, broken, false));
         }
     }
 
-    private static MortiseException rejection(Route route, int status, Json error) {
-        String message = error.string("message");
-        String reason = error.string("reason");
-        Duration retryAfter = Duration.ofMillis(Math.min(error.number("retry_after_ms"), 86_400_000));
-        if (error.string("code").isEmpty()) {
-            return new UnavailableException(route + " is not a gateway's HTTP port: status " + status);
-        } else if (status == 401 || status == 403) {
-            return new DeniedException(message, reason);
-        } else if (status == 429) {
-            return new QuotaException(message, reason, retryAfter);
-        } else if (status >= 499 && status != 501 || Set.of("CALL_SUPERSEDED", "WRONG_CLUSTER").contains(reason)) {
-            return new UnavailableException(message, reason, retryAfter);
-        } else if (error.string("code").equals("INVALID_ARGUMENT")) {
-            return new InvalidRequestException(message, reason);
+    void onRefused(long connectionId, int status, Json body) {
+        end(connectionId, attempt -> {
+            MortiseException error = Result.rejection(attempt.gateway.route, status, body);
+            boolean broken = Result.isTransient(error) || Result.breaksGateway(attempt.method, error);
+            attempt.finish(new Result(body, attempt.sent, error, broken, true));
+        });
+    }
+
+    void onDisconnected(long connectionId, boolean upgraded, MortiseException error) {
+        boolean broken = error instanceof UnavailableException; // and not, for example, a missing credential
+        end(connectionId, attempt -> attempt.finish(new Result(null, attempt.sent, error, broken, !upgraded)));
+    }
+
+    void onUnsent(long connectionId, long id, MortiseException error) {
+        Connection connection = connections.get(connectionId);
+        Attempt attempt = connection == null ? null : connection.attempts.get(id);
+        if (attempt != null) {
+            attempt.finish(new Result(null, attempt.sent, error, false, true));
         }
-        return new MortiseException(message, reason, retryAfter);
     }
 
-    private static boolean isPushback(MortiseException error) {
-        return error instanceof QuotaException && !error.retryAfter().isZero() || error.reason().equals("OVERLOADED");
+    /** Closes a connection unless it is closed, and applies an action that ends each of its attempts. */
+    private void end(long connectionId, Consumer<Attempt> action) {
+        Connection connection = connections.get(connectionId);
+        if (connection == null) {
+            return;
+        }
+        connection.close();
+        for (Attempt attempt : List.copyOf(connection.attempts.values())) {
+            if (attempt.pending()) { // the callback of an earlier one may have aborted it
+                action.accept(attempt);
+            }
+        }
     }
 
-    private static boolean isTransient(MortiseException error) {
-        return error instanceof UnavailableException || isPushback(error);
+    /** Closes all connections, and forgets their attempts without their callbacks. */
+    void disconnect() {
+        List.copyOf(connections.keySet()).forEach(id -> end(id, Attempt::remove));
     }
 
-    /** Applies H11. An Extend counts as a call, because it fails where a KeepAlive would only omit a tag. */
-    private static boolean breaksGateway(String method, MortiseException error) {
-        return switch (method) {
-            case "OpenSession" -> isTransient(error);
-            case "KeepAlive" -> !isPushback(error);
-            default -> Set.of("WRONG_CLUSTER", "SHUTTING_DOWN").contains(error.reason());
-        };
+    /** Forgets all calls and attempts, without their callbacks. */
+    void reset() {
+        disconnect();
+        calls.clear();
+        flow = new FlowControl(loop);
     }
 
-    private static long waitOf(Map<String, Object> body) {
+    static long waitOf(Map<String, Object> body) {
         return (Long) body.getOrDefault("wait_ms", 0L) * MILLISECOND;
     }
 
+    static boolean blocks(Map<String, Object> body) {
+        return waitOf(body) > MILLISECOND;
+    }
+
     /** Sends one request. */
-    Attempt attempt(Gateway gateway, Use use, String method, Map<String, Object> body, Consumer<Result> done) {
-        connections.discardIdle(failover.preferred, timing.timeout());
-        Attempt attempt = new Attempt(connections.take(gateway, use), method, done);
-        attempt.harmless = !body.containsKey("version") && !"fast".equals(body.get("tier"));
-        attempts.put(attempt.id, attempt);
+    Attempt attempt(Gateway gateway, String method, Map<String, Object> body, boolean failFast, Consumer<Result> done) {
+        Connection connection = connectionTo(gateway);
+        Attempt attempt = new Attempt(connection, method, blocks(body), done);
+        connection.attempts.put(attempt.id, attempt);
+        connection.idleTimer.stop();
         long waitEnd = loop.now + waitOf(body);
         attempt.lookUpTimer.set(waitEnd + timing.step());
         attempt.timer.set(waitEnd + (method.equals("OpenSession") ? 2 : 1) * timing.timeout());
-        loop.effects.add(new Effect.Send(attempt.id, gateway.route, attempt.pool.id, method, body, clusterId));
+        loop.effects.add(new Effect.Send(connection.id, attempt.id, gateway.route, method, body, failFast, clusterId));
         return attempt;
     }
 
-    /**
-     * Sends a request, and retries transient failures up to a time. The body is computed for each attempt, and may
-     * throw a MortiseException to end the call. The callback runs from a later event or timer.
-     */
-    Call call(String method, Supplier<Map<String, Object>> body, long until, Consumer<Result> done) {
-        Call call = new Call(method, body, until, done);
+    private Connection connectionTo(Gateway gateway) {
+        for (Connection connection : connections.values()) {
+            if (connection.gateway == gateway) {
+                if (!connection.attempts.isEmpty() || loop.now < connection.idleUntil) {
+                    return connection;
+                }
+                connection.close(); // after a pause, the timer of a request can run before the idle timer
+                break;
+            }
+        }
+        Connection connection = new Connection(gateway);
+        connections.put(connection.id, connection);
+        return connection;
+    }
+
+    /** Starts a call, which retries transient failures up to a time. The callback runs from a later event or timer. */
+    Call call(String method, Call.Source source, long until, Consumer<Result> done) {
+        Call call = new Call(this, method, source, until, done);
         calls.add(call);
-        call.timer.set(loop.now);
         return call;
+    }
+
+    /** The connection to a gateway. It closes once it has been idle for the timeout, because it may then be dead. */
+    final class Connection {
+        final Gateway gateway;
+
+        private final long id = loop.nextId();
+        private final Map<Long, Attempt> attempts = new LinkedHashMap<>(); // by ID
+        private final Loop.Timer idleTimer = loop.new Timer(this::close);
+        private long idleUntil;
+        private long responses;
+
+        private Connection(Gateway gateway) {
+            this.gateway = gateway;
+        }
+
+        private boolean open() {
+            return connections.containsKey(id);
+        }
+
+        private void close() {
+            loop.effects.add(new Effect.Disconnect(id));
+            connections.remove(id);
+            idleTimer.stop();
+        }
     }
 
     final class Attempt {
         final long sent = loop.now; // H2
         final Gateway gateway;
+        final boolean blocks;
 
-        private final Connections.Pool pool;
+        private final Connection connection;
+        private final long earlierResponses;
         private final String method;
         private final long id = loop.nextId();
-        private final Loop.Timer timer = loop.new Timer(this::onTimeout);
+        private final Loop.Timer timer = loop.new Timer(this::onTimer);
         private final Loop.Timer lookUpTimer;
-        private Consumer<Result> done;
-        private boolean harmless; // it is neither a watch nor of the fast tier, which no Cancel ends
+        private final Consumer<Result> done;
 
-        private Attempt(Connections.Pool pool, String method, Consumer<Result> done) {
-            this.pool = pool;
+        private Attempt(Connection connection, String method, boolean blocks, Consumer<Result> done) {
+            this.connection = connection;
             this.method = method;
+            this.blocks = blocks;
             this.done = done;
-            gateway = pool.gateway;
+            gateway = connection.gateway;
+            earlierResponses = connection.responses;
             lookUpTimer = loop.new Timer(() -> lookUp(gateway.route.endpoint()));
         }
 
         boolean pending() {
-            return attempts.containsKey(id);
+            return connection.attempts.containsKey(id);
         }
 
-        private void onBroken(MortiseException error) {
-            failover.onBroken(gateway);
-            connections.reconnect(gateway);
-            lookUp(gateway.route.endpoint());
-            finish(new Result(null, sent, error, true));
-        }
-
-        private void onTimeout() {
-            loop.effects.add(new Effect.Abort(id));
-            failover.onTimeout(gateway, sent);
-            connections.reconnect(gateway);
-            finish(Result.failure(new UnavailableException(method + " at " + gateway.route + " timed out")));
-        }
-
-        /** Ends the attempt without its callback. A harmless one may finish, which saves its connection (H12). */
+        /** Ends the attempt without its callback. */
         void abort() {
-            done = result -> {};
-            if (!harmless && pending()) {
-                loop.effects.add(new Effect.Abort(id));
-                finish(null);
+            if (pending() && connection.open()) {
+                loop.effects.add(new Effect.Abort(connection.id, id));
+            }
+            remove();
+        }
+
+        private void onTimer() {
+            if (connection.responses == earlierResponses) {
+                end(connection.id, Attempt::timeOut);
+            } else {
+                timeOut();
             }
         }
 
+        private void timeOut() {
+            abort();
+            failover.onTimeout(gateway, sent);
+            done.accept(Result.failure(new UnavailableException(method + " at " + gateway.route + " timed out")));
+        }
+
         private void finish(Result result) {
-            attempts.remove(id);
+            remove();
+            if (result.broken()) {
+                failover.onBroken(gateway);
+                lookUp(gateway.route.endpoint());
+            } else if (result.body() != null) {
+                failover.onResponse(gateway);
+            }
+            done.accept(result);
+        }
+
+        private void remove() {
             timer.stop();
             lookUpTimer.stop();
-            pool.release();
-            done.accept(result);
-        }
-    }
-
-    /** A request that is repeated until it has a definite response (H11, H12). */
-    final class Call {
-        /** The earliest time of a hedge. A wait does not count, or a poll that fails in an election would dial. */
-        long hedgeAt = Long.MAX_VALUE;
-        /** The latest attempt that was not a hedge, or null. */
-        Attempt home;
-        /** Whether the latest failure was pushback. */
-        boolean pushback;
-        /** Whether the call fails instead of making a second attempt, or of waiting for a gateway. */
-        boolean singleAttempt;
-        /** Whether the call ends a wait or a hold. */
-        boolean cleanup;
-
-        private final String method;
-        private final Supplier<Map<String, Object>> body;
-        private final long started = loop.now;
-        private final long until;
-        private final Consumer<Result> done;
-        private final Loop.Timer timer = loop.new Timer(this::onDue);
-        private final List<Attempt> inFlight = new ArrayList<>();
-        private int sends;
-        private int retries;
-        private long notBefore; // the end of every retry_after_ms
-        private MortiseException failure; // the latest
-        private final Map<Route, String> failures = new LinkedHashMap<>(); // null for a route that has not failed
-
-        private Call(String method, Supplier<Map<String, Object>> body, long until, Consumer<Result> done) {
-            this.method = method;
-            this.body = body;
-            this.until = until;
-            this.done = done;
-            cleanup = method.equals("Cancel") || method.equals("Release");
-        }
-
-        /** Ends the call without its callback. */
-        void cancel() {
-            calls.remove(this);
-            timer.stop();
-            inFlight.forEach(Attempt::abort);
-        }
-
-        /** Returns the error for running out of time now, which has the outcome at each route that was tried. */
-        MortiseException failure() {
-            if (failure instanceof QuotaException || failure != null && failures.size() == 1) {
-                return failure;
-            }
-            StringJoiner message = new StringJoiner("; ").setEmptyValue(method + " timed out");
-            failures.forEach((via, text) -> message.add(text != null ? text : method + " at " + via + " timed out"));
-            if (failure == null) {
-                return new UnavailableException(message.toString());
-            }
-            MortiseException all = new UnavailableException(message.toString(), failure.reason(), failure.retryAfter());
-            all.initCause(failure);
-            return all;
-        }
-
-        private void dueAt(long time) {
-            timer.set(Math.min(time, until));
-        }
-
-        private void onDue() {
-            if (loop.now >= until || singleAttempt && loop.now > started) {
-                finish(Result.failure(failure()));
-                return;
-            }
-            if (loop.now >= hedgeAt) {
-                warnUnavailable(this::failure);
-            }
-            Gateway gateway = loop.now >= notBefore ? failover.route(this) : null;
-            if (gateway == null) {
-                dueAt(loop.now + Timing.RECHECK_DELAY);
-            } else {
-                send(gateway, gateway != failover.preferred);
+            if (connection.attempts.remove(id) != null && connection.attempts.isEmpty() && connection.open()) {
+                connection.idleUntil = loop.now + timing.timeout();
+                connection.idleTimer.set(connection.idleUntil);
             }
         }
-
-        private void send(Gateway gateway, boolean hedge) {
-            Map<String, Object> fields;
-            try {
-                fields = new HashMap<>(body.get());
-            } catch (MortiseException e) {
-                finish(Result.failure(e));
-                return;
-            }
-            if (hedge && waitOf(fields) > 0) {
-                fields.put("wait_ms", 1L); // the gateway gets no further hedge until it responds
-            }
-            int number = ++sends;
-            failures.putIfAbsent(gateway.route, null);
-            Attempt attempt = attempt(gateway, hedge ? Use.HEDGED_CALL : Use.CALL, method, fields, result -> {
-                if (hedge && result.error() == null) {
-                    failover.prefer(gateway);
-                }
-                onResult(number, gateway.route, result);
-            });
-            if (!hedge) {
-                home = attempt;
-            }
-            inFlight.removeIf(earlier -> !earlier.pending());
-            inFlight.add(attempt);
-            long lateAt = loop.now + waitOf(fields) + Timing.HEDGE_DELAY;
-            hedgeAt = Math.min(hedgeAt, lateAt);
-            dueAt(lateAt);
-        }
-
-        private void onResult(int number, Route via, Result result) {
-            MortiseException error = result.error();
-            if (error == null || !isTransient(error)) {
-                finish(result);
-                return;
-            }
-            failure = error;
-            failures.put(via, error.getMessage());
-            hedgeAt = Math.min(hedgeAt, loop.now + Timing.HEDGE_DELAY);
-            pushback = isPushback(error);
-            notBefore = Math.max(notBefore, loop.now + error.retryAfter().toNanos());
-            if (number == sends) {
-                loop.log(Level.DEBUG, "retrying " + method + ": " + error.getMessage());
-                dueAt(notBefore + Timing.backoff(retries++, loop.random));
-            }
-        }
-
-        private void finish(Result result) {
-            cancel();
-            done.accept(result);
-        }
-    }
-
-    /** Forgets all calls and attempts, without their callbacks. */
-    void reset() {
-        attempts.keySet().forEach(id -> loop.effects.add(new Effect.Abort(id)));
-        attempts.clear();
-        calls.clear();
-        connections.reset();
     }
 }

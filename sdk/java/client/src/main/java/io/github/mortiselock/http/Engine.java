@@ -9,7 +9,6 @@ import java.lang.ref.WeakReference;
 import java.security.SecureRandom;
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
-import java.util.concurrent.Executor;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.SynchronousQueue;
 import java.util.concurrent.ThreadPoolExecutor;
@@ -39,13 +38,13 @@ public final class Engine {
     private final Condition timerChanged = lock.newCondition();
     private final Condition settled = lock.newCondition();
     private final Clock clock = new Clock();
-    private final Executor pool = new ThreadPoolExecutor(
+    private final ThreadPoolExecutor pool = new ThreadPoolExecutor(
             0, Integer.MAX_VALUE, 5, TimeUnit.SECONDS, new SynchronousQueue<>(), task -> thread("mortise-io", task));
     private final Dispatcher listeners = new Dispatcher(pool);
-    /** It is separate, so that a renewal does not wait while thousands of listeners start. */
-    private final Dispatcher requests = new Dispatcher(pool);
+    /** It is separate, so that a dial does not wait while thousands of listeners start. */
+    private final Dispatcher networkTasks = new Dispatcher(pool);
     /** Log handlers block each other, so more than one thread would not help. */
-    private final Executor logger = new ThreadPoolExecutor(
+    private final ThreadPoolExecutor logger = new ThreadPoolExecutor(
             0, 1, 5, TimeUnit.SECONDS, new LinkedBlockingQueue<>(), task -> thread("mortise-log", task));
 
     private final ReferenceQueue<Object> unreachable = new ReferenceQueue<>();
@@ -61,7 +60,7 @@ public final class Engine {
     /** Creates an engine. The token supplier may be null. */
     public Engine(Core.Config config, Tls tls, Supplier<String> token) {
         core = new Core(config, new SecureRandom());
-        network = new Network(this, requests, config.routes(), tls, token);
+        network = new Network(this, networkTasks, config.routes(), tls, token);
     }
 
     /** Returns a daemon thread that inherits no thread-local values. */
@@ -142,10 +141,12 @@ public final class Engine {
             for (Effect effect; (effect = core.effects().peek()) != null; core.effects().remove()) {
                 perform(effect);
             }
-            requests.resume();
+            networkTasks.resume();
             listeners.resume();
             if (core.finished()) {
-                network.close();
+                // Idle threads end at once. The executors stay usable, because a closed client still answers calls.
+                pool.setKeepAliveTime(1, TimeUnit.NANOSECONDS);
+                logger.setKeepAliveTime(1, TimeUnit.NANOSECONDS);
             }
         } catch (OutOfMemoryError e) {
             // The process is out of threads or memory. The effect stays pending, and the timer thread retries it.
@@ -162,11 +163,9 @@ public final class Engine {
         if (effect instanceof Effect.Send send) {
             network.send(send);
         } else if (effect instanceof Effect.Abort abort) {
-            network.abort(abort.id());
-        } else if (effect instanceof Effect.Reconnect reconnect) {
-            network.reconnect(reconnect.pool());
+            network.abort(abort);
         } else if (effect instanceof Effect.Disconnect disconnect) {
-            network.disconnect(disconnect.pool());
+            network.disconnect(disconnect.connection());
         } else if (effect instanceof Effect.LookUp lookUp) {
             network.lookUp(lookUp.endpoint());
         } else if (effect instanceof Effect.Log log) {

@@ -1,50 +1,46 @@
 package io.github.mortiselock.http;
 
-import static java.nio.charset.StandardCharsets.UTF_8;
-
 import io.github.mortiselock.DeniedException;
+import io.github.mortiselock.InvalidRequestException;
 import io.github.mortiselock.MortiseException;
 import io.github.mortiselock.UnavailableException;
+import io.github.mortiselock.core.Core;
 import io.github.mortiselock.core.Effect;
 import io.github.mortiselock.core.Json;
 import io.github.mortiselock.core.Route;
+import java.io.IOException;
+import java.net.Proxy;
+import java.net.Socket;
 import java.net.URI;
-import java.net.URLEncoder;
 import java.net.UnknownHostException;
+import java.util.ArrayList;
+import java.util.HashMap;
+import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
-import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Executor;
-import java.util.concurrent.TimeUnit;
+import java.util.concurrent.Semaphore;
+import java.util.function.Consumer;
 import java.util.function.Supplier;
-import java.util.stream.Collectors;
 import java.util.stream.Stream;
-import org.apache.hc.core5.http.ContentType;
 import org.apache.hc.core5.http.Header;
-import org.apache.hc.core5.http.HttpRequest;
+import org.apache.hc.core5.http.HttpException;
 import org.apache.hc.core5.http.HttpResponse;
-import org.apache.hc.core5.http.Message;
-import org.apache.hc.core5.http.message.BasicHttpRequest;
-import org.apache.hc.core5.http.nio.AsyncEntityProducer;
-import org.apache.hc.core5.http.nio.AsyncRequestProducer;
-import org.apache.hc.core5.http.nio.entity.BasicAsyncEntityProducer;
-import org.apache.hc.core5.http.nio.support.BasicRequestProducer;
+import org.java_websocket.exceptions.InvalidDataException;
 
-/** Performs the core's requests. Its methods do not block. */
+/** Performs the core's requests. Call it with the engine's lock. Its methods do not block. */
 final class Network {
+    private static final String PATH = "/v1/socket";
     private static final String CLUSTER_HEADER = "Mortise-Cluster-Id";
     private static final int MAX_QUOTED_CHARS = 200;
-    private static final long MIN_POOL_AGE = TimeUnit.SECONDS.toNanos(2);
 
     private final Engine engine;
     private final Executor executor;
     private final Tls tls;
     private final Supplier<String> token;
     private final Resolver resolver;
-    private final Map<Long, Pool> pools = new ConcurrentHashMap<>();
-    private final Map<Long, CompletableFuture<?>> responses = new ConcurrentHashMap<>(); // pending, by ID
+    private final Map<Long, Connection> connections = new HashMap<>();
 
     Network(Engine engine, Executor executor, List<Route> routes, Tls tls, Supplier<String> token) {
         this.engine = engine;
@@ -54,51 +50,23 @@ final class Network {
         resolver = new Resolver(engine, executor, routes);
     }
 
+    /** Queues a request. It can be repeated after an OutOfMemoryError. */
     void send(Effect.Send send) {
         resolver.start();
-        Pool pool = pools.computeIfAbsent(send.pool(), id -> new Pool(send.route(), resolver, tls, executor));
-        CompletableFuture<Message<HttpResponse, String>> response = pool.newResponse();
-        responses.put(send.id(), response);
-        response.whenComplete((message, error) -> {
-            if (error == null) {
-                report(send, message);
-            } else if (!response.isCancelled()) {
-                fail(send, error);
-            }
-            responses.remove(send.id(), response);
-        });
-        try {
-            executor.execute(() -> {
-                try {
-                    pool.send(request(send), response);
-                } catch (UnknownHostException | RuntimeException | Error e) {
-                    response.completeExceptionally(e);
-                }
-            });
-        } catch (OutOfMemoryError e) {
-            response.cancel(false); // the engine repeats the effect
-            throw e;
-        }
+        connections.computeIfAbsent(send.connection(), id -> new Connection(send)).send(send);
     }
 
-    void abort(long id) {
-        CompletableFuture<?> response = responses.get(id);
-        if (response != null) {
-            executor.execute(() -> response.cancel(false));
-            responses.remove(id);
-        }
+    void abort(Effect.Abort abort) {
+        Connection connection = connections.get(abort.connection());
+        connection.outbox.abort(abort.id());
+        connection.wakeUps.release();
     }
 
-    /**
-     * Replaces a pool, because its thread may have stopped, as it does after an OutOfMemoryError. A young pool only
-     * replaces its connections, so that a burst of failures does not start a thread for each.
-     */
-    void reconnect(long id) {
-        Pool pool = pools.get(id);
-        if (pool != null && System.nanoTime() - pool.created < MIN_POOL_AGE) {
-            pool.reconnect();
-        } else {
-            disconnect(id);
+    void disconnect(long id) {
+        Connection connection = connections.get(id);
+        if (connection != null) {
+            connection.close();
+            connections.remove(id);
         }
     }
 
@@ -106,40 +74,138 @@ final class Network {
         resolver.refresh(endpoint);
     }
 
-    void close() {
-        responses.keySet().forEach(this::abort);
-        pools.keySet().forEach(this::disconnect);
+    /**
+     * One thread dials and then reads, and a second one writes. Neither has a timeout, because the core closes a
+     * connection that is silent or idle. The core also closes it after either thread has reported a failure.
+     */
+    private final class Connection {
+        private final long id;
+        private final Route route;
+        private final String expectedCluster;
+        private final Socket socket = new Socket(Proxy.NO_PROXY);
+        private final Outbox outbox = new Outbox();
+        private final Semaphore wakeUps = new Semaphore(0); // of the writer
+        private final Runnable reportFailure = this::reportFailure; // a full heap has no room to create it
+        private boolean started;
+        private volatile boolean upgraded;
+        private volatile Throwable failure;
+
+        Connection(Effect.Send first) {
+            id = first.connection();
+            route = first.route();
+            expectedCluster = first.clusterId();
+        }
+
+        void send(Effect.Send send) {
+            if (!started) {
+                executor.execute(this::run);
+                started = true;
+            }
+            outbox.add(send);
+            wakeUps.release();
+        }
+
+        /** Closes the TCP connection without a close frame or a TLS alert, because writing either could block. */
+        void close() {
+            try {
+                socket.close();
+            } catch (IOException e) {
+                // The descriptor is freed nevertheless.
+            }
+            wakeUps.release();
+        }
+
+        private void run() {
+            try {
+                dialAndRead();
+            } catch (Throwable e) {
+                failure = e;
+                Faults.persist(reportFailure);
+            }
+        }
+
+        private void dialAndRead() throws IOException, HttpException, InvalidDataException {
+            Map<String, String> headers = headers();
+            WebSocket webSocket = new WebSocket(socket, resolver.addressOf(route), route.endpoint(), tls);
+            HttpResponse response = webSocket.upgrade(route.endpoint().getRawPath() + PATH, headers);
+            Header header = response.getFirstHeader(CLUSTER_HEADER);
+            String cluster = header == null ? "" : header.getValue();
+            if (response.getCode() != WebSocket.UPGRADED) {
+                reportRefusal(response.getCode(), cluster, webSocket.readBody(response));
+                return;
+            }
+            upgraded = true;
+            executor.execute(() -> write(webSocket));
+            while (true) {
+                List<Json> replies = new ArrayList<>();
+                webSocket.read().forEach(message -> replies.addAll(Json.parseList(message)));
+                report(core -> replies.forEach(reply -> core.onResponse(
+                        id, reply.number("id"), (int) reply.number("status"), cluster, reply.object("body"))));
+            }
+        }
+
+        private Map<String, String> headers() {
+            Map<String, String> headers = new LinkedHashMap<>();
+            headers.put("Host", route.endpoint().getRawAuthority());
+            headers.put("User-Agent", "mortise-java");
+            headers.put("Accept-Encoding", "identity");
+            if (!expectedCluster.isEmpty()) {
+                headers.put(CLUSTER_HEADER, expectedCluster);
+            }
+            if (token != null) {
+                headers.put("Authorization", "Bearer " + bearerToken()); // H14
+            }
+            return headers;
+        }
+
+        private void write(WebSocket webSocket) {
+            try {
+                while (!socket.isClosed()) {
+                    byte[] message = outbox.take(this::reportTooLarge);
+                    if (message != null) {
+                        webSocket.write(message);
+                    } else {
+                        wakeUps.acquire();
+                        wakeUps.drainPermits();
+                    }
+                }
+            } catch (Throwable e) {
+                failure = e;
+                Faults.persist(reportFailure);
+            }
+        }
+
+        private void reportTooLarge(long request) {
+            String message = "the request exceeds 1 MiB; use a shorter name or value";
+            report(core -> core.onUnsent(id, request, new InvalidRequestException(message, "")));
+        }
+
+        private void reportRefusal(int status, String cluster, String text) {
+            Json body = gatewayError(cluster, text);
+            if (body == null || status < 400) {
+                String start = text.substring(0, Math.min(text.length(), MAX_QUOTED_CHARS));
+                throw new UnavailableException("the response from " + route + " is not a gateway's: status " + status
+                        + ": " + start.replaceAll("\\p{Cntrl}+", " ").strip()
+                        + " (a proxy must pass the WebSocket upgrade of " + PATH + " to a gateway's HTTP port)");
+            }
+            report(core -> core.onRefused(id, status, body));
+        }
+
+        private void reportFailure() {
+            Throwable cause = failure;
+            MortiseException error = cause instanceof MortiseException known
+                    ? known
+                    : new UnavailableException("the connection to " + route + " failed: " + explain(cause));
+            if (error != cause) {
+                error.initCause(cause);
+            }
+            engine.run(core -> core.onDisconnected(id, upgraded, error));
+        }
     }
 
-    void disconnect(long id) {
-        Pool pool = pools.remove(id);
-        if (pool != null) {
-            pool.close();
-        }
-    }
-
-    private AsyncRequestProducer request(Effect.Send send) {
-        URI endpoint = send.route().endpoint();
-        String path = endpoint.getRawPath() + "/v1/LockService/" + send.method();
-        AsyncEntityProducer body = null;
-        if (send.method().equals("Describe") || send.method().equals("List")) {
-            path += send.body().entrySet().stream()
-                    .map(field -> field.getKey() + "=" + URLEncoder.encode(field.getValue().toString(), UTF_8))
-                    .collect(Collectors.joining("&", "?", ""));
-        } else {
-            body = new BasicAsyncEntityProducer(Json.encode(send.body()).getBytes(UTF_8), ContentType.APPLICATION_JSON);
-        }
-        HttpRequest request = new BasicHttpRequest(body == null ? "GET" : "POST", null, null, path);
-        request.addHeader("Host", endpoint.getRawAuthority());
-        request.addHeader("User-Agent", "mortise-java");
-        request.addHeader("Accept-Encoding", "identity");
-        if (!send.clusterId().isEmpty()) {
-            request.addHeader(CLUSTER_HEADER, send.clusterId());
-        }
-        if (token != null) {
-            request.addHeader("Authorization", "Bearer " + bearerToken()); // H14
-        }
-        return new BasicRequestProducer(request, body);
+    /** Applies an input even if the heap is full for a while. The core ignores what it has seen before. */
+    private void report(Consumer<Core> input) {
+        Faults.persist(() -> engine.run(input));
     }
 
     private String bearerToken() {
@@ -155,42 +221,17 @@ final class Network {
         return value;
     }
 
-    private void report(Effect.Send send, Message<HttpResponse, String> response) {
-        int status = response.getHead().getCode();
-        String text = Objects.requireNonNullElse(response.getBody(), "");
-        Header header = response.getHead().getFirstHeader(CLUSTER_HEADER);
-        String cluster = header == null ? "" : header.getValue();
-        Json json = gatewayBody(status, cluster, text);
-        if (json != null) {
-            engine.run(core -> core.onResponse(send.id(), status, cluster, json));
-            return;
-        }
-        String start = text.substring(0, Math.min(text.length(), MAX_QUOTED_CHARS)).replaceAll("\\p{Cntrl}+", " ");
-        fail(send, new UnavailableException(
-                "the response from " + send.route() + " is not a gateway's: status " + status + ": " + start.strip()));
-    }
-
     /** Parses a body, or returns null if it is not from a gateway, such as the error page of a proxy. */
-    private static Json gatewayBody(int status, String cluster, String text) {
+    private static Json gatewayError(String cluster, String text) {
         try {
             Json json = Json.parse(text);
             Json error = json.object("error");
             // The JSON errors of some proxies have a code too, but neither a reason nor a cluster ID.
             boolean marked = !cluster.isEmpty() || !error.string("reason").isEmpty();
-            return marked && (status == 200 || !error.string("code").isEmpty()) ? json : null;
+            return marked && !error.string("code").isEmpty() ? json : null;
         } catch (IllegalArgumentException e) {
             return null;
         }
-    }
-
-    private void fail(Effect.Send send, Throwable cause) {
-        MortiseException failure = cause instanceof MortiseException known
-                ? known
-                : new UnavailableException(send.method() + " at " + send.route() + ": " + explain(cause));
-        if (failure != cause) {
-            failure.initCause(cause);
-        }
-        engine.run(core -> core.onFailure(send.id(), failure));
     }
 
     /** Describes a failure by its root cause too, because the outer exception often omits it. */

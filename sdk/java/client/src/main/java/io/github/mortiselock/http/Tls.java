@@ -9,6 +9,7 @@ import java.io.IOException;
 import java.io.InputStream;
 import java.lang.System.Logger.Level;
 import java.math.BigInteger;
+import java.net.Socket;
 import java.nio.file.Path;
 import java.security.GeneralSecurityException;
 import java.security.KeyFactory;
@@ -27,12 +28,10 @@ import javax.net.ssl.KeyManager;
 import javax.net.ssl.KeyManagerFactory;
 import javax.net.ssl.SNIHostName;
 import javax.net.ssl.SSLContext;
-import javax.net.ssl.SSLEngine;
 import javax.net.ssl.SSLParameters;
+import javax.net.ssl.SSLSocket;
 import javax.net.ssl.TrustManager;
 import javax.net.ssl.TrustManagerFactory;
-import org.apache.hc.core5.http.nio.ssl.TlsStrategy;
-import org.apache.hc.core5.net.NamedEndpoint;
 
 /** The TLS settings of a client. Its PEM files are read again for every new connection. It is thread-safe. */
 public final class Tls {
@@ -160,21 +159,18 @@ public final class Tls {
         return out.toByteArray();
     }
 
-    /** Returns the strategy that starts TLS on a new connection, with the current files. */
-    TlsStrategy strategy() {
-        return (session, host, localAddress, remoteAddress, attachment, timeout) -> {
-            session.startTls(current(), host, null, Tls::setHostName, null, timeout);
-            return true;
-        };
-    }
-
-    /** Sends the host's name and verifies the certificate against it, also on a route by address. */
-    private static void setHostName(NamedEndpoint host, SSLEngine engine) {
-        SSLParameters parameters = engine.getSSLParameters();
+    /** Starts TLS with the current files. It sends and verifies the host of a URL, also on a route by address. */
+    Socket wrap(Socket socket, String host) throws IOException {
+        // Certificates and SNI have neither the brackets of an IPv6 address nor a trailing dot.
+        String name = host.replaceAll("^\\[|[\\].]$", "");
+        SSLSocket secure = (SSLSocket) current().getSocketFactory().createSocket(socket, name, socket.getPort(), true);
+        SSLParameters parameters = secure.getSSLParameters();
         parameters.setEndpointIdentificationAlgorithm("HTTPS");
-        if (!host.getHostName().matches("[0-9.]+|.*:.*")) { // the JDK would omit a name without a dot
-            parameters.setServerNames(List.of(new SNIHostName(host.getHostName())));
+        if (!name.matches("[0-9.]+|.*:.*")) { // the JDK would omit a name without a dot
+            parameters.setServerNames(List.of(new SNIHostName(name)));
         }
-        engine.setSSLParameters(parameters);
+        secure.setSSLParameters(parameters);
+        secure.startHandshake();
+        return secure;
     }
 }

@@ -1,2 +1,2 @@
-/** The clock, threads and HTTP connections that run the client's state machine. It is not part of the API. */
+/** The clock, threads and connections that run the client's state machine. It is not part of the API. */
 package io.github.mortiselock.http;

@@ -2,12 +2,11 @@ package io.github.mortiselock.core;
 
 import static io.github.mortiselock.core.Loop.MILLISECOND;
 import static org.junit.jupiter.api.Assertions.assertEquals;
-import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import io.github.mortiselock.UnavailableException;
 import io.github.mortiselock.core.Effect.Send;
 import java.util.HashSet;
 import java.util.List;
-import java.util.Map;
 import java.util.Set;
 import java.util.function.Predicate;
 import org.junit.jupiter.api.BeforeEach;
@@ -15,8 +14,6 @@ import org.junit.jupiter.api.Test;
 
 /** Releases and cancels during an outage of their shard, while another hold keeps the session open (H9). */
 class CleanupTest extends CoreHarness {
-    private List<Object> orphans = List.of();
-
     @BeforeEach
     void keepTheSessionOpen() {
         lock("kept", "a");
@@ -30,8 +27,7 @@ class CleanupTest extends CoreHarness {
             while (!sent.isEmpty()) {
                 Send send = sent.remove(0);
                 if (send.method().equals("KeepAlive")) {
-                    var body = Map.of("lease_for_ms", 10_000, "renewed_tags", List.of("a"), "orphans", orphans);
-                    respond(send, 200, Json.encode(body));
+                    confirm(send, "a");
                 } else if (reachable.test(send.body().get("name"))) {
                     ended.add(send.body().get("name"));
                     respond(send, 200, "{}");
@@ -57,21 +53,18 @@ class CleanupTest extends CoreHarness {
     }
 
     @Test
-    void repeatedCancelsAreBounded() {
+    void cancelsDoNotAccumulate() {
         abandon(1100);
-        assertEquals(1100, count("Cancel"));
-        sent.clear();
-        runUntil(3000);
-        assertEquals(8, count("Cancel"));
+        assertEquals(List.of(3L, 2L), List.of(count("Acquire"), count("Cancel")), "they share five slots");
         serveUntil(40_000, name -> false);
-        assertEquals(1024 + 8, serveUntil(55_000, name -> true).size());
+        assertEquals(3, serveUntil(55_000, name -> true).size());
     }
 
     @Test
-    void cancelOfAReportedOrphanOvertakesThoseOfAnUnavailableShard() {
-        abandon(100);
-        serveUntil(4000, name -> false);
-        orphans = List.of(Map.of("name", "job99", "seq", 101));
-        assertTrue(serveUntil(15_000, "job99"::equals).contains("job99"));
+    void acquireWhoseHandshakeFailedNeedsNoCancel() {
+        Core.Operation acquire = start("job");
+        core.onDisconnected(take("Acquire").connection(), false, new UnavailableException("connection refused"));
+        acquire.withdraw();
+        assertEquals(Set.of(), serveUntil(5000, name -> true));
     }
 }

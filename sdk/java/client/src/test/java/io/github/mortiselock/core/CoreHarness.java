@@ -4,6 +4,7 @@ import static io.github.mortiselock.core.Loop.MILLISECOND;
 import static io.github.mortiselock.core.Loop.SECOND;
 
 import io.github.mortiselock.MortiseException;
+import io.github.mortiselock.UnavailableException;
 import io.github.mortiselock.core.Effect.Send;
 import java.net.URI;
 import java.util.ArrayList;
@@ -21,6 +22,7 @@ abstract class CoreHarness {
 
     Core core = newCore(List.of(A, B), 10 * SECOND);
     final Map<Long, Long> sentAt = new HashMap<>(); // by ID
+    final Map<Long, Failover.Gateway> gateways = new HashMap<>(); // by connection
     final List<Send> sent = new ArrayList<>();
     final List<Effect> others = new ArrayList<>();
     long now;
@@ -37,14 +39,14 @@ abstract class CoreHarness {
                 .toList();
     }
 
-    /** Returns the position in the ring of the gateway whose connections a request uses. */
+    /** Returns the position in the ring of the gateway to which a request went. */
     int gateway(Send send) {
-        var pool = core.transport.connections.pools.stream().filter(p -> p.id == send.pool()).findFirst().orElseThrow();
-        return core.transport.failover.ring.indexOf(pool.gateway);
+        return core.transport.failover.ring.indexOf(gateways.get(send.connection()));
     }
 
     void step() {
         core.advance(now);
+        core.transport.connections.forEach((id, connection) -> gateways.put(id, connection.gateway));
         for (Effect effect; (effect = core.effects().poll()) != null; ) {
             if (effect instanceof Send send) {
                 sent.add(send);
@@ -76,7 +78,12 @@ abstract class CoreHarness {
     }
 
     void respond(Send send, int status, String body) {
-        core.onResponse(send.id(), status, "cluster", Json.parse(body.replace('\'', '"')));
+        core.onResponse(send.connection(), send.id(), status, "cluster", Json.parse(body.replace('\'', '"')));
+        step();
+    }
+
+    void reset(Send send) {
+        core.onDisconnected(send.connection(), true, new UnavailableException("connection reset"));
         step();
     }
 

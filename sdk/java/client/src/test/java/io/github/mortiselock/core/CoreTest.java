@@ -84,7 +84,7 @@ class CoreTest extends CoreHarness {
         runUntil(3100);
         Send first = take("Acquire");
         Send second = take("Acquire");
-        assertEquals(List.of(B, first.body()), List.of(second.route(), second.body()));
+        assertEquals(List.of(B, numbers(first)), List.of(second.route(), numbers(second)));
         respond(first, 200, GRANT);
         reject(second, 400, "HOLD_ENDED");
         assertTrue(hold.remaining() > 0 && sent.isEmpty());
@@ -271,16 +271,34 @@ class CoreTest extends CoreHarness {
     }
 
     @Test
-    void lostHoldsOfOneTagAreReleasedOneAtATime() {
-        List.of("a1", "a2", "b3", "b4").forEach(name -> lock(name, name.substring(0, 1)));
+    void lostHoldsAreReleasedWithinTheWindow() {
+        LongStream.range(0, 20).forEach(i -> lock("job" + i, "a"));
         runUntil(9700);
-        assertEquals(2, count("Release"));
-        Send first = take("Release");
-        respond(take("Release"), 200, "{}");
-        assertEquals("b4", take("Release").body().get("name"));
-        assertEquals(0, count("Release"));
-        respond(first, 200, "{}");
-        assertEquals("a2", take("Release").body().get("name"));
+        assertEquals(4, count("Release"));
+    }
+
+    @Test
+    void queuedAcquiresMoveToANewSessionWithoutBeingSent() {
+        LongStream.range(0, 10).forEach(i -> start("job" + i));
+        Send first = take("Acquire");
+        sent.clear();
+        reject(first, 400, "SESSION_ENDED");
+        assertEquals(0, count("Acquire"));
+        respond(take("OpenSession"), 200, "{'session_id':'next'}");
+        assertEquals("next", take("Acquire").body().get("session_id"));
+        assertNull(failure);
+    }
+
+    @Test
+    void queuedCallerLearnsOfTheOverloadAndKeepsTheSessionOpen() {
+        LongStream.range(0, 4).forEach(i -> start("job" + i));
+        while (!sent.isEmpty()) {
+            respond(take("Acquire"), 429, "{'error':{'code':'X','reason':'OVERLOADED','retry_after_ms':30000}}");
+        }
+        core.acquire(new Request("job", Map.of(), 0, SECOND, 0, Core.FOREVER, 0, false), h -> {}, e -> failure = e);
+        runUntil(31_000);
+        assertEquals("OVERLOADED", failure.reason());
+        assertEquals(List.of(4L, 0L), List.of(count("Acquire"), count("OpenSession")));
     }
 
     @Test
@@ -294,7 +312,7 @@ class CoreTest extends CoreHarness {
         List<Long> unknown = LongStream.range(100, 120).boxed().toList();
         var orphans = Stream.concat(Stream.of(1L, 2L, 3L), unknown.stream()).map(s -> Map.of("name", "x", "seq", s));
         respond(keepAlive, 200, Json.encode(Map.of("orphans", orphans.toList())));
-        assertEquals(8, count("Cancel"));
+        assertEquals(4 + 3, count("Cancel"), "the base of the window, and three credits");
         List<Object> cancelled = new ArrayList<>();
         while (count("Cancel") > 0) {
             Send cancel = take("Cancel");

@@ -7,7 +7,6 @@ import static org.junit.jupiter.api.Assertions.assertNotEquals;
 import static org.junit.jupiter.api.Assertions.assertNull;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
-import io.github.mortiselock.UnavailableException;
 import io.github.mortiselock.core.Effect.Send;
 import java.util.List;
 import java.util.Map;
@@ -15,24 +14,53 @@ import org.junit.jupiter.api.Test;
 
 /** Covers what the traces cannot express: connections, host names, watches and fast locks. */
 class FailoverTest extends CoreHarness {
+    private Core.Operation describe() {
+        Core.Operation read = core.read("Describe", Map.of(), json -> {}, error -> {});
+        step();
+        return read;
+    }
+
     private boolean anyConnectionClosed() {
-        return others.stream().anyMatch(e -> e instanceof Effect.Reconnect || e instanceof Effect.Disconnect);
+        return others.stream().anyMatch(e -> e instanceof Effect.Disconnect);
     }
 
     @Test
-    void renewalTakesOverAnIdleConnectionAndCallsLeaveItAlone() {
-        start("first");
-        Send acquire = take("Acquire");
-        respond(acquire, 200, GRANT);
-        runUntil(5900);
-        Send renewal = take("KeepAlive");
-        assertEquals(acquire.pool(), renewal.pool());
-        confirm(renewal, "a");
-        start("second");
-        assertNotEquals(renewal.pool(), take("Acquire").pool());
-        runUntil(6700);
-        assertEquals(renewal.pool(), take("KeepAlive").pool());
+    void timeoutClosesOnlyAConnectionThatHasDeliveredNothing() {
+        Core.Operation read = describe();
+        Send slow = take("Describe");
+        read.withdraw();
+        runUntil(1000);
+        describe();
+        respond(take("Describe"), 200, "{}");
+        describe().withdraw();
+        runUntil(10_000);
+        assertTrue(others.contains(new Effect.Abort(slow.connection(), slow.id())));
         assertFalse(anyConnectionClosed());
+        runUntil(11_000);
+        assertTrue(others.contains(new Effect.Disconnect(slow.connection())));
+    }
+
+    @Test
+    void endOfAnIdleConnectionBreaksNoGateway() {
+        describe();
+        Send first = take("Describe");
+        respond(first, 200, "{}");
+        reset(first);
+        describe();
+        Send second = take("Describe");
+        assertEquals(0, gateway(second));
+        assertNotEquals(first.connection(), second.connection());
+    }
+
+    @Test
+    void connectionIsNotUsedAfterALongPause() {
+        core = newCore(List.of(A), 600 * SECOND);
+        start("job");
+        Send acquire = take("Acquire");
+        respond(acquire, 200, GRANT.replace("10000", "600000"));
+        now = 40 * SECOND;
+        step();
+        assertNotEquals(acquire.connection(), take("KeepAlive").connection());
     }
 
     @Test
@@ -41,7 +69,7 @@ class FailoverTest extends CoreHarness {
         lock();
         runUntil(9000);
         List<Send> renewals = List.copyOf(sent);
-        assertEquals(6, renewals.stream().map(Send::pool).distinct().count());
+        assertEquals(6, renewals.stream().map(Send::connection).distinct().count());
         renewals.forEach(renewal -> confirm(renewal, "a"));
         sent.clear();
         for (int round = 3; round <= 6; round++) {
@@ -50,7 +78,8 @@ class FailoverTest extends CoreHarness {
             confirm(take("KeepAlive"), "a");
         }
         for (Send renewal : renewals) {
-            assertEquals(renewal != renewals.get(0), others.contains(new Effect.Disconnect(renewal.pool())));
+            boolean closed = others.contains(new Effect.Disconnect(renewal.connection()));
+            assertEquals(renewal != renewals.get(0), closed);
         }
     }
 
@@ -92,10 +121,11 @@ class FailoverTest extends CoreHarness {
         Send home = take("Describe");
         assertEquals(1L, take("Describe").body().get("wait_ms"));
         watch.withdraw();
-        core.onFailure(home.id(), new UnavailableException("cancelled"));
+        reject(home, 499, "CANCELLED");
+        assertTrue(others.contains(new Effect.Abort(home.connection(), home.id())));
+        assertFalse(anyConnectionClosed());
         runUntil(30_000);
         assertEquals(A, core.transport.failover.preferred.route);
-        assertFalse(anyConnectionClosed());
     }
 
     @Test

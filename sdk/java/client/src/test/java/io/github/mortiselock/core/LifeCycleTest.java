@@ -87,16 +87,15 @@ class LifeCycleTest extends CoreHarness {
         core.read("Describe", Map.of(), json -> {}, error -> {});
         step();
         Send describe = take("Describe");
-        core.onFailure(describe.id(), new UnavailableException("selector manager closed"));
-        step();
-        assertTrue(others.contains(new Effect.Reconnect(describe.pool())));
+        reset(describe);
+        assertTrue(others.contains(new Effect.Disconnect(describe.connection())));
     }
 
     @Test
     void errorHasTheOutcomeAtEachRoute() {
         core.acquire(new Request("job", Map.of(), 0, 0, 0, Core.FOREVER, 0, false), h -> {}, error -> failure = error);
         step();
-        core.onFailure(take("OpenSession").id(), new UnavailableException("refused at a"));
+        core.onDisconnected(take("OpenSession").connection(), false, new UnavailableException("refused at a"));
         runUntil(10_000);
         assertEquals("refused at a; OpenSession at http://b timed out", failure.getMessage());
     }

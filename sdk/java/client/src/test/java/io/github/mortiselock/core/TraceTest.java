@@ -5,7 +5,6 @@ import static org.junit.jupiter.api.Assertions.assertDoesNotThrow;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
-import io.github.mortiselock.UnavailableException;
 import io.github.mortiselock.core.Effect.Send;
 import java.io.IOException;
 import java.nio.file.Files;
@@ -21,7 +20,7 @@ import java.util.stream.Stream;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.MethodSource;
 
-/** Replays the traces that specify the failover of all SDKs. Their directory has a description of the format. */
+/** Replays the traces that specify flow control and failover for all SDKs. Their directory describes the format. */
 class TraceTest extends CoreHarness {
     private static final long TOLERANCE_MILLIS = 5;
 
@@ -48,6 +47,7 @@ class TraceTest extends CoreHarness {
     }
 
     private final Map<String, Send> requests = new HashMap<>(); // by label
+    private final Map<String, Core.Operation> acquires = new HashMap<>();
     private final Map<String, Hold> grants = new HashMap<>();
     private final Map<Hold, Long> warnedDeadlines = new HashMap<>();
     private long ttlMillis;
@@ -81,22 +81,27 @@ class TraceTest extends CoreHarness {
                 core = newCore(routes("host", line.number("addresses", 0)), ttlMillis * MILLISECOND);
             }
             case "acquire" -> acquire(line.subject, line.number("max_suspend", 0) * MILLISECOND);
+            case "try" -> core.acquire(request(line.subject, 0, 0), this::onGrant, error -> {});
+            case "cancel" -> acquires.get(line.subject).withdraw();
             case "release" -> grants.get(line.subject).release(confirmed -> {}, lost -> {});
             case "check" -> assertEquals(line.string("state"), state(grants.get(line.subject)));
             case "expect" -> expect(line);
             case "reply" -> respond(request, 200, Json.encode(reply(request, line)));
             case "fail" -> respond(request, (int) line.number("status", 0), Json.encode(Map.of("error", error(line))));
-            case "break" -> core.onFailure(request.id(), new UnavailableException("connection reset"));
+            case "break" -> reset(request);
             default -> assertEquals("end", line.verb);
         }
         step();
     }
 
+    private static Request request(String name, long timeout, long maxSuspend) {
+        return new Request(name, Map.of("name", name), 0, timeout, 0, Core.FOREVER, maxSuspend, false);
+    }
+
     private void acquire(String name, long maxSuspend) {
-        Request request = new Request(name, Map.of("name", name), 0, Core.FOREVER, 0, Core.FOREVER, maxSuspend, false);
-        core.acquire(request, this::onGrant, error -> {
+        acquires.put(name, core.acquire(request(name, Core.FOREVER, maxSuspend), this::onGrant, error -> {
             throw error;
-        });
+        }));
     }
 
     private void onGrant(Hold granted) {
@@ -128,6 +133,13 @@ class TraceTest extends CoreHarness {
         Send send = find(line).orElseThrow(() -> new AssertionError("the client sent only " + sent));
         long at = sentAt.get(send.id());
         assertTrue(earliest <= at && at <= latest, "it was sent at " + at / MILLISECOND);
+        Map<String, Object> fields = new HashMap<>(send.body());
+        fields.put("fail_fast", send.failFast());
+        for (String key : List.of("fail_fast", "first_attempt", "seq", "first_incomplete_seq")) {
+            if (line.arguments.containsKey(key)) {
+                assertEquals(line.string(key), fields.getOrDefault(key, false).toString(), key);
+            }
+        }
         sent.remove(send);
         requests.put(line.subject, send);
     }
@@ -157,7 +169,7 @@ class TraceTest extends CoreHarness {
         return switch (request.method()) {
             case "OpenSession" -> Map.of("session_id", "s", "ttl_ms", ttlMillis);
             case "Acquire" -> Map.of(
-                    "granted", true,
+                    line.string("queued").equals("true") ? "queued" : "granted", true,
                     "token", ++lastToken,
                     "tag", line.string("tag"),
                     "lease_for_ms", line.number("lease", ttlMillis));
@@ -174,6 +186,7 @@ class TraceTest extends CoreHarness {
         return Map.of(
                 "code", line.number("status", 0) == 429 ? "RESOURCE_EXHAUSTED" : "UNAVAILABLE",
                 "reason", line.string("reason"),
+                "shard", line.number("shard", 0),
                 "retry_after_ms", line.number("retry_after", 0));
     }
 }

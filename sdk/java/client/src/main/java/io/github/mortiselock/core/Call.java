@@ -1,0 +1,288 @@
+package io.github.mortiselock.core;
+
+import io.github.mortiselock.MortiseException;
+import io.github.mortiselock.QuotaException;
+import io.github.mortiselock.UnavailableException;
+import io.github.mortiselock.core.Failover.Gateway;
+import io.github.mortiselock.core.Transport.Attempt;
+import java.lang.System.Logger.Level;
+import java.util.ArrayList;
+import java.util.HashMap;
+import java.util.LinkedHashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.StringJoiner;
+import java.util.function.Consumer;
+
+/** A request that is repeated until it has a definite response (H11, H12), subject to flow control. */
+final class Call {
+    /** Provides the requests of a call. */
+    interface Source {
+        /** Returns the body of an attempt that is being sent. It may throw a MortiseException to end the call. */
+        Map<String, Object> body();
+
+        /** Reports whether the next attempt will wait at the gateway. */
+        default boolean blocks() {
+            return false;
+        }
+
+        /** Reports whether the call belongs to the fast tier. */
+        default boolean fast() {
+            return false;
+        }
+
+        /** Reports whether the call is an acquire that may exist (H8). */
+        default boolean mayExist() {
+            return false;
+        }
+
+        /** Learns that one attempt has had no effect. */
+        default void onRejected() {}
+    }
+
+    /** The source of a call whose attempts are all the same. */
+    record Fixed(Map<String, Object> body) implements Source {
+        @Override
+        public boolean blocks() {
+            return Transport.blocks(body);
+        }
+
+        @Override
+        public boolean fast() {
+            return "fast".equals(body.get("tier"));
+        }
+    }
+
+    /** How an attempt was sent. It is metered if its response counts for the call's window. */
+    private record Sent(int number, Gateway gateway, boolean hedge, boolean metered) {}
+
+    /** The earliest time of a hedge. A wait does not count, or a poll that fails in an election would dial. */
+    long hedgeAt = Long.MAX_VALUE;
+    /** The latest attempt that was not a hedge, or null. */
+    Attempt home;
+    /** Whether the latest failure was pushback. */
+    boolean pushback;
+    /** Whether the call ends a wait or a hold. */
+    boolean cleanup;
+    /** Whether the call ends at an overload, and at other pushback that is not its first failure (H8). */
+    boolean endsAtPushback;
+
+    private final Transport transport;
+    private final Loop loop;
+    private final Failover failover;
+    private final String method;
+    private final Source source;
+    private final long until;
+    private final Consumer<Result> done;
+    private final Loop.Timer timer;
+    private final List<Attempt> inFlight = new ArrayList<>();
+    private boolean ended;
+    private int sends;
+    private int retries;
+    private long notBefore; // the end of every retry_after_ms
+    private MortiseException failure; // the latest
+    private final Map<Route, String> failures = new LinkedHashMap<>(); // null for a route that has not failed
+
+    private long stalledShard; // or 0
+    private Window<Call> queuedIn; // or null
+    private long ticket;
+    private FlowControl.Slot slot; // the one that the call has got since it was last due, or null
+
+    Call(Transport transport, String method, Source source, long until, Consumer<Result> done) {
+        this.transport = transport;
+        this.method = method;
+        this.source = source;
+        this.until = until;
+        this.done = done;
+        loop = transport.loop;
+        failover = transport.failover;
+        cleanup = method.equals("Cancel") || method.equals("Release");
+        timer = loop.new Timer(this::onDue);
+        timer.set(loop.now);
+    }
+
+    /** Ends the call without its callback. Attempts that do not block stay in flight (H12). */
+    void cancel() {
+        ended = true;
+        transport.calls.remove(this);
+        timer.stop();
+        if (queuedIn != null) {
+            queuedIn.abandon(ticket, loop.now);
+            queuedIn = null;
+        }
+        for (Attempt attempt : inFlight) {
+            if (attempt.blocks) {
+                attempt.abort();
+            }
+        }
+    }
+
+    /** Returns the error for running out of time now, which has the outcome at each route that was tried. */
+    MortiseException failure() {
+        if (queuedIn != null && sends == 0) {
+            return queuedIn.failure != null
+                    ? queuedIn.failure
+                    : new UnavailableException(method + " timed out while it waited behind the client's other calls");
+        }
+        if (failure instanceof QuotaException || failure != null && failures.size() == 1) {
+            return failure;
+        }
+        StringJoiner message = new StringJoiner("; ").setEmptyValue(method + " timed out");
+        failures.forEach((via, text) -> message.add(text != null ? text : method + " at " + via + " timed out"));
+        if (failure == null) {
+            return new UnavailableException(message.toString());
+        }
+        MortiseException all = new UnavailableException(message.toString(), failure.reason(), failure.retryAfter());
+        all.initCause(failure);
+        return all;
+    }
+
+    private Window<Call> window() {
+        return transport.flow.window(source.fast(), stalledShard);
+    }
+
+    private boolean hasWindow() {
+        return !method.equals("OpenSession") && !method.equals("CloseSession");
+    }
+
+    private void dueAt(long time) {
+        timer.set(Math.min(time, until));
+    }
+
+    private void endSlotAt(long time) {
+        if (slot != null) {
+            slot.endAt(time);
+        }
+    }
+
+    private void onDue() {
+        if (loop.now >= until) {
+            finish(Result.failure(failure()));
+            return;
+        }
+        if (loop.now >= hedgeAt) {
+            transport.warnUnavailable(this::failure);
+        }
+        slot = null;
+        boolean atPreferred = home != null && home.pending() && home.gateway == failover.preferred;
+        if (!hasWindow() || atPreferred || source.blocks()) {
+            route();
+        } else {
+            queuedIn = window();
+            ticket = queuedIn.enqueue(this, cleanup || method.equals("SetMinHold") || source.mayExist(), loop.now);
+            dueAt(until);
+        }
+    }
+
+    void onSlot(FlowControl.Slot granted) {
+        queuedIn = null;
+        slot = granted;
+        route();
+    }
+
+    private void route() {
+        Gateway gateway = loop.now >= notBefore ? failover.route(this) : null;
+        if (gateway == null) {
+            endSlotAt(loop.now + Timing.RECHECK_DELAY);
+            dueAt(loop.now + Timing.RECHECK_DELAY);
+        } else {
+            send(gateway, gateway != failover.preferred);
+        }
+    }
+
+    private void send(Gateway gateway, boolean hedge) {
+        Map<String, Object> body;
+        try {
+            body = source.body();
+        } catch (MortiseException e) {
+            endSlotAt(loop.now);
+            finish(Result.failure(e));
+            return;
+        }
+        if (hedge && Transport.blocks(body)) {
+            body = new HashMap<>(body);
+            body.put("wait_ms", 1L); // shows at once whether the gateway works
+        }
+        Sent sent = new Sent(++sends, gateway, hedge, hasWindow() && !Transport.blocks(body));
+        boolean failFast = slot != null && stalledShard == 0 && !hedge;
+        failures.putIfAbsent(gateway.route, null);
+        Attempt attempt = transport.attempt(gateway, method, body, failFast, result -> onResult(sent, result));
+        if (!hedge) {
+            home = attempt;
+        }
+        inFlight.removeIf(earlier -> !earlier.pending());
+        inFlight.add(attempt);
+        long lateAt = loop.now + Transport.waitOf(body) + Timing.HEDGE_DELAY;
+        hedgeAt = Math.min(hedgeAt, lateAt);
+        dueAt(lateAt);
+    }
+
+    private void onResult(Sent sent, Result result) {
+        MortiseException error = result.error();
+        long retryAt = loop.now;
+        if (error != null && !result.failedWith("SHARD_STALLED")) {
+            notBefore = Math.max(notBefore, loop.now + error.retryAfter().toNanos());
+            retryAt = notBefore + Timing.backoff(retries, loop.random);
+        }
+        if (sent.metered) {
+            updateWindow(sent, result, retryAt);
+        }
+        if (ended) {
+            return;
+        }
+        if (sent.hedge && error == null) {
+            failover.prefer(sent.gateway);
+        }
+        if (result.rejected()) {
+            source.onRejected();
+        }
+        if (isFinal(result)) {
+            finish(result);
+        } else {
+            onTransientFailure(sent, result, retryAt);
+        }
+    }
+
+    /** A failure that any other call would also have keeps the slot, so that more callers cause no more of them. */
+    private void updateWindow(Sent sent, Result result, long retryAt) {
+        boolean concernsAll = result.broken() || result.overload();
+        if (concernsAll) {
+            window().failure = result.error();
+        } else if (result.body() != null && loop.now - result.sent() < FlowControl.SLOT_TIME) {
+            window().credit(loop.now);
+        }
+        if (sent.number == sends) {
+            endSlotAt(concernsAll ? retryAt : loop.now);
+        }
+    }
+
+    private boolean isFinal(Result result) {
+        if (result.error() == null || !Result.isTransient(result.error())) {
+            return true;
+        }
+        return endsAtPushback && Result.isPushback(result.error()) && (result.overload() || retries > 0);
+    }
+
+    private void onTransientFailure(Sent sent, Result result, long retryAt) {
+        failure = result.error();
+        failures.put(sent.gateway.route, failure.getMessage());
+        hedgeAt = Math.min(hedgeAt, loop.now + Timing.HEDGE_DELAY);
+        pushback = Result.isPushback(failure);
+        if (sent.number != sends || queuedIn != null) {
+            return; // the call has already been due because this attempt was late
+        }
+        if (result.stalledShard() != 0) {
+            stalledShard = result.stalledShard();
+        }
+        if (!result.failedWith("SHARD_STALLED")) {
+            retries++;
+        }
+        loop.log(Level.DEBUG, "retrying " + method + ": " + failure.getMessage());
+        dueAt(retryAt);
+    }
+
+    private void finish(Result result) {
+        cancel();
+        done.accept(result);
+    }
+}

@@ -1,0 +1,70 @@
+package io.github.mortiselock.core;
+
+import java.util.LinkedHashMap;
+import java.util.List;
+import java.util.Map;
+
+/** The windows of a client, and the timers of their slots. */
+final class FlowControl {
+    /** The longest time for which an attempt keeps its slot, and within which its response is a credit. */
+    static final long SLOT_TIME = 2 * Loop.SECOND;
+
+    private static final int TIER_SLOTS = 4;
+    private static final int STALLED_SLOTS = 1;
+
+    private final Loop loop;
+    private final Window<Call> strict = new Window<>(TIER_SLOTS);
+    private final Window<Call> fast = new Window<>(TIER_SLOTS);
+    private final Map<Long, Window<Call>> stalled = new LinkedHashMap<>(); // by shard
+
+    FlowControl(Loop loop) {
+        this.loop = loop;
+    }
+
+    /** Returns the window of a stalled shard, or that of a tier if the shard is 0. */
+    Window<Call> window(boolean fastTier, long stalledShard) {
+        if (stalledShard != 0) {
+            return stalled.computeIfAbsent(stalledShard, shard -> new Window<>(STALLED_SLOTS));
+        }
+        return fastTier ? fast : strict;
+    }
+
+    /** Gives the free slots to queued calls. */
+    void drain() {
+        drain(strict);
+        drain(fast);
+        if (!stalled.isEmpty()) {
+            List.copyOf(stalled.values()).forEach(this::drain);
+            stalled.values().removeIf(Window::idle);
+        }
+    }
+
+    private void drain(Window<Call> window) {
+        for (Call call; (call = window.admit(loop.now)) != null; ) {
+            call.onSlot(new Slot(window));
+        }
+    }
+
+    /** A slot outlasts an abandoned call, or callers that give up at once could send at any rate. */
+    final class Slot {
+        private final Window<Call> window;
+        private final Loop.Timer timer = loop.new Timer(this::end);
+        private boolean ended;
+
+        private Slot(Window<Call> window) {
+            this.window = window;
+            endAt(loop.now + SLOT_TIME);
+        }
+
+        void endAt(long time) {
+            if (!ended) {
+                timer.set(time);
+            }
+        }
+
+        private void end() {
+            ended = true;
+            window.freeSlot();
+        }
+    }
+}
