@@ -10,7 +10,7 @@ import (
 // connLimits are the connection limits per listener. They are separate so that a full listener cannot block
 // health checks on another one.
 type connLimits struct {
-	grpc, http int
+	client     int // each of the gRPC and HTTP listeners, because all sessions may use either
 	admin      int // each of metrics_listen and pprof_listen
 	unverified int // each of the internal and gossip listeners, whose peers are not counted
 }
@@ -24,8 +24,8 @@ const (
 	memoryPerConn = 256 << 10
 	// maxAdminConns bounds the wait of a scrape. Scrapes need no credential, and run one at a time.
 	maxAdminConns = 32
-	// connsPer8Sessions has a connection for each of their 16 streams, and two for other callers and for the slots that
-	// a listener keeps free. Otherwise a failover could close the connections of established sessions.
+	// connsPer8Sessions has a connection for each of their 16 streams or sockets, and two for other callers and for the
+	// slots that a listener keeps free. Otherwise a failover could close the connections of established sessions.
 	connsPer8Sessions = 18
 )
 
@@ -41,16 +41,15 @@ func readConnLimits() (connLimits, error) {
 func divideDescriptors(total int) connLimits {
 	reserve := min(total/2, maxReservedDescriptors)
 	unit := max((total-reserve)/32, 1)
-	return connLimits{grpc: 20 * unit, http: 10 * unit, admin: min(unit, maxAdminConns), unverified: max(reserve/8, 1)}
+	return connLimits{client: 15 * unit, admin: min(unit, maxAdminConns), unverified: max(reserve/8, 1)}
 }
 
-// sessions returns the highest limit of sessions for which the gRPC listener has room.
-func (c connLimits) sessions() int { return c.grpc * 8 / connsPer8Sessions }
+// sessions returns the highest limit of sessions for which a client listener has room.
+func (c connLimits) sessions() int { return c.client * 8 / connsPer8Sessions }
 
 // fitMemory lowers the limits of the client listeners, but leaves room for the gateway's sessions.
 func (c connLimits) fitMemory(memoryLimit int64, l core.Limits) connLimits {
 	byMemory := int(min(memoryLimit/memoryPerConn, 1<<30))
-	c.grpc = min(c.grpc, max(byMemory, (l.Sessions*connsPer8Sessions+7)/8))
-	c.http = min(c.http, byMemory)
+	c.client = min(c.client, max(byMemory, (l.Sessions*connsPer8Sessions+7)/8))
 	return c
 }

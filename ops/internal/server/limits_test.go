@@ -12,8 +12,8 @@ func TestConnectionsLeaveRoomForSessions(t *testing.T) {
 	}{
 		{0, 64 << 10, 1 << 20, 20_000},
 		{0, 1024, 1 << 20, 2048},
-		{0, 64 << 10, 65_536, 17_066},
-		{0, 128, 1024, 142},
+		{0, 64 << 10, 65_536, 12_800},
+		{0, 128, 1024, 106},
 		{5000, 1024, 1 << 20, 5000},
 	} {
 		c := &config.Loaded{Config: config.Default()}
@@ -22,7 +22,7 @@ func TestConnectionsLeaveRoomForSessions(t *testing.T) {
 		}
 		memory, conns := int64(tc.memoryMiB)<<20, divideDescriptors(tc.descriptors)
 		l := gatewayLimits(c, memory, 64, conns)
-		identified := conns.fitMemory(memory, l).grpc*15/16 - 1
+		identified := conns.fitMemory(memory, l).client*15/16 - 1
 		if l.Sessions != tc.want || identified < l.Streams() {
 			t.Errorf("%+v: %d sessions, and %d connections for %d streams", tc, l.Sessions, identified, l.Streams())
 		}

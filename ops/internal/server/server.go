@@ -178,7 +178,7 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 		Superusers: c.Auth.Superusers, Monitor: s.monitor,
 	}
 	hosts := append([]string{c.Gateway.HTTP, c.Gateway.HTTPAdvertise, c.MetricsListen, c.PprofListen}, c.HTTPHosts...)
-	g.MaxConns, g.MaxHTTPConns, g.HTTPHosts = conns.grpc, conns.http, hosts
+	g.MaxConns, g.MaxHTTPConns, g.HTTPHosts = conns.client, conns.client, hosts
 	g.BufferBytes = bufferBytes(c.Limits.BufferMiB, memoryLimit)
 	var resources []func() []share.Sample
 	limiter := func(name string, maxConns int) *connlimit.Limiter {
