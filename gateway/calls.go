@@ -10,6 +10,7 @@ import (
 	"github.com/mortise-lock/mortise/gateway/api"
 	"github.com/mortise-lock/mortise/gateway/core"
 	"github.com/mortise-lock/mortise/gateway/internal/quota"
+	"github.com/mortise-lock/mortise/internal/network/connlimit"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc/codes"
@@ -91,6 +92,19 @@ func (b backend) lockCall(
 	return resp, nil
 }
 
+// inboxAccount returns the account under which a unary call waits for the loop. The inputs of one account are served
+// in order, so a caller's renewals have their own.
+func inboxAccount(in core.Input) string {
+	switch in.Request.(type) {
+	case *lockv1.KeepAliveRequest, *lockv1.ExtendRequest:
+		return in.Caller + renewalsSuffix
+	}
+	return in.Caller
+}
+
+// renewalsSuffix is part of no caller's name.
+const renewalsSuffix = "\x00renewals"
+
 // runInLoop posts a call of the given size in bytes to the core and waits for its result.
 func (b backend) runInLoop(ctx context.Context, in core.Input, size int) (any, error) {
 	g := b.g
@@ -100,8 +114,9 @@ func (b backend) runInLoop(ctx context.Context, in core.Input, size int) (any, e
 	if d, ok := ctx.Deadline(); ok {
 		in.Deadline = max(g.loop.now()+time.Until(d), 1)
 	}
-	from, account := new(sender), in.Caller
+	from, account := new(sender), inboxAccount(in)
 	g.loop.postFor(from, account, in, size)
+	connlimit.Admitted(ctx) // the inbox now counts the call, and then limits.calls does
 	// The core responds to every call, even after the client has disconnected. Returning early could drop a grant
 	// that was already queued, and its hold would never be cancelled.
 	stop := context.AfterFunc(ctx, func() {

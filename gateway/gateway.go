@@ -121,6 +121,7 @@ type Gateway struct {
 	lis     net.Listener
 	httpLis net.Listener
 	http    *http.Server
+	handler *httpjson.Handler
 
 	ctx    context.Context // cancelled to stop the background goroutines
 	cancel context.CancelFunc
@@ -204,7 +205,7 @@ func New(cfg Config) (*Gateway, error) {
 	limiter := func(name string, maxConns int) *connlimit.Limiter {
 		return connlimit.New(connlimit.Config{
 			Name: name, MaxConns: maxConns, BufferBytes: cfg.BufferBytes, Logger: g.log, Registry: cfg.Registry,
-			FreeMemory: cfg.FreeMemory, ConnPerCall: name == "http",
+			FreeMemory: cfg.FreeMemory,
 		})
 	}
 	grpcConns, httpConns := limiter("grpc", cfg.MaxConns), limiter("http", cfg.MaxHTTPConns)
@@ -236,9 +237,9 @@ func New(cfg Config) (*Gateway, error) {
 	g.health.SetServingStatus(clusterhealth.AllShardsService, healthpb.HealthCheckResponse_NOT_SERVING)
 	healthpb.RegisterHealthServer(g.server, g.health)
 	reflection.Register(g.server)
-	handler := httpjson.CheckHost(g.httpHandler(), g.HTTPAddr(), cfg.HTTPHosts)
+	g.handler = g.httpHandler()
 	g.http = &http.Server{
-		Handler:           handler,
+		Handler:           httpjson.CheckHost(g.handler, g.HTTPAddr(), cfg.HTTPHosts),
 		ReadHeaderTimeout: httpHeaderTimeout,
 		ReadTimeout:       httpReadTimeout,
 		WriteTimeout:      httpWriteTimeout,
@@ -304,9 +305,10 @@ func (g *Gateway) Unready() string {
 }
 
 // httpHandler serves the HTTP/JSON API, the console, /livez, /readyz and /metrics.
-func (g *Gateway) httpHandler() http.Handler {
+func (g *Gateway) httpHandler() *httpjson.Handler {
 	return httpjson.New(httpjson.Config{
 		Service:      g.service,
+		Registry:     g.cfg.Registry,
 		Authenticate: g.guard.Authenticate,
 		Console: console.New(console.Config{
 			Service: g.service, Identify: g.guard.Identify, Unready: g.Unready, ClusterKeys: g.cfg.ClusterKeys,
@@ -380,6 +382,7 @@ func (g *Gateway) Serve(ctx context.Context) error {
 	g.cancel()
 	g.server.Stop()
 	g.http.Close()
+	g.handler.Close()
 	close(g.disconnected)
 	g.work.Wait()
 	close(stop)
@@ -390,8 +393,8 @@ func (g *Gateway) Serve(ctx context.Context) error {
 // Disconnected returns a channel that is closed once Serve has closed the listeners and client connections.
 func (g *Gateway) Disconnected() <-chan struct{} { return g.disconnected }
 
-// Shutdown ends all session streams, waits until their replies have been written and the HTTP requests have finished or
-// ctx is done, and then stops Serve.
+// Shutdown ends all session streams, waits until their replies have been written and the HTTP requests and the calls of
+// sockets have finished or ctx is done, and then stops Serve.
 func (g *Gateway) Shutdown(ctx context.Context) error {
 	g.health.Shutdown()
 	g.ready.Store(false)
@@ -414,7 +417,7 @@ func (g *Gateway) Shutdown(ctx context.Context) error {
 		}
 	}
 	if err == nil {
-		err = g.http.Shutdown(ctx)
+		err = cmp.Or(g.http.Shutdown(ctx), g.handler.Shutdown(ctx))
 	}
 	g.cancel()
 	return err

@@ -412,7 +412,7 @@ func TestReadyzBeforeInit(t *testing.T) {
 		t.Fatal(err)
 	}
 	w := httptest.NewRecorder()
-	g.httpHandler().ServeHTTP(w, httptest.NewRequest("GET", "/readyz", nil))
+	g.handler.ServeHTTP(w, httptest.NewRequest("GET", "/readyz", nil))
 	if w.Code != http.StatusServiceUnavailable || !strings.Contains(w.Body.String(), noMapText) ||
 		g.Unready() != noMapText {
 		t.Errorf("got status %d, body %q, Unready %q; want 503 and noMapText", w.Code, w.Body, g.Unready())

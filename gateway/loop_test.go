@@ -90,3 +90,20 @@ func TestBatchDrainsModestAccounts(t *testing.T) {
 			counts[modest], accounts*frames, counts[greedy])
 	}
 }
+
+func TestUnaryRenewalsOvertakeTheirCallersBacklog(t *testing.T) {
+	l := newLoop(nil)
+	post := func(request any) {
+		in := core.Input{Caller: "busy", Request: request}
+		l.postFor(new(sender), inboxAccount(in), in, 100)
+	}
+	for range 4000 {
+		post(&lockv1.AcquireRequest{})
+	}
+	for _, renewal := range []any{&lockv1.KeepAliveRequest{}, &lockv1.ExtendRequest{}} {
+		post(renewal)
+		if !slices.ContainsFunc(l.take(nil), func(in core.Input) bool { return in.Request == renewal }) {
+			t.Errorf("the next batch lacks the %T", renewal)
+		}
+	}
+}

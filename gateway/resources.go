@@ -1,6 +1,10 @@
 package gateway
 
-import "github.com/mortise-lock/mortise/internal/tenancy/share"
+import (
+	"strings"
+
+	"github.com/mortise-lock/mortise/internal/tenancy/share"
+)
 
 // sampleResources is like core.Core.SampleResources, but includes the queues around the core. It waits for the loop,
 // and returns nil if the gateway is stopping.
@@ -12,7 +16,7 @@ func (g *Gateway) sampleResources() (samples []share.Sample) {
 	case <-g.ctx.Done():
 		return nil
 	}
-	name := func(account string) string { return account }
+	name := func(account string) string { return strings.TrimSuffix(account, renewalsSuffix) }
 	g.loop.mu.Lock()
 	samples = append(samples, g.loop.bytes.Sample("gateway_inbox", name))
 	g.loop.mu.Unlock()

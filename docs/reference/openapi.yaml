@@ -196,6 +196,13 @@ paths:
           description: The ended session.
           content: {application/json: {schema: {$ref: "#/components/schemas/RevokeSessionResponse"}}}
         default: *error
+  /v1/socket:
+    get:
+      operationId: Socket
+      summary: Open a WebSocket for concurrent calls
+      responses:
+        "101": {description: See docs/reference/client-protocol.md for the messages.}
+        default: *error
   /livez:
     get:
       operationId: Live
@@ -570,3 +577,4 @@ components:
         retry_after_ms: {type: integer, description: "The suggested backoff, or 0."}
         limit_name: {type: string, description: The limit or quota that was reached.}
         limit_value: {type: integer, format: int64}
+        shard: {type: integer, description: The affected shard.}

@@ -1,7 +1,6 @@
 package httpjson
 
 import (
-	"bytes"
 	"cmp"
 	"encoding/json"
 	"errors"
@@ -28,7 +27,7 @@ type fields struct{ into protoreflect.Message }
 
 // value is a request field before decoding: either raw JSON or, if text is not nil, a query parameter.
 type value struct {
-	raw  json.RawMessage
+	raw  validJSON
 	text *string
 }
 
@@ -38,17 +37,13 @@ func (v value) string() (s, rule string) {
 	if v.text != nil {
 		return *v.text, ""
 	}
-	quoted := len(v.raw) > 0 && v.raw[0] == '"'
-	if quoted && !bytes.Contains(v.raw, []byte(`\`)) {
-		return string(v.raw[1 : len(v.raw)-1]), "" // readBody has checked the syntax and the encoding
-	}
-	if !quoted || json.Unmarshal(v.raw, &s) != nil {
+	if !v.raw.isString() {
 		return "", "must be a string"
 	}
 	if hasLoneSurrogate(v.raw) {
 		return "", "must be valid Unicode: it contains an unpaired surrogate (\\uD800 to \\uDFFF)"
 	}
-	return s, ""
+	return string(v.raw.unquote()), ""
 }
 
 // hasLoneSurrogate reports whether a valid JSON string contains an unpaired surrogate escape.
@@ -198,8 +193,8 @@ func (v value) store(m protoreflect.Message, f protoreflect.FieldDescriptor) (ru
 	case protoreflect.EnumKind:
 		decoded, rule = v.enum(f.Enum().Values())
 	case protoreflect.BoolKind:
-		var is bool
-		if json.Unmarshal(v.raw, &is) != nil {
+		is := string(v.raw) == "true"
+		if !is && string(v.raw) != "false" {
 			return fmt.Sprintf("must be true or false (is %s)", clip(string(v.raw)))
 		}
 		decoded = is
@@ -238,14 +233,11 @@ func (v value) checksums(into protoreflect.Map) (rule string) {
 }
 
 func (v value) strings(list protoreflect.List) (rule string) {
-	d := json.NewDecoder(bytes.NewReader(v.raw))
-	if t, err := d.Token(); err != nil || t != json.Delim('[') {
+	if !v.raw.isArray() {
 		return "must be an array of strings"
 	}
-	for i := 0; d.More(); i++ {
-		var entry value
-		_ = d.Decode(&entry.raw) // readObject has checked the syntax
-		s, rule := entry.string()
+	for i, entry := range v.raw.elements() {
+		s, rule := value{raw: entry}.string()
 		if rule != "" {
 			return fmt.Sprintf("entry %d: %s", i, rule)
 		}
@@ -256,13 +248,12 @@ func (v value) strings(list protoreflect.List) (rule string) {
 
 func (v value) holdRefs(list protoreflect.List) (rule string) {
 	// An invalid entry ends the decoding, so that the result is no larger than a few times the request.
-	d := json.NewDecoder(bytes.NewReader(v.raw))
-	if t, err := d.Token(); err != nil || t != json.Delim('[') {
+	if !v.raw.isArray() {
 		return "must be an array of objects with name and token"
 	}
-	for i := 0; d.More(); i++ {
+	for i, entry := range v.raw.elements() {
 		h := list.AppendMutable().Message().Interface().(*lockv1.HoldRef)
-		if err := (fields{h.ProtoReflect()}).readObject(d, "it"); err != nil {
+		if err := (fields{h.ProtoReflect()}).readObject(entry, "it"); err != nil {
 			return fmt.Sprintf("entry %d: %s", i, status.Convert(err).Message())
 		} else if h.Name == "" || h.Token == 0 {
 			return fmt.Sprintf("entry %d: must have a name and a token", i)
@@ -284,7 +275,11 @@ func readBody(w http.ResponseWriter, r *http.Request, fs fields, limit int64) er
 	if r.URL.RawQuery != "" {
 		return invalid("", "this call takes its fields in a JSON body, not in the query")
 	}
-	return fs.decode(b)
+	body, err := parseJSON(b)
+	if err != nil {
+		return invalid("", "the body must be one JSON object and nothing after it: "+err.Error())
+	}
+	return fs.decode(body)
 }
 
 func errBodyTooLarge(limit int64) error {
@@ -292,46 +287,30 @@ func errBodyTooLarge(limit int64) error {
 }
 
 // decode decodes a body that consists of one JSON object with known fields. A null value counts as unset.
-func (fs fields) decode(b []byte) error {
+func (fs fields) decode(b validJSON) error {
 	if !utf8.Valid(b) {
 		// encoding/json would substitute U+FFFD, yielding a different lock name.
 		return invalid("", "the body must be UTF-8")
 	}
-	d := json.NewDecoder(bytes.NewReader(b))
-	if err := fs.readObject(d, "the body"); err != nil {
+	if err := fs.readObject(b, "the body"); err != nil {
 		return err
 	}
-	if _, err := d.Token(); err != io.EOF {
-		return invalid("", "the body must be one JSON object and nothing after it")
+	if acquire, ok := fs.into.Interface().(*lockv1.AcquireRequest); ok && acquire.GetWaitMs() > maxWaitMS {
+		return fieldError("wait_ms", integerBounds["wait_ms"].rule(strconv.FormatUint(acquire.GetWaitMs(), 10)))
 	}
 	return nil
 }
 
-// readObject decodes the next value of d, which errors call subject.
-func (fs fields) readObject(d *json.Decoder, subject string) error {
-	malformed := func(field, detail string) error {
-		return invalid(field, subject+" must be one JSON object"+detail)
-	}
-	if t, err := d.Token(); err != nil || t != json.Delim('{') {
-		return malformed("", "")
+// readObject decodes a value that errors call subject.
+func (fs fields) readObject(v validJSON, subject string) error {
+	if !v.isObject() {
+		return invalid("", subject+" must be one JSON object")
 	}
 	seen := map[string]bool{}
-	for d.More() {
-		t, err := d.Token()
-		name, ok := t.(string)
-		if err != nil || !ok {
-			return malformed("", fmt.Sprint(": ", err))
-		}
-		var v value
-		if err := d.Decode(&v.raw); err != nil {
-			return malformed(name, ": the value of "+strconv.Quote(clip(name))+" is not JSON")
-		}
-		if err := fs.set(name, v, seen); err != nil {
+	for name, raw := range v.members() {
+		if err := fs.set(string(name), value{raw: raw}, seen); err != nil {
 			return err
 		}
-	}
-	if _, err := d.Token(); err != nil {
-		return malformed("", ": unexpected end of input")
 	}
 	return nil
 }

@@ -109,7 +109,7 @@ func TestEveryField(t *testing.T) {
 func TestOptionsAreInlined(t *testing.T) {
 	read := func(body string) (*lockv1.AcquireRequest, error) {
 		r := new(lockv1.AcquireRequest)
-		return r, fields{r.ProtoReflect()}.readObject(json.NewDecoder(strings.NewReader(body)), "the body")
+		return r, fields{r.ProtoReflect()}.readObject(validJSON(body), "the body")
 	}
 	want := &lockv1.AcquireRequest{Name: "x", Options: &lockv1.HoldOptions{LockDelayMs: 1, MinHoldMs: 2, Value: "v"}}
 	got, err := read(`{"lock_delay_ms":1,"name":"x","min_hold_ms":2,"value":"v"}`)
@@ -125,7 +125,7 @@ func TestValidUnicodeEscapes(t *testing.T) {
 	for raw, want := range map[string]string{
 		`"\ud83d\ude00"`: "\U0001f600", `"\\ud800"`: `\ud800`, `"a\u0062\\\""`: `ab\"`, `"\uFFFD"`: "\ufffd", `""`: "",
 	} {
-		if got, rule := (value{raw: json.RawMessage(raw)}).string(); rule != "" || got != want {
+		if got, rule := (value{raw: validJSON(raw)}).string(); rule != "" || got != want {
 			t.Errorf("%s: %q %s, want %q", raw, got, rule, want)
 		}
 	}

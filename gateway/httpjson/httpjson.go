@@ -1,5 +1,6 @@
 // Package httpjson is the gateway's HTTP/JSON handler. It serves the unary calls of LockService under
-// /v1/LockService/, as well as /livez, /readyz and /metrics.
+// /v1/LockService/, as well as /livez, /readyz and /metrics. A WebSocket at /v1/socket carries any number of the same
+// calls at once; see docs/reference/client-protocol.md.
 //
 // Describe and List are GET requests with query parameters; the other calls are POST requests with a JSON
 // object. Field names are snake_case, integers are JSON numbers, and unknown fields are rejected. Responses
@@ -9,7 +10,7 @@
 //	{"error":{"code":"FAILED_PRECONDITION","message":"…","field":"token",
 //		"reason":"TOKEN_NOT_CURRENT","retry_after_ms":0}}
 //
-// The error for an exceeded limit also has "limit_name" and "limit_value".
+// The error for an exceeded limit also has "limit_name" and "limit_value", and one about a shard has "shard".
 //
 // wait_ms is at most 30,000, and a call takes at most wait_ms plus 5 s. An Acquire without a seq or a request_id
 // is cancelled if the client disconnects before any byte of the response is written.
@@ -23,6 +24,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
@@ -59,11 +61,17 @@ type Config struct {
 	Console http.Handler
 	// Ready provides the status of /readyz and what is missing, if anything. Nil means always ready.
 	Ready func() (ok bool, why string)
+	// Registry, if set, receives the metrics of the sockets.
+	Registry prometheus.Registerer
 }
 
-type handler struct {
-	origin *http.CrossOriginProtection
-	cfg    Config
+// Handler is the HTTP/JSON handler. To serve sockets, its server must be set up with connlimit.ConfigureHTTP. It is
+// safe for concurrent use.
+type Handler struct {
+	http.Handler
+	sockets *socketTable
+	origin  *http.CrossOriginProtection
+	cfg     Config
 }
 
 // endpoint maps one LockService method to HTTP.
@@ -124,10 +132,11 @@ var endpointByName = func() map[string]endpoint {
 	return byName
 }()
 
-// New returns the handler. It is safe for concurrent use.
-func New(cfg Config) http.Handler {
-	h := &handler{cfg: cfg, origin: http.NewCrossOriginProtection()}
+// New returns a Handler.
+func New(cfg Config) *Handler {
 	mux := http.NewServeMux()
+	h := &Handler{Handler: mux, cfg: cfg, origin: http.NewCrossOriginProtection()}
+	h.sockets = newSocketTable(cfg.Registry)
 	mux.HandleFunc(prefix, h.call)
 	mux.HandleFunc(socketPath, h.upgrade)
 	for path, serve := range monitoring {
@@ -144,7 +153,7 @@ func New(cfg Config) http.Handler {
 			writeError(w, errNoSuchPath)
 		}
 	})
-	return mux
+	return h
 }
 
 // redirectToConsole uses a relative URL, which http.Redirect would make absolute, to keep the path prefix of a proxy.
@@ -156,13 +165,13 @@ func redirectToConsole(w http.ResponseWriter, _ *http.Request) {
 var errNoSuchPath = status.Error(codes.NotFound, "no such path; calls are under "+prefix)
 
 // monitoring has the routes that bypass the api.Service.
-var monitoring = map[string]func(*handler, http.ResponseWriter, *http.Request){
-	"/livez": (*handler).live, "/readyz": (*handler).ready, "/metrics": (*handler).metrics,
+var monitoring = map[string]func(*Handler, http.ResponseWriter, *http.Request){
+	"/livez": (*Handler).live, "/readyz": (*Handler).ready, "/metrics": (*Handler).metrics,
 }
 
 // Routes returns the HTTP method of every path that the handler serves, except those of the console.
 func Routes() map[string]string {
-	routes := map[string]string{}
+	routes := map[string]string{socketPath: http.MethodGet}
 	for path := range monitoring {
 		routes[path] = http.MethodGet
 	}
@@ -172,9 +181,9 @@ func Routes() map[string]string {
 	return routes
 }
 
-func (h *handler) live(w http.ResponseWriter, _ *http.Request) { plain(w, http.StatusOK, "ok") }
+func (h *Handler) live(w http.ResponseWriter, _ *http.Request) { plain(w, http.StatusOK, "ok") }
 
-func (h *handler) ready(w http.ResponseWriter, _ *http.Request) {
+func (h *Handler) ready(w http.ResponseWriter, _ *http.Request) {
 	ok, why := true, ""
 	if h.cfg.Ready != nil {
 		ok, why = h.cfg.Ready()
@@ -189,7 +198,7 @@ func (h *handler) ready(w http.ResponseWriter, _ *http.Request) {
 	}
 }
 
-func (h *handler) metrics(w http.ResponseWriter, r *http.Request) {
+func (h *Handler) metrics(w http.ResponseWriter, r *http.Request) {
 	if h.cfg.Metrics == nil {
 		writeError(w, errNoSuchPath)
 	} else if err := h.cfg.AuthorizeMetrics(r); err != nil {
@@ -205,7 +214,7 @@ func plain(w http.ResponseWriter, code int, text string) {
 	_, _ = io.WriteString(w, text+"\n")
 }
 
-func (h *handler) call(w http.ResponseWriter, r *http.Request) {
+func (h *Handler) call(w http.ResponseWriter, r *http.Request) {
 	e, ok := endpointByName[r.URL.Path[len(prefix):]]
 	if !ok {
 		writeError(w, status.Errorf(codes.NotFound, "no such call %q", r.URL.Path))
@@ -231,7 +240,7 @@ func (h *handler) call(w http.ResponseWriter, r *http.Request) {
 }
 
 // checkHeaders checks a request's cluster ID and credential, and sets the cluster ID of the response.
-func (h *handler) checkHeaders(w http.ResponseWriter, r *http.Request, method api.Method) error {
+func (h *Handler) checkHeaders(w http.ResponseWriter, r *http.Request, method api.Method) error {
 	if h.cfg.Cluster != nil {
 		id, err := h.cfg.Cluster(r.Header.Values(lockv1.ClusterIDHeader))
 		if id != "" {
@@ -248,7 +257,7 @@ func (h *handler) checkHeaders(w http.ResponseWriter, r *http.Request, method ap
 }
 
 // serveRequest authenticates and decodes a request, and returns the body of its response.
-func (h *handler) serveRequest(w http.ResponseWriter, r *http.Request, e endpoint) (object, error) {
+func (h *Handler) serveRequest(w http.ResponseWriter, r *http.Request, e endpoint) (object, error) {
 	err := h.checkHeaders(w, r, e.method)
 	if err != nil {
 		return nil, err
@@ -266,13 +275,9 @@ func (h *handler) serveRequest(w http.ResponseWriter, r *http.Request, e endpoin
 }
 
 // invoke calls the service and returns the body of the response. ctx ends when the client abandons the call.
-func (h *handler) invoke(ctx context.Context, caller api.Caller, e endpoint, req proto.Message) (object, error) {
-	acquire, isAcquire := req.(*lockv1.AcquireRequest)
-	if wait := acquire.GetWaitMs(); wait > maxWaitMS {
-		return nil, fieldError("wait_ms", integerBounds["wait_ms"].rule(strconv.FormatUint(wait, 10)))
-	}
+func (h *Handler) invoke(ctx context.Context, caller api.Caller, e endpoint, req proto.Message) (object, error) {
 	resp, err := h.cfg.Service.Call(ctx, caller, e.method, req)
-	if isAcquire && ctx.Err() != nil {
+	if _, isAcquire := req.(*lockv1.AcquireRequest); isAcquire && ctx.Err() != nil {
 		resp.Discard()
 		// A client that has aborted the call, or only half-closed its connection, still reads.
 		return nil, status.FromContextError(ctx.Err()).Err()

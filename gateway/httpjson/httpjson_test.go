@@ -206,7 +206,7 @@ func TestRejections(t *testing.T) {
 		{"POST", p + "Acquire", `{"name":"x","name":"y"}`, 400, `name must be given once`},
 		{"POST", p + "Acquire", `[]`, 400, `one JSON object`},
 		{"POST", p + "Acquire", ``, 400, `one JSON object`},
-		{"POST", p + "Acquire", `{"name":"x"`, 400, `unexpected end of input`},
+		{"POST", p + "Acquire", `{"name":"x"`, 400, `unexpected end of JSON input`},
 		{"POST", p + "Acquire", `{"name":"x"}{}`, 400, `nothing after it`},
 		{"POST", p + "Acquire", `{"name":"` + strings.Repeat("x", maxBody) + `"}`, 400, `at most 65536 bytes`},
 		{"POST", p + "Acquire?name=x", `{}`, 400, `not in the query`},

@@ -20,7 +20,8 @@ func (o object) appendTo(b []byte) []byte {
 	b, comma := append(b, '{'), ""
 	for _, m := range o {
 		if m.value != nil {
-			b, comma = appendValue(append(strconv.AppendQuote(append(b, comma...), m.key), ':'), m.value), ","
+			b = append(append(append(b, comma...), '"'), m.key...) // no key needs escaping
+			b, comma = appendValue(append(b, `":`...), m.value), ","
 		}
 	}
 	return append(b, '}')
@@ -28,6 +29,10 @@ func (o object) appendTo(b []byte) []byte {
 
 func appendValue(b []byte, value any) []byte {
 	switch v := value.(type) {
+	case bool:
+		return strconv.AppendBool(b, v)
+	case uint64:
+		return strconv.AppendUint(b, v, 10)
 	case object:
 		return v.appendTo(b)
 	case []object:

@@ -64,6 +64,13 @@ func (c *conn) add(bytes int64) {
 	}
 }
 
+// hold is like add, but takes c.mu.
+func (c *conn) hold(bytes int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.add(int64(bytes))
+}
+
 // reset replaces the bytes in use and the weight of further reads.
 func (c *conn) reset(used, weight int64) {
 	c.mu.Lock()
@@ -124,7 +131,7 @@ func (c *conn) leaveAccount() {
 	c.class.bytes.set(c, 0)
 }
 
-// request is the accounting of one HTTP request or gRPC call.
+// request is the accounting of one HTTP request, gRPC call or Call.
 type request interface {
 	connection() *conn
 	// admitted returns the charge for the request's goroutine.

@@ -30,8 +30,6 @@ func ConfigureHTTP(s *http.Server) {
 	s.ConnState = func(c net.Conn, state http.ConnState) {
 		if state == http.StateIdle {
 			unwrap(c).reset(0, headerWeight)
-		} else if state == http.StateHijacked {
-			unwrap(c).reset(0, 0)
 		}
 	}
 	next := s.Handler
@@ -67,12 +65,6 @@ func (r httpRequest) connection() *conn { return r.conn }
 func (httpRequest) admitted() {} // the goroutine is that of the connection
 
 func (r httpRequest) reserve(response proto.Message) { r.hold(encodingWeight * proto.Size(response)) }
-
-func (r httpRequest) hold(bytes int) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.add(int64(bytes))
-}
 
 // responseWriter charges for a buffer while the handler waits to write it.
 type responseWriter struct {

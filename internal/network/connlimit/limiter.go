@@ -41,9 +41,6 @@ type Config struct {
 	// FreeMemory, if set, returns the bytes that the process can still use, which may be negative. An account, or all
 	// unidentified connections together, can then grow only within its share of them. It must not block.
 	FreeMemory func() int64
-	// ConnPerCall is set if clients need a connection for each concurrent call, as in HTTP/1.1. Handshakes are then
-	// part of ordinary calls, and a saturated server takes one of their steps per read of an established connection.
-	ConnPerCall bool
 	// Logger and Registry are optional.
 	Logger   *slog.Logger
 	Registry prometheus.Registerer
@@ -111,7 +108,7 @@ func (r *resource) victim() (victim *conn) {
 func New(cfg Config) *Limiter {
 	cfg.BufferBytes = cmp.Or(cfg.BufferBytes, DefaultBufferBytes)
 	cfg.MaxConns = cmp.Or(cfg.MaxConns, math.MaxInt32)
-	l := &Limiter{cfg: cfg, turns: newTurns(cfg.ConnPerCall)}
+	l := &Limiter{cfg: cfg, turns: newTurns()}
 	l.define(&l.unidentified.slots, "unidentified_connections", 0, l.byProgress)
 	l.define(&l.unidentified.bytes, "unidentified_bytes", cfg.BufferBytes/4, byCharge)
 	// The last slots stay free, so that a new client can prove that its account is a modest one.

@@ -8,9 +8,9 @@ import (
 const (
 	// stepsPerPass is the least number of steps per pass through the run queue. They take a few milliseconds.
 	stepsPerPass = 4
-	// defaultReadsPerStep is the number of reads from established connections that earn one step of a handshake. A step
+	// readsPerStep is the number of reads from established connections that earn one step of a handshake. A step
 	// with TLS costs as much as a few requests, so established connections keep most of a saturated server.
-	defaultReadsPerStep = 8
+	readsPerStep = 8
 	// maxSavedReads bounds the steps that run in a row.
 	maxSavedReads = 512
 )
@@ -22,19 +22,11 @@ const (
 // a few steps per pass through a long run queue would starve new connections, on which renewals can depend too. The
 // work for established connections therefore earns steps that do not yield. A turn never includes a wait for the peer.
 type turns struct {
-	readsPerStep int64
-	queue        chan struct{}
-	reads        atomic.Int64 // not yet spent on steps
+	queue chan struct{}
+	reads atomic.Int64 // not yet spent on steps
 }
 
-// newTurns takes Config.ConnPerCall.
-func newTurns(connPerCall bool) *turns {
-	t := &turns{readsPerStep: defaultReadsPerStep, queue: make(chan struct{}, stepsPerPass)}
-	if connPerCall {
-		t.readsPerStep = 1
-	}
-	return t
-}
+func newTurns() *turns { return &turns{queue: make(chan struct{}, stepsPerPass)} }
 
 // countRead records a read from an established connection.
 func (t *turns) countRead() {
@@ -46,8 +38,8 @@ func (t *turns) countRead() {
 // await precedes each step of a handshake.
 func (t *turns) await() {
 	t.queue <- struct{}{}
-	if t.reads.Load() >= t.readsPerStep {
-		t.reads.Add(-t.readsPerStep)
+	if t.reads.Load() >= readsPerStep {
+		t.reads.Add(-readsPerStep)
 	} else {
 		runtime.Gosched()
 	}

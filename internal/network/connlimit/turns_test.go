@@ -10,11 +10,8 @@ import (
 // On a saturated processor, neither handshakes nor established connections starve the others, however many there are.
 func TestHandshakesGetTheirShare(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
-	if share := stepsPerRead(newTurns(false)); share < 0.05 || share > 0.25 {
+	if share := stepsPerRead(newTurns()); share < 0.05 || share > 0.25 {
 		t.Errorf("got %.2f steps of handshakes per read, want about an eighth", share)
-	}
-	if share := stepsPerRead(newTurns(true)); share < 0.5 || share > 1.5 {
-		t.Errorf("with a connection per call: got %.2f steps of handshakes per read, want about one", share)
 	}
 }
 
