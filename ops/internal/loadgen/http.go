@@ -1,12 +1,8 @@
 package loadgen
 
 import (
-	"bytes"
 	"context"
 	"crypto/tls"
-	"encoding/json"
-	"fmt"
-	"io"
 	"net/http"
 	"net/url"
 	"path"
@@ -14,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/mortise-lock/mortise/ops/internal/socketclient"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc"
@@ -23,19 +20,11 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// HTTPInFlight is a Config.InFlight for HTTP, where each acquire in flight occupies a connection.
-const HTTPInFlight = 512
-
-// HTTPMaxPending is a Config.MaxPending for HTTP. On a saturated machine, the connections for a larger backlog cost so
-// much that it never drains.
-const HTTPMaxPending = 1200
-
-// httpTimeout closes connections that are idle or stuck. It is below the gateway's idle timeout, and exceeds the time
-// after which the SDK stops waiting for a request.
+// httpTimeout closes a socket that is stuck. It exceeds the time after which the SDK stops waiting for a request.
 const httpTimeout = time.Minute
 
-// httpTransport makes one client of the Go SDK use the HTTP API. It replaces the SDK's session streams, and sends each
-// of their calls as a request. All decisions on leases, retries and failover stay in the SDK.
+// httpTransport makes one client of the Go SDK use the socket, like the other SDKs. It replaces the SDK's session
+// streams, and translates their calls. All decisions on leases, flow control, retries and failover stay in the SDK.
 type httpTransport struct {
 	tls       *tls.Config                   // nil for plaintext
 	token     credentials.PerRPCCredentials // may be nil
@@ -62,29 +51,23 @@ func (t *httpTransport) openStream(
 	if err != nil {
 		return nil, err
 	}
-	base := url.URL{Scheme: "http", Host: path.Base(target.Path), Path: "/v1/LockService/"}
-	if t.tls != nil {
-		base.Scheme = "https"
-	}
-	s := &httpStream{httpTransport: t, baseURL: base.String(), replies: make(chan *lockv1.Reply)}
-	s.client = http.Client{Timeout: httpTimeout, Transport: &http.Transport{
-		TLSClientConfig: t.tls, TLSHandshakeTimeout: httpTimeout, DisableCompression: true,
-		MaxIdleConnsPerHost: HTTPMaxPending, IdleConnTimeout: httpTimeout,
-	}}
+	s := &httpStream{httpTransport: t, address: path.Base(target.Path), replies: make(chan *lockv1.Reply)}
 	s.ctx, s.end = context.WithCancelCause(ctx)
-	context.AfterFunc(s.ctx, s.client.CloseIdleConnections)
+	context.AfterFunc(s.ctx, s.disconnect)
 	return s, nil
 }
 
-// httpStream is a grpc.ClientStream with its own connections to one gateway. It ends when that gateway is broken (H11).
+// httpStream is a grpc.ClientStream with its own socket to one gateway. It ends when that gateway is broken (H11).
 type httpStream struct {
 	*httpTransport
 	ctx       context.Context
 	end       context.CancelCauseFunc
-	client    http.Client
-	baseURL   string
+	address   string
 	sessionID atomic.Value // a string; set by the first call or by its reply
 	replies   chan *lockv1.Reply
+
+	mu   sync.Mutex // is held during a dial
+	conn *socketclient.Conn
 }
 
 func (s *httpStream) Context() context.Context   { return s.ctx }
@@ -124,76 +107,65 @@ func (s *httpStream) deliver(reply *lockv1.Reply) {
 func (s *httpStream) serve(call *lockv1.Call) {
 	reply := &lockv1.Reply{Id: call.Id}
 	if err := s.translate(call, reply); err != nil {
-		rejection, fromGateway := status.FromError(err)
-		why := reason.FromError(err)
-		if !fromGateway || call.GetOpen() != nil || rejection.Code() == codes.Unauthenticated ||
-			why == reason.WrongCluster || why == reason.ShuttingDown {
+		_, fromGateway := status.FromError(err)
+		if !fromGateway || call.GetOpen() != nil || reason.FromError(err) == reason.ShuttingDown || s.ctx.Err() != nil {
 			s.end(err)
 			return
 		}
-		failure := &lockv1.Failure{Code: int32(rejection.Code()), Message: rejection.Message()}
-		for _, detail := range rejection.Details() {
-			failure.Detail, _ = detail.(*lockv1.ErrorDetail)
-		}
-		reply.Result = &lockv1.Reply_Failure{Failure: failure}
+		reply.Result = &lockv1.Reply_Failure{Failure: lockv1.FailureOf(err)}
 	}
 	s.deliver(reply)
 }
 
-// post makes one request. It returns a gateway's rejection as a gRPC status, and a failure of the network as it is.
-func (s *httpStream) post(method string, request, response any) error {
-	req, err := s.newRequest(method, request)
+// call makes one call. It returns a gateway's rejection as a gRPC status, and a failure of the network as it is.
+func (s *httpStream) call(method string, failFast bool, request, response any) error {
+	ctx, cancel := context.WithTimeout(s.ctx, httpTimeout)
+	defer cancel()
+	conn, err := s.connect(ctx)
 	if err != nil {
 		return err
 	}
-	resp, err := s.client.Do(req)
-	if err != nil {
-		return err
-	}
-	defer resp.Body.Close()
-	body, err := io.ReadAll(resp.Body)
-	if err != nil {
-		return err
-	}
-	if id := resp.Header.Get(lockv1.ClusterIDHeader); id != "" {
-		s.clusterID.CompareAndSwap(nil, &id)
-	}
-	if resp.StatusCode == http.StatusOK {
-		return json.Unmarshal(body, response)
-	}
-	var rejection struct {
-		Error struct {
-			lockv1.ErrorDetail
-			Code    codes.Code
-			Message string
-		}
-	}
-	e := &rejection.Error
-	if json.Unmarshal(body, &rejection) != nil || e.Code == codes.OK {
-		return fmt.Errorf("the response %q is not from a gateway", resp.Status)
-	}
-	return (&lockv1.Failure{Code: int32(e.Code), Message: e.Message, Detail: &e.ErrorDetail}).Err()
+	return conn.Call(ctx, socketclient.Request{Method: method, Body: request, FailFast: failFast}, response)
 }
 
-func (s *httpStream) newRequest(method string, request any) (*http.Request, error) {
-	body, err := json.Marshal(request)
-	if err != nil {
+// connect returns the socket. It replaces one that has ended without a call in flight, and a failure ends the stream.
+func (s *httpStream) connect(ctx context.Context) (_ *socketclient.Conn, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if err := context.Cause(s.ctx); err != nil {
 		return nil, err
 	}
-	req, err := http.NewRequestWithContext(s.ctx, http.MethodPost, s.baseURL+method, bytes.NewReader(body))
-	if err != nil {
-		return nil, err
+	if s.conn == nil || s.conn.Err() != nil {
+		if s.conn, err = s.dial(ctx); err != nil {
+			s.end(err)
+		}
 	}
-	req.Header.Set("Content-Type", "application/json")
+	return s.conn, err
+}
+
+func (s *httpStream) dial(ctx context.Context) (*socketclient.Conn, error) {
+	header := http.Header{}
 	if id := s.clusterID.Load(); id != nil {
-		req.Header.Set(lockv1.ClusterIDHeader, *id)
+		header.Set(lockv1.ClusterIDHeader, *id)
 	}
 	if s.token != nil {
-		headers, err := s.token.GetRequestMetadata(s.ctx, s.baseURL)
+		headers, err := s.token.GetRequestMetadata(ctx, s.address)
 		if err != nil {
 			return nil, status.Error(codes.Unauthenticated, err.Error())
 		}
-		req.Header.Set("Authorization", headers["authorization"])
+		header.Set("Authorization", headers["authorization"])
 	}
-	return req, nil
+	conn, err := socketclient.Dial(ctx, s.address, s.tls, header)
+	if err == nil && conn.ClusterID != "" {
+		s.clusterID.CompareAndSwap(nil, new(conn.ClusterID))
+	}
+	return conn, err
+}
+
+func (s *httpStream) disconnect() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.conn != nil {
+		s.conn.Close()
+	}
 }

@@ -21,7 +21,7 @@ func (s *httpStream) translate(call *lockv1.Call, reply *lockv1.Reply) error {
 	case *lockv1.Call_Open:
 		response := &lockv1.OpenSessionResponse{}
 		reply.Result = &lockv1.Reply_Open{Open: response}
-		err := s.post("OpenSession", c.Open, response)
+		err := s.call("OpenSession", call.FailFast, c.Open, response)
 		s.sessionID.Store(response.SessionId)
 		return err
 	case *lockv1.Call_KeepAlive:
@@ -31,23 +31,23 @@ func (s *httpStream) translate(call *lockv1.Call, reply *lockv1.Reply) error {
 		return err
 	case *lockv1.Call_Acquire:
 		c.Acquire.SessionId = sessionID
-		response, err := s.acquire(call.Id, c.Acquire)
+		response, err := s.acquire(call, c.Acquire)
 		reply.Result = &lockv1.Reply_Acquire{Acquire: response}
 		return err
 	case *lockv1.Call_Release:
 		c.Release.SessionId = sessionID
 		reply.Result = &lockv1.Reply_Release{Release: &lockv1.ReleaseResponse{}}
-		return s.post("Release", c.Release, reply.GetRelease())
+		return s.call("Release", call.FailFast, c.Release, reply.GetRelease())
 	case *lockv1.Call_Cancel:
 		c.Cancel.SessionId = sessionID
 		reply.Result = &lockv1.Reply_Cancel{Cancel: &lockv1.CancelResponse{}}
-		return s.post("Cancel", c.Cancel, reply.GetCancel())
+		return s.call("Cancel", call.FailFast, c.Cancel, reply.GetCancel())
 	case *lockv1.Call_Close:
 		c.Close.SessionId = sessionID
 		reply.Result = &lockv1.Reply_Close{Close: &lockv1.CloseSessionResponse{}}
-		return s.post("CloseSession", c.Close, reply.GetClose())
+		return s.call("CloseSession", call.FailFast, c.Close, reply.GetClose())
 	case *lockv1.Call_Fast:
-		ok, err := s.fastOp(c.Fast)
+		ok, err := s.fastOp(c.Fast, call.FailFast)
 		reply.Result = &lockv1.Reply_Fast{Fast: &lockv1.FastResult{Ok: ok}}
 		return err
 	}
@@ -63,7 +63,7 @@ func (s *httpStream) keepAlive(request *lockv1.KeepAliveRequest) (*lockv1.KeepAl
 		*lockv1.KeepAliveResponse
 		Holds []struct{ State, Tag, Reason string } `json:"holds"`
 	}{KeepAliveResponse: response}
-	err := s.post("KeepAlive", request, &body)
+	err := s.call("KeepAlive", false, request, &body)
 	for _, h := range body.Holds {
 		response.Holds = append(response.Holds, &lockv1.HoldStatus{
 			State:  lockv1.HoldState(lockv1.HoldState_value["HOLD_STATE_"+strings.ToUpper(h.State)]),
@@ -78,22 +78,22 @@ func (s *httpStream) keepAlive(request *lockv1.KeepAliveRequest) (*lockv1.KeepAl
 }
 
 // acquire makes two requests if the lock is busy, because the SDK expects to learn at once that a poll is queued (H8).
-func (s *httpStream) acquire(id uint64, request *lockv1.AcquireRequest) (*lockv1.AcquireResponse, error) {
+func (s *httpStream) acquire(call *lockv1.Call, request *lockv1.AcquireRequest) (*lockv1.AcquireResponse, error) {
 	wait, first, second := request.WaitMs, &lockv1.AcquireResponse{}, &lockv1.AcquireResponse{}
 	request.Mode, request.WaitMs = lockv1.Mode_MODE_UNSPECIFIED, new(min(request.GetWaitMs(), 1))
-	if err := s.post("Acquire", request, first); err != nil || !first.Queued {
+	if err := s.call("Acquire", call.FailFast, request, first); err != nil || !first.Queued {
 		return first, err
 	}
-	s.deliver(&lockv1.Reply{Id: id, More: true, Result: &lockv1.Reply_Acquire{Acquire: first}})
+	s.deliver(&lockv1.Reply{Id: call.Id, More: true, Result: &lockv1.Reply_Acquire{Acquire: first}})
 	request.WaitMs, request.FirstAttempt = wait, false
-	return second, s.post("Acquire", request, second)
+	return second, s.call("Acquire", false, request, second)
 }
 
 // fastOp returns FastResult.Ok. A hold whose grant was lost on the way has no known token, and is left to expire.
-func (s *httpStream) fastOp(op *lockv1.FastOp) (ok bool, err error) {
+func (s *httpStream) fastOp(op *lockv1.FastOp, failFast bool) (ok bool, err error) {
 	if op.Verb == fast.Acquire {
 		var response lockv1.AcquireResponse
-		err = s.post("Acquire", map[string]any{
+		err = s.call("Acquire", failFast, map[string]any{
 			"name": op.Name, "tier": "fast", "ttl_ms": op.TtlMs, "request_id": fmt.Sprintf("%032x", op.Token),
 		}, &response)
 		if response.Granted {
@@ -106,9 +106,9 @@ func (s *httpStream) fastOp(op *lockv1.FastOp) (ok bool, err error) {
 		return false, nil
 	}
 	if op.Verb == fast.Extend {
-		err = s.post("Extend", map[string]any{"name": op.Name, "token": token, "ttl_ms": op.TtlMs}, &struct{}{})
+		err = s.call("Extend", failFast, map[string]any{"name": op.Name, "token": token, "ttl_ms": op.TtlMs}, &struct{}{})
 	} else {
-		err = s.post("Release", map[string]any{"name": op.Name, "token": token, "tier": "fast"}, &struct{}{})
+		err = s.call("Release", failFast, map[string]any{"name": op.Name, "token": token, "tier": "fast"}, &struct{}{})
 	}
 	if reason.FromError(err) == reason.TokenNotCurrent {
 		s.fastTokens.Delete(op.Token)

@@ -133,8 +133,7 @@ func (f *fleetCluster) checkNodeRestart(t *testing.T, rate int, duration time.Du
 func TestFleetHTTP(t *testing.T) {
 	f := startFleetCluster(t, 3)
 	cfg := loadgen.FleetConfig()
-	cfg.HTTP, cfg.InFlight, cfg.Locks = true, loadgen.HTTPInFlight, 1667*cfg.Clients
-	cfg.MaxPending = loadgen.HTTPMaxPending
+	cfg.HTTP, cfg.Locks = true, 1667*cfg.Clients
 	cfg.Processes = 6 // with more locks, a process can pause for most of a lease to collect garbage
 	f.fill(t, cfg)
 	f.checkNodeRestart(t, scaled(t, *fleetHTTPRateFlag), fleetDuration(5*time.Minute))

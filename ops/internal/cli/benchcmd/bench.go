@@ -19,7 +19,6 @@ import (
 	"github.com/mortise-lock/mortise/ops/internal/loadgen"
 	mortise "github.com/mortise-lock/mortise/sdk"
 	"github.com/spf13/cobra"
-	"github.com/spf13/pflag"
 )
 
 const benchResultsHelp = `
@@ -73,8 +72,7 @@ is. Neither the verdict nor the failed operations of a step change the exit code
 	cli.Bounded(c, &b.load.FastRate, "fast-rate", 0, 0, "additional pairs per second in the fast tier")
 	mix := c.Flags().Bool("mix", false, "add 7 fast pairs for every 3 strict ones: 18,000 operations/s by default")
 	c.MarkFlagsMutuallyExclusive("mix", "fast-rate")
-	cli.Bounded(c, &b.cfg.MaxPending, "max-pending", 1, 0, fmt.Sprintf(
-		"pairs in flight per tier at which new ones are dropped; %d over HTTP unless set", loadgen.HTTPMaxPending))
+	cli.Bounded(c, &b.cfg.MaxPending, "max-pending", 1, 0, "pairs in flight per tier at which new ones are dropped")
 	cli.Bounded(c, &b.step, "step", 0, 0, "length of each step, limited to --duration; 0 omits the verdict")
 	return a.Query(b.addFlags(c), func(ctx context.Context, _ []string) error {
 		if *mix {
@@ -139,7 +137,6 @@ type benchmark struct {
 	loadCommands  []string
 	transport     string
 	httpEndpoints []string
-	flags         *pflag.FlagSet
 }
 
 // benchReport is the documented JSON of a bench command.
@@ -163,7 +160,6 @@ type benchPhase struct {
 
 func (b *benchmark) addFlags(c *cobra.Command) *cobra.Command {
 	cfg := &b.cfg
-	b.flags = c.Flags()
 	c.Flags().StringVar(&b.transport, "transport", "grpc", "grpc for the Go SDK, or http for the HTTP API")
 	_ = c.RegisterFlagCompletionFunc("transport",
 		cobra.FixedCompletions([]string{"grpc", "http"}, cobra.ShellCompDirectiveNoFileComp))
@@ -174,8 +170,7 @@ func (b *benchmark) addFlags(c *cobra.Command) *cobra.Command {
 	cli.Bounded(c, &cfg.Sessions, "sessions", 1, 0, "sessions of each client")
 	cli.Bounded(c, &cfg.Processes, "processes", 1, 256, "load processes to spread the clients over")
 	cli.Bounded(c, &cfg.Locks, "locks", 0, 0, "long-lived locks to acquire first")
-	cli.Bounded(c, &cfg.InFlight, "in-flight", 1, 0,
-		fmt.Sprintf("concurrent acquires of long-lived locks; %d over HTTP unless set", loadgen.HTTPInFlight))
+	cli.Bounded(c, &cfg.InFlight, "in-flight", 1, 0, "concurrent acquires of long-lived locks")
 	cli.Bounded(c, &cfg.NameBytes, "name-bytes", loadgen.MinNameBytes, mortise.MaxNameBytes, "length of each lock name")
 	cli.Bounded(c, &cfg.TTL, "ttl", mortise.MinSessionTTL, mortise.MaxSessionTTL, "TTL of the sessions")
 	cli.Bounded(c, &b.load.Duration, "duration", time.Millisecond, 0, "length of the measurement")
@@ -246,11 +241,6 @@ func (b *benchmark) selectTransport() error {
 		return cli.Usagef(help, "--transport must be grpc or http, got %q", b.transport)
 	case !b.cfg.HTTP && len(b.httpEndpoints) > 0:
 		return cli.Usagef(help, "--http-endpoints requires --transport http")
-	case b.cfg.HTTP && !b.flags.Changed("in-flight"):
-		b.cfg.InFlight = loadgen.HTTPInFlight
-	}
-	if b.cfg.HTTP && !b.flags.Changed("max-pending") {
-		b.cfg.MaxPending = loadgen.HTTPMaxPending
 	}
 	for _, endpoint := range b.httpEndpoints {
 		if _, _, err := net.SplitHostPort(endpoint); err != nil || strings.Contains(endpoint, "/") {
