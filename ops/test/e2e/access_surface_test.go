@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"encoding/json"
@@ -22,6 +23,7 @@ import (
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/ops/internal/certauth"
+	"github.com/mortise-lock/mortise/ops/internal/socketclient"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc"
@@ -160,15 +162,36 @@ func (a *attacker) streamCall(t *testing.T, call *lockv1.Call) (replies string, 
 	}
 }
 
+// jsonRequest is like request for the HTTP API.
+func (a *attacker) jsonRequest(d protoreflect.MessageDescriptor) map[string]any {
+	values := a.request(d)
+	if d.Name() == "ListSessionsRequest" {
+		delete(values, "id") // only gRPC has this field
+	}
+	return values
+}
+
+// socketCall makes a call on a new socket.
+func (a *attacker) socketCall(t *testing.T, address, op string, req protoreflect.MessageDescriptor) (got, body string) {
+	header := http.Header{}
+	if a.bearer != "" {
+		header.Set("Authorization", "Bearer "+a.bearer)
+	}
+	conn, err := socketclient.Dial(a.context(t), address, a.tls, header)
+	if err != nil {
+		return cmp.Or(reason.FromError(err), handshakeFailed), err.Error()
+	}
+	defer conn.Close()
+	response, err := socketCall(t, conn, op, a.jsonRequest(req))
+	return reasonOf(err), fmt.Sprint(response, err)
+}
+
 // route requests an HTTP path. req is nil for a path that is no call.
 func (a *attacker) route(t *testing.T, method, address string, req protoreflect.MessageDescriptor) (got, body string) {
 	var payload []byte
 	var values map[string]any
 	if req != nil {
-		values = a.request(req)
-		if req.Name() == "ListSessionsRequest" {
-			delete(values, "id") // only gRPC has this field
-		}
+		values = a.jsonRequest(req)
 	}
 	if req != nil && method == http.MethodPost {
 		payload = must(json.Marshal(values))(t)
@@ -307,7 +330,7 @@ func (c *tenantCluster) attackSurface(t *testing.T) {
 		}
 		for route, method := range httpjson.Routes() {
 			op := path.Base(route)
-			if skip(inputs[op]) {
+			if skip(inputs[op]) || op == "socket" { // each call is also tried on a socket
 				continue
 			}
 			ownSession()
@@ -318,6 +341,11 @@ func (c *tenantCluster) attackSurface(t *testing.T) {
 				t.Errorf("%s: public route %s: %s", a.name, route, body)
 			}
 			tried[1]++
+			if inputs[op] != nil {
+				ownSession()
+				got, body = a.socketCall(t, c.HTTP, op, inputs[op])
+				a.judge(t, "socket", op, got, body)
+			}
 		}
 		for _, route := range console.Routes() {
 			if !skip(nil) {

@@ -64,7 +64,7 @@ func TestIsolation(t *testing.T) {
 	const quietAtOnce = 4
 	var running sync.WaitGroup
 	slots := make(chan struct{}, quietAtOnce)
-	cases := slices.Concat(listenerCases, gatewayCases, nodeCases)
+	cases := slices.Concat(listenerCases, socketCases, gatewayCases, nodeCases)
 	for _, tc := range cases {
 		if tc.quiet {
 			slots <- struct{}{}
@@ -193,6 +193,11 @@ func (c *isolationCluster) startVictim(t *testing.T) (finish func()) {
 		if err == nil && (len(renewed) != len(tags) || len(renewedHolds(r)) != victimHolds) {
 			err = fmt.Errorf("got %v", r)
 		}
+		return err
+	})
+	socket := c.dialSocket(t, "victim")
+	repeat("socket-renewal", func(string) error {
+		_, err := socketCall(t, socket, "KeepAlive", object{"session_id": id, "tags": tags})
 		return err
 	})
 	repeat("http-acquire", func(name string) error {
