@@ -94,6 +94,8 @@ func callsBesideDeadShard(t *testing.T, l language) {
 	live, dead := o.namesIn(o.live, "live/", 2), o.namesIn(o.dead, "dead/", 2*burst+streamed)
 	p, leadership := o.startLeader(l.withFewDescriptors(), live[0], l.addresses(o.gateways...))
 	held := p.startAll(dead[:burst], command{TimeoutMS: noLimitMS})
+	// A burst also delays later calls while its shard is alive, by a time that depends on the machine.
+	usual := p.slowestCall(t, live[1], time.Second)
 	for _, a := range held {
 		a.granted(t)
 	}
@@ -116,10 +118,10 @@ func callsBesideDeadShard(t *testing.T, l language) {
 	})
 	duringStream := p.slowestCall(t, live[1], streamed*interval)
 	streaming.Wait()
-	t.Logf("figure: %s: a call to a live shard took at most %v after the burst, and %v during the stream", l.name,
-		afterBurst, duringStream)
-	if max(afterBurst, duringStream) > hedgeDelay {
-		t.Errorf("want at most %v", hedgeDelay)
+	t.Logf("figure: %s: a call took up to %v behind a burst for a live shard, %v behind one for a dead shard, and %v "+
+		"during the stream", l.name, usual, afterBurst, duringStream)
+	if delay := max(afterBurst-usual, duringStream); delay > hedgeDelay {
+		t.Errorf("the dead shard delayed a call by %v, want at most %v", delay, hedgeDelay)
 	}
 	awaitEnds(t, stream) // a grant would block this
 

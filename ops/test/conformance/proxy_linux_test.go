@@ -180,7 +180,8 @@ func (p *proxy) copy(to, from net.Conn, gateway string, responses bool) {
 			p.changed.Wait()
 		}
 		c := p.conditions[gateway]
-		if responses && c.mute {
+		// A plaintext upgrade passes, so that the hedges of a muted client still renew its lease at the service.
+		if responses && c.mute && !bytes.HasPrefix(next.data, []byte("HTTP/1.1 101 ")) {
 			p.muted[to] = true
 		}
 		if !responses && p.stalled == nil && c.stallAt != "" && bytes.Contains(next.data, []byte(c.stallAt)) {
