@@ -4,6 +4,7 @@ import type { IncomingMessage } from "node:http";
 import type { Socket } from "node:net";
 import type { SecureContext } from "node:tls";
 import type { ClientOptions } from "ws";
+import { InvalidError } from "./errors.js";
 import { WebSocket } from "./ws.js";
 
 const net = process.getBuiltinModule("node:net");
@@ -20,6 +21,12 @@ export const clusterOf = ({ headers }: IncomingMessage) => String(headers[cluste
 
 /** Returns the host name or IP address of a URL. */
 export const hostOf = (url: URL) => url.hostname.replace(/^\[|\]$/g, "");
+
+/** Throws in a runtime in which every handshake would hang, which would look like an outage. */
+export function checkRuntime(): void {
+  const { bun = "" } = process.versions;
+  if (/^1\.[0-3]\./.test(bun)) throw new InvalidError(`Bun ${bun} cannot upgrade an HTTP request; use 1.4 or newer`);
+}
 
 /** One way to reach the cluster. */
 export class Gateway {
@@ -38,8 +45,11 @@ export class Gateway {
     const options: ClientOptions & { maxHeaderSize: number; closeTimeout: number } = {
       headers: { "accept-encoding": "identity", ...headers },
       createConnection: () => socket,
-      // The library would take an interim response, such as 103, for a refusal.
-      finishRequest: (request) => request.removeAllListeners("information").end(),
+      finishRequest(request) {
+        request.removeAllListeners("information"); // the library would take a status such as 103 for a refusal
+        request.on("upgrade", (_, upgraded) => upgraded.unref()); // Deno 2.5 replaces the socket
+        request.end();
+      },
       maxHeaderSize,
       maxPayload: maxMessageBytes,
       perMessageDeflate: false,
