@@ -211,7 +211,7 @@ type edit struct{ file, old, new string }
 var mutants = []mutant{
 	{"validity-ignores-clock", "frozen client", typescript, []edit{
 		// Its timers ignore the clock too. Otherwise one of them could end the grant before the driver's next check.
-		{"node_modules/mortise-lock/dist/hold.js", "time < Math.min(this.deadline, this.limit)", "true"},
+		{"node_modules/mortise-lock/dist/hold.js", "time < this.safeUntil", "true"},
 	}},
 	{"lease-counted-from-response", "frozen client", python, []edit{
 		{"mortise/_core/engine.py", "lease_end(sent,", "lease_end(scheduler.now,"},
