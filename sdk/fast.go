@@ -85,7 +85,7 @@ func (t *fastTier) pollDelay(try int) time.Duration {
 func (t *fastTier) sleep(ctx context.Context, d time.Duration) error {
 	select {
 	case <-time.After(d):
-		return nil
+		return context.Cause(ctx) // both may have ended
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	case <-t.ctx.Done():

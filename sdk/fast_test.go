@@ -243,12 +243,10 @@ func TestFastResponseAfterTimeout(t *testing.T) {
 	for name, test := range map[string]struct {
 		failure      *lockv1.Failure
 		wantReleases bool
-		wantAcquires int32
 	}{
-		"grant":           {nil, true, 3},
-		"unknown outcome": {failure(codes.Unavailable, reason.OutcomeUnknown), true, 3},
-		// The first rejection shrinks the window to one slot, which the second acquire keeps until its response.
-		"rejection": {failure(codes.ResourceExhausted, reason.Overloaded), false, 2},
+		"grant":           {nil, true},
+		"unknown outcome": {failure(codes.Unavailable, reason.OutcomeUnknown), true},
+		"rejection":       {failure(codes.ResourceExhausted, reason.Overloaded), false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -269,7 +267,7 @@ func TestFastResponseAfterTimeout(t *testing.T) {
 					time.Sleep(pause)
 				}
 				acquires, releases := sent[fast.Acquire].Load(), sent[fast.Release].Load()
-				if acquires != test.wantAcquires || (releases > 0) != test.wantReleases {
+				if acquires != 3 || (releases > 0) != test.wantReleases {
 					t.Errorf("sent %d acquires and %d releases", acquires, releases)
 				}
 

@@ -265,7 +265,8 @@ func (a acquireOp) onFailure(c *call, f failure) (retry bool) {
 	}
 	// A try-lock waits out one retry delay of a quota, which also paces a caller that loops.
 	impatient := !a.req.Wait && (f.congested() || f.pushback() && c.failures > 1)
-	if impatient || !f.transient() {
+	denied := a.lease.tag == "" && a.s.streams.deniesNewWork(f) // a wait keeps its place as long as a hold would
+	if impatient || denied || !f.transient() {
 		a.report(Result{Kind: ResultFailed, Failure: f.Failure})
 		a.cancel()
 		return false

@@ -70,9 +70,11 @@ func (o fastOp) onFailure(c *call, f failure) (retry bool) {
 	if f.stalled() {
 		return true
 	}
-	if f.broken || f == errGaveUp {
+	switch {
+	case c.renews == 0 && !c.ends && o.s.streams.deniesNewWork(f):
+	case f.broken || f == errGaveUp:
 		f.Failure = StreamEnded
-	} else if f.inconclusive() {
+	case f.inconclusive():
 		if c.renews != 0 {
 			return true
 		}

@@ -19,6 +19,7 @@ type streamTable struct {
 
 	denial   *lockv1.Failure // the latest one, unless a gateway has replied since
 	deniedAt Time            // the first such denial
+	denials  int             // their number
 	// rejecters has the gateways that have rejected the session's token since any gateway replied.
 	rejecters map[*gateway]bool
 }
@@ -114,15 +115,20 @@ func (t *streamTable) isFatal(g *gateway, f failure) bool {
 	switch f.code() {
 	case codes.Unauthenticated, codes.PermissionDenied:
 		if t.denial == nil {
-			t.deniedAt = s.now
+			t.deniedAt, t.denials = s.now, 0
 		}
 		t.denial = f.Failure
+		t.denials++
 		return !s.isOpen() || s.now-t.deniedAt >= s.cfg.TTL
 	case codes.Unimplemented, codes.InvalidArgument:
 		return !s.isOpen()
 	}
 	return false
 }
+
+// deniesNewWork reports whether a stream's failure is a denial that a new credential has not cured. The first ends a
+// stream whose credential has expired, and the second can come from a pooled connection with an old certificate.
+func (t *streamTable) deniesNewWork(f failure) bool { return f.Failure == t.denial && t.denials > 2 }
 
 // send starts an attempt, which must have its sender.
 func (t *streamTable) send(g *gateway, at *attempt) {
