@@ -52,8 +52,9 @@ func (t *sessionTable) acquire(cl *call, r *lockv1.AcquireRequest) *lockv1.Failu
 	if params.poll && cl.generatedID {
 		return invalid("request_id", "is required with poll, unless seq is set")
 	}
-	if cl.generatedID || r.FirstAttempt { // a repeated acquire may already hold or wait
-		if f := t.admitAcquire(cl, r.Name); f != nil {
+	isNew := cl.generatedID || r.FirstAttempt // a repeated acquire may already hold or wait
+	if isNew {
+		if f := t.admitAcquire(cl); f != nil {
 			return f
 		}
 	}
@@ -82,27 +83,26 @@ func (t *sessionTable) acquire(cl *call, r *lockv1.AcquireRequest) *lockv1.Failu
 	cl.timer.Fire, cl.onDisconnect, cl.cleanup = a.onDeadline, a.abandon, a.stop
 	t.acquires[key] = a
 	t.timers.Set(&cl.timer, cl.softDeadline)
-	o.submit()
+	if isNew && earlier == nil {
+		t.routes.Admit(&o.Request)
+	} else {
+		o.submit()
+	}
 	return nil
 }
 
 // admitAcquire returns the rejection of an acquire that is new work, or nil.
-func (t *sessionTable) admitAcquire(cl *call, name string) *lockv1.Failure {
+func (t *sessionTable) admitAcquire(cl *call) *lockv1.Failure {
 	if cl.overQuota != nil {
 		return cl.overQuota
 	}
-	st := cl.stream
-	var f *lockv1.Failure
-	if st != nil && st.newcomer {
-		f = t.admitter.admitFirstAcquire()
-	}
-	if f == nil && t.loaded() {
-		f = t.routes.Shed(cl.account, name)
-	}
-	if f == nil && st != nil {
+	if st := cl.stream; st != nil && st.newcomer {
+		if f := t.admitter.admitFirstAcquire(); f != nil {
+			return f
+		}
 		st.newcomer = false
 	}
-	return f
+	return nil
 }
 
 // shutdown cancels the acquires with gateway-generated request IDs while the node streams are still open. Their callers

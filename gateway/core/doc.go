@@ -67,7 +67,7 @@
 //	G14 Whatever a client can accumulate in the gateway is charged to its account in a pool, and is refunded
 //	    exactly once.
 //	G15 An account that exceeds its share of a resource is delayed or rejected without the others. For
-//	    congestion, the gateway sheds an acquire only if the account's work in flight, including that acquire,
-//	    reaches route.MinInFlight (256) divided by the number of accounts with work in flight. With 256 or more
-//	    such accounts, one request each can cause the congestion, so every account can be shed.
+//	    congestion, an acquire waits in the gateway only if the account's work, including that acquire, reaches
+//	    route.MinInFlight (256) divided by the number of accounts with work. Accounts then take turns, so one
+//	    with a single acquire waits for at most one of each other account.
 package core

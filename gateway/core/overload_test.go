@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-func TestShedOnlyUnderStandingQueue(t *testing.T) {
+func TestAcquiresWaitOnlyUnderStandingQueue(t *testing.T) {
 	w := newSim(1, 1, 1)
 	w.boot()
 	c, n := w.open(1), w.nodes[0]
@@ -31,8 +31,7 @@ func TestShedOnlyUnderStandingQueue(t *testing.T) {
 		t.Helper()
 		before := len(n.in)
 		f := send()
-		if (len(n.in) > before) != forwarded ||
-			(reason.Of(f) == reason.Overloaded && f.Detail.RetryAfterMs > 0) == forwarded {
+		if (len(n.in) > before) != forwarded || f != nil {
 			t.Fatalf("%s: %d requests forwarded, failure %v", when, len(n.in)-before, f)
 		}
 	}
@@ -54,9 +53,7 @@ func TestShedOnlyUnderStandingQueue(t *testing.T) {
 	respondAfter(0)
 	expect("one slow response", true, acquire)
 	respondAfter(route.TargetLatency)
-	expect("short standing queue", true, acquire)
-	respondAfter(route.MaxLatency)
-	expect("long standing queue", false, acquire)
+	expect("standing queue", false, acquire)
 	expect("release", true, func() *lockv1.Failure { return c.finals[c.release(held)].GetFailure() })
 	w.now += route.TargetLatency + time.Millisecond
 	respondDone(w, n, n.in[len(n.in)-1])
@@ -66,6 +63,11 @@ func TestShedOnlyUnderStandingQueue(t *testing.T) {
 	expect("unary first attempt", false, unary(true, false))
 	expect("unary acquire without an ID", false, unary(false, true))
 	expect("unary repeat", true, unary(false, false))
+	w.now += route.MaxWait
+	w.step(Input{Kind: Tick})
+	if f := w.results[w.calls-1][0].Failure; reason.Of(f) != reason.Overloaded || f.Detail.RetryAfterMs == 0 {
+		t.Fatalf("an acquire that did not get its turn failed with %v", f)
+	}
 	w.settle()
 	expect("drained", true, acquire)
 }
@@ -94,7 +96,7 @@ func TestAttachUnderLoad(t *testing.T) {
 	}
 }
 
-// A stalled node gets no duplicate renewals from a busy gateway, and no new acquires until it has had time to catch up.
+// A stalled node gets no duplicate renewals from a busy gateway, and few acquires until it has had time to catch up.
 func TestRenewalsDuringStall(t *testing.T) {
 	w := newSim(1, 1, 1)
 	w.boot()
@@ -117,8 +119,11 @@ func TestRenewalsDuringStall(t *testing.T) {
 	w.serveRenew(n, n.renew[0])
 	w.step(Input{Kind: NodeFrame, Node: n.id, Response: n.out[len(n.out)-1]})
 	first := clients[0]
-	if f := first.rejection(first.nextAcquire("new", 0)); reason.Of(f) != reason.Overloaded {
-		t.Errorf("an acquire after a slow renewal: got %v, want a rejection", f)
+	for i := range route.MinInFlight {
+		first.acquire(fmt.Sprint("new/", i), 0)
+	}
+	if len(n.in) > route.MinInFlight/4 {
+		t.Errorf("%d acquires were forwarded after a slow renewal", len(n.in))
 	}
 	w.run(2 * stall)
 	first.hold(t, "new")

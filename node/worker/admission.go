@@ -16,8 +16,7 @@ const (
 	// A step's work budget is recordsPerRequest times Limits.StepRequests. Each applied command uses one unit. Once
 	// the budget is spent, applying on followers waits for the next step. Each priority of reads has an equal budget.
 	recordsPerRequest = 4
-	// maxQueueDelay is the time that an acquire may wait for its proposal before it is
-	// rejected. It is below the latency at which gateways shed, which also covers the commit and their own queues.
+	// maxQueueDelay is the time that an acquire may wait for its proposal before it is rejected.
 	maxQueueDelay = 500 * time.Millisecond
 )
 

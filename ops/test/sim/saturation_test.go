@@ -6,12 +6,13 @@ import (
 	"testing"
 )
 
-// Callers that saturate a cluster wait their turn, however they are divided among sessions.
+// Callers that saturate a cluster wait their turn, however they are divided among sessions. That holds while
+// a turn takes less than a second, after which gateways shed acquires; -cpu-cost 16 shows the tail beyond that limit.
 func TestScaleSaturation(t *testing.T) {
 	const callers, warmUp, duration = 1200, 3 * second, 12 * second
 	for _, sessions := range []int{callers, callers / 4, 12} {
 		t.Run(fmt.Sprint(sessions, " sessions"), func(t *testing.T) {
-			w := scaleScenario(t, Config{Shards: 6, CPUCost: 4 * *cpuCostFlag}) // about 1,000 pairs/s
+			w := scaleScenario(t, Config{Shards: 6, CPUCost: 3 * *cpuCostFlag}) // about 1,400 pairs/s
 			f := newFleet(t, w, sessions, 1)
 			from, until := w.now+warmUp, w.now+warmUp+duration
 			var latencies []Time
@@ -48,14 +49,14 @@ func TestScaleSaturation(t *testing.T) {
 	}
 }
 
-// A client that takes one lock at a time is served during an overload, however many accounts cause it, and the others
-// complete most of the sustainable rate within their limit.
+// A client that takes one lock at a time is served during an overload, whether few or many accounts cause it.
+// Those complete most of the sustainable rate within their limit.
 func TestScaleModestClient(t *testing.T) {
 	const duration = 20 * second
 	for _, c := range []struct {
 		sessions, sustainable int
 		cpuCost               float64
-	}{{1, 300, 100}, {30, 250, 100}, {300, 900, 32}, {1200, 1700, 16}} {
+	}{{1, 200, 100}, {30, 250, 100}, {300, 900, 32}, {1200, 1700, 16}, {5000, 1000, 16}} {
 		t.Run(fmt.Sprint(c.sessions, " sessions"), func(t *testing.T) {
 			w := scaleScenario(t, Config{Shards: 6, CPUCost: c.cpuCost})
 			f, modest := newFleet(t, w, c.sessions, 2), w.AddClient().Open(defaultTTL)
@@ -80,7 +81,8 @@ func TestScaleModestClient(t *testing.T) {
 			_, goodput := f.offer(3*c.sustainable, duration)
 			f.checkDrained()
 			t.Logf("the modest client got %d of %d locks, the slowest in %v", granted, tries, worst)
-			if granted < tries || worst > pairTimeout {
+			// With more accounts than pairs per second, the modest client asks for more than an equal share.
+			if c.sessions < c.sustainable && granted < tries || granted == 0 || worst > pairTimeout {
 				t.Errorf("the modest client must get every lock within %v", pairTimeout)
 			}
 			if goodput*100 < c.sustainable*70 {

@@ -20,8 +20,8 @@ func (l load) add(account string, delta int) {
 // heavy reports whether an account's next request would be part of the cause of queueing. That is so if MinInFlight
 // were reached with every active account having as much in flight. Under an even load this holds for all accounts.
 //
-// From MinInFlight active accounts, it holds even for one with nothing in flight. Otherwise nothing would be shed when
-// thousands of accounts overload a node with one call at a time each (G15).
+// From MinInFlight active accounts, it holds even for one with nothing in flight. Otherwise nothing would limit
+// thousands of accounts that overload a node with one call at a time each (G15).
 func (l load) heavy(account string) bool { return (l[account]+1)*len(l) >= MinInFlight }
 
 // AddLoad changes an account's work in flight by delta. Requests are counted already; the caller adds renewals.
@@ -35,6 +35,9 @@ func (n *Node) count(r *Request, delta int) {
 		n.fast.inFlight += delta
 		d.fastLoad.add(r.Msg.Account, delta)
 	default:
+		if r.isNew {
+			n.admission.count(delta)
+		}
 		d.busy += delta
 		d.load.add(r.Msg.Account, delta)
 	}

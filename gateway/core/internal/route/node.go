@@ -38,6 +38,7 @@ type Node struct {
 	minRTT       Time // the smallest value of rtt on this stream; approximates the RTT without queueing
 	frameIndex   int  // index in Output.Nodes; stale after the Output is reset
 	congestion   congestion
+	admission    admission
 	recoversAt   Time // see ObserveRenewal
 	fast         fastTraffic
 	windows      load                // the commands that count against Window
@@ -59,6 +60,7 @@ func (d *Dispatcher) NodeUp(id uint64) {
 	n, now := d.nodes[id], d.timers.Now
 	if n == nil {
 		n = &Node{ID: id, d: d, windows: load{}, backlogs: map[string]*backlog{}, abandoned: map[uint64]slot{}}
+		n.admission.init(d)
 		i, _ := slices.BinarySearchFunc(d.Nodes, id, func(n *Node, id uint64) int { return cmp.Compare(n.ID, id) })
 		d.nodes[id], d.Nodes = n, slices.Insert(d.Nodes, i, n)
 	}
@@ -190,6 +192,7 @@ func (n *Node) send(r *Request) {
 	d.lastID++
 	r.id, r.node, r.sentAt, r.delayed = d.lastID, n, d.timers.Now, false
 	d.inFlight[r.id], r.Waiting = r, r.Msg.GetDescribe().GetWaitMs() > 0
+	r.ahead = n.admission.inFlight
 	n.count(r, 1)
 	msg := &nodev1.Request{Id: r.id, Op: r.Msg.Op, OverQuota: r.Msg.OverQuota, Account: r.Msg.Account}
 	if s != nil {

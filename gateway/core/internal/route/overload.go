@@ -1,24 +1,20 @@
 package route
 
 import (
-	"fmt"
 	"time"
 
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
-	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
-	"google.golang.org/grpc/codes"
 )
 
 const (
 	// TargetLatency is the command latency, beyond network time, above which a response counts as slow.
 	TargetLatency = 200 * time.Millisecond
-	// MinInFlight is the number of requests in flight below which a gateway sheds no acquires. With so few
+	// MinInFlight is the number of requests in flight below which a gateway delays no acquires. With so few
 	// requests, the gateway's own traffic cannot be the cause of high latency.
 	MinInFlight = 256
-	// MaxLatency is the latency of commands or renewals, beyond network time, above which the gateway sheds acquires.
-	// It queues them until then, because a rejected caller loses its place to later ones. The limit exceeds a renewal's
-	// wait for the next ReadIndex round, and is below the time after which a client with the default TTL hedges one.
+	// MaxLatency is the latency of renewals, beyond network time, above which a node counts as congested. It exceeds a
+	// renewal's wait for the next ReadIndex round, and is below the time after which a client hedges one.
 	MaxLatency = 700 * time.Millisecond
 	// maxRecovery bounds the time for which one slow renewal makes a node count as congested.
 	maxRecovery = 3 * time.Second
@@ -31,13 +27,11 @@ type congestion struct {
 	// first and last delimit the current run of slow responses.
 	first, last Time
 	latency     Time // of the last response, if it was slow
-	// excessive is set if a response of the run has exceeded MaxLatency, and no acquire has been faster since.
-	excessive bool
 }
 
 func (q *congestion) slow(latency, now Time) {
 	if now-q.last > q.latency+latency || q.latency == 0 {
-		q.first, q.excessive = now, false
+		q.first = now
 	}
 	q.last, q.latency = now, latency
 }
@@ -53,14 +47,16 @@ func (n *Node) networkTime() Time { return 2 * n.minRTT }
 // observe feeds the latency of a command's first response to the congestion detector.
 func (n *Node) observe(r *Request, resp *nodev1.Response, now Time) {
 	latency := now - r.sentAt - r.Shard.QuorumTime()
-	excessive := latency > MaxLatency+n.networkTime() || reason.Of(resp.Failure) == reason.Overloaded
+	slow := latency > TargetLatency+n.networkTime() || reason.Of(resp.Failure) == reason.Overloaded
 	// Other commands may bypass the node's queue, so only an acquire shows that it has become shorter.
 	admitted := r.Msg.GetAcquire() != nil && resp.Failure == nil
-	if q := &n.congestion; excessive || latency > TargetLatency+n.networkTime() {
+	if q := &n.congestion; slow {
 		q.slow(max(latency, TargetLatency), now)
-		q.excessive = excessive || q.excessive && !admitted
 	} else if admitted {
 		*q = congestion{}
+	}
+	if admitted && r.isNew {
+		n.admission.resize(r.ahead, latency-n.networkTime())
 	}
 }
 
@@ -114,34 +110,8 @@ func (d *Dispatcher) RenewalsSlow() bool {
 // Congested reports whether there is a standing queue on the path to the shard's leader, or its renewals were slow.
 func (s *Shard) Congested() bool {
 	n := s.d.nodes[s.LeaderID]
-	return n != nil && (n.congestion.standing(s.d.timers.Now) || s.d.timers.Now < n.recoversAt)
+	return n != nil && (n.admission.waiting > 0 || n.congestion.standing(s.d.timers.Now) || s.d.timers.Now < n.recoversAt)
 }
 
 // Busy reports whether this gateway has enough requests in flight to cause queueing.
 func (d *Dispatcher) Busy() bool { return d.busy >= MinInFlight }
-
-// Shed returns the rejection of a new acquire if the leader of the name's shard is overloaded and the account is among
-// the causes, or nil. Call it only if the gateway has enough requests or renewals in flight to cause queueing; see
-// MinInFlight.
-func (d *Dispatcher) Shed(account, name string) *lockv1.Failure {
-	if !d.HasMap() || !d.load.heavy(account) {
-		return nil
-	}
-	id, _ := d.router.Route(name)
-	s := d.shards[id]
-	if s == nil || !s.Congested() {
-		return nil
-	}
-	n := d.nodes[s.LeaderID]
-	if !n.congestion.excessive && d.timers.Now >= n.recoversAt {
-		return nil
-	}
-	s.shedding = true
-	delay := max(n.congestion.latency, n.recoversAt-d.timers.Now, TargetLatency)
-	retryAfter := uint64(min(delay, maxRetryAfter).Milliseconds())
-	return &lockv1.Failure{
-		Code:    int32(codes.ResourceExhausted),
-		Message: fmt.Sprintf("shard %d is overloaded; retry later", id),
-		Detail:  &lockv1.ErrorDetail{Reason: reason.Overloaded, Shard: uint32(id), RetryAfterMs: retryAfter},
-	}
-}

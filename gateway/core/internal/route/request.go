@@ -58,6 +58,7 @@ type Request struct {
 
 	frozenDest shard.ID // destination of the migration, or 0 if the shard did not name it
 	delayed    bool     // in its shard's frozenQueue
+	isNew      bool     // it has passed Dispatcher.Admit
 	byName     bool     // routed by Resolve, and therefore follows MOVED
 	backoff    Time     // upper bound of the next delay after a rejection for lack of room
 
@@ -66,6 +67,7 @@ type Request struct {
 	node     *Node  // nil unless in flight
 	term     uint64 // the shard's cached term at sentAt
 	sentAt   Time
+	ahead    int      // the node's new acquires in flight at sentAt
 	inWindow bool     // it counts against Window
 	queued   *attempt // nil unless it is in a backlog
 
