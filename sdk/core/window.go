@@ -24,7 +24,9 @@ const (
 type window struct {
 	shard       uint32 // the stalled shard whose calls it has, or 0
 	base, inUse int
-	credits     []Time // when they expire, ascending
+	// credits has the times at which they expire, ascending. Those before firstCredit no longer count.
+	credits     []Time
+	firstCredit int
 
 	// started has the queued calls that continue or end earlier work, and fresh the others. Both are oldest first.
 	started, fresh list.List
@@ -37,14 +39,20 @@ type window struct {
 }
 
 func (w *window) hasRoom(now Time) bool {
-	expired, _ := slices.BinarySearch(w.credits, now+1)
-	w.credits = w.credits[expired:]
-	return w.inUse < w.base+len(w.credits)
+	for w.firstCredit < len(w.credits) && w.credits[w.firstCredit] <= now {
+		w.firstCredit++
+	}
+	return w.inUse < w.slots()
 }
 
+func (w *window) slots() int { return w.base + len(w.credits) - w.firstCredit }
+
 func (w *window) addCredit(now Time) {
-	if w.base+len(w.credits) == maxSlots {
-		w.credits = w.credits[1:]
+	if w.slots() == maxSlots {
+		w.firstCredit++
+	}
+	if w.firstCredit > len(w.credits)/2 {
+		w.credits, w.firstCredit = slices.Delete(w.credits, 0, w.firstCredit), 0
 	}
 	w.credits = append(w.credits, now+creditTime)
 }
