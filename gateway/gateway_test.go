@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/coder/websocket"
 	"github.com/mortise-lock/mortise/internal/network/clusterkey"
 	"github.com/mortise-lock/mortise/internal/network/rpc"
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
@@ -430,5 +431,21 @@ func TestForceReleaseActorIsCaller(t *testing.T) {
 		ForceRelease(t.Context(), &lockv1.ForceReleaseRequest{Name: "x", Reason: "test"})
 	if err != nil || resp.Released[0].Client != "127.0.0.1" {
 		t.Errorf("ForceRelease = %v, %v; want actor 127.0.0.1", resp, err)
+	}
+}
+
+func TestShutdownClosesSockets(t *testing.T) {
+	g, _ := start(t)
+	url := fmt.Sprintf("ws://%s/v1/socket", g.HTTPAddr())
+	conn, _, err := websocket.Dial(t.Context(), url, nil) //nolint:bodyclose // Dial closes it
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.CloseNow()
+	if err := g.Shutdown(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if _, _, err := conn.Read(t.Context()); websocket.CloseStatus(err) != websocket.StatusGoingAway {
+		t.Errorf("got %v, want the close status %v", err, websocket.StatusGoingAway)
 	}
 }

@@ -253,7 +253,7 @@ type Log struct {
 type Limits struct {
 	// Memory in MiB for the unfinished requests and unread responses of each listener, 16 to 65,536. 0 selects a
 	// sixteenth of the memory limit, from 16 to 128. Connections that are not authenticated get another quarter of it.
-	// A caller over its share has its largest connection closed.
+	// A caller over its share has its largest connection closed. Before that, its sockets reject new work.
 	BufferMiB int `yaml:"buffer_mib"`
 
 	// The number of sessions at which the gateway stops opening new ones, 1 to 1,000,000. One identity can use 80% of
@@ -261,8 +261,8 @@ type Limits struct {
 	// the process may use, and to fit its memory and file descriptors. See docs/operate/sizing.md.
 	Sessions int `yaml:"sessions"`
 
-	// Maximum in-flight unary gRPC and HTTP calls, 1 to 1,000,000. KeepAlive has another limit of the same size, and so
-	// have the other calls that renew or free locks. One identity can use 80% of each.
+	// Maximum in-flight unary calls over gRPC, HTTP and sockets, including waits, 1 to 1,000,000. KeepAlive has another
+	// limit of the same size, and so have the other calls that renew or free locks. One identity can use 80% of each.
 	Calls int `yaml:"calls"`
 
 	// Maximum in-flight acquires across all session streams, including waits, 1 to 10,000,000. KeepAlive has another

@@ -140,6 +140,7 @@ func TestConsole(t *testing.T) {
 	f.run(t, "ContentSecurityPolicy", f.testContentSecurityPolicy)
 	f.run(t, "ReadOnlyIdentity", f.testReadOnlyIdentity)
 	f.run(t, "CrossSiteForm", f.testCrossSiteForm)
+	f.run(t, "Socket", f.testSocket)
 	f.run(t, "ForceRelease", f.testForceRelease)
 	f.run(t, "LiveData", f.testLiveData)
 	f.run(t, "SortedLocks", f.testSortedLocks)
@@ -246,6 +247,14 @@ func (f *fixture) testCrossSiteForm(t *testing.T) {
 	f.awaitText(t, "body", "cross-origin request")
 	f.expectError(t, "403")
 	f.checkStillHeld(t)
+}
+
+// testSocket opens the socket from the gateway's own origin, as a page could after DNS rebinding. Unlike the console,
+// /livez has no content security policy.
+func (f *fixture) testSocket(t *testing.T) {
+	f.open(t, "../livez")
+	evaluate[bool](t, f.tab, `new WebSocket("wss://" + location.host + "/v1/socket"), true`)
+	f.expectError(t, "Unexpected response code: 403") // the missing credential would cause 401
 }
 
 func (f *fixture) testForceRelease(t *testing.T) {

@@ -12,13 +12,44 @@ import (
 	"testing"
 	"time"
 
+	"github.com/coder/websocket"
 	"github.com/mortise-lock/mortise/internal/network/rpc"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/internal/tenancy/policy"
+	"github.com/mortise-lock/mortise/ops/internal/socketclient"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/proto/reason"
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
+
+// socketToRevoke opens a socket with a certificate or a token. The result checks that its next call closes it, and that
+// a new handshake learns the reason.
+func (c *tenantCluster) socketToRevoke(t *testing.T, client, token string) (wantRevoked func()) {
+	config, header := must(c.ClientFiles(client).Load())(t), http.Header{}
+	if token != "" {
+		header.Set("Authorization", "Bearer "+token)
+	}
+	dial := func() (*socketclient.Conn, error) {
+		return socketclient.Dial(t.Context(), c.Servers[0].HTTP, config, header)
+	}
+	conn := must(dial())(t)
+	t.Cleanup(conn.Close)
+	renew := func() error {
+		_, err := socketCall(t, conn, "KeepAlive", object{"session_id": "forged"})
+		return err
+	}
+	if err := renew(); reason.FromError(err) != reason.SessionInvalid {
+		t.Errorf("a forged session token on a socket: got %v, want an ordinary reply", err)
+	}
+	return func() {
+		if err := renew(); websocket.CloseStatus(err) != websocket.StatusPolicyViolation {
+			t.Errorf("a call after the revocation: got %v, want the end of the socket", err)
+		}
+		if _, err := dial(); reason.FromError(err) != reason.CredentialRevoked {
+			t.Errorf("a handshake after the revocation: got %v, want %s", err, reason.CredentialRevoked)
+		}
+	}
+}
 
 // denyList revokes one credential of each kind while it is in use. The certificate is the superuser's.
 func (c *tenantCluster) denyList(t *testing.T) {
@@ -54,6 +85,10 @@ func (c *tenantCluster) denyList(t *testing.T) {
 	if code := metrics(); code != http.StatusOK {
 		t.Errorf("/metrics before the revocation: status %d", code)
 	}
+	sockets := []func(){
+		c.socketToRevoke(t, cluster.Admin, ""), c.socketToRevoke(t, "", payoutsToken),
+		c.socketToRevoke(t, "", c.jwt("payouts:x", time.Now().Add(time.Hour))),
+	}
 
 	credentials := fmt.Sprintf(" --yes --token-file %s --oidc corp:sub=payouts:x", token)
 	c.cli(t, "root", "policy revoke --certificate "+leaked+credentials, 0, "+ revoked key sha256:")
@@ -61,6 +96,9 @@ func (c *tenantCluster) denyList(t *testing.T) {
 	c.cli(t, cluster.Admin, "policy show", 77, "the client certificate has been revoked")
 	if code := metrics(); code != http.StatusUnauthorized {
 		t.Errorf("/metrics after the revocation: status %d", code)
+	}
+	for _, wantRevoked := range sockets {
+		wantRevoked()
 	}
 	for _, g := range doomed {
 		select {
