@@ -228,6 +228,7 @@ func (c *clientState) unary(
 	ctx context.Context, block time.Duration, call func(context.Context, lockv1.LockServiceClient) error,
 ) error {
 	var last error
+	var f *lockv1.Failure
 	var failingSince time.Time
 	gateways := core.Gateways(len(c.cfg.Endpoints))
 	foreign := map[int]bool{} // gateways that serve another cluster
@@ -242,12 +243,24 @@ func (c *clientState) unary(
 		if closed {
 			return errClientClosed
 		}
-		ep := int(c.preferred.Load())
-		err := c.attempt(ctx, ep, block, call)
+		ep := -1 // until the attempt has a slot
+		var err error
+		attempt := func(ctx context.Context) error {
+			ep = int(c.preferred.Load())
+			return c.attempt(ctx, ep, block, call)
+		}
+		if block == watchWait {
+			err = attempt(ctx)
+		} else {
+			err = c.withSlot(ctx, f, attempt)
+		}
 		if err == nil {
 			return nil
 		}
-		f := failureOf(err)
+		if ep < 0 {
+			return unavailableError(ctx, last)
+		}
+		f = failureOf(err)
 		wait, retryable := c.retryAfter(f, try)
 		switch f.GetDetail().GetReason() {
 		case reason.WrongCluster:
@@ -269,6 +282,9 @@ func (c *clientState) unary(
 			failingSince = time.Now()
 		} else if time.Since(failingSince) >= warningDelay {
 			c.waits.unavailable(last)
+		}
+		if reason.Of(f) == reason.ShardStalled {
+			continue
 		}
 		c.preferred.Store(int32((ep + 1) % gateways))
 		if try+1 < len(c.cfg.Endpoints) && f.Detail.GetRetryAfterMs() == 0 {

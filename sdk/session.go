@@ -204,6 +204,10 @@ func (s *Session) applyResult(r *core.Result, now core.Time) {
 		call.complete(r)
 		return
 	}
+	if slot, ok := r.Owner.(slotWaiter); ok {
+		slot <- r.FailFast
+		return
+	}
 	g, ok := r.Owner.(*Grant)
 	if !ok || g.settled {
 		return

@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"strings"
 
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
@@ -40,6 +41,7 @@ type Credential struct {
 func GRPCCaller(ctx context.Context) Caller {
 	var c Caller
 	c.Credential.Authorization = strings.Join(metadata.ValueFromIncomingContext(ctx, "authorization"), ",")
+	c.FailFast = len(metadata.ValueFromIncomingContext(ctx, lockv1.FailFastHeader)) > 0
 	if p, ok := peer.FromContext(ctx); ok {
 		if tcp, ok := p.Addr.(*net.TCPAddr); ok {
 			c.Addr = hostOf(tcp.AddrPort())

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	"google.golang.org/grpc/codes"
 )
 
 // callTable has what the session's calls share.
@@ -14,6 +13,8 @@ type callTable struct {
 	s *Session
 	// Each tier has a window, because the fast tier is shed first and can have a backend of its own.
 	strict, fast window
+	// unary is for the calls that the caller sends itself. They fail over separately, and need no open session.
+	unary window
 	// stalled has the windows of stalled shards, for as long as they are in use.
 	stalled []*window
 	// fastFailingSince is the first inconclusive failure of a fast call since one succeeded, or 0.
@@ -43,6 +44,7 @@ const (
 type call struct {
 	table *callTable
 	op    operation
+	unary *Unary // is set instead of op if the call only takes a slot
 	state callState
 	timer timer // fires at the earlier of dueAt and slotEnd
 	dueAt Time  // 0 if it is queued or finished
@@ -76,7 +78,7 @@ type call struct {
 var errGaveUp = failure{Failure: &lockv1.Failure{Message: "the call was given up"}}
 
 func (t *callTable) init(s *Session) {
-	t.s, t.strict.base, t.fast.base = s, baseSlots, baseSlots
+	t.s, t.strict.base, t.fast.base, t.unary.base = s, baseSlots, baseSlots, baseSlots
 }
 
 func (t *callTable) newCall(op operation, tier *window) *call {
@@ -87,8 +89,11 @@ func (t *callTable) newCall(op operation, tier *window) *call {
 
 // drain starts the queued calls for which there is room.
 func (t *callTable) drain() {
-	t.drainWindow(&t.strict)
-	t.drainWindow(&t.fast)
+	if t.s.isOpen() {
+		t.drainWindow(&t.strict)
+		t.drainWindow(&t.fast)
+	}
+	t.drainWindow(&t.unary)
 	for _, w := range t.stalled {
 		t.drainWindow(w)
 	}
@@ -96,7 +101,7 @@ func (t *callTable) drain() {
 }
 
 func (t *callTable) drainWindow(w *window) {
-	for w.queued() > 0 && t.s.isOpen() && w.hasRoom(t.s.now) {
+	for w.queued() > 0 && w.hasRoom(t.s.now) {
 		c := w.next(t.s.now)
 		c.dequeue()
 		c.attempt(w)
@@ -229,6 +234,10 @@ func (c *call) attempt(w *window) {
 		w.inUse++
 		c.slot, c.slotEnd = w, s.now+slotTime
 	}
+	if c.unary != nil {
+		c.unary.onSlot()
+		return
+	}
 	lateAfter, interval := c.delays()
 	c.state, c.hedgeAt = callInFlight, earlier(c.hedgeAt, s.now+lateAfter)
 	g, isHedge := s.failover.route(c)
@@ -351,7 +360,7 @@ func (c *call) retryDelay(f failure) time.Duration {
 func (c *call) pause(f failure, delay time.Duration) {
 	c.dequeue()
 	c.pushback = f.pushback()
-	if shard := f.GetDetail().GetShard(); shard != 0 && f.code() == codes.Unavailable && c.tier != nil {
+	if shard := f.unavailableShard(); shard != 0 && c.tier != nil {
 		c.stalledShard = shard
 	}
 	if !f.stalled() {

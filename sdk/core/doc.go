@@ -18,7 +18,8 @@
 //
 //   - failover.go and renewal.go choose the gateway of each request, and the times of renewals and their hedges.
 //   - stream.go tracks the streams to the gateways.
-//   - call.go repeats a call until it has a result, and window.go limits the calls in flight.
+//   - call.go repeats a call until it has a result, and window.go limits the calls in flight. unary.go gives
+//     slots to the calls that use no stream.
 //   - acquire.go, hold.go and fast.go implement the application's operations, and follow a hold until it ends.
 //   - lease.go groups the acquires by tag, and keepalive.go builds the requests that renew them.
 //   - suspension.go keeps renewing a hold after its deadline, if the application has asked for that.

@@ -50,6 +50,14 @@ func (f failure) inconclusive() bool {
 // stalled reports whether a gateway has rejected the attempt because its shard does not respond.
 func (f failure) stalled() bool { return !f.broken && f.reason() == reason.ShardStalled }
 
+// unavailableShard returns the shard for which the call has to wait, or 0.
+func (f failure) unavailableShard() uint32 {
+	if f.code() != codes.Unavailable {
+		return 0
+	}
+	return f.GetDetail().GetShard()
+}
+
 // congested reports whether a gateway has rejected the call for overload or for one of its own limits. Other
 // rejections, such as by a quota or a shard's limit, may concern only some names.
 func (f failure) congested() bool {

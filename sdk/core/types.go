@@ -94,6 +94,8 @@ const (
 	ResultReleased
 	// ResultFast ends a fast call: Fast or Failure, and Ambiguous.
 	ResultFast
+	// ResultSlot lets the caller send a Unary: FailFast.
+	ResultSlot
 )
 
 // LostReason says why a hold ended without a release.
@@ -163,6 +165,7 @@ type Result struct {
 	Fast      *lockv1.FastResult
 	// Ambiguous is set if an attempt whose result is unknown may have taken effect.
 	Ambiguous bool
+	FailFast  bool // as in lockv1.Call
 }
 
 // Extension sets the deadline of a Lease.
