@@ -43,6 +43,7 @@ interface Attempt {
   gateway: Gateway;
   sent: number;
   isHedge: boolean;
+  isNew: boolean;
   blocks: boolean;
   ended: boolean;
   abort?: () => void;
@@ -82,10 +83,15 @@ export class Call<M extends Method> implements Queued {
     return this.options.until ?? this.defaultUntil;
   }
 
+  private get isNew(): boolean {
+    return this.options.isNew?.() ?? false;
+  }
+
   private get window(): TimedWindow {
     const { windows } = this.transport;
     const { stalledShard } = this.state;
-    return stalledShard ? windows.ofShard(stalledShard) : windows[this.options.tier ?? "strict"];
+    if (stalledShard) return windows.ofShard(stalledShard);
+    return this.method === "List" ? windows.listings : windows[this.options.tier ?? "strict"];
   }
 
   /** Does what is due, and sets the timer. */
@@ -95,12 +101,19 @@ export class Call<M extends Method> implements Queued {
     if (this.until <= time || retryIsTooLate) return this.abandon(() => this.timeoutError());
     if (this.due > time) return this.setTimer(time);
     this.warnIfWaiting(time);
-    if (!this.needsSlot()) return this.route(time);
+    if (this.needsSlot()) this.enqueue(time);
+    else this.route(time);
+  }
+
+  private enqueue(time: number): void {
+    const { window, isNew } = this;
     this.due = Infinity;
     this.queuedAt = time;
-    this.window.enqueue(this, this.options.isNew?.() ?? false);
-    this.window.run(time);
-    if (this.due === Infinity && !this.ended) this.setTimer(time);
+    window.enqueue(this, isNew);
+    window.run(time);
+    if (this.due < Infinity || this.ended) return; // it got a slot
+    if (this.options.isTry && isNew && window.isResting) this.fail(window.overload);
+    else this.setTimer(time);
   }
 
   private setTimer(time: number): void {
@@ -148,12 +161,12 @@ export class Call<M extends Method> implements Queued {
   }
 
   private send(gateway: Gateway, isHedge: boolean, sent: number, slot?: Slot): void {
-    const { state, transport, window } = this;
+    const { state, transport, window, isNew } = this;
     const waitMs = Math.min(this.options.waitMs?.() ?? 0, isHedge ? 1 : Infinity);
     const envelope: Envelope = { method: this.method, body: this.body() };
     if (waitMs > 0) envelope.body.wait_ms = waitMs;
     if (slot && !isHedge && !state.stalledShard) envelope.fail_fast = true;
-    const attempt: Attempt = { gateway, sent, isHedge, blocks: waitMs > 1, ended: false, window, slot };
+    const attempt: Attempt = { gateway, sent, isHedge, isNew, blocks: waitMs > 1, ended: false, window, slot };
     if (!isHedge) state.home = attempt;
     this.latest = attempt;
     this.due = sent + waitMs + hedgeDelay;
@@ -182,11 +195,16 @@ export class Call<M extends Method> implements Queued {
     void Promise.resolve().then(() => attempt.window.run(now()));
   }
 
-  private updateWindow({ window, slot, blocks }: Attempt, result: Result, time: number, retryAt: number): void {
+  private updateWindow({ window, slot, isNew, blocks }: Attempt, result: Result, time: number, retryAt: number): void {
     if (blocks || slotless.includes(this.method)) return;
     if (result.outcome === "broken" || isOverload(result)) {
       window.failure = result.error;
-      if (slot) window.keep(slot, retryAt);
+      if (slot && isNew && isOverload(result)) {
+        window.overload = result.error;
+        window.rest(slot, retryAt);
+      } else if (slot) {
+        window.keep(slot, retryAt);
+      }
       return;
     }
     if (slot) window.free(slot);
@@ -205,10 +223,7 @@ export class Call<M extends Method> implements Queued {
     const { error, status, shard } = result;
     this.options.onFailure?.(error, isWithoutEffect(result));
     const endsTry = isOverload(result) || (isPushback(error) && this.failures > 1);
-    if (!isTransient(error) || (this.options.isTry && endsTry)) {
-      this.end();
-      return this.reject(error);
-    }
+    if (!isTransient(error) || (this.options.isTry && endsTry)) return this.fail(error);
     this.error = error;
     state.pushback = isPushback(error);
     state.hedgeAt = Math.min(state.hedgeAt, time + hedgeDelay); // a failure ends the wait of a poll
@@ -228,6 +243,11 @@ export class Call<M extends Method> implements Queued {
     const { failure } = this.window;
     const message = `${this.method} timed out behind the client's other calls${failure ? `: ${failure.message}` : ""}`;
     return new UnavailableError(message, failure?.reason, failure?.retryAfterMs);
+  }
+
+  private fail(error?: MortiseError): void {
+    this.end();
+    this.reject(error);
   }
 
   private abandon(error: () => unknown): void {

@@ -275,7 +275,8 @@ export class FastLease extends Lease {
 
   private async cancel(request: AcquireRequest): Promise<void> {
     const until = this.transport.soon();
-    const [response] = await this.transport.call("Acquire", () => ({ ...request }), { until, tier: "fast" }).catch(() => []);
+    const body = () => ({ ...request });
+    const [response] = await this.transport.call("Acquire", body, { until, tier: "fast" }).catch(() => []);
     if (response?.granted) await this.end(request.name, response.token, until);
   }
 

@@ -15,6 +15,7 @@ export interface Slot {
 
 export class Window<C extends { readonly queuedAt: number }> {
   private readonly slots = new Set<Slot>();
+  private readonly resting = new Set<Slot>(); // those that wait out an overload of new work
   private nextSlotEnd = Infinity; // no slot ends earlier
   private readonly credits: number[] = []; // their times, oldest first
   private readonly startedWork = new List<C>();
@@ -47,7 +48,8 @@ export class Window<C extends { readonly queuedAt: number }> {
     const call = this.startedWork.first ?? this.nextNewWork(now);
     if (!call) return undefined;
     this.expire(now);
-    if (this.slots.size >= this.base + this.credits.length) return undefined;
+    const inUse = this.slots.size - (this.startedWork.first ? this.resting.size : 0); // started work is not shed
+    if (inUse >= this.base + this.credits.length) return undefined;
     this.remove(call);
     const slot = { endsAt: Infinity };
     this.slots.add(slot);
@@ -67,7 +69,7 @@ export class Window<C extends { readonly queuedAt: number }> {
     if (now < this.nextSlotEnd) return;
     this.nextSlotEnd = Infinity;
     for (const slot of this.slots) {
-      if (slot.endsAt <= now) this.slots.delete(slot);
+      if (slot.endsAt <= now) this.free(slot);
       else this.nextSlotEnd = Math.min(this.nextSlotEnd, slot.endsAt);
     }
   }
@@ -78,7 +80,19 @@ export class Window<C extends { readonly queuedAt: number }> {
     this.nextSlotEnd = Math.min(this.nextSlotEnd, until);
   }
 
+  /** Is like keep, after an overload of new work. */
+  rest(slot: Slot, until: number): void {
+    this.resting.add(slot);
+    this.keep(slot, until);
+  }
+
+  /** Whether a slot rests, as of the latest call of admit. */
+  get isResting(): boolean {
+    return this.resting.size > 0;
+  }
+
   free(slot: Slot): void {
+    this.resting.delete(slot);
     this.slots.delete(slot);
   }
 

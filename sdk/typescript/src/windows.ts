@@ -16,6 +16,8 @@ export interface Queued {
 export class TimedWindow extends Window<Queued> {
   /** The latest transient failure since a success. It explains the timeout of a call that was never sent. */
   failure?: MortiseError;
+  /** The cause of the latest resting slot. */
+  overload?: MortiseError;
   private timer?: NodeJS.Timeout;
   private timerAt = Infinity;
 
@@ -40,6 +42,8 @@ export class TimedWindow extends Window<Queued> {
 export class Windows {
   readonly strict = new TimedWindow(mainBase);
   readonly fast = new TimedWindow(mainBase);
+  /** A listing waits for every shard, so it would keep the slots of other calls while one is down. */
+  readonly listings = new TimedWindow(mainBase);
   private readonly stalled = new Map<number, TimedWindow>(); // at most one for each shard of the cluster
 
   /** An idle window is replaced, so that its credits do not outlast the stall. */

@@ -250,3 +250,12 @@ for (const ending of ["time out", "are aborted"]) {
     assert.equal(ended, calls);
   });
 }
+
+simulatedTest("listings that wait for a shard delay no acquire", async (s) => {
+  s.start(1);
+  s.serve = (request) => request.method !== "List" && succeed(request);
+  for (let i = 0; i < 10; i++) void s.client.list().next();
+  void s.client.lock("a");
+  await s.runUntil(100);
+  assert.deepEqual(s.requests.map(({ method }) => method), [...Array(4).fill("List"), "OpenSession", "Acquire"]);
+});
