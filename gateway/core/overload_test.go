@@ -53,6 +53,9 @@ func TestAcquiresWaitOnlyUnderStandingQueue(t *testing.T) {
 	respondAfter(0)
 	expect("one slow response", true, acquire)
 	respondAfter(route.TargetLatency)
+	for range route.MinInFlight / 4 {
+		expect("within the limit", true, acquire)
+	}
 	expect("standing queue", false, acquire)
 	expect("release", true, func() *lockv1.Failure { return c.finals[c.release(held)].GetFailure() })
 	w.now += route.TargetLatency + time.Millisecond
@@ -122,7 +125,7 @@ func TestRenewalsDuringStall(t *testing.T) {
 	for i := range route.MinInFlight {
 		first.acquire(fmt.Sprint("new/", i), 0)
 	}
-	if len(n.in) > route.MinInFlight/4 {
+	if len(n.in) == 0 || len(n.in) > route.MinInFlight/4 {
 		t.Errorf("%d acquires were forwarded after a slow renewal", len(n.in))
 	}
 	w.run(2 * stall)

@@ -35,7 +35,7 @@ func (n *Node) count(r *Request, delta int) {
 		n.fast.inFlight += delta
 		d.fastLoad.add(r.Msg.Account, delta)
 	default:
-		if r.isNew {
+		if r.hadTurn {
 			n.admission.count(delta)
 		}
 		d.busy += delta

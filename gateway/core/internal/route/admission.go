@@ -23,17 +23,19 @@ const (
 // admission limits the new acquires in flight at a congested node. The others wait in the gateway, where they delay no
 // renewal or release, and where accounts can take turns.
 type admission struct {
-	d               *Dispatcher
+	d *Dispatcher
+	// inFlight counts only the acquires that had a turn, so that those which need none cannot starve the queue.
 	limit, inFlight int
 	queue           share.Queue[*waiter]
-	waiting         int // the waiters in queue that have not been shed
+	waiting         int // the waiters in queue that still have a request
 	timer           timer.Timer
 }
 
-// A waiter is a new acquire in an admission queue. Its timer is active until it starts or is shed.
+// A waiter is a new acquire in an admission queue.
 type waiter struct {
-	request *Request
-	timer   timer.Timer
+	admission *admission
+	request   *Request // nil once it has started, been shed or been stopped
+	timer     timer.Timer
 }
 
 func (a *admission) init(d *Dispatcher) { a.d, a.limit, a.timer.Fire = d, minAdmitted, a.drain }
@@ -58,28 +60,34 @@ func (a *admission) schedule() {
 
 func (a *admission) drain() {
 	a.queue.Serve(0, a.limit-a.inFlight, func(next **waiter) (work int, ok bool) {
-		w := *next
-		if !w.timer.Active() {
+		r := (*next).request
+		if r == nil {
 			return 0, true
 		}
-		a.leave(w)
-		w.request.Owner.(Rerouter).Reroute()
+		r.leaveAdmission()
+		r.hadTurn = true
+		r.Owner.(Rerouter).Reroute()
 		return 1, true
 	})
-	a.schedule() // some may have been abandoned
+	a.schedule() // some may not have reached this node
 }
 
-func (a *admission) leave(w *waiter) {
+// leaveAdmission ends the request's wait for its turn, if it has one.
+func (r *Request) leaveAdmission() {
+	w := r.waiter
+	if w == nil {
+		return
+	}
+	a := w.admission
 	a.d.timers.Stop(&w.timer)
-	a.d.load.add(w.request.Msg.Account, -1)
+	a.d.load.add(r.Msg.Account, -1)
 	a.waiting--
+	r.waiter, w.request, w.timer.Fire = nil, nil, nil
 }
 
 // Admit starts an acquire that is known to be new, by calling Reroute of its owner. If the leader of its shard is
 // congested and its account is among the causes, it first waits for its turn, and fails with OVERLOADED after MaxWait.
-// An owner that has abandoned the acquire meanwhile must ignore both.
 func (d *Dispatcher) Admit(r *Request) {
-	r.isNew = true
 	if d.load.heavy(r.Msg.Account) {
 		s := d.shardOf(r.Name)
 		if s != nil && s.Leader() != nil && s.Congested() {
@@ -91,10 +99,11 @@ func (d *Dispatcher) Admit(r *Request) {
 }
 
 func (a *admission) enqueue(r *Request, s *Shard) {
-	w := &waiter{request: r}
+	w := &waiter{admission: a, request: r}
+	r.waiter = w
 	w.timer.Fire = func() {
-		a.leave(w)
-		w.request, w.timer.Fire, s.shedding = nil, nil, true
+		r.leaveAdmission()
+		s.shedding = true
 		r.Owner.OnResponse(&nodev1.Response{Failure: s.failure(codes.ResourceExhausted, reason.Overloaded,
 			uint64(MaxWait.Milliseconds()), fmt.Sprintf("shard %d is overloaded; retry later", s.ID))})
 	}

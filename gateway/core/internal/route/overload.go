@@ -10,8 +10,8 @@ import (
 const (
 	// TargetLatency is the command latency, beyond network time, above which a response counts as slow.
 	TargetLatency = 200 * time.Millisecond
-	// MinInFlight is the number of requests in flight below which a gateway delays no acquires. With so few
-	// requests, the gateway's own traffic cannot be the cause of high latency.
+	// MinInFlight is the number of requests in flight from which a gateway's own traffic can be the cause of high
+	// latency.
 	MinInFlight = 256
 	// MaxLatency is the latency of renewals, beyond network time, above which a node counts as congested. It exceeds a
 	// renewal's wait for the next ReadIndex round, and is below the time after which a client hedges one.
@@ -55,7 +55,7 @@ func (n *Node) observe(r *Request, resp *nodev1.Response, now Time) {
 	} else if admitted {
 		*q = congestion{}
 	}
-	if admitted && r.isNew {
+	if admitted && r.hadTurn {
 		n.admission.resize(r.ahead, latency-n.networkTime())
 	}
 }

@@ -58,7 +58,8 @@ type Request struct {
 
 	frozenDest shard.ID // destination of the migration, or 0 if the shard did not name it
 	delayed    bool     // in its shard's frozenQueue
-	isNew      bool     // it has passed Dispatcher.Admit
+	waiter     *waiter  // nil unless it waits in an admission queue
+	hadTurn    bool     // it has waited there
 	byName     bool     // routed by Resolve, and therefore follows MOVED
 	backoff    Time     // upper bound of the next delay after a rejection for lack of room
 
@@ -67,7 +68,7 @@ type Request struct {
 	node     *Node  // nil unless in flight
 	term     uint64 // the shard's cached term at sentAt
 	sentAt   Time
-	ahead    int      // the node's new acquires in flight at sentAt
+	ahead    int      // admission.inFlight at sentAt
 	inWindow bool     // it counts against Window
 	queued   *attempt // nil unless it is in a backlog
 
@@ -80,6 +81,7 @@ func (r *Request) InFlight() bool { return r.node != nil }
 // Stop abandons the request, if it is outstanding, without notifying its owner. An attempt in flight may still be
 // applied.
 func (r *Request) Stop() {
+	r.leaveAdmission()
 	r.park()
 	if r.Shard == nil {
 		return

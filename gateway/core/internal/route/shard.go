@@ -15,7 +15,7 @@ const (
 	minBackoff = 20 * time.Millisecond
 	// MaxBackoff caps the exponential backoff between retries, so that it adds little to an election.
 	MaxBackoff = 250 * time.Millisecond
-	// maxRetryAfter caps the retry delays that the gateway honours and demands, so that a call gets several attempts.
+	// maxRetryAfter caps the retry delays that the gateway honours, so that a call gets several attempts.
 	maxRetryAfter = time.Second
 	// MaxHops is the number of leader hints of one term that are followed without a backoff.
 	MaxHops = 4
@@ -230,9 +230,11 @@ func (s *Shard) retry(n *Node, r *Request, resp *nodev1.Response) {
 		s.onNotOwner(r)
 		return
 	case reason.Moved:
+		s.silence.onResponse(r, s.d.timers.Now)
 		s.onMoved(r, shard.ID(resp.MovedTo))
 		return
 	case reason.Frozen:
+		s.silence.onResponse(r, s.d.timers.Now)
 		s.onFrozen(r, shard.ID(resp.MovedTo))
 		return
 	case reason.NotLeader, reason.NoLeader:
