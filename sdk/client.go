@@ -252,7 +252,7 @@ func (c *clientState) unary(
 		if block == watchWait {
 			err = attempt(ctx)
 		} else {
-			err = c.withSlot(ctx, f, attempt)
+			err = c.withSlot(ctx, block == listWait, f, attempt)
 		}
 		if err == nil {
 			return nil

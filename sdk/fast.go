@@ -120,12 +120,12 @@ func (t *fastTier) retry(ctx context.Context, op fast.Op) (result fast.Result, a
 // If ctx ends or the tier stops while the acquire is in flight on the stream, attempt returns at once but still awaits
 // the response in the background. Under overload most callers time out first, and their rejections must still slow the
 // session down. Only a late grant or an unknown outcome needs a release, which a gateway cannot shed.
-func (t *fastTier) attempt(ctx context.Context, op fast.Op) (_ fast.Result, mayHold bool, _ error) {
+func (t *fastTier) attempt(ctx context.Context, op fast.Op, wait bool) (_ fast.Result, mayHold bool, _ error) {
 	if t.external != nil {
 		result, err := t.do(ctx, op)
 		return result, errors.Is(err, ErrUnavailable), err
 	}
-	call := t.s.startFast(op)
+	call := t.s.startFast(op, !wait)
 	select {
 	case <-call.done:
 		return call.result, call.ambiguous, call.err
@@ -168,7 +168,7 @@ func (t *fastTier) acquire(ctx context.Context, name string, wait bool, set *acq
 	var last error // why the lock has not been granted yet
 	for try := 0; t.ctx.Err() == nil; try++ {
 		sentAt := t.s.clock()
-		result, ambiguous, err := t.attempt(ctx, op)
+		result, ambiguous, err := t.attempt(ctx, op, wait)
 		outage.Store(&err)
 		mayHold = mayHold || ambiguous
 		delay, again := t.pollDelay(try), wait

@@ -22,12 +22,12 @@ type fastCall struct {
 	ambiguous bool // as in core.Result
 }
 
-// startFast sends op.
-func (s *Session) startFast(op fast.Op) *fastCall {
+// startFast sends op. try is as in core.FastRequest.
+func (s *Session) startFast(op fast.Op, try bool) *fastCall {
 	c := &fastCall{s: s, done: make(chan struct{}),
 		msg: lockv1.FastOp{Verb: op.Verb, Name: op.Name, Token: op.Token, TtlMs: uint64(op.TTL.Milliseconds())}}
 	s.step(func(session *core.Session, now core.Time, out *core.Output) {
-		c.call = session.Fast(now, core.FastRequest{Owner: c, Op: &c.msg}, out)
+		c.call = session.Fast(now, core.FastRequest{Owner: c, Op: &c.msg, Try: try}, out)
 	})
 	return c
 }
@@ -82,7 +82,7 @@ func (s *Session) unavailable() error {
 
 // doOnStream makes one call.
 func (t *fastTier) doOnStream(ctx context.Context, op fast.Op) (fast.Result, error) {
-	call := t.s.startFast(op)
+	call := t.s.startFast(op, false)
 	if !call.await(ctx) {
 		return fast.Result{}, call.abandon()
 	}

@@ -15,7 +15,7 @@ type slotWaiter chan bool
 // withSlot runs one attempt of a unary call under the flow control of the default session, and returns a gRPC error.
 // previous is the failure of the call's previous attempt, or nil.
 func (c *clientState) withSlot(
-	ctx context.Context, previous *lockv1.Failure, attempt func(context.Context) error,
+	ctx context.Context, listing bool, previous *lockv1.Failure, attempt func(context.Context) error,
 ) (err error) {
 	c.mu.Lock()
 	s := c.defaultSession
@@ -26,7 +26,7 @@ func (c *clientState) withSlot(
 	var u *core.Unary
 	slot := make(slotWaiter, 1)
 	s.step(func(session *core.Session, now core.Time, out *core.Output) {
-		u = session.StartUnary(now, slot, previous, out)
+		u = session.StartUnary(now, slot, listing, previous, out)
 	})
 	defer s.step(func(session *core.Session, now core.Time, out *core.Output) {
 		f := failureOf(err)

@@ -80,8 +80,8 @@ func (s *Session) Acquire(now Time, req Request, out *Output) *Acquire {
 	} else {
 		c := a.newCall()
 		c.start()
-		if rejection := c.tier.rejection; rejection != nil && c.state == callQueued {
-			a.report(Result{Kind: ResultRetrying, Failure: rejection})
+		if rejection := c.tier.overload(); rejection != nil && c.state == callQueued {
+			acquireOp{a}.onFailure(c, failure{Failure: rejection}) // which ends a try (H8)
 		}
 	}
 	s.finish()
@@ -263,7 +263,7 @@ func (a acquireOp) onFailure(c *call, f failure) (retry bool) {
 		}
 		return false
 	}
-	// A try-lock waits out one retry delay of a quota, which also paces a caller that loops.
+	// A try-lock waits out one delay of other pushback, which also paces a caller that loops.
 	impatient := !a.req.Wait && (f.congested() || f.pushback() && c.failures > 1)
 	denied := a.lease.tag == "" && a.s.streams.deniesNewWork(f) // a wait keeps its place as long as a hold would
 	if impatient || denied || !f.transient() {

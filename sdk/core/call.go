@@ -13,8 +13,9 @@ type callTable struct {
 	s *Session
 	// Each tier has a window, because the fast tier is shed first and can have a backend of its own.
 	strict, fast window
-	// unary is for the calls that the caller sends itself. They fail over separately, and need no open session.
-	unary window
+	// unary and listings are for the calls that the caller sends itself, which fail over separately and need no open
+	// session. A listing waits for every stalled shard.
+	unary, listings window
 	// stalled has the windows of stalled shards, for as long as they are in use.
 	stalled []*window
 	// fastFailingSince is the first inconclusive failure of a fast call since one succeeded, or 0.
@@ -58,6 +59,7 @@ type call struct {
 	queuedAt Time
 	slot     *window // in which it has a slot until slotEnd, or nil
 	slotEnd  Time
+	resting  bool // see window.resting
 
 	first attempt // saves an allocation, since most calls need no other
 	// home is the latest attempt that was not a hedge. Both may be nil.
@@ -78,7 +80,8 @@ type call struct {
 var errGaveUp = failure{Failure: &lockv1.Failure{Message: "the call was given up"}}
 
 func (t *callTable) init(s *Session) {
-	t.s, t.strict.base, t.fast.base, t.unary.base = s, baseSlots, baseSlots, baseSlots
+	t.s = s
+	t.strict.base, t.fast.base, t.unary.base, t.listings.base = baseSlots, baseSlots, baseSlots, baseSlots
 }
 
 func (t *callTable) newCall(op operation, tier *window) *call {
@@ -94,6 +97,7 @@ func (t *callTable) drain() {
 		t.drainWindow(&t.fast)
 	}
 	t.drainWindow(&t.unary)
+	t.drainWindow(&t.listings)
 	for _, w := range t.stalled {
 		t.drainWindow(w)
 	}
@@ -101,7 +105,7 @@ func (t *callTable) drain() {
 }
 
 func (t *callTable) drainWindow(w *window) {
-	for w.queued() > 0 && w.hasRoom(t.s.now) {
+	for w.queued() > 0 && w.hasRoom(t.s.now, w.started.Len() > 0) {
 		c := w.next(t.s.now)
 		c.dequeue()
 		c.attempt(w)
@@ -122,6 +126,9 @@ func (c *call) window() *window {
 	return w
 }
 
+// isStarted reports whether the call continues or ends earlier work.
+func (c *call) isStarted() bool { return c.ends || c.unresolved > 0 }
+
 // start handles a call that is due. It makes an attempt, or queues the call for a slot.
 func (c *call) start() {
 	s := c.table.s
@@ -133,9 +140,9 @@ func (c *call) start() {
 	switch w := c.window(); {
 	case w == nil || c.home.inFlightAt(s.failover.preferred):
 		c.attempt(nil)
-	case w.queued() == 0 && s.isOpen() && w.hasRoom(s.now):
+	case w.queued() == 0 && s.isOpen() && w.hasRoom(s.now, c.isStarted()):
 		c.attempt(w)
-	case c.ends || c.unresolved > 0:
+	case c.isStarted():
 		c.enqueue(&w.started)
 	default:
 		c.enqueue(&w.fresh)
@@ -190,6 +197,10 @@ func (c *call) setDue(at Time) {
 }
 
 func (c *call) leaveSlot() {
+	if c.resting {
+		c.slot.resting--
+		c.resting = false
+	}
 	if c.slot != nil {
 		c.slot.inUse--
 		c.slot, c.slotEnd = nil, 0
@@ -285,7 +296,6 @@ func (c *call) credit(at *attempt) {
 func (c *call) onReply(at *attempt, r *lockv1.Reply) {
 	c.credit(at)
 	if at == c.latest && c.slot != nil {
-		c.slot.rejection = nil
 		c.leaveSlot()
 	}
 	if c.state == callFinished {
@@ -329,8 +339,9 @@ func (c *call) settleSlot(at *attempt, f failure, delay time.Duration) {
 	if at != c.latest || c.slot == nil {
 		return
 	}
-	if f.congested() {
-		c.slot.rejection = f.Failure
+	if f.congested() && !c.isStarted() {
+		c.resting, c.slot.latestOverload = true, f.Failure
+		c.slot.resting++
 	}
 	if concernsAll {
 		c.slotEnd = c.table.s.now + delay

@@ -7,6 +7,8 @@ type FastRequest struct {
 	// Owner is returned in the call's Result.
 	Owner any
 	Op    *lockv1.FastOp
+	// Try marks an acquire whose caller does not wait for the end of an overload.
+	Try bool
 }
 
 // A FastCall is an operation of the fast tier. It is hedged if it is late. A failure is left to the caller, except that
@@ -31,6 +33,10 @@ func (s *Session) Fast(now Time, req FastRequest, out *Output) *FastCall {
 	if !s.closed {
 		o.call.start()
 	}
+	if rejection := s.calls.fast.overload(); req.Try && rejection != nil && o.call.state == callQueued { // H8
+		o.call.finish()
+		fastOp{o}.report(Result{Failure: rejection})
+	}
 	s.finish()
 	return o
 }
@@ -46,7 +52,7 @@ func (s *Session) AbandonFast(now Time, o *FastCall, out *Output) *lockv1.Failur
 		}
 	}
 	s.finish()
-	return s.calls.fast.rejection
+	return s.calls.fast.overload()
 }
 
 type fastOp struct{ *FastCall }

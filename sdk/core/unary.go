@@ -11,9 +11,12 @@ type Unary struct {
 
 // StartUnary requests a slot, which a ResultSlot reports unless the session ends first. previous is the failure of the
 // call's previous attempt, or nil. The caller must call EndUnary, even if it stops waiting for the slot.
-func (s *Session) StartUnary(now Time, owner any, previous *lockv1.Failure, out *Output) *Unary {
+func (s *Session) StartUnary(now Time, owner any, listing bool, previous *lockv1.Failure, out *Output) *Unary {
 	u := &Unary{owner: owner, call: s.calls.newCall(nil, &s.calls.unary)}
 	u.call.unary, u.call.stalledShard = u, failure{Failure: previous}.unavailableShard()
+	if listing {
+		u.call.tier = &s.calls.listings
+	}
 	if s.begin(now, out) {
 		u.call.start()
 	}
@@ -22,6 +25,7 @@ func (s *Session) StartUnary(now Time, owner any, previous *lockv1.Failure, out 
 }
 
 // EndUnary ends the attempt. responded is set if a gateway has responded, and f is the failure of the attempt or nil.
+// An abandoned gRPC call gets no response, so its slot lasts for one backoff, as after a network error.
 func (s *Session) EndUnary(now Time, u *Unary, responded bool, f *lockv1.Failure, out *Output) {
 	if c := u.call; s.begin(now, out) {
 		c.finish()

@@ -24,6 +24,7 @@ const (
 type window struct {
 	shard       uint32 // the stalled shard whose calls it has, or 0
 	base, inUse int
+	resting     int // the slots in use that wait out an overload of new work
 	// credits has the times at which they expire, ascending. Those before firstCredit no longer count.
 	credits     []Time
 	firstCredit int
@@ -34,13 +35,17 @@ type window struct {
 	patience    time.Duration
 	patienceEnd Time
 
-	// rejection tells the callers in the queue why they wait. It is nil if an attempt has succeeded since.
-	rejection *lockv1.Failure
+	latestOverload *lockv1.Failure
 }
 
-func (w *window) hasRoom(now Time) bool {
+// hasRoom reports whether there is a slot for started or for new work. Started work is not shed, so it ignores the
+// resting slots.
+func (w *window) hasRoom(now Time, started bool) bool {
 	for w.firstCredit < len(w.credits) && w.credits[w.firstCredit] <= now {
 		w.firstCredit++
+	}
+	if started {
+		return w.inUse-w.resting < w.slots()
 	}
 	return w.inUse < w.slots()
 }
@@ -55,6 +60,14 @@ func (w *window) addCredit(now Time) {
 		w.credits, w.firstCredit = slices.Delete(w.credits, 0, w.firstCredit), 0
 	}
 	w.credits = append(w.credits, now+creditTime)
+}
+
+// overload returns the rejection that keeps new work waiting, or nil.
+func (w *window) overload() *lockv1.Failure {
+	if w.resting == 0 {
+		return nil
+	}
+	return w.latestOverload
 }
 
 func (w *window) queued() int { return w.started.Len() + w.fresh.Len() }

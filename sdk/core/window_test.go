@@ -81,8 +81,56 @@ func TestWindowUnderOverload(t *testing.T) {
 	if got := w.awaitResult(newcomer, ResultRetrying, 0).Failure; got != overloaded {
 		t.Errorf("a queued caller got %v", got)
 	}
+	w.awaitResult(w.acquire(Request{Name: "try"}), ResultFailed, tickInterval)
 	w.intercept = nil
 	w.await("all grants", ttl, func() bool { return allHeld(locks) })
+}
+
+// Callers that give up while their acquires are in flight neither free the window nor hide the rejections from it.
+func TestWindowLimitsCallersThatGiveUp(t *testing.T) {
+	w := openWorld(t, 3)
+	w.reject(isAcquire, overloaded)
+	for range 5 {
+		for _, l := range w.acquireMany("", 100, true) {
+			w.cancel(l)
+		}
+		w.run(tickInterval)
+	}
+	// Each cancel is a credit.
+	if sent := len(w.sent(isAcquire)); sent > 5*baseSlots || w.s.calls.strict.resting != sent {
+		t.Errorf("sent %d acquires, and %d slots rest", sent, w.s.calls.strict.resting)
+	}
+	w.run(ttl)
+	w.requireIdle()
+}
+
+// The calls to an unavailable shard do not delay the repeat of a release in another shard.
+func TestCancelsDoNotStarveCleanup(t *testing.T) {
+	w := openWorld(t, 3)
+	w.occupy("dead")
+	var waits []*lock
+	for range 1000 {
+		waits = append(waits, w.acquire(Request{Name: "dead", Wait: true}))
+	}
+	l := w.hold(Request{Name: "a", MaxHold: 5 * time.Second})
+	w.stall()
+	for _, wait := range waits {
+		w.cancel(wait)
+	}
+	unavailable := w.intercept
+	w.intercept = func(r *request) bool {
+		if !isRelease(r) {
+			return unavailable(r)
+		}
+		w.intercept = unavailable
+		w.fail(r, noLeader)
+		return true
+	}
+	w.awaitResult(l, ResultLost, ttl)
+	w.await("the release", time.Second, func() bool {
+		_, held := w.model.Lease("a", l.token)
+		return !held
+	})
 }
 
 // loseMany acquires n locks, and then pauses the session until they are lost.
@@ -124,7 +172,8 @@ func TestReleasesOfLostHoldsOutlastAnOutage(t *testing.T) {
 
 // stall makes the gateways treat the names with the prefix "dead" as those of a shard that does not respond.
 func (w *world) stall() {
-	stalled, timeout := rejection(codes.Unavailable, reason.ShardStalled, 0), rejection(codes.Unavailable, reason.NoLeader, 0)
+	stalled := rejection(codes.Unavailable, reason.ShardStalled, 0)
+	timeout := rejection(codes.Unavailable, reason.NoLeader, 0)
 	stalled.Detail.Shard, timeout.Detail.Shard = 9, 9
 	w.intercept = func(r *request) bool {
 		dead := strings.HasPrefix(r.GetAcquire().GetName()+r.GetCancel().GetName()+r.GetRelease().GetName(), "dead")
