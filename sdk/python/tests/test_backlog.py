@@ -81,3 +81,11 @@ def test_queued_acquires_move_to_the_next_session(w):
     tasks = [w.acquire("a") for _ in range(20)]
     w.run_until(1)
     assert {task.result().hold.lease._id for task in tasks} == {"session2"}
+
+
+def test_listings_that_wait_for_a_dead_shard_delay_no_acquire(w):
+    w.ignores = lambda attempt: attempt.method == "List"
+    for _ in range(10):
+        w.start(lambda engine: engine.read("List", {}))
+    assert w.acquire("a").done.is_set
+    assert len(w.sent("List")) == 4

@@ -69,6 +69,9 @@ class AcquireCall(Call):
     def _is_started_work(self) -> bool:
         return self._acquire.may_exist
 
+    def _is_new_try(self) -> bool:
+        return not (self._acquire.waits or self._acquire.may_exist)
+
     def _will_block(self) -> bool:
         return self._acquire.wait_ms > 1
 

@@ -17,7 +17,7 @@ from .window import SLOT_TIME
 class Call:
     """Any request but a renewal, with its attempts.
 
-    body is called for each attempt, and may raise to end the call. tier is the window of the call's tier, or None if
+    body is called for each attempt, and may raise to end the call. tier is the call's usual window, or None if
     the call needs no slots. cleanup marks a release or a cancel.
     """
 
@@ -48,6 +48,9 @@ class Call:
 
     def _is_started_work(self) -> bool:
         return self._cleanup
+
+    def _is_new_try(self) -> bool:
+        return False
 
     def _will_block(self) -> bool:
         return False
@@ -93,8 +96,8 @@ class Call:
         """Return why the call has no result yet."""
         if self._error or not (self._queued and self._slot):
             return self._error or UnavailableError(f"{self._method} timed out")
-        if self._slot.overload:
-            return copy.copy(self._slot.overload)
+        if overload := self._slot.overload():
+            return overload
         detail = f": {self._transport.failure}" if self._transport.failure else ""
         return UnavailableError(f"{self._method} timed out behind the client's other calls{detail}")
 
@@ -123,6 +126,8 @@ class Call:
         only_hedges = home and home.result is None and home.gateway is self._transport.failover.preferred
         self._slot = window = None if only_hedges or self._will_block() else self._window()
         if window and (window.has_queue or not window.has_room(now)):
+            if self._is_new_try() and (overload := window.overload()):
+                raise overload
             self._queued = True
             window.enqueue(self, self._is_started_work(), now)
         return not self._queued
@@ -179,10 +184,11 @@ class Call:
         if not (self._decisive or (error and self._retries(attempt, error))):
             self._decisive = attempt
         if is_current and self._slot:
-            if attempt.overloaded or not error:
-                self._slot.overload = copy.copy(error)
             if concerns_all and is_prompt:
                 self._occupy(self._due)
+                if attempt.overloaded and not self._is_started_work():
+                    self._slot.rest(self)
+                    self._slot.latest_overload = copy.copy(error)
             else:
                 self._vacate()
 

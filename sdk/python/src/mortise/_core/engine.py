@@ -359,6 +359,8 @@ class Engine:
     async def read(self, method: str, query: Json, until: float | None = None) -> Json:
         windows = self.transport.windows
         tier = windows.fast if query.get("tier") == "fast" else windows.strict
+        if method == "List":
+            tier = windows.listings
         call = Call(self.transport, method, lambda: query, None if "wait_ms" in query else tier)
         return (await call.run(until))[0]
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import math
 from typing import Protocol
 
@@ -9,7 +10,7 @@ from .._errors import MortiseError
 from .scheduler import Flag, Scheduler, Task
 from .window import Window
 
-_TIER_BASE = 4
+_BASE = 4
 _STALLED_BASE = 1
 
 
@@ -23,13 +24,19 @@ class ScheduledWindow(Window[Waiter]):
 
     def __init__(self, scheduler: Scheduler, base: int) -> None:
         super().__init__(base)
-        self.overload: MortiseError | None = None  # since the latest success; it tells the callers why they wait
+        self.latest_overload: MortiseError | None = None
         self.changed = Flag()  # a call sets it when it has changed the slots or the credits
         self._scheduler = scheduler
         self._serving = False
 
+    def overload(self) -> MortiseError | None:
+        """Return the rejection that keeps new work waiting, if there is one."""
+        return copy.copy(self.latest_overload) if self.has_resting_slot(self._scheduler.now) else None
+
     def enqueue(self, call: Waiter, started: bool, now: float) -> None:
         super().enqueue(call, started, now)
+        if started:  # it can use a resting slot
+            self.changed.set()
         if not self._serving:
             self._keep_serving()
 
@@ -52,7 +59,8 @@ class ScheduledWindow(Window[Waiter]):
 
 class Windows:
     def __init__(self, scheduler: Scheduler) -> None:
-        self.strict, self.fast = ScheduledWindow(scheduler, _TIER_BASE), ScheduledWindow(scheduler, _TIER_BASE)
+        self.strict, self.fast = ScheduledWindow(scheduler, _BASE), ScheduledWindow(scheduler, _BASE)
+        self.listings = ScheduledWindow(scheduler, _BASE)  # a List waits for every shard
         self._stalled: dict[int, ScheduledWindow] = {}
         self._scheduler = scheduler
 

@@ -20,6 +20,7 @@ class Window(Generic[C]):
         self.next_slot_end = math.inf  # no slot ends earlier by itself
         self._base = base
         self._slots: dict[C, float] = {}  # with their ends
+        self._resting: set[C] = set()  # the calls whose slots wait out an overload of new work
         self._credits: deque[float] = deque(maxlen=_MAX_SLOTS - base)  # their ends, ascending
         # The queues have the time of each call's arrival. An OrderedDict finds both its ends in constant time.
         self._started: OrderedDict[C, float] = OrderedDict()
@@ -35,11 +36,18 @@ class Window(Generic[C]):
             self._credits.popleft()
         if self.next_slot_end <= now:
             self._slots = {call: end for call, end in self._slots.items() if end > now}
+            self._resting.intersection_update(self._slots)
             self.next_slot_end = min(self._slots.values(), default=math.inf)
 
     def has_room(self, now: float) -> bool:
+        """Return whether there is a slot for the next queued call, or for new work if there is no queue."""
         self._expire(now)
-        return len(self._slots) < self._base + len(self._credits)
+        ignored = len(self._resting) if self._started else 0
+        return len(self._slots) - ignored < self._base + len(self._credits)
+
+    def has_resting_slot(self, now: float) -> bool:
+        self._expire(now)
+        return bool(self._resting)
 
     def is_idle(self, now: float) -> bool:
         self._expire(now)
@@ -53,7 +61,12 @@ class Window(Generic[C]):
         self._slots[call] = until
         self.next_slot_end = min(self.next_slot_end, until)
 
+    def rest(self, call: C) -> None:
+        """Let started work ignore the slot of a call, because the servers shed only new work."""
+        self._resting.add(call)
+
     def vacate(self, call: C) -> None:
+        self._resting.discard(call)
         self._slots.pop(call, None)
 
     def enqueue(self, call: C, started: bool, now: float) -> None:
