@@ -64,13 +64,14 @@ public final class Core {
         do {
             loop.advance(now);
             transport.flow.drain(); // after the timers, so that all calls that are due compete for the slots
-        } while (loop.nextTimer() <= loop.now);
+        } while (loop.hasDueTimer());
+        loop.runDeferrable();
         if (finished()) {
             transport.disconnect();
         }
     }
 
-    /** Returns the time of the next timer, or Long.MAX_VALUE. */
+    /** Returns the time of the next timer, which may have passed, or Long.MAX_VALUE. */
     public long nextTimer() {
         return loop.nextTimer();
     }

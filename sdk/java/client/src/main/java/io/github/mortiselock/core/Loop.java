@@ -11,10 +11,13 @@ final class Loop {
     static final long MILLISECOND = 1_000_000;
     static final long SECOND = 1000 * MILLISECOND;
 
+    private static final int MAX_DEFERRABLE_RUNS = 64;
+
     final RandomGenerator random;
     final Queue<Effect> effects = new LinkedList<>(); // an ArrayDeque that fails to grow loses its elements
     long now;
     private final TreeSet<Timer> timers = new TreeSet<>();
+    private final TreeSet<Timer> deferrableTimers = new TreeSet<>();
     private long lastId;
 
     Loop(RandomGenerator random) {
@@ -25,19 +28,36 @@ final class Loop {
         return ++lastId;
     }
 
+    /** Sets the time, and runs the timers that are due, except those that are deferrable. */
     void advance(long time) {
         now = Math.max(now, time);
-        while (nextTimer() <= now) {
+        while (hasDueTimer()) {
             timers.pollFirst().action.run();
         }
     }
 
+    /** Runs only some of the deferrable timers that are due, so that other inputs get a turn. */
+    void runDeferrable() {
+        for (int i = 0; i < MAX_DEFERRABLE_RUNS && earliest(deferrableTimers) <= now; i++) {
+            deferrableTimers.pollFirst().action.run();
+        }
+    }
+
+    boolean hasDueTimer() {
+        return earliest(timers) <= now;
+    }
+
     long nextTimer() {
-        return timers.isEmpty() ? Long.MAX_VALUE : timers.first().at;
+        return Math.min(earliest(timers), earliest(deferrableTimers));
+    }
+
+    private static long earliest(TreeSet<Timer> queue) {
+        return queue.isEmpty() ? Long.MAX_VALUE : queue.first().at;
     }
 
     void stopTimers() {
         timers.clear();
+        deferrableTimers.clear();
     }
 
     void notify(Runnable task) {
@@ -52,20 +72,26 @@ final class Loop {
     final class Timer implements Comparable<Timer> {
         private final long id = nextId();
         private final Runnable action;
+        private final TreeSet<Timer> queue;
         private long at;
 
         Timer(Runnable action) {
+            this(action, false);
+        }
+
+        Timer(Runnable action, boolean deferrable) {
             this.action = action;
+            queue = deferrable ? deferrableTimers : timers;
         }
 
         void set(long time) {
             stop();
             at = time;
-            timers.add(this);
+            queue.add(this);
         }
 
         void stop() {
-            timers.remove(this);
+            queue.remove(this);
         }
 
         @Override

@@ -56,7 +56,8 @@ final class Renewer {
         loop = lease.loop;
         failover = lease.transport.failover;
         timing = new Timing(lease.ttl);
-        timer = loop.new Timer(this::tick);
+        // An application can hold more fast locks than the process can renew, which must not cost it a strict lock.
+        timer = loop.new Timer(this::tick, lease instanceof FastLease);
         openedAt = loop.now;
         scheduleRound();
     }

@@ -32,6 +32,8 @@ import java.util.function.Supplier;
 public final class Engine {
     /** Timers stop during suspend, so the timer thread reads the clock at least this often. */
     private static final long MAX_SLEEP = TimeUnit.MILLISECONDS.toNanos(100);
+    /** The lock is not fair, so a timer thread that never slept would keep responses from being applied. */
+    private static final long MIN_SLEEP = TimeUnit.MICROSECONDS.toNanos(200);
     private static final long MAX_EXIT_DELAY = TimeUnit.SECONDS.toNanos(2);
 
     private final ReentrantLock lock = new ReentrantLock();
@@ -192,7 +194,7 @@ public final class Engine {
                 long now = clock.now();
                 wakeAt = Math.min(core.nextTimer(), now + MAX_SLEEP);
                 try {
-                    timerChanged.awaitNanos(wakeAt - now);
+                    timerChanged.awaitNanos(Math.max(wakeAt - now, MIN_SLEEP));
                 } catch (InterruptedException e) {
                     // Losses must be signalled for as long as there are holds.
                 }

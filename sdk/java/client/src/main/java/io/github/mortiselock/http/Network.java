@@ -139,6 +139,11 @@ final class Network {
             while (true) {
                 List<Json> replies = new ArrayList<>();
                 webSocket.read().forEach(message -> replies.addAll(Json.parseList(message)));
+                for (Json reply : replies) {
+                    if (outbox.onReply(reply.number("id"))) {
+                        wakeUps.release();
+                    }
+                }
                 report(core -> replies.forEach(reply -> core.onResponse(
                         id, reply.number("id"), (int) reply.number("status"), cluster, reply.object("body"))));
             }

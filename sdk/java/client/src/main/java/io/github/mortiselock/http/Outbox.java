@@ -6,24 +6,32 @@ import io.github.mortiselock.core.Effect;
 import io.github.mortiselock.core.Json;
 import java.io.ByteArrayOutputStream;
 import java.util.HashMap;
-import java.util.List;
+import java.util.LinkedList;
 import java.util.Map;
 import java.util.Queue;
-import java.util.concurrent.ConcurrentLinkedQueue;
+import java.util.TreeMap;
+import java.util.TreeSet;
 import java.util.function.LongConsumer;
 
-/** Groups the unsent requests of a connection into messages, renewals first. Only one thread may take messages. */
+/**
+ * Groups the unsent requests of a connection into messages, renewals first. It is thread-safe.
+ *
+ * <p>Each of any number of fast locks sends an Extend without a slot. If they all entered the socket's buffers, a
+ * KeepAlive could not overtake them, so they stay here until the gateway keeps up.
+ */
 final class Outbox {
     private static final int FULL_MESSAGE_BYTES = 64 << 10;
     /** Keeps a message within the gateway's 2 MiB. The gateway's limit on one call is lower still. */
     private static final int MAX_REQUEST_BYTES = (2 << 20) - FULL_MESSAGE_BYTES - 2;
+    private static final int MAX_UNREAD_EXTENSIONS = 1024;
 
-    private final Queue<Map<String, Object>> keepAlives = new ConcurrentLinkedQueue<>();
-    /** They have their own queue, because each of any number of fast locks sends one. */
-    private final Queue<Map<String, Object>> extensions = new ConcurrentLinkedQueue<>();
-    private final Queue<Map<String, Object>> others = new ConcurrentLinkedQueue<>();
+    private final Queue<Map<String, Object>> keepAlives = new LinkedList<>();
+    private final TreeMap<Long, Map<String, Object>> extensions = new TreeMap<>(); // by ID, which ascends
+    private final Queue<Map<String, Object>> others = new LinkedList<>();
+    /** The IDs of the Extends that were sent after the last one with a reply. A slow shard thus delays no other. */
+    private final TreeSet<Long> unread = new TreeSet<>();
 
-    void add(Effect.Send send) {
+    synchronized void add(Effect.Send send) {
         Map<String, Object> request = new HashMap<>();
         request.put("id", send.id());
         request.put("method", send.method());
@@ -33,28 +41,46 @@ final class Outbox {
         }
         switch (send.method()) {
             case "KeepAlive" -> keepAlives.add(request);
-            case "Extend" -> extensions.add(request);
+            case "Extend" -> extensions.put(send.id(), request);
             default -> others.add(request);
         }
     }
 
-    void abort(long id) {
-        others.add(Map.of("id", id, "abort", true));
+    synchronized void abort(long id) {
+        if (extensions.remove(id) == null) {
+            others.add(Map.of("id", id, "abort", true));
+        }
+    }
+
+    /** Records a reply, and reports whether it lets a waiting request be sent. */
+    synchronized boolean onReply(long id) {
+        if (!unread.contains(id)) {
+            return false;
+        }
+        unread.headSet(id, true).clear();
+        return !extensions.isEmpty();
+    }
+
+    private synchronized Map<String, Object> next() {
+        if (!keepAlives.isEmpty()) {
+            return keepAlives.remove();
+        } else if (!extensions.isEmpty() && unread.size() < MAX_UNREAD_EXTENSIONS) {
+            unread.add(extensions.firstKey());
+            return extensions.pollFirstEntry().getValue();
+        }
+        return others.poll();
     }
 
     /** Returns the next message, or null. It drops the requests that are too large, and reports their IDs. */
     byte[] take(LongConsumer tooLarge) {
         ByteArrayOutputStream message = new ByteArrayOutputStream();
-        for (Queue<Map<String, Object>> queue : List.of(keepAlives, extensions, others)) {
-            while (message.size() < FULL_MESSAGE_BYTES && !queue.isEmpty()) {
-                Map<String, Object> request = queue.remove();
-                byte[] encoded = Json.encode(request).getBytes(UTF_8);
-                if (encoded.length > MAX_REQUEST_BYTES) {
-                    tooLarge.accept((Long) request.get("id"));
-                } else {
-                    message.write(message.size() == 0 ? '[' : ',');
-                    message.writeBytes(encoded);
-                }
+        for (Map<String, Object> request; message.size() < FULL_MESSAGE_BYTES && (request = next()) != null; ) {
+            byte[] encoded = Json.encode(request).getBytes(UTF_8);
+            if (encoded.length > MAX_REQUEST_BYTES) {
+                tooLarge.accept((Long) request.get("id"));
+            } else {
+                message.write(message.size() == 0 ? '[' : ',');
+                message.writeBytes(encoded);
             }
         }
         if (message.size() == 0) {

@@ -138,6 +138,23 @@ class FailoverTest extends CoreHarness {
     }
 
     @Test
+    void backlogOfFastLocksDoesNotDelayTheSession() {
+        Request request = new Request("job", Map.of("tier", "fast"), 10 * SECOND, 0, 0, Core.FOREVER, 0, false);
+        for (int i = 0; i < 1000; i++) {
+            core.acquire(request, granted -> {}, error -> {});
+            step();
+            respond(take("Acquire"), 200, GRANT);
+        }
+        lock();
+        now = 4 * SECOND;
+        step();
+        assertEquals("KeepAlive", sent.get(0).method());
+        assertTrue(count("Extend") < 100);
+        runUntil(4001);
+        assertEquals(1000, count("Extend"));
+    }
+
+    @Test
     void fastLockHasTheScheduleOfATag() {
         Request request = new Request("job", Map.of("tier", "fast"), 10 * SECOND, 0, 0, Core.FOREVER, 0, false);
         core.acquire(request, granted -> hold = granted, error -> failure = error);

@@ -35,4 +35,17 @@ class OutboxTest {
         assertEquals(List.of(6L, 5L, 4L), take());
         assertEquals(List.of(2L), tooLarge);
     }
+
+    @Test
+    void extensionsWaitUntilTheGatewayHasReadEarlierOnes() {
+        for (long id = 1; id <= 2000; id++) {
+            add(id, "Extend", 0);
+        }
+        assertEquals(1024, take().size());
+        add(2001, "KeepAlive", 0);
+        assertEquals(List.of(2001L), take());
+        outbox.abort(1025);
+        outbox.onReply(2);
+        assertEquals(List.of(1026L, 1027L), take());
+    }
 }
