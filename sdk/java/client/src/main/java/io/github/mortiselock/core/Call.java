@@ -54,7 +54,7 @@ final class Call {
     }
 
     /** How an attempt was sent. It is metered if its response counts for the call's window. */
-    private record Sent(int number, Gateway gateway, boolean hedge, boolean metered) {}
+    private record Sent(int number, Gateway gateway, boolean hedge, boolean metered, boolean newWork) {}
 
     /** The earliest time of a hedge. A wait does not count, or a poll that fails in an election would dial. */
     long hedgeAt = Long.MAX_VALUE;
@@ -138,11 +138,15 @@ final class Call {
     }
 
     private Window<Call> window() {
-        return transport.flow.window(source.fast(), stalledShard);
+        return transport.flow.window(method, source.fast(), stalledShard);
     }
 
     private boolean hasWindow() {
         return !method.equals("OpenSession") && !method.equals("CloseSession");
+    }
+
+    private boolean isStartedWork() {
+        return cleanup || method.equals("SetMinHold") || source.mayExist();
     }
 
     private void dueAt(long time) {
@@ -167,9 +171,11 @@ final class Call {
         boolean atPreferred = home != null && home.pending() && home.gateway == failover.preferred;
         if (!hasWindow() || atPreferred || source.blocks()) {
             route();
+        } else if (endsAtPushback && !isStartedWork() && window().overload(loop.now) != null) {
+            finish(Result.failure(window().overload(loop.now)));
         } else {
             queuedIn = window();
-            ticket = queuedIn.enqueue(this, cleanup || method.equals("SetMinHold") || source.mayExist(), loop.now);
+            ticket = queuedIn.enqueue(this, isStartedWork(), loop.now);
             dueAt(until);
         }
     }
@@ -191,6 +197,7 @@ final class Call {
     }
 
     private void send(Gateway gateway, boolean hedge) {
+        boolean newWork = !isStartedWork();
         Map<String, Object> body;
         try {
             body = source.body();
@@ -203,7 +210,7 @@ final class Call {
             body = new HashMap<>(body);
             body.put("wait_ms", 1L); // shows at once whether the gateway works
         }
-        Sent sent = new Sent(++sends, gateway, hedge, hasWindow() && !Transport.blocks(body));
+        Sent sent = new Sent(++sends, gateway, hedge, hasWindow() && !Transport.blocks(body), newWork);
         boolean failFast = slot != null && stalledShard == 0 && !hedge;
         failures.putIfAbsent(gateway.route, null);
         Attempt attempt = transport.attempt(gateway, method, body, failFast, result -> onResult(sent, result));
@@ -251,8 +258,11 @@ final class Call {
         } else if (result.body() != null && loop.now - result.sent() < FlowControl.SLOT_TIME) {
             window().credit(loop.now);
         }
-        if (sent.number == sends) {
-            endSlotAt(concernsAll ? retryAt : loop.now);
+        if (sent.number == sends && slot != null) {
+            slot.endAt(concernsAll ? retryAt : loop.now);
+            if (sent.newWork && result.overload()) {
+                slot.rest(result.error());
+            }
         }
     }
 

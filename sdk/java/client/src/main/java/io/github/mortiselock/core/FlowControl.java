@@ -1,5 +1,6 @@
 package io.github.mortiselock.core;
 
+import io.github.mortiselock.MortiseException;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
@@ -9,22 +10,25 @@ final class FlowControl {
     /** The longest time for which an attempt keeps its slot, and within which its response is a credit. */
     static final long SLOT_TIME = 2 * Loop.SECOND;
 
-    private static final int TIER_SLOTS = 4;
+    private static final int BASE_SLOTS = 4;
     private static final int STALLED_SLOTS = 1;
 
     private final Loop loop;
-    private final Window<Call> strict = new Window<>(TIER_SLOTS);
-    private final Window<Call> fast = new Window<>(TIER_SLOTS);
+    private final Window<Call> strict = new Window<>(BASE_SLOTS);
+    private final Window<Call> fast = new Window<>(BASE_SLOTS);
+    private final Window<Call> listings = new Window<>(BASE_SLOTS); // a List waits for every stalled shard
     private final Map<Long, Window<Call>> stalled = new LinkedHashMap<>(); // by shard
 
     FlowControl(Loop loop) {
         this.loop = loop;
     }
 
-    /** Returns the window of a stalled shard, or that of a tier if the shard is 0. */
-    Window<Call> window(boolean fastTier, long stalledShard) {
+    /** Returns the window of a call. The shard is 0 unless it has stalled. */
+    Window<Call> window(String method, boolean fastTier, long stalledShard) {
         if (stalledShard != 0) {
             return stalled.computeIfAbsent(stalledShard, shard -> new Window<>(STALLED_SLOTS));
+        } else if (method.equals("List")) {
+            return listings;
         }
         return fastTier ? fast : strict;
     }
@@ -33,6 +37,7 @@ final class FlowControl {
     void drain() {
         drain(strict);
         drain(fast);
+        drain(listings);
         if (!stalled.isEmpty()) {
             List.copyOf(stalled.values()).forEach(this::drain);
             stalled.values().removeIf(Window::idle);
@@ -49,6 +54,7 @@ final class FlowControl {
     final class Slot {
         private final Window<Call> window;
         private final Loop.Timer timer = loop.new Timer(this::end);
+        private boolean resting;
         private boolean ended;
 
         private Slot(Window<Call> window) {
@@ -62,9 +68,16 @@ final class FlowControl {
             }
         }
 
+        void rest(MortiseException overload) {
+            if (!ended) {
+                resting = true;
+                window.restSlot(overload);
+            }
+        }
+
         private void end() {
             ended = true;
-            window.freeSlot();
+            window.freeSlot(resting);
         }
     }
 }

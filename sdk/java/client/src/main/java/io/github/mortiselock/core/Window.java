@@ -24,6 +24,8 @@ final class Window<T> {
     private final TreeMap<Long, Waiting<T>> newWork = new TreeMap<>();
     private long lastTicket;
     private int inUse;
+    private int resting; // the slots in use that wait out an overload of new work
+    private MortiseException latestOverload;
     private long patience; // how long a caller has waited before it gave up
     private long patienceEnd;
 
@@ -48,10 +50,7 @@ final class Window<T> {
 
     /** Takes a slot for the next call and returns that call, or returns null if there is no slot or no call. */
     T admit(long now) {
-        while (!credits.isEmpty() && credits.element() <= now) {
-            credits.remove();
-        }
-        if (!hasQueue() || inUse >= base + credits.size()) {
+        if (!hasQueue() || !hasRoom(!startedWork.isEmpty(), now)) {
             return null;
         }
         inUse++;
@@ -62,8 +61,29 @@ final class Window<T> {
         return (oldestWillGiveUp ? newWork.pollLastEntry() : newWork.pollFirstEntry()).getValue().call;
     }
 
-    void freeSlot() {
+    /** Started work is not shed, so it ignores the resting slots. */
+    private boolean hasRoom(boolean started, long now) {
+        while (!credits.isEmpty() && credits.element() <= now) {
+            credits.remove();
+        }
+        return (started ? inUse - resting : inUse) < base + credits.size();
+    }
+
+    /** Returns the overload for which new work would have to wait, or null. */
+    MortiseException overload(long now) {
+        return resting > 0 && !hasRoom(false, now) ? latestOverload : null;
+    }
+
+    void restSlot(MortiseException overload) {
+        resting++;
+        latestOverload = overload;
+    }
+
+    void freeSlot(boolean rested) {
         inUse--;
+        if (rested) {
+            resting--;
+        }
     }
 
     void credit(long now) {

@@ -278,6 +278,16 @@ class CoreTest extends CoreHarness {
     }
 
     @Test
+    void listingsAndFastCallsTakeNoSlotsFromOtherCalls() {
+        for (int i = 0; i < 10; i++) {
+            core.read("List", Map.of(), json -> {}, error -> {});
+            core.read("Describe", Map.of("tier", "fast"), json -> {}, error -> {});
+            start("job" + i);
+        }
+        assertEquals(List.of(4L, 4L, 4L), List.of(count("List"), count("Describe"), count("Acquire")));
+    }
+
+    @Test
     void queuedAcquiresMoveToANewSessionWithoutBeingSent() {
         LongStream.range(0, 10).forEach(i -> start("job" + i));
         Send first = take("Acquire");
