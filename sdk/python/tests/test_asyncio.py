@@ -88,6 +88,20 @@ async def test_random_cancellations(a, b, name):
 
 
 @with_client
+async def test_burst_is_spread_over_iterations_of_the_loop(a, b, name):
+    """The client reads the responses to its renewals only between iterations."""
+    grant = await a.lock(name)
+    reads = [asyncio.create_task(a.describe(name)) for _ in range(2000)]
+    release = asyncio.create_task(grant.release())
+    await asyncio.sleep(0)
+    for task in [*reads[:-1], release]:
+        task.cancel()
+    assert len(a._driver.engine.scheduler.tasks) < 1000
+    await reads[-1]
+    await until(lambda: not b.describe(name).holders)
+
+
+@with_client
 async def test_loss_cancels_the_block(a, b, name):
     losses = asyncio.Queue()
 

@@ -6,6 +6,7 @@ import asyncio
 import inspect
 import math
 import threading
+from collections import deque
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextlib import suppress
 from functools import partial
@@ -21,6 +22,9 @@ from ._errors import InvalidError
 from ._options import Config, Endpoint
 
 T = TypeVar("T")
+
+# The loop runs all ready tasks before it reads the response to a renewal, so further operations wait for their turn.
+_STARTS_PER_ITERATION = 512
 
 
 def _advance(generator: AsyncGenerator[None]) -> None:
@@ -43,6 +47,8 @@ class AsyncioDriver:
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = math.inf
         self._posted = False  # the loop is about to run a step
+        self._starts = 0  # in this iteration of the loop
+        self._turns: deque[asyncio.Future[None]] = deque()
         self._shutting_down = False
         self._shutdown_hook = self._clean_up_at_shutdown()
         _advance(self._shutdown_hook)
@@ -68,10 +74,23 @@ class AsyncioDriver:
                 raise InvalidError("the AsyncClient is in use on another event loop")
             self.loop = asyncio.get_running_loop()  # a closed client reports that on any loop
             self._posted, self._timer_at = False, math.inf
+            self._turns.clear()
 
     async def run(self, run: Callable[[Engine], Coroutine[Any, Any, T]], cancellable: bool = True) -> T:
         """Return the result of an operation. It is undone if this raises."""
         self.check_loop()
+        self._starts += 1
+        if self._turns or self._starts > _STARTS_PER_ITERATION:
+            self._turns.append(turn := self.loop.create_future())
+            self.post()
+            try:
+                await turn
+            except asyncio.CancelledError:
+                if not cancellable:  # a release or close must still take its first step
+                    unwanted = Operation(run, lambda _: None, cancellable)
+                    self.post(partial(self.engine.start, unwanted))
+                    self.engine.abandon(unwanted)
+                raise
         reply: asyncio.Future[Task[T]] = self.loop.create_future()
         operation = Operation(run, lambda task: None if reply.done() else reply.set_result(task), cancellable)
         try:
@@ -87,11 +106,16 @@ class AsyncioDriver:
         if self._process != _base.process():
             return
         if not self._posted:
-            self.loop.call_soon(self.step)
+            self.loop.call_soon(self._on_posted)
             self._posted = True
         if event:
             self.engine.scheduler.now = _clock.now()
             event()
+
+    def _on_posted(self) -> None:
+        self._posted = False
+        self._give_turns()
+        self.step()
 
     def _on_timer(self) -> None:
         self._timer_at = math.inf
@@ -101,7 +125,6 @@ class AsyncioDriver:
         """Pass an event to the engine, and run it for one slice."""
         if self._process != _base.process():  # a forked child must not use the connections of its parent
             return
-        self._posted = False
         scheduler, wake = self.engine.scheduler, math.inf
         try:
             if event:
@@ -115,6 +138,14 @@ class AsyncioDriver:
             self._connections.clear()
             if not self._shutting_down:
                 _advance(self._shutdown_hook)  # ends it, so that the loop needs no task to close it
+
+    def _give_turns(self) -> None:
+        self._starts = 0
+        if self._turns:
+            self.post()
+            for _ in range(min(len(self._turns), _STARTS_PER_ITERATION)):
+                if not (turn := self._turns.popleft()).done():
+                    turn.set_result(None)
 
     def _set_timer(self, delay: float) -> None:
         """Keep a pending timer that is early enough, because most steps would otherwise replace it."""
