@@ -13,6 +13,8 @@ type callTable struct {
 	s *Session
 	// Each tier has a window, because the fast tier is shed first and can have a backend of its own.
 	strict, fast window
+	// extends has a fixed size. It keeps the renewals of many fast locks from delaying those of the session.
+	extends window
 	// unary and listings are for the calls that the caller sends itself, which fail over separately and need no open
 	// session. A listing waits for every stalled shard.
 	unary, listings window
@@ -80,7 +82,7 @@ type call struct {
 var errGaveUp = failure{Failure: &lockv1.Failure{Message: "the call was given up"}}
 
 func (t *callTable) init(s *Session) {
-	t.s = s
+	t.s, t.extends.base = s, maxSlots
 	t.strict.base, t.fast.base, t.unary.base, t.listings.base = baseSlots, baseSlots, baseSlots, baseSlots
 }
 
@@ -93,6 +95,7 @@ func (t *callTable) newCall(op operation, tier *window) *call {
 // drain starts the queued calls for which there is room.
 func (t *callTable) drain() {
 	if t.s.isOpen() {
+		t.drainWindow(&t.extends)
 		t.drainWindow(&t.strict)
 		t.drainWindow(&t.fast)
 	}
@@ -127,7 +130,7 @@ func (c *call) window() *window {
 }
 
 // isStarted reports whether the call continues or ends earlier work.
-func (c *call) isStarted() bool { return c.ends || c.unresolved > 0 }
+func (c *call) isStarted() bool { return c.ends || c.renews != 0 || c.unresolved > 0 }
 
 // start handles a call that is due. It makes an attempt, or queues the call for a slot.
 func (c *call) start() {
@@ -263,7 +266,7 @@ func (c *call) attempt(w *window) {
 	}
 	at.sender, at.hedge = c, isHedge
 	at.earnsCredit = w != nil || isHedge && c.tier != nil
-	at.failFast = w != nil && w == c.tier && !isHedge
+	at.failFast = c.renews == 0 && w != nil && w == c.tier && !isHedge
 	c.latest = at
 	if !isHedge {
 		c.home = at
@@ -371,7 +374,7 @@ func (c *call) retryDelay(f failure) time.Duration {
 func (c *call) pause(f failure, delay time.Duration) {
 	c.dequeue()
 	c.pushback = f.pushback()
-	if shard := f.unavailableShard(); shard != 0 && c.tier != nil {
+	if shard := f.unavailableShard(); shard != 0 && c.tier != nil && c.renews == 0 {
 		c.stalledShard = shard
 	}
 	if !f.stalled() {

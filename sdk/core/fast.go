@@ -24,7 +24,7 @@ func (s *Session) Fast(now Time, req FastRequest, out *Output) *FastCall {
 	s.begin(now, out)
 	o := &FastCall{s: s, req: req}
 	if req.Op.Verb == lockv1.FastVerb_FAST_VERB_EXTEND {
-		o.call = s.calls.newCall(fastOp{o}, nil) // K7
+		o.call = s.calls.newCall(fastOp{o}, &s.calls.extends)
 		o.call.renews = fromMillis(req.Op.TtlMs, maxLease)
 	} else {
 		o.call = s.calls.newCall(fastOp{o}, &s.calls.fast)

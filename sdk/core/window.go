@@ -53,13 +53,13 @@ func (w *window) hasRoom(now Time, started bool) bool {
 func (w *window) slots() int { return w.base + len(w.credits) - w.firstCredit }
 
 func (w *window) addCredit(now Time) {
-	if w.slots() == maxSlots {
-		w.firstCredit++
-	}
 	if w.firstCredit > len(w.credits)/2 {
 		w.credits, w.firstCredit = slices.Delete(w.credits, 0, w.firstCredit), 0
 	}
 	w.credits = append(w.credits, now+creditTime)
+	if w.slots() > maxSlots {
+		w.firstCredit++
+	}
 }
 
 // overload returns the rejection that keeps new work waiting, or nil.

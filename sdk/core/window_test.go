@@ -52,6 +52,19 @@ func TestPendingCallsDoNotDelayRenewals(t *testing.T) {
 	}
 }
 
+func TestExtendsAreBounded(t *testing.T) {
+	w := openWorld(t, 1)
+	for range 2 * maxSlots {
+		w.fast(lockv1.FastVerb_FAST_VERB_EXTEND)
+	}
+	for _, want := range []int{maxSlots, 2 * maxSlots} {
+		if sent := len(w.sent(func(r *request) bool { return r.GetFast() != nil })); sent != want {
+			t.Errorf("sent %d extends, want %d", sent, want)
+		}
+		w.run(tickInterval)
+	}
+}
+
 // Waits give up their slots once they are queued.
 func TestQueuedWaitsDoNotBlockOthers(t *testing.T) {
 	w := openWorld(t, 1)
