@@ -10,6 +10,7 @@ import { type Leases, maxSleepMs } from "./leases.js";
 import type { Log } from "./options.js";
 import { type Item, type Renewable, type Renewal, Renewer } from "./renewal.js";
 import type { Transport } from "./transport.js";
+import { inFastTurn } from "./turns.js";
 import { cleanupGraceMs, keepAlive } from "./waiting.js";
 
 const { randomBytes } = process.getBuiltinModule("node:crypto");
@@ -95,6 +96,17 @@ export abstract class Lease implements Renewable {
     this.unloggedSuspensions = this.unloggedResumptions = 0;
   }
 
+  /** Handles the arrival of tickAt. */
+  wake(): void {
+    this.tickAt = Infinity;
+    this.run(() => this.tick());
+  }
+
+  /** Runs the reaction to a timer or a response. */
+  protected run(task: () => void): void {
+    task();
+  }
+
   /** Does what is due, and schedules the next such time, also after a fault of the runtime. It never throws. */
   tick(): void {
     let delay = maxSleepMs;
@@ -106,7 +118,7 @@ export abstract class Lease implements Renewable {
     realTime.clearTimeout(this.timer);
     if (this.stopped) return;
     this.context.leases.add(this);
-    this.timer = realTime.setTimeout(() => this.tick(), Math.max(delay, 1));
+    this.timer = realTime.setTimeout(() => this.wake(), Math.max(delay, 1));
     if (this.holds.size === 0 || this.closing) this.timer.unref(); // only a valid lock keeps the process alive
   }
 
@@ -136,7 +148,7 @@ export abstract class Lease implements Renewable {
   ): Promise<void> {
     this.renewer.onSend(renewal);
     const { outcome, response, error } = await new Promise<Result<Responses[M]>>((resolve) => {
-      this.transport.send<M>(renewal, this.ttlMs, { method, body }, resolve);
+      this.transport.send<M>(renewal, this.ttlMs, { method, body }, (result) => this.run(() => resolve(result)));
     });
     if (this.stopped) return;
     try {
@@ -223,6 +235,10 @@ export abstract class Lease implements Renewable {
 
 /** The lease of one acquire in the fast tier. Its cleanup is best effort, because nothing else renews the hold. */
 export class FastLease extends Lease {
+  protected override run(task: () => void): void {
+    inFastTurn(task);
+  }
+
   admit(request: AcquireRequest): AcquireRequest {
     return { request_id: randomBytes(16).toString("hex"), ...request };
   }

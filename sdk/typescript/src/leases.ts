@@ -29,7 +29,7 @@ export class Leases {
     } catch {
       // The leases meet the same fault of the runtime, and log it.
     }
-    for (const lease of this.all) if (lease.tickAt <= time) lease.tick();
+    for (const lease of this.all) if (lease.tickAt <= time) lease.wake();
     this.watchClock();
   }
 

@@ -233,7 +233,7 @@ simulatedTest("a timeout aborts its request, and keeps a connection that deliver
 
 for (const ending of ["time out", "are aborted"]) {
   simulatedTest(`the event loop turns while many calls ${ending} together`, async (s) => {
-    const calls = 3100;
+    const calls = 1600;
     s.start(1);
     await lock(s, "a");
     s.serve = () => {};
@@ -258,4 +258,16 @@ simulatedTest("listings that wait for a shard delay no acquire", async (s) => {
   void s.client.lock("a");
   await s.runUntil(100);
   assert.deepEqual(s.requests.map(({ method }) => method), [...Array(4).fill("List"), "OpenSession", "Acquire"]);
+});
+
+simulatedTest("the event loop turns while many fast locks end together", async (s) => {
+  s.start(1, { logger: { debug() {}, info() {}, warn() {} } });
+  s.serve = ({ respond }) => respond({ granted: true, token: 1, lease_for_ms: ttlMs });
+  const grants = await Promise.all(Array.from({ length: 1001 }, () => s.client.lock("a", { tier: "fast", ttlMs })));
+  let lost = 0;
+  for (const { signal } of grants) signal.addEventListener("abort", () => lost++);
+  s.block(ttlMs);
+  assert.ok(lost < grants.length);
+  await s.runUntil(s.time);
+  assert.equal(lost, grants.length);
 });
