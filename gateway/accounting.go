@@ -17,10 +17,17 @@ type accounted struct{ next api.Service }
 
 var errConnectionClosed = status.Error(codes.Canceled, "the connection is closed")
 
+func admit(ctx context.Context, caller api.Caller, method api.Method) {
+	connlimit.Identify(ctx, caller.Identity)
+	if method.IsLockService() { // limits.calls and limits.sessions count no others
+		connlimit.Admitted(ctx)
+	}
+}
+
 func (a accounted) Call(
 	ctx context.Context, caller api.Caller, method api.Method, req proto.Message,
 ) (api.Response, error) {
-	connlimit.Identify(ctx, caller.Identity)
+	admit(ctx, caller, method)
 	resp, err := a.next.Call(ctx, caller, method, req)
 	if err == nil && !connlimit.Reserve(ctx, resp.Message) {
 		resp.Discard()
@@ -30,9 +37,6 @@ func (a accounted) Call(
 }
 
 func (a accounted) Stream(caller api.Caller, method api.Method, stream grpc.ServerStream) error {
-	connlimit.Identify(stream.Context(), caller.Identity)
-	if method.IsLockService() { // limits.sessions counts no others
-		connlimit.Admitted(stream.Context())
-	}
+	admit(stream.Context(), caller, method)
 	return a.next.Stream(caller, method, stream)
 }

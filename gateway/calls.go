@@ -10,7 +10,6 @@ import (
 	"github.com/mortise-lock/mortise/gateway/api"
 	"github.com/mortise-lock/mortise/gateway/core"
 	"github.com/mortise-lock/mortise/gateway/internal/quota"
-	"github.com/mortise-lock/mortise/internal/network/connlimit"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc/codes"
@@ -93,7 +92,8 @@ func (b backend) lockCall(
 }
 
 // inboxAccount returns the account under which a unary call waits for the loop. The inputs of one account are served
-// in order, so a caller's renewals have their own.
+// in order, so a caller's renewals have their own. A caller can thus take two shares of the inbox, which delays no
+// other: an input that finds no room keeps its turn.
 func inboxAccount(in core.Input) string {
 	switch in.Request.(type) {
 	case *lockv1.KeepAliveRequest, *lockv1.ExtendRequest:
@@ -116,7 +116,6 @@ func (b backend) runInLoop(ctx context.Context, in core.Input, size int) (any, e
 	}
 	from, account := new(sender), inboxAccount(in)
 	g.loop.postFor(from, account, in, size)
-	connlimit.Admitted(ctx) // the inbox now counts the call, and then limits.calls does
 	// The core responds to every call, even after the client has disconnected. Returning early could drop a grant
 	// that was already queued, and its hold would never be cancelled.
 	stop := context.AfterFunc(ctx, func() {

@@ -206,6 +206,9 @@ func New(cfg Config) (*Gateway, error) {
 		return connlimit.New(connlimit.Config{
 			Name: name, MaxConns: maxConns, BufferBytes: cfg.BufferBytes, Logger: g.log, Registry: cfg.Registry,
 			FreeMemory: cfg.FreeMemory,
+			// This also covers the calls on their way to and from the core. One account's share exceeds the core's
+			// limit, because the core can tell the clients behind one address apart.
+			MaxCalls: cfg.Limits.Calls * 3 / 2,
 		})
 	}
 	grpcConns, httpConns := limiter("grpc", cfg.MaxConns), limiter("http", cfg.MaxHTTPConns)
@@ -417,7 +420,9 @@ func (g *Gateway) Shutdown(ctx context.Context) error {
 		}
 	}
 	if err == nil {
-		err = cmp.Or(g.http.Shutdown(ctx), g.handler.Shutdown(ctx))
+		sockets := make(chan error, 1)
+		go func() { sockets <- g.handler.Shutdown(ctx) }()
+		err = cmp.Or(g.http.Shutdown(ctx), <-sockets)
 	}
 	g.cancel()
 	return err

@@ -189,10 +189,10 @@ func (s *socket) start(e envelope) error {
 	}
 	id, priority, caller := e.id, e.priority(), s.caller // the call must not retain the message
 	caller.FailFast = e.failFast
-	charge := s.account.Start(len(e.body), priority)
+	charge, exceeded := s.account.Start(len(e.body), priority)
 	if charge == nil {
 		s.handler.sockets.rejections.Inc()
-		return core.LimitReached("http_bytes", int(s.account.Capacity())).Err()
+		return core.LimitReached(exceeded.Name, int(exceeded.Value)).Err()
 	}
 	ctx, abort := context.WithCancel(charge.Context(context.Background()))
 	req, fs := target.newRequest()

@@ -86,13 +86,14 @@ func (l limitedListener) Accept() (net.Conn, error) {
 	return l.limiter.Admit(c), nil
 }
 
-const testBufferBytes = 4 << 20
+const testBufferBytes, testMaxCalls = 4 << 20, 3000
 
 // withSocket runs f with a fake clock. It fails if a goroutine outlives the Handler.
 func withSocket(t *testing.T, f func(*testing.T, *socketTest)) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &socketTest{t: t, proceed: make(chan struct{})}
-		s.handler, s.limiter = New(Config{Service: s}), connlimit.New(connlimit.Config{BufferBytes: testBufferBytes})
+		s.handler = New(Config{Service: s})
+		s.limiter = connlimit.New(connlimit.Config{Name: "http", MaxCalls: testMaxCalls, BufferBytes: testBufferBytes})
 		lis := bufconn.Listen(16 << 10)
 		server := &http.Server{Handler: s.handler, ReadTimeout: time.Second, WriteTimeout: time.Second}
 		connlimit.ConfigureHTTP(server)
@@ -301,6 +302,18 @@ func TestSocketRejectsOnlyNewWork(t *testing.T) {
 		s.want(id-1, 429, reason.LimitReached)
 		s.send(callOf(3, "Extend", large))
 		s.want(3, 200, "")
+	})
+}
+
+func TestSocketBoundsRenewals(t *testing.T) {
+	withSocket(t, func(t *testing.T, s *socketTest) {
+		const share = testMaxCalls * 4 / 5
+		s.send(callsOf(share+1, "Extend", "wait")...)
+		s.want(100+share, 429, `"limit_name":"http_calls"`)
+		s.send(`{"id":100,"abort":true}`)
+		s.want(100, 200, "")
+		s.send(renewal(2))
+		s.want(2, 200, "")
 	})
 }
 

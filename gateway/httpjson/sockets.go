@@ -27,7 +27,7 @@ func newSocketTable(reg prometheus.Registerer) *socketTable {
 		closures: prometheus.NewCounterVec(prometheus.CounterOpts{Name: "mortise_gateway_sockets_closed_total",
 			Help: "Closed sockets by cause."}, []string{"cause"}),
 		rejections: prometheus.NewCounter(prometheus.CounterOpts{Name: "mortise_gateway_socket_rejections_total",
-			Help: "Calls on sockets that were rejected because their account buffers too many bytes."}),
+			Help: "Calls on sockets that were rejected because their account has too many calls or bytes."}),
 	}
 	for _, why := range []*closure{
 		closeIdle, closeShutdown, closeSlowReader, closeCredential, closeMalformed, closeDisconnected,

@@ -35,8 +35,8 @@ var (
 
 // upgrade checks the handshake of a socket, and starts to serve it.
 func (h *Handler) upgrade(w http.ResponseWriter, r *http.Request) {
-	// Any page may open a WebSocket, with the browser's client certificate. Browsers always send Origin with it, whereas
-	// other runtimes send the Sec-Fetch headers too.
+	// Any page may open a WebSocket, with the browser's client certificate. Browsers always send Origin with it,
+	// whereas other runtimes send the Sec-Fetch headers too.
 	if _, fromPage := r.Header["Origin"]; fromPage {
 		writeError(w, errBrowser)
 		return

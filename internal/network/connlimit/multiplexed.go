@@ -16,7 +16,7 @@ const (
 	NewWork Priority = iota
 	// Upkeep ends or changes earlier work. It is rejected once the account uses twice as much as is free.
 	Upkeep
-	// Renewal is never rejected. Beyond the account's share, it closes a connection like any other charge.
+	// Renewal is not rejected for its bytes. Beyond the account's share, they close a connection like any others.
 	Renewal
 )
 
@@ -39,59 +39,72 @@ func (m Multiplexed) Hold(bytes int) bool {
 	return !m.conn.released.Load()
 }
 
-// Capacity returns Config.BufferBytes.
-func (m Multiplexed) Capacity() int64 { return m.conn.limiter.cfg.BufferBytes }
-
-// Start charges for a call and its goroutine. It returns nil if the call must be rejected.
-func (m Multiplexed) Start(requestBytes int, p Priority) *Call {
-	c, bytes := m.conn, callBytes+goroutineBytes+bodyWeight*requestBytes
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if p != Renewal && c.used+int64(bytes) > freeBytes && !c.limiter.hasRoom(c, int64(bytes), p) {
-		return nil
-	}
-	c.add(int64(bytes))
-	return &Call{conn: c, bytes: bytes}
+// Limit is the reason for the rejection of a call.
+type Limit struct {
+	// Name starts with that of the listener.
+	Name  string
+	Value int64
 }
 
-// hasRoom reports whether c's account can take more bytes at a priority below Renewal, and records a denial if not.
-func (l *Limiter) hasRoom(c *conn, bytes int64, p Priority) bool {
+// Start charges for a call. It returns nil and a limit if the call must be rejected.
+func (m Multiplexed) Start(requestBytes int, p Priority) (*Call, Limit) {
+	c, l := m.conn, m.conn.limiter
+	call := &Call{conn: c, pool: &l.calls[p], bytes: callBytes + bodyWeight*requestBytes}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if exceeded := l.admitCall(call, p); exceeded != (Limit{}) {
+		return nil, exceeded
+	}
+	c.add(int64(call.bytes))
+	return call, Limit{}
+}
+
+// admitCall counts a call, or returns the limit that it exceeds. The caller holds the connection's mu.
+func (l *Limiter) admitCall(call *Call, p Priority) (exceeded Limit) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	c, bytes := call.conn, int64(call.bytes)
 	r, ratio := &c.class.bytes, int64(share.Ratio/4)
 	if p == Upkeep {
 		ratio = share.Ratio / 2
 	}
-	ok := r.UsedBy(c.account)+bytes <= ratio*(r.Capacity-r.Used()-bytes)
-	if !ok {
+	fits := c.used+bytes <= freeBytes || r.UsedBy(c.account)+bytes <= ratio*(r.Capacity-r.Used()-bytes)
+	if c.released.Load() || p != Renewal && !fits {
 		r.Deny(c.account)
+		return Limit{l.cfg.Name + "_" + r.name, r.Capacity}
 	}
-	return ok
+	if call.account = c.account; !call.pool.Take(call.account, 1) {
+		return Limit{l.cfg.Name + "_calls", call.pool.Capacity}
+	}
+	return Limit{}
 }
 
-// Call is the charge for one call of a Multiplexed connection. It is not safe for concurrent use.
+// Call is the charge for one call of a Multiplexed connection. It counts against Config.MaxCalls until End, even if the
+// connection is closed sooner, because its goroutine remains. It is not safe for concurrent use.
 type Call struct {
-	conn       *conn
-	bytes      int
-	isAdmitted bool
+	conn    *conn
+	pool    *share.Pool[string]
+	account string
+	bytes   int
 }
 
-// Context returns a child of ctx with which Identify, Admitted and Reserve apply to the call.
+// Context returns a child of ctx with which Identify and Reserve apply to the call.
 func (c *Call) Context(ctx context.Context) context.Context {
 	return context.WithValue(ctx, requestKey{}, c)
 }
 
-// End returns the call's charge.
-func (c *Call) End() { c.hold(-c.bytes) }
+// End returns the call's charge. It must be called once.
+func (c *Call) End() {
+	c.hold(-c.bytes)
+	l := c.conn.limiter
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	c.pool.Charge(c.account, -1)
+}
 
 func (c *Call) connection() *conn { return c.conn }
 
-func (c *Call) admitted() {
-	if !c.isAdmitted {
-		c.isAdmitted = true
-		c.hold(-goroutineBytes)
-	}
-}
+func (*Call) admitted() {} // the goroutine is counted, not charged
 
 func (c *Call) reserve(response proto.Message) { c.hold(encodingWeight * proto.Size(response)) }
 

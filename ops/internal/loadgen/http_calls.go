@@ -106,7 +106,8 @@ func (s *httpStream) fastOp(op *lockv1.FastOp, failFast bool) (ok bool, err erro
 		return false, nil
 	}
 	if op.Verb == fast.Extend {
-		err = s.call("Extend", failFast, map[string]any{"name": op.Name, "token": token, "ttl_ms": op.TtlMs}, &struct{}{})
+		request := map[string]any{"name": op.Name, "token": token, "ttl_ms": op.TtlMs}
+		err = s.call("Extend", failFast, request, &struct{}{})
 	} else {
 		err = s.call("Release", failFast, map[string]any{"name": op.Name, "token": token, "tier": "fast"}, &struct{}{})
 	}

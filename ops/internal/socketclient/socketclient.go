@@ -1,5 +1,5 @@
-// Package socketclient is a client of a gateway's socket (docs/reference/client-protocol.md), for the load generator and
-// for tests. It has no retries and no flow control.
+// Package socketclient is a client of a gateway's socket (docs/reference/client-protocol.md), for the load generator
+// and for tests. It has no retries and no flow control.
 package socketclient
 
 import (

@@ -195,7 +195,7 @@ func (c *isolationCluster) postWithoutBodies(t *testing.T) {
 		conn.request("POST /v1/LockService/Acquire", "Content-Length: 100\r\n")
 		return conn
 	}
-	for range 170 {
+	for range 250 {
 		post()
 	}
 	// Each attempt has the deadline of send, so a gateway that waits for the body fails all of them.

@@ -3,6 +3,7 @@ package e2e
 import (
 	"bufio"
 	"bytes"
+	"context"
 	"encoding/binary"
 	"fmt"
 	"net/http"
@@ -33,7 +34,9 @@ func (c *isolationCluster) dialSocket(t *testing.T, client string) *socketclient
 }
 
 func socketCall(t *testing.T, conn *socketclient.Conn, method string, body any) (response object, err error) {
-	err = conn.Call(t.Context(), socketclient.Request{Method: method, Body: body}, &response)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(t.Context()), time.Minute)
+	defer cancel()
+	err = conn.Call(ctx, socketclient.Request{Method: method, Body: body}, &response)
 	return response, err
 }
 
@@ -99,14 +102,15 @@ func (c *isolationCluster) floodSockets(t *testing.T) {
 		}()
 	}
 	for i := range waits - 500 {
-		if err := <-results; reason.FromError(err) != reason.LimitReached && reason.FromError(err) != reason.Overloaded {
+		err := <-results
+		if why := reason.FromError(err); why != reason.LimitReached && why != reason.Overloaded {
 			t.Fatalf("an excess call: got %v, want a rejection", err)
 		}
 		if i%500 == 0 {
 			must(socketCall(t, conn, "KeepAlive", object{"session_id": session, "tags": object{grant.Tag: 0}}))(t)
 		}
 	}
-	// A socket rejects no renewal, so only the charge bounds their goroutines.
+	// Renewals are not rejected for their bytes, and their goroutines can outlive an evicted socket.
 	var flood sync.WaitGroup
 	for range 16 {
 		raw := c.dialRawSocket(t)

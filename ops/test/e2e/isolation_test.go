@@ -168,6 +168,7 @@ func (c *isolationCluster) startVictim(t *testing.T) (finish func()) {
 		tags[grant.text(t, "tag")] = 0
 	}
 
+	socket := c.dialSocket(t, "victim")
 	stopped := make(chan struct{})
 	var wg sync.WaitGroup
 	stop := sync.OnceFunc(func() { close(stopped); wg.Wait() })
@@ -195,7 +196,6 @@ func (c *isolationCluster) startVictim(t *testing.T) (finish func()) {
 		}
 		return err
 	})
-	socket := c.dialSocket(t, "victim")
 	repeat("socket-renewal", func(string) error {
 		_, err := socketCall(t, socket, "KeepAlive", object{"session_id": id, "tags": tags})
 		return err
