@@ -88,6 +88,21 @@ def test_descriptor_exhaustion_passes(name):
     assert run(program, name) == "True\nTrue\n"
 
 
+def test_close_frees_the_descriptors_without_a_collection(name):
+    program = """
+        import time
+        gc.disable()
+        before = len(os.listdir("/dev/fd"))
+        client.lock(name).release()
+        for _ in range(2):
+            client.close()
+            while client._driver.mailbox.serving.locked():
+                time.sleep(0.01)
+            print(len(os.listdir("/dev/fd")) - before)
+    """
+    assert run(program, name) == "0\n0\n"
+
+
 def test_gevent_with_a_fork(name):
     """A worker of gunicorn with --preload applies the patches after the import. Greenlets survive a fork."""
     program = """

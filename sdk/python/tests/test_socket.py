@@ -66,6 +66,19 @@ def test_renewals_pass_a_backlog_that_is_split_by_bytes(s):
     assert [entry["method"] for entry in s.read()[:3]] == ["KeepAlive", "Extend", "Describe"]
 
 
+def test_extends_on_the_wire_are_limited(s):
+    for _ in range(1030):
+        s.send("Extend")
+    s.open()
+    assert len(s.read()) == 1024
+    s.send()
+    assert [entry["method"] for entry in s.read()] == ["Describe"]
+    s.reply(1)
+    assert [entry["id"] for entry in s.read()] == [1025]
+    s.advance(2)
+    assert len(s.read()) == 5
+
+
 def test_oversized_call_fails_alone(s):
     large, small = s.send(name="é" * (1 << 20)), s.send()
     s.open()

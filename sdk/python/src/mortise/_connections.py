@@ -16,6 +16,8 @@ from ._wire import Frames, Handshake, encode
 _MESSAGE_BYTES = 64 << 10  # after which the next message starts
 _MAX_REQUEST_BYTES = (2 << 20) - 2 * _MESSAGE_BYTES  # a gateway closes the connection after a message of 2 MiB
 _SWEEP_INTERVAL = 0.1
+_MAX_EXTENDS = 1024  # on the wire, where a KeepAlive cannot pass them
+_EXTEND_TIME = 2  # after which an Extend no longer counts, because its shard may be down
 
 
 class Stream(Protocol):
@@ -49,6 +51,7 @@ class Connection:
         self._keep_alives: OrderedDict[int, Json | None] = OrderedDict()
         self._extends: OrderedDict[int, Json | None] = OrderedDict()
         self._calls: OrderedDict[int, Json | None] = OrderedDict()
+        self._sent_extends: OrderedDict[int, float] = OrderedDict()  # by ID, the time until which each counts
         self._used = self._scheduler.now
         self._handshake: Handshake | None = None
         self._unsent_handshake = b""
@@ -98,6 +101,12 @@ class Connection:
         self._handshake = Handshake(self.gateway.endpoint, token, self._transport.cluster_id)
         self._unsent_handshake = self._handshake.request
 
+    def _next_outbox(self) -> OrderedDict[int, Json | None]:
+        sent = self._sent_extends
+        while sent and next(iter(sent.values())) <= self._scheduler.now:
+            sent.popitem(last=False)
+        return self._keep_alives or (self._extends if self._extends and len(sent) < _MAX_EXTENDS else self._calls)
+
     def take(self) -> bytes:
         """Return the next bytes to write, if there are any."""
         if self.ended:
@@ -106,7 +115,7 @@ class Connection:
             data, self._unsent_handshake = self._unsent_handshake, b""
             return data
         entries, size = [], 0
-        while size < _MESSAGE_BYTES and (outbox := self._keep_alives or self._extends or self._calls):
+        while size < _MESSAGE_BYTES and (outbox := self._next_outbox()):
             id, entry = outbox.popitem(last=False)
             if not entry:
                 self._finish(id, aborted())
@@ -117,6 +126,8 @@ class Connection:
                 continue
             if request := self._requests.get(id):
                 request.attempt.unsent = False
+                if outbox is self._extends:
+                    self._sent_extends[id] = self._scheduler.now + _EXTEND_TIME
             entries.append(text)
             size += length + 1
         return self._frames.send(entries)
@@ -144,6 +155,7 @@ class Connection:
     def _finish(self, id: int, result: Response | BaseException) -> None:
         if request := self._requests.get(id):
             del self.in_flight[request.attempt], self._requests[id]
+            self._sent_extends.pop(id, None)
             self._used = self._scheduler.now
             self._transport.finish(request.attempt, result)
             if request.attempt.broken and not self.in_flight:  # a new connection may reach another server

@@ -25,7 +25,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from . import _base, _clock, _network
-from ._connections import Connections
+from ._connections import Connection, Connections
 from ._core.engine import Engine, Operation
 from ._core.scheduler import Callback, Log, Task
 from ._core.transport import Lookup
@@ -108,10 +108,9 @@ class ThreadDriver:
         self._log: _Mailbox = _Mailbox(lambda: self._log.drain())
         self._callbacks = _Mailbox(self._serve_callbacks)
         self._config, self._tls = config, tls
-        self._poller = Poller()
+        self._poller: Poller | None = Poller()  # None while a closed client has no thread
         self._polling = False  # otherwise the engine's thread looks at the mailbox before it waits
-        new_stream = partial(SocketStream, self._poller, self._prepare)
-        self._connections = Connections(self.engine.scheduler, self.engine.transport, new_stream)
+        self._connections = Connections(self.engine.scheduler, self.engine.transport, self._new_stream)
         self._thread_id: int | None = None  # of the engine
         _drivers[self] = self._process = _base.process()
 
@@ -142,14 +141,17 @@ class ThreadDriver:
             return reply.get().result()
         except BaseException:
             self.mailbox.queue.put(abandon)  # the first call of this handler, so a second signal cannot prevent it
-            self._poller.wake()
+            self._wake()
             self.mailbox.start()
             raise
 
     def _post(self, message: Callable[[], object]) -> None:
         self.mailbox.queue.put(message)
-        if self._polling:
-            self._poller.wake()
+        self._wake()
+
+    def _wake(self) -> None:
+        if self._polling and (poller := self._poller):
+            poller.wake()
 
     def flush(self) -> None:
         """Wait briefly until the pending callbacks have started and the log records are written."""
@@ -187,12 +189,16 @@ class ThreadDriver:
                     return
                 wake = self._step(handlers)
                 if not (scheduler.tasks or self._connections.busy):
+                    if self.engine.closed and (poller := self._poller):
+                        self._poller = None  # the driver is in reference cycles, which would keep the descriptors
+                        poller.selector.close()
                     return
             except Exception as e:  # such as MemoryError, which may pass
                 time.sleep(_clock.MAX_SLEEP)
                 scheduler.log_fault(e)
 
     def _poll(self, until: float) -> list[Callable[[], None]]:
+        self._poller = self._poller or Poller()
         self._polling = True
         timeout = min(max(until - _clock.now(), 0), _clock.MAX_SLEEP) if self.mailbox.queue.empty() else 0
         handlers = self._poller.poll(timeout)
@@ -225,6 +231,10 @@ class ThreadDriver:
             case Log(level) if level >= _network.logger.getEffectiveLevel():
                 self._log.queue.put(partial(_network.log, effect))
                 self._log.start()
+
+    def _new_stream(self, connection: Connection) -> SocketStream:
+        assert self._poller
+        return SocketStream(self._poller, self._prepare, connection)
 
     def _prepare(self, stream: SocketStream) -> None:
         may_block = stream.connection.gateway.endpoint.tls or callable(self._config.token)

@@ -126,7 +126,7 @@ class Call:
         only_hedges = home and home.result is None and home.gateway is self._transport.failover.preferred
         self._slot = window = None if only_hedges or self._will_block() else self._window()
         if window and (window.has_queue or not window.has_room(now)):
-            if self._is_new_try() and (overload := window.overload()):
+            if self._is_new_try() and not window.has_room(now) and (overload := window.overload()):
                 raise overload
             self._queued = True
             window.enqueue(self, self._is_started_work(), now)
