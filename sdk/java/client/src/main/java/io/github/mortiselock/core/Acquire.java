@@ -168,16 +168,17 @@ final class Acquire implements Core.Operation, Call.Source {
     }
 
     private void onBusy(Json response) {
-        boolean queued = response.bool("queued");
+        // A fast wait keeps its request ID, under which an earlier attempt can still be granted.
+        boolean waiting = fast() ? loop.now < waitUntil : response.bool("queued");
         busy = response;
         justBusy = true;
-        if (!queued) {
+        if (!waiting) {
             lease.forget(seq);
             lease = null;
         }
         if (loop.now >= waitUntil) {
             giveUp();
-        } else if (queued) {
+        } else if (waiting) {
             send();
         } else {
             start();

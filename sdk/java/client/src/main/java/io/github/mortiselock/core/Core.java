@@ -47,7 +47,7 @@ public final class Core {
     private Session session; // for new acquires
     private Call opening;
     private MortiseException openFailure;
-    private boolean openDelayed; // an overloaded gateway's retry delay is running
+    private boolean openDelayed; // the retry delay of pushback is running
     private boolean closed;
     private long settleBy;
 
@@ -90,9 +90,14 @@ public final class Core {
         transport.failover.setRoutes(routes);
     }
 
-    /** Reports the response to a Send. The cluster ID is that of the handshake, or empty if that has none. */
-    public void onResponse(long connection, long id, int status, String clusterId, Json body) {
-        transport.onResponse(connection, id, status, clusterId, body);
+    /** Reports a successful handshake, before any request is written. The cluster ID is empty if it has none. */
+    public void onUpgraded(long connection, String clusterId) {
+        transport.onUpgraded(connection, clusterId);
+    }
+
+    /** Reports the response to a Send. */
+    public void onResponse(long connection, long id, int status, Json body) {
+        transport.onResponse(connection, id, status, body);
     }
 
     /** Reports that a gateway has refused the handshake of a connection. */
@@ -100,9 +105,9 @@ public final class Core {
         transport.onRefused(connection, status, body);
     }
 
-    /** Reports any other end of a connection. It has sent no request unless it was upgraded. */
-    public void onDisconnected(long connection, boolean upgraded, MortiseException error) {
-        transport.onDisconnected(connection, upgraded, error);
+    /** Reports any other end of a connection. */
+    public void onDisconnected(long connection, MortiseException error) {
+        transport.onDisconnected(connection, error);
     }
 
     /** Reports that one request cannot be sent. */
@@ -185,7 +190,7 @@ public final class Core {
                 loop.log(Level.DEBUG, "opened a session");
                 session = new Session(this, config.ttl(), result);
             }
-            if (openFailure != null && openFailure.reason().equals("OVERLOADED")) { // H11
+            if (openFailure != null && Result.isPushback(openFailure)) { // H11
                 openDelayed = true;
                 loop.new Timer(this::retryOpen).set(loop.now + openFailure.retryAfter().toNanos());
                 return;

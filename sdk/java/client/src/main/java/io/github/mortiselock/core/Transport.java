@@ -71,22 +71,28 @@ final class Transport {
         }
     }
 
-    void onResponse(long connectionId, long id, int status, String cluster, Json body) {
+    void onUpgraded(long connectionId, String cluster) {
         Connection connection = connections.get(connectionId);
         if (connection == null) {
             return;
         }
-        Route route = connection.gateway.route;
         clusterId = clusterId.isEmpty() ? cluster : clusterId; // H13
-        if (cluster.isEmpty() ? status == 200 : !cluster.equals(clusterId)) {
-            String message = route + " does not serve the cluster " + clusterId;
-            onDisconnected(connectionId, true, new UnavailableException(message, "WRONG_CLUSTER", Duration.ZERO));
+        connection.upgraded = !cluster.isEmpty() && cluster.equals(clusterId);
+        if (!connection.upgraded) {
+            String message = connection.gateway.route + " does not serve the cluster " + clusterId;
+            onDisconnected(connectionId, new UnavailableException(message, "WRONG_CLUSTER", Duration.ZERO));
+        }
+    }
+
+    void onResponse(long connectionId, long id, int status, Json body) {
+        Connection connection = connections.get(connectionId);
+        if (connection == null) {
             return;
         }
         connection.responses++;
         Attempt attempt = connection.attempts.get(id);
         if (attempt != null) {
-            MortiseException error = status == 200 ? null : Result.rejection(route, status, body);
+            MortiseException error = status == 200 ? null : Result.rejection(attempt.gateway.route, status, body);
             boolean broken = error != null && Result.breaksGateway(attempt.method, error);
             if (broken && connection.attempts.size() == 1) {
                 connection.close(); // through a load balancer, the next connection may reach another server
@@ -103,9 +109,9 @@ final class Transport {
         });
     }
 
-    void onDisconnected(long connectionId, boolean upgraded, MortiseException error) {
+    void onDisconnected(long connectionId, MortiseException error) {
         boolean broken = error instanceof UnavailableException; // and not, for example, a missing credential
-        end(connectionId, attempt -> attempt.finish(new Result(null, attempt.sent, error, broken, !upgraded)));
+        end(connectionId, attempt -> attempt.finish(new Result(null, attempt.sent, error, broken, attempt.unsent())));
     }
 
     void onUnsent(long connectionId, long id, MortiseException error) {
@@ -192,6 +198,7 @@ final class Transport {
         private final long id = loop.nextId();
         private final Map<Long, Attempt> attempts = new LinkedHashMap<>(); // by ID
         private final Loop.Timer idleTimer = loop.new Timer(this::close);
+        private boolean upgraded;
         private long idleUntil;
         private long responses;
 
@@ -237,6 +244,10 @@ final class Transport {
             return connection.attempts.containsKey(id);
         }
 
+        private boolean unsent() {
+            return !connection.upgraded;
+        }
+
         /** Ends the attempt without its callback. */
         void abort() {
             if (pending() && connection.open()) {
@@ -256,7 +267,8 @@ final class Transport {
         private void timeOut() {
             abort();
             failover.onTimeout(gateway, sent);
-            done.accept(Result.failure(new UnavailableException(method + " at " + gateway.route + " timed out")));
+            MortiseException error = new UnavailableException(method + " at " + gateway.route + " timed out");
+            done.accept(new Result(null, sent, error, false, unsent()));
         }
 
         private void finish(Result result) {

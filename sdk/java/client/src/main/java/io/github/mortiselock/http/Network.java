@@ -21,6 +21,7 @@ import java.util.Map;
 import java.util.Objects;
 import java.util.concurrent.Executor;
 import java.util.concurrent.Semaphore;
+import java.util.concurrent.TimeUnit;
 import java.util.function.Consumer;
 import java.util.function.Supplier;
 import java.util.stream.Stream;
@@ -87,7 +88,6 @@ final class Network {
         private final Semaphore wakeUps = new Semaphore(0); // of the writer
         private final Runnable reportFailure = this::reportFailure; // a full heap has no room to create it
         private boolean started;
-        private volatile boolean upgraded;
         private volatile Throwable failure;
 
         Connection(Effect.Send first) {
@@ -134,18 +134,18 @@ final class Network {
                 reportRefusal(response.getCode(), cluster, webSocket.readBody(response));
                 return;
             }
-            upgraded = true;
+            report(core -> core.onUpgraded(id, cluster)); // closes the socket if the cluster is wrong
             executor.execute(() -> write(webSocket));
             while (true) {
                 List<Json> replies = new ArrayList<>();
-                webSocket.read().forEach(message -> replies.addAll(Json.parseList(message)));
+                webSocket.read(wakeUps::release).forEach(message -> replies.addAll(Json.parseList(message)));
                 for (Json reply : replies) {
                     if (outbox.onReply(reply.number("id"))) {
                         wakeUps.release();
                     }
                 }
                 report(core -> replies.forEach(reply -> core.onResponse(
-                        id, reply.number("id"), (int) reply.number("status"), cluster, reply.object("body"))));
+                        id, reply.number("id"), (int) reply.number("status"), reply.object("body"))));
             }
         }
 
@@ -166,11 +166,12 @@ final class Network {
         private void write(WebSocket webSocket) {
             try {
                 while (!socket.isClosed()) {
-                    byte[] message = outbox.take(this::reportTooLarge);
+                    webSocket.answerPing();
+                    byte[] message = outbox.take(System.nanoTime(), this::reportTooLarge);
                     if (message != null) {
                         webSocket.write(message);
                     } else {
-                        wakeUps.acquire();
+                        wakeUps.tryAcquire(outbox.delay(System.nanoTime()), TimeUnit.NANOSECONDS);
                         wakeUps.drainPermits();
                     }
                 }
@@ -204,7 +205,7 @@ final class Network {
             if (error != cause) {
                 error.initCause(cause);
             }
-            engine.run(core -> core.onDisconnected(id, upgraded, error));
+            engine.run(core -> core.onDisconnected(id, error));
         }
     }
 

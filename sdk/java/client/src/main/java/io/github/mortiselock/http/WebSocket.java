@@ -16,6 +16,7 @@ import java.nio.ByteBuffer;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.atomic.AtomicReference;
 import org.apache.hc.core5.http.ClassicHttpRequest;
 import org.apache.hc.core5.http.ContentLengthStrategy;
 import org.apache.hc.core5.http.HttpException;
@@ -46,7 +47,7 @@ import org.java_websocket.handshake.HandshakeImpl1Client;
 import org.java_websocket.handshake.HandshakeImpl1Server;
 
 /**
- * A blocking WebSocket. One thread may read while others write. Closing the underlying socket ends every method.
+ * A blocking WebSocket. One thread may read while another writes. Closing the underlying socket ends every method.
  *
  * <p>The JDK's client cannot connect to a chosen address of a name and still send that name in the Host header.
  * Java-WebSocket encodes the frames, but its client neither skips interim responses nor reads the body of a refusal,
@@ -66,6 +67,7 @@ final class WebSocket {
     private final SessionInputBuffer buffer = new SessionInputBufferImpl(4096, HEADER_LIMITS.getMaxLineLength());
     private final Draft_6455 codec = new Draft_6455(List.of(), MAX_MESSAGE_BYTES);
     private final byte[] chunk = new byte[BUFFER_BYTES];
+    private final AtomicReference<PingFrame> unansweredPing = new AtomicReference<>();
     private ByteArrayOutputStream fragments = new ByteArrayOutputStream();
     private CloseFrame closeFrame;
 
@@ -129,8 +131,11 @@ final class WebSocket {
         return new String(body.readNBytes(MAX_REFUSAL_BYTES), UTF_8);
     }
 
-    /** Waits for a message, and returns it with any others that have arrived in the same read. */
-    List<String> read() throws IOException, InvalidDataException {
+    /**
+     * Waits for a message, and returns it with any others that have arrived in the same read. A write could block, so
+     * after a ping it runs a task that must make the writer call {@link #answerPing}.
+     */
+    List<String> read(Runnable onPing) throws IOException, InvalidDataException {
         List<String> messages = new ArrayList<>();
         while (messages.isEmpty()) {
             if (closeFrame != null) {
@@ -145,7 +150,8 @@ final class WebSocket {
                 if (frame instanceof CloseFrame close) {
                     closeFrame = close;
                 } else if (frame instanceof PingFrame ping) { // from a proxy
-                    write(new PongFrame(ping));
+                    unansweredPing.set(ping);
+                    onPing.run();
                 } else if (!(frame instanceof PongFrame)) {
                     assemble(frame, messages);
                 }
@@ -173,7 +179,15 @@ final class WebSocket {
         write(frame);
     }
 
-    private synchronized void write(Framedata frame) throws IOException {
+    /** Writes a pong if one is due. */
+    void answerPing() throws IOException {
+        PingFrame ping = unansweredPing.getAndSet(null);
+        if (ping != null) {
+            write(new PongFrame(ping));
+        }
+    }
+
+    private void write(Framedata frame) throws IOException {
         ByteBuffer bytes = codec.createBinaryFrame(frame);
         out.write(bytes.array(), bytes.position(), bytes.remaining());
     }

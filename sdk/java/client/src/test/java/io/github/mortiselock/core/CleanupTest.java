@@ -62,8 +62,12 @@ class CleanupTest extends CoreHarness {
 
     @Test
     void acquireWhoseHandshakeFailedNeedsNoCancel() {
+        core.transport.disconnect();
+        handshakesSucceed = false;
         Core.Operation acquire = start("job");
-        core.onDisconnected(take("Acquire").connection(), false, new UnavailableException("connection refused"));
+        core.onDisconnected(take("Acquire").connection(), new UnavailableException("connection refused"));
+        runUntil(100);
+        core.onUpgraded(take("Acquire").connection(), "another cluster");
         acquire.withdraw();
         assertEquals(Set.of(), serveUntil(5000, name -> true));
     }

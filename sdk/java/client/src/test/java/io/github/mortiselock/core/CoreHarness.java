@@ -25,6 +25,7 @@ abstract class CoreHarness {
     final Map<Long, Failover.Gateway> gateways = new HashMap<>(); // by connection
     final List<Send> sent = new ArrayList<>();
     final List<Effect> others = new ArrayList<>();
+    boolean handshakesSucceed = true;
     long now;
     Hold hold;
     MortiseException failure;
@@ -49,6 +50,9 @@ abstract class CoreHarness {
         core.transport.connections.forEach((id, connection) -> gateways.put(id, connection.gateway));
         for (Effect effect; (effect = core.effects().poll()) != null; ) {
             if (effect instanceof Send send) {
+                if (handshakesSucceed) {
+                    core.onUpgraded(send.connection(), "cluster");
+                }
                 sent.add(send);
                 sentAt.put(send.id(), now);
             } else if (effect instanceof Effect.Notify notify) {
@@ -78,12 +82,12 @@ abstract class CoreHarness {
     }
 
     void respond(Send send, int status, String body) {
-        core.onResponse(send.connection(), send.id(), status, "cluster", Json.parse(body.replace('\'', '"')));
+        core.onResponse(send.connection(), send.id(), status, Json.parse(body.replace('\'', '"')));
         step();
     }
 
     void reset(Send send) {
-        core.onDisconnected(send.connection(), true, new UnavailableException("connection reset"));
+        core.onDisconnected(send.connection(), new UnavailableException("connection reset"));
         step();
     }
 

@@ -288,6 +288,26 @@ class CoreTest extends CoreHarness {
     }
 
     @Test
+    void fastWaitKeepsItsRequestId() {
+        core.acquire(new Request("job", Map.of(), SECOND, Core.FOREVER, 0, Core.FOREVER, 0, false), h -> {}, e -> {});
+        step();
+        Send first = take("Acquire");
+        respond(first, 200, "{}");
+        assertEquals(first.body().get("request_id"), take("Acquire").body().get("request_id"));
+    }
+
+    @Test
+    void waitOutlastsAnyPushbackOfOpenSession() {
+        Request request = new Request("job", Map.of(), 0, Core.FOREVER, 0, Core.FOREVER, 0, false);
+        core.acquire(request, granted -> {}, error -> failure = error);
+        step();
+        respond(take("OpenSession"), 429, "{'error':{'code':'X','reason':'LIMIT_REACHED','retry_after_ms':11000}}");
+        runUntil(22_000);
+        assertNull(failure);
+        assertEquals(1, count("OpenSession"));
+    }
+
+    @Test
     void queuedAcquiresMoveToANewSessionWithoutBeingSent() {
         LongStream.range(0, 10).forEach(i -> start("job" + i));
         Send first = take("Acquire");

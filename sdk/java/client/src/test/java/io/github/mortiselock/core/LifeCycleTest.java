@@ -95,7 +95,7 @@ class LifeCycleTest extends CoreHarness {
     void errorHasTheOutcomeAtEachRoute() {
         core.acquire(new Request("job", Map.of(), 0, 0, 0, Core.FOREVER, 0, false), h -> {}, error -> failure = error);
         step();
-        core.onDisconnected(take("OpenSession").connection(), false, new UnavailableException("refused at a"));
+        core.onDisconnected(take("OpenSession").connection(), new UnavailableException("refused at a"));
         runUntil(10_000);
         assertEquals("refused at a; OpenSession at http://b timed out", failure.getMessage());
     }

@@ -13,13 +13,14 @@ import org.junit.jupiter.api.Test;
 class OutboxTest {
     private final Outbox outbox = new Outbox();
     private final List<Long> tooLarge = new ArrayList<>();
+    private long now;
 
     private void add(long id, String method, int bytes) {
         outbox.add(new Effect.Send(1, id, null, method, Map.of("name", "é".repeat(bytes / 2)), false, ""));
     }
 
     private List<Long> take() {
-        String message = new String(outbox.take(tooLarge::add), UTF_8);
+        String message = new String(outbox.take(now, tooLarge::add), UTF_8);
         return Json.parseList(message).stream().map(request -> request.number("id")).toList();
     }
 
@@ -37,7 +38,7 @@ class OutboxTest {
     }
 
     @Test
-    void extensionsWaitUntilTheGatewayHasReadEarlierOnes() {
+    void extensionsInFlightAreBoundedForTwoSeconds() {
         for (long id = 1; id <= 2000; id++) {
             add(id, "Extend", 0);
         }
@@ -46,6 +47,9 @@ class OutboxTest {
         assertEquals(List.of(2001L), take());
         outbox.abort(1025);
         outbox.onReply(2);
-        assertEquals(List.of(1026L, 1027L), take());
+        assertEquals(List.of(1026L), take());
+        now = outbox.delay(0);
+        assertEquals(2_000_000_000L, now);
+        assertEquals(2000 - 1026, take().size());
     }
 }
