@@ -162,7 +162,7 @@ sim-scale: ## The simulated scale scenarios that begin with RUN (all)
 	go test -count=1 -v -timeout 0 ./ops/test/sim -run '^TestScale$(RUN)' -args -scale $(ARGS)
 
 sdk-overload: build sdk-tools ## Offer three times the sustainable rate with each SDK for two minutes (needs root)
-	$(TEST_BIN) -timeout 0 -parallel 1 ./ops/test/conformance -run '^TestOverload$$' -args -overload 2m $(ARGS)
+	$(TEST_BIN) -timeout 0 ./ops/test/conformance -run '^TestOverload$$' -args -overload 2m $(ARGS)
 
 sdk-scale: build sdk-tools ## Check that CLIENTS (120) clients of the HTTP SDKs keep 1,667 locks each for DURATION (5m)
 	$(TEST_BIN) -timeout 0 ./ops/test/conformance -run '^TestFleetOfClients$$' \

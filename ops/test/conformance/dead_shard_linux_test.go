@@ -18,14 +18,7 @@ const hedgeDelay = 3 * time.Second
 func TestDeadShard(t *testing.T) {
 	install(t)
 	t.Run("renewals", renewalsBesideDeadShard)
-	t.Run("calls", func(t *testing.T) {
-		for _, l := range languages {
-			t.Run(l.name, func(t *testing.T) {
-				t.Parallel()
-				callsBesideDeadShard(t, l)
-			})
-		}
-	})
+	t.Run("calls", func(t *testing.T) { runUnderLoad(t, callsBesideDeadShard) })
 }
 
 // partialOutage is a cluster in which killing two nodes takes the quorum of one shard, and leaves that of another.

@@ -198,6 +198,20 @@ func runEach(t *testing.T, languages []language, test func(*testing.T, language)
 	running.Wait()
 }
 
+var sideBySide = flag.Bool("side-by-side", false, "test -parallel SDKs at a time in TestOverload and TestDeadShard")
+
+// runUnderLoad runs a subtest for each language. They take turns by default, because each can need a whole core.
+func runUnderLoad(t *testing.T, test func(*testing.T, language)) {
+	for _, l := range languages {
+		t.Run(l.name, func(t *testing.T) {
+			if *sideBySide {
+				t.Parallel()
+			}
+			test(t, l)
+		})
+	}
+}
+
 // mutant is a deliberately broken SDK, whose history under one fault the checker must reject.
 type mutant struct {
 	name, fault string

@@ -32,16 +32,11 @@ const (
 )
 
 // TestOverload checks P11 with each SDK on a cluster of its own. The nodes have a small CPU quota, so that they
-// saturate before the clients do. The flag -parallel sets how many SDKs run at a time.
+// saturate before the clients do.
 func TestOverload(t *testing.T) {
 	netns.SkipUnlessRoot(t)
 	install(t)
-	for _, l := range languages {
-		t.Run(l.name, func(t *testing.T) {
-			t.Parallel()
-			testOverload(t, l)
-		})
-	}
+	runUnderLoad(t, testOverload)
 }
 
 func testOverload(t *testing.T, l language) {
