@@ -1,7 +1,7 @@
-// Replaces the compiler's ws.js with a bundle of that library: node build.mjs DIR
+// Replaces the compiler's libraries.js with a bundle of the libraries: node build.mjs DIR
 //
 // As a dependency, ws would break ESM bundles, which have no `require` for the modules of Node.js. Jest with jsdom
-// would load its stub for browsers, and Bun a substitute that cannot choose the address to dial.
+// would load its stub for browsers, and Bun a substitute without the classes for frames.
 
 import { readFileSync, rmSync } from "node:fs";
 import { isBuiltin } from "node:module";
@@ -9,8 +9,17 @@ import { resolve } from "node:path";
 import { build } from "esbuild";
 
 const output = process.argv[2];
-const library = resolve(import.meta.dirname, "node_modules/ws");
-const { version } = JSON.parse(readFileSync(resolve(library, "package.json")));
+const modules = resolve(import.meta.dirname, "node_modules");
+const contents = `
+  exports.HTTPParser = require("./http-parser-js/http-parser.js").HTTPParser;
+  exports.Receiver = require("./ws/lib/receiver.js");
+  exports.Sender = require("./ws/lib/sender.js");
+`;
+
+function notice(library, licenseFile) {
+  const read = (file) => readFileSync(resolve(modules, library, file));
+  return `/*! ${library} ${JSON.parse(read("package.json")).version}\n\n${read(licenseFile)}*/\n`;
+}
 
 /** Loads the modules of Node.js as the rest of the SDK does, in a way that the application's bundler ignores. */
 const builtins = {
@@ -24,14 +33,14 @@ const builtins = {
 };
 
 await build({
-  stdin: { contents: `exports.WebSocket = require("./lib/websocket.js");`, resolveDir: library },
-  absWorkingDir: library,
-  outfile: resolve(output, "ws.js"),
+  stdin: { contents, resolveDir: modules },
+  absWorkingDir: modules,
+  outfile: resolve(output, "libraries.js"),
   bundle: true,
   platform: "node",
   plugins: [builtins],
   // These remove the optional native addons.
   define: { "process.env.WS_NO_BUFFER_UTIL": "true", "process.env.WS_NO_UTF_8_VALIDATE": "true" },
-  banner: { js: `/*! ws ${version}\n\n${readFileSync(resolve(library, "LICENSE"))}*/` },
+  banner: { js: notice("ws", "LICENSE") + notice("http-parser-js", "LICENSE.md") },
 });
-rmSync(resolve(output, "ws.d.ts"), { force: true });
+rmSync(resolve(output, "libraries.d.ts"), { force: true });

@@ -157,13 +157,19 @@ export class Call<M extends Method> implements Queued {
       this.due = time + (lookupError ? backoff(this.failures++) : recheckDelay);
       if (slot) this.window.keep(slot, this.due);
     }
-    this.setTimer(time);
+    if (!this.ended) this.setTimer(time);
   }
 
   private send(gateway: Gateway, isHedge: boolean, sent: number, slot?: Slot): void {
     const { state, transport, window, isNew } = this;
     const waitMs = Math.min(this.options.waitMs?.() ?? 0, isHedge ? 1 : Infinity);
-    const envelope: Envelope = { method: this.method, body: this.body() };
+    let envelope: Envelope;
+    try {
+      envelope = { method: this.method, body: this.body() };
+    } catch (e) {
+      if (slot) window.free(slot);
+      return this.abandon(() => e);
+    }
     if (waitMs > 0) envelope.body.wait_ms = waitMs;
     if (slot && !isHedge && !state.stalledShard) envelope.fail_fast = true;
     const attempt: Attempt = { gateway, sent, isHedge, isNew, blocks: waitMs > 1, ended: false, window, slot };

@@ -298,7 +298,8 @@ export class Client implements AsyncDisposable {
     let unrejected = 0; // the acquire may exist while it has such attempts
     const body = () => {
       block = false;
-      return { token, first_attempt: unrejected++ === 0 || undefined, ...lease.attempt(request) };
+      const fields = lease.attempt(request); // if it throws, there is no attempt to count
+      return { token, first_attempt: unrejected++ === 0 || undefined, ...fields };
     };
     const callOptions: CallOptions = {
       tier: request.tier,

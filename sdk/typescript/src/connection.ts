@@ -1,22 +1,25 @@
 // The WebSocket that carries all requests to one gateway. It follows the section "The socket" of the client protocol.
 
-import type { IncomingMessage } from "node:http";
 import type { ErrorBody, Fields, Method } from "./api.js";
 import { now, realTime } from "./clock.js";
 import { DeniedError, InvalidError, type MortiseError, UnavailableError } from "./errors.js";
 import { errorOf, isBroken, isErrorBody, isTransient } from "./failures.js";
-import { clusterHeader, clusterOf, type Gateway } from "./gateway.js";
+import type { Gateway } from "./gateway.js";
 import type { ClientOptions } from "./options.js";
-import type { WebSocket } from "./ws.js";
+import type { WebSocket } from "./websocket.js";
 
 const { validateHeaderValue } = process.getBuiltinModule("node:http");
 
-/** Requests share a message up to this size. It also bounds the buffered bytes that a renewal has to wait for. */
+/** Requests share a message up to this size. It also bounds the socket's buffer in the process. */
 const batchBytes = 64 * 1024;
 /** The gateway closes the connection after a message of more than 2 MiB, which includes two brackets. */
 const maxRequestBytes = 2 * 2 ** 20 - 2;
-const maxRefusalLength = 64 * 1024;
+/** Extends need no slot, so only this limit keeps them from filling the kernel's buffers ahead of a KeepAlive. */
+const maxRecentExtends = 1024;
+/** An Extend counts for at most this long, so that those of a silent shard do not block the others. */
+const recentMs = 2000;
 
+const clusterHeader = "mortise-cluster-id";
 const remedy = "the endpoint must be a gateway's HTTP port, or a proxy that passes WebSocket upgrades to one";
 
 /** What the end of a request shows about its gateway. The client's own abort or failure shows nothing. */
@@ -83,6 +86,9 @@ export class Connection {
     extensions: new Map<number, string>(),
     others: new Map<number, string>(),
   };
+  /** The Extends that count toward the limit, and until when, by ID. The oldest is first. */
+  private readonly recentExtends = new Map<number, number>();
+  private expiryTimer?: NodeJS.Timeout;
   private flushScheduled = false;
   private lastId = 0;
   private delivered = 0;
@@ -106,7 +112,7 @@ export class Connection {
     const { token } = this.identity;
     if (!token) return {};
     const authorization = `Bearer ${(typeof token === "string" ? token : await token()).trim()}`;
-    validateHeaderValue("authorization", authorization); // a later failure would count as a network error
+    validateHeaderValue("authorization", authorization); // the handshake sends it verbatim
     return { authorization };
   }
 
@@ -120,33 +126,21 @@ export class Connection {
     if (this.identity.clusterId) headers[clusterHeader] = this.identity.clusterId;
     this.socket = this.gateway
       .dial(headers)
-      .on("unexpected-response", (_, response) => this.readRefusal(response))
-      .on("upgrade", (response) => this.checkCluster(clusterOf(response)))
-      .on("open", () => {
-        this.state = "open";
-        this.flush();
-      })
-      .on("message", (data) => this.onMessage(String(data)))
-      .on("error", (e) => this.close("broken", String(e)))
-      .on("close", (code, reason) => this.close("broken", `the connection ended with code ${code} ${reason}`.trim()));
+      .on("refusal", (status, body) => this.onRefusal(status, body))
+      .on("open", (received) => this.onOpen(received.get(clusterHeader)?.split(",")[0])) // a proxy may join repeats
+      .on("message", (text) => this.onMessage(text))
+      .on("close", (cause) => this.close("broken", cause));
   }
 
-  private checkCluster(clusterId: string): void {
+  private onOpen(clusterId?: string): void {
     if (!clusterId) return this.close("broken", `the handshake's response has no Mortise-Cluster-Id; ${remedy}`);
     this.identity.clusterId ||= clusterId;
-    if (clusterId === this.identity.clusterId) return;
-    const message = `${this.gateway} does not serve cluster ${this.identity.clusterId}`;
-    this.end(() => ({ outcome: "broken", error: new UnavailableError(message, "WRONG_CLUSTER") }));
-  }
-
-  private readRefusal(response: IncomingMessage): void {
-    let content = "";
-    const finish = () => this.onRefusal(response.statusCode!, content);
-    response.setEncoding("utf8").on("end", finish).on("error", finish);
-    response.on("data", (chunk) => {
-      content += chunk;
-      if (content.length > maxRefusalLength) finish();
-    });
+    if (clusterId !== this.identity.clusterId) {
+      const message = `${this.gateway} does not serve cluster ${this.identity.clusterId}`;
+      return this.end(() => ({ outcome: "broken", error: new UnavailableError(message, "WRONG_CLUSTER") }));
+    }
+    this.state = "open";
+    this.flush();
   }
 
   private onRefusal(status: number, content: string): void {
@@ -223,14 +217,36 @@ export class Connection {
     const batch: string[] = [];
     let bytes = 0;
     for (const queue of Object.values(this.outbox)) {
+      const isExtend = queue === this.outbox.extensions;
       for (const [id, text] of queue) {
+        if (isExtend && this.recentExtends.size >= maxRecentExtends) break;
         bytes += Buffer.byteLength(text) + 1;
         if (bytes >= batchBytes && batch.length > 0) return batch;
         batch.push(text);
+        if (isExtend) this.countExtend(id);
         queue.delete(id);
       }
     }
     return batch;
+  }
+
+  private countExtend(id: number): void {
+    this.recentExtends.set(id, now() + recentMs);
+    this.expireExtendsIn(recentMs);
+  }
+
+  private expireExtendsIn(ms: number): void {
+    this.expiryTimer ??= realTime.setTimeout(() => this.expireExtends(), ms).unref();
+  }
+
+  private expireExtends(): void {
+    const time = now();
+    this.expiryTimer = undefined;
+    this.scheduleFlush();
+    for (const [id, until] of this.recentExtends) {
+      if (time < until) return this.expireExtendsIn(until - time);
+      this.recentExtends.delete(id);
+    }
   }
 
   private onMessage(text: string): void {
@@ -256,6 +272,7 @@ export class Connection {
     const request = this.requests.get(id);
     if (!request) return;
     this.requests.delete(id);
+    if (this.recentExtends.delete(id)) this.scheduleFlush();
     if (this.requests.size === 0) this.emptiedAt = now();
     request.done(result);
   }
@@ -274,6 +291,7 @@ export class Connection {
     const unsent = this.state !== "open";
     this.state = "closed";
     this.socket?.terminate();
+    realTime.clearTimeout(this.expiryTimer);
     for (const queue of Object.values(this.outbox)) queue.clear();
     for (const [id, { method }] of this.requests) this.finish(id, { unsent, ...resultOf(method) });
   }

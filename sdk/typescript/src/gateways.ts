@@ -5,7 +5,7 @@ import { now } from "./clock.js";
 import { Connection, type Identity, type Outcome } from "./connection.js";
 import { InvalidError, UnavailableError } from "./errors.js";
 import { budget, Failover, period, timeout } from "./failover.js";
-import { checkRuntime, Gateway, hostOf } from "./gateway.js";
+import { Gateway, hostOf } from "./gateway.js";
 import type { ClientOptions, Log } from "./options.js";
 
 const dns = process.getBuiltinModule("node:dns/promises");
@@ -79,7 +79,6 @@ export class Gateways {
     private readonly ttlMs: number,
     private readonly log: Log,
   ) {
-    checkRuntime();
     this.failover = new Failover(period(ttlMs));
     this.identity = { token: options.token, clusterId: options.clusterId ?? "" };
     this.context = tlsFiles(options);

@@ -188,7 +188,7 @@ export abstract class Lease implements Renewable {
   /** Returns a copy of the request, which represents a new acquire from then on. */
   abstract admit(request: AcquireRequest): AcquireRequest;
 
-  /** Returns the body of an attempt, from which on the acquire may exist. */
+  /** Returns the body of an attempt, from which on the acquire may exist. It throws if the acquire must restart. */
   attempt(request: AcquireRequest): Fields {
     return { ...request };
   }

@@ -125,7 +125,7 @@ const clientRules: Record<keyof ClientOptions, Rule> = {
   caFile: string,
   certFile: string,
   keyFile: string,
-  clusterId: string,
+  clusterId: ["printable ASCII without white space", (v) => typeof v === "string" && /^[!-~]*$/.test(v)],
   logger: ["an object with debug, info and warn", (v) => [v?.debug, v?.info, v?.warn].every(callable[1])],
 };
 

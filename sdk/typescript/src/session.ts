@@ -2,7 +2,7 @@
 
 import type { AcquireRequest, Fields, Responses } from "./api.js";
 import { leaseEnd, now } from "./clock.js";
-import { DeniedError, LostError, UnavailableError } from "./errors.js";
+import { DeniedError, LostError, MortiseError, UnavailableError } from "./errors.js";
 import { CallState, step } from "./failover.js";
 import { hasReason } from "./failures.js";
 import type { Gateway } from "./gateway.js";
@@ -98,7 +98,9 @@ export class Session extends Lease {
   }
 
   override attempt(request: AcquireRequest): Fields {
-    if (this.unnumbered.delete(request)) {
+    if (this.unnumbered.has(request)) {
+      if (this.retired) throw new MortiseError("the session takes no new acquires", "SESSION_ENDED"); // H8
+      this.unnumbered.delete(request);
       const seq = (request.seq = this.nextSeq++);
       this.acquires.set(seq, { name: request.name, seq, state: "live" });
       this.incomplete.add(seq);

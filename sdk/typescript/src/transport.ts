@@ -8,7 +8,7 @@ import { step, timeout } from "./failover.js";
 import type { Gateway } from "./gateway.js";
 import { Gateways } from "./gateways.js";
 import type { ClientOptions, Log } from "./options.js";
-import { inTurn } from "./turns.js";
+import { inStartedTurn, inTurn } from "./turns.js";
 import { Windows } from "./windows.js";
 
 /** The least time between two warnings of a client that it is still waiting. */
@@ -44,11 +44,12 @@ export class Transport {
 
   /**
    * Returns the first definite response, and the time before its request was sent. `body` must return a new object for
-   * each attempt.
+   * each attempt. If it throws, the call rejects with that error.
    */
   call<M extends Method>(method: M, body: () => Fields, options: CallOptions = {}): Promise<[Responses[M], number]> {
+    const run = options.isNew?.() ? inTurn : inStartedTurn;
     return new Promise((resolve, reject) => {
-      inTurn(() => {
+      run(() => {
         const aborted = options.signals?.find((signal) => signal?.aborted);
         if (aborted) reject(aborted.reason);
         else new Call(this, method, body, options, resolve, reject).advance(now());

@@ -32,6 +32,8 @@ function newRunner(tasksPerTurn: number): Runner {
 
 // All clients share the event loop, and so the runners. A task and its promise callbacks take up to about 100 µs.
 export const inTurn = newRunner(500);
+/** Started work, such as a release or a poll, must not spend its time limit behind a burst of new acquires. */
+export const inStartedTurn = newRunner(500);
 /** Each fast lock has its own renewals. They must neither wait for calls, nor delay the renewals of a session. */
 export const inFastTurn = newRunner(1000);
 

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import dns from "node:dns/promises";
 import { getEventListeners } from "node:events";
 import os from "node:os";
-import { realTime, type Request, simulatedTest, type Simulation } from "./simulation.js";
+import { internal, realTime, type Request, simulatedTest, type Simulation } from "./simulation.js";
 
 const ttlMs = 10_000;
 const suspendable = { maxSuspendMs: 600_000 };
@@ -270,4 +270,48 @@ simulatedTest("the event loop turns while many fast locks end together", async (
   assert.ok(lost < grants.length);
   await s.runUntil(s.time);
   assert.equal(lost, grants.length);
+});
+
+simulatedTest("a release passes a burst of new acquires", async (s) => {
+  s.start(1);
+  const grant = await lock(s, "a");
+  for (let i = 0; i < 2500; i++) void s.client.lock("b");
+  void grant.release();
+  s.serve = () => {};
+  let turns = 0;
+  await s.runUntil(s.time, () => ++turns === 3);
+  const methods = s.requests.map(({ method }) => method);
+  await s.runUntil(s.time); // the next test shares the backlog
+  assert.ok(methods.includes("Release"));
+});
+
+simulatedTest("queued acquires leave a retired session without a request", async (s) => {
+  s.start(1);
+  await lock(s, "a");
+  const error = { code: "X", reason: "SESSION_ENDED", message: "" };
+  const isOld = ({ body }: Request) => body.session_id === "s";
+  s.serve = (request) => (isOld(request) ? request.respond({ error }, 400) : succeed(request, { session_id: "t" }));
+  const grants: unknown[] = [];
+  for (let i = 0; i < 100; i++) void s.client.lock("b").then((grant) => grants.push(grant));
+  await s.runUntil(1000);
+  assert.equal(grants.length, 100);
+  const doomed = since(s, 100).filter((request) => request.method === "Acquire" && isOld(request));
+  assert.ok(doomed.length <= 15, `${doomed.length} acquires`); // the first five slots, and those that replies free
+});
+
+simulatedTest("at most 1,024 recent Extends are in flight, and other requests pass the rest", async (s) => {
+  const gateway = new (internal("./gateway.js").Gateway)();
+  const connection = new (internal("./connection.js").Connection)(gateway, { clusterId: "" });
+  for (let token = 0; token < 3000; token++) connection.send({ method: "Extend", body: { token } }, () => {});
+  await s.runUntil(1000);
+  for (const method of ["KeepAlive", "Release"]) connection.send({ method, body: {} }, () => {});
+  await s.runUntil(1500);
+  s.requests[0].respond({});
+  await s.runUntil(1999);
+  const passed = s.requests.slice(1024).map(({ method, body }) => body.token ?? method);
+  assert.deepEqual(passed, ["KeepAlive", "Release", 1024]);
+  await s.runUntil(3499);
+  assert.equal(since(s, 2000).length, 1023);
+  await s.runUntil(3502);
+  assert.equal(since(s, 2000).length, 1024);
 });

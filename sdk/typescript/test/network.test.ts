@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import dns from "node:dns/promises";
 import { once } from "node:events";
-import type { IncomingMessage } from "node:http";
+import http, { type IncomingMessage } from "node:http";
 import net from "node:net";
 import { test, type TestContext } from "node:test";
 import tls from "node:tls";
@@ -69,6 +69,39 @@ for (const [title, refusal] of Object.entries(denials)) {
     await Promise.all(["a", "b"].map((name) => assert.rejects(client.describe(name), { reason: "ACCESS_DENIED" })));
   });
 }
+
+const malformed = {
+  "is not HTTP/1": "SSH-2.0\r\n",
+  "exceeds 1 MiB": `${ok}\r\nSet-Cookie: ${"x".repeat(2 ** 20)}`,
+  "has a wrong Upgrade or Sec-WebSocket-Accept": message(["HTTP/1.1 101 OK", "Upgrade: websocket", cluster], ""),
+  "is not from a gateway": message([ok, "Transfer-Encoding: chunked"], "-6\r\nx"),
+};
+
+for (const [problem, response] of Object.entries(malformed)) {
+  test(`a malformed response that ${problem} is reported and retried`, async (t) => {
+    const { client, log } = await proxy(t, [response]);
+    await client.describe("a");
+    assert.match(log.join(), new RegExp(problem));
+  });
+}
+
+test("a handshake does not need http.request, which cannot upgrade in Bun 1.3", async (t) => {
+  t.mock.method(http, "request", () => assert.fail("unsupported"));
+  const { client } = await proxy(t);
+  await client.describe("a");
+});
+
+test("a ping is answered", async (t) => {
+  const { client, sockets } = await proxy(t);
+  await client.describe("a");
+  const [socket] = sockets.clients;
+  socket.ping("p");
+  assert.equal(String(await once(socket, "pong")), "p");
+});
+
+test("a cluster ID must be valid in a header", () => {
+  assert.throws(() => new Client({ endpoints: ["http://proxy"], clusterId: "c\n" }), /InvalidError: clusterId must/);
+});
 
 test("a dropped upgrade is reported and retried", async (t) => {
   const { client, log } = await proxy(t, [message(["HTTP/1.1 426 Upgrade Required"], error("UPGRADE_REQUIRED"))]);

@@ -113,8 +113,7 @@ class Socket extends EventEmitter {
     private readonly gateway: { address: string },
   ) {
     super();
-    this.deliver("upgrade", { headers: { "mortise-cluster-id": "c" } });
-    this.deliver("open");
+    this.deliver("open", new Map([["mortise-cluster-id", "c"]]));
   }
 
   private deliver(event: string, ...args: unknown[]): void {
@@ -137,7 +136,7 @@ class Socket extends EventEmitter {
         aborted: false,
         dialed: this.requests.size === 0,
         respond: (body, status = 200) => this.deliver("message", JSON.stringify([{ id, status, body }])),
-        reset: () => this.deliver("error", new Error("connection reset")),
+        reset: () => this.deliver("close", "connection reset"),
       };
       this.requests.set(id, request);
       this.s.requests.push(request);
