@@ -144,7 +144,7 @@ e2e: build ## The end-to-end tests matching RUN (all); ARGS=-long runs their lon
 	$(TEST_BIN) -timeout 180m ./ops/test/e2e -run '$(RUN)' -args $(ARGS)
 
 conformance: build sdk-tools ## The tests of all SDKs matching RUN (all); ARGS=-rounds=10000 adds interrupts (needs root)
-	$(TEST_BIN) -timeout 30m ./ops/test/conformance -run '$(RUN)' -args -ttl 10s $(ARGS)
+	$(TEST_BIN) -timeout 60m ./ops/test/conformance -run '$(RUN)' -args -ttl 10s $(ARGS)
 
 links: build sdk-tools ## All SDKs while each link is cut, or the cases of RUN=5-nodes/both-ways/n1-n2 (needs root)
 	$(TEST_BIN) -timeout 0 ./ops/test/conformance -run '^TestLinks$$/$(RUN)' -args -all-links

@@ -87,7 +87,8 @@ main() {
 		system_test wan
 		;;
 	test-clients)
-		system_test conformance -skip "^TestFleet|$(pattern TestSurvival "${sdk_tests[@]}")"
+		system_test conformance -skip "^TestFleet|$(pattern TestSurvival TestOverload TestBursts "${sdk_tests[@]}")"
+		named_tests conformance "TestOverload TestBursts"
 		named_tests conformance TestSurvival # it waits for ten minutes, and so has its own timeout
 		system_test adapters
 		;;

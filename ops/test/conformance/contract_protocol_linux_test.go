@@ -64,6 +64,8 @@ type request struct {
 	MaxSuspend millis   `json:"max_suspend_ms,omitempty"`
 	// Only one Cancellable opLock may wait in a process, because Python can interrupt only its main thread.
 	Cancellable bool `json:"cancellable,omitempty"`
+	// Bulk marks one of very many calls, for which a driver must not start a thread each.
+	Bulk bool `json:"bulk,omitempty"`
 
 	Close bool `json:"close,omitempty"` // opExit closes the client
 }

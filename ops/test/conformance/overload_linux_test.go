@@ -79,6 +79,9 @@ func testOverload(t *testing.T, l language) {
 	if limited.refused == 0 {
 		t.Error("every acquire met its limit, so the cluster was not overloaded")
 	}
+	if limited.inTime() < len(limited.latencies)/2 {
+		t.Error("most grants arrived after their limit, so the driver did not keep up; lower -node-cores")
+	}
 	if unlimited.refused+locks.refused > 0 {
 		t.Errorf("%d acquires without a limit have failed", unlimited.refused+locks.refused)
 	}
@@ -180,12 +183,12 @@ func (c *crowd) cpuSeconds() float64 {
 
 // pair acquires a fresh name with the options of r, and releases it.
 func (c *crowd) pair(client uint64, r request, results *tally) {
-	r.Op, r.On, r.Name = opLock, client, fmt.Sprint("short/", lastID.Add(1))
+	r.Op, r.On, r.Name, r.Bulk = opLock, client, fmt.Sprint("short/", lastID.Add(1)), true
 	lock := c.send(r)
 	last := c.awaitReply(lock)
 	refused := last.Outcome == errUnavailable || last.Outcome == errQuota
 	if last.Outcome == succeeded {
-		last = c.awaitReply(c.send(request{Op: opRelease, On: lock.ID}))
+		last = c.awaitReply(c.send(request{Op: opRelease, On: lock.ID, Bulk: true}))
 	}
 	results.mu.Lock()
 	defer results.mu.Unlock()

@@ -9,6 +9,7 @@ import signal
 import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import mortise
 
@@ -40,6 +41,10 @@ class BaseCall:
         calls[request["id"]] = self
 
     def emit(self, **fields):
+        if self.request.get("bulk") and not self.grant:  # finished calls would make each garbage collection longer
+            del calls[self.request["id"]]
+            if self.op == "release":
+                del calls[self.request["on"]]
         os.write(1, f"{json.dumps({'id': self.request['id'], **fields})}\n".encode())
 
     def fail(self, error):
@@ -140,6 +145,7 @@ class Call(BaseCall):
 
 
 def read_requests(main_inbox):
+    pool = ThreadPoolExecutor(max_workers=4096)
     for call in map(Call, sys.stdin):
         if call.op == "exit":
             call.cancel()
@@ -148,6 +154,8 @@ def read_requests(main_inbox):
             call.within.inbox.put(call)
         elif call.request.get("cancellable"):
             main_inbox.put(call)
+        elif call.request.get("bulk"):
+            pool.submit(call.serve)
         else:
             threading.Thread(target=call.serve, daemon=True).start()
 

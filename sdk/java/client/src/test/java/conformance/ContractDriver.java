@@ -18,6 +18,7 @@ import java.util.HashMap;
 import java.util.Map;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
 
@@ -73,6 +74,8 @@ public final class ContractDriver {
                 return;
             } else if (request.number("in") != 0) {
                 calls.get(request.number("in")).inbox.add(call);
+            } else if (request.bool("bulk")) {
+                call.serveAsync();
             } else {
                 new Thread(call::serveOnOwnThread).start();
             }
@@ -91,6 +94,18 @@ public final class ContractDriver {
         emit(result);
     }
 
+    private void serveAsync() {
+        CompletableFuture<?> done = op.equals("lock")
+                ? on.client.lockAsync(request.string("name"), options()).thenAccept(granted -> grant = granted)
+                : on.grant.releaseAsync();
+        done.whenComplete((value, e) -> {
+            if (e != null) {
+                fail(e instanceof CompletionException ? e.getCause() : e);
+            }
+            emit(result);
+        });
+    }
+
     private void emit(Map<String, Object> fields) {
         Map<String, Object> all = new HashMap<>(fields);
         all.put("id", request.number("id"));
@@ -101,10 +116,14 @@ public final class ContractDriver {
         try {
             run(request.string("name"));
         } catch (Exception e) {
-            boolean closed = e instanceof MortiseException m && m.reason().equals("CLIENT_CLOSED");
-            result.put("outcome", OUTCOMES.getOrDefault(e.getClass().getSimpleName(), closed ? "closed" : "other"));
-            result.put("message", e.toString());
+            fail(e);
         }
+    }
+
+    private void fail(Throwable e) {
+        boolean closed = e instanceof MortiseException m && m.reason().equals("CLIENT_CLOSED");
+        result.put("outcome", OUTCOMES.getOrDefault(e.getClass().getSimpleName(), closed ? "closed" : "other"));
+        result.put("message", e.toString());
     }
 
     private void run(String name) throws Exception {
