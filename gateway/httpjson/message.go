@@ -126,7 +126,8 @@ func (b *backlog) pop() (message []byte) {
 		queue = &b.renewals
 	}
 	message, (*queue)[0] = (*queue)[0], nil
-	if *queue = (*queue)[1:]; len(*queue) == 0 {
+	*queue = (*queue)[1:]
+	if len(*queue) == 0 {
 		*queue = nil
 	}
 	return message

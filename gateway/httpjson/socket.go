@@ -157,7 +157,8 @@ func (s *socket) dispatch(message []byte) *closure {
 
 // handle starts, rejects or aborts a call.
 func (s *socket) handle(e envelope) *closure {
-	if s.sinceYield++; s.sinceYield == callsPerTurn {
+	s.sinceYield++
+	if s.sinceYield == callsPerTurn {
 		s.sinceYield = 0
 		runtime.Gosched()
 	}
@@ -205,6 +206,7 @@ func (s *socket) start(e envelope) error {
 		return err
 	}
 	go func() {
+		defer abort()
 		body, err := s.handler.invoke(ctx, caller, target, req)
 		if status.Code(err) == codes.Unauthenticated { // only the credential causes this code
 			s.end(closeCredential)
@@ -236,8 +238,7 @@ func (s *socket) finish(id uint64, reply []byte, p connlimit.Priority) (mustFlus
 	if s.ended != nil {
 		return false
 	}
-	if abort := s.calls[id]; abort != nil {
-		abort()
+	if s.calls[id] != nil {
 		delete(s.calls, id)
 		if len(s.calls) == 0 {
 			s.idle.Reset(idleTimeout)

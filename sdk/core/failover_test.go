@@ -229,7 +229,8 @@ func TestDenial(t *testing.T) {
 	w := openWorld(t, 3)
 	l := w.hold(Request{Name: "a"})
 	w.refuse(expired, w.endpoints...)
-	if got := w.awaitResult(w.acquire(Request{Name: "b", Wait: true}), ResultFailed, time.Second); got.Failure != expired {
+	denied := w.acquire(Request{Name: "b", Wait: true})
+	if got := w.awaitResult(denied, ResultFailed, time.Second); got.Failure != expired {
 		t.Errorf("a new acquire failed with %v", got.Failure)
 	}
 	w.run(ttl / 2)

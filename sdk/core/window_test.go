@@ -230,7 +230,9 @@ func TestCancelsAreBounded(t *testing.T) {
 		"dead shard":      (*world).stall,
 		"silent gateways": func(w *world) { w.silence(w.endpoints...) },
 		"dead gateways":   func(w *world) { w.refuse(refused, w.endpoints...) },
-		"no replies":      func(w *world) { w.intercept = func(r *request) bool { return isAcquire(r) || isCancel(r) } },
+		"no replies": func(w *world) {
+			w.intercept = func(r *request) bool { return isAcquire(r) || isCancel(r) }
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := openWorld(t, 3)

@@ -73,7 +73,8 @@ func (l *Limiter) admitCall(call *Call, p Priority) (exceeded Limit) {
 		r.Deny(c.account)
 		return Limit{l.cfg.Name + "_" + r.name, r.Capacity}
 	}
-	if call.account = c.account; !call.pool.Take(call.account, 1) {
+	call.account = c.account
+	if !call.pool.Take(call.account, 1) {
 		return Limit{l.cfg.Name + "_calls", call.pool.Capacity}
 	}
 	return Limit{}

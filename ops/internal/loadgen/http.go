@@ -136,7 +136,8 @@ func (s *httpStream) connect(ctx context.Context) (_ *socketclient.Conn, err err
 		return nil, err
 	}
 	if s.conn == nil || s.conn.Err() != nil {
-		if s.conn, err = s.dial(ctx); err != nil {
+		s.conn, err = s.dial(ctx)
+		if err != nil {
 			s.end(err)
 		}
 	}

@@ -109,8 +109,8 @@ func (d *Dispatcher) RenewalsSlow() bool {
 
 // Congested reports whether there is a standing queue on the path to the shard's leader, or its renewals were slow.
 func (s *Shard) Congested() bool {
-	n := s.d.nodes[s.LeaderID]
-	return n != nil && (n.admission.waiting > 0 || n.congestion.standing(s.d.timers.Now) || s.d.timers.Now < n.recoversAt)
+	n, now := s.d.nodes[s.LeaderID], s.d.timers.Now
+	return n != nil && (n.admission.waiting > 0 || n.congestion.standing(now) || now < n.recoversAt)
 }
 
 // Busy reports whether this gateway has enough requests in flight to cause queueing.

@@ -13,7 +13,7 @@ const (
 	// stallTime is how much longer than usual a shard may take to respond before it counts as stalled. A client's
 	// window has room for the calls of that long, so a steady client's calls to other shards never wait.
 	stallTime = 500 * time.Millisecond
-	// maxUsualLatency bounds the allowance for a congested leader, so that a stall is known before a client's slots end.
+	// maxUsualLatency bounds the allowance for a congested leader, so that a stall is known before a slot ends.
 	maxUsualLatency = time.Second
 )
 
