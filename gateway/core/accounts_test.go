@@ -90,6 +90,9 @@ func TestShedOnlyTheCause(t *testing.T) {
 		w.serve(n, n.in[i])
 		w.step(Input{Kind: NodeFrame, Node: n.id, Response: n.out[len(n.out)-1]})
 	}
+	for i := range route.MinInFlight { // these fill the limit of the congested node
+		greedy.acquire(fmt.Sprint("queued/", i), 0)
+	}
 	for _, c := range []*streamClient{greedy, modest} {
 		n.in = nil
 		c.acquire("new", 0)

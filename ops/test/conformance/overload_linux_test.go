@@ -198,7 +198,8 @@ func (c *crowd) pair(client uint64, r request, results *tally) {
 	case last.Outcome == succeeded:
 		results.latencies = append(results.latencies, lock.took)
 	default:
-		if results.failed++; results.failed == 1 {
+		results.failed++
+		if results.failed == 1 {
 			c.t.Errorf("the pair of %s ended with %q: %s", r.Name, last.Outcome, last.Message)
 		}
 	}

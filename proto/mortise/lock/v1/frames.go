@@ -25,6 +25,7 @@ func (*AcquireRequest) KeepsUnknownFieldsOf() protoreflect.FullName { return hol
 // CodeFields is for internal use.
 func (m *Call) CodeFields(c *wire.Coder) {
 	wire.Varint(c, 1, &m.Id)
+	wire.Bool(c, 10, &m.FailFast) // the library encodes a oneof last
 	switch c.Next() {
 	case 5:
 		x, msg := wire.Pair[Call_Acquire, AcquireRequest]()
@@ -46,7 +47,6 @@ func (m *Call) CodeFields(c *wire.Coder) {
 	default:
 		c.Decline()
 	}
-	wire.Bool(c, 10, &m.FailFast)
 }
 
 // CodeFields is for internal use.
