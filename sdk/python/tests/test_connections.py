@@ -100,6 +100,16 @@ def test_error_of_a_proxy_is_quoted(body):
     pytest.raises(ValueError, handshake().feed, response(body, 429, "")).match("status 429 .* down.* pass WebSocket")
 
 
+@pytest.mark.parametrize(("status", "hint"), [(502, "reaches no gateway$"), (404, "path prefix.* pass WebSocket")])
+def test_hint_depends_on_the_status(status, hint):
+    pytest.raises(ValueError, handshake().feed, response({}, status, "")).match(hint)
+
+
+@pytest.mark.parametrize("data", [b"", b"\0\0\0\4"])
+def test_hint_names_the_grpc_port(data):
+    pytest.raises((ValueError, ConnectionError), handshake().feed, data).match("not its gRPC port")
+
+
 @pytest.mark.parametrize("describe", [describe_blocking, describe_asyncio])
 def test_proxy_with_a_path_prefix_and_its_own_headers(describe):
     requests = []

@@ -72,6 +72,12 @@ function parse(text: string): unknown {
   }
 }
 
+/** Returns the hint for a refusal that is not from a gateway. */
+function hintFor(status: number): string {
+  if ([502, 503, 504].includes(status)) return "the proxy reaches no gateway";
+  return status === 404 ? `check the endpoint's path prefix; ${remedy}` : remedy;
+}
+
 const excerpt = (text: string) => text.slice(0, 200).replace(/\s+/g, " ");
 const isReply = (reply?: Reply) => (reply?.status === 200 ? !!reply.body : isErrorBody(reply?.body));
 
@@ -146,8 +152,9 @@ export class Connection {
   private onRefusal(status: number, content: string): void {
     const body = parse(content);
     if (!isErrorBody(body)) {
-      return this.close("broken", `status ${status} is not from a gateway (${excerpt(content)}); ${remedy}`);
+      return this.close("broken", `status ${status} is not from a gateway (${excerpt(content)}); ${hintFor(status)}`);
     }
+    if (body.error.reason === "UPGRADE_REQUIRED") body.error.message = `${this.gateway}: ${body.error.message}`;
     this.end((method) => {
       const error = errorOf(status, body);
       return { outcome: isTransient(error) || isBroken(method, error) ? "broken" : "response", error };

@@ -28,9 +28,12 @@ export class Gateway {
 
   /** @internal Starts a handshake. It throws if the TLS files are unusable. */
   dial(headers: Record<string, string>): WebSocket {
-    const { origin, pathname } = this.url;
-    const url = new URL(`${origin}${pathname.replace(/\/+$/, "")}/v1/socket`);
+    const url = new URL(`${this.endpoint}/v1/socket`);
     return new WebSocket(this.connect().setNoDelay().unref(), url, headers);
+  }
+
+  private get endpoint(): string {
+    return this.url.origin + this.url.pathname.replace(/\/+$/, "");
   }
 
   private connect(): Socket {
@@ -44,6 +47,6 @@ export class Gateway {
   }
 
   toString(): string {
-    return this.url.host.includes(this.address) ? this.url.origin : `${this.url.origin} (${this.address})`;
+    return this.url.host.includes(this.address) ? this.endpoint : `${this.endpoint} (${this.address})`;
   }
 }

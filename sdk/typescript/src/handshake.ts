@@ -11,6 +11,8 @@ const acceptSuffix = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 /** With this result of the callback for headers, the parser leaves the remaining bytes unread. */
 const stopParsing = 2;
 
+export const portHint = "check that the endpoint is a gateway's HTTP port (7421 by default) and not its gRPC port";
+
 export interface Response {
   status: number;
   /** The first value of each header, by its name in lower case. */
@@ -57,7 +59,9 @@ export class Handshake {
     this.bytes += chunk.length;
     if (this.bytes > maxResponseBytes) throw new Error("the handshake's response exceeds 1 MiB");
     const consumed = this.parser.execute(chunk);
-    if (typeof consumed !== "number") throw new Error(`the handshake's response is not HTTP/1: ${consumed.message}`);
+    if (typeof consumed !== "number") {
+      throw new Error(`the handshake's response is not HTTP/1: ${consumed.message}; ${portHint}`);
+    }
     if (this.response?.status === 101) this.response.chunks.push(chunk.subarray(consumed));
     return this.complete ? this.response : undefined;
   }

@@ -1,7 +1,7 @@
 // A WebSocket client on a TCP or TLS socket.
 
 import type { Socket } from "node:net";
-import { Handshake } from "./handshake.js";
+import { Handshake, portHint } from "./handshake.js";
 import { Receiver, Sender } from "./libraries.js";
 
 const { EventEmitter } = process.getBuiltinModule("node:events");
@@ -28,9 +28,9 @@ export class WebSocket extends EventEmitter<Events> {
   ) {
     super();
     socket
-      .on("error", (e) => this.end(String(e)))
-      .on("end", () => this.end("the connection ended"))
-      .on("close", () => this.end("the connection ended"))
+      .on("error", (e) => ("code" in e && e.code === "ECONNRESET" ? this.onDisconnect(String(e)) : this.end(String(e))))
+      .on("end", () => this.onDisconnect("the connection ended"))
+      .on("close", () => this.onDisconnect("the connection ended"))
       .on("data", (chunk) => (this.handshake ? this.readResponse(this.handshake, chunk) : this.receiver.write(chunk)));
     this.sender = new Sender(socket);
     this.receiver
@@ -72,6 +72,10 @@ export class WebSocket extends EventEmitter<Events> {
     this.handshake = undefined;
     this.emit("open", response.headers);
     this.receiver.write(Buffer.concat(response.chunks));
+  }
+
+  private onDisconnect(cause: string): void {
+    this.end(this.handshake ? `${cause}; ${portHint}` : cause);
   }
 
   /** Even a truncated refusal explains more than the cause does. */

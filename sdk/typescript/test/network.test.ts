@@ -72,6 +72,7 @@ for (const [title, refusal] of Object.entries(denials)) {
 
 const malformed = {
   "is not HTTP/1": "SSH-2.0\r\n",
+  "ended; check that the endpoint is a gateway's HTTP port": "\0\0\0\x04",
   "exceeds 1 MiB": `${ok}\r\nSet-Cookie: ${"x".repeat(2 ** 20)}`,
   "has a wrong Upgrade or Sec-WebSocket-Accept": message(["HTTP/1.1 101 OK", "Upgrade: websocket", cluster], ""),
   "is not from a gateway": message([ok, "Transfer-Encoding: chunked"], "-6\r\nx"),
@@ -104,9 +105,10 @@ test("a cluster ID must be valid in a header", () => {
 });
 
 test("a dropped upgrade is reported and retried", async (t) => {
-  const { client, log } = await proxy(t, [message(["HTTP/1.1 426 Upgrade Required"], error("UPGRADE_REQUIRED"))]);
+  const refusal = message(["HTTP/1.1 426 Upgrade Required"], error("UPGRADE_REQUIRED"));
+  const { client, log, port } = await proxy(t, [refusal]);
   await client.describe("a");
-  assert.deepEqual(log, ["about UPGRADE_REQUIRED"]);
+  assert.deepEqual(log, [`http://127.0.0.1:${port}: about UPGRADE_REQUIRED`]);
 });
 
 for (const ending of ["close", "terminate"] as const) {
@@ -149,7 +151,9 @@ for (const [title, page] of Object.entries(pages)) {
   test(`a proxy's own page is quoted and retried: ${title}`, async (t) => {
     const { client, log, handshakes } = await proxy(t, [page]);
     await client.describe("a");
-    assert.match(log.join(), /status \d+.*no upstream here.*a proxy that passes WebSocket upgrades/);
+    assert.match(log.join(), /status \d+.*no upstream here/);
+    assert.match(log.join(), / 50\d /.test(page) ? /reaches no gateway$/ : /a proxy that passes WebSocket upgrades/);
+    assert.equal(log.join().includes("path prefix"), page.includes(" 404 "));
     assert.equal(handshakes[1].url, "/v1/socket");
   });
 }

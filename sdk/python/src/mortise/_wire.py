@@ -17,12 +17,20 @@ from ._options import Endpoint
 
 _MAX_RESPONSE_BYTES = 64 << 20
 _REMEDY = "a proxy must pass WebSocket upgrades of /v1/socket, with the headers Upgrade and Connection"
+PORT_HINT = "check that the endpoint is a gateway's HTTP port (7421 by default) and not its gRPC port"
 
 encode = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
 
 
 def _cluster_id(head: h11.Response | h11.InformationalResponse) -> str:
     return dict(head.headers).get(b"mortise-cluster-id", b"").decode()
+
+
+def _hint(status: int) -> str:
+    """Return the hint for a refusal that is not from a gateway."""
+    if status in (502, 503, 504):
+        return "the proxy reaches no gateway"
+    return f"check the endpoint's path prefix; {_REMEDY}" if status == 404 else _REMEDY
 
 
 def _refusal(head: h11.Response, body: bytearray) -> Response:
@@ -38,9 +46,8 @@ def _refusal(head: h11.Response, body: bytearray) -> Response:
             if head.status_code >= 400:
                 return Response(head.status_code, _cluster_id(head), decoded, is_refusal=True)
     excerpt = " ".join(body[:200].decode(errors="replace").split())
-    raise ValueError(
-        f"status {head.status_code} is from a proxy, or not from a gateway's HTTP port: {excerpt!r}; {_REMEDY}"
-    )
+    status = head.status_code
+    raise ValueError(f"status {status} is not from a gateway: {excerpt!r}; {_hint(status)}")
 
 
 class Handshake:
@@ -78,9 +85,10 @@ class Handshake:
         try:
             return self._decode()
         except h11.RemoteProtocolError as e:
+            hint = _hint(self._head.status_code) if self._head else PORT_HINT
             if not data:
-                raise ConnectionError("the connection was closed") from e
-            raise ValueError(f"the response is not from a gateway's HTTP port: {e}") from e
+                raise ConnectionError(f"the connection was closed; {hint}") from e
+            raise ValueError(f"the response is not HTTP/1: {e}; {hint}") from e
 
     def _decode(self) -> Frames | Response | None:
         while (event := self._http.next_event()) is not h11.NEED_DATA:

@@ -172,7 +172,8 @@ class ProxyTest {
             do {
                 message = assertThrows(UnavailableException.class, () -> client.describe("job")).getMessage();
             } while (message.contains("timed out")); // as on a starved machine
-            assertTrue(message.contains(status + ": " + page) && message.contains("WebSocket upgrade"), message);
+            String hint = status >= 502 ? "the proxy reaches no gateway" : "WebSocket upgrade";
+            assertTrue(message.contains(status + ": " + page) && message.contains(hint), message);
         }
     }
 

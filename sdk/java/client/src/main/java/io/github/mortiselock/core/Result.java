@@ -28,8 +28,8 @@ record Result(Json body, long sent, MortiseException error, boolean broken, bool
     /** Returns the exception for the status and body of a failed call. */
     static MortiseException rejection(Route route, int status, Json body) {
         Json error = body.object("error");
-        String message = error.string("message");
         String reason = error.string("reason");
+        String message = (reason.equals("UPGRADE_REQUIRED") ? route + ": " : "") + error.string("message");
         Duration retryAfter = Duration.ofMillis(Math.min(error.number("retry_after_ms"), 86_400_000));
         if (error.string("code").isEmpty()) {
             return new UnavailableException(route + " is not a gateway's HTTP port: status " + status);

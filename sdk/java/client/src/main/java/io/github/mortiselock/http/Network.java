@@ -191,8 +191,7 @@ final class Network {
             if (body == null || status < 400) {
                 String start = text.substring(0, Math.min(text.length(), MAX_QUOTED_CHARS));
                 throw new UnavailableException("the response from " + route + " is not a gateway's: status " + status
-                        + ": " + start.replaceAll("\\p{Cntrl}+", " ").strip()
-                        + " (a proxy must pass the WebSocket upgrade of " + PATH + " to a gateway's HTTP port)");
+                        + ": " + start.replaceAll("\\p{Cntrl}+", " ").strip() + " (" + hintFor(status) + ")");
             }
             report(core -> core.onRefused(id, status, body));
         }
@@ -225,6 +224,16 @@ final class Network {
             throw new DeniedException("the bearer token must be printable ASCII", "");
         }
         return value;
+    }
+
+    /** Returns the hint for a refusal that is not from a gateway. */
+    private static String hintFor(int status) {
+        String remedy = "a proxy must pass the WebSocket upgrade of " + PATH + " to a gateway's HTTP port";
+        return switch (status) {
+            case 502, 503, 504 -> "the proxy reaches no gateway";
+            case 404 -> "check the endpoint's path prefix; " + remedy;
+            default -> remedy;
+        };
     }
 
     /** Parses a body, or returns null if it is not from a gateway, such as the error page of a proxy. */

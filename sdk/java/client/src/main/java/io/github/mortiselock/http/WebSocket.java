@@ -11,6 +11,7 @@ import java.io.OutputStream;
 import java.net.InetAddress;
 import java.net.InetSocketAddress;
 import java.net.Socket;
+import java.net.SocketException;
 import java.net.URI;
 import java.nio.ByteBuffer;
 import java.util.ArrayList;
@@ -59,6 +60,8 @@ final class WebSocket {
     private static final int BUFFER_BYTES = 64 << 10;
     private static final int MAX_MESSAGE_BYTES = 64 << 20;
     private static final int MAX_REFUSAL_BYTES = 64 << 10;
+    private static final String PORT_HINT =
+            "check that the endpoint is a gateway's HTTP port (7421 by default) and not its gRPC port";
     private static final Http1Config HEADER_LIMITS =
             Http1Config.custom().setMaxLineLength(256 << 10).setMaxHeaderCount(1000).build();
 
@@ -106,11 +109,18 @@ final class WebSocket {
         return response;
     }
 
-    private HttpResponse readFinalResponse() throws IOException, HttpException {
+    private HttpResponse readFinalResponse() throws IOException {
         while (true) {
-            HttpResponse response = new DefaultHttpResponseParser(HEADER_LIMITS).parse(buffer, in);
+            HttpResponse response;
+            try {
+                response = new DefaultHttpResponseParser(HEADER_LIMITS).parse(buffer, in);
+            } catch (HttpException e) { // its message would quote binary data
+                throw new IOException("the handshake's response is not HTTP/1; " + PORT_HINT);
+            } catch (SocketException e) {
+                throw new IOException(e.getMessage() + "; " + PORT_HINT, e);
+            }
             if (response == null) {
-                throw new EOFException("the connection was closed during the handshake");
+                throw new EOFException("the connection was closed during the handshake; " + PORT_HINT);
             } else if (response.getCode() == UPGRADED || response.getCode() >= 200) {
                 return response;
             }
