@@ -147,9 +147,12 @@ func New(cfg Config) *Handler {
 		mux.HandleFunc(strings.TrimSuffix(consolePrefix, "/"), redirectToConsole)
 	}
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
-		if cfg.Console != nil && r.URL.Path == "/" && strings.Contains(r.Header.Get("Accept"), "text/html") {
+		switch {
+		case cfg.Console != nil && r.URL.Path == "/" && strings.Contains(r.Header.Get("Accept"), "text/html"):
 			redirectToConsole(w, r)
-		} else {
+		case strings.HasSuffix(r.URL.Path, socketPath):
+			writeError(w, errPathPrefix)
+		default:
 			writeError(w, errNoSuchPath)
 		}
 	})

@@ -205,6 +205,14 @@ func TestSocketHandshakeRefusals(t *testing.T) {
 	}
 }
 
+func TestSocketWithPathPrefix(t *testing.T) {
+	w := httptest.NewRecorder()
+	New(Config{}).ServeHTTP(w, httptest.NewRequest("GET", "/v1"+socketPath, nil))
+	if w.Code != http.StatusServiceUnavailable || !strings.Contains(w.Body.String(), "remove the path") {
+		t.Errorf("got %d %s, want a transient error with the remedy", w.Code, w.Body)
+	}
+}
+
 func TestSocketCallFailsAlone(t *testing.T) {
 	withSocket(t, func(t *testing.T, s *socketTest) {
 		s.send(callOf(2, "Acquire", "wait"))

@@ -27,6 +27,9 @@ var (
 	errUpgradeRequired = reason.Error(codes.Unavailable, reason.UpgradeRequired,
 		"the request for "+socketPath+" arrived without a WebSocket upgrade; configure each proxy in front of the "+
 			"gateway to use HTTP/1.1 and to pass the headers Upgrade and Connection (see docs/operate/proxies.md)")
+	// errPathPrefix is transient, because the client's other endpoints may be correct.
+	errPathPrefix = status.Error(codes.Unavailable, "the request for "+socketPath+" arrived with a path prefix; "+
+		"remove the path from the client's endpoint, or make the proxy strip it")
 	errClusterUnknown = reason.Error(codes.Unavailable, reason.NoMap,
 		"this gateway has no placement map yet; if the cluster is new, "+health.AwaitsInit)
 	errShuttingDown = reason.Error(codes.Unavailable, reason.ShuttingDown,
