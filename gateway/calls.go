@@ -78,7 +78,7 @@ func (b backend) lockCall(
 			method.Name())
 	}
 	if opened, ok := msg.(*lockv1.OpenSessionResponse); ok {
-		b.g.origins.add(caller, opened)
+		b.g.logOpened(caller, opened)
 	}
 	resp := api.Response{Message: msg}
 	if grant, ok := msg.(*lockv1.AcquireResponse); ok && grant.Granted {

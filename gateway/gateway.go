@@ -145,7 +145,8 @@ type Gateway struct {
 	ready atomic.Bool
 	// serving is the result of the readiness probes.
 	serving atomic.Bool
-	origins originQueue
+	// sessionLog is a sample of log, for the lines of new sessions.
+	sessionLog *slog.Logger
 	// readinessChanged wakes reportStatus.
 	readinessChanged chan struct{}
 
@@ -178,6 +179,7 @@ func New(cfg Config) (*Gateway, error) {
 		disconnected: make(chan struct{}), tokens: sessiontoken.New(cfg.ClusterKeys), started: time.Now(),
 		readinessChanged: make(chan struct{}, 1),
 	}
+	g.sessionLog = connlimit.SampleLogAt(g.log, sessionLogRate, sessionLogBurst)
 	g.ctx, g.cancel = context.WithCancel(context.Background())
 	g.core = core.New(core.Config{
 		Tokens: g.tokens,
@@ -361,7 +363,6 @@ func (g *Gateway) Serve(ctx context.Context) error {
 	}
 	g.work.Go(func() { g.cfg.Monitor.Watch(g.ctx, g.resources...) })
 	g.work.Go(g.reportStatus)
-	g.work.Go(g.reportOrigins)
 	g.work.Go(func() { g.clients.disconnectSlowReaders(g.ctx) })
 	if g.lis != nil {
 		go func() { errs <- g.server.Serve(g.lis) }()

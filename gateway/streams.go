@@ -216,7 +216,7 @@ func (s *sessionStream) write(ctx context.Context) error {
 
 func (s *sessionStream) send(f *lockv1.SessionResponse) error {
 	if len(f.Replies) > 0 && f.Replies[0].GetOpen() != nil { // an open is the first call of its stream
-		s.g.origins.add(s.caller, f.Replies[0].GetOpen())
+		s.g.logOpened(s.caller, f.Replies[0].GetOpen())
 	}
 	s.hooks.Sending(f.Replies)
 	s.out.sendChecks.Store(1)

@@ -211,9 +211,6 @@ func (p *sessionPage) add(_ shard.ID, resp *nodev1.Response) {
 			s = &lockv1.SessionInfo{Id: hex.EncodeToString(g.SessionId), Client: g.Client, TtlMs: g.TtlMs}
 			p.rows[string(g.SessionId)] = s
 		}
-		if g.OpenedUnixMs != 0 {
-			s.Address, s.OpenedUnixMs = g.Address, g.OpenedUnixMs
-		}
 		s.Holds += g.Holds
 		s.Waits += g.Waits
 		s.Shards++

@@ -260,7 +260,7 @@ func (n *Node) start(id disk.Identity, states []logstore.ReplicaState) error {
 	n.leaders.reset(replicas)
 	workers, err := eventloop.NewWorkers(worker.Config{Node: mb.node, Replicas: replicas, Snapshots: cfg.Snapshots,
 		MemoryBytes: int64(cfg.Memory().GetLimitBytes()) / int64(cfg.Workers), Limits: cfg.WorkerLimits,
-		DebugLog: proc.log.Enabled(proc.ctx, slog.LevelDebug), Origin: n.gateways.origins.lookup}, cfg.Workers)
+		DebugLog: proc.log.Enabled(proc.ctx, slog.LevelDebug)}, cfg.Workers)
 	if err != nil {
 		return err
 	}
@@ -304,7 +304,6 @@ func (n *Node) start(id disk.Identity, states []logstore.ReplicaState) error {
 	proc.work.Go(follower.run)
 	proc.work.Go(func() { n.peers.conns.Run(proc.ctx) })
 	proc.work.Go(reporter.run)
-	proc.work.Go(func() { n.copyOrigins(id.NodeID) })
 	proc.every(beaconInterval, n.beacons.send)
 	proc.every(exchange.IdleFrameInterval, n.gateways.sendIdleFrames)
 	proc.work.Go(func() { n.leases.run(n.maps, mb.workers) })

@@ -37,7 +37,6 @@ type nodeService struct {
 	callers      *callerCounts
 	usage        usageLedger
 	reports      gatewayReports
-	origins      originTable
 	slowGateways atomic.Uint64 // streams closed because their outbox overflowed
 
 	mu      sync.RWMutex

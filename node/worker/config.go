@@ -26,8 +26,6 @@ type Config struct {
 	ElectionTick, HeartbeatTick int
 	// DebugLog adds raft's info and debug messages to Output.Logs, at debug level.
 	DebugLog bool
-	// Origin, if set, returns from where and when a session was opened, or zeros. Only listings use it.
-	Origin func(shard.SessionID) (address string, openedUnixMS int64)
 
 	Limits    Limits
 	Snapshots SnapshotPolicy

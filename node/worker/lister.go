@@ -146,22 +146,3 @@ func listRegistrations(
 	}
 	return res
 }
-
-func (ls *lister) addOrigins(page []*nodev1.RegistrationInfo) {
-	if ls.cfg.Origin == nil {
-		return
-	}
-	for _, r := range page {
-		r.Address, r.OpenedUnixMs = ls.cfg.Origin(shard.SessionID(r.SessionId))
-	}
-}
-
-// Sessions returns the sessions that are registered in the worker's replica of a lock shard, if it has one.
-func (w *Worker) Sessions(id shard.ID) (sessions []shard.SessionID) {
-	if m := w.Machine(id); m != nil {
-		for v := range m.Registrations {
-			sessions = append(sessions, v.Session)
-		}
-	}
-	return sessions
-}

@@ -206,7 +206,6 @@ func (l *leader) serveRead(it *readItem) {
 	case *nodev1.Request_ListRegistrations:
 		l.workLeft -= l.m.TotalUsage().Registrations
 		res := listRegistrations(l.m.Registrations, op.ListRegistrations)
-		l.lists.addOrigins(res.Registrations)
 		resp.Result = &nodev1.Response_ListRegistrations{ListRegistrations: res}
 	}
 	l.respond(it.stream, resp)

@@ -16,8 +16,11 @@ const (
 
 // SampleLog returns a logger for lines that a remote caller can cause. Above the debug level, it truncates messages and
 // passes one per second after the first ten. The attribute "skipped" counts the lines dropped since the previous one.
-func SampleLog(log *slog.Logger) *slog.Logger {
-	return slog.New(sampler{log.Handler(), rate.NewLimiter(logRate, logBurst), new(atomic.Uint64)})
+func SampleLog(log *slog.Logger) *slog.Logger { return SampleLogAt(log, logRate, logBurst) }
+
+// SampleLogAt is like SampleLog, with the given number of lines per second after the first burst.
+func SampleLogAt(log *slog.Logger, perSecond rate.Limit, burst int) *slog.Logger {
+	return slog.New(sampler{log.Handler(), rate.NewLimiter(perSecond, burst), new(atomic.Uint64)})
 }
 
 type sampler struct {

@@ -144,7 +144,7 @@ func TestConsole(t *testing.T) {
 	f.run(t, "ForceRelease", f.testForceRelease)
 	f.run(t, "LiveData", f.testLiveData)
 	f.run(t, "SortedLocks", f.testSortedLocks)
-	f.run(t, "SessionOrigins", f.testSessionOrigins)
+	f.run(t, "Sessions", f.testSessions)
 	f.run(t, "Node", f.testNode)
 	f.run(t, "Policy", f.testPolicy)
 	f.run(t, "Ingress", f.testIngress)

@@ -14,7 +14,6 @@ import (
 	"testing"
 
 	"github.com/chromedp/chromedp"
-	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
@@ -33,17 +32,17 @@ func (f *fixture) testSortedLocks(t *testing.T) {
 	}
 }
 
-func (f *fixture) testSessionOrigins(t *testing.T) {
+func (f *fixture) testSessions(t *testing.T) {
 	locks := lockv1.NewLockServiceClient(f.cluster.Dial(f.cluster.Servers[2].GRPC))
 	s, err := locks.OpenSession(t.Context(), &lockv1.OpenSessionRequest{Client: "unary", TtlMs: new(uint64(600_000))})
 	check(t, err)
 	_, err = locks.Acquire(t.Context(), &lockv1.AcquireRequest{SessionId: s.SessionId, Name: "ledger/unary"})
 	check(t, err)
 	f.open(t, "sessions?id="+f.holderSession)
-	f.awaitText(t, "#session dl", hostileClient, "127.0.", " ago")
+	f.awaitText(t, "#session dl", hostileClient)
 	f.checkInert(t)
 	f.open(t, "sessions?client=unary")
-	f.awaitText(t, "#sessions tbody", "127.0.", " ago")
+	f.awaitText(t, "#sessions tbody", "unary")
 }
 
 func (f *fixture) testNode(t *testing.T) {
@@ -167,17 +166,6 @@ func (f *fixture) testNodeDown(t *testing.T) {
 	f.open(t, "node?name=n2")
 	f.awaitText(t, "#node .badge", "down")
 	f.awaitText(t, "#certificates", "Unknown")
-
-	// The restarted node must know the origin of an older session, of whose only shard it becomes the leader.
 	f.cluster.Restart(node)
-	locks := lockv1.NewLockServiceClient(f.cluster.Dial(f.cluster.GRPC))
-	held, err := locks.Describe(t.Context(), &lockv1.DescribeRequest{Name: "ledger/unary"})
-	check(t, err)
-	cluster.Eventually(t, timeout, "the transfer", func() error {
-		_, err := f.cluster.Placement().TransferLeader(t.Context(),
-			&placementv1.TransferLeaderRequest{Shard: held.Shard, ToNode: f.cluster.NodeID(node)})
-		return err
-	})
-	f.open(t, "sessions?client=unary")
-	f.awaitText(t, "#sessions tbody", "127.0.")
+	f.cluster.WaitReady(node)
 }

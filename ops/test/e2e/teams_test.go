@@ -139,6 +139,12 @@ func (c *tenantCluster) teamLosses(t *testing.T) {
 	grant := must(ledger.Acquire(ctx, &lockv1.AcquireRequest{
 		SessionId: must(ledger.OpenSession(ctx, open))(t).SessionId, Name: "ledger/x y",
 	}))(t)
+	unary := must(ledger.Describe(ctx, &lockv1.DescribeRequest{Name: "ledger/a"}))(t).Holders[0]
+	for _, id := range []string{holder.Session, unary.Session} {
+		if n := len(c.logLines(t, `msg="session opened".* session=`+id+` address=127\.`)); n != 1 {
+			t.Errorf("%d lines have the address of session %s, want 1", n, id)
+		}
+	}
 	c.cli(t, "root", "lock release ledger/a --force --yes --reason stuck", 0, "")
 	_, _ = ledger.Extend(ctx, &lockv1.ExtendRequest{Name: "ledger/gone", Token: 1})
 	c.wantSums(t, map[string]float64{

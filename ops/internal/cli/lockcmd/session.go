@@ -35,8 +35,7 @@ func newSessionLs(a app) *cobra.Command {
 		Long: cli.Example("mortise session ls --client payouts-") +
 			`Lists live sessions that have requested at least one lock. HOLDS and WAITS are
 totals over all shards. SHARDS is the number of shards on which the session is
-registered. ADDRESS and OPENED tell from where and when it was opened, if the
-nodes know; behind a proxy, the address is the proxy's.
+registered. To find a session's address, search the gateways' logs for its ID.
 ` +
 			partialListHelp + cli.ExitCodes(69),
 	}
@@ -49,10 +48,9 @@ nodes know; behind a proxy, the address is the proxy's.
 		if err != nil {
 			return err
 		}
-		t := cli.NewTable("ID CLIENT TTL HOLDS WAITS SHARDS ADDRESS OPENED")
+		t := cli.NewTable("ID CLIENT TTL HOLDS WAITS SHARDS")
 		for _, s := range r.Sessions {
-			t.Add(s.Id, s.Client, cli.Millis(s.TtlMs), s.Holds, s.Waits, s.Shards, s.Address,
-				cli.If(s.OpenedUnixMs != 0, cli.Timestamp(uint64(s.OpenedUnixMs))))
+			t.Add(s.Id, s.Client, cli.Millis(s.TtlMs), s.Holds, s.Waits, s.Shards)
 		}
 		remedy := fmt.Sprint(*q.MaxSessions, " sessions; raise --limit or use --client")
 		a.checkListing(r.Truncated, r.UnreachableShards, remedy)

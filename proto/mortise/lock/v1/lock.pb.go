@@ -3938,16 +3938,12 @@ func (x *ListSessionsResponse) GetUnreachableShards() []uint32 {
 type SessionInfo struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The public session ID: 32 hexadecimal digits. It suffices to revoke the session but not to use it.
-	Id     string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	Client string `protobuf:"bytes,2,opt,name=client,proto3" json:"client,omitempty"`
-	TtlMs  uint64 `protobuf:"varint,3,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
-	Holds  uint64 `protobuf:"varint,4,opt,name=holds,proto3" json:"holds,omitempty"`
-	Waits  uint64 `protobuf:"varint,5,opt,name=waits,proto3" json:"waits,omitempty"`
-	Shards uint32 `protobuf:"varint,6,opt,name=shards,proto3" json:"shards,omitempty"`
-	// The IP address from which the session was opened, which may be a proxy's, and the gateway's wall clock at that
-	// time. Both are for display only, and unset if unknown; see docs/operate/console.md.
-	Address       string `protobuf:"bytes,7,opt,name=address,proto3" json:"address,omitempty"`
-	OpenedUnixMs  int64  `protobuf:"varint,8,opt,name=opened_unix_ms,json=openedUnixMs,proto3" json:"opened_unix_ms,omitempty"`
+	Id            string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Client        string `protobuf:"bytes,2,opt,name=client,proto3" json:"client,omitempty"`
+	TtlMs         uint64 `protobuf:"varint,3,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
+	Holds         uint64 `protobuf:"varint,4,opt,name=holds,proto3" json:"holds,omitempty"`
+	Waits         uint64 `protobuf:"varint,5,opt,name=waits,proto3" json:"waits,omitempty"`
+	Shards        uint32 `protobuf:"varint,6,opt,name=shards,proto3" json:"shards,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4020,20 +4016,6 @@ func (x *SessionInfo) GetWaits() uint64 {
 func (x *SessionInfo) GetShards() uint32 {
 	if x != nil {
 		return x.Shards
-	}
-	return 0
-}
-
-func (x *SessionInfo) GetAddress() string {
-	if x != nil {
-		return x.Address
-	}
-	return ""
-}
-
-func (x *SessionInfo) GetOpenedUnixMs() int64 {
-	if x != nil {
-		return x.OpenedUnixMs
 	}
 	return 0
 }
@@ -4471,16 +4453,14 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x14ListSessionsResponse\x128\n" +
 	"\bsessions\x18\x01 \x03(\v2\x1c.mortise.lock.v1.SessionInfoR\bsessions\x12\x1c\n" +
 	"\ttruncated\x18\x02 \x01(\bR\ttruncated\x12-\n" +
-	"\x12unreachable_shards\x18\x03 \x03(\rR\x11unreachableShards\"\xd0\x01\n" +
+	"\x12unreachable_shards\x18\x03 \x03(\rR\x11unreachableShards\"\x90\x01\n" +
 	"\vSessionInfo\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06client\x18\x02 \x01(\tR\x06client\x12\x15\n" +
 	"\x06ttl_ms\x18\x03 \x01(\x04R\x05ttlMs\x12\x14\n" +
 	"\x05holds\x18\x04 \x01(\x04R\x05holds\x12\x14\n" +
 	"\x05waits\x18\x05 \x01(\x04R\x05waits\x12\x16\n" +
-	"\x06shards\x18\x06 \x01(\rR\x06shards\x12\x18\n" +
-	"\aaddress\x18\a \x01(\tR\aaddress\x12$\n" +
-	"\x0eopened_unix_ms\x18\b \x01(\x03R\fopenedUnixMs\">\n" +
+	"\x06shards\x18\x06 \x01(\rR\x06shards\">\n" +
 	"\x14RevokeSessionRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\"\xf5\x01\n" +

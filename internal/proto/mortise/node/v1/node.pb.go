@@ -303,229 +303,6 @@ func (*ReportGatewayResponse) Descriptor() ([]byte, []int) {
 	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{2}
 }
 
-// SessionOrigin says from where and when a session was opened. See docs/internals/sessions.md.
-type SessionOrigin struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// 16 bytes.
-	SessionId []byte `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
-	// As in mortise.lock.v1.SessionInfo.
-	Address       string `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
-	OpenedUnixMs  int64  `protobuf:"varint,3,opt,name=opened_unix_ms,json=openedUnixMs,proto3" json:"opened_unix_ms,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SessionOrigin) Reset() {
-	*x = SessionOrigin{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[3]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SessionOrigin) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SessionOrigin) ProtoMessage() {}
-
-func (x *SessionOrigin) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[3]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SessionOrigin.ProtoReflect.Descriptor instead.
-func (*SessionOrigin) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{3}
-}
-
-func (x *SessionOrigin) GetSessionId() []byte {
-	if x != nil {
-		return x.SessionId
-	}
-	return nil
-}
-
-func (x *SessionOrigin) GetAddress() string {
-	if x != nil {
-		return x.Address
-	}
-	return ""
-}
-
-func (x *SessionOrigin) GetOpenedUnixMs() int64 {
-	if x != nil {
-		return x.OpenedUnixMs
-	}
-	return 0
-}
-
-type AddOriginsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Origins       []*SessionOrigin       `protobuf:"bytes,1,rep,name=origins,proto3" json:"origins,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *AddOriginsRequest) Reset() {
-	*x = AddOriginsRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[4]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *AddOriginsRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*AddOriginsRequest) ProtoMessage() {}
-
-func (x *AddOriginsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[4]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use AddOriginsRequest.ProtoReflect.Descriptor instead.
-func (*AddOriginsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{4}
-}
-
-func (x *AddOriginsRequest) GetOrigins() []*SessionOrigin {
-	if x != nil {
-		return x.Origins
-	}
-	return nil
-}
-
-type AddOriginsResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *AddOriginsResponse) Reset() {
-	*x = AddOriginsResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[5]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *AddOriginsResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*AddOriginsResponse) ProtoMessage() {}
-
-func (x *AddOriginsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[5]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use AddOriginsResponse.ProtoReflect.Descriptor instead.
-func (*AddOriginsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{5}
-}
-
-type ListOriginsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListOriginsRequest) Reset() {
-	*x = ListOriginsRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListOriginsRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListOriginsRequest) ProtoMessage() {}
-
-func (x *ListOriginsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListOriginsRequest.ProtoReflect.Descriptor instead.
-func (*ListOriginsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{6}
-}
-
-type ListOriginsResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Origins       []*SessionOrigin       `protobuf:"bytes,1,rep,name=origins,proto3" json:"origins,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ListOriginsResponse) Reset() {
-	*x = ListOriginsResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[7]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ListOriginsResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ListOriginsResponse) ProtoMessage() {}
-
-func (x *ListOriginsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[7]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ListOriginsResponse.ProtoReflect.Descriptor instead.
-func (*ListOriginsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{7}
-}
-
-func (x *ListOriginsResponse) GetOrigins() []*SessionOrigin {
-	if x != nil {
-		return x.Origins
-	}
-	return nil
-}
-
 type ExchangeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The largest node_time_ms received on this stream, initially 0. If it is more than 30 s old, the node
@@ -552,7 +329,7 @@ type ExchangeRequest struct {
 
 func (x *ExchangeRequest) Reset() {
 	*x = ExchangeRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[8]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -564,7 +341,7 @@ func (x *ExchangeRequest) String() string {
 func (*ExchangeRequest) ProtoMessage() {}
 
 func (x *ExchangeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[8]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -577,7 +354,7 @@ func (x *ExchangeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExchangeRequest.ProtoReflect.Descriptor instead.
 func (*ExchangeRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{8}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *ExchangeRequest) GetEchoMs() uint64 {
@@ -659,7 +436,7 @@ type CallerSample struct {
 
 func (x *CallerSample) Reset() {
 	*x = CallerSample{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[9]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -671,7 +448,7 @@ func (x *CallerSample) String() string {
 func (*CallerSample) ProtoMessage() {}
 
 func (x *CallerSample) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[9]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -684,7 +461,7 @@ func (x *CallerSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallerSample.ProtoReflect.Descriptor instead.
 func (*CallerSample) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{9}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *CallerSample) GetPrefix() string {
@@ -728,7 +505,7 @@ type ExchangeResponse struct {
 
 func (x *ExchangeResponse) Reset() {
 	*x = ExchangeResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[10]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -740,7 +517,7 @@ func (x *ExchangeResponse) String() string {
 func (*ExchangeResponse) ProtoMessage() {}
 
 func (x *ExchangeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[10]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -753,7 +530,7 @@ func (x *ExchangeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExchangeResponse.ProtoReflect.Descriptor instead.
 func (*ExchangeResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{10}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ExchangeResponse) GetNodeTimeMs() uint64 {
@@ -818,7 +595,7 @@ type LeaderHint struct {
 
 func (x *LeaderHint) Reset() {
 	*x = LeaderHint{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[11]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -830,7 +607,7 @@ func (x *LeaderHint) String() string {
 func (*LeaderHint) ProtoMessage() {}
 
 func (x *LeaderHint) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[11]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -843,7 +620,7 @@ func (x *LeaderHint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaderHint.ProtoReflect.Descriptor instead.
 func (*LeaderHint) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{11}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *LeaderHint) GetShard() uint32 {
@@ -878,7 +655,7 @@ type AcquireId struct {
 
 func (x *AcquireId) Reset() {
 	*x = AcquireId{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[12]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -890,7 +667,7 @@ func (x *AcquireId) String() string {
 func (*AcquireId) ProtoMessage() {}
 
 func (x *AcquireId) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[12]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -903,7 +680,7 @@ func (x *AcquireId) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcquireId.ProtoReflect.Descriptor instead.
 func (*AcquireId) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{12}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *AcquireId) GetSeq() uint64 {
@@ -957,7 +734,7 @@ type Request struct {
 
 func (x *Request) Reset() {
 	*x = Request{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[13]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -969,7 +746,7 @@ func (x *Request) String() string {
 func (*Request) ProtoMessage() {}
 
 func (x *Request) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[13]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -982,7 +759,7 @@ func (x *Request) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Request.ProtoReflect.Descriptor instead.
 func (*Request) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{13}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Request) GetId() uint64 {
@@ -1257,7 +1034,7 @@ type Fast struct {
 
 func (x *Fast) Reset() {
 	*x = Fast{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[14]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1269,7 +1046,7 @@ func (x *Fast) String() string {
 func (*Fast) ProtoMessage() {}
 
 func (x *Fast) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[14]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1282,7 +1059,7 @@ func (x *Fast) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fast.ProtoReflect.Descriptor instead.
 func (*Fast) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{14}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Fast) GetVerb() v11.FastVerb {
@@ -1336,7 +1113,7 @@ type SessionHeader struct {
 
 func (x *SessionHeader) Reset() {
 	*x = SessionHeader{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[15]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1348,7 +1125,7 @@ func (x *SessionHeader) String() string {
 func (*SessionHeader) ProtoMessage() {}
 
 func (x *SessionHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[15]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1361,7 +1138,7 @@ func (x *SessionHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionHeader.ProtoReflect.Descriptor instead.
 func (*SessionHeader) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{15}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *SessionHeader) GetSessionId() []byte {
@@ -1417,7 +1194,7 @@ type Acquire struct {
 
 func (x *Acquire) Reset() {
 	*x = Acquire{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[16]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1429,7 +1206,7 @@ func (x *Acquire) String() string {
 func (*Acquire) ProtoMessage() {}
 
 func (x *Acquire) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[16]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1442,7 +1219,7 @@ func (x *Acquire) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Acquire.ProtoReflect.Descriptor instead.
 func (*Acquire) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{16}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Acquire) GetHeader() *SessionHeader {
@@ -1534,7 +1311,7 @@ type Cancel struct {
 
 func (x *Cancel) Reset() {
 	*x = Cancel{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[17]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1546,7 +1323,7 @@ func (x *Cancel) String() string {
 func (*Cancel) ProtoMessage() {}
 
 func (x *Cancel) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[17]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1559,7 +1336,7 @@ func (x *Cancel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cancel.ProtoReflect.Descriptor instead.
 func (*Cancel) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{17}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Cancel) GetHeader() *SessionHeader {
@@ -1598,7 +1375,7 @@ type Release struct {
 
 func (x *Release) Reset() {
 	*x = Release{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[18]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1610,7 +1387,7 @@ func (x *Release) String() string {
 func (*Release) ProtoMessage() {}
 
 func (x *Release) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[18]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1623,7 +1400,7 @@ func (x *Release) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Release.ProtoReflect.Descriptor instead.
 func (*Release) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{18}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Release) GetHeader() *SessionHeader {
@@ -1675,7 +1452,7 @@ type SetMinHold struct {
 
 func (x *SetMinHold) Reset() {
 	*x = SetMinHold{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[19]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1687,7 +1464,7 @@ func (x *SetMinHold) String() string {
 func (*SetMinHold) ProtoMessage() {}
 
 func (x *SetMinHold) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[19]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1700,7 +1477,7 @@ func (x *SetMinHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMinHold.ProtoReflect.Descriptor instead.
 func (*SetMinHold) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{19}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *SetMinHold) GetName() string {
@@ -1752,7 +1529,7 @@ type CloseRegistration struct {
 
 func (x *CloseRegistration) Reset() {
 	*x = CloseRegistration{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[20]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1764,7 +1541,7 @@ func (x *CloseRegistration) String() string {
 func (*CloseRegistration) ProtoMessage() {}
 
 func (x *CloseRegistration) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[20]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1777,7 +1554,7 @@ func (x *CloseRegistration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseRegistration.ProtoReflect.Descriptor instead.
 func (*CloseRegistration) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{20}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *CloseRegistration) GetHeader() *SessionHeader {
@@ -1822,7 +1599,7 @@ type ForceRelease struct {
 
 func (x *ForceRelease) Reset() {
 	*x = ForceRelease{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[21]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1834,7 +1611,7 @@ func (x *ForceRelease) String() string {
 func (*ForceRelease) ProtoMessage() {}
 
 func (x *ForceRelease) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[21]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1847,7 +1624,7 @@ func (x *ForceRelease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceRelease.ProtoReflect.Descriptor instead.
 func (*ForceRelease) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{21}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ForceRelease) GetName() string {
@@ -1889,7 +1666,7 @@ type SetLimit struct {
 
 func (x *SetLimit) Reset() {
 	*x = SetLimit{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[22]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1901,7 +1678,7 @@ func (x *SetLimit) String() string {
 func (*SetLimit) ProtoMessage() {}
 
 func (x *SetLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[22]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1914,7 +1691,7 @@ func (x *SetLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLimit.ProtoReflect.Descriptor instead.
 func (*SetLimit) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{22}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *SetLimit) GetName() string {
@@ -1944,7 +1721,7 @@ type Describe struct {
 
 func (x *Describe) Reset() {
 	*x = Describe{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[23]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1956,7 +1733,7 @@ func (x *Describe) String() string {
 func (*Describe) ProtoMessage() {}
 
 func (x *Describe) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[23]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1969,7 +1746,7 @@ func (x *Describe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Describe.ProtoReflect.Descriptor instead.
 func (*Describe) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{23}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Describe) GetName() string {
@@ -2010,7 +1787,7 @@ type List struct {
 
 func (x *List) Reset() {
 	*x = List{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[24]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2022,7 +1799,7 @@ func (x *List) String() string {
 func (*List) ProtoMessage() {}
 
 func (x *List) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[24]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2035,7 +1812,7 @@ func (x *List) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use List.ProtoReflect.Descriptor instead.
 func (*List) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{24}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *List) GetWithWaiters() bool {
@@ -2091,7 +1868,7 @@ type Locate struct {
 
 func (x *Locate) Reset() {
 	*x = Locate{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[25]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2103,7 +1880,7 @@ func (x *Locate) String() string {
 func (*Locate) ProtoMessage() {}
 
 func (x *Locate) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[25]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2116,7 +1893,7 @@ func (x *Locate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Locate.ProtoReflect.Descriptor instead.
 func (*Locate) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{25}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Locate) GetSessionId() []byte {
@@ -2137,7 +1914,7 @@ type CheckToken struct {
 
 func (x *CheckToken) Reset() {
 	*x = CheckToken{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[26]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2149,7 +1926,7 @@ func (x *CheckToken) String() string {
 func (*CheckToken) ProtoMessage() {}
 
 func (x *CheckToken) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[26]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2162,7 +1939,7 @@ func (x *CheckToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckToken.ProtoReflect.Descriptor instead.
 func (*CheckToken) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{26}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *CheckToken) GetName() string {
@@ -2193,7 +1970,7 @@ type ListRegistrations struct {
 
 func (x *ListRegistrations) Reset() {
 	*x = ListRegistrations{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[27]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2205,7 +1982,7 @@ func (x *ListRegistrations) String() string {
 func (*ListRegistrations) ProtoMessage() {}
 
 func (x *ListRegistrations) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[27]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2218,7 +1995,7 @@ func (x *ListRegistrations) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRegistrations.ProtoReflect.Descriptor instead.
 func (*ListRegistrations) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{27}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ListRegistrations) GetMax() uint32 {
@@ -2278,7 +2055,7 @@ type Response struct {
 
 func (x *Response) Reset() {
 	*x = Response{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[28]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2290,7 +2067,7 @@ func (x *Response) String() string {
 func (*Response) ProtoMessage() {}
 
 func (x *Response) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[28]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2303,7 +2080,7 @@ func (x *Response) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Response.ProtoReflect.Descriptor instead.
 func (*Response) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{28}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Response) GetId() uint64 {
@@ -2534,7 +2311,7 @@ type Done struct {
 
 func (x *Done) Reset() {
 	*x = Done{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[29]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2546,7 +2323,7 @@ func (x *Done) String() string {
 func (*Done) ProtoMessage() {}
 
 func (x *Done) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[29]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2559,7 +2336,7 @@ func (x *Done) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Done.ProtoReflect.Descriptor instead.
 func (*Done) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{29}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{24}
 }
 
 type CloseResult struct {
@@ -2575,7 +2352,7 @@ type CloseResult struct {
 
 func (x *CloseResult) Reset() {
 	*x = CloseResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[30]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2587,7 +2364,7 @@ func (x *CloseResult) String() string {
 func (*CloseResult) ProtoMessage() {}
 
 func (x *CloseResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[30]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2600,7 +2377,7 @@ func (x *CloseResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseResult.ProtoReflect.Descriptor instead.
 func (*CloseResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{30}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *CloseResult) GetHoldsReleased() uint64 {
@@ -2646,7 +2423,7 @@ type AcquireResult struct {
 
 func (x *AcquireResult) Reset() {
 	*x = AcquireResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2658,7 +2435,7 @@ func (x *AcquireResult) String() string {
 func (*AcquireResult) ProtoMessage() {}
 
 func (x *AcquireResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2671,7 +2448,7 @@ func (x *AcquireResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcquireResult.ProtoReflect.Descriptor instead.
 func (*AcquireResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{31}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *AcquireResult) GetState() isAcquireResult_State {
@@ -2750,7 +2527,7 @@ type Granted struct {
 
 func (x *Granted) Reset() {
 	*x = Granted{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2762,7 +2539,7 @@ func (x *Granted) String() string {
 func (*Granted) ProtoMessage() {}
 
 func (x *Granted) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2775,7 +2552,7 @@ func (x *Granted) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Granted.ProtoReflect.Descriptor instead.
 func (*Granted) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{32}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Granted) GetToken() uint64 {
@@ -2829,7 +2606,7 @@ type Waiting struct {
 
 func (x *Waiting) Reset() {
 	*x = Waiting{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2841,7 +2618,7 @@ func (x *Waiting) String() string {
 func (*Waiting) ProtoMessage() {}
 
 func (x *Waiting) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2854,7 +2631,7 @@ func (x *Waiting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Waiting.ProtoReflect.Descriptor instead.
 func (*Waiting) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{33}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Waiting) GetPosition() uint64 {
@@ -2904,7 +2681,7 @@ type Ended struct {
 
 func (x *Ended) Reset() {
 	*x = Ended{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2916,7 +2693,7 @@ func (x *Ended) String() string {
 func (*Ended) ProtoMessage() {}
 
 func (x *Ended) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2929,7 +2706,7 @@ func (x *Ended) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ended.ProtoReflect.Descriptor instead.
 func (*Ended) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{34}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Ended) GetReason() EndReason {
@@ -2960,7 +2737,7 @@ type ListResult struct {
 
 func (x *ListResult) Reset() {
 	*x = ListResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2972,7 +2749,7 @@ func (x *ListResult) String() string {
 func (*ListResult) ProtoMessage() {}
 
 func (x *ListResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2985,7 +2762,7 @@ func (x *ListResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResult.ProtoReflect.Descriptor instead.
 func (*ListResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{35}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ListResult) GetLocks() []*v11.DescribeResponse {
@@ -3025,7 +2802,7 @@ type LocateResult struct {
 
 func (x *LocateResult) Reset() {
 	*x = LocateResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3037,7 +2814,7 @@ func (x *LocateResult) String() string {
 func (*LocateResult) ProtoMessage() {}
 
 func (x *LocateResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3050,7 +2827,7 @@ func (x *LocateResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateResult.ProtoReflect.Descriptor instead.
 func (*LocateResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{36}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *LocateResult) GetLocated() []*Located {
@@ -3090,7 +2867,7 @@ type HoldCheck struct {
 
 func (x *HoldCheck) Reset() {
 	*x = HoldCheck{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3102,7 +2879,7 @@ func (x *HoldCheck) String() string {
 func (*HoldCheck) ProtoMessage() {}
 
 func (x *HoldCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3115,7 +2892,7 @@ func (x *HoldCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldCheck.ProtoReflect.Descriptor instead.
 func (*HoldCheck) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{37}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *HoldCheck) GetSessionId() []byte {
@@ -3165,7 +2942,7 @@ type CheckedHold struct {
 
 func (x *CheckedHold) Reset() {
 	*x = CheckedHold{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3177,7 +2954,7 @@ func (x *CheckedHold) String() string {
 func (*CheckedHold) ProtoMessage() {}
 
 func (x *CheckedHold) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3190,7 +2967,7 @@ func (x *CheckedHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckedHold.ProtoReflect.Descriptor instead.
 func (*CheckedHold) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{38}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *CheckedHold) GetState() v11.HoldState {
@@ -3257,7 +3034,7 @@ type HoldCheckResult struct {
 
 func (x *HoldCheckResult) Reset() {
 	*x = HoldCheckResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3269,7 +3046,7 @@ func (x *HoldCheckResult) String() string {
 func (*HoldCheckResult) ProtoMessage() {}
 
 func (x *HoldCheckResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3282,7 +3059,7 @@ func (x *HoldCheckResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldCheckResult.ProtoReflect.Descriptor instead.
 func (*HoldCheckResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{39}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *HoldCheckResult) GetRegistration() uint64 {
@@ -3352,7 +3129,7 @@ type Located struct {
 
 func (x *Located) Reset() {
 	*x = Located{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3364,7 +3141,7 @@ func (x *Located) String() string {
 func (*Located) ProtoMessage() {}
 
 func (x *Located) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3377,7 +3154,7 @@ func (x *Located) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Located.ProtoReflect.Descriptor instead.
 func (*Located) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{40}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Located) GetShard() uint32 {
@@ -3406,7 +3183,7 @@ type ListRegistrationsResult struct {
 
 func (x *ListRegistrationsResult) Reset() {
 	*x = ListRegistrationsResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3418,7 +3195,7 @@ func (x *ListRegistrationsResult) String() string {
 func (*ListRegistrationsResult) ProtoMessage() {}
 
 func (x *ListRegistrationsResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3431,7 +3208,7 @@ func (x *ListRegistrationsResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRegistrationsResult.ProtoReflect.Descriptor instead.
 func (*ListRegistrationsResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{41}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ListRegistrationsResult) GetRegistrations() []*RegistrationInfo {
@@ -3449,22 +3226,19 @@ func (x *ListRegistrationsResult) GetMore() bool {
 }
 
 type RegistrationInfo struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	SessionId []byte                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
-	Client    string                 `protobuf:"bytes,2,opt,name=client,proto3" json:"client,omitempty"`
-	TtlMs     uint64                 `protobuf:"varint,3,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
-	Holds     uint64                 `protobuf:"varint,4,opt,name=holds,proto3" json:"holds,omitempty"`
-	Waits     uint64                 `protobuf:"varint,5,opt,name=waits,proto3" json:"waits,omitempty"`
-	// As in mortise.lock.v1.SessionInfo.
-	Address       string `protobuf:"bytes,6,opt,name=address,proto3" json:"address,omitempty"`
-	OpenedUnixMs  int64  `protobuf:"varint,7,opt,name=opened_unix_ms,json=openedUnixMs,proto3" json:"opened_unix_ms,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	SessionId     []byte                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
+	Client        string                 `protobuf:"bytes,2,opt,name=client,proto3" json:"client,omitempty"`
+	TtlMs         uint64                 `protobuf:"varint,3,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
+	Holds         uint64                 `protobuf:"varint,4,opt,name=holds,proto3" json:"holds,omitempty"`
+	Waits         uint64                 `protobuf:"varint,5,opt,name=waits,proto3" json:"waits,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RegistrationInfo) Reset() {
 	*x = RegistrationInfo{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3476,7 +3250,7 @@ func (x *RegistrationInfo) String() string {
 func (*RegistrationInfo) ProtoMessage() {}
 
 func (x *RegistrationInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3489,7 +3263,7 @@ func (x *RegistrationInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegistrationInfo.ProtoReflect.Descriptor instead.
 func (*RegistrationInfo) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{42}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *RegistrationInfo) GetSessionId() []byte {
@@ -3527,20 +3301,6 @@ func (x *RegistrationInfo) GetWaits() uint64 {
 	return 0
 }
 
-func (x *RegistrationInfo) GetAddress() string {
-	if x != nil {
-		return x.Address
-	}
-	return ""
-}
-
-func (x *RegistrationInfo) GetOpenedUnixMs() int64 {
-	if x != nil {
-		return x.OpenedUnixMs
-	}
-	return 0
-}
-
 // RenewBatch contains the renewals that the gateway received since its previous batch.
 type RenewBatch struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3551,7 +3311,7 @@ type RenewBatch struct {
 
 func (x *RenewBatch) Reset() {
 	*x = RenewBatch{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3563,7 +3323,7 @@ func (x *RenewBatch) String() string {
 func (*RenewBatch) ProtoMessage() {}
 
 func (x *RenewBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3576,7 +3336,7 @@ func (x *RenewBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewBatch.ProtoReflect.Descriptor instead.
 func (*RenewBatch) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{43}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *RenewBatch) GetRenewals() []*Renew {
@@ -3604,7 +3364,7 @@ type Renew struct {
 
 func (x *Renew) Reset() {
 	*x = Renew{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3616,7 +3376,7 @@ func (x *Renew) String() string {
 func (*Renew) ProtoMessage() {}
 
 func (x *Renew) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3629,7 +3389,7 @@ func (x *Renew) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Renew.ProtoReflect.Descriptor instead.
 func (*Renew) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{44}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Renew) GetSessionId() []byte {
@@ -3680,7 +3440,7 @@ type ListedTag struct {
 
 func (x *ListedTag) Reset() {
 	*x = ListedTag{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3692,7 +3452,7 @@ func (x *ListedTag) String() string {
 func (*ListedTag) ProtoMessage() {}
 
 func (x *ListedTag) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3705,7 +3465,7 @@ func (x *ListedTag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListedTag.ProtoReflect.Descriptor instead.
 func (*ListedTag) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{45}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ListedTag) GetShard() uint32 {
@@ -3751,7 +3511,7 @@ type Renewed struct {
 
 func (x *Renewed) Reset() {
 	*x = Renewed{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3763,7 +3523,7 @@ func (x *Renewed) String() string {
 func (*Renewed) ProtoMessage() {}
 
 func (x *Renewed) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3776,7 +3536,7 @@ func (x *Renewed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Renewed.ProtoReflect.Descriptor instead.
 func (*Renewed) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{46}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Renewed) GetNumber() uint64 {
@@ -3823,7 +3583,7 @@ type TagResult struct {
 
 func (x *TagResult) Reset() {
 	*x = TagResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3835,7 +3595,7 @@ func (x *TagResult) String() string {
 func (*TagResult) ProtoMessage() {}
 
 func (x *TagResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3848,7 +3608,7 @@ func (x *TagResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TagResult.ProtoReflect.Descriptor instead.
 func (*TagResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{47}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *TagResult) GetEntry() uint32 {
@@ -3889,7 +3649,7 @@ type LossHint struct {
 
 func (x *LossHint) Reset() {
 	*x = LossHint{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3901,7 +3661,7 @@ func (x *LossHint) String() string {
 func (*LossHint) ProtoMessage() {}
 
 func (x *LossHint) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3914,7 +3674,7 @@ func (x *LossHint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LossHint.ProtoReflect.Descriptor instead.
 func (*LossHint) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{48}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *LossHint) GetSessionId() []byte {
@@ -3935,7 +3695,7 @@ type QuotaSubject struct {
 
 func (x *QuotaSubject) Reset() {
 	*x = QuotaSubject{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3947,7 +3707,7 @@ func (x *QuotaSubject) String() string {
 func (*QuotaSubject) ProtoMessage() {}
 
 func (x *QuotaSubject) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3960,7 +3720,7 @@ func (x *QuotaSubject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaSubject.ProtoReflect.Descriptor instead.
 func (*QuotaSubject) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{49}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *QuotaSubject) GetScope() v1.QuotaScope {
@@ -3996,7 +3756,7 @@ type SyncUsageRequest struct {
 
 func (x *SyncUsageRequest) Reset() {
 	*x = SyncUsageRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4008,7 +3768,7 @@ func (x *SyncUsageRequest) String() string {
 func (*SyncUsageRequest) ProtoMessage() {}
 
 func (x *SyncUsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4021,7 +3781,7 @@ func (x *SyncUsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncUsageRequest.ProtoReflect.Descriptor instead.
 func (*SyncUsageRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{50}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *SyncUsageRequest) GetClusterId() string {
@@ -4089,7 +3849,7 @@ type AccountReport struct {
 
 func (x *AccountReport) Reset() {
 	*x = AccountReport{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4101,7 +3861,7 @@ func (x *AccountReport) String() string {
 func (*AccountReport) ProtoMessage() {}
 
 func (x *AccountReport) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4114,7 +3874,7 @@ func (x *AccountReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccountReport.ProtoReflect.Descriptor instead.
 func (*AccountReport) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{51}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *AccountReport) GetSubject() *QuotaSubject {
@@ -4187,7 +3947,7 @@ type SessionReport struct {
 
 func (x *SessionReport) Reset() {
 	*x = SessionReport{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4199,7 +3959,7 @@ func (x *SessionReport) String() string {
 func (*SessionReport) ProtoMessage() {}
 
 func (x *SessionReport) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4212,7 +3972,7 @@ func (x *SessionReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionReport.ProtoReflect.Descriptor instead.
 func (*SessionReport) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{52}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *SessionReport) GetDigest() uint64 {
@@ -4248,7 +4008,7 @@ type Traffic struct {
 
 func (x *Traffic) Reset() {
 	*x = Traffic{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4260,7 +4020,7 @@ func (x *Traffic) String() string {
 func (*Traffic) ProtoMessage() {}
 
 func (x *Traffic) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4273,7 +4033,7 @@ func (x *Traffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Traffic.ProtoReflect.Descriptor instead.
 func (*Traffic) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{53}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Traffic) GetSubject() *QuotaSubject {
@@ -4312,7 +4072,7 @@ type SyncUsageResponse struct {
 
 func (x *SyncUsageResponse) Reset() {
 	*x = SyncUsageResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4324,7 +4084,7 @@ func (x *SyncUsageResponse) String() string {
 func (*SyncUsageResponse) ProtoMessage() {}
 
 func (x *SyncUsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4337,7 +4097,7 @@ func (x *SyncUsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncUsageResponse.ProtoReflect.Descriptor instead.
 func (*SyncUsageResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{54}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *SyncUsageResponse) GetAccounts() []*AccountTotal {
@@ -4387,7 +4147,7 @@ type AccountTotal struct {
 
 func (x *AccountTotal) Reset() {
 	*x = AccountTotal{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4399,7 +4159,7 @@ func (x *AccountTotal) String() string {
 func (*AccountTotal) ProtoMessage() {}
 
 func (x *AccountTotal) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4412,7 +4172,7 @@ func (x *AccountTotal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccountTotal.ProtoReflect.Descriptor instead.
 func (*AccountTotal) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{55}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *AccountTotal) GetBacklogUs() uint64 {
@@ -4471,7 +4231,7 @@ type RaftRequest struct {
 
 func (x *RaftRequest) Reset() {
 	*x = RaftRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4483,7 +4243,7 @@ func (x *RaftRequest) String() string {
 func (*RaftRequest) ProtoMessage() {}
 
 func (x *RaftRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4496,7 +4256,7 @@ func (x *RaftRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftRequest.ProtoReflect.Descriptor instead.
 func (*RaftRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{56}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RaftRequest) GetHello() *RaftHello {
@@ -4535,7 +4295,7 @@ type Position struct {
 
 func (x *Position) Reset() {
 	*x = Position{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4547,7 +4307,7 @@ func (x *Position) String() string {
 func (*Position) ProtoMessage() {}
 
 func (x *Position) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4560,7 +4320,7 @@ func (x *Position) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Position.ProtoReflect.Descriptor instead.
 func (*Position) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{57}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Position) GetRun() uint64 {
@@ -4597,7 +4357,7 @@ type Positions struct {
 
 func (x *Positions) Reset() {
 	*x = Positions{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4609,7 +4369,7 @@ func (x *Positions) String() string {
 func (*Positions) ProtoMessage() {}
 
 func (x *Positions) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4622,7 +4382,7 @@ func (x *Positions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Positions.ProtoReflect.Descriptor instead.
 func (*Positions) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{58}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Positions) GetRuns() []*Position {
@@ -4655,7 +4415,7 @@ type RaftHello struct {
 
 func (x *RaftHello) Reset() {
 	*x = RaftHello{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4667,7 +4427,7 @@ func (x *RaftHello) String() string {
 func (*RaftHello) ProtoMessage() {}
 
 func (x *RaftHello) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4680,7 +4440,7 @@ func (x *RaftHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftHello.ProtoReflect.Descriptor instead.
 func (*RaftHello) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{59}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *RaftHello) GetClusterId() string {
@@ -4736,7 +4496,7 @@ type RaftResponse struct {
 
 func (x *RaftResponse) Reset() {
 	*x = RaftResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4748,7 +4508,7 @@ func (x *RaftResponse) String() string {
 func (*RaftResponse) ProtoMessage() {}
 
 func (x *RaftResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4761,7 +4521,7 @@ func (x *RaftResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftResponse.ProtoReflect.Descriptor instead.
 func (*RaftResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{60}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *RaftResponse) GetAccepted() bool {
@@ -4790,7 +4550,7 @@ type SnapshotRequest struct {
 
 func (x *SnapshotRequest) Reset() {
 	*x = SnapshotRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4802,7 +4562,7 @@ func (x *SnapshotRequest) String() string {
 func (*SnapshotRequest) ProtoMessage() {}
 
 func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4815,7 +4575,7 @@ func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{61}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *SnapshotRequest) GetHeader() *SnapshotHeader {
@@ -4854,7 +4614,7 @@ type SnapshotHeader struct {
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4866,7 +4626,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4879,7 +4639,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{62}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *SnapshotHeader) GetClusterId() string {
@@ -4932,7 +4692,7 @@ type SnapshotResponse struct {
 
 func (x *SnapshotResponse) Reset() {
 	*x = SnapshotResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4944,7 +4704,7 @@ func (x *SnapshotResponse) String() string {
 func (*SnapshotResponse) ProtoMessage() {}
 
 func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4957,7 +4717,7 @@ func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{63}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{58}
 }
 
 type BootstrapRequest struct {
@@ -4972,7 +4732,7 @@ type BootstrapRequest struct {
 
 func (x *BootstrapRequest) Reset() {
 	*x = BootstrapRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4984,7 +4744,7 @@ func (x *BootstrapRequest) String() string {
 func (*BootstrapRequest) ProtoMessage() {}
 
 func (x *BootstrapRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4997,7 +4757,7 @@ func (x *BootstrapRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootstrapRequest.ProtoReflect.Descriptor instead.
 func (*BootstrapRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{64}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *BootstrapRequest) GetMap() *v1.Map {
@@ -5029,7 +4789,7 @@ type BootstrapResponse struct {
 
 func (x *BootstrapResponse) Reset() {
 	*x = BootstrapResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5041,7 +4801,7 @@ func (x *BootstrapResponse) String() string {
 func (*BootstrapResponse) ProtoMessage() {}
 
 func (x *BootstrapResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5054,7 +4814,7 @@ func (x *BootstrapResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootstrapResponse.ProtoReflect.Descriptor instead.
 func (*BootstrapResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{65}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{60}
 }
 
 type StatusRequest struct {
@@ -5067,7 +4827,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5079,7 +4839,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5092,7 +4852,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{66}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *StatusRequest) GetStoppingNode() uint64 {
@@ -5115,7 +4875,7 @@ type HashReplicaRequest struct {
 
 func (x *HashReplicaRequest) Reset() {
 	*x = HashReplicaRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5127,7 +4887,7 @@ func (x *HashReplicaRequest) String() string {
 func (*HashReplicaRequest) ProtoMessage() {}
 
 func (x *HashReplicaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5140,7 +4900,7 @@ func (x *HashReplicaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashReplicaRequest.ProtoReflect.Descriptor instead.
 func (*HashReplicaRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{67}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *HashReplicaRequest) GetClusterId() string {
@@ -5185,7 +4945,7 @@ type HashReplicaResponse struct {
 
 func (x *HashReplicaResponse) Reset() {
 	*x = HashReplicaResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5197,7 +4957,7 @@ func (x *HashReplicaResponse) String() string {
 func (*HashReplicaResponse) ProtoMessage() {}
 
 func (x *HashReplicaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5210,7 +4970,7 @@ func (x *HashReplicaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashReplicaResponse.ProtoReflect.Descriptor instead.
 func (*HashReplicaResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{68}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *HashReplicaResponse) GetHash() uint64 {
@@ -5247,7 +5007,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5259,7 +5019,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5272,7 +5032,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{69}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *StatusResponse) GetStatus() *v1.NodeStatus {
@@ -5304,7 +5064,7 @@ type IdentifyRequest struct {
 
 func (x *IdentifyRequest) Reset() {
 	*x = IdentifyRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5316,7 +5076,7 @@ func (x *IdentifyRequest) String() string {
 func (*IdentifyRequest) ProtoMessage() {}
 
 func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5329,7 +5089,7 @@ func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyRequest.ProtoReflect.Descriptor instead.
 func (*IdentifyRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{70}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{65}
 }
 
 type IdentifyResponse struct {
@@ -5348,7 +5108,7 @@ type IdentifyResponse struct {
 
 func (x *IdentifyResponse) Reset() {
 	*x = IdentifyResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5360,7 +5120,7 @@ func (x *IdentifyResponse) String() string {
 func (*IdentifyResponse) ProtoMessage() {}
 
 func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5373,7 +5133,7 @@ func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyResponse.ProtoReflect.Descriptor instead.
 func (*IdentifyResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{71}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *IdentifyResponse) GetClusterId() string {
@@ -5419,7 +5179,7 @@ type PredecessorRequest struct {
 
 func (x *PredecessorRequest) Reset() {
 	*x = PredecessorRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5431,7 +5191,7 @@ func (x *PredecessorRequest) String() string {
 func (*PredecessorRequest) ProtoMessage() {}
 
 func (x *PredecessorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5444,7 +5204,7 @@ func (x *PredecessorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PredecessorRequest.ProtoReflect.Descriptor instead.
 func (*PredecessorRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{72}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{67}
 }
 
 type PredecessorResponse struct {
@@ -5459,7 +5219,7 @@ type PredecessorResponse struct {
 
 func (x *PredecessorResponse) Reset() {
 	*x = PredecessorResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5471,7 +5231,7 @@ func (x *PredecessorResponse) String() string {
 func (*PredecessorResponse) ProtoMessage() {}
 
 func (x *PredecessorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5484,7 +5244,7 @@ func (x *PredecessorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PredecessorResponse.ProtoReflect.Descriptor instead.
 func (*PredecessorResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{73}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *PredecessorResponse) GetLiveLeases() string {
@@ -5514,7 +5274,7 @@ type ReportExitRequest struct {
 
 func (x *ReportExitRequest) Reset() {
 	*x = ReportExitRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5526,7 +5286,7 @@ func (x *ReportExitRequest) String() string {
 func (*ReportExitRequest) ProtoMessage() {}
 
 func (x *ReportExitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5539,7 +5299,7 @@ func (x *ReportExitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportExitRequest.ProtoReflect.Descriptor instead.
 func (*ReportExitRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{74}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ReportExitRequest) GetClusterId() string {
@@ -5578,7 +5338,7 @@ type ReportExitResponse struct {
 
 func (x *ReportExitResponse) Reset() {
 	*x = ReportExitResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5590,7 +5350,7 @@ func (x *ReportExitResponse) String() string {
 func (*ReportExitResponse) ProtoMessage() {}
 
 func (x *ReportExitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5603,7 +5363,7 @@ func (x *ReportExitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportExitResponse.ProtoReflect.Descriptor instead.
 func (*ReportExitResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{75}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{70}
 }
 
 type ReportRefusalRequest struct {
@@ -5615,7 +5375,7 @@ type ReportRefusalRequest struct {
 
 func (x *ReportRefusalRequest) Reset() {
 	*x = ReportRefusalRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5627,7 +5387,7 @@ func (x *ReportRefusalRequest) String() string {
 func (*ReportRefusalRequest) ProtoMessage() {}
 
 func (x *ReportRefusalRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5640,7 +5400,7 @@ func (x *ReportRefusalRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportRefusalRequest.ProtoReflect.Descriptor instead.
 func (*ReportRefusalRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{76}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ReportRefusalRequest) GetRefusal() *v1.Refusal {
@@ -5658,7 +5418,7 @@ type ReportRefusalResponse struct {
 
 func (x *ReportRefusalResponse) Reset() {
 	*x = ReportRefusalResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5670,7 +5430,7 @@ func (x *ReportRefusalResponse) String() string {
 func (*ReportRefusalResponse) ProtoMessage() {}
 
 func (x *ReportRefusalResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5683,7 +5443,7 @@ func (x *ReportRefusalResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportRefusalResponse.ProtoReflect.Descriptor instead.
 func (*ReportRefusalResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{77}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{72}
 }
 
 type UpdateNodeRequest struct {
@@ -5696,7 +5456,7 @@ type UpdateNodeRequest struct {
 
 func (x *UpdateNodeRequest) Reset() {
 	*x = UpdateNodeRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5708,7 +5468,7 @@ func (x *UpdateNodeRequest) String() string {
 func (*UpdateNodeRequest) ProtoMessage() {}
 
 func (x *UpdateNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5721,7 +5481,7 @@ func (x *UpdateNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateNodeRequest.ProtoReflect.Descriptor instead.
 func (*UpdateNodeRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{78}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *UpdateNodeRequest) GetClusterId() string {
@@ -5746,7 +5506,7 @@ type UpdateNodeResponse struct {
 
 func (x *UpdateNodeResponse) Reset() {
 	*x = UpdateNodeResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5758,7 +5518,7 @@ func (x *UpdateNodeResponse) String() string {
 func (*UpdateNodeResponse) ProtoMessage() {}
 
 func (x *UpdateNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5771,7 +5531,7 @@ func (x *UpdateNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateNodeResponse.ProtoReflect.Descriptor instead.
 func (*UpdateNodeResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{79}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{74}
 }
 
 type SetMembersRequest struct {
@@ -5793,7 +5553,7 @@ type SetMembersRequest struct {
 
 func (x *SetMembersRequest) Reset() {
 	*x = SetMembersRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5805,7 +5565,7 @@ func (x *SetMembersRequest) String() string {
 func (*SetMembersRequest) ProtoMessage() {}
 
 func (x *SetMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5818,7 +5578,7 @@ func (x *SetMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembersRequest.ProtoReflect.Descriptor instead.
 func (*SetMembersRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{80}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *SetMembersRequest) GetClusterId() string {
@@ -5868,7 +5628,7 @@ type SetMembersResponse struct {
 
 func (x *SetMembersResponse) Reset() {
 	*x = SetMembersResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5880,7 +5640,7 @@ func (x *SetMembersResponse) String() string {
 func (*SetMembersResponse) ProtoMessage() {}
 
 func (x *SetMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5893,7 +5653,7 @@ func (x *SetMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembersResponse.ProtoReflect.Descriptor instead.
 func (*SetMembersResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{81}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *SetMembersResponse) GetMembers() []*MemberStatus {
@@ -5958,7 +5718,7 @@ type MemberStatus struct {
 
 func (x *MemberStatus) Reset() {
 	*x = MemberStatus{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5970,7 +5730,7 @@ func (x *MemberStatus) String() string {
 func (*MemberStatus) ProtoMessage() {}
 
 func (x *MemberStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5983,7 +5743,7 @@ func (x *MemberStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberStatus.ProtoReflect.Descriptor instead.
 func (*MemberStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{82}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *MemberStatus) GetReplica() uint64 {
@@ -6046,7 +5806,7 @@ type DriveMigrationRequest struct {
 
 func (x *DriveMigrationRequest) Reset() {
 	*x = DriveMigrationRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[83]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6058,7 +5818,7 @@ func (x *DriveMigrationRequest) String() string {
 func (*DriveMigrationRequest) ProtoMessage() {}
 
 func (x *DriveMigrationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[83]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6071,7 +5831,7 @@ func (x *DriveMigrationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DriveMigrationRequest.ProtoReflect.Descriptor instead.
 func (*DriveMigrationRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{83}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *DriveMigrationRequest) GetClusterId() string {
@@ -6110,7 +5870,7 @@ type DriveMigrationResponse struct {
 
 func (x *DriveMigrationResponse) Reset() {
 	*x = DriveMigrationResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[84]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6122,7 +5882,7 @@ func (x *DriveMigrationResponse) String() string {
 func (*DriveMigrationResponse) ProtoMessage() {}
 
 func (x *DriveMigrationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[84]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6135,7 +5895,7 @@ func (x *DriveMigrationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DriveMigrationResponse.ProtoReflect.Descriptor instead.
 func (*DriveMigrationResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{84}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *DriveMigrationResponse) GetLeaderNode() uint64 {
@@ -6205,7 +5965,7 @@ type CountNamesRequest struct {
 
 func (x *CountNamesRequest) Reset() {
 	*x = CountNamesRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[85]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6217,7 +5977,7 @@ func (x *CountNamesRequest) String() string {
 func (*CountNamesRequest) ProtoMessage() {}
 
 func (x *CountNamesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[85]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6230,7 +5990,7 @@ func (x *CountNamesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CountNamesRequest.ProtoReflect.Descriptor instead.
 func (*CountNamesRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{85}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *CountNamesRequest) GetClusterId() string {
@@ -6265,7 +6025,7 @@ type CountNamesResponse struct {
 
 func (x *CountNamesResponse) Reset() {
 	*x = CountNamesResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[86]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6277,7 +6037,7 @@ func (x *CountNamesResponse) String() string {
 func (*CountNamesResponse) ProtoMessage() {}
 
 func (x *CountNamesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[86]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6290,7 +6050,7 @@ func (x *CountNamesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CountNamesResponse.ProtoReflect.Descriptor instead.
 func (*CountNamesResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{86}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *CountNamesResponse) GetNames() uint64 {
@@ -6327,7 +6087,7 @@ type MigrationStepRequest struct {
 
 func (x *MigrationStepRequest) Reset() {
 	*x = MigrationStepRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[87]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6339,7 +6099,7 @@ func (x *MigrationStepRequest) String() string {
 func (*MigrationStepRequest) ProtoMessage() {}
 
 func (x *MigrationStepRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[87]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6352,7 +6112,7 @@ func (x *MigrationStepRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationStepRequest.ProtoReflect.Descriptor instead.
 func (*MigrationStepRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{87}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *MigrationStepRequest) GetClusterId() string {
@@ -6393,7 +6153,7 @@ type MigrationStepResponse struct {
 
 func (x *MigrationStepResponse) Reset() {
 	*x = MigrationStepResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[88]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6405,7 +6165,7 @@ func (x *MigrationStepResponse) String() string {
 func (*MigrationStepResponse) ProtoMessage() {}
 
 func (x *MigrationStepResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[88]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6418,7 +6178,7 @@ func (x *MigrationStepResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationStepResponse.ProtoReflect.Descriptor instead.
 func (*MigrationStepResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{88}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *MigrationStepResponse) GetStatus() uint32 {
@@ -6479,7 +6239,7 @@ type LoadRequest struct {
 
 func (x *LoadRequest) Reset() {
 	*x = LoadRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[89]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6491,7 +6251,7 @@ func (x *LoadRequest) String() string {
 func (*LoadRequest) ProtoMessage() {}
 
 func (x *LoadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[89]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6504,7 +6264,7 @@ func (x *LoadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadRequest.ProtoReflect.Descriptor instead.
 func (*LoadRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{89}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *LoadRequest) GetClusterId() string {
@@ -6553,7 +6313,7 @@ type LoadResponse struct {
 
 func (x *LoadResponse) Reset() {
 	*x = LoadResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[90]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6565,7 +6325,7 @@ func (x *LoadResponse) String() string {
 func (*LoadResponse) ProtoMessage() {}
 
 func (x *LoadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[90]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6578,7 +6338,7 @@ func (x *LoadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadResponse.ProtoReflect.Descriptor instead.
 func (*LoadResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{90}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *LoadResponse) GetNode() uint64 {
@@ -6707,7 +6467,7 @@ type ReportMemoryRequest struct {
 
 func (x *ReportMemoryRequest) Reset() {
 	*x = ReportMemoryRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[91]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6719,7 +6479,7 @@ func (x *ReportMemoryRequest) String() string {
 func (*ReportMemoryRequest) ProtoMessage() {}
 
 func (x *ReportMemoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[91]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6732,7 +6492,7 @@ func (x *ReportMemoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportMemoryRequest.ProtoReflect.Descriptor instead.
 func (*ReportMemoryRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{91}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ReportMemoryRequest) GetClusterId() string {
@@ -6771,7 +6531,7 @@ type ReportMemoryResponse struct {
 
 func (x *ReportMemoryResponse) Reset() {
 	*x = ReportMemoryResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[92]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6783,7 +6543,7 @@ func (x *ReportMemoryResponse) String() string {
 func (*ReportMemoryResponse) ProtoMessage() {}
 
 func (x *ReportMemoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[92]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6796,7 +6556,7 @@ func (x *ReportMemoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportMemoryResponse.ProtoReflect.Descriptor instead.
 func (*ReportMemoryResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{92}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{87}
 }
 
 type RegionRTT struct {
@@ -6809,7 +6569,7 @@ type RegionRTT struct {
 
 func (x *RegionRTT) Reset() {
 	*x = RegionRTT{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[93]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6821,7 +6581,7 @@ func (x *RegionRTT) String() string {
 func (*RegionRTT) ProtoMessage() {}
 
 func (x *RegionRTT) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[93]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6834,7 +6594,7 @@ func (x *RegionRTT) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionRTT.ProtoReflect.Descriptor instead.
 func (*RegionRTT) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{93}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *RegionRTT) GetRegion() string {
@@ -6866,7 +6626,7 @@ type LoadCounters struct {
 
 func (x *LoadCounters) Reset() {
 	*x = LoadCounters{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[94]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6878,7 +6638,7 @@ func (x *LoadCounters) String() string {
 func (*LoadCounters) ProtoMessage() {}
 
 func (x *LoadCounters) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[94]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6891,7 +6651,7 @@ func (x *LoadCounters) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadCounters.ProtoReflect.Descriptor instead.
 func (*LoadCounters) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{94}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *LoadCounters) GetCommands() uint64 {
@@ -6950,7 +6710,7 @@ type ShardLoadReport struct {
 
 func (x *ShardLoadReport) Reset() {
 	*x = ShardLoadReport{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[95]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6962,7 +6722,7 @@ func (x *ShardLoadReport) String() string {
 func (*ShardLoadReport) ProtoMessage() {}
 
 func (x *ShardLoadReport) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[95]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6975,7 +6735,7 @@ func (x *ShardLoadReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardLoadReport.ProtoReflect.Descriptor instead.
 func (*ShardLoadReport) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{95}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *ShardLoadReport) GetShard() uint32 {
@@ -7072,7 +6832,7 @@ type CallerCount struct {
 
 func (x *CallerCount) Reset() {
 	*x = CallerCount{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[96]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7084,7 +6844,7 @@ func (x *CallerCount) String() string {
 func (*CallerCount) ProtoMessage() {}
 
 func (x *CallerCount) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[96]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7097,7 +6857,7 @@ func (x *CallerCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallerCount.ProtoReflect.Descriptor instead.
 func (*CallerCount) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{96}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *CallerCount) GetPrefix() string {
@@ -7158,7 +6918,7 @@ type HotName struct {
 
 func (x *HotName) Reset() {
 	*x = HotName{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[97]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7170,7 +6930,7 @@ func (x *HotName) String() string {
 func (*HotName) ProtoMessage() {}
 
 func (x *HotName) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[97]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7183,7 +6943,7 @@ func (x *HotName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HotName.ProtoReflect.Descriptor instead.
 func (*HotName) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{97}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *HotName) GetName() string {
@@ -7241,7 +7001,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[98]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7253,7 +7013,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[98]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7266,7 +7026,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{98}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *JoinRequest) GetClusterId() string {
@@ -7301,7 +7061,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[99]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7313,7 +7073,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[99]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7326,7 +7086,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{99}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *JoinResponse) GetNode() uint64 {
@@ -7357,7 +7117,7 @@ type InitPlan struct {
 
 func (x *InitPlan) Reset() {
 	*x = InitPlan{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[100]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7369,7 +7129,7 @@ func (x *InitPlan) String() string {
 func (*InitPlan) ProtoMessage() {}
 
 func (x *InitPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[100]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7382,7 +7142,7 @@ func (x *InitPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitPlan.ProtoReflect.Descriptor instead.
 func (*InitPlan) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{100}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *InitPlan) GetMap() *v1.Map {
@@ -7421,18 +7181,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\tFastNames\x124\n" +
 	"\x05names\x18\x01 \x03(\v2\x1e.mortise.placement.v1.NameLoadR\x05names\x12*\n" +
 	"\x11max_unlisted_rate\x18\x02 \x01(\x01R\x0fmaxUnlistedRate\"\x17\n" +
-	"\x15ReportGatewayResponse\"n\n" +
-	"\rSessionOrigin\x12\x1d\n" +
-	"\n" +
-	"session_id\x18\x01 \x01(\fR\tsessionId\x12\x18\n" +
-	"\aaddress\x18\x02 \x01(\tR\aaddress\x12$\n" +
-	"\x0eopened_unix_ms\x18\x03 \x01(\x03R\fopenedUnixMs\"M\n" +
-	"\x11AddOriginsRequest\x128\n" +
-	"\aorigins\x18\x01 \x03(\v2\x1e.mortise.node.v1.SessionOriginR\aorigins\"\x14\n" +
-	"\x12AddOriginsResponse\"\x14\n" +
-	"\x12ListOriginsRequest\"O\n" +
-	"\x13ListOriginsResponse\x128\n" +
-	"\aorigins\x18\x01 \x03(\v2\x1e.mortise.node.v1.SessionOriginR\aorigins\"\xee\x02\n" +
+	"\x15ReportGatewayResponse\"\xee\x02\n" +
 	"\x0fExchangeRequest\x12\x17\n" +
 	"\aecho_ms\x18\x01 \x01(\x04R\x06echoMs\x12\x1d\n" +
 	"\n" +
@@ -7654,16 +7403,14 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\fregistration\x18\x02 \x01(\x04R\fregistration\"v\n" +
 	"\x17ListRegistrationsResult\x12G\n" +
 	"\rregistrations\x18\x01 \x03(\v2!.mortise.node.v1.RegistrationInfoR\rregistrations\x12\x12\n" +
-	"\x04more\x18\x02 \x01(\bR\x04more\"\xcc\x01\n" +
+	"\x04more\x18\x02 \x01(\bR\x04more\"\x8c\x01\n" +
 	"\x10RegistrationInfo\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\fR\tsessionId\x12\x16\n" +
 	"\x06client\x18\x02 \x01(\tR\x06client\x12\x15\n" +
 	"\x06ttl_ms\x18\x03 \x01(\x04R\x05ttlMs\x12\x14\n" +
 	"\x05holds\x18\x04 \x01(\x04R\x05holds\x12\x14\n" +
-	"\x05waits\x18\x05 \x01(\x04R\x05waits\x12\x18\n" +
-	"\aaddress\x18\x06 \x01(\tR\aaddress\x12$\n" +
-	"\x0eopened_unix_ms\x18\a \x01(\x03R\fopenedUnixMs\"@\n" +
+	"\x05waits\x18\x05 \x01(\x04R\x05waits\"@\n" +
 	"\n" +
 	"RenewBatch\x122\n" +
 	"\brenewals\x18\x01 \x03(\v2\x16.mortise.node.v1.RenewR\brenewals\"\xaf\x01\n" +
@@ -7988,14 +7735,11 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\fCheckRenewal\x12\x1d\n" +
 	"\x19CHECK_RENEWAL_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14CHECK_RENEWAL_ALWAYS\x10\x01\x12 \n" +
-	"\x1cCHECK_RENEWAL_UNLESS_HOLDING\x10\x022\xc7\x03\n" +
+	"\x1cCHECK_RENEWAL_UNLESS_HOLDING\x10\x022\x96\x02\n" +
 	"\vNodeService\x12S\n" +
 	"\bExchange\x12 .mortise.node.v1.ExchangeRequest\x1a!.mortise.node.v1.ExchangeResponse(\x010\x01\x12R\n" +
 	"\tSyncUsage\x12!.mortise.node.v1.SyncUsageRequest\x1a\".mortise.node.v1.SyncUsageResponse\x12^\n" +
-	"\rReportGateway\x12%.mortise.node.v1.ReportGatewayRequest\x1a&.mortise.node.v1.ReportGatewayResponse\x12U\n" +
-	"\n" +
-	"AddOrigins\x12\".mortise.node.v1.AddOriginsRequest\x1a#.mortise.node.v1.AddOriginsResponse\x12X\n" +
-	"\vListOrigins\x12#.mortise.node.v1.ListOriginsRequest\x1a$.mortise.node.v1.ListOriginsResponse2\xb3\v\n" +
+	"\rReportGateway\x12%.mortise.node.v1.ReportGatewayRequest\x1a&.mortise.node.v1.ReportGatewayResponse2\xb3\v\n" +
 	"\vPeerService\x12G\n" +
 	"\x04Raft\x12\x1c.mortise.node.v1.RaftRequest\x1a\x1d.mortise.node.v1.RaftResponse(\x010\x01\x12Q\n" +
 	"\bSnapshot\x12 .mortise.node.v1.SnapshotRequest\x1a!.mortise.node.v1.SnapshotResponse(\x01\x12R\n" +
@@ -8032,303 +7776,292 @@ func file_mortise_node_v1_node_proto_rawDescGZIP() []byte {
 }
 
 var file_mortise_node_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_mortise_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 102)
+var file_mortise_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 97)
 var file_mortise_node_v1_node_proto_goTypes = []any{
 	(EndReason)(0),                   // 0: mortise.node.v1.EndReason
 	(CheckRenewal)(0),                // 1: mortise.node.v1.CheckRenewal
 	(*ReportGatewayRequest)(nil),     // 2: mortise.node.v1.ReportGatewayRequest
 	(*FastNames)(nil),                // 3: mortise.node.v1.FastNames
 	(*ReportGatewayResponse)(nil),    // 4: mortise.node.v1.ReportGatewayResponse
-	(*SessionOrigin)(nil),            // 5: mortise.node.v1.SessionOrigin
-	(*AddOriginsRequest)(nil),        // 6: mortise.node.v1.AddOriginsRequest
-	(*AddOriginsResponse)(nil),       // 7: mortise.node.v1.AddOriginsResponse
-	(*ListOriginsRequest)(nil),       // 8: mortise.node.v1.ListOriginsRequest
-	(*ListOriginsResponse)(nil),      // 9: mortise.node.v1.ListOriginsResponse
-	(*ExchangeRequest)(nil),          // 10: mortise.node.v1.ExchangeRequest
-	(*CallerSample)(nil),             // 11: mortise.node.v1.CallerSample
-	(*ExchangeResponse)(nil),         // 12: mortise.node.v1.ExchangeResponse
-	(*LeaderHint)(nil),               // 13: mortise.node.v1.LeaderHint
-	(*AcquireId)(nil),                // 14: mortise.node.v1.AcquireId
-	(*Request)(nil),                  // 15: mortise.node.v1.Request
-	(*Fast)(nil),                     // 16: mortise.node.v1.Fast
-	(*SessionHeader)(nil),            // 17: mortise.node.v1.SessionHeader
-	(*Acquire)(nil),                  // 18: mortise.node.v1.Acquire
-	(*Cancel)(nil),                   // 19: mortise.node.v1.Cancel
-	(*Release)(nil),                  // 20: mortise.node.v1.Release
-	(*SetMinHold)(nil),               // 21: mortise.node.v1.SetMinHold
-	(*CloseRegistration)(nil),        // 22: mortise.node.v1.CloseRegistration
-	(*ForceRelease)(nil),             // 23: mortise.node.v1.ForceRelease
-	(*SetLimit)(nil),                 // 24: mortise.node.v1.SetLimit
-	(*Describe)(nil),                 // 25: mortise.node.v1.Describe
-	(*List)(nil),                     // 26: mortise.node.v1.List
-	(*Locate)(nil),                   // 27: mortise.node.v1.Locate
-	(*CheckToken)(nil),               // 28: mortise.node.v1.CheckToken
-	(*ListRegistrations)(nil),        // 29: mortise.node.v1.ListRegistrations
-	(*Response)(nil),                 // 30: mortise.node.v1.Response
-	(*Done)(nil),                     // 31: mortise.node.v1.Done
-	(*CloseResult)(nil),              // 32: mortise.node.v1.CloseResult
-	(*AcquireResult)(nil),            // 33: mortise.node.v1.AcquireResult
-	(*Granted)(nil),                  // 34: mortise.node.v1.Granted
-	(*Waiting)(nil),                  // 35: mortise.node.v1.Waiting
-	(*Ended)(nil),                    // 36: mortise.node.v1.Ended
-	(*ListResult)(nil),               // 37: mortise.node.v1.ListResult
-	(*LocateResult)(nil),             // 38: mortise.node.v1.LocateResult
-	(*HoldCheck)(nil),                // 39: mortise.node.v1.HoldCheck
-	(*CheckedHold)(nil),              // 40: mortise.node.v1.CheckedHold
-	(*HoldCheckResult)(nil),          // 41: mortise.node.v1.HoldCheckResult
-	(*Located)(nil),                  // 42: mortise.node.v1.Located
-	(*ListRegistrationsResult)(nil),  // 43: mortise.node.v1.ListRegistrationsResult
-	(*RegistrationInfo)(nil),         // 44: mortise.node.v1.RegistrationInfo
-	(*RenewBatch)(nil),               // 45: mortise.node.v1.RenewBatch
-	(*Renew)(nil),                    // 46: mortise.node.v1.Renew
-	(*ListedTag)(nil),                // 47: mortise.node.v1.ListedTag
-	(*Renewed)(nil),                  // 48: mortise.node.v1.Renewed
-	(*TagResult)(nil),                // 49: mortise.node.v1.TagResult
-	(*LossHint)(nil),                 // 50: mortise.node.v1.LossHint
-	(*QuotaSubject)(nil),             // 51: mortise.node.v1.QuotaSubject
-	(*SyncUsageRequest)(nil),         // 52: mortise.node.v1.SyncUsageRequest
-	(*AccountReport)(nil),            // 53: mortise.node.v1.AccountReport
-	(*SessionReport)(nil),            // 54: mortise.node.v1.SessionReport
-	(*Traffic)(nil),                  // 55: mortise.node.v1.Traffic
-	(*SyncUsageResponse)(nil),        // 56: mortise.node.v1.SyncUsageResponse
-	(*AccountTotal)(nil),             // 57: mortise.node.v1.AccountTotal
-	(*RaftRequest)(nil),              // 58: mortise.node.v1.RaftRequest
-	(*Position)(nil),                 // 59: mortise.node.v1.Position
-	(*Positions)(nil),                // 60: mortise.node.v1.Positions
-	(*RaftHello)(nil),                // 61: mortise.node.v1.RaftHello
-	(*RaftResponse)(nil),             // 62: mortise.node.v1.RaftResponse
-	(*SnapshotRequest)(nil),          // 63: mortise.node.v1.SnapshotRequest
-	(*SnapshotHeader)(nil),           // 64: mortise.node.v1.SnapshotHeader
-	(*SnapshotResponse)(nil),         // 65: mortise.node.v1.SnapshotResponse
-	(*BootstrapRequest)(nil),         // 66: mortise.node.v1.BootstrapRequest
-	(*BootstrapResponse)(nil),        // 67: mortise.node.v1.BootstrapResponse
-	(*StatusRequest)(nil),            // 68: mortise.node.v1.StatusRequest
-	(*HashReplicaRequest)(nil),       // 69: mortise.node.v1.HashReplicaRequest
-	(*HashReplicaResponse)(nil),      // 70: mortise.node.v1.HashReplicaResponse
-	(*StatusResponse)(nil),           // 71: mortise.node.v1.StatusResponse
-	(*IdentifyRequest)(nil),          // 72: mortise.node.v1.IdentifyRequest
-	(*IdentifyResponse)(nil),         // 73: mortise.node.v1.IdentifyResponse
-	(*PredecessorRequest)(nil),       // 74: mortise.node.v1.PredecessorRequest
-	(*PredecessorResponse)(nil),      // 75: mortise.node.v1.PredecessorResponse
-	(*ReportExitRequest)(nil),        // 76: mortise.node.v1.ReportExitRequest
-	(*ReportExitResponse)(nil),       // 77: mortise.node.v1.ReportExitResponse
-	(*ReportRefusalRequest)(nil),     // 78: mortise.node.v1.ReportRefusalRequest
-	(*ReportRefusalResponse)(nil),    // 79: mortise.node.v1.ReportRefusalResponse
-	(*UpdateNodeRequest)(nil),        // 80: mortise.node.v1.UpdateNodeRequest
-	(*UpdateNodeResponse)(nil),       // 81: mortise.node.v1.UpdateNodeResponse
-	(*SetMembersRequest)(nil),        // 82: mortise.node.v1.SetMembersRequest
-	(*SetMembersResponse)(nil),       // 83: mortise.node.v1.SetMembersResponse
-	(*MemberStatus)(nil),             // 84: mortise.node.v1.MemberStatus
-	(*DriveMigrationRequest)(nil),    // 85: mortise.node.v1.DriveMigrationRequest
-	(*DriveMigrationResponse)(nil),   // 86: mortise.node.v1.DriveMigrationResponse
-	(*CountNamesRequest)(nil),        // 87: mortise.node.v1.CountNamesRequest
-	(*CountNamesResponse)(nil),       // 88: mortise.node.v1.CountNamesResponse
-	(*MigrationStepRequest)(nil),     // 89: mortise.node.v1.MigrationStepRequest
-	(*MigrationStepResponse)(nil),    // 90: mortise.node.v1.MigrationStepResponse
-	(*LoadRequest)(nil),              // 91: mortise.node.v1.LoadRequest
-	(*LoadResponse)(nil),             // 92: mortise.node.v1.LoadResponse
-	(*ReportMemoryRequest)(nil),      // 93: mortise.node.v1.ReportMemoryRequest
-	(*ReportMemoryResponse)(nil),     // 94: mortise.node.v1.ReportMemoryResponse
-	(*RegionRTT)(nil),                // 95: mortise.node.v1.RegionRTT
-	(*LoadCounters)(nil),             // 96: mortise.node.v1.LoadCounters
-	(*ShardLoadReport)(nil),          // 97: mortise.node.v1.ShardLoadReport
-	(*CallerCount)(nil),              // 98: mortise.node.v1.CallerCount
-	(*HotName)(nil),                  // 99: mortise.node.v1.HotName
-	(*JoinRequest)(nil),              // 100: mortise.node.v1.JoinRequest
-	(*JoinResponse)(nil),             // 101: mortise.node.v1.JoinResponse
-	(*InitPlan)(nil),                 // 102: mortise.node.v1.InitPlan
-	nil,                              // 103: mortise.node.v1.Positions.PeersEntry
-	(*v1.GatewayStatus)(nil),         // 104: mortise.placement.v1.GatewayStatus
-	(*v1.NameLoad)(nil),              // 105: mortise.placement.v1.NameLoad
-	(*v1.GatewayVersion)(nil),        // 106: mortise.placement.v1.GatewayVersion
-	(*v11.Failure)(nil),              // 107: mortise.lock.v1.Failure
-	(v11.FastVerb)(0),                // 108: mortise.lock.v1.FastVerb
-	(v11.Mode)(0),                    // 109: mortise.lock.v1.Mode
-	(v11.LostReason)(0),              // 110: mortise.lock.v1.LostReason
-	(v11.ListOrder)(0),               // 111: mortise.lock.v1.ListOrder
-	(*v11.DescribeResponse)(nil),     // 112: mortise.lock.v1.DescribeResponse
-	(*v11.CheckTokenResponse)(nil),   // 113: mortise.lock.v1.CheckTokenResponse
-	(*v11.ForceReleaseResponse)(nil), // 114: mortise.lock.v1.ForceReleaseResponse
-	(*v11.FastResult)(nil),           // 115: mortise.lock.v1.FastResult
-	(*v11.SetLimitResponse)(nil),     // 116: mortise.lock.v1.SetLimitResponse
-	(*v11.LostHold)(nil),             // 117: mortise.lock.v1.LostHold
-	(*v11.Holder)(nil),               // 118: mortise.lock.v1.Holder
-	(*v1.Selector)(nil),              // 119: mortise.placement.v1.Selector
-	(*v11.HoldRef)(nil),              // 120: mortise.lock.v1.HoldRef
-	(v11.HoldState)(0),               // 121: mortise.lock.v1.HoldState
-	(*v11.Orphan)(nil),               // 122: mortise.lock.v1.Orphan
-	(v1.QuotaScope)(0),               // 123: mortise.placement.v1.QuotaScope
-	(*v1.Map)(nil),                   // 124: mortise.placement.v1.Map
-	(*v1.NodeStatus)(nil),            // 125: mortise.placement.v1.NodeStatus
-	(*v1.Refusal)(nil),               // 126: mortise.placement.v1.Refusal
-	(*v1.UpdateNodeCommand)(nil),     // 127: mortise.placement.v1.UpdateNodeCommand
-	(*v1.Replica)(nil),               // 128: mortise.placement.v1.Replica
-	(*v1.Migration)(nil),             // 129: mortise.placement.v1.Migration
-	(*v1.Node)(nil),                  // 130: mortise.placement.v1.Node
+	(*ExchangeRequest)(nil),          // 5: mortise.node.v1.ExchangeRequest
+	(*CallerSample)(nil),             // 6: mortise.node.v1.CallerSample
+	(*ExchangeResponse)(nil),         // 7: mortise.node.v1.ExchangeResponse
+	(*LeaderHint)(nil),               // 8: mortise.node.v1.LeaderHint
+	(*AcquireId)(nil),                // 9: mortise.node.v1.AcquireId
+	(*Request)(nil),                  // 10: mortise.node.v1.Request
+	(*Fast)(nil),                     // 11: mortise.node.v1.Fast
+	(*SessionHeader)(nil),            // 12: mortise.node.v1.SessionHeader
+	(*Acquire)(nil),                  // 13: mortise.node.v1.Acquire
+	(*Cancel)(nil),                   // 14: mortise.node.v1.Cancel
+	(*Release)(nil),                  // 15: mortise.node.v1.Release
+	(*SetMinHold)(nil),               // 16: mortise.node.v1.SetMinHold
+	(*CloseRegistration)(nil),        // 17: mortise.node.v1.CloseRegistration
+	(*ForceRelease)(nil),             // 18: mortise.node.v1.ForceRelease
+	(*SetLimit)(nil),                 // 19: mortise.node.v1.SetLimit
+	(*Describe)(nil),                 // 20: mortise.node.v1.Describe
+	(*List)(nil),                     // 21: mortise.node.v1.List
+	(*Locate)(nil),                   // 22: mortise.node.v1.Locate
+	(*CheckToken)(nil),               // 23: mortise.node.v1.CheckToken
+	(*ListRegistrations)(nil),        // 24: mortise.node.v1.ListRegistrations
+	(*Response)(nil),                 // 25: mortise.node.v1.Response
+	(*Done)(nil),                     // 26: mortise.node.v1.Done
+	(*CloseResult)(nil),              // 27: mortise.node.v1.CloseResult
+	(*AcquireResult)(nil),            // 28: mortise.node.v1.AcquireResult
+	(*Granted)(nil),                  // 29: mortise.node.v1.Granted
+	(*Waiting)(nil),                  // 30: mortise.node.v1.Waiting
+	(*Ended)(nil),                    // 31: mortise.node.v1.Ended
+	(*ListResult)(nil),               // 32: mortise.node.v1.ListResult
+	(*LocateResult)(nil),             // 33: mortise.node.v1.LocateResult
+	(*HoldCheck)(nil),                // 34: mortise.node.v1.HoldCheck
+	(*CheckedHold)(nil),              // 35: mortise.node.v1.CheckedHold
+	(*HoldCheckResult)(nil),          // 36: mortise.node.v1.HoldCheckResult
+	(*Located)(nil),                  // 37: mortise.node.v1.Located
+	(*ListRegistrationsResult)(nil),  // 38: mortise.node.v1.ListRegistrationsResult
+	(*RegistrationInfo)(nil),         // 39: mortise.node.v1.RegistrationInfo
+	(*RenewBatch)(nil),               // 40: mortise.node.v1.RenewBatch
+	(*Renew)(nil),                    // 41: mortise.node.v1.Renew
+	(*ListedTag)(nil),                // 42: mortise.node.v1.ListedTag
+	(*Renewed)(nil),                  // 43: mortise.node.v1.Renewed
+	(*TagResult)(nil),                // 44: mortise.node.v1.TagResult
+	(*LossHint)(nil),                 // 45: mortise.node.v1.LossHint
+	(*QuotaSubject)(nil),             // 46: mortise.node.v1.QuotaSubject
+	(*SyncUsageRequest)(nil),         // 47: mortise.node.v1.SyncUsageRequest
+	(*AccountReport)(nil),            // 48: mortise.node.v1.AccountReport
+	(*SessionReport)(nil),            // 49: mortise.node.v1.SessionReport
+	(*Traffic)(nil),                  // 50: mortise.node.v1.Traffic
+	(*SyncUsageResponse)(nil),        // 51: mortise.node.v1.SyncUsageResponse
+	(*AccountTotal)(nil),             // 52: mortise.node.v1.AccountTotal
+	(*RaftRequest)(nil),              // 53: mortise.node.v1.RaftRequest
+	(*Position)(nil),                 // 54: mortise.node.v1.Position
+	(*Positions)(nil),                // 55: mortise.node.v1.Positions
+	(*RaftHello)(nil),                // 56: mortise.node.v1.RaftHello
+	(*RaftResponse)(nil),             // 57: mortise.node.v1.RaftResponse
+	(*SnapshotRequest)(nil),          // 58: mortise.node.v1.SnapshotRequest
+	(*SnapshotHeader)(nil),           // 59: mortise.node.v1.SnapshotHeader
+	(*SnapshotResponse)(nil),         // 60: mortise.node.v1.SnapshotResponse
+	(*BootstrapRequest)(nil),         // 61: mortise.node.v1.BootstrapRequest
+	(*BootstrapResponse)(nil),        // 62: mortise.node.v1.BootstrapResponse
+	(*StatusRequest)(nil),            // 63: mortise.node.v1.StatusRequest
+	(*HashReplicaRequest)(nil),       // 64: mortise.node.v1.HashReplicaRequest
+	(*HashReplicaResponse)(nil),      // 65: mortise.node.v1.HashReplicaResponse
+	(*StatusResponse)(nil),           // 66: mortise.node.v1.StatusResponse
+	(*IdentifyRequest)(nil),          // 67: mortise.node.v1.IdentifyRequest
+	(*IdentifyResponse)(nil),         // 68: mortise.node.v1.IdentifyResponse
+	(*PredecessorRequest)(nil),       // 69: mortise.node.v1.PredecessorRequest
+	(*PredecessorResponse)(nil),      // 70: mortise.node.v1.PredecessorResponse
+	(*ReportExitRequest)(nil),        // 71: mortise.node.v1.ReportExitRequest
+	(*ReportExitResponse)(nil),       // 72: mortise.node.v1.ReportExitResponse
+	(*ReportRefusalRequest)(nil),     // 73: mortise.node.v1.ReportRefusalRequest
+	(*ReportRefusalResponse)(nil),    // 74: mortise.node.v1.ReportRefusalResponse
+	(*UpdateNodeRequest)(nil),        // 75: mortise.node.v1.UpdateNodeRequest
+	(*UpdateNodeResponse)(nil),       // 76: mortise.node.v1.UpdateNodeResponse
+	(*SetMembersRequest)(nil),        // 77: mortise.node.v1.SetMembersRequest
+	(*SetMembersResponse)(nil),       // 78: mortise.node.v1.SetMembersResponse
+	(*MemberStatus)(nil),             // 79: mortise.node.v1.MemberStatus
+	(*DriveMigrationRequest)(nil),    // 80: mortise.node.v1.DriveMigrationRequest
+	(*DriveMigrationResponse)(nil),   // 81: mortise.node.v1.DriveMigrationResponse
+	(*CountNamesRequest)(nil),        // 82: mortise.node.v1.CountNamesRequest
+	(*CountNamesResponse)(nil),       // 83: mortise.node.v1.CountNamesResponse
+	(*MigrationStepRequest)(nil),     // 84: mortise.node.v1.MigrationStepRequest
+	(*MigrationStepResponse)(nil),    // 85: mortise.node.v1.MigrationStepResponse
+	(*LoadRequest)(nil),              // 86: mortise.node.v1.LoadRequest
+	(*LoadResponse)(nil),             // 87: mortise.node.v1.LoadResponse
+	(*ReportMemoryRequest)(nil),      // 88: mortise.node.v1.ReportMemoryRequest
+	(*ReportMemoryResponse)(nil),     // 89: mortise.node.v1.ReportMemoryResponse
+	(*RegionRTT)(nil),                // 90: mortise.node.v1.RegionRTT
+	(*LoadCounters)(nil),             // 91: mortise.node.v1.LoadCounters
+	(*ShardLoadReport)(nil),          // 92: mortise.node.v1.ShardLoadReport
+	(*CallerCount)(nil),              // 93: mortise.node.v1.CallerCount
+	(*HotName)(nil),                  // 94: mortise.node.v1.HotName
+	(*JoinRequest)(nil),              // 95: mortise.node.v1.JoinRequest
+	(*JoinResponse)(nil),             // 96: mortise.node.v1.JoinResponse
+	(*InitPlan)(nil),                 // 97: mortise.node.v1.InitPlan
+	nil,                              // 98: mortise.node.v1.Positions.PeersEntry
+	(*v1.GatewayStatus)(nil),         // 99: mortise.placement.v1.GatewayStatus
+	(*v1.NameLoad)(nil),              // 100: mortise.placement.v1.NameLoad
+	(*v1.GatewayVersion)(nil),        // 101: mortise.placement.v1.GatewayVersion
+	(*v11.Failure)(nil),              // 102: mortise.lock.v1.Failure
+	(v11.FastVerb)(0),                // 103: mortise.lock.v1.FastVerb
+	(v11.Mode)(0),                    // 104: mortise.lock.v1.Mode
+	(v11.LostReason)(0),              // 105: mortise.lock.v1.LostReason
+	(v11.ListOrder)(0),               // 106: mortise.lock.v1.ListOrder
+	(*v11.DescribeResponse)(nil),     // 107: mortise.lock.v1.DescribeResponse
+	(*v11.CheckTokenResponse)(nil),   // 108: mortise.lock.v1.CheckTokenResponse
+	(*v11.ForceReleaseResponse)(nil), // 109: mortise.lock.v1.ForceReleaseResponse
+	(*v11.FastResult)(nil),           // 110: mortise.lock.v1.FastResult
+	(*v11.SetLimitResponse)(nil),     // 111: mortise.lock.v1.SetLimitResponse
+	(*v11.LostHold)(nil),             // 112: mortise.lock.v1.LostHold
+	(*v11.Holder)(nil),               // 113: mortise.lock.v1.Holder
+	(*v1.Selector)(nil),              // 114: mortise.placement.v1.Selector
+	(*v11.HoldRef)(nil),              // 115: mortise.lock.v1.HoldRef
+	(v11.HoldState)(0),               // 116: mortise.lock.v1.HoldState
+	(*v11.Orphan)(nil),               // 117: mortise.lock.v1.Orphan
+	(v1.QuotaScope)(0),               // 118: mortise.placement.v1.QuotaScope
+	(*v1.Map)(nil),                   // 119: mortise.placement.v1.Map
+	(*v1.NodeStatus)(nil),            // 120: mortise.placement.v1.NodeStatus
+	(*v1.Refusal)(nil),               // 121: mortise.placement.v1.Refusal
+	(*v1.UpdateNodeCommand)(nil),     // 122: mortise.placement.v1.UpdateNodeCommand
+	(*v1.Replica)(nil),               // 123: mortise.placement.v1.Replica
+	(*v1.Migration)(nil),             // 124: mortise.placement.v1.Migration
+	(*v1.Node)(nil),                  // 125: mortise.placement.v1.Node
 }
 var file_mortise_node_v1_node_proto_depIdxs = []int32{
-	104, // 0: mortise.node.v1.ReportGatewayRequest.status:type_name -> mortise.placement.v1.GatewayStatus
+	99,  // 0: mortise.node.v1.ReportGatewayRequest.status:type_name -> mortise.placement.v1.GatewayStatus
 	3,   // 1: mortise.node.v1.ReportGatewayRequest.fast_names:type_name -> mortise.node.v1.FastNames
-	105, // 2: mortise.node.v1.FastNames.names:type_name -> mortise.placement.v1.NameLoad
-	5,   // 3: mortise.node.v1.AddOriginsRequest.origins:type_name -> mortise.node.v1.SessionOrigin
-	5,   // 4: mortise.node.v1.ListOriginsResponse.origins:type_name -> mortise.node.v1.SessionOrigin
-	15,  // 5: mortise.node.v1.ExchangeRequest.requests:type_name -> mortise.node.v1.Request
-	45,  // 6: mortise.node.v1.ExchangeRequest.renew:type_name -> mortise.node.v1.RenewBatch
-	106, // 7: mortise.node.v1.ExchangeRequest.version:type_name -> mortise.placement.v1.GatewayVersion
-	11,  // 8: mortise.node.v1.ExchangeRequest.callers:type_name -> mortise.node.v1.CallerSample
-	30,  // 9: mortise.node.v1.ExchangeResponse.responses:type_name -> mortise.node.v1.Response
-	48,  // 10: mortise.node.v1.ExchangeResponse.renewed:type_name -> mortise.node.v1.Renewed
-	50,  // 11: mortise.node.v1.ExchangeResponse.hints:type_name -> mortise.node.v1.LossHint
-	13,  // 12: mortise.node.v1.ExchangeResponse.leaders:type_name -> mortise.node.v1.LeaderHint
-	107, // 13: mortise.node.v1.Request.over_quota:type_name -> mortise.lock.v1.Failure
-	18,  // 14: mortise.node.v1.Request.acquire:type_name -> mortise.node.v1.Acquire
-	19,  // 15: mortise.node.v1.Request.cancel:type_name -> mortise.node.v1.Cancel
-	20,  // 16: mortise.node.v1.Request.release:type_name -> mortise.node.v1.Release
-	22,  // 17: mortise.node.v1.Request.close:type_name -> mortise.node.v1.CloseRegistration
-	23,  // 18: mortise.node.v1.Request.force_release:type_name -> mortise.node.v1.ForceRelease
-	25,  // 19: mortise.node.v1.Request.describe:type_name -> mortise.node.v1.Describe
-	26,  // 20: mortise.node.v1.Request.list:type_name -> mortise.node.v1.List
-	27,  // 21: mortise.node.v1.Request.locate:type_name -> mortise.node.v1.Locate
-	28,  // 22: mortise.node.v1.Request.check_token:type_name -> mortise.node.v1.CheckToken
-	29,  // 23: mortise.node.v1.Request.list_registrations:type_name -> mortise.node.v1.ListRegistrations
-	39,  // 24: mortise.node.v1.Request.hold_check:type_name -> mortise.node.v1.HoldCheck
-	16,  // 25: mortise.node.v1.Request.fast:type_name -> mortise.node.v1.Fast
-	24,  // 26: mortise.node.v1.Request.set_limit:type_name -> mortise.node.v1.SetLimit
-	21,  // 27: mortise.node.v1.Request.set_min_hold:type_name -> mortise.node.v1.SetMinHold
-	108, // 28: mortise.node.v1.Fast.verb:type_name -> mortise.lock.v1.FastVerb
-	17,  // 29: mortise.node.v1.Acquire.header:type_name -> mortise.node.v1.SessionHeader
-	14,  // 30: mortise.node.v1.Acquire.id:type_name -> mortise.node.v1.AcquireId
-	109, // 31: mortise.node.v1.Acquire.mode:type_name -> mortise.lock.v1.Mode
-	17,  // 32: mortise.node.v1.Cancel.header:type_name -> mortise.node.v1.SessionHeader
-	14,  // 33: mortise.node.v1.Cancel.id:type_name -> mortise.node.v1.AcquireId
-	17,  // 34: mortise.node.v1.Release.header:type_name -> mortise.node.v1.SessionHeader
-	14,  // 35: mortise.node.v1.Release.id:type_name -> mortise.node.v1.AcquireId
-	17,  // 36: mortise.node.v1.CloseRegistration.header:type_name -> mortise.node.v1.SessionHeader
-	110, // 37: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
-	111, // 38: mortise.node.v1.List.order:type_name -> mortise.lock.v1.ListOrder
-	107, // 39: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
-	13,  // 40: mortise.node.v1.Response.leader:type_name -> mortise.node.v1.LeaderHint
-	33,  // 41: mortise.node.v1.Response.acquire:type_name -> mortise.node.v1.AcquireResult
-	31,  // 42: mortise.node.v1.Response.done:type_name -> mortise.node.v1.Done
-	112, // 43: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
-	37,  // 44: mortise.node.v1.Response.list:type_name -> mortise.node.v1.ListResult
-	38,  // 45: mortise.node.v1.Response.locate:type_name -> mortise.node.v1.LocateResult
-	113, // 46: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
-	114, // 47: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
-	43,  // 48: mortise.node.v1.Response.list_registrations:type_name -> mortise.node.v1.ListRegistrationsResult
-	32,  // 49: mortise.node.v1.Response.close:type_name -> mortise.node.v1.CloseResult
-	41,  // 50: mortise.node.v1.Response.hold_check:type_name -> mortise.node.v1.HoldCheckResult
-	115, // 51: mortise.node.v1.Response.fast:type_name -> mortise.lock.v1.FastResult
-	116, // 52: mortise.node.v1.Response.set_limit:type_name -> mortise.lock.v1.SetLimitResponse
-	117, // 53: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
-	34,  // 54: mortise.node.v1.AcquireResult.granted:type_name -> mortise.node.v1.Granted
-	35,  // 55: mortise.node.v1.AcquireResult.waiting:type_name -> mortise.node.v1.Waiting
-	36,  // 56: mortise.node.v1.AcquireResult.ended:type_name -> mortise.node.v1.Ended
-	118, // 57: mortise.node.v1.Waiting.holders:type_name -> mortise.lock.v1.Holder
-	0,   // 58: mortise.node.v1.Ended.reason:type_name -> mortise.node.v1.EndReason
-	118, // 59: mortise.node.v1.Ended.holders:type_name -> mortise.lock.v1.Holder
-	112, // 60: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
-	119, // 61: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
-	42,  // 62: mortise.node.v1.LocateResult.located:type_name -> mortise.node.v1.Located
-	13,  // 63: mortise.node.v1.LocateResult.leader_hints:type_name -> mortise.node.v1.LeaderHint
-	1,   // 64: mortise.node.v1.HoldCheck.renewal:type_name -> mortise.node.v1.CheckRenewal
-	120, // 65: mortise.node.v1.HoldCheck.holds:type_name -> mortise.lock.v1.HoldRef
-	121, // 66: mortise.node.v1.CheckedHold.state:type_name -> mortise.lock.v1.HoldState
-	110, // 67: mortise.node.v1.CheckedHold.reason:type_name -> mortise.lock.v1.LostReason
-	40,  // 68: mortise.node.v1.HoldCheckResult.named:type_name -> mortise.node.v1.CheckedHold
-	120, // 69: mortise.node.v1.HoldCheckResult.listed:type_name -> mortise.lock.v1.HoldRef
-	44,  // 70: mortise.node.v1.ListRegistrationsResult.registrations:type_name -> mortise.node.v1.RegistrationInfo
-	46,  // 71: mortise.node.v1.RenewBatch.renewals:type_name -> mortise.node.v1.Renew
-	47,  // 72: mortise.node.v1.Renew.tags:type_name -> mortise.node.v1.ListedTag
-	13,  // 73: mortise.node.v1.Renewed.leader_hints:type_name -> mortise.node.v1.LeaderHint
-	49,  // 74: mortise.node.v1.Renewed.tags:type_name -> mortise.node.v1.TagResult
-	122, // 75: mortise.node.v1.TagResult.orphans:type_name -> mortise.lock.v1.Orphan
-	123, // 76: mortise.node.v1.QuotaSubject.scope:type_name -> mortise.placement.v1.QuotaScope
-	53,  // 77: mortise.node.v1.SyncUsageRequest.accounts:type_name -> mortise.node.v1.AccountReport
-	55,  // 78: mortise.node.v1.SyncUsageRequest.traffic:type_name -> mortise.node.v1.Traffic
-	51,  // 79: mortise.node.v1.AccountReport.subject:type_name -> mortise.node.v1.QuotaSubject
-	54,  // 80: mortise.node.v1.AccountReport.sessions:type_name -> mortise.node.v1.SessionReport
-	51,  // 81: mortise.node.v1.Traffic.subject:type_name -> mortise.node.v1.QuotaSubject
-	57,  // 82: mortise.node.v1.SyncUsageResponse.accounts:type_name -> mortise.node.v1.AccountTotal
-	51,  // 83: mortise.node.v1.SyncUsageResponse.exhausted:type_name -> mortise.node.v1.QuotaSubject
-	55,  // 84: mortise.node.v1.SyncUsageResponse.traffic:type_name -> mortise.node.v1.Traffic
-	61,  // 85: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
-	59,  // 86: mortise.node.v1.Positions.runs:type_name -> mortise.node.v1.Position
-	103, // 87: mortise.node.v1.Positions.peers:type_name -> mortise.node.v1.Positions.PeersEntry
-	59,  // 88: mortise.node.v1.RaftHello.position:type_name -> mortise.node.v1.Position
-	59,  // 89: mortise.node.v1.RaftHello.last_seen:type_name -> mortise.node.v1.Position
-	59,  // 90: mortise.node.v1.RaftResponse.last_seen:type_name -> mortise.node.v1.Position
-	64,  // 91: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
-	124, // 92: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
-	119, // 93: mortise.node.v1.HashReplicaResponse.owns:type_name -> mortise.placement.v1.Selector
-	125, // 94: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
-	126, // 95: mortise.node.v1.ReportRefusalRequest.refusal:type_name -> mortise.placement.v1.Refusal
-	127, // 96: mortise.node.v1.UpdateNodeRequest.update:type_name -> mortise.placement.v1.UpdateNodeCommand
-	128, // 97: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
-	84,  // 98: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
-	129, // 99: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
-	119, // 100: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
-	119, // 101: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
-	96,  // 102: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
-	97,  // 103: mortise.node.v1.LoadResponse.led_shards:type_name -> mortise.node.v1.ShardLoadReport
-	95,  // 104: mortise.node.v1.LoadResponse.rtts:type_name -> mortise.node.v1.RegionRTT
-	98,  // 105: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
-	3,   // 106: mortise.node.v1.LoadResponse.fast_names:type_name -> mortise.node.v1.FastNames
-	96,  // 107: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
-	99,  // 108: mortise.node.v1.ShardLoadReport.hot_names:type_name -> mortise.node.v1.HotName
-	130, // 109: mortise.node.v1.JoinRequest.node:type_name -> mortise.placement.v1.Node
-	124, // 110: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
-	124, // 111: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
-	59,  // 112: mortise.node.v1.Positions.PeersEntry.value:type_name -> mortise.node.v1.Position
-	10,  // 113: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
-	52,  // 114: mortise.node.v1.NodeService.SyncUsage:input_type -> mortise.node.v1.SyncUsageRequest
-	2,   // 115: mortise.node.v1.NodeService.ReportGateway:input_type -> mortise.node.v1.ReportGatewayRequest
-	6,   // 116: mortise.node.v1.NodeService.AddOrigins:input_type -> mortise.node.v1.AddOriginsRequest
-	8,   // 117: mortise.node.v1.NodeService.ListOrigins:input_type -> mortise.node.v1.ListOriginsRequest
-	58,  // 118: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
-	63,  // 119: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
-	66,  // 120: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
-	68,  // 121: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
-	69,  // 122: mortise.node.v1.PeerService.HashReplica:input_type -> mortise.node.v1.HashReplicaRequest
-	72,  // 123: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
-	74,  // 124: mortise.node.v1.PeerService.Predecessor:input_type -> mortise.node.v1.PredecessorRequest
-	76,  // 125: mortise.node.v1.PeerService.ReportExit:input_type -> mortise.node.v1.ReportExitRequest
-	78,  // 126: mortise.node.v1.PeerService.ReportRefusal:input_type -> mortise.node.v1.ReportRefusalRequest
-	80,  // 127: mortise.node.v1.PeerService.UpdateNode:input_type -> mortise.node.v1.UpdateNodeRequest
-	82,  // 128: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
-	85,  // 129: mortise.node.v1.PeerService.DriveMigration:input_type -> mortise.node.v1.DriveMigrationRequest
-	87,  // 130: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
-	89,  // 131: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
-	91,  // 132: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
-	93,  // 133: mortise.node.v1.PeerService.ReportMemory:input_type -> mortise.node.v1.ReportMemoryRequest
-	100, // 134: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
-	12,  // 135: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
-	56,  // 136: mortise.node.v1.NodeService.SyncUsage:output_type -> mortise.node.v1.SyncUsageResponse
-	4,   // 137: mortise.node.v1.NodeService.ReportGateway:output_type -> mortise.node.v1.ReportGatewayResponse
-	7,   // 138: mortise.node.v1.NodeService.AddOrigins:output_type -> mortise.node.v1.AddOriginsResponse
-	9,   // 139: mortise.node.v1.NodeService.ListOrigins:output_type -> mortise.node.v1.ListOriginsResponse
-	62,  // 140: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
-	65,  // 141: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
-	67,  // 142: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
-	71,  // 143: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
-	70,  // 144: mortise.node.v1.PeerService.HashReplica:output_type -> mortise.node.v1.HashReplicaResponse
-	73,  // 145: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
-	75,  // 146: mortise.node.v1.PeerService.Predecessor:output_type -> mortise.node.v1.PredecessorResponse
-	77,  // 147: mortise.node.v1.PeerService.ReportExit:output_type -> mortise.node.v1.ReportExitResponse
-	79,  // 148: mortise.node.v1.PeerService.ReportRefusal:output_type -> mortise.node.v1.ReportRefusalResponse
-	81,  // 149: mortise.node.v1.PeerService.UpdateNode:output_type -> mortise.node.v1.UpdateNodeResponse
-	83,  // 150: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
-	86,  // 151: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
-	88,  // 152: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
-	90,  // 153: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
-	92,  // 154: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
-	94,  // 155: mortise.node.v1.PeerService.ReportMemory:output_type -> mortise.node.v1.ReportMemoryResponse
-	101, // 156: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
-	135, // [135:157] is the sub-list for method output_type
-	113, // [113:135] is the sub-list for method input_type
-	113, // [113:113] is the sub-list for extension type_name
-	113, // [113:113] is the sub-list for extension extendee
-	0,   // [0:113] is the sub-list for field type_name
+	100, // 2: mortise.node.v1.FastNames.names:type_name -> mortise.placement.v1.NameLoad
+	10,  // 3: mortise.node.v1.ExchangeRequest.requests:type_name -> mortise.node.v1.Request
+	40,  // 4: mortise.node.v1.ExchangeRequest.renew:type_name -> mortise.node.v1.RenewBatch
+	101, // 5: mortise.node.v1.ExchangeRequest.version:type_name -> mortise.placement.v1.GatewayVersion
+	6,   // 6: mortise.node.v1.ExchangeRequest.callers:type_name -> mortise.node.v1.CallerSample
+	25,  // 7: mortise.node.v1.ExchangeResponse.responses:type_name -> mortise.node.v1.Response
+	43,  // 8: mortise.node.v1.ExchangeResponse.renewed:type_name -> mortise.node.v1.Renewed
+	45,  // 9: mortise.node.v1.ExchangeResponse.hints:type_name -> mortise.node.v1.LossHint
+	8,   // 10: mortise.node.v1.ExchangeResponse.leaders:type_name -> mortise.node.v1.LeaderHint
+	102, // 11: mortise.node.v1.Request.over_quota:type_name -> mortise.lock.v1.Failure
+	13,  // 12: mortise.node.v1.Request.acquire:type_name -> mortise.node.v1.Acquire
+	14,  // 13: mortise.node.v1.Request.cancel:type_name -> mortise.node.v1.Cancel
+	15,  // 14: mortise.node.v1.Request.release:type_name -> mortise.node.v1.Release
+	17,  // 15: mortise.node.v1.Request.close:type_name -> mortise.node.v1.CloseRegistration
+	18,  // 16: mortise.node.v1.Request.force_release:type_name -> mortise.node.v1.ForceRelease
+	20,  // 17: mortise.node.v1.Request.describe:type_name -> mortise.node.v1.Describe
+	21,  // 18: mortise.node.v1.Request.list:type_name -> mortise.node.v1.List
+	22,  // 19: mortise.node.v1.Request.locate:type_name -> mortise.node.v1.Locate
+	23,  // 20: mortise.node.v1.Request.check_token:type_name -> mortise.node.v1.CheckToken
+	24,  // 21: mortise.node.v1.Request.list_registrations:type_name -> mortise.node.v1.ListRegistrations
+	34,  // 22: mortise.node.v1.Request.hold_check:type_name -> mortise.node.v1.HoldCheck
+	11,  // 23: mortise.node.v1.Request.fast:type_name -> mortise.node.v1.Fast
+	19,  // 24: mortise.node.v1.Request.set_limit:type_name -> mortise.node.v1.SetLimit
+	16,  // 25: mortise.node.v1.Request.set_min_hold:type_name -> mortise.node.v1.SetMinHold
+	103, // 26: mortise.node.v1.Fast.verb:type_name -> mortise.lock.v1.FastVerb
+	12,  // 27: mortise.node.v1.Acquire.header:type_name -> mortise.node.v1.SessionHeader
+	9,   // 28: mortise.node.v1.Acquire.id:type_name -> mortise.node.v1.AcquireId
+	104, // 29: mortise.node.v1.Acquire.mode:type_name -> mortise.lock.v1.Mode
+	12,  // 30: mortise.node.v1.Cancel.header:type_name -> mortise.node.v1.SessionHeader
+	9,   // 31: mortise.node.v1.Cancel.id:type_name -> mortise.node.v1.AcquireId
+	12,  // 32: mortise.node.v1.Release.header:type_name -> mortise.node.v1.SessionHeader
+	9,   // 33: mortise.node.v1.Release.id:type_name -> mortise.node.v1.AcquireId
+	12,  // 34: mortise.node.v1.CloseRegistration.header:type_name -> mortise.node.v1.SessionHeader
+	105, // 35: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
+	106, // 36: mortise.node.v1.List.order:type_name -> mortise.lock.v1.ListOrder
+	102, // 37: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
+	8,   // 38: mortise.node.v1.Response.leader:type_name -> mortise.node.v1.LeaderHint
+	28,  // 39: mortise.node.v1.Response.acquire:type_name -> mortise.node.v1.AcquireResult
+	26,  // 40: mortise.node.v1.Response.done:type_name -> mortise.node.v1.Done
+	107, // 41: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
+	32,  // 42: mortise.node.v1.Response.list:type_name -> mortise.node.v1.ListResult
+	33,  // 43: mortise.node.v1.Response.locate:type_name -> mortise.node.v1.LocateResult
+	108, // 44: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
+	109, // 45: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
+	38,  // 46: mortise.node.v1.Response.list_registrations:type_name -> mortise.node.v1.ListRegistrationsResult
+	27,  // 47: mortise.node.v1.Response.close:type_name -> mortise.node.v1.CloseResult
+	36,  // 48: mortise.node.v1.Response.hold_check:type_name -> mortise.node.v1.HoldCheckResult
+	110, // 49: mortise.node.v1.Response.fast:type_name -> mortise.lock.v1.FastResult
+	111, // 50: mortise.node.v1.Response.set_limit:type_name -> mortise.lock.v1.SetLimitResponse
+	112, // 51: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
+	29,  // 52: mortise.node.v1.AcquireResult.granted:type_name -> mortise.node.v1.Granted
+	30,  // 53: mortise.node.v1.AcquireResult.waiting:type_name -> mortise.node.v1.Waiting
+	31,  // 54: mortise.node.v1.AcquireResult.ended:type_name -> mortise.node.v1.Ended
+	113, // 55: mortise.node.v1.Waiting.holders:type_name -> mortise.lock.v1.Holder
+	0,   // 56: mortise.node.v1.Ended.reason:type_name -> mortise.node.v1.EndReason
+	113, // 57: mortise.node.v1.Ended.holders:type_name -> mortise.lock.v1.Holder
+	107, // 58: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
+	114, // 59: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
+	37,  // 60: mortise.node.v1.LocateResult.located:type_name -> mortise.node.v1.Located
+	8,   // 61: mortise.node.v1.LocateResult.leader_hints:type_name -> mortise.node.v1.LeaderHint
+	1,   // 62: mortise.node.v1.HoldCheck.renewal:type_name -> mortise.node.v1.CheckRenewal
+	115, // 63: mortise.node.v1.HoldCheck.holds:type_name -> mortise.lock.v1.HoldRef
+	116, // 64: mortise.node.v1.CheckedHold.state:type_name -> mortise.lock.v1.HoldState
+	105, // 65: mortise.node.v1.CheckedHold.reason:type_name -> mortise.lock.v1.LostReason
+	35,  // 66: mortise.node.v1.HoldCheckResult.named:type_name -> mortise.node.v1.CheckedHold
+	115, // 67: mortise.node.v1.HoldCheckResult.listed:type_name -> mortise.lock.v1.HoldRef
+	39,  // 68: mortise.node.v1.ListRegistrationsResult.registrations:type_name -> mortise.node.v1.RegistrationInfo
+	41,  // 69: mortise.node.v1.RenewBatch.renewals:type_name -> mortise.node.v1.Renew
+	42,  // 70: mortise.node.v1.Renew.tags:type_name -> mortise.node.v1.ListedTag
+	8,   // 71: mortise.node.v1.Renewed.leader_hints:type_name -> mortise.node.v1.LeaderHint
+	44,  // 72: mortise.node.v1.Renewed.tags:type_name -> mortise.node.v1.TagResult
+	117, // 73: mortise.node.v1.TagResult.orphans:type_name -> mortise.lock.v1.Orphan
+	118, // 74: mortise.node.v1.QuotaSubject.scope:type_name -> mortise.placement.v1.QuotaScope
+	48,  // 75: mortise.node.v1.SyncUsageRequest.accounts:type_name -> mortise.node.v1.AccountReport
+	50,  // 76: mortise.node.v1.SyncUsageRequest.traffic:type_name -> mortise.node.v1.Traffic
+	46,  // 77: mortise.node.v1.AccountReport.subject:type_name -> mortise.node.v1.QuotaSubject
+	49,  // 78: mortise.node.v1.AccountReport.sessions:type_name -> mortise.node.v1.SessionReport
+	46,  // 79: mortise.node.v1.Traffic.subject:type_name -> mortise.node.v1.QuotaSubject
+	52,  // 80: mortise.node.v1.SyncUsageResponse.accounts:type_name -> mortise.node.v1.AccountTotal
+	46,  // 81: mortise.node.v1.SyncUsageResponse.exhausted:type_name -> mortise.node.v1.QuotaSubject
+	50,  // 82: mortise.node.v1.SyncUsageResponse.traffic:type_name -> mortise.node.v1.Traffic
+	56,  // 83: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
+	54,  // 84: mortise.node.v1.Positions.runs:type_name -> mortise.node.v1.Position
+	98,  // 85: mortise.node.v1.Positions.peers:type_name -> mortise.node.v1.Positions.PeersEntry
+	54,  // 86: mortise.node.v1.RaftHello.position:type_name -> mortise.node.v1.Position
+	54,  // 87: mortise.node.v1.RaftHello.last_seen:type_name -> mortise.node.v1.Position
+	54,  // 88: mortise.node.v1.RaftResponse.last_seen:type_name -> mortise.node.v1.Position
+	59,  // 89: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
+	119, // 90: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
+	114, // 91: mortise.node.v1.HashReplicaResponse.owns:type_name -> mortise.placement.v1.Selector
+	120, // 92: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
+	121, // 93: mortise.node.v1.ReportRefusalRequest.refusal:type_name -> mortise.placement.v1.Refusal
+	122, // 94: mortise.node.v1.UpdateNodeRequest.update:type_name -> mortise.placement.v1.UpdateNodeCommand
+	123, // 95: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
+	79,  // 96: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
+	124, // 97: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
+	114, // 98: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
+	114, // 99: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
+	91,  // 100: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
+	92,  // 101: mortise.node.v1.LoadResponse.led_shards:type_name -> mortise.node.v1.ShardLoadReport
+	90,  // 102: mortise.node.v1.LoadResponse.rtts:type_name -> mortise.node.v1.RegionRTT
+	93,  // 103: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
+	3,   // 104: mortise.node.v1.LoadResponse.fast_names:type_name -> mortise.node.v1.FastNames
+	91,  // 105: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
+	94,  // 106: mortise.node.v1.ShardLoadReport.hot_names:type_name -> mortise.node.v1.HotName
+	125, // 107: mortise.node.v1.JoinRequest.node:type_name -> mortise.placement.v1.Node
+	119, // 108: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
+	119, // 109: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
+	54,  // 110: mortise.node.v1.Positions.PeersEntry.value:type_name -> mortise.node.v1.Position
+	5,   // 111: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
+	47,  // 112: mortise.node.v1.NodeService.SyncUsage:input_type -> mortise.node.v1.SyncUsageRequest
+	2,   // 113: mortise.node.v1.NodeService.ReportGateway:input_type -> mortise.node.v1.ReportGatewayRequest
+	53,  // 114: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
+	58,  // 115: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
+	61,  // 116: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
+	63,  // 117: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
+	64,  // 118: mortise.node.v1.PeerService.HashReplica:input_type -> mortise.node.v1.HashReplicaRequest
+	67,  // 119: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
+	69,  // 120: mortise.node.v1.PeerService.Predecessor:input_type -> mortise.node.v1.PredecessorRequest
+	71,  // 121: mortise.node.v1.PeerService.ReportExit:input_type -> mortise.node.v1.ReportExitRequest
+	73,  // 122: mortise.node.v1.PeerService.ReportRefusal:input_type -> mortise.node.v1.ReportRefusalRequest
+	75,  // 123: mortise.node.v1.PeerService.UpdateNode:input_type -> mortise.node.v1.UpdateNodeRequest
+	77,  // 124: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
+	80,  // 125: mortise.node.v1.PeerService.DriveMigration:input_type -> mortise.node.v1.DriveMigrationRequest
+	82,  // 126: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
+	84,  // 127: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
+	86,  // 128: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
+	88,  // 129: mortise.node.v1.PeerService.ReportMemory:input_type -> mortise.node.v1.ReportMemoryRequest
+	95,  // 130: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
+	7,   // 131: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
+	51,  // 132: mortise.node.v1.NodeService.SyncUsage:output_type -> mortise.node.v1.SyncUsageResponse
+	4,   // 133: mortise.node.v1.NodeService.ReportGateway:output_type -> mortise.node.v1.ReportGatewayResponse
+	57,  // 134: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
+	60,  // 135: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
+	62,  // 136: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
+	66,  // 137: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
+	65,  // 138: mortise.node.v1.PeerService.HashReplica:output_type -> mortise.node.v1.HashReplicaResponse
+	68,  // 139: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
+	70,  // 140: mortise.node.v1.PeerService.Predecessor:output_type -> mortise.node.v1.PredecessorResponse
+	72,  // 141: mortise.node.v1.PeerService.ReportExit:output_type -> mortise.node.v1.ReportExitResponse
+	74,  // 142: mortise.node.v1.PeerService.ReportRefusal:output_type -> mortise.node.v1.ReportRefusalResponse
+	76,  // 143: mortise.node.v1.PeerService.UpdateNode:output_type -> mortise.node.v1.UpdateNodeResponse
+	78,  // 144: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
+	81,  // 145: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
+	83,  // 146: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
+	85,  // 147: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
+	87,  // 148: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
+	89,  // 149: mortise.node.v1.PeerService.ReportMemory:output_type -> mortise.node.v1.ReportMemoryResponse
+	96,  // 150: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
+	131, // [131:151] is the sub-list for method output_type
+	111, // [111:131] is the sub-list for method input_type
+	111, // [111:111] is the sub-list for extension type_name
+	111, // [111:111] is the sub-list for extension extendee
+	0,   // [0:111] is the sub-list for field type_name
 }
 
 func init() { file_mortise_node_v1_node_proto_init() }
@@ -8336,7 +8069,7 @@ func file_mortise_node_v1_node_proto_init() {
 	if File_mortise_node_v1_node_proto != nil {
 		return
 	}
-	file_mortise_node_v1_node_proto_msgTypes[13].OneofWrappers = []any{
+	file_mortise_node_v1_node_proto_msgTypes[8].OneofWrappers = []any{
 		(*Request_Acquire)(nil),
 		(*Request_Cancel)(nil),
 		(*Request_Release)(nil),
@@ -8352,7 +8085,7 @@ func file_mortise_node_v1_node_proto_init() {
 		(*Request_SetLimit)(nil),
 		(*Request_SetMinHold)(nil),
 	}
-	file_mortise_node_v1_node_proto_msgTypes[28].OneofWrappers = []any{
+	file_mortise_node_v1_node_proto_msgTypes[23].OneofWrappers = []any{
 		(*Response_Acquire)(nil),
 		(*Response_Done)(nil),
 		(*Response_Describe)(nil),
@@ -8366,20 +8099,20 @@ func file_mortise_node_v1_node_proto_init() {
 		(*Response_Fast)(nil),
 		(*Response_SetLimit)(nil),
 	}
-	file_mortise_node_v1_node_proto_msgTypes[31].OneofWrappers = []any{
+	file_mortise_node_v1_node_proto_msgTypes[26].OneofWrappers = []any{
 		(*AcquireResult_Granted)(nil),
 		(*AcquireResult_Waiting)(nil),
 		(*AcquireResult_Ended)(nil),
 	}
-	file_mortise_node_v1_node_proto_msgTypes[55].OneofWrappers = []any{}
-	file_mortise_node_v1_node_proto_msgTypes[68].OneofWrappers = []any{}
+	file_mortise_node_v1_node_proto_msgTypes[50].OneofWrappers = []any{}
+	file_mortise_node_v1_node_proto_msgTypes[63].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_node_v1_node_proto_rawDesc), len(file_mortise_node_v1_node_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   102,
+			NumMessages:   97,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

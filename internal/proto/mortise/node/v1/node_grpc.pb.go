@@ -24,8 +24,6 @@ const (
 	NodeService_Exchange_FullMethodName      = "/mortise.node.v1.NodeService/Exchange"
 	NodeService_SyncUsage_FullMethodName     = "/mortise.node.v1.NodeService/SyncUsage"
 	NodeService_ReportGateway_FullMethodName = "/mortise.node.v1.NodeService/ReportGateway"
-	NodeService_AddOrigins_FullMethodName    = "/mortise.node.v1.NodeService/AddOrigins"
-	NodeService_ListOrigins_FullMethodName   = "/mortise.node.v1.NodeService/ListOrigins"
 )
 
 // NodeServiceClient is the client API for NodeService service.
@@ -44,10 +42,6 @@ type NodeServiceClient interface {
 	// ReportGateway stores a gateway's statistics, which ClusterStatus and Loads collect. A gateway calls it on one node
 	// every 2 s. Exchange carries only the measurements of its own stream.
 	ReportGateway(ctx context.Context, in *ReportGatewayRequest, opts ...grpc.CallOption) (*ReportGatewayResponse, error)
-	// AddOrigins stores the origins of new sessions. A gateway calls it on every node, at most once a second.
-	AddOrigins(ctx context.Context, in *AddOriginsRequest, opts ...grpc.CallOption) (*AddOriginsResponse, error)
-	// ListOrigins returns all origins that the node has. A node calls it on another when it starts.
-	ListOrigins(ctx context.Context, in *ListOriginsRequest, opts ...grpc.CallOption) (*ListOriginsResponse, error)
 }
 
 type nodeServiceClient struct {
@@ -91,26 +85,6 @@ func (c *nodeServiceClient) ReportGateway(ctx context.Context, in *ReportGateway
 	return out, nil
 }
 
-func (c *nodeServiceClient) AddOrigins(ctx context.Context, in *AddOriginsRequest, opts ...grpc.CallOption) (*AddOriginsResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(AddOriginsResponse)
-	err := c.cc.Invoke(ctx, NodeService_AddOrigins_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *nodeServiceClient) ListOrigins(ctx context.Context, in *ListOriginsRequest, opts ...grpc.CallOption) (*ListOriginsResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(ListOriginsResponse)
-	err := c.cc.Invoke(ctx, NodeService_ListOrigins_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
 // NodeServiceServer is the server API for NodeService service.
 // All implementations must embed UnimplementedNodeServiceServer
 // for forward compatibility.
@@ -127,10 +101,6 @@ type NodeServiceServer interface {
 	// ReportGateway stores a gateway's statistics, which ClusterStatus and Loads collect. A gateway calls it on one node
 	// every 2 s. Exchange carries only the measurements of its own stream.
 	ReportGateway(context.Context, *ReportGatewayRequest) (*ReportGatewayResponse, error)
-	// AddOrigins stores the origins of new sessions. A gateway calls it on every node, at most once a second.
-	AddOrigins(context.Context, *AddOriginsRequest) (*AddOriginsResponse, error)
-	// ListOrigins returns all origins that the node has. A node calls it on another when it starts.
-	ListOrigins(context.Context, *ListOriginsRequest) (*ListOriginsResponse, error)
 	mustEmbedUnimplementedNodeServiceServer()
 }
 
@@ -149,12 +119,6 @@ func (UnimplementedNodeServiceServer) SyncUsage(context.Context, *SyncUsageReque
 }
 func (UnimplementedNodeServiceServer) ReportGateway(context.Context, *ReportGatewayRequest) (*ReportGatewayResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ReportGateway not implemented")
-}
-func (UnimplementedNodeServiceServer) AddOrigins(context.Context, *AddOriginsRequest) (*AddOriginsResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method AddOrigins not implemented")
-}
-func (UnimplementedNodeServiceServer) ListOrigins(context.Context, *ListOriginsRequest) (*ListOriginsResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method ListOrigins not implemented")
 }
 func (UnimplementedNodeServiceServer) mustEmbedUnimplementedNodeServiceServer() {}
 func (UnimplementedNodeServiceServer) testEmbeddedByValue()                     {}
@@ -220,42 +184,6 @@ func _NodeService_ReportGateway_Handler(srv interface{}, ctx context.Context, de
 	return interceptor(ctx, in, info, handler)
 }
 
-func _NodeService_AddOrigins_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(AddOriginsRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(NodeServiceServer).AddOrigins(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: NodeService_AddOrigins_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(NodeServiceServer).AddOrigins(ctx, req.(*AddOriginsRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _NodeService_ListOrigins_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(ListOriginsRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(NodeServiceServer).ListOrigins(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: NodeService_ListOrigins_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(NodeServiceServer).ListOrigins(ctx, req.(*ListOriginsRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
 // NodeService_ServiceDesc is the grpc.ServiceDesc for NodeService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -270,14 +198,6 @@ var NodeService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ReportGateway",
 			Handler:    _NodeService_ReportGateway_Handler,
-		},
-		{
-			MethodName: "AddOrigins",
-			Handler:    _NodeService_AddOrigins_Handler,
-		},
-		{
-			MethodName: "ListOrigins",
-			Handler:    _NodeService_ListOrigins_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{
