@@ -82,7 +82,7 @@ func (d *peerDirectory) newestMap(m *placementv1.Map) *placementv1.Map {
 		}
 	}
 	delete(addresses, d.proc.address)
-	timeout := lifecycle.CatchUpTimeout(m, d.proc.cfg.Region)
+	timeout := cmp.Or(d.proc.cfg.cloneTimeout, lifecycle.CatchUpTimeout(m, d.proc.cfg.Region))
 	results := make(chan *placementv1.Map, len(addresses))
 	for address := range addresses {
 		go func() {
