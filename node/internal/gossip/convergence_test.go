@@ -86,6 +86,7 @@ func (p *port) WriteTo(b []byte, addr string) (time.Time, error) {
 
 func (p *port) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
 	to, d := p.c.route(p.addr, addr)
+	d *= 4 // the round trips of the handshake and of the request, because the pipe has no delay
 	if to == nil || d > timeout {
 		<-time.After(timeout)
 		return nil, errors.New("timed out")
@@ -280,7 +281,7 @@ func TestIsolatedMemberRejoins(t *testing.T) {
 	}
 }
 
-// With a 600 ms RTT and some packet loss, probes time out, but no member may be declared dead.
+// With an RTT of 600 ms and 1% of packet loss, no member may be declared dead.
 func TestHighLatencyLinks(t *testing.T) {
 	withCluster(t, func(t *testing.T, v *cluster) {
 		v.startAll()

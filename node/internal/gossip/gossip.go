@@ -125,10 +125,7 @@ func Start(cfg Config) (*Gossip, error) {
 	if err != nil {
 		return nil, err
 	}
-	mc := memberlist.DefaultLANConfig()
-	if bind.IP.IsLoopback() {
-		mc = memberlist.DefaultLocalConfig()
-	}
+	mc := timing(bind.IP.IsLoopback())
 	mc.Name, mc.BindAddr, mc.BindPort, mc.AdvertisePort = cfg.Self.Name, bind.IP.String(), bind.Port, bind.Port
 	if advertise != nil {
 		mc.AdvertiseAddr, mc.AdvertisePort = advertise.IP.String(), advertise.Port

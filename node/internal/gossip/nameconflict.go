@@ -6,6 +6,7 @@ import (
 	"net"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/hashicorp/memberlist"
@@ -81,32 +82,39 @@ func (g *Gossip) checkNames() {
 		}
 	}
 	g.mu.Unlock()
+	var checks sync.WaitGroup // concurrent, because each move waits for a timeout at the old address
 	for name, s := range suspects {
-		answered := g.ping(s.Other)
-		confirmed := answered && (name == own || g.ping(s.Known))
-		g.mu.Lock()
-		if answered && s.Other.Node != 0 && s.Other.Node == s.Known.Node {
-			g.moves[name] = move{s, time.Now()}
-		}
-		m := g.moves[name]
-		if confirmed || m.Other.Gossip == g.members[name].Gossip || time.Since(m.answered) > moveAge {
-			delete(g.moves, name)
-		}
-		_, logged := g.conflicts[name]
-		delete(g.conflicts, name)
-		if confirmed {
-			g.conflicts[name] = s
-		}
-		g.mu.Unlock()
-		switch {
-		case !confirmed || logged:
-		case name == own:
-			g.log.Error("another node has this node's name; "+nameAdvice,
-				"name", name, "other", s.Other.displayAddress())
-		default:
-			g.log.Error("two nodes have the same name; "+nameAdvice,
-				"name", name, "one", s.Known.displayAddress(), "other", s.Other.displayAddress())
-		}
+		checks.Go(func() { g.checkName(name, name == own, s) })
+	}
+	checks.Wait()
+}
+
+// checkName checks one conflict. own means that it concerns this node's name.
+func (g *Gossip) checkName(name string, own bool, s NameConflict) {
+	answered := g.ping(s.Other)
+	confirmed := answered && (own || g.ping(s.Known))
+	g.mu.Lock()
+	if answered && s.Other.Node != 0 && s.Other.Node == s.Known.Node {
+		g.moves[name] = move{s, time.Now()}
+	}
+	m := g.moves[name]
+	if confirmed || m.Other.Gossip == g.members[name].Gossip || time.Since(m.answered) > moveAge {
+		delete(g.moves, name)
+	}
+	_, logged := g.conflicts[name]
+	delete(g.conflicts, name)
+	if confirmed {
+		g.conflicts[name] = s
+	}
+	g.mu.Unlock()
+	switch {
+	case !confirmed || logged:
+	case own:
+		g.log.Error("another node has this node's name; "+nameAdvice,
+			"name", name, "other", s.Other.displayAddress())
+	default:
+		g.log.Error("two nodes have the same name; "+nameAdvice,
+			"name", name, "one", s.Known.displayAddress(), "other", s.Other.displayAddress())
 	}
 }
 

@@ -87,3 +87,17 @@ func TestMovedMembers(t *testing.T) {
 		expect("after a crash before memberlist has accepted the addresses", unmoved, 3, 4, 5)
 	})
 }
+
+// A change of address is confirmed by a ping, whose timeout must allow for a distant member.
+func TestDistantMemberMoves(t *testing.T) {
+	withCluster(t, func(t *testing.T, v *cluster) {
+		v.startAll()
+		v.setFaults(nil, func(string, string) time.Duration { return 300 * time.Millisecond })
+		v.kill(v.members["n1"])
+		v.start(1, at(9), at(2))
+		v.advance(5 * time.Second)
+		if got := v.members["n2"].Members()[0].Gossip; got != at(9) {
+			t.Errorf("n2 has the address %s for n1, want %s", got, at(9))
+		}
+	})
+}
