@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/internal/await"
-	"github.com/mortise-lock/mortise/internal/observe/health"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/node/stoprule"
 )
 
 // stopCheckInterval is the mean time between two checks of a node that waits to stop. Each queries every node.
@@ -18,21 +18,21 @@ const stopCheckInterval = 500 * time.Millisecond
 // stopState is the state of a node that waits until the cluster can do without it.
 type stopState struct {
 	// check is the latest result. It is nil until the node is asked to stop.
-	check atomic.Pointer[health.StopCheck]
+	check atomic.Pointer[stoprule.Result]
 	// leaving tells the other nodes not to count on this one.
 	leaving atomic.Bool
 	// seenStopping maps the ID of a node to the time.Time of its last request as a stopping node.
 	seenStopping sync.Map
 }
 
-// AwaitDispensable returns when the cluster can do without this node (see health.CheckStop), or when ctx is done. The
+// AwaitDispensable returns when the cluster can do without this node (see stoprule.Check), or when ctx is done. The
 // node keeps serving meanwhile. Call it at most once, and then Shutdown.
 func (n *Node) AwaitDispensable(ctx context.Context) {
 	if n.member.Load() == nil {
 		return
 	}
 	s := &n.stopState
-	s.check.Store(new(health.StopCheck))
+	s.check.Store(new(stoprule.Result))
 	for {
 		check := n.checkStop(ctx)
 		if check.Reason == "" {
@@ -59,20 +59,20 @@ func (n *Node) AwaitDispensable(ctx context.Context) {
 	}
 }
 
-// checkStop applies health.CheckStop to a new sample of all nodes.
-func (n *Node) checkStop(ctx context.Context) health.StopCheck {
+// checkStop applies stoprule.Check to a new sample of all nodes.
+func (n *Node) checkStop(ctx context.Context) stoprule.Result {
 	m := n.maps.get()
 	nodes := make([]*placementv1.NodeStatus, len(m.GetNodes()))
 	placementService{n: n}.refreshStatus(ctx, m, nodes)
 	var stopped []uint64
 	for id, at := range n.stopState.seenStopping.Range {
 		// A node answers probes for some seconds after its last request, while it transfers its leaders.
-		if time.Since(at.(time.Time)) < 2*health.StopPatience {
+		if time.Since(at.(time.Time)) < 2*stoprule.Patience {
 			stopped = append(stopped, id.(uint64))
 		}
 	}
 	// The map is read again, because a replica move may have begun during the sample.
-	return health.CheckStop(n.maps.get(), nodes, uint64(n.member.Load().node), stopped)
+	return stoprule.Check(n.maps.get(), nodes, uint64(n.member.Load().node), stopped)
 }
 
 // stopping reports whether the node has been asked to stop.

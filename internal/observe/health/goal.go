@@ -19,7 +19,7 @@ func UnmetGoal(st *placementv1.ClusterStatusResponse, pin *placementv1.Pin) stri
 		case s == nil || !placement.OwnsOrMigrates(m, s, names):
 		case !s.SurvivesRegion:
 			return fmt.Sprintf("some names still depend on shard %d, which is only in region %s", s.Id, s.Region)
-		case spare(s): // a new shard receives names only once it has its voters
+		case Spare(s): // a new shard receives names only once it has its voters
 		case h.State >= placementv1.ShardState_SHARD_STATE_NO_QUORUM:
 			return fmt.Sprintf("shard %d is unavailable", s.Id)
 		default:

@@ -16,7 +16,7 @@ import (
 // reports must have been taken within 3 s of each other, or an up-to-date replica can appear to lag. The result
 // references the arguments and does not modify them.
 func Evaluate(m *placementv1.Map, nodes []*placementv1.NodeStatus) *placementv1.ClusterStatusResponse {
-	c := newCluster(m, nodes)
+	c := NewCluster(m, nodes)
 	var regions []string
 	targets := make(map[string]int)
 	for _, n := range m.Nodes {
@@ -33,7 +33,7 @@ func Evaluate(m *placementv1.Map, nodes []*placementv1.NodeStatus) *placementv1.
 		if placement.Scope(s) == placement.AllRegions {
 			target = placement.SpreadOf(m, s).Replicas
 		}
-		st.Shards = append(st.Shards, c.evaluateShard(s, target))
+		st.Shards = append(st.Shards, c.EvaluateShard(s, target))
 	}
 	st.Health = c.summarize("", st.Shards)
 	for _, region := range regions {
@@ -42,8 +42,8 @@ func Evaluate(m *placementv1.Map, nodes []*placementv1.NodeStatus) *placementv1.
 	return st
 }
 
-// cluster indexes the reports of all nodes.
-type cluster struct {
+// Cluster indexes the reports of all nodes.
+type Cluster struct {
 	m        *placementv1.Map
 	nodes    map[uint64]*placementv1.NodeStatus
 	replicas map[replicaKey]*placementv1.ReplicaStatus
@@ -53,8 +53,9 @@ type cluster struct {
 	soleRelays  map[pair]uint64
 }
 
-func newCluster(m *placementv1.Map, nodes []*placementv1.NodeStatus) *cluster {
-	c := &cluster{
+// NewCluster takes the same arguments as Evaluate.
+func NewCluster(m *placementv1.Map, nodes []*placementv1.NodeStatus) *Cluster {
+	c := &Cluster{
 		m: m, nodes: make(map[uint64]*placementv1.NodeStatus),
 		replicas: make(map[replicaKey]*placementv1.ReplicaStatus),
 	}
@@ -73,9 +74,17 @@ type replicaKey struct {
 	replica uint64
 }
 
-// leader returns the shard's leader and its node, or nil. A deposed leader may still claim the role, so the highest
+// Node returns the report of a node, or nil.
+func (c *Cluster) Node(id uint64) *placementv1.NodeStatus { return c.nodes[id] }
+
+// ReplicaOn returns the status of the shard's replica on a node, or nil.
+func (c *Cluster) ReplicaOn(s *placementv1.Shard, node uint64) *placementv1.ReplicaStatus {
+	return c.replicas[replicaKey{s.Id, placement.ReplicaOn(s, node).GetId()}]
+}
+
+// Leader returns the shard's leader and its node, or nil. A deposed leader may still claim the role, so the highest
 // term wins.
-func (c *cluster) leader(s *placementv1.Shard) (leader *placementv1.ReplicaStatus, node uint64) {
+func (c *Cluster) Leader(s *placementv1.Shard) (leader *placementv1.ReplicaStatus, node uint64) {
 	for _, r := range s.Replicas {
 		if x := c.replicas[replicaKey{s.Id, r.Id}]; x.GetRole() == "LEADER" && x.Term >= leader.GetTerm() {
 			leader, node = x, r.Node
@@ -84,9 +93,9 @@ func (c *cluster) leader(s *placementv1.Shard) (leader *placementv1.ReplicaStatu
 	return leader, node
 }
 
-// evaluateShard returns the health of a shard. target is the number of voters that the shard should have.
-func (c *cluster) evaluateShard(s *placementv1.Shard, target int) *placementv1.ShardHealth {
-	leader, node := c.leader(s)
+// EvaluateShard returns the health of a shard. target is the number of voters that the shard should have.
+func (c *Cluster) EvaluateShard(s *placementv1.Shard, target int) *placementv1.ShardHealth {
+	leader, node := c.Leader(s)
 	h := &placementv1.ShardHealth{Shard: s.Id, LeaderNode: node}
 	for _, v := range leader.GetVoters() {
 		// The voter's own commit index is compared because the leader's match index never decreases, even when
@@ -113,5 +122,5 @@ func (c *cluster) evaluateShard(s *placementv1.Shard, target int) *placementv1.S
 	return h
 }
 
-// spare reports whether s is a lock shard that owns no names.
-func spare(s *placementv1.Shard) bool { return s.Id != 0 && len(s.Owns) == 0 }
+// Spare reports whether s is a lock shard that owns no names.
+func Spare(s *placementv1.Shard) bool { return s.Id != 0 && len(s.Owns) == 0 }

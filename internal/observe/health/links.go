@@ -18,7 +18,7 @@ type pair [2]uint64
 func pairOf(a, b uint64) pair { return pair{min(a, b), max(a, b)} }
 
 // findFailedLinks fills in c.failedLinks and c.soleRelays.
-func (c *cluster) findFailedLinks() {
+func (c *Cluster) findFailedLinks() {
 	settled := func(id uint64) bool {
 		return c.nodes[id].GetReachable() && time.Duration(c.nodes[id].UptimeMs)*time.Millisecond >= SettleTime
 	}
@@ -47,7 +47,7 @@ func (c *cluster) findFailedLinks() {
 }
 
 // linksDown describes the failed links within a region, or all if region is empty.
-func (c *cluster) linksDown(region string) (names []string) {
+func (c *Cluster) linksDown(region string) (names []string) {
 	for _, p := range c.failedLinks {
 		a, b := placement.NodeByID(c.m, p[0]), placement.NodeByID(c.m, p[1])
 		if region == "" || a.GetRegion() == region && b.GetRegion() == region {
@@ -59,7 +59,7 @@ func (c *cluster) linksDown(region string) (names []string) {
 
 // atRisk reports whether an available shard loses its quorum if one more node fails, be it a voter or the only relay
 // between two voters.
-func (c *cluster) atRisk(voters []*placementv1.VoterProgress, h *placementv1.ShardHealth) bool {
+func (c *Cluster) atRisk(voters []*placementv1.VoterProgress, h *placementv1.ShardHealth) bool {
 	var current []uint64
 	for _, v := range voters {
 		if !slices.Contains(h.DownNodes, v.Node) && !slices.Contains(h.LaggingNodes, v.Node) {
@@ -73,7 +73,7 @@ func (c *cluster) atRisk(voters []*placementv1.VoterProgress, h *placementv1.Sha
 	}
 	for i, a := range current {
 		for _, b := range current[:i] {
-			if relay, ok := c.soleRelays[pairOf(a, b)]; ok && !c.quorumWithout(relay, current, quorum) {
+			if relay, ok := c.soleRelays[pairOf(a, b)]; ok && !c.QuorumWithout(relay, current, quorum) {
 				return true
 			}
 		}
@@ -81,9 +81,9 @@ func (c *cluster) atRisk(voters []*placementv1.VoterProgress, h *placementv1.Sha
 	return false
 }
 
-// quorumWithout reports whether one of the voters reaches a quorum of them without the node lost, which may be a voter
+// QuorumWithout reports whether one of the voters reaches a quorum of them without the node lost, which may be a voter
 // or a relay.
-func (c *cluster) quorumWithout(lost uint64, voters []uint64, quorum int) bool {
+func (c *Cluster) QuorumWithout(lost uint64, voters []uint64, quorum int) bool {
 	return slices.ContainsFunc(voters, func(leader uint64) bool {
 		reached := slices.DeleteFunc(slices.Clone(voters), func(v uint64) bool {
 			return v == lost || c.soleRelays[pairOf(leader, v)] == lost
@@ -91,3 +91,6 @@ func (c *cluster) quorumWithout(lost uint64, voters []uint64, quorum int) bool {
 		return leader != lost && len(reached) >= quorum
 	})
 }
+
+// HasSoleRelay reports whether only one node can bridge some failed link.
+func (c *Cluster) HasSoleRelay() bool { return len(c.soleRelays) > 0 }

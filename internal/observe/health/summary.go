@@ -13,12 +13,12 @@ import (
 const maxListed = 20
 
 // summarize returns the health of a region's nodes and lock shards, or of the whole cluster if region is empty.
-func (c *cluster) summarize(region string, shards []*placementv1.ShardHealth) *placementv1.Health {
+func (c *Cluster) summarize(region string, shards []*placementv1.ShardHealth) *placementv1.Health {
 	h := &placementv1.Health{Region: region}
 	c.countShards(h, shards)
 	notReady := c.countNodes(h)
 	outage := slices.DeleteFunc(slices.Concat(h.ShardsWithoutLeader, h.ShardsWithoutQuorum), func(id uint32) bool {
-		return spare(placement.ShardByID(c.m, id))
+		return Spare(placement.ShardByID(c.m, id))
 	})
 
 	findings := slices.Concat(
@@ -60,16 +60,16 @@ func (c *cluster) summarize(region string, shards []*placementv1.ShardHealth) *p
 }
 
 // countShards fills in the shard fields of h.
-func (c *cluster) countShards(h *placementv1.Health, shards []*placementv1.ShardHealth) {
+func (c *Cluster) countShards(h *placementv1.Health, shards []*placementv1.ShardHealth) {
 	for i, s := range c.m.Shards {
 		if h.Region != "" && placement.Scope(s) != h.Region {
 			continue
 		}
-		leader, _ := c.leader(s)
+		leader, _ := c.Leader(s)
 		h.Shards++
 		h.Holds += leader.GetHolds()
 		h.Waits += leader.GetWaits()
-		if !spare(s) && c.atRisk(leader.GetVoters(), shards[i]) { // a spare has nothing to lose
+		if !Spare(s) && c.atRisk(leader.GetVoters(), shards[i]) { // a spare has nothing to lose
 			h.ShardsAtRisk = append(h.ShardsAtRisk, s.Id)
 		}
 		switch shards[i].State {
@@ -78,7 +78,7 @@ func (c *cluster) countShards(h *placementv1.Health, shards []*placementv1.Shard
 		case placementv1.ShardState_SHARD_STATE_NO_QUORUM:
 			h.ShardsWithoutQuorum = append(h.ShardsWithoutQuorum, s.Id)
 		case placementv1.ShardState_SHARD_STATE_UNDER_REPLICATED:
-			if !spare(s) || len(shards[i].DownNodes) > 0 { // a new shard starts as a spare with one voter
+			if !Spare(s) || len(shards[i].DownNodes) > 0 { // a new shard starts as a spare with one voter
 				h.ShardsUnderReplicated = append(h.ShardsUnderReplicated, s.Id)
 			}
 		case placementv1.ShardState_SHARD_STATE_LAGGING:
@@ -88,7 +88,7 @@ func (c *cluster) countShards(h *placementv1.Health, shards []*placementv1.Shard
 }
 
 // countNodes fills in the node fields of h and returns "name (reason)" for each node that is not ready.
-func (c *cluster) countNodes(h *placementv1.Health) (notReady []string) {
+func (c *Cluster) countNodes(h *placementv1.Health) (notReady []string) {
 	for _, n := range c.m.Nodes {
 		if h.Region != "" && n.Region != h.Region {
 			continue

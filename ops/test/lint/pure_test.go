@@ -30,6 +30,7 @@ var pure = []string{
 	"node/fastlock",
 	"node/lease",
 	"node/raftgroup",
+	"node/stoprule",
 	"node/eventloop",
 	"node/exchange",
 	"node/lifecycle",

@@ -1,4 +1,4 @@
-package health
+package stoprule
 
 import (
 	"fmt"
@@ -7,6 +7,44 @@ import (
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 )
+
+// fixture is a healthy cluster of three nodes in which n1 leads the meta shard and one lock shard.
+type fixture struct {
+	m     *placementv1.Map
+	nodes []*placementv1.NodeStatus
+}
+
+func newFixture() fixture {
+	f := fixture{m: &placementv1.Map{Shards: []*placementv1.Shard{
+		{Region: "eu"}, {Id: 1, Region: "eu", Owns: []*placementv1.Selector{{HashLast: 1}}}}}}
+	for id := uint64(1); id <= 3; id++ {
+		f.m.Nodes = append(f.m.Nodes, &placementv1.Node{Id: id, Name: fmt.Sprint("n", id), Region: "eu"})
+		n := &placementv1.NodeStatus{Node: id, Reachable: true, UptimeMs: 60_000}
+		f.nodes = append(f.nodes, n)
+		for i, s := range f.m.Shards {
+			s.Replicas = append(s.Replicas, &placementv1.Replica{Id: id, Node: id})
+			n.Replicas = append(n.Replicas, &placementv1.ReplicaStatus{Shard: s.Id, Replica: id, Role: "FOLLOWER",
+				Term: 5, CommitIndex: 9000, PastCommitIndex: 100})
+			l := f.replica(i, 1)
+			l.Role = "LEADER"
+			l.Voters = append(l.Voters,
+				&placementv1.VoterProgress{Replica: id, Node: id, Active: true, Replicating: true})
+		}
+	}
+	return f
+}
+
+func (f fixture) replica(shard, node int) *placementv1.ReplicaStatus {
+	return f.nodes[node-1].Replicas[shard]
+}
+
+func (f fixture) kill(node uint64) { f.nodes[node-1] = &placementv1.NodeStatus{Node: node} }
+
+// cut makes the probes from one node to another fail.
+func (f fixture) cut(from, to uint64) {
+	f.nodes[from-1].Links = append(f.nodes[from-1].Links,
+		&placementv1.Link{Node: to, Failure: placementv1.LinkFailure_LINK_FAILURE_UNREACHABLE})
+}
 
 // withNode adds a node without replicas.
 func (f *fixture) withNode(region string) *placementv1.NodeStatus {
@@ -106,7 +144,7 @@ func TestCheckStop(t *testing.T) {
 		f.nodes[1].Stopping = true
 		c.change(&f)
 		for _, f.nodes[1].Leaving = range []bool{false, true} {
-			got := CheckStop(f.m, f.nodes, 2, c.stopped)
+			got := Check(f.m, f.nodes, 2, c.stopped)
 			if (got.Reason != "") != c.waits || !slices.Equal(got.Awaited, c.awaited) {
 				t.Errorf("%s: got %+v, want to wait: %v, for %v", c.name, got, c.waits, c.awaited)
 			}

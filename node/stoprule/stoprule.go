@@ -1,4 +1,6 @@
-package health
+// Package stoprule decides when a node that was asked to stop may exit. The rule is a pure function of the placement
+// map and the reports of the nodes.
+package stoprule
 
 import (
 	"fmt"
@@ -6,15 +8,16 @@ import (
 	"strings"
 	"time"
 
+	"github.com/mortise-lock/mortise/internal/observe/health"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/placement"
 )
 
-// StopPatience is how long a stopping node takes an outage for temporary, be it an election or the silence of a node.
-const StopPatience = 15 * time.Second
+// Patience is how long a stopping node takes an outage for temporary, be it an election or the silence of a node.
+const Patience = 15 * time.Second
 
-// StopCheck tells a stopping node whether the cluster still needs it.
-type StopCheck struct {
+// Result tells a stopping node whether the cluster still needs it.
+type Result struct {
 	// Reason explains why the node must keep serving. It is empty if the node may exit.
 	Reason string
 	// Awaited lists, in ascending order, the nodes that are down in the regions of a shard that needs the node.
@@ -22,13 +25,13 @@ type StopCheck struct {
 	Awaited []uint64
 }
 
-// CheckStop decides whether the stopping node self may exit: every shard must keep its quorum without it, unless
+// Check decides whether the stopping node self may exit: every shard must keep its quorum without it, unless
 // waiting cannot help that shard. See docs/internals/stopping.md.
 //
-// m and nodes are as for Evaluate. stopped lists the nodes that have recently said that they are stopping.
-func CheckStop(m *placementv1.Map, nodes []*placementv1.NodeStatus, self uint64, stopped []uint64) StopCheck {
-	c := stopView{newCluster(m, nodes), self, stopped}
-	var check StopCheck
+// m and nodes are as for health.Evaluate. stopped lists the nodes that have recently said that they are stopping.
+func Check(m *placementv1.Map, nodes []*placementv1.NodeStatus, self uint64, stopped []uint64) Result {
+	c := view{health.NewCluster(m, nodes), m, self, stopped}
+	var check Result
 	var causes []string
 	blocking := 0
 	for _, s := range m.Shards {
@@ -46,7 +49,7 @@ func CheckStop(m *placementv1.Map, nodes []*placementv1.NodeStatus, self uint64,
 			}
 		}
 		for _, id := range c.hosts(s) {
-			if !c.nodes[id].GetReachable() {
+			if !c.Node(id).GetReachable() {
 				check.Awaited = append(check.Awaited, id)
 			}
 		}
@@ -60,29 +63,30 @@ func CheckStop(m *placementv1.Map, nodes []*placementv1.NodeStatus, self uint64,
 	check.Reason = fmt.Sprintf("%d of %d shards need it for their quorum", blocking, len(m.Shards))
 	if len(causes) > 0 {
 		check.Reason += " while " + strings.Join(slices.Compact(causes), " and ")
-	} else if len(c.soleRelays) > 0 {
+	} else if c.HasSoleRelay() {
 		check.Reason += " while a link is down"
 	}
 	return check
 }
 
-// stopView is the cluster as a stopping node sees it.
-type stopView struct {
-	*cluster
+// view is the cluster as a stopping node sees it.
+type view struct {
+	*health.Cluster
+	m       *placementv1.Map
 	self    uint64
 	stopped []uint64
 }
 
 // quorumRemains reports whether the shard can do without this node, as a voter and as a relay.
-func (c stopView) quorumRemains(s *placementv1.Shard) bool {
+func (c view) quorumRemains(s *placementv1.Shard) bool {
 	for _, voters := range c.configurations(s) {
-		if len(voters) < 3 && (spare(s) || placement.SpreadOf(c.m, s).Replicas < 3) {
+		if len(voters) < 3 && (health.Spare(s) || placement.SpreadOf(c.m, s).Replicas < 3) {
 			continue // the shard has nothing to lose, or will never be able to do without a voter
 		}
 		quorum, votes := len(voters)/2+1, slices.Contains(voters, c.self)
 		reliable := slices.DeleteFunc(voters, func(v uint64) bool { return c.unreliable(s, v) != "" })
 		// A node without a vote matters only to a quorum that exists, as its relay.
-		if (votes || len(reliable) >= quorum) && !c.quorumWithout(c.self, reliable, quorum) {
+		if (votes || len(reliable) >= quorum) && !c.QuorumWithout(c.self, reliable, quorum) {
 			return false
 		}
 	}
@@ -91,16 +95,16 @@ func (c stopView) quorumRemains(s *placementv1.Shard) bool {
 
 // onlyVoterCanMove reports whether this node is the shard's only voter, and another node can take its place. That
 // matters even for a shard without names, because nothing can repair it once this host is gone.
-func (c stopView) onlyVoterCanMove(s *placementv1.Shard) bool {
+func (c view) onlyVoterCanMove(s *placementv1.Shard) bool {
 	isSuccessor := func(id uint64) bool {
-		return c.running(id) && !c.nodes[id].GetStopping() && placement.Active(placement.NodeByID(c.m, id))
+		return c.running(id) && !c.Node(id).GetStopping() && placement.Active(placement.NodeByID(c.m, id))
 	}
 	return slices.Equal(c.configurations(s)[0], []uint64{c.self}) && slices.ContainsFunc(c.hosts(s), isSuccessor)
 }
 
 // configurations returns the sets of nodes of which the shard needs a majority: the voters before and after a running
 // replica move, as in joint consensus, and the leader's voters, because the map may be stale.
-func (c stopView) configurations(s *placementv1.Shard) [][]uint64 {
+func (c view) configurations(s *placementv1.Shard) [][]uint64 {
 	var before, after, current []uint64
 	outgoing := placement.OperatorOf(c.m, s.Id).GetOldReplicas()
 	for _, r := range s.Replicas {
@@ -111,7 +115,7 @@ func (c stopView) configurations(s *placementv1.Shard) [][]uint64 {
 			after = append(after, r.Node)
 		}
 	}
-	leader, _ := c.leader(s)
+	leader, _ := c.Leader(s)
 	for _, v := range leader.GetVoters() {
 		current = append(current, v.Node)
 	}
@@ -119,13 +123,13 @@ func (c stopView) configurations(s *placementv1.Shard) [][]uint64 {
 }
 
 // unreliable returns why the shard cannot count on its replica on a node, or "" if it can.
-func (c stopView) unreliable(s *placementv1.Shard, node uint64) string {
-	switch h := c.evaluateShard(s, 0); {
-	case !c.nodes[node].GetReachable():
+func (c view) unreliable(s *placementv1.Shard, node uint64) string {
+	switch h := c.EvaluateShard(s, 0); {
+	case !c.Node(node).GetReachable():
 		return "is down"
-	case c.nodes[node].Leaving:
+	case c.Node(node).Leaving:
 		return "is about to exit"
-	case h.LeaderNode == 0 || c.replicaOn(s, node).GetLeaderNode() == 0:
+	case h.LeaderNode == 0 || c.ReplicaOn(s, node).GetLeaderNode() == 0:
 		return "knows no leader"
 	case slices.Contains(h.DownNodes, node) || slices.Contains(h.LaggingNodes, node):
 		return "has not caught up"
@@ -134,8 +138,8 @@ func (c stopView) unreliable(s *placementv1.Shard, node uint64) string {
 }
 
 // quorumIsLost reports whether the shard has no leader, and is not about to elect one.
-func (c stopView) quorumIsLost(s *placementv1.Shard) bool {
-	if leader, _ := c.leader(s); leader != nil {
+func (c view) quorumIsLost(s *placementv1.Shard) bool {
+	if leader, _ := c.Leader(s); leader != nil {
 		return false
 	}
 	running := 0
@@ -146,17 +150,17 @@ func (c stopView) quorumIsLost(s *placementv1.Shard) bool {
 	}
 	// The count includes learners, which a running move may have promoted already.
 	voters := c.configurations(s)[0]
-	leaderless := time.Duration(c.replicaOn(s, c.self).GetLeaderlessMs()) * time.Millisecond
-	return running <= len(voters)/2 || leaderless >= StopPatience
+	leaderless := time.Duration(c.ReplicaOn(s, c.self).GetLeaderlessMs()) * time.Millisecond
+	return running <= len(voters)/2 || leaderless >= Patience
 }
 
 // allAreStopping reports whether all running hosts of the shard are stopping, as in an uninstallation.
-func (c stopView) allAreStopping(s *placementv1.Shard) bool {
-	return !slices.ContainsFunc(c.hosts(s), func(id uint64) bool { return c.running(id) && !c.nodes[id].GetStopping() })
+func (c view) allAreStopping(s *placementv1.Shard) bool {
+	return !slices.ContainsFunc(c.hosts(s), func(id uint64) bool { return c.running(id) && !c.Node(id).GetStopping() })
 }
 
 // hosts returns all nodes in the regions of the shard's replicas. Those without a replica can take one over.
-func (c stopView) hosts(s *placementv1.Shard) (ids []uint64) {
+func (c view) hosts(s *placementv1.Shard) (ids []uint64) {
 	regions := map[string]bool{}
 	for _, r := range s.Replicas {
 		regions[placement.NodeByID(c.m, r.Node).GetRegion()] = true
@@ -170,17 +174,12 @@ func (c stopView) hosts(s *placementv1.Shard) (ids []uint64) {
 }
 
 // running reports whether a node responds, or has answered a probe so recently that it may only be paused.
-func (c stopView) running(node uint64) bool {
-	if c.nodes[node].GetReachable() {
+func (c view) running(node uint64) bool {
+	if c.Node(node).GetReachable() {
 		return true
 	}
-	heard := slices.ContainsFunc(c.nodes[c.self].GetLinks(), func(l *placementv1.Link) bool {
-		return l.Node == node && time.Duration(l.SilentMs)*time.Millisecond < StopPatience
+	heard := slices.ContainsFunc(c.Node(c.self).GetLinks(), func(l *placementv1.Link) bool {
+		return l.Node == node && time.Duration(l.SilentMs)*time.Millisecond < Patience
 	})
 	return heard && !slices.Contains(c.stopped, node)
-}
-
-// replicaOn returns the status of the shard's replica on a node, or nil.
-func (c stopView) replicaOn(s *placementv1.Shard, node uint64) *placementv1.ReplicaStatus {
-	return c.replicas[replicaKey{s.Id, placement.ReplicaOn(s, node).GetId()}]
 }
