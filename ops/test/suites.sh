@@ -33,6 +33,13 @@ smoke_mutants=(
 	TestMutants/renewal-backdated
 	TestMutants/wait-overtaken
 )
+# The simulated failures of a leader: total, partial and recurring.
+leader_scenarios=(
+	TestSingleFailure
+	TestPacketLoss
+	TestPausingLeaderWithRecoveredFollower
+	TestRecurringPausesDoNotPreventExpiry
+)
 sdk_tests=(TestSDKs TestPackages)
 
 main() {
@@ -64,6 +71,7 @@ main() {
 		# This checks P11. `make sim-scale RUN=Overload` searches for the sustainable rate, and overloads for longer.
 		named_tests sim "TestScaleOverload TestScaleSaturation" -args -scale -duration 12s -sustainable 4000
 		named_tests sim "TestDeadShardDoesNotDisplaceRenewals TestDeadShardDoesNotBlockOthers"
+		named_tests sim "${leader_scenarios[*]}"
 		named_tests mutants "${smoke_mutants[*]}" -args -seeds 50
 		named_tests crash TestPowerLoss
 		named_tests e2e "${smoke_e2e[*]}" -parallel 2

@@ -16,6 +16,8 @@ const (
 	sampleInterval = 100 * ms
 	// maxDelay is the latency, beyond the usual one, above which P12 counts a link or a disk as failed.
 	maxDelay = 500 * ms
+	// maxLoss is the packet loss above which a link counts as failed even while none of its frames is late.
+	maxLoss = 0.2
 )
 
 // servers is a set of nodes and standalone gateways; see proc.server.
@@ -161,7 +163,7 @@ func (a *availability) currentLinks() []servers {
 	for _, p := range w.procs {
 		for _, s := range a.servers {
 			if a.running[p.id] && a.running[s.id] && !w.net.isCut(p.id, s.id) && !w.net.isCut(s.id, p.id) &&
-				!w.net.dropsLarge(p, s) &&
+				!w.net.dropsLarge(p, s) && max(w.net.lossRate(p, s), w.net.lossRate(s, p)) <= maxLoss &&
 				w.net.addedLatency(p, s)+w.net.addedLatency(s, p) <= maxDelay {
 				reach[p.id] |= s.server
 			}

@@ -68,14 +68,15 @@ func (in *injector) partitionRegionOneWay(f faultArgs) bool {
 // degradeWAN adds up to 1 s of latency and 20% packet loss from one region to another.
 func (in *injector) degradeWAN(f faultArgs) bool {
 	w := in.w
-	link := &w.net.wan[f.region][(f.region+1+w.rng.IntN(w.cfg.Regions-1))%w.cfg.Regions]
+	other := (f.region + 1 + w.rng.IntN(w.cfg.Regions-1)) % w.cfg.Regions
 	extra, loss := w.upTo(w.upTo(second)), 0.2*w.rng.Float64()
-	add := func(extra Time, loss float64) {
+	add := func(extra Time) {
 		w.net.changes++
-		link.extra, link.loss = link.extra+extra, max(0, link.loss+loss)
+		w.net.wan[f.region][other].extra += extra
 	}
-	add(extra, loss)
-	in.undoAfter(f.duration, func() { add(-extra, -loss) })
+	add(extra)
+	heal := w.losePackets(loss, func(from, to *proc) bool { return from.region == f.region && to.region == other })
+	in.undoAfter(f.duration, func() { add(-extra); heal() })
 	return true
 }
 

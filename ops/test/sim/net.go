@@ -18,6 +18,9 @@ type network struct {
 	wan     [maxRegions][maxRegions]wanLink
 	wanCuts int // number of active partitions over all WAN links
 	changes int // counts the changes of partitions and added latencies
+
+	losses      []*packetLoss
+	connections map[tcpKey]*tcpConn // those that have met packet loss
 }
 
 func (n *network) grow(size int) {
@@ -88,8 +91,18 @@ func (n *network) release(which func(*pipe) bool) {
 	})
 }
 
-// delay returns a random one-way latency for a frame.
+// delay returns a random one-way latency for a message whose connection is not modelled, including retransmissions.
 func (n *network) delay(from, to *proc) Time {
+	d, loss, waited := n.latency(from, to), n.lossRate(from, to), Time(0)
+	for rto := minRTO + 2*d; loss > 0 && rto < 10*second && n.w.chance(loss); rto *= 2 {
+		waited += rto
+	}
+	n.w.availability.late(from, to, waited)
+	return d + waited
+}
+
+// latency returns a random one-way latency for a packet.
+func (n *network) latency(from, to *proc) Time {
 	w := n.w
 	if from == to {
 		return 10*us + w.upTo(20*us)
@@ -129,17 +142,29 @@ type pipe struct {
 	// broken is called when the pipe has been blocked for longer than timeout.
 	broken  func()
 	timeout Time
+	// class and toDialer identify the connection and its direction.
+	class    tcpClass
+	toDialer bool
 }
 
 type packet struct {
-	at   Time
-	body any
+	at        Time
+	body      any
+	inTransit *bool // set only on a lossy link, in place of at
 }
 
 func (p *pipe) send(body any) {
-	at := max(p.w.now+p.w.net.delay(p.from, p.to), p.last)
+	if p.w.net.lossy(p.from, p.to) {
+		p.sendLossy(body)
+		return
+	}
+	at := max(p.w.now+p.w.net.latency(p.from, p.to), p.last)
 	p.last = at
-	p.queue = append(p.queue, packet{at, body})
+	p.queue = append(p.queue, packet{at: at, body: body})
+	p.arm(at)
+}
+
+func (p *pipe) arm(at Time) {
 	if !p.armed {
 		p.armed = true
 		p.w.q.push(at, p, p.gen)
@@ -153,6 +178,10 @@ func (p *pipe) fire(gen uint64) {
 	for p.head < len(p.queue) {
 		if at := p.queue[p.head].at; at > p.w.now {
 			p.w.q.push(at, p, gen)
+			return
+		}
+		if inTransit := p.queue[p.head].inTransit; inTransit != nil && *inTransit {
+			p.armed = false
 			return
 		}
 		if p.stalled {
@@ -212,6 +241,14 @@ func (n *network) expireBlocked() {
 // transmit models one message: it runs f on the receiving process after the network delay plus extraDelay.
 // Like TCP, it retries during a partition, for up to 13 s.
 func (w *World) transmit(from, to *proc, extraDelay Time, f func()) {
+	if w.net.lossy(from, to) {
+		w.net.connection(from, to, tcpCalls).send(from, 0, func(delivered bool) {
+			if delivered {
+				w.after(extraDelay, func() { to.whenAwake(false, f) })
+			}
+		})
+		return
+	}
 	until := w.now + extraDelay + 13*second
 	var arrive func()
 	arrive = func() {

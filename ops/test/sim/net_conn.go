@@ -62,6 +62,16 @@ func (w *World) dial(kind connKind, a, b *proc, s endpoint) *conn {
 	c.dialer, c.listener = connEnd{c: c, p: a, handler: s}, connEnd{c: c, p: b}
 	c.dialer.out = pipe{w: w, from: a, to: b, sink: c.listener.arrive, broken: c.abort, timeout: 20 * second}
 	c.listener.out = pipe{w: w, from: b, to: a, sink: c.dialer.arrive, broken: c.abort, timeout: 20 * second}
+	class := tcpExchange
+	if _, forwarded := s.(*relayedStream); forwarded {
+		class = tcpCalls
+	} else if kind == sessionConn {
+		class = tcpSession
+		if w.net.lossy(a, b) {
+			w.net.replaceConnection(a, b, class)
+		}
+	}
+	c.dialer.out.class, c.listener.out.class, c.listener.out.toDialer = class, class, true
 	c.dialer.attach()
 	c.dialer.out.send(syn{})
 	return c

@@ -1,6 +1,8 @@
 package sim
 
 import (
+	"cmp"
+
 	"github.com/mortise-lock/mortise/node/worker"
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
@@ -28,6 +30,7 @@ type raftStream struct {
 	pipe, onward pipe
 	via          *node
 	viaInc       uint64
+	handshakes   int // incremented when a handshake begins or ends
 }
 
 // raftBatch is a frame between nodes.
@@ -113,20 +116,61 @@ func (rs *raftStream) dial() {
 	switch {
 	case blocked(rs.n, first) || blocked(first, rs.to):
 		rs.dialSoon(second) // the dial timed out
-	case first.running() && rs.to.running():
-		rs.up, rs.inc, rs.redial = true, rs.to.p.inc, 50*ms
-		rs.via, rs.viaInc, rs.pipe.to, rs.onward.from = via, first.p.inc, first.p, first.p
+	case !first.running() || !rs.to.running():
+		rs.dialFailed()
+	case w.net.lossyPath(rs.n.p, via, rs.to):
+		rs.shakeHands(via)
 	default:
-		if !rs.reportedDown {
-			rs.reportedDown = true
-			for _, o := range rs.n.loops {
-				o.in.PeersDown = append(o.in.PeersDown, rs.to.id)
-				o.wake()
-			}
-		}
-		rs.dialSoon(rs.redial)
-		rs.redial = min(2*rs.redial, second)
+		rs.established(via)
 	}
+}
+
+// shakeHands opens the stream on a path that loses packets.
+func (rs *raftStream) shakeHands(via *node) {
+	const handshakeTimeout = 5 * second
+	rs.handshakes++
+	handshake, stream := rs.handshakes, rs.pipe.gen
+	done := func(ok bool) {
+		if rs.up || rs.handshakes != handshake {
+			return
+		}
+		rs.handshakes++
+		switch {
+		case rs.pipe.gen != stream: // the path was replaced
+			rs.dialSoon(0)
+		case ok:
+			rs.established(via)
+		default:
+			rs.dialFailed()
+		}
+	}
+	rs.n.w.net.call(tcpCall{from: rs.n.p, via: via, to: rs.to, class: rs.tcpClass(via)}, done)
+	rs.n.p.later(handshakeTimeout, func() { done(false) })
+}
+
+func (rs *raftStream) tcpClass(via *node) tcpClass {
+	if via != nil {
+		return tcpRaftToRelay
+	}
+	return tcpRaftControl + tcpClass(rs.class)
+}
+
+func (rs *raftStream) established(via *node) {
+	first := cmp.Or(via, rs.to)
+	rs.up, rs.inc, rs.redial, rs.pipe.class = true, rs.to.p.inc, 50*ms, rs.tcpClass(via)
+	rs.via, rs.viaInc, rs.pipe.to, rs.onward.from = via, first.p.inc, first.p, first.p
+}
+
+func (rs *raftStream) dialFailed() {
+	if !rs.reportedDown {
+		rs.reportedDown = true
+		for _, o := range rs.n.loops {
+			o.in.PeersDown = append(o.in.PeersDown, rs.to.id)
+			o.wake()
+		}
+	}
+	rs.dialSoon(rs.redial)
+	rs.redial = min(2*rs.redial, second)
 }
 
 // broken handles a reset or timeout of the stream: it reports the peer as unreachable and redials.

@@ -10,20 +10,14 @@ var regionNames = [maxRegions]string{"eu", "us", "ap", "sa"}
 // wanLink is the one-way network path between two regions.
 type wanLink struct {
 	latency Time
-	// extra and loss are the latency and packet loss rate added by faults. A lost frame is retransmitted with
-	// exponential backoff and delays the frames behind it.
+	// extra is the latency added by faults.
 	extra Time
-	loss  float64
 	// cuts is the number of active partitions.
 	cuts int
 }
 
 func (link *wanLink) delay(w *World) Time {
-	d := link.latency + w.upTo(w.cfg.WANJitter) + link.extra
-	for rto := 200*ms + 2*link.latency; link.loss > 0 && rto < 10*second && w.chance(link.loss); rto *= 2 {
-		d += rto
-	}
-	return d
+	return link.latency + w.upTo(w.cfg.WANJitter) + link.extra
 }
 
 func (n *network) initWAN() {
@@ -76,8 +70,10 @@ func (w *World) CrashRegion(region int, silent bool) (restart func()) {
 	}
 }
 
-// regionOf returns the region of the initial node with index idx.
-func (w *World) regionOf(idx int) int { return idx * w.cfg.Regions / w.cfg.Nodes }
+// regionOf returns the region of the initial node with index idx. The last region may have fewer nodes.
+func (w *World) regionOf(idx int) int {
+	return idx / ((w.cfg.Nodes + w.cfg.Regions - 1) / w.cfg.Regions)
+}
 
 // gatewaysIn returns the gateways of a region.
 func (w *World) gatewaysIn(region int) []*gateway {

@@ -54,6 +54,15 @@ func (r *router) tick() {
 // send models a probe. To save events, the state of the network at the time of sending decides its fate.
 func (r *router) send(probe paths.Probe) {
 	w, at, rtt := r.p.w, r.p, Time(0)
+	if via, to := r.node(probe.Via), r.node(probe.Node); to != nil && w.net.lossyPath(r.p, via, to) {
+		deadline := w.now + paths.ProbeTimeout
+		w.net.call(tcpCall{from: r.p, via: via, to: to, size: 1500}, func(ok bool) {
+			if ok && w.now < deadline {
+				r.table.Answered(probe)
+			}
+		})
+		return
+	}
 	var paused *proc
 	for _, id := range [...]uint64{probe.Via, probe.Node} {
 		if id == 0 {

@@ -102,7 +102,7 @@ func New(cfg Config) *World {
 	w.final = &finalChecker{w: w}
 	w.availability = newAvailability(w)
 	w.progress = &progressChecker{w: w, adminCalls: map[string]Time{}, dead: map[shard.SessionID]*deadSession{}}
-	w.net.w = w
+	w.net = network{w: w, connections: map[tcpKey]*tcpConn{}}
 	w.net.initWAN()
 	w.trace = cfg.Trace
 	w.online, w.fast = newOnlineChecker(w), newFastChecker(w)
