@@ -84,6 +84,8 @@ type Config struct {
 	wall func() time.Time
 	// cloneTimeout overrides the timeouts of the checks for a copied directory at startup, in tests.
 	cloneTimeout time.Duration
+	// beforeLeaseUpdate and beforeHash let tests delay an update of the lease file and the hashing of a replica.
+	beforeLeaseUpdate, beforeHash func()
 	// driverHook modifies the placement driver's environment in tests.
 	driverHook func(*driver.Env)
 }

@@ -23,19 +23,20 @@ type addressReporter struct {
 	maps     *mapStore
 	peers    *peerDirectory
 	identity *identityChecker
-	member   *member
+	proposer *mapProposer
 }
 
+// run returns when the node stops.
 func (r *addressReporter) run() {
 	address, gateway, http := r.proc.address, r.proc.cfg.GatewayAddress, r.proc.cfg.HTTPAddress
-	zone := r.proc.cfg.Zone
-	q := &nodev1.UpdateNodeRequest{ClusterId: r.member.clusterID, Update: &placementv1.UpdateNodeCommand{
-		Node: uint64(r.member.node), Address: &address, GatewayAddress: &gateway, HttpAddress: &http, Zone: &zone,
+	id, zone := r.proc.self(), r.proc.cfg.Zone
+	q := &nodev1.UpdateNodeRequest{ClusterId: id.Cluster, Update: &placementv1.UpdateNodeCommand{
+		Node: id.Node, Address: &address, GatewayAddress: &gateway, HttpAddress: &http, Zone: &zone,
 	}}
 	lastError, failures := "", 0
 	for {
 		m, changed := r.maps.watch()
-		self := placement.NodeByID(m, uint64(r.member.node))
+		self := placement.NodeByID(m, id.Node)
 		upToDate := self.GetAddress() == address && self.GetGatewayAddress() == gateway &&
 			self.GetHttpAddress() == http && self.GetZone() == zone
 		if self == nil || upToDate {
@@ -70,6 +71,6 @@ func (r *addressReporter) report(q *nodev1.UpdateNodeRequest) error {
 	ctx, cancel := context.WithTimeout(r.proc.ctx, reportTimeout)
 	defer cancel()
 	_, err := callMetaLeader(ctx, r.peers, nodev1.PeerService_UpdateNode_FullMethodName, q,
-		r.member.proposer.updateNode)
+		r.proposer.updateNode)
 	return err
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/mortise-lock/mortise/internal/network/relay/paths"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/node/internal/gossip"
+	"github.com/mortise-lock/mortise/node/internal/transport"
 	"github.com/mortise-lock/mortise/node/lifecycle"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
@@ -19,23 +20,28 @@ const pullMapTimeout = 2 * time.Second
 
 // mapFollower applies each new placement map to the transport, gossip, the disk and the workers.
 type mapFollower struct {
-	proc     *process
-	maps     *mapStore
-	peers    *peerDirectory
-	beacons  *beacons
-	identity *identityChecker
-	member   *member
+	proc      *process
+	maps      *mapStore
+	peers     *peerDirectory
+	identity  *identityChecker
+	node      worker.NodeID
+	replicas  *lifecycle.Manager
+	workers   *workerPool
+	transport *transport.Transport
+	// announced returns the map generation that a node has recently announced, or 0.
+	announced func(node uint64) uint64
 	// onChange is called after a new map has been applied.
 	onChange func()
 }
 
+// run returns when the node stops.
 func (f *mapFollower) run() {
 	applied, removed := uint64(0), false
 	for {
 		m, changed := f.maps.watch()
 		f.connectPeers(m)
 		f.peers.gossip.SetSelf(func(g *gossip.Member) { g.MapGeneration = m.Generation })
-		if !removed && placement.NodeByID(m, uint64(f.member.node)) == nil {
+		if !removed && placement.NodeByID(m, uint64(f.node)) == nil {
 			removed = true
 			f.proc.log.Info("this node has left the cluster and can be shut down", "cluster", m.ClusterId)
 		}
@@ -66,9 +72,9 @@ func (f *mapFollower) apply(m *placementv1.Map) error {
 	if err := f.maps.save(m); err != nil {
 		return err
 	}
-	byWorker, err := f.member.replicas.Place(m, f.member.workers)
+	byWorker, err := f.replicas.Place(m, f.workers)
 	for i, p := range byWorker {
-		f.member.workers.loops[i].post(func(in *worker.Input) { in.Placement = p })
+		f.workers.loops[i].post(func(in *worker.Input) { in.Placement = p })
 	}
 	return err
 }
@@ -98,7 +104,7 @@ func (f *mapFollower) peersAhead(current *placementv1.Map) (addresses []string) 
 		}
 	}
 	for _, p := range current.Nodes {
-		if f.beacons.mapGeneration(p.Id) <= current.Generation {
+		if f.announced(p.Id) <= current.Generation {
 			continue
 		}
 		if address := f.peers.addressOf(p); !slices.Contains(addresses, address) {
@@ -110,17 +116,17 @@ func (f *mapFollower) peersAhead(current *placementv1.Map) (addresses []string) 
 
 // connectPeers updates the set of peers, and their addresses, in the transport and the connection pool.
 func (f *mapFollower) connectPeers(m *placementv1.Map) {
-	f.member.transport.KeepPeers(func(id worker.NodeID) bool { return placement.NodeByID(m, uint64(id)) != nil })
+	f.transport.KeepPeers(func(id worker.NodeID) bool { return placement.NodeByID(m, uint64(id)) != nil })
 	var peers []relay.Node
 	members := f.peers.gossip.Members()
 	for _, p := range m.Nodes {
 		address := addressAmong(members, m.ClusterId, p)
-		if worker.NodeID(p.Id) != f.member.node {
+		if worker.NodeID(p.Id) != f.node {
 			peers = append(peers, relay.Node{
 				Node: paths.Node{ID: p.Id, Region: p.Region}, Address: address, MapAddress: p.Address,
 			})
 		}
-		err := f.member.transport.SetPeer(worker.NodeID(p.Id), address)
+		err := f.transport.SetPeer(worker.NodeID(p.Id), address)
 		if err != nil && f.proc.ctx.Err() == nil {
 			f.proc.log.Warn("failed to connect to peer", "peer", p.Name, "address", p.Address, "error", err)
 		}

@@ -20,10 +20,13 @@ import (
 
 // newManualCluster starts nodes that keep their addresses across restarts and run no placement driver, so
 // that a test can inject its own maps.
-func newManualCluster(t *testing.T, n int) *testCluster {
+func newManualCluster(t *testing.T, n int, changes ...func(int, *Config)) *testCluster {
 	var c *testCluster
 	c = newTestClusterOf(t, n, func(i int, cfg *Config) {
 		cfg.driverHook = func(env *driver.Env) { env.Term = func() uint64 { return 0 } }
+		for _, change := range changes {
+			change(i, cfg)
+		}
 		if c != nil && c.nodes[i] != nil {
 			cfg.Listen, cfg.Gossip.Listen = c.nodes[i].Address(), c.gossip[i]
 		} else {
@@ -66,10 +69,10 @@ func (c *testCluster) setMembers(
 	c.t.Helper()
 	for _, n := range c.nodes {
 		q := &nodev1.SetMembersRequest{ClusterId: m.ClusterId, Shard: shard}
-		r, err := peerService{n: n}.SetMembers(c.t.Context(), q)
+		r, err := n.peerService.SetMembers(c.t.Context(), q)
 		if err == nil {
 			q.Members, q.Configuration = members, r.Configuration
-			r, err = peerService{n: n}.SetMembers(c.t.Context(), q)
+			r, err = n.peerService.SetMembers(c.t.Context(), q)
 		}
 		if err == nil {
 			return r
@@ -90,7 +93,7 @@ func without(rs []*placementv1.Replica, id uint64) []*placementv1.Replica {
 
 // hosted returns the role of a shard's replica on a node, empty if there is none.
 func hosted(n *Node, shard uint32) string {
-	for _, r := range n.status().Replicas {
+	for _, r := range n.reporter.status().Replicas {
 		if r.Shard == shard {
 			return r.Role
 		}
@@ -143,7 +146,7 @@ func TestMoveToAnotherNode(t *testing.T) {
 				Id: old.Id, Node: old.Node, Learner: true,
 			}))
 			if strings.Contains(r.RejectReason, "transfer the leadership first") {
-				_, _ = placementService{n: c.nodes[0]}.TransferLeader(t.Context(),
+				_, _ = c.nodes[0].placement.TransferLeader(t.Context(),
 					&placementv1.TransferLeaderRequest{Shard: shard, ToNode: remaining[0].Node})
 			}
 			return r.Converged && !r.Joint
@@ -226,7 +229,7 @@ func TestCrashAfterPersistingMap(t *testing.T) {
 	if hosted(c.nodes[i], 1) != "" {
 		t.Fatal("a destroyed replica came back")
 	}
-	_, err := peerService{n: c.nodes[i]}.SetMembers(t.Context(),
+	_, err := c.nodes[i].peerService.SetMembers(t.Context(),
 		&nodev1.SetMembersRequest{ClusterId: "other", Shard: 1})
 	if status.Code(err) != codes.PermissionDenied {
 		t.Errorf("wrong cluster ID: got %v, want PERMISSION_DENIED", err)
@@ -239,16 +242,16 @@ func TestAbandonedInit(t *testing.T) {
 	c := newManualCluster(t, 4)
 	first := logstore.HardState{Term: lifecycle.InitialTerm, Commit: lifecycle.InitialIndex}
 	for _, n := range c.nodes {
-		count := n.storage.startupWrites.submit(2)
+		var writes []logstore.Append
 		for shard := range shardID(2) {
-			n.storage.log.Submit([]logstore.Append{{Shard: shard + 1, Replica: 99, HardState: &first, ResetLog: true,
+			writes = append(writes, logstore.Append{Shard: shard + 1, Replica: 99, HardState: &first, ResetLog: true,
 				NeedSync: true,
 				Base: &logstore.Base{
 					Index: lifecycle.InitialIndex, Term: lifecycle.InitialTerm, Snapshot: "gone.snap",
 					ConfState: &raftpb.ConfState{Voters: []uint64{99}},
-				}}})
+				}})
 		}
-		if err := n.storage.startupWrites.wait(t.Context(), count); err != nil {
+		if err := n.storage.Append(writes, true); err != nil {
 			t.Fatal(err)
 		}
 	}

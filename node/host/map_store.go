@@ -22,10 +22,15 @@ type mapStore struct {
 	saved  *placementv1.Map // the last map that this process has written
 }
 
+// newMapStore returns a store without a current map.
+func newMapStore(dir *storage) *mapStore {
+	return &mapStore{storage: dir, changed: make(chan struct{})}
+}
+
 // get returns the current map, or nil until the node belongs to a cluster.
 func (s *mapStore) get() *placementv1.Map { return s.current.Load() }
 
-// set adopts m if it is newer than the current map. mapFollower persists it later.
+// set adopts m if it is newer than the current map. It does not write to the disk.
 func (s *mapStore) set(m *placementv1.Map) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -2,14 +2,19 @@ package host
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
 	"net"
-	"path/filepath"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/health"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/grpc/reflection"
 
 	"github.com/mortise-lock/mortise/internal/await"
 	"github.com/mortise-lock/mortise/internal/network/connlimit"
@@ -25,13 +30,7 @@ import (
 	"github.com/mortise-lock/mortise/node/logstore"
 	"github.com/mortise-lock/mortise/node/logstore/disk"
 	"github.com/mortise-lock/mortise/node/peerrpc"
-	"github.com/mortise-lock/mortise/node/snapshot"
 	"github.com/mortise-lock/mortise/node/worker"
-	"github.com/mortise-lock/mortise/placement/driver"
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/health"
-	healthpb "google.golang.org/grpc/health/grpc_health_v1"
-	"google.golang.org/grpc/reflection"
 )
 
 // Node is a running node. It creates, connects and stops the node's components. Its methods are safe for concurrent
@@ -47,16 +46,19 @@ type Node struct {
 	witness     *witness
 	leases      *leaseFile
 	boot        *bootstrapper
-	initializer *initializer
-	driver      *driver.Driver
+	peerService *peerService
+	placement   *placementService
+	reporter    *statusReporter
 	metrics     *metrics
-	memory      memoryWatch
-	losses      lossLog
-	history     clusterHistory
-	statusReads statusReads
-	stopState   stopState
-	beacons     beacons
+	stopWaiter  *stopState
 	refusals    refusals
+
+	memory      memoryWatch
+	beacons     beacons
+	fitness     atomic.Pointer[fitness]
+	performance atomic.Pointer[performance]
+	// lowOnMemory is the workers' input of the same name.
+	lowOnMemory atomic.Pointer[map[worker.NodeID]worker.MemoryShortage]
 
 	lis    net.Listener
 	server *grpc.Server
@@ -66,45 +68,57 @@ type Node struct {
 	fatalOnce sync.Once
 }
 
-// member has the components that exist only once the node belongs to a cluster. It is immutable.
-type member struct {
-	clusterID string
-	node      worker.NodeID
-	replicas  *lifecycle.Manager
-	workers   *workerPool
-	transport *transport.Transport
-	relay     *stepRelay
-	proposer  *mapProposer
-}
-
 // Open starts a node. It returns once the node is listening; its replicas may still be replaying their logs.
 func Open(cfg Config) (*Node, error) {
 	if cfg.Name == "" || cfg.DataDir == "" || cfg.Listen == "" || cfg.OnFatal == nil {
 		return nil, errors.New("host: Config needs Name, DataDir, Listen and OnFatal")
 	}
-	n := &Node{health: health.NewServer()}
-	n.health.SetServingStatus("", healthpb.HealthCheckResponse_NOT_SERVING)
-	proc := newProcess(cfg, n.fatal)
-	n.proc, n.storage.proc, n.beacons.n = proc, proc, n
-	n.maps = &mapStore{storage: &n.storage, changed: make(chan struct{})}
-	n.peers = &peerDirectory{proc: proc, storage: &n.storage, maps: n.maps, conns: newClusterPool(proc)}
-	n.witness = &witness{storage: &n.storage, maps: n.maps, rolledBack: func(err error) {
-		go n.fatal(n.quarantine(err)) // fatal waits for the transport, the caller
-	}}
-	n.leases = &leaseFile{proc: proc, witness: n.witness, wake: make(chan struct{}, 1)}
-	n.gateways = &nodeService{leases: n.leases, proc: proc, maps: n.maps, leaders: &n.leaders, member: n.member.Load,
-		callers: newCallerCounts(cfg.Region), streams: map[worker.StreamID]*stream{}}
-	n.identity = &identityChecker{proc: proc, storage: &n.storage, maps: n.maps, peers: n.peers}
-	n.boot = &bootstrapper{
-		proc: proc, storage: &n.storage, maps: n.maps, peers: n.peers, member: n.member.Load, start: n.start,
-	}
-	n.initializer = &initializer{proc: proc, storage: &n.storage, maps: n.maps, peers: n.peers, boot: n.boot}
-	n.driver, n.metrics = newDriver(n), newMetrics(n)
+	n := newNode(cfg)
 	if err := n.open(); err != nil {
 		_ = n.stop()
 		return nil, err
 	}
 	return n, nil
+}
+
+// newNode connects the components that exist with or without a cluster. It does no I/O.
+func newNode(cfg Config) *Node {
+	n := &Node{health: health.NewServer()}
+	n.health.SetServingStatus("", healthpb.HealthCheckResponse_NOT_SERVING)
+	proc, dir := newProcess(cfg, n.fatal), &n.storage
+	n.proc, dir.proc, n.beacons.n = proc, proc, n
+	n.fitness.Store(new(fitness))
+	n.performance.Store(new(performance))
+	n.maps = newMapStore(dir)
+	n.peers = &peerDirectory{proc: proc, storage: dir, maps: n.maps, conns: newClusterPool(proc)}
+	n.witness = newWitness(dir, n.maps, func(err error) {
+		go n.fatal(n.quarantine(err)) // fatal waits for the transport, the caller
+	})
+	n.leases = newLeaseFile(proc, n.witness)
+	n.gateways = newNodeService(proc, n.maps, &n.leaders, n.leases, n.member.Load)
+	n.identity = &identityChecker{proc: proc, storage: dir, maps: n.maps, peers: n.peers}
+	n.boot = &bootstrapper{
+		proc: proc, storage: dir, maps: n.maps, peers: n.peers,
+		start: n.start, started: func() bool { return n.member.Load() != nil },
+	}
+	n.stopWaiter = &stopState{proc: proc, maps: n.maps, onChange: n.updateHealth}
+	n.reporter = &statusReporter{
+		proc: proc, storage: dir, maps: n.maps, peers: n.peers, refusals: &n.refusals, leaders: &n.leaders,
+		gateways: n.gateways, stop: n.stopWaiter, member: n.member.Load, vitals: vitals{n},
+	}
+	n.metrics = newMetrics(n.reporter)
+	n.peerService = &peerService{
+		proc: proc, storage: dir, maps: n.maps, peers: n.peers, refusals: &n.refusals, witness: n.witness,
+		leases: n.leases, boot: n.boot, reporter: n.reporter, stop: n.stopWaiter, member: n.member.Load,
+	}
+	n.placement = &placementService{
+		proc: proc, maps: n.maps, peers: n.peers, leaders: &n.leaders, member: n.member.Load,
+		localStatus: n.reporter.status, stopping: n.stopWaiter.stopping,
+		initializer: &initializer{proc: proc, storage: dir, maps: n.maps, peers: n.peers, boot: n.boot},
+	}
+	n.placement.connectDriver(n.peerService)
+	n.peerService.admit, n.stopWaiter.sample = n.placement.Driver.Join, n.placement.sampleNodes
+	return n
 }
 
 func (n *Node) open() error {
@@ -121,14 +135,7 @@ func (n *Node) open() error {
 	if err := n.identity.checkStoredAddress(); err != nil {
 		return n.peers.refuse(err)
 	}
-	n.storage.snapshots, err = openSnapshots(n.proc, n.storage.log.FS())
-	if err != nil {
-		return err
-	}
-	if err := n.storage.log.Track(filepath.Join(n.proc.cfg.DataDir, snapshotDir), ".snap"); err != nil {
-		return err
-	}
-	states, err := n.storage.log.Load()
+	states, err := n.storage.load()
 	if err != nil {
 		return err
 	}
@@ -143,7 +150,7 @@ func (n *Node) open() error {
 	n.proc.address = cmp.Or(n.proc.cfg.Advertise, n.lis.Addr().String())
 	// Register the metrics only now. While another process has the directory locked, callers retry Open with the same
 	// registry, and a second registration would panic.
-	n.metrics.register()
+	n.metrics.register(n.placement.Driver.Leads)
 	self := gossip.Member{
 		Name: n.proc.cfg.Name, Region: n.proc.cfg.Region, Zone: n.proc.cfg.Zone,
 		Address: n.proc.address, GatewayAddress: n.proc.cfg.GatewayAddress, HTTPAddress: n.proc.cfg.HTTPAddress,
@@ -171,7 +178,7 @@ func (n *Node) open() error {
 	}
 	n.serve()
 	if known {
-		if err := n.catchUpMap(); err != nil {
+		if err := n.identity.catchUpMap(); err != nil {
 			return n.peers.refuse(err)
 		}
 		if err := n.start(id, states); err != nil {
@@ -188,8 +195,7 @@ func (n *Node) open() error {
 	if n.storage.setAside.Load() != nil {
 		n.proc.every(sampleInterval, n.storage.refreshSetAside)
 	}
-	monitor := newHealthMonitor(n)
-	n.proc.every(healthInterval, monitor.evaluate)
+	n.placement.monitorHealth()
 	return nil
 }
 
@@ -199,30 +205,14 @@ func (n *Node) serve() {
 		grpc.ChainUnaryInterceptor(n.peers.forwardToMetaLeader))
 	healthpb.RegisterHealthServer(n.server, relay.ProbeServer{HealthServer: n.health})
 	nodev1.RegisterNodeServiceServer(n.server, n.gateways)
-	nodev1.RegisterPeerServiceServer(n.server, peerService{n: n})
-	placementv1.RegisterPlacementServiceServer(n.server, placementService{n.driver, n})
+	nodev1.RegisterPeerServiceServer(n.server, peerServer{n.peerService, n})
+	placementv1.RegisterPlacementServiceServer(n.server, n.placement)
 	reflection.Register(n.server)
 	n.proc.work.Go(func() {
 		if err := n.server.Serve(n.lis); err != nil && n.proc.ctx.Err() == nil {
 			n.fatal(fmt.Errorf("the internal listener failed: %w", err))
 		}
 	})
-}
-
-// catchUpMap persists the cluster's newest map before any replica runs. See lifecycle.CatchUpTimeout.
-func (n *Node) catchUpMap() error {
-	m, err := n.maps.load()
-	if err != nil {
-		return err
-	}
-	if newest := n.peers.newestMap(m); newest != m {
-		n.proc.log.Info("fetched a newer placement map", "stored", m.Generation, "newest", newest.Generation)
-		if err := n.maps.save(newest); err != nil {
-			return err
-		}
-		return n.identity.checkStoredAddress() // the newer map may list this node elsewhere
-	}
-	return nil
 }
 
 // start runs the node as a cluster member. states are the replicas in its log store.
@@ -240,9 +230,9 @@ func (n *Node) start(id disk.Identity, states []logstore.ReplicaState) error {
 	if err := n.leases.load(); err != nil {
 		return err
 	}
-	if err := cmp.Or(n.leases.checkRollback(id), n.witness.checkPeers(id, m, n.peers)); err != nil {
+	if err := cmp.Or(n.leases.checkRollback(id), n.witness.checkPeers(id, m, n.peers.conn)); err != nil {
 		err = n.quarantine(err)
-		n.reportExit(m, err)
+		n.peers.reportExit(m, err)
 		return err
 	}
 	proc, cfg := n.proc, &n.proc.cfg
@@ -269,7 +259,9 @@ func (n *Node) start(id disk.Identity, states []logstore.ReplicaState) error {
 		proc: proc, maps: n.maps, peers: n.peers, leaders: &n.leaders, workers: mb.workers, node: mb.node,
 		router: peerrpc.NewStepRouter(mb.node),
 	}
-	mb.proposer = &mapProposer{log: proc.log, maps: n.maps, peers: n.peers, leaders: &n.leaders, workers: mb.workers}
+	mb.proposer = &mapProposer{
+		log: proc.log, maps: n.maps, peers: n.peers, leaders: &n.leaders, workers: mb.workers,
+	}
 	mb.transport = transport.New(transport.Config{
 		ClusterID: id.ClusterID, Node: mb.node, TLS: cfg.ClientTLS, Logger: proc.log, Files: n.storage.snapshots,
 		Deliver: mb.workers.deliver, Install: n.installSnapshot, Witness: n.witness, Relays: n.peers.conns,
@@ -287,7 +279,7 @@ func (n *Node) start(id disk.Identity, states []logstore.ReplicaState) error {
 	n.member.Store(mb)
 	n.maps.set(m)
 	n.watchFitness()
-	mb.workers.start(n.dispatch, n.metrics.stepSeconds)
+	mb.workers.start(stepHooks{prepare: n.prepare, dispatch: n.dispatch, seconds: n.metrics.stepSeconds})
 	mb.workers.repeatHeartbeats(n.send)
 	n.peers.gossip.SetSelf(func(g *gossip.Member) {
 		g.ClusterID, g.Node, g.MapGeneration, g.Nonce = id.ClusterID, id.NodeID, m.Generation, 0
@@ -295,11 +287,11 @@ func (n *Node) start(id disk.Identity, states []logstore.ReplicaState) error {
 	n.proc.log.Info("node started", "cluster", id.ClusterID, "node_id", id.NodeID, "name", n.proc.cfg.Name,
 		"replicas", len(replicas), "address", n.proc.address)
 	follower := &mapFollower{
-		proc: proc, maps: n.maps, peers: n.peers, identity: n.identity, member: mb, onChange: n.updateHealth,
-		beacons: &n.beacons,
+		proc: proc, maps: n.maps, peers: n.peers, identity: n.identity, node: mb.node, replicas: mb.replicas,
+		workers: mb.workers, transport: mb.transport, announced: n.beacons.mapGeneration, onChange: n.updateHealth,
 	}
 	reporter := &addressReporter{
-		proc: proc, maps: n.maps, peers: n.peers, identity: n.identity, member: mb,
+		proc: proc, maps: n.maps, peers: n.peers, identity: n.identity, proposer: mb.proposer,
 	}
 	proc.work.Go(follower.run)
 	proc.work.Go(func() { n.peers.conns.Run(proc.ctx) })
@@ -308,24 +300,8 @@ func (n *Node) start(id disk.Identity, states []logstore.ReplicaState) error {
 	proc.every(exchange.IdleFrameInterval, n.gateways.sendIdleFrames)
 	proc.work.Go(func() { n.leases.run(n.maps, mb.workers) })
 	proc.every(witnessInterval, func() { _ = n.witness.save() }) // the log store reports its own failure
-	proc.work.Go(func() { n.driver.Run(proc.ctx, id.NodeID) })
+	proc.work.Go(func() { n.placement.Driver.Run(proc.ctx, id.NodeID) })
 	return nil
-}
-
-// explainLoadError adds the remedy to an error from lifecycle.Manager.Load.
-func explainLoadError(err error, dir string, id disk.Identity) error {
-	if errors.Is(err, snapshot.ErrDamaged) {
-		err = fmt.Errorf("%w: %w", logstore.ErrCorrupt, err)
-	}
-	switch {
-	case errors.Is(err, lifecycle.ErrRemoved):
-		return fmt.Errorf("data directory %s belongs to node %d of cluster %s, but %w: "+
-			"start with an empty directory to join as a new node", dir, id.NodeID, id.ClusterID, err)
-	case errors.Is(err, logstore.ErrCorrupt):
-		return fmt.Errorf("%w: do not reuse data directory %s; move it away and join as a new node, and keep it "+
-			"until the cluster is healthy", err, dir)
-	}
-	return err
 }
 
 // Address returns the advertised address of the internal listener.
@@ -337,18 +313,11 @@ func (n *Node) ID() uint64 { return n.proc.self().Node }
 // Conns returns the node's connections to the other nodes. The node probes their links, and closes them when it stops.
 func (n *Node) Conns() *relay.Pool { return n.peers.conns }
 
-// clusterID returns "" until the node belongs to a cluster.
-func (n *Node) clusterID() string {
-	if mb := n.member.Load(); mb != nil {
-		return mb.clusterID
-	}
-	return ""
+// Exchange opens a NodeService.Exchange stream for a gateway in this process, without a socket. The stream ends with
+// ctx, or when the node stops or fails.
+func (n *Node) Exchange(ctx context.Context) rpc.Stream[nodev1.ExchangeResponse, nodev1.ExchangeRequest] {
+	return rpc.Pipe(ctx, n.gateways.serve)
 }
 
-// loops returns nil until the node belongs to a cluster.
-func (n *Node) loops() []*loop {
-	if mb := n.member.Load(); mb != nil {
-		return mb.workers.loops
-	}
-	return nil
-}
+// clusterID returns "" until the node belongs to a cluster.
+func (n *Node) clusterID() string { return n.member.Load().cluster() }

@@ -129,7 +129,7 @@ func (c *testCluster) eventually(desc string, ok func() bool) {
 func (c *testCluster) init(shards uint32) *placementv1.Map {
 	c.t.Helper()
 	c.eventually("all nodes joined", func() bool { return len(c.nodes[0].peers.gossip.Members()) == len(c.nodes) })
-	r, err := placementService{n: c.nodes[0]}.Init(c.t.Context(), &placementv1.InitRequest{
+	r, err := c.nodes[0].placement.Init(c.t.Context(), &placementv1.InitRequest{
 		Nodes: new(uint32(len(c.nodes))), Shards: &shards,
 	})
 	if err != nil {
@@ -312,7 +312,7 @@ func TestClusterServesAndSurvivesRestarts(t *testing.T) {
 		}
 		return true
 	})
-	if _, err := (placementService{n: c.nodes[0]}).Init(t.Context(),
+	if _, err := c.nodes[0].placement.Init(t.Context(),
 		&placementv1.InitRequest{}); status.Code(err) != codes.AlreadyExists {
 		t.Fatalf("a second init: %v", err)
 	}
@@ -324,7 +324,7 @@ func checkStateHashes(t *testing.T, c *testCluster, shards int) {
 	t.Helper()
 	for id := range uint32(shards) {
 		c.eventually("the hashes of all replicas", func() bool {
-			r, _ := placementService{n: c.nodes[0]}.VerifyShard(t.Context(), &placementv1.VerifyShardRequest{Shard: id})
+			r, _ := c.nodes[0].placement.VerifyShard(t.Context(), &placementv1.VerifyShardRequest{Shard: id})
 			hashed := slices.DeleteFunc(r.GetReplicas(), func(h *placementv1.ReplicaHash) bool { return h.Hash == nil })
 			for _, h := range hashed {
 				if *h.Hash != *hashed[0].Hash {
@@ -371,7 +371,7 @@ func TestTransferLeaderIsForwarded(t *testing.T) {
 	to := from%3 + 1
 	for _, n := range c.nodes { // the leader, the target, a bystander
 		c.eventually("the transfer", func() bool {
-			r, err := placementService{n: n}.TransferLeader(t.Context(),
+			r, err := n.placement.TransferLeader(t.Context(),
 				&placementv1.TransferLeaderRequest{Shard: 1, ToNode: to})
 			if status.Code(err) == codes.Unavailable || status.Code(err) == codes.FailedPrecondition {
 				return false
@@ -383,12 +383,12 @@ func TestTransferLeaderIsForwarded(t *testing.T) {
 		})
 		to = to%3 + 1
 	}
-	_, err := placementService{n: c.nodes[0]}.TransferLeader(t.Context(),
+	_, err := c.nodes[0].placement.TransferLeader(t.Context(),
 		&placementv1.TransferLeaderRequest{Shard: 9, ToNode: 1})
 	if status.Code(err) != codes.NotFound || !strings.Contains(err.Error(), "no shard 9") {
 		t.Error(err)
 	}
-	_, err = placementService{n: c.nodes[0]}.TransferLeader(t.Context(),
+	_, err = c.nodes[0].placement.TransferLeader(t.Context(),
 		&placementv1.TransferLeaderRequest{Shard: 1, ToNode: 9})
 	if status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), "to_node") {
 		t.Error(err)
@@ -426,7 +426,7 @@ func TestInvalidStarts(t *testing.T) {
 
 func TestInitNeedsItsNodes(t *testing.T) {
 	c := newTestCluster(t, 1)
-	_, err := placementService{n: c.nodes[0]}.Init(t.Context(), &placementv1.InitRequest{})
+	_, err := c.nodes[0].placement.Init(t.Context(), &placementv1.InitRequest{})
 	if status.Code(err) != codes.FailedPrecondition ||
 		!strings.Contains(err.Error(), "joined so far: 1 (n1), needed: 3") {
 		t.Fatal(err)

@@ -3,7 +3,6 @@ package host
 import (
 	"cmp"
 	"context"
-	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -18,10 +17,8 @@ import (
 	"github.com/mortise-lock/mortise/internal/network/rpc"
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
-	"github.com/mortise-lock/mortise/internal/tenancy/share"
 	"github.com/mortise-lock/mortise/node/exchange"
 	"github.com/mortise-lock/mortise/node/worker"
-	"github.com/mortise-lock/mortise/placement"
 )
 
 // nodeService implements NodeService: it owns the streams of the connected gateways. Lock order: mu, stream.mu,
@@ -42,6 +39,16 @@ type nodeService struct {
 	mu      sync.RWMutex
 	lastID  worker.StreamID
 	streams map[worker.StreamID]*stream
+}
+
+// newNodeService returns a service that rejects calls while current returns nil.
+func newNodeService(
+	proc *process, maps *mapStore, leaders *leaderTable, leases *leaseFile, current func() *member,
+) *nodeService {
+	return &nodeService{
+		proc: proc, maps: maps, leaders: leaders, leases: leases, member: current,
+		callers: newCallerCounts(proc.cfg.Region), streams: map[worker.StreamID]*stream{},
+	}
 }
 
 // stream is one gateway's Exchange call.
@@ -66,12 +73,6 @@ type gatewayStream = rpc.Stream[nodev1.ExchangeRequest, nodev1.ExchangeResponse]
 // Exchange implements NodeService.
 func (ns *nodeService) Exchange(g nodev1.NodeService_ExchangeServer) error { return ns.serve(g) }
 
-// Exchange opens a NodeService.Exchange stream for a gateway in this process, without a socket. The stream ends with
-// ctx, or when the node stops or fails.
-func (n *Node) Exchange(ctx context.Context) rpc.Stream[nodev1.ExchangeResponse, nodev1.ExchangeRequest] {
-	return rpc.Pipe(ctx, n.gateways.serve)
-}
-
 // disconnect ends all streams of a node that has failed.
 func (ns *nodeService) disconnect() {
 	ns.mu.RLock()
@@ -81,6 +82,7 @@ func (ns *nodeService) disconnect() {
 	}
 }
 
+// serve runs a stream until it ends, or until the node stops or fails.
 func (ns *nodeService) serve(g gatewayStream) error {
 	mb := ns.member()
 	if ns.proc.draining.Load() {
@@ -120,35 +122,6 @@ func (ns *nodeService) removeStream(s *stream, workers *workerPool) {
 	delete(ns.streams, s.id)
 	ns.mu.Unlock()
 	workers.postAll(func(in *worker.Input) { in.StreamsClosed = append(in.StreamsClosed, s.id) })
-}
-
-func (ns *nodeService) streamCount() int {
-	ns.mu.RLock()
-	defer ns.mu.RUnlock()
-	return len(ns.streams)
-}
-
-// outdatedGateways returns the connected gateways that do not support this build's newest cluster version.
-func (ns *nodeService) outdatedGateways() (outdated []*placementv1.GatewayVersion) {
-	ns.mu.RLock()
-	defer ns.mu.RUnlock()
-	for _, s := range ns.streams {
-		if v := s.version.Load(); v != nil && v.MaxClusterVersion < placement.MaxClusterVersion {
-			outdated = append(outdated, v)
-		}
-	}
-	return outdated
-}
-
-func (ns *nodeService) sampleOutboxes() (samples []share.Sample) {
-	ns.mu.RLock()
-	defer ns.mu.RUnlock()
-	for _, s := range ns.streams {
-		s.mu.Lock()
-		samples = append(samples, s.outbox.Sample())
-		s.mu.Unlock()
-	}
-	return samples
 }
 
 // deliver queues replies on their streams. It takes a stream's lock once per run of consecutive replies.
@@ -304,23 +277,4 @@ func (ns *nodeService) recordCallers(s *stream, f *nodev1.ExchangeRequest) {
 	if len(f.Callers) > 0 {
 		ns.callers.add(ns.proc.uptime(), s.region, f.Callers) // only this goroutine writes s.region
 	}
-}
-
-// regionRTTs returns, for each region, the minimum RTT to its connected gateways.
-func (ns *nodeService) regionRTTs() (list []*nodev1.RegionRTT) {
-	ns.mu.RLock()
-	defer ns.mu.RUnlock()
-	rtts := make(map[string]time.Duration)
-	for _, s := range ns.streams {
-		s.mu.Lock()
-		region, rtt := s.region, s.rtt
-		s.mu.Unlock()
-		if known := rtts[region]; region != "" && rtt > 0 && (known == 0 || rtt < known) {
-			rtts[region] = rtt
-		}
-	}
-	for _, region := range slices.Sorted(maps.Keys(rtts)) {
-		list = append(list, &nodev1.RegionRTT{Region: region, RttUs: uint64(rtts[region].Microseconds())})
-	}
-	return list
 }

@@ -2,9 +2,7 @@ package host
 
 import (
 	"context"
-	"errors"
 	"testing"
-	"time"
 
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/node/exchange"
@@ -34,27 +32,6 @@ func (p *pingStream) Send(f *nodev1.ExchangeResponse) error {
 		return context.Canceled
 	}
 	return nil
-}
-
-// Stopping the gRPC server does not affect the stream of the node's own gateway.
-func TestFatalErrorEndsLocalStreams(t *testing.T) {
-	c := newTestCluster(t, 1)
-	c.init(1)
-	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
-	defer cancel()
-	s := c.nodes[0].Exchange(ctx)
-	f, err := s.Recv()
-	if len(f.GetLeaders()) == 0 {
-		t.Fatalf("first frame: %v, %v; want leader hints", f, err)
-	}
-	c.nodes[0].fatal(errors.New("test"))
-	<-c.fatal
-	for err == nil {
-		_, err = s.Recv()
-	}
-	if _, next := c.nodes[0].Exchange(ctx).Recv(); !errors.Is(err, errStopping) || !errors.Is(next, errStopping) {
-		t.Errorf("the open stream ended with %v and a new one with %v; want %v", err, next, errStopping)
-	}
 }
 
 func TestPongPrecedesQueuedReplies(t *testing.T) {

@@ -53,7 +53,7 @@ func (b *beacons) send() {
 	n := b.n
 	mb, addresses, links := n.member.Load(), b.updatePeers(), b.links()
 	b.seq++
-	perf := n.proc.performance.Load()
+	perf := n.performance.Load()
 	beacon := &placementv1.Beacon{
 		ClusterId: mb.clusterID, Node: uint64(mb.node), Seq: b.seq, GossipAddress: n.peers.gossip.Addr(),
 		Slowness: perf.slowness, DelayUs: uint64(perf.reading.High.Microseconds()), Cores: perf.cores,

@@ -27,7 +27,7 @@ func TestClockSkewIsDiagnosed(t *testing.T) {
 		offset.Store(int64(d))
 		for _, n := range c.nodes[1:] {
 			c.eventually("one finding about the skewed clock", func() bool {
-				st, err := placementService{n: n}.ClusterStatus(t.Context(), nil)
+				st, err := n.placement.ClusterStatus(t.Context(), nil)
 				if err != nil {
 					return false
 				}

@@ -10,8 +10,6 @@ import (
 	"time"
 	"unicode"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/mortise-lock/mortise/internal/network/relay"
@@ -25,6 +23,9 @@ const (
 	// exitRetention exceeds the five minutes for which Kubernetes delays the restart of a server that has exited.
 	exitRetention = 6 * time.Minute
 	maxRefusals   = 32
+	// reportExitTimeout bounds how long a failing node spends telling its peers why, in at most maxExitReason bytes.
+	reportExitTimeout = time.Second
+	maxExitReason     = 2 << 10
 )
 
 // refusals remembers the servers that have recently failed to join. Only diagnosis uses it. It is safe for concurrent
@@ -108,20 +109,6 @@ func (r *refusals) list() (all []*placementv1.Refusal) {
 	return all
 }
 
-// ReportRefusal implements PeerService.
-func (s peerService) ReportRefusal(
-	_ context.Context, q *nodev1.ReportRefusalRequest,
-) (*nodev1.ReportRefusalResponse, error) {
-	if c := s.n.condition(); c.NoCluster != "" || c.Removed { // diagnosis asks only members
-		return nil, errNoCluster
-	}
-	if q.Refusal.GetName() == "" {
-		return nil, status.Error(codes.InvalidArgument, "refusal.name must be set")
-	}
-	s.n.refusals.record(q.Refusal)
-	return &nodev1.ReportRefusalResponse{}, nil
-}
-
 // reportRefusal tells a member why this node cannot join, and whether it exits for that reason.
 func (d *peerDirectory) reportRefusal(reason string, exits bool) {
 	cfg := &d.proc.cfg
@@ -149,4 +136,23 @@ func (d *peerDirectory) reportRefusal(reason string, exits bool) {
 func (d *peerDirectory) refuse(err error) error {
 	d.reportRefusal(err.Error(), true)
 	return err
+}
+
+// reportExit tells the other nodes of m why this one exits, so that diagnosis can name the cause.
+func (d *peerDirectory) reportExit(m *placementv1.Map, cause error) {
+	conns := newPool(d.proc)
+	defer conns.Close()
+	ctx, cancel := context.WithTimeout(context.Background(), reportExitTimeout)
+	defer cancel()
+	text := cause.Error()
+	id, _ := d.storage.log.Identity()
+	q := &nodev1.ReportExitRequest{ClusterId: id.ClusterID, Node: id.NodeID, RunId: d.proc.id,
+		Reason: strings.ToValidUTF8(text[:min(len(text), maxExitReason)], "?")}
+	var wg sync.WaitGroup
+	for _, p := range m.GetNodes() {
+		if p.Id != q.Node {
+			wg.Go(func() { _, _ = nodev1.NewPeerServiceClient(conns.Conn(d.addressOf(p))).ReportExit(ctx, q) })
+		}
+	}
+	wg.Wait()
 }

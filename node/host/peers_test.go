@@ -1,7 +1,6 @@
 package host
 
 import (
-	"context"
 	"fmt"
 	"net"
 	"path/filepath"
@@ -12,13 +11,14 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials/insecure"
+
 	"github.com/mortise-lock/mortise/internal/network/clusterkey"
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/node/worker"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials/insecure"
 )
 
 // faultProxy is a TCP proxy in front of one node.
@@ -209,7 +209,7 @@ func TestSnapshotInterrupted(t *testing.T) {
 				next = fill(t, cl.nodes[leader], 1, names, next, g.header(1))
 			}
 			cl.eventually("the log is compacted beyond the stopped replica", func() bool {
-				for _, r := range cl.nodes[leader].status().Replicas {
+				for _, r := range cl.nodes[leader].reporter.status().Replicas {
 					if r.Shard == 1 && r.FirstIndex > 40 {
 						return true
 					}
@@ -309,38 +309,4 @@ func TestGossipPartition(t *testing.T) {
 	cl.start(lead)
 	cl.ready()
 	checkStateHashes(t, cl, len(m.Shards))
-}
-
-type busyPeer struct {
-	nodev1.UnimplementedPeerServiceServer
-}
-
-func (busyPeer) Load(context.Context, *nodev1.LoadRequest) (*nodev1.LoadResponse, error) {
-	r := &nodev1.LoadResponse{Node: 2}
-	for id := range uint32(1000) {
-		s := &nodev1.ShardLoadReport{Shard: id}
-		for range 32 {
-			s.HotNames = append(s.HotNames, &nodev1.HotName{Name: strings.Repeat("n", 200), Count: 1})
-		}
-		r.LedShards = append(r.LedShards, s)
-	}
-	return r, nil
-}
-
-// A load report above gRPC's default message size limit is accepted.
-func TestLargeReport(t *testing.T) {
-	lis, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	srv := grpc.NewServer()
-	defer srv.Stop()
-	nodev1.RegisterPeerServiceServer(srv, busyPeer{})
-	go func() { _ = srv.Serve(lis) }()
-	conns := newPool(new(process))
-	defer conns.Close()
-	r, err := nodev1.NewPeerServiceClient(conns.Conn(lis.Addr().String())).Load(t.Context(), &nodev1.LoadRequest{})
-	if err != nil || len(r.LedShards) != 1000 {
-		t.Errorf("%d shards, %v", len(r.GetLedShards()), err)
-	}
 }

@@ -1,37 +1,42 @@
 package host
 
 import (
-	"cmp"
 	"context"
-	"time"
+	"sync"
 
-	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
-	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
-	"github.com/mortise-lock/mortise/node/internal/transport"
-	"github.com/mortise-lock/mortise/node/peerrpc"
-	"github.com/mortise-lock/mortise/node/worker"
-	"github.com/mortise-lock/mortise/placement"
-	"github.com/mortise-lock/mortise/proto/reason"
-	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/node/internal/transport"
+	"github.com/mortise-lock/mortise/placement"
 )
 
-var (
-	errNoCluster = reason.Error(codes.Unavailable, reason.NotInitialized, "this node belongs to no cluster yet")
-	errStopping  = status.Error(codes.Unavailable, "this node is stopping")
-)
-
-// peerService implements PeerService, the calls between nodes.
+// peerService implements PeerService, the calls between nodes. Its exported fields must be set before it serves.
 type peerService struct {
 	nodev1.UnimplementedPeerServiceServer
-	n *Node
+	proc     *process
+	storage  *storage
+	maps     *mapStore
+	peers    *peerDirectory
+	refusals *refusals
+	witness  *witness
+	leases   *leaseFile
+	boot     *bootstrapper
+	reporter *statusReporter
+	stop     *stopState
+	member   func() *member
+	// admit adds a node to the cluster, on the meta shard's leader.
+	admit func(context.Context, *nodev1.JoinRequest) (*nodev1.JoinResponse, error)
+
+	// hashing limits the hashing of states to one core.
+	hashing sync.Mutex
 }
 
 // authorize returns the node's member state, or PERMISSION_DENIED if it belongs to another cluster than the caller.
-func (s peerService) authorize(clusterID string) (*member, error) {
-	mb := s.n.member.Load()
+func (s *peerService) authorize(clusterID string) (*member, error) {
+	mb := s.member()
 	switch {
 	case mb == nil:
 		return nil, errNoCluster
@@ -46,64 +51,62 @@ func otherClusterError(own, caller string) error {
 }
 
 // Raft implements PeerService.
-func (s peerService) Raft(g grpc.BidiStreamingServer[nodev1.RaftRequest, nodev1.RaftResponse]) error {
-	if mb := s.n.member.Load(); mb != nil {
+func (s *peerService) Raft(g grpc.BidiStreamingServer[nodev1.RaftRequest, nodev1.RaftResponse]) error {
+	if mb := s.member(); mb != nil {
 		return mb.transport.ServeRaft(g)
 	}
-	if id := s.n.proc.identity.Load(); id != nil {
-		return transport.ServeLastSeen(g, id.ClusterID, id.NodeID, s.n.witness)
+	if id := s.proc.identity.Load(); id != nil {
+		return transport.ServeLastSeen(g, id.ClusterID, id.NodeID, s.witness)
 	}
 	return errNoCluster
 }
 
 // Snapshot implements PeerService.
-func (s peerService) Snapshot(g grpc.ClientStreamingServer[nodev1.SnapshotRequest, nodev1.SnapshotResponse]) error {
-	if s.n.member.Load() == nil {
+func (s *peerService) Snapshot(g grpc.ClientStreamingServer[nodev1.SnapshotRequest, nodev1.SnapshotResponse]) error {
+	if s.member() == nil {
 		return errNoCluster
 	}
-	return s.n.member.Load().transport.ServeSnapshot(g)
+	return s.member().transport.ServeSnapshot(g)
 }
 
 // Bootstrap implements PeerService.
-func (s peerService) Bootstrap(ctx context.Context, q *nodev1.BootstrapRequest) (*nodev1.BootstrapResponse, error) {
-	return &nodev1.BootstrapResponse{}, s.n.boot.bootstrap(q)
+func (s *peerService) Bootstrap(ctx context.Context, q *nodev1.BootstrapRequest) (*nodev1.BootstrapResponse, error) {
+	return &nodev1.BootstrapResponse{}, s.boot.bootstrap(q)
 }
 
 // Join implements PeerService.
-func (s peerService) Join(ctx context.Context, q *nodev1.JoinRequest) (*nodev1.JoinResponse, error) {
+func (s *peerService) Join(ctx context.Context, q *nodev1.JoinRequest) (*nodev1.JoinResponse, error) {
 	if _, err := s.authorize(q.ClusterId); err != nil {
 		return nil, err
 	}
 	if q.Node == nil {
 		return nil, status.Error(codes.InvalidArgument, "node must be set")
 	}
-	if !s.n.proc.cfg.ClusterKeys.Keys().Compatible(q.KeyCheck) {
+	if !s.proc.cfg.ClusterKeys.Keys().Compatible(q.KeyCheck) {
 		return nil, status.Errorf(codes.PermissionDenied, "the cluster_key of node %s differs from the cluster's",
 			q.Node.Name)
 	}
-	return s.n.driver.Join(ctx, q)
+	return s.admit(ctx, q)
 }
 
 // Identify implements PeerService.
-func (s peerService) Identify(context.Context, *nodev1.IdentifyRequest) (*nodev1.IdentifyResponse, error) {
-	id, _ := s.n.storage.log.Identity()
+func (s *peerService) Identify(context.Context, *nodev1.IdentifyRequest) (*nodev1.IdentifyResponse, error) {
+	id, _ := s.storage.log.Identity()
 	return &nodev1.IdentifyResponse{
-		ClusterId: id.ClusterID, Node: id.NodeID, Process: s.n.proc.id, UptimeMs: s.n.proc.uptimeMS(),
-		GossipAddress: s.n.peers.gossip.Addr()}, nil
+		ClusterId: id.ClusterID, Node: id.NodeID, Process: s.proc.id, UptimeMs: s.proc.uptimeMS(),
+		GossipAddress: s.peers.gossip.Addr()}, nil
 }
 
 // Status implements PeerService.
-func (s peerService) Status(_ context.Context, q *nodev1.StatusRequest) (*nodev1.StatusResponse, error) {
-	if placement.NodeByID(s.n.maps.get(), q.GetStoppingNode()) != nil {
-		s.n.stopState.seenStopping.Store(q.StoppingNode, time.Now())
-	}
+func (s *peerService) Status(_ context.Context, q *nodev1.StatusRequest) (*nodev1.StatusResponse, error) {
+	s.stop.sawStopping(q.GetStoppingNode())
 	return &nodev1.StatusResponse{
-		ClusterId: s.n.clusterID(), Status: s.n.status(), KeyCheck: s.n.proc.cfg.ClusterKeys.Keys().Check(),
+		ClusterId: s.member().cluster(), Status: s.reporter.status(), KeyCheck: s.proc.cfg.ClusterKeys.Keys().Check(),
 	}, nil
 }
 
 // UpdateNode implements PeerService.
-func (s peerService) UpdateNode(ctx context.Context, q *nodev1.UpdateNodeRequest) (*nodev1.UpdateNodeResponse, error) {
+func (s *peerService) UpdateNode(ctx context.Context, q *nodev1.UpdateNodeRequest) (*nodev1.UpdateNodeResponse, error) {
 	mb, err := s.authorize(q.ClusterId)
 	if err != nil {
 		return nil, err
@@ -112,91 +115,47 @@ func (s peerService) UpdateNode(ctx context.Context, q *nodev1.UpdateNodeRequest
 }
 
 // Load implements PeerService.
-func (s peerService) Load(_ context.Context, q *nodev1.LoadRequest) (*nodev1.LoadResponse, error) {
+func (s *peerService) Load(_ context.Context, q *nodev1.LoadRequest) (*nodev1.LoadResponse, error) {
 	if _, err := s.authorize(q.ClusterId); err != nil {
 		return nil, err
 	}
-	return s.n.loadReport(), nil
+	return s.reporter.loadReport(), nil
 }
 
-// callWorker passes c to the local replica of its shard, for a node of the given cluster.
-func (s peerService) callWorker(ctx context.Context, clusterID string, c worker.Call) (worker.CallResult, error) {
-	mb, err := s.authorize(clusterID)
-	if err != nil {
-		return worker.CallResult{}, err
-	}
-	r, err := mb.workers.call(ctx, c)
-	return r, cmp.Or(err, peerrpc.Error(c.Shard, r))
-}
-
-// SetMembers implements PeerService.
-func (s peerService) SetMembers(ctx context.Context, q *nodev1.SetMembersRequest) (*nodev1.SetMembersResponse, error) {
-	r, err := s.callWorker(ctx, q.ClusterId, worker.Call{Shard: shard.ID(q.Shard), SetMembers: q})
-	return r.Members, err
-}
-
-// DriveMigration implements PeerService.
-func (s peerService) DriveMigration(
-	ctx context.Context, q *nodev1.DriveMigrationRequest,
-) (*nodev1.DriveMigrationResponse, error) {
-	m := cmp.Or(q.Migration, new(placementv1.Migration))
-	leading, _ := placement.LeadingShard(m)
-	r, err := s.callWorker(ctx, q.ClusterId, worker.Call{Shard: shard.ID(leading), DriveMigration: m})
-	return r.Migration, err
-}
-
-// MigrationStep implements PeerService.
-func (s peerService) MigrationStep(
-	ctx context.Context, q *nodev1.MigrationStepRequest,
-) (*nodev1.MigrationStepResponse, error) {
-	step, err := peerrpc.DecodeStep(q)
-	if err != nil {
-		return nil, err
-	}
-	r, err := s.callWorker(ctx, q.ClusterId, step)
-	if err != nil {
-		return nil, err
-	}
-	return peerrpc.EncodeStepResult(step.Shard, r)
-}
-
-// countBatchSize is the number of lock records that CountNames scans between two worker steps, in about a millisecond.
-const countBatchSize = 8192
-
-// CountNames implements PeerService.
-func (s peerService) CountNames(ctx context.Context, q *nodev1.CountNamesRequest) (*nodev1.CountNamesResponse, error) {
-	mb, err := s.authorize(q.ClusterId)
-	if err != nil {
-		return nil, err
-	}
-	id, names := shard.ID(q.Shard), placement.DecodeSelectors(q.Names)
-	for _, sel := range names {
-		if err := sel.Validate(); err != nil {
-			return nil, status.Errorf(codes.InvalidArgument, "names: %v", err)
+// ReportExit implements PeerService. A starting node serves it too, because it already gives the evidence for which a
+// peer exits.
+func (s *peerService) ReportExit(_ context.Context, q *nodev1.ReportExitRequest) (*nodev1.ReportExitResponse, error) {
+	m := s.maps.get()
+	if m == nil {
+		var err error
+		if m, err = s.maps.load(); err != nil {
+			return nil, errNoCluster
 		}
 	}
-	var tally *shard.Tally
-	var scanned *shard.Machine
-	for done := false; !done; {
-		if err := ctx.Err(); err != nil {
-			return nil, status.FromContextError(err).Err()
-		}
-		var st worker.Status
-		if !mb.workers.Inspect(id, func(w *worker.Worker) {
-			m := w.Machine(id)
-			if st, _ = w.Status(id); m == nil || !st.Ready {
-				return
-			}
-			if m != scanned { // the first batch, or a snapshot has replaced the state machine
-				scanned, tally = m, shard.NewTally(names)
-			}
-			done = m.ScanTally(tally, countBatchSize)
-		}) {
-			return nil, errStopping
-		}
-		if !st.Ready {
-			return nil, nodev1.NotLeader(&nodev1.LeaderHint{Shard: q.Shard, Term: st.Term, Node: uint64(st.Leader)})
-		}
+	if m.ClusterId != q.ClusterId {
+		return nil, otherClusterError(m.ClusterId, q.ClusterId)
 	}
-	return &nodev1.CountNamesResponse{Names: tally.Names, Holds: tally.Holds, Waits: tally.Waits}, nil
+	if len(q.Reason) <= maxExitReason && placement.NodeByID(m, q.Node) != nil {
+		s.witness.recordExit(q)
+	}
+	return &nodev1.ReportExitResponse{}, nil
+}
+
+// ReportRefusal implements PeerService.
+func (s *peerService) ReportRefusal(
+	_ context.Context, q *nodev1.ReportRefusalRequest,
+) (*nodev1.ReportRefusalResponse, error) {
+	if c := s.reporter.condition(); c.NoCluster != "" || c.Removed { // diagnosis asks only members
+		return nil, errNoCluster
+	}
+	if q.Refusal.GetName() == "" {
+		return nil, status.Error(codes.InvalidArgument, "refusal.name must be set")
+	}
+	s.refusals.record(q.Refusal)
+	return &nodev1.ReportRefusalResponse{}, nil
+}
+
+// Predecessor implements PeerService.
+func (s *peerService) Predecessor(context.Context, *nodev1.PredecessorRequest) (*nodev1.PredecessorResponse, error) {
+	return s.leases.predecessor(), nil
 }

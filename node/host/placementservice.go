@@ -34,29 +34,42 @@ const (
 )
 
 // placementService implements PlacementService. The placement driver serves the calls that it does not define.
+// Set the other exported fields, and then call connectDriver.
 type placementService struct {
 	*driver.Driver
-	n *Node
+	proc        *process
+	maps        *mapStore
+	peers       *peerDirectory
+	leaders     *leaderTable
+	initializer *initializer
+	member      func() *member
+	// localStatus returns this node's status.
+	localStatus func() *placementv1.NodeStatus
+	// stopping reports whether this node has been asked to stop.
+	stopping func() bool
+
+	history    clusterHistory
+	recovering sync.Mutex // serializes the recoveries of the meta shard
 }
 
 // Init implements PlacementService.
-func (a placementService) Init(ctx context.Context, q *placementv1.InitRequest) (*placementv1.InitResponse, error) {
-	return a.n.initializer.run(ctx, q)
+func (a *placementService) Init(ctx context.Context, q *placementv1.InitRequest) (*placementv1.InitResponse, error) {
+	return a.initializer.run(ctx, q)
 }
 
 // GetMap implements PlacementService.
-func (a placementService) GetMap(
+func (a *placementService) GetMap(
 	ctx context.Context, q *placementv1.GetMapRequest,
 ) (*placementv1.GetMapResponse, error) {
-	m := a.n.maps.get()
+	m := a.maps.get()
 	if m == nil {
-		return nil, a.n.peers.noClusterError()
+		return nil, a.peers.noClusterError()
 	}
 	if q.GetLatest() {
 		ctx, cancel := context.WithTimeout(ctx, latestMapTimeout)
 		defer cancel()
-		r, err := callMetaLeader(ctx, a.n.peers, placementv1.PlacementService_GetMap_FullMethodName, q,
-			a.n.driver.GetMap)
+		r, err := callMetaLeader(ctx, a.peers, placementv1.PlacementService_GetMap_FullMethodName, q,
+			a.Driver.GetMap)
 		// A forwarded call must not fall back to this node's copy of the map, because the node that forwarded it treats
 		// any successful response as the leader's.
 		if isForwarded(ctx) {
@@ -70,14 +83,14 @@ func (a placementService) GetMap(
 }
 
 // WatchMap implements PlacementService.
-func (a placementService) WatchMap(
+func (a *placementService) WatchMap(
 	q *placementv1.WatchMapRequest, s grpc.ServerStreamingServer[placementv1.WatchMapResponse],
 ) error {
 	after := q.AfterGeneration
 	for {
-		m, changed := a.n.maps.watch()
+		m, changed := a.maps.watch()
 		if m == nil {
-			return a.n.peers.noClusterError()
+			return a.peers.noClusterError()
 		}
 		if m.Generation > after {
 			after = m.Generation
@@ -88,7 +101,7 @@ func (a placementService) WatchMap(
 		select {
 		case <-s.Context().Done():
 			return status.FromContextError(s.Context().Err()).Err()
-		case <-a.n.proc.ctx.Done():
+		case <-a.proc.ctx.Done():
 			return errStopping
 		case <-changed:
 		}
@@ -96,7 +109,7 @@ func (a placementService) WatchMap(
 }
 
 // ClusterStatus implements PlacementService: it queries every node in the map.
-func (a placementService) ClusterStatus(
+func (a *placementService) ClusterStatus(
 	ctx context.Context, _ *placementv1.ClusterStatusRequest,
 ) (*placementv1.ClusterStatusResponse, error) {
 	latest, err := a.GetMap(ctx, &placementv1.GetMapRequest{Latest: true})
@@ -108,7 +121,7 @@ func (a placementService) ClusterStatus(
 		a.refreshStatus(ctx, latest.Map, nodes)
 		return health.Evaluate(latest.Map, nodes)
 	})
-	st.Observer, st.UnixMs = uint64(a.n.member.Load().node), a.n.proc.cfg.wall().UnixMilli()
+	st.Observer, st.UnixMs = uint64(a.member().node), a.proc.cfg.wall().UnixMilli()
 	st.Gateways = takeGateways(nodes)
 	return st, nil
 }
@@ -129,14 +142,21 @@ func confirmOutage(
 	}
 }
 
+// sampleNodes returns the status of each node of m. This node must belong to a cluster.
+func (a *placementService) sampleNodes(ctx context.Context, m *placementv1.Map) []*placementv1.NodeStatus {
+	nodes := make([]*placementv1.NodeStatus, len(m.GetNodes()))
+	a.refreshStatus(ctx, m, nodes)
+	return nodes
+}
+
 // refreshStatus stores the status of m.Nodes[i] in statuses[i]. It skips nodes that have already failed, so that each
 // costs at most one timeout.
-func (a placementService) refreshStatus(ctx context.Context, m *placementv1.Map, statuses []*placementv1.NodeStatus) {
+func (a *placementService) refreshStatus(ctx context.Context, m *placementv1.Map, statuses []*placementv1.NodeStatus) {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 	q := new(nodev1.StatusRequest)
-	if a.n.stopping() {
-		q.StoppingNode = uint64(a.n.member.Load().node)
+	if a.stopping() {
+		q.StoppingNode = uint64(a.member().node)
 	}
 	var wg sync.WaitGroup
 	for i, p := range m.Nodes {
@@ -144,11 +164,11 @@ func (a placementService) refreshStatus(ctx context.Context, m *placementv1.Map,
 			continue
 		}
 		wg.Go(func() {
-			if worker.NodeID(p.Id) == a.n.member.Load().node {
-				statuses[i] = a.n.status()
+			if worker.NodeID(p.Id) == a.member().node {
+				statuses[i] = a.localStatus()
 				return
 			}
-			r, err := nodev1.NewPeerServiceClient(a.n.peers.conn(p)).Status(ctx, q)
+			r, err := nodev1.NewPeerServiceClient(a.peers.conn(p)).Status(ctx, q)
 			switch {
 			case rpc.IsWrongNode(err):
 				statuses[i] = &placementv1.NodeStatus{Node: p.Id, Error: health.OtherNodeAtAddress}
@@ -163,7 +183,7 @@ func (a placementService) refreshStatus(ctx context.Context, m *placementv1.Map,
 				statuses[i] = &placementv1.NodeStatus{Node: p.Id, Error: health.OtherNodeAtAddress}
 			default:
 				statuses[i] = r.Status
-				r.Status.KeyDiffers = !a.n.proc.cfg.ClusterKeys.Keys().Compatible(r.KeyCheck)
+				r.Status.KeyDiffers = !a.proc.cfg.ClusterKeys.Keys().Compatible(r.KeyCheck)
 			}
 		})
 	}
@@ -183,12 +203,12 @@ func (a placementService) refreshStatus(ctx context.Context, m *placementv1.Map,
 }
 
 // TransferLeader implements PlacementService.
-func (a placementService) TransferLeader(
+func (a *placementService) TransferLeader(
 	ctx context.Context, q *placementv1.TransferLeaderRequest,
 ) (*placementv1.TransferLeaderResponse, error) {
-	m := a.n.maps.get()
+	m := a.maps.get()
 	if m == nil {
-		return nil, a.n.peers.noClusterError()
+		return nil, a.peers.noClusterError()
 	}
 	s := placement.ShardByID(m, q.Shard)
 	if s == nil {
@@ -212,9 +232,9 @@ func (a placementService) TransferLeader(
 		return nil, status.Errorf(codes.InvalidArgument, "to_node: %s is %s, so it must not lead shards; see mortise "+
 			"node undrain", to.Name, placement.StateName(to))
 	}
-	lead := a.n.leaders.get(shard.ID(q.Shard))
-	if lead.Leader == a.n.member.Load().node {
-		return a.n.member.Load().workers.transferLeader(ctx, q)
+	lead := a.leaders.get(shard.ID(q.Shard))
+	if lead.Leader == a.member().node {
+		return a.member().workers.transferLeader(ctx, q)
 	}
 	if isForwarded(ctx) {
 		return nil, status.Errorf(codes.Unavailable, "shard %d is changing leaders; try again", q.Shard)
@@ -223,7 +243,7 @@ func (a placementService) TransferLeader(
 	if to == nil {
 		// The leader is unknown here; forward to another node that hosts the shard.
 		for _, r := range s.Replicas {
-			if worker.NodeID(r.Node) != a.n.member.Load().node {
+			if worker.NodeID(r.Node) != a.member().node {
 				to = placement.NodeByID(m, r.Node)
 				break
 			}
@@ -233,5 +253,5 @@ func (a placementService) TransferLeader(
 		return nil, status.Errorf(codes.Unavailable, "shard %d has no leader; try again", q.Shard)
 	}
 	ctx = markForwarded(ctx)
-	return placementv1.NewPlacementServiceClient(a.n.peers.conn(to)).TransferLeader(ctx, q)
+	return placementv1.NewPlacementServiceClient(a.peers.conn(to)).TransferLeader(ctx, q)
 }

@@ -99,7 +99,7 @@ func (c *testCluster) placementStatus() (r *placementv1.PlacementStatusResponse)
 	c.t.Helper()
 	c.eventually("PlacementStatus succeeds", func() bool {
 		for _, n := range c.nodes {
-			if n == nil || n.condition().Removed {
+			if n == nil || n.reporter.condition().Removed {
 				continue
 			}
 			var err error
@@ -177,7 +177,7 @@ func TestJoinDrainDecommission(t *testing.T) {
 	})
 	c.eventually("node 2 is safe to stop", func() bool { return placementOf(c.placementStatus(), 2).SafeToStop })
 	c.eventually("a transfer to node 2 is rejected", func() bool {
-		_, err := placementService{n: added}.TransferLeader(t.Context(), &placementv1.TransferLeaderRequest{ToNode: 2})
+		_, err := added.placement.TransferLeader(t.Context(), &placementv1.TransferLeaderRequest{ToNode: 2})
 		return err != nil && strings.Contains(err.Error(), "must not lead shards")
 	})
 	check()
@@ -281,7 +281,7 @@ func TestMoveSurvivesDriverFailover(t *testing.T) {
 			drivers[r.LeaderNode] = true
 			for _, p := range placement.ShardByID(m, 0).Replicas {
 				if len(r.Operators) > 0 && p.Node != r.LeaderNode && transfers < 3 {
-					if _, err := (placementService{n: c.nodes[0]}).TransferLeader(t.Context(),
+					if _, err := c.nodes[0].placement.TransferLeader(t.Context(),
 						&placementv1.TransferLeaderRequest{Shard: 0, ToNode: p.Node}); err == nil {
 						transfers++
 					}
@@ -312,7 +312,7 @@ func TestSingleNodeClusterMoves(t *testing.T) {
 			&placementv1.SetNodeStateRequest{Node: 1, State: placementv1.NodeState_NODE_STATE_DECOMMISSIONING})
 		return err == nil
 	})
-	c.eventually("node 1 reports its removal", func() bool { return c.nodes[0].condition().Removed })
+	c.eventually("node 1 reports its removal", func() bool { return c.nodes[0].reporter.condition().Removed })
 	if err := c.nodes[0].Shutdown(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -335,7 +335,7 @@ func TestEligibleAfterQuorumLoss(t *testing.T) {
 	}
 	left := c.nodes[2]
 	c.eventually("its shards have no leader", func() bool { return strings.Contains(left.Unready(), "have no leader") })
-	if cause := left.loadReport().NotReady; cause != "" {
+	if cause := left.reporter.loadReport().NotReady; cause != "" {
 		t.Errorf("the node reports itself ineligible: %s", cause)
 	}
 }

@@ -1,21 +1,20 @@
 package host
 
 import (
-	"context"
 	"errors"
 	"os"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/mortise-lock/mortise/internal/network/clusterkey"
 	"github.com/mortise-lock/mortise/internal/observe/health"
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/placement"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 )
 
 // allJoined waits until every node knows every other.
@@ -39,7 +38,7 @@ func TestConcurrentInits(t *testing.T) {
 	errs := make(chan error, len(c.nodes))
 	for _, n := range c.nodes {
 		go func() {
-			_, err := placementService{n: n}.Init(t.Context(), &placementv1.InitRequest{Shards: new(uint32(2))})
+			_, err := n.placement.Init(t.Context(), &placementv1.InitRequest{Shards: new(uint32(2))})
 			errs <- err
 		}()
 	}
@@ -64,7 +63,7 @@ func TestConcurrentInits(t *testing.T) {
 		}
 	}
 	for _, n := range c.nodes {
-		if _, err := (placementService{n: n}).Init(t.Context(),
+		if _, err := n.placement.Init(t.Context(),
 			&placementv1.InitRequest{}); status.Code(err) != codes.AlreadyExists {
 			t.Errorf("an init afterwards: %v", err)
 		}
@@ -81,16 +80,16 @@ func TestInitValidatesArguments(t *testing.T) {
 		"shards must be 1 to 4096; 4097": {Shards: new(uint32(4097))},
 		"token_floor must be below":      {TokenFloor: new(uint64(1 << 52))},
 	} {
-		if _, err := (placementService{n: c.nodes[0]}).Init(t.Context(),
+		if _, err := c.nodes[0].placement.Init(t.Context(),
 			q); status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v: got %v, want %q", q, err, want)
 		}
 	}
-	if _, err := (placementService{n: c.nodes[0]}).Init(t.Context(),
+	if _, err := c.nodes[0].placement.Init(t.Context(),
 		&placementv1.InitRequest{}); status.Code(err) != codes.FailedPrecondition {
 		t.Errorf("valid arguments: got %v, want FAILED_PRECONDITION", err)
 	}
-	if _, err := (placementService{n: c.nodes[0]}).ClusterStatus(t.Context(),
+	if _, err := c.nodes[0].placement.ClusterStatus(t.Context(),
 		nil); status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), health.AwaitsInit) {
 		t.Errorf("the status of an idle node: %v", err)
 	}
@@ -108,15 +107,11 @@ func TestRejectedJoinSuggestsNoInit(t *testing.T) {
 	c.nodes, c.gossip = append(c.nodes, nil), append(c.gossip, "")
 	c.start(3)
 	c.eventually("the cluster has rejected it", func() bool {
-		m, err := c.nodes[3].boot.discoverMap()
-		if err != nil || m == nil {
-			return false
-		}
-		err = c.nodes[3].boot.join(m.ClusterId)
+		err := c.nodes[3].boot.join(c.nodes[0].clusterID())
 		return status.Code(err) == codes.PermissionDenied && strings.Contains(err.Error(), "cluster_key")
 	})
 	c.eventually("the node reports the existing cluster", func() bool {
-		_, err := (placementService{n: c.nodes[3]}).ClusterStatus(t.Context(), nil)
+		_, err := c.nodes[3].placement.ClusterStatus(t.Context(), nil)
 		text := status.Convert(err).Message()
 		return status.Code(err) == codes.Unavailable && strings.HasPrefix(text, "node n4 is not part of cluster "+
 			c.nodes[0].clusterID()) && !strings.Contains(text, "init")
@@ -126,11 +121,11 @@ func TestRejectedJoinSuggestsNoInit(t *testing.T) {
 // planAt stores an init plan on a node, as if the init had been interrupted.
 func planAt(t *testing.T, n *Node) *nodev1.InitPlan {
 	t.Helper()
-	p, err := n.initializer.newPlan(t.Context(), &placementv1.InitRequest{Shards: new(uint32(2))})
+	p, err := n.placement.initializer.newPlan(t.Context(), &placementv1.InitRequest{Shards: new(uint32(2))})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := n.initializer.savePlan(p); err != nil {
+	if err := n.storage.put(metaInit, p); err != nil {
 		t.Fatal(err)
 	}
 	return p
@@ -149,20 +144,20 @@ func TestConflictingInitPlans(t *testing.T) {
 		"token_floor": {TokenFloor: new(uint64(1<<52 - 1))},
 		"replicas":    {Replicas: new(uint32(3))},
 	} {
-		if _, err := (placementService{n: c.nodes[2]}).Init(t.Context(), q); status.Code(err) != codes.Aborted ||
+		if _, err := c.nodes[2].placement.Init(t.Context(), q); status.Code(err) != codes.Aborted ||
 			!strings.Contains(err.Error(), desc+" is") {
 			t.Errorf("retry with different %s: got %v, want ABORTED", desc, err)
 		}
 	}
-	r, err := placementService{n: c.nodes[2]}.Init(t.Context(), q)
+	r, err := c.nodes[2].placement.Init(t.Context(), q)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := (placementService{n: c.nodes[1]}).Init(t.Context(), q); status.Code(err) != codes.Aborted ||
+	if _, err := c.nodes[1].placement.Init(t.Context(), q); status.Code(err) != codes.Aborted ||
 		!strings.Contains(err.Error(), "changed nothing") {
 		t.Fatalf("the second init: %v", err)
 	}
-	if _, err := (placementService{n: c.nodes[1]}).Init(t.Context(), q); status.Code(err) != codes.AlreadyExists ||
+	if _, err := c.nodes[1].placement.Init(t.Context(), q); status.Code(err) != codes.AlreadyExists ||
 		!strings.Contains(err.Error(), r.Map.ClusterId) {
 		t.Fatalf("the second init, again: %v", err)
 	}
@@ -178,7 +173,7 @@ func TestInitStopsAtTheFirstNode(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.nodes[0] = nil
-	if _, err := (placementService{n: c.nodes[1]}).Init(t.Context(), &placementv1.InitRequest{}); status.Code(err) !=
+	if _, err := c.nodes[1].placement.Init(t.Context(), &placementv1.InitRequest{}); status.Code(err) !=
 		codes.Unavailable || !strings.Contains(err.Error(), "node n1") {
 		t.Errorf("an init whose first node is down: %v", err)
 	}
@@ -204,10 +199,10 @@ func TestInitSkipsLostDisk(t *testing.T) {
 	// resume returns the result of an init whose plan has the new address of node i, as after a restart in place.
 	resume := func(plan *nodev1.InitPlan, i int) error {
 		plan.Map.Nodes[i].Address = c.nodes[i].Address()
-		if err := coordinator.initializer.savePlan(plan); err != nil {
+		if err := coordinator.storage.put(metaInit, plan); err != nil {
 			t.Fatal(err)
 		}
-		_, err := placementService{n: coordinator}.Init(t.Context(), &placementv1.InitRequest{})
+		_, err := coordinator.placement.Init(t.Context(), &placementv1.InitRequest{})
 		return err
 	}
 
@@ -216,7 +211,7 @@ func TestInitSkipsLostDisk(t *testing.T) {
 	if err := resume(plan, 0); status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "has lost") {
 		t.Fatalf("the first node lost its disk: %v", err)
 	}
-	if stored, err := coordinator.initializer.loadPlan(); stored != nil || err != nil {
+	if stored, err := coordinator.storage.log.Meta(metaInit); len(stored) > 0 || err != nil {
 		t.Fatalf("the plan was kept: %v, %v", stored, err)
 	}
 
@@ -267,32 +262,6 @@ func mapOf(t *testing.T, cluster string) *placementv1.Map {
 	return m
 }
 
-// Log writes of a bootstrap that timed out may become durable late. They must not count towards its retry.
-func TestSyncCounter(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var f syncCounter
-		short, cancel := context.WithTimeout(t.Context(), time.Second)
-		defer cancel()
-		if err := f.wait(short, f.submit(3)); !errors.Is(err, context.DeadlineExceeded) {
-			t.Fatal(err)
-		}
-		count, ended := f.submit(3), make(chan error, 1)
-		go func() { ended <- f.wait(t.Context(), count) }()
-		f.done(3)
-		synctest.Wait()
-		select {
-		case <-ended:
-			t.Fatal("the first attempt's writes completed the second attempt")
-		default:
-		}
-		f.done(2)
-		f.done(1)
-		if err := <-ended; err != nil {
-			t.Fatal(err)
-		}
-	})
-}
-
 // A duplicate node name is reported as such, not as a lost disk, both at init and at join.
 func TestDuplicateNodeName(t *testing.T) {
 	t.Parallel()
@@ -310,7 +279,7 @@ func TestDuplicateNodeName(t *testing.T) {
 	}
 	second := start()
 	c.eventually("init reports the duplicate name", func() bool {
-		_, err := placementService{n: c.nodes[1]}.Init(t.Context(), &placementv1.InitRequest{Nodes: new(uint32(4))})
+		_, err := c.nodes[1].placement.Init(t.Context(), &placementv1.InitRequest{Nodes: new(uint32(4))})
 		return strings.Contains(err.Error(), "two nodes are named n1, at ") &&
 			strings.Contains(err.Error(), second.Address())
 	})

@@ -19,13 +19,12 @@ import (
 
 // RecoverShards implements PlacementService. The recovery of a lock shard is an ordinary map change. The meta shard
 // cannot commit its own recovery, so the survivor's node builds the next map itself.
-func (a placementService) RecoverShards(
+func (a *placementService) RecoverShards(
 	ctx context.Context, q *placementv1.RecoverShardsRequest,
 ) (*placementv1.RecoverShardsResponse, error) {
-	n := a.n
-	m := n.maps.get()
+	m := a.maps.get()
 	if m == nil {
-		return nil, n.peers.noClusterError()
+		return nil, a.peers.noClusterError()
 	}
 	if err := driver.CheckActor(q.Actor, q.Reason); err != nil {
 		return nil, err
@@ -37,13 +36,13 @@ func (a placementService) RecoverShards(
 	case meta && len(q.Survivors) > 1:
 		return nil, status.Error(codes.InvalidArgument,
 			"survivors: the meta shard must be recovered first, in a separate request")
-	case !meta && !n.driver.Leads():
+	case !meta && !a.Driver.Leads():
 		return nil, driver.ErrNotLeader
 	case !meta:
 		if _, err := a.checkRecoverable(ctx, q.Survivors); err != nil {
 			return nil, err
 		}
-		return n.driver.RecoverShards(ctx, q)
+		return a.Driver.RecoverShards(ctx, q)
 	}
 	if placement.Recovered(m, 0, q.Survivors[0].Replica) {
 		return &placementv1.RecoverShardsResponse{MapGeneration: m.Generation}, nil
@@ -53,19 +52,19 @@ func (a placementService) RecoverShards(
 		return nil, status.Errorf(codes.InvalidArgument, "survivors: %d is not a replica of the meta shard",
 			q.Survivors[0].Replica)
 	}
-	if worker.NodeID(r.Node) == n.member.Load().node {
+	if worker.NodeID(r.Node) == a.member().node {
 		return a.recoverMeta(ctx, q)
 	}
 	if isForwarded(ctx) {
 		return nil, status.Error(codes.Unavailable, "nodes disagree on where the meta shard is; try again")
 	}
 	ctx = markForwarded(ctx)
-	return placementv1.NewPlacementServiceClient(n.peers.connByID(r.Node)).RecoverShards(ctx, q)
+	return placementv1.NewPlacementServiceClient(a.peers.connByID(r.Node)).RecoverShards(ctx, q)
 }
 
 // checkRecoverable queries all nodes and applies lifecycle.CheckRecoverable to each survivor. It returns the map that
 // it used.
-func (a placementService) checkRecoverable(
+func (a *placementService) checkRecoverable(
 	ctx context.Context, survivors []*placementv1.Survivor,
 ) (*placementv1.Map, error) {
 	st, err := a.ClusterStatus(ctx, nil)
@@ -102,12 +101,12 @@ func (a placementService) checkRecoverable(
 }
 
 // recoverMeta recovers the meta shard from the local replica and waits until the recovered replica is the leader.
-func (a placementService) recoverMeta(
+func (a *placementService) recoverMeta(
 	ctx context.Context, q *placementv1.RecoverShardsRequest,
 ) (*placementv1.RecoverShardsResponse, error) {
-	n, replica := a.n, q.Survivors[0].Replica
-	n.boot.mu.Lock()
-	defer n.boot.mu.Unlock()
+	replica := q.Survivors[0].Replica
+	a.recovering.Lock()
+	defer a.recovering.Unlock()
 	m, err := a.checkRecoverable(ctx, q.Survivors)
 	if err != nil {
 		return nil, err
@@ -117,17 +116,17 @@ func (a placementService) recoverMeta(
 	}
 	var survivor logstore.ReplicaState
 	ok := false
-	n.member.Load().workers.Inspect(0, func(w *worker.Worker) { survivor, ok = w.Survivor(0, replica, false) })
+	a.member().workers.Inspect(0, func(w *worker.Worker) { survivor, ok = w.Survivor(0, replica, false) })
 	if !ok {
 		return nil, status.Errorf(codes.FailedPrecondition,
 			"replica %d of the meta shard is the leader or is uninitialized", replica)
 	}
-	_, meta, err := n.member.Load().replicas.Replay(survivor, 0)
+	_, meta, err := a.member().replicas.Replay(survivor, 0)
 	if err != nil {
 		return nil, status.Errorf(codes.Internal, "the state of the meta shard cannot be read: %v", err)
 	}
 	// Nodes hold only committed maps, and a peer's map may be newer than the last one in the survivor's log.
-	newest := n.peers.newestMap(m)
+	newest := a.peers.newestMap(m)
 	if meta.Map().Generation > newest.Generation {
 		newest = meta.Map()
 	}
@@ -135,15 +134,15 @@ func (a placementService) recoverMeta(
 	if err != nil {
 		return nil, status.Errorf(codes.FailedPrecondition, "the meta shard cannot be recovered: %v", err)
 	}
-	n.proc.log.Warn("meta shard lost its quorum; recovering it from the local replica",
+	a.proc.log.Warn("meta shard lost its quorum; recovering it from the local replica",
 		"audit", true, "actor", q.Actor, "reason", q.Reason,
 		"replica", replica, "map_generation", newest.Generation, "next_generation", next.Generation)
 	// No log has this map. If it were served and then lost in a crash, the next recovery would reuse its generation.
-	if err := n.maps.save(next); err != nil {
+	if err := a.maps.save(next); err != nil {
 		return nil, status.Errorf(codes.Internal, "the recovered placement map cannot be stored: %v", err)
 	}
-	n.maps.set(next)
-	for !n.leaders.get(0).Ready {
+	a.maps.set(next)
+	for !a.leaders.get(0).Ready {
 		if !await.Sleep(ctx, leaderPollInterval) {
 			return nil, status.Error(codes.Unavailable,
 				"the recovery of the meta shard has started, but it has no leader yet; see mortise cluster status")

@@ -2,19 +2,28 @@ package host
 
 import (
 	"fmt"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/placement"
-	"google.golang.org/protobuf/proto"
 )
 
 // The only survivor of three nodes recovers the meta shard while running, and a lock shard at startup. Its
 // entire log is retained, including entries not known to be committed.
 func TestRecoveryFromSingleSurvivor(t *testing.T) {
 	t.Parallel()
-	c := newManualCluster(t, 3)
+	var onMap atomic.Pointer[func()] // of the first node
+	c := newManualCluster(t, 3, func(i int, cfg *Config) {
+		cfg.OnPolicy = func(*placementv1.Policy) {
+			if f := onMap.Load(); f != nil && i == 0 {
+				(*f)()
+			}
+		}
+	})
 	m := c.init(2)
 	g := &testGateway{c: c}
 	var names []string // of shard 1
@@ -29,7 +38,7 @@ func TestRecoveryFromSingleSurvivor(t *testing.T) {
 	c.eventually("all replicas have all entries", func() bool {
 		index := map[uint32]uint64{}
 		for _, n := range c.nodes {
-			for _, r := range n.status().Replicas {
+			for _, r := range n.reporter.status().Replicas {
 				if have, ok := index[r.Shard]; ok && have != r.LastIndex {
 					return false
 				}
@@ -57,13 +66,11 @@ func TestRecoveryFromSingleSurvivor(t *testing.T) {
 	}
 	was := n.maps.get()
 	// A recovered map is in no log. If it were served and then lost, the next recovery would reuse its generation.
-	n.maps.mu.Lock()
-	n.proc.cfg.OnPolicy = func(*placementv1.Policy) {
+	onMap.Store(new(func() {
 		if stored, err := n.maps.load(); err != nil || stored.Generation <= was.Generation {
 			t.Errorf("the recovered map is served while generation %d is stored (%v)", stored.GetGeneration(), err)
 		}
-	}
-	n.maps.mu.Unlock()
+	}))
 	c.eventually("the meta shard is recovered", func() bool { return recoverMeta() == nil })
 	m = n.maps.get()
 	if s := m.Shards[0]; len(s.Replicas) != 1 || s.Replicas[0].Id <= was.NextReplicaId || s.Replicas[0].Node != 1 ||
@@ -82,6 +89,7 @@ func TestRecoveryFromSingleSurvivor(t *testing.T) {
 	if err := n.Kill(); err != nil {
 		t.Fatal(err)
 	}
+	onMap.Store(nil)
 	c.start(0)
 	n = c.nodes[0]
 	c.eventually("both lead", func() bool { return n.leaders.get(0).Ready && n.leaders.get(1).Ready })

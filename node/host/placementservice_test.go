@@ -2,7 +2,6 @@ package host
 
 import (
 	"testing"
-	"testing/synctest"
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 )
@@ -25,26 +24,5 @@ func TestLatestMapReflectsCompletedWrites(t *testing.T) {
 		if got := r.Map.Settings.Balance.GetMaxOperators(); got != limit {
 			t.Errorf("read %d after writing %d", got, limit)
 		}
-	}
-}
-
-func TestConfirmOutage(t *testing.T) {
-	noLeader := &placementv1.Health{ShardsWithoutLeader: []uint32{1}}
-	noQuorum := &placementv1.Health{ShardsWithoutQuorum: []uint32{1}}
-	for name, samples := range map[string][]*placementv1.Health{
-		"healthy":  {{}},
-		"transfer": {noLeader, noQuorum, {}},
-		"outage":   {noLeader, noLeader, noLeader},
-	} {
-		synctest.Test(t, func(t *testing.T) {
-			taken := 0
-			st := confirmOutage(t.Context(), func() *placementv1.ClusterStatusResponse {
-				taken++
-				return &placementv1.ClusterStatusResponse{Health: samples[taken-1]}
-			})
-			if taken != len(samples) || st.Health != samples[taken-1] {
-				t.Errorf("%s: got %v after %d samples", name, st.Health, taken)
-			}
-		})
 	}
 }

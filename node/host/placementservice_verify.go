@@ -4,99 +4,35 @@ import (
 	"context"
 	"fmt"
 	"sync"
-	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
-	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
-	"github.com/mortise-lock/mortise/shard"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 )
 
-const (
-	// captureTimeout bounds a replica's wait for the index at which to hash its state.
-	captureTimeout = 2 * time.Second
-	// maxVerifyRounds bounds the indexes that VerifyShard tries.
-	maxVerifyRounds = 16
-)
-
-// HashReplica implements PeerService. The worker only takes a view of the state, which is hashed on this goroutine.
-func (s peerService) HashReplica(
-	ctx context.Context, q *nodev1.HashReplicaRequest,
-) (*nodev1.HashReplicaResponse, error) {
-	mb, err := s.authorize(q.ClusterId)
-	if err != nil {
-		return nil, err
-	}
-	id := shard.ID(q.Shard)
-	view, applied, err := mb.workers.capture(ctx, id, q.Replica, q.Index)
-	if view == nil {
-		resp := &nodev1.HashReplicaResponse{AppliedIndex: applied}
-		mb.workers.Inspect(id, func(w *worker.Worker) {
-			if m := w.Machine(id); m != nil && q.Index == 0 {
-				resp.AppliedIndex, resp.Owns = m.Applied(), placement.EncodeSelectors(m.Selectors())
-			}
-		})
-		return resp, err
-	}
-	defer view.Close()
-	mb.workers.hashing.Lock()
-	defer mb.workers.hashing.Unlock()
-	if err := ctx.Err(); err != nil {
-		return nil, status.FromContextError(err).Err()
-	}
-	if err := s.n.storage.verify(ctx, id); err != nil {
-		return nil, status.Errorf(codes.DataLoss, "the node could not restart from its disk, so replace it: %v", err)
-	}
-	return &nodev1.HashReplicaResponse{Hash: new(view.Hash())}, nil
-}
-
-// capture returns a view of a replica's state at index, or else the replica's applied index.
-func (p *workerPool) capture(
-	ctx context.Context, id shard.ID, replica, index uint64,
-) (view worker.StateView, applied uint64, _ error) {
-	done, found := make(chan struct{}), false
-	c := &worker.Capture{Shard: id, Replica: replica, Index: index, Done: func(v worker.StateView) {
-		view = v
-		close(done)
-	}}
-	if !p.Inspect(id, func(w *worker.Worker) { applied, found = w.StartCapture(c) }) {
-		return nil, 0, errStopping
-	}
-	if !found {
-		return nil, 0, status.Error(codes.NotFound, "the replica has no state yet, or was removed")
-	}
-	if applied < index {
-		select {
-		case <-done:
-		case <-ctx.Done():
-		case <-time.After(captureTimeout):
-		}
-	}
-	// Done cannot run after this call, whether or not the loop has ended.
-	p.Inspect(id, func(w *worker.Worker) { w.StopCapture(c); applied = w.Applied(id) })
-	return view, applied, nil
-}
+// maxVerifyRounds bounds the indexes that VerifyShard tries.
+const maxVerifyRounds = 16
 
 // VerifyShard implements PlacementService.
 //
 // A replica keeps no earlier states, so all replicas must learn of the index before they apply the next entry. Each
 // round therefore proposes the highest applied index plus a margin. The margin grows when a replica has passed the
 // index, and returns to zero when the log does not reach it. This needs no log entry, and thus no quorum.
-func (a placementService) VerifyShard(
+func (a *placementService) VerifyShard(
 	ctx context.Context, q *placementv1.VerifyShardRequest,
 ) (*placementv1.VerifyShardResponse, error) {
-	m := a.n.maps.get()
+	m := a.maps.get()
 	if m == nil {
-		return nil, a.n.peers.noClusterError()
+		return nil, a.peers.noClusterError()
 	}
 	s := placement.ShardByID(m, q.Shard)
 	if s == nil {
 		return nil, status.Errorf(codes.NotFound, "shard: there is no shard %d", q.Shard)
 	}
-	v := verification{n: a.n, m: m, shard: s, failed: make([]error, len(s.Replicas))}
+	v := verification{maps: a.maps, peers: a.peers, m: m, shard: s, failed: make([]error, len(s.Replicas))}
 	for round, margin := 0, uint64(0); round < maxVerifyRounds && ctx.Err() == nil; round++ {
 		highest := v.mostAdvanced(ctx).GetAppliedIndex()
 		if highest == 0 {
@@ -117,7 +53,8 @@ func (a placementService) VerifyShard(
 
 // verification is the state of one VerifyShard call. Its slices are in the order of shard.Replicas.
 type verification struct {
-	n      *Node
+	maps   *mapStore
+	peers  *peerDirectory
 	m      *placementv1.Map
 	shard  *placementv1.Shard
 	failed []error // a replica that has failed is not called again
@@ -137,7 +74,7 @@ func (v *verification) callAll(
 			q := &nodev1.HashReplicaRequest{
 				ClusterId: v.m.ClusterId, Shard: v.shard.Id, Replica: replica.Id, Index: index,
 			}
-			r, err := nodev1.NewPeerServiceClient(v.n.peers.connByID(replica.Node)).HashReplica(ctx, q)
+			r, err := nodev1.NewPeerServiceClient(v.peers.connByID(replica.Node)).HashReplica(ctx, q)
 			mu.Lock()
 			defer mu.Unlock()
 			receive(i, r, err)
@@ -174,8 +111,8 @@ func (v *verification) compareOwnership(ctx context.Context, resp *placementv1.V
 		if responded <= len(v.failed)/2 || len(unlisted)+len(missing) == 0 {
 			return nil
 		}
-		after := v.n.peers.newestMap(before)
-		if local := v.n.maps.get(); local.Generation > after.Generation {
+		after := v.peers.newestMap(before)
+		if local := v.maps.get(); local.Generation > after.Generation {
 			after = local
 		}
 		if placement.ShardByID(after, id).GetGeneration() == placement.ShardByID(before, id).GetGeneration() &&

@@ -13,16 +13,14 @@ import (
 // one index.
 func TestVerifyDoesNotBlockWorkers(t *testing.T) {
 	t.Parallel()
-	c := newTestCluster(t, 3)
+	resume := make(chan struct{})
+	c := newTestClusterOf(t, 3, func(_ int, cfg *Config) { cfg.beforeHash = func() { <-resume } })
 	m := c.init(1)
 	g := &testGateway{c: c}
 	g.acquire(m, 1, "first")
-	for _, n := range c.nodes {
-		n.member.Load().workers.hashing.Lock()
-	}
 	done := make(chan *placementv1.VerifyShardResponse, 1)
 	go func() {
-		r, err := placementService{n: c.nodes[0]}.VerifyShard(t.Context(), &placementv1.VerifyShardRequest{Shard: 1})
+		r, err := c.nodes[0].placement.VerifyShard(t.Context(), &placementv1.VerifyShardRequest{Shard: 1})
 		if err != nil {
 			t.Error(err)
 		}
@@ -31,9 +29,7 @@ func TestVerifyDoesNotBlockWorkers(t *testing.T) {
 	for i := 0; len(done) == 0 || i <= 20; i++ {
 		g.acquire(m, 1, fmt.Sprint("lock-", i))
 		if i == 20 {
-			for _, n := range c.nodes {
-				n.member.Load().workers.hashing.Unlock()
-			}
+			close(resume)
 		}
 	}
 	r := <-done
@@ -52,7 +48,7 @@ func TestVerifyComparesOwnership(t *testing.T) {
 	names := placement.Selectors(m.Shards[1])
 	verify := func(id uint32) (r *placementv1.VerifyShardResponse) {
 		c.eventually("the shard is verified", func() bool {
-			r, _ = placementService{n: c.nodes[id]}.VerifyShard(t.Context(), &placementv1.VerifyShardRequest{Shard: id})
+			r, _ = c.nodes[id].placement.VerifyShard(t.Context(), &placementv1.VerifyShardRequest{Shard: id})
 			return r != nil
 		})
 		return r

@@ -9,11 +9,22 @@ import (
 	"sync/atomic"
 	"time"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
 	"github.com/mortise-lock/mortise/internal/await"
 	"github.com/mortise-lock/mortise/internal/network/rpc"
+	"github.com/mortise-lock/mortise/internal/observe/health"
 	"github.com/mortise-lock/mortise/node/eventloop"
 	"github.com/mortise-lock/mortise/node/logstore/disk"
 	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/proto/reason"
+)
+
+// The errors of calls that reach a node before or after its time as a member.
+var (
+	errNoCluster = reason.Error(codes.Unavailable, reason.NotInitialized, "this node belongs to no cluster yet")
+	errStopping  = status.Error(codes.Unavailable, "this node is stopping")
 )
 
 // process is the context that all components of a node share: configuration, clock, lifetime and health flags.
@@ -37,23 +48,18 @@ type process struct {
 	// joinError is why the last attempt to join a cluster has failed. It is nil if the node has found none.
 	joinError atomic.Pointer[string]
 
-	draining    atomic.Bool
-	failed      atomic.Bool
-	diskStall   atomic.Pointer[disk.Stall] // nil unless a file operation is stalled
-	fitness     atomic.Pointer[fitness]
-	performance atomic.Pointer[performance]
-	// lowOnMemory is the workers' input of the same name.
-	lowOnMemory atomic.Pointer[map[worker.NodeID]worker.MemoryShortage]
+	draining  atomic.Bool
+	failed    atomic.Bool
+	diskStall atomic.Pointer[disk.Stall] // nil unless a file operation is stalled
 
 	pausesMu sync.Mutex
 	pauses   eventloop.PauseDetector
 }
 
+// newProcess applies the defaults to cfg. fatal must stop the node.
 func newProcess(cfg Config, fatal func(error)) *process {
 	cfg.setDefaults()
 	p := &process{cfg: cfg, log: cfg.Logger, id: randomID(), started: cfg.now(), fatal: fatal}
-	p.fitness.Store(new(fitness))
-	p.performance.Store(new(performance))
 	p.ctx, p.cancel = context.WithCancel(context.Background())
 	return p
 }
@@ -99,4 +105,16 @@ func (p *process) uptimeMS() uint64 { return uint64(p.uptime().Milliseconds()) +
 // every starts a goroutine that calls f at each interval until the node stops.
 func (p *process) every(interval time.Duration, f func()) {
 	p.work.Go(func() { await.Every(p.ctx, interval, f) })
+}
+
+// whyNoCluster returns the reason why the node is not a member.
+func (p *process) whyNoCluster() string {
+	if p.identity.Load() != nil {
+		return "this node is loading its replicas"
+	}
+	if cause := p.joinError.Load(); cause != nil {
+		return "this node cannot join the cluster: " + *cause
+	}
+	return "this node belongs to no cluster yet, and finds none through gossip.join; if the cluster is new, " +
+		health.AwaitsInit
 }

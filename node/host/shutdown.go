@@ -3,25 +3,13 @@ package host
 import (
 	"context"
 	"errors"
-	"strings"
-	"sync"
 	"time"
 
-	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
-	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/node/lifecycle"
-	"github.com/mortise-lock/mortise/placement"
 )
 
-const (
-	// disconnectTimeout bounds how long a failing node spends closing its connections.
-	disconnectTimeout = 200 * time.Millisecond
-	// reportExitTimeout bounds how long it spends telling its peers why, in at most maxExitReason bytes.
-	reportExitTimeout = time.Second
-	maxExitReason     = 2 << 10
-	// leaderPollInterval is the polling interval of waits for a leadership change.
-	leaderPollInterval = 20 * time.Millisecond
-)
+// disconnectTimeout bounds how long a failing node spends closing its connections.
+const disconnectTimeout = 200 * time.Millisecond
 
 // quarantine stops the node's votes and acknowledgements at once, and then marks its data directory, which can be slow.
 // The caller must stop the node with the returned error.
@@ -41,7 +29,7 @@ func (n *Node) fatal(err error) {
 			done, reported := make(chan struct{}), make(chan struct{})
 			go func() {
 				defer close(reported)
-				n.reportExit(n.maps.get(), err)
+				n.peers.reportExit(n.maps.get(), err)
 			}()
 			go func() {
 				defer close(done)
@@ -60,42 +48,12 @@ func (n *Node) fatal(err error) {
 	})
 }
 
-// reportExit tells the other nodes of m why this one exits, so that diagnosis can name the cause.
-func (n *Node) reportExit(m *placementv1.Map, cause error) {
-	conns := newPool(n.proc)
-	defer conns.Close()
-	ctx, cancel := context.WithTimeout(context.Background(), reportExitTimeout)
-	defer cancel()
-	text := cause.Error()
-	id, _ := n.storage.log.Identity()
-	q := &nodev1.ReportExitRequest{ClusterId: id.ClusterID, Node: id.NodeID, RunId: n.proc.id,
-		Reason: strings.ToValidUTF8(text[:min(len(text), maxExitReason)], "?")}
-	var wg sync.WaitGroup
-	for _, p := range m.GetNodes() {
-		if p.Id != q.Node {
-			wg.Go(func() { _, _ = nodev1.NewPeerServiceClient(conns.Conn(n.peers.addressOf(p))).ReportExit(ctx, q) })
-		}
+// AwaitDispensable returns when the cluster can do without this node (see stoprule.Check), or when ctx is done. The
+// node keeps serving meanwhile. Call it at most once, and then Shutdown.
+func (n *Node) AwaitDispensable(ctx context.Context) {
+	if n.member.Load() != nil {
+		n.stopWaiter.wait(ctx)
 	}
-	wg.Wait()
-}
-
-// ReportExit implements PeerService. A starting node serves it too, because it already gives the evidence for which a
-// peer exits.
-func (s peerService) ReportExit(_ context.Context, q *nodev1.ReportExitRequest) (*nodev1.ReportExitResponse, error) {
-	m := s.n.maps.get()
-	if m == nil {
-		var err error
-		if m, err = s.n.maps.load(); err != nil {
-			return nil, errNoCluster
-		}
-	}
-	if m.ClusterId != q.ClusterId {
-		return nil, otherClusterError(m.ClusterId, q.ClusterId)
-	}
-	if len(q.Reason) <= maxExitReason && placement.NodeByID(m, q.Node) != nil {
-		s.n.witness.recordExit(q)
-	}
-	return &nodev1.ReportExitResponse{}, nil
 }
 
 // Shutdown transfers all leaderships to other nodes and then stops the node. ctx and lifecycle.DrainTimeout bound only
@@ -133,7 +91,7 @@ func (n *Node) stop() (err error) {
 	if mb := n.member.Load(); mb != nil && !n.proc.failed.Load() {
 		n.leases.update(n.maps.get(), mb.workers, true)
 	}
-	for _, l := range n.loops() {
+	for _, l := range n.member.Load().loops() {
 		l.close()
 	}
 	if mb := n.member.Load(); mb != nil {

@@ -1,8 +1,11 @@
 package host
 
 import (
+	"context"
+	"errors"
 	"strings"
 	"testing"
+	"time"
 
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 )
@@ -23,13 +26,35 @@ func TestStartingNodeRecordsExit(t *testing.T) {
 		},
 	} {
 		// A starting node has its identity and its log store, but neither a current map nor replicas.
-		n := &Node{
-			proc: running.proc, maps: &mapStore{storage: &running.storage},
-			witness: &witness{exits: map[uint64]*nodev1.ReportExitRequest{}},
+		maps := newMapStore(&running.storage)
+		s := &peerService{maps: maps, witness: newWitness(&running.storage, maps, nil)}
+		if err := s.witness.begin(); err != nil {
+			t.Fatal(err)
 		}
-		_, err := peerService{n: n}.ReportExit(t.Context(), tc.request)
-		if got := n.witness.exitReason(tc.request.Node); got != tc.want {
+		_, err := s.ReportExit(t.Context(), tc.request)
+		if got := s.witness.exitReason(tc.request.Node); got != tc.want {
 			t.Errorf("%s: recorded %q with error %v, want %q", name, got, err, tc.want)
 		}
+	}
+}
+
+// Stopping the gRPC server does not affect the stream of the node's own gateway.
+func TestFatalErrorEndsLocalStreams(t *testing.T) {
+	c := newTestCluster(t, 1)
+	c.init(1)
+	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	defer cancel()
+	s := c.nodes[0].Exchange(ctx)
+	f, err := s.Recv()
+	if len(f.GetLeaders()) == 0 {
+		t.Fatalf("first frame: %v, %v; want leader hints", f, err)
+	}
+	c.nodes[0].fatal(errors.New("test"))
+	<-c.fatal
+	for err == nil {
+		_, err = s.Recv()
+	}
+	if _, next := c.nodes[0].Exchange(ctx).Recv(); !errors.Is(err, errStopping) || !errors.Is(next, errStopping) {
+		t.Errorf("the open stream ended with %v and a new one with %v; want %v", err, next, errStopping)
 	}
 }

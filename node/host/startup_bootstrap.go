@@ -19,12 +19,13 @@ type bootstrapper struct {
 	storage *storage
 	maps    *mapStore
 	peers   *peerDirectory
-	member  func() *member
+	// started reports whether Start has succeeded.
+	started func() bool
 	start   func(disk.Identity, []logstore.ReplicaState) error
 	// nonce identifies a data directory that was empty at startup. It is set before the listener serves.
 	nonce uint64
 
-	// mu serializes bootstrap, join and the recovery of the meta shard.
+	// mu serializes bootstrap and join.
 	mu sync.Mutex
 }
 
@@ -94,7 +95,7 @@ func (b *bootstrapper) checkRunning() error {
 		return status.Errorf(codes.Unavailable, "node %s is bootstrapped but has failed; see its log", b.proc.cfg.Name)
 	case b.proc.draining.Load():
 		return status.Errorf(codes.Unavailable, "node %s is bootstrapped but is stopping", b.proc.cfg.Name)
-	case b.member() == nil:
+	case !b.started():
 		return status.Errorf(codes.Unavailable, "node %s is bootstrapped but is starting", b.proc.cfg.Name)
 	}
 	return nil

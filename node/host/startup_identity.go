@@ -115,3 +115,19 @@ func (c *identityChecker) checkSeeds() {
 		}
 	}
 }
+
+// catchUpMap persists the cluster's newest map before any replica runs. See lifecycle.CatchUpTimeout.
+func (c *identityChecker) catchUpMap() error {
+	m, err := c.maps.load()
+	if err != nil {
+		return err
+	}
+	if newest := c.peers.newestMap(m); newest != m {
+		c.proc.log.Info("fetched a newer placement map", "stored", m.Generation, "newest", newest.Generation)
+		if err := c.maps.save(newest); err != nil {
+			return err
+		}
+		return c.checkStoredAddress() // the newer map may list this node elsewhere
+	}
+	return nil
+}

@@ -139,7 +139,7 @@ func TestCloneOfSlowNodeExits(t *testing.T) {
 			<-time.After(2 * cloneCheckTimeout)
 			return h(ctx, req)
 		}))
-	nodev1.RegisterPeerServiceServer(slow, peerService{n: c.nodes[0]})
+	nodev1.RegisterPeerServiceServer(slow, c.nodes[0].peerService)
 	go slow.Serve(lis)
 	defer slow.Stop()
 	c.runUntilFatal(cfg, func(clone *Node) {

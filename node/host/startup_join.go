@@ -11,7 +11,6 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/mortise-lock/mortise/internal/await"
-	"github.com/mortise-lock/mortise/internal/observe/health"
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/node/internal/gossip"
@@ -31,7 +30,7 @@ const (
 // cluster has the same name. If that node is down, the placement driver decides whether this one replaces it.
 func (b *bootstrapper) discover() {
 	lastError, failures := "", 0
-	for b.member() == nil && await.Sleep(b.proc.ctx, discoveryInterval) {
+	for !b.started() && await.Sleep(b.proc.ctx, discoveryInterval) {
 		m, err := b.discoverMap()
 		if err := placement.CheckVersion(m); m != nil && err != nil {
 			b.proc.fatal(b.peers.refuse(err))
@@ -43,7 +42,7 @@ func (b *bootstrapper) discover() {
 			err = status.Errorf(codes.Unavailable, "mortise server init has yet to bootstrap this node into cluster "+
 				"%s; if that command failed, rerun it against the same endpoint", m.ClusterId)
 		default:
-			if i := slices.IndexFunc(conflicts, b.hasOwnName); i >= 0 && b.member() == nil {
+			if i := slices.IndexFunc(conflicts, b.hasOwnName); i >= 0 && !b.started() {
 				err = fmt.Errorf("cluster %s already has a node of this name: %v; if this node is meant for "+
 					"another cluster, correct gossip.join and the cluster key; otherwise configure a unique name and "+
 					"data_dir", m.ClusterId, conflicts[i])
@@ -68,18 +67,6 @@ func (b *bootstrapper) discover() {
 			b.proc.log.Warn("failed to join the cluster; retrying", "error", text)
 		}
 	}
-}
-
-// whyNoCluster returns the reason why the node is not a member.
-func (p *process) whyNoCluster() string {
-	if p.identity.Load() != nil {
-		return "this node is loading its replicas"
-	}
-	if cause := p.joinError.Load(); cause != nil {
-		return "this node cannot join the cluster: " + *cause
-	}
-	return "this node belongs to no cluster yet, and finds none through gossip.join; if the cluster is new, " +
-		health.AwaitsInit
 }
 
 func (b *bootstrapper) hasOwnName(c gossip.NameConflict) bool { return c.Known.Name == b.proc.cfg.Name }

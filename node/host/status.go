@@ -8,37 +8,57 @@ import (
 	"sync/atomic"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/node/lifecycle"
-	"github.com/mortise-lock/mortise/node/logstore/disk"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
 	"github.com/mortise-lock/mortise/placement/load"
-	healthpb "google.golang.org/grpc/health/grpc_health_v1"
-	"google.golang.org/protobuf/proto"
 )
 
-// Ready reports whether the node is a healthy cluster member and, unless it has a gateway, any lock shard that it hosts
-// has a leader. The meta shard is ignored, because a partitioned region keeps serving locks without it. A node that
-// replaces a lost one is ready once that node has been removed.
-func (n *Node) Ready() bool { return n.Unready() == "" }
+// statusReporter describes the node. Its exported fields must be set before its first use. It is safe for concurrent
+// use.
+type statusReporter struct {
+	proc     *process
+	storage  *storage
+	maps     *mapStore
+	peers    *peerDirectory
+	refusals *refusals
+	leaders  *leaderTable
+	gateways *nodeService
+	stop     *stopState
+	member   func() *member
+	vitals   Vitals
+
+	losses      lossLog
+	statusReads statusReads
+}
+
+// Vitals has the measurements of the node and of its links.
+type Vitals interface {
+	// AddStatus adds them to the node's status.
+	AddStatus(*placementv1.NodeStatus)
+	// Delay returns the typical time that the node adds to a request.
+	Delay() time.Duration
+}
 
 // Unready returns the reason why the node is not ready, or "". It does not block.
-func (n *Node) Unready() string {
-	if cause := n.condition().Ineligible(); cause != "" {
+func (sr *statusReporter) Unready() string {
+	if cause := sr.condition().Ineligible(); cause != "" {
 		return cause
 	}
-	if c := n.stopState.check.Load(); c != nil && c.Reason != "" {
+	if c := sr.stop.result(); c != nil && c.Reason != "" {
 		return "the node waits to stop, because " + c.Reason
 	}
 	// A gateway also serves the shards of other nodes, and has its own readiness.
-	if hosted, withLeader, _ := n.leaders.counts(); hosted > 0 && withLeader == 0 && n.proc.cfg.GatewayAddress == "" {
+	if hosted, withLeader, _ := sr.leaders.counts(); hosted > 0 && withLeader == 0 && sr.proc.cfg.GatewayAddress == "" {
 		return "the lock shards with a replica on this node have no leader"
 	}
 	// Until the lost replicas are rebuilt, stopping another node can cost a quorum. Orchestrators wait for readiness.
-	mb := n.member.Load()
-	for _, o := range n.maps.get().GetNodes() {
+	mb := sr.member()
+	for _, o := range sr.maps.get().GetNodes() {
 		if mb != nil && o.ReplacedBy == uint64(mb.node) {
 			return "the replicas of the lost node " + o.Name + " are being rebuilt"
 		}
@@ -46,36 +66,18 @@ func (n *Node) Unready() string {
 	return ""
 }
 
-func (n *Node) condition() lifecycle.Condition {
-	mb, m := n.member.Load(), n.maps.get()
-	c := lifecycle.Condition{Failed: n.proc.failed.Load(), Draining: n.proc.draining.Load(),
+// condition returns the facts that decide whether the node may host replicas.
+func (sr *statusReporter) condition() lifecycle.Condition {
+	mb, m := sr.member(), sr.maps.get()
+	c := lifecycle.Condition{Failed: sr.proc.failed.Load(), Draining: sr.proc.draining.Load(),
 		Removed: mb != nil && m != nil && placement.NodeByID(m, uint64(mb.node)) == nil}
 	if mb == nil {
-		c.NoCluster = n.proc.whyNoCluster()
+		c.NoCluster = sr.proc.whyNoCluster()
 	}
-	if s := n.proc.diskStall.Load(); s != nil {
+	if s := sr.proc.diskStall.Load(); s != nil {
 		c.DiskStall = s.String()
 	}
 	return c
-}
-
-// updateHealth publishes the node's readiness through the gRPC health service.
-func (n *Node) updateHealth() {
-	s := healthpb.HealthCheckResponse_NOT_SERVING
-	if n.Ready() {
-		s = healthpb.HealthCheckResponse_SERVING
-	}
-	n.health.SetServingStatus("", s)
-}
-
-// onDiskStall is the log store's callback for a stalled file operation. A zero duration means that the stall has ended.
-func (n *Node) onDiskStall(s disk.Stall) {
-	if s.Duration == 0 {
-		n.proc.diskStall.Store(nil)
-	} else {
-		n.proc.diskStall.Store(&s)
-	}
-	n.updateHealth()
 }
 
 // statusReads lets concurrent callers share one reading of the status, which interrupts every worker.
@@ -86,45 +88,45 @@ type statusReads struct {
 }
 
 // status returns the status of the node and its replicas, as of some time during the call.
-func (n *Node) status() *placementv1.NodeStatus {
-	r := &n.statusReads
+func (sr *statusReporter) status() *placementv1.NodeStatus {
+	r := &sr.statusReads
 	arrived := r.started.Load()
 	r.mu.Lock()
 	if r.started.CompareAndSwap(arrived, arrived+1) {
-		r.last = n.readStatus()
+		r.last = sr.readStatus()
 	}
 	s := r.last
 	r.mu.Unlock()
 	return proto.CloneOf(s)
 }
 
-func (n *Node) readStatus() *placementv1.NodeStatus {
-	st := n.storage.log.Stats()
+func (sr *statusReporter) readStatus() *placementv1.NodeStatus {
+	st := sr.storage.log.Stats()
 	s := &placementv1.NodeStatus{
-		Reachable: true, Version: n.proc.cfg.Version, UptimeMs: n.proc.uptimeMS(), Pid: uint64(os.Getpid()),
+		Reachable: true, Version: sr.proc.cfg.Version, UptimeMs: sr.proc.uptimeMS(), Pid: uint64(os.Getpid()),
 		FsyncP50Us: uint64(st.P50 / time.Microsecond), FsyncP99Us: uint64(st.P99 / time.Microsecond),
-		DiskBytes: st.DiskUsage, LowOnSpace: n.storage.log.LowOnSpace(), NotReady: n.Unready(),
-		Certificates: n.proc.cfg.Certificates(), Memory: n.memoryStatus(),
+		DiskBytes: st.DiskUsage, LowOnSpace: sr.storage.log.LowOnSpace(), NotReady: sr.Unready(),
+		Certificates: sr.proc.cfg.Certificates(), MaxClusterVersion: placement.MaxClusterVersion,
 	}
-	s.MaxClusterVersion, s.OutdatedGateways = placement.MaxClusterVersion, n.gateways.outdatedGateways()
-	s.FullResources, s.Resources = n.proc.cfg.Monitor.FullResources(), n.proc.cfg.Monitor.Resources()
-	s.Quarantine = n.storage.setAside.Load()
-	s.DiskFreeBytes, _ = n.storage.log.DiskFree() // 0 if unknown
-	if s.NotReady == "" && n.proc.cfg.Unready != nil {
-		s.NotReady = n.proc.cfg.Unready()
+	sr.vitals.AddStatus(s)
+	s.FullResources, s.Resources = sr.proc.cfg.Monitor.FullResources(), sr.proc.cfg.Monitor.Resources()
+	s.Quarantine = sr.storage.setAside.Load()
+	s.DiskFreeBytes, _ = sr.storage.log.DiskFree() // 0 if unknown
+	if s.NotReady == "" && sr.proc.cfg.Unready != nil {
+		s.NotReady = sr.proc.cfg.Unready()
 	}
-	mb := n.member.Load()
+	mb := sr.member()
 	if mb == nil {
 		return s
 	}
-	s.Stopping, s.Leaving = n.stopping(), n.stopState.leaving.Load() || n.condition().Ineligible() != ""
-	s.Node, s.Refusals = uint64(mb.node), n.refusals.list()
-	s.Process, s.WriteError = n.proc.cfg.Process(), n.storage.snapshots.writeError()
-	s.Links, s.GossipAddress, s.Strangers = n.beacons.links(), n.peers.gossip.Addr(), n.strangers()
-	s.Gateways, s.Slowness = n.gateways.reports.list(s.Node), n.proc.performance.Load().slowness
-	a := &placementv1.NodeActivity{LatencyBuckets: n.gateways.callers.latencyBuckets()}
-	a.Losses, a.RecentLosses = n.losses.report(time.Now())
+	s.Stopping, s.Leaving = sr.stop.stopping(), sr.stop.Leaving() || sr.condition().Ineligible() != ""
+	s.Node, s.Refusals = uint64(mb.node), sr.refusals.list()
+	s.Process, s.WriteError = sr.proc.cfg.Process(), sr.storage.snapshots.writeError()
+	s.GossipAddress = sr.peers.gossip.Addr()
+	a := new(placementv1.NodeActivity)
+	a.Losses, a.RecentLosses = sr.losses.report(time.Now())
 	s.Activity = a
+	sr.gateways.addStatus(s)
 	for _, l := range mb.workers.loops {
 		l.call(func(w *worker.Worker) {
 			c := w.Counters()
@@ -165,21 +167,20 @@ func voterProgress(members []worker.Member) (voters []*placementv1.VoterProgress
 }
 
 // loadReport returns the node's report for the placement driver. The node must belong to a cluster.
-func (n *Node) loadReport() *nodev1.LoadResponse {
-	mb := n.member.Load()
+func (sr *statusReporter) loadReport() *nodev1.LoadResponse {
+	mb := sr.member()
 	r := &nodev1.LoadResponse{
-		Node: uint64(mb.node), Process: n.proc.id, ClockUs: uint64(n.proc.uptime().Microseconds()),
-		MapGeneration: n.maps.get().GetGeneration(), NotReady: n.condition().Ineligible(),
-		LowOnMemory: n.proc.cfg.Memory().GetPressure() != 0, Rtts: n.gateways.regionRTTs(),
-		FastNames: n.gateways.reports.fastNames(),
+		Node: uint64(mb.node), Process: sr.proc.id, ClockUs: uint64(sr.proc.uptime().Microseconds()),
+		MapGeneration: sr.maps.get().GetGeneration(), NotReady: sr.condition().Ineligible(),
+		LowOnMemory: sr.proc.cfg.Memory().GetPressure() != 0,
 	}
-	if c := n.stopState.check.Load(); c != nil {
+	if c := sr.stop.result(); c != nil {
 		r.NotReady, r.AwaitedNodes = cmp.Or(r.NotReady, "the node waits to stop"), c.Awaited
 	}
-	if n.stopState.leaving.Load() {
+	if sr.stop.Leaving() {
 		r.Impairment = uint32(load.Stopping)
 	}
-	r.Callers, r.CallersWindowMs = n.gateways.callers.report(n.proc.uptime())
+	sr.gateways.addLoad(r)
 	for _, l := range mb.workers.loops {
 		l.call(func(w *worker.Worker) { w.AddLoad(r) })
 	}

@@ -14,17 +14,13 @@ import (
 	"github.com/mortise-lock/mortise/placement"
 )
 
-const (
-	// healthInterval is the time between two evaluations of the cluster's health for metrics.
-	healthInterval = 5 * time.Second
-	// maxHealthAge is the age at which an evaluation is no longer exported.
-	maxHealthAge = 3 * healthInterval
-)
+// maxHealthAge is the age at which an evaluation is no longer exported.
+const maxHealthAge = 3 * healthInterval
 
 // healthMonitor exports the cluster's health as metrics, and records its history. An evaluation queries every node, so
 // only the nodes with a replica of the meta shard run it. They do so whether or not that shard has a leader.
 type healthMonitor struct {
-	n           *Node
+	service     *placementService
 	latest      atomic.Pointer[healthSample]
 	unavailable prometheus.Counter
 }
@@ -43,13 +39,18 @@ var exportedFindings = []diagnosis.Kind{
 	diagnosis.NodeSlow,
 }
 
+// monitorHealth evaluates the cluster's health in the background until the node stops.
+func (a *placementService) monitorHealth() {
+	a.proc.every(healthInterval, newHealthMonitor(a).evaluate)
+}
+
 // newHealthMonitor registers the metrics, whose gauges are absent until the first evaluation.
-func newHealthMonitor(n *Node) *healthMonitor {
-	m := &healthMonitor{n: n, unavailable: prometheus.NewCounter(prometheus.CounterOpts{
+func newHealthMonitor(a *placementService) *healthMonitor {
+	m := &healthMonitor{service: a, unavailable: prometheus.NewCounter(prometheus.CounterOpts{
 		Name: "mortise_cluster_unavailable_seconds_total",
 		Help: "Time between consecutive evaluations in which this node found the cluster unavailable.",
 	})}
-	n.proc.cfg.Registry.MustRegister(m.unavailable, scrape.Func(func(to scrape.Metrics) {
+	a.proc.cfg.Registry.MustRegister(m.unavailable, scrape.Func(func(to scrape.Metrics) {
 		h := cmp.Or(m.latest.Load(), &healthSample{Health: new(placementv1.Health)})
 		h.export(to.If(time.Since(h.taken) < maxHealthAge))
 	}))
@@ -89,7 +90,7 @@ func (m *healthMonitor) sample(st *placementv1.ClusterStatusResponse) *healthSam
 	}
 	state := diagnosis.State{Now: time.UnixMilli(st.UnixMs), Cluster: st}
 	// This fails unless the placement driver runs here.
-	state.Placement, _ = m.n.driver.PlacementStatus(m.n.proc.ctx, new(placementv1.PlacementStatusRequest))
+	state.Placement, _ = m.service.PlacementStatus(m.service.proc.ctx, new(placementv1.PlacementStatusRequest))
 	for _, f := range diagnosis.Findings(state) {
 		h.findings[f.Kind]++
 	}
@@ -97,20 +98,20 @@ func (m *healthMonitor) sample(st *placementv1.ClusterStatusResponse) *healthSam
 }
 
 func (m *healthMonitor) evaluate() {
-	if !m.n.hostsMetaShard() {
+	if !m.service.hostsMetaShard() {
 		return
 	}
-	if st, err := (placementService{n: m.n}).ClusterStatus(m.n.proc.ctx, nil); err == nil && m.n.proc.ctx.Err() == nil {
+	if st, err := m.service.ClusterStatus(m.service.proc.ctx, nil); err == nil && m.service.proc.ctx.Err() == nil {
 		const unavailable = placementv1.HealthState_HEALTH_STATE_UNAVAILABLE
 		last := m.latest.Swap(m.sample(st))
 		if last != nil && last.State == unavailable && st.Health.State == unavailable {
 			m.unavailable.Add(min(time.Since(last.taken), maxHealthAge).Seconds())
 		}
-		m.n.history.add(time.Now(), st)
+		m.service.history.add(time.Now(), st)
 	}
 }
 
-func (n *Node) hostsMetaShard() bool {
-	self := n.member.Load()
-	return self != nil && placement.ReplicaOn(placement.ShardByID(n.maps.get(), 0), uint64(self.node)) != nil
+func (a *placementService) hostsMetaShard() bool {
+	self := a.member()
+	return self != nil && placement.ReplicaOn(placement.ShardByID(a.maps.get(), 0), uint64(self.node)) != nil
 }

@@ -28,7 +28,7 @@ func (n *Node) watchFitness() {
 }
 
 func (n *Node) sampleFitness() {
-	cfg, perf := &n.proc.cfg, n.proc.performance.Load()
+	cfg, perf := &n.proc.cfg, n.performance.Load()
 	r := lifecycle.Resources{
 		Slow: perf.impaired, LowOnSpace: n.storage.log.LowOnSpace(),
 		ShortOfMemory: cfg.Memory().GetPressure() != 0,
@@ -38,7 +38,7 @@ func (n *Node) sampleFitness() {
 	}
 	f := &fitness{lowOnSpace: r.LowOnSpace, strained: perf.reading.Strained, delays: n.peers.conns.Delays()}
 	f.impairment, f.cause = r.Impairment()
-	switch previous := n.proc.fitness.Swap(f); {
+	switch previous := n.fitness.Swap(f); {
 	case f.cause == previous.cause:
 	case f.cause == "":
 		n.proc.log.Info("this node can lead shards again")

@@ -72,7 +72,7 @@ func (n *Node) checkMemory() {
 	if own, mb := n.proc.cfg.Memory(), n.member.Load(); own.GetPressure() != 0 && mb != nil {
 		n.reportMemory(mb, own)
 	}
-	n.proc.lowOnMemory.Store(new(n.memory.shortages()))
+	n.lowOnMemory.Store(new(n.memory.shortages()))
 }
 
 // reportMemory tells all nodes which clients to reject. It also trims the state machines, which otherwise keep the
@@ -106,7 +106,7 @@ func (n *Node) reportMemory(mb *member, own *placementv1.MemoryStatus) {
 }
 
 // ReportMemory implements PeerService.
-func (s peerService) ReportMemory(
+func (s peerServer) ReportMemory(
 	_ context.Context, q *nodev1.ReportMemoryRequest,
 ) (*nodev1.ReportMemoryResponse, error) {
 	if _, err := s.authorize(q.ClusterId); err != nil {

@@ -22,7 +22,7 @@ const sampleInterval = time.Second
 // metrics exports the node's Prometheus metrics. Worker statistics are sampled in the background, so that a scrape
 // never waits for a worker.
 type metrics struct {
-	n                        *Node
+	reporter                 *statusReporter
 	syncSeconds, stepSeconds prometheus.Histogram
 	latest                   atomic.Pointer[workerSample]
 }
@@ -34,7 +34,8 @@ type workerSample struct {
 	registrations, fastLocks, fastBytes                             int
 }
 
-func newMetrics(n *Node) *metrics {
+// newMetrics returns metrics that are not registered yet.
+func newMetrics(sr *statusReporter) *metrics {
 	histogram := func(name, help string) prometheus.Histogram {
 		return prometheus.NewHistogram(prometheus.HistogramOpts{
 			Namespace: "mortise", Subsystem: "node", Name: name, Help: help,
@@ -42,7 +43,7 @@ func newMetrics(n *Node) *metrics {
 		})
 	}
 	m := &metrics{
-		n:           n,
+		reporter:    sr,
 		syncSeconds: histogram("sync_seconds", "Latency of writing and syncing one batch of the log."),
 		stepSeconds: histogram("step_seconds", "Duration of one worker step, including the dispatch of its output."),
 	}
@@ -52,10 +53,10 @@ func newMetrics(n *Node) *metrics {
 
 // sample takes a new sample.
 func (m *metrics) sample() {
-	n := m.n
-	s, resources := &workerSample{pauses: n.proc.pauseCount()}, n.gateways.sampleOutboxes()
-	n.proc.cfg.Monitor.CountLocks(func(teams []*nodev1.AccountReport, totals []*nodev1.AccountTotal) (_, _ uint64) {
-		for _, l := range n.loops() {
+	sr := m.reporter
+	s, resources := &workerSample{pauses: sr.proc.pauseCount()}, sr.gateways.sampleOutboxes()
+	sr.proc.cfg.Monitor.CountLocks(func(teams []*nodev1.AccountReport, totals []*nodev1.AccountTotal) (_, _ uint64) {
+		for _, l := range sr.member().loops() {
 			l.call(func(wk *worker.Worker) {
 				s.add(wk)
 				wk.AddCounts(teams, totals)
@@ -64,7 +65,7 @@ func (m *metrics) sample() {
 		}
 		return s.holds, s.waits
 	})
-	n.proc.cfg.Monitor.Record(resources)
+	sr.proc.cfg.Monitor.Record(resources)
 	m.latest.Store(s)
 }
 
@@ -93,12 +94,13 @@ func (s *workerSample) add(w *worker.Worker) {
 	}
 }
 
-func (m *metrics) register() {
-	m.n.proc.cfg.Registry.MustRegister(m.syncSeconds, m.stepSeconds, scrape.Func(func(to scrape.Metrics) {
+// register must be called once. drives reports whether the placement driver runs on this node.
+func (m *metrics) register(drives func() bool) {
+	m.reporter.proc.cfg.Registry.MustRegister(m.syncSeconds, m.stepSeconds, scrape.Func(func(to scrape.Metrics) {
 		to.Prefix = "mortise_node_"
-		m.n.export(to)
+		m.reporter.export(to, drives())
 		m.latest.Load().export(to)
-		if mb := m.n.member.Load(); mb != nil {
+		if mb := m.reporter.member(); mb != nil {
 			exportTransport(to, &mb.transport.Stats)
 		} else {
 			exportTransport(to, new(transport.Stats))
@@ -106,38 +108,31 @@ func (m *metrics) register() {
 	}))
 }
 
-func (n *Node) export(m scrape.Metrics) {
-	m.Labeled("info", "Build information; always 1.", "version")(1, n.proc.cfg.Version)
-	acquires := m.Labeled("acquires_total",
-		"Acquires granted without waiting, by the region of the caller's gateway.", "caller_region")
-	for region, count := range n.gateways.callers.totals() {
-		acquires(count, region)
-	}
-	_, _, leaders := n.leaders.counts()
-	paths, current := n.peers.conns.Stats(), n.maps.get()
+func (sr *statusReporter) export(m scrape.Metrics, drives bool) {
+	m.Labeled("info", "Build information; always 1.", "version")(1, sr.proc.cfg.Version)
+	sr.gateways.export(m)
+	_, _, leaders := sr.leaders.counts()
+	paths, current := sr.peers.conns.Stats(), sr.maps.get()
 	m.Add("leaders", "Shards whose leader is on this node and ready to serve.", leaders)
-	m.Add("gateway_streams", "Connected gateways.", n.gateways.streamCount())
-	m.Add("slow_gateways_total", "Gateways disconnected because their outbox overflowed.",
-		n.gateways.slowGateways.Load())
 	m.Add("delay_seconds", "Typical time that this node adds to a request by waiting for its CPU, disk and network.",
-		n.proc.performance.Load().reading.Typical.Total())
+		sr.vitals.Delay())
 	m.Add("peers_relayed", "Nodes that this node calls through another node.", paths.Relayed)
 	m.Add("path_changes_total", "Switches between the direct path to a node and relays.", paths.Changes)
 	m.Add("relayed_calls_total", "Calls and streams that this node relayed for gateways and other nodes.",
 		paths.Forwarded)
 	m.Add("placement_is_leader", "1 while this node leads the meta shard and runs the placement driver.",
-		n.driver.Leads())
+		drives)
 	m.Add("operators", "Replica changes in progress in the cluster.", len(current.GetOperators()))
 	m.Add("migrations", "Migrations in progress in the cluster.", len(current.GetMigrations()))
 	m.Add("map_generation", "Generation of the placement map in use.", current.GetGeneration())
 
-	store, stall, free := n.storage.log.Stats(), cmp.Or(n.proc.diskStall.Load(), new(disk.Stall)), math.NaN()
-	if bytes, err := n.storage.log.DiskFree(); err == nil {
+	store, stall, free := sr.storage.log.Stats(), cmp.Or(sr.proc.diskStall.Load(), new(disk.Stall)), math.NaN()
+	if bytes, err := sr.storage.log.DiskFree(); err == nil {
 		free = float64(bytes)
 	}
 	m.Add("disk_free_bytes", "Space available on the data directory's file system.", free)
 	m.Add("disk_bytes", "Size of the log store on disk.", store.DiskUsage)
-	m.Add("low_on_space", "1 while the disk is nearly full.", n.storage.log.LowOnSpace())
+	m.Add("low_on_space", "1 while the disk is nearly full.", sr.storage.log.LowOnSpace())
 	m.Add("disk_stalled_seconds", "Age of the oldest pending file operation; 0 below 2 s.", stall.Duration)
 	m.Add("slow_file_operations_total", "File operations that took 0.5 s or longer.", store.SlowOps)
 	m.Add("syncs_total", "Syncs of the log.", store.Syncs)

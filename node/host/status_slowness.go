@@ -84,7 +84,7 @@ func (s *delaySampler) sample(late time.Duration) {
 			RetainedForMs: uint64(slow.RetainedFor.Milliseconds()),
 		}
 	}
-	n.proc.performance.Store(p)
+	n.performance.Store(p)
 }
 
 // lowestRTT returns the lowest RTT of the working links to the given nodes, or 0 if there is none.

@@ -21,6 +21,7 @@ import (
 	"github.com/mortise-lock/mortise/node/lifecycle"
 	"github.com/mortise-lock/mortise/node/logstore"
 	"github.com/mortise-lock/mortise/node/logstore/disk"
+	"github.com/mortise-lock/mortise/node/snapshot"
 	"github.com/mortise-lock/mortise/placement"
 	"github.com/mortise-lock/mortise/shard"
 )
@@ -83,6 +84,18 @@ func (s *storage) openLog(o disk.Options) (err error) {
 	}
 	s.proc.log.Warn("moved the quarantined files; rejoining without them", "to", path, "reason", reason)
 	return s.openLog(o)
+}
+
+// load opens the snapshots, and returns the replicas in the log store. It must follow openLog.
+func (s *storage) load() (_ []logstore.ReplicaState, err error) {
+	s.snapshots, err = openSnapshots(s.proc, s.log.FS())
+	if err != nil {
+		return nil, err
+	}
+	if err := s.log.Track(filepath.Join(s.proc.cfg.DataDir, snapshotDir), ".snap"); err != nil {
+		return nil, err
+	}
+	return s.log.Load()
 }
 
 // exportQuarantined writes the cluster's configuration next to the quarantined files. If all nodes are quarantined,
@@ -178,6 +191,9 @@ func (s *storage) Append(writes []logstore.Append, wait bool) error {
 	return s.startupWrites.wait(ctx, count)
 }
 
+// synced takes the number of Append's writes that have become durable.
+func (s *storage) synced(writes int) { s.startupWrites.done(writes) }
+
 // syncCounter tracks the log writes made before the workers start. Writes complete in order, and the counts are
 // cumulative, so late completions from an attempt that timed out are not mistaken for those of its retry.
 type syncCounter struct {
@@ -219,4 +235,20 @@ func (c *syncCounter) wait(ctx context.Context, count int) error {
 			return context.Cause(ctx)
 		}
 	}
+}
+
+// explainLoadError adds the remedy to an error from lifecycle.Manager.Load.
+func explainLoadError(err error, dir string, id disk.Identity) error {
+	if errors.Is(err, snapshot.ErrDamaged) {
+		err = fmt.Errorf("%w: %w", logstore.ErrCorrupt, err)
+	}
+	switch {
+	case errors.Is(err, lifecycle.ErrRemoved):
+		return fmt.Errorf("data directory %s belongs to node %d of cluster %s, but %w: "+
+			"start with an empty directory to join as a new node", dir, id.NodeID, id.ClusterID, err)
+	case errors.Is(err, logstore.ErrCorrupt):
+		return fmt.Errorf("%w: do not reuse data directory %s; move it away and join as a new node, and keep it "+
+			"until the cluster is healthy", err, dir)
+	}
+	return err
 }

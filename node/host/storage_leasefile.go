@@ -11,8 +11,6 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/mortise-lock/mortise/internal/atomicfile"
 	"github.com/mortise-lock/mortise/internal/await"
@@ -21,7 +19,6 @@ import (
 	"github.com/mortise-lock/mortise/node/logstore/disk"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
-	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -35,8 +32,6 @@ const (
 	maxLeaseFileBytes = 4 << 10
 	// longestLease bounds the wait for an earlier cluster, whatever the file or the clock says.
 	longestLease = time.Duration(shard.MaxTTL+shard.MaxLockDelay) * 51 / 50
-	// predecessorTimeout bounds an init's wait for the lease files of the other nodes.
-	predecessorTimeout = 10 * time.Second
 )
 
 // leaseRecord is the content of a lease file.
@@ -76,6 +71,11 @@ type leaseFile struct {
 	lag      time.Duration // the duration of the last update
 	extended bool          // by this process
 	failed   bool
+}
+
+// newLeaseFile does no I/O. If the configuration names no file, the result delays and writes nothing.
+func newLeaseFile(proc *process, w *witness) *leaseFile {
+	return &leaseFile{proc: proc, witness: w, wake: make(chan struct{}, 1)}
 }
 
 // leaseDemand is what requests have asked of the next update.
@@ -207,6 +207,7 @@ func wholeSeconds(ms uint64) time.Duration {
 // leaseEnd returns when a lease that starts now has ended. The margin is for clock rates.
 func leaseEnd(length time.Duration) time.Time { return time.Now().Add(length * 51 / 50).Round(0) }
 
+// run keeps the file up to date until the node stops.
 func (f *leaseFile) run(maps *mapStore, workers *workerPool) {
 	for f.proc.cfg.LeaseFile != "" {
 		due := await.Next(leaseFileInterval) // before the update, whose duration must not delay the next one
@@ -243,6 +244,9 @@ func (f *leaseFile) update(m *placementv1.Map, workers *workerPool, stopped bool
 	defer f.mu.Unlock()
 	if f.proc.cfg.LeaseFile == "" || !stopped && f.proc.ctx.Err() != nil {
 		return
+	}
+	if hook := f.proc.cfg.beforeLeaseUpdate; hook != nil {
+		hook()
 	}
 	began := time.Now()
 	ttl, held := leasesOf(workers)
@@ -295,11 +299,12 @@ func (f *leaseFile) write(m *placementv1.Map, until time.Time) {
 	f.failed = err != nil
 }
 
-// Predecessor implements PeerService. It reads the file each time, so that an admin can end the wait by deleting it.
-func (s peerService) Predecessor(context.Context, *nodev1.PredecessorRequest) (*nodev1.PredecessorResponse, error) {
-	proc, r, resp := s.n.proc, s.n.leases.read(), new(nodev1.PredecessorResponse)
+// predecessor describes the cluster in the file. It reads the file each time, so that an admin can end the wait by
+// deleting it.
+func (f *leaseFile) predecessor() *nodev1.PredecessorResponse {
+	proc, r, resp := f.proc, f.read(), new(nodev1.PredecessorResponse)
 	if r.Cluster == "" {
-		return resp, nil
+		return resp
 	}
 	now := time.Now()
 	resp.TokenBound = max(placement.TokenClock(now), placement.TokenClock(r.Until)) + r.TokenLead
@@ -308,34 +313,5 @@ func (s peerService) Predecessor(context.Context, *nodev1.PredecessorRequest) (*
 			"of them is running, you can delete %s on that node",
 			proc.cfg.Name, r.Cluster, r.Until.UTC().Format(time.RFC3339), proc.cfg.LeaseFile)
 	}
-	return resp, nil
-}
-
-// checkPredecessors returns a number above the fencing tokens of the clusters in the lease files of the given nodes.
-// Unless this is a dry run, it fails while their leases can be valid.
-func (in *initializer) checkPredecessors(ctx context.Context, nodes []*placementv1.Node, dry bool) (uint64, error) {
-	ctx, cancel := context.WithTimeout(ctx, predecessorTimeout)
-	defer cancel()
-	conns := newPool(in.proc)
-	defer conns.Close()
-	responses, errs := make([]*nodev1.PredecessorResponse, len(nodes)), make([]error, len(nodes))
-	var wg sync.WaitGroup
-	for i, n := range nodes {
-		wg.Go(func() {
-			peer := nodev1.NewPeerServiceClient(conns.Conn(n.Address))
-			responses[i], errs[i] = peer.Predecessor(ctx, &nodev1.PredecessorRequest{})
-		})
-	}
-	wg.Wait()
-	bound := uint64(0)
-	for i, r := range responses {
-		switch bound = max(bound, r.GetTokenBound()); {
-		case errs[i] != nil && in.proc.cfg.LeaseFile != "":
-			return 0, status.Errorf(codes.Unavailable, "node %s (%s) does not respond; fix that and rerun the init: %s",
-				nodes[i].Name, nodes[i].Address, status.Convert(errs[i]).Message())
-		case r.GetLiveLeases() != "" && !dry:
-			return 0, reason.Error(codes.FailedPrecondition, reason.EarlierLeases, r.LiveLeases)
-		}
-	}
-	return bound, nil
+	return resp
 }

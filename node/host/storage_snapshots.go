@@ -107,8 +107,8 @@ func (s *snapshotStore) checkSync(err error) error {
 	return err
 }
 
-// writeAsync writes a worker's snapshot in the background and posts the result to its loop.
-func (s *snapshotStore) writeAsync(l *loop, q worker.WriteSnapshot) {
+// writeAsync writes a worker's snapshot in the background and passes the result to report.
+func (s *snapshotStore) writeAsync(q worker.WriteSnapshot, report func(worker.SnapshotWritten)) {
 	s.proc.work.Go(func() {
 		defer q.Snapshot.Close()
 		done := worker.SnapshotWritten{Shard: q.Shard, File: q.File, Index: q.Index}
@@ -116,7 +116,7 @@ func (s *snapshotStore) writeAsync(l *loop, q worker.WriteSnapshot) {
 			return q.Snapshot.WriteTo(pacedWriter{w, s.proc.ctx, s.pacer})
 		})
 		s.recordWrite(done.Err)
-		l.post(func(in *worker.Input) { in.SnapshotsWritten = append(in.SnapshotsWritten, done) })
+		report(done)
 	})
 }
 

@@ -10,6 +10,9 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
+
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/node/internal/transport"
@@ -17,7 +20,6 @@ import (
 	"github.com/mortise-lock/mortise/node/logstore/disk"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
-	"google.golang.org/protobuf/proto"
 )
 
 const (
@@ -42,6 +44,11 @@ type witness struct {
 	peers   map[uint64]*nodev1.Position
 	changed bool
 	exits   map[uint64]*nodev1.ReportExitRequest // of the peers that have not run since
+}
+
+// newWitness returns a witness that is usable after Begin. It calls rolledBack if a peer disproves the running node.
+func newWitness(dir *storage, maps *mapStore, rolledBack func(error)) *witness {
+	return &witness{storage: dir, maps: maps, rolledBack: rolledBack}
 }
 
 // begin durably starts a new run. It must precede all other writes of the process. They would count as part of the
@@ -122,7 +129,9 @@ func (w *witness) Check(peer worker.NodeID, seen *nodev1.Position) error {
 
 // checkPeers returns an error if a running node of m has seen a position that this directory lacks. The handshakes of
 // the Raft streams find that too, but a peer that knows less can finish its handshake first, and obtain a vote.
-func (w *witness) checkPeers(id disk.Identity, m *placementv1.Map, peers *peerDirectory) error {
+func (w *witness) checkPeers(
+	id disk.Identity, m *placementv1.Map, conn func(*placementv1.Node) grpc.ClientConnInterface,
+) error {
 	proc := w.storage.proc
 	timeout := cmp.Or(proc.cfg.cloneTimeout, lifecycle.CatchUpTimeout(m, proc.cfg.Region))
 	ctx, cancel := context.WithTimeout(proc.ctx, timeout)
@@ -134,7 +143,7 @@ func (w *witness) checkPeers(id disk.Identity, m *placementv1.Map, peers *peerDi
 			continue
 		}
 		calls.Go(func() {
-			if !w.contains(transport.AskLastSeen(ctx, peers.conn(p), id.ClusterID, id.NodeID, p.Id)) {
+			if !w.contains(transport.AskLastSeen(ctx, conn(p), id.ClusterID, id.NodeID, p.Id)) {
 				errs[i] = oldCopyError("node " + p.Name)
 			}
 		})

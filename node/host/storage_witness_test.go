@@ -27,7 +27,7 @@ func mustSetAside(t *testing.T, cfg Config) {
 		t.Fatal(err)
 	}
 	defer func() { _ = n.Kill() }()
-	q := n.status().Quarantine
+	q := n.reporter.status().Quarantine
 	if n.clusterID() != "" || !strings.Contains(q.GetReason(), "lost entries") {
 		t.Fatalf("after a restart the node is in cluster %q, and has set aside %v", n.clusterID(), q)
 	}
@@ -193,20 +193,6 @@ func TestStartDoesNotExtendPreviousRun(t *testing.T) {
 	p.Batch++
 	if c.nodes[2].witness.contains(p) {
 		t.Errorf("the directory contains %v, which it never reached", p)
-	}
-}
-
-func TestCrashLoopDoesNotHideCopy(t *testing.T) {
-	t.Parallel()
-	c := newTestCluster(t, 1)
-	w := &witness{storage: &c.nodes[0].storage}
-	for range 200 {
-		if err := w.begin(); err != nil {
-			t.Fatal(err)
-		}
-	}
-	if w.contains(&nodev1.Position{Run: 2, RunId: 1}) {
-		t.Error("the directory contains a run of the original")
 	}
 }
 

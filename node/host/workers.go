@@ -5,6 +5,7 @@ import (
 	"errors"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc/codes"
@@ -18,6 +19,13 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
+const (
+	// leaderPollInterval is the polling interval of waits for a leadership change.
+	leaderPollInterval = 20 * time.Millisecond
+	// captureTimeout bounds a replica's wait for the index at which to hash its state.
+	captureTimeout = 2 * time.Second
+)
+
 // workerPool runs a node's workers and routes input to them by shard. It implements lifecycle.Workers and is safe for
 // concurrent use.
 type workerPool struct {
@@ -26,8 +34,6 @@ type workerPool struct {
 	// calls has a channel for the result of each call that is awaited, by ID.
 	calls      sync.Map
 	lastCallID atomic.Uint64
-	// hashing limits the hashing of states to one core.
-	hashing sync.Mutex
 }
 
 func newWorkerPool(proc *process, workers []*worker.Worker) *workerPool {
@@ -38,10 +44,20 @@ func newWorkerPool(proc *process, workers []*worker.Worker) *workerPool {
 	return p
 }
 
-// start starts the loops and their ticker. Each loop calls dispatch with the output of every step.
-func (p *workerPool) start(dispatch func(*loop, *worker.Output), stepSeconds prometheus.Observer) {
+// stepHooks connect the workers to the node. Each loop calls them in its own goroutine, so they must not block.
+type stepHooks struct {
+	// prepare completes the input of a step.
+	prepare func(*worker.Input)
+	// dispatch executes its output.
+	dispatch func(*loop, *worker.Output)
+	// seconds receives its duration.
+	seconds prometheus.Observer
+}
+
+// start starts the loops and their ticker.
+func (p *workerPool) start(hooks stepHooks) {
 	for _, l := range p.loops {
-		go l.run(p.proc, dispatch, stepSeconds)
+		go l.run(p.proc, hooks)
 		await.Notify(l.wake)
 	}
 	p.tick()
@@ -160,4 +176,31 @@ func (p *workerPool) complete(r worker.CallResult) {
 	if result, ok := p.calls.LoadAndDelete(r.ID); ok {
 		result.(chan worker.CallResult) <- r
 	}
+}
+
+// capture returns a view of a replica's state at index, or else the replica's applied index.
+func (p *workerPool) capture(
+	ctx context.Context, id shard.ID, replica, index uint64,
+) (view worker.StateView, applied uint64, _ error) {
+	done, found := make(chan struct{}), false
+	c := &worker.Capture{Shard: id, Replica: replica, Index: index, Done: func(v worker.StateView) {
+		view = v
+		close(done)
+	}}
+	if !p.Inspect(id, func(w *worker.Worker) { applied, found = w.StartCapture(c) }) {
+		return nil, 0, errStopping
+	}
+	if !found {
+		return nil, 0, status.Error(codes.NotFound, "the replica has no state yet, or was removed")
+	}
+	if applied < index {
+		select {
+		case <-done:
+		case <-ctx.Done():
+		case <-time.After(captureTimeout):
+		}
+	}
+	// Done cannot run after this call, whether or not the loop has ended.
+	p.Inspect(id, func(w *worker.Worker) { w.StopCapture(c); applied = w.Applied(id) })
+	return view, applied, nil
 }

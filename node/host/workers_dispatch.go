@@ -5,12 +5,23 @@ import (
 	"errors"
 	"log/slog"
 	"slices"
-	"time"
 
 	"github.com/mortise-lock/mortise/node/lifecycle"
 	"github.com/mortise-lock/mortise/node/logstore"
 	"github.com/mortise-lock/mortise/node/worker"
 )
+
+// prepare adds the node's state to the input of a worker's step.
+func (n *Node) prepare(in *worker.Input) {
+	in.Draining = n.proc.draining.Load()
+	in.DiskStalled = n.proc.diskStall.Load() != nil
+	fit := n.fitness.Load()
+	in.Impairment, in.Strained, in.LowOnSpace, in.Delays = fit.impairment, fit.strained, fit.lowOnSpace, fit.delays
+	in.LowOnMemory = nil
+	if m := n.lowOnMemory.Load(); m != nil {
+		in.LowOnMemory = *m
+	}
+}
 
 // dispatch executes the output of a worker's step. Raft messages are sent before the log is written, so that a leader
 // and its followers write in parallel.
@@ -30,7 +41,7 @@ func (n *Node) dispatch(l *loop, out *worker.Output) {
 	if len(out.Leaders) > 0 {
 		hints := n.leaders.update(out.Leaders)
 		if slices.ContainsFunc(out.Leaders, func(c worker.LeaderChange) bool { return c.Shard == 0 }) {
-			n.driver.Wake()
+			n.placement.Driver.Wake()
 		}
 		n.gateways.broadcastLeaders(hints)
 		n.updateHealth()
@@ -39,7 +50,9 @@ func (n *Node) dispatch(l *loop, out *worker.Output) {
 		mb.relay.send(l, s)
 	}
 	for i := range out.Snapshots {
-		n.storage.snapshots.writeAsync(l, out.Snapshots[i])
+		n.storage.snapshots.writeAsync(out.Snapshots[i], func(w worker.SnapshotWritten) {
+			l.post(func(in *worker.Input) { in.SnapshotsWritten = append(in.SnapshotsWritten, w) })
+		})
 	}
 	for _, f := range out.RemoveFiles {
 		n.storage.snapshots.removeAsync(f)
@@ -51,7 +64,7 @@ func (n *Node) dispatch(l *loop, out *worker.Output) {
 		mb.workers.complete(r)
 	}
 	for i := range out.Losses {
-		n.losses.add(time.Now(), out.Losses[i].Records())
+		n.reporter.recordLosses(out.Losses[i].Records())
 		n.proc.cfg.Monitor.Lost(out.Losses[i].Shard, &out.Losses[i].Loss)
 	}
 	for _, w := range out.Waits {
@@ -61,7 +74,6 @@ func (n *Node) dispatch(l *loop, out *worker.Output) {
 		n.proc.log.Log(context.Background(), slog.Level(g.Level), g.Message, append([]any{"shard", uint32(g.Shard)},
 			g.Args...)...)
 	}
-	l.drained.Store(out.Drained)
 	if out.Fatal != nil {
 		n.fatal(out.Fatal)
 	}
@@ -79,7 +91,7 @@ func (n *Node) onSynced(writes []logstore.Append) {
 	if mb := n.member.Load(); mb != nil {
 		mb.workers.deliverSynced(writes)
 	} else {
-		n.storage.startupWrites.done(len(writes))
+		n.storage.synced(len(writes))
 	}
 }
 

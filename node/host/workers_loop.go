@@ -5,8 +5,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
-
 	"github.com/mortise-lock/mortise/internal/await"
 	"github.com/mortise-lock/mortise/node/eventloop"
 	"github.com/mortise-lock/mortise/node/worker"
@@ -113,7 +111,7 @@ func (l *loop) close() {
 	<-l.done
 }
 
-func (l *loop) run(proc *process, dispatch func(*loop, *worker.Output), stepSeconds prometheus.Observer) {
+func (l *loop) run(proc *process, hooks stepHooks) {
 	defer close(l.done)
 	spare, out := new(worker.Input), new(worker.Output)
 	var alarm bootclock.Alarm
@@ -148,16 +146,10 @@ func (l *loop) run(proc *process, dispatch func(*loop, *worker.Output), stepSeco
 		}
 		in.Ticks = min(in.Ticks, eventloop.MaxTicksPerStep)
 		in.PauseStreak = streak
-		in.Draining = proc.draining.Load()
-		in.DiskStalled = proc.diskStall.Load() != nil
-		fit := proc.fitness.Load()
-		in.Impairment, in.Strained, in.LowOnSpace, in.Delays = fit.impairment, fit.strained, fit.lowOnSpace, fit.delays
-		in.LowOnMemory = nil
-		if m := proc.lowOnMemory.Load(); m != nil {
-			in.LowOnMemory = *m
-		}
+		hooks.prepare(in)
 		l.w.Step(in, out)
-		dispatch(l, out)
+		hooks.dispatch(l, out)
+		l.drained.Store(out.Drained)
 		l.repeaterMu.Lock()
 		l.repeater.Record(now+time.Since(wall), in.Ticks, out.Messages)
 		l.repeaterMu.Unlock()
@@ -165,7 +157,7 @@ func (l *loop) run(proc *process, dispatch func(*loop, *worker.Output), stepSeco
 			f(l.w)
 		}
 		elapsed := time.Since(wall)
-		stepSeconds.Observe(elapsed.Seconds())
+		hooks.seconds.Observe(elapsed.Seconds())
 		if elapsed > slowStep {
 			proc.log.Warn("slow worker step; the node may be short of CPU",
 				"duration", elapsed.Round(time.Millisecond), "requests", len(in.Requests), "messages", len(in.Messages),

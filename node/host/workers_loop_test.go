@@ -17,7 +17,7 @@ func TestStalledWorker(t *testing.T) {
 	c.eventually("heartbeats", func() bool { return sent.Load() > start+20 })
 	stalled, resume := make(chan struct{}), make(chan struct{})
 	defer close(resume)
-	go n.loops()[0].call(func(*worker.Worker) { close(stalled); <-resume })
+	go n.member.Load().loops()[0].call(func(*worker.Worker) { close(stalled); <-resume })
 	<-stalled
 	before := sent.Load()
 	c.eventually("another leader", func() bool {

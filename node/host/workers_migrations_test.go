@@ -47,7 +47,7 @@ func TestBootstrapReplica(t *testing.T) {
 	awaitLeader := func(i int, s *placementv1.Shard) (term uint64) {
 		t.Helper()
 		c.eventually("the bootstrap replica is the leader", func() bool { return hosted(c.nodes[i], s.Id) == "LEADER" })
-		for _, r := range c.nodes[i].status().Replicas {
+		for _, r := range c.nodes[i].reporter.status().Replicas {
 			if r.Shard == s.Id {
 				term = r.Term
 			}
@@ -111,7 +111,7 @@ func TestStepsFindTheLeader(t *testing.T) {
 				if to < 0 {
 					return false
 				}
-				_, err := placementService{n: c.nodes[to]}.TransferLeader(t.Context(),
+				_, err := c.nodes[to].placement.TransferLeader(t.Context(),
 					&placementv1.TransferLeaderRequest{Shard: id, ToNode: uint64(to + 1)})
 				return err == nil
 			})
@@ -121,7 +121,7 @@ func TestStepsFindTheLeader(t *testing.T) {
 		counted := 0
 		for i, n := range c.nodes {
 			q := &nodev1.CountNamesRequest{ClusterId: m.ClusterId, Shard: 1, Names: m.Shards[1].Owns}
-			if r, err := (peerService{n: n}).CountNames(t.Context(), q); err == nil && r.Names == 0 {
+			if r, err := n.peerService.CountNames(t.Context(), q); err == nil && r.Names == 0 {
 				counted++
 			} else if status.Code(err) != codes.FailedPrecondition {
 				t.Fatalf("node %d counts names: %v %v", i+1, r, err)
@@ -140,14 +140,14 @@ func TestStepsFindTheLeader(t *testing.T) {
 		},
 	} {
 		b := shard.Batch{Commands: command}
-		_, err := peerService{n: c.nodes[0]}.MigrationStep(t.Context(), &nodev1.MigrationStepRequest{
+		_, err := c.nodes[0].peerService.MigrationStep(t.Context(), &nodev1.MigrationStepRequest{
 			ClusterId: m.ClusterId, Shard: 1, Command: b.AppendTo(nil),
 		})
 		if status.Code(err) != codes.InvalidArgument || !strings.HasPrefix(status.Convert(err).Message(), "command") {
 			t.Errorf("invalid commands (%s): got %v, want INVALID_ARGUMENT", desc, err)
 		}
 	}
-	if _, err := (peerService{n: c.nodes[0]}).DriveMigration(t.Context(),
+	if _, err := c.nodes[0].peerService.DriveMigration(t.Context(),
 		&nodev1.DriveMigrationRequest{ClusterId: "other"}); status.Code(err) != codes.PermissionDenied {
 		t.Errorf("wrong cluster ID: got %v, want PERMISSION_DENIED", err)
 	}
