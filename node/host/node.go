@@ -24,8 +24,21 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/node/eventloop"
 	"github.com/mortise-lock/mortise/node/exchange"
+	"github.com/mortise-lock/mortise/node/internal/directory"
 	"github.com/mortise-lock/mortise/node/internal/gossip"
+	"github.com/mortise-lock/mortise/node/internal/mapsync"
+	"github.com/mortise-lock/mortise/node/internal/member"
+	"github.com/mortise-lock/mortise/node/internal/nodeservice"
+	"github.com/mortise-lock/mortise/node/internal/nodestatus"
+	"github.com/mortise-lock/mortise/node/internal/peerservice"
+	"github.com/mortise-lock/mortise/node/internal/placementservice"
+	"github.com/mortise-lock/mortise/node/internal/process"
+	"github.com/mortise-lock/mortise/node/internal/rollback"
+	"github.com/mortise-lock/mortise/node/internal/startup"
+	"github.com/mortise-lock/mortise/node/internal/stopwait"
+	"github.com/mortise-lock/mortise/node/internal/storage"
 	"github.com/mortise-lock/mortise/node/internal/transport"
+	"github.com/mortise-lock/mortise/node/internal/workerpool"
 	"github.com/mortise-lock/mortise/node/lifecycle"
 	"github.com/mortise-lock/mortise/node/logstore"
 	"github.com/mortise-lock/mortise/node/logstore/disk"
@@ -36,22 +49,22 @@ import (
 // Node is a running node. It creates, connects and stops the node's components. Its methods are safe for concurrent
 // use, but only one call of Shutdown or Kill is allowed.
 type Node struct {
-	proc        *process
-	storage     storage
-	maps        *mapStore
-	peers       *peerDirectory
-	leaders     leaderTable
-	gateways    *nodeService
-	identity    *identityChecker
-	witness     *witness
-	leases      *leaseFile
-	boot        *bootstrapper
-	peerService *peerService
-	placement   *placementService
-	reporter    *statusReporter
-	metrics     *metrics
-	stopWaiter  *stopState
-	refusals    refusals
+	proc        *process.Process
+	storage     storage.Dir
+	maps        *storage.Maps
+	peers       *directory.Directory
+	leaders     workerpool.Leaders
+	gateways    *nodeservice.Service
+	identity    *startup.IdentityChecker
+	witness     *rollback.Witness
+	leases      *rollback.LeaseFile
+	boot        *startup.Bootstrapper
+	peerService *peerservice.Service
+	placement   *placementservice.Service
+	reporter    *nodestatus.Reporter
+	metrics     *nodestatus.Metrics
+	stopWaiter  *stopwait.Waiter
+	refusals    directory.Refusals
 
 	memory      memoryWatch
 	beacons     beacons
@@ -64,7 +77,7 @@ type Node struct {
 	server *grpc.Server
 	health *health.Server
 
-	member    atomic.Pointer[member] // nil until the node belongs to a cluster
+	member    atomic.Pointer[member.Member] // nil until the node belongs to a cluster
 	fatalOnce sync.Once
 }
 
@@ -85,131 +98,131 @@ func Open(cfg Config) (*Node, error) {
 func newNode(cfg Config) *Node {
 	n := &Node{health: health.NewServer()}
 	n.health.SetServingStatus("", healthpb.HealthCheckResponse_NOT_SERVING)
-	proc, dir := newProcess(cfg, n.fatal), &n.storage
-	n.proc, dir.proc, n.beacons.n = proc, proc, n
+	proc, dir := process.New(cfg, n.fatal), &n.storage
+	n.proc, dir.Proc, n.beacons.n = proc, proc, n
 	n.fitness.Store(new(fitness))
 	n.performance.Store(new(performance))
-	n.maps = newMapStore(dir)
-	n.peers = &peerDirectory{proc: proc, storage: dir, maps: n.maps, conns: newClusterPool(proc)}
-	n.witness = newWitness(dir, n.maps, func(err error) {
+	n.maps = storage.NewMaps(dir)
+	n.peers = &directory.Directory{Proc: proc, Storage: dir, Maps: n.maps, Conns: directory.NewClusterPool(proc)}
+	n.witness = rollback.NewWitness(dir, n.maps, func(err error) {
 		go n.fatal(n.quarantine(err)) // fatal waits for the transport, the caller
 	})
-	n.leases = newLeaseFile(proc, n.witness)
-	n.gateways = newNodeService(proc, n.maps, &n.leaders, n.leases, n.member.Load)
-	n.identity = &identityChecker{proc: proc, storage: dir, maps: n.maps, peers: n.peers}
-	n.boot = &bootstrapper{
-		proc: proc, storage: dir, maps: n.maps, peers: n.peers,
-		start: n.start, started: func() bool { return n.member.Load() != nil },
+	n.leases = rollback.NewLeaseFile(proc, n.witness)
+	n.gateways = nodeservice.New(proc, n.maps, &n.leaders, n.leases, n.member.Load)
+	n.identity = &startup.IdentityChecker{Proc: proc, Storage: dir, Maps: n.maps, Peers: n.peers}
+	n.boot = &startup.Bootstrapper{
+		Proc: proc, Storage: dir, Maps: n.maps, Peers: n.peers,
+		Start: n.start, Started: func() bool { return n.member.Load() != nil },
 	}
-	n.stopWaiter = &stopState{proc: proc, maps: n.maps, onChange: n.updateHealth}
-	n.reporter = &statusReporter{
-		proc: proc, storage: dir, maps: n.maps, peers: n.peers, refusals: &n.refusals, leaders: &n.leaders,
-		gateways: n.gateways, stop: n.stopWaiter, member: n.member.Load, vitals: vitals{n},
+	n.stopWaiter = &stopwait.Waiter{Proc: proc, Maps: n.maps, OnChange: n.updateHealth}
+	n.reporter = &nodestatus.Reporter{
+		Proc: proc, Storage: dir, Maps: n.maps, Peers: n.peers, Refusals: &n.refusals, Leaders: &n.leaders,
+		Gateways: n.gateways, Stop: n.stopWaiter, Member: n.member.Load, Vitals: vitals{n},
 	}
-	n.metrics = newMetrics(n.reporter)
-	n.peerService = &peerService{
-		proc: proc, storage: dir, maps: n.maps, peers: n.peers, refusals: &n.refusals, witness: n.witness,
-		leases: n.leases, boot: n.boot, reporter: n.reporter, stop: n.stopWaiter, member: n.member.Load,
+	n.metrics = nodestatus.NewMetrics(n.reporter)
+	n.peerService = &peerservice.Service{
+		Proc: proc, Storage: dir, Maps: n.maps, Peers: n.peers, Refusals: &n.refusals, Witness: n.witness,
+		Leases: n.leases, Boot: n.boot, Reporter: n.reporter, Stop: n.stopWaiter, Member: n.member.Load,
 	}
-	n.placement = &placementService{
-		proc: proc, maps: n.maps, peers: n.peers, leaders: &n.leaders, member: n.member.Load,
-		localStatus: n.reporter.status, stopping: n.stopWaiter.stopping,
-		initializer: &initializer{proc: proc, storage: dir, maps: n.maps, peers: n.peers, boot: n.boot},
+	n.placement = &placementservice.Service{
+		Proc: proc, Maps: n.maps, Peers: n.peers, Leaders: &n.leaders, Member: n.member.Load,
+		LocalStatus: n.reporter.Status, Stopping: n.stopWaiter.Stopping,
+		Initializer: &startup.Initializer{Proc: proc, Storage: dir, Maps: n.maps, Peers: n.peers, Boot: n.boot},
 	}
-	n.placement.connectDriver(n.peerService)
-	n.peerService.admit, n.stopWaiter.sample = n.placement.Driver.Join, n.placement.sampleNodes
+	n.placement.ConnectDriver(n.peerService)
+	n.peerService.Admit, n.stopWaiter.Sample = n.placement.Driver.Join, n.placement.SampleNodes
 	return n
 }
 
 func (n *Node) open() error {
-	o := n.proc.cfg.Store
-	o.MemoryLimit = n.proc.cfg.Memory().GetLimitBytes()
+	o := n.proc.Config.Store
+	o.MemoryLimit = n.proc.Config.Memory().GetLimitBytes()
 	o.OnSynced, o.OnStall = n.onSynced, n.onDiskStall
-	o.ObserveSync = func(d time.Duration) { n.metrics.syncSeconds.Observe(d.Seconds()) }
-	err := n.storage.openLog(o)
+	o.ObserveSync = func(d time.Duration) { n.metrics.SyncSeconds.Observe(d.Seconds()) }
+	err := n.storage.OpenLog(o)
 	if err != nil {
 		return err
 	}
 	// Check for a copied data directory before gossip starts. A copy that joined gossip and then exited would announce
 	// the departure of the original node.
-	if err := n.identity.checkStoredAddress(); err != nil {
-		return n.peers.refuse(err)
+	if err := n.identity.CheckStoredAddress(); err != nil {
+		return n.peers.Refuse(err)
 	}
-	states, err := n.storage.load()
+	states, err := n.storage.Load()
 	if err != nil {
 		return err
 	}
-	if err := n.witness.begin(); err != nil {
+	if err := n.witness.Begin(); err != nil {
 		return err
 	}
-	limiter := cmp.Or(n.proc.cfg.PeerLimiter, connlimit.New(connlimit.Config{}))
-	n.lis, err = limiter.Listen(n.proc.cfg.Listen)
+	limiter := cmp.Or(n.proc.Config.PeerLimiter, connlimit.New(connlimit.Config{}))
+	n.lis, err = limiter.Listen(n.proc.Config.Listen)
 	if err != nil {
-		return fmt.Errorf("listen for nodes and gateways on %s: %w", n.proc.cfg.Listen, err)
+		return fmt.Errorf("listen for nodes and gateways on %s: %w", n.proc.Config.Listen, err)
 	}
-	n.proc.address = cmp.Or(n.proc.cfg.Advertise, n.lis.Addr().String())
+	n.proc.Address = cmp.Or(n.proc.Config.Advertise, n.lis.Addr().String())
 	// Register the metrics only now. While another process has the directory locked, callers retry Open with the same
 	// registry, and a second registration would panic.
-	n.metrics.register(n.placement.Driver.Leads)
+	n.metrics.Register(n.placement.Driver.Leads)
 	self := gossip.Member{
-		Name: n.proc.cfg.Name, Region: n.proc.cfg.Region, Zone: n.proc.cfg.Zone,
-		Address: n.proc.address, GatewayAddress: n.proc.cfg.GatewayAddress, HTTPAddress: n.proc.cfg.HTTPAddress,
+		Name: n.proc.Config.Name, Region: n.proc.Config.Region, Zone: n.proc.Config.Zone,
+		Address: n.proc.Address, GatewayAddress: n.proc.Config.GatewayAddress, HTTPAddress: n.proc.Config.HTTPAddress,
 	}
-	id, known := n.storage.log.Identity()
+	id, known := n.storage.Log.Identity()
 	if known {
 		self.ClusterID, self.Node = id.ClusterID, id.NodeID
-		n.proc.identity.Store(&id)
-	} else if err := n.boot.loadNonce(); err != nil {
+		n.proc.Identity.Store(&id)
+	} else if err := n.boot.LoadNonce(); err != nil {
 		return err
 	}
-	self.Nonce = n.boot.nonce
+	self.Nonce = n.boot.Nonce
 	<-await.Next(eventloop.TickInterval) // memberlist's tickers, which start now, then share the wakeups of the others
-	n.peers.gossip, err = gossip.Start(gossip.Config{
-		Self: self, Listen: n.proc.cfg.Gossip.Listen, Advertise: n.proc.cfg.Gossip.Advertise,
-		Join: n.proc.cfg.Gossip.Join, Keys: n.proc.cfg.Gossip.Keys, Logger: n.proc.log,
-		Limiter: n.proc.cfg.GossipLimiter, OnMessage: n.beacons.receive, Locate: n.peers.locateMissing,
-		OnSighting: n.proc.sightings.record,
+	n.peers.Gossip, err = gossip.Start(gossip.Config{
+		Self: self, Listen: n.proc.Config.Gossip.Listen, Advertise: n.proc.Config.Gossip.Advertise,
+		Join: n.proc.Config.Gossip.Join, Keys: n.proc.Config.Gossip.Keys, Logger: n.proc.Log,
+		Limiter: n.proc.Config.GossipLimiter, OnMessage: n.beacons.receive, Locate: n.peers.LocateMissing,
+		OnSighting: n.proc.Sightings.Record,
 	})
 	if err != nil {
 		return err
 	}
-	if m, err := n.maps.load(); err == nil { // so that a restart does not admit a revoked peer
-		n.proc.cfg.OnPolicy(m.Settings.GetPolicy())
+	if m, err := n.maps.Load(); err == nil { // so that a restart does not admit a revoked peer
+		n.proc.Config.OnPolicy(m.Settings.GetPolicy())
 	}
 	n.serve()
 	if known {
-		if err := n.identity.catchUpMap(); err != nil {
-			return n.peers.refuse(err)
+		if err := n.identity.CatchUpMap(); err != nil {
+			return n.peers.Refuse(err)
 		}
 		if err := n.start(id, states); err != nil {
-			return n.peers.refuse(err)
+			return n.peers.Refuse(err)
 		}
-		n.proc.work.Go(n.identity.checkSeeds)
+		n.proc.Work.Go(n.identity.CheckSeeds)
 	} else {
-		n.proc.log.Info("this node belongs to no cluster yet; waiting to discover one, or for mortise server init",
-			"name", n.proc.cfg.Name, "address", n.proc.address)
-		n.proc.work.Go(n.boot.discover)
+		n.proc.Log.Info("this node belongs to no cluster yet; waiting to discover one, or for mortise server init",
+			"name", n.proc.Config.Name, "address", n.proc.Address)
+		n.proc.Work.Go(n.boot.Discover)
 	}
-	n.proc.every(sampleInterval, n.metrics.sample)
-	n.proc.every(memoryInterval, n.checkMemory)
-	if n.storage.setAside.Load() != nil {
-		n.proc.every(sampleInterval, n.storage.refreshSetAside)
+	n.proc.Every(nodestatus.SampleInterval, n.metrics.Sample)
+	n.proc.Every(memoryInterval, n.checkMemory)
+	if n.storage.SetAside.Load() != nil {
+		n.proc.Every(nodestatus.SampleInterval, n.storage.RefreshSetAside)
 	}
-	n.placement.monitorHealth()
+	n.placement.MonitorHealth()
 	return nil
 }
 
 func (n *Node) serve() {
-	n.server = rpc.NewNodeServer(n.proc.cfg.ServerTLS, n.peers.conns.ServerOption(),
-		connlimit.PeerOption(n.proc.cfg.ServerTLS, n.proc.self, n.refusals.recordHandshake),
-		grpc.ChainUnaryInterceptor(n.peers.forwardToMetaLeader))
+	n.server = rpc.NewNodeServer(n.proc.Config.ServerTLS, n.peers.Conns.ServerOption(),
+		connlimit.PeerOption(n.proc.Config.ServerTLS, n.proc.Self, n.refusals.RecordHandshake),
+		grpc.ChainUnaryInterceptor(n.peers.ForwardToMetaLeader))
 	healthpb.RegisterHealthServer(n.server, relay.ProbeServer{HealthServer: n.health})
 	nodev1.RegisterNodeServiceServer(n.server, n.gateways)
 	nodev1.RegisterPeerServiceServer(n.server, peerServer{n.peerService, n})
 	placementv1.RegisterPlacementServiceServer(n.server, n.placement)
 	reflection.Register(n.server)
-	n.proc.work.Go(func() {
-		if err := n.server.Serve(n.lis); err != nil && n.proc.ctx.Err() == nil {
+	n.proc.Work.Go(func() {
+		if err := n.server.Serve(n.lis); err != nil && n.proc.Ctx.Err() == nil {
 			n.fatal(fmt.Errorf("the internal listener failed: %w", err))
 		}
 	})
@@ -217,107 +230,107 @@ func (n *Node) serve() {
 
 // start runs the node as a cluster member. states are the replicas in its log store.
 func (n *Node) start(id disk.Identity, states []logstore.ReplicaState) error {
-	m, err := n.maps.load()
+	m, err := n.maps.Load()
 	if err != nil {
 		return err
 	}
-	if err := n.identity.checkName(m); err != nil {
+	if err := n.identity.CheckName(m); err != nil {
 		return err
 	}
-	if err := n.identity.checkRegion(m); err != nil {
+	if err := n.identity.CheckRegion(m); err != nil {
 		return err
 	}
-	if err := n.leases.load(); err != nil {
+	if err := n.leases.Load(); err != nil {
 		return err
 	}
-	if err := cmp.Or(n.leases.checkRollback(id), n.witness.checkPeers(id, m, n.peers.conn)); err != nil {
+	if err := cmp.Or(n.leases.CheckRollback(id), n.witness.CheckPeers(id, m, n.peers.Conn)); err != nil {
 		err = n.quarantine(err)
-		n.peers.reportExit(m, err)
+		n.peers.ReportExit(m, err)
 		return err
 	}
-	proc, cfg := n.proc, &n.proc.cfg
-	proc.identity.Store(&id)
-	mb := &member{
-		clusterID: id.ClusterID, node: worker.NodeID(id.NodeID), replicas: n.storage.replicaManager(id.NodeID),
+	proc, cfg := n.proc, &n.proc.Config
+	proc.Identity.Store(&id)
+	mb := &member.Member{
+		ClusterID: id.ClusterID, Node: worker.NodeID(id.NodeID), Replicas: n.storage.ReplicaManager(id.NodeID),
 	}
-	proc.log.Info("loading replicas", "count", len(states))
-	replicas, err := mb.replicas.Load(m, states)
+	proc.Log.Info("loading replicas", "count", len(states))
+	replicas, err := mb.Replicas.Load(m, states)
 	if err != nil {
-		return explainLoadError(err, cfg.DataDir, id)
+		return storage.ExplainLoadError(err, cfg.DataDir, id)
 	}
 	m = lifecycle.StartupMap(m, replicas)
-	n.leases.recordRun(m)
-	n.leaders.reset(replicas)
-	workers, err := eventloop.NewWorkers(worker.Config{Node: mb.node, Replicas: replicas, Snapshots: cfg.Snapshots,
+	n.leases.RecordRun(m)
+	n.leaders.Reset(replicas)
+	workers, err := eventloop.NewWorkers(worker.Config{Node: mb.Node, Replicas: replicas, Snapshots: cfg.Snapshots,
 		MemoryBytes: int64(cfg.Memory().GetLimitBytes()) / int64(cfg.Workers), Limits: cfg.WorkerLimits,
-		DebugLog: proc.log.Enabled(proc.ctx, slog.LevelDebug)}, cfg.Workers)
+		DebugLog: proc.Log.Enabled(proc.Ctx, slog.LevelDebug)}, cfg.Workers)
 	if err != nil {
 		return err
 	}
-	mb.workers = newWorkerPool(proc, workers)
-	mb.relay = &stepRelay{
-		proc: proc, maps: n.maps, peers: n.peers, leaders: &n.leaders, workers: mb.workers, node: mb.node,
-		router: peerrpc.NewStepRouter(mb.node),
+	mb.Workers = workerpool.New(proc, workers)
+	mb.Relay = &workerpool.StepRelay{
+		Proc: proc, Maps: n.maps, Peers: n.peers, Leaders: &n.leaders, Workers: mb.Workers, Node: mb.Node,
+		Router: peerrpc.NewStepRouter(mb.Node),
 	}
-	mb.proposer = &mapProposer{
-		log: proc.log, maps: n.maps, peers: n.peers, leaders: &n.leaders, workers: mb.workers,
+	mb.Proposer = &mapsync.Proposer{
+		Log: proc.Log, Maps: n.maps, Peers: n.peers, Leaders: &n.leaders, Workers: mb.Workers,
 	}
-	mb.transport = transport.New(transport.Config{
-		ClusterID: id.ClusterID, Node: mb.node, TLS: cfg.ClientTLS, Logger: proc.log, Files: n.storage.snapshots,
-		Deliver: mb.workers.deliver, Install: n.installSnapshot, Witness: n.witness, Relays: n.peers.conns,
-		KnownHosts: proc.sightings.hostsOf,
+	mb.Transport = transport.New(transport.Config{
+		ClusterID: id.ClusterID, Node: mb.Node, TLS: cfg.ClientTLS, Logger: proc.Log, Files: n.storage.Snapshots,
+		Deliver: mb.Workers.Deliver, Install: n.installSnapshot, Witness: n.witness, Relays: n.peers.Conns,
+		KnownHosts: proc.Sightings.HostsOf,
 		SnapshotSent: func(s worker.SnapshotSent) {
-			mb.workers.loopOf(s.Shard).post(func(in *worker.Input) { in.SnapshotsSent = append(in.SnapshotsSent, s) })
+			mb.Workers.LoopOf(s.Shard).Post(func(in *worker.Input) { in.SnapshotsSent = append(in.SnapshotsSent, s) })
 		},
 		Unreachable: func(p worker.NodeID) {
-			mb.workers.postAll(func(in *worker.Input) { in.Unreachable = append(in.Unreachable, p) })
+			mb.Workers.PostAll(func(in *worker.Input) { in.Unreachable = append(in.Unreachable, p) })
 		},
 		PeerDown: func(p worker.NodeID) {
-			mb.workers.postAll(func(in *worker.Input) { in.PeersDown = append(in.PeersDown, p) })
+			mb.Workers.PostAll(func(in *worker.Input) { in.PeersDown = append(in.PeersDown, p) })
 		},
 	})
 	n.member.Store(mb)
-	n.maps.set(m)
+	n.maps.Set(m)
 	n.watchFitness()
-	mb.workers.start(stepHooks{prepare: n.prepare, dispatch: n.dispatch, seconds: n.metrics.stepSeconds})
-	mb.workers.repeatHeartbeats(n.send)
-	n.peers.gossip.SetSelf(func(g *gossip.Member) {
+	mb.Workers.Start(workerpool.Hooks{Prepare: n.prepare, Dispatch: n.dispatch, Seconds: n.metrics.StepSeconds})
+	mb.Workers.RepeatHeartbeats(n.send)
+	n.peers.Gossip.SetSelf(func(g *gossip.Member) {
 		g.ClusterID, g.Node, g.MapGeneration, g.Nonce = id.ClusterID, id.NodeID, m.Generation, 0
 	})
-	n.proc.log.Info("node started", "cluster", id.ClusterID, "node_id", id.NodeID, "name", n.proc.cfg.Name,
-		"replicas", len(replicas), "address", n.proc.address)
-	follower := &mapFollower{
-		proc: proc, maps: n.maps, peers: n.peers, identity: n.identity, node: mb.node, replicas: mb.replicas,
-		workers: mb.workers, transport: mb.transport, announced: n.beacons.mapGeneration, onChange: n.updateHealth,
+	n.proc.Log.Info("node started", "cluster", id.ClusterID, "node_id", id.NodeID, "name", n.proc.Config.Name,
+		"replicas", len(replicas), "address", n.proc.Address)
+	follower := &mapsync.Follower{
+		Proc: proc, Maps: n.maps, Peers: n.peers, Identity: n.identity, Node: mb.Node, Replicas: mb.Replicas,
+		Workers: mb.Workers, Transport: mb.Transport, Announced: n.beacons.mapGeneration, OnChange: n.updateHealth,
 	}
-	reporter := &addressReporter{
-		proc: proc, maps: n.maps, peers: n.peers, identity: n.identity, proposer: mb.proposer,
+	reporter := &mapsync.AddressReporter{
+		Proc: proc, Maps: n.maps, Peers: n.peers, Identity: n.identity, Proposer: mb.Proposer,
 	}
-	proc.work.Go(follower.run)
-	proc.work.Go(func() { n.peers.conns.Run(proc.ctx) })
-	proc.work.Go(reporter.run)
-	proc.every(beaconInterval, n.beacons.send)
-	proc.every(exchange.IdleFrameInterval, n.gateways.sendIdleFrames)
-	proc.work.Go(func() { n.leases.run(n.maps, mb.workers) })
-	proc.every(witnessInterval, func() { _ = n.witness.save() }) // the log store reports its own failure
-	proc.work.Go(func() { n.placement.Driver.Run(proc.ctx, id.NodeID) })
+	proc.Work.Go(follower.Run)
+	proc.Work.Go(func() { n.peers.Conns.Run(proc.Ctx) })
+	proc.Work.Go(reporter.Run)
+	proc.Every(beaconInterval, n.beacons.send)
+	proc.Every(exchange.IdleFrameInterval, n.gateways.SendIdleFrames)
+	proc.Work.Go(func() { n.leases.Run(n.maps, mb.Workers) })
+	proc.Every(rollback.WitnessInterval, func() { _ = n.witness.Save() }) // the log store reports its own failure
+	proc.Work.Go(func() { n.placement.Driver.Run(proc.Ctx, id.NodeID) })
 	return nil
 }
 
 // Address returns the advertised address of the internal listener.
-func (n *Node) Address() string { return n.proc.address }
+func (n *Node) Address() string { return n.proc.Address }
 
 // ID returns the node's ID, or 0 until it belongs to a cluster.
-func (n *Node) ID() uint64 { return n.proc.self().Node }
+func (n *Node) ID() uint64 { return n.proc.Self().Node }
 
 // Conns returns the node's connections to the other nodes. The node probes their links, and closes them when it stops.
-func (n *Node) Conns() *relay.Pool { return n.peers.conns }
+func (n *Node) Conns() *relay.Pool { return n.peers.Conns }
 
 // Exchange opens a NodeService.Exchange stream for a gateway in this process, without a socket. The stream ends with
 // ctx, or when the node stops or fails.
 func (n *Node) Exchange(ctx context.Context) rpc.Stream[nodev1.ExchangeResponse, nodev1.ExchangeRequest] {
-	return rpc.Pipe(ctx, n.gateways.serve)
+	return rpc.Pipe(ctx, n.gateways.Serve)
 }
 
-// clusterID returns "" until the node belongs to a cluster.
-func (n *Node) clusterID() string { return n.member.Load().cluster() }
+// ClusterID returns "" until the node belongs to a cluster.
+func (n *Node) clusterID() string { return n.member.Load().Cluster() }

@@ -14,16 +14,17 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/status"
+
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/placement"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials/insecure"
-	"google.golang.org/grpc/status"
 )
 
 // testCluster runs nodes in this process, with loopback networking and real disks.
@@ -106,7 +107,7 @@ func (c *testCluster) start(i int) {
 	if err != nil {
 		c.t.Fatalf("node %d: %v", i, err)
 	}
-	c.nodes[i], c.gossip[i] = n, n.peers.gossip.Addr()
+	c.nodes[i], c.gossip[i] = n, n.peers.Gossip.Addr()
 	if c.started != nil {
 		c.started(i)
 	}
@@ -128,7 +129,7 @@ func (c *testCluster) eventually(desc string, ok func() bool) {
 
 func (c *testCluster) init(shards uint32) *placementv1.Map {
 	c.t.Helper()
-	c.eventually("all nodes joined", func() bool { return len(c.nodes[0].peers.gossip.Members()) == len(c.nodes) })
+	c.eventually("all nodes joined", func() bool { return len(c.nodes[0].peers.Gossip.Members()) == len(c.nodes) })
 	r, err := c.nodes[0].placement.Init(c.t.Context(), &placementv1.InitRequest{
 		Nodes: new(uint32(len(c.nodes))), Shards: &shards,
 	})
@@ -144,7 +145,7 @@ func (c *testCluster) ready() {
 	for _, n := range c.nodes {
 		if n != nil {
 			c.eventually("every shard has a leader", func() bool {
-				hosted, withLeader, _ := n.leaders.counts()
+				hosted, withLeader, _ := n.leaders.Counts()
 				return n.Ready() && withLeader == hosted
 			})
 		}
@@ -156,7 +157,7 @@ func (c *testCluster) ready() {
 func (c *testCluster) leader() (i int) {
 	c.t.Helper()
 	c.eventually("shard 1 has a leader", func() bool {
-		i = int(c.nodes[0].leaders.get(1).Leader) - 1
+		i = int(c.nodes[0].leaders.Get(1).Leader) - 1
 		return i >= 0
 	})
 	return i
@@ -305,7 +306,7 @@ func TestClusterServesAndSurvivesRestarts(t *testing.T) {
 	check("after all were restarted, under new addresses")
 	c.eventually("the map lists the new addresses", func() bool {
 		for i, n := range c.nodes {
-			p := n.maps.get()
+			p := n.maps.Get()
 			if placement.NodeByID(p, uint64(i+1)).Address != c.nodes[i].Address() {
 				return false
 			}
@@ -342,11 +343,11 @@ func TestShutdownTransfersLeaderships(t *testing.T) {
 	m := c.init(6)
 	i := c.leader()
 	stopped := c.nodes[i]
-	lead := stopped.member.Load().node
+	lead := stopped.member.Load().Node
 	c.shutDown(i)
 	// This view no longer changes, so an election after the shutdown cannot pass for a transfer.
 	for _, s := range m.Shards {
-		if stopped.leaders.get(shardID(s.Id)).Leader == lead {
+		if stopped.leaders.Get(shardID(s.Id)).Leader == lead {
 			t.Errorf("node %d stopped as the leader of shard %d", lead, s.Id)
 		}
 	}
@@ -356,7 +357,7 @@ func TestShutdownTransfersLeaderships(t *testing.T) {
 		}
 		for _, s := range m.Shards {
 			c.eventually("the other nodes learn of the transfer", func() bool {
-				return n.leaders.get(shardID(s.Id)).Leader != lead
+				return n.leaders.Get(shardID(s.Id)).Leader != lead
 			})
 		}
 	}
@@ -367,7 +368,7 @@ func TestTransferLeaderIsForwarded(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3)
 	c.init(2)
-	from := uint64(c.nodes[0].leaders.get(1).Leader)
+	from := uint64(c.nodes[0].leaders.Get(1).Leader)
 	to := from%3 + 1
 	for _, n := range c.nodes { // the leader, the target, a bystander
 		c.eventually("the transfer", func() bool {
@@ -433,7 +434,7 @@ func TestInitNeedsItsNodes(t *testing.T) {
 	}
 	c.init(1)
 	g := &testGateway{c: c}
-	m := c.nodes[0].maps.get()
+	m := c.nodes[0].maps.Get()
 	if g.acquire(m, 1, "alone").Token == 0 {
 		t.Fatal("no token")
 	}

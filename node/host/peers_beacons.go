@@ -55,28 +55,28 @@ func (b *beacons) send() {
 	b.seq++
 	perf := n.performance.Load()
 	beacon := &placementv1.Beacon{
-		ClusterId: mb.clusterID, Node: uint64(mb.node), Seq: b.seq, GossipAddress: n.peers.gossip.Addr(),
+		ClusterId: mb.ClusterID, Node: uint64(mb.Node), Seq: b.seq, GossipAddress: n.peers.Gossip.Addr(),
 		Slowness: perf.slowness, DelayUs: uint64(perf.reading.High.Microseconds()), Cores: perf.cores,
-		MapGeneration: n.maps.get().Generation,
+		MapGeneration: n.maps.Get().Generation,
 	}
-	for _, c := range n.proc.cfg.Certificates() {
+	for _, c := range n.proc.Config.Certificates() {
 		c.Key = ""
 		if proto.Size(beacon)+proto.Size(c) < maxBeaconBytes/2 {
 			beacon.Certificates = append(beacon.Certificates, c)
 		}
 	}
 	for _, l := range links {
-		beacon.UnixMs = n.proc.cfg.wall().UnixMilli()
+		beacon.UnixMs = n.proc.Config.Wall().UnixMilli()
 		beacon.Link = &placementv1.Link{Failure: l.Failure, SilentMs: l.SilentMs, GossipSilentMs: l.GossipSilentMs}
 		if data, err := proto.Marshal(beacon); err == nil && addresses[l.Node] != "" {
-			n.peers.gossip.Send(addresses[l.Node], data)
+			n.peers.Gossip.Send(addresses[l.Node], data)
 		}
 	}
 }
 
 // updatePeers follows the map and gossip, and returns the gossip address of each node.
 func (b *beacons) updatePeers() map[uint64]string {
-	m, members := b.n.maps.get(), b.n.peers.gossip.Members()
+	m, members := b.n.maps.Get(), b.n.peers.Gossip.Members()
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	peers, addresses := map[uint64]*beaconPeer{}, map[uint64]string{}
@@ -104,8 +104,8 @@ func (b *beacons) receive(data []byte) {
 	if len(data) > maxBeaconBytes || proto.Unmarshal(data, beacon) != nil || beacon.ClusterId != b.n.clusterID() {
 		return
 	}
-	if sender := placement.NodeByID(b.n.maps.get(), beacon.Node); sender != nil {
-		b.n.refusals.resolve(sender, time.Duration(beacon.Seq-1)*beaconInterval)
+	if sender := placement.NodeByID(b.n.maps.Get(), beacon.Node); sender != nil {
+		b.n.refusals.Resolve(sender, time.Duration(beacon.Seq-1)*beaconInterval)
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -125,17 +125,17 @@ func (b *beacons) receive(data []byte) {
 		p.missed = p.missed<<step | (1<<step-1)&^1
 	}
 	p.address, p.last = beacon.GossipAddress, beacon
-	offset := beacon.UnixMs - b.n.proc.cfg.wall().UnixMilli()
+	offset := beacon.UnixMs - b.n.proc.Config.Wall().UnixMilli()
 	p.offsets = append(p.offsets[max(len(p.offsets)+1-clockSamples, 0):], offset)
 }
 
 // links returns this node's links, with the evidence of probes and of beacons.
 func (b *beacons) links() []*placementv1.Link {
-	links := b.n.peers.conns.Links()
+	links := b.n.peers.Conns.Links()
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, l := range links {
-		l.ExitReason = b.n.witness.exitReason(l.Node)
+		l.ExitReason = b.n.witness.ExitReason(l.Node)
 		p := b.peers[l.Node]
 		if p == nil {
 			continue
@@ -177,7 +177,7 @@ func (b *beacons) mapGeneration(node uint64) uint64 {
 
 // strangers describes the nodes that gossip with this one, but are not of its cluster.
 func (n *Node) strangers() (all []*placementv1.Stranger) {
-	for _, g := range n.peers.gossip.Strangers() {
+	for _, g := range n.peers.Gossip.Strangers() {
 		all = append(all, &placementv1.Stranger{Address: g.Gossip, Name: g.Name, ClusterId: g.ClusterID})
 	}
 	return all

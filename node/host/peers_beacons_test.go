@@ -7,9 +7,12 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/mortise-lock/mortise/internal/observe/diagnosis"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
-	"google.golang.org/protobuf/proto"
+	"github.com/mortise-lock/mortise/node/internal/process"
+	"github.com/mortise-lock/mortise/node/internal/storage"
 )
 
 // TestClockSkewIsDiagnosed steps one node's clock in both directions, and asks that node and another.
@@ -18,7 +21,7 @@ func TestClockSkewIsDiagnosed(t *testing.T) {
 	var offset atomic.Int64
 	c := newTestClusterOf(t, 3, func(i int, cfg *Config) {
 		if i == 2 {
-			cfg.wall = func() time.Time { return time.Now().Add(time.Duration(offset.Load())) }
+			cfg.Wall = func() time.Time { return time.Now().Add(time.Duration(offset.Load())) }
 		}
 	})
 	c.init(1)
@@ -37,7 +40,7 @@ func TestClockSkewIsDiagnosed(t *testing.T) {
 						found = append(found, f)
 					}
 				}
-				return len(found) == 1 && found[0].Object == c.nodes[2].proc.cfg.Name &&
+				return len(found) == 1 && found[0].Object == c.nodes[2].proc.Config.Name &&
 					strings.Contains(found[0].Cause, want)
 			})
 		}
@@ -57,7 +60,7 @@ func TestBeaconGaps(t *testing.T) {
 		"restart":                {[]uint64{7, 8, 0, 1, 2, 3}, 0},
 		"lost after the restart": {[]uint64{7, 8, 0, 1, 3, 5}, 2},
 	} {
-		n := &Node{maps: new(mapStore), proc: newProcess(Config{}, nil)}
+		n := &Node{maps: new(storage.Maps), proc: process.New(Config{}, nil)}
 		n.beacons = beacons{n: n, peers: map[uint64]*beaconPeer{1: {}}}
 		var start, newest int64
 		for _, seq := range c.seqs {
@@ -67,7 +70,7 @@ func TestBeaconGaps(t *testing.T) {
 			}
 			sent := 1000 * (start + int64(seq))
 			newest = max(newest, sent)
-			n.proc.cfg.wall = func() time.Time { return time.UnixMilli(newest) }
+			n.proc.Config.Wall = func() time.Time { return time.UnixMilli(newest) }
 			data, _ := proto.Marshal(&placementv1.Beacon{Node: 1, Seq: seq, UnixMs: sent})
 			n.beacons.receive(data)
 		}

@@ -17,6 +17,7 @@ import (
 
 	"github.com/mortise-lock/mortise/internal/network/clusterkey"
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/node/internal/storage"
 	"github.com/mortise-lock/mortise/node/worker"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
@@ -202,14 +203,14 @@ func TestSnapshotInterrupted(t *testing.T) {
 			for next := 0; next < len(names); { // a starved machine causes elections
 				cl.eventually("shard 1 has a leader", func() bool {
 					leader = slices.IndexFunc(cl.nodes, func(n *Node) bool {
-						return n != nil && n.leaders.get(1).Ready
+						return n != nil && n.leaders.Get(1).Ready
 					})
 					return leader >= 0
 				})
 				next = fill(t, cl.nodes[leader], 1, names, next, g.header(1))
 			}
 			cl.eventually("the log is compacted beyond the stopped replica", func() bool {
-				for _, r := range cl.nodes[leader].reporter.status().Replicas {
+				for _, r := range cl.nodes[leader].reporter.Status().Replicas {
 					if r.Shard == 1 && r.FirstIndex > 40 {
 						return true
 					}
@@ -262,7 +263,7 @@ func TestSnapshotInterrupted(t *testing.T) {
 				t.Error("no failed snapshot was counted")
 			}
 			cl.eventually("one file per replica, nothing unfinished", func() bool {
-				all, err := filepath.Glob(filepath.Join(cl.config(behind).DataDir, snapshotDir, "*"))
+				all, err := filepath.Glob(filepath.Join(cl.config(behind).DataDir, storage.SnapshotDir, "*"))
 				return err == nil && len(all) == len(m.Shards)
 			})
 		})
@@ -302,8 +303,8 @@ func TestGossipPartition(t *testing.T) {
 		g.acquire(m, 2, fmt.Sprintf("b/%d", i))
 	}
 	for _, n := range cl.nodes {
-		if n != nil && len(n.peers.gossip.Members()) != 1 {
-			t.Fatalf("gossip is not partitioned: %v", n.peers.gossip.Members())
+		if n != nil && len(n.peers.Gossip.Members()) != 1 {
+			t.Fatalf("gossip is not partitioned: %v", n.peers.Gossip.Members())
 		}
 	}
 	cl.start(lead)

@@ -26,9 +26,9 @@ func (n *Node) updateHealth() {
 // onDiskStall is the log store's callback for a stalled file operation. A zero duration means that the stall has ended.
 func (n *Node) onDiskStall(s disk.Stall) {
 	if s.Duration == 0 {
-		n.proc.diskStall.Store(nil)
+		n.proc.DiskStall.Store(nil)
 	} else {
-		n.proc.diskStall.Store(&s)
+		n.proc.DiskStall.Store(&s)
 	}
 	n.updateHealth()
 }

@@ -23,26 +23,26 @@ type fitness struct {
 // watchFitness takes the first sample, and further ones in the background until the node stops.
 func (n *Node) watchFitness() {
 	n.sampleFitness()
-	n.proc.every(eventloop.TickInterval, n.sampleFitness)
-	n.proc.work.Go(n.watchDelay)
+	n.proc.Every(eventloop.TickInterval, n.sampleFitness)
+	n.proc.Work.Go(n.watchDelay)
 }
 
 func (n *Node) sampleFitness() {
-	cfg, perf := &n.proc.cfg, n.performance.Load()
+	cfg, perf := &n.proc.Config, n.performance.Load()
 	r := lifecycle.Resources{
-		Slow: perf.impaired, LowOnSpace: n.storage.log.LowOnSpace(),
+		Slow: perf.impaired, LowOnSpace: n.storage.Log.LowOnSpace(),
 		ShortOfMemory: cfg.Memory().GetPressure() != 0,
 		CertificateExpired: slices.ContainsFunc(cfg.Certificates(), func(c *placementv1.Certificate) bool {
 			return c.File == "cert_file" && c.NotAfterUnixMs < time.Now().UnixMilli()
 		}),
 	}
-	f := &fitness{lowOnSpace: r.LowOnSpace, strained: perf.reading.Strained, delays: n.peers.conns.Delays()}
+	f := &fitness{lowOnSpace: r.LowOnSpace, strained: perf.reading.Strained, delays: n.peers.Conns.Delays()}
 	f.impairment, f.cause = r.Impairment()
 	switch previous := n.fitness.Swap(f); {
 	case f.cause == previous.cause:
 	case f.cause == "":
-		n.proc.log.Info("this node can lead shards again")
+		n.proc.Log.Info("this node can lead shards again")
 	default:
-		n.proc.log.Warn("this node is impaired; handing its shards over to healthier nodes", "cause", f.cause)
+		n.proc.Log.Warn("this node is impaired; handing its shards over to healthier nodes", "cause", f.cause)
 	}
 }

@@ -6,6 +6,9 @@ import (
 	"time"
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/node/internal/directory"
+	"github.com/mortise-lock/mortise/node/internal/process"
+	"github.com/mortise-lock/mortise/node/internal/storage"
 	"github.com/mortise-lock/mortise/node/logstore"
 	"github.com/mortise-lock/mortise/node/logstore/disk"
 )
@@ -25,7 +28,7 @@ func TestMemoryPressureMovesLeaders(t *testing.T) {
 	check := c.holdLocks(c.init(shards))
 	leads := func(i int) (n int) {
 		for id := range uint32(shards + 1) {
-			if c.nodes[i].leaders.get(shardID(id)).Ready {
+			if c.nodes[i].leaders.Get(shardID(id)).Ready {
 				n++
 			}
 		}
@@ -47,19 +50,19 @@ func TestMemoryPressureMovesLeaders(t *testing.T) {
 // The latency of a sync includes the pauses of the process, so it says nothing about the disk of a node that pauses.
 func TestPausesResetSyncLatencies(t *testing.T) {
 	now := time.Second
-	proc := newProcess(Config{DataDir: t.TempDir(), now: func() time.Duration { return now }},
+	proc := process.New(Config{DataDir: t.TempDir(), Now: func() time.Duration { return now }},
 		func(err error) { panic(err) })
-	n := &Node{proc: proc, maps: new(mapStore), peers: &peerDirectory{conns: newPool(proc)}}
-	n.storage.proc = proc
+	n := &Node{proc: proc, maps: new(storage.Maps), peers: &directory.Directory{Conns: directory.NewPool(proc)}}
+	n.storage.Proc = proc
 	synced := make(chan struct{})
-	if err := n.storage.openLog(disk.Options{OnSynced: func([]logstore.Append) { close(synced) }}); err != nil {
+	if err := n.storage.OpenLog(disk.Options{OnSynced: func([]logstore.Append) { close(synced) }}); err != nil {
 		t.Fatal(err)
 	}
-	defer n.storage.log.Close()
-	if _, err := n.storage.log.Load(); err != nil {
+	defer n.storage.Log.Close()
+	if _, err := n.storage.Log.Load(); err != nil {
 		t.Fatal(err)
 	}
-	n.storage.log.Submit([]logstore.Append{
+	n.storage.Log.Submit([]logstore.Append{
 		{Replica: 1, Base: &logstore.Base{}, HardState: &logstore.HardState{Term: 1}, NeedSync: true},
 	})
 	<-synced
@@ -69,7 +72,7 @@ func TestPausesResetSyncLatencies(t *testing.T) {
 			now += time.Second + late
 			s.sample(late)
 		}
-		return n.storage.log.Stats().P50
+		return n.storage.Log.Stats().P50
 	}
 	if medianAfter(time.Millisecond) == 0 {
 		t.Error("no latency is reported without pauses")

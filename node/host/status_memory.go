@@ -6,12 +6,14 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/internal/tenancy/policy"
+	"github.com/mortise-lock/mortise/node/internal/member"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/shard"
-	"google.golang.org/protobuf/proto"
 )
 
 const (
@@ -69,7 +71,7 @@ func (w *memoryWatch) shortages() map[worker.NodeID]worker.MemoryShortage {
 
 // checkMemory reports this node's memory pressure, if any, and passes all nodes' reports to the workers.
 func (n *Node) checkMemory() {
-	if own, mb := n.proc.cfg.Memory(), n.member.Load(); own.GetPressure() != 0 && mb != nil {
+	if own, mb := n.proc.Config.Memory(), n.member.Load(); own.GetPressure() != 0 && mb != nil {
 		n.reportMemory(mb, own)
 	}
 	n.lowOnMemory.Store(new(n.memory.shortages()))
@@ -77,16 +79,16 @@ func (n *Node) checkMemory() {
 
 // reportMemory tells all nodes which clients to reject. It also trims the state machines, which otherwise keep the
 // memory of released locks for reuse, so that the pressure ends with its cause.
-func (n *Node) reportMemory(mb *member, own *placementv1.MemoryStatus) {
+func (n *Node) reportMemory(mb *member.Member, own *placementv1.MemoryStatus) {
 	bytes := map[shard.Account]int64{}
-	for _, l := range mb.workers.loops {
-		l.call(func(w *worker.Worker) {
+	for _, l := range mb.Workers.Loops {
+		l.Call(func(w *worker.Worker) {
 			w.Trim()
 			w.AddBytes(bytes)
 		})
 	}
 	q := &nodev1.ReportMemoryRequest{
-		ClusterId: mb.clusterID, Node: uint64(mb.node), Accounts: worker.LargestAccounts(bytes, own.FreeBytes),
+		ClusterId: mb.ClusterID, Node: uint64(mb.Node), Accounts: worker.LargestAccounts(bytes, own.FreeBytes),
 		Critical: own.Pressure == placementv1.MemoryPressure_MEMORY_PRESSURE_CRITICAL,
 	}
 	if proto.Equal(q, n.memory.reported) && time.Since(n.memory.reportedAt) < memoryReportInterval {
@@ -94,12 +96,12 @@ func (n *Node) reportMemory(mb *member, own *placementv1.MemoryStatus) {
 	}
 	n.memory.reported, n.memory.reportedAt = q, time.Now()
 	n.memory.record(q)
-	for _, p := range n.maps.get().GetNodes() {
+	for _, p := range n.maps.Get().GetNodes() {
 		if p.Id != q.Node {
-			n.proc.work.Go(func() {
-				ctx, cancel := context.WithTimeout(n.proc.ctx, memoryReportLifetime)
+			n.proc.Work.Go(func() {
+				ctx, cancel := context.WithTimeout(n.proc.Ctx, memoryReportLifetime)
 				defer cancel()
-				_, _ = nodev1.NewPeerServiceClient(n.peers.conn(p)).ReportMemory(ctx, q) // the next report is the retry
+				_, _ = nodev1.NewPeerServiceClient(n.peers.Conn(p)).ReportMemory(ctx, q) // the next report is the retry
 			})
 		}
 	}
@@ -109,7 +111,7 @@ func (n *Node) reportMemory(mb *member, own *placementv1.MemoryStatus) {
 func (s peerServer) ReportMemory(
 	_ context.Context, q *nodev1.ReportMemoryRequest,
 ) (*nodev1.ReportMemoryResponse, error) {
-	if _, err := s.authorize(q.ClusterId); err != nil {
+	if _, err := s.Authorize(q.ClusterId); err != nil {
 		return nil, err
 	}
 	s.n.memory.record(q)
@@ -118,16 +120,16 @@ func (s peerServer) ReportMemory(
 
 // memoryStatus returns the process's memory use, with the names of the clients that are rejected because of it.
 func (n *Node) memoryStatus() *placementv1.MemoryStatus {
-	s, mb := proto.CloneOf(n.proc.cfg.Memory()), n.member.Load()
+	s, mb := proto.CloneOf(n.proc.Config.Memory()), n.member.Load()
 	if s.GetPressure() == 0 || mb == nil {
 		return s
 	}
 	account := func(identity string) string { return shard.Account{Owner: shard.OwnerOf(identity)}.String() }
 	names := map[string]string{account(policy.SuperuserName): policy.SuperuserName}
-	for _, id := range n.maps.get().GetSettings().GetPolicy().GetIdentities() {
+	for _, id := range n.maps.Get().GetSettings().GetPolicy().GetIdentities() {
 		names[account(id.Name)] = id.Name
 	}
-	accounts := n.memory.shortages()[mb.node].Accounts
+	accounts := n.memory.shortages()[mb.Node].Accounts
 	for _, a := range accounts[:min(len(accounts), maxNamedClients)] {
 		s.LargestClients = append(s.LargestClients, cmp.Or(names[a], a))
 	}

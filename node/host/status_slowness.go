@@ -47,7 +47,7 @@ func (n *Node) watchDelay() {
 	defer signal.Stop(s.continued)
 	for {
 		start, interval := time.Now(), rand.N(maxSampleInterval)
-		if !await.Sleep(n.proc.ctx, interval) {
+		if !await.Sleep(n.proc.Ctx, interval) {
 			return
 		}
 		s.sample(time.Since(start) - interval)
@@ -56,20 +56,20 @@ func (n *Node) watchDelay() {
 
 // sample takes the time by which the sampler's timer fired late.
 func (s *delaySampler) sample(late time.Duration) {
-	n, now := s.n, s.n.proc.cfg.now()
+	n, now := s.n, s.n.proc.Config.Now()
 	cpu, _ := resourceUsage()
 	r, ok := s.meter.Observe(now, cpu,
-		lifecycle.Delay{Process: late, Disk: n.storage.log.SyncLatency(), Network: s.rtt})
+		lifecycle.Delay{Process: late, Disk: n.storage.Log.SyncLatency(), Network: s.rtt})
 	if !ok {
 		return
 	}
-	peers := lifecycle.Peers(n.maps.get(), n.proc.self().Node)
-	s.rtt = lowestRTT(n.peers.conns.Links(), peers)
+	peers := lifecycle.Peers(n.maps.Get(), n.proc.Self().Node)
+	s.rtt = lowestRTT(n.peers.Conns.Links(), peers)
 	paused := r.Typical.Resource() == placementv1.SlowResource_SLOW_RESOURCE_PROCESS
 	if paused && r.Strained {
-		n.storage.log.ResetLatencies() // they include the pauses, and would blame the disk after those have ended
+		n.storage.Log.ResetLatencies() // they include the pauses, and would blame the disk after those have ended
 	}
-	p := &performance{reading: r, cores: n.proc.cfg.Cores()}
+	p := &performance{reading: r, cores: n.proc.Config.Cores()}
 	slow := s.comparison.Update(now, r, p.cores, n.beacons.reports(peers))
 	p.impaired = slow.Impairs()
 	if slow == nil {

@@ -12,11 +12,12 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
-	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
-	"github.com/mortise-lock/mortise/node/logstore/disk"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/node/logstore/disk"
 )
 
 // stallingDisk is a file system whose writes can be made to block.
@@ -83,7 +84,7 @@ func healthOf(t *testing.T, n *Node) healthpb.HealthCheckResponse_ServingStatus 
 // metric returns the value of an unlabeled node metric.
 func metric(t *testing.T, n *Node, name string) float64 {
 	t.Helper()
-	all, err := n.proc.cfg.Registry.Gather()
+	all, err := n.proc.Config.Registry.Gather()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -112,7 +113,7 @@ func TestDiskStall(t *testing.T) {
 	c.eventually("all nodes agree that the leaders have moved", func() bool {
 		for _, at := range c.nodes {
 			for _, s := range m.Shards {
-				if l := at.leaders.get(shardID(s.Id)).Leader; l == 0 || int(l) == i+1 {
+				if l := at.leaders.Get(shardID(s.Id)).Leader; l == 0 || int(l) == i+1 {
 					return false
 				}
 			}
@@ -145,7 +146,7 @@ func TestPermanentDiskStall(t *testing.T) {
 	case <-time.After(time.Minute):
 		t.Fatal("the node did not stop")
 	}
-	if !errors.Is(err, disk.ErrStalled) || !strings.Contains(err.Error(), n.proc.cfg.DataDir) {
+	if !errors.Is(err, disk.ErrStalled) || !strings.Contains(err.Error(), n.proc.Config.DataDir) {
 		t.Errorf("ended with %v, want ErrStalled and the directory", err)
 	}
 	if n.Ready() {

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/node/internal/peerservice"
 )
 
 // vitals implements nodestatus.Vitals.
@@ -20,6 +21,6 @@ func (v vitals) Delay() time.Duration { return v.n.performance.Load().reading.Ty
 
 // peerServer adds ReportMemory to the peer service.
 type peerServer struct {
-	*peerService
+	*peerservice.Service
 	n *Node
 }

@@ -1,5 +1,5 @@
 // Package lifecycle decides which replicas a node creates, restores, recovers and destroys, given the placement map
-// and the contents of the node's disk. Both node/host and the simulator run it: storage, workers and the wall clock
+// and the contents of the node's disk. Both real nodes and the simulator run it: storage, workers and the wall clock
 // are injected, and it starts no goroutines.
 //
 // A node persists a map before it acts on it, so a crash in between is repaired at the next start. Each replica that

@@ -120,7 +120,7 @@ func checkBundle(t *testing.T, c *tenantCluster, secrets ...string) {
 	for name, want := range map[string]string{
 		"findings.json": "findings", "cluster-status.json": "shards_lagging", "placement-status.json": "leader_node",
 		"deadlocks.json": "ledger/b", "n1/config.yaml": "cluster_key: (set, not shown)", "n1/log.txt": "denied/bundled",
-		"n2/metrics.txt": "mortise_node_holds", "n3/goroutines.txt": "node/host", "n3/heap.pprof": "inuse_space",
+		"n2/metrics.txt": "mortise_node_holds", "n3/goroutines.txt": "workerpool", "n3/heap.pprof": "inuse_space",
 	} {
 		if !strings.Contains(files[name], want) {
 			t.Errorf("%s does not contain %q:\n%.2000s", name, want, files[name])

@@ -158,7 +158,7 @@ func (d *driver) execute(e executor.Effect) {
 	d.call(e.Node, done, func(to *node, respond responder) {
 		to.call(c, func(r worker.CallResult) {
 			if e.Transfer != nil {
-				respond(nil, r.Err) // without a leader hint, as in node/host
+				respond(nil, r.Err) // without a leader hint, as in node/internal/workerpool
 			} else {
 				respond(r, peerrpc.Error(c.Shard, r))
 			}
