@@ -15,6 +15,7 @@ import (
 
 	"github.com/coder/websocket"
 	"github.com/mortise-lock/mortise/internal/network/clusterkey"
+	"github.com/mortise-lock/mortise/internal/network/relay"
 	"github.com/mortise-lock/mortise/internal/network/rpc"
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
@@ -23,7 +24,6 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
-	"google.golang.org/grpc/health"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
 )
@@ -125,7 +125,7 @@ func (f *fakeNode) run(t testing.TB, lis net.Listener) {
 	srv := grpc.NewServer(identifyAs(rpc.Identity{Cluster: f.m.ClusterId, Address: lis.Addr().String()}))
 	nodev1.RegisterNodeServiceServer(srv, f)
 	placementv1.RegisterPlacementServiceServer(srv, f)
-	healthpb.RegisterHealthServer(srv, health.NewServer())
+	relay.NewPool(relay.Config{}).ServeProbes(srv)
 	go srv.Serve(lis)
 	t.Cleanup(srv.Stop)
 }

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/core"
+	"github.com/mortise-lock/mortise/internal/network/peertable"
 	"github.com/mortise-lock/mortise/internal/network/relay"
-	"github.com/mortise-lock/mortise/internal/network/relay/paths"
 	"github.com/mortise-lock/mortise/internal/network/rpc"
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
@@ -99,7 +99,7 @@ func newPool(g *Gateway) *relay.Pool {
 
 func poolNodes(m *placementv1.Map) (nodes []relay.Node) {
 	for _, n := range m.Nodes {
-		nodes = append(nodes, relay.Node{Node: paths.Node{ID: n.Id, Region: n.Region}, Address: n.Address})
+		nodes = append(nodes, relay.Node{Node: peertable.Node{ID: n.Id, Region: n.Region}, Address: n.Address})
 	}
 	return nodes
 }

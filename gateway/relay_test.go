@@ -9,13 +9,11 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/internal/network/clusterkey"
+	"github.com/mortise-lock/mortise/internal/network/peertable"
 	"github.com/mortise-lock/mortise/internal/network/relay"
-	"github.com/mortise-lock/mortise/internal/network/relay/paths"
 	"github.com/mortise-lock/mortise/internal/network/rpc"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	"google.golang.org/grpc/health"
-	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 )
 
 // lossyConn discards all writes while drop is set.
@@ -38,9 +36,9 @@ func startRelay(t *testing.T, to *placementv1.Node) (string, *relay.Pool) {
 		t.Fatal(err)
 	}
 	pool := relay.NewPool(relay.Config{NodeOptions: rpc.NodeOptions{AckTimeout: time.Minute}})
-	pool.SetNodes([]relay.Node{{Node: paths.Node{ID: to.Id}, Address: to.Address}})
+	pool.SetNodes([]relay.Node{{Node: peertable.Node{ID: to.Id}, Address: to.Address}})
 	srv := rpc.NewNodeServer(nil, pool.ServerOption())
-	healthpb.RegisterHealthServer(srv, health.NewServer())
+	pool.ServeProbes(srv)
 	go srv.Serve(lis)
 	t.Cleanup(func() { srv.Stop(); pool.Close() })
 	return lis.Addr().String(), pool
@@ -97,7 +95,7 @@ func TestEmbeddedGatewayUsesNewestAddress(t *testing.T) {
 	for name, byGossip := range map[string]bool{"only gossip has it": true, "only the gateway's map has it": false} {
 		t.Run(name, func(t *testing.T) {
 			f, lis := newFakeNode(t, clusterA)
-			inPool := relay.Node{Node: paths.Node{ID: 1}, Address: old, MapAddress: old}
+			inPool := relay.Node{Node: peertable.Node{ID: 1}, Address: old, MapAddress: old}
 			if byGossip {
 				f.m.Nodes[0].Address, inPool.Address = old, lis.Addr().String()
 			}

@@ -21,8 +21,6 @@ const (
 	longPause = 2 * time.Second
 	// pauseSpacing is how long the process must have run before another pause below longPause counts.
 	pauseSpacing = 10 * time.Second
-	// streakGap is the running time that ends a streak of pauses. It suffices to serve the renewals that have waited.
-	streakGap = time.Second
 )
 
 // WorkerOf returns the index of the worker that runs a shard.
@@ -102,14 +100,10 @@ type PauseDetector struct {
 	resumed worker.Time // the end of the latest pause, or 0
 	total   time.Duration
 	count   uint64
-	streak  int
 }
 
 // Count returns the number of pauses so far, including those that have extended no lease.
 func (p *PauseDetector) Count() uint64 { return p.count }
-
-// Streak returns the number of pauses since the process last ran for a second, as of the latest Observe.
-func (p *PauseDetector) Streak() int { return p.streak }
 
 // Observe records a clock reading and returns the total length of the pauses that extend leases.
 func (p *PauseDetector) Observe(now worker.Time) time.Duration {
@@ -119,9 +113,6 @@ func (p *PauseDetector) Observe(now worker.Time) time.Duration {
 		}
 		p.resumed = now
 		p.count++
-		p.streak++
-	} else if now-p.resumed >= streakGap {
-		p.streak = 0
 	}
 	p.last = now
 	return p.total

@@ -45,13 +45,12 @@ func TestRepeatedPauses(t *testing.T) {
 	for i, c := range []struct {
 		run, pause time.Duration
 		counts     bool
-		streak     int
 	}{
-		{0, 600 * time.Millisecond, true, 1},
-		{TickInterval, 600 * time.Millisecond, false, 2},
-		{pauseSpacing - TickInterval, time.Second, false, 1},
-		{TickInterval, time.Minute, true, 2},
-		{pauseSpacing, time.Second, true, 1},
+		{0, 600 * time.Millisecond, true},
+		{TickInterval, 600 * time.Millisecond, false},
+		{pauseSpacing - TickInterval, time.Second, false},
+		{TickInterval, time.Minute, true},
+		{pauseSpacing, time.Second, true},
 	} {
 		for end := now + c.run; now < end; p.Observe(now) {
 			now += TickInterval
@@ -60,9 +59,6 @@ func TestRepeatedPauses(t *testing.T) {
 		now += c.pause
 		if got := p.Observe(now) - before; (got > 0) != c.counts {
 			t.Errorf("pause %d of %v counted as %v", i, c.pause, got)
-		}
-		if p.Streak() != c.streak {
-			t.Errorf("got a streak of %d after pause %d, want %d", p.Streak(), i, c.streak)
 		}
 		if p.Count() != uint64(i+1) {
 			t.Errorf("got a count of %d after pause %d", p.Count(), i)

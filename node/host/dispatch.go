@@ -12,18 +12,6 @@ import (
 	"github.com/mortise-lock/mortise/node/worker"
 )
 
-// prepare adds the node's state to the input of a worker's step.
-func (n *Node) prepare(in *worker.Input) {
-	in.Draining = n.proc.Draining.Load()
-	in.DiskStalled = n.proc.DiskStall.Load() != nil
-	fit := n.fitness.Load()
-	in.Impairment, in.Strained, in.LowOnSpace, in.Delays = fit.impairment, fit.strained, fit.lowOnSpace, fit.delays
-	in.LowOnMemory = nil
-	if m := n.lowOnMemory.Load(); m != nil {
-		in.LowOnMemory = *m
-	}
-}
-
 // dispatch executes the output of a worker's step. Raft messages are sent before the log is written, so that a leader
 // and its followers write in parallel.
 func (n *Node) dispatch(l *workerpool.Loop, out *worker.Output) {

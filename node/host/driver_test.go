@@ -91,7 +91,7 @@ func (c *testCluster) add() *Node {
 	c.nodes, c.gossip = append(c.nodes, nil), append(c.gossip, "")
 	c.start(len(c.nodes) - 1)
 	n := c.nodes[len(c.nodes)-1]
-	c.eventually("the new node has joined", func() bool { return n.clusterID() != "" })
+	c.eventually("the new node has joined", func() bool { return n.member.Load().Cluster() != "" })
 	return n
 }
 

@@ -59,7 +59,7 @@ func TestConcurrentInits(t *testing.T) {
 	}
 	c.ready()
 	for _, n := range c.nodes {
-		if n.clusterID() != c.nodes[0].clusterID() {
+		if n.member.Load().Cluster() != c.nodes[0].member.Load().Cluster() {
 			t.Error("two clusters were made")
 		}
 	}
@@ -108,14 +108,14 @@ func TestRejectedJoinSuggestsNoInit(t *testing.T) {
 	c.nodes, c.gossip = append(c.nodes, nil), append(c.gossip, "")
 	c.start(3)
 	c.eventually("the cluster has rejected it", func() bool {
-		err := c.nodes[3].boot.Join(c.nodes[0].clusterID())
+		err := c.nodes[3].boot.Join(c.nodes[0].member.Load().Cluster())
 		return status.Code(err) == codes.PermissionDenied && strings.Contains(err.Error(), "cluster_key")
 	})
 	c.eventually("the node reports the existing cluster", func() bool {
 		_, err := c.nodes[3].placement.ClusterStatus(t.Context(), nil)
 		text := status.Convert(err).Message()
 		return status.Code(err) == codes.Unavailable && strings.HasPrefix(text, "node n4 is not part of cluster "+
-			c.nodes[0].clusterID()) && !strings.Contains(text, "init")
+			c.nodes[0].member.Load().Cluster()) && !strings.Contains(text, "init")
 	})
 }
 

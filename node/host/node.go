@@ -31,6 +31,7 @@ import (
 	"github.com/mortise-lock/mortise/node/internal/nodeservice"
 	"github.com/mortise-lock/mortise/node/internal/nodestatus"
 	"github.com/mortise-lock/mortise/node/internal/peerservice"
+	"github.com/mortise-lock/mortise/node/internal/peerwatch"
 	"github.com/mortise-lock/mortise/node/internal/placementservice"
 	"github.com/mortise-lock/mortise/node/internal/process"
 	"github.com/mortise-lock/mortise/node/internal/rollback"
@@ -65,13 +66,7 @@ type Node struct {
 	metrics     *nodestatus.Metrics
 	stopWaiter  *stopwait.Waiter
 	refusals    directory.Refusals
-
-	memory      memoryWatch
-	beacons     beacons
-	fitness     atomic.Pointer[fitness]
-	performance atomic.Pointer[performance]
-	// lowOnMemory is the workers' input of the same name.
-	lowOnMemory atomic.Pointer[map[worker.NodeID]worker.MemoryShortage]
+	watch       *peerwatch.Watch
 
 	lis    net.Listener
 	server *grpc.Server
@@ -99,9 +94,7 @@ func newNode(cfg Config) *Node {
 	n := &Node{health: health.NewServer()}
 	n.health.SetServingStatus("", healthpb.HealthCheckResponse_NOT_SERVING)
 	proc, dir := process.New(cfg, n.fatal), &n.storage
-	n.proc, dir.Proc, n.beacons.n = proc, proc, n
-	n.fitness.Store(new(fitness))
-	n.performance.Store(new(performance))
+	n.proc, dir.Proc = proc, proc
 	n.maps = storage.NewMaps(dir)
 	n.peers = &directory.Directory{Proc: proc, Storage: dir, Maps: n.maps, Conns: directory.NewClusterPool(proc)}
 	n.witness = rollback.NewWitness(dir, n.maps, func(err error) {
@@ -115,9 +108,12 @@ func newNode(cfg Config) *Node {
 		Start: n.start, Started: func() bool { return n.member.Load() != nil },
 	}
 	n.stopWaiter = &stopwait.Waiter{Proc: proc, Maps: n.maps, OnChange: n.updateHealth}
+	n.watch = peerwatch.New(peerwatch.Config{
+		Proc: proc, Storage: dir, Maps: n.maps, Peers: n.peers, Refusals: &n.refusals, ExitReason: n.witness.ExitReason,
+	})
 	n.reporter = &nodestatus.Reporter{
 		Proc: proc, Storage: dir, Maps: n.maps, Peers: n.peers, Refusals: &n.refusals, Leaders: &n.leaders,
-		Gateways: n.gateways, Stop: n.stopWaiter, Member: n.member.Load, Vitals: vitals{n},
+		Gateways: n.gateways, Stop: n.stopWaiter, Member: n.member.Load, Vitals: n.watch,
 	}
 	n.metrics = nodestatus.NewMetrics(n.reporter)
 	n.peerService = &peerservice.Service{
@@ -180,7 +176,7 @@ func (n *Node) open() error {
 	n.peers.Gossip, err = gossip.Start(gossip.Config{
 		Self: self, Listen: n.proc.Config.Gossip.Listen, Advertise: n.proc.Config.Gossip.Advertise,
 		Join: n.proc.Config.Gossip.Join, Keys: n.proc.Config.Gossip.Keys, Logger: n.proc.Log,
-		Limiter: n.proc.Config.GossipLimiter, OnMessage: n.beacons.receive, Locate: n.peers.LocateMissing,
+		Limiter: n.proc.Config.GossipLimiter, OnMessage: n.watch.ReceiveBeacon, Locate: n.peers.LocateMissing,
 		OnSighting: n.proc.Sightings.Record,
 	})
 	if err != nil {
@@ -204,7 +200,6 @@ func (n *Node) open() error {
 		n.proc.Work.Go(n.boot.Discover)
 	}
 	n.proc.Every(nodestatus.SampleInterval, n.metrics.Sample)
-	n.proc.Every(memoryInterval, n.checkMemory)
 	if n.storage.SetAside.Load() != nil {
 		n.proc.Every(nodestatus.SampleInterval, n.storage.RefreshSetAside)
 	}
@@ -216,9 +211,10 @@ func (n *Node) serve() {
 	n.server = rpc.NewNodeServer(n.proc.Config.ServerTLS, n.peers.Conns.ServerOption(),
 		connlimit.PeerOption(n.proc.Config.ServerTLS, n.proc.Self, n.refusals.RecordHandshake),
 		grpc.ChainUnaryInterceptor(n.peers.ForwardToMetaLeader))
-	healthpb.RegisterHealthServer(n.server, relay.ProbeServer{HealthServer: n.health})
+	healthpb.RegisterHealthServer(n.server, n.health)
+	n.peers.Conns.ServeProbes(n.server)
 	nodev1.RegisterNodeServiceServer(n.server, n.gateways)
-	nodev1.RegisterPeerServiceServer(n.server, peerServer{n.peerService, n})
+	nodev1.RegisterPeerServiceServer(n.server, n.peerService)
 	placementv1.RegisterPlacementServiceServer(n.server, n.placement)
 	reflection.Register(n.server)
 	n.proc.Work.Go(func() {
@@ -291,8 +287,8 @@ func (n *Node) start(id disk.Identity, states []logstore.ReplicaState) error {
 	})
 	n.member.Store(mb)
 	n.maps.Set(m)
-	n.watchFitness()
-	mb.Workers.Start(workerpool.Hooks{Prepare: n.prepare, Dispatch: n.dispatch, Seconds: n.metrics.StepSeconds})
+	n.watch.Start(mb.Workers)
+	mb.Workers.Start(workerpool.Hooks{Prepare: n.watch.Prepare, Dispatch: n.dispatch, Seconds: n.metrics.StepSeconds})
 	mb.Workers.RepeatHeartbeats(n.send)
 	n.peers.Gossip.SetSelf(func(g *gossip.Member) {
 		g.ClusterID, g.Node, g.MapGeneration, g.Nonce = id.ClusterID, id.NodeID, m.Generation, 0
@@ -301,7 +297,7 @@ func (n *Node) start(id disk.Identity, states []logstore.ReplicaState) error {
 		"replicas", len(replicas), "address", n.proc.Address)
 	follower := &mapsync.Follower{
 		Proc: proc, Maps: n.maps, Peers: n.peers, Identity: n.identity, Node: mb.Node, Replicas: mb.Replicas,
-		Workers: mb.Workers, Transport: mb.Transport, Announced: n.beacons.mapGeneration, OnChange: n.updateHealth,
+		Workers: mb.Workers, Transport: mb.Transport, Announced: n.watch.MapGeneration, OnChange: n.updateHealth,
 	}
 	reporter := &mapsync.AddressReporter{
 		Proc: proc, Maps: n.maps, Peers: n.peers, Identity: n.identity, Proposer: mb.Proposer,
@@ -309,7 +305,6 @@ func (n *Node) start(id disk.Identity, states []logstore.ReplicaState) error {
 	proc.Work.Go(follower.Run)
 	proc.Work.Go(func() { n.peers.Conns.Run(proc.Ctx) })
 	proc.Work.Go(reporter.Run)
-	proc.Every(beaconInterval, n.beacons.send)
 	proc.Every(exchange.IdleFrameInterval, n.gateways.SendIdleFrames)
 	proc.Work.Go(func() { n.leases.Run(n.maps, mb.Workers) })
 	proc.Every(rollback.WitnessInterval, func() { _ = n.witness.Save() }) // the log store reports its own failure
@@ -331,6 +326,3 @@ func (n *Node) Conns() *relay.Pool { return n.peers.Conns }
 func (n *Node) Exchange(ctx context.Context) rpc.Stream[nodev1.ExchangeResponse, nodev1.ExchangeRequest] {
 	return rpc.Pipe(ctx, n.gateways.Serve)
 }
-
-// ClusterID returns "" until the node belongs to a cluster.
-func (n *Node) clusterID() string { return n.member.Load().Cluster() }

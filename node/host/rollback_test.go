@@ -29,8 +29,8 @@ func mustSetAside(t *testing.T, cfg Config) {
 	}
 	defer func() { _ = n.Kill() }()
 	q := n.reporter.Status().Quarantine
-	if n.clusterID() != "" || !strings.Contains(q.GetReason(), "lost entries") {
-		t.Fatalf("after a restart the node is in cluster %q, and has set aside %v", n.clusterID(), q)
+	if n.member.Load().Cluster() != "" || !strings.Contains(q.GetReason(), "lost entries") {
+		t.Fatalf("after a restart the node is in cluster %q, and has set aside %v", n.member.Load().Cluster(), q)
 	}
 	for _, name := range []string{storage.LogDir, storage.ExportFile} {
 		if _, err := os.Stat(filepath.Join(q.Path, name)); err != nil {

@@ -13,7 +13,7 @@ const (
 	recentPeriods = 7
 	// syncSamples is the number of earlier samples whose median stands for the latency of an idle disk.
 	syncSamples = 32
-	// longWait is the wait for the process and the disk from which a node is strained.
+	// longWait is the wait for the process and the disk from which a node is slow without a comparison.
 	longWait = 200 * time.Millisecond
 )
 
@@ -39,15 +39,15 @@ type Reading struct {
 	// Typical is the delay of the median period.
 	Typical Delay
 	// High is the total delay of the second worst period. A node compares its typical delay with the high delays of
-	// its peers, so a fault that reaches all nodes at once appears in their beacons before it can make any node slow.
+	// its peers, so a fault that reaches all nodes at once appears in their reports before it can make any node slow.
 	High time.Duration
 	// UsedCores is the CPU use of the second busiest period.
 	UsedCores float64
 	// Paused is set if the process accounts for the delay of any period. The samples of a single period can miss short
 	// pauses, which then seem to be delays of the disk or the network.
 	Paused bool
-	// Strained is set if the node has had long waits in two periods, whatever the state of its peers.
-	Strained bool
+	// LongWaits is set if the node has had long waits in two periods, whatever the state of its peers.
+	LongWaits bool
 }
 
 // DelayMeter turns samples of a node's delay into readings. The zero value is ready to use. It is not safe for
@@ -92,8 +92,8 @@ func (m *DelayMeter) Observe(now, cpu time.Duration, sample Delay) (r Reading, o
 	high := byDelay[secondHighest].mean
 	r = Reading{
 		Typical: byDelay[median].mean, UsedCores: byUse[secondHighest].usedCores,
-		Paused:   slices.ContainsFunc(m.periods[:], func(p period) bool { return p.mean.paused() }),
-		Strained: high.long(),
+		Paused:    slices.ContainsFunc(m.periods[:], func(p period) bool { return p.mean.paused() }),
+		LongWaits: high.long(),
 	}
 	if sample.Disk == 0 && len(m.syncs) > 0 { // a disk must not seem better than others only because it is idle
 		high.Disk = max(high.Disk, slices.Sorted(slices.Values(m.syncs))[len(m.syncs)/2])

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/mortise-lock/mortise/internal/network/peertable"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/placement"
 )
@@ -35,6 +36,16 @@ func Peers(m *placementv1.Map, self uint64) (ids []uint64) {
 		}
 	}
 	return ids
+}
+
+// Reports returns the reports of those of the peers that have measured their delay.
+func Reports(view *peertable.View, peers []uint64) (reports []PeerReport) {
+	for _, id := range peers {
+		if s := view.State(id); s.GetDelayUs() > 0 {
+			reports = append(reports, PeerReport{Delay: time.Duration(s.DelayUs) * time.Microsecond, Cores: s.Cores})
+		}
+	}
+	return reports
 }
 
 // Slowness is the evidence that a node is slow.
@@ -95,7 +106,7 @@ func (c *Comparison) Update(now time.Duration, r Reading, cores float64, peers [
 	switch {
 	case now < c.expiry && now-c.outperformedAt < parityTime:
 		return &Slowness{Delay: c.worst.Typical, PeerDelay: c.peerDelay, RetainedFor: retainedFor}
-	case r.Typical.long() && len(peers) == 0: // voters in the same state are strained, and so do not take over
+	case r.Typical.long() && len(peers) == 0: // voters in the same state are no better, and do not take over
 		return &Slowness{Delay: r.Typical}
 	case r.Typical.long() && r.Typical.paused(): // diagnosis would otherwise blame the network
 		return &Slowness{Delay: r.Typical, reportOnly: true}

@@ -159,14 +159,13 @@ func TestBriefFaultDoesNotRenewLongRetention(t *testing.T) {
 	}
 }
 
-// A leader must learn of its followers' hanging writes before it resigns, which it does after five seconds.
-func TestStrained(t *testing.T) {
+func TestLongWaits(t *testing.T) {
 	for sample, want := range map[Delay]bool{{Disk: time.Second}: true, {Network: time.Second}: false} {
 		var m DelayMeter
 		m.Observe(time.Second, 0, Delay{})
 		m.Observe(2*time.Second, 0, sample)
-		if r, _ := m.Observe(3*time.Second, 0, sample); r.Strained != want {
-			t.Errorf("%+v: strained: %v", sample, r.Strained)
+		if r, _ := m.Observe(3*time.Second, 0, sample); r.LongWaits != want {
+			t.Errorf("%+v: long waits: %v", sample, r.LongWaits)
 		}
 	}
 }

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/mortise-lock/mortise/internal/network/relay/paths"
+	"github.com/mortise-lock/mortise/internal/network/peertable"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
@@ -19,7 +19,7 @@ const (
 	maxStepsInFlight = 1024
 	// attemptTimeout bounds the call to one node, and stepTimeout all attempts of a step. Both are extended by
 	// timeoutRTTs round trips. An attempt must outlast a commit and the delay of a link that no relay replaces.
-	attemptTimeout = 500*time.Millisecond + paths.ProbeInterval
+	attemptTimeout = 500*time.Millisecond + peertable.ProbeInterval
 	stepTimeout    = 2 * attemptTimeout
 	timeoutRTTs    = 4
 	// defaultRTT is assumed for a remote region until it has responded. maxRTT caps the estimate.

@@ -12,8 +12,8 @@ const (
 	maxCampaignAttempts = 3
 )
 
-// earlyCampaign schedules an election before the election timeout, because the connection to the leader
-// broke. PreVote keeps a false alarm from deposing a healthy leader.
+// earlyCampaign schedules an election before the election timeout, because the leader's node is down.
+// PreVote keeps a false alarm from deposing a healthy leader.
 type earlyCampaign struct {
 	active   bool
 	ticks    int // until the next attempt
@@ -27,11 +27,11 @@ type Budget struct {
 	Campaigns, Wakes int
 }
 
-// ReportDown handles a broken connection to a node. If the leader is on that node, a follower forgets the leader. The
-// first live voter in Peers then campaigns immediately, and the others at staggered times.
-func (g *Group) ReportDown(n NodeID, budget *Budget) {
+// ReportDown handles a node that is down (see [Host]). If the leader is on that node, a follower forgets the leader and
+// returns true. The first live voter in Peers then campaigns immediately, and the others at staggered times.
+func (g *Group) ReportDown(n NodeID, budget *Budget) bool {
 	if g.leader != nil || g.Lead == raft.None || g.LeaderNode() != n || g.early.active {
-		return
+		return false
 	}
 	g.Quiescence.wake(g.cfg.ElectionTick)
 	_ = g.Raft.ForgetLeader()
@@ -43,11 +43,12 @@ func (g *Group) ReportDown(n NodeID, budget *Budget) {
 		case p.Replica == g.ID:
 			g.early = earlyCampaign{active: true, ticks: rank * campaignStaggerTicks, attempts: maxCampaignAttempts}
 			g.maybeCampaign(budget)
-			return
+			return true
 		case !g.host.NodeDown(p.Node):
 			rank++
 		}
 	}
+	return true
 }
 
 // Tick advances raft's clock, or the timeout of a quiescent member.

@@ -117,7 +117,7 @@ func (l *Leader) ResolveConfChange(index uint64) bool {
 // MaybeLeaveJoint proposes to leave a joint configuration if raft's automatic proposal was dropped, which
 // happens during a leadership transfer.
 func (l *Leader) MaybeLeaveJoint(applied uint64) {
-	if l.g.Joint() && l.pendingConf == 0 && !l.Resigning() && applied == l.LastIndex && !l.Transferring() {
+	if l.g.Joint() && l.pendingConf == 0 && !l.resigned && applied == l.LastIndex && !l.Transferring() {
 		l.ProposeConfChange(&raftpb.ConfChangeV2{})
 	}
 

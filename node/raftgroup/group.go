@@ -28,7 +28,7 @@ type Peer struct {
 // Host supplies a Group with the time and performs its disk writes, sends and logging.
 type Host interface {
 	Now() Time
-	// NodeDown reports whether the connection to a node failed recently.
+	// NodeDown reports whether a node is excluded, or the connection to it failed recently.
 	NodeDown(NodeID) bool
 	// Persist queues a write. The host passes writes to Group.Synced, in order, once they are durable.
 	Persist(logstore.Append)

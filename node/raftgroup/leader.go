@@ -23,10 +23,7 @@ type Leader struct {
 	g           *Group
 	followers   map[uint64]*follower // by replica ID, once they have responded
 	pendingConf uint64               // index of this term's unapplied conf change, or 0
-
-	resigningSince Time // 0 unless resigning
-	resignAttempts int
-	muted          bool // appends and heartbeats are dropped
+	resigned    bool                 // appends and heartbeats are dropped
 }
 
 // follower records the leader's traffic with one follower.
@@ -106,9 +103,10 @@ func (l *Leader) suppress(m *raftpb.Message) bool {
 		// During a conf change, commits are announced immediately: followers use the configuration that they
 		// have applied, and this leader may be about to step down. So are those of the meta shard, whose followers
 		// publish the placement map.
-		return l.muted || f != nil && l.g.shard != 0 && !l.ConfChangePending() && f.redundantAppend(m, l.g.host.Now())
+		return l.resigned ||
+			f != nil && l.g.shard != 0 && !l.ConfChangePending() && f.redundantAppend(m, l.g.host.Now())
 	case raftpb.MsgHeartbeat:
-		return l.muted || f != nil && f.redundantHeartbeat(m, l.g.host.Now(), &l.g.cfg)
+		return l.resigned || f != nil && f.redundantHeartbeat(m, l.g.host.Now(), &l.g.cfg)
 	}
 	return false
 }

@@ -75,8 +75,7 @@ func (g *Group) Step(m *raftpb.Message) {
 	}
 }
 
-// Send passes an outbound message to the host, unless it is redundant or a resigning leader has stopped sending (see
-// [Leader.Resign]).
+// Send passes an outbound message to the host, unless it is redundant or the leader has resigned.
 func (g *Group) Send(m *raftpb.Message) {
 	// Raft forwards a MsgReadIndex if it has just stepped down. Those reads fail locally instead.
 	if m.GetType() == raftpb.MsgReadIndex || g.leader != nil && g.leader.suppress(m) {

@@ -42,59 +42,36 @@ func (l *Leader) BestTransferee(attempt int, filter func(Peer) bool) uint64 {
 	return best[(int(l.g.shard)+attempt)%len(best)]
 }
 
-// Replaceable reports whether the voters that ActiveVoters counts form a majority.
+// Replaceable reports whether the other voters that are active, and that the filter accepts, form a majority. Those
+// that wait for a snapshot do not count: another leader would have to start it again.
 func (l *Leader) Replaceable(filter func(Peer) bool) bool {
-	return l.ActiveVoters(filter) > len(l.g.Log.Conf.Voters)/2
-}
-
-// ActiveVoters counts the other voters that are active, and that the filter accepts. Those that wait for a snapshot do
-// not count: another leader would have to start it again.
-func (l *Leader) ActiveVoters(filter func(Peer) bool) int {
-	excluded := map[uint64]bool{l.g.ID: true}
+	omitted := map[uint64]bool{l.g.ID: true}
 	l.g.Raft.WithProgress(func(id uint64, _ raft.ProgressType, p tracker.Progress) {
 		if p.State == tracker.StateSnapshot {
-			excluded[id] = true
+			omitted[id] = true
 		}
 	})
 	voters := 0
 	for _, p := range l.g.Peers {
-		if !excluded[p.Replica] && l.g.IsIncomingVoter(p.Replica) && l.active(p.Replica) && filter(p) {
+		if !omitted[p.Replica] && l.g.IsIncomingVoter(p.Replica) && l.active(p.Replica) && filter(p) {
 			voters++
 		}
 	}
-	return voters
+	return voters > len(l.g.Log.Conf.Voters)/2
 }
 
 // Transferring reports whether raft has a leadership transfer in progress.
 func (l *Leader) Transferring() bool { return l.g.Raft.BasicStatus().LeadTransferee != raft.None }
 
-// Resign gives up leadership without writing to the local disk. Call it on every tick. For one election timeout it
-// attempts transfers to the replicas that successor returns, unless that is 0. Then the leader stops sending appends
-// and heartbeats, so that the followers hold an election and CheckQuorum forces a step-down.
-func (l *Leader) Resign(successor func(attempt int) uint64) {
-	now := l.g.host.Now()
-	if !l.Resigning() {
-		l.resigningSince, l.resignAttempts = now, 0
-	}
-	if now-l.resigningSince > l.g.ElectionTimeout() {
-		l.muted = true
-	} else if to := successor(l.resignAttempts); to != 0 && !l.Transferring() {
-		l.resignAttempts++
-		l.g.Raft.TransferLeader(to)
-		l.g.host.Wake()
-	}
+// Resign gives up leadership without writing to the local disk. The leader sends no appends or heartbeats for the rest
+// of its term, so that the followers hold an election and CheckQuorum forces a step-down.
+func (l *Leader) Resign() {
+	l.resigned = true
+	l.g.Quiescence.Wake()
 }
 
-// Resigning reports whether Resign was called and not cancelled.
-func (l *Leader) Resigning() bool { return l.resigningSince != 0 }
-
-// CancelResign resumes normal operation after Resign. Otherwise it does nothing.
-func (l *Leader) CancelResign() {
-	if l.Resigning() {
-		l.resigningSince, l.muted = 0, false
-		l.g.host.Wake()
-	}
-}
+// Resigned reports whether Resign was called.
+func (l *Leader) Resigned() bool { return l.resigned }
 
 // nominateSuccessor makes the active voter with the longest log campaign. It saves an election timeout when
 // raft steps down because the leader is no longer a voter.

@@ -1,6 +1,7 @@
 package worker
 
 import (
+	"github.com/mortise-lock/mortise/internal/network/peertable"
 	"github.com/mortise-lock/mortise/node/raftgroup"
 	"github.com/mortise-lock/mortise/shard"
 )
@@ -15,6 +16,7 @@ type env struct {
 	clusterVersion uint32 // of the last Placement
 	numReplicas    int
 	condition      condition
+	peers          peertable.View // Input.Peers
 	draining       bool
 	downUntil      map[NodeID]uint64 // tick until which a node counts as down
 	failed         bool
@@ -36,6 +38,7 @@ type stepOutput struct {
 	// Buffers that are reused between calls.
 	applyResult shard.ApplyResult
 	scratch     []byte
+	nodes       []uint64
 	commands    []shard.Command
 	expired     []shard.Registration
 }
@@ -64,6 +67,8 @@ type shardEnv struct {
 	lastCheckpoint leaseCheckpoint
 	// assign is the placement map's assignment for this shard, which the leader of any term must propose.
 	assign *shard.Migration
+	// tolerated is the node that may lead although the voters exclude it; see replica.ignores.
+	tolerated tolerance
 }
 
 // waker schedules a replica: Wake for this step, and yield for the next one.
@@ -74,7 +79,7 @@ type waker interface {
 
 func (r *shardEnv) Now() Time { return r.now }
 
-func (r *shardEnv) NodeDown(n NodeID) bool { return r.downUntil[n] != 0 }
+func (r *shardEnv) NodeDown(n NodeID) bool { return r.downUntil[n] != 0 || r.excluded(n) }
 
 func (r *shardEnv) Log(level int, msg string, args ...any) {
 	r.logs = append(r.logs, Log{Level: level, Shard: r.shard, Message: msg, Args: args})
@@ -116,5 +121,5 @@ func (t *termEnv) servesLocks() bool { return t.ready && t.m != nil }
 // leaving reports whether the leader is giving up leadership. It then proposes no commands: raft drops
 // proposals during a transfer, and a lease checkpoint must remain the last entry.
 func (t *termEnv) leaving() bool {
-	return t.transferActive() || t.raft.Resigning() || t.raft.Outgoing()
+	return t.transferActive() || t.raft.Resigned() || t.raft.Outgoing()
 }

@@ -38,7 +38,6 @@ func (w *Worker) startRound() {
 			l.reads.joinRound(w.heartbeats.round, l.idle, w.heartbeats.add)
 		}
 	}
-	w.reportImpairments()
 }
 
 // start returns false if this step has already started a round.
@@ -83,7 +82,7 @@ func (h *heartbeats) send(to NodeID, t raftpb.MessageType, round uint64, beats [
 	}
 }
 
-// receiveBeats handles a round, the response to one, or a report of an impairment.
+// receiveBeats handles a round, or the response to one.
 func (w *Worker) receiveBeats(m *RaftMessage) {
 	delete(w.downUntil, m.Peer)
 	round := m.Msg.GetIndex()
@@ -97,8 +96,6 @@ func (w *Worker) receiveBeats(m *RaftMessage) {
 				r.leader.reads.confirmAttached()
 			}
 		}
-	case msgImpaired:
-		w.receiveImpairment(m)
 	default:
 		w.counters.Misdirected++
 	}
@@ -121,7 +118,7 @@ func (w *Worker) acceptBeats(from NodeID, beats []Beat) []Beat {
 
 func (w *Worker) acceptBeat(from NodeID, b Beat) bool {
 	r := w.byShard[b.Shard]
-	if r != nil && r.group.Quiescence.Repeat(from, b) {
+	if r != nil && !r.excluded(from) && r.group.Quiescence.Repeat(from, b) {
 		return true
 	}
 	return w.receive(&RaftMessage{Shard: b.Shard, Peer: from, Msg: b.Heartbeat()}) && r.group.Quiescence.Follow(b)

@@ -3,7 +3,7 @@ package worker
 import (
 	"io"
 
-	"github.com/mortise-lock/mortise/internal/network/relay/paths"
+	"github.com/mortise-lock/mortise/internal/network/peertable"
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/internal/tenancy/quota"
@@ -42,7 +42,6 @@ type RaftMessage struct {
 	Msg  *raftpb.Message
 	// Beats makes the message a round of beats (MsgHeartbeat) or the response to one (MsgHeartbeatResp). Msg.Index is
 	// then the round's number, and Shard is unused: the host passes each beat to the worker of its own shard.
-	// Reports of impairments use the same form.
 	Beats []Beat
 	// SnapshotFile is set on MsgSnap only. Outbound: the local file to stream.
 	// Inbound: the received and verified local file, already durable.
@@ -177,20 +176,14 @@ type Input struct {
 	Placement *Placement
 	// Draining makes the worker transfer all leaderships away. It must be set in every step of a drain.
 	Draining bool
-	// DiskStalled is set while a file operation on this node hangs. All leaders resign, including idle ones.
+	// DiskStalled is set while a file operation on this node hangs.
 	DiskStalled bool
 	// Impairment is the reason, other than those two, for which the node should not lead.
 	Impairment load.Impairment
-	// Strained is set while the node's own waits are too long for it to take over from a slow or stuck leader.
-	Strained bool
-	// PauseStreak is the number of process pauses since the process last ran for a second.
-	PauseStreak int
-	// Delays has the nodes that currently respond late or not at all. Its slices must not be modified afterwards.
-	Delays paths.Delays
-	// LowOnSpace is set while this node's disk is nearly full. LowOnMemory has the nodes under memory pressure, which
-	// may include this one; the worker does not modify it. Both make leaders reject new locks.
-	LowOnSpace  bool
-	LowOnMemory map[NodeID]MemoryShortage
+	// LowOnSpace is set while this node's disk is nearly full, which makes its leaders reject new locks.
+	LowOnSpace bool
+	// Peers has the states of this node and of those that it hears.
+	Peers peertable.View
 }
 
 // Reply is a message for one gateway stream.
@@ -263,6 +256,8 @@ type Output struct {
 	Logs []Log
 	// Next is the latest time for the next Step, or 0 if the next tick suffices.
 	Next Time
+	// Impairment is what the node must tell its peers. It outlasts that of the input.
+	Impairment load.Impairment
 	// Drained is set during a drain once no transferable leadership remains.
 	Drained bool
 	// Fatal requires the node to stop immediately, for example after corruption or an unknown command. If it

@@ -19,6 +19,7 @@ type leader struct {
 	scheduler *readScheduler
 	scheduled int // items in the scheduler
 	handover  handover
+	stuck     stuckTimer
 
 	proposer  proposer
 	responder responder
@@ -43,7 +44,6 @@ func (r *replica) becomeLeader(entries []*raftpb.Entry) {
 		transfer:  &r.transfer,
 		quotas:    &w.quotas,
 		scheduler: &w.reads,
-		handover:  handover{notBefore: r.ticks + settleTicks},
 
 		proposer: proposer{termEnv: t, lastProposed: r.now, budget: newQueueBudget(limits.PendingBytes)},
 		responder: responder{termEnv: t, leases: &l.leases, shares: &l.shares, stats: &l.stats, closed: &w.closed,

@@ -33,6 +33,7 @@ type replica struct {
 	plannedTerm               uint64
 	leaderlessTicks           int
 	drainAttempts, drainTicks int
+	failovers                 failoverLog
 	commits                   commitHistory
 	captures                  []*Capture
 }
@@ -77,6 +78,7 @@ func (r *replica) Persist(a logstore.Append) {
 }
 
 func (r *replica) Send(to NodeID, m *raftpb.Message) {
+	r.failovers.observeMessage(m)
 	out := RaftMessage{Shard: r.shard, Peer: to, Msg: m}
 	if to == 0 {
 		r.counters.Misdirected++
@@ -85,7 +87,7 @@ func (r *replica) Send(to NodeID, m *raftpb.Message) {
 	}
 }
 
-// receive steps an inbound raft message. Invalid messages are counted and dropped, and yield false.
+// receive steps an inbound raft message. It returns false if the message was invalid or ignored.
 func (w *Worker) receive(m *RaftMessage) bool {
 	r := w.byShard[m.Shard]
 	if r == nil || m.Msg == nil || !r.group.Valid(m.Peer, m.Msg) ||
@@ -101,13 +103,13 @@ func (w *Worker) receive(m *RaftMessage) bool {
 		return false
 	}
 	delete(w.downUntil, m.Peer)
+	if r.ignores(m.Peer, m.Msg.GetType()) {
+		return false
+	}
+	r.failovers.observeMessage(m.Msg)
 	switch m.Msg.GetType() {
 	case raftpb.MsgSnap:
 		r.receiveSnapshot(m)
-	case raftpb.MsgPreVote:
-		if !r.ignoresCandidate(m.Peer) {
-			r.group.Step(m.Msg)
-		}
 	case raftpb.MsgTimeoutNow:
 		// Raft ignores this message while a committed conf change is unapplied.
 		if !r.drainReady() {
@@ -130,6 +132,10 @@ func (r *replica) tick(budget *raftgroup.Budget) {
 	r.group.Tick(budget)
 	if r.group.Quiescence.TimedOut() && r.m != nil && r.m.Stats().Holds > 0 {
 		r.group.Expedite() // leases cannot be renewed without a leader
+	}
+	r.judgeLeader(budget)
+	if r.excluded(r.cfg.Node) {
+		r.recordFailure()
 	}
 	r.leaderlessTicks++
 	if r.group.Lead != raft.None {
@@ -246,6 +252,9 @@ func (r *replica) reportLeader() {
 	if r.reported.Leader != now.Leader || r.reported.Term != now.Term {
 		r.Log(raftgroup.LevelInfo, "leader changed", "term", now.Term, "leader", uint64(now.Leader),
 			"replica", r.group.ID)
+	}
+	if now.Leader != 0 {
+		r.failovers.observeLeader(r.now, now.Term)
 	}
 	r.reported = now
 	r.out.Leaders = append(r.out.Leaders, now)

@@ -12,14 +12,6 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// MemoryShortage describes a node under memory pressure. Every replica stores a shard's whole state, so the leader
-// rejects new locks on behalf of its followers too.
-type MemoryShortage struct {
-	// Critical rejects all accounts. Otherwise only Accounts are rejected.
-	Critical bool
-	Accounts []string // see shard.Account.String
-}
-
 const (
 	// maxLargestAccounts bounds the result of LargestAccounts.
 	maxLargestAccounts = 256
@@ -91,7 +83,7 @@ func (w *Worker) Trim() {
 func (l *leader) checkShortage(c *shard.Command) *lockv1.Failure {
 	in := l.in
 	switch {
-	case !in.LowOnSpace && len(in.LowOnMemory) == 0:
+	case !in.LowOnSpace && !l.peers.LowOnMemory():
 		return nil
 	case c.Kind == shard.KindAcquire && !l.mayConcernHold(c),
 		c.Kind == shard.KindCancel && !l.m.HasAcquire(c.Registration, c.Acquire, c.Name) && !l.mayConcernHold(c):
@@ -105,11 +97,11 @@ func (l *leader) checkShortage(c *shard.Command) *lockv1.Failure {
 			"the disk of this shard's leader is nearly full; new locks are rejected until space is freed")
 	}
 	for _, p := range l.group.Peers {
-		switch s := in.LowOnMemory[p.Node]; {
-		case slices.Contains(s.Accounts, account):
+		switch s := l.peers.State(uint64(p.Node)).GetMemory(); {
+		case slices.Contains(s.GetAccounts(), account):
 			return shortage(reason.MemoryLow, "a node is low on memory, and this client has more than its share of "+
 				"it; release the locks and end the waits that the client no longer needs")
-		case s.Critical:
+		case s.GetCritical():
 			return shortage(reason.MemoryLow,
 				"a node is nearly out of memory; new locks are rejected until memory is freed")
 		}
@@ -125,8 +117,7 @@ func shortage(why, message string) *lockv1.Failure {
 
 // lowOnMemory reports whether a node with a replica of the shard is under memory pressure.
 func (r *shardEnv) lowOnMemory() bool {
-	return slices.ContainsFunc(r.group.Peers, func(p Peer) bool {
-		_, low := r.in.LowOnMemory[p.Node]
-		return low
+	return r.peers.LowOnMemory() && slices.ContainsFunc(r.group.Peers, func(p Peer) bool {
+		return r.peers.State(uint64(p.Node)).GetMemory() != nil
 	})
 }

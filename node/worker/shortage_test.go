@@ -4,6 +4,7 @@ import (
 	"slices"
 	"testing"
 
+	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 )
@@ -16,14 +17,14 @@ func TestMemoryShortage(t *testing.T) {
 	accounts := []string{shard.AccountOf(large.session, "").String()}
 	for i, c := range []struct {
 		node         NodeID
-		shortage     MemoryShortage
+		shortage     *nodev1.MemoryShortage
 		large, small string
 	}{
-		{9, MemoryShortage{Critical: true}, "", ""}, // it has no replica
-		{follower, MemoryShortage{Accounts: accounts}, reason.MemoryLow, ""},
-		{follower, MemoryShortage{Critical: true}, reason.MemoryLow, reason.MemoryLow},
+		{9, &nodev1.MemoryShortage{Critical: true}, "", ""}, // it has no replica
+		{follower, &nodev1.MemoryShortage{Accounts: accounts}, reason.MemoryLow, ""},
+		{follower, &nodev1.MemoryShortage{Critical: true}, reason.MemoryLow, reason.MemoryLow},
 	} {
-		s.lowOnMemory = map[NodeID]MemoryShortage{c.node: c.shortage}
+		s.lowOnMemory = map[NodeID]*nodev1.MemoryShortage{c.node: c.shortage}
 		a, b := large.acquire(s.nameIn(1, 2*i), 0).Failure, small.acquire(s.nameIn(1, 2*i+1), 0).Failure
 		if reason.Of(a) != c.large || reason.Of(b) != c.small {
 			t.Errorf("%+v: got %v and %v", c, a, b)
@@ -47,9 +48,9 @@ func TestShortageAppliesToFirstAcquire(t *testing.T) {
 			t.Errorf("%s: got %v, want reason %q", u.name, r, want)
 		}
 	}
-	s.lowOnMemory = map[NodeID]MemoryShortage{n.id: {Critical: true}}
+	s.lowOnMemory = map[NodeID]*nodev1.MemoryShortage{n.id: {Critical: true}}
 	check(other, reason.MemoryLow)
-	s.lowOnMemory = map[NodeID]MemoryShortage{n.id: {Accounts: []string{"leaker"}}}
+	s.lowOnMemory = map[NodeID]*nodev1.MemoryShortage{n.id: {Accounts: []string{"leaker"}}}
 	check(leaker, reason.MemoryLow)
 	if r := leaker.do(leaker.cancel(9, "x")); reason.Of(r.Failure) != reason.MemoryLow {
 		t.Errorf("first cancel: got %v", r)
@@ -63,7 +64,7 @@ func TestShortageAppliesToFirstAcquire(t *testing.T) {
 func TestMigrationWaitsForMemory(t *testing.T) {
 	s := newSim(t, 4, 3, 2)
 	s.waitLeader(1)
-	s.lowOnMemory = map[NodeID]MemoryShortage{s.waitLeader(2).id%3 + 1: {}}
+	s.lowOnMemory = map[NodeID]*nodev1.MemoryShortage{s.waitLeader(2).id%3 + 1: {}}
 	m := s.migrate(7, 1, 2, lowerHalf(s.owned(1)[0]))
 	before := s.leader(2).w.Machine(2).Generation()
 	s.run(3 * second)
@@ -91,7 +92,7 @@ func TestMemoryShortageRejectsOnlyCancelsThatAddState(t *testing.T) {
 	leader := s.waitLeader(1).id
 	c := s.client(1, 600_000)
 	c.mustAcquire("a")
-	s.lowOnMemory = map[NodeID]MemoryShortage{leader: {Accounts: []string{shard.AccountOf(c.session, "").String()}}}
+	s.lowOnMemory = map[NodeID]*nodev1.MemoryShortage{leader: {Accounts: []string{shard.AccountOf(c.session, "").String()}}}
 	for _, step := range []struct {
 		seq  uint64
 		want string

@@ -60,7 +60,7 @@ type sim struct {
 	// snapshotTime is the longest time that a snapshot takes to be written.
 	snapshotTime Time
 	diskFull     bool // snapshots can't be written
-	lowOnMemory  map[NodeID]MemoryShortage
+	lowOnMemory  map[NodeID]*nodev1.MemoryShortage
 
 	// spare is the number of nodes, the last in the cluster, that start without replicas.
 	spare int
@@ -98,11 +98,13 @@ type simNode struct {
 	draining  bool
 	// diskStalled is the value of Input.DiskStalled.
 	diskStalled bool
-	// strained is the value of Input.Strained.
+	// strained makes the node report a long delay.
 	strained   bool
 	impairment load.Impairment
-	drained    bool
-	lastMap    *placementv1.Map
+	// late is the PeerState.Late of the node.
+	late    []uint64
+	drained bool
+	lastMap *placementv1.Map
 }
 
 type syncBatch struct {
@@ -465,7 +467,7 @@ func (n *simNode) advance() {
 		n.placed = s.placed // persisted before the worker receives it
 		n.in.Placement = n.placement()
 	}
-	n.in.Draining, n.in.DiskStalled, n.in.Strained = n.draining, n.diskStalled, n.strained
+	n.in.Draining, n.in.DiskStalled = n.draining, n.diskStalled
 	n.in.Impairment = n.impairment
 	// Take up to three steps at the same instant.
 	for range 3 {
@@ -488,7 +490,7 @@ func (n *simNode) pending() bool {
 func (n *simNode) step() {
 	s := n.s
 	n.in.Now, n.in.WallMS = s.now, int64(s.now/milli)
-	n.in.LowOnMemory = s.lowOnMemory
+	n.in.Peers = s.view()
 	n.w.Step(&n.in, &n.out)
 	if s.trace != nil {
 		s.trace(n, &n.in, &n.out)

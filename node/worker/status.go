@@ -38,6 +38,8 @@ type Status struct {
 	PastCommit uint64
 	// Acquires counts the acquires that a leader admitted in its term.
 	Acquires uint64
+	// Failovers counts the elections of the last five minutes, other than those of transfers.
+	Failovers int
 }
 
 // CommitSampleInterval is the minimum age of Status.PastCommit.
@@ -71,7 +73,8 @@ func (w *Worker) Status(id shard.ID) (Status, bool) {
 		return Status{}, false
 	}
 	s := Status{Shard: id, Replica: r.group.ID, Term: r.group.Term, Leader: r.group.LeaderNode(),
-		Ready: r.readyLeader(), Quiescent: r.group.Quiescence.Active(), Commit: r.group.Log.Hard.Commit,
+		Failovers: len(r.failovers.recent(w.now)),
+		Ready:     r.readyLeader(), Quiescent: r.group.Quiescence.Active(), Commit: r.group.Log.Hard.Commit,
 		Applied: r.sm.Applied(), LastIndex: r.group.Log.Last(), LogBytes: r.group.Log.Bytes,
 		Queued: len(r.transfer.parked), PastCommit: r.commits.past}
 	if l := r.leader; l != nil {
@@ -173,8 +176,8 @@ type Counters struct {
 	// MembersChanged counts conf changes applied by leaders, and MembersRejected those that raft replaced
 	// with empty entries.
 	MembersChanged, MembersRejected uint64
-	// DiskStalls counts the times that a leader began to resign because of a stalled disk.
-	DiskStalls uint64
+	// LeadersExcluded counts the times that a follower stopped following a leader because it was excluded.
+	LeadersExcluded uint64
 	// These count the spans migrated to other shards, the locks in them, and the spans whose import was aborted.
 	SpansMoved, NamesMoved, SpansUnfrozen uint64
 	// FreezeTimeSum and FreezeTimeMax measure how long migrated spans were unavailable, in nanoseconds, from the

@@ -109,6 +109,7 @@ func (w *Worker) Step(in *Input, out *Output) {
 	}
 	w.heartbeats.flush()
 
+	out.Impairment = w.reportedImpairment()
 	out.Drained = w.draining && !slices.ContainsFunc(w.replicas, (*replica).blocksDrain)
 	if len(w.yielded) > 0 || w.admission.len() > 0 {
 		out.Next = w.now

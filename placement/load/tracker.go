@@ -16,8 +16,9 @@ type Node struct {
 	// Report is the node's latest report, or nil. LastReport is when the tracker received it.
 	Report     *nodev1.LoadResponse
 	LastReport time.Duration
-	// Since is the time of the first report after the node's latest restart or outage. Probation is how long
-	// it must stay up from then on to take part in balancing; it doubles each time the node flaps.
+	// Since is the time of the first report after the node's latest restart, outage or failure as a leader.
+	// Probation is how long it must stay up from then on to take part in balancing; it doubles each time the node
+	// flaps.
 	Since, Probation time.Duration
 	// Fast and Slow are moving averages of the node's total load.
 	Fast, Slow Rates
@@ -151,12 +152,15 @@ func (t *Tracker) Add(now time.Duration, r *nodev1.LoadResponse) {
 			n.Fast, n.Slow = n.averages.fast.value(), n.averages.slow.value()
 		}
 	}
-	if !same || now-n.LastReport >= ReportTimeout {
+	// A node that fails as a leader during its probation only starts it again, so that one episode doubles it once.
+	if !same || now-n.LastReport >= ReportTimeout || r.FailedAsLeader && now-n.Since >= n.Probation {
 		if last != nil && n.LastReport-n.Since < 10*n.Probation {
 			n.Probation = min(2*n.Probation, MaxProbation)
 		} else {
 			n.Probation = MinProbation
 		}
+		n.Since = now
+	} else if r.FailedAsLeader {
 		n.Since = now
 	}
 	n.Report, n.LastReport = r, now

@@ -8,9 +8,9 @@ import (
 	"strconv"
 	"strings"
 
+	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/emptypb"
@@ -33,7 +33,7 @@ func (p *Pool) forward(_ any, in grpc.ServerStream) error {
 	if err != nil {
 		return err
 	}
-	if method != healthpb.Health_Check_FullMethodName {
+	if method != nodev1.ProbeService_Probe_FullMethodName {
 		p.forwarded.Add(1)
 	}
 	md, _ := metadata.FromIncomingContext(in.Context())

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mortise-lock/mortise/internal/network/relay/paths"
+	"github.com/mortise-lock/mortise/internal/network/peertable"
 	"github.com/mortise-lock/mortise/internal/network/rpc"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -49,7 +49,7 @@ func TestForward(t *testing.T) {
 	healthpb.RegisterHealthServer(srv, target{watchEnded: watchEnded})
 	pool := NewPool(Config{NodeOptions: rpc.NodeOptions{AckTimeout: time.Minute}})
 	defer pool.Close()
-	pool.SetNodes([]Node{{Node: paths.Node{ID: 7}, Address: listen(t, srv)}})
+	pool.SetNodes([]Node{{Node: peertable.Node{ID: 7}, Address: listen(t, srv)}})
 	cc := pool.Conn(listen(t, rpc.NewNodeServer(nil, pool.ServerOption())))
 	ctx, cancel := context.WithTimeout(metadata.AppendToOutgoingContext(t.Context(), "key", "value"), time.Minute)
 	defer cancel()

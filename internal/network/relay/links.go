@@ -1,68 +1,35 @@
 package relay
 
 import (
-	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
 	"io"
 	"net"
 	"os"
-	"slices"
 	"syscall"
 	"time"
 
-	"github.com/mortise-lock/mortise/internal/network/relay/paths"
+	"github.com/mortise-lock/mortise/internal/network/peertable"
 	"github.com/mortise-lock/mortise/internal/network/rpc"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 )
 
-const (
-	// examineAfter is how long a direct path must be silent before it is examined, and the pause between examinations.
-	examineAfter = 3 * paths.ProbeInterval
-	// rttSamples is the number of probes whose minimum is the RTT. The minimum excludes scheduling delays.
-	rttSamples = 8
-)
-
-// link records the state of a direct path, for diagnosis only. Routing does not depend on it.
-type link struct {
-	answered time.Time       // the last answer to a probe, or when the node was added
-	rtts     []time.Duration // of the last probes
-	// examining is set during an examination, and examined is the end of the last one.
-	examining bool
-	examined  time.Time
-	failure   placementv1.LinkFailure
-	err       string
-}
-
-func (l *link) onAnswer(rtt time.Duration) {
-	l.answered, l.failure, l.err = time.Now(), placementv1.LinkFailure_LINK_FAILURE_UNSPECIFIED, ""
-	l.rtts = append(l.rtts[max(len(l.rtts)+1-rttSamples, 0):], rtt)
-}
-
-func (l *link) needsExamination() bool {
-	return !l.examining && min(time.Since(l.answered), time.Since(l.examined)) >= examineAfter
-}
-
-// Links returns the direct paths to all nodes, sorted by node ID. Their gossip fields are unset.
-func (p *Pool) Links() (links []*placementv1.Link) {
+// Links describes the direct paths to all nodes, sorted by node ID. Their beacons must not be modified.
+func (p *Pool) Links() []*placementv1.Link {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for id, e := range p.byID {
-		l := &placementv1.Link{
-			Node: id, Failure: e.link.failure, Error: e.link.err, Relay: p.table.Via(id),
-			SilentMs: uint64(time.Since(e.link.answered).Milliseconds()),
-		}
-		if len(e.link.rtts) > 0 {
-			l.RttUs = uint64(slices.Min(e.link.rtts).Microseconds())
-		}
-		links = append(links, l)
-	}
-	slices.SortFunc(links, func(a, b *placementv1.Link) int { return cmp.Compare(a.Node, b.Node) })
-	return links
+	return p.table.Links(p.now())
 }
 
-// Silent reports whether the node at address has answered on no path for paths.ProbeTimeout.
+// AddBeacon records a beacon that has arrived at the given wall time, and takes ownership of it.
+func (p *Pool) AddBeacon(wall time.Time, b *placementv1.Beacon) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.table.AddBeacon(p.now(), wall.UnixMilli(), b)
+}
+
+// Silent reports whether the node at address has answered on no path for peertable.ProbeTimeout.
 func (p *Pool) Silent(address string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -72,23 +39,17 @@ func (p *Pool) Silent(address string) bool {
 
 // examine records why a direct path is silent. It uses a new connection, because gRPC reports the cause only as text,
 // and only once its keepalive has expired.
-func (p *Pool) examine(ctx context.Context, e *peer) {
-	began := time.Now()
-	failure, err := p.connect(ctx, e.Address)
+func (p *Pool) examine(ctx context.Context, node uint64, address string) {
+	failure, err := p.connect(ctx, address)
+	text := ""
+	if op, ok := errors.AsType[*net.OpError](err); ok && op.Addr != nil {
+		text = op.Err.Error() // without the addresses
+	} else if err != nil {
+		text = err.Error()
+	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	l := &e.link
-	l.examining, l.examined = false, time.Now()
-	if l.answered.After(began) {
-		return
-	}
-	l.failure, l.err = failure, ""
-	if err != nil {
-		if op, ok := errors.AsType[*net.OpError](err); ok && op.Addr != nil {
-			err = op.Err // without the addresses
-		}
-		l.err = err.Error()
-	}
+	p.table.Examined(p.now(), node, failure, text)
 }
 
 // connect opens a connection, asks for the node's identity, and classifies the step that failed.
@@ -99,7 +60,7 @@ func (p *Pool) connect(ctx context.Context, address string) (placementv1.LinkFai
 			return new(net.Dialer).DialContext(ctx, "tcp", address)
 		}
 	}
-	dialCtx, cancel := context.WithTimeout(ctx, paths.ProbeTimeout)
+	dialCtx, cancel := context.WithTimeout(ctx, peertable.ProbeTimeout)
 	defer cancel()
 	raw, err := dial(dialCtx, address)
 	if _, ok := errors.AsType[*net.DNSError](err); ok {
@@ -111,7 +72,7 @@ func (p *Pool) connect(ctx context.Context, address string) (placementv1.LinkFai
 	}
 	defer raw.Close()
 	defer context.AfterFunc(ctx, func() { _ = raw.Close() })()
-	_ = raw.SetDeadline(time.Now().Add(paths.ProbeTimeout)) // fails only if the connection is closed
+	_ = raw.SetDeadline(time.Now().Add(peertable.ProbeTimeout)) // fails only if the connection is closed
 	c := raw
 	if p.cfg.TLS != nil {
 		config := p.cfg.TLS.Clone()

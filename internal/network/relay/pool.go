@@ -1,5 +1,6 @@
 // Package relay connects a gateway or node to the nodes of its cluster, and keeps calls working when the link to a node
-// fails: it then sends them through another node. Package paths decides when. See docs/internals/failed-links.md.
+// fails: it then sends them through another node. Package peertable decides when. See
+// docs/internals/failed-links.md.
 package relay
 
 import (
@@ -12,13 +13,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/mortise-lock/mortise/internal/await"
-	"github.com/mortise-lock/mortise/internal/network/relay/paths"
+	"github.com/mortise-lock/mortise/internal/network/peertable"
 	"github.com/mortise-lock/mortise/internal/network/rpc"
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
 )
 
@@ -46,7 +45,7 @@ type Config struct {
 
 // Node is a node of the cluster and the address (host:port) of its internal listener.
 type Node struct {
-	paths.Node
+	peertable.Node
 	Address string
 	// MapAddress is the address in the caller's placement map. Address may be newer. Only Pool.Address needs it.
 	MapAddress string
@@ -56,10 +55,12 @@ type Node struct {
 // once. It is safe for concurrent use.
 type Pool struct {
 	cfg                Config
+	created            time.Time
 	changes, forwarded atomic.Uint64
+	state              atomic.Pointer[nodev1.PeerState] // see Publish
 
 	mu        sync.Mutex
-	table     *paths.Table
+	table     *peertable.Table
 	byID      map[uint64]*peer
 	byAddress map[string]*peer
 	// unlisted has the paths to the addresses that are in use, but not in byAddress. A gateway can learn of a node
@@ -72,7 +73,6 @@ type Pool struct {
 type peer struct {
 	Node
 	path path
-	link link
 }
 
 // path is the lifetime of a route to an address. It ends when the route is replaced.
@@ -119,10 +119,13 @@ func NewPool(cfg Config) *Pool {
 		cfg.ClusterID = func() string { return "" }
 	}
 	cfg.AckTimeout = cmp.Or(cfg.AckTimeout, defaultAckTimeout)
-	p := &Pool{cfg: cfg, unlisted: map[string]path{}, conns: map[connKey]*grpc.ClientConn{}}
-	p.table = paths.New(p.pathChanged)
+	p := &Pool{cfg: cfg, created: time.Now(), unlisted: map[string]path{}, conns: map[connKey]*grpc.ClientConn{}}
+	p.table = peertable.New(p.pathChanged)
 	return p
 }
+
+// now is the clock of the table.
+func (p *Pool) now() time.Duration { return time.Since(p.created) }
 
 // SetNodes replaces the set of nodes that are probed, and that serve as relays and as targets of relayed calls. It must
 // not include the caller's own node.
@@ -131,19 +134,19 @@ func (p *Pool) SetNodes(nodes []Node) {
 	defer p.mu.Unlock()
 	previous := p.byAddress
 	byID, byAddress := map[uint64]*peer{}, map[string]*peer{}
-	var targets []paths.Node
+	var targets []peertable.Node
 	for _, n := range nodes {
 		e := p.byID[n.ID]
 		// The path ends if another node takes over the address.
 		if e == nil || e.Region != n.Region || e.Address != n.Address || e.path.Err() != nil {
-			e = &peer{Node: n, path: p.unlistedPath(n.Address), link: link{answered: time.Now()}}
+			e = &peer{Node: n, path: p.unlistedPath(n.Address)}
 			delete(p.unlisted, n.Address)
 		}
 		e.MapAddress = n.MapAddress
 		byID[n.ID], byAddress[n.Address], targets = e, e, append(targets, n.Node)
 	}
 	p.byID, p.byAddress = byID, byAddress
-	p.table.SetNodes(targets)
+	p.table.SetNodes(p.now(), targets)
 	for address, e := range previous {
 		if byAddress[address] != e {
 			e.path.end()
@@ -154,51 +157,6 @@ func (p *Pool) SetNodes(nodes []Node) {
 				_ = p.conns[key].Close()
 				delete(p.conns, key)
 			}
-		}
-	}
-}
-
-// Run probes the nodes until ctx is done.
-func (p *Pool) Run(ctx context.Context) {
-	var probes sync.WaitGroup
-	defer probes.Wait()
-	await.Every(ctx, paths.ProbeInterval, func() {
-		p.mu.Lock()
-		defer p.mu.Unlock()
-		for _, probe := range p.table.Tick() {
-			address, method := p.route(p.byID[probe.Node], probe.Via, healthpb.Health_Check_FullMethodName)
-			if cc, err := p.dial(connKey{address: address}); err == nil {
-				probes.Go(func() { p.probe(ctx, cc, method, probe) })
-			}
-		}
-		for _, e := range p.byID {
-			if e.link.needsExamination() {
-				e.link.examining = true
-				probes.Go(func() { p.examine(ctx, e) })
-			}
-		}
-	})
-}
-
-// probe sends a health check, whose result does not matter: an unready node may still lead shards.
-func (p *Pool) probe(ctx context.Context, cc *grpc.ClientConn, method string, probe paths.Probe) {
-	ctx, cancel := context.WithTimeout(ctx, paths.ProbeTimeout)
-	defer cancel()
-	sent := time.Now()
-	err := cc.Invoke(ctx, method, probeRequest, new(healthpb.HealthCheckResponse), grpc.WaitForReady(true))
-	if err != nil {
-		return
-	}
-	rtt := time.Since(sent)
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.table.Answered(probe)
-	if e := p.byID[probe.Node]; e != nil && probe.Via == 0 {
-		e.link.onAnswer(rtt)
-	} else if e != nil && p.table.Via(e.ID) == 0 {
-		// The node may just have restarted. The relay must not win only because it reconnected sooner.
-		if direct := p.conns[connKey{address: e.Address}]; direct != nil {
-			direct.ResetConnectBackoff()
 		}
 	}
 }
@@ -299,13 +257,6 @@ func (p *Pool) Stats() Stats {
 		}
 	}
 	return s
-}
-
-// Delays returns the nodes that respond late or not at all.
-func (p *Pool) Delays() paths.Delays {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.table.Delays()
 }
 
 // Relayed reports whether calls to address currently pass through a relay.

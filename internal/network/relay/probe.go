@@ -2,34 +2,78 @@ package relay
 
 import (
 	"context"
+	"sync"
 
-	healthpb "google.golang.org/grpc/health/grpc_health_v1"
-	"google.golang.org/protobuf/encoding/protowire"
+	"github.com/mortise-lock/mortise/internal/await"
+	"github.com/mortise-lock/mortise/internal/network/peertable"
+	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
+	"google.golang.org/grpc"
 )
 
-const (
-	// paddingBytes is the MTU of Ethernet. A probe and its answer each fill a packet, so a link that drops only large
-	// packets fails like any other.
-	paddingBytes = 1500
-	// paddingField is a field that the messages of the health protocol do not define.
-	paddingField = protowire.MaxValidNumber
-)
+// padding has the size of Ethernet's MTU. It must not be modified.
+var padding = make([]byte, 1500)
 
-// probeRequest is the request of all probes. It must not be modified.
-var probeRequest = func() *healthpb.HealthCheckRequest {
-	q, tag := new(healthpb.HealthCheckRequest), protowire.AppendTag(nil, paddingField, protowire.BytesType)
-	q.ProtoReflect().SetUnknown(protowire.AppendBytes(tag, make([]byte, paddingBytes)))
-	return q
-}()
+// Run probes the nodes until ctx is done.
+func (p *Pool) Run(ctx context.Context) {
+	var probes sync.WaitGroup
+	defer probes.Wait()
+	await.Every(ctx, peertable.ProbeInterval, func() {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		for _, probe := range p.table.Tick(p.now()) {
+			address, method := p.route(p.byID[probe.Node], probe.Via, nodev1.ProbeService_Probe_FullMethodName)
+			if cc, err := p.dial(connKey{address: address}); err == nil {
+				probes.Go(func() { p.probe(ctx, cc, method, probe) })
+			}
+		}
+		for _, id := range p.table.StartExaminations(p.now()) {
+			address := p.byID[id].Address
+			probes.Go(func() { p.examine(ctx, id, address) })
+		}
+	})
+}
 
-// ProbeServer is the health service of a node's internal listener. It returns a probe's padding with the answer.
-type ProbeServer struct{ healthpb.HealthServer }
-
-// Check implements healthpb.HealthServer.
-func (s ProbeServer) Check(ctx context.Context, q *healthpb.HealthCheckRequest) (*healthpb.HealthCheckResponse, error) {
-	r, err := s.HealthServer.Check(ctx, q)
-	if err == nil {
-		r.ProtoReflect().SetUnknown(q.ProtoReflect().GetUnknown())
+func (p *Pool) probe(ctx context.Context, cc *grpc.ClientConn, method string, probe peertable.Probe) {
+	ctx, cancel := context.WithTimeout(ctx, peertable.ProbeTimeout)
+	defer cancel()
+	q, r := new(nodev1.ProbeRequest), new(nodev1.ProbeResponse)
+	if probe.Padded {
+		q.Padding = padding
 	}
-	return r, err
+	if cc.Invoke(ctx, method, q, r, grpc.WaitForReady(true)) != nil {
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.table.Answered(p.now(), probe, r.State)
+	if e := p.byID[probe.Node]; e != nil && probe.Via != 0 && p.table.Via(e.ID) == 0 {
+		// The node may just have restarted. The relay must not win only because it reconnected sooner.
+		if direct := p.conns[connKey{address: e.Address}]; direct != nil {
+			direct.ResetConnectBackoff()
+		}
+	}
+}
+
+// Publish sets the state with which this pool's node answers probes, and returns the node's current view. It takes
+// ownership of self.
+func (p *Pool) Publish(self *nodev1.PeerState) peertable.View {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	view := p.table.View(self)
+	p.state.Store(self)
+	return view
+}
+
+// ServeProbes makes a node's internal listener answer probes.
+func (p *Pool) ServeProbes(s grpc.ServiceRegistrar) {
+	nodev1.RegisterProbeServiceServer(s, probeServer{pool: p})
+}
+
+type probeServer struct {
+	nodev1.UnimplementedProbeServiceServer
+	pool *Pool
+}
+
+func (s probeServer) Probe(_ context.Context, q *nodev1.ProbeRequest) (*nodev1.ProbeResponse, error) {
+	return &nodev1.ProbeResponse{Padding: q.Padding, State: s.pool.state.Load()}, nil
 }

@@ -8,10 +8,8 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/internal/await"
-	"github.com/mortise-lock/mortise/internal/network/relay/paths"
+	"github.com/mortise-lock/mortise/internal/network/peertable"
 	"github.com/mortise-lock/mortise/internal/network/rpc"
-	"google.golang.org/grpc/health"
-	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 )
 
 // narrowConn loses everything in one direction, starting with the first large packet.
@@ -50,8 +48,8 @@ func TestLinkThatDropsLargePacketsIsRelayed(t *testing.T) {
 			var nodes []Node
 			for id := range uint64(2) {
 				srv := rpc.NewNodeServer(nil, forwarder.ServerOption())
-				healthpb.RegisterHealthServer(srv, ProbeServer{health.NewServer()})
-				nodes = append(nodes, Node{Node: paths.Node{ID: id + 1}, Address: listen(t, srv)})
+				forwarder.ServeProbes(srv)
+				nodes = append(nodes, Node{Node: peertable.Node{ID: id + 1}, Address: listen(t, srv)})
 			}
 			forwarder.SetNodes(nodes)
 
@@ -76,7 +74,7 @@ func TestLinkThatDropsLargePacketsIsRelayed(t *testing.T) {
 			defer cancel()
 			probing.Go(func() { pool.Run(ctx) })
 			for !pool.Relayed(narrow) {
-				if !await.Sleep(ctx, paths.ProbeInterval/10) {
+				if !await.Sleep(ctx, peertable.ProbeInterval/10) {
 					t.Fatal("the link is still in use")
 				}
 			}

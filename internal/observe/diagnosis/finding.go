@@ -67,6 +67,7 @@ const (
 	NoFaultTolerance    Kind = "no-fault-tolerance"
 	SurvivalGoalUnmet   Kind = "survival-goal-unmet"
 	ShardDegraded       Kind = "shard-degraded"
+	FrequentElections   Kind = "frequent-elections"
 	SlowDisk            Kind = "slow-disk"
 	CertificateExpiring Kind = "certificate-expiring"
 	ResourceFull        Kind = "resource-full"
@@ -141,6 +142,7 @@ var rules = []struct {
 	{NodeNotReady, eachNode(nodeNotReady)},
 	{SurvivalGoalUnmet, unmetGoals},
 	{ShardDegraded, degradedShards},
+	{FrequentElections, frequentElections},
 	{SlowDisk, eachNode(slowDisk)},
 	{ResourceFull, fullResources},
 	{SessionLimit, nearSessionLimit},

@@ -88,6 +88,9 @@ func TestFindings(t *testing.T) {
 			f.kill(3)
 			f.m.Nodes[2].State = placementv1.NodeState_NODE_STATE_DECOMMISSIONING
 		}, atRisk + "warning node-down: cluster status"},
+		{"two failovers", func(f *fixture) { f.nodes[1].Replicas[0].Failovers = 2 }, ""},
+		{"three failovers", func(f *fixture) { f.nodes[1].Replicas[0].Failovers = 3 },
+			"warning frequent-elections: shard show 0"},
 		{"one node with a zone", func(f *fixture) { f.m.Nodes[0].Zone = "a" }, "warning zones-incomplete: node ls"},
 		{"refused node", func(f *fixture) {
 			f.lose(placementv1.LinkFailure_LINK_FAILURE_UNRESOLVED, 3)

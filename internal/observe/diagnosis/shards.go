@@ -2,6 +2,7 @@ package diagnosis
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -53,6 +54,33 @@ func degradedShards(s *State) []Finding {
 		Severity: Warning, Cause: "A replica is missing or behind in " + listShards(ids, h.Shards) + ".",
 		Advice:   "Find the replica's node, and check whether a repair is in progress or blocked.",
 		Commands: []string{command("shard show", "", fmt.Sprint(ids[0])), command("cluster status", "")},
+	}}
+}
+
+// repeatedFailovers is the ReplicaStatus.failovers from which a shard is reported.
+const repeatedFailovers = 3
+
+// frequentElections reports a fault that recurs, which may be absent at the moment of a diagnosis.
+func frequentElections(s *State) []Finding {
+	failovers := map[uint32]uint32{}
+	for _, n := range s.Cluster.Nodes {
+		for _, r := range n.Replicas {
+			if r.Failovers >= repeatedFailovers {
+				failovers[r.Shard] = max(failovers[r.Shard], r.Failovers)
+			}
+		}
+	}
+	if len(failovers) == 0 {
+		return nil
+	}
+	ids := slices.Sorted(maps.Keys(failovers))
+	return []Finding{{
+		Severity: Warning,
+		Cause: fmt.Sprintf("The leaders of %s have failed up to %d times in the last five minutes.",
+			listShards(ids, s.Cluster.Health.Shards), slices.Max(slices.Collect(maps.Values(failovers)))),
+		Advice: "Look for restarts, pauses or packet loss on their nodes, whose logs name each new leader. If one " +
+			"node stands out, drain it.",
+		Commands: []string{command("shard show", "", fmt.Sprint(ids[len(ids)-1]))},
 	}}
 }
 

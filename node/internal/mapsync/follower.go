@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/internal/await"
+	"github.com/mortise-lock/mortise/internal/network/peertable"
 	"github.com/mortise-lock/mortise/internal/network/relay"
-	"github.com/mortise-lock/mortise/internal/network/relay/paths"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/node/internal/directory"
 	"github.com/mortise-lock/mortise/node/internal/gossip"
@@ -100,7 +100,7 @@ func (f *Follower) pull(current *placementv1.Map) {
 }
 
 // peersAhead returns the addresses of the peers that announce a newer map. Gossip tells only a few random members, so
-// its announcements are often lost while most members are dead. Beacons are repeated, but they pass only between nodes
+// its announcements are often lost while most members are dead. Probes are repeated, but they pass only between nodes
 // that are in each other's maps.
 func (f *Follower) peersAhead(current *placementv1.Map) (addresses []string) {
 	for _, g := range f.Peers.Gossip.Members() {
@@ -128,7 +128,7 @@ func (f *Follower) connectPeers(m *placementv1.Map) {
 		address := directory.AddressAmong(members, m.ClusterId, p)
 		if worker.NodeID(p.Id) != f.Node {
 			peers = append(peers, relay.Node{
-				Node: paths.Node{ID: p.Id, Region: p.Region}, Address: address, MapAddress: p.Address,
+				Node: peertable.Node{ID: p.Id, Region: p.Region}, Address: address, MapAddress: p.Address,
 			})
 		}
 		err := f.Transport.SetPeer(worker.NodeID(p.Id), address)

@@ -151,7 +151,7 @@ func (sr *Reporter) readStatus() *placementv1.NodeStatus {
 					CommitIndex: x.Commit, AppliedIndex: x.Applied,
 					FirstIndex: x.FirstIndex, LastIndex: x.LastIndex, LastTerm: x.LastTerm,
 					Holds: uint64(x.Holds), Waits: uint64(x.Waits), Registrations: uint64(x.Sessions),
-					Acquires: x.Acquires,
+					Acquires: x.Acquires, Failovers: uint32(x.Failovers),
 				}
 				rep.NextToken = uint64(x.NextToken)
 				rep.PastCommitIndex, rep.Voters = x.PastCommit, voterProgress(w.Members(id))

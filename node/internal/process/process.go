@@ -81,14 +81,12 @@ func RandomID() uint64 {
 	return binary.BigEndian.Uint64(b[:]) | 1
 }
 
-// ReadClock returns the current time, the total length of the process pauses that extend leases, and the number of
-// pauses since the process last ran for a second.
-func (p *Process) ReadClock() (now worker.Time, paused time.Duration, streak int) {
+// ReadClock returns the current time, and the total length of the process pauses that extend leases.
+func (p *Process) ReadClock() (now worker.Time, paused time.Duration) {
 	p.pausesMu.Lock()
 	defer p.pausesMu.Unlock()
 	now = p.Config.Now()
-	paused = p.pauses.Observe(now)
-	return now, paused, p.pauses.Streak()
+	return now, p.pauses.Observe(now)
 }
 
 func (p *Process) PauseCount() uint64 {

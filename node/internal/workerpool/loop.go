@@ -34,8 +34,9 @@ type Loop struct {
 	wake    chan struct{}
 	stop    chan struct{}
 	done    chan struct{}
-	// drained is Output.Drained of the latest step.
-	drained atomic.Bool
+	// These are from the Output of the latest step.
+	drained    atomic.Bool
+	impairment atomic.Uint32
 
 	repeaterMu sync.Mutex
 	repeater   eventloop.Repeater
@@ -118,7 +119,7 @@ func (l *Loop) run(proc *process.Process, hooks Hooks) {
 	var alarm bootclock.Alarm
 	defer alarm.Stop()
 	var due <-chan time.Time
-	_, paused, _ := proc.ReadClock()
+	_, paused := proc.ReadClock()
 	for {
 		select {
 		case <-l.stop:
@@ -137,7 +138,7 @@ func (l *Loop) run(proc *process.Process, hooks Hooks) {
 		l.mu.Unlock()
 		l.notFull.Broadcast()
 
-		now, total, streak := proc.ReadClock()
+		now, total := proc.ReadClock()
 		in.Now, in.ProcessPause, paused = now, int64(total-paused), total
 		wall := time.Now()
 		in.WallMS = wall.UnixMilli()
@@ -146,11 +147,11 @@ func (l *Loop) run(proc *process.Process, hooks Hooks) {
 				"for", time.Duration(in.ProcessPause).Round(time.Millisecond))
 		}
 		in.Ticks = min(in.Ticks, eventloop.MaxTicksPerStep)
-		in.PauseStreak = streak
 		hooks.Prepare(in)
 		l.w.Step(in, out)
 		hooks.Dispatch(l, out)
 		l.drained.Store(out.Drained)
+		l.impairment.Store(uint32(out.Impairment))
 		l.repeaterMu.Lock()
 		l.repeater.Record(now+time.Since(wall), in.Ticks, out.Messages)
 		l.repeaterMu.Unlock()

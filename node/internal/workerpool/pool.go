@@ -17,6 +17,7 @@ import (
 	"github.com/mortise-lock/mortise/node/internal/process"
 	"github.com/mortise-lock/mortise/node/logstore"
 	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/placement/load"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -69,7 +70,7 @@ func (p *Pool) tick() {
 	// Ticks must fall due just before the timer fires. Otherwise its jitter could yield none, and then two.
 	ticker := eventloop.Ticker{Last: p.proc.Config.Now() - await.Phase(eventloop.TickInterval)}
 	p.proc.Every(eventloop.TickInterval, func() {
-		now, _, _ := p.proc.ReadClock()
+		now, _ := p.proc.ReadClock()
 		ticks := ticker.Advance(now)
 		p.PostAll(func(in *worker.Input) { in.Ticks += ticks })
 	})
@@ -122,6 +123,14 @@ func (p *Pool) Deliver(ms []worker.RaftMessage) {
 			p.Loops[i].Post(func(in *worker.Input) { in.Messages = append(in.Messages, b...) })
 		}
 	}
+}
+
+// Impairment returns the highest impairment that a worker reports. It does not block.
+func (p *Pool) Impairment() (highest load.Impairment) {
+	for _, l := range p.Loops {
+		highest = max(highest, load.Impairment(l.impairment.Load()))
+	}
+	return highest
 }
 
 // AwaitDrained waits until all workers of a draining node have transferred their leaderships. It returns false if ctx

@@ -41,6 +41,9 @@ func awaitCauses(t *testing.T, c *cluster.Cluster, at *cluster.Server, patterns 
 		}
 		var got []string
 		for _, f := range r.Findings {
+			if f.Kind == "frequent-elections" && !slices.Contains(patterns, "^"+f.Kind) {
+				continue // a test that stages several faults causes it, and it lasts for five minutes
+			}
 			if len(patterns) == 0 || !slices.Contains(consequences, f.Kind) {
 				got = append(got, f.Kind+": "+f.Cause+" "+f.Advice)
 			}

@@ -39,7 +39,7 @@ var pure = []string{
 	"gateway/core/internal/route",
 	"gateway/core/internal/timer",
 	"sdk/core",
-	"internal/network/relay/paths",
+	"internal/network/peertable",
 	"internal/tenancy/share",
 }
 

@@ -1,7 +1,8 @@
 package sim
 
 import (
-	"github.com/mortise-lock/mortise/internal/network/relay/paths"
+	"github.com/mortise-lock/mortise/internal/network/peertable"
+	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/node/worker"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
@@ -10,7 +11,7 @@ import (
 // router is the simulated counterpart of relay.Pool. It probes the nodes for one process.
 type router struct {
 	p     *proc
-	table *paths.Table
+	table *peertable.Table
 	// onChange has the callbacks of the process's node and gateways.
 	onChange []func(node, via uint64)
 }
@@ -18,23 +19,23 @@ type router struct {
 // newRouter returns a router that runs until the process exits.
 func newRouter(p *proc) *router {
 	r := &router{p: p}
-	r.table = paths.New(func(node, via uint64) {
+	r.table = peertable.New(func(node, via uint64) {
 		for _, f := range r.onChange {
 			f(node, via)
 		}
 	})
-	p.later(p.w.upTo(paths.ProbeInterval), r.tick)
+	p.later(p.w.upTo(peertable.ProbeInterval), r.tick)
 	return r
 }
 
 func (r *router) setMap(m *placementv1.Map) {
-	var nodes []paths.Node
+	var nodes []peertable.Node
 	for _, n := range m.Nodes {
 		if !r.isLocal(n.Id) {
-			nodes = append(nodes, paths.Node{ID: n.Id, Region: n.Region})
+			nodes = append(nodes, peertable.Node{ID: n.Id, Region: n.Region})
 		}
 	}
-	r.table.SetNodes(nodes)
+	r.table.SetNodes(r.p.local(), nodes)
 }
 
 func (r *router) node(id uint64) *node { return r.p.w.byID[worker.NodeID(id)] }
@@ -45,22 +46,17 @@ func (r *router) isLocal(id uint64) bool { return r.node(id) != nil && r.node(id
 func (r *router) relayTo(n *node) *node { return r.node(r.table.Via(uint64(n.id))) }
 
 func (r *router) tick() {
-	for _, probe := range r.table.Tick() {
+	for _, probe := range r.table.Tick(r.p.local()) {
 		r.send(probe)
 	}
-	r.p.later(paths.ProbeInterval, r.tick)
+	r.p.later(peertable.ProbeInterval, r.tick)
 }
 
 // send models a probe. To save events, the state of the network at the time of sending decides its fate.
-func (r *router) send(probe paths.Probe) {
+func (r *router) send(probe peertable.Probe) {
 	w, at, rtt := r.p.w, r.p, Time(0)
 	if via, to := r.node(probe.Via), r.node(probe.Node); to != nil && w.net.lossyPath(r.p, via, to) {
-		deadline := w.now + paths.ProbeTimeout
-		w.net.call(tcpCall{from: r.p, via: via, to: to, size: 1500}, func(ok bool) {
-			if ok && w.now < deadline {
-				r.table.Answered(probe)
-			}
-		})
+		r.sendLossy(probe, via, to)
 		return
 	}
 	var paused *proc
@@ -70,7 +66,7 @@ func (r *router) send(probe paths.Probe) {
 		}
 		n := r.node(id)
 		if n == nil || !n.running() || w.net.isCut(at.id, n.p.id) || w.net.isCut(n.p.id, at.id) ||
-			w.net.dropsLarge(at, n.p) {
+			probe.Padded && w.net.dropsLarge(at, n.p) {
 			return
 		}
 		if n.p.paused {
@@ -78,14 +74,15 @@ func (r *router) send(probe paths.Probe) {
 		}
 		at, rtt = n.p, rtt+w.net.delay(at, n.p)+w.net.delay(n.p, at)
 	}
-	if paused == nil && probe.Via == 0 && rtt < paths.ProbeInterval/10 {
-		r.table.Answered(probe)
+	if paused == nil && probe.Via == 0 && rtt < peertable.ProbeInterval/10 {
+		r.table.Answered(r.p.local(), probe, r.stateOf(probe))
 		return
 	}
-	inc, deadline := r.p.inc, w.now+paths.ProbeTimeout
+	inc, deadline := r.p.inc, w.now+peertable.ProbeTimeout
 	answer := func() {
 		if r.p.inc == inc && w.now+rtt < deadline {
-			r.p.later(rtt, func() { r.table.Answered(probe) })
+			state := r.stateOf(probe)
+			r.p.later(rtt, func() { r.table.Answered(r.p.local(), probe, state) })
 		}
 	}
 	if paused != nil {
@@ -93,6 +90,24 @@ func (r *router) send(probe paths.Probe) {
 	} else {
 		answer()
 	}
+}
+
+func (r *router) sendLossy(probe peertable.Probe, via, to *node) {
+	w, deadline := r.p.w, r.p.w.now+peertable.ProbeTimeout
+	var state *nodev1.PeerState
+	q := tcpCall{from: r.p, via: via, to: to, serve: func() { state = r.stateOf(probe) }}
+	if probe.Padded {
+		q.size = maxPacket + 1
+	}
+	w.net.call(q, func(ok bool) {
+		if ok && w.now < deadline {
+			r.table.Answered(r.p.local(), probe, state)
+		}
+	})
+}
+
+func (r *router) stateOf(probe peertable.Probe) *nodev1.PeerState {
+	return r.node(probe.Node).performance.state
 }
 
 // transmitVia is like transmit, through a relay unless via is nil.

@@ -134,6 +134,7 @@ func (n *node) tick() {
 	at := n.p.local()
 	n.pauses.Observe(at)
 	n.sampleDelay(at)
+	n.publishState()
 	ticks := n.ticker.Advance(at)
 	for _, l := range n.loops {
 		l.in.Ticks += ticks
@@ -180,11 +181,10 @@ func (l *loop) step() {
 		n.w.stats.ProcessPauses++
 	}
 	in.Ticks = min(in.Ticks, eventloop.MaxTicksPerStep)
-	in.PauseStreak = n.pauses.Streak()
 	in.Draining = n.draining
 	in.DiskStalled = n.disk.pendingFor() > diskStallThreshold
 	in.Impairment, _ = lifecycle.Resources{Slow: n.performance.slow, LowOnSpace: n.disk.low}.Impairment()
-	in.Strained, in.LowOnSpace, in.Delays = n.performance.reading.Strained, n.disk.low, n.router.table.Delays()
+	in.LowOnSpace, in.Peers = n.disk.low, n.performance.view
 	out := &l.out
 	before := l.w.Counters()
 	n.w.fast.beforeStep(l, in)

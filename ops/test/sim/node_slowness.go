@@ -3,6 +3,8 @@ package sim
 import (
 	"cmp"
 
+	"github.com/mortise-lock/mortise/internal/network/peertable"
+	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/node/eventloop"
 	"github.com/mortise-lock/mortise/node/lifecycle"
 )
@@ -14,13 +16,29 @@ type performance struct {
 	lastTick, rtt Time
 	reading       lifecycle.Reading
 	slow          bool
-	// published is the high delay of the previous reading, because a beacon takes up to a second to follow a reading.
-	published Time
+	// state is what the node answers to probes, and view what its workers know of all nodes.
+	state *nodev1.PeerState
+	view  peertable.View
 }
 
-// sampleDelay must be called on every tick. To save events, it reads the peers' state in place of their beacons.
+// CPU cost delays no tick or sync.
+const cpuTime, cores = 0, 1
+
+// publishState must be called on every tick.
+func (n *node) publishState() {
+	p := &n.performance
+	p.state = &nodev1.PeerState{
+		Node: uint64(n.id), Process: n.p.inc + 1, DiskStalled: n.disk.pendingFor() > diskStallThreshold,
+		DelayUs: uint64(p.reading.High / us), Cores: cores,
+	}
+	for _, l := range n.loops {
+		p.state.Impairment = max(p.state.Impairment, uint32(l.out.Impairment))
+	}
+	p.view = n.router.table.View(p.state)
+}
+
+// sampleDelay must be called on every tick.
 func (n *node) sampleDelay(now Time) {
-	const cpuTime, cores = 0, 1 // CPU cost delays no tick or sync
 	w, p := n.w, &n.performance
 	sample := lifecycle.Delay{
 		Process: max(now-p.lastTick-eventloop.TickInterval, 0),
@@ -32,18 +50,15 @@ func (n *node) sampleDelay(now Time) {
 	if !ok {
 		return
 	}
-	p.published, p.reading, p.rtt = p.reading.High, r, 0
-	var reports []lifecycle.PeerReport
-	for _, id := range lifecycle.Peers(n.currentMap, uint64(n.id)) {
+	p.reading, p.rtt = r, 0
+	peers := lifecycle.Peers(n.currentMap, uint64(n.id))
+	for _, id := range peers {
 		peer := n.router.node(id)
 		if peer == nil || !peer.running() || w.net.isCut(peer.p.id, n.p.id) {
 			continue
 		}
-		if delay := peer.performance.published; delay > 0 {
-			reports = append(reports, lifecycle.PeerReport{Delay: delay, Cores: cores})
-		}
 		rtt := 2*w.cfg.Latency + w.net.addedLatency(n.p, peer.p) + w.net.addedLatency(peer.p, n.p)
 		p.rtt = min(cmp.Or(p.rtt, rtt), rtt)
 	}
-	p.slow = p.comparison.Update(now, r, cores, reports).Impairs()
+	p.slow = p.comparison.Update(now, r, cores, lifecycle.Reports(&p.view, peers)).Impairs()
 }

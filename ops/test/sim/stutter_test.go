@@ -68,6 +68,21 @@ func TestPausesNearElectionTimeout(t *testing.T) {
 	}
 }
 
+// TestShortPauses checks P12 for pauses that cause no election timeout, and cost only some probes.
+func TestShortPauses(t *testing.T) {
+	for _, rtt := range []Time{ms, 60 * ms, 150 * ms} {
+		for seed, pause := range []Time{400 * ms, 490 * ms, 520 * ms, 600 * ms, 700 * ms, 800 * ms} {
+			t.Run(fmt.Sprintf("RTT %v/pause %v", rtt, pause), func(t *testing.T) {
+				w := scenario(t, Config{Seed: uint64(seed), Shards: 12, Latency: rtt / 2, Embedded: true})
+				held := renewedHolds(w, 30)
+				w.Stutter(w.Leader(1), pause, 10*ms)
+				w.Run(2 * defaultTTL)
+				expectProtected(t, w, held)
+			})
+		}
+	}
+}
+
 // TestStaggeredPauses lets all nodes pause repeatedly, at different times. None would be a better leader, and each
 // election would restart the leases.
 func TestStaggeredPauses(t *testing.T) {

@@ -6305,6 +6305,8 @@ type LoadResponse struct {
 	LowOnMemory bool `protobuf:"varint,13,opt,name=low_on_memory,json=lowOnMemory,proto3" json:"low_on_memory,omitempty"`
 	// The rank of the reason for which the node should not lead; see placement/load.Impairment. 0 if there is none.
 	Impairment uint32 `protobuf:"varint,60,opt,name=impairment,proto3" json:"impairment,omitempty"`
+	// Since the node's previous report, the voters of a shard have excluded it, or one of its leaders has resigned.
+	FailedAsLeader bool `protobuf:"varint,61,opt,name=failed_as_leader,json=failedAsLeader,proto3" json:"failed_as_leader,omitempty"`
 	// The sum of the recent reports of gateways to this node.
 	FastNames     *FastNames `protobuf:"bytes,14,opt,name=fast_names,json=fastNames,proto3" json:"fast_names,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -6446,117 +6448,18 @@ func (x *LoadResponse) GetImpairment() uint32 {
 	return 0
 }
 
+func (x *LoadResponse) GetFailedAsLeader() bool {
+	if x != nil {
+		return x.FailedAsLeader
+	}
+	return false
+}
+
 func (x *LoadResponse) GetFastNames() *FastNames {
 	if x != nil {
 		return x.FastNames
 	}
 	return nil
-}
-
-type ReportMemoryRequest struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	Node      uint64                 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"`
-	// Reject the new locks of all clients.
-	Critical bool `protobuf:"varint,3,opt,name=critical,proto3" json:"critical,omitempty"`
-	// Reject the new locks of these accounts.
-	Accounts      []string `protobuf:"bytes,4,rep,name=accounts,proto3" json:"accounts,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ReportMemoryRequest) Reset() {
-	*x = ReportMemoryRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[86]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ReportMemoryRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ReportMemoryRequest) ProtoMessage() {}
-
-func (x *ReportMemoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[86]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ReportMemoryRequest.ProtoReflect.Descriptor instead.
-func (*ReportMemoryRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{86}
-}
-
-func (x *ReportMemoryRequest) GetClusterId() string {
-	if x != nil {
-		return x.ClusterId
-	}
-	return ""
-}
-
-func (x *ReportMemoryRequest) GetNode() uint64 {
-	if x != nil {
-		return x.Node
-	}
-	return 0
-}
-
-func (x *ReportMemoryRequest) GetCritical() bool {
-	if x != nil {
-		return x.Critical
-	}
-	return false
-}
-
-func (x *ReportMemoryRequest) GetAccounts() []string {
-	if x != nil {
-		return x.Accounts
-	}
-	return nil
-}
-
-type ReportMemoryResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ReportMemoryResponse) Reset() {
-	*x = ReportMemoryResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[87]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ReportMemoryResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ReportMemoryResponse) ProtoMessage() {}
-
-func (x *ReportMemoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[87]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ReportMemoryResponse.ProtoReflect.Descriptor instead.
-func (*ReportMemoryResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{87}
 }
 
 type RegionRTT struct {
@@ -6569,7 +6472,7 @@ type RegionRTT struct {
 
 func (x *RegionRTT) Reset() {
 	*x = RegionRTT{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[88]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6581,7 +6484,7 @@ func (x *RegionRTT) String() string {
 func (*RegionRTT) ProtoMessage() {}
 
 func (x *RegionRTT) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[88]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6594,7 +6497,7 @@ func (x *RegionRTT) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionRTT.ProtoReflect.Descriptor instead.
 func (*RegionRTT) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{88}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *RegionRTT) GetRegion() string {
@@ -6626,7 +6529,7 @@ type LoadCounters struct {
 
 func (x *LoadCounters) Reset() {
 	*x = LoadCounters{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[89]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6638,7 +6541,7 @@ func (x *LoadCounters) String() string {
 func (*LoadCounters) ProtoMessage() {}
 
 func (x *LoadCounters) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[89]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6651,7 +6554,7 @@ func (x *LoadCounters) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadCounters.ProtoReflect.Descriptor instead.
 func (*LoadCounters) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{89}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *LoadCounters) GetCommands() uint64 {
@@ -6710,7 +6613,7 @@ type ShardLoadReport struct {
 
 func (x *ShardLoadReport) Reset() {
 	*x = ShardLoadReport{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[90]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6722,7 +6625,7 @@ func (x *ShardLoadReport) String() string {
 func (*ShardLoadReport) ProtoMessage() {}
 
 func (x *ShardLoadReport) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[90]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6735,7 +6638,7 @@ func (x *ShardLoadReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardLoadReport.ProtoReflect.Descriptor instead.
 func (*ShardLoadReport) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{90}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *ShardLoadReport) GetShard() uint32 {
@@ -6832,7 +6735,7 @@ type CallerCount struct {
 
 func (x *CallerCount) Reset() {
 	*x = CallerCount{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[91]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6844,7 +6747,7 @@ func (x *CallerCount) String() string {
 func (*CallerCount) ProtoMessage() {}
 
 func (x *CallerCount) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[91]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6857,7 +6760,7 @@ func (x *CallerCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallerCount.ProtoReflect.Descriptor instead.
 func (*CallerCount) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{91}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *CallerCount) GetPrefix() string {
@@ -6918,7 +6821,7 @@ type HotName struct {
 
 func (x *HotName) Reset() {
 	*x = HotName{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[92]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6930,7 +6833,7 @@ func (x *HotName) String() string {
 func (*HotName) ProtoMessage() {}
 
 func (x *HotName) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[92]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6943,7 +6846,7 @@ func (x *HotName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HotName.ProtoReflect.Descriptor instead.
 func (*HotName) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{92}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *HotName) GetName() string {
@@ -7001,7 +6904,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[93]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7013,7 +6916,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[93]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7026,7 +6929,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{93}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *JoinRequest) GetClusterId() string {
@@ -7061,7 +6964,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[94]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7073,7 +6976,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[94]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7086,7 +6989,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{94}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *JoinResponse) GetNode() uint64 {
@@ -7117,7 +7020,7 @@ type InitPlan struct {
 
 func (x *InitPlan) Reset() {
 	*x = InitPlan{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[95]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7129,7 +7032,7 @@ func (x *InitPlan) String() string {
 func (*InitPlan) ProtoMessage() {}
 
 func (x *InitPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[95]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7142,7 +7045,7 @@ func (x *InitPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitPlan.ProtoReflect.Descriptor instead.
 func (*InitPlan) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{95}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *InitPlan) GetMap() *v1.Map {
@@ -7642,7 +7545,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"limitValue\",\n" +
 	"\vLoadRequest\x12\x1d\n" +
 	"\n" +
-	"cluster_id\x18\x01 \x01(\tR\tclusterId\"\x85\x05\n" +
+	"cluster_id\x18\x01 \x01(\tR\tclusterId\"\xaf\x05\n" +
 	"\fLoadResponse\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x18\n" +
 	"\aprocess\x18\x02 \x01(\x06R\aprocess\x12\x19\n" +
@@ -7664,16 +7567,10 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\rlow_on_memory\x18\r \x01(\bR\vlowOnMemory\x12\x1e\n" +
 	"\n" +
 	"impairment\x18< \x01(\rR\n" +
-	"impairment\x129\n" +
+	"impairment\x12(\n" +
+	"\x10failed_as_leader\x18= \x01(\bR\x0efailedAsLeader\x129\n" +
 	"\n" +
-	"fast_names\x18\x0e \x01(\v2\x1a.mortise.node.v1.FastNamesR\tfastNames\"\x80\x01\n" +
-	"\x13ReportMemoryRequest\x12\x1d\n" +
-	"\n" +
-	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x12\n" +
-	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x1a\n" +
-	"\bcritical\x18\x03 \x01(\bR\bcritical\x12\x1a\n" +
-	"\baccounts\x18\x04 \x03(\tR\baccounts\"\x16\n" +
-	"\x14ReportMemoryResponse\":\n" +
+	"fast_names\x18\x0e \x01(\v2\x1a.mortise.node.v1.FastNamesR\tfastNames\":\n" +
 	"\tRegionRTT\x12\x16\n" +
 	"\x06region\x18\x01 \x01(\tR\x06region\x12\x15\n" +
 	"\x06rtt_us\x18\x02 \x01(\x04R\x05rttUs\"r\n" +
@@ -7739,7 +7636,8 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\vNodeService\x12S\n" +
 	"\bExchange\x12 .mortise.node.v1.ExchangeRequest\x1a!.mortise.node.v1.ExchangeResponse(\x010\x01\x12R\n" +
 	"\tSyncUsage\x12!.mortise.node.v1.SyncUsageRequest\x1a\".mortise.node.v1.SyncUsageResponse\x12^\n" +
-	"\rReportGateway\x12%.mortise.node.v1.ReportGatewayRequest\x1a&.mortise.node.v1.ReportGatewayResponse2\xb3\v\n" +
+	"\rReportGateway\x12%.mortise.node.v1.ReportGatewayRequest\x1a&.mortise.node.v1.ReportGatewayResponse2\xd6\n" +
+	"\n" +
 	"\vPeerService\x12G\n" +
 	"\x04Raft\x12\x1c.mortise.node.v1.RaftRequest\x1a\x1d.mortise.node.v1.RaftResponse(\x010\x01\x12Q\n" +
 	"\bSnapshot\x12 .mortise.node.v1.SnapshotRequest\x1a!.mortise.node.v1.SnapshotResponse(\x01\x12R\n" +
@@ -7759,8 +7657,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\n" +
 	"CountNames\x12\".mortise.node.v1.CountNamesRequest\x1a#.mortise.node.v1.CountNamesResponse\x12^\n" +
 	"\rMigrationStep\x12%.mortise.node.v1.MigrationStepRequest\x1a&.mortise.node.v1.MigrationStepResponse\x12C\n" +
-	"\x04Load\x12\x1c.mortise.node.v1.LoadRequest\x1a\x1d.mortise.node.v1.LoadResponse\x12[\n" +
-	"\fReportMemory\x12$.mortise.node.v1.ReportMemoryRequest\x1a%.mortise.node.v1.ReportMemoryResponse\x12C\n" +
+	"\x04Load\x12\x1c.mortise.node.v1.LoadRequest\x1a\x1d.mortise.node.v1.LoadResponse\x12C\n" +
 	"\x04Join\x12\x1c.mortise.node.v1.JoinRequest\x1a\x1d.mortise.node.v1.JoinResponseBGZEgithub.com/mortise-lock/mortise/internal/proto/mortise/node/v1;nodev1b\x06proto3"
 
 var (
@@ -7776,7 +7673,7 @@ func file_mortise_node_v1_node_proto_rawDescGZIP() []byte {
 }
 
 var file_mortise_node_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_mortise_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 97)
+var file_mortise_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 95)
 var file_mortise_node_v1_node_proto_goTypes = []any{
 	(EndReason)(0),                   // 0: mortise.node.v1.EndReason
 	(CheckRenewal)(0),                // 1: mortise.node.v1.CheckRenewal
@@ -7866,58 +7763,56 @@ var file_mortise_node_v1_node_proto_goTypes = []any{
 	(*MigrationStepResponse)(nil),    // 85: mortise.node.v1.MigrationStepResponse
 	(*LoadRequest)(nil),              // 86: mortise.node.v1.LoadRequest
 	(*LoadResponse)(nil),             // 87: mortise.node.v1.LoadResponse
-	(*ReportMemoryRequest)(nil),      // 88: mortise.node.v1.ReportMemoryRequest
-	(*ReportMemoryResponse)(nil),     // 89: mortise.node.v1.ReportMemoryResponse
-	(*RegionRTT)(nil),                // 90: mortise.node.v1.RegionRTT
-	(*LoadCounters)(nil),             // 91: mortise.node.v1.LoadCounters
-	(*ShardLoadReport)(nil),          // 92: mortise.node.v1.ShardLoadReport
-	(*CallerCount)(nil),              // 93: mortise.node.v1.CallerCount
-	(*HotName)(nil),                  // 94: mortise.node.v1.HotName
-	(*JoinRequest)(nil),              // 95: mortise.node.v1.JoinRequest
-	(*JoinResponse)(nil),             // 96: mortise.node.v1.JoinResponse
-	(*InitPlan)(nil),                 // 97: mortise.node.v1.InitPlan
-	nil,                              // 98: mortise.node.v1.Positions.PeersEntry
-	(*v1.GatewayStatus)(nil),         // 99: mortise.placement.v1.GatewayStatus
-	(*v1.NameLoad)(nil),              // 100: mortise.placement.v1.NameLoad
-	(*v1.GatewayVersion)(nil),        // 101: mortise.placement.v1.GatewayVersion
-	(*v11.Failure)(nil),              // 102: mortise.lock.v1.Failure
-	(v11.FastVerb)(0),                // 103: mortise.lock.v1.FastVerb
-	(v11.Mode)(0),                    // 104: mortise.lock.v1.Mode
-	(v11.LostReason)(0),              // 105: mortise.lock.v1.LostReason
-	(v11.ListOrder)(0),               // 106: mortise.lock.v1.ListOrder
-	(*v11.DescribeResponse)(nil),     // 107: mortise.lock.v1.DescribeResponse
-	(*v11.CheckTokenResponse)(nil),   // 108: mortise.lock.v1.CheckTokenResponse
-	(*v11.ForceReleaseResponse)(nil), // 109: mortise.lock.v1.ForceReleaseResponse
-	(*v11.FastResult)(nil),           // 110: mortise.lock.v1.FastResult
-	(*v11.SetLimitResponse)(nil),     // 111: mortise.lock.v1.SetLimitResponse
-	(*v11.LostHold)(nil),             // 112: mortise.lock.v1.LostHold
-	(*v11.Holder)(nil),               // 113: mortise.lock.v1.Holder
-	(*v1.Selector)(nil),              // 114: mortise.placement.v1.Selector
-	(*v11.HoldRef)(nil),              // 115: mortise.lock.v1.HoldRef
-	(v11.HoldState)(0),               // 116: mortise.lock.v1.HoldState
-	(*v11.Orphan)(nil),               // 117: mortise.lock.v1.Orphan
-	(v1.QuotaScope)(0),               // 118: mortise.placement.v1.QuotaScope
-	(*v1.Map)(nil),                   // 119: mortise.placement.v1.Map
-	(*v1.NodeStatus)(nil),            // 120: mortise.placement.v1.NodeStatus
-	(*v1.Refusal)(nil),               // 121: mortise.placement.v1.Refusal
-	(*v1.UpdateNodeCommand)(nil),     // 122: mortise.placement.v1.UpdateNodeCommand
-	(*v1.Replica)(nil),               // 123: mortise.placement.v1.Replica
-	(*v1.Migration)(nil),             // 124: mortise.placement.v1.Migration
-	(*v1.Node)(nil),                  // 125: mortise.placement.v1.Node
+	(*RegionRTT)(nil),                // 88: mortise.node.v1.RegionRTT
+	(*LoadCounters)(nil),             // 89: mortise.node.v1.LoadCounters
+	(*ShardLoadReport)(nil),          // 90: mortise.node.v1.ShardLoadReport
+	(*CallerCount)(nil),              // 91: mortise.node.v1.CallerCount
+	(*HotName)(nil),                  // 92: mortise.node.v1.HotName
+	(*JoinRequest)(nil),              // 93: mortise.node.v1.JoinRequest
+	(*JoinResponse)(nil),             // 94: mortise.node.v1.JoinResponse
+	(*InitPlan)(nil),                 // 95: mortise.node.v1.InitPlan
+	nil,                              // 96: mortise.node.v1.Positions.PeersEntry
+	(*v1.GatewayStatus)(nil),         // 97: mortise.placement.v1.GatewayStatus
+	(*v1.NameLoad)(nil),              // 98: mortise.placement.v1.NameLoad
+	(*v1.GatewayVersion)(nil),        // 99: mortise.placement.v1.GatewayVersion
+	(*v11.Failure)(nil),              // 100: mortise.lock.v1.Failure
+	(v11.FastVerb)(0),                // 101: mortise.lock.v1.FastVerb
+	(v11.Mode)(0),                    // 102: mortise.lock.v1.Mode
+	(v11.LostReason)(0),              // 103: mortise.lock.v1.LostReason
+	(v11.ListOrder)(0),               // 104: mortise.lock.v1.ListOrder
+	(*v11.DescribeResponse)(nil),     // 105: mortise.lock.v1.DescribeResponse
+	(*v11.CheckTokenResponse)(nil),   // 106: mortise.lock.v1.CheckTokenResponse
+	(*v11.ForceReleaseResponse)(nil), // 107: mortise.lock.v1.ForceReleaseResponse
+	(*v11.FastResult)(nil),           // 108: mortise.lock.v1.FastResult
+	(*v11.SetLimitResponse)(nil),     // 109: mortise.lock.v1.SetLimitResponse
+	(*v11.LostHold)(nil),             // 110: mortise.lock.v1.LostHold
+	(*v11.Holder)(nil),               // 111: mortise.lock.v1.Holder
+	(*v1.Selector)(nil),              // 112: mortise.placement.v1.Selector
+	(*v11.HoldRef)(nil),              // 113: mortise.lock.v1.HoldRef
+	(v11.HoldState)(0),               // 114: mortise.lock.v1.HoldState
+	(*v11.Orphan)(nil),               // 115: mortise.lock.v1.Orphan
+	(v1.QuotaScope)(0),               // 116: mortise.placement.v1.QuotaScope
+	(*v1.Map)(nil),                   // 117: mortise.placement.v1.Map
+	(*v1.NodeStatus)(nil),            // 118: mortise.placement.v1.NodeStatus
+	(*v1.Refusal)(nil),               // 119: mortise.placement.v1.Refusal
+	(*v1.UpdateNodeCommand)(nil),     // 120: mortise.placement.v1.UpdateNodeCommand
+	(*v1.Replica)(nil),               // 121: mortise.placement.v1.Replica
+	(*v1.Migration)(nil),             // 122: mortise.placement.v1.Migration
+	(*v1.Node)(nil),                  // 123: mortise.placement.v1.Node
 }
 var file_mortise_node_v1_node_proto_depIdxs = []int32{
-	99,  // 0: mortise.node.v1.ReportGatewayRequest.status:type_name -> mortise.placement.v1.GatewayStatus
+	97,  // 0: mortise.node.v1.ReportGatewayRequest.status:type_name -> mortise.placement.v1.GatewayStatus
 	3,   // 1: mortise.node.v1.ReportGatewayRequest.fast_names:type_name -> mortise.node.v1.FastNames
-	100, // 2: mortise.node.v1.FastNames.names:type_name -> mortise.placement.v1.NameLoad
+	98,  // 2: mortise.node.v1.FastNames.names:type_name -> mortise.placement.v1.NameLoad
 	10,  // 3: mortise.node.v1.ExchangeRequest.requests:type_name -> mortise.node.v1.Request
 	40,  // 4: mortise.node.v1.ExchangeRequest.renew:type_name -> mortise.node.v1.RenewBatch
-	101, // 5: mortise.node.v1.ExchangeRequest.version:type_name -> mortise.placement.v1.GatewayVersion
+	99,  // 5: mortise.node.v1.ExchangeRequest.version:type_name -> mortise.placement.v1.GatewayVersion
 	6,   // 6: mortise.node.v1.ExchangeRequest.callers:type_name -> mortise.node.v1.CallerSample
 	25,  // 7: mortise.node.v1.ExchangeResponse.responses:type_name -> mortise.node.v1.Response
 	43,  // 8: mortise.node.v1.ExchangeResponse.renewed:type_name -> mortise.node.v1.Renewed
 	45,  // 9: mortise.node.v1.ExchangeResponse.hints:type_name -> mortise.node.v1.LossHint
 	8,   // 10: mortise.node.v1.ExchangeResponse.leaders:type_name -> mortise.node.v1.LeaderHint
-	102, // 11: mortise.node.v1.Request.over_quota:type_name -> mortise.lock.v1.Failure
+	100, // 11: mortise.node.v1.Request.over_quota:type_name -> mortise.lock.v1.Failure
 	13,  // 12: mortise.node.v1.Request.acquire:type_name -> mortise.node.v1.Acquire
 	14,  // 13: mortise.node.v1.Request.cancel:type_name -> mortise.node.v1.Cancel
 	15,  // 14: mortise.node.v1.Request.release:type_name -> mortise.node.v1.Release
@@ -7932,55 +7827,55 @@ var file_mortise_node_v1_node_proto_depIdxs = []int32{
 	11,  // 23: mortise.node.v1.Request.fast:type_name -> mortise.node.v1.Fast
 	19,  // 24: mortise.node.v1.Request.set_limit:type_name -> mortise.node.v1.SetLimit
 	16,  // 25: mortise.node.v1.Request.set_min_hold:type_name -> mortise.node.v1.SetMinHold
-	103, // 26: mortise.node.v1.Fast.verb:type_name -> mortise.lock.v1.FastVerb
+	101, // 26: mortise.node.v1.Fast.verb:type_name -> mortise.lock.v1.FastVerb
 	12,  // 27: mortise.node.v1.Acquire.header:type_name -> mortise.node.v1.SessionHeader
 	9,   // 28: mortise.node.v1.Acquire.id:type_name -> mortise.node.v1.AcquireId
-	104, // 29: mortise.node.v1.Acquire.mode:type_name -> mortise.lock.v1.Mode
+	102, // 29: mortise.node.v1.Acquire.mode:type_name -> mortise.lock.v1.Mode
 	12,  // 30: mortise.node.v1.Cancel.header:type_name -> mortise.node.v1.SessionHeader
 	9,   // 31: mortise.node.v1.Cancel.id:type_name -> mortise.node.v1.AcquireId
 	12,  // 32: mortise.node.v1.Release.header:type_name -> mortise.node.v1.SessionHeader
 	9,   // 33: mortise.node.v1.Release.id:type_name -> mortise.node.v1.AcquireId
 	12,  // 34: mortise.node.v1.CloseRegistration.header:type_name -> mortise.node.v1.SessionHeader
-	105, // 35: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
-	106, // 36: mortise.node.v1.List.order:type_name -> mortise.lock.v1.ListOrder
-	102, // 37: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
+	103, // 35: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
+	104, // 36: mortise.node.v1.List.order:type_name -> mortise.lock.v1.ListOrder
+	100, // 37: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
 	8,   // 38: mortise.node.v1.Response.leader:type_name -> mortise.node.v1.LeaderHint
 	28,  // 39: mortise.node.v1.Response.acquire:type_name -> mortise.node.v1.AcquireResult
 	26,  // 40: mortise.node.v1.Response.done:type_name -> mortise.node.v1.Done
-	107, // 41: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
+	105, // 41: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
 	32,  // 42: mortise.node.v1.Response.list:type_name -> mortise.node.v1.ListResult
 	33,  // 43: mortise.node.v1.Response.locate:type_name -> mortise.node.v1.LocateResult
-	108, // 44: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
-	109, // 45: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
+	106, // 44: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
+	107, // 45: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
 	38,  // 46: mortise.node.v1.Response.list_registrations:type_name -> mortise.node.v1.ListRegistrationsResult
 	27,  // 47: mortise.node.v1.Response.close:type_name -> mortise.node.v1.CloseResult
 	36,  // 48: mortise.node.v1.Response.hold_check:type_name -> mortise.node.v1.HoldCheckResult
-	110, // 49: mortise.node.v1.Response.fast:type_name -> mortise.lock.v1.FastResult
-	111, // 50: mortise.node.v1.Response.set_limit:type_name -> mortise.lock.v1.SetLimitResponse
-	112, // 51: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
+	108, // 49: mortise.node.v1.Response.fast:type_name -> mortise.lock.v1.FastResult
+	109, // 50: mortise.node.v1.Response.set_limit:type_name -> mortise.lock.v1.SetLimitResponse
+	110, // 51: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
 	29,  // 52: mortise.node.v1.AcquireResult.granted:type_name -> mortise.node.v1.Granted
 	30,  // 53: mortise.node.v1.AcquireResult.waiting:type_name -> mortise.node.v1.Waiting
 	31,  // 54: mortise.node.v1.AcquireResult.ended:type_name -> mortise.node.v1.Ended
-	113, // 55: mortise.node.v1.Waiting.holders:type_name -> mortise.lock.v1.Holder
+	111, // 55: mortise.node.v1.Waiting.holders:type_name -> mortise.lock.v1.Holder
 	0,   // 56: mortise.node.v1.Ended.reason:type_name -> mortise.node.v1.EndReason
-	113, // 57: mortise.node.v1.Ended.holders:type_name -> mortise.lock.v1.Holder
-	107, // 58: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
-	114, // 59: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
+	111, // 57: mortise.node.v1.Ended.holders:type_name -> mortise.lock.v1.Holder
+	105, // 58: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
+	112, // 59: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
 	37,  // 60: mortise.node.v1.LocateResult.located:type_name -> mortise.node.v1.Located
 	8,   // 61: mortise.node.v1.LocateResult.leader_hints:type_name -> mortise.node.v1.LeaderHint
 	1,   // 62: mortise.node.v1.HoldCheck.renewal:type_name -> mortise.node.v1.CheckRenewal
-	115, // 63: mortise.node.v1.HoldCheck.holds:type_name -> mortise.lock.v1.HoldRef
-	116, // 64: mortise.node.v1.CheckedHold.state:type_name -> mortise.lock.v1.HoldState
-	105, // 65: mortise.node.v1.CheckedHold.reason:type_name -> mortise.lock.v1.LostReason
+	113, // 63: mortise.node.v1.HoldCheck.holds:type_name -> mortise.lock.v1.HoldRef
+	114, // 64: mortise.node.v1.CheckedHold.state:type_name -> mortise.lock.v1.HoldState
+	103, // 65: mortise.node.v1.CheckedHold.reason:type_name -> mortise.lock.v1.LostReason
 	35,  // 66: mortise.node.v1.HoldCheckResult.named:type_name -> mortise.node.v1.CheckedHold
-	115, // 67: mortise.node.v1.HoldCheckResult.listed:type_name -> mortise.lock.v1.HoldRef
+	113, // 67: mortise.node.v1.HoldCheckResult.listed:type_name -> mortise.lock.v1.HoldRef
 	39,  // 68: mortise.node.v1.ListRegistrationsResult.registrations:type_name -> mortise.node.v1.RegistrationInfo
 	41,  // 69: mortise.node.v1.RenewBatch.renewals:type_name -> mortise.node.v1.Renew
 	42,  // 70: mortise.node.v1.Renew.tags:type_name -> mortise.node.v1.ListedTag
 	8,   // 71: mortise.node.v1.Renewed.leader_hints:type_name -> mortise.node.v1.LeaderHint
 	44,  // 72: mortise.node.v1.Renewed.tags:type_name -> mortise.node.v1.TagResult
-	117, // 73: mortise.node.v1.TagResult.orphans:type_name -> mortise.lock.v1.Orphan
-	118, // 74: mortise.node.v1.QuotaSubject.scope:type_name -> mortise.placement.v1.QuotaScope
+	115, // 73: mortise.node.v1.TagResult.orphans:type_name -> mortise.lock.v1.Orphan
+	116, // 74: mortise.node.v1.QuotaSubject.scope:type_name -> mortise.placement.v1.QuotaScope
 	48,  // 75: mortise.node.v1.SyncUsageRequest.accounts:type_name -> mortise.node.v1.AccountReport
 	50,  // 76: mortise.node.v1.SyncUsageRequest.traffic:type_name -> mortise.node.v1.Traffic
 	46,  // 77: mortise.node.v1.AccountReport.subject:type_name -> mortise.node.v1.QuotaSubject
@@ -7991,31 +7886,31 @@ var file_mortise_node_v1_node_proto_depIdxs = []int32{
 	50,  // 82: mortise.node.v1.SyncUsageResponse.traffic:type_name -> mortise.node.v1.Traffic
 	56,  // 83: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
 	54,  // 84: mortise.node.v1.Positions.runs:type_name -> mortise.node.v1.Position
-	98,  // 85: mortise.node.v1.Positions.peers:type_name -> mortise.node.v1.Positions.PeersEntry
+	96,  // 85: mortise.node.v1.Positions.peers:type_name -> mortise.node.v1.Positions.PeersEntry
 	54,  // 86: mortise.node.v1.RaftHello.position:type_name -> mortise.node.v1.Position
 	54,  // 87: mortise.node.v1.RaftHello.last_seen:type_name -> mortise.node.v1.Position
 	54,  // 88: mortise.node.v1.RaftResponse.last_seen:type_name -> mortise.node.v1.Position
 	59,  // 89: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
-	119, // 90: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
-	114, // 91: mortise.node.v1.HashReplicaResponse.owns:type_name -> mortise.placement.v1.Selector
-	120, // 92: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
-	121, // 93: mortise.node.v1.ReportRefusalRequest.refusal:type_name -> mortise.placement.v1.Refusal
-	122, // 94: mortise.node.v1.UpdateNodeRequest.update:type_name -> mortise.placement.v1.UpdateNodeCommand
-	123, // 95: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
+	117, // 90: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
+	112, // 91: mortise.node.v1.HashReplicaResponse.owns:type_name -> mortise.placement.v1.Selector
+	118, // 92: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
+	119, // 93: mortise.node.v1.ReportRefusalRequest.refusal:type_name -> mortise.placement.v1.Refusal
+	120, // 94: mortise.node.v1.UpdateNodeRequest.update:type_name -> mortise.placement.v1.UpdateNodeCommand
+	121, // 95: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
 	79,  // 96: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
-	124, // 97: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
-	114, // 98: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
-	114, // 99: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
-	91,  // 100: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
-	92,  // 101: mortise.node.v1.LoadResponse.led_shards:type_name -> mortise.node.v1.ShardLoadReport
-	90,  // 102: mortise.node.v1.LoadResponse.rtts:type_name -> mortise.node.v1.RegionRTT
-	93,  // 103: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
+	122, // 97: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
+	112, // 98: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
+	112, // 99: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
+	89,  // 100: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
+	90,  // 101: mortise.node.v1.LoadResponse.led_shards:type_name -> mortise.node.v1.ShardLoadReport
+	88,  // 102: mortise.node.v1.LoadResponse.rtts:type_name -> mortise.node.v1.RegionRTT
+	91,  // 103: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
 	3,   // 104: mortise.node.v1.LoadResponse.fast_names:type_name -> mortise.node.v1.FastNames
-	91,  // 105: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
-	94,  // 106: mortise.node.v1.ShardLoadReport.hot_names:type_name -> mortise.node.v1.HotName
-	125, // 107: mortise.node.v1.JoinRequest.node:type_name -> mortise.placement.v1.Node
-	119, // 108: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
-	119, // 109: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
+	89,  // 105: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
+	92,  // 106: mortise.node.v1.ShardLoadReport.hot_names:type_name -> mortise.node.v1.HotName
+	123, // 107: mortise.node.v1.JoinRequest.node:type_name -> mortise.placement.v1.Node
+	117, // 108: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
+	117, // 109: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
 	54,  // 110: mortise.node.v1.Positions.PeersEntry.value:type_name -> mortise.node.v1.Position
 	5,   // 111: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
 	47,  // 112: mortise.node.v1.NodeService.SyncUsage:input_type -> mortise.node.v1.SyncUsageRequest
@@ -8035,30 +7930,28 @@ var file_mortise_node_v1_node_proto_depIdxs = []int32{
 	82,  // 126: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
 	84,  // 127: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
 	86,  // 128: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
-	88,  // 129: mortise.node.v1.PeerService.ReportMemory:input_type -> mortise.node.v1.ReportMemoryRequest
-	95,  // 130: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
-	7,   // 131: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
-	51,  // 132: mortise.node.v1.NodeService.SyncUsage:output_type -> mortise.node.v1.SyncUsageResponse
-	4,   // 133: mortise.node.v1.NodeService.ReportGateway:output_type -> mortise.node.v1.ReportGatewayResponse
-	57,  // 134: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
-	60,  // 135: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
-	62,  // 136: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
-	66,  // 137: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
-	65,  // 138: mortise.node.v1.PeerService.HashReplica:output_type -> mortise.node.v1.HashReplicaResponse
-	68,  // 139: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
-	70,  // 140: mortise.node.v1.PeerService.Predecessor:output_type -> mortise.node.v1.PredecessorResponse
-	72,  // 141: mortise.node.v1.PeerService.ReportExit:output_type -> mortise.node.v1.ReportExitResponse
-	74,  // 142: mortise.node.v1.PeerService.ReportRefusal:output_type -> mortise.node.v1.ReportRefusalResponse
-	76,  // 143: mortise.node.v1.PeerService.UpdateNode:output_type -> mortise.node.v1.UpdateNodeResponse
-	78,  // 144: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
-	81,  // 145: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
-	83,  // 146: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
-	85,  // 147: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
-	87,  // 148: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
-	89,  // 149: mortise.node.v1.PeerService.ReportMemory:output_type -> mortise.node.v1.ReportMemoryResponse
-	96,  // 150: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
-	131, // [131:151] is the sub-list for method output_type
-	111, // [111:131] is the sub-list for method input_type
+	93,  // 129: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
+	7,   // 130: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
+	51,  // 131: mortise.node.v1.NodeService.SyncUsage:output_type -> mortise.node.v1.SyncUsageResponse
+	4,   // 132: mortise.node.v1.NodeService.ReportGateway:output_type -> mortise.node.v1.ReportGatewayResponse
+	57,  // 133: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
+	60,  // 134: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
+	62,  // 135: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
+	66,  // 136: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
+	65,  // 137: mortise.node.v1.PeerService.HashReplica:output_type -> mortise.node.v1.HashReplicaResponse
+	68,  // 138: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
+	70,  // 139: mortise.node.v1.PeerService.Predecessor:output_type -> mortise.node.v1.PredecessorResponse
+	72,  // 140: mortise.node.v1.PeerService.ReportExit:output_type -> mortise.node.v1.ReportExitResponse
+	74,  // 141: mortise.node.v1.PeerService.ReportRefusal:output_type -> mortise.node.v1.ReportRefusalResponse
+	76,  // 142: mortise.node.v1.PeerService.UpdateNode:output_type -> mortise.node.v1.UpdateNodeResponse
+	78,  // 143: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
+	81,  // 144: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
+	83,  // 145: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
+	85,  // 146: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
+	87,  // 147: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
+	94,  // 148: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
+	130, // [130:149] is the sub-list for method output_type
+	111, // [111:130] is the sub-list for method input_type
 	111, // [111:111] is the sub-list for extension type_name
 	111, // [111:111] is the sub-list for extension extendee
 	0,   // [0:111] is the sub-list for field type_name
@@ -8112,7 +8005,7 @@ func file_mortise_node_v1_node_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_node_v1_node_proto_rawDesc), len(file_mortise_node_v1_node_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   97,
+			NumMessages:   95,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

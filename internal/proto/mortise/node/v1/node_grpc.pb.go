@@ -227,7 +227,6 @@ const (
 	PeerService_CountNames_FullMethodName     = "/mortise.node.v1.PeerService/CountNames"
 	PeerService_MigrationStep_FullMethodName  = "/mortise.node.v1.PeerService/MigrationStep"
 	PeerService_Load_FullMethodName           = "/mortise.node.v1.PeerService/Load"
-	PeerService_ReportMemory_FullMethodName   = "/mortise.node.v1.PeerService/ReportMemory"
 	PeerService_Join_FullMethodName           = "/mortise.node.v1.PeerService/Join"
 )
 
@@ -277,9 +276,6 @@ type PeerServiceClient interface {
 	MigrationStep(ctx context.Context, in *MigrationStepRequest, opts ...grpc.CallOption) (*MigrationStepResponse, error)
 	// Load returns a node's load report. The meta shard's leader polls every node once a second.
 	Load(ctx context.Context, in *LoadRequest, opts ...grpc.CallOption) (*LoadResponse, error)
-	// ReportMemory tells a peer which new locks to reject in the shards that have a replica on the caller. A node calls
-	// it on all peers every second while it is under memory pressure.
-	ReportMemory(ctx context.Context, in *ReportMemoryRequest, opts ...grpc.CallOption) (*ReportMemoryResponse, error)
 	// Join adds a node with an empty data directory to an existing cluster. It is forwarded to the meta shard's
 	// leader. Retries with the same nonce return the same node ID. INVALID_ARGUMENT describes the setting that
 	// prevents the join.
@@ -450,16 +446,6 @@ func (c *peerServiceClient) Load(ctx context.Context, in *LoadRequest, opts ...g
 	return out, nil
 }
 
-func (c *peerServiceClient) ReportMemory(ctx context.Context, in *ReportMemoryRequest, opts ...grpc.CallOption) (*ReportMemoryResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(ReportMemoryResponse)
-	err := c.cc.Invoke(ctx, PeerService_ReportMemory_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
 func (c *peerServiceClient) Join(ctx context.Context, in *JoinRequest, opts ...grpc.CallOption) (*JoinResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(JoinResponse)
@@ -516,9 +502,6 @@ type PeerServiceServer interface {
 	MigrationStep(context.Context, *MigrationStepRequest) (*MigrationStepResponse, error)
 	// Load returns a node's load report. The meta shard's leader polls every node once a second.
 	Load(context.Context, *LoadRequest) (*LoadResponse, error)
-	// ReportMemory tells a peer which new locks to reject in the shards that have a replica on the caller. A node calls
-	// it on all peers every second while it is under memory pressure.
-	ReportMemory(context.Context, *ReportMemoryRequest) (*ReportMemoryResponse, error)
 	// Join adds a node with an empty data directory to an existing cluster. It is forwarded to the meta shard's
 	// leader. Retries with the same nonce return the same node ID. INVALID_ARGUMENT describes the setting that
 	// prevents the join.
@@ -577,9 +560,6 @@ func (UnimplementedPeerServiceServer) MigrationStep(context.Context, *MigrationS
 }
 func (UnimplementedPeerServiceServer) Load(context.Context, *LoadRequest) (*LoadResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Load not implemented")
-}
-func (UnimplementedPeerServiceServer) ReportMemory(context.Context, *ReportMemoryRequest) (*ReportMemoryResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method ReportMemory not implemented")
 }
 func (UnimplementedPeerServiceServer) Join(context.Context, *JoinRequest) (*JoinResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Join not implemented")
@@ -853,24 +833,6 @@ func _PeerService_Load_Handler(srv interface{}, ctx context.Context, dec func(in
 	return interceptor(ctx, in, info, handler)
 }
 
-func _PeerService_ReportMemory_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(ReportMemoryRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(PeerServiceServer).ReportMemory(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: PeerService_ReportMemory_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(PeerServiceServer).ReportMemory(ctx, req.(*ReportMemoryRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
 func _PeerService_Join_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(JoinRequest)
 	if err := dec(in); err != nil {
@@ -947,10 +909,6 @@ var PeerService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Load",
 			Handler:    _PeerService_Load_Handler,
-		},
-		{
-			MethodName: "ReportMemory",
-			Handler:    _PeerService_ReportMemory_Handler,
 		},
 		{
 			MethodName: "Join",

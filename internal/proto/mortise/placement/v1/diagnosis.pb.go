@@ -815,7 +815,8 @@ func (x *Link) GetExitReason() string {
 	return ""
 }
 
-// Beacon is the datagram that a node sends to the gossip port of every other node, once a second.
+// Beacon is the datagram that a node sends to the gossip port of every other node, once a second. It serves
+// only diagnosis, which must learn about a node when probes cannot reach it.
 type Beacon struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
@@ -829,12 +830,7 @@ type Beacon struct {
 	// The sender's view of the receiver. Only failure, silent_ms and gossip_silent_ms are set.
 	Link *Link `protobuf:"bytes,7,opt,name=link,proto3" json:"link,omitempty"`
 	// Set while the sender is slow.
-	Slowness *Slowness `protobuf:"bytes,8,opt,name=slowness,proto3" json:"slowness,omitempty"`
-	// The sender's recent high delay, or 0 if it has measured none yet, and the CPUs that its process may use.
-	DelayUs uint64  `protobuf:"varint,9,opt,name=delay_us,json=delayUs,proto3" json:"delay_us,omitempty"`
-	Cores   float64 `protobuf:"fixed64,10,opt,name=cores,proto3" json:"cores,omitempty"`
-	// The generation of the sender's placement map.
-	MapGeneration uint64 `protobuf:"varint,11,opt,name=map_generation,json=mapGeneration,proto3" json:"map_generation,omitempty"`
+	Slowness      *Slowness `protobuf:"bytes,8,opt,name=slowness,proto3" json:"slowness,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -923,27 +919,6 @@ func (x *Beacon) GetSlowness() *Slowness {
 		return x.Slowness
 	}
 	return nil
-}
-
-func (x *Beacon) GetDelayUs() uint64 {
-	if x != nil {
-		return x.DelayUs
-	}
-	return 0
-}
-
-func (x *Beacon) GetCores() float64 {
-	if x != nil {
-		return x.Cores
-	}
-	return 0
-}
-
-func (x *Beacon) GetMapGeneration() uint64 {
-	if x != nil {
-		return x.MapGeneration
-	}
-	return 0
 }
 
 // Slowness describes a node that serves much worse than most of its peers.
@@ -1592,7 +1567,7 @@ const file_mortise_placement_v1_diagnosis_proto_rawDesc = "" +
 	" \x01(\v2\x1c.mortise.placement.v1.BeaconR\x06beacon\x12\x1f\n" +
 	"\vexit_reason\x18\v \x01(\tR\n" +
 	"exitReasonB\x12\n" +
-	"\x10_clock_offset_ms\"\x98\x03\n" +
+	"\x10_clock_offset_ms\"\xc0\x02\n" +
 	"\x06Beacon\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x12\n" +
@@ -1602,11 +1577,7 @@ const file_mortise_placement_v1_diagnosis_proto_rawDesc = "" +
 	"\x0egossip_address\x18\x05 \x01(\tR\rgossipAddress\x12E\n" +
 	"\fcertificates\x18\x06 \x03(\v2!.mortise.placement.v1.CertificateR\fcertificates\x12.\n" +
 	"\x04link\x18\a \x01(\v2\x1a.mortise.placement.v1.LinkR\x04link\x12:\n" +
-	"\bslowness\x18\b \x01(\v2\x1e.mortise.placement.v1.SlownessR\bslowness\x12\x19\n" +
-	"\bdelay_us\x18\t \x01(\x04R\adelayUs\x12\x14\n" +
-	"\x05cores\x18\n" +
-	" \x01(\x01R\x05cores\x12%\n" +
-	"\x0emap_generation\x18\v \x01(\x04R\rmapGeneration\"\xe8\x01\n" +
+	"\bslowness\x18\b \x01(\v2\x1e.mortise.placement.v1.SlownessR\bslowness\"\xe8\x01\n" +
 	"\bSlowness\x12\x19\n" +
 	"\bdelay_us\x18\x01 \x01(\x04R\adelayUs\x12\"\n" +
 	"\rpeer_delay_us\x18\x02 \x01(\x04R\vpeerDelayUs\x12>\n" +

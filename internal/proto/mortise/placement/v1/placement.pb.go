@@ -4808,7 +4808,9 @@ type ReplicaStatus struct {
 	// Set on a leader: every voter of the raft configuration, itself included.
 	Voters []*VoterProgress `protobuf:"bytes,17,rep,name=voters,proto3" json:"voters,omitempty"`
 	// Set on a leader: the acquires that it admitted in this term.
-	Acquires      uint64 `protobuf:"varint,60,opt,name=acquires,proto3" json:"acquires,omitempty"`
+	Acquires uint64 `protobuf:"varint,60,opt,name=acquires,proto3" json:"acquires,omitempty"`
+	// The elections of the last five minutes in which this replica took part, other than those of transfers.
+	Failovers     uint32 `protobuf:"varint,61,opt,name=failovers,proto3" json:"failovers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4965,6 +4967,13 @@ func (x *ReplicaStatus) GetVoters() []*VoterProgress {
 func (x *ReplicaStatus) GetAcquires() uint64 {
 	if x != nil {
 		return x.Acquires
+	}
+	return 0
+}
+
+func (x *ReplicaStatus) GetFailovers() uint32 {
+	if x != nil {
+		return x.Failovers
 	}
 	return 0
 }
@@ -7411,7 +7420,7 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\"T\n" +
 	"\x0eGatewayVersion\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12.\n" +
-	"\x13max_cluster_version\x18\x02 \x01(\rR\x11maxClusterVersion\"\xc8\x04\n" +
+	"\x13max_cluster_version\x18\x02 \x01(\rR\x11maxClusterVersion\"\xe6\x04\n" +
 	"\rReplicaStatus\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x18\n" +
 	"\areplica\x18\x02 \x01(\x04R\areplica\x12\x12\n" +
@@ -7435,7 +7444,8 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\rleaderless_ms\x18\x0f \x01(\x04R\fleaderlessMs\x12*\n" +
 	"\x11past_commit_index\x18\x10 \x01(\x04R\x0fpastCommitIndex\x12;\n" +
 	"\x06voters\x18\x11 \x03(\v2#.mortise.placement.v1.VoterProgressR\x06voters\x12\x1a\n" +
-	"\bacquires\x18< \x01(\x04R\bacquires\"w\n" +
+	"\bacquires\x18< \x01(\x04R\bacquires\x12\x1c\n" +
+	"\tfailovers\x18= \x01(\rR\tfailovers\"w\n" +
 	"\rVoterProgress\x12\x18\n" +
 	"\areplica\x18\x01 \x01(\x04R\areplica\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x16\n" +

@@ -1,4 +1,4 @@
-package paths
+package peertable
 
 import (
 	"maps"
@@ -23,7 +23,7 @@ func newNetwork(nodes int) *network {
 	for id := range uint64(nodes) {
 		all = append(all, Node{ID: id + 1, Region: []string{"eu", "us", "ap"}[id%3]})
 	}
-	n.SetNodes(all)
+	n.SetNodes(0, all)
 	return n
 }
 
@@ -31,7 +31,7 @@ func newNetwork(nodes int) *network {
 func (n *network) run(rounds int, delays map[uint64]int, others int) {
 	for range rounds {
 		n.probes = 0
-		for _, p := range n.Tick() {
+		for _, p := range n.Tick(0) {
 			d, ok := delays[p.Via]
 			if p.Node != 1 {
 				d = 0
@@ -46,7 +46,7 @@ func (n *network) run(rounds int, delays map[uint64]int, others int) {
 			}
 		}
 		for _, p := range slices.Backward(n.due[n.round]) { // relays win all races
-			n.Answered(p)
+			n.Answered(0, p, nil)
 		}
 	}
 }
@@ -120,10 +120,10 @@ func TestPrefersRelayInTargetRegion(t *testing.T) {
 func TestRelayLeavesTheMap(t *testing.T) {
 	n := newNetwork(2)
 	n.run(3, map[uint64]int{0: lost}, 0)
-	n.SetNodes([]Node{{ID: 1}})
+	n.SetNodes(0, []Node{{ID: 1}})
 	for _, round := range slices.Sorted(maps.Keys(n.due)) {
 		for _, p := range n.due[round] {
-			n.Answered(p)
+			n.Answered(0, p, nil)
 		}
 	}
 	n.expect(t, "after the removal", 2, 0)

@@ -1,4 +1,4 @@
-package host
+package peerwatch
 
 import (
 	"cmp"
@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/internal/await"
-	"github.com/mortise-lock/mortise/internal/network/relay/paths"
+	"github.com/mortise-lock/mortise/internal/network/peertable"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/node/lifecycle"
 )
@@ -29,7 +29,7 @@ type performance struct {
 
 // delaySampler measures the node's delay, and compares it with those of its peers. It is not safe for concurrent use.
 type delaySampler struct {
-	n          *Node
+	*Watch
 	meter      lifecycle.DelayMeter
 	comparison lifecycle.Comparison
 	rtt        time.Duration // Delay.Network, as of the last reading
@@ -41,13 +41,13 @@ type delaySampler struct {
 }
 
 // watchDelay updates the node's performance until the node stops.
-func (n *Node) watchDelay() {
-	s := &delaySampler{n: n, continued: make(chan os.Signal, 1)}
+func (w *Watch) watchDelay() {
+	s := &delaySampler{Watch: w, continued: make(chan os.Signal, 1)}
 	signal.Notify(s.continued, syscall.SIGCONT)
 	defer signal.Stop(s.continued)
 	for {
 		start, interval := time.Now(), rand.N(maxSampleInterval)
-		if !await.Sleep(n.proc.Ctx, interval) {
+		if !await.Sleep(w.Proc.Ctx, interval) {
 			return
 		}
 		s.sample(time.Since(start) - interval)
@@ -56,21 +56,21 @@ func (n *Node) watchDelay() {
 
 // sample takes the time by which the sampler's timer fired late.
 func (s *delaySampler) sample(late time.Duration) {
-	n, now := s.n, s.n.proc.Config.Now()
+	now := s.Proc.Config.Now()
 	cpu, _ := resourceUsage()
 	r, ok := s.meter.Observe(now, cpu,
-		lifecycle.Delay{Process: late, Disk: n.storage.Log.SyncLatency(), Network: s.rtt})
+		lifecycle.Delay{Process: late, Disk: s.Storage.Log.SyncLatency(), Network: s.rtt})
 	if !ok {
 		return
 	}
-	peers := lifecycle.Peers(n.maps.Get(), n.proc.Self().Node)
-	s.rtt = lowestRTT(n.peers.Conns.Links(), peers)
+	peers := lifecycle.Peers(s.Maps.Get(), s.Proc.Self().Node)
+	s.rtt = lowestRTT(s.Peers.Conns.Links(), peers)
 	paused := r.Typical.Resource() == placementv1.SlowResource_SLOW_RESOURCE_PROCESS
-	if paused && r.Strained {
-		n.storage.Log.ResetLatencies() // they include the pauses, and would blame the disk after those have ended
+	if paused && r.LongWaits {
+		s.Storage.Log.ResetLatencies() // they include the pauses, and would blame the disk after those have ended
 	}
-	p := &performance{reading: r, cores: n.proc.Config.Cores()}
-	slow := s.comparison.Update(now, r, p.cores, n.beacons.reports(peers))
+	p := &performance{reading: r, cores: s.Proc.Config.Cores()}
+	slow := s.comparison.Update(now, r, p.cores, lifecycle.Reports(&s.current.Load().view, peers))
 	p.impaired = slow.Impairs()
 	if slow == nil {
 		s.counters, s.pauseCause = pauseCounters{}, ""
@@ -80,18 +80,18 @@ func (s *delaySampler) sample(late time.Duration) {
 		}
 		p.slowness = &placementv1.Slowness{
 			DelayUs: uint64(slow.Delay.Total().Microseconds()), PeerDelayUs: uint64(slow.PeerDelay.Microseconds()),
-			Resource: slow.Delay.Resource(), Cause: s.pauseCause, LongPauses: paused && r.Strained,
+			Resource: slow.Delay.Resource(), Cause: s.pauseCause, LongPauses: paused && r.LongWaits,
 			RetainedForMs: uint64(slow.RetainedFor.Milliseconds()),
 		}
 	}
-	n.performance.Store(p)
+	s.performance.Store(p)
 }
 
 // lowestRTT returns the lowest RTT of the working links to the given nodes, or 0 if there is none.
 func lowestRTT(links []*placementv1.Link, nodes []uint64) (lowest time.Duration) {
 	for _, l := range links {
 		rtt, silent := time.Duration(l.RttUs)*time.Microsecond, time.Duration(l.SilentMs)*time.Millisecond
-		if rtt > 0 && silent < paths.ProbeTimeout && slices.Contains(nodes, l.Node) {
+		if rtt > 0 && silent < peertable.ProbeTimeout && slices.Contains(nodes, l.Node) {
 			lowest = min(cmp.Or(lowest, rtt), rtt)
 		}
 	}

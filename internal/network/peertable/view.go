@@ -1,0 +1,115 @@
+package peertable
+
+import (
+	"cmp"
+	"math/bits"
+	"slices"
+
+	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
+)
+
+// lateMisses is the number of misses within historyRounds that makes a node late. They need not be consecutive, because
+// a lossy link answers some probes. A single interruption must outlast an election timeout to cause that many.
+const lateMisses = 3
+
+// View has the recent states of a node and of the peers that it hears. Each state lists the probes that others have
+// missed, so all nodes that hear each other reach the same verdicts within a round.
+//
+// A View is immutable. The zero value knows no node, and excludes none.
+type View struct {
+	states []*nodev1.PeerState // sorted by node ID
+	// suspects has the nodes that any other calls late, or whose disk is stalled.
+	suspects    []uint64
+	lowOnMemory bool
+}
+
+// View fills in the lists of self, which is the state of the caller's own node, and returns a view with it. self must
+// not be modified afterwards.
+func (t *Table) View(self *nodev1.PeerState) View {
+	states := append(make([]*nodev1.PeerState, 0, len(t.peers)+1), self)
+	for _, n := range t.peers {
+		if n.missed != 0 {
+			self.Missed = append(self.Missed, n.ID)
+		}
+		if bits.OnesCount32(n.missed) >= lateMisses {
+			self.Late = append(self.Late, n.ID)
+		}
+		if n.state != nil && t.round-n.heard < historyRounds {
+			states = append(states, n.state)
+		}
+	}
+	return NewView(states)
+}
+
+// NewView returns a view of the states of distinct nodes, and takes ownership of them.
+func NewView(states []*nodev1.PeerState) View {
+	slices.SortFunc(states, func(a, b *nodev1.PeerState) int { return compareNode(a, b.Node) })
+	v := View{states: states}
+	for _, s := range states {
+		v.suspects = append(v.suspects, s.Late...)
+		if s.DiskStalled {
+			v.suspects = append(v.suspects, s.Node)
+		}
+		v.lowOnMemory = v.lowOnMemory || s.Memory != nil
+	}
+	slices.Sort(v.suspects)
+	v.suspects = slices.Compact(v.suspects)
+	return v
+}
+
+func compareNode(s *nodev1.PeerState, node uint64) int { return cmp.Compare(s.Node, node) }
+
+// State returns the state of a node, which the caller must not modify, or nil if it is unknown.
+func (v *View) State(node uint64) *nodev1.PeerState {
+	if i, ok := slices.BinarySearchFunc(v.states, node, compareNode); ok {
+		return v.states[i]
+	}
+	return nil
+}
+
+// LowOnMemory reports whether any node is under memory pressure.
+func (v *View) LowOnMemory() bool { return v.lowOnMemory }
+
+// Suspected reports whether there is any evidence against a node. It is a cheap precondition of [View.Excludes].
+func (v *View) Suspected(node uint64) bool { return slices.Contains(v.suspects, node) }
+
+// timely reports whether two nodes have missed none of each other's recent probes, and could as promptly store a vote.
+func (v *View) timely(a, b uint64) bool {
+	prompt := func(s *nodev1.PeerState, other uint64) bool {
+		return s != nil && !slices.Contains(s.Missed, other) && !s.DiskStalled &&
+			s.DelayUs < uint64(ProbeInterval.Microseconds())
+	}
+	return prompt(v.State(a), b) && prompt(v.State(b), a)
+}
+
+// CanReplace reports whether a successor has timely links to a majority of the voters, which does not include the
+// leader. It ignores the leader's own links, because any fault of the leader also affects those.
+func (v *View) CanReplace(successor, leader uint64, voters []uint64) bool {
+	return successor != leader &&
+		majority(voters, func(voter uint64) bool { return voter != leader && v.timely(successor, voter) })
+}
+
+// Replaceable reports whether any of the voters can replace a leader.
+func (v *View) Replaceable(leader uint64, voters []uint64) bool {
+	return slices.ContainsFunc(voters, func(voter uint64) bool { return v.CanReplace(voter, leader, voters) })
+}
+
+// Excludes reports whether a node must not lead the shard whose voters are on the given nodes: it is late for a voter
+// and has no timely majority, but another voter has one. Neither one failed link nor a fault that affects all nodes,
+// such as overload, therefore excludes any.
+func (v *View) Excludes(node uint64, voters []uint64) bool {
+	late := v.State(node).GetDiskStalled() ||
+		slices.ContainsFunc(voters, func(voter uint64) bool { return slices.Contains(v.State(voter).GetLate(), node) })
+	return late && !majority(voters, func(voter uint64) bool { return v.timely(node, voter) }) &&
+		v.Replaceable(node, voters)
+}
+
+func majority(voters []uint64, counts func(uint64) bool) bool {
+	n := 0
+	for _, voter := range voters {
+		if counts(voter) {
+			n++
+		}
+	}
+	return n > len(voters)/2
+}

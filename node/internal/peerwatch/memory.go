@@ -1,0 +1,60 @@
+package peerwatch
+
+import (
+	"cmp"
+	"time"
+
+	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/internal/tenancy/policy"
+	"github.com/mortise-lock/mortise/node/internal/workerpool"
+	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/shard"
+	"google.golang.org/protobuf/proto"
+)
+
+const (
+	// memoryInterval is the time between two checks of the memory pressure.
+	memoryInterval = 200 * time.Millisecond
+	// maxNamedClients bounds MemoryStatus.largest_clients.
+	maxNamedClients = 5
+)
+
+// checkMemory finds the clients to reject under memory pressure. It also trims the state machines, which otherwise keep
+// the memory of released locks for reuse, so that the pressure ends with its cause.
+func (w *Watch) checkMemory(workers *workerpool.Pool) {
+	own := w.Proc.Config.Memory()
+	if own.GetPressure() == 0 {
+		w.shortage.Store(nil)
+		return
+	}
+	bytes := map[shard.Account]int64{}
+	for _, l := range workers.Loops {
+		l.Call(func(w *worker.Worker) {
+			w.Trim()
+			w.AddBytes(bytes)
+		})
+	}
+	w.shortage.Store(&nodev1.MemoryShortage{
+		Accounts: worker.LargestAccounts(bytes, own.FreeBytes),
+		Critical: own.Pressure == placementv1.MemoryPressure_MEMORY_PRESSURE_CRITICAL,
+	})
+}
+
+// memoryStatus returns the process's memory use, with the names of the clients that are rejected because of it.
+func (w *Watch) memoryStatus() *placementv1.MemoryStatus {
+	s := proto.CloneOf(w.Proc.Config.Memory())
+	if s.GetPressure() == 0 {
+		return s
+	}
+	account := func(identity string) string { return shard.Account{Owner: shard.OwnerOf(identity)}.String() }
+	names := map[string]string{account(policy.SuperuserName): policy.SuperuserName}
+	for _, id := range w.Maps.Get().GetSettings().GetPolicy().GetIdentities() {
+		names[account(id.Name)] = id.Name
+	}
+	accounts := w.shortage.Load().GetAccounts()
+	for _, a := range accounts[:min(len(accounts), maxNamedClients)] {
+		s.LargestClients = append(s.LargestClients, cmp.Or(names[a], a))
+	}
+	return s
+}
