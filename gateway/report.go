@@ -82,7 +82,11 @@ func (g *Gateway) status() *placementv1.GatewayStatus {
 }
 
 func (g *Gateway) failedLinks() []*placementv1.Link {
-	return slices.DeleteFunc(g.conns.Links(), func(l *placementv1.Link) bool {
+	links := g.conns.Links()
+	for _, l := range links {
+		l.Beacon = nil // the node with which the gateway shares its pool reports it
+	}
+	return slices.DeleteFunc(links, func(l *placementv1.Link) bool {
 		return l.Failure == placementv1.LinkFailure_LINK_FAILURE_UNSPECIFIED
 	})
 }

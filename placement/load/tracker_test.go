@@ -68,6 +68,28 @@ func TestAverages(t *testing.T) {
 	}
 }
 
+// TestFailedLeaderIsOnProbation lets a node fail as a leader for ten reports, each time its probation has ended.
+func TestFailedLeaderIsOnProbation(t *testing.T) {
+	tr, s, now := NewTracker(0), source{node: 1, process: 1, term: 1}, time.Duration(0)
+	run := func(d time.Duration, failed bool) {
+		for range d / time.Second {
+			now += time.Second
+			s.pass(time.Second, 100)
+			r := s.report()
+			r.FailedAsLeader = failed
+			tr.Add(now, r)
+		}
+	}
+	run(time.Hour, false)
+	for _, want := range []time.Duration{MinProbation, 2 * MinProbation, 4 * MinProbation} {
+		run(10*time.Second, true)
+		if got := tr.Node(1); got.Since != now || got.Probation != want {
+			t.Fatalf("at %v: got a probation of %v since %v, want %v", now, got.Probation, got.Since, want)
+		}
+		run(want, false)
+	}
+}
+
 // TestUnreliableReportsDoNotInflateLoad checks that lost, late and duplicate reports, leader changes, restarts and
 // counter resets do not inflate a steady load.
 func TestUnreliableReportsDoNotInflateLoad(t *testing.T) {

@@ -18,7 +18,7 @@ const lateMisses = 3
 // A View is immutable. The zero value knows no node, and excludes none.
 type View struct {
 	states []*nodev1.PeerState // sorted by node ID
-	// suspects has the nodes that any other calls late, or whose disk is stalled.
+	// suspects has the nodes with a late link or a stalled disk.
 	suspects    []uint64
 	lowOnMemory bool
 }
@@ -47,7 +47,7 @@ func NewView(states []*nodev1.PeerState) View {
 	v := View{states: states}
 	for _, s := range states {
 		v.suspects = append(v.suspects, s.Late...)
-		if s.DiskStalled {
+		if s.DiskStalled || slices.ContainsFunc(s.Late, func(other uint64) bool { return v.State(other) != nil }) {
 			v.suspects = append(v.suspects, s.Node)
 		}
 		v.lowOnMemory = v.lowOnMemory || s.Memory != nil
@@ -73,6 +73,13 @@ func (v *View) LowOnMemory() bool { return v.lowOnMemory }
 // Suspected reports whether there is any evidence against a node. It is a cheap precondition of [View.Excludes].
 func (v *View) Suspected(node uint64) bool { return slices.Contains(v.suspects, node) }
 
+// late reports whether either end calls a link late. Each end probes on its own connection, of which one can work
+// for a while despite heavy loss. The link to a voter that is not heard is no evidence against a node.
+func (v *View) late(node, voter uint64) bool {
+	s := v.State(voter)
+	return s != nil && (slices.Contains(s.Late, node) || slices.Contains(v.State(node).GetLate(), voter))
+}
+
 // timely reports whether two nodes have missed none of each other's recent probes, and could as promptly store a vote.
 func (v *View) timely(a, b uint64) bool {
 	prompt := func(s *nodev1.PeerState, other uint64) bool {
@@ -94,12 +101,12 @@ func (v *View) Replaceable(leader uint64, voters []uint64) bool {
 	return slices.ContainsFunc(voters, func(voter uint64) bool { return v.CanReplace(voter, leader, voters) })
 }
 
-// Excludes reports whether a node must not lead the shard whose voters are on the given nodes: it is late for a voter
-// and has no timely majority, but another voter has one. Neither one failed link nor a fault that affects all nodes,
-// such as overload, therefore excludes any.
+// Excludes reports whether a node must not lead the shard whose voters are on the given nodes: it has a late link to
+// a voter and no timely majority, but another voter has one. Neither one failed link nor a fault that affects all
+// nodes, such as overload, therefore excludes any.
 func (v *View) Excludes(node uint64, voters []uint64) bool {
 	late := v.State(node).GetDiskStalled() ||
-		slices.ContainsFunc(voters, func(voter uint64) bool { return slices.Contains(v.State(voter).GetLate(), node) })
+		slices.ContainsFunc(voters, func(voter uint64) bool { return v.late(node, voter) })
 	return late && !majority(voters, func(voter uint64) bool { return v.timely(node, voter) }) &&
 		v.Replaceable(node, voters)
 }

@@ -19,7 +19,7 @@ func TestExcludes(t *testing.T) {
 		"one failed link":               {".L. L.. ...", nil},
 		"one short pause":               {".mm m.. m..", nil},
 		"packet loss":                   {"... L.. m..", []uint64{1}},
-		"loss that only the node sees":  {"..m L.. ...", []uint64{1}},
+		"loss that only the node sees":  {".Lm ... ...", []uint64{1}},
 		"the node blames the others":    {".LL L.. L..", []uint64{1}},
 		"unheard":                       {"? L.. L..", []uint64{1}},
 		"stalled disk":                  {"S.. ... ...", []uint64{1}},
@@ -28,6 +28,7 @@ func TestExcludes(t *testing.T) {
 		"a successor with long waits":   {"... LD. L..", nil},
 		"the observer is cut off":       {"? L.L ?", nil},
 		"a lossy region of two":         {"..... ..... Lm... mL... mm...", []uint64{1, 2}},
+		"a short pause, and one is out": {".L... ? mL... mL... mL...", []uint64{2}},
 		"two of five doubt":             {"..... ..... ..... L.... L....", nil},
 		"two of five doubt, one is out": {".L... ? .L... LL... LL...", []uint64{1, 2}},
 	} {
