@@ -100,7 +100,7 @@ func (t Table) DDL() string {
 // transaction of the protected write, before that write, and roll back on any error. resource must be 1 to
 // [MaxResourceBytes] bytes. A caller that has the grant should use [Table.Join].
 //
-// Check locks the resource's row until tx ends. Unlike [Table.Tx] it sets no timeouts, so a caller that
+// Check locks the resource's row until tx ends. It has no lease to bound that time by, so a caller that
 // pauses inside tx blocks the next holder.
 //
 // Check fails if tx reads from a snapshot that lacks the last fenced write: with [ErrStaleSnapshot] in MySQL, SQLSTATE
@@ -109,18 +109,9 @@ func (t Table) DDL() string {
 // In MySQL a deadlock or a DDL statement ends the transaction, and later statements on tx then commit without the
 // fence. Stop at the first error, and run no DDL.
 func (t Table) Check(ctx context.Context, tx Tx, resource string, tok mortise.Token) error {
-	name, err := t.name()
+	name, err := t.checkArguments(tx, resource, tok)
 	if err != nil {
 		return err
-	}
-	if resource == "" || len(resource) > MaxResourceBytes {
-		return fmt.Errorf("fence: resource must have 1 to %d bytes (got %d)", MaxResourceBytes, len(resource))
-	}
-	if tok <= 0 || tok >= 1<<53 { // a larger value would fence out all future grants
-		return fmt.Errorf("fence: token must be 1 to 2^53-1 (got %d)", tok)
-	}
-	if tx == nil || tx == (*sql.Tx)(nil) {
-		return errors.New("fence: tx must not be nil")
 	}
 	record := recordToken
 	if t.Dialect == MySQL {
@@ -133,6 +124,20 @@ func (t Table) Check(ctx context.Context, tx Tx, resource string, tok mortise.To
 		return &StaleError{Resource: resource, Token: tok}
 	}
 	return nil
+}
+
+// checkArguments validates the arguments of a check, and returns the table name.
+func (t Table) checkArguments(tx Tx, resource string, tok mortise.Token) (string, error) {
+	if resource == "" || len(resource) > MaxResourceBytes {
+		return "", fmt.Errorf("fence: resource must have 1 to %d bytes (got %d)", MaxResourceBytes, len(resource))
+	}
+	if tok <= 0 || tok >= 1<<53 { // a larger value would fence out all future grants
+		return "", fmt.Errorf("fence: token must be 1 to 2^53-1 (got %d)", tok)
+	}
+	if tx == nil || tx == (*sql.Tx)(nil) {
+		return "", errors.New("fence: tx must not be nil")
+	}
+	return t.name()
 }
 
 // recordToken locks the resource's row, and stores tok unless the row has a higher token. PostgreSQL and SQLite
@@ -232,11 +237,27 @@ func (t Table) runInside(ctx context.Context, tx *sql.Tx, fn func(*sql.Tx) error
 // before the statements that the lock protects, and roll back on any error. It accepts the same grants as [Table.Tx].
 // A rollback to an earlier savepoint undoes the check.
 //
-// Join returns the errors of [Table.Check]. It sets no timeouts, so a holder that pauses inside tx blocks the next one
-// until the database's own limits end the transaction.
+// Join returns the errors of [Table.Check]. It changes no setting. If an earlier transaction has the row, and one of its
+// statements or pauses lasts for g's remaining lease, Join ends that connection, which must be of the same database
+// user. That needs PostgreSQL or MariaDB; with other databases Join warns once through [log/slog].
 func (t Table) Join(ctx context.Context, tx Tx, g Grant) error {
+	return t.claimAndCheck(ctx, tx, g, warnNoClaims)
+}
+
+func (t Table) claimAndCheck(ctx context.Context, tx Tx, g Grant, onNoClaims func()) error {
 	if err := checkGrant(g); err != nil {
 		return err
+	}
+	name, err := t.checkArguments(tx, g.Name(), g.Token())
+	if err != nil {
+		return err
+	}
+	supported, err := t.claim(ctx, tx, name, g)
+	if err != nil {
+		return fmt.Errorf("fence: check of %q: %w", g.Name(), err)
+	}
+	if !supported {
+		onNoClaims()
 	}
 	if err := t.Check(ctx, tx, g.Name(), g.Token()); err != nil {
 		return err
@@ -258,13 +279,13 @@ func checkGrant(g Grant) error {
 	return g.Err()
 }
 
-// checkWithTimeouts calls [Table.Join], and sets timeouts that make the database abort tx if the client
+// checkWithTimeouts is like [Table.Join], and sets timeouts that make the database abort tx if the client
 // stops responding.
 func (t Table) checkWithTimeouts(ctx context.Context, s session, tx *sql.Tx, g Grant) error {
 	if err := s.limit(ctx, tx, clientTimeouts, time.Until(g.Deadline())); err != nil {
 		return fmt.Errorf("fence: set timeouts: %w", err)
 	}
-	if err := t.Join(ctx, tx, g); err != nil {
+	if err := t.claimAndCheck(ctx, tx, g, func() {}); err != nil {
 		return err
 	}
 	if err := s.limit(ctx, tx, statementTimeouts, time.Until(g.Deadline())); err != nil {

@@ -14,26 +14,30 @@ import (
 	"github.com/mortise-lock/mortise/sdk/fence"
 )
 
-// stopInsideTx is the child process of TestStoppedHolderDoesNotBlockTheNext. It stops itself while
+// stopInsideTx is the child process of testStoppedHolder. It stops itself while
 // it has the fence row locked and has read only the first row of query.
-func stopInsideTx(t *testing.T, dialect fence.Dialect, url, query string) {
+func stopInsideTx(t *testing.T, dialect fence.Dialect, url, query string, joined bool) {
 	db, err := sql.Open(drivers[dialect], url)
 	if err != nil {
 		t.Fatal(err)
 	}
+	stop := func(tx *sql.Tx) error {
+		rows, err := tx.Query(query)
+		if err != nil {
+			return err
+		}
+		defer rows.Close()
+		syscall.Kill(os.Getpid(), syscall.SIGSTOP)
+		<-time.After(time.Minute) // signal delivery is asynchronous
+		return nil
+	}
+	table := fence.Table{Dialect: dialect}
+	if joined {
+		t.Fatal(joinedTx(t.Context(), table, db, grant{query, 1, shortLease}, stop))
+	}
 	// On a saturated machine, the transaction may time out before the process stops.
 	for remaining := time.Second; remaining < time.Minute; remaining *= 2 {
-		l := testLease{t.Context(), remaining}
-		err = fence.Table{Dialect: dialect}.Tx(t.Context(), db, grant{query, 1, l}, func(tx *sql.Tx) error {
-			rows, err := tx.Query(query)
-			if err != nil {
-				return err
-			}
-			defer rows.Close()
-			syscall.Kill(os.Getpid(), syscall.SIGSTOP)
-			<-time.After(time.Minute) // signal delivery is asynchronous
-			return nil
-		})
+		err = table.Tx(t.Context(), db, grant{query, 1, testLease{t.Context(), remaining}}, stop)
 	}
 	t.Fatal(err)
 }
@@ -52,10 +56,13 @@ var stopQueries = map[fence.Dialect]map[string]string{
 	},
 }
 
-func TestStoppedHolderDoesNotBlockTheNext(t *testing.T) {
+func TestStoppedHolderDoesNotBlockTheNext(t *testing.T)       { testStoppedHolder(t, false) }
+func TestStoppedJoinedHolderDoesNotBlockTheNext(t *testing.T) { testStoppedHolder(t, true) }
+
+func testStoppedHolder(t *testing.T, joined bool) {
 	if url := os.Getenv("FENCE_TEST_URL"); url != "" {
 		dialect, _ := strconv.Atoi(os.Getenv("FENCE_TEST_DIALECT"))
-		stopInsideTx(t, fence.Dialect(dialect), url, os.Getenv("FENCE_TEST_QUERY"))
+		stopInsideTx(t, fence.Dialect(dialect), url, os.Getenv("FENCE_TEST_QUERY"), joined)
 	}
 	self := "-test.run=^" + t.Name() + "$"
 	forEachServer(t, func(t *testing.T, db *sql.DB, table fence.Table) {
@@ -77,8 +84,10 @@ func TestStoppedHolderDoesNotBlockTheNext(t *testing.T) {
 				}
 				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 				defer cancel()
-				if err := table.Tx(ctx, db, grant{query, 2, validLease}, write(ctx, 2)); err != nil {
-					t.Fatal(err)
+				if joined {
+					must(t, joinedTx(ctx, table, db, grant{query, 2, shortLease}, write(ctx, 2)))
+				} else { // with this lease, only the holder's own timeouts can end its transaction
+					must(t, table.Tx(ctx, db, grant{query, 2, validLease}, write(ctx, 2)))
 				}
 			})
 		}

@@ -173,3 +173,15 @@ def test_async_transaction(name, open_db):
         await db.close()
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("dialect", DRIVERS)
+def test_database_without_claims_warns_once(a, name, dialect, caplog):
+    fence._warn_no_claims.cache_clear()
+    with closing(DRIVERS[dialect](False)) as db, a.lock(name) as grant:
+        query(db, fence.ddl(dialect, "python_fence"))
+        if dialect == "mysql":
+            query(db, "SET sql_mode = ORACLE")
+        for _ in range(2):
+            fence.check(db, grant, table="python_fence")
+    assert caplog.text.count("paused holder") == (0 if dialect == "postgres" else 1)

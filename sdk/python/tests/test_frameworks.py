@@ -245,3 +245,44 @@ def test_sqlalchemy_with_asyncio(name):
         await engine.dispose()
 
     asyncio.run(main())
+
+
+@pytest.fixture
+def short_lease(monkeypatch):
+    """Shorten the successor's wait. A short TTL would do the same, but could lose the lock on a busy machine."""
+    monkeypatch.setattr(mortise._base.BaseGrant, "remaining", 1)
+
+
+@pytest.mark.usefixtures("short_lease")
+@pytest.mark.parametrize("counters", ["postgres", "mysql"], indirect=True)
+def test_paused_session_does_not_block_the_next(a, b, name, counters):
+    with orm.Session(counters) as paused, orm.Session(counters) as successor:
+        for client, session in ((a, paused), (b, successor)):
+            with client.lock(name) as grant:
+                fence.check(session, grant, table=TABLE)
+                session.get(Counter, "visits").n += 1
+                session.flush()
+        successor.commit()
+        pytest.raises(sqlalchemy.exc.DBAPIError, paused.commit)
+        assert successor.get(Counter, "visits").n == 1
+
+
+@pytest.mark.usefixtures("short_lease")
+@pytest.mark.parametrize("alias", ["postgres"], indirect=True)
+def test_paused_atomic_block_does_not_block_the_next(a, name, alias):
+    async def succeed():
+        engine = create_async_engine(f"postgresql+asyncpg://{AUTHORITY}")
+        async with mortise.AsyncClient.from_env(ttl=600) as client, client.lock(name) as grant, engine.begin() as db:
+            await fence.async_check(db, grant, table=TABLE)
+            assert (await db.exec_driver_sql("SHOW lock_timeout")).scalar() == "0"
+        await engine.dispose()
+
+    @transaction.atomic(alias)
+    def pause():
+        with a.lock(name) as grant:
+            fence.check(connections[alias], grant, table=TABLE)
+            Payment.objects.using(alias).create()
+        asyncio.run(succeed())
+
+    pytest.raises(django.db.OperationalError, pause)
+    assert Payment.objects.using(alias).count() == 0

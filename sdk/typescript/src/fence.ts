@@ -4,6 +4,7 @@
 import { InvalidError, StaleSnapshotError, StaleTokenError } from "./errors.js";
 import type { Grant } from "./grant.js";
 import { check } from "./options.js";
+import { claimMariaDB, claimPostgres, supportsClaims } from "./sql-claims.js";
 
 /** "mysql" includes MariaDB. */
 export type Dialect = "postgres" | "mysql";
@@ -118,6 +119,27 @@ class Fence {
     return this.hasMarker("probe");
   }
 
+  /** Waits for the previous transaction, and ends it if it stalls. Reports whether the database can do that. */
+  async claim(): Promise<boolean> {
+    const hex = Buffer.from(this.grant.name).toString("hex");
+    const values: Record<string, string> = {
+      key: `hashtextextended('${hex}', '${this.table}'::regclass::oid::bigint)`,
+      table: this.table,
+      resource: `x'${hex}'`,
+      seconds: String(Math.max(Math.ceil(this.grant.remainingMs / 1000), 1)),
+    };
+    const fill = (sql: string) => sql.replace(/\{(\w+)\}/g, (_, name) => values[name]);
+    if (this.dialect === "postgres") {
+      const taken = await this.rows(`SELECT 1 WHERE pg_try_advisory_xact_lock(${values.key})`);
+      if (taken.length === 0) await this.connection.query(fill(claimPostgres));
+      return true;
+    }
+    const [[supported]] = await this.rows(supportsClaims);
+    if (supported !== "1") return false;
+    await this.connection.query(fill(claimMariaDB));
+    return true;
+  }
+
   async check(): Promise<void> {
     // Drivers disagree on placeholders, so the lock name is a hexadecimal literal.
     const hex = Buffer.from(this.grant.name).toString("hex");
@@ -191,6 +213,7 @@ class Fence {
     await this.connection.query("BEGIN");
     try {
       await this.limit(dialects[this.dialect].clientTimeouts);
+      await this.claim();
       await this.check();
       await this.limit(dialects[this.dialect].statementTimeouts);
       await this.setMarker("fenced");
@@ -218,12 +241,15 @@ class Fence {
   }
 }
 
+let warnedOfNoClaims = false;
+
 /**
  * Checks the grant's token in the caller's transaction, which it neither commits nor rolls back. Await it before the
  * statements that the lock protects, and roll back after any error. A rollback to an earlier savepoint undoes it.
  *
- * It sets no timeouts, so a holder that pauses before its commit blocks the next one until the database's own limits
- * end the transaction.
+ * It changes no setting. If an earlier transaction has the row, and one of its statements or pauses lasts for the
+ * grant's remaining lease, it ends that connection, which must be of the same database user. That needs PostgreSQL or
+ * MariaDB; with MySQL it emits one process warning.
  *
  * Rejects with StaleTokenError if a later holder has written, with LostError if the grant is not valid, and with
  * InvalidError if the connection has no transaction. If the transaction's snapshot lacks the last fenced write, it
@@ -233,6 +259,15 @@ export async function checkFence(connection: SQLConnection, grant: Grant, option
   const fence = new Fence(connection, grant, options);
   if (!(await fence.inTransaction())) {
     throw new InvalidError("the fence must be checked in the transaction of the write, but the connection has none");
+  }
+  const claimed = await fence.claim();
+  if (!claimed && !warnedOfNoClaims) {
+    warnedOfNoClaims = true;
+    process.emitWarning(
+      "this database cannot end the transaction of a paused holder, which then blocks the next one; " +
+        "use fencedTransaction, or lower wait_timeout",
+      "MortiseWarning",
+    );
   }
   await fence.check();
 }

@@ -12,7 +12,8 @@ async function connect(t: TestContext, dialect: Dialect): Promise<{ query(sql: s
       ? await mysql.createConnection(`mysql://u@${process.env.TEST_MYSQL}/test`)
       : new pg.Client(process.env.DATABASE_URL);
   if (db instanceof pg.Client) await db.connect();
-  t.after(() => db.end());
+  (db as pg.Client).on("error", () => {}); // the server may end the connection
+  t.after(() => db.end().catch(() => {}));
   return db;
 }
 
@@ -63,6 +64,18 @@ for (const dialect of ["postgres", "mysql"] as const) {
     await fencedTransaction(db, grant, () => checkFence(db, grant, options), options);
   });
 
+  test(`a paused joined transaction does not block the next in ${dialect}`, async (t) => {
+    const { db, options, grant } = await setUp(t, dialect);
+    Object.defineProperty(grant, "remainingMs", { value: 1000 }); // a short TTL could lose the lock on a busy machine
+    const paused = await connect(t, dialect);
+    for (const connection of [paused, db]) {
+      await connection.query("BEGIN");
+      await checkFence(connection, grant, options);
+    }
+    await db.query("COMMIT");
+    await assert.rejects(paused.query("COMMIT"));
+  });
+
   test(`a grant that ends during the check is rejected in ${dialect}`, async (t) => {
     const { db, options, grant } = await setUp(t, dialect);
     const query = async (sql: string) => {
@@ -81,6 +94,16 @@ test("checkFence sets no timeouts", async (t) => {
   await db.query("BEGIN");
   await checkFence(db, grant, options);
   assert.deepEqual(await timeouts(), before);
+});
+
+test("a database without claims warns once", async (t) => {
+  const { db, options, grant } = await setUp(t, "mysql");
+  const { mock } = t.mock.method(process, "emitWarning", () => {});
+  await db.query("BEGIN");
+  await db.query("SET sql_mode = ORACLE");
+  await checkFence(db, grant, options);
+  await checkFence(db, grant, options);
+  assert.equal(mock.calls.filter((call) => /paused holder/.test(String(call.arguments[0]))).length, 1);
 });
 
 test("the fence table must use InnoDB", async (t) => {

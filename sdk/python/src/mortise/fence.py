@@ -12,13 +12,14 @@ The table is that of the other SDKs; docs/use/fencing.md explains it.
 
 from __future__ import annotations
 
+import functools
 import math
 import re
 from collections.abc import AsyncIterator, Generator, Iterator, Sequence
 from contextlib import asynccontextmanager, closing, contextmanager, suppress
 from typing import Any, Literal
 
-from . import _options
+from . import _network, _options, _sql_claims
 from ._base import BaseGrant
 from ._errors import InvalidError, InvalidTypeError, StaleSnapshotError, StaleTokenError
 
@@ -91,6 +92,14 @@ def _values(row: Any) -> list[Any]:
 
 def _is_set(rows: _Rows) -> bool:
     return bool(_values(rows[0])[0] == "set")
+
+
+@functools.cache
+def _warn_no_claims() -> None:
+    _network.logger.warning(
+        "this database cannot end the transaction of a paused holder, which then blocks the next one; "
+        "in MySQL, use fence.transaction or lower wait_timeout"
+    )
 
 
 class _Connection:
@@ -200,10 +209,12 @@ class _Check:
             raise InvalidError(f"fencing requires an exclusive lock of the strict tier (got {grant.name!r})")
         self._grant, self._table = grant, _table(table)
         self._undo: list[str] = []
+        self.claimed = False
         grant.check()
 
     def steps(self, dialect: str) -> _Steps:
         resource = _LITERAL[dialect].format(self._grant.name.encode().hex())
+        yield from self._claim(dialect, resource)
         yield from self._record_mysql(resource) if dialect == "mysql" else self._record(resource)
         self._grant.check()  # the wait for the row may have outlasted the grant
 
@@ -212,6 +223,21 @@ class _Check:
         yield from self._limit(dialect, 0)
         yield from self.steps(dialect)
         yield from self._limit(dialect, 1)
+
+    def _claim(self, dialect: str, resource: str) -> _Steps:
+        """Wait for the previous transaction, and end it if it stalls for the remaining lease."""
+        seconds = max(math.ceil(self._grant.remaining), 1)
+        if dialect == "postgres":
+            key = f"hashtextextended('{self._grant.name.encode().hex()}', '{self._table}'::regclass::oid::bigint)"
+            rows = yield f"SELECT 1 WHERE pg_try_advisory_xact_lock({key})"
+            if not rows:
+                yield _sql_claims.POSTGRES.format(key=key, seconds=seconds)
+            self.claimed = True
+        elif dialect == "mysql":
+            rows = yield _sql_claims.MARIADB_SUPPORT
+            if _values(rows[0])[0]:
+                yield _sql_claims.MARIADB.format(table=self._table, resource=resource, seconds=seconds)
+                self.claimed = True
 
     def _record(self, resource: str) -> _Steps:
         """PostgreSQL and SQLite themselves refuse this write if the snapshot lacks the previous one."""
@@ -282,8 +308,9 @@ def check(connection: Any, grant: BaseGrant, *, dialect: Dialect | None = None, 
     A Session is flushed and its objects are expired, as by a commit, because it would otherwise answer later queries
     with values from before the lock.
 
-    It sets no timeouts, so a holder that pauses before its commit blocks the next one until the database's own limits
-    end the transaction.
+    It changes no setting. If an earlier transaction has the row, and one of its statements or pauses lasts for the
+    grant's remaining lease, check ends that connection, which must be of the same database user. That needs PostgreSQL
+    or MariaDB; with other databases it logs one warning.
 
     Raises:
         StaleTokenError: A later holder has written.
@@ -296,6 +323,8 @@ def check(connection: Any, grant: BaseGrant, *, dialect: Dialect | None = None, 
     if not db.in_transaction():
         raise InvalidError(_NO_TRANSACTION)
     db.run(fence.steps(db.dialect))
+    if not fence.claimed:
+        _warn_no_claims()
     if hasattr(connection, "expire_all"):  # a Session of SQLAlchemy
         connection.flush()  # expire_all would discard pending changes
         connection.expire_all()

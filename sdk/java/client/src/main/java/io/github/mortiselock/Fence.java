@@ -10,6 +10,7 @@ import java.sql.SQLException;
 import java.sql.Statement;
 import java.util.HexFormat;
 import java.util.Objects;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.locks.ReentrantLock;
 import javax.sql.DataSource;
 
@@ -42,6 +43,8 @@ public final class Fence {
         /** Runs the statements of the transaction. */
         T run(Connection connection) throws SQLException;
     }
+
+    private static final AtomicBoolean WARNED_OF_NO_CLAIMS = new AtomicBoolean();
 
     private final Dialect dialect;
     private final String table;
@@ -95,7 +98,7 @@ public final class Fence {
             T result;
             try {
                 transaction.timeouts.limitClient(grant.remaining());
-                check(connection, grant);
+                claimAndCheck(connection, grant);
                 // The check may have had to wait until the previous holder's transaction timed out.
                 transaction.timeouts.limitStatements(grant.remaining());
                 transaction.setMarker();
@@ -134,8 +137,11 @@ public final class Fence {
 
     /**
      * Checks a grant's token in a transaction that the caller or a framework manages, and neither commits nor rolls
-     * back. Call it before the statements that the lock protects, and roll back on any exception. It sets no timeouts,
-     * so a caller that pauses blocks the next holder until the database's own limits end the transaction.
+     * back. Call it before the statements that the lock protects, and roll back on any exception.
+     *
+     * <p>It changes no setting. If an earlier transaction has the row, and one of its statements or pauses lasts for
+     * the grant's remaining lease, the check ends that connection, which must be of the same database user. That needs
+     * PostgreSQL or MariaDB; with other databases it logs one warning.
      *
      * @throws StaleTokenException if a newer holder has written
      * @throws StaleSnapshotException if a transaction of MySQL began to read before the last fenced write; other
@@ -144,9 +150,27 @@ public final class Fence {
      * @throws IllegalStateException if the connection is in auto-commit mode, or in MySQL the table does not use InnoDB
      */
     public void check(Connection connection, Grant grant) throws SQLException {
+        boolean claimed = claimAndCheck(connection, grant);
+        if (!claimed && !WARNED_OF_NO_CLAIMS.getAndSet(true)) {
+            Faults.log(Level.WARNING, "this database cannot end the transaction of a paused holder, which then blocks "
+                    + "the next one; in MySQL, use Fence.transaction or lower wait_timeout", null);
+        }
+    }
+
+    /** Reports whether the database has claims. */
+    private boolean claimAndCheck(Connection connection, Grant grant) throws SQLException {
         checkGrant(grant);
+        requireTransaction(connection);
+        boolean claimed = SqlClaims.take(connection, dialect, table, grant);
         check(connection, grant.name(), grant.token());
         grant.check(); // the wait for the row may have outlasted the grant
+        return claimed;
+    }
+
+    private static void requireTransaction(Connection connection) throws SQLException {
+        if (connection.getAutoCommit()) {
+            throw new IllegalStateException("a fence needs a transaction, but the connection is in auto-commit mode");
+        }
     }
 
     private static void checkGrant(Grant grant) {
@@ -156,7 +180,8 @@ public final class Fence {
     }
 
     /**
-     * Like {@link #check(Connection, Grant)}, for a token that arrived from elsewhere.
+     * Like {@link #check(Connection, Grant)}, for a token that arrived from elsewhere. It has no lease to bound the
+     * transaction by, so a caller that pauses blocks the next holder.
      *
      * @param resource 1 to 1,024 bytes, usually the lock's name
      * @throws StaleTokenException if the resource has accepted a higher token
@@ -166,9 +191,7 @@ public final class Fence {
         Arguments.require(bytes.length >= 1 && bytes.length <= 1024, "resource must be 1 to 1024 bytes", bytes.length);
         // A larger token would fence out all future grants.
         Arguments.require(token > 0 && token < 1L << 53, "token must be 1 to 2^53-1", token);
-        if (connection.getAutoCommit()) {
-            throw new IllegalStateException("a fence needs a transaction, but the connection is in auto-commit mode");
-        }
+        requireTransaction(connection);
         boolean accepted = dialect == Dialect.MYSQL
                 ? recordMysql(connection, resource, token)
                 : record(connection, resource, token);

@@ -12,6 +12,7 @@ import java.sql.DriverManager;
 import java.sql.ResultSet;
 import java.sql.SQLException;
 import java.sql.Statement;
+import java.time.Duration;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.function.Executable;
@@ -131,6 +132,34 @@ class FenceTest extends ServerTest {
             fence.check(connection, client.lock("fence/timeouts/joined"));
             assertEquals(before, query(connection, read));
         }
+    }
+
+    @ParameterizedTest
+    @EnumSource(names = {"POSTGRES", "MYSQL"})
+    void pausedJoinedHolderDoesNotBlockTheNext(Dialect dialect) throws Exception {
+        open(dialect, "paused");
+        try (Connection paused = source.getConnection(); Connection next = source.getConnection()) {
+            paused.setAutoCommit(false);
+            next.setAutoCommit(false);
+            try (Grant grant = client.lock("fence/paused")) {
+                fence.check(paused, grant);
+                insert(paused);
+            }
+            // The short TTL shortens the wait, but a busy machine can lose the lock.
+            try (MortiseClient successor = builder("successor").ttl(Duration.ofSeconds(2)).build()) {
+                eventually(() -> {
+                    try (Grant grant = successor.lock("fence/paused")) {
+                        fence.check(next, grant);
+                        return true;
+                    } catch (LockLostException e) {
+                        return false;
+                    }
+                });
+            }
+            next.commit();
+            assertThrows(SQLException.class, paused::commit);
+        }
+        assertRows(0);
     }
 
     @ParameterizedTest

@@ -1,0 +1,23 @@
+DO $$
+DECLARE
+  claim bigint = {key};
+  configured text = current_setting('lock_timeout');
+  max_wait interval = NULLIF(configured, '0');
+  one_wait interval = LEAST(max_wait, 2 * current_setting('deadlock_timeout')::interval);
+BEGIN
+  LOOP
+    PERFORM pg_stat_clear_snapshot();
+    PERFORM pg_terminate_backend(pid) FROM pg_locks JOIN pg_stat_activity USING (pid)
+      WHERE locktype = 'advisory' AND granted AND datname = current_database()
+      AND objsubid = 1 AND ((classid::bigint << 32) | objid::bigint) = claim
+      AND COALESCE(state_change, statement_timestamp()) < clock_timestamp() - interval '{seconds} s';
+    BEGIN
+      PERFORM set_config('lock_timeout', ceil(1000 * extract(epoch FROM one_wait))::text, true);
+      PERFORM pg_advisory_xact_lock(claim);
+      PERFORM set_config('lock_timeout', configured, true);
+      RETURN;
+    EXCEPTION WHEN lock_not_available THEN
+      IF clock_timestamp() - statement_timestamp() >= max_wait THEN RAISE; END IF;
+    END;
+  END LOOP;
+END $$
