@@ -125,6 +125,24 @@ const (
 // String returns a human-readable description, whose wording may change between releases.
 func (r LostReason) String() string { return core.LostReason(r).String() }
 
+// Name returns a stable identifier for a metric label, such as "max_hold". The other SDKs use the same ones.
+func (r LostReason) Name() string { return lostReasonNames[r] }
+
+var lostReasonNames = map[LostReason]string{
+	LostDeadline:        "deadline",
+	LostSuspended:       "suspended",
+	LostMaxHold:         "max_hold",
+	LostClosed:          "closed",
+	LostExpired:         "expired",
+	LostForced:          "forced",
+	LostRevoked:         "revoked",
+	LostReleasedByToken: "released_by_token",
+	LostSession:         "session",
+	LostStrictOnly:      "strict_only",
+	LostDenied:          "denied",
+	LostUnconfirmed:     "unconfirmed",
+}
+
 // LostError reports that a grant was lost or suspended. Another client may already hold the lock, so
 // the caller must stop using the protected resource. It matches [ErrNotHeld].
 type LostError struct {

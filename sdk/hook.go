@@ -10,7 +10,8 @@ import (
 // Hook is called at the start of every acquire, in both tiers, with the caller's context. It returns the callbacks for
 // that acquire, as [net/http/httptrace] does for a request. ops/examples/otel has a Hook for OpenTelemetry.
 //
-// A Hook must be safe for concurrent use. It and its callbacks must not block, and must not release the grant.
+// A Hook must be safe for concurrent use. It and its callbacks must not release the grant. If they block, they delay
+// the acquire or release that calls them, but no renewal.
 type Hook func(ctx context.Context, info AcquireInfo) Trace
 
 // AcquireInfo describes an acquire to a [Hook].

@@ -12,11 +12,12 @@ import (
 	"go.opentelemetry.io/otel/trace"
 )
 
-// instruments reports a span for each acquire and each hold, their durations, and the number of held locks.
+// instruments reports a span for each acquire and each hold, their durations, the held locks and the losses.
 type instruments struct {
 	tracer       trace.Tracer
 	waited, held metric.Float64Histogram
 	holds        metric.Int64UpDownCounter
+	losses       metric.Int64Counter
 }
 
 // newHook returns a value for mortise.Config.Hook.
@@ -27,7 +28,8 @@ func newHook(tracer trace.Tracer, meter metric.Meter) (mortise.Hook, error) {
 	waited, err1 := meter.Float64Histogram("mortise.acquire.duration", seconds...)
 	held, err2 := meter.Float64Histogram("mortise.hold.duration", seconds...)
 	holds, err3 := meter.Int64UpDownCounter("mortise.holds")
-	return (&instruments{tracer, waited, held, holds}).start, errors.Join(err1, err2, err3)
+	losses, err4 := meter.Int64Counter("mortise.losses")
+	return (&instruments{tracer, waited, held, holds, losses}).start, errors.Join(err1, err2, err3, err4)
 }
 
 func (in *instruments) start(ctx context.Context, info mortise.AcquireInfo) mortise.Trace {
@@ -57,6 +59,11 @@ func (in *instruments) start(ctx context.Context, info mortise.AcquireInfo) mort
 		Ended: func(held time.Duration, cause error) {
 			in.holds.Add(ctx, -1, labels)
 			in.held.Record(ctx, held.Seconds(), labels, endSpan(hold, cause))
+			var lost *mortise.LostError
+			if errors.As(cause, &lost) {
+				in.losses.Add(ctx, 1, metric.WithAttributes(attribute.Stringer("mortise.tier", info.Tier),
+					attribute.String("mortise.reason", lost.Reason.Name())))
+			}
 		},
 	}
 }
@@ -69,7 +76,7 @@ func endSpan(span trace.Span, err error) metric.MeasurementOption {
 		outcome = "granted"
 	case errors.Is(err, mortise.ErrReleased):
 		outcome = "released"
-	case errors.Is(err, mortise.ErrHeld):
+	case errors.Is(err, mortise.ErrHeld) && !errors.Is(err, context.Canceled):
 		outcome = "busy"
 	case errors.Is(err, mortise.ErrNotHeld):
 		outcome = "lost"

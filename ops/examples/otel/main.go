@@ -1,11 +1,12 @@
-// Command otel reports the SDK's acquires and holds to OpenTelemetry. It takes a lock, and prints the resulting spans
-// and metrics as JSON. To use it in an application, copy hook.go. See docs/use/go.md.
+// Command otel reports the SDK's acquires and holds to OpenTelemetry. It releases one grant and loses another, and
+// prints the spans and metrics as JSON. To use it in an application, copy hook.go. See docs/use/metrics.md.
 package main
 
 import (
 	"context"
 	"errors"
 	"log"
+	"time"
 
 	mortise "github.com/mortise-lock/mortise/sdk"
 	"go.opentelemetry.io/otel/exporters/stdout/stdoutmetric"
@@ -48,5 +49,14 @@ func run(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	return grant.Release(request)
+	if err := grant.Release(request); err != nil {
+		return err
+	}
+	grant, err = client.TryLock(request, "example/otel", mortise.WithMaxHold(time.Second))
+	if err != nil {
+		return err
+	}
+	<-grant.Context().Done()
+	_ = grant.Release(request) // returns the loss, once the hook has seen it
+	return nil
 }

@@ -166,6 +166,9 @@ func (c *goCall) open(ctx context.Context) (err error) {
 	if c.Token != "" {
 		cfg.Credentials = mortise.BearerToken(c.Token)
 	}
+	if c.Hook != "" {
+		cfg.Hook = c.printingHook
+	}
 	if c.HangingToken {
 		cfg.Credentials = mortise.BearerTokenFunc(func(context.Context) (string, error) {
 			time.Sleep(time.Minute)

@@ -76,6 +76,15 @@ var contract = []scenario{
 	{"lock-all stops waiting at a loss", lockAllLossWhileWaiting},
 	{"lock-all is invalid after any loss", lockAllLossWhileHolding},
 
+	// The hook. The steps are in contract_hooks_linux_test.go.
+	{"a hook sees the wait and the hold", hookSeesWaitAndHold},
+	{"a hook sees a try, a limit and a cancellation", hookSeesFailures},
+	{"a hook sees the reason for each loss", hookSeesLosses},
+	{"a hook sees each grant end once at close", hookSeesClose},
+	{"a hook sees a suspension, and may block at its end", hookSeesSuspension},
+	{"a hook that throws costs no lock", throwingHook},
+	{"a hook that blocks costs no lock", blockingHook},
+
 	// Networks. The steps are in contract_networks_linux_test.go.
 	{"an endpoint may have a path prefix", pathPrefix},
 	{"a URL may have an upper-case scheme and the default port", urlForms},

@@ -54,6 +54,10 @@ type request struct {
 	HangingToken        bool   `json:"hanging_token,omitempty"` // the token callback takes a minute
 	AllowPlaintextToken bool   `json:"allow_plaintext_token,omitempty"`
 
+	// The hook of opOpen.
+	Hook   hookKind `json:"hook,omitempty"`
+	HookAt string   `json:"hook_at,omitempty"`
+
 	// The arguments of an acquire.
 	Name       string   `json:"name"`
 	Names      []string `json:"names,omitempty"`

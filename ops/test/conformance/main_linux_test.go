@@ -62,7 +62,7 @@ rm -rf "$STAGE/source/build" # pip would prefer the output of an earlier install
 	--no-deps --target "$STAGE/python" "$STAGE/source"
 cp -R "$REPOSITORY/` + pythonTools + `"../lib/python*/site-packages/h11 "$STAGE/python" # needs no network
 cp -R "$REPOSITORY/` + pythonTools + `"../lib/python*/site-packages/wsproto "$STAGE/python"
-cp python/tests/*.py python/pyproject.toml "$STAGE/python"
+cp python/tests/*.py python/examples/*.py python/pyproject.toml "$STAGE/python"
 `
 
 const installJava = `
@@ -75,7 +75,7 @@ javac -encoding UTF-8 -cp "$STAGE/java" -d "$STAGE/java" \
 
 // installNode compiles the TypeScript tests and guide against the package as published.
 const installNode = `
-cp -R typescript/test/* testdata/traces "$STAGE/node"
+cp -R typescript/test/* typescript/examples/* testdata/traces "$STAGE/node"
 cd typescript
 mkdir -p "$STAGE/node/node_modules/mortise-lock"
 ln -s "$PWD"/node_modules/* "$STAGE/node/node_modules"

@@ -147,7 +147,7 @@ func TestPackages(t *testing.T) {
 	tools := filepath.Join(root, pythonTools) + "/"
 	s := shell{t, filepath.Join(root, "sdk/python"), nil}
 	s.run("", tools+"ruff", "check", "--no-cache")
-	s.run("", tools+"ruff", "format", "--no-cache", "--check", "src", "tests")
+	s.run("", tools+"ruff", "format", "--no-cache", "--check", "src", "tests", "examples")
 	s.run("Success", tools+"mypy", "--cache-dir", os.DevNull)
 
 	s.dir, tools = stage, filepath.Join(root, "sdk/typescript/node_modules/.bin")+"/"

@@ -182,7 +182,9 @@ func TestOtelExample(t *testing.T) {
 			t.Errorf("%s is not a child of the request's span", name)
 		}
 	}
-	for _, want := range []string{"mortise.acquire.duration", "mortise.hold.duration", "mortise.holds", "released"} {
+	for _, want := range []string{
+		"mortise.acquire.duration", "mortise.hold.duration", "mortise.holds", "released", "mortise.losses", "max_hold",
+	} {
 		if !strings.Contains(metrics, `"`+want+`"`) {
 			t.Errorf("the metrics lack %q", want)
 		}

@@ -26,6 +26,40 @@ OUTCOMES = {
 calls = {}  # by ID
 
 
+class PrintedTrace(mortise.Trace):
+    """See ops/test/conformance/contract_hooks_linux_test.go."""
+
+    def __init__(self, request, info):
+        self.name, self.faults = info.name, {request.get("hook_at"): request["hook"]}
+        self.print("start", info.mode, info.tier, str(info.wait).lower())
+
+    def print(self, event, *args):
+        os.write(2, f"hook {self.name} {' '.join(map(str, [event, *args]))}\n".encode())
+        if self.faults.get(event) == "throws":
+            raise RuntimeError("a faulty hook")
+        if self.faults.get(event) == "blocks":
+            threading.Event().wait()
+
+    def queued(self, holder):
+        self.print("queued")
+
+    def acquired(self, token, waited, error):
+        failure = "busy" if isinstance(error, mortise.HeldError) else "failed"
+        self.print("acquired", failure if error else "granted", token, int(waited * 1000))
+
+    def suspect(self):
+        self.print("suspect")
+
+    def suspended(self):
+        self.print("suspended")
+
+    def resumed(self, suspended):
+        self.print("resumed", int(suspended * 1000))
+
+    def ended(self, held, reason):
+        self.print("ended", reason, int(held * 1000))
+
+
 class BaseCall:
     """A request, with the client or grant that it has produced. Each op is a method."""
 
@@ -56,6 +90,8 @@ class BaseCall:
         settings = {key: self.request.get(key) for key in ("ca_file", "token", "allow_plaintext_token")}
         if self.request.get("hanging_token"):
             settings["token"] = hanging_token
+        if self.request.get("hook"):
+            settings["hook"] = lambda info: PrintedTrace(self.request, info)
         self.client = kind(self.request["endpoint"].split(","), **self.options, **settings)
 
     def entered(self, grant):

@@ -6,6 +6,7 @@ import { hasReason, isTransient } from "./failures.js";
 import type { Grant } from "./grant.js";
 import { Grants } from "./grants.js";
 import { Hold } from "./hold.js";
+import { type Hook, Observation } from "./hook.js";
 import { type Context, FastLease, type Lease } from "./lease.js";
 import { Leases } from "./leases.js";
 import {
@@ -25,6 +26,7 @@ import { Transport } from "./transport.js";
 import { startInTurn } from "./turns.js";
 import { keepAlive, onAbort, type Signals, sleep } from "./waiting.js";
 
+const { AsyncResource } = process.getBuiltinModule("node:async_hooks");
 const { readFile } = process.getBuiltinModule("node:fs/promises");
 const { hostname } = process.getBuiltinModule("node:os");
 
@@ -98,6 +100,7 @@ export class Client implements AsyncDisposable {
   readonly #name: string;
   readonly #ttlMs: number;
   readonly #maxSuspendMs: number;
+  readonly #hook?: Hook;
   #session?: Session; // for new acquires
   #opening?: Opening;
   #closing?: Promise<void>;
@@ -110,6 +113,7 @@ export class Client implements AsyncDisposable {
     const log = logTo(options.logger);
     this.#name = name ?? `${hostname()}/${process.pid}`;
     this.#ttlMs = ttlMs;
+    this.#hook = options.hook;
     this.#maxSuspendMs = options.maxSuspendMs ?? 0;
     this.#context = { transport: new Transport(options, ttlMs, log), leases: new Leases(), releases: new Set(), log };
   }
@@ -172,6 +176,7 @@ export class Client implements AsyncDisposable {
   #bounded<T>({ timeoutMs = Infinity, signal }: LockOptions, run: (bounds: Bounds) => Promise<T>): Promise<T> {
     const waits = timeoutMs > 0;
     const until = waits ? now() + timeoutMs : this.#context.transport.soon();
+    if (this.#hook) run = AsyncResource.bind(run); // a later turn has the async context of another caller
     const call = startInTurn(() => run({ until, waits, signals: [signal, this.#closed.signal] }));
     this.#acquiring.add(call);
     return keepAlive(call).finally(() => this.#acquiring.delete(call));
@@ -199,8 +204,19 @@ export class Client implements AsyncDisposable {
     }
   }
 
+  /** Acquires one lock, and reports that to the hook. */
+  #lock(name: string, options: LockOptions, bounds: Bounds): Promise<Grant> {
+    if (!this.#hook) return this.#lockInAnyLease(name, options, bounds);
+    const { mode = "exclusive", tier = "strict" } = options;
+    const observation = new Observation(this.#hook, { name, mode, tier, wait: bounds.waits });
+    return this.#lockInAnyLease(name, options, bounds, observation).catch((e) => {
+      observation.report("acquired", 0, now() - observation.startedAt, e);
+      throw e;
+    });
+  }
+
   /** Starts acquires until one is granted, or fails for good. */
-  async #lock(name: string, options: LockOptions, bounds: Bounds): Promise<Grant> {
+  async #lockInAnyLease(name: string, options: LockOptions, bounds: Bounds, observation?: Observation): Promise<Grant> {
     const { mode, permits, limit, tier = "strict", ttlMs, value } = options;
     const fields: AcquireRequest = {
       name,
@@ -219,6 +235,7 @@ export class Client implements AsyncDisposable {
     let held: HeldError | undefined;
     let checkNestingAt = bounds.waits ? started + nestingWarningMs : Infinity;
     const onBusy = (error: HeldError) => {
+      if (bounds.waits && !held) observation?.report("queued", error.holder);
       held = error;
       if (now() < checkNestingAt) return;
       checkNestingAt = Infinity;
@@ -230,7 +247,7 @@ export class Client implements AsyncDisposable {
       let lease: Lease | undefined;
       try {
         lease = tier === "fast" ? new FastLease(this.#context, ttlMs ?? 8000) : await this.#usableSession(bounds);
-        return await this.#acquire(lease, lease.admit(fields), options, bounds, onBusy);
+        return await this.#acquire(lease, lease.admit(fields), options, bounds, onBusy, observation);
       } catch (e) {
         // A new session cannot help if the one that this call opened is already rejected.
         const reasons = lease instanceof Session && lease.opened < started ? sessionOver : ["SESSION_ENDED"];
@@ -292,6 +309,7 @@ export class Client implements AsyncDisposable {
     options: LockOptions,
     bounds: Bounds,
     onBusy: (error: HeldError) => void,
+    observation?: Observation,
   ): Promise<Grant> {
     let block = false; // the next attempt waits at the gateway; any other shows at once whether the gateway works (H8)
     let token: number | undefined; // of the provisional grant that the next attempt confirms (H7)
@@ -333,9 +351,10 @@ export class Client implements AsyncDisposable {
             if (now() < staleUntil) continue; // H7
             throw new UnavailableError("every grant arrived with too little of its lease left; raise ttlMs");
           }
-          const hold = new Hold(lease, request, options, response.token, deadline);
+          const hold = new Hold(lease, request, options, response.token, deadline, observation);
           const grant = hold.grant();
           pending = false;
+          observation?.report("acquired", grant.fenced ? grant.token : 0, now() - observation.startedAt);
           lease.add(hold);
           // The token alone releases a fast lock.
           lease.log("debug", `lock "${grant.name}" granted` + (grant.fenced ? ` with token ${grant.token}` : ""));

@@ -4,6 +4,7 @@ import type { AcquireRequest } from "./api.js";
 import { clockMargin, now } from "./clock.js";
 import { DeniedError, LostError } from "./errors.js";
 import { Grant } from "./grant.js";
+import type { Observation } from "./hook.js";
 import type { Lease } from "./lease.js";
 import { type LockOptions, notify } from "./options.js";
 
@@ -70,6 +71,7 @@ export class Hold {
     readonly options: LockOptions,
     readonly token: number,
     public deadline: number,
+    private observation?: Observation,
   ) {
     this.name = request.name;
     this.limit = this.grantedAt + (options.maxHoldMs ?? Infinity);
@@ -156,7 +158,10 @@ export class Hold {
   warn(time: number): boolean {
     const warned = this.suspect;
     this.suspect = this.deadline - this.lease.ttlMs / 4 <= time;
-    if (this.suspect && !warned) this.callHook(this.options.onSuspect);
+    if (this.suspect && !warned) {
+      this.observation?.report("suspect");
+      this.callHook(this.options.onSuspect);
+    }
     return this.suspect;
   }
 
@@ -173,6 +178,7 @@ export class Hold {
   private suspend(): void {
     this.suspension = new AbortController();
     this.lease.unloggedSuspensions++;
+    this.observation?.report("suspended");
     this.callHook(this.options.onSuspend);
     if (!this.options.continueFenced) this.stop(new Cause(this.name, "suspended", this.lease.failure));
   }
@@ -196,6 +202,7 @@ export class Hold {
   private resume(): void {
     this.endSuspension();
     this.lease.unloggedResumptions++;
+    this.observation?.report("resumed", now() - this.deadline);
     this.callHook(this.options.onResume);
     if (this.options.continueFenced) return;
     this.stopCause = undefined;
@@ -207,6 +214,7 @@ export class Hold {
   close(): void {
     if (!this.update(now())) return;
     this.closing = true;
+    this.endObservation("closed");
     this.stopCause = new Cause(this.name, "closed");
     this.suspension?.abort();
     this.controller?.abort(this.stopCause.error);
@@ -235,11 +243,17 @@ export class Hold {
     void this.lease.discard(this.request, this.token, reason === "closed" ? 0 : this.options.lockDelayMs);
   }
 
+  private endObservation(reason: string): void {
+    this.observation?.report("ended", now() - this.grantedAt, reason);
+    this.observation = undefined;
+  }
+
   private end(reason: string): Cause {
     const failure = reason === "deadline" ? this.lease.failure : undefined;
     const cause = new Cause(this.name, failure instanceof DeniedError ? "denied" : reason, failure);
     this.endReason = cause.reason;
     this.lease.remove(this);
+    this.endObservation(cause.reason);
     this.endSuspension();
     this.stop(cause);
     return cause;

@@ -17,6 +17,7 @@ export { checkFence, fencedTransaction, fenceDDL } from "./fence.js";
 export type { Dialect, FenceOptions, SQLConnection } from "./fence.js";
 export type { Grant } from "./grant.js";
 export type { Grants } from "./grants.js";
+export type { AcquireInfo, Hook, Trace } from "./hook.js";
 export { idempotencyKey } from "./idempotency.js";
 export type { ClientOptions, LockOptions, Logger } from "./options.js";
 export type { Work } from "./scope.js";

@@ -3,6 +3,7 @@
 import type { Mode, Tier } from "./api.js";
 import { InvalidError } from "./errors.js";
 import type { Grant } from "./grant.js";
+import type { Hook } from "./hook.js";
 
 const { debuglog, inspect } = process.getBuiltinModule("node:util");
 
@@ -40,6 +41,8 @@ export interface ClientOptions {
   clusterId?: string;
   /** By default, warnings become process warnings, and the rest goes to stderr if NODE_DEBUG includes "mortise". */
   logger?: Logger;
+  /** Observes every acquire and its grant, for metrics and traces. */
+  hook?: Hook;
 }
 
 export interface LockOptions {
@@ -126,6 +129,7 @@ const clientRules: Record<keyof ClientOptions, Rule> = {
   certFile: string,
   keyFile: string,
   clusterId: ["printable ASCII without white space", (v) => typeof v === "string" && /^[!-~]*$/.test(v)],
+  hook: callable,
   logger: ["an object with debug, info and warn", (v) => [v?.debug, v?.info, v?.warn].every(callable[1])],
 };
 

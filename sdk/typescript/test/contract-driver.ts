@@ -3,7 +3,7 @@
 import { EventEmitter, on, once } from "node:events";
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
-import { Client, type Grant, type Grants, type LockOptions } from "mortise-lock";
+import { Client, type Grant, type Grants, HeldError, type Hook, type LockOptions } from "mortise-lock";
 
 interface Request {
   id: number;
@@ -14,6 +14,8 @@ interface Request {
   ttl_ms?: number;
   ca_file?: string;
   token?: string;
+  hook?: string;
+  hook_at?: string;
   hanging_token?: boolean;
   allow_plaintext_token?: boolean;
   name: string;
@@ -37,6 +39,30 @@ const outcomes: Record<string, string> = {
   AbortError: "cancelled",
 };
 const calls = new Map<number, Call>();
+
+/** See ops/test/conformance/contract_hooks_linux_test.go. */
+function printingHook({ hook, hook_at }: Request): Hook {
+  return ({ name, mode, tier, wait }) => {
+    const print = (event: string, ...args: unknown[]) => {
+      console.error(["hook", name, event, ...args].join(" "));
+      if (event !== hook_at) return;
+      if (hook === "throws") throw new Error("a faulty hook");
+      return new Promise(() => {});
+    };
+    print("start", mode, tier, wait);
+    return {
+      queued: () => print("queued"),
+      acquired(token, ms, error) {
+        const failure = error instanceof HeldError ? "busy" : "failed";
+        return print("acquired", error ? failure : "granted", token, Math.floor(ms));
+      },
+      suspect: () => print("suspect"),
+      suspended: () => print("suspended"),
+      resumed: (ms) => print("resumed", Math.floor(ms)),
+      ended: (ms, reason) => print("ended", reason, Math.floor(ms)),
+    };
+  };
+}
 
 /** A request, with the client or grant that it has produced. */
 class Call {
@@ -123,6 +149,7 @@ class Call {
       ttlMs: r.ttl_ms,
       caFile: r.ca_file,
       token: r.hanging_token ? () => sleep(60_000, "late") : r.token,
+      hook: r.hook ? printingHook(r) : undefined,
       allowPlaintextToken: r.allow_plaintext_token,
     });
   }

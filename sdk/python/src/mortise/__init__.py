@@ -23,10 +23,12 @@ from ._errors import (
     StaleTokenError,
     UnavailableError,
 )
+from ._hook import AcquireInfo, Hook, Trace
 from ._idempotency import idempotency_key
 from ._options import ClientOptions, LockOptions, Mode, Tier
 
 __all__ = [
+    "AcquireInfo",
     "AsyncClient",
     "AsyncGrant",
     "AsyncGrants",
@@ -37,6 +39,7 @@ __all__ = [
     "Grants",
     "HeldError",
     "Holder",
+    "Hook",
     "InvalidError",
     "ListedLock",
     "LockInfo",
@@ -48,6 +51,7 @@ __all__ = [
     "StaleSnapshotError",
     "StaleTokenError",
     "Tier",
+    "Trace",
     "UnavailableError",
     "fence",
     "idempotency_key",

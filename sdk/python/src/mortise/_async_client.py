@@ -263,7 +263,8 @@ class AsyncClient(BaseClient):
 
     async def _lock(self, name: str, options: LockOptions) -> AsyncGrant:
         driver, owner = self._driver, _owner()
-        acquired = await driver.run(lambda engine: engine.acquire(name, options, partial(AsyncGrant, driver), owner))
+        wrap, hook = partial(AsyncGrant, driver), self._bind_hook()
+        acquired = await driver.run(lambda engine: engine.acquire(name, options, wrap, owner, hook=hook))
         grant: AsyncGrant = acquired.grant
         return grant
 
@@ -274,8 +275,8 @@ class AsyncClient(BaseClient):
 
     async def _lock_all(self, names: Sequence[str], options: LockOptions) -> AsyncGrants:
         driver, owner = self._driver, _owner()
-        wrap, wrap_all = partial(AsyncGrant, driver), partial(AsyncGrants, driver)
-        acquired = await driver.run(lambda engine: engine.acquire_all(names, options, wrap, wrap_all, owner))
+        wrap, wrap_all, hook = partial(AsyncGrant, driver), partial(AsyncGrants, driver), self._bind_hook()
+        acquired = await driver.run(lambda engine: engine.acquire_all(names, options, wrap, wrap_all, owner, hook))
         grants: AsyncGrants = acquired.grants
         return grants
 
@@ -338,6 +339,8 @@ class AsyncClient(BaseClient):
     async def close(self) -> None:
         """Like Client.close."""
         await self._driver.run(lambda engine: engine.close(), cancellable=False)
+        if observer := self._observers.get(_base.process()):
+            await observer.async_flush()
 
     async def __aenter__(self) -> Self:
         return self

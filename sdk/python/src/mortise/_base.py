@@ -16,6 +16,8 @@ from ._core.hold import Hold
 from ._core.scheduler import Flag, Log
 from ._core.transport import Json
 from ._errors import InvalidError, LostError, UnavailableError
+from ._hook import Hook
+from ._observer import Observer
 from ._options import ClientOptions, LockOptions, Mode
 
 _forks: list[None] = []  # one for each fork that led to this process
@@ -134,11 +136,20 @@ class BaseClient:
         self._config = config = _options.config(endpoints, options)
         self._tls = _network.TLSFiles(config)
         self._drivers: dict[tuple[int, int], Any] = {}  # by process
+        self._observers: dict[tuple[int, int], Observer] = {}  # by process
         if config.ca_file or config.cert_file:
             try:
                 self._tls.context()
             except OSError as e:
                 raise InvalidError(f"cannot load ca_file, cert_file or key_file: {e}") from e
+
+    def _bind_hook(self) -> Hook | None:
+        """Return the hook for an acquire of the calling thread or task."""
+        if not self._config.hook:
+            return None
+        if process() not in self._observers:
+            self._observers.setdefault(process(), Observer(self._config.hook))
+        return self._observers[process()].bind()
 
     @classmethod
     def from_env(cls, endpoints: Sequence[str] | None = None, **options: Unpack[ClientOptions]) -> Self:

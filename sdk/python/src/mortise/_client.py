@@ -173,8 +173,9 @@ class Client(BaseClient):
 
     def _lock(self, name: str, options: LockOptions) -> Grant:
         driver, owner = self._driver, _owner()
+        wrap, hook = partial(Grant, driver), self._bind_hook()
         # No call may follow, because a signal handler could raise in it.
-        grant: Grant = driver.run(lambda engine: engine.acquire(name, options, partial(Grant, driver), owner)).grant
+        grant: Grant = driver.run(lambda engine: engine.acquire(name, options, wrap, owner, hook=hook)).grant
         return grant
 
     def lock_all(self, names: Iterable[str], **options: Unpack[LockOptions]) -> Grants:
@@ -186,8 +187,9 @@ class Client(BaseClient):
         """
         options = _lock_options(options, self._config.max_suspend)
         ordered, driver, owner = _options.lock_names(names, options), self._driver, _owner()
-        wrap, wrap_all = partial(Grant, driver), partial(Grants, driver)
-        grants: Grants = driver.run(lambda engine: engine.acquire_all(ordered, options, wrap, wrap_all, owner)).grants
+        wrap, wrap_all, hook = partial(Grant, driver), partial(Grants, driver), self._bind_hook()
+        acquired = driver.run(lambda engine: engine.acquire_all(ordered, options, wrap, wrap_all, owner, hook))
+        grants: Grants = acquired.grants
         return grants
 
     def campaign(self, name: str, lead: Callable[[Grant], T], **options: Unpack[LockOptions]) -> T:
@@ -254,6 +256,8 @@ class Client(BaseClient):
         """
         self._driver.clean_up(lambda engine: engine.close())
         self._driver.flush()
+        if observer := self._observers.get(_base.process()):
+            observer.flush()
 
     def __enter__(self) -> Self:
         return self

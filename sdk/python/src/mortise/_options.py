@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import ipaddress
 import math
 import numbers
@@ -13,6 +14,7 @@ from typing import Any, Literal, TypedDict, cast, get_args
 from urllib.parse import quote, urlsplit
 
 from ._errors import InvalidError, InvalidTypeError, LostError
+from ._hook import Hook
 
 Mode = Literal["exclusive", "shared", "counted"]
 Tier = Literal["strict", "fast"]
@@ -33,6 +35,7 @@ class ClientOptions(TypedDict, total=False):
         ca_file: The CAs to trust for https. Default: those of the system.
         cert_file, key_file: A client certificate. New connections use the files' current contents.
         cluster_id: The expected cluster. Default: the first one that responds.
+        hook: Called with the AcquireInfo of every acquire, for metrics and traces. It returns a Trace, or None.
     """
 
     name: str | None
@@ -45,6 +48,7 @@ class ClientOptions(TypedDict, total=False):
     cert_file: str | os.PathLike[str] | None
     key_file: str | os.PathLike[str] | None
     cluster_id: str | None
+    hook: Hook | None
 
 
 class LockOptions(TypedDict, total=False):
@@ -159,6 +163,12 @@ def _token(argument: str, value: Any) -> Any:
     return value
 
 
+def _hook(argument: str, value: Any) -> Any:
+    if inspect.iscoroutinefunction(value):
+        raise InvalidTypeError(f"{argument} must not be a coroutine function, because it runs on a thread")
+    return function(argument, value)
+
+
 _Checks = Mapping[str, Callable[[str, Any], object]]
 _CLIENT_CHECKS: _Checks = {
     "name": text,
@@ -171,6 +181,7 @@ _CLIENT_CHECKS: _Checks = {
     "cert_file": _path,
     "key_file": _path,
     "cluster_id": text,
+    "hook": _hook,
 }
 _LOCK_CHECKS: _Checks = {
     "timeout": seconds(),
@@ -247,6 +258,7 @@ class Config:
     cert_file: str = ""
     key_file: str = ""
     cluster_id: str = ""
+    hook: Hook | None = None
 
 
 def _endpoint(url: str, options: dict[str, Any]) -> Endpoint:

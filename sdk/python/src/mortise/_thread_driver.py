@@ -30,6 +30,7 @@ from ._core.engine import Engine, Operation
 from ._core.scheduler import Callback, Log, Task
 from ._core.transport import Lookup
 from ._errors import UnavailableError
+from ._mailbox import Mailbox
 from ._options import Config
 from ._sockets import Poller, SocketStream
 
@@ -47,39 +48,6 @@ def _finish_cleanup() -> None:
     for reference in _drivers.keyrefs():
         if (driver := reference()) and _drivers[driver] == _base.process() and driver.mailbox.serving.locked():
             driver.clean_up(lambda engine: engine.drain(until - _clock.now()))
-
-
-class _Mailbox:
-    """A queue of functions, with a thread that exists only while serve runs."""
-
-    def __init__(self, serve: Callable[[], None]) -> None:
-        self.queue: queue.SimpleQueue[Callable[[], object]] = queue.SimpleQueue()
-        self.serving = _thread.allocate_lock()
-        self._serve = serve
-
-    def start(self) -> bool:
-        """Start the thread if necessary, and return whether it exists."""
-        if not self.serving.locked():
-            try:
-                _thread.start_new_thread(self.run, ())  # Thread.start would take locks in Python code
-            except RuntimeError:
-                return False
-        return True
-
-    def run(self) -> None:
-        while self.serving.acquire(blocking=False):
-            try:
-                self._serve()
-            finally:
-                self.serving.release()
-            if self.queue.empty():
-                return
-
-    def drain(self) -> None:
-        """Call the queued functions on the current thread."""
-        with suppress(queue.Empty):
-            for _ in range(self.queue.qsize()):
-                self.queue.get_nowait()()
 
 
 def _start_thread(target: Callable[[], object]) -> bool:
@@ -104,9 +72,9 @@ class ThreadDriver:
 
     def __init__(self, config: Config, tls: _network.TLSFiles) -> None:
         self.engine = _network.new_engine(config)
-        self.mailbox = _Mailbox(self._serve)
-        self._log: _Mailbox = _Mailbox(lambda: self._log.drain())
-        self._callbacks = _Mailbox(self._serve_callbacks)
+        self.mailbox = Mailbox(self._serve)
+        self._log: Mailbox = Mailbox(lambda: self._log.drain())
+        self._callbacks = Mailbox(self._serve_callbacks)
         self._config, self._tls = config, tls
         self._poller: Poller | None = Poller()  # None while a closed client has no thread
         self._polling = False  # otherwise the engine's thread looks at the mailbox before it waits

@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from .._errors import HeldError, InvalidError, MortiseError, UnavailableError
+from .._hook import NO_TRACE, AcquireInfo, Hook, Trace
 from .._options import Config, LockOptions
 from .acquire import AcquireCall, PendingAcquire
 from .call import Call
@@ -55,7 +56,8 @@ class _Wait:
 
     until: float  # the call ends then, whatever it is waiting for
     queues: bool  # it is not a try
-    nested: bool  # the caller may be waiting for a hold of its own
+    trace: Trace
+    nested: bool = False  # the caller may be waiting for a hold of its own
     busy: HeldError | None = None  # the latest such response
 
 
@@ -136,15 +138,27 @@ class Engine:
         wrap: Callable[[Hold], object],
         owner: object = None,
         until: float | None = None,
+        hook: Hook | None = None,
     ) -> Acquired:
-        """Return the hold of a lock, whose handle wrap creates. owner identifies the calling thread or task."""
-        nested = self._check_nesting(name, options, owner)
-        wait = _Wait(self._limit(options) if until is None else until, options.get("timeout") != 0, nested)
+        """Return the hold of a lock, whose handle wrap creates. owner identifies the calling thread or task.
+
+        hook and its trace run within the engine's step, so they must neither block nor raise.
+        """
+        started, queues, trace = self.scheduler.now, options.get("timeout") != 0, None
+        if hook:
+            trace = hook(AcquireInfo(name, options.get("mode", "exclusive"), options.get("tier", "strict"), queues))
+        wait = _Wait(self._limit(options) if until is None else until, queues, trace or NO_TRACE)
         try:
+            wait.nested = self._check_nesting(name, options, owner)
             acquired = await self._acquire_in_any_lease(name, options, wrap, wait)
         except MortiseError as e:
-            if wait.busy and is_transient(e):
-                raise wait.busy from None
+            busy = wait.busy if is_transient(e) else None
+            wait.trace.acquired(0, self.scheduler.now - started, busy or e)
+            if busy:
+                raise busy from None
+            raise
+        except Exception:
+            wait.trace.acquired(0, self.scheduler.now - started, MortiseError("the call was cancelled"))
             raise
         acquired.hold.owner = owner
         return acquired
@@ -156,12 +170,13 @@ class Engine:
         wrap: Callable[[Hold], object],
         wrap_all: Callable[[list[Any]], object],
         owner: object = None,
+        hook: Hook | None = None,
     ) -> AcquiredAll:
         """Acquire locks in the given order. If that fails, release those that it has acquired."""
         for name in names:
             self._check_nesting(name, options, owner)
         until = self._limit(options)
-        acquire = partial(Engine.acquire, options=options, wrap=wrap, owner=owner, until=until)
+        acquire = partial(Engine.acquire, options=options, wrap=wrap, owner=owner, until=until, hook=hook)
         holds: list[Hold] = []
         grants: list[Any] = []
         try:
@@ -225,10 +240,11 @@ class Engine:
                 elif e.reason not in _ACQUIRE_OVER or isinstance(e, UnavailableError):  # status 499 is CANCELLED too
                     raise
             else:
-                hold = Hold(lease, request, options, token, deadline, wrap)
+                hold = Hold(lease, request, options, token, deadline, wrap, wait.trace)
                 grant = hold.grant()
-                lease.add(hold)
                 shown = token if tier == "strict" else 0  # the token alone releases a fast lock
+                wait.trace.acquired(shown, self.scheduler.now - started, None)
+                lease.add(hold)
                 self.scheduler.log(logging.DEBUG, "lock %r granted with token %d", name, shown)
                 return Acquired(hold, grant)
 
@@ -300,6 +316,8 @@ class Engine:
             message = "lock %r is not reentrant, and the thread or task that waits for it has acquired it before"
             self.scheduler.log(logging.WARNING, message, name)
         holder = response["holder"]
+        if wait.queues and not wait.busy:
+            wait.trace.queued(holder)
         by = f" by {holder!r}" if holder else ""
         wait.busy = HeldError(f"lock {name!r} is held{by}", holder, response.get("value", ""))
         return wait.busy

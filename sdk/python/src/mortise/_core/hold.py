@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from .._errors import DeniedError, LostError
+from .._hook import NO_TRACE, Trace
 from .._options import LockOptions
 from .scheduler import Callback, Flag, Priority, Task
 from .transport import Json
@@ -50,6 +51,7 @@ class Hold:
         token: int,
         deadline: float,
         wrap: Callable[[Hold], Any],
+        trace: Trace,
     ) -> None:
         self.lease, self.request, self.options, self.token = lease, request, options, token
         self.name: str = request["name"]
@@ -70,6 +72,7 @@ class Hold:
         self._expiry = ""  # the reason, once some thread has seen its time run out
         self._detail = ""
         self._wrap = wrap
+        self.trace, self._granted_at = trace, lease.scheduler.now
         self._grant: weakref.ref[Any] | None = None
 
     @property
@@ -160,6 +163,7 @@ class Hold:
             return
         self.suspended = True
         self.lease.unlogged_suspensions += 1
+        self.trace.suspended()
         self.notify(self.options.get("on_suspend"), self.grant)
         if not self.continues:
             self.period.stopped.set()
@@ -177,6 +181,7 @@ class Hold:
             self.period = Period(deadline, period.stopped if self.continues else Flag(Priority.HOLD))
             period.over.set()
             self.lease.unlogged_resumptions += 1
+            self.trace.resumed(self.lease.scheduler.now - period.deadline)
             self.notify(self.options.get("on_resume"), self.grant)
 
     def close(self) -> None:
@@ -184,15 +189,21 @@ class Hold:
         if not self.check():
             return
         self.notify(self.options.get("on_lost"), lambda: self.error("closed"))
+        self._end_trace("closed")
         self.closing = True  # before any read of scoped; Grant.__enter__ uses the opposite order
         if not self.scoped:
             self.lose_if_interrupted()
         self.period.stopped.set()
         self.period.over.set()
 
+    def _end_trace(self, reason: str) -> None:
+        self.trace.ended(self.lease.scheduler.now - self._granted_at, reason)
+        self.trace = NO_TRACE
+
     def end(self, reason: str) -> None:
         self.reason = "closed" if self.closing else reason
         self.lease.remove(self)
+        self._end_trace(reason)
         self.ended.set()
         self.period.stopped.set()
         self.period.over.set()

@@ -139,6 +139,7 @@ class Lease(ABC):
         warning = hold.deadline - self.ttl / 4
         warned, hold.suspect = hold.suspect, warning <= self.scheduler.now
         if hold.suspect and not warned:
+            hold.trace.suspect()
             hold.notify(hold.options.get("on_suspect"), hold.grant)
         if hold.suspect and not self._warned:
             self.scheduler.log(logging.WARNING, "renewals are late: %s", self.failure or "no response")

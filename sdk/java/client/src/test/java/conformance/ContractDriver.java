@@ -183,6 +183,9 @@ public final class ContractDriver {
         if (!request.string("token").isEmpty()) {
             builder.token(request.string("token"));
         }
+        if (!request.string("hook").isEmpty()) {
+            builder.hook(PrintedTrace.hook(request.string("hook"), request.string("hook_at")));
+        }
         if (request.bool("hanging_token")) {
             builder.token(() -> new CompletableFuture<String>().completeOnTimeout("late", 1, TimeUnit.MINUTES).join());
         }

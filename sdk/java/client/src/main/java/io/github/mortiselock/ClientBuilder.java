@@ -36,6 +36,7 @@ public final class ClientBuilder {
     private Duration ttl = Duration.ofSeconds(10);
     private Duration requestTimeout = Duration.ofSeconds(10);
     private long maxSuspend;
+    private final List<Hook> hooks = new ArrayList<>();
     private Supplier<String> token;
     private boolean allowPlaintextToken;
     private SSLContext sslContext;
@@ -103,6 +104,12 @@ public final class ClientBuilder {
     /** Sets how long a call that does not wait for a lock is retried. The default is 10 seconds. */
     public ClientBuilder requestTimeout(Duration timeout) {
         requestTimeout = Duration.ofNanos(Arguments.positiveNanos("requestTimeout", timeout));
+        return this;
+    }
+
+    /** Adds a hook, which observes every acquire and its grant. Several hooks are called in the order of addition. */
+    public ClientBuilder hook(Hook hook) {
+        hooks.add(Objects.requireNonNull(hook, "hook"));
         return this;
     }
 
@@ -188,7 +195,8 @@ public final class ClientBuilder {
         Core.Config config = new Core.Config(
                 List.copyOf(routes), clusterId, name != null ? name : defaultName(), ttl.toNanos(),
                 requestTimeout.toNanos());
-        return new MortiseClient(new Engine(config, new Tls(sslContext, caFile, certFile, keyFile), token), maxSuspend);
+        Engine engine = new Engine(config, new Tls(sslContext, caFile, certFile, keyFile), token);
+        return new MortiseClient(engine, maxSuspend, new Observer(hooks));
     }
 
     private Route route(String url, boolean tls) {

@@ -46,8 +46,10 @@ public final class MortiseClient implements AutoCloseable {
     private final Engine engine;
     private final Owners owners;
     private final long maxSuspend;
+    private final Observer observer;
 
-    MortiseClient(Engine engine, long maxSuspend) {
+    MortiseClient(Engine engine, long maxSuspend, Observer observer) {
+        this.observer = observer;
         this.engine = engine;
         this.maxSuspend = maxSuspend;
         owners = new Owners(engine);
@@ -147,15 +149,18 @@ public final class MortiseClient implements AutoCloseable {
 
     CallFuture<Grant> acquire(String name, LockOptions options, long defaultTimeout) {
         Request request = options.request(name, defaultTimeout, maxSuspend);
+        Hook.Trace trace =
+                observer.start(new Hook.AcquireInfo(name, options.mode(), options.tier(), request.timeout() > 0));
         if (request.timeout() > 0) {
             try {
                 owners.checkReentry(name, options);
             } catch (InvalidRequestException e) {
+                trace.acquired(0, Duration.ZERO, e);
                 return CallFuture.failed(e);
             }
         }
-        return start((core, future) ->
-                core.acquire(request, hold -> future.deliver(new Grant(engine, owners, hold, options)), future::fail));
+        return start((core, future) -> core.acquire(
+                request, trace, hold -> future.deliver(new Grant(engine, owners, hold, options)), future::fail));
     }
 
     /** Waits for an acquire, and makes the calling thread the owner of its grant. */
@@ -300,11 +305,6 @@ public final class MortiseClient implements AutoCloseable {
         return locks;
     }
 
-    /** Returns the client's counts, without a request. */
-    public ClientStats stats() {
-        return engine.get(Core::stats);
-    }
-
     private <T> CallFuture<T> read(String method, Map<String, Object> query, Function<Json, T> convert) {
         return start((core, future) -> core.read(method, query, json -> {
             try {
@@ -356,5 +356,6 @@ public final class MortiseClient implements AutoCloseable {
         engine.run(core -> core.close(hold -> owners.mayBeInUse(hold, closer)));
         open.forEach(Election::close);
         engine.awaitSettled();
+        observer.close();
     }
 }

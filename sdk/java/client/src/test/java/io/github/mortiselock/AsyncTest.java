@@ -119,7 +119,7 @@ class AsyncTest extends ServerTest {
         } finally {
             logger.setFilter(null);
         }
-        assertEquals(1, client.stats().holds());
+        assertEquals(1, rival.describe("dropped").holders().size());
         assertTrue(rival.tryLock("dropped").isEmpty());
     }
 }

@@ -2,12 +2,14 @@ package io.github.mortiselock.core;
 
 import static io.github.mortiselock.core.Loop.MILLISECOND;
 
+import io.github.mortiselock.Hook.Trace;
 import io.github.mortiselock.LockHeldException;
 import io.github.mortiselock.MortiseException;
 import io.github.mortiselock.UnavailableException;
 import java.time.Duration;
 import java.util.HashMap;
 import java.util.Map;
+import java.util.concurrent.CancellationException;
 import java.util.function.Consumer;
 
 /** One call for a lock, from its start to its grant or failure. It may use several seqs and sessions (H8). */
@@ -31,10 +33,12 @@ final class Acquire implements Core.Operation, Call.Source {
     private boolean justBusy;
     private long staleUntil;
     private Hold hold;
+    private Trace trace; // until the acquire has a result
 
-    Acquire(Core core, Request request, Consumer<Hold> granted, Consumer<MortiseException> failed) {
+    Acquire(Core core, Request request, Trace trace, Consumer<Hold> granted, Consumer<MortiseException> failed) {
         this.core = core;
         this.request = request;
+        this.trace = trace;
         this.granted = granted;
         this.failed = failed;
         loop = core.loop;
@@ -151,13 +155,15 @@ final class Acquire implements Core.Operation, Call.Source {
         long deadline = Lease.leaseEnd(result);
         staleUntil = core.transport.soon(staleUntil);
         if (deadline - loop.now > lease.ttl / 3) { // H7
-            Hold created = new Hold(lease, request, seq, result.body().number("token"), deadline);
+            long grantedToken = result.body().number("token");
+            Trace holdTrace = trace;
+            report(fast() ? 0 : grantedToken, null); // the token alone releases a fast lock
+            Hold created = new Hold(lease, request, seq, grantedToken, deadline, holdTrace);
             limit.stop();
             hold = created;
             lease = null;
             loop.notify(() -> granted.accept(created));
             core.operations.remove(this);
-            core.counters.onGrant(loop.now - (waitUntil - request.timeout()));
         } else if (loop.now < staleUntil) {
             send();
         } else {
@@ -167,9 +173,17 @@ final class Acquire implements Core.Operation, Call.Source {
         }
     }
 
+    private void report(long fencingToken, RuntimeException error) {
+        trace.acquired(fencingToken, Duration.ofNanos(loop.now - (waitUntil - request.timeout())), error);
+        trace = Trace.NONE;
+    }
+
     private void onBusy(Json response) {
         // A fast wait keeps its request ID, under which an earlier attempt can still be granted.
         boolean waiting = fast() ? loop.now < waitUntil : response.bool("queued");
+        if (busy == null && request.timeout() > 0) {
+            trace.queued(response.string("holder"));
+        }
         busy = response;
         justBusy = true;
         if (!waiting) {
@@ -212,13 +226,16 @@ final class Acquire implements Core.Operation, Call.Source {
     public void fail(MortiseException error) {
         if (core.operations.contains(this)) {
             loop.notify(() -> failed.accept(error));
+            report(0, error);
             withdraw();
-            core.counters.onFailure(error);
         }
     }
 
     @Override
     public void withdraw() {
+        if (trace != Trace.NONE) {
+            report(0, new CancellationException("the acquire was cancelled"));
+        }
         core.operations.remove(this);
         limit.stop();
         leave();

@@ -1,6 +1,6 @@
 package io.github.mortiselock.core;
 
-import io.github.mortiselock.ClientStats;
+import io.github.mortiselock.Hook.Trace;
 import io.github.mortiselock.LossReason;
 import io.github.mortiselock.MortiseException;
 import io.github.mortiselock.UnavailableException;
@@ -35,7 +35,6 @@ public final class Core {
     final Config config;
     final Loop loop;
     final Transport transport;
-    final Counters counters = new Counters();
     final Tally suspensions;
     final Tally resumptions;
     final Set<Lease> leases = new LinkedHashSet<>();
@@ -81,10 +80,6 @@ public final class Core {
         return loop.effects;
     }
 
-    public ClientStats stats() {
-        return counters.snapshot(leases.stream().mapToInt(lease -> lease.holds.size()).sum());
-    }
-
     /** Replaces the routes, which must not be empty. */
     public void setRoutes(List<Route> routes) {
         transport.failover.setRoutes(routes);
@@ -117,7 +112,12 @@ public final class Core {
 
     /** Starts an acquire. */
     public Operation acquire(Request request, Consumer<Hold> granted, Consumer<MortiseException> failed) {
-        Acquire acquire = new Acquire(this, request, granted, failed);
+        return acquire(request, Trace.NONE, granted, failed);
+    }
+
+    /** Starts an observed acquire. The trace runs within the core's steps, so it must neither block nor throw. */
+    public Operation acquire(Request request, Trace trace, Consumer<Hold> granted, Consumer<MortiseException> failed) {
+        Acquire acquire = new Acquire(this, request, trace, granted, failed);
         if (register(acquire)) {
             acquire.start();
         }

@@ -1,10 +1,12 @@
 package io.github.mortiselock.core;
 
 import io.github.mortiselock.DeniedException;
+import io.github.mortiselock.Hook.Trace;
 import io.github.mortiselock.LockLostException;
 import io.github.mortiselock.LossReason;
 import io.github.mortiselock.MortiseException;
 import java.lang.System.Logger.Level;
+import java.time.Duration;
 import java.util.EnumSet;
 import java.util.LinkedHashSet;
 import java.util.List;
@@ -41,6 +43,8 @@ public final class Hold {
     private final long token;
     private final Loop.Timer timer;
     private final Set<Listener> listeners = new LinkedHashSet<>();
+    private final long grantedAt;
+    private Trace trace; // until the hold is over
     private Runnable onOver = () -> {};
     private long limit; // the end of the maximum hold
     private boolean suspect;
@@ -51,7 +55,8 @@ public final class Hold {
     private LossReason ended;
     private String detail = "";
 
-    Hold(Lease lease, Request request, long seq, long token, long deadline) {
+    Hold(Lease lease, Request request, long seq, long token, long deadline, Trace trace) {
+        this.trace = trace;
         this.lease = lease;
         this.request = request;
         this.seq = seq;
@@ -59,6 +64,7 @@ public final class Hold {
         this.deadline = deadline;
         loop = lease.loop;
         timer = loop.new Timer(this::update);
+        grantedAt = loop.now;
         limit = loop.now + request.maxHold();
         lease.add(this);
         update();
@@ -214,6 +220,7 @@ public final class Hold {
         if (inUse) {
             listeners.forEach(listener -> notifyInvalidated(listener, LossReason.CLOSED));
             closing = true;
+            endTrace(LossReason.CLOSED);
             listeners.clear();
             onOver.run();
         } else {
@@ -264,6 +271,7 @@ public final class Hold {
         } else {
             if (loop.now >= warning && !suspect) {
                 lease.warn();
+                trace.suspect();
                 listeners.forEach(listener -> loop.notify(listener::suspect));
             }
             suspect = loop.now >= warning;
@@ -277,6 +285,7 @@ public final class Hold {
             suspendedAt = deadline;
             suspect = false;
             lease.core.suspensions.add();
+            trace.suspended();
             listeners.forEach(this::notifySuspended);
         }
     }
@@ -287,6 +296,7 @@ public final class Hold {
             period++;
         }
         lease.core.resumptions.add();
+        trace.resumed(Duration.ofNanos(loop.now - suspendedAt));
         listeners.forEach(listener -> loop.notify(listener::resumed));
     }
 
@@ -305,7 +315,6 @@ public final class Hold {
         MortiseException failure = reason == LossReason.DEADLINE ? lease.failure : null;
         detail = failure == null ? "" : " (last renewal: " + failure.getMessage() + ")";
         end(failure instanceof DeniedException ? LossReason.DENIED : reason); // H14
-        lease.core.counters.onLoss(ended);
         loop.log(reason == LossReason.CLOSED ? Level.DEBUG : Level.WARNING, message(ended));
         if (reason != LossReason.FAULT) {
             lease.discard(request, seq, token, interrupted ? request.lockDelay() : 0);
@@ -314,12 +323,18 @@ public final class Hold {
 
     private void end(LossReason reason) {
         listeners.forEach(listener -> notifyInvalidated(listener, reason));
+        endTrace(reason);
         ended = reason;
         suspended = false;
         timer.stop();
         lease.holds.remove(this);
         listeners.clear();
         onOver.run();
+    }
+
+    private void endTrace(LossReason reason) {
+        trace.ended(Duration.ofNanos(loop.now - grantedAt), reason);
+        trace = Trace.NONE;
     }
 
     private void notifyInvalidated(Listener listener, LossReason reason) {

@@ -1,6 +1,7 @@
 package io.github.mortiselock.boot;
 
 import io.github.mortiselock.ClientBuilder;
+import io.github.mortiselock.Hook;
 import io.github.mortiselock.MortiseClient;
 import io.github.mortiselock.integration.MortiseLockRegistry;
 import io.github.mortiselock.shedlock.MortiseLockProvider;
@@ -9,6 +10,7 @@ import java.nio.file.Path;
 import java.util.Objects;
 import java.util.function.Consumer;
 import net.javacrumbs.shedlock.core.LockProvider;
+import org.springframework.beans.factory.ObjectProvider;
 import org.springframework.boot.actuate.health.Health;
 import org.springframework.boot.actuate.health.HealthIndicator;
 import org.springframework.boot.autoconfigure.AutoConfiguration;
@@ -35,8 +37,9 @@ public class MortiseAutoConfiguration {
 
     @Bean
     @ConditionalOnMissingBean
-    MortiseClient mortiseClient(MortiseProperties properties) {
+    MortiseClient mortiseClient(MortiseProperties properties, ObjectProvider<Hook> hooks) {
         ClientBuilder builder = MortiseClient.builder();
+        hooks.orderedStream().forEach(builder::hook);
         apply(properties.httpEndpoints(), urls -> builder.endpoints(urls.toArray(new String[0])));
         apply(properties.clientName(), builder::name);
         apply(properties.ttl(), builder::ttl);
@@ -88,8 +91,8 @@ public class MortiseAutoConfiguration {
     static class MetricsConfiguration {
         @Bean
         @ConditionalOnMissingBean
-        MortiseMetrics mortiseMetrics(MortiseClient client) {
-            return new MortiseMetrics(client);
+        MortiseMetrics mortiseMetrics() {
+            return new MortiseMetrics();
         }
     }
 

@@ -95,7 +95,7 @@ class AutoConfigurationTest {
         MortiseClient rival = servers.client();
         try {
             eventually(() -> isClosed(client));
-            assertEquals(2, client.stats().holds());
+            assertEquals(2, rival.list(servers.prefix, 10).size());
             assertTrue(rival.tryLock(servers.prefix + "job").isEmpty());
             assertTrue(rival.tryLock(servers.prefix + "item").isEmpty());
         } finally {
@@ -156,13 +156,17 @@ class AutoConfigurationTest {
             Grant grant = client.lock(servers.prefix + "a");
             assertTrue(client.tryLock(grant.name()).isEmpty());
             assertThrows(MortiseException.class, () -> client.lock(""));
-            assertEquals(1, meters.get("mortise.holds").gauge().value());
+            var holds = meters.get("mortise.holds").tags("mortise.mode", "exclusive", "mortise.tier", "strict").gauge();
+            var losses = meters.get("mortise.losses").tags("mortise.reason", "max_hold", "mortise.tier", "strict");
+            eventually(() -> holds.value() == 1);
             Servers.lose(grant);
-            assertEquals(0, meters.get("mortise.holds").gauge().value());
-            assertEquals(1, meters.get("mortise.grants").functionTimer().count());
-            assertEquals(1, meters.get("mortise.acquires.busy").functionCounter().count());
-            assertEquals(1, meters.get("mortise.acquires.failed").functionCounter().count());
-            assertEquals(1, meters.get("mortise.losses").tag("reason", "max_hold").functionCounter().count());
+            eventually(() -> losses.counter().count() == 1);
+            assertEquals(0, holds.value());
+            for (String outcome : new String[] {"granted", "busy", "failed"}) {
+                assertEquals(1, meters.get("mortise.acquire.duration").tag("mortise.outcome", outcome).timer().count());
+            }
+            assertEquals(1, meters.get("mortise.hold.duration").tag("mortise.outcome", "lost").timer().count());
+            meters.forEachMeter(meter -> assertFalse(meter.getId().toString().contains(grant.name())));
         }
     }
 }
