@@ -53,7 +53,7 @@ var errAcquirePanicked = errors.New("mortise: a callback of the acquire panicked
 func (t Trace) attach(set *acquireSettings, clock func() time.Duration) (finish func(*Grant, error)) {
 	set.onQueued = chain(recovering(t.Queued), set.onQueued)
 	set.onSuspect = chain(recovering(t.Suspect), set.onSuspect)
-	set.onSuspended, set.onResumed = t.Suspended, recovering(t.Resumed)
+	set.onSuspended, set.onResumed = t.Suspended, t.Resumed
 	startedAt := clock()
 	return func(g *Grant, err error) {
 		if g == nil && err == nil {

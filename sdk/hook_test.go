@@ -89,3 +89,32 @@ func TestHook(t *testing.T) {
 		})
 	}
 }
+
+// A resumption arrives on the goroutine that reads the responses of all calls.
+func TestBlockedResumedDelaysNoCall(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, server := t.Context(), mortisetest.NewServer(t)
+		blocked, unblocked := make(chan struct{}), make(chan struct{})
+		cfg := server.Config("c")
+		cfg.Hook = func(context.Context, mortise.AcquireInfo) mortise.Trace {
+			return mortise.Trace{Resumed: func(time.Duration) {
+				close(blocked)
+				<-unblocked
+			}}
+		}
+		c, err := mortise.Open(ctx, cfg)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close(ctx)
+		defer close(unblocked)
+		c.Lock(ctx, "x", mortise.WithMaxSuspend(time.Minute))
+		server.Suspend("c")
+		server.Heal("c")
+		<-blocked
+		start := time.Now()
+		if _, err := c.TryLock(ctx, "y"); err != nil || time.Since(start) > time.Second {
+			t.Errorf("the try returned %v after %v", err, time.Since(start))
+		}
+	})
+}

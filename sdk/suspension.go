@@ -43,9 +43,24 @@ type suspender struct {
 	continueFenced bool
 	onSuspended    func()
 	onResumed      func(time.Duration)
+	reported       chan struct{} // closed when the latest of these callbacks has returned; guarded by Session.mu
 
 	current atomic.Pointer[suspension] // the latest suspension, until it is resumed
 	period  atomic.Pointer[period]     // allocated on first use, and reset by a resumption
+}
+
+// report runs a callback after the earlier ones. It uses a new goroutine, because the caller may be the one that reads
+// the responses to renewals. It requires Session.mu.
+func (r *suspender) report(callback func()) {
+	previous, done := r.reported, make(chan struct{})
+	r.reported = done
+	go func() {
+		defer close(done)
+		if previous != nil {
+			<-previous
+		}
+		callRecovering(callback)
+	}()
 }
 
 // A suspension is immutable.
@@ -183,7 +198,7 @@ func (g *Grant) suspend(since time.Duration) {
 	}
 	r.current.Store(current)
 	if r.onSuspended != nil && g.cause() == nil {
-		g.s.logs = append(g.s.logs, func() { callRecovering(r.onSuspended) })
+		r.report(r.onSuspended)
 	}
 }
 
@@ -194,7 +209,7 @@ func (g *Grant) resume(now time.Duration) {
 	ended := r.current.Swap(nil)
 	close(ended.resumed)
 	if r.onResumed != nil && g.cause() == nil {
-		g.s.logs = append(g.s.logs, func() { r.onResumed(now - ended.since) })
+		r.report(func() { r.onResumed(now - ended.since) })
 	}
 }
 

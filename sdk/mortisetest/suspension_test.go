@@ -198,6 +198,7 @@ func TestClientDefaultIsLoggedAndTraced(t *testing.T) {
 		s.Suspend("a")
 		requireReason(t, off.Err(), mortise.LostDeadline)
 		requireReason(t, fast.AwaitResume(t.Context()), mortise.LostDeadline)
+		synctest.Wait() // the callbacks of different grants have no order
 		s.Heal("a")
 		for _, want := range []string{"suspended", "suspended", "resumed", "resumed"} {
 			if got := <-events; got != want {

@@ -156,9 +156,12 @@ func hookSeesClose(t *trial) {
 	for i, name := range all.Names {
 		t.observes(name, t.startEvent(true), t.grantEvent(all.result.Tokens[i])+anyTime, "ended closed"+anyTime)
 	}
-	scope.leave().returns(errLost)
+	end := "ended closed"
+	if scope.leave().returns(errLost, succeeded).result.Outcome == succeeded { // Go keeps the grant of a scope valid
+		end = "ended released"
+	}
 	t.awaitFree(t.name)
-	t.observes(t.name, t.startEvent(true), t.grantEvent(token)+anyTime, "ended closed"+anyTime)
+	t.observes(t.name, t.startEvent(true), t.grantEvent(token)+anyTime, end+anyTime)
 }
 
 func hookSeesSuspension(t *trial) {
@@ -194,3 +197,6 @@ func blockingHook(t *trial) {
 	kept.do(opRelease) // in Go it waits for the hook, but must free the lock first
 	t.awaitFree(t.name)
 }
+
+// fast reports whether the trial uses the fast tier.
+func (t *trial) fast() bool { return false }
