@@ -78,6 +78,19 @@ func TestClaimKeepsTheLockTimeoutAndARecentHolder(t *testing.T) {
 	})
 }
 
+// A waiter that has searched for a claim keeps a gap lock. If the row's owner waited for that, both would deadlock.
+func TestClaimDoesNotWaitForASearch(t *testing.T) {
+	withTables(t, fence.MySQL, func(t *testing.T, db *sql.DB, table fence.Table) {
+		mustExec(t, db, "INSERT INTO mortise_fence VALUES ('d', 1, 1)")
+		waiter, err := db.BeginTx(t.Context(), nil)
+		must(t, err)
+		defer waiter.Rollback()
+		search := "SELECT count(*) FROM mortise_fence WHERE resource = CONCAT('d', x'00', 0) LOCK IN SHARE MODE"
+		must(t, waiter.QueryRow(search).Scan(new(int)))
+		must(t, joinedTx(t.Context(), table, db, grant{"d", 1, validLease}, write(t.Context(), 1)))
+	})
+}
+
 func TestSDKsShareTheClaimStatements(t *testing.T) {
 	words := func(file string) string {
 		text, err := os.ReadFile("../../../sdk/" + file)

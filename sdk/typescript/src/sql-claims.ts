@@ -50,8 +50,12 @@ BEGIN NOT ATOMIC
       END;
     END FOR;
   END LOOP;
-  INSERT INTO {table} (resource, token, version) VALUES (CONCAT(prefix, CONNECTION_ID()), 0, 0);
-  DELETE FROM {table} WHERE resource = CONCAT(prefix, CONNECTION_ID());
+  BEGIN
+    DECLARE EXIT HANDLER FOR 1205 BEGIN END;
+    SET STATEMENT innodb_lock_wait_timeout = 0 FOR
+      INSERT INTO {table} (resource, token, version) VALUES (CONCAT(prefix, CONNECTION_ID()), 0, 0);
+    DELETE FROM {table} WHERE resource = CONCAT(prefix, CONNECTION_ID());
+  END;
 END`;
 
 export const supportsClaims =

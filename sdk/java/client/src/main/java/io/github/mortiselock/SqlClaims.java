@@ -58,8 +58,12 @@ final class SqlClaims {
                   END;
                 END FOR;
               END LOOP;
-              INSERT INTO {table} (resource, token, version) VALUES (CONCAT(prefix, CONNECTION_ID()), 0, 0);
-              DELETE FROM {table} WHERE resource = CONCAT(prefix, CONNECTION_ID());
+              BEGIN
+                DECLARE EXIT HANDLER FOR 1205 BEGIN END;
+                SET STATEMENT innodb_lock_wait_timeout = 0 FOR
+                  INSERT INTO {table} (resource, token, version) VALUES (CONCAT(prefix, CONNECTION_ID()), 0, 0);
+                DELETE FROM {table} WHERE resource = CONCAT(prefix, CONNECTION_ID());
+              END;
             END""";
     private static final String MARIADB_SUPPORT = "SELECT INSTR(VERSION(), 'MariaDB') > 0 "
             + "AND @@innodb_rollback_on_timeout = 0 AND INSTR(@@sql_mode, 'ORACLE') = 0";
