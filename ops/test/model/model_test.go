@@ -22,6 +22,8 @@ const (
 	suspendMigration = "SUSPEND " + tagsMigration
 	suspendRecovery  = "SUSPEND " + tagsRecovery
 	suspendSeal      = "SUSPEND " + tagsSeal
+
+	checkpoints = "CHECKPOINTS "
 )
 
 var (
@@ -41,6 +43,7 @@ func TestProtocol(t *testing.T) {
 		{"SuspendMigration", suspendMigration, "-O0"},
 		{"SuspendRecovery", suspendRecovery, "-O0"},
 		{"SuspendSeal", suspendSeal, "-O0"},
+		{"Checkpoints", checkpoints, "-O0"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
@@ -93,6 +96,17 @@ func TestRemovedFix(t *testing.T) {
 		{"SuspensionOutlastsRecovery", suspendRecovery + "NO_EPOCH_JUMP", "RESUMPTION"},
 		{"SuspensionOutlastsForcedRelease", suspendMigration + "NO_FORCE_EPOCH", "RESUMPTION"},
 		{"PromotionAwaitsOnlyTheLease", suspendMigration + "SHORT_WAIT", "RESUMPTION"},
+
+		{"RenewalBeyondCheckpoint", checkpoints + "RENEW_BEYOND", "EXCLUSION"},
+		{"RenewalBeyondProposedCheckpoint", checkpoints + "RENEW_DURING_SET", "EXCLUSION"},
+		{"RenewalBeforeCheckpointIsCleared", checkpoints + "RENEW_DURING_CLEAR", "EXCLUSION"},
+		{"GrantBeyondCheckpoint", checkpoints + "GRANT_BEYOND", "EXCLUSION"},
+		{"CheckpointMeasuredFromProposal", checkpoints + "GRANT_FROM_PROPOSAL", "EXCLUSION"},
+		{"ImportKeepsCheckpoint", checkpoints + "IMPORT_KEEPS_CHECKPOINT", "EXCLUSION"},
+		{"CheckpointIgnoresEpoch", checkpoints + "SET_IGNORES_EPOCH", "EXCLUSION"},
+		{"RecoveryKeepsCheckpoint", checkpoints + "RECOVERY_KEEPS_CHECKPOINT", "EXCLUSION"},
+		{"OnlyTransfersCheckpoint", checkpoints + "NO_INHERITED_CHECKPOINT", "EXPIRY"},
+		{"CheckpointWithoutTimeEntries", checkpoints + "NO_TIME_ENTRIES", "EXPIRY"},
 
 		{"ImportKeepsTokenCounter", tagsMigration + "NO_IMPORT_COUNTER", "TOKENS"},
 		{"PromotionKeepsTokenCounter", tagsMigration + "NO_ASSIGN_COUNTER", "TOKENS"},

@@ -10,7 +10,7 @@
 #define LOSSES 1  /* the number of shards that lose their quorum */
 #endif
 
-mtype = { EXCLUSION, TOKENS, SINGLE_OWNER, MAP_OWNER, RESUMPTION };
+mtype = { EXCLUSION, TOKENS, SINGLE_OWNER, MAP_OWNER, RESUMPTION, EXPIRY };
 
 #ifdef PROPERTY
 #define check(property, holds) assert(property != PROPERTY || (holds))
@@ -33,6 +33,9 @@ mtype = { EXCLUSION, TOKENS, SINGLE_OWNER, MAP_OWNER, RESUMPTION };
 #define reachInSpan(what) skip
 #endif
 
+#ifdef CHECKPOINTS
+#include "checkpoint.pml"
+#else
 #include "tag_state.pml"
 #include "shard.pml"
 #include "migration.pml"
@@ -88,3 +91,4 @@ init {
     sent = 1
 #endif
 }
+#endif
