@@ -2,6 +2,7 @@ package checker
 
 import (
 	"fmt"
+	"time"
 
 	"github.com/mortise-lock/mortise/ops/test/history"
 )
@@ -56,24 +57,41 @@ func (x *index) checkOrphans(l *lock) {
 	}
 }
 
-// checkDeadSession reports a hold that outlives its session by more than the TTL plus FreeWithin. It returns
-// true on a violation.
+// failoverCost is the time that P4 allows for each failover.
+const failoverCost = history.Time(5 * time.Second)
+
+// checkDeadSession reports a hold that outlives its session by more than the TTL plus FreeWithin without a fault, or by
+// more than three TTLs across faults. P4 allows two of them, and the third is for a migration or a delayed renewal,
+// which a history does not show. It returns true on a violation.
 func (x *index) checkDeadSession(l *lock, d describe, h history.Holder, name string) bool {
 	s := x.sessions[name]
 	if s == nil || name == "" || s.ended == none || x.opts.FreeWithin <= 0 {
 		return false
 	}
 	since, ok := x.healthySince(d.invoke)
-	from := max(since, x.ev[s.ended].At)
-	if !ok || x.ev[d.invoke].At <= from+s.ttl+x.opts.FreeWithin {
+	endedAt := x.ev[s.ended].At
+	lease := min(s.ttl, max(3*s.ttl-x.servedBetween(endedAt, d.invoke), 0))
+	from := max(since, endedAt)
+	if !ok || x.ev[d.invoke].At <= from+lease+x.opts.FreeWithin {
 		return false
 	}
 	x.report("P4", "death", d.ret, []int{s.ended, d.invoke, d.ret}, "lock %q: hold outlives its session: session %s "+
 		"of client %d ended at %s (%v) with TTL %v, no fault since %v, but a describe from %s to %s shows its token "+
 		"%d; want it freed by %v",
 		l.name, name, s.client, x.at(s.ended), x.ev[s.ended].Kind, when(s.ttl), when(since), x.at(d.invoke),
-		x.at(d.ret), h.Token, when(from+s.ttl+x.opts.FreeWithin))
+		x.at(d.ret), h.Token, when(from+lease+x.opts.FreeWithin))
 	return true
+}
+
+// servedBetween returns the time after from in the fault-free periods that ended before event i. Each counts without
+// FreeWithin at its start and failoverCost at its end.
+func (x *index) servedBetween(from history.Time, i int) (total history.Time) {
+	for k := 1; k < len(x.phases) && x.phases[k].from <= i; k++ {
+		if start := x.phases[k-1].healedAt; start >= 0 {
+			total += max(x.ev[x.phases[k].from].At-max(start, from)-x.opts.FreeWithin-failoverCost, 0)
+		}
+	}
+	return total
 }
 
 // checkAbandoned reports a hold that persists too long after its client stopped acting as holder. It returns
