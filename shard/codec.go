@@ -150,8 +150,10 @@ func (c *coder) command(x *Command) {
 		c.uvarint((*uint64)(&x.Token))
 		c.text(&x.Actor)
 		c.text(&x.Comment)
-	case KindLeaseCheckpoint:
-		c.leases(&x.LeaseCheckpoint)
+	case KindCheckpoint:
+		for i := range listLen(c, &x.Checkpoints) {
+			c.checkpoint(&x.Checkpoints[i])
+		}
 	case KindBeginMigration, KindFreeze, KindImport, KindPurge, KindRejectSpan, KindUnfreeze, KindActivate, KindAssign:
 		if c.reading {
 			x.Migration = new(Migration)
@@ -162,13 +164,10 @@ func (c *coder) command(x *Command) {
 	}
 }
 
-func (c *coder) leases(x *[]LeaseRemainder) {
-	for i := range listLen(c, x) {
-		r := &(*x)[i]
-		c.uvarint((*uint64)(&r.Registration))
-		c.uvarint(&r.Epoch)
-		c.varint(&r.Remaining)
-	}
+func (c *coder) checkpoint(x *Checkpoint) {
+	c.uvarint((*uint64)(&x.Registration))
+	c.uvarint(&x.Epoch)
+	c.varint((*int64)(&x.Deadline))
 }
 
 func (c *coder) migration(k Kind, h *Migration) {

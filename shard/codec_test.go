@@ -39,7 +39,7 @@ func sampleBatch() Batch {
 		{Kind: KindDropIdle, Registration: 1},
 		{Kind: KindEndLockDelay, Name: "n", Token: 7},
 		{Kind: KindForceRelease, Name: "n", Token: 7, Actor: "op", Comment: "stuck"},
-		{Kind: KindLeaseCheckpoint, LeaseCheckpoint: []LeaseRemainder{{1, 2, 3}, {4, 5, -6}}},
+		{Kind: KindCheckpoint, Checkpoints: []Checkpoint{{1, 2, 3}, {4, 5, -6}}},
 		{Kind: KindBeginMigration, Migration: &Migration{ID: 1, Peer: 2}},
 		{Kind: KindFreeze, Migration: &Migration{
 			ID: 1, CompletedBelow: 1, Peer: 2, Span: 1, Generation: 2,

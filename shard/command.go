@@ -45,8 +45,8 @@ type Command struct {
 	Actor   string
 	Comment string
 
-	// LeaseCheckpoint is the payload of KindLeaseCheckpoint.
-	LeaseCheckpoint []LeaseRemainder
+	// Checkpoints is the payload of KindCheckpoint.
+	Checkpoints []Checkpoint
 
 	// Migration holds the arguments of the migration commands and of KindAssign.
 	Migration *Migration
@@ -54,13 +54,6 @@ type Command struct {
 
 // MayWait reports whether an acquire queues if its lock is unavailable.
 func (c *Command) MayWait() bool { return c.Wait > 0 || c.Poll }
-
-// LeaseRemainder is the time left on a registration's lease at a leadership transfer.
-type LeaseRemainder struct {
-	Registration Registration
-	Epoch        uint64
-	Remaining    int64 // ns
-}
 
 // Batch is the content of one log entry.
 type Batch struct {
@@ -134,8 +127,6 @@ const (
 	// EventRegistrationEnded: a registration ended. Each of its waits gets an EventWaitEnded; its holds get
 	// no EventLost.
 	EventRegistrationEnded EventKind = 5
-	// EventLeaseCheckpoint: a LeaseCheckpoint command was applied.
-	EventLeaseCheckpoint EventKind = 6
 	// EventMoved: the registration's holds and waits in Selector were purged after their migration to Shard.
 	EventMoved EventKind = 7
 	// EventImported: the registration's holds and waits in Selector were activated after their migration from Shard.
@@ -144,21 +135,20 @@ const (
 
 // Event reports a side effect of a command to the leader.
 type Event struct {
-	Kind            EventKind
-	Session         SessionID
-	Registration    Registration
-	Epoch           uint64
-	Acquire         AcquireID
-	Name            string
-	Token           Token
-	Reason          Reason
-	TTL             int64  // ns; set for EventRegistered
-	MinHold         int64  // ns; set for EventGranted
-	Client          string // set for EventGranted
-	Holders         []HolderView
-	LeaseCheckpoint []LeaseRemainder
-	Selector        *Selector // read-only
-	Shard           ID
+	Kind         EventKind
+	Session      SessionID
+	Registration Registration
+	Epoch        uint64
+	Acquire      AcquireID
+	Name         string
+	Token        Token
+	Reason       Reason
+	TTL          int64  // ns; set for EventRegistered
+	MinHold      int64  // ns; set for EventGranted
+	Client       string // set for EventGranted
+	Holders      []HolderView
+	Selector     *Selector // read-only
+	Shard        ID
 	// LeaseRemaining is the remaining lease of the imported holds and waits in ns, for EventImported. It may extend the
 	// registration's deadline but never shortens it.
 	LeaseRemaining int64

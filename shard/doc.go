@@ -8,7 +8,7 @@
 // All replicas must reach the same state, so the package uses no clock, I/O or goroutines. Its only randomness is the
 // key of its hash indexes, which affects no output (invariant 9). Its only time is the leader time that is written in
 // each entry. Lease deadlines are not part of the state: the leader (package worker) keeps them in memory, and proposes
-// a KindExpire when one passes.
+// a KindExpire when one passes. It logs only those of silent sessions, around a change of the leader ([Checkpoint]).
 //
 // # Files
 //
@@ -21,6 +21,7 @@
 //	set_limit.go                      changing the limit of a counted lock
 //	dedup.go                          cached results
 //	registration*.go                  the lifecycle of a session in the shard
+//	checkpoint.go                     lease deadlines that outlast a leader
 //	limits.go, retention.go           resource limits and retention periods
 //	timeouts.go, gc.go                time-driven commands, garbage collection
 //	read*.go                          queries
@@ -86,6 +87,8 @@
 //     cancel under the seq, of which it knows already.
 //  16. No acquire or confirmation returns a hold from before a recovery, even after a migration. The entries that the
 //     recovery lost may have ended that hold and granted a higher token.
+//  17. Only a live registration has a checkpoint. An import into the registration and a recovery clear it, because a
+//     longer lease may have been promised of which this log has no record.
 //
 // # Migrations
 //

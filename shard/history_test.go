@@ -231,9 +231,9 @@ func (h *history) commandOfRegistration() Command {
 			c.Token = pick(h, h.tokens)
 		}
 	case n < 96:
-		return Command{
-			Kind: KindLeaseCheckpoint, LeaseCheckpoint: []LeaseRemainder{{Registration: reg, Epoch: 3, Remaining: 7}},
-		}
+		v, _ := h.rep[0].Get(reg)
+		choices := []Checkpoint{{reg, v.Epoch, h.time + 1}, {reg, v.Epoch + 1, 7}, {reg, 0, 0}}
+		return Command{Kind: KindCheckpoint, Checkpoints: choices[:1+h.rep[0].Applied()%3]}
 	default:
 		if due := h.rep[0].Due(h.time, 3); len(due) > 0 {
 			return pick(h, due)
@@ -389,6 +389,9 @@ func (h *history) compareReads() {
 		r := mo.regs[v.Registration]
 		if r == nil {
 			t.Fatalf("registration %d is live, want ended", v.Registration)
+		}
+		if got := m.CheckpointOf(v.Registration); got != r.checkpoint {
+			t.Fatalf("registration %d has the checkpoint %d, want %d", v.Registration, got, r.checkpoint)
 		}
 		w := r.view
 		w.Holds, w.Waits = int(r.count(AcquireGranted, nil)), int(r.count(AcquireWaiting, nil))

@@ -57,6 +57,7 @@ func (k *checker) registrations() {
 	m := k.m
 	var live uint64
 	var prev Registration
+	checkpoints := 0
 	for slot := m.firstReg; slot != none; slot = m.regs.At(slot).next {
 		r := m.regs.At(slot)
 		live++
@@ -72,6 +73,12 @@ func (k *checker) registrations() {
 		}
 		k.holds += uint64(r.numHolds)
 		k.waits += uint64(r.numWaits)
+		if r.checkpoint != 0 {
+			checkpoints++
+		}
+	}
+	if checkpoints != m.numCheckpoints {
+		k.fail(17, "%d checkpoints, counted %d", checkpoints, m.numCheckpoints)
 	}
 	if live != m.numRegs || len(m.regBySession) != int(live) || len(m.regByNumber) != int(live) {
 		k.fail(6, "%d live registrations, counted %d", live, m.numRegs)

@@ -193,8 +193,8 @@ func (m *Machine) applyCommand(c *Command, res *Result) {
 		m.setLimit(c, res)
 	case KindSetMinHold:
 		m.setMinHold(c, res)
-	case KindLeaseCheckpoint:
-		m.emit(Event{Kind: EventLeaseCheckpoint, LeaseCheckpoint: c.LeaseCheckpoint})
+	case KindCheckpoint:
+		m.checkpoint(c, res)
 	case KindBeginMigration, KindFreeze, KindImport, KindPurge, KindRejectSpan, KindUnfreeze, KindActivate:
 		m.applyMigration(c, res)
 	case KindAssign:

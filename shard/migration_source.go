@@ -155,6 +155,9 @@ func (m *Machine) notifyMembers(f *frozenSpan, kind EventKind, leases spanLeases
 		last = x.reg
 		if slot, ok := m.regByNumber[x.reg]; ok {
 			m.regs.Mut(&m.cow, slot).lastUsed = m.time // the session must learn of the change before an idle timeout
+			if kind == EventImported {
+				m.setCheckpoint(slot, 0) // the other shard may have promised more (invariant 17)
+			}
 			m.raiseEpoch(slot, f.seqs(x.reg), Event{
 				Kind: kind, Selector: &sel, Shard: f.peer, LeaseRemaining: leases.remaining(m.regs.At(slot)),
 				LosesHolds: discarded && !x.waits, // holds precede waits

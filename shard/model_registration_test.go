@@ -104,6 +104,17 @@ func (m *model) reportRegistration(r *mReg, res *Result) {
 	res.Registration, res.Epoch = r.view.Registration, r.view.Epoch
 }
 
+func (m *model) checkpoint(c Command) (res Result) {
+	for _, x := range c.Checkpoints {
+		if r := m.regs[x.Registration]; r != nil && (x.Deadline == 0 || x.Epoch == r.view.Epoch) {
+			r.checkpoint = x.Deadline
+		} else if r != nil {
+			res.Status = StatusNoEffect
+		}
+	}
+	return res
+}
+
 func (r *mReg) isStale(id AcquireID) bool { return id.Seq != 0 && id.Seq < r.firstIncompleteSeq }
 
 // selectAcquires returns the acquires that match, in no particular order.

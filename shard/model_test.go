@@ -54,6 +54,7 @@ type mReg struct {
 	firstIncompleteSeq uint64
 	highestSeq         uint64
 	lastUsed           int64
+	checkpoint         LeaderTime
 	losses             []mLoss
 	acqs               map[AcquireID]*mAcq
 	order              []*mAcq
@@ -220,8 +221,8 @@ func (m *model) command(c Command) (res Result) {
 		return m.setLimit(c)
 	case KindSetMinHold:
 		return m.setMinHold(c)
-	case KindLeaseCheckpoint:
-		m.events = append(m.events, Event{Kind: EventLeaseCheckpoint, LeaseCheckpoint: c.LeaseCheckpoint})
+	case KindCheckpoint:
+		return m.checkpoint(c)
 	}
 	return res
 }

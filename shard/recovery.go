@@ -62,6 +62,7 @@ func (m *Machine) Recover(minCounter, completedBelow uint64, owners []Ownership)
 	m.restoredGen = m.generation
 	for slot := m.firstReg; slot != none; slot = m.regs.At(slot).next {
 		m.regs.Mut(&m.cow, slot).epoch = m.firstEpoch + 1
+		m.setCheckpoint(slot, 0) // a lost entry may have cleared it (invariant 17)
 	}
 }
 

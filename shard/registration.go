@@ -172,6 +172,7 @@ func (m *Machine) endRegistration(slot uint32, reason Reason) int {
 	m.numHolds -= uint64(r.numHolds)
 	m.numWaits -= uint64(r.numWaits)
 	m.valueBytes -= r.valueBytes
+	m.setCheckpoint(slot, 0)
 	m.unlinkRegistration(slot)
 	m.retainFrozen(slot)
 

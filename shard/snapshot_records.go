@@ -23,6 +23,8 @@ const (
 	// recRetained is an ended registration with holds or waits in a frozen span. It follows the live
 	// registrations.
 	recRetained recordKind = 14
+	// recCheckpoint follows its registration. Spans omit it, because each shard has its own leader time.
+	recCheckpoint recordKind = 15
 )
 
 // Snapshot records omit slab handles and state that awaits GC, since both differ between replicas. All
@@ -248,7 +250,12 @@ func (s *state) writeRecords(c *coder, flush, flushInLock func(), failed *error)
 	s.writeMigrations(c, &n, flush)
 	for slot := s.firstReg; slot != none && *failed == nil; slot = s.regs.At(slot).next {
 		c.kind(recRegistration)
-		c.registration(s.regs.At(slot))
+		r := s.regs.At(slot)
+		c.registration(r)
+		if r.checkpoint != 0 {
+			c.kind(recCheckpoint)
+			c.checkpoint(&Checkpoint{r.number, r.epoch, r.checkpoint})
+		}
 		n.registrations++
 		flush()
 	}

@@ -98,12 +98,12 @@ func (l *loader) enterStage(k recordKind) error {
 
 // rank returns the position of a record kind in snapshot order.
 func rank(k recordKind) int {
-	if k > recRetained {
+	if k > recCheckpoint {
 		return 0 // the caller rejects the record
 	}
 	return [...]int{
 		recHeader: 1, recMigration: 2, recFrozen: 3, recMoved: 4, recStaged: 5, recChunk: 5,
-		recRegistration: 6, recRetained: 7,
+		recRegistration: 6, recCheckpoint: 6, recRetained: 7,
 		recLock: 8, recHold: 8, recWait: 8, recResult: 9, recTombstone: 10, recEnd: 11,
 	}[k]
 }
@@ -114,6 +114,8 @@ func (l *loader) record(k recordKind, c *coder) error {
 		return loadRecord(c, c.header, l.header)
 	case recRegistration:
 		return loadRecord(c, c.registration, l.registration)
+	case recCheckpoint:
+		return loadRecord(c, c.checkpoint, l.checkpoint)
 	case recLock:
 		return loadRecord(c, c.lock, l.lock)
 	case recHold, recWait, recResult:
@@ -209,6 +211,15 @@ func (l *loader) registration(x *regRec) error {
 	*m.regs.Mut(&m.cow, slot) = *x
 	m.linkRegistration(slot)
 	l.n.registrations++
+	return nil
+}
+
+func (l *loader) checkpoint(x *Checkpoint) error {
+	slot, live := l.m.regByNumber[x.Registration]
+	if l.span || !live || x.Epoch != l.m.regs.At(slot).epoch || x.Deadline <= 0 {
+		return errors.New("invalid lease checkpoint")
+	}
+	l.m.setCheckpoint(slot, x.Deadline)
 	return nil
 }
 

@@ -137,6 +137,7 @@ type regRec struct {
 	checksum           uint64 // see RegistrationView.Checksum; derived, not in snapshots
 	valueBytes         int    // of the linked holds and waits; derived, not in snapshots
 	lastUsed           int64
+	checkpoint         LeaderTime // see Checkpoint; 0 if there is none
 	endedAt            int64
 	losses             []lossRec // oldest first; append-only, because snapshots share the array
 	uncontended        list      // exclusive holds without waiters, unordered
@@ -192,6 +193,8 @@ type state struct {
 	numHolds uint64 // of live registrations only
 	numWaits uint64
 	numRegs  uint64
+
+	numCheckpoints int
 
 	valueBytes int // of the holds and waits of live registrations
 }

@@ -48,8 +48,6 @@ const (
 	KindEndLockDelay Kind = 10
 	// KindForceRelease ends holds on behalf of an admin.
 	KindForceRelease Kind = 11
-	// KindLeaseCheckpoint records remaining lease times before a leadership transfer. It only emits an event.
-	KindLeaseCheckpoint Kind = 12
 	// Migration commands; see the package comment.
 	KindBeginMigration Kind = 13
 	KindFreeze         Kind = 14
@@ -67,6 +65,8 @@ const (
 	KindConfirm Kind = 23
 	// KindSetMinHold changes the end of a running minimum hold on behalf of its holder.
 	KindSetMinHold Kind = 24
+	// KindCheckpoint sets or clears the lease checkpoints of registrations.
+	KindCheckpoint Kind = 25
 )
 
 // Reason is the cause for which a hold, wait or registration ended. The values are persisted.

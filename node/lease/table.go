@@ -6,7 +6,7 @@
 //
 // # Invariants
 //
-//	L1  Renew, Activate, Extend and Shift only raise deadlines. Grant and Cap may lower
+//	L1  Renew, Activate, Extend and Shift only raise deadlines. Grant, Inherit and Cap may lower
 //	    them, and are used only when a term or a registration starts.
 //	L2  The heap and the map hold the same registrations. A heap key is never later
 //	    than the deadline, unless the registration is expiring or idle.
@@ -45,8 +45,8 @@ type entry struct {
 	renewed  Time // time of the last Renew; the constant never before the first one
 	key      Time // heap key; math.MaxInt64 while expiring or idle
 	expiring bool
-	// recorded is set if a lease checkpoint has included this deadline since the last renewal.
-	recorded bool
+	// inherited is set from Inherit until the first Renew or Activate.
+	inherited bool
 }
 
 func (e *entry) idle() bool { return e.key == math.MaxInt64 && !e.expiring }
@@ -75,6 +75,12 @@ func (t *Table) Grant(reg shard.Registration, ttl int64, now Time) {
 	t.heap.Set(e)
 }
 
+// Inherit is like Grant for a registration of an earlier term; see [Table.Inherited].
+func (t *Table) Inherit(reg shard.Registration, ttl int64, now Time) {
+	t.Grant(reg, ttl, now)
+	t.entries[reg].inherited = true
+}
+
 // Cap lowers the deadline to at most now+remaining. A new leader uses it to restore a lease checkpoint.
 func (t *Table) Cap(reg shard.Registration, remaining int64, now Time) {
 	e := t.entries[reg]
@@ -97,17 +103,13 @@ func (t *Table) Extend(reg shard.Registration, remaining int64, now Time) {
 }
 
 // Activate is called when an acquire gives a registration its first hold or wait. It raises the deadline to one TTL
-// after proposedAt, the time at which the acquire was proposed. If checkpointInFlight is set and that checkpoint
-// includes the registration, the deadline stays unchanged, because the next leader may restore the recorded one.
-func (t *Table) Activate(reg shard.Registration, proposedAt Time, checkpointInFlight bool) {
+// after proposedAt, the time at which the acquire was proposed.
+func (t *Table) Activate(reg shard.Registration, proposedAt Time) {
 	e := t.entries[reg]
 	if e == nil {
 		return
 	}
-	e.recorded = e.recorded && checkpointInFlight
-	if !e.recorded {
-		e.deadline = max(e.deadline, proposedAt-t.shift+e.ttl)
-	}
+	e.deadline, e.inherited = max(e.deadline, proposedAt-t.shift+e.ttl), false
 	t.arm(e)
 }
 
@@ -115,7 +117,7 @@ func (t *Table) Activate(reg shard.Registration, proposedAt Time, checkpointInFl
 // protects no lock and therefore need not end. An idle registration stays in the table but cannot expire.
 func (t *Table) Suspend(reg shard.Registration) {
 	if e := t.entries[reg]; e != nil {
-		e.expiring, e.recorded = false, false
+		e.expiring = false
 	}
 }
 
@@ -140,7 +142,7 @@ func (t *Table) Renew(reg shard.Registration, now Time) bool {
 	}
 	now -= t.shift
 	e.deadline = max(e.deadline, now+e.ttl)
-	e.renewed, e.recorded = max(e.renewed, now), false
+	e.renewed, e.inherited = max(e.renewed, now), false
 	t.arm(e)
 	return true
 }
@@ -219,15 +221,22 @@ type Remainder struct {
 	Remaining    int64
 }
 
-// Checkpoint returns the remaining lease times for a lease checkpoint, ordered by registration. It omits a registration
-// that was renewed within the last third of its TTL, or for which include(reg) is false. The others are marked as
-// recorded; see [Table.Activate].
-func (t *Table) Checkpoint(now Time, include func(shard.Registration) bool) []Remainder {
+// Late returns the leases that were not renewed within the last third of their TTL, ordered by registration.
+func (t *Table) Late(now Time) []Remainder {
+	return t.remainders(now, func(e *entry) bool { return e.renewed == never || now-t.shift-e.renewed > e.ttl/3 })
+}
+
+// Inherited returns the leases that were neither renewed nor activated since [Table.Inherit], ordered by registration.
+func (t *Table) Inherited(now Time) []Remainder {
+	return t.remainders(now, func(e *entry) bool { return e.inherited })
+}
+
+// remainders disregards an expiry in flight, unlike Remaining, because a renewal is acknowledged if that has no effect.
+func (t *Table) remainders(now Time, include func(*entry) bool) []Remainder {
 	now -= t.shift
 	var s []Remainder
 	for _, e := range t.heap {
-		if (e.renewed == never || now-e.renewed > e.ttl/3) && include(e.reg) {
-			e.recorded = true
+		if include(e) {
 			s = append(s, Remainder{e.reg, max(e.deadline-now, 0)})
 		}
 	}

@@ -24,7 +24,8 @@
 //	    leader           created on election, dropped on step-down
 //	      proposer         command queues and entries in flight
 //	      responder        waiters and loss hints
-//	      lessor           renewals, expiries, lease checkpoints
+//	      lessor           renewals and expiries
+//	      checkpointer     lease checkpoints
 //	      reader, lister   linearizable reads
 //	      migrationSource  outbound migrations
 //	      fastServer       the fast tier's locks
@@ -82,8 +83,8 @@
 // # Invariants
 //
 // Comments cite these by number. A log's base is the snapshot from which the log continues. A ReadIndex round is an
-// exchange of heartbeats by which a quorum confirms the leadership. A LeaseCheckpoint is the entry in which a leader
-// records the remaining lease times before it transfers the leadership.
+// exchange of heartbeats by which a quorum confirms the leadership. A checkpoint is a registration's deadline in the
+// replicated state, in leader time.
 //
 //	W1  The votes and acknowledgements of a write are delivered in order, and only after it and all earlier
 //	    writes of its shard are durable. A crash therefore loses nothing that a peer has counted.
@@ -96,16 +97,17 @@
 //	    which shows that it had not been deposed by then.
 //	W4  A renewal is acknowledged only after these events, in this order: the leader moves the deadline; a
 //	    ReadIndex round starts; the round completes and its index applies in the same term; the leader finds the
-//	    registration live, with no Expire or LeaseCheckpoint in flight. Any successor thus starts its leases
-//	    after the renewal was sent.
+//	    registration live, with no Expire in flight. Any successor thus starts its leases after the renewal was
+//	    sent. The commit of an entry that clears the registration's checkpoint replaces the round, also in W3.
 //	W5  An Expire carries the epoch and term in which it was decided, and has no effect in others. A proposal
 //	    cannot be withdrawn, so the leader then acknowledges no renewal of that registration, unless it learns
 //	    that the Expire had no effect.
-//	W6  A successor may use the deadlines in a LeaseCheckpoint. After proposing one, the leader therefore moves
-//	    no deadline for a renewal or a process pause, and acknowledges no renewal, until a later entry of the
-//	    same term has applied and so made the checkpoint void (W7).
-//	W7  A new leader uses a LeaseCheckpoint only if it directly precedes the first entry of its term. Otherwise
-//	    leases may have been renewed since, and every registration gets a full TTL.
+//	W6  From the proposal of a checkpoint until an entry that clears it has applied, no response promises a lease
+//	    beyond it. A renewal waits for such an entry, and a grant reports the shorter lease. Leader time runs no
+//	    faster than the leaders' clocks, so no successor reaches the checkpoint before the promised leases end.
+//	W7  A new leader gives a registration a full TTL, or the time until its checkpoint if that is less. After
+//	    timeEntryInterval it checkpoints those that it has not heard from, and before a planned transfer those
+//	    that are late. It writes no other checkpoints, so late renewals do not add to the load of a slow shard.
 //	W8  Every admitted request gets a response. If the leader steps down before it has the result, the response
 //	    is NOT_LEADER for a request that was never proposed, and OUTCOME_UNKNOWN for one that may still commit.
 //	W9  No output depends on map iteration order.
@@ -136,8 +138,7 @@
 //	    the log store commits both changes or neither.
 //	W20 A registration expires at its deadline if it has a hold or a wait outside incoming spans. An acquire
 //	    raises the deadline in only two cases: it gives the registration its first such hold or wait, or it waits
-//	    in a registration without holds. It never raises a deadline that a LeaseCheckpoint in flight records
-//	    (W6).
+//	    in a registration without holds.
 //	W21 When a registration loses a hold, the leader sends a hint on the gateway stream that last served it. The
 //	    leader remembers such streams only while they are open and the registration is live. A hint may be lost,
 //	    because the next renewal reports the loss too.

@@ -63,8 +63,6 @@ type shardEnv struct {
 	// Installing a snapshot replaces sm and m, so they must not be cached.
 	sm stateMachine
 	m  *shard.Machine // the lock table behind sm; nil for the meta shard
-	// lastCheckpoint is the last lease checkpoint applied.
-	lastCheckpoint leaseCheckpoint
 	// assign is the placement map's assignment for this shard, which the leader of any term must propose.
 	assign *shard.Migration
 	// tolerated is the node that may lead although the voters exclude it; see replica.ignores.
@@ -119,7 +117,7 @@ func (t *termEnv) leaderTime() shard.LeaderTime {
 func (t *termEnv) servesLocks() bool { return t.ready && t.m != nil }
 
 // leaving reports whether the leader is giving up leadership. It then proposes no commands: raft drops
-// proposals during a transfer, and a lease checkpoint must remain the last entry.
+// proposals during a transfer, and its target must catch up.
 func (t *termEnv) leaving() bool {
 	return t.transferActive() || t.raft.Resigned() || t.raft.Outgoing()
 }

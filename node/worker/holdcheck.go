@@ -18,26 +18,31 @@ func (r *replica) admitHoldCheck(s StreamID, req *nodev1.Request) {
 		r.reject(s, req.Id, invalid("session_id", "must be 16 bytes"), nil)
 	case r.leader == nil:
 		r.rejectNotLeader(s, req.Id)
-	case r.leader.leases.blocked():
+	case !r.leader.ready:
 		r.reject(s, req.Id, retryHoldCheck(), nil)
 	case !r.leader.reads.reserve(&it):
 		r.rejectRead(&it, ErrOverloaded)
+	case !r.leader.leases.startHoldCheck(&it):
+		it.charge.release()
+		r.reject(s, req.Id, retryHoldCheck(), nil)
 	default:
-		r.leader.leases.startHoldCheck(&it)
 		r.leader.reads.enqueue(it)
 	}
 }
 
 // startHoldCheck notes the session's live registration in the item, and renews its lease if the check asks for that.
-func (ls *lessor) startHoldCheck(it *readItem) {
+// It returns false if a checkpoint must be cleared first (W6).
+func (ls *lessor) startHoldCheck(it *readItem) bool {
 	q := it.req.GetHoldCheck()
 	v, live := ls.m.Lookup(shard.SessionID(q.SessionId))
 	it.reg = v.Registration
 	it.renewed = live && (q.Renewal == nodev1.CheckRenewal_CHECK_RENEWAL_ALWAYS ||
 		q.Renewal == nodev1.CheckRenewal_CHECK_RENEWAL_UNLESS_HOLDING && v.Holds <= len(q.Holds))
-	if it.renewed {
-		ls.renew(it.reg, it.stream)
+	if !it.renewed {
+		return true
 	}
+	ls.renew(it.reg, it.stream)
+	return !ls.checkpoints.requestClear(it.reg)
 }
 
 // retryHoldCheck makes the gateway resend one hold check shortly, without backing off the whole shard.
@@ -54,7 +59,7 @@ func (ls *lessor) serveHoldCheck(it *readItem, resp *nodev1.Response) {
 		resp.Failure = retryHoldCheck()
 		return
 	}
-	left := ls.remaining(v.Registration, ls.now)
+	left := ls.promisable(v.Registration, ls.now)
 	if live && it.renewed {
 		left = v.TTL
 		ls.counters.Renewals++

@@ -21,16 +21,17 @@ type leader struct {
 	handover  handover
 	stuck     stuckTimer
 
-	proposer  proposer
-	responder responder
-	leases    lessor
-	reads     reader
-	watches   watcher
-	lists     lister
-	source    migrationSource
-	fast      fastServer
-	shares    stateShares
-	stats     loadStats
+	proposer    proposer
+	responder   responder
+	leases      lessor
+	checkpoints checkpointer
+	reads       reader
+	watches     watcher
+	lists       lister
+	source      migrationSource
+	fast        fastServer
+	shares      stateShares
+	stats       loadStats
 }
 
 // becomeLeader creates the leader state. entries are those of the Ready that reported the election.
@@ -49,7 +50,8 @@ func (r *replica) becomeLeader(entries []*raftpb.Entry) {
 		responder: responder{termEnv: t, leases: &l.leases, shares: &l.shares, stats: &l.stats, closed: &w.closed,
 			waiters: map[waitKey][]waiter{}, streams: map[shard.Registration]StreamID{}},
 		leases: lessor{termEnv: t, proposer: &l.proposer, reads: &l.reads, responder: &l.responder,
-			renewals: &w.renewals},
+			renewals: &w.renewals, checkpoints: &l.checkpoints},
+		checkpoints: checkpointer{termEnv: t, proposer: &l.proposer, obsolete: map[shard.Registration]bool{}},
 		reads: reader{termEnv: t, dispatch: l.dispatchRead, fastBudget: &w.admission.fast,
 			budget: newQueueBudget(limits.ReadBytes)},
 		watches: watcher{termEnv: t, schedule: l.scheduleRead, budget: &w.watchBudget,
@@ -111,7 +113,7 @@ func (l *leader) idle() bool {
 
 // advance submits the proposals and the ReadIndex round that are due.
 func (l *leader) advance() {
-	l.leases.expire()
+	l.leases.advance()
 	l.transfer.advance()
 	l.source.advance()
 	l.sm.propose(&l.proposer)
@@ -123,8 +125,8 @@ func (l *leader) nextDeadline() Time {
 	if !l.servesLocks() {
 		return 0
 	}
-	expiry, _ := l.leases.table.Next()
-	return earliest(Time(expiry), l.proposer.nextDeadline(), l.reads.queue.Deadline(), l.source.nextDeadline())
+	return earliest(l.leases.nextDeadline(), l.proposer.nextDeadline(), l.reads.queue.Deadline(),
+		l.source.nextDeadline())
 }
 
 func (l *leader) tick() {
@@ -155,7 +157,6 @@ func (l *leader) applied(e *raftpb.Entry, size int, out *shard.ApplyResult) {
 	}
 	l.reportLosses(out.Losses)
 	l.watches.applied(p.ops, out)
-	l.leases.maybeUnblock(e)
 }
 
 // complete routes a command's result to the component or client that issued it.
@@ -167,7 +168,8 @@ func (l *leader) complete(o *op, res *shard.Result, proposed Time) {
 		}
 	case shard.KindWaitTimeout, shard.KindDropIdle, shard.KindEndLockDelay:
 		l.proposer.timerApplied()
-	case shard.KindLeaseCheckpoint:
+	case shard.KindCheckpoint:
+		l.leases.checkpointApplied(res)
 	case shard.KindFreeze, shard.KindPurge, shard.KindUnfreeze, shard.KindAssign:
 		l.source.applied(o, res, proposed)
 		l.fast.applied(o.kind)

@@ -3,7 +3,6 @@ package worker
 import (
 	"github.com/mortise-lock/mortise/node/lease"
 	"github.com/mortise-lock/mortise/shard"
-	"go.etcd.io/raft/v3/raftpb"
 )
 
 // maxIdleRegistrations is the number of registrations in a shard from which even those without holds or waits expire,
@@ -13,63 +12,35 @@ const maxIdleRegistrations = 150_000
 // lessor renews and expires the leases of a lock shard during one term.
 type lessor struct {
 	*termEnv
-	proposer  *proposer
-	reads     *reader
-	responder *responder
-	renewals  *renewalTable
+	proposer    *proposer
+	reads       *reader
+	responder   *responder
+	renewals    *renewalTable
+	checkpoints *checkpointer
 
 	table *lease.Table // nil until the leader is ready
-	// barrier is a log index, or 0. It is set when a lease checkpoint records the deadlines. Renewals are
-	// blocked until an entry of this term with a greater index applies (W6).
-	barrier uint64
-	// deferred holds the renewals that wait for the leader to become ready (W3) or for the barrier.
+	// deferred holds the renewals that wait for the leader to become ready (W3).
 	deferred []readItem
-	// deferredPause is the total length of the process pauses since the barrier was set, in nanoseconds.
-	deferredPause int64
+	// checkpointAt is when the inherited leases get their checkpoints, or 0 if they have them (W7).
+	checkpointAt Time
 	// mismatches has the registrations whose latest tag came with a wrong checksum.
 	mismatches map[shard.Registration]mismatch
 }
 
-// leaseCheckpoint is an applied LeaseCheckpoint command and its log index.
-type leaseCheckpoint struct {
-	index     uint64
-	remaining []shard.LeaseRemainder
-}
-
-// start builds the lease table. Every registration gets a full TTL, unless a lease checkpoint directly
-// precedes the term's first entry and records less (W7).
+// start builds the lease table. Every registration gets a full TTL, unless its checkpoint leaves it less (W7).
 func (ls *lessor) start() {
 	now := int64(ls.now)
 	ls.table = lease.NewTable(int(ls.m.Stats().Registrations))
 	ls.mismatches = map[shard.Registration]mismatch{}
 	for v := range ls.m.Registrations {
-		ls.table.Grant(v.Registration, v.TTL, now)
-	}
-	if ls.lastCheckpoint.index == ls.raft.FirstIndex-1 {
-		for _, c := range ls.lastCheckpoint.remaining {
-			if v, ok := ls.m.Get(c.Registration); ok && v.Epoch == c.Epoch {
-				ls.table.Cap(c.Registration, c.Remaining, now)
-			}
+		ls.table.Inherit(v.Registration, v.TTL, now)
+		if deadline := ls.m.CheckpointOf(v.Registration); deadline != 0 {
+			ls.table.Cap(v.Registration, int64(deadline-ls.leaderTime()), now)
 		}
 	}
-	ls.resumeDeferred()
-}
-
-// blocked reports whether renewals must not move deadlines now (W3, W6).
-func (ls *lessor) blocked() bool { return ls.table == nil || ls.barrier != 0 }
-
-// maybeUnblock resumes renewals if the applied entry e is of this term and follows the barrier index (W6).
-func (ls *lessor) maybeUnblock(e *raftpb.Entry) {
-	if ls.barrier != 0 && e.GetTerm() == ls.group.Term && e.GetIndex() > ls.barrier {
-		ls.table.Shift(ls.deferredPause)
-		ls.barrier, ls.deferredPause = 0, 0
-		ls.resumeDeferred()
-	}
-}
-
-// resumeDeferred processes the deferred renewals as if they arrived now. That is safe because clients measure
-// their leases from the earlier send time.
-func (ls *lessor) resumeDeferred() {
+	// A failover forgets up to this much time anyway. Live clients with the default TTL renew sooner.
+	ls.checkpointAt = ls.now + timeEntryInterval
+	// Deferred renewals count from now, which is safe because clients count from the earlier time of sending.
 	for _, it := range ls.deferred {
 		ls.moveDeadline(it)
 		ls.reads.flush()
@@ -77,11 +48,29 @@ func (ls *lessor) resumeDeferred() {
 	ls.deferred = nil
 }
 
-// extendForPause extends all deadlines by d, the length of a process pause.
+// advance proposes the checkpoints and queues the expiries that are due.
+func (ls *lessor) advance() {
+	if !ls.servesLocks() || !ls.proposer.canPropose() {
+		return
+	}
+	if at := ls.checkpoints.nextDeadline(); at != 0 && at <= ls.now {
+		ls.checkpoints.proposeClears()
+	}
+	if ls.checkpointAt != 0 && ls.checkpointAt <= ls.now && ls.checkpoints.record(ls.table.Inherited(int64(ls.now))) {
+		ls.checkpointAt = 0
+	}
+	ls.expire()
+}
+
+// nextDeadline returns the next time at which [lessor.advance] has work, or 0.
+func (ls *lessor) nextDeadline() Time {
+	expiry, _ := ls.table.Next()
+	return earliest(Time(expiry), ls.checkpointAt, ls.checkpoints.nextDeadline())
+}
+
+// extendForPause extends all deadlines by d, the length of a process pause. Checkpoints stay as they are.
 func (ls *lessor) extendForPause(d int64) {
-	if ls.barrier != 0 {
-		ls.deferredPause += d // a successor may be using the recorded deadlines (W6)
-	} else if ls.table != nil {
+	if ls.table != nil {
 		ls.table.Shift(d)
 	}
 }
@@ -104,20 +93,33 @@ func (ls *lessor) observe(ev *shard.Event) {
 
 // activate starts the lease of a registration to which an acquire gave its first hold or wait (W20).
 func (ls *lessor) activate(reg shard.Registration, proposed Time) {
-	ls.table.Activate(reg, int64(proposed), ls.barrier != 0)
+	ls.table.Activate(reg, int64(proposed))
+	ls.checkpoints.requestClear(reg)
 }
 
 // renewWaits renews a registration for an acquire that waits in it, unless it has a hold: the caller of a waiting call
 // may have stalled (T9).
 func (ls *lessor) renewWaits(reg shard.Registration) {
-	if v, ok := ls.m.Get(reg); ok && v.Holds == 0 && !ls.blocked() {
+	if v, ok := ls.m.Get(reg); ok && v.Holds == 0 && ls.ready {
 		ls.table.Renew(reg, int64(ls.now))
+		ls.checkpoints.requestClear(reg)
 	}
 }
 
 // remaining returns the lease time that a registration has left at the given time, in nanoseconds.
 func (ls *lessor) remaining(reg shard.Registration, at Time) int64 {
 	left, _ := ls.table.Remaining(reg, int64(at))
+	return left
+}
+
+// promisable is like remaining, but returns only what every successor will honour (W6).
+func (ls *lessor) promisable(reg shard.Registration, at Time) int64 {
+	left := ls.remaining(reg, at)
+	if deadline, ok := ls.checkpoints.limit(reg); ok {
+		// This counts from now even if at is earlier. The leader may not have been ready then, and a successor may have
+		// continued the leader time before this leader did.
+		left = min(left, max(int64(deadline-ls.leaderTime()), 0))
+	}
 	return left
 }
 
@@ -128,7 +130,7 @@ func (ls *lessor) expiryFailed(reg shard.Registration) { ls.table.CancelExpiry(r
 // another term or epoch, so a deposed leader cannot expire a registration (W5).
 func (ls *lessor) expire() {
 	m, p := ls.m, ls.proposer
-	if ls.blocked() || !p.canPropose() || p.hasInternal() {
+	if !p.canPropose() || p.hasInternal() {
 		return
 	}
 	// One entry's worth at a time, so that client commands get their turn during a mass expiry.
@@ -142,9 +144,9 @@ func (ls *lessor) expire() {
 		case !ok:
 			ls.table.Forget(reg)
 		case !v.NeedsLease() && v.Incoming > 0:
-			ls.table.Suspend(reg) // until the span is activated (W15)
+			ls.suspend(reg) // until the span is activated (W15)
 		case !v.NeedsLease() && ls.table.Len() < maxIdleRegistrations:
-			ls.table.Suspend(reg) // it protects no lock, and goes idle (T8)
+			ls.suspend(reg) // it protects no lock, and goes idle (T8)
 		default:
 			size += p.enqueueInternal(shard.Command{
 				Kind: shard.KindExpire, Registration: reg, Epoch: v.Epoch, Term: ls.group.Term,
@@ -153,38 +155,27 @@ func (ls *lessor) expire() {
 	}
 }
 
-// checkpoint returns the remaining lease times of the registrations that were not renewed within a third of
-// their TTL. It omits registrations that need no lease, so that an acquire in flight can still raise their deadlines.
-func (ls *lessor) checkpoint() []shard.LeaseRemainder {
-	left := ls.table.Checkpoint(int64(ls.now), func(reg shard.Registration) bool {
-		v, ok := ls.m.Get(reg)
-		return ok && v.NeedsLease()
-	})
-	out := make([]shard.LeaseRemainder, 0, len(left))
-	for _, l := range left {
-		if v, ok := ls.m.Get(l.Registration); ok {
-			out = append(out, shard.LeaseRemainder{
-				Registration: l.Registration, Epoch: v.Epoch, Remaining: l.Remaining,
-			})
-		}
-	}
-	return out
+// suspend exempts a registration from expiry. Its checkpoint would make the leader log its time indefinitely.
+func (ls *lessor) suspend(reg shard.Registration) {
+	ls.table.Suspend(reg)
+	ls.checkpoints.requestClear(reg)
 }
 
-// maxCheckpointLeases bounds the size of a lease checkpoint. Above it, a transfer proceeds without a
-// checkpoint and all registrations get a full TTL.
-const maxCheckpointLeases = 16384
+// prepareTransfer passes the deadlines of late sessions on to the next leader (W7). It returns false if raft drops an
+// entry.
+func (ls *lessor) prepareTransfer() bool {
+	ls.checkpoints.proposeClears()
+	return ls.checkpoints.record(ls.table.Late(int64(ls.now)))
+}
 
-// proposeCheckpoint proposes a lease checkpoint, if one is needed, and blocks renewals (W6). It returns false
-// if raft dropped the proposal.
-func (ls *lessor) proposeCheckpoint() bool {
-	c := shard.Command{Kind: shard.KindLeaseCheckpoint, LeaseCheckpoint: ls.checkpoint()}
-	if len(c.LeaseCheckpoint) == 0 || len(c.LeaseCheckpoint) > maxCheckpointLeases {
-		return true
+// checkpointApplied handles the result of this leader's oldest KindCheckpoint in flight.
+func (ls *lessor) checkpointApplied(res *shard.Result) {
+	if res.Status != shard.StatusOK && ls.checkpointAt == 0 {
+		ls.checkpointAt = ls.now // an epoch has changed meanwhile
 	}
-	if !ls.proposer.proposeAlone(c) {
-		return false
+	// The entry was proposed after these renewals had arrived, so its commit replaces their ReadIndex round (W4).
+	for _, it := range ls.checkpoints.applied() {
+		ls.acknowledge(&it)
+		it.charge.release()
 	}
-	ls.barrier = ls.raft.LastIndex
-	return true
 }

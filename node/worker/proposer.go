@@ -11,7 +11,7 @@ import (
 
 const (
 	// timeEntryInterval is how often an idle leader logs its leader time while the state machine has a
-	// timeout running. It bounds the elapsed time that a failover forgets.
+	// timeout or a checkpoint. It bounds the elapsed time that a failover forgets.
 	timeEntryInterval = 5 * time.Second
 	// maxTimerCommands bounds the commands for due state machine timers that are in flight at once.
 	maxTimerCommands = 1024
@@ -42,7 +42,6 @@ type proposer struct {
 	pendingTimers   int // unapplied commands from Machine.Due
 
 	lastProposed Time
-	needEntry    bool // propose an entry even if there are no commands
 	delayedUntil Time // see delayEnqueues; 0 if the queue is not delayed
 }
 
@@ -81,7 +80,7 @@ type proposal struct {
 
 // commandSize estimates the encoded size of a command, in bytes.
 func commandSize(c *shard.Command) int {
-	n := 96 + len(c.Name) + len(c.Client) + len(c.Actor) + len(c.Comment) + 24*len(c.LeaseCheckpoint) + len(c.Options)
+	n := 96 + len(c.Name) + len(c.Client) + len(c.Actor) + len(c.Comment) + len(c.Options)
 	if h := c.Migration; h != nil {
 		n += len(h.Data) + 26*len(h.Leases) + len(h.Selector.Prefix)
 		for _, x := range h.Selector.Excluded {
@@ -196,13 +195,9 @@ func (p *proposer) enqueueTimers() {
 
 func (p *proposer) timerApplied() { p.pendingTimers-- }
 
-// requireEntry makes the next proposal due, even if it has no commands.
-func (p *proposer) requireEntry() { p.needEntry = true }
-
 // entryDue reports whether an entry is needed regardless of client commands.
 func (p *proposer) entryDue() bool {
-	return len(p.internal) > 0 || p.needEntry ||
-		p.ready && p.now-p.lastProposed >= timeEntryInterval && p.m.HasClientTimers()
+	return len(p.internal) > 0 || p.ready && p.now-p.lastProposed >= timeEntryInterval && p.m.HasClientTimers()
 }
 
 // nextDeadline returns the next time at which a proposal becomes due, or 0.
@@ -309,7 +304,7 @@ func (p *proposer) flush() {
 	p.counters.Proposals += uint64(len(entries))
 	p.counters.Commands += uint64(len(p.internal) - len(internal) + len(p.queue) - len(queue))
 	p.internal, p.queue, p.inflight = compact(p.internal, internal), compact(p.queue, queue), inflight
-	p.lastProposed, p.needEntry = p.now, false
+	p.lastProposed = p.now
 }
 
 // compact moves the given suffix of buf to the front of buf and drops the rest. It releases a large buffer once it is
@@ -329,6 +324,9 @@ func (p *proposer) proposeAlone(c shard.Command) bool {
 	ok := p.proposeEntry(op{kind: c.Kind}, b.AppendTo(nil))
 	if ok {
 		p.pendingCommands++
+		p.counters.Proposals++
+		p.counters.Commands++
+		p.lastProposed = p.now
 	}
 	return ok
 }

@@ -30,18 +30,19 @@ func (w *Worker) renew(b *Renewals) {
 // admit starts the renewal of one tag, or defers it. It drops the tag if the account has used its share of the queue,
 // which is safe: without an ack the client does not extend its lease.
 func (ls *lessor) admit(it readItem) {
-	if !ls.reads.reserveRenewal(&it, len(ls.deferred)) {
+	if !ls.reads.reserveRenewal(&it, len(ls.deferred)+ls.checkpoints.waiting()) {
 		return
 	}
 	it.renew.pending++
-	if ls.blocked() {
+	if !ls.ready {
 		ls.deferred = append(ls.deferred, it)
 	} else {
 		ls.moveDeadline(it)
 	}
 }
 
-// moveDeadline takes the first steps of W4: it raises the deadline, and then queues the item for a ReadIndex round.
+// moveDeadline takes the first steps of W4: it raises the deadline, and then queues the item for a ReadIndex round,
+// or for the entry that clears its checkpoint (W6).
 func (ls *lessor) moveDeadline(it readItem) {
 	// A tag is not signed. A leader that is not ready may lack its registration, so it is looked up only now.
 	x := it.renew
@@ -49,6 +50,10 @@ func (ls *lessor) moveDeadline(it readItem) {
 	if v, ok := ls.m.Get(shard.Registration(x.req.Tags[it.entry].Registration)); ok && v.Session == x.session {
 		it.reg = v.Registration
 		ls.renew(it.reg, x.stream)
+	}
+	if ls.checkpoints.requestClear(it.reg) {
+		ls.checkpoints.await(it)
+		return
 	}
 	ls.reads.add(it)
 }
@@ -59,14 +64,10 @@ func (ls *lessor) renew(reg shard.Registration, s StreamID) {
 	ls.responder.bindStream(reg, s)
 }
 
-// acknowledge acks a renewal whose ReadIndex round, started after the deadline moved, has completed in this
-// term. It checks the rest of W4: no lease checkpoint is in flight, the registration is live, and no expiry of it is in
-// flight.
+// acknowledge acks a renewal for which a quorum has confirmed the leadership after the deadline moved. It checks the
+// rest of W4: the registration is live, and no expiry of it is in flight. A checkpoint that was proposed meanwhile has
+// the moved deadline.
 func (ls *lessor) acknowledge(it *readItem) {
-	if ls.barrier != 0 {
-		ls.deferred, it.charge = append(ls.deferred, *it), charge{}
-		return
-	}
 	x := it.renew
 	defer ls.renewals.done(x)
 	v, ok := ls.m.Get(it.reg)

@@ -197,7 +197,7 @@ func TestTagsAtLeaderThatIsNotReady(t *testing.T) {
 		t.Errorf("got %+v for the own tag and %+v for the foreign one", valid, stolen)
 	}
 	// Both have a full lease from the new leader, but a checkpoint omits only those that were renewed.
-	left := n.w.byShard[1].leader.leases.checkpoint()
+	left := n.w.byShard[1].leader.leases.table.Inherited(int64(s.now))
 	if len(left) != 1 || left[0].Registration != shard.Registration(foreign.Registration) {
 		t.Errorf("%v were not renewed, want only registration %d", left, foreign.Registration)
 	}
@@ -236,7 +236,7 @@ func TestRenewalGivesFullTTL(t *testing.T) {
 			n = s.nodes[int(n.id)%3]
 			from.in.Calls = append(from.in.Calls, Call{ID: 1, Shard: 1, TransferTo: n.id})
 			s.until(second, "the transfer", func() bool { return n.w.byShard[1].leader != nil })
-			if !n.w.byShard[1].leader.leases.blocked() {
+			if n.w.byShard[1].readyLeader() {
 				t.Fatal("the new leader is ready too early for this test")
 			}
 			s.stickDisks(true)

@@ -190,24 +190,6 @@ func TestWaitRenewsOnlyRegistrationWithoutHolds(t *testing.T) {
 	}
 }
 
-// A successor may use the deadlines of a lease checkpoint (W6).
-func TestWaitRenewsNothingAfterLeaseCheckpoint(t *testing.T) {
-	u, _ := newWaitSim(t)
-	s, n, poll := u.s, u.s.leader(1), u.nextPoll("x")
-	u.mustWait(poll)
-	s.run(5 * second)
-	n.in.Calls = append(n.in.Calls, Call{ID: 1, Shard: 1, TransferTo: s.nodes[int(n.id)%3].id})
-	s.until(second, "the lease checkpoint", func() bool { return n.w.byShard[1].transfer.phase == transferStarted })
-	s.net = nil
-	u.mustWait(poll)
-	if !n.w.byShard[1].leader.leases.blocked() {
-		t.Fatal("the transfer ended too early for this test")
-	}
-	if left := u.left(); left > 5*second {
-		t.Errorf("got a lease of %v, but the checkpoint has at most 5 s", left)
-	}
-}
-
 // An empty registration does not expire, which would be final for a session with request IDs.
 func TestEmptyRegistrationGoesIdle(t *testing.T) {
 	s := newSim(t, 91, 3, 1)

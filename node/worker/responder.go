@@ -136,13 +136,13 @@ func (rs *responder) sendAcquire(s StreamID, id uint64, res *nodev1.AcquireResul
 // leader's entry; the grant then carries no lease, and the gateway confirms it with a hold check.
 //
 // Any successor honours this lease: it grants either a full TTL from a later time, or the time in a lease
-// checkpoint, after which no deadline moves (W6). If an expiry is in flight, the lease is 0.
+// checkpoint, which limits this one (W6). If an expiry is in flight, the lease is 0.
 func (rs *responder) granted(
 	reg shard.Registration, token shard.Token, epoch uint64, proposedAt Time,
 ) *nodev1.AcquireResult {
 	var left int64
 	if proposedAt != 0 {
-		left = rs.leases.remaining(reg, proposedAt)
+		left = rs.leases.promisable(reg, proposedAt)
 	}
 	return &nodev1.AcquireResult{State: &nodev1.AcquireResult_Granted{Granted: &nodev1.Granted{
 		Token: uint64(token), LeaseMs: uint64(left / ms), Shard: uint32(rs.shard),

@@ -237,7 +237,7 @@ func (r *replica) installSnapshot(md *raftpb.SnapshotMetadata) {
 			r.shard, md.GetIndex()))
 	}
 	r.setMachine(in.Restored, in.RestoredMap)
-	r.incoming, r.lastCheckpoint = nil, leaseCheckpoint{}
+	r.incoming = nil
 	if in.RestoredMap != nil {
 		r.out.Map = in.RestoredMap.Map()
 	}

@@ -2,7 +2,6 @@ package worker
 
 import (
 	"fmt"
-	"slices"
 
 	"github.com/mortise-lock/mortise/node/raftgroup"
 	"github.com/mortise-lock/mortise/placement"
@@ -86,13 +85,8 @@ func (m lockMachine) apply(r *replica, e *raftpb.Entry, data []byte) error {
 	// Responses read the lease table, so it is updated for all events first.
 	for i := range out.Events {
 		ev := &out.Events[i]
-		switch ev.Kind {
-		case shard.EventRegistrationEnded:
-			if r.leader != nil && ev.Reason == shard.ReasonExpired {
-				r.counters.Expired++
-			}
-		case shard.EventLeaseCheckpoint:
-			r.lastCheckpoint = leaseCheckpoint{index: e.GetIndex(), remaining: slices.Clone(ev.LeaseCheckpoint)}
+		if r.leader != nil && ev.Kind == shard.EventRegistrationEnded && ev.Reason == shard.ReasonExpired {
+			r.counters.Expired++
 		}
 		if r.readyLeader() {
 			r.leader.leases.observe(ev)

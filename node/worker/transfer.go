@@ -8,8 +8,8 @@ import (
 
 const transferInProgress = "a leadership transfer is in progress"
 
-// transfer runs a replica's planned leadership transfers. The leader stops proposing, logs a lease checkpoint
-// as its last entry, waits for the target to catch up, and starts raft's transfer. Commands that arrive
+// transfer runs a replica's planned leadership transfers. The leader logs lease checkpoints, stops
+// proposing, waits for the target to catch up, and starts raft's transfer. Commands that arrive
 // meanwhile stay queued. A transfer outlives the term, because it ends only when the new leader is known.
 type transfer struct {
 	*shardEnv
@@ -30,7 +30,6 @@ type transferor interface {
 	caughtUp(target uint64) bool
 	// transferring reports whether raft's transfer is in progress.
 	transferring() bool
-	transferAborted()
 }
 
 type transferPhase uint8
@@ -74,7 +73,7 @@ func (l *leader) startTransfer(id, target uint64) error {
 	if !l.raft.CanTransferTo(target) {
 		return ErrTransferTarget
 	}
-	if l.servesLocks() && !l.leases.proposeCheckpoint() {
+	if l.servesLocks() && !l.leases.prepareTransfer() {
 		return ErrOverloaded
 	}
 	l.transfer.start(l, id, target)
@@ -90,14 +89,6 @@ func (l *leader) caughtUp(target uint64) bool {
 }
 
 func (l *leader) transferring() bool { return l.raft.Transferring() }
-
-// transferAborted forces an entry after the lease checkpoint, which invalidates the checkpoint for later leaders (W7)
-// and unblocks renewals (W6).
-func (l *leader) transferAborted() {
-	if l.leases.barrier != 0 {
-		l.proposer.requireEntry()
-	}
-}
 
 func (t *transfer) start(from transferor, id, target uint64) {
 	t.from, t.phase, t.id, t.target, t.deadline = from, transferCatchUp, id, target, t.now+t.group.ElectionTimeout()
@@ -125,7 +116,6 @@ func (t *transfer) advance() {
 
 // abort ends a transfer while this replica is still the leader.
 func (t *transfer) abort(err error) {
-	t.from.transferAborted()
 	t.finish(t.cfg.Node, err)
 }
 

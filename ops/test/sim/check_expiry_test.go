@@ -22,19 +22,16 @@ func TestExpiryCheck(t *testing.T) {
 	}
 }
 
-// TestExpiryCheckAllowsForEachFailover crashes two leaders of five voters in turn. Each successor grants a full TTL.
-func TestExpiryCheckAllowsForEachFailover(t *testing.T) {
-	const ttl = 30 * second
-	w := scenario(t, Config{Seed: 1, Shards: 1, Nodes: 5, Replicas: 5})
-	s := w.AddClient().Open(ttl)
+// TestExpiryCheckSpansFailovers is like TestExpiryCheck, with terms that are shorter than the TTL.
+func TestExpiryCheckSpansFailovers(t *testing.T) {
+	w := scenario(t, Config{Seed: 1, Shards: 1})
+	s := w.AddClient().Open(30 * second)
 	w.Lock(s, exclusive("x", 0), 5*second)
-	s.c.Kill(false)
-	for range 2 {
-		w.Run(ttl - 3*second)
-		w.Crash(w.Leader(1))
+	w.progress.watchExpiry(s)
+	killLeaders(w, 20*second)
+	w.Run(maxTransit + 120*second)
+	if len(w.problems) == 0 || w.problems[0].Promise != "P4" {
+		t.Errorf("got the violations %v, want one of P4", w.problems)
 	}
-	w.Run(2 * ttl)
-	if len(w.problems) > 0 || w.stats.JudgedExpiries != 1 {
-		t.Errorf("%d expiries were judged, with the violations %v", w.stats.JudgedExpiries, w.problems)
-	}
+	w.problems = nil
 }

@@ -147,6 +147,9 @@ func (e *connEnd) handle(body any) {
 		e.detach()
 		e.handler.ended(e.c, f.f)
 	default:
+		if e == &e.c.listener {
+			e.c.a.deliveredAt = e.c.w.now
+		}
 		e.handler.received(e.c, body)
 	}
 }

@@ -35,6 +35,9 @@ type proc struct {
 	conns []*conn // open streams, oldest first
 	// accept has the listener for each kind of stream. Without one, the connection is reset.
 	accept [connKinds]func(c *conn) (endpoint, *rejection)
+
+	// deliveredAt is when a frame last arrived on a stream that the process has dialed.
+	deliveredAt Time
 }
 
 // deferredEvent is a timer or I/O event that became due while the process was paused.

@@ -108,6 +108,31 @@ func (w recoveryScenario) checkRegrant(held []*Grant) {
 	}
 }
 
+// The survivor has a lease checkpoint, but not the entry that cleared it before the client's later renewals.
+func TestRecoveryLosesClearedCheckpoint(t *testing.T) {
+	w := newRecoveryScenario(t)
+	g := w.holdAll(w.a)[0]
+	nodes := w.replicaNodes(w.a)
+	w.Transfer(w.a, nodes[(slices.Index(nodes, w.leader(w.a))+1)%len(nodes)].idx+1)
+	m := w.currentState(w.a)
+	v, _ := m.Lookup(g.s.id)
+	if m.CheckpointOf(v.Registration) == 0 {
+		t.Fatal("the transfer wrote no checkpoint")
+	}
+	// The checkpoint runs down while the client is silent.
+	g.s.c.Pause()
+	w.Run(90 * second)
+	victims := w.doom(w.a, true)
+	g.s.c.Resume()
+	w.Run(3 * second)
+	w.Cut(g.s.c.Host())
+	w.recover(victims)
+	w.Run(30 * second)
+	if !w.kept(g) {
+		t.Errorf("the shard has ended the hold; the client relies on it: %v", g.Protected())
+	}
+}
+
 // TestRecoveryDuringMigration destroys the quorum of either or both shards after each step of a span. A hold must
 // survive if a shard that keeps its quorum has it, or if no survivor lags.
 func TestRecoveryDuringMigration(t *testing.T) {
