@@ -116,6 +116,7 @@ unit_packages() {
 		while read -r package imports; do
 			case "$package $imports " in
 			"$module/shard "*) kind=serial ;; # it is pure, and would take minutes with the detector
+			"$module/node/host "*) kind=synctest ;; # for the lower parallelism, because each test runs a cluster
 			*" testing/synctest "*) kind=synctest ;;
 			*" sync "* | *" sync/atomic "* | *" context "* | *" net "* | *" net/http "*) kind=concurrent ;;
 			*) kind=serial ;;
