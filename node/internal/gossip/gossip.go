@@ -75,6 +75,8 @@ type Gossip struct {
 	list   *memberlist.Memberlist
 	cancel context.CancelFunc
 	done   chan struct{} // closed when the background goroutines have returned
+	// leaveTimeout covers at least one round of gossip, after which the peers pass the announcement on.
+	leaveTimeout time.Duration
 
 	onMessage  func([]byte)
 	onSighting func(Member)
@@ -126,6 +128,7 @@ func Start(cfg Config) (*Gossip, error) {
 		return nil, err
 	}
 	mc := timing(bind.IP.IsLoopback())
+	g.leaveTimeout = 2 * mc.GossipInterval
 	mc.Name, mc.BindAddr, mc.BindPort, mc.AdvertisePort = cfg.Self.Name, bind.IP.String(), bind.Port, bind.Port
 	if advertise != nil {
 		mc.AdvertiseAddr, mc.AdvertisePort = advertise.IP.String(), advertise.Port
@@ -264,7 +267,7 @@ func (g *Gossip) Close() error {
 		// The pending join attempt is harmless and ends with its connect timeout.
 	}
 	// The broadcast times out if the peers are leaving too. A peer that misses it finds out by its probes.
-	_ = g.list.Leave(500 * time.Millisecond)
+	_ = g.list.Leave(g.leaveTimeout)
 	return g.list.Shutdown()
 }
 

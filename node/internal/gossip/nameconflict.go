@@ -16,6 +16,9 @@ import (
 type NameConflict struct {
 	// Known is the node that Members lists; Other is the one that memberlist ignores.
 	Known, Other Member
+
+	// misses counts the consecutive checks that have shown neither a conflict nor a move.
+	misses int
 }
 
 // move is a node that answers at Other, and no longer at Known. Memberlist accepts a new address only some time after
@@ -26,7 +29,11 @@ type move struct {
 }
 
 // moveAge is how long a move is believed without an answer. It covers a few lost pings.
-const moveAge = 3 * nameCheckInterval
+const moveAge = 3 * (nameCheckInterval + maxRTT)
+
+// maxMisses bounds the checks of an unconfirmed conflict. One check is not enough, because a ping can be lost, and
+// memberlist may not report the conflict again for minutes.
+const maxMisses = 10
 
 // nameAdvice covers a node that has no cluster yet, and may be meant for another one.
 const nameAdvice = "if the new node is meant for another cluster, correct its gossip.join and cluster key; otherwise " +
@@ -50,7 +57,7 @@ func (g *Gossip) NameConflicts() []NameConflict {
 func (g *Gossip) NotifyConflict(known, other *memberlist.Node) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	c := NameConflict{memberOf(known), memberOf(other)}
+	c := NameConflict{Known: memberOf(known), Other: memberOf(other)}
 	if len(g.suspects) < maxSuspects && !otherCluster(c.Known.ClusterID, c.Other.ClusterID) {
 		g.suspects[known.Name] = c
 	}
@@ -93,6 +100,8 @@ func (g *Gossip) checkNames() {
 func (g *Gossip) checkName(name string, own bool, s NameConflict) {
 	answered := g.ping(s.Other)
 	confirmed := answered && (own || g.ping(s.Known))
+	retry := s
+	retry.misses, s.misses = s.misses+1, 0
 	g.mu.Lock()
 	if answered && s.Other.Node != 0 && s.Other.Node == s.Known.Node {
 		g.moves[name] = move{s, time.Now()}
@@ -105,6 +114,12 @@ func (g *Gossip) checkName(name string, own bool, s NameConflict) {
 	delete(g.conflicts, name)
 	if confirmed {
 		g.conflicts[name] = s
+	}
+	_, moved := g.moves[name]
+	_, reported := g.suspects[name]
+	settled := confirmed || moved || s.Other.Gossip == g.members[name].Gossip
+	if !settled && !reported && retry.misses < maxMisses && len(g.suspects) < maxSuspects {
+		g.suspects[name] = retry
 	}
 	g.mu.Unlock()
 	switch {

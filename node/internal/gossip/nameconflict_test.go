@@ -101,3 +101,19 @@ func TestDistantMemberMoves(t *testing.T) {
 		}
 	})
 }
+
+func TestMoveSurvivesLostPings(t *testing.T) {
+	withCluster(t, func(t *testing.T, v *cluster) {
+		v.startAll()
+		v.kill(v.members["n1"])
+		v.start(1, at(9), at(2))
+		v.advance(5 * time.Millisecond) // the join has completed
+		v.setFaults(func(from, _ string) bool { return from == at(9) }, nil)
+		v.advance(2 * time.Second)
+		v.setFaults(nil, nil)
+		v.advance(4 * time.Second)
+		if got := v.members["n2"].Members()[0].Gossip; got != at(9) {
+			t.Errorf("n2 has the address %s for n1, want %s", got, at(9))
+		}
+	})
+}

@@ -20,6 +20,7 @@ type Sightings struct {
 	hosts map[string][]string // the latest first; the slices are immutable
 }
 
+// Record is a Config.OnSighting.
 func (s *Sightings) Record(m Member) {
 	host, _, err := net.SplitHostPort(m.Gossip)
 	if err != nil {
@@ -34,6 +35,7 @@ func (s *Sightings) Record(m Member) {
 	s.hosts[m.Address] = append([]string{host}, others[:min(len(others), hostsPerAddress-1)]...)
 }
 
+// HostsOf returns the IP addresses for an advertised address, the latest first. The caller must not modify them.
 func (s *Sightings) HostsOf(address string) []string {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -17,6 +17,7 @@ const (
 // timing returns a memberlist configuration with the intervals and timeouts for a network, or for a single machine.
 func timing(loopback bool) *memberlist.Config {
 	mc := memberlist.DefaultLocalConfig()
+	mc.ProbeTimeout, mc.TCPTimeout = mc.ProbeInterval/2, 5*time.Second // a busy machine delays its own packets too
 	if !loopback {
 		mc = memberlist.DefaultLANConfig()
 		// The indirect probes start after the timeout of the direct one, and must return within the interval.
