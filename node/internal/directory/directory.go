@@ -44,6 +44,7 @@ func (d *Directory) AddressOf(p *placementv1.Node) string {
 	return AddressAmong(d.Gossip.Members(), d.Maps.Get().GetClusterId(), p)
 }
 
+// AddressAmong is like Directory.AddressOf, for a given list of gossip members.
 func AddressAmong(members []gossip.Member, clusterID string, p *placementv1.Node) string {
 	for _, g := range members {
 		if g.Node == p.Id && g.ClusterID == clusterID {
@@ -53,11 +54,12 @@ func AddressAmong(members []gossip.Member, clusterID string, p *placementv1.Node
 	return p.Address
 }
 
+// Conn returns the shared connection to a node.
 func (d *Directory) Conn(p *placementv1.Node) grpc.ClientConnInterface {
 	return d.Conns.Conn(d.AddressOf(p))
 }
 
-// ConnByID is like conn. If the map does not list the node, calls fail with UNAVAILABLE.
+// ConnByID is like Conn. If the map does not list the node, calls fail with UNAVAILABLE.
 func (d *Directory) ConnByID(id uint64) grpc.ClientConnInterface {
 	if p := placement.NodeByID(d.Maps.Get(), id); p != nil {
 		return d.Conn(p)

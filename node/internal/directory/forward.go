@@ -20,10 +20,12 @@ import (
 // forwardedKey is the gRPC metadata key that marks a forwarded call. A call is forwarded at most once.
 const forwardedKey = "mortise-forwarded"
 
+// IsForwarded reports whether another node has forwarded the incoming call.
 func IsForwarded(ctx context.Context) bool {
 	return len(metadata.ValueFromIncomingContext(ctx, forwardedKey)) > 0
 }
 
+// MarkForwarded returns the context for a call that its receiver must not forward again.
 func MarkForwarded(ctx context.Context) context.Context {
 	return metadata.AppendToOutgoingContext(rpc.ForwardRequest(ctx), forwardedKey, "1")
 }

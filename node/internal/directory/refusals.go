@@ -53,6 +53,7 @@ func printable(s string) string {
 	}, strings.Clone(s[:min(len(s), MaxExitReason)]))
 }
 
+// Record stores a sanitized copy of x, unless the table is full.
 func (r *Refusals) Record(x *placementv1.Refusal) {
 	x = &placementv1.Refusal{ // without unknown fields, which can have any size
 		Name: printable(x.Name), Address: printable(x.Address), Reason: printable(x.Reason),

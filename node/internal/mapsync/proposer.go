@@ -62,6 +62,7 @@ func (p *Proposer) Propose(ctx context.Context, c placement.Command) (*placement
 	return nil, driver.ErrorOf(done.Err)
 }
 
+// UpdateNode proposes the change of a node's entry. Its errors are those of Propose.
 func (p *Proposer) UpdateNode(ctx context.Context, q *nodev1.UpdateNodeRequest) (*nodev1.UpdateNodeResponse, error) {
 	_, err := p.Propose(ctx, cmp.Or(q.Update, new(placementv1.UpdateNodeCommand)))
 	return &nodev1.UpdateNodeResponse{}, err

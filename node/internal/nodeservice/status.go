@@ -53,6 +53,7 @@ func (ns *Service) outdatedGateways() (outdated []*placementv1.GatewayVersion) {
 	return outdated
 }
 
+// SampleOutboxes returns the usage of each stream's outbox.
 func (ns *Service) SampleOutboxes() (samples []share.Sample) {
 	ns.mu.RLock()
 	defer ns.mu.RUnlock()

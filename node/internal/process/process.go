@@ -89,12 +89,14 @@ func (p *Process) ReadClock() (now worker.Time, paused time.Duration) {
 	return now, p.pauses.Observe(now)
 }
 
+// PauseCount returns the number of pauses that ReadClock has detected.
 func (p *Process) PauseCount() uint64 {
 	p.pausesMu.Lock()
 	defer p.pausesMu.Unlock()
 	return p.pauses.Count()
 }
 
+// Uptime includes the time for which the machine was suspended.
 func (p *Process) Uptime() time.Duration { return time.Duration(p.Config.Now() - p.started) }
 
 // UptimeMS returns the uptime that the node sends to gateways, which echo it to date their frames. It is never 0, which

@@ -39,7 +39,7 @@ type Witness struct {
 	maps    *storage.Maps
 	// rolledBack stops the running node. It must not wait for the transport.
 	rolledBack func(error)
-	runs       []*nodev1.Position // immutable after begin
+	runs       []*nodev1.Position // immutable after Begin
 
 	mu      sync.Mutex
 	peers   map[uint64]*nodev1.Position
@@ -171,6 +171,7 @@ func (w *Witness) Contains(p *nodev1.Position) bool {
 	return p.Batch <= w.runs[i+1].Batch
 }
 
+// RecordExit keeps a peer's fatal error until that peer runs again.
 func (w *Witness) RecordExit(q *nodev1.ReportExitRequest) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

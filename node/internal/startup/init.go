@@ -33,7 +33,7 @@ type Initializer struct {
 	Peers   *directory.Directory
 	Boot    *Bootstrapper
 
-	mu sync.Mutex // serializes run
+	mu sync.Mutex // serializes Run
 }
 
 // Run creates a cluster, or resumes an unfinished init.

@@ -151,7 +151,7 @@ func (s *Dir) Put(key string, m proto.Message) error {
 	return s.Log.PutMeta(key, b)
 }
 
-// Get reads the message that put has stored. Without one, m stays empty.
+// Get reads the message that Put has stored. Without one, m stays empty.
 func (s *Dir) Get(key string, m proto.Message) error {
 	b, err := s.Log.Meta(key)
 	if err == nil && proto.Unmarshal(b, m) != nil {
@@ -160,6 +160,7 @@ func (s *Dir) Get(key string, m proto.Message) error {
 	return err
 }
 
+// ReplicaManager returns a manager that keeps the node's replicas in this directory.
 func (s *Dir) ReplicaManager(node uint64) *lifecycle.Manager {
 	return &lifecycle.Manager{Node: node, Storage: s, Logger: s.Proc.Log, Limits: s.Proc.Config.ShardLimits}
 }

@@ -142,6 +142,7 @@ func (s *Snapshots) WriteError() string {
 	return ""
 }
 
+// RemoveAsync removes a file in the background, and logs a failure.
 func (s *Snapshots) RemoveAsync(name string) {
 	s.proc.Work.Go(func() {
 		if err := s.Remove(name); err != nil {

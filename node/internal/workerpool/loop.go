@@ -57,7 +57,7 @@ func (l *Loop) Post(add func(*worker.Input)) {
 	l.postUnless(func(*worker.Input) bool { return false }, add)
 }
 
-// postUnless is like post, but blocks while the inbox is full.
+// postUnless is like Post, but blocks while the inbox is full.
 func (l *Loop) postUnless(full func(*worker.Input) bool, add func(*worker.Input)) {
 	l.mu.Lock()
 	for !l.ended && full(l.inbox) {
@@ -70,6 +70,7 @@ func (l *Loop) postUnless(full func(*worker.Input) bool, add func(*worker.Input)
 	await.Notify(l.wake)
 }
 
+// PostRequests blocks while the inbox is full.
 func (l *Loop) PostRequests(rs []worker.Request) {
 	l.postUnless(func(in *worker.Input) bool { return len(in.Requests) >= maxInboxRequests },
 		func(in *worker.Input) { in.Requests = append(in.Requests, rs...) })

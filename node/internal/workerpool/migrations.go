@@ -34,6 +34,7 @@ func (r *StepRelay) Send(l *Loop, s worker.Call) {
 	})
 }
 
+// Deliver tries the nodes of the step's shard until the router gives up or one has a result.
 func (r *StepRelay) Deliver(s worker.Call) worker.CallResult {
 	r.mu.Lock()
 	defer r.mu.Unlock()

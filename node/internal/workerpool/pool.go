@@ -38,6 +38,7 @@ type Pool struct {
 	lastCallID atomic.Uint64
 }
 
+// New returns a pool that queues input until Start.
 func New(proc *process.Process, workers []*worker.Worker) *Pool {
 	p := &Pool{proc: proc}
 	for _, w := range workers {
@@ -90,8 +91,10 @@ func (p *Pool) Count() int { return len(p.Loops) }
 
 func (p *Pool) Inspect(id shard.ID, f func(*worker.Worker)) bool { return p.LoopOf(id).Call(f) }
 
+// LoopOf returns the loop whose worker runs a shard's replica.
 func (p *Pool) LoopOf(id shard.ID) *Loop { return p.Loops[eventloop.WorkerOf(id, len(p.Loops))] }
 
+// PostAll calls Post on every loop.
 func (p *Pool) PostAll(add func(*worker.Input)) {
 	for _, l := range p.Loops {
 		l.Post(add)
