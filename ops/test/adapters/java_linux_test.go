@@ -217,11 +217,11 @@ func TestJarsHaveTheLicence(t *testing.T) {
 	}
 }
 
-// TestJavaGuide runs the programs of the guide with the packaged jars.
+// TestJavaGuide runs the programs and tests of the guides with the packaged jars.
 func TestJavaGuide(t *testing.T) {
 	build(t)
 	guide, spring := read(t, path(t, "docs/use/java.md")), read(t, path(t, "docs/use/spring.md"))
-	dir := t.TempDir()
+	readme, dir := read(t, path(t, "README.md")), t.TempDir()
 	// The client's jar must work without the libraries that it contains.
 	shaded := regexp.MustCompile(`/(jackson-core|httpcore5|Java-WebSocket|slf4j)/`)
 	client := slices.DeleteFunc(append(classPath(t, "client"), dir), shaded.MatchString)
@@ -230,17 +230,29 @@ func TestJavaGuide(t *testing.T) {
 	boot := slices.DeleteFunc(append(classPath(t, "spring-boot"), dir), func(jar string) bool {
 		return optional.MatchString(filepath.Base(jar))
 	})
-	javac := []string{"javac", "-proc:none", "-d", dir, "-cp", strings.Join(slices.Concat(client, boot), ":")}
+	javac := []string{"javac", "--release", "17", "-proc:none", "-d", dir,
+		"-cp", strings.Join(slices.Concat(client, boot), ":")}
 	programs := regexp.MustCompile("(?s)```java\n(.*?public class (\\w+).*?)```")
 	for _, m := range append(programs.FindAllStringSubmatch(guide, -1), programs.FindStringSubmatch(spring)) {
 		javac = append(javac, write(t, dir, m[2]+".java", m[1]))
 	}
+	for _, block := range regexp.MustCompile("(?s)```java\n(.*?)```").FindAllStringSubmatch(guide+spring+readme, -1) {
+		if m := regexp.MustCompile(`class (\w+Test|Main) `).FindStringSubmatch(block[1]); m != nil {
+			javac = append(javac, write(t, dir, m[1]+".java", block[1]))
+		}
+	}
 	run(t, nil, javac...)
 	properties := regexp.MustCompile("(?s)```properties\n(.*?)```").FindStringSubmatch(spring)[1]
 	write(t, dir, "application.properties", properties)
+	junit := java(boot, "org.junit.platform.console.ConsoleLauncher", "execute",
+		"--select-class=LostLockTest", "--select-class=report.ReportTest")
+	if out := run(t, []string{"MORTISE_BIN=" + cluster.Binary}, junit...); !strings.Contains(out, "2 tests succ") {
+		t.Errorf("want two successful tests:\n%s", out)
+	}
 
 	c := cluster.Start(t, 1)
 	env := []string{"MORTISE_HTTP_ENDPOINTS=" + c.URL(c.HTTP, "")}
+	run(t, env, java(client, "Main")...)
 	var db sqltest.Postgres
 	defer db.Stop()
 	payout := java(client, "Payout", jdbcURL(t, &db))

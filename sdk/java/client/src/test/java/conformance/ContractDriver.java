@@ -129,6 +129,7 @@ public final class ContractDriver {
     private void run(String name) throws Exception {
         switch (op) {
             case "open" -> open();
+            case "connect" -> on.client.connect(request.number("timeout_ms") > 0 ? duration("timeout_ms") : NO_LIMIT);
             case "lock" -> {
                 future = request.bool("cancellable") ? on.client.lockAsync(name, options()) : null;
                 grant = future != null ? future.get() : on.client.lock(name, options());

@@ -7,11 +7,11 @@ import java.util.concurrent.atomic.AtomicBoolean;
  * The result of a call, or a stage that depends on it. If the application completes any of them before the result is
  * delivered, the call is withdrawn. A plain dependent stage would skip its action, and leave a grant without an owner.
  */
-final class CallFuture<T> extends CompletableFuture<T> {
+sealed class CallFuture<T> extends CompletableFuture<T> permits PendingGrant {
     private final CallFuture<?> root;
     private final AtomicBoolean decided;
-    /** Set on the root before the application receives it. */
-    volatile Runnable withdraw;
+    /** Set on the root before the application receives it, unless the call was rejected before it started. */
+    volatile Runnable withdraw = () -> {};
 
     CallFuture() {
         root = this;
@@ -21,14 +21,6 @@ final class CallFuture<T> extends CompletableFuture<T> {
     private CallFuture(CallFuture<?> root) {
         this.root = root;
         decided = root.decided;
-    }
-
-    /** Returns the result of a call that was rejected before it started. */
-    static <T> CallFuture<T> failed(Throwable error) {
-        CallFuture<T> future = new CallFuture<>();
-        future.withdraw = () -> {};
-        future.fail(error);
-        return future;
     }
 
     void deliver(T value) {

@@ -1,6 +1,5 @@
 package io.github.mortiselock;
 
-import io.github.mortiselock.http.Engine;
 import io.github.mortiselock.http.Faults;
 import java.lang.System.Logger.Level;
 import java.time.Duration;
@@ -58,7 +57,7 @@ public final class Election implements AutoCloseable {
         this.name = name;
         this.options = options;
         this.leader = Objects.requireNonNull(leader, "leader");
-        thread = Engine.thread("mortise-election-" + name, this::run);
+        thread = client.engine.thread("mortise-election-" + name, this::run);
     }
 
     static Election start(MortiseClient client, String name, LockOptions options, Leader leader) {
@@ -149,7 +148,7 @@ public final class Election implements AutoCloseable {
     }
 
     private void lead(Grant grant, int started) {
-        try (Grant.Subscription subscription = grant.onLost(cause -> stepDown(grant, started))) {
+        try (Grant.Subscription subscription = grant.whenLost(cause -> stepDown(grant, started))) {
             Faults.log(Level.INFO, "leading " + name + " with token " + grant.token(), null);
             if (grant.period() == started) {
                 leader.lead(grant);

@@ -93,7 +93,7 @@ public final class Fence {
         checkGrant(grant);
         Connection connection = borrow(source);
         try (Transaction transaction = new Transaction(connection);
-                Grant.Subscription subscription = grant.onLost(transaction::abort)) {
+                Grant.Subscription subscription = grant.whenLost(transaction::abort)) {
             connection.setAutoCommit(false);
             T result;
             try {

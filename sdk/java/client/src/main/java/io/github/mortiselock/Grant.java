@@ -25,7 +25,8 @@ import java.util.function.Consumer;
  * revocation takes effect first, and the client learns of it within a third of the TTL. A process can also pause
  * between a check and a write, so only a resource that checks the {@link #token} is safe; see {@link Fence}.
  *
- * <p>Listeners run on threads of the client. They may block, and may run concurrently.
+ * <p>Listeners run on threads of the client. They may block, and may run concurrently. A client runs up to 256
+ * listeners of losses and 256 others at a time, and queues the rest.
  */
 public final class Grant implements AutoCloseable {
     /** The registration of a listener. */
@@ -100,6 +101,14 @@ public final class Grant implements AutoCloseable {
         }
     }
 
+    /** Is like {@link #check}, but accepts a grant that the application has released. */
+    void checkNotLost() {
+        LockLostException cause = cause();
+        if (cause != null && cause.lossReason() != LossReason.RELEASED) {
+            throw cause;
+        }
+    }
+
     /**
      * Declares that the calling thread works under this grant until its release, as {@link MortiseClient#withLock}
      * does. Call it before {@code try (grant)} on a grant that was acquired earlier, and in an adapter whose framework
@@ -139,11 +148,20 @@ public final class Grant implements AutoCloseable {
      */
     public Subscription onLost(Consumer<? super LockLostException> listener) {
         Objects.requireNonNull(listener, "listener");
+        return listenForLoss(engine::callLossListener, listener);
+    }
+
+    /** Is like {@link #onLost}, for the SDK's own listeners, which must not wait behind those of the application. */
+    Subscription whenLost(Consumer<? super LockLostException> listener) {
+        return listenForLoss(Faults::isolate, listener);
+    }
+
+    private Subscription listenForLoss(Consumer<Runnable> call, Consumer<? super LockLostException> listener) {
         return listen(new Hold.Listener() {
             @Override
             public void invalidated(LockLostException cause) {
                 if (cause.lossReason() != LossReason.RELEASED) {
-                    Faults.isolate(() -> listener.accept(cause));
+                    call.accept(() -> listener.accept(cause));
                 }
             }
         });
@@ -158,7 +176,7 @@ public final class Grant implements AutoCloseable {
         return listen(new Hold.Listener() {
             @Override
             public void suspect() {
-                Faults.isolate(listener);
+                engine.callListener(listener);
             }
         });
     }
@@ -169,7 +187,7 @@ public final class Grant implements AutoCloseable {
         return listen(new Hold.Listener() {
             @Override
             public void suspended() {
-                Faults.isolate(listener);
+                engine.callListener(listener);
             }
         });
     }
@@ -180,7 +198,7 @@ public final class Grant implements AutoCloseable {
         return listen(new Hold.Listener() {
             @Override
             public void resumed() {
-                Faults.isolate(listener);
+                engine.callListener(listener);
             }
         });
     }
@@ -270,6 +288,12 @@ public final class Grant implements AutoCloseable {
             change.start(token(), ++minHoldSeq, nanos);
             return result;
         });
+    }
+
+    /** Records that some grants serve one piece of work. They must be of one client, and at least one. */
+    static void group(Collection<Grant> grants) {
+        List<Hold> holds = grants.stream().map(grant -> grant.hold).toList();
+        grants.iterator().next().engine.run(core -> Hold.group(holds));
     }
 
     /** Prepares the release of the grants of one piece of work. They must be of one client, and at least one. */

@@ -40,6 +40,7 @@ public final class Grants implements AutoCloseable {
         try {
             grants.lockInOrder(client, names.stream().distinct().sorted(UTF8_ORDER).toList(), options);
             grants.check();
+            Grant.group(grants.byName.values());
             return grants;
         } catch (InterruptedException | RuntimeException | Error e) {
             // No work has run, so a loss does not extend to the other locks. To wait could exceed the caller's limit.
@@ -60,7 +61,7 @@ public final class Grants implements AutoCloseable {
             firstLoss.thenAccept(next::completeExceptionally);
             Grant grant = MortiseClient.awaitGrant(next);
             byName.put(name, grant);
-            grant.onLost(firstLoss::complete);
+            grant.whenLost(firstLoss::complete);
         }
     }
 
@@ -113,7 +114,8 @@ public final class Grants implements AutoCloseable {
 
     /**
      * Releases all locks concurrently, as {@link Grant#releaseAsync} does. If one is suspended, or past its deadline or
-     * its maximum hold, the work under all was interrupted, so all end as lost and keep their lock-delay.
+     * its maximum hold, the work under all was interrupted, so all end as lost and keep their lock-delay. Closing the
+     * client has the same effect.
      *
      * @return whether the service confirmed all releases. The future fails with a {@link LockLostException} if a lock
      *     was lost earlier.

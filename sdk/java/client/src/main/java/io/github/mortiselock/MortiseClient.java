@@ -36,14 +36,14 @@ public final class MortiseClient implements AutoCloseable {
     /** The work of {@link #withLock}, which returns a T or throws an E. */
     @FunctionalInterface
     public interface Work<T, E extends Exception> {
-        /** Does the work, which must be complete when this method returns. */
+        /** Does the work, which must be complete when this method returns, or when the stage that it returns is. */
         T run(Grant grant) throws E;
     }
 
     private static final long WATCH_WAIT_MILLIS = 10_000;
 
     final Set<Election> elections = ConcurrentHashMap.newKeySet();
-    private final Engine engine;
+    final Engine engine;
     private final Owners owners;
     private final long maxSuspend;
     private final Observer observer;
@@ -58,6 +58,25 @@ public final class MortiseClient implements AutoCloseable {
     /** Returns a builder with the default settings. */
     public static ClientBuilder builder() {
         return new ClientBuilder();
+    }
+
+    /** Is like {@link #connect(Duration)}, but waits without limit. */
+    public void connect() throws InterruptedException {
+        connect(Duration.ofNanos(Core.FOREVER));
+    }
+
+    /**
+     * Waits until a gateway has accepted the client's credentials. It is optional: call it at startup to find wrong
+     * settings, and so that the first acquire does not spend its timeout on loading classes and connecting. The client
+     * stays usable after a failure.
+     *
+     * @param timeout a positive duration
+     * @throws UnavailableException with the cause, if the timeout passes first
+     * @throws DeniedException if the credentials are rejected
+     */
+    public void connect(Duration timeout) throws InterruptedException {
+        long nanos = Arguments.positiveNanos("timeout", timeout);
+        await(start(new CallFuture<Json>(), (core, future) -> core.connect(nanos, future::deliver, future::fail)));
     }
 
     /** Acquires an exclusive lock. It waits without limit, also while the service is unreachable. */
@@ -101,15 +120,32 @@ public final class MortiseClient implements AutoCloseable {
      * Acquires a lock as {@link #lock(String, LockOptions)} does, runs the work on the calling thread, and releases the
      * lock. A loss does not interrupt the thread, so the work must {@linkplain Grant#check check} its grant.
      *
+     * <p>If the work returns an incomplete {@link CompletionStage}, the lock stays held until that completes. Prefer
+     * {@link #withLockAsync} for such work, because it also reports a loss in that time.
+     *
      * @throws LockLostException if the lock was lost before the work returned. The work starts only with a valid grant.
      */
     public <T, E extends Exception> T withLock(String name, LockOptions options, Work<T, E> work)
             throws E, InterruptedException {
         Objects.requireNonNull(work, "work");
-        try (Grant grant = lock(name, options)) {
+        Grant grant = lock(name, options);
+        T result;
+        try {
             grant.beginScope();
-            return work.run(grant);
+            result = work.run(grant);
+        } catch (Throwable e) {
+            try (grant) { // adds a loss as a suppressed exception
+                throw e;
+            }
         }
+        if (result instanceof CompletionStage<?> stage && !stage.toCompletableFuture().isDone()) {
+            grant.setOwner(null, true); // the work continues on unknown threads
+            stage.whenComplete((value, error) -> grant.releaseAsync());
+            grant.checkNotLost();
+        } else {
+            grant.release();
+        }
+        return result;
     }
 
     /** Acquires several exclusive locks, as {@link #lockAll(Collection, LockOptions)} does. */
@@ -132,7 +168,7 @@ public final class MortiseClient implements AutoCloseable {
     }
 
     /** Acquires an exclusive lock, as {@link #lockAsync(String, LockOptions)} does. */
-    public CompletableFuture<Grant> lockAsync(String name) {
+    public PendingGrant lockAsync(String name) {
         return lockAsync(name, LockOptions.exclusive());
     }
 
@@ -140,26 +176,28 @@ public final class MortiseClient implements AutoCloseable {
      * Is like {@link #lock(String, LockOptions)}, but does not block.
      *
      * <p>Cancelling or completing the future, or a stage derived from it, withdraws an acquire that is still waiting.
-     * A timeout or a cancellation can coincide with the grant, and the caller then drops a lock that is held. It stays
-     * held until the client is closed. To avoid that, use {@link #withLockAsync} or {@link LockOptions#withTimeout}.
+     * A timeout or a cancellation can coincide with the grant, which the caller then never receives. A caller that may
+     * stop waiting must therefore {@linkplain PendingGrant#close close} the future, or use {@link #withLockAsync}.
      */
-    public CompletableFuture<Grant> lockAsync(String name, LockOptions options) {
+    public PendingGrant lockAsync(String name, LockOptions options) {
         return acquire(name, options, Core.FOREVER);
     }
 
-    CallFuture<Grant> acquire(String name, LockOptions options, long defaultTimeout) {
+    PendingGrant acquire(String name, LockOptions options, long defaultTimeout) {
         Request request = options.request(name, defaultTimeout, maxSuspend);
         Hook.Trace trace =
                 observer.start(new Hook.AcquireInfo(name, options.mode(), options.tier(), request.timeout() > 0));
+        PendingGrant pending = new PendingGrant();
         if (request.timeout() > 0) {
             try {
                 owners.checkReentry(name, options);
             } catch (InvalidRequestException e) {
                 trace.acquired(0, Duration.ZERO, e);
-                return CallFuture.failed(e);
+                pending.fail(e);
+                return pending;
             }
         }
-        return start((core, future) -> core.acquire(
+        return start(pending, (core, future) -> core.acquire(
                 request, trace, hold -> future.deliver(new Grant(engine, owners, hold, options)), future::fail));
     }
 
@@ -306,7 +344,7 @@ public final class MortiseClient implements AutoCloseable {
     }
 
     private <T> CallFuture<T> read(String method, Map<String, Object> query, Function<Json, T> convert) {
-        return start((core, future) -> core.read(method, query, json -> {
+        return start(new CallFuture<T>(), (core, future) -> core.read(method, query, json -> {
             try {
                 future.deliver(convert.apply(json));
             } catch (IllegalArgumentException e) {
@@ -315,8 +353,7 @@ public final class MortiseClient implements AutoCloseable {
         }, future::fail));
     }
 
-    private <T> CallFuture<T> start(BiFunction<Core, CallFuture<T>, Core.Operation> call) {
-        CallFuture<T> future = new CallFuture<>();
+    private <F extends CallFuture<?>> F start(F future, BiFunction<Core, F, Core.Operation> call) {
         Core.Operation operation = engine.start(core -> call.apply(core, future));
         future.withdraw = () -> engine.run(core -> operation.withdraw());
         return future;
@@ -346,7 +383,8 @@ public final class MortiseClient implements AutoCloseable {
      * <p>The lock of a running scope stays held until the scope ends. The client cannot see a try-with-resources block,
      * so a lock that a blocking call returned to another thread, which is still alive, also stays held until its
      * release. All other locks are freed at once, except that a lost or suspended one keeps its lock-delay. The call
-     * waits for those releases for up to the request timeout.
+     * waits for those releases for up to the request timeout. Unless a lock stays held, it then waits up to 2 seconds
+     * for the client's threads to end, which only a blocked callback or DNS lookup delays.
      */
     @Override
     public void close() {
@@ -357,5 +395,6 @@ public final class MortiseClient implements AutoCloseable {
         open.forEach(Election::close);
         engine.awaitSettled();
         observer.close();
+        engine.awaitThreads();
     }
 }

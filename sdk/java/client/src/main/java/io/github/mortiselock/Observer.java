@@ -1,7 +1,6 @@
 package io.github.mortiselock;
 
 import io.github.mortiselock.Hook.Trace;
-import io.github.mortiselock.http.Engine;
 import io.github.mortiselock.http.Faults;
 import java.lang.System.Logger.Level;
 import java.time.Duration;
@@ -10,6 +9,7 @@ import java.util.List;
 import java.util.Objects;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.ThreadFactory;
 import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
@@ -21,11 +21,11 @@ final class Observer {
 
     private final List<Hook> hooks;
     private final AtomicBoolean skipped = new AtomicBoolean();
-    private final ThreadPoolExecutor events = new ThreadPoolExecutor(
-            0, 1, 5, TimeUnit.SECONDS, new LinkedBlockingQueue<>(), task -> Engine.thread("mortise-hook", task));
+    private final ThreadPoolExecutor events;
 
-    Observer(List<Hook> hooks) {
+    Observer(List<Hook> hooks, ThreadFactory threads) {
         this.hooks = List.copyOf(hooks);
+        events = new ThreadPoolExecutor(0, 1, 5, TimeUnit.SECONDS, new LinkedBlockingQueue<>(), threads);
     }
 
     /** Calls the hooks, and returns a trace for the core, which only queues its events. */

@@ -12,6 +12,7 @@ import java.util.concurrent.ExecutionException;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicReference;
 import java.util.concurrent.locks.LockSupport;
 import java.util.function.Supplier;
 import java.util.logging.Logger;
@@ -96,6 +97,41 @@ class AsyncTest extends ServerTest {
     void scopedCallSurvivesKotlinsTimeout() throws Exception {
         timeOutInKotlin("kotlin/scope", () -> client.withLockAsync("kotlin/scope", CompletableFuture::completedFuture));
         awaitState("kotlin/scope", 0, 0);
+    }
+
+    @Test
+    void closingTheFutureFreesAGrantThatKotlinsTimeoutHasDropped() throws Exception {
+        AtomicReference<PendingGrant> pending = new AtomicReference<>();
+        timeOutInKotlin("kotlin/use", () -> {
+            pending.set(client.lockAsync("kotlin/use"));
+            return pending.get();
+        });
+        pending.get().close();
+        assertTrue(pending.get().isCancelled() || !pending.get().join().isValid());
+        awaitState("kotlin/use", 0, 0);
+    }
+
+    @Test
+    void closingTheFutureWithdrawsAWaitOrReportsALoss() throws Exception {
+        PendingGrant holder = client.lockAsync("pending");
+        Grant grant = holder.get();
+        try (PendingGrant waiter = client.lockAsync("pending")) {
+            awaitState("pending", 1, 1);
+        }
+        awaitState("pending", 1, 0);
+        lose(grant);
+        assertThrows(LockLostException.class, holder::close);
+        try (PendingGrant released = client.lockAsync("pending")) {
+            released.get().release();
+        }
+    }
+
+    @Test
+    void blockingScopeKeepsTheLockOfAStageThatItReturns() throws Exception {
+        CompletableFuture<Void> work = client.withLock("scope/stage", grant -> new CompletableFuture<>());
+        assertTrue(rival.tryLock("scope/stage").isEmpty());
+        work.complete(null);
+        awaitState("scope/stage", 0, 0);
     }
 
     @Test

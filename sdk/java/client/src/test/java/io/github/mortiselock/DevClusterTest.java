@@ -58,6 +58,15 @@ class DevClusterTest {
     }
 
     @Test
+    void forcedReleaseEndsAMinimumHold() throws Exception {
+        try (MortiseClient client = builder().ttl(MINUTE).build()) {
+            client.lock("reserved", LockOptions.exclusive().withMinHold(Duration.ofHours(1))).release();
+            cluster.forceRelease("reserved");
+            assertTrue(client.tryLock("reserved").isPresent());
+        }
+    }
+
+    @Test
     void outageStopsPausesOrSparesAGrantAsItAsked() throws Exception {
         try (MortiseClient client = builder().maxSuspend(MAX_SUSPEND).build()) {
             Grant stopping = client.lock("stop", LockOptions.exclusive().withMaxSuspend(Duration.ZERO));

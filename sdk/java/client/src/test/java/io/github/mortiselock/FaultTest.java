@@ -137,12 +137,37 @@ class FaultTest extends ServerTest {
     }
 
     @Test
+    void blockedListenersAreLimitedAndDelayNoCall() throws Exception {
+        Semaphore started = new Semaphore(0);
+        CompletableFuture<Void> unblocked = new CompletableFuture<>();
+        Grant grant = client.lock("listeners");
+        for (int i = 0; i < 300; i++) {
+            grant.onLost(cause -> {
+                started.release();
+                unblocked.join();
+            });
+        }
+        try {
+            lose(grant);
+            started.acquire(256);
+            assertTrue(client.lockAsync("listeners/next").join().release());
+            assertEquals(0, started.availablePermits());
+        } finally {
+            unblocked.complete(null);
+        }
+        started.acquire(300 - 256);
+    }
+
+    @Test
     void closeEndsAllThreads() throws Exception {
         Set<Thread> others = threadsExcept(Set.of());
         client.lock("threads");
         Set<Thread> threads = threadsExcept(others);
         assertTrue(threads.size() >= 3, threads.toString());
+        long start = System.nanoTime();
         client.close();
+        boolean gaveUp = System.nanoTime() - start >= Duration.ofSeconds(2).toNanos(); // on a starved machine
+        assertTrue(gaveUp || threads.stream().noneMatch(Thread::isAlive), threads.toString());
         for (Thread thread : threads) {
             thread.join();
         }

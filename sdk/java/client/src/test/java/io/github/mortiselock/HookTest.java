@@ -33,7 +33,7 @@ class HookTest extends ServerTest {
             public void suspect() {
                 unblocked.join();
             }
-        }));
+        }), Thread::new);
         var info = new Hook.AcquireInfo("job", Mode.EXCLUSIVE, Tier.STRICT, true);
         Hook.Trace trace = observer.start(info);
         for (int i = 0; i <= Observer.MAX_BACKLOG; i++) {

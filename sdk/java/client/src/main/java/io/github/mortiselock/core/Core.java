@@ -6,6 +6,8 @@ import io.github.mortiselock.MortiseException;
 import io.github.mortiselock.UnavailableException;
 import java.lang.System.Logger.Level;
 import java.time.Duration;
+import java.util.ArrayList;
+import java.util.IdentityHashMap;
 import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
@@ -128,6 +130,17 @@ public final class Core {
     public Operation read(
             String method, Map<String, Object> query, Consumer<Json> done, Consumer<MortiseException> failed) {
         long until = query.containsKey("wait_ms") ? FOREVER : transport.soon(FOREVER);
+        return request(method, query, until, done, failed);
+    }
+
+    /** Starts an OpenSession. No shard knows a session before its first acquire, so this one needs no close. */
+    public Operation connect(long timeout, Consumer<Json> done, Consumer<MortiseException> failed) {
+        return request("OpenSession", Map.of("client", config.name()), loop.now + timeout, done, failed);
+    }
+
+    private Operation request(
+            String method, Map<String, Object> query, long until, Consumer<Json> done,
+            Consumer<MortiseException> failed) {
         Operation read = new Operation() {
             private final Call call = transport.call(method, new Call.Fixed(query), until, result -> {
                 if (result.error() != null) {
@@ -238,10 +251,24 @@ public final class Core {
         if (opening != null) {
             opening.cancel();
         }
+        loseInterruptedGroups(inUse);
         for (Lease lease : List.copyOf(leases)) {
             List.copyOf(lease.holds).forEach(hold -> hold.close(inUse.test(hold)));
             lease.retire();
         }
+    }
+
+    /** Keeps the lock-delay of the other locks of an interrupted lockAll. Work that uses them ends them itself. */
+    private void loseInterruptedGroups(Predicate<Hold> inUse) {
+        Map<List<Hold>, List<Hold>> unusedByGroup = new IdentityHashMap<>();
+        for (Lease lease : leases) {
+            for (Hold hold : lease.holds) {
+                if (hold.group != null && !inUse.test(hold)) {
+                    unusedByGroup.computeIfAbsent(hold.group, group -> new ArrayList<>()).add(hold);
+                }
+            }
+        }
+        unusedByGroup.forEach(Hold::loseIfInterrupted);
     }
 
     /** Reports whether a call that ends a wait or a hold is in progress. */

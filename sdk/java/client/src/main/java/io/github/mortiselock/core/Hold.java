@@ -36,6 +36,8 @@ public final class Hold {
 
     final long seq;
     long deadline;
+    /** All holds of its lockAll, or null. They share one list. */
+    List<Hold> group;
 
     private final Lease lease;
     private final Loop loop;
@@ -193,13 +195,23 @@ public final class Hold {
         }
     }
 
+    /** Records that some holds serve one piece of work. */
+    public static void group(List<Hold> holds) {
+        holds.forEach(hold -> hold.group = holds);
+    }
+
     /** Ends all holds of one piece of work as lost if the time of one has run out, which has interrupted that work. */
     public static void loseAllIfInterrupted(List<Hold> holds) {
+        loseIfInterrupted(holds, holds);
+    }
+
+    /** Is like {@link #loseAllIfInterrupted}, but ends only some of the holds. */
+    static void loseIfInterrupted(List<Hold> holds, List<Hold> ending) {
         holds.stream()
                 .map(hold -> hold.paused() ? LossReason.DEADLINE : hold.ended)
                 .filter(OUT_OF_TIME::contains)
                 .findFirst()
-                .ifPresent(reason -> holds.forEach(hold -> hold.lose(reason)));
+                .ifPresent(reason -> ending.forEach(hold -> hold.lose(reason)));
     }
 
     /**

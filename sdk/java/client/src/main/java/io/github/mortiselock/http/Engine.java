@@ -35,14 +35,21 @@ public final class Engine {
     /** The lock is not fair, so a timer thread that never slept would keep responses from being applied. */
     private static final long MIN_SLEEP = TimeUnit.MICROSECONDS.toNanos(200);
     private static final long MAX_EXIT_DELAY = TimeUnit.SECONDS.toNanos(2);
+    private static final long MAX_THREAD_WAIT = TimeUnit.SECONDS.toNanos(2);
+    /** One outage calls the listeners of all grants, and each that blocks needs a thread. */
+    private static final int MAX_LISTENER_THREADS = 256;
 
     private final ReentrantLock lock = new ReentrantLock();
     private final Condition timerChanged = lock.newCondition();
     private final Condition settled = lock.newCondition();
     private final Clock clock = new Clock();
+    private final Threads threads = new Threads();
     private final ThreadPoolExecutor pool = new ThreadPoolExecutor(
             0, Integer.MAX_VALUE, 5, TimeUnit.SECONDS, new SynchronousQueue<>(), task -> thread("mortise-io", task));
-    private final Dispatcher listeners = new Dispatcher(pool);
+    /** It has no limit, because a stage of one future may block until another completes. */
+    private final Dispatcher notifications = new Dispatcher(pool);
+    private final Dispatcher lossListeners = new Dispatcher(pool, MAX_LISTENER_THREADS);
+    private final Dispatcher otherListeners = new Dispatcher(pool, MAX_LISTENER_THREADS);
     /** It is separate, so that a dial does not wait while thousands of listeners start. */
     private final Dispatcher networkTasks = new Dispatcher(pool);
     /** Log handlers block each other, so more than one thread would not help. */
@@ -65,11 +72,27 @@ public final class Engine {
         network = new Network(this, networkTasks, config.routes(), tls, token);
     }
 
-    /** Returns a daemon thread that inherits no thread-local values. */
-    public static Thread thread(String name, Runnable task) {
-        Thread thread = new Thread(null, task, name, 0, false);
-        thread.setDaemon(true);
-        return thread;
+    /** Returns a daemon thread for which {@link #awaitThreads} waits. */
+    public Thread thread(String name, Runnable task) {
+        return threads.create(name, task);
+    }
+
+    /** Runs a listener of the application. At the JVM's thread limit it blocks, so do not call it with the lock. */
+    public void callListener(Runnable listener) {
+        submit(otherListeners, listener);
+    }
+
+    /** Is like {@link #callListener}, for the listener of a loss, which no other kind of listener may delay. */
+    public void callLossListener(Runnable listener) {
+        submit(lossListeners, listener);
+    }
+
+    private static void submit(Dispatcher dispatcher, Runnable listener) {
+        try {
+            dispatcher.execute(() -> Faults.isolate(listener));
+        } catch (OutOfMemoryError e) {
+            Faults.isolate(listener);
+        }
     }
 
     /** Applies an input to the core or one of its holds, and returns its result. */
@@ -144,7 +167,9 @@ public final class Engine {
                 perform(effect);
             }
             networkTasks.resume();
-            listeners.resume();
+            notifications.resume();
+            lossListeners.resume();
+            otherListeners.resume();
             if (core.finished()) {
                 // Idle threads end at once. The executors stay usable, because a closed client still answers calls.
                 pool.setKeepAliveTime(1, TimeUnit.NANOSECONDS);
@@ -173,7 +198,7 @@ public final class Engine {
         } else if (effect instanceof Effect.Log log) {
             log(log.level(), log.message(), null);
         } else if (effect instanceof Effect.Notify notify) {
-            listeners.execute(() -> Faults.persist(notify.task()));
+            notifications.execute(() -> Faults.persist(notify.task()));
         }
     }
 
@@ -200,7 +225,7 @@ public final class Engine {
                 }
                 run(core -> applyUnreachable());
             } while (!core.effects().isEmpty()
-                    || listeners.pending()
+                    || notifications.pending() || lossListeners.pending() || otherListeners.pending()
                     || !core.finished() && core.nextTimer() < Long.MAX_VALUE);
             setExitHook(false);
             timerRunning = false;
@@ -236,6 +261,13 @@ public final class Engine {
         long start = System.nanoTime();
         while (get(Core::cleaningUp) && System.nanoTime() - start < MAX_EXIT_DELAY) {
             LockSupport.parkNanos(MAX_SLEEP);
+        }
+    }
+
+    /** Waits briefly for the threads of a finished core. A container reports those that outlive their application. */
+    public void awaitThreads() {
+        if (get(Core::finished)) {
+            threads.awaitEnd(MAX_THREAD_WAIT);
         }
     }
 

@@ -231,6 +231,7 @@ final class Network {
         String remedy = "a proxy must pass the WebSocket upgrade of " + PATH + " to a gateway's HTTP port";
         return switch (status) {
             case 502, 503, 504 -> "the proxy reaches no gateway";
+            case 400 -> Remedies.TLS_HINT + "; " + remedy;
             case 404 -> "check the endpoint's path prefix; " + remedy;
             default -> remedy;
         };
@@ -258,6 +259,8 @@ final class Network {
             return "unknown host " + root.getMessage();
         }
         boolean included = root == error || root.getMessage() != null && error.toString().contains(root.getMessage());
-        return included ? error.toString() : error + ": " + root;
+        String cause = included ? error.toString() : error + ": " + root;
+        String remedy = Remedies.of(error);
+        return remedy == null ? cause : cause + "; " + remedy;
     }
 }

@@ -1,5 +1,6 @@
 package io.github.mortiselock.http;
 
+import static io.github.mortiselock.http.Remedies.PORT_HINT;
 import static java.nio.charset.StandardCharsets.UTF_8;
 
 import io.github.mortiselock.core.Route;
@@ -60,8 +61,6 @@ final class WebSocket {
     private static final int BUFFER_BYTES = 64 << 10;
     private static final int MAX_MESSAGE_BYTES = 64 << 20;
     private static final int MAX_REFUSAL_BYTES = 64 << 10;
-    private static final String PORT_HINT =
-            "check that the endpoint is a gateway's HTTP port (7421 by default) and not its gRPC port";
     private static final Http1Config HEADER_LIMITS =
             Http1Config.custom().setMaxLineLength(256 << 10).setMaxHeaderCount(1000).build();
 

@@ -89,9 +89,9 @@ public final class DevCluster implements AutoCloseable {
     }
 
     /**
-     * Takes a strict lock from its holders. They lose their grants within a third of their TTL.
+     * Takes a strict lock from its holders, and ends its minimum hold. They notice within a third of their TTL.
      *
-     * @throws IOException if the lock has no holder, so that a test with a wrong name does not pass
+     * @throws IOException if the lock has neither, so that a test with a wrong name does not pass
      */
     public void forceRelease(String name) throws IOException, InterruptedException {
         HttpRequest request = HttpRequest.newBuilder(URI.create(endpoint + "/v1/LockService/ForceRelease"))
@@ -100,7 +100,8 @@ public final class DevCluster implements AutoCloseable {
                 .build();
         HttpClient client = HttpClient.newBuilder().proxy(HttpClient.Builder.NO_PROXY).build();
         HttpResponse<String> response = client.send(request, HttpResponse.BodyHandlers.ofString());
-        if (response.statusCode() != 200 || Json.parse(response.body()).number("holds_released") == 0) {
+        Json result = Json.parse(response.body());
+        if (result.number("holds_released") == 0 && !result.bool("min_hold_ended")) {
             throw new IOException("no hold of " + name + " was released: " + response.body());
         }
     }

@@ -3,10 +3,12 @@ package io.github.mortiselock.boot;
 import io.github.mortiselock.ClientBuilder;
 import io.github.mortiselock.Hook;
 import io.github.mortiselock.MortiseClient;
+import io.github.mortiselock.MortiseException;
 import io.github.mortiselock.integration.MortiseLockRegistry;
 import io.github.mortiselock.shedlock.MortiseLockProvider;
 import io.micrometer.core.instrument.binder.MeterBinder;
 import java.nio.file.Path;
+import java.time.Duration;
 import java.util.Objects;
 import java.util.function.Consumer;
 import net.javacrumbs.shedlock.core.LockProvider;
@@ -32,6 +34,7 @@ import org.springframework.util.ObjectUtils;
 @ConditionalOnBooleanProperty(name = "mortise.enabled", matchIfMissing = true)
 @EnableConfigurationProperties(MortiseProperties.class)
 public class MortiseAutoConfiguration {
+    private static final Duration DEFAULT_CONNECT_TIMEOUT = Duration.ofSeconds(10);
     private static final String HEALTH_ENABLED =
             "${management.health.mortise.enabled:${management.health.defaults.enabled:true}}";
 
@@ -53,7 +56,24 @@ public class MortiseAutoConfiguration {
         apply(properties.authToken(), builder::token);
         apply(properties.authTokenFile(), file -> builder.tokenFile(Path.of(file)));
         apply(properties.allowPlaintextToken(), builder::allowPlaintextToken);
-        return builder.build();
+        MortiseClient client = builder.build();
+        Duration timeout = Objects.requireNonNullElse(properties.connectTimeout(), DEFAULT_CONNECT_TIMEOUT);
+        if (!timeout.isZero()) {
+            connect(client, timeout);
+        }
+        return client;
+    }
+
+    /** A failure does not stop the application, because it must be able to start during an outage. */
+    private static void connect(MortiseClient client, Duration timeout) {
+        try {
+            client.connect(timeout);
+        } catch (MortiseException e) {
+            System.getLogger("io.github.mortiselock")
+                    .log(System.Logger.Level.WARNING, "starting without the lock service: " + e.getMessage());
+        } catch (InterruptedException e) {
+            Thread.currentThread().interrupt();
+        }
     }
 
     private static <T> void apply(T value, Consumer<T> setter) {

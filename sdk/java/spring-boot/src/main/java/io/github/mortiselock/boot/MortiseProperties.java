@@ -14,6 +14,7 @@ import org.springframework.boot.context.properties.ConfigurationProperties;
  * @param clientName Name that admins and waiters see. The default is "hostname/pid".
  * @param ttl Lease of locks, 1s to 10m. The default is 10s.
  * @param requestTimeout Time for which a call that does not wait for a lock is retried. The default is 10s.
+ * @param connectTimeout Time for which the startup waits for a gateway, or 0 not to connect. The default is 10s.
  * @param clusterId Expected cluster. The default is the first one that responds.
  * @param caFile PEM file of the CAs to trust. The default is the JVM's CAs.
  * @param certFile PEM file of a client certificate.
@@ -35,6 +36,7 @@ public record MortiseProperties(
         String clientName,
         Duration ttl,
         Duration requestTimeout,
+        Duration connectTimeout,
         String clusterId,
         String caFile,
         String certFile,

@@ -13,6 +13,9 @@ import io.github.mortiselock.integration.MortiseLockRegistry;
 import io.micrometer.core.instrument.MeterRegistry;
 import io.micrometer.core.instrument.binder.MeterBinder;
 import io.micrometer.core.instrument.simple.SimpleMeterRegistry;
+import java.net.InetAddress;
+import java.net.ServerSocket;
+import java.net.SocketTimeoutException;
 import java.time.Duration;
 import java.time.Instant;
 import java.util.Map;
@@ -105,6 +108,18 @@ class AutoConfigurationTest {
         shutdown.join();
         assertTrue(rival.tryLock(servers.prefix + "job").isPresent());
         assertTrue(rival.tryLock(servers.prefix + "item").isPresent());
+    }
+
+    @Test
+    void startupConnectsButOutlastsASilentGateway() throws Exception {
+        try (ServerSocket silent = new ServerSocket(0, 50, InetAddress.getByName("127.0.0.1"))) {
+            String endpoint = "mortise.http-endpoints=http://127.0.0.1:" + silent.getLocalPort();
+            silent.setSoTimeout(100);
+            application(endpoint, "mortise.connect-timeout=0").run().close();
+            assertThrows(SocketTimeoutException.class, silent::accept);
+            application(endpoint).run().close();
+            silent.accept().close();
+        }
     }
 
     @Test
