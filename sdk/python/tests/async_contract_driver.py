@@ -38,7 +38,10 @@ class Call(BaseCall):
                 self.stopped = True
 
     def open(self):
-        self.connect(mortise.AsyncClient, lambda: asyncio.sleep(60, "late"))
+        self.create_client(mortise.AsyncClient, lambda: asyncio.sleep(60, "late"))
+
+    async def connect(self):
+        await self.on.client.connect(self.options.get("timeout"))
 
     async def lock(self):
         self.grant = await self.on.client.lock(self.name, **self.options)

@@ -84,9 +84,9 @@ class BaseCall:
     def fail(self, error):
         other = "closed" if str(error) == "the client is closed" else "other"
         outcome = next((name for kind, name in OUTCOMES.items() if isinstance(error, kind)), other)
-        self.result.update(outcome=outcome, message=repr(error))
+        self.result.update(outcome=outcome, message=f"{type(error).__name__}: {error}")
 
-    def connect(self, kind, hanging_token):
+    def create_client(self, kind, hanging_token):
         settings = {key: self.request.get(key) for key in ("ca_file", "token", "allow_plaintext_token")}
         if self.request.get("hanging_token"):
             settings["token"] = hanging_token
@@ -128,7 +128,10 @@ class Call(BaseCall):
             inner.serve()
 
     def open(self):
-        self.connect(mortise.Client, lambda: time.sleep(60) or "late")
+        self.create_client(mortise.Client, lambda: time.sleep(60) or "late")
+
+    def connect(self):
+        self.on.client.connect(self.options.get("timeout"))
 
     def lock(self):
         self.grant = self.on.client.lock(self.name, **self.options)

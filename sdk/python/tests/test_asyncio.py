@@ -1,8 +1,11 @@
 import asyncio
 import random
+import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from asgiref.sync import async_to_sync
 from conftest import NEVER_EXPIRES, NO_CERT, ROUNDS, TOKEN, eventually
 
 import mortise
@@ -235,10 +238,33 @@ def test_coroutine_token_and_successive_loops(name):
         asyncio.run(use())
 
 
-def test_other_loops_are_rejected_but_may_close_again(b, name):
+def test_threads_share_a_client_under_async_to_sync(b, name):
+    client, together = mortise.AsyncClient.from_env(ttl=NEVER_EXPIRES), threading.Barrier(4, timeout=60)
+
+    async def view():
+        async with client.lock(name, mode="shared") as grant:
+            await asyncio.to_thread(together.wait)
+            return grant.token
+
+    with ThreadPoolExecutor(4) as pool:
+        assert len(set(pool.map(lambda _: async_to_sync(view)(), range(8)))) == 8
+    assert not b.describe(name).holders
+    asyncio.run(client.close())
+    assert len(client._loops._by_loop) == 1  # those of the closed loops are gone
+
+
+@with_client
+async def test_close_reaches_the_other_loops(a, b, name):
+    grant = await a.lock(name)
+    await asyncio.to_thread(asyncio.run, a.close())
+    assert pytest.raises(mortise.LostError, grant.check).value.reason == "closed"
+    await until(lambda: not b.describe(name).holders)
+
+
+def test_grant_stays_with_its_loop_and_a_close_is_final(b, name):
     async def use():
         async with client, client.lock(name) as grant:
-            for call in (grant.release, grant.wait, client.close):
+            for call in (grant.release, grant.wait):
                 with pytest.raises(mortise.InvalidError, match="event loop"):
                     await asyncio.to_thread(asyncio.run, asyncio.wait_for(call(), 5))
             assert grant.valid

@@ -25,6 +25,13 @@ def test_lost_lock(server, name):
     pytest.raises(mortise.MortiseError, server.force_release, name)
 
 
+def test_forced_release_ends_a_minimum_hold(server, name):
+    client = server.client(ttl=600)
+    client.lock(name, min_hold=3600).release()
+    server.force_release(name)
+    client.lock(name, timeout=0).release()
+
+
 def test_binary_that_is_missing_or_fails():
     pytest.raises(mortise.MortiseError, DevServer, "/missing/mortise").match("MORTISE_BIN")
     pytest.raises(mortise.MortiseError, DevServer, "false").match("status 1")

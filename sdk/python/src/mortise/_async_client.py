@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import math
 import sys
 import types
@@ -13,8 +14,9 @@ from functools import partial
 from typing import Any, Self, TypeVar, Unpack
 
 from . import _base, _options
-from ._asyncio_driver import AsyncioDriver
+from ._asyncio_driver import AsyncioDriver, LoopDrivers
 from ._base import BaseClient, BaseGrant, BaseGrants, Handle, Holder, ListedLock, LockInfo
+from ._call_sites import check_use
 from ._core.engine import Engine, Operation
 from ._core.hold import Hold
 from ._core.scheduler import Callback, Flag
@@ -180,7 +182,7 @@ class AsyncGrant(BaseGrant, _AsyncHandle):
         """
 
         async def run() -> T:
-            return await work
+            return await work if inspect.isawaitable(work) else work  # a plain function has already run
 
         steps = run()
         error: BaseException | None = None
@@ -247,17 +249,31 @@ class Acquire(Coroutine[Any, Any, H]):
 
 
 class AsyncClient(BaseClient):
-    """Like Client, for asyncio. It connects on first use, and belongs to that event loop until the loop is closed."""
+    """Like Client, for asyncio.
+
+    Any number of event loops and threads may share it. Each loop has its own connection and session, which it opens on
+    first use. A grant belongs to the loop that has acquired it, and is renewed only while that loop runs.
+    """
+
+    @property
+    def _loops(self) -> LoopDrivers:
+        if (process := _base.process()) not in self._drivers:
+            self._drivers.setdefault(process, LoopDrivers(self._config, self._tls))
+        loops: LoopDrivers = self._drivers[process]
+        return loops
 
     @property
     def _driver(self) -> AsyncioDriver:
-        driver: AsyncioDriver | None = self._drivers.get(_base.process())
-        if driver is None or (driver.loop.is_closed() and not driver.engine.closed):
-            driver = self._drivers[_base.process()] = AsyncioDriver(self._config, self._tls)
-        return driver
+        return self._loops.current()
+
+    async def connect(self, timeout: float | None = None) -> None:  # noqa: ASYNC109
+        """Like Client.connect, for the running loop."""
+        limit = _base.time_limit(timeout)
+        await self._driver.run(lambda engine: engine.connect(limit))
 
     def lock(self, name: str, **options: Unpack[LockOptions]) -> Acquire[AsyncGrant]:
         """Like Client.lock, for `async with` or `await`. Cancelling the task withdraws the acquire."""
+        check_use(blocking=False)
         name, options = _options.text("name", name), _options.lock_options(options, self._config.max_suspend)
         return Acquire(self._lock(name, options))
 
@@ -270,6 +286,7 @@ class AsyncClient(BaseClient):
 
     def lock_all(self, names: Iterable[str], **options: Unpack[LockOptions]) -> Acquire[AsyncGrants]:
         """Like Client.lock_all, for `async with` or `await`."""
+        check_use(blocking=False)
         options = _options.lock_options(options, self._config.max_suspend)
         return Acquire(self._lock_all(_options.lock_names(names, options), options))
 
@@ -337,7 +354,8 @@ class AsyncClient(BaseClient):
         return await self._driver.run(lambda engine: engine.read(method, query, until))
 
     async def close(self) -> None:
-        """Like Client.close."""
+        """Like Client.close. Other event loops close their parts when they next run, and it does not wait for that."""
+        self._loops.close_others()
         await self._driver.run(lambda engine: engine.close(), cancellable=False)
         if observer := self._observers.get(_base.process()):
             await observer.async_flush()

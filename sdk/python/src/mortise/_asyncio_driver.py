@@ -9,6 +9,7 @@ import threading
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import Any, TypeVar
 
@@ -71,7 +72,7 @@ class AsyncioDriver:
     def check_loop(self) -> None:
         if self.loop is not asyncio.get_running_loop():
             if not (self.engine.closed and self.loop.is_closed()):
-                raise InvalidError("the AsyncClient is in use on another event loop")
+                raise InvalidError("the grant belongs to another event loop; acquire and release it in one coroutine")
             self.loop = asyncio.get_running_loop()  # a closed client reports that on any loop
             self._posted, self._timer_at = False, math.inf
             self._turns.clear()
@@ -100,6 +101,9 @@ class AsyncioDriver:
             if not self.loop.is_closed():
                 self.post(partial(self.engine.abandon, operation))
             raise
+
+    def start_close(self) -> None:
+        self.post(partial(self.engine.start, Operation(Engine.close, lambda _: None, cancellable=False)))
 
     def post(self, event: Callable[[], object] | None = None) -> None:
         """Pass an event to the engine. One step serves all events of this iteration of the loop, in one message."""
@@ -176,3 +180,39 @@ class AsyncioDriver:
         if inspect.isawaitable(result := callback.function(callback.argument)):
             self._callbacks.add(future := asyncio.ensure_future(result))
             future.add_done_callback(self._callbacks.discard)
+
+
+class LoopDrivers:
+    """The drivers of one client in one process, one for each event loop. It is thread-safe."""
+
+    def __init__(self, config: Config, tls: _network.TLSFiles) -> None:
+        self._config, self._tls = config, tls
+        self._by_loop: dict[asyncio.AbstractEventLoop, AsyncioDriver] = {}
+        self._closed = False
+        self._changing = threading.Lock()
+
+    def current(self) -> AsyncioDriver:
+        """Return the driver of the running loop."""
+        return self._by_loop.get(asyncio.get_running_loop()) or self._add()
+
+    def _add(self) -> AsyncioDriver:
+        with self._changing:
+            for loop, other in list(self._by_loop.items()):
+                if not self._config.cluster_id:  # a client never changes clusters (H13)
+                    self._config = replace(self._config, cluster_id=other.engine.transport.cluster_id)
+                if loop.is_closed():
+                    del self._by_loop[loop]
+            driver = AsyncioDriver(self._config, self._tls)
+            self._by_loop[driver.loop] = driver
+            if self._closed:
+                driver.start_close()
+            return driver
+
+    def close_others(self) -> None:
+        """Close all current and later drivers, except one that the running loop already has."""
+        with self._changing:
+            self._closed = True
+            for loop, driver in self._by_loop.items():
+                if loop is not asyncio.get_running_loop():
+                    with suppress(RuntimeError):  # the loop has been closed
+                        loop.call_soon_threadsafe(driver.start_close)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import logging
 import math
 import os
@@ -15,7 +16,7 @@ from . import _clock, _network, _options
 from ._core.hold import Hold
 from ._core.scheduler import Flag, Log
 from ._core.transport import Json
-from ._errors import InvalidError, LostError, UnavailableError
+from ._errors import InvalidError, InvalidTypeError, LostError, UnavailableError
 from ._hook import Hook
 from ._observer import Observer
 from ._options import ClientOptions, LockOptions, Mode
@@ -105,6 +106,8 @@ class Listing:
 
 def check_election(lead: object, options: LockOptions) -> None:
     _options.function("lead", lead)
+    if inspect.isgeneratorfunction(lead) or inspect.isasyncgenfunction(lead):
+        raise InvalidTypeError("lead must not be a generator function, because its body would run after the release")
     if options.get("tier") == "fast" or options.get("mode") in ("shared", "counted"):
         raise InvalidError("an election requires an exclusive lock of the strict tier")
 

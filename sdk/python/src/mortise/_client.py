@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, NoReturn, Self, TypeVar, Unpack, cast
 
 from . import _base, _options
 from ._base import BaseClient, BaseGrant, BaseGrants, Handle, Holder, ListedLock, LockInfo
+from ._call_sites import NOT_AWAITABLE, check_use
 from ._core.hold import Hold
 from ._core.transport import Json
 from ._errors import InvalidTypeError, LostError, UnavailableError
@@ -43,6 +44,14 @@ def _reject_coroutines(**functions: object) -> None:
     for argument, function in functions.items():
         if inspect.iscoroutinefunction(function):
             raise InvalidTypeError(f"{argument} must not be a coroutine function; use AsyncClient")
+
+
+def _finished(result: T) -> T:
+    """Return the result of a leader, unless it is work that would run after the release."""
+    if inspect.iscoroutine(result):
+        result.close()
+        raise InvalidTypeError("lead must not return a coroutine; use AsyncClient")
+    return result
 
 
 def _lock_options(options: LockOptions, max_suspend: float) -> LockOptions:
@@ -90,7 +99,7 @@ class _BlockingHandle(Handle, SignalSafeContext):
 
         async def __aenter__(self) -> NoReturn:
             self._exit(TypeError)
-            raise InvalidTypeError("a Client blocks the event loop; use AsyncClient with `async with` and `await`")
+            raise InvalidTypeError(NOT_AWAITABLE)
 
         async def __aexit__(self, *_: object) -> None:
             pass
@@ -159,6 +168,15 @@ class Client(BaseClient):
                 raise UnavailableError(f"cannot start the client: {e}") from e
         return cast(ThreadDriver, self._drivers[process])
 
+    def connect(self, timeout: float | None = None) -> None:
+        """Wait until a gateway has accepted the client's credentials.
+
+        It is optional: call it at startup to find wrong settings, and to connect ahead of the first lock. It raises
+        DeniedError, or UnavailableError with the cause after timeout seconds. The client stays usable either way.
+        """
+        limit = _base.time_limit(timeout)
+        self._driver.run(lambda engine: engine.connect(limit))
+
     def lock(self, name: str, **options: Unpack[LockOptions]) -> Grant:
         """Acquire a lock. See LockOptions for the keyword arguments.
 
@@ -168,6 +186,7 @@ class Client(BaseClient):
             InvalidError: The call would wait for an enclosing block of this thread. Locks are not reentrant.
             MortiseError: Any other failure. The acquire is then cancelled, as it is after KeyboardInterrupt.
         """
+        check_use(blocking=True)
         name, options = _options.text("name", name), _lock_options(options, self._config.max_suspend)
         return self._lock(name, options)
 
@@ -185,6 +204,7 @@ class Client(BaseClient):
         Other clients see the first locks held while it waits for the rest. It raises the errors of lock, or LostError
         if one of the first grants becomes invalid meanwhile, and then releases the locks that it has acquired.
         """
+        check_use(blocking=True)
         options = _lock_options(options, self._config.max_suspend)
         ordered, driver, owner = _options.lock_names(names, options), self._driver, _owner()
         wrap, wrap_all, hook = partial(Grant, driver), partial(Grants, driver), self._bind_hook()
@@ -211,7 +231,7 @@ class Client(BaseClient):
                         term = grant._term
                         try:
                             grant.check()
-                            result = lead(grant)
+                            result = _finished(lead(grant))
                         except Exception as e:
                             if leading := grant._continues(term):
                                 raise

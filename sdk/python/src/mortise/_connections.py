@@ -11,7 +11,7 @@ from ._core.failover import Gateway
 from ._core.scheduler import Scheduler
 from ._core.transport import Attempt, Json, Response, Transport, aborted
 from ._errors import InvalidError
-from ._wire import PORT_HINT, Frames, Handshake, encode
+from ._wire import Frames, Handshake, dial_remedy, encode
 
 _MESSAGE_BYTES = 64 << 10  # after which the next message starts
 _MAX_REQUEST_BYTES = (2 << 20) - 2 * _MESSAGE_BYTES  # a gateway closes the connection after a message of 2 MiB
@@ -166,8 +166,8 @@ class Connection:
         if self.ended:
             return
         self.ended = True
-        if self._handshake and isinstance(result, ConnectionResetError):
-            result = ConnectionResetError(f"{str(result) or 'the connection was reset'}; {PORT_HINT}")
+        if self._handshake and (remedy := dial_remedy(result)):
+            result = ValueError(f"{result!r}; {remedy}")
         del self._owner.by_gateway[self.gateway]
         self.stream.close()
         for id in list(self._requests):

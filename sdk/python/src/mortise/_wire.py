@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import ssl
 from collections.abc import Iterator
 from typing import Any
 
@@ -17,7 +18,11 @@ from ._options import Endpoint
 
 _MAX_RESPONSE_BYTES = 64 << 20
 _REMEDY = "a proxy must pass WebSocket upgrades of /v1/socket, with the headers Upgrade and Connection"
-PORT_HINT = "check that the endpoint is a gateway's HTTP port (7421 by default) and not its gRPC port"
+_TLS_HINT = "if the endpoint uses TLS, use https and set the CA file (MORTISE_CA_FILE)"
+_PORT_HINT = f"check that the endpoint is a gateway's HTTP port (7421 by default) and not its gRPC port; {_TLS_HINT}"
+# Results of OpenSSL's verification of a certificate.
+_WRONG_NAME = (62, 64)
+_WRONG_ISSUER = (2, 7, 18, 19, 20, 21)
 
 encode = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
 
@@ -26,8 +31,26 @@ def _cluster_id(head: h11.Response | h11.InformationalResponse) -> str:
     return dict(head.headers).get(b"mortise-cluster-id", b"").decode()
 
 
+def dial_remedy(error: object) -> str:
+    """Return the likely remedy for a failure to connect, or "". The other SDKs use the same words."""
+    match error:
+        case ConnectionRefusedError():
+            return 'check the endpoints (MORTISE_HTTP_ENDPOINTS), or start a local cluster with "mortise dev"'
+        case ConnectionResetError():
+            return _PORT_HINT
+        case ssl.SSLCertVerificationError(verify_code=code) if code in _WRONG_NAME:
+            return "use a host name of the gateway's certificate in the endpoint"
+        case ssl.SSLCertVerificationError(verify_code=code) if code in _WRONG_ISSUER:
+            return "set the CA file (MORTISE_CA_FILE) to the CA that issued the gateway's certificate"
+        case ssl.SSLError(reason="WRONG_VERSION_NUMBER" | "RECORD_LAYER_FAILURE" | "PACKET_LENGTH_TOO_LONG"):
+            return "the endpoint does not use TLS; use http, and omit the TLS settings"
+    return ""
+
+
 def _hint(status: int) -> str:
     """Return the hint for a refusal that is not from a gateway."""
+    if status == 400:
+        return f"{_TLS_HINT}; {_REMEDY}"
     if status in (502, 503, 504):
         return "the proxy reaches no gateway"
     return f"check the endpoint's path prefix; {_REMEDY}" if status == 404 else _REMEDY
@@ -85,7 +108,7 @@ class Handshake:
         try:
             return self._decode()
         except h11.RemoteProtocolError as e:
-            hint = _hint(self._head.status_code) if self._head else PORT_HINT
+            hint = _hint(self._head.status_code) if self._head else _PORT_HINT
             if not data:
                 raise ConnectionError(f"the connection was closed; {hint}") from e
             raise ValueError(f"the response is not HTTP/1: {e}; {hint}") from e

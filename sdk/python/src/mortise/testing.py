@@ -87,7 +87,7 @@ class DevServer:
         return AsyncClient([self.endpoint], **options)
 
     def force_release(self, name: str) -> None:
-        """Take a strict lock from its holders, which learn of that at their next renewal.
+        """Take a strict lock from its holders, which learn of that at their next renewal, and end its minimum hold.
 
         It returns once the grants of the clients from the method client are lost.
         """
@@ -97,7 +97,7 @@ class DevServer:
             body = json.dumps({"name": name, "reason": "test"})
             connection.request("POST", "/v1/LockService/ForceRelease", body, {"Content-Type": "application/json"})
             result = json.load(connection.getresponse())
-        if not result.get("holds_released"):
+        if not (result.get("holds_released") or result.get("min_hold_ended")):
             raise MortiseError(f"no hold of {name!r} was released: {result}")
         for driver, flag in stops:
             driver.run(partial(Engine.wait, flag=flag), cancellable=False)

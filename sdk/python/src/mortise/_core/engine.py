@@ -16,7 +16,7 @@ from .._options import Config, LockOptions
 from .acquire import AcquireCall, PendingAcquire
 from .call import Call
 from .failover import HEDGE_DELAY
-from .hold import Hold, lease_end
+from .hold import Group, Hold, lease_end
 from .lease import FastLease, Lease, Leases
 from .scheduler import Callback, Flag, Scheduler, Task
 from .session import SESSION_OVER, Session
@@ -184,6 +184,9 @@ class Engine:
                 acquired = await self._while_valid(holds, partial(acquire, name=name))
                 holds.append(acquired.hold)
                 grants.append(acquired.grant)
+            group = Group(holds)
+            for hold in holds:
+                hold.group = group
             return AcquiredAll(holds, wrap_all(grants))
         except Exception:
             for hold in holds:
@@ -269,6 +272,11 @@ class Engine:
                 await scheduler.wait(retry_at)
         return self._session
 
+    async def connect(self, within: float) -> None:
+        """No shard knows a session before its first acquire, so this one needs no close."""
+        call = Call(self.transport, "OpenSession", lambda: {"client": self._name}, tier=None)
+        await call.run(self.scheduler.now + within)
+
     async def _open_session(self) -> None:
         ttl = self._config.ttl
         body = {"client": self._name, "ttl_ms": _ms(ttl)}
@@ -324,9 +332,7 @@ class Engine:
 
     def release(self, *holds: Hold) -> None:
         """Start the release of the holds of one piece of work. If one was interrupted, all end as lost (H19)."""
-        for hold in holds:
-            hold.lose_if_interrupted()
-        interruption = next((hold.interruption for hold in holds if hold.interruption), "")
+        interruption = Group(list(holds)).interruption()
         for hold in holds:
             if interruption:
                 hold.lose(interruption)
@@ -389,9 +395,11 @@ class Engine:
             cancellable = [task for task, operation in self._operations.items() if operation.cancellable]
             for task in filter(None, [*cancellable, self._opening]):
                 task.cancel(MortiseError("the client is closed"))
+            groups = {hold.group for lease in self.leases for hold in lease.holds}
+            interruptions = {group: group.interruption() if group else "" for group in groups}
             for lease in list(self.leases):
                 for hold in list(lease.holds):
-                    hold.close()
+                    hold.close(interruptions[hold.group])
                 lease.close()
             self._closing = self.scheduler.spawn(self.drain(self._config.request_timeout))
         await self.scheduler.wait(math.inf, self._closing.done)

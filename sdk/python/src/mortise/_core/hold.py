@@ -36,6 +36,22 @@ class Period:
     lapsed: bool = False  # some thread has seen the deadline pass (H4)
 
 
+@dataclass(eq=False)
+class Group:
+    """The holds of one lock_all."""
+
+    holds: list[Hold]
+
+    def interruption(self) -> str:
+        """If the time of a hold has run out, return the reason with which all of them end."""
+        for hold in self.holds:
+            if hold.check() and hold.suspended and not hold.continues:
+                return "deadline"
+            if hold.interruption:
+                return hold.interruption
+        return ""
+
+
 class Hold:
     """A delivered grant.
 
@@ -58,6 +74,7 @@ class Hold:
         self.limit = lease.scheduler.now + (options.get("max_hold") or math.inf)
         self.period = Period(deadline, Flag(Priority.HOLD))
         self.ended = Flag()
+        self.group: Group | None = None  # if it is from lock_all
         self.scoped = False  # the application has entered a block that will release it
         self.refused = False  # a with statement has failed to enter its grant
         self.owner: object = None  # the thread or task that has entered it, or else acquired it
@@ -184,8 +201,8 @@ class Hold:
             self.trace.resumed(self.lease.scheduler.now - period.deadline)
             self.notify(self.options.get("on_resume"), self.grant)
 
-    def close(self) -> None:
-        """Tell the application to stop. The lock stays held until a block that uses it has ended."""
+    def close(self, interruption: str = "") -> None:
+        """Tell the application to stop. A running block keeps the lock. interruption is that of the hold's group."""
         if not self.check():
             return
         self.notify(self.options.get("on_lost"), lambda: self.error("closed"))
@@ -193,6 +210,8 @@ class Hold:
         self.closing = True  # before any read of scoped; Grant.__enter__ uses the opposite order
         if not self.scoped:
             self.lose_if_interrupted()
+            if interruption:
+                self.lose(interruption)
         self.period.stopped.set()
         self.period.over.set()
 
