@@ -11,19 +11,20 @@ import { type Context, FastLease, type Lease } from "./lease.js";
 import { Leases } from "./leases.js";
 import {
   booleanFromEnv,
-  callable,
   check,
   checkClientOptions,
+  checkConnectOptions,
   checkLockOptions,
   type ClientOptions,
   type LockOptions,
   logTo,
   withSuspension,
 } from "./options.js";
-import { runLeader, runScoped, type Work } from "./scope.js";
+import { checkWork, runLeader, runScoped, type Work } from "./scope.js";
 import { Session, sessionOver } from "./session.js";
 import { Transport } from "./transport.js";
 import { startInTurn } from "./turns.js";
+import { acquireIfAwaited } from "./using.js";
 import { keepAlive, onAbort, type Signals, sleep } from "./waiting.js";
 
 const { AsyncResource } = process.getBuiltinModule("node:async_hooks");
@@ -142,6 +143,18 @@ export class Client implements AsyncDisposable {
   }
 
   /**
+   * Waits until a gateway has accepted the client's credentials. It is optional: call it at startup to find wrong
+   * settings, and to connect ahead of the first lock. It rejects with DeniedError, or with UnavailableError and the
+   * cause after `timeoutMs`, which is unlimited by default. The client stays usable either way.
+   */
+  async connect(options: ReadOptions & { timeoutMs?: number } = {}): Promise<void> {
+    checkConnectOptions(options);
+    const until = now() + (options.timeoutMs ?? Infinity);
+    // No shard knows a session before its first acquire, so this one needs no close.
+    await this.#read("OpenSession", { client: this.#name }, options.signal, { until, waits: true });
+  }
+
+  /**
    * Acquires a lock. Locks are not reentrant: the call also waits for this client's holds, and warns if that lasts.
    *
    * At the timeout it rejects with HeldError if the service has said that the lock is busy, and otherwise with
@@ -149,10 +162,12 @@ export class Client implements AsyncDisposable {
    *
    * A caller that stops awaiting the result, as with Promise.race, leaves the lock held. Use `signal` or `withLock`.
    */
-  async lock(name: string, options: LockOptions = {}): Promise<Grant> {
-    checkLockOptions(name, options);
-    options = withSuspension(options, this.#maxSuspendMs);
-    return this.#bounded(options, (bounds) => this.#lock(name, options, bounds));
+  lock(name: string, options: LockOptions = {}): Promise<Grant> {
+    return acquireIfAwaited(() => {
+      checkLockOptions(name, options);
+      options = withSuspension(options, this.#maxSuspendMs);
+      return () => this.#bounded(options, (bounds) => this.#lock(name, options, bounds));
+    });
   }
 
   /**
@@ -163,13 +178,15 @@ export class Client implements AsyncDisposable {
    * Other clients see the first locks held while it waits for the rest. If an acquire fails, or one of the first locks
    * is lost meanwhile, it releases the others and rejects with that error. A minimum hold still applies to them.
    */
-  async lockAll(names: readonly string[], options: LockOptions = {}): Promise<Grants> {
-    check("names", names, ["an array of at least one name", (v) => Array.isArray(v) && v.length > 0]);
-    for (const name of names) checkLockOptions(name, options);
-    if ((options.mode ?? "exclusive") !== "exclusive") throw new InvalidError("lockAll takes only exclusive locks");
-    options = withSuspension(options, this.#maxSuspendMs);
-    const sorted = [...new Set(names)].sort((a, b) => Buffer.compare(Buffer.from(a), Buffer.from(b)));
-    return this.#bounded(options, (bounds) => this.#lockInOrder(sorted, options, bounds));
+  lockAll(names: readonly string[], options: LockOptions = {}): Promise<Grants> {
+    return acquireIfAwaited(() => {
+      check("names", names, ["an array of at least one name", (v) => Array.isArray(v) && v.length > 0]);
+      for (const name of names) checkLockOptions(name, options);
+      if ((options.mode ?? "exclusive") !== "exclusive") throw new InvalidError("lockAll takes only exclusive locks");
+      options = withSuspension(options, this.#maxSuspendMs);
+      const sorted = [...new Set(names)].sort((a, b) => Buffer.compare(Buffer.from(a), Buffer.from(b)));
+      return () => this.#bounded(options, (bounds) => this.#lockInOrder(sorted, options, bounds));
+    });
   }
 
   /** Runs a call of lock or lockAll with the bounds that its options set. */
@@ -381,7 +398,7 @@ export class Client implements AsyncDisposable {
    * or fails with the AbortError of the loss.
    */
   async withLock<T>(name: string, work: Work<T>, options: LockOptions = {}): Promise<T> {
-    check("work", work, callable);
+    checkWork("work", work);
     return runScoped(await this.lock(name, options), work, options.signal);
   }
 
@@ -394,7 +411,7 @@ export class Client implements AsyncDisposable {
    * and `close`.
    */
   async campaign<T>(name: string, lead: Work<T>, options: LockOptions = {}): Promise<T> {
-    check("lead", lead, callable);
+    checkWork("lead", lead);
     if (options.tier === "fast" || (options.mode ?? "exclusive") !== "exclusive") {
       throw new InvalidError("an election requires an exclusive lock of the strict tier");
     }
@@ -469,6 +486,7 @@ export class Client implements AsyncDisposable {
     let settle!: (cleanup: Promise<void>) => void;
     this.#closing = new Promise((resolve) => (settle = resolve)); // before any listener can call close again
     this.#closed.abort(new MortiseError("the client is closed"));
+    leases.loseInterruptedGroups();
     const closes = [...leases.all].map((lease) => lease.close());
     // An acquire of the fast tier adds its cancel to `releases` as it ends.
     const cleanup = Promise.allSettled([...closes, ...this.#acquiring]).then(() => Promise.all(releases));

@@ -6,6 +6,7 @@ import { DeniedError, InvalidError, type MortiseError, UnavailableError } from "
 import { errorOf, isBroken, isErrorBody, isTransient } from "./failures.js";
 import type { Gateway } from "./gateway.js";
 import type { ClientOptions } from "./options.js";
+import { tlsHint } from "./remedies.js";
 import type { WebSocket } from "./websocket.js";
 
 const { validateHeaderValue } = process.getBuiltinModule("node:http");
@@ -74,6 +75,7 @@ function parse(text: string): unknown {
 
 /** Returns the hint for a refusal that is not from a gateway. */
 function hintFor(status: number): string {
+  if (status === 400) return `${tlsHint}; ${remedy}`;
   if ([502, 503, 504].includes(status)) return "the proxy reaches no gateway";
   return status === 404 ? `check the endpoint's path prefix; ${remedy}` : remedy;
 }

@@ -2,6 +2,7 @@ import type { Mode } from "./api.js";
 import { now } from "./clock.js";
 import { LostError } from "./errors.js";
 import type { Hold } from "./hold.js";
+import { disposeInBackground } from "./using.js";
 import { keepAlive, sleep } from "./waiting.js";
 
 /**
@@ -11,7 +12,7 @@ import { keepAlive, sleep } from "./waiting.js";
  * `signal.throwIfAborted` has already thrown it. With a grant that is not valid, the declaration itself throws
  * LostError, and releases nothing.
  */
-export class Grant implements AsyncDisposable {
+export class Grant implements AsyncDisposable, Disposable {
   readonly name: string;
   /** The fencing token. It exceeds all earlier tokens of the lock if `fenced` is true, and is random otherwise. */
   readonly token: number;
@@ -76,6 +77,11 @@ export class Grant implements AsyncDisposable {
    */
   release(): Promise<boolean> {
     return keepAlive(this.#hold.release());
+  }
+
+  /** `using` is like `await using`, but does not wait for the release. */
+  get [Symbol.dispose](): () => void {
+    return disposeInBackground(this, () => this.#hold.reported);
   }
 
   /**

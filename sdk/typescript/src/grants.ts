@@ -1,7 +1,8 @@
 import { now } from "./clock.js";
 import { InvalidError } from "./errors.js";
 import type { Grant } from "./grant.js";
-import { type Hold, refreshOnRead } from "./hold.js";
+import { type Hold, loseIfInterrupted, refreshOnRead } from "./hold.js";
+import { disposeInBackground } from "./using.js";
 import { onAbort } from "./waiting.js";
 
 /** Is like AbortSignal.any for the signals of some holds, but compares the clock whenever the result is read. */
@@ -25,7 +26,7 @@ function firstOf(holds: Hold[], onThrow: () => void): AbortSignal {
  * It becomes invalid as soon as one of its grants does, and the other locks then stay held until it is released. It
  * stays invalid after a suspension; only the grants from `get` resume.
  */
-export class Grants implements AsyncDisposable {
+export class Grants implements AsyncDisposable, Disposable {
   /** Aborts with the LostError of the first grant that becomes invalid. Reading it compares the clock. */
   readonly signal: AbortSignal;
   readonly #grants: Grant[];
@@ -38,6 +39,7 @@ export class Grants implements AsyncDisposable {
     this.#byName = new Map(grants.map((grant) => [grant.name, grant]));
     const loss = this.#loss; // a listener that referred to `this` would hide abandoned grants from the collector
     const holds = grants.map((grant) => grant.hold);
+    for (const hold of holds) hold.group = holds;
     this.signal = firstOf(holds, () => (loss.reported = true));
   }
 
@@ -69,11 +71,19 @@ export class Grants implements AsyncDisposable {
    * the time of one has run out, the work under all was interrupted, so all end as lost and keep their lock-delay.
    */
   async release(): Promise<boolean> {
-    const interruption = this.#grants.map(({ hold }) => hold.interruption()).find(Boolean);
-    if (interruption) for (const { hold } of this.#grants) hold.lose(interruption);
+    const holds = this.#grants.map((grant) => grant.hold);
+    loseIfInterrupted(holds, holds);
     const releases = this.#grants.map((grant) => grant.release());
     await Promise.allSettled(releases); // a loss must not end the wait for the others
     return (await Promise.all(releases)).every(Boolean);
+  }
+
+  get #reported(): boolean {
+    return this.#loss.reported || this.#grants.some(({ hold }) => hold.reported);
+  }
+
+  get [Symbol.dispose](): () => void {
+    return disposeInBackground(this, () => this.#reported);
   }
 
   get [Symbol.asyncDispose](): () => Promise<void> {
@@ -82,7 +92,7 @@ export class Grants implements AsyncDisposable {
     this.check();
     for (const { hold } of this.#grants) hold.scoped = true;
     return async () => {
-      const reported = this.#loss.reported || this.#grants.some(({ hold }) => hold.reported);
+      const reported = this.#reported;
       try {
         await this.release();
       } catch (e) {

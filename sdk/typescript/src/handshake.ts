@@ -2,6 +2,7 @@
 // upgrade a request in Bun before 1.4.
 
 import { HTTPParser } from "./libraries.js";
+import { portHint } from "./remedies.js";
 
 const { createHash, randomBytes } = process.getBuiltinModule("node:crypto");
 
@@ -10,8 +11,6 @@ const maxResponseBytes = 2 ** 20;
 const acceptSuffix = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 /** With this result of the callback for headers, the parser leaves the remaining bytes unread. */
 const stopParsing = 2;
-
-export const portHint = "check that the endpoint is a gateway's HTTP port (7421 by default) and not its gRPC port";
 
 export interface Response {
   status: number;

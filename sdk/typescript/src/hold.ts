@@ -44,12 +44,20 @@ class Cause {
   }
 }
 
+/** If the time of any hold of a lockAll has run out, ends the given ones as lost, which keeps their lock-delay. */
+export function loseIfInterrupted(group: Hold[], ending: Hold[]): void {
+  const interruption = group.map((hold) => hold.interruption()).find(Boolean);
+  if (interruption) for (const hold of ending) hold.lose(interruption);
+}
+
 /** A delivered grant. */
 export class Hold {
   readonly name: string;
   readonly grantedAt = now();
   /** The application has entered a scope that will release the hold. */
   scoped = false;
+  /** All holds of its lockAll. */
+  group?: Hold[];
   /** Why the application must not act as holder. A resumption clears it. */
   stopCause?: Cause;
   /** The application has been thrown the error of stopCause. */

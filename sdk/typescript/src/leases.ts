@@ -1,6 +1,6 @@
 import type { Tier } from "./api.js";
 import { now, realTime } from "./clock.js";
-import type { Hold } from "./hold.js";
+import { type Hold, loseIfInterrupted } from "./hold.js";
 import type { Lease } from "./lease.js";
 
 /** Timers stop during suspend, so a client with leases reads the clock at least this often. */
@@ -36,6 +36,14 @@ export class Leases {
   /** Returns the holds of a lock, oldest first. */
   holdsOf(name: string, tier: Tier): Iterable<Hold> {
     return this.holds[tier].get(name) ?? [];
+  }
+
+  /** Precedes a close, which would free the other locks of an interrupted lockAll at once. A scope ends its own. */
+  loseInterruptedGroups(): void {
+    const holds = [...this.holds.strict.values()].flatMap((ofName) => [...ofName]);
+    for (const group of new Set(holds.map((hold) => hold.group))) {
+      if (group) loseIfInterrupted(group, group.filter((hold) => !hold.scoped));
+    }
   }
 
   addHold(hold: Hold): void {

@@ -173,6 +173,11 @@ export function checkClientOptions(options: ClientOptions): void {
 }
 
 /** @internal */
+export function checkConnectOptions(options: object): void {
+  checkOptions(options, { timeoutMs: atLeast(1), signal: lockRules.signal });
+}
+
+/** @internal */
 export function checkLockOptions(name: string, options: LockOptions): void {
   check("name", name);
   checkOptions(options, lockRules);

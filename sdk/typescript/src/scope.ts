@@ -3,13 +3,21 @@
 import { InvalidError, LostError } from "./errors.js";
 import type { Grant } from "./grant.js";
 import { refreshOnRead } from "./hold.js";
-import type { Log } from "./options.js";
+import { callable, check, type Log } from "./options.js";
 import { onAbort } from "./waiting.js";
 
-const { isGeneratorObject } = process.getBuiltinModule("node:util").types;
+const { isGeneratorFunction, isGeneratorObject } = process.getBuiltinModule("node:util").types;
 
 /** Work under a lock. It must settle soon after its signal aborts. */
 export type Work<T> = (grant: Grant, signal: AbortSignal) => T | Promise<T>;
+
+/** @internal Throws InvalidError for work that could not run under a lock. */
+export function checkWork(argument: string, work: unknown): void {
+  check(argument, work, callable);
+  if (isGeneratorFunction(work)) {
+    throw new InvalidError(`${argument} must not be a generator, which would run after the release; lock inside it`);
+  }
+}
 
 /** Calls `work` with a signal that aborts when the grant becomes invalid or `cancel` aborts. */
 async function runTerm<T>(grant: Grant, work: Work<T>, cancel?: AbortSignal): Promise<T> {

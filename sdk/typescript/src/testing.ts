@@ -72,8 +72,8 @@ export class DevServer implements AsyncDisposable {
   }
 
   /**
-   * Takes a strict lock from its holders, which learn of that at their next renewal. It resolves once the grants of the
-   * clients from `client` are lost.
+   * Takes a strict lock from its holders, which learn of that at their next renewal, and ends its minimum hold. It
+   * resolves once the grants of the clients from `client` are lost.
    */
   async forceRelease(name: string): Promise<void> {
     const signals = this.#clients.flatMap((client) => client.signalsOf(name));
@@ -81,7 +81,8 @@ export class DevServer implements AsyncDisposable {
     const call = request(`${this.endpoint}/v1/LockService/ForceRelease`, { method: "POST", agent: false });
     const [response] = await once(call.end(JSON.stringify({ name, reason: "test" })), "response");
     const result = await text(response);
-    if (!JSON.parse(result).holds_released) throw new MortiseError(`no hold of "${name}" was released: ${result}`);
+    const { holds_released, min_hold_ended } = JSON.parse(result);
+    if (!holds_released && !min_hold_ended) throw new MortiseError(`no hold of "${name}" was released: ${result}`);
     for (const signal of signals) if (!signal.aborted) await once(signal, "abort");
   }
 

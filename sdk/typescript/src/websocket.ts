@@ -1,8 +1,9 @@
 // A WebSocket client on a TCP or TLS socket.
 
 import type { Socket } from "node:net";
-import { Handshake, portHint } from "./handshake.js";
+import { Handshake } from "./handshake.js";
 import { Receiver, Sender } from "./libraries.js";
+import { explain, portHint } from "./remedies.js";
 
 const { EventEmitter } = process.getBuiltinModule("node:events");
 
@@ -28,7 +29,7 @@ export class WebSocket extends EventEmitter<Events> {
   ) {
     super();
     socket
-      .on("error", (e) => ("code" in e && e.code === "ECONNRESET" ? this.onDisconnect(String(e)) : this.end(String(e))))
+      .on("error", (e) => this.onError(e))
       .on("end", () => this.onDisconnect("the connection ended"))
       .on("close", () => this.onDisconnect("the connection ended"))
       .on("data", (chunk) => (this.handshake ? this.readResponse(this.handshake, chunk) : this.receiver.write(chunk)));
@@ -72,6 +73,11 @@ export class WebSocket extends EventEmitter<Events> {
     this.handshake = undefined;
     this.emit("open", response.headers);
     this.receiver.write(Buffer.concat(response.chunks));
+  }
+
+  private onError(error: Error & { code?: string }): void {
+    if (error.code === "ECONNRESET") this.onDisconnect(String(error));
+    else this.end(explain(error));
   }
 
   private onDisconnect(cause: string): void {

@@ -252,6 +252,8 @@ test("the test helper causes a loss and a suspension", { timeout: 180_000 }, asy
   await server.forceRelease("lost");
   assert.equal(grant.signal.reason.reason, "forced");
   await assert.rejects(server.forceRelease("lost"), /no hold/);
+  await server.client({ ttlMs: 600_000 }).withLock("reserved", () => {}, { minHoldMs: 3_600_000 });
+  await server.forceRelease("reserved");
 
   const tokens: number[] = [];
   let reason = "";

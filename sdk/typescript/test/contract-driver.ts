@@ -96,6 +96,8 @@ class Call {
     switch (op) {
       case "open":
         return this.open();
+      case "connect":
+        return target.client.connect({ timeoutMs: this.request.timeout_ms });
       case "lock":
         this.grant = await target.client.lock(name, this.options());
         this.result.token = this.grant.token;

@@ -160,9 +160,36 @@ simulatedTest("withLock reports the loss that aborted its work", async (s) => {
 simulatedTest("work must not be a generator", async (s) => {
   const { held } = start(s);
   for (const scope of ["withLock", "campaign"] as const) {
-    await assert.rejects(settle(s, s.client[scope]("a", async function* () {})), /InvalidError.*generator/);
+    const steps = async function* () {};
+    await assert.rejects(s.client[scope]("a", steps), /InvalidError.*generator/); // needs no response
+    await assert.rejects(settle(s, s.client[scope]("a", () => steps())), /InvalidError.*generator/);
   }
   assert.equal(held.size, 0);
+});
+
+simulatedTest("a using declaration that lacks an await leaves no lock", async (s) => {
+  const { held } = start(s);
+  for (const acquire of [() => s.client.lock("a"), () => s.client.lockAll(["a"])]) {
+    const unawaited = async () => {
+      await using _ = acquire() as any;
+    };
+    await assert.rejects(unawaited, /InvalidError.*await client.lock/);
+    {
+      using _ = await settle<Disposable>(s, acquire());
+      assert.equal(held.size, 1);
+    }
+    await settle(s, s.client.withLock("b", () => {}));
+    assert.equal(held.size, 0);
+  }
+});
+
+simulatedTest("a synchronous using declaration reports a loss", async (s) => {
+  start(s);
+  const work = async () => {
+    using grant = await s.client.lock("a", { maxHoldMs: 10 });
+    await once(grant.signal, "abort");
+  };
+  await assert.rejects(settle(s, work()), { reason: "max_hold" });
 });
 
 const waits: Record<string, (s: Simulation) => Promise<unknown>> = {

@@ -192,6 +192,7 @@ simulatedTest("calls share the listener of a signal, and fast locks share the wa
   s.serve = succeed;
   const { signal } = new AbortController();
   const grants = Array.from({ length: 200 }, (_, i) => s.client.lock(`a${i}`, { tier: "fast", ttlMs, signal }));
+  await Promise.resolve(); // acquires start in a microtask
   assert.equal(getEventListeners(signal, "abort").length, 1);
   await s.runUntil(100);
   assert.equal(getEventListeners(signal, "abort").length, 0);
