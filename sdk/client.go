@@ -92,6 +92,17 @@ func Open(ctx context.Context, cfg Config) (*Client, error) {
 	return c, nil
 }
 
+// Connect waits until a gateway has accepted the client's credentials. It is optional: call it at startup to find
+// wrong settings, and so that the first acquire need not wait for a connection. It returns [ErrUnavailable] with the
+// cause if ctx ends first, or a permanent failure such as [ErrDenied]. The client stays usable either way.
+func (c *Client) Connect(ctx context.Context) error {
+	// No shard knows a session before its first acquire, so this one needs no close.
+	return c.unary(ctx, 0, func(ctx context.Context, api lockv1.LockServiceClient) error {
+		_, err := api.OpenSession(ctx, &lockv1.OpenSessionRequest{Client: c.cfg.ClientName})
+		return err
+	})
+}
+
 // In returns a view of c that uses namespace instead of c's namespace; "" means none. The view shares c's
 // sessions and connections, so closing either closes both.
 func (c *Client) In(namespace string) *Client {
@@ -277,7 +288,9 @@ func (c *clientState) unary(
 			}
 			return failureError(f)
 		}
-		last = failureError(f)
+		if last == nil || f.Detail != nil || codes.Code(f.Code) != codes.DeadlineExceeded {
+			last = withRemedy(failureError(f)) // a bare timeout, as at the end of ctx, would hide the cause
+		}
 		if try == 0 {
 			failingSince = time.Now()
 		} else if time.Since(failingSince) >= warningDelay {

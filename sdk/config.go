@@ -152,7 +152,7 @@ func (c Config) Validate() error {
 	}
 	for i, e := range c.Endpoints {
 		if !isHostPort(e) {
-			bad("Endpoints[%d] must be host:port with a port of 1 to 65535 (got %q)", i, e)
+			bad("Endpoints[%d] must be host:port with a port of 1 to 65535, such as 127.0.0.1:7420 (got %q)", i, e)
 		}
 	}
 	if err := lockv1.ValidateClusterID(c.ClusterID); err != nil && c.ClusterID != "" {

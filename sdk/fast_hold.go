@@ -146,7 +146,7 @@ func (h *fastHold) release(ctx context.Context) error {
 	e := h.endState()
 	e.releaseOnce.Do(func() {
 		h.checkDeadline()
-		e.cancel(ErrReleased)
+		h.end(ErrReleased)
 		if cause := h.cause(); cause != ErrReleased {
 			e.releaseErr = fmt.Errorf("%w: %w", ErrNotHeld, cause)
 			return

@@ -74,6 +74,8 @@ type Grant struct {
 type grantEnd struct {
 	ctx    leaseContext
 	cancel context.CancelCauseFunc
+	// at is the final result of Grant.Deadline on the session's clock. It is set before ctx is cancelled.
+	at atomic.Int64
 
 	// traceEnd calls Trace.Ended once. It is nil without a hook, and is written before the acquire returns.
 	traceEnd func()
@@ -91,6 +93,13 @@ func (g *Grant) endState() *grantEnd {
 		g.lazyEnd.CompareAndSwap(nil, e)
 	}
 	return g.lazyEnd.Load()
+}
+
+// end ends the grant, unless it has ended. It fixes the deadline, because other grants keep extending the shared lease.
+func (g *Grant) end(cause error) {
+	e, now := g.endState(), g.s.clock()
+	e.at.CompareAndSwap(0, int64(min(now, g.validUntil(now))))
+	e.cancel(cause)
 }
 
 // cause returns the recorded reason why the grant ended, or nil. It does not read the clock.
@@ -201,13 +210,16 @@ func (g *Grant) deadline() time.Duration {
 }
 
 // Deadline returns the time at which the grant stops being valid unless a renewal extends it. The lease cannot
-// expire on the server before then. Deadline does not reflect a release or a forced loss; use [Grant.Err] for
-// those.
+// expire on the server before then. Once the grant has ended, Deadline is the time at which it stopped being valid.
 //
 // With [WithContinueFenced] it is instead the time at which a suspension would end, but at most one TTL from now.
 func (g *Grant) Deadline() time.Time {
 	wall, now := time.Now(), g.s.clock()
-	return wall.Add(g.validUntil(now) - now)
+	deadline := g.validUntil(now)
+	if g.cause() != nil {
+		deadline = time.Duration(g.endState().at.Load())
+	}
+	return wall.Add(deadline - now)
 }
 
 // Err returns nil while the grant is valid, and otherwise a [*LostError] or [ErrReleased]. It reads the
@@ -285,7 +297,7 @@ func (g *Grant) lose(loss core.Loss) *LostError {
 			err.Reason = LostDenied
 		}
 	}
-	g.endState().cancel(err)
+	g.end(err)
 	if g.cause() != error(err) {
 		return nil
 	}
@@ -354,7 +366,7 @@ func awaitAck(ctx context.Context, acked <-chan struct{}, lease time.Duration) e
 }
 
 // Release ends the grant immediately and releases the lock. It is idempotent. It waits for the server's
-// acknowledgement until ctx ends or [Grant.Deadline] passes, but allows at least two seconds, so it works
+// acknowledgement until ctx or the lease ends, but allows at least two seconds, so it works
 // with a cancelled context.
 //
 // It returns [ErrNotHeld] at once if the grant was no longer valid. That ends a suspension, and does not shorten a
@@ -383,7 +395,7 @@ func (g *Grant) startRelease() {
 	if g.Err() != nil {
 		g.markLost(core.LostDeadline) // in case it is suspended
 	}
-	e.cancel(ErrReleased)
+	g.end(ErrReleased)
 	cause := g.cause()
 	if cause != ErrReleased {
 		e.releaseErr = fmt.Errorf("%w: %w", ErrNotHeld, cause)

@@ -273,16 +273,16 @@ func (s *Session) acquire(
 		call.startedAt, g.acquire = now, c.Acquire(now, req, out)
 	})
 	if w.wait {
-		defer s.c.waits.monitor(func() error { return s.outageCause(call) }).stop()
+		defer s.c.waits.monitor(func() error { return s.outageCause(g.acquire, call) }).stop()
 	}
 	return g.await(ctx, call, set.onQueued)
 }
 
-// outageCause returns what keeps an acquire from the lock's queue, or nil if it is queued at a gateway that works.
-func (s *Session) outageCause(call *acquireCall) error {
+// outageCause returns what keeps an acquire from the lock's queue, or nil if it is queued and being renewed.
+func (s *Session) outageCause(a *core.Acquire, call *acquireCall) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if call.queued != nil && s.core.Live() {
+	if call.queued != nil && s.core.Live() && !a.Late() {
 		return nil
 	}
 	return cmp.Or(failureError(cmp.Or(call.rejection, s.core.Rejection())), s.unavailable())

@@ -73,6 +73,10 @@ func lockAll(ctx context.Context, lock lockFunc, ns string, names []string, opts
 		return nil, err
 	}
 	complete = true
+	for _, g := range gs.grants {
+		g.s.groups.Store(g, gs)
+		context.AfterFunc(g.endState().ctx.inner, func() { g.s.groups.Delete(g) })
+	}
 	return gs, nil
 }
 
@@ -128,14 +132,33 @@ func (gs *Grants) Check(ctx context.Context) error {
 
 // Release releases all grants concurrently, as by [Grant.Release], and returns their errors joined. If one of them is
 // past its deadline or its maximum hold, the work under all was interrupted, so all end as lost and keep their
-// lock-delay.
+// lock-delay. Closing the session has the same effect.
 func (gs *Grants) Release(ctx context.Context) error {
+	gs.loseIfInterrupted(gs.grants)
+	return gs.each(ctx, (*Grant).Release)
+}
+
+// loseInterruptedGroups ends the other grants of each interrupted LockAll as lost, so that a close keeps their
+// lock-delay. It spares those that are in use.
+func (s *Session) loseInterruptedGroups(inUse func(*Grant) bool) {
+	members := map[*Grants][]*Grant{}
+	for key, value := range s.groups.Range {
+		if g, gs := key.(*Grant), value.(*Grants); !inUse(g) {
+			members[gs] = append(members[gs], g)
+		}
+	}
+	for gs, grants := range members {
+		gs.loseIfInterrupted(grants)
+	}
+}
+
+// loseIfInterrupted ends some of the grants as lost if the time of any has run out.
+func (gs *Grants) loseIfInterrupted(grants []*Grant) {
 	if loss, ok := gs.interruption(); ok {
-		for _, g := range gs.grants {
+		for _, g := range grants {
 			g.markLost(loss)
 		}
 	}
-	return gs.each(ctx, (*Grant).Release)
 }
 
 // interruption reports whether a grant is invalid because its time has run out, and the final reason for that.

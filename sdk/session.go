@@ -55,6 +55,8 @@ type Session struct {
 	fast  *fastTier
 	// running has the functions of Grant.Do, which Close waits for.
 	running scopeSet
+	// groups maps each *Grant of a LockAll to its *Grants, until that grant ends.
+	groups sync.Map
 	// denial is a copy of core.Session.Denial, which grants read with and without mu.
 	denial atomic.Pointer[lockv1.Failure]
 
@@ -308,6 +310,7 @@ func (s *Session) Close(ctx context.Context) error {
 			g, _ := owner.(*Grant)
 			return isInUse(g)
 		}
+		s.loseInterruptedGroups(isInUse)
 		s.step(func(c *core.Session, now core.Time, out *core.Output) { c.BeginClose(now, keep, out) })
 		s.fast.close(isInUse)
 	}
@@ -323,6 +326,7 @@ func (s *Session) Close(ctx context.Context) error {
 
 // close ends the session, and waits for its stream goroutines.
 func (s *Session) close(ctx context.Context) error {
+	s.loseInterruptedGroups(func(*Grant) bool { return false })
 	s.fast.close(nil) // also after the call in Close, because the scopes may have abandoned acquires since
 	var lease time.Duration
 	var wasOpen bool

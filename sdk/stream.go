@@ -86,7 +86,7 @@ func (st *stream) run(d core.Dial) {
 	f := failureOf(err)
 	s.step(func(c *core.Session, now core.Time, out *core.Output) {
 		if s.streams[st.id] != nil { // otherwise the session has dropped it
-			s.streamErr = fmt.Errorf("%s: %w", endpoint, err)
+			s.streamErr = fmt.Errorf("%s: %w", endpoint, withRemedy(err))
 		}
 		c.Broken(now, st.id, f, out)
 	})

@@ -10,6 +10,8 @@ import (
 const (
 	// warningDelay is the time for which a call waits for the service in silence. It covers a leader election.
 	warningDelay = 2 * time.Second
+	// monitorInterval is the time between two checks of a wait.
+	monitorInterval = 5 * time.Second
 	// warningInterval is the least time between two warnings of a client about an outage.
 	warningInterval = 30 * time.Second
 )
@@ -42,6 +44,7 @@ type waitMonitor struct {
 	cause   func() error
 	first   *time.Timer
 	stopped atomic.Bool
+	healthy bool // at the previous check
 }
 
 // monitor calls cause periodically on another goroutine, and warns of its errors, until the result is stopped.
@@ -53,10 +56,11 @@ func (w *waitLog) monitor(cause func() error) *waitMonitor {
 
 func (m *waitMonitor) check() {
 	if err := m.cause(); !m.stopped.Load() {
-		if err != nil {
+		if err != nil && !m.healthy { // a single check can coincide with a failover
 			m.log.unavailable(err)
 		}
-		time.AfterFunc(warningInterval, m.check)
+		m.healthy = err == nil
+		time.AfterFunc(monitorInterval, m.check)
 	}
 }
 

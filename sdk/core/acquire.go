@@ -279,3 +279,6 @@ func (a acquireOp) onFailure(c *call, f failure) (retry bool) {
 	}
 	return true
 }
+
+// Late reports whether the renewal of the hold or wait is late, as during an outage of its shard.
+func (a *Acquire) Late() bool { return a.lease != nil && a.lease.late }

@@ -139,7 +139,7 @@ func TestEveryMethodInEveryState(t *testing.T) {
 				t.Error("the grant's identity has changed")
 			}
 			left := time.Until(g.Deadline())
-			if g.Suspended() != (state == "suspended") || g.Suspended() && left > 0 || want == nil && left <= 0 {
+			if g.Suspended() != (state == "suspended") || (left > 0) != (want == nil) {
 				t.Errorf("suspended %v, with %v left", g.Suspended(), left)
 			}
 			expect("Err", g.Err(), want)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"iter"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -177,6 +178,31 @@ func TestElection(t *testing.T) {
 				t.Fatalf("got %+v, %v, want %s", leader, err, want)
 			}
 			time.AfterFunc(time.Minute, func() { s.Expire(want) })
+		}
+	})
+}
+
+// The other locks keep the tag of the lost one renewed.
+func TestDeadlineStopsAtALoss(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newContest(t)
+		if _, err := c.a.LockAll(t.Context(), strings.Split("abcdefghijklmnop", "")); err != nil {
+			t.Fatal(err)
+		}
+		c.ForceRelease("job")
+		<-c.grant.Context().Done()
+		lostAt := time.Now()
+		time.Sleep(time.Minute)
+		if late := c.grant.Deadline().Sub(lostAt); late != 0 {
+			t.Errorf("the deadline is %v after the loss", late)
+		}
+	})
+}
+
+func TestConnect(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		if err := mortisetest.NewServer(t).Client("a").Connect(t.Context()); err != nil {
+			t.Error(err)
 		}
 	})
 }

@@ -275,8 +275,7 @@ func grantDeadline(g *mortise.Grant) history.Time {
 }
 
 // lostAt returns the earliest time at which Grant.Err would have reported the loss: when the SDK recorded it
-// or, for an expired lease, the last deadline seen before the loss. Grant.Deadline is useless afterwards,
-// because the session keeps renewing.
+// or, for an expired lease, the last deadline seen before the loss.
 func lostAt(err error, at, deadline history.Time) history.Time {
 	var lost *mortise.LostError
 	if !errors.As(err, &lost) {

@@ -14,7 +14,7 @@ import (
 )
 
 // TestLockRunPausesInAnOutage kills two of three nodes for twice the TTL. The job must do no work after its deadline,
-// and then finish before a waiter gets the lock.
+// and then finish before a waiter gets the lock. The waiter must warn of the outage.
 func TestLockRunPausesInAnOutage(t *testing.T) {
 	parallelUnlessLong(t)
 	const ttl = 10 * time.Second
@@ -47,6 +47,7 @@ func TestLockRunPausesInAnOutage(t *testing.T) {
 	awaitStep()
 	waiter := run("waiter", "test -e finished")
 	waiter.WaitLog(t, "waiting for", time.Minute)
+	time.Sleep(3 * time.Second) // its first check of the gateways precedes the outage
 
 	c.Kill(c.Servers[1:]...)
 	time.Sleep(2 * ttl)
@@ -57,6 +58,8 @@ func TestLockRunPausesInAnOutage(t *testing.T) {
 	if late := lastStep().Sub(deadline.ModTime()); late >= 0 {
 		t.Errorf("the job took a step %v after its deadline", late)
 	}
+
+	waiter.WaitLog(t, "no gateway at .* is ready", time.Minute)
 
 	c.Restart(c.Servers[1:]...)
 	awaitStep()

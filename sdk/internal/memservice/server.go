@@ -175,6 +175,11 @@ func (g *Gateway) CheckToken(_ context.Context, r *lockv1.CheckTokenRequest) (*l
 	return c, nil
 }
 
+// OpenSession implements lockv1.LockServiceServer for Client.Connect, which does not use the session.
+func (*Gateway) OpenSession(context.Context, *lockv1.OpenSessionRequest) (*lockv1.OpenSessionResponse, error) {
+	return &lockv1.OpenSessionResponse{}, nil
+}
+
 // ListStrictOnly implements lockv1.LockServiceServer. There are no patterns.
 func (*Gateway) ListStrictOnly(context.Context, *lockv1.ListStrictOnlyRequest) (*lockv1.ListStrictOnlyResponse, error) {
 	return &lockv1.ListStrictOnlyResponse{}, nil

@@ -18,7 +18,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/mortise-lock/mortise/internal/await"
 	"github.com/mortise-lock/mortise/ops/internal/cli"
 	"github.com/mortise-lock/mortise/ops/internal/supervise"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
@@ -119,15 +118,37 @@ func (s sdkSource) acquire(ctx context.Context, r lockRequest) (heldLock, error)
 	if err != nil {
 		return nil, err
 	}
-	return sdkGrant{g}, nil
+	return &sdkGrant{Grant: g}, nil
 }
 
 func (s sdkSource) close(ctx context.Context) error { return s.client.Close(ctx) }
 
-type sdkGrant struct{ *mortise.Grant }
+type sdkGrant struct {
+	*mortise.Grant
+	leaseEnd time.Time // the latest result of Deadline
+}
+
+// Deadline returns the end of the lease. Unlike the SDK's deadline, it does not move when the server ends the hold
+// early, so that the command gets its grace period. It is not safe for concurrent use.
+func (g *sdkGrant) Deadline() time.Time {
+	deadline := g.Grant.Deadline()
+	if g.leaseEnd.IsZero() || !endedEarly(g.Grant.Err()) {
+		g.leaseEnd = deadline
+	}
+	return g.leaseEnd
+}
+
+// endedEarly reports whether a grant was lost while its lease had time left.
+func endedEarly(err error) bool {
+	outOfTime := []mortise.LostReason{
+		mortise.LostDeadline, mortise.LostSuspended, mortise.LostDenied, mortise.LostUnconfirmed,
+	}
+	lost, ok := errors.AsType[*mortise.LostError](err)
+	return ok && !slices.Contains(outOfTime, lost.Reason)
+}
 
 // Err returns supervise.ErrSuspended while the hold is suspended.
-func (g sdkGrant) Err() error {
+func (g *sdkGrant) Err() error {
 	err := g.Grant.Err()
 	if lost, ok := errors.AsType[*mortise.LostError](err); ok && lost.Reason == mortise.LostSuspended {
 		return supervise.ErrSuspended
@@ -136,7 +157,7 @@ func (g sdkGrant) Err() error {
 }
 
 // Lost returns a channel that is closed when the hold ends or is suspended.
-func (g sdkGrant) Lost() <-chan struct{} { return g.Context().Done() }
+func (g *sdkGrant) Lost() <-chan struct{} { return g.Context().Done() }
 
 // acquireFlags holds the flags shared by "lock run" and "lock hold".
 type acquireFlags struct {
@@ -240,7 +261,8 @@ func (a app) acquire(ctx context.Context, f *acquireFlags, r lockRequest) (lockS
 		return nil, nil, err
 	}
 	cfg.ClientName, cfg.SessionTTL = f.owner, f.ttl
-	cfg.Logger = slog.New(slog.DiscardHandler) // warnIfUnavailable replaces the SDK's warning
+	warnings := make(sdkWarnings, 1)
+	cfg.Logger = slog.New(warnings)
 	src, err := a.openLock(ctx, cfg)
 	if err != nil {
 		return nil, nil, a.sdkError(err, f, r.name, nil)
@@ -248,7 +270,7 @@ func (a app) acquire(ctx context.Context, f *acquireFlags, r lockRequest) (lockS
 	checkCtx, stopCheck := context.WithCancel(ctx)
 	defer stopCheck()
 	healthErr := make(chan error, 1)
-	go func() { healthErr <- a.warnIfUnavailable(checkCtx, f) }()
+	go func() { healthErr <- a.warnOfOutages(checkCtx, f, warnings) }()
 	r.queued = func(q mortise.Queued) {
 		if slices.Contains(enclosingLocks(a.Environ), r.name) {
 			a.Logf("waiting for %s, which an enclosing 'lock run' may hold; locks are not reentrant", r.name)
@@ -271,28 +293,6 @@ func (a app) acquire(ctx context.Context, f *acquireFlags, r lockRequest) (lockS
 		return nil, nil, a.sdkError(err, f, r.name, <-healthErr)
 	}
 	return src, held, nil
-}
-
-// healthCheckDelay is how long an acquire may block before the CLI checks the gateways' health.
-const healthCheckDelay = 1500 * time.Millisecond
-
-// warnIfUnavailable waits for healthCheckDelay and then, if no gateway is ready, prints a warning and returns the
-// cause.
-// It returns nil if a gateway is ready or ctx is done. The acquire keeps retrying either way.
-func (a app) warnIfUnavailable(ctx context.Context, f *acquireFlags) error {
-	if !await.Sleep(ctx, healthCheckDelay) {
-		return nil
-	}
-	cause := a.Unready(ctx)
-	if cause == nil || ctx.Err() != nil {
-		return nil
-	}
-	then := "retrying"
-	if f.try {
-		then = fmt.Sprintf("--try gives up after %v", f.acquireTimeout())
-	}
-	a.Logf("no gateway at %s is ready (%s); %s", strings.Join(a.Endpoints, ","), cli.RPCText(cause), then)
-	return cause
 }
 
 // releaseAndClose takes at most releaseTimeout if it has a lock to release, and closeTimeout otherwise.
@@ -331,7 +331,7 @@ func callUntil(ctx context.Context, f func(context.Context) error) error {
 	}
 }
 
-// sdkError converts an SDK error to an *Error. healthErr, from warnIfUnavailable, replaces a bare timeout as the
+// sdkError converts an SDK error to an *Error. healthErr, from warnOfOutages, replaces a bare timeout as the
 // reported cause.
 func (a app) sdkError(err error, f *acquireFlags, name string, healthErr error) error {
 	e := &cli.Error{Kind: cli.Failed, Err: errors.New(cli.SDKText(err)), Next: f.tier.ShowCommand(name)}
