@@ -38,3 +38,27 @@ jobs:
         with:
           name: fuzz-inputs
           path: "**/testdata/fuzz"
+
+  # The other jobs have Debian's runtimes. TestGuidesOnOldestGo downloads its toolchain, and runs in test-all.
+  oldest-runtimes:
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    container:
+      image: golang:1.26-trixie
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v4
+      - run: git config --global --add safe.directory "$PWD"
+      - run: make deps
+      - uses: actions/setup-node@v4
+        with:
+          node-version: "20.16.0"
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.11"
+      - uses: actions/setup-java@v4
+        with:
+          distribution: temurin
+          java-version: "17"
+      - run: make conformance RUN='TestGuides|TestSDKs'
+      - run: go test -timeout 30m ./ops/test/adapters -run 'TestJavaGuide|TestSpringFencedWrite'

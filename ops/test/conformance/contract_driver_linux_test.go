@@ -112,6 +112,8 @@ func (c *goCall) run(ctx context.Context) error {
 	switch on := c.on; c.Op {
 	case opOpen:
 		return c.open(ctx)
+	case opConnect:
+		return on.client.Connect(ctx)
 	case opLock:
 		return c.lock(ctx)
 	case opLockAll:

@@ -62,21 +62,25 @@ func keepsLockDelay(kind op, by interruption, steps ...func(*sdkClient, *call)) 
 }
 
 // lockAllKeepsLockDelay delays the second grant, so that it is still valid when the first reaches its maximum hold.
-func lockAllKeepsLockDelay(t *trial) {
-	a, b := t.name+"/a", t.name+"/b"
-	release := t.rivalLocks(b)
-	all := t.open(request{}).start(request{
-		Op: opLockAll, Names: []string{a, b}, MaxHold: settleTime + 2*slack, LockDelay: lockDelay,
-	})
-	t.awaitLock(b, 1, 1)
-	pause(settleTime)
-	release()
-	all.succeeds().becomesInvalid()
-	interrupted := time.Now()
-	all.do(opRelease).returns(errLost)
-	t.rivalLocks(b)
-	delay := time.Since(interrupted)
-	t.require(delay >= (lockDelay-slack).duration(), "%s passed on after %v, want %v", b, delay, lockDelay.duration())
+func lockAllKeepsLockDelay(step func(*sdkClient, *call)) func(*trial) {
+	return func(t *trial) {
+		a, b := t.name+"/a", t.name+"/b"
+		release := t.rivalLocks(b)
+		c := t.open(request{TTL: expiringTTL})
+		all := c.start(request{
+			Op: opLockAll, Names: []string{a, b}, MaxHold: settleTime + 2*slack, LockDelay: lockDelay,
+		})
+		t.awaitLock(b, 1, 1)
+		pause(settleTime)
+		release()
+		all.succeeds().becomesInvalid()
+		interrupted := time.Now()
+		step(c, all)
+		t.rivalLocks(b)
+		delay := time.Since(interrupted)
+		t.require(delay >= (lockDelay-slack).duration(), "%s passed on after %v, want %v", b, delay,
+			lockDelay.duration())
+	}
 }
 
 func completedScope(t *trial) {

@@ -30,7 +30,8 @@ var contract = []scenario{
 	{"deadline, then close, keeps the lock-delay", keepsLockDelay(opLock, byDeadline, thenReconnect, thenClose)},
 	{"suspension, then release, keeps the lock-delay",
 		keepsLockDelay(opLock, bySuspension, thenRelease, thenReconnect)},
-	{"max hold of a lock-all, then release, keeps every lock-delay", lockAllKeepsLockDelay},
+	{"max hold of a lock-all, then release, keeps every lock-delay", lockAllKeepsLockDelay(thenRelease)},
+	{"max hold of a lock-all, then close, keeps every lock-delay", lockAllKeepsLockDelay(thenClose)},
 	{"a completed scope leaves no lock-delay", completedScope},
 	{"the accessors agree in each state", inEachState(accessorsAgree)},
 	{"only a valid grant has time left", inEachState(timeLeftOnlyIfValid)},
@@ -55,6 +56,7 @@ var contract = []scenario{
 	{"campaign waits through an outage", waitsThrough(silenceAfterContact, opCampaign)},
 	{"watch waits for a service that is reachable late", waitsThrough(refusedConnections, opWatch)},
 	{"a wait for the service logs the cause", waitWarns},
+	{"a wait in the queue logs an outage that begins later", queuedWaitWarns},
 	{"an invalid request fails at once", invalidRequest},
 	{"a limit holds if connections are refused", limitHolds(refusedConnections)},
 	{"a limit holds if the service is silent from the start", limitHolds(silence)},
@@ -84,6 +86,14 @@ var contract = []scenario{
 	{"a hook sees a suspension, and may block at its end", hookSeesSuspension},
 	{"a hook that throws costs no lock", throwingHook},
 	{"a hook that blocks costs no lock", blockingHook},
+
+	// Setting a client up. The steps are in contract_setup_linux_test.go.
+	{"a client can connect ahead of its first lock", connectsAhead},
+	{"an endpoint without a server is reported with the remedy", noServer},
+	{"the port of the other API is reported with the remedy", wrongPort},
+	{"the endpoint notation of the other API is refused with an example", wrongNotation},
+	{"a missing CA file is refused by name", missingCAFile},
+	{"wrong TLS settings are reported with the remedy", tlsMistakes},
 
 	// Networks. The steps are in contract_networks_linux_test.go.
 	{"an endpoint may have a path prefix", pathPrefix},

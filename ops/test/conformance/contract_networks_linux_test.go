@@ -13,7 +13,6 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
-	"strings"
 	"sync/atomic"
 )
 
@@ -138,8 +137,7 @@ func serverName(t *trial) {
 	f.StartTLS()
 	caFile := filepath.Join(t.test.TempDir(), "ca.crt")
 	os.WriteFile(caFile, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: f.Certificate().Raw}), 0o600)
-	endpoint := strings.Replace(t.endpoint(host+"."+fixedPort), "http:", "https:", 1)
-	t.open(request{Endpoint: endpoint, CAFile: caFile}).works()
+	t.open(request{Endpoint: t.tlsEndpoint(host + "." + fixedPort), CAFile: caFile}).works()
 	t.requireEqual("SNI", f.latest.Load().TLS.ServerName, host)
 }
 

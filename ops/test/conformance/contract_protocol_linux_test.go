@@ -13,6 +13,7 @@ const (
 	opOpen op = "open" // creates a client
 
 	// Calls on a client.
+	opConnect   op = "connect"   // returns once a gateway has accepted the client
 	opLock      op = "lock"      // acquires a bare grant
 	opLockAll   op = "lock_all"  // acquires Names, and reports their Tokens
 	opScope     op = "scope"     // acquires a lock, and runs a body under it

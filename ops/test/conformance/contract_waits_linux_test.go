@@ -77,6 +77,21 @@ func waitWarns(t *trial) {
 	requireWarning(refusedConnections, "(?i)refused")
 }
 
+func queuedWaitWarns(t *trial) {
+	t.useOwnProcess()
+	release := t.rivalLocks(t.name)
+	c := t.open(request{})
+	wait := c.do(opLock)
+	t.awaitLock(t.name, 1, 1)
+	wait.keepsWaiting(slack)
+	c.setLink(condition{down: true})
+	pause(3 * slack)
+	t.require(t.logged("unavailable") > 0, "the client has not warned of the outage")
+	c.setLink(condition{})
+	release()
+	wait.succeeds()
+}
+
 func invalidRequest(t *trial) {
 	c := t.open(request{})
 	for _, kind := range []op{opLock, opScope, opCampaign, opWatch} {

@@ -18,6 +18,7 @@
 //   - TestRenewals checks that the cost of renewals depends neither on the number of locks nor on other calls.
 //   - TestCosts counts the commands and sessions that short locks and waits need.
 //   - TestFleetOfClients holds 200,000 locks through a node restart, and TestFleetOfWaiters has 10,000 waiters.
+//   - TestGuides runs every example of the Python and TypeScript guides.
 //   - TestSDKs runs the own tests and the guides of the Python and TypeScript SDKs, and TestPackages their linters.
 //
 // TestConformance, TestNetwork, TestSDKs and those from TestBursts to TestCredentials use TLS. Most others read the
