@@ -34,17 +34,17 @@ type fastTier struct {
 	// ctx ends, with the session's error as its cause, when the tier stops taking acquires.
 	ctx    context.Context
 	cancel context.CancelCauseFunc
-	// releases is a semaphore for background releases.
-	releases chan struct{}
 
 	mu        sync.Mutex
 	holds     map[*fastHold]struct{} // being renewed
+	load      int64                  // the sum of the renewalLoad of holds
+	releases  map[fast.Op]struct{}   // those that run in the background
 	abandoned map[*fastCall]struct{} // acquires in flight whose callers have returned
 }
 
 func newFastTier(s *Session) *fastTier {
 	t := &fastTier{s: s, external: s.c.cfg.FastBackend,
-		releases: make(chan struct{}, maxBackgroundReleases),
+		releases: map[fast.Op]struct{}{},
 		holds:    map[*fastHold]struct{}{}, abandoned: map[*fastCall]struct{}{}}
 	t.ctx, t.cancel = context.WithCancelCause(context.Background())
 	return t
@@ -73,7 +73,12 @@ func (t *fastTier) retryAfter(err error, try int) (time.Duration, bool) {
 	if !ok {
 		return t.pollDelay(try), errors.Is(err, ErrUnavailable)
 	}
-	return t.s.c.retryAfter(&lockv1.Failure{Code: int32(e.code), Detail: e.detail}, try)
+	delay, transient := t.s.c.retryAfter(&lockv1.Failure{Code: int32(e.code), Detail: e.detail}, try)
+	if isBackendFailure(e) { // its retry delay alone would not grow with the outage
+		backoff, _ := t.s.c.retryAfter(&lockv1.Failure{Code: int32(e.code)}, try)
+		delay = max(delay, backoff)
+	}
+	return delay, transient
 }
 
 func (t *fastTier) pollDelay(try int) time.Duration {
@@ -93,16 +98,24 @@ func (t *fastTier) sleep(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// retry repeats op until it has a result, fails permanently or ctx ends, even while the session closes. A read is not
-// repeated after a failure of Redis, so that the caller learns of it promptly. ambiguous is set if an attempt failed.
+// isBackendFailure reports whether err is a failure of Redis, for which only a waiting acquire keeps its caller (H20).
+func isBackendFailure(err error) bool { return Reason(err) == reason.FastBackend }
+
+// wasNotSent reports whether err is the rejection of an attempt by a backend that is known to be down.
+func wasNotSent(err error) bool {
+	e, ok := compat.AsType[*serviceError](err)
+	return ok && isBackendFailure(e) && e.detail.RetryAfterMs > 0
+}
+
+// retry repeats op until it has a result, fails permanently or in the backend, or ctx ends, even while the session
+// closes. ambiguous is set if an attempt failed.
 func (t *fastTier) retry(ctx context.Context, op fast.Op) (result fast.Result, ambiguous bool, err error) {
 	for try := 0; ; try++ {
 		if result, err = t.do(ctx, op); err == nil {
 			return result, try > 0, nil
 		}
 		delay, transient := t.retryAfter(err, try)
-		if !transient || errors.Is(err, ErrSessionEnded) ||
-			op.Verb == fast.Describe && Reason(err) == reason.FastBackend {
+		if !transient || errors.Is(err, ErrSessionEnded) || isBackendFailure(err) {
 			return result, true, err
 		}
 		select {
@@ -170,7 +183,7 @@ func (t *fastTier) acquire(ctx context.Context, name string, wait bool, set *acq
 		sentAt := t.s.clock()
 		result, ambiguous, err := t.attempt(ctx, op, wait)
 		outage.Store(&err)
-		mayHold = mayHold || ambiguous
+		mayHold = mayHold || ambiguous && !wasNotSent(err)
 		delay, again := t.pollDelay(try), wait
 		switch {
 		case err != nil:
@@ -181,7 +194,7 @@ func (t *fastTier) acquire(ctx context.Context, name string, wait bool, set *acq
 				return nil, context.Cause(ctx)
 			}
 			delay, again = t.retryAfter(err, try)
-			again = again && (wait || unreachable && Reason(err) != reason.FastBackend)
+			again = again && (wait || unreachable && !isBackendFailure(err))
 			if !again || !errors.Is(last, ErrHeld) {
 				last = err
 			}
@@ -193,11 +206,11 @@ func (t *fastTier) acquire(ctx context.Context, name string, wait bool, set *acq
 				set.onQueued(Queued{Name: name, Holder: holder})
 			}
 		default:
-			if g := t.hold(op, sentAt, set); g != nil {
-				mayHold = false
-				return g, nil
+			g, err := t.hold(op, sentAt, set)
+			mayHold, again = g == nil, true
+			if g != nil || err != nil {
+				return g, err
 			}
-			mayHold, again = true, true
 			if t.ctx.Err() != nil {
 				return nil, context.Cause(t.ctx)
 			}
@@ -206,7 +219,7 @@ func (t *fastTier) acquire(ctx context.Context, name string, wait bool, set *acq
 		if !again && ctx.Err() == nil {
 			return nil, last
 		}
-		if cause := t.sleep(ctx, delay); cause != nil {
+		if cause := t.sleep(ctx, delay); cause != nil && t.ctx.Err() == nil {
 			return nil, fmt.Errorf("%w: %w", cause, last)
 		}
 	}
@@ -238,17 +251,34 @@ func (t *fastTier) describe(ctx context.Context, name string) (LockInfo, error) 
 
 // releaseInBackground tries to free a lock that has no grant. If that fails or is skipped, the lock expires.
 func (t *fastTier) releaseInBackground(name string, token uint64) {
-	select {
-	case t.releases <- struct{}{}:
-	default:
+	op := fast.Op{Verb: fast.Release, Name: name, Token: token}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if len(t.releases) >= maxBackgroundReleases {
 		return
 	}
+	t.releases[op] = struct{}{}
 	go func() {
-		defer func() { <-t.releases }()
 		ctx, cancel := context.WithTimeout(context.Background(), ackGrace)
 		defer cancel()
-		_, _, _ = t.retry(ctx, fast.Op{Verb: fast.Release, Name: name, Token: token})
+		t.cleanUp(ctx, op)
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		delete(t.releases, op)
 	}()
+}
+
+// cleanUp is like retry for a release that has no caller, which also outlasts a failure of the backend.
+func (t *fastTier) cleanUp(ctx context.Context, release fast.Op) {
+	for ctx.Err() == nil {
+		if _, _, err := t.retry(ctx, release); !isBackendFailure(err) {
+			return
+		}
+		select {
+		case <-time.After(fast.ProbeInterval):
+		case <-ctx.Done():
+		}
+	}
 }
 
 // stop fails all acquires with cause, and ends all grants except those that keep, which may be nil, selects.
@@ -276,6 +306,7 @@ func (t *fastTier) close(keep func(*Grant) bool) {
 		ops = append(ops, h.op(fast.Release))
 	}
 	t.mu.Lock()
+	ops = slices.AppendSeq(ops, maps.Keys(t.releases)) // the process may exit before they have ended
 	for call := range t.abandoned {
 		ops = append(ops, fast.Op{Verb: fast.Release, Name: call.msg.Name, Token: call.msg.Token})
 	}
@@ -286,7 +317,7 @@ func (t *fastTier) close(keep func(*Grant) bool) {
 	for first := range min(len(ops), maxBackgroundReleases) {
 		compat.Go(&wg, func() {
 			for i := first; i < len(ops) && ctx.Err() == nil; i += maxBackgroundReleases {
-				_, _, _ = t.retry(ctx, ops[i])
+				t.cleanUp(ctx, ops[i])
 			}
 		})
 	}

@@ -10,10 +10,29 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/proto/fast"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/sdk/core"
 	"github.com/mortise-lock/mortise/sdk/internal/compat"
+	"google.golang.org/grpc/codes"
 )
+
+// maxFastPeriod is the TTL beyond which renewals become no rarer (H5).
+const maxFastPeriod = 30 * time.Second
+
+// renewalCapacity bounds the sum of the renewalLoad of a session's fast grants (H22).
+const renewalCapacity = 1_000_000_000
+
+func renewalLoad(ttl time.Duration) int64 {
+	return renewalCapacity / min(ttl, maxFastPeriod).Milliseconds()
+}
+
+var errTooManyFastLocks = failureError(&lockv1.Failure{
+	Code: int32(codes.ResourceExhausted),
+	Message: "the client cannot renew more fast locks: its limit is 1,000 per second of their TTL, " +
+		"and at most 30,000; raise the TTL, or use strict locks",
+	Detail: &lockv1.ErrorDetail{Reason: reason.LimitReached, LimitName: "client_fast_locks"},
+})
 
 // noLease is the shared lease of all fast grants. It is never extended.
 var noLease = new(sharedLease)
@@ -29,8 +48,8 @@ type fastHold struct {
 }
 
 // hold returns the grant for a successful acquire that was sent at sentAt. It returns nil if the lease has already
-// ended or the tier has stopped.
-func (t *fastTier) hold(op fast.Op, sentAt time.Duration, set *acquireSettings) *Grant {
+// ended or the tier has stopped, and an error if the session cannot renew another lock.
+func (t *fastTier) hold(op fast.Op, sentAt time.Duration, set *acquireSettings) (*Grant, error) {
 	h := &fastHold{tier: t, ttl: op.TTL,
 		Grant: Grant{s: t.s, name: op.Name, mode: Exclusive, token: Token(op.Token), onSuspect: set.onSuspect}}
 	h.fast = h
@@ -40,19 +59,24 @@ func (t *fastTier) hold(op fast.Op, sentAt time.Duration, set *acquireSettings) 
 	}
 	h.setLease(h.leaseEnd(sentAt), noLease)
 	t.mu.Lock()
+	if t.load+renewalLoad(h.ttl) > renewalCapacity {
+		t.mu.Unlock()
+		return nil, errTooManyFastLocks
+	}
 	ok := now < h.leaseEnd(sentAt) && t.ctx.Err() == nil
 	if ok {
 		t.holds[h] = struct{}{}
+		t.load += renewalLoad(h.ttl)
 		h.timer = time.AfterFunc(h.renewalTime(sentAt)-now, h.renew)
 	}
 	t.mu.Unlock()
 	if !ok {
-		return nil
+		return nil, nil
 	}
 	if t.s.logging(slog.LevelInfo) {
 		t.s.c.log.Info("lock granted", "lock", h.name, "tier", "fast") // the token would let a reader release it
 	}
-	return &h.Grant
+	return &h.Grant, nil
 }
 
 func (h *fastHold) op(verb fast.Verb) fast.Op {
@@ -67,7 +91,7 @@ func (h *fastHold) leaseEnd(sentAt time.Duration) time.Duration {
 // renewalTime returns when to extend a lease that started at sentAt. The session's TTL also bounds the interval,
 // because only a renewal reveals that the backend has dropped the lock.
 func (h *fastHold) renewalTime(sentAt time.Duration) time.Duration {
-	return min(sentAt+min(h.ttl, h.s.ttl)/3, h.deadline())
+	return min(sentAt+min(h.ttl, h.s.ttl, maxFastPeriod)/3, h.deadline())
 }
 
 // renew extends the lease and schedules the next renewal. It retries until the grant ends.
@@ -131,7 +155,10 @@ func (h *fastHold) renewAt(at time.Duration) {
 func (h *fastHold) stopRenewing() {
 	h.tier.mu.Lock()
 	defer h.tier.mu.Unlock()
-	delete(h.tier.holds, h)
+	if _, ok := h.tier.holds[h]; ok {
+		delete(h.tier.holds, h)
+		h.tier.load -= renewalLoad(h.ttl)
+	}
 	h.timer.Stop()
 }
 
@@ -156,6 +183,9 @@ func (h *fastHold) release(ctx context.Context) error {
 		defer cancel()
 		switch result, ambiguous, err := h.tier.retry(ctx, h.op(fast.Release)); {
 		case err != nil:
+			if isBackendFailure(err) {
+				h.tier.releaseInBackground(h.name, uint64(h.token))
+			}
 			e.releaseErr = fmt.Errorf("%w: release of %q was not acknowledged; it expires within %v: %w",
 				ErrUnknown, h.name, h.ttl, err)
 		case !result.OK && !ambiguous:

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -123,8 +124,18 @@ func TestFastGrants(t *testing.T) {
 		},
 		"release in a short outage": func(t *testing.T, c *Client, b *memoryBackend) {
 			for name, release := range map[string]func(*Grant) error{
-				"Release": func(g *Grant) error { return g.Release(t.Context()) },
-				"Close":   func(g *Grant) error { return g.s.Close(t.Context()) },
+				"Release": func(g *Grant) error {
+					if err := g.Release(t.Context()); !errors.Is(err, ErrUnknown) {
+						t.Errorf("the release waited for the backend: %v", err)
+					}
+					time.Sleep(ackGrace)
+					return nil
+				},
+				"Release and Close": func(g *Grant) error {
+					_ = g.Release(t.Context())
+					return g.s.Close(t.Context())
+				},
+				"Close": func(g *Grant) error { return g.s.Close(t.Context()) },
 			} {
 				g := try(t, c)
 				b.failing.Store(true)
@@ -133,6 +144,19 @@ func TestFastGrants(t *testing.T) {
 					t.Fatalf("%s: error %v, held %v", name, err, b.has("x"))
 				}
 			}
+		},
+		"capacity": func(t *testing.T, c *Client, b *memoryBackend) {
+			short := WithLockTTL(MinLockTTL)
+			var last *Grant
+			for i := range 100 {
+				g, err := c.Lock(t.Context(), strconv.Itoa(i), tier, short)
+				last = must(t, g, err)
+			}
+			if _, err := c.Lock(t.Context(), "x", tier); !errors.Is(err, ErrQuota) || b.has("x") {
+				t.Errorf("error %v, held %v", err, b.has("x"))
+			}
+			_ = last.Release(t.Context())
+			try(t, c, short)
 		},
 		"maximum hold": func(t *testing.T, c *Client, b *memoryBackend) {
 			awaitLoss(t, try(t, c, WithMaxHold(time.Minute)), LostMaxHold, time.Minute, time.Minute)

@@ -40,7 +40,7 @@ leader_scenarios=(
 	TestPausingLeaderWithRecoveredFollower
 	TestRecurringPausesDoNotPreventExpiry
 )
-sdk_tests=(TestSDKs TestPackages)
+sdk_tests=(TestSDKs TestPackages TestRedisOutage)
 
 main() {
 	case $1 in

@@ -20,6 +20,7 @@ need_for_check() {
 	need curl curl         # for the commands in the documents
 	need_postgres          # the SDKs' fencing helpers are tested with both databases
 	need mariadbd mariadb-server-core
+	need redis-server redis-server # for the fast tier; it also acts as Sentinel
 	need_for_sdks
 }
 
@@ -37,7 +38,6 @@ check)
 	;;
 all)
 	need_for_check
-	need redis-server redis-server # for the fast tier; it also acts as Sentinel
 	need ip iproute2
 	need tc iproute2
 	need mkfs.ext4 e2fsprogs

@@ -4,6 +4,7 @@ package fast
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
@@ -62,7 +63,7 @@ type Result struct {
 // Backend stores fast locks. It must be safe for concurrent use.
 type Backend interface {
 	// Do executes op, and returns promptly once ctx ends. A busy lock or a mismatched token is a Result, not an error.
-	// After an error the operation may or may not have been applied.
+	// After an error other than ErrNotSent, the operation may or may not have been applied.
 	Do(ctx context.Context, op Op) (Result, error)
 }
 
@@ -70,8 +71,19 @@ type Backend interface {
 // was given a lower token floor, so a fast token that reaches a fenced store by mistake cannot fence out later grants.
 func NewToken(random uint64) uint64 { return random>>14 + 1 }
 
-// BackendFailure describes an error of a Backend to clients.
+// ErrNotSent is wrapped by the error of a Backend that has not sent the operation, usually because its store is down.
+// Such an operation needs no cleanup, so the failed acquires of an outage do not accumulate in their clients.
+var ErrNotSent = errors.New("the operation was not sent")
+
+// ProbeInterval is the least time between two checks of a store that is down.
+const ProbeInterval = 100 * time.Millisecond
+
+// BackendFailure describes an error of a Backend to clients. It has a retry delay only for ErrNotSent.
 func BackendFailure(err error) *lockv1.Failure {
+	detail := &lockv1.ErrorDetail{Reason: reason.FastBackend}
+	if errors.Is(err, ErrNotSent) {
+		detail.RetryAfterMs = uint64(ProbeInterval.Milliseconds())
+	}
 	return &lockv1.Failure{Code: int32(codes.Unavailable), Message: "the fast tier's backend failed: " + err.Error(),
-		Detail: &lockv1.ErrorDetail{Reason: reason.FastBackend}}
+		Detail: detail}
 }

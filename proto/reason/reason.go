@@ -113,6 +113,7 @@ const (
 	// Frozen means that the lock is in a span that is being migrated.
 	Frozen = "FROZEN"
 	// FastBackend means that the external store of a fast lock, such as a Redis primary, failed or did not respond.
+	// With ErrorDetail.retry_after_ms, the store was known to be down, and the request has had no effect.
 	FastBackend = "FAST_BACKEND"
 	// OutcomeUnknown means that the request may or may not have been applied.
 	OutcomeUnknown = "OUTCOME_UNKNOWN"

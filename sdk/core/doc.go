@@ -1,6 +1,6 @@
 // Package core makes the decisions of a session in the Go SDK: when to renew, which gateway to ask, when to retry, and
 // when a hold is lost. It implements docs/reference/client-protocol.md over session streams, and cites that page's
-// rules H1 to H19. It knows nothing of shards or migrations. Each grant carries an opaque tag, and renewing a tag
+// rules H1 to H22. It knows nothing of shards or migrations. Each grant carries an opaque tag, and renewing a tag
 // renews all holds that have it.
 //
 // It is exported only for the simulator (ops/test/sim) and has no compatibility guarantee.

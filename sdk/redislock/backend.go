@@ -2,8 +2,8 @@ package redislock
 
 import (
 	"context"
-	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/cespare/xxhash/v2"
 	"github.com/mortise-lock/mortise/proto/fast"
@@ -22,6 +22,7 @@ func New(cfg Config) (*Backend, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, fmt.Errorf("redislock: invalid config: %w", err)
 	}
+	cfg.Sentinels = slices.Clone(cfg.Sentinels) // later connections read it
 	b := new(Backend)
 	for _, name := range cfg.Primaries {
 		b.primaries = append(b.primaries, newPrimary(name, &cfg))
@@ -29,9 +30,13 @@ func New(cfg Config) (*Backend, error) {
 	return b, nil
 }
 
-// Do implements fast.Backend. It returns within Config.Timeout, and an error names the primary. Redis stores only the
-// token of a hold, so Result.Holder has no client name or age, and its token is 0 unless it equals op.Token.
+// Do implements fast.Backend. It fails once the primary has been silent for Config.Timeout, and an
+// error names the primary. Redis stores only the token of a hold, so Result.Holder has no client name or age, and its
+// token is 0 unless it equals op.Token.
 func (b *Backend) Do(ctx context.Context, op fast.Op) (fast.Result, error) {
+	if scripts[op.Verb] == "" {
+		return fast.Result{}, fmt.Errorf("redislock: unknown verb %d", op.Verb)
+	}
 	return b.primaryOf(op.Name).do(ctx, op)
 }
 
@@ -62,9 +67,8 @@ func mix(x uint64) uint64 {
 
 // Close closes all connections. It releases no locks, so close the clients that use b first.
 func (b *Backend) Close() error {
-	var errs []error
 	for _, p := range b.primaries {
-		errs = append(errs, p.close())
+		p.cancel(errClosed)
 	}
-	return errors.Join(errs...)
+	return nil
 }

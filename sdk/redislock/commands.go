@@ -1,33 +1,44 @@
 package redislock
 
 import (
-	"context"
-	"fmt"
-	"strconv"
-
 	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	"github.com/redis/go-redis/v9"
 )
 
-// The scripts take the lock name as their key, then the token and the TTL in milliseconds.
-var (
-	acquireScript = redis.NewScript(`
+// scripts take the lock name as their key, then the token and the TTL in milliseconds. They return 0 unless the result
+// is OK. They are short enough to be sent each time, so that no operation needs a second round trip.
+var scripts = map[fast.Verb]string{
+	fast.Acquire: `
 if redis.call('SET', KEYS[1], ARGV[1], 'NX', 'PX', ARGV[2]) then
 	return 1
-end` + extendSource)
+end` + extendSource,
 
-	extendScript = redis.NewScript(extendSource)
+	fast.Extend: extendSource,
 
-	releaseScript = redis.NewScript(requireHold + `
-return redis.call('DEL', KEYS[1])`)
-)
+	fast.Release: requireHold + `
+return redis.call('DEL', KEYS[1])`,
+
+	fast.Describe: `
+local value = redis.pcall('GET', KEYS[1])
+if value == ARGV[1] then
+	return 2
+end
+return value and 1 or 0`,
+}
+
+// heldWithToken is the reply to a Describe whose token is the holder's.
+const heldWithToken = 2
 
 // requireHold returns 0 unless the key is a lock with the token. A key without an expiry is an application's data, even
 // if its value equals the token. pcall yields a table instead of failing if the key is not a string.
+//
+// A demoted primary may lack a lock that the new one has. A write without effect makes it fail instead of returning 0.
 const requireHold = `
 local ttl = redis.call('PTTL', KEYS[1])
-if ttl < 0 or redis.pcall('GET', KEYS[1]) ~= ARGV[1] then
+if ttl == -2 then
+	return redis.call('DEL', KEYS[1])
+elseif ttl < 0 or redis.pcall('GET', KEYS[1]) ~= ARGV[1] then
+	redis.call('SET', KEYS[1], '', 'NX', 'PX', 1)
 	return 0
 end`
 
@@ -38,42 +49,17 @@ if ttl < tonumber(ARGV[2]) then
 end
 return 1`
 
-// execute runs op on one primary.
-func execute(ctx context.Context, c *redis.Client, op fast.Op) (fast.Result, error) {
-	token, ttl := strconv.FormatUint(op.Token, 10), op.TTL.Milliseconds()
-	switch op.Verb {
-	case fast.Acquire:
-		// A plain SET is cheaper than a script, and suffices for a free lock.
-		if err := c.Do(ctx, "SET", op.Name, token, "NX", "PX", ttl).Err(); !isNilReply(err) {
-			return fast.Result{OK: err == nil}, err
-		}
-		if ok, err := acquireScript.Run(ctx, c, []string{op.Name}, token, ttl).Bool(); ok || err != nil {
-			return fast.Result{OK: ok}, err
-		}
-		return fast.Result{Holder: holder(0)}, nil
-	case fast.Extend:
-		ok, err := extendScript.Run(ctx, c, []string{op.Name}, token, ttl).Bool()
-		return fast.Result{OK: ok}, err
-	case fast.Release:
-		ok, err := releaseScript.Run(ctx, c, []string{op.Name}, token).Bool()
-		return fast.Result{OK: ok}, err
-	case fast.Describe:
-		value, err := c.Get(ctx, op.Name).Result()
-		switch {
-		case isNilReply(err):
-			return fast.Result{}, nil
-		case err != nil && !redis.HasErrorPrefix(err, "WRONGTYPE"):
-			return fast.Result{}, err
-		case value == token:
-			return fast.Result{OK: true, Holder: holder(op.Token)}, nil
-		}
-		return fast.Result{OK: true, Holder: holder(0)}, nil
+// resultOf interprets the reply of op's script.
+func resultOf(op fast.Op, reply int) fast.Result {
+	result := fast.Result{OK: reply != 0}
+	switch {
+	case reply == heldWithToken:
+		result.Holder = holder(op.Token)
+	case op.Verb == fast.Describe && result.OK, op.Verb == fast.Acquire && !result.OK:
+		result.Holder = holder(0)
 	}
-	return fast.Result{}, fmt.Errorf("unknown verb %d", op.Verb)
+	return result
 }
-
-// isNilReply must not unwrap err: a dial error wraps redis.Nil if the Sentinels do not know the primary.
-func isNilReply(err error) bool { return err == redis.Nil }
 
 func holder(token uint64) *lockv1.Holder {
 	return &lockv1.Holder{Token: token, Mode: lockv1.Mode_MODE_EXCLUSIVE, Permits: 1}

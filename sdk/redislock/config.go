@@ -34,11 +34,9 @@ type Config struct {
 	DB int
 	// TLS secures the connections to the primaries and the Sentinels. If nil, they are plaintext.
 	TLS *tls.Config
-	// Timeout bounds one operation, including the wait for a connection. Default: [DefaultTimeout].
+	// Timeout bounds the wait for a response, including the dial. It omits the time in which this process is paused or
+	// waits for a CPU. Default: [DefaultTimeout].
 	Timeout time.Duration
-	// PoolSize is the maximum number of connections to each primary, and so of its operations in flight. Connections
-	// are opened on demand. Default: 10 per CPU.
-	PoolSize int
 	// Logger receives a record when a primary is marked down (Warn) and when it responds again (Info). Default: no
 	// logging. go-redis has its own process-wide logger; see redis.SetLogger.
 	Logger *slog.Logger
@@ -69,8 +67,8 @@ func (c *Config) validate() error {
 			bad("Sentinels[%d] must be host:port (got %q)", i, s)
 		}
 	}
-	if c.DB < 0 || c.Timeout < 0 || c.PoolSize < 0 {
-		bad("DB, Timeout and PoolSize must not be negative (got %d, %v, %d)", c.DB, c.Timeout, c.PoolSize)
+	if c.DB < 0 || c.Timeout < 0 {
+		bad("DB and Timeout must not be negative (got %d, %v)", c.DB, c.Timeout)
 	}
 	return errors.Join(errs...)
 }
@@ -83,13 +81,17 @@ func isHostPort(s string) bool {
 
 func (c *Config) timeout() time.Duration { return cmp.Or(c.Timeout, DefaultTimeout) }
 
-// newClient returns the client of one element of Primaries.
+// redialAfter is the time after which a silent connection is replaced. It leaves a lock with the default TTL time to
+// be renewed at a new primary.
+func (c *Config) redialAfter() time.Duration { return c.timeout() + 1500*time.Millisecond }
+
+// newClient returns a client of one element of Primaries.
 func (c *Config) newClient(primary string) *redis.Client {
 	options := &redis.UniversalOptions{
-		Addrs: []string{primary}, DB: c.DB, TLSConfig: c.TLS, PoolSize: c.PoolSize,
+		Addrs: []string{primary}, DB: c.DB, TLSConfig: c.TLS, PoolSize: 1,
 		Username: c.Username, Password: c.Password,
 		SentinelUsername: c.SentinelUsername, SentinelPassword: c.SentinelPassword,
-		DialTimeout: c.timeout(), ReadTimeout: c.timeout(), PoolTimeout: c.timeout(), ContextTimeoutEnabled: true,
+		DialTimeout: c.redialAfter(), ReadTimeout: 2 * c.redialAfter(), ContextTimeoutEnabled: true,
 		// Retries belong to the caller: here they would delay the failure, and hide that a release was ambiguous.
 		MaxRetries: -1, DialerRetries: 1,
 		// RESP3 and CLIENT SETINFO add nothing here, and the latter would need another ACL permission.

@@ -16,10 +16,11 @@
 // Ravishankar, 1998). There is no quorum: a primary that restarts, evicts a key, or fails over to a replica that lacks
 // the key allows a second holder until the first one's next renewal. Redis Cluster is not supported.
 //
-// A primary that refuses connections or does not respond within Config.Timeout is marked down. Operations on its names
-// then fail immediately, until a background probe succeeds. They are never sent to another primary, because clients
-// that disagree about the failure would then grant the same lock.
+// All operations on a primary share one connection. If that breaks or leads to a replica, they are repeated once on a
+// new one. If that fails too, or the primary does not respond within Config.Timeout, it is marked down.
+// Operations on its names then fail immediately, until a background probe succeeds. They are never sent to another
+// primary, because clients that disagree about the failure would then grant the same lock.
 //
-// The server must be Redis 6 or later. An ACL user needs the commands SET, GET, DEL, PTTL, PEXPIRE, EVAL, EVALSHA
-// and PING, and SELECT if Config.DB is not 0.
+// The server must be Redis 6 or later. An ACL user needs the commands SET, GET, DEL, PTTL, PEXPIRE, EVAL and PING,
+// and SELECT if Config.DB is not 0.
 package redislock

@@ -6,124 +6,206 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"runtime"
 	"sync/atomic"
 	"time"
 
 	"github.com/cespare/xxhash/v2"
 	"github.com/mortise-lock/mortise/proto/fast"
 	"github.com/mortise-lock/mortise/sdk/internal/compat"
-	"github.com/redis/go-redis/v9"
 )
 
-// probeInterval is the delay between two probes of a primary that is down.
-const probeInterval = 100 * time.Millisecond
+const (
+	// maxBatch bounds the commands of one round trip, which then occupy Redis for a few milliseconds.
+	maxBatch = 512
+	// timeoutTicks is the number of consecutive timers that make up Config.Timeout. A pause of this process uses up
+	// only one of them, whereas a single timer would expire although the response has arrived.
+	timeoutTicks = 10
+	// maxProbeInterval bounds the backoff between the probes of a primary that is down.
+	maxProbeInterval = 4 * fast.ProbeInterval
+)
 
-// primary is the client of one Redis primary, with a circuit breaker. Without the breaker, operations that wait for an
-// unresponsive primary would use up a gateway's limit on operations in flight, and so fail the other primaries' names.
+var errClosed = errors.New("the backend is closed")
+
+// A request is an operation with its outcome, which its caller may read once done is closed.
+type request struct {
+	op     fast.Op
+	result fast.Result
+	err    error
+	done   chan struct{}
+}
+
+// An uptime is a period in which a primary is not marked down. Its context ends with the failure as its cause.
+type uptime struct {
+	ctx context.Context
+	end context.CancelCauseFunc
+}
+
+// primary is the client of one Redis primary. One goroutine sends the waiting operations in batches.
+//
+// It has a circuit breaker. Without that, operations that wait for an unresponsive primary would use up a gateway's
+// limit on operations in flight, and so fail the other primaries' names.
 type primary struct {
 	name    string
 	hash    uint64
-	client  *redis.Client
 	timeout time.Duration
 	log     *slog.Logger
+	conn    connection // belongs to run
 
-	ctx    context.Context // ends the probe
-	cancel context.CancelFunc
+	ctx    context.Context // ends when the backend is closed
+	cancel context.CancelCauseFunc
 
-	responses atomic.Uint64
-	// down is the latest failure while the breaker is open, and nil otherwise. One probe runs while it is set.
-	down atomic.Pointer[error]
+	// upkeep has the extends and releases, which a burst of newWork must not delay. Neither channel has a buffer, so a
+	// caller that gives up leaves nothing behind.
+	upkeep, newWork chan *request
+	uptime          atomic.Pointer[uptime] // the latest
 }
 
 func newPrimary(name string, cfg *Config) *primary {
 	p := &primary{
-		name: name, hash: xxhash.Sum64String(name), client: cfg.newClient(name), timeout: cfg.timeout(),
-		log: cmp.Or(cfg.Logger, slog.New(compat.DiscardHandler)).With("primary", name),
+		name: name, hash: xxhash.Sum64String(name), timeout: cfg.timeout(), conn: connection{cfg: cfg, primary: name},
+		log:    cmp.Or(cfg.Logger, slog.New(compat.DiscardHandler)).With("primary", name),
+		upkeep: make(chan *request), newWork: make(chan *request),
 	}
-	p.ctx, p.cancel = context.WithCancel(context.Background())
+	p.ctx, p.cancel = context.WithCancelCause(context.Background())
+	p.uptime.Store(p.newUptime())
+	go p.run()
 	return p
 }
 
 func (p *primary) do(ctx context.Context, op fast.Op) (fast.Result, error) {
-	if cause := p.down.Load(); cause != nil {
-		return fast.Result{}, fmt.Errorf("redis primary %s is down: %w", p.name, *cause)
+	r, up := &request{op: op, done: make(chan struct{})}, p.uptime.Load().ctx
+	queue := p.newWork
+	if op.Verb == fast.Extend || op.Verb == fast.Release {
+		queue = p.upkeep
 	}
-	responses, start := p.responses.Load(), time.Now()
-	limited, cancel := context.WithDeadline(ctx, start.Add(p.timeout))
-	defer cancel()
-	result, err := execute(limited, p.client, op)
-	if responded(err) {
-		p.responses.Add(1)
-	} else {
-		err = p.explain(err, start)
-		// A failure does not show that the primary is down if the caller gave up, or if other operations completed in
-		// the meantime, as they do when the connection pool is saturated.
-		if !ended(ctx) && p.ctx.Err() == nil && p.responses.Load() == responses {
-			p.markDown(err)
+	select {
+	case queue <- r:
+	case <-up.Done():
+		return fast.Result{}, fmt.Errorf("redis primary %s is down: %w; %w", p.name, context.Cause(up), fast.ErrNotSent)
+	case <-ctx.Done():
+		return fast.Result{}, fmt.Errorf("redis primary %s: %w; %w", p.name, ctx.Err(), fast.ErrNotSent)
+	}
+	var err error
+	select {
+	case <-r.done:
+		if r.err == nil {
+			return r.result, nil
+		}
+		err = r.err
+	case <-up.Done():
+		err = context.Cause(up)
+	case <-ctx.Done():
+		err = ctx.Err()
+	}
+	return fast.Result{}, fmt.Errorf("redis primary %s: %w", p.name, err)
+}
+
+func (p *primary) run() {
+	for batch := p.nextBatch(); batch != nil; batch = p.nextBatch() {
+		if err := p.send(batch); err != nil {
+			p.markDown(err) // fails the batch's callers
+			p.probe(batch[0].op.Name)
+		} else {
+			for _, r := range batch {
+				close(r.done)
+			}
+		}
+		if p.isDown() && p.ctx.Err() == nil {
+			p.log.Info("redis primary is up")
+			p.uptime.Store(p.newUptime())
 		}
 	}
-	if err != nil {
-		return fast.Result{}, fmt.Errorf("redis primary %s: %w", p.name, err)
+}
+
+// nextBatch waits for a request, and returns it with others that are waiting. It returns nil after Backend.Close.
+func (p *primary) nextBatch() []*request {
+	var first *request
+	select {
+	case first = <-p.upkeep:
+	case first = <-p.newWork:
+	case <-p.ctx.Done():
+		return nil
 	}
-	return result, nil
+	return fill(fill([]*request{first}, p.upkeep), p.newWork)
 }
 
-// responded reports whether a command that returned err reached the server. An error reply such as OOM counts.
-func responded(err error) bool {
-	if err == nil {
-		return true
+func fill(batch []*request, queue <-chan *request) []*request {
+	for len(batch) < maxBatch {
+		select {
+		case r := <-queue:
+			batch = append(batch, r)
+		default:
+			return batch
+		}
 	}
-	_, isReply := compat.AsType[redis.Error](err)
-	return isReply && !errors.Is(err, redis.Nil)
+	return batch
 }
 
-// ended also compares the deadline, because a socket can time out before the context's timer fires.
-func ended(ctx context.Context) bool {
-	deadline, ok := ctx.Deadline()
-	return ctx.Err() != nil || ok && !time.Now().Before(deadline)
-}
-
-// explain replaces the obscure errors of go-redis, for a command that began at start and had no response.
-func (p *primary) explain(err error, start time.Time) error {
-	switch {
-	case errors.Is(err, redis.Nil):
-		return errors.New("no Sentinel monitors a primary of that name")
-	case time.Since(start) >= p.timeout:
-		return fmt.Errorf("no response within %v", p.timeout)
+// send executes a batch. If the connection has become useless, as after a restart or a failover, it tries a new one.
+func (p *primary) send(batch []*request) error {
+	defer p.watchForSilence()()
+	err := p.conn.execute(p.ctx, batch)
+	if err != nil && !p.isDown() {
+		err = p.conn.execute(p.ctx, batch)
+		for _, r := range batch {
+			r.result.OK = r.result.OK || r.op.Verb == fast.Release // the first attempt may have freed the lock
+		}
 	}
 	return err
 }
 
-func (p *primary) markDown(cause error) {
-	if p.down.CompareAndSwap(nil, &cause) {
-		p.log.Warn("redis primary is down; its fast locks are unavailable", "err", cause)
-		go p.probe()
+// watchForSilence marks the primary down unless stop is called within the timeout. That fails the callers but keeps the
+// connection, so a primary that is only slow gets no dials, and is up again with its response.
+func (p *primary) watchForSilence() (stop func()) {
+	tick, stopped := p.timeout/timeoutTicks, make(chan struct{})
+	first := time.AfterFunc(tick, func() {
+		for range timeoutTicks - 1 {
+			runtime.Gosched() // a timer overtakes the goroutines that wait for a CPU, such as the response's reader
+			select {
+			case <-stopped:
+				return
+			case <-time.After(tick):
+			}
+		}
+		p.markDown(silenceError(p.timeout))
+		<-stopped
+	})
+	return func() {
+		if !first.Stop() {
+			stopped <- struct{}{}
+		}
 	}
 }
 
-// probe closes the breaker once the primary responds. The first attempt is immediate, so that a single broken
-// connection costs one round trip.
-func (p *primary) probe() {
-	for {
-		start := time.Now()
-		ctx, cancel := context.WithDeadline(p.ctx, start.Add(p.timeout))
-		err := p.client.Ping(ctx).Err()
-		cancel()
-		if responded(err) {
-			p.log.Info("redis primary is up")
-			p.down.Store(nil)
+// probe returns once a primary responds. It extends the given lock by nothing, which changes no key.
+func (p *primary) probe(lock string) {
+	for delay := fast.ProbeInterval; p.ctx.Err() == nil; delay = min(2*delay, maxProbeInterval) {
+		err := p.conn.execute(p.ctx, []*request{{op: fast.Op{Verb: fast.Extend, Name: lock}}})
+		if err == nil {
 			return
 		}
-		p.down.Store(compat.New(p.explain(err, start)))
+		p.markDown(err)
 		select {
 		case <-p.ctx.Done():
-			return
-		case <-time.After(probeInterval):
+		case <-time.After(delay):
 		}
 	}
 }
 
-func (p *primary) close() error {
-	p.cancel()
-	return p.client.Close()
+func (p *primary) newUptime() *uptime {
+	ctx, end := context.WithCancelCause(p.ctx)
+	return &uptime{ctx, end}
+}
+
+func (p *primary) isDown() bool { return p.uptime.Load().ctx.Err() != nil }
+
+// markDown fails the current and later operations with cause.
+func (p *primary) markDown(cause error) {
+	if !p.isDown() {
+		p.log.Warn("redis primary is down; its fast locks are unavailable", "err", cause)
+	}
+	ended := p.newUptime()
+	ended.end(cause)
+	p.uptime.Swap(ended).end(cause)
 }

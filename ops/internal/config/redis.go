@@ -48,13 +48,12 @@ func (l *loader) loadRedis() {
 	}
 	// A gateway abandons an operation after 2 s. A timeout that is not well below that would never mark a primary down.
 	l.checkLimit("redis.timeout_ms", c.TimeoutMS, 1500)
-	l.checkLimit("redis.pool_size", c.PoolSize, 10_000)
 	l.RedisClient = redislock.Config{
 		Primaries: c.Primaries, Sentinels: c.Sentinels, DB: c.DB, TLS: l.loadRedisTLS(),
 		Username: c.Username, Password: l.readPassword("redis.password_file", &c.PasswordFile),
 		SentinelUsername: c.SentinelUsername,
 		SentinelPassword: l.readPassword("redis.sentinel_password_file", &c.SentinelPasswordFile),
-		Timeout:          time.Duration(c.TimeoutMS) * time.Millisecond, PoolSize: c.PoolSize,
+		Timeout:          time.Duration(c.TimeoutMS) * time.Millisecond,
 	}
 }
 

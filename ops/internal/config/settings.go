@@ -235,9 +235,6 @@ type Redis struct {
 	// The timeout of one operation in milliseconds, 1 to 1,500. After a timeout, operations on that primary fail
 	// immediately until it responds again.
 	TimeoutMS int `yaml:"timeout_ms"`
-
-	// Maximum connections to each primary, and so its operations in flight, 1 to 10,000.
-	PoolSize int `yaml:"pool_size"`
 }
 
 // Log configures logging.
@@ -280,7 +277,7 @@ func Default() Config {
 		Gossip:  Gossip{Listen: "127.0.0.1:7423"},
 		Gateway: Gateway{Enabled: true, GRPC: "127.0.0.1:7420", HTTP: "127.0.0.1:7421"},
 		TLS:     TLS{PeerNames: []string{pki.PeerName}},
-		Redis:   Redis{TimeoutMS: 500, PoolSize: 64},
+		Redis:   Redis{TimeoutMS: 500},
 		Log:     Log{Level: "info", Format: "text"},
 		Limits:  Limits{Sessions: 20_000, Calls: 20_000, Ops: 262_144},
 	}

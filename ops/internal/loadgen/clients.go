@@ -99,13 +99,10 @@ func asGrant(grant Grant, err error) (Grant, error) {
 	return grant, nil
 }
 
-// redisPoolSize keeps the clients of the fleet workload below Redis's default limit of 10,000 connections.
-const redisPoolSize = 8
-
 func (g *generator) connectSDK(ctx context.Context, i int) error {
 	var backend fast.Backend
 	if g.Redis != "" {
-		b, err := redislock.New(redislock.Config{Primaries: []string{g.Redis}, PoolSize: redisPoolSize})
+		b, err := redislock.New(redislock.Config{Primaries: []string{g.Redis}})
 		if err != nil {
 			return err
 		}

@@ -92,7 +92,7 @@ requirepass admin-secret
 	dataConfig = `save ''
 masterauth admin-secret
 repl-diskless-sync-delay 0
-user locks on >locks-secret ~* +set +get +del +pttl +pexpire +eval +evalsha +ping +select
+user locks on >locks-secret ~* +set +get +del +pttl +pexpire +eval +ping +select
 `
 	// The Sentinel never fails over by itself, which a busy machine could otherwise provoke.
 	monitorConfig = `sentinel monitor %[1]s %[2]s 1

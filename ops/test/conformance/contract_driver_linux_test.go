@@ -12,6 +12,7 @@ import (
 	"time"
 
 	mortise "github.com/mortise-lock/mortise/sdk"
+	"github.com/mortise-lock/mortise/sdk/redislock"
 )
 
 // contractDriverEnv makes the test binary run as the contract driver of the Go SDK.
@@ -127,6 +128,9 @@ func (c *goCall) run(ctx context.Context) error {
 		for _, err := range on.client.Watch(ctx, c.Name) {
 			return err
 		}
+	case opDescribe:
+		_, err := on.client.Describe(ctx, c.Name, mortise.WithTier(mortise.Fast))
+		return err
 	case opClose:
 		return on.client.Close(ctx)
 	case opCheck:
@@ -162,6 +166,12 @@ func (c *goCall) open(ctx context.Context) (err error) {
 		Endpoints: strings.Split(c.Endpoint, ","), SessionTTL: c.TTL.duration(),
 		AllowPlaintextToken: c.AllowPlaintextToken,
 	}
+	if c.Redis != "" {
+		cfg.FastBackend, err = redislock.New(redislock.Config{Primaries: []string{c.Redis}})
+		if err != nil {
+			return err
+		}
+	}
 	if c.CAFile != "" {
 		cfg.TLSFiles = &mortise.TLSFiles{CA: c.CAFile}
 	}
@@ -184,6 +194,9 @@ func (c *goCall) open(ctx context.Context) (err error) {
 func (c *goCall) options() []mortise.AcquireOption {
 	opts := []mortise.AcquireOption{
 		mortise.WithLockDelay(c.LockDelay.duration()), mortise.WithMaxSuspend(c.MaxSuspend.duration()),
+	}
+	if c.FastTTL > 0 {
+		opts = append(opts, mortise.WithTier(mortise.Fast), mortise.WithLockTTL(c.FastTTL.duration()))
 	}
 	if c.MaxHold > 0 {
 		opts = append(opts, mortise.WithMaxHold(c.MaxHold.duration()))

@@ -85,7 +85,7 @@ func lockAllKeepsLockDelay(step func(*sdkClient, *call)) func(*trial) {
 
 func completedScope(t *trial) {
 	c := t.open(request{})
-	scope, _ := c.hold(request{Op: opScope, LockDelay: 60 * second, MaxHold: 60 * second})
+	scope, _ := c.hold(request{Op: opScope, LockDelay: t.ifStrict(60 * second), MaxHold: 60 * second})
 	scope.leave().succeeds()
 	t.rivalLocks(t.name)
 }
@@ -116,16 +116,22 @@ func inEachState(inspect func(t *trial, grant *call, want accessors)) func(*tria
 		inspect(t, g, ended)
 
 		expired := lock("past its deadline", request{})
-		g = lock("suspended", request{MaxSuspend: maxSuspend})
-		resumed := lock("resumed", request{MaxSuspend: maxSuspend})
-		c.setLink(condition{mute: true})
-		expired.do(opAwaitStop).succeeds()
-		g.do(opAwaitStop).succeeds()
-		resumed.do(opAwaitStop).succeeds()
-		inspect(t, g, suspended)
-		c.setLink(condition{})
-		resumed.do(opAwaitResume).succeeds()
-		inspect(t, resumed, valid)
+		if t.fast() {
+			c.setLink(condition{mute: true})
+			expired.do(opAwaitStop).succeeds()
+			c.setLink(condition{})
+		} else {
+			g = lock("suspended", request{MaxSuspend: maxSuspend})
+			resumed := lock("resumed", request{MaxSuspend: maxSuspend})
+			c.setLink(condition{mute: true})
+			expired.do(opAwaitStop).succeeds()
+			g.do(opAwaitStop).succeeds()
+			resumed.do(opAwaitStop).succeeds()
+			inspect(t, g, suspended)
+			c.setLink(condition{})
+			resumed.do(opAwaitResume).succeeds()
+			inspect(t, resumed, valid)
+		}
 		inspect(t, expired, ended)
 
 		g = lock("closed", request{})
@@ -250,7 +256,7 @@ func leaderRidesOutSuspension(t *trial) {
 
 func closeFreesBareGrant(t *trial) {
 	c := t.open(request{})
-	grant, _ := c.hold(request{Op: opLock, LockDelay: 60 * second})
+	grant, _ := c.hold(request{Op: opLock, LockDelay: t.ifStrict(60 * second)})
 	c.do(opClose).succeeds().atOnce()
 	grant.do(opCheck).returns(errLost)
 	t.rivalLocks(t.name)

@@ -137,11 +137,8 @@ func hookSeesLosses(t *trial) {
 
 	g, token = c.hold(request{Op: opLock, Name: t.name + "/forced"})
 	t.forceRelease(g.Name)
-	if t.fast() {
-		ends(g.Name, token, "ended expired")
-	} else {
-		ends(g.Name, token, "ended forced")
-	}
+	reasons := map[store]string{strictStore: "forced", embeddedStore: "strict_only", redisStore: "expired"} // see evict
+	ends(g.Name, token, "ended "+reasons[t.store])
 
 	g, token = c.hold(request{Op: opLock})
 	c.setLink(condition{mute: true})
@@ -197,6 +194,3 @@ func blockingHook(t *trial) {
 	kept.do(opRelease) // in Go it waits for the hook, but must free the lock first
 	t.awaitFree(t.name)
 }
-
-// fast reports whether the trial uses the fast tier.
-func (t *trial) fast() bool { return false }

@@ -1,6 +1,7 @@
 package conformance
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"slices"
@@ -113,6 +114,26 @@ var contract = []scenario{
 	{"every form of an HTTP response is accepted", acceptsResponseForms},
 	{"a proxy that drops the upgrade is reported with the remedy", droppedUpgrade},
 	{"concurrent calls share one connection", oneConnection},
+
+	// Releases, and the options of fast locks. The steps are in contract_fast_linux_test.go.
+	{"a scope reports a loss that only its release finds", unnoticedLoss},
+	{"a repeated release reports no loss", repeatedRelease},
+	{"a fast lock refuses the options of strict locks", strictOptionsAreRefused},
+
+	// Faults of Redis. The steps are in contract_redis_linux_test.go.
+	{"only a waiting acquire waits for a dead Redis", withRedis(failsFast(killRedis))},
+	{"only a waiting acquire waits for a frozen Redis", withRedis(failsFast(freezeRedis))},
+	{"a limit holds if Redis is dead", withRedis(limitWithoutRedis)},
+	{"a brief freeze of Redis leaves no lock behind", withRedis(cleanupAfterFreeze)},
+	{"tries leave no work for a dead Redis", withRedis(failedTriesLeaveNoWork)},
+	{"a hold outlasts a frozen Redis until its deadline", withRedis(holdThroughFreeze)},
+	{"a restart of Redis stops a scope, and fails no later try", withRedis(redisRestarts)},
+	{"a hold survives a failover from a demoted Redis", withRedis(redisFailsOver(demoted))},
+	{"a hold survives a failover from a demoted Redis without the key", withRedis(redisFailsOver(demotedAndEmpty))},
+	{"a hold survives a failover from a silent Redis", withRedis(redisFailsOver(silent))},
+	{"a slow Redis gets no further connections", withRedis(slowRedis)},
+	{"a pause of its caller is no failure of Redis", withRedis(callerPauses)},
+	{"tries leave a gateway that cannot reach Redis", gatewayWithoutRedis},
 }
 
 const (
@@ -121,15 +142,23 @@ const (
 	maxTrials = 12
 )
 
-// TestContract runs every scenario of the contract with every SDK. A scenario must pass unless contractPage lists an
-// exception for the SDK, and must fail if it does, so the page cannot become stale.
+// TestContract runs every scenario of the contract with every SDK, in the strict tier and on both backends of the fast
+// tier. A scenario that applies must pass unless contractPage lists an exception for the SDK, and must fail if it does,
+// so the page cannot become stale.
 //
 // It is not parallel to the other tests, because their load could exceed its time bounds.
 func TestContract(t *testing.T) {
 	exceptions := readExceptions(t)
 	netns.SkipUnlessRoot(t)
 	install(t)
-	bed := startTestbed(t)
+	for _, s := range []store{strictStore, embeddedStore, redisStore} {
+		t.Run(string(s), func(t *testing.T) { runContract(t, startTestbed(t, s), exceptions) })
+	}
+}
+
+func runContract(t *testing.T, bed *testbed, exceptions map[string][]string) {
+	bed.dns = startNameServer(t, 0)
+	bed.dns.publish()
 	runEach(t, languages, func(t *testing.T, l language) {
 		driver := bed.startDriver(t, l)
 		var running sync.WaitGroup
@@ -142,6 +171,8 @@ func TestContract(t *testing.T) {
 				t.Run(s.name, func(t *testing.T) {
 					err := bed.try(t, driver, s.run)
 					switch excepted := slices.Contains(exceptions[s.name], l.name); {
+					case errors.Is(err, notApplicable{}):
+						t.Log(err)
 					case excepted && err == nil:
 						t.Errorf("the scenario passes; remove its exception from %s", contractPage)
 					case excepted:

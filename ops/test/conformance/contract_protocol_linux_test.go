@@ -20,6 +20,7 @@ const (
 	opCampaign  op = "campaign"  // runs a body in each term, until one returns with a valid grant
 	opGenerator op = "generator" // reads a generator that yields an item every 100 ms from within a scope
 	opWatch     op = "watch"     // returns at the first state of a lock
+	opDescribe  op = "describe"  // reads a fast lock
 	opClose     op = "close"
 	opExit      op = "exit" // cancels the Cancellable call, and ends the program as soon as that has returned
 
@@ -50,6 +51,8 @@ type request struct {
 	// The settings of opOpen.
 	Endpoint            string `json:"endpoint,omitempty"` // or several, separated by commas
 	TTL                 millis `json:"ttl_ms,omitempty"`
+	RequestTimeout      millis `json:"request_timeout_ms,omitempty"` // Go has no such setting
+	Redis               string `json:"redis,omitempty"`              // the address for direct Redis, which only Go has
 	CAFile              string `json:"ca_file,omitempty"`
 	Token               string `json:"token,omitempty"`
 	HangingToken        bool   `json:"hanging_token,omitempty"` // the token callback takes a minute
@@ -64,6 +67,7 @@ type request struct {
 	Names      []string `json:"names,omitempty"`
 	Try        bool     `json:"try,omitempty"`
 	Timeout    millis   `json:"timeout_ms,omitempty"`
+	FastTTL    millis   `json:"fast_ttl_ms,omitempty"` // selects the fast tier
 	LockDelay  millis   `json:"lock_delay_ms,omitempty"`
 	MaxHold    millis   `json:"max_hold_ms,omitempty"`
 	MaxSuspend millis   `json:"max_suspend_ms,omitempty"`

@@ -41,23 +41,32 @@ var contractDrivers = map[string][]string{
 
 // testbed is what all trials share. Its one node never fails; each client has a proxy for its faults.
 type testbed struct {
+	store    store
+	cluster  *cluster.Cluster
+	redis    *cluster.Redis // nil unless it is the store
 	node     *cluster.Server
 	locks    lockv1.LockServiceClient
 	rival    *mortise.Client
 	dns      *nameServer
 	starting sync.Mutex // drivers start in turn, because a runtime that loads needs a whole CPU
+
+	administering sync.Mutex // guards the servers and settings of the cluster
 }
 
-func startTestbed(t *testing.T) *testbed {
-	c := cluster.Start(t, 1)
+func startTestbed(t *testing.T, s store) *testbed {
+	b, spec := &testbed{store: s}, cluster.NodeSpec{Name: "n1"}
+	if s == redisStore {
+		b.redis = cluster.StartRedis(t)
+		spec.ExtraConfig = fmt.Sprintf("redis: {primaries: [%q], timeout_ms: 1500}\n", b.redis.Addr)
+	}
+	c := cluster.StartNodes(t, spec)
 	rival, err := mortise.Open(t.Context(), mortise.Config{Endpoints: c.Endpoints(), SessionTTL: longTTL})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { rival.Close(context.Background()) })
-	dns := startNameServer(t, 0)
-	dns.publish()
-	return &testbed{node: c.Servers[0], locks: lockv1.NewLockServiceClient(c.Dial(c.GRPC)), rival: rival, dns: dns}
+	b.cluster, b.node, b.locks, b.rival = c, c.Servers[0], lockv1.NewLockServiceClient(c.Dial(c.GRPC)), rival
+	return b
 }
 
 // contractDriver is a running driver. It has the clients of many trials.
@@ -139,6 +148,8 @@ func (b *testbed) try(t *testing.T, d *contractDriver, run func(*trial)) (err er
 	defer func() {
 		switch p := recover().(type) {
 		case nil:
+		case notApplicable:
+			err = p
 		case breach:
 			err = p.error
 		default:
@@ -181,11 +192,16 @@ func (t *trial) logged(patterns ...string) int {
 	return len(lines)
 }
 
-// awaitLock waits until the service has the given numbers of holders and waiters for a lock.
+// awaitLock waits until the service has the given numbers of holders and waiters for a lock. The service does not
+// know the waiters of a fast lock, so they get settleTime for their first attempt.
 func (t *trial) awaitLock(name string, holders, waiters int) (d *lockv1.DescribeResponse) {
+	if t.fast() && waiters > 0 {
+		pause(settleTime)
+		waiters = 0
+	}
 	var err error
 	reached := becomesTrue(func() bool {
-		d, err = t.locks.Describe(t.test.Context(), &lockv1.DescribeRequest{Name: name})
+		d, err = t.locks.Describe(t.test.Context(), &lockv1.DescribeRequest{Name: name, Tier: t.tier()})
 		return err == nil && len(d.Holders) == holders && int(d.Waiters) == waiters
 	})
 	t.require(reached, "got the lock {%v} (%v), want %d holders and %d waiters", d, err, holders, waiters)
@@ -197,11 +213,20 @@ func (t *trial) awaitFree(name string) { t.awaitLock(name, 0, 0) }
 // staysHeld requires that the service still has a hold after settleTime.
 func (t *trial) staysHeld(name string, token uint64) {
 	pause(settleTime)
-	got := t.awaitLock(name, 1, 0).Holders[0].Token
-	t.require(got == token, "%s is held with token %d, want %d", name, got, token)
+	t.requireHeld(name, token)
+}
+
+func (t *trial) requireHeld(name string, token uint64) {
+	t.awaitLock(name, 1, 0)
+	r, err := t.locks.CheckToken(t.test.Context(), &lockv1.CheckTokenRequest{Name: name, Token: token, Tier: t.tier()})
+	t.require(r.GetCurrent(), "%s is not held with token %d (%v)", name, token, err)
 }
 
 func (t *trial) forceRelease(name string) {
+	if t.fast() {
+		t.evict(name)
+		return
+	}
 	_, err := t.locks.ForceRelease(t.test.Context(), &lockv1.ForceReleaseRequest{Name: name, Reason: "test"})
 	t.require(err == nil, "forced release of %s: %v", name, err)
 }
@@ -210,7 +235,7 @@ func (t *trial) forceRelease(name string) {
 func (t *trial) rivalLocks(name string) (release func()) {
 	ctx, cancel := context.WithTimeout(t.test.Context(), stepTimeout)
 	defer cancel()
-	g, err := t.rival.Lock(ctx, name)
+	g, err := t.rival.Lock(ctx, name, t.rivalOptions()...)
 	t.require(err == nil, "the rival did not get %s: %v", name, err)
 	return func() { g.Release(t.test.Context()) }
 }
@@ -237,7 +262,7 @@ func (t *trial) send(r request) *call {
 // start starts a call on the client or grant of c.
 func (c *call) start(r request) *call {
 	r.On = c.ID
-	return c.t.send(r)
+	return c.t.send(c.t.inTier(r, c.TTL))
 }
 
 // do is like start, for a call without arguments.

@@ -94,7 +94,7 @@ func queuedWaitWarns(t *trial) {
 
 func invalidRequest(t *trial) {
 	c := t.open(request{})
-	for _, kind := range []op{opLock, opScope, opCampaign, opWatch} {
+	for _, kind := range t.supported(opLock, opScope, opCampaign, opWatch) {
 		c.start(request{Op: kind, Name: strings.Repeat("n", 513)}).returns(errInvalid).atOnce()
 	}
 	c.start(request{Op: opLockAll}).returns(errInvalid).atOnce()
@@ -131,7 +131,7 @@ func missedGrant(t *trial) {
 	c := t.open(request{})
 	c.works()
 	c.setLink(condition{mute: true})
-	wait := c.start(request{Op: opLock, Timeout: slack, LockDelay: 60 * second})
+	wait := c.start(request{Op: opLock, Timeout: slack, LockDelay: t.ifStrict(60 * second)})
 	t.awaitLock(t.name, 1, 0)
 	wait.returns(errUnavailable)
 	c.setLink(condition{})
@@ -168,6 +168,7 @@ func cancelInOutage(t *trial) {
 // win a race against the exit.
 func exitWithdrawsWait(exit request) func(*trial) {
 	return func(t *trial) {
+		t.appliesIf(!t.fast()) // the service keeps no wait for a fast lock
 		c, _ := startCancellableWait(t)
 		c.setLink(condition{down: true})
 		c.setLink(condition{connectDelay: 300 * time.Millisecond})
@@ -182,7 +183,7 @@ const notReentrant = "not reentrant"
 
 func nestedAcquireFails(t *trial) {
 	c := t.open(request{})
-	for _, outer := range []op{opScope, opCampaign} {
+	for _, outer := range t.supported(opScope, opCampaign) {
 		holder, _ := c.hold(request{Op: outer})
 		for _, inner := range []op{opLock, opScope, opLockAll} {
 			nested := c.start(request{Op: inner, In: holder.ID, Names: []string{t.name}, Timeout: 2 * slack})
@@ -235,8 +236,7 @@ func lockAllOrder(t *trial) {
 	release()
 	all.succeeds()
 	for i, name := range all.Names {
-		got, want := all.result.Tokens[i], t.awaitLock(name, 1, 0).Holders[0].Token
-		t.require(got == want, "the grant of %s has token %d, want %d", name, got, want)
+		t.requireHeld(name, all.result.Tokens[i])
 	}
 	all.do(opCheck).succeeds()
 	all.do(opRelease).succeeds()

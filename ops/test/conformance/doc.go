@@ -1,6 +1,8 @@
 // Package conformance tests the SDKs as real processes.
 //
 //   - TestContract runs one table of scenarios against the public API of every SDK; see docs/reference/sdks.md.
+//   - TestRedisOutage is one of those scenarios, for the gate.
+//   - TestFastCapacity requires that a client refuses more fast locks than it can renew, and keeps the others.
 //   - TestConformance injects faults of the cluster, and passes the history to package checker.
 //   - TestNetwork has the faults of DNS and of a client's links, cancellation, shutdown and a disaster recovery.
 //   - TestLinks requires that the SDKs keep their locks while one link between nodes drops all packets.

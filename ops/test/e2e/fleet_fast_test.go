@@ -97,7 +97,7 @@ func TestFleetFastBackends(t *testing.T) {
 	f, server := startFleetCluster(t, 3), cluster.StartRedis(t)
 	plain := redis.NewClient(&redis.Options{Addr: server.Addr, PoolSize: workers})
 	defer plain.Close()
-	direct := openRedis(t, redislock.Config{Primaries: []string{server.Addr}, PoolSize: workers})
+	direct := openRedis(t, redislock.Config{Primaries: []string{server.Addr}})
 	contestants := []struct {
 		name string
 		pair pairFunc

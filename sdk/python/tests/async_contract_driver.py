@@ -60,7 +60,7 @@ class Call(BaseCall):
 
     async def generator(self):
         async def items():
-            async with self.on.client.lock(self.name) as grant:
+            async with self.on.client.lock(self.name, **self.options) as grant:
                 self.entered(grant)
                 while True:
                     await asyncio.sleep(0.1)
@@ -70,6 +70,9 @@ class Call(BaseCall):
         while True:
             valid = await asyncio.ensure_future(anext(source))  # a task per item, as with wait_for before Python 3.12
             self.result["late_items"] += not valid
+
+    async def describe(self):
+        await self.on.client.describe(self.name, tier="fast")
 
     async def watch(self):
         await anext(self.on.client.watch(self.name))

@@ -68,6 +68,8 @@ class BaseCall:
         self.op, self.name, self.names = request["op"], request["name"], request.get("names", [])
         self.on, self.within = calls.get(request.get("on")), calls.get(request.get("in"))
         self.options = {key.removesuffix("_ms"): ms / 1000 for key, ms in request.items() if key.endswith("_ms")}
+        if "fast_ttl" in self.options:
+            self.options.update(tier="fast", ttl=self.options.pop("fast_ttl"))
         if request.get("try"):
             self.options["timeout"] = 0
         self.client = self.grant = None
@@ -150,13 +152,16 @@ class Call(BaseCall):
 
     def generator(self):
         def items():
-            with self.on.client.lock(self.name) as grant:
+            with self.on.client.lock(self.name, **self.options) as grant:
                 self.entered(grant)
                 while not grant.wait(0.1):
                     yield grant.valid
 
         for valid in items():
             self.result["late_items"] += not valid
+
+    def describe(self):
+        self.on.client.describe(self.name, tier="fast")
 
     def watch(self):
         next(self.on.client.watch(self.name))

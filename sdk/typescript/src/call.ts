@@ -27,6 +27,8 @@ export interface CallOptions {
   waits?: boolean;
   /** The call is an acquire that does not wait, so it ends at an overload or at repeated pushback (H8). */
   isTry?: boolean;
+  /** The time up to which a call that does not wait outlasts failures of the fast tier's backend (H20). */
+  backendUntil?: number;
   /** Default: "strict". */
   tier?: Tier;
   /** Returns the wait_ms of the next attempt. It runs before the function that returns the body. */
@@ -220,6 +222,7 @@ export class Call<M extends Method> implements Queued {
 
   private succeed({ isHedge, gateway, sent }: Attempt, response: Responses[M]): void {
     if (isHedge) this.transport.gateways.failover.prefer(gateway);
+    if (this.options.tier === "fast") this.transport.gateways.failover.onFastSuccess();
     this.end();
     this.resolve([response, sent]);
   }
@@ -228,6 +231,10 @@ export class Call<M extends Method> implements Queued {
     const { state } = this;
     const { error, status, shard } = result;
     this.options.onFailure?.(error, isWithoutEffect(result));
+    if (hasReason(error, "FAST_BACKEND") && !this.options.waits && time >= (this.options.backendUntil ?? time)) {
+      this.transport.gateways.failover.onBackendFailure(time);
+      return this.fail(error);
+    }
     const endsTry = isOverload(result) || (isPushback(error) && this.failures > 1);
     if (!isTransient(error) || (this.options.isTry && endsTry)) return this.fail(error);
     this.error = error;

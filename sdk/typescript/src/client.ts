@@ -368,6 +368,7 @@ export class Client implements AsyncDisposable {
             if (now() < staleUntil) continue; // H7
             throw new UnavailableError("every grant arrived with too little of its lease left; raise ttlMs");
           }
+          this.#context.leases.checkCapacity(request.tier, lease.ttlMs);
           const hold = new Hold(lease, request, options, response.token, deadline, observation);
           const grant = hold.grant();
           pending = false;
@@ -489,7 +490,9 @@ export class Client implements AsyncDisposable {
     leases.loseInterruptedGroups();
     const closes = [...leases.all].map((lease) => lease.close());
     // An acquire of the fast tier adds its cancel to `releases` as it ends.
-    const cleanup = Promise.allSettled([...closes, ...this.#acquiring]).then(() => Promise.all(releases));
+    const cleanup = Promise.allSettled([...closes, ...this.#acquiring]).then(async () => {
+      while (releases.size > 0) await Promise.allSettled(releases); // one that fails can add its retries
+    });
     settle(keepAlive(cleanup).then(() => transport.gateways.close()));
     return this.#closing;
   }

@@ -62,7 +62,7 @@ export class HeldError extends MortiseError {
  *
  * `reason` is "deadline" if no renewal succeeded in time, "denied" if that was because the service denied them, as it
  * does for a revoked credential, "max_hold", "closed" after Client.close, "released" after Grant.release, or the
- * service's cause: "expired", "forced", "revoked" (the session) or "released_by_token".
+ * service's cause: "expired", "forced", "revoked" (the session), "strict_only" or "released_by_token".
  *
  * With maxSuspendMs, it is "suspended" while the grant may still resume, and "unconfirmed" if the service then cannot
  * show that no other client has held the lock.

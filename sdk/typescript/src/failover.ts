@@ -43,6 +43,7 @@ export class Failover<G extends { respondedAt: number }> {
   /** Has the recent gateways, including any that have left the ring, so that new addresses do not reset the budget. */
   private readonly hedgedAt = new Map<G, number>();
   private nextCallHedgeAt = -Infinity;
+  private backendFailingSince = Infinity;
 
   constructor(private readonly period: number) {}
 
@@ -96,6 +97,17 @@ export class Failover<G extends { respondedAt: number }> {
   onResponse(g: G, now: number): void {
     g.respondedAt = now;
     if (!this.preferred) this.prefer(g);
+  }
+
+  /** Takes the place of a hedge for calls that end too soon for one, since only their gateway may fail (H20). */
+  onBackendFailure(now: number): void {
+    this.backendFailingSince = Math.min(this.backendFailingSince, now);
+    const gateway = now - this.backendFailingSince >= hedgeDelay && this.hedgeCall(now);
+    if (gateway) this.prefer(gateway);
+  }
+
+  onFastSuccess(): void {
+    this.backendFailingSince = Infinity;
   }
 
   onBroken(g: G): void {

@@ -24,7 +24,8 @@ export function isOverload({ error, shard }: Result): boolean {
 
 /** Reports whether an attempt is known to have had no effect (H8). */
 export function isWithoutEffect({ unsent, status, error }: Result): boolean {
-  return unsent || status === 429 || hasReason(error, "SHARD_STALLED");
+  const backendWasDown = error?.reason === "FAST_BACKEND" && error.retryAfterMs > 0;
+  return unsent || backendWasDown || status === 429 || hasReason(error, "SHARD_STALLED");
 }
 
 /** Reports whether a gateway's error shows that it is broken. An error of Extend usually concerns one shard. */

@@ -1,7 +1,7 @@
 /**
  * Client for the Mortise distributed lock service.
  *
- * Durations are in milliseconds. Comments cite the rules H1 to H19 of docs/reference/client-protocol.md.
+ * Durations are in milliseconds. Comments cite the rules H1 to H22 of docs/reference/client-protocol.md.
  *
  * @module mortise-lock
  */

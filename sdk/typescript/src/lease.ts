@@ -3,7 +3,7 @@
 import type { AcquireRequest, Fields, Responses } from "./api.js";
 import { leaseEnd, now, realTime } from "./clock.js";
 import type { Result } from "./connection.js";
-import { DeniedError } from "./errors.js";
+import { DeniedError, LostError } from "./errors.js";
 import { hasReason } from "./failures.js";
 import type { Hold } from "./hold.js";
 import { type Leases, maxSleepMs } from "./leases.js";
@@ -14,6 +14,9 @@ import { inFastTurn } from "./turns.js";
 import { cleanupGraceMs, keepAlive } from "./waiting.js";
 
 const { randomBytes } = process.getBuiltinModule("node:crypto");
+
+/** How long a release or cancel without a caller outlasts failures of the backend (H20). */
+const cleanupPatienceMs = 2000;
 
 /** The state that the leases of one client share. */
 export interface Context {
@@ -55,7 +58,7 @@ export abstract class Lease implements Renewable {
   /** Starts renewing a hold. */
   add(hold: Hold): void {
     this.holds.add(hold);
-    this.context.leases.addHold(hold);
+    this.context.leases.addHold(hold, this.ttlMs);
     this.reportDeadline(hold);
     this.nextCheck = Math.min(this.nextCheck, hold.nextCheck);
     this.tick();
@@ -64,7 +67,7 @@ export abstract class Lease implements Renewable {
   /** Forgets a hold that has ended. */
   remove(hold: Hold): void {
     this.holds.delete(hold);
-    this.context.leases.removeHold(hold);
+    this.context.leases.removeHold(hold, this.ttlMs);
     if (this.holds.size === 0) this.timer?.unref();
   }
 
@@ -261,18 +264,25 @@ export class FastLease extends Lease {
   }
 
   protected override fail(e: unknown): void {
-    if (hasReason(e, "TOKEN_NOT_CURRENT", "STRICT_ONLY")) this.stop("expired");
+    if (hasReason(e, "TOKEN_NOT_CURRENT")) this.stop("expired");
+    else if (hasReason(e, "STRICT_ONLY")) this.stop("strict_only");
     else super.fail(e);
   }
 
-  private end(name: string, token: number, until?: number): Promise<boolean> {
-    this.stop("closed"); // H10
-    const tier = "fast";
-    const release = this.transport.call("Release", () => ({ name, token, tier }), { until, tier }).then(
-      () => true,
-      () => false,
-    );
-    return this.track(release);
+  private async end({ name, token, request, deadline }: Hold): Promise<boolean> {
+    let attempts = 0;
+    const body = () => {
+      attempts++;
+      return { name, token, tier: "fast" };
+    };
+    try {
+      await this.transport.call("Release", body, { until: this.transport.soon(deadline), tier: "fast" });
+      return true;
+    } catch (e) {
+      if (hasReason(e, "FAST_BACKEND")) void this.discard(request, token);
+      if (hasReason(e, "TOKEN_NOT_CURRENT") && attempts === 1) throw new LostError(name, "expired"); // H21
+      return false;
+    }
   }
 
   /** Makes Client.close wait for a release or cancel. */
@@ -282,21 +292,30 @@ export class FastLease extends Lease {
   }
 
   release(hold: Hold): Promise<boolean> {
-    return this.end(hold.name, hold.token, this.transport.soon(hold.deadline));
+    this.stop("closed"); // H10
+    return this.track(this.end(hold));
   }
 
   async discard(request: AcquireRequest, token?: number): Promise<void> {
-    await keepAlive<unknown>(token ? this.end(request.name, token) : this.track(this.cancel(request)), cleanupGraceMs);
+    this.stop("closed");
+    await keepAlive(this.track(this.cleanUp(request, token)), cleanupGraceMs);
   }
 
-  private async cancel(request: AcquireRequest): Promise<void> {
-    const until = this.transport.soon();
-    const body = () => ({ ...request });
-    const [response] = await this.transport.call("Acquire", body, { until, tier: "fast" }).catch(() => []);
-    if (response?.granted) await this.end(request.name, response.token, until);
+  private async cleanUp(request: AcquireRequest, token?: number): Promise<void> {
+    const { name, tier } = request;
+    const options = { until: this.transport.soon(), backendUntil: now() + cleanupPatienceMs, tier };
+    try {
+      if (!token) {
+        const [response] = await this.transport.call("Acquire", () => ({ ...request }), options);
+        if (response.granted) token = response.token;
+      }
+      if (token) await this.transport.call("Release", () => ({ name, token, tier }), options);
+    } catch {
+      // The lock expires.
+    }
   }
 
   protected async freeUnused(): Promise<void> {
-    for (const hold of this.holds) if (!hold.scoped) await this.release(hold);
+    for (const hold of this.holds) if (!hold.scoped) await this.release(hold).catch(() => {});
   }
 }

@@ -1,16 +1,26 @@
 import type { Tier } from "./api.js";
 import { now, realTime } from "./clock.js";
+import { QuotaError } from "./errors.js";
+import { period } from "./failover.js";
 import { type Hold, loseIfInterrupted } from "./hold.js";
 import type { Lease } from "./lease.js";
 
 /** Timers stop during suspend, so a client with leases reads the clock at least this often. */
 export const maxSleepMs = 100;
 
+/** Bounds the load of a client's holds (H22). */
+const capacity = 1_000_000_000;
+
+function loadOf(tier: Tier, ttlMs: number): number {
+  return tier === "fast" ? Math.floor(capacity / period(ttlMs)) : 0;
+}
+
 /** The leases that a client is renewing, and their holds. Each fast lock is a lease, so there can be very many. */
 export class Leases {
   readonly all = new Set<Lease>();
   private readonly holds = { strict: new Map<string, Set<Hold>>(), fast: new Map<string, Set<Hold>>() }; // by name
   private watching = false;
+  private load = 0;
 
   add(lease: Lease): void {
     this.all.add(lease);
@@ -46,12 +56,24 @@ export class Leases {
     }
   }
 
-  addHold(hold: Hold): void {
+  /** Throws unless the client can renew another hold. */
+  checkCapacity(tier: Tier, ttlMs: number): void {
+    if (this.load + loadOf(tier, ttlMs) <= capacity) return;
+    throw new QuotaError(
+      "the client cannot renew more fast locks: its limit is 1,000 per second of their TTL, " +
+        "and at most 30,000; raise the TTL, or use strict locks",
+      "LIMIT_REACHED",
+    );
+  }
+
+  addHold(hold: Hold, ttlMs: number): void {
+    this.load += loadOf(hold.request.tier, ttlMs);
     const byName = this.holds[hold.request.tier];
     byName.set(hold.name, (byName.get(hold.name) ?? new Set<Hold>()).add(hold));
   }
 
-  removeHold(hold: Hold): void {
+  removeHold(hold: Hold, ttlMs: number): void {
+    this.load -= loadOf(hold.request.tier, ttlMs);
     const byName = this.holds[hold.request.tier];
     const holds = byName.get(hold.name)!;
     holds.delete(hold);

@@ -12,6 +12,7 @@ interface Request {
   in?: number;
   endpoint: string;
   ttl_ms?: number;
+  request_timeout_ms?: number;
   ca_file?: string;
   token?: string;
   hook?: string;
@@ -22,6 +23,7 @@ interface Request {
   names?: string[];
   try?: boolean;
   timeout_ms?: number;
+  fast_ttl_ms?: number;
   lock_delay_ms?: number;
   max_hold_ms?: number;
   max_suspend_ms?: number;
@@ -113,6 +115,8 @@ class Call {
       case "generator":
         for await (const valid of this.items(target.client)) this.result.late_items += Number(!valid);
         return;
+      case "describe":
+        return target.client.describe(name, { tier: "fast" });
       case "watch":
         return target.client.watch(name).next();
       case "close":
@@ -149,6 +153,7 @@ class Call {
     this.client = new Client({
       endpoints: r.endpoint.split(","),
       ttlMs: r.ttl_ms,
+      requestTimeoutMs: r.request_timeout_ms,
       caFile: r.ca_file,
       token: r.hanging_token ? () => sleep(60_000, "late") : r.token,
       hook: r.hook ? printingHook(r) : undefined,
@@ -160,6 +165,8 @@ class Call {
     const r = this.request;
     return {
       timeoutMs: r.try ? 0 : r.timeout_ms,
+      tier: r.fast_ttl_ms ? "fast" : "strict",
+      ttlMs: r.fast_ttl_ms,
       lockDelayMs: r.lock_delay_ms,
       maxHoldMs: r.max_hold_ms,
       maxSuspendMs: r.max_suspend_ms,
@@ -177,7 +184,7 @@ class Call {
   };
 
   async *items(client: Client) {
-    await using grant = await client.lock(this.request.name);
+    await using grant = await client.lock(this.request.name, this.options());
     this.emit({ entered: true, token: grant.token });
     while (await sleep(100, true, { signal: grant.signal }).catch(() => false)) yield grant.valid;
   }

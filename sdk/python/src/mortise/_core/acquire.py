@@ -8,7 +8,7 @@ from .._errors import MortiseError
 from .call import Call
 from .lease import Lease
 from .session import Session
-from .transport import Attempt, Json, is_pushback, is_transient
+from .transport import Attempt, Json, is_pushback
 
 
 class PendingAcquire:
@@ -63,7 +63,8 @@ class AcquireCall(Call):
     def __init__(self, acquire: PendingAcquire) -> None:
         transport = acquire.lease.transport
         tier = transport.windows.strict if acquire.session else transport.windows.fast
-        super().__init__(transport, "Acquire", acquire.next_body, tier)
+        patience = math.inf if acquire.waits else 0
+        super().__init__(transport, "Acquire", acquire.next_body, tier, backend_patience=patience)
         self._acquire = acquire
 
     def _is_started_work(self) -> bool:
@@ -77,9 +78,10 @@ class AcquireCall(Call):
 
     def _retries(self, attempt: Attempt, error: MortiseError) -> bool:
         ends_try = attempt.overloaded or (is_pushback(error) and self._failures > 1)
-        return is_transient(error) and (self._acquire.waits or not ends_try)
+        return super()._retries(attempt, error) and (self._acquire.waits or not ends_try)
 
     def _on_failure(self, attempt: Attempt, error: MortiseError, is_current: bool) -> None:
-        if attempt.unsent or attempt.status == 429 or error.reason == "SHARD_STALLED":
+        backend_was_down = error.reason == "FAST_BACKEND" and error.retry_after > 0
+        if attempt.unsent or backend_was_down or attempt.status == 429 or error.reason == "SHARD_STALLED":
             self._acquire.on_rejected()
         super()._on_failure(attempt, error, is_current)

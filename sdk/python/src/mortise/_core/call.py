@@ -18,7 +18,8 @@ class Call:
     """Any request but a renewal, with its attempts.
 
     body is called for each attempt, and may raise to end the call. tier is the call's usual window, or None if
-    the call needs no slots. cleanup marks a release or a cancel.
+    the call needs no slots. cleanup marks a release or a cancel. For backend_patience, the call is retried even if the
+    backend of the fast tier fails (H20).
     """
 
     def __init__(
@@ -28,9 +29,11 @@ class Call:
         body: Callable[[], Json],
         tier: ScheduledWindow | None,
         cleanup: bool = False,
+        backend_patience: float = 0,
     ) -> None:
         self._transport, self._scheduler = transport, transport.scheduler
         self._method, self._body, self._tier, self._cleanup = method, body, tier, cleanup
+        self._backend_until = self._scheduler.now + backend_patience
         self._changed = Flag()
         self._in_flight: list[Attempt] = []
         self._latest: Attempt | None = None
@@ -56,6 +59,8 @@ class Call:
         return False
 
     def _retries(self, attempt: Attempt, error: MortiseError) -> bool:
+        if error.reason == "FAST_BACKEND":
+            return self._scheduler.now < self._backend_until
         return is_transient(error)
 
     async def run(self, until: float | None = None) -> tuple[Json, float]:
@@ -183,6 +188,10 @@ class Call:
             self._on_failure(attempt, error, is_current)
         if not (self._decisive or (error and self._retries(attempt, error))):
             self._decisive = attempt
+            if error and error.reason == "FAST_BACKEND":
+                self._transport.failover.on_backend_failure()
+        if not error and self._tier is self._transport.windows.fast:
+            self._transport.failover.on_fast_success()
         if is_current and self._slot:
             if concerns_all and is_prompt:
                 self._occupy(self._due)

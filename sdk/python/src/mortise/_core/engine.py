@@ -301,6 +301,7 @@ class Engine:
                 elif response["granted"]:
                     deadline = lease_end(sent, response["lease_for_ms"])
                     if deadline - scheduler.now > lease.ttl / 3:  # H7
+                        self.leases.check_capacity(lease)
                         return response["token"], deadline
                     stale_until = self.transport.soon(stale_until)
                     if scheduler.now >= stale_until:

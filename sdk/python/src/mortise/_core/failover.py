@@ -51,6 +51,7 @@ class Failover:
         self._in_use: Gateway | None = None  # the latest one that has responded while it was preferred
         self._recent: set[Gateway] = set()
         self._next_call_hedge_at = -math.inf
+        self._backend_failing_since = math.inf
         self._scheduler = scheduler
 
     def set_addresses(self, addresses: list[tuple[Endpoint, str]]) -> None:
@@ -115,6 +116,16 @@ class Failover:
             if self._in_use:
                 self._scheduler.log(logging.INFO, "switched to the gateway %s", gateway)
             self._in_use = gateway
+
+    def on_backend_failure(self) -> None:
+        """Take the place of a hedge for calls that end too soon for one, since only their gateway may fail (H20)."""
+        now = self._scheduler.now
+        self._backend_failing_since = min(self._backend_failing_since, now)
+        if now - self._backend_failing_since >= HEDGE_DELAY and (gateway := self.hedge_call()):
+            self.prefer(gateway)
+
+    def on_fast_success(self) -> None:
+        self._backend_failing_since = math.inf
 
     def on_broken(self, gateway: Gateway) -> None:
         if self.preferred in (gateway, None):

@@ -10,7 +10,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from .._errors import DeniedError, MortiseError
+from .._errors import DeniedError, MortiseError, QuotaError
 from .call import Call
 from .failover import Gateway
 from .hold import Hold, lease_end
@@ -19,6 +19,8 @@ from .scheduler import Flag, Priority, Scheduler, Task
 from .transport import Attempt, Json, Transport
 
 _RESTART_DELAY = 0.1  # of the renewals, after a fault
+_CLEANUP_PATIENCE = 2  # with a backend that fails (H20)
+_CAPACITY = 1_000_000_000  # for the load of a client's holds (H22)
 
 # Awaits and applies the response to a renewal. It raises MortiseError unless all items have a result.
 _Handler = Callable[[Attempt], Coroutine[Any, Any, None]]
@@ -30,6 +32,16 @@ class Leases:
     def __init__(self) -> None:
         self.running: dict[Lease, None] = {}
         self.holds_by_name: dict[str, dict[Hold, None]] = {}
+        self.load = 0
+
+    def check_capacity(self, lease: Lease) -> None:
+        """Raise unless the client can renew another hold of the lease."""
+        if self.load + lease.load_per_hold > _CAPACITY:
+            raise QuotaError(
+                "the client cannot renew more fast locks: its limit is 1,000 per second of their TTL, "
+                "and at most 30,000; raise the TTL, or use strict locks",
+                "LIMIT_REACHED",
+            )
 
     def __iter__(self) -> Iterator[Lease]:
         return iter(list(self.running))
@@ -53,6 +65,10 @@ class Lease(ABC):
         self._next_check = math.inf  # no hold has an earlier warning, suspension or expiry
         self._warned = False  # the log has reported the current outage
 
+    @property
+    def load_per_hold(self) -> int:
+        return 0
+
     def _spawn(
         self, coroutine: Coroutine[Any, Any, None], daemon: bool = True, priority: Priority = Priority.CALL
     ) -> None:
@@ -74,6 +90,7 @@ class Lease(ABC):
     def add(self, hold: Hold) -> None:
         self.start()
         self.holds[hold] = None
+        self._leases.load += self.load_per_hold
         self._leases.holds_by_name.setdefault(hold.name, {})[hold] = None
         timers = self._next_check, self._renewer.renew_by
         self._check(hold)
@@ -90,6 +107,7 @@ class Lease(ABC):
     def remove(self, hold: Hold) -> None:
         by_name = self._leases.holds_by_name
         del self.holds[hold], by_name[hold.name][hold]
+        self._leases.load -= self.load_per_hold
         if not by_name[hold.name]:
             del by_name[hold.name]
         self._renewer.missing.pop(hold, None)
@@ -196,6 +214,10 @@ class Lease(ABC):
 class FastLease(Lease):
     """The lease of one acquire in the fast tier. Its cleanup is best effort, because nothing else renews the hold."""
 
+    @property
+    def load_per_hold(self) -> int:
+        return _CAPACITY // round(min(self.ttl, 30) * 1000)
+
     def item_of(self, hold: Hold) -> Item:
         return hold
 
@@ -213,27 +235,43 @@ class FastLease(Lease):
         except MortiseError as e:
             if e.reason not in ("TOKEN_NOT_CURRENT", "STRICT_ONLY"):
                 raise
-            hold.lose("expired")
+            hold.lose("strict_only" if e.reason == "STRICT_ONLY" else "expired")
             return
         self._renewer.settle(hold, attempt)
         hold.extend(lease_end(attempt.sent, response["lease_for_ms"]), attempt.sent)
 
-    async def _release(self, request: Json, token: int | None, until: float | None = None) -> bool:
-        self.stop()
-        call = partial(Call, self.transport, tier=self.transport.windows.fast, cleanup=True)
-        with suppress(MortiseError):
-            token = token or (await call("Acquire", lambda: request).run())[0].get("token")
-            if token:
-                body = {"name": request["name"], "token": token, "tier": "fast"}
-                await call("Release", lambda: body).run(until)
-                return True
-        return False
+    def _call(self, method: str, body: Callable[[], Json], patience: float) -> Call:
+        return Call(self.transport, method, body, self.transport.windows.fast, cleanup=True, backend_patience=patience)
 
     async def release(self, hold: Hold) -> bool:
-        return await self._release(hold.request, hold.token, self.transport.soon(hold.deadline))
+        attempts = 0
+
+        def body() -> Json:
+            nonlocal attempts
+            attempts += 1
+            return {"name": hold.name, "token": hold.token, "tier": "fast"}
+
+        self.stop()
+        try:
+            await self._call("Release", body, 0).run(self.transport.soon(hold.deadline))
+        except MortiseError as e:
+            if e.reason == "FAST_BACKEND":
+                self.discard(hold.request, hold.token)
+            elif e.reason == "TOKEN_NOT_CURRENT" and attempts == 1:  # H21
+                raise hold.error("expired") from e
+            return False
+        return True
 
     def discard(self, request: Json, token: int | None, delay: float = 0) -> None:
-        self.scheduler.spawn(self._release(request, token))
+        self.scheduler.spawn(self._clean_up(request, token))
+
+    async def _clean_up(self, request: Json, token: int | None) -> None:
+        self.stop()
+        with suppress(MortiseError):
+            token = token or (await self._call("Acquire", lambda: request, _CLEANUP_PATIENCE).run())[0].get("token")
+            if token:
+                body = {"name": request["name"], "token": token, "tier": "fast"}
+                await self._call("Release", lambda: body, _CLEANUP_PATIENCE).run()
 
     def close(self) -> None:
         for hold in list(self.holds):

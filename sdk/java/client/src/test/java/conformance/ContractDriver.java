@@ -7,6 +7,7 @@ import io.github.mortiselock.Grants;
 import io.github.mortiselock.LockOptions;
 import io.github.mortiselock.MortiseClient;
 import io.github.mortiselock.MortiseException;
+import io.github.mortiselock.Tier;
 import io.github.mortiselock.core.Json;
 import java.io.BufferedReader;
 import java.io.IOException;
@@ -141,6 +142,7 @@ public final class ContractDriver {
             }
             case "scope" -> on.client.withLock(name, options(), this::body);
             case "campaign" -> campaign(name);
+            case "describe" -> on.client.describe(name, Tier.FAST);
             case "watch" -> on.client.awaitState(name);
             case "close" -> on.client.close();
             case "check" -> {
@@ -178,6 +180,9 @@ public final class ContractDriver {
     private void open() {
         String[] endpoints = request.string("endpoint").split(",");
         ClientBuilder builder = MortiseClient.builder().endpoints(endpoints).ttl(duration("ttl_ms"));
+        if (request.number("request_timeout_ms") > 0) {
+            builder.requestTimeout(duration("request_timeout_ms"));
+        }
         if (!request.string("ca_file").isEmpty()) {
             builder.caFile(Path.of(request.string("ca_file")));
         }
@@ -194,7 +199,8 @@ public final class ContractDriver {
     }
 
     private LockOptions options() {
-        LockOptions options = LockOptions.exclusive()
+        Duration fastTtl = duration("fast_ttl_ms");
+        LockOptions options = (fastTtl.isZero() ? LockOptions.exclusive() : LockOptions.fast(fastTtl))
                 .withLockDelay(duration("lock_delay_ms"))
                 .withMaxSuspend(duration("max_suspend_ms"));
         if (request.number("max_hold_ms") > 0) {

@@ -14,6 +14,8 @@ public enum LossReason {
     EXPIRED,
     /** Another party released the lock. */
     FORCED,
+    /** An admin barred the name of a fast lock from that tier while it was held. */
+    STRICT_ONLY,
     /** An admin revoked the session. */
     REVOKED,
     /** The {@linkplain LockOptions#withMaxHold maximum hold} was reached. */

@@ -65,6 +65,7 @@ final class Acquire implements Core.Operation, Call.Source {
     private void send() {
         call = core.transport.call("Acquire", this, Core.FOREVER, this::onResult);
         call.endsAtPushback = request.timeout() == 0;
+        call.backendUntil = waitUntil;
     }
 
     boolean uses(Session session) {
@@ -154,7 +155,9 @@ final class Acquire implements Core.Operation, Call.Source {
     private void onGrant(Result result) {
         long deadline = Lease.leaseEnd(result);
         staleUntil = core.transport.soon(staleUntil);
-        if (deadline - loop.now > lease.ttl / 3) { // H7
+        if (lease instanceof FastLease fastLease && fastLease.exceedsCapacity()) {
+            fail(FastLease.capacityError());
+        } else if (deadline - loop.now > lease.ttl / 3) { // H7
             long grantedToken = result.body().number("token");
             Trace holdTrace = trace;
             report(fast() ? 0 : grantedToken, null); // the token alone releases a fast lock

@@ -66,6 +66,8 @@ final class Call {
     boolean cleanup;
     /** Whether the call ends at an overload, and at other pushback that is not its first failure (H8). */
     boolean endsAtPushback;
+    /** The time up to which the call outlasts failures of the fast tier's backend (H20). */
+    long backendUntil = Long.MIN_VALUE;
 
     private final Transport transport;
     private final Loop loop;
@@ -135,6 +137,10 @@ final class Call {
         MortiseException all = new UnavailableException(message.toString(), failure.reason(), failure.retryAfter());
         all.initCause(failure);
         return all;
+    }
+
+    boolean wasRepeated() {
+        return sends > 1;
     }
 
     private Window<Call> window() {
@@ -243,7 +249,13 @@ final class Call {
         if (result.rejected()) {
             source.onRejected();
         }
-        if (isFinal(result)) {
+        if (error == null && source.fast()) {
+            failover.onFastSuccess();
+        }
+        if (result.failedWith("FAST_BACKEND") && loop.now >= backendUntil) {
+            failover.onBackendFailure();
+            finish(result);
+        } else if (isFinal(result)) {
             finish(result);
         } else {
             onTransientFailure(sent, result, retryAt);

@@ -45,6 +45,9 @@ public final class Core {
     /** For each release or SetMinHold whose caller waits, the task that reports it as unconfirmed. */
     final Set<Runnable> releases = new LinkedHashSet<>();
 
+    /** The sum of the loads of the fast locks that are being renewed (H22). */
+    long fastLoad;
+
     private Session session; // for new acquires
     private Call opening;
     private MortiseException openFailure;
@@ -301,6 +304,7 @@ public final class Core {
         releases.forEach(loop::notify);
         releases.clear();
         sessionWaiters.clear();
+        fastLoad = 0;
         session = null;
         opening = null;
         openDelayed = false;

@@ -33,6 +33,7 @@ final class Failover {
     private final Set<Gateway> recent = new HashSet<>();
     private Gateway cursor;
     private long nextCallHedgeAt;
+    private long leaveBackendAt = Long.MAX_VALUE;
 
     Failover(Loop loop, Timing timing, List<Route> routes) {
         this.loop = loop;
@@ -107,6 +108,19 @@ final class Failover {
             preferred = gateway;
             cursor = gateway;
         }
+    }
+
+    /** Takes the place of a hedge for calls that end too soon for one, since only their gateway may fail (H20). */
+    void onBackendFailure() {
+        leaveBackendAt = Math.min(leaveBackendAt, loop.now + Timing.HEDGE_DELAY);
+        Gateway gateway = loop.now >= leaveBackendAt ? hedgeCall() : null;
+        if (gateway != null) {
+            prefer(gateway);
+        }
+    }
+
+    void onFastSuccess() {
+        leaveBackendAt = Long.MAX_VALUE;
     }
 
     void onBroken(Gateway gateway) {

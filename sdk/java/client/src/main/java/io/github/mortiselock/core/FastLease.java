@@ -2,9 +2,11 @@ package io.github.mortiselock.core;
 
 import io.github.mortiselock.LossReason;
 import io.github.mortiselock.MortiseException;
+import io.github.mortiselock.QuotaException;
 import io.github.mortiselock.core.Renewer.Item;
 import io.github.mortiselock.core.Renewer.Named;
 import io.github.mortiselock.core.Renewer.Renewal;
+import java.time.Duration;
 import java.util.Collection;
 import java.util.HashMap;
 import java.util.HexFormat;
@@ -15,7 +17,13 @@ import java.util.function.Consumer;
 
 /** The lease of one acquire in the fast tier. Its cleanup is best effort, because nothing else renews the hold. */
 final class FastLease extends Lease {
+    /** Bounds the load of a client's fast locks (H22). */
+    private static final long CAPACITY = 1_000_000_000;
+    /** How long a release or cancel without a caller outlasts failures of the backend (H20). */
+    private static final long CLEANUP_PATIENCE = 2 * Loop.SECOND;
+
     private final String requestId;
+    private Call releasing;
 
     FastLease(Core core, long ttl) {
         super(core, ttl);
@@ -28,6 +36,34 @@ final class FastLease extends Lease {
         Map<String, Object> signed = new HashMap<>(body);
         signed.put("request_id", requestId);
         return signed;
+    }
+
+    private long load() {
+        return CAPACITY * Loop.MILLISECOND / new Timing(ttl).period();
+    }
+
+    boolean exceedsCapacity() {
+        return core.fastLoad + load() > CAPACITY;
+    }
+
+    static MortiseException capacityError() {
+        String message = "the client cannot renew more fast locks: its limit is 1,000 per second of their TTL, "
+                + "and at most 30,000; raise the TTL, or use strict locks";
+        return new QuotaException(message, "LIMIT_REACHED", Duration.ZERO);
+    }
+
+    @Override
+    void add(Hold hold) {
+        super.add(hold);
+        core.fastLoad += load();
+    }
+
+    @Override
+    void stop(LossReason reason) {
+        if (!stopped && core.leases.contains(this)) {
+            core.fastLoad -= load();
+        }
+        super.stop(reason);
     }
 
     private Hold hold() {
@@ -52,7 +88,7 @@ final class FastLease extends Lease {
         renewal.send("Extend", body, List.of(item), result -> {
             if (result.failedWith("TOKEN_NOT_CURRENT", "STRICT_ONLY")) {
                 renewal.settle(item);
-                hold.lose(LossReason.EXPIRED);
+                hold.lose(result.failedWith("STRICT_ONLY") ? LossReason.STRICT_ONLY : LossReason.EXPIRED);
             } else if (result.error() != null) {
                 onFailure(List.of(item), result.error());
             } else {
@@ -65,27 +101,37 @@ final class FastLease extends Lease {
     @Override
     void release(Hold hold, Consumer<MortiseException> done) {
         stop(LossReason.CLOSED);
-        release(hold.name(), hold.token(), hold.deadline, done);
+        Call.Source source = new Call.Fixed(releaseBody(hold.name(), hold.token()));
+        releasing = transport.call("Release", source, transport.soon(hold.deadline), result -> {
+            if (result.failedWith("FAST_BACKEND")) {
+                cleanUp("Release", source.body(), ignored -> {});
+            }
+            boolean dropped = result.failedWith("TOKEN_NOT_CURRENT") && !releasing.wasRepeated(); // H21
+            done.accept(dropped ? hold.error(LossReason.EXPIRED) : result.error());
+        });
     }
 
-    private void release(String name, long token, long until, Consumer<MortiseException> done) {
-        Map<String, Object> body = Map.of("name", name, "token", token, "tier", "fast");
-        transport.call("Release", new Call.Fixed(body), transport.soon(until), result -> done.accept(result.error()));
+    private static Map<String, Object> releaseBody(String name, long token) {
+        return Map.of("name", name, "token", token, "tier", "fast");
     }
 
     @Override
     void discard(Request request, long seq, long token, long delay) {
         stop(LossReason.CLOSED);
         if (token != 0) {
-            release(request.name(), token, Core.FOREVER, error -> {});
+            cleanUp("Release", releaseBody(request.name(), token), ignored -> {});
             return;
         }
-        Map<String, Object> body = sign(request.fields(), seq); // the tier has no Cancel
-        Call call = transport.call("Acquire", new Call.Fixed(body), transport.soon(Core.FOREVER), result -> {
+        cleanUp("Acquire", sign(request.fields(), seq), result -> { // the tier has no Cancel
             if (result.error() == null && result.body().bool("granted")) {
-                release(request.name(), result.body().number("token"), Core.FOREVER, error -> {});
+                cleanUp("Release", releaseBody(request.name(), result.body().number("token")), ignored -> {});
             }
         });
+    }
+
+    private void cleanUp(String method, Map<String, Object> body, Consumer<Result> done) {
+        Call call = transport.call(method, new Call.Fixed(body), transport.soon(Core.FOREVER), done);
         call.cleanup = true;
+        call.backendUntil = loop.now + CLEANUP_PATIENCE;
     }
 }

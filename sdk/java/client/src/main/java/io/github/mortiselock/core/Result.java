@@ -82,6 +82,7 @@ record Result(Json body, long sent, MortiseException error, boolean broken, bool
 
     /** Reports whether the request has certainly had no effect (H8). */
     boolean rejected() {
-        return unsent || error instanceof QuotaException || failedWith("SHARD_STALLED");
+        boolean backendWasDown = failedWith("FAST_BACKEND") && !error.retryAfter().isZero();
+        return unsent || backendWasDown || error instanceof QuotaException || failedWith("SHARD_STALLED");
     }
 }

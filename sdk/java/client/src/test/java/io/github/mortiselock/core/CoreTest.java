@@ -288,6 +288,16 @@ class CoreTest extends CoreHarness {
     }
 
     @Test
+    void fastTryEndsWithoutACancelIfTheBackendIsDown() {
+        core.acquire(new Request("job", Map.of(), SECOND, 0, 0, Core.FOREVER, 0, false), h -> {}, e -> failure = e);
+        step();
+        respond(take("Acquire"), 503, "{'error':{'code':'X','reason':'FAST_BACKEND','retry_after_ms':100}}");
+        assertEquals("FAST_BACKEND", failure.reason());
+        runUntil(1000);
+        assertEquals(0, count("Acquire"));
+    }
+
+    @Test
     void fastWaitKeepsItsRequestId() {
         core.acquire(new Request("job", Map.of(), SECOND, Core.FOREVER, 0, Core.FOREVER, 0, false), h -> {}, e -> {});
         step();
