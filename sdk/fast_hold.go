@@ -24,13 +24,13 @@ const maxFastPeriod = 30 * time.Second
 const renewalCapacity = 1_000_000_000
 
 func renewalLoad(ttl time.Duration) int64 {
-	return renewalCapacity / min(ttl, maxFastPeriod).Milliseconds()
+	return 4 * renewalCapacity / min(ttl, maxFastPeriod).Milliseconds()
 }
 
 var errTooManyFastLocks = failureError(&lockv1.Failure{
 	Code: int32(codes.ResourceExhausted),
-	Message: "the client cannot renew more fast locks: its limit is 1,000 per second of their TTL, " +
-		"and at most 30,000; raise the TTL, or use strict locks",
+	Message: "the client cannot renew more fast locks: its limit is 250 per second of their TTL, " +
+		"and at most 7,500; raise the TTL, or use strict locks",
 	Detail: &lockv1.ErrorDetail{Reason: reason.LimitReached, LimitName: "client_fast_locks"},
 })
 

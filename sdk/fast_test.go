@@ -148,7 +148,7 @@ func TestFastGrants(t *testing.T) {
 		"capacity": func(t *testing.T, c *Client, b *memoryBackend) {
 			short := WithLockTTL(MinLockTTL)
 			var last *Grant
-			for i := range 100 {
+			for i := range 25 {
 				g, err := c.Lock(t.Context(), strconv.Itoa(i), tier, short)
 				last = must(t, g, err)
 			}

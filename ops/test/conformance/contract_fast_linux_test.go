@@ -129,7 +129,7 @@ func TestFastCapacity(t *testing.T) {
 
 func fillsCapacity(t *trial) {
 	const (
-		capacity = 8000 // with the default TTL
+		capacity = 2000 // with the default TTL
 		batch    = 250
 	)
 	c := t.open(request{Endpoint: t.endpoint(t.gateway()), TTL: millis(mortise.DefaultLockTTL.Milliseconds())})

@@ -12,7 +12,7 @@ export const maxSleepMs = 100;
 const capacity = 1_000_000_000;
 
 function loadOf(tier: Tier, ttlMs: number): number {
-  return tier === "fast" ? Math.floor(capacity / period(ttlMs)) : 0;
+  return tier === "fast" ? Math.floor((4 * capacity) / period(ttlMs)) : 0;
 }
 
 /** The leases that a client is renewing, and their holds. Each fast lock is a lease, so there can be very many. */
@@ -60,8 +60,8 @@ export class Leases {
   checkCapacity(tier: Tier, ttlMs: number): void {
     if (this.load + loadOf(tier, ttlMs) <= capacity) return;
     throw new QuotaError(
-      "the client cannot renew more fast locks: its limit is 1,000 per second of their TTL, " +
-        "and at most 30,000; raise the TTL, or use strict locks",
+      "the client cannot renew more fast locks: its limit is 250 per second of their TTL, " +
+        "and at most 7,500; raise the TTL, or use strict locks",
       "LIMIT_REACHED",
     );
   }

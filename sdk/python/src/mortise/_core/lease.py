@@ -38,8 +38,8 @@ class Leases:
         """Raise unless the client can renew another hold of the lease."""
         if self.load + lease.load_per_hold > _CAPACITY:
             raise QuotaError(
-                "the client cannot renew more fast locks: its limit is 1,000 per second of their TTL, "
-                "and at most 30,000; raise the TTL, or use strict locks",
+                "the client cannot renew more fast locks: its limit is 250 per second of their TTL, "
+                "and at most 7,500; raise the TTL, or use strict locks",
                 "LIMIT_REACHED",
             )
 
@@ -216,7 +216,7 @@ class FastLease(Lease):
 
     @property
     def load_per_hold(self) -> int:
-        return _CAPACITY // round(min(self.ttl, 30) * 1000)
+        return 4 * _CAPACITY // round(min(self.ttl, 30) * 1000)
 
     def item_of(self, hold: Hold) -> Item:
         return hold

@@ -39,7 +39,7 @@ final class FastLease extends Lease {
     }
 
     private long load() {
-        return CAPACITY * Loop.MILLISECOND / new Timing(ttl).period();
+        return 4 * CAPACITY * Loop.MILLISECOND / new Timing(ttl).period();
     }
 
     boolean exceedsCapacity() {
@@ -47,8 +47,8 @@ final class FastLease extends Lease {
     }
 
     static MortiseException capacityError() {
-        String message = "the client cannot renew more fast locks: its limit is 1,000 per second of their TTL, "
-                + "and at most 30,000; raise the TTL, or use strict locks";
+        String message = "the client cannot renew more fast locks: its limit is 250 per second of their TTL, "
+                + "and at most 7,500; raise the TTL, or use strict locks";
         return new QuotaException(message, "LIMIT_REACHED", Duration.ZERO);
     }
 
