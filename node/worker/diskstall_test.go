@@ -42,8 +42,8 @@ func TestDiskStall(t *testing.T) {
 	s.checkReplicas()
 }
 
-// A node with a stalled disk also resigns from idle shards, and wins no election until the disk recovers.
-func TestDiskStallResignsIdleShards(t *testing.T) {
+// A node with a stalled disk also hands over idle shards, and wins no election until the disk recovers.
+func TestDiskStallMovesIdleShards(t *testing.T) {
 	s := newSim(t, 14, 3, 6)
 	var n *simNode
 	for _, id := range s.shards {
@@ -76,7 +76,7 @@ func TestDiskStallResignsIdleShards(t *testing.T) {
 	s.checkReplicas()
 }
 
-// Resigning is fast at any phase of the election timer, including just after CheckQuorum has cleared
+// The handover is fast at any phase of the election timer, including just after CheckQuorum has cleared
 // RecentActive.
 func TestDiskStallAtAnyMoment(t *testing.T) {
 	s := newSim(t, 16, 3, 3)

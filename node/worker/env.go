@@ -38,7 +38,6 @@ type stepOutput struct {
 	// Buffers that are reused between calls.
 	applyResult shard.ApplyResult
 	scratch     []byte
-	nodes       []uint64
 	commands    []shard.Command
 	expired     []shard.Registration
 }

@@ -20,28 +20,30 @@ type tolerance struct {
 }
 
 // excluded reports whether the voters would rather hold an election than be led from a node.
-func (r *shardEnv) excluded(n NodeID) bool {
-	if !r.peers.Suspected(uint64(n)) || n == r.tolerated.node && r.ticks < r.tolerated.until {
+func (r *shardEnv) excluded(n NodeID) bool { return !r.tolerates(n) && r.probesExclude(n) }
+
+func (r *shardEnv) tolerates(n NodeID) bool {
+	return n == r.tolerated.node && r.ticks < r.tolerated.until
+}
+
+func (r *shardEnv) probesExclude(n NodeID) bool {
+	if !r.peers.Suspected(uint64(n)) {
 		return false
 	}
-	return r.peers.Excludes(uint64(n), r.voterNodes())
-}
-
-// voterNodes returns the nodes of the voters. The result is valid until the next call.
-func (r *shardEnv) voterNodes() []uint64 {
-	r.nodes = r.nodes[:0]
+	voters := make([]uint64, 0, 8)
 	for _, p := range r.group.Peers {
 		if r.group.IsIncomingVoter(p.Replica) {
-			r.nodes = append(r.nodes, uint64(p.Node))
+			voters = append(voters, uint64(p.Node))
 		}
 	}
-	return r.nodes
+	return r.peers.Excludes(uint64(n), voters)
 }
 
-// replaceable reports whether the other voters could commit without this leader, according to both probes and Raft.
-func (l *leader) replaceable() bool {
-	storesEntries := func(p Peer) bool { return l.impairmentOf(p.Node) < load.Stopping }
-	return l.peers.Replaceable(uint64(l.cfg.Node), l.voterNodes()) && l.raft.Replaceable(storesEntries)
+// replaceable reports whether the other voters below an impairment could commit without this leader.
+func (l *leader) replaceable(limit load.Impairment) bool {
+	return l.raft.Replaceable(func(p Peer) bool {
+		return l.impairmentOf(p.Node) < limit && !l.peers.Waits(uint64(p.Node))
+	})
 }
 
 // ignores reports whether to drop a message because an excluded node would keep or win the leadership with it. That
@@ -55,21 +57,22 @@ func (r *replica) ignores(from NodeID, t raftpb.MessageType) bool {
 		return true
 	}
 	// The other voters answer probes but cannot elect a leader, for example because one of them has no log yet.
-	r.tolerated = tolerance{from, r.ticks + recoveryTicks}
+	r.tolerated = tolerance{from, r.ticks + stuckTicks}
 	r.Log(raftgroup.LevelWarn, "no other leader was elected; accepting a late one", "leader", uint64(from))
 	return false
 }
 
-// judgeLeader starts an early election if the leader is excluded. A quiescent shard without holds waits for its
-// timeout instead, so that the elections that matter come first.
+// judgeLeader starts an early election if the leader is excluded. It must be called on every tick.
 func (r *replica) judgeLeader(budget *raftgroup.Budget) {
-	if r.group.Quiescence.Active() && r.m != nil && r.m.Stats().Holds == 0 {
-		return
-	}
-	if n := r.remoteLeader(); n != 0 && r.excluded(n) && r.group.ReportDown(n, budget) {
+	switch n := r.remoteLeader(); {
+	case n == 0 || !r.probesExclude(n):
+	case r.tolerates(n):
+		r.tolerated.until = r.ticks + stuckTicks // another attempt would only repeat the outage
+	case r.group.Quiescence.Active() && r.m != nil && r.m.Stats().Holds == 0:
+		// The shard waits for its timeout, so that the elections that matter come first.
+	case r.group.ReportDown(n, budget):
 		r.counters.LeadersExcluded++
-		r.Log(raftgroup.LevelWarn, "the leader answers probes late; electing another",
-			"leader", uint64(n))
+		r.Log(raftgroup.LevelWarn, "the leader is late or stalled; electing another", "leader", uint64(n))
 	}
 }
 
@@ -79,12 +82,13 @@ type stuckTimer struct {
 	ticks   int
 }
 
-// maybeResign ends a term in which the leader applies nothing, although a majority of other voters is timely. Followers
+// maybeResign ends a term in which the leader applies nothing, although a majority of other voters responds. Followers
 // cannot see this fault: appends, or a full backlog of the leader's own writes, can hang while heartbeats and probes
 // pass. It must be called on every tick.
 func (l *leader) maybeResign() {
 	applied := l.sm.Applied()
-	if applied != l.stuck.applied || applied == l.raft.LastIndex || l.raft.Resigned() || !l.replaceable() {
+	if applied != l.stuck.applied || applied == l.raft.LastIndex || l.raft.Resigned() ||
+		!l.replaceable(load.Rejecting) {
 		l.stuck = stuckTimer{applied: applied}
 		return
 	}
@@ -93,6 +97,8 @@ func (l *leader) maybeResign() {
 		return
 	}
 	l.Log(raftgroup.LevelWarn, "the followers respond but no entry completes: giving up the leadership")
+	// If appends hang on all links, this impairment keeps the successor from resigning in turn.
+	l.condition.resignedUntil = l.ticks + recoveryTicks
 	l.recordFailure()
 	if l.transfer.active() {
 		l.transfer.abort(ErrTransferFailed)
@@ -102,5 +108,6 @@ func (l *leader) maybeResign() {
 
 // recordFailure keeps leaders away from this node, which has been excluded or has resigned.
 func (e *env) recordFailure() {
-	e.condition.failed, e.condition.recoveredAt = true, e.ticks+recoveryTicks
+	e.condition.unfitTicks++
+	e.condition.recoveredAt = e.ticks + recoveryTicks
 }

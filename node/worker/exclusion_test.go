@@ -57,7 +57,7 @@ func TestLateLeader(t *testing.T) {
 
 			var report nodev1.LoadResponse
 			n.w.AddLoad(&report)
-			if !report.FailedAsLeader || report.Impairment != uint32(load.Slowed) {
+			if report.UnfitTicks == 0 || report.Impairment != uint32(load.Slowed) {
 				t.Errorf("the placement driver would return the leaders: %v", &report)
 			}
 		})
@@ -79,6 +79,12 @@ func TestLateLeaderIsToleratedIfNoneElseWins(t *testing.T) {
 	}
 	s.until(4*second, "the late leader", func() bool { return s.leader(1) == n })
 	c.mustAcquire(s.nameIn(1, 3))
+	for range 100 {
+		s.run(second)
+		if s.leader(1) != n {
+			t.Fatal("the shard has lost its leader again")
+		}
+	}
 }
 
 func TestFailoversAreCounted(t *testing.T) {

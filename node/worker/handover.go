@@ -20,11 +20,12 @@ const (
 
 // condition is what a worker knows about the fitness of its own node and of others.
 type condition struct {
-	impairment  load.Impairment
-	recoveredAt uint64   // tick from which a past impairment no longer counts
-	failed      bool     // see recordFailure; the next load report clears it
-	drained     []NodeID // Placement.Drained
-	handingOver bool     // a transfer was in progress in the last step
+	impairment    load.Impairment
+	recoveredAt   uint64   // tick from which a past impairment no longer counts
+	resignedUntil uint64   // the same for a resignation
+	unfitTicks    uint64   // for LoadResponse
+	drained       []NodeID // Placement.Drained
+	handingOver   bool     // a transfer was in progress in the last step
 }
 
 // handover is a leader's state for handing over its shard.
@@ -53,6 +54,9 @@ func (w *Worker) observeCondition(in *Input) {
 // reportedImpairment returns the node's impairment as others should see it. A recent one keeps leaders away, but causes
 // no handover, so that a condition that comes and goes does not move them back and forth.
 func (w *Worker) reportedImpairment() load.Impairment {
+	if w.ticks < w.condition.resignedUntil {
+		return max(w.condition.impairment, load.Rejecting)
+	}
 	if w.ticks < w.condition.recoveredAt {
 		return max(w.condition.impairment, load.Slowed)
 	}
@@ -69,9 +73,9 @@ func (e *env) impairmentOf(n NodeID) load.Impairment {
 func (l *leader) successor(limit load.Impairment, attempt int) uint64 {
 	for level := range limit {
 		to := l.raft.BestTransferee(attempt, func(p Peer) bool {
-			// A mild impairment is not worth a transfer to a voter that has faults of its own.
+			// A mild impairment is not worth a transfer to a voter that has long waits.
 			return l.impairmentOf(p.Node) <= level &&
-				(limit > load.Slowed || l.peers.CanReplace(uint64(p.Node), uint64(l.cfg.Node), l.voterNodes())) &&
+				(limit > load.Slowed || !l.peers.Waits(uint64(p.Node))) &&
 				(level >= load.Drained || !slices.Contains(l.condition.drained, p.Node))
 		})
 		if to != 0 {
@@ -125,11 +129,14 @@ func (w *Worker) handOver() {
 		if active >= w.cfg.Limits.Transfers || !l.ready || l.transferBusy() || waits {
 			continue
 		}
-		// A successor would still depend on a node that every quorum needs, and a slow transfer blocks renewals.
-		if (c.impairment == load.Slowed || w.in.DiskStalled) && !l.replaceable() {
+		// A successor would still depend on a node that every quorum needs, and a slow transfer blocks proposals.
+		if (c.impairment == load.Slowed || w.in.DiskStalled) && !l.replaceable(load.Stopping) {
 			continue
 		}
 		if to := l.successor(c.impairment, *attempts); to != 0 {
+			if w.in.DiskStalled {
+				w.counters.DiskStalls++
+			}
 			*attempts++
 			l.handover.notBefore = w.ticks + uint64(w.cfg.ElectionTick)<<min(*attempts, maxHandoverDoublings)
 			if l.startTransfer(0, to) == nil {

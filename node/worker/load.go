@@ -73,7 +73,7 @@ func (w *Worker) AddLoad(r *nodev1.LoadResponse) {
 	r.Total.Waits += c.Waits
 	r.Total.Bytes += c.AppliedBytes
 	r.Impairment = max(r.Impairment, uint32(w.reportedImpairment()))
-	r.FailedAsLeader, w.condition.failed = r.FailedAsLeader || w.condition.failed, false
+	r.UnfitTicks += w.condition.unfitTicks
 	r.Overloaded = r.Overloaded || w.gatewayShed || c.Rejected > w.reportedRejections
 	w.reportedRejections, w.gatewayShed = c.Rejected, false
 }

@@ -176,6 +176,8 @@ type Counters struct {
 	// MembersChanged counts conf changes applied by leaders, and MembersRejected those that raft replaced
 	// with empty entries.
 	MembersChanged, MembersRejected uint64
+	// DiskStalls counts the transfers that leaders began because of a stalled disk.
+	DiskStalls uint64
 	// LeadersExcluded counts the times that a follower stopped following a leader because it was excluded.
 	LeadersExcluded uint64
 	// These count the spans migrated to other shards, the locks in them, and the spans whose import was aborted.

@@ -36,6 +36,25 @@ func TestLeaderThatCannotCommit(t *testing.T) {
 	}
 }
 
+// If the appends of every leader hang, one resignation shows that elections do not help.
+func TestSuccessorOfStuckLeaderStays(t *testing.T) {
+	s := newSim(t, 12, 3, 1)
+	stick := func(n *simNode, id int) {
+		c := s.client(1, 60_000)
+		c.mustAcquire(s.nameIn(1, id))
+		s.dropAppends = n.id
+		s.send(n, c.stream, 1, c.next(s.nameIn(1, id+1)))
+		s.run(12 * second)
+	}
+	first := s.waitLeader(1)
+	stick(first, 10)
+	next := s.waitLeader(1)
+	stick(next, 20)
+	if next == first || s.leader(1) != next {
+		t.Error("the leader has not changed exactly once")
+	}
+}
+
 // A leader does not resign while its quorum waits for snapshots, which every successor would have to send again.
 func TestLeaderAwaitsSnapshotsOfItsQuorum(t *testing.T) {
 	s := newSim(t, 11, 5, 1, func(s *sim) { s.policy = SnapshotPolicy{Entries: 30, KeepEntries: 5} })

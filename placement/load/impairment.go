@@ -10,6 +10,7 @@ const (
 	// Slowed means that the node is slow or short of memory, or has recently been impaired or excluded.
 	Slowed
 	// Rejecting means that the node rejects new locks or connections: it lacks disk space or a valid certificate.
+	// A node whose entries have recently hung reports it too.
 	Rejecting
 	// Drained means that an admin has drained the node, or is decommissioning it.
 	Drained

@@ -16,7 +16,7 @@ type Node struct {
 	// Report is the node's latest report, or nil. LastReport is when the tracker received it.
 	Report     *nodev1.LoadResponse
 	LastReport time.Duration
-	// Since is the time of the first report after the node's latest restart, outage or failure as a leader.
+	// Since is the time of the first report after the node's latest restart, outage, exclusion or resignation.
 	// Probation is how long it must stay up from then on to take part in balancing; it doubles each time the node
 	// flaps.
 	Since, Probation time.Duration
@@ -152,15 +152,16 @@ func (t *Tracker) Add(now time.Duration, r *nodev1.LoadResponse) {
 			n.Fast, n.Slow = n.averages.fast.value(), n.averages.slow.value()
 		}
 	}
-	// A node that fails as a leader during its probation only starts it again, so that one episode doubles it once.
-	if !same || now-n.LastReport >= ReportTimeout || r.FailedAsLeader && now-n.Since >= n.Probation {
+	unfit := same && r.UnfitTicks > last.UnfitTicks
+	// A node that is unfit to lead during its probation only starts it again, so that one episode doubles it once.
+	if !same || now-n.LastReport >= ReportTimeout || unfit && now-n.Since >= n.Probation {
 		if last != nil && n.LastReport-n.Since < 10*n.Probation {
 			n.Probation = min(2*n.Probation, MaxProbation)
 		} else {
 			n.Probation = MinProbation
 		}
 		n.Since = now
-	} else if r.FailedAsLeader {
+	} else if unfit {
 		n.Since = now
 	}
 	n.Report, n.LastReport = r, now

@@ -71,12 +71,16 @@ func TestAverages(t *testing.T) {
 // TestFailedLeaderIsOnProbation lets a node fail as a leader for ten reports, each time its probation has ended.
 func TestFailedLeaderIsOnProbation(t *testing.T) {
 	tr, s, now := NewTracker(0), source{node: 1, process: 1, term: 1}, time.Duration(0)
+	var unfitTicks uint64
 	run := func(d time.Duration, failed bool) {
 		for range d / time.Second {
 			now += time.Second
 			s.pass(time.Second, 100)
 			r := s.report()
-			r.FailedAsLeader = failed
+			if failed {
+				unfitTicks++
+			}
+			r.UnfitTicks = unfitTicks
 			tr.Add(now, r)
 		}
 	}

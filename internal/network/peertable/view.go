@@ -80,25 +80,27 @@ func (v *View) late(node, voter uint64) bool {
 	return s != nil && (slices.Contains(s.Late, node) || slices.Contains(v.State(node).GetLate(), voter))
 }
 
-// timely reports whether two nodes have missed none of each other's recent probes, and could as promptly store a vote.
+// Waits reports whether a node says that it cannot promptly store an entry or a vote.
+func (v *View) Waits(node uint64) bool {
+	s := v.State(node)
+	return s.GetDiskStalled() || s.GetDelayUs() >= uint64(ProbeInterval.Microseconds())
+}
+
+// timely reports whether two nodes have missed none of each other's recent probes, and neither waits.
 func (v *View) timely(a, b uint64) bool {
-	prompt := func(s *nodev1.PeerState, other uint64) bool {
-		return s != nil && !slices.Contains(s.Missed, other) && !s.DiskStalled &&
-			s.DelayUs < uint64(ProbeInterval.Microseconds())
+	prompt := func(node, other uint64) bool {
+		s := v.State(node)
+		return s != nil && !slices.Contains(s.Missed, other) && !v.Waits(node)
 	}
-	return prompt(v.State(a), b) && prompt(v.State(b), a)
+	return prompt(a, b) && prompt(b, a)
 }
 
-// CanReplace reports whether a successor has timely links to a majority of the voters, which does not include the
-// leader. It ignores the leader's own links, because any fault of the leader also affects those.
-func (v *View) CanReplace(successor, leader uint64, voters []uint64) bool {
-	return successor != leader &&
-		majority(voters, func(voter uint64) bool { return voter != leader && v.timely(successor, voter) })
-}
-
-// Replaceable reports whether any of the voters can replace a leader.
-func (v *View) Replaceable(leader uint64, voters []uint64) bool {
-	return slices.ContainsFunc(voters, func(voter uint64) bool { return v.CanReplace(voter, leader, voters) })
+// replaceable reports whether a voter has timely links to a majority that does not include the given node.
+func (v *View) replaceable(node uint64, voters []uint64) bool {
+	return slices.ContainsFunc(voters, func(successor uint64) bool {
+		return successor != node &&
+			majority(voters, func(voter uint64) bool { return voter != node && v.timely(successor, voter) })
+	})
 }
 
 // Excludes reports whether a node must not lead the shard whose voters are on the given nodes: it has a late link to
@@ -108,7 +110,7 @@ func (v *View) Excludes(node uint64, voters []uint64) bool {
 	late := v.State(node).GetDiskStalled() ||
 		slices.ContainsFunc(voters, func(voter uint64) bool { return v.late(node, voter) })
 	return late && !majority(voters, func(voter uint64) bool { return v.timely(node, voter) }) &&
-		v.Replaceable(node, voters)
+		v.replaceable(node, voters)
 }
 
 func majority(voters []uint64, counts func(uint64) bool) bool {

@@ -3,6 +3,7 @@ package relay
 import (
 	"context"
 	"sync"
+	"time"
 
 	"github.com/mortise-lock/mortise/internal/await"
 	"github.com/mortise-lock/mortise/internal/network/peertable"
@@ -17,7 +18,12 @@ var padding = make([]byte, 1500)
 func (p *Pool) Run(ctx context.Context) {
 	var probes sync.WaitGroup
 	defer probes.Wait()
+	var began time.Time
 	await.Every(ctx, peertable.ProbeInterval, func() {
+		if time.Since(began) < peertable.ProbeInterval*3/4 {
+			return // the previous round began late, and its probes would count as missed
+		}
+		began = time.Now()
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		for _, probe := range p.table.Tick(p.now()) {

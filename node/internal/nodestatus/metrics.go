@@ -174,6 +174,7 @@ func (s *workerSample) export(m scrape.Metrics) {
 	m.Add("snapshots_installed_total", "Snapshots installed from peers.", s.SnapshotsInstalled)
 	m.Add("snapshot_errors_total", "Failed snapshot writes.", s.SnapshotErrors)
 	m.Add("process_pauses_total", "Times that the process did not run for over 0.5 s.", s.pauses)
+	m.Add("disk_stalls_total", "Leadership transfers begun because of a stalled disk.", s.DiskStalls)
 	m.Add("leaders_excluded_total", "Times that a follower left a leader that was late or had a stalled disk.",
 		s.LeadersExcluded)
 	m.Add("span_freeze_seconds_total", "Total time for which migrated spans were frozen.",

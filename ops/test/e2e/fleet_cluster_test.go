@@ -270,11 +270,12 @@ func (f *fleetCluster) checkRecovered(t *testing.T, rate int) {
 	}
 }
 
-// unplannedLeaderChanges counts the unplanned elections since startup.
+// unplannedLeaderChanges counts the unplanned elections since startup. It adds disk stalls, which overload
+// can provoke and which make a node transfer its leaderships.
 func (f *fleetCluster) unplannedLeaderChanges(t *testing.T) int {
 	time.Sleep(1500 * time.Millisecond) // nodes refresh their metrics once per second
 	elections := f.sum(t, "mortise_node_unplanned_elections_total")
-	return elections - f.initialElections
+	return elections + f.sum(t, "mortise_node_disk_stalls_total") - f.initialElections
 }
 
 // sum adds up a metric over the nodes.

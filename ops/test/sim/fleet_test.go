@@ -152,5 +152,5 @@ func sumCounter(counter func(worker.Counters) uint64, nodes ...*node) (sum int) 
 }
 
 func unplannedLeaderChanges(w *World) int {
-	return sumCounter(func(c worker.Counters) uint64 { return c.UnplannedElections }, w.nodes...)
+	return sumCounter(func(c worker.Counters) uint64 { return c.UnplannedElections + c.DiskStalls }, w.nodes...)
 }

@@ -155,9 +155,9 @@ func TestIntermittentImpairment(t *testing.T) {
 	}
 }
 
-// TestRelayedLeaderHandsOver lets a leader reach its followers only through a fourth node, and the gateway reach only
+// TestRelayedLeaderIsReplaced lets a leader reach its followers only through a fourth node, and the gateway reach only
 // those followers. It would need two relays to reach the leader.
-func TestRelayedLeaderHandsOver(t *testing.T) {
+func TestRelayedLeaderIsReplaced(t *testing.T) {
 	w := scenario(t, Config{Seed: 1, Nodes: 4, Replicas: 3, Shards: 1, Gateways: 1})
 	held := w.Lock(w.AddClient().Open(10*second), exclusive("x", 0), 5*second)
 	leader, voters := w.Leader(1), w.nodesOf(1)
@@ -247,7 +247,7 @@ func TestSlowMajority(t *testing.T) {
 }
 
 // TestIsolatedLeaderWithoutTransferee lets a leader reach only one follower, which receives its heartbeats but cannot
-// catch up. The leader must resign if that follower reaches the third voter, and otherwise keep renewing.
+// catch up. The leader must go if that follower reaches the third voter, and otherwise keep renewing.
 func TestIsolatedLeaderWithoutTransferee(t *testing.T) {
 	for _, replaceable := range []bool{true, false} {
 		t.Run(fmt.Sprint("replaceable=", replaceable), func(t *testing.T) {

@@ -7,8 +7,7 @@ import (
 )
 
 // returnLeaders moves the leadership of the shards that span regions back to their home regions. A lock shard
-// waits for a steady node: every failover extends the leases of dead clients, so their locks would never pass on while
-// the home region keeps failing.
+// waits for a steady node: every failover interrupts the shard, and delays the expiry of dead clients.
 func (ps *planState) returnLeaders() {
 	for i := range ps.shards {
 		s := &ps.shards[i]

@@ -65,7 +65,7 @@ type replicaRow struct {
 	// Problem is down or lagging for a voter that does not count towards the quorum, and empty otherwise.
 	Problem string
 
-	Shard, Voters, PastCommitIndex cli.Omit
+	Shard, Voters, PastCommitIndex, Failovers cli.Omit
 }
 
 func (r replicaRow) applied() any { return cli.If(r.ReplicaStatus != nil, r.GetAppliedIndex()) }

@@ -17,7 +17,7 @@ type survivorRow struct {
 	// Best marks the replica with the most up-to-date log, from which the shard would restart.
 	Best bool
 
-	Role, Voters, PastCommitIndex cli.Omit
+	Role, Voters, PastCommitIndex, Failovers cli.Omit
 }
 
 // recoveryPlan describes the shards without quorum and their surviving replicas.

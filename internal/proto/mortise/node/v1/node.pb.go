@@ -6305,8 +6305,8 @@ type LoadResponse struct {
 	LowOnMemory bool `protobuf:"varint,13,opt,name=low_on_memory,json=lowOnMemory,proto3" json:"low_on_memory,omitempty"`
 	// The rank of the reason for which the node should not lead; see placement/load.Impairment. 0 if there is none.
 	Impairment uint32 `protobuf:"varint,60,opt,name=impairment,proto3" json:"impairment,omitempty"`
-	// Since the node's previous report, the voters of a shard have excluded it, or one of its leaders has resigned.
-	FailedAsLeader bool `protobuf:"varint,61,opt,name=failed_as_leader,json=failedAsLeader,proto3" json:"failed_as_leader,omitempty"`
+	// Rises while the voters of a shard exclude the node, and when one of its leaders resigns.
+	UnfitTicks uint64 `protobuf:"varint,61,opt,name=unfit_ticks,json=unfitTicks,proto3" json:"unfit_ticks,omitempty"`
 	// The sum of the recent reports of gateways to this node.
 	FastNames     *FastNames `protobuf:"bytes,14,opt,name=fast_names,json=fastNames,proto3" json:"fast_names,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -6448,11 +6448,11 @@ func (x *LoadResponse) GetImpairment() uint32 {
 	return 0
 }
 
-func (x *LoadResponse) GetFailedAsLeader() bool {
+func (x *LoadResponse) GetUnfitTicks() uint64 {
 	if x != nil {
-		return x.FailedAsLeader
+		return x.UnfitTicks
 	}
-	return false
+	return 0
 }
 
 func (x *LoadResponse) GetFastNames() *FastNames {
@@ -7545,7 +7545,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"limitValue\",\n" +
 	"\vLoadRequest\x12\x1d\n" +
 	"\n" +
-	"cluster_id\x18\x01 \x01(\tR\tclusterId\"\xaf\x05\n" +
+	"cluster_id\x18\x01 \x01(\tR\tclusterId\"\xa6\x05\n" +
 	"\fLoadResponse\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x18\n" +
 	"\aprocess\x18\x02 \x01(\x06R\aprocess\x12\x19\n" +
@@ -7567,8 +7567,9 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\rlow_on_memory\x18\r \x01(\bR\vlowOnMemory\x12\x1e\n" +
 	"\n" +
 	"impairment\x18< \x01(\rR\n" +
-	"impairment\x12(\n" +
-	"\x10failed_as_leader\x18= \x01(\bR\x0efailedAsLeader\x129\n" +
+	"impairment\x12\x1f\n" +
+	"\vunfit_ticks\x18= \x01(\x04R\n" +
+	"unfitTicks\x129\n" +
 	"\n" +
 	"fast_names\x18\x0e \x01(\v2\x1a.mortise.node.v1.FastNamesR\tfastNames\":\n" +
 	"\tRegionRTT\x12\x16\n" +
