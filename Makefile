@@ -138,7 +138,7 @@ fuzz-gateway: ## Run the stateful fuzzer of the gateway core for FUZZTIME
 	  -test.fuzztime $(FUZZTIME) -test.fuzzminimizetime 10x -test.fuzzcachedir $(CURDIR)/.cache/fuzz
 
 ##@ Run selected or long tests of real processes
-.PHONY: e2e conformance links upgrade-test
+.PHONY: e2e conformance links unattended upgrade-test
 
 e2e: build ## The end-to-end tests matching RUN (all); ARGS=-long runs their long forms
 	$(TEST_BIN) -timeout 180m ./ops/test/e2e -run '$(RUN)' -args $(ARGS)
@@ -148,6 +148,9 @@ conformance: build sdk-tools ## The tests of all SDKs matching RUN (all); ARGS=-
 
 links: build sdk-tools ## All SDKs while each link is cut, or the cases of RUN=5-nodes/both-ways/n1-n2 (needs root)
 	$(TEST_BIN) -timeout 0 ./ops/test/conformance -run '^TestLinks$$/$(RUN)' -args -all-links
+
+unattended: build ## Replace hosts ten times, 45 s apart, without an admin and without losing a hold
+	$(TEST_BIN) -timeout 20m ./ops/test/e2e -run '^TestUnattendedReplacement$$' -args -long
 
 upgrade-test: build ## Upgrade a cluster under load to a build with a new log command, roll it back, and finalize
 	$(TEST_BIN) -timeout 20m ./ops/test/e2e -run '^TestFleetUpgrade$$' -args -upgrade

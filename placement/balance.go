@@ -19,6 +19,10 @@ const (
 	DefaultReplicas        = 5
 )
 
+// UrgentRepairAfter is the downtime that counts as more than a restart. After it, a node loses the replicas of the
+// shards that tolerate no further failure, and a node without replicas becomes absent.
+const UrgentRepairAfter = 20 * time.Second
+
 // BalanceOf returns a copy of the balancer's settings, with defaults filled in.
 func BalanceOf(m *placementv1.Map) *placementv1.Balance {
 	b := &placementv1.Balance{

@@ -29,7 +29,7 @@
 //   - M11. A replica is listed from before its creation until it leaves its Raft group or the shard is dropped.
 //     Every replica that can exist is therefore in the map, and its node never changes.
 //   - M12. A replica is added only on an active node in the right region, and never makes zone spread worse
-//     unless nodes are dead or in only two zones. A successful operator leaves an odd number of replicas.
+//     unless nodes are down or in only two zones. A successful operator leaves an odd number of replicas.
 //   - M13. A paused balancer starts no operator or migration.
 //   - M14. Migrations are strictly sorted by ID and share the operators' ID space. Each is between two lock
 //     shards that are in no other migration and together own all its names. Both have one Home, except in
@@ -54,6 +54,8 @@
 //   - M22. A shard that survives the loss of a region receives names only once no region has a majority of its
 //     voters, and no operator changes that. MustSpanRegions has the exceptions.
 //   - M23. The region of such a shard is the home of the first pin with that survival goal among its names, if any.
+//   - M24. A node is removed only if it has no replica. Unless it was decommissioned, it becomes absent and can return
+//     under its ID. That never removes the last node of a region or of a third zone, or one of the last three.
 //
 // # Commands
 //

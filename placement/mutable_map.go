@@ -19,6 +19,7 @@ func edit(m *placementv1.Map) *mutableMap {
 	}
 	next.Nodes, next.Shards, next.Pins = slices.Clone(m.Nodes), slices.Clone(m.Shards), slices.Clone(m.Pins)
 	next.Operators, next.Migrations = slices.Clone(m.Operators), slices.Clone(m.Migrations)
+	next.AbsentNodes = slices.Clone(m.AbsentNodes)
 	next.ProtoReflect().SetUnknown(m.ProtoReflect().GetUnknown())
 	return &mutableMap{next}
 }

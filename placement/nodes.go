@@ -34,6 +34,10 @@ func (m *mutableMap) addNode(c *placementv1.AddNodeCommand) (bool, error) {
 	if err := checkNode(n); err != nil {
 		return false, err
 	}
+	if old := find(m.AbsentNodes, func(o *placementv1.Node) bool { return o.JoinNonce == n.JoinNonce }); old != nil {
+		return m.updateNode(&placementv1.UpdateNodeCommand{Node: old.Id, Address: &n.Address})
+	}
+	m.forgetAbsent(func(o *placementv1.Node) bool { return o.Name == n.Name })
 	if c.Replaces != 0 {
 		if err := m.retire(c, m.node(c.Replaces)); err != nil {
 			return false, err
@@ -88,18 +92,28 @@ func (m *mutableMap) removeNode(c *placementv1.RemoveNodeCommand) (bool, error) 
 		}
 		return false, noSuchNode(c.Node)
 	}
-	if n.State != placementv1.NodeState_NODE_STATE_DECOMMISSIONING {
+	if !c.Absent && n.State != placementv1.NodeState_NODE_STATE_DECOMMISSIONING {
 		return false, ruleErrorf("node", "must be decommissioned before it is removed; %s is not", n.Name)
 	}
 	if replicas := ReplicaCounts(m.Map)[c.Node]; replicas > 0 {
 		return false, ruleErrorf("node", "must have no replicas when it is removed; %s has %d: decommission it and "+
 			"wait until they have moved", n.Name, replicas)
 	}
+	if c.Absent {
+		return true, m.makeAbsent(n)
+	}
 	m.Nodes = slices.DeleteFunc(m.Nodes, func(o *placementv1.Node) bool { return o.Id == c.Node })
+	if !hasNodes(m.Map, n.Region) {
+		m.forgetAbsent(func(o *placementv1.Node) bool { return o.Region == n.Region })
+	}
 	return true, nil
 }
 
 func (m *mutableMap) setNodeState(c *placementv1.SetNodeStateRequest) (bool, error) {
+	if c.State == placementv1.NodeState_NODE_STATE_DECOMMISSIONING && AbsentNode(m.Map, c.Node) != nil {
+		return m.forgetAbsent(func(o *placementv1.Node) bool { return o.Id == c.Node }), nil
+	}
+	m.readmit(c.Node) // if it is still down, it becomes absent again with its new state
 	n := m.node(c.Node)
 	if n == nil {
 		return false, noSuchNode(c.Node)
@@ -154,11 +168,11 @@ func noSuchNode(id uint64) error {
 }
 
 func (m *mutableMap) updateNode(c *placementv1.UpdateNodeCommand) (bool, error) {
+	changed := c.GetAddress() != PlaceholderAddress(c.Node) && m.readmit(c.Node)
 	n := m.node(c.Node)
 	if n == nil {
 		return false, noSuchNode(c.Node)
 	}
-	changed := false
 	set := func(to, from *string) {
 		if from != nil && *from != *to {
 			*to, changed = *from, true

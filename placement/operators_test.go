@@ -398,6 +398,7 @@ func TestEditKeepsEverything(t *testing.T) {
 	m.ProtoReflect().SetUnknown([]byte{0xf8, 0x07, 1})
 	m.TokenLead, m.TokenMark, m.PredecessorId = 1, 1, testCluster
 	m.Requests = []*placementv1.AppliedRequest{{Id: 1}}
+	m.AbsentNodes = []*placementv1.Node{{Id: 9}}
 	fields := m.ProtoReflect().Descriptor().Fields()
 	for i := range fields.Len() {
 		if !m.ProtoReflect().Has(fields.Get(i)) {

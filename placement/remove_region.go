@@ -47,6 +47,7 @@ func (m *mutableMap) removeRegion(c *placementv1.RemoveRegionRequest) (bool, err
 			p.Fallbacks = slices.Delete(p.Fallbacks, i, i+1)
 		}
 	}
+	forgot := m.forgetAbsent(func(n *placementv1.Node) bool { return n.Region == c.Region })
 	const decommissioning = placementv1.NodeState_NODE_STATE_DECOMMISSIONING
 	for _, n := range m.Nodes {
 		if n.Region == c.Region && n.State != decommissioning {
@@ -59,6 +60,6 @@ func (m *mutableMap) removeRegion(c *placementv1.RemoveRegionRequest) (bool, err
 				"for three replicas of the meta shard; add nodes first")
 		}
 	}
-	return !slices.Equal(before.Shards, m.Shards) || !slices.Equal(before.Nodes, m.Nodes) ||
+	return forgot || !slices.Equal(before.Shards, m.Shards) || !slices.Equal(before.Nodes, m.Nodes) ||
 		!slices.Equal(before.Pins, m.Pins), nil
 }

@@ -125,6 +125,9 @@ func Validate(m *placementv1.Map) error {
 		}
 		nodes[n.Id], nonces[n.JoinNonce] = n, true
 	}
+	if err := validateAbsent(m); err != nil {
+		return err
+	}
 	if err := validateShards(m, nodes, regions); err != nil {
 		return err
 	}

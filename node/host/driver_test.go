@@ -223,7 +223,7 @@ func TestDeadNodeIsReplaced(t *testing.T) {
 	c.nodes[0] = nil
 	c.eventually("nothing is left on the dead node", func() bool {
 		r := c.placementStatus()
-		return placementOf(r, 1).ReplicasListed == 0 && len(r.Operators) == 0
+		return placementOf(r, 1).GetReplicasListed() == 0 && len(r.Operators) == 0
 	})
 	check()
 	c.eventually("the dead node is decommissioning", func() bool {

@@ -15,6 +15,7 @@ type Condition struct {
 	DiskStall string // the stalled file operation, if any
 	Draining  bool   // shutting down
 	NoCluster string // why the node is not a member, if it is none
+	Absent    bool   // removed while it was down, and not yet readmitted
 	Removed   bool   // no longer in the placement map
 }
 
@@ -30,6 +31,8 @@ func (c Condition) Ineligible() string {
 		return "the node is stopping"
 	case c.NoCluster != "":
 		return c.NoCluster
+	case c.Absent:
+		return "the node was removed while it was down, and is returning to the cluster"
 	case c.Removed:
 		return "the node has left the cluster and can be shut down"
 	}

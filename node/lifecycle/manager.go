@@ -54,14 +54,14 @@ type Manager struct {
 	Limits shard.Limits
 }
 
-// ErrRemoved means that the placement map no longer lists the node.
+// ErrRemoved means that the placement map lists the node neither as a member nor as absent.
 var ErrRemoved = errors.New("the node has been removed from the cluster")
 
 // Load prepares a node's start from its persisted map and the states in its log store, which it may modify. It
 // completes pending recoveries, restores the listed replicas, destroys the others and removes unused snapshot files.
 // The error is ErrRemoved if m does not list the node, and wraps logstore.ErrCorrupt if a voter is missing.
 func (mg *Manager) Load(m *placementv1.Map, states []logstore.ReplicaState) ([]worker.Replica, error) {
-	if placement.NodeByID(m, mg.Node) == nil {
+	if placement.KnownNode(m, mg.Node) == nil {
 		return nil, ErrRemoved
 	}
 	if err := mg.recoverStored(m, states); err != nil {

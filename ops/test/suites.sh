@@ -71,6 +71,7 @@ main() {
 		# This checks P11. `make sim-scale RUN=Overload` searches for the sustainable rate, and overloads for longer.
 		named_tests sim "TestScaleOverload TestScaleSaturation" -args -scale -duration 12s -sustainable 4000
 		named_tests sim "TestDeadShardDoesNotDisplaceRenewals TestDeadShardDoesNotBlockOthers"
+		named_tests sim "TestHostsReplacedWithoutAdmin TestAbsentNodeReturns"
 		named_tests sim "${leader_scenarios[*]}"
 		named_tests mutants "${smoke_mutants[*]}" -args -seeds 50
 		named_tests crash TestPowerLoss

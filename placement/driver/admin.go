@@ -79,8 +79,9 @@ func (d *Driver) SetNodeState(
 	if err != nil {
 		return nil, err
 	}
+	name := placement.NodeByID(m, q.Node).GetName() // an absent node is gone once it is decommissioned
 	state := strings.ToLower(strings.TrimPrefix(q.State.String(), "NODE_STATE_"))
-	d.recordAction(nil, 0, q.Actor, fmt.Sprintf("set node %s to %s", placement.NodeByID(m, q.Node).GetName(), state),
+	d.recordAction(nil, 0, q.Actor, fmt.Sprintf("set node %s to %s", cmp.Or(name, fmt.Sprint(q.Node)), state),
 		q.Reason)
 	return &placementv1.SetNodeStateResponse{MapGeneration: m.Generation}, nil
 }

@@ -59,6 +59,8 @@ type Tracker struct {
 	nodes   map[uint64]*node
 	shards  map[uint32]*shard
 	awaited map[uint64]bool
+	// expected has the time since when each node has been asked for reports.
+	expected map[uint64]time.Duration
 }
 
 type node struct {
@@ -79,6 +81,7 @@ type shard struct {
 func NewTracker(now time.Duration) *Tracker {
 	return &Tracker{
 		since: now, nodes: make(map[uint64]*node), shards: make(map[uint32]*shard), awaited: make(map[uint64]bool),
+		expected: make(map[uint64]time.Duration),
 	}
 }
 
@@ -109,6 +112,24 @@ func (t *Tracker) Histogram(id uint32) [Buckets]float64 {
 	return [Buckets]float64{}
 }
 
+// Expect notes that the nodes of m are asked for reports from now on, so that one that has just joined does not count
+// as down since the tracker's start.
+func (t *Tracker) Expect(now time.Duration, m *placementv1.Map) {
+	if len(t.expected) == 0 {
+		now = t.since
+	}
+	for _, n := range m.Nodes {
+		if _, known := t.expected[n.Id]; !known {
+			t.expected[n.Id] = now
+		}
+	}
+}
+
+// JoinedAfter reports whether the node has joined the cluster after both the given time and the tracker's start.
+func (t *Tracker) JoinedAfter(id uint64, at time.Duration) bool {
+	return t.expected[id] > max(at, t.since)
+}
+
 // Forget drops the nodes and shards that are not in the map.
 func (t *Tracker) Forget(m *placementv1.Map) {
 	nodes, shards := make(map[uint64]bool, len(m.GetNodes())), make(map[uint32]bool, len(m.GetShards()))
@@ -124,6 +145,7 @@ func (t *Tracker) Forget(m *placementv1.Map) {
 		}
 	}
 	maps.DeleteFunc(t.awaited, func(id uint64, _ bool) bool { return !nodes[id] })
+	maps.DeleteFunc(t.expected, func(id uint64, _ time.Duration) bool { return !nodes[id] })
 	for id, s := range t.shards {
 		if !shards[id] {
 			delete(t.shards, id)
@@ -249,12 +271,12 @@ func (t *Tracker) Up(id uint64, now time.Duration) bool {
 // that a repair that has begun also finishes.
 func (t *Tracker) Awaited(id uint64) bool { return t.awaited[id] }
 
-// ReportAge returns the time since the node's latest report, or since the tracker started if there was none.
+// ReportAge returns the time since the node's latest report, or since the tracker has expected its first.
 func (t *Tracker) ReportAge(id uint64, now time.Duration) time.Duration {
 	if n := t.nodes[id]; n != nil {
 		return now - n.LastReport
 	}
-	return now - t.since
+	return now - max(t.since, t.expected[id])
 }
 
 // Eligible reports whether the shard's leader considers the node's replica eligible for leadership.

@@ -16,6 +16,13 @@ import (
 // reports must have been taken within 3 s of each other, or an up-to-date replica can appear to lag. The result
 // references the arguments and does not modify them.
 func Evaluate(m *placementv1.Map, nodes []*placementv1.NodeStatus) *placementv1.ClusterStatusResponse {
+	st := &placementv1.ClusterStatusResponse{Map: m, Nodes: nodes}
+	// A node that is down and about to become absent counts for nothing.
+	reachable := make(map[uint64]bool)
+	for _, n := range nodes {
+		reachable[n.Node] = n.Reachable
+	}
+	m = placement.WithoutUnneeded(m, func(id uint64) bool { return !reachable[id] })
 	c := NewCluster(m, nodes)
 	var regions []string
 	targets := make(map[string]int)
@@ -27,7 +34,6 @@ func Evaluate(m *placementv1.Map, nodes []*placementv1.NodeStatus) *placementv1.
 	}
 	slices.Sort(regions)
 
-	st := &placementv1.ClusterStatusResponse{Map: m, Nodes: nodes}
 	for _, s := range m.Shards {
 		target := targets[s.Region]
 		if placement.Scope(s) == placement.AllRegions {

@@ -62,6 +62,10 @@ func TestEvaluate(t *testing.T) {
 		{"follower sampled before a busy leader", func(f fixture) { f.replica(1, 3).CommitIndex = 100 }, healthy},
 		{"deposed leader", func(f fixture) { f.replica(1, 3).Role, f.replica(1, 3).Term = "LEADER", 4 }, healthy},
 		{"new shard", func(f fixture) { oneVoter(f); f.m.Shards[1].Owns = nil }, healthy},
+		{"replaced nodes", func(f fixture) {
+			f.m.Nodes = append(f.m.Nodes, &placementv1.Node{Id: 4, Region: "eu"})
+			f.m.Nodes = append(f.m.Nodes, &placementv1.Node{Id: 5, Region: "eu"})
+		}, healthy},
 		{"one voter", oneVoter, under},
 		{"voter cut off from its leader", func(f fixture) { f.replica(1, 1).Voters[2].Active = false }, under},
 		{"node hosts another replica", func(f fixture) { f.replica(1, 3).Replica = 9 }, under},

@@ -21,7 +21,8 @@ const (
 	reportBackoff = time.Second
 )
 
-// AddressReporter keeps this node's addresses and zone in the placement map up to date.
+// AddressReporter keeps this node's addresses and zone in the placement map up to date. Its report also readmits the
+// node if it has become absent.
 type AddressReporter struct {
 	Proc     *process.Process
 	Maps     *storage.Maps
@@ -40,10 +41,10 @@ func (r *AddressReporter) Run() {
 	lastError, failures := "", 0
 	for {
 		m, changed := r.Maps.Watch()
-		self := placement.NodeByID(m, id.Node)
+		self, absent := placement.KnownNode(m, id.Node), placement.AbsentNode(m, id.Node) != nil
 		upToDate := self.GetAddress() == address && self.GetGatewayAddress() == gateway &&
 			self.GetHttpAddress() == http && self.GetZone() == zone
-		if self == nil || upToDate {
+		if self == nil || upToDate && !absent {
 			if !await.Receive(r.Proc.Ctx, changed) {
 				return
 			}
@@ -53,12 +54,15 @@ func (r *AddressReporter) Run() {
 			r.Proc.Fatal(err)
 			return
 		}
-		log := r.Proc.Log.With("address", address, "gateway", gateway, "http", http, "zone", zone)
+		log := r.Proc.Log.With("address", address, "gateway", gateway, "http", http, "zone", zone, "returning", absent)
 		if err := r.report(q); err == nil {
 			lastError, failures = "", 0
 			log.Info("updated this node's addresses and zone in the placement map")
 		} else {
 			failures++
+			if absent && failures >= startup.QuietFailures {
+				r.Peers.ReportRefusal(status.Convert(err).Message(), false)
+			}
 			if failures >= startup.QuietFailures && err.Error() != lastError && r.Proc.Ctx.Err() == nil {
 				lastError = err.Error()
 				log.Warn("failed to update this node's addresses and zone in the placement map; retrying",

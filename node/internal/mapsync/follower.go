@@ -46,7 +46,7 @@ func (f *Follower) Run() {
 		m, changed := f.Maps.Watch()
 		f.connectPeers(m)
 		f.Peers.Gossip.SetSelf(func(g *gossip.Member) { g.MapGeneration = m.Generation })
-		if !removed && placement.NodeByID(m, uint64(f.Node)) == nil {
+		if !removed && placement.KnownNode(m, uint64(f.Node)) == nil {
 			removed = true
 			f.Proc.Log.Info("this node has left the cluster and can be shut down", "cluster", m.ClusterId)
 		}

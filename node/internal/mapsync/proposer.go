@@ -46,6 +46,11 @@ func (p *Proposer) Propose(ctx context.Context, c placement.Command) (*placement
 			p.reclaimAddress(ctx, c.Node.Address, 0)
 		}
 	case *placementv1.UpdateNodeCommand:
+		// A node that cannot be polled would leave and return for ever.
+		if placement.AbsentNode(p.Maps.Get(), c.Node) != nil && !p.respondsAt(ctx, c.GetAddress(), c.Node) {
+			return nil, status.Errorf(codes.FailedPrecondition, "the meta shard's leader cannot reach this node at "+
+				"%s, so it cannot return to the cluster: check its advertised address and the firewall", c.GetAddress())
+		}
 		p.reclaimAddress(ctx, c.GetAddress(), c.Node)
 	}
 	done, err := p.Workers.Call(ctx, worker.Call{Propose: driver.RequestOf(ctx).Entry(c)})
@@ -68,6 +73,14 @@ func (p *Proposer) UpdateNode(ctx context.Context, q *nodev1.UpdateNodeRequest) 
 	return &nodev1.UpdateNodeResponse{}, err
 }
 
+// respondsAt reports whether the node with the given ID listens on address.
+func (p *Proposer) respondsAt(ctx context.Context, address string, node uint64) bool {
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	r, err := nodev1.NewPeerServiceClient(p.Peers.Conns.Conn(address)).Status(ctx, &nodev1.StatusRequest{})
+	return err == nil && r.Status.GetNode() == node
+}
+
 // reclaimAddress removes an address from the node that the map lists there, if a call confirms that the claimant now
 // listens on it. The claimant is a node ID, or 0 for a joining node. This happens when a wiped machine rejoins or
 // container addresses are reused. The previous owner gets a placeholder until it reports its new address.
@@ -80,13 +93,10 @@ func (p *Proposer) reclaimAddress(ctx context.Context, address string, claimant 
 		return
 	}
 	old := m.Nodes[i]
-	statusCtx, cancel := context.WithTimeout(ctx, time.Second)
-	defer cancel()
-	r, err := nodev1.NewPeerServiceClient(p.Peers.Conns.Conn(address)).Status(statusCtx, &nodev1.StatusRequest{})
-	if err != nil || r.Status.GetNode() != claimant {
+	if !p.respondsAt(ctx, address, claimant) {
 		return // the proposal will be rejected as a duplicate address
 	}
-	_, err = p.Propose(ctx, &placementv1.UpdateNodeCommand{
+	_, err := p.Propose(ctx, &placementv1.UpdateNodeCommand{
 		Node: old.Id, Address: new(placement.PlaceholderAddress(old.Id)), HttpAddress: new(""), GatewayAddress: new(""),
 	})
 	p.Log.Info("clearing a node's address because another node now uses it",

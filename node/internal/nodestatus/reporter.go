@@ -78,7 +78,8 @@ func (sr *Reporter) Unready() string {
 func (sr *Reporter) Condition() lifecycle.Condition {
 	mb, m := sr.Member(), sr.Maps.Get()
 	c := lifecycle.Condition{Failed: sr.Proc.Failed.Load(), Draining: sr.Proc.Draining.Load(),
-		Removed: mb != nil && m != nil && placement.NodeByID(m, uint64(mb.Node)) == nil}
+		Absent:  mb != nil && placement.AbsentNode(m, uint64(mb.Node)) != nil,
+		Removed: mb != nil && m != nil && placement.KnownNode(m, uint64(mb.Node)) == nil}
 	if mb == nil {
 		c.NoCluster = sr.Proc.WhyNoCluster()
 	}

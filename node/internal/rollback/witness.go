@@ -79,7 +79,7 @@ func (w *Witness) Save() error {
 	}
 	if m := w.maps.Get(); m != nil {
 		maps.DeleteFunc(w.peers, func(id uint64, _ *nodev1.Position) bool {
-			return id < m.NextNodeId && placement.NodeByID(m, id) == nil
+			return id < m.NextNodeId && placement.KnownNode(m, id) == nil
 		})
 	}
 	b, err := proto.Marshal(&nodev1.Positions{Peers: w.peers})

@@ -64,7 +64,7 @@ func (c *IdentityChecker) CheckStoredAddress() error {
 		return nil
 	}
 	m, err := c.Maps.Load()
-	if self := placement.NodeByID(m, id.NodeID); self != nil {
+	if self := placement.KnownNode(m, id.NodeID); self != nil {
 		return c.CheckClone(self.Address, cmp.Or(c.Proc.Config.CloneTimeout, CloneCheckTimeout))
 	}
 	return err
@@ -74,7 +74,7 @@ func (c *IdentityChecker) CheckStoredAddress() error {
 func (c *IdentityChecker) CheckName(m *placementv1.Map) error {
 	cfg := &c.Proc.Config
 	id, _ := c.Storage.Log.Identity()
-	switch self := placement.NodeByID(m, id.NodeID); {
+	switch self := placement.KnownNode(m, id.NodeID); {
 	case self == nil || self.Name == cfg.Name:
 		return nil
 	case self.ReplacedBy != 0:
@@ -94,7 +94,7 @@ func (c *IdentityChecker) CheckName(m *placementv1.Map) error {
 func (c *IdentityChecker) CheckRegion(m *placementv1.Map) error {
 	cfg := &c.Proc.Config
 	id, _ := c.Storage.Log.Identity()
-	if self := placement.NodeByID(m, id.NodeID); self != nil && self.Region != cfg.Region {
+	if self := placement.KnownNode(m, id.NodeID); self != nil && self.Region != cfg.Region {
 		return fmt.Errorf("data directory %s belongs to node %s in region %s, but region is now %s: set region: %s, "+
 			"or decommission the node and start it with an empty directory",
 			cfg.DataDir, self.Name, self.Region, cfg.Region, self.Region)

@@ -173,7 +173,7 @@ func TestNodeLifecycle(t *testing.T) {
 	c.Kill(n2)
 	killed := time.Now()
 	until("the dead node's replicas to be replaced", "n2", 5*time.Minute, func(n nodeRow) bool {
-		return n.Name != "" && n.Placement.Listed == 0
+		return n.Placement.Listed == 0 // or it has already become absent
 	})
 	want := pick("[1 1 1]", "[2 2 1]")
 	cluster.Eventually(t, 2*time.Minute, "replicas in all zones", func() error {

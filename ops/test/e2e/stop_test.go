@@ -279,7 +279,7 @@ func TestStopRollingRestart(t *testing.T) {
 			c.Launch(s)
 			continue
 		}
-		time.Sleep(12 * time.Second) // long enough for a repair, if a node were waiting
+		time.Sleep(12 * time.Second) // long enough for a repair if a node were waiting, but not for an urgent one
 		c.Restart(s)
 	}
 	c.WaitReady(nodes...)

@@ -7,6 +7,7 @@ import (
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/placement"
 	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/protobuf/proto"
 )
@@ -30,6 +31,7 @@ func (w *World) observeMap(m *placementv1.Map) {
 		w.maps.byGeneration[m.Generation] = m
 		regionChecker{w}.checkVoters(m)
 		if m.Generation > w.maps.newest.GetGeneration() {
+			w.checkRemovals(w.maps.newest, m)
 			w.maps.newest = m
 		}
 		for _, n := range m.Nodes {
@@ -44,6 +46,33 @@ func (w *World) observeMap(m *placementv1.Map) {
 	}
 	if o != m && !proto.Equal(o, m) {
 		w.violate("P9", fmt.Sprintf("two different placement maps have generation %d", m.Generation))
+	}
+}
+
+// checkRemovals checks that a node leaves only without replicas, and that it can return unless it was decommissioned.
+func (w *World) checkRemovals(before, after *placementv1.Map) {
+	if after.Generation != before.GetGeneration()+1 {
+		return // the maps in between are unknown
+	}
+	for _, n := range before.GetAbsentNodes() {
+		if placement.NodeByID(after, n.Id) != nil && !w.byID[worker.NodeID(n.Id)].dead {
+			w.cover(pathNodeReturn)
+		}
+	}
+	for _, n := range before.GetNodes() {
+		if placement.NodeByID(after, n.Id) != nil {
+			continue
+		}
+		if placement.AbsentNode(after, n.Id) != nil {
+			w.cover(pathAbsentNode)
+		} else if n.State != placementv1.NodeState_NODE_STATE_DECOMMISSIONING {
+			w.violate("placement", fmt.Sprintf("node %d was removed permanently, but not decommissioned", n.Id))
+		}
+		for _, s := range before.Shards {
+			if placement.ReplicaOn(s, n.Id) != nil {
+				w.violate("placement", fmt.Sprintf("node %d was removed with a replica of shard %d", n.Id, s.Id))
+			}
+		}
 	}
 }
 

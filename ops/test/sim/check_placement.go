@@ -35,6 +35,9 @@ func (fc *finalChecker) pendingPlacement() string {
 		if !n.running() || n.id == 0 {
 			return fmt.Sprintf("%v is not running", n.p)
 		}
+		if placement.AbsentNode(m, uint64(n.id)) != nil {
+			return fmt.Sprintf("node %d runs, but has not returned to the cluster", n.id)
+		}
 		for _, s := range m.Shards {
 			id := shard.ID(s.Id)
 			st, has := n.loopOf(id).w.Status(id)

@@ -29,6 +29,7 @@ const (
 	pathMetaRecovery
 	pathPromotion
 	pathRejoin
+	pathAbsentNode
 	pathSecondRecovery
 	pathStaleOwnership
 	pathStaleMap
@@ -36,6 +37,7 @@ const (
 	pathRegionRemoval
 	pathRegionReturn
 	pathRegionSurvived
+	pathNodeReturn
 	numPaths
 
 	// The paths from firstRarePath on occur in only one or two percent of the seeds.
@@ -77,6 +79,8 @@ var pathNames = [numPaths]string{
 	pathRegionReturn:         "return of a region",
 	pathRegionSurvived:       "hold that survived a region",
 	pathRejoin:               "rejoin",
+	pathAbsentNode:           "removal of a node that is down",
+	pathNodeReturn:           "return of an absent node",
 }
 
 func (w *World) cover(p path) { w.stats.Paths[p]++ }

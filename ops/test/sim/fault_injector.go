@@ -39,6 +39,8 @@ type injector struct {
 	disaster    *disaster
 	disasterDue bool
 	disasters   int
+	// nextReplacement is the earliest time of the next FaultReplaceHost.
+	nextReplacement Time
 	// onFrozen, if set, is called once when the next migration span is frozen.
 	onFrozen func(from, to shard.ID)
 	// onSpanChange, if set, is called whenever a migration span changes its state in a shard.

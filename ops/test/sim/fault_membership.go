@@ -141,6 +141,31 @@ func (in *injector) replaceNode(f faultArgs) bool {
 	return true
 }
 
+// replaceHost starts a new node in the place of one that has failed, as an instance group does, without an admin. The
+// old node is lost, or returns from a crash or a partition, often after it has become absent.
+func (in *injector) replaceHost(f faultArgs) bool {
+	const maxAdded, interval = 5, 30 * second
+	w, old := in.w, f.node
+	if w.now < in.nextReplacement || len(w.nodes) >= w.cfg.Nodes+maxAdded || !in.expendable(old) {
+		return false
+	}
+	in.nextReplacement = w.now + interval
+	startSuccessor := in.undoAfter(w.upTo(20*second), func() { w.addNode(old.p.region).info.Zone = old.info.Zone })
+	away := w.between(15*second, 70*second)
+	switch w.rng.IntN(3) {
+	case 0:
+		old.crash(false)
+		old.dead = true
+	case 1:
+		old.crash(true)
+		in.undoAfter(away, old.restart)
+	case 2:
+		startSuccessor.run() // a node that is added later would bridge the partition
+		in.undoAfter(away, w.Cut(old.p.id))
+	}
+	return true
+}
+
 // pauseBalancer pauses automatic balancing and resumes it later.
 func (in *injector) pauseBalancer(f faultArgs) bool {
 	in.setPausedBy("simadmin")

@@ -87,6 +87,7 @@ const (
 	FaultZone
 	FaultClusterPause
 	FaultRegionOutage
+	FaultReplaceHost
 	numFaults
 
 	// numBasicFaults is the number of kinds from which Swarm draws at random. It enables the others explicitly.
@@ -197,6 +198,7 @@ var faultTable = [numFaults]struct {
 	FaultPartialRevocation:    {"migration after a partial revocation", needsDriver, (*injector).revokePartially},
 	FaultQuorumLoss:           {"disaster: quorum loss", needsDriver, (*injector).loseQuorum},
 	FaultRegionLoss:           {"disaster: region loss", needsRegions, (*injector).loseRegion},
+	FaultReplaceHost:          {"unattended replacement of a host", needsMember, (*injector).replaceHost},
 	FaultRejoin:               {"rejoin after a wiped disk", needsMember, (*injector).rejoinNode},
 	FaultHolderDeath:          {"death of a holder", needsNothing, nil},
 	FaultStutter:              {"lasting series of pauses", needsNothing, (*injector).stutterNode},

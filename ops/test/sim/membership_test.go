@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/placement"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -37,4 +38,78 @@ func TestNodeReplacementPreservesHolds(t *testing.T) {
 		}
 	}
 	end(t, w)
+}
+
+// holdInEachShard acquires a lock in each shard. The result checks that all are still held, and ends the run.
+func holdInEachShard(t *testing.T, w *World) (finish func()) {
+	var held []*Grant
+	for _, id := range w.lockShards() {
+		held = append(held, w.Lock(w.AddClient().Open(defaultTTL), exclusive(w.NameIn(id, 0), 0), 5*second))
+	}
+	return func() {
+		for _, g := range held {
+			if !g.Protected() {
+				t.Errorf("%s was lost: %v", g.Req.Name, g.Lost)
+			}
+		}
+		end(t, w)
+	}
+}
+
+// TestHostsReplacedWithoutAdmin crashes the node of the placement driver every 45 s, with default settings.
+func TestHostsReplacedWithoutAdmin(t *testing.T) {
+	t.Run("three voters", func(t *testing.T) { replaceDrivers(t, 3) })
+	t.Run("five voters", func(t *testing.T) { replaceDrivers(t, 5) })
+}
+
+func replaceDrivers(t *testing.T, nodes int) {
+	w := scenario(t, Config{Seed: 1, Nodes: nodes, Shards: 2 * nodes, Gateways: 2, Driver: true})
+	finish := holdInEachShard(t, w)
+	for range 4 {
+		old := w.leader(0)
+		old.crash(true)
+		old.dead = true
+		w.addNode(0)
+		w.Run(45 * second)
+		if m := w.maps.newest; len(m.Nodes) != nodes {
+			t.Fatalf("node %d is still a member, with %d replicas", old.id, placement.ReplicaCounts(m)[uint64(old.id)])
+		}
+	}
+	finish()
+}
+
+// TestAbsentNodeReturns keeps a node away for longer than ReplaceAfter. It must stay a member until a spare has taken
+// over its replicas. After its return, it must be able to replace another node.
+func TestAbsentNodeReturns(t *testing.T) {
+	for name, fail := range map[string]func(*World) (heal func()){
+		"crash": func(w *World) func() {
+			w.Crash(1)
+			return func() { w.Restart(1) }
+		},
+		"partition": func(w *World) func() { return w.Cut(w.Node(1)) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := scenario(t, Config{Seed: 1, Nodes: 3, Shards: 2, Gateways: 2, Driver: true})
+			awaitMember := func(id uint64, want bool) {
+				t.Helper()
+				if !w.Until(40*second, func() bool { return (placement.NodeByID(w.maps.newest, id) != nil) == want }) {
+					t.Fatalf("the members are %v; want node %d among them: %v", w.maps.newest.Nodes, id, want)
+				}
+			}
+			finish := holdInEachShard(t, w)
+			heal := fail(w)
+			w.Run(placement.DefaultReplaceAfter + 60*second)
+			awaitMember(1, true)
+			healSpare := w.CutLink(w.addNode(0).p.id, w.Node(1))
+			awaitMember(1, false)
+			healSpare()
+			heal()
+			awaitMember(1, true)
+			w.Crash(2)
+			awaitMember(2, false)
+			w.Crash(3)
+			w.Run(2 * defaultTTL)
+			finish()
+		})
+	}
 }

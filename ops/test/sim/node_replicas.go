@@ -85,7 +85,7 @@ func (n *node) setMap(m *placementv1.Map) {
 	}
 	n.currentMap = m
 	n.router.setMap(m)
-	if placement.NodeByID(m, uint64(n.id)) == nil {
+	if placement.KnownNode(m, uint64(n.id)) == nil {
 		n.p.later(n.w.upTo(5*second), n.retire)
 	}
 	if n.driver != nil {
@@ -137,7 +137,23 @@ func (n *node) pullMap() {
 			break
 		}
 	}
+	if placement.AbsentNode(n.currentMap, uint64(n.id)) != nil {
+		n.reportAddress()
+	}
 	n.p.later(lifecycle.MapPollInterval, n.pullMap)
+}
+
+// reportAddress is the counterpart of mapsync.AddressReporter, with which an absent node returns.
+func (n *node) reportAddress() {
+	l := n.w.leader(0)
+	if l == nil {
+		return
+	}
+	n.w.transmit(n.p, l.p, 0, func() {
+		if l.running() {
+			l.propose(&placementv1.UpdateNodeCommand{Node: uint64(n.id), Address: &n.info.Address}, nil)
+		}
+	})
 }
 
 // catchUpMap models a restarting node's request for its peers' placement maps. It stores the newest map that

@@ -160,6 +160,9 @@ func Swarm(seed uint64) Config {
 	if lost := rand.New(rand.NewPCG(seed, 0x6c6f7374)); c.Driver && lost.IntN(5) == 0 {
 		swarmDisasters(lost, &c)
 	}
+	if hosts := rand.New(rand.NewPCG(seed, 0x686f737473)); c.Driver && hosts.IntN(3) == 0 {
+		c.Faults.Weights[FaultReplaceHost] = 1
+	}
 	if many := rand.New(rand.NewPCG(seed, 0x6d616e79)); !c.Embedded && c.Regions == 0 && many.IntN(8) == 0 {
 		c.Gateways = 6 + many.IntN(9)
 	}

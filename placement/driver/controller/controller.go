@@ -1,6 +1,6 @@
 // Package controller is the deterministic core of the placement driver, the scheduler that runs on the meta
 // shard's leader. It decides when to poll the nodes for their load, runs the planner and the executor,
-// removes decommissioned nodes and changes the home regions of automatic pins.
+// removes nodes and changes the home regions of automatic pins.
 //
 // The controller has no clock and does no I/O. [Controller.Step] returns the RPCs and map proposals to make,
 // and the caller makes them and reports their results. In a server that caller is package driver. The simulator
@@ -11,13 +11,13 @@
 //
 //   - V1. An RPC or proposal ([executor.Effect]) may complete after its controller has been discarded. Each
 //     is idempotent, and the map and the Raft groups reject stale ones.
-//   - V2. A node is removed from the map only if it is decommissioning, the map lists no replica on it, and
+//   - V2. A node is removed permanently only if it is decommissioning, the map lists no replica on it, and
 //     it either reported that it stores none or is down.
+//   - V3. A node becomes absent only after this controller has polled it in vain for placement.UrgentRepairAfter,
+//     and not while the balancer is paused.
 package controller
 
 import (
-	"fmt"
-	"slices"
 	"time"
 
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
@@ -109,6 +109,7 @@ func (c *Controller) Step(now time.Duration, unixMS uint64, m *placementv1.Map, 
 	c.SetMap(m)
 	var plan planner.Plan
 	if round {
+		c.Loads.Expect(now, c.Map)
 		plan = planner.Make(c.Executor.ClusterState(now, c.Map, c.Loads))
 		c.Notes = plan.Notes
 		out.Proposals = append(c.removeEmptyNodes(now), c.moveAutomaticPins(now)...)
@@ -145,33 +146,4 @@ func (c *Controller) PollDone(now time.Duration, node uint64, report *nodev1.Loa
 	if report.GetNode() == node && placement.NodeByID(c.Map, node) != nil {
 		c.Loads.Add(now, report)
 	}
-}
-
-// removeEmptyNodes proposes the removal of the nodes whose decommissioning is complete (V2).
-func (c *Controller) removeEmptyNodes(now time.Duration) (proposals []Proposal) {
-	decommissioning := func(n *placementv1.Node) bool {
-		return n.State == placementv1.NodeState_NODE_STATE_DECOMMISSIONING
-	}
-	if !slices.ContainsFunc(c.Map.Nodes, decommissioning) {
-		clear(c.removalProposed)
-		return nil
-	}
-	listed := placement.ReplicaCounts(c.Map)
-	for _, n := range c.Map.Nodes {
-		down := c.Loads.ReportAge(n.Id, now) >= load.ReportTimeout
-		report := c.Loads.Node(n.Id).Report
-		empty := report != nil && report.Replicas == 0
-		at, proposed := c.removalProposed[n.Id]
-		if decommissioning(n) && listed[n.Id] == 0 && (down || empty) &&
-			(!proposed || now-at >= executor.ResponseTimeout) {
-			c.removalProposed[n.Id] = now
-			proposals = append(proposals, Proposal{
-				Command: &placementv1.RemoveNodeCommand{Node: n.Id},
-				Succeeded: fmt.Sprintf("node %s is decommissioned and has left the cluster; it can be shut down",
-					n.Name),
-				Failed: "failed to remove node " + n.Name,
-			})
-		}
-	}
-	return proposals
 }

@@ -23,8 +23,8 @@
 //     active. A failed target is not retried for FailureBackoff.
 //   - B6. While the balancer is paused, only the rules "stale", "drain" and "home-leader" act, plus
 //     "up-replicate" and "rehome" for admin requests.
-//   - B7. Only the rules "drain", "repair", "decommission" and "up-replicate" change a migrating shard. After a
-//     migration, a shard is not split or merged until its load averages reflect its new names.
+//   - B7. Only the rules "drain", "repair", "urgent-repair", "decommission" and "up-replicate" change a migrating
+//     shard. After a migration, a shard is not split or merged until its load averages reflect its new names.
 //   - B8. Names change their region or survival goal only to follow their pin, and not by a split or a merge.
 //   - B9. Only shards created for a migration are merged automatically, after being cold for MergeDelay, and
 //     only if the result is far below the split threshold. Intermittent load thus migrates a name at most
@@ -38,4 +38,7 @@
 //   - B13. An impaired node takes no part in balancing, and one that rejects new locks receives no replica.
 //   - B14. Balancing moves no replica or leader between regions. While fewer than three regions have a node that is up,
 //     no rule moves a voter between regions if its shard must span them (placement.MustSpanRegions).
+//   - B15. A voter that has been down for placement.UrgentRepairAfter, and is not draining, is replaced within its
+//     region if the shard tolerates no further failure, or if a new node can take its place. Only the former can
+//     worsen the spread over zones.
 package planner

@@ -15,6 +15,8 @@ const (
 	FirstReportTimeout = time.Minute
 	// drainingGraceFactor multiplies ReplaceAfter for a draining node, which is presumably under maintenance.
 	drainingGraceFactor = 6
+	// successorAge is how long a new node counts as the successor of any node of its region that goes down.
+	successorAge = 10 * time.Minute
 	// BalanceCooldown is the minimum time between balancing changes of a shard. A replica move does not delay
 	// a leadership transfer, so a replica that has just moved to a new node can become the leader.
 	BalanceCooldown = 5 * time.Minute

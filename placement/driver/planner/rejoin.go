@@ -24,7 +24,9 @@ func CheckRejoin(p ClusterState, join *placementv1.Node) (uint64, error) {
 		return 0, nil
 	}
 	old, delay := p.Map.Nodes[i], rejoinDelay
-	if old.Address != join.Address && old.Address != placement.PlaceholderAddress(old.Id) {
+	urgent := placement.PausedBy(p.Map) == "" &&
+		slices.ContainsFunc(p.Map.Shards, func(s *placementv1.Shard) bool { return p.misses(s, old) && p.atRisk(s) })
+	if !urgent && old.Address != join.Address && old.Address != placement.PlaceholderAddress(old.Id) {
 		// The name may be a misconfiguration, and the node that has it may only be restarting.
 		delay = max(delay, replaceAfter(p.Map, old))
 	}

@@ -171,9 +171,8 @@ func (ps *planState) pickTarget(
 			if n.replicaLoad.slow > maxLoad {
 				break
 			}
-			if !n.ready || n.impairment >= load.Rejecting || n.incoming >= int(ps.settings.MaxIncomingPerNode) ||
-				slices.Contains(members, n.Node) || ps.recentlyFailed(s.Id, n.Id) || n.lowOnMemory ||
-				placement.ReplicaOn(s.Shard, n.Id) != nil || (filter != nil && !filter(n)) {
+			if !ps.canHost(n, s) || n.incoming >= int(ps.settings.MaxIncomingPerNode) ||
+				slices.Contains(members, n.Node) || (filter != nil && !filter(n)) {
 				continue
 			}
 			if rank < least || n.replicaLoad.slow < ps.nodes[best].replicaLoad.slow {
@@ -183,6 +182,12 @@ func (ps *planState) pickTarget(
 		}
 	}
 	return best
+}
+
+// canHost reports whether n can get a replica of s, now or once its incoming replicas have arrived.
+func (ps *planState) canHost(n *node, s *shard) bool {
+	return n.ready && n.impairment < load.Rejecting && !n.lowOnMemory && !ps.recentlyFailed(s.Id, n.Id) &&
+		placement.ReplicaOn(s.Shard, n.Id) == nil
 }
 
 // move plans an operator and updates the node loads. The replicas to remove are given by ID, and the nodes

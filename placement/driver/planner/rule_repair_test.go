@@ -39,9 +39,9 @@ func TestEvenShardIsRepaired(t *testing.T) {
 	t.Fatalf("nothing is planned for %v", p.Map.Shards[1])
 }
 
-// TestRepairForStoppingNode silences node 1 for much less than the default delay of repair.
+// TestRepairForStoppingNode silences node 1 for less than the delay of an urgent repair.
 func TestRepairForStoppingNode(t *testing.T) {
-	const now = 2 * time.Minute
+	const now = 16 * time.Second
 	for _, tc := range []struct {
 		name    string
 		silent  map[uint64]time.Duration

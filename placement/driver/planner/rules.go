@@ -17,6 +17,7 @@ var rules = []struct {
 	{"up-replicate", (*planState).upReplicate, always},
 	{"rehome", (*planState).rehome, always},
 	{"repair", (*planState).repair, unpaused},
+	{"urgent-repair", (*planState).repairUrgently, unpaused},
 	{"decommission", (*planState).decommission, warmedUp},
 	{"resize", (*planState).resize, warmedUp},
 	{"spread", (*planState).spread, warmedUp},

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/mortise-lock/mortise/internal/observe/health"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
@@ -69,6 +70,11 @@ func (a app) nodeChange(
 		if err != nil {
 			return err
 		}
+		// A script must also succeed if the node has already become absent.
+		isNamed := func(n *placementv1.Node) bool { return n.Name == args[0] }
+		if i := slices.IndexFunc(p.Map.AbsentNodes, isNamed); i >= 0 {
+			return run(ctx, p, p.Map.AbsentNodes[i])
+		}
 		n, err := findNode(p.Map, args[0])
 		if err != nil {
 			return err
@@ -123,7 +129,7 @@ leaders or replicas until 'mortise node undrain'.
 Reports whether the node is safe to stop: it leads no shard, and each of its shards
 has a quorum without it. Use --wait, or repeat the command, to check again. A
 drained node may be down for six times the balancer's replace-after period before
-its replicas are replaced.
+its replicas are replaced. Without a drain, that can start after 20 s.
 ` + cli.ExitCodes(66, 69),
 		Args: cli.ExactArgs(1, "one node"),
 	}

@@ -85,7 +85,8 @@ func newBalanceSet(a app) *cobra.Command {
 		Long: cli.Example("mortise shard balance set --replace-after 30m") +
 			`Changes the given settings and leaves the others unchanged. A value of 0 restores
 the default. The replicas of a node that is down for longer than --replace-after are
-rebuilt on other nodes, so choose a value longer than a restart takes. After a
+rebuilt on other nodes, so choose a value longer than a restart takes. A shard
+that tolerates no further failure waits only 20 s, unless the node is drained. After a
 change of --replicas, existing shards are resized online.
 ` + cli.ExitCodes(69),
 	}

@@ -517,10 +517,12 @@ func (x *AddNodeCommand) GetReplaces() uint64 {
 	return 0
 }
 
-// RemoveNodeCommand removes a decommissioning node that has no replicas left.
+// RemoveNodeCommand removes a node that has no replicas.
 type RemoveNodeCommand struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Node          uint64                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Node  uint64                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
+	// If set, the node is moved to Map.absent_nodes. Otherwise it must be decommissioning.
+	Absent        bool `protobuf:"varint,2,opt,name=absent,proto3" json:"absent,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -560,6 +562,13 @@ func (x *RemoveNodeCommand) GetNode() uint64 {
 		return x.Node
 	}
 	return 0
+}
+
+func (x *RemoveNodeCommand) GetAbsent() bool {
+	if x != nil {
+		return x.Absent
+	}
+	return false
 }
 
 // BeginMoveCommand records an operator and lists its new replicas as learners. It is rejected if the map has changed in
@@ -1215,9 +1224,10 @@ const file_mortise_placement_v1_command_proto_rawDesc = "" +
 	"\x05_zone\"\\\n" +
 	"\x0eAddNodeCommand\x12.\n" +
 	"\x04node\x18\x01 \x01(\v2\x1a.mortise.placement.v1.NodeR\x04node\x12\x1a\n" +
-	"\breplaces\x18\x02 \x01(\x04R\breplaces\"'\n" +
+	"\breplaces\x18\x02 \x01(\x04R\breplaces\"?\n" +
 	"\x11RemoveNodeCommand\x12\x12\n" +
-	"\x04node\x18\x01 \x01(\x04R\x04node\"\xc4\x01\n" +
+	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x16\n" +
+	"\x06absent\x18\x02 \x01(\bR\x06absent\"\xc4\x01\n" +
 	"\x10BeginMoveCommand\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x14\n" +
 	"\x05leave\x18\x02 \x03(\x04R\x05leave\x12\x12\n" +

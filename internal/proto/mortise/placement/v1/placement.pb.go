@@ -401,6 +401,9 @@ type Map struct {
 	Requests []*AppliedRequest `protobuf:"bytes,71,rep,name=requests,proto3" json:"requests,omitempty"`
 	// The ID of the cluster from whose export this one was initialized, if any.
 	PredecessorId string `protobuf:"bytes,32,opt,name=predecessor_id,json=predecessorId,proto3" json:"predecessor_id,omitempty"`
+	// The last 256 nodes that were removed because they were down and had no replicas, oldest first. They are not
+	// members. An UpdateNodeCommand makes one a member again.
+	AbsentNodes   []*Node `protobuf:"bytes,72,rep,name=absent_nodes,json=absentNodes,proto3" json:"absent_nodes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -552,6 +555,13 @@ func (x *Map) GetPredecessorId() string {
 		return x.PredecessorId
 	}
 	return ""
+}
+
+func (x *Map) GetAbsentNodes() []*Node {
+	if x != nil {
+		return x.AbsentNodes
+	}
+	return nil
 }
 
 // AppliedRequest records that an admin's request has changed an object of the map.
@@ -7036,7 +7046,7 @@ var File_mortise_placement_v1_placement_proto protoreflect.FileDescriptor
 
 const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\n" +
-	"$mortise/placement/v1/placement.proto\x12\x14mortise.placement.v1\x1a#mortise/placement/v1/activity.proto\x1a$mortise/placement/v1/diagnosis.proto\x1a!mortise/placement/v1/policy.proto\x1a mortise/placement/v1/quota.proto\"\xfd\x05\n" +
+	"$mortise/placement/v1/placement.proto\x12\x14mortise.placement.v1\x1a#mortise/placement/v1/activity.proto\x1a$mortise/placement/v1/diagnosis.proto\x1a!mortise/placement/v1/policy.proto\x1a mortise/placement/v1/quota.proto\"\xbc\x06\n" +
 	"\x03Map\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1e\n" +
@@ -7063,7 +7073,8 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\n" +
 	"token_mark\x18F \x01(\x04R\ttokenMark\x12@\n" +
 	"\brequests\x18G \x03(\v2$.mortise.placement.v1.AppliedRequestR\brequests\x12%\n" +
-	"\x0epredecessor_id\x18  \x01(\tR\rpredecessorId\"\xb5\x01\n" +
+	"\x0epredecessor_id\x18  \x01(\tR\rpredecessorId\x12=\n" +
+	"\fabsent_nodes\x18H \x03(\v2\x1a.mortise.placement.v1.NodeR\vabsentNodes\"\xb5\x01\n" +
 	"\x0eAppliedRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x18\n" +
 	"\asubject\x18\x02 \x01(\x06R\asubject\x12\x1e\n" +
@@ -7813,146 +7824,147 @@ var file_mortise_placement_v1_placement_proto_depIdxs = []int32{
 	13,  // 4: mortise.placement.v1.Map.migrations:type_name -> mortise.placement.v1.Migration
 	8,   // 5: mortise.placement.v1.Map.settings:type_name -> mortise.placement.v1.Settings
 	7,   // 6: mortise.placement.v1.Map.requests:type_name -> mortise.placement.v1.AppliedRequest
-	13,  // 7: mortise.placement.v1.AppliedRequest.migration:type_name -> mortise.placement.v1.Migration
-	10,  // 8: mortise.placement.v1.Settings.strict_only:type_name -> mortise.placement.v1.StrictOnly
-	94,  // 9: mortise.placement.v1.Settings.policy:type_name -> mortise.placement.v1.Policy
-	95,  // 10: mortise.placement.v1.Settings.quotas:type_name -> mortise.placement.v1.Quotas
-	14,  // 11: mortise.placement.v1.Settings.balance:type_name -> mortise.placement.v1.Balance
-	9,   // 12: mortise.placement.v1.Settings.display:type_name -> mortise.placement.v1.Display
-	0,   // 13: mortise.placement.v1.Node.state:type_name -> mortise.placement.v1.NodeState
-	1,   // 14: mortise.placement.v1.Operator.kind:type_name -> mortise.placement.v1.OperatorKind
-	2,   // 15: mortise.placement.v1.Migration.kind:type_name -> mortise.placement.v1.MigrationKind
-	17,  // 16: mortise.placement.v1.Migration.names:type_name -> mortise.placement.v1.Selector
-	17,  // 17: mortise.placement.v1.Shard.owns:type_name -> mortise.placement.v1.Selector
-	18,  // 18: mortise.placement.v1.Shard.replicas:type_name -> mortise.placement.v1.Replica
-	16,  // 19: mortise.placement.v1.Shard.assignment:type_name -> mortise.placement.v1.Assignment
-	21,  // 20: mortise.placement.v1.SetPinRequest.fallbacks:type_name -> mortise.placement.v1.Fallbacks
-	34,  // 21: mortise.placement.v1.SetPinResponse.moves:type_name -> mortise.placement.v1.Rehoming
-	34,  // 22: mortise.placement.v1.RemovePinResponse.moves:type_name -> mortise.placement.v1.Rehoming
-	33,  // 23: mortise.placement.v1.ExportClusterResponse.export:type_name -> mortise.placement.v1.ClusterExport
-	19,  // 24: mortise.placement.v1.ClusterExport.pins:type_name -> mortise.placement.v1.Pin
-	8,   // 25: mortise.placement.v1.ClusterExport.settings:type_name -> mortise.placement.v1.Settings
-	37,  // 26: mortise.placement.v1.ListPinsResponse.pins:type_name -> mortise.placement.v1.PinStatus
-	38,  // 27: mortise.placement.v1.ListPinsResponse.callers:type_name -> mortise.placement.v1.PrefixCallers
-	40,  // 28: mortise.placement.v1.ListPinsResponse.suggestions:type_name -> mortise.placement.v1.PinSuggestion
-	41,  // 29: mortise.placement.v1.ListPinsResponse.rtts:type_name -> mortise.placement.v1.RegionPairRTT
-	19,  // 30: mortise.placement.v1.PinStatus.pin:type_name -> mortise.placement.v1.Pin
-	39,  // 31: mortise.placement.v1.PrefixCallers.from:type_name -> mortise.placement.v1.RegionCallers
-	43,  // 32: mortise.placement.v1.RecoverShardsRequest.survivors:type_name -> mortise.placement.v1.Survivor
-	46,  // 33: mortise.placement.v1.StartMigrationRequest.split:type_name -> mortise.placement.v1.SplitShard
-	47,  // 34: mortise.placement.v1.StartMigrationRequest.merge:type_name -> mortise.placement.v1.MergeShards
-	48,  // 35: mortise.placement.v1.StartMigrationRequest.isolate:type_name -> mortise.placement.v1.IsolateName
-	13,  // 36: mortise.placement.v1.StartMigrationResponse.migration:type_name -> mortise.placement.v1.Migration
-	33,  // 37: mortise.placement.v1.InitRequest.from:type_name -> mortise.placement.v1.ClusterExport
-	6,   // 38: mortise.placement.v1.InitResponse.map:type_name -> mortise.placement.v1.Map
-	6,   // 39: mortise.placement.v1.GetMapResponse.map:type_name -> mortise.placement.v1.Map
-	6,   // 40: mortise.placement.v1.WatchMapResponse.map:type_name -> mortise.placement.v1.Map
-	6,   // 41: mortise.placement.v1.ClusterStatusResponse.map:type_name -> mortise.placement.v1.Map
-	60,  // 42: mortise.placement.v1.ClusterStatusResponse.nodes:type_name -> mortise.placement.v1.NodeStatus
-	58,  // 43: mortise.placement.v1.ClusterStatusResponse.health:type_name -> mortise.placement.v1.Health
-	58,  // 44: mortise.placement.v1.ClusterStatusResponse.regions:type_name -> mortise.placement.v1.Health
-	59,  // 45: mortise.placement.v1.ClusterStatusResponse.shards:type_name -> mortise.placement.v1.ShardHealth
-	96,  // 46: mortise.placement.v1.ClusterStatusResponse.gateways:type_name -> mortise.placement.v1.GatewayStatus
-	3,   // 47: mortise.placement.v1.Health.state:type_name -> mortise.placement.v1.HealthState
-	4,   // 48: mortise.placement.v1.ShardHealth.state:type_name -> mortise.placement.v1.ShardState
-	62,  // 49: mortise.placement.v1.NodeStatus.outdated_gateways:type_name -> mortise.placement.v1.GatewayVersion
-	63,  // 50: mortise.placement.v1.NodeStatus.replicas:type_name -> mortise.placement.v1.ReplicaStatus
-	97,  // 51: mortise.placement.v1.NodeStatus.process:type_name -> mortise.placement.v1.ProcessStatus
-	98,  // 52: mortise.placement.v1.NodeStatus.links:type_name -> mortise.placement.v1.Link
-	99,  // 53: mortise.placement.v1.NodeStatus.strangers:type_name -> mortise.placement.v1.Stranger
-	100, // 54: mortise.placement.v1.NodeStatus.refusals:type_name -> mortise.placement.v1.Refusal
-	96,  // 55: mortise.placement.v1.NodeStatus.gateways:type_name -> mortise.placement.v1.GatewayStatus
-	101, // 56: mortise.placement.v1.NodeStatus.slowness:type_name -> mortise.placement.v1.Slowness
-	102, // 57: mortise.placement.v1.NodeStatus.certificates:type_name -> mortise.placement.v1.Certificate
-	103, // 58: mortise.placement.v1.NodeStatus.memory:type_name -> mortise.placement.v1.MemoryStatus
-	104, // 59: mortise.placement.v1.NodeStatus.activity:type_name -> mortise.placement.v1.NodeActivity
-	105, // 60: mortise.placement.v1.NodeStatus.full_resources:type_name -> mortise.placement.v1.FullResource
-	106, // 61: mortise.placement.v1.NodeStatus.resources:type_name -> mortise.placement.v1.ResourceUsage
-	61,  // 62: mortise.placement.v1.NodeStatus.quarantine:type_name -> mortise.placement.v1.Quarantine
-	64,  // 63: mortise.placement.v1.ReplicaStatus.voters:type_name -> mortise.placement.v1.VoterProgress
-	14,  // 64: mortise.placement.v1.PlacementStatusResponse.balance:type_name -> mortise.placement.v1.Balance
-	70,  // 65: mortise.placement.v1.PlacementStatusResponse.operators:type_name -> mortise.placement.v1.OperatorStatus
-	89,  // 66: mortise.placement.v1.PlacementStatusResponse.transfers:type_name -> mortise.placement.v1.PlannedChange
-	71,  // 67: mortise.placement.v1.PlacementStatusResponse.events:type_name -> mortise.placement.v1.PlacementEvent
-	72,  // 68: mortise.placement.v1.PlacementStatusResponse.nodes:type_name -> mortise.placement.v1.NodePlacement
-	69,  // 69: mortise.placement.v1.PlacementStatusResponse.migrations:type_name -> mortise.placement.v1.MigrationStatus
-	13,  // 70: mortise.placement.v1.MigrationStatus.migration:type_name -> mortise.placement.v1.Migration
-	12,  // 71: mortise.placement.v1.OperatorStatus.operator:type_name -> mortise.placement.v1.Operator
-	76,  // 72: mortise.placement.v1.LoadsResponse.nodes:type_name -> mortise.placement.v1.NodeLoad
-	77,  // 73: mortise.placement.v1.LoadsResponse.shards:type_name -> mortise.placement.v1.ShardLoad
-	78,  // 74: mortise.placement.v1.LoadsResponse.names:type_name -> mortise.placement.v1.NameLoad
-	78,  // 75: mortise.placement.v1.LoadsResponse.fast_names:type_name -> mortise.placement.v1.NameLoad
-	75,  // 76: mortise.placement.v1.NodeLoad.recent:type_name -> mortise.placement.v1.Rates
-	75,  // 77: mortise.placement.v1.NodeLoad.minute:type_name -> mortise.placement.v1.Rates
-	75,  // 78: mortise.placement.v1.ShardLoad.recent:type_name -> mortise.placement.v1.Rates
-	75,  // 79: mortise.placement.v1.ShardLoad.minute:type_name -> mortise.placement.v1.Rates
-	0,   // 80: mortise.placement.v1.SetNodeStateRequest.state:type_name -> mortise.placement.v1.NodeState
-	8,   // 81: mortise.placement.v1.UpdateSettingsRequest.settings:type_name -> mortise.placement.v1.Settings
-	8,   // 82: mortise.placement.v1.UpdateSettingsResponse.settings:type_name -> mortise.placement.v1.Settings
-	89,  // 83: mortise.placement.v1.PlanBalanceResponse.changes:type_name -> mortise.placement.v1.PlannedChange
-	5,   // 84: mortise.placement.v1.PlannedChange.kind:type_name -> mortise.placement.v1.PlannedKind
-	107, // 85: mortise.placement.v1.VerifyShardResponse.replicas:type_name -> mortise.placement.v1.ReplicaHash
-	17,  // 86: mortise.placement.v1.VerifyShardResponse.unlisted:type_name -> mortise.placement.v1.Selector
-	17,  // 87: mortise.placement.v1.VerifyShardResponse.missing:type_name -> mortise.placement.v1.Selector
-	50,  // 88: mortise.placement.v1.PlacementService.Init:input_type -> mortise.placement.v1.InitRequest
-	52,  // 89: mortise.placement.v1.PlacementService.GetMap:input_type -> mortise.placement.v1.GetMapRequest
-	54,  // 90: mortise.placement.v1.PlacementService.WatchMap:input_type -> mortise.placement.v1.WatchMapRequest
-	56,  // 91: mortise.placement.v1.PlacementService.ClusterStatus:input_type -> mortise.placement.v1.ClusterStatusRequest
-	92,  // 92: mortise.placement.v1.PlacementService.VerifyShard:input_type -> mortise.placement.v1.VerifyShardRequest
-	108, // 93: mortise.placement.v1.PlacementService.GetDebugFiles:input_type -> mortise.placement.v1.GetDebugFilesRequest
-	109, // 94: mortise.placement.v1.PlacementService.GetHistory:input_type -> mortise.placement.v1.GetHistoryRequest
-	110, // 95: mortise.placement.v1.PlacementService.ListLosses:input_type -> mortise.placement.v1.ListLossesRequest
-	65,  // 96: mortise.placement.v1.PlacementService.TransferLeader:input_type -> mortise.placement.v1.TransferLeaderRequest
-	67,  // 97: mortise.placement.v1.PlacementService.PlacementStatus:input_type -> mortise.placement.v1.PlacementStatusRequest
-	73,  // 98: mortise.placement.v1.PlacementService.Loads:input_type -> mortise.placement.v1.LoadsRequest
-	111, // 99: mortise.placement.v1.PlacementService.GetUsage:input_type -> mortise.placement.v1.GetUsageRequest
-	79,  // 100: mortise.placement.v1.PlacementService.SetNodeState:input_type -> mortise.placement.v1.SetNodeStateRequest
-	81,  // 101: mortise.placement.v1.PlacementService.UpdateSettings:input_type -> mortise.placement.v1.UpdateSettingsRequest
-	83,  // 102: mortise.placement.v1.PlacementService.MoveReplica:input_type -> mortise.placement.v1.MoveReplicaRequest
-	85,  // 103: mortise.placement.v1.PlacementService.CancelOperator:input_type -> mortise.placement.v1.CancelOperatorRequest
-	87,  // 104: mortise.placement.v1.PlacementService.PlanBalance:input_type -> mortise.placement.v1.PlanBalanceRequest
-	90,  // 105: mortise.placement.v1.PlacementService.ApplyPlan:input_type -> mortise.placement.v1.ApplyPlanRequest
-	45,  // 106: mortise.placement.v1.PlacementService.StartMigration:input_type -> mortise.placement.v1.StartMigrationRequest
-	20,  // 107: mortise.placement.v1.PlacementService.SetPin:input_type -> mortise.placement.v1.SetPinRequest
-	23,  // 108: mortise.placement.v1.PlacementService.RemovePin:input_type -> mortise.placement.v1.RemovePinRequest
-	25,  // 109: mortise.placement.v1.PlacementService.PromotePin:input_type -> mortise.placement.v1.PromotePinRequest
-	27,  // 110: mortise.placement.v1.PlacementService.RemoveRegion:input_type -> mortise.placement.v1.RemoveRegionRequest
-	29,  // 111: mortise.placement.v1.PlacementService.FinalizeUpgrade:input_type -> mortise.placement.v1.FinalizeUpgradeRequest
-	31,  // 112: mortise.placement.v1.PlacementService.ExportCluster:input_type -> mortise.placement.v1.ExportClusterRequest
-	35,  // 113: mortise.placement.v1.PlacementService.ListPins:input_type -> mortise.placement.v1.ListPinsRequest
-	42,  // 114: mortise.placement.v1.PlacementService.RecoverShards:input_type -> mortise.placement.v1.RecoverShardsRequest
-	51,  // 115: mortise.placement.v1.PlacementService.Init:output_type -> mortise.placement.v1.InitResponse
-	53,  // 116: mortise.placement.v1.PlacementService.GetMap:output_type -> mortise.placement.v1.GetMapResponse
-	55,  // 117: mortise.placement.v1.PlacementService.WatchMap:output_type -> mortise.placement.v1.WatchMapResponse
-	57,  // 118: mortise.placement.v1.PlacementService.ClusterStatus:output_type -> mortise.placement.v1.ClusterStatusResponse
-	93,  // 119: mortise.placement.v1.PlacementService.VerifyShard:output_type -> mortise.placement.v1.VerifyShardResponse
-	112, // 120: mortise.placement.v1.PlacementService.GetDebugFiles:output_type -> mortise.placement.v1.GetDebugFilesResponse
-	113, // 121: mortise.placement.v1.PlacementService.GetHistory:output_type -> mortise.placement.v1.GetHistoryResponse
-	114, // 122: mortise.placement.v1.PlacementService.ListLosses:output_type -> mortise.placement.v1.ListLossesResponse
-	66,  // 123: mortise.placement.v1.PlacementService.TransferLeader:output_type -> mortise.placement.v1.TransferLeaderResponse
-	68,  // 124: mortise.placement.v1.PlacementService.PlacementStatus:output_type -> mortise.placement.v1.PlacementStatusResponse
-	74,  // 125: mortise.placement.v1.PlacementService.Loads:output_type -> mortise.placement.v1.LoadsResponse
-	115, // 126: mortise.placement.v1.PlacementService.GetUsage:output_type -> mortise.placement.v1.GetUsageResponse
-	80,  // 127: mortise.placement.v1.PlacementService.SetNodeState:output_type -> mortise.placement.v1.SetNodeStateResponse
-	82,  // 128: mortise.placement.v1.PlacementService.UpdateSettings:output_type -> mortise.placement.v1.UpdateSettingsResponse
-	84,  // 129: mortise.placement.v1.PlacementService.MoveReplica:output_type -> mortise.placement.v1.MoveReplicaResponse
-	86,  // 130: mortise.placement.v1.PlacementService.CancelOperator:output_type -> mortise.placement.v1.CancelOperatorResponse
-	88,  // 131: mortise.placement.v1.PlacementService.PlanBalance:output_type -> mortise.placement.v1.PlanBalanceResponse
-	91,  // 132: mortise.placement.v1.PlacementService.ApplyPlan:output_type -> mortise.placement.v1.ApplyPlanResponse
-	49,  // 133: mortise.placement.v1.PlacementService.StartMigration:output_type -> mortise.placement.v1.StartMigrationResponse
-	22,  // 134: mortise.placement.v1.PlacementService.SetPin:output_type -> mortise.placement.v1.SetPinResponse
-	24,  // 135: mortise.placement.v1.PlacementService.RemovePin:output_type -> mortise.placement.v1.RemovePinResponse
-	26,  // 136: mortise.placement.v1.PlacementService.PromotePin:output_type -> mortise.placement.v1.PromotePinResponse
-	28,  // 137: mortise.placement.v1.PlacementService.RemoveRegion:output_type -> mortise.placement.v1.RemoveRegionResponse
-	30,  // 138: mortise.placement.v1.PlacementService.FinalizeUpgrade:output_type -> mortise.placement.v1.FinalizeUpgradeResponse
-	32,  // 139: mortise.placement.v1.PlacementService.ExportCluster:output_type -> mortise.placement.v1.ExportClusterResponse
-	36,  // 140: mortise.placement.v1.PlacementService.ListPins:output_type -> mortise.placement.v1.ListPinsResponse
-	44,  // 141: mortise.placement.v1.PlacementService.RecoverShards:output_type -> mortise.placement.v1.RecoverShardsResponse
-	115, // [115:142] is the sub-list for method output_type
-	88,  // [88:115] is the sub-list for method input_type
-	88,  // [88:88] is the sub-list for extension type_name
-	88,  // [88:88] is the sub-list for extension extendee
-	0,   // [0:88] is the sub-list for field type_name
+	11,  // 7: mortise.placement.v1.Map.absent_nodes:type_name -> mortise.placement.v1.Node
+	13,  // 8: mortise.placement.v1.AppliedRequest.migration:type_name -> mortise.placement.v1.Migration
+	10,  // 9: mortise.placement.v1.Settings.strict_only:type_name -> mortise.placement.v1.StrictOnly
+	94,  // 10: mortise.placement.v1.Settings.policy:type_name -> mortise.placement.v1.Policy
+	95,  // 11: mortise.placement.v1.Settings.quotas:type_name -> mortise.placement.v1.Quotas
+	14,  // 12: mortise.placement.v1.Settings.balance:type_name -> mortise.placement.v1.Balance
+	9,   // 13: mortise.placement.v1.Settings.display:type_name -> mortise.placement.v1.Display
+	0,   // 14: mortise.placement.v1.Node.state:type_name -> mortise.placement.v1.NodeState
+	1,   // 15: mortise.placement.v1.Operator.kind:type_name -> mortise.placement.v1.OperatorKind
+	2,   // 16: mortise.placement.v1.Migration.kind:type_name -> mortise.placement.v1.MigrationKind
+	17,  // 17: mortise.placement.v1.Migration.names:type_name -> mortise.placement.v1.Selector
+	17,  // 18: mortise.placement.v1.Shard.owns:type_name -> mortise.placement.v1.Selector
+	18,  // 19: mortise.placement.v1.Shard.replicas:type_name -> mortise.placement.v1.Replica
+	16,  // 20: mortise.placement.v1.Shard.assignment:type_name -> mortise.placement.v1.Assignment
+	21,  // 21: mortise.placement.v1.SetPinRequest.fallbacks:type_name -> mortise.placement.v1.Fallbacks
+	34,  // 22: mortise.placement.v1.SetPinResponse.moves:type_name -> mortise.placement.v1.Rehoming
+	34,  // 23: mortise.placement.v1.RemovePinResponse.moves:type_name -> mortise.placement.v1.Rehoming
+	33,  // 24: mortise.placement.v1.ExportClusterResponse.export:type_name -> mortise.placement.v1.ClusterExport
+	19,  // 25: mortise.placement.v1.ClusterExport.pins:type_name -> mortise.placement.v1.Pin
+	8,   // 26: mortise.placement.v1.ClusterExport.settings:type_name -> mortise.placement.v1.Settings
+	37,  // 27: mortise.placement.v1.ListPinsResponse.pins:type_name -> mortise.placement.v1.PinStatus
+	38,  // 28: mortise.placement.v1.ListPinsResponse.callers:type_name -> mortise.placement.v1.PrefixCallers
+	40,  // 29: mortise.placement.v1.ListPinsResponse.suggestions:type_name -> mortise.placement.v1.PinSuggestion
+	41,  // 30: mortise.placement.v1.ListPinsResponse.rtts:type_name -> mortise.placement.v1.RegionPairRTT
+	19,  // 31: mortise.placement.v1.PinStatus.pin:type_name -> mortise.placement.v1.Pin
+	39,  // 32: mortise.placement.v1.PrefixCallers.from:type_name -> mortise.placement.v1.RegionCallers
+	43,  // 33: mortise.placement.v1.RecoverShardsRequest.survivors:type_name -> mortise.placement.v1.Survivor
+	46,  // 34: mortise.placement.v1.StartMigrationRequest.split:type_name -> mortise.placement.v1.SplitShard
+	47,  // 35: mortise.placement.v1.StartMigrationRequest.merge:type_name -> mortise.placement.v1.MergeShards
+	48,  // 36: mortise.placement.v1.StartMigrationRequest.isolate:type_name -> mortise.placement.v1.IsolateName
+	13,  // 37: mortise.placement.v1.StartMigrationResponse.migration:type_name -> mortise.placement.v1.Migration
+	33,  // 38: mortise.placement.v1.InitRequest.from:type_name -> mortise.placement.v1.ClusterExport
+	6,   // 39: mortise.placement.v1.InitResponse.map:type_name -> mortise.placement.v1.Map
+	6,   // 40: mortise.placement.v1.GetMapResponse.map:type_name -> mortise.placement.v1.Map
+	6,   // 41: mortise.placement.v1.WatchMapResponse.map:type_name -> mortise.placement.v1.Map
+	6,   // 42: mortise.placement.v1.ClusterStatusResponse.map:type_name -> mortise.placement.v1.Map
+	60,  // 43: mortise.placement.v1.ClusterStatusResponse.nodes:type_name -> mortise.placement.v1.NodeStatus
+	58,  // 44: mortise.placement.v1.ClusterStatusResponse.health:type_name -> mortise.placement.v1.Health
+	58,  // 45: mortise.placement.v1.ClusterStatusResponse.regions:type_name -> mortise.placement.v1.Health
+	59,  // 46: mortise.placement.v1.ClusterStatusResponse.shards:type_name -> mortise.placement.v1.ShardHealth
+	96,  // 47: mortise.placement.v1.ClusterStatusResponse.gateways:type_name -> mortise.placement.v1.GatewayStatus
+	3,   // 48: mortise.placement.v1.Health.state:type_name -> mortise.placement.v1.HealthState
+	4,   // 49: mortise.placement.v1.ShardHealth.state:type_name -> mortise.placement.v1.ShardState
+	62,  // 50: mortise.placement.v1.NodeStatus.outdated_gateways:type_name -> mortise.placement.v1.GatewayVersion
+	63,  // 51: mortise.placement.v1.NodeStatus.replicas:type_name -> mortise.placement.v1.ReplicaStatus
+	97,  // 52: mortise.placement.v1.NodeStatus.process:type_name -> mortise.placement.v1.ProcessStatus
+	98,  // 53: mortise.placement.v1.NodeStatus.links:type_name -> mortise.placement.v1.Link
+	99,  // 54: mortise.placement.v1.NodeStatus.strangers:type_name -> mortise.placement.v1.Stranger
+	100, // 55: mortise.placement.v1.NodeStatus.refusals:type_name -> mortise.placement.v1.Refusal
+	96,  // 56: mortise.placement.v1.NodeStatus.gateways:type_name -> mortise.placement.v1.GatewayStatus
+	101, // 57: mortise.placement.v1.NodeStatus.slowness:type_name -> mortise.placement.v1.Slowness
+	102, // 58: mortise.placement.v1.NodeStatus.certificates:type_name -> mortise.placement.v1.Certificate
+	103, // 59: mortise.placement.v1.NodeStatus.memory:type_name -> mortise.placement.v1.MemoryStatus
+	104, // 60: mortise.placement.v1.NodeStatus.activity:type_name -> mortise.placement.v1.NodeActivity
+	105, // 61: mortise.placement.v1.NodeStatus.full_resources:type_name -> mortise.placement.v1.FullResource
+	106, // 62: mortise.placement.v1.NodeStatus.resources:type_name -> mortise.placement.v1.ResourceUsage
+	61,  // 63: mortise.placement.v1.NodeStatus.quarantine:type_name -> mortise.placement.v1.Quarantine
+	64,  // 64: mortise.placement.v1.ReplicaStatus.voters:type_name -> mortise.placement.v1.VoterProgress
+	14,  // 65: mortise.placement.v1.PlacementStatusResponse.balance:type_name -> mortise.placement.v1.Balance
+	70,  // 66: mortise.placement.v1.PlacementStatusResponse.operators:type_name -> mortise.placement.v1.OperatorStatus
+	89,  // 67: mortise.placement.v1.PlacementStatusResponse.transfers:type_name -> mortise.placement.v1.PlannedChange
+	71,  // 68: mortise.placement.v1.PlacementStatusResponse.events:type_name -> mortise.placement.v1.PlacementEvent
+	72,  // 69: mortise.placement.v1.PlacementStatusResponse.nodes:type_name -> mortise.placement.v1.NodePlacement
+	69,  // 70: mortise.placement.v1.PlacementStatusResponse.migrations:type_name -> mortise.placement.v1.MigrationStatus
+	13,  // 71: mortise.placement.v1.MigrationStatus.migration:type_name -> mortise.placement.v1.Migration
+	12,  // 72: mortise.placement.v1.OperatorStatus.operator:type_name -> mortise.placement.v1.Operator
+	76,  // 73: mortise.placement.v1.LoadsResponse.nodes:type_name -> mortise.placement.v1.NodeLoad
+	77,  // 74: mortise.placement.v1.LoadsResponse.shards:type_name -> mortise.placement.v1.ShardLoad
+	78,  // 75: mortise.placement.v1.LoadsResponse.names:type_name -> mortise.placement.v1.NameLoad
+	78,  // 76: mortise.placement.v1.LoadsResponse.fast_names:type_name -> mortise.placement.v1.NameLoad
+	75,  // 77: mortise.placement.v1.NodeLoad.recent:type_name -> mortise.placement.v1.Rates
+	75,  // 78: mortise.placement.v1.NodeLoad.minute:type_name -> mortise.placement.v1.Rates
+	75,  // 79: mortise.placement.v1.ShardLoad.recent:type_name -> mortise.placement.v1.Rates
+	75,  // 80: mortise.placement.v1.ShardLoad.minute:type_name -> mortise.placement.v1.Rates
+	0,   // 81: mortise.placement.v1.SetNodeStateRequest.state:type_name -> mortise.placement.v1.NodeState
+	8,   // 82: mortise.placement.v1.UpdateSettingsRequest.settings:type_name -> mortise.placement.v1.Settings
+	8,   // 83: mortise.placement.v1.UpdateSettingsResponse.settings:type_name -> mortise.placement.v1.Settings
+	89,  // 84: mortise.placement.v1.PlanBalanceResponse.changes:type_name -> mortise.placement.v1.PlannedChange
+	5,   // 85: mortise.placement.v1.PlannedChange.kind:type_name -> mortise.placement.v1.PlannedKind
+	107, // 86: mortise.placement.v1.VerifyShardResponse.replicas:type_name -> mortise.placement.v1.ReplicaHash
+	17,  // 87: mortise.placement.v1.VerifyShardResponse.unlisted:type_name -> mortise.placement.v1.Selector
+	17,  // 88: mortise.placement.v1.VerifyShardResponse.missing:type_name -> mortise.placement.v1.Selector
+	50,  // 89: mortise.placement.v1.PlacementService.Init:input_type -> mortise.placement.v1.InitRequest
+	52,  // 90: mortise.placement.v1.PlacementService.GetMap:input_type -> mortise.placement.v1.GetMapRequest
+	54,  // 91: mortise.placement.v1.PlacementService.WatchMap:input_type -> mortise.placement.v1.WatchMapRequest
+	56,  // 92: mortise.placement.v1.PlacementService.ClusterStatus:input_type -> mortise.placement.v1.ClusterStatusRequest
+	92,  // 93: mortise.placement.v1.PlacementService.VerifyShard:input_type -> mortise.placement.v1.VerifyShardRequest
+	108, // 94: mortise.placement.v1.PlacementService.GetDebugFiles:input_type -> mortise.placement.v1.GetDebugFilesRequest
+	109, // 95: mortise.placement.v1.PlacementService.GetHistory:input_type -> mortise.placement.v1.GetHistoryRequest
+	110, // 96: mortise.placement.v1.PlacementService.ListLosses:input_type -> mortise.placement.v1.ListLossesRequest
+	65,  // 97: mortise.placement.v1.PlacementService.TransferLeader:input_type -> mortise.placement.v1.TransferLeaderRequest
+	67,  // 98: mortise.placement.v1.PlacementService.PlacementStatus:input_type -> mortise.placement.v1.PlacementStatusRequest
+	73,  // 99: mortise.placement.v1.PlacementService.Loads:input_type -> mortise.placement.v1.LoadsRequest
+	111, // 100: mortise.placement.v1.PlacementService.GetUsage:input_type -> mortise.placement.v1.GetUsageRequest
+	79,  // 101: mortise.placement.v1.PlacementService.SetNodeState:input_type -> mortise.placement.v1.SetNodeStateRequest
+	81,  // 102: mortise.placement.v1.PlacementService.UpdateSettings:input_type -> mortise.placement.v1.UpdateSettingsRequest
+	83,  // 103: mortise.placement.v1.PlacementService.MoveReplica:input_type -> mortise.placement.v1.MoveReplicaRequest
+	85,  // 104: mortise.placement.v1.PlacementService.CancelOperator:input_type -> mortise.placement.v1.CancelOperatorRequest
+	87,  // 105: mortise.placement.v1.PlacementService.PlanBalance:input_type -> mortise.placement.v1.PlanBalanceRequest
+	90,  // 106: mortise.placement.v1.PlacementService.ApplyPlan:input_type -> mortise.placement.v1.ApplyPlanRequest
+	45,  // 107: mortise.placement.v1.PlacementService.StartMigration:input_type -> mortise.placement.v1.StartMigrationRequest
+	20,  // 108: mortise.placement.v1.PlacementService.SetPin:input_type -> mortise.placement.v1.SetPinRequest
+	23,  // 109: mortise.placement.v1.PlacementService.RemovePin:input_type -> mortise.placement.v1.RemovePinRequest
+	25,  // 110: mortise.placement.v1.PlacementService.PromotePin:input_type -> mortise.placement.v1.PromotePinRequest
+	27,  // 111: mortise.placement.v1.PlacementService.RemoveRegion:input_type -> mortise.placement.v1.RemoveRegionRequest
+	29,  // 112: mortise.placement.v1.PlacementService.FinalizeUpgrade:input_type -> mortise.placement.v1.FinalizeUpgradeRequest
+	31,  // 113: mortise.placement.v1.PlacementService.ExportCluster:input_type -> mortise.placement.v1.ExportClusterRequest
+	35,  // 114: mortise.placement.v1.PlacementService.ListPins:input_type -> mortise.placement.v1.ListPinsRequest
+	42,  // 115: mortise.placement.v1.PlacementService.RecoverShards:input_type -> mortise.placement.v1.RecoverShardsRequest
+	51,  // 116: mortise.placement.v1.PlacementService.Init:output_type -> mortise.placement.v1.InitResponse
+	53,  // 117: mortise.placement.v1.PlacementService.GetMap:output_type -> mortise.placement.v1.GetMapResponse
+	55,  // 118: mortise.placement.v1.PlacementService.WatchMap:output_type -> mortise.placement.v1.WatchMapResponse
+	57,  // 119: mortise.placement.v1.PlacementService.ClusterStatus:output_type -> mortise.placement.v1.ClusterStatusResponse
+	93,  // 120: mortise.placement.v1.PlacementService.VerifyShard:output_type -> mortise.placement.v1.VerifyShardResponse
+	112, // 121: mortise.placement.v1.PlacementService.GetDebugFiles:output_type -> mortise.placement.v1.GetDebugFilesResponse
+	113, // 122: mortise.placement.v1.PlacementService.GetHistory:output_type -> mortise.placement.v1.GetHistoryResponse
+	114, // 123: mortise.placement.v1.PlacementService.ListLosses:output_type -> mortise.placement.v1.ListLossesResponse
+	66,  // 124: mortise.placement.v1.PlacementService.TransferLeader:output_type -> mortise.placement.v1.TransferLeaderResponse
+	68,  // 125: mortise.placement.v1.PlacementService.PlacementStatus:output_type -> mortise.placement.v1.PlacementStatusResponse
+	74,  // 126: mortise.placement.v1.PlacementService.Loads:output_type -> mortise.placement.v1.LoadsResponse
+	115, // 127: mortise.placement.v1.PlacementService.GetUsage:output_type -> mortise.placement.v1.GetUsageResponse
+	80,  // 128: mortise.placement.v1.PlacementService.SetNodeState:output_type -> mortise.placement.v1.SetNodeStateResponse
+	82,  // 129: mortise.placement.v1.PlacementService.UpdateSettings:output_type -> mortise.placement.v1.UpdateSettingsResponse
+	84,  // 130: mortise.placement.v1.PlacementService.MoveReplica:output_type -> mortise.placement.v1.MoveReplicaResponse
+	86,  // 131: mortise.placement.v1.PlacementService.CancelOperator:output_type -> mortise.placement.v1.CancelOperatorResponse
+	88,  // 132: mortise.placement.v1.PlacementService.PlanBalance:output_type -> mortise.placement.v1.PlanBalanceResponse
+	91,  // 133: mortise.placement.v1.PlacementService.ApplyPlan:output_type -> mortise.placement.v1.ApplyPlanResponse
+	49,  // 134: mortise.placement.v1.PlacementService.StartMigration:output_type -> mortise.placement.v1.StartMigrationResponse
+	22,  // 135: mortise.placement.v1.PlacementService.SetPin:output_type -> mortise.placement.v1.SetPinResponse
+	24,  // 136: mortise.placement.v1.PlacementService.RemovePin:output_type -> mortise.placement.v1.RemovePinResponse
+	26,  // 137: mortise.placement.v1.PlacementService.PromotePin:output_type -> mortise.placement.v1.PromotePinResponse
+	28,  // 138: mortise.placement.v1.PlacementService.RemoveRegion:output_type -> mortise.placement.v1.RemoveRegionResponse
+	30,  // 139: mortise.placement.v1.PlacementService.FinalizeUpgrade:output_type -> mortise.placement.v1.FinalizeUpgradeResponse
+	32,  // 140: mortise.placement.v1.PlacementService.ExportCluster:output_type -> mortise.placement.v1.ExportClusterResponse
+	36,  // 141: mortise.placement.v1.PlacementService.ListPins:output_type -> mortise.placement.v1.ListPinsResponse
+	44,  // 142: mortise.placement.v1.PlacementService.RecoverShards:output_type -> mortise.placement.v1.RecoverShardsResponse
+	116, // [116:143] is the sub-list for method output_type
+	89,  // [89:116] is the sub-list for method input_type
+	89,  // [89:89] is the sub-list for extension type_name
+	89,  // [89:89] is the sub-list for extension extendee
+	0,   // [0:89] is the sub-list for field type_name
 }
 
 func init() { file_mortise_placement_v1_placement_proto_init() }
