@@ -138,7 +138,7 @@ fuzz-gateway: ## Run the stateful fuzzer of the gateway core for FUZZTIME
 	  -test.fuzztime $(FUZZTIME) -test.fuzzminimizetime 10x -test.fuzzcachedir $(CURDIR)/.cache/fuzz
 
 ##@ Run selected or long tests of real processes
-.PHONY: e2e conformance links unattended upgrade-test
+.PHONY: e2e conformance links packet-loss unattended upgrade-test
 
 e2e: build ## The end-to-end tests matching RUN (all); ARGS=-long runs their long forms
 	$(TEST_BIN) -timeout 180m ./ops/test/e2e -run '$(RUN)' -args $(ARGS)
@@ -151,6 +151,9 @@ links: build sdk-tools ## All SDKs while each link is cut, or the cases of RUN=5
 
 unattended: build ## Replace hosts ten times, 45 s apart, without an admin and without losing a hold
 	$(TEST_BIN) -timeout 20m ./ops/test/e2e -run '^TestUnattendedReplacement$$' -args -long
+
+packet-loss: build ## Ten clusters whose home region loses 30% of its packets; ARGS=-loss.nodes=3 for five voters (needs root)
+	$(TEST_BIN) -timeout 30m -parallel 5 ./ops/test/e2e -run '^TestLossyHomeRegion$$' -args -loss.runs 10 $(ARGS)
 
 upgrade-test: build ## Upgrade a cluster under load to a build with a new log command, roll it back, and finalize
 	$(TEST_BIN) -timeout 20m ./ops/test/e2e -run '^TestFleetUpgrade$$' -args -upgrade

@@ -5,6 +5,7 @@ import (
 	"flag"
 	"fmt"
 	"maps"
+	"os/exec"
 	"slices"
 	"strings"
 	"sync"
@@ -16,7 +17,7 @@ import (
 )
 
 var (
-	throttleCores  = flag.Float64("throttle.cores", 0.03, "the CPU quota in TestThrottledNode")
+	throttleCores  = flag.Float64("throttle.cores", 0.03, "the CPU quota in TestThrottledNode and TestStarvedDemo")
 	throttlePeriod = flag.Duration("throttle.period", 100*time.Millisecond, "the period of that quota")
 )
 
@@ -95,5 +96,39 @@ func TestEquallyThrottledNodes(t *testing.T) {
 		if strings.Contains(logOf(t, s), "this node is impaired") {
 			t.Errorf("%s has handed over its leaders", s.Name)
 		}
+	}
+}
+
+// TestStarvedDemo gives `mortise dev --demo` far less CPU than it needs. Its nodes share one process, so none would be
+// a better leader than another.
+func TestStarvedDemo(t *testing.T) {
+	c := cluster.New(t)
+	c.GRPC = cluster.FreeAddr(t)
+	dev := cluster.StartProcess(t, "mortise dev", exec.Command(cluster.Binary, "dev", "--demo", "--data", c.Dir,
+		"--grpc", c.GRPC, "--http", cluster.FreeAddr(t)))
+	dev.WaitLog(t, `\bready\b`, time.Minute)
+	out, errs, status := cluster.CLI(t, nil, "shard", "balance", "pause", "--reason", "test", "--yes",
+		"--endpoints", c.GRPC)
+	if status != 0 {
+		t.Fatalf("pausing the balancer: %s%s", out, errs)
+	}
+	time.Sleep(5 * time.Second) // transfers in progress complete
+	nodes := c.Status().Map.Nodes
+	count := func(metric string) (sum float64) {
+		for _, n := range nodes {
+			sum += cluster.Metric(t, n.HttpAddress, metric)
+		}
+		return sum
+	}
+	const all, unplanned = "mortise_node_leader_changes_total", "mortise_node_unplanned_elections_total"
+	allBefore, unplannedBefore := count(all), count(unplanned)
+	lift := dev.LimitCPUPerPeriod(t, *throttleCores, *throttlePeriod)
+	time.Sleep(time.Minute)
+	lift()
+	time.Sleep(3 * time.Second) // elections in progress complete
+	changes := count(all) - allBefore
+	figure(t, "%.0f leader changes, %.0f of them without a transfer", changes, count(unplanned)-unplannedBefore)
+	if changes > 0 {
+		t.Error("want no leader change")
 	}
 }

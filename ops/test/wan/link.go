@@ -31,6 +31,9 @@ const DefaultQueue = 8192
 // Stats are the packet counters of a link.
 type Stats struct {
 	Relayed, Lost, Overflowed uint64
+	// These divide the bytes of the relayed packets: TCP's payload in packets of the MTU and in smaller ones, its
+	// headers with those of IP, and the packets of other protocols.
+	FullTCPBytes, SmallTCPBytes, TCPHeaderBytes, OtherBytes uint64
 	// MaxLag is the longest time by which a delivery missed its schedule. It grows when the machine is
 	// overloaded.
 	MaxLag time.Duration

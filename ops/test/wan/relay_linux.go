@@ -115,6 +115,21 @@ func (p *packet) port() uint16 {
 	return binary.BigEndian.Uint16(p.data[header+2:])
 }
 
+func (p *packet) countBytes(s *Stats) {
+	if p.data[9] != unix.IPPROTO_TCP {
+		s.OtherBytes += uint64(p.size)
+		return
+	}
+	headers := int(p.data[0]&0xf) * 4
+	headers += int(p.data[headers+12]>>4) * 4
+	s.TCPHeaderBytes += uint64(headers)
+	if p.size == mtu {
+		s.FullTCPBytes += uint64(p.size - headers)
+	} else {
+		s.SmallTCPBytes += uint64(p.size - headers)
+	}
+}
+
 // accept schedules a packet for delivery. It returns false if the packet is dropped or unroutable.
 func (r *relay) accept(p *packet, at int64) bool {
 	if p.size < 20 || p.data[0]>>4 != 4 {
@@ -190,6 +205,7 @@ func (r *relay) next() *packet {
 	p := r.inFlight[0]
 	r.inFlight.Remove(p)
 	r.links[p.from][p.to].arrive(time.Duration(late))
+	p.countBytes(&r.links[p.from][p.to].stats)
 	return p
 }
 
