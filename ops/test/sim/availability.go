@@ -36,6 +36,8 @@ type availability struct {
 	lateUntil map[[2]int]Time
 	// starvedUntil has, by process, the end of its latest step that took longer than maxDelay.
 	starvedUntil map[int]Time
+	// disturbedAt is the time of the latest fault or added delay, even one that is too small to be a failure.
+	disturbedAt Time
 	// pausedAt and pausedFor describe the latest pause of all nodes.
 	pausedAt, pausedFor Time
 	// The values of network.changes and ownershipChecker.changes at the latest sample.
@@ -79,6 +81,9 @@ func (a *availability) addServer(p *proc) {
 
 // late records that a message between two processes is delayed by d beyond the usual latency.
 func (a *availability) late(from, to *proc, d Time) {
+	if d > 0 {
+		a.disturbedAt = a.w.now
+	}
 	if d > maxDelay {
 		k := [2]int{from.id, to.id}
 		a.lateUntil[k] = max(a.lateUntil[k], a.w.now+d)
@@ -124,6 +129,9 @@ func (a *availability) sample() {
 		stalled := slices.ContainsFunc(n.loops, func(l *loop) bool { return w.now < l.stalledUntil })
 		if d := n.disk; !stalled && !d.stalled && !d.low && d.extra <= maxDelay && !n.draining {
 			e.voting |= n.p.server
+		}
+		if n.disk.extra > 0 || len(w.net.losses) > 0 {
+			a.disturbedAt = w.now
 		}
 		if n.disk.low {
 			e.full |= n.p.server

@@ -105,9 +105,12 @@ func (ft *forceTracker) appended(appends []logstore.Append) {
 // also sees the names that the shard has lost since. A revocation also ends the holds that migrate to the shard later.
 func (ft *forceTracker) applied(m *shard.Machine) {
 	ft.pending = slices.DeleteFunc(ft.pending, func(x forceEntry) bool {
+		if x.shard != m.ID() || x.index > m.Applied() {
+			return false
+		}
 		call, open := ft.open[x.reason]
-		if !open || x.shard != m.ID() || x.index > m.Applied() {
-			return !open
+		if !open {
+			return true
 		}
 		names := []string{call.Name}
 		if call.Op == history.Revoke {

@@ -162,10 +162,13 @@ func (pc *progressChecker) countSurvivors(kind Fault) {
 // watchCall reports a violation if a call stays pending throughout a callTimeout with at most one failure.
 func (pc *progressChecker) watchCall(s subject, what string, pending func() bool) {
 	w, limit := pc.w, callTimeout(s.ttl)
+	call := &watchedCall{s, what, func() bool { return !s.c.dead && pending() }}
+	if what != "resumption" { // it waits for the next renewal
+		pc.expectPrompt(call, 0)
+	}
 	if !pc.enabled() || pc.tooShort(s.ttl) {
 		return
 	}
-	call := &watchedCall{s, what, func() bool { return !s.c.dead && pending() }}
 	pc.calls = append(pc.calls, call)
 	w.stats.WatchedCalls++
 	var check func()

@@ -45,6 +45,8 @@ func (c *Client) unary(g *gateway, req any, timeout Time, done func(resp any, f 
 	if w.cfg.Encode {
 		u.req = cloneAny(req)
 	}
+	u.up.class, u.down.class, u.down.toDialer = tcpUnary, tcpUnary, true
+	u.expectPrompt()
 	u.up.send(callBody{})
 	if timeout > 0 {
 		c.p.later(c.p.at(c.p.local()+timeout)-w.now, func() {

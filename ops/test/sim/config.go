@@ -148,6 +148,8 @@ type Stats struct {
 	// WatchedCalls counts the calls whose completion was checked, and SurvivingHolds the holds that were kept for a TTL
 	// after a failure that P12 covers.
 	WatchedCalls, SurvivingHolds uint64
+	// PromptCalls counts the calls that met the limit for an undisturbed cluster.
+	PromptCalls uint64
 	// JudgedExpiries counts the holds of dead clients that ended while P4 applied to them, and DegradedExpiries those
 	// of them whose shard had a failed replica or link at that time.
 	JudgedExpiries, DegradedExpiries uint64
@@ -170,7 +172,7 @@ func (s *Stats) add(o *Stats) {
 		{&s.MapChanges, &o.MapChanges}, {&s.Operators, &o.Operators}, {&s.NamedHolds, &o.NamedHolds},
 		{&s.WatchedCalls, &o.WatchedCalls}, {&s.SurvivingHolds, &o.SurvivingHolds},
 		{&s.JudgedExpiries, &o.JudgedExpiries}, {&s.DegradedExpiries, &o.DegradedExpiries},
-		{&s.RepeatedHeartbeats, &o.RepeatedHeartbeats},
+		{&s.RepeatedHeartbeats, &o.RepeatedHeartbeats}, {&s.PromptCalls, &o.PromptCalls},
 		{&s.FastGrants, &o.FastGrants}, {&s.FastLosses, &o.FastLosses},
 	} {
 		*f.a += *f.b

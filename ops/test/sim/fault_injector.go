@@ -65,7 +65,12 @@ type repair struct {
 	f    func()
 }
 
-func (w *World) countFault(f Fault) { w.stats.Faults[f]++ }
+func (w *World) countFault(f Fault) {
+	w.stats.Faults[f]++
+	if f != FaultHolderDeath && f != FaultTransfer {
+		w.availability.disturbedAt = w.now
+	}
+}
 
 // recordFault counts a fault and adds it to the history, whose time limits apply only to a healthy cluster. node is an
 // index, or -1.

@@ -23,7 +23,7 @@ func (in *injector) failLink(f faultArgs) bool {
 	return in.breakLink(f.kind, a, b)
 }
 
-// breakLink applies FaultLinkCut, FaultLinkOneWay or FaultLinkSlow to a link, for one to three times the longest TTL.
+// breakLink applies FaultLinkCut, FaultLinkOneWay or FaultLinkSlow to a link, for longer than a lease.
 func (in *injector) breakLink(kind Fault, a, b *proc) bool {
 	w := in.w
 	if a == b {
@@ -49,9 +49,9 @@ func (in *injector) breakLink(kind Fault, a, b *proc) bool {
 	return true
 }
 
-// lastingDuration returns the duration of a fault that outlasts a lease.
+// lastingDuration returns the duration of a fault that outlasts all leases but those of swarmLongTTL.
 func (in *injector) lastingDuration() Time {
-	ttl := slices.Max(in.w.cfg.Load.TTLs)
+	ttl := min(slices.Max(in.w.cfg.Load.TTLs), 2*defaultTTL)
 	return in.w.between(ttl, 3*ttl)
 }
 

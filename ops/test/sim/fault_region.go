@@ -43,13 +43,19 @@ func (in *injector) partitionRegion(f faultArgs) bool {
 	return true
 }
 
-// failRegion cuts a region off, or crashes all its nodes or their hosts. It prefers the home of a pin that must survive
-// that.
-func (in *injector) failRegion(f faultArgs) bool {
+// preferSurvivingHome usually returns the home of a pin that must survive its loss, and otherwise the given region.
+func (in *injector) preferSurvivingHome(region int) int {
 	w := in.w
 	if p := placement.PinOf(w.maps.newest, w.randomName().name); p.SurvivesRegion && w.rng.IntN(4) > 0 {
-		f.region = slices.Index(regionNames[:], p.Region)
+		return slices.Index(regionNames[:], p.Region)
 	}
+	return region
+}
+
+// failRegion cuts a region off, or crashes all its nodes or their hosts.
+func (in *injector) failRegion(f faultArgs) bool {
+	w := in.w
+	f.region = in.preferSurvivingHome(f.region)
 	if w.rng.IntN(3) == 0 {
 		in.undoAfter(in.lastingDuration(), w.CutRegion(f.region, true, true))
 	} else {

@@ -9,6 +9,8 @@ var singleFailures = []Fault{
 	FaultGatewayCrash, FaultPausedGateway, FaultGatewayCut,
 	FaultSlowDisk, FaultDiskStall, FaultFullDisk,
 	FaultLinkCut, FaultLinkOneWay, FaultLinkSlow, FaultStalledConnection, FaultLargePackets,
+	FaultPacketLoss, FaultPacketLoss, FaultPacketLoss, FaultStalledRaftStream,
+	FaultPeriodicPauses, FaultFlappingLinks, FaultCrashLoop, FaultRepeatedDiskStall,
 	FaultZone, FaultZone, FaultZone, FaultZone, FaultClusterPause, FaultClusterPause,
 }
 

@@ -88,6 +88,15 @@ const (
 	FaultClusterPause
 	FaultRegionOutage
 	FaultReplaceHost
+	FaultPacketLoss
+	FaultLossyRegion
+	FaultStalledRaftStream
+	FaultPeriodicPauses
+	FaultFlappingLinks
+	FaultCrashLoop
+	FaultRepeatedLeaderCrash
+	FaultRepeatedDiskStall
+	FaultCommonCause
 	numFaults
 
 	// numBasicFaults is the number of kinds from which Swarm draws at random. It enables the others explicitly.
@@ -206,4 +215,13 @@ var faultTable = [numFaults]struct {
 	FaultZone:                 {"lasting loss of a zone", needsNothing, (*injector).loseZone},
 	FaultClusterPause:         {"pause of all nodes", needsNothing, (*injector).pauseCluster},
 	FaultRegionOutage:         {"outage of a region", needsRegions, (*injector).failRegion},
+	FaultPacketLoss:           {"partial: packet loss", needsNothing, (*injector).losePackets},
+	FaultLossyRegion:          {"partial: packet loss of a region", needsRegions, (*injector).losePackets},
+	FaultStalledRaftStream:    {"partial: stall of one Raft stream", needsNothing, (*injector).stallRaftStream},
+	FaultPeriodicPauses:       {"recurring pauses", needsNothing, (*injector).pausePeriodically},
+	FaultFlappingLinks:        {"recurring link cuts", needsNothing, (*injector).flapLinks},
+	FaultCrashLoop:            {"recurring crashes of a node", needsNothing, (*injector).crashRepeatedly},
+	FaultRepeatedLeaderCrash:  {"recurring crashes of a leader", needsNothing, (*injector).crashRepeatedly},
+	FaultRepeatedDiskStall:    {"recurring disk stalls", needsNothing, (*injector).stallDiskRepeatedly},
+	FaultCommonCause:          {"one cause on all nodes", needsNothing, (*injector).impairAll},
 }

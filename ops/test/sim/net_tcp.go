@@ -27,12 +27,13 @@ const (
 	tcpRaftControl
 	tcpRaftAppend
 	tcpSession
+	tcpUnary // the unary calls of a client
 )
 
 // ackTimeouts has the dialer's TCP_USER_TIMEOUT.
 var ackTimeouts = [...]Time{
 	tcpCalls: 2 * second, tcpExchange: 2 * second, tcpRaftToRelay: 2 * second,
-	tcpRaftControl: 3 * second, tcpRaftAppend: 3 * second, tcpSession: 20 * second,
+	tcpRaftControl: 3 * second, tcpRaftAppend: 3 * second, tcpSession: 20 * second, tcpUnary: 20 * second,
 }
 
 type tcpKey struct {

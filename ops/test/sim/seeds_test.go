@@ -203,6 +203,7 @@ func TestSeeds(t *testing.T) {
 		fmt.Printf("; %s %d", Exception(e), k)
 	}
 	fmt.Println()
+	fmt.Printf("sim: %d calls were prompt in an undisturbed cluster\n", sum.PromptCalls)
 	fmt.Printf("sim: trace hash %016x\n", hash)
 	var b strings.Builder
 	for f := range numFaults {

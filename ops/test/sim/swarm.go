@@ -177,12 +177,14 @@ func Swarm(seed uint64) Config {
 	if outages := rand.New(rand.NewPCG(seed, 0x6f7574616765)); outages.IntN(3) == 0 {
 		c.Load.Suspend, c.Faults.Weights[FaultOutage] = 0.2+0.8*outages.Float64(), max(0, outages.Float64()-0.6)
 	}
+	swarmPartialFaults(rand.New(rand.NewPCG(seed, 0x7061727469616c)), &c)
 	if one := rand.New(rand.NewPCG(seed, 0x6f6e65)); c.Faults.Weights[FaultQuorumLoss] == 0 && one.IntN(3) == 0 {
 		swarmSingleFailures(one, &c)
 	}
 	if c.Regions == 3 {
 		swarmRegionOutages(&c)
 	}
+	swarmLongTTL(rand.New(rand.NewPCG(seed, 0x74746c)), &c)
 	swarmLimits(&c)
 	return c
 }
@@ -193,6 +195,24 @@ func swarmLinks(r *rand.Rand, c *Config) {
 		for f := FaultLinkCut; f <= FaultLinkInMigration; f++ {
 			c.Faults.Weights[f] = 0.5 * r.Float64()
 		}
+	}
+}
+
+// swarmPartialFaults adds about half of the kinds in fault_partial.go to a third of the seeds.
+func swarmPartialFaults(r *rand.Rand, c *Config) {
+	if r.IntN(3) == 0 {
+		for f := FaultPacketLoss; f <= FaultCommonCause; f++ {
+			c.Faults.Weights[f] = max(0, r.Float64()-0.5)
+		}
+	}
+}
+
+// swarmLongTTL adds a TTL that spans several faults to a sixth of the seeds, and lets holders die. It is at most a
+// third of the fault phase, so that the bound of P4 can pass while faults still recur.
+func swarmLongTTL(r *rand.Rand, c *Config) {
+	if r.IntN(6) == 0 && c.Faults.Length >= 120*second {
+		c.Load.TTLs = append(c.Load.TTLs, c.Faults.Length/Time(3+r.IntN(2)))
+		c.Faults.DeathInterval = c.Faults.Length / 15
 	}
 }
 
@@ -278,7 +298,8 @@ func swarmRegionOutages(c *Config) {
 		s.Weights[FaultRegionOutage] = 0.5
 		return
 	}
-	s.Single = append(slices.Repeat([]Fault{FaultRegionOutage}, 2*len(s.Single)), s.Single...)
+	regional := []Fault{FaultRegionOutage, FaultRegionOutage, FaultLossyRegion}
+	s.Single = append(slices.Repeat(regional, len(s.Single)), s.Single...)
 	s.Weights[FaultPin] /= 4 // P12 covers the loss of a region only while the lock's shard is in no migration
 }
 
