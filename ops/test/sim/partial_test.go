@@ -26,7 +26,8 @@ func spanningShard(t *testing.T, seed uint64, nodes, home int, rtt Time) (*World
 		w.Run(second)
 		m, id := w.maps.newest, w.shardOf("primary/x")
 		if l := w.leader(id); l != nil && l.p.region == home && placement.ShardByID(m, uint32(id)).SurvivesRegion &&
-			len(w.nodesOf(id)) == min(nodes, 5) && placement.OperatorOf(m, uint32(id)) == nil && len(m.Migrations) == 0 {
+			len(w.nodesOf(id)) == min(nodes, 5) && placement.OperatorOf(m, uint32(id)) == nil &&
+			len(m.Migrations) == 0 {
 			return w, id
 		}
 	}
