@@ -271,6 +271,7 @@ func (g *gateway) overQuota(calls []*lockv1.Call) []*lockv1.Failure {
 			c.GetKeepAlive() != nil && !singleFailures
 		if limited && g.w.rng.Float64() < g.w.cfg.OverQuota {
 			rejections[i] = quota.Exceeded(quota.Subject{Scope: quota.Client}, quota.Limits{}, quota.Rate, 20*ms)
+			g.w.availability.disturbedAt = g.w.now // the client backs off
 		}
 	}
 	return rejections
