@@ -142,7 +142,7 @@ func TestLargeClusterInTrouble(t *testing.T) {
 		"GetUsage": new(placementv1.GetUsageResponse), "GetHistory": new(placementv1.GetHistoryResponse),
 	}
 	for path, parts := range map[string][]string{
-		"/ui/":               {"unavailable", "node-down", "disk-full", "80 <small>/ 90"},
+		"/ui/":               {"unavailable", "node-down", "disk-fault", "80 <small>/ 90"},
 		"/ui/topology":       {">full<", "4,096 lock", ">grow<", "42%", ">split<", "event 999", "from 2 shards"},
 		"/ui/topology?":      {"137%", "3 GiB", "edge-999", "860 more"},
 		"/ui/links":          {"one way block", "via n0", "0.4 ms", "66 more"},

@@ -57,8 +57,7 @@ func detailsLink(f diagnosis.Finding) string {
 		return link("load")
 	case diagnosis.ShardUnavailable, diagnosis.ShardDegraded:
 		return link("shards")
-	case diagnosis.LinkDown, diagnosis.OneWayBlock, diagnosis.PortBlocked, diagnosis.GossipBlocked, diagnosis.SlowLink,
-		diagnosis.CutOff, diagnosis.CertificateRejected:
+	case diagnosis.NetworkFault:
 		return link("links")
 	}
 	if len(f.Nodes) == 1 {

@@ -1,6 +1,7 @@
 package host
 
 import (
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -22,21 +23,25 @@ func TestClockSkewIsDiagnosed(t *testing.T) {
 	c.ready()
 	for d, want := range map[time.Duration]string{time.Hour: "ahead of", -time.Minute: "behind"} {
 		offset.Store(int64(d))
-		for _, n := range c.nodes[1:] {
-			c.eventually("one finding about the skewed clock", func() bool {
-				st, err := n.placement.ClusterStatus(t.Context(), nil)
-				if err != nil {
-					return false
-				}
-				var found []diagnosis.Finding
-				for _, f := range diagnosis.Findings(diagnosis.State{Now: time.Now(), Cluster: st}) {
-					if f.Kind == diagnosis.ClockSkew {
-						found = append(found, f)
-					}
-				}
-				return len(found) == 1 && found[0].Object == c.nodes[2].proc.Config.Name &&
-					strings.Contains(found[0].Cause, want)
-			})
-		}
+		c.expectFinding(diagnosis.ClockSkew, func(found []diagnosis.Finding) bool {
+			return len(found) == 1 && found[0].Object == c.nodes[2].proc.Config.Name &&
+				strings.Contains(found[0].Cause, want)
+		})
+	}
+	offset.Store(0)
+	c.expectFinding(diagnosis.ClockSkew, func(found []diagnosis.Finding) bool { return len(found) == 0 })
+}
+
+// expectFinding waits until the findings of a kind satisfy ok at each node but the first.
+func (c *testCluster) expectFinding(kind diagnosis.Kind, ok func([]diagnosis.Finding) bool) {
+	for _, n := range c.nodes[1:] {
+		c.eventually("the expected findings of kind "+string(kind), func() bool {
+			st, err := n.placement.ClusterStatus(c.t.Context(), nil)
+			if err != nil {
+				return false
+			}
+			found := diagnosis.Findings(diagnosis.State{Now: time.Now(), Cluster: st})
+			return ok(slices.DeleteFunc(found, func(f diagnosis.Finding) bool { return f.Kind != kind }))
+		})
 	}
 }

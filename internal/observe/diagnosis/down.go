@@ -3,6 +3,7 @@ package diagnosis
 import (
 	"cmp"
 	"fmt"
+	"slices"
 
 	"github.com/mortise-lock/mortise/internal/observe/health"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
@@ -60,16 +61,26 @@ func (s *State) explained(n node) bool {
 	return storageFault(n) || s.pauses(n) || x == stopped && s.expiredCertificate(s.serverOf(n)) != nil
 }
 
-// downNodes reports the nodes that do not respond, other than those that are known to run.
-func downNodes(s *State) (found []Finding) {
-	var by [running + 1][]node
+// unresponsive returns the nodes that do not respond and that no other rule explains, by symptom.
+func (s *State) unresponsive() (by [running + 1][]node) {
 	for _, n := range s.nodes(func(n node) bool { return !n.responds() && !s.explained(n) }) {
 		x, _ := s.symptomOf(n)
 		by[x] = append(by[x], n)
 	}
-	if f := s.cutOff(by[silent]); f != nil {
-		return []Finding{*f}
+	return by
+}
+
+// countsAsDown reports whether the named node is down and still needed. One that has been replaced is not.
+func (s *State) countsAsDown(name string) bool {
+	return slices.Contains(s.Cluster.Health.NodesDown, name)
+}
+
+// downNodes reports the nodes that do not respond, other than those that are known to run.
+func downNodes(s *State) (found []Finding) {
+	if len(cutOff(s)) > 0 {
+		return nil
 	}
+	by := s.unresponsive()
 	for x, nodes := range by[:running] {
 		if x := symptom(x); x == stopped || x == silent {
 			for _, p := range s.places(nodes) {
@@ -81,26 +92,26 @@ func downNodes(s *State) (found []Finding) {
 			found = append(found, s.nodeDown(n, symptom(x)))
 		}
 	}
-	return found
+	return slices.DeleteFunc(found, func(f Finding) bool { return !slices.ContainsFunc(f.Nodes, s.countsAsDown) })
 }
 
 // cutOff reports that the nodes that respond are a minority that hears no other node. One fault on their side is then
 // more likely than many on the other.
-func (s *State) cutOff(silent []node) *Finding {
-	here := s.nodes(node.responds)
-	if len(here) == 0 || len(silent) <= len(here) || len(silent)+len(here) < len(s.Cluster.Map.Nodes) ||
-		s.placeOf(silent).level == "region" {
+func cutOff(s *State) []Finding {
+	here, there := s.nodes(node.responds), s.unresponsive()[silent]
+	if len(here) == 0 || len(there) <= len(here) || len(there)+len(here) < len(s.Cluster.Map.Nodes) ||
+		s.placeOf(there).level == "region" {
 		return nil
 	}
 	p := s.placeOf(here)
-	return &Finding{
-		Kind: CutOff, Severity: s.outageSeverity(), Object: p.name, Nodes: names(here),
+	return []Finding{{
+		Severity: s.outageSeverity(), Object: p.name, Nodes: names(here),
 		Cause: fmt.Sprintf("This answer comes from %v, which is cut off: no packet arrives from %v.",
-			p, s.placeOf(silent)),
+			p, s.placeOf(there)),
 		Advice: fmt.Sprintf("Repair the network or the firewall of %s %s; a restart will not help. The other nodes "+
 			"probably still serve, so ask one of them. If none answers, their hosts are down.", p.level, p.name),
-		Commands: askThere(silent),
-	}
+		Commands: askThere(there),
+	}}
 }
 
 // askThere returns the command that shows the other side of a partition.
@@ -119,7 +130,7 @@ func (s *State) placeDown(p place, x symptom) Finding {
 		return s.nodeDown(p.nodes[0], x)
 	}
 	f := Finding{
-		Kind: ZoneDown, Severity: s.outageSeverity(), Object: p.name, Nodes: names(p.nodes),
+		Severity: s.outageSeverity(), Object: p.name, Nodes: names(p.nodes),
 		Cause:    fmt.Sprintf("No node of %v is running: their hosts refuse connections.", p),
 		Advice:   "Start the nodes with their data directories.",
 		Commands: []string{command("node show", "", p.nodes[0].Name)},
@@ -131,7 +142,6 @@ func (s *State) placeDown(p place, x symptom) Finding {
 		f.Commands = askThere(p.nodes)
 	}
 	if p.level == "region" {
-		f.Kind = RegionDown
 		f.Advice += " Promote its pins only if the region is permanently lost."
 	}
 	return f
@@ -141,7 +151,7 @@ func (s *State) nodeDown(n node, x symptom) Finding {
 	shards := int(placement.ReplicaCounts(s.Cluster.Map)[n.Id])
 	_, evidence := s.symptomOf(n)
 	f := Finding{
-		Kind: NodeDown, Severity: s.outageSeverity(), Object: n.Name, Nodes: []string{n.Name},
+		Severity: s.outageSeverity(), Object: n.Name, Nodes: []string{n.Name},
 		Commands: []string{command("node show", "", n.Name)},
 	}
 	switch x {
@@ -149,13 +159,11 @@ func (s *State) nodeDown(n node, x symptom) Finding {
 		f.Cause = fmt.Sprintf("is not running: its host is up, but nothing serves %s (%s)", n.Address, evidence.Error)
 		f.Advice = "Start it with its data directory. If it exits or waits, the last lines of its log give the reason."
 	case frozen:
-		f.Kind = NodeFrozen
 		f.Cause = fmt.Sprintf("is frozen: its host accepts connections at %s, but the process does not answer",
 			n.Address)
 		f.Advice = "Resume the process if it is stopped or paused (kill -CONT). Otherwise kill it, and start it with " +
 			"its data directory."
 	case silent:
-		f.Kind = NodeUnreachable
 		f.Cause = fmt.Sprintf("is unreachable at %s (%s), and no packet arrives from it: its host is down, or a "+
 			"firewall or a failed network separates it from all other nodes", n.Address, evidence.Error)
 		f.Advice = "If the node is running, repair its network or firewall; a restart will not help. Otherwise " +
@@ -173,23 +181,22 @@ func (s *State) nodeDown(n node, x symptom) Finding {
 			"the first two."
 	}
 	if n.lostAddress() {
-		f.Kind, f.Cause = NodeDown, "has not run since a node with another data directory started at its address"
+		f.Cause = "has not run since a node with another data directory started at its address"
 		f.Advice = "Start it with its own data directory at a free address, or with an empty one to let it rejoin. " +
 			"Decommission it if it will not return."
 	}
 	if n.ReplacedBy != 0 { // its address is a placeholder
-		f.Kind, f.Cause = NodeDown, "has lost its data directory, and another node has taken over its name"
+		f.Cause = "has lost its data directory, and another node has taken over its name"
 		f.Advice = "Start all other nodes. If that directory still exists, this node can run from it as " + n.Name + "."
 	}
 	f.Cause = fmt.Sprintf("Node %s %s. It has replicas of %s.", n.Name, f.Cause, plural(shards, "shard"))
-	switch neighbors := len(s.nodes(func(o node) bool { return o.Region == n.Region })) - 1; {
+	switch {
 	case s.unavailable():
 	case n.State == placementv1.NodeState_NODE_STATE_DECOMMISSIONING:
 		f.Advice = "It is being removed. Check that its replicas are being rebuilt on other nodes."
 		f.Commands = []string{command("cluster status", "")}
-	case x == stopped && neighbors >= 3: // with fewer, a decommission is rejected
-		f.Advice += " Decommission it only if it will not return."
-		f.Commands = append(f.Commands, command("node decommission", "--wait", n.Name))
+	case shards == 0:
+		f.Advice += " If it will not return, start another node in its zone, or decommission it."
 	}
 	return f
 }

@@ -26,58 +26,33 @@ type State struct {
 	faults []edge // cached by edges
 }
 
-// Kind classifies a finding. Its value is the anchor of the finding's entry in the runbook.
+// Kind groups the findings that lead to the same action. Its value is the anchor of their entry in the runbook.
 type Kind string
 
 // The kinds of findings.
 const (
-	NodeDown            Kind = "node-down"
-	NodeFrozen          Kind = "node-frozen"
-	NodeSlow            Kind = "node-slow"
-	NodeUnreachable     Kind = "node-unreachable"
-	ZoneDown            Kind = "zone-down"
-	ZonesIncomplete     Kind = "zones-incomplete"
-	RegionDown          Kind = "region-down"
-	CutOff              Kind = "cut-off"
-	LinkDown            Kind = "link-down"
-	OneWayBlock         Kind = "one-way-block"
-	PortBlocked         Kind = "port-blocked"
-	GossipBlocked       Kind = "gossip-blocked"
-	SlowLink            Kind = "slow-link"
-	GatewayDown         Kind = "gateway-down"
-	GatewayIsolated     Kind = "gateway-isolated"
-	WrongClusterKey     Kind = "wrong-cluster-key"
-	JoinRefused         Kind = "join-refused"
-	ForeignNode         Kind = "foreign-node"
-	ClockSkew           Kind = "clock-skew"
-	CertificateExpired  Kind = "certificate-expired"
-	CertificateRejected Kind = "certificate-rejected"
-	ReloadFailed        Kind = "reload-failed"
-	WritesFailing       Kind = "writes-failing"
-	RequestsFailing     Kind = "requests-failing"
-	OperationStuck      Kind = "operation-stuck"
-	NodeExited          Kind = "node-exited"
-	DataLost            Kind = "data-lost"
-	Quarantined         Kind = "quarantined"
-	DiskFull            Kind = "disk-full"
-	MemoryLow           Kind = "memory-low"
-	NodeStopping        Kind = "node-stopping"
-	NodeNotReady        Kind = "node-not-ready"
-	ShardUnavailable    Kind = "shard-unavailable"
-	NoFaultTolerance    Kind = "no-fault-tolerance"
-	SurvivalGoalUnmet   Kind = "survival-goal-unmet"
-	ShardDegraded       Kind = "shard-degraded"
-	FrequentElections   Kind = "frequent-elections"
-	SlowDisk            Kind = "slow-disk"
-	CertificateExpiring Kind = "certificate-expiring"
-	ResourceFull        Kind = "resource-full"
-	SessionLimit        Kind = "session-limit"
-	Deadlocked          Kind = "deadlock"
-	HotName             Kind = "hot-name"
-	ClientThrottled     Kind = "client-throttled"
-	WrongHomeRegion     Kind = "wrong-home-region"
-	VersionSkew         Kind = "version-skew"
-	BalancerPaused      Kind = "balancer-paused"
+	ShardUnavailable      Kind = "shard-unavailable"
+	NoFaultTolerance      Kind = "no-fault-tolerance"
+	NodeDown              Kind = "node-down"
+	NodeSlow              Kind = "node-slow"
+	NetworkFault          Kind = "network-fault"
+	DiskFault             Kind = "disk-fault"
+	DataLost              Kind = "data-lost"
+	JoinRefused           Kind = "join-refused"
+	NodeNotReady          Kind = "node-not-ready"
+	ShardDegraded         Kind = "shard-degraded"
+	FrequentElections     Kind = "frequent-elections"
+	ResourceFull          Kind = "resource-full"
+	CertificateOrKey      Kind = "certificate-or-key"
+	ClockSkew             Kind = "clock-skew"
+	GatewayDown           Kind = "gateway-down"
+	OperationStuck        Kind = "operation-stuck"
+	RequestsFailing       Kind = "requests-failing"
+	Deadlocked            Kind = "deadlock"
+	HotName               Kind = "hot-name"
+	ClientThrottled       Kind = "client-throttled"
+	WrongHomeRegion       Kind = "wrong-home-region"
+	MaintenanceUnfinished Kind = "maintenance-unfinished"
 )
 
 // Severity is the urgency of a finding.
@@ -120,74 +95,57 @@ func (f Finding) Runbook() string { return RunbookPath + "#" + string(f.Kind) }
 // maxPerRule bounds the findings of one rule.
 const maxPerRule = 10
 
-// rules is in the order in which findings of equal severity are listed. A finding has the kind of its rule, unless the
-// rule sets one of its variants.
-var rules = []struct {
-	kind Kind
-	find func(*State) []Finding
-}{
-	{ShardUnavailable, unavailableShards},
-	{NoFaultTolerance, noFaultTolerance},
-	{NodeStopping, eachNode(nodeStopping)},
-	{NodeDown, downNodes},
-	{NodeSlow, eachNode(slowNode)},
-	{LinkDown, faultyLinks},
-	{WritesFailing, eachNode(writesFailing)},
-	{NodeExited, eachNode(nodeExited)},
-	{DataLost, eachNode(dataLost)},
-	{JoinRefused, refusedJoins},
-	{Quarantined, eachNode(quarantined)},
-	{DiskFull, eachNode(diskFull)},
-	{MemoryLow, eachNode(memoryLow)},
-	{NodeNotReady, eachNode(nodeNotReady)},
-	{SurvivalGoalUnmet, unmetGoals},
-	{ShardDegraded, degradedShards},
-	{FrequentElections, frequentElections},
-	{SlowDisk, eachNode(slowDisk)},
-	{ResourceFull, fullResources},
-	{SessionLimit, nearSessionLimit},
-	{CertificateExpiring, dueCertificates},
-	{ReloadFailed, failedReloads},
-	{ClockSkew, skewedClocks},
-	{WrongClusterKey, wrongKeys},
-	{ForeignNode, strangers},
-	{GatewayIsolated, faultyGateways},
-	{OperationStuck, stuckOperations},
-	{RequestsFailing, failingRequests},
-	{Deadlocked, deadlocks},
-	{HotName, hotNames},
-	{ClientThrottled, throttledClients},
-	{WrongHomeRegion, wrongHomeRegions},
-	{ZonesIncomplete, incompleteZones},
-	{VersionSkew, versionSkew},
-	{BalancerPaused, balancerPaused},
-}
+// rule returns the findings for one cause, without their kind.
+type rule func(*State) []Finding
 
-// variants lists the further kinds of the rules that tell several causes apart.
-var variants = map[Kind][]Kind{
-	NodeDown:            {NodeFrozen, NodeUnreachable, ZoneDown, RegionDown, CutOff},
-	LinkDown:            {OneWayBlock, PortBlocked, GossipBlocked, SlowLink, CertificateRejected},
-	CertificateExpiring: {CertificateExpired},
-	GatewayIsolated:     {GatewayDown},
+// kinds is in the order in which findings of equal severity are listed.
+var kinds = []struct {
+	kind  Kind
+	rules []rule
+}{
+	{ShardUnavailable, []rule{unavailableShards}},
+	{NoFaultTolerance, []rule{noFaultTolerance}},
+	{NodeDown, []rule{downNodes, eachNode(nodeExited)}},
+	{NodeSlow, []rule{eachNode(slowNode), eachNode(slowDisk)}},
+	{NetworkFault, []rule{cutOff, faultyLinks, faultyGatewayLinks}},
+	{DiskFault, []rule{eachNode(writesFailing), eachNode(diskFull)}},
+	{DataLost, []rule{eachNode(dataLost), eachNode(quarantined)}},
+	{JoinRefused, []rule{refusedJoins, strangers}},
+	{NodeNotReady, []rule{eachNode(nodeStopping), eachNode(nodeNotReady)}},
+	{ShardDegraded, []rule{unmetGoals, degradedShards}},
+	{FrequentElections, []rule{frequentElections}},
+	{ResourceFull, []rule{eachNode(memoryLow), fullResources, nearSessionLimit}},
+	{CertificateOrKey, []rule{dueCertificates, failedHandshakes, failedReloads, wrongKeys}},
+	{ClockSkew, []rule{skewedClocks}},
+	{GatewayDown, []rule{downGateways}},
+	{OperationStuck, []rule{stuckOperations, blockedPins}},
+	{RequestsFailing, []rule{failingRequests}},
+	{Deadlocked, []rule{deadlocks}},
+	{HotName, []rule{hotNames}},
+	{ClientThrottled, []rule{throttledClients}},
+	{WrongHomeRegion, []rule{wrongHomeRegions}},
+	{MaintenanceUnfinished, []rule{incompleteZones, versionSkew, balancerPaused}},
 }
 
 // Kinds returns all kinds of findings.
-func Kinds() (kinds []Kind) {
-	for _, r := range rules {
-		kinds = append(append(kinds, r.kind), variants[r.kind]...)
+func Kinds() (all []Kind) {
+	for _, k := range kinds {
+		all = append(all, k.kind)
 	}
-	return kinds
+	return all
 }
 
-// Findings returns the problems of a cluster, the most severe first and at most ten of each kind. It does not modify s.
+// Findings returns the problems of a cluster, the most severe first and at most ten of each rule. It does not modify s.
 func Findings(s State) (all []Finding) {
 	bySeverity := func(a, b Finding) int { return cmp.Compare(a.Severity, b.Severity) }
-	for _, r := range rules {
-		found := r.find(&s)
-		slices.SortStableFunc(found, bySeverity)
-		for _, f := range found[:min(len(found), maxPerRule)] {
-			f.Kind = cmp.Or(f.Kind, r.kind)
-			all = append(all, f)
+	for _, k := range kinds {
+		for _, find := range k.rules {
+			found := find(&s)
+			slices.SortStableFunc(found, bySeverity)
+			for _, f := range found[:min(len(found), maxPerRule)] {
+				f.Kind = k.kind
+				all = append(all, f)
+			}
 		}
 	}
 	slices.SortStableFunc(all, bySeverity)

@@ -15,51 +15,64 @@ import (
 // minFailures is the number of failed requests from which a streak is reported.
 const minFailures = 5
 
-// faultyGateways reports the standalone gateways that have vanished, cannot reach a node that responds, or are unready.
-func faultyGateways(s *State) (found []Finding) {
+// gatewayFinding returns a warning about a gateway.
+func gatewayFinding(g *placementv1.GatewayStatus, cause, advice string) Finding {
+	return server{role: "gateway", name: g.Name}.finding(Warning, cause, advice)
+}
+
+// downGateways reports the standalone gateways that have vanished or are unready.
+func downGateways(s *State) (found []Finding) {
 	for _, g := range s.Cluster.Gateways {
-		if g.Embedded {
-			continue
-		}
-		evidence, accepted := "", true
-		missing := s.nodes(func(n node) bool {
-			i := slices.IndexFunc(g.FailedLinks, func(l *placementv1.Link) bool { return l.Node == n.Id })
-			if i < 0 || !n.responds() || millis(n.status.UptimeMs) < health.SettleTime || s.pauses(n) {
-				return false
-			}
-			accepted = accepted && unanswered(g.FailedLinks[i])
-			evidence = n.Address + ": " + cmp.Or(g.FailedLinks[i].Error, "no answer")
-			return true
-		})
-		f := Finding{
-			Kind: GatewayIsolated, Severity: Warning, Object: g.Name, Commands: []string{command("cluster status", "")},
-		}
 		switch state := health.GatewayState(g); {
+		case g.Embedded:
 		case state == health.Down && len(s.Cluster.Health.NodesDown) == 0: // or it may report to one of those
-			f.Kind = GatewayDown
-			f.Cause = fmt.Sprintf("Gateway %s on %s has not reported for %v, and did not shut down: it has crashed, "+
-				"is frozen, or is cut off from all nodes.", g.Name, g.Host, millis(g.AgeMs).Round(time.Second))
-			f.Advice = "If it is running, repair its network or firewall; otherwise start it. A gateway that stays " +
-				"away is forgotten after five minutes."
-		case state == health.Down:
-			continue
-		case len(missing) > 0 && accepted:
-			f.Cause = fmt.Sprintf("The connections of gateway %s to %v are accepted, but not answered in time.",
-				g.Name, s.placeOf(missing))
-			f.Advice = unansweredAdvice
-		case len(missing) > 0:
-			f.Cause = fmt.Sprintf("Gateway %s cannot connect to %v (%s).", g.Name, s.placeOf(missing), evidence)
-			f.Advice = "Repair what the error names: DNS, the gateway's certificate, or the route or the firewall " +
-				"from the gateway to those nodes." + noRestart
-		case state == health.Unready && !s.unavailable() && millis(g.UptimeMs) >= health.SettleTime:
-			f.Cause = fmt.Sprintf("Gateway %s is not ready: %s.", g.Name, g.NotReady)
-			f.Advice = "Read the gateway's log."
-		default:
-			continue
+			found = append(found, gatewayFinding(g,
+				fmt.Sprintf("Gateway %s on %s has not reported for %v, and did not shut down: it has crashed, "+
+					"is frozen, or is cut off from all nodes.", g.Name, g.Host, millis(g.AgeMs).Round(time.Second)),
+				"If it is running, repair its network or firewall; otherwise start it. A gateway that stays "+
+					"away is forgotten after five minutes."))
+		case state == health.Unready && !s.unavailable() && millis(g.UptimeMs) >= health.SettleTime &&
+			s.failedLinksOf(g) == nil:
+			found = append(found, gatewayFinding(g,
+				fmt.Sprintf("Gateway %s is not ready: %s.", g.Name, g.NotReady), "Read the gateway's log."))
 		}
-		found = append(found, f)
 	}
 	return found
+}
+
+// faultyGatewayLinks reports the standalone gateways that cannot reach a node that responds.
+func faultyGatewayLinks(s *State) (found []Finding) {
+	for _, g := range s.Cluster.Gateways {
+		if f := s.failedLinksOf(g); f != nil && health.GatewayState(g) != health.Down {
+			found = append(found, *f)
+		}
+	}
+	return found
+}
+
+func (s *State) failedLinksOf(g *placementv1.GatewayStatus) *Finding {
+	evidence, accepted := "", true
+	missing := s.nodes(func(n node) bool {
+		i := slices.IndexFunc(g.FailedLinks, func(l *placementv1.Link) bool { return l.Node == n.Id })
+		if i < 0 || !n.responds() || millis(n.status.UptimeMs) < health.SettleTime || s.pauses(n) {
+			return false
+		}
+		accepted = accepted && unanswered(g.FailedLinks[i])
+		evidence = n.Address + ": " + cmp.Or(g.FailedLinks[i].Error, "no answer")
+		return true
+	})
+	if len(missing) == 0 {
+		return nil
+	}
+	f := gatewayFinding(g, fmt.Sprintf("Gateway %s cannot connect to %v (%s).", g.Name, s.placeOf(missing), evidence),
+		"Repair what the error names: DNS, the gateway's certificate, or the route or the firewall "+
+			"from the gateway to those nodes."+noRestart)
+	if accepted {
+		f.Cause = fmt.Sprintf("The connections of gateway %s to %v are accepted, but not answered in time.",
+			g.Name, s.placeOf(missing))
+		f.Advice = unansweredAdvice
+	}
+	return &f
 }
 
 // sessionWarningPercent is below the 80% of limits.sessions from which the sessions of a single identity are rejected.

@@ -23,7 +23,7 @@ const (
 // linkFault describes one way in which a link can fail. Its texts are formats of the two ends, then the second end's
 // addresses, then the evidence.
 type linkFault struct {
-	kind          Kind
+	label         string // for the matrix of links
 	symmetric     bool
 	cause, advice string
 }
@@ -32,56 +32,68 @@ const noRestart = " Both ends are running, so a restart will not help."
 
 var (
 	linkBroken = &linkFault{
-		LinkDown, true, "The link between %[1]v and %[2]v is down: no packet passes in either direction (%[4]s).",
+		"link down", true,
+		"The link between %[1]v and %[2]v is down: no packet passes in either direction (%[4]s).",
 		"Repair the route or the firewall between them." + noRestart,
 	}
 	packetsDropped = &linkFault{
-		OneWayBlock, false,
+		"one way block", false,
 		"One-way block: packets from %[1]v do not reach %[2]v, but those in the other direction arrive.",
 		"Repair the route or the firewall in that direction." + noRestart,
 	}
 	connectsOneWay = &linkFault{
-		OneWayBlock, false, "One-way block: %[1]v cannot connect to the internal port of %[2]v at %[3]s (%[4]s), but " +
+		"one way block", false,
+		"One-way block: %[1]v cannot connect to the internal port of %[2]v at %[3]s (%[4]s), but " +
 			"connections in the other direction work.",
 		"Allow that traffic in the firewall, or correct the advertised address." + noRestart,
 	}
 	portClosed = &linkFault{
-		PortBlocked, true, "The internal port is blocked between %[1]v and %[2]v at %[3]s (%[4]s), but gossip passes.",
+		"port blocked", true,
+		"The internal port is blocked between %[1]v and %[2]v at %[3]s (%[4]s), but gossip passes.",
 		"Allow TCP to each node's listen port in the firewall." + noRestart,
 	}
 	gossipBlocked = &linkFault{
-		GossipBlocked, true, "The gossip port is blocked between %[1]v and %[2]v, but the internal port is open.",
+		"gossip blocked", true,
+		"The gossip port is blocked between %[1]v and %[2]v, but the internal port is open.",
 		gossipAdvice,
 	}
 	gossipOneWay = &linkFault{
-		GossipBlocked, false, "Gossip from %[1]v does not reach %[2]v (%[4]s), but the internal port is open.",
+		"gossip blocked", false,
+		"Gossip from %[1]v does not reach %[2]v (%[4]s), but the internal port is open.",
 		gossipAdvice,
 	}
 	linkSlow = &linkFault{
-		SlowLink, true, "The link between %[1]v and %[2]v is slow: its RTT is %[4]s.",
+		"slow link", true,
+		"The link between %[1]v and %[2]v is slow: its RTT is %[4]s.",
 		"Look for congestion or a detour on the route. If they are far apart, they belong in different regions.",
 	}
 	linkLossy = &linkFault{
-		SlowLink, true, "The link between %[1]v and %[2]v loses packets.",
+		"slow link", true,
+		"The link between %[1]v and %[2]v loses packets.",
 		"Look for congestion or a faulty device on the route.",
 	}
 	noAnswers = &linkFault{
-		SlowLink, false, "Connections from %[1]v to %[2]v at %[3]s are accepted, but not answered in time.",
+		"slow link", false,
+		"Connections from %[1]v to %[2]v at %[3]s are accepted, but not answered in time.",
 		unansweredAdvice,
 	}
 	tlsFails = &linkFault{
-		CertificateRejected, true, "TLS fails between %[1]v and %[2]v: %[4]s.",
+		"certificate rejected", true,
+		"TLS fails between %[1]v and %[2]v: %[4]s.",
 		"Give both a valid certificate from a CA in the other's tls.ca_file, with a name in its tls.peer_names. " +
 			"They reload the files without a restart.",
 	}
 	wrongAddress = &linkFault{
-		NodeUnreachable, false, "The advertised address %[3]s does not lead from %[1]v to %[2]v: %[4]s.",
+		"wrong address", false,
+		"The advertised address %[3]s does not lead from %[1]v to %[2]v: %[4]s.",
 		"", // it depends on the address; see addressAdvice
 	}
-	linkFaults = []*linkFault{
-		tlsFails, wrongAddress, linkBroken, packetsDropped, connectsOneWay, portClosed, gossipBlocked, gossipOneWay,
+	networkFaults = []*linkFault{
+		wrongAddress, linkBroken, packetsDropped, connectsOneWay, portClosed, gossipBlocked, gossipOneWay,
 		linkSlow, linkLossy, noAnswers,
 	}
+	// degradations are the faults of links on which calls succeed.
+	degradations = []*linkFault{gossipBlocked, gossipOneWay, linkSlow, linkLossy}
 )
 
 const unansweredAdvice = "The port is open. Check whether either end is short of CPU, and then look for a proxy on " +
@@ -217,14 +229,18 @@ func degradationBetween(a, b node, slow time.Duration) *edge {
 // hasLinkFailure reports whether connections fail between any two running nodes.
 func (s *State) hasLinkFailure() bool {
 	return slices.ContainsFunc(s.edges(), func(e edge) bool {
-		return e.fault == nil || e.fault == noAnswers || e.fault.kind != GossipBlocked && e.fault.kind != SlowLink
+		return e.fault == nil || !slices.Contains(degradations, e.fault)
 	})
 }
 
-// faultyLinks reports the edges. Nodes that have the same fault towards the same nodes share a finding.
-func faultyLinks(s *State) (found []Finding) {
+func faultyLinks(s *State) []Finding { return s.linkFindings(networkFaults...) }
+
+func failedHandshakes(s *State) []Finding { return s.linkFindings(tlsFails) }
+
+// linkFindings reports the edges with the faults. Nodes with the same fault towards the same nodes share a finding.
+func (s *State) linkFindings(faults ...*linkFault) (found []Finding) {
 	all := s.edges()
-	for _, fault := range linkFaults {
+	for _, fault := range faults {
 		edges := slices.DeleteFunc(slices.Clone(all), func(e edge) bool { return e.fault != fault })
 		if fault.symmetric {
 			orient(edges)
@@ -277,7 +293,7 @@ func (s *State) linkFinding(sample edge, from, to []node) Finding {
 		object = s.placeOf(to)
 	}
 	f := Finding{
-		Kind: sample.fault.kind, Severity: s.outageSeverity(), Object: object.name,
+		Severity: s.outageSeverity(), Object: object.name,
 		Nodes:  names(slices.Concat(from, to)),
 		Cause:  fmt.Sprintf(sample.fault.cause, s.placeOf(from), s.placeOf(to), listNames(addresses), sample.evidence),
 		Advice: sample.fault.advice, Commands: []string{command("node show", "", object.nodes[0].Name)},
@@ -285,7 +301,7 @@ func (s *State) linkFinding(sample edge, from, to []node) Finding {
 	if sample.fault == wrongAddress {
 		f.Advice = addressAdvice(to...)
 	}
-	if f.Kind == GossipBlocked || f.Kind == SlowLink {
+	if sample.fault == noAnswers || slices.Contains(degradations, sample.fault) {
 		f.Severity = Warning
 	}
 	return f

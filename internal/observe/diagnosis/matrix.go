@@ -49,7 +49,7 @@ func LinkMatrix(st *placementv1.ClusterStatusResponse, limit int) (m Matrix) {
 			c.Relay = placement.NodeName(st.Map, l.Relay)
 		}
 		if e, ok := edges[[2]uint64{from.Id, to.Id}]; ok {
-			c.Fault, c.Detail = strings.ReplaceAll(string(e.fault.kind), "-", " "), e.evidence
+			c.Fault, c.Detail = e.fault.label, e.evidence
 		} else if failed(l) {
 			c.Fault = strings.ToLower(strings.ReplaceAll(strings.TrimPrefix(l.Failure.String(), "LINK_FAILURE_"),
 				"_", " "))

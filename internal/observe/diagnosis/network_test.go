@@ -35,11 +35,12 @@ func (f *fixture) connect() {
 	}
 }
 
-// add adds nodes without replicas.
+// add adds nodes with one learner each.
 func (f *fixture) add(region, zone string, names ...string) {
 	for _, name := range names {
 		id := uint64(len(f.nodes) + 1)
 		f.m.Nodes = append(f.m.Nodes, &placementv1.Node{Id: id, Name: name, Region: region, Zone: zone})
+		f.m.Shards[1].Replicas = append(f.m.Shards[1].Replicas, &placementv1.Replica{Id: id, Node: id})
 		f.nodes = append(f.nodes, &placementv1.NodeStatus{Node: id, Reachable: true, Version: "v1"})
 	}
 	f.m.Settings = &placementv1.Settings{Balance: &placementv1.Balance{Replicas: 3}}
@@ -109,23 +110,23 @@ var causeCases = []struct {
 		NodeDown, "another node"},
 	{func(f *fixture) { f.lose(placementv1.LinkFailure_LINK_FAILURE_UNRESOLVED, 3) }, NodeDown, "n3 is not found at"},
 	{func(f *fixture) { f.fail(1, 2, placementv1.LinkFailure_LINK_FAILURE_UNRESOLVED, true) },
-		NodeUnreachable, "does not lead from node n1 to node n2"},
+		NetworkFault, "does not lead from node n1 to node n2"},
 	{func(f *fixture) { f.lose(unreachable, 3); f.m.Nodes[2].ReplacedBy = 4 }, NodeDown, "n3 has lost its data"},
-	{func(f *fixture) { f.lose(noAnswer, 3) }, NodeFrozen, "n3 is frozen"},
-	{func(f *fixture) { f.lose(unreachable, 3) }, NodeUnreachable, "n3 is unreachable"},
-	{func(f *fixture) { f.lose(unreachable, 2, 3) }, CutOff, "from node n1, which is cut off"},
+	{func(f *fixture) { f.lose(noAnswer, 3) }, NodeDown, "n3 is frozen"},
+	{func(f *fixture) { f.lose(unreachable, 3) }, NodeDown, "n3 is unreachable"},
+	{func(f *fixture) { f.lose(unreachable, 2, 3) }, NetworkFault, "from node n1, which is cut off"},
 	{func(f *fixture) {
 		for _, n := range f.m.Nodes {
 			n.Zone = n.Name
 		}
 		f.add("eu", "d", "d1", "d2")
 		f.lose(unreachable, 4, 5)
-	}, ZoneDown, `zone d \(d1, d2\)`},
-	{func(f *fixture) { f.add("us", "a", "u1", "u2"); f.lose(refused, 4, 5) }, RegionDown, "region us .* is running"},
+	}, NodeDown, `zone d \(d1, d2\)`},
+	{func(f *fixture) { f.add("us", "a", "u1", "u2"); f.lose(refused, 4, 5) }, NodeDown, "region us .* is running"},
 	{func(f *fixture) { f.add("us", "a", "u1", "u2", "u3", "u4"); f.lose(unreachable, 4, 5, 6, 7) },
-		RegionDown, "No packet arrives from region us"},
+		NodeDown, "No packet arrives from region us"},
 	{func(f *fixture) { f.fail(1, 2, unreachable, false); f.fail(2, 1, unreachable, false) },
-		LinkDown, "node n1 and node n2 is down"},
+		NetworkFault, "node n1 and node n2 is down"},
 	{func(f *fixture) {
 		f.add("us", "a", "u1", "u2")
 		f.add("ap", "a", "a1", "a2")
@@ -133,31 +134,31 @@ var causeCases = []struct {
 			f.fail(pair[0], pair[1], unreachable, false)
 			f.fail(pair[1], pair[0], unreachable, false)
 		}
-	}, LinkDown, "region ap .* and region us .* is down"},
+	}, NetworkFault, "region ap .* and region us .* is down"},
 	{func(f *fixture) { f.fail(1, 2, unreachable, false); f.fail(2, 1, unreachable, true) },
-		OneWayBlock, "from node n2 do not reach node n1"},
-	{func(f *fixture) { f.fail(2, 1, unreachable, true) }, OneWayBlock, "node n2 cannot connect .* node n1"},
+		NetworkFault, "from node n2 do not reach node n1"},
+	{func(f *fixture) { f.fail(2, 1, unreachable, true) }, NetworkFault, "node n2 cannot connect .* node n1"},
 	{func(f *fixture) { f.block(refused, &placementv1.Beacon{Link: &placementv1.Link{}}) }, // the firewall rejects
-		OneWayBlock, "nodes n1, n2 cannot connect .* node n3"},
+		NetworkFault, "nodes n1, n2 cannot connect .* node n3"},
 	{func(f *fixture) { f.fail(1, 2, unreachable, true); f.fail(2, 1, unreachable, true) },
-		PortBlocked, "node n1 and node n2"},
+		NetworkFault, "node n1 and node n2"},
 	{func(f *fixture) { f.link(1, 2).GossipSilentMs, f.link(2, 1).GossipSilentMs = longMS, longMS },
-		GossipBlocked, "node n1 and node n2"},
-	{func(f *fixture) { f.link(1, 2).GossipSilentMs = longMS }, GossipBlocked, "from node n2 does not reach node n1"},
+		NetworkFault, "node n1 and node n2"},
+	{func(f *fixture) { f.link(1, 2).GossipSilentMs = longMS }, NetworkFault, "from node n2 does not reach node n1"},
 	{func(f *fixture) { f.link(1, 2).GossipSilentMs, f.nodes[1].UptimeMs = longMS, 500 }, "", ""},
-	{func(f *fixture) { f.link(1, 2).RttUs, f.link(2, 1).RttUs = 80_000, 80_000 }, SlowLink, "RTT is 80ms"},
+	{func(f *fixture) { f.link(1, 2).RttUs, f.link(2, 1).RttUs = 80_000, 80_000 }, NetworkFault, "RTT is 80ms"},
 	{func(f *fixture) {
 		f.add("us", "a", "u1")
 		for id := range uint64(3) {
 			f.link(id+1, 4).RttUs, f.link(4, id+1).RttUs = 80_000, 80_000
 		}
 	}, "", ""},
-	{func(f *fixture) { f.link(2, 1).GossipGaps = 4 }, SlowLink, "loses packets"},
-	{func(f *fixture) { f.fail(2, 1, noAnswer, true) }, SlowLink, "from node n2 to node n1 .* are accepted"},
-	{func(f *fixture) { f.block(noAnswer, &placementv1.Beacon{}) }, SlowLink, "to node n3 .* are accepted"},
+	{func(f *fixture) { f.link(2, 1).GossipGaps = 4 }, NetworkFault, "loses packets"},
+	{func(f *fixture) { f.fail(2, 1, noAnswer, true) }, NetworkFault, "from node n2 to node n1 .* are accepted"},
+	{func(f *fixture) { f.block(noAnswer, &placementv1.Beacon{}) }, NetworkFault, "to node n3 .* are accepted"},
 	{func(f *fixture) {
 		f.gateway(&placementv1.GatewayStatus{FailedLinks: []*placementv1.Link{{Node: 2, Failure: noAnswer}}})
-	}, GatewayIsolated, "edge to node n2 are accepted"},
+	}, NetworkFault, "edge to node n2 are accepted"},
 	{func(f *fixture) {
 		f.nodes[2].Slowness = &placementv1.Slowness{
 			DelayUs: 85_000, PeerDelayUs: 2000, LongPauses: true, Cause: "signals stop it",
@@ -184,21 +185,21 @@ var causeCases = []struct {
 	{func(f *fixture) {
 		f.nodes[2].Slowness = &placementv1.Slowness{Resource: placementv1.SlowResource_SLOW_RESOURCE_NETWORK}
 	}, NodeSlow, "n3 is slow: .* links to all nodes"},
-	{func(f *fixture) { f.lose(badTLS, 3) }, CertificateRejected, "node n3 and nodes n1, n2"},
+	{func(f *fixture) { f.lose(badTLS, 3) }, CertificateOrKey, "node n3 and nodes n1, n2"},
 	{func(f *fixture) { f.block(badTLS, &placementv1.Beacon{Certificates: f.expired()}) },
-		CertificateExpired, "node n3 expired"},
+		CertificateOrKey, "node n3 expired"},
 	{func(f *fixture) {
 		f.lose(refused, 3)
 		f.link(2, 3).Beacon = &placementv1.Beacon{Certificates: f.expired()}
 	},
-		CertificateExpired, "node n3 expired"},
+		CertificateOrKey, "node n3 expired"},
 	{func(f *fixture) {
 		ca := f.expired()[0]
 		ca.File = "ca_file"
 		for _, n := range f.nodes {
 			n.Certificates = append(f.expired(), proto.CloneOf(ca))
 		}
-	}, CertificateExpired, "ca_file of node n1, node n2, node n3 expired"},
+	}, CertificateOrKey, "ca_file of node n1, node n2, node n3 expired"},
 	{func(f *fixture) { f.block(badTLS, nil); f.link(1, 3).ClockOffsetMs = new(int64(-7_200_000)) },
 		ClockSkew, "node n3 is 2h0m0s behind"},
 	{func(f *fixture) {
@@ -208,15 +209,15 @@ var causeCases = []struct {
 	{func(f *fixture) { f.Now = f.Now.Add(time.Hour) }, ClockSkew, "1h0m0s behind this machine"},
 	{func(f *fixture) { f.gateway(&placementv1.GatewayStatus{ClockOffsetMs: 9000}) }, ClockSkew, "gateway edge is 9s"},
 	{func(f *fixture) { f.gateway(&placementv1.GatewayStatus{Certificates: f.expired()}) },
-		CertificateExpired, "gateway edge"},
+		CertificateOrKey, "gateway edge"},
 	{func(f *fixture) { f.gateway(&placementv1.GatewayStatus{AgeMs: 20_000}) }, GatewayDown, "edge .* 20s"},
 	{func(f *fixture) {
 		f.gateway(&placementv1.GatewayStatus{Embedded: true, Sessions: 700, SessionLimit: 1000})
 		f.gateway(&placementv1.GatewayStatus{Embedded: true, Sessions: 701, SessionLimit: 1000})
-	}, SessionLimit, "edge has 701 sessions. Its limit is 1000"},
+	}, ResourceFull, "edge has 701 sessions. Its limit is 1000"},
 	{func(f *fixture) {
 		f.gateway(&placementv1.GatewayStatus{FailedLinks: []*placementv1.Link{{Node: 2, Failure: unreachable}}})
-	}, GatewayIsolated, "edge cannot connect to node n2"},
+	}, NetworkFault, "edge cannot connect to node n2"},
 	{func(f *fixture) {
 		f.gateway(&placementv1.GatewayStatus{
 			Failures: []*placementv1.FailureStreak{{Reason: reason.FastBackend, Requests: 9}},
@@ -225,20 +226,20 @@ var causeCases = []struct {
 	{func(f *fixture) {
 		f.nodes[1].KeyDiffers, f.nodes[2].KeyDiffers, f.link(1, 2).GossipSilentMs = true, true, longMS
 		f.nodes[1].Strangers = []*placementv1.Stranger{{Address: "10.0.0.1"}}
-	}, WrongClusterKey, "node n1 differs"},
+	}, CertificateOrKey, "node n1 differs"},
 	{func(f *fixture) {
 		f.nodes[1].Strangers = []*placementv1.Stranger{{Address: "x:1", Name: "n1", ClusterId: "c2"}}
 	},
-		ForeignNode, "another cluster, c2"},
+		JoinRefused, "another cluster, c2"},
 	{func(f *fixture) {
 		f.nodes[1].Process = &placementv1.ProcessStatus{ReloadErrors: []string{"not yet valid"}}
 	},
-		ReloadFailed, "Node n2 .*not yet valid"},
-	{func(f *fixture) { f.nodes[1].WriteError = "input/output error" }, WritesFailing, "n2 fail: input/output"},
+		CertificateOrKey, "Node n2 .*not yet valid"},
+	{func(f *fixture) { f.nodes[1].WriteError = "input/output error" }, DiskFault, "n2 fail: input/output"},
 	{func(f *fixture) { f.Placement = stuckMove() }, OperationStuck, "Operator 7, .* for 30s"},
 	{func(f *fixture) {
 		f.m.Nodes[0].State = placementv1.NodeState_NODE_STATE_DRAINING
-		f.Placement = &placementv1.PlacementStatusResponse{Notes: []string{"n1 still leads 2 shards"}}
+		f.Placement = &placementv1.PlacementStatusResponse{Notes: []string{"drain: n1 still leads 2 shards"}}
 	}, OperationStuck, "n1 cannot finish draining"},
 }
 
@@ -276,7 +277,7 @@ func TestDNSIsBlamedOnlyForHostNames(t *testing.T) {
 		f.connect()
 		f.m.Nodes[2].Address = address
 		f.fail(1, 3, placementv1.LinkFailure_LINK_FAILURE_UNRESOLVED, true)
-		found = slices.DeleteFunc(f.findings(), func(x Finding) bool { return x.Kind != NodeUnreachable })
+		found = slices.DeleteFunc(f.findings(), func(x Finding) bool { return x.Kind != NetworkFault })
 		if len(found) != 1 || strings.Contains(found[0].Advice, "DNS") != named {
 			t.Errorf("%s, on one link: got %+v", address, found)
 		}

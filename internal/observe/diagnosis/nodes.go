@@ -12,7 +12,7 @@ import (
 const slowSync = 100 * time.Millisecond
 
 // eachNode returns a rule that applies check to every node.
-func eachNode(check func(*State, node) *Finding) func(*State) []Finding {
+func eachNode(check func(*State, node) *Finding) rule {
 	return func(s *State) (found []Finding) {
 		for _, n := range s.nodes(anyNode) {
 			if f := check(s, n); f != nil {
@@ -92,8 +92,8 @@ func slowDisk(s *State, n node) *Finding {
 	return &Finding{
 		Severity: Warning,
 		Cause:    fmt.Sprintf("The disk of node %s is slow: the median fsync takes %v.", n.Name, median),
-		Advice:   "Drain the node if it still leads shards, then find the process or the fault that slows its disk.",
-		Commands: []string{command("node drain", "--wait", n.Name)},
+		Advice:   "Look for another process on the same disk, or an exhausted IOPS allowance.",
+		Commands: []string{command("node show", "", n.Name)},
 	}
 }
 

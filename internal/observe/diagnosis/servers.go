@@ -193,9 +193,9 @@ func (s *State) certificateFinding(v server, c *placementv1.Certificate, owners 
 	f := v.finding(Warning, fmt.Sprintf("The certificate in tls.%s of %s ", c.File, owners),
 		"Rotate the CA as described in docs/operate/security.md, and remove the old one from the file.")
 	if left > 0 {
-		f.Kind, f.Cause = CertificateExpiring, f.Cause+fmt.Sprintf("expires in %s, at %s.", formatLong(left), at)
+		f.Cause += fmt.Sprintf("expires in %s, at %s.", formatLong(left), at)
 	} else {
-		f.Kind, f.Cause = CertificateExpired, f.Cause+"expired at "+at+", so new connections that need it fail."
+		f.Cause += "expired at " + at + ", so new connections that need it fail."
 	}
 	if left < renewalWindow(c)/criticalWindowDivisor {
 		f.Severity = Critical

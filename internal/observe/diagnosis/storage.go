@@ -14,7 +14,7 @@ func storageFault(n node) bool {
 }
 
 func nodeExited(s *State, n node) *Finding {
-	if !storageFault(n) || n.status.ExitReason == "" {
+	if !storageFault(n) || n.status.ExitReason == "" || !s.countsAsDown(n.Name) {
 		return nil
 	}
 	f := &Finding{

@@ -48,6 +48,7 @@ func stuckOperations(s *State) (found []Finding) {
 	}
 	for _, n := range s.nodes(func(n node) bool { return !placement.Active(n.Node) }) {
 		for _, note := range s.Placement.GetNotes() {
+			_, note, _ = strings.Cut(note, ": ") // the name of the planner's rule comes first
 			if !strings.HasPrefix(note, n.Name+" ") {
 				continue
 			}
@@ -62,6 +63,21 @@ func stuckOperations(s *State) (found []Finding) {
 			}
 			found = append(found, f)
 			break
+		}
+	}
+	return found
+}
+
+// blockedPins reports the pins whose locks do not fit in their home region.
+func blockedPins(s *State) (found []Finding) {
+	for _, p := range s.Cluster.Map.Pins {
+		if p.BlockedReason != "" {
+			found = append(found, Finding{
+				Severity: Warning, Object: p.Prefix,
+				Cause:    fmt.Sprintf("Prefix %q could not move to %s: %s.", p.Prefix, p.Region, p.BlockedReason),
+				Advice:   "Make room in that region, then set the pin again.",
+				Commands: []string{command("pin set", "--wait", p.Prefix, p.Region)},
+			})
 		}
 	}
 	return found

@@ -17,11 +17,12 @@ func noFaultTolerance(s *State) []Finding {
 		return nil
 	}
 	var missing []string
-	shrinks, underReplicated := false, false
+	shrinks, underReplicated, repairable := false, false, true
 	for _, sh := range s.Cluster.Shards {
 		if _, atRisk := slices.BinarySearch(h.ShardsAtRisk, sh.Shard); !atRisk {
 			continue
 		}
+		repairable = repairable && s.hasSpareNode(sh)
 		shrinks = shrinks || len(sh.DownNodes) > 1
 		underReplicated = underReplicated || sh.State == placementv1.ShardState_SHARD_STATE_UNDER_REPLICATED
 		for _, id := range slices.Concat(sh.DownNodes, sh.LaggingNodes) {
@@ -39,6 +40,9 @@ func noFaultTolerance(s *State) []Finding {
 		Commands: []string{command("cluster status", "")},
 	}
 	switch {
+	case repairable:
+		f.Advice = "Stop no other node. A spare node is running, and the cluster rebuilds the replicas there, " +
+			"unless the balancer is paused or the node that is down was drained."
 	case len(missing) > 0:
 	case underReplicated:
 		f.Cause = fmt.Sprintf("One more failure would stop %s, because there are too few replicas.",
@@ -55,6 +59,16 @@ func noFaultTolerance(s *State) []Finding {
 			placement.ReplaceAfter(m))
 	}
 	return []Finding{f}
+}
+
+// hasSpareNode reports whether a node could take over one of the shard's replicas whose nodes do not respond.
+func (s *State) hasSpareNode(h *placementv1.ShardHealth) bool {
+	sh := placement.ShardByID(s.Cluster.Map, h.Shard)
+	down := s.nodes(func(n node) bool { return !n.responds() && slices.Contains(h.DownNodes, n.Id) })
+	return slices.ContainsFunc(s.nodes(node.responds), func(n node) bool {
+		return placement.Active(n.Node) && placement.ReplicaOn(sh, n.Id) == nil &&
+			slices.ContainsFunc(down, func(d node) bool { return d.Region == n.Region })
+	})
 }
 
 // unmetGoals reports the pins whose locks should survive the loss of a region, but would not now.

@@ -79,16 +79,6 @@ func throttledClients(s *State) (found []Finding) {
 }
 
 func wrongHomeRegions(s *State) (found []Finding) {
-	for _, p := range s.Cluster.Map.Pins {
-		if p.BlockedReason != "" {
-			found = append(found, Finding{
-				Severity: Warning, Object: p.Prefix,
-				Cause:    fmt.Sprintf("Prefix %q could not move to %s: %s.", p.Prefix, p.Region, p.BlockedReason),
-				Advice:   "Make room in that region, then set the pin again.",
-				Commands: []string{command("pin set", "--wait", p.Prefix, p.Region)},
-			})
-		}
-	}
 	for _, p := range s.Pins.GetSuggestions() {
 		if p.FasterRate < minRemoteRate {
 			continue

@@ -2,6 +2,7 @@ package placementservice
 
 import (
 	"cmp"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -30,14 +31,18 @@ type healthSample struct {
 	*placementv1.Health
 	taken      time.Time
 	name       string
-	findings   map[diagnosis.Kind]int
+	findings   map[findingClass]int
 	unmetGoals int
 }
 
-// exportedFindings are the kinds of findings that no other metric shows.
-var exportedFindings = []diagnosis.Kind{
-	diagnosis.ClockSkew, diagnosis.OperationStuck, diagnosis.WrongClusterKey, diagnosis.Quarantined,
-	diagnosis.NodeSlow,
+type findingClass struct {
+	kind     diagnosis.Kind
+	severity diagnosis.Severity
+}
+
+// trafficFindings are not exported, because their inputs are too expensive to read at every evaluation.
+var trafficFindings = []diagnosis.Kind{
+	diagnosis.Deadlocked, diagnosis.HotName, diagnosis.ClientThrottled, diagnosis.WrongHomeRegion,
 }
 
 // MonitorHealth evaluates the cluster's health in the background until the node stops.
@@ -73,16 +78,21 @@ func (h *healthSample) export(m scrape.Metrics) {
 	m.Add("balancer_paused", "1 while an admin has paused the balancer.", h.BalancerPaused)
 	m.Labeled("info", "The cluster's name, or its ID if it has none.", "cluster_name")(1, h.name)
 	findings := m.Labeled("findings",
-		"Findings of cluster diagnose. Only the meta shard's leader counts stuck operations.", "finding")
-	for _, kind := range exportedFindings {
-		findings(h.findings[kind], string(kind))
+		"Findings of cluster diagnose. Only the meta shard's leader counts stuck operations.", "finding", "severity")
+	for _, kind := range diagnosis.Kinds() {
+		if slices.Contains(trafficFindings, kind) {
+			continue
+		}
+		for _, severity := range []diagnosis.Severity{diagnosis.Critical, diagnosis.Warning} {
+			findings(h.findings[findingClass{kind, severity}], string(kind), severity.String())
+		}
 	}
 }
 
 func (m *healthMonitor) sample(st *placementv1.ClusterStatusResponse) *healthSample {
 	h := &healthSample{
 		Health: st.Health, taken: time.Now(), name: cmp.Or(placement.ClusterName(st.Map), st.Map.ClusterId),
-		findings: map[diagnosis.Kind]int{},
+		findings: map[findingClass]int{},
 	}
 	for _, g := range health.RegionGoals(st) {
 		if g.Problem != "" {
@@ -93,7 +103,7 @@ func (m *healthMonitor) sample(st *placementv1.ClusterStatusResponse) *healthSam
 	// This fails unless the placement driver runs here.
 	state.Placement, _ = m.service.PlacementStatus(m.service.Proc.Ctx, new(placementv1.PlacementStatusRequest))
 	for _, f := range diagnosis.Findings(state) {
-		h.findings[f.Kind]++
+		h.findings[findingClass{f.Kind, f.Severity}]++
 	}
 	return h
 }

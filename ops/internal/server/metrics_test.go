@@ -50,7 +50,8 @@ var labels = map[string]string{
 	"key_role": "`staged`, `primary` and `retired`",
 	"result": "of a fast operation `ok`, `conflict` (held by another token, or free), `strict_only`, `rejected` or " +
 		"`failed`; of a team's acquire one of [five](../use/teams.md#metrics)",
-	"finding":      "`clock-skew`, `operation-stuck`, `wrong-cluster-key` and `quarantined`",
+	"finding":      "the 18 [kinds](../operate/runbook.md) that concern servers, such as `node-down`",
+	"severity":     "`critical` or `warning`",
 	"cluster_name": "the one name of the cluster",
 	"tier":         "`strict` or `fast`",
 	"verb":         "`acquire`, `extend`, `release`, `describe` or `unknown`",

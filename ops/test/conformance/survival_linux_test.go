@@ -360,7 +360,7 @@ func (g *globe) kill(r *region) {
 		}
 		g.Kill(r.nodes...)
 	})
-	g.awaitOutput("survival-goal-unmet", "cluster", "diagnose")
+	g.awaitOutput("do not meet their survival goal", "cluster", "diagnose")
 	g.awaitPage("/metrics", "\nmortise_cluster_survival_goals_unmet 1\n")
 	g.awaitPage("/ui/topology", `region <span class="badge warning">not met`)
 }

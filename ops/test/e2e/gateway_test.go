@@ -3,7 +3,6 @@ package e2e
 import (
 	"context"
 	"fmt"
-	"strings"
 	"testing"
 	"time"
 
@@ -105,23 +104,6 @@ func TestFailoverToFullGateway(t *testing.T) {
 	cluster.Eventually(t, 20*time.Second, "the further streams to end", func() error {
 		if n := cluster.Metric(t, full.HTTP, "mortise_gateway_streams"); n != streams {
 			return fmt.Errorf("%v streams are open", n)
-		}
-		return nil
-	})
-}
-
-// TestSessionLimitWarning opens fewer sessions than one identity may have, and expects the finding already.
-func TestSessionLimitWarning(t *testing.T) {
-	parallelUnlessLong(t)
-	c := cluster.Start(t, 1)
-	g := c.StartGateway("edge", cluster.FreeAddr(t), "limits: {sessions: 20}\n")
-	for i := range 15 {
-		lock(t, open(t, "c", time.Minute, g.GRPC), fmt.Sprint("x", i), 20*time.Second)
-	}
-	cluster.Eventually(t, 30*time.Second, "the finding", func() error {
-		out, _, _ := cluster.CLI(t, nil, "cluster", "diagnose", "--endpoints", g.GRPC)
-		if !strings.Contains(out, "Gateway edge has 15 sessions") {
-			return fmt.Errorf("got %s", out)
 		}
 		return nil
 	})

@@ -105,7 +105,7 @@ func expiringCertificate(c *cluster.Cluster, s *cluster.Server) {
 		}
 	}
 	install(must(c.CA.IssueNode(s.Name, []string{"127.0.0.1"}, 10*time.Minute))(t))
-	in := awaitIncident(c, diagnosis.CertificateExpiring, s.Name,
+	in := awaitIncident(c, diagnosis.CertificateOrKey, s.Name,
 		"The certificate in tls.cert_file of node "+s.Name+` expires in \d minutes`,
 		"NODE", s.Name, "HOST", "127.0.0.1")
 	certs := filepath.Join(c.Dir, "certs")
@@ -159,7 +159,7 @@ func TestSlowIncidentFullDisk(t *testing.T) {
 			t.Fatal("while the disk is nearly full:", err)
 		}
 	}
-	in := awaitIncident(c, diagnosis.DiskFull, s.Name,
+	in := awaitIncident(c, diagnosis.DiskFault, s.Name,
 		"The disk of node "+s.Name+` is nearly full \(6\d MiB free\), so it leads no shard`, "NODE", s.Name)
 	_, err = c.Placement().TransferLeader(t.Context(),
 		&placementv1.TransferLeaderRequest{Shard: 1, ToNode: c.NodeID(s)})
@@ -219,8 +219,8 @@ func TestSlowIncidentDeadNode(t *testing.T) {
 	in := awaitIncident(c, diagnosis.NodeDown, dead.Name, "Node "+dead.Name+" is not running: .*"+dead.Listen,
 		"NODE", dead.Name)
 	requireMatch(t, in.step(), `state +down \(.*connection refused`)
-	requireMatch(t, in.step(), `: healthy\n3 nodes`)
-	in.awaitResolved()
+	in.awaitResolved() // the node that shares its zone takes over
+	requireMatch(t, in.shell("mortise cluster status --wait 1m", 0), `: healthy\n3 nodes`)
 	requireMatch(t, in.shell("mortise cluster verify", 0), `3/3 +equal`)
 	releaseAll(t, held)
 }

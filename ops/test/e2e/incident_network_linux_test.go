@@ -110,22 +110,23 @@ func TestSlowIncidentLinks(t *testing.T) {
 	toN3, fromN3 := [][2]int{{0, 2}, {1, 2}}, [][2]int{{2, 0}, {2, 1}}
 	everywhere := func(want string) map[int]string { return map[int]string{0: want, 1: want, 2: want} }
 	stageNetworkFaults(t, c, net, []networkFault{
-		{"broken link", cut, n1n2, everywhere("^link-down: .* node n1 and node n2 is down.*restart will not help")},
-		{"one-way block", cut, n1n2[1:], everywhere("^one-way-block: .*packets from node n2 do not reach node n1,")},
+		{"broken link", cut, n1n2, everywhere("^network-fault: .* node n1 and node n2 is down.*restart will not help")},
+		{"one-way block", cut, n1n2[1:], everywhere("^network-fault: .*packets from node n2 do not reach node n1,")},
 		{"internal port of a link", wan.Link{CutPort: internalPort}, n1n2,
-			everywhere("^port-blocked: .* node n1 and node n2")},
+			everywhere("^network-fault: .* node n1 and node n2")},
 		{"internal port of a node", wan.Link{CutPort: internalPort}, toN3,
-			everywhere("^one-way-block: .*nodes n1, n2 cannot connect to the internal port of node n3 ")},
+			everywhere("^network-fault: .*nodes n1, n2 cannot connect to the internal port of node n3 ")},
 		{"gossip port", wan.Link{CutPort: gossipPort}, slices.Concat(toN3, fromN3),
-			everywhere("^gossip-blocked: .* node n3 and nodes n1, n2,")},
+			everywhere("^network-fault: .* node n3 and nodes n1, n2,")},
 		{"slow link", wan.Link{Delay: 100 * time.Millisecond}, n1n2,
-			everywhere(`^slow-link: .* node n1 and node n2 is slow: its RTT is 2\d\dms`)},
-		{"lossy link", wan.Link{Loss: 0.2}, n1n2[:1], map[int]string{2: "^slow-link: .*n1 and node n2 loses packets"}},
+			everywhere(`^network-fault: .* node n1 and node n2 is slow: its RTT is 2\d\dms`)},
+		{"lossy link", wan.Link{Loss: 0.2}, n1n2[:1],
+			map[int]string{2: "^network-fault: .*n1 and node n2 loses packets"}},
 		{"all inbound packets", cut, toN3, map[int]string{
-			0: "^one-way-block: .*packets from nodes n1, n2 do not reach node n3,", 2: "^cut-off: .* node n3,",
+			0: "^network-fault: .*packets from nodes n1, n2 do not reach node n3,", 2: "^network-fault: .* node n3,",
 		}},
 		{"firewalled host", cut, slices.Concat(toN3, fromN3), map[int]string{
-			0: "^node-unreachable: Node n3 .*firewall.*restart will not help", 2: "^cut-off: .* node n3,",
+			0: "^node-down: Node n3 .*firewall.*restart will not help", 2: "^network-fault: .* node n3,",
 		}},
 	})
 }
@@ -138,7 +139,8 @@ func TestSlowIncidentDelayedInterface(t *testing.T) {
 		net.Set(net.Regions[2], r, wan.Link{Delay: 80 * time.Millisecond})
 	}
 	net.Set(net.Regions[1], net.Regions[0], wan.Link{Delay: 70 * time.Millisecond})
-	awaitCauses(t, c, c.Servers[0], "^node-slow: Node n3 .* of its region are slow. Check", "^slow-link: .* node n3")
+	awaitCauses(t, c, c.Servers[0], "^node-slow: Node n3 .* of its region are slow. Check",
+		"^network-fault: .* node n3 .* is slow")
 	if strings.Contains(logOf(t, c.Server("distant")), "this node is impaired") {
 		t.Error("the distant node counts as slow")
 	}
@@ -159,10 +161,10 @@ func TestSlowIncidentZonesAndRegions(t *testing.T) {
 	cut := wan.Link{Cut: true}
 	stageNetworkFaults(t, c, net, []networkFault{
 		{"zone", cut, [][2]int{{0, 1}, {1, 0}, {1, 2}, {2, 1}}, map[int]string{
-			0: `^zone-down: No packet arrives from zone c \(e3, e4\)`, 2: `^cut-off: .* zone c \(e3, e4\)`,
+			0: `^node-down: No packet arrives from zone c \(e3, e4\)`, 2: `^network-fault: .* zone c \(e3, e4\)`,
 		}},
 		{"region", cut, [][2]int{{0, 2}, {2, 0}, {1, 2}, {2, 1}}, map[int]string{
-			0: "^region-down: No packet arrives from region us ", 4: "^region-down: No packet arrives from region eu ",
+			0: "^node-down: No packet arrives from region us ", 4: "^node-down: No packet arrives from region eu ",
 		}},
 	})
 }
@@ -182,7 +184,7 @@ func TestSlowIncidentProcesses(t *testing.T) {
 	stage("frozen process", func(t *testing.T) {
 		c.Signal(syscall.SIGSTOP, n1)
 		defer c.Signal(syscall.SIGCONT, n1)
-		awaitCauses(t, c, gateway, "^node-frozen: Node n1 .*kill -CONT") // n1 is the gateway's first seed
+		awaitCauses(t, c, gateway, "^node-down: Node n1 .*kill -CONT") // n1 is the gateway's first seed
 	})
 	stage("dead processes", func(t *testing.T) {
 		c.Kill(n1, n3)
@@ -202,7 +204,7 @@ func TestSlowIncidentProcesses(t *testing.T) {
 		if err := certauth.WritePair(pair, base+".crt", base+".key"); err != nil {
 			t.Fatal(err)
 		}
-		const want = "^certificate-expired: .*tls.cert_file of node n3 expired.*Issue a new certificate"
+		const want = "^certificate-or-key: .*tls.cert_file of node n3 expired.*Issue a new certificate"
 		awaitCauses(t, c, n2, want)
 		c.Kill(n1) // its next process makes new connections
 		c.Launch(n1)
@@ -217,7 +219,7 @@ func TestSlowIncidentProcesses(t *testing.T) {
 		if err := certauth.WritePair(pair, base+".crt", base+".key"); err != nil {
 			t.Fatal(err)
 		}
-		awaitCauses(t, c, n2, "^reload-failed: Node n3 .*unknown authority")
+		awaitCauses(t, c, n2, "^certificate-or-key: Node n3 .*unknown authority")
 	})
 	stage("wrong cluster key", func(t *testing.T) {
 		write := func(key []byte) {
@@ -229,8 +231,8 @@ func TestSlowIncidentProcesses(t *testing.T) {
 		write([]byte("primary " + strings.Repeat("ab", 32) + "\n"))
 		c.Kill(n3)
 		c.Launch(n3)
-		awaitCauses(t, c, n2, "^wrong-cluster-key: .* node n3 ")
-		awaitCauses(t, c, n3, "^wrong-cluster-key: .* node n3 ")
+		awaitCauses(t, c, n2, "^certificate-or-key: .* node n3 ")
+		awaitCauses(t, c, n3, "^certificate-or-key: .* node n3 ")
 	})
 }
 
@@ -244,7 +246,7 @@ func TestSlowIncidentFailingWrites(t *testing.T) {
 		t.Skipf("needs permission to mount: %v: %s", err, out)
 	}
 	t.Cleanup(func() { syscall.Unmount(dir, syscall.MNT_DETACH) })
-	awaitCauses(t, c, c.Servers[0], "^writes-failing: .* node n2 fail: .*read-only file system")
+	awaitCauses(t, c, c.Servers[0], "^disk-fault: .* node n2 fail: .*read-only file system")
 	syscall.Unmount(dir, syscall.MNT_DETACH)
 	awaitCauses(t, c, c.Servers[0])
 }
@@ -263,7 +265,7 @@ func TestSlowIncidentStuckOperation(t *testing.T) {
 		t.Fatal(err)
 	}
 	o.do("shard move 1 --from n3 --to n4 --yes", "")
-	const paused = "^balancer-paused"
+	const paused = "^maintenance-unfinished"
 	awaitCauses(t, c, c.Servers[0], `^operation-stuck: Operator \d+, which adds a replica of shard 1 on n4`, paused)
 	o.do(fmt.Sprintf("operator cancel %d --reason stuck --yes", c.Status().Map.Operators[0].Id), "")
 	awaitCauses(t, c, c.Servers[0], paused)

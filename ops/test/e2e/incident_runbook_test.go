@@ -33,7 +33,8 @@ type incident struct {
 	kind  diagnosis.Kind
 	cause *regexp.Regexp
 	// steps are the remaining code blocks of the runbook's entry, with their placeholders filled in.
-	steps []string
+	steps    []string
+	resolved bool
 }
 
 // shell runs a command line as Admin in the cluster's directory, and returns its standard output.
@@ -88,6 +89,11 @@ func awaitIncident(c *cluster.Cluster, kind diagnosis.Kind, object, pattern stri
 	t, cause := c.T, regexp.MustCompile(pattern)
 	in := &incident{Cluster: c, kind: kind, cause: cause}
 	t.Helper()
+	t.Cleanup(func() {
+		if !in.resolved && !t.Failed() {
+			t.Errorf("the test does not wait for the end of %s", kind)
+		}
+	})
 	var found []finding
 	start := time.Now()
 	cluster.Eventually(t, time.Minute, "the finding "+string(kind), func() error {
@@ -160,6 +166,7 @@ func (in *incident) awaitResolved() {
 		}
 		return err
 	})
+	in.resolved = true
 }
 
 func requireMatch(t *testing.T, text, pattern string) {

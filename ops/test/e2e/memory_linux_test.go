@@ -120,7 +120,7 @@ func (c *isolationCluster) leakCachedResults(t *testing.T) {
 func awaitMemoryFinding(t *testing.T, c *cluster.Cluster, admin, client string, fill func() (int64, error)) {
 	cluster.Eventually(t, time.Minute, "a finding that names the client", func() error {
 		out, _, _ := cluster.CLI(t, c.ClientEnv(admin), "cluster", "diagnose")
-		if !strings.Contains(out, "memory-low") || !strings.Contains(out, client) {
+		if !strings.Contains(out, "MiB of memory") || !strings.Contains(out, client) {
 			_, rejection := fill()
 			return fmt.Errorf("%s; the client gets: %w", out, rejection)
 		}

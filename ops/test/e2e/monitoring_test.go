@@ -29,6 +29,26 @@ func promtool(t *testing.T, input string, args ...string) {
 	}
 }
 
+func alertRules(t *testing.T) string {
+	return string(must(os.ReadFile(repository + "/ops/deploy/prometheus/alerts.yml"))(t))
+}
+
+// startPrometheus scrapes the targets and evaluates the rules every second. It returns the address of the API.
+func startPrometheus(t *testing.T, rules string, targets []string) string {
+	promtool(t, "", "--version")
+	web, dir := cluster.FreeAddr(t), t.TempDir()
+	config := fmt.Sprintf("global: {scrape_interval: 1s, evaluation_interval: 1s}\nrule_files: [alerts.yml]\n"+
+		"scrape_configs: [{job_name: pods, static_configs: [{targets: %s}]}]\n", must(json.Marshal(targets))(t))
+	for name, text := range map[string]string{"prometheus.yml": config, "alerts.yml": rules} {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	cluster.StartProcess(t, "prometheus", exec.Command("prometheus", "--config.file", dir+"/prometheus.yml",
+		"--storage.tsdb.path", dir+"/data", "--web.listen-address", web))
+	return web
+}
+
 func TestAlertRules(t *testing.T) {
 	t.Parallel()
 	promtool(t, "", "check", "rules", repository+"/ops/deploy/prometheus/alerts.yml")
@@ -86,7 +106,7 @@ func dashboardQueries(t *testing.T, clusterID string) (queries []string) {
 func TestDashboardHasData(t *testing.T) {
 	t.Parallel()
 	promtool(t, "", "--version")
-	grpcAddr, web, dir := cluster.FreeAddr(t), cluster.FreeAddr(t), t.TempDir()
+	grpcAddr := cluster.FreeAddr(t)
 	targets := []string{cluster.FreeAddr(t)}
 	cluster.StartProcess(t, "mortise dev", exec.Command(cluster.Binary, "dev", "--demo", "--data", t.TempDir(),
 		"--grpc", grpcAddr, "--http", targets[0])).WaitLog(t, `\bready\b`, time.Minute)
@@ -95,14 +115,8 @@ func TestDashboardHasData(t *testing.T) {
 	for _, n := range m.Nodes {
 		targets = append(targets, n.HttpAddress)
 	}
-	config := fmt.Sprintf("global: {scrape_interval: 1s, evaluation_interval: 1s}\nrule_files: [%q]\n"+
-		"scrape_configs: [{job_name: pods, static_configs: [{targets: %s}]}]\n",
-		must(filepath.Abs(repository+"/ops/deploy/prometheus/alerts.yml"))(t), must(json.Marshal(targets))(t))
-	if err := os.WriteFile(filepath.Join(dir, "prometheus.yml"), []byte(config), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	cluster.StartProcess(t, "prometheus", exec.Command("prometheus", "--config.file", dir+"/prometheus.yml",
-		"--storage.tsdb.path", dir+"/data", "--web.listen-address", web))
+	rules := alertRules(t)
+	web := startPrometheus(t, rules, targets)
 	poll := func(path string, ok func(body string) bool) {
 		t.Helper()
 		cluster.Eventually(t, time.Minute, path, func() error {
@@ -115,7 +129,6 @@ func TestDashboardHasData(t *testing.T) {
 		})
 	}
 	number := regexp.MustCompile(`"value":\[[\d.]+,"\d`) // excludes NaN
-	rules := string(must(os.ReadFile(repository + "/ops/deploy/prometheus/alerts.yml"))(t))
 	selectors := regexp.MustCompile(`\b(mortise|process)_\w+\{[^}%]+\}`).FindAllString(rules, -1)
 	queries := append(dashboardQueries(t, m.ClusterId), selectors...)
 	for _, query := range queries {

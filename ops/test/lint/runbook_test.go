@@ -1,8 +1,11 @@
 package lint
 
 import (
+	"go/ast"
+	"go/types"
 	"path"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -10,7 +13,7 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// TestRunbook checks that every finding has a runbook entry, and that every alert has its own entry and a test.
+// TestRunbook checks that every finding has a runbook entry.
 func TestRunbook(t *testing.T) {
 	runbook, entries := read(t, "docs/operate/runbook.md"), map[string]string{}
 	for _, entry := range strings.Split(runbook, "\n## ")[1:] {
@@ -27,6 +30,47 @@ func TestRunbook(t *testing.T) {
 			t.Errorf("the runbook links to the missing entry %s", link[1])
 		}
 	}
+}
+
+// expectedByTests returns the source of all arguments that tests pass to the functions or methods with these names.
+func expectedByTests(t *testing.T, functions ...string) map[string]bool {
+	args := map[string]bool{}
+	for _, f := range goFiles(t) {
+		if f.dir() != "ops/test/e2e" && f.dir() != "node/host" { // only these run real nodes
+			continue
+		}
+		for n := range ast.Preorder(f.ast) {
+			call, ok := n.(*ast.CallExpr)
+			if !ok {
+				continue
+			}
+			name := types.ExprString(call.Fun)
+			if slices.Contains(functions, name[strings.LastIndex(name, ".")+1:]) {
+				for _, arg := range call.Args {
+					args[types.ExprString(arg)] = true
+				}
+			}
+		}
+	}
+	return args
+}
+
+// TestFindingsComeFromFaults requires a test on real nodes for each kind of finding. In ops/test/e2e, both helpers fail
+// a test that does not also see the finding end.
+func TestFindingsComeFromFaults(t *testing.T) {
+	expected := expectedByTests(t, "expectFinding", "awaitIncident")
+	source := read(t, "internal/observe/diagnosis/finding.go")
+	for _, kind := range diagnosis.Kinds() {
+		constant := regexp.MustCompile(`(\w+) +Kind = "` + string(kind) + `"`).FindStringSubmatch(source)
+		if constant == nil || !expected["diagnosis."+constant[1]] {
+			t.Errorf("no test produces the finding %s from its fault; see drill in ops/test/e2e", kind)
+		}
+	}
+}
+
+// TestAlerts checks that there are few alerts, and that each is documented and fires on a real fault.
+func TestAlerts(t *testing.T) {
+	const maxAlerts, page = 15, "docs/operate/on-call.md"
 	var rules struct {
 		Groups []struct {
 			Rules []struct {
@@ -39,7 +83,7 @@ func TestRunbook(t *testing.T) {
 		t.Fatal(err)
 	}
 	byJob := regexp.MustCompile(`(by|on) \(job\b`)
-	tests, alerts := read(t, "ops/deploy/prometheus/alerts_test.yml"), map[string]bool{}
+	text, expected, alerts := read(t, page), expectedByTests(t, "expectAlert"), 0
 	for _, g := range rules.Groups {
 		for _, r := range g.Rules {
 			if byJob.MatchString(r.Expr) {
@@ -48,24 +92,21 @@ func TestRunbook(t *testing.T) {
 			if r.Alert == "" { // a recording rule
 				continue
 			}
-			alerts[r.Alert] = true
-			url := r.Annotations["runbook_url"]
-			_, anchor, _ := strings.Cut(url, "#")
-			const console = `{{ or $externalLabels.console_url "http://127.0.0.1:7421" }}`
-			if want := console + diagnosis.RunbookPath + "#" + anchor; url != want {
+			alerts++
+			const want = `{{ or $externalLabels.console_url "http://127.0.0.1:7421" }}/ui/` + page
+			if url := r.Annotations["runbook_url"]; url != want {
 				t.Errorf("%s links to %s, want %s", r.Alert, url, want)
 			}
-			if !strings.HasPrefix(entries[anchor], "\nAlert: `"+r.Alert+"`") {
-				t.Errorf("%s links to the entry %q, which does not begin with its name", r.Alert, anchor)
+			if !strings.Contains(text, "\n| `"+r.Alert+"` |") {
+				t.Errorf("%s does not list %s", page, r.Alert)
 			}
-			if !strings.Contains(tests, "- alertname: "+r.Alert+"\n") &&
-				!strings.Contains(tests, `'{alertname="`+r.Alert+`"`) {
-				t.Errorf("%s has no test in which it fires", r.Alert)
+			if !expected[`"`+r.Alert+`"`] {
+				t.Errorf("no test fires %s with a real fault; see drill in ops/test/e2e", r.Alert)
 			}
 		}
 	}
-	if n := strings.Count(runbook, "\nAlert: "); n != len(alerts) {
-		t.Errorf("the runbook names %d alerts, but there are %d", n, len(alerts))
+	if n := strings.Count(text, "\n| `Mortise"); n != alerts || alerts > maxAlerts {
+		t.Errorf("there are %d alerts, and %s lists %d; want the same, and at most %d", alerts, page, n, maxAlerts)
 	}
 }
 

@@ -3,7 +3,6 @@ apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata: {{- include "mortise.metadata" (dict "root" . "labels" .Values.podMonitor.labels) | nindent 2 }}
 spec:
-  # A job name with "mortise" lets the alert rules recognize a pod that has never been scraped.
   jobLabel: app.kubernetes.io/name
   selector: {{- include "mortise.servers" . | nindent 4 }}
   podMetricsEndpoints:
