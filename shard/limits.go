@@ -51,8 +51,8 @@ type Limits struct {
 	// "value_bytes_per_registration"). ValueBytes should be well below StagedBytes, since one span may have all values.
 	ValueBytes                uint32
 	ValueBytesPerRegistration uint32
-	// ChunkBytes is the target size of an import chunk. Each chunk costs a commit at the destination, so a typical span
-	// should fit in one. It must leave room for the last record below MaxImport.
+	// ChunkBytes is the size to which the import chunks of a span grow. Each chunk costs a commit at the
+	// destination. It must leave room for the last record below MaxImport.
 	ChunkBytes uint32
 
 	Retention Retention

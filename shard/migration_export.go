@@ -5,6 +5,10 @@ import (
 	"slices"
 )
 
+// firstChunkBytes is about what an idle TCP connection delivers in four round trips. Chunks double from this size up to
+// Limits.ChunkBytes, as the congestion window does, so that a distant destination acknowledges each in time.
+const firstChunkBytes = 192 << 10
+
 // Export encodes a frozen span as a sequence of KindImport commands. It reads a snapshot incrementally, so it
 // may run between entries or on another goroutine.
 //
@@ -15,7 +19,7 @@ type Export struct {
 	f         *frozenSpan
 	c         coder
 	n         endRecord
-	chunkSize int // target bytes per chunk
+	chunkSize int // target bytes of the next chunk
 
 	stage   int
 	next    int    // index of the next record within the stage
@@ -42,7 +46,7 @@ func (m *Machine) Export(migration uint64, span uint32) *Export {
 	s := m.Snapshot()
 	x := &Export{
 		s: s, f: &s.frozen[s.frozenIndex(migration, span)],
-		known: make(map[uint32]bool), scan: s.results.head, chunkSize: int(s.limits.ChunkBytes),
+		known: make(map[uint32]bool), scan: s.results.head, chunkSize: min(firstChunkBytes, int(s.limits.ChunkBytes)),
 	}
 	for _, m := range x.f.members {
 		x.addRegistration(s.acqs.At(m.acq).reg)
@@ -189,5 +193,6 @@ func (x *Export) flush() {
 	if len(x.c.out) > 0 {
 		x.ready = append(x.ready, string(append([]byte{snapshotFormat}, x.c.out...)))
 		x.c.out = x.c.out[:0]
+		x.chunkSize = min(2*x.chunkSize, int(x.s.limits.ChunkBytes))
 	}
 }

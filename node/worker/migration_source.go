@@ -1,6 +1,7 @@
 package worker
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -93,6 +94,7 @@ type migrationJob struct {
 
 	backoff, notBefore Time
 	blockedReason      string
+	backoffReason      string // outlasts the start of a retry, until a span has moved
 	exceededLimit      string // the destination's limit that rejected the latest span
 }
 
@@ -135,7 +137,7 @@ func (j *migrationJob) adjustSpansPerFreeze(latency Time) {
 // backOff delays the next span.
 func (j *migrationJob) backOff(now Time, reason string) {
 	j.backoff = min(max(2*j.backoff, minSpanBackoff), maxSpanBackoff)
-	j.notBefore, j.blockedReason = now+j.backoff, reason
+	j.notBefore, j.blockedReason, j.backoffReason = now+j.backoff, reason, reason
 }
 
 // split does one step's share of dividing the names into spans. A Freeze covers at most about locksPerFreeze locks.
@@ -182,8 +184,10 @@ func (s *migrationSource) drive(m *placementv1.Migration) *nodev1.DriveMigration
 		case j.completed:
 		case !s.mayFreeze():
 			resp.BlockedOn = transferInProgress
+		case s.span.exporting() && s.now-s.span.trackedAt > j.timeout(importTimeout):
+			resp.BlockedOn = fmt.Sprintf("shard %d is still importing a large span", s.span.to)
 		default:
-			resp.BlockedOn = j.blockedReason
+			resp.BlockedOn = cmp.Or(j.blockedReason, j.backoffReason)
 		}
 	}
 	return resp
@@ -240,7 +244,7 @@ func (s *migrationSource) nextDeadline() (at Time) {
 		at = s.call.retryAt
 	}
 	if s.span.exporting() {
-		at = earliest(at, s.span.trackedAt+j.timeout(importTimeout))
+		at = earliest(at, s.span.progressedAt+j.timeout(importTimeout))
 	}
 	listRejectedAt, _ := s.lists.status()
 	for _, t := range []Time{j.notBefore, listRejectedAt + listRetryGap, listRejectedAt + maxListGap} {
@@ -355,7 +359,7 @@ func (s *migrationSource) applied(o *op, res *shard.Result, proposed Time) {
 		s.counters.NamesMoved += s.span.names
 		if current {
 			j.moved, j.exceededLimit = j.moved+s.span.names, ""
-			j.total, j.backoff, j.blockedReason = max(j.total, j.moved), 0, ""
+			j.total, j.backoff, j.blockedReason, j.backoffReason = max(j.total, j.moved), 0, "", ""
 		}
 	case o.kind == shard.KindUnfreeze:
 		s.counters.SpansUnfrozen++

@@ -10,7 +10,8 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// importTimeout, plus an allowance for the RTT, is how long a span may stay frozen before the source aborts its import.
+// importTimeout, plus an allowance for the RTT, is how long an import may make no progress before the source aborts it.
+// A total limit would keep a large lock from ever moving. The destination's StagedBytes bounds the number of chunks.
 const importTimeout = time.Second
 
 // frozenSpan tracks a span from its freeze to its activation.
@@ -23,6 +24,11 @@ type frozenSpan struct {
 	trackedAt Time // when this leader first saw the span
 	frozenAt  Time // when the Freeze was proposed; trackedAt if by another leader
 	sentAt    Time // when the first chunk was sent
+
+	// progressedAt is when mostChunks last rose, or trackedAt. A restarted export makes no progress until it has passed
+	// the earlier ones.
+	progressedAt Time
+	mostChunks   uint32
 
 	export      *shard.Export
 	exported    bool // the last chunk was sent
@@ -51,7 +57,7 @@ func (s *migrationSource) advanceSpan(frozen *shard.FrozenSpan) {
 	if f.migration != frozen.Migration || f.number != frozen.Span {
 		f.closeExport()
 		*f = frozenSpan{migration: frozen.Migration, number: frozen.Span, to: frozen.Peer, names: uint64(frozen.Names),
-			trackedAt: now, frozenAt: cmp.Or(s.frozeAt, now)}
+			trackedAt: now, progressedAt: now, frozenAt: cmp.Or(s.frozeAt, now)}
 		s.frozeAt, s.call, s.job.blockedReason = 0, nil, ""
 	}
 	m := &shard.Migration{ID: f.migration, CompletedBelow: f.migration, Span: f.number, Peer: f.to}
@@ -61,8 +67,9 @@ func (s *migrationSource) advanceSpan(frozen *shard.FrozenSpan) {
 		s.enqueue(shard.KindPurge, m)
 	case f.outcome == shard.SpanRejected:
 		s.enqueue(shard.KindUnfreeze, m)
-	case !f.aborting && now-f.trackedAt >= s.job.timeout(importTimeout):
-		s.abortImport(cmp.Or(s.job.blockedReason, fmt.Sprintf("the import into shard %d timed out", f.to)))
+	case !f.aborting && now-f.progressedAt >= s.job.timeout(importTimeout):
+		s.abortImport(cmp.Or(s.job.blockedReason,
+			fmt.Sprintf("the import into shard %d timed out; that shard or the link to it is too slow", f.to)))
 	case s.call != nil:
 		s.maybeSend()
 	}
@@ -114,6 +121,9 @@ func (s *migrationSource) handleSpanResult(c *stepCall, res *shard.Result) {
 			c.to, rejection(res))
 	case res.Status == shard.StatusOK && m.ExportIndex == c.migration.ExportIndex && !f.exported:
 		f.ackedChunks = m.Chunks
+		if m.Chunks > f.mostChunks {
+			f.mostChunks, f.progressedAt = m.Chunks, s.now
+		}
 	case res.Status == shard.StatusOK || res.Status == shard.StatusNoEffect:
 		// The destination lacks earlier chunks. Restart the export.
 		f.closeExport()

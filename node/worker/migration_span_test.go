@@ -170,6 +170,9 @@ func TestImportTimeoutUnfreezesSpan(t *testing.T) {
 	if a, b := times[1]-times[0], times[2]-times[1]; a < 2*second || b < a+second {
 		t.Errorf("retried after %d and %d ms, want exponential backoff", a/milli, b/milli)
 	}
+	for end := h.now + 500*milli; h.now < end; h.run(milli) { // the reason must outlast the start of the retry
+		h.act()
+	}
 	if h.last.BlockedOn == "" {
 		t.Error("the response gives no reason for the delay")
 	}

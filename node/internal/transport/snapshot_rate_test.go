@@ -31,3 +31,16 @@ func TestSnapshotsArePaced(t *testing.T) {
 		checkInstalled(t, c, 2, size)
 	})
 }
+
+// A transfer may take any time while it makes progress.
+func TestSlowSnapshotArrives(t *testing.T) {
+	inBubble(t, func(t *testing.T, _ *network, a, b *node) {
+		const size = 6 << 20
+		put(t, a, 1, size)
+		pair(a, b)
+		a.tr.pacer.SetLimit(64 << 10)
+		a.tr.Send([]worker.RaftMessage{snapshotOf(1, b)})
+		settle(2 * time.Minute)
+		checkInstalled(t, b, 1, size)
+	})
+}

@@ -28,7 +28,8 @@ const (
 	// link, leaving most of the bandwidth for appends.
 	snapshotRate  = 32 << 20
 	snapshotBurst = 4 * chunkSize
-	// snapshotBaseTimeout plus the transfer time at 1/16 of snapshotRate is the timeout of a snapshot.
+	// snapshotBaseTimeout plus a snapshot's size at 1/16 of snapshotRate is the time that the receiver has after the
+	// last chunk. The transfer has no total limit, which a slow link would exceed in every attempt.
 	snapshotBaseTimeout = 30 * time.Second
 	// snapshotStallTimeout aborts a transfer that makes no progress.
 	snapshotStallTimeout = 20 * time.Second
@@ -142,10 +143,7 @@ func (p *peer) streamSnapshot(m *worker.RaftMessage) error {
 		return fmt.Errorf("opening the local snapshot: %w", err)
 	}
 	defer f.Close()
-	limit := snapshotBaseTimeout + time.Duration(size)*time.Second/(snapshotRate/16)
-	ctx, stop := context.WithTimeoutCause(p.ctx, limit, errSnapshotTimeout)
-	defer stop()
-	ctx, cancel := context.WithCancelCause(ctx)
+	ctx, cancel := context.WithCancelCause(p.ctx)
 	defer cancel(nil)
 	stall := time.AfterFunc(snapshotStallTimeout, func() { cancel(errStalled) })
 	defer stall.Stop()
@@ -179,8 +177,10 @@ func (p *peer) streamSnapshot(m *worker.RaftMessage) error {
 		p.t.Stats.SnapshotBytesSent.Add(uint64(len(chunk)))
 		q = &nodev1.SnapshotRequest{Chunk: chunk, Crc: crc32.Checksum(chunk, castagnoli)}
 	}
-	// The receiver now verifies and restores the snapshot, bounded only by the overall timeout.
+	// The receiver now verifies and restores the snapshot, and reports no progress meanwhile.
 	stall.Stop()
+	limit := snapshotBaseTimeout + time.Duration(size)*time.Second/(snapshotRate/16)
+	defer time.AfterFunc(limit, func() { cancel(errSnapshotTimeout) }).Stop()
 	_, err = s.CloseAndRecv()
 	return causeOr(ctx, err)
 }

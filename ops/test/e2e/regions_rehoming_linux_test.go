@@ -3,12 +3,15 @@ package e2e
 import (
 	"context"
 	"fmt"
+	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
+	"github.com/mortise-lock/mortise/ops/test/wan"
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
@@ -83,4 +86,43 @@ func TestRehomingUnderLoad(t *testing.T) {
 	if *long && quantile(all, 1) > maxRehomingPause {
 		t.Errorf("want locks blocked for at most %v", maxRehomingPause)
 	}
+}
+
+// TestRehomingLargeLock moves a shared lock with 8,000 holders and values of 1 KB over an RTT of 250 ms. While the link
+// cannot carry its chunks, the pin must give the reason.
+func TestRehomingLargeLock(t *testing.T) {
+	w := startRegions(t, 3)
+	link := wan.Link{Delay: 125 * time.Millisecond}
+	w.setLink(link)
+	value := mortise.WithValue(strings.Repeat("v", 1000))
+	held := make([]*mortise.Grant, 8000)
+	var wg sync.WaitGroup
+	for part := range slices.Chunk(held, 200) {
+		client := open(t, "reader", 10*time.Second, cluster.Endpoints(w.home)...)
+		wg.Go(func() {
+			for i := range part {
+				g, err := client.RLock(t.Context(), "large/x", value)
+				if err != nil {
+					t.Error(err)
+					return
+				}
+				part[i] = g
+			}
+		})
+	}
+	wg.Wait()
+	if t.Failed() {
+		return
+	}
+	w.pin("large/", "us")
+	time.Sleep(10 * time.Second)
+	w.requireHeld(held, "after the migration")
+
+	link.Loss = 0.05 // keeps TCP's congestion window small
+	w.setLink(link)
+	admin{t, []string{w.GRPC}}.do("pin set large/ eu --yes --request-timeout 1m", "are migrating")
+	cluster.Eventually(t, 2*time.Minute, "the reason", func() error {
+		_, errs, _ := cluster.CLI(t, w.ClientEnv(cluster.Admin), "pin", "ls")
+		return wantText(errs, "blocked at the shard leader")
+	})
 }

@@ -17,6 +17,8 @@ type ownershipChecker struct {
 	byShard map[shard.ID]*shardOwnership
 	// frozen maps each frozen span to the time at which it was frozen.
 	frozen map[spanID]Time
+	// laterChunks maps a span to the number of its import chunks after the first.
+	laterChunks map[spanID]uint32
 	// healthyFrom is the time after which no fault is active and no delayed message is in flight.
 	healthyFrom Time
 	// changes counts the ownership changes observed in all shards.
@@ -45,12 +47,14 @@ type spanID struct {
 }
 
 // maxFreeze, plus ten WAN round trips, bounds how long a migration span may stay frozen in a healthy cluster.
-// It allows for the source shard's one-second timeout and the abort that follows.
+// It allows for the source shard's one-second timeout and the abort that follows. Each further chunk adds a call and a
+// commit.
 const maxFreeze = 3 * second
 
 func newOwnershipChecker(w *World, m *placementv1.Map) ownershipChecker {
 	o := ownershipChecker{
 		w: w, byShard: map[shard.ID]*shardOwnership{}, frozen: map[spanID]Time{}, healthyFrom: 1<<63 - 1,
+		laterChunks: map[spanID]uint32{},
 	}
 	for _, s := range m.Shards[1:] {
 		x := o.get(shard.ID(s.Id))
@@ -170,13 +174,21 @@ func (oc *ownershipChecker) observeSpans(o *shardOwnership, m *shard.Machine) {
 	o.spans = now
 }
 
+// observeStep counts the chunks that a source sends.
+func (oc *ownershipChecker) observeStep(m *shard.Migration) {
+	if k := (spanID{m.Peer, m.ID, m.Span}); m.Chunk > 1 {
+		oc.laterChunks[k] = max(oc.laterChunks[k], m.Chunk-1)
+	}
+}
+
 func (oc *ownershipChecker) checkFreezeTime(k spanID, since Time) {
 	w := oc.w
 	if since < oc.healthyFrom {
 		return
 	}
 	w.stats.MaxFreeze = max(w.stats.MaxFreeze, w.now-since)
-	if w.now-since > maxFreeze+10*w.maxWANRTT() {
+	perChunk := 2*w.maxWANRTT() + 4*(w.cfg.Latency+w.cfg.Jitter+w.cfg.Sync)
+	if w.now-since > maxFreeze+10*w.maxWANRTT()+Time(oc.laterChunks[k])*perChunk {
 		w.violate("pause", fmt.Sprintf("span %d of migration %d of shard %d was frozen for %v without any fault",
 			k.span, k.migration, k.from, w.now-since))
 	}

@@ -38,11 +38,8 @@ func (rc regionChecker) run() {
 		w.Run(w.upTo(2 * second))
 	}
 	if !w.Until(timeout, w.rehomed) {
-		// With reduced limits, the migration may have to wait for the end of the workload: a session can fill a limit
-		// in both shards, or a span can need more tiny chunks than its timeout has round trips between the regions.
-		limits := w.cfg.ShardLimits
-		if w.stats.Spans[shard.SpanRejected] > 0 && (reducesRegistrations(limits) || limits.ChunkBytes > 0) {
-			return
+		if w.stats.Spans[shard.SpanRejected] > 0 && reducesRegistrations(w.cfg.ShardLimits) {
+			return // a session fills a limit in both shards, so the migration must wait for the end of the workload
 		}
 		w.violateIfFirst("home", fmt.Sprintf("names are still misplaced %v after the last pin change: %s",
 			timeout, w.final.pendingPlacement()))

@@ -2,10 +2,12 @@ package sim
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/placement"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -117,4 +119,33 @@ func TestMigrationsPreserveHoldsAndWaits(t *testing.T) {
 			w.stats.Spans[shard.SpanPurged], w.stats.MaxFreeze)
 	}
 	end(t, w)
+}
+
+// TestLargeLockMigrates moves a shared lock with 8,000 holders and values of 1 KB over an RTT of 250 ms. It is frozen
+// for longer than the TTL of some holders, who must keep it.
+func TestLargeLockMigrates(t *testing.T) {
+	cfg := Config{Seed: 1, Regions: 2, Driver: true, NoHistory: true}
+	cfg.WANLatency[0][1], cfg.WANLatency[1][0] = 125*ms, 125*ms
+	w := scenario(t, cfg)
+	request := Request{Name: "us/large", Mode: lockv1.Mode_MODE_SHARED, Value: strings.Repeat("v", 1000), Wait: Wait}
+	grants := []*Grant{w.Lock(w.AddClientIn(0).Open(3*second), request, second)}
+	for range 40 {
+		s := w.AddClientIn(0).Open(10 * second)
+		for range 200 {
+			grants = append(grants, s.Acquire(request))
+		}
+		w.Run(100 * ms)
+	}
+	w.Run(2 * second)
+	w.pin(t, "us/", 1)
+	w.awaitRehomed(t, 20*second)
+	w.Run(10 * second)
+	for i, g := range grants {
+		if !g.Protected() {
+			t.Fatalf("hold %d has state %d: %v", i, g.State, g.Lost)
+		}
+	}
+	if aborted := w.stats.Spans[shard.SpanUnfrozen]; aborted > 0 || len(w.problems) > 0 {
+		t.Errorf("%d imports were aborted; problems: %v", aborted, w.problems)
+	}
 }

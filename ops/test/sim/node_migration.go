@@ -8,6 +8,7 @@ import (
 
 // relayStep delivers a migration step to the leader of its destination shard and returns the result to the worker.
 func (l *loop) relayStep(s worker.Call) {
+	l.n.w.ownership.observeStep(s.Step.Migration)
 	l.attemptStep(s, l.n.steps.Start(l.n.p.local(), l.n.currentMap, s, l.n.leaders[s.Shard].Leader))
 }
 

@@ -28,7 +28,7 @@ func swarmLimits(c *Config) {
 		l.LossesPerRegistration, l.Tombstones, l.MovedSpans = maybe(1, 3), maybe(1, 16), maybe(1, 4)
 	}
 	if r.IntN(3) == 0 {
-		// Each chunk takes a round trip, and a span of one lock must still be imported before the source gives up.
+		// Each chunk takes a round trip, during which the names of its span are unavailable.
 		l.ChunkBytes = uint32(128 + r.IntN(512) + 64*int((c.Latency+c.Jitter+c.Sync)/ms))
 	}
 	if r.IntN(3) == 0 {

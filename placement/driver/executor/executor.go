@@ -15,7 +15,8 @@ import (
 const (
 	// ResponseTimeout is how long the executor waits for the result of an RPC or proposal.
 	ResponseTimeout = 10 * time.Second
-	// An operator or migration is canceled after StallTimeout without progress or OperatorTimeout in total.
+	// An operator or migration is canceled after StallTimeout without progress, or after OperatorTimeout in total
+	// unless it is moving locks.
 	StallTimeout    = 2 * time.Minute
 	OperatorTimeout = 30 * time.Minute
 

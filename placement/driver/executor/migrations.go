@@ -156,6 +156,7 @@ func (e *Executor) handleMigrationResponse(t *migration, a Response) {
 	}
 	t.inFlight, t.failures, t.status, t.leader = 0, 0, a.Migration, a.Migration.LeaderNode
 	t.noteProgress(e.in.Now, t.reached[0], a.Migration.NamesMoved)
+	t.converges = t.converges || a.Migration.NamesMoved > 0
 	switch {
 	case a.Migration.Completed:
 		t.due = e.in.Now

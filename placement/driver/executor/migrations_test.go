@@ -24,6 +24,8 @@ type migrationHarness struct {
 	leader uint64
 	left   int // eighths of the names still to migrate
 	since  time.Duration
+	// extraNames is added to the count of migrated locks.
+	extraNames uint64
 	// lose is the number of requests still to drop.
 	lose  int
 	waits string
@@ -127,7 +129,7 @@ func (w *migrationHarness) driveMigration(node uint64, q *nodev1.DriveMigrationR
 	}
 	a := &nodev1.DriveMigrationResponse{
 		LeaderNode: w.leader, Completed: w.left == 0 || q.Migration.CancelReason != "",
-		NamesMoved: uint64(8 - w.left), Names: 8,
+		NamesMoved: uint64(8-w.left) + w.extraNames, Names: 8,
 		BlockedOn: w.waits,
 	}
 	if w.left < 8 {
@@ -254,5 +256,19 @@ func TestMigrationAwaitsMap(t *testing.T) {
 	w.run(time.Second, 0)
 	if len(w.polls) == 0 {
 		t.Error("the migration did not start with two informed nodes of three")
+	}
+}
+
+// TestLongMigration moves one lock per minute, for longer than OperatorTimeout.
+func TestLongMigration(t *testing.T) {
+	w := newMigrationHarness(t)
+	w.grow()
+	w.waits = "a slow link"
+	for w.now < OperatorTimeout+StallTimeout {
+		w.extraNames++
+		w.run(time.Minute, 0)
+		if len(w.records) > 0 {
+			t.Fatalf("the migration was canceled after %v", w.records[0])
+		}
 	}
 }

@@ -16,6 +16,9 @@ type poller struct {
 	operator uint64
 	// began and progressed are the times of the start and of the latest progress.
 	began, progressed time.Duration
+	// converges is set once a migration moves locks. Its progress then leads to an end, whereas a learner can advance
+	// for ever without catching up.
+	converges bool
 
 	// inFlight is the Effect.ID of the request in flight, or 0. sentAt is when the latest request was issued.
 	inFlight uint64
@@ -90,7 +93,7 @@ func (e *Executor) cancelIfStalled(q *poller) bool {
 	switch {
 	case e.in.Now-q.progressed >= StallTimeout:
 		reason = cmp.Or(q.stallReason, placement.CancelStalled.With("no progress for %s", StallTimeout))
-	case e.in.Now-q.began >= OperatorTimeout:
+	case e.in.Now-q.began >= OperatorTimeout && !q.converges:
 		reason = placement.CancelTimeout.With("not done within %s", OperatorTimeout)
 	default:
 		return false

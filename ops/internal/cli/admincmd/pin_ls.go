@@ -38,6 +38,28 @@ func (a app) pinsOrCached(ctx context.Context) (*placementv1.ListPinsResponse, e
 	return r, nil
 }
 
+// explainDelays reports the migrations that keep the names of pins from their home regions. It reports nothing if the
+// placement driver is unavailable, or the user may not read its status.
+func (a app) explainDelays(ctx context.Context, pins []*placementv1.PinStatus) {
+	if !slices.ContainsFunc(pins, func(s *placementv1.PinStatus) bool { return len(s.MisplacedShards) > 0 }) {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, driverTimeout)
+	defer cancel()
+	st, err := a.Driver.PlacementStatus(ctx, &placementv1.PlacementStatusRequest{})
+	if err != nil {
+		return
+	}
+	for _, s := range pins {
+		for _, x := range st.Migrations {
+			stalled := time.Duration(x.StalledMs)*time.Millisecond >= stallThreshold
+			if from := x.Migration.FromShard; stalled && slices.Contains(s.MisplacedShards, from) {
+				a.Logf("%s are waiting to leave shard %d: %s", describePrefix(s.Pin.Prefix), from, x.Step)
+			}
+		}
+	}
+}
+
 // pinRow is a row of pin ls.
 type pinRow struct {
 	*placementv1.Pin
@@ -92,6 +114,7 @@ suggest'.
 				a.Logf("%v", blockedError(p))
 			}
 		}
+		a.explainDelays(ctx, r.Pins)
 		traffic := cli.NewTable("PREFIX SERVED-IN CLIENT-REGION ACQUIRES/S P50 P99")
 		for _, c := range r.Callers {
 			prefix, region := cli.Quote(c.Prefix), c.Region
