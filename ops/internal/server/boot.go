@@ -37,11 +37,13 @@ func AwaitEnvironment(ctx context.Context, sources config.Sources, log *slog.Log
 			return nil, err
 		}
 		if err == nil {
+			setServiceStatus("starting")
 			return c, nil
 		}
 		if ctx.Err() == nil && (err.Error() != lastCause || time.Since(lastLogged) >= bootLogInterval) {
 			lastCause, lastLogged = err.Error(), time.Now()
 			log.Error("waiting to start; retrying every second", "cause", lastCause)
+			setServiceStatus("waiting to start: " + lastCause)
 		}
 		if !await.Sleep(ctx, bootRetryInterval) {
 			return nil, ctx.Err()

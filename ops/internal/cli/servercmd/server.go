@@ -144,6 +144,7 @@ func (a app) runServer(ctx context.Context, s config.Sources, logConfig config.L
 			log.Warn("failed to write PID file", "file", f, "error", err)
 		}
 	}
+	go srv.ReportStatus(untilInterrupt, ctx.Done())
 	err = srv.Wait(ctx)
 	if err == nil && untilInterrupt.Err() == nil {
 		err = srv.AwaitDispensable(untilInterrupt)
