@@ -195,3 +195,8 @@ func Destinations(m *placementv1.Map, region string) []Destination {
 	}
 	return dests
 }
+
+// Unreplicated reports whether the names of a pin depend on a single node, although the cluster has others.
+func Unreplicated(m *placementv1.Map, p *placementv1.Pin) bool {
+	return !p.SurvivesRegion && len(m.Nodes) > 1 && len(hostsOf(m, p.Region)) < 3
+}

@@ -37,7 +37,8 @@ func DefaultShards(nodes []*placementv1.Node) int {
 // Each shard's first replica is its PreferredLeader. Leader counts within a region differ by at most one
 // where the replica layout allows it.
 //
-// The empty prefix is pinned to the region of the first node by name, whose shards own equal hash ranges.
+// The empty prefix is pinned to the region of the first node by name, whose shards own equal hash ranges. A single-node
+// region has no redundancy, so it is chosen only if there is no other kind.
 // Shards in other regions own nothing until a pin moves names there.
 func InitialMap(clusterID string, nodes []*placementv1.Node, shards, replicas int) (*placementv1.Map, error) {
 	if err := CheckReplicas(uint64(replicas)); err != nil {
@@ -66,7 +67,8 @@ func InitialMap(clusterID string, nodes []*placementv1.Node, shards, replicas in
 		byRegion[n.Region] = append(byRegion[n.Region], n)
 	}
 	slices.SortFunc(m.Nodes, func(a, b *placementv1.Node) int { return cmp.Compare(a.Id, b.Id) })
-	home := sorted[0].Region
+	firstRedundant := slices.IndexFunc(sorted, func(n *placementv1.Node) bool { return len(byRegion[n.Region]) > 1 })
+	home := sorted[max(firstRedundant, 0)].Region
 	slices.Sort(regions)
 	for _, region := range regions {
 		if err := CheckZones(m, region); err != nil {

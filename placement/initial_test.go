@@ -276,3 +276,11 @@ func TestDefaultLayoutIsEven(t *testing.T) {
 		}
 	}
 }
+
+func TestDefaultHomeIsNotATiebreaker(t *testing.T) {
+	nodes := slices.Concat(zonesOf("a", ""), zonesOf("eu", "", "", ""), zonesOf("usa", "", "", ""))
+	m, err := InitialMap(testCluster, nodes, 1, 0)
+	if home := HomeOf(m, "x"); err != nil || home != "eu" {
+		t.Errorf("got the home %q and %v, want eu", home, err)
+	}
+}

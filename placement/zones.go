@@ -33,3 +33,24 @@ func CheckZones(m *placementv1.Map, region string) error {
 	}
 	return nil
 }
+
+// ZoneBoundShards returns the shards of a region that own names and would lose their quorum with one of its several
+// zones. A repair during the outage of a zone leaves such shards until the balancer spreads them again.
+func ZoneBoundShards(m *placementv1.Map, region string) (ids []uint32) {
+	spread := RegionSpread(m, region)
+	for _, s := range m.Shards {
+		if Scope(s) != region || len(s.Owns) == 0 {
+			continue
+		}
+		var voters []*placementv1.Node
+		for _, r := range s.Replicas {
+			if !r.Learner {
+				voters = append(voters, NodeByID(m, r.Node))
+			}
+		}
+		if spread.Zones && spread.Excess(voters) > 0 {
+			ids = append(ids, s.Id)
+		}
+	}
+	return ids
+}

@@ -49,6 +49,13 @@ func noFaultTolerance(s *State) []Finding {
 			listShards(h.ShardsAtRisk, h.Shards))
 		f.Advice = "Stop no node until the cluster has added replicas. If that repair is blocked, add nodes, and " +
 			"remove the nodes or regions that are permanently lost."
+	case slices.ContainsFunc(h.ShardsAtRisk, func(id uint32) bool {
+		return placement.SpreadOf(m, placement.ShardByID(m, id)).Replicas < 3
+	}):
+		f.Cause = fmt.Sprintf("One failure would stop %s, because a region with fewer than three nodes has no "+
+			"redundancy.", listShards(h.ShardsAtRisk, h.Shards))
+		f.Advice = "Add nodes to that region, pin its names to a larger one, or give them the survival goal region."
+		f.Commands = []string{command("pin ls", "")}
 	default:
 		f.Cause = fmt.Sprintf("One more failure could stop %s, because only one node relays for a failed link.",
 			listShards(h.ShardsAtRisk, h.Shards))

@@ -16,6 +16,13 @@ func incompleteZones(s *State) (found []Finding) {
 				Advice:   "Finish the change of zones: restart the remaining nodes with their zones, one at a time.",
 				Commands: []string{command("node ls", "")},
 			})
+		} else if bound := placement.ZoneBoundShards(s.Cluster.Map, r.Region); len(bound) > 0 {
+			found = append(found, Finding{
+				Severity: Warning, Object: r.Region,
+				Cause:    fmt.Sprintf("The loss of one zone would stop %s.", listShards(bound, r.Shards)),
+				Advice:   "The balancer spreads them once three zones have running nodes, unless it is paused.",
+				Commands: []string{command("cluster status", "")},
+			})
 		}
 	}
 	return found

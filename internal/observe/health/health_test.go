@@ -67,6 +67,17 @@ func TestEvaluate(t *testing.T) {
 			f.m.Nodes = append(f.m.Nodes, &placementv1.Node{Id: 5, Region: "eu"})
 		}, healthy},
 		{"one voter", oneVoter, under},
+		{"names in a single-node region", func(f fixture) {
+			oneVoter(f)
+			f.m.Nodes[1].Region, f.m.Nodes[2].Region = "us", "ap"
+		}, "DEGRADED serving; 1 of 2 shards have no redundancy: 1"},
+		{"two voters in a region of two nodes", func(f fixture) {
+			f.replica(1, 1).Voters, f.m.Nodes[2].Region = f.replica(1, 1).Voters[:2], "us"
+		}, "DEGRADED serving; 1 of 2 shards have no redundancy: 1"},
+		{"too few regions for the goal", func(f fixture) { f.m.Shards[1].SurvivesRegion = true },
+			"DEGRADED serving; 1 of 2 shards do not meet their survival goal: 1"},
+		{"two zones", func(f fixture) { f.m.Nodes[0].Zone, f.m.Nodes[1].Zone, f.m.Nodes[2].Zone = "a", "a", "b" },
+			healthy + "; region eu may not survive the loss of a zone"},
 		{"voter cut off from its leader", func(f fixture) { f.replica(1, 1).Voters[2].Active = false }, under},
 		{"node hosts another replica", func(f fixture) { f.replica(1, 3).Replica = 9 }, under},
 		{"voter lost one entry", func(f fixture) { f.replica(1, 3).CommitIndex = 99 }, lagging},
@@ -139,8 +150,22 @@ func TestSingleVoterIsARiskUnlessIntended(t *testing.T) {
 		t.Errorf("in a region of three nodes: got %v, want shard 1", got)
 	}
 	f.m.Nodes[1].Region, f.m.Nodes[2].Region = "us", "us"
-	if got := Evaluate(f.m, f.nodes).Health.ShardsAtRisk; len(got) != 0 {
-		t.Errorf("in a region of one node: got %v, want none", got)
+	if got := Evaluate(f.m, f.nodes).Health.ShardsAtRisk; len(got) != 1 {
+		t.Errorf("in a region of one node: got %v, want shard 1", got)
+	}
+	f.m.Nodes = f.m.Nodes[:1]
+	if h := Evaluate(f.m, f.nodes).Health; len(h.ShardsAtRisk) != 0 || !strings.Contains(h.Summary, "no redundancy") {
+		t.Errorf("in a cluster of one node: got %v, want only a remark", h)
+	}
+}
+
+func TestMajorityInOneOfThreeZones(t *testing.T) {
+	f := newFixture()
+	f.m.Nodes[0].Zone, f.m.Nodes[1].Zone, f.m.Nodes[2].Zone = "a", "a", "b"
+	f.m.Nodes = append(f.m.Nodes, &placementv1.Node{Id: 4, Name: "n4", Region: "eu", Zone: "c"})
+	f.nodes = append(f.nodes, &placementv1.NodeStatus{Node: 4, Reachable: true})
+	if got := Evaluate(f.m, f.nodes).Health.Summary; !strings.Contains(got, "the loss of a zone") {
+		t.Errorf("got %q", got)
 	}
 }
 

@@ -68,8 +68,8 @@ func (c *Cluster) atRisk(voters []*placementv1.VoterProgress, h *placementv1.Sha
 	}
 	quorum := len(voters)/2 + 1
 	if len(current) <= quorum {
-		// A single voter is a choice, unless the shard should have more, as after a recovery.
-		return len(current) == quorum && (len(voters) > 1 || h.State != placementv1.ShardState_SHARD_STATE_HEALTHY)
+		// Only a cluster of one node can do no better than a single voter.
+		return len(current) == quorum && len(c.m.Nodes) > 1
 	}
 	for i, a := range current {
 		for _, b := range current[:i] {

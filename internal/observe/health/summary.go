@@ -39,7 +39,8 @@ func (c *Cluster) summarize(region string, shards []*placementv1.ShardHealth) *p
 		finding(notReady, h.Nodes, "nodes are not ready"),
 		finding(c.linksDown(region), h.Nodes*(h.Nodes-1)/2, "links between nodes are down"),
 		finding(h.ShardsUnderReplicated, h.Shards, "shards are under-replicated"),
-		finding(h.ShardsLagging, h.Shards, "shards have a lagging replica"))
+		finding(h.ShardsLagging, h.Shards, "shards have a lagging replica"),
+		c.missingRedundancy(h, shards))
 
 	switch {
 	case len(outage) > 0:
@@ -54,6 +55,9 @@ func (c *Cluster) summarize(region string, shards []*placementv1.ShardHealth) *p
 	// Admins pause the balancer for maintenance and then wait for a healthy cluster, so a pause does not degrade it.
 	if by := placement.PausedBy(c.m); by != "" && region == "" {
 		h.BalancerPaused, findings = true, append(findings, "the balancer is paused by "+by)
+	}
+	if h.State == placementv1.HealthState_HEALTH_STATE_HEALTHY {
+		findings = append(findings, c.layoutLimits(region)...)
 	}
 	h.Summary = strings.Join(findings, "; ")
 	return h

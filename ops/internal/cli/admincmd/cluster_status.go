@@ -31,7 +31,7 @@ func newClusterStatus(a app) *cobra.Command {
 
   healthy      every node is ready and every replica is up to date
   degraded     all locks are served, but a node is down, not ready or full, a link
-               is down, or a shard is under-replicated or has a lagging replica
+               is down, or a shard lacks redundancy or has a lagging replica
   unavailable  the meta shard or a shard with locks has no leader or no quorum
 
 Unavailable exits with 69; degraded with 0, or after --wait with 3. A paused
@@ -40,8 +40,8 @@ only in shards with a leader; shards_without_leader lists the others.
 shards_without_quorum lists those with a leader but no quorum of up-to-date
 replicas.
 
-Pins with the survival goal region are listed, with whether it is met now. That does
-not change the state either.
+Pins with the survival goal region are listed, with whether it is met now. A pending
+migration does not change the state either.
 
 Regions and nodes are shown as seen from the queried gateway. Those that appear down
 may only be cut off from it; 'mortise cluster diagnose' names the cause.

@@ -70,6 +70,7 @@ func (a app) rehome(
 		Rehoming: cmp.Or(moves, new(placementv1.Rehoming)), Latencies: expectedLatencies(m, pin, measured.Rtts),
 	}
 	plan += describeGoalChange(m, pin) + "\n" + r.effect()
+	WarnIfUnreplicated(a.App, m, pin)
 	if a.DryRun {
 		return a.Print(r, plan, latencyTable(r.Latencies), "dry run: nothing was changed")
 	}
@@ -96,6 +97,14 @@ func (a app) rehome(
 	}
 	return a.Printf(r, "%s are migrating to region %s; see 'mortise pin ls' for progress", describePrefix(prefix),
 		region)
+}
+
+// WarnIfUnreplicated tells the admin if the home region of a pin is too small to replicate its names.
+func WarnIfUnreplicated(a *cli.App, m *placementv1.Map, pin *placementv1.Pin) {
+	if placement.Unreplicated(m, pin) {
+		a.Logf("warning: %s have no redundancy in region %s, which degrades the cluster; they need three nodes "+
+			"there, or three regions and 'mortise pin set --survive region'", describePrefix(pin.Prefix), pin.Region)
+	}
 }
 
 // waitMigrated waits until all names with the prefix are in their home region. It reports each migration's step

@@ -1,0 +1,48 @@
+package health
+
+import (
+	"slices"
+
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/placement"
+)
+
+// missingRedundancy describes the shards that one failure would stop although all their voters are up to date, because
+// the cluster lacks the nodes or regions for more. The shard fields of h must be set.
+func (c *Cluster) missingRedundancy(h *placementv1.Health, shards []*placementv1.ShardHealth) []string {
+	var needNode, needRegion []uint32
+	for i, s := range c.m.Shards {
+		inScope := h.Region == "" || placement.Scope(s) == h.Region
+		if !inScope || Spare(s) || shards[i].State != placementv1.ShardState_SHARD_STATE_HEALTHY {
+			continue
+		}
+		switch leader, _ := c.Leader(s); {
+		case len(leader.Voters) < 3 && slices.Contains(h.ShardsAtRisk, s.Id):
+			needNode = append(needNode, s.Id)
+		case s.SurvivesRegion && criticalRegion(c.m, s, shards[i]) != "":
+			needRegion = append(needRegion, s.Id)
+		}
+	}
+	return slices.Concat(
+		finding(needNode, h.Shards, "shards have no redundancy"),
+		finding(needRegion, h.Shards, "shards do not meet their survival goal"))
+}
+
+// layoutLimits describes the missing redundancy that must not degrade a region, or the cluster if region is empty,
+// because admins wait for a healthy cluster after they start a single node, and between the steps of a change of zones.
+func (c *Cluster) layoutLimits(region string) (limits []string) {
+	if len(c.m.Nodes) == 1 {
+		return []string{"a single node has no redundancy"}
+	}
+	seen := map[string]bool{}
+	for _, n := range c.m.Nodes {
+		if seen[n.Region] || region != "" && region != n.Region {
+			continue
+		}
+		seen[n.Region] = true
+		if placement.CheckZones(c.m, n.Region) != nil || len(placement.ZoneBoundShards(c.m, n.Region)) > 0 {
+			limits = append(limits, "region "+n.Region+" may not survive the loss of a zone")
+		}
+	}
+	return limits
+}
