@@ -209,3 +209,18 @@ func TestFailoverBetweenAddresses(t *testing.T) {
 		})
 	}
 }
+
+// A gateway that completes handshakes wins gRPC's race between addresses, although it responds to no call.
+func TestHedgesLeaveAnAddressThatConnects(t *testing.T) {
+	const silent = "10.0.0.1:1"
+	for _, virtualAddress := range [][]string{nil, {silent}} {
+		withCluster(t, []string{silent, "10.0.0.2:1"}, func(t *testing.T, b *testCluster) {
+			cfg := b.withDNS(0, func() []string { return []string{"10.0.0.1", "10.0.0.2"} })
+			cfg.Endpoints = append(cfg.Endpoints, virtualAddress...)
+			grants := b.holders(20, cfg)
+			b.gateways[silent].Blackhole.Store(true)
+			<-time.After(3 * DefaultSessionTTL)
+			requireHeld(t, grants...)
+		})
+	}
+}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"os/user"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -138,7 +139,7 @@ func isChange(q any) bool {
 	return false
 }
 
-// Try calls do with each endpoint in turn until one returns a definitive response, so its RPCs must be safe to repeat.
+// Try calls do with each gateway in turn until one returns a definitive response, so its RPCs must be safe to repeat.
 // If all endpoints fail, it returns the most informative error, as an *Error. A signal cancels the call.
 func (a *App) Try(ctx context.Context, do func(context.Context, *grpc.ClientConn) error) error {
 	ctx, cancel := context.WithTimeout(ctx, a.Timeout)
@@ -152,24 +153,24 @@ func (a *App) Try(ctx context.Context, do func(context.Context, *grpc.ClientConn
 	timeout := time.Until(deadline)
 	var err error
 	var at []string // the endpoints that failed with err
-	for i, endpoint := range a.Endpoints {
+	for to := range a.targets(ctx) {
 		limit := timeout
-		if i < len(a.Endpoints)-1 {
+		if !to.last {
 			limit /= 2 // a dead gateway may hang, so leave time for the remaining endpoints
 		}
-		failed := a.tryEndpoint(ctx, endpoint, limit, do)
+		failed := a.attempt(ctx, to, limit, do)
 		switch best, rank := responseRank(err), responseRank(failed); {
 		case len(at) == 0 || rank > best:
-			err, at = failed, []string{endpoint}
+			err, at = failed, []string{to.endpoint}
 		case rank == best:
-			err, at = failed, append(at, endpoint)
+			err, at = failed, slices.Compact(append(at, to.endpoint))
 		}
 		if ctx.Err() != nil || responseRank(failed) == rankDefinitive {
 			break
 		}
 	}
 	if Responded(err) { // if the cluster is uninitialized, report that as the root cause
-		err = cmp.Or(a.uninitialized(ctx, at[0]), err)
+		err = cmp.Or(a.uninitialized(ctx, target{endpoint: at[0]}), err)
 	}
 	if code := release(); code != 0 {
 		return &Error{Kind: Interrupted, Code: code, Err: errors.New(a.Op + ": interrupted")}
@@ -180,10 +181,10 @@ func (a *App) Try(ctx context.Context, do func(context.Context, *grpc.ClientConn
 	return fromRPC(err, a.Op, at)
 }
 
-func (a *App) tryEndpoint(
-	ctx context.Context, endpoint string, limit time.Duration, do func(context.Context, *grpc.ClientConn) error,
+func (a *App) attempt(
+	ctx context.Context, to target, limit time.Duration, do func(context.Context, *grpc.ClientConn) error,
 ) error {
-	cc, err := a.dial(endpoint)
+	cc, err := a.dial(to)
 	if err != nil {
 		return err
 	}
@@ -237,8 +238,8 @@ func responseLost(err error) bool {
 }
 
 // uninitialized returns the gateway's error if it belongs to no cluster yet, and otherwise nil.
-func (a *App) uninitialized(ctx context.Context, endpoint string) error {
-	err := a.tryEndpoint(ctx, endpoint, time.Second, func(ctx context.Context, cc *grpc.ClientConn) error {
+func (a *App) uninitialized(ctx context.Context, to target) error {
+	err := a.attempt(ctx, to, time.Second, func(ctx context.Context, cc *grpc.ClientConn) error {
 		_, err := placementv1.NewPlacementServiceClient(cc).GetMap(ctx, &placementv1.GetMapRequest{})
 		return err
 	})
@@ -250,9 +251,9 @@ func (a *App) uninitialized(ctx context.Context, endpoint string) error {
 
 // Unready returns nil if a gateway reaches the leader of every shard in its region, and otherwise the cause.
 func (a *App) Unready(ctx context.Context) (cause error) {
-	for _, endpoint := range a.Endpoints {
+	for to := range a.targets(ctx) {
 		var r *healthpb.HealthCheckResponse
-		err := a.tryEndpoint(ctx, endpoint, time.Second, func(ctx context.Context, cc *grpc.ClientConn) (err error) {
+		err := a.attempt(ctx, to, time.Second, func(ctx context.Context, cc *grpc.ClientConn) (err error) {
 			q := &healthpb.HealthCheckRequest{Service: health.AllShardsService}
 			r, err = healthpb.NewHealthClient(cc).Check(ctx, q)
 			return err
@@ -263,8 +264,8 @@ func (a *App) Unready(ctx context.Context) (cause error) {
 		case r.Status == healthpb.HealthCheckResponse_SERVING:
 			return nil
 		default:
-			cause = cmp.Or(a.uninitialized(ctx, endpoint),
-				fmt.Errorf("gateway %s cannot reach every shard's leader", endpoint))
+			cause = cmp.Or(a.uninitialized(ctx, to),
+				fmt.Errorf("gateway %s cannot reach every shard's leader", to.endpoint))
 		}
 	}
 	return cause

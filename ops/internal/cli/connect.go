@@ -2,6 +2,7 @@ package cli
 
 import (
 	"cmp"
+	"context"
 	"crypto/tls"
 	"strconv"
 
@@ -11,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 	"google.golang.org/grpc"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 )
 
 // clientVariables are the environment variables that configure the connection to a cluster.
@@ -93,15 +95,36 @@ func (a *App) BearerToken() loadgen.BearerToken {
 }
 
 // dial returns a connection to a gateway for short-lived calls.
-func (a *App) dial(endpoint string) (*grpc.ClientConn, error) {
+func (a *App) dial(to target) (*grpc.ClientConn, error) {
 	config, err := a.tls.load()
 	if err != nil {
 		return nil, err
 	}
+	opts := to.dialOptions()
 	if token := a.BearerToken().Credentials(); token != nil {
-		return rpc.DialGateway(endpoint, config, grpc.WithPerRPCCredentials(token))
+		opts = append(opts, grpc.WithPerRPCCredentials(token))
 	}
-	return rpc.DialGateway(endpoint, config)
+	return rpc.DialGateway(to.endpoint, config, opts...)
+}
+
+// Serving reports whether the first endpoint reaches the leader of a shard. It verifies the gateway's certificate, but
+// presents no credentials.
+func (a *App) Serving(ctx context.Context) bool {
+	anonymous := a.tls
+	anonymous.files.Cert, anonymous.files.Key = "", ""
+	config, err := anonymous.load()
+	if err != nil {
+		return false
+	}
+	cc, err := rpc.DialGateway(a.Endpoints[0], config)
+	if err != nil {
+		return false
+	}
+	defer cc.Close()
+	ctx, cancel := context.WithTimeout(ctx, rpc.ConnectTimeout)
+	defer cancel()
+	r, err := healthpb.NewHealthClient(cc).Check(ctx, &healthpb.HealthCheckRequest{})
+	return err == nil && r.Status == healthpb.HealthCheckResponse_SERVING
 }
 
 // SDKConfig returns the SDK configuration with which commands open sessions.

@@ -79,6 +79,7 @@ type App struct {
 	seen        *placementv1.Map // the last map that the command has read
 	waitStart   time.Time
 	unconfirmed bool
+	noFailover  bool
 }
 
 // Commands returns the top-level commands of one package.

@@ -16,7 +16,7 @@ func TestChartValues(t *testing.T) {
 	run(t, repository, "helm", "lint", "--strict", chart)
 	for value, want := range map[string]string{
 		"replicas=2": "two nodes lose quorum", "replica=3": "replica", "tls.trustBundle.kind=File": "kind",
-		"region=EU": "region", "region=us": "must end in -us",
+		"region=EU": "region", "region=us": "must end in -us", "gateways.replicas=1": "the only gateway",
 		"join={a:7423},networkPolicy.enabled=false,init.nodes=6": "join needs region",
 		"join={a:7423},region=eu,init.nodes=6":                   "networkPolicy.peers",
 		"join={a:7423},region=eu,networkPolicy.enabled=false":    "a cluster of its own",

@@ -11,7 +11,7 @@ import (
 
 // TestArgoCD syncs an application that has its credentials and its service account under extraObjects.
 func TestArgoCD(t *testing.T) {
-	g := newGuide(t, "mortise.locks.svc")
+	g := newGuide(t, "mortise")
 	g.createCredentials(t)
 	g.run(t, `cat >values.yaml <<END
 serviceAccountName: own
@@ -43,7 +43,7 @@ END
 	}
 	// A new job accepts the running cluster although its arguments differ, and restores the marker.
 	g.run(t, "tenant delete configmap mortise-initialized")
-	app.converge(t, "-f values.yaml --set 'gateways.replicas=1,init.args={--shards=5}'")
+	app.converge(t, "-f values.yaml --set 'gateways.replicas=2,init.args={--shards=5}'")
 	g.run(t, "tenant get configmap mortise-initialized")
 	g.requireKept(t, before)
 	check()
@@ -52,7 +52,7 @@ END
 // TestArgoCDReinstall deletes the workloads and the volumes while a client that cannot hear of it holds a lock.
 func TestArgoCDReinstall(t *testing.T) {
 	const ttl, values = 2 * time.Minute, "--set init.longestTTLSeconds=120"
-	g := newGuide(t, "mortise.locks.svc")
+	g := newGuide(t, "mortise")
 	g.createCredentials(t)
 	app := application{g, "mortise"}
 	app.converge(t, values)
@@ -73,7 +73,7 @@ func TestArgoCDReinstall(t *testing.T) {
 
 // TestArgoCDSingleNode installs one node without TLS, and grows it to three.
 func TestArgoCDSingleNode(t *testing.T) {
-	g := newGuide(t, "mortise.locks.svc")
+	g := newGuide(t, "mortise")
 	g.createCredentials(t)
 	app := application{g, "mortise"}
 	app.converge(t, "--set tls.enabled=false,replicas=1")
@@ -87,7 +87,7 @@ func TestArgoCDSingleNode(t *testing.T) {
 
 // TestArgoCDRegions syncs the guide's two regions. Both must leave a marker, because either can run the next init.
 func TestArgoCDRegions(t *testing.T) {
-	g := newGuide(t, "mortise-us.locks.svc")
+	g := newGuide(t, "mortise-us")
 	g.createCredentials(t)
 	preparation, _, _ := strings.Cut(g.scripts[regionsScript], "helm install")
 	g.run(t, preparation)

@@ -21,7 +21,7 @@ const (
 // TestChart installs the chart, and runs the steps while clients hold locks. Each step leaves a healthy cluster, so
 // -run can select any of them.
 func TestChart(t *testing.T) {
-	g := newGuide(t, "mortise.locks.svc")
+	g := newGuide(t, "mortise")
 	g.run(t, g.createCredentials(t))
 	g.awaitHealthy(t)
 	for _, step := range []struct {
@@ -31,6 +31,8 @@ func TestChart(t *testing.T) {
 	}{
 		{"Values", shortTTL, testValues},
 		{"Notes", shortTTL, testNotes},
+		{"SilentPod", shortTTL, testSilentPod},
+		{"NoAdminSecret", shortTTL, testNoAdminSecret},
 		{"GrownVolumes", shortTTL, testGrownVolumes},
 		{"Upgrade", shortTTL, testUpgrade},
 		{"DeletedPod", shortTTL, testDeletedPod},
@@ -78,11 +80,46 @@ func testValues(t *testing.T, g *guide) {
 // testNotes reaches the cluster with the commands that Helm prints after an installation.
 func testNotes(t *testing.T, g *guide) {
 	notes := g.run(t, "helm get notes mortise -n locks")
+	for _, name := range []string{"MORTISE_ENDPOINTS", "MORTISE_HTTP_ENDPOINTS"} {
+		if want := name + "=" + os.Getenv(name) + "\n"; !strings.Contains(notes, want) {
+			t.Errorf("the notes lack %s", want)
+		}
+	}
 	m := regexp.MustCompile(`(kubectl .* port-forward .*)\s+(mortise .*)`).FindStringSubmatch(notes)
 	if m == nil {
 		t.Fatalf("the notes lack the commands:\n%s", notes)
 	}
 	g.run(t, fmt.Sprintf(`unset ${!MORTISE_*}; %s & trap "kill $!" EXIT; %s --wait 1m`, m[1], m[2]))
+}
+
+// testSilentPod makes certain what otherwise happens to a few clients: each connection to the virtual address reaches
+// the pod that hangs.
+func testSilentPod(t *testing.T, g *guide) {
+	const patch = `tenant patch service mortise -p '{"spec": {"selector": {"apps.kubernetes.io/pod-index": %s}}}'`
+	g.run(t, fmt.Sprintf(patch, `"0"`)+"; sleep 2")
+	defer g.run(t, fmt.Sprintf(patch, "null"))
+	t.Run("NewClients", func(t *testing.T) {
+		check := g.hold(t, shortTTL)
+		signalPod(t, "mortise-0", syscall.SIGSTOP)
+		defer signalPod(t, "mortise-0", syscall.SIGCONT)
+		time.Sleep(shortTTL + 5*time.Second)
+		check()
+	})
+}
+
+// testNoAdminSecret makes upgrades repeat the init job without its secret, and with certificates that no longer work.
+func testNoAdminSecret(t *testing.T, g *guide) {
+	const create = "tenant create secret tls mortise-admin --cert %s.crt --key %[1]s.key"
+	g.run(t, `mortise cert create-ca --dir foreign
+		mortise cert create-client --dir foreign admin
+		mortise cert create-client former-admin`)
+	for i, cert := range []string{"", "foreign/client-admin", "certs/client-former-admin", "certs/client-admin"} {
+		g.run(t, "tenant delete secret mortise-admin --ignore-not-found")
+		if cert != "" {
+			g.run(t, fmt.Sprintf(create, cert))
+		}
+		g.run(t, fmt.Sprintf("%s--set init.longestTTLSeconds=%d --wait --wait-for-jobs --timeout 2m", upgrade, 600+i))
+	}
 }
 
 func testUpgrade(t *testing.T, g *guide) {
@@ -130,7 +167,7 @@ func testInvalidConfig(t *testing.T, g *guide) {
 	if log := g.run(t, "kubectl -n locks logs job/mortise-check-node"); !strings.Contains(log, "levl") {
 		t.Errorf("the job does not name the setting:\n%s", log)
 	}
-	g.refuse(t, upgrade+"--set gateways.replicas=1,gateways.config.log.levl=warn", "mortise-check-gateway")
+	g.refuse(t, upgrade+"--set gateways.replicas=2,gateways.config.log.levl=warn", "mortise-check-gateway")
 	// The previous revision is the one with the first mistake.
 	g.refuse(t, "helm rollback mortise -n locks", "mortise-check-node")
 	g.run(t, rollBack)
@@ -295,6 +332,14 @@ func testGateways(t *testing.T, g *guide) {
 	if !regexp.MustCompile(`^mortise-gateway-\S+ mortise-gateway-\S+$`).MatchString(endpoints) {
 		t.Errorf("the service leads to %s", endpoints)
 	}
+	// A rollout replaces all addresses of the headless service sooner than DNS forgets them.
+	t.Run("Rollout", func(t *testing.T) {
+		g.await(t, "(($(getent ahostsv4 mortise-headless.locks.svc | grep -c STREAM) == 2))")
+		check := g.hold(t, shortTTL)
+		g.run(t, "tenant rollout restart deployment; tenant rollout status deployment/mortise-gateway --timeout 3m")
+		time.Sleep(shortTTL)
+		check()
+	})
 }
 
 func testReinstall(t *testing.T, g *guide) {
@@ -310,7 +355,7 @@ func testReinstall(t *testing.T, g *guide) {
 
 // TestHostSpread installs the default values on too few hosts, as remain after a drain. No host may get a quorum.
 func TestHostSpread(t *testing.T) {
-	g := newGuide(t, "mortise.locks.svc")
+	g := newGuide(t, "mortise")
 	g.createCredentials(t)
 	g.run(t, "command helm install mortise "+chart+" -n locks --set resources.requests.cpu=100m")
 	g.await(t, "(($(tenant get pods -o yaml | grep -c 'match pod topology spread') == 2))")
@@ -318,7 +363,7 @@ func TestHostSpread(t *testing.T) {
 
 // TestRegions installs two releases as one cluster, and takes the locks of one region through the other's service.
 func TestRegions(t *testing.T) {
-	g := newGuide(t, "mortise-eu.locks.svc")
+	g := newGuide(t, "mortise-eu")
 	g.createCredentials(t)
 	g.run(t, g.scripts[regionsScript])
 	g.run(t, "mortise cluster status --wait 3m; mortise pin set "+t.Name()+"/ us --yes --wait")

@@ -77,8 +77,9 @@ type guide struct {
 }
 
 // newGuide puts the released binary, chart and wheel where the scripts expect them. The clients connect to the given
-// service as the admin.
-func newGuide(t *testing.T, service string) *guide {
+// release as the admin.
+func newGuide(t *testing.T, release string) *guide {
+	service, headless := release+".locks.svc", release+"-headless.locks.svc"
 	g := &guide{dir: t.TempDir(), scripts: readScripts(t)}
 	pythonTools, err := filepath.Abs("../../../.cache/python")
 	if err != nil {
@@ -86,8 +87,9 @@ func newGuide(t *testing.T, service string) *guide {
 	}
 	for name, value := range map[string]string{
 		"PATH": g.dir + ":" + os.Getenv("PATH"), "IMAGE": "mortise", "PYTHONPATH": g.dir + "/wheel",
-		"MORTISE_ENDPOINTS": service + ":7420", "MORTISE_HTTP_ENDPOINTS": "https://" + service + ":7421",
-		"MORTISE_CA_FILE": g.dir + "/certs/ca.crt", "MORTISE_CERT_FILE": g.dir + "/certs/client-admin.crt",
+		"MORTISE_ENDPOINTS":      service + ":7420," + headless + ":7420",
+		"MORTISE_HTTP_ENDPOINTS": "https://" + service + ":7421,https://" + headless + ":7421",
+		"MORTISE_CA_FILE":        g.dir + "/certs/ca.crt", "MORTISE_CERT_FILE": g.dir + "/certs/client-admin.crt",
 		"MORTISE_KEY_FILE": g.dir + "/certs/client-admin.key", "PYTHON_TOOLS": pythonTools,
 	} {
 		t.Setenv(name, value)

@@ -32,7 +32,7 @@ region: ""
 # The gossip addresses of the other regions, such as [mortise-us-peers.locks.svc.cluster.local:7423].
 join: []
 
-# Standalone gateways. If there are any, the client service leads to them instead of the nodes, and the clients'
+# Standalone gateways. If there are any, the client services lead to them instead of the nodes, and the clients'
 # connections take none of the nodes' memory. Run at least two.
 gateways:
   replicas: 0
@@ -59,10 +59,10 @@ tls:
   # Without TLS, any pod that can connect can act as a node and release any lock.
   enabled: true
   # The secret with tls.crt and tls.key of the nodes. Default: FULLNAME-tls. The certificate must be valid for
-  # server and client authentication, and name peer.mortise.internal, FULLNAME.NAMESPACE.svc and
-  # *.FULLNAME-peers.NAMESPACE.svc.CLUSTER_DOMAIN.
+  # server and client authentication, and name peer.mortise.internal, FULLNAME.NAMESPACE.svc,
+  # FULLNAME-headless.NAMESPACE.svc and *.FULLNAME-peers.NAMESPACE.svc.CLUSTER_DOMAIN.
   secret: ""
-  # The secret with tls.crt and tls.key of a superuser, for the init job. Default: FULLNAME-admin.
+  # The secret with tls.crt and tls.key of a superuser, needed only to create the cluster. Default: FULLNAME-admin.
   adminSecret: ""
   # The CAs that the pods trust, in a ConfigMap or a Secret, such as the target of a trust-manager Bundle. The default
   # name is FULLNAME-trust. Do not name the nodes' secret if an issuer writes it: a new CA would then replace the old
@@ -127,7 +127,7 @@ service:
   # Further fields of the service, such as loadBalancerSourceRanges.
   spec: {}
 
-# The headless service.
+# The service through which the nodes find each other.
 peersService:
   labels: {}
   annotations: {}

@@ -31,7 +31,8 @@ if --shards or --replicas differ, the cluster has fewer than --nodes nodes, its
 tokens started below --token-floor, or --from names another predecessor.
 
 Each region gets its own lock shards. All locks start in the region of the first
-node by name; use 'mortise pin set' to move them.
+node by name, but not in a single-node region if there is a larger one. Use
+'mortise pin set' to move them.
 
 After a reinstallation, clients of the old cluster may still hold locks. The command
 waits for the leases that the nodes have recorded in their lease_file. On new hosts
@@ -40,7 +41,7 @@ the former has passed since the latter.
 
 With --kubernetes-marker, the command creates that ConfigMap in its pod's namespace,
 and waits for --longest-ttl only if it already existed. It accepts any initialized
-cluster, so that a job can repeat it.
+cluster, and needs no credentials if that is serving, so that a job can repeat it.
 
 With --from, the cluster replaces one that 'mortise cluster export' saved. It inherits
 the pins and settings, and its fencing tokens exceed all that the old one issued.
@@ -85,7 +86,7 @@ waits as with --longest-ttl.
 			q.Shards, layout = shards, cli.Plural(*shards, "shard")
 		}
 		// Never fail over: Init on two different nodes could create two clusters.
-		a.Endpoints = a.Endpoints[:1]
+		a.DisableFailover()
 		if err := a.Confirm("this will initialize a cluster of at least %s with %s per region, through %s%s",
 			cli.Plural(*q.Nodes, "node"), layout, a.Endpoints[0], from.warning()); err != nil {
 			return err
@@ -108,6 +109,9 @@ waits as with --longest-ttl.
 		}
 		a.Logf("cluster %s has %s and %s",
 			m.ClusterId, cli.Plural(len(m.Nodes), "node"), cli.Plural(len(m.Shards)-1, "lock shard"))
+		for _, pin := range m.Pins {
+			admincmd.WarnIfUnreplicated(a.App, m, pin)
+		}
 		if err = a.waitServing(ctx, m.ClusterId); err != nil || *name == "" || m.Settings.GetDisplay() != nil {
 			return err
 		}

@@ -89,7 +89,13 @@ func (p *predecessor) awaitLeases(ctx context.Context, a app, q *placementv1.Ini
 	}
 	check := proto.CloneOf(q)
 	check.DryRun = true
-	_, err := a.initCluster(ctx, check)
+	var err error
+	if p.marker != "" {
+		err = a.awaitAccess(ctx, check)
+	}
+	if err == nil {
+		_, err = a.initCluster(ctx, check)
+	}
 	advice := "see --stopped-at and --longest-ttl"
 	// The marker follows the dry run, so that an installation whose nodes never started leaves none. It precedes the
 	// init, so that no cluster exists without one. A crash between the two only makes the next attempt wait.

@@ -14,6 +14,11 @@ import (
 	"path/filepath"
 	"strings"
 	"time"
+
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/ops/internal/cli"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 const (
@@ -31,6 +36,23 @@ metadata:
 data:
   note: While this marker exists, a new Mortise cluster waits for the leases of the previous one.
 `
+
+// awaitAccess waits until the node accepts the job's credentials for a dry run. The job repeats with upgrades, when its
+// secret may have expired or been deleted, so a serving cluster counts as initialized without them. Credentials are
+// tried first, because only they can complete an interrupted init.
+func (a app) awaitAccess(ctx context.Context, dryRun *placementv1.InitRequest) error {
+	_, err := a.Poll(ctx, a.WaitLimit(), func() (string, error) {
+		_, err := a.Placement.Init(ctx, dryRun)
+		switch {
+		case err == nil, AwaitsLeases(err), status.Code(err) == codes.FailedPrecondition:
+			return "", nil
+		case cli.Is(err, cli.BadConfig, cli.Denied, cli.Unreachable) && a.Serving(ctx):
+			return "", status.Error(codes.AlreadyExists, "the cluster is serving")
+		}
+		return cli.PendingIf(cli.Is(err, cli.BadConfig, cli.Unreachable), err)
+	})
+	return err
+}
 
 // createMarker creates a ConfigMap in the namespace of this pod, and reports whether it already existed. It uses
 // server-side apply, which does both in one atomic request, and which a role can permit for a single name.

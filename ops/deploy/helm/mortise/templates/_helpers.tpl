@@ -8,7 +8,7 @@ on no value, because a renamed StatefulSet would replace the nodes with empty on
 {{- $name -}}
 {{- end -}}
 
-{{/* The DNS name of the headless service. Each pod has a name below it. */}}
+{{/* The DNS name of the nodes' service. Each pod has a name below it. */}}
 {{- define "mortise.peers" -}}
 {{ include "mortise.fullname" . }}-peers.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end -}}
@@ -123,7 +123,9 @@ gateway:
   grpc: 0.0.0.0:7420
   http: 0.0.0.0:7421
 metrics_listen: 0.0.0.0:7424
-http_hosts: ["{{ include "mortise.fullname" . }}.{{ .Release.Namespace }}.svc"]
+http_hosts:
+  - {{ include "mortise.fullname" . }}.{{ .Release.Namespace }}.svc
+  - {{ include "mortise.fullname" . }}-headless.{{ .Release.Namespace }}.svc
 {{- if .Values.tls.enabled }}
 tls:
   cert_file: /etc/mortise/tls/tls.crt

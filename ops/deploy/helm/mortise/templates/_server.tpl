@@ -43,12 +43,12 @@ spec:
   topologySpreadConstraints:
     - topologyKey: topology.kubernetes.io/zone
       maxSkew: 1
-      {{- include "mortise.spread" (ternary .Values.zones.spread "ScheduleAnyway" $node) | nindent 6 }}
+      {{- include "mortise.spread" .Values.zones.spread | nindent 6 }}
       labelSelector:
         matchLabels: {{- $selector | nindent 10 }}
     - topologyKey: kubernetes.io/hostname
       maxSkew: 1
-      {{- include "mortise.spread" (ternary .Values.zones.hostSpread "ScheduleAnyway" $node) | nindent 6 }}
+      {{- include "mortise.spread" .Values.zones.hostSpread | nindent 6 }}
       nodeTaintsPolicy: Honor
       labelSelector:
         matchLabels: {{- $selector | nindent 10 }}

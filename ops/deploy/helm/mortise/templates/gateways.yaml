@@ -1,3 +1,6 @@
+{{- if eq (int .Values.gateways.replicas) 1 }}
+{{- fail "gateways.replicas must be 0, or at least 2: all clients lose their locks if the only gateway fails" }}
+{{- end }}
 {{- if .Values.gateways.replicas }}
 {{- $gateway := dict "root" . "component" "gateway" }}
 apiVersion: apps/v1

@@ -41,6 +41,8 @@ spec:
       secret:
         secretName: {{ default (printf "%s-admin" (include "mortise.fullname" .)) .Values.tls.adminSecret }}
         defaultMode: 288 # 0440
+        # Only the creation of a cluster needs the secret.
+        optional: true
   {{- end }}
 {{- end -}}
 
