@@ -40,7 +40,7 @@ leader_scenarios=(
 	TestPausingLeaderWithRecoveredFollower
 	TestRecurringPausesDoNotPreventExpiry
 )
-sdk_tests=(TestSDKs TestPackages TestRedisOutage)
+sdk_tests=(TestSDKs TestPackages TestRedisOutage TestRedisRepeatedRelease)
 
 main() {
 	case $1 in

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/mortise-lock/mortise/proto/fast"
 	"github.com/mortise-lock/mortise/sdk/internal/compat"
 	"github.com/redis/go-redis/v9"
 )
@@ -64,21 +65,30 @@ func (c *connection) roundTrip(ctx context.Context, batch []*request) error {
 		commands[i] = pipeline.Eval(ctx, scripts[r.op.Verb], []string{r.op.Name}, r.op.Token, r.op.TTL.Milliseconds())
 	}
 	_, firstErr := pipeline.Exec(ctx)
+	var failure error
 	for i, r := range batch {
 		reply, err := commands[i].Int()
 		if err != nil && !isFromPrimary(err) {
-			return cmp.Or(commands[i].Err(), firstErr, err)
+			failure = cmp.Or(failure, commands[i].Err(), firstErr, err)
 		}
 		r.result, r.err = resultOf(r.op, reply), err
+		if r.op.Verb == fast.Release {
+			r.result.OK = r.result.OK || r.mayHaveFreed
+			r.mayHaveFreed = r.result.OK || err != nil && !isReply(err)
+		}
 	}
-	return nil
+	return failure
+}
+
+func isReply(err error) bool {
+	_, ok := compat.AsType[redis.Error](err)
+	return ok
 }
 
 // isFromPrimary reports whether err is a working primary's reply to one command, such as OOM.
 func isFromPrimary(err error) bool {
-	_, isReply := compat.AsType[redis.Error](err)
 	// Redis 6 wraps the error of a script in other text.
-	return isReply && !strings.Contains(err.Error(), "READONLY ") &&
+	return isReply(err) && !strings.Contains(err.Error(), "READONLY ") &&
 		!redis.HasErrorPrefix(err, "LOADING") && !redis.HasErrorPrefix(err, "MASTERDOWN")
 }
 

@@ -33,6 +33,8 @@ type request struct {
 	result fast.Result
 	err    error
 	done   chan struct{}
+	// mayHaveFreed is set for a release that an attempt has executed, or has written without getting a reply.
+	mayHaveFreed bool
 }
 
 // An uptime is a period in which a primary is not marked down. Its context ends with the failure as its cause.
@@ -148,9 +150,6 @@ func (p *primary) send(batch []*request) error {
 	err := p.conn.execute(p.ctx, batch)
 	if err != nil && !p.isDown() {
 		err = p.conn.execute(p.ctx, batch)
-		for _, r := range batch {
-			r.result.OK = r.result.OK || r.op.Verb == fast.Release // the first attempt may have freed the lock
-		}
 	}
 	return err
 }
