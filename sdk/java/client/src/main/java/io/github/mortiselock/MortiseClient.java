@@ -130,22 +130,34 @@ public final class MortiseClient implements AutoCloseable {
         Objects.requireNonNull(work, "work");
         Grant grant = lock(name, options);
         T result;
+        boolean continues;
         try {
             grant.beginScope();
             result = work.run(grant);
+            continues = result instanceof CompletionStage<?> stage && releaseAfter(stage, grant);
         } catch (Throwable e) {
             try (grant) { // adds a loss as a suppressed exception
                 throw e;
             }
         }
-        if (result instanceof CompletionStage<?> stage && !stage.toCompletableFuture().isDone()) {
-            grant.setOwner(null, true); // the work continues on unknown threads
-            stage.whenComplete((value, error) -> grant.releaseAsync());
+        if (continues) {
             grant.checkNotLost();
         } else {
             grant.release();
         }
         return result;
+    }
+
+    /** Releases the grant when the stage completes. Does nothing and returns false if it is known to be complete. */
+    private static boolean releaseAfter(CompletionStage<?> stage, Grant grant) {
+        CompletableFuture<Void> done = new CompletableFuture<>(); // a stage need not support toCompletableFuture
+        stage.whenComplete((value, error) -> done.complete(null));
+        if (done.isDone()) {
+            return false;
+        }
+        grant.setOwner(null, true); // the work continues on unknown threads
+        done.thenRun(grant::releaseAsync);
+        return true;
     }
 
     /** Acquires several exclusive locks, as {@link #lockAll(Collection, LockOptions)} does. */

@@ -135,6 +135,20 @@ class AsyncTest extends ServerTest {
     }
 
     @Test
+    void blockingScopeReleasesAfterAStageThatIsNotConvertible() throws Exception {
+        CompletableFuture<Void> work = new CompletableFuture<>() {
+            @Override
+            public CompletableFuture<Void> toCompletableFuture() {
+                throw new UnsupportedOperationException();
+            }
+        };
+        client.withLock("scope/foreign", grant -> work);
+        assertTrue(rival.tryLock("scope/foreign").isEmpty());
+        work.complete(null);
+        awaitState("scope/foreign", 0, 0);
+    }
+
+    @Test
     void droppedGrantIsReportedAndStaysHeldEvenAfterALateCancel() throws Exception {
         CountDownLatch reported = new CountDownLatch(1);
         Logger logger = Logger.getLogger("io.github.mortiselock");
