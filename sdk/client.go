@@ -41,6 +41,8 @@ type clientState struct {
 	renewPhase uint64
 	// strictOnly is nil unless Config.FastBackend is set.
 	strictOnly *strictOnlyCache
+	// directAcquires has an element for each acquire in flight on Config.FastBackend.
+	directAcquires chan struct{}
 	// open is cancelled by Close, which ends the blocking calls.
 	open       context.Context
 	cancelOpen context.CancelFunc
@@ -85,6 +87,7 @@ func Open(ctx context.Context, cfg Config) (*Client, error) {
 	c.open, c.cancelOpen = context.WithCancel(context.Background())
 	if cfg.FastBackend != nil {
 		c.strictOnly = newStrictOnlyCache(c.listStrictOnly, cfg.rand)
+		c.directAcquires = make(chan struct{}, maxDirectAcquires)
 	}
 	if _, err := c.session(); err != nil {
 		return nil, err

@@ -24,6 +24,9 @@ const (
 	maxFastPoll = 250 * time.Millisecond
 	// maxBackgroundReleases bounds a session's concurrent releases that have no caller.
 	maxBackgroundReleases = 256
+	// maxDirectAcquires bounds a client's acquires in flight on Config.FastBackend, which no gateway sheds. A process
+	// that lacks CPU takes longer to free a slot, so it admits fewer acquires and its renewals still run.
+	maxDirectAcquires = 8
 )
 
 // fastTier holds a session's fast grants and runs their operations on a backend. See docs/internals/fast-tier.md.
@@ -128,15 +131,34 @@ func (t *fastTier) retry(ctx context.Context, op fast.Op) (result fast.Result, a
 	}
 }
 
+// attemptDirect is like attempt for Config.FastBackend. It first waits for a slot, and then updates sentAt.
+func (t *fastTier) attemptDirect(
+	ctx context.Context, op fast.Op, sentAt *time.Duration,
+) (_ fast.Result, mayHold bool, _ error) {
+	select {
+	case t.s.c.directAcquires <- struct{}{}:
+		defer func() { <-t.s.c.directAcquires }()
+	case <-ctx.Done():
+		err := fmt.Errorf("%d earlier acquires are still in flight; %w", maxDirectAcquires, fast.ErrNotSent)
+		return fast.Result{}, false, failureError(fast.BackendFailure(err))
+	case <-t.ctx.Done():
+		return fast.Result{}, false, context.Cause(t.ctx)
+	}
+	*sentAt = t.s.clock()
+	result, err := t.do(ctx, op)
+	return result, errors.Is(err, ErrUnavailable), err
+}
+
 // attempt sends an acquire once, and reports whether it may have taken the lock although it has no grant.
 //
 // If ctx ends or the tier stops while the acquire is in flight on the stream, attempt returns at once but still awaits
 // the response in the background. Under overload most callers time out first, and their rejections must still slow the
 // session down. Only a late grant or an unknown outcome needs a release, which a gateway cannot shed.
-func (t *fastTier) attempt(ctx context.Context, op fast.Op, wait bool) (_ fast.Result, mayHold bool, _ error) {
+func (t *fastTier) attempt(
+	ctx context.Context, op fast.Op, wait bool, sentAt *time.Duration,
+) (_ fast.Result, mayHold bool, _ error) {
 	if t.external != nil {
-		result, err := t.do(ctx, op)
-		return result, errors.Is(err, ErrUnavailable), err
+		return t.attemptDirect(ctx, op, sentAt)
 	}
 	call := t.s.startFast(op, !wait)
 	select {
@@ -181,7 +203,7 @@ func (t *fastTier) acquire(ctx context.Context, name string, wait bool, set *acq
 	var last error // why the lock has not been granted yet
 	for try := 0; t.ctx.Err() == nil; try++ {
 		sentAt := t.s.clock()
-		result, ambiguous, err := t.attempt(ctx, op, wait)
+		result, ambiguous, err := t.attempt(ctx, op, wait, &sentAt)
 		outage.Store(&err)
 		mayHold = mayHold || ambiguous && !wasNotSent(err)
 		delay, again := t.pollDelay(try), wait

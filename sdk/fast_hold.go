@@ -88,10 +88,9 @@ func (h *fastHold) leaseEnd(sentAt time.Duration) time.Duration {
 	return sentAt + h.ttl - core.Margin(h.ttl, h.s.c.cfg.DriftPPM)
 }
 
-// renewalTime returns when to extend a lease that started at sentAt. The session's TTL also bounds the interval,
-// because only a renewal reveals that the backend has dropped the lock.
+// renewalTime returns when to extend a lease that started at sentAt.
 func (h *fastHold) renewalTime(sentAt time.Duration) time.Duration {
-	return min(sentAt+min(h.ttl, h.s.ttl, maxFastPeriod)/3, h.deadline())
+	return min(sentAt+min(h.ttl, maxFastPeriod)/3, h.deadline())
 }
 
 // renew extends the lease and schedules the next renewal. It retries until the grant ends.

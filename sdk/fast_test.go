@@ -22,9 +22,10 @@ import (
 
 // memoryBackend is a fast.Backend without expiry, whose responses can be delayed or lost.
 type memoryBackend struct {
-	tokens  sync.Map // by lock name
-	latency atomic.Int64
-	failing atomic.Bool
+	tokens   sync.Map // by lock name
+	latency  atomic.Int64
+	failing  atomic.Bool
+	releases atomic.Int32
 }
 
 func (b *memoryBackend) Do(ctx context.Context, op fast.Op) (result fast.Result, err error) {
@@ -36,6 +37,7 @@ func (b *memoryBackend) Do(ctx context.Context, op fast.Op) (result fast.Result,
 		token, _ := b.tokens.LoadOrStore(op.Name, op.Token)
 		result = fast.Result{OK: token == op.Token, Holder: &lockv1.Holder{Client: "other"}}
 	case fast.Release:
+		b.releases.Add(1)
 		result.OK = b.tokens.CompareAndDelete(op.Name, op.Token)
 	default:
 		result.OK = b.tokens.CompareAndSwap(op.Name, op.Token, op.Token)
@@ -96,7 +98,28 @@ func TestFastGrants(t *testing.T) {
 		"dropped lock is lost at the next renewal": func(t *testing.T, c *Client, b *memoryBackend) {
 			g := try(t, c, WithLockTTL(time.Minute))
 			b.tokens.Clear()
-			awaitLoss(t, g, LostExpired, 0, DefaultSessionTTL/3)
+			awaitLoss(t, g, LostExpired, maxFastPeriod/3, maxFastPeriod/3) // as renewalLoad assumes
+		},
+		"only acquires wait for a slot": func(t *testing.T, c *Client, b *memoryBackend) {
+			held := try(t, c, WithLockTTL(time.Second))
+			b.latency.Store(int64(5 * time.Second))
+			for i := range maxDirectAcquires {
+				go c.TryLock(t.Context(), fmt.Sprint("slow/", i), tier)
+			}
+			synctest.Wait()
+			b.latency.Store(0)
+			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+			defer cancel()
+			_, err := c.TryLock(ctx, "y", tier)
+			if !errors.Is(err, context.DeadlineExceeded) || b.has("y") || b.releases.Load() != 0 {
+				t.Errorf("without a slot: error %v, held %v, %d releases", err, b.has("y"), b.releases.Load())
+			}
+			if err := held.Release(t.Context()); err != nil {
+				t.Errorf("a renewal or the release waited for a slot: %v", err)
+			}
+			if g := try(t, c); time.Until(g.Deadline()) < DefaultLockTTL*9/10 {
+				t.Errorf("the wait for a slot left a lease of %v", time.Until(g.Deadline()))
+			}
 		},
 		"outage": func(t *testing.T, c *Client, b *memoryBackend) {
 			var suspects atomic.Int32

@@ -48,10 +48,9 @@ func WithTier(t Tier) TierOption { return TierOption{t} }
 func (o TierOption) applyAcquire(s *acquireSettings) { s.tier = o.tier }
 
 // WithLockTTL sets the TTL of a [Fast] lock, and so how long it stays held after its holder has crashed. d must be from
-// [MinLockTTL] to [MaxLockTTL] and is rounded down to a millisecond. The lock is renewed every third of d or of the
-// session's TTL, whichever is shorter, and at least every 10 s. A session can hold 250 fast locks per second of d,
-// and at most 7,500; further acquires fail with [ErrQuota]. Strict locks reject the option, because they use their
-// session's TTL.
+// [MinLockTTL] to [MaxLockTTL] and is rounded down to a millisecond. The lock is renewed every third of d, and at
+// least every 10 s. A session can hold 250 fast locks per second of d, and at most 7,500; further acquires fail with
+// [ErrQuota]. Strict locks reject the option, because they use their session's TTL.
 func WithLockTTL(d time.Duration) AcquireOption {
 	return acquireOption(func(s *acquireSettings) {
 		if d < MinLockTTL || d > MaxLockTTL {

@@ -142,7 +142,7 @@ func (s pausableStream) SendMsg(m any) error {
 }
 
 // conformanceRenewal is the longest time between two renewals of a client's fast lock.
-const conformanceRenewal = 2 * time.Second
+const conformanceRenewal = 10 * time.Second
 
 func (b *fastBackend) open(t *testing.T) *fastClient {
 	t.Helper()
@@ -157,7 +157,7 @@ func (b *fastBackend) open(t *testing.T) *fastClient {
 		}
 		return pausableStream{s, c}, nil
 	}
-	cfg := mortise.Config{Endpoints: []string{b.GRPC}, SessionTTL: 3 * conformanceRenewal,
+	cfg := mortise.Config{Endpoints: []string{b.GRPC}, SessionTTL: 6 * time.Second,
 		DialOptions: []grpc.DialOption{grpc.WithChainStreamInterceptor(intercept)}}
 	if b.direct != nil {
 		cfg.FastBackend = pausableBackend{b.direct, c}

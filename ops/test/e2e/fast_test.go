@@ -209,7 +209,7 @@ func testFastGatewayKilled(t *testing.T, c *cluster.Cluster) {
 	deadline := g.Deadline()
 	replacement := c.StartGateway("after", addr)
 	defer c.Kill(replacement)
-	cluster.Eventually(t, 20*time.Second, "a renewal through the new gateway", func() error {
+	cluster.Eventually(t, 30*time.Second, "a renewal through the new gateway", func() error {
 		if g.Deadline().Sub(deadline) < 100*time.Millisecond {
 			return fmt.Errorf("the deadline has not moved; error %v", g.Err())
 		}
