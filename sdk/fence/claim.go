@@ -2,7 +2,9 @@ package fence
 
 import (
 	"context"
+	"database/sql"
 	_ "embed"
+	"errors"
 	"fmt"
 	"log/slog"
 	"math"
@@ -14,44 +16,63 @@ import (
 // A claim is a database lock that shows which connection has a resource's row, so that the next holder can end that
 // connection if it stalls. docs/internals/sql-claims.md explains the statements, which all SDKs share.
 var (
-	//go:embed claim_postgres.sql
-	claimPostgres string
-	//go:embed claim_mariadb.sql
-	claimMariaDB string
+	//go:embed claim_try.sql
+	tryClaim string
+	//go:embed claim_protected.sql
+	ownerIsProtected string
+	//go:embed claim_wait.sql
+	awaitClaim string
+	//go:embed idle_timeout.sql
+	hasIdleTimeout string
 )
 
-const supportsClaims = "SELECT INSTR(VERSION(), 'MariaDB') > 0 AND @@innodb_rollback_on_timeout = 0 " +
-	"AND INSTR(@@sql_mode, 'ORACLE') = 0"
-
-var warnNoClaims = sync.OnceFunc(func() {
-	slog.Warn("fence: this database cannot end the transaction of a paused holder, which then blocks the next one; " +
-		"in MySQL, use Table.Tx or lower wait_timeout")
+var warnUnbounded = sync.OnceFunc(func() {
+	slog.Warn("fence: nothing ends the transaction of a paused holder, which then blocks the next one; " +
+		"in PostgreSQL connect all holders as one role, in MariaDB set idle_transaction_timeout, " +
+		"and in MySQL use Table.Tx")
 })
 
-// claim takes the claim of g's resource, and reports whether the database has claims. While it waits, it ends the
-// connection that has the claim if one step of that connection has lasted for g's remaining lease.
-func (t Table) claim(ctx context.Context, tx Tx, table string, g Grant) (supported bool, err error) {
+// claim takes the claim of g's resource in PostgreSQL. While it waits, it ends the connection that has the claim if
+// that has a lower token, and one of its steps has lasted for g's remaining lease.
+func claim(ctx context.Context, tx Tx, table string, g Grant) error {
 	key := fmt.Sprintf("hashtextextended('%x', '%s'::regclass::oid::bigint)", g.Name(), table)
 	seconds := int64(max(math.Ceil(time.Until(g.Deadline()).Seconds()), 1))
-	fill := strings.NewReplacer("{key}", key, "{table}", table, "{resource}", fmt.Sprintf("x'%x'", g.Name()),
+	fill := strings.NewReplacer("{key}", key, "{token}", fmt.Sprint(int64(g.Token())),
 		"{seconds}", fmt.Sprint(seconds)).Replace
 
-	if t.Dialect == Postgres {
-		r, err := tx.ExecContext(ctx, "SELECT 1 WHERE pg_try_advisory_xact_lock("+key+")")
-		if err != nil {
-			return false, err
-		}
-		taken, err := r.RowsAffected()
-		if err == nil && taken == 0 {
-			_, err = tx.ExecContext(ctx, fill(claimPostgres))
-		}
-		return true, err
+	taken, err := hasRows(ctx, tx, fill(tryClaim))
+	if err != nil || taken {
+		return err
 	}
+	protected, err := hasRows(ctx, tx, fill(ownerIsProtected))
+	if err != nil {
+		return err
+	}
+	if protected {
+		warnUnbounded()
+	}
+	_, err = tx.ExecContext(ctx, fill(awaitClaim))
+	return err
+}
+
+// hasRows runs a query in PostgreSQL, which reports selected rows as affected.
+func hasRows(ctx context.Context, tx Tx, query string) (bool, error) {
+	r, err := tx.ExecContext(ctx, query)
+	if err != nil {
+		return false, err
+	}
+	n, err := r.RowsAffected()
+	return n > 0, err
+}
+
+// warnWithoutIdleTimeout is for the databases that have no claims.
+func (t Table) warnWithoutIdleTimeout(ctx context.Context, tx Tx) error {
 	if querying, ok := tx.(queryingTx); ok && t.Dialect == MySQL {
-		err = querying.QueryRowContext(ctx, supportsClaims).Scan(&supported)
-		if supported {
-			_, err = tx.ExecContext(ctx, fill(claimMariaDB))
+		err := querying.QueryRowContext(ctx, hasIdleTimeout).Scan(new(int))
+		if !errors.Is(err, sql.ErrNoRows) {
+			return err
 		}
 	}
-	return supported, err
+	warnUnbounded()
+	return nil
 }

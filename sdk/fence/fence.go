@@ -237,14 +237,15 @@ func (t Table) runInside(ctx context.Context, tx *sql.Tx, fn func(*sql.Tx) error
 // before the statements that the lock protects, and roll back on any error. It accepts the same grants as [Table.Tx].
 // A rollback to an earlier savepoint undoes the check.
 //
-// Join returns the errors of [Table.Check]. It changes no setting. If an earlier transaction has the row, and one of its
-// statements or pauses lasts for g's remaining lease, Join ends that connection, which must be of the same database
-// user. That needs PostgreSQL or MariaDB; with other databases Join warns once through [log/slog].
+// Join returns the errors of [Table.Check]. It changes no setting. In PostgreSQL, if a transaction of the same role
+// with a lower token has the row, and one of its statements or pauses lasts for g's remaining lease, the check ends
+// that connection. MariaDB needs idle_transaction_timeout instead. Where neither applies, it warns once through
+// [log/slog].
 func (t Table) Join(ctx context.Context, tx Tx, g Grant) error {
-	return t.claimAndCheck(ctx, tx, g, warnNoClaims)
+	return t.claimAndCheck(ctx, tx, g, true)
 }
 
-func (t Table) claimAndCheck(ctx context.Context, tx Tx, g Grant, onNoClaims func()) error {
+func (t Table) claimAndCheck(ctx context.Context, tx Tx, g Grant, joined bool) error {
 	if err := checkGrant(g); err != nil {
 		return err
 	}
@@ -252,12 +253,13 @@ func (t Table) claimAndCheck(ctx context.Context, tx Tx, g Grant, onNoClaims fun
 	if err != nil {
 		return err
 	}
-	supported, err := t.claim(ctx, tx, name, g)
+	if t.Dialect == Postgres {
+		err = claim(ctx, tx, name, g)
+	} else if joined {
+		err = t.warnWithoutIdleTimeout(ctx, tx)
+	}
 	if err != nil {
 		return fmt.Errorf("fence: check of %q: %w", g.Name(), err)
-	}
-	if !supported {
-		onNoClaims()
 	}
 	if err := t.Check(ctx, tx, g.Name(), g.Token()); err != nil {
 		return err
@@ -285,7 +287,7 @@ func (t Table) checkWithTimeouts(ctx context.Context, s session, tx *sql.Tx, g G
 	if err := s.limit(ctx, tx, clientTimeouts, time.Until(g.Deadline())); err != nil {
 		return fmt.Errorf("fence: set timeouts: %w", err)
 	}
-	if err := t.claimAndCheck(ctx, tx, g, func() {}); err != nil {
+	if err := t.claimAndCheck(ctx, tx, g, false); err != nil {
 		return err
 	}
 	if err := s.limit(ctx, tx, statementTimeouts, time.Until(g.Deadline())); err != nil {

@@ -48,6 +48,10 @@ func TestJoinedHolderDoesNotBlockTheNext(t *testing.T) {
 		bystander := leaveOpen(t, db, table, grant{"e", 1, shortLease})
 		paused := leaveOpen(t, db, table, grant{"d", 1, shortLease})
 		must(t, write(ctx, 1)(paused))
+		if table.Dialect == fence.MySQL { // the remedy that the warning names
+			_, err := paused.Exec("SET idle_transaction_timeout = 1")
+			must(t, err)
+		}
 		must(t, joinedTx(ctx, table, db, grant{"d", 2, shortLease}, write(ctx, 2)))
 		if paused.Commit() == nil {
 			t.Error("the paused holder committed after its successor")
@@ -61,33 +65,35 @@ func TestJoinedHolderDoesNotBlockTheNext(t *testing.T) {
 	})
 }
 
-func TestClaimKeepsTheLockTimeoutAndARecentHolder(t *testing.T) {
-	forEachServer(t, func(t *testing.T, db *sql.DB, table fence.Table) {
-		recent := leaveOpen(t, db, table, grant{"d", 1, validLease})
-		set := "SET lock_timeout = 50"
-		if table.Dialect == fence.MySQL {
-			set = "SET innodb_lock_wait_timeout = 3" // outlasts one search for a stalled connection
+// Each waiter must reach its own lock timeout, and leave the owner's transaction intact.
+func TestClaimEndsOnlyAStalledOlderHolder(t *testing.T) {
+	withTables(t, fence.Postgres, func(t *testing.T, db *sql.DB, table fence.Table) {
+		const token = 1 << 52
+		owner := leaveOpen(t, db, table, grant{"d", token - 2, validLease})
+		must(t, table.Join(t.Context(), owner, grant{"d", token, validLease}))
+		must(t, table.Join(t.Context(), owner, grant{"e", 1, validLease}))
+		for _, waiter := range []struct {
+			name, role, timeout string
+			grant               grant
+		}{
+			// The first wait has a second search, and makes the owner's pause longer than shortLease.
+			{"cannot see the owner", "pg_signal_backend", "2100", grant{"d", token + 1, shortLease}},
+			{"cannot end the owner", "pg_read_all_stats", "50", grant{"d", token + 1, shortLease}},
+			{"is stale", "NONE", "50", grant{"d", token - 1, shortLease}},
+			{"has the same token", "NONE", "50", grant{"d", token, shortLease}},
+			{"has a long lease", "NONE", "50", grant{"d", token + 1, validLease}},
+		} {
+			tx, err := db.BeginTx(t.Context(), nil)
+			must(t, err)
+			_, err = tx.Exec("SET LOCAL ROLE " + waiter.role + "; SET LOCAL lock_timeout = " + waiter.timeout)
+			must(t, err)
+			err = table.Join(t.Context(), tx, waiter.grant)
+			if err == nil || !strings.Contains(err.Error(), "lock timeout") {
+				t.Errorf("a waiter that %s: got %v, want a lock timeout", waiter.name, err)
+			}
+			must(t, tx.Rollback())
 		}
-		db.SetMaxOpenConns(2)
-		mustExec(t, db, set)
-		err := joinedTx(t.Context(), table, db, grant{"d", 2, validLease}, write(t.Context(), 2))
-		if err == nil || !strings.Contains(err.Error(), "timeout") {
-			t.Errorf("got %v, want a lock timeout", err)
-		}
-		must(t, recent.Commit())
-	})
-}
-
-// A waiter that has searched for a claim keeps a gap lock. If the row's owner waited for that, both would deadlock.
-func TestClaimDoesNotWaitForASearch(t *testing.T) {
-	withTables(t, fence.MySQL, func(t *testing.T, db *sql.DB, table fence.Table) {
-		mustExec(t, db, "INSERT INTO mortise_fence VALUES ('d', 1, 1)")
-		waiter, err := db.BeginTx(t.Context(), nil)
-		must(t, err)
-		defer waiter.Rollback()
-		search := "SELECT count(*) FROM mortise_fence WHERE resource = CONCAT('d', x'00', 0) LOCK IN SHARE MODE"
-		must(t, waiter.QueryRow(search).Scan(new(int)))
-		must(t, joinedTx(t.Context(), table, db, grant{"d", 1, validLease}, write(t.Context(), 1)))
+		must(t, owner.Commit())
 	})
 }
 
@@ -101,8 +107,8 @@ func TestSDKsShareTheClaimStatements(t *testing.T) {
 		"python/src/mortise/_sql_claims.py", "typescript/src/sql-claims.ts",
 		"java/client/src/main/java/io/github/mortiselock/SqlClaims.java",
 	} {
-		for _, statement := range []string{"fence/claim_postgres.sql", "fence/claim_mariadb.sql"} {
-			if !strings.Contains(words(source), words(statement)) {
+		for _, statement := range []string{"claim_try.sql", "claim_protected.sql", "claim_wait.sql", "idle_timeout.sql"} {
+			if !strings.Contains(words(source), words("fence/"+statement)) {
 				t.Errorf("%s lacks the text of %s", source, statement)
 			}
 		}

@@ -175,13 +175,29 @@ def test_async_transaction(name, open_db):
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("dialect", DRIVERS)
-def test_database_without_claims_warns_once(a, name, dialect, caplog):
-    fence._warn_no_claims.cache_clear()
+@pytest.mark.parametrize(
+    ("dialect", "idle_timeout", "warnings"), [("postgres", 0, 0), ("sqlite", 0, 1), ("mysql", 0, 1), ("mysql", 600, 0)]
+)
+def test_unbounded_check_warns_once(a, name, dialect, idle_timeout, warnings, caplog):
+    fence._warn_unbounded.cache_clear()
     with closing(DRIVERS[dialect](False)) as db, a.lock(name) as grant:
         query(db, fence.ddl(dialect, "python_fence"))
         if dialect == "mysql":
-            query(db, "SET sql_mode = ORACLE")
+            query(db, f"SET idle_transaction_timeout = {idle_timeout}")
         for _ in range(2):
             fence.check(db, grant, table="python_fence")
-    assert caplog.text.count("paused holder") == (0 if dialect == "postgres" else 1)
+    assert caplog.text.count("paused holder") == warnings
+
+
+def test_check_behind_another_role_warns_and_waits(a, name, caplog):
+    fence._warn_unbounded.cache_clear()
+    connect = DRIVERS["postgres"]
+    with closing(connect(False)) as owner, closing(connect(False)) as waiter, a.lock(name) as grant:
+        query(owner, fence.ddl("postgres", "python_fence"))
+        owner.commit()
+        fence.check(owner, grant, table="python_fence")
+        query(waiter, "SET ROLE pg_signal_backend")  # cannot see the state of other roles
+        query(waiter, "SET lock_timeout = 50")
+        with pytest.raises(psycopg.errors.LockNotAvailable):
+            fence.check(waiter, grant, table="python_fence")
+    assert caplog.text.count("paused holder") == 1

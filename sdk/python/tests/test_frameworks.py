@@ -254,7 +254,7 @@ def short_lease(monkeypatch):
 
 
 @pytest.mark.usefixtures("short_lease")
-@pytest.mark.parametrize("counters", ["postgres", "mysql"], indirect=True)
+@pytest.mark.parametrize("counters", ["postgres"], indirect=True)
 def test_paused_session_does_not_block_the_next(a, b, name, counters):
     with orm.Session(counters) as paused, orm.Session(counters) as successor:
         for client, session in ((a, paused), (b, successor)):

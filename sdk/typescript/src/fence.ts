@@ -4,7 +4,7 @@
 import { InvalidError, StaleSnapshotError, StaleTokenError } from "./errors.js";
 import type { Grant } from "./grant.js";
 import { check } from "./options.js";
-import { claimMariaDB, claimPostgres, supportsClaims } from "./sql-claims.js";
+import { awaitClaim, hasIdleTimeout, ownerIsProtected, tryClaim } from "./sql-claims.js";
 
 /** "mysql" includes MariaDB. */
 export type Dialect = "postgres" | "mysql";
@@ -119,25 +119,23 @@ class Fence {
     return this.hasMarker("probe");
   }
 
-  /** Waits for the previous transaction, and ends it if it stalls. Reports whether the database can do that. */
-  async claim(): Promise<boolean> {
+  /** In PostgreSQL, waits for the previous transaction, and ends it if it has a lower token and stalls. */
+  async claim(): Promise<void> {
+    if (this.dialect !== "postgres") return;
     const hex = Buffer.from(this.grant.name).toString("hex");
     const values: Record<string, string> = {
       key: `hashtextextended('${hex}', '${this.table}'::regclass::oid::bigint)`,
-      table: this.table,
-      resource: `x'${hex}'`,
+      token: String(this.grant.token),
       seconds: String(Math.max(Math.ceil(this.grant.remainingMs / 1000), 1)),
     };
     const fill = (sql: string) => sql.replace(/\{(\w+)\}/g, (_, name) => values[name]);
-    if (this.dialect === "postgres") {
-      const taken = await this.rows(`SELECT 1 WHERE pg_try_advisory_xact_lock(${values.key})`);
-      if (taken.length === 0) await this.connection.query(fill(claimPostgres));
-      return true;
-    }
-    const [[supported]] = await this.rows(supportsClaims);
-    if (supported !== "1") return false;
-    await this.connection.query(fill(claimMariaDB));
-    return true;
+    if ((await this.rows(fill(tryClaim))).length > 0) return;
+    if ((await this.rows(fill(ownerIsProtected))).length > 0) warnUnbounded();
+    await this.connection.query(fill(awaitClaim));
+  }
+
+  async warnWithoutIdleTimeout(): Promise<void> {
+    if (this.dialect === "mysql" && (await this.rows(hasIdleTimeout)).length === 0) warnUnbounded();
   }
 
   async check(): Promise<void> {
@@ -241,15 +239,26 @@ class Fence {
   }
 }
 
-let warnedOfNoClaims = false;
+let warned = false;
+
+function warnUnbounded(): void {
+  if (warned) return;
+  warned = true;
+  process.emitWarning(
+    "nothing ends the transaction of a paused holder, which then blocks the next one; " +
+      "in PostgreSQL connect all holders as one role, in MariaDB set idle_transaction_timeout, " +
+      "and in MySQL use fencedTransaction",
+    "MortiseWarning",
+  );
+}
 
 /**
  * Checks the grant's token in the caller's transaction, which it neither commits nor rolls back. Await it before the
  * statements that the lock protects, and roll back after any error. A rollback to an earlier savepoint undoes it.
  *
- * It changes no setting. If an earlier transaction has the row, and one of its statements or pauses lasts for the
- * grant's remaining lease, it ends that connection, which must be of the same database user. That needs PostgreSQL or
- * MariaDB; with MySQL it emits one process warning.
+ * It changes no setting. In PostgreSQL, if a transaction of the same role with a lower token has the row, and one of
+ * its statements or pauses lasts for the grant's remaining lease, the check ends that connection. MariaDB needs
+ * idle_transaction_timeout instead. Where neither applies, it emits one process warning.
  *
  * Rejects with StaleTokenError if a later holder has written, with LostError if the grant is not valid, and with
  * InvalidError if the connection has no transaction. If the transaction's snapshot lacks the last fenced write, it
@@ -260,15 +269,8 @@ export async function checkFence(connection: SQLConnection, grant: Grant, option
   if (!(await fence.inTransaction())) {
     throw new InvalidError("the fence must be checked in the transaction of the write, but the connection has none");
   }
-  const claimed = await fence.claim();
-  if (!claimed && !warnedOfNoClaims) {
-    warnedOfNoClaims = true;
-    process.emitWarning(
-      "this database cannot end the transaction of a paused holder, which then blocks the next one; " +
-        "use fencedTransaction, or lower wait_timeout",
-      "MortiseWarning",
-    );
-  }
+  await fence.warnWithoutIdleTimeout();
+  await fence.claim();
   await fence.check();
 }
 

@@ -23,8 +23,21 @@ async function setUp(t: TestContext, dialect: Dialect) {
   const db = await connect(t, dialect);
   const options = { dialect, table: "typescript_checks" };
   await db.query(fenceDDL(options));
-  return { db, options, grant: await client.lock(`typescript/${t.name}`) };
+  return { client, db, options, grant: await client.lock(`typescript/${t.name}`) };
 }
+
+// This test must be the first, because a process warns only once.
+test("MariaDB without an idle timeout warns once", async (t) => {
+  const { db, options, grant } = await setUp(t, "mysql");
+  const { mock } = t.mock.method(process, "emitWarning", () => {});
+  await db.query("BEGIN");
+  for (const seconds of [600, 0, 0]) {
+    await db.query(`SET idle_transaction_timeout = ${seconds}`);
+    await checkFence(db, grant, options);
+    const warnings = mock.calls.filter((call) => /paused holder/.test(String(call.arguments[0])));
+    assert.equal(warnings.length, seconds === 0 ? 1 : 0);
+  }
+});
 
 const rejections: Record<Dialect, Record<string, object>> = {
   postgres: { "REPEATABLE READ": { code: "40001" }, SERIALIZABLE: { code: "40001" } },
@@ -64,18 +77,6 @@ for (const dialect of ["postgres", "mysql"] as const) {
     await fencedTransaction(db, grant, () => checkFence(db, grant, options), options);
   });
 
-  test(`a paused joined transaction does not block the next in ${dialect}`, async (t) => {
-    const { db, options, grant } = await setUp(t, dialect);
-    Object.defineProperty(grant, "remainingMs", { value: 1000 }); // a short TTL could lose the lock on a busy machine
-    const paused = await connect(t, dialect);
-    for (const connection of [paused, db]) {
-      await connection.query("BEGIN");
-      await checkFence(connection, grant, options);
-    }
-    await db.query("COMMIT");
-    await assert.rejects(paused.query("COMMIT"));
-  });
-
   test(`a grant that ends during the check is rejected in ${dialect}`, async (t) => {
     const { db, options, grant } = await setUp(t, dialect);
     const query = async (sql: string) => {
@@ -96,14 +97,18 @@ test("checkFence sets no timeouts", async (t) => {
   assert.deepEqual(await timeouts(), before);
 });
 
-test("a database without claims warns once", async (t) => {
-  const { db, options, grant } = await setUp(t, "mysql");
-  const { mock } = t.mock.method(process, "emitWarning", () => {});
+test("a paused joined transaction does not block the next", async (t) => {
+  const { client, db, options, grant } = await setUp(t, "postgres");
+  const paused = await connect(t, "postgres");
+  await paused.query("BEGIN");
+  await checkFence(paused, grant, options);
+  await grant.release();
+  const next = await client.lock(grant.name);
+  Object.defineProperty(next, "remainingMs", { value: 1000 }); // a short TTL could lose the lock on a busy machine
   await db.query("BEGIN");
-  await db.query("SET sql_mode = ORACLE");
-  await checkFence(db, grant, options);
-  await checkFence(db, grant, options);
-  assert.equal(mock.calls.filter((call) => /paused holder/.test(String(call.arguments[0]))).length, 1);
+  await checkFence(db, next, options);
+  await db.query("COMMIT");
+  await assert.rejects(paused.query("COMMIT"));
 });
 
 test("the fence table must use InnoDB", async (t) => {

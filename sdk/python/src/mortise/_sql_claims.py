@@ -1,6 +1,19 @@
 """The statements with which a holder ends a stalled transaction. docs/internals/sql-claims.md explains them."""
 
-POSTGRES = """
+TRY_CLAIM = """
+SELECT 1 FROM pg_advisory_xact_lock_shared({key} # {token})
+WHERE pg_try_advisory_xact_lock({key})
+"""
+
+OWNER_IS_PROTECTED = """
+SELECT 1 FROM pg_locks JOIN pg_stat_activity USING (pid)
+WHERE locktype = 'advisory' AND granted AND datname = current_database() AND objsubid = 1
+AND ((classid::bigint << 32) | objid::bigint) = {key}
+AND (state_change IS NULL
+  OR NOT (pg_has_role(usesysid, 'USAGE') OR pg_has_role('pg_signal_backend', 'USAGE')))
+"""
+
+AWAIT_CLAIM = """
 DO $$
 DECLARE
   claim bigint = {key};
@@ -9,11 +22,17 @@ DECLARE
   one_wait interval = LEAST(max_wait, 2 * current_setting('deadlock_timeout')::interval);
 BEGIN
   LOOP
-    PERFORM pg_stat_clear_snapshot();
-    PERFORM pg_terminate_backend(pid) FROM pg_locks JOIN pg_stat_activity USING (pid)
-      WHERE locktype = 'advisory' AND granted AND datname = current_database()
-      AND objsubid = 1 AND ((classid::bigint << 32) | objid::bigint) = claim
-      AND COALESCE(state_change, statement_timestamp()) < clock_timestamp() - interval '{seconds} s';
+    BEGIN
+      PERFORM pg_stat_clear_snapshot();
+      PERFORM pg_terminate_backend(pid) FROM (
+        SELECT pid, mode, ((classid::bigint << 32) | objid::bigint) # claim AS token
+        FROM pg_locks JOIN pg_stat_activity USING (pid)
+        WHERE locktype = 'advisory' AND granted AND datname = current_database() AND objsubid = 1
+        AND state_change < clock_timestamp() - interval '{seconds} s'
+      ) stalled GROUP BY pid
+      HAVING bool_or(token = 0) AND max(token) FILTER (WHERE mode = 'ShareLock' AND token >> 53 = 0) < {token};
+    EXCEPTION WHEN insufficient_privilege THEN NULL;
+    END;
     BEGIN
       PERFORM set_config('lock_timeout', ceil(1000 * extract(epoch FROM one_wait))::text, true);
       PERFORM pg_advisory_xact_lock(claim);
@@ -26,40 +45,7 @@ BEGIN
 END $$
 """
 
-MARIADB = """
-BEGIN NOT ATOMIC
-  DECLARE prefix VARBINARY(1001) DEFAULT CONCAT(LEFT({resource}, 1000), x'00');
-  DECLARE waited, matches INT DEFAULT 0;
-  waiting: LOOP
-    BEGIN
-      DECLARE EXIT HANDLER FOR 1205 IF waited >= @@innodb_lock_wait_timeout THEN RESIGNAL; END IF;
-      SET waited = waited + 2;
-      SET STATEMENT innodb_lock_wait_timeout = 2 FOR
-        INSERT INTO {table} (resource, token, version) VALUES ({resource}, 0, 0)
-        ON DUPLICATE KEY UPDATE token = token;
-      LEAVE waiting;
-    END;
-    FOR stalled IN (SELECT id FROM information_schema.processlist WHERE time_ms >= 1000 * {seconds}) DO
-      BEGIN
-        DECLARE EXIT HANDLER FOR 1205 BEGIN
-          DECLARE EXIT HANDLER FOR 1094 BEGIN END;
-          KILL CONNECTION stalled.id;
-        END;
-        SET STATEMENT innodb_lock_wait_timeout = 0 FOR
-          SELECT count(*) INTO matches FROM {table}
-          WHERE resource = CONCAT(prefix, stalled.id) LOCK IN SHARE MODE;
-      END;
-    END FOR;
-  END LOOP;
-  BEGIN
-    DECLARE EXIT HANDLER FOR 1205 BEGIN END;
-    SET STATEMENT innodb_lock_wait_timeout = 0 FOR
-      INSERT INTO {table} (resource, token, version) VALUES (CONCAT(prefix, CONNECTION_ID()), 0, 0);
-    DELETE FROM {table} WHERE resource = CONCAT(prefix, CONNECTION_ID());
-  END;
-END
+HAS_IDLE_TIMEOUT = """
+SELECT 1 FROM DUAL
+WHERE 0 /*M!100300 + @@idle_transaction_timeout + @@idle_write_transaction_timeout */ > 0
 """
-
-MARIADB_SUPPORT = (
-    "SELECT INSTR(VERSION(), 'MariaDB') > 0 AND @@innodb_rollback_on_timeout = 0 AND INSTR(@@sql_mode, 'ORACLE') = 0"
-)

@@ -95,10 +95,11 @@ def _is_set(rows: _Rows) -> bool:
 
 
 @functools.cache
-def _warn_no_claims() -> None:
+def _warn_unbounded() -> None:
     _network.logger.warning(
-        "this database cannot end the transaction of a paused holder, which then blocks the next one; "
-        "in MySQL, use fence.transaction or lower wait_timeout"
+        "nothing ends the transaction of a paused holder, which then blocks the next one; "
+        "in PostgreSQL connect all holders as one role, in MariaDB set idle_transaction_timeout, "
+        "and in MySQL use fence.transaction"
     )
 
 
@@ -209,12 +210,12 @@ class _Check:
             raise InvalidError(f"fencing requires an exclusive lock of the strict tier (got {grant.name!r})")
         self._grant, self._table = grant, _table(table)
         self._undo: list[str] = []
-        self.claimed = False
         grant.check()
 
     def steps(self, dialect: str) -> _Steps:
         resource = _LITERAL[dialect].format(self._grant.name.encode().hex())
-        yield from self._claim(dialect, resource)
+        if dialect == "postgres":
+            yield from self._claim()
         yield from self._record_mysql(resource) if dialect == "mysql" else self._record(resource)
         self._grant.check()  # the wait for the row may have outlasted the grant
 
@@ -224,20 +225,20 @@ class _Check:
         yield from self.steps(dialect)
         yield from self._limit(dialect, 1)
 
-    def _claim(self, dialect: str, resource: str) -> _Steps:
-        """Wait for the previous transaction, and end it if it stalls for the remaining lease."""
+    def joined_steps(self, dialect: str) -> _Steps:
+        if dialect == "sqlite" or (dialect == "mysql" and not (yield _sql_claims.HAS_IDLE_TIMEOUT)):
+            _warn_unbounded()
+        yield from self.steps(dialect)
+
+    def _claim(self) -> _Steps:
+        """Wait for the previous transaction, and end it if it has a lower token and stalls for the remaining lease."""
+        key = f"hashtextextended('{self._grant.name.encode().hex()}', '{self._table}'::regclass::oid::bigint)"
+        if (yield _sql_claims.TRY_CLAIM.format(key=key, token=self._grant.token)):
+            return
+        if (yield _sql_claims.OWNER_IS_PROTECTED.format(key=key)):
+            _warn_unbounded()
         seconds = max(math.ceil(self._grant.remaining), 1)
-        if dialect == "postgres":
-            key = f"hashtextextended('{self._grant.name.encode().hex()}', '{self._table}'::regclass::oid::bigint)"
-            rows = yield f"SELECT 1 WHERE pg_try_advisory_xact_lock({key})"
-            if not rows:
-                yield _sql_claims.POSTGRES.format(key=key, seconds=seconds)
-            self.claimed = True
-        elif dialect == "mysql":
-            rows = yield _sql_claims.MARIADB_SUPPORT
-            if _values(rows[0])[0]:
-                yield _sql_claims.MARIADB.format(table=self._table, resource=resource, seconds=seconds)
-                self.claimed = True
+        yield _sql_claims.AWAIT_CLAIM.format(key=key, token=self._grant.token, seconds=seconds)
 
     def _record(self, resource: str) -> _Steps:
         """PostgreSQL and SQLite themselves refuse this write if the snapshot lacks the previous one."""
@@ -308,9 +309,9 @@ def check(connection: Any, grant: BaseGrant, *, dialect: Dialect | None = None, 
     A Session is flushed and its objects are expired, as by a commit, because it would otherwise answer later queries
     with values from before the lock.
 
-    It changes no setting. If an earlier transaction has the row, and one of its statements or pauses lasts for the
-    grant's remaining lease, check ends that connection, which must be of the same database user. That needs PostgreSQL
-    or MariaDB; with other databases it logs one warning.
+    It changes no setting. In PostgreSQL, if a transaction of the same role with a lower token has the row, and one of
+    its statements or pauses lasts for the grant's remaining lease, the check ends that connection. MariaDB needs
+    idle_transaction_timeout instead. Where neither applies, it logs one warning.
 
     Raises:
         StaleTokenError: A later holder has written.
@@ -322,9 +323,7 @@ def check(connection: Any, grant: BaseGrant, *, dialect: Dialect | None = None, 
     fence, db = _Check(grant, table), _Connection(connection, dialect)
     if not db.in_transaction():
         raise InvalidError(_NO_TRANSACTION)
-    db.run(fence.steps(db.dialect))
-    if not fence.claimed:
-        _warn_no_claims()
+    db.run(fence.joined_steps(db.dialect))
     if hasattr(connection, "expire_all"):  # a Session of SQLAlchemy
         connection.flush()  # expire_all would discard pending changes
         connection.expire_all()

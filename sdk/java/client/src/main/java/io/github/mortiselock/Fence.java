@@ -10,7 +10,6 @@ import java.sql.SQLException;
 import java.sql.Statement;
 import java.util.HexFormat;
 import java.util.Objects;
-import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.locks.ReentrantLock;
 import javax.sql.DataSource;
 
@@ -43,8 +42,6 @@ public final class Fence {
         /** Runs the statements of the transaction. */
         T run(Connection connection) throws SQLException;
     }
-
-    private static final AtomicBoolean WARNED_OF_NO_CLAIMS = new AtomicBoolean();
 
     private final Dialect dialect;
     private final String table;
@@ -98,7 +95,7 @@ public final class Fence {
             T result;
             try {
                 transaction.timeouts.limitClient(grant.remaining());
-                claimAndCheck(connection, grant);
+                claimAndCheck(connection, grant, false);
                 // The check may have had to wait until the previous holder's transaction timed out.
                 transaction.timeouts.limitStatements(grant.remaining());
                 transaction.setMarker();
@@ -139,9 +136,9 @@ public final class Fence {
      * Checks a grant's token in a transaction that the caller or a framework manages, and neither commits nor rolls
      * back. Call it before the statements that the lock protects, and roll back on any exception.
      *
-     * <p>It changes no setting. If an earlier transaction has the row, and one of its statements or pauses lasts for
-     * the grant's remaining lease, the check ends that connection, which must be of the same database user. That needs
-     * PostgreSQL or MariaDB; with other databases it logs one warning.
+     * <p>It changes no setting. In PostgreSQL, if a transaction of the same role with a lower token has the row, and
+     * one of its statements or pauses lasts for the grant's remaining lease, the check ends that connection. MariaDB
+     * needs idle_transaction_timeout instead. Where neither applies, it logs one warning.
      *
      * @throws StaleTokenException if a newer holder has written
      * @throws StaleSnapshotException if a transaction of MySQL began to read before the last fenced write; other
@@ -150,21 +147,19 @@ public final class Fence {
      * @throws IllegalStateException if the connection is in auto-commit mode, or in MySQL the table does not use InnoDB
      */
     public void check(Connection connection, Grant grant) throws SQLException {
-        boolean claimed = claimAndCheck(connection, grant);
-        if (!claimed && !WARNED_OF_NO_CLAIMS.getAndSet(true)) {
-            Faults.log(Level.WARNING, "this database cannot end the transaction of a paused holder, which then blocks "
-                    + "the next one; in MySQL, use Fence.transaction or lower wait_timeout", null);
-        }
+        claimAndCheck(connection, grant, true);
     }
 
-    /** Reports whether the database has claims. */
-    private boolean claimAndCheck(Connection connection, Grant grant) throws SQLException {
+    private void claimAndCheck(Connection connection, Grant grant, boolean joined) throws SQLException {
         checkGrant(grant);
         requireTransaction(connection);
-        boolean claimed = SqlClaims.take(connection, dialect, table, grant);
+        if (dialect == Dialect.POSTGRES) {
+            SqlClaims.take(connection, table, grant);
+        } else if (joined) {
+            SqlClaims.warnWithoutIdleTimeout(connection, dialect);
+        }
         check(connection, grant.name(), grant.token());
         grant.check(); // the wait for the row may have outlasted the grant
-        return claimed;
     }
 
     private static void requireTransaction(Connection connection) throws SQLException {

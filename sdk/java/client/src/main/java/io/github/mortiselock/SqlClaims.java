@@ -1,15 +1,27 @@
 package io.github.mortiselock;
 
+import java.lang.System.Logger.Level;
 import java.nio.charset.StandardCharsets;
 import java.sql.Connection;
 import java.sql.ResultSet;
 import java.sql.SQLException;
 import java.sql.Statement;
 import java.util.HexFormat;
+import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.function.UnaryOperator;
 
 /** The statements with which a holder ends a stalled transaction. docs/internals/sql-claims.md explains them. */
 final class SqlClaims {
-    private static final String POSTGRES = """
+    private static final String TRY_CLAIM = """
+            SELECT 1 FROM pg_advisory_xact_lock_shared({key} # {token})
+            WHERE pg_try_advisory_xact_lock({key})""";
+    private static final String OWNER_IS_PROTECTED = """
+            SELECT 1 FROM pg_locks JOIN pg_stat_activity USING (pid)
+            WHERE locktype = 'advisory' AND granted AND datname = current_database() AND objsubid = 1
+            AND ((classid::bigint << 32) | objid::bigint) = {key}
+            AND (state_change IS NULL
+              OR NOT (pg_has_role(usesysid, 'USAGE') OR pg_has_role('pg_signal_backend', 'USAGE')))""";
+    private static final String AWAIT_CLAIM = """
             DO $$
             DECLARE
               claim bigint = {key};
@@ -18,11 +30,17 @@ final class SqlClaims {
               one_wait interval = LEAST(max_wait, 2 * current_setting('deadlock_timeout')::interval);
             BEGIN
               LOOP
-                PERFORM pg_stat_clear_snapshot();
-                PERFORM pg_terminate_backend(pid) FROM pg_locks JOIN pg_stat_activity USING (pid)
-                  WHERE locktype = 'advisory' AND granted AND datname = current_database()
-                  AND objsubid = 1 AND ((classid::bigint << 32) | objid::bigint) = claim
-                  AND COALESCE(state_change, statement_timestamp()) < clock_timestamp() - interval '{seconds} s';
+                BEGIN
+                  PERFORM pg_stat_clear_snapshot();
+                  PERFORM pg_terminate_backend(pid) FROM (
+                    SELECT pid, mode, ((classid::bigint << 32) | objid::bigint) # claim AS token
+                    FROM pg_locks JOIN pg_stat_activity USING (pid)
+                    WHERE locktype = 'advisory' AND granted AND datname = current_database() AND objsubid = 1
+                    AND state_change < clock_timestamp() - interval '{seconds} s'
+                  ) stalled GROUP BY pid
+                  HAVING bool_or(token = 0) AND max(token) FILTER (WHERE mode = 'ShareLock' AND token >> 53 = 0) < {token};
+                EXCEPTION WHEN insufficient_privilege THEN NULL;
+                END;
                 BEGIN
                   PERFORM set_config('lock_timeout', ceil(1000 * extract(epoch FROM one_wait))::text, true);
                   PERFORM pg_advisory_xact_lock(claim);
@@ -33,68 +51,53 @@ final class SqlClaims {
                 END;
               END LOOP;
             END $$""";
-    private static final String MARIADB = """
-            BEGIN NOT ATOMIC
-              DECLARE prefix VARBINARY(1001) DEFAULT CONCAT(LEFT({resource}, 1000), x'00');
-              DECLARE waited, matches INT DEFAULT 0;
-              waiting: LOOP
-                BEGIN
-                  DECLARE EXIT HANDLER FOR 1205 IF waited >= @@innodb_lock_wait_timeout THEN RESIGNAL; END IF;
-                  SET waited = waited + 2;
-                  SET STATEMENT innodb_lock_wait_timeout = 2 FOR
-                    INSERT INTO {table} (resource, token, version) VALUES ({resource}, 0, 0)
-                    ON DUPLICATE KEY UPDATE token = token;
-                  LEAVE waiting;
-                END;
-                FOR stalled IN (SELECT id FROM information_schema.processlist WHERE time_ms >= 1000 * {seconds}) DO
-                  BEGIN
-                    DECLARE EXIT HANDLER FOR 1205 BEGIN
-                      DECLARE EXIT HANDLER FOR 1094 BEGIN END;
-                      KILL CONNECTION stalled.id;
-                    END;
-                    SET STATEMENT innodb_lock_wait_timeout = 0 FOR
-                      SELECT count(*) INTO matches FROM {table}
-                      WHERE resource = CONCAT(prefix, stalled.id) LOCK IN SHARE MODE;
-                  END;
-                END FOR;
-              END LOOP;
-              BEGIN
-                DECLARE EXIT HANDLER FOR 1205 BEGIN END;
-                SET STATEMENT innodb_lock_wait_timeout = 0 FOR
-                  INSERT INTO {table} (resource, token, version) VALUES (CONCAT(prefix, CONNECTION_ID()), 0, 0);
-                DELETE FROM {table} WHERE resource = CONCAT(prefix, CONNECTION_ID());
-              END;
-            END""";
-    private static final String MARIADB_SUPPORT = "SELECT INSTR(VERSION(), 'MariaDB') > 0 "
-            + "AND @@innodb_rollback_on_timeout = 0 AND INSTR(@@sql_mode, 'ORACLE') = 0";
+    private static final String HAS_IDLE_TIMEOUT = """
+            SELECT 1 FROM DUAL
+            WHERE 0 /*M!100300 + @@idle_transaction_timeout + @@idle_write_transaction_timeout */ > 0""";
+
+    private static final AtomicBoolean WARNED = new AtomicBoolean();
 
     private SqlClaims() {}
 
-    /** Takes the claim of a grant's resource, and reports whether the database has claims. */
-    static boolean take(Connection connection, Fence.Dialect dialect, String table, Grant grant) throws SQLException {
+    /** Waits for the previous transaction in PostgreSQL, and ends it if it has a lower token and stalls. */
+    static void take(Connection connection, String table, Grant grant) throws SQLException {
         String hex = HexFormat.of().formatHex(grant.name().getBytes(StandardCharsets.UTF_8));
-        String seconds = Long.toString(grant.remaining().toSeconds() + 1);
+        String key = "hashtextextended('" + hex + "', '" + table + "'::regclass::oid::bigint)";
+        UnaryOperator<String> fill = sql -> sql.replace("{key}", key)
+                .replace("{token}", Long.toString(grant.token()))
+                .replace("{seconds}", Long.toString(grant.remaining().toSeconds() + 1));
         try (Statement statement = connection.createStatement()) {
-            if (dialect == Fence.Dialect.POSTGRES) {
-                String key = "hashtextextended('" + hex + "', '" + table + "'::regclass::oid::bigint)";
-                if (!isTrue(statement, "SELECT pg_try_advisory_xact_lock(" + key + ")")) {
-                    statement.execute(POSTGRES.replace("{key}", key).replace("{seconds}", seconds));
-                }
-                return true;
+            if (hasRows(statement, fill.apply(TRY_CLAIM))) {
+                return;
             }
-            if (dialect == Fence.Dialect.MYSQL && isTrue(statement, MARIADB_SUPPORT)) {
-                statement.execute(MARIADB.replace("{table}", table)
-                        .replace("{resource}", "x'" + hex + "'")
-                        .replace("{seconds}", seconds));
-                return true;
+            if (hasRows(statement, fill.apply(OWNER_IS_PROTECTED))) {
+                warnUnbounded();
             }
-            return false;
+            statement.execute(fill.apply(AWAIT_CLAIM));
         }
     }
 
-    private static boolean isTrue(Statement statement, String query) throws SQLException {
+    /** For the databases that have no claims. */
+    static void warnWithoutIdleTimeout(Connection connection, Fence.Dialect dialect) throws SQLException {
+        try (Statement statement = connection.createStatement()) {
+            if (dialect != Fence.Dialect.MYSQL || !hasRows(statement, HAS_IDLE_TIMEOUT)) {
+                warnUnbounded();
+            }
+        }
+    }
+
+    private static void warnUnbounded() {
+        if (!WARNED.getAndSet(true)) {
+            String message = "nothing ends the transaction of a paused holder, which then blocks the next one; "
+                    + "in PostgreSQL connect all holders as one role, in MariaDB set idle_transaction_timeout, "
+                    + "and in MySQL use Fence.transaction";
+            Faults.log(Level.WARNING, message, null);
+        }
+    }
+
+    private static boolean hasRows(Statement statement, String query) throws SQLException {
         try (ResultSet row = statement.executeQuery(query)) {
-            return row.next() && row.getBoolean(1);
+            return row.next();
         }
     }
 }

@@ -134,10 +134,9 @@ class FenceTest extends ServerTest {
         }
     }
 
-    @ParameterizedTest
-    @EnumSource(names = {"POSTGRES", "MYSQL"})
-    void pausedJoinedHolderDoesNotBlockTheNext(Dialect dialect) throws Exception {
-        open(dialect, "paused");
+    @Test
+    void pausedJoinedHolderDoesNotBlockTheNext() throws Exception {
+        open(Dialect.POSTGRES, "paused");
         try (Connection paused = source.getConnection(); Connection next = source.getConnection()) {
             paused.setAutoCommit(false);
             next.setAutoCommit(false);

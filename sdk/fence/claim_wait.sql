@@ -6,11 +6,17 @@ DECLARE
   one_wait interval = LEAST(max_wait, 2 * current_setting('deadlock_timeout')::interval);
 BEGIN
   LOOP
-    PERFORM pg_stat_clear_snapshot();
-    PERFORM pg_terminate_backend(pid) FROM pg_locks JOIN pg_stat_activity USING (pid)
-      WHERE locktype = 'advisory' AND granted AND datname = current_database()
-      AND objsubid = 1 AND ((classid::bigint << 32) | objid::bigint) = claim
-      AND COALESCE(state_change, statement_timestamp()) < clock_timestamp() - interval '{seconds} s';
+    BEGIN
+      PERFORM pg_stat_clear_snapshot();
+      PERFORM pg_terminate_backend(pid) FROM (
+        SELECT pid, mode, ((classid::bigint << 32) | objid::bigint) # claim AS token
+        FROM pg_locks JOIN pg_stat_activity USING (pid)
+        WHERE locktype = 'advisory' AND granted AND datname = current_database() AND objsubid = 1
+        AND state_change < clock_timestamp() - interval '{seconds} s'
+      ) stalled GROUP BY pid
+      HAVING bool_or(token = 0) AND max(token) FILTER (WHERE mode = 'ShareLock' AND token >> 53 = 0) < {token};
+    EXCEPTION WHEN insufficient_privilege THEN NULL;
+    END;
     BEGIN
       PERFORM set_config('lock_timeout', ceil(1000 * extract(epoch FROM one_wait))::text, true);
       PERFORM pg_advisory_xact_lock(claim);
