@@ -1,5 +1,6 @@
 package io.github.mortiselock;
 
+import io.github.mortiselock.http.Faults;
 import java.lang.System.Logger.Level;
 import java.nio.charset.StandardCharsets;
 import java.sql.Connection;
