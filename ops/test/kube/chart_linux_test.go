@@ -102,7 +102,7 @@ func testSilentPod(t *testing.T, g *guide) {
 		check := g.hold(t, shortTTL)
 		signalPod(t, "mortise-0", syscall.SIGSTOP)
 		defer signalPod(t, "mortise-0", syscall.SIGCONT)
-		time.Sleep(shortTTL + 5*time.Second)
+		g.outlastLeases(t)
 		check()
 	})
 }
@@ -337,7 +337,7 @@ func testGateways(t *testing.T, g *guide) {
 		g.await(t, "(($(getent ahostsv4 mortise-headless.locks.svc | grep -c STREAM) == 2))")
 		check := g.hold(t, shortTTL)
 		g.run(t, "tenant rollout restart deployment; tenant rollout status deployment/mortise-gateway --timeout 3m")
-		time.Sleep(shortTTL)
+		g.outlastLeases(t)
 		check()
 	})
 }

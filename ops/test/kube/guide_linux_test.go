@@ -217,6 +217,12 @@ func (g *guide) awaitHeld(t *testing.T, script, pod string) {
 	g.run(t, deleted)
 }
 
+// outlastLeases has a new client hold a lock until any short lease that is not being renewed has ended.
+func (g *guide) outlastLeases(t *testing.T) {
+	t.Helper()
+	g.run(t, fmt.Sprint("mortise lock run probe --timeout 1m -- sleep ", shortTTL.Seconds()+5))
+}
+
 // podUIDs returns the UIDs of the nodes' pods. A pod gets a new one when it is replaced.
 func (g *guide) podUIDs(t *testing.T) []string {
 	t.Helper()
