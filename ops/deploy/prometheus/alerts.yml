@@ -9,6 +9,7 @@
 # - A sum with a threshold first takes the maximum by instance, so that redundant Prometheus servers count once.
 # - A brief event is read from a counter and has no `for`, because it can begin and end between two scrapes.
 # - A server's gauge is read over 3m, because one failed scrape would otherwise restart the `for`.
+# - A range prolongs a finding, so the `for` is the finding's minimum duration plus the range.
 groups:
   - name: mortise-critical
     rules:
@@ -40,6 +41,7 @@ groups:
           cluster_name: *name
           summary: No gateway is connected to the nodes, so clients cannot reach them.
           runbook_url: *url
+      # The counter includes a client's own errors, such as an ended session, but the finding does not.
       - alert: MortiseAcquiresFailing
         expr: |
           (
@@ -49,6 +51,7 @@ groups:
           ) > sum by (cluster, namespace, job, mortise_cluster, tier) (
             increase(mortise_team_acquires_total{scope="client"}[5m])
           ) / 10
+          and on (mortise_cluster) max_over_time(mortise_cluster_findings{finding="requests-failing"}[5m]) > 0
         for: 6m
         labels: {severity: critical}
         annotations:
@@ -65,7 +68,7 @@ groups:
             )
             unless ignoring (finding, severity) max_over_time(mortise_cluster_state[3m]) == 3
           ) > 0
-        for: 5m
+        for: 8m
         labels: {severity: critical}
         annotations:
           cluster_name: *name
@@ -99,7 +102,7 @@ groups:
               finding!~"shard-unavailable|no-fault-tolerance|maintenance-unfinished|gateway-down"
             }[5m])
           ) > 0
-        for: 15m
+        for: 20m
         labels: {severity: warning}
         annotations:
           cluster_name: *name
@@ -184,6 +187,18 @@ groups:
         annotations:
           cluster_name: *name
           summary: Clients lose their locks because their leases expire.
+          runbook_url: *url
+      # This page is in the group of the recording rule that it reads. The minimum excludes a nearly idle cluster, in
+      # which one client that keeps crashing has most of the holds.
+      - alert: MortiseLeasesExpiring
+        expr: |
+          mortise:expired_holds:increase10m > (sum by (cluster, namespace, job, mortise_cluster) (
+            max by (cluster, namespace, job, mortise_cluster, instance) (max_over_time(mortise_node_holds[15m]))
+          ) >= 20) / 2
+        labels: {severity: critical}
+        annotations:
+          cluster_name: *name
+          summary: More than half of the cluster's holds have expired.
           runbook_url: *url
       - alert: MortiseRequestsRejected
         expr: |

@@ -49,13 +49,13 @@ tests:
   - name: a node that is cut off does not page
     interval: 1m
     input_series:
-      - {series: 'mortise_cluster_state{mortise_cluster="a", instance="n1"}', values: 1x4 3x15}
-      - {series: 'mortise_cluster_state{mortise_cluster="a", instance="n2"}', values: 1x4 2x15}
+      - {series: 'mortise_cluster_state{mortise_cluster="a", instance="n1"}', values: 1x4 3x20}
+      - {series: 'mortise_cluster_state{mortise_cluster="a", instance="n2"}', values: 1x4 2x20}
       - {series: 'mortise_cluster_findings{mortise_cluster="a", instance="n1", finding="network-fault", severity="critical"}',
-         values: 0x4 1x15}
+         values: 0x4 1x20}
     promql_expr_test:
       - {eval_time: 6m, expr: *fired}
-      - eval_time: 20m
+      - eval_time: 25m
         expr: *fired
         exp_samples:
           - {value: 1, labels: '{alertname="MortiseLastingFinding", mortise_cluster="a"}'}
@@ -245,6 +245,10 @@ tests:
         expr: *fired
         exp_samples:
           - {value: 1, labels: '{alertname="MortiseLeasesExpiring", mortise_cluster="a"}'}
+      - eval_time: 20m
+        expr: group by (mortise_cluster) (ALERTS{alertname="MortiseLeasesExpiring", severity="critical"})
+        exp_samples:
+          - {value: 1, labels: '{mortise_cluster="a"}'}
   - name: two Prometheus servers report the same trickle of expiries
     interval: 1m
     input_series:
@@ -261,6 +265,8 @@ tests:
   - name: Redis is down, so that no fast grant is slow; a few strict acquires fail in another cluster
     interval: 1m
     input_series:
+      - {series: 'mortise_cluster_findings{mortise_cluster="a", finding="requests-failing"}', values: 0x4 1x10}
+      - {series: 'mortise_cluster_findings{mortise_cluster="b", finding="requests-failing"}', values: 1x15}
       - series: 'mortise_team_acquires_total{mortise_cluster="a", instance="n1", scope="client", tier="fast", result="failed"}'
         values: 0x4 60+60x10
       - series: 'mortise_team_acquires_total{mortise_cluster="a", instance="n1", scope="client", tier="strict", result="granted"}'
@@ -275,6 +281,23 @@ tests:
         expr: *fired
         exp_samples:
           - {value: 1, labels: '{alertname="MortiseAcquiresFailing", mortise_cluster="a"}'}
+  - name: a team keeps using a session that has ended
+    interval: 1m
+    input_series:
+      - {series: 'mortise_team_acquires_total{mortise_cluster="a", scope="client", result="failed"}', values: 0+60x15}
+      - {series: 'mortise_cluster_findings{mortise_cluster="a", finding="requests-failing"}', values: 0x15}
+    promql_expr_test:
+      - {eval_time: 15m, expr: *fired}
+  - name: one critical finding lasts, and another ends after four minutes
+    interval: 1m
+    input_series:
+      - {series: 'mortise_cluster_findings{mortise_cluster="a", severity="critical"}', values: 1x10}
+      - {series: 'mortise_cluster_findings{mortise_cluster="b", severity="critical"}', values: 1x3 0x6}
+    promql_expr_test:
+      - eval_time: 10m
+        expr: *fired
+        exp_samples:
+          - {value: 1, labels: '{alertname="MortiseOutageImminent", mortise_cluster="a"}'}
   - name: grants are slow in a small cluster, next to a busy one
     interval: 1m
     input_series:
@@ -313,7 +336,7 @@ tests:
     interval: 1m
     input_series:
       - {series: 'mortise_cluster_findings{mortise_cluster="a", finding="node-slow"}', values: 1x20}
-      - {series: 'mortise_cluster_findings{mortise_cluster="b", finding="node-slow"}', values: 1x4 0x15}
+      - {series: 'mortise_cluster_findings{mortise_cluster="b", finding="node-slow"}', values: 1x13 0x6}
     promql_expr_test:
       - eval_time: 20m
         expr: *fired
