@@ -92,7 +92,9 @@ func TestMemoryShortageRejectsOnlyCancelsThatAddState(t *testing.T) {
 	leader := s.waitLeader(1).id
 	c := s.client(1, 600_000)
 	c.mustAcquire("a")
-	s.lowOnMemory = map[NodeID]*nodev1.MemoryShortage{leader: {Accounts: []string{shard.AccountOf(c.session, "").String()}}}
+	s.lowOnMemory = map[NodeID]*nodev1.MemoryShortage{
+		leader: {Accounts: []string{shard.AccountOf(c.session, "").String()}},
+	}
 	for _, step := range []struct {
 		seq  uint64
 		want string

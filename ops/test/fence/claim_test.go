@@ -107,7 +107,9 @@ func TestSDKsShareTheClaimStatements(t *testing.T) {
 		"python/src/mortise/_sql_claims.py", "typescript/src/sql-claims.ts",
 		"java/client/src/main/java/io/github/mortiselock/SqlClaims.java",
 	} {
-		for _, statement := range []string{"claim_try.sql", "claim_protected.sql", "claim_wait.sql", "idle_timeout.sql"} {
+		for _, statement := range []string{
+			"claim_try.sql", "claim_protected.sql", "claim_wait.sql", "idle_timeout.sql",
+		} {
 			if !strings.Contains(words(source), words("fence/"+statement)) {
 				t.Errorf("%s lacks the text of %s", source, statement)
 			}
