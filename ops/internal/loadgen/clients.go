@@ -100,13 +100,16 @@ func asGrant(grant Grant, err error) (Grant, error) {
 }
 
 func (g *generator) connectSDK(ctx context.Context, i int) error {
-	var backend fast.Backend
-	if g.Redis != "" {
+	if g.Redis != "" && g.redis == nil {
 		b, err := redislock.New(redislock.Config{Primaries: []string{g.Redis}})
 		if err != nil {
 			return err
 		}
-		backend, g.backends = b, append(g.backends, b)
+		g.redis = b
+	}
+	var backend fast.Backend
+	if g.redis != nil {
+		backend = g.redis
 	}
 	c, err := openSDK(ctx, g.Config, i*g.Processes+g.Index, g.clientName(i), backend, g.intercept)
 	if err != nil {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -14,6 +13,7 @@ import (
 
 	"github.com/mortise-lock/mortise/internal/await"
 	mortise "github.com/mortise-lock/mortise/sdk"
+	"github.com/mortise-lock/mortise/sdk/redislock"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -37,7 +37,7 @@ type lockFunc func(ctx context.Context, name string, tier mortise.Tier) (Grant, 
 type generator struct {
 	assignment
 	closers  []func(context.Context) error // one for each client
-	backends []io.Closer                   // of the clients that use Redis
+	redis    *redislock.Backend            // shared by all clients, as docs/use/tiers.md advises; may be nil
 	sessions []lockFunc
 	serial   atomic.Int64 // counter that makes lock names unique
 	// rejections is not guarded by mu: waiting for mu in a stream's receiver would delay its renewals.
@@ -78,8 +78,8 @@ func (g *generator) close() {
 		wg.Go(func() { _ = closeClient(ctx) }) // on failure the session expires instead
 	}
 	wg.Wait()
-	for _, b := range g.backends {
-		b.Close()
+	if g.redis != nil {
+		g.redis.Close()
 	}
 }
 
