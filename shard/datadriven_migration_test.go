@@ -115,7 +115,7 @@ func (s *scenario) transfer(t *testing.T, d *datadriven.TestData, out *strings.B
 		return
 	}
 	defer x.Close()
-	x.chunkSize = 100
+	x.fixChunkSize(100)
 	for done := false; !done && limit > 0; limit-- {
 		var c *Command
 		for c == nil {

@@ -136,8 +136,8 @@ func (w *world) transfer(src, dst *testShard, f frozenSpan) SpanState {
 	x, y := src.rep[0].Export(f.migration, f.span), src.rep[1].Export(f.migration, f.span)
 	defer x.Close()
 	defer y.Close()
-	x.chunkSize = 1 + w.rng.Intn(500)
-	y.chunkSize = x.chunkSize
+	x.fixChunkSize(1 + w.rng.Intn(500))
+	y.fixChunkSize(x.chunkSize)
 	exported := exportedModel{int64(src.rep[0].Time()), f.sel, map[string]*lockModel{}}
 	for name, p := range src.locks {
 		if f.sel.Contains(name) {

@@ -30,7 +30,7 @@ func (r *rig) step(k Kind, h Migration) Result {
 func (p pair) transfer(id uint64, span uint32) (r Result) {
 	x := p.src.m.Export(id, span)
 	defer x.Close()
-	x.chunkSize = 500
+	x.fixChunkSize(500)
 	for done := false; !done; {
 		var c *Command
 		if c, done = x.Next(100); c != nil {
@@ -446,3 +446,6 @@ func TestMinHoldOfEndedRegistrationMigrates(t *testing.T) {
 		t.Errorf("acquire after the lock-delay: got %+v, want a grant", res)
 	}
 }
+
+// fixChunkSize keeps the chunks of an export from growing, so that a small span needs many.
+func (x *Export) fixChunkSize(bytes int) { x.chunkSize, x.s.limits.ChunkBytes = bytes, uint32(bytes) }
