@@ -11,7 +11,9 @@ import (
 // checkLease verifies that the lease at the shard that serves a hold lasts at least as long as the client
 // assumes. Without this check, a client that extends its lease without the shard's ack would be caught only
 // if it were partitioned right afterwards.
-func (w *World) checkLease(session shard.SessionID, name string, token uint64, promised Time) {
+//
+// A revocation overrides P7. If it reaches the source of a frozen span, the destination gets the hold without a lease.
+func (w *World) checkLease(session shard.SessionID, holder, name string, token uint64, promised Time) {
 	for _, s := range w.lockShards() {
 		m := w.currentState(s)
 		if m == nil || !m.CheckToken(name, shard.Token(token)) {
@@ -19,7 +21,8 @@ func (w *World) checkLease(session shard.SessionID, name string, token uint64, p
 		}
 		location, _ := m.Locate(name)
 		left, ok := w.leader(s).loopOf(s).w.LeaseLeft(s, session)
-		if ok && location == shard.LocationLocal && Time(left) < promised {
+		revoked := left == 0 && w.forces.marked[forceScope{name, holder, 0}] != 0
+		if ok && location == shard.LocationLocal && Time(left) < promised && !revoked {
 			w.violate("P7", fmt.Sprintf("the holder of %s (token %d) relies on a lease of %v, but shard %d has %v left",
 				name, token, promised, s, Time(left)))
 		}
@@ -38,7 +41,7 @@ func (g *Grant) checkLease() {
 	}
 	ttl := s.core.TTL()
 	s.w.checkNotEnded(s.Name, heldToken{g.Req.Name, g.Token}, g.endedBy, g.deadline()+core.Margin(ttl, driftPPM)-ttl)
-	s.w.checkLease(s.id, g.Req.Name, g.Token, g.deadline()-s.c.p.local())
+	s.w.checkLease(s.id, s.Name, g.Req.Name, g.Token, g.deadline()-s.c.p.local())
 }
 
 // observeRenewal counts a KeepAlive that is being sent, and records the holds that it must not renew.

@@ -97,5 +97,5 @@ func (h *curlHold) checkExtension(sent, until Time) {
 	u := h.u
 	u.w.checkNotEnded(u.Name, heldToken{h.req.Name, h.token}, h.endedBy, sent)
 	id, _ := u.w.codec.Verify(u.id)
-	u.w.checkLease(id.Session, h.req.Name, h.token, until-u.c.p.local())
+	u.w.checkLease(id.Session, u.Name, h.req.Name, h.token, until-u.c.p.local())
 }
