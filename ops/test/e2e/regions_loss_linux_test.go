@@ -150,7 +150,7 @@ func (w *regions) watchElections(nodes []*cluster.Server, shard uint32) (leads f
 // TestIdleTrafficBetweenRegions measures the bytes that seven idle nodes send between three regions, including the
 // headers of IP packets, for which clouds charge.
 func TestIdleTrafficBetweenRegions(t *testing.T) {
-	const window, month, limit = 20 * time.Second, 30 * 24 * time.Hour, 800 // GB a month
+	const window, month, limit = 20 * time.Second, 30 * 24 * time.Hour, 350 // GB a month
 	parallelUnlessLong(t)
 	w, _ := startThreeRegions(t, 3)
 	time.Sleep(10 * time.Second) // the shards become quiescent
