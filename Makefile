@@ -158,7 +158,7 @@ packet-loss: build ## Ten clusters whose home region loses 30% of its packets; A
 upgrade-test: build ## Upgrade a cluster under load to a build with a new log command, roll it back, and finalize
 	$(TEST_BIN) -timeout 20m ./ops/test/e2e -run '^TestFleetUpgrade$$' -args -upgrade
 
-##@ Test scale and measure speed on an idle machine (see ops/test/README.md and ops/bench/README.md)
+##@ Test scale and measure speed on an idle machine (see ops/test/SCENARIOS.md and ops/bench/README.md)
 .PHONY: fleet sim-scale sdk-overload sdk-scale sdk-waiters security-cost placement-sim bench bench-docs
 
 fleet: build ## The fleet scenarios that begin with RUN (all), sized by the cores; ARGS=-full for the full size

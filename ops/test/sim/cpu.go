@@ -6,7 +6,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// CPU time per unit of work at a Config.CPUCost of 1. ops/test/README.md describes the calibration.
+// CPU time per unit of work at a Config.CPUCost of 1. ops/test/SCENARIOS.md describes the calibration.
 const (
 	costStep = 8 * us // waking a loop
 	// costByte is charged per encoded byte that a gateway exchanges with clients and nodes, so that large
