@@ -31,7 +31,9 @@ const (
 	SessionRevoked = "SESSION_REVOKED"
 	// TokenNotCurrent means that the fencing token does not belong to a current hold of the lock.
 	TokenNotCurrent = "TOKEN_NOT_CURRENT"
-	// NotHolder means that the hold belongs to another session or identity.
+	// ReservationEnded means that the reservation was ended, has expired, or never existed in this cluster.
+	ReservationEnded = "RESERVATION_ENDED"
+	// NotHolder means that the hold or reservation belongs to another session or identity.
 	NotHolder = "NOT_HOLDER"
 	// ModeConflict means that the lock is in use in an incompatible mode.
 	ModeConflict = "MODE_CONFLICT"

@@ -13,6 +13,8 @@ const (
 	MaxToken = 1<<53 - 1
 	// MaxSeq is the largest seq of an acquire, which JSON numbers represent exactly.
 	MaxSeq = 1<<53 - 1
+	// MaxReservationKey is the largest key of a reservation, which JSON numbers represent exactly.
+	MaxReservationKey = 1<<53 - 1
 
 	MinTTL     = time.Second
 	MaxTTL     = 10 * time.Minute

@@ -688,7 +688,15 @@ type HoldOptions struct {
 	// a client must release, not cancel, a hold that its application has seen. SetMinHold does not change this field.
 	MinHoldMs uint64 `protobuf:"varint,2,opt,name=min_hold_ms,json=minHoldMs,proto3" json:"min_hold_ms,omitempty"`
 	// Data for other clients, such as a leader's address. At most 1,024 bytes.
-	Value         string `protobuf:"bytes,3,opt,name=value,proto3" json:"value,omitempty"`
+	Value string `protobuf:"bytes,3,opt,name=value,proto3" json:"value,omitempty"`
+	// A random number from 1 to 2^53-1. With min_hold_ms, it makes the minimum hold a reservation, which any session of
+	// the same identity can claim once this hold has ended. With claim, it is the key of the reservation to claim.
+	// Exactly one of the two must be set, the mode must be exclusive, and lock_delay_ms is not allowed.
+	ReservationKey uint64 `protobuf:"varint,4,opt,name=reservation_key,json=reservationKey,proto3" json:"reservation_key,omitempty"`
+	// Claims the reservation whose grant had this fencing token. A claim passes the lock's waiters, and cannot wait, poll
+	// or be provisional; it is not granted while the lock has a holder. It fails with RESERVATION_ENDED unless that
+	// reservation is running, and with NOT_HOLDER if another identity made it. The reservation continues after the claim.
+	Claim         uint64 `protobuf:"varint,5,opt,name=claim,proto3" json:"claim,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -744,6 +752,93 @@ func (x *HoldOptions) GetValue() string {
 	return ""
 }
 
+func (x *HoldOptions) GetReservationKey() uint64 {
+	if x != nil {
+		return x.ReservationKey
+	}
+	return 0
+}
+
+func (x *HoldOptions) GetClaim() uint64 {
+	if x != nil {
+		return x.Claim
+	}
+	return 0
+}
+
+// Reservation describes a running reservation, whether or not it is claimed.
+type Reservation struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The lock's name, token and reservation_key in one string; see FormatHandle. It is not a secret.
+	Handle string `protobuf:"bytes,1,opt,name=handle,proto3" json:"handle,omitempty"`
+	// The client name of the session that made the reservation.
+	Client string `protobuf:"bytes,2,opt,name=client,proto3" json:"client,omitempty"`
+	// The time until the reservation ends, rounded up.
+	RemainingMs uint64 `protobuf:"varint,3,opt,name=remaining_ms,json=remainingMs,proto3" json:"remaining_ms,omitempty"`
+	// The fencing token of the grant that made the reservation. ForceRelease accepts it, and also ends a claim.
+	Token         uint64 `protobuf:"varint,4,opt,name=token,proto3" json:"token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Reservation) Reset() {
+	*x = Reservation{}
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Reservation) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Reservation) ProtoMessage() {}
+
+func (x *Reservation) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Reservation.ProtoReflect.Descriptor instead.
+func (*Reservation) Descriptor() ([]byte, []int) {
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *Reservation) GetHandle() string {
+	if x != nil {
+		return x.Handle
+	}
+	return ""
+}
+
+func (x *Reservation) GetClient() string {
+	if x != nil {
+		return x.Client
+	}
+	return ""
+}
+
+func (x *Reservation) GetRemainingMs() uint64 {
+	if x != nil {
+		return x.RemainingMs
+	}
+	return 0
+}
+
+func (x *Reservation) GetToken() uint64 {
+	if x != nil {
+		return x.Token
+	}
+	return 0
+}
+
 // SessionRequest is one frame from the client.
 type SessionRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -755,7 +850,7 @@ type SessionRequest struct {
 
 func (x *SessionRequest) Reset() {
 	*x = SessionRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[4]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -767,7 +862,7 @@ func (x *SessionRequest) String() string {
 func (*SessionRequest) ProtoMessage() {}
 
 func (x *SessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[4]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -780,7 +875,7 @@ func (x *SessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionRequest.ProtoReflect.Descriptor instead.
 func (*SessionRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{4}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *SessionRequest) GetCalls() []*Call {
@@ -815,7 +910,7 @@ type Call struct {
 
 func (x *Call) Reset() {
 	*x = Call{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[5]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -827,7 +922,7 @@ func (x *Call) String() string {
 func (*Call) ProtoMessage() {}
 
 func (x *Call) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[5]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -840,7 +935,7 @@ func (x *Call) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Call.ProtoReflect.Descriptor instead.
 func (*Call) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{5}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Call) GetId() uint64 {
@@ -1001,7 +1096,7 @@ type AttachRequest struct {
 
 func (x *AttachRequest) Reset() {
 	*x = AttachRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[6]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1013,7 +1108,7 @@ func (x *AttachRequest) String() string {
 func (*AttachRequest) ProtoMessage() {}
 
 func (x *AttachRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[6]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1026,7 +1121,7 @@ func (x *AttachRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttachRequest.ProtoReflect.Descriptor instead.
 func (*AttachRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{6}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *AttachRequest) GetSessionId() string {
@@ -1049,7 +1144,7 @@ type SessionResponse struct {
 
 func (x *SessionResponse) Reset() {
 	*x = SessionResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[7]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1061,7 +1156,7 @@ func (x *SessionResponse) String() string {
 func (*SessionResponse) ProtoMessage() {}
 
 func (x *SessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[7]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1074,7 +1169,7 @@ func (x *SessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionResponse.ProtoReflect.Descriptor instead.
 func (*SessionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{7}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *SessionResponse) GetReplies() []*Reply {
@@ -1114,7 +1209,7 @@ type Reply struct {
 
 func (x *Reply) Reset() {
 	*x = Reply{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[8]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1126,7 +1221,7 @@ func (x *Reply) String() string {
 func (*Reply) ProtoMessage() {}
 
 func (x *Reply) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[8]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1139,7 +1234,7 @@ func (x *Reply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reply.ProtoReflect.Descriptor instead.
 func (*Reply) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{8}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Reply) GetId() uint64 {
@@ -1304,7 +1399,7 @@ type FastOp struct {
 
 func (x *FastOp) Reset() {
 	*x = FastOp{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[9]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1316,7 +1411,7 @@ func (x *FastOp) String() string {
 func (*FastOp) ProtoMessage() {}
 
 func (x *FastOp) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[9]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1329,7 +1424,7 @@ func (x *FastOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FastOp.ProtoReflect.Descriptor instead.
 func (*FastOp) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{9}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *FastOp) GetVerb() FastVerb {
@@ -1374,7 +1469,7 @@ type FastResult struct {
 
 func (x *FastResult) Reset() {
 	*x = FastResult{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[10]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1386,7 +1481,7 @@ func (x *FastResult) String() string {
 func (*FastResult) ProtoMessage() {}
 
 func (x *FastResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[10]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1399,7 +1494,7 @@ func (x *FastResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FastResult.ProtoReflect.Descriptor instead.
 func (*FastResult) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{10}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *FastResult) GetOk() bool {
@@ -1431,7 +1526,7 @@ type LostHold struct {
 
 func (x *LostHold) Reset() {
 	*x = LostHold{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[11]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1443,7 +1538,7 @@ func (x *LostHold) String() string {
 func (*LostHold) ProtoMessage() {}
 
 func (x *LostHold) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[11]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1456,7 +1551,7 @@ func (x *LostHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostHold.ProtoReflect.Descriptor instead.
 func (*LostHold) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{11}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *LostHold) GetName() string {
@@ -1507,7 +1602,7 @@ type OpenSessionRequest struct {
 
 func (x *OpenSessionRequest) Reset() {
 	*x = OpenSessionRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[12]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1519,7 +1614,7 @@ func (x *OpenSessionRequest) String() string {
 func (*OpenSessionRequest) ProtoMessage() {}
 
 func (x *OpenSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[12]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1532,7 +1627,7 @@ func (x *OpenSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenSessionRequest.ProtoReflect.Descriptor instead.
 func (*OpenSessionRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{12}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *OpenSessionRequest) GetClient() string {
@@ -1560,7 +1655,7 @@ type OpenSessionResponse struct {
 
 func (x *OpenSessionResponse) Reset() {
 	*x = OpenSessionResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[13]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1572,7 +1667,7 @@ func (x *OpenSessionResponse) String() string {
 func (*OpenSessionResponse) ProtoMessage() {}
 
 func (x *OpenSessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[13]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1585,7 +1680,7 @@ func (x *OpenSessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenSessionResponse.ProtoReflect.Descriptor instead.
 func (*OpenSessionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{13}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *OpenSessionResponse) GetSessionId() string {
@@ -1621,7 +1716,7 @@ type KeepAliveRequest struct {
 
 func (x *KeepAliveRequest) Reset() {
 	*x = KeepAliveRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[14]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1633,7 +1728,7 @@ func (x *KeepAliveRequest) String() string {
 func (*KeepAliveRequest) ProtoMessage() {}
 
 func (x *KeepAliveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[14]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1646,7 +1741,7 @@ func (x *KeepAliveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAliveRequest.ProtoReflect.Descriptor instead.
 func (*KeepAliveRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{14}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *KeepAliveRequest) GetSessionId() string {
@@ -1688,7 +1783,7 @@ type HoldRef struct {
 
 func (x *HoldRef) Reset() {
 	*x = HoldRef{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[15]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1700,7 +1795,7 @@ func (x *HoldRef) String() string {
 func (*HoldRef) ProtoMessage() {}
 
 func (x *HoldRef) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[15]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1713,7 +1808,7 @@ func (x *HoldRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldRef.ProtoReflect.Descriptor instead.
 func (*HoldRef) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{15}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *HoldRef) GetName() string {
@@ -1748,7 +1843,7 @@ type HoldStatus struct {
 
 func (x *HoldStatus) Reset() {
 	*x = HoldStatus{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[16]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1760,7 +1855,7 @@ func (x *HoldStatus) String() string {
 func (*HoldStatus) ProtoMessage() {}
 
 func (x *HoldStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[16]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1773,7 +1868,7 @@ func (x *HoldStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldStatus.ProtoReflect.Descriptor instead.
 func (*HoldStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{16}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *HoldStatus) GetName() string {
@@ -1854,7 +1949,7 @@ type KeepAliveResponse struct {
 
 func (x *KeepAliveResponse) Reset() {
 	*x = KeepAliveResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[17]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1866,7 +1961,7 @@ func (x *KeepAliveResponse) String() string {
 func (*KeepAliveResponse) ProtoMessage() {}
 
 func (x *KeepAliveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[17]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1879,7 +1974,7 @@ func (x *KeepAliveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAliveResponse.ProtoReflect.Descriptor instead.
 func (*KeepAliveResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{17}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *KeepAliveResponse) GetLeaseForMs() uint64 {
@@ -1953,7 +2048,7 @@ type ChangedTag struct {
 
 func (x *ChangedTag) Reset() {
 	*x = ChangedTag{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[18]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1965,7 +2060,7 @@ func (x *ChangedTag) String() string {
 func (*ChangedTag) ProtoMessage() {}
 
 func (x *ChangedTag) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[18]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1978,7 +2073,7 @@ func (x *ChangedTag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangedTag.ProtoReflect.Descriptor instead.
 func (*ChangedTag) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{18}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ChangedTag) GetTag() string {
@@ -2013,7 +2108,7 @@ type Orphan struct {
 
 func (x *Orphan) Reset() {
 	*x = Orphan{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[19]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2025,7 +2120,7 @@ func (x *Orphan) String() string {
 func (*Orphan) ProtoMessage() {}
 
 func (x *Orphan) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[19]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2038,7 +2133,7 @@ func (x *Orphan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Orphan.ProtoReflect.Descriptor instead.
 func (*Orphan) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{19}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Orphan) GetName() string {
@@ -2070,7 +2165,7 @@ type CloseSessionRequest struct {
 
 func (x *CloseSessionRequest) Reset() {
 	*x = CloseSessionRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[20]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2082,7 +2177,7 @@ func (x *CloseSessionRequest) String() string {
 func (*CloseSessionRequest) ProtoMessage() {}
 
 func (x *CloseSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[20]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2095,7 +2190,7 @@ func (x *CloseSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseSessionRequest.ProtoReflect.Descriptor instead.
 func (*CloseSessionRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{20}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *CloseSessionRequest) GetSessionId() string {
@@ -2127,7 +2222,7 @@ type CloseSessionResponse struct {
 
 func (x *CloseSessionResponse) Reset() {
 	*x = CloseSessionResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[21]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2139,7 +2234,7 @@ func (x *CloseSessionResponse) String() string {
 func (*CloseSessionResponse) ProtoMessage() {}
 
 func (x *CloseSessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[21]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2152,7 +2247,7 @@ func (x *CloseSessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseSessionResponse.ProtoReflect.Descriptor instead.
 func (*CloseSessionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{21}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{22}
 }
 
 // AcquireRequest requests a lock.
@@ -2209,7 +2304,7 @@ type AcquireRequest struct {
 
 func (x *AcquireRequest) Reset() {
 	*x = AcquireRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[22]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2221,7 +2316,7 @@ func (x *AcquireRequest) String() string {
 func (*AcquireRequest) ProtoMessage() {}
 
 func (x *AcquireRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[22]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2234,7 +2329,7 @@ func (x *AcquireRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcquireRequest.ProtoReflect.Descriptor instead.
 func (*AcquireRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{22}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *AcquireRequest) GetSessionId() string {
@@ -2374,7 +2469,7 @@ type AcquireResponse struct {
 
 func (x *AcquireResponse) Reset() {
 	*x = AcquireResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[23]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2386,7 +2481,7 @@ func (x *AcquireResponse) String() string {
 func (*AcquireResponse) ProtoMessage() {}
 
 func (x *AcquireResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[23]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2399,7 +2494,7 @@ func (x *AcquireResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcquireResponse.ProtoReflect.Descriptor instead.
 func (*AcquireResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{23}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *AcquireResponse) GetGranted() bool {
@@ -2477,7 +2572,7 @@ type ExtendRequest struct {
 
 func (x *ExtendRequest) Reset() {
 	*x = ExtendRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[24]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2489,7 +2584,7 @@ func (x *ExtendRequest) String() string {
 func (*ExtendRequest) ProtoMessage() {}
 
 func (x *ExtendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[24]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2502,7 +2597,7 @@ func (x *ExtendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExtendRequest.ProtoReflect.Descriptor instead.
 func (*ExtendRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{24}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ExtendRequest) GetName() string {
@@ -2536,7 +2631,7 @@ type ExtendResponse struct {
 
 func (x *ExtendResponse) Reset() {
 	*x = ExtendResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[25]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2548,7 +2643,7 @@ func (x *ExtendResponse) String() string {
 func (*ExtendResponse) ProtoMessage() {}
 
 func (x *ExtendResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[25]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2561,7 +2656,7 @@ func (x *ExtendResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExtendResponse.ProtoReflect.Descriptor instead.
 func (*ExtendResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{25}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ExtendResponse) GetLeaseForMs() uint64 {
@@ -2590,7 +2685,7 @@ type ReleaseRequest struct {
 
 func (x *ReleaseRequest) Reset() {
 	*x = ReleaseRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[26]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2602,7 +2697,7 @@ func (x *ReleaseRequest) String() string {
 func (*ReleaseRequest) ProtoMessage() {}
 
 func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[26]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2615,7 +2710,7 @@ func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{26}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ReleaseRequest) GetName() string {
@@ -2675,7 +2770,7 @@ type ReleaseResponse struct {
 
 func (x *ReleaseResponse) Reset() {
 	*x = ReleaseResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[27]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2687,7 +2782,7 @@ func (x *ReleaseResponse) String() string {
 func (*ReleaseResponse) ProtoMessage() {}
 
 func (x *ReleaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[27]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2700,7 +2795,7 @@ func (x *ReleaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{27}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{28}
 }
 
 type CancelRequest struct {
@@ -2718,7 +2813,7 @@ type CancelRequest struct {
 
 func (x *CancelRequest) Reset() {
 	*x = CancelRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[28]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2730,7 +2825,7 @@ func (x *CancelRequest) String() string {
 func (*CancelRequest) ProtoMessage() {}
 
 func (x *CancelRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[28]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2743,7 +2838,7 @@ func (x *CancelRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelRequest.ProtoReflect.Descriptor instead.
 func (*CancelRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{28}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *CancelRequest) GetSessionId() string {
@@ -2789,7 +2884,7 @@ type CancelResponse struct {
 
 func (x *CancelResponse) Reset() {
 	*x = CancelResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[29]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2801,7 +2896,7 @@ func (x *CancelResponse) String() string {
 func (*CancelResponse) ProtoMessage() {}
 
 func (x *CancelResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[29]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2814,13 +2909,13 @@ func (x *CancelResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelResponse.ProtoReflect.Descriptor instead.
 func (*CancelResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{29}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{30}
 }
 
 type SetMinHoldRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// The fencing token of the grant that started the minimum hold.
+	// The fencing token of the grant that started the minimum hold, or of a current claim.
 	Token uint64 `protobuf:"varint,2,opt,name=token,proto3" json:"token,omitempty"`
 	// The time from now until the minimum hold ends, at most 604,800,000 (7 days).
 	MinHoldMs uint64 `protobuf:"varint,3,opt,name=min_hold_ms,json=minHoldMs,proto3" json:"min_hold_ms,omitempty"`
@@ -2833,7 +2928,7 @@ type SetMinHoldRequest struct {
 
 func (x *SetMinHoldRequest) Reset() {
 	*x = SetMinHoldRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[30]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2845,7 +2940,7 @@ func (x *SetMinHoldRequest) String() string {
 func (*SetMinHoldRequest) ProtoMessage() {}
 
 func (x *SetMinHoldRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[30]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2858,7 +2953,7 @@ func (x *SetMinHoldRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMinHoldRequest.ProtoReflect.Descriptor instead.
 func (*SetMinHoldRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{30}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *SetMinHoldRequest) GetName() string {
@@ -2897,7 +2992,7 @@ type SetMinHoldResponse struct {
 
 func (x *SetMinHoldResponse) Reset() {
 	*x = SetMinHoldResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[31]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2909,7 +3004,7 @@ func (x *SetMinHoldResponse) String() string {
 func (*SetMinHoldResponse) ProtoMessage() {}
 
 func (x *SetMinHoldResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[31]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2922,7 +3017,7 @@ func (x *SetMinHoldResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMinHoldResponse.ProtoReflect.Descriptor instead.
 func (*SetMinHoldResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{31}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{32}
 }
 
 type DescribeRequest struct {
@@ -2940,7 +3035,7 @@ type DescribeRequest struct {
 
 func (x *DescribeRequest) Reset() {
 	*x = DescribeRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[32]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2952,7 +3047,7 @@ func (x *DescribeRequest) String() string {
 func (*DescribeRequest) ProtoMessage() {}
 
 func (x *DescribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[32]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2965,7 +3060,7 @@ func (x *DescribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeRequest.ProtoReflect.Descriptor instead.
 func (*DescribeRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{32}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DescribeRequest) GetName() string {
@@ -3014,14 +3109,16 @@ type DescribeResponse struct {
 	// in the fast tier.
 	Version string `protobuf:"bytes,9,opt,name=version,proto3" json:"version,omitempty"`
 	// If delayed_ms is due to a minimum hold, the fencing token of the ended hold, which ForceRelease accepts.
-	MinHoldToken  uint64 `protobuf:"varint,10,opt,name=min_hold_token,json=minHoldToken,proto3" json:"min_hold_token,omitempty"`
+	MinHoldToken uint64 `protobuf:"varint,10,opt,name=min_hold_token,json=minHoldToken,proto3" json:"min_hold_token,omitempty"`
+	// Unset if the lock is not reserved.
+	Reservation   *Reservation `protobuf:"bytes,11,opt,name=reservation,proto3" json:"reservation,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DescribeResponse) Reset() {
 	*x = DescribeResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[33]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3033,7 +3130,7 @@ func (x *DescribeResponse) String() string {
 func (*DescribeResponse) ProtoMessage() {}
 
 func (x *DescribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[33]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3046,7 +3143,7 @@ func (x *DescribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeResponse.ProtoReflect.Descriptor instead.
 func (*DescribeResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{33}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *DescribeResponse) GetName() string {
@@ -3119,6 +3216,13 @@ func (x *DescribeResponse) GetMinHoldToken() uint64 {
 	return 0
 }
 
+func (x *DescribeResponse) GetReservation() *Reservation {
+	if x != nil {
+		return x.Reservation
+	}
+	return nil
+}
+
 // Waiter describes one queued acquire.
 type Waiter struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
@@ -3134,7 +3238,7 @@ type Waiter struct {
 
 func (x *Waiter) Reset() {
 	*x = Waiter{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[34]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3146,7 +3250,7 @@ func (x *Waiter) String() string {
 func (*Waiter) ProtoMessage() {}
 
 func (x *Waiter) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[34]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3159,7 +3263,7 @@ func (x *Waiter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Waiter.ProtoReflect.Descriptor instead.
 func (*Waiter) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{34}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Waiter) GetClient() string {
@@ -3217,7 +3321,7 @@ type ListRequest struct {
 
 func (x *ListRequest) Reset() {
 	*x = ListRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[35]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3229,7 +3333,7 @@ func (x *ListRequest) String() string {
 func (*ListRequest) ProtoMessage() {}
 
 func (x *ListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[35]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3242,7 +3346,7 @@ func (x *ListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequest.ProtoReflect.Descriptor instead.
 func (*ListRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{35}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ListRequest) GetWithWaiters() bool {
@@ -3305,7 +3409,7 @@ type ListResponse struct {
 
 func (x *ListResponse) Reset() {
 	*x = ListResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[36]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3317,7 +3421,7 @@ func (x *ListResponse) String() string {
 func (*ListResponse) ProtoMessage() {}
 
 func (x *ListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[36]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3330,7 +3434,7 @@ func (x *ListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResponse.ProtoReflect.Descriptor instead.
 func (*ListResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{36}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ListResponse) GetLocks() []*DescribeResponse {
@@ -3372,7 +3476,7 @@ type CheckTokenRequest struct {
 
 func (x *CheckTokenRequest) Reset() {
 	*x = CheckTokenRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[37]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3384,7 +3488,7 @@ func (x *CheckTokenRequest) String() string {
 func (*CheckTokenRequest) ProtoMessage() {}
 
 func (x *CheckTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[37]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3397,7 +3501,7 @@ func (x *CheckTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTokenRequest.ProtoReflect.Descriptor instead.
 func (*CheckTokenRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{37}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *CheckTokenRequest) GetName() string {
@@ -3430,7 +3534,7 @@ type CheckTokenResponse struct {
 
 func (x *CheckTokenResponse) Reset() {
 	*x = CheckTokenResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[38]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3442,7 +3546,7 @@ func (x *CheckTokenResponse) String() string {
 func (*CheckTokenResponse) ProtoMessage() {}
 
 func (x *CheckTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[38]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3455,7 +3559,7 @@ func (x *CheckTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTokenResponse.ProtoReflect.Descriptor instead.
 func (*CheckTokenResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{38}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *CheckTokenResponse) GetCurrent() bool {
@@ -3473,7 +3577,7 @@ type ListStrictOnlyRequest struct {
 
 func (x *ListStrictOnlyRequest) Reset() {
 	*x = ListStrictOnlyRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[39]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3485,7 +3589,7 @@ func (x *ListStrictOnlyRequest) String() string {
 func (*ListStrictOnlyRequest) ProtoMessage() {}
 
 func (x *ListStrictOnlyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[39]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3498,7 +3602,7 @@ func (x *ListStrictOnlyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStrictOnlyRequest.ProtoReflect.Descriptor instead.
 func (*ListStrictOnlyRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{39}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{40}
 }
 
 type ListStrictOnlyResponse struct {
@@ -3516,7 +3620,7 @@ type ListStrictOnlyResponse struct {
 
 func (x *ListStrictOnlyResponse) Reset() {
 	*x = ListStrictOnlyResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[40]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3528,7 +3632,7 @@ func (x *ListStrictOnlyResponse) String() string {
 func (*ListStrictOnlyResponse) ProtoMessage() {}
 
 func (x *ListStrictOnlyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[40]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3541,7 +3645,7 @@ func (x *ListStrictOnlyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStrictOnlyResponse.ProtoReflect.Descriptor instead.
 func (*ListStrictOnlyResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{40}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ListStrictOnlyResponse) GetPatterns() []string {
@@ -3580,7 +3684,7 @@ type ForceReleaseRequest struct {
 
 func (x *ForceReleaseRequest) Reset() {
 	*x = ForceReleaseRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3592,7 +3696,7 @@ func (x *ForceReleaseRequest) String() string {
 func (*ForceReleaseRequest) ProtoMessage() {}
 
 func (x *ForceReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3605,7 +3709,7 @@ func (x *ForceReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceReleaseRequest.ProtoReflect.Descriptor instead.
 func (*ForceReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{41}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ForceReleaseRequest) GetName() string {
@@ -3643,7 +3747,7 @@ type ForceReleaseResponse struct {
 
 func (x *ForceReleaseResponse) Reset() {
 	*x = ForceReleaseResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3655,7 +3759,7 @@ func (x *ForceReleaseResponse) String() string {
 func (*ForceReleaseResponse) ProtoMessage() {}
 
 func (x *ForceReleaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3668,7 +3772,7 @@ func (x *ForceReleaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceReleaseResponse.ProtoReflect.Descriptor instead.
 func (*ForceReleaseResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{42}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ForceReleaseResponse) GetReleased() []*Holder {
@@ -3705,7 +3809,7 @@ type SetLimitRequest struct {
 
 func (x *SetLimitRequest) Reset() {
 	*x = SetLimitRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3717,7 +3821,7 @@ func (x *SetLimitRequest) String() string {
 func (*SetLimitRequest) ProtoMessage() {}
 
 func (x *SetLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3730,7 +3834,7 @@ func (x *SetLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLimitRequest.ProtoReflect.Descriptor instead.
 func (*SetLimitRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{43}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *SetLimitRequest) GetName() string {
@@ -3766,7 +3870,7 @@ type SetLimitResponse struct {
 
 func (x *SetLimitResponse) Reset() {
 	*x = SetLimitResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3778,7 +3882,7 @@ func (x *SetLimitResponse) String() string {
 func (*SetLimitResponse) ProtoMessage() {}
 
 func (x *SetLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3791,7 +3895,7 @@ func (x *SetLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLimitResponse.ProtoReflect.Descriptor instead.
 func (*SetLimitResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{44}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *SetLimitResponse) GetPreviousLimit() uint32 {
@@ -3822,7 +3926,7 @@ type ListSessionsRequest struct {
 
 func (x *ListSessionsRequest) Reset() {
 	*x = ListSessionsRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3834,7 +3938,7 @@ func (x *ListSessionsRequest) String() string {
 func (*ListSessionsRequest) ProtoMessage() {}
 
 func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3847,7 +3951,7 @@ func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsRequest.ProtoReflect.Descriptor instead.
 func (*ListSessionsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{45}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ListSessionsRequest) GetClientPrefix() string {
@@ -3885,7 +3989,7 @@ type ListSessionsResponse struct {
 
 func (x *ListSessionsResponse) Reset() {
 	*x = ListSessionsResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3897,7 +4001,7 @@ func (x *ListSessionsResponse) String() string {
 func (*ListSessionsResponse) ProtoMessage() {}
 
 func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3910,7 +4014,7 @@ func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsResponse.ProtoReflect.Descriptor instead.
 func (*ListSessionsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{46}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ListSessionsResponse) GetSessions() []*SessionInfo {
@@ -3950,7 +4054,7 @@ type SessionInfo struct {
 
 func (x *SessionInfo) Reset() {
 	*x = SessionInfo{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3962,7 +4066,7 @@ func (x *SessionInfo) String() string {
 func (*SessionInfo) ProtoMessage() {}
 
 func (x *SessionInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3975,7 +4079,7 @@ func (x *SessionInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionInfo.ProtoReflect.Descriptor instead.
 func (*SessionInfo) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{47}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *SessionInfo) GetId() string {
@@ -4032,7 +4136,7 @@ type RevokeSessionRequest struct {
 
 func (x *RevokeSessionRequest) Reset() {
 	*x = RevokeSessionRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4044,7 +4148,7 @@ func (x *RevokeSessionRequest) String() string {
 func (*RevokeSessionRequest) ProtoMessage() {}
 
 func (x *RevokeSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4057,7 +4161,7 @@ func (x *RevokeSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeSessionRequest.ProtoReflect.Descriptor instead.
 func (*RevokeSessionRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{48}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *RevokeSessionRequest) GetId() string {
@@ -4092,7 +4196,7 @@ type RevokeSessionResponse struct {
 
 func (x *RevokeSessionResponse) Reset() {
 	*x = RevokeSessionResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4104,7 +4208,7 @@ func (x *RevokeSessionResponse) String() string {
 func (*RevokeSessionResponse) ProtoMessage() {}
 
 func (x *RevokeSessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4117,7 +4221,7 @@ func (x *RevokeSessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeSessionResponse.ProtoReflect.Descriptor instead.
 func (*RevokeSessionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{49}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *RevokeSessionResponse) GetHoldsReleased() uint64 {
@@ -4194,11 +4298,18 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\vheld_for_ms\x18\x05 \x01(\x04R\theldForMs\x12&\n" +
 	"\x0fgranted_unix_ms\x18\x06 \x01(\x03R\rgrantedUnixMs\x12\x18\n" +
 	"\asession\x18\a \x01(\tR\asession\x126\n" +
-	"\aoptions\x18\b \x01(\v2\x1c.mortise.lock.v1.HoldOptionsR\aoptions\"g\n" +
+	"\aoptions\x18\b \x01(\v2\x1c.mortise.lock.v1.HoldOptionsR\aoptions\"\xa6\x01\n" +
 	"\vHoldOptions\x12\"\n" +
 	"\rlock_delay_ms\x18\x01 \x01(\x04R\vlockDelayMs\x12\x1e\n" +
 	"\vmin_hold_ms\x18\x02 \x01(\x04R\tminHoldMs\x12\x14\n" +
-	"\x05value\x18\x03 \x01(\tR\x05value\"=\n" +
+	"\x05value\x18\x03 \x01(\tR\x05value\x12'\n" +
+	"\x0freservation_key\x18\x04 \x01(\x04R\x0ereservationKey\x12\x14\n" +
+	"\x05claim\x18\x05 \x01(\x04R\x05claim\"v\n" +
+	"\vReservation\x12\x16\n" +
+	"\x06handle\x18\x01 \x01(\tR\x06handle\x12\x16\n" +
+	"\x06client\x18\x02 \x01(\tR\x06client\x12!\n" +
+	"\fremaining_ms\x18\x03 \x01(\x04R\vremainingMs\x12\x14\n" +
+	"\x05token\x18\x04 \x01(\x04R\x05token\"=\n" +
 	"\x0eSessionRequest\x12+\n" +
 	"\x05calls\x18\x01 \x03(\v2\x15.mortise.lock.v1.CallR\x05calls\"\x98\x04\n" +
 	"\x04Call\x12\x0e\n" +
@@ -4382,7 +4493,7 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\aversion\x18\x03 \x01(\tR\aversion\x12\x1c\n" +
 	"\await_ms\x18\x04 \x01(\x04H\x00R\x06waitMs\x88\x01\x01B\n" +
 	"\n" +
-	"\b_wait_ms\"\xd8\x02\n" +
+	"\b_wait_ms\"\x98\x03\n" +
 	"\x10DescribeResponse\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x121\n" +
 	"\aholders\x18\x02 \x03(\v2\x17.mortise.lock.v1.HolderR\aholders\x12\x18\n" +
@@ -4395,7 +4506,8 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x05queue\x18\b \x03(\v2\x17.mortise.lock.v1.WaiterR\x05queue\x12\x18\n" +
 	"\aversion\x18\t \x01(\tR\aversion\x12$\n" +
 	"\x0emin_hold_token\x18\n" +
-	" \x01(\x04R\fminHoldToken\"\x9e\x01\n" +
+	" \x01(\x04R\fminHoldToken\x12>\n" +
+	"\vreservation\x18\v \x01(\v2\x1c.mortise.lock.v1.ReservationR\vreservation\"\x9e\x01\n" +
 	"\x06Waiter\x12\x16\n" +
 	"\x06client\x18\x01 \x01(\tR\x06client\x12)\n" +
 	"\x04mode\x18\x02 \x01(\x0e2\x15.mortise.lock.v1.ModeR\x04mode\x12\x18\n" +
@@ -4538,7 +4650,7 @@ func file_mortise_lock_v1_lock_proto_rawDescGZIP() []byte {
 }
 
 var file_mortise_lock_v1_lock_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_mortise_lock_v1_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 51)
+var file_mortise_lock_v1_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 52)
 var file_mortise_lock_v1_lock_proto_goTypes = []any{
 	(Mode)(0),                      // 0: mortise.lock.v1.Mode
 	(Tier)(0),                      // 1: mortise.lock.v1.Tier
@@ -4550,87 +4662,88 @@ var file_mortise_lock_v1_lock_proto_goTypes = []any{
 	(*ErrorDetail)(nil),            // 7: mortise.lock.v1.ErrorDetail
 	(*Holder)(nil),                 // 8: mortise.lock.v1.Holder
 	(*HoldOptions)(nil),            // 9: mortise.lock.v1.HoldOptions
-	(*SessionRequest)(nil),         // 10: mortise.lock.v1.SessionRequest
-	(*Call)(nil),                   // 11: mortise.lock.v1.Call
-	(*AttachRequest)(nil),          // 12: mortise.lock.v1.AttachRequest
-	(*SessionResponse)(nil),        // 13: mortise.lock.v1.SessionResponse
-	(*Reply)(nil),                  // 14: mortise.lock.v1.Reply
-	(*FastOp)(nil),                 // 15: mortise.lock.v1.FastOp
-	(*FastResult)(nil),             // 16: mortise.lock.v1.FastResult
-	(*LostHold)(nil),               // 17: mortise.lock.v1.LostHold
-	(*OpenSessionRequest)(nil),     // 18: mortise.lock.v1.OpenSessionRequest
-	(*OpenSessionResponse)(nil),    // 19: mortise.lock.v1.OpenSessionResponse
-	(*KeepAliveRequest)(nil),       // 20: mortise.lock.v1.KeepAliveRequest
-	(*HoldRef)(nil),                // 21: mortise.lock.v1.HoldRef
-	(*HoldStatus)(nil),             // 22: mortise.lock.v1.HoldStatus
-	(*KeepAliveResponse)(nil),      // 23: mortise.lock.v1.KeepAliveResponse
-	(*ChangedTag)(nil),             // 24: mortise.lock.v1.ChangedTag
-	(*Orphan)(nil),                 // 25: mortise.lock.v1.Orphan
-	(*CloseSessionRequest)(nil),    // 26: mortise.lock.v1.CloseSessionRequest
-	(*CloseSessionResponse)(nil),   // 27: mortise.lock.v1.CloseSessionResponse
-	(*AcquireRequest)(nil),         // 28: mortise.lock.v1.AcquireRequest
-	(*AcquireResponse)(nil),        // 29: mortise.lock.v1.AcquireResponse
-	(*ExtendRequest)(nil),          // 30: mortise.lock.v1.ExtendRequest
-	(*ExtendResponse)(nil),         // 31: mortise.lock.v1.ExtendResponse
-	(*ReleaseRequest)(nil),         // 32: mortise.lock.v1.ReleaseRequest
-	(*ReleaseResponse)(nil),        // 33: mortise.lock.v1.ReleaseResponse
-	(*CancelRequest)(nil),          // 34: mortise.lock.v1.CancelRequest
-	(*CancelResponse)(nil),         // 35: mortise.lock.v1.CancelResponse
-	(*SetMinHoldRequest)(nil),      // 36: mortise.lock.v1.SetMinHoldRequest
-	(*SetMinHoldResponse)(nil),     // 37: mortise.lock.v1.SetMinHoldResponse
-	(*DescribeRequest)(nil),        // 38: mortise.lock.v1.DescribeRequest
-	(*DescribeResponse)(nil),       // 39: mortise.lock.v1.DescribeResponse
-	(*Waiter)(nil),                 // 40: mortise.lock.v1.Waiter
-	(*ListRequest)(nil),            // 41: mortise.lock.v1.ListRequest
-	(*ListResponse)(nil),           // 42: mortise.lock.v1.ListResponse
-	(*CheckTokenRequest)(nil),      // 43: mortise.lock.v1.CheckTokenRequest
-	(*CheckTokenResponse)(nil),     // 44: mortise.lock.v1.CheckTokenResponse
-	(*ListStrictOnlyRequest)(nil),  // 45: mortise.lock.v1.ListStrictOnlyRequest
-	(*ListStrictOnlyResponse)(nil), // 46: mortise.lock.v1.ListStrictOnlyResponse
-	(*ForceReleaseRequest)(nil),    // 47: mortise.lock.v1.ForceReleaseRequest
-	(*ForceReleaseResponse)(nil),   // 48: mortise.lock.v1.ForceReleaseResponse
-	(*SetLimitRequest)(nil),        // 49: mortise.lock.v1.SetLimitRequest
-	(*SetLimitResponse)(nil),       // 50: mortise.lock.v1.SetLimitResponse
-	(*ListSessionsRequest)(nil),    // 51: mortise.lock.v1.ListSessionsRequest
-	(*ListSessionsResponse)(nil),   // 52: mortise.lock.v1.ListSessionsResponse
-	(*SessionInfo)(nil),            // 53: mortise.lock.v1.SessionInfo
-	(*RevokeSessionRequest)(nil),   // 54: mortise.lock.v1.RevokeSessionRequest
-	(*RevokeSessionResponse)(nil),  // 55: mortise.lock.v1.RevokeSessionResponse
-	nil,                            // 56: mortise.lock.v1.KeepAliveRequest.TagsEntry
+	(*Reservation)(nil),            // 10: mortise.lock.v1.Reservation
+	(*SessionRequest)(nil),         // 11: mortise.lock.v1.SessionRequest
+	(*Call)(nil),                   // 12: mortise.lock.v1.Call
+	(*AttachRequest)(nil),          // 13: mortise.lock.v1.AttachRequest
+	(*SessionResponse)(nil),        // 14: mortise.lock.v1.SessionResponse
+	(*Reply)(nil),                  // 15: mortise.lock.v1.Reply
+	(*FastOp)(nil),                 // 16: mortise.lock.v1.FastOp
+	(*FastResult)(nil),             // 17: mortise.lock.v1.FastResult
+	(*LostHold)(nil),               // 18: mortise.lock.v1.LostHold
+	(*OpenSessionRequest)(nil),     // 19: mortise.lock.v1.OpenSessionRequest
+	(*OpenSessionResponse)(nil),    // 20: mortise.lock.v1.OpenSessionResponse
+	(*KeepAliveRequest)(nil),       // 21: mortise.lock.v1.KeepAliveRequest
+	(*HoldRef)(nil),                // 22: mortise.lock.v1.HoldRef
+	(*HoldStatus)(nil),             // 23: mortise.lock.v1.HoldStatus
+	(*KeepAliveResponse)(nil),      // 24: mortise.lock.v1.KeepAliveResponse
+	(*ChangedTag)(nil),             // 25: mortise.lock.v1.ChangedTag
+	(*Orphan)(nil),                 // 26: mortise.lock.v1.Orphan
+	(*CloseSessionRequest)(nil),    // 27: mortise.lock.v1.CloseSessionRequest
+	(*CloseSessionResponse)(nil),   // 28: mortise.lock.v1.CloseSessionResponse
+	(*AcquireRequest)(nil),         // 29: mortise.lock.v1.AcquireRequest
+	(*AcquireResponse)(nil),        // 30: mortise.lock.v1.AcquireResponse
+	(*ExtendRequest)(nil),          // 31: mortise.lock.v1.ExtendRequest
+	(*ExtendResponse)(nil),         // 32: mortise.lock.v1.ExtendResponse
+	(*ReleaseRequest)(nil),         // 33: mortise.lock.v1.ReleaseRequest
+	(*ReleaseResponse)(nil),        // 34: mortise.lock.v1.ReleaseResponse
+	(*CancelRequest)(nil),          // 35: mortise.lock.v1.CancelRequest
+	(*CancelResponse)(nil),         // 36: mortise.lock.v1.CancelResponse
+	(*SetMinHoldRequest)(nil),      // 37: mortise.lock.v1.SetMinHoldRequest
+	(*SetMinHoldResponse)(nil),     // 38: mortise.lock.v1.SetMinHoldResponse
+	(*DescribeRequest)(nil),        // 39: mortise.lock.v1.DescribeRequest
+	(*DescribeResponse)(nil),       // 40: mortise.lock.v1.DescribeResponse
+	(*Waiter)(nil),                 // 41: mortise.lock.v1.Waiter
+	(*ListRequest)(nil),            // 42: mortise.lock.v1.ListRequest
+	(*ListResponse)(nil),           // 43: mortise.lock.v1.ListResponse
+	(*CheckTokenRequest)(nil),      // 44: mortise.lock.v1.CheckTokenRequest
+	(*CheckTokenResponse)(nil),     // 45: mortise.lock.v1.CheckTokenResponse
+	(*ListStrictOnlyRequest)(nil),  // 46: mortise.lock.v1.ListStrictOnlyRequest
+	(*ListStrictOnlyResponse)(nil), // 47: mortise.lock.v1.ListStrictOnlyResponse
+	(*ForceReleaseRequest)(nil),    // 48: mortise.lock.v1.ForceReleaseRequest
+	(*ForceReleaseResponse)(nil),   // 49: mortise.lock.v1.ForceReleaseResponse
+	(*SetLimitRequest)(nil),        // 50: mortise.lock.v1.SetLimitRequest
+	(*SetLimitResponse)(nil),       // 51: mortise.lock.v1.SetLimitResponse
+	(*ListSessionsRequest)(nil),    // 52: mortise.lock.v1.ListSessionsRequest
+	(*ListSessionsResponse)(nil),   // 53: mortise.lock.v1.ListSessionsResponse
+	(*SessionInfo)(nil),            // 54: mortise.lock.v1.SessionInfo
+	(*RevokeSessionRequest)(nil),   // 55: mortise.lock.v1.RevokeSessionRequest
+	(*RevokeSessionResponse)(nil),  // 56: mortise.lock.v1.RevokeSessionResponse
+	nil,                            // 57: mortise.lock.v1.KeepAliveRequest.TagsEntry
 }
 var file_mortise_lock_v1_lock_proto_depIdxs = []int32{
 	7,  // 0: mortise.lock.v1.Failure.detail:type_name -> mortise.lock.v1.ErrorDetail
 	8,  // 1: mortise.lock.v1.ErrorDetail.holders:type_name -> mortise.lock.v1.Holder
 	0,  // 2: mortise.lock.v1.Holder.mode:type_name -> mortise.lock.v1.Mode
 	9,  // 3: mortise.lock.v1.Holder.options:type_name -> mortise.lock.v1.HoldOptions
-	11, // 4: mortise.lock.v1.SessionRequest.calls:type_name -> mortise.lock.v1.Call
-	18, // 5: mortise.lock.v1.Call.open:type_name -> mortise.lock.v1.OpenSessionRequest
-	12, // 6: mortise.lock.v1.Call.attach:type_name -> mortise.lock.v1.AttachRequest
-	20, // 7: mortise.lock.v1.Call.keep_alive:type_name -> mortise.lock.v1.KeepAliveRequest
-	28, // 8: mortise.lock.v1.Call.acquire:type_name -> mortise.lock.v1.AcquireRequest
-	32, // 9: mortise.lock.v1.Call.release:type_name -> mortise.lock.v1.ReleaseRequest
-	34, // 10: mortise.lock.v1.Call.cancel:type_name -> mortise.lock.v1.CancelRequest
-	26, // 11: mortise.lock.v1.Call.close:type_name -> mortise.lock.v1.CloseSessionRequest
-	15, // 12: mortise.lock.v1.Call.fast:type_name -> mortise.lock.v1.FastOp
-	14, // 13: mortise.lock.v1.SessionResponse.replies:type_name -> mortise.lock.v1.Reply
+	12, // 4: mortise.lock.v1.SessionRequest.calls:type_name -> mortise.lock.v1.Call
+	19, // 5: mortise.lock.v1.Call.open:type_name -> mortise.lock.v1.OpenSessionRequest
+	13, // 6: mortise.lock.v1.Call.attach:type_name -> mortise.lock.v1.AttachRequest
+	21, // 7: mortise.lock.v1.Call.keep_alive:type_name -> mortise.lock.v1.KeepAliveRequest
+	29, // 8: mortise.lock.v1.Call.acquire:type_name -> mortise.lock.v1.AcquireRequest
+	33, // 9: mortise.lock.v1.Call.release:type_name -> mortise.lock.v1.ReleaseRequest
+	35, // 10: mortise.lock.v1.Call.cancel:type_name -> mortise.lock.v1.CancelRequest
+	27, // 11: mortise.lock.v1.Call.close:type_name -> mortise.lock.v1.CloseSessionRequest
+	16, // 12: mortise.lock.v1.Call.fast:type_name -> mortise.lock.v1.FastOp
+	15, // 13: mortise.lock.v1.SessionResponse.replies:type_name -> mortise.lock.v1.Reply
 	6,  // 14: mortise.lock.v1.Reply.failure:type_name -> mortise.lock.v1.Failure
-	19, // 15: mortise.lock.v1.Reply.open:type_name -> mortise.lock.v1.OpenSessionResponse
-	23, // 16: mortise.lock.v1.Reply.keep_alive:type_name -> mortise.lock.v1.KeepAliveResponse
-	29, // 17: mortise.lock.v1.Reply.acquire:type_name -> mortise.lock.v1.AcquireResponse
-	33, // 18: mortise.lock.v1.Reply.release:type_name -> mortise.lock.v1.ReleaseResponse
-	35, // 19: mortise.lock.v1.Reply.cancel:type_name -> mortise.lock.v1.CancelResponse
-	27, // 20: mortise.lock.v1.Reply.close:type_name -> mortise.lock.v1.CloseSessionResponse
-	16, // 21: mortise.lock.v1.Reply.fast:type_name -> mortise.lock.v1.FastResult
+	20, // 15: mortise.lock.v1.Reply.open:type_name -> mortise.lock.v1.OpenSessionResponse
+	24, // 16: mortise.lock.v1.Reply.keep_alive:type_name -> mortise.lock.v1.KeepAliveResponse
+	30, // 17: mortise.lock.v1.Reply.acquire:type_name -> mortise.lock.v1.AcquireResponse
+	34, // 18: mortise.lock.v1.Reply.release:type_name -> mortise.lock.v1.ReleaseResponse
+	36, // 19: mortise.lock.v1.Reply.cancel:type_name -> mortise.lock.v1.CancelResponse
+	28, // 20: mortise.lock.v1.Reply.close:type_name -> mortise.lock.v1.CloseSessionResponse
+	17, // 21: mortise.lock.v1.Reply.fast:type_name -> mortise.lock.v1.FastResult
 	2,  // 22: mortise.lock.v1.FastOp.verb:type_name -> mortise.lock.v1.FastVerb
 	8,  // 23: mortise.lock.v1.FastResult.holder:type_name -> mortise.lock.v1.Holder
 	3,  // 24: mortise.lock.v1.LostHold.reason:type_name -> mortise.lock.v1.LostReason
-	21, // 25: mortise.lock.v1.KeepAliveRequest.holds:type_name -> mortise.lock.v1.HoldRef
-	56, // 26: mortise.lock.v1.KeepAliveRequest.tags:type_name -> mortise.lock.v1.KeepAliveRequest.TagsEntry
+	22, // 25: mortise.lock.v1.KeepAliveRequest.holds:type_name -> mortise.lock.v1.HoldRef
+	57, // 26: mortise.lock.v1.KeepAliveRequest.tags:type_name -> mortise.lock.v1.KeepAliveRequest.TagsEntry
 	4,  // 27: mortise.lock.v1.HoldStatus.state:type_name -> mortise.lock.v1.HoldState
 	3,  // 28: mortise.lock.v1.HoldStatus.reason:type_name -> mortise.lock.v1.LostReason
-	24, // 29: mortise.lock.v1.KeepAliveResponse.changed_tags:type_name -> mortise.lock.v1.ChangedTag
-	22, // 30: mortise.lock.v1.KeepAliveResponse.holds:type_name -> mortise.lock.v1.HoldStatus
-	25, // 31: mortise.lock.v1.KeepAliveResponse.orphans:type_name -> mortise.lock.v1.Orphan
+	25, // 29: mortise.lock.v1.KeepAliveResponse.changed_tags:type_name -> mortise.lock.v1.ChangedTag
+	23, // 30: mortise.lock.v1.KeepAliveResponse.holds:type_name -> mortise.lock.v1.HoldStatus
+	26, // 31: mortise.lock.v1.KeepAliveResponse.orphans:type_name -> mortise.lock.v1.Orphan
 	0,  // 32: mortise.lock.v1.AcquireRequest.mode:type_name -> mortise.lock.v1.Mode
 	9,  // 33: mortise.lock.v1.AcquireRequest.options:type_name -> mortise.lock.v1.HoldOptions
 	1,  // 34: mortise.lock.v1.AcquireRequest.tier:type_name -> mortise.lock.v1.Tier
@@ -4639,53 +4752,54 @@ var file_mortise_lock_v1_lock_proto_depIdxs = []int32{
 	1,  // 37: mortise.lock.v1.DescribeRequest.tier:type_name -> mortise.lock.v1.Tier
 	8,  // 38: mortise.lock.v1.DescribeResponse.holders:type_name -> mortise.lock.v1.Holder
 	0,  // 39: mortise.lock.v1.DescribeResponse.mode:type_name -> mortise.lock.v1.Mode
-	40, // 40: mortise.lock.v1.DescribeResponse.queue:type_name -> mortise.lock.v1.Waiter
-	0,  // 41: mortise.lock.v1.Waiter.mode:type_name -> mortise.lock.v1.Mode
-	5,  // 42: mortise.lock.v1.ListRequest.order:type_name -> mortise.lock.v1.ListOrder
-	39, // 43: mortise.lock.v1.ListResponse.locks:type_name -> mortise.lock.v1.DescribeResponse
-	1,  // 44: mortise.lock.v1.CheckTokenRequest.tier:type_name -> mortise.lock.v1.Tier
-	8,  // 45: mortise.lock.v1.ForceReleaseResponse.released:type_name -> mortise.lock.v1.Holder
-	53, // 46: mortise.lock.v1.ListSessionsResponse.sessions:type_name -> mortise.lock.v1.SessionInfo
-	17, // 47: mortise.lock.v1.RevokeSessionResponse.released:type_name -> mortise.lock.v1.LostHold
-	10, // 48: mortise.lock.v1.LockService.Session:input_type -> mortise.lock.v1.SessionRequest
-	18, // 49: mortise.lock.v1.LockService.OpenSession:input_type -> mortise.lock.v1.OpenSessionRequest
-	20, // 50: mortise.lock.v1.LockService.KeepAlive:input_type -> mortise.lock.v1.KeepAliveRequest
-	26, // 51: mortise.lock.v1.LockService.CloseSession:input_type -> mortise.lock.v1.CloseSessionRequest
-	28, // 52: mortise.lock.v1.LockService.Acquire:input_type -> mortise.lock.v1.AcquireRequest
-	30, // 53: mortise.lock.v1.LockService.Extend:input_type -> mortise.lock.v1.ExtendRequest
-	32, // 54: mortise.lock.v1.LockService.Release:input_type -> mortise.lock.v1.ReleaseRequest
-	34, // 55: mortise.lock.v1.LockService.Cancel:input_type -> mortise.lock.v1.CancelRequest
-	36, // 56: mortise.lock.v1.LockService.SetMinHold:input_type -> mortise.lock.v1.SetMinHoldRequest
-	38, // 57: mortise.lock.v1.LockService.Describe:input_type -> mortise.lock.v1.DescribeRequest
-	41, // 58: mortise.lock.v1.LockService.List:input_type -> mortise.lock.v1.ListRequest
-	43, // 59: mortise.lock.v1.LockService.CheckToken:input_type -> mortise.lock.v1.CheckTokenRequest
-	45, // 60: mortise.lock.v1.LockService.ListStrictOnly:input_type -> mortise.lock.v1.ListStrictOnlyRequest
-	47, // 61: mortise.lock.v1.LockService.ForceRelease:input_type -> mortise.lock.v1.ForceReleaseRequest
-	49, // 62: mortise.lock.v1.LockService.SetLimit:input_type -> mortise.lock.v1.SetLimitRequest
-	51, // 63: mortise.lock.v1.LockService.ListSessions:input_type -> mortise.lock.v1.ListSessionsRequest
-	54, // 64: mortise.lock.v1.LockService.RevokeSession:input_type -> mortise.lock.v1.RevokeSessionRequest
-	13, // 65: mortise.lock.v1.LockService.Session:output_type -> mortise.lock.v1.SessionResponse
-	19, // 66: mortise.lock.v1.LockService.OpenSession:output_type -> mortise.lock.v1.OpenSessionResponse
-	23, // 67: mortise.lock.v1.LockService.KeepAlive:output_type -> mortise.lock.v1.KeepAliveResponse
-	27, // 68: mortise.lock.v1.LockService.CloseSession:output_type -> mortise.lock.v1.CloseSessionResponse
-	29, // 69: mortise.lock.v1.LockService.Acquire:output_type -> mortise.lock.v1.AcquireResponse
-	31, // 70: mortise.lock.v1.LockService.Extend:output_type -> mortise.lock.v1.ExtendResponse
-	33, // 71: mortise.lock.v1.LockService.Release:output_type -> mortise.lock.v1.ReleaseResponse
-	35, // 72: mortise.lock.v1.LockService.Cancel:output_type -> mortise.lock.v1.CancelResponse
-	37, // 73: mortise.lock.v1.LockService.SetMinHold:output_type -> mortise.lock.v1.SetMinHoldResponse
-	39, // 74: mortise.lock.v1.LockService.Describe:output_type -> mortise.lock.v1.DescribeResponse
-	42, // 75: mortise.lock.v1.LockService.List:output_type -> mortise.lock.v1.ListResponse
-	44, // 76: mortise.lock.v1.LockService.CheckToken:output_type -> mortise.lock.v1.CheckTokenResponse
-	46, // 77: mortise.lock.v1.LockService.ListStrictOnly:output_type -> mortise.lock.v1.ListStrictOnlyResponse
-	48, // 78: mortise.lock.v1.LockService.ForceRelease:output_type -> mortise.lock.v1.ForceReleaseResponse
-	50, // 79: mortise.lock.v1.LockService.SetLimit:output_type -> mortise.lock.v1.SetLimitResponse
-	52, // 80: mortise.lock.v1.LockService.ListSessions:output_type -> mortise.lock.v1.ListSessionsResponse
-	55, // 81: mortise.lock.v1.LockService.RevokeSession:output_type -> mortise.lock.v1.RevokeSessionResponse
-	65, // [65:82] is the sub-list for method output_type
-	48, // [48:65] is the sub-list for method input_type
-	48, // [48:48] is the sub-list for extension type_name
-	48, // [48:48] is the sub-list for extension extendee
-	0,  // [0:48] is the sub-list for field type_name
+	41, // 40: mortise.lock.v1.DescribeResponse.queue:type_name -> mortise.lock.v1.Waiter
+	10, // 41: mortise.lock.v1.DescribeResponse.reservation:type_name -> mortise.lock.v1.Reservation
+	0,  // 42: mortise.lock.v1.Waiter.mode:type_name -> mortise.lock.v1.Mode
+	5,  // 43: mortise.lock.v1.ListRequest.order:type_name -> mortise.lock.v1.ListOrder
+	40, // 44: mortise.lock.v1.ListResponse.locks:type_name -> mortise.lock.v1.DescribeResponse
+	1,  // 45: mortise.lock.v1.CheckTokenRequest.tier:type_name -> mortise.lock.v1.Tier
+	8,  // 46: mortise.lock.v1.ForceReleaseResponse.released:type_name -> mortise.lock.v1.Holder
+	54, // 47: mortise.lock.v1.ListSessionsResponse.sessions:type_name -> mortise.lock.v1.SessionInfo
+	18, // 48: mortise.lock.v1.RevokeSessionResponse.released:type_name -> mortise.lock.v1.LostHold
+	11, // 49: mortise.lock.v1.LockService.Session:input_type -> mortise.lock.v1.SessionRequest
+	19, // 50: mortise.lock.v1.LockService.OpenSession:input_type -> mortise.lock.v1.OpenSessionRequest
+	21, // 51: mortise.lock.v1.LockService.KeepAlive:input_type -> mortise.lock.v1.KeepAliveRequest
+	27, // 52: mortise.lock.v1.LockService.CloseSession:input_type -> mortise.lock.v1.CloseSessionRequest
+	29, // 53: mortise.lock.v1.LockService.Acquire:input_type -> mortise.lock.v1.AcquireRequest
+	31, // 54: mortise.lock.v1.LockService.Extend:input_type -> mortise.lock.v1.ExtendRequest
+	33, // 55: mortise.lock.v1.LockService.Release:input_type -> mortise.lock.v1.ReleaseRequest
+	35, // 56: mortise.lock.v1.LockService.Cancel:input_type -> mortise.lock.v1.CancelRequest
+	37, // 57: mortise.lock.v1.LockService.SetMinHold:input_type -> mortise.lock.v1.SetMinHoldRequest
+	39, // 58: mortise.lock.v1.LockService.Describe:input_type -> mortise.lock.v1.DescribeRequest
+	42, // 59: mortise.lock.v1.LockService.List:input_type -> mortise.lock.v1.ListRequest
+	44, // 60: mortise.lock.v1.LockService.CheckToken:input_type -> mortise.lock.v1.CheckTokenRequest
+	46, // 61: mortise.lock.v1.LockService.ListStrictOnly:input_type -> mortise.lock.v1.ListStrictOnlyRequest
+	48, // 62: mortise.lock.v1.LockService.ForceRelease:input_type -> mortise.lock.v1.ForceReleaseRequest
+	50, // 63: mortise.lock.v1.LockService.SetLimit:input_type -> mortise.lock.v1.SetLimitRequest
+	52, // 64: mortise.lock.v1.LockService.ListSessions:input_type -> mortise.lock.v1.ListSessionsRequest
+	55, // 65: mortise.lock.v1.LockService.RevokeSession:input_type -> mortise.lock.v1.RevokeSessionRequest
+	14, // 66: mortise.lock.v1.LockService.Session:output_type -> mortise.lock.v1.SessionResponse
+	20, // 67: mortise.lock.v1.LockService.OpenSession:output_type -> mortise.lock.v1.OpenSessionResponse
+	24, // 68: mortise.lock.v1.LockService.KeepAlive:output_type -> mortise.lock.v1.KeepAliveResponse
+	28, // 69: mortise.lock.v1.LockService.CloseSession:output_type -> mortise.lock.v1.CloseSessionResponse
+	30, // 70: mortise.lock.v1.LockService.Acquire:output_type -> mortise.lock.v1.AcquireResponse
+	32, // 71: mortise.lock.v1.LockService.Extend:output_type -> mortise.lock.v1.ExtendResponse
+	34, // 72: mortise.lock.v1.LockService.Release:output_type -> mortise.lock.v1.ReleaseResponse
+	36, // 73: mortise.lock.v1.LockService.Cancel:output_type -> mortise.lock.v1.CancelResponse
+	38, // 74: mortise.lock.v1.LockService.SetMinHold:output_type -> mortise.lock.v1.SetMinHoldResponse
+	40, // 75: mortise.lock.v1.LockService.Describe:output_type -> mortise.lock.v1.DescribeResponse
+	43, // 76: mortise.lock.v1.LockService.List:output_type -> mortise.lock.v1.ListResponse
+	45, // 77: mortise.lock.v1.LockService.CheckToken:output_type -> mortise.lock.v1.CheckTokenResponse
+	47, // 78: mortise.lock.v1.LockService.ListStrictOnly:output_type -> mortise.lock.v1.ListStrictOnlyResponse
+	49, // 79: mortise.lock.v1.LockService.ForceRelease:output_type -> mortise.lock.v1.ForceReleaseResponse
+	51, // 80: mortise.lock.v1.LockService.SetLimit:output_type -> mortise.lock.v1.SetLimitResponse
+	53, // 81: mortise.lock.v1.LockService.ListSessions:output_type -> mortise.lock.v1.ListSessionsResponse
+	56, // 82: mortise.lock.v1.LockService.RevokeSession:output_type -> mortise.lock.v1.RevokeSessionResponse
+	66, // [66:83] is the sub-list for method output_type
+	49, // [49:66] is the sub-list for method input_type
+	49, // [49:49] is the sub-list for extension type_name
+	49, // [49:49] is the sub-list for extension extendee
+	0,  // [0:49] is the sub-list for field type_name
 }
 
 func init() { file_mortise_lock_v1_lock_proto_init() }
@@ -4693,7 +4807,7 @@ func file_mortise_lock_v1_lock_proto_init() {
 	if File_mortise_lock_v1_lock_proto != nil {
 		return
 	}
-	file_mortise_lock_v1_lock_proto_msgTypes[5].OneofWrappers = []any{
+	file_mortise_lock_v1_lock_proto_msgTypes[6].OneofWrappers = []any{
 		(*Call_Open)(nil),
 		(*Call_Attach)(nil),
 		(*Call_KeepAlive)(nil),
@@ -4703,7 +4817,7 @@ func file_mortise_lock_v1_lock_proto_init() {
 		(*Call_Close)(nil),
 		(*Call_Fast)(nil),
 	}
-	file_mortise_lock_v1_lock_proto_msgTypes[8].OneofWrappers = []any{
+	file_mortise_lock_v1_lock_proto_msgTypes[9].OneofWrappers = []any{
 		(*Reply_Failure)(nil),
 		(*Reply_Open)(nil),
 		(*Reply_KeepAlive)(nil),
@@ -4713,20 +4827,20 @@ func file_mortise_lock_v1_lock_proto_init() {
 		(*Reply_Close)(nil),
 		(*Reply_Fast)(nil),
 	}
-	file_mortise_lock_v1_lock_proto_msgTypes[12].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[22].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[24].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[32].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[35].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[41].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[45].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[13].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[23].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[25].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[33].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[36].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[42].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[46].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_lock_v1_lock_proto_rawDesc), len(file_mortise_lock_v1_lock_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   51,
+			NumMessages:   52,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -85,6 +85,9 @@ type LockServiceClient interface {
 	Cancel(ctx context.Context, in *CancelRequest, opts ...grpc.CallOption) (*CancelResponse, error)
 	// SetMinHold lengthens or shortens a running minimum hold, even if its hold or session has ended. It fails with
 	// TOKEN_NOT_CURRENT if that minimum hold is over, and with NOT_HOLDER if another identity acquired the lock.
+	//
+	// A reservation can be changed only with the token of a current hold under it. A min_hold_ms of 0 ends it. Any other
+	// value extends it, never shortens it, and fails with RESERVATION_ENDED once it has ended.
 	SetMinHold(ctx context.Context, in *SetMinHoldRequest, opts ...grpc.CallOption) (*SetMinHoldResponse, error)
 	// Describe returns a lock's holders and waiters. In the strict tier it is linearizable, and can block until the
 	// holders change.
@@ -343,6 +346,9 @@ type LockServiceServer interface {
 	Cancel(context.Context, *CancelRequest) (*CancelResponse, error)
 	// SetMinHold lengthens or shortens a running minimum hold, even if its hold or session has ended. It fails with
 	// TOKEN_NOT_CURRENT if that minimum hold is over, and with NOT_HOLDER if another identity acquired the lock.
+	//
+	// A reservation can be changed only with the token of a current hold under it. A min_hold_ms of 0 ends it. Any other
+	// value extends it, never shortens it, and fails with RESERVATION_ENDED once it has ended.
 	SetMinHold(context.Context, *SetMinHoldRequest) (*SetMinHoldResponse, error)
 	// Describe returns a lock's holders and waiters. In the strict tier it is linearizable, and can block until the
 	// holders change.
