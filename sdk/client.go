@@ -216,17 +216,20 @@ func (c *clientState) removeSession(s *Session) {
 	delete(c.sessions, s)
 }
 
+// namespacePrefix returns the start of all names in a namespace.
+func namespacePrefix(ns string) string {
+	if ns == "" || strings.HasSuffix(ns, "/") {
+		return ns
+	}
+	return ns + "/"
+}
+
 // fullName prefixes name with the namespace and validates the result.
 func fullName(ns, name string) (string, error) {
 	if err := checkText(name, MaxNameBytes); err != nil {
 		return "", fmt.Errorf("%w: name %w", ErrInvalid, err)
 	}
-	if ns != "" {
-		if !strings.HasSuffix(ns, "/") {
-			ns += "/"
-		}
-		name = ns + name
-	}
+	name = namespacePrefix(ns) + name
 	if err := checkText(name, MaxNameBytes); err != nil {
 		return "", fmt.Errorf("%w: name including namespace %w", ErrInvalid, err)
 	}

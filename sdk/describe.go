@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"iter"
 	"slices"
-	"strings"
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
@@ -145,9 +144,7 @@ const listPageSize = 1000
 // missing. The sequence ends after its first error. If some shards were unreachable, List yields the locks of the
 // others and then an error that wraps [ErrUnavailable].
 func (c *Client) List(ctx context.Context, prefix string) iter.Seq2[LockInfo, error] {
-	if c.ns != "" {
-		prefix = strings.TrimSuffix(c.ns, "/") + "/" + prefix
-	}
+	prefix = namespacePrefix(c.ns) + prefix
 	return func(yield func(LockInfo, error) bool) {
 		req := &lockv1.ListRequest{Prefix: prefix, PageSize: compat.New(uint32(listPageSize))}
 		if err := checkText(prefix, MaxNameBytes); err != nil && prefix != "" {

@@ -21,6 +21,9 @@ var (
 	ErrNotHeld = errors.New("mortise: lock not held")
 	// ErrHeld means that an acquire failed because the lock is busy. [HeldError] has the details.
 	ErrHeld = errors.New("mortise: lock is already held")
+	// ErrReservationEnded means that a reservation was ended, has expired, or never existed in this cluster. It does
+	// not show that the work was done.
+	ErrReservationEnded = errors.New("mortise: reservation ended")
 	// ErrSessionEnded means that the session or client was closed, or that the server revoked or permanently
 	// rejected the session.
 	ErrSessionEnded = errors.New("mortise: session ended")
@@ -51,8 +54,8 @@ var (
 	errNilFunc       = fmt.Errorf("%w: fn must not be nil", ErrInvalid)
 )
 
-// HeldError reports that a lock was not granted because of a conflicting holder, earlier waiters, a lock-delay or a
-// minimum hold. It matches [ErrHeld].
+// HeldError reports that a lock was not granted because of a conflicting holder, earlier waiters, a lock-delay, a
+// minimum hold or a reservation. It matches [ErrHeld].
 type HeldError struct {
 	// Name is the lock name, including the namespace.
 	Name string
@@ -248,6 +251,10 @@ func failureError(f *lockv1.Failure) error {
 			e.kind = ErrNotHeld
 		case reason.SessionEnded, reason.SessionInvalid:
 			e.kind = ErrSessionEnded
+		case reason.ReservationEnded:
+			e.kind = ErrReservationEnded
+		case reason.NotHolder:
+			e.kind = ErrDenied
 		case reason.StrictOnly:
 			e.kind = ErrStrictOnly
 		case reason.WrongCluster:

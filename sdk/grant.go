@@ -66,6 +66,7 @@ type Grant struct {
 	// settled is set once the grant takes no further results from the core. Session.mu guards it.
 	settled bool
 
+	claim   bool   // it is the claim of a reservation
 	permits uint32 // 0 unless the mode is Counted
 }
 
@@ -79,6 +80,8 @@ type grantEnd struct {
 
 	// traceEnd calls Trace.Ended once. It is nil without a hook, and is written before the acquire returns.
 	traceEnd func()
+
+	minHoldSeq atomic.Uint32 // of the latest SetMinHold, which can follow the end
 
 	releasing   bool // guarded by Session.mu
 	releaseOnce sync.Once

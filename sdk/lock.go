@@ -266,23 +266,24 @@ func (s *Session) acquire(
 	}
 	g := &Grant{
 		s: s, name: full, mode: w.mode, permits: req.Permits, onSuspect: set.onSuspect, suspender: suspender,
-		call: call,
+		call: call, claim: set.hold.GetClaim() != 0,
 	}
 	req.Owner = g
 	s.step(func(c *core.Session, now core.Time, out *core.Output) {
 		call.startedAt, g.acquire = now, c.Acquire(now, req, out)
 	})
 	if w.wait {
-		defer s.c.waits.monitor(func() error { return s.outageCause(g.acquire, call) }).stop()
+		defer s.c.waits.monitor(func() error { return s.outageCause(g, call) }).stop()
 	}
 	return g.await(ctx, call, set.onQueued)
 }
 
 // outageCause returns what keeps an acquire from the lock's queue, or nil if it is queued and being renewed.
-func (s *Session) outageCause(a *core.Acquire, call *acquireCall) error {
+func (s *Session) outageCause(g *Grant, call *acquireCall) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if call.queued != nil && s.core.Live() && !a.Late() {
+	late := g.acquire.Late() || g.claim && call.rejection != nil // a claim has no wait to renew
+	if call.queued != nil && s.core.Live() && !late {
 		return nil
 	}
 	return cmp.Or(failureError(cmp.Or(call.rejection, s.core.Rejection())), s.unavailable())
@@ -345,7 +346,8 @@ func (g *Grant) acquireError(r *core.Result) error {
 
 func (g *Grant) heldError(r *core.Result) *HeldError {
 	own := slices.IndexFunc(r.Holders, func(h *lockv1.Holder) bool { return h.GetClient() == g.s.c.cfg.ClientName })
-	e := &HeldError{Name: g.name, Position: int(r.Position), Stale: r.Kind == core.ResultQueued, SameClient: own >= 0}
+	e := &HeldError{Name: g.name, Position: int(r.Position), SameClient: own >= 0}
+	e.Stale = r.Kind == core.ResultQueued && !g.claim
 	e.Holder = firstHolder(r.Holders[max(own, 0):])
 	return e
 }

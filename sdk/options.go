@@ -79,16 +79,23 @@ const (
 // does not wait for d.
 //
 // d must be 0 to [MaxMinHold] and is rounded up to a millisecond. The lock must be exclusive and [Strict]. A failover
-// can lengthen the minimum hold by several seconds, and only a forced release shortens it. An acquire that returns an
-// error leaves no minimum hold, unless it had confirmed a grant and the lease or the session ends before its
-// cancel arrives.
+// can lengthen the minimum hold by several seconds, and only [Grant.SetMinHold] or a forced release shortens it. An
+// acquire that returns an error leaves no minimum hold, unless it had confirmed a grant and the lease or the session
+// ends before its cancel arrives.
 func WithMinHold(d time.Duration) AcquireOption {
 	return acquireOption(func(s *acquireSettings) {
-		if d < 0 || d > MaxMinHold {
-			s.errs = append(s.errs, fmt.Errorf("%w: minimum hold must be 0 to %v (got %v)", ErrInvalid, MaxMinHold, d))
+		if err := checkMinHold(d); err != nil {
+			s.errs = append(s.errs, err)
 		}
 		s.holdOptions().MinHoldMs = ceilMillis(d)
 	})
+}
+
+func checkMinHold(d time.Duration) error {
+	if d < 0 || d > MaxMinHold {
+		return fmt.Errorf("%w: minimum hold must be 0 to %v (got %v)", ErrInvalid, MaxMinHold, d)
+	}
+	return nil
 }
 
 // WithValue attaches data to the hold, such as the holder's address. Other clients see it as Holder.Value in

@@ -233,7 +233,11 @@ func (s *Session) applyResult(r *core.Result, now core.Time) {
 		g.settled = true
 		close(g.call.ready)
 	case core.ResultQueued:
+		repeated := g.claim && g.call.queued != nil // the application sees the tries of a claim as one wait
 		g.call.queued, g.call.rejection = compat.New(*r), nil
+		if repeated {
+			break
+		}
 		select {
 		case g.call.queuedChanged <- struct{}{}:
 		default:

@@ -173,10 +173,15 @@ func (a *Acquire) startAgain() {
 	s, old := a.s, a.seq
 	a.dropSeq()
 	s.cancelOrphan(a.req.Name, old) // a copy may still be in flight to another shard
+	a.restart()
+}
+
+// restart makes a new call for an acquire that has no seq.
+func (a *Acquire) restart() {
 	if a.restarts == 0 {
 		a.newCall().start()
 	} else {
-		a.newCall().startAfter(s.cfg.backoff(int(a.restarts)))
+		a.newCall().startAfter(a.s.cfg.backoff(int(a.restarts)))
 	}
 	a.restarts++
 }
@@ -208,7 +213,7 @@ func (a acquireOp) encode(c *call) *lockv1.Call {
 	if req.Mode == lockv1.Mode_MODE_COUNTED {
 		r.Permits, r.Limit = compat.New(req.Permits), compat.New(req.Limit)
 	}
-	if req.Wait {
+	if req.Wait && req.Options.GetClaim() == 0 {
 		m.waitMS = toMillis(s.cfg.renewInterval())
 		r.Poll, r.WaitMs = true, &m.waitMS
 	}
@@ -230,8 +235,23 @@ func (a acquireOp) onResult(c *call, at *attempt, reply *lockv1.Reply) {
 		a.onQueued(c, at, r, reply.More)
 	default:
 		c.unresolved--
-		a.report(Result{Kind: ResultBusy, Holders: r.GetHolders()})
+		a.onBusy(r.GetHolders())
+	}
+}
+
+// onBusy ends a try. A claim cannot queue, so one that waits tries again with a new seq (H8).
+func (a acquireOp) onBusy(holders []*lockv1.Holder) {
+	if !a.req.Wait || a.req.Options.GetClaim() == 0 {
+		a.report(Result{Kind: ResultBusy, Holders: holders})
 		a.cancel()
+		return
+	}
+	a.report(Result{Kind: ResultQueued, Seq: a.seq, Holders: holders})
+	if a.mayExist() {
+		a.startAgain()
+	} else {
+		a.dropSeq()
+		a.restart()
 	}
 }
 

@@ -77,6 +77,7 @@ const (
 	// ResultFailed ends an acquire without a grant: Failure, which is nil if the session was closed.
 	ResultFailed
 	// ResultQueued reports a wait in the lock's queue, at least once for each seq: Seq, Position and Holders.
+	// A claim that waits has no place in the queue, and reports each seq that finds the lock busy.
 	ResultQueued
 	// ResultRetrying reports a gateway's rejection that will be retried: Failure.
 	ResultRetrying

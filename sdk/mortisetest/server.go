@@ -9,9 +9,9 @@
 // The clients are the real SDK, connected without a network. Server and clients also work inside a
 // [testing/synctest] bubble, where waiting for a TTL or a lock-delay takes no real time.
 //
-// The server models all lock modes, queues, leases, lock-delays, minimum holds, watches, elections and both tiers. It
-// has no access control, quotas or size limits, and does not reject a semaphore acquire whose capacity differs from
-// that of the holders.
+// The server models all lock modes, queues, leases, lock-delays, minimum holds, reservations, watches, elections and
+// both tiers. It has no access control, quotas or size limits, and does not reject a semaphore acquire whose capacity
+// differs from that of the holders.
 package mortisetest
 
 import (

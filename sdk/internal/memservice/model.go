@@ -39,7 +39,7 @@ type Model struct {
 	// These are indexed by lock name.
 	moves    map[string]uint32 // the number of calls of Move
 	delayed  map[string]Time   // the end of the lock-delay
-	reserved map[string]Time   // the end of the minimum hold
+	minHolds map[string]minHold
 }
 
 // An acquire is a hold or a wait.
@@ -56,7 +56,7 @@ type acquire struct {
 func New(shards uint32) *Model {
 	return &Model{
 		shards: shards, sessions: map[string]*session{}, fastLocks: map[string]fastLock{},
-		moves: map[string]uint32{}, delayed: map[string]Time{}, reserved: map[string]Time{},
+		moves: map[string]uint32{}, delayed: map[string]Time{}, minHolds: map[string]minHold{},
 		preserved: map[string]bool{},
 	}
 }
@@ -101,7 +101,10 @@ func (m *Model) holders(name string) (list []*lockv1.Holder) {
 
 // grantable reports whether a wait is the first in its queue, and can hold the lock alongside the current holders.
 func (m *Model) grantable(w *acquire) bool {
-	if m.now < max(m.delayed[w.Name], m.reserved[w.Name]) || m.waits(w.Name)[0] != w {
+	if w.Options.GetClaim() != 0 { // it passes the queue
+		return len(m.holds(w.Name)) == 0
+	}
+	if m.now < max(m.delayed[w.Name], m.minHolds[w.Name].end) || m.waits(w.Name)[0] != w {
 		return false
 	}
 	used := w.GetPermits()
@@ -138,10 +141,15 @@ func (m *Model) grant(w *acquire) {
 }
 
 func (m *Model) confirm(h *acquire) {
-	h.confirmed = true
-	if ms := h.Options.GetMinHoldMs(); ms != 0 {
-		m.reserved[h.Name] = h.grantedAt + fromMillis(ms)
+	if h.confirmed {
+		return
 	}
+	h.confirmed = true
+	next := minHold{h.grantedAt + fromMillis(h.Options.GetMinHoldMs()), h.token, h.Options.GetReservationKey(), 0}
+	if claim := h.Options.GetClaim(); claim != 0 {
+		next.end, next.token = m.minHolds[h.Name].end, claim
+	}
+	m.minHolds[h.Name] = next
 }
 
 // remove ends a hold or wait. Its open call and later repeats fail with f.
@@ -226,7 +234,7 @@ func (m *Model) Preserve(client string, on bool, now Time) {
 // Force force-releases every hold of a lock and ends its minimum hold.
 func (m *Model) Force(name string, now Time) {
 	m.Tick(now)
-	delete(m.reserved, name)
+	delete(m.minHolds, name)
 	for _, h := range m.holds(name) {
 		h.reg.raiseEpoch(h.Seq)
 		m.lose(h, lockv1.LostReason_LOST_REASON_FORCED)
@@ -256,14 +264,14 @@ func (m *Model) Describe(name string) *lockv1.DescribeResponse {
 		d.Version += fmt.Sprint(".", h.token)
 	}
 	if len(d.Holders) == 0 {
-		d.DelayedMs = toMillis(max(m.delayed[name], m.reserved[name]) - m.now)
+		d.DelayedMs = toMillis(max(m.delayed[name], m.minHolds[name].end) - m.now)
 	}
 	return d
 }
 
 // List describes the locks in use whose names have a prefix, sorted by name. Like the real service, it omits values.
 func (m *Model) List(prefix string) (locks []*lockv1.DescribeResponse) {
-	names := slices.AppendSeq(slices.Collect(maps.Keys(m.delayed)), maps.Keys(m.reserved))
+	names := slices.AppendSeq(slices.Collect(maps.Keys(m.delayed)), maps.Keys(m.minHolds))
 	for _, a := range m.acquires {
 		names = append(names, a.Name)
 	}

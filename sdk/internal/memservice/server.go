@@ -175,6 +175,16 @@ func (g *Gateway) CheckToken(_ context.Context, r *lockv1.CheckTokenRequest) (*l
 	return c, nil
 }
 
+// SetMinHold implements lockv1.LockServiceServer.
+func (g *Gateway) SetMinHold(_ context.Context, r *lockv1.SetMinHoldRequest) (*lockv1.SetMinHoldResponse, error) {
+	var f *lockv1.Failure
+	g.Service.With(func(m *Model, now Time) { f = m.SetMinHold(r, now) })
+	if f != nil {
+		return nil, f.Err()
+	}
+	return &lockv1.SetMinHoldResponse{}, nil
+}
+
 // OpenSession implements lockv1.LockServiceServer for Client.Connect, which does not use the session.
 func (*Gateway) OpenSession(context.Context, *lockv1.OpenSessionRequest) (*lockv1.OpenSessionResponse, error) {
 	return &lockv1.OpenSessionResponse{}, nil

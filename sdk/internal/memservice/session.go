@@ -1,6 +1,7 @@
 package memservice
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -178,7 +179,7 @@ func (m *Model) acquire(c *call, r *lockv1.AcquireRequest) {
 		m.confirm(a)
 	}
 	if a == nil {
-		if f := s.admit(r.Seq); f != nil {
+		if f := cmp.Or(s.admit(r.Seq), m.checkReservation(r)); f != nil {
 			c.fail(f)
 			return
 		}
@@ -248,8 +249,8 @@ func (m *Model) release(c *call, r *lockv1.ReleaseRequest) {
 func (m *Model) cancel(s *session, seq uint64) {
 	cancelled := failure(codes.Aborted, reason.Cancelled)
 	if a := m.find(s, seq); a != nil {
-		if a.token != 0 {
-			delete(m.reserved, a.Name)
+		if a.token != 0 && a.Options.GetClaim() == 0 {
+			delete(m.minHolds, a.Name)
 		}
 		m.remove(a, cancelled)
 	} else if s.ended[seq] == nil {

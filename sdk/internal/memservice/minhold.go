@@ -1,0 +1,53 @@
+package memservice
+
+import (
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+	"google.golang.org/grpc/codes"
+)
+
+// A minHold is the latest minimum hold of a lock. With a key it is a reservation.
+type minHold struct {
+	end        Time
+	token, key uint64
+	seq        uint64 // of the latest change by the latest holder
+}
+
+// checkReservation returns the rejection of a new acquire that does not fit the lock's reservation, or nil.
+func (m *Model) checkReservation(r *lockv1.AcquireRequest) *lockv1.Failure {
+	h, claim := m.minHolds[r.Name], r.Options.GetClaim()
+	switch reserved := h.key != 0 && m.now < h.end; {
+	case claim != 0 && (!reserved || claim != h.token || r.Options.ReservationKey != h.key):
+		return failure(codes.FailedPrecondition, reason.ReservationEnded)
+	case reserved && r.Mode == lockv1.Mode_MODE_COUNTED:
+		return failure(codes.FailedPrecondition, reason.ModeConflict)
+	}
+	return nil
+}
+
+// SetMinHold changes a minimum hold, or extends or ends a reservation.
+func (m *Model) SetMinHold(r *lockv1.SetMinHoldRequest, now Time) *lockv1.Failure {
+	m.Tick(now)
+	h, end := m.minHolds[r.Name], now+fromMillis(r.MinHoldMs)
+	current := r.Token == h.token && now < h.end
+	if h.key != 0 {
+		_, current = m.Lease(r.Name, r.Token)
+	}
+	switch {
+	case !current:
+		return failure(codes.FailedPrecondition, reason.TokenNotCurrent)
+	case h.key != 0 && r.MinHoldMs == 0:
+		h.end = now
+	case r.Seq <= h.seq:
+	case h.key == 0:
+		h.end = end
+	case h.end <= now:
+		return failure(codes.FailedPrecondition, reason.ReservationEnded)
+	default:
+		h.end = max(h.end, end)
+	}
+	h.seq = max(h.seq, r.Seq)
+	m.minHolds[r.Name] = h
+	m.grantWaits()
+	return nil
+}
