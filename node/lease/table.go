@@ -221,9 +221,11 @@ type Remainder struct {
 	Remaining    int64
 }
 
-// Late returns the leases that were not renewed within the last third of their TTL, ordered by registration.
-func (t *Table) Late(now Time) []Remainder {
-	return t.remainders(now, func(e *entry) bool { return e.renewed == never || now-t.shift-e.renewed > e.ttl/3 })
+// Late returns the leases that were last renewed more than maxAge or a third of their TTL ago, ordered by registration.
+func (t *Table) Late(now Time, maxAge int64) []Remainder {
+	return t.remainders(now, func(e *entry) bool {
+		return e.renewed == never || now-t.shift-e.renewed > min(e.ttl/3, maxAge)
+	})
 }
 
 // Inherited returns the leases that were neither renewed nor activated since [Table.Inherit], ordered by registration.

@@ -54,7 +54,7 @@ func TestCheckpointAndCap(t *testing.T) {
 	}
 	tab.Renew(1, 3*sec)
 	tab.Renew(2, 1*sec)
-	got := tab.Late(5 * sec)
+	got := tab.Late(5*sec, 5*sec)
 	want := []Remainder{{2, 5 * sec}, {3, 4 * sec}}
 	if !slices.Equal(got, want) {
 		t.Fatalf("checkpoint = %v, want %v", got, want)
@@ -70,7 +70,7 @@ func TestCheckpointAndCap(t *testing.T) {
 		t.Fatalf("expired %v, want [3 2]", exp)
 	}
 	// No registration has renewed at the new leader, so the checkpoint includes all of them.
-	if s := next.Late(100*sec + 1); len(s) != 3 {
+	if s := next.Late(100*sec+1, 5*sec); len(s) != 3 {
 		t.Fatalf("new leader's checkpoint has %d registrations, want 3", len(s))
 	}
 }

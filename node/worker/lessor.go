@@ -161,11 +161,11 @@ func (ls *lessor) suspend(reg shard.Registration) {
 	ls.checkpoints.requestClear(reg)
 }
 
-// prepareTransfer passes the deadlines of late sessions on to the next leader (W7). It returns false if raft drops an
-// entry.
+// prepareTransfer passes the deadlines of late sessions on to the next leader (W7), so that a transfer extends no
+// lease by more than timeEntryInterval. It returns false if raft drops an entry.
 func (ls *lessor) prepareTransfer() bool {
 	ls.checkpoints.proposeClears()
-	return ls.checkpoints.record(ls.table.Late(int64(ls.now)))
+	return ls.checkpoints.record(ls.table.Late(int64(ls.now), int64(timeEntryInterval)))
 }
 
 // checkpointApplied handles the result of this leader's oldest KindCheckpoint in flight.

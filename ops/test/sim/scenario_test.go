@@ -144,6 +144,26 @@ func TestTransfersDoNotExtendLeases(t *testing.T) {
 	end(t, w)
 }
 
+// TestTransferAddsLittleToLongLease checks that a transfer early in a dead client's lease does not restart it.
+func TestTransferAddsLittleToLongLease(t *testing.T) {
+	const ttl = 90 * second
+	for _, age := range []Time{3 * second, 8 * second, 15 * second, 50 * second} {
+		w := scenario(t, Config{Seed: 4})
+		a, b := w.AddClient(), w.AddClient()
+		w.Lock(a.Open(ttl), exclusive("x", 0), 5*second)
+		w.Run(11 * second) // the client renews once
+		a.Kill(true)
+		next := b.Open(10 * second).Acquire(exclusive("x", Wait))
+		w.Run(age)
+		w.Transfer(1, 1+w.Leader(1)%3)
+		w.Run(ttl + failoverCost - age)
+		if next.State != Held {
+			t.Errorf("a transfer %v after the death delayed the expiry by more than %v", age, failoverCost)
+		}
+		end(t, w)
+	}
+}
+
 // TestCancelRacesWithGrant cancels acquires at varying times around their grant. No hold or wait may remain.
 func TestCancelRacesWithGrant(t *testing.T) {
 	w := scenario(t, Config{Seed: 5, Latency: ms, Jitter: 4 * ms})
