@@ -72,6 +72,8 @@ type session struct {
 	closing int // index of the Invoke event of CloseSession, or none
 	ended   int // index of the ClientDied or SessionOver event, or none
 	forced  []force
+	// regrants has the indexes of the Regranted events.
+	regrants []int
 }
 
 // pause is a pause of a client process, as a range of event indexes. Its end is [none] if the client never resumed.
@@ -233,6 +235,9 @@ func newIndex(events []history.Event, opts Options) *index {
 			if s := x.session(e.Session); s.ended == none {
 				s.ended = i
 			}
+		case history.Regranted:
+			s := x.session(e.Session)
+			s.regrants = append(s.regrants, i)
 		case history.ClientDied:
 			x.died(e.Client, i, living[e.Client])
 			delete(living, e.Client)

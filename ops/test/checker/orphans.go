@@ -70,6 +70,11 @@ func (x *index) checkDeadSession(l *lock, d describe, h history.Holder, name str
 	}
 	since, ok := x.healthySince(d.invoke)
 	endedAt := x.ev[s.ended].At
+	for _, i := range s.regrants {
+		if e := &x.ev[i]; e.Name == l.name && e.Token == h.Token {
+			endedAt = e.At
+		}
+	}
 	lease := min(s.ttl, max(3*s.ttl-x.servedBetween(endedAt, d.invoke), 0))
 	from := max(since, endedAt)
 	if !ok || x.ev[d.invoke].At <= from+lease+x.opts.FreeWithin {

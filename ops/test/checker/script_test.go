@@ -154,6 +154,8 @@ func parse(text string) ([]history.Event, error) {
 			e.Kind, e.Shard = history.Served, uint32(number("shard"))
 		case "baseline":
 			e.Kind, e.Count, e.Note = history.Baseline, int64(number("count")), args["resource"]
+		case "regranted":
+			e.Kind = history.Regranted
 		case "forced":
 			e.Kind = history.Forced
 		case "force-releases":

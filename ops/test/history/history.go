@@ -58,6 +58,9 @@ const (
 	// Forced marks that holds whose acquires were invoked earlier may end from now on without their clients' consent.
 	// Fields: Name, Session or both, and optionally Token, to select the holds. With Session, minimum holds remain.
 	Forced
+	// Regranted marks a grant to a call that a hung client left connected after SessionOver. The service must take
+	// that caller for alive, so the grant has a lease of its own. Fields: Session, Name, Token.
+	Regranted
 )
 
 // Op is the kind of an operation.

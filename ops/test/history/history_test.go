@@ -36,8 +36,8 @@ func TestLog(t *testing.T) {
 
 // TestNames checks that every constant has a name and that an unknown value is formatted as a number.
 func TestNames(t *testing.T) {
-	for k := Invoke; k <= Forced; k++ {
-		if k.String() == "" || len(kindNames) != int(Forced)+1 {
+	for k := Invoke; k <= Regranted; k++ {
+		if k.String() == "" || len(kindNames) != int(Regranted)+1 {
 			t.Errorf("kind %d has no name", k)
 		}
 	}

@@ -6,6 +6,7 @@ var (
 	kindNames = [...]string{
 		"", "invoke", "return", "belief begins", "belief ends", "paused", "resumed", "client died", "session opened",
 		"session over", "write", "applied", "fault", "healed", "served", "baseline", "waiting", "forced",
+		"regranted",
 	}
 	opNames = [...]string{
 		"", "acquire", "release", "cancel", "describe", "close", "force release", "revoke", "set minimum hold",

@@ -280,17 +280,20 @@ func (h *curlHold) hang() {
 }
 
 // regranted reports whether the session holds the lock under another token.
-func (h *curlHold) regranted() bool {
+func (h *curlHold) regranted() bool { return h.laterToken() != 0 }
+
+// laterToken returns the other token under which the session holds the lock, or 0.
+func (h *curlHold) laterToken() uint64 {
 	w := h.u.w
 	id, _ := w.codec.Verify(h.u.id)
 	if m := w.currentState(w.shardOf(h.req.Name)); m != nil {
 		for _, holder := range m.Describe(h.req.Name).Holders {
 			if holder.Session == id.Session && uint64(holder.Token) != h.token {
-				return true
+				return uint64(holder.Token)
 			}
 		}
 	}
-	return false
+	return 0
 }
 
 // disconnectOnceLost ends a hung client's waiting call once its hold is gone, because the call would then
@@ -309,6 +312,13 @@ func (h *curlHold) disconnectOnceLost(g *gateway, wait *lockv1.AcquireRequest, s
 				g.callerDisconnected(c.call)
 				return
 			}
+		}
+		if token := h.laterToken(); token != 0 { // the call completed before this poll could disconnect it
+			w.record(history.Event{
+				Kind: history.Regranted, Client: h.u.c.Index, Node: -1, Session: h.u.Name, Name: h.req.Name,
+				Token: token,
+			})
+			return
 		}
 	}
 	if sinceLost < 600*second {
