@@ -13,8 +13,8 @@ import (
 	"github.com/mortise-lock/mortise/placement"
 )
 
-// Patience is how long a stopping node takes an outage for temporary, be it an election or the silence of a node.
-const Patience = 15 * time.Second
+// MaxTransientOutage is how long a stopping node takes an election, or the silence of a node, for temporary.
+const MaxTransientOutage = 15 * time.Second
 
 // Result tells a stopping node whether the cluster still needs it.
 type Result struct {
@@ -151,7 +151,7 @@ func (c view) quorumIsLost(s *placementv1.Shard) bool {
 	// The count includes learners, which a running move may have promoted already.
 	voters := c.configurations(s)[0]
 	leaderless := time.Duration(c.ReplicaOn(s, c.self).GetLeaderlessMs()) * time.Millisecond
-	return running <= len(voters)/2 || leaderless >= Patience
+	return running <= len(voters)/2 || leaderless >= MaxTransientOutage
 }
 
 // allAreStopping reports whether all running hosts of the shard are stopping, as in an uninstallation.
@@ -179,7 +179,7 @@ func (c view) running(node uint64) bool {
 		return true
 	}
 	heard := slices.ContainsFunc(c.Node(c.self).GetLinks(), func(l *placementv1.Link) bool {
-		return l.Node == node && time.Duration(l.SilentMs)*time.Millisecond < Patience
+		return l.Node == node && time.Duration(l.SilentMs)*time.Millisecond < MaxTransientOutage
 	})
 	return heard && !slices.Contains(c.stopped, node)
 }

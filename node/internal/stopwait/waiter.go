@@ -71,7 +71,7 @@ func (s *Waiter) checkStop(ctx context.Context) stoprule.Result {
 	var stopped []uint64
 	for id, at := range s.seenStopping.Range {
 		// A node answers probes for some seconds after its last request, while it transfers its leaders.
-		if time.Since(at.(time.Time)) < 2*stoprule.Patience {
+		if time.Since(at.(time.Time)) < 2*stoprule.MaxTransientOutage {
 			stopped = append(stopped, id.(uint64))
 		}
 	}

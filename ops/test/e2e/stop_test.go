@@ -247,7 +247,7 @@ func TestStopWhilePeerIsDown(t *testing.T) {
 // TestStopEverything signals all nodes, first together, and then the last one only when another waits.
 func TestStopEverything(t *testing.T) {
 	t.Parallel()
-	const soon = 12 * time.Second // less than stoprule.Patience
+	const soon = 12 * time.Second // less than stoprule.MaxTransientOutage
 	c := cluster.Start(t, 3)
 	c.Signal(syscall.SIGTERM, c.Servers...)
 	requireCleanExit(t, soon, c.Servers...)
