@@ -110,6 +110,7 @@ func (f *fleetCluster) checkStall(t *testing.T, duration time.Duration, nodes ..
 	lost := f.cfg.Locks - r.Held
 	percent := 100 * float64(lost) / float64(f.cfg.Locks)
 	figure(t, "a stall of %v cost %d of %d locks (%.2f%%)", duration, lost, f.cfg.Locks, percent)
+	figure(t, "%d unplanned elections", f.unplannedLeaderChanges(t))
 	if percent >= *fleetLostUnderFlag { // always, unless the flag is set
 		f.checkNoLoss(t, r)
 	}

@@ -59,7 +59,7 @@ func TestFleetOutage(t *testing.T) {
 }
 
 // TestFleetStarved requires 10,000 clients with suspension to recover from a minute in which other processes take
-// most of the CPU. It reports their losses.
+// most of the CPU. It reports their losses, and the elections.
 func TestFleetStarved(t *testing.T) {
 	f := startFleetCluster(t, 3)
 	cfg := arrivals(10_000)
@@ -85,6 +85,7 @@ func TestFleetStarved(t *testing.T) {
 	})
 	figure(t, "%d of %d locks were lost; the clients had recovered after %v", lost, f.cfg.Locks,
 		time.Since(start).Round(time.Second))
+	figure(t, "%d unplanned elections", f.unplannedLeaderChanges(t))
 	r := f.offer(t, "recovered", 0, 2*f.cfg.TTL)
 	if r.Lost > 0 {
 		t.Errorf("locks were lost after the recovery: %v", r)
