@@ -35,11 +35,19 @@ func (m *Machine) acquire(c *Command, res *Result) {
 		return
 	}
 	lock := m.findLiveLock(c.Name)
+	if c.Options.IsClaim() {
+		m.claim(slot, lock, c, hash, res)
+		return
+	}
 	if lock == none {
 		m.grantNew(slot, c, hash, res)
 		return
 	}
 	l := m.locks.At(lock)
+	if c.Mode == Counted && m.isReserved(l) { // a counted waiter would conflict with the next claim
+		m.reject(slot, c, hash, ReasonNone, StatusModeConflict, res)
+		return
+	}
 	one := lockExt{holders: 1, used: 1}
 	x := &one
 	if l.ext != none {
@@ -205,6 +213,9 @@ func (m *Machine) reportEnded(name string, reason Reason, status Status, res *Re
 			res.Holders = m.holdersOf(m.locks.At(h))
 			if reason == ReasonNone {
 				res.Mode, res.Limit = v.mode, v.limit
+				if m.runningReservation(&v) != nil {
+					res.Mode = Exclusive
+				}
 			}
 		}
 	}

@@ -14,6 +14,8 @@ type Options string
 const (
 	optionLockDelay = 1
 	optionMinHold   = 2
+	optionKey       = 4
+	optionClaim     = 5
 )
 
 // The protobuf wire types that an option can have. They cover all but floating-point and fixed-width numbers.
@@ -24,7 +26,9 @@ const (
 
 // parsedOptions is what this package reads from Options.
 type parsedOptions struct {
-	lockDelay, minHold int64 // ns
+	lockDelay, minHold int64  // ns
+	key                uint64 // of a reservation
+	claim              Token
 	valueBytes         int
 	clusterVersion     uint32
 	malformed          bool
@@ -53,6 +57,10 @@ func (o Options) parse() (p parsedOptions) {
 			p.lockDelay = fromMillis(n)
 		case optionMinHold:
 			p.minHold = fromMillis(n)
+		case optionKey:
+			p.key = n
+		case optionClaim:
+			p.claim = Token(n)
 		}
 		p.valueBytes += len(text)
 		p.clusterVersion = max(p.clusterVersion, optionVersion(number))
@@ -88,8 +96,14 @@ func (o Options) validate(mode Mode) error {
 // it costs no memory when unused.
 type acquireOptions struct {
 	requested  Options
-	minHold    int64  // ns from the grant; as requested unless minHoldSeq is set
+	minHold    int64  // ns from the grant; as requested unless minHoldVaries
 	minHoldSeq uint64 // of the last KindSetMinHold
+	reserver   string // for a claim, the client that made the reservation
+}
+
+// minHoldVaries reports whether minHold can differ from the requested one.
+func (o acquireOptions) minHoldVaries() bool {
+	return o.minHoldSeq != 0 || o.requested.parse().key != 0
 }
 
 func newAcquireOptions(o Options) acquireOptions {
@@ -98,14 +112,16 @@ func newAcquireOptions(o Options) acquireOptions {
 
 // valid reports whether a restored acquire, which has been in its state for the given time in ns, can have o.
 func (o acquireOptions) valid(k recordKind, mode Mode, age int64) bool {
-	if o.requested.validate(mode) != nil {
+	claim := o.requested.IsClaim()
+	if o.requested.validate(mode) != nil || o.requested.ValidateReservation(mode, k != recHold) != nil ||
+		claim && ValidateClient(o.reserver) != nil {
 		return false
 	}
-	if o.minHoldSeq == 0 {
+	if o == newAcquireOptions(o.requested) {
 		return true
 	}
 	// KindSetMinHold limits only the time that remains.
-	return k == recHold && o.requested.MinHold() > 0 && o.minHold >= 0 && o.minHold-age <= MaxMinHold
+	return k == recHold && (claim || o.requested.MinHold() > 0) && o.minHold >= 0 && o.minHold-age <= MaxMinHold
 }
 
 // optionsOf returns the options of acquire h. A cached result has none.
@@ -123,6 +139,7 @@ func (m *Machine) setOptions(h uint32, o acquireOptions) {
 		return
 	}
 	o.requested = Options(strings.Clone(string(o.requested))) // it shares memory with a log entry or a snapshot chunk
+	o.reserver = strings.Clone(o.reserver)
 	m.options.Set(&m.cow, h, o)
 	a := m.acqs.Mut(&m.cow, h)
 	if o == (acquireOptions{}) {

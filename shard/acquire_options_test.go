@@ -13,6 +13,8 @@ import (
 type testOptions struct {
 	lockDelay, minHold int64
 	value              string
+	key                uint64
+	claim              Token
 }
 
 func (o testOptions) encode() Options {
@@ -20,6 +22,11 @@ func (o testOptions) encode() Options {
 	for i, d := range []int64{o.lockDelay, o.minHold} {
 		if d != 0 {
 			b = binary.AppendUvarint(append(b, byte(i+1)<<3), uint64(d/millisecond))
+		}
+	}
+	for i, n := range []uint64{o.key, uint64(o.claim)} {
+		if n != 0 {
+			b = binary.AppendUvarint(append(b, byte(i+4)<<3), n)
 		}
 	}
 	if o.value != "" {
@@ -42,6 +49,10 @@ func decodeOptions(encoded Options) (o testOptions) {
 			o.lockDelay = int64(n) * millisecond
 		case 2:
 			o.minHold = int64(n) * millisecond
+		case 4:
+			o.key = n
+		case 5:
+			o.claim = Token(n)
 		default:
 			o.value = string(b[1+size:])
 			return o

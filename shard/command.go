@@ -199,8 +199,9 @@ type LockView struct {
 	Waiters int
 	Queue   []WaiterView // first MaxQueueShown in order
 	Delayed int64        // ns of lock-delay or minimum hold left
-	// MinHoldToken is the token of the ended hold, if Delayed includes its minimum hold.
+	// MinHoldToken is the token of the ended hold, if Delayed includes a minimum hold other than a reservation.
 	MinHoldToken Token
+	Reservation  ReservationView
 	Version      HoldersVersion
 }
 

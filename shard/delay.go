@@ -11,6 +11,8 @@ type delay struct {
 	// owner and minHoldSeq are those of the ended hold, and are used only while minHold is not 0.
 	owner      Owner
 	minHoldSeq uint64
+	// reservation is set if the minimum hold is one. It ends with the delay, unless minHold is 0.
+	reservation *reservation
 }
 
 // delayAfter returns the delay that follows hold h if it ends at the given leader time and for the given reason. It
@@ -25,12 +27,13 @@ func (s *state) delayAfter(h uint32, endedAt int64, reason Reason) delay {
 		d.until += o.requested.LockDelay()
 	}
 	// After a cancel, or the timeout of an uncollected grant, the application has not seen the grant. A minimum hold
-	// would then suppress work that was never started.
-	unseen := reason == ReasonCancelled || reason == ReasonWaitTimeout
+	// would then suppress work that was never started. A claim only continues the minimum hold of an earlier grant.
+	unseen := (reason == ReasonCancelled || reason == ReasonWaitTimeout) && !o.requested.IsClaim()
 	if o.minHold > 0 && !unseen && reason != ReasonForced {
 		d.minHold = max(a.at+o.minHold-d.until, 0)
 		d.until += d.minHold
 		d.owner, d.minHoldSeq = s.regs.At(a.reg).session.Owner(), o.minHoldSeq
+		d.reservation = s.reservationOfHold(h)
 	}
 	if d.until <= s.time {
 		return delay{}
@@ -50,6 +53,7 @@ func (d delay) valid(now int64) bool {
 		return d == delay{}
 	}
 	return d.until > 0 && d.token != 0 && d.minHold >= 0 && d.minHold <= MaxMinHold &&
+		(d.reservation == nil || d.reservation.valid(d)) &&
 		d.until-d.minHold <= now+MaxTTL+MaxLockDelay // see endRetained
 }
 
@@ -87,9 +91,14 @@ func (m *Machine) endMinHold(lock uint32, token Token) bool {
 		return false
 	}
 	d := m.exts.At(h).delay
-	if d.minHold == 0 || token != 0 && token != d.token {
+	started := d.token
+	if d.reservation != nil {
+		started = d.reservation.token
+	}
+	if d.minHold == 0 && d.reservation == nil || token != 0 && token != started {
 		return false
 	}
+	d.reservation = nil
 	m.replaceMinHold(lock, d, 0)
 	return true
 }
@@ -120,10 +129,10 @@ func (m *Machine) setMinHold(c *Command, res *Result) {
 	}
 	if h := m.holdByToken(lock, c.Token); h != none {
 		a, o := m.acqs.At(h), m.optionsOf(h)
-		if m.admitMinHoldChange(c, res, a.at+o.minHold, m.regs.At(a.reg).session.Owner(), o.minHoldSeq) {
-			o.minHold, o.minHoldSeq = m.time+c.MinHoldLeft-a.at, c.MinHoldSeq
-			m.setOptions(h, o)
-			m.minHoldsEnd = max(m.minHoldsEnd, m.time+c.MinHoldLeft)
+		if o.requested.parse().key != 0 {
+			m.changeReservation(h, c, res)
+		} else if m.admitMinHoldChange(c, res, a.at+o.minHold, m.regs.At(a.reg).session.Owner(), o.minHoldSeq) {
+			m.setMinHoldOf(h, c.MinHoldLeft, c.MinHoldSeq)
 		}
 		return
 	}
@@ -131,12 +140,20 @@ func (m *Machine) setMinHold(c *Command, res *Result) {
 	if ext := m.locks.At(lock).ext; ext != none {
 		d = m.exts.At(ext).delay
 	}
-	if d.minHold == 0 || d.token != c.Token {
+	if d.minHold == 0 || d.token != c.Token || d.reservation != nil {
 		res.Status = StatusTokenNotCurrent
 	} else if m.admitMinHoldChange(c, res, d.until, d.owner, d.minHoldSeq) {
 		d.minHoldSeq = c.MinHoldSeq
 		m.replaceMinHold(lock, d, c.MinHoldLeft)
 	}
+}
+
+// setMinHoldOf makes the minimum hold of hold h end after the given time in ns.
+func (m *Machine) setMinHoldOf(h uint32, left int64, seq uint64) {
+	o := m.optionsOf(h)
+	o.minHold, o.minHoldSeq = m.time+left-m.acqs.At(h).at, seq
+	m.setOptions(h, o)
+	m.minHoldsEnd = max(m.minHoldsEnd, m.time+left)
 }
 
 // admitMinHoldChange sets the result of a KindSetMinHold for a minimum hold that ends at the given leader time, and

@@ -18,6 +18,7 @@
 //	mode.go                           lock modes and their compatibility
 //	lock_table.go, queue_index.go     holders and wait queues
 //	delay.go                          lock-delays and minimum holds
+//	reservation.go                    minimum holds that other sessions can claim
 //	set_limit.go                      changing the limit of a counted lock
 //	dedup.go                          cached results
 //	registration*.go                  the lifecycle of a session in the shard
@@ -89,6 +90,9 @@
 //     recovery lost may have ended that hold and granted a higher token.
 //  17. Only a live registration has a checkpoint. An import into the registration and a recovery clear it, because a
 //     longer lease may have been promised of which this log has no record.
+//  18. While a reservation runs, its lock is granted only to claims that have its token, key and owner. No other claim
+//     is ever granted. Neither the start nor the end of a claim changes the reservation's end or the lock's queue,
+//     except that a forced release ends the reservation.
 //
 // # Migrations
 //

@@ -33,6 +33,8 @@ type history struct {
 	hashes []uint64
 	seq    uint64
 	log    []entry // since cfg.Index
+	// reserves is set if a third of the commands concern reservations.
+	reserves bool
 }
 
 type entry struct {
@@ -53,7 +55,7 @@ func newHistory(t testing.TB, seed int64) *history {
 		l.setDefaults()
 	}
 	h := &history{
-		t: t, rng: rng, term: 5,
+		t: t, rng: rng, term: 5, reserves: seed%3 == 0,
 		cfg: Config{
 			ID: 7, Floor: 1000, Index: 10, Term: 5, Limits: l, Owns: []Selector{
 				{Excluded: []string{"not/"}, HashLast: 1<<64 - 1},
@@ -94,6 +96,9 @@ func (h *history) id() AcquireID {
 
 const numSessions = 7
 
+// numberedSession returns the ID of a session of the history. The last one has an owner.
+func numberedSession(n int) SessionID { return NewSessionID(Owner(n/numSessions), uint64(n), 0) }
+
 // command returns a duplicate or a new command. About half of those from clients name their session.
 func (h *history) command() Command {
 	r := h.rng
@@ -107,9 +112,9 @@ func (h *history) command() Command {
 	}
 	v, live := h.rep[0].Get(c.Registration)
 	if c.Registration == 0 || !live && r.Intn(3) > 0 {
-		v.Session = SessionID{byte(1 + r.Intn(numSessions))}
+		v.Session = numberedSession(1 + r.Intn(numSessions))
 	}
-	c.Poll = c.Kind == KindAcquire && (c.Poll || r.Intn(3) == 0)
+	c.Poll = c.Kind == KindAcquire && (c.Poll || r.Intn(3) == 0) && !c.Options.IsClaim()
 	if v.Session[0] != 0 && (!live || r.Intn(2) == 0) {
 		c.Registration, c.Session, c.Client, c.TTL = 0, v.Session, fmt.Sprintf("c%d", r.Intn(9)), 1e10
 	}
@@ -133,6 +138,8 @@ func (h *history) commandOfRegistration() Command {
 		c.Registration, n = 0, 0
 	}
 	switch {
+	case h.reserves && r.Intn(3) == 0:
+		return h.reservationCommand(c)
 	case n < 51:
 		c.Kind, c.Acquire, c.Mode = KindAcquire, h.id(), Mode(1+r.Intn(3))
 		if r.Intn(3) > 0 { // favour one mode per name, so that queues form
@@ -161,7 +168,7 @@ func (h *history) commandOfRegistration() Command {
 		}
 		c.Options = options.encode()
 		if r.Intn(5) == 0 && len(h.old) > 0 { // reuse an acquire ID with different parameters
-			if o := pick(h, h.old); o.Kind == KindAcquire {
+			if o := pick(h, h.old); o.Kind == KindAcquire && decodeOptions(o.Options).key == 0 {
 				o.Registration = c.Registration
 				o.Session, o.Client, o.TTL = SessionID{}, "", 0
 				options = decodeOptions(o.Options)
@@ -337,7 +344,9 @@ func (h *history) compareReads() {
 		if l := mo.locks[n]; l != nil {
 			want.Mode, want.Limit, want.Waiters = l.mode(), l.limit, len(l.queue)
 			want.Delayed = max(0, l.delayUntil-mo.time)
-			if want.Delayed > 0 && l.inMinHold() {
+			if r := mo.reservation(l); r != nil {
+				want.Reservation = ReservationView{r.by.token, r.key, r.by.reg.view.Client, r.end - mo.time}
+			} else if want.Delayed > 0 && l.inMinHold() {
 				want.MinHoldToken = l.delayToken
 			}
 			if k := len(l.holds); k > 0 {
@@ -373,7 +382,7 @@ func (h *history) compareReads() {
 		t.Fatalf("list: got %v, want %v", listed, inUse)
 	}
 	for i := range numSessions + 1 {
-		s := SessionID{byte(i)}
+		s := numberedSession(i)
 		got, ok := m.Ended(s)
 		e := mo.ended(s)
 		if ok != (e != nil) {
@@ -543,6 +552,9 @@ func TestHistories(t *testing.T) {
 		"numbered poll", "uncollected grant", "evicted seq", "evicted request ID", "live below the watermark",
 		"old seq after an expiry", "release without a registration", "affected seqs", "confirmation",
 		"minimum hold of another owner", "old change of a minimum hold", "changed minimum hold of an ended hold",
+		"claim of another owner", "busy claim", "claim past waiters", "claim cancelled", "claim expired",
+		"claim forced", "ended reservation", "extension", "extension after the end",
+		"counted acquire of a reserved lock", "claim of an elapsed reservation with waiters",
 	} {
 		if covered[label] == 0 {
 			t.Errorf("no seed covered case %q", label)

@@ -403,18 +403,24 @@ func (k *checker) usage() {
 			}
 		})
 	}
-	minHolds := 0
+	minHolds, reservations := 0, map[string]int{}
 	for h := uint32(1); h < m.exts.End(); h++ {
 		x := m.exts.At(h)
 		if x.delay.minHold == 0 {
 			continue
 		}
 		minHolds++
+		if r := x.delay.reservation; r != nil {
+			reservations[r.account()]++
+		}
 		for i, prefix := range m.usage.prefixes {
 			if bytes.HasPrefix(m.nameOf(m.locks.At(x.lock)), []byte(prefix)) {
 				prefixes[i].Holds++
 			}
 		}
+	}
+	if !maps.Equal(reservations, m.usage.reservations) {
+		k.fail(6, "accounts have the reservations %v, counted %v", reservations, m.usage.reservations)
 	}
 	if minHolds != m.MinHolds() {
 		k.fail(6, "%d minimum holds, counted %d", minHolds, m.MinHolds())

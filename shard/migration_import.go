@@ -276,6 +276,11 @@ func (in *merger) lock(l *lockRec) {
 	if x.delay.until != 0 {
 		x.delay.until = max(in.translateTime(x.delay.until), 1)
 	}
+	if x.delay.reservation != nil {
+		moved := *x.delay.reservation
+		moved.end = max(in.translateTime(moved.end), 0)
+		x.delay.reservation = &moved
+	}
 	hash := HashName(x.name)
 	in.findLiveLock(x.name) // free any garbage left from an earlier ownership of the name
 	in.must(in.load.lock(&x))

@@ -4,6 +4,9 @@ import "slices"
 
 // endOfMinHold returns the leader time at which the minimum hold of a current hold ends.
 func (a *mAcq) endOfMinHold() int64 {
+	if a.reservation != nil {
+		return a.reservation.end
+	}
 	if a.minHoldSeq != 0 {
 		return a.minHoldEnd
 	}
@@ -21,9 +24,12 @@ func (m *model) setMinHold(c Command) Result {
 	var a *mAcq
 	var end int64
 	i := slices.IndexFunc(l.holds, func(h *mAcq) bool { return h.token == c.Token })
+	if i >= 0 && l.holds[i].reservation != nil {
+		return m.changeReservation(l.holds[i].reservation, c)
+	}
 	if i >= 0 {
 		a, end = l.holds[i], l.holds[i].endOfMinHold()
-	} else if l.inMinHold() && l.delayToken == c.Token {
+	} else if l.inMinHold() && l.delayToken == c.Token && l.delayedBy.reservation == nil {
 		a, end = l.delayedBy, l.delayUntil
 	}
 	switch {

@@ -88,6 +88,8 @@ type mAcq struct {
 	// collectBy is the time by which a poll must follow, for a wait with a request ID and for its grant. It may be 0.
 	collectBy int64
 	endOrder  int
+	// reservation is the one that the hold has made or claimed.
+	reservation *mReservation
 }
 
 func newModel(cfg Config) *model {
@@ -310,7 +312,10 @@ func (m *model) acquire(c Command, res *Result) {
 	case r.valueBytes()+uint32(len(decodeOptions(c.Options).value)) > lim.ValueBytesPerRegistration:
 		exceed("value_bytes_per_registration", lim.ValueBytesPerRegistration)
 		return
-	case inUse && (in.mode() == Counted) != (c.Mode == Counted):
+	case decodeOptions(c.Options).claim != 0:
+		m.claim(a, res, reject)
+		return
+	case inUse && (in.mode() == Counted) != (c.Mode == Counted), c.Mode == Counted && m.reservation(l) != nil:
 		reject(StatusModeConflict, 0)
 		return
 	case inUse && c.Mode == Counted && (!in.limitSet && in.limit != c.Limit || c.Permits > in.limit):
@@ -421,6 +426,9 @@ func (l *mLock) mode() Mode {
 func (m *model) grant(l *mLock, a *mAcq) {
 	a.state, a.token, a.at, a.wall = AcquireGranted, Token(m.tok), m.time, m.wall
 	m.tok++
+	if o := decodeOptions(a.request.Options); o.key != 0 && o.claim == 0 {
+		a.reservation = &mReservation{a, o.key, m.time + o.minHold}
+	}
 	l.holds = append(l.holds, a)
 	a.reg.order = without(a.reg.order, a)
 }
@@ -467,6 +475,10 @@ func (m *model) report(a *mAcq, res *Result) {
 		res.Holders = m.holders(a.name)
 		if l != nil {
 			res.Mode, res.Limit = l.mode(), l.limit
+		}
+		if m.reservation(l) != nil {
+			m.covered["counted acquire of a reserved lock"]++
+			res.Mode = Exclusive
 		}
 	case a.reason == ReasonBusy || a.reason == ReasonWaitTimeout:
 		res.Holders = m.holders(a.name)
@@ -534,7 +546,11 @@ func (m *model) startDelay(l *mLock, a *mAcq, reason Reason) {
 		lockDelayUntil += a.delay
 	}
 	until := lockDelayUntil
-	if reason != ReasonForced && reason != ReasonCancelled && reason != ReasonWaitTimeout {
+	claim := a.startedBy() != a.token
+	if claim {
+		m.covered["claim "+showReason(reason)]++
+	}
+	if reason != ReasonForced && (claim || reason != ReasonCancelled && reason != ReasonWaitTimeout) {
 		until = max(until, a.endOfMinHold())
 	}
 	if until > m.time && (until > l.delayUntil || until == l.delayUntil && a.token > l.delayToken) {
@@ -691,7 +707,7 @@ func (m *model) force(c Command, res *Result) {
 		return
 	}
 	l := m.locks[c.Name]
-	if l != nil && l.inMinHold() && (c.Token == 0 || c.Token == l.delayToken) {
+	if l != nil && l.inMinHold() && (c.Token == 0 || c.Token == l.delayedBy.startedBy()) {
 		l.delayUntil = l.lockDelayUntil
 		if l.delayUntil <= m.time {
 			l.delayUntil, l.delayToken = 0, 0
@@ -703,7 +719,7 @@ func (m *model) force(c Command, res *Result) {
 	if l != nil {
 		views := m.holdersWithValues(c.Name, 0)
 		for i, h := range slices.Clone(l.holds) {
-			if c.Token == 0 || c.Token == h.token {
+			if c.Token == 0 || c.Token == h.token || c.Token == h.startedBy() {
 				if res.NumEnded < MaxHoldersShown {
 					res.EndedHolds = append(res.EndedHolds, views[i])
 				}

@@ -72,9 +72,12 @@ func (m *Machine) describe(name string, l *lockRec, limit detail) LockView {
 	out.Holders, out.Version = m.holders(l, limit), m.holdersVersion(l)
 	if v.delay.until > m.time {
 		out.Delayed = v.delay.until - m.time
-		if v.delay.minHold > 0 {
+		if v.delay.minHold > 0 && v.delay.reservation == nil {
 			out.MinHoldToken = v.delay.token
 		}
+	}
+	if r := m.runningReservation(&v); r != nil {
+		out.Reservation = ReservationView{Token: r.token, Key: r.key, Client: r.client, Remaining: r.end - m.time}
 	}
 	for h := v.waiter; h != none && len(out.Queue) < limit.waiters; {
 		a := m.acqs.At(h)
@@ -169,7 +172,7 @@ func (m *Machine) Queue(name string) (waiters int, taken bool) {
 // Stats returns the size of the state without scanning it.
 func (m *Machine) Stats() Stats {
 	b := m.locks.Bytes(20) + m.exts.Bytes(64) + m.acqs.Bytes(64) + m.waits.Bytes(24) + m.requests.Bytes(32) +
-		m.regs.Bytes(200) + m.tombstones.Bytes(88) + m.names.Bytes() + m.options.Bytes(32) + m.valueBytes +
+		m.regs.Bytes(200) + m.tombstones.Bytes(88) + m.names.Bytes() + m.options.Bytes(48) + m.valueBytes +
 		int(m.numTombstones)*128 + int(m.numRegs)*64 +
 		m.byName.Bytes() + m.byID.Bytes() + m.byToken.Bytes() +
 		m.waitTimers.bytes() + m.delayTimers.bytes() + m.gcDelayTimers.bytes() + m.idleTimers.bytes()

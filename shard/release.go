@@ -234,6 +234,9 @@ func (m *Machine) forceRelease(c *Command, res *Result) {
 	if c.Token != 0 {
 		h := m.holdByToken(lock, c.Token)
 		if h == none {
+			h = m.claimOf(lock, c.Token)
+		}
+		if h == none {
 			res.Status = StatusTokenNotCurrent
 			return
 		}

@@ -1,6 +1,10 @@
 package shard
 
-import "github.com/cespare/xxhash/v2"
+import (
+	"strings"
+
+	"github.com/cespare/xxhash/v2"
+)
 
 // recordKind tags a snapshot record. The values are persisted and must not change.
 type recordKind uint8
@@ -99,13 +103,33 @@ func (c *coder) lock(x *lockRecord) {
 	c.text(&x.name)
 	c.uint8((*uint8)(&x.mode))
 	c.uvarint32(&x.limit)
-	c.flag(&x.limitSet)
+	reserved := x.delay.reservation != nil
+	c.flags(&x.limitSet, &reserved)
 	c.varint(&x.delay.until)
 	c.uvarint((*uint64)(&x.delay.token))
 	c.varint(&x.delay.minHold)
 	if x.delay.minHold != 0 {
 		c.uvarint((*uint64)(&x.delay.owner))
 		c.uvarint(&x.delay.minHoldSeq)
+	}
+	if reserved {
+		c.reservation(&x.delay.reservation)
+	}
+}
+
+func (c *coder) reservation(p **reservation) {
+	var r reservation
+	if !c.reading {
+		r = **p // encoding writes to its argument
+	}
+	c.uvarint((*uint64)(&r.token))
+	c.uvarint(&r.key)
+	c.uvarint((*uint64)(&r.owner))
+	c.text(&r.client)
+	c.varint(&r.end)
+	if c.reading {
+		r.client = strings.Clone(r.client)
+		*p = new(r)
 	}
 }
 
@@ -158,8 +182,11 @@ func (c *coder) acquireOptions(x *acquireOptions) {
 		*x = newAcquireOptions(x.requested)
 	}
 	c.uvarint(&x.minHoldSeq)
-	if x.minHoldSeq != 0 {
+	if x.minHoldVaries() {
 		c.varint(&x.minHold)
+	}
+	if x.requested.IsClaim() {
+		c.text(&x.reserver)
 	}
 }
 

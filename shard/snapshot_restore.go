@@ -400,7 +400,8 @@ func (l *loader) wait(h uint32, x *acquireRecord) error {
 func (l *loader) cachedResult(slot uint32, x *acquireRecord) error {
 	m := l.m
 	st := Status(x.permits >> 8)
-	okStatus := st == StatusOK || st == StatusModeConflict || st == StatusPermitLimitMismatch
+	okStatus := st == StatusOK || st == StatusModeConflict || st == StatusPermitLimitMismatch ||
+		st == StatusReservationEnded || st == StatusNotHolder
 	if !okStatus || x.permits>>16 != 0 || x.token >= m.nextToken || Reason(x.permits) > ReasonIdle {
 		return errors.New("cached result field out of range")
 	}
@@ -451,8 +452,11 @@ func (l *loader) finishLock(lock uint32) error {
 	case e.delay.until != 0 && e.delay.until <= m.time:
 		return errors.New("elapsed lock-delay without waiters")
 	}
-	if e.holders > 0 && e.delay.minHold != 0 {
+	if e.holders > 0 && (e.delay.minHold != 0 || e.delay.reservation != nil) {
 		return errors.New("a hold during a minimum hold")
+	}
+	if lk.mode == Counted && m.isReserved(lk) {
+		return errors.New("a counted wait during a reservation")
 	}
 	if e.holders > 0 && lk.mode == Exclusive {
 		if e.delay.until != 0 {

@@ -122,7 +122,7 @@ const (
 	StatusInvalid Status = 11
 	// StatusSessionEnded: the session has ended on this shard; see Result.Reason.
 	StatusSessionEnded Status = 12
-	// StatusNotHolder: the hold to release belongs to another session or owner.
+	// StatusNotHolder: the hold or reservation belongs to another session or owner.
 	StatusNotHolder Status = 13
 	// StatusFrozen: the name is migrating to Result.Shard; retry after a backoff. For KindFreeze, the
 	// selector overlaps a frozen span.
@@ -135,6 +135,8 @@ const (
 	StatusNoMigration Status = 17
 	// StatusOverlap: the imported span overlaps names that the shard already owns.
 	StatusOverlap Status = 18
+	// StatusReservationEnded: the reservation to claim or extend is not running.
+	StatusReservationEnded Status = 19
 )
 
 // AcquireState is the state of an acquire.

@@ -52,11 +52,12 @@ func (u *Usage) add(v Usage, sign int) {
 // usageIndex maintains the Usage of all accounts and of selected prefixes. It is derived from the state and affects no
 // result, so replicas may track different prefixes.
 type usageIndex struct {
-	accounts map[Account]*accountUsage
-	prefixes []string
-	byPrefix []Usage    // parallel to prefixes
-	regs     []regUsage // by slot; zero unless the registration is live
-	minHolds int        // see Machine.MinHolds
+	accounts     map[Account]*accountUsage
+	prefixes     []string
+	byPrefix     []Usage        // parallel to prefixes
+	regs         []regUsage     // by slot; zero unless the registration is live
+	minHolds     int            // see Machine.MinHolds
+	reservations map[string]int // see Machine.Reservations
 }
 
 type accountUsage struct {
@@ -134,7 +135,7 @@ func (m *Machine) TrackPrefixes(prefixes []string) {
 		}
 	}
 	if x.minHolds > 0 {
-		x.minHolds = 0
+		x.minHolds, x.reservations = 0, nil
 		for h := uint32(1); h < m.exts.End(); h++ {
 			m.countMinHold(m.exts.At(h), 1)
 		}
@@ -145,12 +146,30 @@ func (m *Machine) TrackPrefixes(prefixes []string) {
 // progress, so it must not affect the result of a command.
 func (m *Machine) MinHolds() int { return m.usage.minHolds }
 
+// Reservations returns how many of [Machine.MinHolds] are reservations of an account, given as [Account.String].
+func (m *Machine) Reservations(account string) int { return m.usage.reservations[account] }
+
+func (r *reservation) account() string { return Account{r.owner, r.client}.String() }
+
+func (x *usageIndex) countReservation(account string, sign int) {
+	if x.reservations == nil {
+		x.reservations = map[string]int{}
+	}
+	x.reservations[account] += sign
+	if x.reservations[account] == 0 {
+		delete(x.reservations, account)
+	}
+}
+
 // countMinHold adds (sign 1) or removes (sign -1) a lock's delay if it includes a minimum hold.
 func (m *Machine) countMinHold(x *lockExt, sign int) {
 	if x.delay.minHold == 0 {
 		return
 	}
 	m.usage.minHolds += sign
+	if r := x.delay.reservation; r != nil {
+		m.usage.countReservation(r.account(), sign)
+	}
 	name := string(m.nameOf(m.locks.At(x.lock)))
 	for i := range MatchPrefixes(m.usage.prefixes, name) {
 		m.usage.byPrefix[i].Holds += sign

@@ -12,7 +12,8 @@ func (c *Command) Validate() error {
 	case KindAcquire:
 		return cmp.Or(ValidateName(c.Name), validateID(c.Acquire), c.validateSender(),
 			require(validModeArgs(c), "mode", "must be exclusive, shared, or counted with 1 to limit permits"),
-			inRange("wait_ms", c.Wait, 0, MaxWait), c.Options.validate(c.Mode))
+			inRange("wait_ms", c.Wait, 0, MaxWait), c.Options.validate(c.Mode),
+			c.Options.ValidateReservation(c.Mode, c.MayWait() || c.Provisional))
 	case KindCancel, KindConfirm:
 		return cmp.Or(ValidateName(c.Name), validateID(c.Acquire), c.validateSender())
 	case KindRelease:

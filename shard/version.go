@@ -6,7 +6,7 @@ import "math"
 var kindVersions = [256]uint32{}
 
 // optionVersions has the cluster version that introduced each field of lockv1.HoldOptions, by field number.
-var optionVersions = []uint32{1: 1, 2: 1, 3: 1}
+var optionVersions = []uint32{1: 1, 2: 1, 3: 1, 4: 1, 5: 1}
 
 // unknownVersion is the version of an option that this build does not know. No cluster reaches it.
 const unknownVersion = math.MaxUint32

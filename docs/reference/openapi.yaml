@@ -77,6 +77,7 @@ paths:
     post:
       operationId: SetMinHold
       summary: Change the end of a running minimum hold; fails with TOKEN_NOT_CURRENT if it is over
+      description: With the token of a current claim, extends its reservation, or ends it if min_hold_ms is 0.
       requestBody:
         required: true
         content: {application/json: {schema: {$ref: "#/components/schemas/SetMinHoldRequest"}}}
@@ -377,6 +378,9 @@ components:
         lock_delay_ms: {type: integer, minimum: 0, maximum: 60000, description: The delay of grants after an expiry.}
         min_hold_ms: {type: integer, minimum: 0, maximum: 604800000, description: The least time between grants.}
         provisional: {type: boolean, description: Both apply only after a repeat with the grant's token.}
+        reservation_key:
+          {type: integer, format: int64, minimum: 1, description: "Random, below 2^53. With min_hold_ms, reserves."}
+        claim: {type: integer, format: int64, minimum: 1, description: The token of the reservation with that key.}
         token: {$ref: "#/components/schemas/Token"}
         value: {$ref: "#/components/schemas/Value"}
         ttl_ms: {$ref: "#/components/schemas/FastTTL"}
@@ -391,6 +395,7 @@ components:
         fenced: {type: boolean, description: "Present, and false, in the fast tier."}
         queued: {type: boolean, description: Present with poll. The acquire is still waiting.}
         tag: {$ref: "#/components/schemas/Tag"}
+        handle: {type: string, description: Of the reservation that this grant has made.}
         holder: {type: string, description: Empty during a lock-delay or minimum hold.}
         value: {$ref: "#/components/schemas/Value"}
     ExtendRequest:
@@ -462,6 +467,15 @@ components:
         delayed_ms: {type: integer, description: The remaining lock-delay or minimum hold of an ended hold.}
         min_hold_token: {type: integer, format: int64, description: Of the ended hold whose minimum hold is running.}
         version: {type: string, description: Identifies the set of holds. Empty in the fast tier.}
+        reservation: {$ref: "#/components/schemas/Reservation"}
+    Reservation:
+      type: object
+      required: [handle, client, remaining_ms, token]
+      properties:
+        handle: {type: string, description: "mr1.NAME.TOKEN.KEY.CHECK, with the name in base64url."}
+        client: {type: string, description: The client that made the reservation.}
+        remaining_ms: {type: integer}
+        token: {$ref: "#/components/schemas/Token"}
     Holder:
       type: object
       required: [holder, token, mode, permits, held_for_ms, session]
@@ -499,6 +513,7 @@ components:
         token: {type: integer, format: int64}
         held_for_ms: {type: integer, format: int64}
         waiters: {type: integer}
+        reservation: {$ref: "#/components/schemas/Reservation"}
     ForceReleaseRequest:
       type: object
       required: [name, reason]

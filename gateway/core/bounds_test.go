@@ -15,6 +15,7 @@ func TestBoundsMatchShard(t *testing.T) {
 		"client":       {lockv1.MaxClientBytes, shard.MaxClient},
 		"reason":       {lockv1.MaxReasonBytes, shard.MaxText},
 		"token":        {lockv1.MaxToken, shard.MaxCounter - 1},
+		"key":          {lockv1.MaxReservationKey, shard.MaxCounter - 1},
 		"shortest TTL": {int64(lockv1.MinTTL), shard.MinTTL},
 		"longest TTL":  {int64(lockv1.MaxTTL), shard.MaxTTL},
 		"wait":         {int64(lockv1.MaxWait), shard.MaxWait},

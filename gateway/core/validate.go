@@ -143,6 +143,10 @@ func checkAcquire(m *lockv1.AcquireRequest) (acquireParams, *lockv1.Failure) {
 	}
 	var badOptions *lockv1.Failure
 	p.options, badOptions = encodeOptions(m.Options, p.mode)
+	err := p.options.ValidateReservation(shard.Mode(p.mode), p.waitMS > 0 || p.poll || p.provisional)
+	if rule, ok := errors.AsType[*shard.RuleError](err); ok {
+		return p, invalid(rule.Field, rule.Rule)
+	}
 	switch f := cmp.Or(checkMillis("wait_ms", p.waitMS, lockv1.MaxWait), badOptions); {
 	case f != nil:
 		return p, f

@@ -85,6 +85,7 @@ type bounds struct {
 // integerBounds is keyed by a field's name or, for an exception, by its full name.
 var integerBounds = map[string]bounds{
 	"token":         {1, lockv1.MaxToken, ""},
+	"claim":         {1, lockv1.MaxToken, ""},
 	"seq":           {1, lockv1.MaxSeq, ""},
 	"permits":       {1, lockv1.MaxPermits, ""},
 	"limit":         {1, lockv1.MaxPermits, ""},
@@ -96,6 +97,7 @@ var integerBounds = map[string]bounds{
 	"min_hold_ms":   millis(0, lockv1.MaxMinHold),
 
 	"first_incomplete_seq": {0, lockv1.MaxSeq, ""},
+	"reservation_key":      {1, lockv1.MaxReservationKey, ""},
 	"checksum_below":       {0, lockv1.MaxSeq, ""},
 
 	"mortise.lock.v1.OpenSessionRequest.ttl_ms": millis(lockv1.MinTTL, lockv1.MaxTTL),

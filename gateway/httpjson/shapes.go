@@ -47,9 +47,13 @@ func acquireOut(q *lockv1.AcquireRequest, a *lockv1.AcquireResponse) object {
 	if h := first(a.Holders); !a.Granted {
 		return object{{"granted", false}, {"holder", h.GetClient()}, valueOut(h), queued, tag}
 	}
+	var handle any
+	if o := q.Options; o.GetReservationKey() != 0 && o.Claim == 0 {
+		handle = lockv1.FormatHandle(q.Name, a.Token, o.ReservationKey)
+	}
 	return object{
 		{"granted", true}, {"token", a.Token}, {"lease_until_ms", a.LeaseUntilUnixMs}, {"lease_for_ms", a.LeaseForMs},
-		queued, tag, {"fenced", onlyIf(q.Tier == lockv1.Tier_TIER_FAST, a.Fenced)},
+		queued, tag, {"fenced", onlyIf(q.Tier == lockv1.Tier_TIER_FAST, a.Fenced)}, {"handle", handle},
 	}
 }
 
@@ -67,8 +71,17 @@ func describeOut(_ *lockv1.DescribeRequest, a *lockv1.DescribeResponse) object {
 		{"holder", h.GetClient()}, {"token", h.GetToken()}, {"waiters", a.Waiters}, {"held_for_ms", h.GetHeldForMs()},
 		{"mode", a.Mode.Name()}, {"holders", each(a.Holders, holderOut)}, {"limit", a.Limit},
 		{"delayed_ms", a.DelayedMs}, {"queue", each(a.Queue, waiterOut)}, {"version", a.Version},
-		valueOut(h), {"min_hold_token", nonzero(a.MinHoldToken)},
+		valueOut(h), {"min_hold_token", nonzero(a.MinHoldToken)}, reservationOut(a.Reservation),
 	}
+}
+
+func reservationOut(r *lockv1.Reservation) member {
+	if r == nil {
+		return member{"reservation", nil}
+	}
+	return member{"reservation", object{
+		{"handle", r.Handle}, {"client", r.Client}, {"remaining_ms", r.RemainingMs}, {"token", r.Token},
+	}}
 }
 
 func holderOut(h *lockv1.Holder) object {
@@ -99,7 +112,7 @@ func listOut(_ *lockv1.ListRequest, a *lockv1.ListResponse) object {
 		h := first(l.Holders)
 		return object{
 			{"name", l.Name}, {"mode", l.Mode.Name()}, {"holder", h.GetClient()}, {"token", h.GetToken()},
-			{"waiters", l.Waiters}, {"held_for_ms", h.GetHeldForMs()},
+			{"waiters", l.Waiters}, {"held_for_ms", h.GetHeldForMs()}, reservationOut(l.Reservation),
 		}
 	})
 	return object{{"locks", locks}, {"next_page_token", a.NextPageToken}, unreachable(a.UnreachableShards)}

@@ -187,6 +187,13 @@ func (r *shardEnv) failure(o *op, res *shard.Result) *lockv1.Failure {
 		f = fail(codes.FailedPrecondition, reason.NotHolder,
 			"the token belongs to another session; pass the holder's session_id or omit it")
 		f.Detail.Field, f.Detail.Rule = "session_id", "must be the session that has the hold"
+		if o.kind == shard.KindAcquire {
+			f.Message = "the reservation belongs to another identity; claim it with the identity that made it"
+			f.Detail.Field, f.Detail.Rule = "claim", "must be a reservation of the caller's identity"
+		}
+	case shard.StatusReservationEnded:
+		f = fail(codes.FailedPrecondition, reason.ReservationEnded,
+			"the reservation has ended, or never existed in this cluster")
 	case shard.StatusSessionEnded:
 		f = sessionEnded(res)
 	case shard.StatusModeConflict:
@@ -216,7 +223,8 @@ func (r *shardEnv) failure(o *op, res *shard.Result) *lockv1.Failure {
 func explainSetMinHold(f *lockv1.Failure, res *shard.Result) {
 	switch res.Status {
 	case shard.StatusTokenNotCurrent:
-		f.Message, f.Detail.Rule = "the token has no running minimum hold", "must have a running minimum hold"
+		f.Message = "the token has no running minimum hold, and no current claim of a reservation"
+		f.Detail.Rule = "must have a running minimum hold"
 	case shard.StatusNotHolder:
 		f.Message = "the token belongs to another identity"
 		f.Detail.Field, f.Detail.Rule = "token", "must belong to the caller's identity"

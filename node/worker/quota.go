@@ -120,7 +120,8 @@ func (q *nameQuotas) check(r *shardEnv, c *shard.Command) *lockv1.Failure {
 			return f
 		}
 	}
-	if limits.Holds > 0 || limits.Waiters > 0 {
+	claim := c.Options.IsClaim() // its reservation has passed the counts
+	if !claim && (limits.Holds > 0 || limits.Waiters > 0) {
 		switch u := r.m.NameUsage(c.Name); {
 		case limits.Holds > 0 && u.Holds+u.Waits >= int(limits.Holds):
 			return quota.Exceeded(s, limits, quota.Holds, 0)
@@ -129,8 +130,8 @@ func (q *nameQuotas) check(r *shardEnv, c *shard.Command) *lockv1.Failure {
 		}
 	}
 	pace := limits.Pace()
-	if queueing(c) {
-		pace.Burst++ // try-lock loops cannot use this slot, so they cannot starve queueing acquires
+	if queueing(c) || claim {
+		pace.Burst++ // try-lock loops cannot use this slot, so they cannot starve queueing acquires or claims
 	}
 	if retryAfter := q.rates.Take(q.now, c.Name, pace); retryAfter > 0 {
 		return quota.Exceeded(s, limits, quota.Rate, retryAfter)
@@ -171,12 +172,14 @@ func (w *Worker) AddCounts(accounts []*nodev1.AccountReport, totals []*nodev1.Ac
 		}
 		s := quota.DecodeSubject(a.Subject)
 		owner := shard.OwnerOf(s.Name)
+		identity := shard.Account{Owner: owner}.String()
 		for _, m := range machines {
 			if s.Scope == quota.Prefix {
 				add(m.PrefixUsage(s.Name))
 			} else { // an identity or a client name; a cluster has both only just after access control was enabled
 				add(m.AccountUsage(shard.Account{Owner: owner}))
 				add(m.AccountUsage(shard.Account{Client: s.Name}))
+				add(shard.Usage{Holds: m.Reservations(identity) + m.Reservations(s.Name)})
 			}
 		}
 	}

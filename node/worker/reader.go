@@ -249,6 +249,10 @@ func (t *termEnv) describeLock(v shard.LockView) *lockv1.DescribeResponse {
 	if d.DelayedMs > 0 {
 		d.MinHoldToken = uint64(v.MinHoldToken)
 	}
+	if r := v.Reservation; r.Remaining > elapsed {
+		d.Reservation = &lockv1.Reservation{Handle: lockv1.FormatHandle(v.Name, uint64(r.Token), r.Key),
+			Client: r.Client, RemainingMs: uint64((r.Remaining - elapsed + ms - 1) / ms), Token: uint64(r.Token)}
+	}
 	for i, h := range v.Holders {
 		d.Holders[i].Session = hex.EncodeToString(h.Session[:])
 	}

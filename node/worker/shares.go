@@ -39,8 +39,8 @@ type stateShares struct {
 	proposer *proposer
 
 	denials [stateResources]uint64 // since the last sample
-	// minHolds counts the minimum holds that began in this term and have not elapsed. The state machine does not record
-	// who owned an ended hold.
+	// minHolds counts the minimum holds that began in this term and have not elapsed. The state machine records the
+	// account of an ended hold only for a reservation.
 	minHolds share.Pool[string]
 	// minHoldEnds has the second of node time in which each charge of minHolds ends, and minHoldsEnding the accounts of
 	// the charges by that second.
@@ -73,11 +73,14 @@ func (s *stateShares) checkAcquire(c *shard.Command, caller string) *lockv1.Fail
 	limits, total := m.Limits(), m.TotalUsage()
 	pending := s.proposer.pendingOf(caller, false)
 	account, own := s.usageOf(c)
+	// A reservation takes its share of the holds in advance, because no share may reject its claim.
+	reserved := m.Reservations(account)
+	own.Holds, total.Holds = own.Holds+reserved, total.Holds+reserved
 	exceeds := func(x stateResource, amount int) bool {
 		return amount > 0 && overShare(x.usedBy(&own), x.usedBy(&total), pending, amount, x.limit(&limits))
 	}
 	switch {
-	case exceeds(sharedHolds, 1):
+	case exceeds(sharedHolds, 1) && !c.Options.IsClaim():
 		return s.deny(sharedHolds)
 	case exceeds(sharedValueBytes, c.Options.ValueBytes()):
 		return s.deny(sharedValueBytes)
@@ -121,7 +124,8 @@ func (s *stateShares) exceeded(limit string, value int) *lockv1.Failure {
 func (s *stateShares) admitsMinHold(account string, pending int) bool {
 	s.minHolds.Capacity = min(int64(s.cfg.Limits.MinHolds), s.replicaBytes()/minHoldBytes)
 	used := max(s.minHolds.Used(), int64(s.m.MinHolds())) + int64(pending)
-	return share.Admits(s.minHolds.UsedBy(account)+int64(pending), 1, s.minHolds.Capacity-used)
+	own := max(s.minHolds.UsedBy(account), int64(s.m.Reservations(account)))
+	return share.Admits(own+int64(pending), 1, s.minHolds.Capacity-used)
 }
 
 // chargeMinHold charges a minimum hold that starts now, unless a duplicate of its acquire has done so.

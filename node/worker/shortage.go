@@ -19,8 +19,8 @@ const (
 	trimBudget = 16_384
 	// minReplicaBytes keeps a node with many replicas and little memory from writing snapshots continuously.
 	minReplicaBytes = 256 << 10
-	// minHoldBytes is the memory of an ended minimum hold with the longest name.
-	minHoldBytes = shard.MaxName + 128
+	// minHoldBytes is the memory of an ended minimum hold or reservation with the longest names.
+	minHoldBytes = shard.MaxName + shard.MaxClient + 192
 )
 
 // LargestAccounts returns the accounts that use more than a node's free memory, largest first. They may not grow. That

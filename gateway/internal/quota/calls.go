@@ -21,6 +21,9 @@ type pendingCall struct {
 	// adds are the resources that an acquire has taken.
 	adds             quota.Counts
 	releases, closes bool
+	// reserves is set for an acquire that makes or claims a reservation. Its grant counts one more hold than it has
+	// taken, because the reservation remains when the release subtracts one.
+	reserves bool
 }
 
 // begin charges a call of LockService, other than an open, and returns its rejection or nil. The caller must pass the
@@ -87,10 +90,14 @@ func (e *Enforcer) beginAcquire(s session, a *lockv1.AcquireRequest) (pendingCal
 	if a.Seq != 0 && a.Seq < a.FirstIncompleteSeq || a.Token != nil {
 		r.Kind = quota.Upkeep
 	}
+	keyed := a.GetOptions().GetReservationKey() != 0
+	if keyed && (a.Options.Claim != 0 || a.Token != nil) { // the reservation is counted already
+		r.Adds = quota.Counts{}
+	}
 	p := pendingCall{reported: r.Kind != quota.Upkeep}
 	f, counted := e.admit(&r)
 	if counted && f == nil {
-		p.name, p.adds = r.Name, r.Adds
+		p.name, p.adds, p.reserves = r.Name, r.Adds, keyed && a.Token == nil
 	}
 	return p, f
 }
@@ -123,11 +130,14 @@ func (e *Enforcer) end(s session, p pendingCall, resp proto.Message, f *lockv1.F
 		e.countTraffic(s.client, reason.Of(f) == reason.QuotaExceeded)
 	}
 	switch {
-	case p.adds != quota.Counts{}:
+	case p.adds != quota.Counts{} || p.reserves:
 		// A poll returns its resources even if it is still queued, because the next one takes them again.
 		change := quota.Counts{Holds: -p.adds.Holds, Waiters: -p.adds.Waiters}
 		if result, _ := resp.(*lockv1.AcquireResponse); result.GetGranted() {
 			change.Holds = 0
+			if p.reserves {
+				change.Holds = 1
+			}
 		}
 		e.adjust(s.client, p.name, change)
 	case p.releases && f == nil:

@@ -60,7 +60,9 @@ type Step struct {
 	Depth int
 	// Delay is the lock's remaining lock-delay.
 	Delay time.Duration
-	State HolderState
+	// Reservation is nil unless the lock is reserved.
+	Reservation *lockv1.Reservation
+	State       HolderState
 }
 
 // HolderState tells how a chain of waits continues at a holder.
@@ -82,7 +84,9 @@ func (g *Graph) Why(lock *lockv1.DescribeResponse) (steps []Step, truncated bool
 	states := make(map[string]HolderState) // InCycle for the sessions on the current path
 	var visit func(*lockv1.DescribeResponse, *lockv1.Waiter, int)
 	visit = func(l *lockv1.DescribeResponse, w *lockv1.Waiter, depth int) {
-		step := Step{Edge: Edge{Lock: l.Name, Waiter: w}, Depth: depth, Delay: millis(l.DelayedMs)}
+		step := Step{
+			Edge: Edge{Lock: l.Name, Waiter: w}, Depth: depth, Delay: millis(l.DelayedMs), Reservation: l.Reservation,
+		}
 		if len(l.Holders) == 0 {
 			steps = append(steps, step)
 		}

@@ -18,6 +18,7 @@ func everyOption(t *testing.T, variant int) *lockv1.HoldOptions {
 		f, n := m.Descriptor().Fields().Get(i), 100*variant+i
 		text := protoreflect.ValueOfString(fmt.Sprint("text", n))
 		switch {
+		case f.Name() == "reservation_key" || f.Name() == "claim": // they exclude other options; see TestSeeds
 		case f.IsMap():
 			m.Mutable(f).Map().Set(text.MapKey(), text)
 		case f.Kind() == protoreflect.StringKind:

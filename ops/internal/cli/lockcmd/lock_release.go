@@ -19,6 +19,7 @@ func newLockRelease(a app) *cobra.Command {
 			`Lists the lock's current holds (at most 1,000), asks for confirmation, and releases
 them. With --token, releases only that hold. Holds granted in the meantime are not
 affected. It also ends a minimum hold, even after the holder has released the lock.
+For a reserved lock, it ends the reservation and whichever claim then holds it.
 
 The holder is notified but may keep running; only a store that checks fencing tokens
 will reject its writes. The gateway logs the release and its reason as a warning
@@ -35,8 +36,12 @@ with audit=true.
 		if err != nil {
 			return err
 		}
+		if r := l.Reservation; r != nil && (*token == 0 || *token == r.Token) {
+			return a.endMinHold(ctx, l.Name, r.Token, "reservation",
+				"is "+describeReservation(r)+"; a holder under it loses the lock, but may still be running")
+		}
 		if l.MinHoldToken != 0 && (*token == 0 || *token == l.MinHoldToken) {
-			return a.endMinHold(ctx, l)
+			return a.endMinHold(ctx, l.Name, l.MinHoldToken, "minimum hold", "has "+cli.Millis(l.DelayedMs)+" left")
 		}
 		return a.forceRelease(ctx, l, *token)
 	})
@@ -96,15 +101,15 @@ func (a app) forceRelease(ctx context.Context, l *lockv1.DescribeResponse, token
 
 func hasEnded(err error) bool { return reason.FromError(err) == reason.TokenNotCurrent }
 
-// endMinHold ends the minimum hold of a lock that has no holder.
-func (a app) endMinHold(ctx context.Context, l *lockv1.DescribeResponse) error {
-	err := a.Confirm("this will end the minimum hold of %s, which has %s left", l.Name, cli.Millis(l.DelayedMs))
+// endMinHold ends a reservation, or the minimum hold of a lock that has no holder. kind says which.
+func (a app) endMinHold(ctx context.Context, name string, token uint64, kind, state string) error {
+	err := a.Confirm("this will end the %s of %s, which %s", kind, name, state)
 	if err == nil {
-		_, err = a.Locks.ForceRelease(ctx, &lockv1.ForceReleaseRequest{Name: l.Name, Token: &l.MinHoldToken})
+		_, err = a.Locks.ForceRelease(ctx, &lockv1.ForceReleaseRequest{Name: name, Token: &token})
 	}
 	if err != nil && !hasEnded(err) {
 		return err
 	}
-	a.Logf("the minimum hold of %s has ended", l.Name)
+	a.Logf("the %s of %s has ended", kind, name)
 	return nil
 }

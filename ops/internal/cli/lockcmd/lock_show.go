@@ -33,10 +33,11 @@ func lockTable(details bool, locks ...*lockv1.DescribeResponse) *cli.Table {
 	t := cli.NewTable(strings.Join(header, " "))
 	add := func(cells ...any) { t.Add(cells[:len(header)]...) }
 	for _, l := range locks {
+		reserved := cli.Parenthesize(describeReservation(l.Reservation))
 		for _, h := range l.Holders {
 			token := cli.If(h.Token != 0, h.Token) // not revealed in the fast tier
-			add(l.Name, h.Mode, permits(h.Permits, l.Limit), h.Client, token, cli.Millis(h.HeldForMs), l.Waiters,
-				h.Session, strconv.Quote(h.Options.GetValue()))
+			add(l.Name, h.Mode, permits(h.Permits, l.Limit), h.Client+reserved, token, cli.Millis(h.HeldForMs),
+				l.Waiters, h.Session, strconv.Quote(h.Options.GetValue()))
 		}
 		if len(l.Holders) == 0 {
 			delay := "(lock-delay: "
@@ -44,10 +45,21 @@ func lockTable(details bool, locks ...*lockv1.DescribeResponse) *cli.Table {
 				delay = "(minimum hold: "
 			}
 			holder := cli.If(l.DelayedMs > 0, delay+cli.Millis(l.DelayedMs)+" left)")
+			if reserved != "" {
+				holder = strings.TrimSpace(reserved)
+			}
 			add(l.Name, l.Mode, nil, holder, nil, nil, l.Waiters, nil)
 		}
 	}
 	return t
+}
+
+// describeReservation returns "" for nil.
+func describeReservation(r *lockv1.Reservation) string {
+	if r == nil {
+		return ""
+	}
+	return fmt.Sprintf("reserved by %s, %s left", r.Client, cli.Millis(r.RemainingMs))
 }
 
 // permits formats the permits of a counted lock in the syntax of --permits.
@@ -95,8 +107,8 @@ func newLockLs(a app) *cobra.Command {
 		Use:   "ls [PREFIX]",
 		Short: "List the locks in use",
 		Long: cli.Example("mortise lock ls invoice/ -o json") +
-			`Lists strict locks that have a holder, a waiter, a lock-delay or a minimum hold,
-sorted by name. With PREFIX, lists only names that start with it.
+			`Lists strict locks that have a holder, a waiter, a reservation, a lock-delay or a
+minimum hold, sorted by name. With PREFIX, lists only names that start with it.
 
 --sort age lists the oldest grants first, and --sort waiters the longest queues.
 Both compare the locks of all shards, and show at most the first 1,000. After a
@@ -172,6 +184,7 @@ func newLockShow(a app) *cobra.Command {
 			`Shows the holders and waiters of a lock, using a linearizable read. The session IDs
 can be passed to 'mortise session revoke'. Exits with 66 if the lock is free. If the
 lock should survive the loss of a region, a last line says whether it would now.
+For a reserved lock, it shows the reserving client, the time left and the handle.
 
 With --tier fast, shows the fast lock of that name. That read is not linearizable.
 ` + cli.ExitCodes(66, 69),
@@ -193,7 +206,11 @@ With --tier fast, shows the fast lock of that name. That read is not linearizabl
 		if tier.Tier == mortise.Strict {
 			details.Goal, goal = a.survivalGoal(ctx, l.Name)
 		}
-		return cmp.Or(a.Print(details, lockTable(true, l), queue.IfAny(), goal), checkInUse(l, tier.Tier))
+		handle := ""
+		if l.Reservation != nil {
+			handle = "reservation handle: " + l.Reservation.Handle
+		}
+		return cmp.Or(a.Print(details, lockTable(true, l), queue.IfAny(), handle, goal), checkInUse(l, tier.Tier))
 	})
 }
 
@@ -249,6 +266,9 @@ func withoutTimes(l *lockv1.DescribeResponse) *lockv1.DescribeResponse {
 	}
 	for _, w := range l.Queue {
 		w.WaitingMs = 0
+	}
+	if l.Reservation != nil {
+		l.Reservation.RemainingMs = 0
 	}
 	l.DelayedMs = min(l.DelayedMs, 1)
 	return l

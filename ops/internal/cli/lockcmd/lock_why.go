@@ -50,8 +50,8 @@ func newLockWhy(a app) *cobra.Command {
 		Short: "Show the chain of sessions that keeps a lock busy",
 		Long: cli.Example("mortise lock why invoice/7") +
 			`Shows the lock's holders, the locks that those wait for, their holders, and so on.
-Each chain ends at a client that waits for no lock, at a lock-delay, or in a cycle.
-Exits with 66 if the lock is free.
+Each chain ends at a client that waits for no lock, at a reservation or lock-delay,
+or in a cycle. Exits with 66 if the lock is free.
 ` + graphHelp + cli.ExitCodes(66, 69),
 		Args: cli.ExactArgs(1, "one name"),
 	}
@@ -73,7 +73,9 @@ Exits with 66 if the lock is free.
 		for _, s := range steps {
 			indent := "\n" + strings.Repeat("  ", s.Depth)
 			text += indent + describeEdge(s.Edge)
-			if s.Delay > 0 {
+			if s.Reservation != nil {
+				text += indent + "  " + s.Lock + " is " + describeReservation(s.Reservation)
+			} else if s.Delay > 0 {
 				text += fmt.Sprintf("%s  a lock-delay or minimum hold has %v left", indent, s.Delay)
 			}
 			switch s.State {

@@ -1,0 +1,114 @@
+package shard
+
+import (
+	"fmt"
+	"testing"
+)
+
+func acquireWith(reg Registration, seq uint64, o testOptions) Command {
+	return Command{
+		Kind: KindAcquire, Registration: reg, Acquire: AcquireID{Seq: seq}, Name: "x", Mode: Exclusive,
+		Options: o.encode(),
+	}
+}
+
+func TestInvalidReservations(t *testing.T) {
+	r := newRig(t)
+	reg := r.register(1)
+	var invalid []Command
+	for _, o := range []testOptions{
+		{key: 1}, {claim: 1}, {key: 1, claim: 1, minHold: 1e9}, {key: MaxCounter, minHold: 1e9},
+		{key: 1, claim: MaxCounter}, {key: 1, minHold: 1e9, lockDelay: 1e9}, {key: 1, claim: 1, lockDelay: 1e9},
+	} {
+		invalid = append(invalid, acquireWith(reg, 1, o))
+	}
+	for _, change := range []func(*Command){
+		func(c *Command) { c.Wait = 1e9 }, func(c *Command) { c.Poll = true },
+		func(c *Command) { c.Provisional = true }, func(c *Command) { c.Mode = Shared },
+	} {
+		c := acquireWith(reg, 1, testOptions{key: 1, claim: 1})
+		change(&c)
+		invalid = append(invalid, c)
+	}
+	for _, c := range invalid {
+		if res := r.do(c); res.Status != StatusInvalid {
+			t.Errorf("%+v: got %+v, want StatusInvalid", c, res)
+		}
+	}
+}
+
+// TestReservationMigrates moves a reservation of 60 s to a shard with another leader time, in each state of its claim.
+func TestReservationMigrates(t *testing.T) {
+	for _, tc := range []struct {
+		claim string
+		lease int64 // that remains at the source
+	}{{"released", 0}, {"live", 0}, {"expired", 0}, {"expired while frozen", 0}, {"closed", 5e9}, {"closed", 10e9}} {
+		t.Run(fmt.Sprint(tc), func(t *testing.T) {
+			p, ann := newPair(t, Limits{}), OwnerOf("ann")
+			p.dst.time += 1000e9
+			web, worker := NewSessionID(ann, 1, 1), NewSessionID(ann, 2, 2)
+			reg := p.src.registerSession(web, "web")
+			token := p.src.do(acquireWith(reg, 1, testOptions{key: 7, minHold: 60e9})).Token
+			p.src.do(Command{Kind: KindRelease, Name: "x", Token: token})
+			p.src.time += 52e9
+			handle, reg := testOptions{key: 7, claim: token}, p.src.registerSession(worker, "worker")
+			release := Command{Kind: KindRelease, Name: "x", Token: p.src.do(acquireWith(reg, 1, handle)).Token}
+			p.src.do(acquireWith(p.src.register(1), 1, handle)) // its rejection migrates too
+			switch tc.claim {
+			case "released":
+				p.src.do(release)
+			case "expired":
+				p.src.expire(reg)
+			case "closed": // only at the destination
+				p.dst.do(Command{Kind: KindClose, Session: worker, Client: "worker", TTL: 10e9})
+			}
+			p.dst.step(KindBeginMigration, Migration{ID: 1, Peer: 1})
+			p.src.step(KindFreeze, Migration{ID: 1, Span: 1, Peer: 2, Selector: everything()[0]})
+			if tc.claim == "expired while frozen" {
+				p.src.expire(reg)
+			}
+			p.src.reload(t)
+			p.transfer(1, 1)
+			p.dst.reload(t)
+			p.dst.step(KindActivate, Migration{ID: 1, Span: 1, Peer: 1, Leases: []SpanLease{{worker, tc.lease}}})
+			p.dst.do(release)
+			p.dst.reload(t)
+			if got, want := p.dst.m.Describe("x").Reservation, (ReservationView{token, 7, "web", 8e9}); got != want {
+				t.Fatalf("got %+v, want %+v", got, want)
+			}
+
+			reg = p.dst.registerSession(web, "web")
+			if tc.lease > 0 {
+				if res := p.dst.do(acquireWith(reg, 2, handle)); res.Reason != ReasonBusy {
+					t.Fatalf("within the lease of the previous claim: got %+v, want busy", res)
+				}
+			}
+			p.dst.time += LeaderTime(min(tc.lease, 8e9))
+			res := p.dst.do(acquireWith(reg, 3, handle))
+			if ended := tc.lease > 8e9; (res.Status == StatusReservationEnded) != ended ||
+				(res.Token > release.Token) == ended {
+				t.Errorf("got %+v, want ended=%t", res, ended)
+			}
+		})
+	}
+}
+
+// A recovery withholds a claim like any other hold. The cancel that follows must leave the reservation.
+func TestRecoveredClaim(t *testing.T) {
+	r := newRig(t)
+	reg := r.register(1)
+	token := r.do(acquireWith(reg, 1, testOptions{key: 7, minHold: 60e9})).Token
+	r.do(Command{Kind: KindRelease, Name: "x", Token: token})
+	claim := acquireWith(reg, 2, testOptions{key: 7, claim: token})
+	r.do(claim)
+	r.m.SkipLostNumbers(1000)
+	r.m.Recover(1000, 0, nil)
+	if res := r.do(claim); res.Reason != ReasonRecovered {
+		t.Fatalf("got %+v, want ReasonRecovered", res)
+	}
+	r.do(Command{Kind: KindCancel, Registration: reg, Acquire: claim.Acquire, Name: "x"})
+	claim.Acquire.Seq++
+	if res := r.do(claim); res.Token != 1000 {
+		t.Errorf("got %+v, want token 1000", res)
+	}
+}
