@@ -96,8 +96,14 @@ func (h *history) id() AcquireID {
 
 const numSessions = 7
 
-// numberedSession returns the ID of a session of the history. The last one has an owner.
-func numberedSession(n int) SessionID { return NewSessionID(Owner(n/numSessions), uint64(n), 0) }
+// session returns the ID of session n. The last one has an owner, unless tombstones can be evicted, because the model
+// does not evict by owner.
+func (h *history) session(n int) SessionID {
+	if h.cfg.Limits.Tombstones < numSessions {
+		return SessionID{byte(n)}
+	}
+	return NewSessionID(Owner(n/numSessions), uint64(n), 0)
+}
 
 // command returns a duplicate or a new command. About half of those from clients name their session.
 func (h *history) command() Command {
@@ -112,7 +118,7 @@ func (h *history) command() Command {
 	}
 	v, live := h.rep[0].Get(c.Registration)
 	if c.Registration == 0 || !live && r.Intn(3) > 0 {
-		v.Session = numberedSession(1 + r.Intn(numSessions))
+		v.Session = h.session(1 + r.Intn(numSessions))
 	}
 	c.Poll = c.Kind == KindAcquire && (c.Poll || r.Intn(3) == 0) && !c.Options.IsClaim()
 	if v.Session[0] != 0 && (!live || r.Intn(2) == 0) {
@@ -382,7 +388,7 @@ func (h *history) compareReads() {
 		t.Fatalf("list: got %v, want %v", listed, inUse)
 	}
 	for i := range numSessions + 1 {
-		s := numberedSession(i)
+		s := h.session(i)
 		got, ok := m.Ended(s)
 		e := mo.ended(s)
 		if ok != (e != nil) {
@@ -548,6 +554,9 @@ func TestHistories(t *testing.T) {
 		}
 	}
 	t.Log(covered)
+	if testing.Short() {
+		return // too few seeds for the rare cases
+	}
 	for _, label := range []string{
 		"numbered poll", "uncollected grant", "evicted seq", "evicted request ID", "live below the watermark",
 		"old seq after an expiry", "release without a registration", "affected seqs", "confirmation",

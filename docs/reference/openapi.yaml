@@ -379,8 +379,12 @@ components:
         min_hold_ms: {type: integer, minimum: 0, maximum: 604800000, description: The least time between grants.}
         provisional: {type: boolean, description: Both apply only after a repeat with the grant's token.}
         reservation_key:
-          {type: integer, format: int64, minimum: 1, description: "Random, below 2^53. With min_hold_ms, reserves."}
-        claim: {type: integer, format: int64, minimum: 1, description: The token of the reservation with that key.}
+          type: integer
+          format: int64
+          minimum: 1
+          maximum: 9007199254740991
+          description: Random. With min_hold_ms it reserves, and with claim it claims the reservation of that token.
+        claim: {$ref: "#/components/schemas/Token"}
         token: {$ref: "#/components/schemas/Token"}
         value: {$ref: "#/components/schemas/Value"}
         ttl_ms: {$ref: "#/components/schemas/FastTTL"}

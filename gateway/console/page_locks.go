@@ -126,7 +126,20 @@ type releaseData struct {
 }
 
 // Holder returns the hold to release, or nil if it has ended.
-func (d releaseData) Holder() *lockv1.Holder { return holder(d.Value, d.Token) }
+func (d releaseData) Holder() *lockv1.Holder {
+	if d.Reservation() != nil && len(d.Value.Holders) > 0 {
+		return d.Value.Holders[0]
+	}
+	return holder(d.Value, d.Token)
+}
+
+// Reservation returns the reservation that the release would end, or nil.
+func (d releaseData) Reservation() *lockv1.Reservation {
+	if r := d.Value.GetReservation(); r.GetToken() == d.Token || holder(d.Value, d.Token) != nil {
+		return r
+	}
+	return nil
+}
 
 func (v *visit) releaseForm() releaseData {
 	token, _ := strconv.ParseUint(v.param("token"), 10, 64) // the gateway rejects 0

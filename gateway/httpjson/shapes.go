@@ -48,7 +48,7 @@ func acquireOut(q *lockv1.AcquireRequest, a *lockv1.AcquireResponse) object {
 		return object{{"granted", false}, {"holder", h.GetClient()}, valueOut(h), queued, tag}
 	}
 	var handle any
-	if o := q.Options; o.GetReservationKey() != 0 && o.Claim == 0 {
+	if o := q.Options; o.GetReservationKey() != 0 && o.MinHoldMs != 0 {
 		handle = lockv1.FormatHandle(q.Name, a.Token, o.ReservationKey)
 	}
 	return object{

@@ -175,6 +175,49 @@ func TestLongestMinHold(t *testing.T) {
 	}
 }
 
+// A new leader counts an unclaimed reservation for its client. Full quotas and shares admit its claim.
+func TestQuotasOfReservations(t *testing.T) {
+	s := newSim(t, 4, 3, 1, func(s *sim) { s.limits.MinHolds = 20 })
+	n := s.waitLeader(1)
+	c := s.session("web", 600_000)
+	c.session = shard.NewSessionID(shard.OwnerOf("ann"), 1, 0)
+	acquire := func(name string, o *lockv1.HoldOptions) (token uint64, limit string) {
+		id := s.send(n, c.stream, 1, c.nextAcquire(name, func(q *nodev1.Acquire) { q.Options = encodeOptions(o) }))
+		s.run(50 * milli)
+		r := s.responses[id][0]
+		return r.GetAcquire().GetGranted().GetToken(), r.Failure.GetDetail().GetLimitName()
+	}
+	reserve := &lockv1.HoldOptions{ReservationKey: 7, MinHoldMs: 600_000}
+	var tokens []uint64
+	for name := "x"; len(name) < 30; name += "x" {
+		if token, _ := acquire(name, reserve); token != 0 {
+			tokens = append(tokens, token)
+			c.release(c.seq, name, token)
+		}
+	}
+	c.acquire("x", 600_000)
+	n.crash()
+	s.run(10 * second)
+	n = s.waitLeader(1)
+
+	client := quota.Subject{Scope: quota.Client, Name: "ann"}
+	totals := []*nodev1.AccountTotal{{}}
+	n.w.AddCounts([]*nodev1.AccountReport{{Subject: client.Encode(), WantCounts: true}}, totals)
+	if totals[0].Holds != uint64(len(tokens)) {
+		t.Errorf("%d reservations count as %d holds", len(tokens), totals[0].Holds)
+	}
+	if _, limit := acquire("y", reserve); limit != "share_min_holds" {
+		t.Errorf("a further reservation exceeds %q", limit)
+	}
+	n.w.setQuotas(nameQuota("x", &placementv1.Quota{Holds: new(uint32(1))}))
+	if _, limit := acquire("x", new(lockv1.HoldOptions)); limit != "name_holds" {
+		t.Errorf("an ordinary acquire exceeds %q", limit)
+	}
+	if token, limit := acquire("x", &lockv1.HoldOptions{ReservationKey: 7, Claim: tokens[0]}); token == 0 {
+		t.Errorf("the claim was not granted, and exceeds %q", limit)
+	}
+}
+
 // A gateway's quota rejection applies, without a log entry, only to commands that concern no hold or wait.
 func TestOverQuotaSparesHoldsAndWaits(t *testing.T) {
 	s := newSim(t, 4, 3, 1)

@@ -194,6 +194,27 @@ func TestCountsFollowResults(t *testing.T) {
 	})
 }
 
+// A reservation counts once from its grant, through its release and its claims, even before the next sync.
+func TestReservationsCountAsHolds(t *testing.T) {
+	forEachTransport(t, &placementv1.Quota{Holds: new(uint32(2))}, func(t *testing.T, _ *Enforcer, call callFunc) {
+		options := &lockv1.HoldOptions{ReservationKey: 1, MinHoldMs: 1000}
+		reserve := &lockv1.AcquireRequest{Name: "a", Seq: 1, Options: options}
+		confirm := &lockv1.AcquireRequest{Name: "a", Seq: 1, Options: options, Token: new(uint64(1))}
+		claim := &lockv1.AcquireRequest{Name: "a", Seq: 2, Options: &lockv1.HoldOptions{ReservationKey: 1, Claim: 1}}
+		for i, acquires := range [][]proto.Message{{reserve, confirm}, {claim}, {reserve}, {claim}, {claim}} {
+			for _, req := range acquires {
+				if limit := call(req, granted); limit != "" {
+					t.Fatalf("step %d exceeds %q", i, limit)
+				}
+			}
+			call(&lockv1.ReleaseRequest{Name: "a", Seq: 1}, new(lockv1.ReleaseResponse))
+		}
+		if limit := call(reserve, granted); limit != "client_holds" {
+			t.Errorf("the third reservation exceeds %q", limit)
+		}
+	})
+}
+
 func TestOpenPollCountsAsWaiter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := startStream(t, newEnforcer(&placementv1.Quota{Waiters: new(uint32(1))}))
