@@ -70,9 +70,12 @@ var Checks = map[string]string{
 	"min-hold": "No lock is granted during a minimum hold that was neither cancelled nor force-released.",
 	"notice":   "A client stops acting as holder within one TTL after a force has ended its hold.",
 	"value":    "A describe shows each hold with the value of its acquire.",
-	"fifo":     "An acquire invoked after another was acknowledged as queued is granted after it.",
+	"fifo":     "An acquire invoked after another was acknowledged as queued is granted after it, except a claim.",
 	"orphan": "Every hold stems from an acquire, and a hold that its client abandoned or never received is " +
 		"freed in time.",
+	"reservation": "A reservation excludes all but its claims for its duration and each acknowledged extension, " +
+		"unless it is ended.",
+	"claim":     "A claim is granted only with the token and key of a reservation that has not ended.",
 	"stuck":     "With no fault active, a free lock is granted to a waiter in time.",
 	"death":     "A dead session's holds are freed within its TTL plus FreeWithin.",
 	"baseline":  "No state remains after all clients have gone.",
@@ -103,6 +106,7 @@ func Check(events []history.Event, opts Options) []Violation {
 		x.checkTokens(l)
 		x.checkValues(l)
 		x.checkFIFO(l)
+		x.checkReservations(l)
 		x.checkOrphans(l)
 		x.checkStuckWaiters(l)
 		if len(x.violations) == bad { // checkHolds would duplicate a violation that the checks above found

@@ -61,6 +61,7 @@ type lock struct {
 	describes     []describe // successful Describe calls, in order of invocation
 	granted       map[uint64]*acquire
 	forced        []force
+	rollbacks     []int          // the RolledBack events
 	ended         map[uint64]int // by fencing token: the Return of the forced release that ended the hold
 	maxToken      uint64         // greatest fencing token seen so far, while indexing
 	maxTokenEvent int
@@ -92,6 +93,8 @@ type index struct {
 	acquires   map[uint64]*acquire
 	calls      map[uint64]int // index of each operation's Invoke event, by call ID
 	phases     []faultPhase
+	// changeReturns has the Return of each SetMinHold, by the index of its Invoke.
+	changeReturns map[int]int
 	// visits counts the records that [index.died] has examined, so that a test can bound the cost of
 	// indexing.
 	visits int
@@ -106,7 +109,7 @@ type faultPhase struct {
 func newIndex(events []history.Event, opts Options) *index {
 	x := &index{
 		ev: events, opts: opts, locks: map[string]*lock{}, sessions: map[string]*session{},
-		clients: map[int][]*session{}, pauses: map[int][]pause{},
+		clients: map[int][]*session{}, pauses: map[int][]pause{}, changeReturns: map[int]int{},
 		acquires: map[uint64]*acquire{}, calls: map[uint64]int{}, phases: []faultPhase{{0, 0}},
 	}
 	believed := map[uint64]*belief{}
@@ -186,6 +189,7 @@ func newIndex(events []history.Event, opts Options) *index {
 					cancels = append(cancels, i)
 				}
 			case history.SetMinHold:
+				x.changeReturns[inv] = i
 				if a := changed[e.Call]; a != nil && e.Outcome == history.OK {
 					a.minHoldSeq = max(a.minHoldSeq, events[inv].Seq)
 				}
@@ -243,6 +247,9 @@ func newIndex(events []history.Event, opts Options) *index {
 			delete(living, e.Client)
 		case history.Forced:
 			forced = append(forced, i)
+		case history.RolledBack:
+			l := x.lock(e.Name)
+			l.rollbacks = append(l.rollbacks, i)
 		case history.Fault:
 			if x.phases[len(x.phases)-1].healedAt >= 0 {
 				x.phases = append(x.phases, faultPhase{i, -1})

@@ -32,6 +32,9 @@ func (x *index) checkMinHolds(l *lock, holds []hold) {
 		if a.belief != nil && !(x.opts.ForcesMarked && x.forcedAt(l, a.belief) < len(x.ev)) {
 			believedUntil = max(believedUntil, x.guaranteedUntil(l, a.belief))
 		}
+		if x.ev[a.invoke].Key != 0 { // see checkReservations
+			continue
+		}
 		ended := func(f force) bool {
 			return (f.token == 0 || f.token == a.token) && f.to >= a.invoke && f.from <= n.grantHi
 		}

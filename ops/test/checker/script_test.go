@@ -64,6 +64,7 @@ func parse(text string) ([]history.Event, error) {
 			return history.Time(d)
 		}
 		e.Token, e.Seq, e.TTL = number("token"), number("seq"), duration("ttl")
+		e.Key, e.Reservation = number("key"), number("reservation")
 		if s := args["session"]; s != "" {
 			e.Session = s
 		}
@@ -92,6 +93,10 @@ func parse(text string) ([]history.Event, error) {
 			respond(history.Acquire, history.OK)
 		case "busy":
 			respond(history.Acquire, history.Busy)
+		case "finds-ended":
+			respond(was.Op, history.Ended)
+		case "rolled-back":
+			e.Kind = history.RolledBack
 		case "abandons":
 			respond(history.Acquire, history.Cancelled)
 		case "ambiguous":

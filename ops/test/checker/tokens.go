@@ -59,7 +59,8 @@ func (x *index) checkFIFO(l *lock) {
 			}
 			waits = waits[1:]
 		}
-		if ahead != nil && b.ret != none && b.outcome == history.OK && b.token < ahead.token {
+		claim := x.ev[b.invoke].Reservation != 0 // a claim passes the waiters
+		if ahead != nil && !claim && b.ret != none && b.outcome == history.OK && b.token < ahead.token {
 			x.report("P5", "fifo", b.ret, []int{ahead.invoke, ahead.waiting, b.invoke, b.ret, ahead.ret},
 				"lock %q: waiter overtaken: %s was queued by %s; %s invoked its acquire at %s but got token %d at "+
 					"%s, ahead of the waiter's token %d",

@@ -61,6 +61,9 @@ const (
 	// Regranted marks a grant to a call that a hung client left connected after SessionOver. The service must take
 	// that caller for alive, so the grant has a lease of its own. Fields: Session, Name, Token.
 	Regranted
+	// RolledBack marks that an unsafe recovery may have lost, shortened or revived the reservations of a lock that were
+	// requested earlier. Fields: Name.
+	RolledBack
 )
 
 // Op is the kind of an operation.
@@ -79,7 +82,7 @@ const (
 	// Revoke is an admin's termination of Event.Session, which releases all of its holds.
 	Revoke
 	// SetMinHold makes the minimum hold of the grant with Event.Name and Event.Token end after Event.MinHold. Event.Seq
-	// numbers the changes of one grant from 1.
+	// numbers the changes of one grant from 1. Under a reservation, a MinHold of 0 ends it, and any other extends it.
 	SetMinHold
 )
 
@@ -111,6 +114,8 @@ const (
 	Rejected
 	// Lost means that the session, or the hold to be released, had already ended.
 	Lost
+	// Ended means that the reservation to claim or extend was not running. An earlier attempt may have taken effect.
+	Ended
 )
 
 // Holder is one holder in the result of a Describe call or forced release.
@@ -150,6 +155,11 @@ type Event struct {
 	WaitFor Time // 0: don't wait; -1: without limit
 	MinHold Time
 	Value   string
+
+	// Key is set in an acquire that makes or claims a reservation. Reservation is the token of the reserving grant: in
+	// a claim, in a SetMinHold of a claim, and in the result of a Describe call. That grant must be in the history if
+	// it is claimed.
+	Key, Reservation uint64
 
 	MaxSuspend Time
 

@@ -36,12 +36,12 @@ func TestLog(t *testing.T) {
 
 // TestNames checks that every constant has a name and that an unknown value is formatted as a number.
 func TestNames(t *testing.T) {
-	for k := Invoke; k <= Regranted; k++ {
-		if k.String() == "" || len(kindNames) != int(Regranted)+1 {
+	for k := Invoke; k <= RolledBack; k++ {
+		if k.String() == "" || len(kindNames) != int(RolledBack)+1 {
 			t.Errorf("kind %d has no name", k)
 		}
 	}
-	if len(opNames) != int(SetMinHold)+1 || len(modeNames) != int(Counted)+1 || len(outcomeNames) != int(Lost)+1 {
+	if len(opNames) != int(SetMinHold)+1 || len(modeNames) != int(Counted)+1 || len(outcomeNames) != int(Ended)+1 {
 		t.Error("an operation, mode or outcome has no name")
 	}
 	for _, p := range []struct{ got, want string }{

@@ -6,13 +6,13 @@ var (
 	kindNames = [...]string{
 		"", "invoke", "return", "belief begins", "belief ends", "paused", "resumed", "client died", "session opened",
 		"session over", "write", "applied", "fault", "healed", "served", "baseline", "waiting", "forced",
-		"regranted",
+		"regranted", "rolled back",
 	}
 	opNames = [...]string{
 		"", "acquire", "release", "cancel", "describe", "close", "force release", "revoke", "set minimum hold",
 	}
 	modeNames    = [...]string{"", "exclusive", "shared", "counted"}
-	outcomeNames = [...]string{"unknown", "ok", "busy", "cancelled", "rejected", "lost"}
+	outcomeNames = [...]string{"unknown", "ok", "busy", "cancelled", "rejected", "lost", "ended"}
 )
 
 func (k Kind) String() string    { return name(kindNames[:], "kind", uint8(k)) }

@@ -64,6 +64,9 @@ func (fc *finalChecker) describeAll() {
 	for _, n := range fc.w.names {
 		c.Describe(n.name)
 	}
+	for _, name := range fc.w.handles.longNames {
+		c.Describe(name)
+	}
 	for k := range fc.w.faults.freshNames {
 		c.Describe(freshName(k + 1))
 	}

@@ -14,6 +14,7 @@ import (
 //   - A missed release: a hold or wait can reappear, and lasts until its session ends.
 //   - A missed wait loses its queue position.
 //   - A missed change of a minimum hold has no effect. This is assumed of all earlier grants in the recovered shard.
+//   - A missed reservation is lost, a missed extension has no effect, and a missed end revives the reservation.
 //
 // Tokens must still increase, and all checks apply to later acquires and to locks in shards that kept their quorum.
 
@@ -88,6 +89,18 @@ func (r *rollback) affects(name string) bool {
 		})
 }
 
+// affectsReservation is like affects, and also compares the ends of the lock's reservations.
+func (r *rollback) affectsReservation(name string) bool {
+	fromZero := func(m *shard.Machine) shard.ReservationView {
+		v := m.Describe(name).Reservation
+		if v.Token != 0 {
+			v.Remaining += int64(m.Time())
+		}
+		return v
+	}
+	return r.affects(name) || r.covers(name) && fromZero(r.latest) != fromZero(r.survivor)
+}
+
 // lostGrant reports whether the hold was granted before the rollback and did not survive it.
 func (r *rollback) lostGrant(name string, token uint64) bool {
 	return token < r.firstToken && r.affects(name) &&
@@ -145,7 +158,7 @@ func (w *World) mayRelyOnLostGrant(b *history.Event) bool {
 }
 
 // excuse returns the history without the events that the rollback invalidated, and with a forced release of each
-// grant that it discarded.
+// grant that it discarded. It also marks the locks whose reservations it changed.
 func (r *rollback) excuse(events []history.Event) []history.Event {
 	before := func(e *history.Event) bool { return Time(e.At) < r.at }
 	earlier := map[uint64]bool{} // the acquires of affected locks that were invoked before the rollback, by call ID
@@ -156,6 +169,11 @@ func (r *rollback) excuse(events []history.Event) []history.Event {
 		case e.Op != history.Acquire:
 		case e.Kind == history.Invoke:
 			earlier[e.Call] = before(e) && r.affects(e.Name)
+			if e.Key != 0 && e.Reservation == 0 && before(e) && r.affectsReservation(e.Name) {
+				forced = append(forced, history.Event{
+					At: history.Time(r.at), Kind: history.RolledBack, Client: -1, Node: -1, Name: e.Name,
+				})
+			}
 		case e.Outcome != history.OK:
 		case !earlier[e.Call]:
 			later[nameToken{e.Name, e.Token}] = true
@@ -176,7 +194,7 @@ func (r *rollback) excuse(events []history.Event) []history.Event {
 		switch {
 		case e.Kind == history.Waiting && earlier[e.Call]:
 			continue
-		case e.Op == history.SetMinHold && e.Token < r.firstToken && r.covers(e.Name):
+		case e.Op == history.SetMinHold && e.Reservation == 0 && e.Token < r.firstToken && r.covers(e.Name):
 			e.Outcome = history.OutcomeUnknown
 		case e.Kind == history.Return && e.Op == history.Describe && !before(&e) &&
 			slices.ContainsFunc(e.Holders, restored):

@@ -28,7 +28,8 @@ func (c *Client) randomAdminOp() {
 			case len(holders) > 0 && w.rng.IntN(2) == 0:
 				c.ReleaseByToken(name, pick(w, holders))
 			case len(holders) > 0:
-				c.ForceRelease(name, holders[w.rng.IntN(len(holders))].Token)
+				h := holders[w.rng.IntN(len(holders))]
+				c.forceRelease(name, h.Token, h.Options.GetReservationKey() != 0 && h.Options.Claim == 0)
 			}
 		})
 	case 3:
@@ -121,7 +122,14 @@ func (c *Client) ListSessions(onSuccess func([]*lockv1.SessionInfo)) {
 }
 
 // ForceRelease force-releases the hold with the given fencing token, or all holds of the lock if token is 0.
-func (c *Client) ForceRelease(name string, token uint64) {
+func (c *Client) ForceRelease(name string, token uint64) { c.forceRelease(name, token, false) }
+
+// forceRelease records the token of a reserving grant as 0, because it also selects the claims.
+func (c *Client) forceRelease(name string, token uint64, reserving bool) {
+	affected := token
+	if reserving {
+		affected = 0
+	}
 	w := c.w
 	w.stats.Ops++
 	w.stats.Forced++
@@ -131,12 +139,13 @@ func (c *Client) ForceRelease(name string, token uint64) {
 		q.Token = &token
 	}
 	w.record(history.Event{
-		Kind: history.Invoke, Client: c.Index, Node: -1, Op: history.ForceRelease, Call: id, Name: name, Token: token,
+		Kind: history.Invoke, Client: c.Index, Node: -1, Op: history.ForceRelease, Call: id, Name: name,
+		Token: affected,
 	})
 	c.unary(c.randomGateway(), q, 3*second, func(resp any, f *lockv1.Failure) {
 		e := history.Event{
 			Kind: history.Return, Client: c.Index, Node: -1, Op: history.ForceRelease, Call: id, Name: name,
-			Token: token,
+			Token: affected,
 		}
 		if r, ok := resp.(*lockv1.ForceReleaseResponse); ok && f == nil {
 			e.Outcome, e.Holders = history.OK, holdersOf(r.Released)

@@ -117,7 +117,8 @@ func (u *curlSession) acquire(req Request, ownID bool) *curlHold {
 func (u *curlSession) request(req Request, ownID bool, polls int) *curlHold {
 	w := u.w
 	r := &lockv1.AcquireRequest{SessionId: u.id, Name: req.Name, Mode: req.Mode, Poll: polls > 0,
-		Options: &lockv1.HoldOptions{Value: req.Value, MinHoldMs: uint64(req.MinHold / ms)}}
+		Options: &lockv1.HoldOptions{Value: req.Value, MinHoldMs: uint64(req.MinHold / ms),
+			ReservationKey: req.Key, Claim: req.Claim}}
 	if ownID {
 		r.RequestId = w.newRequestID()
 	}
@@ -141,7 +142,7 @@ func (u *curlSession) request(req Request, ownID bool, polls int) *curlHold {
 		Kind: history.Invoke, Client: u.c.Index, Node: -1, Op: history.Acquire,
 		Call: h.call, Session: u.Name, Name: r.Name, Mode: modeOf(req.Mode),
 		Permits: req.Permits, Limit: req.Limit, WaitFor: history.Time(req.Wait),
-		MinHold: history.Time(req.MinHold), Value: req.Value,
+		MinHold: history.Time(req.MinHold), Value: req.Value, Key: req.Key, Reservation: req.Claim,
 	})
 	h.sendAcquire()
 	return h
@@ -213,6 +214,9 @@ func (h *curlHold) handleResponse(sent Time, resp any, f *lockv1.Failure) {
 		h.finish(history.Lost)
 		u.drop(h)
 		u.end()
+	case cause == reason.ReservationEnded:
+		h.finish(history.Ended)
+		u.drop(h)
 	case codes.Code(f.Code) == codes.InvalidArgument || cause == reason.HoldEnded || cause == reason.Cancelled ||
 		cause == reason.StaleRequest || codes.Code(f.Code) == codes.ResourceExhausted:
 		// This attempt was rejected, but an earlier one may have been granted.

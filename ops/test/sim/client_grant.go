@@ -30,16 +30,19 @@ type Request struct {
 	Permits, Limit                    uint32
 	Wait, LockDelay, MaxHold, MinHold Time
 	MaxSuspend                        Time
+	// Key makes MinHold a reservation. With Claim, which is a token, it identifies the reservation to claim.
+	Key, Claim uint64
 	// Options, if set, is sent instead of Value, LockDelay and MinHold. The history records only those.
 	Options *lockv1.HoldOptions
 }
 
 func (r Request) options() *lockv1.HoldOptions {
-	if r.Options != nil || r.Value == "" && r.LockDelay == 0 && r.MinHold == 0 {
+	if r.Options != nil || r.Value == "" && r.LockDelay == 0 && r.MinHold == 0 && r.Key == 0 {
 		return r.Options
 	}
 	ceil := func(d Time) uint64 { return uint64((d + ms - 1) / ms) }
-	return &lockv1.HoldOptions{Value: r.Value, LockDelayMs: ceil(r.LockDelay), MinHoldMs: ceil(r.MinHold)}
+	return &lockv1.HoldOptions{Value: r.Value, LockDelayMs: ceil(r.LockDelay), MinHoldMs: ceil(r.MinHold),
+		ReservationKey: r.Key, Claim: r.Claim}
 }
 
 // Grant tracks one acquire and the resulting hold.
@@ -88,7 +91,7 @@ func (s *Session) Acquire(req Request) *Grant {
 		Kind: history.Invoke, Client: s.c.Index, Node: -1, Op: history.Acquire,
 		Call: g.call, Session: s.Name, Name: req.Name, Mode: modeOf(req.Mode),
 		Permits: req.Permits, Limit: req.Limit,
-		MinHold: history.Time(req.MinHold), Value: req.Value,
+		MinHold: history.Time(req.MinHold), Value: req.Value, Key: req.Key, Reservation: req.Claim,
 	}
 	if req.Wait > 0 {
 		e.WaitFor = history.Time(Wait) // the service does not know of the timeout
@@ -133,7 +136,7 @@ func (s *Session) handleResult(r *core.Result) {
 				s.c.Index, g.call, g.Req.Name, g.State))
 			return
 		}
-		if g.Queued {
+		if g.Queued && g.Req.Claim == 0 {
 			g.observeRegistration()
 		}
 		if g.waitExpired {
@@ -172,6 +175,9 @@ func (s *Session) handleResult(r *core.Result) {
 		switch {
 		case r.Kind == core.ResultBusy:
 			o = history.Busy
+		case reason.Of(r.Failure) == reason.ReservationEnded:
+			o = history.Ended
+			s.w.cover(pathClaimEnded)
 		case s.closeCall != 0 || s.out.Closed:
 			o = history.Lost
 		}
@@ -184,6 +190,10 @@ func (s *Session) handleResult(r *core.Result) {
 			g.recordWaiting(0) // the wait has ended, and the limit prevents another
 		}
 	case core.ResultQueued:
+		if g.Req.Claim != 0 { // the SDK retries a busy claim, which has no wait
+			g.Queued = true
+			return
+		}
 		if !g.Queued {
 			g.watchWait()
 			g.watchRegistration()

@@ -6,6 +6,7 @@ import (
 
 	"github.com/mortise-lock/mortise/ops/test/history"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 )
 
 // changeMinHold schedules up to three changes of a grant's minimum hold, which may follow the release. Their times are
@@ -14,24 +15,31 @@ func (c *Client) changeMinHold(g *Grant) {
 	w := c.w
 	for i := range w.rng.Uint64N(4) {
 		req := &lockv1.SetMinHoldRequest{Name: g.Req.Name, Token: g.Token, Seq: i + 1, MinHoldMs: w.rng.Uint64N(3000)}
-		c.p.later(w.upTo(g.Req.MinHold), func() { c.setMinHold(req) })
+		c.p.later(w.upTo(g.Req.MinHold), func() { c.setMinHold(req, 0) })
 	}
 }
 
-// setMinHold calls SetMinHold once, and records the call in the history.
-func (c *Client) setMinHold(req *lockv1.SetMinHoldRequest) {
+// setMinHold calls SetMinHold once, and records the call in the history. reservation is 0 unless the token is that
+// of a claim.
+func (c *Client) setMinHold(req *lockv1.SetMinHoldRequest, reservation uint64) {
 	w := c.w
 	w.stats.Ops++
 	e := history.Event{
 		Kind: history.Invoke, Client: c.Index, Node: -1, Op: history.SetMinHold, Call: w.newCall(), Name: req.Name,
-		Token: req.Token, Seq: req.Seq, MinHold: history.Time(Time(req.MinHoldMs) * ms),
+		Token: req.Token, Seq: req.Seq, MinHold: history.Time(Time(req.MinHoldMs) * ms), Reservation: reservation,
 	}
 	w.record(e)
 	c.unary(c.randomGateway(), req, 3*second, func(_ any, f *lockv1.Failure) {
 		e.Kind = history.Return
-		if f == nil {
+		switch {
+		case f == nil && reservation != 0:
+			e.Outcome = history.OK
+			w.cover(pathReservationChanged)
+		case f == nil:
 			e.Outcome = history.OK
 			w.cover(pathSetMinHold)
+		case reason.Of(f) == reason.ReservationEnded:
+			e.Outcome = history.Ended
 		}
 		w.record(e)
 	})

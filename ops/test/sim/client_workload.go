@@ -67,6 +67,9 @@ func (w *World) randomRequest(l *Load) Request {
 	if l.Value > 0 && w.chance(l.Value) {
 		r.Value = fmt.Sprintf("%0*d", 1<<w.rng.IntN(11), w.rng.Uint32())
 	}
+	if l.Reserve > 0 && w.chance(l.Reserve) {
+		return w.reservationRequest(r)
+	}
 	return r
 }
 
@@ -151,7 +154,9 @@ func (c *Client) useLock(g *Grant, l *Load) {
 			})
 		}
 	}
-	if g.Req.MinHold > 0 {
+	if g.Req.Key != 0 {
+		c.useReservation(g.Req, g.Token, hold)
+	} else if g.Req.MinHold > 0 {
 		c.changeMinHold(g)
 	}
 	if l.CheckToken > 0 && w.chance(l.CheckToken) {
@@ -248,6 +253,7 @@ func (c *Client) recordDescribe(call uint64, sentAt Time, name string, r *lockv1
 	c.w.record(history.Event{
 		Kind: history.Return, Client: c.Index, Node: -1, Op: history.Describe, Call: call,
 		Name: name, Outcome: history.OK, Waiters: int(r.Waiters), Holders: holdersOf(r.Holders), Listed: listed,
+		Reservation: r.Reservation.GetToken(),
 	})
 	c.w.checkHolders(name, sentAt, r.Holders)
 }
@@ -269,11 +275,17 @@ func (c *Client) randomCurlOp(l *Load) {
 		if ownID && w.rng.IntN(3) == 0 {
 			polls = 1 + w.rng.IntN(4)
 		}
+		if r.Claim != 0 {
+			r.Wait, polls = 0, 0
+		}
 		h := u.request(r, ownID, polls)
 		h.onGranted = func(h *curlHold) {
 			hold := w.exp(l.HoldFor)
 			if w.chance(l.LongHold) {
 				hold += 2 * u.ttl
+			}
+			if r.Key != 0 {
+				c.useReservation(r, h.token, hold)
 			}
 			if h.req.Mode == lockv1.Mode_MODE_EXCLUSIVE {
 				c.p.later(w.upTo(hold), func() {
@@ -282,7 +294,7 @@ func (c *Client) randomCurlOp(l *Load) {
 					}
 				})
 			}
-			if h.req.Mode == lockv1.Mode_MODE_EXCLUSIVE && w.rng.IntN(30) == 0 {
+			if h.req.Mode == lockv1.Mode_MODE_EXCLUSIVE && r.Key == 0 && w.rng.IntN(30) == 0 {
 				c.p.later(hold, h.hang)
 				return
 			}

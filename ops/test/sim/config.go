@@ -119,6 +119,8 @@ type Load struct {
 	LockDelay, MaxHold, LongHold float64
 	// MinHold is the fraction of exclusive acquires with a minimum hold, and Value that of all acquires with a value.
 	MinHold, Value float64
+	// Reserve is the fraction of acquires that make, claim or compete with a reservation.
+	Reserve float64
 	// CheckToken is the fraction of grants whose token is checked, before or after the release.
 	CheckToken float64
 	// Watch is the fraction of operations that are accompanied by a series of blocking Describes, and SetLimit by a

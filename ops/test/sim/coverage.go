@@ -23,6 +23,13 @@ const (
 	pathOrphanReported
 	pathResumption
 	pathUnconfirmed
+	pathClaim
+	pathClaimEnded
+	pathClaimPastWaiters
+	pathClaimAfterFailover
+	pathClaimAfterMigration
+	pathReservationChanged
+	pathReservationInSnapshot
 	pathRecovery
 	pathSourceRecovery
 	pathDestinationRecovery
@@ -38,6 +45,7 @@ const (
 	pathRegionReturn
 	pathRegionSurvived
 	pathNodeReturn
+	pathClaimAfterRecovery
 	numPaths
 
 	// The paths from firstRarePath on occur in only one or two percent of the seeds.
@@ -65,6 +73,15 @@ var pathNames = [numPaths]string{
 	pathOrphanReported:    "orphan reported",
 	pathResumption:        "suspended hold resumed",
 	pathUnconfirmed:       "suspended hold not confirmed",
+
+	pathClaim:                 "claim granted",
+	pathClaimEnded:            "claim of an ended reservation",
+	pathClaimPastWaiters:      "claim past waiters",
+	pathClaimAfterFailover:    "claim after a leader change",
+	pathClaimAfterMigration:   "claim after a migration",
+	pathReservationChanged:    "reservation extended or ended",
+	pathReservationInSnapshot: "reservation in an installed snapshot",
+	pathClaimAfterRecovery:    "claim after a recovery",
 
 	pathRecovery:             "recovery outside a migration",
 	pathSourceRecovery:       "recovery of a source",

@@ -312,6 +312,7 @@ func (t *snapTransfer) receive() {
 		return
 	}
 	w.stats.Installed++
+	w.coverSnapshot(m.Restored)
 	l := n.loopOf(m.Shard)
 	l.in.Messages = append(l.in.Messages, m)
 	l.wake()

@@ -52,6 +52,9 @@ func wanted(seed uint64) bool {
 	if c.Regions > 1 {
 		enabled = append(enabled, "several regions")
 	}
+	if c.Load.Reserve > 0 {
+		enabled = append(enabled, "reservations")
+	}
 	if c.OverQuota > 0 {
 		enabled = append(enabled, "quota rejections")
 	}

@@ -347,11 +347,15 @@ func swarmLoad(r *rand.Rand, c *Config) *Load {
 	return l
 }
 
-// swarmOptions adds minimum holds, values, blocking Describes, limit changes and token checks to a third of the seeds.
+// swarmOptions adds minimum holds, values, blocking Describes, limit changes and token checks to a third of the seeds,
+// and independently reservations to another third.
 func swarmOptions(seed uint64, l *Load) {
 	if r := rand.New(rand.NewPCG(seed, 24)); r.IntN(3) == 0 {
 		l.MinHold, l.Value, l.Watch, l.SetLimit = 0.3*r.Float64(), r.Float64(), 0.05*r.Float64(), 0.05*r.Float64()
 		l.CheckToken = 0.5 * r.Float64()
+	}
+	if r := rand.New(rand.NewPCG(seed, 0x72657365727665)); r.IntN(3) == 0 {
+		l.Reserve = 0.1 + 0.3*r.Float64()
 	}
 }
 

@@ -62,6 +62,9 @@ func eventText(e *history.Event) string {
 	if e.Token != 0 {
 		fmt.Fprintf(&b, " token %d", e.Token)
 	}
+	if e.Key != 0 || e.Reservation != 0 {
+		fmt.Fprintf(&b, " reservation %d key %d for %v", e.Reservation, e.Key, Time(e.MinHold))
+	}
 	switch {
 	case e.WaitFor > 0:
 		fmt.Fprintf(&b, " wait %v", Time(e.WaitFor))

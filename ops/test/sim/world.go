@@ -73,6 +73,7 @@ type World struct {
 	final           *finalChecker
 	workloadStopped bool
 	hungHolds       []*curlHold // see curlHold.hang
+	handles         handlePool
 	// onFrame, if set, observes the frames sent on established client-gateway and gateway-node streams.
 	onFrame func(frame any)
 	// onRaftMessage, if set, observes the messages sent between nodes, except snapshots.
