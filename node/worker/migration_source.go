@@ -67,7 +67,7 @@ type migrationRequest struct {
 	// Remote is set if the destination is in another region.
 	Remote bool
 	Names  []shard.Selector
-	// Stop completes the migration without starting further spans.
+	// Stop completes the migration without starting further spans, and aborts the import of the current one.
 	Stop bool
 	// Abandon completes the migration without To, which has lost its quorum and serves no name until this shard has
 	// responded. This shard may then be the destination. It keeps the names that it owns, including frozen ones.
@@ -84,6 +84,7 @@ type migrationJob struct {
 	splitter       *shard.Splitter  // scan of unsplit[0]
 	spans          []shard.Selector // not yet frozen
 	total, moved   uint64           // lock counts
+	mostChunks     uint32           // of any import since a span last moved
 	spansPerFreeze int              // how many spans one Freeze may combine
 	freezing       int              // how many spans the last Freeze combined
 
@@ -179,7 +180,7 @@ func (s *migrationSource) drive(m *placementv1.Migration) *nodev1.DriveMigration
 		j.requestedAt = s.now
 		j.req.Stop = j.req.Stop || m.CancelReason != "" // a delayed request must not undo a stop
 		resp.Completed, resp.NamesMoved, resp.Names = j.completed, j.moved, j.total
-		resp.ExceededLimit = j.exceededLimit
+		resp.ExceededLimit, resp.Chunks = j.exceededLimit, j.mostChunks
 		switch {
 		case j.completed:
 		case !s.mayFreeze():
@@ -358,7 +359,7 @@ func (s *migrationSource) applied(o *op, res *shard.Result, proposed Time) {
 		s.counters.SpansMoved++
 		s.counters.NamesMoved += s.span.names
 		if current {
-			j.moved, j.exceededLimit = j.moved+s.span.names, ""
+			j.moved, j.mostChunks, j.exceededLimit = j.moved+s.span.names, 0, ""
 			j.total, j.backoff, j.blockedReason, j.backoffReason = max(j.total, j.moved), 0, "", ""
 		}
 	case o.kind == shard.KindUnfreeze:

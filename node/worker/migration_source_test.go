@@ -1,11 +1,14 @@
 package worker
 
 import (
+	"strings"
 	"testing"
 
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
+	"google.golang.org/protobuf/proto"
 )
 
 // Half of a shard's names migrate with their holds and waits. Fencing tokens are preserved, and waiters are redirected
@@ -168,4 +171,37 @@ func TestMigrationReportsExceededLimit(t *testing.T) {
 	if m.last.ExceededLimit != "" {
 		t.Errorf("after the migration, the exceeded limit is %q", m.last.ExceededLimit)
 	}
+}
+
+// A cancellation does not wait for the import, which has no time limit while it makes progress.
+func TestCancelEndsFreeze(t *testing.T) {
+	h := newMigrationFixture(t, 46, 60_000)
+	h.freeze()
+	h.q.Stop = true
+	h.finish(importTimeout / 2)
+	h.checkHeldAt(1)
+}
+
+// The chunks of an import are progress, but not those that a retry repeats.
+func TestMigrationReportsChunks(t *testing.T) {
+	h := newMigrationFixture(t, 47, 60_000)
+	options, err := proto.Marshal(&lockv1.HoldOptions{Value: strings.Repeat("v", 1000)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for i := range 400 {
+		h.c.seq++
+		q := h.c.acquireReq(h.c.seq, h.nameIn(1, len(h.names)+i), 0)
+		q.GetAcquire().Options = options
+		h.request(q)
+	}
+	h.stepNet.lose = func(st *Call, _ *CallResult) bool { return st.Step.Migration.Chunk > 1 }
+	h.until(second, "the first chunk", func() bool { h.act(); return h.last.Chunks == 1 })
+	h.until(20*second, "three attempts", func() bool {
+		h.act()
+		if h.last.Chunks != 1 {
+			t.Fatalf("got %v, want one chunk", h.last)
+		}
+		return h.leader(1).w.Counters().SpansUnfrozen == 3
+	})
 }

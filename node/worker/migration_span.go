@@ -51,7 +51,7 @@ func (f *frozenSpan) closeExport() {
 }
 
 // advanceSpan purges or unfreezes a span once the destination has imported or rejected it (W16). Until then it handles
-// retries and the timeout.
+// retries, the timeout and a cancellation.
 func (s *migrationSource) advanceSpan(frozen *shard.FrozenSpan) {
 	f, now := &s.span, s.now
 	if f.migration != frozen.Migration || f.number != frozen.Span {
@@ -67,6 +67,8 @@ func (s *migrationSource) advanceSpan(frozen *shard.FrozenSpan) {
 		s.enqueue(shard.KindPurge, m)
 	case f.outcome == shard.SpanRejected:
 		s.enqueue(shard.KindUnfreeze, m)
+	case !f.aborting && s.job.is(f.migration) && s.job.req.Stop:
+		s.abortImport("the migration was canceled")
 	case !f.aborting && now-f.progressedAt >= s.job.timeout(importTimeout):
 		s.abortImport(cmp.Or(s.job.blockedReason,
 			fmt.Sprintf("the import into shard %d timed out; that shard or the link to it is too slow", f.to)))
@@ -123,6 +125,7 @@ func (s *migrationSource) handleSpanResult(c *stepCall, res *shard.Result) {
 		f.ackedChunks = m.Chunks
 		if m.Chunks > f.mostChunks {
 			f.mostChunks, f.progressedAt = m.Chunks, s.now
+			s.job.mostChunks = max(s.job.mostChunks, m.Chunks)
 		}
 	case res.Status == shard.StatusOK || res.Status == shard.StatusNoEffect:
 		// The destination lacks earlier chunks. Restart the export.

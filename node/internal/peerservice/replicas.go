@@ -29,6 +29,9 @@ func (s *Service) callWorker(ctx context.Context, clusterID string, c worker.Cal
 // SetMembers implements PeerService.
 func (s *Service) SetMembers(ctx context.Context, q *nodev1.SetMembersRequest) (*nodev1.SetMembersResponse, error) {
 	r, err := s.callWorker(ctx, q.ClusterId, worker.Call{Shard: shard.ID(q.Shard), SetMembers: q})
+	for _, m := range r.Members.GetMembers() {
+		m.SnapshotBytes = s.Member().Transport.SnapshotBytes(worker.NodeID(m.Node))
+	}
 	return r.Members, err
 }
 

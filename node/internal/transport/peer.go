@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -30,6 +31,8 @@ type peer struct {
 	// occupy all of the transport's slots.
 	snapshot chan struct{}
 	failures snapshotFailures
+	// snapshotBytes is written only by the holder of the semaphore.
+	snapshotBytes atomic.Uint64
 }
 
 // outbox is the send queue of one stream.

@@ -40,7 +40,11 @@ func TestSlowSnapshotArrives(t *testing.T) {
 		pair(a, b)
 		a.tr.pacer.SetLimit(64 << 10)
 		a.tr.Send([]worker.RaftMessage{snapshotOf(1, b)})
-		settle(2 * time.Minute)
+		settle(time.Minute)
+		if sent := a.tr.SnapshotBytes(b.tr.cfg.Node); sent < size/2 || sent >= size {
+			t.Errorf("%d of %d bytes are reported after a minute", sent, size)
+		}
+		settle(time.Minute)
 		checkInstalled(t, b, 1, size)
 	})
 }

@@ -134,7 +134,22 @@ func (p *peer) sendWithSlots(m *worker.RaftMessage) error {
 			return p.ctx.Err()
 		}
 	}
-	return p.streamSnapshot(m)
+	before := p.snapshotBytes.Load()
+	err := p.streamSnapshot(m)
+	if err != nil {
+		p.snapshotBytes.Store(before)
+	}
+	return err
+}
+
+// SnapshotBytes returns the bytes that the successful snapshot transfers and the current one have sent to a peer.
+func (t *Transport) SnapshotBytes(node worker.NodeID) uint64 {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if p := t.peers[node]; p != nil {
+		return p.snapshotBytes.Load()
+	}
+	return 0
 }
 
 func (p *peer) streamSnapshot(m *worker.RaftMessage) error {
@@ -174,6 +189,7 @@ func (p *peer) streamSnapshot(m *worker.RaftMessage) error {
 			return causeOr(ctx, err)
 		}
 		left -= int64(len(chunk))
+		p.snapshotBytes.Add(uint64(len(chunk)))
 		p.t.Stats.SnapshotBytesSent.Add(uint64(len(chunk)))
 		q = &nodev1.SnapshotRequest{Chunk: chunk, Crc: crc32.Checksum(chunk, castagnoli)}
 	}

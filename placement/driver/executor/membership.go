@@ -25,6 +25,9 @@ type task struct {
 	// furthest behind has reached.
 	started int
 	match   uint64
+	// snapshotBytes is the most that the node sender has reported for the new replicas. A transfer that starts again
+	// makes no progress until it has passed that.
+	sender, snapshotBytes uint64
 	// rejected is set if the leader rejected the last requested change.
 	rejected bool
 }
@@ -211,19 +214,26 @@ func (e *Executor) handleTaskResponse(t *task, a Response) {
 	}
 }
 
-// noteProgress resets the stall timer if a new replica has received its snapshot, or the one furthest behind has
-// advanced. The others advance with every write to the shard, whatever the operator is waiting for.
+// noteProgress resets the stall timer if a new replica has received more of its snapshot, or the one furthest behind
+// has advanced. The others advance with every write to the shard, whatever the operator is waiting for.
 func (t *task) noteProgress(now time.Duration, newReplicas []uint64) {
-	started := 0
+	started, sent := 0, uint64(0)
 	var behind []uint64
 	for _, id := range newReplicas {
 		m := memberOf(t.group, id)
+		sent += m.GetSnapshotBytes()
 		if m.GetMatch() > 0 {
 			started++
 		}
 		if m != nil && !m.Voter && !caughtUp(m) {
 			behind = append(behind, m.Match)
 		}
+	}
+	if t.sender != t.leader { // each node has its own count
+		t.sender, t.snapshotBytes = t.leader, sent
+	}
+	if sent > t.snapshotBytes {
+		t.snapshotBytes, t.progressed = sent, now
 	}
 	if started > t.started {
 		t.started, t.progressed = started, now

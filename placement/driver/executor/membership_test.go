@@ -112,6 +112,12 @@ func TestProgressInBusyShard(t *testing.T) {
 		{"slow learner", true, func(_ *nodev1.SetMembersResponse, l *nodev1.MemberStatus) {
 			l.Match++
 		}, OperatorTimeout},
+		{"slow snapshot", false, func(_ *nodev1.SetMembersResponse, l *nodev1.MemberStatus) {
+			l.SnapshotBytes++
+		}, OperatorTimeout},
+		{"failing snapshot", false, func(_ *nodev1.SetMembersResponse, l *nodev1.MemberStatus) {
+			l.SnapshotBytes = (l.SnapshotBytes + 1) % 10
+		}, StallTimeout},
 		{"learner falls behind", false, func(g *nodev1.SetMembersResponse, l *nodev1.MemberStatus) {
 			g.RejectReason = "not now"
 			l.Replicating, l.Active, l.LagEntries = true, true, l.Match*maxPromotionLag

@@ -39,8 +39,8 @@ type migration struct {
 	// proposal.
 	recordedAt time.Duration
 	recordID   uint64
-	// reached holds the last observed numbers of destination voters and of migrated locks. A change in either
-	// counts as progress.
+	// reached holds the last observed numbers of destination voters, and of migrated locks plus chunks. A change in
+	// either counts as progress.
 	reached [2]uint64
 }
 
@@ -135,8 +135,8 @@ func hasMigratedNames(m *placementv1.Map, mig *placementv1.Migration) bool {
 }
 
 // noteProgress resets the stall timer if either counter has changed.
-func (t *migration) noteProgress(now time.Duration, voters, names uint64) {
-	if r := [2]uint64{voters, names}; r != t.reached {
+func (t *migration) noteProgress(now time.Duration, voters, moved uint64) {
+	if r := [2]uint64{voters, moved}; r != t.reached {
 		t.reached, t.progressed = r, now
 	}
 }
@@ -155,8 +155,9 @@ func (e *Executor) handleMigrationResponse(t *migration, a Response) {
 		t.recordedAt = e.in.Now // delay the first RecordMigration, so that a short migration needs only one
 	}
 	t.inFlight, t.failures, t.status, t.leader = 0, 0, a.Migration, a.Migration.LeaderNode
-	t.noteProgress(e.in.Now, t.reached[0], a.Migration.NamesMoved)
-	t.converges = t.converges || a.Migration.NamesMoved > 0
+	moved := a.Migration.NamesMoved + uint64(a.Migration.Chunks)
+	t.noteProgress(e.in.Now, t.reached[0], moved)
+	t.converges = t.converges || moved > 0
 	switch {
 	case a.Migration.Completed:
 		t.due = e.in.Now

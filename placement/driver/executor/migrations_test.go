@@ -26,6 +26,7 @@ type migrationHarness struct {
 	since  time.Duration
 	// extraNames is added to the count of migrated locks.
 	extraNames uint64
+	chunks     uint32
 	// lose is the number of requests still to drop.
 	lose  int
 	waits string
@@ -130,7 +131,7 @@ func (w *migrationHarness) driveMigration(node uint64, q *nodev1.DriveMigrationR
 	a := &nodev1.DriveMigrationResponse{
 		LeaderNode: w.leader, Completed: w.left == 0 || q.Migration.CancelReason != "",
 		NamesMoved: uint64(8-w.left) + w.extraNames, Names: 8,
-		BlockedOn: w.waits,
+		BlockedOn: w.waits, Chunks: w.chunks,
 	}
 	if w.left < 8 {
 		all.HashLast = all.HashFirst + (all.HashLast-all.HashFirst)/8*uint64(8-w.left)
@@ -259,16 +260,21 @@ func TestMigrationAwaitsMap(t *testing.T) {
 	}
 }
 
-// TestLongMigration moves one lock per minute, for longer than OperatorTimeout.
+// TestLongMigration moves one lock or one chunk per minute, for longer than OperatorTimeout.
 func TestLongMigration(t *testing.T) {
-	w := newMigrationHarness(t)
-	w.grow()
-	w.waits = "a slow link"
-	for w.now < OperatorTimeout+StallTimeout {
-		w.extraNames++
-		w.run(time.Minute, 0)
-		if len(w.records) > 0 {
-			t.Fatalf("the migration was canceled after %v", w.records[0])
+	for unit, advance := range map[string]func(*migrationHarness){
+		"locks":  func(w *migrationHarness) { w.extraNames++ },
+		"chunks": func(w *migrationHarness) { w.chunks++ },
+	} {
+		w := newMigrationHarness(t)
+		w.grow()
+		w.waits = "a slow link"
+		for w.now < OperatorTimeout+StallTimeout {
+			advance(w)
+			w.run(time.Minute, 0)
+			if len(w.records) > 0 {
+				t.Fatalf("a migration that moves %s was canceled after %v", unit, w.records[0])
+			}
 		}
 	}
 }

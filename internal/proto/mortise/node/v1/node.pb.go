@@ -5710,8 +5710,11 @@ type MemberStatus struct {
 	// The member responded within the last second.
 	Active bool `protobuf:"varint,6,opt,name=active,proto3" json:"active,omitempty"`
 	// The member's match index, and the number of entries after it in the leader's log.
-	Match         uint64 `protobuf:"varint,7,opt,name=match,proto3" json:"match,omitempty"`
-	LagEntries    uint64 `protobuf:"varint,8,opt,name=lag_entries,json=lagEntries,proto3" json:"lag_entries,omitempty"`
+	Match      uint64 `protobuf:"varint,7,opt,name=match,proto3" json:"match,omitempty"`
+	LagEntries uint64 `protobuf:"varint,8,opt,name=lag_entries,json=lagEntries,proto3" json:"lag_entries,omitempty"`
+	// The bytes of snapshots that the leader's node has sent to the member's node, without those of failed transfers.
+	// It covers all shards, because their snapshots take turns.
+	SnapshotBytes uint64 `protobuf:"varint,9,opt,name=snapshot_bytes,json=snapshotBytes,proto3" json:"snapshot_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5795,6 +5798,13 @@ func (x *MemberStatus) GetLagEntries() uint64 {
 	return 0
 }
 
+func (x *MemberStatus) GetSnapshotBytes() uint64 {
+	if x != nil {
+		return x.SnapshotBytes
+	}
+	return 0
+}
+
 type DriveMigrationRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
@@ -5864,6 +5874,8 @@ type DriveMigrationResponse struct {
 	// The limit of the destination's state that rejected the latest span, such as "holds of 10000000"; empty once a
 	// span has moved.
 	ExceededLimit string `protobuf:"bytes,30,opt,name=exceeded_limit,json=exceededLimit,proto3" json:"exceeded_limit,omitempty"`
+	// The most chunks that the destination has acknowledged in one import, since a span last moved.
+	Chunks        uint32 `protobuf:"varint,31,opt,name=chunks,proto3" json:"chunks,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5952,6 +5964,13 @@ func (x *DriveMigrationResponse) GetExceededLimit() string {
 		return x.ExceededLimit
 	}
 	return ""
+}
+
+func (x *DriveMigrationResponse) GetChunks() uint32 {
+	if x != nil {
+		return x.Chunks
+	}
+	return 0
 }
 
 type CountNamesRequest struct {
@@ -7491,7 +7510,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\vleader_node\x18\x04 \x01(\x04R\n" +
 	"leaderNode\x12#\n" +
 	"\rreject_reason\x18\x06 \x01(\tR\frejectReason\x12$\n" +
-	"\rconfiguration\x18\a \x01(\x06R\rconfiguration\"\xc3\x01\n" +
+	"\rconfiguration\x18\a \x01(\x06R\rconfiguration\"\xea\x01\n" +
 	"\fMemberStatus\x12\x18\n" +
 	"\areplica\x18\x01 \x01(\x04R\areplica\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x14\n" +
@@ -7500,11 +7519,12 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x06active\x18\x06 \x01(\bR\x06active\x12\x14\n" +
 	"\x05match\x18\a \x01(\x04R\x05match\x12\x1f\n" +
 	"\vlag_entries\x18\b \x01(\x04R\n" +
-	"lagEntries\"u\n" +
+	"lagEntries\x12%\n" +
+	"\x0esnapshot_bytes\x18\t \x01(\x04R\rsnapshotBytes\"u\n" +
 	"\x15DriveMigrationRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12=\n" +
-	"\tmigration\x18\x02 \x01(\v2\x1f.mortise.placement.v1.MigrationR\tmigration\"\x9e\x02\n" +
+	"\tmigration\x18\x02 \x01(\v2\x1f.mortise.placement.v1.MigrationR\tmigration\"\xb6\x02\n" +
 	"\x16DriveMigrationResponse\x12\x1f\n" +
 	"\vleader_node\x18\x01 \x01(\x04R\n" +
 	"leaderNode\x12\x12\n" +
@@ -7516,7 +7536,8 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x05names\x18\x06 \x01(\x04R\x05names\x12\x1d\n" +
 	"\n" +
 	"blocked_on\x18\a \x01(\tR\tblockedOn\x12%\n" +
-	"\x0eexceeded_limit\x18\x1e \x01(\tR\rexceededLimit\"~\n" +
+	"\x0eexceeded_limit\x18\x1e \x01(\tR\rexceededLimit\x12\x16\n" +
+	"\x06chunks\x18\x1f \x01(\rR\x06chunks\"~\n" +
 	"\x11CountNamesRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
