@@ -53,6 +53,9 @@ const (
 	MaxProbation = time.Hour
 )
 
+// A node is in a crash loop from its loopRestarts-th restart in a row, until one process has run for stableRun.
+const loopRestarts, stableRun = 3, 30 * time.Second
+
 // Tracker aggregates reports. Create it with NewTracker. It is not safe for concurrent use.
 type Tracker struct {
 	since   time.Duration
@@ -66,6 +69,10 @@ type Tracker struct {
 type node struct {
 	Node
 	averages averages
+	// restarts counts the restarts since stableAt, the last report of a stable process. restartedAt is the first report
+	// of the latest process.
+	restarts              int
+	stableAt, restartedAt time.Duration
 }
 
 type shard struct {
@@ -174,6 +181,11 @@ func (t *Tracker) Add(now time.Duration, r *nodev1.LoadResponse) {
 			n.Fast, n.Slow = n.averages.fast.value(), n.averages.slow.value()
 		}
 	}
+	if last != nil && !same {
+		n.restarts, n.restartedAt = n.restarts+1, now
+	} else if n.restarts == 0 || now-n.restartedAt >= stableRun {
+		n.restarts, n.stableAt = 0, now
+	}
 	unfit := same && r.UnfitTicks > last.UnfitTicks
 	// A node that is unfit to lead during its probation only starts it again, so that one episode doubles it once.
 	if !same || now-n.LastReport >= ReportTimeout || unfit && now-n.Since >= n.Probation {
@@ -277,6 +289,14 @@ func (t *Tracker) ReportAge(id uint64, now time.Duration) time.Duration {
 		return now - n.LastReport
 	}
 	return now - max(t.since, t.expected[id])
+}
+
+// Downtime is like ReportAge, but a node in a crash loop counts as down since the start of the loop.
+func (t *Tracker) Downtime(id uint64, now time.Duration) time.Duration {
+	if n := t.nodes[id]; n != nil && n.restarts >= loopRestarts {
+		return now - n.stableAt
+	}
+	return t.ReportAge(id, now)
 }
 
 // Eligible reports whether the shard's leader considers the node's replica eligible for leadership.

@@ -40,5 +40,5 @@
 //     no rule moves a voter between regions if its shard must span them (placement.MustSpanRegions).
 //   - B15. A voter that has been down for placement.UrgentRepairAfter, and is not draining, is replaced within its
 //     region if the shard tolerates no further failure, or if a new node can take its place. Only the former can
-//     worsen the spread over zones.
+//     worsen the spread over zones. A crash loop counts as downtime, here and for B12.
 package planner

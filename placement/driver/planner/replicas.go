@@ -187,7 +187,7 @@ func (ps *planState) pickTarget(
 // canHost reports whether n can get a replica of s, now or once its incoming replicas have arrived.
 func (ps *planState) canHost(n *node, s *shard) bool {
 	return n.ready && n.impairment < load.Rejecting && !n.lowOnMemory && !ps.recentlyFailed(s.Id, n.Id) &&
-		placement.ReplicaOn(s.Shard, n.Id) == nil
+		n.downtime < placement.UrgentRepairAfter && placement.ReplicaOn(s.Shard, n.Id) == nil
 }
 
 // move plans an operator and updates the node loads. The replicas to remove are given by ID, and the nodes

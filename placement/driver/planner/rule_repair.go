@@ -15,7 +15,7 @@ import (
 func (ps *planState) repair() {
 	ps.replace(ps.dead, func(s *shard, n *node) bool { return !s.load.Eligible(n.Id) },
 		func(n *node) string {
-			reason := fmt.Sprintf("%s has been down for %s", n.Name, formatDuration(n.reportAge))
+			reason := fmt.Sprintf("%s has been down for %s", n.Name, formatDuration(n.downtime))
 			if ps.Loads.Awaited(n.Id) {
 				reason += ", and a stopping node has waited for it"
 			}
@@ -43,9 +43,9 @@ func (ps *planState) awaitsDeadVoter(s *shard, n *node) bool {
 // usual delay, because its supervisor kills it after a grace period.
 func (ps *planState) dead(n *node) bool {
 	if ps.Loads.Awaited(n.Id) {
-		return n.reportAge >= placement.MinReplaceAfter
+		return n.downtime >= placement.MinReplaceAfter
 	}
-	return n.reportAge >= replaceAfter(ps.Map, n.Node)
+	return n.downtime >= replaceAfter(ps.Map, n.Node)
 }
 
 // lost reports whether a node is dead, and no shard leader still replicates to it.

@@ -19,7 +19,7 @@ func (ps *planState) repairUrgently() {
 				break
 			}
 			switch n := &ps.nodes[ps.nodeIndex[r.Node]]; {
-			case n.ready || !ps.misses(s.Shard, n.Node):
+			case n.downtime < placement.UrgentRepairAfter || !ps.misses(s.Shard, n.Node):
 			case ps.atRisk(s.Shard):
 				ps.replaceInRegion(s, r.Id, n, "another failure would stop the shard")
 			case ps.hasSuccessor(s, r.Id, n):
@@ -34,7 +34,7 @@ func (ps *planState) repairUrgently() {
 func (p *ClusterState) misses(s *placementv1.Shard, n *placementv1.Node) bool {
 	l := p.Loads.Shard(s.Id)
 	return !l.Eligible(n.Id) && n.State != placementv1.NodeState_NODE_STATE_DRAINING &&
-		p.Loads.ReportAge(n.Id, p.Now) >= placement.UrgentRepairAfter
+		p.Loads.Downtime(n.Id, p.Now) >= placement.UrgentRepairAfter
 }
 
 // atRisk reports whether s needs all its healthy voters for a quorum.
@@ -56,7 +56,7 @@ func (ps *planState) hasSuccessor(s *shard, replica uint64, from *node) bool {
 // partition between regions does not concentrate a shard in one of them.
 func (ps *planState) replaceInRegion(s *shard, replica uint64, from *node, cause string) {
 	why := Explanation{Reason: fmt.Sprintf("%s has been down for %s, and %s",
-		from.Name, formatDuration(from.reportAge), cause)}
+		from.Name, formatDuration(from.downtime), cause)}
 	if s.evenReplicas() {
 		if ps.keepsGoal(s, []uint64{replica}) {
 			ps.move(s, []uint64{replica}, nil, why)

@@ -35,7 +35,8 @@ type planState struct {
 
 type node struct {
 	*placementv1.Node
-	reportAge time.Duration
+	// downtime exceeds reportAge during a crash loop.
+	reportAge, downtime time.Duration
 	// A ready node may receive replicas and leaders. A steady node is also unimpaired and has passed its
 	// probation, and takes part in balancing.
 	ready, steady bool
@@ -99,7 +100,8 @@ func newPlanState(p ClusterState) *planState {
 		ready := placement.Active(n) && p.Loads.Up(n.Id, p.Now) && l.Report.NotReady == ""
 		impairment := load.Impairment(l.Report.GetImpairment())
 		ps.nodes[i] = node{
-			Node: n, reportAge: age, ready: ready, impairment: impairment, zone: z,
+			Node: n, reportAge: age, downtime: p.Loads.Downtime(n.Id, p.Now),
+			ready: ready, impairment: impairment, zone: z,
 			steady: ready && impairment == load.Unimpaired && p.Now-l.Since >= l.Probation,
 		}
 		ps.nodes[i].overloaded, ps.nodes[i].lowOnMemory = p.Now < l.OverloadedUntil, l.Report.GetLowOnMemory()
