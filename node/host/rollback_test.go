@@ -18,6 +18,7 @@ import (
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/node/internal/storage"
 	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/placement"
 )
 
 // mustSetAside starts a quarantined directory, and checks that the node is empty and has kept its files.
@@ -223,5 +224,23 @@ func TestPeerRejectsSecondCopy(t *testing.T) {
 	_ = streams[1].Send(&nodev1.RaftRequest{Batch: 1})
 	if _, err := streams[1].Recv(); status.Code(err) != codes.Aborted {
 		t.Errorf("the stream of the second copy ended with %v, want ABORTED", err)
+	}
+}
+
+// A replaced node returns when no node of its map is left. It must not run its old replicas, which would form a quorum
+// with those of a restored copy of another node.
+func TestReplacedNodeAsksSeedsBeforeItStarts(t *testing.T) {
+	t.Parallel()
+	c := newBalancingCluster(t, 3)
+	c.init(1)
+	c.shutDown(0)
+	n4 := c.add()
+	c.eventually("n1 is replaced", func() bool { return placement.ReplicaCounts(n4.maps.Get())[1] == 0 })
+	c.shutDown(1)
+	c.shutDown(2)
+	c.change = func(_ int, cfg *Config) { cfg.Gossip.Join, cfg.CloneTimeout = c.gossip[3:], 10*time.Second }
+	c.start(0)
+	if role := hosted(c.nodes[0], 1); role != "" {
+		t.Errorf("n1 runs its old replica, as a %s", role)
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/mortise-lock/mortise/internal/await"
 	"github.com/mortise-lock/mortise/internal/network/relay"
 	"github.com/mortise-lock/mortise/internal/network/rpc"
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
@@ -75,19 +76,29 @@ func (d *Directory) FetchMap(address string, timeout time.Duration) (*placementv
 	return r.GetMap(), err
 }
 
-// NewestMap queries all peers in parallel and returns the newest of their maps and m.
+// NewestMap returns the newest of m and the maps of all peers. It waits for gossip to try its seeds, because all nodes
+// of m may have been replaced.
 func (d *Directory) NewestMap(m *placementv1.Map) *placementv1.Map {
-	addresses := map[string]bool{}
+	timeout := cmp.Or(d.Proc.Config.CloneTimeout, lifecycle.CatchUpTimeout(m, d.Proc.Config.Region))
+	ctx, cancel := context.WithTimeout(d.Proc.Ctx, timeout)
+	defer cancel()
+	listed, discovered := map[string]bool{}, map[string]bool{}
 	for _, p := range m.Nodes {
-		addresses[p.Address] = true
+		listed[p.Address] = true
 	}
+	m = d.newestAt(listed, m, timeout)
+	await.Receive(ctx, d.Gossip.SeedsTried())
 	for _, g := range d.Gossip.Members() {
-		if g.ClusterID == m.ClusterId {
-			addresses[g.Address] = true
+		if g.ClusterID == m.ClusterId && !listed[g.Address] {
+			discovered[g.Address] = true
 		}
 	}
+	return d.newestAt(discovered, m, timeout)
+}
+
+// newestAt queries the other nodes at the addresses in parallel, and returns the newest of their maps and m.
+func (d *Directory) newestAt(addresses map[string]bool, m *placementv1.Map, timeout time.Duration) *placementv1.Map {
 	delete(addresses, d.Proc.Address)
-	timeout := cmp.Or(d.Proc.Config.CloneTimeout, lifecycle.CatchUpTimeout(m, d.Proc.Config.Region))
 	results := make(chan *placementv1.Map, len(addresses))
 	for address := range addresses {
 		go func() {

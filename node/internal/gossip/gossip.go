@@ -71,10 +71,11 @@ type Config struct {
 
 // Gossip is this node's membership in the gossip pool. It is safe for concurrent use.
 type Gossip struct {
-	log    *slog.Logger
-	list   *memberlist.Memberlist
-	cancel context.CancelFunc
-	done   chan struct{} // closed when the background goroutines have returned
+	log        *slog.Logger
+	list       *memberlist.Memberlist
+	cancel     context.CancelFunc
+	done       chan struct{} // closed when the background goroutines have returned
+	seedsTried chan struct{}
 	// leaveTimeout covers at least one round of gossip, after which the peers pass the announcement on.
 	leaveTimeout time.Duration
 
@@ -150,7 +151,7 @@ func Start(cfg Config) (*Gossip, error) {
 		return nil, fmt.Errorf("gossip: listen on %s: %w", cfg.Listen, err)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
-	g.cancel = cancel
+	g.cancel, g.seedsTried = cancel, make(chan struct{})
 	join := slices.DeleteFunc(slices.Clone(cfg.Join), func(a string) bool {
 		return a == cfg.Listen || a == cfg.Advertise
 	})
@@ -167,7 +168,7 @@ func Start(cfg Config) (*Gossip, error) {
 
 // keepJoined periodically joins the seeds that are missing.
 func (g *Gossip) keepJoined(ctx context.Context, join []string) {
-	warned := false
+	warned, tried := false, sync.OnceFunc(func() { close(g.seedsTried) })
 	for last := (time.Time{}); ctx.Err() == nil; await.Receive(ctx, await.Next(joinInterval)) {
 		alone := g.list.NumMembers() < 2
 		if missing := g.missing(join); len(missing) > 0 && (alone || time.Since(last) >= rejoinInterval) {
@@ -187,8 +188,12 @@ func (g *Gossip) keepJoined(ctx context.Context, join []string) {
 				g.log.Info("no gossip peer reachable yet; retrying", "join", strings.Join(missing, " "))
 			}
 		}
+		tried()
 	}
 }
+
+// SeedsTried returns a channel that is closed after the first attempt to join each address of Config.Join.
+func (g *Gossip) SeedsTried() <-chan struct{} { return g.seedsTried }
 
 // rejoin periodically joins the nodes that locate finds. Unreachable seeds must not delay it.
 func (g *Gossip) rejoin(ctx context.Context, locate func(context.Context, []Member) []string) {
