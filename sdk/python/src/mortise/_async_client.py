@@ -10,10 +10,11 @@ import types
 import weakref
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, Self, TypeVar, Unpack
 
-from . import _base, _options
+from . import _base, _options, _reservations
 from ._asyncio_driver import AsyncioDriver, LoopDrivers
 from ._base import BaseClient, BaseGrant, BaseGrants, Handle, Holder, ListedLock, LockInfo
 from ._call_sites import check_use
@@ -162,6 +163,22 @@ class AsyncGrant(BaseGrant, _AsyncHandle):
             if self._term.is_set:  # as after the timeout, when the block must still not go on
                 self._driver.loop.call_soon(self._interrupt, self._term)
 
+    async def extend_reservation(self, duration: float) -> None:
+        """Like Grant.extend_reservation."""
+        duration = _reservations.checked_duration(duration)
+        self._check_claim()
+        await self._driver.run(lambda engine: engine.change_reservation(self._hold, duration))
+
+    async def end_reservation(self) -> None:
+        """Like Grant.end_reservation."""
+        self._check_claim()
+        await self._driver.run(lambda engine: engine.change_reservation(self._hold, 0))
+
+    async def set_min_hold(self, duration: float) -> bool:
+        """Like Grant.set_min_hold."""
+        duration = self._checked_min_hold(duration)
+        return await self._driver.run(lambda engine: engine.set_min_hold(self._hold, duration))
+
     async def _watch(self, engine: Engine) -> None:
         await engine.follow(self._hold, self._interrupt)
 
@@ -296,6 +313,20 @@ class AsyncClient(BaseClient):
         acquired = await driver.run(lambda engine: engine.acquire_all(names, options, wrap, wrap_all, owner, hook))
         grants: AsyncGrants = acquired.grants
         return grants
+
+    async def reserve(self, name: str, duration: float, *, timeout: float | None = None) -> str:  # noqa: ASYNC109
+        """Like Client.reserve."""
+        options = _reservations.reserving(duration, timeout)
+        grant = await self._lock(_options.text("name", name), options)
+        with suppress(LostError):  # the reservation outlasts this hold
+            await grant.release()
+        return _reservations.format_handle(grant.name, grant.token, options["reservation_key"])
+
+    def claim(self, handle: str, **options: Unpack[LockOptions]) -> Acquire[AsyncGrant]:
+        """Like Client.claim, for `async with` or `await`."""
+        check_use(blocking=False)
+        name, options = _reservations.claiming(handle, _options.lock_options(options, self._config.max_suspend))
+        return Acquire(self._lock(name, options))
 
     async def campaign(
         self, name: str, lead: Callable[[AsyncGrant], Awaitable[T]], **options: Unpack[LockOptions]

@@ -253,6 +253,17 @@ class BaseGrant(Handle):
         if reason := self._hold.stop_reason(_clock.now()):
             raise self._hold.error(reason)
 
+    def _check_claim(self) -> None:
+        if not self._hold.request["claim"]:
+            raise InvalidError(f"{self!r} is not the claim of a reservation")
+        self.check()
+
+    def _checked_min_hold(self, duration: float) -> float:
+        self._check_process()
+        if self._hold.request["claim"] or not self.fenced:
+            raise InvalidError("a claim or a fast lock has no minimum hold")
+        return _options.seconds(0, _options.MAX_MIN_HOLD)("duration", duration)
+
     @property
     def _term(self) -> Flag:
         """The flag that tells the work that starts now to stop. A resumption does not clear it."""

@@ -8,11 +8,12 @@ import math
 import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
 from typing import TYPE_CHECKING, NoReturn, Self, TypeVar, Unpack, cast
 
-from . import _base, _options
+from . import _base, _options, _reservations
 from ._base import BaseClient, BaseGrant, BaseGrants, Handle, Holder, ListedLock, LockInfo
 from ._call_sites import NOT_AWAITABLE, check_use
 from ._core.hold import Hold
@@ -139,6 +140,32 @@ class Grant(BaseGrant, _BlockingHandle):
         self._check_process()
         return self._driver.run(lambda engine: engine.resumed(self._hold, limit), cancellable=False)
 
+    def extend_reservation(self, duration: float) -> None:
+        """Make the claimed reservation last for at least duration seconds from now, up to seven days.
+
+        Raises ReservationEndedError if it is too late, or an error of end_reservation.
+        """
+        duration = _reservations.checked_duration(duration)
+        self._check_claim()
+        self._driver.run(lambda engine: engine.change_reservation(self._hold, duration))
+
+    def end_reservation(self) -> None:
+        """End the claimed reservation, so that the release frees the lock. It is idempotent.
+
+        Raises LostError unless the grant is valid. After UnavailableError it may or may not take effect.
+        """
+        self._check_claim()
+        self._driver.run(lambda engine: engine.change_reservation(self._hold, 0))
+
+    def set_min_hold(self, duration: float) -> bool:
+        """Make the grant's min_hold end after duration seconds from now, and return whether it was still running.
+
+        A job that has failed passes 0, so that it can be retried. The grant may have ended, but the client must be
+        open. Raises UnavailableError after request_timeout.
+        """
+        duration = self._checked_min_hold(duration)
+        return self._driver.run(lambda engine: engine.set_min_hold(self._hold, duration))
+
 
 class Grants(BaseGrants[Grant], _BlockingHandle):
     """The result of Client.lock_all, which maps each name to its grant. Its other members cover all the grants.
@@ -211,6 +238,28 @@ class Client(BaseClient):
         acquired = driver.run(lambda engine: engine.acquire_all(ordered, options, wrap, wrap_all, owner, hook))
         grants: Grants = acquired.grants
         return grants
+
+    def reserve(self, name: str, duration: float, *, timeout: float | None = None) -> str:
+        """Wait for a lock as lock does, reserve it for up to seven days, and return the handle for claim.
+
+        The reservation outlives this process. The handle is ASCII, works in every SDK, and is not a secret.
+        """
+        check_use(blocking=True)
+        options = _reservations.reserving(duration, timeout)
+        grant = self._lock(_options.text("name", name), options)
+        with suppress(LostError):  # the reservation outlasts this hold
+            grant.release()
+        return _reservations.format_handle(grant.name, grant.token, options["reservation_key"])
+
+    def claim(self, handle: str, **options: Unpack[LockOptions]) -> Grant:
+        """Acquire a reserved lock, waiting only for other claims. The reservation continues after the grant.
+
+        The lock must be exclusive and strict, without lock_delay or min_hold. Raises ReservationEndedError,
+        InvalidError for a malformed handle, DeniedError for that of another identity, or an error of lock.
+        """
+        check_use(blocking=True)
+        name, options = _reservations.claiming(handle, _lock_options(options, self._config.max_suspend))
+        return self._lock(name, options)
 
     def campaign(self, name: str, lead: Callable[[Grant], T], **options: Unpack[LockOptions]) -> T:
         """Wait to become the leader, and call lead with the grant. lead must return soon once that is invalid.

@@ -35,12 +35,16 @@ class UnavailableError(MortiseError):
 
 
 class HeldError(MortiseError):
-    """The lock was busy until the timeout. holder is "" during a lock-delay or minimum hold."""
+    """The lock was busy until the timeout. holder is "" during a lock-delay, minimum hold or reservation."""
 
     def __init__(self, message: str, holder: str = "", value: str = "") -> None:
         super().__init__(message)
         self.holder = holder
         self.value = value
+
+
+class ReservationEndedError(MortiseError):
+    """A reservation was ended, has expired, or never existed in this cluster. Its work may not have been done."""
 
 
 class LostError(MortiseError):

@@ -20,6 +20,8 @@ Mode = Literal["exclusive", "shared", "counted"]
 Tier = Literal["strict", "fast"]
 Token = str | Callable[[], str | Awaitable[str]]
 
+MAX_MIN_HOLD = 7 * 24 * 3600
+
 
 class ClientOptions(TypedDict, total=False):
     """The keyword arguments of Client and AsyncClient. None selects the default.
@@ -52,7 +54,7 @@ class ClientOptions(TypedDict, total=False):
 
 
 class LockOptions(TypedDict, total=False):
-    """The keyword arguments of lock, lock_all and campaign.
+    """The keyword arguments of lock, lock_all, claim and campaign.
 
     Keyword Args:
         timeout: The limit of the whole call. 0 does not queue, and takes at most request_timeout. The default waits
@@ -191,7 +193,7 @@ _LOCK_CHECKS: _Checks = {
     "tier": one_of(Tier),
     "ttl": seconds(0.1, 600),
     "lock_delay": seconds(0, 60),
-    "min_hold": seconds(0, 7 * 24 * 3600),
+    "min_hold": seconds(0, MAX_MIN_HOLD),
     "max_hold": seconds(0.001),
     "max_suspend": seconds(0, 600),
     "continue_fenced": _boolean,

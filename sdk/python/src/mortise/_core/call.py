@@ -18,8 +18,8 @@ class Call:
     """Any request but a renewal, with its attempts.
 
     body is called for each attempt, and may raise to end the call. tier is the call's usual window, or None if
-    the call needs no slots. cleanup marks a release or a cancel. For backend_patience, the call is retried even if the
-    backend of the fast tier fails (H20).
+    the call needs no slots. cleanup marks a release, a cancel or a SetMinHold. For backend_patience, the call is
+    retried even if the backend of the fast tier fails (H20).
     """
 
     def __init__(

@@ -59,6 +59,7 @@ class _Wait:
     trace: Trace
     nested: bool = False  # the caller may be waiting for a hold of its own
     busy: HeldError | None = None  # the latest such response
+    tries: int = 0  # of a claim that found the lock busy
 
 
 class _StaleGrantsError(UnavailableError):
@@ -216,8 +217,10 @@ class Engine:
         """Start again with a new seq, request ID or session until the call has a result (H8)."""
         tier, started = options.get("tier", "strict"), self.scheduler.now
         fields: Json = {key: options.get(key) for key in ("mode", "permits", "limit", "value")}
+        fields.update(reservation_key=options.get("reservation_key"), claim=options.get("claim"))
         fields.update(ttl_ms=_ms(options.get("ttl")), min_hold_ms=_ms(options.get("min_hold")))
-        fields.update(lock_delay_ms=_ms(options.get("lock_delay")), poll=tier == "strict" and wait.queues)
+        fields.update(lock_delay_ms=_ms(options.get("lock_delay")))
+        fields["poll"] = tier == "strict" and wait.queues and not fields["claim"]
         fields["provisional"] = bool(fields["min_hold_ms"] or fields["lock_delay_ms"]) or None
         while True:
             request = {**fields, "name": name, "tier": tier}
@@ -231,6 +234,9 @@ class Engine:
             except HeldError:
                 if not wait.queues or self.scheduler.now >= wait.until:
                     raise
+                if fields["claim"]:  # it cannot queue
+                    await self.scheduler.wait(min(self.scheduler.now + self.transport.backoff(wait.tries), wait.until))
+                    wait.tries += 1
             except _StaleGrantsError as e:
                 if self.scheduler.now >= wait.until:
                     raise
@@ -355,6 +361,23 @@ class Engine:
             if hold.reason != "released":
                 raise hold.error(hold.reason)
         return sum(task.result() for task in tasks if task.done.is_set) == len(holds)
+
+    async def set_min_hold(self, hold: Hold, duration: float) -> bool:
+        """Return whether the hold's token still controls a minimum hold or reservation."""
+        hold.min_hold_seq += 1
+        body = {"name": hold.name, "token": hold.token, "seq": hold.min_hold_seq, "min_hold_ms": _ms(duration)}
+        try:
+            await Call(self.transport, "SetMinHold", lambda: body, self.transport.windows.strict, cleanup=True).run()
+        except MortiseError as e:
+            if e.reason != "TOKEN_NOT_CURRENT":
+                raise
+            return False
+        return True
+
+    async def change_reservation(self, hold: Hold, duration: float) -> None:
+        """Extend the reservation of a claim, or end it if duration is 0."""
+        if not await self.set_min_hold(hold, duration):
+            raise hold.error(hold.stop_reason(self.scheduler.now) or "forced")
 
     async def wait(self, flag: Flag) -> None:
         await self.wait_any([flag])

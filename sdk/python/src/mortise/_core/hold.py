@@ -79,6 +79,7 @@ class Hold:
         self.refused = False  # a with statement has failed to enter its grant
         self.owner: object = None  # the thread or task that has entered it, or else acquired it
         self.closing = False  # the client is closed
+        self.min_hold_seq = 0  # of the latest SetMinHold
         self.suspect = False
         self.suspended = False  # as last reported by the engine
         self.releasing: Task[bool] | None = None

@@ -22,6 +22,7 @@ from .transport import Attempt, Json, Transport
 T = TypeVar("T")
 
 SESSION_OVER = ("SESSION_ENDED", "SESSION_INVALID", "SESSION_FOREIGN")
+_FINAL_DENIALS = (*SESSION_OVER, "ACCESS_DENIED", "NOT_HOLDER")
 
 # The limits of one KeepAlive or CloseSession. The rest of 1 MiB is for its other fields.
 _MAX_BATCH_ITEMS = 16_384
@@ -277,7 +278,7 @@ class Session(Lease):
                     return
                 except MortiseError as e:
                     self.retired |= e.reason in SESSION_OVER
-                    unauthenticated = isinstance(e, DeniedError) and e.reason not in (*SESSION_OVER, "ACCESS_DENIED")
+                    unauthenticated = isinstance(e, DeniedError) and e.reason not in _FINAL_DENIALS
                     if not unauthenticated:  # H14
                         return
                 await scheduler.wait(scheduler.now + self.transport.failover.timing.step)

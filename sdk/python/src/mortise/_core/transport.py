@@ -11,7 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from .._errors import DeniedError, InvalidError, MortiseError, QuotaError, UnavailableError
+from .._errors import DeniedError, InvalidError, MortiseError, QuotaError, ReservationEndedError, UnavailableError
 from .._options import Config, Endpoint
 from .failover import Failover, Gateway
 from .flow import Windows
@@ -82,8 +82,10 @@ def aborted() -> MortiseError:
 
 def _rejection(status: int, error: Json) -> MortiseError:
     kind = MortiseError
-    if status in (401, 403):
+    if status in (401, 403) or error["reason"] == "NOT_HOLDER":
         kind = DeniedError
+    elif error["reason"] == "RESERVATION_ENDED":
+        kind = ReservationEndedError
     elif status == 429:
         kind = QuotaError
     elif (status >= 499 and status != 501) or error["reason"] in ("CALL_SUPERSEDED", "WRONG_CLUSTER"):
