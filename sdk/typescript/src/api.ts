@@ -5,7 +5,13 @@ export type Tier = "strict" | "fast";
 
 export type Fields = Record<string, unknown> & { wait_ms?: number };
 
-export interface AcquireRequest extends Fields {
+/** A reserve has only the key. */
+export interface ReservationFields {
+  reservation_key?: number;
+  claim?: number;
+}
+
+export interface AcquireRequest extends Fields, ReservationFields {
   name: string;
   tier: Tier;
   poll: boolean;
@@ -41,6 +47,7 @@ export interface Responses {
   Extend: { lease_for_ms: number };
   Release: object;
   Cancel: object;
+  SetMinHold: object;
   Describe: {
     holders: { holder: string; token: number; mode: Mode; permits: number; held_for_ms: number; value?: string }[];
     waiters: number;

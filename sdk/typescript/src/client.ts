@@ -1,7 +1,8 @@
-import type { AcquireRequest, Fields, Method, Mode, Responses, Tier } from "./api.js";
+import type { AcquireRequest, Fields, Method, ReservationFields, Tier } from "./api.js";
 import type { CallOptions } from "./call.js";
 import { leaseEnd, now } from "./clock.js";
 import { HeldError, InvalidError, MortiseError, UnavailableError } from "./errors.js";
+import { backoff } from "./failover.js";
 import { hasReason, isTransient } from "./failures.js";
 import type { Grant } from "./grant.js";
 import { Grants } from "./grants.js";
@@ -15,11 +16,15 @@ import {
   checkClientOptions,
   checkConnectOptions,
   checkLockOptions,
+  checkReserveOptions,
   type ClientOptions,
   type LockOptions,
   logTo,
+  minHold,
   withSuspension,
 } from "./options.js";
+import { type Holder, type ListedLock, type LockInfo, lockInfo, type ReadOptions } from "./reads.js";
+import { formatHandle, newKey, parseHandle } from "./reservations.js";
 import { checkWork, runLeader, runScoped, type Work } from "./scope.js";
 import { Session, sessionOver } from "./session.js";
 import { Transport } from "./transport.js";
@@ -34,45 +39,7 @@ const { hostname } = process.getBuiltinModule("node:os");
 /** How long a wait behind a hold of its own client stays silent, because tasks that take turns are normal. */
 const nestingWarningMs = 5000;
 
-/** One hold of a lock. `token` is 0 in the fast tier. */
-export interface Holder {
-  client: string;
-  token: number;
-  mode: Mode;
-  permits: number;
-  heldForMs: number;
-  value: string;
-}
-
-/** The state of a lock. `delayedMs` is the remaining lock-delay or minimum hold of an ended hold. */
-export interface LockInfo {
-  holders: Holder[];
-  waiters: number;
-  limit: number;
-  delayedMs: number;
-}
-
-/** A lock in use. `client`, `token` and `heldForMs` describe its first hold; `mode` is undefined if it has none. */
-export interface ListedLock {
-  name: string;
-  mode?: Mode;
-  client: string;
-  token: number;
-  heldForMs: number;
-  waiters: number;
-}
-
-/** The options of a read. */
-export interface ReadOptions {
-  signal?: AbortSignal;
-}
-
-function lockInfo(r: Responses["Describe"]): LockInfo {
-  const holders = r.holders.map(({ holder, token, mode, permits, held_for_ms, value = "" }) => {
-    return { client: holder, token, mode, permits, heldForMs: held_for_ms, value };
-  });
-  return { holders, waiters: r.waiters, limit: r.limit, delayedMs: r.delayed_ms };
-}
+type Options = LockOptions & ReservationFields;
 
 /** The bounds of one `lock` or `lockAll` call. */
 interface Bounds {
@@ -189,7 +156,41 @@ export class Client implements AsyncDisposable {
     });
   }
 
-  /** Runs a call of lock or lockAll with the bounds that its options set. */
+  /**
+   * Waits for a lock as `lock` does, reserves it for up to seven days, and returns the handle for `claim`. The
+   * reservation outlives this process. The handle is ASCII, works in every SDK, and is not a secret.
+   */
+  async reserve(name: string, ms: number, options: Pick<LockOptions, "timeoutMs" | "signal"> = {}): Promise<string> {
+    check("name", name);
+    check("ms", ms, minHold(1));
+    checkReserveOptions(options);
+    const reserving = { minHoldMs: ms, reservation_key: newKey() };
+    const grant = await this.#bounded(options, (bounds) => this.#lock(name, reserving, bounds));
+    await grant.release().catch(() => {}); // the reservation outlasts this hold
+    return formatHandle(name, grant.token, reserving.reservation_key);
+  }
+
+  /**
+   * Acquires a reserved lock, waiting only for other claims. The reservation continues after the grant. The lock must
+   * be exclusive and strict, without a lock-delay or minimum hold. Rejects with ReservationEndedError, InvalidError for
+   * a malformed handle, DeniedError for that of another identity, or as `lock` does.
+   */
+  claim(handle: string, options: LockOptions = {}): Promise<Grant> {
+    return acquireIfAwaited(() => {
+      const [name, fields] = parseHandle(handle);
+      checkLockOptions(name, options);
+      const claiming = { ...withSuspension(options, this.#maxSuspendMs), ...fields };
+      return () => this.#bounded(claiming, (bounds) => this.#lock(name, claiming, bounds));
+    });
+  }
+
+  /** Is like `withLock`, but acquires the lock as `claim` does. */
+  async withClaim<T>(handle: string, work: Work<T>, options: LockOptions = {}): Promise<T> {
+    checkWork("work", work);
+    return runScoped(await this.claim(handle, options), work, options.signal);
+  }
+
+  /** Runs an acquiring call with the bounds that its options set. */
   #bounded<T>({ timeoutMs = Infinity, signal }: LockOptions, run: (bounds: Bounds) => Promise<T>): Promise<T> {
     const waits = timeoutMs > 0;
     const until = waits ? now() + timeoutMs : this.#context.transport.soon();
@@ -222,7 +223,7 @@ export class Client implements AsyncDisposable {
   }
 
   /** Acquires one lock, and reports that to the hook. */
-  #lock(name: string, options: LockOptions, bounds: Bounds): Promise<Grant> {
+  #lock(name: string, options: Options, bounds: Bounds): Promise<Grant> {
     if (!this.#hook) return this.#lockInAnyLease(name, options, bounds);
     const { mode = "exclusive", tier = "strict" } = options;
     const observation = new Observation(this.#hook, { name, mode, tier, wait: bounds.waits });
@@ -233,8 +234,8 @@ export class Client implements AsyncDisposable {
   }
 
   /** Starts acquires until one is granted, or fails for good. */
-  async #lockInAnyLease(name: string, options: LockOptions, bounds: Bounds, observation?: Observation): Promise<Grant> {
-    const { mode, permits, limit, tier = "strict", ttlMs, value } = options;
+  async #lockInAnyLease(name: string, options: Options, bounds: Bounds, observation?: Observation): Promise<Grant> {
+    const { mode, permits, limit, tier = "strict", ttlMs, value, reservation_key, claim } = options;
     const fields: AcquireRequest = {
       name,
       mode,
@@ -242,7 +243,9 @@ export class Client implements AsyncDisposable {
       limit,
       tier,
       value,
-      poll: tier === "strict" && bounds.waits,
+      reservation_key,
+      claim,
+      poll: tier === "strict" && bounds.waits && !claim,
       ttl_ms: ttlMs,
       lock_delay_ms: options.lockDelayMs,
       min_hold_ms: options.minHoldMs,
@@ -259,7 +262,7 @@ export class Client implements AsyncDisposable {
       const [oldest] = this.#context.leases.holdsOf(name, tier);
       if (oldest?.grantedAt <= started) oldest.warnOfNesting();
     };
-    for (;;) {
+    for (let tries = 0; ; tries++) {
       for (const signal of bounds.signals) signal?.throwIfAborted();
       let lease: Lease | undefined;
       try {
@@ -276,6 +279,7 @@ export class Client implements AsyncDisposable {
             throw held ?? (e instanceof UnavailableError ? e : new UnavailableError(message, reason, retryAfterMs));
           }
           if (e !== held) this.#context.transport.warnOfWait(message);
+          else if (claim) await sleep(Math.min(backoff(tries), bounds.until - now()), ...bounds.signals); // H8
         } else if (!mustRestart(e)) {
           throw e;
         }

@@ -44,7 +44,12 @@ export class StaleSnapshotError extends MortiseError {
   override readonly name = "StaleSnapshotError";
 }
 
-/** The lock was busy until the timeout. `holder` is "" during a lock-delay or minimum hold. */
+/** A reservation was ended, has expired, or never existed in this cluster. Its work may not have been done. */
+export class ReservationEndedError extends MortiseError {
+  override readonly name = "ReservationEndedError";
+}
+
+/** The lock was busy until the timeout. `holder` is "" during a lock-delay, minimum hold or reservation. */
 export class HeldError extends MortiseError {
   override readonly name = "HeldError";
 

@@ -2,7 +2,14 @@
 
 import type { ErrorBody, Method } from "./api.js";
 import type { Result } from "./connection.js";
-import { DeniedError, InvalidError, MortiseError, QuotaError, UnavailableError } from "./errors.js";
+import {
+  DeniedError,
+  InvalidError,
+  MortiseError,
+  QuotaError,
+  ReservationEndedError,
+  UnavailableError,
+} from "./errors.js";
 
 /** Reports whether e is a MortiseError with one of the reasons. */
 export function hasReason(e: unknown, ...reasons: string[]): boolean {
@@ -42,7 +49,8 @@ export function isErrorBody(body: any): body is ErrorBody {
 
 export function errorOf(status: number, { error }: ErrorBody): MortiseError {
   let kind = MortiseError;
-  if (status === 401 || status === 403) kind = DeniedError;
+  if (status === 401 || status === 403 || error.reason === "NOT_HOLDER") kind = DeniedError;
+  else if (error.reason === "RESERVATION_ENDED") kind = ReservationEndedError;
   else if (status === 429) kind = QuotaError;
   else if (status >= 499 && status !== 501) kind = UnavailableError;
   else if (["CALL_SUPERSEDED", "WRONG_CLUSTER", "UPGRADE_REQUIRED"].includes(error.reason)) kind = UnavailableError;

@@ -1,7 +1,8 @@
 import type { Mode } from "./api.js";
 import { now } from "./clock.js";
-import { LostError } from "./errors.js";
+import { InvalidError, LostError } from "./errors.js";
 import type { Hold } from "./hold.js";
+import { check, minHold } from "./options.js";
 import { disposeInBackground } from "./using.js";
 import { keepAlive, sleep } from "./waiting.js";
 
@@ -77,6 +78,42 @@ export class Grant implements AsyncDisposable, Disposable {
    */
   release(): Promise<boolean> {
     return keepAlive(this.#hold.release());
+  }
+
+  /**
+   * Makes the claimed reservation last for at least `ms` from now, up to seven days. Rejects with ReservationEndedError
+   * if it is too late, or as `endReservation` does.
+   */
+  async extendReservation(ms: number): Promise<void> {
+    check("ms", ms, minHold(1));
+    return this.#changeReservation(ms);
+  }
+
+  /**
+   * Ends the claimed reservation, so that the release frees the lock. It is idempotent. Rejects with LostError unless
+   * the grant is valid. After UnavailableError it may or may not take effect.
+   */
+  endReservation(): Promise<void> {
+    return this.#changeReservation(0);
+  }
+
+  async #changeReservation(ms: number): Promise<void> {
+    if (!this.#hold.request.claim) throw new InvalidError(`the grant of "${this.name}" is not a reservation's claim`);
+    this.check();
+    if (await keepAlive(this.#hold.setMinHold(ms))) return;
+    if (this.valid) this.#hold.lose("forced"); // only another party can end a hold within its lease
+    this.check();
+  }
+
+  /**
+   * Makes the grant's minimum hold end after `ms` from now, and returns whether it was still running. A job that has
+   * failed passes 0, so that it can be retried. The grant may have ended, but the client must be open. Rejects with
+   * UnavailableError after requestTimeoutMs.
+   */
+  async setMinHold(ms: number): Promise<boolean> {
+    check("ms", ms, minHold(0));
+    if (this.#hold.request.claim || !this.fenced) throw new InvalidError("a claim or a fast lock has no minimum hold");
+    return keepAlive(this.#hold.setMinHold(ms));
   }
 
   /** `using` is like `await using`, but does not wait for the release. */

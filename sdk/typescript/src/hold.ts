@@ -3,6 +3,7 @@
 import type { AcquireRequest } from "./api.js";
 import { clockMargin, now } from "./clock.js";
 import { DeniedError, LostError } from "./errors.js";
+import { hasReason } from "./failures.js";
 import { Grant } from "./grant.js";
 import type { Observation } from "./hook.js";
 import type { Lease } from "./lease.js";
@@ -65,6 +66,7 @@ export class Hold {
   /** Set while the hold is suspended. It aborts when that ends, and when the client is closed. */
   suspension?: AbortController;
   private endReason?: string;
+  private minHoldSeq = 0;
   private closing = false;
   private suspect = false;
   private warnedOfNesting = false;
@@ -241,6 +243,18 @@ export class Hold {
     if (this.stopCause?.reason === "released") return confirmed;
     this.reported = true;
     throw this.stopCause!.error;
+  }
+
+  /** Returns whether the token still controls a minimum hold or reservation. */
+  async setMinHold(ms: number): Promise<boolean> {
+    const fields = { name: this.name, token: this.token, seq: ++this.minHoldSeq, min_hold_ms: ms };
+    try {
+      await this.lease.transport.call("SetMinHold", () => ({ ...fields }));
+      return true;
+    } catch (e) {
+      if (hasReason(e, "TOKEN_NOT_CURRENT")) return false;
+      throw e;
+    }
   }
 
   lose(reason: string): void {

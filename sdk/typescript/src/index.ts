@@ -11,7 +11,7 @@
 // Node.js with process.getBuiltinModule, because a bundler cannot put a require of them into an ES module.
 
 export type { Mode, Tier } from "./api.js";
-export { Client, type Holder, type ListedLock, type LockInfo, type ReadOptions } from "./client.js";
+export { Client } from "./client.js";
 export * from "./errors.js";
 export { checkFence, fencedTransaction, fenceDDL } from "./fence.js";
 export type { Dialect, FenceOptions, SQLConnection } from "./fence.js";
@@ -20,4 +20,5 @@ export type { Grants } from "./grants.js";
 export type { AcquireInfo, Hook, Trace } from "./hook.js";
 export { idempotencyKey } from "./idempotency.js";
 export type { ClientOptions, LockOptions, Logger } from "./options.js";
+export type { Holder, ListedLock, LockInfo, ReadOptions } from "./reads.js";
 export type { Work } from "./scope.js";

@@ -39,7 +39,7 @@ export abstract class Lease implements Renewable {
   readonly log: Log;
   /** The client is closed. */
   protected closing = false;
-  protected readonly transport: Transport;
+  readonly transport: Transport;
   protected readonly renewer: Renewer;
   private nextCheck = Infinity; // no hold has an earlier warning, deadline or maximum hold
   private warned = false; // the log has reported the current outage

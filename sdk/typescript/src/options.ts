@@ -116,6 +116,8 @@ const boolean: Rule = ["a boolean", (v) => typeof v === "boolean"];
 const string: Rule = ["a string without lone surrogates", (v) => typeof v === "string" && !/\p{Surrogate}/u.test(v)];
 /** @internal */
 export const callable: Rule = ["a function", (v) => typeof v === "function"];
+/** @internal The rule for the time of a minimum hold or reservation. */
+export const minHold = (min: number): Rule => whole(min, 7 * 24 * 3_600_000);
 
 const clientRules: Record<keyof ClientOptions, Rule> = {
   endpoints: ["an array of at least one URL", (v) => Array.isArray(v) && v.length > 0],
@@ -142,7 +144,7 @@ const lockRules: Record<keyof LockOptions, Rule> = {
   tier: oneOf("strict", "fast"),
   ttlMs: whole(100, 600_000),
   lockDelayMs: whole(0, 60_000),
-  minHoldMs: whole(0, 7 * 24 * 3_600_000),
+  minHoldMs: minHold(0),
   maxHoldMs: atLeast(1),
   value: string,
   maxSuspendMs: whole(0, 600_000),
@@ -181,6 +183,11 @@ export function checkConnectOptions(options: object): void {
 export function checkLockOptions(name: string, options: LockOptions): void {
   check("name", name);
   checkOptions(options, lockRules);
+}
+
+/** @internal */
+export function checkReserveOptions(options: object): void {
+  checkOptions(options, { timeoutMs: lockRules.timeoutMs, signal: lockRules.signal });
 }
 
 /** @internal Returns the value of a boolean environment variable. */

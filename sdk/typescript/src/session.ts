@@ -17,6 +17,7 @@ const maxBatchBytes = 1_000_000;
 
 /** The reasons with which a gateway rejects a session for ever. */
 export const sessionOver = ["SESSION_ENDED", "SESSION_INVALID", "SESSION_FOREIGN"];
+const finalDenials = [...sessionOver, "ACCESS_DENIED", "NOT_HOLDER"];
 
 /** An acquire for which the service may have a hold or wait. */
 interface Acquire {
@@ -335,7 +336,7 @@ export class Session extends Lease {
         break;
       } catch (e) {
         this.retired ||= hasReason(e, ...sessionOver);
-        const unauthenticated = e instanceof DeniedError && !hasReason(e, ...sessionOver, "ACCESS_DENIED"); // H14
+        const unauthenticated = e instanceof DeniedError && !hasReason(e, ...finalDenials); // H14
         if (!unauthenticated) break;
         await sleep(step(this.ttlMs), this.controller.signal);
       }

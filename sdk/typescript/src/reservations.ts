@@ -1,0 +1,28 @@
+// The handles of reservations.
+
+import type { ReservationFields } from "./api.js";
+import { InvalidError } from "./errors.js";
+import { check } from "./options.js";
+
+const { createHash, randomBytes } = process.getBuiltinModule("node:crypto");
+
+/** Returns a random number from 1 to 2^53-1. */
+export function newKey(): number {
+  return Number(randomBytes(8).readBigUInt64BE() >> 11n) || 1;
+}
+
+export function formatHandle(name: string, token: number, key: number): string {
+  const text = `mr1.${Buffer.from(name).toString("base64url")}.${token}.${key}`;
+  return `${text}.${createHash("sha256").update(text).digest("hex").slice(0, 8)}`;
+}
+
+/** Returns the name and the fields of a claim. The service checks their limits. */
+export function parseHandle(handle: string): [string, ReservationFields] {
+  check("handle", handle);
+  const [text, encoded = "", token, key] = /^mr1\.([\w-]+)\.([1-9]\d*)\.([1-9]\d*)\.\w+$/.exec(handle.trim()) ?? [];
+  const name = Buffer.from(encoded, "base64url").toString();
+  if (formatHandle(name, Number(token), Number(key)) !== text) {
+    throw new InvalidError("malformed or truncated reservation handle");
+  }
+  return [name, { claim: Number(token), reservation_key: Number(key) }];
+}
