@@ -1,6 +1,7 @@
 package io.github.mortiselock;
 
 import io.github.mortiselock.core.Hold;
+import io.github.mortiselock.core.Json;
 import io.github.mortiselock.core.MinHoldChange;
 import io.github.mortiselock.http.Engine;
 import io.github.mortiselock.http.Faults;
@@ -279,8 +280,12 @@ public final class Grant implements AutoCloseable {
      *
      * @return whether the minimum hold was still running. If the service does not respond within the request timeout,
      *     the future fails, and the change continues in the background.
+     * @throws InvalidRequestException for a claim or a fast lock
      */
     public CompletableFuture<Boolean> setMinHoldAsync(Duration minHold) {
+        if (options.isClaim() || tier() == Tier.FAST) {
+            throw new InvalidRequestException("a claim or a fast lock has no minimum hold", "");
+        }
         long nanos = Arguments.nanos("minHold", minHold);
         CompletableFuture<Boolean> result = new CompletableFuture<>();
         return engine.start(core -> {
@@ -288,6 +293,46 @@ public final class Grant implements AutoCloseable {
             change.start(token(), ++minHoldSeq, nanos);
             return result;
         });
+    }
+
+    /**
+     * Makes the claimed reservation last for at least a positive duration from now, up to seven days. It can fail as
+     * {@link #endReservation} does.
+     *
+     * @throws ReservationEndedException if it is too late
+     */
+    public void extendReservation(Duration duration) throws InterruptedException {
+        Arguments.positiveNanos("duration", duration);
+        changeReservation(Arguments.millis("duration", duration));
+    }
+
+    /**
+     * Ends the {@linkplain MortiseClient#claim claimed} reservation, so that the release frees the lock. It is
+     * idempotent.
+     *
+     * @throws LockLostException if the grant is not valid
+     * @throws UnavailableException after the request timeout. The call may or may not take effect.
+     */
+    public void endReservation() throws InterruptedException {
+        changeReservation(0);
+    }
+
+    private void changeReservation(long millis) throws InterruptedException {
+        if (!options.isClaim()) {
+            throw new InvalidRequestException(this + " is not the claim of a reservation", "");
+        }
+        check();
+        CallFuture<Json> result = new CallFuture<>();
+        engine.start(core -> core.changeReservation(hold, ++minHoldSeq, millis, result::deliver, result::fail));
+        try {
+            MortiseClient.await(result);
+        } catch (MortiseException e) {
+            if (!e.reason().equals("TOKEN_NOT_CURRENT")) {
+                throw e;
+            }
+            check();
+            throw new LockLostException(e.getMessage(), LossReason.FORCED); // the lease has not run out
+        }
     }
 
     /** Records that some grants serve one piece of work. They must be of one client, and at least one. */

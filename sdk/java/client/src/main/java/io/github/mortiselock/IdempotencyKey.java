@@ -33,7 +33,7 @@ public final class IdempotencyKey {
         return new UUID(bytes.getLong(), bytes.getLong()).toString();
     }
 
-    private static byte[] sha256(String text) {
+    static byte[] sha256(String text) {
         try {
             return MessageDigest.getInstance("SHA-256").digest(text.getBytes(StandardCharsets.UTF_8));
         } catch (NoSuchAlgorithmException e) {

@@ -134,6 +134,20 @@ public final class LockOptions {
         return with("value", Arguments.text("value", value));
     }
 
+    LockOptions reserving(Duration duration, long key) {
+        Arguments.positiveNanos("duration", duration);
+        Arguments.require(nanos("min_hold_ms") == 0, "a reservation has no minHold", fields.get("min_hold_ms"));
+        return withMinHold(duration).with("reservation_key", key);
+    }
+
+    LockOptions claiming(Handle handle) {
+        return with("claim", handle.token()).with("reservation_key", handle.key());
+    }
+
+    boolean isClaim() {
+        return fields.containsKey("claim");
+    }
+
     private LockOptions with(String field, Object value) {
         Map<String, Object> copy = new HashMap<>(fields);
         copy.put(field, value);

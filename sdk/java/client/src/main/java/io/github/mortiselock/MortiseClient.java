@@ -269,6 +269,57 @@ public final class MortiseClient implements AutoCloseable {
         return done.thenCombine(released, (value, confirmed) -> value);
     }
 
+    /** Reserves a lock, as {@link #reserve(String, Duration, LockOptions)} does. It waits without limit. */
+    public String reserve(String name, Duration duration) throws InterruptedException {
+        return reserve(name, duration, LockOptions.exclusive());
+    }
+
+    /**
+     * Waits for a lock as {@link #lock(String, LockOptions)} does, and reserves it for a positive duration of up to
+     * seven days. The reservation outlives this process.
+     *
+     * @param options exclusive and strict, without a lock-delay or a minimum hold
+     * @return the handle for {@link #claim}. It is ASCII, works in every SDK, and is not a secret.
+     */
+    public String reserve(String name, Duration duration, LockOptions options) throws InterruptedException {
+        long key = Handle.newKey();
+        Grant grant = lock(name, options.reserving(duration, key));
+        grant.releaseAsync().exceptionally(lost -> false).join(); // the reservation outlasts this hold
+        return new Handle(name, grant.token(), key).format();
+    }
+
+    /** Claims a reservation, as {@link #claim(String, LockOptions)} does. It waits without limit. */
+    public Grant claim(String handle) throws InterruptedException {
+        return claim(handle, LockOptions.exclusive());
+    }
+
+    /**
+     * Acquires a reserved lock as {@link #lock(String, LockOptions)} does, but waits only for other claims. The
+     * reservation continues after the grant, unless that {@linkplain Grant#endReservation ends} it.
+     *
+     * @param options as for {@code reserve}
+     * @throws ReservationEndedException if the reservation is not running
+     * @throws IllegalArgumentException if the handle is malformed
+     * @throws DeniedException if the reservation belongs to another identity
+     */
+    public Grant claim(String handle, LockOptions options) throws InterruptedException {
+        Handle parsed = Handle.parse(handle);
+        return lock(parsed.name(), options.claiming(parsed));
+    }
+
+    /** Is like {@link #lockAsync(String, LockOptions)}, for a {@linkplain #claim(String, LockOptions) claim}. */
+    public PendingGrant claimAsync(String handle, LockOptions options) {
+        Handle parsed = Handle.parse(handle);
+        return lockAsync(parsed.name(), options.claiming(parsed));
+    }
+
+    /** Is like {@link #withLock(String, LockOptions, Work)}, for a {@linkplain #claim(String, LockOptions) claim}. */
+    public <T, E extends Exception> T withClaim(String handle, LockOptions options, Work<T, E> work)
+            throws E, InterruptedException {
+        Handle parsed = Handle.parse(handle);
+        return withLock(parsed.name(), options.claiming(parsed), work);
+    }
+
     /** Joins an election without a value, as {@link #campaign(String, LockOptions, Election.Leader)} does. */
     public Election campaign(String name, Election.Leader leader) {
         return campaign(name, LockOptions.exclusive(), leader);
@@ -377,7 +428,7 @@ public final class MortiseClient implements AutoCloseable {
         }
     }
 
-    private static <T> T await(CallFuture<T> future) throws InterruptedException {
+    static <T> T await(CallFuture<T> future) throws InterruptedException {
         try {
             return future.get();
         } catch (InterruptedException e) {

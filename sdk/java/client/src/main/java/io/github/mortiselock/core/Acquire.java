@@ -22,6 +22,7 @@ final class Acquire implements Core.Operation, Call.Source {
     private final long waitUntil;
     private final boolean poll;
     private final Loop.Timer limit;
+    private final Loop.Timer nextTry; // of a claim, which cannot queue
 
     /** The attempts that were sent and not rejected. Without any, the acquire cannot exist and has no seq (H8). */
     private long attempts;
@@ -31,6 +32,7 @@ final class Acquire implements Core.Operation, Call.Source {
     private Call call;
     private Json busy; // the latest response that reported the lock as busy, or null
     private boolean justBusy;
+    private int busyTries;
     private long staleUntil;
     private Hold hold;
     private Trace trace; // until the acquire has a result
@@ -43,7 +45,8 @@ final class Acquire implements Core.Operation, Call.Source {
         this.failed = failed;
         loop = core.loop;
         waitUntil = loop.now + request.timeout();
-        poll = request.fastTtl() == 0 && request.timeout() > 0;
+        poll = request.fastTtl() == 0 && request.timeout() > 0 && !request.isClaim();
+        nextTry = loop.new Timer(this::start);
         limit = loop.new Timer(this::giveUp);
         limit.set(request.timeout() > 0 ? waitUntil : core.transport.soon(Core.FOREVER));
     }
@@ -188,7 +191,7 @@ final class Acquire implements Core.Operation, Call.Source {
             trace.queued(response.string("holder"));
         }
         busy = response;
-        justBusy = true;
+        justBusy = !request.isClaim();
         if (!waiting) {
             lease.forget(seq);
             lease = null;
@@ -197,6 +200,8 @@ final class Acquire implements Core.Operation, Call.Source {
             giveUp();
         } else if (waiting) {
             send();
+        } else if (request.isClaim()) {
+            nextTry.set(loop.now + Timing.backoff(busyTries++, loop.random));
         } else {
             start();
         }
@@ -215,6 +220,7 @@ final class Acquire implements Core.Operation, Call.Source {
 
     /** Ends the current seq or request ID (H9). */
     private void leave() {
+        nextTry.stop();
         core.sessionWaiters.remove(this);
         if (call != null) {
             call.cancel();

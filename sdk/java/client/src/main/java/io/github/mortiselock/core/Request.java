@@ -10,6 +10,10 @@ public record Request(
         String name, Map<String, Object> fields, long fastTtl, long timeout, long lockDelay, long maxHold,
         long maxSuspend, boolean continueFenced) {
 
+    boolean isClaim() {
+        return fields.containsKey("claim");
+    }
+
     /** Reports whether the grant must be confirmed (H7). */
     boolean provisional() {
         return lockDelay > 0 || fields.get("min_hold_ms") instanceof Long millis && millis > 0;

@@ -4,6 +4,7 @@ import io.github.mortiselock.DeniedException;
 import io.github.mortiselock.InvalidRequestException;
 import io.github.mortiselock.MortiseException;
 import io.github.mortiselock.QuotaException;
+import io.github.mortiselock.ReservationEndedException;
 import io.github.mortiselock.UnavailableException;
 import java.time.Duration;
 import java.util.List;
@@ -33,8 +34,10 @@ record Result(Json body, long sent, MortiseException error, boolean broken, bool
         Duration retryAfter = Duration.ofMillis(Math.min(error.number("retry_after_ms"), 86_400_000));
         if (error.string("code").isEmpty()) {
             return new UnavailableException(route + " is not a gateway's HTTP port: status " + status);
-        } else if (status == 401 || status == 403) {
+        } else if (status == 401 || status == 403 || reason.equals("NOT_HOLDER")) {
             return new DeniedException(message, reason);
+        } else if (reason.equals("RESERVATION_ENDED")) {
+            return new ReservationEndedException(message);
         } else if (status == 429) {
             return new QuotaException(message, reason, retryAfter);
         } else if (status >= 499 && status != 501 || TRANSIENT_REASONS.contains(reason)) {
