@@ -18,7 +18,7 @@ var exitCodes = []struct {
 	{Failed, "general failure"},
 	{Usage, "invalid usage"},
 	{Degraded, "the cluster is degraded, or a check found a problem"},
-	{NotFound, "no such lock, session, shard, node, region, pin or pattern"},
+	{NotFound, "no such lock, reservation, session, shard, node, region, pin or pattern"},
 	{Unreachable, "cluster unreachable or without quorum"},
 	{NotAcquired, "lock not acquired: busy with --try, or --timeout expired (override with -E)"},
 	{Denied, "permission denied or limit exceeded"},

@@ -42,12 +42,14 @@ func newLock(a app) *cobra.Command {
 		mortise lock show invoice/7
 		mortise lock ls invoice/`,
 		newLockRun(a), newLockHold(a), newLockLs(a), newLockShow(a), newLockWatch(a), newLockWhy(a),
-		newLockDeadlocks(a), newLockRelease(a), newLockSetLimit(a))
+		newLockDeadlocks(a), newLockRelease(a), newLockSetLimit(a),
+		newLockReserve(a), newLockExtend(a), newLockUnreserve(a))
 }
 
 // lockSource is the part of the SDK client that the CLI uses. Tests substitute a fake.
 type lockSource interface {
-	// acquire blocks until the lock is granted or ctx is done. With r.try it does not queue.
+	// acquire blocks until the lock is granted or ctx is done. With r.try it does not queue. A reserve returns no
+	// heldLock.
 	acquire(ctx context.Context, r lockRequest) (heldLock, error)
 	close(ctx context.Context) error
 }
@@ -64,6 +66,9 @@ type lockRequest struct {
 	value      string
 	fastTTL    time.Duration // 0 in the strict tier
 	queued     func(mortise.Queued)
+	handle     string        // makes the request a claim
+	reserveFor time.Duration // makes it a reserve
+	reserved   func(handle string)
 }
 
 // heldLock is the part of an SDK grant that the CLI uses.
@@ -76,6 +81,9 @@ type heldLock interface {
 	Lost() <-chan struct{}
 	Denial() error
 	Release(ctx context.Context) error
+	ExtendReservation(ctx context.Context, d time.Duration) error
+	EndReservation(ctx context.Context) error
+	SetMinHold(ctx context.Context, d time.Duration) (running bool, err error)
 }
 
 // openSDK returns a lockSource backed by the SDK.
@@ -99,6 +107,12 @@ func (s sdkSource) acquire(ctx context.Context, r lockRequest) (heldLock, error)
 	}
 	take := s.client.Lock
 	switch {
+	case r.reserveFor > 0:
+		return nil, s.reserve(ctx, r, opts)
+	case r.handle != "" && r.try:
+		take = s.client.TryClaim
+	case r.handle != "":
+		take = s.client.Claim
 	case r.permits.Of > 0:
 		counted := s.client.Acquire
 		if r.try {
@@ -114,11 +128,23 @@ func (s sdkSource) acquire(ctx context.Context, r lockRequest) (heldLock, error)
 	case r.try:
 		take = s.client.TryLock
 	}
-	g, err := take(ctx, r.name, opts...)
+	g, err := take(ctx, cmp.Or(r.handle, r.name), opts...)
 	if err != nil {
 		return nil, err
 	}
 	return &sdkGrant{Grant: g}, nil
+}
+
+func (s sdkSource) reserve(ctx context.Context, r lockRequest, opts []mortise.AcquireOption) error {
+	reserve := s.client.Reserve
+	if r.try {
+		reserve = s.client.TryReserve
+	}
+	handle, err := reserve(ctx, r.name, r.reserveFor, opts...)
+	if err == nil {
+		r.reserved(handle)
+	}
+	return err
 }
 
 func (s sdkSource) close(ctx context.Context) error { return s.client.Close(ctx) }
@@ -159,7 +185,7 @@ func (g *sdkGrant) Err() error {
 // Lost returns a channel that is closed when the hold ends or is suspended.
 func (g *sdkGrant) Lost() <-chan struct{} { return g.Context().Done() }
 
-// acquireFlags holds the flags shared by "lock run" and "lock hold".
+// acquireFlags holds the flags of the commands that acquire a lock.
 type acquireFlags struct {
 	try       bool
 	timeout   time.Duration
@@ -176,12 +202,22 @@ type acquireFlags struct {
 	tier      cli.TierFlag
 }
 
-func (f *acquireFlags) add(c *cobra.Command) {
+const defaultTTL = 10 * time.Second
+
+// addWait adds the flags that do not concern the hold.
+func (f *acquireFlags) addWait(c *cobra.Command) {
 	fl := c.Flags()
 	fl.BoolVar(&f.try, "try", false, "fail if the lock is busy; waits up to 10s for the cluster to respond")
 	cli.Bounded(c, &f.timeout, "timeout", 0, 0, "maximum time to wait for the lock, such as 30s (default: no limit)")
 	fl.IntVarP(&f.busyCode, "busy-code", "E", 0,
 		"exit code when the lock is not acquired, instead of 75; 0 also silences the message")
+	fl.StringVar(&f.owner, "owner", "", "client name shown in listings (default: host and process)")
+	fl.BoolVar(&f.verbose, "verbose", false, "print the queue position to standard error")
+}
+
+func (f *acquireFlags) add(c *cobra.Command) {
+	f.addWait(c)
+	fl := c.Flags()
 	fl.BoolVar(&f.shared, "shared", false, "acquire in shared mode")
 	fl.StringVar(&f.permits, "permits", "", "acquire permits of a counted lock (semaphore): 2/10 takes two of ten")
 	cli.Bounded(c, &f.lockDelay, "lock-delay", 0, 0,
@@ -189,10 +225,8 @@ func (f *acquireFlags) add(c *cobra.Command) {
 	fl.DurationVar(&f.minHold, "min-hold", 0,
 		"keep the lock unavailable until this long after the grant, even once released; at most 168h")
 	fl.StringVar(&f.value, "value", "", "text that others see while the lock is held, at most 1 KiB")
-	fl.DurationVar(&f.ttl, "ttl", 10*time.Second,
+	fl.DurationVar(&f.ttl, "ttl", defaultTTL,
 		"how long the lock outlives the last renewal, 1s to 10m; 8s with --tier fast")
-	fl.StringVar(&f.owner, "owner", "", "client name shown in listings (default: host and process)")
-	fl.BoolVar(&f.verbose, "verbose", false, "print the queue position to standard error")
 	f.tier.Add(c)
 }
 
@@ -342,10 +376,17 @@ func (a app) sdkError(err error, f *acquireFlags, name string, healthErr error) 
 		if f.timeout > 0 {
 			e.Err = fmt.Errorf("lock %s was not acquired within %v%s", name, f.timeout, heldBy(held))
 		} else if held != nil && held.Holder == (mortise.Holder{}) && f.tier.Tier != mortise.Fast {
-			e.Err = fmt.Errorf("lock %s has no holder, but is within a minimum hold or a lock-delay", name)
+			e.Err = fmt.Errorf("lock %s has no holder, but is within a minimum hold, a reservation or a lock-delay",
+				name)
 		} else if held != nil && held.Holder.Value != "" {
 			e.Err = fmt.Errorf("%w, with the value %q", e.Err, held.Holder.Value)
 		}
+	case errors.Is(err, mortise.ErrReservationEnded):
+		e.Kind = cli.NotFound
+	case errors.Is(err, mortise.ErrNotHeld):
+		return lostError(name, "was lost", err, f.tier)
+	case mortise.Reason(err) == reason.NotHolder:
+		e.Kind, e.Next = cli.Denied, "use a credential of the identity that made the reservation"
 	case errors.Is(err, mortise.ErrInvalid):
 		e.Kind, e.Next = cli.Usage, "mortise help names" // the flags are already validated, so the name is at fault
 	case errors.Is(err, mortise.ErrWrongCluster):

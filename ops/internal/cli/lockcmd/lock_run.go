@@ -20,8 +20,46 @@ import (
 	"github.com/spf13/pflag"
 )
 
+// runFlags adds the flags for reservations and minimum holds that only "lock run" has.
+type runFlags struct {
+	acquireFlags
+	claim          string
+	endReservation bool
+	liftOnFailure  bool
+}
+
+func (f *runFlags) add(c *cobra.Command) {
+	f.acquireFlags.add(c)
+	fl := c.Flags()
+	fl.StringVar(&f.claim, "claim", "", "claim the reservation with this `handle`, which replaces NAME")
+	fl.BoolVar(&f.endReservation, "end-reservation", false, "with --claim, end the reservation if the command succeeds")
+	fl.BoolVar(&f.liftOnFailure, "lift-on-failure", false, "end the --min-hold if the command fails, to allow a retry")
+}
+
+const claimUsage = "mortise lock run --claim HANDLE -- COMMAND"
+
+// request validates the flags and builds the request. A claim ignores name.
+func (f *runFlags) request(cmd *cobra.Command, name string) (r lockRequest, err error) {
+	switch claims := cmd.Flags().Changed("claim"); {
+	case f.liftOnFailure && f.minHold == 0:
+		err = cli.Usagef("mortise lock run --min-hold 30s NAME -- COMMAND", "--lift-on-failure requires --min-hold")
+	case f.endReservation && !claims:
+		err = cli.Usagef(claimUsage, "--end-reservation requires --claim")
+	case claims && (f.shared || f.permits != "" || f.tier.Tier == mortise.Fast || f.lockDelay > 0 || f.minHold > 0):
+		err = cli.Usagef(claimUsage, "--claim requires a strict, exclusive lock without --lock-delay or --min-hold")
+	case claims:
+		name, err = reservedName(f.claim)
+	}
+	if err != nil {
+		return r, err
+	}
+	r, err = f.acquireFlags.request(cmd, name)
+	r.handle = f.claim
+	return r, err
+}
+
 func newLockRun(a app) *cobra.Command {
-	f := &acquireFlags{}
+	f := &runFlags{}
 	var grace, maxHold, maxSuspend time.Duration
 	c := &cobra.Command{
 		Use:   "run [flags] NAME -- COMMAND [ARGUMENTS]",
@@ -31,6 +69,7 @@ func newLockRun(a app) *cobra.Command {
 			mortise lock run --try nightly -- ./backup.sh
 			mortise lock run --try --min-hold 30s -E 0 cron/report -- ./report.sh
 			mortise lock run --max-suspend 5m reindex -- ./reindex.sh
+			mortise lock run --claim "$HANDLE" -- ./deploy.sh
 			mortise lock run --permits 2/10 gpu -- ./train
 			mortise lock run --tier fast --try cache/home -- ./rebuild.sh`) +
 			`Acquires the lock, runs the command without a shell, and releases the lock. Without
@@ -51,9 +90,12 @@ deadline. Processes of other users (sudo) cannot be stopped. With --tier fast, a
 second command can start first, so use that tier only to avoid duplicate work.
 
 docs/use/cli.md explains signals, background processes, outages and periodic jobs.
-` + cli.ExitCodes(69, 75, 77, 80, 125, 126, 127),
+` + cli.ExitCodes(66, 69, 75, 77, 80, 125, 126, 127),
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(commandOf(cmd, args)) == 0 {
+				if cmd.Flags().Changed("claim") {
+					return cli.Usagef(claimUsage, "with --claim, mortise lock run takes only -- and a command")
+				}
 				next := "mortise lock run NAME -- COMMAND"
 				if len(args) > 1 && cmd.ArgsLenAtDash() < 0 {
 					next = "mortise lock run " + args[0] + " -- " + strings.Join(args[1:], " ")
@@ -104,9 +146,14 @@ docs/use/cli.md explains signals, background processes, outages and periodic job
 	return c
 }
 
-// commandOf returns the command in the arguments "NAME -- COMMAND" or "-- NAME -- COMMAND", or nil.
+// commandOf returns the command in the arguments "NAME -- COMMAND" or "-- NAME -- COMMAND", or nil. A claim has no
+// name.
 func commandOf(cmd *cobra.Command, args []string) []string {
 	switch dash := cmd.ArgsLenAtDash(); {
+	case cmd.Flags().Changed("claim"):
+		if dash == 0 {
+			return args
+		}
 	case dash == 1:
 		return args[1:]
 	case dash == 0 && len(args) > 1 && args[1] == "--":
@@ -115,7 +162,7 @@ func commandOf(cmd *cobra.Command, args []string) []string {
 	return nil
 }
 
-func (a app) lockRun(ctx context.Context, f *acquireFlags, r lockRequest, argv []string, o supervise.Options) error {
+func (a app) lockRun(ctx context.Context, f *runFlags, r lockRequest, argv []string, o supervise.Options) error {
 	path, err := supervise.Find(argv[0])
 	if err != nil {
 		return startError(err)
@@ -132,7 +179,7 @@ func (a app) lockRun(ctx context.Context, f *acquireFlags, r lockRequest, argv [
 	defer messages.Close()
 	env := *a.Env // copy, because the original belongs to the caller of Run
 	env.Err, a.Env = messages, &env
-	src, held, err := a.acquireUntilSignal(ctx, f, r)
+	src, held, err := a.acquireUntilSignal(ctx, &f.acquireFlags, r)
 	if err != nil {
 		return err
 	}
@@ -153,7 +200,16 @@ func (a app) lockRun(ctx context.Context, f *acquireFlags, r lockRequest, argv [
 	o.Signals = a.Signals
 	o.Logf = a.Logf
 	res, err := supervise.Run(held, cmd, o)
-	if interrupted := res.Stop != supervise.NotStopped || res.GuardDied; interrupted && r.lockDelay > 0 {
+	interrupted := res.Stop != supervise.NotStopped || res.GuardDied
+	var endErr error
+	if succeeded := err == nil && !interrupted && res.Code == 0; succeeded && f.endReservation {
+		endErr = held.EndReservation(ctx)
+	} else if !succeeded && f.liftOnFailure {
+		if _, err := held.SetMinHold(ctx, 0); err != nil {
+			a.Logf("failed to lift the minimum hold: %s", cli.SDKText(err))
+		}
+	}
+	if interrupted && r.lockDelay > 0 {
 		// The job can have writes in flight, but its grant may still be valid, so that a release now would void the
 		// lock-delay. Usually this process exits first and the lease expires, but a full stderr can block the exit.
 		time.AfterFunc(r.lockDelay, func() { a.releaseAndClose(src, held, f.ttl) })
@@ -163,6 +219,9 @@ func (a app) lockRun(ctx context.Context, f *acquireFlags, r lockRequest, argv [
 	switch {
 	case err != nil:
 		return startError(err)
+	case endErr != nil:
+		a.Logf("the command succeeded, but the reservation may not have ended")
+		return a.sdkError(endErr, &f.acquireFlags, r.name, nil)
 	case res.Stop == supervise.NotStopped:
 		return &cli.Error{Kind: cli.CommandStatus, Code: res.Code}
 	default:

@@ -34,6 +34,8 @@ func execute(ctx context.Context, e *testEnv, args []string) error {
 
 // unresponsiveCluster grants one lock, after which every call times out.
 type unresponsiveCluster struct {
+	heldLock // for the methods that these tests do not reach
+
 	t        *testing.T
 	deadline time.Time
 	lost     chan struct{}

@@ -1,0 +1,117 @@
+package lockcmd
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/mortise-lock/mortise/ops/internal/cli"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	mortise "github.com/mortise-lock/mortise/sdk"
+	"github.com/spf13/cobra"
+)
+
+func newLockReserve(a app) *cobra.Command {
+	f := &acquireFlags{ttl: defaultTTL}
+	c := &cobra.Command{
+		Use:   "reserve --for DURATION NAME",
+		Short: "Reserve a lock for other processes, and print the handle",
+		Long: cli.Example(`mortise lock reserve --for 2h staging`) +
+			`Waits for the lock, reserves it, and prints a handle for 'lock run --claim', 'lock
+extend', 'lock unreserve' and the SDKs. The lock stays unavailable to others until the
+reservation is ended or expires. See docs/use/reservations.md.
+` + cli.ExitCodes(69, 75, 77),
+		Args: cli.ExactArgs(1, "one name"),
+	}
+	f.addWait(c)
+	duration := addDuration(c)
+	a.Complete(c, a.LockNames)
+	c.RunE = func(cmd *cobra.Command, args []string) error {
+		r, err := f.request(cmd, args[0])
+		if err != nil {
+			return err
+		}
+		var printErr error
+		r.reserveFor, r.reserved = *duration, func(handle string) { _, printErr = fmt.Fprintln(a.Out, handle) }
+		src, _, err := a.acquireUntilSignal(cmd.Context(), f, r)
+		if err != nil {
+			return err
+		}
+		a.releaseAndClose(src, nil, f.ttl)
+		return printErr
+	}
+	return c
+}
+
+func addDuration(c *cobra.Command) *time.Duration {
+	d := cli.Bounded(c, new(time.Duration), "for", time.Millisecond, mortise.MaxMinHold,
+		"how long the reservation lasts, such as 2h; at most 168h (required)")
+	cli.Require(c, "for")
+	return d
+}
+
+func newLockExtend(a app) *cobra.Command {
+	c := &cobra.Command{
+		Use:   "extend --for DURATION HANDLE",
+		Short: "Extend a reservation",
+		Long: cli.Example(`mortise lock extend --for 1h "$HANDLE"`) +
+			`Makes a reservation last for at least the given time from now. It claims the
+reservation briefly, so it waits for a running 'lock run --claim', and cannot be used
+inside one.
+` + cli.ExitCodes(66, 69, 75, 77, 80),
+	}
+	return a.changeReservation(c, addDuration(c))
+}
+
+func newLockUnreserve(a app) *cobra.Command {
+	c := &cobra.Command{
+		Use:   "unreserve HANDLE",
+		Short: "End a reservation",
+		Long: cli.Example(`mortise lock unreserve "$HANDLE"`) +
+			`Ends a reservation, which frees its lock. It also succeeds if the reservation has
+already ended. It waits for a running 'lock run --claim', and cannot be used inside
+one; that command has the flag --end-reservation.
+` + cli.ExitCodes(69, 75, 77, 80),
+	}
+	return a.changeReservation(c, nil)
+}
+
+// changeReservation completes a command that extends a reservation, or ends it if extension is nil.
+func (a app) changeReservation(c *cobra.Command, extension *time.Duration) *cobra.Command {
+	f := &acquireFlags{ttl: defaultTTL, timeout: 30 * time.Second}
+	cli.Bounded(c, &f.timeout, "timeout", 0, 0, "maximum time to wait for another claim; 0 is no limit")
+	c.Args = cli.ExactArgs(1, "one handle")
+	c.RunE = func(cmd *cobra.Command, args []string) error {
+		name, err := reservedName(args[0])
+		if err != nil {
+			return err
+		}
+		src, held, err := a.acquireUntilSignal(cmd.Context(), f, lockRequest{name: name, handle: args[0]})
+		if e, ok := errors.AsType[*cli.Error](err); ok && e.Kind == cli.NotFound && extension == nil {
+			a.Logf("%v", e.Err)
+			return nil
+		} else if err != nil {
+			return err
+		}
+		defer a.releaseAndClose(src, held, f.ttl)
+		if extension == nil {
+			err = held.EndReservation(cmd.Context())
+		} else {
+			err = held.ExtendReservation(cmd.Context(), *extension)
+		}
+		if err != nil {
+			return a.sdkError(err, f, name, nil)
+		}
+		return nil
+	}
+	return c
+}
+
+// reservedName returns the name of the lock to which a handle belongs.
+func reservedName(handle string) (string, error) {
+	name, _, _, err := lockv1.ParseHandle(handle)
+	if err != nil {
+		return "", cli.Usagef("pass the output of mortise lock reserve", "%v %q", err, handle)
+	}
+	return name, nil
+}
