@@ -23,6 +23,7 @@
 //   - Several mutexes at once: [Client.LockAll].
 //   - Leader election: [Client.Campaign] for candidates, and [Client.Observe] to find the leader.
 //   - A periodic job on one of many hosts: TryLock with [WithMinHold].
+//   - Work that another process finishes: [Client.Reserve], then [Client.Claim].
 //   - Inspection: [Client.Describe], [Client.Watch] and [Client.List].
 //
 // # Fast locks

@@ -1,6 +1,7 @@
 package conformance
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -93,6 +94,8 @@ func outcomeOf(err error) outcome {
 		return errLost
 	case errors.Is(err, context.Canceled):
 		return errCancelled
+	case errors.Is(err, mortise.ErrReservationEnded):
+		return errEnded
 	case errors.Is(err, mortise.ErrInvalid):
 		return errInvalid
 	case errors.Is(err, mortise.ErrDenied):
@@ -109,7 +112,7 @@ func outcomeOf(err error) outcome {
 	return "other"
 }
 
-func (c *goCall) run(ctx context.Context) error {
+func (c *goCall) run(ctx context.Context) (err error) {
 	switch on := c.on; c.Op {
 	case opOpen:
 		return c.open(ctx)
@@ -119,7 +122,27 @@ func (c *goCall) run(ctx context.Context) error {
 		return c.lock(ctx)
 	case opLockAll:
 		return c.lockAll(ctx)
+	case opReserve:
+		reserve := on.client.Reserve
+		if c.Try {
+			reserve = on.client.TryReserve
+		}
+		c.result.Handle, err = reserve(ctx, c.Name, c.Duration.duration())
+		return err
+	case opExtend:
+		return on.grant.ExtendReservation(ctx, c.Duration.duration())
+	case opEnd:
+		return on.grant.EndReservation(ctx)
+	case opSetMinHold:
+		c.result.Running, err = on.grant.SetMinHold(ctx, c.Duration.duration())
+		return err
 	case opScope:
+		if c.Handle != "" {
+			if err := c.lock(ctx); err != nil {
+				return err
+			}
+			return c.grant.Do(ctx, c.body)
+		}
 		return on.client.Do(ctx, c.Name, c.body, c.options()...)
 	case opCampaign:
 		lead := func(ctx context.Context, t *mortise.Term) error { return c.body(ctx, t.Grant()) }
@@ -194,6 +217,7 @@ func (c *goCall) open(ctx context.Context) (err error) {
 func (c *goCall) options() []mortise.AcquireOption {
 	opts := []mortise.AcquireOption{
 		mortise.WithLockDelay(c.LockDelay.duration()), mortise.WithMaxSuspend(c.MaxSuspend.duration()),
+		mortise.WithMinHold(c.MinHold.duration()),
 	}
 	if c.FastTTL > 0 {
 		opts = append(opts, mortise.WithTier(mortise.Fast), mortise.WithLockTTL(c.FastTTL.duration()))
@@ -205,11 +229,14 @@ func (c *goCall) options() []mortise.AcquireOption {
 }
 
 func (c *goCall) lock(ctx context.Context) error {
-	lock := c.on.client.Lock
-	if c.Try {
-		lock = c.on.client.TryLock
+	lock, try := c.on.client.Lock, c.on.client.TryLock
+	if c.Handle != "" {
+		lock, try = c.on.client.Claim, c.on.client.TryClaim
 	}
-	g, err := lock(ctx, c.Name, c.options()...)
+	if c.Try {
+		lock = try
+	}
+	g, err := lock(ctx, cmp.Or(c.Handle, c.Name), c.options()...)
 	if err == nil {
 		c.grant, c.held, c.result.Token = g, g, uint64(g.Token())
 	}

@@ -79,6 +79,23 @@ var contract = []scenario{
 	{"lock-all stops waiting at a loss", lockAllLossWhileWaiting},
 	{"lock-all is invalid after any loss", lockAllLossWhileHolding},
 
+	// Reservations and minimum holds. The steps are in contract_reservations_linux_test.go.
+	{"a reservation outlives its creator, and another language claims it", strictOnly(reservationOutlivesCreator)},
+	{"twenty concurrent claims never overlap", strictOnly(concurrentClaims)},
+	{"a fence rejects a paused claimer", strictOnly(pausedClaimer)},
+	{"a killed claim leaves the reservation", strictOnly(killedClaimer)},
+	{"a claim that is cancelled, times out or is closed leaves the reservation", strictOnly(abandonedClaims)},
+	{"a claim passes the waiters, which keep their order", strictOnly(claimPassesWaiters)},
+	{"a hook sees a claim as one wait, also through an outage", strictOnly(claimIsOneWait)},
+	{"a waiting claim backs off, and learns of the end", strictOnly(waitingClaimBacksOff)},
+	{"a nested claim is never silent", strictOnly(nestedClaim)},
+	{"a malformed handle is invalid", strictOnly(malformedHandles)},
+	{"an ended handle never grants, and affects no successor", strictOnly(endedHandles)},
+	{"the handle of another identity is denied", strictOnly(foreignHandle)},
+	{"an invalid call leaves a reservation unchanged", strictOnly(invalidReservationCalls)},
+	{"the extension and the end of a reservation can be repeated", strictOnly(repeatedChanges)},
+	{"a failed job lifts its minimum hold", strictOnly(liftsMinHold)},
+
 	// The hook. The steps are in contract_hooks_linux_test.go.
 	{"a hook sees the wait and the hold", hookSeesWaitAndHold},
 	{"a hook sees a try, a limit and a cancellation", hookSeesFailures},

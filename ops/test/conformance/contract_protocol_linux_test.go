@@ -19,6 +19,7 @@ const (
 	opScope     op = "scope"     // acquires a lock, and runs a body under it
 	opCampaign  op = "campaign"  // runs a body in each term, until one returns with a valid grant
 	opGenerator op = "generator" // reads a generator that yields an item every 100 ms from within a scope
+	opReserve   op = "reserve"   // reserves a lock for Duration, and reports the Handle
 	opWatch     op = "watch"     // returns at the first state of a lock
 	opDescribe  op = "describe"  // reads a fast lock
 	opClose     op = "close"
@@ -32,6 +33,9 @@ const (
 	opAwaitStop   op = "await_stop"   // waits until the SDK tells the body, or else the grant's holder, to stop
 	opAwaitResume op = "await_resume" // waits while the grant is suspended
 	opForget      op = "forget"       // drops all references to the grant, and runs the garbage collector
+	opExtend      op = "extend"       // extends the reservation to Duration
+	opEnd         op = "end"          // ends the reservation
+	opSetMinHold  op = "set_min_hold" // sets it to Duration, and reports whether it was Running
 
 	opCancel op = "cancel" // cancels a Cancellable call
 
@@ -69,6 +73,9 @@ type request struct {
 	Timeout    millis   `json:"timeout_ms,omitempty"`
 	FastTTL    millis   `json:"fast_ttl_ms,omitempty"` // selects the fast tier
 	LockDelay  millis   `json:"lock_delay_ms,omitempty"`
+	Handle     string   `json:"handle,omitempty"` // makes opLock or opScope a claim
+	Duration   millis   `json:"duration_ms,omitempty"`
+	MinHold    millis   `json:"min_hold_ms,omitempty"`
 	MaxHold    millis   `json:"max_hold_ms,omitempty"`
 	MaxSuspend millis   `json:"max_suspend_ms,omitempty"`
 	// Only one Cancellable opLock may wait in a process, because Python can interrupt only its main thread.
@@ -86,8 +93,10 @@ type reply struct {
 	Outcome outcome `json:"outcome"`
 	Message string  `json:"message"` // of the error
 
-	Token  uint64   `json:"token"`
-	Tokens []uint64 `json:"tokens"` // parallel to Names
+	Token   uint64   `json:"token"`
+	Tokens  []uint64 `json:"tokens"` // parallel to Names
+	Handle  string   `json:"handle"`
+	Running bool     `json:"running"`
 	// LateItems counts the items that opGenerator has produced with an invalid grant.
 	LateItems int `json:"late_items"`
 	// The result of opState.
@@ -110,6 +119,7 @@ const (
 	errHeld        outcome = "held"
 	errUnavailable outcome = "unavailable"
 	errLost        outcome = "lost"
+	errEnded       outcome = "ended"
 	errInvalid     outcome = "invalid"
 	errDenied      outcome = "denied"
 	errQuota       outcome = "quota"

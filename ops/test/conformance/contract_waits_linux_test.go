@@ -194,10 +194,12 @@ func nestedAcquireFails(t *trial) {
 }
 
 // nestedAcquireIsReported accepts an error, or a warning of a client without a configured logger.
-func nestedAcquireIsReported(t *trial) {
-	c := t.open(request{})
-	scope, _ := c.hold(request{Op: opScope})
-	nested := c.start(request{Op: opLock, In: scope.ID})
+func nestedAcquireIsReported(t *trial) { t.requireNestingReported(t.open(request{}), "") }
+
+// requireNestingReported nests two claims, or two ordinary acquires if handle is empty.
+func (t *trial) requireNestingReported(c *sdkClient, handle string) {
+	scope, _ := c.hold(request{Op: opScope, Handle: handle})
+	nested := c.start(request{Op: opLock, Handle: handle, In: scope.ID})
 	defer scope.leave()
 	reported := becomesTrue(func() bool {
 		failed := isClosed(nested.done, 0) && strings.Contains(nested.result.Message, notReentrant)

@@ -21,6 +21,7 @@
 //   - TestCosts counts the commands and sessions that short locks and waits need.
 //   - TestFleetOfClients holds 200,000 locks through a node restart, and TestFleetOfWaiters has 10,000 waiters.
 //   - TestGuides runs every example of the Python and TypeScript guides.
+//   - TestReservationGuide kills a Celery task and runs a CI pipeline. TestReservationCommands checks exit codes.
 //   - TestSDKs runs the own tests and the guides of the Python and TypeScript SDKs, and TestPackages their linters.
 //
 // TestConformance, TestNetwork, TestSDKs and those from TestBursts to TestCredentials use TLS. Most others read the

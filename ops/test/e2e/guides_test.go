@@ -28,10 +28,11 @@ var guides = map[string][]string{
 	},
 	"regions": {"docs/operate/regions.md"},
 	// TestReadme runs the first three, and the tests of sdk/fence and ops/test/kube the next two. The incident tests
-	// fill in the runbook's placeholders, and TestTutorial and TestRegionFailoverGuide run the last two.
+	// fill in the runbook's placeholders, and TestTutorial and TestRegionFailoverGuide run the next two.
+	// TestReservationGuide in ops/test/conformance runs the last.
 	"": {
 		"README.md", "docs/use/http-api.md", "docs/use/cli.md", "docs/use/fencing.md", "docs/operate/kubernetes.md",
-		"docs/operate/runbook.md", "docs/tutorial.md", "docs/use/region-failover.md",
+		"docs/operate/runbook.md", "docs/tutorial.md", "docs/use/region-failover.md", "docs/use/reservations.md",
 	},
 }
 

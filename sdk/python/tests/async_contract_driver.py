@@ -44,15 +44,27 @@ class Call(BaseCall):
         await self.on.client.connect(self.options.get("timeout"))
 
     async def lock(self):
-        self.grant = await self.on.client.lock(self.name, **self.options)
+        self.grant = await self.acquire()
         self.result["token"] = self.grant.token
 
     async def lock_all(self):
         self.grant = await self.on.client.lock_all(self.names, **self.options)
         self.result["tokens"] = [self.grant[name].token for name in self.names]
 
+    async def reserve(self):
+        self.result["handle"] = await self.on.client.reserve(self.name, self.duration, **self.options)
+
+    async def extend(self):
+        await self.on.grant.extend_reservation(self.duration)
+
+    async def end(self):
+        await self.on.grant.end_reservation()
+
+    async def set_min_hold(self):
+        self.result["running"] = await self.on.grant.set_min_hold(self.duration)
+
     async def scope(self):
-        async with self.on.client.lock(self.name, **self.options) as grant:
+        async with self.acquire() as grant:
             await self.body(grant)
 
     async def campaign(self):
@@ -60,7 +72,7 @@ class Call(BaseCall):
 
     async def generator(self):
         async def items():
-            async with self.on.client.lock(self.name, **self.options) as grant:
+            async with self.acquire() as grant:
                 self.entered(grant)
                 while True:
                     await asyncio.sleep(0.1)

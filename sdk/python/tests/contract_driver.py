@@ -17,6 +17,7 @@ OUTCOMES = {
     mortise.HeldError: "held",
     mortise.UnavailableError: "unavailable",
     mortise.LostError: "lost",
+    mortise.ReservationEndedError: "ended",
     mortise.InvalidError: "invalid",
     mortise.DeniedError: "denied",
     mortise.QuotaError: "quota",
@@ -68,6 +69,7 @@ class BaseCall:
         self.op, self.name, self.names = request["op"], request["name"], request.get("names", [])
         self.on, self.within = calls.get(request.get("on")), calls.get(request.get("in"))
         self.options = {key.removesuffix("_ms"): ms / 1000 for key, ms in request.items() if key.endswith("_ms")}
+        self.duration = self.options.pop("duration", 0)
         if "fast_ttl" in self.options:
             self.options.update(tier="fast", ttl=self.options.pop("fast_ttl"))
         if request.get("try"):
@@ -95,6 +97,11 @@ class BaseCall:
         if self.request.get("hook"):
             settings["hook"] = lambda info: PrintedTrace(self.request, info)
         self.client = kind(self.request["endpoint"].split(","), **self.options, **settings)
+
+    def acquire(self):
+        if handle := self.request.get("handle"):
+            return self.on.client.claim(handle, **self.options)
+        return self.on.client.lock(self.name, **self.options)
 
     def entered(self, grant):
         self.grant = grant
@@ -136,15 +143,27 @@ class Call(BaseCall):
         self.on.client.connect(self.options.get("timeout"))
 
     def lock(self):
-        self.grant = self.on.client.lock(self.name, **self.options)
+        self.grant = self.acquire()
         self.result["token"] = self.grant.token
 
     def lock_all(self):
         self.grant = self.on.client.lock_all(self.names, **self.options)
         self.result["tokens"] = [self.grant[name].token for name in self.names]
 
+    def reserve(self):
+        self.result["handle"] = self.on.client.reserve(self.name, self.duration, **self.options)
+
+    def extend(self):
+        self.on.grant.extend_reservation(self.duration)
+
+    def end(self):
+        self.on.grant.end_reservation()
+
+    def set_min_hold(self):
+        self.result["running"] = self.on.grant.set_min_hold(self.duration)
+
     def scope(self):
-        with self.on.client.lock(self.name, **self.options) as grant:
+        with self.acquire() as grant:
             self.body(grant)
 
     def campaign(self):
@@ -152,7 +171,7 @@ class Call(BaseCall):
 
     def generator(self):
         def items():
-            with self.on.client.lock(self.name, **self.options) as grant:
+            with self.acquire() as grant:
                 self.entered(grant)
                 while not grant.wait(0.1):
                     yield grant.valid

@@ -25,6 +25,9 @@ interface Request {
   timeout_ms?: number;
   fast_ttl_ms?: number;
   lock_delay_ms?: number;
+  handle?: string;
+  duration_ms?: number;
+  min_hold_ms?: number;
   max_hold_ms?: number;
   max_suspend_ms?: number;
   cancellable?: boolean;
@@ -35,6 +38,7 @@ const outcomes: Record<string, string> = {
   HeldError: "held",
   UnavailableError: "unavailable",
   LostError: "lost",
+  ReservationEndedError: "ended",
   InvalidError: "invalid",
   DeniedError: "denied",
   QuotaError: "quota",
@@ -94,14 +98,14 @@ class Call {
   }
 
   async run(target: Call, stop?: AbortSignal): Promise<unknown> {
-    const { op, name, names = [] } = this.request;
+    const { op, name, names = [], handle, duration_ms = 0 } = this.request;
     switch (op) {
       case "open":
         return this.open();
       case "connect":
         return target.client.connect({ timeoutMs: this.request.timeout_ms });
       case "lock":
-        this.grant = await target.client.lock(name, this.options());
+        this.grant = await target.client[handle ? "claim" : "lock"](handle ?? name, this.options());
         this.result.token = this.grant.token;
         return;
       case "lock_all":
@@ -109,7 +113,17 @@ class Call {
         this.result.tokens = names.map((name) => this.grants!.get(name)!.token);
         return;
       case "scope":
-        return target.client.withLock(name, this.body, this.options());
+        return target.client[handle ? "withClaim" : "withLock"](handle ?? name, this.body, this.options());
+      case "reserve": {
+        const { timeoutMs } = this.options();
+        return Object.assign(this.result, { handle: await target.client.reserve(name, duration_ms, { timeoutMs }) });
+      }
+      case "extend":
+        return target.grant!.extendReservation(duration_ms);
+      case "end":
+        return target.grant!.endReservation();
+      case "set_min_hold":
+        return Object.assign(this.result, { running: await target.grant!.setMinHold(duration_ms) });
       case "campaign":
         return target.client.campaign(name, this.body, this.options());
       case "generator":
@@ -168,6 +182,7 @@ class Call {
       tier: r.fast_ttl_ms ? "fast" : "strict",
       ttlMs: r.fast_ttl_ms,
       lockDelayMs: r.lock_delay_ms,
+      minHoldMs: r.min_hold_ms,
       maxHoldMs: r.max_hold_ms,
       maxSuspendMs: r.max_suspend_ms,
       signal: r.cancellable ? this.cancel.signal : undefined,

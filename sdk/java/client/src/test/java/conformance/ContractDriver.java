@@ -35,6 +35,7 @@ public final class ContractDriver {
             "LockLostException", "lost",
             "InvalidRequestException", "invalid",
             "IllegalArgumentException", "invalid",
+            "ReservationEndedException", "ended",
             "DeniedException", "denied",
             "QuotaException", "quota",
             "CancellationException", "cancelled");
@@ -128,7 +129,8 @@ public final class ContractDriver {
     }
 
     private void run(String name) throws Exception {
-        switch (op) {
+        String handle = request.string("handle");
+        switch (handle.isEmpty() ? op : "claim_" + op) {
             case "open" -> open();
             case "connect" -> on.client.connect(request.number("timeout_ms") > 0 ? duration("timeout_ms") : NO_LIMIT);
             case "lock" -> {
@@ -141,6 +143,16 @@ public final class ContractDriver {
                 result.put("tokens", request.strings("names").stream().map(n -> grants.get(n).token()).toList());
             }
             case "scope" -> on.client.withLock(name, options(), this::body);
+            case "reserve" -> result.put("handle", on.client.reserve(name, duration("duration_ms"), options()));
+            case "claim_lock" -> {
+                future = request.bool("cancellable") ? on.client.claimAsync(handle, options()) : null;
+                grant = future != null ? future.get() : on.client.claim(handle, options());
+                result.put("token", grant.token());
+            }
+            case "claim_scope" -> on.client.withClaim(handle, options(), this::body);
+            case "extend" -> on.grant.extendReservation(duration("duration_ms"));
+            case "end" -> on.grant.endReservation();
+            case "set_min_hold" -> result.put("running", on.grant.setMinHoldAsync(duration("duration_ms")).get());
             case "campaign" -> campaign(name);
             case "describe" -> on.client.describe(name, Tier.FAST);
             case "watch" -> on.client.awaitState(name);
@@ -203,6 +215,9 @@ public final class ContractDriver {
         LockOptions options = (fastTtl.isZero() ? LockOptions.exclusive() : LockOptions.fast(fastTtl))
                 .withLockDelay(duration("lock_delay_ms"))
                 .withMaxSuspend(duration("max_suspend_ms"));
+        if (request.number("min_hold_ms") > 0) {
+            options = options.withMinHold(duration("min_hold_ms"));
+        }
         if (request.number("max_hold_ms") > 0) {
             options = options.withMaxHold(duration("max_hold_ms"));
         }

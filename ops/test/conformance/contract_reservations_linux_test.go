@@ -1,0 +1,329 @@
+package conformance
+
+import (
+	"database/sql"
+	"errors"
+	"path/filepath"
+	"slices"
+	"syscall"
+
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	mortise "github.com/mortise-lock/mortise/sdk"
+	"github.com/mortise-lock/mortise/sdk/fence"
+	_ "modernc.org/sqlite"
+)
+
+const hour = 3600 * second
+
+func strictOnly(run func(*trial)) func(*trial) {
+	return func(t *trial) {
+		t.appliesIf(!t.fast())
+		run(t)
+	}
+}
+
+// reserve reserves the trial's lock, and returns the handle.
+func (c *sdkClient) reserve(d millis) string {
+	return c.start(request{Op: opReserve, Duration: d}).succeeds().result.Handle
+}
+
+func (c *sdkClient) claim(handle string) *call { return c.start(request{Op: opLock, Handle: handle}) }
+
+func (c *call) extend(d millis) *call { return c.start(request{Op: opExtend, Duration: d}) }
+
+// finish ends the reservation of a claim, and releases its lock.
+func (c *call) finish() {
+	c.succeeds().do(opEnd).succeeds()
+	c.do(opRelease).succeeds()
+}
+
+// requireReserved waits until the trial's lock has no claim, and requires that it is reserved for about d.
+func (t *trial) requireReserved(handle string, d millis) {
+	r := t.awaitLock(t.name, 0, 0).Reservation
+	left := millis(r.GetRemainingMs())
+	t.require(r.GetHandle() == handle && d-120*second < left && left <= d,
+		"got the reservation {%v}, want %s for about %d ms", r, handle, d)
+}
+
+func reservationOutlivesCreator(t *trial) {
+	t.name += "/é ???>>>" // its encoding has both characters that distinguish base64url
+	i := slices.IndexFunc(languages, func(l language) bool { return l.name == t.driver.sdk.name })
+	creator := *t
+	creator.driver = t.startDriver(t.test, languages[(i+2)%len(languages)]) // Python's two clients are neighbours
+	handle := creator.open(request{TTL: expiringTTL}).reserve(hour)
+	creator.driver.Kill()
+	pause(expiringTTL + settleTime)
+
+	c := t.open(request{})
+	c.start(request{Op: opLock, Try: true}).returns(errHeld)
+	c.start(request{Op: opReserve, Duration: hour, Try: true}).returns(errHeld)
+	scope, _ := c.hold(request{Op: opScope, Handle: handle + "\n"})
+	scope.extend(2 * hour).succeeds()
+	scope.extend(second).succeeds()
+	scope.leave().succeeds()
+	t.requireReserved(handle, 2*hour)
+
+	last := c.claim(handle).succeeds()
+	last.do(opEnd).succeeds()
+	last.extend(hour).returns(errEnded)
+	t.requireHeld(t.name, last.result.Token)
+	last.finish()
+	c.start(request{Op: opLock, Try: true}).succeeds()
+}
+
+func concurrentClaims(t *trial) {
+	clients := []*sdkClient{t.open(request{}), t.open(request{})}
+	handle := clients[0].reserve(hour)
+	var waiting []*call
+	for i := range 20 {
+		waiting = append(waiting, clients[i%2].start(request{Op: opScope, Handle: handle}))
+	}
+	entered := func(c *call) bool { return len(c.entries) > 0 }
+	for previous := uint64(0); len(waiting) > 0; {
+		proceeds := becomesTrue(func() bool { return slices.ContainsFunc(waiting, entered) })
+		t.require(proceeds, "none of the last %d claims was granted", len(waiting))
+		i := slices.IndexFunc(waiting, entered)
+		scope, token := waiting[i], waiting[i].proceeds()
+		waiting = slices.Delete(waiting, i, i+1)
+		pause(second / 5)
+		t.require(!slices.ContainsFunc(waiting, entered), "two claims overlap")
+		t.require(token > previous, "token %d follows %d", token, previous)
+		scope.leave().succeeds()
+		previous = token
+	}
+	t.requireReserved(handle, hour)
+}
+
+// fencedStore returns a function that commits a fenced transaction in a new database.
+func (t *trial) fencedStore() (write func(token uint64) error) {
+	table := fence.Table{Dialect: fence.SQLite}
+	db, err := sql.Open("sqlite", filepath.Join(t.test.TempDir(), "store.db"))
+	t.require(err == nil, "opening the store: %v", err)
+	t.test.Cleanup(func() { db.Close() })
+	_, err = db.Exec(table.DDL())
+	t.require(err == nil, "creating the fence: %v", err)
+	return func(token uint64) error {
+		tx, err := db.Begin()
+		t.require(err == nil, "beginning a transaction: %v", err)
+		return errors.Join(table.Check(t.test.Context(), tx, t.name, mortise.Token(token)), tx.Commit())
+	}
+}
+
+// pausedClaimer writes for the claimers, because an SDK would stop the stale write before it reaches the store.
+func pausedClaimer(t *trial) {
+	c, write, paused := t.open(request{}), t.fencedStore(), *t
+	handle := c.reserve(hour)
+	paused.useOwnProcess()
+	first := paused.open(request{TTL: expiringTTL}).claim(handle)
+	t.require(write(first.proceeds()) == nil, "the first claimer cannot write")
+	paused.driver.Signal(syscall.SIGSTOP)
+	successor := c.claim(handle)
+	t.require(write(successor.proceeds()) == nil, "the successor cannot write")
+	paused.driver.Signal(syscall.SIGCONT)
+	t.require(errors.Is(write(first.result.Token), fence.ErrStale), "the fence did not reject the paused claimer")
+	first.do(opEnd).returns(errLost)
+	first.extend(2 * hour).returns(errLost)
+	successor.do(opRelease).succeeds()
+	t.requireReserved(handle, hour)
+}
+
+func killedClaimer(t *trial) {
+	c, killed := t.open(request{}), *t
+	handle := c.reserve(hour)
+	killed.useOwnProcess()
+	killed.open(request{TTL: expiringTTL}).claim(handle).succeeds()
+	killed.driver.Kill()
+	t.requireReserved(handle, hour)
+	c.claim(handle).finish()
+}
+
+// abandonedClaims gives up a claim whose grant is in flight, and then claims that wait for another.
+func abandonedClaims(t *trial) {
+	t.useOwnProcess()
+	c := t.open(request{})
+	handle := c.reserve(hour)
+	c.setLink(condition{mute: true})
+	unseen := c.start(request{Op: opLock, Handle: handle, Cancellable: true})
+	t.awaitLock(t.name, 1, 0)
+	unseen.do(opCancel)
+	unseen.returns(errCancelled)
+	c.setLink(condition{})
+	t.requireReserved(handle, hour)
+
+	holder, closing := t.open(request{}), t.open(request{})
+	holder.claim(handle).succeeds()
+	cancelled, closed := c.start(request{Op: opLock, Handle: handle, Cancellable: true}), closing.claim(handle)
+	c.start(request{Op: opLock, Handle: handle, Try: true}).returns(errHeld).atOnce()
+	c.start(request{Op: opLock, Handle: handle, Timeout: slack}).returns(errHeld).within(slack)
+	cancelled.do(opCancel)
+	cancelled.returns(errCancelled)
+	closing.do(opClose)
+	closed.returns(errClosed)
+	holder.do(opClose).succeeds()
+	pause(slack) // a claim that still retried would get the lock
+	t.requireReserved(handle, hour)
+	c.claim(handle).finish()
+}
+
+func claimPassesWaiters(t *trial) {
+	c := t.open(request{})
+	handle := c.reserve(hour)
+	first := c.do(opLock)
+	t.awaitLock(t.name, 0, 1)
+	next := c.start(request{Op: opReserve, Duration: hour})
+	t.awaitLock(t.name, 0, 2)
+	c.claim(handle).succeeds().do(opRelease).succeeds()
+	t.awaitLock(t.name, 0, 2)
+	c.claim(handle).finish()
+	first.succeeds().do(opRelease).succeeds()
+	t.requireReserved(next.succeeds().result.Handle, hour)
+}
+
+func claimIsOneWait(t *trial) {
+	other, c := t.open(request{}), t.open(request{Hook: hookPrints})
+	handle := other.reserve(hour)
+	holder := other.claim(handle).succeeds()
+	wait := c.claim(handle)
+	t.observes(t.name, t.startEvent(true), "queued")
+	wait.keepsWaiting(settleTime)
+	c.setLink(condition{down: true})
+	holder.do(opRelease).succeeds()
+	wait.keepsWaiting(requestTimeout + settleTime)
+	c.setLink(condition{})
+	wait.finish()
+	t.observes(t.name, t.startEvent(true), "queued", t.grantEvent(wait.result.Token)+overASecond,
+		"ended released"+anyTime)
+}
+
+func waitingClaimBacksOff(t *trial) {
+	other, spy := t.open(request{}), startSpy(t.test, t.driver.sdk, t.node)
+	handle := other.reserve(hour)
+	holder := other.claim(handle).succeeds()
+	wait := t.open(request{Endpoint: t.endpoint(spy.endpoint)}).claim(handle)
+	wait.keepsWaiting(slack)
+	t.require(spy.seen().acquires <= 30, "the claim has made %d tries", spy.seen().acquires)
+	holder.finish()
+	wait.returns(errEnded)
+}
+
+func nestedClaim(t *trial) {
+	c := t.open(request{})
+	t.requireNestingReported(c, c.reserve(hour))
+}
+
+func malformedHandles(t *trial) {
+	c := t.open(request{})
+	handle := c.reserve(hour)
+	bad := []string{" ", t.name, handle + "0", handle + ".", `"` + handle + `"`, lockv1.FormatHandle(t.name, 0, 0)}
+	for i := 1; i < len(handle); i++ {
+		altered := []byte(handle)
+		altered[i] ^= 1
+		bad = append(bad, handle[:i], string(altered))
+	}
+	for _, h := range bad {
+		c.claim(h).returns(errInvalid).saying("malformed or truncated reservation handle")
+	}
+	t.requireReserved(handle, hour)
+}
+
+func endedHandles(t *trial) {
+	c := t.open(request{})
+	unrelated, _ := c.hold(request{Op: opLock, Name: t.name + "/unrelated"})
+	var handles []string
+	allFail := func(more ...string) {
+		handles = append(handles, more...)
+		for _, h := range handles {
+			c.claim(h).returns(errEnded).atOnce().saying("reservation.* has ended")
+		}
+	}
+	expired := c.reserve(second)
+	pause(slack)
+	allFail(expired)
+	ended := c.reserve(hour)
+	c.claim(ended).finish()
+	allFail(ended)
+	forced := c.reserve(hour)
+	interrupted := c.claim(forced).succeeds()
+	t.forceRelease(t.name)
+	allFail(forced)
+
+	release := t.rivalLocks(t.name)
+	allFail()
+	release()
+	successor := c.reserve(hour)
+	_, token, key, _ := lockv1.ParseHandle(successor)
+	allFail(lockv1.FormatHandle(t.name, token+1, key), lockv1.FormatHandle(t.name, token, key^1))
+	interrupted.do(opEnd).returns(errLost)
+	t.requireReserved(successor, hour)
+	unrelated.do(opRelease).succeeds()
+}
+
+func foreignHandle(t *trial) {
+	w := startSecure(t.test, 1, tenantPolicy(2))
+	open := func(tenant int) *sdkClient {
+		endpoint := t.tlsEndpoint(w.direct(t.driver.sdk)[0])
+		return t.open(request{Endpoint: endpoint, CAFile: w.CAFile(), Token: tenantToken(tenant)})
+	}
+	handle, stranger := open(0).reserve(hour), open(1)
+	unrelated, _ := stranger.hold(request{Op: opLock, Name: t.name + "/unrelated"})
+	stranger.claim(handle).returns(errDenied).atOnce().saying("another identity")
+	unrelated.do(opRelease).succeeds()
+	open(0).claim(handle).finish()
+}
+
+func invalidReservationCalls(t *trial) {
+	c := t.open(request{})
+	handle := c.reserve(hour)
+	for _, r := range []request{{LockDelay: second}, {MinHold: second}, {FastTTL: expiringTTL}} {
+		r.Op, r.Handle = opLock, handle
+		c.start(r).returns(errInvalid)
+	}
+	claim := c.claim(handle).succeeds()
+	for _, d := range []millis{0, 169 * hour} {
+		c.start(request{Op: opReserve, Duration: d}).returns(errInvalid)
+		claim.extend(d).returns(errInvalid)
+	}
+	claim.do(opSetMinHold).returns(errInvalid)
+	claim.do(opRelease).succeeds()
+	claim.do(opEnd).returns(errLost)
+	t.requireReserved(handle, hour)
+
+	ordinary, _ := c.hold(request{Op: opLock, Name: t.name + "/ordinary", MinHold: hour})
+	ordinary.do(opEnd).returns(errInvalid)
+	ordinary.extend(hour).returns(errInvalid)
+}
+
+// repeatedChanges delays an extension beyond its duration, and discards the response to an end.
+func repeatedChanges(t *trial) {
+	c := t.open(request{})
+	claim := c.claim(c.reserve(hour)).succeeds()
+	c.setLink(condition{down: true})
+	extension := claim.extend(1)
+	pause(second / 2)
+	c.setLink(condition{})
+	extension.succeeds()
+	claim.extend(hour).succeeds()
+
+	c.setLink(condition{mute: true})
+	end := claim.do(opEnd)
+	t.require(becomesTrue(func() bool { return t.awaitLock(t.name, 1, 0).Reservation == nil }), "the end had no effect")
+	c.setLink(condition{})
+	end.succeeds()
+}
+
+func liftsMinHold(t *trial) {
+	c := t.open(request{})
+	job := request{Op: opLock, Try: true, MinHold: hour}
+	lift := func(g *call) bool { return g.do(opSetMinHold).succeeds().result.Running }
+	first, _ := c.hold(job)
+	t.require(lift(first), "the minimum hold of a valid grant was not running")
+	first.do(opRelease).succeeds()
+
+	retry, _ := c.hold(job)
+	retry.do(opRelease).succeeds()
+	t.require(!lift(first), "a grant has lifted the minimum hold of its successor")
+	retry.start(request{Op: opSetMinHold, Duration: 2 * hour}).succeeds()
+	t.require(millis(t.awaitLock(t.name, 0, 0).DelayedMs) > hour, "the minimum hold was not lengthened")
+	t.require(lift(retry), "the minimum hold of a released grant was not running")
+	c.hold(job)
+}

@@ -1,0 +1,119 @@
+package conformance
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/mortise-lock/mortise/ops/test/cluster"
+)
+
+// cliShell returns a shell in which the CLI and Python use a new cluster.
+func cliShell(t *testing.T) shell {
+	c := cluster.Start(t, 1)
+	tools, _ := filepath.Abs(filepath.Join(repository, pythonTools))
+	return shell{t, t.TempDir(), append(c.ClientEnv(cluster.Admin),
+		"MORTISE_HTTP_ENDPOINTS="+c.URL(c.HTTP, ""), "PYTHONPATH="+filepath.Join(stage, python.dir),
+		"PATH="+filepath.Dir(cluster.Binary)+":"+tools+":"+os.Getenv("PATH"))}
+}
+
+func (s shell) script(want, script string) {
+	s.t.Helper()
+	s.run(want, "sh", "-ec", script)
+}
+
+// TestReservationGuide runs every example of docs/use/reservations.md.
+func TestReservationGuide(t *testing.T) {
+	install(t, python)
+	t.Parallel()
+	scripts := guidePrograms("reservations", "sh")
+	t.Run("celery", func(t *testing.T) { killCeleryTask(cliShell(t), scripts[0], scripts[1]) })
+	t.Run("pipeline", func(t *testing.T) {
+		s := cliShell(t)
+		s.script("", strings.Join(scripts[2:], ""))
+		runPipeline(s, guidePrograms("reservations", "yaml")[0])
+	})
+}
+
+func killCeleryTask(s shell, startWorker, requestExport string) {
+	tasks := guidePrograms("reservations", "python")[0]
+	s.write("tasks.py", strings.Replace(tasks, "127.0.0.1:6379", cluster.StartRedis(s.t).Addr, 1))
+	cmd := exec.Command("sh", "-c", "exec "+startWorker)
+	cmd.Dir, cmd.Env = s.dir, append(os.Environ(), s.env...)
+	worker := cluster.StartProcess(s.t, "worker", cmd)
+	defer func() {
+		worker.Signal(syscall.SIGTERM) // so that it stops its pool
+		worker.Wait(s.t, stepTimeout)
+	}()
+
+	s.script("mr1.", requestExport)
+	attempt := regexp.MustCompile(`process (\d+) exports with token (\d+)`)
+	s.script("", "kill -9 "+attempt.FindStringSubmatch(worker.WaitLog(s.t, attempt.String(), stepTimeout))[1])
+	if out, _ := s.try("sh", "-ec", requestExport); !strings.Contains(out, "HeldError") {
+		s.t.Errorf("a second request was not refused:\n%s", out)
+	}
+	s.script("", `python3 -c 'import sys, tasks; tasks.export.delay(42, sys.argv[1])' \
+		$(mortise lock show export/42 | grep -o 'mr1[^ ]*')`) // a duplicate delivery
+
+	worker.WaitLog(s.t, "exported", 2*stepTimeout)
+	attempts := attempt.FindAllStringSubmatch(worker.WaitLog(s.t, "skipped", stepTimeout), -1)
+	if len(attempts) != 2 {
+		s.t.Fatalf("got the attempts %q, want two", attempts)
+	}
+	s.run("(42, "+attempts[1][2]+")", "python3", "-c",
+		"import sqlite3; print(*sqlite3.connect('exports.db').execute('SELECT * FROM export'))")
+	s.script("", "mortise lock run --try export/42 -- true")
+}
+
+// runPipeline runs each job in a shell of its own, with the variables of the dotenv report.
+func runPipeline(s shell, pipeline string) {
+	s.script("", "touch handle.env; ln -s /bin/true deploy.sh; ln -s /bin/true test.sh")
+	var jobs []string
+	for _, m := range regexp.MustCompile(`script:\n((?:    - .*\n)+)`).FindAllStringSubmatch(pipeline, -1) {
+		jobs = append(jobs, ". ./handle.env\n"+strings.TrimSpace(strings.ReplaceAll(m[1], "    - ", "")))
+	}
+	const rival = "mortise lock run --try staging -- echo free || echo status $?"
+	for _, job := range jobs[:len(jobs)-1] {
+		s.script("status 75", job+"\n"+rival)
+	}
+	s.script("free", jobs[len(jobs)-1]+"\n"+rival)
+	s.script("status 66", jobs[1]+" || echo status $?")
+}
+
+func TestReservationCommands(t *testing.T) {
+	t.Parallel()
+	s := cliShell(t)
+	s.env = append(s.env, "H="+strings.TrimSpace(s.run("mr1.", "sh", "-c", "mortise lock reserve --for 1h job 2>log")))
+	for _, step := range []struct{ command, status, output string }{
+		{`reserve job`, "2", "--for"},
+		{`reserve --for 0s job`, "2", "--for"},
+		{`reserve --for 1h --try job`, "75", "reservation"},
+		{`run --claim "" -- true`, "2", "malformed"},
+		{`unreserve ${H%?}`, "2", "malformed"},
+		{`run --claim $H job -- true`, "2", "takes only"},
+		{`run --claim $H --shared -- true`, "2", "exclusive"},
+		{`run --end-reservation job -- true`, "2", "requires --claim"},
+		{`run --claim $H -- mortise lock run --try --claim $H -- true`, "75", "is held"},
+		{`run --claim $H -- mortise lock unreserve --timeout 5s $H`, "75", "not reentrant"},
+		{`run --claim $H --end-reservation -- false`, "1", ""},
+		{`extend --for 100h $H`, "0", ""},
+		{`show -o json job | grep -E 'remaining_ms": "?3[56][0-9]{7}'`, "0", ""},
+		{`run --claim $H --end-reservation -- printenv MORTISE_LOCK`, "0", "job"},
+		{`run --claim $H -E 0 -- true`, "66", "has ended"},
+		{`extend --for 1h $H`, "66", "has ended"},
+		{`unreserve $H`, "0", "has ended"},
+		{`run --lift-on-failure job -- true`, "2", "requires --min-hold"},
+		{`run --try --min-hold 1h --lift-on-failure job -- false`, "1", ""},
+		{`run --try --min-hold 1h --lift-on-failure job -- true`, "0", ""},
+		{`run --try job -- true`, "75", "minimum hold"},
+	} {
+		out, _ := s.try("sh", "-c", "mortise lock "+step.command+"; echo status $?")
+		if !strings.HasSuffix(out, "status "+step.status+"\n") || !strings.Contains(out, step.output) {
+			t.Errorf("lock %s: want status %s and %q, got:\n%s", step.command, step.status, step.output, out)
+		}
+	}
+}
