@@ -26,7 +26,8 @@ from ._errors import (
 )
 from ._hook import AcquireInfo, Hook, Trace
 from ._idempotency import idempotency_key
-from ._options import ClientOptions, LockOptions, Mode, Tier
+from ._kinds import Mode, Tier
+from ._options import ClientOptions, LockOptions
 
 __all__ = [
     "AcquireInfo",

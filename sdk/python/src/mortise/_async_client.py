@@ -24,7 +24,8 @@ from ._core.scheduler import Callback, Flag
 from ._core.transport import Json
 from ._errors import LostError
 from ._generators import reject_block_in_generator
-from ._options import LockOptions, Tier
+from ._kinds import Tier
+from ._options import LockOptions
 
 T = TypeVar("T")
 

@@ -8,20 +8,31 @@ import socket
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, cast
+from typing import Protocol, cast
 
 from . import _network
 from ._connections import Connection
 from ._core.transport import aborted
+from ._options import Config
 
-if TYPE_CHECKING:
-    from ._asyncio_driver import AsyncioDriver
+
+class StreamDriver(Protocol):
+    """What a stream needs from its driver."""
+
+    loop: asyncio.AbstractEventLoop
+    config: Config
+    tls: _network.TLSFiles
+    dials: set[asyncio.Task[None]]
+
+    def post(self, function: Callable[[], object] = ..., /) -> None: ...
+
+    def step(self, function: Callable[[], object], /) -> None: ...
 
 
 class AsyncioStream(asyncio.Protocol):
     """Implements Stream. Only the dial is a task, so an open connection survives the cancellation of all tasks."""
 
-    def __init__(self, driver: AsyncioDriver, connection: Connection) -> None:
+    def __init__(self, driver: StreamDriver, connection: Connection) -> None:
         self._driver, self._connection = driver, connection
         self._dialing: asyncio.Task[None] | None = None
         self._transport: asyncio.Transport | None = None

@@ -18,8 +18,9 @@ from ._core.scheduler import Flag, Log
 from ._core.transport import Json
 from ._errors import InvalidError, InvalidTypeError, LostError, UnavailableError
 from ._hook import Hook
+from ._kinds import Mode
 from ._observer import Observer
-from ._options import ClientOptions, LockOptions, Mode
+from ._options import ClientOptions, LockOptions
 
 _forks: list[None] = []  # one for each fork that led to this process
 if hasattr(os, "register_at_fork"):

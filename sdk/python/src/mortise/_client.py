@@ -19,7 +19,8 @@ from ._call_sites import NOT_AWAITABLE, check_use
 from ._core.hold import Hold
 from ._core.transport import Json
 from ._errors import InvalidTypeError, LostError, UnavailableError
-from ._options import LockOptions, Tier
+from ._kinds import Tier
+from ._options import LockOptions
 from ._statement import SignalSafeContext
 from ._thread_driver import ThreadDriver
 

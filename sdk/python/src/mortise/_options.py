@@ -10,14 +10,13 @@ import os
 import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Literal, TypedDict, cast, get_args
+from typing import Any, TypedDict, cast, get_args
 from urllib.parse import quote, urlsplit
 
 from ._errors import InvalidError, InvalidTypeError, LostError
 from ._hook import Hook
+from ._kinds import Mode, Tier
 
-Mode = Literal["exclusive", "shared", "counted"]
-Tier = Literal["strict", "fast"]
 Token = str | Callable[[], str | Awaitable[str]]
 
 MAX_MIN_HOLD = 7 * 24 * 3600

@@ -7,16 +7,13 @@ import math
 import weakref
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
-from .._errors import DeniedError, LostError
+from .._errors import DeniedError, LostError, MortiseError
 from .._hook import NO_TRACE, Trace
 from .._options import LockOptions
-from .scheduler import Callback, Flag, Priority, Task
+from .scheduler import Callback, Flag, Priority, Scheduler, Task
 from .transport import Json
-
-if TYPE_CHECKING:
-    from .lease import Lease
 
 _CLOCK_MARGIN = 0.97
 
@@ -52,6 +49,25 @@ class Group:
         return ""
 
 
+class HoldLease(Protocol):
+    """The part of a Lease that is used through its holds."""
+
+    scheduler: Scheduler
+    ttl: float
+    stopped: bool
+    failure: MortiseError | None
+    unlogged_suspensions: int
+    unlogged_resumptions: int
+
+    def must_name(self, hold: Hold) -> bool: ...
+
+    def remove(self, hold: Hold) -> None: ...
+
+    async def release(self, hold: Hold) -> bool: ...
+
+    def discard(self, request: Json, token: int | None, delay: float = 0) -> None: ...
+
+
 class Hold:
     """A delivered grant.
 
@@ -61,7 +77,7 @@ class Hold:
 
     def __init__(
         self,
-        lease: Lease,
+        lease: HoldLease,
         request: Json,
         options: LockOptions,
         token: int,

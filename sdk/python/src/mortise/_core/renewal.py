@@ -5,14 +5,12 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from .failover import Gateway, Timing
 from .hold import Hold
-from .transport import Attempt
-
-if TYPE_CHECKING:
-    from .lease import Lease
+from .scheduler import Scheduler
+from .transport import Attempt, Transport
 
 Item = str | Hold  # a tag, an affected hold, or the hold of a fast lock
 Requests = dict[Attempt, Sequence[Item]]
@@ -27,10 +25,25 @@ class Missing:
     omitted: bool = False  # a gateway has responded without it since its latest result
 
 
+class Renewable(Protocol):
+    """What a Renewer needs from its Lease."""
+
+    scheduler: Scheduler
+    transport: Transport
+    ttl: float
+    holds: dict[Hold, None]
+
+    def item_of(self, hold: Hold) -> Item: ...
+
+    def begin_round(self) -> Sequence[Item]: ...
+
+    def send(self, gateway: Gateway, items: Sequence[Item]) -> Requests: ...
+
+
 class Renewer:
     """Decides when and where the items of one lease are renewed."""
 
-    def __init__(self, lease: Lease) -> None:
+    def __init__(self, lease: Renewable) -> None:
         self.missing: dict[Item, Missing] = {}
         self.renew_by = math.inf  # the time at which a hold whose item is not missing needs an early round
         self._lease, self._scheduler, self._failover = lease, lease.scheduler, lease.transport.failover

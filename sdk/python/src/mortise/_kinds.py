@@ -1,0 +1,6 @@
+"""The kinds of locks."""
+
+from typing import Literal
+
+Mode = Literal["exclusive", "shared", "counted"]
+Tier = Literal["strict", "fast"]
