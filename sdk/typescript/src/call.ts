@@ -2,16 +2,16 @@
 
 import type { Fields, Method, Responses, Tier } from "./api.js";
 import { now, realTime } from "./clock.js";
-import type { Envelope, Result } from "./connection.js";
+import type { Envelope } from "./connection.js";
 import { type MortiseError, UnavailableError } from "./errors.js";
 import { backoff, CallState, hedgeDelay, recheckDelay } from "./failover.js";
-import { hasReason, isOverload, isPushback, isTransient, isWithoutEffect } from "./failures.js";
+import { hasReason, isOverload, isPushback, isTransient, isWithoutEffect, type Result } from "./failures.js";
 import type { Gateway } from "./gateway.js";
-import type { Transport } from "./transport.js";
+import type { Gateways } from "./gateways.js";
 import { inTurn } from "./turns.js";
 import { maxTimerMs, onAbort, type Signals } from "./waiting.js";
 import { type Slot, slotTime } from "./window.js";
-import type { Queued, TimedWindow } from "./windows.js";
+import type { Queued, TimedWindow, Windows } from "./windows.js";
 
 /** How long a call is retried before it warns, so that an ordinary failover stays silent. */
 const warnAfterMs = 1000;
@@ -39,6 +39,21 @@ export interface CallOptions {
   onFailure?: (error?: MortiseError, withoutEffect?: boolean) => void;
   /** Continues an earlier call, so that its attempt in flight is not repeated. */
   state?: CallState<Gateway>;
+}
+
+/** What a call needs from its Transport. */
+interface CallTransport {
+  readonly ttlMs: number;
+  readonly gateways: Gateways;
+  readonly windows: Windows;
+  soon(): number;
+  warnOfWait(cause: string): void;
+  send<M extends Method>(
+    attempt: { gateway: Gateway; sent: number },
+    ttlMs: number,
+    envelope: Envelope,
+    done: (result: Result<Responses[M]>) => void,
+  ): () => void;
 }
 
 interface Attempt {
@@ -69,7 +84,7 @@ export class Call<M extends Method> implements Queued {
   private readonly unsubscribe: () => void;
 
   constructor(
-    private readonly transport: Transport,
+    private readonly transport: CallTransport,
     private readonly method: M,
     private readonly body: () => Fields,
     private readonly options: CallOptions,

@@ -1,28 +1,24 @@
 import type { AcquireRequest, Fields, Method, ReservationFields, Tier } from "./api.js";
 import type { CallOptions } from "./call.js";
+import { check, minHold } from "./checks.js";
 import { leaseEnd, now } from "./clock.js";
 import { HeldError, InvalidError, MortiseError, UnavailableError } from "./errors.js";
 import { backoff } from "./failover.js";
 import { hasReason, isTransient } from "./failures.js";
-import type { Grant } from "./grant.js";
+import { Grant } from "./grant.js";
 import { Grants } from "./grants.js";
 import { Hold } from "./hold.js";
 import { type Hook, Observation } from "./hook.js";
 import { type Context, FastLease, type Lease } from "./lease.js";
 import { Leases } from "./leases.js";
 import {
-  booleanFromEnv,
-  check,
-  checkClientOptions,
   checkConnectOptions,
   checkLockOptions,
   checkReserveOptions,
-  type ClientOptions,
   type LockOptions,
-  logTo,
-  minHold,
   withSuspension,
-} from "./options.js";
+} from "./lock-options.js";
+import { booleanFromEnv, checkClientOptions, type ClientOptions, logTo } from "./options.js";
 import { type Holder, type ListedLock, type LockInfo, lockInfo, type ReadOptions } from "./reads.js";
 import { formatHandle, newKey, parseHandle } from "./reservations.js";
 import { checkWork, runLeader, runScoped, type Work } from "./scope.js";
@@ -373,7 +369,7 @@ export class Client implements AsyncDisposable {
             throw new UnavailableError("every grant arrived with too little of its lease left; raise ttlMs");
           }
           this.#context.leases.checkCapacity(request.tier, lease.ttlMs);
-          const hold = new Hold(lease, request, options, response.token, deadline, observation);
+          const hold = new Hold(lease, request, options, response.token, deadline, Grant, observation);
           const grant = hold.grant();
           pending = false;
           observation?.report("acquired", grant.fenced ? grant.token : 0, now() - observation.startedAt);

@@ -2,8 +2,8 @@
 
 import type { ErrorBody, Fields, Method } from "./api.js";
 import { now, realTime } from "./clock.js";
-import { DeniedError, InvalidError, type MortiseError, UnavailableError } from "./errors.js";
-import { errorOf, isBroken, isErrorBody, isTransient } from "./failures.js";
+import { DeniedError, InvalidError, UnavailableError } from "./errors.js";
+import { errorOf, isBroken, isErrorBody, isTransient, type Outcome, type Result } from "./failures.js";
 import type { Gateway } from "./gateway.js";
 import type { ClientOptions } from "./options.js";
 import { tlsHint } from "./remedies.js";
@@ -22,21 +22,6 @@ const recentMs = 2000;
 
 const clusterHeader = "mortise-cluster-id";
 const remedy = "the endpoint must be a gateway's HTTP port, or a proxy that passes WebSocket upgrades to one";
-
-/** What the end of a request shows about its gateway. The client's own abort or failure shows nothing. */
-export type Outcome = "response" | "broken" | "timeout" | "nothing";
-
-/** The end of a request. It has a response or an error. */
-export interface Result<R = unknown> {
-  outcome: Outcome;
-  response?: R;
-  error?: MortiseError;
-  /** Those of a gateway's error. Shards are numbered from 1. */
-  status?: number;
-  shard?: number;
-  /** The request has not left the client. */
-  unsent?: boolean;
-}
 
 /** What the handshakes of one client share. */
 export interface Identity {

@@ -1,7 +1,6 @@
 // The errors of gateways, and their kinds (H11).
 
 import type { ErrorBody, Method } from "./api.js";
-import type { Result } from "./connection.js";
 import {
   DeniedError,
   InvalidError,
@@ -10,6 +9,21 @@ import {
   ReservationEndedError,
   UnavailableError,
 } from "./errors.js";
+
+/** What the end of a request shows about its gateway. The client's own abort or failure shows nothing. */
+export type Outcome = "response" | "broken" | "timeout" | "nothing";
+
+/** The end of a request. It has a response or an error. */
+export interface Result<R = unknown> {
+  outcome: Outcome;
+  response?: R;
+  error?: MortiseError;
+  /** Those of a gateway's error. Shards are numbered from 1. */
+  status?: number;
+  shard?: number;
+  /** The request has not left the client. */
+  unsent?: boolean;
+}
 
 /** Reports whether e is a MortiseError with one of the reasons. */
 export function hasReason(e: unknown, ...reasons: string[]): boolean {

@@ -1,9 +1,9 @@
 // Transactions that the database rejects once a later holder of the lock has written. The table is that of the other
 // SDKs; docs/use/fencing.md explains it.
 
+import { check } from "./checks.js";
 import { InvalidError, StaleSnapshotError, StaleTokenError } from "./errors.js";
 import type { Grant } from "./grant.js";
-import { check } from "./options.js";
 import { awaitClaim, hasIdleTimeout, ownerIsProtected, tryClaim } from "./sql-claims.js";
 
 /** "mysql" includes MariaDB. */

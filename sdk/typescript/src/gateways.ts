@@ -2,9 +2,10 @@
 
 import type { SecureContext } from "node:tls";
 import { now } from "./clock.js";
-import { Connection, type Identity, type Outcome } from "./connection.js";
+import { Connection, type Identity } from "./connection.js";
 import { InvalidError, UnavailableError } from "./errors.js";
 import { budget, Failover, period, timeout } from "./failover.js";
+import type { Outcome } from "./failures.js";
 import { Gateway, hostOf } from "./gateway.js";
 import type { ClientOptions, Log } from "./options.js";
 

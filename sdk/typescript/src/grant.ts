@@ -1,8 +1,8 @@
 import type { Mode } from "./api.js";
+import { check, minHold } from "./checks.js";
 import { now } from "./clock.js";
 import { InvalidError, LostError } from "./errors.js";
 import type { Hold } from "./hold.js";
-import { check, minHold } from "./options.js";
 import { disposeInBackground } from "./using.js";
 import { keepAlive, sleep } from "./waiting.js";
 

@@ -1,13 +1,13 @@
 // The state of a grant. The application has only the Grant, so that the garbage collector can reveal an abandoned one.
 
-import type { AcquireRequest } from "./api.js";
+import type { AcquireRequest, Mode } from "./api.js";
 import { clockMargin, now } from "./clock.js";
 import { DeniedError, LostError } from "./errors.js";
 import { hasReason } from "./failures.js";
-import { Grant } from "./grant.js";
 import type { Observation } from "./hook.js";
-import type { Lease } from "./lease.js";
-import { type LockOptions, notify } from "./options.js";
+import { notify } from "./notify.js";
+import type { Log } from "./options.js";
+import type { Transport } from "./transport.js";
 
 /**
  * Makes every read of a signal call `refresh` first. After a blocked event loop or a host suspend, application code
@@ -51,8 +51,35 @@ export function loseIfInterrupted(group: Hold[], ending: Hold[]): void {
   if (interruption) for (const hold of ending) hold.lose(interruption);
 }
 
-/** A delivered grant. */
-export class Hold {
+/** What a hold needs from its Lease. */
+interface HoldLease {
+  readonly ttlMs: number;
+  readonly transport: Transport;
+  readonly log: Log;
+  readonly stopped: boolean;
+  readonly failure?: unknown;
+  unloggedSuspensions: number;
+  unloggedResumptions: number;
+  mustName(hold: Hold): boolean;
+  remove(hold: Hold): void;
+  release(hold: Hold): Promise<boolean>;
+  discard(request: AcquireRequest, token?: number, delayMs?: number): Promise<void>;
+}
+
+/** The LockOptions that apply after the grant. */
+interface HoldOptions<G> {
+  mode?: Mode;
+  lockDelayMs?: number;
+  maxHoldMs?: number;
+  maxSuspendMs?: number;
+  continueFenced?: boolean;
+  onSuspend?(grant: G): unknown;
+  onResume?(grant: G): unknown;
+  onSuspect?(grant: G): unknown;
+}
+
+/** A delivered grant. G is the application's handle. */
+export class Hold<G extends object = object> {
   readonly name: string;
   readonly grantedAt = now();
   /** The application has entered a scope that will release the hold. */
@@ -71,16 +98,17 @@ export class Hold {
   private suspect = false;
   private warnedOfNesting = false;
   private controller?: AbortController; // made on demand, because a signal costs more than a request
-  private handle?: WeakRef<Grant>;
+  private handle?: WeakRef<G>;
   private readonly limit: number; // the end of the maximum hold
   private readonly maxSuspendMs: number;
 
   constructor(
-    private readonly lease: Lease,
+    private readonly lease: HoldLease,
     readonly request: AcquireRequest,
-    readonly options: LockOptions,
+    readonly options: HoldOptions<G>,
     readonly token: number,
     public deadline: number,
+    private readonly Handle: new (hold: Hold) => G,
     private observation?: Observation,
   ) {
     this.name = request.name;
@@ -114,8 +142,8 @@ export class Hold {
   }
 
   /** Returns the application's handle. */
-  grant(): Grant {
-    const grant = this.handle?.deref() ?? new Grant(this);
+  grant(): G {
+    const grant = this.handle?.deref() ?? new this.Handle(this);
     this.handle = new WeakRef(grant);
     return grant;
   }
@@ -175,7 +203,7 @@ export class Hold {
     return this.suspect;
   }
 
-  private callHook(hook?: (grant: Grant) => unknown): void {
+  private callHook(hook?: (grant: G) => unknown): void {
     if (hook && !this.closing) notify(() => hook(this.grant()));
   }
 

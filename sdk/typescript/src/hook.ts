@@ -2,7 +2,7 @@
 
 import type { Mode, Tier } from "./api.js";
 import { now } from "./clock.js";
-import { notify } from "./options.js";
+import { notify } from "./notify.js";
 
 /** Describes an acquire to a hook. */
 export interface AcquireInfo {

@@ -1,4 +1,4 @@
-import { check } from "./options.js";
+import { check } from "./checks.js";
 
 const { createHash } = process.getBuiltinModule("node:crypto");
 

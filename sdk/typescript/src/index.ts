@@ -19,6 +19,7 @@ export type { Grant } from "./grant.js";
 export type { Grants } from "./grants.js";
 export type { AcquireInfo, Hook, Trace } from "./hook.js";
 export { idempotencyKey } from "./idempotency.js";
-export type { ClientOptions, LockOptions, Logger } from "./options.js";
+export type { LockOptions } from "./lock-options.js";
+export type { ClientOptions, Logger } from "./options.js";
 export type { Holder, ListedLock, LockInfo, ReadOptions } from "./reads.js";
 export type { Work } from "./scope.js";

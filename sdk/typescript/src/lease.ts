@@ -2,9 +2,8 @@
 
 import type { AcquireRequest, Fields, Responses } from "./api.js";
 import { leaseEnd, now, realTime } from "./clock.js";
-import type { Result } from "./connection.js";
 import { DeniedError, LostError } from "./errors.js";
-import { hasReason } from "./failures.js";
+import { hasReason, type Result } from "./failures.js";
 import type { Hold } from "./hold.js";
 import { type Leases, maxSleepMs } from "./leases.js";
 import type { Log } from "./options.js";

@@ -3,7 +3,6 @@ import { now, realTime } from "./clock.js";
 import { QuotaError } from "./errors.js";
 import { period } from "./failover.js";
 import { type Hold, loseIfInterrupted } from "./hold.js";
-import type { Lease } from "./lease.js";
 
 /** Timers stop during suspend, so a client with leases reads the clock at least this often. */
 export const maxSleepMs = 100;
@@ -15,14 +14,21 @@ function loadOf(tier: Tier, ttlMs: number): number {
   return tier === "fast" ? Math.floor((4 * capacity) / period(ttlMs)) : 0;
 }
 
+/** What a client needs from each Lease. */
+interface RunningLease {
+  readonly tickAt: number;
+  wake(): void;
+  close(): Promise<void>;
+}
+
 /** The leases that a client is renewing, and their holds. Each fast lock is a lease, so there can be very many. */
 export class Leases {
-  readonly all = new Set<Lease>();
+  readonly all = new Set<RunningLease>();
   private readonly holds = { strict: new Map<string, Set<Hold>>(), fast: new Map<string, Set<Hold>>() }; // by name
   private watching = false;
   private load = 0;
 
-  add(lease: Lease): void {
+  add(lease: RunningLease): void {
     this.all.add(lease);
     if (!this.watching) this.watchClock();
   }

@@ -1,8 +1,8 @@
 // The handles of reservations.
 
 import type { ReservationFields } from "./api.js";
+import { check } from "./checks.js";
 import { InvalidError } from "./errors.js";
-import { check } from "./options.js";
 
 const { createHash, randomBytes } = process.getBuiltinModule("node:crypto");
 

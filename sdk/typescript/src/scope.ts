@@ -1,9 +1,10 @@
 // Work that runs under a grant.
 
+import { callable, check } from "./checks.js";
 import { InvalidError, LostError } from "./errors.js";
 import type { Grant } from "./grant.js";
 import { refreshOnRead } from "./hold.js";
-import { callable, check, type Log } from "./options.js";
+import type { Log } from "./options.js";
 import { onAbort } from "./waiting.js";
 
 const { isGeneratorFunction, isGeneratorObject } = process.getBuiltinModule("node:util").types;

@@ -3,8 +3,9 @@
 import type { Fields, Method, Responses } from "./api.js";
 import { Call, type CallOptions } from "./call.js";
 import { now, realTime } from "./clock.js";
-import type { Envelope, Result } from "./connection.js";
+import type { Envelope } from "./connection.js";
 import { step, timeout } from "./failover.js";
+import type { Result } from "./failures.js";
 import type { Gateway } from "./gateway.js";
 import { Gateways } from "./gateways.js";
 import type { ClientOptions, Log } from "./options.js";
