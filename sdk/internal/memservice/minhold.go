@@ -10,7 +10,7 @@ import (
 type minHold struct {
 	end        Time
 	token, key uint64
-	seq        uint64 // of the latest change by the latest holder
+	seq        uint64 // of the latest change; a reservation ignores it
 }
 
 // checkReservation returns the rejection of a new acquire that does not fit the lock's reservation, or nil.
@@ -36,17 +36,17 @@ func (m *Model) SetMinHold(r *lockv1.SetMinHoldRequest, now Time) *lockv1.Failur
 	switch {
 	case !current:
 		return failure(codes.FailedPrecondition, reason.TokenNotCurrent)
-	case h.key != 0 && r.MinHoldMs == 0:
-		h.end = now
-	case r.Seq <= h.seq:
 	case h.key == 0:
-		h.end = end
+		if r.Seq > h.seq {
+			h.end, h.seq = end, r.Seq
+		}
+	case r.MinHoldMs == 0:
+		h.end = now
 	case h.end <= now:
 		return failure(codes.FailedPrecondition, reason.ReservationEnded)
 	default:
 		h.end = max(h.end, end)
 	}
-	h.seq = max(h.seq, r.Seq)
 	m.minHolds[r.Name] = h
 	m.grantWaits()
 	return nil

@@ -141,15 +141,11 @@ func (m *Model) grant(w *acquire) {
 }
 
 func (m *Model) confirm(h *acquire) {
-	if h.confirmed {
-		return
+	if o := h.Options; !h.confirmed && o.GetClaim() == 0 {
+		end := h.grantedAt + fromMillis(o.GetMinHoldMs())
+		m.minHolds[h.Name] = minHold{end: end, token: h.token, key: o.GetReservationKey()}
 	}
 	h.confirmed = true
-	next := minHold{h.grantedAt + fromMillis(h.Options.GetMinHoldMs()), h.token, h.Options.GetReservationKey(), 0}
-	if claim := h.Options.GetClaim(); claim != 0 {
-		next.end, next.token = m.minHolds[h.Name].end, claim
-	}
-	m.minHolds[h.Name] = next
 }
 
 // remove ends a hold or wait. Its open call and later repeats fail with f.
