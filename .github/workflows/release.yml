@@ -2,6 +2,9 @@
 #
 # The jobs that build and test run third-party dependencies, so they have no credentials. Each later job uploads the
 # tested files to one destination, and has only that destination's credentials.
+#
+# Any job of a run can replace an artifact, but not another job's output, so the digest of dist is passed as an output.
+# All actions are those of GitHub, which already controls the runners and the secrets.
 name: Release
 
 on:
@@ -40,6 +43,8 @@ jobs:
     needs: preconditions
     runs-on: ubuntu-latest
     timeout-minutes: 90
+    outputs:
+      digest: ${{ steps.digest.outputs.digest }}
     container:
       image: golang:1.26-trixie
       options: --privileged --init # Buildah creates mounts
@@ -50,9 +55,7 @@ jobs:
       - run: git config --global --add safe.directory "$PWD"
       - run: make check-deps
       - run: apt-get update -q && apt-get install -q -y --no-install-recommends buildah netavark docker-registry nginx
-      - uses: mamba-org/setup-micromamba@v2
-        with:
-          init-shell: none
+      - run: .github/scripts/install-micromamba.sh
       - run: make release
       - name: Check that each platform's jar has its server # Maven builds an empty jar for a platform that PLATFORMS omits
         run: |
@@ -62,10 +65,13 @@ jobs:
             jar tf "dist/maven/io/github/mortise-lock/$name/$version/$name-$version.jar" |
               grep -x "META-INF/mortise/$platform/mortise" || { echo "::error::$name has no server."; exit 1; }
           done
+      - id: digest
+        run: ops/deploy/release/digest.sh | sed 's/^/digest=/' >>"$GITHUB_OUTPUT"
       - uses: actions/upload-artifact@v4
         with:
           name: dist
           path: dist
+          include-hidden-files: true # the digest covers them
           overwrite: true # for a rerun after a failure of the next step
       - run: make --assume-old=release release-test
 
@@ -84,6 +90,9 @@ jobs:
         with:
           name: dist
           path: dist
+      - run: ops/deploy/release/digest.sh "$DIGEST"
+        env:
+          DIGEST: ${{ needs.build.outputs.digest }}
       - name: Sign
         run: |
           gpg --batch --import <<<"$KEY"
@@ -119,7 +128,7 @@ jobs:
       - run: ops/deploy/release/publish.sh go origin
 
   image-and-chart:
-    needs: go
+    needs: [build, go]
     runs-on: ubuntu-latest
     timeout-minutes: 20
     environment: release
@@ -137,9 +146,10 @@ jobs:
         with:
           name: dist
           path: dist
-      - uses: mamba-org/setup-micromamba@v2
-        with:
-          init-shell: none
+      - run: ops/deploy/release/digest.sh "$DIGEST"
+        env:
+          DIGEST: ${{ needs.build.outputs.digest }}
+      - run: .github/scripts/install-micromamba.sh
       - name: Log in # Helm and cosign read the file that crane writes
         run: ops/deploy/tools.sh publish crane auth login "${NAMESPACE%%/*}" -u "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
         env:
@@ -152,7 +162,7 @@ jobs:
           done
 
   python:
-    needs: go
+    needs: [build, go]
     runs-on: ubuntu-latest
     timeout-minutes: 20
     environment: pypi
@@ -167,16 +177,17 @@ jobs:
         with:
           name: dist
           path: dist
-      - uses: mamba-org/setup-micromamba@v2
-        with:
-          init-shell: none
+      - run: ops/deploy/release/digest.sh "$DIGEST"
+        env:
+          DIGEST: ${{ needs.build.outputs.digest }}
+      - run: .github/scripts/install-micromamba.sh
       # uv uploads the attestation that is beside a file. The date fixes the versions of the signer's dependencies.
       - name: Sign
         run: ops/deploy/tools.sh publish uvx --exclude-newer 2026-12-01 pypi-attestations@0.0.30 sign dist/python/*
       - run: ops/deploy/tools.sh publish ops/deploy/release/publish.sh python
 
   npm:
-    needs: go
+    needs: [build, go]
     runs-on: ubuntu-latest
     timeout-minutes: 20
     environment: npm
@@ -191,6 +202,9 @@ jobs:
         with:
           name: dist
           path: dist
+      - run: ops/deploy/release/digest.sh "$DIGEST"
+        env:
+          DIGEST: ${{ needs.build.outputs.digest }}
       - uses: actions/setup-node@v4
         with:
           node-version: 24 # older versions come with an npm that lacks trusted publishing
@@ -200,7 +214,7 @@ jobs:
 
   # The GitHub release notifies users, so it comes last, and is a draft until it has all its files.
   binaries:
-    needs: [image-and-chart, python, npm]
+    needs: [build, image-and-chart, python, npm]
     runs-on: ubuntu-latest
     timeout-minutes: 20
     environment: release
@@ -215,9 +229,10 @@ jobs:
         with:
           name: dist
           path: dist
-      - uses: mamba-org/setup-micromamba@v2
-        with:
-          init-shell: none
+      - run: ops/deploy/release/digest.sh "$DIGEST"
+        env:
+          DIGEST: ${{ needs.build.outputs.digest }}
+      - run: .github/scripts/install-micromamba.sh
       - name: Sign
         run: ops/deploy/tools.sh publish cosign sign-blob --yes --bundle dist/SHA256SUMS.sigstore.json dist/SHA256SUMS
       - name: Publish
