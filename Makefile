@@ -126,7 +126,7 @@ chaos: build ## Inject faults into real processes for DURATION (5m); ARGS=-tls e
 	$(TEST_BIN) -timeout 0 ./ops/test/chaos -args -seed 0 -duration $(DURATION) $(ARGS)
 
 power-loss: ## Cut the power of all nodes under load CLONES (1000) times, and verify the surviving data
-	go test -count=1 -v -timeout 0 ./ops/test/crash -run '^TestPowerLoss$$' -args -clones $(CLONES) -seed 0
+	go test -count=1 -v -timeout 0 ./ops/test/crash -run '^TestPowerLoss$$' -args -clones $(CLONES) -seed 0 $(ARGS)
 
 fuzz: ## Run every fuzz target for FUZZTIME (20s each)
 	@ops/test/fuzz.sh $(FUZZTIME)

@@ -11,12 +11,16 @@ permissions:
 jobs:
   # Each entry has a runner of its own, because the tests of real processes need an idle machine.
   make:
+    name: make ${{ matrix.targets }} # the issue about a failure quotes this command
     strategy:
       fail-fast: false
       matrix:
         targets:
           - test-all
-          - sim chaos power-loss fuzz SEEDS=3000 # these draw new seeds, and print the one that fails
+          - sim SEEDS=3000 # this entry and the next three draw new seeds
+          - chaos
+          - power-loss
+          - fuzz
           - sim-mutants
           - sim-scale
           - e2e upgrade-test RUN=SlowIncident
@@ -62,3 +66,19 @@ jobs:
           java-version: "17"
       - run: make conformance RUN='TestGuides|TestSDKs'
       - run: go test -timeout 30m ./ops/test/adapters -run 'TestJavaGuide|TestSpringFencedWrite'
+
+  # This job is separate so that the tests and their dependencies have no token that can write.
+  report:
+    needs: [make, oldest-runtimes]
+    if: ${{ !cancelled() && github.ref == 'refs/heads/main' }}
+    runs-on: ubuntu-latest
+    timeout-minutes: 10
+    permissions:
+      actions: read
+      contents: read
+      issues: write
+    steps:
+      - uses: actions/checkout@v4
+      - run: .github/scripts/report-failures.sh
+        env:
+          GH_TOKEN: ${{ github.token }}

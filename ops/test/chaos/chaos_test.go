@@ -187,7 +187,7 @@ func TestChaos(t *testing.T) {
 	if seed == 0 {
 		seed = rand.Uint64()
 	}
-	t.Logf("seed %d, TLS %v", seed, *tlsFlag)
+	t.Logf("replay: make chaos ARGS='-seed %d -tls=%v'", seed, *tlsFlag)
 	w := newWorld(t, seed)
 	for i := range 4 {
 		w.clients = append(w.clients, w.startClient(w.clientHosts[i%2], clientSpec{Sessions: 3}))
