@@ -6,6 +6,7 @@ import (
 	"image/color"
 	"math"
 	"os"
+	"path/filepath"
 	"slices"
 
 	"gonum.org/v1/plot"
@@ -32,46 +33,60 @@ var styles = []struct {
 	{postgres, color.RGBA{0x70, 0x70, 0x70, 0xff}, draw.SquareGlyph{}, true},
 }
 
-// saveChart draws the medians of a result as SVG: the row's panels side by side, and a legend on the right.
-func (r row) saveChart(res result, file string) error {
-	const width, height, legendWidth, margin = 720, 250, 140, 10
+// Sizes are in pixels. A chart fits a phone, and two fit side by side on a wider page.
+const (
+	chartWidth, plotHeight, chartMargin = 380, 270, 12
+	fontSize, legendLine                = 14, 20
+)
+
+// saveCharts draws the medians of a result, with one file for each panel: NAME-1.svg, NAME-2.svg and so on.
+func (r row) saveCharts(res result, dir string) error {
 	plot.DefaultFont.Variant = "Sans"
-	var panels []*plot.Plot
-	var legend plot.Legend
-	for _, m := range r.panels {
+	for i, m := range r.panels {
+		file := filepath.Join(dir, fmt.Sprintf("%s-%d.svg", r.name, i+1))
 		p, err := r.panel(res, m)
 		if err != nil {
 			return fmt.Errorf("%s: %w", file, err)
 		}
-		legend, p.Legend = p.Legend, plot.NewLegend()
-		panels = append(panels, p)
+		if err := saveChart(p, file); err != nil {
+			return err
+		}
 	}
-	svg := vgsvg.New(width, height)
+	return nil
+}
+
+// saveChart writes a plot as SVG, with its legend below it.
+func saveChart(p *plot.Plot, file string) error {
+	legend := p.Legend
+	p.Legend = plot.NewLegend()
+	legend.Top, legend.Left, legend.ThumbnailWidth = true, true, 28
+	legend.TextStyle.Font.Size, legend.Padding = fontSize, legendLine-fontSize
+	legendHeight := legend.Rectangle(draw.Canvas{}).Size().Y + chartMargin
+
+	svg := vgsvg.New(chartWidth, plotHeight+legendHeight+2*chartMargin)
 	canvas := draw.New(svg)
 	canvas.SetColor(color.White) // a transparent chart is illegible on a dark page
 	canvas.Fill(canvas.Rectangle.Path())
-	tiles := draw.Tiles{
-		Rows: 1, Cols: len(panels), PadX: 2 * margin,
-		PadTop: margin, PadBottom: margin, PadLeft: margin, PadRight: legendWidth + margin,
-	}
-	for i, tile := range plot.Align([][]*plot.Plot{panels}, tiles, canvas)[0] {
-		panels[i].Draw(tile)
-	}
-	legend.Top, legend.Left, legend.Padding, legend.TextStyle.Font.Size = true, true, 5, 9
-	legend.Draw(draw.Crop(canvas, width-legendWidth, 0, 0, -3*margin))
+	canvas = draw.Crop(canvas, chartMargin, -chartMargin, chartMargin, -chartMargin)
+	p.Draw(draw.Crop(canvas, 0, 0, legendHeight, 0))
+	legend.Draw(draw.Crop(canvas, 0, 0, 0, -plotHeight-chartMargin))
 	var b bytes.Buffer
 	if _, err := svg.WriteTo(&b); err != nil {
 		return err
 	}
 	// The fallbacks have the same metrics as the font of the layout.
 	text := bytes.ReplaceAll(b.Bytes(), []byte("Liberation Sans"), []byte("Liberation Sans,Arial,Helvetica,sans-serif"))
+	text = bytes.Replace(text, []byte(`pt"`), []byte(`px"`), 2) // the units of the width and height
 	return os.WriteFile(file, text, 0o644)
 }
 
 func (r row) panel(res result, m metric) (*plot.Plot, error) {
 	p := plot.New()
-	p.Title.Text, p.X.Label.Text, p.X.Label.TextStyle.Font.Size = m.label, r.variable, 10
-	p.Title.Padding = 6
+	p.Title.Text, p.Title.TextStyle.Font.Size, p.Title.Padding = m.label, fontSize+2, 10
+	p.X.Label.Text, p.X.Label.TextStyle.Font.Size, p.X.Label.Padding = r.variable, fontSize, 4
+	for _, axis := range []*plot.Axis{&p.X, &p.Y} {
+		axis.Tick.Label.Font.Size, axis.Tick.Marker = fontSize, plot.TickerFunc(roundTicks)
+	}
 	grid := plotter.NewGrid()
 	grid.Horizontal.Color, grid.Vertical.Color = color.Gray{0xe0}, color.Gray{0xe0}
 	p.Add(grid)
@@ -99,6 +114,9 @@ func (r row) panel(res result, m metric) (*plot.Plot, error) {
 		if style.unreplicated {
 			line.Dashes, label = []vg.Length{4, 3}, label+", unreplicated"
 		}
+		if style.system == floor {
+			label += ": replication only, without locks"
+		}
 		p.Add(line, points)
 		p.Legend.Add(label, line, points)
 	}
@@ -123,9 +141,23 @@ func (r row) panel(res result, m metric) (*plot.Plot, error) {
 	return p, nil
 }
 
+// roundTicks divides an axis that begins at 0 into at most six steps of 1, 2 or 5 times a power of ten.
+func roundTicks(_, high float64) (ticks []plot.Tick) {
+	power := math.Pow10(int(math.Floor(math.Log10(high / 6))))
+	factors := []float64{1, 2, 5, 10}
+	step := power * factors[slices.IndexFunc(factors, func(f float64) bool { return high < 7*f*power })]
+	for i := range int(high/step) + 1 {
+		ticks = append(ticks, tick(float64(i)*step))
+	}
+	return ticks
+}
+
 func tick(v float64) plot.Tick {
-	if v >= 1000 && math.Mod(v, 1000) == 0 {
+	switch {
+	case v >= 1e6 && math.Mod(v, 1e5) == 0:
+		return plot.Tick{Value: v, Label: fmt.Sprintf("%gM", v/1e6)}
+	case v >= 1000 && math.Mod(v, 100) == 0:
 		return plot.Tick{Value: v, Label: fmt.Sprintf("%gk", v/1000)}
 	}
-	return plot.Tick{Value: v, Label: fmt.Sprintf("%g", v)}
+	return plot.Tick{Value: v, Label: fmt.Sprintf("%.6g", v)}
 }

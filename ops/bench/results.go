@@ -183,12 +183,12 @@ func (r result) save(dir, name string) error {
 	return os.WriteFile(filepath.Join(dir, name+".json"), append(text, '\n'), 0o644)
 }
 
-// save writes a result of the row, and its chart if it has one.
+// save writes a result of the row, and its charts.
 func (r row) save(res result, dir string) error {
-	if err := res.save(dir, r.name); err != nil || len(r.panels) == 0 {
+	if err := res.save(dir, r.name); err != nil {
 		return err
 	}
-	return r.saveChart(res, filepath.Join(dir, r.name+".svg"))
+	return r.saveCharts(res, dir)
 }
 
 // loadResults returns the results of the published rows that have one in a directory.

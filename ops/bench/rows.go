@@ -65,7 +65,7 @@ type row struct {
 	unpublished bool     // only serves to compare builds, so ROWS=all omits it
 	columns     []metric // of the table
 	published   []metric // the columns that the page of results shows, besides its summary
-	panels      []metric // of the chart, if there is one
+	panels      []metric // each is drawn as a chart
 }
 
 var rows = []row{
