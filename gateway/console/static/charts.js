@@ -9,6 +9,8 @@
   const font = `11px ${style.fontFamily}`;
   const compact = new Intl.NumberFormat("en", {notation: "compact", maximumSignificantDigits: 3}).format;
   const precise = new Intl.NumberFormat("en", {maximumFractionDigits: 1}).format;
+  const withUnit = (value, unit = "") =>
+    unit === "ms" && value >= 1000 ? `${precise(value / 1000)} s` : `${precise(value)} ${unit}`.trim();
   const clock = (seconds, withSeconds) => new Date(seconds * 1000).toLocaleTimeString(undefined,
     {hourCycle: "h23", hour: "2-digit", minute: "2-digit", second: withSeconds ? "2-digit" : undefined});
   // The first samples would otherwise be stretched over the whole axis.
@@ -28,7 +30,6 @@
 
   function lineChart(element) {
     const keys = element.dataset.chart.split(" "), unit = element.dataset.unit, bars = "bars" in element.dataset;
-    const withUnit = (format) => (value) => format(value) + (unit ? " " + unit : "");
     const axis = {font, stroke: () => color("muted"), ticks: {show: false}};
     const size = () => ({width: element.clientWidth, height: element.clientHeight});
     const tip = Object.assign(document.createElement("div"), {className: "tip", hidden: true});
@@ -37,7 +38,7 @@
       const i = plot.cursor.idx;
       tip.hidden = i === null || plot.cursor.left < 0 || !plot.data[0].length;
       if (tip.hidden) return;
-      const text = (value) => value === null && !bars ? "–" : withUnit(precise)(value ?? 0);
+      const text = (value) => value === null && !bars ? "–" : withUnit(value ?? 0, unit);
       const values = keys.map((key, k) => `${key} ${text(plot.data[k + 1][i])}`);
       tip.textContent = [clock(plot.data[0][i], true), ...values].join("\n");
       tip.classList.toggle("left", plot.cursor.left > plot.over.clientWidth / 2);
@@ -56,8 +57,8 @@
       axes: [
         {...axis, size: 26, space: 84, grid: {show: false},
           values: (_, times, axis, space, step) => times.map((t) => clock(t, step < 60))},
-        {...axis, size: unit ? 66 : 46, space: 32, grid: {stroke: () => color("grid"), width: 1},
-          values: (_, values) => values.map(withUnit(compact)),
+        {...axis, size: unit ? 72 : 46, space: 32, grid: {stroke: () => color("grid"), width: 1},
+          values: (_, values) => values.map((value) => unit ? withUnit(value, unit) : compact(value)),
           incrs: [1, 10, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8].flatMap((n) => [n, 2 * n, 5 * n])},
       ],
       series: [{}, ...keys.map((key, k) => ({
