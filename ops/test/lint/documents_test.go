@@ -86,6 +86,15 @@ func TestGuidesShowReleaseTests(t *testing.T) {
 	}
 }
 
+// TestQuickStartShowsReadmePrograms checks that the quick start's programs are the README's, which other tests run.
+func TestQuickStartShowsReadmePrograms(t *testing.T) {
+	programs := regexp.MustCompile("(?s)```(python|js|java|go)\n.*?```")
+	got, want := read(t, "docs/quickstart.md"), read(t, "README.md")
+	if !slices.Equal(programs.FindAllString(got, -1), programs.FindAllString(want, -1)) {
+		t.Error("docs/quickstart.md must show the same programs as README.md")
+	}
+}
+
 // hasHeading reports whether a document has a heading from which GitHub derives the anchor.
 func hasHeading(text, anchor string) bool {
 	ids := strings.ReplaceAll(notInID.ReplaceAllString(strings.ToLower(text), ""), " ", "-")
