@@ -112,7 +112,7 @@ func nodeCards(st *placementv1.ClusterStatusResponse, loads *placementv1.LoadsRe
 		case health.Up:
 			c.Level = "ok"
 		case health.Down:
-			c.Level, c.Note = "critical", s.Error
+			c.Level, c.Note = "critical", "It cannot be reached: "+cmp.Or(s.Error, "no response")+"."
 		case health.Full:
 			c.Level, c.Note = "critical", "Its disk is nearly full."
 		default:

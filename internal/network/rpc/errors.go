@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"regexp"
 	"strings"
 
 	"google.golang.org/grpc/codes"
@@ -28,6 +29,29 @@ func IsWrongNode(err error) bool { return unavailableWith(err, wrongNodeText) }
 
 // IsOtherCluster is like IsWrongNode, for a node of another cluster.
 func IsOtherCluster(err error) bool { return unavailableWith(err, wrongNodeText+otherClusterText) }
+
+var (
+	closedConnection = regexp.MustCompile(
+		`EOF$|connection reset|broken pipe|closed network connection|closing transport|transport is closing`)
+	// connectionError captures the text inside the prefixes of gRPC and of package net.
+	connectionError = regexp.MustCompile(`connection error: desc = "(?:transport: [^:]+: )?(?:dial .*: )?(.*)"`)
+)
+
+// Cause returns a phrase for an admin that says why a call to a peer failed, such as "connection refused".
+func Cause(err error) string {
+	message := status.Convert(err).Message()
+	if match := connectionError.FindStringSubmatch(message); match != nil {
+		message = match[1]
+	}
+	switch {
+	case status.Code(err) == codes.DeadlineExceeded, unavailableWith(err, "i/o timeout"),
+		unavailableWith(err, "context deadline exceeded"):
+		return "no response in time"
+	case status.Code(err) == codes.Unavailable && closedConnection.MatchString(message):
+		return "the connection was closed"
+	}
+	return message
+}
 
 func unavailableWith(err error, text string) bool {
 	return status.Code(err) == codes.Unavailable && strings.Contains(status.Convert(err).Message(), text)

@@ -6,6 +6,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/mortise-lock/mortise/internal/network/rpc"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/node/internal/directory"
 	"github.com/mortise-lock/mortise/placement"
@@ -28,8 +29,7 @@ func (a *Service) GetDebugFiles(
 	}
 	r, err := placementv1.NewPlacementServiceClient(a.Peers.Conn(to)).GetDebugFiles(directory.MarkForwarded(ctx), q)
 	if status.Code(err) == codes.Unavailable { // that code would make the gateway retry through every other node
-		err = status.Errorf(codes.FailedPrecondition, "node %s does not respond: %s",
-			to.Name, status.Convert(err).Message())
+		err = status.Errorf(codes.FailedPrecondition, "node %s does not respond: %s", to.Name, rpc.Cause(err))
 	}
 	return r, err
 }

@@ -180,7 +180,7 @@ func (a *Service) refreshStatus(ctx context.Context, m *placementv1.Map, statuse
 			case rpc.IsWrongNode(err):
 				statuses[i] = &placementv1.NodeStatus{Node: p.Id, Error: health.OtherNodeAtAddress}
 			case err != nil:
-				statuses[i] = &placementv1.NodeStatus{Node: p.Id, Error: status.Convert(err).Message()}
+				statuses[i] = &placementv1.NodeStatus{Node: p.Id, Error: rpc.Cause(err)}
 			case r.ClusterId == "":
 				statuses[i] = &placementv1.NodeStatus{
 					Node: p.Id, Error: "a node with an empty data directory is running at its address",

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/mortise-lock/mortise/internal/network/rpc"
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/node/internal/directory"
@@ -156,7 +157,7 @@ func (v *verification) response(index uint64, results []*nodev1.HashReplicaRespo
 	for i, replica := range v.shard.Replicas {
 		h := &placementv1.ReplicaHash{Replica: replica.Id, Node: placement.NodeName(v.m, replica.Node)}
 		if err := v.failed[i]; err != nil {
-			h.Error = status.Convert(err).Message()
+			h.Error = rpc.Cause(err)
 		} else {
 			h.Hash = results[i].Hash
 			if h.Hash == nil {

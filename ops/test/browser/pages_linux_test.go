@@ -165,6 +165,7 @@ func (f *fixture) testNodeDown(t *testing.T) {
 	f.awaitAgreement(t, "The cluster is degraded", "1 of 3 nodes are down: n2")
 	f.open(t, "node?name=n2")
 	f.awaitText(t, "#node .badge", "down")
+	f.awaitText(t, "#node .note", "It cannot be reached: connection refused.")
 	f.awaitText(t, "#certificates", "Unknown")
 	f.cluster.Restart(node)
 	f.cluster.WaitReady(node)
