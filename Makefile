@@ -49,7 +49,7 @@ demo: build ## Show fencing: pause a lock holder past its lease and see its writ
 	go build -o bin/ ./ops/examples/payout
 	@ops/examples/payout/demo.sh
 
-site: site-tools ## Build the documentation site with the SDKs' API references, and check its links
+site: site-tools ## Build the documentation site with its references, and check its links and layout
 	ops/site/build.sh
 
 site-serve: site ## Build the site and serve it on http://127.0.0.1:7480/mortise/

@@ -1,5 +1,5 @@
-# Builds the documentation site for every change, and fails on a broken link. On the main branch, it also deploys the site.
-# The deployment needs "GitHub Actions" as the source in the repository's Pages settings.
+# Builds the documentation site for every change, and fails on a broken link or layout. On the main branch, it also
+# deploys the site, which needs "GitHub Actions" as the source in the repository's Pages settings.
 name: Site
 
 on:
@@ -16,7 +16,7 @@ concurrency:
 
 jobs:
   build:
-    runs-on: ubuntu-latest # has Node.js, Python, a JDK and Maven
+    runs-on: ubuntu-latest # has Node.js, Python, a JDK, Maven and Chromium
     timeout-minutes: 20
     steps:
       - uses: actions/checkout@v4

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Builds the documentation site into ops/site/.build/html/mortise, and checks its links. `make site` installs the tools.
+# Builds the documentation site into ops/site/.build/html/mortise, and checks its links and layout.
+# `make site` installs the tools.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 site=$PWD/ops/site
@@ -10,9 +11,14 @@ PATH=$site/node_modules/.bin:$PWD/.cache/site-python/bin:$PATH
 src=$build/src
 api=$src/public/api
 rm -rf "$build"
-mkdir -p "$src/api/go" "$api"
-cp -R ./*.md docs "$src"
+mkdir -p "$src"/api/{cli,go,http} "$api/http"
+cp -R ./*.md docs "$site/landing/index.md" "$src"
 cp gateway/console/static/logo.svg "$src/public"
+cp docs/reference/openapi.yaml "$api/http"
+
+node "$site/scripts/cli-reference.js" ops/mortise/testdata/help "$src/api/cli"
+node "$site/scripts/http-reference.js" docs/reference/openapi.yaml "$src/api/http"
+node "$site/scripts/diagrams.js" "$src" >"$src/diagrams.json"
 
 for package in sdk sdk/{fence,idem,k8slock,mortisetest,redislock}; do
 	go run ./ops/site/godoc "$package" "github.com/mortise-lock/mortise/$package" >"$src/api/go/${package##*/}.md"
@@ -36,3 +42,5 @@ vitepress build "$site"
 # into its own list of constants.
 lychee --offline --include-fragments --no-progress --index-files index.html --exclude 'constant-values\.html#' \
 	--root-dir "$build/html" "$build/html/**/*.html"
+
+node "$site/scripts/check-layout.js" "$build/html"

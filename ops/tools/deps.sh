@@ -56,6 +56,7 @@ bench)
 	;;
 site)
 	need_for_sdks
+	need "${CHROMIUM:-chromium}" chromium # for the diagrams and the check of the layout
 	;;
 *)
 	echo "usage: $0 check|all|bench|site" >&2

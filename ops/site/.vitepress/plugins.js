@@ -1,0 +1,90 @@
+// Plugins for markdown-it and Shiki, which adapt documents that are written for GitHub.
+import { read, resolveLink } from "./documents.js";
+
+function links(md) {
+  md.core.ruler.push("links", ({ tokens, env }) => {
+    for (const token of tokens.flatMap((block) => block.children ?? [])) {
+      if (token.type === "link_open") token.attrSet("href", resolveLink(token.attrGet("href"), env.relativePath));
+    }
+  });
+}
+
+function code(md) {
+  const command = /^\(?([\w./]*mortise|cd|curl|export|git|go|helm|java|kubectl|make|mkdir|mvn|node|npm|pip|python3?) /;
+  md.core.ruler.push("code", ({ tokens }) => {
+    for (const token of tokens.flatMap((block) => block.children ?? block)) {
+      // The theme styles only fenced blocks, and not indented ones.
+      if (token.type === "code_block") token.type = "fence";
+      if (token.type === "fence" && !token.info) token.info = command.test(token.content) ? "sh" : "text";
+      if (token.type === "code_inline") {
+        token.attrSet("v-pre", ""); // otherwise Vue would evaluate {{ }} in the code
+        token.attrSet("class", token.content.length > 26 ? "long" : "short");
+      }
+    }
+  });
+}
+
+/** Replaces `<!-- readme LANGUAGE -->` with the README's block in that language, so that only tested code is shown. */
+function readmeBlocks(md) {
+  md.core.ruler.before("block", "readme-blocks", (state) => {
+    const block = (_, language) => read("README.md").match(new RegExp("```" + language + "\n.*?```", "s"))[0];
+    state.src = state.src.replace(/^<!-- readme (\w+) -->$/gm, block);
+  });
+}
+
+/** Shows each `###` section between `<!-- begin tabs -->` and `<!-- end tabs -->` as a tab. */
+function tabs(md) {
+  md.core.ruler.before("block", "tabs", (state) => {
+    state.src = state.src.replace(/^<!-- begin tabs -->$(.*?)^<!-- end tabs -->$/gms, (_, body) => {
+      const labels = body.match(/(?<=^### ).+/gm);
+      const panels = body.split(/^### .+/m).slice(1);
+      const slots = panels.map((panel, i) => `<template v-slot:panel${i}>\n${panel}\n</template>\n`);
+      return `<Tabs :labels="${md.utils.escapeHtml(JSON.stringify(labels))}">\n${slots.join("")}</Tabs>`;
+    });
+  });
+}
+
+/** Replaces Mermaid blocks with the output of scripts/diagrams.js. */
+function diagrams(md) {
+  const drawn = JSON.parse(read("diagrams.json"));
+  const fence = md.renderer.rules.fence;
+  md.renderer.rules.fence = (tokens, i, ...rest) => {
+    if (tokens[i].info !== "mermaid") return fence(tokens, i, ...rest);
+    // Vue rejects the style element of an SVG in a template.
+    const html = md.utils.escapeHtml(JSON.stringify(drawn[tokens[i].content]));
+    return `<figure class="diagram" v-html="${html}"></figure>`;
+  };
+}
+
+/** Marks the tables that are too wide for a phone, and labels each cell with its column for their stacked layout. */
+function tables(md) {
+  const phoneColumns = 40;
+  const plainText = (inline) => inline.children.map((child) => child.content).join("");
+  md.core.ruler.push("tables", ({ tokens }) => {
+    let table, labels, widths, column;
+    tokens.forEach((token, i) => {
+      if (token.type === "table_open") [table, labels, widths] = [token, [], []];
+      if (token.type === "tr_open") column = 0;
+      if (token.type === "th_open") labels.push(plainText(tokens[i + 1]));
+      if (token.type === "th_open" || token.type === "td_open") {
+        const { length } = plainText(tokens[i + 1]);
+        token.attrSet("data-label", labels[column]);
+        if (length > 80) token.attrSet("class", "long");
+        widths[column] = Math.max(widths[column] ?? 0, length + 3);
+        column++;
+      }
+      if (token.type === "table_close" && widths.reduce((a, b) => a + b) > phoneColumns) table.attrSet("class", "wide");
+    });
+  });
+  delete md.renderer.rules.table_open; // VitePress's rule drops the attributes
+}
+
+export const plugins = [links, code, readmeBlocks, tabs, diagrams, tables];
+
+/** Tells the style sheet the indentation of each line of code, so that a wrapped line continues to the right of it. */
+export const hangingIndent = {
+  line(node, number) {
+    const indent = this.source.split("\n")[number - 1].match(/^\s*/)[0].length;
+    if (indent > 0) node.properties.style = `--indent:${Math.min(indent, 16)}ch`;
+  },
+};
