@@ -24,7 +24,7 @@ var styles = []struct {
 	unreplicated bool
 }{
 	{mortise, color.RGBA{0x00, 0x72, 0xb2, 0xff}, draw.CircleGlyph{}, false},
-	{independent, color.RGBA{0x56, 0xb4, 0xe9, 0xff}, draw.CrossGlyph{}, false},
+	{independent, color.RGBA{0x56, 0xb4, 0xe9, 0xff}, draw.BoxGlyph{}, false},
 	{unbalanced, color.RGBA{0xe6, 0x9f, 0x00, 0xff}, draw.TriangleGlyph{}, false},
 	{floor, color.RGBA{0x00, 0x00, 0x00, 0xff}, draw.PlusGlyph{}, false},
 	{etcd, color.RGBA{0xd5, 0x5e, 0x00, 0xff}, draw.BoxGlyph{}, false},
@@ -89,6 +89,7 @@ func (r row) panel(res result, m metric) (*plot.Plot, error) {
 	}
 	grid := plotter.NewGrid()
 	grid.Horizontal.Color, grid.Vertical.Color = color.Gray{0xe0}, color.Gray{0xe0}
+	grid.Horizontal.Width, grid.Vertical.Width = 0.75, 0.75
 	p.Add(grid)
 	var xTicks plot.ConstantTicks
 	for _, style := range styles {
@@ -96,7 +97,7 @@ func (r row) panel(res result, m metric) (*plot.Plot, error) {
 		for _, k := range res.keys() {
 			if values := res.series(k, m); k.label() == style.system.name && len(values) > 0 {
 				xys = append(xys, plotter.XY{X: float64(k.X), Y: values.median()})
-				if t := tick(float64(k.X)); !slices.Contains(xTicks, t) {
+				if t := shortTick(k.X); !slices.Contains(xTicks, t) {
 					xTicks = append(xTicks, t)
 				}
 			}
@@ -109,7 +110,7 @@ func (r row) panel(res result, m metric) (*plot.Plot, error) {
 			return nil, err
 		}
 		line.Color, line.Width = style.color, 1.5
-		points.Color, points.Shape, points.Radius = style.color, style.glyph, 3
+		points.Color, points.Shape, points.Radius = style.color, style.glyph, 3.5
 		label := style.system.name
 		if style.unreplicated {
 			line.Dashes, label = []vg.Length{4, 3}, label+", unreplicated"
@@ -153,11 +154,16 @@ func roundTicks(_, high float64) (ticks []plot.Tick) {
 }
 
 func tick(v float64) plot.Tick {
-	switch {
-	case v >= 1e6 && math.Mod(v, 1e5) == 0:
-		return plot.Tick{Value: v, Label: fmt.Sprintf("%gM", v/1e6)}
-	case v >= 1000 && math.Mod(v, 100) == 0:
-		return plot.Tick{Value: v, Label: fmt.Sprintf("%gk", v/1000)}
+	if v >= 1000 {
+		return plot.Tick{Value: v, Label: integer(int(v))}
 	}
 	return plot.Tick{Value: v, Label: fmt.Sprintf("%.6g", v)}
+}
+
+// shortTick abbreviates thousands, so that the labels of a horizontal axis do not overlap.
+func shortTick(v int) plot.Tick {
+	if v >= 1000 && v%1000 == 0 {
+		return plot.Tick{Value: float64(v), Label: integer(v/1000) + "k"}
+	}
+	return tick(float64(v))
 }
