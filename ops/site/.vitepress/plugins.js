@@ -67,10 +67,11 @@ function tables(md) {
       if (token.type === "tr_open") column = 0;
       if (token.type === "th_open") labels.push(plainText(tokens[i + 1]));
       if (token.type === "th_open" || token.type === "td_open") {
-        const { length } = plainText(tokens[i + 1]);
+        const text = plainText(tokens[i + 1]);
         token.attrSet("data-label", labels[column]);
-        if (length > 80) token.attrSet("class", "long");
-        widths[column] = Math.max(widths[column] ?? 0, length + 3);
+        if (/^[\d.]+ \([\d.]+ to [\d.]+\)$/.test(text)) token.attrSet("class", "figure");
+        if (text.length > 80) token.attrSet("class", "long");
+        widths[column] = Math.max(widths[column] ?? 0, text.length + 3);
         column++;
       }
       if (token.type === "table_close" && widths.reduce((a, b) => a + b) > phoneColumns) table.attrSet("class", "wide");

@@ -59,7 +59,8 @@ function fail(message) {
 }
 page.on("pageerror", fail);
 page.on("console", (message) => message.type() === "error" && fail(message.text()));
-await page.route("**", (route) => route.fulfill({ path: path.join(directory, new URL(route.request().url()).pathname) }));
+const fileOf = (request) => path.join(directory, new URL(request.url()).pathname);
+await page.route("**", (route) => route.fulfill({ path: fileOf(route.request()) }));
 
 for (const file of files) {
   await page.goto(file);

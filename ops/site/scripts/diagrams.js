@@ -20,6 +20,7 @@ const configuration = ({ page, text, line, box, note, faint }) => ({
   themeCSS: "rect { rx: 6px } p { margin: 0; line-height: 1.5 !important }",
   themeVariables: {
     fontFamily,
+    useGradient: false,
     primaryColor: box,
     primaryBorderColor: "#818cff",
     primaryTextColor: text,
