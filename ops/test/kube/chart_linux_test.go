@@ -95,9 +95,10 @@ func testNotes(t *testing.T, g *guide) {
 // testSilentPod makes certain what otherwise happens to a few clients: each connection to the virtual address reaches
 // the pod that hangs.
 func testSilentPod(t *testing.T, g *guide) {
-	const patch = `tenant patch service mortise -p '{"spec": {"selector": {"apps.kubernetes.io/pod-index": %s}}}'`
-	g.run(t, fmt.Sprintf(patch, `"0"`)+"; sleep 2")
-	defer g.run(t, fmt.Sprintf(patch, "null"))
+	const patch = `tenant patch service mortise -p '{"spec": {"selector": %s}}'`
+	g.run(t, fmt.Sprintf(patch, `{"apps.kubernetes.io/pod-index": "0"}`)+"; sleep 2")
+	// Helm must restore the selector, because it refuses to change a field that kubectl has set last.
+	defer g.run(t, fmt.Sprintf(patch, "null")+"; "+upgrade+"--wait")
 	t.Run("NewClients", func(t *testing.T) {
 		check := g.hold(t, shortTTL)
 		signalPod(t, "mortise-0", syscall.SIGSTOP)
