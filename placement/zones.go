@@ -34,12 +34,17 @@ func CheckZones(m *placementv1.Map, region string) error {
 	return nil
 }
 
-// ZoneBoundShards returns the shards of a region that own names and would lose their quorum with one of its several
-// zones. A repair during the outage of a zone leaves such shards until the balancer spreads them again.
+// ZoneBoundShards returns the shards of a region that would lose their quorum with one zone, although its zones pass
+// CheckZones. A repair during the outage of a zone leaves such shards until the balancer spreads them again. Lock
+// shards count if they own names, and the meta shard if there is no other region.
 func ZoneBoundShards(m *placementv1.Map, region string) (ids []uint32) {
 	spread := RegionSpread(m, region)
+	if !spread.Zones || CheckZones(m, region) != nil {
+		return nil
+	}
 	for _, s := range m.Shards {
-		if Scope(s) != region || len(s.Owns) == 0 {
+		counts := Scope(s) == region && len(s.Owns) > 0 || s.Id == 0 && CountRegions(m.Nodes) == 1
+		if !counts {
 			continue
 		}
 		var voters []*placementv1.Node
@@ -48,7 +53,7 @@ func ZoneBoundShards(m *placementv1.Map, region string) (ids []uint32) {
 				voters = append(voters, NodeByID(m, r.Node))
 			}
 		}
-		if spread.Zones && spread.Excess(voters) > 0 {
+		if spread.Excess(voters) > 0 {
 			ids = append(ids, s.Id)
 		}
 	}

@@ -164,8 +164,16 @@ func TestMajorityInOneOfThreeZones(t *testing.T) {
 	f.m.Nodes[0].Zone, f.m.Nodes[1].Zone, f.m.Nodes[2].Zone = "a", "a", "b"
 	f.m.Nodes = append(f.m.Nodes, &placementv1.Node{Id: 4, Name: "n4", Region: "eu", Zone: "c"})
 	f.nodes = append(f.nodes, &placementv1.NodeStatus{Node: 4, Reachable: true})
-	if got := Evaluate(f.m, f.nodes).Health.Summary; !strings.Contains(got, "the loss of a zone") {
-		t.Errorf("got %q", got)
+	const want = "serving; 2 of 2 shards have a majority in one zone: 0, 1"
+	if got := Evaluate(f.m, f.nodes).Health.Summary; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+	// The balancer does not spread the shards in these layouts.
+	for _, zones := range [][2]string{{"a", "a"}, {"b", "b"}, {"b", ""}} {
+		f.m.Nodes[2].Zone, f.m.Nodes[3].Zone = zones[0], zones[1]
+		if h := Evaluate(f.m, f.nodes).Health; h.State != placementv1.HealthState_HEALTH_STATE_HEALTHY {
+			t.Errorf("with the zones a, a and %q: got %q", zones, h.Summary)
+		}
 	}
 }
 

@@ -7,10 +7,13 @@ import (
 	"github.com/mortise-lock/mortise/placement"
 )
 
-// missingRedundancy describes the shards that one failure would stop although all their voters are up to date, because
-// the cluster lacks the nodes or regions for more. The shard fields of h must be set.
+// missingRedundancy describes the shards that one failure would stop although all their voters are up to date.
+// The shard fields of h must be set.
 func (c *Cluster) missingRedundancy(h *placementv1.Health, shards []*placementv1.ShardHealth) []string {
-	var needNode, needRegion []uint32
+	var needNode, needRegion, needSpread, zoneBound []uint32
+	for _, region := range c.regions(h.Region) {
+		zoneBound = append(zoneBound, placement.ZoneBoundShards(c.m, region)...)
+	}
 	for i, s := range c.m.Shards {
 		inScope := h.Region == "" || placement.Scope(s) == h.Region
 		if !inScope || Spare(s) || shards[i].State != placementv1.ShardState_SHARD_STATE_HEALTHY {
@@ -21,10 +24,13 @@ func (c *Cluster) missingRedundancy(h *placementv1.Health, shards []*placementv1
 			needNode = append(needNode, s.Id)
 		case s.SurvivesRegion && criticalRegion(c.m, s, shards[i]) != "":
 			needRegion = append(needRegion, s.Id)
+		case slices.Contains(zoneBound, s.Id):
+			needSpread = append(needSpread, s.Id)
 		}
 	}
 	return slices.Concat(
 		finding(needNode, h.Shards, "shards have no redundancy"),
+		finding(needSpread, h.Shards, "shards have a majority in one zone"),
 		finding(needRegion, h.Shards, "shards do not meet their survival goal"))
 }
 
@@ -34,15 +40,20 @@ func (c *Cluster) layoutLimits(region string) (limits []string) {
 	if len(c.m.Nodes) == 1 {
 		return []string{"a single node has no redundancy"}
 	}
-	seen := map[string]bool{}
-	for _, n := range c.m.Nodes {
-		if seen[n.Region] || region != "" && region != n.Region {
-			continue
-		}
-		seen[n.Region] = true
-		if placement.CheckZones(c.m, n.Region) != nil || len(placement.ZoneBoundShards(c.m, n.Region)) > 0 {
-			limits = append(limits, "region "+n.Region+" may not survive the loss of a zone")
+	for _, r := range c.regions(region) {
+		if placement.CheckZones(c.m, r) != nil {
+			limits = append(limits, "region "+r+" may not survive the loss of a zone")
 		}
 	}
 	return limits
+}
+
+// regions returns the given region, or all regions if it is empty.
+func (c *Cluster) regions(only string) (regions []string) {
+	for _, n := range c.m.Nodes {
+		if (only == "" || only == n.Region) && !slices.Contains(regions, n.Region) {
+			regions = append(regions, n.Region)
+		}
+	}
+	return regions
 }
