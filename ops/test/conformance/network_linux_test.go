@@ -155,6 +155,8 @@ type hangingAddress struct {
 	otherEndpoint bool // the client has a second endpoint, which also hangs
 	outage        bool // DNS fails from then on
 	moves         bool // DNS has only the address that works
+	connects      bool // the address still completes handshakes, which needs a plaintext WebSocket
+	service       bool // a second endpoint always leads to the gateway that hangs
 }
 
 func (h hangingAddress) run(c *caller) {
@@ -169,6 +171,9 @@ func (h hangingAddress) run(c *caller) {
 		other.set(condition{frozen: true}, c.gateways[2])
 		endpoints = append(endpoints, other.endpoints...)
 	}
+	if h.service {
+		endpoints = append(endpoints, c.proxy.accept(c.t, "127.0.0.1:0", func() string { return c.gateways[0] }))
+	}
 	dns.publish(first, second)
 	if h.moves {
 		dns.publish(first)
@@ -181,9 +186,26 @@ func (h hangingAddress) run(c *caller) {
 		dns.publish()
 	}
 	c.proxy.set(condition{}, c.gateways[1])
-	c.proxy.set(condition{frozen: true}, c.gateways[0])
+	c.proxy.set(condition{frozen: !h.connects, mute: h.connects}, c.gateways[0])
 	c.outlast()
 	c.finish()
+}
+
+// TestHeadlessName gives clients the endpoints of the chart. A gateway that completes handshakes would win every race
+// between the addresses of a name, so hedges must choose the address. Go has TestHedgesLeaveAnAddressThatConnects.
+func TestHeadlessName(t *testing.T) {
+	netns.SkipUnlessRoot(t)
+	install(t)
+	w := startNodes(cluster.New(t), 3)
+	var starting sync.Mutex
+	runEach(t, httpLanguages(), func(t *testing.T, l language) {
+		for _, service := range []bool{false, true} {
+			hangingAddress{connects: true, service: service}.run(&caller{
+				subject: &subject{language: l, w: w, log: w.log}, t: t, starting: &starting,
+				prefix: fmt.Sprint(l.name, "/", service, "/"), gateways: l.addresses(w.Servers...),
+			})
+		}
+	})
 }
 
 // slowLink delays the link to the gateway in use. The client must keep old and new grants, and leave that gateway.
