@@ -74,7 +74,9 @@ func (s Severity) String() string {
 
 // Finding is one problem. Its texts can contain names that clients chose, and must be escaped for HTML.
 type Finding struct {
-	Kind     Kind
+	Kind Kind
+	// Rule names the check that found the problem. A kind can have several.
+	Rule     string
 	Severity Severity
 	// Object names the node, lock, prefix or client at fault. It is empty for the cluster as a whole.
 	Object string
@@ -95,42 +97,81 @@ func (f Finding) Runbook() string { return RunbookPath + "#" + string(f.Kind) }
 // maxPerRule bounds the findings of one rule.
 const maxPerRule = 10
 
-// rule returns the findings for one cause, without their kind.
+// rule returns the findings for one cause, without their Kind and Rule.
 type rule func(*State) []Finding
 
-// kinds is in the order in which findings of equal severity are listed.
-var kinds = []struct {
-	kind  Kind
-	rules []rule
+// rules is grouped by kind, in the order in which findings of equal severity are listed.
+var rules = []struct {
+	kind Kind
+	name string
+	find rule
 }{
-	{ShardUnavailable, []rule{unavailableShards}},
-	{NoFaultTolerance, []rule{noFaultTolerance}},
-	{NodeDown, []rule{downNodes, eachNode(nodeExited)}},
-	{NodeSlow, []rule{eachNode(slowNode), eachNode(slowDisk)}},
-	{NetworkFault, []rule{cutOff, faultyLinks, faultyGatewayLinks}},
-	{DiskFault, []rule{eachNode(writesFailing), eachNode(diskFull)}},
-	{DataLost, []rule{eachNode(dataLost), eachNode(quarantined)}},
-	{JoinRefused, []rule{refusedJoins, strangers}},
-	{NodeNotReady, []rule{eachNode(nodeStopping), eachNode(nodeNotReady)}},
-	{ShardDegraded, []rule{unmetGoals, degradedShards}},
-	{FrequentElections, []rule{frequentElections}},
-	{ResourceFull, []rule{eachNode(memoryLow), fullResources, nearSessionLimit}},
-	{CertificateOrKey, []rule{dueCertificates, failedHandshakes, failedReloads, wrongKeys}},
-	{ClockSkew, []rule{skewedClocks}},
-	{GatewayDown, []rule{downGateways}},
-	{OperationStuck, []rule{stuckOperations, blockedPins}},
-	{RequestsFailing, []rule{failingRequests}},
-	{Deadlocked, []rule{deadlocks}},
-	{HotName, []rule{hotNames}},
-	{ClientThrottled, []rule{throttledClients}},
-	{WrongHomeRegion, []rule{wrongHomeRegions}},
-	{MaintenanceUnfinished, []rule{incompleteZones, versionSkew, balancerPaused}},
+	{ShardUnavailable, "shard-unavailable", unavailableShards},
+	{NoFaultTolerance, "no-fault-tolerance", noFaultTolerance},
+	{NodeDown, "node-down", downNodes},
+	{NodeDown, "node-exited", eachNode(nodeExited)},
+	{NodeSlow, "node-slow", eachNode(slowNode)},
+	{NodeSlow, "disk-slow", eachNode(slowDisk)},
+	{NetworkFault, "cut-off", cutOff},
+	{NetworkFault, "wrong-address", wrongAddress.find},
+	{NetworkFault, "link-down", linkBroken.find},
+	{NetworkFault, "packets-dropped", packetsDropped.find},
+	{NetworkFault, "connects-one-way", connectsOneWay.find},
+	{NetworkFault, "port-blocked", portClosed.find},
+	{NetworkFault, "gossip-blocked", gossipBlocked.find},
+	{NetworkFault, "gossip-one-way", gossipOneWay.find},
+	{NetworkFault, "link-slow", linkSlow.find},
+	{NetworkFault, "link-lossy", linkLossy.find},
+	{NetworkFault, "link-unanswered", noAnswers.find},
+	{NetworkFault, "gateway-link", faultyGatewayLinks},
+	{DiskFault, "writes-failing", eachNode(writesFailing)},
+	{DiskFault, "disk-full", eachNode(diskFull)},
+	{DataLost, "data-lost", eachNode(dataLost)},
+	{DataLost, "data-quarantined", eachNode(quarantined)},
+	{JoinRefused, "join-refused", refusedJoins},
+	{JoinRefused, "foreign-node", strangers},
+	{NodeNotReady, "node-stopping", eachNode(nodeStopping)},
+	{NodeNotReady, "node-not-ready", eachNode(nodeNotReady)},
+	{ShardDegraded, "goal-unmet", unmetGoals},
+	{ShardDegraded, "zone-majority", zoneMajorities},
+	{ShardDegraded, "shard-degraded", degradedShards},
+	{FrequentElections, "frequent-elections", frequentElections},
+	{ResourceFull, "memory-low", eachNode(memoryLow)},
+	{ResourceFull, "resource-full", fullResources},
+	{ResourceFull, "session-limit", nearSessionLimit},
+	{CertificateOrKey, "certificate-due", dueCertificates},
+	{CertificateOrKey, "tls-failing", tlsFails.find},
+	{CertificateOrKey, "reload-failed", failedReloads},
+	{CertificateOrKey, "wrong-key", wrongKeys},
+	{ClockSkew, "server-clock", skewedClocks},
+	{ClockSkew, "caller-clock", skewedCaller},
+	{GatewayDown, "gateway-down", downGateways},
+	{OperationStuck, "operator-stuck", stuckOperators},
+	{OperationStuck, "node-stuck", stuckNodes},
+	{OperationStuck, "pin-blocked", blockedPins},
+	{RequestsFailing, "requests-failing", failingRequests},
+	{Deadlocked, "deadlock", deadlocks},
+	{HotName, "hot-name", hotNames},
+	{ClientThrottled, "client-throttled", throttledClients},
+	{WrongHomeRegion, "wrong-home-region", wrongHomeRegions},
+	{MaintenanceUnfinished, "zones-incomplete", incompleteZones},
+	{MaintenanceUnfinished, "version-skew", versionSkew},
+	{MaintenanceUnfinished, "balancer-paused", balancerPaused},
 }
 
 // Kinds returns all kinds of findings.
 func Kinds() (all []Kind) {
-	for _, k := range kinds {
-		all = append(all, k.kind)
+	for _, r := range rules {
+		all = append(all, r.kind)
+	}
+	return slices.Compact(all)
+}
+
+// Rules returns all values of Finding.Rule, with their kinds.
+func Rules() map[string]Kind {
+	all := make(map[string]Kind)
+	for _, r := range rules {
+		all[r.name] = r.kind
 	}
 	return all
 }
@@ -138,14 +179,12 @@ func Kinds() (all []Kind) {
 // Findings returns the problems of a cluster, the most severe first and at most ten of each rule. It does not modify s.
 func Findings(s State) (all []Finding) {
 	bySeverity := func(a, b Finding) int { return cmp.Compare(a.Severity, b.Severity) }
-	for _, k := range kinds {
-		for _, find := range k.rules {
-			found := find(&s)
-			slices.SortStableFunc(found, bySeverity)
-			for _, f := range found[:min(len(found), maxPerRule)] {
-				f.Kind = k.kind
-				all = append(all, f)
-			}
+	for _, r := range rules {
+		found := r.find(&s)
+		slices.SortStableFunc(found, bySeverity)
+		for _, f := range found[:min(len(found), maxPerRule)] {
+			f.Kind, f.Rule = r.kind, r.name
+			all = append(all, f)
 		}
 	}
 	slices.SortStableFunc(all, bySeverity)

@@ -88,10 +88,6 @@ var (
 		"The advertised address %[3]s does not lead from %[1]v to %[2]v: %[4]s.",
 		"", // it depends on the address; see addressAdvice
 	}
-	networkFaults = []*linkFault{
-		wrongAddress, linkBroken, packetsDropped, connectsOneWay, portClosed, gossipBlocked, gossipOneWay,
-		linkSlow, linkLossy, noAnswers,
-	}
 	// degradations are the faults of links on which calls succeed.
 	degradations = []*linkFault{gossipBlocked, gossipOneWay, linkSlow, linkLossy}
 )
@@ -233,25 +229,18 @@ func (s *State) hasLinkFailure() bool {
 	})
 }
 
-func faultyLinks(s *State) []Finding { return s.linkFindings(networkFaults...) }
-
-func failedHandshakes(s *State) []Finding { return s.linkFindings(tlsFails) }
-
-// linkFindings reports the edges with the faults. Nodes with the same fault towards the same nodes share a finding.
-func (s *State) linkFindings(faults ...*linkFault) (found []Finding) {
-	all := s.edges()
-	for _, fault := range faults {
-		edges := slices.DeleteFunc(slices.Clone(all), func(e edge) bool { return e.fault != fault })
-		if fault.symmetric {
-			orient(edges)
-		}
-		for len(edges) > 0 {
-			first := edges[0]
-			to := s.targets(edges, first.from)
-			from := s.nodes(func(n node) bool { return slices.Equal(s.targets(edges, n), to) })
-			edges = slices.DeleteFunc(edges, func(e edge) bool { return slices.Contains(from, e.from) })
-			found = append(found, s.linkFinding(first, from, to))
-		}
+// find reports the edges with the fault. Nodes that have it towards the same nodes share a finding.
+func (fault *linkFault) find(s *State) (found []Finding) {
+	edges := slices.DeleteFunc(slices.Clone(s.edges()), func(e edge) bool { return e.fault != fault })
+	if fault.symmetric {
+		orient(edges)
+	}
+	for len(edges) > 0 {
+		first := edges[0]
+		to := s.targets(edges, first.from)
+		from := s.nodes(func(n node) bool { return slices.Equal(s.targets(edges, n), to) })
+		edges = slices.DeleteFunc(edges, func(e edge) bool { return slices.Contains(from, e.from) })
+		found = append(found, s.linkFinding(first, from, to))
 	}
 	return found
 }

@@ -98,27 +98,35 @@ func (s *State) skewOf(n node) time.Duration {
 	return 0
 }
 
-func skewedClocks(s *State) (found []Finding) {
-	const effects = " Leases do not depend on it, but the checks of certificates and bearer tokens do."
-	describe := func(d time.Duration) string {
-		if d = d.Round(time.Second); d < 0 {
-			return fmt.Sprint(-d, " behind")
-		}
-		return fmt.Sprint(d, " ahead of")
+const skewEffects = " Leases do not depend on it, but the checks of certificates and bearer tokens do."
+
+func describeSkew(d time.Duration) string {
+	if d = d.Round(time.Second); d < 0 {
+		return fmt.Sprint(-d, " behind")
 	}
+	return fmt.Sprint(d, " ahead of")
+}
+
+func skewedClocks(s *State) (found []Finding) {
 	for _, v := range s.servers() {
 		if v.skew.Abs() >= maxSkew {
-			f := v.finding(Warning, fmt.Sprintf("The clock of %v is %s the other nodes' clocks.", v, describe(v.skew)),
-				"Synchronize the clock of its host, for example with NTP."+effects)
+			f := v.finding(Warning,
+				fmt.Sprintf("The clock of %v is %s the other nodes' clocks.", v, describeSkew(v.skew)),
+				"Synchronize the clock of its host, for example with NTP."+skewEffects)
 			found = append(found, f)
 		}
 	}
+	return found
+}
+
+func skewedCaller(s *State) (found []Finding) {
 	_, median := s.clockOffsets()
 	if d := time.UnixMilli(s.Cluster.UnixMs).Add(median).Sub(s.Now); s.Cluster.UnixMs != 0 &&
 		d.Abs() >= certificateSkew {
 		found = append(found, Finding{
-			Severity: Warning, Cause: fmt.Sprintf("The cluster's clocks are %s this machine's clock.", describe(d)),
-			Advice:   "Synchronize the clocks that are wrong, for example with NTP." + effects,
+			Severity: Warning,
+			Cause:    fmt.Sprintf("The cluster's clocks are %s this machine's clock.", describeSkew(d)),
+			Advice:   "Synchronize the clocks that are wrong, for example with NTP." + skewEffects,
 			Commands: []string{"date -u"},
 		})
 	}

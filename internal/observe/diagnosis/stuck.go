@@ -13,9 +13,8 @@ import (
 // later, if it can.
 const stuckAfter = 20 * time.Second
 
-// stuckOperations reports the operators and migrations without progress, and the drains and decommissions that the
-// planner cannot continue.
-func stuckOperations(s *State) (found []Finding) {
+// stuckOperators reports the operators and migrations without progress.
+func stuckOperators(s *State) (found []Finding) {
 	add := func(id uint64, what, step, canceled string, stalledMS uint64) {
 		if millis(stalledMS) < stuckAfter {
 			return
@@ -46,6 +45,11 @@ func stuckOperations(s *State) (found []Finding) {
 		add(m.Id, fmt.Sprintf("a migration from shard %d to shard %d", m.FromShard, m.ToShard), x.Step, m.CancelReason,
 			x.StalledMs)
 	}
+	return found
+}
+
+// stuckNodes reports the drains and decommissions that the planner cannot continue.
+func stuckNodes(s *State) (found []Finding) {
 	for _, n := range s.nodes(func(n node) bool { return !placement.Active(n.Node) }) {
 		for _, note := range s.Placement.GetNotes() {
 			_, note, _ = strings.Cut(note, ": ") // the name of the planner's rule comes first

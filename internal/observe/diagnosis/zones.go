@@ -16,10 +16,19 @@ func incompleteZones(s *State) (found []Finding) {
 				Advice:   "Finish the change of zones: restart the remaining nodes with their zones, one at a time.",
 				Commands: []string{command("node ls", "")},
 			})
-		} else if bound := placement.ZoneBoundShards(s.Cluster.Map, r.Region); len(bound) > 0 {
+		}
+	}
+	return found
+}
+
+// zoneMajorities reports the shards that have a majority in one zone, although their region has enough zones.
+func zoneMajorities(s *State) (found []Finding) {
+	for _, r := range s.Cluster.Regions {
+		if bound := placement.ZoneBoundShards(s.Cluster.Map, r.Region); len(bound) > 0 {
 			found = append(found, Finding{
 				Severity: Warning, Object: r.Region,
-				Cause:    fmt.Sprintf("The loss of one zone would stop %s.", listShards(bound, r.Shards)),
+				Cause: fmt.Sprintf("The loss of one zone would stop %s.",
+					listShards(bound, s.Cluster.Health.Shards)),
 				Advice:   "The balancer spreads them once three zones have running nodes, unless it is paused.",
 				Commands: []string{command("cluster status", "")},
 			})

@@ -125,6 +125,10 @@ func TestSwappedAddressesWithoutDNS(t *testing.T) {
 	c := startNamedCluster(t)
 	c.swap(map[string]string{"LISTEN": "7600", "GOSSIP_LISTEN": "7601"})
 	c.awaitService()
+	d := newDrill(c.Cluster)
+	d.expectFinding("gateway-link", "Gateway edge cannot connect to nodes n1, n2 ")
+	c.publish(c.ips[1], c.ips[0], c.ips[2])
+	d.awaitCleared()
 }
 
 // Two nodes that advertise IP addresses crash and swap them. Gossip still lists both at their old addresses, where the

@@ -127,14 +127,14 @@ func (d *drill) awaitDiagnosis(what string, ok func([]finding, []string) bool) {
 	})
 }
 
-// expectFinding waits for a finding of the kind whose cause matches the pattern.
-func (d *drill) expectFinding(kind diagnosis.Kind, pattern string) {
+// expectFinding waits for a finding of the rule whose cause matches the pattern.
+func (d *drill) expectFinding(rule, pattern string) {
 	d.T.Helper()
 	cause := regexp.MustCompile(pattern)
-	d.awaitDiagnosis(fmt.Sprintf("%s: %s", kind, pattern), func(found []finding, _ []string) bool {
-		return slices.ContainsFunc(found, func(f finding) bool { return f.Kind == kind && cause.MatchString(f.Cause) })
+	d.awaitDiagnosis(fmt.Sprintf("%s: %s", rule, pattern), func(found []finding, _ []string) bool {
+		return slices.ContainsFunc(found, func(f finding) bool { return f.Rule == rule && cause.MatchString(f.Cause) })
 	})
-	d.findings = append(d.findings, kind)
+	d.findings = append(d.findings, diagnosis.Rules()[rule])
 }
 
 // awaitCleared waits until all expected findings and alerts have ended.

@@ -13,7 +13,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mortise-lock/mortise/internal/observe/diagnosis"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/ops/internal/certauth"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
@@ -71,7 +70,7 @@ func stageDeadlock(c *cluster.Cluster) (resolve func()) {
 		}()
 	}
 	return func() {
-		in := awaitIncident(c, diagnosis.Deadlocked, names[2],
+		in := awaitIncident(c, "deadlock", names[2],
 			"Deadlock: .*transfer-0 waits for "+names[1]+", held by transfer-1",
 			"LOCK", names[2], "TOKEN", fmt.Sprint(uint64(held[2].Token())))
 		requireMatch(t, in.step(), `(?s)held by transfer-2.*held by transfer-0.*held by transfer-1.*closes a cycle.*`+
@@ -105,7 +104,7 @@ func expiringCertificate(c *cluster.Cluster, s *cluster.Server) {
 		}
 	}
 	install(must(c.CA.IssueNode(s.Name, []string{"127.0.0.1"}, 10*time.Minute))(t))
-	in := awaitIncident(c, diagnosis.CertificateOrKey, s.Name,
+	in := awaitIncident(c, "certificate-due", s.Name,
 		"The certificate in tls.cert_file of node "+s.Name+` expires in \d minutes`,
 		"NODE", s.Name, "HOST", "127.0.0.1")
 	certs := filepath.Join(c.Dir, "certs")
@@ -159,7 +158,7 @@ func TestSlowIncidentFullDisk(t *testing.T) {
 			t.Fatal("while the disk is nearly full:", err)
 		}
 	}
-	in := awaitIncident(c, diagnosis.DiskFault, s.Name,
+	in := awaitIncident(c, "disk-full", s.Name,
 		"The disk of node "+s.Name+` is nearly full \(6\d MiB free\), so it leads no shard`, "NODE", s.Name)
 	_, err = c.Placement().TransferLeader(t.Context(),
 		&placementv1.TransferLeaderRequest{Shard: 1, ToNode: c.NodeID(s)})
@@ -193,7 +192,7 @@ func TestSlowIncidentHotName(t *testing.T) {
 			}
 		})
 	}
-	in := awaitIncident(c, diagnosis.HotName, name, "Lock "+name+" is hot: .*the busiest client is scheduler",
+	in := awaitIncident(c, "hot-name", name, "Lock "+name+" is hot: .*the busiest client is scheduler",
 		"LOCK", name)
 	requireMatch(t, in.step(), name+" .* scheduler")
 	in.awaitResolved()
@@ -216,7 +215,7 @@ func TestSlowIncidentDeadNode(t *testing.T) {
 	c := cluster.Start(t, 4)
 	held, dead := holdEveryShard(c), c.Servers[3]
 	c.Kill(dead)
-	in := awaitIncident(c, diagnosis.NodeDown, dead.Name, "Node "+dead.Name+" is not running: .*"+dead.Listen,
+	in := awaitIncident(c, "node-down", dead.Name, "Node "+dead.Name+" is not running: .*"+dead.Listen,
 		"NODE", dead.Name)
 	requireMatch(t, in.step(), `state +down \(.*connection refused`)
 	in.awaitResolved() // the node that shares its zone takes over
@@ -234,7 +233,7 @@ func TestSlowIncidentWrongHomeRegion(t *testing.T) {
 		timeout: 20 * time.Second, prefix: "orders",
 		observe: func(_ string, acquire, _ time.Duration) { took.add(acquire) }}, cluster.Endpoints(w.far)...)
 	fastest := func() time.Duration { return slices.Min(took.during(func() { time.Sleep(3 * time.Second) })) }
-	in := awaitIncident(w.Cluster, diagnosis.WrongHomeRegion, "orders/",
+	in := awaitIncident(w.Cluster, "wrong-home-region", "orders/",
 		"Prefix orders/ is homed in eu, but its clients are closer to us", "PREFIX", "orders/", "REGION", "us")
 	before := fastest()
 	in.step()

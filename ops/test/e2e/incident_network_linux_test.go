@@ -22,11 +22,11 @@ import (
 // The ports of a node that has an IP address of its own.
 const internalPort, gossipPort = 7600, 7601
 
-// consequences are the kinds of findings that describe the effect of a fault, and not its cause.
+// consequences are the rules that describe the effect of a fault, and not its cause.
 var consequences = []string{"shard-unavailable", "no-fault-tolerance"}
 
 // awaitCauses waits until `cluster diagnose`, asked at a server, reports exactly the causes that match the patterns. A
-// pattern is matched against "KIND: CAUSE ADVICE".
+// pattern is matched against "RULE: CAUSE ADVICE".
 func awaitCauses(t *testing.T, c *cluster.Cluster, at *cluster.Server, patterns ...string) {
 	t.Helper()
 	cluster.Eventually(t, 75*time.Second, fmt.Sprintf("the findings %q at %s", patterns, at.Name), func() error {
@@ -34,18 +34,18 @@ func awaitCauses(t *testing.T, c *cluster.Cluster, at *cluster.Server, patterns 
 		out, errs, _ := cluster.CLI(t, c.ClientEnv(cluster.Admin), "cluster", "diagnose", "-o", "json",
 			"--endpoints", at.GRPC)
 		var r struct {
-			Findings []struct{ Kind, Cause, Advice string }
+			Findings []struct{ Rule, Cause, Advice string }
 		}
 		if err := json.Unmarshal([]byte(out), &r); err != nil {
 			return fmt.Errorf("%w: %s", err, errs)
 		}
 		var got []string
 		for _, f := range r.Findings {
-			if f.Kind == "frequent-elections" && !slices.Contains(patterns, "^"+f.Kind) {
+			if f.Rule == "frequent-elections" && !slices.Contains(patterns, "^"+f.Rule) {
 				continue // a test that stages several faults causes it, and it lasts for five minutes
 			}
-			if len(patterns) == 0 || !slices.Contains(consequences, f.Kind) {
-				got = append(got, f.Kind+": "+f.Cause+" "+f.Advice)
+			if len(patterns) == 0 || !slices.Contains(consequences, f.Rule) {
+				got = append(got, f.Rule+": "+f.Cause+" "+f.Advice)
 			}
 		}
 		if !slices.EqualFunc(patterns, got, func(p, s string) bool { return regexp.MustCompile(p).MatchString(s) }) {
@@ -110,23 +110,28 @@ func TestSlowIncidentLinks(t *testing.T) {
 	toN3, fromN3 := [][2]int{{0, 2}, {1, 2}}, [][2]int{{2, 0}, {2, 1}}
 	everywhere := func(want string) map[int]string { return map[int]string{0: want, 1: want, 2: want} }
 	stageNetworkFaults(t, c, net, []networkFault{
-		{"broken link", cut, n1n2, everywhere("^network-fault: .* node n1 and node n2 is down.*restart will not help")},
-		{"one-way block", cut, n1n2[1:], everywhere("^network-fault: .*packets from node n2 do not reach node n1,")},
+		{"broken link", cut, n1n2, everywhere("^link-down: .* node n1 and node n2 is down.*restart will not help")},
+		{"one-way block", cut, n1n2[1:],
+			everywhere("^packets-dropped: .*packets from node n2 do not reach node n1,")},
 		{"internal port of a link", wan.Link{CutPort: internalPort}, n1n2,
-			everywhere("^network-fault: .* node n1 and node n2")},
+			everywhere("^port-blocked: .* node n1 and node n2")},
 		{"internal port of a node", wan.Link{CutPort: internalPort}, toN3,
-			everywhere("^network-fault: .*nodes n1, n2 cannot connect to the internal port of node n3 ")},
+			everywhere("^connects-one-way: .*nodes n1, n2 cannot connect to the internal port of node n3 ")},
 		{"gossip port", wan.Link{CutPort: gossipPort}, slices.Concat(toN3, fromN3),
-			everywhere("^network-fault: .* node n3 and nodes n1, n2,")},
+			everywhere("^gossip-blocked: .* node n3 and nodes n1, n2,")},
+		{"gossip in one direction", wan.Link{CutPort: gossipPort}, n1n2[:1],
+			everywhere("^gossip-one-way: Gossip from node n1 does not reach node n2 ")},
+		{"only TCP handshakes", wan.Link{MaxPacket: 60}, n1n2,
+			everywhere("^link-unanswered: Connections from node n1 to node n2 ")},
 		{"slow link", wan.Link{Delay: 100 * time.Millisecond}, n1n2,
-			everywhere(`^network-fault: .* node n1 and node n2 is slow: its RTT is 2\d\dms`)},
+			everywhere(`^link-slow: .* node n1 and node n2 is slow: its RTT is 2\d\dms`)},
 		{"lossy link", wan.Link{Loss: 0.2}, n1n2[:1],
-			map[int]string{2: "^network-fault: .*n1 and node n2 loses packets"}},
+			map[int]string{2: "^link-lossy: .*n1 and node n2 loses packets"}},
 		{"all inbound packets", cut, toN3, map[int]string{
-			0: "^network-fault: .*packets from nodes n1, n2 do not reach node n3,", 2: "^network-fault: .* node n3,",
+			0: "^packets-dropped: .*packets from nodes n1, n2 do not reach node n3,", 2: "^cut-off: .* node n3,",
 		}},
 		{"firewalled host", cut, slices.Concat(toN3, fromN3), map[int]string{
-			0: "^node-down: Node n3 .*firewall.*restart will not help", 2: "^network-fault: .* node n3,",
+			0: "^node-down: Node n3 .*firewall.*restart will not help", 2: "^cut-off: .* node n3,",
 		}},
 	})
 }
@@ -140,7 +145,7 @@ func TestSlowIncidentDelayedInterface(t *testing.T) {
 	}
 	net.Set(net.Regions[1], net.Regions[0], wan.Link{Delay: 70 * time.Millisecond})
 	awaitCauses(t, c, c.Servers[0], "^node-slow: Node n3 .* of its region are slow. Check",
-		"^network-fault: .* node n3 .* is slow")
+		"^link-slow: .* node n3 .* is slow")
 	if strings.Contains(logOf(t, c.Server("distant")), "this node is impaired") {
 		t.Error("the distant node counts as slow")
 	}
@@ -161,7 +166,7 @@ func TestSlowIncidentZonesAndRegions(t *testing.T) {
 	cut := wan.Link{Cut: true}
 	stageNetworkFaults(t, c, net, []networkFault{
 		{"zone", cut, [][2]int{{0, 1}, {1, 0}, {1, 2}, {2, 1}}, map[int]string{
-			0: `^node-down: No packet arrives from zone c \(e3, e4\)`, 2: `^network-fault: .* zone c \(e3, e4\)`,
+			0: `^node-down: No packet arrives from zone c \(e3, e4\)`, 2: `^cut-off: .* zone c \(e3, e4\)`,
 		}},
 		{"region", cut, [][2]int{{0, 2}, {2, 0}, {1, 2}, {2, 1}}, map[int]string{
 			0: "^node-down: No packet arrives from region us ", 4: "^node-down: No packet arrives from region eu ",
@@ -204,13 +209,23 @@ func TestSlowIncidentProcesses(t *testing.T) {
 		if err := certauth.WritePair(pair, base+".crt", base+".key"); err != nil {
 			t.Fatal(err)
 		}
-		const want = "^certificate-or-key: .*tls.cert_file of node n3 expired.*Issue a new certificate"
+		const want = "^certificate-due: .*tls.cert_file of node n3 expired.*Issue a new certificate"
 		awaitCauses(t, c, n2, want)
 		c.Kill(n1) // its next process makes new connections
 		c.Launch(n1)
 		awaitCauses(t, c, n1, want)
 		c.Kill(n3)
 		awaitCauses(t, c, n2, want+".*start it afterwards")
+	})
+	stage("expiring CA", func(t *testing.T) {
+		write := func(bundle []byte) {
+			if err := os.WriteFile(n3.TLS.CAFile, bundle, 0o600); err != nil {
+				t.Fatal(err)
+			}
+		}
+		defer write(c.CA.Cert)
+		write(slices.Concat(c.CA.Cert, must(certauth.NewCA("old", 10*time.Minute))(t).Cert))
+		awaitCauses(t, c, n2, "^certificate-due: .*tls.ca_file of node n3 expires in .*Rotate the CA")
 	})
 	stage("invalid certificate file", func(t *testing.T) {
 		defer c.IssueNode(n3.Name)
@@ -219,7 +234,7 @@ func TestSlowIncidentProcesses(t *testing.T) {
 		if err := certauth.WritePair(pair, base+".crt", base+".key"); err != nil {
 			t.Fatal(err)
 		}
-		awaitCauses(t, c, n2, "^certificate-or-key: Node n3 .*unknown authority")
+		awaitCauses(t, c, n2, "^reload-failed: Node n3 .*unknown authority")
 	})
 	stage("wrong cluster key", func(t *testing.T) {
 		write := func(key []byte) {
@@ -231,8 +246,8 @@ func TestSlowIncidentProcesses(t *testing.T) {
 		write([]byte("primary " + strings.Repeat("ab", 32) + "\n"))
 		c.Kill(n3)
 		c.Launch(n3)
-		awaitCauses(t, c, n2, "^certificate-or-key: .* node n3 ")
-		awaitCauses(t, c, n3, "^certificate-or-key: .* node n3 ")
+		awaitCauses(t, c, n2, "^wrong-key: .* node n3 ")
+		awaitCauses(t, c, n3, "^wrong-key: .* node n3 ")
 	})
 }
 
@@ -246,7 +261,7 @@ func TestSlowIncidentFailingWrites(t *testing.T) {
 		t.Skipf("needs permission to mount: %v: %s", err, out)
 	}
 	t.Cleanup(func() { syscall.Unmount(dir, syscall.MNT_DETACH) })
-	awaitCauses(t, c, c.Servers[0], "^disk-fault: .* node n2 fail: .*read-only file system")
+	awaitCauses(t, c, c.Servers[0], "^writes-failing: .* node n2 fail: .*read-only file system")
 	syscall.Unmount(dir, syscall.MNT_DETACH)
 	awaitCauses(t, c, c.Servers[0])
 }
@@ -265,8 +280,8 @@ func TestSlowIncidentStuckOperation(t *testing.T) {
 		t.Fatal(err)
 	}
 	o.do("shard move 1 --from n3 --to n4 --yes", "")
-	const paused = "^maintenance-unfinished"
-	awaitCauses(t, c, c.Servers[0], `^operation-stuck: Operator \d+, which adds a replica of shard 1 on n4`, paused)
+	const paused = "^balancer-paused"
+	awaitCauses(t, c, c.Servers[0], `^operator-stuck: Operator \d+, which adds a replica of shard 1 on n4`, paused)
 	o.do(fmt.Sprintf("operator cancel %d --reason stuck --yes", c.Status().Map.Operators[0].Id), "")
 	awaitCauses(t, c, c.Servers[0], paused)
 }

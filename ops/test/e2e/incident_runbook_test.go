@@ -22,9 +22,9 @@ import (
 
 // finding is the JSON output of `mortise cluster diagnose` for one problem.
 type finding struct {
-	Kind          diagnosis.Kind
-	Object, Cause string
-	Commands      []string
+	Kind                diagnosis.Kind
+	Rule, Object, Cause string
+	Commands            []string
 }
 
 // incident is one kind of problem, as the person on call sees and resolves it.
@@ -85,8 +85,8 @@ func (in *incident) overview() string {
 // awaitIncident waits until the CLI and the console blame the object with a cause that matches the pattern. It then
 // reads the runbook's entry, which must contain the finding's commands. placeholders alternates words of the runbook
 // and their values.
-func awaitIncident(c *cluster.Cluster, kind diagnosis.Kind, object, pattern string, placeholders ...string) *incident {
-	t, cause := c.T, regexp.MustCompile(pattern)
+func awaitIncident(c *cluster.Cluster, rule, object, pattern string, placeholders ...string) *incident {
+	t, kind, cause := c.T, diagnosis.Rules()[rule], regexp.MustCompile(pattern)
 	in := &incident{Cluster: c, kind: kind, cause: cause}
 	t.Helper()
 	t.Cleanup(func() {
@@ -96,9 +96,9 @@ func awaitIncident(c *cluster.Cluster, kind diagnosis.Kind, object, pattern stri
 	})
 	var found []finding
 	start := time.Now()
-	cluster.Eventually(t, time.Minute, "the finding "+string(kind), func() error {
+	cluster.Eventually(t, time.Minute, "the finding "+rule, func() error {
 		found, _ = in.diagnose()
-		if len(found) != 1 || found[0].Object != object || !cause.MatchString(found[0].Cause) {
+		if len(found) != 1 || found[0].Rule != rule || found[0].Object != object || !cause.MatchString(found[0].Cause) {
 			return fmt.Errorf("got %+v, want one for %s that matches %s", found, object, cause)
 		}
 		return nil

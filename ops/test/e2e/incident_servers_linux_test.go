@@ -9,7 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mortise-lock/mortise/internal/observe/diagnosis"
 	"github.com/mortise-lock/mortise/ops/internal/certauth"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 )
@@ -19,16 +18,16 @@ func TestSlowIncidentOutage(t *testing.T) {
 	d := startDrill(t, cluster.NodeSpecs(3)...)
 	d.monitor()
 	d.Kill(d.Server("n3"))
-	d.expectFinding(diagnosis.NodeDown, "n3 is not running")
-	d.expectFinding(diagnosis.NoFaultTolerance, "the replicas on n3 are down")
+	d.expectFinding("node-down", "n3 is not running")
+	d.expectFinding("no-fault-tolerance", "the replicas on n3 are down")
 	d.expectAlert("MortiseNoFaultTolerance", "")
 
 	d.Signal(syscall.SIGTERM, d.Server("n2"))
-	d.expectFinding(diagnosis.NodeNotReady, "n2 has received SIGTERM")
+	d.expectFinding("node-stopping", "n2 has received SIGTERM")
 	d.expectAlert("MortiseOutageImminent", `finding="node-not-ready"`)
 
 	d.Kill(d.Server("n2"))
-	d.expectFinding(diagnosis.ShardUnavailable, "2 of 2 shards")
+	d.expectFinding("shard-unavailable", "2 of 2 shards")
 	d.expectAlert("MortiseShardUnavailable", "")
 	d.expectAlert("MortiseShardInterrupted", "")
 	d.expectAlert("MortiseLastingFinding", `finding="node-down"`)
@@ -51,7 +50,7 @@ func TestSlowIncidentCrashingLeader(t *testing.T) {
 		time.Sleep(2 * time.Second) // Prometheus must scrape each process
 	}
 	d.expectAlert("MortiseServerRestarting", "")
-	d.expectFinding(diagnosis.FrequentElections, `\(1\) have failed up to \d times`)
+	d.expectFinding("frequent-elections", `\(1\) have failed up to \d times`)
 	d.expectAlert("MortiseLastingFinding", `finding="frequent-elections"`)
 	d.timeout += 5 * time.Minute
 	d.awaitCleared()
@@ -65,11 +64,11 @@ func TestSlowIncidentStorage(t *testing.T) {
 	c.stop(n3)
 	restore()
 	d.Launch(n3)
-	d.expectFinding(diagnosis.NodeDown, "n3 has exited: .* is quarantined")
+	d.expectFinding("node-exited", "n3 has exited: .* is quarantined")
 	d.WaitExited(n3)
 	d.Launch(n3)
-	d.expectFinding(diagnosis.DataLost, "n3 has moved its data")
-	d.expectFinding(diagnosis.DataLost, "n3 has rejoined without the data")
+	d.expectFinding("data-lost", "n3 has moved its data")
+	d.expectFinding("data-quarantined", "n3 has rejoined without the data")
 	d.check(os.RemoveAll(filepath.Join(n3.DataDir, "quarantine")))
 	d.awaitCleared()
 
@@ -79,7 +78,7 @@ func TestSlowIncidentStorage(t *testing.T) {
 	d.Restart(n3)
 	freeze()
 	c.token("pay")
-	d.expectFinding(diagnosis.NodeNotReady, "n3 is not ready: .*the disk is stalled")
+	d.expectFinding("node-not-ready", "n3 is not ready: .*the disk is stalled")
 	thaw()
 	d.awaitCleared()
 }
@@ -89,10 +88,10 @@ func TestSlowIncidentMaintenance(t *testing.T) {
 	d := startDrill(t, cluster.NodeSpecs(1)...)
 	d.monitor()
 	d.do("shard balance pause --yes --reason test")
-	d.expectFinding(diagnosis.MaintenanceUnfinished, "The balancer was paused")
+	d.expectFinding("balancer-paused", "The balancer was paused")
 	d.Restart(d.AddNodes(cluster.NodeSpecs(3)[1:]...)...)
-	d.expectFinding(diagnosis.ShardDegraded, "A replica is missing")
-	d.expectFinding(diagnosis.NoFaultTolerance, "too few replicas")
+	d.expectFinding("shard-degraded", "A replica is missing")
+	d.expectFinding("no-fault-tolerance", "too few replicas")
 	d.expectAlert("MortiseMaintenanceUnfinished", "")
 	d.do("shard balance resume --yes")
 	d.awaitCleared()
@@ -109,8 +108,8 @@ func TestSlowIncidentMaintenance(t *testing.T) {
 		d.Restart(n3)
 	}
 	restart(other, `""`)
-	d.expectFinding(diagnosis.MaintenanceUnfinished, "different versions: .*other on 1 node")
-	d.expectFinding(diagnosis.MaintenanceUnfinished, "may not survive the loss of a zone")
+	d.expectFinding("version-skew", "different versions: .*other on 1 node")
+	d.expectFinding("zones-incomplete", "may not survive the loss of a zone")
 	restart("", "z3")
 	d.awaitCleared()
 }
@@ -121,9 +120,35 @@ func TestSlowIncidentStuckDrain(t *testing.T) {
 	d.do("node drain n1 --yes")
 	d.do("node drain n2 --yes")
 	d.Kill(d.Server("n3"))
-	d.expectFinding(diagnosis.OperationStuck, "Node n[12] cannot finish draining: n[12] still leads")
+	d.expectFinding("node-stuck", "Node n[12] cannot finish draining: n[12] still leads")
 	d.Restart(d.Server("n3"))
 	d.awaitCleared()
+}
+
+// TestSlowIncidentStuckDecommission decommissions a node while its only successor is drained.
+func TestSlowIncidentStuckDecommission(t *testing.T) {
+	d := startDrill(t, cluster.NodeSpecs(3)...)
+	d.WaitReady(addNode(d.Cluster, "n4", d.Server("n3").Zone))
+	d.do("node drain n4 --yes")
+	d.do("node decommission n3 --yes")
+	d.expectFinding("node-stuck", "Node n3 cannot finish decommissioning")
+	d.do("node undrain n4 --yes")
+	d.awaitCleared()
+}
+
+// TestSlowIncidentZoneMajority repairs the shards during the outage of a zone, which ends while the balancer is paused.
+func TestSlowIncidentZoneMajority(t *testing.T) {
+	d := startDrill(t, cluster.NodeSpecs(3)...)
+	d.WaitReady(addNode(d.Cluster, "n4", d.Server("n1").Zone))
+	d.Kill(d.Server("n3"))
+	d.expectFinding("zone-majority", "The loss of one zone would stop 2 of 2 shards")
+	d.do("shard balance pause --yes --reason test")
+	d.Restart(d.Server("n3"))
+	requireMatch(t, (&incident{Cluster: d.Cluster}).shell("mortise cluster status --wait 5s 2>&1", 3),
+		"2 of 2 shards have a majority in one zone")
+	d.do("shard balance resume --yes")
+	d.awaitCleared()
+	d.do("cluster status --wait 1m")
 }
 
 // TestSlowIncidentMisconfiguredServers gives servers the wrong cluster key, no TLS, and the wrong CA.
@@ -139,9 +164,9 @@ func TestSlowIncidentMisconfiguredServers(t *testing.T) {
 	plain := d.AddGateway("plain", cluster.FreeAddr(t))
 	d.CA = own
 	d.Launch(n4, gateway, plain)
-	d.expectFinding(diagnosis.JoinRefused, "has a different cluster key")
-	d.expectFinding(diagnosis.JoinRefused, "cannot join.*does not use TLS")
-	d.expectFinding(diagnosis.GatewayDown, "edge is not ready: .*cluster key differs")
+	d.expectFinding("foreign-node", "has a different cluster key")
+	d.expectFinding("join-refused", "cannot join.*does not use TLS")
+	d.expectFinding("gateway-down", "edge is not ready: .*cluster key differs")
 	d.Kill(n4, plain)
 	d.check(os.WriteFile(gateway.ClusterKeyFile, must(os.ReadFile(d.KeyFile()))(t), 0o600))
 	d.awaitCleared()
@@ -156,8 +181,23 @@ func TestSlowIncidentMisconfiguredServers(t *testing.T) {
 		d.Launch(n3)
 	}
 	restartWith(must(certauth.NewCA("other", cluster.CertValidity))(t))
-	d.expectFinding(diagnosis.CertificateOrKey, "TLS fails between node n3 and nodes n1, n2")
+	d.expectFinding("tls-failing", "TLS fails between node n3 and nodes n1, n2")
 	restartWith(own)
+	d.awaitCleared()
+}
+
+// TestSlowIncidentWrongAddress lets a node advertise a name that does not resolve.
+func TestSlowIncidentWrongAddress(t *testing.T) {
+	d := startDrill(t, cluster.NodeSpecs(3)...)
+	n3 := d.Server("n3")
+	restart := func(env ...string) {
+		d.Kill(n3)
+		n3.Env = env
+		d.Launch(n3)
+	}
+	restart("MORTISE_ADVERTISE=missing.test:7600")
+	d.expectFinding("wrong-address", "does not lead from nodes n1, n2 to node n3")
+	restart()
 	d.awaitCleared()
 }
 

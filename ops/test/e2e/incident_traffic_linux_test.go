@@ -6,7 +6,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mortise-lock/mortise/internal/observe/diagnosis"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/ops/test/wan"
 	mortise "github.com/mortise-lock/mortise/sdk"
@@ -47,7 +46,7 @@ func TestSlowIncidentClients(t *testing.T) {
 		clients = append(clients, open(t, "c", time.Minute, gateway.GRPC))
 		lock(t, clients[i], name, 20*time.Second)
 	}
-	d.expectFinding(diagnosis.ResourceFull, "Gateway edge has 15 sessions")
+	d.expectFinding("session-limit", "Gateway edge has 15 sessions")
 	for _, client := range clients {
 		d.check(client.Close(t.Context()))
 	}
@@ -56,16 +55,59 @@ func TestSlowIncidentClients(t *testing.T) {
 	for range 300 {
 		conns = append(conns, dialTCP(t, gateway.HTTP))
 	}
-	d.expectFinding(diagnosis.ResourceFull, "http_unidentified_connections of edge")
+	d.expectFinding("resource-full", "http_unidentified_connections of edge")
 	for _, conn := range conns {
 		conn.Close()
 	}
 
 	d.do("quota set client eager --rate 2 --yes")
 	keepTrying(t, openNamed(d.Cluster, "eager"), 50)
-	d.expectFinding(diagnosis.ClientThrottled, "Client eager exceeds a quota")
+	d.expectFinding("client-throttled", "Client eager exceeds a quota")
 	d.expectAlert("MortiseRequestsRejected", `cause="quota"`)
 	d.do("quota set client eager --rate 1000 --yes")
+	d.awaitCleared()
+}
+
+func TestSlowIncidentMemoryLow(t *testing.T) {
+	const limitMiB = 200
+	d := startDrill(t, cluster.NodeSpec{Name: "n1", ExtraConfig: fmt.Sprintf("memory_limit_mib: %d\n", limitMiB)})
+	var sessions []*mortise.Client
+	for range 12 {
+		sessions = append(sessions, openNamed(d.Cluster, "leaker"))
+	}
+	fill := leak{nameBytes: 500, valueBytes: 1024}.start(t, "leak/", limitMiB, sessions)
+	awaitMemoryFinding(t, d.Cluster, "", "leaker", fill)
+	d.expectFinding("memory-low", "Node n1 uses")
+	for _, s := range sessions {
+		d.check(s.Close(t.Context()))
+	}
+	d.awaitCleared()
+}
+
+// TestSlowIncidentBlockedPin pins more holds to a region than its shard has room for.
+func TestSlowIncidentBlockedPin(t *testing.T) {
+	t.Parallel()
+	d := newDrill(cluster.New(t))
+	d.AddNodes(cluster.NodeSpec{Name: "n1", Region: "eu"}, cluster.NodeSpec{Name: "n2", Region: "us"},
+		cluster.NodeSpec{Name: "n3", Region: "za"})
+	for _, s := range d.Servers {
+		s.Env = []string{`MORTISE_TEST_LIMITS={"Shard": {"Holds": 100}}`}
+	}
+	d.Launch(d.Servers...)
+	d.Init("--shards", "1")
+	d.WaitReady(d.Servers...)
+	d.do("pin set old/ us --yes --wait 1m")
+	old, arriving := openNamed(d.Cluster, "old"), openNamed(d.Cluster, "new")
+	for i := range 60 {
+		lock(t, old, fmt.Sprint("old/", i), time.Minute)
+		lock(t, arriving, fmt.Sprint("new/", i), time.Minute)
+	}
+	d.do("pin set new/ us --yes")
+	d.expectFinding("operator-stuck", "a migration .* limit holds")
+	d.timeout += 2 * time.Minute
+	d.expectFinding("pin-blocked", `"new/" could not move to us: destination full`)
+	d.check(old.Close(t.Context()))
+	d.do("pin set new/ us --yes --wait 2m")
 	d.awaitCleared()
 }
 
@@ -75,7 +117,7 @@ func TestSlowIncidentRedisDown(t *testing.T) {
 	d.monitor()
 	redis.Proc.Kill()
 	keepTrying(t, openNamed(d.Cluster, "cache"), 8, mortise.WithTier(mortise.Fast))
-	d.expectFinding(diagnosis.RequestsFailing, "FAST_BACKEND")
+	d.expectFinding("requests-failing", "FAST_BACKEND")
 	d.expectAlert("MortiseAcquiresFailing", `tier="fast"`)
 	redis.Restart(t)
 	d.awaitCleared()
@@ -98,9 +140,9 @@ func TestSlowIncidentSlowDisk(t *testing.T) {
 		}
 	}
 	acquire(40, 130*time.Millisecond)
-	d.expectFinding(diagnosis.NodeSlow, "The disk of node n1 is slow")
+	d.expectFinding("disk-slow", "The disk of node n1 is slow")
 	acquire(20, 1300*time.Millisecond)
-	d.expectFinding(diagnosis.NodeSlow, "It waits for its disk")
+	d.expectFinding("node-slow", "It waits for its disk")
 	d.expectAlert("MortiseSlowGrants", `tier="strict"`)
 	keepTrying(t, client, 1)
 	d.awaitCleared()
@@ -136,10 +178,10 @@ func TestSlowIncidentDistantRegions(t *testing.T) {
 	l.stop()
 
 	connect(1, 2, wan.Link{Cut: true})
-	d.expectFinding(diagnosis.NetworkFault, "region ap .* and region us .* is down")
+	d.expectFinding("link-down", "region ap .* and region us .* is down")
 	connect(0, 2, wan.Link{Cut: true})
-	d.expectFinding(diagnosis.NodeDown, "No packet arrives from region ap")
-	d.expectFinding(diagnosis.ShardDegraded, `"load/" do not meet their survival goal`)
+	d.expectFinding("node-down", "No packet arrives from region ap")
+	d.expectFinding("goal-unmet", `"load/" do not meet their survival goal`)
 	connect(0, 2, distant)
 	connect(1, 2, distant)
 	d.awaitCleared()

@@ -10,7 +10,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mortise-lock/mortise/internal/observe/diagnosis"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 )
 
@@ -68,7 +67,7 @@ func TestStutteringNode(t *testing.T) {
 		}
 		return nil
 	})
-	in := awaitIncident(c, diagnosis.NodeSlow, slow.Name,
+	in := awaitIncident(c, "node-slow", slow.Name,
 		"Node "+slow.Name+` is slow: .* Its process pauses, because signals stop`,
 		"NODE", slow.Name)
 	stop()

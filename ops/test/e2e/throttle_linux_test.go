@@ -13,7 +13,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mortise-lock/mortise/internal/observe/diagnosis"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 )
 
@@ -66,7 +65,7 @@ func TestThrottledNode(t *testing.T) {
 	}
 
 	time.Sleep(30 * time.Second) // without work, the node may stay within its quota
-	in := awaitIncident(c, diagnosis.NodeSlow, slow.Name,
+	in := awaitIncident(c, "node-slow", slow.Name,
 		"Node "+slow.Name+" is slow: .* the CPU limit of its cgroup", "NODE", slow.Name)
 	if leads() {
 		t.Error("the throttled node leads shards again")

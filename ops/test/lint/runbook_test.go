@@ -32,11 +32,12 @@ func TestRunbook(t *testing.T) {
 	}
 }
 
-// expectedByTests returns the source of all arguments that tests pass to the functions or methods with these names.
+// expectedByTests returns the strings in the arguments that end-to-end tests pass to the functions or methods with
+// these names. Of a pattern "^NAME: TEXT", it returns the name.
 func expectedByTests(t *testing.T, functions ...string) map[string]bool {
 	args := map[string]bool{}
 	for _, f := range goFiles(t) {
-		if f.dir() != "ops/test/e2e" && f.dir() != "node/host" { // only these run real nodes
+		if f.dir() != "ops/test/e2e" {
 			continue
 		}
 		for n := range ast.Preorder(f.ast) {
@@ -46,8 +47,11 @@ func expectedByTests(t *testing.T, functions ...string) map[string]bool {
 			}
 			name := types.ExprString(call.Fun)
 			if slices.Contains(functions, name[strings.LastIndex(name, ".")+1:]) {
-				for _, arg := range call.Args {
-					args[types.ExprString(arg)] = true
+				for arg := range ast.Preorder(call) {
+					if literal, ok := arg.(*ast.BasicLit); ok {
+						text, _, _ := strings.Cut(strings.Trim(literal.Value, "\"`^"), ":")
+						args[text] = true
+					}
 				}
 			}
 		}
@@ -55,15 +59,13 @@ func expectedByTests(t *testing.T, functions ...string) map[string]bool {
 	return args
 }
 
-// TestFindingsComeFromFaults requires a test on real nodes for each kind of finding. In ops/test/e2e, both helpers fail
-// a test that does not also see the finding end.
+// TestFindingsComeFromFaults requires a test on real nodes for each rule. The helpers fail a test that does not also
+// see the finding end, except awaitCauses, which the test must call again.
 func TestFindingsComeFromFaults(t *testing.T) {
-	expected := expectedByTests(t, "expectFinding", "awaitIncident")
-	source := read(t, "internal/observe/diagnosis/finding.go")
-	for _, kind := range diagnosis.Kinds() {
-		constant := regexp.MustCompile(`(\w+) +Kind = "` + string(kind) + `"`).FindStringSubmatch(source)
-		if constant == nil || !expected["diagnosis."+constant[1]] {
-			t.Errorf("no test produces the finding %s from its fault; see drill in ops/test/e2e", kind)
+	expected := expectedByTests(t, "expectFinding", "awaitIncident", "stageNetworkFaults", "awaitCauses")
+	for rule := range diagnosis.Rules() {
+		if !expected[rule] {
+			t.Errorf("no test produces a finding of the rule %s from its fault; see drill in ops/test/e2e", rule)
 		}
 	}
 }
@@ -100,7 +102,7 @@ func TestAlerts(t *testing.T) {
 			if !strings.Contains(text, "\n| `"+r.Alert+"` |") {
 				t.Errorf("%s does not list %s", page, r.Alert)
 			}
-			if !expected[`"`+r.Alert+`"`] {
+			if !expected[r.Alert] {
 				t.Errorf("no test fires %s with a real fault; see drill in ops/test/e2e", r.Alert)
 			}
 		}
