@@ -20,6 +20,8 @@ type Node struct {
 	// Probation is how long it must stay up from then on to take part in balancing; it doubles each time the node
 	// flaps.
 	Since, Probation time.Duration
+	// RestartedAt is the time of the first report after the latest restart, or 0 if the tracker has seen none.
+	RestartedAt time.Duration
 	// Fast and Slow are moving averages of the node's total load.
 	Fast, Slow Rates
 	// OverloadedUntil is when the node stops counting as overloaded, or 0 if it has never reported overload.
@@ -69,10 +71,9 @@ type Tracker struct {
 type node struct {
 	Node
 	averages averages
-	// restarts counts the restarts since stableAt, the last report of a stable process. restartedAt is the first report
-	// of the latest process.
-	restarts              int
-	stableAt, restartedAt time.Duration
+	// restarts counts the restarts since stableAt, the last report of a stable process.
+	restarts int
+	stableAt time.Duration
 }
 
 type shard struct {
@@ -182,8 +183,8 @@ func (t *Tracker) Add(now time.Duration, r *nodev1.LoadResponse) {
 		}
 	}
 	if last != nil && !same {
-		n.restarts, n.restartedAt = n.restarts+1, now
-	} else if n.restarts == 0 || now-n.restartedAt >= stableRun {
+		n.restarts, n.RestartedAt = n.restarts+1, now
+	} else if n.restarts == 0 || now-n.RestartedAt >= stableRun {
 		n.restarts, n.stableAt = 0, now
 	}
 	unfit := same && r.UnfitTicks > last.UnfitTicks

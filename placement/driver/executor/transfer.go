@@ -41,7 +41,7 @@ func (e *Executor) handleTransferResponse(t *transfer, a Response) {
 
 func (e *Executor) transferFailed(t *transfer, reason string) {
 	e.event(t.Shard, 0, "leadership transfer to %s failed: %s", placement.NodeName(e.in.Map, t.To), reason)
-	e.history.LastFailed[planner.Target{Shard: t.Shard, Node: t.To}] = e.in.Now
+	e.history.LastFailed[planner.Target{Shard: t.Shard, Node: t.To}] = t.at // the target may have restarted since
 	e.transfers = slices.DeleteFunc(e.transfers, func(o *transfer) bool { return o == t })
 }
 

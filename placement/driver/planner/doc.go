@@ -20,7 +20,7 @@
 //   - B4. The planner computes loads as if the changes in flight had completed. Otherwise each pass would start
 //     another move to correct the same imbalance.
 //   - B5. A transferee is a voter that the leader reports as eligible, on a node that is up, ready and
-//     active. A failed target is not retried for FailureBackoff.
+//     active. A failed target is not retried for FailureBackoff, unless it has restarted.
 //   - B6. While the balancer is paused, only the rules "stale", "drain" and "home-leader" act, plus
 //     "up-replicate" and "rehome" for admin requests.
 //   - B7. Only the rules "drain", "repair", "urgent-repair", "decommission" and "up-replicate" change a migrating

@@ -30,7 +30,8 @@ func (ps *planState) transferee(s *shard) int {
 
 // mayLead reports whether replica r on node n is an eligible transferee (B5).
 func (ps *planState) mayLead(s *shard, r *placementv1.Replica, n *node) bool {
-	return !r.Learner && n.ready && s.load.Eligible(n.Id) && !ps.recentlyFailed(s.Id, n.Id)
+	failed := ps.recentlyFailed(s.Id, n.Id) && ps.LastFailed[Target{s.Id, n.Id}] >= ps.Loads.Node(n.Id).RestartedAt
+	return !r.Learner && n.ready && s.load.Eligible(n.Id) && !failed
 }
 
 // transfer plans a leadership transfer to the node with the given index and updates the node loads.
