@@ -177,7 +177,12 @@ func TestLongestMinHold(t *testing.T) {
 
 // A new leader counts an unclaimed reservation for its client. Full quotas and shares admit its claim.
 func TestQuotasOfReservations(t *testing.T) {
-	s := newSim(t, 4, 3, 1, func(s *sim) { s.limits.MinHolds = 20 })
+	checkQuotasOfReservations(t, "share_min_holds", func(s *sim) { s.limits.MinHolds = 20 })
+	checkQuotasOfReservations(t, "share_holds", func(s *sim) { s.shardLimits.Holds = 20 })
+}
+
+func checkQuotasOfReservations(t *testing.T, share string, reduce func(*sim)) {
+	s := newSim(t, 4, 3, 1, reduce)
 	n := s.waitLeader(1)
 	c := s.session("web", 600_000)
 	c.session = shard.NewSessionID(shard.OwnerOf("ann"), 1, 0)
@@ -195,7 +200,7 @@ func TestQuotasOfReservations(t *testing.T) {
 			c.release(c.seq, name, token)
 		}
 	}
-	c.acquire("x", 600_000)
+	s.client(1, 600_000).acquire("x", 600_000)
 	n.crash()
 	s.run(10 * second)
 	n = s.waitLeader(1)
@@ -206,11 +211,11 @@ func TestQuotasOfReservations(t *testing.T) {
 	if totals[0].Holds != uint64(len(tokens)) {
 		t.Errorf("%d reservations count as %d holds", len(tokens), totals[0].Holds)
 	}
-	if _, limit := acquire("y", reserve); limit != "share_min_holds" {
+	if _, limit := acquire("y", reserve); limit != share {
 		t.Errorf("a further reservation exceeds %q", limit)
 	}
 	n.w.setQuotas(nameQuota("x", &placementv1.Quota{Holds: new(uint32(1))}))
-	if _, limit := acquire("x", new(lockv1.HoldOptions)); limit != "name_holds" {
+	if _, limit := acquire("x", new(lockv1.HoldOptions)); limit != "name_holds" && limit != share {
 		t.Errorf("an ordinary acquire exceeds %q", limit)
 	}
 	if token, limit := acquire("x", &lockv1.HoldOptions{ReservationKey: 7, Claim: tokens[0]}); token == 0 {

@@ -31,6 +31,7 @@ type fakeCluster struct {
 	fail   error
 	status *placementv1.ClusterStatusResponse // replaces the default
 	ended  []*lockv1.ForceReleaseRequest
+	state  *lockv1.DescribeResponse // replaces that of every lock
 }
 
 // ForceRelease records the request. The first of the lock's two holds has already ended.
@@ -50,6 +51,9 @@ func (f *fakeCluster) ForceRelease(
 }
 
 func (f *fakeCluster) lock(name string) *lockv1.DescribeResponse {
+	if f.state != nil {
+		return f.state
+	}
 	return &lockv1.DescribeResponse{Name: name, Mode: lockv1.Mode_MODE_COUNTED, Limit: 3, Waiters: 1, Shard: 4,
 		DelayedMs: 0,
 		Holders: []*lockv1.Holder{
@@ -328,4 +332,26 @@ func healthyGateway() healthpb.HealthServer {
 	h := grpchealth.NewServer()
 	h.SetServingStatus(health.AllShardsService, healthpb.HealthCheckResponse_SERVING)
 	return h
+}
+
+// A forced release names the reservation, not its claim, which may have changed by then.
+func TestReservationIsShownAndReleased(t *testing.T) {
+	for _, holders := range [][]*lockv1.Holder{nil, {{Client: "worker", Token: 9}}} {
+		f := &fakeCluster{state: &lockv1.DescribeResponse{Name: "x", Holders: holders,
+			Reservation: &lockv1.Reservation{Handle: "mr1.eA", Client: "web", RemainingMs: 59_000, Token: 7}}}
+		if holders == nil {
+			f.state.DelayedMs = 59_000
+		}
+		endpoint := serveFake(t, f)
+		for _, command := range []string{"show", "ls", "why", "release --force --reason gone --yes"} {
+			s := run(t, endpoint, strings.Fields("lock "+command+" x")...)
+			if s.err != nil || !strings.Contains(s.out+s.errs, "reserved by web, 59s left") ||
+				command == "show" && !strings.Contains(s.out, "mr1.eA") {
+				t.Errorf("lock %s: got %v, output %q %q", command, s.err, s.out, s.errs)
+			}
+		}
+		if len(f.ended) != 1 || f.ended[0].GetToken() != 7 {
+			t.Errorf("got requests %v, want one with token 7", f.ended)
+		}
+	}
 }
