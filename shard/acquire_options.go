@@ -77,6 +77,14 @@ func (o Options) LockDelay() int64 { return o.parse().lockDelay }
 // MinHold returns the time from the grant until the lock may be granted again, in ns.
 func (o Options) MinHold() int64 { return o.parse().minHold }
 
+// PlainMinHold is like MinHold, but returns 0 for a reservation.
+func (o Options) PlainMinHold() int64 {
+	if p := o.parse(); p.key == 0 {
+		return p.minHold
+	}
+	return 0
+}
+
 // ValueBytes returns the total size of the options that have a variable length. It counts against Limits.ValueBytes.
 func (o Options) ValueBytes() int { return o.parse().valueBytes }
 
@@ -161,6 +169,9 @@ func (m *Machine) countOptions(r *regRec, h uint32, sign int) {
 	r.valueBytes += bytes
 	if r.state == regLive {
 		m.valueBytes += bytes
+	}
+	if o.requested.parse().key != 0 {
+		m.usage.reserving.add(AccountOf(r.session, r.client), sign)
 	}
 	if a.state() == acqGranted && o.minHold > 0 {
 		m.minHoldsEnd = max(m.minHoldsEnd, a.at+o.minHold)

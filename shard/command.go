@@ -97,7 +97,8 @@ type Result struct {
 	EndedHolds []HolderView
 	// MinHoldEnded is set if KindForceRelease ended the minimum hold of an ended hold.
 	MinHoldEnded bool
-	// MinHoldLeft is the rest of the minimum hold of Token in ns, after a KindSetMinHold.
+	// MinHoldLeft is the rest of the minimum hold of Token in ns, after a KindSetMinHold. Both are 0 for a
+	// reservation.
 	MinHoldLeft int64
 	// Client and Waits are the client name and wait count of the registration that KindClose ended. Lost
 	// lists the holds of a revoked registration, unless there were more than MaxLostListed.
@@ -144,7 +145,7 @@ type Event struct {
 	Token        Token
 	Reason       Reason
 	TTL          int64  // ns; set for EventRegistered
-	MinHold      int64  // ns; set for EventGranted
+	MinHold      int64  // Options.PlainMinHold; set for EventGranted
 	Client       string // set for EventGranted
 	Holders      []HolderView
 	Selector     *Selector // read-only

@@ -403,7 +403,13 @@ func (k *checker) usage() {
 			}
 		})
 	}
-	minHolds, reservations := 0, map[string]int{}
+	var unclaimed, reserving accountCounts
+	for h := uint32(1); h < m.acqs.End(); h++ {
+		if a := m.acqs.At(h); a.bits&flagRetained == 0 && m.optionsOf(h).requested.parse().key != 0 {
+			reserving.add(AccountOf(m.regs.At(a.reg).session, m.regs.At(a.reg).client), 1)
+		}
+	}
+	minHolds := 0
 	for h := uint32(1); h < m.exts.End(); h++ {
 		x := m.exts.At(h)
 		if x.delay.minHold == 0 {
@@ -411,7 +417,7 @@ func (k *checker) usage() {
 		}
 		minHolds++
 		if r := x.delay.reservation; r != nil {
-			reservations[r.account()]++
+			unclaimed.add(Account{r.owner, r.client}, 1)
 		}
 		for i, prefix := range m.usage.prefixes {
 			if bytes.HasPrefix(m.nameOf(m.locks.At(x.lock)), []byte(prefix)) {
@@ -419,8 +425,9 @@ func (k *checker) usage() {
 			}
 		}
 	}
-	if !maps.Equal(reservations, m.usage.reservations) {
-		k.fail(6, "accounts have the reservations %v, counted %v", reservations, m.usage.reservations)
+	if !maps.Equal(unclaimed.byAccount, m.usage.unclaimed.byAccount) ||
+		!maps.Equal(reserving.byAccount, m.usage.reserving.byAccount) {
+		k.fail(6, "the reservations of accounts are miscounted")
 	}
 	if minHolds != m.MinHolds() {
 		k.fail(6, "%d minimum holds, counted %d", minHolds, m.MinHolds())

@@ -223,7 +223,7 @@ func (m *Machine) grantWaiter(lock, h uint32) {
 	m.emit(Event{
 		Kind: EventGranted, Session: r.session, Registration: r.number, Epoch: r.epoch,
 		Acquire: m.acquireID(a), Name: string(m.nameOf(m.locks.At(lock))), Token: Token(a.token),
-		MinHold: m.optionsOf(h).minHold, Client: r.client,
+		MinHold: m.optionsOf(h).requested.PlainMinHold(), Client: r.client,
 	})
 }
 

@@ -68,7 +68,7 @@ func (m *model) changeReservation(r *mReservation, c Command) Result {
 		m.covered["extension"]++
 		r.end = max(r.end, m.time+c.MinHoldLeft)
 	}
-	return Result{Token: r.by.token, MinHoldLeft: r.end - m.time}
+	return Result{}
 }
 
 // startedBy returns the token of the grant that started the minimum hold of a.

@@ -453,6 +453,9 @@ func (m *model) emit(k EventKind, a *mAcq, reason Reason) {
 	}
 	if k == EventGranted {
 		e.MinHold, e.Client = decodeOptions(a.request.Options).minHold, a.reg.view.Client
+		if a.reservation != nil {
+			e.MinHold = 0
+		}
 	}
 	if k != EventWaitEnded {
 		e.Token = a.token

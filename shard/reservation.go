@@ -109,12 +109,10 @@ func (m *Machine) changeReservation(h uint32, c *Command, res *Result) {
 		res.Status = StatusNotHolder
 	case c.MinHoldLeft > 0 && r.end <= m.time:
 		res.Status = StatusReservationEnded
-	default:
-		res.Token = r.token
-		if c.MinHoldLeft > 0 {
-			res.MinHoldLeft = max(c.MinHoldLeft, r.end-m.time)
-		}
-		m.setMinHoldOf(h, res.MinHoldLeft, 0)
+	case c.MinHoldLeft == 0:
+		m.setMinHoldOf(h, 0, 0)
+	case c.MinHoldLeft > r.end-m.time:
+		m.setMinHoldOf(h, c.MinHoldLeft, 0)
 	}
 }
 

@@ -71,6 +71,10 @@ func TestReservationMigrates(t *testing.T) {
 			p.transfer(1, 1)
 			p.dst.reload(t)
 			p.dst.step(KindActivate, Migration{ID: 1, Span: 1, Peer: 1, Leases: []SpanLease{{worker, tc.lease}}})
+			p.src.step(KindPurge, Migration{ID: 1, Span: 1, Peer: 2})
+			if _, total := p.src.m.Reservations(""); total != 0 {
+				t.Errorf("the source still counts %d reservations", total)
+			}
 			p.dst.do(release)
 			p.dst.reload(t)
 			if got, want := p.dst.m.Describe("x").Reservation, (ReservationView{token, 7, "web", 8e9}); got != want {

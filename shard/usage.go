@@ -52,12 +52,13 @@ func (u *Usage) add(v Usage, sign int) {
 // usageIndex maintains the Usage of all accounts and of selected prefixes. It is derived from the state and affects no
 // result, so replicas may track different prefixes.
 type usageIndex struct {
-	accounts     map[Account]*accountUsage
-	prefixes     []string
-	byPrefix     []Usage        // parallel to prefixes
-	regs         []regUsage     // by slot; zero unless the registration is live
-	minHolds     int            // see Machine.MinHolds
-	reservations map[string]int // see Machine.Reservations
+	accounts map[Account]*accountUsage
+	prefixes []string
+	byPrefix []Usage    // parallel to prefixes
+	regs     []regUsage // by slot; zero unless the registration is live
+	minHolds int        // see Machine.MinHolds
+	// unclaimed counts the reservations in delays, and reserving the linked holds and waits with a reservation key.
+	unclaimed, reserving accountCounts
 }
 
 type accountUsage struct {
@@ -135,7 +136,7 @@ func (m *Machine) TrackPrefixes(prefixes []string) {
 		}
 	}
 	if x.minHolds > 0 {
-		x.minHolds, x.reservations = 0, nil
+		x.minHolds, x.unclaimed = 0, accountCounts{}
 		for h := uint32(1); h < m.exts.End(); h++ {
 			m.countMinHold(m.exts.At(h), 1)
 		}
@@ -146,18 +147,31 @@ func (m *Machine) TrackPrefixes(prefixes []string) {
 // progress, so it must not affect the result of a command.
 func (m *Machine) MinHolds() int { return m.usage.minHolds }
 
-// Reservations returns how many of [Machine.MinHolds] are reservations of an account, given as [Account.String].
-func (m *Machine) Reservations(account string) int { return m.usage.reservations[account] }
+// Unclaimed returns how many of [Machine.MinHolds] are reservations of an account, given as [Account.String].
+func (m *Machine) Unclaimed(account string) int { return m.usage.unclaimed.byAccount[account] }
 
-func (r *reservation) account() string { return Account{r.owner, r.client}.String() }
+// Reservations is like Unclaimed, but includes the holds and waits that can leave a reservation. It also returns the
+// total of all accounts.
+func (m *Machine) Reservations(account string) (own, total int) {
+	x := &m.usage
+	return x.unclaimed.byAccount[account] + x.reserving.byAccount[account], x.unclaimed.total + x.reserving.total
+}
 
-func (x *usageIndex) countReservation(account string, sign int) {
-	if x.reservations == nil {
-		x.reservations = map[string]int{}
+// accountCounts has a count for each account, also for one without a registration.
+type accountCounts struct {
+	byAccount map[string]int // by Account.String
+	total     int
+}
+
+func (c *accountCounts) add(a Account, n int) {
+	if c.byAccount == nil {
+		c.byAccount = map[string]int{}
 	}
-	x.reservations[account] += sign
-	if x.reservations[account] == 0 {
-		delete(x.reservations, account)
+	name := a.String()
+	c.total += n
+	c.byAccount[name] += n
+	if c.byAccount[name] == 0 {
+		delete(c.byAccount, name)
 	}
 }
 
@@ -168,7 +182,7 @@ func (m *Machine) countMinHold(x *lockExt, sign int) {
 	}
 	m.usage.minHolds += sign
 	if r := x.delay.reservation; r != nil {
-		m.usage.countReservation(r.account(), sign)
+		m.usage.unclaimed.add(Account{r.owner, r.client}, sign)
 	}
 	name := string(m.nameOf(m.locks.At(x.lock)))
 	for i := range MatchPrefixes(m.usage.prefixes, name) {

@@ -80,6 +80,8 @@ func (w *Worker) SampleResources() (samples []share.Sample) {
 			add("pending_reads", &l.reads.budget.general, &l.reads.budget.lease)
 			add("renewals", &l.reads.renewals)
 			add("min_holds", &l.shares.minHolds)
+			_, reservations := r.m.Reservations("")
+			samples[len(samples)-1].Used += int64(reservations)
 			samples = l.shares.appendSamples(samples)
 		}
 	}

@@ -122,7 +122,7 @@ func (p *proposer) sheddable(c *shard.Command) bool {
 // admission queue.
 func (p *proposer) admit(stream StreamID, req *nodev1.Request, c *shard.Command, admissionDelay Time) bool {
 	o := op{stream: stream, id: req.Id, kind: c.Kind, reg: c.Registration, session: c.Session, acq: c.Acquire,
-		name: c.Name, minHold: time.Duration(c.Options.MinHold()), owner: c.Owner}
+		name: c.Name, minHold: time.Duration(c.Options.PlainMinHold()), owner: c.Owner}
 	size, acquire := p.sizeOf(c), c.Kind == shard.KindAcquire
 	bytes := max(size, p.minCharge())
 	late := admissionDelay > maxQueueDelay ||

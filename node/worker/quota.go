@@ -179,7 +179,7 @@ func (w *Worker) AddCounts(accounts []*nodev1.AccountReport, totals []*nodev1.Ac
 			} else { // an identity or a client name; a cluster has both only just after access control was enabled
 				add(m.AccountUsage(shard.Account{Owner: owner}))
 				add(m.AccountUsage(shard.Account{Client: s.Name}))
-				add(shard.Usage{Holds: m.Reservations(identity) + m.Reservations(s.Name)})
+				add(shard.Usage{Holds: m.Unclaimed(identity) + m.Unclaimed(s.Name)})
 			}
 		}
 	}

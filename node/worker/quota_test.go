@@ -200,6 +200,12 @@ func checkQuotasOfReservations(t *testing.T, share string, reduce func(*sim)) {
 			c.release(c.seq, name, token)
 		}
 	}
+	force := &nodev1.Request{Op: &nodev1.Request_ForceRelease{ForceRelease: &nodev1.ForceRelease{Name: "xx"}}}
+	s.send(n, c.stream, 1, force)
+	s.run(50 * milli)
+	if token, limit := acquire("xx", reserve); token == 0 {
+		t.Errorf("the replacement of a force-released reservation exceeds %q", limit)
+	}
 	s.client(1, 600_000).acquire("x", 600_000)
 	n.crash()
 	s.run(10 * second)

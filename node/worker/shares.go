@@ -39,8 +39,8 @@ type stateShares struct {
 	proposer *proposer
 
 	denials [stateResources]uint64 // since the last sample
-	// minHolds counts the minimum holds that began in this term and have not elapsed. The state machine records the
-	// account of an ended hold only for a reservation.
+	// minHolds counts the minimum holds that began in this term and have not elapsed. It omits reservations,
+	// which are the only ones that the state machine counts by account.
 	minHolds share.Pool[string]
 	// minHoldEnds has the second of node time in which each charge of minHolds ends, and minHoldsEnding the accounts of
 	// the charges by that second.
@@ -74,7 +74,7 @@ func (s *stateShares) checkAcquire(c *shard.Command, caller string) *lockv1.Fail
 	pending := s.proposer.pendingOf(caller, false)
 	account, own := s.usageOf(c)
 	// A reservation takes its share of the holds in advance, because no share may reject its claim.
-	reserved := m.Reservations(account)
+	reserved := m.Unclaimed(account)
 	own.Holds, total.Holds = own.Holds+reserved, total.Holds+reserved
 	exceeds := func(x stateResource, amount int) bool {
 		return amount > 0 && overShare(x.usedBy(&own), x.usedBy(&total), pending, amount, x.limit(&limits))
@@ -123,9 +123,9 @@ func (s *stateShares) exceeded(limit string, value int) *lockv1.Failure {
 // replicas.
 func (s *stateShares) admitsMinHold(account string, pending int) bool {
 	s.minHolds.Capacity = min(int64(s.cfg.Limits.MinHolds), s.replicaBytes()/minHoldBytes)
-	used := max(s.minHolds.Used(), int64(s.m.MinHolds())) + int64(pending)
-	own := max(s.minHolds.UsedBy(account), int64(s.m.Reservations(account)))
-	return share.Admits(own+int64(pending), 1, s.minHolds.Capacity-used)
+	own, total := s.m.Reservations(account)
+	used := max(s.minHolds.Used()+int64(total), int64(s.m.MinHolds())) + int64(pending)
+	return share.Admits(s.minHolds.UsedBy(account)+int64(own+pending), 1, s.minHolds.Capacity-used)
 }
 
 // chargeMinHold charges a minimum hold that starts now, unless a duplicate of its acquire has done so.

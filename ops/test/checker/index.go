@@ -62,6 +62,7 @@ type lock struct {
 	granted       map[uint64]*acquire
 	forced        []force
 	rollbacks     []int          // the RolledBack events
+	forceReturns  []int          // the Return events of successful forced releases
 	ended         map[uint64]int // by fencing token: the Return of the forced release that ended the hold
 	maxToken      uint64         // greatest fencing token seen so far, while indexing
 	maxTokenEvent int
@@ -184,6 +185,10 @@ func newIndex(events []history.Event, opts Options) *index {
 				}
 			case history.ForceRelease, history.Revoke:
 				forceReturns[e.Call] = i
+				if e.Op == history.ForceRelease && e.Outcome == history.OK {
+					l := x.lock(events[inv].Name)
+					l.forceReturns = append(l.forceReturns, i)
+				}
 			case history.Cancel:
 				if e.Outcome == history.OK {
 					cancels = append(cancels, i)

@@ -118,6 +118,14 @@ func (x *index) applyObservations(l *lock, r *reservation) {
 			r.mayEnd = min(r.mayEnd, f.from)
 		}
 	}
+	for _, ret := range l.forceReturns {
+		invoke := x.calls[x.ev[ret].Call]
+		e := &x.ev[invoke]
+		if e.Reservation == r.token || e.Reservation == 0 && e.Token == 0 && invoke > r.ret ||
+			slices.ContainsFunc(r.claims, func(c *acquire) bool { return c.token == e.Token }) {
+			r.ended, r.mayEnd = min(r.ended, ret), min(r.mayEnd, invoke)
+		}
+	}
 	// A read counts time that a failover can omit, so an earlier one may miss a reservation that is then extended.
 	from := r.ret
 	if ret, extended := x.changeReturns[r.period.start]; extended {

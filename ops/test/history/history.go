@@ -157,8 +157,8 @@ type Event struct {
 	Value   string
 
 	// Key is set in an acquire that makes or claims a reservation. Reservation is the token of the reserving grant: in
-	// a claim, in a SetMinHold of a claim, and in the result of a Describe call. That grant must be in the history if
-	// it is claimed.
+	// a claim, in a SetMinHold of a claim, in a ForceRelease of that token, whose Token is then 0, and in the result of
+	// a Describe call. That grant must be in the history if it is claimed.
 	Key, Reservation uint64
 
 	MaxSuspend Time

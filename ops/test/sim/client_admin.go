@@ -126,9 +126,9 @@ func (c *Client) ForceRelease(name string, token uint64) { c.forceRelease(name, 
 
 // forceRelease records the token of a reserving grant as 0, because it also selects the claims.
 func (c *Client) forceRelease(name string, token uint64, reserving bool) {
-	affected := token
+	affected, reservation := token, uint64(0)
 	if reserving {
-		affected = 0
+		affected, reservation = 0, token
 	}
 	w := c.w
 	w.stats.Ops++
@@ -140,7 +140,7 @@ func (c *Client) forceRelease(name string, token uint64, reserving bool) {
 	}
 	w.record(history.Event{
 		Kind: history.Invoke, Client: c.Index, Node: -1, Op: history.ForceRelease, Call: id, Name: name,
-		Token: affected,
+		Token: affected, Reservation: reservation,
 	})
 	c.unary(c.randomGateway(), q, 3*second, func(resp any, f *lockv1.Failure) {
 		e := history.Event{
