@@ -16,6 +16,8 @@ type reservation struct {
 	mayEnd int
 	// ended is the first Return that states its end, and missing the first other event that implies it.
 	ended, missing int
+	// rollback is the first RolledBack event that affects it. Later events prove nothing about it.
+	rollback int
 	// successor is the token of the next known grant that is not one of its claims, or 0.
 	successor uint64
 }
@@ -27,17 +29,13 @@ func (x *index) checkReservations(l *lock) {
 		return
 	}
 	for _, r := range x.reservationsOf(l) {
-		horizon := len(x.ev)
-		if i, _ := slices.BinarySearch(l.rollbacks, r.invoke); i < len(l.rollbacks) {
-			horizon = l.rollbacks[i]
-		}
-		if over := min(r.ended, r.missing); over < min(r.mayEnd, horizon) && x.ev[over].At < x.endOf(r.period) {
+		if over := min(r.ended, r.missing); over < min(r.mayEnd, r.rollback) && x.ev[over].At < x.endOf(r.period) {
 			x.report("P1", "reservation", over, []int{r.invoke, r.period.start, over},
 				"lock %q: reservation cut short: that of token %d had %v left at %s or later, but was over by %s",
 				l.name, r.token, when(r.period.length), x.at(r.period.start), x.at(over))
 		}
 		for _, c := range r.claims {
-			if c.ret < horizon && (r.ended < c.invoke || r.successor != 0 && r.successor < c.token) {
+			if c.ret < r.rollback && (r.ended < c.invoke || r.successor != 0 && r.successor < c.token) {
 				x.report("P1", "claim", c.ret, []int{r.invoke, r.ended, r.missing, c.invoke, c.ret},
 					"lock %q: ended reservation claimed: %s got token %d after the end of the reservation of token %d",
 					l.name, c.actor(), c.token, r.token)
@@ -74,6 +72,10 @@ func (x *index) reservationsOf(l *lock) (all []*reservation) {
 		case e.Key != 0:
 			current = &reservation{
 				acquire: a, period: minHoldPeriod{a.invoke, e.MinHold}, mayEnd: never, ended: never, missing: never,
+				rollback: never,
+			}
+			if i, _ := slices.BinarySearch(l.rollbacks, a.invoke); i < len(l.rollbacks) {
+				current.rollback = l.rollbacks[i]
 			}
 			byToken[a.token], all = current, append(all, current)
 			x.applyChanges(current, a)
@@ -98,7 +100,7 @@ func (x *index) applyChanges(r *reservation, a *acquire) {
 			r.mayEnd = min(r.mayEnd, i)
 		}
 		switch ret, returned := x.changeReturns[i]; {
-		case !returned:
+		case !returned || ret > r.rollback:
 		case x.ev[ret].Outcome == history.Ended, x.ev[ret].Outcome == history.OK && p.length == 0:
 			r.ended = min(r.ended, ret)
 		case x.ev[ret].Outcome == history.OK && x.endOf(p) > x.endOf(r.period):
