@@ -285,7 +285,7 @@ func (f *acquireFlags) request(cmd *cobra.Command, name string) (lockRequest, er
 		}
 		r.permits = mortise.Permits{Take: t, Of: n}
 	}
-	return r, nil
+	return r, rejectHandle(cmd, name)
 }
 
 // acquire opens a session and acquires the lock. On success the caller must call releaseAndClose.

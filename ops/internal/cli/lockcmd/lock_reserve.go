@@ -1,6 +1,7 @@
 package lockcmd
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"time"
@@ -31,21 +32,24 @@ reservation is ended or expires. See docs/use/reservations.md.
 		if err != nil {
 			return err
 		}
-		var printErr error
-		r.reserveFor, r.reserved = *duration, func(handle string) { _, printErr = fmt.Fprintln(a.Out, handle) }
+		var handle string
+		r.reserveFor, r.reserved = *duration, func(h string) { handle = h }
 		src, _, err := a.acquireUntilSignal(cmd.Context(), f, r)
-		if err != nil {
-			return err
+		if err == nil {
+			_, err = fmt.Fprintln(a.Out, handle)
+			a.releaseAndClose(src, nil, f.ttl)
 		}
-		a.releaseAndClose(src, nil, f.ttl)
-		return printErr
+		if err != nil && handle != "" {
+			a.undoReserve(cmd.Context(), handle)
+		}
+		return err
 	}
 	return c
 }
 
 func addDuration(c *cobra.Command) *time.Duration {
 	d := cli.Bounded(c, new(time.Duration), "for", time.Millisecond, mortise.MaxMinHold,
-		"how long the reservation lasts, such as 2h; at most 168h (required)")
+		"how long the reservation lasts, such as 2h; at most 168h")
 	cli.Require(c, "for")
 	return d
 }
@@ -82,36 +86,67 @@ func (a app) changeReservation(c *cobra.Command, extension *time.Duration) *cobr
 	cli.Bounded(c, &f.timeout, "timeout", 0, 0, "maximum time to wait for another claim; 0 is no limit")
 	c.Args = cli.ExactArgs(1, "one handle")
 	c.RunE = func(cmd *cobra.Command, args []string) error {
-		name, err := reservedName(args[0])
-		if err != nil {
-			return err
-		}
-		src, held, err := a.acquireUntilSignal(cmd.Context(), f, lockRequest{name: name, handle: args[0]})
-		if e, ok := errors.AsType[*cli.Error](err); ok && e.Kind == cli.NotFound && extension == nil {
-			a.Logf("%v", e.Err)
-			return nil
-		} else if err != nil {
-			return err
-		}
-		defer a.releaseAndClose(src, held, f.ttl)
-		if extension == nil {
-			err = held.EndReservation(cmd.Context())
-		} else {
-			err = held.ExtendReservation(cmd.Context(), *extension)
-		}
-		if err != nil {
-			return a.sdkError(err, f, name, nil)
-		}
-		return nil
+		return a.claimAndChange(cmd.Context(), f, args[0], extension)
 	}
 	return c
 }
+
+func (a app) claimAndChange(ctx context.Context, f *acquireFlags, handle string, extension *time.Duration) error {
+	name, err := reservedName(handle)
+	if err != nil {
+		return err
+	}
+	src, held, err := a.acquireUntilSignal(ctx, f, lockRequest{name: name, handle: handle})
+	if e, ok := errors.AsType[*cli.Error](err); ok && e.Kind == cli.NotFound && extension == nil {
+		a.Logf("%v", e.Err)
+		return nil
+	} else if err != nil {
+		return err
+	}
+	defer a.releaseAndClose(src, held, f.ttl)
+	if extension == nil {
+		err = held.EndReservation(ctx)
+	} else {
+		err = held.ExtendReservation(ctx, *extension)
+	}
+	if err != nil {
+		return a.sdkError(err, f, name, nil)
+	}
+	return nil
+}
+
+// undoReserve ends a reservation whose handle was not printed, because it would block the lock until it expires.
+func (a app) undoReserve(ctx context.Context, handle string) {
+	ctx, cancel := context.WithTimeout(ctx, releaseTimeout)
+	defer cancel()
+	if err := a.claimAndChange(ctx, &acquireFlags{ttl: defaultTTL}, handle, nil); err != nil {
+		a.Logf("the lock may still be reserved; to free it, run: mortise lock unreserve %s", handle)
+	}
+}
+
+// rejectHandle fails if a name is a handle. That is a valid name, but of a free lock that protects nothing.
+func rejectHandle(cmd *cobra.Command, name string) error {
+	if reserved, err := reservedName(name); err == nil {
+		next := cmd.CommandPath() + " NAME"
+		if cmd.Name() == "run" || cmd.Name() == "hold" {
+			next = claimUsage
+		}
+		return cli.Usagef(next, "got the handle of a reservation of %s instead of a lock name", reserved)
+	}
+	return nil
+}
+
+// oneName checks the arguments of a command that inspects one lock.
+var oneName = cobra.MatchAll(cli.ExactArgs(1, "one name"), func(cmd *cobra.Command, args []string) error {
+	return rejectHandle(cmd, args[0])
+})
 
 // reservedName returns the name of the lock to which a handle belongs.
 func reservedName(handle string) (string, error) {
 	name, _, _, err := lockv1.ParseHandle(handle)
 	if err != nil {
-		return "", cli.Usagef("pass the output of mortise lock reserve", "%v %q", err, handle)
+		return "", cli.Usagef("pass the handle that mortise lock reserve or mortise lock show NAME prints",
+			"%v %q", err, handle)
 	}
 	return name, nil
 }

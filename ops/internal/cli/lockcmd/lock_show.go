@@ -188,7 +188,7 @@ For a reserved lock, it shows the reserving client, the time left and the handle
 
 With --tier fast, shows the fast lock of that name. That read is not linearizable.
 ` + cli.ExitCodes(66, 69),
-		Args: cli.ExactArgs(1, "one name"),
+		Args: oneName,
 	}
 	var tier cli.TierFlag
 	tier.Add(c)
@@ -224,7 +224,7 @@ change of holders is reported at once; waiters and fast locks are polled. Short-
 states can be missed. With -o json, prints one line per change, with a timestamp in
 "at". While the cluster is unreachable, it warns and keeps retrying.
 ` + cli.ExitCodes(77),
-		Args: cli.ExactArgs(1, "one name"),
+		Args: oneName,
 	}
 	var tier cli.TierFlag
 	tier.Add(c)

@@ -53,7 +53,7 @@ func newLockWhy(a app) *cobra.Command {
 Each chain ends at a client that waits for no lock, at a reservation or lock-delay,
 or in a cycle. Exits with 66 if the lock is free.
 ` + graphHelp + cli.ExitCodes(66, 69),
-		Args: cli.ExactArgs(1, "one name"),
+		Args: oneName,
 	}
 	a.Complete(c, a.LockNames)
 	return a.Query(c, func(ctx context.Context, args []string) error {
