@@ -16,13 +16,15 @@ import (
 // [MaxMinHold]. It returns a handle for [Client.Claim]. The reservation needs no session, so it outlives this process.
 //
 // The handle is ASCII, works in every SDK and the CLI, and is not a secret. opts must not select the [Fast] tier, a
-// lock-delay or a minimum hold.
+// lock-delay or a minimum hold. If ctx ends after the lock has been reserved, Reserve returns the handle at once.
 func (c *Client) Reserve(ctx context.Context, name string, d time.Duration, opts ...AcquireOption) (string, error) {
 	return reserve(ctx, c.Lock, name, d, opts)
 }
 
 // TryReserve is like [Client.Reserve], but does not queue. Errors are as for [Client.TryLock].
 func (c *Client) TryReserve(ctx context.Context, name string, d time.Duration, opts ...AcquireOption) (string, error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, TryLimit, errTryLimit)
+	defer cancel()
 	return reserve(ctx, c.TryLock, name, d, opts)
 }
 
@@ -60,7 +62,18 @@ func reserve(ctx context.Context, lock lockFunc, name string, d time.Duration, o
 	if err != nil {
 		return "", err
 	}
-	_ = g.Release(ctx) // the reservation exists either way, and a claim waits until this hold has ended
+	// The reservation already exists. The wait only keeps an immediate claim from finding this hold, so it does not
+	// outlast ctx as that of Release can.
+	g.discard()
+	e := g.endState()
+	if e.traceEnd != nil {
+		defer e.traceEnd()
+	}
+	select {
+	case <-e.releaseDone:
+	case <-ctx.Done():
+	case <-time.After(g.deadline() - g.s.clock()):
+	}
 	return lockv1.FormatHandle(g.name, uint64(g.token), key), nil
 }
 

@@ -107,3 +107,26 @@ func TestLiftMinHold(t *testing.T) {
 		wantError(t, errorOf(c.TryLock(ctx, "job")), mortise.ErrHeld)
 	})
 }
+
+func TestReserveKeepsDeadlineInOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		server := mortisetest.NewServer(t)
+		config := server.Config("web")
+		config.Hook = func(context.Context, mortise.AcquireInfo) mortise.Trace {
+			return mortise.Trace{Acquired: func(*mortise.Grant, time.Duration, error) { server.Partition("web") }}
+		}
+		web, err := mortise.Open(t.Context(), config)
+		wantError(t, err, nil)
+		defer web.Close(t.Context())
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		start := time.Now()
+		handle, err := web.Reserve(ctx, "job", time.Hour)
+		wantError(t, err, nil)
+		if took := time.Since(start); took > time.Second {
+			t.Errorf("Reserve took %v, want at most 1s", took)
+		}
+		server.Heal("web")
+		wantError(t, errorOf(server.Client("worker").Claim(t.Context(), handle)), nil)
+	})
+}

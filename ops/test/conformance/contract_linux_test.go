@@ -85,6 +85,8 @@ var contract = []scenario{
 	{"a fence rejects a paused claimer", strictOnly(pausedClaimer)},
 	{"a killed claim leaves the reservation", strictOnly(killedClaimer)},
 	{"a claim that is cancelled, times out or is closed leaves the reservation", strictOnly(abandonedClaims)},
+	{"a reserve keeps its timeout if its release stalls", strictOnly(reserveKeepsTimeout)},
+	{"a reserve that is cancelled returns a handle or leaves no reservation", strictOnly(cancelledReserve)},
 	{"a claim passes the waiters, which keep their order", strictOnly(claimPassesWaiters)},
 	{"a hook sees a claim as one wait, also through an outage", strictOnly(claimIsOneWait)},
 	{"a waiting claim backs off, and learns of the end", strictOnly(waitingClaimBacksOff)},

@@ -1,6 +1,7 @@
 package conformance
 
 import (
+	"context"
 	"database/sql"
 	"errors"
 	"path/filepath"
@@ -69,6 +70,42 @@ func reservationOutlivesCreator(t *trial) {
 	t.requireHeld(t.name, last.result.Token)
 	last.finish()
 	c.start(request{Op: opLock, Try: true}).succeeds()
+}
+
+// stalledReserve starts a reserve, and returns once its release has been sent. The link then stalls until resume.
+func (t *trial) stalledReserve(r request) (reserve *call, resume func()) {
+	spy := startSpy(t.test, t.driver.sdk, t.node)
+	stalled, stall := context.WithCancel(t.test.Context())
+	resumed, resume := context.WithCancel(t.test.Context())
+	spy.onRelease.Store(new(func() {
+		stall()
+		<-resumed.Done()
+	}))
+	r.Op, r.Duration = opReserve, hour
+	reserve = t.open(request{Endpoint: t.endpoint(spy.endpoint)}).start(r)
+	t.require(isClosed(stalled.Done(), stepTimeout), "the reserve has sent no release")
+	return reserve, resume
+}
+
+func reserveKeepsTimeout(t *trial) {
+	const timeout = requestTimeout - slack - second/2 // so that a wait for the request timeout fails
+	reserve, resume := t.stalledReserve(request{Timeout: timeout})
+	reserve.succeeds().within(timeout)
+	resume()
+	t.requireReserved(reserve.result.Handle, hour)
+}
+
+func cancelledReserve(t *trial) {
+	t.useOwnProcess()
+	reserve, resume := t.stalledReserve(request{Cancellable: true})
+	reserve.do(opCancel).succeeds()
+	t.require(isClosed(reserve.done, slack.duration()), "the reserve ignores its cancellation")
+	resume()
+	if reserve.returns(succeeded, errCancelled).result.Outcome == succeeded {
+		t.requireReserved(reserve.result.Handle, hour)
+	} else {
+		t.open(request{}).do(opLock).succeeds()
+	}
 }
 
 func concurrentClaims(t *trial) {

@@ -41,7 +41,8 @@ type traffic struct {
 
 // spy relays the calls of one client to a gateway, and observes them. No call on a socket may search all shards.
 type spy struct {
-	endpoint string
+	endpoint  string
+	onRelease atomic.Pointer[func()] // if set, it runs before each release is forwarded
 
 	mu      sync.Mutex
 	traffic traffic
@@ -136,12 +137,18 @@ func (r *streamRelay) record(sessionID string, call *lockv1.Call) {
 		q := spiedRequest{SessionID: sessionID, Seq: a.Seq, FirstIncompleteSeq: a.FirstIncompleteSeq}
 		r.spy.record("Acquire", q, proto.Size(a))
 	}
+	if release := call.GetRelease(); release != nil {
+		r.spy.record("Release", spiedRequest{}, proto.Size(release))
+	}
 	if k := call.GetKeepAlive(); k != nil {
 		r.spy.record("KeepAlive", spiedRequest{Holds: make([]any, len(k.Holds))}, proto.Size(k))
 	}
 }
 
 func (s *spy) record(method string, q spiedRequest, size int) {
+	if f := s.onRelease.Load(); f != nil && method == "Release" {
+		(*f)()
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch seen := &s.traffic; method {

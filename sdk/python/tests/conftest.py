@@ -22,7 +22,7 @@ def force_release(name):
 def disconnect(client):
     """End a client's connections, as the gateways do when its token expires."""
     driver = client._driver
-    (driver._post if isinstance(client, mortise.Client) else driver.post)(driver._connections.clear)
+    driver.post(driver._connections.clear)
 
 
 def eventually(condition):

@@ -273,7 +273,7 @@ def test_error_after_the_term_does_not_end_the_campaign(a, name, caplog):
 
     def lead(grant):
         if errors:
-            grant._driver._post(lambda: grant._hold.lose("expired"))
+            grant._driver.post(lambda: grant._hold.lose("expired"))
             grant.wait()
             raise errors.pop()
         return "led"

@@ -45,7 +45,7 @@ def test_finalizers_on_the_thread_of_the_client_do_not_stop_it(name):
         cycle.append(cycle)
         next(cycle[0])
         del cycle
-        client._driver._post(gc.collect)  # any allocation may start a collection
+        client._driver.post(gc.collect)  # any allocation may start a collection
         client.describe(name)  # returns after the collection, before which this thread is still in the block
         print(client.lock(name).valid)
         client.close()

@@ -37,12 +37,19 @@ const nestingWarningMs = 5000;
 
 type Options = LockOptions & ReservationFields;
 
-/** The bounds of one `lock` or `lockAll` call. */
+/** The bounds of one acquiring call. */
 interface Bounds {
   until: number;
   /** False for a try. */
   waits: boolean;
   signals: Signals;
+}
+
+/** Releases grants that the application has not seen. Releases that outlast the bounds continue in the background. */
+function releaseWithin(bounds: Bounds, grants: Grant[]): Promise<void> {
+  const released = new AbortController();
+  void Promise.allSettled(grants.map((grant) => grant.release())).then(() => released.abort());
+  return sleep(bounds.until - now(), released.signal, ...bounds.signals);
 }
 
 /** A call of OpenSession, which concurrent acquires share. */
@@ -154,16 +161,19 @@ export class Client implements AsyncDisposable {
 
   /**
    * Waits for a lock as `lock` does, reserves it for up to seven days, and returns the handle for `claim`. The
-   * reservation outlives this process. The handle is ASCII, works in every SDK, and is not a secret.
+   * reservation outlives this process. The handle is ASCII, works in every SDK, and is not a secret. If the timeout
+   * passes or the signal aborts after the lock has been reserved, the call returns the handle at once.
    */
   async reserve(name: string, ms: number, options: Pick<LockOptions, "timeoutMs" | "signal"> = {}): Promise<string> {
     check("name", name);
     check("ms", ms, minHold(1));
     checkReserveOptions(options);
     const reserving = { minHoldMs: ms, reservation_key: newKey() };
-    const grant = await this.#bounded(options, (bounds) => this.#lock(name, reserving, bounds));
-    await grant.release().catch(() => {}); // the reservation outlasts this hold
-    return formatHandle(name, grant.token, reserving.reservation_key);
+    return this.#bounded(options, async (bounds) => {
+      const grant = await this.#lock(name, reserving, bounds);
+      await releaseWithin(bounds, [grant]); // the reservation outlasts this hold
+      return formatHandle(name, grant.token, reserving.reservation_key);
+    });
   }
 
   /**
@@ -211,9 +221,7 @@ export class Client implements AsyncDisposable {
       all.check();
       return all;
     } catch (e) {
-      const released = new AbortController();
-      void Promise.allSettled(grants.map((grant) => grant.release())).then(() => released.abort());
-      await sleep(bounds.until - now(), released.signal, ...bounds.signals);
+      await releaseWithin(bounds, grants);
       throw e;
     }
   }

@@ -115,8 +115,9 @@ class Call {
       case "scope":
         return target.client[handle ? "withClaim" : "withLock"](handle ?? name, this.body, this.options());
       case "reserve": {
-        const { timeoutMs } = this.options();
-        return Object.assign(this.result, { handle: await target.client.reserve(name, duration_ms, { timeoutMs }) });
+        const { timeoutMs, signal } = this.options();
+        const reserved = await target.client.reserve(name, duration_ms, { timeoutMs, signal });
+        return Object.assign(this.result, { handle: reserved });
       }
       case "extend":
         return target.grant!.extendReservation(duration_ms);

@@ -10,11 +10,10 @@ import types
 import weakref
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Iterable, Sequence
-from contextlib import suppress
 from functools import partial
 from typing import Any, Self, TypeVar, Unpack
 
-from . import _base, _options, _reservations
+from . import _base, _clock, _options, _reservations
 from ._asyncio_driver import AsyncioDriver, LoopDrivers
 from ._base import BaseClient, BaseGrant, BaseGrants, Handle, Holder, ListedLock, LockInfo
 from ._call_sites import check_use
@@ -318,9 +317,15 @@ class AsyncClient(BaseClient):
     async def reserve(self, name: str, duration: float, *, timeout: float | None = None) -> str:  # noqa: ASYNC109
         """Like Client.reserve."""
         options = _reservations.reserving(duration, timeout)
+        driver, until = self._driver, _reservations.deadline(timeout, self._config.request_timeout)
         grant = await self._lock(_options.text("name", name), options)
-        with suppress(LostError):  # the reservation outlasts this hold
-            await grant.release()
+        try:
+            await grant._release(until - _clock.now())
+        except LostError:
+            pass  # the reservation outlasts this hold
+        except asyncio.CancelledError:
+            driver.post(partial(_reservations.undo, driver.engine, grant._hold, partial(AsyncGrant, driver)))
+            raise
         return _reservations.format_handle(grant.name, grant.token, options["reservation_key"])
 
     def claim(self, handle: str, **options: Unpack[LockOptions]) -> Acquire[AsyncGrant]:

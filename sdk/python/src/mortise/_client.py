@@ -8,12 +8,11 @@ import math
 import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
 from typing import TYPE_CHECKING, NoReturn, Self, TypeVar, Unpack, cast
 
-from . import _base, _options, _reservations
+from . import _base, _clock, _options, _reservations
 from ._base import BaseClient, BaseGrant, BaseGrants, Handle, Holder, ListedLock, LockInfo
 from ._call_sites import NOT_AWAITABLE, check_use
 from ._core.hold import Hold
@@ -243,13 +242,20 @@ class Client(BaseClient):
     def reserve(self, name: str, duration: float, *, timeout: float | None = None) -> str:
         """Wait for a lock as lock does, reserve it for up to seven days, and return the handle for claim.
 
-        The reservation outlives this process. The handle is ASCII, works in every SDK, and is not a secret.
+        The reservation outlives this process. The handle is ASCII, works in every SDK, and is not a secret. If the
+        call is interrupted after the lock has been reserved, the client ends the reservation while it stays open.
         """
         check_use(blocking=True)
         options = _reservations.reserving(duration, timeout)
+        driver, until = self._driver, _reservations.deadline(timeout, self._config.request_timeout)
         grant = self._lock(_options.text("name", name), options)
-        with suppress(LostError):  # the reservation outlasts this hold
-            grant.release()
+        try:
+            grant._release(until - _clock.now())
+        except LostError:
+            pass  # the reservation outlasts this hold
+        except BaseException:
+            driver.post(partial(_reservations.undo, driver.engine, grant._hold, partial(Grant, driver)))
+            raise
         return _reservations.format_handle(grant.name, grant.token, options["reservation_key"])
 
     def claim(self, handle: str, **options: Unpack[LockOptions]) -> Grant:

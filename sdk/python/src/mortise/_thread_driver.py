@@ -101,7 +101,7 @@ class ThreadDriver:
         operation = Operation(run, reply.put, cancellable)
         abandon = partial(self.engine.abandon, operation)
         try:
-            self._post(partial(self.engine.start, operation))
+            self.post(partial(self.engine.start, operation))
             if not self.mailbox.start():
                 if cancellable:
                     raise UnavailableError("cannot start a thread: the process is at its limit, or is exiting")
@@ -113,7 +113,7 @@ class ThreadDriver:
             self.mailbox.start()
             raise
 
-    def _post(self, message: Callable[[], object]) -> None:
+    def post(self, message: Callable[[], object]) -> None:
         self.mailbox.queue.put(message)
         self._wake()
 
@@ -192,7 +192,7 @@ class ThreadDriver:
         match effect:
             case Lookup(endpoint):
                 resolved = partial(self.engine.transport.resolved, endpoint)
-                if not _start_thread(lambda: self._post(partial(resolved, _network.look_up(endpoint)))):
+                if not _start_thread(lambda: self.post(partial(resolved, _network.look_up(endpoint)))):
                     resolved(RuntimeError("cannot start a thread"))
             case Callback():
                 self._callbacks.queue.put(partial(_call_back, effect))
@@ -206,7 +206,7 @@ class ThreadDriver:
 
     def _prepare(self, stream: SocketStream) -> None:
         may_block = stream.connection.gateway.endpoint.tls or callable(self._config.token)
-        if not (may_block and _start_thread(lambda: self._post(self._read_credentials(stream)))):
+        if not (may_block and _start_thread(lambda: self.post(self._read_credentials(stream)))):
             self._read_credentials(stream)()
 
     def _read_credentials(self, stream: SocketStream) -> Callable[[], None]:

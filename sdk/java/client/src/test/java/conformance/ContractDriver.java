@@ -47,6 +47,7 @@ public final class ContractDriver {
     private final Map<String, Object> result = new HashMap<>(Map.of("outcome", "ok"));
     private volatile MortiseClient client;
     private volatile CompletableFuture<Grant> future;
+    private volatile Thread reserver;
     private volatile Grant grant;
     private volatile Grants grants;
     private boolean interrupted; // while the body waited for a request
@@ -143,7 +144,13 @@ public final class ContractDriver {
                 result.put("tokens", request.strings("names").stream().map(n -> grants.get(n).token()).toList());
             }
             case "scope" -> on.client.withLock(name, options(), this::body);
-            case "reserve" -> result.put("handle", on.client.reserve(name, duration("duration_ms"), options()));
+            case "reserve" -> {
+                reserver = Thread.currentThread();
+                result.put("handle", on.client.reserve(name, duration("duration_ms"), options()));
+                if (Thread.interrupted() != request.bool("cancellable")) {
+                    throw new IllegalStateException("reserve has changed the interrupt status");
+                }
+            }
             case "claim_lock" -> {
                 future = request.bool("cancellable") ? on.client.claimAsync(handle, options()) : null;
                 grant = future != null ? future.get() : on.client.claim(handle, options());
@@ -180,7 +187,13 @@ public final class ContractDriver {
                 on.future = null;
                 System.gc();
             }
-            case "cancel" -> on.future.cancel(true);
+            case "cancel" -> {
+                if (on.reserver != null) {
+                    on.reserver.interrupt();
+                } else {
+                    on.future.cancel(true);
+                }
+            }
             default -> throw new UnsupportedOperationException(op);
         }
     }

@@ -196,7 +196,8 @@ public final class ClientBuilder {
                 List.copyOf(routes), clusterId, name != null ? name : defaultName(), ttl.toNanos(),
                 requestTimeout.toNanos());
         Engine engine = new Engine(config, new Tls(sslContext, caFile, certFile, keyFile), token);
-        return new MortiseClient(engine, maxSuspend, new Observer(hooks, task -> engine.thread("mortise-hook", task)));
+        Observer observer = new Observer(hooks, task -> engine.thread("mortise-hook", task));
+        return new MortiseClient(engine, requestTimeout.toNanos(), maxSuspend, observer);
     }
 
     private Route route(String url, boolean tls) {

@@ -17,6 +17,8 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionStage;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ExecutionException;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.TimeoutException;
 import java.util.function.BiFunction;
 import java.util.function.Function;
 
@@ -45,12 +47,14 @@ public final class MortiseClient implements AutoCloseable {
     final Set<Election> elections = ConcurrentHashMap.newKeySet();
     final Engine engine;
     private final Owners owners;
+    private final long requestTimeout;
     private final long maxSuspend;
     private final Observer observer;
 
-    MortiseClient(Engine engine, long maxSuspend, Observer observer) {
+    MortiseClient(Engine engine, long requestTimeout, long maxSuspend, Observer observer) {
         this.observer = observer;
         this.engine = engine;
+        this.requestTimeout = requestTimeout;
         this.maxSuspend = maxSuspend;
         owners = new Owners(engine);
     }
@@ -276,15 +280,24 @@ public final class MortiseClient implements AutoCloseable {
 
     /**
      * Waits for a lock as {@link #lock(String, LockOptions)} does, and reserves it for a positive duration of up to
-     * seven days. The reservation outlives this process.
+     * seven days. The reservation outlives this process. If the timeout passes or the thread is interrupted after the
+     * lock has been reserved, the call returns the handle at once, and leaves the interrupt status set.
      *
      * @param options exclusive and strict, without a lock-delay or a minimum hold
      * @return the handle for {@link #claim}. It is ASCII, works in every SDK, and is not a secret.
      */
     public String reserve(String name, Duration duration, LockOptions options) throws InterruptedException {
         long key = Handle.newKey();
+        long timeout = options.timeoutOr(Core.FOREVER);
+        long until = System.nanoTime() + (timeout == 0 ? requestTimeout : timeout);
         Grant grant = lock(name, options.reserving(duration, key));
-        grant.releaseAsync().exceptionally(lost -> false).join(); // the reservation outlasts this hold
+        try {
+            grant.releaseAsync().get(until - System.nanoTime(), TimeUnit.NANOSECONDS);
+        } catch (InterruptedException e) {
+            Thread.currentThread().interrupt();
+        } catch (ExecutionException | TimeoutException ignored) {
+            // The reservation outlasts this hold, whose release continues in the background.
+        }
         return new Handle(name, grant.token(), key).format();
     }
 
