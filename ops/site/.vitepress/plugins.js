@@ -22,6 +22,11 @@ function code(md) {
       }
     }
   });
+  // A qualified name or a call may continue on the next line, so that a table of them fits the page.
+  md.renderer.rules.code_inline = (tokens, i, options, env, renderer) => {
+    const html = md.utils.escapeHtml(tokens[i].content).replace(/(?<=\w{4}[.(])(?=\w{4})/g, "<wbr>");
+    return `<code${renderer.renderAttrs(tokens[i])}>${html}</code>`;
+  };
 }
 
 /** Replaces `<!-- readme LANGUAGE -->` with the README's block in that language, so that only tested code is shown. */
@@ -80,12 +85,19 @@ function tables(md) {
   delete md.renderer.rules.table_open; // VitePress's rule drops the attributes
 }
 
-export const plugins = [links, code, readmeBlocks, tabs, diagrams, tables];
+/** Keeps the space between two elements, such as a link and code, which Vue drops if it is a line break. */
+function lineBreaks(md) {
+  md.renderer.rules.softbreak = () => " ";
+}
+
+export const plugins = [lineBreaks, links, code, readmeBlocks, tabs, diagrams, tables];
 
 /** Tells the style sheet the indentation of each line of code, so that a wrapped line continues to the right of it. */
 export const hangingIndent = {
   line(node, number) {
-    const indent = this.source.split("\n")[number - 1].match(/^\s*/)[0].length;
-    if (indent > 0) node.properties.style = `--indent:${Math.min(indent, 16)}ch`;
+    const [, tabs, spaces] = this.source.split("\n")[number - 1].match(/^(\t*)( {0,16})/);
+    // Tab stops move with the indentation, which must therefore be a multiple of their width.
+    if (tabs) node.properties.style = `--indent:calc(${tabs.length} * var(--tab))`;
+    else if (spaces) node.properties.style = `--indent:${spaces.length}ch`;
   },
 };

@@ -1,4 +1,7 @@
 // Helpers for the generators of reference pages.
+import { readFileSync } from "node:fs";
+
+const titleOf = (document) => readFileSync(`${import.meta.dirname}/../../../${document}`, "utf8").match(/^# (.+)/m)[1];
 
 export const code = (text) => "`" + text + "`";
 
@@ -8,7 +11,7 @@ export const fence = (language, text) => "```" + `${language}\n${text}\n` + "```
 export function prose(text) {
   const special = /`([^`]+)`|'(mortise\s[^']+)'|((?<![\w-])--[a-z][\w-]*|\$?\b\w+_\w+)|(docs\/[\w/-]+\.md)|[<*[{\\]/g;
   return text.replace(special, (match, span, command, identifier, document) => {
-    if (document) return `[${document}](../../${document})`;
+    if (document) return `[${titleOf(document)}](../../${document})`;
     const literal = span ?? command ?? identifier;
     return literal ? code(literal) : "\\" + match;
   });
