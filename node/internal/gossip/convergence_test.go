@@ -383,3 +383,15 @@ func TestOneFailedLinkKillsNoMember(t *testing.T) {
 		}
 	})
 }
+
+// A returning node waits only briefly for its seeds, some of which may be hosts that no longer exist.
+func TestSilentSeedDelaysNoOther(t *testing.T) {
+	withCluster(t, func(t *testing.T, v *cluster) {
+		v.start(1, at(1))
+		v.start(2, at(2), at(9), at(1))
+		v.advance(200 * time.Millisecond)
+		if seen := v.seen(v.members["n2"]); !slices.Contains(seen, "n1") {
+			t.Errorf("n2 sees %v, want n1 among them", seen)
+		}
+	})
+}

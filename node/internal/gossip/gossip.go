@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/memberlist"
@@ -173,16 +174,7 @@ func (g *Gossip) keepJoined(ctx context.Context, join []string) {
 		alone := g.list.NumMembers() < 2
 		if missing := g.missing(join); len(missing) > 0 && (alone || time.Since(last) >= rejoinInterval) {
 			last = time.Now()
-			reached := false
-			for _, a := range missing {
-				// Each join can block for a connect timeout, so check for cancellation in between.
-				if ctx.Err() != nil {
-					return
-				}
-				if _, err := g.list.Join([]string{a}); err == nil {
-					reached = true
-				}
-			}
+			reached := g.joinAll(missing)
 			if alone && !reached && !warned {
 				warned = true
 				g.log.Info("no gossip peer reachable yet; retrying", "join", strings.Join(missing, " "))
@@ -190,6 +182,22 @@ func (g *Gossip) keepJoined(ctx context.Context, join []string) {
 		}
 		tried()
 	}
+}
+
+// joinAll reports whether any address could be joined. It tries them in parallel, because a silent one blocks its join
+// for the connect timeout.
+func (g *Gossip) joinAll(addresses []string) bool {
+	var reached atomic.Bool
+	var joins sync.WaitGroup
+	for _, a := range addresses {
+		joins.Go(func() {
+			if _, err := g.list.Join([]string{a}); err == nil {
+				reached.Store(true)
+			}
+		})
+	}
+	joins.Wait()
+	return reached.Load()
 }
 
 // SeedsTried returns a channel that is closed after the first attempt to join each address of Config.Join.
