@@ -42,6 +42,8 @@ type migration struct {
 	// reached holds the last observed numbers of destination voters, and of migrated locks plus chunks. A change in
 	// either counts as progress.
 	reached [2]uint64
+	// mostChunks is the highest count of chunks since a lock last moved. A new leader of the source counts from 0.
+	mostChunks uint32
 }
 
 // driveMigrations advances the map's migrations in order of ID.
@@ -154,8 +156,11 @@ func (e *Executor) handleMigrationResponse(t *migration, a Response) {
 	if t.status == nil {
 		t.recordedAt = e.in.Now // delay the first RecordMigration, so that a short migration needs only one
 	}
+	if a.Migration.NamesMoved != t.status.GetNamesMoved() || a.Migration.Chunks > t.mostChunks {
+		t.mostChunks = a.Migration.Chunks
+	}
 	t.inFlight, t.failures, t.status, t.leader = 0, 0, a.Migration, a.Migration.LeaderNode
-	moved := a.Migration.NamesMoved + uint64(a.Migration.Chunks)
+	moved := a.Migration.NamesMoved + uint64(t.mostChunks)
 	t.noteProgress(e.in.Now, t.reached[0], moved)
 	t.converges = t.converges || moved > 0
 	switch {

@@ -278,3 +278,17 @@ func TestLongMigration(t *testing.T) {
 		}
 	}
 }
+
+// TestRestartedImportIsNoProgress has each new leader of the source send the same chunks again.
+func TestRestartedImportIsNoProgress(t *testing.T) {
+	w := newMigrationHarness(t)
+	w.grow()
+	w.waits = "a slow link"
+	for w.now < 2*StallTimeout && len(w.records) == 0 {
+		w.chunks = (w.chunks + 1) % 3
+		w.run(10*time.Second, 0)
+	}
+	if len(w.records) == 0 {
+		t.Errorf("the migration still keeps its locks frozen after %v", w.now)
+	}
+}
