@@ -86,7 +86,11 @@ func (c *conn) abort() {
 	for _, e := range c.ends() {
 		if e.open {
 			e.detach()
-			e.p.whenAwake(false, func() { e.handler.ended(c, resetFailure) })
+			e.p.whenAwake(false, func() {
+				if e.handler != nil { // a paused listener may reject the stream when it resumes
+					e.handler.ended(c, resetFailure)
+				}
+			})
 		}
 	}
 }
