@@ -40,7 +40,7 @@ type gateway struct {
 	// mapSource is the round-robin index of the node that is polled for maps. It advances when that node is
 	// unreachable or the core requests a newer map.
 	mapSource      int
-	mapAt          worker.NodeID // if set, the node to poll next instead of mapSource
+	mapAt          worker.NodeID // if set, the node to poll instead of mapSource
 	mapHint        worker.NodeID // a node that has a newer map; becomes mapAt at the core's next request
 	lastMapRequest Time          // limits the core's map requests to one per second
 }
@@ -201,6 +201,9 @@ func (g *gateway) dispatch() {
 	if out.WantMap && g.w.now-g.lastMapRequest > second {
 		g.mapSource++
 		g.mapAt, g.mapHint, g.lastMapRequest = g.mapHint, 0, g.w.now
+	}
+	if out.MapAt != 0 { // a call waits for a map that a real watch delivers without a poll's delay
+		g.pollMap()
 	}
 }
 
@@ -373,21 +376,26 @@ func (g *gateway) mapSources() []*node {
 	return all
 }
 
-// watchMap models the gateway's map watch: it polls one node for a newer map, and switches nodes if that one is
-// unreachable.
+// watchMap models the gateway's map watch by polling, which leaves the gateway with stale maps more often.
 func (g *gateway) watchMap() {
+	g.pollMap()
+	g.p.later(g.w.between(100*ms, 500*ms), g.watchMap)
+}
+
+// pollMap asks the watched node for a newer map, and switches nodes if that one is unreachable.
+func (g *gateway) pollMap() {
 	w := g.w
 	all := g.mapSources()
 	n := all[g.mapSource%len(all)]
 	if o := w.byID[g.mapAt]; o != nil {
-		n, g.mapAt = o, 0
+		n = o
 	}
 	if !g.reaches(n) {
+		g.mapAt = 0
 		g.mapSource++
 	} else if m := n.currentMap; m.Generation > g.generation {
 		g.p.later(w.net.delay(g.p, n.p)+w.net.delay(n.p, g.p), func() { g.setMap(m) })
 	}
-	g.p.later(w.between(100*ms, 500*ms), g.watchMap)
 }
 
 func (g *gateway) reaches(n *node) bool {
