@@ -30,13 +30,17 @@ func (r *shardEnv) probesExclude(n NodeID) bool {
 	if !r.peers.Suspected(uint64(n)) {
 		return false
 	}
+	return r.peers.Excludes(uint64(n), r.voterNodes())
+}
+
+func (r *shardEnv) voterNodes() []uint64 {
 	voters := make([]uint64, 0, 8)
 	for _, p := range r.group.Peers {
 		if r.group.IsIncomingVoter(p.Replica) {
 			voters = append(voters, uint64(p.Node))
 		}
 	}
-	return r.peers.Excludes(uint64(n), voters)
+	return voters
 }
 
 // replaceable reports whether the other voters below an impairment could commit without this leader.
@@ -51,7 +55,7 @@ func (l *leader) replaceable(limit load.Impairment) bool {
 func (r *replica) ignores(from NodeID, t raftpb.MessageType) bool {
 	leads := t == raftpb.MsgApp || t == raftpb.MsgHeartbeat || t == raftpb.MsgPreVote
 	if !leads || !r.excluded(from) {
-		return false
+		return t == raftpb.MsgPreVote && r.refusesReelection(from)
 	}
 	if r.leaderlessTicks < stuckTicks {
 		return true
@@ -60,6 +64,13 @@ func (r *replica) ignores(from NodeID, t raftpb.MessageType) bool {
 	r.tolerated = tolerance{from, r.ticks + stuckTicks}
 	r.Log(raftgroup.LevelWarn, "no other leader was elected; accepting a late one", "leader", uint64(from))
 	return false
+}
+
+// refusesReelection reports whether a candidate is the last leader, and the other voters can elect a successor. A
+// leader campaigns only after it has failed, which is evidence about its Raft streams that the probes may lack.
+func (r *replica) refusesReelection(n NodeID) bool {
+	return n == r.lastLeader && r.leaderlessTicks < 3*r.cfg.ElectionTick && !r.tolerates(n) &&
+		r.peers.Replaceable(uint64(n), r.voterNodes())
 }
 
 // judgeLeader starts an early election if the leader is excluded. It must be called on every tick.

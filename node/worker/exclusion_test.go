@@ -87,6 +87,23 @@ func TestLateLeaderIsToleratedIfNoneElseWins(t *testing.T) {
 	}
 }
 
+// The Raft streams stall while the probes pass. The old leader has the longest log, so Raft alone would often elect it.
+func TestFailedLeaderIsNotReelected(t *testing.T) {
+	for seed := range uint64(20) {
+		s := newSim(t, seed, 3, 1)
+		n := s.waitLeader(1)
+		c := s.client(1, 600_000)
+		c.mustAcquire(s.nameIn(1, 1))
+		s.drop = 1
+		s.send(n, c.stream, 1, c.next(s.nameIn(1, 2)))
+		s.until(3*second, "the leader to step down", func() bool { return s.leader(1) == nil })
+		s.drop = 0
+		if s.waitLeader(1) == n {
+			t.Errorf("seed %d: the leader that lost its quorum was elected again", seed)
+		}
+	}
+}
+
 func TestFailoversAreCounted(t *testing.T) {
 	s := newSim(t, 12, 3, 1)
 	replaceLeader := func(fault func(n *simNode, active bool)) {

@@ -29,6 +29,8 @@ type replica struct {
 	indexheap.Slot
 
 	reported LeaderChange
+	// lastLeader is the node of the latest known leader, or 0.
+	lastLeader NodeID
 	// plannedTerm is the latest term for which this replica campaigned because of a transfer or a bootstrap.
 	plannedTerm               uint64
 	leaderlessTicks           int
@@ -254,6 +256,7 @@ func (r *replica) reportLeader() {
 			"replica", r.group.ID)
 	}
 	if now.Leader != 0 {
+		r.lastLeader = now.Leader
 		r.failovers.observeLeader(r.now, now.Term)
 	}
 	r.reported = now

@@ -95,8 +95,8 @@ func (v *View) timely(a, b uint64) bool {
 	return prompt(a, b) && prompt(b, a)
 }
 
-// replaceable reports whether a voter has timely links to a majority that does not include the given node.
-func (v *View) replaceable(node uint64, voters []uint64) bool {
+// Replaceable reports whether a voter has timely links to a majority that does not include the given node.
+func (v *View) Replaceable(node uint64, voters []uint64) bool {
 	return slices.ContainsFunc(voters, func(successor uint64) bool {
 		return successor != node &&
 			majority(voters, func(voter uint64) bool { return voter != node && v.timely(successor, voter) })
@@ -110,7 +110,7 @@ func (v *View) Excludes(node uint64, voters []uint64) bool {
 	late := v.State(node).GetDiskStalled() ||
 		slices.ContainsFunc(voters, func(voter uint64) bool { return v.late(node, voter) })
 	return late && !majority(voters, func(voter uint64) bool { return v.timely(node, voter) }) &&
-		v.replaceable(node, voters)
+		v.Replaceable(node, voters)
 }
 
 func majority(voters []uint64, counts func(uint64) bool) bool {
