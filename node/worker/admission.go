@@ -11,13 +11,14 @@ import (
 )
 
 const (
-	// Each lower priority is guaranteed 1/minShare of the requests of a step.
-	minShare = 16
 	// A step's work budget is recordsPerRequest times Limits.StepRequests. Each applied command uses one unit. Once
 	// the budget is spent, applying on followers waits for the next step. Each priority of reads has an equal budget.
 	recordsPerRequest = 4
 	// maxQueueDelay is the time that an acquire may wait for its proposal before it is rejected.
 	maxQueueDelay = 500 * time.Millisecond
+	// maxReadAdmission is the time that a read or a Locate may wait for its admission. In an overload all of them wait
+	// that long, so it must leave time to serve them before their calls time out.
+	maxReadAdmission = maxReadDelay / 2
 )
 
 type priority int
@@ -29,6 +30,15 @@ const (
 	priorityFast                    // the fast tier
 	priorities
 )
+
+// minShare returns how many of a step's requests the higher priorities must leave to p. Acquires and point reads get a
+// quarter, because Locates can fill every step. That leaves room for the cancel and the release of each acquire.
+func (p priority) minShare(limit int) int {
+	if p == priorityNew {
+		return max(limit/4, 1)
+	}
+	return max(limit/16, 1)
+}
 
 // arrival is a request with the time at which the worker received it.
 type arrival struct {
@@ -79,16 +89,28 @@ func (a *admission) weight(q *nodev1.Request) int {
 
 func (a *admission) push(q arrival) { a.queues[classify(q.Req)].Push(q.Req.Account, q) }
 
-// pop dequeues requests up to the limit, highest priority first, and calls the given function on each.
+// stale reports whether a request changes nothing and has waited for too long. Senders that time out send such requests
+// again, so a worker that served them at any age could spend all its time on responses that nobody awaits.
+func (a *admission) stale(q *arrival) bool {
+	return (isRead(q.Req) || q.Req.GetLocate() != nil) && a.now-q.at > maxReadAdmission
+}
+
+// pop dequeues requests up to the limit, highest priority first, and calls the given function on each. It rejects stale
+// requests, which do not count toward the limit.
 func (a *admission) pop(limit int, serve func(*arrival)) {
 	left := limit
 	for p := range a.queues {
 		n := left
 		for lower := p + 1; lower < len(a.queues); lower++ {
-			n -= min(a.queues[lower].Len(), max(limit/minShare, 1))
+			n -= min(a.queues[lower].Len(), priority(lower).minShare(limit))
 		}
-		a.queues[p].Serve(0, max(n, 1), func(q *arrival) (int, bool) {
+		// The last Locate may have exceeded the share of its priority.
+		a.queues[p].Serve(0, max(n, priority(p).minShare(limit)), func(q *arrival) (int, bool) {
 			q.charge.release()
+			if a.stale(q) {
+				a.rejectOverShare(q.Stream, q.Req, "queued_requests", a.cfg.Limits.QueuedBytes)
+				return 0, true
+			}
 			serve(q)
 			left -= a.weight(q.Req)
 			return a.weight(q.Req), true
