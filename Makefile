@@ -141,7 +141,8 @@ fuzz-gateway: ## Run the stateful fuzzer of the gateway core for FUZZTIME
 .PHONY: e2e conformance links packet-loss unattended upgrade-test
 
 e2e: build ## The end-to-end tests matching RUN (all); ARGS=-long runs their long forms
-	$(TEST_BIN) -timeout 180m ./ops/test/e2e -run '$(RUN)' -args $(ARGS)
+	packages=$$(ops/test/e2e/packages.sh '$(RUN)') && \
+	  $(TEST_BIN) -p 1 -timeout 180m $$packages -run '$(RUN)' -args $(ARGS)
 
 conformance: build sdk-tools ## The tests of all SDKs matching RUN (all); ARGS=-rounds=10000 adds interrupts (needs root)
 	$(TEST_BIN) -timeout 60m ./ops/test/conformance -run '$(RUN)' -args -ttl 10s $(ARGS)
@@ -150,19 +151,19 @@ links: build sdk-tools ## All SDKs while each link is cut, or the cases of RUN=5
 	$(TEST_BIN) -timeout 0 ./ops/test/conformance -run '^TestLinks$$/$(RUN)' -args -all-links
 
 unattended: build ## Replace hosts ten times, 45 s apart, without an admin and without losing a hold
-	$(TEST_BIN) -timeout 20m ./ops/test/e2e -run '^TestUnattendedReplacement$$' -args -long
+	$(TEST_BIN) -timeout 20m ./ops/test/e2e/membership -run '^TestUnattendedReplacement$$' -args -long
 
 packet-loss: build ## Ten clusters whose home region loses 30% of its packets; ARGS=-loss.nodes=3 for five voters (needs root)
-	$(TEST_BIN) -timeout 30m -parallel 5 ./ops/test/e2e -run '^TestLossyHomeRegion$$' -args -loss.runs 10 $(ARGS)
+	$(TEST_BIN) -timeout 30m -parallel 5 ./ops/test/e2e/regions -run '^TestLossyHomeRegion$$' -args -loss.runs 10 $(ARGS)
 
 upgrade-test: build ## Upgrade a cluster under load to a build with a new log command, roll it back, and finalize
-	$(TEST_BIN) -timeout 20m ./ops/test/e2e -run '^TestFleetUpgrade$$' -args -upgrade
+	$(TEST_BIN) -timeout 20m ./ops/test/e2e/membership -run '^TestFleetUpgrade$$' -args -upgrade
 
 ##@ Test scale and measure speed on an idle machine (see ops/test/SCENARIOS.md and ops/bench/README.md)
 .PHONY: fleet sim-scale sdk-overload sdk-scale sdk-waiters security-cost placement-sim bench bench-docs
 
 fleet: build ## The fleet scenarios that begin with RUN (all), sized by the cores; ARGS=-full for the full size
-	$(TEST_BIN) -timeout 0 ./ops/test/e2e -run '^TestFleet$(RUN)' -args -fleet $(ARGS)
+	$(TEST_BIN) -timeout 0 ./ops/test/e2e/fleet -run '^TestFleet$(RUN)' -args -fleet $(ARGS)
 
 sim-scale: ## The simulated scale scenarios that begin with RUN (all)
 	go test -count=1 -v -timeout 0 ./ops/test/sim -run '^TestScale$(RUN)' -args -scale $(ARGS)
@@ -179,7 +180,7 @@ sdk-waiters: build sdk-tools ## Check that WAITERS (10,000) waiters of the HTTP 
 	  -args -waiters $(WAITERS) -duration $(DURATION) $(ARGS)
 
 security-cost: build ## Compare throughput with and without TLS and a policy; ARGS go to mortise bench pairs
-	$(TEST_BIN) -timeout 0 ./ops/test/e2e -run '^TestFleetSecurityCost$$' \
+	$(TEST_BIN) -timeout 0 ./ops/test/e2e/security -run '^TestFleetSecurityCost$$' \
 	  -args -security-cost '--workers 256 --duration 10s $(ARGS)'
 
 placement-sim: ## Compare the planner with no balancing and a greedy policy on modeled clusters
@@ -217,7 +218,7 @@ kube-test: $(BIN)/.pip ## Test the image and chart under a real kubelet, in the 
 
 baselines: $(BIN)/.buf ## Rewrite the protocols, Go API and data directory with which later builds must be compatible
 	go test -count=1 ./ops/test/lint -run '^Test(GoAPI|ToolBufBreaking)$$' -args -baselines
-	go test -count=1 ./ops/test/e2e -run '^TestBaselineDataDirectory$$' -args -baselines
+	go test -count=1 ./ops/test/e2e/failures -run '^TestBaselineDataDirectory$$' -args -baselines
 
 soak: deps ## Run the long tests, or those in PARTS, on one commit; takes hours, and resumes (needs root)
 	@ops/test/soak.sh

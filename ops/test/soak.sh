@@ -13,7 +13,7 @@ version() {
 commit=$(version)
 dir=.cache/soak/$commit
 # Each fleet test is a part of its own, so that one failure does not repeat the others.
-fleet=$(sed -nE 's/^func TestFleet([A-Za-z0-9]+)\(.*/fleet-\1/p' ops/test/e2e/fleet*_test.go | xargs)
+fleet=$(sed -nE 's/^func TestFleet([A-Za-z0-9]+)\(.*/fleet-\1/p' ops/test/e2e/fleet/*_test.go | xargs)
 # The seeds are divided into ten parts, so that an interruption repeats only a tenth of them.
 seeds=$(echo seeds-{0..9})
 seeds_per_part=$(((${SEEDS:-10000} + 9) / 10))

@@ -9,7 +9,7 @@ export MORTISE_BIN=$PWD/bin/mortise
 export RAPID_SEED=1 # property tests would draw a random seed
 
 # The packages of ops/test that are not unit tests: they run servers, need other programs, or take minutes.
-system_packages='adapters|browser|chaos|conformance|crash|deploy|e2e|fence|kube|lint|model|modules|mutants'
+system_packages='adapters|browser|chaos|conformance|crash|deploy|e2e(/[a-z]+)?|fence|kube|lint|model|modules|mutants'
 system_packages+='|placementsim|release|sim|wan'
 
 # The end-to-end tests of the gate. They must pass on a busy machine, so none may depend on a short TTL or a latency.
@@ -57,7 +57,7 @@ main() {
 		fi
 		system_test lint -skip '^TestTool'
 		named_tests sim "TestSeeds TestDeterminism TestCostPerPair" -args -seeds 20
-		named_tests e2e $first_e2e
+		named_e2e_tests $first_e2e
 		;;
 	lint)
 		system_test lint
@@ -75,7 +75,7 @@ main() {
 		named_tests sim "${leader_scenarios[*]}"
 		named_tests mutants "${smoke_mutants[*]}" -args -seeds 50
 		named_tests crash TestPowerLoss
-		named_tests e2e "${smoke_e2e[*]}" -parallel 2
+		named_e2e_tests "${smoke_e2e[*]}" -parallel 2
 		;;
 
 	# The suites that `make test-all` adds.
@@ -89,7 +89,7 @@ main() {
 		unit_test $(unit_packages concurrent synctest) # the gate runs them only with the race detector
 		;;
 	test-servers)
-		system_test e2e -skip "^TestFleet|^TestSlowIncident|$(pattern $first_e2e "${smoke_e2e[@]}")"
+		system_test e2e/... -p 1 -skip "^TestFleet|^TestSlowIncident|$(pattern $first_e2e "${smoke_e2e[@]}")"
 		system_test crash -skip "$(pattern TestPowerLoss)" -parallel 2
 		system_test browser
 		system_test chaos
@@ -136,7 +136,7 @@ race_test() {
 	CGO_ENABLED=1 CGO_CFLAGS=-O0 go_test -race -p 2 -timeout 15m "$@"
 }
 
-# system_test DIRECTORY FLAG... tests one package of ops/test. These packages run one at a time, because some flood their
+# system_test DIRECTORY FLAG... tests a package of ops/test. These packages run one at a time, because some flood their
 # servers, which would starve the leases of others.
 system_test() {
 	go_test -count=1 -timeout 40m "./ops/test/$1" "${@:2}"
@@ -144,8 +144,19 @@ system_test() {
 
 # named_tests DIRECTORY 'NAME...' FLAG... is like system_test, but runs only the named tests. Each of them must exist.
 named_tests() {
-	local name
 	system_test "$1" -run "$(pattern $2)" "${@:3}"
+	require_run "$1" "$2"
+}
+
+# named_e2e_tests 'NAME...' FLAG... is like named_tests for those packages below ops/test/e2e that have one of the tests.
+named_e2e_tests() {
+	go_test -count=1 -timeout 40m -p 1 $(ops/test/e2e/packages.sh "$(pattern $1)") -run "$(pattern $1)" "${@:2}"
+	require_run e2e "$1"
+}
+
+# require_run DIRECTORY 'NAME...' fails unless the last go_test ran each of these tests.
+require_run() {
+	local name
 	for name in $2; do
 		grep -qF "\"Test\":\"$name\"" "$events" || fail "$name did not run in ops/test/$1; if it was renamed, update $0"
 	done

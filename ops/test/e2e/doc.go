@@ -1,10 +1,11 @@
-// Package e2e runs the mortise binary as real processes, kills and pauses them, and checks the behavior that
-// clients observe through the SDK, HTTP, gRPC reflection and the CLI. Package cluster starts the processes.
+// Package e2e provides the clients, loads and assertions of the end-to-end tests. It needs Linux.
 //
-// Multi-region tests use package wan. They need root and are skipped without it.
+// The tests are in the subdirectories, one for each subject, and call [Main] from TestMain. They run the mortise binary
+// as real processes, kill and pause them, and check the behavior that clients observe. Package cluster starts the
+// processes. A helper that only one subject needs belongs in that subject's package.
 //
 // Log lines that begin with "figure: " are measurements, which `make e2e` prints. Latency limits are asserted only
 // with -long, which runs the tests sequentially and needs an idle machine:
 //
-//	go test ./ops/test/e2e -timeout 180m -args -long
+//	make e2e ARGS=-long
 package e2e

@@ -3,6 +3,7 @@ package lint
 import (
 	"go/ast"
 	"go/token"
+	"path"
 	"slices"
 	"testing"
 )
@@ -24,9 +25,10 @@ func TestFileSizes(t *testing.T) {
 	}
 }
 
-// sleepExceptions maps the test files and directories that may call time.Sleep to the reason.
+// sleepExceptions maps the test files and directories that may call time.Sleep to the reason. DIR/* stands for
+// the subdirectories of DIR.
 var sleepExceptions = map[string]string{
-	"ops/test/e2e":         "real processes on the real clock",
+	"ops/test/e2e/*":       "real processes on the real clock",
 	"ops/test/browser":     "real processes on the real clock",
 	"ops/test/conformance": "real processes on the real clock",
 }
@@ -38,7 +40,8 @@ func TestNoSleepInTests(t *testing.T) {
 		}) {
 			continue // in a synctest bubble a sleep takes no time
 		}
-		if sleepExceptions[f.path] != "" || sleepExceptions[f.dir()] != "" {
+		if sleepExceptions[f.path] != "" || sleepExceptions[f.dir()] != "" ||
+			sleepExceptions[path.Dir(f.dir())+"/*"] != "" {
 			continue
 		}
 		f.uses(func(name string, pos token.Pos) {

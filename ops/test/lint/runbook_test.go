@@ -37,7 +37,7 @@ func TestRunbook(t *testing.T) {
 func expectedByTests(t *testing.T, functions ...string) map[string]bool {
 	args := map[string]bool{}
 	for _, f := range goFiles(t) {
-		if f.dir() != "ops/test/e2e" {
+		if !strings.HasPrefix(f.path, "ops/test/e2e/") {
 			continue
 		}
 		for n := range ast.Preorder(f.ast) {
@@ -62,10 +62,10 @@ func expectedByTests(t *testing.T, functions ...string) map[string]bool {
 // TestFindingsComeFromFaults requires a test on real nodes for each rule. The helpers fail a test that does not also
 // see the finding end, except awaitCauses, which the test must call again.
 func TestFindingsComeFromFaults(t *testing.T) {
-	expected := expectedByTests(t, "expectFinding", "awaitIncident", "stageNetworkFaults", "awaitCauses")
+	expected := expectedByTests(t, "expectFinding", "AwaitIncident", "stageNetworkFaults", "awaitCauses")
 	for rule := range diagnosis.Rules() {
 		if !expected[rule] {
-			t.Errorf("no test produces a finding of the rule %s from its fault; see drill in ops/test/e2e", rule)
+			t.Errorf("no test produces a finding of the rule %s from its fault; see drill in ops/test/e2e/incidents", rule)
 		}
 	}
 }
@@ -103,7 +103,7 @@ func TestAlerts(t *testing.T) {
 				t.Errorf("%s does not list %s", page, r.Alert)
 			}
 			if !expected[r.Alert] {
-				t.Errorf("no test fires %s with a real fault; see drill in ops/test/e2e", r.Alert)
+				t.Errorf("no test fires %s with a real fault; see drill in ops/test/e2e/incidents", r.Alert)
 			}
 		}
 	}

@@ -1,0 +1,2 @@
+// Package api tests the lock API of both tiers through HTTP, gRPC and the Go SDK.
+package api

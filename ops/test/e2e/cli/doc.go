@@ -1,0 +1,2 @@
+// Package cli tests the commands of the mortise binary that act as clients, such as `lock run` and `bench`.
+package cli

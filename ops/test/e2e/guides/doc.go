@@ -1,0 +1,2 @@
+// Package guides runs the commands and programs of the documents, and the examples.
+package guides

@@ -1,0 +1,181 @@
+package guides
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/http"
+	"net/http/cookiejar"
+	"net/url"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/mortise-lock/mortise/ops/test/cluster"
+	"github.com/mortise-lock/mortise/ops/test/e2e"
+	mortise "github.com/mortise-lock/mortise/sdk"
+)
+
+// guides lists every document with shell blocks. TestGuides runs those of each group in one shell, in order.
+var guides = map[string][]string{
+	"cluster": {
+		"docs/operate/deployment.md", "docs/operate/operations.md", "docs/operate/access.md",
+		"docs/operate/quotas.md", "docs/use/teams.md", "docs/use/tiers.md", "docs/operate/upgrades.md",
+	},
+	"regions": {"docs/operate/regions.md"},
+	// TestReadme runs the first three, and the tests of sdk/fence and ops/test/kube the next two. The incident tests
+	// fill in the runbook's placeholders, and TestTutorial and TestRegionFailoverGuide run the next two.
+	// TestReservationGuide in ops/test/conformance runs the last.
+	"": {
+		"README.md", "docs/use/http-api.md", "docs/use/cli.md", "docs/use/fencing.md", "docs/operate/kubernetes.md",
+		"docs/operate/runbook.md", "docs/tutorial.md", "docs/use/region-failover.md", "docs/use/reservations.md",
+	},
+}
+
+// guidePrelude defines how the reader of a guide starts and restarts a node.
+const guidePrelude = `set -euo pipefail
+start() { MORTISE_DATA_DIR=$1-data MORTISE_PID_FILE=$1.pid mortise server run --config $1.yaml 2>>$1.log & }
+ssh() { pid=$(cat $1.pid); kill $pid; wait $pid; start $1; }
+trap 'tail -n 5 *.log; kill -9 $(jobs -p) || true; wait' EXIT
+`
+
+// guideSteps are what the text of a guide asks for before the block that contains the key. The YAML blocks of NAME.md
+// are in the files NAME-0.yaml and so on.
+var guideSteps = map[string]string{
+	"--config n1.yaml &": `for i in 1 2 3; do
+		sed -E "s|/etc/mortise|certs|; s/\b([nz])1\b/\1$i/; /listen:|grpc:|http:/s/\.1:/.$i:/" \
+			deployment-0.yaml >n$i.yaml
+		done; start n2; start n3
+		export MORTISE_DATA_DIR=n1-data MORTISE_PID_FILE=n1.pid; cp access-0.yaml policy.yaml`,
+	"init --nodes 6": "for name in eu1 eu2 eu3 us1 us2 us3; do start $name; done",
+	"./rebuild.sh":   "ln -s /bin/true rebuild.sh",
+}
+
+// guideWrapper ends a node together with the shell, and confirms what the CLI would ask on a terminal. Without one, the
+// CLI fails with a usage error.
+const guideWrapper = `#!/bin/sh
+binary=%q
+[ "$1 $2" = "server run" ] && exec setpriv --pdeathsig KILL "$binary" "$@"
+"$binary" "$@" || { [ $? = 2 ] && exec "$binary" "$@" --yes; }
+`
+
+func TestEveryScriptIsRun(t *testing.T) {
+	var listed []string
+	for _, docs := range guides {
+		listed = append(listed, docs...)
+	}
+	for _, pattern := range []string{"*.md", "docs/*.md", "docs/*/*.md"} {
+		for _, doc := range e2e.Must(fs.Glob(os.DirFS(e2e.Repository), pattern))(t) {
+			if blocks := findBlocks(t, doc, "sh", "bash", "shell"); len(blocks) > 0 && !slices.Contains(listed, doc) {
+				t.Errorf("%s: no test runs this script; add the document to guides", blocks[0].pos)
+			}
+		}
+	}
+}
+
+// TestGuides runs the scripts of the operator's guides, with loopback addresses in place of those in 10.0.0.0/8.
+func TestGuides(t *testing.T) {
+	network := fmt.Sprintf("127.%d.", 1+os.Getpid()%250)
+	loopback := strings.NewReplacer("10.0.0", network+"200", "10.1.0", network+"201", "10.2.0", network+"202")
+	for name, docs := range guides {
+		if name == "" {
+			continue
+		}
+		t.Run(name, func(t *testing.T) {
+			e2e.ParallelUnlessLong(t)
+			dir, script := t.TempDir(), guidePrelude
+			err := os.WriteFile(dir+"/mortise", fmt.Appendf(nil, guideWrapper, cluster.Binary), 0o700)
+			for _, doc := range docs {
+				for i, b := range findBlocks(t, doc, "yaml") {
+					file := fmt.Sprintf("%s/%s-%d.yaml", dir, strings.TrimSuffix(filepath.Base(doc), ".md"), i)
+					err = errors.Join(err, os.WriteFile(file, []byte(loopback.Replace(b.text)), 0o600))
+				}
+				for _, b := range codeBlocks(t, doc, "sh", "bash", "shell") {
+					if strings.Contains(b.text, "cd ../my-cluster") { // TestGuideSecureCluster runs it
+						continue
+					}
+					for key, step := range guideSteps {
+						if strings.Contains(b.text, key) {
+							script += step + "\n"
+						}
+					}
+					script += fmt.Sprintf("echo running %s\n%s", b.pos, loopback.Replace(b.text))
+				}
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+			cmd := exec.Command("bash", "-c", script)
+			cmd.Dir, cmd.Env = dir, append(os.Environ(), "PATH="+dir+":"+os.Getenv("PATH"), "XDG_STATE_HOME="+dir)
+			shell := cluster.StartProcess(t, name, cmd)
+			if status := shell.Wait(t, 3*time.Minute); status != 0 {
+				t.Errorf("exit status %d", status)
+			}
+		})
+	}
+}
+
+// builtCheckout returns a directory that has the binary and the SDKs where a checkout has them after `make build`.
+func builtCheckout(t *testing.T) string {
+	dir := filepath.Join(t.TempDir(), "mortise")
+	if err := errors.Join(os.MkdirAll(dir+"/bin", 0o700), os.Symlink(cluster.Binary, dir+"/bin/mortise"),
+		os.Symlink(e2e.Must(filepath.Abs(e2e.Repository+"/sdk"))(t), dir+"/sdk")); err != nil {
+		t.Fatal(err)
+	}
+	return dir
+}
+
+// TestGuideSecureCluster runs the deployment guide's commands for a secure cluster on one machine, on loopback
+// addresses of its own, and signs in to the console as a browser does.
+func TestGuideSecureCluster(t *testing.T) {
+	e2e.ParallelUnlessLong(t)
+	b, checkout := codeBlocks(t, "docs/operate/deployment.md", "bash")[0], builtCheckout(t)
+	prefix := fmt.Sprintf("127.%d.%d.1", 1+os.Getpid()>>8%250, os.Getpid()%256)
+	// The shell stops the nodes when its stdin is closed.
+	cmd := exec.Command("bash", "-euc", "umask 022; trap 'kill $(jobs -p); wait' EXIT\n"+
+		strings.ReplaceAll(b.text, "127.0.0.1", prefix)+"cat")
+	cmd.Dir = checkout
+	stdin, err := cmd.StdinPipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	shell := cluster.StartProcess(t, b.pos, cmd)
+	defer func() {
+		stdin.Close()
+		<-shell.Done
+	}()
+	const tokenLine = `(?m)^mortise_\w+\n`
+	token := strings.TrimSpace(regexp.MustCompile(tokenLine).FindString(shell.WaitLog(t, tokenLine, 2*time.Minute)))
+	for _, file := range e2e.Must(filepath.Glob(filepath.Join(checkout, "../my-cluster/certs/*")))(t) {
+		if mode := e2e.Must(os.Stat(file))(t).Mode(); filepath.Ext(file) != ".crt" && mode != 0o600 {
+			t.Errorf("the secret %s has mode %v", file, mode)
+		}
+	}
+
+	config, err := (&mortise.TLSFiles{CA: filepath.Join(checkout, "../my-cluster/certs/ca.crt")}).Load()
+	if err != nil {
+		t.Fatal(err)
+	}
+	jar, _ := cookiejar.New(nil)
+	browser := http.Client{Jar: jar, Timeout: time.Minute, Transport: &http.Transport{TLSClientConfig: config}}
+	defer browser.CloseIdleConnections()
+	landsOn := func(r *http.Response, err error) string {
+		if err != nil {
+			t.Fatal(err)
+		}
+		r.Body.Close()
+		return fmt.Sprint(r.StatusCode, " ", r.Request.URL.Path)
+	}
+	console := "https://" + prefix + "1:7421/ui/"
+	if got := landsOn(browser.Get(console)); got != "200 /ui/sign-in" {
+		t.Errorf("without a credential: %s", got)
+	}
+	if got := landsOn(browser.PostForm(console+"sign-in", url.Values{"token": {token}})); got != "200 /ui/" {
+		t.Errorf("after signing in: %s", got)
+	}
+}

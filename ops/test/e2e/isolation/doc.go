@@ -1,0 +1,3 @@
+// Package isolation tests that a hostile or broken client cannot harm other tenants (P10). README.md lists each
+// shared resource with its test.
+package isolation

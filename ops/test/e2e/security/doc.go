@@ -1,0 +1,2 @@
+// Package security tests TLS, authentication, the access policy and the rotation of credentials.
+package security
