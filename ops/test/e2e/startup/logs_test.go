@@ -16,7 +16,7 @@ import (
 
 // starved matches the warnings that a busy test machine causes.
 var starved = regexp.MustCompile(
-	`process pause detected|it is slow|slow worker step|disk stall|disk is slow`)
+	`process pause detected|it is slow|slow worker step|disk stall`)
 
 func requireQuietLogs(t *testing.T, c *cluster.Cluster) {
 	t.Helper()
