@@ -80,7 +80,6 @@ tests:
   - name: a node crashes every three minutes, another restarts once, and so does another program
     interval: 1m
     input_series:
-      - {series: 'mortise_cluster_nodes_down{mortise_cluster="a", instance="n2"}', values: 0 0 1 0 0 1 0 0 1 0 0 1 0}
       - {series: 'process_start_time_seconds{mortise_cluster="a", instance="n1"}', values: 0x2 150x2 330x2 510x2 690}
       - {series: 'process_start_time_seconds{mortise_cluster="a", instance="n3"}', values: 0x4 290x7}
       - {series: 'process_start_time_seconds{instance="web"}', values: 0+60x12}

@@ -340,7 +340,7 @@ func (n *node) replay(id shard.ID, replica uint64) (*shard.Machine, *placement.M
 	return locks, meta
 }
 
-// recoverMeta is the counterpart of host.placementService.recoverMeta. The guide requires all surviving nodes to be up.
+// recoverMeta is the counterpart of placementservice.recoverMeta. The guide requires all surviving nodes to be up.
 func (d *disaster) recoverMeta() {
 	w := d.w
 	if !w.connected(w.nodes) {

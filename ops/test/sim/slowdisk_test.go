@@ -39,8 +39,7 @@ func (w *World) keepBusy() (stop func() (slowest Time)) {
 }
 
 // holdAcrossCheckpoints acquires locks whose renewals are spread over time. It also leaves the hold of a dead client,
-// for which each planned transfer logs a lease checkpoint. check fails the test if a lock is
-// lost.
+// for which each planned transfer logs a lease checkpoint. check fails the test if a lock is lost.
 func holdAcrossCheckpoints(t *testing.T, w *World, ttl Time) (check func()) {
 	dead := w.AddClient()
 	w.Lock(dead.Open(30*second), exclusive("dead", 0), 5*second)
