@@ -14,12 +14,14 @@ func TestTablesMatchResults(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	page, err := os.ReadFile("../../docs/reference/benchmarks.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	if want, err := fillTables(string(page), all); err != nil || want != string(page) {
-		t.Errorf("docs/reference/benchmarks.md does not match its results: run `make bench-docs` (error: %v)", err)
+	for name, tables := range all.pages() {
+		page, err := os.ReadFile("../../docs/reference/" + name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if want, err := fillTables(string(page), tables); err != nil || want != string(page) {
+			t.Errorf("%s does not match the results: run `make bench-docs` (error: %v)", name, err)
+		}
 	}
 }
 
@@ -98,21 +100,33 @@ func TestSearchRequiresEveryPairAndLowLatency(t *testing.T) {
 	}
 }
 
-func TestTargetRowReportsOverload(t *testing.T) {
-	selected, err := selectRows("target")
-	if err != nil {
-		t.Fatal(err)
+func TestTargetRowReportsEveryStep(t *testing.T) {
+	target := rowNamed(t, "target")
+	var res result
+	for _, trial := range target.trials {
+		r := loadgen.Result{PerSecond: float64(trial.load.Rate), ClientCores: 0.5}
+		r.Fast = &loadgen.Result{PerSecond: float64(trial.load.FastRate)}
+		r.Acquire.P99, r.Fast.Acquire.P99 = float64(trial.x), 3
+		switch {
+		case trial.system == floor:
+			r.Fast.Acquire.P99 = float64(trial.x) / 2
+		case trial.x == 25:
+			r.Lost = 1234
+		case trial.x == 50:
+			r.Fast.Dropped = 4321
+		case trial.x == 100:
+			r.PerSecond = 2000
+		}
+		after := resourceUsage{servers: members, at: time.Unix(1, 0)}
+		res.Samples = append(res.Samples, newSample(trial, r, resourceUsage{}, after))
 	}
-	target := selected[0]
-	mix := loadgen.Result{
-		Counts: loadgen.Counts{Offered: 2700, Dropped: 1466, Lost: 500_000}, PerSecond: 1234, Held: 1_500_000,
-		Fast: &loadgen.Result{PerSecond: 4321},
-	}
-	s := newSample(target.trials[1], mix, resourceUsage{}, resourceUsage{servers: members, at: time.Unix(1, 0)})
-	table := target.table(result{Samples: []sample{s}})
-	for _, want := range []string{"1,234", "4,321", "1,500,000"} {
-		if !strings.Contains(table, want) {
-			t.Errorf("got\n%swant the cell %s", table, want)
+	report := padding.ReplaceAllString(target.report(res), "$1$2")
+	for _, want := range []string{
+		"below 15 ms | 10% | 10% |", "below 3 ms | no step | 5% |", "both limits | no step | 5% |",
+		"any latency | 10% | 100% |", "| 5.0, extrapolated from 10% | 0.50 |", "1,234", "4,321", "2,000",
+	} {
+		if !strings.Contains(report, want) {
+			t.Errorf("got\n%swant the cells %s", report, want)
 		}
 	}
 }

@@ -10,7 +10,7 @@ import (
 )
 
 // updateDocs copies the results in resultsDir to docsDir/benchmarks, and regenerates the charts there and the tables in
-// docsDir/benchmarks.md.
+// the pages that quote them.
 func updateDocs(docsDir, resultsDir string) error {
 	dir := filepath.Join(docsDir, "benchmarks")
 	all, err := loadResults(resultsDir)
@@ -20,20 +20,26 @@ func updateDocs(docsDir, resultsDir string) error {
 	if err := all.checkOneBuild(); err != nil {
 		return err
 	}
-	old, err := os.ReadFile(dir + ".md")
-	if err != nil {
-		return err
-	}
-	page, err := fillTables(string(old), all)
-	if err != nil {
-		return err
-	}
 	for _, r := range publishedRows() {
 		if err := r.save(all[r.name], dir); err != nil {
 			return err
 		}
 	}
-	return os.WriteFile(dir+".md", []byte(page), 0o644)
+	for name, tables := range all.pages() {
+		file := filepath.Join(docsDir, name)
+		old, err := os.ReadFile(file)
+		if err != nil {
+			return err
+		}
+		page, err := fillTables(string(old), tables)
+		if err != nil {
+			return fmt.Errorf("%s: %w", file, err)
+		}
+		if err := os.WriteFile(file, []byte(page), 0o644); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // checkOneBuild requires that every published row was measured with the binary of the latest result.
@@ -74,23 +80,31 @@ func (all results) builds() string {
 // padding matches the alignment of a table, which only a terminal needs.
 var padding = regexp.MustCompile(`( ) +|(---)-+`)
 
-// fillTables replaces the text between the markers of each table. The page has the summaries, and the published
-// columns of each row.
-func fillTables(page string, all results) (string, error) {
+// pages returns the generated tables by page and marker. The pages' paths are relative to docs/reference.
+func (all results) pages() map[string]map[string]string {
 	tables := map[string]string{"summary": summary(all) + "\nMeasured with Mortise " + all.builds() + ".\n"}
-	tables["sdks"] = sdkSummary(all)
+	tables["sdks"], tables["fast"], tables["balancing"] = sdkSummary(all), fastTable(all), balancingTable(all)
 	for _, r := range rows {
 		if len(r.published) > 0 && len(all[r.name].Samples) > 0 {
 			r.columns = r.published
-			tables[r.name] = r.table(all[r.name]) + r.ratios(all[r.name])
+			tables[r.name] = r.report(all[r.name])
 		}
 	}
+	return map[string]map[string]string{
+		"benchmarks.md":        tables,
+		"../operate/sizing.md": {"cpu": sizingTable(all)},
+		"../../README.md":      {"throughput": readmeTable(all)},
+	}
+}
+
+// fillTables replaces the text between the markers of each table.
+func fillTables(page string, tables map[string]string) (string, error) {
 	for name, table := range tables {
 		begin, end := "<!-- begin "+name+" -->", "<!-- end "+name+" -->"
 		before, rest, _ := strings.Cut(page, begin)
 		_, after, ok := strings.Cut(rest, end)
 		if !ok {
-			return "", fmt.Errorf("benchmarks.md must contain %s and then %s", begin, end)
+			return "", fmt.Errorf("the page must contain %s and then %s", begin, end)
 		}
 		page = before + begin + "\n\n" + padding.ReplaceAllString(table, "$1$2") + "\n" + end + after
 	}

@@ -21,7 +21,7 @@ import (
 
 // floor does only the work that a replicated lock service on gRPC cannot avoid. A fixed leader receives records on
 // streams, and acknowledges them once it and one of two followers have synced them. It has no elections, sessions or
-// lock table, and so excludes no caller.
+// lock table, and so excludes no caller. The leader acknowledges the records of fast locks at once.
 var floor = &system{
 	name: "floor", start: startFloor, dial: dialFloor,
 	version: func(context.Context, options) (string, error) { return "on gRPC " + grpc.Version, nil },
@@ -34,6 +34,9 @@ const (
 
 // appendStream carries frames of records. The server acknowledges each frame, in order.
 var appendStream = grpc.StreamDesc{StreamName: "Append", ClientStreams: true, ServerStreams: true}
+
+// fastStream is like appendStream, but the server discards its records.
+var fastStream = grpc.StreamDesc{StreamName: "Fast", ClientStreams: true, ServerStreams: true, Handler: serveFast}
 
 func startFloor(_ context.Context, c *cluster, _ options) error {
 	addrs, err := loopback.Addrs(members)
@@ -127,7 +130,7 @@ func serveFloor(ctx context.Context, address string, followerAddrs []string) err
 	}
 	pending, server, desc := newBatcher(), grpc.NewServer(), appendStream
 	desc.Handler = func(_ any, s grpc.ServerStream) error { return serveAppends(s, pending) }
-	server.RegisterService(&grpc.ServiceDesc{ServiceName: "Floor", Streams: []grpc.StreamDesc{desc}}, nil)
+	server.RegisterService(&grpc.ServiceDesc{ServiceName: "Floor", Streams: []grpc.StreamDesc{desc, fastStream}}, nil)
 	ctx, fail := context.WithCancelCause(ctx)
 	go func() { fail(server.Serve(listener)) }()
 	defer server.Stop()
@@ -169,11 +172,22 @@ func serveAppends(s grpc.ServerStream, pending *batcher) error {
 	return nil
 }
 
+func serveFast(_ any, s grpc.ServerStream) error {
+	var frame wrapperspb.BytesValue
+	for s.RecvMsg(&frame) == nil {
+		_ = s.SendMsg(&emptypb.Empty{}) // a failure also ends the loop
+	}
+	return nil
+}
+
 // floorClient appends records to one server. The leader uses it for its followers too.
 type floorClient struct {
 	*batcher
 	conn *grpc.ClientConn
+	fast func() (*batcher, error) // opens its stream on first use
 }
+
+var _ loadgen.FastClient = (*floorClient)(nil)
 
 func dialFloor(ctx context.Context, cfg loadgen.Config, _ int) (loadgen.Client, error) {
 	return openFloor(ctx, cfg.Endpoints[0])
@@ -185,14 +199,24 @@ func openFloor(ctx context.Context, address string) (*floorClient, error) {
 	if err != nil {
 		return nil, err
 	}
-	s, err := conn.NewStream(ctx, &appendStream, "/Floor/Append", grpc.WaitForReady(true))
+	appends, err := openFloorStream(ctx, conn, &appendStream)
 	if err != nil {
 		conn.Close()
 		return nil, fmt.Errorf("connecting to %s: %w", address, err)
 	}
-	c, unacked := &floorClient{newBatcher(), conn}, make(chan chan<- struct{}, floorWindow)
+	fast := sync.OnceValues(func() (*batcher, error) { return openFloorStream(ctx, conn, &fastStream) })
+	return &floorClient{appends, conn, fast}, nil
+}
+
+// openFloorStream returns a batcher whose batches are the frames of a new stream.
+func openFloorStream(ctx context.Context, conn *grpc.ClientConn, desc *grpc.StreamDesc) (*batcher, error) {
+	s, err := conn.NewStream(ctx, desc, "/Floor/"+desc.StreamName, grpc.WaitForReady(true))
+	if err != nil {
+		return nil, err
+	}
+	b, unacked := newBatcher(), make(chan chan<- struct{}, floorWindow)
 	go func() {
-		_ = c.drain(s.Context(), func(records []byte, done chan<- struct{}) error {
+		_ = b.drain(s.Context(), func(records []byte, done chan<- struct{}) error {
 			unacked <- done
 			return s.SendMsg(wrapperspb.Bytes(records))
 		})
@@ -202,11 +226,23 @@ func openFloor(ctx context.Context, address string) (*floorClient, error) {
 			close(<-unacked)
 		}
 	}()
-	return c, nil
+	return b, nil
 }
 
 func (c *floorClient) Lock(ctx context.Context, name string) (loadgen.Grant, error) {
-	commit := func(ctx context.Context) error { return await(ctx, c.add([]byte(name)), nil) }
+	return floorLock(ctx, c.batcher, name)
+}
+
+func (c *floorClient) LockFast(ctx context.Context, name string) (loadgen.Grant, error) {
+	b, err := c.fast()
+	if err != nil {
+		return nil, err
+	}
+	return floorLock(ctx, b, name)
+}
+
+func floorLock(ctx context.Context, b *batcher, name string) (loadgen.Grant, error) {
+	commit := func(ctx context.Context) error { return await(ctx, b.add([]byte(name)), nil) }
 	if err := commit(ctx); err != nil {
 		return nil, err
 	}

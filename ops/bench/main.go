@@ -28,7 +28,7 @@ import (
 // options are the settings of a run.
 type options struct {
 	mortise, baseline, dataDir, results string
-	rounds, shards, targetLocks         int
+	rounds, shards, targetPercent       int
 	duration, timeline, settle, idle    time.Duration
 	onlyMortise                         bool
 	cpuLimit                            float64
@@ -47,9 +47,9 @@ func main() {
 	flag.IntVar(&o.shards, "shards", 0, "shards of Mortise, in the rows that do not vary them (default: the server's)")
 	flag.DurationVar(&o.duration, "duration", 0,
 		"length of a sample under load (default 1s; 3s in latency, 5s in rate, skew and grow,\n"+
-			"10s in connections and nodes, 1m in target)")
-	flag.IntVar(&o.targetLocks, "target-locks", loadgen.FleetConfig().Locks, "long-lived locks in target")
-	flag.DurationVar(&o.timeline, "timeline", 5*time.Minute, "time under load of each cluster in skew and grow")
+			"10s in connections and nodes, 20s in target)")
+	flag.IntVar(&o.targetPercent, "target-percent", 100, "omit the steps of target above this `percentage`")
+	flag.DurationVar(&o.timeline, "timeline", 150*time.Second, "time under load of each cluster in skew and grow")
 	flag.Float64Var(&o.cpuLimit, "cpu-limit", 0.11, "`cores` of each node in the rows of ROWS=scale")
 	flag.DurationVar(&o.idle, "idle", 6700*time.Millisecond, "length of an idle sample; renewals recur every 3.3s")
 	flag.DurationVar(&o.settle, "settle", 4*time.Second, "wait before an idle sample")
@@ -94,7 +94,7 @@ rows. ZOOKEEPER_JAR overrides the path of Debian's zookeeper.jar.
 
 Rows with * run only if they are named, or with ROWS=all, which omits only the http rows.
 target needs several GB of memory, and the row of an SDK needs its language's tools.
-ROWS=scale selects nodes, skew and grow, which need about 25 minutes, root and the cgroup CPU
+ROWS=scale selects nodes, skew and grow, which need about 13 minutes, root and the cgroup CPU
 controller.
 
 Rows:
@@ -113,10 +113,12 @@ func (o options) validate() error {
 	switch {
 	case flag.NArg() > 0:
 		return fmt.Errorf("unexpected argument %q; select rows with ROWS or -rows", flag.Arg(0))
-	case o.rounds < 0 || o.shards < 0 || o.targetLocks < 0 || o.duration < 0 || o.settle < 0:
-		return errors.New("-rounds, -shards, -target-locks, -duration and -settle must not be negative")
+	case o.rounds < 0 || o.shards < 0 || o.duration < 0 || o.settle < 0:
+		return errors.New("-rounds, -shards, -duration and -settle must not be negative")
 	case o.idle <= 0 || o.timeline <= 0:
 		return errors.New("-idle and -timeline must be positive")
+	case o.targetPercent < targetSteps[0]:
+		return fmt.Errorf("-target-percent must be at least %d", targetSteps[0])
 	case o.cpuLimit < 0.01:
 		return errors.New("-cpu-limit must be at least 0.01")
 	}

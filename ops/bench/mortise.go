@@ -61,7 +61,7 @@ func startMortiseHTTP(ctx context.Context, c *cluster, o options) error {
 func startDirectRedis(ctx context.Context, c *cluster, o options) error {
 	err := startMortise(ctx, c, o)
 	if err == nil {
-		c.redis, err = c.launchRedis() // it is ready long before the fill ends
+		c.redis, err = c.launchRedis() // it becomes ready during the warm-up
 	}
 	return err
 }

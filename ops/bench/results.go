@@ -70,6 +70,9 @@ type sample struct {
 	FastPerSecond float64 `json:"fast_pairs_per_s,omitempty"`
 	FastP50       float64 `json:"fast_acquire_p50_ms,omitempty"`
 	FastP99       float64 `json:"fast_acquire_p99_ms,omitempty"`
+	// Incomplete counts the failed and dropped pairs of a mixed load, and the long-lived locks that it never got.
+	Incomplete int     `json:"incomplete,omitempty"`
+	ClientLag  float64 `json:"client_lag_p99_ms,omitempty"`
 
 	// Saturated means that the system did not sustain the rate of an open loop.
 	Saturated bool `json:"saturated,omitempty"`
@@ -88,6 +91,7 @@ func newSample(t trial, r loadgen.Result, before, after resourceUsage) sample {
 	}
 	if r.Fast != nil {
 		s.FastPerSecond, s.FastP50, s.FastP99 = round(r.Fast.PerSecond), r.Fast.Acquire.P50, r.Fast.Acquire.P99
+		s.Incomplete, s.ClientLag = r.Failed+r.Dropped+r.Fast.Failed+r.Fast.Dropped, r.ClientLagP99MS
 	}
 	if r.Completed > 0 && r.Fast == nil {
 		s.CPUPerPair = round(1e6 * cpu / float64(r.Completed))
@@ -130,7 +134,8 @@ var (
 	raftLinks   = metric{"Raft links", func(s sample) float64 { return float64(s.RaftLinks) }}
 
 	fastThroughput = metric{"fast pairs/s", func(s sample) float64 { return s.FastPerSecond }}
-	fastP50        = metric{"fast acquire p50, ms", func(s sample) float64 { return s.FastP50 }}
+	incomplete     = metric{"failed or dropped", func(s sample) float64 { return float64(s.Incomplete) }}
+	clientLag      = metric{"client lag p99, ms", func(s sample) float64 { return s.ClientLag }}
 	fastP99        = metric{"fast acquire p99, ms", func(s sample) float64 { return s.FastP99 }}
 )
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/ops/internal/loadgen"
+	sdk "github.com/mortise-lock/mortise/sdk"
 )
 
 // privateNames is the number of names of each worker. It is small, so that the warm-up creates all of ZooKeeper's
@@ -96,6 +97,8 @@ var rows = []row{
 		trials:  connectionTrials(loadgen.Load{Rate: 1000, Duration: 5 * time.Second}),
 		columns: rateColumns, published: rateColumns,
 	},
+	fastRow("fast-64", "fast tier, 64 workers", 2, 64),
+	fastRow("fast-1", "fast tier, one worker", 1, 1),
 	httpRow("http-256", "HTTP/JSON, 256 workers", 8, 256),
 	httpRow("http-64", "HTTP/JSON, 64 workers", 8, 64),
 	httpRow("http-1", "HTTP/JSON, one worker", 1, 1),
@@ -120,7 +123,7 @@ var rows = []row{
 		t.clients, t.locks = 100, t.x
 	}),
 	{
-		name: "target", title: "the target workload", variable: "offered fast pairs/s", rounds: 1, alone: true,
+		name: "target", title: "the target workload", variable: "% of the target", rounds: 1, alone: true,
 		optional: true, trials: targetTrials(),
 		columns: targetColumns, published: targetColumns,
 	},
@@ -149,10 +152,8 @@ var (
 	connectionColumns = []metric{throughput, p50, p99, slowest, cpuPerCall, clientCPUPerCall, memoryPerClient, lost}
 	rateColumns       = []metric{throughput, p50, p99, cpuPerCall, clientCPUPerCall}
 	targetColumns     = []metric{
-		throughput, p50, p99, fastThroughput, fastP50, fastP99, serverCores, clientCPU, held, memory,
+		throughput, p99, fastThroughput, fastP99, clientLag, incomplete, lost, serverCores, clientCPU, memory,
 	}
-
-	targetFastRate = loadgen.MixFastRate(loadgen.FleetRate)
 )
 
 func closedLoop(name, title string, clients, workers, names int, systems ...*system) row {
@@ -162,6 +163,15 @@ func closedLoop(name, title string, clients, workers, names int, systems ...*sys
 			t.clients, t.load = clients, loadgen.Load{Workers: workers, Names: names}
 		}),
 	}
+}
+
+// fastRow has many names, because a single worker would exceed the quota of a few.
+func fastRow(name, title string, clients, workers int) row {
+	r := closedLoop(name, title, clients, workers, 1000, mortise, directRedis, redisServer)
+	for i := range r.trials {
+		r.trials[i].load.Tier = sdk.Fast
+	}
+	return r
 }
 
 // httpRow loads the HTTP API from Go, which leaves more of the machine to the servers than the HTTP SDKs do.
@@ -228,8 +238,8 @@ func (r row) plan(o options) (trials []trial, rounds int) {
 		if o.onlyMortise && !t.system.isMortise() {
 			continue
 		}
-		if r.name == "target" {
-			t.locks = o.targetLocks
+		if r.name == "target" && t.x > o.targetPercent {
+			continue
 		}
 		t.load.Duration = cmp.Or(o.duration, t.load.Duration, defaultSlice)
 		if t.idle() {
@@ -251,17 +261,6 @@ func (r row) plan(o options) (trials []trial, rounds int) {
 		}
 	}
 	return trials, rounds
-}
-
-// targetTrials returns the target workload without its fast pairs, and with them on each backend. The first two share
-// a fill, which takes minutes. The third needs its own, because a client chooses its backend when it is opened.
-func targetTrials() []trial {
-	configure := func(t *trial) {
-		t.clients, t.overload = fleetClients, true // plan sets the locks
-		t.load = loadgen.Load{Rate: loadgen.FleetRate, FastRate: t.x, Duration: time.Minute}
-	}
-	embedded := sweep([]*system{mortise}, []int{0, targetFastRate}, configure)
-	return append(embedded, sweep([]*system{directRedis}, []int{targetFastRate}, configure)...)
 }
 
 // sweep returns a trial for each value and system, in an order that alternates the systems.

@@ -33,6 +33,8 @@ type runner struct {
 	drivers  map[setup]driver
 	// lostEarly counts the locks that the latest setup lost before its first sample, which reports them.
 	lostEarly int
+	// unfilled counts the long-lived locks that the latest setup could not acquire.
+	unfilled int
 	// clientKB is the servers' memory per idle client of the latest weighed setup.
 	clientKB float64
 }
@@ -61,7 +63,7 @@ func run(ctx context.Context, o options, selected []row) error {
 		}
 		if err == nil || errors.Is(err, errLost) {
 			measured[row.name] = res
-			fmt.Println(row.table(res) + row.ratios(res))
+			fmt.Println(row.report(res))
 			err = errors.Join(err, row.save(res, o.results))
 		}
 		if err != nil {
@@ -199,6 +201,7 @@ func (r *runner) measure(ctx context.Context, t trial) (sample, error) {
 	}
 	s := newSample(t, res, before, after)
 	s.Lost, r.lostEarly = s.Lost+r.lostEarly, 0
+	s.Incomplete += r.unfilled
 	if t.weighed {
 		s.ClientKB = r.clientKB
 	}
@@ -216,7 +219,12 @@ func (s setup) servers() setup {
 // apply runs one phase.
 func (r *runner) apply(ctx context.Context, name string, s setup, load loadgen.Load) (loadgen.Result, error) {
 	load.Within = r.clusters[s.servers()].hot
-	return r.drivers[s].Run(ctx, name, load)
+	res, err := r.drivers[s].Run(ctx, name, load)
+	if load.Workers > 0 && res.Fast != nil { // a closed loop uses only one tier
+		res = *res.Fast
+		res.Lost = 0 // any leader transfer may drop a fast lock
+	}
+	return res, err
 }
 
 // prepare starts the trial's cluster and clients unless they are running, and warms up new clients.
@@ -232,6 +240,8 @@ func (r *runner) prepare(ctx context.Context, t trial) error {
 		warmUp.Workers, warmUp.Names, warmUp.Duration = t.clients, 1000, t.load.Duration
 	} else if t.load.Rate > 0 && t.load.Names > 0 { // without names, the workers would contend for one
 		warmUp.Workers = 256
+	} else if t.system == floor { // has no sessions to register, and no fill to recover from
+		warmUp.Duration = 2 * time.Second
 	}
 	if r.clusters[t.servers()] == nil {
 		c, err := startCluster(ctx, t.system, r.of(t.setup))
@@ -270,7 +280,7 @@ func (r *runner) prepare(ctx context.Context, t trial) error {
 	if err != nil {
 		return err
 	}
-	r.lostEarly = filled.Lost
+	r.lostEarly, r.unfilled = filled.Lost, t.locks-filled.Completed
 	if filled.Held != t.locks {
 		err = fmt.Errorf("acquired %d of %d locks: %s", filled.Held, t.locks, filled.FirstError)
 		if !t.overload {

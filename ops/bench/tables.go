@@ -93,9 +93,6 @@ func (r row) progress(s sample) string {
 	return text
 }
 
-// blankIfZero has the labels of the metrics for which 0 means that nothing was measured.
-var blankIfZero = []string{fastP50.label, fastP99.label, serverCores.label}
-
 // table formats a result, below a caption with its command and circumstances.
 func (r row) table(res result) string {
 	header := []string{"system"}
@@ -115,8 +112,6 @@ func (r row) table(res result) string {
 			switch values := res.series(k, m); {
 			case len(values) == 0:
 				line = append(line, "saturated")
-			case values.median() == 0 && slices.Contains(blankIfZero, m.label):
-				line = append(line, "")
 			case m.label == lost.label || m.label == slowest.label: // a median would hide one bad round
 				line = append(line, number(slices.Max(values)))
 			case i == 0:
@@ -136,6 +131,14 @@ func (r row) table(res result) string {
 		caption += fmt.Sprintf(", %g cores per node", res.CPULimit)
 	}
 	return caption + ", " + res.Date.Format(time.DateOnly) + "\n\n" + markdown(lines)
+}
+
+// report formats a result and the figures that are derived from it.
+func (r row) report(res result) string {
+	if r.name == "target" {
+		return targetVerdict(res) + "\n" + r.table(res)
+	}
+	return r.table(res) + r.ratios(res)
 }
 
 // ratios compares the trials of a row that has several rounds, round by round.

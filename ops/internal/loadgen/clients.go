@@ -25,6 +25,12 @@ type Client interface {
 	Close(ctx context.Context) error
 }
 
+// FastClient is a Client that has another way to acquire the locks of the fast tier.
+type FastClient interface {
+	Client
+	LockFast(ctx context.Context, name string) (Grant, error)
+}
+
 // Grant is a held lock.
 type Grant interface {
 	Release(ctx context.Context) error
@@ -38,7 +44,10 @@ func (g *generator) connectWith(ctx context.Context, dial Dialer, i int) error {
 		return err
 	}
 	g.closers = append(g.closers, c.Close)
-	g.sessions = append(g.sessions, func(ctx context.Context, name string, _ mortise.Tier) (Grant, error) {
+	g.sessions = append(g.sessions, func(ctx context.Context, name string, tier mortise.Tier) (Grant, error) {
+		if f, ok := c.(FastClient); ok && tier == mortise.Fast {
+			return f.LockFast(ctx, name)
+		}
 		return c.Lock(ctx, name)
 	})
 	return nil

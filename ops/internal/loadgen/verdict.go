@@ -5,8 +5,8 @@ import "fmt"
 // The target is the fleet workload in both tiers. A pair is two operations, and the limits apply to acquires.
 const (
 	targetOperations  = 18_000 // per second
-	targetStrictP99MS = 15
-	targetFastP99MS   = 3
+	TargetStrictP99MS = 15
+	TargetFastP99MS   = 3
 )
 
 // maxLagMS is the Result.ClientLagP99MS above which the load processes, and not the cluster, use up most of the fast
@@ -42,7 +42,7 @@ func newStep(load Load, r Result) Step {
 		s.FastP99MS = r.Fast.Acquire.P99
 		s.Incomplete += r.Fast.Failed + r.Fast.Dropped
 	}
-	s.Passed = s.Incomplete+s.Lost == 0 && s.StrictP99MS <= targetStrictP99MS && s.FastP99MS <= targetFastP99MS
+	s.Passed = s.Incomplete+s.Lost == 0 && s.StrictP99MS <= TargetStrictP99MS && s.FastP99MS <= TargetFastP99MS
 	return s
 }
 
@@ -121,5 +121,5 @@ func (v Verdict) String() string {
 	}
 	return fmt.Sprintf("Target: %s (%d operations/s with a p99 of %d ms strict and %d ms fast)\n"+
 		"Highest rate within these latencies: %s\nLimit: %s",
-		outcome, v.Target, targetStrictP99MS, targetFastP99MS, highest, limit)
+		outcome, v.Target, TargetStrictP99MS, TargetFastP99MS, highest, limit)
 }

@@ -1,0 +1,86 @@
+package main
+
+import (
+	"fmt"
+	"slices"
+)
+
+// cell formats the median of a trial, or nothing if it has no sample.
+func (r result) cell(k key, m metric) string {
+	values := r.series(k, m)
+	if len(values) == 0 {
+		return ""
+	}
+	return number(values.median())
+}
+
+// readmeTable compares the throughput of Mortise and etcd.
+func readmeTable(all results) string {
+	lines := [][]string{{"callers", "Mortise, pairs/s", "etcd, pairs/s"}}
+	add := func(label, row string, own, peer key) {
+		lines = append(lines, []string{label, all[row].cell(own, throughput), all[row].cell(peer, throughput)})
+	}
+	own, peer := key{System: mortise.name}, key{System: etcd.name}
+	for _, workers := range []string{"1", "64", "256"} {
+		add(workers+" in Go", "workers-"+workers, own, peer)
+	}
+	add("1,200 in Go, each with its own connection", "connections", own, peer)
+	own = key{System: mortiseHTTP.name, Client: "mortise", X: sdkWorkers}
+	peer = key{System: etcd.name, Client: "etcd", X: sdkWorkers}
+	for _, l := range []language{java, python, typeScript} {
+		add(fmt.Sprintf("%d in %s", sdkWorkers, l.name), l.id(), own, peer)
+	}
+	return markdown(lines)
+}
+
+// sizingTable has the servers' CPU use under several loads.
+func sizingTable(all results) string {
+	lines := [][]string{{"load", throughput.label, serverCores.label}}
+	add := func(label, row string, x int) {
+		k := key{System: mortise.name, X: x}
+		lines = append(lines, []string{label, all[row].cell(k, throughput), all[row].cell(k, serverCores)})
+	}
+	add("256 callers that share a few connections, at the highest throughput", "workers-256", 0)
+	add("1,200 connections with one caller each, at the highest throughput", "connections", 0)
+	add("the same connections, at the highest rate with a p99 below 100 ms", "rate", 0)
+	add("1,200 idle sessions with locks in all six shards", "sessions", fleetClients)
+	return markdown(lines)
+}
+
+// fastTable compares the backends of the fast tier with plain Redis.
+func fastTable(all results) string {
+	lines := [][]string{{"system", "64 workers: pairs/s", "one worker: " + p50.label, p99.label}}
+	many, one := all["fast-64"], all["fast-1"]
+	for _, k := range many.keys() {
+		if k.Build == "" {
+			rate := many.series(k, throughput).String()
+			lines = append(lines, []string{k.label(), rate, one.cell(k, p50), one.cell(k, p99)})
+		}
+	}
+	return markdown(lines)
+}
+
+// balancingTable compares the first tenth of each timeline, which precedes any change, with its last quarter.
+func balancingTable(all results) string {
+	lines := [][]string{{"run", "system", throughput.label, serverCores.label, cpuPerPair.label}}
+	for _, name := range []string{"skew", "grow"} {
+		for _, of := range []*system{mortise, unbalanced} {
+			other := func(s sample) bool { return s.label() != of.name }
+			samples := slices.DeleteFunc(slices.Clone(all[name].Samples), other)
+			n := len(samples)
+			if n == 0 {
+				continue
+			}
+			line := []string{"`" + name + "`", of.name}
+			for _, m := range []metric{throughput, serverCores, cpuPerPair} {
+				var values series
+				for _, s := range samples {
+					values = append(values, m.of(s))
+				}
+				line = append(line, number(values[:max(n/10, 1)].median())+" → "+number(values[n*3/4:].median()))
+			}
+			lines = append(lines, line)
+		}
+	}
+	return markdown(lines)
+}
