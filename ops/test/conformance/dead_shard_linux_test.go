@@ -113,7 +113,8 @@ func callsBesideDeadShard(t *testing.T, l language) {
 	streaming.Wait()
 	t.Logf("figure: %s: a call took up to %v behind a burst for a live shard, %v behind one for a dead shard, and %v "+
 		"during the stream", l.name, usual, afterBurst, duringStream)
-	if delay := max(afterBurst-usual, duringStream); delay > hedgeDelay {
+	// The allowance is bounded, or a slower SDK would get a looser limit.
+	if delay := max(afterBurst-min(usual, hedgeDelay), duringStream); delay > hedgeDelay {
 		t.Errorf("the dead shard delayed a call by %v, want at most %v", delay, hedgeDelay)
 	}
 	awaitEnds(t, stream) // a grant would block this
