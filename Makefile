@@ -65,7 +65,7 @@ fmt: ## Format all Go files that are not generated
 deps: ## Install the missing Debian packages of all tests; without root, list them
 	@ops/tools/deps.sh all
 
-tools: $(BIN)/.gotestsum lint-tools sdk-tools ## Install the pinned tools into the checkout
+tools: test-tools lint-tools sdk-tools ## Install the pinned tools into the checkout
 
 clean: ## Remove build outputs and cached tools
 	rm -rf bin dist .cache sdk/typescript/node_modules sdk/typescript/dist ops/site/node_modules ops/site/.build
@@ -73,7 +73,7 @@ clean: ## Remove build outputs and cached tools
 ##@ Test a change
 .PHONY: test check test-all
 
-test: build $(BIN)/.gotestsum ## While you work: unit tests, 20 simulated clusters and a real one; RACE=1 adds the race detector
+test: build test-tools ## While you work: unit tests, 20 simulated clusters and a real one; RACE=1 adds the race detector
 	$(SUITE) $@
 
 ifneq ($(filter check test-all,$(MAKECMDGOALS)),)
@@ -86,31 +86,31 @@ test-all: check test-sim test-builds test-servers test-clients site ## Before yo
 ##@ The suites of `make check`, after `make test RACE=1`
 .PHONY: lint test-sdks test-smoke
 
-lint: $(BIN)/.gotestsum lint-tools ## golangci-lint, buf, actionlint, the house rules, generated code and documents
+lint: test-tools lint-tools ## golangci-lint, buf, actionlint, the house rules, generated code and documents
 	$(SUITE) $@
 
-test-sdks: check-deps build $(BIN)/.gotestsum sdk-tools ## Each SDK's own tests, with real servers and databases
+test-sdks: check-deps build test-tools sdk-tools ## Each SDK's own tests, with real servers and databases
 	$(SUITE) $@
 
-test-smoke: build $(BIN)/.gotestsum ## A simulated overload, a few mutants, power losses, and the end-to-end tests that cover most
+test-smoke: build test-tools ## A simulated overload, a few mutants, power losses, and the end-to-end tests that cover most
 	$(SUITE) $@
 
 ##@ The suites that `make test-all` adds
 .PHONY: test-sim test-builds test-servers test-clients
 
-test-sim: deps $(BIN)/.gotestsum ## The simulator's scenarios and 200 seeds, the placement simulator, and the protocol model
+test-sim: deps test-tools ## The simulator's scenarios and 200 seeds, the placement simulator, and the protocol model
 	$(SUITE) $@
 
-test-builds: build $(BIN)/.gotestsum ## Other platforms, the Go SDK's oldest requirements, and unit tests without the race detector
+test-builds: build test-tools ## Other platforms, the Go SDK's oldest requirements, and unit tests without the race detector
 	CGO_ENABLED=0 GOOS=darwin GOARCH=arm64 go build -o /dev/null ./ops/mortise
 	CGO_ENABLED=0 GOOS=linux GOARCH=arm64 go build -o /dev/null ./ops/mortise
 	CGO_ENABLED=0 GOOS=windows GOARCH=amd64 go build github.com/mortise-lock/mortise/sdk/...
 	$(SUITE) $@
 
-test-servers: deps build $(BIN)/.gotestsum $(BIN)/.tools sdk-tools ## The other end-to-end tests, the web console, and faults of disks and networks
+test-servers: deps build test-tools $(BIN)/.tools sdk-tools ## The other end-to-end tests, the web console, and faults of disks and networks
 	$(SUITE) $@
 
-test-clients: deps build $(BIN)/.gotestsum sdk-tools ## All SDKs under faults, and the adapters for ShedLock, Spring and client-go
+test-clients: deps build test-tools sdk-tools ## All SDKs under faults, and the adapters for ShedLock, Spring and client-go
 	$(SUITE) $@
 
 ##@ Search for bugs with new seeds
@@ -224,13 +224,15 @@ soak: deps ## Run the long tests, or those in PARTS, on one commit; takes hours,
 	@ops/test/soak.sh
 
 # The remaining targets are prerequisites of those above. The Go tools are pinned by the modules under ops/tools.
-.PHONY: check-deps site-deps lint-tools sdk-tools site-tools $(BIN)/bench
+.PHONY: check-deps site-deps test-tools lint-tools sdk-tools site-tools $(BIN)/bench
 
 check-deps:
 	@ops/tools/deps.sh check
 
 site-deps:
 	@ops/tools/deps.sh site
+
+test-tools: $(BIN)/.gotestsum
 
 lint-tools: $(BIN)/.tools $(BIN)/.buf $(BIN)/.lint $(BIN)/.actionlint
 

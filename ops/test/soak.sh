@@ -17,7 +17,7 @@ fleet=$(sed -nE 's/^func TestFleet([A-Za-z0-9]+)\(.*/fleet-\1/p' ops/test/e2e/fl
 # The seeds are divided into ten parts, so that an interruption repeats only a tenth of them.
 seeds=$(echo seeds-{0..9})
 seeds_per_part=$(((${SEEDS:-10000} + 9) / 10))
-all="release kube $seeds mutants power-loss chaos unattended links sim-scale $fleet"
+all="release kube $seeds mutants power-loss chaos unattended incidents links sim-scale $fleet"
 
 # select_command sets cmd to the command of a part.
 select_command() {
@@ -33,6 +33,7 @@ select_command() {
 	power-loss) cmd=(make power-loss "CLONES=${CLONES:-1000}") ;;
 	chaos) cmd=(make chaos "DURATION=${DURATION:-30m}" ARGS=-tls) ;;
 	unattended) cmd=(make unattended) ;;
+	incidents) cmd=(make e2e RUN=SlowIncident) ;;
 	links) cmd=(make links RUN=) ;;
 	sim-scale) cmd=(make sim-scale ${RUN:+"RUN=$RUN"}) ;;
 	fleet-*) cmd=(make fleet "RUN=${1#fleet-}\$\$" "ARGS=-scale ${SCALE:-1}") ;;
