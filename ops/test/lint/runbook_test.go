@@ -65,7 +65,7 @@ func TestFindingsComeFromFaults(t *testing.T) {
 	expected := expectedByTests(t, "expectFinding", "AwaitIncident", "stageNetworkFaults", "awaitCauses")
 	for rule := range diagnosis.Rules() {
 		if !expected[rule] {
-			t.Errorf("no test produces a finding of the rule %s from its fault; see drill in ops/test/e2e/incidents", rule)
+			t.Errorf("no test produces a finding of the rule %s from its fault; see ops/test/e2e/incidents", rule)
 		}
 	}
 }
