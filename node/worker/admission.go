@@ -16,9 +16,6 @@ const (
 	recordsPerRequest = 4
 	// maxQueueDelay is the time that an acquire may wait for its proposal before it is rejected.
 	maxQueueDelay = 500 * time.Millisecond
-	// maxReadAdmission is the time that a read or a Locate may wait for its admission. In an overload all of them wait
-	// that long, so it must leave time to serve them before their calls time out.
-	maxReadAdmission = maxReadDelay / 2
 )
 
 type priority int
@@ -89,14 +86,7 @@ func (a *admission) weight(q *nodev1.Request) int {
 
 func (a *admission) push(q arrival) { a.queues[classify(q.Req)].Push(q.Req.Account, q) }
 
-// stale reports whether a request changes nothing and has waited for too long. Senders that time out send such requests
-// again, so a worker that served them at any age could spend all its time on responses that nobody awaits.
-func (a *admission) stale(q *arrival) bool {
-	return (isRead(q.Req) || q.Req.GetLocate() != nil) && a.now-q.at > maxReadAdmission
-}
-
-// pop dequeues requests up to the limit, highest priority first, and calls the given function on each. It rejects stale
-// requests, which do not count toward the limit.
+// pop dequeues requests up to the limit, highest priority first, and calls the given function on each.
 func (a *admission) pop(limit int, serve func(*arrival)) {
 	left := limit
 	for p := range a.queues {
@@ -107,10 +97,6 @@ func (a *admission) pop(limit int, serve func(*arrival)) {
 		// The last Locate may have exceeded the share of its priority.
 		a.queues[p].Serve(0, max(n, priority(p).minShare(limit)), func(q *arrival) (int, bool) {
 			q.charge.release()
-			if a.stale(q) {
-				a.rejectOverShare(q.Stream, q.Req, "queued_requests", a.cfg.Limits.QueuedBytes)
-				return 0, true
-			}
 			serve(q)
 			left -= a.weight(q.Req)
 			return a.weight(q.Req), true

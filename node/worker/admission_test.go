@@ -7,13 +7,12 @@ import (
 
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
-	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc/codes"
 )
 
 // Higher priorities go first, but each lower one has a share of every step.
 func TestAdmissionOrder(t *testing.T) {
-	a := admission{env: &env{}}
+	var a admission
 	var labels []string
 	push := func(kind, name string) {
 		q := &nodev1.Request{Id: uint64(len(labels)), Shard: 1, Op: &nodev1.Request_List{}}
@@ -104,43 +103,5 @@ func TestBacklogShedsOnlyNewAcquires(t *testing.T) {
 	}
 	if shed == 0 || shed == len(names) {
 		t.Errorf("%d of %d acquires were shed", shed, len(names))
-	}
-}
-
-// TestBacklogOfReadsIsBoundedInTime offers more searches and reads than the worker can serve. Their senders give up
-// after a few seconds, so a queue that is bounded only by bytes would end up serving nobody.
-func TestBacklogOfReadsIsBoundedInTime(t *testing.T) {
-	s := newSim(t, 32, 3, 1, func(s *sim) { s.limits.StepRequests = 1 })
-	n := s.waitLeader(1)
-	c := s.client(1, 10_000)
-	var search, read uint64
-	for range 800 {
-		search = s.send(n, 1, 0, &nodev1.Request{Op: &nodev1.Request_Locate{
-			Locate: &nodev1.Locate{SessionId: make([]byte, len(shard.SessionID{}))},
-		}})
-		read = s.send(n, 1, 1, &nodev1.Request{Op: &nodev1.Request_Describe{
-			Describe: &nodev1.Describe{Name: "a"},
-		}})
-	}
-	closed := s.send(n, 1, 1, &nodev1.Request{Op: &nodev1.Request_Close{
-		Close: &nodev1.CloseRegistration{Header: c.header()},
-	}})
-	// The worker runs only every 30 ms, so serving everything would take 8 s.
-	for range 100 {
-		n.paused = true
-		s.run(29 * milli)
-		n.paused = false
-		s.run(milli)
-	}
-	if backlog := n.w.Backlog(); backlog > 0 {
-		t.Fatalf("%d requests still wait after 3 s", backlog)
-	}
-	for _, id := range []uint64{search, read} {
-		if got := s.responses[id][0]; got.Failure.GetDetail().GetRetryAfterMs() == 0 {
-			t.Errorf("got %v, want a rejection that allows a retry", got)
-		}
-	}
-	if got := s.responses[closed][0]; got.Failure != nil {
-		t.Errorf("the close, which is useful however late it is, got %v", got)
 	}
 }
