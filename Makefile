@@ -101,9 +101,10 @@ test-smoke: build test-tools ## A simulated overload, a few mutants, power losse
 test-sim: deps test-tools ## The simulator's scenarios and 200 seeds, the placement simulator, and the protocol model
 	$(SUITE) $@
 
+# With -trimpath, these builds share their cache with those of a release.
 test-builds: build test-tools ## Other platforms, the Go SDK's oldest requirements, and unit tests without the race detector
-	CGO_ENABLED=0 GOOS=darwin GOARCH=arm64 go build -o /dev/null ./ops/mortise
-	CGO_ENABLED=0 GOOS=linux GOARCH=arm64 go build -o /dev/null ./ops/mortise
+	CGO_ENABLED=0 GOOS=darwin GOARCH=arm64 go build -trimpath -o /dev/null ./ops/mortise
+	CGO_ENABLED=0 GOOS=linux GOARCH=arm64 go build -trimpath -o /dev/null ./ops/mortise
 	CGO_ENABLED=0 GOOS=windows GOARCH=amd64 go build github.com/mortise-lock/mortise/sdk/...
 	$(SUITE) $@
 
@@ -202,7 +203,7 @@ binaries: ## Build static binaries for PLATFORMS (Linux and macOS, amd64 and arm
 release: ## Build the binaries, image, chart, SDKs and test servers from HEAD into dist/ (needs Linux)
 	ops/deploy/tools.sh release ops/deploy/release/build.sh $(PLATFORMS)
 
-release-test: release $(BIN)/.registries ## Publish those artifacts to local registries and use them, in the tests matching RUN (all)
+release-test: registries release ## Publish those artifacts to local registries and use them, in the tests matching RUN (all)
 	ops/deploy/tools.sh release-test $(TEST_DIST) -timeout 45m ./ops/test/release -run '$(RUN)'
 
 deploy-check: ## Validate ops/deploy with the real tools, and run the processes that it describes (needs root)
@@ -224,7 +225,7 @@ soak: deps ## Run the long tests, or those in PARTS, on one commit; takes hours,
 	@ops/test/soak.sh
 
 # The remaining targets are prerequisites of those above. The Go tools are pinned by the modules under ops/tools.
-.PHONY: check-deps site-deps test-tools lint-tools sdk-tools site-tools $(BIN)/bench
+.PHONY: check-deps site-deps test-tools lint-tools sdk-tools site-tools registries $(BIN)/bench
 
 check-deps:
 	@ops/tools/deps.sh check
@@ -239,6 +240,9 @@ lint-tools: $(BIN)/.tools $(BIN)/.buf $(BIN)/.lint $(BIN)/.actionlint
 sdk-tools: $(BIN)/.npm $(BIN)/.pip
 
 site-tools: site-deps $(BIN)/.npm $(BIN)/.site-pip ops/site/node_modules/.package-lock.json
+
+registries: $(BIN)/.registries
+	ops/deploy/tools.sh release-test
 
 # Omitting the debug information with -w shortens the link.
 $(BIN)/.tools: ops/tools/go.mod ops/tools/go.sum
