@@ -19,8 +19,8 @@ func (*clockHost) Send(NodeID, *raftpb.Message) {}
 func (*clockHost) Wake()                        {}
 func (*clockHost) Log(int, string, ...any)      {}
 
-func TestVoterIgnoresPreVotesBriefly(t *testing.T) {
-	host := &clockHost{now: 1}
+// newVoter returns the first of three voters, in term 1.
+func newVoter(t *testing.T, host Host) *Group {
 	g, err := New(Config{Tick: 100 * time.Millisecond, ElectionTick: 10, HeartbeatTick: 2}, host,
 		&logstore.ReplicaState{
 			Replica: 1, HardState: logstore.HardState{Term: 1, Commit: 1},
@@ -29,22 +29,44 @@ func TestVoterIgnoresPreVotesBriefly(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// responds steps a request and reports whether the member responds. Responses wait for a write.
-	responds := func(typ raftpb.MessageType, from, term uint64) bool {
-		g.Step(&raftpb.Message{
-			Type: &typ, From: &from, To: new(g.ID), Term: &term, Index: new(uint64(1)), LogTerm: new(uint64(1)),
-		})
-		return slices.ContainsFunc(g.Ready().Messages, func(m *raftpb.Message) bool { return len(m.Responses) > 0 })
+	return g
+}
+
+// responds steps a request and reports whether the member responds. Responses wait for a write.
+func responds(g *Group, typ raftpb.MessageType, from, term uint64) bool {
+	g.Step(&raftpb.Message{
+		Type: &typ, From: &from, To: new(g.ID), Term: &term, Index: new(uint64(1)), LogTerm: new(uint64(1)),
+	})
+	return slices.ContainsFunc(g.Ready().Messages, func(m *raftpb.Message) bool { return len(m.Responses) > 0 })
+}
+
+// A paused leader resumes between the two rounds of an election. The candidate's term deposes it anyway.
+func TestVoteAfterHeartbeat(t *testing.T) {
+	g := newVoter(t, &clockHost{now: 1})
+	if !responds(g, raftpb.MsgPreVote, 2, 2) {
+		t.Fatal("the member ignored the PreVote")
 	}
-	if !responds(raftpb.MsgPreVote, 2, 2) || !responds(raftpb.MsgVote, 2, 2) {
+	responds(g, raftpb.MsgHeartbeat, 3, 1)
+	if responds(g, raftpb.MsgPreVote, 2, 2) {
+		t.Error("the member responded to a PreVote directly after its leader's heartbeat")
+	}
+	if !responds(g, raftpb.MsgVote, 2, 2) || g.Log.Hard.Vote != 2 {
+		t.Error("the member did not vote for the winner of the PreVote")
+	}
+}
+
+func TestVoterIgnoresPreVotesBriefly(t *testing.T) {
+	host := &clockHost{now: 1}
+	g := newVoter(t, host)
+	if !responds(g, raftpb.MsgPreVote, 2, 2) || !responds(g, raftpb.MsgVote, 2, 2) {
 		t.Fatal("the member ignored the first candidate")
 	}
 	host.now += g.ElectionTimeout()/2 - 1
-	if responds(raftpb.MsgPreVote, 3, 3) {
+	if responds(g, raftpb.MsgPreVote, 3, 3) {
 		t.Error("the member responded to a rival directly after its vote")
 	}
 	host.now++
-	if !responds(raftpb.MsgPreVote, 3, 3) {
+	if !responds(g, raftpb.MsgPreVote, 3, 3) {
 		t.Error("the member still ignores the rival after half an election timeout")
 	}
 }
