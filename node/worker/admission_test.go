@@ -44,7 +44,7 @@ func TestAdmissionOrder(t *testing.T) {
 	}
 }
 
-// A Locate counts for every replica, and so can exceed what is left of its priority's share.
+// The weight of a Locate is the number of replicas, which can exceed the remaining share of its priority.
 func TestLocatesLeaveAcquiresTheirShare(t *testing.T) {
 	const limit = 2048
 	a := admission{env: &env{numReplicas: 700}}
