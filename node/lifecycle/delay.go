@@ -30,9 +30,9 @@ func (d Delay) Total() time.Duration { return d.Process + d.Disk + d.Network }
 
 func (d Delay) long() bool { return d.Process+d.Disk >= longWait }
 
-// paused reports whether the process accounts for the delay. Its pauses also lengthen its syncs and probes, often by
+// Paused reports whether the process accounts for the delay. Its pauses also lengthen its syncs and probes, often by
 // several times their own length, so a small part of the delay suffices.
-func (d Delay) paused() bool { return d.Process >= max(d.Total()/10, slowMargin/4) }
+func (d Delay) Paused() bool { return d.Process >= max(d.Total()/10, slowMargin/4) }
 
 // Reading summarizes the recent periods of a node.
 type Reading struct {
@@ -92,7 +92,7 @@ func (m *DelayMeter) Observe(now, cpu time.Duration, sample Delay) (r Reading, o
 	high := byDelay[secondHighest].mean
 	r = Reading{
 		Typical: byDelay[median].mean, UsedCores: byUse[secondHighest].usedCores,
-		Paused:    slices.ContainsFunc(m.periods[:], func(p period) bool { return p.mean.paused() }),
+		Paused:    slices.ContainsFunc(m.periods[:], func(p period) bool { return p.mean.Paused() }),
 		LongWaits: high.long(),
 	}
 	if sample.Disk == 0 && len(m.syncs) > 0 { // a disk must not seem better than others only because it is idle

@@ -54,6 +54,8 @@ type Slowness struct {
 	// is 0 if the evidence is the length of the delay alone.
 	Delay     Delay
 	PeerDelay time.Duration
+	// Resource accounts for Delay.
+	Resource placementv1.SlowResource
 	// RetainedFor is 0 while the current reading is bad. Otherwise it is the time for which the node remains slow.
 	RetainedFor time.Duration
 	// reportOnly is set if most peers would serve no better.
@@ -63,10 +65,10 @@ type Slowness struct {
 // Impairs reports whether the node should hand over its shards. s may be nil.
 func (s *Slowness) Impairs() bool { return s != nil && !s.reportOnly }
 
-// Resource returns the resource that accounts for the delay.
-func (d Delay) Resource() placementv1.SlowResource {
-	switch {
-	case d.paused():
+// resource returns the resource that accounts for the typical delay of a process that may use the given CPUs.
+func (r Reading) resource(cores float64) placementv1.SlowResource {
+	switch d := r.Typical; {
+	case d.Paused(), r.Paused && r.UsedCores > 0.8*cores: // near its limit, the median period may have missed a pause
 		return placementv1.SlowResource_SLOW_RESOURCE_PROCESS
 	case d.Disk >= d.Network:
 		return placementv1.SlowResource_SLOW_RESOURCE_DISK
@@ -105,11 +107,13 @@ func (c *Comparison) Update(now time.Duration, r Reading, cores float64, peers [
 	}
 	switch {
 	case now < c.expiry && now-c.outperformedAt < parityTime:
-		return &Slowness{Delay: c.worst.Typical, PeerDelay: c.peerDelay, RetainedFor: retainedFor}
+		return &Slowness{
+			Delay: c.worst.Typical, PeerDelay: c.peerDelay, Resource: c.worst.resource(cores), RetainedFor: retainedFor,
+		}
 	case r.Typical.long() && len(peers) == 0: // voters in the same state are no better, and do not take over
-		return &Slowness{Delay: r.Typical}
-	case r.Typical.long() && r.Typical.paused(): // diagnosis would otherwise blame the network
-		return &Slowness{Delay: r.Typical, reportOnly: true}
+		return &Slowness{Delay: r.Typical, Resource: r.resource(cores)}
+	case r.Typical.long() && r.Typical.Paused(): // diagnosis would otherwise blame the network
+		return &Slowness{Delay: r.Typical, Resource: r.resource(cores), reportOnly: true}
 	}
 	return nil
 }

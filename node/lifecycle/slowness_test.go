@@ -84,7 +84,7 @@ func TestComparison(t *testing.T) {
 		c.run(time.Minute, slices.Repeat([]nodeState{healthy}, len(test.nodes))...)
 		got := none
 		if c.run(10*time.Second, test.nodes...) > 0 {
-			got = c.slowness.Delay.Resource()
+			got = c.slowness.Resource
 		}
 		if got != test.want {
 			t.Errorf("%s: got %v, want %v", name, got, test.want)
@@ -117,6 +117,28 @@ func TestIdleDiskIsNoBetter(t *testing.T) {
 	}
 }
 
+// The timer's samples miss the short pauses of a CPU quota in some periods, while syncs and probes are still delayed.
+func TestMissedPausesAreBlamedOnProcess(t *testing.T) {
+	for _, missed := range []Delay{{ms, 300 * ms, ms}, {ms, ms, 300 * ms}} {
+		var c comparedNodes
+		c.run(10*time.Second, throttled, healthy)
+		c.run(5*time.Second, nodeState{missed, throttled.used, throttled.cores}, healthy)
+		if got := c.slowness.Resource; got != placementv1.SlowResource_SLOW_RESOURCE_PROCESS {
+			t.Errorf("after delays of %v, the resource is %v", missed, got)
+		}
+	}
+}
+
+func TestOnePauseDoesNotHideSlowDisk(t *testing.T) {
+	var c comparedNodes
+	c.run(10*time.Second, healthy, healthy)
+	c.run(time.Second, paused, healthy)
+	c.run(5*time.Second, busySlowDisk, nodeState{healthy.delay, 0.1, 8})
+	if got := c.slowness.Resource; got != placementv1.SlowResource_SLOW_RESOURCE_DISK {
+		t.Errorf("the resource is %v", got)
+	}
+}
+
 func TestThrottledNodeStaysSlowWithoutWork(t *testing.T) {
 	var c comparedNodes
 	c.run(10*time.Second, throttled, healthy)
@@ -140,7 +162,7 @@ func TestPeriodicFaultsDoNotAccumulate(t *testing.T) {
 	for _, interval := range []time.Duration{time.Minute, 20 * time.Minute, time.Hour} {
 		var c comparedNodes
 		for range 5 {
-			c.run(5*time.Second, busySlowDisk, healthy)
+			c.run(5*time.Second, busySlowDisk, nodeState{healthy.delay, 0.1, 8})
 			if got := c.run(interval, healthy, healthy); got < 10*time.Second || got > 15*time.Second {
 				t.Errorf("a fault every %v left the node slow for %v", interval, got)
 			}

@@ -65,7 +65,7 @@ func (s *delaySampler) sample(late time.Duration) {
 	}
 	peers := lifecycle.Peers(s.Maps.Get(), s.Proc.Self().Node)
 	s.rtt = lowestRTT(s.Peers.Conns.Links(), peers)
-	paused := r.Typical.Resource() == placementv1.SlowResource_SLOW_RESOURCE_PROCESS
+	paused := r.Typical.Paused()
 	if paused && r.LongWaits {
 		s.Storage.Log.ResetLatencies() // they include the pauses, and would blame the disk after those have ended
 	}
@@ -75,12 +75,12 @@ func (s *delaySampler) sample(late time.Duration) {
 	if slow == nil {
 		s.counters, s.pauseCause = pauseCounters{}, ""
 	} else {
-		if paused && s.pauseCause == "" {
+		if r.Paused && s.pauseCause == "" {
 			s.findPauseCause(now)
 		}
 		p.slowness = &placementv1.Slowness{
 			DelayUs: uint64(slow.Delay.Total().Microseconds()), PeerDelayUs: uint64(slow.PeerDelay.Microseconds()),
-			Resource: slow.Delay.Resource(), Cause: s.pauseCause, LongPauses: paused && r.LongWaits,
+			Resource: slow.Resource, Cause: s.pauseCause, LongPauses: paused && r.LongWaits,
 			RetainedForMs: uint64(slow.RetainedFor.Milliseconds()),
 		}
 	}
