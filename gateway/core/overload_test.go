@@ -164,6 +164,29 @@ func TestWindowBoundsCommandsAtNode(t *testing.T) {
 	}
 }
 
+// The acquires behind one account's backlog must not use up the turns of other accounts at a congested node (G15).
+func TestBacklogTakesNoTurns(t *testing.T) {
+	w := newSim(1, 1, 1)
+	w.boot()
+	greedy, other, n := w.open(1), w.openAs(2, "other"), w.nodes[0]
+	greedy.hold(t, "a")
+	other.hold(t, "b")
+	fillWindow(greedy, 2*route.Window)
+	fillWindow(other, route.MinInFlight) // its acquires therefore need turns too
+	for i := range 2 {
+		w.now += 2 * route.TargetLatency
+		respondDone(w, n, n.in[i])
+	}
+	for i := range route.MinInFlight / 3 {
+		greedy.acquire(fmt.Sprint(i), 0)
+	}
+	before := len(n.in)
+	other.acquire("c", 0)
+	if len(n.in) != before+1 {
+		t.Error("the other account's acquire waits, although the node has no acquire in flight")
+	}
+}
+
 // fillWindow sends n cancels of unknown acquires.
 func fillWindow(c *streamClient, n uint64) {
 	for i := range n {

@@ -23,7 +23,8 @@ const (
 // admission limits the new acquires in flight at a congested node. The others wait in the gateway, where they delay no
 // renewal or release, and where accounts can take turns.
 type admission struct {
-	d *Dispatcher
+	d    *Dispatcher
+	node *Node
 	// inFlight counts only the acquires that had a turn, so that those which need none cannot starve the queue.
 	limit, inFlight int
 	queue           share.Queue[*waiter]
@@ -35,10 +36,13 @@ type admission struct {
 type waiter struct {
 	admission *admission
 	request   *Request // nil once it has started, been shed or been stopped
+	shard     *Shard
 	timer     timer.Timer
 }
 
-func (a *admission) init(d *Dispatcher) { a.d, a.limit, a.timer.Fire = d, minAdmitted, a.drain }
+func (a *admission) init(n *Node) {
+	a.d, a.node, a.limit, a.timer.Fire = n.d, n, minAdmitted, a.drain
+}
 
 // resize applies Little's law to an acquire that had the given latency behind so many others. The limit is the number
 // that would have caused TargetLatency, but at most twice as many, because a fast response may be an exception.
@@ -62,6 +66,11 @@ func (a *admission) drain() {
 	a.queue.Serve(0, a.limit-a.inFlight, func(next **waiter) (work int, ok bool) {
 		r := (*next).request
 		if r == nil {
+			return 0, true
+		}
+		if a.node.backlogs[r.Msg.Account] != nil {
+			// The acquire would count as in flight for as long as the backlog lasts, at the expense of other accounts.
+			(*next).shed()
 			return 0, true
 		}
 		r.leaveAdmission()
@@ -99,17 +108,21 @@ func (d *Dispatcher) Admit(r *Request) {
 }
 
 func (a *admission) enqueue(r *Request, s *Shard) {
-	w := &waiter{admission: a, request: r}
+	w := &waiter{admission: a, request: r, shard: s}
 	r.waiter = w
-	w.timer.Fire = func() {
-		r.leaveAdmission()
-		s.shedding = true
-		r.Owner.OnResponse(&nodev1.Response{Failure: s.failure(codes.ResourceExhausted, reason.Overloaded,
-			uint64(MaxWait.Milliseconds()), fmt.Sprintf("shard %d is overloaded; retry later", s.ID))})
-	}
+	w.timer.Fire = w.shed
 	a.d.timers.After(&w.timer, MaxWait)
 	a.d.load.add(r.Msg.Account, 1)
 	a.queue.Push(r.Msg.Account, w)
 	a.waiting++
 	a.schedule()
+}
+
+// shed fails the waiter's request with OVERLOADED.
+func (w *waiter) shed() {
+	r, s := w.request, w.shard
+	r.leaveAdmission()
+	s.shedding = true
+	r.Owner.OnResponse(&nodev1.Response{Failure: s.failure(codes.ResourceExhausted, reason.Overloaded,
+		uint64(MaxWait.Milliseconds()), fmt.Sprintf("shard %d is overloaded; retry later", s.ID))})
 }

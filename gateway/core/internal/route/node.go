@@ -60,7 +60,7 @@ func (d *Dispatcher) NodeUp(id uint64) {
 	n, now := d.nodes[id], d.timers.Now
 	if n == nil {
 		n = &Node{ID: id, d: d, windows: load{}, backlogs: map[string]*backlog{}, abandoned: map[uint64]slot{}}
-		n.admission.init(d)
+		n.admission.init(n)
 		i, _ := slices.BinarySearchFunc(d.Nodes, id, func(n *Node, id uint64) int { return cmp.Compare(n.ID, id) })
 		d.nodes[id], d.Nodes = n, slices.Insert(d.Nodes, i, n)
 	}
