@@ -54,13 +54,20 @@ func replaceUnattended(t *testing.T, nodes int) {
 		Clients: 4, TTL: 10 * time.Second, Think: 500 * time.Millisecond, Names: 8, Contested: 2, Timeout: time.Minute,
 	}, c.GRPC)
 	signals := []syscall.Signal{syscall.SIGKILL, syscall.SIGSTOP, syscall.SIGTERM, syscall.SIGKILL, syscall.SIGTERM}
+	failovers := map[uint32][]time.Time{}
 	for i := range e2e.Pick(2, 10) {
 		old, signal := live[0], signals[i%len(signals)]
-		if driver := c.Leaders()[0]; driver != nil && i%2 == 1 {
+		leaders := c.Leaders()
+		if driver := leaders[0]; driver != nil && i%2 == 1 {
 			old = driver
 		}
 		c.Signal(signal, old)
 		failed := time.Now()
+		for id, leader := range leaders {
+			if leader == old && signal != syscall.SIGTERM {
+				failovers[id] = append(failovers[id], failed)
+			}
+		}
 		live = slices.DeleteFunc(live, func(s *cluster.Server) bool { return s == old })
 		live = append(live, e2e.AddNode(c, fmt.Sprint("n", nodes+i+1), old.Zone))
 		time.Sleep(15 * time.Second)
@@ -70,8 +77,16 @@ func replaceUnattended(t *testing.T, nodes int) {
 	}
 	l.Stop()
 	e2e.ReleaseAll(t, held)
-	e2e.Admin{T: t, Endpoints: []string{c.GRPC}}.Do("cluster status --wait 10s", "healthy")
-	e2e.Admin{T: t, Endpoints: []string{c.GRPC}}.Do("cluster diagnose", "no problems found")
+	admin := e2e.Admin{T: t, Endpoints: []string{c.GRPC}}
+	admin.Do("cluster status --wait 10s", "healthy")
+	// The diagnosis rightly reports a shard whose leader was killed or stopped three times in the last five minutes.
+	for _, times := range failovers {
+		if len(times) >= 3 {
+			const election = 15 * time.Second
+			time.Sleep(time.Until(times[len(times)-3].Add(election + 5*time.Minute)))
+		}
+	}
+	admin.Do("cluster diagnose", "no problems found")
 }
 
 // TestReplacedNodeReturns lets two hosts of one zone replace each other. One returns from a pause with its old replicas
