@@ -1,6 +1,10 @@
 package checker
 
-import "github.com/mortise-lock/mortise/ops/test/history"
+import (
+	"slices"
+
+	"github.com/mortise-lock/mortise/ops/test/history"
+)
 
 // force is a forced release, a release by token or a revocation. It may take effect at any point between two events.
 type force struct {
@@ -58,19 +62,45 @@ func (x *index) checkNotices(l *lock, holds []hold) {
 	}
 	for i := range holds {
 		h := &holds[i]
-		if h.acq == nil || h.acq.belief == nil || h.endHi == len(x.ev) {
+		if h.acq == nil || h.acq.belief == nil || x.ttl(h.session) == 0 {
 			continue
 		}
-		ttl, end := x.ttl(h.session), h.acq.belief.end
-		if end == none {
-			end = len(x.ev) - 1
+		ttl, holdEnd, beliefEnd := x.ttl(h.session), h.endHi, h.acq.belief.end
+		if beliefEnd == none {
+			beliefEnd = len(x.ev) - 1
 		}
-		if ttl > 0 && x.ev[end].At > x.ev[h.endHi].At+ttl/99*100 {
-			x.report("P7", "notice", end, []int{h.endHi, end},
+		afterLease := func(event int) bool {
+			return holdEnd < len(x.ev) && x.ev[event].At > x.ev[holdEnd].At+ttl/99*100
+		}
+		for _, r := range l.revivals {
+			if x.ev[r].Token == h.token && !afterLease(r) {
+				holdEnd = x.endAfterRevival(l, h, r)
+			}
+		}
+		if afterLease(beliefEnd) {
+			x.report("P7", "notice", beliefEnd, []int{holdEnd, beliefEnd},
 				"lock %q: lease extended after the end of the hold: %s acts as holder with token %d until %s, more "+
 					"than its TTL of %v after the hold had ended (%s)",
-				l.name, h.actor(), h.token, x.at(end), when(ttl), x.explain(h.endHi))
+				l.name, h.actor(), h.token, x.at(beliefEnd), when(ttl), x.explain(holdEnd))
 			return
 		}
 	}
+}
+
+// endAfterRevival returns the first event which proves that a revived hold has ended again, or len(events). The
+// recovered shard has no record of the first end, so it renews the hold for a client whose lease still runs.
+func (x *index) endAfterRevival(l *lock, h *hold, revival int) int {
+	end := len(x.ev)
+	for _, a := range l.granted {
+		if a.token >= x.ev[revival].NextToken && conflict(a.mode, h.mode) {
+			end = min(end, a.ret)
+		}
+	}
+	isHold := func(shown history.Holder) bool { return shown.Token == h.token }
+	for _, d := range l.describes {
+		if d.invoke > revival && !slices.ContainsFunc(x.ev[d.ret].Holders, isHold) {
+			end = min(end, d.ret)
+		}
+	}
+	return end
 }

@@ -61,7 +61,8 @@ type lock struct {
 	describes     []describe // successful Describe calls, in order of invocation
 	granted       map[uint64]*acquire
 	forced        []force
-	rollbacks     []int          // the RolledBack events
+	rollbacks     []int          // the RolledBack events without a token
+	revivals      []int          // the RolledBack events with a token
 	forceReturns  []int          // the Return events of successful forced releases
 	ended         map[uint64]int // by fencing token: the Return of the forced release that ended the hold
 	maxToken      uint64         // greatest fencing token seen so far, while indexing
@@ -254,7 +255,11 @@ func newIndex(events []history.Event, opts Options) *index {
 			forced = append(forced, i)
 		case history.RolledBack:
 			l := x.lock(e.Name)
-			l.rollbacks = append(l.rollbacks, i)
+			if e.Token != 0 {
+				l.revivals = append(l.revivals, i)
+			} else {
+				l.rollbacks = append(l.rollbacks, i)
+			}
 		case history.Fault:
 			if x.phases[len(x.phases)-1].healedAt >= 0 {
 				x.phases = append(x.phases, faultPhase{i, -1})

@@ -96,7 +96,7 @@ func parse(text string) ([]history.Event, error) {
 		case "finds-ended":
 			respond(was.Op, history.Ended)
 		case "rolled-back":
-			e.Kind = history.RolledBack
+			e.Kind, e.NextToken = history.RolledBack, number("next")
 		case "abandons":
 			respond(history.Acquire, history.Cancelled)
 		case "ambiguous":

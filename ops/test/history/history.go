@@ -62,7 +62,8 @@ const (
 	// that caller for alive, so the grant has a lease of its own. Fields: Session, Name, Token.
 	Regranted
 	// RolledBack marks that an unsafe recovery may have lost, shortened or revived the reservations of a lock that were
-	// requested earlier. Fields: Name.
+	// requested earlier. With a token, it marks instead that the recovery has revived that hold. Fields: Name, Token,
+	// NextToken.
 	RolledBack
 )
 
@@ -173,6 +174,8 @@ type Event struct {
 	Hash  uint64
 	Count int64
 	Note  string
+	// NextToken is the first fencing token of a recovered shard.
+	NextToken uint64
 }
 
 // Recorder receives the events of a run.

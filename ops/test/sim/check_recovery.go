@@ -107,6 +107,12 @@ func (r *rollback) lostGrant(name string, token uint64) bool {
 		(r.survivor == nil || !r.survivor.CheckToken(name, shard.Token(token)))
 }
 
+// revived reports whether the survivor had a hold that was no longer in the shard's last state.
+func (r *rollback) revived(name string, token uint64) bool {
+	t := shard.Token(token)
+	return r.survivor != nil && r.survivor.CheckToken(name, t) && !r.latest.CheckToken(name, t)
+}
+
 // lostRevocation reports whether the shard had applied the session's revocation, and the survivor had not.
 func (r *rollback) lostRevocation(id shard.ID, session shard.SessionID) bool {
 	revoked := func(m *shard.Machine) bool {
@@ -158,7 +164,7 @@ func (w *World) mayRelyOnLostGrant(b *history.Event) bool {
 }
 
 // excuse returns the history without the events that the rollback invalidated, and with a forced release of each
-// grant that it discarded. It also marks the locks whose reservations it changed.
+// grant that it discarded. It also marks the holds that it revived, and the locks whose reservations it changed.
 func (r *rollback) excuse(events []history.Event) []history.Event {
 	before := func(e *history.Event) bool { return Time(e.At) < r.at }
 	earlier := map[uint64]bool{} // the acquires of affected locks that were invoked before the rollback, by call ID
@@ -180,6 +186,11 @@ func (r *rollback) excuse(events []history.Event) []history.Event {
 		case r.lostGrant(e.Name, e.Token):
 			forced = append(forced, history.Event{
 				At: history.Time(r.at), Kind: history.Forced, Client: -1, Node: -1, Name: e.Name, Token: e.Token,
+			})
+		case r.revived(e.Name, e.Token):
+			forced = append(forced, history.Event{
+				At: history.Time(r.at), Kind: history.RolledBack, Client: -1, Node: -1, Name: e.Name, Token: e.Token,
+				NextToken: r.firstToken,
 			})
 		}
 	}
