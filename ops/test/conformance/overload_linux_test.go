@@ -42,19 +42,26 @@ func TestOverload(t *testing.T) {
 func testOverload(t *testing.T, l language) {
 	w := startTenants(t, 3, overloadClients+1)
 	w.SpreadLeaders()
-	crowd, modest := w.startCrowd(l), w.startCrowd(l)
-	for tenant := range overloadClients {
-		crowd.open(tenant, l.addresses(w.Servers...))
+	load, modest := crowds{w.startCrowd(l)}, crowds{w.startCrowd(l)}
+	if l.name == "python" {
+		// Each call in flight has a thread, and one interpreter cannot run as many as the overload needs.
+		load = append(load, w.startCrowd(l), w.startCrowd(l))
 	}
-	modest.open(overloadClients, l.addresses(w.Servers...))
-	held := crowd.hold(locksPerClient)
+	for tenant := range overloadClients {
+		load[tenant%len(load)].open(tenant, l.addresses(w.Servers...))
+	}
+	modest[0].open(overloadClients, l.addresses(w.Servers...))
+	held := map[*crowd][]uint64{}
+	for _, c := range load {
+		held[c] = c.hold(locksPerClient)
+	}
 	modest.closedLoop(1, time.Second, request{}) // loads the SDK
 	for _, s := range w.Servers {
 		s.Proc.LimitCPUPerPeriod(t, *nodeCores, 100*time.Millisecond)
 	}
 	rate := *sustainable
 	if rate == 0 {
-		rate = crowd.sustainableRate()
+		rate = load.sustainableRate()
 	}
 
 	var (
@@ -65,8 +72,8 @@ func testOverload(t *testing.T, l language) {
 		tries = modest.closedLoop(1, *overloadTime/2, request{Try: true})
 		locks = modest.closedLoop(1, *overloadTime/2, request{})
 	})
-	start, cpu := time.Now(), crowd.cpuSeconds()
-	limited, unlimited := crowd.offer(rate**overloadFactor, *overloadTime)
+	start, cpu := time.Now(), load.cpuSeconds()
+	limited, unlimited := load.offer(rate**overloadFactor, *overloadTime)
 	took := time.Since(start)
 	running.Wait()
 
@@ -74,7 +81,7 @@ func testOverload(t *testing.T, l language) {
 	t.Logf("figure: %s: offered %.0f pairs/s for %v; goodput %.0f, or %.0f%% of the sustainable rate; %v", l.name,
 		rate**overloadFactor, *overloadTime, goodput, 100*goodput/rate, limited)
 	t.Logf("figure: %s: without a limit: %v; the last pair ended %v after the load; the clients used %.2f cores",
-		l.name, unlimited, (took - *overloadTime).Round(time.Millisecond), (crowd.cpuSeconds()-cpu)/took.Seconds())
+		l.name, unlimited, (took - *overloadTime).Round(time.Millisecond), (load.cpuSeconds()-cpu)/took.Seconds())
 	t.Logf("figure: %s: a modest client's tries: %v; its locks: %v", l.name, tries, locks)
 	if limited.refused == 0 {
 		t.Error("every acquire met its limit, so the cluster was not overloaded")
@@ -85,8 +92,10 @@ func testOverload(t *testing.T, l language) {
 	if unlimited.refused+locks.refused > 0 {
 		t.Errorf("%d acquires without a limit have failed", unlimited.refused+locks.refused)
 	}
-	crowd.requireHeld(held)
-	w.WaitHolds(t, len(held))
+	for c, grants := range held {
+		c.requireHeld(grants)
+	}
+	w.WaitHolds(t, overloadClients*locksPerClient)
 }
 
 // A crowd is a process with several clients.
@@ -172,15 +181,6 @@ func (c *crowd) requireHeld(grants []uint64) {
 	}
 }
 
-func (c *crowd) cpuSeconds() float64 {
-	p, err := procfs.NewProc(c.PID)
-	if err != nil {
-		return 0 // the calls report that the driver has exited
-	}
-	stat, _ := p.Stat()
-	return stat.CPUTime()
-}
-
 // pair acquires a fresh name with the options of r, and releases it.
 func (c *crowd) pair(client uint64, r request, results *tally) {
 	r.Op, r.On, r.Name, r.Bulk = opLock, client, fmt.Sprint("short/", lastID.Add(1)), true
@@ -205,16 +205,31 @@ func (c *crowd) pair(client uint64, r request, results *tally) {
 	}
 }
 
+// crowds are processes of one SDK, with the same number of clients each.
+type crowds []*crowd
+
+func (cs crowds) cpuSeconds() (total float64) {
+	for _, c := range cs {
+		if p, err := procfs.NewProc(c.PID); err == nil { // otherwise the calls report that the driver has exited
+			stat, _ := p.Stat()
+			total += stat.CPUTime()
+		}
+	}
+	return total
+}
+
 // closedLoop gives each client some workers, which start one pair after another, but at most ten per second.
-func (c *crowd) closedLoop(workers int, length time.Duration, r request) *tally {
+func (cs crowds) closedLoop(workers int, length time.Duration, r request) *tally {
 	var running sync.WaitGroup
 	results, end := &tally{}, time.Now().Add(length)
-	for _, client := range slices.Repeat(c.clients, workers) {
-		running.Go(func() {
-			for pace := time.Tick(100 * time.Millisecond); time.Now().Before(end); <-pace {
-				c.pair(client, r, results)
-			}
-		})
+	for _, c := range cs {
+		for _, client := range slices.Repeat(c.clients, workers) {
+			running.Go(func() {
+				for pace := time.Tick(100 * time.Millisecond); time.Now().Before(end); <-pace {
+					c.pair(client, r, results)
+				}
+			})
+		}
 	}
 	running.Wait()
 	return results
@@ -222,12 +237,13 @@ func (c *crowd) closedLoop(workers int, length time.Duration, r request) *tally 
 
 // sustainableRate returns the most pairs/s that meet the limit in a closed loop. The nodes make larger batches for more
 // workers, so it doubles those until over 1% of the acquires miss the limit.
-func (c *crowd) sustainableRate() (best float64) {
+func (cs crowds) sustainableRate() (best float64) {
+	t, name, clients := cs[0].t, cs[0].Name, len(cs)*len(cs[0].clients)
 	for workers := 4; ; workers *= 2 {
 		start := time.Now()
-		results := c.closedLoop(workers, 4*time.Second, request{Timeout: acquireLimit})
+		results := cs.closedLoop(workers, 4*time.Second, request{Timeout: acquireLimit})
 		rate := float64(results.inTime()) / time.Since(start).Seconds()
-		c.t.Logf("figure: %s: %d workers complete %.0f pairs/s; %v", c.Name, workers*len(c.clients), rate, results)
+		t.Logf("figure: %s: %d workers complete %.0f pairs/s; %v", name, workers*clients, rate, results)
 		best = max(best, rate)
 		if results.inTime()*100 <= (len(results.latencies)+results.refused)*99 {
 			return best
@@ -236,7 +252,7 @@ func (c *crowd) sustainableRate() (best float64) {
 }
 
 // offer starts pairs at a fixed rate, however slowly they complete, and waits for all of them.
-func (c *crowd) offer(rate float64, length time.Duration) (limited, unlimited *tally) {
+func (cs crowds) offer(rate float64, length time.Duration) (limited, unlimited *tally) {
 	var running sync.WaitGroup
 	defer running.Wait()
 	limited, unlimited = &tally{}, &tally{}
@@ -245,6 +261,7 @@ func (c *crowd) offer(rate float64, length time.Duration) (limited, unlimited *t
 		// Batches spare this process and the driver a wake-up for each pair.
 		due := (length * time.Duration(i) / time.Duration(pairs)).Truncate(10 * time.Millisecond)
 		time.Sleep(due - time.Since(start))
+		c := cs[rand.N(len(cs))]
 		client := c.clients[rand.N(len(c.clients))]
 		if i%unlimitedEvery == 0 {
 			running.Go(func() { c.pair(client, request{}, unlimited) })
