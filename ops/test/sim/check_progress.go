@@ -241,8 +241,9 @@ func (g *Grant) watchWait() {
 	// undelivered returns the token of a hold that the session has not received, or 0.
 	undelivered := func() uint64 {
 		if m := w.currentState(w.shardOf(name)); m != nil && g.State == Pending && !s.closed {
-			for _, h := range m.Describe(name).Holders {
-				if h.Session == s.id && !s.received[heldToken{name, uint64(h.Token)}] {
+			l := m.Describe(name)
+			for _, h := range l.Holders {
+				if h.Session == s.id && !s.received[heldToken{name, uint64(h.Token)}] && !s.allQueued(name, l.Queue) {
 					return uint64(h.Token)
 				}
 			}
@@ -257,6 +258,23 @@ func (g *Grant) watchWait() {
 			g.watchWait()
 		}
 	})
+}
+
+// allQueued reports whether a lock's queue has as many waits of the session as that has queued acquires. A hold that
+// the session does not know is then taken for an orphan, which P6 allows to last longer than a call.
+func (s *Session) allQueued(name string, queue []shard.WaiterView) bool {
+	missing := 0
+	for _, g := range s.list {
+		if g.Req.Name == name && g.State == Pending && g.Queued {
+			missing++
+		}
+	}
+	for _, x := range queue {
+		if x.Session == s.id {
+			missing--
+		}
+	}
+	return missing == 0
 }
 
 // explain describes the failures since the given time.
