@@ -1,42 +1,36 @@
 package host
 
 import (
+	"slices"
 	"sync/atomic"
 	"testing"
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/node/worker"
 )
 
-func TestMemoryPressureMovesLeaders(t *testing.T) {
+// Replicas run short of memory one after another, so handovers would only circulate the leaders.
+func TestMemoryPressureCausesNoHandover(t *testing.T) {
 	const shards = 2
-	var short [3]atomic.Bool
-	c := newTestClusterOf(t, 3, func(i int, cfg *Config) {
+	var short atomic.Bool
+	c := newTestClusterOf(t, 3, func(_ int, cfg *Config) {
 		cfg.Memory = func() *placementv1.MemoryStatus {
 			s := &placementv1.MemoryStatus{LimitBytes: 1 << 30}
-			if short[i].Load() {
+			if short.Load() {
 				s.Pressure = placementv1.MemoryPressure_MEMORY_PRESSURE_HIGH
 			}
 			return s
 		}
 	})
 	check := c.holdLocks(c.init(shards))
-	leads := func(i int) (n int) {
-		for id := range uint32(shards + 1) {
-			if c.nodes[i].leaders.Get(shardID(id)).Ready {
-				n++
-			}
-		}
-		return n
-	}
-	spared := 0
-	for i := range c.nodes {
-		if leads(i) < leads(spared) {
-			spared = i
-		}
-	}
-	for i := range short {
-		short[i].Store(i != spared)
-	}
-	c.eventually("all leaders on the node with enough memory", func() bool { return leads(spared) == shards+1 })
+	short.Store(true)
+	c.eventually("a peer that is short of memory but unimpaired", func() bool {
+		var in worker.Input
+		c.nodes[0].watch.Prepare(&in)
+		return slices.ContainsFunc([]uint64{1, 2, 3}, func(node uint64) bool {
+			s := in.Peers.State(node)
+			return s.GetMemory() != nil && s.GetImpairment() == 0
+		})
+	})
 	check()
 }

@@ -40,8 +40,11 @@ func (c Condition) Ineligible() string {
 }
 
 // Resources describes the shortages that a node can survive. The zero value has none.
+//
+// Memory is not among them. Replicas fill up together, and a handover takes more of it, because the gateways repeat
+// every wait. A node that spends its time on garbage collection is slow.
 type Resources struct {
-	Slow, LowOnSpace, ShortOfMemory, CertificateExpired bool
+	Slow, LowOnSpace, CertificateExpired bool
 }
 
 // Impairment returns the most severe shortage and its description, which is empty if there is none.
@@ -51,8 +54,6 @@ func (r Resources) Impairment() (load.Impairment, string) {
 		return load.Rejecting, "the disk is nearly full"
 	case r.CertificateExpired:
 		return load.Rejecting, "the certificate has expired"
-	case r.ShortOfMemory: // any leader of the node's shards rejects new locks, but this one also collects garbage
-		return load.Slowed, "memory is short"
 	case r.Slow:
 		return load.Slowed, "it is slow"
 	}

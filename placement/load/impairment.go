@@ -7,7 +7,7 @@ type Impairment uint8
 // The impairments, from the mildest to the most severe.
 const (
 	Unimpaired Impairment = iota
-	// Slowed means that the node is slow or short of memory, or has recently been impaired or excluded.
+	// Slowed means that the node is slow, or has recently been impaired or excluded.
 	Slowed
 	// Rejecting means that the node rejects new locks or connections: it lacks disk space or a valid certificate.
 	// A node whose entries have recently hung reports it too.

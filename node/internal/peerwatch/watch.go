@@ -70,7 +70,7 @@ func (w *Watch) Start(workers *workerpool.Pool) {
 func (w *Watch) publish(workers *workerpool.Pool) {
 	perf, shortage := w.performance.Load(), w.shortage.Load()
 	r := lifecycle.Resources{
-		Slow: perf.impaired, LowOnSpace: w.Storage.Log.LowOnSpace(), ShortOfMemory: shortage != nil,
+		Slow: perf.impaired, LowOnSpace: w.Storage.Log.LowOnSpace(),
 		CertificateExpired: slices.ContainsFunc(w.Proc.Config.Certificates(), func(c *placementv1.Certificate) bool {
 			return c.File == "cert_file" && c.NotAfterUnixMs < time.Now().UnixMilli()
 		}),

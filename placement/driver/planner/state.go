@@ -99,6 +99,9 @@ func newPlanState(p ClusterState) *planState {
 		age := p.Loads.ReportAge(n.Id, p.Now)
 		ready := placement.Active(n) && p.Loads.Up(n.Id, p.Now) && l.Report.NotReady == ""
 		impairment := load.Impairment(l.Report.GetImpairment())
+		if l.Report.GetLowOnMemory() { // the node keeps its leaders, but should receive no more
+			impairment = max(impairment, load.Slowed)
+		}
 		ps.nodes[i] = node{
 			Node: n, reportAge: age, downtime: p.Loads.Downtime(n.Id, p.Now),
 			ready: ready, impairment: impairment, zone: z,
