@@ -79,12 +79,12 @@ test: build test-tools ## While you work: unit tests, 20 simulated clusters and 
 ifneq ($(filter check test-all,$(MAKECMDGOALS)),)
 export RACE := 1
 endif
-check: check-deps test lint test-sdks test-smoke ## Before you push: the gate, which CI runs on every change
+check: check-deps test lint test-sdks test-sim-smoke test-smoke ## Before you push: the gate, which CI runs on every change
 
 test-all: check test-sim test-builds test-servers test-clients site ## Before you resolve an issue: all suites (skips some tests without root)
 
 ##@ The suites of `make check`, after `make test RACE=1`
-.PHONY: lint test-sdks test-smoke
+.PHONY: lint test-sdks test-sim-smoke test-smoke
 
 lint: test-tools lint-tools ## golangci-lint, buf, actionlint, the house rules, generated code and documents
 	$(SUITE) $@
@@ -92,7 +92,10 @@ lint: test-tools lint-tools ## golangci-lint, buf, actionlint, the house rules, 
 test-sdks: check-deps build test-tools sdk-tools ## Each SDK's own tests, with real servers and databases
 	$(SUITE) $@
 
-test-smoke: build test-tools ## A simulated overload, a few mutants, power losses, and the end-to-end tests that cover most
+test-sim-smoke: test-tools ## A simulated overload, simulated failures and a few mutants
+	$(SUITE) $@
+
+test-smoke: build test-tools ## Power losses, and the end-to-end tests that cover most
 	$(SUITE) $@
 
 ##@ The suites that `make test-all` adds

@@ -41,6 +41,9 @@ leader_scenarios=(
 	TestRecurringPausesDoNotPreventExpiry
 )
 sdk_tests=(TestSDKs TestPackages TestRedisOutage TestRedisRepeatedRelease)
+# This test takes over a minute with the race detector. A few rounds suffice to overlap writes with compactions, so only
+# those use the detector.
+growth_test=TestTruncationBoundsGrowth
 
 main() {
 	case $1 in
@@ -51,7 +54,10 @@ main() {
 			race_test $(unit_packages concurrent)
 			# The race detector can crash when two threads run the timers of one bubble (golang/go#78156).
 			# On a busy machine, that one thread is too slow for four clusters of node/host at a time.
-			race_test -cpu 1 -parallel 2 $(unit_packages synctest)
+			race_test -cpu 1 -parallel 2 -skip "$(pattern $growth_test)" $(unit_packages synctest)
+			race_test -cpu 1 -run "$(pattern $growth_test)" ./node/logstore/disk -args -growth-rounds 4
+			unit_test -run "$(pattern $growth_test)" ./node/logstore/disk
+			require_run node/logstore/disk $growth_test
 		else
 			unit_test $(unit_packages serial concurrent synctest)
 		fi
@@ -67,13 +73,15 @@ main() {
 		named_tests conformance "${sdk_tests[*]}"
 		named_tests adapters TestJava -short
 		;;
-	test-smoke)
+	test-sim-smoke)
 		# This checks P11. `make sim-scale RUN=Overload` searches for the sustainable rate, and overloads for longer.
 		named_tests sim "TestScaleOverload TestScaleSaturation" -args -scale -duration 12s -sustainable 4000
 		named_tests sim "TestDeadShardDoesNotDisplaceRenewals TestDeadShardDoesNotBlockOthers"
 		named_tests sim "TestHostsReplacedWithoutAdmin TestAbsentNodeReturns"
 		named_tests sim "${leader_scenarios[*]}"
 		named_tests mutants "${smoke_mutants[*]}" -args -seeds 50
+		;;
+	test-smoke)
 		named_tests crash TestPowerLoss
 		named_e2e_tests "${smoke_e2e[*]}" -parallel 2
 		;;
@@ -145,20 +153,20 @@ system_test() {
 # named_tests DIRECTORY 'NAME...' FLAG... is like system_test, but runs only the named tests. Each of them must exist.
 named_tests() {
 	system_test "$1" -run "$(pattern $2)" "${@:3}"
-	require_run "$1" "$2"
+	require_run "ops/test/$1" "$2"
 }
 
 # named_e2e_tests 'NAME...' FLAG... is like named_tests for those packages below ops/test/e2e that have one of the tests.
 named_e2e_tests() {
 	go_test -count=1 -timeout 40m -p 1 $(ops/test/e2e/packages.sh "$(pattern $1)") -run "$(pattern $1)" "${@:2}"
-	require_run e2e "$1"
+	require_run ops/test/e2e "$1"
 }
 
 # require_run DIRECTORY 'NAME...' fails unless the last go_test ran each of these tests.
 require_run() {
 	local name
 	for name in $2; do
-		grep -qF "\"Test\":\"$name\"" "$events" || fail "$name did not run in ops/test/$1; if it was renamed, update $0"
+		grep -qF "\"Test\":\"$name\"" "$events" || fail "$name did not run in $1; if it was renamed, update $0"
 	done
 }
 

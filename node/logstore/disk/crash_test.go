@@ -18,7 +18,7 @@ import (
 
 var (
 	crashClones = flag.Int("crash-clones", 300, "number of crashes in TestCrashClones")
-	crashSeed   = flag.Uint64("random seed of TestCrashClones", 1, "its seed")
+	crashSeed   = flag.Uint64("crash-seed", 1, "random seed of TestCrashClones")
 )
 
 // TestCrashClones simulates power loss at random points. The recovered state must equal a prefix of the
