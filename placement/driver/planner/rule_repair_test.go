@@ -94,6 +94,19 @@ func TestShrinkKeepsNoLeavingNode(t *testing.T) {
 	}
 }
 
+func TestNoLeaderForNodeLowOnMemory(t *testing.T) {
+	c := cluster{nodes: 3, shards: 6}
+	c.lead = func(*placementv1.Shard) uint64 { return 3 }
+	c.rate = func(uint32) float64 { return 1000 }
+	p := c.state(t, 10*time.Minute)
+	before := len(Make(p).Transfers)
+	p.Loads.Node(1).Report.LowOnMemory = true
+	p.Loads.Node(2).Report.LowOnMemory = true
+	if after := len(Make(p).Transfers); before == 0 || after > 0 {
+		t.Errorf("%d leaders move to nodes with enough memory, and %d to nodes without", before, after)
+	}
+}
+
 func TestNoReplicaForNodeLowOnMemory(t *testing.T) {
 	c := cluster{nodes: 4, shards: 4, silent: map[uint64]time.Duration{1: 0}}
 	c.lead = func(*placementv1.Shard) uint64 { return 3 }
