@@ -1,10 +1,12 @@
 package isolation
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
+	"sync"
 	"testing"
 	"time"
 
@@ -87,6 +89,33 @@ func TestMemoryLimit(t *testing.T) {
 	}
 }
 
+// keepAcquiring takes and releases one free lock after another until stop is called, and requires that each succeeds.
+func keepAcquiring(t *testing.T, client *mortise.Client) (stop func()) {
+	ctx, cancel := context.WithCancel(t.Context())
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		var slowest time.Duration
+		for i := 0; ctx.Err() == nil; i++ {
+			started := time.Now()
+			grant, err := client.TryLock(t.Context(), fmt.Sprint("meanwhile/", i))
+			slowest = max(slowest, time.Since(started))
+			if err == nil {
+				err = grant.Release(t.Context())
+			}
+			if err != nil {
+				t.Errorf("another client during the leak: %v", err)
+				return
+			}
+			time.Sleep(100 * time.Millisecond)
+		}
+		e2e.Figure(t, "the slowest acquire of another client took %v", slowest.Round(time.Millisecond))
+	})
+	return func() {
+		cancel()
+		wg.Wait()
+	}
+}
+
 // testMemoryLimit limits all nodes, or only one that leads no shard.
 func testMemoryLimit(t *testing.T, limitMiB int, l fixture.Leak, onlyFollower bool) {
 	specs, cgroups, first := cluster.NodeSpecs(3), make([]string, 3), 0
@@ -129,7 +158,10 @@ func testMemoryLimit(t *testing.T, limitMiB int, l fixture.Leak, onlyFollower bo
 	}
 	own, started := e2e.Lock(t, sessions[0], "own", time.Minute), time.Now()
 	fill := l.Start(t, "leak/", limitMiB, sessions)
+	stopNeighbor := keepAcquiring(t, neighbor)
+	defer stopNeighbor()
 	count, rejection := fill()
+	stopNeighbor()
 	e2e.Figure(t, "rejected after %d acquires and %v: %v", count, time.Since(started).Round(time.Second), rejection)
 	if mortise.Reason(rejection) == reason.MemoryLow {
 		fixture.AwaitMemoryFinding(t, c, "", "leaker", fill)
