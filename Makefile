@@ -42,6 +42,9 @@ help: ## Show this text
 build: ## Build the binary into bin/mortise
 	go build -ldflags '-X main.version=$(VERSION)' -o bin/mortise ./ops/mortise
 
+# Like a release, these builds omit cgo. With it, Pebble compiles zstd from C, which adds over a minute to the first build.
+run demo: export CGO_ENABLED := 0
+
 run: build ## Run a three-node cluster in one process: gRPC on 127.0.0.1:7420, HTTP and the console on 7421
 	bin/mortise dev
 
