@@ -16,7 +16,8 @@ RELEASE := $(shell cat VERSION)
 COMMIT := $(shell git describe --always --dirty --exclude='*' 2>/dev/null | sed 's/^/+/')
 VERSION := v$(RELEASE)$(COMMIT)
 # The version comes from -ldflags: the go command's own stamping fails in a checkout that belongs to another user.
-export GOFLAGS := -buildvcs=false
+# Without -trimpath, the build cache depends on the directory, so each clone or worktree would compile every package again.
+export GOFLAGS := -buildvcs=false -trimpath
 # buf must find the pinned plugins first.
 export PATH := $(BIN):$(PATH)
 
@@ -107,10 +108,9 @@ test-smoke: build test-tools ## Power losses, and the end-to-end tests that cove
 test-sim: deps test-tools ## The simulator's scenarios and 200 seeds, the placement simulator, and the protocol model
 	$(SUITE) $@
 
-# With -trimpath, these builds share their cache with those of a release.
 test-builds: build test-tools ## Other platforms, the Go SDK's oldest requirements, and unit tests without the race detector
-	CGO_ENABLED=0 GOOS=darwin GOARCH=arm64 go build -trimpath -o /dev/null ./ops/mortise
-	CGO_ENABLED=0 GOOS=linux GOARCH=arm64 go build -trimpath -o /dev/null ./ops/mortise
+	CGO_ENABLED=0 GOOS=darwin GOARCH=arm64 go build -o /dev/null ./ops/mortise
+	CGO_ENABLED=0 GOOS=linux GOARCH=arm64 go build -o /dev/null ./ops/mortise
 	CGO_ENABLED=0 GOOS=windows GOARCH=amd64 go build github.com/mortise-lock/mortise/sdk/...
 	$(SUITE) $@
 
