@@ -79,7 +79,8 @@ func TestSlowIncidentMemoryLow(t *testing.T) {
 	for range 12 {
 		sessions = append(sessions, e2e.OpenNamed(d.Cluster, "leaker"))
 	}
-	fill := fixture.Leak{NameBytes: 500, ValueBytes: 1024}.Start(t, "leak/", limitMiB, sessions)
+	// The locks have no values, because the limit on those of a shard could end the leak before memory is low.
+	fill := fixture.Leak{NameBytes: 500}.Start(t, "leak/", limitMiB, sessions)
 	fixture.AwaitMemoryFinding(t, d.Cluster, "", "leaker", fill)
 	d.expectFinding("memory-low", "Node n1 uses")
 	for _, s := range sessions {
