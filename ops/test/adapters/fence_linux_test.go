@@ -1,3 +1,5 @@
+//go:build system
+
 package adapters
 
 import (
@@ -7,9 +9,9 @@ import (
 	"strings"
 	"testing"
 
+	_ "github.com/go-sql-driver/mysql"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/ops/test/sqltest"
-	_ "github.com/ziutek/mymysql/godrv"
 )
 
 // TestSpringFencedWrite follows the section "A fenced write" of the Spring guide.
@@ -32,7 +34,7 @@ func TestSpringFencedWrite(t *testing.T) {
 	if out := run(t, nil, visit...); !strings.Contains(out, "counted visit 1") {
 		t.Errorf("Visits printed %q", out)
 	}
-	db, err := sql.Open("mymysql", "tcp:"+mariadb.Addr(t)+"*test/root/")
+	db, err := sql.Open("mysql", "root@tcp("+mariadb.Addr(t)+")/test")
 	if err != nil {
 		t.Fatal(err)
 	}

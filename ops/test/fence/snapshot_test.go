@@ -1,3 +1,5 @@
+//go:build system
+
 package fence_test
 
 import (
@@ -14,21 +16,21 @@ import (
 // isolation is a way to begin transactions in one database.
 type isolation struct {
 	dialect fence.Dialect
-	level   string // empty in SQLite, whose transactions are always serializable
+	level   sql.IsolationLevel // the default in SQLite, whose transactions are always serializable
 	// rejection is part of the error for a stale snapshot, or empty if the level always reads the latest writes.
 	rejection string
 }
 
 var isolations = map[string]isolation{
-	"PostgreSQL/read uncommitted": {fence.Postgres, "READ UNCOMMITTED", ""},
-	"PostgreSQL/read committed":   {fence.Postgres, "READ COMMITTED", ""},
-	"PostgreSQL/repeatable read":  {fence.Postgres, "REPEATABLE READ", "40001"},
-	"PostgreSQL/serializable":     {fence.Postgres, "SERIALIZABLE", "40001"},
-	"MySQL/read uncommitted":      {fence.MySQL, "READ UNCOMMITTED", ""},
-	"MySQL/read committed":        {fence.MySQL, "READ COMMITTED", ""},
-	"MySQL/repeatable read":       {fence.MySQL, "REPEATABLE READ", "stale snapshot"},
-	"MySQL/serializable":          {fence.MySQL, "SERIALIZABLE", ""},
-	"SQLite":                      {fence.SQLite, "", "database is locked"},
+	"PostgreSQL/read uncommitted": {fence.Postgres, sql.LevelReadUncommitted, ""},
+	"PostgreSQL/read committed":   {fence.Postgres, sql.LevelReadCommitted, ""},
+	"PostgreSQL/repeatable read":  {fence.Postgres, sql.LevelRepeatableRead, "40001"},
+	"PostgreSQL/serializable":     {fence.Postgres, sql.LevelSerializable, "40001"},
+	"MySQL/read uncommitted":      {fence.MySQL, sql.LevelReadUncommitted, ""},
+	"MySQL/read committed":        {fence.MySQL, sql.LevelReadCommitted, ""},
+	"MySQL/repeatable read":       {fence.MySQL, sql.LevelRepeatableRead, "stale snapshot"},
+	"MySQL/serializable":          {fence.MySQL, sql.LevelSerializable, ""},
+	"SQLite":                      {fence.SQLite, sql.LevelDefault, "database is locked"},
 }
 
 // counter increments doc.n by a read and a write, so it loses an update if the read is stale.
@@ -59,16 +61,9 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// begin sets the level with statements, because the MySQL driver does not support sql.TxOptions.
 func (c counter) begin() *sql.Tx {
-	tx, err := c.db.BeginTx(c.t.Context(), nil)
+	tx, err := c.db.BeginTx(c.t.Context(), &sql.TxOptions{Isolation: c.level})
 	must(c.t, err)
-	set := "SET TRANSACTION ISOLATION LEVEL " + c.level
-	statements := map[fence.Dialect][]string{fence.Postgres: {set}, fence.MySQL: {"ROLLBACK", set, "BEGIN"}}
-	for _, statement := range statements[c.dialect] {
-		_, err := tx.Exec(statement)
-		must(c.t, err)
-	}
 	return tx
 }
 

@@ -1,3 +1,5 @@
+//go:build system
+
 package fence_test
 
 import (
@@ -5,17 +7,17 @@ import (
 	"path/filepath"
 	"testing"
 
+	_ "github.com/go-sql-driver/mysql"
 	_ "github.com/jackc/pgx/v5/stdlib"
 	"github.com/mortise-lock/mortise/ops/test/sqltest"
 	"github.com/mortise-lock/mortise/sdk/fence"
-	_ "github.com/ziutek/mymysql/godrv"
 	_ "modernc.org/sqlite"
 )
 
 var (
 	postgres sqltest.Postgres
 	mariadb  sqltest.MariaDB
-	drivers  = map[fence.Dialect]string{fence.Postgres: "pgx", fence.MySQL: "mymysql", fence.SQLite: "sqlite"}
+	drivers  = map[fence.Dialect]string{fence.Postgres: "pgx", fence.MySQL: "mysql", fence.SQLite: "sqlite"}
 )
 
 func TestMain(m *testing.M) {
@@ -29,7 +31,7 @@ func dataSource(t *testing.T, d fence.Dialect) string {
 	case fence.Postgres:
 		return postgres.URL(t)
 	case fence.MySQL:
-		return "tcp:" + mariadb.Addr(t) + "*test/root/"
+		return "root@tcp(" + mariadb.Addr(t) + ")/test"
 	}
 	return "file:" + filepath.Join(t.TempDir(), "f.db") +
 		"?_pragma=busy_timeout(20000)&_pragma=journal_mode(WAL)&_txlock=immediate"
