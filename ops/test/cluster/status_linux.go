@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 	"time"
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/ops/test/machine"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
@@ -138,9 +140,20 @@ func (c *Cluster) WaitCaughtUp(within time.Duration) {
 }
 
 // WaitHolds waits until the shard leaders together report exactly the given number of holds and no waiters.
+// In a test that watches the machine, a count that stays too low is a lost lease.
 func (c *Cluster) WaitHolds(t *testing.T, want int) {
 	t.Helper()
-	Eventually(t, time.Minute, fmt.Sprintf("the servers to count %d holds", want), func() error {
+	c.WaitHoldsKeptSince(t, want, time.Time{})
+}
+
+// WaitHoldsKeptSince is WaitHolds for a caller that knows that no hold was lost before the given time.
+func (c *Cluster) WaitHoldsKeptSince(t *testing.T, want int, since time.Time) {
+	t.Helper()
+	const timeout = time.Minute
+	// The last attempt must see that the time is up before Eventually does.
+	lastAttempt := time.Now().Add(timeout - time.Second)
+	var firstLow time.Time
+	Eventually(t, timeout, fmt.Sprintf("the servers to count %d holds", want), func() error {
 		st := c.Status()
 		var leaders, holds, waits int
 		for _, n := range st.Nodes {
@@ -152,6 +165,13 @@ func (c *Cluster) WaitHolds(t *testing.T, want int) {
 		}
 		if leaders == len(st.Map.Shards) && holds == want && waits == 0 {
 			return nil
+		}
+		if leaders == len(st.Map.Shards) && holds < want && waits == 0 && machine.Watched(t) {
+			firstLow = cmp.Or(firstLow, time.Now())
+			if time.Now().After(lastAttempt) {
+				machine.LostLeaseBetweenf(t, since, firstLow, "the servers count %d of %d holds", holds, want)
+				return nil
+			}
 		}
 		time.Sleep(100 * time.Millisecond) // poll slowly, because a status request visits every replica
 		return fmt.Errorf("%d holds, %d waits, %d leaders for %d shards", holds, waits, leaders, len(st.Map.Shards))

@@ -1,3 +1,5 @@
+//go:build system
+
 package conformance
 
 import (
@@ -9,6 +11,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/ops/test/history"
+	"github.com/mortise-lock/mortise/ops/test/machine"
 )
 
 var burstSize = flag.Int("burst", 10_000, "the number of acquires that TestBursts starts at once")
@@ -22,6 +25,7 @@ func TestBursts(t *testing.T) {
 	install(t)
 	for _, l := range languages {
 		t.Run(l.name, func(t *testing.T) {
+			machine.Watch(t)
 			w := startTenants(t, 3, 1)
 			p, leadership := w.startLeader(l.withFewDescriptors(), "leader", l.addresses(w.Servers...))
 			for _, burst := range []struct {
@@ -66,7 +70,7 @@ func (w *world) startLeader(l language, lock string, endpoints []string, env ...
 func (a *acquire) requireKept(t *testing.T) {
 	t.Helper()
 	if isClosed(a.done, time.Millisecond) {
-		t.Errorf("%s lost %s", a.p.Name, a.base.Name)
+		reportLosses(t, []*acquire{a}, "%s lost %s", a.p.Name, a.base.Name)
 	}
 }
 
@@ -102,7 +106,8 @@ func releaseWhenGranted(t *testing.T, acquires []*acquire) {
 // awaitEnds waits for the last event of each acquire, and returns the number of grants. None may have been lost.
 func awaitEnds(t *testing.T, acquires []*acquire) (granted int) {
 	t.Helper()
-	lost, end := 0, time.Now().Add(drainTime)
+	var lost []*acquire
+	end := time.Now().Add(drainTime)
 	for _, a := range acquires {
 		if !isClosed(a.done, time.Until(end)) {
 			t.Fatalf("%s: the acquire or release of %s did not return", a.p.Name, a.base.Name)
@@ -111,11 +116,11 @@ func awaitEnds(t *testing.T, acquires []*acquire) (granted int) {
 			granted++
 		}
 		if a.lost {
-			lost++
+			lost = append(lost, a)
 		}
 	}
-	if lost > 0 {
-		t.Errorf("%d of %d grants were lost", lost, granted)
+	if len(lost) > 0 {
+		reportLosses(t, lost, "%d of %d grants were lost", len(lost), granted)
 	}
 	return granted
 }

@@ -1,3 +1,5 @@
+//go:build system
+
 package conformance
 
 import (
@@ -8,6 +10,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/ops/test/cluster"
+	"github.com/mortise-lock/mortise/ops/test/machine"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
@@ -142,9 +145,16 @@ func fillsCapacity(t *trial) {
 			grant.succeeds()
 		}
 	}
-	c.do(opLock).returns(errQuota).saying("more fast locks")
-	time.Sleep(mortise.DefaultLockTTL)
-	c.do(opLock).returns(errQuota) // any loss would have made room
+	isLost := func(grant *call) bool { return grant.do(opCheck).returns(succeeded, errLost).result.Outcome == errLost }
+	for _, wait := range []time.Duration{0, mortise.DefaultLockTTL} {
+		time.Sleep(wait)
+		extra := c.do(opLock).returns(errQuota, succeeded) // any loss would have made room
+		if extra.result.Outcome == succeeded && slices.ContainsFunc(held, isLost) {
+			machine.LostLeasef(t.test, "a fast lock was lost at the client's capacity")
+			return
+		}
+		extra.returns(errQuota).saying("more fast locks")
+	}
 	held[0].do(opRelease).succeeds()
 	c.do(opLock).succeeds()
 }

@@ -1,3 +1,5 @@
+//go:build system
+
 package conformance
 
 import (
@@ -8,6 +10,7 @@ import (
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
+	"github.com/mortise-lock/mortise/ops/test/machine"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
@@ -156,6 +159,7 @@ type stuckWaiter struct {
 // other two. The silence begins at several phases of those hedges.
 func renewalsBesideDeadShard(t *testing.T) {
 	const clientsPerSDK = 8
+	machine.Watch(t)
 	o := preparePartialOutage(t)
 	contested := o.namesIn(o.dead, "dead/", 1)[0]
 	live := o.namesIn(o.live, "live/", clientsPerSDK*len(languages))
@@ -198,7 +202,9 @@ func (s *stuckWaiter) outlastSilence(gateway *cluster.Server) {
 	if isClosed(s.wait.done, linkTTL*12/10) {
 		s.t.Errorf("%s: the wait returned %q: %s", desc, s.wait.result.Outcome, s.wait.result.Message)
 	}
-	if r := s.awaitReply(s.send(request{Op: opCheck, On: s.grant})); r.Outcome != succeeded {
-		s.t.Errorf("%s lost its lock: %s", desc, r.Message)
+	if r := s.awaitReply(s.send(request{Op: opCheck, On: s.grant})); r.Outcome == errLost {
+		machine.LostLeasef(s.t, "%s lost its lock: %s", desc, r.Message)
+	} else if r.Outcome != succeeded {
+		s.t.Errorf("%s: the check of its lock ended with %q: %s", desc, r.Outcome, r.Message)
 	}
 }

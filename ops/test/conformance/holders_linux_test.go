@@ -1,3 +1,5 @@
+//go:build system
+
 package conformance
 
 import (
@@ -138,16 +140,17 @@ func (h *holders) release() {
 	for _, a := range h.held {
 		a.startRelease()
 	}
-	lost, byClient := 0, map[string]int{}
+	var lost []*acquire
+	byClient := map[string]int{}
 	for _, a := range h.held {
 		a.await(t, a.done, "the release")
 		if a.lost {
-			lost++
+			lost = append(lost, a)
 			byClient[a.p.Name]++
 		}
 	}
-	if lost > 0 {
-		t.Errorf("%d of %d locks were lost: %v", lost, len(h.held), byClient)
+	if len(lost) > 0 {
+		reportLosses(t, lost, "%d of %d locks were lost: %v", len(lost), len(h.held), byClient)
 	}
 	for _, p := range h.clients {
 		p.stop()
@@ -156,5 +159,5 @@ func (h *holders) release() {
 		t.Error(v)
 	}
 	t.Logf("figure: %d clients kept %d of %d locks; a round of calls during the fault took at most %v", len(h.clients),
-		len(h.held)-lost, len(h.held), h.slowest.Round(100*time.Millisecond))
+		len(h.held)-len(lost), len(h.held), h.slowest.Round(100*time.Millisecond))
 }

@@ -1,3 +1,5 @@
+//go:build system
+
 package conformance
 
 import (
@@ -13,6 +15,7 @@ import (
 
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/ops/test/history"
+	"github.com/mortise-lock/mortise/ops/test/machine"
 	"github.com/mortise-lock/mortise/ops/test/netns"
 	"github.com/mortise-lock/mortise/ops/test/wan"
 	mortise "github.com/mortise-lock/mortise/sdk"
@@ -35,6 +38,7 @@ func TestLateRenewals(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
+			machine.Watch(t)
 			run(t)
 		})
 	}

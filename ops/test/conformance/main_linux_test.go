@@ -1,3 +1,5 @@
+//go:build system
+
 package conformance
 
 import (
@@ -14,6 +16,7 @@ import (
 	"testing"
 
 	"github.com/mortise-lock/mortise/ops/test/cluster"
+	"github.com/mortise-lock/mortise/ops/test/machine"
 )
 
 const (
@@ -207,6 +210,7 @@ func runUnderLoad(t *testing.T, test func(*testing.T, language)) {
 			if *sideBySide {
 				t.Parallel()
 			}
+			machine.Watch(t)
 			test(t, l)
 		})
 	}

@@ -1,3 +1,5 @@
+//go:build system
+
 package conformance
 
 import (
@@ -10,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/ops/test/machine"
 	"github.com/mortise-lock/mortise/ops/test/netns"
 	"github.com/prometheus/procfs"
 )
@@ -172,12 +175,15 @@ func (c *crowd) requireHeld(grants []uint64) {
 	c.t.Helper()
 	var losses []string
 	for _, grant := range grants {
-		if r := c.awaitReply(c.send(request{Op: opCheck, On: grant})); r.Outcome != succeeded {
+		if r := c.awaitReply(c.send(request{Op: opCheck, On: grant})); r.Outcome == errLost {
 			losses = append(losses, r.Message)
+		} else if r.Outcome != succeeded {
+			c.t.Fatalf("the check of a long-lived lock ended with %q: %s", r.Outcome, r.Message)
 		}
 	}
 	if len(losses) > 0 {
-		c.t.Fatalf("%d of %d long-lived locks were lost; the first: %s", len(losses), len(grants), losses[0])
+		machine.LostLeasef(c.t, "%d of %d long-lived locks were lost; the first: %s",
+			len(losses), len(grants), losses[0])
 	}
 }
 
@@ -197,6 +203,11 @@ func (c *crowd) pair(client uint64, r request, results *tally) {
 		results.refused++
 	case last.Outcome == succeeded:
 		results.latencies = append(results.latencies, lock.took)
+	case last.Outcome == errLost:
+		results.lost++
+		if results.lost == 1 {
+			machine.LostLeaseBetweenf(c.t, lock.sent, time.Now(), "%s was lost: %s", r.Name, last.Message)
+		}
 	default:
 		results.failed++
 		if results.failed == 1 {
@@ -277,6 +288,7 @@ type tally struct {
 	mu        sync.Mutex
 	latencies []time.Duration // of the acquires of the completed pairs
 	refused   int             // acquires that were rejected, or missed their limit
+	lost      int
 	failed    int
 }
 
@@ -291,7 +303,7 @@ func (r *tally) inTime() (n int) {
 }
 
 func (r *tally) String() string {
-	text := fmt.Sprintf("%d completed, %d refused, %d failed", len(r.latencies), r.refused, r.failed)
+	text := fmt.Sprintf("%d completed, %d refused, %d lost, %d failed", len(r.latencies), r.refused, r.lost, r.failed)
 	if len(r.latencies) == 0 {
 		return text
 	}

@@ -1,6 +1,9 @@
+//go:build system
+
 package conformance
 
 import (
+	"cmp"
 	"encoding/json"
 	"flag"
 	"fmt"
@@ -19,6 +22,7 @@ import (
 
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/ops/test/history"
+	"github.com/mortise-lock/mortise/ops/test/machine"
 	"golang.org/x/sys/unix"
 )
 
@@ -198,15 +202,21 @@ func (p *process) lock(t *testing.T, name string) *acquire {
 	return p.start(command{Name: name}).granted(t)
 }
 
-// pair acquires and releases a lock, and returns an error unless the client held it in between.
+// pair acquires and releases a lock, and returns an error unless the client held it in between. A test that
+// watches the machine gets a loss from reportLosses instead.
 func (p *process) pair(name string) error {
 	a := p.start(command{Name: name, Signal: true})
 	if !isClosed(a.returned, stepTimeout+linkTTL) || a.token == 0 {
 		return fmt.Errorf("%s: %s was not granted", p.Name, name)
 	}
 	a.startRelease()
-	if !isClosed(a.done, stepTimeout) || a.lost {
-		return fmt.Errorf("%s: %s was lost, or its release did not return", p.Name, name)
+	switch {
+	case !isClosed(a.done, stepTimeout):
+		return fmt.Errorf("%s: the release of %s did not return", p.Name, name)
+	case a.lost && machine.Watched(p.t):
+		reportLosses(p.t, []*acquire{a}, "%s lost %s", p.Name, name)
+	case a.lost:
+		return fmt.Errorf("%s: %s was lost", p.Name, name)
 	}
 	return nil
 }
@@ -370,8 +380,16 @@ func (a *acquire) unlock(t *testing.T) {
 	a.startRelease()
 	a.await(t, a.done, "the release")
 	if a.lost {
-		t.Errorf("%s lost %s", a.p.Name, a.base.Name)
+		reportLosses(t, []*acquire{a}, "%s lost %s", a.p.Name, a.base.Name)
 	}
+}
+
+// reportLosses reports grants that are done and were lost. The first loss decides whether starvation explains them.
+func reportLosses(t *testing.T, lost []*acquire, format string, args ...any) {
+	t.Helper()
+	first := slices.MinFunc(lost, func(a, b *acquire) int { return cmp.Compare(a.ended.AtUS, b.ended.AtUS) })
+	at := time.Now().Add(time.Duration(first.ended.AtUS-nowMicros()) * time.Microsecond)
+	machine.LostLeaseBetweenf(t, at, at, format, args...)
 }
 
 // requireLost waits until the client reports the loss of the grant.

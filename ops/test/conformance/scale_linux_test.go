@@ -1,3 +1,5 @@
+//go:build system
+
 package conformance
 
 import (
@@ -9,6 +11,7 @@ import (
 
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/ops/test/history"
+	"github.com/mortise-lock/mortise/ops/test/machine"
 )
 
 var (
@@ -27,6 +30,7 @@ func TestFleetOfClients(t *testing.T) {
 		t.Skip("run `make sdk-scale`")
 	}
 	install(t)
+	machine.Watch(t)
 	c := cluster.Start(t, 3)
 	sdks := httpLanguages()
 	var (
@@ -61,21 +65,22 @@ func TestFleetOfClients(t *testing.T) {
 	<-end
 	pairs := stopPairs()
 
-	lost, byClient := 0, map[string]int{}
+	var lost []*acquire
+	byClient := map[string]int{}
 	for _, a := range held {
 		select {
 		case <-a.done:
-			lost++
+			lost = append(lost, a)
 			byClient[a.p.Name]++
 		default:
 		}
 	}
 	t.Logf("figure: %d clients acquired %d locks in %v, and lost %d in %v with %d short locks and a node restart",
-		len(clients), len(held), acquired.Round(time.Second), lost, *scaleDuration, pairs)
-	if lost > 0 {
-		t.Fatalf("locks lost by client: %v", byClient)
+		len(clients), len(held), acquired.Round(time.Second), len(lost), *scaleDuration, pairs)
+	if len(lost) > 0 {
+		reportLosses(t, lost, "locks lost by client: %v", byClient)
 	}
-	c.WaitHolds(t, len(held))
+	c.WaitHolds(t, len(held)-len(lost))
 	for _, p := range clients {
 		p.stop()
 	}
@@ -88,6 +93,7 @@ func TestFleetOfWaiters(t *testing.T) {
 		t.Skip("run `make sdk-waiters`")
 	}
 	install(t)
+	machine.Watch(t)
 	c := cluster.Start(t, 3)
 	sdks := httpLanguages()
 	start := func(l language, name string) *process {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/ops/test/cluster"
+	"github.com/mortise-lock/mortise/ops/test/machine"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
@@ -54,10 +55,20 @@ func ReleaseAll(t *testing.T, held []*mortise.Grant) {
 	t.Helper()
 	for _, g := range held {
 		if err := g.Err(); err != nil {
-			t.Errorf("the holder lost %s: %v", g.Name(), err)
+			ReportLoss(t, "the holder lost "+g.Name(), err)
 			continue
 		}
 		Release(t, g)
+	}
+}
+
+// ReportLoss reports an error of a grant. Only a *mortise.LostError counts as a lost lease for package machine.
+func ReportLoss(t *testing.T, desc string, err error) {
+	t.Helper()
+	if lost, ok := errors.AsType[*mortise.LostError](err); ok {
+		machine.LostLeaseBetweenf(t, lost.At, lost.At, "%s: %v", desc, err)
+	} else {
+		t.Errorf("%s: %v", desc, err)
 	}
 }
 

@@ -1,3 +1,5 @@
+//go:build system
+
 package fleet
 
 import (
@@ -148,10 +150,10 @@ func TestFleetNewcomers(t *testing.T) {
 		t.Errorf("all %d newcomers were admitted, so the session limit was not reached or not enforced", cfg.Clients)
 	}
 	if arrived.Lost > 0 {
-		t.Errorf("the newcomers lost locks after obtaining them: %v", arrived)
+		f.lostLeasef(t, "the newcomers lost locks after obtaining them: %v", arrived)
 	}
 	// The servers' counts would include the newcomers' locks, so only the clients are asked.
 	if r := f.offer(t, "established", 0, f.cfg.TTL); r.Held != f.cfg.Locks {
-		t.Errorf("the established clients must hold %d locks: %v", f.cfg.Locks, r)
+		f.lostLeasef(t, "the established clients must hold %d locks: %v", f.cfg.Locks, r)
 	}
 }

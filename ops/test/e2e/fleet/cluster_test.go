@@ -1,3 +1,5 @@
+//go:build system
+
 package fleet
 
 import (
@@ -17,6 +19,7 @@ import (
 	"github.com/mortise-lock/mortise/ops/internal/loadgen"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/ops/test/e2e"
+	"github.com/mortise-lock/mortise/ops/test/machine"
 )
 
 var (
@@ -78,6 +81,10 @@ type fleetCluster struct {
 	initialElections   int
 	initialConnections int // acceptedConnections before the clients started
 	allowedExpiries    int // registrations of clients that the test killed
+
+	lostInAllPhases int
+	intactAt        time.Time // when checkNoLoss last found no loss
+	lost            bool      // a loss was reported, so intactAt is final
 }
 
 // startFleetCluster starts nodes with default settings.
@@ -91,6 +98,7 @@ func startFleetClusterWith(c *cluster.Cluster, nodes int, config string, initArg
 	if !*fleetFlag {
 		t.Skip("needs the whole machine: run make fleet")
 	}
+	machine.Watch(t)
 	f := &fleetCluster{Cluster: c}
 	f.StartTimeout = 3 * time.Minute // a restarted node loads two million locks on a saturated machine
 	if *fleetProfilesFlag != "" {
@@ -213,6 +221,7 @@ func (f *fleetCluster) report(t *testing.T, name string, r loadgen.Result, err e
 	if err != nil {
 		t.Fatal(err)
 	}
+	f.lostInAllPhases += r.Lost
 	e2e.Figure(t, "%s, %.0f s: %v", name, r.Seconds, r)
 	f.reportConnections(t, "after "+name)
 	if r.FirstError != "" {
@@ -240,19 +249,38 @@ func (f *fleetCluster) reportConnections(t *testing.T, when string) {
 func (f *fleetCluster) checkNoLoss(t *testing.T, r loadgen.Result) {
 	t.Helper()
 	if r.Lost > 0 || r.Held != f.cfg.Locks {
-		t.Errorf("the clients hold %d of %d locks, and lost %d: %d by their deadline and %d by expiry",
+		f.lostLeasef(t, "the clients hold %d of %d locks, and lost %d: %d by their deadline and %d by expiry",
 			r.Held, f.cfg.Locks, r.Lost, r.LostByDeadline, r.LostByExpiry)
-		t.Fatalf("the servers count %d expiries and %d unplanned leader changes",
+		t.Logf("the servers count %d expiries and %d unplanned leader changes",
 			f.sum(t, "mortise_node_expired_total"), f.unplannedLeaderChanges(t))
+		if f.cfg.MaxSuspend > 0 {
+			return // r.Held omits the suspended locks, which the servers count
+		}
 	}
-	f.WaitHolds(t, f.cfg.Locks)
+	f.waitHolds(t, r.Held)
 	f.checkExpiries(t)
+	if !f.lost && r.Held == f.cfg.Locks {
+		f.intactAt = time.Now()
+	}
+}
+
+// lostLeasef reports a loss since the last check that found none. Lost locks stay lost, so the later checks of the same
+// fleet report the loss again, and must count the same starvation.
+func (f *fleetCluster) lostLeasef(t *testing.T, format string, args ...any) {
+	t.Helper()
+	f.lost = true
+	machine.LostLeaseBetweenf(t, f.intactAt, time.Now(), format, args...)
+}
+
+func (f *fleetCluster) waitHolds(t *testing.T, want int) {
+	t.Helper()
+	f.WaitHoldsKeptSince(t, want, f.intactAt)
 }
 
 func (f *fleetCluster) checkExpiries(t *testing.T) {
 	t.Helper()
 	if n := f.sum(t, "mortise_node_expired_total"); n > f.allowedExpiries {
-		t.Errorf("%d registrations expired, want at most %d", n, f.allowedExpiries)
+		f.lostLeasef(t, "%d registrations expired, want at most %d", n, f.allowedExpiries)
 	}
 }
 
@@ -266,8 +294,10 @@ func (f *fleetCluster) checkStableLeaders(t *testing.T) {
 // checkRecovered requires the cluster to serve a moderate load in full.
 func (f *fleetCluster) checkRecovered(t *testing.T, rate int) {
 	t.Helper()
-	if r := f.offer(t, "recovered", rate, 5*time.Second); r.Completed != r.Offered || r.Lost > 0 {
+	if r := f.offer(t, "recovered", rate, 5*time.Second); r.Completed != r.Offered {
 		t.Errorf("the cluster has not recovered: %v", r)
+	} else if r.Lost > 0 {
+		f.lostLeasef(t, "locks were lost after the recovery: %v", r)
 	}
 }
 

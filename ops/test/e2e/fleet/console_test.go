@@ -1,3 +1,5 @@
+//go:build system
+
 package fleet
 
 import (
@@ -63,7 +65,7 @@ func TestFleetConsole(t *testing.T) {
 			t.Errorf("page %q lacks data: %s", page, strings.TrimSpace(problem))
 		}
 	}
-	f.WaitHolds(t, f.cfg.Locks+locksToHold)
+	f.waitHolds(t, f.cfg.Locks+locksToHold)
 	f.checkExpiries(t)
 }
 

@@ -1,3 +1,5 @@
+//go:build system
+
 package fleet
 
 import (
@@ -44,8 +46,10 @@ func TestFleetFastFlood(t *testing.T) {
 		f.checkNoLoss(t, r)
 		f.checkStableLeaders(t)
 		r = f.runMix(t, "recovered", rate/2, rate/2, 5*time.Second)
-		if r.Completed != r.Offered || r.Fast.Completed != r.Fast.Offered || r.Lost > 0 {
+		if r.Completed != r.Offered || r.Fast.Completed != r.Fast.Offered {
 			t.Errorf("the cluster has not recovered: %v", r)
+		} else if r.Lost > 0 {
+			f.lostLeasef(t, "locks were lost after the recovery: %v", r)
 		}
 	}
 

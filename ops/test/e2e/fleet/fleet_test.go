@@ -1,3 +1,5 @@
+//go:build system
+
 package fleet
 
 import (
@@ -45,7 +47,7 @@ func TestFleetThreeNodes(t *testing.T) {
 			time.Sleep(time.Minute - took - f.cfg.TTL) // the cluster must recover under load
 		})
 		// A hold that its client considers lost is renewed with the others in its shard, unless the client ends it.
-		f.WaitHolds(t, r.Held)
+		f.waitHolds(t, r.Held)
 		f.checkRecovered(t, rate/2)
 	})
 }

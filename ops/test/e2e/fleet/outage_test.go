@@ -1,3 +1,5 @@
+//go:build system
+
 package fleet
 
 import (
@@ -40,12 +42,14 @@ func TestFleetOutage(t *testing.T) {
 		t.Run(outage.name, func(t *testing.T) {
 			before := f.committedEntries()
 			outage.stop(outage.nodes...)
-			if r := f.offer(t, "outage", 0, 40*time.Second); r.Held > 0 || r.Lost > 0 {
+			if r := f.offer(t, "outage", 0, 40*time.Second); r.Held > 0 {
 				t.Errorf("all locks must be suspended: %v", r)
+			} else if r.Lost > 0 {
+				f.lostLeasef(t, "locks were lost during the outage: %v", r)
 			}
 			outage.start(outage.nodes...)
 			if lost := f.awaitResumption(t); lost > 0 {
-				t.Errorf("%d locks were lost", lost)
+				f.lostLeasef(t, "%d locks were lost", lost)
 			}
 			f.WaitReady(f.nodes...)
 			f.checkNoLoss(t, f.offer(t, "resumed", 0, 2*f.cfg.TTL))
@@ -87,11 +91,12 @@ func TestFleetStarved(t *testing.T) {
 	e2e.Figure(t, "%d of %d locks were lost; the clients had recovered after %v", lost, f.cfg.Locks,
 		time.Since(start).Round(time.Second))
 	e2e.Figure(t, "%d unplanned elections", f.unplannedLeaderChanges(t))
+	f.intactAt = time.Now() // the earlier losses are allowed
 	r := f.offer(t, "recovered", 0, 2*f.cfg.TTL)
 	if r.Lost > 0 {
-		t.Errorf("locks were lost after the recovery: %v", r)
+		f.lostLeasef(t, "locks were lost after the recovery: %v", r)
 	}
-	f.WaitHolds(t, r.Held)
+	f.waitHolds(t, r.Held)
 }
 
 // awaitResumption waits until no long-lived lock is suspended, and returns the number that were lost meanwhile.
@@ -101,7 +106,8 @@ func (f *fleetCluster) awaitResumption(t *testing.T) (lost int) {
 	cluster.Eventually(t, resumeTimeout, "the suspensions to end", func() error {
 		r := f.offer(t, "resuming", 0, 2*time.Second)
 		lost += r.Lost
-		if r.Held+lost < f.cfg.Locks {
+		// The locks of an earlier loss never resume.
+		if r.Held+f.lostInAllPhases < f.cfg.Locks {
 			return errors.New(r.String())
 		}
 		return nil

@@ -1,3 +1,5 @@
+//go:build system
+
 package incidents
 
 import (
@@ -16,6 +18,7 @@ import (
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/ops/test/e2e"
 	"github.com/mortise-lock/mortise/ops/test/e2e/fixture"
+	"github.com/mortise-lock/mortise/ops/test/machine"
 )
 
 var (
@@ -42,7 +45,7 @@ func offerPairs(t *testing.T, at *cluster.Server, phase string, duration time.Du
 				err = g.Release(ctx)
 			}
 			if err != nil {
-				t.Errorf("%s: %v", phase, err)
+				e2e.ReportLoss(t, phase, err)
 			}
 		})
 	}
@@ -54,6 +57,7 @@ func offerPairs(t *testing.T, at *cluster.Server, phase string, duration time.Du
 // TestThrottledNode gives one node a CPU quota that never pauses it for long. It does not run in parallel with other
 // tests, which would slow the other two nodes as well.
 func TestThrottledNode(t *testing.T) {
+	machine.Watch(t)
 	c := cluster.Start(t, 3)
 	c.SpreadLeaders()
 	slow, held := c.Servers[2], e2e.HoldEveryShard(c)
@@ -90,6 +94,7 @@ func TestThrottledNode(t *testing.T) {
 
 // TestEquallyThrottledNodes saturates nodes with the same quota. One has more work, because all calls use its gateway.
 func TestEquallyThrottledNodes(t *testing.T) {
+	machine.Watch(t)
 	c := cluster.Start(t, 3)
 	c.SpreadLeaders()
 	for _, s := range c.Servers {

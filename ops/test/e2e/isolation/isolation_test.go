@@ -1,3 +1,5 @@
+//go:build system
+
 package isolation
 
 import (
@@ -19,6 +21,7 @@ import (
 
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/ops/test/e2e"
+	"github.com/mortise-lock/mortise/ops/test/machine"
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
@@ -53,6 +56,8 @@ const (
 	victimPause = 500 * time.Millisecond
 )
 
+var errNotRenewed = errors.New("a hold was not renewed")
+
 // isolationCluster is a secure node with the identities of hostilePolicy, and no quotas.
 type isolationCluster struct {
 	hostileCluster
@@ -81,6 +86,9 @@ func TestIsolation(t *testing.T) {
 }
 
 func (tc isolationCase) run(t *testing.T) {
+	if !tc.quiet {
+		machine.Watch(t)
+	}
 	c := startIsolationCluster(t, tc)
 	finish := c.startVictim(t)
 	before := c.memoryMiB(t, "VmRSS")
@@ -183,7 +191,10 @@ func (c *isolationCluster) startVictim(t *testing.T) (finish func()) {
 					last = true
 				case <-time.After(victimPause):
 				}
-				if err := f(fmt.Sprintf("victim/%s/%d", desc, i)); err != nil {
+				if err := f(fmt.Sprintf("victim/%s/%d", desc, i)); errors.Is(err, errNotRenewed) {
+					machine.LostLeaseBetweenf(t, time.Now(), time.Now(), "the victim's %s failed: %v", desc, err)
+					return
+				} else if err != nil {
 					t.Errorf("the victim's %s failed: %v", desc, err)
 					return
 				}
@@ -194,7 +205,7 @@ func (c *isolationCluster) startVictim(t *testing.T) (finish func()) {
 		r, err := c.post(holder, "KeepAlive", e2e.Object{"session_id": id, "tags": tags, "holds": holds})
 		renewed, _ := r["renewed_tags"].([]any)
 		if err == nil && (len(renewed) != len(tags) || len(e2e.RenewedHolds(r)) != victimHolds) {
-			err = fmt.Errorf("got %v", r)
+			err = fmt.Errorf("%w: got %v", errNotRenewed, r)
 		}
 		return err
 	})
@@ -231,7 +242,7 @@ func (c *isolationCluster) startVictim(t *testing.T) (finish func()) {
 		stop()
 		for _, g := range grants {
 			if err := g.Err(); err != nil {
-				t.Errorf("the victim lost %s: %v", g.Name(), err)
+				e2e.ReportLoss(t, "the victim lost "+g.Name(), err)
 			}
 		}
 		if closed.Load() {
