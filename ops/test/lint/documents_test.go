@@ -24,23 +24,23 @@ var (
 	codeSpan = regexp.MustCompile("`([^`\n]+)`")
 	testName = regexp.MustCompile(`^(Test|Fuzz|Benchmark|Example)[A-Z_][A-Za-z0-9_]*$`)
 	repoPath = regexp.MustCompile(`^(proto|internal|shard|placement|node|gateway|sdk|ops|\.ci)(/[A-Za-z0-9_.*-]+)*/?$`)
-	mdLink   = regexp.MustCompile(`\]\(([^)#:\s]*)(?:#([^)]*))?\)`)
-	notInID  = regexp.MustCompile(`[^\w\n #-]`)
 )
 
-// TestDocumentReferences checks that the paths, tests, make targets, relative links and anchors in the
-// documents exist.
-func TestDocumentReferences(t *testing.T) {
-	tests := testNames(t)
-	makefile := read(t, "Makefile")
-	var docs []string
+// documents returns the Markdown files whose references are checked, relative to the root.
+func documents() (docs []string) {
 	for _, pattern := range []string{"*.md", "docs/*.md", "docs/*/*.md", "ops/*/*.md", "ops/test/*/*.md"} {
 		found, _ := fs.Glob(os.DirFS(root), pattern) // fails only for a malformed pattern
 		docs = append(docs, found...)
 	}
-	for _, doc := range docs {
-		text := read(t, doc)
-		for _, m := range codeSpan.FindAllStringSubmatch(text, -1) {
+	return docs
+}
+
+// TestDocumentReferences checks that the paths, tests and make targets in the documents exist.
+func TestDocumentReferences(t *testing.T) {
+	tests := testNames(t)
+	makefile := read(t, "Makefile")
+	for _, doc := range documents() {
+		for _, m := range codeSpan.FindAllStringSubmatch(read(t, doc), -1) {
 			span := m[1]
 			switch {
 			case testName.MatchString(span):
@@ -57,17 +57,6 @@ func TestDocumentReferences(t *testing.T) {
 				if !strings.Contains(makefile, "\n"+target+":") {
 					t.Errorf("%s names `%s`, but the Makefile has no such target", doc, span)
 				}
-			}
-		}
-		for _, m := range mdLink.FindAllStringSubmatch(text, -1) {
-			target := doc
-			if m[1] != "" {
-				target = filepath.Join(filepath.Dir(doc), m[1])
-			}
-			if _, err := os.Stat(filepath.Join(root, target)); err != nil {
-				t.Errorf("%s links to %s, which does not exist", doc, m[1])
-			} else if m[2] != "" && !hasHeading(read(t, target), m[2]) {
-				t.Errorf("%s links to %s#%s, but there is no such heading", doc, m[1], m[2])
 			}
 		}
 	}
@@ -93,12 +82,6 @@ func TestQuickStartShowsReadmePrograms(t *testing.T) {
 	if !slices.Equal(programs.FindAllString(got, -1), programs.FindAllString(want, -1)) {
 		t.Error("docs/quickstart.md must show the same programs as README.md")
 	}
-}
-
-// hasHeading reports whether a document has a heading from which GitHub derives the anchor.
-func hasHeading(text, anchor string) bool {
-	ids := strings.ReplaceAll(notInID.ReplaceAllString(strings.ToLower(text), ""), " ", "-")
-	return strings.Contains(ids, "#-"+anchor+"\n")
 }
 
 // promiseRow matches a row of the tables of guarantees and tolerances in ARCHITECTURE.md.

@@ -1,13 +1,10 @@
 package lint
 
 import (
-	"bytes"
 	"go/ast"
 	"go/parser"
 	"go/token"
 	"io/fs"
-	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -19,9 +16,6 @@ const module = "github.com/mortise-lock/mortise"
 // root is the repository root, relative to this package.
 const root = "../../.."
 
-// moduleDirs are the directories of the modules that contain code. Those in ops/tools only pin versions.
-var moduleDirs = []string{".", "proto", "sdk", "sdk/redislock", "ops/bench"}
-
 // topDir returns the top-level directory of an import path, or "" if the path is outside this module.
 func topDir(importPath string) string {
 	rest, ours := strings.CutPrefix(importPath, module+"/")
@@ -30,40 +24,6 @@ func topDir(importPath string) string {
 	}
 	first, _, _ := strings.Cut(rest, "/")
 	return first
-}
-
-// run runs a command in the repository root and returns its stdout. If the command fails, so does the test.
-func run(t *testing.T, name string, args ...string) string {
-	t.Helper()
-	out, err := try(name, args...)
-	if err != nil {
-		t.Fatalf("%s %s: %v\n%s", name, strings.Join(args, " "), err, out)
-	}
-	return out
-}
-
-func try(name string, args ...string) (string, error) {
-	cmd := exec.Command(name, args...)
-	cmd.Dir = root
-	var stdout, stderr bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &stdout, &stderr
-	if err := cmd.Run(); err != nil {
-		return stdout.String() + stderr.String(), err
-	}
-	return stdout.String(), nil
-}
-
-// tool returns the path of a pinned tool.
-func tool(t *testing.T, name string) string {
-	t.Helper()
-	p, err := filepath.Abs(filepath.Join(root, ".cache/bin", name))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := os.Stat(p); err != nil {
-		t.Fatalf("%s is not built: run `make tools`", name)
-	}
-	return p
 }
 
 // goFile is one parsed Go file of the repository.

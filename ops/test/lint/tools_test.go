@@ -1,16 +1,64 @@
+//go:build system
+
 package lint
 
 import (
 	"bytes"
+	"compress/gzip"
+	"flag"
+	"io"
 	"io/fs"
 	"os"
 	"os/exec"
+	"path"
 	"path/filepath"
 	"strings"
 	"testing"
 )
 
 // `make test` skips the tests whose names begin with TestTool, which need a pinned tool or the module proxy.
+
+var baselines = flag.Bool("baselines", false, "rewrite the baselines of the Go API and the protocols")
+
+// moduleDirs are the directories of the modules that are linted. Those in ops/tools pin the tools.
+var moduleDirs = []string{".", "proto", "sdk", "sdk/redislock", "ops/bench"}
+
+// run runs a command in the repository root and returns its stdout. If the command fails, so does the test.
+func run(t *testing.T, name string, args ...string) string {
+	t.Helper()
+	out, err := try(name, args...)
+	if err != nil {
+		t.Fatalf("%s %s: %v\n%s", name, strings.Join(args, " "), err, out)
+	}
+	return out
+}
+
+func try(name string, args ...string) (string, error) {
+	cmd := exec.Command(name, args...)
+	cmd.Dir = root
+	var stdout, stderr bytes.Buffer
+	cmd.Stdout, cmd.Stderr = &stdout, &stderr
+	if err := cmd.Run(); err != nil {
+		return stdout.String() + stderr.String(), err
+	}
+	return stdout.String(), nil
+}
+
+// tool returns the path of a pinned tool.
+func tool(t *testing.T, name string) string {
+	t.Helper()
+	for _, dir := range []string{".cache/bin", ".cache/python/bin", "sdk/typescript/node_modules/.bin"} {
+		p, err := filepath.Abs(filepath.Join(root, dir, name))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := os.Stat(p); err == nil {
+			return p
+		}
+	}
+	t.Fatalf("%s is not installed: run `make tools`", name)
+	return ""
+}
 
 func TestToolGolangciLint(t *testing.T) {
 	t.Parallel()
@@ -61,6 +109,83 @@ func TestToolBufBreaking(t *testing.T) {
 	run(t, tool(t, "buf"), "build", "-o", current)
 	if out, err := try(tool(t, "buf"), "breaking", current, "--against", baseline); err != nil {
 		t.Errorf("the wire contracts break clients of the last release: %v\n%s", err, out)
+	}
+}
+
+// publicPackages maps the Go packages whose API docs/reference/compatibility.md covers to a module that can build them.
+var publicPackages = map[string]string{
+	"sdk": ".", "sdk/fence": ".", "sdk/idem": ".", "sdk/mortisetest": ".", "sdk/redislock": ".",
+	"sdk/k8slock": "sdk/k8slock",
+}
+
+// TestToolGoAPI compares the public Go packages with the committed export data of the last release.
+func TestToolGoAPI(t *testing.T) {
+	t.Parallel()
+	for pkg, dir := range publicPackages {
+		t.Run(path.Base(pkg), func(t *testing.T) {
+			baseline, err := filepath.Abs("testdata/go-api/" + path.Base(pkg) + ".gz")
+			if err != nil {
+				t.Fatal(err)
+			}
+			current, last := filepath.Join(t.TempDir(), "current"), filepath.Join(t.TempDir(), "last")
+			cmd := exec.Command(tool(t, "apidiff"), "-w", current, module+"/"+pkg)
+			cmd.Dir = filepath.Join(root, dir)
+			if out, err := cmd.CombinedOutput(); err != nil {
+				t.Fatalf("apidiff -w: %v\n%s", err, out)
+			}
+			if *baselines {
+				run(t, "go", "-C", "ops/tools", "run", "./packapi", current, baseline)
+			}
+			if err := gunzip(baseline, last); err != nil {
+				t.Fatal(err)
+			}
+			// apidiff exits with status 0 even if it reports changes.
+			if out := run(t, tool(t, "apidiff"), "-incompatible", last, current); out != "" {
+				t.Errorf("%s has changes that docs/reference/compatibility.md restricts:\n%s", pkg, out)
+			}
+		})
+	}
+}
+
+func gunzip(src, dst string) error {
+	packed, err := os.ReadFile(src)
+	if err != nil {
+		return err
+	}
+	r, err := gzip.NewReader(bytes.NewReader(packed))
+	if err != nil {
+		return err
+	}
+	data, err := io.ReadAll(r)
+	if err != nil {
+		return err
+	}
+	return os.WriteFile(dst, data, 0o644)
+}
+
+// The modules of the SDKs must be readable in order, so an import of only a type counts as part of a cycle too.
+const cycleRemedy = "move what the modules share, or declare an interface where it is used"
+
+func TestToolPythonImportCycles(t *testing.T) {
+	cmd := exec.Command(tool(t, "lint-imports"), "--no-cache", "--no-logo")
+	cmd.Dir = filepath.Join(root, "sdk/python")
+	cmd.Env = append(os.Environ(), "PYTHONPATH=src")
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Errorf("lint-imports: %v; to break a cycle, %s\n%s", err, cycleRemedy, out)
+	}
+}
+
+func TestToolTypeScriptImportCycles(t *testing.T) {
+	if out, err := try(tool(t, "oxlint"), "-c", "sdk/typescript/.oxlintrc.json", "sdk/typescript/src"); err != nil {
+		t.Errorf("oxlint: %v; to break a cycle, %s\n%s", err, cycleRemedy, out)
+	}
+}
+
+// TestToolDocumentLinks skips links to other hosts, so that its result depends only on the commit.
+func TestToolDocumentLinks(t *testing.T) {
+	args := append([]string{"--offline", "--include-fragments", "--no-progress"}, documents()...)
+	if out, err := try(tool(t, "lychee"), args...); err != nil {
+		t.Errorf("the documents have broken links or anchors: %v\n%s", err, out)
 	}
 }
 
