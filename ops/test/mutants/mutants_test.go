@@ -1,3 +1,5 @@
+//go:build system
+
 package mutants
 
 import (
@@ -20,12 +22,17 @@ const (
 	module = "github.com/mortise-lock/mortise"
 )
 
-var seedsFlag = flag.Int("seeds", 0, "number of seeds within which each mutant must be detected; 0 only compiles them")
+var (
+	seedsFlag  = flag.Int("seeds", 2000, "the seeds to search if a mutant's recorded seed does not detect it")
+	recordFlag = flag.Bool("record", false, "write the seed that a search finds into the mutant's file")
+)
 
 type hunk struct{ file, old, new string }
 
 type mutant struct {
 	name, faults string
+	// seed is the seed that last detected the mutant, or empty.
+	seed string
 	// testPackage and test name the directed test that must detect the mutant, if random seeds need not.
 	testPackage, test string
 	hunks             []*hunk
@@ -46,6 +53,8 @@ func parse(t *testing.T, file string) mutant {
 		switch prefix, value, _ := strings.Cut(line, " "); prefix {
 		case "faults:":
 			m.faults = strings.TrimSpace(value)
+		case "seed:":
+			m.seed = strings.TrimSpace(value)
 		case "test:":
 			m.testPackage, m.test, _ = strings.Cut(strings.TrimSpace(value), " ")
 		case "@":
@@ -131,7 +140,8 @@ func (b *builder) build(t *testing.T, pkg string) string {
 		return b.binaries[pkg]
 	}
 	binary := filepath.Join(b.dir, fmt.Sprint(len(b.binaries), ".test"))
-	cmd := exec.Command("go", "test", "-vet=off", "-overlay", b.overlay, "-c", "-o", binary, path.Join(module, pkg))
+	cmd := exec.Command("go", "test", "-tags=system", "-vet=off", "-overlay", b.overlay, "-c", "-o", binary,
+		path.Join(module, pkg))
 	cmd.Dir = root
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("compiling the mutants: %v\n%s", err, out)
@@ -140,21 +150,57 @@ func (b *builder) build(t *testing.T, pkg string) string {
 	return binary
 }
 
-// search runs seeds with the mutant enabled, and returns the first failing seed and its violation.
-func (m mutant) search(t *testing.T, binary string) (seed int, violation string) {
-	cmd := exec.Command(binary, "-test.run=^TestSeeds$", "-all", "-seeds", fmt.Sprint(*seedsFlag), "-with", m.faults)
+// firstViolation runs TestSeeds with the mutant enabled until a seed fails. It returns empty strings if none does.
+func (m mutant) firstViolation(t *testing.T, binary string, args ...string) (seed, violation string) {
+	cmd := exec.Command(binary, append([]string{"-test.run=^TestSeeds$", "-all"}, args...)...)
 	cmd.Env, cmd.Stderr = append(os.Environ(), "MUTANT="+m.name, "GOMAXPROCS=1"), t.Output()
 	out, err := cmd.StdoutPipe()
 	check(t, err)
 	check(t, cmd.Start())
 	defer func() { _, _ = cmd.Process.Kill(), cmd.Wait() }()
 	for lines := bufio.NewScanner(out); lines.Scan(); {
-		if _, err := fmt.Sscanf(lines.Text(), "seed %d:", &seed); err == nil {
-			return seed, lines.Text()
+		if match := failedSeed.FindStringSubmatch(lines.Text()); match != nil {
+			return match[1], lines.Text()
 		}
 	}
-	t.Fatalf("not detected within %d seeds", *seedsFlag)
-	return
+	return "", ""
+}
+
+var failedSeed = regexp.MustCompile(`^seed (\d+):`)
+
+// runSeeds checks that a seed fails with the mutant and passes without it. It tries the recorded seed first.
+func (m mutant) runSeeds(t *testing.T, binary string) {
+	var seed, violation string
+	if m.seed != "" {
+		seed, violation = m.firstViolation(t, binary, "-replay", m.seed)
+	}
+	if seed == "" {
+		t.Log("searching, because no recorded seed detects the mutant; the flag -record saves the result")
+		seed, violation = m.firstViolation(t, binary, "-seeds", fmt.Sprint(*seedsFlag), "-with", m.faults)
+	}
+	if seed == "" {
+		t.Fatalf("not detected within %d seeds", *seedsFlag)
+	}
+	t.Logf("%.200s", violation)
+	clean := exec.Command(binary, "-test.run=^TestSeeds$", "-all", "-replay", seed)
+	clean.Env = append(os.Environ(), "MUTANT=", "GOMAXPROCS=1")
+	if out, err := clean.CombinedOutput(); err != nil {
+		t.Fatalf("seed %s also fails without the mutant: %.500s", seed, out)
+	}
+	if *recordFlag && seed != m.seed {
+		m.record(t, seed)
+	}
+}
+
+// seedLine matches the place of the line "seed:", which is before the first hunk.
+var seedLine = regexp.MustCompile(`(?m)^(seed: \d+\n\n)?@`)
+
+func (m mutant) record(t *testing.T, seed string) {
+	file := filepath.Join("testdata", m.name+".txt")
+	text, err := os.ReadFile(file)
+	check(t, err)
+	parts := seedLine.Split(string(text), 2)
+	check(t, os.WriteFile(file, []byte(parts[0]+"seed: "+seed+"\n\n@"+parts[1]), 0o644))
 }
 
 // runDirected checks that the mutant's directed test fails with the mutant and passes without it.
@@ -168,7 +214,8 @@ func (m mutant) runDirected(t *testing.T, binary string) {
 	}
 }
 
-func TestMutants(t *testing.T) {
+// load returns the mutants, and a builder that applies all of them.
+func load(t *testing.T) ([]mutant, *builder) {
 	files, err := filepath.Glob("testdata/*.txt")
 	check(t, err)
 	sources := map[string]string{}
@@ -183,32 +230,29 @@ func TestMutants(t *testing.T) {
 	}
 	b := &builder{dir: t.TempDir(), binaries: map[string]string{}}
 	b.writeOverlay(t, sources)
-	binary := b.build(t, "./ops/test/sim")
-	if *seedsFlag == 0 {
-		return
-	}
-	t.Run("power-loss", func(t *testing.T) { // the real log store's crash test must detect an early ack too
-		t.Parallel()
-		cmd := exec.Command(b.build(t, "./ops/test/crash"), "-test.run=^TestPowerLoss$", "-clones=300")
-		cmd.Env = append(os.Environ(), "MUTANT=raft-ack-before-sync")
-		if out, _ := cmd.CombinedOutput(); !strings.Contains(string(out), "violation:") {
-			t.Errorf("not detected: %.500s", out)
-		}
-	})
+	return mutants, b
+}
+
+func TestMutants(t *testing.T) {
+	mutants, b := load(t)
 	for _, m := range mutants {
 		t.Run(m.name, func(t *testing.T) {
 			t.Parallel()
 			if m.test != "" {
 				m.runDirected(t, b.build(t, m.testPackage))
-				return
-			}
-			seed, violation := m.search(t, binary)
-			t.Logf("%.200s", violation)
-			clean := exec.Command(binary, "-test.run=^TestSeeds$", "-all", "-replay", fmt.Sprint(seed))
-			clean.Env = append(os.Environ(), "MUTANT=")
-			if out, err := clean.CombinedOutput(); err != nil {
-				t.Errorf("seed %d also fails without the mutant: %.500s", seed, out)
+			} else {
+				m.runSeeds(t, b.build(t, "./ops/test/sim"))
 			}
 		})
+	}
+}
+
+// TestEarlyAckOnRealLogStore checks that the crash test of the real log store also detects an ack before the sync.
+func TestEarlyAckOnRealLogStore(t *testing.T) {
+	_, b := load(t)
+	cmd := exec.Command(b.build(t, "./ops/test/crash"), "-test.run=^TestPowerLoss$", "-clones=300")
+	cmd.Env = append(os.Environ(), "MUTANT=raft-ack-before-sync")
+	if out, _ := cmd.CombinedOutput(); !strings.Contains(string(out), "violation:") {
+		t.Errorf("not detected: %.500s", out)
 	}
 }
