@@ -10,7 +10,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// The range of cluster versions in which this build can run. CONTRIBUTING.md describes when to raise them.
+// The range of cluster versions in which this build can run. docs/internals/formats.md says when to raise them.
 const (
 	MinClusterVersion = 1
 	MaxClusterVersion = 1

@@ -11,13 +11,13 @@ sed -E 's/^[0-9T:.-]+Z //; s/\x1b\[[0-9;]*m//g; /^Post job cleanup/,$d' >"$log"
 as_code() { sed -n "1,$1s/^/    /p" | cut -c 1-400; }
 
 # A test that draws a seed logs "replay: COMMAND". Without one, the job's own command repeats the run.
-replay=$(sed -n -E 's/^(.* )?replay( \(.*\))?: ((go test|make) .*)/\3/p' "$log")
+replay=$(sed -n -E 's/^(.* )?replay( \(.*\))?: (([A-Z_]+=[^ ]+ )*(go test|make) .*)/\3/p' "$log")
 if [[ -z $replay && $name = make\ * ]]; then replay=$name; fi
 
 printf '[This job](%s) failed on %s. To repeat the failure, run:\n\n' "$url" "$commit"
 printf 'git checkout %s\n%s\n' "$commit" "${replay:-# the steps of the job $name}" | as_code 20
 if grep -q 'Failing input written to' "$log"; then
-  printf '\nFirst unpack the artifact `fuzz-inputs` of the run into the checkout.\n'
+  printf '\nFirst unpack the artifact `failures-search` of the run into the checkout.\n'
 fi
 printf '\nOutput:\n\n'
 { grep -a -E -B 10 -A 20 '^ *(--- FAIL|=== FAIL|panic:)' "$log" || tail -n 60 "$log"; } | as_code 100

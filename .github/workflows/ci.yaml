@@ -4,7 +4,6 @@ on:
   push:
     branches: [main]
   pull_request:
-  workflow_call: # from the release workflow
 
 permissions:
   contents: read

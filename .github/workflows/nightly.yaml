@@ -11,39 +11,32 @@ permissions:
 jobs:
   # Each entry has a runner of its own, because the tests of real processes need an idle machine.
   make:
-    name: make ${{ matrix.targets }} # the issue about a failure quotes this command
+    name: make ${{ matrix.target }} # the issue about a failure quotes this command
     strategy:
       fail-fast: false
       matrix:
-        targets:
-          - test-all
-          - sim SEEDS=3000 # this entry and the next three draw new seeds
-          - chaos
-          - power-loss
-          - fuzz
-          - sim-mutants
-          - sim-scale
-          - e2e upgrade-test RUN=SlowIncident
-          - fleet # sizes itself by the runner's cores, and includes both tests of P11
+        target: [qualify, search]
     runs-on: ubuntu-latest
-    timeout-minutes: 300
-    # `make deps` installs Debian's packages, and the tests create network namespaces, mounts and cgroups.
-    # Without the cgroups of the host, the tests that limit the CPU would be skipped.
+    timeout-minutes: 340
+    # make installs Debian's packages, and the tests create network namespaces, mounts and cgroups.
+    # Without the cgroups of the host, the tests that limit the CPU would fail.
     container:
       image: golang:1.26-trixie
       options: --privileged --init --cgroupns=host
     steps:
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$PWD"
-      - run: make deps
-      - run: make --keep-going ${{ matrix.targets }}
+      - run: make ${{ matrix.target }} DURATION=5h # only the search has a duration
       - uses: actions/upload-artifact@v4
-        if: failure() && contains(matrix.targets, 'fuzz')
+        if: failure()
         with:
-          name: fuzz-inputs
-          path: "**/testdata/fuzz"
+          name: failures-${{ matrix.target }}
+          include-hidden-files: true
+          path: |
+            .cache/failures
+            **/testdata/fuzz
 
-  # The other jobs have Debian's runtimes. TestGuidesOnOldestGo downloads its toolchain, and runs in test-all.
+  # The other jobs have Debian's runtimes. TestGuidesOnOldestGo downloads its toolchain, and runs in `make qualify`.
   oldest-runtimes:
     runs-on: ubuntu-latest
     timeout-minutes: 60
@@ -64,8 +57,7 @@ jobs:
         with:
           distribution: temurin
           java-version: "17"
-      - run: make conformance RUN='TestGuides|TestSDKs'
-      - run: go test -timeout 30m ./ops/test/adapters -run 'TestJavaGuide|TestSpringFencedWrite'
+      - run: make test-system RUN='^(TestGuides|TestSDKs|TestJavaGuide|TestSpringFencedWrite)$'
 
   # This job is separate so that the tests and their dependencies have no token that can write.
   report:

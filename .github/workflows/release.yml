@@ -1,4 +1,4 @@
-# "Releasing" in CONTRIBUTING.md lists the accounts and secrets, and says how to resume a failed release.
+# RELEASING.md lists the accounts and secrets, and says how to resume a failed release.
 #
 # The jobs that build and test run third-party dependencies, so they have no credentials. Each later job uploads the
 # tested files to one destination, and has only that destination's credentials.
@@ -25,6 +25,9 @@ jobs:
   preconditions:
     runs-on: ubuntu-latest
     timeout-minutes: 5
+    permissions:
+      contents: read
+      issues: read
     steps:
       - uses: actions/checkout@v4
         with:
@@ -32,12 +35,32 @@ jobs:
       - run: ops/deploy/release/check-tag.sh "$GITHUB_REF_NAME"
       - if: vars.OCI_NAMESPACE == '' || vars.MAVEN_STAGING_API == ''
         run: |
-          echo "::error::Set the repository variables OCI_NAMESPACE and MAVEN_STAGING_API; see CONTRIBUTING.md."
+          echo "::error::Set the repository variables OCI_NAMESPACE and MAVEN_STAGING_API; see RELEASING.md."
           exit 1
+      - name: Check that no nightly failure is open
+        run: |
+          open=$(gh issue list --app github-actions --limit 200 --json title,url \
+            --jq '.[] | select(.title | startswith("Nightly failure: ")) | .url')
+          if [ -n "$open" ]; then
+            echo "::error::Resolve these failures first: ${open//$'\n'/ }"
+            exit 1
+          fi
+        env:
+          GH_TOKEN: ${{ github.token }}
 
-  gate:
+  qualify:
     needs: preconditions
-    uses: ./.github/workflows/ci.yaml
+    runs-on: ubuntu-latest
+    timeout-minutes: 240
+    container:
+      image: golang:1.26-trixie
+      options: --privileged --init --cgroupns=host # the tests create network namespaces, mounts and cgroups
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: git config --global --add safe.directory "$PWD"
+      - run: make qualify
 
   build:
     needs: preconditions
@@ -78,7 +101,7 @@ jobs:
   # Maven Central comes first, because it differs most from the registry that the tests use. If it refuses the upload,
   # no other registry has the version yet.
   maven:
-    needs: [gate, build]
+    needs: [qualify, build]
     runs-on: ubuntu-latest
     timeout-minutes: 40
     environment: maven

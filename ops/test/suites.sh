@@ -1,16 +1,30 @@
 #!/usr/bin/env bash
-# Usage: suites.sh SUITE
-# Runs one suite of `make check` or `make test-all`, and prints the events of `go test -json` for gotestsum. Run it through
-# the make target of the same name, which builds what the suite needs. With CI=true, a skipped test is an error.
+# Usage: suites.sh SUITE | suites.sh list qualify|search
+# Runs one suite, and prints the events of `go test -json`. Run it through make, which builds what the suite needs, as in
+# `make test-suite SUITE=chaos`. With CI=true, a skipped test is an error.
 set -euo pipefail
 
 module=github.com/mortise-lock/mortise
 export MORTISE_BIN=$PWD/bin/mortise
 export RAPID_SEED=1 # property tests would draw a random seed
 
-# The packages of ops/test that are not unit tests: they run servers, need other programs, or take minutes.
-system_packages='adapters|browser|chaos|conformance|crash|deploy|e2e(/[a-z]+)?|fence|kube|lint|model|modules|mutants'
-system_packages+='|placementsim|release|sim|wan'
+# list COMMAND prints the suites of `make qualify` or `make search`. The suites on the first line run one at a time,
+# because they depend on real time. The suites on the second line do not, and run beside them at idle priority.
+list() {
+	case $1 in
+	qualify)
+		echo lint fleet drills $(for package in $(e2e_packages); do echo "e2e-$package"; done) \
+			unit-race unit sdks smoke clients-overload clients links regions-survival adapters \
+			chaos power-loss browser wan modules
+		echo sim-smoke mutants scenarios placement model failed-seeds seeds scale
+		;;
+	search)
+		echo fuzz properties chaos-long power-loss-long links-long drills-long fleet-long clients-long e2e-long \
+			unattended packet-loss upgrade platforms
+		echo new-seeds
+		;;
+	esac
+}
 
 # The end-to-end tests of the gate. They must pass on a busy machine, so none may depend on a short TTL or a latency.
 first_e2e=TestLeaderKilledUnderLoad
@@ -25,7 +39,7 @@ smoke_e2e=(
 	TestEveryScriptIsRun
 	TestNextBuildPatchApplies
 )
-# The mutants of the gate, which a short test or the first seeds detect. They show that the simulator's checks can fail.
+# The mutants of the gate, which show that the simulator's checks can fail.
 smoke_mutants=(
 	TestMutants/acquire-not-deduplicated
 	TestMutants/orphan-not-cancelled
@@ -33,105 +47,150 @@ smoke_mutants=(
 	TestMutants/renewal-backdated
 	TestMutants/wait-overtaken
 )
-# The simulated failures of a leader: total, partial and recurring.
-leader_scenarios=(
+# The simulated failures of the gate: of a shard, of hosts, and total, partial and recurring failures of a leader.
+smoke_scenarios=(
+	TestDeadShardDoesNotDisplaceRenewals
+	TestDeadShardDoesNotBlockOthers
+	TestHostsReplacedWithoutAdmin
+	TestAbsentNodeReturns
 	TestSingleFailure
 	TestPacketLoss
 	TestPausingLeaderWithRecoveredFollower
 	TestRecurringPausesDoNotPreventExpiry
 )
 sdk_tests=(TestSDKs TestPackages TestRedisOutage TestRedisRepeatedRelease)
+short_fleet=(TestFleetThreeNodes TestFleetFiveNodes TestFleetOverload TestFleetFastFlood TestFleetStall TestFleetNewcomers)
+short_drills=(TestSlowIncidentDeadNode TestSlowIncidentFullDisk TestSlowIncidentLinks TestSlowIncidentProcesses)
 # This test takes over a minute with the race detector. A few rounds suffice to overlap writes with compactions, so only
 # those use the detector.
 growth_test=TestTruncationBoundsGrowth
 
-main() {
+suite() {
 	case $1 in
-	# The suites of the gate.
-	test)
-		if [ "${RACE:-}" = 1 ]; then
-			unit_test $(unit_packages serial)
-			race_test $(unit_packages concurrent)
-			# The race detector can crash when two threads run the timers of one bubble (golang/go#78156).
-			# On a busy machine, that one thread is too slow for four clusters of node/host at a time.
-			race_test -cpu 1 -parallel 2 -skip "$(pattern $growth_test)" $(unit_packages synctest)
-			race_test -cpu 1 -run "$(pattern $growth_test)" ./node/logstore/disk -args -growth-rounds 4
-			unit_test -run "$(pattern $growth_test)" ./node/logstore/disk
-			require_run node/logstore/disk $growth_test
-		else
-			unit_test $(unit_packages serial concurrent synctest)
-		fi
-		system_test lint -skip '^TestTool'
-		named_tests sim "TestSeeds TestDeterminism TestCostPerPair" -args -seeds 20
-		named_e2e_tests $first_e2e
+	# `make test`, without and with RACE=1.
+	unit)
+		unit_test $(unit_packages serial concurrent synctest)
+		named_tests $first_e2e
 		;;
-	lint)
-		system_test lint
-		;;
-	test-sdks)
-		race_test ./ops/test/fence
-		named_tests conformance "${sdk_tests[*]}"
-		named_tests adapters TestJava -short
-		;;
-	test-sim-smoke)
-		# This checks P11. `make sim-scale RUN=Overload` searches for the sustainable rate, and overloads for longer.
-		named_tests sim "TestScaleOverload TestScaleSaturation" -args -scale -duration 12s -sustainable 4000
-		named_tests sim "TestDeadShardDoesNotDisplaceRenewals TestDeadShardDoesNotBlockOthers"
-		named_tests sim "TestHostsReplacedWithoutAdmin TestAbsentNodeReturns"
-		named_tests sim "${leader_scenarios[*]}"
-		named_tests mutants "${smoke_mutants[*]}" -args -seeds 50
-		;;
-	test-smoke)
-		named_tests crash TestPowerLoss
-		named_e2e_tests "${smoke_e2e[*]}" -parallel 2
+	unit-race)
+		unit_test $(unit_packages serial)
+		race_test $(unit_packages concurrent)
+		# The race detector can crash when two threads run the timers of one bubble (golang/go#78156).
+		# On a busy machine, that one thread is too slow for four clusters of node/host at a time.
+		race_test -cpu 1 -parallel 2 -skip "$(pattern $growth_test)" $(unit_packages synctest)
+		race_test -cpu 1 -run "$(pattern $growth_test)" ./node/logstore/disk -args -growth-rounds 4
+		unit_test -run "$(pattern $growth_test)" ./node/logstore/disk
+		require_run $growth_test
+		named_tests $first_e2e
 		;;
 
-	# The suites that `make test-all` adds.
-	test-sim)
-		system_test sim -skip '^TestScale' -args -seeds 200
-		system_test placementsim
-		system_test model
+	# The other suites of the gate.
+	lint) system_test lint ;;
+	sdks)
+		race_test -tags system ./ops/test/fence
+		named_tests "${sdk_tests[*]}"
+		named_tests TestJava -short
 		;;
-	test-builds)
-		system_test modules
-		unit_test $(unit_packages concurrent synctest) # the gate runs them only with the race detector
+	sim-smoke)
+		# This checks P11. The suite scale searches for the sustainable rate, and overloads for longer.
+		named_tests "TestScaleOverload TestScaleSaturation" -args -duration 12s -sustainable 4000
+		named_tests "${smoke_scenarios[*]}"
+		named_tests "${smoke_mutants[*]}" -args -seeds 50
 		;;
-	test-servers)
-		system_test e2e/... -p 1 -skip "^TestFleet|^TestSlowIncident|$(pattern $first_e2e "${smoke_e2e[@]}")"
+	smoke)
+		named_tests TestPowerLoss
+		named_tests "${smoke_e2e[*]}" -parallel 2
+		;;
+
+	# The suites that `make qualify` adds on virtual time.
+	scenarios) system_test sim -skip "^TestScale|$(pattern TestSeeds TestRegressionSeeds "${smoke_scenarios[@]}")" ;;
+	scale) system_test sim -run '^TestScale' ;;
+	seeds) SEEDS=1000 FIRST=0 JOBS=2 ops/test/sim/seeds.sh -all ;; # each job checks the coverage of its own seeds
+	failed-seeds) named_tests TestRegressionSeeds ;;
+	mutants) named_tests TestMutants -parallel 2 ;;
+	placement) system_test placementsim ;;
+	model) system_test model ;;
+
+	# The suites that `make qualify` adds on real time.
+	e2e-long) system_test e2e/... -skip '^TestFleet|^TestSlowIncident|^TestUnattendedReplacement$' -args -long ;;
+	e2e-*) system_test "e2e/${1#e2e-}" -skip "^TestFleet|^TestSlowIncident|$(pattern $first_e2e "${smoke_e2e[@]}")" ;;
+	fleet) named_tests "${short_fleet[*]}" -short ;;
+	drills) named_tests "${short_drills[*]}" ;;
+	clients)
+		system_test conformance \
+			-skip "^TestFleet|$(pattern TestSurvival TestOverload TestBursts TestLinks "${sdk_tests[@]}")"
+		;;
+	clients-overload) named_tests "TestOverload TestBursts" ;;
+	links) named_tests TestLinks ;;
+	regions-survival) named_tests TestSurvival ;;
+	power-loss)
 		system_test crash -skip "$(pattern TestPowerLoss)" -parallel 2
-		system_test browser
-		system_test chaos
-		system_test wan
+		named_tests TestEarlyAckOnRealLogStore
 		;;
-	test-clients)
-		system_test conformance -skip "^TestFleet|$(pattern TestSurvival TestOverload TestBursts "${sdk_tests[@]}")"
-		named_tests conformance "TestOverload TestBursts"
-		named_tests conformance TestSurvival # it waits for ten minutes, and so has its own timeout
-		system_test adapters
+	adapters | browser | chaos | wan) system_test "$1" ;;
+	modules)
+		system_test modules
+		system_test machine
+		GOOS=windows GOARCH=amd64 go build $module/sdk/...
 		;;
+
+	# The suites of `make search`, with e2e-long above.
+	new-seeds) SEEDS=1000 ops/test/sim/seeds.sh -all ;;
+	fuzz) ops/test/fuzz.sh 30s ;;
+	properties)
+		export RAPID_SEED=$RANDOM$RANDOM
+		unit_test -count=1 $(packages_importing pgregory.net/rapid)
+		if [ $status != 0 ]; then echo "replay: RAPID_SEED=$RAPID_SEED go test" $(packages_importing pgregory.net/rapid); fi
+		;;
+	chaos-long) named_tests TestChaos -args -seed 0 -duration 30m -tls ;;
+	power-loss-long) named_tests TestPowerLoss -args -seed 0 -clones 1000 ;;
+	links-long) named_tests TestLinks -args -all-links ;;
+	drills-long) system_test e2e/incidents -run '^TestSlowIncident' ;;
+	fleet-long) system_test e2e/fleet -run '^TestFleet' ;;
+	clients-long)
+		named_tests TestOverload -args -overload 2m
+		named_tests "TestFleetOfClients TestFleetOfWaiters"
+		;;
+	unattended) named_tests TestUnattendedReplacement -args -long ;;
+	packet-loss) named_tests TestLossyHomeRegion -parallel 5 -args -loss.runs 10 ;;
+	upgrade) named_tests TestFleetUpgrade ;;
+	platforms) make binaries ;;
 	*)
-		fail "unknown suite $1"
+		fail "unknown suite '$1'; the suites are: $(list qualify | xargs) $(list search | xargs)"
 		;;
 	esac
 }
 
-# unit_packages KIND... prints the packages of these kinds whose tests need only Go. The imports decide the kind: synctest,
-# concurrent or serial. Serial packages have no goroutines, so the race detector would only slow them down.
+e2e_packages() {
+	grep -l '^func Test' ops/test/e2e/*/*_test.go | cut -d / -f 4 | uniq
+}
+
+# tested_packages prints each package that has tests without the tag system, followed by its imports. The pattern ./...
+# would not match the modules proto, sdk and sdk/redislock.
+tested_packages() {
+	go list -e -f '{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}
+		{{- range .Imports}} {{.}}{{end}}{{range .TestImports}} {{.}}{{end}}{{range .XTestImports}} {{.}}{{end}}
+		{{- end}}' $module/...
+}
+
+packages_importing() {
+	tested_packages | grep -F " $1" | cut -d ' ' -f 1
+}
+
+# unit_packages KIND... prints the packages of these kinds. The imports decide the kind: synctest, concurrent or serial.
+# Serial packages have no goroutines, so the race detector would only slow them down.
 unit_packages() {
 	local package imports kind
-	# The pattern ./... would not match the modules proto, sdk and sdk/redislock.
-	go list -e -f '{{.ImportPath}} {{join .Imports " "}} {{join .TestImports " "}} {{join .XTestImports " "}}' $module/... |
-		grep -vE "^$module/ops/test/($system_packages) " |
-		while read -r package imports; do
-			case "$package $imports " in
-			"$module/shard "*) kind=serial ;; # it is pure, and would take minutes with the detector
-			"$module/node/host "*) kind=synctest ;; # for the lower parallelism, because each test runs a cluster
-			*" testing/synctest "*) kind=synctest ;;
-			*" sync "* | *" sync/atomic "* | *" context "* | *" net "* | *" net/http "*) kind=concurrent ;;
-			*) kind=serial ;;
-			esac
-			if [[ " $* " = *" $kind "* ]]; then echo "$package"; fi
-		done
+	tested_packages | while read -r package imports; do
+		case "${package#"$module"/} $imports " in
+		"shard "* | "ops/test/sim "* | "ops/test/lint "*) kind=serial ;; # they would take minutes with the detector
+		"node/host "*) kind=synctest ;; # for the lower parallelism, because each test runs a cluster
+		*" testing/synctest "*) kind=synctest ;;
+		*" sync "* | *" sync/atomic "* | *" context "* | *" net "* | *" net/http "*) kind=concurrent ;;
+		*) kind=serial ;;
+		esac
+		if [[ " $* " = *" $kind "* ]]; then echo "$package"; fi
+	done
 }
 
 # The slowest packages mostly wait for timers, so four of them overlap even on two cores.
@@ -144,29 +203,28 @@ race_test() {
 	CGO_ENABLED=1 CGO_CFLAGS=-O0 go_test -race -p 2 -timeout 15m "$@"
 }
 
-# system_test DIRECTORY FLAG... tests a package of ops/test. These packages run one at a time, because some flood their
-# servers, which would starve the leases of others.
+# The packages of system tests run one at a time, because some flood their servers, which would starve the leases of
+# others. The timeout only ends a test that hangs: at idle priority, a suite can wait long for the CPU.
+system_flags=(-tags system -count=1 -p 1 -timeout 3h)
+
+# system_test DIRECTORY FLAG... tests a package of ops/test.
 system_test() {
-	go_test -count=1 -timeout 40m "./ops/test/$1" "${@:2}"
+	go_test "${system_flags[@]}" "./ops/test/$1" "${@:2}"
 }
 
-# named_tests DIRECTORY 'NAME...' FLAG... is like system_test, but runs only the named tests. Each of them must exist.
+# named_tests 'NAME...' FLAG... runs only the named tests of the packages below ops/test. Each of them must exist.
 named_tests() {
-	system_test "$1" -run "$(pattern $2)" "${@:3}"
-	require_run "ops/test/$1" "$2"
+	local packages
+	packages=$(ops/test/packages.sh "$(pattern $1)")
+	go_test "${system_flags[@]}" $packages -run "$(pattern $1)" "${@:2}"
+	require_run "$1"
 }
 
-# named_e2e_tests 'NAME...' FLAG... is like named_tests for those packages below ops/test/e2e that have one of the tests.
-named_e2e_tests() {
-	go_test -count=1 -timeout 40m -p 1 $(ops/test/e2e/packages.sh "$(pattern $1)") -run "$(pattern $1)" "${@:2}"
-	require_run ops/test/e2e "$1"
-}
-
-# require_run DIRECTORY 'NAME...' fails unless the last go_test ran each of these tests.
+# require_run 'NAME...' fails unless the last go_test ran each of these tests.
 require_run() {
 	local name
-	for name in $2; do
-		grep -qF "\"Test\":\"$name\"" "$events" || fail "$name did not run in $1; if it was renamed, update $0"
+	for name in $1; do
+		grep -qF "\"Test\":\"$name\"" "$events" || fail "$name did not run; if it was renamed, update $0"
 	done
 }
 
@@ -188,9 +246,13 @@ fail() {
 	status=1
 }
 
+if [ "${1:-}" = list ]; then
+	list "$2"
+	exit
+fi
 if [ "${CI:-}" = true ]; then export GOFLAGS="${GOFLAGS:-} -count=1"; fi # a cached result would hide a flaky test
 events=$(mktemp)
 trap 'rm -f "$events"' EXIT
 status=0
-main "$1"
+suite "${1:-}"
 exit $status

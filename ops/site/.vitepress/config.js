@@ -90,7 +90,7 @@ export default defineConfig({
           page("docs/glossary.md"),
         ]),
         section("Internals", [page("ARCHITECTURE.md"), ...pages("docs/internals", "ARCHITECTURE.md")]),
-        section("Project", [page("CONTRIBUTING.md"), page("SECURITY.md"), page("CHANGELOG.md")]),
+        section("Project", [page("CONTRIBUTING.md"), page("RELEASING.md"), page("SECURITY.md"), page("CHANGELOG.md")]),
       ],
     },
   },

@@ -1,3 +1,5 @@
+//go:build system
+
 package chaos
 
 import (
@@ -187,7 +189,7 @@ func TestChaos(t *testing.T) {
 	if seed == 0 {
 		seed = rand.Uint64()
 	}
-	t.Logf("replay: make chaos ARGS='-seed %d -tls=%v'", seed, *tlsFlag)
+	t.Logf("replay: make test-system RUN=TestChaos ARGS='-seed %d -duration %v -tls=%v'", seed, *duration, *tlsFlag)
 	w := newWorld(t, seed)
 	for i := range 4 {
 		w.clients = append(w.clients, w.startClient(w.clientHosts[i%2], clientSpec{Sessions: 3}))

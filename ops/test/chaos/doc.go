@@ -6,7 +6,7 @@
 // and the loss of two nodes for long enough to shrink the shards. Clients timestamp their events (package history)
 // with the machine's monotonic clock, and package checker verifies the merged history.
 //
-//	go test ./ops/test/chaos -v -timeout 0 -args -seed 0 -duration 1h -tls
+//	make test-system RUN=TestChaos ARGS='-seed 0 -duration 1h -tls'
 //
 // The tests need root. The seed selects the faults, but real timing makes a run irreproducible, so a failing
 // history is saved to a file (-keep).

@@ -138,7 +138,7 @@ func requireTools(t *testing.T, tools ...string) {
 	t.Helper()
 	for _, tool := range tools {
 		if _, err := exec.LookPath(tool); err != nil {
-			t.Skipf("run `make deps tools` to enable: %v", err)
+			t.Skipf("run `make tools` to enable: %v", err)
 		}
 	}
 }

@@ -15,20 +15,17 @@ import (
 )
 
 var (
-	scaleClients  = flag.Int("clients", 0, "the number of clients of TestFleetOfClients; 0 skips it")
+	scaleClients  = flag.Int("clients", 120, "the number of clients of TestFleetOfClients")
 	scaleLocks    = flag.Int("locks", 1667, "the locks of each client of TestFleetOfClients")
 	scaleDuration = flag.Duration("duration", 5*time.Minute, "how long the fleets hold their locks, or wait")
 	scalePause    = flag.Duration("pause", time.Second, "the mean time between two short locks of a fleet's client")
-	scaleWaiters  = flag.Int("waiters", 0, "the number of waiters of TestFleetOfWaiters; 0 skips it")
+	scaleWaiters  = flag.Int("waiters", 10_000, "the number of waiters of TestFleetOfWaiters")
 	scaleTTL      = flag.Duration("fleet-ttl", linkTTL, "the session TTL of the fleets' clients")
 )
 
 // TestFleetOfClients requires that clients of the HTTP SDKs, with default settings, keep all their locks while they
 // take short ones and a node restarts.
 func TestFleetOfClients(t *testing.T) {
-	if *scaleClients == 0 {
-		t.Skip("run `make sdk-scale`")
-	}
 	install(t)
 	machine.Watch(t)
 	c := cluster.Start(t, 3)
@@ -89,9 +86,6 @@ func TestFleetOfClients(t *testing.T) {
 // TestFleetOfWaiters requires that waiters of the HTTP SDKs, with default settings, stay queued without any command.
 func TestFleetOfWaiters(t *testing.T) {
 	const names, waitersPerClient = 100, 250
-	if *scaleWaiters == 0 {
-		t.Skip("run `make sdk-waiters`")
-	}
 	install(t)
 	machine.Watch(t)
 	c := cluster.Start(t, 3)

@@ -1,3 +1,5 @@
+//go:build system
+
 package crash
 
 import (
@@ -87,7 +89,7 @@ type summary struct {
 func crash(t *testing.T, c *cluster, times int) *summary {
 	t.Helper()
 	from := cmp.Or(*seed, rand.Uint64())
-	t.Logf("replay: make power-loss CLONES=%d ARGS='-seed %d'", *clones, from)
+	t.Logf("replay: make test-system RUN=TestPowerLoss ARGS='-clones %d -seed %d'", *clones, from)
 	rng := rand.New(rand.NewPCG(from, 1))
 	ctx, stop := context.WithCancel(context.Background())
 	r := &record{}

@@ -13,6 +13,6 @@
 // The test fails if the crashes lose no data. The verifier itself is tested with disks that skip syncs
 // (TestLostSyncsAreFound) and with a mutant that acknowledges entries before syncing them.
 //
-//	go test ./ops/test/crash -args -clones 1000
-//	make sim-mutants MUTANT=power-loss
+//	make test-system RUN=TestPowerLoss ARGS='-clones 1000'
+//	make test-system RUN=TestEarlyAckOnRealLogStore
 package crash

@@ -4,8 +4,8 @@
 // as real processes, kill and pause them, and check the behavior that clients observe. Package cluster starts the
 // processes. A helper that only one subject needs belongs in that subject's package.
 //
-// Log lines that begin with "figure: " are measurements, which `make e2e` prints. Latency limits are asserted only
-// with -long, which runs the tests sequentially and needs an idle machine:
+// Log lines that begin with "figure: " are measurements. Latency limits are asserted only with -long,
+// which runs the tests sequentially and needs an idle machine:
 //
-//	make e2e ARGS=-long
+//	make test-system RUN=TestHolderKilled ARGS=-long
 package e2e

@@ -1,5 +1,5 @@
-// Package gatewayfuzz is a stateful fuzzer for package gateway/core. Run it with `make fuzz-gateway`. To see
-// the steps of a failing input, run `go test -run FuzzGateway/NAME -steps`.
+// Package gatewayfuzz is a stateful fuzzer for package gateway/core. Run it with
+// `ops/test/fuzz.sh 1m FuzzGateway`. To see the steps of a failing input, run `go test -run FuzzGateway/NAME -steps`.
 //
 // An input is a sequence of actions of clients, the network, the nodes and the clock. They drive one gateway core and
 // two shards, each a Raft group of one voter in a real worker. The gateway's limits are small, so that inputs reach

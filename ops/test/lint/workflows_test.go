@@ -84,11 +84,13 @@ func TestNightlyIssueHasReplayCommand(t *testing.T) {
 	for line, command := range map[string]string{
 		"    replay (deterministic): go test ./ops/test/sim -args -replay 7": "go test ./ops/test/sim -args -replay 7",
 
-		"    chaos_test.go:190: replay: make chaos ARGS='-seed 7'": "make chaos ARGS='-seed 7'",
+		"    chaos_test.go:190: replay: make test-system RUN=TestChaos": "make test-system RUN=TestChaos",
 
-		"--- FAIL: TestWithoutSeed": "make test-all",
+		"replay: RAPID_SEED=7 go test ./shard": "RAPID_SEED=7 go test ./shard",
+
+		"--- FAIL: TestWithoutSeed": "make qualify",
 	} {
-		cmd := workflowScript(t, ".github/scripts/describe-failure.sh", "make test-all", "URL", "abc")
+		cmd := workflowScript(t, ".github/scripts/describe-failure.sh", "make qualify", "URL", "abc")
 		cmd.Stdin = strings.NewReader(strings.Repeat("2027-01-02T02:17:00.0000000Z "+line+"\n", 3000))
 		out, err := cmd.Output()
 		if err != nil || len(out) > 1<<16 || !strings.Contains(string(out), "    git checkout abc\n    "+command+"\n") {

@@ -1,3 +1,5 @@
+//go:build system
+
 package model
 
 import (
@@ -130,7 +132,7 @@ func TestRemovedFix(t *testing.T) {
 func search(t *testing.T, switches, optimize string) (report, source string) {
 	for _, tool := range []string{"spin", "gcc"} {
 		if _, err := exec.LookPath(tool); err != nil {
-			t.Skipf("%s is not installed; run `make deps` as root", tool)
+			t.Skipf("%s is not installed; run `make tools` as root", tool)
 		}
 	}
 	dir := t.TempDir()

@@ -1,3 +1,5 @@
+//go:build system
+
 package placementsim
 
 import (
@@ -58,7 +60,9 @@ func greedy(p planner.ClusterState) planner.Plan {
 }
 
 // BenchmarkPolicies prints, for each scenario and policy, the time to rebalance, the number of changes, and
-// the ratio of the busiest node's load to its region's mean. `make placement-sim` runs it.
+// the ratio of the busiest node's load to its region's mean.
+//
+//	go test -tags system -v -timeout 0 ./ops/test/placementsim -run '^$' -bench Policies
 func BenchmarkPolicies(b *testing.B) {
 	type rate = func(shard uint32, now time.Duration, leader uint64, since time.Duration) float64
 	const begin = 3 * time.Minute // warm-up under steady load

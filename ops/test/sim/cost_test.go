@@ -188,3 +188,13 @@ func allocatingComponent(stack []uintptr) string {
 	}
 	return ""
 }
+
+// sumCounter adds up a counter over the workers of the given nodes.
+func sumCounter(counter func(worker.Counters) uint64, nodes ...*node) (sum int) {
+	for _, n := range nodes {
+		for _, l := range n.loops {
+			sum += int(counter(l.w.Counters()))
+		}
+	}
+	return sum
+}

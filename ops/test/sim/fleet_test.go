@@ -1,3 +1,5 @@
+//go:build system
+
 package sim
 
 import (
@@ -139,16 +141,6 @@ func (f *fleet) state() (holds, backlog int) {
 		backlog += g.core.Stats().Outstanding
 	}
 	return holds, backlog
-}
-
-// sumCounter adds up a counter over the workers of the given nodes.
-func sumCounter(counter func(worker.Counters) uint64, nodes ...*node) (sum int) {
-	for _, n := range nodes {
-		for _, l := range n.loops {
-			sum += int(counter(l.w.Counters()))
-		}
-	}
-	return sum
 }
 
 func unplannedLeaderChanges(w *World) int {

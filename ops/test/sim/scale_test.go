@@ -1,3 +1,5 @@
+//go:build system
+
 package sim
 
 import (
@@ -14,7 +16,6 @@ import (
 )
 
 var (
-	scaleFlag       = flag.Bool("scale", false, "run the TestScale scenarios, which take minutes")
 	scaleSeedFlag   = flag.Uint64("seed", 1, "seed of the TestScale scenarios")
 	durationFlag    = flag.Duration("duration", 120*second, "virtual length of the overload in TestScaleOverload")
 	cpuCostFlag     = flag.Float64("cpu-cost", 8, "Config.CPUCost of TestScaleOverload")
@@ -23,9 +24,6 @@ var (
 
 func scaleScenario(t *testing.T, c Config) *World {
 	t.Helper()
-	if !*scaleFlag {
-		t.Skip("takes minutes: run make sim-scale")
-	}
 	previous := debug.SetGCPercent(200) // TestMain's higher setting would use too much memory here
 	t.Cleanup(func() { debug.SetGCPercent(previous) })
 	c.Seed, c.Embedded, c.NoHistory = *scaleSeedFlag, true, true

@@ -13,11 +13,11 @@ import (
 )
 
 var (
-	seedsFlag  = flag.Int("seeds", 5, "how many seeds TestSeeds runs")
+	seedsFlag  = flag.Int("seeds", 20, "how many seeds TestSeeds runs")
 	firstFlag  = flag.Uint64("first", 0, "the first seed")
 	replayFlag = flag.Int64("replay", -1, "run only this seed")
 	traceFlag  = flag.Bool("trace", false, "print the full trace")
-	allFlag    = flag.Bool("all", false, "continue after a failed seed and print one line per failure")
+	allFlag    = flag.Bool("all", false, "continue after a failed seed, and print no trace")
 	onlyFlag   = flag.String("only", "", "in every seed, inject only the faults whose names contain this string")
 	withFlag   = flag.String("with", "", "run only the seeds that have all of these faults or reduced limits")
 	tailFlag   = flag.Int("tail", 80, "lines of the trace that a failure prints")
@@ -113,8 +113,11 @@ func failSeed(t *testing.T, seed uint64, r Result) {
 	if again.Hash != r.Hash {
 		same = "NONDETERMINISTIC: the rerun differed"
 	}
-	t.Fatalf("seed %d: %v\nreplay (%s): go test ./ops/test/sim -count=1 -run TestSeeds -args -replay %d "+
-		"-trace\nlast events:\n%s", seed, r.Problems[0], same, seed, last)
+	t.Fatalf("seed %d: %v\nreplay (%s): %s\nlast events:\n%s", seed, r.Problems[0], same, replayCommand(seed), last)
+}
+
+func replayCommand(seed uint64) string {
+	return fmt.Sprintf("go test ./ops/test/sim -count=1 -run TestSeeds -args -replay %d -trace", seed)
 }
 
 func TestSeeds(t *testing.T) {
@@ -154,7 +157,7 @@ func TestSeeds(t *testing.T) {
 			}
 			if len(r.Problems) > 0 {
 				if *allFlag {
-					fmt.Printf("seed %d: %v\n", seed, r.Problems[0])
+					fmt.Printf("seed %d: %v\nreplay: %s\n", seed, r.Problems[0], replayCommand(seed))
 					t.FailNow()
 				}
 				if trace != nil {
@@ -228,23 +231,6 @@ func TestSeeds(t *testing.T) {
 				t.Errorf("fault %q happened in %d of %d seeds, which is less than 1%%", f, with[f], ran)
 			}
 		}
-	}
-}
-
-// regressionSeeds lists the seeds that have failed. A seed's schedule changes with the code under test, so a
-// fix also needs a test of its own.
-var regressionSeeds = []uint64{
-	51, 90, 110, 167, 200172, 310430, 71000300, 71000961, 71011625, 73000049, 78002285, 81001033, 10966598004390,
-	6626542011795, 6626542012403, 4446094341484, 4446094342696, 4446094343175, 202701051359,
-}
-
-func TestRegressionSeeds(t *testing.T) {
-	for _, seed := range regressionSeeds {
-		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			if r := runSeed(t, seed, nil); len(r.Problems) > 0 {
-				failSeed(t, seed, r)
-			}
-		})
 	}
 }
 

@@ -69,7 +69,7 @@ func find(t testing.TB, program, debianDir, debianPackage string) string {
 	}
 	path, err := exec.LookPath(program)
 	if err != nil {
-		t.Skipf("install %s to enable (make deps): %v", debianPackage, err)
+		t.Skipf("install %s to enable (make tools): %v", debianPackage, err)
 	}
 	return path
 }

@@ -1,4 +1,4 @@
-"""The tests need a secure cluster and two databases. `make conformance` starts them and sets the environment."""
+"""The tests need a secure cluster and two databases. ops/test/conformance starts them and sets the environment."""
 
 import os
 import subprocess

@@ -14,7 +14,7 @@ from mortise._core.engine import Engine, Operation
 from mortise._core.scheduler import Log
 from mortise._core.transport import Attempt, Response
 
-# `make conformance` runs a copy of this file outside the repository.
+# ops/test/conformance runs a copy of this file outside the repository.
 DIRECTORY = Path(os.environ.get("TEST_TRACES") or Path(__file__).parents[2] / "testdata/traces")
 TOLERANCE_MS = 5
 

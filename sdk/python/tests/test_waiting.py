@@ -18,7 +18,7 @@ import mortise
 from mortise import _clock
 from mortise.testing import DevServer
 
-# `make conformance` runs a copy of this file outside the repository.
+# ops/test/conformance runs a copy of this file outside the repository.
 GUIDE = Path(os.environ.get("TEST_GUIDE") or Path(__file__).parents[3] / "docs/use/python.md")
 
 

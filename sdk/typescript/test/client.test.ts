@@ -1,4 +1,4 @@
-// Tests against a secure cluster. `make conformance` starts one, installs the packed SDK and sets the environment.
+// Tests against a secure cluster. ops/test/conformance starts one, installs the packed SDK and sets the environment.
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";

@@ -6,7 +6,7 @@ import type { TestContext } from "node:test";
 import type { Grant } from "mortise-lock";
 import { internal, type Request, simulatedTest, type Simulation } from "./simulation.js";
 
-/** `make conformance` copies the traces beside the tests. */
+/** ops/test/conformance copies the traces beside the tests. */
 const directory = new URL("traces/", import.meta.url);
 const toleranceMs = 5;
 

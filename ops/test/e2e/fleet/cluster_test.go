@@ -23,7 +23,6 @@ import (
 )
 
 var (
-	fleetFlag            = flag.Bool("fleet", false, "run the TestFleet scenarios, which need the whole machine")
 	fleetDurationFlag    = flag.Duration("duration", 0, "length of each fleet scenario's load; 0: its full length")
 	fleetScaleFlag       = flag.Float64("scale", 0, "fraction of each fleet scenario's full size; 0: by the cores")
 	fleetFullFlag        = flag.Bool("full", false, "run the fleet scenarios at their full size, unless -scale is set")
@@ -39,7 +38,18 @@ var (
 	fleetLostUnderFlag   = flag.Float64("lost-under", 0, "a stall passes if it costs under this percentage of locks")
 )
 
-func fleetDuration(full time.Duration) time.Duration { return cmp.Or(*fleetDurationFlag, full) }
+// With -short, these limits apply to the length of a scenario's load, and to its long-lived locks at full size.
+const (
+	shortDuration = 40 * time.Second
+	shortLocks    = 400_000
+)
+
+func fleetDuration(full time.Duration) time.Duration {
+	if testing.Short() {
+		full = min(full, shortDuration)
+	}
+	return cmp.Or(*fleetDurationFlag, full)
+}
 
 // fullSizeCores returns the number of cores from which the scenario of t runs at its full size.
 func fullSizeCores(t *testing.T) float64 {
@@ -95,9 +105,6 @@ func startFleetCluster(t *testing.T, nodes int, initArgs ...string) *fleetCluste
 // startFleetClusterWith starts nodes in an empty cluster, and adds the YAML in config to the settings of each.
 func startFleetClusterWith(c *cluster.Cluster, nodes int, config string, initArgs ...string) *fleetCluster {
 	t := c.T
-	if !*fleetFlag {
-		t.Skip("needs the whole machine: run make fleet")
-	}
 	machine.Watch(t)
 	f := &fleetCluster{Cluster: c}
 	f.StartTimeout = 3 * time.Minute // a restarted node loads two million locks on a saturated machine
@@ -129,6 +136,9 @@ func startFleetClusterWith(c *cluster.Cluster, nodes int, config string, initArg
 // fill starts the clients, reduced by fleetScale, and acquires their long-lived locks.
 func (f *fleetCluster) fill(t *testing.T, cfg loadgen.Config) {
 	cfg.Clients = max(cfg.Processes, scaled(t, cfg.Clients))
+	if testing.Short() {
+		cfg.Locks = min(cfg.Locks, shortLocks)
+	}
 	cfg.Locks = scaled(t, cmp.Or(*fleetLocksFlag, cfg.Locks))
 	if cfg.AtOnce { // all sessions acquire the same number
 		sessions := cfg.Clients * cfg.Sessions

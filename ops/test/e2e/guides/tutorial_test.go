@@ -1,3 +1,5 @@
+//go:build system
+
 package guides
 
 import (
@@ -22,7 +24,7 @@ func TestTutorial(t *testing.T) {
 	root := e2e.Must(filepath.Abs(e2e.Repository))(t)
 	python := filepath.Join(root, ".cache/python/bin/python3")
 	if err := exec.Command(python, "-c", "import sqlite3, wsproto").Run(); err != nil {
-		t.Skipf("run `make deps tools` to enable: %v", err)
+		t.Skipf("run `make tools` to enable: %v", err)
 	}
 	e2e.ParallelUnlessLong(t)
 	followGuide(t, "docs/tutorial.md", builtCheckout(t), "python3 pay.py", tethered+"'"+python+"' pay.py",

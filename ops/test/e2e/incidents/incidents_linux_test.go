@@ -1,3 +1,5 @@
+//go:build system
+
 package incidents
 
 import (
@@ -26,7 +28,7 @@ import (
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
-// TestIncidents stages the incidents that are quick to resolve. `make e2e RUN=Incident` adds the others.
+// TestIncidents stages the incidents that are quick to resolve. The tests named TestSlowIncident stage the others.
 func TestIncidents(t *testing.T) {
 	t.Parallel()
 	c := cluster.StartSecure(t, cluster.NodeSpecs(3)...)

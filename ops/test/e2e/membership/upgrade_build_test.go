@@ -1,3 +1,5 @@
+//go:build system
+
 package membership
 
 import (
@@ -19,7 +21,7 @@ const (
 )
 
 // nextBuildPatch turns the source tree into a build of the next cluster version. It follows the steps in
-// CONTRIBUTING.md.
+// docs/internals/formats.md.
 var nextBuildPatch = []struct{ file, old, new string }{
 	{"placement/version.go", "\tMaxClusterVersion = ", "\tMaxClusterVersion = 1 + "},
 	{"shard/version.go", "var kindVersions = [256]uint32{",
@@ -53,7 +55,7 @@ func nextBuildOverlay(t *testing.T) string {
 	return write("overlay.json", e2e.Must(json.Marshal(map[string]any{"Replace": replace}))(t))
 }
 
-// TestNextBuildPatchApplies keeps the patch current between runs of `make upgrade-test`.
+// TestNextBuildPatchApplies keeps the patch current between runs of TestFleetUpgrade.
 func TestNextBuildPatchApplies(t *testing.T) { nextBuildOverlay(t) }
 
 // buildNext returns the path of a binary of the next cluster version.

@@ -1,8 +1,9 @@
+//go:build system
+
 package membership
 
 import (
 	"context"
-	"flag"
 	"fmt"
 	"os"
 	"strings"
@@ -20,8 +21,6 @@ import (
 	"github.com/mortise-lock/mortise/ops/test/e2e"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
-
-var upgradeTest = flag.Bool("upgrade", false, "run the rolling upgrade, which compiles a second build")
 
 // upgradingCluster changes the builds of a cluster's servers.
 type upgradingCluster struct {
@@ -103,9 +102,6 @@ func (c *upgradingCluster) refusesOldBuild(s *cluster.Server) {
 // TestFleetUpgrade upgrades a cluster under load to a build with a new log command, rolls it back, upgrades it again
 // and finalizes. No lock may be lost or granted twice, and the command must take effect only after the finalization.
 func TestFleetUpgrade(t *testing.T) {
-	if !*upgradeTest {
-		t.Skip("run make upgrade-test")
-	}
 	old, next := cluster.Binary, buildNext(t)
 	c := &upgradingCluster{Cluster: cluster.Start(t, 3)}
 	nodes, gateway := c.Servers[:3:3], c.StartGateway("gw", cluster.FreeAddr(t))

@@ -1,3 +1,5 @@
+//go:build system
+
 package security
 
 import (
@@ -15,7 +17,8 @@ import (
 	"github.com/mortise-lock/mortise/ops/test/e2e"
 )
 
-var costFlags = flag.String("security-cost", "", "run TestFleetSecurityCost with these flags of `mortise bench pairs`")
+var costFlags = flag.String("security-cost", "--workers 256 --duration 10s",
+	"the flags of `mortise bench pairs` in TestFleetSecurityCost")
 
 // applyPolicy replaces the access policy of a secure cluster.
 func applyPolicy(t *testing.T, c *cluster.Cluster, text string) {
@@ -33,9 +36,6 @@ func applyPolicy(t *testing.T, c *cluster.Cluster, text string) {
 // The runs alternate, so that noise on the machine affects both. It also reports the servers' CPU time, which depends
 // less on that noise.
 func TestFleetSecurityCost(t *testing.T) {
-	if *costFlags == "" {
-		t.Skip("a measurement; run it with make security-cost")
-	}
 	plain, secure := cluster.Start(t, 3), cluster.StartSecure(t, cluster.NodeSpecs(3)...)
 	policy := "identities:\n- {name: admin, certificates: [admin], grants: [{prefix: '', verbs: [admin]}]}\n"
 	const team = "- {name: %[1]s, certificates: [%[1]s], grants: [{prefix: %[1]s/, verbs: [acquire]}%[2]s]}\n"
