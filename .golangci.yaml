@@ -1,5 +1,6 @@
 version: "2"
 run:
+  build-tags: [system]
   relative-path-mode: cfg
   allow-parallel-runners: true
 linters:

@@ -75,7 +75,7 @@ lint: test-tools lint-tools ## Check the code, the protocols, the generated file
 check: RACE := 1
 check: check-deps test lint test-sdks test-sim-smoke test-smoke ## Before you push: the gate, which CI runs on every change
 
-qualify: build tools $(BIN)/runner ## Run all that a release must pass, or SUITES; continues after an interruption (needs root)
+qualify: build tools $(BIN)/runner ## Run the required tests on one commit, or SUITES; continues after an interruption (needs root)
 	@$(BIN)/runner -suites '$(SUITES)' qualify
 
 search: build system-tools $(BIN)/runner ## Run new seeds, fuzzers and long tests, or SUITES, until stopped or for DURATION (needs root)

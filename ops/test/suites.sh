@@ -15,12 +15,12 @@ list() {
 	qualify)
 		echo lint fleet drills $(for package in $(e2e_packages); do echo "e2e-$package"; done) \
 			unit-race unit sdks smoke clients-overload clients links regions-survival adapters \
-			chaos power-loss browser wan modules
-		echo sim-smoke mutants scenarios placement model failed-seeds seeds scale
+			chaos power-loss real-mutants browser wan modules
+		echo sim-smoke mutants scenarios placement model failed-seeds seeds scale platforms
 		;;
 	search)
 		echo fuzz properties chaos-long power-loss-long links-long drills-long fleet-long clients-long e2e-long \
-			unattended packet-loss upgrade platforms
+			unattended packet-loss upgrade
 		echo new-seeds
 		;;
 	esac
@@ -102,7 +102,7 @@ suite() {
 		named_tests "${smoke_e2e[*]}" -parallel 2
 		;;
 
-	# The suites that `make qualify` adds on virtual time.
+	# The suites that `make qualify` adds at idle priority.
 	scenarios) system_test sim -skip "^TestScale|$(pattern TestSeeds TestRegressionSeeds "${smoke_scenarios[@]}")" ;;
 	scale) system_test sim -run '^TestScale' ;;
 	seeds) SEEDS=1000 FIRST=0 JOBS=2 ops/test/sim/seeds.sh -all ;; # each job checks the coverage of its own seeds
@@ -110,6 +110,11 @@ suite() {
 	mutants) named_tests TestMutants -parallel 2 ;;
 	placement) system_test placementsim ;;
 	model) system_test model ;;
+	platforms)
+		GOOS=darwin GOARCH=arm64 go build -o /dev/null ./ops/mortise
+		GOOS=linux GOARCH=arm64 go build -o /dev/null ./ops/mortise
+		GOOS=windows GOARCH=amd64 go build $module/sdk/...
+		;;
 
 	# The suites that `make qualify` adds on real time.
 	e2e-long) system_test e2e/... -skip '^TestFleet|^TestSlowIncident|^TestUnattendedReplacement$' -args -long ;;
@@ -123,15 +128,13 @@ suite() {
 	clients-overload) named_tests "TestOverload TestBursts" ;;
 	links) named_tests TestLinks ;;
 	regions-survival) named_tests TestSurvival ;;
-	power-loss)
-		system_test crash -skip "$(pattern TestPowerLoss)" -parallel 2
-		named_tests TestEarlyAckOnRealLogStore
-		;;
-	adapters | browser | chaos | wan) system_test "$1" ;;
+	power-loss) system_test crash -skip "$(pattern TestPowerLoss)" -parallel 2 ;;
+	real-mutants) named_tests "TestMutantsOfRealNodes TestEarlyAckOnRealLogStore" ;;
+	chaos) system_test chaos -args -tls ;;
+	adapters | browser | wan) system_test "$1" ;;
 	modules)
 		system_test modules
 		system_test machine
-		GOOS=windows GOARCH=amd64 go build $module/sdk/...
 		;;
 
 	# The suites of `make search`, with e2e-long above.
@@ -146,7 +149,10 @@ suite() {
 	power-loss-long) named_tests TestPowerLoss -args -seed 0 -clones 1000 ;;
 	links-long) named_tests TestLinks -args -all-links ;;
 	drills-long) system_test e2e/incidents -run '^TestSlowIncident' ;;
-	fleet-long) system_test e2e/fleet -run '^TestFleet' ;;
+	fleet-long)
+		system_test e2e/fleet -run '^TestFleet'
+		named_tests TestFleetSecurityCost
+		;;
 	clients-long)
 		named_tests TestOverload -args -overload 2m
 		named_tests "TestFleetOfClients TestFleetOfWaiters"
@@ -154,7 +160,6 @@ suite() {
 	unattended) named_tests TestUnattendedReplacement -args -long ;;
 	packet-loss) named_tests TestLossyHomeRegion -parallel 5 -args -loss.runs 10 ;;
 	upgrade) named_tests TestFleetUpgrade ;;
-	platforms) make binaries ;;
 	*)
 		fail "unknown suite '$1'; the suites are: $(list qualify | xargs) $(list search | xargs)"
 		;;

@@ -233,9 +233,18 @@ func load(t *testing.T) ([]mutant, *builder) {
 	return mutants, b
 }
 
-func TestMutants(t *testing.T) {
+// TestMutants runs the mutants whose results do not depend on real time.
+func TestMutants(t *testing.T) { runMutants(t, false) }
+
+// TestMutantsOfRealNodes runs the others. On a starved machine, their tests would fail with or without the mutant.
+func TestMutantsOfRealNodes(t *testing.T) { runMutants(t, true) }
+
+func runMutants(t *testing.T, realNodes bool) {
 	mutants, b := load(t)
 	for _, m := range mutants {
+		if (m.testPackage == "./node/host") != realNodes {
+			continue
+		}
 		t.Run(m.name, func(t *testing.T) {
 			t.Parallel()
 			if m.test != "" {

@@ -60,7 +60,7 @@ func (r *runner) run(ctx context.Context, s suite, version, logDir string) (resu
 	r.printf("%s %s: started\n", start.Format(time.TimeOnly), s.name)
 	rep, out, err := r.attempt(ctx, s, log)
 	if out == inconclusive {
-		r.printf("%s%s: inconclusive, because other processes starved it; running it again\n", rep.details(2000), s.name)
+		r.printf("%s%s: starved by other processes; running it again\n", rep.details(2000), s.name)
 		rep, out, err = r.attempt(ctx, s, log)
 	}
 	if err != nil {
@@ -91,8 +91,8 @@ func (r *runner) attempt(ctx context.Context, s suite, logPath string) (*report,
 	}
 	cmd := exec.CommandContext(ctx, args[0], args[1:]...)
 	// With CI=true the script would fail for an inconclusive test. The variables of make would pass the arguments of
-	// this run to the suite.
-	cmd.Env = append(os.Environ(), "CI=", "MAKEFLAGS=", "MAKELEVEL=")
+	// this run to the suite. A cached result would hide a flaky test.
+	cmd.Env = append(os.Environ(), "CI=", "MAKEFLAGS=", "MAKELEVEL=", "GOFLAGS="+os.Getenv("GOFLAGS")+" -count=1")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGTERM) }
 	cmd.WaitDelay = 10 * time.Second // for a process that outlives the script and keeps its output open

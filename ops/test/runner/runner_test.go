@@ -95,7 +95,8 @@ func TestOutcomes(t *testing.T) {
 			if (err != nil) != (c.replay != "") {
 				t.Fatalf("got the error %v:\n%s", err, &f.output)
 			}
-			if want := "s failed on abc\nreplay: " + c.replay + "\n\n"; err != nil && !strings.HasPrefix(f.failures(), want) {
+			want := "s failed on abc\nreplay: " + c.replay + "\n\n"
+			if err != nil && !strings.HasPrefix(f.failures(), want) {
 				t.Errorf("got the failure %q, want the prefix %q", f.failures(), want)
 			}
 		})
@@ -166,7 +167,8 @@ func TestSearchContinuesAfterFailures(t *testing.T) {
 	f.wantRuns("broken", 2)
 	f.wantRuns("seeds", 5)
 	got := f.failures()
-	if strings.Count(got, "seeds failed") != 2 || !strings.Contains(got, "-replay 1") || !strings.Contains(got, "-replay 3") {
+	if strings.Count(got, "seeds failed") != 2 ||
+		!strings.Contains(got, "-replay 1") || !strings.Contains(got, "-replay 3") {
 		t.Errorf("want the failures of the first and third run of seeds, got:\n%s", got)
 	}
 }
