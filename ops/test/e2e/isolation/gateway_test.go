@@ -368,13 +368,12 @@ func (c *isolationCluster) floodNodeOutbox(t *testing.T) {
 // readNoReplies sends invalid acquires, whose rejections are much larger, on streams that it does not read.
 func (c *isolationCluster) readNoReplies(t *testing.T) {
 	frame := e2e.FrameOf(slices.Repeat([]*lockv1.Call{e2e.AcquireCall(0, "hostile/1")}, core.MaxFrameCalls)...)
-	for range 12 {
-		s := c.stream(t)
-		go func() {
-			for s.Send(frame) == nil { // the flow control window that absorbs the first replies varies
-				time.Sleep(50 * time.Millisecond)
-			}
-		}()
-	}
+	// Its unread requests can fill the listener's buffers first, which closes the connection. It then opens new streams.
+	keepCalling(t, 12, time.Second, func() {
+		s, err := e2e.OpenStream(t.Context(), c.hostile, "hostile")
+		for ; err == nil; err = s.Send(frame) { // the flow control window that absorbs the first replies varies
+			time.Sleep(50 * time.Millisecond)
+		}
+	})
 	c.awaitDenials(t, "gateway_unread_replies")
 }
