@@ -48,6 +48,11 @@ func readSample() (sample, error) {
 	s.steal, s.niced = seconds(cpu.Steal), seconds(cpu.Nice)
 	s.work = seconds(cpu.User + cpu.Nice + cpu.System + cpu.IRQ + cpu.SoftIRQ + cpu.Iowait)
 
+	// With autogroups, Linux divides the CPU among sessions first, so a low priority in another session yields nothing.
+	session, err := unix.Getsid(0)
+	if err != nil {
+		return s, err
+	}
 	all, err := proc.AllProcs()
 	if err != nil {
 		return s, err
@@ -69,7 +74,7 @@ func readSample() (sample, error) {
 		switch {
 		case st.RSSLimit == mark || st.Flags&kernelThread != 0:
 			p.class = own
-		case st.Nice == lowestNice || st.Policy == unix.SCHED_IDLE:
+		case st.Session == session && (st.Nice == lowestNice || st.Policy == unix.SCHED_IDLE):
 			p.class = spare
 		}
 		s.processes[st.PID] = p

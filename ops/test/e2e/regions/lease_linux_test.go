@@ -10,6 +10,7 @@ import (
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/ops/test/e2e"
 	"github.com/mortise-lock/mortise/ops/test/e2e/fixture"
+	"github.com/mortise-lock/mortise/ops/test/machine"
 	"github.com/mortise-lock/mortise/ops/test/wan"
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
@@ -18,6 +19,7 @@ import (
 // renewal interval.
 func TestRegionsKeepLeases(t *testing.T) {
 	e2e.ParallelUnlessLong(t)
+	machine.Watch(t)
 	w := fixture.StartRegions(t, 3)
 	const ttl = 10 * time.Second
 	lossy := wan.Link{Delay: fixture.RoundTrip / 2, Loss: 0.01}
