@@ -5,8 +5,8 @@
 //
 //   - For 5 s, under 10% of the machine's CPU time was idle, and at least 25% was foreign. Foreign time is steal time,
 //     and the time of processes that do not descend from the test binary. The time of kernel threads is never foreign,
-//     because they may work for the test. The time of foreign processes at nice 19 or SCHED_IDLE counts as idle, if they
-//     are in the test's session.
+//     because they may work for the test. The time of foreign processes at nice 19 or SCHED_IDLE counts as idle,
+//     if they are in the test's session.
 //   - A timer of the test binary was 3 s late, and no CPU did any work for that long.
 //
 // A starved test that has lost a lease continues, and is then skipped with a message that begins with "inconclusive: ".

@@ -368,7 +368,7 @@ func (c *isolationCluster) floodNodeOutbox(t *testing.T) {
 // readNoReplies sends invalid acquires, whose rejections are much larger, on streams that it does not read.
 func (c *isolationCluster) readNoReplies(t *testing.T) {
 	frame := e2e.FrameOf(slices.Repeat([]*lockv1.Call{e2e.AcquireCall(0, "hostile/1")}, core.MaxFrameCalls)...)
-	// Its unread requests can fill the listener's buffers first, which closes the connection. It then opens new streams.
+	// Unread requests can fill the listener's buffers first, which closes the connection, so streams are reopened.
 	keepCalling(t, 12, time.Second, func() {
 		s, err := e2e.OpenStream(t.Context(), c.hostile, "hostile")
 		for ; err == nil; err = s.Send(frame) { // the flow control window that absorbs the first replies varies
