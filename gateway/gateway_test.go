@@ -3,6 +3,7 @@ package gateway
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -14,10 +15,10 @@ import (
 	"time"
 
 	"github.com/coder/websocket"
+	"github.com/mortise-lock/mortise/gateway/api"
+	"github.com/mortise-lock/mortise/gateway/internal/fakenode"
 	"github.com/mortise-lock/mortise/internal/network/clusterkey"
-	"github.com/mortise-lock/mortise/internal/network/relay"
-	"github.com/mortise-lock/mortise/internal/network/rpc"
-	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/internal/observe/health"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
@@ -26,147 +27,22 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 )
 
-// fakeNode is one node that leads one shard: exclusive locks without queues.
-type fakeNode struct {
-	nodev1.UnimplementedNodeServiceServer
-	placementv1.UnimplementedPlacementServiceServer
-	m  *placementv1.Map
-	mu sync.Mutex
-
-	locks map[string]uint64
-	next  uint64
-}
-
-func (f *fakeNode) WatchMap(r *placementv1.WatchMapRequest, s placementv1.PlacementService_WatchMapServer) error {
-	if err := s.Send(&placementv1.WatchMapResponse{Map: f.m}); err != nil {
-		return err
-	}
-	<-s.Context().Done()
-	return s.Context().Err()
-}
-
-func (f *fakeNode) ClusterStatus(
-	context.Context, *placementv1.ClusterStatusRequest,
-) (*placementv1.ClusterStatusResponse, error) {
-	return &placementv1.ClusterStatusResponse{Map: f.m}, nil
-}
-
-func (f *fakeNode) Exchange(s nodev1.NodeService_ExchangeServer) error {
-	if err := s.Send(&nodev1.ExchangeResponse{NodeTimeMs: 1,
-		Leaders: []*nodev1.LeaderHint{{Shard: 1, Term: 6, Node: 1}}}); err != nil {
-		return err
-	}
-	first := true
-	for {
-		in, err := s.Recv()
-		if err != nil {
-			return err
-		}
-		if first && in.ClusterId != f.m.ClusterId {
-			return status.Error(codes.FailedPrecondition, "foreign cluster")
-		}
-		first = false
-		out := &nodev1.ExchangeResponse{NodeTimeMs: 2, Pong: in.Ping}
-		for _, q := range in.Requests {
-			out.Responses = append(out.Responses, f.serve(q))
-		}
-		for _, r := range in.GetRenew().GetRenewals() {
-			// All grants have the same tag.
-			out.Renewed = append(out.Renewed, &nodev1.Renewed{Number: r.Number, Unchanged: []byte{1}})
-		}
-		if err := s.Send(out); err != nil {
-			return err
-		}
-	}
-}
-
-func (f *fakeNode) serve(q *nodev1.Request) *nodev1.Response {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	r := &nodev1.Response{Id: q.Id, Result: &nodev1.Response_Done{Done: &nodev1.Done{}}}
-	switch op := q.Op.(type) {
-	case *nodev1.Request_Acquire:
-		a := &nodev1.AcquireResult{}
-		if f.locks[op.Acquire.Name] != 0 {
-			a.State = &nodev1.AcquireResult_Ended{Ended: &nodev1.Ended{Reason: nodev1.EndReason_END_REASON_BUSY,
-				Holders: []*lockv1.Holder{{Client: "someone"}}}}
-		} else {
-			f.next++
-			f.locks[op.Acquire.Name] = f.next
-			a.State = &nodev1.AcquireResult_Granted{Granted: &nodev1.Granted{
-				Token: f.next, LeaseMs: 10000, Shard: 1, Registration: 1, Epoch: 1,
-			}}
-		}
-		r.Result = &nodev1.Response_Acquire{Acquire: a}
-	case *nodev1.Request_Release:
-		if f.locks[op.Release.Name] != op.Release.Token {
-			r.Result = nil
-			r.Failure = &lockv1.Failure{Code: int32(codes.FailedPrecondition), Message: "the token is not current",
-				Detail: &lockv1.ErrorDetail{Reason: "TOKEN_NOT_CURRENT", Field: "token"}}
-		} else {
-			delete(f.locks, op.Release.Name)
-		}
-	case *nodev1.Request_ForceRelease: // echoes the actor
-		released := []*lockv1.Holder{{Client: op.ForceRelease.Actor}}
-		r.Result = &nodev1.Response_ForceRelease{ForceRelease: &lockv1.ForceReleaseResponse{Released: released}}
-	case *nodev1.Request_Describe:
-		d := &lockv1.DescribeResponse{}
-		if t := f.locks[op.Describe.Name]; t != 0 {
-			d.Holders = []*lockv1.Holder{{Client: "someone", Token: t}}
-		}
-		r.Result = &nodev1.Response_Describe{Describe: d}
-	}
-	return r
-}
-
-func (f *fakeNode) run(t testing.TB, lis net.Listener) {
-	srv := grpc.NewServer(identifyAs(rpc.Identity{Cluster: f.m.ClusterId, Address: lis.Addr().String()}))
-	nodev1.RegisterNodeServiceServer(srv, f)
-	placementv1.RegisterPlacementServiceServer(srv, f)
-	relay.NewPool(relay.Config{}).ServeProbes(srv)
-	go srv.Serve(lis)
-	t.Cleanup(srv.Stop)
-}
-
-func identifyAs(id rpc.Identity) grpc.ServerOption {
-	return grpc.Creds(rpc.Identifying(insecure.NewCredentials(), func() rpc.Identity { return id },
-		func(net.Addr, string) {}))
-}
-
-// start runs a fake node and a gateway over it.
-func start(t testing.TB) (*Gateway, *fakeNode) {
+// start runs a fake node and a gateway over it. It returns once the gateway is ready.
+func start(t testing.TB) (*Gateway, *fakenode.Node) {
 	t.Helper()
-	return startCluster(t, clusterA)
+	node, lis := fakenode.Listen(t, fakenode.ClusterID)
+	node.Run(t, lis)
+	return serve(t, testConfig(t, lis)), node
 }
 
-// startCluster runs a fake node and a gateway with the given cluster ID. It returns once the gateway is
-// ready.
-func startCluster(t testing.TB, clusterID string) (*Gateway, *fakeNode) {
-	t.Helper()
-	f, lis := newFakeNode(t, clusterID)
-	f.run(t, lis)
-	return serve(t, Config{ClusterKeys: clusterkey.Fixed("0123456789abcdef"), Seeds: []string{lis.Addr().String()},
-		Listen: "127.0.0.1:0", HTTPListen: "127.0.0.1:0", MapPath: t.TempDir() + "/map"}), f
-}
-
-func newFakeNode(t testing.TB, clusterID string) (*fakeNode, net.Listener) {
-	t.Helper()
-	lis, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
+func testConfig(t testing.TB, seed net.Listener) Config {
+	return Config{
+		ClusterKeys: clusterkey.Fixed("0123456789abcdef"), Seeds: []string{seed.Addr().String()},
+		Listen: "127.0.0.1:0", HTTPListen: "127.0.0.1:0", MapPath: t.TempDir() + "/map",
 	}
-	f := &fakeNode{locks: map[string]uint64{}, next: 1000}
-	f.m = &placementv1.Map{ClusterId: clusterID, Generation: 1,
-		Nodes: []*placementv1.Node{{Id: 1, Name: "n1", Address: lis.Addr().String(), Region: "eu", Zone: "eu-a"}},
-		Shards: []*placementv1.Shard{{Id: 0, Region: "eu", Replicas: []*placementv1.Replica{{Id: 1, Node: 1}}},
-			{
-				Id: 1, Region: "eu", Owns: []*placementv1.Selector{{HashLast: 1<<64 - 1}},
-				Replicas: []*placementv1.Replica{{Id: 2, Node: 1}}, Generation: 1,
-			}},
-		Pins: []*placementv1.Pin{{Prefix: "", Region: "eu"}}, NextNodeId: 2, NextShardId: 2, NextReplicaId: 3}
-	return f, lis
 }
 
 // serve runs a gateway, and returns it once it is ready.
@@ -199,32 +75,52 @@ func dialGateway(t testing.TB, g *Gateway) *grpc.ClientConn {
 	return cc
 }
 
-func openCall() *lockv1.Call {
-	return &lockv1.Call{Request: &lockv1.Call_Open{Open: &lockv1.OpenSessionRequest{Client: "c"}}}
-}
-
-func acquireCall(seq uint64, name string) *lockv1.Call {
-	return &lockv1.Call{Id: seq, Request: &lockv1.Call_Acquire{Acquire: &lockv1.AcquireRequest{Seq: seq, Name: name}}}
-}
-
-// acquireOnStream opens a session and acquires a free lock, in one frame. It returns the fencing token.
-func acquireOnStream(t *testing.T, st lockv1.LockService_SessionClient, name string) uint64 {
+func awaitReady(t testing.TB, g *Gateway) {
 	t.Helper()
-	// Recv reports the failure of Send.
-	_ = st.Send(&lockv1.SessionRequest{Calls: []*lockv1.Call{openCall(), acquireCall(1, name)}})
-	for {
-		f, err := st.Recv()
-		if err != nil {
-			t.Fatal(err)
-		}
-		for _, r := range f.Replies {
-			if r.GetAcquire().GetGranted() {
-				return r.GetAcquire().Token
-			} else if r.GetOpen() == nil {
-				t.Fatalf("acquire: %v", r)
-			}
-		}
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	cc := dialGateway(t, g)
+	defer cc.Close()
+	request := &healthpb.HealthCheckRequest{Service: health.AllShardsService}
+	watch, err := healthpb.NewHealthClient(cc).Watch(ctx, request)
+	for err == nil && !g.Ready() {
+		_, err = watch.Recv()
 	}
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func callOf(id uint64, req proto.Message) *lockv1.Call {
+	c := lockv1.NewCall(req)
+	c.Id = id
+	return c
+}
+
+// roundTrip sends a call on a stream without other calls, and returns the reply.
+func roundTrip(t testing.TB, st lockv1.LockService_StreamClient, req proto.Message) *lockv1.Reply {
+	t.Helper()
+	_ = st.Send(&lockv1.StreamRequest{Calls: []*lockv1.Call{callOf(1, req)}}) // Recv reports a failure
+	f, err := st.Recv()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return f.Replies[0]
+}
+
+func openOnStream(t testing.TB, st lockv1.LockService_StreamClient) string {
+	t.Helper()
+	return roundTrip(t, st, &lockv1.OpenSessionRequest{Client: "c"}).GetOpen().GetSessionId()
+}
+
+// acquireOnStream opens a session and acquires a free lock. It returns the fencing token.
+func acquireOnStream(t *testing.T, st lockv1.LockService_StreamClient, name string) uint64 {
+	t.Helper()
+	r := roundTrip(t, st, &lockv1.AcquireRequest{SessionId: openOnStream(t, st), Seq: 1, Name: name})
+	if !r.GetAcquire().GetGranted() {
+		t.Fatalf("acquire: %v", r)
+	}
+	return r.GetAcquire().Token
 }
 
 func TestStreamAndHTTP(t *testing.T) {
@@ -232,7 +128,7 @@ func TestStreamAndHTTP(t *testing.T) {
 	cc := dialGateway(t, g)
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
-	st, err := lockv1.NewLockServiceClient(cc).Session(ctx)
+	st, err := lockv1.NewLockServiceClient(cc).Stream(ctx)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -287,17 +183,28 @@ func TestStreamAndHTTP(t *testing.T) {
 			resp.Body.Close()
 		}
 	}
-	g.nodeMu.Lock()
-	d := g.nodes[1].rtt.Load().stats()
-	g.nodeMu.Unlock()
-	if d.Min <= 0 || d.Smoothed < d.Min || d.Smoothed > 10*time.Second {
-		t.Errorf("implausible RTT to the node: %+v", d)
-	}
 	if err := g.Shutdown(ctx); err != nil {
 		t.Errorf("shutdown: %v", err)
 	}
 	if _, err := st.Recv(); reason.FromError(err) != reason.ShuttingDown {
 		t.Errorf("the stream ended with %v, want SHUTTING_DOWN", err)
+	}
+}
+
+func TestRebuiltClusterRejectsOldSession(t *testing.T) {
+	old, _ := start(t)
+	node, lis := fakenode.Listen(t, strings.Repeat("f", 32))
+	node.Run(t, lis)
+	rebuilt := serve(t, testConfig(t, lis)) // with the same key
+	s, err := lockv1.NewLockServiceClient(dialGateway(t, old)).
+		OpenSession(t.Context(), &lockv1.OpenSessionRequest{Client: "c"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	r, err := lockv1.NewLockServiceClient(dialGateway(t, rebuilt)).
+		KeepAlive(t.Context(), &lockv1.KeepAliveRequest{SessionId: s.SessionId})
+	if status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), fakenode.ClusterID) {
+		t.Fatalf("KeepAlive = %v, %v; want a rejection that names the old cluster", r, err)
 	}
 }
 
@@ -364,23 +271,25 @@ func BenchmarkPairs(b *testing.B) {
 	per := b.N/workers + 1
 	b.ResetTimer()
 	for c := range 8 {
-		st, err := lockv1.NewLockServiceClient(cc).Session(b.Context())
+		st, err := lockv1.NewLockServiceClient(cc).Stream(b.Context())
 		if err != nil {
 			b.Fatal(err)
 		}
 		name := func(seq uint64) string { return fmt.Sprintf("bench/client-%d/lock-%030d", c, seq) }
+		session := openOnStream(b, st)
 		wg.Go(func() {
-			calls, seq := []*lockv1.Call{openCall()}, uint64(0)
+			calls, seq := []*lockv1.Call(nil), uint64(0)
 			acquire := func() {
 				seq++
-				calls = append(calls, acquireCall(seq, name(seq)))
+				req := &lockv1.AcquireRequest{SessionId: session, Seq: seq, Name: name(seq)}
+				calls = append(calls, callOf(seq, req))
 			}
 			for range workers / 8 {
 				acquire()
 			}
 			for left := per * workers / 8; left > 0; {
 				if len(calls) > 0 {
-					st.Send(&lockv1.SessionRequest{Calls: calls})
+					st.Send(&lockv1.StreamRequest{Calls: calls})
 					calls = nil
 				}
 				f, err := st.Recv()
@@ -390,8 +299,10 @@ func BenchmarkPairs(b *testing.B) {
 				}
 				for _, r := range f.Replies {
 					if grant := r.GetAcquire(); grant != nil {
-						release := &lockv1.ReleaseRequest{Seq: r.Id, Name: name(r.Id), Token: grant.Token}
-						calls = append(calls, &lockv1.Call{Id: r.Id, Request: &lockv1.Call_Release{Release: release}})
+						release := &lockv1.ReleaseRequest{
+							SessionId: session, Seq: r.Id, Name: name(r.Id), Token: grant.Token,
+						}
+						calls = append(calls, callOf(r.Id, release))
 					} else if r.GetRelease() != nil {
 						left--
 						acquire()
@@ -414,9 +325,9 @@ func TestReadyzBeforeInit(t *testing.T) {
 	}
 	w := httptest.NewRecorder()
 	g.handler.ServeHTTP(w, httptest.NewRequest("GET", "/readyz", nil))
-	if w.Code != http.StatusServiceUnavailable || !strings.Contains(w.Body.String(), noMapText) ||
-		g.Unready() != noMapText {
-		t.Errorf("got status %d, body %q, Unready %q; want 503 and noMapText", w.Code, w.Body, g.Unready())
+	if w.Code != http.StatusServiceUnavailable || !strings.Contains(w.Body.String(), api.NoMapText) ||
+		g.Unready() != api.NoMapText {
+		t.Errorf("got status %d, body %q, Unready %q; want 503 and NoMapText", w.Code, w.Body, g.Unready())
 	}
 	over, cancel := context.WithCancel(t.Context())
 	cancel()
@@ -447,5 +358,27 @@ func TestShutdownClosesSockets(t *testing.T) {
 	}
 	if _, _, err := conn.Read(t.Context()); websocket.CloseStatus(err) != websocket.StatusGoingAway {
 		t.Errorf("got %v, want the close status %v", err, websocket.StatusGoingAway)
+	}
+}
+
+func TestShutdownFinishesUnaryCall(t *testing.T) {
+	g, node := start(t)
+	locks, released, stopped := lockv1.NewLockServiceClient(dialGateway(t, g)), make(chan error, 1), make(chan error, 1)
+	go func() {
+		_, err := locks.Release(t.Context(), &lockv1.ReleaseRequest{Name: fakenode.Wait, Token: 1})
+		released <- err
+	}()
+	for tick := time.Tick(time.Millisecond); node.Waiting() == 0 && len(released) == 0; {
+		<-tick
+	}
+	go func() { stopped <- g.Shutdown(t.Context()) }()
+	select {
+	case err := <-stopped:
+		t.Fatalf("Shutdown returned %v during a call", err)
+	case <-time.After(4 * drainInterval):
+	}
+	node.Proceed()
+	if err := errors.Join(<-released, <-stopped); err != nil {
+		t.Error(err)
 	}
 }

@@ -3,11 +3,11 @@ package gateway
 import (
 	"context"
 	"net"
-	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/gateway/internal/fakenode"
 	"github.com/mortise-lock/mortise/internal/network/clusterkey"
 	"github.com/mortise-lock/mortise/internal/network/peertable"
 	"github.com/mortise-lock/mortise/internal/network/relay"
@@ -45,12 +45,12 @@ func startRelay(t *testing.T, to *placementv1.Node) (string, *relay.Pool) {
 }
 
 func TestRelaysAroundFailedLink(t *testing.T) {
-	f, lis := newFakeNode(t, clusterA)
-	leader := f.m.Nodes[0]
+	f, lis := fakenode.Listen(t, fakenode.ClusterID)
+	leader := f.Map.Nodes[0]
 	relayAddress, relayPool := startRelay(t, leader)
-	f.m.Nodes = append(f.m.Nodes, &placementv1.Node{Id: 2, Name: "n2", Address: relayAddress, Region: "eu"})
-	f.m.NextNodeId = 3
-	f.run(t, lis)
+	f.Map.Nodes = append(f.Map.Nodes, &placementv1.Node{Id: 2, Name: "n2", Address: relayAddress, Region: "eu"})
+	f.Map.NextNodeId = 3
+	f.Run(t, lis)
 	var cut atomic.Bool
 	g := serve(t, Config{ClusterKeys: clusterkey.Fixed("0123456789abcdef"), Seeds: []string{leader.Address},
 		Listen: "127.0.0.1:0",
@@ -64,7 +64,7 @@ func TestRelaysAroundFailedLink(t *testing.T) {
 	cc := dialGateway(t, g)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	st, err := lockv1.NewLockServiceClient(cc).Session(ctx)
+	st, err := lockv1.NewLockServiceClient(cc).Stream(ctx)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -75,44 +75,7 @@ func TestRelaysAroundFailedLink(t *testing.T) {
 	if err != nil || len(status.Map.Nodes) != 2 {
 		t.Fatalf("ClusterStatus: %v, %v", status, err)
 	}
-	if own, other := g.conns.Stats(), relayPool.Stats(); own.Relayed != 1 || other.Forwarded < 2 {
+	if own, other := g.cluster.Paths(), relayPool.Stats(); own.Relayed != 1 || other.Forwarded < 2 {
 		t.Errorf("the gateway has %+v, and the relay %+v", own, other)
-	}
-}
-
-// poolOwner is a local node that the map does not list, so that the gateway uses only its pool.
-type poolOwner struct {
-	LocalNode
-	pool *relay.Pool
-}
-
-func (poolOwner) ID() uint64 { return 0 }
-
-func (o poolOwner) Conns() *relay.Pool { return o.pool }
-
-func TestEmbeddedGatewayUsesNewestAddress(t *testing.T) {
-	const old = "127.0.0.1:1"
-	for name, byGossip := range map[string]bool{"only gossip has it": true, "only the gateway's map has it": false} {
-		t.Run(name, func(t *testing.T) {
-			f, lis := newFakeNode(t, clusterA)
-			inPool := relay.Node{Node: peertable.Node{ID: 1}, Address: old, MapAddress: old}
-			if byGossip {
-				f.m.Nodes[0].Address, inPool.Address = old, lis.Addr().String()
-			}
-			f.run(t, lis)
-			pool := relay.NewPool(relay.Config{})
-			t.Cleanup(pool.Close)
-			pool.SetNodes([]relay.Node{inPool})
-			g := serve(t, Config{ClusterKeys: clusterkey.Fixed("0123456789abcdef"),
-				Seeds: []string{lis.Addr().String()}, Listen: "127.0.0.1:0", Local: poolOwner{pool: pool}})
-			st, err := lockv1.NewLockServiceClient(dialGateway(t, g)).Session(t.Context())
-			if err != nil {
-				t.Fatal(err)
-			}
-			acquireOnStream(t, st, "x")
-			if addrs := g.nodeAddresses(); slices.Contains(addrs, old) {
-				t.Errorf("map watches and admin calls go to %v, which includes the old address", addrs)
-			}
-		})
 	}
 }

@@ -3,30 +3,20 @@ package gateway
 import (
 	"cmp"
 	"context"
-	"maps"
 	"os"
-	"slices"
-	"sync"
-	"sync/atomic"
 	"time"
 
-	"google.golang.org/grpc/codes"
-
 	"github.com/mortise-lock/mortise/internal/await"
+	"github.com/mortise-lock/mortise/internal/network/relay"
+	"github.com/mortise-lock/mortise/internal/observe/scrape"
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
-	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	"github.com/mortise-lock/mortise/proto/reason"
 )
 
 const (
 	statusInterval = 2 * time.Second
 	// minStatusInterval limits the reports that changes of readiness cause.
 	minStatusInterval = 100 * time.Millisecond
-	// statusTimeout bounds the call to one node.
-	statusTimeout = time.Second
-	// A streak of failures ends after streakGap without one. It is reported from minStreak, which outlasts an election.
-	streakGap, minStreak = 5 * time.Second, 4 * time.Second
 )
 
 // reportStatus sends the gateway's statistics to one node, until the gateway stops. Diagnosis and the placement
@@ -43,23 +33,25 @@ func (g *Gateway) reportStatus() {
 	}
 }
 
-// sendStatus tries the nodes in order until one takes the report or ctx ends.
 func (g *Gateway) sendStatus(ctx context.Context) {
-	q := &nodev1.ReportGatewayRequest{
-		ClusterId: g.clusterID(), Status: g.status(), FastNames: g.fastNames.report(g.loop.now()),
+	q := &nodev1.ReportGatewayRequest{Status: g.status(), FastNames: g.fast.BusiestNames(g.loop.Now())}
+	if g.cluster.Report(ctx, q) || q.Status.Stopped {
+		return
 	}
-	for _, addr := range g.responsiveFirst() {
-		call, cancel := context.WithTimeout(ctx, statusTimeout)
-		q.UnixMs = time.Now().UnixMilli()
-		_, err := nodev1.NewNodeServiceClient(g.conns.Conn(addr)).ReportGateway(call, q)
-		cancel()
-		if err == nil || ctx.Err() != nil {
-			return
-		}
-	}
-	if reason := g.refusal(); reason != "" && !q.Status.Stopped {
+	if reason := g.cluster.Refusal(); reason != "" {
 		g.reportRefusal(reason, false)
 	}
+}
+
+// reportRefusal tells a seed why a standalone gateway cannot join, and whether it exits for that reason.
+func (g *Gateway) reportRefusal(reason string, exits bool) {
+	if g.cfg.Local != nil {
+		return
+	}
+	relay.ReportRefusal(g.ctx, g.nodeOptions(), g.cfg.Seeds,
+		&placementv1.Refusal{
+			Name: g.status().Name, Address: g.cfg.Listen, Gateway: true, Reason: reason, Exited: exits,
+		})
 }
 
 func (g *Gateway) status() *placementv1.GatewayStatus {
@@ -68,12 +60,12 @@ func (g *Gateway) status() *placementv1.GatewayStatus {
 		Name: g.cfg.Name, Address: g.cfg.Listen, Region: g.cfg.Region, Embedded: g.cfg.Local != nil,
 		NotReady: g.Unready(), Stopped: g.stopping.Load(), UptimeMs: uint64(time.Since(g.started).Milliseconds()),
 		Streams: uint64(state.Streams), Sessions: uint64(state.sessions), SessionLimit: uint64(state.sessionLimit),
-		Failures: g.metrics.failures.report(time.Now()), FailedRequests: g.metrics.failures.total.Load(),
 	}
+	s.Failures, s.FailedRequests = g.service.Failures()
 	s.Host, _ = os.Hostname() // only distinguishes gateways with the same configuration
 	s.Name = cmp.Or(s.Name, s.Host, s.Address)
 	if !s.Embedded {
-		s.FailedLinks, s.FullResources = g.failedLinks(), g.cfg.Monitor.FullResources()
+		s.FailedLinks, s.FullResources = g.cluster.FailedLinks(), g.cfg.Monitor.FullResources()
 		if g.cfg.Describe != nil {
 			g.cfg.Describe(s)
 		}
@@ -81,67 +73,19 @@ func (g *Gateway) status() *placementv1.GatewayStatus {
 	return s
 }
 
-func (g *Gateway) failedLinks() []*placementv1.Link {
-	links := g.conns.Links()
-	for _, l := range links {
-		l.Beacon = nil // the node with which the gateway shares its pool reports it
-	}
-	return slices.DeleteFunc(links, func(l *placementv1.Link) bool {
-		return l.Failure == placementv1.LinkFailure_LINK_FAILURE_UNSPECIFIED
-	})
-}
-
-// failureStreaks counts the requests that fail through no fault of their client, by reason. It is safe for concurrent
-// use. The reasons are a fixed set, which bounds it.
-type failureStreaks struct {
-	total atomic.Uint64 // also counts superseded calls, which have no known cause
-
-	mu      sync.Mutex
-	streaks map[string]streak
-}
-
-type streak struct {
-	first, last time.Time
-	count       uint64
-}
-
-func (f *failureStreaks) addFailure(x *lockv1.Failure) {
-	if x != nil {
-		f.add(time.Now(), codes.Code(x.Code), reason.Of(x))
-	}
-}
-
-func (f *failureStreaks) add(now time.Time, code codes.Code, why string) {
-	if why == reason.CallSuperseded { // an SDK repeats a late acquire before it can time out
-		f.total.Add(1)
-	}
-	if code != codes.Unavailable && code != codes.ResourceExhausted && code != codes.Internal ||
-		why == "" || why == reason.QuotaExceeded || why == reason.LimitReached || why == reason.ShuttingDown {
-		return
-	}
-	f.total.Add(1)
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if f.streaks == nil {
-		f.streaks = map[string]streak{}
-	}
-	s := f.streaks[why]
-	if now.Sub(s.last) > streakGap {
-		s = streak{first: now}
-	}
-	f.streaks[why] = streak{s.first, now, s.count + 1}
-}
-
-// report returns the streaks in progress.
-func (f *failureStreaks) report(now time.Time) (all []*placementv1.FailureStreak) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	for _, why := range slices.Sorted(maps.Keys(f.streaks)) {
-		if s := f.streaks[why]; now.Sub(s.last) <= streakGap && s.last.Sub(s.first) >= minStreak {
-			all = append(all, &placementv1.FailureStreak{
-				Reason: why, Requests: s.count, DurationMs: uint64(s.last.Sub(s.first).Milliseconds()),
-			})
-		}
-	}
-	return all
+// export writes the gauges of the gateway, which docs/reference/metrics.md describes.
+func (g *Gateway) export(m scrape.Metrics) {
+	m.Prefix = "mortise_gateway_"
+	s := g.state.Load()
+	m.Add("streams", "Open streams of calls, including sockets.", s.Streams)
+	m.Add("calls", "Calls in progress.", s.Calls)
+	m.Add("outstanding_requests", "Accepted requests that have not completed, including waits.", s.Outstanding)
+	m.Add("inflight_requests", "Requests in flight at a node.", s.InFlight)
+	m.Add("nodes_connected", "Nodes whose stream is up.", s.Nodes)
+	m.Add("nodes_relayed", "Nodes that this gateway reaches through another node.", g.cluster.Paths().Relayed)
+	m.Add("shards", "Lock shards in the placement map.", s.shards)
+	m.Add("shards_led", "Lock shards whose leader this gateway can reach.", s.led)
+	m.Add("map_generation", "Generation of the placement map in use.", g.cluster.Generation())
+	m.Add("path_changes_total", "Switches between the direct path to a node and relays.", g.cluster.Paths().Changes)
+	m.Add("retired_key_tokens_total", "Session tokens accepted under a retired cluster key.", g.tokens.RetiredUses())
 }

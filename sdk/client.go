@@ -11,21 +11,18 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/sdk/core"
 	"github.com/mortise-lock/mortise/sdk/internal/compat"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
 )
 
 // Client acquires and inspects locks. It is safe for concurrent use, and one per process is usually enough.
 //
-// Its locks belong to a default [Session]. If the server revokes or permanently rejects that session, its
-// grants are lost and the next acquire starts a new one.
+// Its locks belong to a default [Session], which the first acquire starts. If the server revokes or permanently rejects
+// that session, its grants are lost and the next acquire starts a new one.
 type Client struct {
 	*clientState
 	ns string
@@ -46,16 +43,16 @@ type clientState struct {
 	// open is cancelled by Close, which ends the blocking calls.
 	open       context.Context
 	cancelOpen context.CancelFunc
-	// preferred is the gateway for the next unary call, as in core.Dial.
-	preferred atomic.Int32
 
 	mu             sync.Mutex
 	defaultSession *Session
-	sessions       map[*Session]struct{}
-	closed         bool
+	// plain carries the calls that name no session; see core.Config.NoSession.
+	plain    *Session
+	sessions map[*Session]struct{}
+	closed   bool
 }
 
-// Open returns a client that connects in the background, so an unreachable cluster is reported by the first
+// Open returns a client that connects when it is used, so an unreachable cluster is reported by the first
 // call, not by Open. ctx is only checked on entry; the client runs until [Client.Close]. If cfg is invalid,
 // the error wraps [ErrInvalid] and lists every invalid field.
 func Open(ctx context.Context, cfg Config) (*Client, error) {
@@ -89,9 +86,6 @@ func Open(ctx context.Context, cfg Config) (*Client, error) {
 		c.strictOnly = newStrictOnlyCache(c.listStrictOnly, cfg.rand)
 		c.directAcquires = make(chan struct{}, maxDirectAcquires)
 	}
-	if _, err := c.session(); err != nil {
-		return nil, err
-	}
 	return c, nil
 }
 
@@ -99,11 +93,11 @@ func Open(ctx context.Context, cfg Config) (*Client, error) {
 // wrong settings, and so that the first acquire need not wait for a connection. It returns [ErrUnavailable] with the
 // cause if ctx ends first, or a permanent failure such as [ErrDenied]. The client stays usable either way.
 func (c *Client) Connect(ctx context.Context) error {
-	// No shard knows a session before its first acquire, so this one needs no close.
-	return c.unary(ctx, 0, func(ctx context.Context, api lockv1.LockServiceClient) error {
-		_, err := api.OpenSession(ctx, &lockv1.OpenSessionRequest{Client: c.cfg.ClientName})
-		return err
-	})
+	// No shard knows a session before its first acquire, so this session needs no close. It counts against the quota of
+	// sessions for its TTL.
+	ttl := compat.New(ceilMillis(MinSessionTTL))
+	_, err := c.call(ctx, &lockv1.OpenSessionRequest{Client: c.cfg.ClientName, TtlMs: ttl})
+	return err
 }
 
 // In returns a view of c that uses namespace instead of c's namespace; "" means none. The view shares c's
@@ -189,25 +183,35 @@ func (c *Client) NewSession(ctx context.Context, opts ...SessionOption) (*Sessio
 	if c.closed {
 		return nil, errClientClosed
 	}
-	s := newSession(c, c.ns, set.ttl)
+	s := newSession(c, core.Config{TTL: set.ttl})
 	c.sessions[s] = struct{}{}
 	return s, nil
 }
 
-// session returns the default session, replacing it if it has ended.
-func (c *Client) session() (*Session, error) {
+// session returns the default session.
+func (c *clientState) session() (*Session, error) {
+	return c.current(&c.defaultSession, core.Config{TTL: c.cfg.SessionTTL})
+}
+
+// plainSession returns the Session for the calls that name none. It opens no session on the server, so it also serves
+// an identity that may only read.
+func (c *clientState) plainSession() (*Session, error) {
+	return c.current(&c.plain, core.Config{TTL: c.cfg.SessionTTL, NoSession: true})
+}
+
+// current returns the session in a field of c. It starts a new session if the field has none that is running.
+func (c *clientState) current(field **Session, cfg core.Config) (*Session, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed {
 		return nil, errClientClosed
 	}
-	if c.defaultSession == nil || c.defaultSession.Err() != nil {
-		delete(c.sessions, c.defaultSession)
-		c.defaultSession = newSession(&Client{clientState: c.clientState, ns: c.cfg.Namespace}, c.cfg.Namespace,
-			c.cfg.SessionTTL)
-		c.sessions[c.defaultSession] = struct{}{}
+	if *field == nil || (*field).Err() != nil {
+		delete(c.sessions, *field)
+		*field = newSession(&Client{clientState: c, ns: c.cfg.Namespace}, cfg)
+		c.sessions[*field] = struct{}{}
 	}
-	return c.defaultSession, nil
+	return *field, nil
 }
 
 func (c *clientState) removeSession(s *Session) {
@@ -234,126 +238,4 @@ func fullName(ns, name string) (string, error) {
 		return "", fmt.Errorf("%w: name including namespace %w", ErrInvalid, err)
 	}
 	return name, nil
-}
-
-// unaryAttemptTimeout keeps one unresponsive gateway from consuming the caller's whole deadline.
-const unaryAttemptTimeout = 3 * time.Second
-
-// unary runs an idempotent call, rotating through the endpoints until it succeeds, fails permanently or ctx
-// ends. block is the time for which the server may hold the call.
-func (c *clientState) unary(
-	ctx context.Context, block time.Duration, call func(context.Context, lockv1.LockServiceClient) error,
-) error {
-	var last error
-	var f *lockv1.Failure
-	var failingSince time.Time
-	gateways := core.Gateways(len(c.cfg.Endpoints))
-	foreign := map[int]bool{} // gateways that serve another cluster
-	expired := map[int]bool{} // gateways that reported an expired or revoked credential
-	for try := 0; ; try++ {
-		if ctx.Err() != nil {
-			return unavailableError(ctx, last)
-		}
-		c.mu.Lock()
-		closed := c.closed
-		c.mu.Unlock()
-		if closed {
-			return errClientClosed
-		}
-		ep := -1 // until the attempt has a slot
-		var err error
-		attempt := func(ctx context.Context) error {
-			ep = int(c.preferred.Load())
-			return c.attempt(ctx, ep, block, call)
-		}
-		if block == watchWait {
-			err = attempt(ctx)
-		} else {
-			err = c.withSlot(ctx, block == listWait, f, attempt)
-		}
-		if err == nil {
-			return nil
-		}
-		if ep < 0 {
-			return unavailableError(ctx, last)
-		}
-		f = failureOf(err)
-		wait, retryable := c.retryAfter(f, try)
-		switch f.GetDetail().GetReason() {
-		case reason.WrongCluster:
-			foreign[ep] = true
-			wait, retryable = c.cfg.Retry.Base, len(foreign) < gateways
-		case reason.CredentialExpired, reason.CredentialRevoked:
-			// Any pooled connection may predate a renewed certificate. The failure has replaced this one.
-			wait, retryable = 0, !expired[ep]
-			expired[ep] = true
-		}
-		if !retryable {
-			if ctx.Err() != nil {
-				return unavailableError(ctx, last)
-			}
-			return failureError(f)
-		}
-		if last == nil || f.Detail != nil || codes.Code(f.Code) != codes.DeadlineExceeded {
-			last = withRemedy(failureError(f)) // a bare timeout, as at the end of ctx, would hide the cause
-		}
-		if try == 0 {
-			failingSince = time.Now()
-		} else if time.Since(failingSince) >= warningDelay {
-			c.waits.unavailable(last)
-		}
-		if reason.Of(f) == reason.ShardStalled {
-			continue
-		}
-		c.preferred.Store(int32((ep + 1) % gateways))
-		if try+1 < len(c.cfg.Endpoints) && f.Detail.GetRetryAfterMs() == 0 {
-			continue // no backoff during the first pass over the endpoints
-		}
-		select {
-		case <-time.After(wait):
-		case <-ctx.Done():
-		}
-	}
-}
-
-func (c *clientState) attempt(
-	ctx context.Context, ep int, block time.Duration, call func(context.Context, lockv1.LockServiceClient) error,
-) error {
-	cn, err := c.pool.get(ep)
-	if err != nil {
-		return err
-	}
-	ctx, cancel := context.WithTimeout(ctx, block+unaryAttemptTimeout)
-	defer cancel()
-	err = call(ctx, lockv1.NewLockServiceClient(cn.cc))
-	c.pool.put(cn, err)
-	return err
-}
-
-// retryAfter returns the backoff for a failed unary call and whether the failure is retryable.
-func (c *clientState) retryAfter(f *lockv1.Failure, try int) (time.Duration, bool) {
-	hint := time.Duration(min(f.GetDetail().GetRetryAfterMs(), 60_000)) * time.Millisecond
-	switch codes.Code(f.GetCode()) {
-	case codes.Unavailable, codes.DeadlineExceeded, codes.Aborted:
-	case codes.ResourceExhausted:
-		if hint == 0 {
-			return 0, false
-		}
-	default:
-		return 0, false
-	}
-	d := hint
-	if d == 0 {
-		d = min(c.cfg.Retry.Base<<min(try, 16), c.cfg.Retry.Max) / 2
-	}
-	return d + time.Duration(rand.Int64N(int64(d)+1)), true
-}
-
-// unavailableError returns the error for a unary call whose context ended. It includes the previous attempt's
-// error, if any.
-func unavailableError(ctx context.Context, last error) error {
-	if last == nil {
-		return fmt.Errorf("%w: %w", ErrUnavailable, context.Cause(ctx))
-	}
-	return fmt.Errorf("%w: %w; last attempt: %w", ErrUnavailable, context.Cause(ctx), last)
 }

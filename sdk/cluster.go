@@ -6,7 +6,6 @@ import (
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
@@ -40,14 +39,4 @@ func (b *clusterBinding) check(header metadata.MD) error {
 		}
 	}
 	return nil
-}
-
-// intercept applies the binding to unary calls.
-func (b *clusterBinding) intercept(ctx context.Context, method string, req, resp any, cc *grpc.ClientConn,
-	invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
-	var header metadata.MD
-	if err := invoke(b.outgoing(ctx), method, req, resp, cc, append(opts, grpc.Header(&header))...); err != nil {
-		return err
-	}
-	return b.check(header)
 }

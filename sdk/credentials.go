@@ -21,7 +21,7 @@ func BearerToken(token string) credentials.PerRPCCredentials {
 	return BearerTokenFunc(func(context.Context) (string, error) { return token, nil })
 }
 
-// BearerTokenFile is like [BearerToken], but reads the token from a file for every new stream and call, so that another
+// BearerTokenFile is like [BearerToken], but reads the token from a file for every new stream, so that another
 // process can refresh it. While the file is missing or empty, the last token is used.
 func BearerTokenFile(path string) credentials.PerRPCCredentials {
 	var mu sync.Mutex
@@ -40,7 +40,7 @@ func BearerTokenFile(path string) credentials.PerRPCCredentials {
 	})
 }
 
-// BearerTokenFunc is like [BearerToken], but calls a function for every new stream and call. The function must be safe
+// BearerTokenFunc is like [BearerToken], but calls a function for every new stream. The function must be safe
 // for concurrent use, and should cache its token.
 //
 // When a token expires, the gateway ends the stream and the session resumes with the function's current token. No lock

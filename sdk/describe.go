@@ -1,6 +1,7 @@
 package mortise
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,8 +11,6 @@ import (
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/sdk/internal/compat"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 )
 
 // Holder describes one hold of a lock.
@@ -58,7 +57,7 @@ func (c *Client) Describe(ctx context.Context, name string, opts ...TierOption) 
 		return LockInfo{}, err
 	}
 	if set.tier == Fast {
-		s, err := c.session()
+		s, err := c.plainSession()
 		if err != nil {
 			return LockInfo{}, err
 		}
@@ -79,23 +78,15 @@ func lockInfoFromProto(r *lockv1.DescribeResponse) LockInfo {
 
 // describe reads a strict lock. If version is not empty, it blocks for up to watchWait while the lock has that version.
 func (c *clientState) describe(ctx context.Context, name, version string) (LockInfo, string, error) {
-	req, wait := &lockv1.DescribeRequest{Name: name}, time.Duration(0)
+	req := &lockv1.DescribeRequest{Name: name}
 	if version != "" {
-		req.Version, req.WaitMs, wait = version, compat.New(uint64(watchWait.Milliseconds())), watchWait
+		req.Version, req.WaitMs = version, compat.New(uint64(watchWait.Milliseconds()))
 	}
-	var r *lockv1.DescribeResponse
-	err := c.unary(ctx, wait, func(ctx context.Context, api lockv1.LockServiceClient) (err error) {
-		r, err = api.Describe(ctx, req)
-		if status.Code(err) == codes.ResourceExhausted {
-			// A gateway rejects a blocking call without comparing the version, and other watchers may keep its slots
-			// indefinitely. A plain read after the backoff still reports a change.
-			req = &lockv1.DescribeRequest{Name: name}
-		}
-		return err
-	})
+	reply, err := c.call(ctx, req)
 	if err != nil {
 		return LockInfo{}, "", err
 	}
+	r := cmp.Or(reply.GetDescribe(), new(lockv1.DescribeResponse))
 	r.Name = name
 	return lockInfoFromProto(r), r.Version, nil
 }
@@ -146,28 +137,25 @@ const listPageSize = 1000
 func (c *Client) List(ctx context.Context, prefix string) iter.Seq2[LockInfo, error] {
 	prefix = namespacePrefix(c.ns) + prefix
 	return func(yield func(LockInfo, error) bool) {
-		req := &lockv1.ListRequest{Prefix: prefix, PageSize: compat.New(uint32(listPageSize))}
 		if err := checkText(prefix, MaxNameBytes); err != nil && prefix != "" {
 			yield(LockInfo{}, fmt.Errorf("%w: prefix including namespace %w", ErrInvalid, err))
 			return
 		}
 		var unreachable []uint32
-		for more := true; more; more = req.PageToken != "" {
-			var page *lockv1.ListResponse
-			err := c.unary(ctx, listWait, func(ctx context.Context, api lockv1.LockServiceClient) (err error) {
-				page, err = api.List(ctx, req)
-				return err
-			})
+		for more, token := true, ""; more; more = token != "" {
+			pageSize := compat.New(uint32(listPageSize))
+			reply, err := c.call(ctx, &lockv1.ListRequest{Prefix: prefix, PageToken: token, PageSize: pageSize})
 			if err != nil {
 				yield(LockInfo{}, err)
 				return
 			}
-			for _, l := range page.Locks {
+			page := reply.GetList()
+			for _, l := range page.GetLocks() {
 				if !yield(lockInfoFromProto(l), nil) {
 					return
 				}
 			}
-			req.PageToken, unreachable = page.NextPageToken, append(unreachable, page.UnreachableShards...)
+			token, unreachable = page.GetNextPageToken(), append(unreachable, page.GetUnreachableShards()...)
 		}
 		slices.Sort(unreachable)
 		if len(unreachable) > 0 {
@@ -176,6 +164,3 @@ func (c *Client) List(ctx context.Context, prefix string) iter.Seq2[LockInfo, er
 		}
 	}
 }
-
-// listWait is how long a gateway may wait for a shard without a leader before it returns a partial page.
-const listWait = 2 * time.Second

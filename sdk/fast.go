@@ -12,10 +12,10 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/proto/fast"
-	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/sdk/core"
 	"github.com/mortise-lock/mortise/sdk/internal/compat"
+	"google.golang.org/grpc/codes"
 )
 
 const (
@@ -76,12 +76,21 @@ func (t *fastTier) retryAfter(err error, try int) (time.Duration, bool) {
 	if !ok {
 		return t.pollDelay(try), errors.Is(err, ErrUnavailable)
 	}
-	delay, transient := t.s.c.retryAfter(&lockv1.Failure{Code: int32(e.code), Detail: e.detail}, try)
-	if isBackendFailure(e) { // its retry delay alone would not grow with the outage
-		backoff, _ := t.s.c.retryAfter(&lockv1.Failure{Code: int32(e.code)}, try)
-		delay = max(delay, backoff)
+	hint := time.Duration(min(e.detail.GetRetryAfterMs(), 60_000)) * time.Millisecond
+	switch e.code {
+	case codes.Unavailable, codes.DeadlineExceeded, codes.Aborted:
+	case codes.ResourceExhausted:
+		if hint == 0 {
+			return 0, false
+		}
+	default:
+		return 0, false
 	}
-	return delay, transient
+	cfg, d := &t.s.c.cfg, hint
+	if hint == 0 || isBackendFailure(e) { // the retry delay of a backend alone would not grow with the outage
+		d = max(d, min(cfg.Retry.Base<<min(try, 16), cfg.Retry.Max)/2)
+	}
+	return d + time.Duration(cfg.rand()%uint64(d+1)), true
 }
 
 func (t *fastTier) pollDelay(try int) time.Duration {
@@ -178,7 +187,7 @@ func (t *fastTier) attempt(
 // settle awaits the response to an abandoned acquire, and releases the lock if it may have been granted.
 func (t *fastTier) settle(call *fastCall) {
 	if call.await(context.Background()) && (call.result.OK || call.ambiguous) {
-		t.releaseInBackground(call.msg.Name, call.msg.Token)
+		t.releaseInBackground(call.op.Name, call.op.Token)
 	}
 	t.mu.Lock()
 	delete(t.abandoned, call)
@@ -330,7 +339,7 @@ func (t *fastTier) close(keep func(*Grant) bool) {
 	t.mu.Lock()
 	ops = slices.AppendSeq(ops, maps.Keys(t.releases)) // the process may exit before they have ended
 	for call := range t.abandoned {
-		ops = append(ops, fast.Op{Verb: fast.Release, Name: call.msg.Name, Token: call.msg.Token})
+		ops = append(ops, fast.Op{Verb: fast.Release, Name: call.op.Name, Token: call.op.Token})
 	}
 	t.mu.Unlock()
 	ctx, cancel := context.WithTimeout(context.Background(), ackGrace)

@@ -5,14 +5,13 @@ import (
 	"fmt"
 
 	"github.com/mortise-lock/mortise/proto/fast"
-	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/sdk/core"
 )
 
 // fastCall is an operation of the fast tier on the session's streams.
 type fastCall struct {
 	s    *Session
-	msg  lockv1.FastOp
+	op   fast.Op
 	call *core.FastCall
 	done chan struct{}
 
@@ -24,21 +23,20 @@ type fastCall struct {
 
 // startFast sends op. try is as in core.FastRequest.
 func (s *Session) startFast(op fast.Op, try bool) *fastCall {
-	c := &fastCall{s: s, done: make(chan struct{}),
-		msg: lockv1.FastOp{Verb: op.Verb, Name: op.Name, Token: op.Token, TtlMs: uint64(op.TTL.Milliseconds())}}
+	c := &fastCall{s: s, op: op, done: make(chan struct{})}
 	s.step(func(session *core.Session, now core.Time, out *core.Output) {
-		c.call = session.Fast(now, core.FastRequest{Owner: c, Op: &c.msg, Try: try}, out)
+		c.call = session.Fast(now, core.FastRequest{Owner: c, Op: op, Try: try}, out)
 	})
 	return c
 }
 
 // complete applies a core.ResultFast. It requires Session.mu.
 func (c *fastCall) complete(r *core.Result) {
-	c.result = fast.Result{OK: r.Fast.GetOk(), Holder: r.Fast.GetHolder()}
+	c.result = r.Fast
 	c.err, c.ambiguous = failureError(r.Failure), r.Ambiguous
 	if r.Failure == core.StreamEnded {
 		c.err = c.s.unavailable()
-	} else if c.err == nil && c.ambiguous && c.msg.Verb == fast.Release {
+	} else if c.err == nil && c.ambiguous && c.op.Verb == fast.Release {
 		c.result.OK = true // another attempt may have freed the lock
 	}
 	close(c.done)

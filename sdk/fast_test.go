@@ -244,7 +244,7 @@ func TestFastGrants(t *testing.T) {
 }
 
 // slowFastStream delays each response to a fast operation by 100 ms, and replaces it if failure is set. It counts the
-// operations that are sent.
+// acquires and releases that are sent.
 type slowFastStream struct {
 	grpc.ClientStream
 	failure *lockv1.Failure
@@ -262,16 +262,20 @@ func withSlowFastStreams(failure *lockv1.Failure, sent *[fast.Describe + 1]atomi
 }
 
 func (s slowFastStream) SendMsg(m any) error {
-	for _, c := range m.(*lockv1.SessionRequest).Calls {
-		s.sent[c.GetFast().GetVerb()].Add(1)
+	for _, c := range m.(*lockv1.StreamRequest).Calls {
+		if c.GetAcquire().GetTier() == lockv1.Tier_TIER_FAST {
+			s.sent[fast.Acquire].Add(1)
+		} else if c.GetRelease().GetTier() == lockv1.Tier_TIER_FAST {
+			s.sent[fast.Release].Add(1)
+		}
 	}
 	return s.ClientStream.SendMsg(m)
 }
 
 func (s slowFastStream) RecvMsg(m any) error {
 	err := s.ClientStream.RecvMsg(m)
-	for _, r := range m.(*lockv1.SessionResponse).Replies {
-		if r.GetFast() == nil {
+	for _, r := range m.(*lockv1.StreamResponse).Replies {
+		if r.GetOpen() != nil || r.GetClose() != nil {
 			continue
 		}
 		time.Sleep(100 * time.Millisecond)

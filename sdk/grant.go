@@ -332,16 +332,12 @@ func (g *Grant) Check(ctx context.Context) error {
 	return g.Err()
 }
 
-func (g *Grant) isCurrent(ctx context.Context) (current bool, err error) {
+func (g *Grant) isCurrent(ctx context.Context) (bool, error) {
 	if g.fast != nil {
 		return g.fast.isCurrent(ctx)
 	}
-	err = g.s.c.unary(ctx, 0, func(ctx context.Context, api lockv1.LockServiceClient) error {
-		r, err := api.CheckToken(ctx, &lockv1.CheckTokenRequest{Name: g.name, Token: uint64(g.token)})
-		current = r.GetCurrent()
-		return err
-	})
-	return current, err
+	reply, err := g.s.c.call(ctx, &lockv1.CheckTokenRequest{Name: g.name, Token: uint64(g.token)})
+	return reply.GetCheckToken().GetCurrent(), err
 }
 
 // ackGrace is the minimum time that Release and Close allow for an acknowledgement. They are

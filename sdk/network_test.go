@@ -113,8 +113,8 @@ func TestErrorPagesOfAProxyAreTransient(t *testing.T) {
 		for _, name := range []string{"Lock", "Observe"} {
 			ctx, cancel := context.WithCancel(t.Context())
 			var requests atomic.Int32
-			proxy := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-				if strings.HasSuffix(r.URL.Path, "/Describe") == (name == "Observe") && requests.Add(1) == 3 {
+			proxy := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+				if requests.Add(1) == 3 {
 					cancel()
 				}
 				if page == reset {

@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc/connectivity"
 )
 
-// pool keeps one connection per gateway, as counted by core.Gateways, shared by sessions and unary calls. A
+// pool keeps one connection per gateway, as counted by core.Gateways, shared by the streams of all sessions. A
 // replaced connection stays open until its last user returns it.
 type pool struct {
 	cfg         Config
@@ -50,7 +50,7 @@ type conn struct {
 }
 
 func (p *pool) options() []grpc.DialOption {
-	opts := append(dialOptions(p.cfg.TLS), grpc.WithChainUnaryInterceptor(p.cluster.intercept))
+	opts := dialOptions(p.cfg.TLS)
 	if p.cfg.Credentials != nil {
 		opts = append(opts, grpc.WithPerRPCCredentials(clientCredentials{p.cfg.Credentials, p.cfg.AllowPlaintextToken}))
 	}
@@ -98,16 +98,17 @@ func (p *pool) retire(c *conn) {
 	}
 }
 
-// discard keeps a connection, which may be nil, from being handed out again.
-func (p *pool) discard(c *conn) {
+// discard keeps a connection of the caller, which may be nil, from being handed out again. Unless the caller has found
+// it silent, a connection with other users stays in the pool, because those notice whether it works.
+func (p *pool) discard(c *conn, silent bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if c != nil && p.conns[c.gateway] == c {
+	if c != nil && p.conns[c.gateway] == c && (silent || c.users == 1) {
 		p.retire(c)
 	}
 }
 
-// put returns a connection after a call that ended with err.
+// put returns a connection after a stream that ended with err.
 func (p *pool) put(c *conn, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -117,8 +118,6 @@ func (p *pool) put(c *conn, err error) {
 	case reason.WrongCluster, reason.CredentialMissing, reason.CredentialInvalid, reason.CredentialExpired,
 		reason.CredentialRevoked:
 		retire = true // the address or the client certificate may be outdated
-	case reason.Overloaded: // an unused connection would cost the gateway memory and pings
-		retire = retire || c.users == 0
 	}
 	if retire {
 		p.retire(c)

@@ -19,7 +19,7 @@ func TestPoolReplacesConnectionOnce(t *testing.T) {
 		p := newPool(b.config(Config{Endpoints: oneGateway}))
 		defer p.close()
 		get := func(gateway int, avoid *conn) *conn {
-			p.discard(avoid)
+			p.discard(avoid, true)
 			c, err := p.get(gateway)
 			if err != nil {
 				t.Fatal(err)
@@ -39,6 +39,27 @@ func TestPoolReplacesConnectionOnce(t *testing.T) {
 		}
 		if old.cc.GetState() != connectivity.Shutdown || first.cc.GetState() == connectivity.Shutdown {
 			t.Errorf("the replaced connection is %v, and its replacement %v", old.cc.GetState(), first.cc.GetState())
+		}
+	})
+}
+
+// The stream of the reads becomes unused, while that of the session has renewals.
+func TestUnusedStreamLeavesASharedConnection(t *testing.T) {
+	withCluster(t, oneGateway, func(t *testing.T, b *testCluster) {
+		var dials atomic.Int32
+		dialer := grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
+			dials.Add(1)
+			return b.dial(ctx, addr)
+		})
+		g := b.lock(b.open(Config{Endpoints: oneGateway, DialOptions: []grpc.DialOption{dialer}}), "x")
+		for range 3 {
+			if err := g.Check(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(time.Minute)
+		}
+		if open, total := b.streams(oneGateway); dials.Load() != 1 || open[0] != 1 || total != 4 {
+			t.Errorf("got %d dials and %d streams, of which %d are open", dials.Load(), total, open[0])
 		}
 	})
 }

@@ -156,8 +156,6 @@ func (g *Grant) setMinHold(ctx context.Context, d time.Duration) error {
 	defer cancel()
 	seq := uint64(g.endState().minHoldSeq.Add(1))
 	req := &lockv1.SetMinHoldRequest{Name: g.name, Token: uint64(g.token), MinHoldMs: ceilMillis(d), Seq: seq}
-	return g.s.c.unary(ctx, 0, func(ctx context.Context, api lockv1.LockServiceClient) error {
-		_, err := api.SetMinHold(ctx, req)
-		return err
-	})
+	_, err := g.s.c.call(ctx, req)
+	return err
 }

@@ -392,14 +392,14 @@ func TestLossBeforeNextGrant(t *testing.T) {
 		b.gateways["g1:1"].Blackhole.Store(true)
 		<-g.Context().Done()
 		lostAt := time.Now()
+		if a.defaultSession.State() != Suspicious {
+			t.Fatal(a.defaultSession.State())
+		}
 		if at := <-next; !lostAt.Before(at) || at.Sub(lostAt) > time.Second {
 			t.Fatalf("lost %v before the next grant", at.Sub(lostAt))
 		}
 		if s := <-suspects; s.Token != g.Token() {
 			t.Fatal(s)
-		}
-		if a.defaultSession.State() != Suspicious {
-			t.Fatal(a.defaultSession.State())
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 		_, err = a.Lock(ctx, "job")

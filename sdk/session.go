@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -18,7 +19,8 @@ type State int
 
 // Session states. Lost and Closed are final.
 const (
-	// Healthy means that a renewal sent within the last three quarters of the TTL was acknowledged.
+	// Healthy means that a renewal sent within the last three quarters of the TTL was acknowledged. An open
+	// session without strict locks or waits sends no renewals, and stays healthy even during an outage.
 	Healthy State = iota + 1
 	// Suspicious means that the session has not been opened yet, or that its renewals are late. Grants remain valid
 	// until their deadlines. The session keeps reconnecting, however long the outage lasts.
@@ -68,22 +70,23 @@ type Session struct {
 	logs      []func() // log calls and other work deferred until mu is released
 	timer     *time.Timer
 	timerAt   time.Duration
-	gateway   int   // the latest one that was passed to the client for its unary calls
 	streamErr error // the most recent stream failure, for error messages
 	state     State // Closed or Lost; valid once err is set
 	err       error
+	failure   *lockv1.Failure // the cause of Lost
 
 	done chan struct{} // closed when err is set
 	wg   sync.WaitGroup
 }
 
-func newSession(c *Client, ns string, ttl time.Duration) *Session {
-	s := &Session{c: c, ns: ns, ttl: ttl, clock: c.cfg.Clock,
+// newSession starts a session in c's namespace. It takes TTL and NoSession from cfg, and the other settings from c.
+func newSession(c *Client, cfg core.Config) *Session {
+	s := &Session{c: c, ns: c.ns, ttl: cfg.TTL, clock: c.cfg.Clock,
 		streams: map[core.StreamID]*stream{}, done: make(chan struct{})}
 	s.fast = newFastTier(s)
-	s.core = core.New(core.Config{Client: c.cfg.ClientName, TTL: ttl, DriftPPM: c.cfg.DriftPPM,
-		Endpoints: len(c.cfg.Endpoints), RetryBase: c.cfg.Retry.Base, RetryMax: c.cfg.Retry.Max,
-		Rand: c.cfg.rand, RenewPhase: c.renewPhase}, s.clock())
+	cfg.Client, cfg.DriftPPM, cfg.Endpoints = c.cfg.ClientName, c.cfg.DriftPPM, len(c.cfg.Endpoints)
+	cfg.RetryBase, cfg.RetryMax, cfg.Rand, cfg.RenewPhase = c.cfg.Retry.Base, c.cfg.Retry.Max, c.cfg.rand, c.renewPhase
+	s.core = core.New(cfg, s.clock())
 	s.step(func(c *core.Session, now core.Time, out *core.Output) { c.Tick(now, out) })
 	return s
 }
@@ -118,7 +121,7 @@ func (s *Session) execute(now core.Time) {
 	}
 	for _, id := range out.Drop {
 		if st := s.streams[id]; st != nil && !out.Closed {
-			s.c.pool.discard(st.conn.Load())
+			s.c.pool.discard(st.conn.Load(), slices.Contains(out.Silent, id))
 		}
 	}
 	for _, d := range out.Dial {
@@ -139,10 +142,6 @@ func (s *Session) execute(now core.Time) {
 		s.logs = append(s.logs, func() { s.c.log.Warn("renewals are late", "locks", late) })
 	}
 	s.logSuspensions(out.Suspended, out.Resumed)
-	if g := s.core.Gateway(); g != s.gateway && s.core.Live() {
-		s.gateway = g
-		s.c.preferred.Store(int32(g))
-	}
 	if out.Closed && s.err == nil {
 		s.markEnded(out.Failure)
 	}
@@ -188,7 +187,7 @@ func (s *Session) tick() {
 
 // markEnded moves the session to Closed, or to Lost if f is not nil. It requires mu.
 func (s *Session) markEnded(f *lockv1.Failure) {
-	s.state, s.err = Closed, errSessionClosed
+	s.state, s.err, s.failure = Closed, errSessionClosed, f
 	if f != nil {
 		s.state, s.err = Lost, fmt.Errorf("%w: %w", ErrSessionEnded, failureError(f))
 		s.logs = append(s.logs, func() { s.c.log.Error("session rejected", "reason", s.err) })
@@ -206,8 +205,8 @@ func (s *Session) applyResult(r *core.Result, now core.Time) {
 		call.complete(r)
 		return
 	}
-	if slot, ok := r.Owner.(slotWaiter); ok {
-		slot <- r.FailFast
+	if call, ok := r.Owner.(*plainCall); ok {
+		call.apply(r)
 		return
 	}
 	g, ok := r.Owner.(*Grant)

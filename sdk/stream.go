@@ -22,22 +22,23 @@ const maxFrameCalls = 500
 // dialTurns admits one dial per pass through the run queue of the process; see awaitDialTurn.
 var dialTurns = make(chan struct{}, 1)
 
-// stream runs one session stream, with a goroutine that dials and receives.
+// stream runs one Stream RPC, with a goroutine that dials and receives.
 //
 // Most clients make one call at a time. If the gateway has answered all earlier calls, gRPC has nothing left to write
 // and cannot block, so the goroutine that queued the next call sends it. Otherwise a goroutine is started that batches
 // the queued calls into frames, and ends when there are none.
 type stream struct {
-	s      *Session
-	id     core.StreamID
-	ctx    context.Context
-	cancel context.CancelFunc
-	conn   atomic.Pointer[conn] // nil before and after its use
+	s        *Session
+	id       core.StreamID
+	endpoint string
+	ctx      context.Context
+	cancel   context.CancelFunc
+	conn     atomic.Pointer[conn] // nil before and after its use
 
 	// rpc is set before the first call is queued.
-	rpc lockv1.LockService_SessionClient
+	rpc lockv1.LockService_StreamClient
 
-	// Guarded by Session.mu. The urgent calls are the renewals and those that select the session.
+	// Guarded by Session.mu. The urgent calls are the renewals and OpenSession.
 	urgent, pending []*lockv1.Call
 	sending         bool // a goroutine is sending, and sees to the calls that are queued meanwhile
 	unanswered      int  // calls that were queued and have no final reply
@@ -49,20 +50,19 @@ type stream struct {
 // dial starts a stream in the background. It requires Session.mu.
 func (s *Session) dial(d core.Dial) {
 	ctx, cancel := context.WithCancel(context.Background())
-	st := &stream{s: s, id: d.Stream, ctx: ctx, cancel: cancel}
+	st := &stream{s: s, id: d.Stream, endpoint: s.c.cfg.Endpoints[d.Endpoint], ctx: ctx, cancel: cancel}
 	s.streams[d.Stream] = st
 	compat.Go(&s.wg, func() { st.run(d) })
 }
 
 // push queues a call for sending. It requires Session.mu.
 func (st *stream) push(call *lockv1.Call) {
-	urgent := call.GetKeepAlive() != nil || call.GetAttach() != nil || call.GetOpen() != nil
-	if urgent {
+	if call.GetKeepAlive() != nil || call.GetOpen() != nil {
 		st.urgent = append(st.urgent, call)
 	} else {
 		st.pending = append(st.pending, call)
 	}
-	if call.GetAttach() == nil { // an attach has no reply
+	if !call.Abort { // an abort has no reply of its own
 		st.unanswered++
 	}
 	idle := st.idle
@@ -81,16 +81,21 @@ func (st *stream) push(call *lockv1.Call) {
 // run dials and receives until the stream ends.
 func (st *stream) run(d core.Dial) {
 	defer st.cancel()
-	s, endpoint := st.s, st.s.c.cfg.Endpoints[d.Endpoint]
+	s := st.s
 	err := st.receive(d)
 	f := failureOf(err)
 	s.step(func(c *core.Session, now core.Time, out *core.Output) {
 		if s.streams[st.id] != nil { // otherwise the session has dropped it
-			s.streamErr = fmt.Errorf("%s: %w", endpoint, withRemedy(err))
+			st.recordError(err)
 		}
 		c.Broken(now, st.id, f, out)
 	})
-	s.c.log.Debug("stream ended", "endpoint", endpoint, "reason", err)
+	s.c.log.Debug("stream ended", "endpoint", st.endpoint, "reason", err)
+}
+
+// recordError requires Session.mu.
+func (st *stream) recordError(err error) {
+	st.s.streamErr = fmt.Errorf("%s: %w", st.endpoint, withRemedy(err))
 }
 
 // awaitDialTurn lets the runnable goroutines go first, and returns an error if the stream is no longer needed then. A
@@ -117,7 +122,7 @@ func (st *stream) receive(d core.Dial) (err error) {
 	defer func() { pool.put(cn, err) }()
 	st.conn.Store(cn)
 	defer st.conn.Store(nil)
-	rpc, err := lockv1.NewLockServiceClient(cn.cc).Session(pool.cluster.outgoing(st.ctx))
+	rpc, err := lockv1.NewLockServiceClient(cn.cc).Stream(pool.cluster.outgoing(st.ctx))
 	if err != nil {
 		return err
 	}
@@ -129,16 +134,19 @@ func (st *stream) receive(d core.Dial) (err error) {
 	if err := pool.cluster.check(header); err != nil {
 		return err
 	}
-	f := new(lockv1.SessionResponse) // the core retains only replies, which decoding replaces
-	for {
+	f := new(lockv1.StreamResponse) // the core retains only replies, which decoding replaces
+	for err == nil {
 		if err := rpc.RecvMsg(f); err != nil {
 			return err
 		}
 		st.s.step(func(c *core.Session, now core.Time, out *core.Output) {
 			st.countReplies(f.Replies)
-			c.Frame(now, st.id, f, out)
+			if err = c.Frame(now, st.id, f, out).Err(); err != nil {
+				st.recordError(err)
+			}
 		})
 	}
+	return err
 }
 
 // countReplies requires Session.mu.
@@ -177,7 +185,7 @@ func (st *stream) startSender() {
 // sendFrame reports whether it has sent a frame. Recv returns the error of a Send.
 func (st *stream) sendFrame() bool {
 	calls := st.nextFrame()
-	return len(calls) > 0 && st.rpc.Send(&lockv1.SessionRequest{Calls: calls}) == nil
+	return len(calls) > 0 && st.rpc.Send(&lockv1.StreamRequest{Calls: calls}) == nil
 }
 
 // nextFrame takes the calls for one frame. If there are none, the sender must end. Renewals overtake the calls that

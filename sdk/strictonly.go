@@ -58,7 +58,7 @@ func (c *strictOnlyCache) refresh(
 	defer cancel()
 	if r, err := fetch(ctx); err != nil {
 		c.failure.Store(&err)
-	} else if r.Version >= c.latest.Load().GetVersion() { // another gateway may have an older map
+	} else if r.GetVersion() >= c.latest.Load().GetVersion() { // another gateway may have an older map
 		c.latest.Store(r)
 	}
 }
@@ -86,10 +86,7 @@ func (c *strictOnlyCache) check(ctx context.Context, name string) error {
 	return failureError(strictonly.Check(r.Patterns, name))
 }
 
-func (c *clientState) listStrictOnly(ctx context.Context) (r *lockv1.ListStrictOnlyResponse, err error) {
-	err = c.unary(ctx, 0, func(ctx context.Context, api lockv1.LockServiceClient) (err error) {
-		r, err = api.ListStrictOnly(ctx, &lockv1.ListStrictOnlyRequest{})
-		return err
-	})
-	return r, err
+func (c *clientState) listStrictOnly(ctx context.Context) (*lockv1.ListStrictOnlyResponse, error) {
+	reply, err := c.call(ctx, &lockv1.ListStrictOnlyRequest{})
+	return reply.GetListStrictOnly(), err
 }

@@ -385,7 +385,12 @@ components:
           maximum: 9007199254740991
           description: Random. With min_hold_ms it reserves, and with claim it claims the reservation of that token.
         claim: {$ref: "#/components/schemas/Token"}
-        token: {$ref: "#/components/schemas/Token"}
+        token:
+          type: integer
+          format: int64
+          minimum: 1
+          maximum: 9007199254740991
+          description: Confirms a grant. For a fast lock it replaces request_id, and must be random and at most 2^50.
         value: {$ref: "#/components/schemas/Value"}
         ttl_ms: {$ref: "#/components/schemas/FastTTL"}
     AcquireResponse:

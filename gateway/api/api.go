@@ -1,9 +1,6 @@
-// Package api defines the interface between a gateway's gRPC and HTTP/JSON servers and its backend. Every
-// call and stream of LockService and PlacementService passes through one Service, together with the caller's
-// identity.
-//
-// A policy that applies to both protocols is middleware: a Service that wraps another. See
-// gateway/internal/quota for an example, and newService in package gateway for the chain.
+// Package api defines the interface between a gateway's transports and its policy. A transport only decodes calls and
+// encodes replies. Every call of LockService and PlacementService passes through one Service, together with the
+// caller's credential.
 package api
 
 import (
@@ -15,11 +12,13 @@ import (
 
 // Service handles client requests. Implementations must be safe for concurrent use and return gRPC status errors.
 type Service interface {
-	// Call handles a unary call. It takes ownership of req and may modify it.
+	// Call handles a unary request. It takes ownership of req and may modify it.
 	Call(ctx context.Context, caller Caller, method Method, req proto.Message) (Response, error)
-	// Stream handles a streaming call and returns when it ends. Middleware that needs to see the individual
-	// calls of a session uses WithHook.
-	Stream(caller Caller, method Method, stream grpc.ServerStream) error
+	// Open starts a stream of calls, which ends at the latest with ctx. The transport must call its Serve.
+	// abort must make a blocked write to the client return, without blocking itself.
+	Open(ctx context.Context, caller Caller, abort func()) (Stream, error)
+	// WatchMap serves PlacementService.WatchMap, and returns when that ends.
+	WatchMap(caller Caller, stream grpc.ServerStream) error
 }
 
 // Response is the result of a successful unary call.

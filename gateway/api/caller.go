@@ -9,7 +9,6 @@ import (
 	"net/netip"
 	"strings"
 
-	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
@@ -24,8 +23,6 @@ type Caller struct {
 	// Identity is the name of the caller's entry in the access policy. It is empty if the cluster has no access
 	// control, and does not change during a stream.
 	Identity string
-	// FailFast is set if the client prefers a rejection of this unary call to a wait for a stalled shard.
-	FailFast bool
 }
 
 // Credential is the proof of identity that a client presented. The zero value means none.
@@ -41,7 +38,6 @@ type Credential struct {
 func GRPCCaller(ctx context.Context) Caller {
 	var c Caller
 	c.Credential.Authorization = strings.Join(metadata.ValueFromIncomingContext(ctx, "authorization"), ",")
-	c.FailFast = len(metadata.ValueFromIncomingContext(ctx, lockv1.FailFastHeader)) > 0
 	if p, ok := peer.FromContext(ctx); ok {
 		if tcp, ok := p.Addr.(*net.TCPAddr); ok {
 			c.Addr = hostOf(tcp.AddrPort())

@@ -1,95 +1,38 @@
 package api
 
 import (
-	"maps"
-
+	"github.com/mortise-lock/mortise/gateway/core"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"google.golang.org/protobuf/proto"
 )
 
-// RequestOf returns the request of a call on a session stream, or nil if this build does not know its type.
-func RequestOf(c *lockv1.Call) proto.Message {
-	switch r := c.GetRequest().(type) {
-	case *lockv1.Call_Open:
-		return r.Open
-	case *lockv1.Call_Attach:
-		return r.Attach
-	case *lockv1.Call_KeepAlive:
-		return r.KeepAlive
-	case *lockv1.Call_Acquire:
-		return r.Acquire
-	case *lockv1.Call_Release:
-		return r.Release
-	case *lockv1.Call_Cancel:
-		return r.Cancel
-	case *lockv1.Call_Close:
-		return r.Close
-	case *lockv1.Call_Fast:
-		return r.Fast
-	}
-	return nil
+// Stream carries many concurrent calls of LockService. One goroutine of the transport reads from the client and calls
+// Receive and CloseSend, and another calls Serve.
+type Stream interface {
+	// Receive starts at most core.MaxFrameCalls calls. It takes ownership of their requests, but not of the slice. It
+	// waits for the account's turn in a busy gateway, but never for another call or for a write to the client.
+	Receive(calls []Call)
+	// CloseSend reports that the client will send no further call. The stream ends after its last reply.
+	CloseSend()
+	// Serve passes each frame to send, which must not retain it, until the stream ends. It returns nil after a
+	// CloseSend, and otherwise the cause of the end: the argument of Close, an error of send, or a gRPC status error.
+	Serve(send func(Frame) error) error
+	// Close ends the stream, and abandons its calls. It may be called at any time, and the first cause counts.
+	Close(cause error)
 }
 
-// ResponseOf returns the response in a reply, or nil if it has a failure.
-func ResponseOf(reply *lockv1.Reply) proto.Message {
-	switch r := reply.GetResult().(type) {
-	case *lockv1.Reply_Open:
-		return r.Open
-	case *lockv1.Reply_KeepAlive:
-		return r.KeepAlive
-	case *lockv1.Reply_Acquire:
-		return r.Acquire
-	case *lockv1.Reply_Release:
-		return r.Release
-	case *lockv1.Reply_Cancel:
-		return r.Cancel
-	case *lockv1.Reply_Close:
-		return r.Close
-	case *lockv1.Reply_Fast:
-		return r.Fast
-	}
-	return nil
+// Call is a decoded lockv1.Call.
+type Call struct {
+	ID              uint64
+	Abort, FailFast bool
+	// Request is nil if the transport does not know the method.
+	Request proto.Message
+	// Invalid, if set, is the failure of a call that the transport could not decode.
+	Invalid *lockv1.Failure
 }
 
-const (
-	// maxPending bounds the calls in a Pending.
-	maxPending = 1 << 16
-	// minShrunkPending is the size up to which a Pending keeps its memory.
-	minShrunkPending = 256
-)
-
-// Pending keeps a middleware's state for the calls of a session stream until their final replies. The client chooses
-// the IDs, so a reply can find no state or that of another call, which must mislead only that client's statistics. The
-// zero value is empty. It is not safe for concurrent use.
-type Pending[T comparable] struct {
-	byID map[uint64]T
-	peak int
-}
-
-// Add records the state of a call, unless that is the zero value, the ID is in use, or the table is full.
-func (p *Pending[T]) Add(id uint64, state T) {
-	var zero T
-	if state == zero || len(p.byID) >= maxPending {
-		return
-	}
-	if p.byID == nil {
-		p.byID = map[uint64]T{}
-	}
-	if _, inUse := p.byID[id]; !inUse {
-		p.byID[id] = state
-		p.peak = max(p.peak, len(p.byID))
-	}
-}
-
-// Take removes and returns the state of a call, or returns the zero value.
-func (p *Pending[T]) Take(id uint64) T {
-	state, ok := p.byID[id]
-	if !ok {
-		return state
-	}
-	delete(p.byID, id)
-	if p.peak > minShrunkPending && len(p.byID) < p.peak/16 { // a map never shrinks
-		p.byID, p.peak = maps.Collect(maps.All(p.byID)), len(p.byID)
-	}
-	return state
+// Frame is a lockv1.StreamResponse whose replies still refer to their requests.
+type Frame struct {
+	Replies []core.Reply
+	Renew   []string
 }

@@ -7,10 +7,12 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
-// A request is charged one unit, and another for each of these amounts. Each is about the memory of a plain request.
 const (
-	opUnitBytes   = 512      // of a KeepAlive on a stream, or the name and value of an acquire there
-	callUnitBytes = 16 << 10 // of a unary KeepAlive, or a CloseSession
+	// A call is charged one unit, and another for each unitBytes of its request. That is about the memory of a plain
+	// call.
+	unitBytes = 512
+	// CostlyCallUnits replaces the first unit for a call that keeps a goroutine, or that can concern every shard.
+	CostlyCallUnits = 13
 )
 
 // pools has the resources that the callers of a gateway share (G14). Requests that renew or free locks, called upkeep,
@@ -18,7 +20,6 @@ const (
 // call, because releases can pile up behind an unavailable shard.
 type pools struct {
 	streams, listingRows             pool
-	ops, upkeepOps, renewalOps       pool
 	calls, upkeepCalls, renewalCalls pool
 	fastOps, upkeepFastOps           pool
 }
@@ -29,7 +30,6 @@ func newPools(l Limits) pools {
 	}
 	return pools{
 		streams: p("streams", l.Streams()), listingRows: p("listing_rows", maxListingRows),
-		ops: p("ops", l.Ops), upkeepOps: p("upkeep_ops", l.Ops), renewalOps: p("renewal_ops", l.Ops),
 		calls: p("calls", l.Calls), upkeepCalls: p("upkeep_calls", l.Calls), renewalCalls: p("renewal_calls", l.Calls),
 		fastOps: p("fast_ops", maxFastOps), upkeepFastOps: p("upkeep_fast_ops", maxFastOps),
 	}
@@ -37,8 +37,7 @@ func newPools(l Limits) pools {
 
 func (p *pools) all() []*pool {
 	return []*pool{
-		&p.streams, &p.listingRows, &p.ops, &p.upkeepOps, &p.renewalOps, &p.calls, &p.upkeepCalls, &p.renewalCalls,
-		&p.fastOps, &p.upkeepFastOps,
+		&p.streams, &p.listingRows, &p.calls, &p.upkeepCalls, &p.renewalCalls, &p.fastOps, &p.upkeepFastOps,
 	}
 }
 

@@ -7,11 +7,11 @@ import (
 
 	"github.com/mortise-lock/mortise/gateway/core/internal/route"
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
-	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
 )
 
 // twoClients returns clients of different accounts, both registered in the only shard.
@@ -36,7 +36,7 @@ func TestAccountOfRequests(t *testing.T) {
 	w.boot()
 	session := w.call(t, 1, &lockv1.OpenSessionRequest{Client: "name"}).Response.(*lockv1.OpenSessionResponse).SessionId
 	for i, c := range []struct {
-		request any
+		request proto.Message
 		owner   shard.Owner
 		want    string
 	}{
@@ -47,7 +47,7 @@ func TestAccountOfRequests(t *testing.T) {
 		{&lockv1.KeepAliveRequest{SessionId: session, Holds: []*lockv1.HoldRef{{Name: "x", Token: 1}}}, 0, "name"},
 		{&lockv1.CloseSessionRequest{SessionId: session, Names: []string{"x"}}, 0, "name"},
 	} {
-		w.step(Input{Kind: CallStarted, Call: CallID(i + 2), Caller: "caller", Owner: c.owner, Request: c.request})
+		w.beginAs(unaryID(i+2), "caller", c.owner, Call{Request: c.request})
 		if got := w.nodes[0].in[i].Account; got != c.want {
 			t.Errorf("%T of owner %d is charged to %q, want %q", c.request, c.owner, got, c.want)
 		}
@@ -96,7 +96,7 @@ func TestShedOnlyTheCause(t *testing.T) {
 	for _, c := range []*streamClient{greedy, modest} {
 		n.in = nil
 		c.acquire("new", 0)
-		c.start(&lockv1.FastOp{Verb: fast.Acquire, Name: "new", Token: 1})
+		c.start(fastAcquire("new", 1))
 		if want := map[*streamClient]int{modest: 2}[c]; len(n.in) != want {
 			t.Errorf("client %d: %d of a strict and a fast acquire were forwarded, want %d", c.id, len(n.in), want)
 		}
@@ -106,21 +106,24 @@ func TestShedOnlyTheCause(t *testing.T) {
 // A stream is charged to its address only until its client name is known, and always to an identity.
 func TestAccountOfStreams(t *testing.T) {
 	w, _ := newCluster(1)
-	token := w.openAs(1, "name").token
+	renewal := &lockv1.KeepAliveRequest{
+		SessionId: w.openAs(1, "name").token, Tags: map[string]uint64{tag{1, 1, 1}.String(): 0},
+	}
 	for i, tc := range []struct {
-		first any
+		first proto.Message
 		owner shard.Owner
 		want  string
 	}{
 		{&lockv1.OpenSessionRequest{Client: "name"}, 0, "name"},
 		{&lockv1.OpenSessionRequest{Client: "name"}, 1, "caller"},
-		{&lockv1.AttachRequest{SessionId: token}, 0, "name"},
-		{&lockv1.AttachRequest{SessionId: token}, 1, "caller"},
+		{renewal, 0, "name"},
+		{renewal, 1, "caller"},
 	} {
 		p := &w.core.pools.streams
 		before := p.UsedBy(tc.want)
-		c := w.connect(Input{Stream: StreamID(2 + i), Caller: "caller", Owner: tc.owner})
-		c.send(tc.first, &lockv1.AcquireRequest{Name: "x", Seq: 1})
+		c := w.connectAs(StreamID(2+i), "caller", tc.owner)
+		c.start(tc.first)
+		c.start(&lockv1.AcquireRequest{SessionId: renewal.SessionId, Name: "x", Seq: 1})
 		if got := w.nodes[0].in[i].Account; got != tc.want || p.UsedBy(tc.want) != before+1 || p.Used() != 2 {
 			t.Errorf("%T of owner %d: the call is charged to %q, and %q has %d of %d streams",
 				tc.first, tc.owner, got, tc.want, p.UsedBy(tc.want), p.Used())
@@ -132,13 +135,13 @@ func TestAccountOfStreams(t *testing.T) {
 // Neither the acquires nor the releases of a session can displace its renewals.
 func TestCallsDoNotStarveRenewals(t *testing.T) {
 	w := newSim(1, 1, 1)
-	w.core.pools = newPools(Limits{Ops: 5, Calls: 5}.WithDefaults())
+	w.core.pools = newPools(Limits{Calls: 5}.WithDefaults())
 	w.boot()
 	c := w.open(1)
 	c.hold(t, "x")
-	for limit, request := range map[string]func() any{
-		"ops":        func() any { return c.nextAcquire("x", 60_000) },
-		"upkeep_ops": func() any { return &lockv1.CancelRequest{Name: "x", Seq: 99} },
+	for limit, request := range map[string]func() proto.Message{
+		"calls":        func() proto.Message { return c.nextAcquire("x", 60_000) },
+		"upkeep_calls": func() proto.Message { return &lockv1.CancelRequest{Name: "x", Seq: 99} },
 	} {
 		for range 4 {
 			if f := c.rejection(request()); f != nil {
@@ -157,12 +160,12 @@ func TestCallsDoNotStarveRenewals(t *testing.T) {
 // A frame full of KeepAlives gets no more than its account's share of the gateway.
 func TestKeepAlivesOfStreamsAreBounded(t *testing.T) {
 	w := newSim(1, 1, 1)
-	w.core.pools = newPools(Limits{Ops: 100}.WithDefaults())
+	w.core.pools = newPools(Limits{Calls: 100}.WithDefaults())
 	w.boot()
 	greedy, modest := w.open(1), w.open(2)
 	greedy.hold(t, "greedy")
 	modest.hold(t, "modest")
-	greedy.send(slices.Repeat([]any{greedy.byTag()}, MaxFrameCalls)...)
+	greedy.send(slices.Repeat([]proto.Message{greedy.byTag()}, MaxFrameCalls)...)
 	if n := len(w.nodes[0].renew); n != 80 {
 		t.Errorf("%d renewals were forwarded, want the account's share of 80", n)
 	}

@@ -2,8 +2,7 @@ package core
 
 import (
 	"cmp"
-	"maps"
-	"slices"
+	"fmt"
 
 	"github.com/mortise-lock/mortise/gateway/core/internal/timer"
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
@@ -38,6 +37,13 @@ type acquireCall struct {
 type acquireKey struct {
 	session shard.SessionID
 	id      acquireID
+}
+
+// identifyAcquire gives a request ID to an acquire whose caller has chosen nothing by which to repeat it (G8).
+func (cl *call) identifyAcquire(r *lockv1.AcquireRequest) {
+	if r.RequestId == "" && r.Seq == 0 && (r.Token == nil || !isFastCall(r)) {
+		r.RequestId, cl.generatedID = fmt.Sprintf("%016x%016x", cl.cfg.Random(), cl.cfg.Random()|1), true
+	}
 }
 
 func (t *sessionTable) acquire(cl *call, r *lockv1.AcquireRequest) *lockv1.Failure {
@@ -78,9 +84,12 @@ func (t *sessionTable) acquire(cl *call, r *lockv1.AcquireRequest) *lockv1.Failu
 	a := &acquireCall{call: cl, sessions: t, op: o,
 		pollEnd: min(cl.arrived+fromMillis(params.waitMS), cl.softDeadline)}
 	o.params, o.firstIncompleteSeq, o.call, o.acquire = params, r.FirstIncompleteSeq, cl, a
-	o.token, o.Msg.OverQuota, o.Ambiguous = r.GetToken(), cl.overQuota, earlier != nil
-	o.FailFast = cl.failFast
-	cl.timer.Fire, cl.onDisconnect, cl.cleanup = a.onDeadline, a.abandon, a.stop
+	o.token, o.Msg.OverQuota, o.Ambiguous = r.GetToken(), cl.OverQuota, earlier != nil
+	o.FailFast = cl.FailFast
+	cl.timer.Fire, cl.onShutdown, cl.cleanup = a.onDeadline, a.onShutdown, a.stop
+	if cl.generatedID {
+		cl.onAbandon = func(bool) { a.abandon() }
+	}
 	t.acquires[key] = a
 	t.timers.Set(&cl.timer, cl.softDeadline)
 	if isNew && earlier == nil {
@@ -93,26 +102,23 @@ func (t *sessionTable) acquire(cl *call, r *lockv1.AcquireRequest) *lockv1.Failu
 
 // admitAcquire returns the rejection of an acquire that is new work, or nil.
 func (t *sessionTable) admitAcquire(cl *call) *lockv1.Failure {
-	if cl.overQuota != nil {
-		return cl.overQuota
+	if cl.OverQuota != nil {
+		return cl.OverQuota
 	}
-	if st := cl.stream; st != nil && st.newcomer {
-		if f := t.admitter.admitFirstAcquire(); f != nil {
+	if u := t.admission.uses[cl.session.Session]; u != nil && u.newcomer {
+		if f := t.admission.admitFirstAcquire(); f != nil {
 			return f
 		}
-		st.newcomer = false
+		u.newcomer = false
 	}
 	return nil
 }
 
-// shutdown cancels the acquires with gateway-generated request IDs while the node streams are still open. Their callers
-// could not cancel them later.
-func (t *sessionTable) shutdown() {
-	byID := func(a, b *acquireCall) int { return cmp.Compare(a.id, b.id) }
-	for _, a := range slices.SortedFunc(maps.Values(t.acquires), byID) {
-		if a.generatedID {
-			a.abort(shuttingDown())
-		}
+// onShutdown fails an acquire that waits. It also cancels an acquire with a gateway-generated request ID while the node
+// streams are still open, because its caller could not cancel it later.
+func (a *acquireCall) onShutdown() {
+	if a.generatedID || a.queued && a.grant == nil {
+		a.abort(shuttingDown())
 	}
 }
 
@@ -170,9 +176,12 @@ func (a *acquireCall) onQueued(e *nodev1.Waiting) {
 	if a.op.params.poll {
 		a.pollTimer.Fire = a.endPoll
 		a.timers.Set(&a.pollTimer, a.pollEnd)
-		if a.stream != nil && a.tag != previous && a.now() < a.pollEnd {
-			a.stream.reply(a.replyID, a.queuedResponse(), nil, true)
+		if a.tag != previous && a.now() < a.pollEnd {
+			a.stream.reply(Reply{Call: a.Call, Response: a.queuedResponse(), More: true})
 		}
+	}
+	if a.stopping {
+		a.onShutdown()
 	}
 }
 

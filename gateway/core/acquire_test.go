@@ -207,30 +207,32 @@ func TestRetryReplacesWaitingCall(t *testing.T) {
 
 // A gateway has no state for a session after its last response, however the call ends.
 func TestCallsLeaveNothingBehind(t *testing.T) {
-	wait := func(poll bool) func(*unaryClient) any {
-		return func(c *unaryClient) any {
+	wait := func(poll bool) func(*unaryClient) proto.Message {
+		return func(c *unaryClient) proto.Message {
 			r := c.nextAcquire(c.holds[1].name)
 			r.WaitMs, r.Poll = new(uint64(7000)), poll
 			return r
 		}
 	}
-	requests := map[string]func(*unaryClient) any{
-		"open":    func(*unaryClient) any { return &lockv1.OpenSessionRequest{Client: "c"} },
-		"acquire": func(c *unaryClient) any { return c.nextAcquire("free") },
+	requests := map[string]func(*unaryClient) proto.Message{
+		"open":    func(*unaryClient) proto.Message { return &lockv1.OpenSessionRequest{Client: "c"} },
+		"acquire": func(c *unaryClient) proto.Message { return c.nextAcquire("free") },
 		"wait":    wait(false),
 		"poll":    wait(true),
-		"release": func(c *unaryClient) any {
+		"release": func(c *unaryClient) proto.Message {
 			return &lockv1.ReleaseRequest{SessionId: c.token, Name: c.holds[1].name, Token: c.holds[1].token, Seq: 1}
 		},
-		"cancel": func(c *unaryClient) any {
+		"cancel": func(c *unaryClient) proto.Message {
 			return &lockv1.CancelRequest{SessionId: c.token, Name: c.holds[1].name, Seq: 1}
 		},
-		"tags":            func(c *unaryClient) any { return c.byTag() },
-		"names":           func(c *unaryClient) any { return c.byName(c.sortedHolds()...) },
-		"search":          func(c *unaryClient) any { return c.search() },
-		"close":           func(c *unaryClient) any { return c.closeByTag() },
-		"close by name":   func(c *unaryClient) any { return c.closeByName(c.holds[1].name) },
-		"close by search": func(c *unaryClient) any { return &lockv1.CloseSessionRequest{SessionId: c.token} },
+		"tags":          func(c *unaryClient) proto.Message { return c.byTag() },
+		"names":         func(c *unaryClient) proto.Message { return c.byName(c.sortedHolds()...) },
+		"search":        func(c *unaryClient) proto.Message { return c.search() },
+		"close":         func(c *unaryClient) proto.Message { return c.closeByTag() },
+		"close by name": func(c *unaryClient) proto.Message { return c.closeByName(c.holds[1].name) },
+		"close by search": func(c *unaryClient) proto.Message {
+			return &lockv1.CloseSessionRequest{SessionId: c.token}
+		},
 	}
 	for kind, request := range requests {
 		for _, fault := range []string{"none", "disconnect", "node down", "no map"} {
@@ -244,7 +246,7 @@ func TestCallsLeaveNothingBehind(t *testing.T) {
 				call := w.start(request(c))
 				switch fault {
 				case "disconnect":
-					w.step(Input{Kind: CallDisconnected, Call: call})
+					w.abort(call)
 					if strings.HasPrefix(kind, "c") { // a cancel or a close continues
 						w.settle()
 					}
@@ -254,9 +256,9 @@ func TestCallsLeaveNothingBehind(t *testing.T) {
 				w.await(t, call)
 				w.run(route.MaxBackoff) // the timers that all calls share are not stopped
 				w.checkNoLeaks(t)
-				if s := w.core.Stats(); s.Timers != min(s.Nodes, 1) || len(w.results[call]) != 1 {
+				if s := w.core.Stats(); w.timers() != min(s.Nodes, 1) || len(w.results[call]) != 1 {
 					t.Errorf("%d timers and %d responses, want at most the health check, and one response",
-						s.Timers, len(w.results[call]))
+						w.timers(), len(w.results[call]))
 				}
 			})
 		}
@@ -269,9 +271,9 @@ func TestRecoveredGrantIsNotReturned(t *testing.T) {
 	w, _ := newCluster(1)
 	holder, c := w.openUnary(t), w.openUnary(t)
 	h := holder.acquire("x")
-	const call CallID = 1000
-	w.step(Input{Kind: CallStarted, Call: call, GeneratedID: true, Request: &lockv1.AcquireRequest{
-		SessionId: c.token, Name: "x", RequestId: hexID(1), WaitMs: new(uint64(30_000)),
+	const call unaryID = 1000
+	w.begin(call, Call{Request: &lockv1.AcquireRequest{
+		SessionId: c.token, Name: "x", WaitMs: new(uint64(30_000)),
 	}})
 	w.run(lockv1.DefaultTTL)
 	w.reject = func(req *nodev1.Request) *nodev1.Response {

@@ -9,6 +9,7 @@ import (
 	"github.com/mortise-lock/mortise/internal/tenancy/share"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
+	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc/codes"
 )
 
@@ -35,6 +36,10 @@ const (
 // session involves no node, so thousands could open before their load shows. The number with a stream therefore also
 // grows by at most an eighth per round.
 type admission struct {
+	*env
+	// loaded reports whether the gateway has enough work in flight to cause queueing.
+	loaded func() bool
+
 	size        int64
 	window      share.Pool[string] // the sessions of this round
 	maxStreams  int                // during this round
@@ -44,90 +49,69 @@ type admission struct {
 	// The sessions that were rejected since backlogStart will have retried by backlogEnd.
 	backlogStart, backlogEnd Time
 
-	// These count the sessions for Limits.Sessions. Existing sessions are never rejected, so an account's count stops
-	// at its share. Its sessions from other gateways would otherwise exclude the new ones of all accounts (G15).
-	streaming pool
-	unary     sessionCount
+	// These count the sessions in use; see session_use.go.
+	uses      map[shard.SessionID]*sessionUse
+	byAccount share.Pool[string]
+	streaming int // the uses that have a stream
+}
+
+func (a *admission) init(e *env, loaded func() bool) {
+	*a = admission{env: e, loaded: loaded, size: maxAdmissions, uses: map[shard.SessionID]*sessionUse{}}
+	a.byAccount.Capacity = int64(e.cfg.Limits.Sessions)
 }
 
 // admitSession returns the rejection of an account's new session, or nil.
-func (c *Core) admitSession(account string) *lockv1.Failure {
-	a, streams, limit := &c.admission, len(c.streams.bySession), c.cfg.Limits.Sessions
-	if own, free := c.countedSessions(account); !share.Admits(own, 1, free) {
+func (a *admission) admitSession(account string, st *stream) *lockv1.Failure {
+	streams, limit := a.streaming, a.cfg.Limits.Sessions
+	if st.lasts() {
+		streams++
+	}
+	if own, free := a.byAccount.UsedBy(account), int64(limit-len(a.uses)); !share.Admits(own, 1, free) {
 		cause := fmt.Sprintf("this gateway's limit of %d sessions", limit)
 		if free > 0 { // the other accounts are not delayed
-			return overloaded(fmt.Sprintf("%q has its share of %s", account, cause), c.jitter(maxRetrySpread))
+			return overloaded(fmt.Sprintf("%q has its share of %s", account, cause), a.jitter(maxRetrySpread))
 		}
-		a.advance(c.now(), streams, true)
-		return overloaded(cause+" is reached", a.retryDelay(c.now(), c.cfg.Random()))
+		a.advance(a.now(), streams, true)
+		return overloaded(cause+" is reached", a.retryDelay(a.now(), a.cfg.Random()))
 	}
-	if !c.manySessions() {
+	if !a.manySessions() {
 		return nil
 	}
-	full := c.admissionPaused()
-	congested := c.sessions.loaded() &&
-		slices.ContainsFunc(c.routes.Shards, func(s *route.Shard) bool { return s.Local && s.Congested() })
-	a.advance(c.now(), streams, full || congested)
+	full := a.paused()
+	congested := a.loaded() &&
+		slices.ContainsFunc(a.routes.Shards, func(s *route.Shard) bool { return s.Local && s.Congested() })
+	a.advance(a.now(), streams, full || congested)
 	if !full && streams <= a.maxStreams && a.window.Take(account, 1) {
 		return nil
 	}
-	return overloaded(tooFast, a.retryDelay(c.now(), c.cfg.Random()))
+	return overloaded(tooFast, a.retryDelay(a.now(), a.cfg.Random()))
 }
 
 // admitFirstAcquire returns the rejection of the first acquire of a new session, or nil. Until then the session has
 // caused no renewal at any node, so its admission says nothing about the cluster's capacity. It does not join the
 // backlog, which a loop of acquires could otherwise prolong.
-func (c *Core) admitFirstAcquire() *lockv1.Failure {
-	if !c.manySessions() || !c.admissionPaused() {
+func (a *admission) admitFirstAcquire() *lockv1.Failure {
+	if !a.manySessions() || !a.paused() {
 		return nil
 	}
-	return overloaded(tooFast, c.admission.pausedUntil-c.now()+c.jitter(minRetrySpread))
-}
-
-// Sessions returns the number of sessions that count for Limits.Sessions, and that limit.
-func (c *Core) Sessions() (counted, limit int) {
-	return c.admission.unary.estimate(c.now()) + int(c.admission.streaming.Used()), c.cfg.Limits.Sessions
-}
-
-// countedSessions returns an account's part of Limits.Sessions, and the part that no account uses.
-func (c *Core) countedSessions(account string) (own, free int64) {
-	a := &c.admission
-	own = a.streaming.UsedBy(account) + a.unary.estimateOf(c.now(), account)
-	counted, limit := c.Sessions()
-	return own, int64(limit - counted)
-}
-
-// countStream counts a session that has a stream, unless its account has its share.
-func (c *Core) countStream(account string) charge {
-	if own, free := c.countedSessions(account); !share.Admits(own, 1, free) {
-		return charge{}
-	}
-	c.admission.streaming.Charge(account, 1)
-	return charge{&c.admission.streaming, account, 1}
-}
-
-// countUnary counts a unary OpenSession or KeepAlive, unless its account has its share.
-func (c *Core) countUnary(account string) {
-	c.admission.unary.add(c.now(), account, c.cfg.Limits.Sessions-int(c.admission.streaming.Used()))
+	return overloaded(tooFast, a.pausedUntil-a.now()+a.jitter(minRetrySpread))
 }
 
 // manySessions reports whether the gateway has enough sessions to be the cause of queueing.
-func (c *Core) manySessions() bool {
-	return len(c.streams.bySession)+c.admission.unary.estimate(c.now()) >= route.MinInFlight
-}
+func (a *admission) manySessions() bool { return len(a.uses) >= route.MinInFlight }
 
-// admissionPaused reports whether admission is paused, after extending the pause if renewals are slow.
-func (c *Core) admissionPaused() bool {
-	if c.routes.RenewalsSlow() {
-		c.admission.pause(c.now())
+// paused reports whether admission is paused, after extending the pause if renewals are slow.
+func (a *admission) paused() bool {
+	if a.routes.RenewalsSlow() {
+		a.pause(a.now())
 	}
-	return c.now() < c.admission.pausedUntil
+	return a.now() < a.pausedUntil
 }
 
 const tooFast = "new sessions arrive faster than the cluster can serve them"
 
-func (c *Core) jitter(limit time.Duration) time.Duration {
-	return time.Millisecond + time.Duration(c.cfg.Random()%uint64(limit))
+func (a *admission) jitter(limit time.Duration) time.Duration {
+	return time.Millisecond + time.Duration(a.cfg.Random()%uint64(limit))
 }
 
 func overloaded(cause string, delay time.Duration) *lockv1.Failure {
@@ -179,38 +163,4 @@ func (a *admission) retryDelay(now Time, random uint64) time.Duration {
 	spread := min(max(a.backlogEnd-now, 0)+admissionRound/Time(2*perRound), limit)
 	a.backlogEnd = now + spread
 	return max(a.roundEnd, a.pausedUntil) - now + time.Millisecond + Time(random%uint64(spread+1))
-}
-
-// sessionCountPeriod is the interval between the renewals of a session with the default TTL.
-const sessionCountPeriod = lockv1.DefaultTTL / 3
-
-// sessionCount estimates the number of sessions that use unary calls from their opens and renewals. A session
-// with a shorter TTL counts several times, as does its load. The zero value is ready to use.
-type sessionCount struct {
-	period           Time // index of the current one
-	current, earlier share.Pool[string]
-}
-
-func (c *sessionCount) advance(now Time) {
-	for range min(now/sessionCountPeriod-c.period, 2) {
-		c.current, c.earlier = share.Pool[string]{}, c.current
-	}
-	c.period = now / sessionCountPeriod
-}
-
-// add counts a call, unless its account has its share of the given number of sessions.
-func (c *sessionCount) add(now Time, account string, limit int) {
-	c.advance(now)
-	c.current.Capacity = int64(limit)
-	c.current.Take(account, 1)
-}
-
-func (c *sessionCount) estimate(now Time) int {
-	c.advance(now)
-	return int(max(c.current.Used(), c.earlier.Used()))
-}
-
-func (c *sessionCount) estimateOf(now Time, account string) int64 {
-	c.advance(now)
-	return max(c.current.UsedBy(account), c.earlier.UsedBy(account))
 }

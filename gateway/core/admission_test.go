@@ -2,6 +2,8 @@ package core
 
 import (
 	"fmt"
+	"maps"
+	"slices"
 	"testing"
 	"time"
 
@@ -27,7 +29,7 @@ func newArrivalsIn(t *testing.T, w *sim) *arrivals {
 	a.w.boot()
 	for id := range StreamID(a.last) {
 		a.holders = append(a.holders, a.w.openAs(id+1, fmt.Sprint("holder-", id)))
-		if a.holders[id].ended {
+		if a.holders[id].openFailure() != nil {
 			t.Fatalf("session %d was rejected", id+1)
 		}
 	}
@@ -36,8 +38,9 @@ func newArrivalsIn(t *testing.T, w *sim) *arrivals {
 
 // open returns 0 if a session is admitted on a stream, and otherwise its retry delay.
 func (a *arrivals) open() time.Duration {
-	if c := a.openStream(); c.ended {
-		return a.delay(c.status)
+	if c := a.openStream(); c.openFailure() != nil {
+		c.disconnect()
+		return a.delay(c.openFailure())
 	}
 	return 0
 }
@@ -54,11 +57,11 @@ func (a *arrivals) attach(c *streamClient) *streamClient {
 
 func (a *arrivals) openUnary(client string) time.Duration {
 	a.last++
-	a.w.step(Input{Kind: CallStarted, Call: CallID(a.last), Request: &lockv1.OpenSessionRequest{Client: client}})
-	if a.w.results[CallID(a.last)][0].Failure == nil {
+	a.w.begin(unaryID(a.last), Call{Request: &lockv1.OpenSessionRequest{Client: client}})
+	if a.w.results[unaryID(a.last)][0].Failure == nil {
 		return 0
 	}
-	return a.delay(a.w.results[CallID(a.last)][0].Failure)
+	return a.delay(a.w.results[unaryID(a.last)][0].Failure)
 }
 
 func (a *arrivals) delay(f *lockv1.Failure) time.Duration {
@@ -67,6 +70,13 @@ func (a *arrivals) delay(f *lockv1.Failure) time.Duration {
 		a.t.Fatalf("got %v, want an overload with a retry delay", f)
 	}
 	return d
+}
+
+// useSessions keeps the sessions of all open streams counted, with calls that reach no node.
+func (a *arrivals) useSessions() {
+	for _, id := range slices.Sorted(maps.Keys(a.w.core.streams)) {
+		a.w.streams[id].start(&lockv1.CancelRequest{})
+	}
 }
 
 // congest makes the commands of the only node slow for the next second.
@@ -92,7 +102,7 @@ func TestAdmissionWithoutCongestion(t *testing.T) {
 		if a.openUnary("job") != 0 || a.open() != 0 {
 			t.Fatalf("short-lived session %d was rejected", i)
 		}
-		a.w.step(Input{Kind: StreamClosed, Stream: StreamID(a.last)})
+		a.w.streams[StreamID(a.last)].disconnect()
 	}
 	for range 1000 {
 		a.open()
@@ -125,6 +135,9 @@ func TestAdmissionConverges(t *testing.T) {
 		if i == 0 && clients-waiting != minAdmissions {
 			t.Errorf("%d sessions were admitted during the congestion", clients-waiting)
 		}
+		if i%30 == 0 {
+			a.useSessions()
+		}
 		a.w.now += step
 	}
 }
@@ -148,9 +161,15 @@ func TestNoAdmissionWhileRenewalsAreSlow(t *testing.T) {
 	for range 2 {
 		a.delay(idle.rejection(idle.nextAcquire("early", 0)))
 	}
+	a.delay(a.attach(idle).rejection(idle.nextAcquire("early", 0)))
 	a.holders[1].hold(t, "further")
-	a.attach(idle).hold(t, "attached")
-	w.now += 10 * time.Second
+	other := w.newGateway()
+	other.boot()
+	a.attach(other.open(1)).hold(t, "attached")
+	for range 2 {
+		w.now += 5 * time.Second
+		a.useSessions()
+	}
 	if a.open() != 0 || a.openUnary("new") != 0 {
 		t.Error("a session was rejected after the renewals had recovered")
 	}
@@ -186,7 +205,9 @@ func TestSessionsLimit(t *testing.T) {
 	w.boot()
 	for range limit {
 		a.last++
-		w.openAs(StreamID(a.last), "greedy")
+		if c := w.openAs(StreamID(a.last), "greedy"); c.openFailure() != nil {
+			c.disconnect()
+		}
 	}
 	if n, want := w.core.Stats().Streams, limit*share.Ratio/(share.Ratio+1); n != want {
 		t.Errorf("got %d sessions after those of one account, want %d", n, want)
@@ -194,7 +215,7 @@ func TestSessionsLimit(t *testing.T) {
 	if w.core.admission.congested || w.core.admission.backlogEnd > w.now {
 		t.Error("the rejections of one account delay the others")
 	}
-	silent := w.connect(Input{Stream: 0, Caller: "silent"}) // a stream without a session takes no room
+	silent := w.connectAs(0, "silent", 0) // a stream without a session takes no room
 	for range limit {
 		a.open()
 	}
@@ -214,7 +235,7 @@ func TestSessionsLimit(t *testing.T) {
 	for _, c := range attached {
 		c.disconnect()
 	}
-	w.streams[1].disconnect()
+	w.streams[1].start(&lockv1.CloseSessionRequest{})
 	if a.open() != 0 || a.open() == 0 {
 		t.Error("want one session to be admitted after one has left")
 	}
@@ -228,13 +249,13 @@ func TestSessionsLimitCountsUnaryCalls(t *testing.T) {
 		w := a.w
 		w.core = New(Config{Tokens: plainSessions{}, Random: w.rng.Uint64, Limits: Limits{Sessions: limit}})
 		w.boot()
-		c := w.openUnary(t)
-		c.acquire("x")
+		other := w.newGateway()
+		other.boot()
 		for range 2 * limit {
 			if flood == "opens" {
 				a.openUnary("c")
 			} else {
-				c.keepAlive(c.byTag())
+				w.start(other.openUnary(t).search())
 			}
 		}
 		if a.openUnary("c") == 0 {
@@ -252,17 +273,33 @@ func TestSessionsLimitCountsUnaryCalls(t *testing.T) {
 	}
 }
 
-func TestSessionCount(t *testing.T) {
-	var c sessionCount
-	for now := Time(0); now < 3*sessionCountPeriod; now += sessionCountPeriod {
-		for range 5 {
-			c.add(now, "a", 100)
+// A session counts once, from any call of the strict tier until a TTL after its latest, or until it is closed.
+func TestSessionsCountByLastUse(t *testing.T) {
+	for ttl, lasts := range map[Time]Time{5 * time.Second: 5 * time.Second, lockv1.MaxTTL: maxSessionUse} {
+		w, _ := newCluster(1)
+		expect := func(when string, want int) {
+			t.Helper()
+			if n, _ := w.core.Sessions(); n != want {
+				t.Errorf("TTL %v, %s: got %d sessions, want %d", ttl, when, n, want)
+			}
 		}
-	}
-	for i, want := range []int{5, 5, 0} {
-		if got := c.estimate(Time(2+i) * sessionCountPeriod); got != want {
-			t.Errorf("%d periods after the last renewal: got %d sessions, want %d", i, got, want)
-		}
+		c := w.connect(1)
+		c.start(&lockv1.OpenSessionRequest{Client: "c", TtlMs: new(millis(ttl))})
+		expect("after the opening", 1)
+		w.run(lasts - time.Second)
+		c.hold(t, "x")
+		w.attach(2, c).mustRenew(t)
+		c.disconnect()
+		w.run(lasts - time.Second)
+		expect("after calls on two streams", 1)
+		w.run(2 * time.Second)
+		expect("without calls, although a stream is open", 0)
+		w.do(t, &lockv1.CancelRequest{SessionId: c.token, Name: "y", Seq: 2})
+		expect("after a unary call", 1)
+		w.do(t, &lockv1.CloseSessionRequest{SessionId: c.token})
+		expect("after the close", 0)
+		w.streams[2].disconnect()
+		w.checkNoLeaks(t)
 	}
 }
 

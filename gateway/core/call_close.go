@@ -92,7 +92,7 @@ func revokeSession(cl *call, r *lockv1.RevokeSessionRequest) *lockv1.Failure {
 	}
 	// The session's real TTL and client name are unknown. Placeholders suffice, because any registration
 	// created with them is closed by the same log command.
-	id := Identity{Session: session, TTL: lockv1.DefaultTTL, Client: cl.caller}
+	id := Identity{Session: session, TTL: lockv1.DefaultTTL, Client: cl.reader.caller}
 	x := &closer{env: cl.env, cl: cl, id: id, revoke: r}
 	x.start()
 	x.startSearch()
@@ -149,7 +149,7 @@ func (x *closer) start() {
 	x.timers.Set(&x.timeout, x.cl.softDeadline)
 	x.timeout.Fire = func() {
 		x.respond()
-		if x.cl.table.revoking[x.id.Session] != x {
+		if x.revoking[x.id.Session] != x {
 			x.stop()
 		}
 	}
@@ -242,7 +242,7 @@ func (x *closer) close(s *closeStep) {
 		Header: &nodev1.SessionHeader{SessionId: x.id.Session[:], Client: x.id.Client, TtlMs: millis(x.id.TTL)},
 	}
 	if x.revoke != nil {
-		op.Reason, op.Actor, op.Comment = lockv1.LostReason_LOST_REASON_REVOKED, x.cl.caller, x.revoke.Reason
+		op.Reason, op.Actor, op.Comment = lockv1.LostReason_LOST_REASON_REVOKED, x.cl.reader.caller, x.revoke.Reason
 	}
 	q := &nodev1.Request{Op: &nodev1.Request_Close{Close: op}}
 	x.send(s, q, func(resp *nodev1.Response) {
@@ -292,8 +292,8 @@ func (x *closer) progress() {
 
 func (x *closer) stop() {
 	x.charge.refund()
-	if x.cl.table.revoking[x.id.Session] == x {
-		delete(x.cl.table.revoking, x.id.Session)
+	if x.revoking[x.id.Session] == x {
+		delete(x.revoking, x.id.Session)
 	}
 	x.timers.Stop(&x.timeout)
 	x.timers.Stop(&x.retry)
@@ -334,8 +334,8 @@ func (x *closer) respond() {
 	t := &x.total
 	unfinished, f := x.unfinished()
 	if x.revoke != nil && f != nil {
-		first := cmp.Or(x.cl.table.revoking[x.id.Session], x) // repeated calls add no background work
-		x.cl.table.revoking[x.id.Session], first.timeout.Fire = first, first.stop
+		first := cmp.Or(x.revoking[x.id.Session], x) // repeated calls add no background work
+		x.revoking[x.id.Session], first.timeout.Fire = first, first.stop
 		x.timers.After(&first.timeout, x.cfg.Retention.Tombstones)
 	}
 	switch {

@@ -10,6 +10,7 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
 )
 
 // A client that misses the notification of its revocation must not be granted a lock in a shard that it had not used.
@@ -53,7 +54,7 @@ func TestRevokeFencesEveryShardThatItReaches(t *testing.T) {
 	revoke := &lockv1.RevokeSessionRequest{Id: fmt.Sprintf("%x", id[:]), Reason: "test"}
 
 	w.elect(down, 0)
-	w.step(Input{Kind: CallStarted, Call: 10, Request: revoke})
+	w.begin(10, Call{Request: revoke})
 	for len(w.results[10]) == 0 {
 		w.run(time.Second)
 	}
@@ -88,7 +89,7 @@ func TestRevokeSkipsLostNewShard(t *testing.T) {
 		return nil
 	}
 	revoke := &lockv1.RevokeSessionRequest{Id: fmt.Sprintf("%x", id[:]), Reason: "test"}
-	w.step(Input{Kind: CallStarted, Call: 10, Request: revoke})
+	w.begin(10, Call{Request: revoke})
 	w.run(time.Second)
 	if len(w.results[10]) > 0 {
 		t.Fatalf("revoke: got %v, want it to wait for the new shard while its node is connected", w.results[10])
@@ -119,11 +120,12 @@ func TestRevokeRetriesRejectedSteps(t *testing.T) {
 			}
 			return nil
 		}
-		for call := range CallID(3) {
+		for call := range unaryID(3) {
 			a := w.call(t, 10+call, &lockv1.RevokeSessionRequest{Id: fmt.Sprintf("%x", id[:]), Reason: "test"})
 			w.run(callTimeout)
-			if n := w.core.pools.upkeepCalls.Used(); codes.Code(a.Failure.GetCode()) != codes.Unavailable || n != 1 {
-				t.Fatalf("revoke: %v with %d closers, want UNAVAILABLE and one", a, n)
+			if n := w.core.pools.upkeepCalls.Used(); codes.Code(a.Failure.GetCode()) != codes.Unavailable ||
+				n != CostlyCallUnits {
+				t.Fatalf("revoke: %v with %d units charged, want UNAVAILABLE and one closer", a, n)
 			}
 		}
 		w.run(outage)
@@ -266,7 +268,7 @@ func TestRevokedSessionStaysEnded(t *testing.T) {
 	c.w.boot()
 	for _, s := range w.shards {
 		name := nameIn(w, s.id)
-		for _, request := range []any{
+		for _, request := range []proto.Message{
 			c.nextAcquire(name), &lockv1.AcquireRequest{SessionId: c.token, Name: name, RequestId: hexID(1)},
 			&lockv1.ReleaseRequest{SessionId: c.token, Name: name, Token: 1},
 		} {

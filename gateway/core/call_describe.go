@@ -1,8 +1,6 @@
 package core
 
 import (
-	"maps"
-	"slices"
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/core/internal/route"
@@ -32,7 +30,7 @@ func describeLock(cl *call, r *lockv1.DescribeRequest) *lockv1.Failure {
 	case cl.stopping:
 		return shuttingDown()
 	}
-	cl.blocking = true
+	cl.onShutdown = func() { cl.fail(shuttingDown()) }
 	cl.describe(&nodev1.Describe{Name: r.Name, Version: r.Version, WaitMs: r.GetWaitMs()})
 	// A retry at another leader or shard restarts the wait, and the caller's deadline may precede its end. In both
 	// cases a plain read takes over.
@@ -58,13 +56,4 @@ func (cl *call) describe(q *nodev1.Describe) {
 		}
 		cl.respond(d, resp.Failure)
 	})
-}
-
-// shutdown makes blocking Describes retry at another gateway.
-func (t *callTable) shutdown() {
-	for _, id := range slices.Sorted(maps.Keys(t.byID)) {
-		if cl := t.byID[id]; cl != nil && cl.blocking {
-			cl.fail(shuttingDown())
-		}
-	}
 }

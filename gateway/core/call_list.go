@@ -9,6 +9,7 @@ import (
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/shard"
+	"google.golang.org/protobuf/proto"
 )
 
 const (
@@ -37,7 +38,7 @@ type page interface {
 	// endRound is called when every queried shard has responded. Its argument lists all shards, queried or
 	// not.
 	endRound(shards []*route.Shard) roundResult
-	response(unreachable []uint32) any
+	response(unreachable []uint32) proto.Message
 }
 
 type roundResult int

@@ -16,6 +16,7 @@ import (
 	"github.com/mortise-lock/mortise/placement"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/shard"
+	"google.golang.org/protobuf/proto"
 )
 
 func listLocks(cl *call, r *lockv1.ListRequest) *lockv1.Failure {
@@ -176,7 +177,7 @@ func (p *lockPage) covered(shards []*route.Shard) bool {
 	return true
 }
 
-func (p *lockPage) response(unreachable []uint32) any {
+func (p *lockPage) response(unreachable []uint32) proto.Message {
 	resp := &lockv1.ListResponse{Locks: p.trim(), UnreachableShards: unreachable}
 	resp.NextPageToken = base64.RawURLEncoding.EncodeToString([]byte(p.end))
 	return resp
@@ -235,7 +236,7 @@ func (p *sessionPage) trim() []*lockv1.SessionInfo {
 
 func (p *sessionPage) endRound([]*route.Shard) roundResult { return pageComplete }
 
-func (p *sessionPage) response(unreachable []uint32) any {
+func (p *sessionPage) response(unreachable []uint32) proto.Message {
 	rows := p.trim()
 	return &lockv1.ListSessionsResponse{Sessions: rows, Truncated: p.truncated, UnreachableShards: unreachable}
 }

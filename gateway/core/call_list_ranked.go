@@ -11,6 +11,7 @@ import (
 	"github.com/mortise-lock/mortise/placement"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/shard"
+	"google.golang.org/protobuf/proto"
 )
 
 func listRanked(cl *call, r *lockv1.ListRequest, p *lockPage) *lockv1.Failure {
@@ -86,7 +87,7 @@ func (p *rankedPage) endRound(shards []*route.Shard) roundResult {
 	return pageComplete
 }
 
-func (p *rankedPage) response(unreachable []uint32) any {
+func (p *rankedPage) response(unreachable []uint32) proto.Message {
 	rows := p.trim()
 	return &lockv1.ListResponse{Locks: rows, Truncated: p.truncated, UnreachableShards: unreachable}
 }

@@ -64,9 +64,9 @@ func TestListingsNameUnreachableShards(t *testing.T) {
 	w.core.routes.Shard(1).MigrationSource = w.core.routes.Shard(2)
 	w.core.routes.Shard(2).Owns = []shard.Selector{{HashLast: math.MaxUint64}}
 	w.down(w.nodes[1])
-	list := func(id CallID, req any, wait time.Duration) CallResult {
+	list := func(id unaryID, req proto.Message, wait time.Duration) Reply {
 		t.Helper()
-		w.step(Input{Kind: CallStarted, Call: id, Request: req})
+		w.begin(id, Call{Request: req})
 		w.run(wait)
 		if len(w.results[id]) != 1 {
 			t.Fatalf("%T: responses after %v: %v", req, wait, w.results[id])
@@ -107,7 +107,7 @@ func TestListFillsPagesFromSmallQuotas(t *testing.T) {
 			}
 		}
 		token := ""
-		for id := range CallID(3) {
+		for id := range unaryID(3) {
 			r := w.call(t, id+1, &lockv1.ListRequest{PageToken: token}).Response.(*lockv1.ListResponse)
 			for _, d := range r.Locks {
 				got = append(got, d.Name)
@@ -124,14 +124,14 @@ func TestListingsBoundRowsInFlight(t *testing.T) {
 	w := newSim(1, 256, 3)
 	w.boot()
 	const calls = 20
-	for id := range CallID(calls) {
+	for id := range unaryID(calls) {
 		req := &lockv1.ListSessionsRequest{MaxSessions: new(uint32(MaxSessions))}
-		w.step(Input{Kind: CallStarted, Call: id + 1, Request: req})
+		w.begin(id+1, Call{Request: req})
 	}
 	if rows := w.core.Stats().InFlight * MaxSessions; rows > maxListingRows {
 		t.Errorf("%d rows are in flight", rows)
 	}
-	w.step(Input{Kind: CallDisconnected, Call: 2})
+	w.abort(2)
 	w.settle()
 	if r, ok := w.results[1][0].Response.(*lockv1.ListSessionsResponse); !ok || len(r.UnreachableShards) > 0 {
 		t.Errorf("first call: %v", w.results[1])
@@ -183,7 +183,7 @@ func TestListDuringMigration(t *testing.T) {
 		last.Owns = append(last.Owns, fresh.Shards[len(fresh.Shards)-1].Owns...)
 		old.Generation, fresh.Generation = w.m.Generation+1, w.m.Generation+2
 		w.step(Input{Kind: MapUpdate, Map: old, Router: hashRouter(2)})
-		w.step(Input{Kind: CallStarted, Call: 1, Request: &lockv1.ListRequest{}})
+		w.begin(1, Call{Request: &lockv1.ListRequest{}})
 		w.run(100 * time.Millisecond)
 		if got := w.results[1]; len(got) != 0 {
 			t.Fatalf("got a response without the second shard: %v", got)
@@ -217,7 +217,7 @@ func TestListDuringMigration(t *testing.T) {
 			}
 		}
 		w.step(Input{Kind: MapUpdate, Map: w.m, Router: hashRouter(4)})
-		for i := range CallID(20) {
+		for i := range unaryID(20) {
 			from := w.rng.IntN(4)
 			to := (from + 1 + w.rng.IntN(3)) % 4
 			k := slices.IndexFunc(names, func(n string) bool { return mv.ownerOf(n) == uint32(from+1) })
@@ -230,7 +230,7 @@ func TestListDuringMigration(t *testing.T) {
 				}
 				w.step(Input{Kind: MapUpdate, Map: w.m, Router: hashRouter(4)})
 			}
-			w.step(Input{Kind: CallStarted, Call: i + 1, Request: &lockv1.ListRequest{}})
+			w.begin(i+1, Call{Request: &lockv1.ListRequest{}})
 			pass := func() {
 				for range w.rng.IntN(8) {
 					w.deliverOne()
@@ -279,7 +279,7 @@ func TestListWithStaleMap(t *testing.T) {
 			attempts++
 		}
 	}
-	w.step(Input{Kind: CallStarted, Call: 1, Request: &lockv1.ListRequest{}})
+	w.begin(1, Call{Request: &lockv1.ListRequest{}})
 	w.run(time.Second)
 	if len(w.results[1]) > 0 || attempts > 20 || w.mapRequests == 0 {
 		t.Errorf("got responses %v, %d list requests, %d map requests; want none, at most 20, at least 1",

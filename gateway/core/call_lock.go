@@ -9,7 +9,7 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
-// This file handles the unary calls that concern one lock and no session.
+// This file handles the calls that concern one lock and no session.
 
 // forward sends msg to the shard that owns the lock, and passes the final response to the callback.
 func (cl *call) forward(name string, msg *nodev1.Request, done func(*route.RPC, *nodev1.Response)) {
@@ -37,9 +37,9 @@ func releaseByToken(cl *call, r *lockv1.ReleaseRequest) *lockv1.Failure {
 	if r.RequestId != "" || r.Seq != 0 {
 		return invalid("session_id", "must be set when request_id or seq is")
 	}
-	release := &nodev1.Release{Name: r.Name, Token: r.Token, Owner: uint64(cl.owner)}
+	release := &nodev1.Release{Name: r.Name, Token: r.Token, Owner: uint64(cl.reader.owner)}
 	msg := &nodev1.Request{Op: &nodev1.Request_Release{Release: release}}
-	msg.OverQuota = cl.overQuota
+	msg.OverQuota = cl.OverQuota
 	cl.forward(r.Name, msg, func(rpc *route.RPC, resp *nodev1.Response) {
 		f := resp.Failure
 		if alreadyReleased(&rpc.Request, f) {
@@ -59,7 +59,7 @@ func setMinHold(cl *call, r *lockv1.SetMinHoldRequest) *lockv1.Failure {
 		return invalid("seq", fmt.Sprintf("must be 1 to %d (is %d)", uint64(lockv1.MaxSeq), r.Seq))
 	}
 	msg := &nodev1.Request{Op: &nodev1.Request_SetMinHold{SetMinHold: &nodev1.SetMinHold{
-		Name: r.Name, Token: r.Token, MinHoldMs: r.MinHoldMs, Seq: r.Seq, Owner: uint64(cl.owner)}}}
+		Name: r.Name, Token: r.Token, MinHoldMs: r.MinHoldMs, Seq: r.Seq, Owner: uint64(cl.reader.owner)}}}
 	cl.forward(r.Name, msg, func(_ *route.RPC, resp *nodev1.Response) {
 		cl.respond(&lockv1.SetMinHoldResponse{}, resp.Failure)
 	})
@@ -75,7 +75,7 @@ func forceRelease(cl *call, r *lockv1.ForceReleaseRequest) *lockv1.Failure {
 		return f
 	}
 	msg := &nodev1.Request{Op: &nodev1.Request_ForceRelease{ForceRelease: &nodev1.ForceRelease{
-		Name: r.Name, Token: r.GetToken(), Actor: cl.caller, Reason: r.Reason}}}
+		Name: r.Name, Token: r.GetToken(), Actor: cl.reader.caller, Reason: r.Reason}}}
 	cl.forward(r.Name, msg, func(rpc *route.RPC, resp *nodev1.Response) {
 		result, f := resp.GetForceRelease(), resp.Failure
 		if alreadyReleased(&rpc.Request, f) {

@@ -12,12 +12,13 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
 )
 
 // call runs a unary call to completion.
-func (w *sim) call(t *testing.T, id CallID, req any) CallResult {
+func (w *sim) call(t *testing.T, id unaryID, req proto.Message) Reply {
 	t.Helper()
-	w.step(Input{Kind: CallStarted, Call: id, Request: req})
+	w.begin(id, Call{Request: req})
 	for range 100 {
 		if len(w.results[id]) > 0 {
 			break
@@ -30,13 +31,21 @@ func (w *sim) call(t *testing.T, id CallID, req any) CallResult {
 	return w.results[id][0]
 }
 
-func (w *sim) openSession(t *testing.T, id CallID) string {
+func (w *sim) openSession(t *testing.T, id unaryID) string {
 	t.Helper()
 	a := w.call(t, id, &lockv1.OpenSessionRequest{Client: fmt.Sprint("worker-", id)})
 	return a.Response.(*lockv1.OpenSessionResponse).SessionId
 }
 
 func hexID(n uint64) string { return fmt.Sprintf("%032x", n+1) }
+
+// idUnless returns a request ID, or none if the gateway is to generate it.
+func idUnless(generated bool, n uint64) string {
+	if generated {
+		return ""
+	}
+	return hexID(n)
+}
 
 func hashShard(w *sim, name string) int {
 	id, _ := hashRouter(len(w.shards)).Route(name)
@@ -66,14 +75,33 @@ func (w *sim) checkNoLeaks(t *testing.T) {
 			t.Errorf("leak: %d units of %s", p.Used(), p.limit)
 		}
 	}
-	if s := &w.core.sessions; len(w.core.streams.bySession)+len(s.acquires)+len(s.keepAlives)+len(s.batches) != 0 {
-		t.Errorf("leak: %d sessions, %d acquires, %d KeepAlives, %d batches",
-			len(w.core.streams.bySession), len(s.acquires), len(s.keepAlives), len(s.batches))
+	for c := range w.incomplete {
+		t.Errorf("%T %v has no final reply", c.Request, c.Request)
+	}
+	if c := w.core; len(c.streams)+len(c.blocking)+len(c.revoking) != 0 {
+		t.Errorf("leak: %d streams, %d blocking calls, %d revocations",
+			len(c.streams), len(c.blocking), len(c.revoking))
+	}
+	if s := &w.core.sessions; len(s.acquires)+len(s.keepAlives)+len(s.batches) != 0 {
+		t.Errorf("leak: %d acquires, %d KeepAlives, %d batches", len(s.acquires), len(s.keepAlives), len(s.batches))
+	}
+	a := &w.core.admission
+	if a.streaming != 0 || a.byAccount.Used() != int64(len(a.uses)) {
+		t.Errorf("leak: %d sessions are in use, %d charged, %d on streams",
+			len(a.uses), a.byAccount.Used(), a.streaming)
+	}
+	for id, u := range a.uses {
+		if !u.timer.Active() || u.timer.Deadline() > u.until || u.until > w.now+maxSessionUse {
+			t.Errorf("leak: the use of session %x does not end in time", id)
+		}
 	}
 	if n := reflect.ValueOf(w.core.routes).Elem().FieldByName("load").Len(); n != 0 { // route does not export it
 		t.Errorf("leak: %d accounts have load", n)
 	}
 }
+
+// timers returns the number of active timers, apart from those that end the uses of sessions.
+func (w *sim) timers() int { return w.core.Stats().Timers - len(w.core.admission.uses) }
 
 func TestUnaryCalls(t *testing.T) {
 	w := newSim(2, 4, 3)
@@ -109,20 +137,20 @@ func TestUnaryCalls(t *testing.T) {
 	if a.Failure == nil || reason.Of(a.Failure) != reason.TokenNotCurrent {
 		t.Errorf("release with a wrong token: %v", a)
 	}
-	for i := range CallID(2) { // a release with a request ID is idempotent
+	for i := range unaryID(2) { // a release with a request ID is idempotent
 		if a := w.call(t, 10+i, &lockv1.ReleaseRequest{Name: "x", Token: g.Token, SessionId: s1,
 			RequestId: hexID(4)}); a.Failure != nil {
 			t.Errorf("release %d: %v", i, a.Failure)
 		}
 	}
-	for i := range CallID(7) {
+	for i := range unaryID(7) {
 		w.call(t, 20+i, &lockv1.AcquireRequest{
 			SessionId: s1, Name: fmt.Sprint("list/", i), RequestId: hexID(uint64(20 + i)),
 		})
 	}
 	var names []string
 	token, n := "", uint32(3)
-	for i := CallID(30); ; i++ {
+	for i := unaryID(30); ; i++ {
 		l := w.call(t, i, &lockv1.ListRequest{Prefix: "list/", PageSize: &n,
 			PageToken: token}).Response.(*lockv1.ListResponse)
 		for _, d := range l.Locks {
@@ -164,7 +192,7 @@ func TestInvalidRequests(t *testing.T) {
 	u := func(v uint64) *uint64 { return &v }
 	p := func(v uint32) *uint32 { return &v }
 	for i, tc := range []struct {
-		req   any
+		req   proto.Message
 		field string
 	}{
 		{&lockv1.OpenSessionRequest{}, "client"},
@@ -221,7 +249,7 @@ func TestInvalidRequests(t *testing.T) {
 		{&lockv1.ListSessionsRequest{MaxSessions: p(0)}, "max_sessions"},
 		{&lockv1.RevokeSessionRequest{Id: "zz", Reason: "r"}, "id"},
 	} {
-		a := w.call(t, CallID(100+i), tc.req)
+		a := w.call(t, unaryID(100+i), tc.req)
 		if a.Failure == nil || codes.Code(a.Failure.Code) != codes.InvalidArgument ||
 			a.Failure.Detail.Field != tc.field || a.Failure.Detail.Rule == "" {
 			t.Errorf("%T %.200s: %v", tc.req, tc.req, a.Failure)
@@ -240,11 +268,9 @@ func TestLongWait(t *testing.T) {
 		&lockv1.AcquireRequest{SessionId: s1, Name: "x", RequestId: hexID(3)}).Response.(*lockv1.AcquireResponse)
 	wait := uint64(60_000)
 	from := w.now
-	w.step(Input{
-		Kind: CallStarted, Call: 4, Request: &lockv1.AcquireRequest{
-			SessionId: s2, Name: "x", RequestId: hexID(4), WaitMs: &wait,
-		},
-	})
+	w.begin(4, Call{Request: &lockv1.AcquireRequest{
+		SessionId: s2, Name: "x", RequestId: hexID(4), WaitMs: &wait,
+	}})
 	w.settleFor(25 * time.Second)
 	w.call(t, 5, &lockv1.ReleaseRequest{Name: "x", Token: g.Token})
 	w.settle()
@@ -266,11 +292,11 @@ func TestCallsTimeOutWithoutNodes(t *testing.T) {
 		w.down(n)
 	}
 	from := w.now
-	for i, req := range []any{
+	for i, req := range []proto.Message{
 		&lockv1.AcquireRequest{SessionId: s, Name: "x", RequestId: hexID(3)}, &lockv1.DescribeRequest{Name: "x"},
 		&lockv1.CloseSessionRequest{SessionId: s},
 	} {
-		a := w.call(t, CallID(10+i), req)
+		a := w.call(t, unaryID(10+i), req)
 		if a.Failure == nil || codes.Code(a.Failure.Code) != codes.Unavailable ||
 			w.now-from > time.Duration(i+1)*6*time.Second {
 			t.Errorf("%T after %v: %v", req, w.now-from, a)
@@ -297,7 +323,7 @@ func unaryStorm(t *testing.T, seed uint64, moving bool) {
 	}
 	w.boot()
 	var sessions []string
-	for i := range CallID(4) {
+	for i := range unaryID(4) {
 		sessions = append(sessions, w.openSession(t, i+1))
 	}
 	w.unknown, w.reorder, w.duplicate = 50, 200, 100
@@ -305,10 +331,10 @@ func unaryStorm(t *testing.T, seed uint64, moving bool) {
 		name, sess string
 		gone       bool
 	}
-	acqs := map[CallID]*acq{}
-	var order []CallID
-	next := CallID(100)
-	released := map[CallID]bool{}
+	acqs := map[unaryID]*acq{}
+	var order []unaryID
+	next := unaryID(100)
+	released := map[unaryID]bool{}
 	for range 500 {
 		if moving && w.rng.IntN(4) == 0 {
 			mv.step([]string{"n0", "n1", "n2"})
@@ -323,16 +349,15 @@ func unaryStorm(t *testing.T, seed uint64, moving bool) {
 			wait := uint64(w.rng.IntN(2) * 3000)
 			acqs[next] = a
 			order = append(order, next)
-			w.step(Input{Kind: CallStarted, Call: next, GeneratedID: true,
-				Request: &lockv1.AcquireRequest{
-					SessionId: a.sess, Name: a.name, RequestId: hexID(uint64(next)), WaitMs: &wait,
-				}})
+			w.begin(next, Call{Request: &lockv1.AcquireRequest{
+				SessionId: a.sess, Name: a.name, WaitMs: &wait,
+			}})
 		case 2:
 			if len(order) > 0 {
 				id := order[len(order)-1-w.rng.IntN(min(4, len(order)))]
 				if len(w.results[id]) == 0 && !acqs[id].gone {
 					acqs[id].gone = true
-					w.step(Input{Kind: CallDisconnected, Call: id})
+					w.abort(id)
 				}
 			}
 		case 3:
@@ -349,10 +374,7 @@ func unaryStorm(t *testing.T, seed uint64, moving bool) {
 					if r, ok := as[0].Response.(*lockv1.AcquireResponse); ok && r.Granted {
 						released[id] = true
 						next++
-						w.step(Input{
-							Kind: CallStarted, Call: next,
-							Request: &lockv1.ReleaseRequest{Name: acqs[id].name, Token: r.Token},
-						})
+						w.begin(next, Call{Request: &lockv1.ReleaseRequest{Name: acqs[id].name, Token: r.Token}})
 						break
 					}
 				}
@@ -379,9 +401,8 @@ func unaryStorm(t *testing.T, seed uint64, moving bool) {
 			if as := w.results[id]; len(as) > 0 {
 				if r, ok := as[0].Response.(*lockv1.AcquireResponse); ok && r.Granted {
 					next++
-					w.step(Input{Kind: CallStarted, Call: next,
-						Request: &lockv1.ReleaseRequest{Name: acqs[id].name, Token: r.Token,
-							SessionId: acqs[id].sess, RequestId: hexID(uint64(id))}})
+					w.begin(next, Call{Request: &lockv1.ReleaseRequest{Name: acqs[id].name, Token: r.Token,
+						SessionId: acqs[id].sess, RequestId: as[0].Call.Request.(*lockv1.AcquireRequest).RequestId}})
 				}
 			}
 		}
@@ -403,10 +424,11 @@ func unaryStorm(t *testing.T, seed uint64, moving bool) {
 // cluster ID, and fails with a retryable error.
 func TestBeforeTheMap(t *testing.T) {
 	w := newSim(6, 2, 3)
-	if f := w.open(1).status; reason.Of(f) != reason.NoMap || codes.Code(f.GetCode()) != codes.Unavailable {
-		t.Fatalf("the stream ended with %v", f)
+	f := w.openAs(1, "c").openFailure()
+	if reason.Of(f) != reason.NoMap || codes.Code(f.GetCode()) != codes.Unavailable {
+		t.Fatalf("OpenSession failed with %v", f)
 	}
-	w.step(Input{Kind: CallStarted, Call: 1, Request: &lockv1.DescribeRequest{Name: "x"}})
+	w.begin(1, Call{Request: &lockv1.DescribeRequest{Name: "x"}})
 	w.settle()
 	w.boot()
 	w.settle()
@@ -415,8 +437,8 @@ func TestBeforeTheMap(t *testing.T) {
 	}
 	// A call whose caller disconnects before the first map leaves no state behind.
 	w2 := newSim(6, 2, 3)
-	w2.step(Input{Kind: CallStarted, Call: 1, Request: &lockv1.DescribeRequest{Name: "x"}})
-	w2.step(Input{Kind: CallDisconnected, Call: 1})
+	w2.begin(1, Call{Request: &lockv1.DescribeRequest{Name: "x"}})
+	w2.abort(1)
 	w2.boot()
 	if a := w2.results[1]; len(a) != 1 || reason.Of(a[0].Failure) != reason.Cancelled {
 		t.Fatal("an operation outlived its caller")
@@ -429,13 +451,17 @@ func TestUndelivered(t *testing.T) {
 	w := newSim(7, 2, 3)
 	w.boot()
 	s := w.openSession(t, 1)
-	req := &lockv1.AcquireRequest{SessionId: s, Name: "x", RequestId: hexID(9)}
-	if g := w.call(t, 2, req).Response.(*lockv1.AcquireResponse); !g.Granted {
-		t.Fatal("not granted")
+	grant := w.call(t, 2, &lockv1.AcquireRequest{SessionId: s, Name: "x"})
+	if !grant.NeedsUndo() {
+		t.Fatalf("got %v, want a grant that needs an undo", grant)
 	}
-	w.step(Input{Kind: CallUndelivered, Request: req})
+	if repeated := w.call(t, 3, grant.Call.Request); repeated.NeedsUndo() {
+		t.Errorf("%v needs an undo, although its caller chose the request ID", repeated)
+	}
+	w.step(Input{Kind: CallUndelivered, Reply: &grant})
 	w.settle()
 	w.checkEmpty(t)
+	w.checkNoLeaks(t)
 }
 
 // TestOtherGateway checks that one gateway renews holds acquired through another, and that an expired
@@ -447,7 +473,7 @@ func TestOtherGateway(t *testing.T) {
 	other := w.newGateway()
 	other.boot()
 	for i := range uint32(4) {
-		other.call(t, CallID(i), &lockv1.AcquireRequest{SessionId: s, Name: nameIn(w, i+1), RequestId: hexID(9)})
+		other.call(t, unaryID(i), &lockv1.AcquireRequest{SessionId: s, Name: nameIn(w, i+1), RequestId: hexID(9)})
 	}
 	ka := w.call(t, 2, &lockv1.KeepAliveRequest{SessionId: s}).Response.(*lockv1.KeepAliveResponse)
 	if len(ka.Holds) != 4 || ka.LeaseForMs != 10000 {
@@ -461,7 +487,7 @@ func TestOtherGateway(t *testing.T) {
 	}
 	w.settle()
 	for name, ends := range map[string]bool{nameIn(w, 1): true, nameIn(w, 2): false} {
-		a := w.call(t, CallID(3+len(w.results)), &lockv1.AcquireRequest{SessionId: s, Name: name, RequestId: hexID(3)})
+		a := w.call(t, unaryID(3+len(w.results)), &lockv1.AcquireRequest{SessionId: s, Name: name, RequestId: hexID(3)})
 		if ended := reason.Of(a.Failure) == reason.SessionEnded; ended != ends {
 			t.Errorf("an acquire after one registration of four has expired: %v, want rejected: %v", a, ends)
 		}

@@ -1,6 +1,8 @@
 package core
 
 import (
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/core/internal/route"
@@ -15,28 +17,26 @@ import (
 // Core is the state machine of one gateway. It is not safe for concurrent use.
 type Core struct {
 	*env
-	streams   streamTable
-	calls     callTable
+	streams   map[StreamID]*stream
 	sessions  sessionTable
 	fast      fastTable
 	admission admission
+	// blocking has the calls for which a CallServed input is due.
+	blocking map[*Call]*call
 }
 
 // env is the context that all parts of a Core share, including the time and the output of the current step.
 type env struct {
-	cfg      Config
-	timers   timer.Queue
-	routes   *route.Dispatcher
-	pools    pools
-	out      *Output
-	stopping bool
-	// admitter counts sessions, and returns the rejections of new ones.
-	admitter interface {
-		countUnary(account string)
-		countStream(account string) charge
-		admitSession(account string) *lockv1.Failure
-		admitFirstAcquire() *lockv1.Failure
-	}
+	cfg        Config
+	timers     timer.Queue
+	routes     *route.Dispatcher
+	pools      pools
+	out        *Output
+	stopping   bool
+	lastCall   callID
+	incomplete int // calls
+	// revoking has the closers of the revocations that continue after their responses.
+	revoking map[shard.SessionID]*closer
 }
 
 func (e *env) now() Time { return e.timers.Now }
@@ -44,17 +44,14 @@ func (e *env) now() Time { return e.timers.Now }
 // New returns a Core without a placement map or connected nodes.
 func New(cfg Config) *Core {
 	cfg.Limits, cfg.Retention = cfg.Limits.WithDefaults(), cfg.Retention.WithDefaults()
-	e := &env{cfg: cfg, pools: newPools(cfg.Limits)}
+	e := &env{cfg: cfg, pools: newPools(cfg.Limits), revoking: map[shard.SessionID]*closer{}}
 	e.routes = route.New(&e.timers, cfg.Random, cfg.Region)
 	c := &Core{
-		env: e, admission: admission{size: maxAdmissions},
-		calls: callTable{env: e, byID: map[CallID]*call{}, revoking: map[shard.SessionID]*closer{}},
-		fast:  fastTable{env: e, external: map[uint64]*fastOp{}},
+		env: e, streams: map[StreamID]*stream{}, blocking: map[*Call]*call{},
+		fast: fastTable{env: e, external: map[uint64]*fastOp{}},
 	}
-	c.streams = streamTable{env: e, byID: map[StreamID]*stream{}, bySession: map[shard.SessionID]*streamGroup{},
-		fast: &c.fast, startCall: c.startCall}
-	c.sessions.init(e)
-	e.admitter = c
+	c.sessions.init(e, &c.admission)
+	c.admission.init(e, c.sessions.loaded)
 	return c
 }
 
@@ -65,30 +62,23 @@ func (c *Core) Step(in *Input, now Time, out *Output) {
 	c.timers.FireDue()
 	switch in.Kind {
 	case StreamOpened:
-		c.streams.open(in)
+		c.openStream(in).handleFrame(in.Calls, in.Last)
 	case StreamFrame:
-		if st := c.streams.byID[in.Stream]; st != nil {
-			st.handleFrame(in.Frame, in.Rejections)
+		st := c.streams[in.Stream]
+		if st == nil {
+			st = &stream{env: c.env, ended: true}
 		}
-	case StreamHalfClosed:
-		if st := c.streams.byID[in.Stream]; st != nil {
-			st.drain()
-		}
+		st.handleFrame(in.Calls, in.Last)
 	case StreamClosed:
-		if st := c.streams.byID[in.Stream]; st != nil {
+		if st := c.streams[in.Stream]; st != nil {
 			st.drop()
 		}
-	case CallStarted:
-		cl := c.calls.add(in)
-		if f := c.startCall(cl, in.Request); f != nil {
-			cl.fail(f)
-		}
-	case CallDisconnected:
-		if cl := c.calls.byID[in.Call]; cl != nil {
-			cl.disconnect()
-		}
+	case CallServed:
+		cl := c.blocking[in.Reply.Call]
+		delete(c.blocking, in.Reply.Call)
+		cl.respond(in.Reply.Response, in.Reply.Failure)
 	case CallUndelivered:
-		c.undoAcquire(in)
+		c.undoAcquire(in.Reply.Call)
 	case FastDone:
 		c.fast.externalDone(in.Fast)
 	case NodeUp:
@@ -105,30 +95,44 @@ func (c *Core) Step(in *Input, now Time, out *Output) {
 		c.sessions.rerouteNamedHolds()
 	case Shutdown:
 		c.stopping = true
-		c.streams.shutdown()
-		c.sessions.shutdown()
-		c.calls.shutdown()
+		for _, id := range slices.Sorted(maps.Keys(c.streams)) {
+			if st := c.streams[id]; st != nil {
+				st.shutdown()
+			}
+		}
 	}
 	c.sessions.observeRoutes()
 	c.timers.FireDue()
 }
 
 // startCall applies the call limit and starts the call's handler. It returns a failure if the call is rejected at once.
-func (c *Core) startCall(cl *call, request any) *lockv1.Failure {
-	cl.table = &c.calls
-	if _, ok := request.(*lockv1.AcquireRequest); ok && c.stopping {
+func (c *Core) startCall(cl *call) *lockv1.Failure {
+	request := cl.Request
+	// A stream that may stay open would never drain if it took new calls.
+	if _, isAcquire := request.(*lockv1.AcquireRequest); c.stopping && (isAcquire || cl.stream.lasts()) {
 		return shuttingDown()
 	}
-	if r, ok := request.(interface{ GetName() string }); ok && cl.failFast {
+	if r, ok := request.(interface{ GetName() string }); ok && cl.FailFast {
 		if f := c.stalled(r.GetName(), isFastCall(request)); f != nil {
 			return f
 		}
 	}
-	if f := cl.admit(request); f != nil {
+	if f := cl.admit(); f != nil {
 		return f
+	}
+	if cl.Blocking {
+		c.blocking[cl.Call], c.out.Blocking = cl, append(c.out.Blocking, cl.Call)
+		return nil
+	}
+	cl.setDeadline()
+	if r, ok := request.(*lockv1.AcquireRequest); ok {
+		cl.identifyAcquire(r)
 	}
 	if isFastCall(request) {
 		return c.fast.startCall(cl, request)
+	}
+	if cl.session != nil {
+		c.admission.use(cl.session, cl.token.text, cl.account, cl.stream)
 	}
 	switch r := request.(type) {
 	case *lockv1.OpenSessionRequest:
@@ -140,11 +144,14 @@ func (c *Core) startCall(cl *call, request any) *lockv1.Failure {
 	case *lockv1.CancelRequest:
 		return c.sessions.cancel(cl, r)
 	case *lockv1.ReleaseRequest:
-		if r.SessionId == "" && cl.stream == nil {
+		if r.SessionId == "" {
 			return releaseByToken(cl, r)
 		}
 		return c.sessions.release(cl, r)
 	case *lockv1.CloseSessionRequest:
+		if cl.session != nil {
+			c.admission.forget(cl.session.Session)
+		}
 		return closeSession(cl, r)
 	case *lockv1.RevokeSessionRequest:
 		return revokeSession(cl, r)
@@ -162,6 +169,8 @@ func (c *Core) startCall(cl *call, request any) *lockv1.Failure {
 		return listLocks(cl, r)
 	case *lockv1.ListSessionsRequest:
 		return listSessions(cl, r)
+	case *lockv1.ListStrictOnlyRequest:
+		return c.fast.listStrictOnly(cl)
 	}
 	return fail(codes.Unimplemented, reason.Unimplemented, "", "", "this gateway does not implement the call")
 }
@@ -175,8 +184,8 @@ func (e *env) stalled(name string, fastTier bool) *lockv1.Failure {
 }
 
 // undoAcquire ends the hold of an acquire whose response could not be written (G8).
-func (c *Core) undoAcquire(in *Input) {
-	cl, r := c.calls.newCall(in), in.Request.(*lockv1.AcquireRequest)
+func (c *Core) undoAcquire(acquire *Call) {
+	cl, r := c.newCall(acquire), acquire.Request.(*lockv1.AcquireRequest)
 	if isFastCall(r) {
 		c.fast.releaseUndelivered(cl, r)
 	} else {
@@ -187,7 +196,7 @@ func (c *Core) undoAcquire(in *Input) {
 func (c *Core) handleNodeFrame(n *route.Node, f *nodev1.ExchangeResponse) {
 	for _, hint := range f.Hints {
 		if id, ok := sessionID(hint.SessionId); ok {
-			c.streams.hintLoss(id)
+			c.admission.hintLoss(id)
 		}
 	}
 	for _, resp := range f.Responses {
@@ -218,6 +227,7 @@ func (c *Core) Next() (Time, bool) { return c.timers.Next() }
 
 // Stats holds the sizes of a Core's tables, for metrics and leak tests.
 type Stats struct {
+	// Streams counts the streams that may stay open between their calls, and Calls the incomplete calls.
 	Streams, Calls int
 	// Outstanding counts incomplete requests to shards. InFlight counts requests sent to nodes and not yet completed.
 	InFlight, Outstanding int
@@ -234,7 +244,7 @@ type Stats struct {
 
 // Stats returns the current table sizes.
 func (c *Core) Stats() Stats {
-	s := Stats{Streams: len(c.streams.byID), Calls: len(c.calls.byID), Unrouted: len(c.routes.Unrouted),
+	s := Stats{Streams: int(c.pools.streams.Used()), Calls: c.incomplete, Unrouted: len(c.routes.Unrouted),
 		Timers: c.timers.Len(), FastOps: int(c.pools.fastOps.Used() + c.pools.upkeepFastOps.Used())}
 	s.InFlight, s.Outstanding, s.Locates, s.Nodes = c.routes.Stats()
 	return s

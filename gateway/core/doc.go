@@ -5,20 +5,21 @@
 // reproducibly. [Core.Step] handles one [Input] and appends the effects to an [Output]. Package gateway owns the
 // streams and the timer, and carries out those effects.
 //
-// For example, a unary acquire arrives as a CallStarted input, and the output has a frame for the node that leads the
-// lock's shard. The node's response arrives as a NodeFrame input. If it is a grant, the output has the call's result.
-// If it names another leader, the core sends the request there.
+// Every call arrives on a stream, and the Core does not know the stream's transport. A unary request is a stream of one
+// call. For example, an acquire arrives in a StreamFrame input, and the output has a frame for the node that leads the
+// lock's shard. The node's response arrives as a NodeFrame input. If it is a grant, the output has a frame for the
+// client. If it names another leader, the core sends the request there.
 //
 // # Structure
 //
 //   - internal/route delivers requests to leaders, and detects congestion.
 //   - accounts.go divides the gateway's resources among accounts, that is, among its callers.
-//   - admission.go limits the rate and number of new sessions (docs/internals/overload.md).
+//   - admission.go and session_use.go limit the rate and number of new sessions (docs/internals/overload.md).
 //   - call*.go track calls from start to end. They also serve reads, listings and forced releases, and close and revoke
 //     sessions.
 //   - session.go, acquire.go, op.go, keepalive*.go, holdcheck.go and tag.go serve the calls of sessions
 //     (docs/internals/sessions.md).
-//   - stream.go implements session streams, which carry a session's calls in batches.
+//   - reader.go prepares calls outside the event loop, and stream.go tracks the streams that carry them.
 //   - timing.go defines and explains the deadlines of calls, and the intervals that derive from a TTL.
 //   - fast*.go serve the fast tier (docs/internals/fast-tier.md).
 //
@@ -39,7 +40,7 @@
 //	G1  A request is indexed by its attempt's ID exactly while it is in flight, so a response to an earlier
 //	    attempt finds nothing. It is in its shard's list exactly while it is outstanding, so a new leader gets
 //	    all of them.
-//	G2  A call gets exactly one final response, unless its stream ends first.
+//	G2  A call gets exactly one final reply. If its stream has ended, the reply is in Output.Undeliverable.
 //	G3  A stream keeps no state that a call at another gateway would need.
 //	G4  The gateway itself rejects only the first attempt of an acquire for overload or a quota. A later attempt
 //	    may already have a hold or a wait, which only the shard's leader can tell.
@@ -48,9 +49,9 @@
 //	G6  A renewal is forwarded only within TTL/3 of its arrival, or within 1 s if that is longer, so that retries
 //	    cannot keep a dead client's lease alive. After a pause of the gateway, a renewal gets 1 s more, once.
 //	    It then has the same effect as one that arrived during the pause.
-//	G7  When a client's stream ends, the gateway forgets its calls but cancels no acquire, because the client may
-//	    continue them at another gateway.
-//	G8  If the gateway generated the request ID of a unary acquire, the caller cannot cancel it. If such an
+//	G7  When a client's stream ends, the gateway forgets its calls. Apart from G8 it cancels no acquire, because the
+//	    client may continue them at another gateway.
+//	G8  If the gateway generated the request ID of an acquire, the caller cannot cancel it. If such an
 //	    acquire may hold or wait without its caller knowing, the gateway therefore retries a Cancel until it
 //	    succeeds, the session ends, or two TTLs and a minute have passed. It never cancels under a caller's seq
 //	    or request ID: a retry through another gateway may have been granted, and the Cancel would release it.

@@ -32,6 +32,10 @@ func shuttingDown() *lockv1.Failure {
 	return fail(codes.Unavailable, reason.ShuttingDown, "", "", "this gateway is shutting down; use another one")
 }
 
+func callerGone() *lockv1.Failure {
+	return fail(codes.Canceled, reason.Cancelled, "", "", "the caller disconnected")
+}
+
 func unexpectedAcquireResult() *lockv1.Failure {
 	return fail(codes.Internal, reason.Internal, "", "", "the shard returned an unexpected result for an acquire")
 }

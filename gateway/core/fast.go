@@ -12,7 +12,6 @@ import (
 	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/strictonly"
-	"google.golang.org/grpc/codes"
 )
 
 const (
@@ -22,8 +21,8 @@ const (
 	maxFastOps = 8192
 )
 
-// fastTable runs the operations of the fast tier, for streams and unary calls alike. It passes each to the leader of
-// the lock's shard or, with Config.ExternalFast, to the caller of Step. See docs/internals/fast-tier.md.
+// fastTable runs the operations of the fast tier. It passes each to the leader of the lock's shard or, with
+// Config.ExternalFast, to the caller of Step. See docs/internals/fast-tier.md.
 type fastTable struct {
 	*env
 	external map[uint64]*fastOp // by FastCall.ID
@@ -44,7 +43,7 @@ type fastOp struct {
 }
 
 // fastCallback receives the outcome of a fast operation. Exactly one of its arguments is nil.
-type fastCallback func(*lockv1.FastResult, *lockv1.Failure)
+type fastCallback func(*nodev1.FastResult, *lockv1.Failure)
 
 func isFastUpkeep(v fast.Verb) bool { return v == fast.Extend || v == fast.Release }
 
@@ -64,7 +63,9 @@ func (t *fastTable) start(account string, op fast.Op, done fastCallback) {
 		return
 	}
 	o := &fastOp{table: t, charge: c, done: done, started: t.now(),
-		msg: nodev1.Fast{Verb: op.Verb, Name: op.Name, Token: op.Token, TtlMs: millis(op.TTL), Client: op.Client}}
+		msg: nodev1.Fast{
+			Verb: uint32(op.Verb), Name: op.Name, Token: op.Token, TtlMs: millis(op.TTL), Client: op.Client,
+		}}
 	if t.cfg.ExternalFast {
 		t.lastID++
 		t.external[t.lastID] = o
@@ -81,10 +82,6 @@ func (t *fastTable) start(account string, op fast.Op, done fastCallback) {
 func (t *fastTable) admit(account string, op fast.Op) *lockv1.Failure {
 	if f := checkName(op.Name); f != nil {
 		return f
-	}
-	if op.Verb < fast.Acquire || op.Verb > fast.Describe {
-		return invalid("verb", fmt.Sprintf("must be acquire (1), extend (2), release (3) or describe (4) (is %d)",
-			op.Verb))
 	}
 	if op.Verb != fast.Describe {
 		if f := checkToken(op.Token); f != nil {
@@ -123,6 +120,17 @@ func (t *fastTable) checkStrictOnly(op fast.Op) *lockv1.Failure {
 	return strictonly.Check(t.placement.Settings.GetStrictOnly().GetPatterns(), op.Name)
 }
 
+// listStrictOnly fails without a map, because a client would take an empty list as permission for every name.
+func (t *fastTable) listStrictOnly(cl *call) *lockv1.Failure {
+	if t.placement == nil {
+		return route.NoMap()
+	}
+	cl.respond(&lockv1.ListStrictOnlyResponse{
+		Patterns: t.placement.Settings.GetStrictOnly().GetPatterns(), Version: t.placement.Generation,
+	}, nil)
+	return nil
+}
+
 // checkFastTTL returns the requested TTL of a fast lock, or the default if ms is nil.
 func checkFastTTL(ms *uint64) (time.Duration, *lockv1.Failure) {
 	if ms == nil {
@@ -158,7 +166,7 @@ func (o *fastOp) OnResponse(resp *nodev1.Response) {
 		o.complete(nil, cmp.Or(resp.Failure, unexpectedAcquireResult()))
 		return
 	}
-	if o.msg.Verb == fast.Release && o.Ambiguous {
+	if fast.Verb(o.msg.Verb) == fast.Release && o.Ambiguous {
 		result.Ok = true // an earlier attempt may have freed the lock
 	}
 	o.complete(result, nil)
@@ -173,7 +181,7 @@ func (o *fastOp) onTimeout() {
 	o.complete(nil, f)
 }
 
-func (o *fastOp) complete(result *lockv1.FastResult, f *lockv1.Failure) {
+func (o *fastOp) complete(result *nodev1.FastResult, f *lockv1.Failure) {
 	done := o.done
 	o.done = nil
 	if h := result.GetHolder(); h != nil && h.Token != o.msg.Token {
@@ -182,35 +190,8 @@ func (o *fastOp) complete(result *lockv1.FastResult, f *lockv1.Failure) {
 	o.charge.refund()
 	o.table.timers.Stop(&o.timeout)
 	o.table.out.FastOutcomes = append(o.table.out.FastOutcomes, FastOutcome{
-		Verb: o.msg.Verb, Name: o.msg.Name, OK: result.GetOk(), Failure: f, Latency: o.table.now() - o.started,
+		Verb: fast.Verb(o.msg.Verb), Name: o.msg.Name, OK: result.GetOk(), Failure: f,
+		Latency: o.table.now() - o.started,
 	})
 	done(result, f)
-}
-
-// serveStream executes a FastOp of a stream.
-func (t *fastTable) serveStream(st *stream, id uint64, op *lockv1.FastOp, rejection *lockv1.Failure) {
-	ttl, f := checkFastTTL(new(cmp.Or(op.GetTtlMs(), millis(fast.DefaultTTL))))
-	st.fastOps++
-	done := func(result *lockv1.FastResult, f *lockv1.Failure) {
-		st.fastOps--
-		st.reply(id, result, f, false)
-		if isWasted(op.GetVerb(), result, f) && !st.dropped {
-			st.frame().Wasted++
-		}
-		st.endIfDrained()
-	}
-	if f = cmp.Or(f, rejection); f != nil {
-		t.reject(op.GetVerb(), f, done)
-		return
-	}
-	request := fast.Op{Verb: op.Verb, Name: op.Name, Token: op.Token, TTL: ttl, Client: st.session.Client}
-	t.start(st.account, request, done)
-}
-
-// isWasted reports whether a fast operation counts in StreamSend.Wasted.
-func isWasted(verb fast.Verb, result *lockv1.FastResult, f *lockv1.Failure) bool {
-	if f != nil {
-		return codes.Code(f.Code) == codes.ResourceExhausted || codes.Code(f.Code) == codes.PermissionDenied
-	}
-	return (verb == fast.Extend || verb == fast.Release) && !result.Ok
 }

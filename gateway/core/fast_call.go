@@ -9,19 +9,20 @@ import (
 
 	"github.com/mortise-lock/mortise/gateway/core/internal/route"
 	"github.com/mortise-lock/mortise/gateway/core/internal/timer"
+	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
 )
 
-// minFastPoll is the first backoff of a unary acquire that waits for a fast lock, which is typically held for
+// minFastPoll is the first backoff of an acquire that waits for a fast lock, which is typically held for
 // milliseconds.
 const minFastPoll = 10 * time.Millisecond
 
 type tiered interface{ GetTier() lockv1.Tier }
 
-// isFastCall reports whether a unary request is not for the strict tier. fastTable.startCall rejects an unknown tier.
+// isFastCall reports whether a request is not for the strict tier. fastTable.startCall rejects an unknown tier.
 func isFastCall(request any) bool {
 	if r, ok := request.(tiered); ok {
 		return r.GetTier() != lockv1.Tier_TIER_UNSPECIFIED && r.GetTier() != lockv1.Tier_TIER_STRICT
@@ -48,6 +49,9 @@ func (t *fastTable) startCall(cl *call, request any) *lockv1.Failure {
 		a := &fastAcquireCall{call: cl, table: t, op: op, backoff: minFastPoll,
 			waitUntil: min(cl.arrived+fromMillis(r.GetWaitMs()), cl.softDeadline)}
 		a.retry.Fire, cl.cleanup = a.attempt, func() { t.timers.Stop(&a.retry) }
+		if r.GetWaitMs() > 0 {
+			cl.onShutdown = func() { cl.fail(shuttingDown()) }
+		}
 		a.attempt()
 	case *lockv1.ExtendRequest:
 		ttl, f := checkFastTTL(r.TtlMs)
@@ -55,12 +59,12 @@ func (t *fastTable) startCall(cl *call, request any) *lockv1.Failure {
 			return f
 		}
 		op := fast.Op{Verb: fast.Extend, Name: r.Name, Token: r.Token, TTL: ttl}
-		t.start(cl.account, op, func(e *lockv1.FastResult, f *lockv1.Failure) {
+		t.start(cl.account, op, func(e *nodev1.FastResult, f *lockv1.Failure) {
 			cl.respond(&lockv1.ExtendResponse{LeaseForMs: millis(ttl)}, failureUnlessHeld(e, f))
 		})
 	case *lockv1.ReleaseRequest:
 		op := fast.Op{Verb: fast.Release, Name: r.Name, Token: r.Token}
-		t.start(cl.account, op, func(e *lockv1.FastResult, f *lockv1.Failure) {
+		t.start(cl.account, op, func(e *nodev1.FastResult, f *lockv1.Failure) {
 			cl.respond(&lockv1.ReleaseResponse{}, failureUnlessHeld(e, f))
 		})
 	case *lockv1.DescribeRequest:
@@ -68,7 +72,7 @@ func (t *fastTable) startCall(cl *call, request any) *lockv1.Failure {
 			return invalid("wait_ms", "is for the strict tier only; poll a fast lock instead")
 		}
 		op := fast.Op{Verb: fast.Describe, Name: r.Name}
-		t.start(cl.account, op, func(e *lockv1.FastResult, f *lockv1.Failure) {
+		t.start(cl.account, op, func(e *nodev1.FastResult, f *lockv1.Failure) {
 			d := &lockv1.DescribeResponse{Name: r.Name}
 			if e.GetHolder() != nil {
 				d.Mode, d.Holders = lockv1.Mode_MODE_EXCLUSIVE, []*lockv1.Holder{e.Holder}
@@ -80,7 +84,7 @@ func (t *fastTable) startCall(cl *call, request any) *lockv1.Failure {
 			return f
 		}
 		op := fast.Op{Verb: fast.Describe, Name: r.Name, Token: r.Token}
-		t.start(cl.account, op, func(e *lockv1.FastResult, f *lockv1.Failure) {
+		t.start(cl.account, op, func(e *nodev1.FastResult, f *lockv1.Failure) {
 			cl.respond(&lockv1.CheckTokenResponse{Current: e.GetHolder().GetToken() == r.Token}, f)
 		})
 	}
@@ -88,7 +92,7 @@ func (t *fastTable) startCall(cl *call, request any) *lockv1.Failure {
 }
 
 // failureUnlessHeld returns the failure of an extend or a release, or nil if the token was current.
-func failureUnlessHeld(e *lockv1.FastResult, f *lockv1.Failure) *lockv1.Failure {
+func failureUnlessHeld(e *nodev1.FastResult, f *lockv1.Failure) *lockv1.Failure {
 	if f != nil || e.Ok {
 		return f
 	}
@@ -97,20 +101,18 @@ func failureUnlessHeld(e *lockv1.FastResult, f *lockv1.Failure) *lockv1.Failure 
 			"dropped in a failover or migration")
 }
 
-// acquireOp validates a unary acquire. The token is a hash of the request's identity, so that a retry at any gateway
-// finds its own hold. The hash is keyed through a session token, because a request ID may be predictable.
+// acquireOp validates an acquire.
 func (t *fastTable) acquireOp(cl *call, r *lockv1.AcquireRequest) (fast.Op, *lockv1.Failure) {
 	if r.Seq != 0 || r.FirstIncompleteSeq != 0 {
 		return fast.Op{}, invalid("seq", "is for the strict tier only; use request_id")
 	}
-	id, badSession := &Identity{Client: cl.caller}, (*lockv1.Failure)(nil)
-	if r.SessionId != "" {
-		id, badSession = cl.session, cl.badSession
+	id, badSession := cl.session, cl.badSession
+	if r.SessionId == "" {
+		id, badSession = &Identity{Client: cl.reader.caller}, nil
 	}
 	params, badParams := checkAcquire(r)
-	requestID, badID := checkRequestID(r.RequestId)
 	ttl, badTTL := checkFastTTL(r.TtlMs)
-	switch f := cmp.Or(badSession, badParams, badID, badTTL); {
+	switch f := cmp.Or(badSession, badParams, badTTL); {
 	case f != nil:
 		return fast.Op{}, f
 	case params.mode != lockv1.Mode_MODE_EXCLUSIVE:
@@ -120,12 +122,28 @@ func (t *fastTable) acquireOp(cl *call, r *lockv1.AcquireRequest) (fast.Op, *loc
 	case r.Poll:
 		return fast.Op{}, invalid("poll", "is for the strict tier only; fast locks have no queue")
 	}
-	sum := sha256.Sum256(append(requestID, t.cfg.Tokens.Mint(*id)...))
-	return fast.Op{Verb: fast.Acquire, Name: r.Name, Token: fast.NewToken(binary.BigEndian.Uint64(sum[:])), TTL: ttl,
-		Client: id.Client}, nil
+	token, f := t.tokenOf(r, id)
+	return fast.Op{Verb: fast.Acquire, Name: r.Name, Token: token, TTL: ttl, Client: id.Client}, f
 }
 
-// releaseUndelivered releases the lock that a unary acquire was granted.
+// tokenOf returns the token that the client has chosen for a hold, or else a hash of the request's identity, so that a
+// retry at any gateway finds its own hold. The hash is keyed through a session token, because a request ID may be
+// predictable.
+func (t *fastTable) tokenOf(r *lockv1.AcquireRequest, id *Identity) (uint64, *lockv1.Failure) {
+	switch {
+	case r.Token == nil:
+		requestID, f := checkRequestID(r.RequestId)
+		sum := sha256.Sum256(append(requestID, t.cfg.Tokens.Mint(*id)...))
+		return fast.NewToken(binary.BigEndian.Uint64(sum[:])), f
+	case r.RequestId != "":
+		return 0, invalid("request_id", "must be unset if token is set")
+	case *r.Token == 0 || *r.Token > fast.MaxToken:
+		return 0, invalid("token", fmt.Sprintf("must be 1 to %d in the fast tier (is %d)", fast.MaxToken, *r.Token))
+	}
+	return *r.Token, nil
+}
+
+// releaseUndelivered releases the lock that an acquire was granted.
 func (t *fastTable) releaseUndelivered(cl *call, r *lockv1.AcquireRequest) {
 	if op, f := t.acquireOp(cl, r); f == nil {
 		t.abandon(cl.account, op)
@@ -135,10 +153,10 @@ func (t *fastTable) releaseUndelivered(cl *call, r *lockv1.AcquireRequest) {
 // abandon makes one attempt to release the hold that an acquire may have created. Otherwise the hold expires.
 func (t *fastTable) abandon(account string, acquire fast.Op) {
 	release := fast.Op{Verb: fast.Release, Name: acquire.Name, Token: acquire.Token}
-	t.start(account, release, func(*lockv1.FastResult, *lockv1.Failure) {})
+	t.start(account, release, func(*nodev1.FastResult, *lockv1.Failure) {})
 }
 
-// fastAcquireCall is a unary Acquire of a fast lock. It waits by retrying with backoff.
+// fastAcquireCall is an Acquire of a fast lock. It waits by retrying with backoff.
 type fastAcquireCall struct {
 	*call
 	table     *fastTable
@@ -150,7 +168,7 @@ type fastAcquireCall struct {
 
 func (a *fastAcquireCall) attempt() {
 	sentAt := a.now()
-	a.table.start(a.account, a.op, func(e *lockv1.FastResult, f *lockv1.Failure) {
+	a.table.start(a.account, a.op, func(e *nodev1.FastResult, f *lockv1.Failure) {
 		switch {
 		case f != nil || a.done:
 			a.fail(f)

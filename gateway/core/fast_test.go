@@ -9,11 +9,12 @@ import (
 	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
+	"google.golang.org/protobuf/proto"
 )
 
 // respondFast responds to the oldest request at a node.
 func (w *sim) respondFast(n *modelNode, ok bool) {
-	resp := &nodev1.Response{Id: n.in[0].Id, Result: &nodev1.Response_Fast{Fast: &lockv1.FastResult{Ok: ok}}}
+	resp := &nodev1.Response{Id: n.in[0].Id, Result: &nodev1.Response_Fast{Fast: &nodev1.FastResult{Ok: ok}}}
 	n.in = n.in[1:]
 	w.step(Input{Kind: NodeFrame, Node: n.id, Response: &nodev1.ExchangeResponse{Responses: []*nodev1.Response{resp}}})
 }
@@ -22,11 +23,10 @@ func TestFastOpValidation(t *testing.T) {
 	w := newSim(1, 1, 1)
 	w.boot()
 	c := w.open(1)
-	for field, op := range map[string]*lockv1.FastOp{
-		"name":   {Verb: fast.Acquire, Token: 1},
-		"verb":   {Name: "x", Token: 1},
-		"token":  {Verb: fast.Release, Name: "x"},
-		"ttl_ms": {Verb: fast.Extend, Name: "x", Token: 1, TtlMs: 1 << 63},
+	for field, op := range map[string]proto.Message{
+		"name":   fastAcquire("", 1),
+		"token":  &lockv1.ReleaseRequest{Name: "x", Tier: lockv1.Tier_TIER_FAST},
+		"ttl_ms": &lockv1.ExtendRequest{Name: "x", Token: 1, TtlMs: new(uint64(1 << 63))},
 	} {
 		if f := c.rejection(op); f.GetDetail().GetField() != field {
 			t.Errorf("%v: got %v, want a rejection of %s", op, f, field)
@@ -37,24 +37,58 @@ func TestFastOpValidation(t *testing.T) {
 	}
 }
 
-// No quota rejects an extend or a release, so those with an obsolete token are reported.
-func TestObsoleteFastTokensAreWasted(t *testing.T) {
+func TestObsoleteFastTokens(t *testing.T) {
 	w, _ := newCluster(1)
-	c, n := w.open(1), w.nodes[0]
-	frame := new(nodev1.ExchangeResponse)
-	for _, ok := range []bool{false, true} {
-		for verb := fast.Acquire; verb <= fast.Describe; verb++ {
-			c.start(&lockv1.FastOp{Verb: verb, Name: "x", Token: 1})
-			frame.Responses = append(frame.Responses, &nodev1.Response{
-				Id: n.in[len(n.in)-1].Id, Result: &nodev1.Response_Fast{Fast: &lockv1.FastResult{Ok: ok}},
-			})
+	c := w.open(1)
+	for _, request := range []proto.Message{
+		&lockv1.ExtendRequest{Name: "x", Token: 1},
+		&lockv1.ReleaseRequest{Name: "x", Token: 1, Tier: lockv1.Tier_TIER_FAST},
+	} {
+		for ok, want := range map[bool]string{false: reason.TokenNotCurrent, true: ""} {
+			call := c.start(request)
+			w.respondFast(w.nodes[0], ok)
+			if r := c.finals[call]; r == nil || reason.Of(r.GetFailure()) != want {
+				t.Errorf("%T, current %v: got %v", request, ok, r)
+			}
 		}
 	}
-	var out Output
-	w.core.Step(&Input{Kind: NodeFrame, Node: n.id, Response: frame}, w.now, &out)
-	if len(out.Streams) != 1 || len(out.Streams[0].Replies) != 8 || out.Streams[0].Wasted != 2 {
-		t.Errorf("got %+v, want one frame with eight replies, of which two are wasted", out.Streams)
+}
+
+// A client that has chosen the token can release the hold itself, so the gateway never does (G8).
+func TestFastAcquireWithOwnToken(t *testing.T) {
+	w, _ := newCluster(1)
+	c, n := w.open(1), w.nodes[0]
+	both, provisional := fastAcquire("x", 1), fastAcquire("x", 1)
+	both.RequestId, provisional.Provisional = hexID(1), true
+	for request, field := range map[*lockv1.AcquireRequest]string{
+		fastAcquire("x", 0): "token", fastAcquire("x", fast.MaxToken+1): "token",
+		both: "request_id", provisional: "seq",
+	} {
+		if f := c.rejection(request); f.GetDetail().GetField() != field {
+			t.Errorf("%v: got %v, want a rejection of %s", request, f, field)
+		}
 	}
+
+	call := w.start(fastAcquire("x", fast.MaxToken))
+	if op := n.in[0].GetFast(); op.Token != fast.MaxToken {
+		t.Errorf("the node got %v, want the client's token", op)
+	}
+	w.respondFast(n, true)
+	r := w.await(t, call)
+	if grant := success[lockv1.AcquireResponse](t, r); !grant.Granted || grant.Token != fast.MaxToken || r.NeedsUndo() {
+		t.Errorf("got %v, want a grant with the client's token that needs no undo", grant)
+	}
+
+	c.abort(c.start(fastAcquire("x", 7)))
+	if op := n.in[0].GetFast(); op.Token != 7 || op.Client != "client-1" {
+		t.Errorf("the node got %v, want the client's token and name", op)
+	}
+	w.respondFast(n, true)
+	if len(n.in) > 0 {
+		t.Errorf("after an abort, the node got %v", n.in)
+	}
+	c.disconnect()
+	w.checkNoLeaks(t)
 }
 
 // Slow fast operations shed fast acquires, and nothing else.
@@ -62,7 +96,7 @@ func TestFastQueueShedsOnlyFastAcquires(t *testing.T) {
 	w := newSim(1, 1, 1)
 	w.boot()
 	c, n := w.open(1), w.nodes[0]
-	acquire := &lockv1.FastOp{Verb: fast.Acquire, Name: "x", Token: 1}
+	acquire := fastAcquire("x", 1)
 	for range 4 * route.MinInFlight {
 		if f := c.rejection(acquire); f != nil {
 			t.Fatalf("a burst was rejected: %v", f)
@@ -75,7 +109,7 @@ func TestFastQueueShedsOnlyFastAcquires(t *testing.T) {
 	if f := c.rejection(acquire); reason.Of(f) != reason.Overloaded {
 		t.Errorf("fast acquire: %v, want OVERLOADED", f)
 	}
-	if f := c.rejection(&lockv1.FastOp{Verb: fast.Extend, Name: "x", Token: 1}); f != nil {
+	if f := c.rejection(&lockv1.ExtendRequest{Name: "x", Token: 1}); f != nil {
 		t.Errorf("fast extend: %v", f)
 	}
 	c.acquire("strict", 0)
@@ -99,14 +133,14 @@ func TestFastOpsAreBounded(t *testing.T) {
 	var last *lockv1.Failure
 	c := w.open(1)
 	for last == nil {
-		last = c.rejection(&lockv1.FastOp{Verb: fast.Extend, Name: "x", Token: 1})
+		last = c.rejection(&lockv1.ExtendRequest{Name: "x", Token: 1})
 	}
 	w.step(Input{Kind: StreamClosed, Stream: c.id})
 	if last.Detail.LimitName != "upkeep_fast_ops" || w.core.Stats().FastOps != maxFastOps*4/5 {
 		t.Errorf("%d operations in progress, then %v", w.core.Stats().FastOps, last)
 	}
 	for id := range uint64(maxFastOps) {
-		w.step(Input{Kind: FastDone, Fast: &FastReply{ID: id + 1, Result: &lockv1.FastResult{}}})
+		w.step(Input{Kind: FastDone, Fast: &FastReply{ID: id + 1, Result: &nodev1.FastResult{}}})
 	}
 	w.checkNoLeaks(t)
 }
@@ -119,7 +153,7 @@ func TestFastAcquiresWithoutLeaderAreBounded(t *testing.T) {
 	w.step(Input{Kind: NodeDown, Node: w.nodes[0].id})
 	var f *lockv1.Failure
 	for f == nil {
-		f = c.rejection(&lockv1.FastOp{Verb: fast.Acquire, Name: "x", Token: 1})
+		f = c.rejection(fastAcquire("x", 1))
 	}
 	if parked := w.core.Stats().FastOps; reason.Of(f) != reason.NoLeader || parked != 256 {
 		t.Errorf("%d acquires are parked, then %v", parked, f)
@@ -132,13 +166,15 @@ func TestFastGrantAfterDisconnect(t *testing.T) {
 		w := newSim(1, 1, 1)
 		w.boot()
 		n := w.nodes[0]
-		w.step(Input{Kind: CallStarted, Call: 1, Caller: "c", GeneratedID: generatedID,
-			Request: &lockv1.AcquireRequest{Name: "x", Tier: lockv1.Tier_TIER_FAST, RequestId: hexID(1)}})
+		w.begin(1, Call{Request: &lockv1.AcquireRequest{
+			Name: "x", Tier: lockv1.Tier_TIER_FAST, RequestId: idUnless(generatedID, 1),
+		}})
 		token := n.in[0].GetFast().Token
 		w.now += time.Millisecond
-		w.step(Input{Kind: CallDisconnected, Call: 1})
+		w.abort(1)
 		w.respondFast(n, true)
-		released := len(n.in) == 1 && n.in[0].GetFast().Verb == fast.Release && n.in[0].GetFast().Token == token
+		released := len(n.in) == 1 && fast.Verb(n.in[0].GetFast().Verb) == fast.Release &&
+			n.in[0].GetFast().Token == token
 		if released != generatedID {
 			t.Errorf("generated request ID %v: the node received %v", generatedID, n.in)
 		}

@@ -33,8 +33,8 @@ func TestWaitMigratesToFullDisk(t *testing.T) {
 		} else {
 			wait := uint64(60_000)
 			s := w.openSession(t, 2)
-			w.step(Input{Kind: CallStarted, Call: 3, GeneratedID: via == "unary",
-				Request: &lockv1.AcquireRequest{SessionId: s, Name: name, WaitMs: &wait, RequestId: hexID(3)}})
+			w.begin(3, Call{Request: &lockv1.AcquireRequest{SessionId: s, Name: name, WaitMs: &wait,
+				RequestId: idUnless(via == "unary", 3)}})
 		}
 		w.settle()
 		if q := w.shards[0].lock(name).queue; len(q) != 1 {

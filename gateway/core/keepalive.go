@@ -59,12 +59,6 @@ func (t *sessionTable) keepAlive(cl *call, r *lockv1.KeepAliveRequest) *lockv1.F
 		return route.NoMap()
 	}
 	session, token := cl.session, r.SessionId
-	if cl.stream != nil {
-		token = cl.stream.token
-		cl.stream.countSession()
-	} else {
-		t.admitter.countUnary(cl.account)
-	}
 	k := &keepAlive{call: cl, sessions: t, checks: newHoldChecker(cl, session.Session),
 		tags: tags, pendingTags: len(tags), checksumBelow: r.ChecksumBelow,
 		resp: &lockv1.KeepAliveResponse{LeaseForMs: millis(session.TTL), SessionId: t.cfg.Tokens.Replace(token)}}
@@ -74,7 +68,7 @@ func (t *sessionTable) keepAlive(cl *call, r *lockv1.KeepAliveRequest) *lockv1.F
 	t.keepAlives[cl.id] = k
 	t.routes.AddLoad(cl.account, 1)
 
-	if len(r.Tags)+len(r.Holds) == 0 && cl.stream == nil {
+	if len(r.Tags)+len(r.Holds) == 0 {
 		k.startSearch()
 	}
 	k.nameHolds(r.Holds)

@@ -239,12 +239,12 @@ func TestKeepAlivesShareFrames(t *testing.T) {
 		t.Fatalf("got %v, want the first renewal at once", n.renew)
 	}
 	const gap = 5 * time.Millisecond
-	var calls []CallID
+	var calls []unaryID
 	for range 3 {
 		w.now += gap
 		calls = append(calls, w.start(c.byTag()))
 	}
-	w.step(Input{Kind: CallDisconnected, Call: calls[1]})
+	w.abort(calls[1])
 	if len(n.renew) != 1 {
 		t.Fatalf("got %v, want no further renewal within the interval", n.renew)
 	}
@@ -518,7 +518,7 @@ func TestIncompleteSearch(t *testing.T) {
 	}
 
 	c.w = w.newGateway() // without a map
-	for _, request := range []any{c.search(), &lockv1.CloseSessionRequest{SessionId: c.token}} {
+	for _, request := range []proto.Message{c.search(), &lockv1.CloseSessionRequest{SessionId: c.token}} {
 		if a := c.w.do(t, request); reason.Of(a.Failure) != reason.NoMap {
 			t.Errorf("%T without a map: got %v, want NO_MAP", request, a)
 		}

@@ -10,6 +10,7 @@ import (
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"google.golang.org/protobuf/proto"
 )
 
 // setRegions assigns a region to the gateway and to each shard, in order.
@@ -330,11 +331,11 @@ func TestLocalLocksAvoidRemoteRegions(t *testing.T) {
 	l := newWan(w, map[uint64]time.Duration{1: near, 2: far})
 	l.start()
 	l.runFor(time.Second)
-	call := CallID(0)
-	do := func(req any) (any, time.Duration) {
+	call := unaryID(0)
+	do := func(req proto.Message) (proto.Message, time.Duration) {
 		call++
 		start := l.now
-		l.step(Input{Kind: CallStarted, Call: call, Request: req, GeneratedID: true})
+		l.begin(call, Call{Request: req})
 		l.run(start+10*time.Second, func() bool { return len(l.results[call]) > 0 })
 		if len(l.results[call]) != 1 || l.results[call][0].Failure != nil {
 			t.Fatalf("%T: %v", req, l.results[call])

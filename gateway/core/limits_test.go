@@ -35,9 +35,9 @@ func TestRepeatsOfAcquireAreBounded(t *testing.T) {
 	seq := c.acquire("x", 60_000)
 	w.settle()
 	for range 2 * route.Window / MaxFrameCalls {
-		c.send(slices.Repeat([]any{c.repeatOf(seq)}, MaxFrameCalls)...)
+		c.send(slices.Repeat([]proto.Message{c.repeatOf(seq)}, MaxFrameCalls)...)
 	}
-	if n, charged := len(w.nodes[0].in), w.core.pools.ops.Used(); n != route.Window || charged != 1 {
+	if n, charged := len(w.nodes[0].in), w.core.pools.calls.Used(); n != route.Window || charged != 1 {
 		t.Errorf("%d repeats were forwarded and %d charged, want a window and one", n, charged)
 	}
 	w.settle()
@@ -62,10 +62,10 @@ func TestRequeuedRequestsKeepTheirOrder(t *testing.T) {
 	}
 }
 
-// TestOpsLimit checks that Limits.Ops rejects acquires, but not releases or cancels.
-func TestOpsLimit(t *testing.T) {
+// TestCallsLimit checks that Limits.Calls rejects acquires, but not releases or cancels.
+func TestCallsLimit(t *testing.T) {
 	w := newSim(3, 1, 1)
-	w.core.pools.ops.Capacity = 10
+	w.core.pools.calls.Capacity = 10
 	w.boot()
 	a, b := w.open(1), w.open(2)
 	held := a.acquire("x", 0)
@@ -78,7 +78,7 @@ func TestOpsLimit(t *testing.T) {
 	for _, f := range b.failures {
 		if f != nil {
 			rejected++
-			if d := f.Detail; d.LimitName != "ops" || d.LimitValue != 10 || d.RetryAfterMs == 0 {
+			if d := f.Detail; d.LimitName != "calls" || d.LimitValue != 10 || d.RetryAfterMs == 0 {
 				t.Errorf("the rejection does not name the limit: %v", f)
 			}
 		}
@@ -89,11 +89,11 @@ func TestOpsLimit(t *testing.T) {
 	a.release(held)
 	b.cancel(2)
 	w.settle()
-	if got := w.core.pools.ops.Used(); got != 6 {
+	if got := w.core.pools.calls.Used(); got != 6 {
 		t.Errorf("%d operations are counted, want the 6 that wait", got)
 	}
 	w.step(Input{Kind: StreamClosed, Stream: 2})
-	if got := w.core.pools.ops.Used(); got != 0 {
+	if got := w.core.pools.calls.Used(); got != 0 {
 		t.Errorf("%d operations are counted after the stream's end", got)
 	}
 }
@@ -101,28 +101,26 @@ func TestOpsLimit(t *testing.T) {
 // TestBackgroundCancelsAreBounded checks that background cancels count against the call limit, so that callers
 // that keep disconnecting during an outage cannot exhaust memory.
 func TestBackgroundCancelsAreBounded(t *testing.T) {
+	const limit, calls = 20 * CostlyCallUnits, 100 * CostlyCallUnits
 	w := newSim(3, 1, 3)
-	w.core.pools.calls.Capacity = 20
+	w.core.pools.calls.Capacity = limit
 	w.boot()
 	s := w.call(t, 1, &lockv1.OpenSessionRequest{Client: "c"}).Response.(*lockv1.OpenSessionResponse).SessionId
 	w.call(t, 2, &lockv1.AcquireRequest{SessionId: s, Name: "x", RequestId: hexID(2)})
 	rejected := 0
-	for id := CallID(3); id < 103; id++ { // no request is delivered meanwhile
-		w.step(Input{
-			Kind: CallStarted, Call: id, GeneratedID: true,
-			Request: &lockv1.AcquireRequest{SessionId: s, Name: "y", RequestId: hexID(uint64(id))},
-		})
+	for id := unaryID(3); id < 3+calls; id++ { // no request is delivered meanwhile
+		w.begin(id, Call{Request: &lockv1.AcquireRequest{SessionId: s, Name: "y"}})
 		for _, a := range w.results[id] {
 			if d := a.Failure.GetDetail(); d.GetLimitName() != "calls" {
 				t.Fatalf("rejected with %v", a.Failure)
 			}
 			rejected++
 		}
-		w.step(Input{Kind: CallDisconnected, Call: id})
+		w.abort(id)
 	}
-	if w.core.pools.calls.Used() > 20 || rejected < 80 {
-		t.Errorf("%d cancels in the background, %d calls rejected; the limit is 20",
-			w.core.pools.calls.Used(), rejected)
+	if w.core.pools.calls.Used() > limit || rejected < calls-limit {
+		t.Errorf("%d cancels in the background, %d calls rejected; the limit is %d",
+			w.core.pools.calls.Used(), rejected, limit)
 	}
 	for _, n := range w.nodes {
 		w.up(n)
@@ -131,7 +129,7 @@ func TestBackgroundCancelsAreBounded(t *testing.T) {
 	if w.core.pools.calls.Used() != 0 {
 		t.Errorf("got %d background cancels, want 0", w.core.pools.calls.Used())
 	}
-	if a := w.call(t, 200, &lockv1.AcquireRequest{SessionId: s, Name: "z",
+	if a := w.call(t, 3+calls, &lockv1.AcquireRequest{SessionId: s, Name: "z",
 		RequestId: hexID(200)}); a.Failure.GetDetail().GetLimitName() != "" {
 		t.Errorf("still rejected: %v", a.Failure)
 	}

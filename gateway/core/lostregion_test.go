@@ -78,7 +78,7 @@ func TestKeepAliveWithPartitionedRegion(t *testing.T) {
 			other = nameIn(w, 2)
 		}
 		for i, n := range []string{local, other} {
-			if a := w.call(t, CallID(10+i),
+			if a := w.call(t, unaryID(10+i),
 				&lockv1.AcquireRequest{SessionId: s, Name: n, RequestId: hexID(uint64(i))}); a.Failure != nil {
 				t.Fatal(a.Failure)
 			}
@@ -91,9 +91,9 @@ func TestKeepAliveWithPartitionedRegion(t *testing.T) {
 		}
 		w.call(t, 20, &lockv1.KeepAliveRequest{SessionId: s})
 		w.down(w.nodes[2])
-		for i := range CallID(3) {
+		for i := range unaryID(3) {
 			start, call := w.now, 30+i
-			w.step(Input{Kind: CallStarted, Call: call, Request: &lockv1.KeepAliveRequest{SessionId: s}})
+			w.begin(call, Call{Request: &lockv1.KeepAliveRequest{SessionId: s}})
 			for len(w.results[call]) == 0 && w.now < start+20*time.Second {
 				if !w.deliverOne() {
 					w.advance(w.now + 5*time.Millisecond)
@@ -197,7 +197,7 @@ func TestListWithoutARegion(t *testing.T) {
 		1 {
 		t.Errorf("listed: %v", r)
 	}
-	w.step(Input{Kind: CallStarted, Call: 11, Request: &lockv1.ListRequest{}, Deadline: w.now + time.Second})
+	w.begin(11, Call{Request: &lockv1.ListRequest{}, Deadline: w.now + time.Second})
 	w.run(2 * time.Second)
 	r, _ := w.results[11][0].Response.(*lockv1.ListResponse)
 	if len(r.GetLocks()) != 1 || !slices.Equal(r.UnreachableShards, []uint32{2}) {

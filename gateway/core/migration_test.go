@@ -125,7 +125,7 @@ func TestCloseDuringMigration(t *testing.T) {
 				for _, f := range step[:before] {
 					f()
 				}
-				call := w.start(map[string]any{
+				call := w.start(map[string]proto.Message{
 					"tags":   &lockv1.CloseSessionRequest{SessionId: a.token, Tags: a.closeByTag().Tags},
 					"search": &lockv1.CloseSessionRequest{SessionId: a.token},
 					"revoke": &lockv1.RevokeSessionRequest{Id: fmt.Sprintf("%x", id[:]), Reason: "test"},
@@ -232,10 +232,9 @@ func TestMigratedWaitNotAdmitted(t *testing.T) {
 		held := a.acquire(name, 0)
 		w.settle()
 		wait := uint64(60_000)
-		w.step(Input{Kind: CallStarted, Call: 2, GeneratedID: ownID,
-			Request: &lockv1.AcquireRequest{
-				SessionId: w.openSession(t, 1), Name: name, RequestId: hexID(2), WaitMs: &wait,
-			}})
+		w.begin(2, Call{Request: &lockv1.AcquireRequest{
+			SessionId: w.openSession(t, 1), Name: name, RequestId: idUnless(ownID, 2), WaitMs: &wait,
+		}})
 		w.settle()
 		x := mv.freeze([]string{name}, w.shards[1])
 		mv.importSpan(x)
@@ -356,15 +355,14 @@ func TestFrozenForTooLong(t *testing.T) {
 		t.Fatal(a.Failure)
 	}
 	x := mv.freeze([]string{name}, w.shards[1])
-	for i, req := range []any{&lockv1.DescribeRequest{Name: name}, &lockv1.ReleaseRequest{Name: name, Token: 1},
+	for i, req := range []proto.Message{&lockv1.DescribeRequest{Name: name},
+		&lockv1.ReleaseRequest{Name: name, Token: 1},
 		&lockv1.ReleaseRequest{SessionId: s, Name: name, Token: 1},
-		&lockv1.AcquireRequest{SessionId: s, Name: name, RequestId: hexID(3)}, &lockv1.ListRequest{}} {
+		&lockv1.AcquireRequest{SessionId: s, Name: name}, &lockv1.ListRequest{}} {
 		start := w.now
-		w.step(Input{
-			Kind: CallStarted, Call: CallID(10 + i), Request: req, GeneratedID: true, Deadline: w.now + time.Second,
-		})
+		w.begin(unaryID(10+i), Call{Request: req, Deadline: w.now + time.Second})
 		w.run(2 * time.Second)
-		as := w.results[CallID(10+i)]
+		as := w.results[unaryID(10+i)]
 		if len(as) != 1 || reason.Of(as[0].Failure) != reason.Frozen ||
 			codes.Code(as[0].Failure.Code) != codes.Unavailable || as[0].Failure.Detail.RetryAfterMs == 0 {
 			t.Errorf("%T after %v: %v", req, w.now-start, as)
@@ -448,7 +446,7 @@ func TestRedirectCycle(t *testing.T) {
 	}
 	a := w.open(1)
 	seq := a.acquire("x", 0)
-	w.step(Input{Kind: CallStarted, Call: 1, Request: &lockv1.DescribeRequest{Name: "x"}})
+	w.begin(1, Call{Request: &lockv1.DescribeRequest{Name: "x"}})
 	w.run(time.Second)
 	if limit := 2 * 5 * (route.MaxRedirects + 1); attempts > limit || attempts < 2*route.MaxRedirects {
 		t.Errorf("%d attempts in a second, want at most %d", attempts, limit)
@@ -473,15 +471,15 @@ func TestKeepAliveDuringMigration(t *testing.T) {
 		var names []string
 		for i := range 10 {
 			names = append(names, fmt.Sprint("n", i))
-			if a := w.call(t, CallID(10+i), &lockv1.AcquireRequest{SessionId: s, Name: names[i],
+			if a := w.call(t, unaryID(10+i), &lockv1.AcquireRequest{SessionId: s, Name: names[i],
 				RequestId: hexID(uint64(i))}); a.Failure != nil {
 				t.Fatal(a.Failure)
 			}
 		}
-		for i := range CallID(40) {
+		for i := range unaryID(40) {
 			mv.step(names)
 			start, call := w.now, 100+i
-			w.step(Input{Kind: CallStarted, Call: call, Request: &lockv1.KeepAliveRequest{SessionId: s}})
+			w.begin(call, Call{Request: &lockv1.KeepAliveRequest{SessionId: s}})
 			for len(w.results[call]) == 0 && w.now < start+6*time.Second {
 				if w.rng.IntN(8) == 0 {
 					mv.step(names)

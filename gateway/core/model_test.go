@@ -184,7 +184,7 @@ func (s *modelShard) apply(req *nodev1.Request) *nodev1.Response {
 	}
 	switch q := req.Op.(type) {
 	case *nodev1.Request_Fast:
-		return &nodev1.Response{Result: &nodev1.Response_Fast{Fast: &lockv1.FastResult{}}}
+		return &nodev1.Response{Result: &nodev1.Response_Fast{Fast: &nodev1.FastResult{}}}
 	case *nodev1.Request_HoldCheck:
 		return s.holdCheck(q.HoldCheck)
 	case *nodev1.Request_Acquire:
@@ -327,10 +327,14 @@ type sim struct {
 	// wrongHint, if set, replaces the leader hint in NOT_LEADER responses.
 	wrongHint func(attempts uint64) *nodev1.LeaderHint
 
+	// incomplete has the calls that have had no final reply, and blocking the calls from Output.Blocking.
+	incomplete map[*Call]bool
+	blocking   []*Call
+
 	streams     map[StreamID]*streamClient
-	results     map[CallID][]CallResult
-	calls       CallID // started by sim.start
-	mapRequests int    // steps that set Output.WantMap
+	results     map[unaryID][]Reply
+	calls       unaryID // started by sim.start
+	mapRequests int     // steps that set Output.WantMap
 	// observe, if set, observes each request that reaches a node.
 	observe func(op any)
 	// region is the gateway's region.
@@ -367,7 +371,7 @@ func (plainSessions) Verify(s string) (Identity, error) {
 
 func newSim(seed uint64, shards, nodes int) *sim {
 	w := &sim{rng: rand.New(rand.NewPCG(seed, 7)), streams: map[StreamID]*streamClient{},
-		results: map[CallID][]CallResult{}}
+		results: map[unaryID][]Reply{}, incomplete: map[*Call]bool{}}
 	w.m = &placementv1.Map{Generation: 1, Shards: []*placementv1.Shard{{Id: 0}}}
 	for i := range nodes {
 		w.nodes = append(w.nodes, &modelNode{id: uint64(i + 1), waits: map[string]uint64{}})
@@ -400,6 +404,11 @@ func (w *sim) boot() {
 }
 
 func (w *sim) step(in Input) {
+	for _, c := range in.Calls {
+		if !c.Abort {
+			w.incomplete[c] = true
+		}
+	}
 	w.core.Step(&in, w.now, &w.out)
 	for i := range w.out.Nodes {
 		s := &w.out.Nodes[i]
@@ -409,17 +418,35 @@ func (w *sim) step(in Input) {
 		}
 	}
 	for i := range w.out.Streams {
-		if c := w.streams[w.out.Streams[i].Stream]; c != nil {
-			c.receive(&w.out.Streams[i])
+		frame := &w.out.Streams[i]
+		for _, r := range frame.Replies {
+			w.checkReply(r)
+		}
+		if frame.Stream >= unaryStreams {
+			w.receiveUnary(frame)
+		} else {
+			w.streams[frame.Stream].receive(frame)
 		}
 	}
-	for _, a := range w.out.Results {
-		w.results[a.Call] = append(w.results[a.Call], a)
+	for _, r := range w.out.Undeliverable {
+		w.checkReply(r)
+		r.Call.State.(*streamClient).receiveUndeliverable(r)
 	}
+	w.blocking = append(w.blocking, w.out.Blocking...)
 	if w.out.WantMap {
 		w.mapRequests++
 	}
 	w.out.Reset()
+}
+
+// checkReply panics if a reply violates G2.
+func (w *sim) checkReply(r Reply) {
+	if !w.incomplete[r.Call] || (r.Response == nil) == (r.Failure == nil) {
+		panic(fmt.Sprintf("%v got %+v, which is malformed or follows its final reply", r.Call.Request, r))
+	}
+	if !r.More {
+		delete(w.incomplete, r.Call)
+	}
 }
 
 func (w *sim) up(n *modelNode) {

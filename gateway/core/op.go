@@ -86,11 +86,12 @@ func (t *sessionTable) cancel(cl *call, r *lockv1.CancelRequest) *lockv1.Failure
 	if f != nil {
 		return f
 	}
-	cl.onDisconnect = func() {
-		// Finishing the cancel is best effort: the caller got no acknowledgement and is expected to retry. The
-		// client of a stream always does, so each stream that it replaces in an outage would leave a further copy (G7).
+	cl.onAbandon = func(aborted bool) {
+		// Finishing the cancel is best effort: the caller got no acknowledgement and is expected to retry. A client
+		// repeats the calls of a stream that has ended, so each stream that it replaces in an outage would leave a
+		// further copy (G7).
 		p := &t.pools.calls
-		if cl.stream == nil && share.Admits(p.UsedBy(cl.account), 1, p.Capacity-p.Used()) {
+		if aborted && share.Admits(p.UsedBy(cl.account), 1, p.Capacity-p.Used()) {
 			o.moveToBackground()
 		}
 	}
@@ -109,7 +110,7 @@ func (t *sessionTable) cancelUndelivered(cl *call, r *lockv1.AcquireRequest) {
 // serve submits the operation of a Release or Cancel call.
 func (o *op) serve(cl *call) {
 	o.call, cl.timer.Fire = cl, func() { cl.fail(timeoutFailure(o)) }
-	o.Msg.OverQuota, o.FailFast = cl.overQuota, cl.failFast
+	o.Msg.OverQuota, o.FailFast = cl.OverQuota, cl.FailFast
 	cl.cleanup = func() {
 		if !o.background {
 			o.drop()

@@ -39,8 +39,9 @@ func TestAcquiresWaitOnlyUnderStandingQueue(t *testing.T) {
 	unary := func(first, generatedID bool) func() *lockv1.Failure {
 		return func() *lockv1.Failure {
 			w.calls++
-			w.step(Input{Kind: CallStarted, Call: w.calls, GeneratedID: generatedID, Request: &lockv1.AcquireRequest{
-				SessionId: c.token, Name: "unary", RequestId: hexID(uint64(w.calls)), FirstAttempt: first,
+			w.begin(w.calls, Call{Request: &lockv1.AcquireRequest{
+				SessionId: c.token, Name: "unary", FirstAttempt: first,
+				RequestId: idUnless(generatedID, uint64(w.calls)),
 			}})
 			if len(w.results[w.calls]) == 0 {
 				return nil

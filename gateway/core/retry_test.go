@@ -33,9 +33,8 @@ func TestOnlyGeneratedIDsAreCancelled(t *testing.T) {
 				return nil
 			}
 			wait := uint64(60_000)
-			in := Input{Kind: CallStarted, Call: 4, GeneratedID: own, Deadline: w.now + 5*time.Second,
-				Request: &lockv1.AcquireRequest{SessionId: s2, Name: "x", RequestId: hexID(4), WaitMs: &wait}}
-			w.step(in)
+			w.begin(4, Call{Deadline: w.now + 5*time.Second,
+				Request: &lockv1.AcquireRequest{SessionId: s2, Name: "x", RequestId: idUnless(own, 4), WaitMs: &wait}})
 			w.settleFor(time.Second)
 			switch end {
 			case "timeout without a response":
@@ -44,7 +43,7 @@ func TestOnlyGeneratedIDsAreCancelled(t *testing.T) {
 				w.settleFor(10 * time.Second)
 				loseResponses = false
 			case "caller gone":
-				w.step(Input{Kind: CallDisconnected, Call: 4})
+				w.abort(4)
 			}
 			w.settleFor(10 * time.Second)
 			if (cancels > 0) != own {
@@ -82,10 +81,9 @@ func TestRetryNotAdmitted(t *testing.T) {
 				got = a.do(t, a.nextAcquire("x", 60_000)).GetFailure()
 			} else {
 				s := w.openSession(t, 1)
-				w.step(Input{
-					Kind: CallStarted, Call: 2, GeneratedID: via == "unary",
-					Request: &lockv1.AcquireRequest{SessionId: s, Name: "x", RequestId: hexID(2)},
-				})
+				w.begin(2, Call{Request: &lockv1.AcquireRequest{
+					SessionId: s, Name: "x", RequestId: idUnless(via == "unary", 2),
+				}})
 				w.settle()
 				if len(w.results[2]) == 1 {
 					got = w.results[2][0].Failure
@@ -138,7 +136,7 @@ func TestForceReleaseOnce(t *testing.T) {
 			if token != 0 {
 				q.Token = &token
 			}
-			w.step(Input{Kind: CallStarted, Call: 5, Request: q})
+			w.begin(5, Call{Request: q})
 			if how == "connection lost" {
 				w.down(leader) // the request is in flight
 				w.settleFor(100 * time.Millisecond)
@@ -184,7 +182,7 @@ func TestForceReleaseTimeout(t *testing.T) {
 		if c.token != 0 {
 			q.Token = &c.token
 		}
-		w.step(Input{Kind: CallStarted, Call: 5, Request: q})
+		w.begin(5, Call{Request: q})
 		cut() // drops the request if it is in flight
 		w.settleFor(2 * callTimeout)
 		if a := w.results[5]; len(a) != 1 || codes.Code(a[0].Failure.GetCode()) != c.want {

@@ -9,9 +9,10 @@ import (
 // sessionTable holds the calls of sessions that are in progress. Nothing about a session outlives its calls.
 type sessionTable struct {
 	*env
-	acquires map[acquireKey]*acquireCall
+	admission *admission
+	acquires  map[acquireKey]*acquireCall
 
-	keepAlives map[CallID]*keepAlive
+	keepAlives map[callID]*keepAlive
 	batches    map[uint64]*tagBatch // by Renew.number
 	lastBatch  uint64
 	// unforwarded has the KeepAlives that wait for forwardTimer. forwardedAt is when others were last forwarded.
@@ -23,23 +24,26 @@ type sessionTable struct {
 	routeVersion uint64
 }
 
-func (t *sessionTable) init(e *env) {
-	*t = sessionTable{env: e, acquires: map[acquireKey]*acquireCall{},
-		keepAlives: map[CallID]*keepAlive{}, batches: map[uint64]*tagBatch{}}
+func (t *sessionTable) init(e *env, a *admission) {
+	*t = sessionTable{env: e, admission: a, acquires: map[acquireKey]*acquireCall{},
+		keepAlives: map[callID]*keepAlive{}, batches: map[uint64]*tagBatch{}}
 	t.forwardTimer.Fire, t.resendTimer.Fire = t.forwardWaiting, t.resendTags
 }
 
 // open handles OpenSession (T1).
 func (t *sessionTable) open(cl *call, r *lockv1.OpenSessionRequest) *lockv1.Failure {
-	id, f := t.newIdentity(cl.owner, r.Client, r.TtlMs)
+	id, f := t.newIdentity(cl.reader.owner, r.Client, r.TtlMs)
 	if f == nil {
-		f = t.admitter.admitSession(cl.account)
+		f = t.admission.admitSession(cl.account, cl.stream)
 	}
 	if f != nil {
 		return f
 	}
-	t.admitter.countUnary(cl.account)
-	cl.respond(&lockv1.OpenSessionResponse{SessionId: t.cfg.Tokens.Mint(id), TtlMs: millis(id.TTL)}, nil)
+	token := t.cfg.Tokens.Mint(id)
+	if u := t.admission.use(&id, token, cl.account, cl.stream); u != nil {
+		u.newcomer = true
+	}
+	cl.respond(&lockv1.OpenSessionResponse{SessionId: token, TtlMs: millis(id.TTL)}, nil)
 	return nil
 }
 

@@ -17,8 +17,8 @@ func (w *sim) newGateway() *sim {
 	for _, n := range w.nodes {
 		x.nodes = append(x.nodes, &modelNode{id: n.id, waits: n.waits})
 	}
-	x.out = Output{}
-	x.results, x.streams = map[CallID][]CallResult{}, map[StreamID]*streamClient{}
+	x.out, x.incomplete, x.blocking = Output{}, map[*Call]bool{}, nil
+	x.results, x.streams = map[unaryID][]Reply{}, map[StreamID]*streamClient{}
 	x.core = x.newCore()
 	return &x
 }
@@ -49,7 +49,7 @@ func TestRequestIDReused(t *testing.T) {
 		&lockv1.AcquireRequest{SessionId: s1, Name: "x", RequestId: hexID(3)}).Response.(*lockv1.AcquireResponse)
 	wait, longer := uint64(20_000), uint64(21_000)
 	first := &lockv1.AcquireRequest{SessionId: s2, Name: "x", RequestId: hexID(4), WaitMs: &wait}
-	w.step(Input{Kind: CallStarted, Call: 4, Request: first})
+	w.begin(4, Call{Request: first})
 	w.settle()
 	for i, r := range []*lockv1.AcquireRequest{
 		{SessionId: s2, Name: "y", RequestId: hexID(4), WaitMs: &wait},
@@ -57,7 +57,7 @@ func TestRequestIDReused(t *testing.T) {
 		{SessionId: s2, Name: "x", RequestId: hexID(4), WaitMs: &wait, Mode: lockv1.Mode_MODE_SHARED},
 		{SessionId: s2, Name: "x", RequestId: hexID(4), WaitMs: &wait, Options: &lockv1.HoldOptions{LockDelayMs: 1}},
 	} {
-		if a := w.call(t, CallID(10+i), r); reason.Of(a.Failure) != reason.RequestIDReused ||
+		if a := w.call(t, unaryID(10+i), r); reason.Of(a.Failure) != reason.RequestIDReused ||
 			a.Failure.Detail.Field != "request_id" {
 			t.Errorf("%v: %v", r, a)
 		}
@@ -76,7 +76,7 @@ func TestRevokeTimeout(t *testing.T) {
 	s := w.openSession(t, 1)
 	id, _ := plainSessions{}.Verify(s)
 	for i := range 2 {
-		if a := w.call(t, CallID(2+i), &lockv1.AcquireRequest{SessionId: s, Name: nameIn(w, uint32(i+1)),
+		if a := w.call(t, unaryID(2+i), &lockv1.AcquireRequest{SessionId: s, Name: nameIn(w, uint32(i+1)),
 			RequestId: hexID(uint64(i))}); a.Failure != nil {
 			t.Fatal(a.Failure)
 		}
@@ -95,13 +95,13 @@ func TestRevokeTimeout(t *testing.T) {
 
 func TestWaitersDoNotStarveKeepAlive(t *testing.T) {
 	w := newSim(30, 1, 3)
-	w.core.pools = newPools(Limits{Calls: 10}.WithDefaults())
+	w.core.pools = newPools(Limits{Calls: 10 * CostlyCallUnits}.WithDefaults())
 	w.boot()
 	holder, waiter, wait := w.openUnary(t).token, w.openUnary(t).token, uint64(20_000)
 	w.call(t, 1, &lockv1.AcquireRequest{SessionId: holder, Name: "x", RequestId: hexID(1)})
-	for id := range CallID(10) {
+	for id := range unaryID(10) {
 		q := &lockv1.AcquireRequest{SessionId: waiter, Name: "x", RequestId: hexID(uint64(id)), WaitMs: &wait}
-		w.step(Input{Kind: CallStarted, Call: 10 + id, Request: q})
+		w.begin(10+id, Call{Request: q})
 	}
 	if a := w.call(t, 2, &lockv1.KeepAliveRequest{SessionId: holder}); a.Failure != nil {
 		t.Error(a.Failure)

@@ -14,7 +14,7 @@ import (
 func acquireFailFast(w *sim, c *streamClient, name string) (stalled func() bool) {
 	w.calls++
 	id := w.calls
-	w.step(Input{Kind: CallStarted, Call: id, FailFast: true, Request: &lockv1.AcquireRequest{
+	w.begin(id, Call{FailFast: true, Request: &lockv1.AcquireRequest{
 		SessionId: c.token, Name: name, RequestId: hexID(uint64(id)), WaitMs: new(uint64(10_000)),
 	}})
 	return func() bool {

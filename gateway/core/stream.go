@@ -6,155 +6,168 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/mortise-lock/mortise/gateway/core/internal/route"
 	"github.com/mortise-lock/mortise/gateway/core/internal/timer"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
-	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
 )
 
-// streamCallIDs is the start of the IDs that the Core assigns to the calls of streams.
-const streamCallIDs CallID = 1 << 63
+// minShrunkCalls is the size up to which a stream's table of calls keeps its memory.
+const minShrunkCalls = 256
 
-// streamTable holds the session streams of a gateway.
-type streamTable struct {
-	*env
-	byID      map[StreamID]*stream
-	bySession map[shard.SessionID]*streamGroup
-	lastCall  CallID
-	fast      *fastTable
-	// startCall is Core.startCall, which unary calls use too.
-	startCall func(*call, any) *lockv1.Failure
-}
-
-// streamGroup describes the streams of one session. It does not list them, so that a client with many streams cannot
-// multiply the cost of a hint or of a stream's end.
-type streamGroup struct {
-	size int
-	// counted is the session's part of Limits.Sessions, if its account had room.
-	counted charge
-	// latest has carried the session's latest call for the strict tier, and gets the hints. It is nil if it has ended.
-	latest *stream
-}
-
-// stream carries the calls of one session. It saves verifying the session's token for each, and has no other state of
-// the session.
+// A stream carries the calls of one client. It has no state that a call on another stream would need (G3).
+//
+// A stream *lasts* if it has a slot in the pool of streams, and may then stay open between its calls. Any other stream
+// ends after its calls, and each of them is charged for the stream too. That is a stream whose first frame is its last,
+// such as a unary request, or a stream that found no slot. The latter is not rejected, because late renewals can fill
+// the pool with the streams of all gateways' sessions, and the sessions of a failed gateway must still renew.
 type stream struct {
 	*env
-	table *streamTable
-	id    StreamID
-	owner shard.Owner // of a session that the stream opens
-	// account is the identity. Without access control it is the address until the first call, then the client name.
-	account string
-	slot    charge
-	// overLimit is set if the account had its share of streams. The stream then ends with it once it is drained.
-	overLimit *lockv1.Failure
+	core *Core
+	id   StreamID
+	// account is that of the caller. If mayRename is set, the first call with another account replaces it.
+	account   string
+	mayRename bool
+	// slot is in the pool of streams or, until the first call of a stream that does not last, in that of renewals.
+	slot charge
 
-	session Identity
-	group   *streamGroup // nil until the first call
-	token   string       // the session's; empty until the first call
-	// newcomer is set from the opening of the session until one of its acquires has been admitted.
-	newcomer bool
+	calls     map[uint64]*call // incomplete, by Call.ID
+	peakCalls int
+	sessions  int // the number of sessionUses that refer to it
 
-	calls     []*call // incomplete, in no particular order
-	fastOps   int     // incomplete
-	closeCall *call   // the latest CloseSession, or nil
+	idleSince  Time
+	idleTimer  timer.Timer
+	frameIndex int // index in Output.Streams; stale after the Output is reset
 
-	lastReceived Time
-	idleTimer    timer.Timer
-	frameIndex   int  // index in Output.Streams; stale after the Output is reset
-	draining     bool // it ends when it has no incomplete call
-	dropped      bool
+	// A draining stream ends with status when it has no incomplete call.
+	draining bool
+	status   *lockv1.Failure
+	ended    bool
 }
 
-func (t *streamTable) open(in *Input) {
-	st := &stream{env: t.env, table: t, id: in.Stream, owner: in.Owner, account: in.Caller, lastReceived: t.now()}
-	t.byID[st.id] = st
-	st.idleTimer.Fire = st.endIfIdle
-	t.timers.After(&st.idleTimer, route.IdleTimeout)
-	if t.stopping {
+func (c *Core) openStream(in *Input) *stream {
+	st := &stream{env: c.env, core: c, id: in.Stream, account: in.Caller, calls: map[uint64]*call{}}
+	c.streams[st.id] = st
+	switch {
+	case in.Last:
+	case c.stopping:
 		st.end(shuttingDown())
-	} else if f := st.charge(); f != nil {
+	default:
+		st.idleSince, st.idleTimer.Fire = c.now(), st.endIfIdle
+		c.timers.After(&st.idleTimer, StreamIdleTimeout)
+		st.mayRename = true
+		st.slot, st.status = st.pools.streams.take(st.account, 1)
+		if !st.lasts() {
+			st.waitWithoutSlot()
+		}
+	}
+	return st
+}
+
+func (st *stream) lasts() bool { return st.slot.pool == &st.pools.streams }
+
+// rename moves the stream from its caller's address to a client name, which may have room where the address has none.
+// If the name has no room, status has the reason. A stream with calls then keeps its slot, because those calls have not
+// been charged for the stream (G14).
+func (st *stream) rename(account string) {
+	st.mayRename = false
+	needsSlot := st.lasts() && len(st.calls) > 0
+	st.slot.refund()
+	st.slot, st.status = st.pools.streams.take(account, 1)
+	if needsSlot && !st.lasts() {
+		account = st.account
+		st.pools.streams.Charge(account, 1)
+		st.slot, st.status = charge{&st.pools.streams, account, 1}, nil
+	}
+	st.account = account
+}
+
+// waitWithoutSlot charges a stream whose first call, which may be a renewal, has not arrived.
+func (st *stream) waitWithoutSlot() {
+	var f *lockv1.Failure
+	st.slot, f = st.pools.renewalCalls.take(st.account, CostlyCallUnits)
+	if f != nil {
 		st.end(f)
 	}
 }
 
-// charge moves the stream's charge to its current account. A returned failure must end the stream.
-//
-// Late renewals can fill the limit with the streams of all gateways' sessions, and the sessions of a failed gateway
-// must still renew. A stream beyond the limit is therefore treated like a unary KeepAlive: it is charged as one, and
-// lasts only as long as its calls.
-func (st *stream) charge() (f *lockv1.Failure) {
-	st.slot.refund()
-	st.slot, st.overLimit = st.pools.streams.take(st.account, 1)
-	if st.overLimit != nil {
-		st.slot, f = st.pools.renewalCalls.take(st.account, 1)
+// handleFrame starts or aborts the calls of a frame.
+func (st *stream) handleFrame(calls []*Call, last bool) {
+	wasDraining := st.draining
+	st.draining = false // the frame's first call must not end the stream
+	for _, c := range calls {
+		earlier := st.calls[c.ID]
+		switch {
+		case c.Abort:
+			if earlier != nil {
+				earlier.abandon(true)
+			}
+		case st.ended:
+			st.reply(Reply{Call: c, Failure: callerGone()})
+		case earlier != nil:
+			f := fail(codes.InvalidArgument, reason.Protocol, "id", "must not be that of a call in progress",
+				fmt.Sprintf("the id %d belongs to a call in progress", c.ID))
+			st.end(f)
+			st.reply(Reply{Call: c, Failure: f})
+		default:
+			st.start(c)
+		}
 	}
-	return f
+	if last || wasDraining || len(calls) > 0 && !st.lasts() {
+		st.drain(nil)
+	}
 }
 
-// chargeFor returns the rejection of a call for which the stream has no room. A stream beyond the limit is charged as
-// the least urgent of its calls would be without a stream, so that waits cannot displace renewals or other upkeep.
-func (st *stream) chargeFor(c *lockv1.Call) *lockv1.Failure {
-	if st.overLimit == nil || c.GetKeepAlive() != nil {
-		return nil
+func (st *stream) start(c *Call) {
+	cl := st.newCall(c)
+	if st.mayRename && c.account != st.account {
+		st.rename(c.account)
 	}
-	p := &st.pools.calls
-	if c.GetAcquire() == nil && (c.GetFast() == nil || isFastUpkeep(c.GetFast().Verb)) {
-		p = &st.pools.upkeepCalls
-	}
-	if st.slot.pool == p || st.slot.pool == &st.pools.calls {
-		return nil
-	}
-	slot, f := p.take(st.account, 1)
-	if f == nil {
+	if !st.lasts() {
 		st.slot.refund()
-		st.slot = slot
 	}
-	return f
-}
-
-// countSession counts the stream's session for Limits.Sessions. Each renewal tries again if there was no room.
-func (st *stream) countSession() {
-	if g := st.group; g.counted.units == 0 {
-		g.counted = st.admitter.countStream(st.account)
-	}
-}
-
-// shutdown ends all streams. Their clients repeat the open calls at other gateways.
-func (t *streamTable) shutdown() {
-	for _, id := range slices.Sorted(maps.Keys(t.byID)) {
-		t.byID[id].end(shuttingDown())
-	}
-}
-
-// hintLoss asks the client of a session to renew.
-func (t *streamTable) hintLoss(id shard.SessionID) {
-	if g := t.bySession[id]; g != nil && g.latest != nil {
-		g.latest.frame().Renew = true
+	cl.stream, st.calls[c.ID] = st, cl
+	st.incomplete++
+	st.peakCalls = max(st.peakCalls, len(st.calls))
+	if f := st.core.startCall(cl); f != nil {
+		cl.fail(f)
 	}
 }
 
 func (st *stream) endIfIdle() {
-	if due := st.lastReceived + route.IdleTimeout; due > st.now() {
+	if len(st.calls) > 0 {
+		st.idleSince = st.now()
+	}
+	if due := st.idleSince + StreamIdleTimeout; due > st.now() {
 		st.timers.Set(&st.idleTimer, due)
 		return
 	}
-	st.end(fail(codes.DeadlineExceeded, reason.StreamIdleTimeout, "", "a frame at least every 30 s",
-		"no frame was received on this stream for 30 s; attach the session to a new stream"))
+	st.end(fail(codes.DeadlineExceeded, reason.StreamIdleTimeout, "", "",
+		"the stream has had no call for two minutes; open another stream for the next call"))
 }
 
-// drain ends the stream once all its calls are complete.
-func (st *stream) drain() {
-	st.draining = true
-	st.endIfDrained()
-}
-
-func (st *stream) endIfDrained() {
-	if st.draining && len(st.calls)+st.fastOps == 0 {
-		st.end(st.overLimit)
+// drain ends the stream once all its calls are complete. The first status other than nil counts.
+func (st *stream) drain(status *lockv1.Failure) {
+	st.draining, st.mayRename, st.status = true, false, cmp.Or(st.status, status)
+	if len(st.calls) == 0 {
+		st.end(st.status)
 	}
+}
+
+// shutdown fails the calls that wait, whose clients continue them at other gateways, and drains the stream.
+func (st *stream) shutdown() {
+	for _, cl := range st.sortedCalls() {
+		if cl.onShutdown != nil && !cl.done {
+			cl.onShutdown()
+		}
+	}
+	st.drain(shuttingDown())
+}
+
+// sortedCalls returns the incomplete calls, oldest first (G9).
+func (st *stream) sortedCalls() []*call {
+	return slices.SortedFunc(maps.Values(st.calls), func(a, b *call) int { return cmp.Compare(a.id, b.id) })
 }
 
 // frame returns the stream's frame in the current Output, adding one if necessary.
@@ -169,258 +182,51 @@ func (st *stream) frame() *StreamSend {
 	return f
 }
 
-// reply sends the result of a call: f, or response if f is nil.
-func (st *stream) reply(id uint64, response any, f *lockv1.Failure, more bool) {
-	if st.dropped {
+// reply outputs a reply. Once the stream has ended, the reply is not for the client, but only completes the call.
+func (st *stream) reply(r Reply) {
+	if st.ended {
+		st.out.Undeliverable = append(st.out.Undeliverable, r)
 		return
 	}
-	if f != nil {
-		response = f
-	}
-	r := newReply(response)
-	r.Id, r.More = id, more
 	frame := st.frame()
 	frame.Replies = append(frame.Replies, r)
 }
 
-// newReply wraps a response or a failure. The frequent replies take one allocation.
-func newReply(response any) *lockv1.Reply {
-	switch m := response.(type) {
-	case *lockv1.AcquireResponse:
-		r, result := newPair[lockv1.Reply, lockv1.Reply_Acquire]()
-		r.Result, result.Acquire = result, m
-		return r
-	case *lockv1.ReleaseResponse:
-		r, result := newPair[lockv1.Reply, lockv1.Reply_Release]()
-		r.Result, result.Release = result, m
-		return r
-	case *lockv1.FastResult:
-		r, result := newPair[lockv1.Reply, lockv1.Reply_Fast]()
-		r.Result, result.Fast = result, m
-		return r
-	case *lockv1.Failure:
-		return &lockv1.Reply{Result: &lockv1.Reply_Failure{Failure: m}}
-	case *lockv1.OpenSessionResponse:
-		return &lockv1.Reply{Result: &lockv1.Reply_Open{Open: m}}
-	case *lockv1.KeepAliveResponse:
-		return &lockv1.Reply{Result: &lockv1.Reply_KeepAlive{KeepAlive: m}}
-	case *lockv1.CancelResponse:
-		return &lockv1.Reply{Result: &lockv1.Reply_Cancel{Cancel: m}}
-	case *lockv1.CloseSessionResponse:
-		return &lockv1.Reply{Result: &lockv1.Reply_Close{Close: m}}
+// complete outputs the final reply to a call.
+func (st *stream) complete(cl *call, response proto.Message, f *lockv1.Failure) {
+	delete(st.calls, cl.ID)
+	st.incomplete--
+	if st.peakCalls > minShrunkCalls && len(st.calls) < st.peakCalls/16 { // a map never shrinks
+		st.calls, st.peakCalls = maps.Collect(maps.All(st.calls)), len(st.calls)
 	}
-	return &lockv1.Reply{}
-}
-
-// newPair allocates two values together.
-func newPair[A, B any]() (*A, *B) {
-	x := new(struct {
-		a A
-		b B
-	})
-	return &x.a, &x.b
-}
-
-// complete sends the final reply to a call.
-func (st *stream) complete(cl *call, response any, f *lockv1.Failure) {
-	last := len(st.calls) - 1
-	st.calls[cl.streamIndex] = st.calls[last]
-	st.calls[cl.streamIndex].streamIndex = cl.streamIndex
-	st.calls = slices.Delete(st.calls, last, last+1)
-	st.reply(cl.replyID, response, f, false)
-	if cl.overQuota != nil && reason.Of(f) == reason.QuotaExceeded && !st.dropped {
-		st.frame().Wasted++
+	st.idleSince = st.now()
+	st.reply(Reply{Call: cl.Call, Response: response, Failure: f})
+	if st.draining {
+		st.drain(nil)
 	}
-	st.endIfDrained()
 }
 
 // end closes the stream with status f, or with OK if f is nil.
 func (st *stream) end(f *lockv1.Failure) {
-	if st.dropped {
-		return
+	if !st.ended {
+		frame := st.frame()
+		frame.End, frame.Failure = true, f
+		st.drop()
 	}
-	frame := st.frame()
-	frame.End, frame.Failure = true, f
-	st.drop()
 }
 
-// drop discards the stream's state. Its calls end as if their callers had disconnected (G7).
+// drop discards the stream's state, and abandons its calls (G7).
 func (st *stream) drop() {
-	st.dropped = true
-	delete(st.table.byID, st.id)
-	if st.group != nil {
-		st.detach()
-	}
+	st.ended = true
+	delete(st.core.streams, st.id)
+	st.core.admission.detach(st)
 	st.slot.refund()
 	st.timers.Stop(&st.idleTimer)
-	for len(st.calls) > 0 {
-		st.calls[len(st.calls)-1].disconnect()
-	}
-}
-
-func (st *stream) handleFrame(frame *lockv1.SessionRequest, rejections []*lockv1.Failure) {
-	st.lastReceived = st.now()
-	if len(frame.Calls) > MaxFrameCalls {
-		st.end(fail(codes.InvalidArgument, reason.FrameTooLarge, "calls", "must be at most 1024 in a frame",
-			fmt.Sprintf("a frame must have at most %d calls (has %d)", MaxFrameCalls, len(frame.Calls))))
-		return
-	}
-	served := false
-	for i, c := range frame.Calls {
-		var rejection *lockv1.Failure
-		if rejections != nil {
-			rejection = rejections[i]
-		}
-		if st.token != "" {
-			st.handleCall(c, rejection)
-			served = true
-		} else if f := st.handleFirstCall(c, rejection); f != nil {
-			st.end(f)
-		}
-		if st.dropped {
-			return
+	if len(st.calls) > 0 {
+		for _, cl := range st.sortedCalls() {
+			if !cl.done {
+				cl.abandon(false)
+			}
 		}
 	}
-	if served && st.overLimit != nil {
-		st.drain()
-	}
-}
-
-// handleFirstCall selects the stream's session. A returned failure ends the stream.
-func (st *stream) handleFirstCall(c *lockv1.Call, rejection *lockv1.Failure) *lockv1.Failure {
-	if rejection != nil {
-		return rejection
-	}
-	switch r := c.GetRequest().(type) {
-	case *lockv1.Call_Open:
-		return st.openSession(c.Id, r.Open)
-	case *lockv1.Call_Attach:
-		session, f := st.verify(r.Attach.GetSessionId())
-		if f != nil {
-			return f
-		}
-		if f := st.attach(session); f != nil {
-			return f
-		}
-		st.token = r.Attach.SessionId
-		st.countSession()
-		return nil
-	}
-	return fail(codes.InvalidArgument, reason.Protocol, "calls", "must begin with open or attach",
-		"the first call of a stream must be open or attach")
-}
-
-func (st *stream) openSession(id uint64, r *lockv1.OpenSessionRequest) *lockv1.Failure {
-	session, f := st.newIdentity(st.owner, r.GetClient(), r.TtlMs)
-	if f != nil {
-		return f
-	}
-	if f := st.attach(session); f != nil {
-		return f
-	}
-	if f := st.admitter.admitSession(st.account); f != nil {
-		return f
-	}
-	st.countSession()
-	st.token, st.newcomer = st.cfg.Tokens.Mint(session), true
-	st.reply(id, &lockv1.OpenSessionResponse{SessionId: st.token, TtlMs: millis(session.TTL)}, nil, false)
-	return nil
-}
-
-func (st *stream) attach(session Identity) *lockv1.Failure {
-	st.session = session
-	st.group = st.table.bySession[session.Session]
-	if st.group == nil {
-		st.group = new(streamGroup)
-		st.table.bySession[session.Session] = st.group
-	}
-	st.group.size++
-	if st.owner != 0 {
-		return nil
-	}
-	st.account = cmp.Or(session.Client, st.account)
-	return st.charge()
-}
-
-func (st *stream) detach() {
-	g := st.group
-	if g.latest == st {
-		g.latest = nil
-	}
-	g.size--
-	if g.size == 0 {
-		g.counted.refund()
-		delete(st.table.bySession, st.session.Session)
-	}
-}
-
-// handleCall starts a call of the stream's session, unless it is invalid or the middleware has rejected it.
-func (st *stream) handleCall(c *lockv1.Call, rejection *lockv1.Failure) {
-	if f := st.chargeFor(c); f != nil {
-		st.reply(c.GetId(), nil, f, false)
-		return
-	}
-	if op := c.GetFast(); op != nil {
-		if rejection == nil && c.FailFast {
-			rejection = st.stalled(op.Name, true)
-		}
-		st.table.fast.serveStream(st, c.Id, op, rejection)
-		return
-	}
-	request, f := requestOf(c)
-	if _, concernsLock := request.(acquireRef); !concernsLock || !isOverQuota(rejection) {
-		f = cmp.Or(f, rejection)
-	}
-	// A close costs a commit in each of its shards and is subject to no window, so a frame must not start many.
-	isClose := c.GetClose() != nil
-	if f == nil && isClose && st.closeCall != nil && !st.closeCall.done {
-		f = LimitReached("stream_closes", 1)
-	}
-	if f != nil {
-		st.reply(c.GetId(), nil, f, false)
-		return
-	}
-	st.table.lastCall++
-	cl := &call{env: st.env, id: streamCallIDs + st.table.lastCall, account: st.account, overQuota: rejection,
-		session: &st.session, stream: st, streamIndex: len(st.calls), replyID: c.Id, failFast: c.FailFast}
-	st.calls, st.group.latest = append(st.calls, cl), st
-	if isClose {
-		st.closeCall = cl
-	}
-	cl.setDeadline(request, 0)
-	if f := st.table.startCall(cl, request); f != nil {
-		cl.overQuota = nil // no leader had to check it
-		cl.fail(f)
-	}
-}
-
-// requestOf returns the request of a call other than the first of its stream, or the rule of streams that it violates.
-func requestOf(c *lockv1.Call) (any, *lockv1.Failure) {
-	var request interface{ GetSessionId() string }
-	switch r := c.GetRequest().(type) {
-	case *lockv1.Call_KeepAlive:
-		request = r.KeepAlive
-	case *lockv1.Call_Acquire:
-		request = r.Acquire
-	case *lockv1.Call_Release:
-		request = r.Release
-	case *lockv1.Call_Cancel:
-		request = r.Cancel
-	case *lockv1.Call_Close:
-		request = r.Close
-	case *lockv1.Call_Open, *lockv1.Call_Attach:
-		return nil, invalid("calls", "may have open or attach only as the first call of a stream")
-	default:
-		return nil, fail(codes.Unimplemented, reason.Unimplemented, "", "", "this gateway does not implement the call")
-	}
-	if request.GetSessionId() != "" {
-		return nil, invalid("session_id", "must be unset on a stream, whose first call selects the session")
-	}
-	if isFastCall(request) {
-		return nil, invalid("tier", "must be strict on a stream; use a fast call instead")
-	}
-	if r, ok := request.(acquireRef); ok && r.GetSeq() == 0 {
-		return nil, invalid("seq", "must be 1 or more on a stream")
-	}
-	return request, nil
 }

@@ -12,22 +12,24 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
 // streamClient drives one stream. It repeats calls and renews only when a test tells it to.
 type streamClient struct {
-	w  *sim
-	id StreamID
+	w      *sim
+	id     StreamID
+	reader *Reader
 	*clientSession
 
-	requests []any                                // by call ID, from 1
-	finals   map[uint64]*lockv1.Reply             // by call ID
-	queued   map[uint64][]*lockv1.AcquireResponse // the replies with `more`, by seq
+	requests      []proto.Message                      // by call ID, from 1
+	finals        map[uint64]*lockv1.Reply             // by call ID
+	undeliverable map[uint64]Reply                     // by call ID
+	queued        map[uint64][]*lockv1.AcquireResponse // the replies with `more`, by seq
 	// unfinished has the requests whose replies ask for a repeat.
-	unfinished []any
+	unfinished []proto.Message
 
-	renews int // frames with SessionResponse.renew
-	wasted int // the sum of StreamSend.Wasted
+	renews []string // from StreamSend.Renew
 	ended  bool
 	status *lockv1.Failure
 }
@@ -44,37 +46,42 @@ type clientSession struct {
 }
 
 // connect opens a stream, and sends nothing.
-func (w *sim) connect(in Input) *streamClient {
-	c := &streamClient{w: w, id: in.Stream, finals: map[uint64]*lockv1.Reply{},
+func (w *sim) connect(id StreamID) *streamClient { return w.connectAs(id, "", 0) }
+
+func (w *sim) connectAs(id StreamID, caller string, owner shard.Owner) *streamClient {
+	c := &streamClient{w: w, id: id, reader: NewReader(plainSessions{}, caller, owner),
+		finals: map[uint64]*lockv1.Reply{}, undeliverable: map[uint64]Reply{},
 		queued: map[uint64][]*lockv1.AcquireResponse{}}
 	c.clientSession = &clientSession{acquires: map[uint64]*lockv1.AcquireRequest{}, pending: map[uint64]bool{},
 		tokens: map[uint64]uint64{}, tags: map[uint64]string{}, failures: map[uint64]*lockv1.Failure{}}
-	w.streams[c.id], in.Kind = c, StreamOpened
-	w.step(in)
+	w.streams[id] = c
+	w.step(Input{Kind: StreamOpened, Stream: id, Caller: caller})
 	return c
 }
 
 // open opens a session. It waits for the next round if the gateway admits no more in this one.
 func (w *sim) open(id StreamID) *streamClient {
 	c := w.openAs(id, fmt.Sprint("client-", id))
-	if reason.Of(c.status) == reason.Overloaded {
+	if reason.Of(c.openFailure()) == reason.Overloaded {
 		w.settleFor(admissionRound)
-		c = w.openAs(id, fmt.Sprint("client-", id))
+		c.start(c.requests[0])
 	}
 	return c
 }
 
 func (w *sim) openAs(id StreamID, client string) *streamClient {
-	c := w.connect(Input{Stream: id})
+	c := w.connect(id)
 	c.start(&lockv1.OpenSessionRequest{Client: client})
 	return c
 }
 
-// attach opens another stream for the session of a.
+// openFailure returns the rejection of the OpenSession that was the stream's first call, or nil.
+func (c *streamClient) openFailure() *lockv1.Failure { return c.finals[1].GetFailure() }
+
+// attach opens another stream for the session of a, and sends nothing.
 func (w *sim) attach(id StreamID, a *streamClient) *streamClient {
-	c := w.connect(Input{Stream: id})
+	c := w.connect(id)
 	c.clientSession = a.clientSession
-	c.start(&lockv1.AttachRequest{SessionId: a.token})
 	return c
 }
 
@@ -85,53 +92,62 @@ func (c *streamClient) session() shard.SessionID {
 	return id.Session
 }
 
-// newCall numbers a request. The call is empty if streams have none for the request's type.
-func (c *streamClient) newCall(request any) *lockv1.Call {
+// newCall numbers a copy of a request. The copy names the client's session, unless it names another.
+func (c *streamClient) newCall(request proto.Message) *Call {
 	c.requests = append(c.requests, request)
-	call := &lockv1.Call{Id: uint64(len(c.requests))}
-	switch r := request.(type) {
-	case *lockv1.OpenSessionRequest:
-		call.Request = &lockv1.Call_Open{Open: r}
-	case *lockv1.AttachRequest:
-		call.Request = &lockv1.Call_Attach{Attach: r}
-	case *lockv1.KeepAliveRequest:
-		call.Request = &lockv1.Call_KeepAlive{KeepAlive: r}
-	case *lockv1.AcquireRequest:
-		call.Request = &lockv1.Call_Acquire{Acquire: r}
-	case *lockv1.ReleaseRequest:
-		call.Request = &lockv1.Call_Release{Release: r}
-	case *lockv1.CancelRequest:
-		call.Request = &lockv1.Call_Cancel{Cancel: r}
-	case *lockv1.CloseSessionRequest:
-		call.Request = &lockv1.Call_Close{Close: r}
-	case *lockv1.FastOp:
-		call.Request = &lockv1.Call_Fast{Fast: r}
+	call := &Call{ID: uint64(len(c.requests)), Request: proto.Clone(request)}
+	if r, ok := request.(interface{ GetSessionId() string }); ok && r.GetSessionId() == "" {
+		m := call.Request.ProtoReflect()
+		m.Set(m.Descriptor().Fields().ByName("session_id"), protoreflect.ValueOfString(c.token))
 	}
 	return call
 }
 
-// send sends one frame.
-func (c *streamClient) send(requests ...any) {
-	frame := new(lockv1.SessionRequest)
-	for _, r := range requests {
-		frame.Calls = append(frame.Calls, c.newCall(r))
+// sendCalls sends one frame.
+func (c *streamClient) sendCalls(calls ...*Call) {
+	for _, call := range calls {
+		call.State = c
+		c.reader.Prepare(call)
 	}
-	c.w.step(Input{Kind: StreamFrame, Stream: c.id, Frame: frame})
+	c.w.step(Input{Kind: StreamFrame, Stream: c.id, Calls: calls})
+}
+
+// send sends requests in one frame.
+func (c *streamClient) send(requests ...proto.Message) {
+	var calls []*Call
+	for _, r := range requests {
+		calls = append(calls, c.newCall(r))
+	}
+	c.sendCalls(calls...)
 }
 
 // start sends one call and returns its ID.
-func (c *streamClient) start(request any) uint64 { return c.startRejected(request, nil) }
+func (c *streamClient) start(request proto.Message) uint64 {
+	return c.startWith(request, func(*Call) {})
+}
 
-// startRejected is like start, with the middleware's verdict.
-func (c *streamClient) startRejected(request any, f *lockv1.Failure) uint64 {
+// startWith is like start, but lets edit change the call first.
+func (c *streamClient) startWith(request proto.Message, edit func(*Call)) uint64 {
 	call := c.newCall(request)
-	c.w.step(Input{Kind: StreamFrame, Stream: c.id, Rejections: []*lockv1.Failure{f},
-		Frame: &lockv1.SessionRequest{Calls: []*lockv1.Call{call}}})
-	return call.Id
+	edit(call)
+	c.sendCalls(call)
+	return call.ID
+}
+
+func (c *streamClient) abort(id uint64) { c.sendCalls(&Call{ID: id, Abort: true}) }
+
+func (c *streamClient) halfClose() { c.w.step(Input{Kind: StreamFrame, Stream: c.id, Last: true}) }
+
+func fastDescribe(name string) *lockv1.DescribeRequest {
+	return &lockv1.DescribeRequest{Name: name, Tier: lockv1.Tier_TIER_FAST}
+}
+
+func fastAcquire(name string, token uint64) *lockv1.AcquireRequest {
+	return &lockv1.AcquireRequest{Name: name, Tier: lockv1.Tier_TIER_FAST, Token: &token}
 }
 
 // rejection starts a call, and returns its failure if it fails at once.
-func (c *streamClient) rejection(request any) *lockv1.Failure {
+func (c *streamClient) rejection(request proto.Message) *lockv1.Failure {
 	id := c.start(request)
 	return c.finals[id].GetFailure()
 }
@@ -150,7 +166,7 @@ func (c *streamClient) await(t *testing.T, id uint64) *lockv1.Reply {
 	return c.finals[id]
 }
 
-func (c *streamClient) do(t *testing.T, request any) *lockv1.Reply {
+func (c *streamClient) do(t *testing.T, request proto.Message) *lockv1.Reply {
 	t.Helper()
 	return c.await(t, c.start(request))
 }
@@ -223,9 +239,9 @@ func (c *streamClient) closeByTag() *lockv1.CloseSessionRequest {
 	return &lockv1.CloseSessionRequest{Tags: slices.Sorted(maps.Keys(c.byTag().Tags))}
 }
 
-// repeat repeats the unfinished requests (H8, H11). Its frame also keeps the stream from becoming idle.
+// repeat repeats the unfinished requests (H8, H11).
 func (c *streamClient) repeat() {
-	var requests []any
+	var requests []proto.Message
 	for _, request := range c.unfinished {
 		if r, ok := request.(*lockv1.AcquireRequest); !ok {
 			requests = append(requests, request)
@@ -246,20 +262,19 @@ func (w *sim) settleAndRepeat(clients ...*streamClient) {
 	w.settleFor(500 * time.Millisecond)
 }
 
-// receive handles a frame of the gateway. It panics if the frame violates G2.
+// receive handles a frame of the gateway.
 func (c *streamClient) receive(frame *StreamSend) {
 	if c.ended {
 		panic(fmt.Sprintf("stream %d got %+v after its end", c.id, *frame))
 	}
 	c.ended, c.status = frame.End, frame.Failure
-	c.wasted += frame.Wasted
-	if frame.Renew {
-		c.renews++
-	}
-	for _, r := range frame.Replies {
-		if c.finals[r.Id] != nil {
-			panic(fmt.Sprintf("stream %d got %v after %v", c.id, r, c.finals[r.Id]))
+	c.renews = append(c.renews, frame.Renew...)
+	for _, reply := range frame.Replies {
+		r := lockv1.NewReply(reply.Response)
+		if reply.Failure != nil {
+			r = lockv1.NewReply(reply.Failure)
 		}
+		r.Id, r.More = reply.Call.ID, reply.More
 		request := c.requests[r.Id-1]
 		transient := codes.Code(r.GetFailure().GetCode()) == codes.Unavailable
 		if !r.More {
@@ -275,6 +290,13 @@ func (c *streamClient) receive(frame *StreamSend) {
 			c.onAcquireReply(a.Seq, r, transient)
 		}
 	}
+}
+
+func (c *streamClient) receiveUndeliverable(r Reply) {
+	if r.More || c.w.core.streams[c.id] != nil {
+		panic(fmt.Sprintf("stream %d is open, or %+v is not final", c.id, r))
+	}
+	c.undeliverable[r.Call.ID] = r
 }
 
 func (c *streamClient) onAcquireReply(seq uint64, r *lockv1.Reply, transient bool) {

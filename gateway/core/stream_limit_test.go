@@ -5,7 +5,6 @@ import (
 	"testing"
 
 	"github.com/mortise-lock/mortise/internal/tenancy/share"
-	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
@@ -38,7 +37,7 @@ func TestStreamBeyondTheLimit(t *testing.T) {
 	for name, use := range map[string]func(c *streamClient){
 		"renewal": func(c *streamClient) { c.mustRenew(t) },
 		"acquire": func(c *streamClient) { c.hold(t, "x") },
-		"fast":    func(c *streamClient) { c.do(t, &lockv1.FastOp{Verb: fast.Describe, Name: "x"}) },
+		"fast":    func(c *streamClient) { c.do(t, fastAcquire("x", 1)) },
 		"invalid": func(c *streamClient) { c.start(&lockv1.AcquireRequest{}) },
 		"several": func(c *streamClient) {
 			c.send(&lockv1.AcquireRequest{}, c.byTag(), c.nextAcquire("y", 0))
@@ -57,7 +56,7 @@ func TestStreamBeyondTheLimit(t *testing.T) {
 			t.Errorf("%s: got the status %v after the last reply, want the limit of streams", name, c.status)
 		}
 	}
-	if n := a.w.core.Stats().Streams; n != len(sessions) {
+	if n := len(a.w.core.streams); n != len(sessions) {
 		t.Errorf("got %d streams, want the %d within the limit", n, len(sessions))
 	}
 	for _, p := range a.w.core.pools.all() {
@@ -70,11 +69,11 @@ func TestStreamBeyondTheLimit(t *testing.T) {
 // The streams beyond the limit are bounded too, and those that wait for a lock leave room for those that renew.
 func TestStreamsBeyondTheLimitAreBounded(t *testing.T) {
 	const calls, accountShare = 10, 8
-	a, sessions := fullGateway(t, Limits{Sessions: 5, Calls: calls})
+	a, sessions := fullGateway(t, Limits{Sessions: 5, Calls: calls * CostlyCallUnits})
 	for range 3 * calls {
 		a.attach(sessions[0]).acquire("lock/1", 60_000)
 	}
-	if n := a.w.core.Stats().Streams - len(sessions); n != accountShare {
+	if n := len(a.w.core.streams) - len(sessions); n != accountShare {
 		t.Errorf("%d further streams wait, want %d", n, accountShare)
 	}
 	a.attach(sessions[1]).mustRenew(t)
@@ -82,9 +81,10 @@ func TestStreamsBeyondTheLimitAreBounded(t *testing.T) {
 		t.Errorf("a cancel failed with %v", f)
 	}
 	for range 3 * calls {
-		a.attach(sessions[0])
+		a.last++
+		a.w.connectAs(StreamID(a.last), "fleet", 0)
 	}
-	if n := a.w.core.Stats().Streams - len(sessions); n != 2*accountShare {
+	if n := len(a.w.core.streams) - len(sessions); n != 2*accountShare {
 		t.Errorf("%d further streams wait or are silent, want %d", n, 2*accountShare)
 	}
 }
@@ -103,8 +103,9 @@ func TestAttachedSessionsLeaveRoomForOtherAccounts(t *testing.T) {
 		t.Errorf("%d sessions of other accounts were admitted, want %d", admitted, want)
 	}
 	// The later sessions take the place of the earlier ones.
-	for _, c := range sessions[:len(sessions)/2] {
-		c.disconnect()
+	a.w.run(lockv1.DefaultTTL)
+	if n, _ := a.w.core.Sessions(); n != 0 {
+		t.Errorf("%d unused sessions count", n)
 	}
 	for _, c := range sessions[len(sessions)/2:] {
 		c.start(c.byTag())
@@ -114,35 +115,48 @@ func TestAttachedSessionsLeaveRoomForOtherAccounts(t *testing.T) {
 	}
 }
 
-// Calls that wait for a shard cannot displace a KeepAlive, and neither can the KeepAlives of the other transport.
+// Calls that wait for a shard cannot displace a KeepAlive.
 func TestPendingCallsDoNotStarveRenewals(t *testing.T) {
-	for _, pending := range []string{"cancels", "unary renewals", "stream renewals"} {
-		w := newSim(1, 1, 1)
-		w.core.pools = newPools(Limits{Calls: 10, Ops: 10}.WithDefaults())
-		w.boot()
-		c := w.open(1)
-		c.hold(t, "x")
-		unary := &lockv1.KeepAliveRequest{SessionId: c.token, Tags: c.byTag().Tags}
-		for id := range CallID(10) {
-			switch pending {
-			case "cancels":
-				cancel := &lockv1.CancelRequest{SessionId: c.token, Name: "y", Seq: 2 + uint64(id)}
-				w.step(Input{Kind: CallStarted, Call: 10 + id, Request: cancel})
-			case "unary renewals":
-				w.step(Input{Kind: CallStarted, Call: 10 + id, Request: unary})
-			default:
-				c.start(c.byTag())
-			}
-		}
-		if pending != "stream renewals" {
-			if f := c.rejection(c.byTag()); f != nil {
-				t.Errorf("after %s: a renewal on a stream failed with %v", pending, f)
-			}
-		}
-		if pending != "unary renewals" {
-			if f := w.call(t, 1, unary).Failure; f != nil {
-				t.Errorf("after %s: a unary renewal failed with %v", pending, f)
-			}
-		}
+	w := newSim(1, 1, 1)
+	w.core.pools = newPools(Limits{Calls: 10 * CostlyCallUnits}.WithDefaults())
+	w.boot()
+	c := w.open(1)
+	c.hold(t, "x")
+	for seq := range uint64(10) {
+		w.start(&lockv1.CancelRequest{SessionId: c.token, Name: "y", Seq: 2 + seq})
+	}
+	fillWindow(c, 10*CostlyCallUnits)
+	if f := c.rejection(c.byTag()); f != nil {
+		t.Errorf("a renewal on a stream failed with %v", f)
+	}
+	if f := w.call(t, 1, &lockv1.KeepAliveRequest{SessionId: c.token, Tags: c.byTag().Tags}).Failure; f != nil {
+		t.Errorf("a unary renewal failed with %v", f)
+	}
+}
+
+// The silent streams of one address, such as that of a proxy, do not cost its other clients their streams (G15).
+func TestStreamGetsSlotOfItsClientName(t *testing.T) {
+	w, _ := newCluster(1)
+	w.core.pools.streams.Capacity = 10
+	for id := range StreamID(10) {
+		w.connectAs(id, "proxy", 0)
+	}
+	c := w.connectAs(10, "proxy", 0)
+	c.start(&lockv1.OpenSessionRequest{Client: "c"})
+	c.hold(t, "x")
+	if c.ended || w.core.pools.streams.UsedBy("c") != 1 {
+		t.Errorf("the stream has no slot; its status is %v", c.status)
+	}
+}
+
+// A stream must not remain without a slot for a call that was not charged for the stream (G14).
+func TestStreamWithCallsKeepsItsSlot(t *testing.T) {
+	a, sessions := fullGateway(t, Limits{Sessions: 5})
+	c := a.attach(sessions[0])
+	a.w.down(a.w.nodes[0])
+	c.start(&lockv1.DescribeRequest{Name: "x"})
+	c.start(&lockv1.AcquireRequest{})
+	if open, charged := len(a.w.core.streams), a.w.core.Stats().Streams; c.ended || open != charged {
+		t.Errorf("%d streams are open and %d charged; the status is %v", open, charged, c.status)
 	}
 }

@@ -9,23 +9,24 @@ import (
 
 	"github.com/mortise-lock/mortise/gateway/core/internal/route"
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
-	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
 )
 
-// The first frame can open a session and use it, and opening it concerns no shard (T1).
-func TestFirstCallOpensSession(t *testing.T) {
+// Opening a session concerns no shard (T1).
+func TestOpenSessionOnStream(t *testing.T) {
 	w, _ := newCluster(1)
 	requests := w.record()
 	owner := shard.OwnerOf("alice")
-	c := w.connect(Input{Stream: 1, Caller: "alice", Owner: owner})
-	c.send(&lockv1.OpenSessionRequest{Client: "c", TtlMs: new(uint64(5000))}, c.nextAcquire("x", 0))
+	c := w.connectAs(1, "alice", owner)
+	c.start(&lockv1.OpenSessionRequest{Client: "c", TtlMs: new(uint64(5000))})
 	if r := c.finals[1].GetOpen(); r.GetSessionId() == "" || r.TtlMs != 5000 || c.session().Owner() != owner {
 		t.Fatalf("got %v, want a session of the stream's owner at once", c.finals[1])
 	}
+	c.acquire("x", 0)
 	w.settle()
 	if len(*requests) != 1 || c.tokens[1] == 0 {
 		t.Fatalf("the shard got %v and the client %v, want one acquire and its grant", *requests, c.finals)
@@ -33,29 +34,29 @@ func TestFirstCallOpensSession(t *testing.T) {
 	q := (*requests)[0]
 	if h := q.GetAcquire().Header; shard.SessionID(h.SessionId) != c.session() || h.Client != "c" || h.TtlMs != 5000 ||
 		q.Account != "alice" {
-		t.Errorf("got %v, want the stream's session and account", q)
+		t.Errorf("got %v, want the call's session and the stream's account", q)
 	}
 }
 
-func TestFailedFirstCallEndsStream(t *testing.T) {
+func TestFailedFirstCallFailsAlone(t *testing.T) {
 	for _, tc := range []struct {
-		request any
+		request proto.Message
 		want    string
 	}{
-		{nil, reason.Protocol},
-		{&lockv1.KeepAliveRequest{}, reason.Protocol},
-		{&lockv1.FastOp{Verb: fast.Describe, Name: "x"}, reason.Protocol},
+		{nil, reason.Unimplemented},
 		{&lockv1.OpenSessionRequest{}, reason.InvalidField},
 		{&lockv1.OpenSessionRequest{Client: "c", TtlMs: new(uint64(1))}, reason.InvalidField},
-		{&lockv1.AttachRequest{}, reason.InvalidField},
-		{&lockv1.AttachRequest{SessionId: "nonsense"}, reason.SessionInvalid},
+		{&lockv1.KeepAliveRequest{}, reason.InvalidField},
+		{&lockv1.KeepAliveRequest{SessionId: "nonsense"}, reason.SessionInvalid},
 	} {
 		w, _ := newCluster(1)
-		c := w.connect(Input{Stream: 1})
-		c.send(tc.request, &lockv1.OpenSessionRequest{Client: "c"}, c.nextAcquire("x", 0))
-		if reason.Of(c.status) != tc.want || len(c.finals) > 0 {
+		c := w.connect(1)
+		c.send(tc.request, &lockv1.OpenSessionRequest{Client: "c"})
+		if reason.Of(c.finals[1].GetFailure()) != tc.want || c.ended {
 			t.Errorf("%T: got the status %v and the replies %v, want only %s", tc.request, c.status, c.finals, tc.want)
 		}
+		c.hold(t, "x")
+		c.disconnect()
 		w.checkNoLeaks(t)
 	}
 }
@@ -66,23 +67,17 @@ func TestInvalidCallsDoNotEndStream(t *testing.T) {
 	const counted = lockv1.Mode_MODE_COUNTED
 	three := new(uint32(3))
 	for _, tc := range []struct {
-		request any
+		request proto.Message
 		field   string
 	}{
-		{&lockv1.OpenSessionRequest{Client: "c"}, "calls"},
-		{&lockv1.AttachRequest{SessionId: c.token}, "calls"},
-		{&lockv1.KeepAliveRequest{SessionId: c.token}, "session_id"},
+		{&lockv1.KeepAliveRequest{SessionId: "nonsense"}, "session_id"},
 		{&lockv1.KeepAliveRequest{Tags: map[string]uint64{"garbage!": 0}}, "tags"},
-		{&lockv1.CloseSessionRequest{SessionId: c.token}, "session_id"},
+		{&lockv1.CloseSessionRequest{SessionId: "nonsense"}, "session_id"},
 		{&lockv1.CloseSessionRequest{Tags: []string{""}}, "tags"},
-		{&lockv1.ReleaseRequest{Name: "x", Token: 1}, "seq"},
 		{&lockv1.ReleaseRequest{Seq: 1, Name: "x"}, "token"},
-		{&lockv1.ReleaseRequest{Seq: 1, Name: "x", Token: 1, Tier: lockv1.Tier_TIER_FAST}, "tier"},
-		{&lockv1.CancelRequest{Name: "x", RequestId: hexID(1)}, "seq"},
 		{&lockv1.CancelRequest{Seq: 1, Name: "x", RequestId: hexID(1)}, "request_id"},
-		{&lockv1.AcquireRequest{Name: "x"}, "seq"},
 		{&lockv1.AcquireRequest{Seq: 1}, "name"},
-		{&lockv1.AcquireRequest{Seq: 1, Name: "x", SessionId: c.token}, "session_id"},
+		{&lockv1.AcquireRequest{Seq: 1, Name: "x", SessionId: "nonsense"}, "session_id"},
 		{&lockv1.AcquireRequest{Seq: 1, Name: "x", Tier: 9}, "tier"},
 		{&lockv1.AcquireRequest{Seq: 1, Name: "x", Mode: 9}, "mode"},
 		{&lockv1.AcquireRequest{Seq: 1, Name: "x", WaitMs: new(millis(lockv1.MaxWait) + 1)}, "wait_ms"},
@@ -109,18 +104,6 @@ func TestInvalidCallsDoNotEndStream(t *testing.T) {
 	c.hold(t, "x")
 	c.disconnect()
 	w.checkNoLeaks(t)
-}
-
-func TestOversizedFrameEndsStream(t *testing.T) {
-	w, _ := newCluster(1)
-	for _, n := range []int{MaxFrameCalls, MaxFrameCalls + 1} {
-		c := w.open(StreamID(n))
-		c.send(slices.Repeat([]any{&lockv1.KeepAliveRequest{}}, n)...)
-		if replies := len(c.finals) - 1; n == MaxFrameCalls && (c.ended || replies != n) ||
-			n > MaxFrameCalls && (reason.Of(c.status) != reason.FrameTooLarge || replies != 0) {
-			t.Errorf("%d calls: got %d replies and the status %v", n, replies, c.status)
-		}
-	}
 }
 
 // A session can change between streams, gateways and transports without a request to any shard (G3).
@@ -164,7 +147,7 @@ func TestSeveralStreamsOfOneSession(t *testing.T) {
 		t.Errorf("the earlier call: got %v, want CALL_SUPERSEDED", f)
 	}
 	a.hold(t, "y")
-	if n := w.core.admission.streaming.Used(); n != 2 {
+	if n := w.core.admission.streaming; n != 2 {
 		t.Errorf("three streams of two sessions count as %d sessions", n)
 	}
 	a.disconnect()
@@ -225,46 +208,52 @@ func TestRepliesOfUngrantedWait(t *testing.T) {
 	}
 }
 
+// A hint names its session, and goes to the lasting stream that has carried the session's latest strict call.
 func TestLossHint(t *testing.T) {
 	w, _ := newCluster(1)
 	a, other := w.open(1), w.open(2)
 	b := w.attach(3, a)
 	id := a.session()
-	expect := func(when string, want ...int) {
+	expect := func(when string, want *streamClient) {
 		t.Helper()
 		hints := []*nodev1.LossHint{{}, {SessionId: make([]byte, 16)}, {SessionId: id[:]}, {SessionId: id[:]}}
-		a.renews, b.renews = 0, 0
 		w.step(Input{Kind: NodeFrame, Node: 1, Response: &nodev1.ExchangeResponse{Hints: hints}})
-		if got := []int{a.renews, b.renews}; !slices.Equal(got, want) || other.renews > 0 {
-			t.Errorf("%s: the session's streams got %v hints, want %v; another got %d", when, got, want, other.renews)
+		for _, c := range []*streamClient{a, b, other} {
+			if !slices.Equal(c.renews, map[*streamClient][]string{want: {a.token}}[c]) {
+				t.Errorf("%s: stream %d got the hints %q", when, c.id, c.renews)
+			}
+			c.renews = nil
 		}
 	}
 	other.hold(t, "other")
 	a.hold(t, "x")
-	expect("after an acquire", 1, 0)
-	b.start(&lockv1.FastOp{Verb: fast.Describe, Name: "x"})
-	expect("after a fast call on the second stream", 1, 0)
+	expect("after an acquire", a)
+	b.start(fastAcquire("x", 1))
+	expect("after a fast call on the second stream", a)
+	w.start(&lockv1.KeepAliveRequest{SessionId: a.token})
+	expect("during a unary renewal", a)
+	a.do(t, &lockv1.KeepAliveRequest{SessionId: other.token})
+	expect("after a call of another session on its stream", a)
 	b.do(t, b.byTag())
-	expect("after a renewal on the second stream", 0, 1)
+	expect("after a renewal on the second stream", b)
 	b.disconnect()
-	expect("after its end", 0, 0)
+	expect("after its end", nil)
 	a.do(t, a.byTag())
-	expect("after a renewal on the first stream", 1, 0)
+	expect("after a renewal on the first stream", a)
 }
 
-// An idle client sends empty KeepAlives, which must not search all shards.
-func TestEmptyKeepAliveRenewsNothing(t *testing.T) {
-	w, _ := newCluster(1)
+func TestEmptyKeepAliveSearches(t *testing.T) {
+	w, _ := newCluster(2)
 	c := w.open(1)
-	c.hold(t, "x")
-	deadline := w.shards[0].lookup(c.session()).deadline
-	call := c.start(&lockv1.KeepAliveRequest{})
-	if r := c.finals[call].GetKeepAlive(); r.GetLeaseForMs() != millis(lockv1.DefaultTTL) || len(r.Holds) > 0 {
-		t.Errorf("got %v, want an empty response at once", c.finals[call])
-	}
-	w.settle()
-	if w.shards[0].lookup(c.session()).deadline != deadline {
-		t.Error("the registration was renewed")
+	c.hold(t, nameIn(w, 1))
+	c.hold(t, nameIn(w, 2))
+	w.run(time.Second)
+	start := w.now
+	checkStates(t, c.do(t, &lockv1.KeepAliveRequest{}).GetKeepAlive(), held, held)
+	for _, s := range w.shards {
+		if s.lookup(c.session()).deadline < start+lockv1.DefaultTTL {
+			t.Errorf("the registration in shard %d was not renewed", s.id)
+		}
 	}
 }
 
@@ -272,9 +261,8 @@ func TestEmptyKeepAliveRenewsNothing(t *testing.T) {
 func TestEndOfStreamCancelsNothing(t *testing.T) {
 	for how, end := range map[string]func(*streamClient){
 		"disconnect": (*streamClient).disconnect,
-		"idle":       func(c *streamClient) { c.w.run(route.IdleTimeout + time.Second) },
 		"shutdown":   func(c *streamClient) { c.w.step(Input{Kind: Shutdown}) },
-		"bad frame":  func(c *streamClient) { c.send(make([]any, MaxFrameCalls+1)...) },
+		"reused ID":  func(c *streamClient) { c.sendCalls(&Call{ID: uint64(len(c.requests))}) },
 	} {
 		t.Run(how, func(t *testing.T) {
 			w, _ := newCluster(1)
@@ -283,15 +271,15 @@ func TestEndOfStreamCancelsNothing(t *testing.T) {
 			c.acquire("held", 60_000)
 			w.settle()
 			named := &lockv1.KeepAliveRequest{Holds: []*lockv1.HoldRef{{Name: "held", Token: c.tokens[1]}}}
-			c.send(c.nextAcquire("in flight", 0), c.byTag(), named, &lockv1.FastOp{Verb: fast.Describe, Name: "x"})
+			c.send(c.nextAcquire("in flight", 0), c.byTag(), named, fastDescribe("x"))
 			end(c)
 			w.settle()
 			s := w.shards[0]
 			if r := s.lookup(c.session()); len(r.holds()) != 2 || len(s.lock("held").queue) != 1 {
 				t.Errorf("the holds %v and %d waits remain, want two and one", r.holds(), len(s.lock("held").queue))
 			}
-			if s := w.core.Stats(); s.Timers != 1 {
-				t.Errorf("%d timers remain, want only the health check", s.Timers)
+			if n := w.timers(); n != 1 {
+				t.Errorf("%d timers remain, want only the health check", n)
 			}
 			w.checkNoLeaks(t)
 		})
@@ -323,13 +311,13 @@ func TestEndOfStreamWithManyCalls(t *testing.T) {
 			w.step(Input{Kind: MapUpdate, Map: m, Router: movedRouter{1, map[string]uint32{"x": 9}}})
 		}
 		for range frames {
-			requests := make([]any, MaxFrameCalls)
+			requests := make([]proto.Message, MaxFrameCalls)
 			for i := range requests {
 				requests[i] = c.nextAcquire("x", 0)
 			}
 			c.send(requests...)
 		}
-		if n := w.core.pools.ops.Used(); n != frames*MaxFrameCalls || len(w.nodes[0].in) > route.Window {
+		if n := w.core.pools.calls.Used(); n != frames*MaxFrameCalls || len(w.nodes[0].in) > route.Window {
 			t.Fatalf("%d calls are charged, and %d sent", n, len(w.nodes[0].in))
 		}
 		c.disconnect()
@@ -338,41 +326,24 @@ func TestEndOfStreamWithManyCalls(t *testing.T) {
 	}
 }
 
-func TestOneCloseAtATime(t *testing.T) {
-	w, _ := newCluster(2)
-	c := w.open(1)
-	c.hold(t, "x")
-	first := c.start(&lockv1.CloseSessionRequest{})
-	if f := c.rejection(c.closeByTag()); reason.Of(f) != reason.LimitReached || f.Detail.RetryAfterMs == 0 {
-		t.Errorf("the second close: got %v, want a retryable LIMIT_REACHED", f)
-	}
-	if r := c.await(t, first); r.GetClose() == nil {
-		t.Errorf("the first close: got %v", r)
-	}
-	if r := c.do(t, c.closeByTag()); r.GetClose() == nil {
-		t.Errorf("a later close: got %v", r)
-	}
-	w.checkEmpty(t)
-}
-
 // A half-closed stream receives all its replies and then ends with OK.
 func TestHalfClosedStreamDrains(t *testing.T) {
-	for kind, request := range map[string]func(*streamClient) any{
-		"acquire": func(c *streamClient) any { return c.nextAcquire("free", 0) },
-		"poll":    func(c *streamClient) any { return c.nextAcquire("held", 7000) },
-		"release": func(c *streamClient) any {
+	for kind, request := range map[string]func(*streamClient) proto.Message{
+		"acquire": func(c *streamClient) proto.Message { return c.nextAcquire("free", 0) },
+		"poll":    func(c *streamClient) proto.Message { return c.nextAcquire("held", 7000) },
+		"release": func(c *streamClient) proto.Message {
 			return &lockv1.ReleaseRequest{Name: "held", Token: c.tokens[1], Seq: 1}
 		},
-		"cancel":    func(*streamClient) any { return &lockv1.CancelRequest{Name: "held", Seq: 1} },
-		"KeepAlive": func(c *streamClient) any { return c.byTag() },
-		"close":     func(c *streamClient) any { return c.closeByTag() },
-		"fast":      func(*streamClient) any { return &lockv1.FastOp{Verb: fast.Describe, Name: "x"} },
+		"cancel":    func(*streamClient) proto.Message { return &lockv1.CancelRequest{Name: "held", Seq: 1} },
+		"KeepAlive": func(c *streamClient) proto.Message { return c.byTag() },
+		"close":     func(c *streamClient) proto.Message { return c.closeByTag() },
+		"fast":      func(*streamClient) proto.Message { return fastDescribe("x") },
 	} {
 		w, _ := newCluster(1)
 		c := w.open(1)
 		c.hold(t, "held")
 		call := c.start(request(c))
-		w.step(Input{Kind: StreamHalfClosed, Stream: c.id})
+		c.halfClose()
 		if c.ended {
 			t.Fatalf("%s: the stream ended before the reply", kind)
 		}
@@ -383,37 +354,47 @@ func TestHalfClosedStreamDrains(t *testing.T) {
 	}
 
 	w, _ := newCluster(1)
-	unused := w.connect(Input{Stream: 1})
-	w.step(Input{Kind: StreamHalfClosed, Stream: 1})
+	unused := w.connect(1)
+	unused.halfClose()
 	if !unused.ended || unused.status != nil {
 		t.Errorf("an unused stream: ended %v with %v, want an end with OK", unused.ended, unused.status)
 	}
 }
 
+// Only a stream without calls is idle, however long a call waits. Frames without calls make no difference.
 func TestIdleTimeout(t *testing.T) {
 	w, _ := newCluster(1)
-	active, silent, waiting := w.open(1), w.connect(Input{Stream: 2}), w.open(3)
-	active.hold(t, "x")
-	waiting.acquire("x", 600_000)
-	w.step(Input{Kind: StreamHalfClosed, Stream: waiting.id})
-	w.run(route.IdleTimeout - time.Second)
-	if silent.ended || waiting.ended {
-		t.Fatalf("the streams ended early, with %v and %v", silent.status, waiting.status)
-	}
-	active.send()
-	w.run(2 * time.Second)
-	for _, c := range []*streamClient{silent, waiting} {
-		if reason.Of(c.status) != reason.StreamIdleTimeout {
-			t.Errorf("stream %d: got %v, want STREAM_IDLE_TIMEOUT", c.id, c.status)
+	active, silent, waiting := w.open(1), w.connect(2), w.open(3)
+	held := active.hold(t, "x")
+	wait := waiting.start(waiting.nextAcquire("x", 600_000))
+	unary := w.start(&lockv1.AcquireRequest{SessionId: waiting.token, Name: "x", WaitMs: new(uint64(600_000))})
+	expectOpen := func(when string, want ...*streamClient) {
+		t.Helper()
+		for _, c := range []*streamClient{active, silent, waiting} {
+			if c.ended == slices.Contains(want, c) || c.ended && reason.Of(c.status) != reason.StreamIdleTimeout {
+				t.Fatalf("%s: stream %d has ended %v with %v", when, c.id, c.ended, c.status)
+			}
 		}
 	}
-	if active.ended {
-		t.Fatalf("the stream with a recent frame ended with %v", active.status)
+	w.run(StreamIdleTimeout - time.Second)
+	expectOpen("before the timeout", active, silent, waiting)
+	active.start(active.byTag())
+	silent.send()
+	silent.abort(1)
+	w.run(2 * time.Second)
+	expectOpen("after the timeout", active, waiting)
+	w.run(StreamIdleTimeout + time.Minute)
+	expectOpen("after another timeout", waiting)
+
+	w.do(t, &lockv1.ReleaseRequest{Name: "x", Token: active.tokens[held]})
+	if r := waiting.await(t, wait); !r.GetAcquire().GetGranted() || len(w.results[unary]) > 0 {
+		t.Fatalf("got %v and %v, want a grant, and the unary request still waiting", r, w.results[unary])
 	}
-	w.run(route.IdleTimeout)
-	if !active.ended {
-		t.Error("a stream that became idle later is still open")
-	}
+	w.abort(unary)
+	w.run(StreamIdleTimeout - time.Second)
+	expectOpen("after the grant", waiting)
+	w.run(2 * time.Second)
+	expectOpen("a timeout after the grant")
 	w.checkNoLeaks(t)
 }
 
@@ -506,10 +487,10 @@ func streamStorm(t *testing.T, seed uint64, moving bool) {
 }
 
 // unanswered returns the requests that are in progress or unfinished.
-func (c *streamClient) unanswered() []any {
+func (c *streamClient) unanswered() []proto.Message {
 	requests := slices.Clone(c.unfinished)
-	for i, r := range c.requests[1:] {
-		if c.finals[uint64(i+2)] == nil {
+	for i, r := range c.requests {
+		if c.finals[uint64(i+1)] == nil {
 			requests = append(requests, r)
 		}
 	}

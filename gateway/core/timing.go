@@ -5,6 +5,10 @@ import "time"
 // This file has the timing of calls and of the sessions that make them.
 
 const (
+	// StreamIdleTimeout ends a stream without calls. A client stops using such a stream much sooner.
+	StreamIdleTimeout = 2 * time.Minute
+	// maxSessionUse bounds the time for which a call makes its session count. An SDK renews three times as often.
+	maxSessionUse = 30 * time.Second
 	// callTimeout bounds a call, not counting the wait that an acquire or a Describe requests. It outlasts an election.
 	callTimeout = 5 * time.Second
 	// deadlineMargin is reserved for delivering the response before the caller's deadline.

@@ -10,39 +10,29 @@ import (
 	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/shard"
+	"google.golang.org/protobuf/proto"
 )
 
 // Time is the monotonic time since the gateway started.
 type Time = time.Duration
 
-// StreamID identifies a client's session stream. IDs are never reused.
+// StreamID identifies a client's stream. IDs are never reused.
 type StreamID uint64
-
-// CallID identifies a unary call. IDs are below 2^63, and never reused.
-type CallID uint64
 
 // Kind is the kind of an Input.
 type Kind uint8
 
 // Kinds of input. Each comment ends with the fields of Input that the kind uses.
 const (
-	// StreamOpened reports a new session stream (Stream, Caller, Owner).
+	// StreamOpened reports a new stream. It may come with the stream's first frame (Stream, Caller, Calls, Last).
 	StreamOpened Kind = iota + 1
-	// StreamFrame delivers a frame from a client (Stream, Frame, Rejections).
+	// StreamFrame delivers a client's calls. If the stream has ended, they fail with CANCELLED (Stream, Calls, Last).
 	StreamFrame
-	// StreamHalfClosed reports that the client has finished sending. The stream ends with OK once all its calls
-	// have completed (Stream).
-	StreamHalfClosed
 	// StreamClosed reports that the client cancelled the stream or the connection failed (Stream).
 	StreamClosed
-	// CallStarted reports a new unary call (Call, Caller, Owner, Request, Deadline, GeneratedID, OverQuota,
-	// FailFast).
-	CallStarted
-	// CallDisconnected reports that the caller disconnected. A call that has no response yet fails with CANCELLED
-	// (Call).
-	CallDisconnected
-	// CallUndelivered reports that the response to an acquire with a gateway-generated request ID could not be written
-	// (Request: the AcquireRequest, including that ID; Caller, Owner).
+	// CallServed delivers the result of a call from Output.Blocking (Reply).
+	CallServed
+	// CallUndelivered reports that a reply for which NeedsUndo is true could not be written (Reply).
 	CallUndelivered
 	// NodeUp reports that a stream to a node was opened (Node).
 	NodeUp
@@ -54,7 +44,8 @@ const (
 	MapUpdate
 	// Tick reports that the time returned by Core.Next has been reached.
 	Tick
-	// Shutdown ends all streams, and makes the Core reject new streams, acquires and blocking Describes.
+	// Shutdown makes the Core fail the calls that wait, and end each stream after its other calls. From then on it
+	// serves only the calls of streams that do not last, and of those no acquire or blocking Describe.
 	Shutdown
 	// FastDone delivers the outcome of a FastCall (Fast).
 	FastDone
@@ -62,30 +53,17 @@ const (
 
 // Input is one event for Core.Step. Kind determines which other fields are used.
 type Input struct {
-	Kind     Kind
-	Stream   StreamID
-	Frame    *lockv1.SessionRequest
-	Call     CallID
-	Request  any  // a *lockv1.XxxRequest
-	Deadline Time // 0 if the call has none
-	// Rejections is nil, or has the middleware's verdict on each call of Frame, where nil admits the call. A quota's
-	// rejection of an acquire, cancel or release is treated like OverQuota.
-	Rejections []*lockv1.Failure
-	// Caller is the client's identity, or its address if Owner is 0. It is recorded as the actor of a forced release or
-	// revocation.
+	Kind   Kind
+	Stream StreamID
+	// Caller is as in NewReader.
 	Caller string
-	// Owner is the digest of the client's identity, or 0. It becomes part of the ID of a new session, and
-	// restricts a release by token to the holds of that identity.
-	Owner shard.Owner
-	// OverQuota is a quota's rejection of an acquire, cancel or release. A quota must not cost a client its lock or
-	// queue position. Unless it is the first attempt of an acquire, the call is therefore sent to its leader, which
-	// rejects it only if it concerns no hold or wait.
-	OverQuota *lockv1.Failure
-	// GeneratedID is set if the gateway generated the acquire's request ID because the caller supplied none.
-	GeneratedID bool
-	FailFast    bool // as in lockv1.Call
-	Node        uint64
-	Response    *nodev1.ExchangeResponse
+	// Calls must have passed Reader.Prepare. The Core owns each call until its final reply.
+	Calls []*Call
+	// Last is set if the client will start no further call. The stream ends with OK once its calls are complete.
+	Last     bool
+	Reply    *Reply
+	Node     uint64
+	Response *nodev1.ExchangeResponse
 	// RTT is the smoothed RTT to the node, or 0 if unknown.
 	RTT    time.Duration
 	Map    *placementv1.Map
@@ -105,15 +83,17 @@ type Output struct {
 	route.Output
 	// Streams has at most one frame per client stream.
 	Streams []StreamSend
-	Results []CallResult
-	Fast    []FastCall
+	// Undeliverable has the final replies to the calls of streams that have ended.
+	Undeliverable []Reply
+	// Blocking has the admitted calls with Call.Blocking. The caller must report each result with a CallServed input.
+	Blocking []*Call
+	Fast     []FastCall
 	// FastOutcomes is for statistics only.
 	FastOutcomes []FastOutcome
 }
 
 // FastOutcome describes a finished operation of the fast tier.
 type FastOutcome struct {
-	// Verb may be invalid if Failure is set.
 	Verb fast.Verb
 	// Name and Latency are zero if the gateway rejected the operation without passing it to the backend.
 	Name    string
@@ -132,7 +112,7 @@ type FastCall struct {
 // FastReply is the outcome of a FastCall. Exactly one of Result and Failure is set.
 type FastReply struct {
 	ID      uint64
-	Result  *lockv1.FastResult
+	Result  *nodev1.FastResult
 	Failure *lockv1.Failure
 }
 
@@ -141,31 +121,36 @@ type FastReply struct {
 type StreamSend struct {
 	Stream  StreamID
 	Account string // that the stream is charged to
-	Replies []*lockv1.Reply
-	Renew   bool // as in SessionResponse
+	Replies []Reply
+	Renew   []string // as in lockv1.StreamResponse
 	End     bool
 	Failure *lockv1.Failure
-	// Wasted counts the replies to calls that cost the cluster time and that no quota can stop: those that a leader
-	// has rejected after Input.Rejections did, and the fast operations that were rejected or had an obsolete token.
-	Wasted int
 }
 
-// CallResult is the result of a unary call.
-type CallResult struct {
-	Call     CallID
-	Response any // a *lockv1.XxxResponse, or nil if Failure is set
+// Reply is a response to a Call. Exactly one of Response and Failure is set.
+type Reply struct {
+	Call     *Call
+	Response proto.Message
 	Failure  *lockv1.Failure
+	More     bool // as in lockv1.Reply
+}
+
+// NeedsUndo reports whether the reply is a grant that its client can neither find again nor cancel (G8).
+func (r *Reply) NeedsUndo() bool {
+	grant, _ := r.Response.(*lockv1.AcquireResponse)
+	return grant.GetGranted() && r.Call.generatedID
 }
 
 // Reset empties the output and keeps its buffers.
 func (o *Output) Reset() {
 	clear(o.Nodes)
 	clear(o.Streams)
-	clear(o.Results)
+	clear(o.Undeliverable)
+	clear(o.Blocking)
 	clear(o.Fast)
 	clear(o.FastOutcomes)
 	*o = Output{Output: route.Output{Nodes: o.Nodes[:0], DropNodes: o.DropNodes[:0]},
-		Streams: o.Streams[:0], Results: o.Results[:0], Fast: o.Fast[:0],
+		Streams: o.Streams[:0], Undeliverable: o.Undeliverable[:0], Blocking: o.Blocking[:0], Fast: o.Fast[:0],
 		FastOutcomes: o.FastOutcomes[:0]}
 }
 
@@ -206,29 +191,27 @@ type Config struct {
 type Limits struct {
 	// Sessions is the number of sessions from which the gateway opens no new ones. The default is 20,000.
 	Sessions int
-	// Ops limits three kinds of incomplete calls on streams, each separately: acquires, KeepAlives, and releases and
-	// cancels. The default is 262,144.
-	Ops int
-	// Calls limits three kinds of unary calls, each separately: KeepAlives, the other calls that renew or free locks,
-	// and the rest. The default is 20,000.
+	// Calls limits three kinds of incomplete calls, each separately: KeepAlives, the other calls that renew or free
+	// locks, and the rest. A large call, or one that keeps a goroutine, counts several times. The default is 262,144.
 	Calls int
 }
 
-// Streams returns the number of session streams that may stay open between their calls.
+// Streams returns the number of streams that may stay open between their calls.
 func (l Limits) Streams() int { return 2 * l.Sessions }
 
 // WithDefaults returns l with defaults in place of zero or negative fields.
 func (l Limits) WithDefaults() Limits {
 	return Limits{
 		Sessions: cmp.Or(max(l.Sessions, 0), 20_000),
-		Ops:      cmp.Or(max(l.Ops, 0), 262_144),
-		Calls:    cmp.Or(max(l.Calls, 0), 20_000),
+		Calls:    cmp.Or(max(l.Calls, 0), 262_144),
 	}
 }
 
-// Sizes of frames and pages. The Core enforces them, and the bounds in package lockv1, for gRPC and HTTP alike.
+// MaxFrameCalls bounds the calls in one frame of a client. The transport enforces it.
+const MaxFrameCalls = 1024
+
+// Sizes of pages. The Core enforces them, and the bounds in package lockv1, for gRPC and HTTP alike.
 const (
-	MaxFrameCalls   = 1024
 	DefaultPageSize = 100
 	MaxPageSize     = 1000
 	DefaultSessions = 1000

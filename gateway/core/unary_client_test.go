@@ -38,16 +38,49 @@ func (w *sim) removeLastShard() {
 	w.step(Input{Kind: MapUpdate, Map: m, Router: hashRouter(n - 1)})
 }
 
+// A unaryID identifies a unary request. The ID of its stream is higher by unaryStreams.
+type unaryID uint64
+
+const unaryStreams StreamID = 1 << 40
+
+// begin starts a unary request.
+func (w *sim) begin(id unaryID, c Call) { w.beginAs(id, "", 0, c) }
+
+func (w *sim) beginAs(id unaryID, caller string, owner shard.Owner, c Call) {
+	c.Request = proto.Clone(c.Request)
+	NewReader(plainSessions{}, caller, owner).Prepare(&c)
+	w.step(Input{Kind: StreamOpened, Stream: unaryStreams + StreamID(id), Caller: caller,
+		Calls: []*Call{&c}, Last: true})
+}
+
+// abort reports that the caller of a unary request has disconnected.
+func (w *sim) abort(id unaryID) {
+	w.step(Input{Kind: StreamFrame, Stream: unaryStreams + StreamID(id), Calls: []*Call{{Abort: true}}})
+}
+
+// receiveUnary records the result of a unary request. It panics unless the stream ends with the final reply.
+func (w *sim) receiveUnary(frame *StreamSend) {
+	id := unaryID(frame.Stream - unaryStreams)
+	for _, r := range frame.Replies {
+		if !r.More {
+			w.results[id] = append(w.results[id], r)
+		}
+	}
+	if frame.End != (len(w.results[id]) == 1) || len(frame.Renew) > 0 {
+		panic(fmt.Sprintf("the unary request %d got %+v", id, *frame))
+	}
+}
+
 // start starts a call with an ID above those that tests choose.
-func (w *sim) start(request any) CallID {
+func (w *sim) start(request proto.Message) unaryID {
 	w.calls++
 	id := 1<<32 + w.calls
-	w.step(Input{Kind: CallStarted, Call: id, Request: request})
+	w.begin(id, Call{Request: request})
 	return id
 }
 
 // await runs the simulation until the call has its response, and no further.
-func (w *sim) await(t *testing.T, id CallID) CallResult {
+func (w *sim) await(t *testing.T, id unaryID) Reply {
 	t.Helper()
 	for end := w.now + time.Minute; len(w.results[id]) == 0; {
 		if w.now >= end {
@@ -60,18 +93,18 @@ func (w *sim) await(t *testing.T, id CallID) CallResult {
 	return w.results[id][0]
 }
 
-func (w *sim) do(t *testing.T, request any) CallResult {
+func (w *sim) do(t *testing.T, request proto.Message) Reply {
 	t.Helper()
 	return w.await(t, w.start(request))
 }
 
 // success returns the response of a call that must have succeeded.
-func success[R any](t *testing.T, result CallResult) *R {
+func success[R any](t *testing.T, result Reply) *R {
 	t.Helper()
 	if result.Failure != nil {
 		t.Fatalf("the call failed: %v", result.Failure)
 	}
-	return result.Response.(*R)
+	return any(result.Response).(*R)
 }
 
 // unaryClient drives one unary session with numbered acquires.

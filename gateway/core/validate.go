@@ -150,6 +150,7 @@ func checkAcquire(m *lockv1.AcquireRequest) (acquireParams, *lockv1.Failure) {
 	switch f := cmp.Or(checkMillis("wait_ms", p.waitMS, lockv1.MaxWait), badOptions); {
 	case f != nil:
 		return p, f
+	case m.Tier == lockv1.Tier_TIER_FAST && !p.provisional: // see fastTable.tokenOf
 	case m.Seq == 0 && (p.provisional || m.Token != nil):
 		return p, invalid("seq", "is required with provisional or token")
 	case m.Token != nil:
@@ -243,22 +244,25 @@ func (e *env) newIdentity(owner shard.Owner, client string, ttlMS *uint64) (Iden
 	return Identity{Cluster: e.routes.ClusterID, Session: session, TTL: ttl, Client: client}, nil
 }
 
-// verify authenticates a session token and checks that this cluster issued it.
-func (e *env) verify(s string) (Identity, *lockv1.Failure) {
-	if s == "" {
-		return Identity{}, invalid("session_id", "must be set; OpenSession returns one")
+// checkSession returns the session of a token, provided that this cluster has issued the token.
+func (e *env) checkSession(token *sessionToken) (*Identity, *lockv1.Failure) {
+	if token == noToken {
+		return nil, errNoSession
 	}
-	id, err := e.cfg.Tokens.Verify(s)
-	if err == nil && id.Cluster != e.routes.ClusterID {
+	err := token.err
+	if err == nil && token.Cluster != e.routes.ClusterID {
 		if !e.routes.HasMap() {
-			return Identity{}, route.NoMap()
+			return nil, route.NoMap()
 		}
 		// A rebuilt cluster may reuse the key, but it has none of the session's holds.
-		err = fmt.Errorf("from cluster %s, but this gateway serves cluster %s", id.Cluster, e.routes.ClusterID)
+		err = fmt.Errorf("from cluster %s, but this gateway serves cluster %s", token.Cluster, e.routes.ClusterID)
 	}
 	if err != nil {
-		return Identity{}, fail(codes.InvalidArgument, reason.SessionInvalid, "session_id",
+		return nil, fail(codes.InvalidArgument, reason.SessionInvalid, "session_id",
 			"must be a session token issued by this cluster", "session_id is "+err.Error())
 	}
-	return id, nil
+	return &token.Identity, nil
 }
+
+// errNoSession is shared, because every call that needs no session would otherwise allocate it.
+var errNoSession = invalid("session_id", "must be set; OpenSession returns one")

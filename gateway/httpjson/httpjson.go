@@ -1,6 +1,6 @@
 // Package httpjson is the gateway's HTTP/JSON handler. It serves the unary calls of LockService under
-// /v1/LockService/, as well as /livez, /readyz and /metrics. A WebSocket at /v1/socket carries any number of the same
-// calls at once; see docs/reference/client-protocol.md.
+// /v1/LockService/, as well as /livez, /readyz and /metrics. A WebSocket at /v1/socket is LockService.Stream
+// with the same calls and shapes; see docs/reference/client-protocol.md.
 //
 // Describe and List are GET requests with query parameters; the other calls are POST requests with a JSON
 // object. Field names are snake_case, integers are JSON numbers, and unknown fields are rejected. Responses
@@ -51,9 +51,8 @@ type Config struct {
 	Service api.Service
 	// Authenticate, if set, returns the gRPC status error with which to reject a call before its body is read.
 	Authenticate func(context.Context, api.Caller, api.Method) error
-	// Cluster returns the gateway's cluster ID ("" if unknown), and an error unless it equals
-	// every ID in the request's Mortise-Cluster-Id headers. Nil disables the header.
-	Cluster func(expected []string) (id string, err error)
+	// ClusterID returns the ID for the header Mortise-Cluster-Id, or "" if it is unknown. Nil disables the header.
+	ClusterID func() string
 	// Metrics, if set, serves /metrics to the requests for which AuthorizeMetrics returns no gRPC status error.
 	Metrics          http.Handler
 	AuthorizeMetrics func(*http.Request) error
@@ -244,12 +243,12 @@ func (h *Handler) call(w http.ResponseWriter, r *http.Request) {
 
 // checkHeaders checks a request's cluster ID and credential, and sets the cluster ID of the response.
 func (h *Handler) checkHeaders(w http.ResponseWriter, r *http.Request, method api.Method) error {
-	if h.cfg.Cluster != nil {
-		id, err := h.cfg.Cluster(r.Header.Values(lockv1.ClusterIDHeader))
+	if h.cfg.ClusterID != nil {
+		id := h.cfg.ClusterID()
 		if id != "" {
 			w.Header().Set(lockv1.ClusterIDHeader, id)
 		}
-		if err != nil {
+		if err := api.CheckCluster(id, r.Header.Values(lockv1.ClusterIDHeader)); err != nil {
 			return err
 		}
 	}
@@ -274,15 +273,11 @@ func (h *Handler) serveRequest(w http.ResponseWriter, r *http.Request, e endpoin
 	if err != nil {
 		return nil, err
 	}
-	return h.invoke(r.Context(), api.HTTPCaller(r), e, req)
-}
-
-// invoke calls the service and returns the body of the response. ctx ends when the client abandons the call.
-func (h *Handler) invoke(ctx context.Context, caller api.Caller, e endpoint, req proto.Message) (object, error) {
-	resp, err := h.cfg.Service.Call(ctx, caller, e.method, req)
+	ctx := r.Context()
+	resp, err := h.cfg.Service.Call(ctx, api.HTTPCaller(r), e.method, req)
 	if _, isAcquire := req.(*lockv1.AcquireRequest); isAcquire && ctx.Err() != nil {
 		resp.Discard()
-		// A client that has aborted the call, or only half-closed its connection, still reads.
+		// A client that has only half-closed its connection still reads.
 		return nil, status.FromContextError(ctx.Err()).Err()
 	}
 	if err != nil {

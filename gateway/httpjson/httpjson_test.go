@@ -10,7 +10,9 @@ import (
 	"testing"
 
 	"github.com/mortise-lock/mortise/gateway/api"
+	"github.com/mortise-lock/mortise/gateway/internal/fakenode"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/encoding/prototext"
@@ -273,4 +275,20 @@ func FuzzBody(f *testing.F) {
 			}
 		}
 	})
+}
+
+func TestExpectedCluster(t *testing.T) {
+	h := New(Config{Service: &fake{}, ClusterID: func() string { return fakenode.ClusterID }})
+	for id, want := range map[string]string{
+		fakenode.ClusterID: "holders", strings.Repeat("f", 32): reason.WrongCluster,
+		"": reason.InvalidField, "eu": reason.InvalidField,
+	} {
+		w, r := httptest.NewRecorder(), httptest.NewRequest("GET", prefix+"Describe?name=x", nil)
+		r.Header.Set("Mortise-Cluster-Id", id)
+		h.ServeHTTP(w, r)
+		if (w.Code == 200) != (id == fakenode.ClusterID) || !strings.Contains(w.Body.String(), want) ||
+			w.Header().Get("Mortise-Cluster-Id") != fakenode.ClusterID {
+			t.Errorf("expecting %q: %d %v %s", id, w.Code, w.Header(), w.Body)
+		}
+	}
 }

@@ -8,7 +8,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/mortise-lock/mortise/internal/network/connlimit"
+	"github.com/mortise-lock/mortise/gateway/api"
+	"github.com/mortise-lock/mortise/gateway/core"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
@@ -17,8 +18,6 @@ import (
 const (
 	// maxMessage bounds a client's message in bytes.
 	maxMessage = 2 << 20
-	// batchBytes bounds a message with several replies, and thus what a renewal's reply can find ahead of it.
-	batchBytes = 64 << 10
 	// idBits keeps an ID exact in every JSON library.
 	idBits = 53
 )
@@ -59,19 +58,29 @@ func parseEnvelope(element validJSON) (e envelope) {
 	return e
 }
 
-// priority follows the classes of calls for which the core has separate limits.
-func (e envelope) priority() connlimit.Priority {
-	switch string(e.method) {
-	case "KeepAlive", "Extend":
-		return connlimit.Renewal
-	case "Release", "Cancel", "CloseSession", "SetMinHold":
-		return connlimit.Upkeep
+func (e *envelope) isRenewal() bool {
+	return string(e.method) == "KeepAlive" || string(e.method) == "Extend"
+}
+
+// decode returns the call, which does not retain the message.
+func (e *envelope) decode() api.Call {
+	c := api.Call{ID: e.id, Abort: e.abort, FailFast: e.failFast}
+	if e.abort {
+		return c
 	}
-	return connlimit.NewWork
+	target, err := e.endpoint()
+	if err == nil {
+		req, fs := target.newRequest()
+		if err = fs.decode(e.body); err == nil {
+			c.Request = req
+		}
+	}
+	c.Invalid = lockv1.FailureOf(err)
+	return c
 }
 
 // endpoint checks a call as far as that is possible without decoding its body.
-func (e envelope) endpoint() (endpoint, error) {
+func (e *envelope) endpoint() (endpoint, error) {
 	target, ok := endpointByName[string(e.method)]
 	switch {
 	case e.stray != nil:
@@ -85,50 +94,30 @@ func (e envelope) endpoint() (endpoint, error) {
 	return target, nil
 }
 
-// encodeReply returns a message with one reply, which has the body unless there is an error.
-func encodeReply(id uint64, body object, err error) []byte {
-	code := http.StatusOK
-	if err != nil {
-		code, body = failureOut(lockv1.FailureOf(err))
+// appendFrame encodes a frame, which must not be empty, as one message.
+func appendFrame(b []byte, f api.Frame) []byte {
+	b = append(b, '[')
+	for _, token := range f.Renew {
+		b = append(object{{"renew", token}}.appendTo(b), ',')
 	}
-	b := strconv.AppendUint(append(make([]byte, 0, 256), `[{"id":`...), id, 10)
+	for i := range f.Replies {
+		b = append(appendReply(b, &f.Replies[i]), ',')
+	}
+	b[len(b)-1] = ']'
+	return b
+}
+
+func appendReply(b []byte, r *core.Reply) []byte {
+	code, body := http.StatusOK, object(nil)
+	if r.Failure != nil {
+		code, body = failureOut(r.Failure)
+	} else {
+		body = endpointByName[api.MethodOf(r.Call.Request).Name()].encode(r.Call.Request, r.Response)
+	}
+	b = strconv.AppendUint(append(b, `{"id":`...), r.Call.ID, 10)
 	b = strconv.AppendInt(append(b, `,"status":`...), int64(code), 10)
-	return append(body.appendTo(append(b, `,"body":`...)), "}]"...)
-}
-
-// backlog has the messages that wait to be written. The zero value is empty.
-type backlog struct{ renewals, others [][]byte }
-
-func (b *backlog) empty() bool { return len(b.renewals)+len(b.others) == 0 }
-
-// push adds the result of encodeReply, if possible to the last message of its priority. It returns by how many bytes
-// the capacity of the messages has grown.
-func (b *backlog) push(reply []byte, p connlimit.Priority) (growth int) {
-	queue := &b.others
-	if p == connlimit.Renewal {
-		queue = &b.renewals
+	if r.More {
+		b = append(b, `,"more":true`...)
 	}
-	last := len(*queue) - 1
-	if last < 0 || len((*queue)[last])+len(reply) > batchBytes {
-		*queue = append(*queue, reply)
-		return cap(reply)
-	}
-	message := (*queue)[last]
-	message[len(message)-1] = ','
-	(*queue)[last] = append(message, reply[1:]...)
-	return cap((*queue)[last]) - cap(message)
-}
-
-// pop removes the next message. The backlog must not be empty.
-func (b *backlog) pop() (message []byte) {
-	queue := &b.others
-	if len(b.renewals) > 0 {
-		queue = &b.renewals
-	}
-	message, (*queue)[0] = (*queue)[0], nil
-	*queue = (*queue)[1:]
-	if len(*queue) == 0 {
-		*queue = nil
-	}
-	return message
+	return append(body.appendTo(append(b, `,"body":`...)), '}')
 }

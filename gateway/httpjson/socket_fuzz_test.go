@@ -18,14 +18,20 @@ func FuzzSocket(f *testing.F) {
 	f.Add(`[{"id":2,"method":"KeepAlive","fail_fast":true,"body":{"tags":{"T":1},"holds":[{"name":"x","token":1}]}}]`)
 	f.Add(` [ {"\u0069d" : 2, "method":"CloseSession","body":{"names":["\"]","\ud83d\ude00"]}}, {"id":3} ] `)
 	f.Add(`[{"id":2},null]`)
+	f.Add(`[{"id":2,"method":"Acquire","body":{"session_id":"` + session + `","name":"wait","seq":1,"poll":true,` +
+		`"wait_ms":9}},{"id":3,"method":"List","body":{"prefix":"a"}},{"id":4,"method":"Release","body":{"name":"a"}}]`)
+	long := append(callsOf(2*callsPerFrame, "Extend", "a"), callOf(2, "Describe", "large"))
+	f.Add("[" + strings.Join(long, ",") + "]")
 	f.Fuzz(func(t *testing.T, message string) {
 		withSocket(t, func(t *testing.T, s *socketTest) {
 			s.sendText(message)
-			close(s.proceed)
+			s.Node.Proceed()
 			var got []int
 			r, err := s.next()
 			for ; err == nil; r, err = s.next() {
-				got = append(got, r.ID)
+				if !r.More {
+					got = append(got, r.ID)
+				}
 			}
 			slices.Sort(got)
 			s.wantOpen(false)
@@ -33,7 +39,7 @@ func FuzzSocket(f *testing.F) {
 			switch code := websocket.CloseStatus(err); {
 			case !json.Valid([]byte(message)) && (code == closeIdle.code || got != nil):
 				t.Errorf("a malformed message got the replies %v and %v", got, err)
-			case valid && code != closeCredential.code && (code != closeIdle.code || !slices.Equal(got, want)):
+			case valid && (code != closeIdle.code || !slices.Equal(got, want)):
 				t.Errorf("got the replies %v and %v, want %v", got, err, want)
 			}
 		})

@@ -9,7 +9,6 @@ import (
 	"net/http/httptest"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -17,110 +16,88 @@ import (
 
 	"github.com/coder/websocket"
 	"github.com/mortise-lock/mortise/gateway/api"
+	"github.com/mortise-lock/mortise/gateway/core"
+	"github.com/mortise-lock/mortise/gateway/internal/fakenode"
+	"github.com/mortise-lock/mortise/gateway/internal/testbed"
 	"github.com/mortise-lock/mortise/internal/network/connlimit"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/test/bufconn"
-	"google.golang.org/protobuf/proto"
 )
 
-// socketTest is a client's socket to a Handler, over a connection in memory. It is also the Handler's service, in which
-// the name of the lock selects what a call does.
+// socketTest is a client's socket to a Handler with a real gateway behind it, over a connection in memory.
 type socketTest struct {
-	api.Service
+	*testbed.Gateway
 	t       *testing.T
 	handler *Handler
-	limiter *connlimit.Limiter
+	lis     *bufconn.Listener
 	conn    *websocket.Conn
 	unread  []socketReply
-
-	proceed         chan struct{} // ends the calls for the name "wait"
-	waiting, undone atomic.Int32
 }
 
 type socketReply struct {
 	ID, Status int
+	More       bool
 	Body       json.RawMessage
 }
 
-func (s *socketTest) Call(
-	ctx context.Context, caller api.Caller, method api.Method, req proto.Message,
-) (api.Response, error) {
-	connlimit.Identify(ctx, "tenant")
-	connlimit.Admitted(ctx)
-	resp := api.Response{Message: method.ResponseType().New().Interface(), Undo: func() { s.undone.Add(1) }}
-	named, ok := req.(interface{ GetName() string })
-	switch {
-	case caller.FailFast:
-		return resp, (&lockv1.Failure{Code: int32(codes.Unavailable), Detail: &lockv1.ErrorDetail{Shard: 7}}).Err()
-	case !ok:
-	case named.GetName() == "wait":
-		s.waiting.Add(1)
-		defer s.waiting.Add(-1)
-		select {
-		case <-s.proceed:
-		case <-ctx.Done():
-		}
-	case named.GetName() == "expired":
-		return resp, reason.Error(codes.Unauthenticated, reason.CredentialExpired, "")
-	case named.GetName() == "denied":
-		return resp, reason.Error(codes.PermissionDenied, reason.AccessDenied, "")
-	case named.GetName() == "large" && method.Name() == "Describe":
-		resp.Message = &lockv1.DescribeResponse{Version: strings.Repeat("v", batchBytes)}
-	}
-	connlimit.Reserve(ctx, resp.Message)
-	return resp, nil
-}
+const (
+	testMaxCalls = 300
+	// A blocked write is aborted between these times.
+	minWriteTime, maxWriteTime = 20 * time.Second, 30 * time.Second
+	// tenantPolicy does not cover the name "denied".
+	tenantPolicy = `policy {identities {name: "tenant" anonymous: true
+		grants [{prefix: "a" verbs: ["acquire", "read"]}, {prefix: "w" verbs: ["acquire", "read"]},
+			{prefix: "l" verbs: "read"}]}}`
+)
 
-type limitedListener struct {
-	net.Listener
-	limiter *connlimit.Limiter
-}
+var session = testbed.Session("tenant")
 
-func (l limitedListener) Accept() (net.Conn, error) {
-	c, err := l.Listener.Accept()
-	if err != nil {
-		return nil, err
-	}
-	return l.limiter.Admit(c), nil
-}
-
-const testBufferBytes, testMaxCalls = 4 << 20, 3000
-
-// withSocket runs f with a fake clock. It fails if a goroutine outlives the Handler.
+// withSocket runs f with a fake clock. It fails if a goroutine, a stream or a call outlives the Handler.
 func withSocket(t *testing.T, f func(*testing.T, *socketTest)) {
 	synctest.Test(t, func(t *testing.T) {
-		s := &socketTest{t: t, proceed: make(chan struct{})}
-		s.handler = New(Config{Service: s})
-		s.limiter = connlimit.New(connlimit.Config{Name: "http", MaxCalls: testMaxCalls, BufferBytes: testBufferBytes})
-		lis := bufconn.Listen(16 << 10)
+		s := &socketTest{Gateway: testbed.Start(t, core.Limits{Calls: testMaxCalls, Sessions: 1}), t: t}
+		s.Apply(tenantPolicy)
+		s.handler, s.lis = New(Config{Service: s.Service}), bufconn.Listen(16<<10)
 		server := &http.Server{Handler: s.handler, ReadTimeout: time.Second, WriteTimeout: time.Second}
 		connlimit.ConfigureHTTP(server)
-		go server.Serve(limitedListener{lis, s.limiter})
+		go server.Serve(testbed.Limit(s.lis))
 		defer server.Close()
-		dial := func(ctx context.Context, _, _ string) (net.Conn, error) { return lis.DialContext(ctx) }
-		var err error
-		s.conn, _, err = websocket.Dial(t.Context(), "ws://localhost"+socketPath, //nolint:bodyclose // Dial does
-			&websocket.DialOptions{HTTPClient: &http.Client{Transport: &http.Transport{DialContext: dial}}})
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer s.conn.CloseNow()
 		defer s.handler.Close()
-		s.conn.SetReadLimit(-1)
-		synctest.Wait()    // if data arrives during the hijack, bufconn applies a deadline that has been cleared
-		s.send(renewal(1)) // identifies the connection
+		s.dial()
+		s.send(renewal(1))
 		s.want(1, 200, "")
 		f(t, s)
 	})
 }
 
-func callOf(id int, method, name string) string {
-	return fmt.Sprintf(`{"id":%d,"method":%q,"body":{"name":%q}}`, id, method, name)
+// dial opens the socket that the test uses from now on.
+func (s *socketTest) dial() {
+	dial := func(ctx context.Context, _, _ string) (net.Conn, error) { return s.lis.DialContext(ctx) }
+	conn, _, err := websocket.Dial(s.t.Context(), "ws://localhost"+socketPath, //nolint:bodyclose // Dial does
+		&websocket.DialOptions{HTTPClient: &http.Client{Transport: &http.Transport{DialContext: dial}}})
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	s.t.Cleanup(func() { conn.CloseNow() })
+	s.conn = conn
+	conn.SetReadLimit(-1)
+	synctest.Wait() // if data arrives during the hijack, bufconn applies a deadline that has been cleared
 }
 
-func renewal(id int) string { return fmt.Sprintf(`{"id":%d,"method":"KeepAlive","body":{}}`, id) }
+func callOf(id int, method, name string) string {
+	rest := map[string]string{
+		"Acquire": fmt.Sprintf(`,"session_id":%q,"wait_ms":30000`, session), "Extend": `,"token":1`,
+		"Release": `,"token":1,"tier":"fast"`,
+	}
+	return fmt.Sprintf(`{"id":%d,"method":%q,"body":{"name":%q%s}}`, id, method, name, rest[method])
+}
+
+func renewal(id int) string {
+	return fmt.Sprintf(`{"id":%d,"method":"KeepAlive","body":{"session_id":%q,"tags":{%q:0}}}`,
+		id, session, fakenode.Tag)
+}
 
 // callsOf returns n calls with IDs from 100.
 func callsOf(n int, method, name string) (calls []string) {
@@ -169,11 +146,9 @@ func (s *socketTest) wantClosed(why *closure) {
 
 func (s *socketTest) wantOpen(want bool) {
 	s.t.Helper()
-	synctest.Wait()
-	s.handler.sockets.mu.Lock()
-	defer s.handler.sockets.mu.Unlock()
-	if open := len(s.handler.sockets.open) > 0; open != want || !open && s.waiting.Load() > 0 {
-		s.t.Fatalf("open: got %v with %d waiting calls, want %v", open, s.waiting.Load(), want)
+	calls := s.Stats().Calls
+	if open := len(s.handler.sockets.all()) > 0; open != want || !open && calls > 0 {
+		s.t.Fatalf("open: got %v with %d calls, want %v", open, calls, want)
 	}
 }
 
@@ -191,7 +166,7 @@ func TestSocketHandshakeRefusals(t *testing.T) {
 		{header: "Origin", value: "null", status: 403, part: "web pages"},
 		{header: "Upgrade", status: 426, part: reason.UpgradeRequired},
 		{header: "Connection", value: "close", status: 426, part: "pass the headers Upgrade and Connection"},
-		{cfg: Config{Cluster: func([]string) (string, error) { return "", nil }}, status: 503, part: reason.NoMap},
+		{cfg: Config{ClusterID: func() string { return "" }}, status: 503, part: reason.NoMap},
 		{cfg: Config{Authenticate: expired}, status: 401, part: reason.CredentialExpired},
 	} {
 		w, r := httptest.NewRecorder(), httptest.NewRequest("GET", socketPath, nil)
@@ -203,6 +178,19 @@ func TestSocketHandshakeRefusals(t *testing.T) {
 			t.Errorf("got %d %s, want %d with %q", w.Code, w.Body, tc.status, tc.part)
 		}
 	}
+}
+
+// The stream is opened before the WebSocket's own checks.
+func TestFailedUpgradeLeavesNoStream(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := testbed.Start(t, core.Limits{})
+		w, r := httptest.NewRecorder(), httptest.NewRequest("GET", socketPath, nil)
+		r.Header = http.Header{"Upgrade": {"websocket"}, "Connection": {"Upgrade"}}
+		New(Config{Service: g.Service}).ServeHTTP(w, r)
+		if streams := g.Stats().Streams; w.Code != http.StatusBadRequest || streams > 0 {
+			t.Errorf("got %d %s, and %d streams remain", w.Code, w.Body, streams)
+		}
+	})
 }
 
 func TestSocketWithPathPrefix(t *testing.T) {
@@ -221,7 +209,7 @@ func TestSocketCallFailsAlone(t *testing.T) {
 			status  int
 			part    string
 		}{
-			{`"method":"Session","body":{}`, 404, "no such call"},
+			{`"method":"Stream","body":{}`, 404, "no such call"},
 			{`"method":7,"body":{}`, 400, "invalid member"},
 			{`"method":"List","body":{},"other":1`, 400, "invalid member"},
 			{`"method":"List"`, 400, "one JSON object"},
@@ -230,14 +218,34 @@ func TestSocketCallFailsAlone(t *testing.T) {
 			{`"method":"Acquire","body":{"name":"` + "\xff" + `"}`, 400, "UTF-8"},
 			{`"method":"Acquire","body":{"name":"` + strings.Repeat("a", maxBody) + `"}`, 400, "at most 65536"},
 			{`"method":"Acquire","body":{"name":"denied"}`, 403, reason.AccessDenied},
-			{`"method":"Acquire","body":{"first_attempt":true},"fail_fast":true`, 503, `"shard":7`},
+			{`"method":"KeepAlive","body":{"session_id":"forged"},"fail_fast":true`, 400, reason.SessionInvalid},
 		} {
 			s.send(fmt.Sprintf(`{%s,"id":%d}`, tc.members, 10+i))
 			s.want(10+i, tc.status, tc.part)
 		}
-		close(s.proceed)
+		s.Node.Proceed()
 		s.want(2, 200, "granted")
 	})
+}
+
+func TestSocketShapes(t *testing.T) {
+	e := parseEnvelope([]byte(`{"id":2,"method":"Acquire","body":{"first_attempt":true,"poll":true},"fail_fast":true}`))
+	c := e.decode()
+	if req, _ := c.Request.(*lockv1.AcquireRequest); !c.FailFast || !req.GetFirstAttempt() {
+		t.Fatalf("decoded %+v", c)
+	}
+	call := &core.Call{ID: c.ID, Request: c.Request}
+	got := string(appendFrame(nil, api.Frame{Renew: []string{"s_1"}, Replies: []core.Reply{
+		{Call: call, Response: &lockv1.AcquireResponse{Queued: true, Tag: "T"}, More: true},
+		{Call: call, Failure: &lockv1.Failure{Code: int32(codes.Unavailable), Detail: &lockv1.ErrorDetail{Shard: 7}}},
+	}}))
+	const want = `[{"renew":"s_1"},` +
+		`{"id":2,"status":200,"more":true,"body":{"granted":false,"holder":"","queued":true,"tag":"T"}},` +
+		`{"id":2,"status":503,"body":{"error":{"code":"UNAVAILABLE","message":"","field":"","reason":"UNAVAILABLE",` +
+		`"retry_after_ms":0,"shard":7}}}]`
+	if got != want {
+		t.Errorf("got  %s\nwant %s", got, want)
+	}
 }
 
 func TestSocketAbort(t *testing.T) {
@@ -249,8 +257,8 @@ func TestSocketAbort(t *testing.T) {
 		s.want(4, 200, "")
 		s.conn.CloseNow()
 		s.wantOpen(false)
-		if n := s.undone.Load(); n != 2 {
-			t.Errorf("%d grants were undone, want the aborted and the disconnected one", n)
+		if n := s.Node.Waiting(); n > 0 {
+			t.Errorf("%d acquires still wait after an abort and a disconnect", n)
 		}
 	})
 }
@@ -258,10 +266,9 @@ func TestSocketAbort(t *testing.T) {
 func TestSocketClosures(t *testing.T) {
 	for message, why := range map[string]*closure{
 		``: closeMalformed, `{}`: closeMalformed, `[1]`: closeMalformed, `[{}]`: closeMalformed,
-		`[{"id":9007199254740992}]`:                 closeMalformed,
-		"[" + renewal(2) + "]":                      closeMalformed, // in flight
-		"[" + callOf(3, "Acquire", "expired") + "]": closeCredential,
-		"[]" + strings.Repeat(" ", maxMessage-1):    closeTooLarge,
+		`[{"id":9007199254740992}]`:              closeMalformed,
+		"[" + renewal(2) + "]":                   closeMalformed, // in flight
+		"[]" + strings.Repeat(" ", maxMessage-1): closeTooLarge,
 	} {
 		withSocket(t, func(t *testing.T, s *socketTest) {
 			s.send(callOf(2, "Acquire", "wait"))
@@ -271,13 +278,32 @@ func TestSocketClosures(t *testing.T) {
 	}
 }
 
+func TestSocketEndsWithItsCredential(t *testing.T) {
+	withSocket(t, func(t *testing.T, s *socketTest) {
+		s.send(callOf(2, "Acquire", "wait"))
+		s.Apply(strings.Replace(tenantPolicy, "anonymous: true", `certificates: "tenant"`, 1))
+		s.wantClosed(closeCredential)
+	})
+}
+
+func TestSocketBeyondLimitServesItsCalls(t *testing.T) {
+	withSocket(t, func(t *testing.T, s *socketTest) {
+		s.dial()
+		s.send(renewal(1))
+		s.want(1, 200, "")
+		if _, err := s.next(); websocket.CloseStatus(err) != closeLimit.code {
+			t.Errorf("got %v, want the close status %v", err, closeLimit.code)
+		}
+	})
+}
+
 // Any charge that stayed would exceed the buffer.
 func TestSocketReturnsCharges(t *testing.T) {
 	withSocket(t, func(t *testing.T, s *socketTest) {
-		name := strings.Repeat("a", maxBody-100)
+		name := strings.Repeat("a", maxBody-300)
 		for id := 2; id < 250; id += 3 {
 			s.send(callOf(id, "Acquire", name))
-			s.want(id, 200, "")
+			s.want(id, 400, `"field":"name"`)
 			s.send(callOf(id+1, "List", name))
 			s.want(id+1, 400, "unknown field")
 			s.send(callOf(id+2, "Describe", "large"))
@@ -288,41 +314,58 @@ func TestSocketReturnsCharges(t *testing.T) {
 
 func TestSocketRejectsOnlyNewWork(t *testing.T) {
 	withSocket(t, func(t *testing.T, s *socketTest) {
-		const n = 2500
-		for _, call := range callsOf(n, "Acquire", "wait") {
+		const share = testMaxCalls * 4 / 5
+		for _, call := range callsOf(testMaxCalls, "Acquire", "wait") {
 			s.send(call)
 		}
-		admitted := int(s.waiting.Load())
-		if admitted < n/2 || admitted == n {
-			t.Fatalf("%d of %d calls wait, want those that fit into half of the buffer", admitted, n)
+		for i := share; i < testMaxCalls; i++ {
+			s.want(100+i, 429, `"limit_name":"calls"`)
 		}
-		for i := admitted; i < n; i++ {
-			s.want(100+i, 429, `"limit_name":"http_bytes"`)
-		}
-		large := strings.Repeat("a", maxBody-100) // exceeds what the rejections have freed
-		s.send(callOf(2, "Release", large))
+		s.send(callOf(2, "Release", "a"))
 		s.want(2, 200, "")
-		id := 100 + n
-		for before := int32(0); s.waiting.Load() > before; id++ {
-			before = s.waiting.Load()
-			s.send(callOf(id, "Release", "wait"))
+		for i := range share + 1 {
+			s.send(callOf(1000+i, "Release", "wait"))
 		}
-		s.want(id-1, 429, reason.LimitReached)
-		s.send(callOf(3, "Extend", large))
+		s.want(1000+share, 429, `"limit_name":"upkeep_calls"`)
+		s.send(renewal(3))
 		s.want(3, 200, "")
 	})
 }
 
-func TestSocketBoundsRenewals(t *testing.T) {
+func TestSocketBoundsExtends(t *testing.T) {
 	withSocket(t, func(t *testing.T, s *socketTest) {
 		const share = testMaxCalls * 4 / 5
 		s.send(callsOf(share+1, "Extend", "wait")...)
-		s.want(100+share, 429, `"limit_name":"http_calls"`)
+		s.want(100+share, 429, `"limit_name":"upkeep_calls"`)
 		s.send(`{"id":100,"abort":true}`)
-		s.want(100, 200, "")
-		s.send(renewal(2))
+		s.want(100, 499, "")
+		s.send(callOf(2, "Extend", "a"))
 		s.want(2, 200, "")
 	})
+}
+
+// frameRecorder keeps the IDs of the calls that it receives.
+type frameRecorder struct {
+	api.Stream
+	frames [][]uint64
+}
+
+func (r *frameRecorder) Receive(calls []api.Call) {
+	var ids []uint64
+	for _, c := range calls {
+		ids = append(ids, c.ID)
+	}
+	r.frames = append(r.frames, ids)
+}
+
+func TestSocketReadsRenewalEarly(t *testing.T) {
+	r, calls := new(frameRecorder), append(callsOf(3*callsPerFrame, "Release", "a"), renewal(2))
+	why := (&socket{stream: r}).dispatch([]byte("[" + strings.Join(calls, ",") + "]"))
+	ids := slices.Concat(r.frames...)
+	if why != nil || len(r.frames) != 4 || len(ids) != len(calls) || ids[callsPerFrame] != 2 ||
+		!slices.IsSorted(slices.Delete(ids, callsPerFrame, callsPerFrame+1)) {
+		t.Errorf("got %v and the frames %v, want the renewal after the first frame", why, r.frames)
+	}
 }
 
 func TestSocketRenewalOvertakesBacklog(t *testing.T) {
@@ -341,27 +384,33 @@ func TestSocketRenewalOvertakesBacklog(t *testing.T) {
 func TestSocketSlowReader(t *testing.T) {
 	withSocket(t, func(t *testing.T, s *socketTest) {
 		s.send(callOf(2, "Describe", "large"), callOf(3, "Acquire", "wait"))
-		time.Sleep(writeTimeout - time.Second)
+		time.Sleep(minWriteTime - time.Second)
 		s.wantOpen(true)
-		time.Sleep(time.Second)
+		time.Sleep(maxWriteTime - minWriteTime + time.Second)
 		s.wantOpen(false)
 	})
 	withSocket(t, func(t *testing.T, s *socketTest) { // even rejections are charged
-		for calls := range slices.Chunk(callsOf(testBufferBytes/100, "Unknown", ""), 1000) {
+		s.send(callOf(2, "Acquire", "wait"))
+		for calls := range slices.Chunk(callsOf(testbed.BufferBytes/200, "Unknown", ""), 1000) {
 			s.send(calls...)
 		}
+		if stats := s.Stats(); stats.Streams+stats.Calls > 0 {
+			t.Errorf("the stream has not ended: %+v", stats)
+		}
+		time.Sleep(maxWriteTime)
 		s.wantOpen(false)
 	})
 }
 
 func TestSocketIdleTimeout(t *testing.T) {
 	withSocket(t, func(t *testing.T, s *socketTest) {
+		time.Sleep(core.StreamIdleTimeout - time.Second)
 		s.send(callOf(2, "Acquire", "wait"))
-		time.Sleep(idleTimeout * 3 / 2)
-		close(s.proceed)
+		time.Sleep(20 * time.Second)
+		s.Node.Proceed()
 		s.want(2, 200, "")
-		time.Sleep(idleTimeout - time.Second)
-		s.send(callOf(3, "Unknown", "")) // checks no credential
+		time.Sleep(core.StreamIdleTimeout - time.Second)
+		s.send(callOf(3, "Unknown", "")) // does not count
 		s.want(3, 404, "")
 		time.Sleep(time.Second + closeTimeout)
 		s.wantOpen(false)
@@ -371,18 +420,20 @@ func TestSocketIdleTimeout(t *testing.T) {
 
 func TestSocketShutdown(t *testing.T) {
 	withSocket(t, func(t *testing.T, s *socketTest) {
-		s.send(callOf(2, "Release", "wait"))
-		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-		defer cancel()
-		if s.handler.Shutdown(ctx) == nil {
-			t.Fatal("Shutdown did not wait for the call")
-		}
-		s.send(renewal(3))
+		s.send(callOf(2, "Release", "wait"), callOf(3, "Acquire", "wait"))
+		s.Loop.Shutdown()
 		s.want(3, 503, reason.ShuttingDown)
-		close(s.proceed)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if s.handler.AwaitSockets(ctx) == nil {
+			t.Fatal("AwaitSockets did not wait for the call")
+		}
+		s.send(renewal(4))
+		s.want(4, 503, reason.ShuttingDown)
+		s.Node.Proceed()
 		start := time.Now()
-		if err := s.handler.Shutdown(t.Context()); err != nil || time.Since(start) > closeTimeout {
-			t.Fatalf("Shutdown took %v for a client that does not read: %v", time.Since(start), err)
+		if err := s.handler.AwaitSockets(t.Context()); err != nil || time.Since(start) > closeTimeout {
+			t.Fatalf("AwaitSockets took %v for a client that does not read: %v", time.Since(start), err)
 		}
 		s.want(2, 200, "")
 		s.wantClosed(closeShutdown)
@@ -390,6 +441,8 @@ func TestSocketShutdown(t *testing.T) {
 	withSocket(t, func(t *testing.T, s *socketTest) {
 		s.send(callOf(2, "Release", "wait"))
 		s.handler.Close()
+		s.wantOpen(false)
+		s.dial()
 		s.wantOpen(false)
 	})
 }

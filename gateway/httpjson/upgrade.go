@@ -14,7 +14,6 @@ import (
 
 	"github.com/mortise-lock/mortise/gateway/api"
 	"github.com/mortise-lock/mortise/internal/network/connlimit"
-	"github.com/mortise-lock/mortise/internal/observe/health"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 )
@@ -30,10 +29,6 @@ var (
 	// errPathPrefix is transient, because the client's other endpoints may be correct.
 	errPathPrefix = status.Error(codes.Unavailable, "the request for "+socketPath+" arrived with a path prefix; "+
 		"remove the path from the client's endpoint, or make the proxy strip it")
-	errClusterUnknown = reason.Error(codes.Unavailable, reason.NoMap,
-		"this gateway has no placement map yet; if the cluster is new, "+health.AwaitsInit)
-	errShuttingDown = reason.Error(codes.Unavailable, reason.ShuttingDown,
-		"this gateway is shutting down; use another one")
 )
 
 // upgrade checks the handshake of a socket, and starts to serve it.
@@ -48,8 +43,8 @@ func (h *Handler) upgrade(w http.ResponseWriter, r *http.Request) {
 		writeError(w, err)
 		return
 	}
-	if h.cfg.Cluster != nil && w.Header().Get(lockv1.ClusterIDHeader) == "" {
-		writeError(w, errClusterUnknown) // the client could not learn the ID later
+	if h.cfg.ClusterID != nil && w.Header().Get(lockv1.ClusterIDHeader) == "" {
+		writeError(w, api.ErrNoMap) // the client could not learn the ID later
 		return
 	}
 	if !r.ProtoAtLeast(1, 1) || !hasToken(r.Header, "Connection", "upgrade") ||
@@ -57,18 +52,23 @@ func (h *Handler) upgrade(w http.ResponseWriter, r *http.Request) {
 		writeErrorStatus(w, http.StatusUpgradeRequired, errUpgradeRequired)
 		return
 	}
-	hijacked := &hijackRecorder{ResponseWriter: w}
-	conn, err := websocket.Accept(hijacked, r, nil)
+	// The stream outlives the request, so that returning frees the headers, which can be large.
+	s, caller := new(socket), api.HTTPCaller(r)
+	stream, err := h.cfg.Service.Open(context.WithoutCancel(r.Context()), caller, s.disconnect)
 	if err != nil {
-		return // Accept has responded
+		writeError(w, err)
+		return
 	}
-	caller := api.HTTPCaller(r)
-	// Returning frees the request, whose headers can be large.
-	go h.sockets.serve(&socket{
-		handler: h, conn: conn, tcp: hijacked.tcp, caller: caller,
-		account: connlimit.Multiplex(r.Context(), len(caller.Credential.Authorization)),
-		calls:   map[uint64]context.CancelFunc{}, closed: make(chan struct{}),
-	})
+	hijacked := &hijackRecorder{ResponseWriter: w}
+	s.conn, err = websocket.Accept(hijacked, r, nil)
+	if err != nil { // Accept has responded
+		stream.Close(err)
+		_ = stream.Serve(func(api.Frame) error { return err })
+		return
+	}
+	s.stream, s.tcp, s.closed = stream, hijacked.tcp, make(chan struct{})
+	s.account = connlimit.Multiplex(r.Context(), len(caller.Credential.Authorization))
+	h.sockets.start(s)
 }
 
 // hijackRecorder keeps the connection that websocket.Accept hijacks.

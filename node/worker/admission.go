@@ -151,7 +151,10 @@ func (w *Worker) enqueue(q arrival) {
 	}
 }
 
-func concernsFastHold(op *nodev1.Fast) bool { return op.Verb == fast.Extend || op.Verb == fast.Release }
+func concernsFastHold(op *nodev1.Fast) bool {
+	verb := fast.Verb(op.Verb)
+	return verb == fast.Extend || verb == fast.Release
+}
 
 // isNewAcquire reports whether an acquire request is known to refer to no existing hold or wait.
 func (w *Worker) isNewAcquire(req *nodev1.Request) bool {

@@ -41,7 +41,7 @@ func (r *replica) admitFast(s StreamID, req *nodev1.Request, queued Time) {
 	case !r.readyLeader():
 		// A new leader knows which names it owns only once its first entry has applied.
 		r.admitRead(readItem{stream: s, req: req})
-	case queued > maxFastQueueDelay && req.GetFast().Verb == fast.Acquire:
+	case queued > maxFastQueueDelay && fast.Verb(req.GetFast().Verb) == fast.Acquire:
 		r.shedFast(s, req)
 	default:
 		resp := &nodev1.Response{Id: req.Id}
@@ -60,14 +60,15 @@ func (e *env) shedFast(s StreamID, req *nodev1.Request) {
 
 // checkFast validates all fields but the name.
 func checkFast(op *nodev1.Fast) *lockv1.Failure {
+	verb := fast.Verb(op.Verb)
 	switch minMS, maxMS := uint64(fast.MinTTL.Milliseconds()), uint64(fast.MaxTTL.Milliseconds()); {
-	case op.Verb < fast.Acquire || op.Verb > fast.Describe:
+	case verb < fast.Acquire || verb > fast.Describe:
 		return invalid("verb", "must be acquire, extend, release or describe")
-	case op.Verb != fast.Describe && (op.Token == 0 || op.Token > lockv1.MaxToken):
+	case verb != fast.Describe && (op.Token == 0 || op.Token > lockv1.MaxToken):
 		return invalid("token", "must be 1 to 9007199254740991")
-	case (op.Verb == fast.Acquire || op.Verb == fast.Extend) && (op.TtlMs < minMS || op.TtlMs > maxMS):
+	case (verb == fast.Acquire || verb == fast.Extend) && (op.TtlMs < minMS || op.TtlMs > maxMS):
 		return invalid("ttl_ms", "must be 100 to 600000")
-	case op.Verb == fast.Acquire:
+	case verb == fast.Acquire:
 		return ruleFailure(shard.ValidateClient(op.Client))
 	}
 	return nil
@@ -79,8 +80,8 @@ func (s *fastServer) serve(req *nodev1.Request, resp *nodev1.Response) {
 	if s.failUnlessServed(op.Name, resp) {
 		return
 	}
-	now, ttl, result := s.now, time.Duration(op.TtlMs)*time.Millisecond, &lockv1.FastResult{}
-	switch op.Verb {
+	now, ttl, result := s.now, time.Duration(op.TtlMs)*time.Millisecond, &nodev1.FastResult{}
+	switch fast.Verb(op.Verb) {
 	case fast.Acquire:
 		resp.Failure = s.quotas.checkFast(op.Name, ttl)
 		if resp.Failure != nil {

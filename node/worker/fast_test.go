@@ -12,7 +12,7 @@ import (
 
 func fastReq(verb fast.Verb, name string, token uint64) *nodev1.Request {
 	return &nodev1.Request{Op: &nodev1.Request_Fast{Fast: &nodev1.Fast{
-		Verb: verb, Name: name, Token: token, TtlMs: 60_000, Client: "fast"}}}
+		Verb: uint32(verb), Name: name, Token: token, TtlMs: 60_000, Client: "fast"}}}
 }
 
 func (s *sim) expectFast(id shard.ID, verb fast.Verb, name string, token uint64, ok bool) {

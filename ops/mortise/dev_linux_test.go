@@ -158,7 +158,7 @@ func TestServerSurvivesHUP(t *testing.T) {
 	}
 	await(t, "the reload is logged", func() bool {
 		return strings.Contains(log(), "log.level: info -> debug") &&
-			strings.Contains(log(), "limits.calls: 20000 -> 9")
+			strings.Contains(log(), "limits.calls: 262144 -> 9")
 	})
 	if err := os.WriteFile(d.file("n1"), append(b, "regoin: eu\n"...), 0o600); err != nil {
 		t.Fatal(err)

@@ -123,9 +123,9 @@ suite() {
 	drills) named_tests "${short_drills[*]}" ;;
 	clients)
 		system_test conformance \
-			-skip "^TestFleet|$(pattern TestSurvival TestOverload TestBursts TestLinks "${sdk_tests[@]}")"
+			-skip "^TestFleet|$(pattern TestSurvival TestOverload TestBursts TestManyWaits TestLinks "${sdk_tests[@]}")"
 		;;
-	clients-overload) named_tests "TestOverload TestBursts" ;;
+	clients-overload) named_tests "TestOverload TestBursts TestManyWaits" ;;
 	links) named_tests TestLinks ;;
 	regions-survival) named_tests TestSurvival ;;
 	power-loss) system_test crash -skip "$(pattern TestPowerLoss)" -parallel 2 ;;

@@ -20,20 +20,28 @@ const (
 )
 
 // Verb selects an operation. Every operation is idempotent.
-type Verb = lockv1.FastVerb
+type Verb uint32
 
 // The verbs, with the meaning of Result.OK.
 const (
 	// Acquire takes the lock if it is free or already has Op.Token. OK: the lock has Op.Token, and expires no earlier
 	// than Op.TTL after the operation was sent.
-	Acquire = lockv1.FastVerb_FAST_VERB_ACQUIRE
+	Acquire Verb = iota + 1
 	// Extend is like Acquire, but never takes a free lock.
-	Extend = lockv1.FastVerb_FAST_VERB_EXTEND
+	Extend
 	// Release frees the lock if it has Op.Token. OK: this operation freed it.
-	Release = lockv1.FastVerb_FAST_VERB_RELEASE
+	Release
 	// Describe reads the lock. OK: it is held.
-	Describe = lockv1.FastVerb_FAST_VERB_DESCRIBE
+	Describe
 )
+
+// String returns the verb's name in lower case.
+func (v Verb) String() string {
+	if v < Acquire || v > Describe {
+		return "unknown"
+	}
+	return [...]string{Acquire: "acquire", Extend: "extend", Release: "release", Describe: "describe"}[v]
+}
 
 // Op is one operation on one lock.
 type Op struct {
@@ -66,6 +74,9 @@ type Backend interface {
 	// After an error other than ErrNotSent, the operation may or may not have been applied.
 	Do(ctx context.Context, op Op) (Result, error)
 }
+
+// MaxToken is the highest result of NewToken.
+const MaxToken = 1 << 50
 
 // NewToken turns 64 random bits into a token from 1 to 2^50. Fencing tokens start above that range unless the cluster
 // was given a lower token floor, so a fast token that reaches a fenced store by mistake cannot fence out later grants.

@@ -208,7 +208,7 @@ func (a acquireOp) encode(c *call) *lockv1.Call {
 	})
 	r := &m.msg
 	m.call.Request, m.kind.Acquire = &m.kind, r
-	r.Name, r.Mode, r.Options = req.Name, req.Mode, req.Options
+	r.SessionId, r.Name, r.Mode, r.Options = s.token, req.Name, req.Mode, req.Options
 	r.Seq, r.FirstIncompleteSeq, r.FirstAttempt = a.seq, s.acquires.firstIncomplete(), c.unresolved == 0
 	if req.Mode == lockv1.Mode_MODE_COUNTED {
 		r.Permits, r.Limit = compat.New(req.Permits), compat.New(req.Limit)

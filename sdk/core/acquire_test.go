@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
@@ -137,7 +138,7 @@ func TestSessionEndedFailsAllAcquires(t *testing.T) {
 // K4: the first attempt is granted without a reply, and the repeat is rejected.
 func TestAcquireWithAnUnknownOutcomeIsCancelled(t *testing.T) {
 	w := openWorld(t, 3)
-	w.rewrite = func(f *lockv1.SessionResponse) { f.Replies, w.rewrite = nil, nil }
+	w.rewrite = func(f *lockv1.StreamResponse) { f.Replies, w.rewrite = nil, nil }
 	w.reject(func(r *request) bool { return isAcquire(r) && r.stream.Gateway != 0 }, overloaded)
 	w.awaitResult(w.acquire(Request{Name: "a"}), ResultFailed, hedgeDelay+time.Second)
 	w.run(tickInterval)
@@ -283,9 +284,9 @@ func TestUnusedSessionClosesAtOnce(t *testing.T) {
 	}
 }
 
-func (w *world) fast(verb lockv1.FastVerb) (*lock, *FastCall) {
+func (w *world) fast(verb fast.Verb) (*lock, *FastCall) {
 	l, c := &lock{name: "fast"}, (*FastCall)(nil)
-	req := FastRequest{Owner: l, Op: &lockv1.FastOp{Verb: verb, Name: l.name, Token: 1}}
+	req := FastRequest{Owner: l, Op: fast.Op{Verb: verb, Name: l.name, Token: 1, TTL: fast.DefaultTTL}}
 	w.step(func(out *Output) { c = w.s.Fast(w.now, req, out) })
 	return l, c
 }
@@ -293,17 +294,17 @@ func (w *world) fast(verb lockv1.FastVerb) (*lock, *FastCall) {
 // H12.
 func TestLateFastCallIsRepeated(t *testing.T) {
 	w := openWorld(t, 3)
-	w.intercept = func(r *request) bool { return r.GetFast() != nil && r.stream.Gateway == 0 }
-	l, _ := w.fast(lockv1.FastVerb_FAST_VERB_ACQUIRE)
-	if r := w.awaitResult(l, ResultFast, 2*hedgeDelay); !r.Fast.GetOk() || !r.Ambiguous {
+	w.intercept = func(r *request) bool { return isFast(r) && r.stream.Gateway == 0 }
+	l, _ := w.fast(fast.Acquire)
+	if r := w.awaitResult(l, ResultFast, 2*hedgeDelay); !r.Fast.OK || !r.Ambiguous {
 		t.Errorf("got %+v", r)
 	}
 }
 
 func TestAbandonedFastCallIsNotRepeated(t *testing.T) {
 	w := openWorld(t, 3)
-	w.intercept = func(r *request) bool { return r.GetFast() != nil }
-	l, c := w.fast(lockv1.FastVerb_FAST_VERB_ACQUIRE)
+	w.intercept = isFast
+	l, c := w.fast(fast.Acquire)
 	w.step(func(out *Output) { w.s.AbandonFast(w.now, c, out) })
 	if r := w.awaitResult(l, ResultFast, 2*hedgeDelay); r.Failure != StreamEnded || !r.Ambiguous {
 		t.Errorf("got %+v", r)

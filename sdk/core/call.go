@@ -6,6 +6,7 @@ import (
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 )
 
 // callTable has what the session's calls share.
@@ -15,9 +16,8 @@ type callTable struct {
 	strict, fast window
 	// extends has a fixed size. It keeps the renewals of many fast locks from delaying those of the session.
 	extends window
-	// unary and listings are for the calls that the caller sends itself, which fail over separately and need no open
-	// session. A listing waits for every stalled shard.
-	unary, listings window
+	// listings is for List, which waits for every stalled shard.
+	listings window
 	// stalled has the windows of stalled shards, for as long as they are in use.
 	stalled []*window
 	// fastFailingSince is the first inconclusive failure of a fast call since one succeeded, or 0.
@@ -47,14 +47,13 @@ const (
 type call struct {
 	table *callTable
 	op    operation
-	unary *Unary // is set instead of op if the call only takes a slot
 	state callState
 	timer timer // fires at the earlier of dueAt and slotEnd
 	dueAt Time  // 0 if it is queued or finished
 
 	tier         *window // nil if the call needs no slots
 	stalledShard uint32  // selects a window in place of tier, unless it is 0
-	ends         bool    // it is a release or a cancel
+	ends         bool    // it is a release, a cancel or a SetMinHold
 
 	queue    *list.List // nil unless it is queued
 	element  *list.Element
@@ -83,7 +82,7 @@ var errGaveUp = failure{Failure: &lockv1.Failure{Message: "the call was given up
 
 func (t *callTable) init(s *Session) {
 	t.s, t.extends.base = s, maxSlots
-	t.strict.base, t.fast.base, t.unary.base, t.listings.base = baseSlots, baseSlots, baseSlots, baseSlots
+	t.strict.base, t.fast.base, t.listings.base = baseSlots, baseSlots, baseSlots
 }
 
 func (t *callTable) newCall(op operation, tier *window) *call {
@@ -94,12 +93,12 @@ func (t *callTable) newCall(op operation, tier *window) *call {
 
 // drain starts the queued calls for which there is room.
 func (t *callTable) drain() {
-	if t.s.isOpen() {
-		t.drainWindow(&t.extends)
-		t.drainWindow(&t.strict)
-		t.drainWindow(&t.fast)
+	if !t.s.isOpen() {
+		return
 	}
-	t.drainWindow(&t.unary)
+	t.drainWindow(&t.extends)
+	t.drainWindow(&t.strict)
+	t.drainWindow(&t.fast)
 	t.drainWindow(&t.listings)
 	for _, w := range t.stalled {
 		t.drainWindow(w)
@@ -248,11 +247,10 @@ func (c *call) attempt(w *window) {
 		w.inUse++
 		c.slot, c.slotEnd = w, s.now+slotTime
 	}
-	if c.unary != nil {
-		c.unary.onSlot()
-		return
-	}
 	lateAfter, interval := c.delays()
+	if c.first.sender == nil {
+		lateAfter += c.first.wait
+	}
 	c.state, c.hedgeAt = callInFlight, earlier(c.hedgeAt, s.now+lateAfter)
 	g, isHedge := s.failover.route(c)
 	if g == nil {
@@ -312,6 +310,10 @@ func (c *call) onReply(at *attempt, r *lockv1.Reply) {
 }
 
 func (c *call) onFailure(at *attempt, f failure) {
+	if _, isFast := c.op.(fastOp); isFast && f.reason() == reason.TokenNotCurrent {
+		c.onReply(at, nil) // in the fast tier, that is a result
+		return
+	}
 	if at.sent && !at.held && !f.inconclusive() {
 		c.unresolved--
 	}

@@ -1,7 +1,6 @@
 // Package core makes the decisions of a session in the Go SDK: when to renew, which gateway to ask, when to retry, and
-// when a hold is lost. It implements docs/reference/client-protocol.md over session streams, and cites that page's
-// rules H1 to H22. It knows nothing of shards or migrations. Each grant carries an opaque tag, and renewing a tag
-// renews all holds that have it.
+// when a hold is lost. It implements docs/reference/client-protocol.md, and cites that page's rules H1 to H22. It knows
+// nothing of shards or migrations. Each grant carries an opaque tag, and renewing a tag renews all holds that have it.
 //
 // It is exported only for the simulator (ops/test/sim) and has no compatibility guarantee.
 //
@@ -18,9 +17,9 @@
 //
 //   - failover.go and renewal.go choose the gateway of each request, and the times of renewals and their hedges.
 //   - stream.go tracks the streams to the gateways.
-//   - call.go repeats a call until it has a result, and window.go limits the calls in flight. unary.go gives
-//     slots to the calls that use no stream.
-//   - acquire.go, hold.go and fast.go implement the application's operations, and follow a hold until it ends.
+//   - call.go repeats a call until it has a result, and window.go limits the calls in flight.
+//   - acquire.go, hold.go, fast.go and plain.go implement the application's operations, and follow a hold until it
+//     ends.
 //   - lease.go groups the acquires by tag, and keepalive.go builds the requests that renew them.
 //   - suspension.go keeps renewing a hold after its deadline, if the application has asked for that.
 //   - timing.go defines and explains the remaining intervals.

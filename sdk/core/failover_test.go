@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
@@ -254,13 +255,12 @@ func TestDenial(t *testing.T) {
 
 // H13.
 func TestSessionEndsOnlyIfAllGatewaysRejectIt(t *testing.T) {
-	invalid := rejection(codes.FailedPrecondition, reason.SessionInvalid, 0)
 	w := openWorld(t, 3)
 	l := w.hold(Request{Name: "a"})
-	w.refuse(invalid, w.endpoints[:2]...)
+	w.rejectAt(invalid, w.endpoints[:2]...)
 	w.run(2 * ttl)
 	w.requireHeld(l)
-	w.refuse(invalid, w.endpoints...)
+	w.rejectAt(invalid, w.endpoints...)
 	if loss := w.awaitResult(l, ResultLost, ttl).Loss; loss.Reason != LostSession || w.failure != invalid {
 		t.Errorf("lost with %v and %v", loss, w.failure)
 	}
@@ -268,12 +268,10 @@ func TestSessionEndsOnlyIfAllGatewaysRejectIt(t *testing.T) {
 
 // H13: the gateways are misconfigured one after the other, so that one always serves the session.
 func TestEarlierRejectionsDoNotEndTheSession(t *testing.T) {
-	invalid := rejection(codes.FailedPrecondition, reason.SessionInvalid, 0)
 	w := openWorld(t, 3)
 	l := w.hold(Request{Name: "a"})
 	for _, e := range w.endpoints {
-		w.heal()
-		w.refuse(invalid, e)
+		w.rejectAt(invalid, e)
 		w.run(ttl)
 		w.requireHeld(l)
 	}
@@ -284,10 +282,12 @@ func TestOpenIsRejectedPermanently(t *testing.T) {
 		expired, rejection(codes.InvalidArgument, reason.InvalidField, 0),
 		rejection(codes.ResourceExhausted, reason.QuotaExceeded, 0),
 	} {
-		w := newWorld(t, 3)
-		w.refuse(f, w.endpoints...)
-		if got := w.awaitResult(w.acquire(Request{Name: "a"}), ResultFailed, time.Second).Failure; got != f {
-			t.Errorf("got %v, want %v", got, f)
+		for _, fail := range []func(*world, *lockv1.Failure, ...*endpoint){(*world).refuse, (*world).rejectAt} {
+			w := newWorld(t, 3)
+			fail(w, f, w.endpoints...)
+			if got := w.awaitResult(w.acquire(Request{Name: "a"}), ResultFailed, time.Second).Failure; got != f {
+				t.Errorf("got %v, want %v", got, f)
+			}
 		}
 	}
 }
@@ -314,7 +314,7 @@ func TestRepeatedOpenUsesOneSession(t *testing.T) {
 	w.endpoints[0].delay = 1200 * time.Millisecond
 	l := w.acquire(Request{Name: "a"})
 	w.awaitResult(l, ResultGranted, ttl)
-	if opens := w.sent(func(r *request) bool { return r.GetOpen() != nil }); len(opens) != 2 {
+	if opens := w.sent(isOpen); len(opens) != 2 {
 		t.Fatalf("sent %d opens", len(opens))
 	}
 	w.refuse(refused, w.endpoints[w.s.Gateway()])
@@ -402,13 +402,13 @@ func TestExtendIsHedgedLikeARenewal(t *testing.T) {
 		for _, silent := range []bool{true, false} {
 			w, l := openWorld(t, 3), &lock{name: "a"}
 			w.intercept = func(r *request) bool {
-				useless := r.GetFast() != nil && r.stream.Gateway < 2
+				useless := isFast(r) && r.stream.Gateway < 2
 				if useless && !silent {
 					w.at(w.now+2*time.Second, func() { w.fail(r, noLeader) })
 				}
 				return useless
 			}
-			op := &lockv1.FastOp{Verb: lockv1.FastVerb_FAST_VERB_EXTEND, Name: "a", Token: 1, TtlMs: toMillis(lockTTL)}
+			op := fast.Op{Verb: fast.Extend, Name: "a", Token: 1, TTL: lockTTL}
 			w.step(func(out *Output) { w.s.Fast(w.now, FastRequest{Owner: l, Op: op}, out) })
 			if r := w.awaitResult(l, ResultFast, lockTTL/2); r.Failure != nil || w.s.Gateway() != 2 {
 				t.Errorf("TTL %v, silent %t: got %v at gateway %d", lockTTL, silent, r.Failure, w.s.Gateway())

@@ -15,7 +15,7 @@ type failure struct {
 	broken bool
 }
 
-// StreamEnded is the failure of a fast call that no gateway has answered.
+// StreamEnded is the failure of an attempt that no gateway has answered.
 var StreamEnded = &lockv1.Failure{Code: int32(codes.Unavailable), Message: "the stream to the gateway ended"}
 
 func (f failure) code() codes.Code { return codes.Code(f.GetCode()) }
@@ -49,6 +49,11 @@ func (f failure) inconclusive() bool {
 
 // stalled reports whether a gateway has rejected the attempt because its shard does not respond.
 func (f failure) stalled() bool { return !f.broken && f.reason() == reason.ShardStalled }
+
+// rejectsToken reports whether a gateway does not accept the session's token.
+func (f failure) rejectsToken() bool {
+	return f.reason() == reason.SessionInvalid || f.reason() == reason.SessionForeign
+}
 
 // unavailableShard returns the shard for which the call has to wait, or 0.
 func (f failure) unavailableShard() uint32 {

@@ -1,12 +1,17 @@
 package core
 
-import lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+import (
+	"github.com/mortise-lock/mortise/proto/fast"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/sdk/internal/compat"
+)
 
 // FastRequest holds the parameters of a fast call.
 type FastRequest struct {
 	// Owner is returned in the call's Result.
 	Owner any
-	Op    *lockv1.FastOp
+	// Op.Client is ignored, because the session names the holder.
+	Op fast.Op
 	// Try marks an acquire whose caller does not wait for the end of an overload.
 	Try bool
 }
@@ -23,12 +28,12 @@ type FastCall struct {
 func (s *Session) Fast(now Time, req FastRequest, out *Output) *FastCall {
 	s.begin(now, out)
 	o := &FastCall{s: s, req: req}
-	if req.Op.Verb == lockv1.FastVerb_FAST_VERB_EXTEND {
+	if req.Op.Verb == fast.Extend {
 		o.call = s.calls.newCall(fastOp{o}, &s.calls.extends)
-		o.call.renews = fromMillis(req.Op.TtlMs, maxLease)
+		o.call.renews = min(req.Op.TTL, maxLease)
 	} else {
 		o.call = s.calls.newCall(fastOp{o}, &s.calls.fast)
-		o.call.ends = req.Op.Verb == lockv1.FastVerb_FAST_VERB_RELEASE
+		o.call.ends = req.Op.Verb == fast.Release
 	}
 	if !s.closed {
 		o.call.start()
@@ -58,18 +63,58 @@ func (s *Session) AbandonFast(now Time, o *FastCall, out *Output) *lockv1.Failur
 type fastOp struct{ *FastCall }
 
 func (o fastOp) encode(*call) *lockv1.Call {
-	m := new(struct { // one allocation
-		call lockv1.Call
-		kind lockv1.Call_Fast
-	})
-	m.call.Request, m.kind.Fast = &m.kind, o.req.Op
-	return &m.call
+	const tier = lockv1.Tier_TIER_FAST
+	op := &o.req.Op
+	switch {
+	case op.Verb == fast.Acquire:
+		m := new(struct { // one allocation
+			call  lockv1.Call
+			kind  lockv1.Call_Acquire
+			msg   lockv1.AcquireRequest
+			token uint64
+			ttlMS uint64
+		})
+		m.call.Request, m.kind.Acquire, m.token, m.ttlMS = &m.kind, &m.msg, op.Token, toMillis(op.TTL)
+		m.msg.SessionId, m.msg.Name, m.msg.Tier, m.msg.Token, m.msg.TtlMs = o.s.token, op.Name, tier, &m.token, &m.ttlMS
+		return &m.call
+	case op.Verb == fast.Release:
+		call, r := newRelease()
+		r.SessionId, r.Name, r.Tier, r.Token = o.s.token, op.Name, tier, op.Token
+		return call
+	case op.Verb == fast.Extend:
+		ttlMS := compat.New(toMillis(op.TTL))
+		return lockv1.NewCall(&lockv1.ExtendRequest{Name: op.Name, Token: op.Token, TtlMs: ttlMS})
+	case op.Token != 0:
+		return lockv1.NewCall(&lockv1.CheckTokenRequest{Name: op.Name, Token: op.Token, Tier: tier})
+	}
+	return lockv1.NewCall(&lockv1.DescribeRequest{Name: op.Name, Tier: tier})
 }
 
-func (o fastOp) onResult(c *call, _ *attempt, r *lockv1.Reply) {
+// onResult gets a nil reply for TOKEN_NOT_CURRENT.
+func (o fastOp) onResult(c *call, _ *attempt, reply *lockv1.Reply) {
 	c.finish()
 	c.table.fastFailingSince = 0
-	o.report(Result{Fast: r.GetFast(), Ambiguous: c.unresolved > 1})
+	var result fast.Result
+	switch r := reply.Message().(type) {
+	case *lockv1.AcquireResponse:
+		result = fast.Result{OK: r.GetGranted(), Holder: firstHolder(r.GetHolders())}
+	case *lockv1.ExtendResponse, *lockv1.ReleaseResponse:
+		result.OK = true
+	case *lockv1.DescribeResponse:
+		result = fast.Result{OK: len(r.GetHolders()) > 0, Holder: firstHolder(r.GetHolders())}
+	case *lockv1.CheckTokenResponse:
+		if r.GetCurrent() { // a hold with another token is not reported
+			result = fast.Result{OK: true, Holder: &lockv1.Holder{Token: o.req.Op.Token}}
+		}
+	}
+	o.report(Result{Fast: result, Ambiguous: c.unresolved > 1})
+}
+
+func firstHolder(holders []*lockv1.Holder) *lockv1.Holder {
+	if len(holders) == 0 {
+		return nil
+	}
+	return holders[0]
 }
 
 func (o fastOp) onFailure(c *call, f failure) (retry bool) {

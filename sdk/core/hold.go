@@ -212,17 +212,24 @@ type endOp struct{ *Acquire }
 func (a endOp) encode(*call) *lockv1.Call {
 	watermark := a.s.acquires.firstIncomplete()
 	if a.token == 0 {
-		cancel := &lockv1.CancelRequest{Name: a.req.Name, Seq: a.seq, FirstIncompleteSeq: watermark}
-		return &lockv1.Call{Request: &lockv1.Call_Cancel{Cancel: cancel}}
+		return lockv1.NewCall(&lockv1.CancelRequest{
+			SessionId: a.s.token, Name: a.req.Name, Seq: a.seq, FirstIncompleteSeq: watermark,
+		})
 	}
-	m := new(struct { // one allocation
+	call, r := newRelease()
+	r.SessionId, r.Name, r.Token, r.Seq, r.FirstIncompleteSeq = a.s.token, a.req.Name, a.token, a.seq, watermark
+	return call
+}
+
+// newRelease returns an empty Release and its Call, in one allocation.
+func newRelease() (*lockv1.Call, *lockv1.ReleaseRequest) {
+	m := new(struct {
 		call lockv1.Call
 		kind lockv1.Call_Release
 		msg  lockv1.ReleaseRequest
 	})
 	m.call.Request, m.kind.Release = &m.kind, &m.msg
-	m.msg.Name, m.msg.Token, m.msg.Seq, m.msg.FirstIncompleteSeq = a.req.Name, a.token, a.seq, watermark
-	return &m.call
+	return &m.call, &m.msg
 }
 
 func (a endOp) onResult(*call, *attempt, *lockv1.Reply) { a.complete(nil) }

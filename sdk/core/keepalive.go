@@ -22,7 +22,7 @@ const (
 	purposeSearch                // see renewer.nameOmitted
 )
 
-// A renewal is one KeepAlive. It lists tags, names holds, or is an empty heartbeat.
+// A renewal is one KeepAlive. It lists tags or names holds. With neither, it would search all shards.
 type renewal struct {
 	*renewer
 	purpose purpose
@@ -69,11 +69,11 @@ func (k *renewal) encode() *lockv1.Call {
 	if !k.wantsReply() {
 		return nil
 	}
-	request := &lockv1.KeepAliveRequest{Tags: make(map[string]uint64, len(k.listed)), ChecksumBelow: k.checksumBelow}
+	request := &lockv1.KeepAliveRequest{
+		SessionId: k.s.token, Tags: make(map[string]uint64, len(k.listed)), ChecksumBelow: k.checksumBelow,
+	}
 	for _, l := range k.listed {
-		if l.tag != "" {
-			request.Tags[l.tag] = l.sumBelow(k.checksumBelow)
-		}
+		request.Tags[l.tag] = l.sumBelow(k.checksumBelow)
 	}
 	for _, a := range k.named {
 		request.Holds = append(request.Holds, &lockv1.HoldRef{Name: a.req.Name, Token: a.token})
@@ -119,11 +119,7 @@ func (k *renewal) onReply(at *attempt, reply *lockv1.Reply) {
 func (k *renewal) applyTags(r *lockv1.KeepAliveResponse, at *attempt, end Time) {
 	leases, sentAt := &k.s.leases, at.sentAt
 	for _, l := range k.listed {
-		if l == &leases.heartbeat {
-			k.settle(l, at)
-		} else {
-			l.omitted = l.missing() // until it is settled below
-		}
+		l.omitted = l.missing() // until it is settled below
 	}
 	for _, tag := range r.RenewedTags {
 		if l := leases.byTag[tag]; l != nil {

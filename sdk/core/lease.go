@@ -33,8 +33,6 @@ type leaseTable struct {
 	// affected has the holds that must be renewed by name (H6), and untagged the acquires that need no renewal. Neither
 	// is ever extended.
 	affected, untagged Lease
-	// heartbeat has no members. A session without tags renews it, which keeps the stream open and shows that it works.
-	heartbeat Lease
 }
 
 func (t *leaseTable) init(s *Session) { t.s, t.byTag = s, map[string]*Lease{} }
@@ -73,20 +71,15 @@ func (t *leaseTable) beginRound() {
 		l.missingSince, l.received = earlier(l.missingSince, t.s.now), false
 		return unused
 	})
-	if len(t.tagged)+len(t.affected.members) == 0 {
-		t.heartbeat.missingSince = earlier(t.heartbeat.missingSince, t.s.now)
-	} else {
-		t.heartbeat.item = item{}
-	}
 }
+
+// idle reports whether the session has nothing to renew.
+func (t *leaseTable) idle() bool { return len(t.tagged)+len(t.affected.members) == 0 }
 
 // missing returns the items that await a result. The affected holds count as one item, which comes first.
 func (t *leaseTable) missing() (items []*Lease) {
 	if len(t.affected.members) > 0 {
 		items = append(items, &t.affected)
-	}
-	if t.heartbeat.missing() {
-		items = append(items, &t.heartbeat)
 	}
 	for _, l := range t.tagged {
 		if l.missing() {

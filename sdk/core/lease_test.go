@@ -158,10 +158,8 @@ func TestTagIsRenewedOnceAfterItsLastHold(t *testing.T) {
 	w := openWorld(t, 1)
 	w.release(w.hold(Request{Name: "a"}))
 	w.run(ttl)
-	for i, want := range []int{1, 0, 0} {
-		if got := w.sent(isRenewal)[i].GetKeepAlive(); len(got.Tags) != want {
-			t.Errorf("renewal %d is %v, want %d tags", i, got, want)
-		}
+	if sent := w.sent(isRenewal); len(sent) != 1 || len(sent[0].GetKeepAlive().Tags) != 1 {
+		t.Errorf("sent %v, want one renewal of one tag", sent)
 	}
 	if len(w.s.leases.byTag) != 0 {
 		t.Errorf("the session still has %v", w.s.leases.byTag)
@@ -184,19 +182,19 @@ func TestRenewalExtendsOnlyItsTags(t *testing.T) {
 // H5.
 func TestNewTokenIsAdopted(t *testing.T) {
 	w := openWorld(t, 3)
-	w.rewrite = func(f *lockv1.SessionResponse) { f.Replies[0].GetKeepAlive().SessionId = "new" }
-	w.run(ttl / 2)
-	w.refuse(refused, w.endpoints[0])
-	w.run(ttl / 2)
-	attaches := w.sent(func(r *request) bool { return r.GetAttach() != nil })
-	if got := attaches[0].GetAttach().SessionId; got != "new" {
-		t.Errorf("attached with %q", got)
+	w.hold(Request{Name: "a"})
+	w.rewrite = func(f *lockv1.StreamResponse) {
+		f.Replies[0].GetKeepAlive().SessionId, w.rewrite = "new", nil
+	}
+	w.run(ttl * 3 / 4)
+	if got := w.sent(isRenewal)[1].GetKeepAlive().SessionId; got != "new" {
+		t.Errorf("renewed with %q", got)
 	}
 }
 
 // setGrantLease gives every grant the given lease.
 func (w *world) setGrantLease(lease time.Duration) {
-	w.rewrite = func(f *lockv1.SessionResponse) {
+	w.rewrite = func(f *lockv1.StreamResponse) {
 		for _, r := range f.Replies {
 			if r.GetAcquire().GetGranted() {
 				r.GetAcquire().LeaseForMs = toMillis(lease)
@@ -274,7 +272,7 @@ func TestAllHoldsAreAffected(t *testing.T) {
 		locks = append(locks, w.hold(Request{Name: fmt.Sprintf("%04da", i)}))
 	}
 	w.runToRound()
-	w.rewrite = func(f *lockv1.SessionResponse) {
+	w.rewrite = func(f *lockv1.StreamResponse) {
 		r := f.Replies[0].GetKeepAlive()
 		r.ChangedTags, r.RenewedTags = []*lockv1.ChangedTag{{Tag: r.RenewedTags[0]}}, nil
 		w.rewrite = nil
@@ -294,7 +292,7 @@ func TestAffectedHoldIsNotExtendedWithoutAResult(t *testing.T) {
 		w.run(ttl / 2)
 		w.model.Move("1a", w.now)
 		w.intercept = func(r *request) bool { return !replies && len(r.GetKeepAlive().GetHolds()) > 0 }
-		w.rewrite = func(f *lockv1.SessionResponse) {
+		w.rewrite = func(f *lockv1.StreamResponse) {
 			for _, h := range f.Replies[0].GetKeepAlive().GetHolds() {
 				h.State, h.Tag = lockv1.HoldState_HOLD_STATE_UNKNOWN, ""
 			}
@@ -339,9 +337,10 @@ func TestHintRevealsALoss(t *testing.T) {
 // Each hint is followed by a renewal within a ninth of the TTL, but hints cause no more renewals than that.
 func TestHintsArePaced(t *testing.T) {
 	w := openWorld(t, 1)
+	w.hold(Request{Name: "a"})
 	const spacing = 3 * ttl / 1000
 	for range 1000 {
-		w.frame(w.streams[0], &lockv1.SessionResponse{Renew: true})
+		w.frame(w.streams[0], &lockv1.StreamResponse{Renew: []string{w.s.token}})
 		w.run(spacing)
 	}
 	renewals := w.sent(isRenewal)
@@ -359,7 +358,7 @@ func TestRevocationInOneShardEndsTheSession(t *testing.T) {
 	w := openWorld(t, 1)
 	locks := []*lock{w.hold(Request{Name: "a"}), w.hold(Request{Name: "b"})}
 	w.model.Force("a", w.now)
-	w.rewrite = func(f *lockv1.SessionResponse) {
+	w.rewrite = func(f *lockv1.StreamResponse) {
 		for _, h := range f.Replies[0].GetKeepAlive().GetHolds() {
 			h.Reason, h.Actor, h.Comment = lockv1.LostReason_LOST_REASON_REVOKED, "admin", "stuck"
 		}

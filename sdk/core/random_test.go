@@ -39,7 +39,7 @@ func newRandomRun(t *testing.T, seed uint64) *randomRun {
 
 // disturb drops, rejects, delays or duplicates some calls.
 func (r *randomRun) disturb(req *request) (taken bool) {
-	if req.GetOpen() != nil || req.GetAttach() != nil {
+	if isOpen(req) {
 		return false
 	}
 	switch r.rand.IntN(40) {
@@ -230,7 +230,7 @@ func TestHostileReplies(t *testing.T) {
 	for seed := range *seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			r := newRandomRun(t, seed)
-			r.rewrite = func(f *lockv1.SessionResponse) {
+			r.rewrite = func(f *lockv1.StreamResponse) {
 				for len(f.Replies) > 0 && r.rand.IntN(4) == 0 {
 					f.Replies = slices.Insert(f.Replies, 0, r.hostileReply(f.Replies[0].Id))
 				}

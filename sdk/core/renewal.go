@@ -48,10 +48,13 @@ func (r *renewer) renewBy(at Time) {
 	r.nextRoundAt = min(r.nextRoundAt, max(at, r.roundAt+r.s.cfg.step()))
 }
 
+// maxHintSpacing keeps the step of a long TTL from delaying the notice of a second loss.
+const maxHintSpacing = 1500 * time.Millisecond
+
 // onHint brings the next round forward, because a hold may have been lost.
 func (r *renewer) onHint() {
 	if r.hintedAt <= r.s.now {
-		r.hintedAt = max(r.s.now, r.hintedAt+r.s.cfg.step())
+		r.hintedAt = max(r.s.now, r.hintedAt+min(r.s.cfg.step(), maxHintSpacing))
 	}
 	r.nextRoundAt = min(r.nextRoundAt, r.hintedAt)
 }
@@ -98,6 +101,9 @@ func (r *renewer) beginRound() {
 	r.checksumBelow, r.nextChecksumBelow = r.nextChecksumBelow, s.acquires.lastSeq+1
 	r.scheduleRound()
 	s.leases.beginRound()
+	if s.leases.idle() {
+		r.confirmedAt = s.now
+	}
 }
 
 // ask sends the preferred gateway the missing items on which it is not working already.

@@ -38,7 +38,7 @@ type Session struct {
 	renewer  renewer
 }
 
-// New returns a session that dials on its first Tick.
+// New returns a session that begins to open on its first Tick.
 func New(cfg Config, now Time) *Session {
 	cfg.RenewPhase = cmp.Or(cfg.RenewPhase, cfg.Rand())
 	s := &Session{cfg: cfg, now: now}
@@ -47,14 +47,35 @@ func New(cfg Config, now Time) *Session {
 	s.calls.init(s)
 	s.leases.init(s)
 	s.renewer.s = s
-	s.calls.newCall(openOp{s}, nil).startAfter(0)
+	if !cfg.NoSession {
+		s.open()
+	}
 	return s
+}
+
+func (s *Session) open() { s.calls.newCall(openOp{s}, nil).startAfter(0) }
+
+// replaceToken handles the rejection of the token of a session that has nothing to renew (H8). Only a renewal brings a
+// new token, so such a session misses a rotation of the cluster key. It continues as a new session on the server.
+func (s *Session) replaceToken() {
+	if s.closing {
+		s.end(Loss{Reason: LostClosed}, nil)
+		return
+	}
+	s.token = ""
+	for _, g := range s.failover.ring {
+		if g.stream != nil {
+			g.stream.drop(StreamEnded) // a late grant would belong to the old session
+		}
+	}
+	s.open()
 }
 
 // TTL returns the TTL confirmed by the gateway, or the requested TTL until then.
 func (s *Session) TTL() time.Duration { return s.cfg.TTL }
 
-// Renewed returns when the newest request was sent that opened or renewed the session, in at least one shard.
+// Renewed returns when the newest request was sent that opened or renewed the session, in at least one shard. A
+// round that has nothing to renew counts as such a request.
 func (s *Session) Renewed() (_ Time, ok bool) { return s.renewer.confirmedAt, s.isOpen() }
 
 // Live reports whether the session is open, and its preferred gateway has responded on the current stream.
@@ -75,7 +96,7 @@ func (s *Session) Rejection() *lockv1.Failure { return s.rejection }
 // Denial returns the failure with which a gateway has denied the session since one last served it, or nil.
 func (s *Session) Denial() *lockv1.Failure { return s.streams.denial }
 
-func (s *Session) isOpen() bool { return s.token != "" }
+func (s *Session) isOpen() bool { return s.token != "" || s.cfg.NoSession }
 
 // begin starts a step, and reports whether the session still takes input. Every step ends with finish.
 func (s *Session) begin(now Time, out *Output) bool {
@@ -124,21 +145,23 @@ func (s *Session) Connected(now Time, id StreamID, out *Output) {
 	s.finish()
 }
 
-// Frame handles a frame from a stream.
-func (s *Session) Frame(now Time, id StreamID, f *lockv1.SessionResponse, out *Output) {
+// Frame handles a frame from a stream. If a reply shows that the gateway is broken, the stream is dropped, and Frame
+// returns that reply's failure.
+func (s *Session) Frame(now Time, id StreamID, f *lockv1.StreamResponse, out *Output) (broken *lockv1.Failure) {
 	if s.begin(now, out) && s.streams.byID[id] != nil {
-		s.streams.byID[id].onFrame(f)
-		if f.Renew {
+		broken = s.streams.byID[id].onFrame(f)
+		if len(f.Renew) > 0 { // the stream carries no other session
 			s.renewer.onHint()
 		}
 	}
 	s.finish()
+	return broken
 }
 
 // Broken reports that a stream has ended or its dial has failed. f is the error, or nil for a clean end.
 func (s *Session) Broken(now Time, id StreamID, f *lockv1.Failure, out *Output) {
 	if s.begin(now, out) && s.streams.byID[id] != nil {
-		s.streams.byID[id].onBroken(f)
+		s.streams.byID[id].onEnded(f)
 	}
 	s.finish()
 }
@@ -191,12 +214,12 @@ func (s *Session) Abandon(now Time, out *Output) {
 	s.finish()
 }
 
-// closeRequest returns the request that covers all acquires (H10), or nil if none was ever sent.
+// closeRequest returns the request that covers all acquires (H10), or nil if the server can have none.
 func (s *Session) closeRequest() *lockv1.CloseSessionRequest {
-	if s.acquires.lastSeq == 0 {
+	if s.acquires.lastSeq == 0 || !s.isOpen() {
 		return nil
 	}
-	r := &lockv1.CloseSessionRequest{Names: []string{s.acquires.lastName}}
+	r := &lockv1.CloseSessionRequest{SessionId: s.token, Names: []string{s.acquires.lastName}}
 	for _, l := range s.leases.all() {
 		if l.tag != "" {
 			r.Tags = append(r.Tags, l.tag)
@@ -209,7 +232,7 @@ func (s *Session) closeRequest() *lockv1.CloseSessionRequest {
 		}
 	}
 	if len(r.Names) > maxCloseNames {
-		return &lockv1.CloseSessionRequest{} // the gateway searches all shards
+		return &lockv1.CloseSessionRequest{SessionId: s.token} // the gateway searches all shards
 	}
 	return r
 }
@@ -224,7 +247,7 @@ func (s *Session) stopAcquires(loss Loss, f *lockv1.Failure) {
 	}
 }
 
-// end terminates the session locally and drops its streams. Fast calls get no Result.
+// end terminates the session locally and drops its streams. Fast and plain calls get no Result.
 func (s *Session) end(loss Loss, f *lockv1.Failure) {
 	if s.closed {
 		return
@@ -249,7 +272,7 @@ func (s *Session) endRevoked(actor, comment string) {
 	})
 }
 
-// openOp opens the session. It is the first call of its stream, so its failure ends that stream.
+// openOp opens the session. Its failure breaks the gateway (H11).
 type openOp struct{ s *Session }
 
 func (o openOp) encode(*call) *lockv1.Call {
@@ -267,7 +290,7 @@ func (o openOp) onResult(c *call, at *attempt, r *lockv1.Reply) {
 	s.token, s.rejection = opened.SessionId, nil
 	s.cfg.TTL = cmp.Or(fromMillis(opened.TtlMs, maxLease), s.cfg.TTL)
 	s.failover.prefer(at.stream.gateway)
-	s.streams.removeOthers(at.stream) // the others have opened sessions of their own
+	s.streams.removeOthers(at.stream) // the others carry only attempts of this call
 	s.renewer.start(at.sentAt)
 }
 

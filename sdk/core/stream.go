@@ -1,6 +1,7 @@
 package core
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"time"
@@ -24,19 +25,22 @@ type streamTable struct {
 	rejecters map[*gateway]bool
 }
 
-// A stream is the state of one Session RPC, starting before its dial.
+// A stream is the state of one Stream RPC, starting before its dial.
 type stream struct {
 	s       *Session
 	gateway *gateway
 	id      StreamID
 	// timer starts the dial, and then drops the stream one timeout after silentSince.
 	timer timer
-	// silentSince is the time of the first request after the latest frame if awaited is set, and else of that frame.
+	// If awaited is set, silentSince is the earliest time at which a request after the latest frame stops blocking.
+	// Otherwise it is the time of that frame.
 	silentSince Time
 	awaited     bool
+	// blockedUntil is the latest end of a request's wait. The stream does not count as unused before then.
+	blockedUntil Time
 
 	dialed, connected bool
-	hasSession        bool // its first call has been sent
+	used              bool // a call has been sent
 	responded         bool
 
 	unsent []*attempt          // those that wait for the connection, in order
@@ -47,7 +51,9 @@ type stream struct {
 type attempt struct {
 	sender      sender
 	stream      *stream
-	sentAt      Time // K1
+	id          uint64        // of its Call
+	sentAt      Time          // K1
+	wait        time.Duration // for which the gateway may block it without any reply
 	sent, ended bool
 	held        bool // it has had a reply with More
 	hedge       bool // it is the hedge of a call
@@ -84,7 +90,7 @@ func (at *attempt) inFlightAt(g *gateway) bool {
 	if at == nil || at.ended || at.stream.gateway != g {
 		return false
 	}
-	return !at.sent || at.stream.s.now < at.sentAt+at.stream.timeout()
+	return !at.sent || at.stream.s.now < at.sentAt+at.wait+at.stream.timeout()
 }
 
 func (t *streamTable) init(s *Session) {
@@ -121,7 +127,7 @@ func (t *streamTable) isFatal(g *gateway, f failure) bool {
 		t.denials++
 		return !s.isOpen() || s.now-t.deniedAt >= s.cfg.TTL
 	case codes.Unimplemented, codes.InvalidArgument:
-		return !s.isOpen()
+		return s.token == ""
 	}
 	return false
 }
@@ -174,14 +180,19 @@ func (st *stream) dial() {
 }
 
 func (st *stream) onTimer() {
-	switch s, end := st.s, st.silentSince+st.timeout(); {
+	s, end := st.s, st.silentSince+st.timeout()
+	if !st.awaited {
+		end = max(end, st.blockedUntil+st.timeout())
+	}
+	switch {
 	case !st.dialed:
 		st.dial()
 	case s.now < end:
-		s.timers.set(&st.timer, end)
+		s.timers.set(&st.timer, min(end, s.now+st.timeout())) // a request that does not block can make the end earlier
 	default:
 		if st.awaited { // otherwise it is only unused
 			s.failover.onTimeout(st.gateway)
+			s.out.Silent = append(s.out.Silent, st.id)
 		}
 		st.drop(StreamEnded)
 	}
@@ -202,44 +213,53 @@ func (st *stream) onConnected() {
 	}
 }
 
-// write hands an attempt to the caller. Until the session is open, a stream carries only the attempt that opens it.
+// write hands an attempt to the caller.
 func (st *stream) write(at *attempt) {
-	s := st.s
-	var call *lockv1.Call
-	if s.isOpen() || !st.hasSession {
-		call = at.sender.encode()
+	s, call := st.s, at.sender.encode()
+	if !st.used && (call == nil || at.wait > 0) { // the handshake is all that the gateway has to answer for now
+		st.awaited = false
+		s.failover.onResponse(st.gateway)
 	}
 	if call == nil {
 		at.ended = true
-		if !st.hasSession { // the handshake was all that the gateway had to answer
-			st.awaited = false
-			s.failover.onResponse(st.gateway)
-		}
 		return
-	}
-	if !st.hasSession && s.isOpen() {
-		attach := &lockv1.Call_Attach{Attach: &lockv1.AttachRequest{SessionId: s.token}}
-		s.out.Sends = append(s.out.Sends, Send{st.id, &lockv1.Call{Request: attach}})
 	}
 	s.streams.lastCall++
 	call.Id, call.FailFast = s.streams.lastCall, at.failFast
-	at.sent, at.sentAt = true, s.now
-	if !st.awaited {
-		st.awaited, st.silentSince = true, s.now
+	at.id, at.sent, at.sentAt = call.Id, true, s.now
+	if due := s.now + at.wait; !st.awaited || due < st.silentSince {
+		st.awaited, st.silentSince = true, due
 	}
-	st.hasSession, st.sent[call.Id] = true, at
+	if at.wait > 0 {
+		st.blockedUntil = max(st.blockedUntil, s.now+at.wait)
+	}
+	st.used, st.sent[call.Id] = true, at
 	s.out.Sends = append(s.out.Sends, Send{st.id, call})
 }
 
-func (st *stream) onFrame(frame *lockv1.SessionResponse) {
+// breaksGateway reports whether a reply is a failure that the stream's other calls would get too (H11).
+func (st *stream) breaksGateway(r *lockv1.Reply) bool {
+	f := failure{Failure: r.GetFailure()}
+	if f.Failure == nil || st.sent[r.Id] == nil {
+		return false
+	}
+	return !st.s.isOpen() || f.rejectsToken() || f.reason() == reason.ShuttingDown
+}
+
+// onFrame returns the failure that has broken the stream, or nil. The frame's other replies still count.
+func (st *stream) onFrame(frame *lockv1.StreamResponse) (broken *lockv1.Failure) {
 	s, g := st.s, st.gateway
-	st.responded, st.awaited, st.silentSince = true, false, s.now
-	g.failures, s.streams.denial = 0, nil
-	clear(s.streams.rejecters)
-	s.failover.onResponse(g)
+	if i := slices.IndexFunc(frame.Replies, st.breaksGateway); i >= 0 {
+		broken = frame.Replies[i].GetFailure()
+	} else {
+		st.responded, st.awaited, st.silentSince = true, false, s.now
+		g.failures, s.streams.denial = 0, nil
+		clear(s.streams.rejecters)
+		s.failover.onResponse(g)
+	}
 	for _, r := range frame.Replies {
 		at := st.sent[r.GetId()] // nil once the stream has been dropped
-		if at == nil {
+		if at == nil || broken != nil && st.breaksGateway(r) {
 			continue
 		}
 		at.ended = !r.More
@@ -253,14 +273,25 @@ func (st *stream) onFrame(frame *lockv1.SessionResponse) {
 		}
 		at.held = true
 	}
+	if broken != nil && g.stream == st {
+		st.onBroken(broken)
+	}
+	return broken
+}
+
+// onEnded handles the end of the RPC. With no request in flight, that says nothing about the gateway.
+func (st *stream) onEnded(cause *lockv1.Failure) {
+	if st.connected && len(st.sent) == 0 {
+		st.remove()
+	} else {
+		st.onBroken(cmp.Or(cause, StreamEnded))
+	}
 }
 
 func (st *stream) onBroken(cause *lockv1.Failure) {
-	s, g := st.s, st.gateway
-	if cause == nil {
-		cause = StreamEnded
-	}
-	if s.streams.isFatal(g, failure{cause, true}) {
+	s, g, f := st.s, st.gateway, failure{cause, true}
+	replacesToken := f.rejectsToken() && s.token != "" && s.leases.idle() && !st.mayExistElsewhere()
+	if !replacesToken && s.streams.isFatal(g, f) {
 		s.end(Loss{Reason: LostSession}, cause)
 		return
 	}
@@ -269,6 +300,21 @@ func (st *stream) onBroken(cause *lockv1.Failure) {
 	g.failures++
 	s.failover.onBroken(g)
 	st.drop(cause)
+	if replacesToken {
+		s.replaceToken()
+	}
+}
+
+// mayExistElsewhere reports whether an acquire without a tag may hold or wait, other than by an attempt on this stream.
+// Only the present token can repeat or end such an acquire (K4).
+func (st *stream) mayExistElsewhere() bool {
+	here := map[sender]int{}
+	for _, at := range st.sent {
+		here[at.sender]++
+	}
+	return slices.ContainsFunc(st.s.leases.untagged.members, func(a *Acquire) bool {
+		return a.phase != phasePending || a.call.unresolved > here[a.call]
+	})
 }
 
 // drop removes the stream, and fails its attempts.

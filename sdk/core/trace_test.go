@@ -135,6 +135,9 @@ func (p *replay) apply(verb, subject string, args map[string]string) {
 		}
 	case "reply":
 		p.respond(r, p.reply(r.Call, args))
+	case "hint":
+		frame := &lockv1.StreamResponse{Renew: []string{r.Call.GetAcquire().GetSessionId()}}
+		p.step(func(out *Output) { p.s.Frame(p.now, r.Stream, frame, out) })
 	case "fail":
 		code := map[string]codes.Code{"429": codes.ResourceExhausted, "503": codes.Unavailable}[args["status"]]
 		f := rejection(code, args["reason"], p.millis(args["retry_after"]))
@@ -170,7 +173,7 @@ func (p *replay) checkFields(c *lockv1.Call, args map[string]string) {
 	a := c.GetAcquire()
 	for field, got := range map[string]any{
 		"fail_fast": c.FailFast, "first_attempt": a.GetFirstAttempt(), "seq": a.GetSeq(),
-		"first_incomplete_seq": a.GetFirstIncompleteSeq(),
+		"first_incomplete_seq": a.GetFirstIncompleteSeq(), "wait_ms": a.GetWaitMs(),
 	} {
 		if want, ok := args[field]; ok && fmt.Sprint(got) != want {
 			p.Fatalf("%s: %s is %v", p.line, field, got)
@@ -197,9 +200,7 @@ func (p *replay) step(input func(*Output)) {
 		p.deadlines[e.Lease] = e.Deadline
 	}
 	for _, send := range out.Sends {
-		if send.Call.GetAttach() == nil {
-			p.record(send)
-		}
+		p.record(send)
 	}
 	for _, d := range out.Dial {
 		p.gateways[d.Stream] = d.Gateway
@@ -231,7 +232,7 @@ func (p *replay) reply(c *lockv1.Call, args map[string]string) *lockv1.Reply {
 		return &lockv1.Reply{Result: &lockv1.Reply_Open{Open: r}}
 	case args["queued"] != "":
 		r := &lockv1.AcquireResponse{Queued: true, Tag: args["tag"]}
-		return &lockv1.Reply{Result: &lockv1.Reply_Acquire{Acquire: r}}
+		return &lockv1.Reply{More: args["more"] != "", Result: &lockv1.Reply_Acquire{Acquire: r}}
 	case c.GetAcquire() != nil:
 		p.lastToken++
 		r := &lockv1.AcquireResponse{Granted: true, Token: p.lastToken, Tag: args["tag"], LeaseForMs: lease}
@@ -257,7 +258,7 @@ func (p *replay) reply(c *lockv1.Call, args map[string]string) *lockv1.Reply {
 
 func (p *replay) respond(r tracedRequest, reply *lockv1.Reply) {
 	reply.Id = r.Call.Id
-	frame := &lockv1.SessionResponse{Replies: []*lockv1.Reply{reply}}
+	frame := &lockv1.StreamResponse{Replies: []*lockv1.Reply{reply}}
 	p.step(func(out *Output) { p.s.Frame(p.now, r.Stream, frame, out) })
 }
 

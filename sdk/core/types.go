@@ -3,6 +3,7 @@ package core
 import (
 	"time"
 
+	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
@@ -23,6 +24,9 @@ type Config struct {
 	// Sessions with the same RenewPhase and TTL renew at the same instants, so those that share a connection also share
 	// its packets and wakeups. 0 selects a random phase.
 	RenewPhase uint64
+	// NoSession makes the Session count as open without a session on the server. It then needs no permission to open a
+	// session and counts against no quota of sessions, but serves only the calls that name none.
+	NoSession bool
 }
 
 // StreamID identifies a dial and the resulting stream. IDs are never reused.
@@ -79,7 +83,7 @@ const (
 	// ResultQueued reports a wait in the lock's queue, at least once for each seq: Seq, Position and Holders.
 	// A claim that waits has no place in the queue, and reports each seq that finds the lock busy.
 	ResultQueued
-	// ResultRetrying reports a gateway's rejection that will be retried: Failure.
+	// ResultRetrying reports a failure that will be retried: Failure.
 	ResultRetrying
 	// ResultMoved reports that another Lease extends a hold from now on: Lease and Deadline.
 	ResultMoved
@@ -95,8 +99,8 @@ const (
 	ResultReleased
 	// ResultFast ends a fast call: Fast or Failure, and Ambiguous.
 	ResultFast
-	// ResultSlot lets the caller send a Unary: FailFast.
-	ResultSlot
+	// ResultReply ends a PlainCall: Reply or Failure.
+	ResultReply
 )
 
 // LostReason says why a hold ended without a release.
@@ -148,7 +152,7 @@ type Loss struct {
 	Actor, Comment string
 }
 
-// Result reports the progress or outcome of an acquire or a fast call. Kind determines which fields are set.
+// Result reports the progress or outcome of an acquire or a call. Kind determines which fields are set.
 type Result struct {
 	Owner any // from the request
 	Kind  ResultKind
@@ -163,10 +167,10 @@ type Result struct {
 	Position  uint64
 	Holders   []*lockv1.Holder
 	Failure   *lockv1.Failure
-	Fast      *lockv1.FastResult
+	Fast      fast.Result
+	Reply     *lockv1.Reply
 	// Ambiguous is set if an attempt whose result is unknown may have taken effect.
 	Ambiguous bool
-	FailFast  bool // as in lockv1.Call
 }
 
 // Extension sets the deadline of a Lease.
@@ -183,9 +187,11 @@ type Output struct {
 	Dial       []Dial
 	Sends      []Send
 	// Drop has the streams to end. Unless the session has ended or the caller has reported the stream as broken, its
-	// connection is silent or unused, and no dial may use it, not even one of this Output.
+	// connection may be dead. If that carries no other stream, no dial may use it, not even one of this Output.
 	Drop []StreamID
-	Late int // number of holds and waits whose renewals have just become overdue
+	// Silent has the streams of Drop that have timed out. No dial may use their connections, even if they are shared.
+	Silent []StreamID
+	Late   int // number of holds and waits whose renewals have just become overdue
 	// The numbers of ResultSuspended and ResultResumed.
 	Suspended, Resumed int
 	// Closed reports that the session has ended. Failure is nil unless the server reported an error.
@@ -208,5 +214,6 @@ func (o *Output) Reset() {
 	}
 	*o = Output{
 		Results: o.Results[:0], Extensions: o.Extensions[:0], Dial: o.Dial[:0], Sends: o.Sends[:0], Drop: o.Drop[:0],
+		Silent: o.Silent[:0],
 	}
 }

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/fast"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
 )
@@ -39,7 +39,7 @@ func TestPendingCallsDoNotDelayRenewals(t *testing.T) {
 			if sent := len(w.sent(isAcquire)) - 1; sent != baseSlots+1 {
 				t.Errorf("%d acquires are in flight", sent)
 			}
-			extend, _ := w.fast(lockv1.FastVerb_FAST_VERB_EXTEND)
+			extend, _ := w.fast(fast.Extend)
 			w.awaitResult(extend, ResultFast, tickInterval)
 			for range 4 {
 				w.runToRound()
@@ -55,10 +55,10 @@ func TestPendingCallsDoNotDelayRenewals(t *testing.T) {
 func TestExtendsAreBounded(t *testing.T) {
 	w := openWorld(t, 1)
 	for range 2 * maxSlots {
-		w.fast(lockv1.FastVerb_FAST_VERB_EXTEND)
+		w.fast(fast.Extend)
 	}
 	for _, want := range []int{maxSlots, 2 * maxSlots} {
-		if sent := len(w.sent(func(r *request) bool { return r.GetFast() != nil })); sent != want {
+		if sent := len(w.sent(isFast)); sent != want {
 			t.Errorf("sent %d extends, want %d", sent, want)
 		}
 		w.run(tickInterval)

@@ -37,13 +37,14 @@ type world struct {
 	requests    []*request
 	deadlines   map[*Lease]Time
 	late        int
+	silent      int // the number of streams in Output.Silent
 	closed      bool
 	failure     *lockv1.Failure
 
 	// intercept, if set, takes a call on its arrival by returning true. The service does not get that call.
 	intercept func(*request) bool
 	// rewrite, if set, may change a frame as the service sends it.
-	rewrite func(*lockv1.SessionResponse)
+	rewrite func(*lockv1.StreamResponse)
 	// afterStep, if set, is called after each step of the session.
 	afterStep func()
 }
@@ -194,7 +195,7 @@ func (w *world) step(input func(*Output)) {
 		l.ended = true
 		w.at(max(l.lastArrival, w.now), l.server.Close)
 	}
-	w.wake, w.late = out.Wake, w.late+out.Late
+	w.wake, w.late, w.silent = out.Wake, w.late+out.Late, w.silent+len(out.Silent)
 	if out.Closed {
 		w.closed, w.failure = true, out.Failure
 	}
@@ -210,7 +211,7 @@ func (w *world) stream(id StreamID) *fakeStream {
 func (w *world) dial(d Dial) {
 	e := w.endpoints[d.Endpoint]
 	st := &fakeStream{Dial: d, endpoint: e, dialedAt: w.now, dead: e.silent, lastReturn: w.now + e.handshake}
-	st.server = memservice.NewStream(func(f *lockv1.SessionResponse) {
+	st.server = memservice.NewStream(func(f *lockv1.StreamResponse) {
 		if w.rewrite != nil {
 			w.rewrite(f)
 		}
@@ -226,6 +227,9 @@ func (w *world) dial(d Dial) {
 
 func (w *world) send(st *fakeStream, c *lockv1.Call) {
 	r := &request{Call: c, stream: st, sentAt: w.now}
+	if k := c.GetKeepAlive(); k != nil && len(k.Tags)+len(k.Holds) == 0 {
+		w.Error("sent an empty KeepAlive, which searches all shards")
+	}
 	w.requests = append(w.requests, r)
 	st.lastArrival = max(st.lastArrival, w.now+st.delay)
 	w.at(st.lastArrival, func() {
@@ -250,9 +254,7 @@ func (w *world) serve(r *request) {
 			c.GetKeepAlive().Holds = nil
 		}
 	}
-	if f := w.model.Call(r.stream.server, c, w.now); f != nil {
-		w.breakStream(r.stream, f)
-	}
+	w.model.Call(r.stream.server, c, w.now)
 }
 
 // toSession delivers an input from a stream.
@@ -269,7 +271,7 @@ func (w *world) toSession(st *fakeStream, input func(*Output)) {
 	w.at(st.lastReturn, deliver)
 }
 
-func (w *world) frame(st *fakeStream, f *lockv1.SessionResponse) {
+func (w *world) frame(st *fakeStream, f *lockv1.StreamResponse) {
 	w.toSession(st, func(out *Output) { w.s.Frame(w.now, st.Stream, f, out) })
 }
 
@@ -281,7 +283,7 @@ func (w *world) breakStream(st *fakeStream, f *lockv1.Failure) {
 // fail responds to an intercepted request.
 func (w *world) fail(r *request, f *lockv1.Failure) {
 	reply := &lockv1.Reply{Id: r.Id, Result: &lockv1.Reply_Failure{Failure: f}}
-	w.frame(r.stream, &lockv1.SessionResponse{Replies: []*lockv1.Reply{reply}})
+	w.frame(r.stream, &lockv1.StreamResponse{Replies: []*lockv1.Reply{reply}})
 }
 
 // reject makes the selected calls fail.
@@ -293,6 +295,11 @@ func (w *world) reject(selected func(*request) bool, f *lockv1.Failure) {
 		w.fail(r, f)
 		return true
 	}
+}
+
+// rejectAt makes all calls at some endpoints fail.
+func (w *world) rejectAt(f *lockv1.Failure, endpoints ...*endpoint) {
+	w.reject(func(r *request) bool { return slices.Contains(endpoints, r.stream.endpoint) }, f)
 }
 
 // openStreams returns the streams that the session has not dropped.
@@ -334,10 +341,14 @@ func (w *world) sent(selected func(*request) bool) []*request {
 	return slices.DeleteFunc(slices.Clone(w.requests), func(r *request) bool { return !selected(r) })
 }
 
-func isAcquire(r *request) bool { return r.GetAcquire() != nil }
+func isAcquire(r *request) bool { return r.GetAcquire() != nil && !isFast(r) }
 func isRelease(r *request) bool { return r.GetRelease() != nil }
 func isCancel(r *request) bool  { return r.GetCancel() != nil }
 func isClose(r *request) bool   { return r.GetClose() != nil }
+func isOpen(r *request) bool    { return r.GetOpen() != nil }
+func isFast(r *request) bool {
+	return r.GetExtend() != nil || r.GetAcquire().GetTier() == lockv1.Tier_TIER_FAST
+}
 func isRenewal(r *request) bool { return r.GetKeepAlive() != nil }
 
 func rejection(code codes.Code, cause string, retryAfter time.Duration) *lockv1.Failure {
@@ -349,6 +360,7 @@ var (
 	refused    = &lockv1.Failure{Code: int32(codes.Unavailable), Message: "connection refused"}
 	noLeader   = rejection(codes.Unavailable, reason.NoLeader, 0)
 	overloaded = rejection(codes.ResourceExhausted, reason.Overloaded, 100*time.Millisecond)
+	invalid    = rejection(codes.InvalidArgument, reason.SessionInvalid, 0)
 	expired    = rejection(codes.Unauthenticated, reason.CredentialExpired, 0)
 )
 
@@ -381,11 +393,13 @@ func (w *world) close() { w.step(func(out *Output) { w.s.Close(w.now, out) }) }
 
 // occupy lets another session hold a lock for ten minutes, or until it is force-released.
 func (w *world) occupy(name string) {
-	st, otherTTL := memservice.NewStream(func(*lockv1.SessionResponse) {}), toMillis(10*time.Minute)
-	open := &lockv1.OpenSessionRequest{Client: "other", TtlMs: &otherTTL}
 	acquire := &lockv1.AcquireRequest{Name: name, Seq: 1, Mode: lockv1.Mode_MODE_EXCLUSIVE}
-	w.model.Call(st, &lockv1.Call{Request: &lockv1.Call_Open{Open: open}}, w.now)
-	w.model.Call(st, &lockv1.Call{Request: &lockv1.Call_Acquire{Acquire: acquire}}, w.now)
+	opened := memservice.NewStream(func(f *lockv1.StreamResponse) {
+		acquire.SessionId = f.Replies[0].GetOpen().SessionId
+	})
+	otherTTL := toMillis(10 * time.Minute)
+	w.model.Call(opened, lockv1.NewCall(&lockv1.OpenSessionRequest{Client: "other", TtlMs: &otherTTL}), w.now)
+	w.model.Call(memservice.NewStream(func(*lockv1.StreamResponse) {}), lockv1.NewCall(acquire), w.now)
 }
 
 func (l *lock) apply(r Result, now Time) {
@@ -441,7 +455,7 @@ func (w *world) requireIdle() {
 	if s.Len()+len(s.acquires.incomplete) != 0 {
 		w.Errorf("%d acquires, incomplete %v", s.Len(), s.acquires.incomplete)
 	}
-	for i, win := range append([]*window{&s.calls.strict, &s.calls.fast, &s.calls.unary}, s.calls.stalled...) {
+	for i, win := range append([]*window{&s.calls.strict, &s.calls.fast, &s.calls.listings}, s.calls.stalled...) {
 		if !win.idle() {
 			w.Errorf("window %d has %d slots in use and %d calls queued", i, win.inUse, win.queued())
 		}

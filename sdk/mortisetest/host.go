@@ -28,7 +28,8 @@ type host struct {
 
 func newHost(service *memservice.Service) *host {
 	h := &host{
-		gateway: &memservice.Gateway{Service: service}, server: grpc.NewServer(), listener: bufconn.Listen(1 << 18),
+		gateway: &memservice.Gateway{Service: service, SparesReads: true},
+		server:  grpc.NewServer(), listener: bufconn.Listen(1 << 18),
 		origin: time.Now().Add(-time.Hour), // readings must be positive
 	}
 	h.gateway.Register(h.server)
@@ -52,7 +53,7 @@ func (h *host) advance(d time.Duration) {
 	h.origin = h.origin.Add(-d)
 }
 
-// freeze stops the clock and drops all frames. The pause will appear to have lasted at least d.
+// freeze stops the clock and drops the frames of sessions. The pause will appear to have lasted at least d.
 func (h *host) freeze(d time.Duration) {
 	h.gateway.Blackhole.Store(true)
 	h.mu.Lock()

@@ -9,35 +9,29 @@ import (
 
 	"github.com/mortise-lock/mortise/gateway/api"
 	"github.com/mortise-lock/mortise/internal/network/connlimit"
-	"github.com/mortise-lock/mortise/internal/observe/health"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/internal/tenancy/policy"
-	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/prometheus/client_golang/prometheus"
-	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 )
 
 // settingsWait bounds the wait for the first placement map, or for a newer one that has been committed.
 const settingsWait = 2 * time.Second
 
-// Config configures a Guard. All fields except Superusers and OnDenied are required.
+// Config configures a Guard. All fields except Superusers are required.
 type Config struct {
 	// Superusers are certificate SANs and token hashes that have all verbs unless the policy revokes them. If there
 	// are any, access control is on even without a policy.
 	Superusers []string
 	// WhyNoMap returns the error that keeps the gateway from fetching a placement map, or nil.
 	WhyNoMap func(context.Context) error
-	// OnDenied is called for each unary call of an identity that its grants do not permit.
-	OnDenied func(caller api.Caller, method api.Method, req proto.Message, err error)
 	// Logger receives audit records regardless of its level.
 	Logger   *slog.Logger
 	Registry prometheus.Registerer
 }
 
-// Guard enforces the access policy on the requests to an api.Service. It is safe for concurrent use.
+// Guard enforces the access policy. It is safe for concurrent use.
 type Guard struct {
-	next    api.Service
 	cfg     Config
 	audit   *auditor
 	current atomic.Pointer[snapshot]
@@ -45,7 +39,7 @@ type Guard struct {
 
 // New returns a Guard, which fails closed until the first call of Update (A1). It returns an error if a superuser is
 // malformed.
-func New(next api.Service, cfg Config) (*Guard, error) {
+func New(cfg Config) (*Guard, error) {
 	first := &snapshot{policy: new(policy.Policy), enforced: len(cfg.Superusers) > 0}
 	first.replaced, first.replace = context.WithCancel(context.Background())
 	var err error
@@ -53,7 +47,7 @@ func New(next api.Service, cfg Config) (*Guard, error) {
 	if err != nil {
 		return nil, err
 	}
-	g := &Guard{next: next, cfg: cfg, audit: newAuditor(cfg.Logger, cfg.Registry)}
+	g := &Guard{cfg: cfg, audit: newAuditor(cfg.Logger, cfg.Registry)}
 	g.current.Store(first)
 	return g, nil
 }
@@ -97,9 +91,6 @@ func (g *Guard) awaitSettings(ctx context.Context, version uint64) *snapshot {
 	}
 }
 
-var errNoMap = failure(codes.Unavailable, reason.NoMap,
-	"this gateway has no placement map yet; if the cluster is new, "+health.AwaitsInit).Err()
-
 // snapshotFor returns the snapshot that decides a request (A1). Init needs no policy, because it changes nothing in a
 // cluster that can have one.
 func (g *Guard) snapshotFor(ctx context.Context, method api.Method) (*snapshot, error) {
@@ -114,33 +105,11 @@ func (g *Guard) snapshotFor(ctx context.Context, method api.Method) (*snapshot, 
 	if s := g.awaitSettings(ctx, 0); s.known {
 		return s, nil
 	}
-	return nil, errNoMap
-}
-
-// Call implements api.Service.
-func (g *Guard) Call(
-	ctx context.Context, caller api.Caller, method api.Method, req proto.Message,
-) (api.Response, error) {
-	s, err := g.snapshotFor(ctx, method)
-	if err != nil {
-		return api.Response{}, err
-	}
-	c := call{guard: g, snapshot: s, caller: caller, method: method, req: req}
-	r := methodRules[method]
-	c.principal, err = s.authenticate(ctx, caller.Credential)
-	if err == nil && s.enforced {
-		if err = r.check(c.identity, req).Err(); err != nil && g.cfg.OnDenied != nil {
-			g.cfg.OnDenied(identified(caller, c.principal), method, req, err)
-		}
-	}
-	if err != nil {
-		return api.Response{}, g.audit.denied(caller, c.principal, method.Name(), req, err)
-	}
-	return c.serve(ctx, r)
+	return nil, api.ErrNoMap
 }
 
 // Authenticate rejects a call on its headers, so that the request of an unknown caller is never read. It authorizes
-// nothing, and leaves the decision to Call if the gateway has no policy yet.
+// nothing, and leaves the decision to Admit if the gateway has no policy yet.
 func (g *Guard) Authenticate(ctx context.Context, caller api.Caller, method api.Method) error {
 	s := g.current.Load()
 	if !s.known || !s.enforced {
@@ -160,7 +129,7 @@ func (g *Guard) Authenticate(ctx context.Context, caller api.Caller, method api.
 func (g *Guard) Identify(ctx context.Context, caller api.Caller) (*policy.Identity, error) {
 	s := g.current.Load()
 	if !s.known {
-		return nil, errNoMap
+		return nil, api.ErrNoMap
 	}
 	p, err := s.authenticate(ctx, caller.Credential)
 	if err != nil {

@@ -9,7 +9,6 @@ import (
 	"log/slog"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -24,7 +23,6 @@ import (
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 	"github.com/prometheus/client_golang/prometheus"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/encoding/prototext"
@@ -34,33 +32,10 @@ import (
 
 // The tests of this package cover timing and ordering. TestAccess in ops/test/e2e attacks a real cluster.
 
-// service answers calls with a function, and keeps streams and waiting acquires open until their context ends.
-type service struct {
-	call func(req proto.Message) api.Response
-}
-
-func (s *service) Call(ctx context.Context, c api.Caller, m api.Method, req proto.Message) (api.Response, error) {
-	if c.Credential != (api.Credential{}) {
-		return api.Response{}, status.Error(codes.Internal, "the credential reached the inner service")
-	}
-	if req, ok := req.(*lockv1.AcquireRequest); ok && req.GetWaitMs() > 0 {
-		<-ctx.Done()
-		return api.Response{}, ctx.Err()
-	}
-	if s.call != nil {
-		return s.call(req), nil
-	}
-	return api.Response{Message: m.ResponseType().New().Interface()}, nil
-}
-
-func (*service) Stream(_ api.Caller, _ api.Method, stream grpc.ServerStream) error {
-	<-stream.Context().Done()
-	return nil
-}
-
 type rig struct {
 	*Guard
-	service
+	// call, if set, responds to the permitted calls.
+	call    func(req proto.Message) proto.Message
 	t       testing.TB
 	log     bytes.Buffer
 	version uint64
@@ -69,7 +44,7 @@ type rig struct {
 func newRig(t testing.TB, superusers ...string) *rig {
 	r := &rig{t: t}
 	var err error
-	r.Guard, err = New(&r.service, Config{
+	r.Guard, err = New(Config{
 		Superusers: superusers, WhyNoMap: func(context.Context) error { return nil },
 		Registry: prometheus.NewRegistry(),
 		Logger:   slog.New(slog.NewTextHandler(&r.log, &slog.HandlerOptions{Level: slog.LevelError})),
@@ -93,12 +68,60 @@ func (r *rig) apply(doc string) {
 	r.Update(r.settings(doc))
 }
 
-// do calls the method whose request type req has.
-func (r *rig) do(caller api.Caller, req proto.Message) (proto.Message, error) {
+func methodOf(req proto.Message) api.Method {
 	d := req.ProtoReflect().Descriptor()
 	method := fmt.Sprintf("/%s/%s", d.ParentFile().Services().Get(0).FullName(), d.Name())
-	resp, err := r.Guard.Call(r.t.Context(), caller, api.Method(strings.TrimSuffix(method, "Request")), req)
-	return resp.Message, err
+	return api.Method(strings.TrimSuffix(method, "Request"))
+}
+
+var tokens = sessiontoken.New(clusterkey.Fixed("key"))
+
+// sessionOfA is the token of a session that the identity a has opened.
+var sessionOfA = tokens.Mint(core.Identity{Session: shard.NewSessionID(shard.OwnerOf("a"), 1, 2), Client: "c"})
+
+func check(p *Pass, req proto.Message) *lockv1.Failure {
+	c := &core.Call{Request: req}
+	core.NewReader(tokens, "", 0).Prepare(c)
+	return p.Check(methodOf(req), req, c.Session())
+}
+
+// do calls the method whose request type req has.
+func (r *rig) do(caller api.Caller, req proto.Message) (proto.Message, error) {
+	method := methodOf(req)
+	p, err := r.Admit(r.t.Context(), caller, method)
+	if err != nil {
+		return nil, err
+	}
+	if p.Caller().Credential != (api.Credential{}) {
+		r.t.Error("the Pass reveals the credential")
+	}
+	if f := check(p, req); f != nil {
+		return nil, f.Err()
+	}
+	if method.IsLockService() && !p.Blocks(method, req) {
+		return r.serve(r.t.Context(), method, req)
+	}
+	return p.Serve(r.t.Context(), method, req, r.serve)
+}
+
+func (r *rig) serve(_ context.Context, method api.Method, req proto.Message) (proto.Message, error) {
+	if r.call == nil {
+		return method.ResponseType().New().Interface(), nil
+	}
+	resp := r.call(req)
+	if f, ok := resp.(*lockv1.Failure); ok {
+		return nil, f.Err()
+	}
+	return resp, nil
+}
+
+func (r *rig) admit(caller api.Caller, method api.Method) *Pass {
+	r.t.Helper()
+	p, err := r.Admit(r.t.Context(), caller, method)
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	return p
 }
 
 func (r *rig) expect(want codes.Code, caller api.Caller, req proto.Message) {
@@ -108,30 +131,17 @@ func (r *rig) expect(want codes.Code, caller api.Caller, req proto.Message) {
 	}
 }
 
-type idleStream struct {
-	grpc.ServerStream
-	ctx context.Context
-}
-
-func (s idleStream) Context() context.Context { return s.ctx }
-
+// open starts a stream in a synctest bubble. The result returns why the stream has ended, or nil.
 func (r *rig) open(caller api.Caller, method api.Method) func() error {
-	return background(func() error { return r.Guard.Stream(caller, method, idleStream{ctx: r.t.Context()}) })
+	return r.watch(r.admit(caller, method), true)
 }
 
-// background runs f in a synctest bubble until it blocks. The result returns f's error, or nil while f is blocked.
-func background(f func() error) func() error {
-	var result atomic.Value
-	go func() {
-		if err := f(); err != nil {
-			result.Store(err)
-		}
-	}()
-	synctest.Wait()
+func (r *rig) watch(p *Pass, untilExpiry bool) func() error {
+	ctx, stop := p.Watch(r.t.Context(), untilExpiry)
+	r.t.Cleanup(stop)
 	return func() error {
 		synctest.Wait()
-		err, _ := result.Load().(error)
-		return err
+		return context.Cause(ctx)
 	}
 }
 
@@ -154,7 +164,7 @@ func entry(name, prefix string, verbs ...string) string {
 }
 
 func TestEveryOperationHasARule(t *testing.T) {
-	check := func(name any, r rule, req protoreflect.MessageDescriptor) {
+	checkRule := func(name any, r rule, req protoreflect.MessageDescriptor) {
 		names := req.Fields().ByName("name") != nil || req.Fields().ByName("prefix") != nil
 		switch {
 		case r.scope == 0:
@@ -172,18 +182,9 @@ func TestEveryOperationHasARule(t *testing.T) {
 			s := file.Services().Get(i)
 			for j := range s.Methods().Len() {
 				method := api.Method(fmt.Sprintf("/%s/%s", s.FullName(), s.Methods().Get(j).Name()))
-				check(method, methodRules[method], s.Methods().Get(j).Input())
+				checkRule(method, methodRules[method], s.Methods().Get(j).Input())
 			}
 		}
-	}
-	fields := new(lockv1.Call).ProtoReflect().Descriptor().Oneofs().Get(0).Fields()
-	for i := range fields.Len() {
-		c := new(lockv1.Call)
-		c.ProtoReflect().Mutable(fields.Get(i))
-		check(fields.Get(i).FullName(), streamRule(api.RequestOf(c)), fields.Get(i).Message())
-	}
-	for number, name := range lockv1.FastVerb_name {
-		check(name, fastRules[lockv1.FastVerb(number)], new(lockv1.FastOp).ProtoReflect().Descriptor())
 	}
 	if (rule{}).check(policy.Unrestricted("a"), nil) == nil {
 		t.Error("an operation without a rule is permitted")
@@ -228,7 +229,7 @@ func TestNoFallbackFromInvalidCredential(t *testing.T) {
 
 func TestStreamEndsWithItsCredential(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const session = lockv1.LockService_Session_FullMethodName
+		const session = lockv1.LockService_Stream_FullMethodName
 		r := newRig(t)
 		r.Update(nil)
 		early, anonymous := r.open(certified("a"), session), r.open(api.Caller{}, session)
@@ -266,17 +267,14 @@ func TestRevokedWhileWaiting(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t)
 		r.apply(entry("a", "a/", "acquire"))
-		ended := background(func() error {
-			_, err := r.do(certified("a"), &lockv1.AcquireRequest{Name: "a/1", WaitMs: new(uint64(1))})
-			return err
-		})
+		ended := r.watch(r.admit(certified("a"), lockv1.LockService_Acquire_FullMethodName), false)
 		r.apply(entry("a", "b/", "acquire"))
 		time.Sleep(2 * time.Hour)
 		if err := ended(); err != nil {
 			t.Fatalf("after a withdrawn grant and the certificate's expiry: %v", err)
 		}
 		r.apply(entry("b", "b/", "acquire"))
-		if err := ended(); status.Code(err) != codes.Unavailable {
+		if err := ended(); status.Code(err) != codes.Unauthenticated {
 			t.Errorf("after the removal of the identity: %v", err)
 		}
 	})
@@ -286,8 +284,7 @@ func TestRevokedWhileWaiting(t *testing.T) {
 func TestSessionCallsNeedOnlyOwnership(t *testing.T) {
 	r := newRig(t)
 	r.apply(entry("a", "a/", "acquire") + entry("b", "b/", "acquire"))
-	token := sessiontoken.New(clusterkey.Fixed("key")).
-		Mint(core.Identity{Session: shard.NewSessionID(shard.OwnerOf("a"), 1, 2), Client: "c"})
+	token := sessionOfA
 	for _, req := range []proto.Message{
 		&lockv1.KeepAliveRequest{SessionId: token},
 		&lockv1.KeepAliveRequest{SessionId: token, Tags: map[string]uint64{"AQEA": 0}},
@@ -305,34 +302,49 @@ func TestSessionCallsNeedOnlyOwnership(t *testing.T) {
 func TestCallsOnStream(t *testing.T) {
 	r := newRig(t)
 	r.apply(entry("a", "a/", "acquire") + entry("admin", "", "force"))
-	token := sessiontoken.New(clusterkey.Fixed("key")).
-		Mint(core.Identity{Session: shard.NewSessionID(shard.OwnerOf("a"), 1, 2), Client: "c"})
-	attach := fmt.Sprintf("attach {session_id: %q}", token)
+	token := sessionOfA
+	session := fmt.Sprintf("session_id: %q", token)
 	for _, tc := range []struct{ identity, call, want string }{
-		{"a", attach, ""},
-		{"admin", attach, reason.SessionForeign},
+		{"a", "keep_alive {" + session + "}", ""},
+		{"admin", "keep_alive {" + session + "}", reason.SessionForeign},
 		{"admin", "open {}", reason.AccessDenied},
 		{"a", `acquire {name: "a/1"}`, ""},
 		{"a", `acquire {name: "b/1"}`, reason.AccessDenied},
 		{"a", `cancel {name: "b/1"}`, reason.AccessDenied},
-		{"a", `release {name: "a/1"}`, ""},
-		{"admin", `release {name: "a/1"}`, reason.AccessDenied},
-		{"a", `fast {verb: FAST_VERB_DESCRIBE name: "a/1"}`, reason.AccessDenied},
-		{"a", "keep_alive {}", ""},
-		{"a", "", reason.AccessDenied},
+		{"a", `release {name: "a/1" ` + session + "}", ""},
+		{"admin", `release {name: "a/1" ` + session + "}", reason.SessionForeign},
+		{"a", `extend {name: "b/1"}`, reason.AccessDenied},
+		{"a", `describe {tier: TIER_FAST name: "a/1"}`, reason.AccessDenied},
 	} {
-		s := &guardedStream{watch: &watch{guard: r.Guard, caller: certified(tc.identity), rule: anyIdentity}}
-		s.start(t.Context())
 		c := new(lockv1.Call)
 		if err := prototext.Unmarshal([]byte(tc.call), c); err != nil {
 			t.Fatal(err)
 		}
-		if f := s.checkCall(c); reason.Of(f) != tc.want {
+		p := r.admit(certified(tc.identity), lockv1.LockService_Stream_FullMethodName)
+		if f := check(p, c.Message()); reason.Of(f) != tc.want {
 			t.Errorf("%s sends %s: got %v, want the reason %q", tc.identity, tc.call, f, tc.want)
 		}
 	}
-	if log := r.log.String(); !strings.Contains(log, ".Attach") || strings.Contains(log, token) {
+	if log := r.log.String(); !strings.Contains(log, "action=KeepAlive") || strings.Contains(log, token) {
 		t.Errorf("got the audit log %q, want the denials without the session token", log)
+	}
+}
+
+// Only a release without a session can end another identity's hold, and only with the verb force.
+func TestReleaseBecomesForced(t *testing.T) {
+	r := newRig(t)
+	r.apply(entry("a", "a/", "acquire", "force") + entry("b", "a/", "acquire"))
+	r.call = func(req proto.Message) proto.Message {
+		if _, forced := req.(*lockv1.ForceReleaseRequest); forced {
+			return new(lockv1.ForceReleaseResponse)
+		}
+		return failure(codes.FailedPrecondition, reason.NotHolder, "")
+	}
+	r.expect(codes.FailedPrecondition, certified("a"), &lockv1.ReleaseRequest{Name: "a/1", SessionId: sessionOfA})
+	r.expect(codes.PermissionDenied, certified("b"), &lockv1.ReleaseRequest{Name: "a/1"})
+	r.expect(codes.OK, certified("a"), &lockv1.ReleaseRequest{Name: "a/1"})
+	if log := r.log.String(); strings.Count(log, "action=ForceRelease identity=a ") != 1 {
+		t.Errorf("got the audit log %q, want one forced release", log)
 	}
 }
 
@@ -348,11 +360,11 @@ func TestBlockingDescribeRechecksPolicy(t *testing.T) {
 		{entry("a", "b/", "read"), codes.PermissionDenied},
 	} {
 		r.apply(entry("a", "a/", "read"))
-		r.service.call = func(proto.Message) api.Response {
-			r.apply(tc.next)
-			return api.Response{Message: new(lockv1.DescribeResponse)}
+		p := r.admit(certified("a"), methodOf(req))
+		r.apply(tc.next)
+		if f := p.CheckAgain(t.Context(), methodOf(req), req); codes.Code(f.GetCode()) != tc.want {
+			t.Errorf("under %s: got %v, want %v", tc.next, f, tc.want)
 		}
-		r.expect(tc.want, certified("a"), req)
 	}
 }
 
@@ -378,7 +390,7 @@ func TestListPagesAcrossPrefixes(t *testing.T) {
 	r.apply(`identities {name: "a" certificates: "a" grants {prefix: "b/" verbs: "read"}
 		grants {prefix: "c/" verbs: "read"} grants {prefix: "e/" verbs: "read"}
 		grants {prefix: "d/" verbs: "acquire"}}`)
-	r.call = func(m proto.Message) api.Response {
+	r.call = func(m proto.Message) proto.Message {
 		req, page := m.(*lockv1.ListRequest), new(lockv1.ListResponse)
 		after, _ := base64.RawURLEncoding.DecodeString(req.PageToken)
 		for name := range strings.FieldsSeq("a/1 b/1 b/2 b/3 d/1 e/1 e/2 f/1") {
@@ -390,7 +402,7 @@ func TestListPagesAcrossPrefixes(t *testing.T) {
 			}
 			page.Locks = append(page.Locks, &lockv1.DescribeResponse{Name: name})
 		}
-		return api.Response{Message: page}
+		return page
 	}
 	for size := uint32(1); size <= 6; size++ {
 		var names []string
@@ -429,11 +441,11 @@ func TestPolicyUpdate(t *testing.T) {
 
 		// A gateway that lags must not let a removed admin overwrite the policy that removed it.
 		r.expect(codes.Aborted, certified("admin"), update(admin, new(r.version+1)))
-		r.call = func(req proto.Message) api.Response {
+		r.call = func(req proto.Message) proto.Message {
 			if v := req.(*placementv1.UpdateSettingsRequest).ExpectedVersion; v == nil || *v != r.version {
 				t.Errorf("the update is not conditional on version %d: %v", r.version, req)
 			}
-			return api.Response{Message: new(placementv1.UpdateSettingsResponse)}
+			return new(placementv1.UpdateSettingsResponse)
 		}
 		r.expect(codes.OK, certified("admin"), update(admin, nil))
 	})
@@ -453,7 +465,7 @@ func TestAudit(t *testing.T) {
 			t.Errorf("actor %q, record:\n%swant:\n%s", pin.Actor, &r.log, want)
 		}
 		r.expect(codes.OK, bearer, &placementv1.UpdateSettingsRequest{Settings: r.settings(doc)})
-		r.expect(codes.InvalidArgument, certified("a"), &lockv1.CancelRequest{SessionId: secret})
+		r.expect(codes.PermissionDenied, certified("a"), &lockv1.CancelRequest{SessionId: secret})
 		if log := r.log.String(); strings.Contains(log, secretHash) || strings.Contains(log, secret) {
 			t.Errorf("the log has a secret:\n%s", log)
 		}
@@ -480,12 +492,11 @@ func BenchmarkAuthorize(b *testing.B) {
 		doc += entry(fmt.Sprint("team-", i), fmt.Sprint("team-", i, "/"), "acquire", "read")
 	}
 	req, caller := &lockv1.DescribeRequest{Name: "team-149/invoice/55102"}, certified("team-149")
-	r.call = func(proto.Message) api.Response { return api.Response{} }
+	const method = lockv1.LockService_Describe_FullMethodName
 	unary := func(b *testing.B) {
 		for b.Loop() {
-			_, err := r.Guard.Call(b.Context(), caller, lockv1.LockService_Describe_FullMethodName, req)
-			if err != nil {
-				b.Fatal(err)
+			if p, err := r.Admit(b.Context(), caller, method); err != nil || p.Check(method, req, nil) != nil {
+				b.Fatal("denied", err)
 			}
 		}
 	}
@@ -494,11 +505,9 @@ func BenchmarkAuthorize(b *testing.B) {
 	r.apply(doc)
 	b.Run("call", unary)
 	b.Run("call on a stream", func(b *testing.B) {
-		s := &guardedStream{watch: &watch{guard: r.Guard, caller: caller, rule: anyIdentity}}
-		s.start(b.Context())
-		c := &lockv1.Call{Request: &lockv1.Call_Acquire{Acquire: &lockv1.AcquireRequest{Name: req.Name}}}
+		p := r.admit(caller, lockv1.LockService_Stream_FullMethodName)
 		for b.Loop() {
-			if f := s.checkCall(c); f != nil {
+			if f := p.Check(method, req, nil); f != nil {
 				b.Fatal(f)
 			}
 		}
@@ -524,7 +533,7 @@ func TestRevocation(t *testing.T) {
 		callers := []api.Caller{leaked, second, bearer, sibling, certified("a")}
 		var streams []func() error
 		for _, c := range callers {
-			streams = append(streams, r.open(c, lockv1.LockService_Session_FullMethodName))
+			streams = append(streams, r.open(c, lockv1.LockService_Stream_FullMethodName))
 		}
 		r.apply(doc)
 		const revoked = reason.CredentialRevoked

@@ -19,7 +19,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// call is a unary call that its rule permits.
+// call is a blocking call that its rule permits.
 type call struct {
 	principal
 	guard    *Guard
@@ -27,9 +27,10 @@ type call struct {
 	caller   api.Caller
 	method   api.Method
 	req      proto.Message
+	next     Backend
 }
 
-func (c call) serve(ctx context.Context, r rule) (api.Response, error) {
+func (c call) serve(ctx context.Context, r rule) (proto.Message, error) {
 	// Quotas cover neither of these kinds of call, and they load the audit log and the meta shard's leader.
 	if (r.audited || !c.method.IsLockService()) && !c.identity.Allows(r.verb, "") &&
 		!c.snapshot.tenantLimiter(c.identity).Allow() {
@@ -41,26 +42,20 @@ func (c call) serve(ctx context.Context, r rule) (api.Response, error) {
 	return c.handle(ctx, r)
 }
 
-func (c call) handle(ctx context.Context, r rule) (api.Response, error) {
+func (c call) handle(ctx context.Context, r rule) (proto.Message, error) {
 	if r.handler != nil {
 		return r.handler(c, ctx)
 	}
 	return c.forward(ctx)
 }
 
-func (c call) forward(ctx context.Context) (api.Response, error) {
-	return c.guard.next.Call(ctx, identified(c.caller, c.principal), c.method, c.req)
-}
-
-// identified returns the caller as the inner services see it.
-func identified(caller api.Caller, p principal) api.Caller {
-	caller.Credential, caller.Identity = api.Credential{}, p.identity.Name
-	return caller
+func (c call) forward(ctx context.Context) (proto.Message, error) {
+	return c.next(ctx, c.method, c.req)
 }
 
 // handleAudited handles the call and records its outcome. Under access control the identity replaces the actor that the
 // request claims.
-func (c call) handleAudited(ctx context.Context, r rule) (api.Response, error) {
+func (c call) handleAudited(ctx context.Context, r rule) (proto.Message, error) {
 	if name := c.identity.Name; name != "" {
 		m := c.req.ProtoReflect()
 		if actor := m.Descriptor().Fields().ByName("actor"); actor != nil {
@@ -69,56 +64,20 @@ func (c call) handleAudited(ctx context.Context, r rule) (api.Response, error) {
 	}
 	record := newRecord(c.caller, c.principal, c.method.Name(), c.req) // the service may modify the request
 	resp, err := c.handle(ctx, r)
-	c.guard.audit.completed(record, resp.Message, err)
+	c.guard.audit.completed(record, resp, err)
 	return resp, err
 }
 
-func (c call) deny(err error) (api.Response, error) {
-	return api.Response{}, c.guard.audit.denied(c.caller, c.principal, c.method.Name(), c.req, err)
-}
-
-// acquire ends a waiting acquire whose credential is removed from the policy, because the call would keep its session
-// alive for up to a day. The effect is that of a disconnect, so the error must not suggest that the acquire has ended.
-func (c call) acquire(ctx context.Context) (api.Response, error) {
-	if !c.snapshot.enforced || c.req.(*lockv1.AcquireRequest).GetWaitMs() == 0 {
-		return c.forward(ctx)
-	}
-	w := &watch{guard: c.guard, caller: c.caller, method: c.method, rule: anyIdentity, ignoreExpiry: true}
-	w.principal.Store(new(c.principal))
-	w.start(ctx)
-	defer w.stop()
-	resp, err := c.forward(w.ctx)
-	if cause := w.err(); err != nil && cause != nil {
-		err = status.Errorf(codes.Unavailable, "the wait was interrupted: %s; retry or cancel the acquire if it has a "+
-			"seq or a request_id", status.Convert(cause).Message())
-	}
-	return resp, err
-}
-
-// describe checks a blocking Describe again if the policy has changed while it waited, because its response shows a
-// state from after that change.
-func (c call) describe(ctx context.Context) (api.Response, error) {
-	resp, err := c.forward(ctx)
-	current := c.guard.current.Load()
-	if err != nil || current == c.snapshot || c.req.(*lockv1.DescribeRequest).GetWaitMs() == 0 {
-		return resp, err
-	}
-	p, err := current.authenticate(ctx, c.caller.Credential)
-	if err == nil {
-		err = readName.check(p.identity, c.req).Err()
-	}
-	if err != nil {
-		return c.deny(err)
-	}
-	return resp, nil
+func (c call) deny(err error) (proto.Message, error) {
+	return nil, c.guard.audit.denied(c.caller, c.principal, c.method.Name(), c.req, err)
 }
 
 // release turns a release by token into a forced release if the hold belongs to another identity. The shard checks
 // the owner, atomically with the release.
-func (c call) release(ctx context.Context) (api.Response, error) {
+func (c call) release(ctx context.Context) (proto.Message, error) {
 	req := c.req.(*lockv1.ReleaseRequest)
 	resp, err := c.forward(ctx)
-	if req.SessionId != "" || reason.FromError(err) != reason.NotHolder {
+	if reason.FromError(err) != reason.NotHolder {
 		return resp, err
 	}
 	if !c.identity.Allows(policy.Force, req.Name) {
@@ -128,14 +87,14 @@ func (c call) release(ctx context.Context) (api.Response, error) {
 	c.method = lockv1.LockService_ForceRelease_FullMethodName
 	c.req = &lockv1.ForceReleaseRequest{Name: req.Name, Token: &req.Token, Reason: "released by name and token"}
 	if _, err := c.serve(ctx, forceName); err != nil {
-		return api.Response{}, err
+		return nil, err
 	}
-	return api.Response{Message: &lockv1.ReleaseResponse{}}, nil
+	return &lockv1.ReleaseResponse{}, nil
 }
 
 // list lists each readable prefix separately. Filtering one wider listing instead would reveal other names through the
 // page tokens and the number of pages.
-func (c call) list(ctx context.Context) (api.Response, error) {
+func (c call) list(ctx context.Context) (proto.Message, error) {
 	req := c.req.(*lockv1.ListRequest)
 	if c.identity.Allows(policy.Read, req.Prefix) {
 		return c.forward(ctx)
@@ -164,9 +123,9 @@ func (c call) list(ctx context.Context) (api.Response, error) {
 		}
 		resp, err := c.forward(ctx)
 		if err != nil {
-			return api.Response{}, err
+			return nil, err
 		}
-		part := resp.Message.(*lockv1.ListResponse)
+		part := resp.(*lockv1.ListResponse)
 		page.Locks = append(page.Locks, part.Locks...)
 		page.UnreachableShards = append(page.UnreachableShards, part.UnreachableShards...)
 		page.NextPageToken = part.NextPageToken
@@ -176,31 +135,31 @@ func (c call) list(ctx context.Context) (api.Response, error) {
 	}
 	slices.Sort(page.UnreachableShards)
 	page.UnreachableShards = slices.Compact(page.UnreachableShards)
-	return api.Response{Message: page}, nil
+	return page, nil
 }
 
 // listRanked merges the first pages of all readable prefixes.
-func (c call) listRanked(ctx context.Context, req *lockv1.ListRequest, size int) (api.Response, error) {
+func (c call) listRanked(ctx context.Context, req *lockv1.ListRequest, size int) (proto.Message, error) {
 	page := new(lockv1.ListResponse)
 	for _, prefix := range c.identity.Prefixes(policy.Read, req.Prefix) {
 		narrowed := proto.CloneOf(req)
 		narrowed.Prefix, c.req = prefix, narrowed
 		resp, err := c.forward(ctx)
 		if err != nil {
-			return api.Response{}, err
+			return nil, err
 		}
-		part := resp.Message.(*lockv1.ListResponse)
+		part := resp.(*lockv1.ListResponse)
 		page.Truncated = page.Truncated || part.Truncated || len(page.Locks)+len(part.Locks) > size
 		page.Locks = core.Rank(append(page.Locks, part.Locks...), req.Order, size)
 		page.UnreachableShards = append(page.UnreachableShards, part.UnreachableShards...)
 	}
 	slices.Sort(page.UnreachableShards)
 	page.UnreachableShards = slices.Compact(page.UnreachableShards)
-	return api.Response{Message: page}, nil
+	return page, nil
 }
 
 // updateSettings checks a new policy, and returns once this gateway enforces the change.
-func (c call) updateSettings(ctx context.Context) (api.Response, error) {
+func (c call) updateSettings(ctx context.Context) (proto.Message, error) {
 	req := c.req.(*placementv1.UpdateSettingsRequest)
 	var remaining []string
 	if doc := req.Settings.GetPolicy(); doc != nil {
@@ -210,13 +169,13 @@ func (c call) updateSettings(ctx context.Context) (api.Response, error) {
 		}
 		if *req.ExpectedVersion != current.GetVersion() { // A6
 			c.guard.awaitSettings(ctx, *req.ExpectedVersion) // so that a retry succeeds
-			return api.Response{}, status.Error(codes.Aborted,
+			return nil, status.Error(codes.Aborted,
 				"expected_version is not the version of this gateway's settings; read them again and retry")
 		}
 		policy.RecordWithdrawals(current.GetPolicy(), doc)
 		next, err := c.checkLockout(ctx, doc)
 		if err != nil {
-			return api.Response{}, err
+			return nil, err
 		}
 		remaining = policy.RemainingSuperusers(c.snapshot.superusers, c.snapshot.policy, next)
 	}
@@ -225,7 +184,7 @@ func (c call) updateSettings(ctx context.Context) (api.Response, error) {
 	if err != nil {
 		return resp, err
 	}
-	result := resp.Message.(*placementv1.UpdateSettingsResponse)
+	result := resp.(*placementv1.UpdateSettingsResponse)
 	result.RemainingSuperusers = remaining
 	if !dryRun {
 		c.guard.awaitSettings(ctx, result.Settings.GetVersion())

@@ -1,16 +1,16 @@
-// Package access authenticates, authorizes and audits client requests. It is api.Service middleware, so it covers gRPC
-// and HTTP alike. docs/operate/access.md describes the behaviour for users.
+// Package access authenticates, authorizes and audits client requests. Package gateway/internal/policy applies it
+// to every call. docs/operate/access.md describes the behaviour for users.
 //
 //   - snapshot.go, authenticate.go: one version of the policy, and the way from a credential to an identity.
-//   - rules.go: the verb that each method and each call on a stream requires.
+//   - rules.go: the verb that each method requires.
 //   - calls.go, redact.go: the calls that need more than that check, and the filtering of responses.
-//   - stream.go, watch.go: the checks of an open stream or a waiting call.
+//   - pass.go: the checks of one request or stream, for as long as it lasts.
 //   - audit.go: audit records.
 //
 // # Invariants
 //
 //	A1  Until a node has supplied the policy or confirmed its absence, only Init is served.
-//	A2  Under access control, a method or a call on a stream without a rule is denied.
+//	A2  Under access control, a method without a rule is denied.
 //	A3  A denial depends only on the request and the caller's own grants, so it reveals nothing about locks. The
 //	    exception is the release of another identity's hold on a name that the caller may acquire.
 //	A4  A response that describes the cluster is rebuilt from permitted fields, so that a new field is hidden from

@@ -3,28 +3,28 @@ package access
 import (
 	"context"
 
-	"github.com/mortise-lock/mortise/gateway/api"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 )
 
 // exportCluster fails rather than omit a policy that the caller may not see, because a cluster created from such an
 // export would be open to all clients.
-func (c call) exportCluster(ctx context.Context) (api.Response, error) {
+func (c call) exportCluster(ctx context.Context) (proto.Message, error) {
 	resp, err := c.forward(ctx)
 	if err == nil && !c.snapshot.enforced &&
-		resp.Message.(*placementv1.ExportClusterResponse).Export.GetSettings().GetPolicy() != nil {
-		return api.Response{}, status.Error(codes.Unavailable, "this gateway has yet to load the access policy")
+		resp.(*placementv1.ExportClusterResponse).Export.GetSettings().GetPolicy() != nil {
+		return nil, status.Error(codes.Unavailable, "this gateway has yet to load the access policy")
 	}
 	return resp, err
 }
 
 // initCluster checks an inherited policy as if the caller applied it.
-func (c call) initCluster(ctx context.Context) (api.Response, error) {
+func (c call) initCluster(ctx context.Context) (proto.Message, error) {
 	if doc := c.req.(*placementv1.InitRequest).From.GetSettings().GetPolicy(); doc != nil {
 		if _, err := c.checkLockout(ctx, doc); err != nil {
-			return api.Response{}, err
+			return nil, err
 		}
 	}
 	return forwardRedacted(ctx, c, func(r *placementv1.InitResponse) *placementv1.InitResponse {

@@ -4,7 +4,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/mortise-lock/mortise/gateway/api"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"google.golang.org/protobuf/proto"
 )
@@ -14,14 +13,14 @@ func TestListRanksAcrossPrefixes(t *testing.T) {
 	r := newRig(t)
 	r.apply(`identities {name: "a" certificates: "a" grants {prefix: "b/" verbs: "read"}
 		grants {prefix: "e/" verbs: "read"}}`)
-	r.call = func(m proto.Message) api.Response {
+	r.call = func(m proto.Message) proto.Message {
 		page := new(lockv1.ListResponse)
 		for waiters, name := range strings.Fields("e/1 b/1 d/1 e/2 a/1") {
 			if strings.HasPrefix(name, m.(*lockv1.ListRequest).Prefix) {
 				page.Locks = append(page.Locks, &lockv1.DescribeResponse{Name: name, Waiters: uint64(waiters)})
 			}
 		}
-		return api.Response{Message: page}
+		return page
 	}
 	for size, want := range map[uint32]string{2: "e/2 b/1", 3: "e/2 b/1 e/1"} {
 		m, err := r.do(certified("a"), &lockv1.ListRequest{PageSize: &size, Order: lockv1.ListOrder_LIST_ORDER_WAITERS})

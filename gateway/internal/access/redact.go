@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/mortise-lock/mortise/gateway/api"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/internal/tenancy/policy"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
@@ -20,10 +19,10 @@ const (
 )
 
 // forwardRedacted forwards the call, and replaces a successful response with the result of redact.
-func forwardRedacted[R proto.Message](ctx context.Context, c call, redact func(R) R) (api.Response, error) {
+func forwardRedacted[R proto.Message](ctx context.Context, c call, redact func(R) R) (proto.Message, error) {
 	resp, err := c.forward(ctx)
 	if err == nil {
-		resp.Message = redact(resp.Message.(R))
+		resp = redact(resp.(R))
 	}
 	return resp, err
 }
@@ -49,7 +48,7 @@ func shallowCopy[M proto.Message](m M) M {
 
 // getMap returns the policy only to admins. Without access control it does not, because a policy in the
 // response would be one that this gateway has yet to enforce.
-func (c call) getMap(ctx context.Context) (api.Response, error) {
+func (c call) getMap(ctx context.Context) (proto.Message, error) {
 	return forwardRedacted(ctx, c, func(r *placementv1.GetMapResponse) *placementv1.GetMapResponse {
 		if !c.identity.Allows(view, "") {
 			r.Map, r.Restricted = tenantMap(r.Map, c.identity), true
@@ -89,7 +88,7 @@ func tenantPin(pin *placementv1.Pin, id *policy.Identity) *placementv1.Pin {
 	return nil
 }
 
-func (c call) clusterStatus(ctx context.Context) (api.Response, error) {
+func (c call) clusterStatus(ctx context.Context) (proto.Message, error) {
 	return forwardRedacted(ctx, c, func(r *placementv1.ClusterStatusResponse) *placementv1.ClusterStatusResponse {
 		r.Map = withoutPolicy(r.Map)
 		return r
@@ -97,7 +96,7 @@ func (c call) clusterStatus(ctx context.Context) (api.Response, error) {
 }
 
 // loads returns only a tenant's own hot names, without their share of the shard's load.
-func (c call) loads(ctx context.Context) (api.Response, error) {
+func (c call) loads(ctx context.Context) (proto.Message, error) {
 	if c.identity.Allows(view, "") {
 		return c.forward(ctx)
 	}
@@ -119,7 +118,7 @@ func (c call) loads(ctx context.Context) (api.Response, error) {
 }
 
 // getUsage returns a tenant's own usage, or that of its prefixes.
-func (c call) getUsage(ctx context.Context) (api.Response, error) {
+func (c call) getUsage(ctx context.Context) (proto.Message, error) {
 	if c.identity.Allows(view, "") {
 		return c.forward(ctx)
 	}
@@ -141,7 +140,7 @@ func (c call) getUsage(ctx context.Context) (api.Response, error) {
 	})
 }
 
-func (c call) listPins(ctx context.Context) (api.Response, error) {
+func (c call) listPins(ctx context.Context) (proto.Message, error) {
 	if c.identity.Allows(view, "") {
 		return c.forward(ctx)
 	}
@@ -162,7 +161,7 @@ func (c call) listPins(ctx context.Context) (api.Response, error) {
 
 // listLosses returns the losses of a tenant's own locks. It omits the count of the session's other holds, which may
 // have had other prefixes.
-func (c call) listLosses(ctx context.Context) (api.Response, error) {
+func (c call) listLosses(ctx context.Context) (proto.Message, error) {
 	if c.identity.Allows(view, "") {
 		return c.forward(ctx)
 	}
@@ -186,7 +185,7 @@ func visible[R interface{ GetPrefix() string }](rows []R, id *policy.Identity) [
 
 // listStrictOnly returns the patterns that can match a name that the identity may acquire. It adds the
 // identity's prefixes, so that a direct Redis client rejects the names whose patterns it cannot see.
-func (c call) listStrictOnly(ctx context.Context) (api.Response, error) {
+func (c call) listStrictOnly(ctx context.Context) (proto.Message, error) {
 	return forwardRedacted(ctx, c, func(r *lockv1.ListStrictOnlyResponse) *lockv1.ListStrictOnlyResponse {
 		out := &lockv1.ListStrictOnlyResponse{Version: r.Version, Prefixes: c.identity.Prefixes(policy.Acquire, "")}
 		for _, pattern := range r.Patterns {

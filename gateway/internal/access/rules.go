@@ -5,10 +5,8 @@ import (
 	"fmt"
 
 	"github.com/mortise-lock/mortise/gateway/api"
-	"github.com/mortise-lock/mortise/gateway/sessiontoken"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/internal/tenancy/policy"
-	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
@@ -23,7 +21,7 @@ type rule struct {
 	// audited is set for the requests that change the cluster or another identity's locks.
 	audited bool
 	// handler, if set, replaces the plain forwarding of a permitted call.
-	handler func(call, context.Context) (api.Response, error)
+	handler func(call, context.Context) (proto.Message, error)
 }
 
 // scope selects the names on which a rule's verb is required.
@@ -57,22 +55,22 @@ var (
 	adminCluster   = rule{verb: policy.Admin, scope: onCluster, audited: true}
 )
 
-func (r rule) with(handler func(call, context.Context) (api.Response, error)) rule {
+func (r rule) with(handler func(call, context.Context) (proto.Message, error)) rule {
 	r.handler = handler
 	return r
 }
 
 // methodRules has a rule for every method of LockService and PlacementService.
 var methodRules = map[api.Method]rule{
-	lockv1.LockService_Session_FullMethodName:        anyIdentity, // see streamRule
+	lockv1.LockService_Stream_FullMethodName:         anyIdentity, // each call has the rule of its own method
 	lockv1.LockService_OpenSession_FullMethodName:    openSession,
 	lockv1.LockService_KeepAlive_FullMethodName:      anyIdentity,
 	lockv1.LockService_CloseSession_FullMethodName:   anyIdentity,
-	lockv1.LockService_Acquire_FullMethodName:        acquireName.with(call.acquire),
+	lockv1.LockService_Acquire_FullMethodName:        acquireName,
 	lockv1.LockService_Extend_FullMethodName:         acquireName,
 	lockv1.LockService_SetMinHold_FullMethodName:     acquireName,
 	lockv1.LockService_Cancel_FullMethodName:         releaseName,
-	lockv1.LockService_Describe_FullMethodName:       readName.with(call.describe),
+	lockv1.LockService_Describe_FullMethodName:       readName,
 	lockv1.LockService_CheckToken_FullMethodName:     readName,
 	lockv1.LockService_ListStrictOnly_FullMethodName: openSession.with(call.listStrictOnly),
 	lockv1.LockService_ListSessions_FullMethodName:   readCluster,
@@ -88,7 +86,7 @@ var methodRules = map[api.Method]rule{
 	placementv1.PlacementService_GetUsage_FullMethodName:        viewPrefixes.with(call.getUsage),
 	placementv1.PlacementService_ListLosses_FullMethodName:      viewPrefixes.with(call.listLosses),
 	placementv1.PlacementService_GetHistory_FullMethodName:      readCluster,
-	placementv1.PlacementService_WatchMap_FullMethodName:        readCluster, // see guardedStream.SendMsg
+	placementv1.PlacementService_WatchMap_FullMethodName:        readCluster, // see RedactMaps
 	placementv1.PlacementService_ClusterStatus_FullMethodName:   readCluster.with(call.clusterStatus),
 	placementv1.PlacementService_PlacementStatus_FullMethodName: readCluster,
 	placementv1.PlacementService_SetPin_FullMethodName:          adminPrefix,
@@ -114,48 +112,8 @@ var methodRules = map[api.Method]rule{
 	placementv1.PlacementService_VerifyShard_FullMethodName: {verb: policy.Admin, scope: onCluster},
 }
 
-// fastRules has a rule for every verb of a FastOp. A fast hold has no owner: its token is a secret of the holder.
-var fastRules = map[fast.Verb]rule{
-	lockv1.FastVerb_FAST_VERB_UNSPECIFIED: acquireName, // rejected by the core
-	fast.Acquire:                          acquireName,
-	fast.Extend:                           acquireName,
-	fast.Release:                          releaseName,
-	fast.Describe:                         readName,
-}
-
-// streamRule returns the rule for a call on a session stream. Such a release concerns only the session's own holds, so
-// the verb force does not apply.
-func streamRule(req proto.Message) rule {
-	switch req := req.(type) {
-	case *lockv1.AcquireRequest:
-		return acquireName
-	case *lockv1.ReleaseRequest, *lockv1.CancelRequest:
-		return releaseName
-	case *lockv1.FastOp:
-		return fastRules[req.GetVerb()]
-	case *lockv1.OpenSessionRequest:
-		return openSession
-	case *lockv1.AttachRequest, *lockv1.KeepAliveRequest, *lockv1.CloseSessionRequest:
-		return anyIdentity
-	}
-	return rule{}
-}
-
 // check returns nil if the identity may make the request, which is nil if it has no fields to check.
 func (r rule) check(id *policy.Identity, req proto.Message) *lockv1.Failure {
-	if token := sessionOf(req); token != "" {
-		// The core verifies the token's signature, which covers the ID.
-		session, err := sessiontoken.Public(token)
-		switch {
-		case err != nil:
-			f := failure(codes.InvalidArgument, reason.SessionInvalid, "session_id is "+err.Error())
-			f.Detail.Field = "session_id"
-			return f
-		case session.Owner() != id.Owner && session.Owner() != 0:
-			return failure(codes.PermissionDenied, reason.SessionForeign,
-				fmt.Sprintf("the session was opened by another identity than %s", id.Name))
-		}
-	}
 	switch r.scope {
 	case authenticated:
 		return nil
@@ -189,14 +147,6 @@ func objectOf(req proto.Message) string {
 		return req.GetName()
 	case interface{ GetPrefix() string }:
 		return req.GetPrefix()
-	}
-	return ""
-}
-
-// sessionOf returns the session token in a request, or "".
-func sessionOf(req proto.Message) string {
-	if req, ok := req.(interface{ GetSessionId() string }); ok {
-		return req.GetSessionId()
 	}
 	return ""
 }

@@ -1,5 +1,5 @@
 // Package grpcapi is the gateway's gRPC server. It passes every method of LockService and PlacementService to
-// an api.Service, so a new RPC cannot bypass the middleware.
+// an api.Service, so a new RPC cannot bypass the policy.
 package grpcapi
 
 import (
@@ -16,15 +16,31 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// NewServer returns a gRPC server backed by an api.Service. It calls authenticate on the headers of a unary call, and
-// reads the request only if that succeeds; the service gets a stream before any message is read. The interceptors among
-// the options run first. gRPC services registered later, such as health checks, bypass the api.Service.
-func NewServer(
-	service api.Service, authenticate func(context.Context, api.Method) error, opts ...grpc.ServerOption,
-) *grpc.Server {
-	a := adapter{service}
-	server := rpc.NewGatewayServer(
-		append(opts, grpc.ChainUnaryInterceptor(a.unary), grpc.ChainStreamInterceptor(a.stream))...)
+// Config configures a server. All fields are required.
+type Config struct {
+	Service api.Service
+	// Authenticate is called on the headers of a unary request, which is read only if that succeeds.
+	Authenticate func(context.Context, api.Caller, api.Method) error
+	// ClusterID returns "" until the gateway has a placement map, and never changes afterwards.
+	ClusterID func() string
+}
+
+// NewServer returns a gRPC server backed by an api.Service, which gets a stream before any message is read. The
+// interceptors among the options run after the check of the cluster ID, and before the service. gRPC services
+// registered later, such as health checks, bypass the api.Service.
+func NewServer(cfg Config, opts ...grpc.ServerOption) *grpc.Server {
+	a, guard := adapter{cfg.Service}, clusterGuard{cfg.ClusterID}
+	server := rpc.NewGatewayServer(slices.Concat(
+		[]grpc.ServerOption{grpc.ChainUnaryInterceptor(guard.unary), grpc.ChainStreamInterceptor(guard.stream)},
+		opts,
+		[]grpc.ServerOption{grpc.ChainUnaryInterceptor(a.unary), grpc.ChainStreamInterceptor(a.stream)},
+	)...)
+	authenticate := func(ctx context.Context, method api.Method) error {
+		if err := guard.check(ctx); err != nil { // the wrong cluster explains an unknown credential
+			return err
+		}
+		return cfg.Authenticate(ctx, api.GRPCCaller(ctx), method)
+	}
 	// The stubs are registered only for request decoding and reflection. The adapter intercepts all calls to
 	// them.
 	server.RegisterService(withCheck(lockv1.LockService_ServiceDesc, authenticate),
@@ -69,9 +85,11 @@ func (a adapter) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo,
 }
 
 func (a adapter) stream(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
-	method := api.Method(info.FullMethod)
-	if method.ResponseType() == nil {
-		return next(srv, stream)
+	switch info.FullMethod {
+	case lockv1.LockService_Stream_FullMethodName:
+		return serveStream(a.service, stream)
+	case placementv1.PlacementService_WatchMap_FullMethodName:
+		return a.service.WatchMap(api.GRPCCaller(stream.Context()), stream)
 	}
-	return a.service.Stream(api.GRPCCaller(stream.Context()), method, stream)
+	return next(srv, stream)
 }

@@ -3,6 +3,7 @@ package quota
 import (
 	"cmp"
 
+	"github.com/mortise-lock/mortise/gateway/core"
 	"github.com/mortise-lock/mortise/internal/tenancy/quota"
 	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
@@ -10,53 +11,53 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// This file has the treatment of calls that all transports share.
-
-// pendingCall is what the end of a call depends on. The zero value describes upkeep that changes no count.
-type pendingCall struct {
+// Charge is what the end of a call depends on. The zero value describes upkeep that changes no count.
+type Charge struct {
 	// reported is set if the call needs no entry in the traffic reports when it fails, usually because it has one.
 	reported bool
 	// name is set if a quota limits the holds or waiters of the call's lock or client.
 	name string
 	// adds are the resources that an acquire has taken.
-	adds             quota.Counts
-	releases, closes bool
+	adds                    quota.Counts
+	opens, releases, closes bool
 	// reserves is set for an acquire that makes or claims a reservation. Its grant counts one more hold than it has
 	// taken, because the reservation remains when the release subtracts one.
 	reserves bool
 }
 
-// begin charges a call of LockService, other than an open, and returns its rejection or nil. The caller must pass the
-// call's outcome to end in either case.
-func (e *Enforcer) begin(s session, req proto.Message) (pendingCall, *lockv1.Failure) {
+// Begin charges a call of LockService to a client, and returns its rejection or nil. id is the call's session, or nil.
+// The caller must pass the call's outcome to End in either case.
+func (e *Enforcer) Begin(client string, id *core.Identity, req proto.Message) (Charge, *lockv1.Failure) {
+	s := sessionOf(client, id)
 	switch r := req.(type) {
+	case *lockv1.OpenSessionRequest:
+		f := e.reserveSession(client, r)
+		return Charge{reported: true, opens: f == nil}, f
 	case *lockv1.AcquireRequest:
 		if r.Tier == lockv1.Tier_TIER_FAST {
-			return e.beginFast(s.client, &lockv1.FastOp{Verb: fast.Acquire, Name: r.Name, TtlMs: r.GetTtlMs()})
+			return e.beginFast(s.client, fast.Op{Verb: fast.Acquire, Name: r.Name, TTL: millis(r.GetTtlMs())})
 		}
 		return e.beginAcquire(s, r)
 	case *lockv1.ReleaseRequest:
 		if r.Tier == lockv1.Tier_TIER_FAST {
-			return e.beginFast(s.client, &lockv1.FastOp{Verb: fast.Release})
+			return e.beginFast(s.client, fast.Op{Verb: fast.Release})
 		}
 		upkeep := quota.Request{Kind: quota.Upkeep, Client: s.client, Name: lockName(r.Name)}
 		f, counted := e.admit(&upkeep)
 		if counted {
-			return pendingCall{name: upkeep.Name, releases: true}, f
+			return Charge{name: upkeep.Name, releases: true}, f
 		}
-		return pendingCall{}, f
+		return Charge{}, f
 	case *lockv1.CancelRequest:
 		f, _ := e.admit(&quota.Request{Kind: quota.Upkeep, Client: s.client, Name: lockName(r.Name)})
-		return pendingCall{}, f
+		return Charge{}, f
 	case *lockv1.SetMinHoldRequest:
 		f, _ := e.admit(&quota.Request{Kind: quota.Upkeep, Client: s.client, Name: lockName(r.Name),
 			MinHold: millis(r.MinHoldMs)})
-		return pendingCall{}, f
-	case *lockv1.FastOp:
-		return e.beginFast(s.client, r)
+		return Charge{}, f
 	case *lockv1.ExtendRequest:
-		return e.beginFast(s.client,
-			&lockv1.FastOp{Verb: fast.Extend, Name: r.Name, Token: r.Token, TtlMs: r.GetTtlMs()})
+		op := fast.Op{Verb: fast.Extend, Name: r.Name, Token: r.Token, TTL: millis(r.GetTtlMs())}
+		return e.beginFast(s.client, op)
 	case *lockv1.KeepAliveRequest:
 		key := allowance{kind: renewals, session: s.id}
 		if len(r.Holds) > 0 {
@@ -76,12 +77,12 @@ func (e *Enforcer) begin(s session, req proto.Message) (pendingCall, *lockv1.Fai
 			read.Name = lockName(named.GetName())
 		}
 		f, _ := e.admit(&read)
-		return pendingCall{reported: true}, f
+		return Charge{reported: true}, f
 	}
-	return pendingCall{reported: true}, nil
+	return Charge{reported: true}, nil
 }
 
-func (e *Enforcer) beginAcquire(s session, a *lockv1.AcquireRequest) (pendingCall, *lockv1.Failure) {
+func (e *Enforcer) beginAcquire(s session, a *lockv1.AcquireRequest) (Charge, *lockv1.Failure) {
 	r := quota.Request{Client: s.client, Name: lockName(a.Name), TTL: s.ttl,
 		MinHold: millis(a.GetOptions().GetMinHoldMs()),
 		Adds:    quota.Counts{Holds: 1, Waiters: int64(min(a.GetWaitMs(), 1))}}
@@ -94,7 +95,7 @@ func (e *Enforcer) beginAcquire(s session, a *lockv1.AcquireRequest) (pendingCal
 	if keyed && (a.Options.Claim != 0 || a.Token != nil) { // the reservation is counted already
 		r.Adds = quota.Counts{}
 	}
-	p := pendingCall{reported: r.Kind != quota.Upkeep}
+	p := Charge{reported: r.Kind != quota.Upkeep}
 	f, counted := e.admit(&r)
 	if counted && f == nil {
 		p.name, p.adds, p.reserves = r.Name, r.Adds, keyed && a.Token == nil
@@ -104,29 +105,38 @@ func (e *Enforcer) beginAcquire(s session, a *lockv1.AcquireRequest) (pendingCal
 
 // beginFast applies the rates and the maximum TTL to an operation of the fast tier. Shards do not count fast holds, and
 // the gateway cannot tell whether one is live. Releases therefore always pass, and extends at the protocol's rate.
-func (e *Enforcer) beginFast(client string, op *lockv1.FastOp) (pendingCall, *lockv1.Failure) {
+func (e *Enforcer) beginFast(client string, op fast.Op) (Charge, *lockv1.Failure) {
 	r := quota.Request{Client: client, Name: lockName(op.Name)}
-	ttl := max(cmp.Or(millis(op.TtlMs), fast.DefaultTTL), fast.MinTTL)
+	ttl := max(cmp.Or(op.TTL, fast.DefaultTTL), fast.MinTTL)
 	switch op.Verb {
 	case fast.Release:
-		return pendingCall{}, nil
+		return Charge{}, nil
 	case fast.Extend:
 		// The SDK extends a hold every third of its TTL or of the session's, whichever is shorter.
 		return e.beginRenewal(client, allowance{kind: extends, name: r.Name, token: op.Token}, min(ttl, lockv1.MinTTL))
-	case fast.Acquire:
-		r.TTL = ttl
-	default:
-		r.Kind = quota.Read
 	}
+	r.TTL = ttl
 	f, _ := e.admit(&r)
-	return pendingCall{reported: true}, f
+	return Charge{reported: true}, f
 }
 
-// end records the final outcome of a call, which is f or else resp.
-func (e *Enforcer) end(s session, p pendingCall, resp proto.Message, f *lockv1.Failure) {
+// MayConcernHold reports whether a request can refer to an existing hold or wait of the strict tier. Only the lock's
+// leader can tell, so the rejection of such a request must be passed on as core.Call.OverQuota.
+func MayConcernHold(req proto.Message) bool {
+	switch r := req.(type) {
+	case *lockv1.AcquireRequest:
+		return r.Tier != lockv1.Tier_TIER_FAST && (r.RequestId != "" || r.Seq != 0)
+	case *lockv1.ReleaseRequest, *lockv1.CancelRequest:
+		return true
+	}
+	return false
+}
+
+// End records the final outcome of a call, which is f or else resp. client and id are as in Begin.
+func (e *Enforcer) End(client string, id *core.Identity, p Charge, resp proto.Message, f *lockv1.Failure) {
+	s := sessionOf(client, id)
 	e.countRejection(f)
-	fastResult, isFast := resp.(*lockv1.FastResult)
-	if !p.reported && (f != nil || isFast && !fastResult.Ok) { // it passed on the assumption that its hold is live
+	if !p.reported && f != nil { // it passed on the assumption that its hold is live
 		e.countTraffic(s.client, reason.Of(f) == reason.QuotaExceeded)
 	}
 	switch {
@@ -140,6 +150,9 @@ func (e *Enforcer) end(s session, p pendingCall, resp proto.Message, f *lockv1.F
 			}
 		}
 		e.adjust(s.client, p.name, change)
+	case p.opens:
+		opened, _ := resp.(*lockv1.OpenSessionResponse)
+		e.endReservation(client, opened)
 	case p.releases && f == nil:
 		e.adjust(s.client, p.name, quota.Counts{Holds: -1})
 	case p.closes && f == nil:

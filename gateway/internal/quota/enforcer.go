@@ -1,5 +1,4 @@
-// Package quota limits the resources that one caller can use. Quotas are api.Service middleware, so they apply to gRPC
-// and HTTP alike. Enforcer applies the cluster's quotas on clients and prefixes, whose logic is in
+// Package quota applies the cluster's quotas on clients and prefixes to the calls of one gateway. Their logic is in
 // internal/tenancy/quota. The gateway's own capacity needs no quota: package core divides it among the callers.
 package quota
 
@@ -8,7 +7,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/mortise-lock/mortise/gateway/api"
 	"github.com/mortise-lock/mortise/gateway/core"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/internal/tenancy/quota"
@@ -78,14 +76,6 @@ func (e *Enforcer) SetMap(m *placementv1.Map) {
 		defer e.mu.Unlock()
 		e.meter.SetTable(table)
 	}
-}
-
-// Wrap returns the middleware that enforces the quotas in front of next, and serves GetUsage.
-func (e *Enforcer) Wrap(next api.Service) api.Service { return service{e, next} }
-
-type service struct {
-	*Enforcer
-	next api.Service
 }
 
 func millis(ms uint64) time.Duration { return time.Duration(min(ms, 1<<32)) * time.Millisecond }

@@ -1,10 +1,8 @@
 package quota
 
 import (
-	"context"
 	"testing"
 
-	"github.com/mortise-lock/mortise/gateway/api"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/prometheus/client_golang/prometheus"
@@ -12,12 +10,7 @@ import (
 )
 
 func TestOutOfMemory(t *testing.T) {
-	var deferred *lockv1.Failure
-	next := backendFunc(func(ctx context.Context) (proto.Message, error) {
-		deferred = Deferred(ctx)
-		return nil, nil
-	})
-	s := NewEnforcer(Config{Registry: prometheus.NewRegistry(), OutOfMemory: func() bool { return true }}).Wrap(next)
+	e := NewEnforcer(Config{Registry: prometheus.NewRegistry(), OutOfMemory: func() bool { return true }})
 	for _, c := range []struct {
 		req                proto.Message
 		rejected, deferred string
@@ -27,10 +20,14 @@ func TestOutOfMemory(t *testing.T) {
 		{&lockv1.ReleaseRequest{Name: "a"}, "", ""},
 		{&lockv1.KeepAliveRequest{}, "", ""},
 	} {
-		deferred = nil
-		_, err := s.Call(t.Context(), api.Caller{}, anyMethod, c.req)
-		if reason.FromError(err) != c.rejected || reason.Of(deferred) != c.deferred {
-			t.Errorf("%T{%v}: got %v, and %v for the leader", c.req, c.req, err, deferred)
+		var rejected, deferred string
+		if f, _ := begin(e, "session", c.req); MayConcernHold(c.req) {
+			deferred = reason.Of(f)
+		} else {
+			rejected = reason.Of(f)
+		}
+		if rejected != c.rejected || deferred != c.deferred {
+			t.Errorf("%T{%v}: got %q, and %q for the leader", c.req, c.req, rejected, deferred)
 		}
 	}
 }

@@ -38,7 +38,7 @@ var callsPerTTL = [...]uint32{
 
 // beginRenewal admits a call within its allowance, and charges any other to the client's quota. ttl is 0 if the
 // session is invalid.
-func (e *Enforcer) beginRenewal(client string, key allowance, ttl time.Duration) (pendingCall, *lockv1.Failure) {
+func (e *Enforcer) beginRenewal(client string, key allowance, ttl time.Duration) (Charge, *lockv1.Failure) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	n := callsPerTTL[key.kind]
@@ -46,7 +46,7 @@ func (e *Enforcer) beginRenewal(client string, key allowance, ttl time.Duration)
 	if ttl > 0 {
 		unlimited := e.meter.Table().Limits(quota.Subject{Scope: quota.Client, Name: client}).Rate == 0
 		if unlimited || e.allowances.Take(now, key, pace) == 0 {
-			return pendingCall{}, nil
+			return Charge{}, nil
 		}
 	}
 	f, _ := e.meter.Admit(now, &quota.Request{Kind: quota.Upkeep, Client: client})
@@ -54,5 +54,5 @@ func (e *Enforcer) beginRenewal(client string, key allowance, ttl time.Duration)
 	if f != nil && ttl > 0 { // a caller that honors the delay must not miss its next regular renewal
 		f.Detail.RetryAfterMs = min(f.Detail.RetryAfterMs, uint64(pace.Cost.Milliseconds()))
 	}
-	return pendingCall{reported: true}, f
+	return Charge{reported: true}, f
 }

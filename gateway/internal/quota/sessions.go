@@ -1,11 +1,10 @@
 package quota
 
 import (
-	"cmp"
 	"encoding/binary"
 	"time"
 
-	"github.com/mortise-lock/mortise/gateway/api"
+	"github.com/mortise-lock/mortise/gateway/core"
 	"github.com/mortise-lock/mortise/internal/tenancy/quota"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/shard"
@@ -26,46 +25,42 @@ func (s session) metered() quota.Session {
 	return quota.Session{Client: s.client, Digest: digest, TTL: s.ttl}
 }
 
-// newSession describes a session that the caller asks to open. An invalid request is charged to the caller's address.
-func newSession(caller api.Caller, r *lockv1.OpenSessionRequest) session {
-	s := session{client: caller.String(), ttl: lockv1.DefaultTTL}
-	if shard.ValidateClient(r.Client) == nil {
-		s.client = cmp.Or(caller.Identity, r.Client)
+// sessionOf describes a client's session, which is nil if the call has no valid token.
+func sessionOf(client string, id *core.Identity) session {
+	if id == nil {
+		return session{client: client}
 	}
-	if r.TtlMs != nil {
-		s.ttl = millis(*r.TtlMs)
-	}
-	return s
+	return session{client: client, ttl: id.TTL, id: id.Session}
 }
 
-// sessionOf describes the session of a token. Without a valid token, the client is the caller's identity or address.
-func (e *Enforcer) sessionOf(caller api.Caller, token string) session {
-	if token != "" {
-		if id, err := e.cfg.Tokens.Verify(token); err == nil {
-			return session{client: cmp.Or(caller.Identity, id.Client), ttl: id.TTL, id: id.Session}
-		}
-	}
-	return session{client: caller.String()}
+// SessionUsed keeps a session in the count of its client.
+func (e *Enforcer) SessionUsed(client string, id *core.Identity) {
+	e.observe(sessionOf(client, id), (*quota.Meter).SessionUsed)
 }
 
 // reserveSession admits a new session. It counts before it has an ID, so that concurrent opens cannot exceed the limit.
-func (e *Enforcer) reserveSession(s session) *lockv1.Failure {
+func (e *Enforcer) reserveSession(client string, r *lockv1.OpenSessionRequest) *lockv1.Failure {
+	ttl := lockv1.DefaultTTL
+	if r.TtlMs != nil {
+		ttl = millis(*r.TtlMs)
+	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	f, _ := e.meter.Admit(e.now(), &quota.Request{Kind: quota.Open, Client: s.client, TTL: s.ttl})
+	f, _ := e.meter.Admit(e.now(), &quota.Request{Kind: quota.Open, Client: client, TTL: ttl})
 	if f == nil {
-		e.meter.ReserveSessions(s.client, 1)
+		e.meter.ReserveSessions(client, 1)
 	}
 	return f
 }
 
 // endReservation replaces a client's reservation with the session that was opened, if any.
-func (e *Enforcer) endReservation(client string, opened session) {
+func (e *Enforcer) endReservation(client string, resp *lockv1.OpenSessionResponse) {
+	id, err := e.cfg.Tokens.Verify(resp.GetSessionId())
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.meter.ReserveSessions(client, -1)
-	if opened.hasID() {
-		e.meter.SessionOpened(e.now(), opened.metered())
+	if err == nil {
+		e.meter.SessionOpened(e.now(), sessionOf(client, &id).metered())
 	}
 }
 

@@ -98,8 +98,8 @@ func (e *Enforcer) broadcast(ctx context.Context, q *nodev1.SyncUsageRequest) []
 	return responses
 }
 
-// usage implements PlacementService.GetUsage.
-func (e *Enforcer) usage(ctx context.Context, q *placementv1.GetUsageRequest) (*placementv1.GetUsageResponse, error) {
+// Usage implements PlacementService.GetUsage.
+func (e *Enforcer) Usage(ctx context.Context, q *placementv1.GetUsageRequest) (*placementv1.GetUsageResponse, error) {
 	if q.Scope != quota.Client && q.Scope != quota.Prefix {
 		return nil, reason.Error(codes.InvalidArgument, reason.InvalidField, "scope must be CLIENT or PREFIX")
 	}

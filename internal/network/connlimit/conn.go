@@ -131,7 +131,7 @@ func (c *conn) leaveAccount() {
 	c.class.bytes.set(c, 0)
 }
 
-// request is the accounting of one HTTP request, gRPC call or Call.
+// request is the accounting of one HTTP request or gRPC call.
 type request interface {
 	connection() *conn
 	// admitted returns the charge for the request's goroutine.

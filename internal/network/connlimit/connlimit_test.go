@@ -268,10 +268,10 @@ func (echoService) List(ctx context.Context, r *lockv1.ListRequest) (*lockv1.Lis
 	return &lockv1.ListResponse{NextPageToken: r.Prefix}, nil
 }
 
-func (echoService) Session(s lockv1.LockService_SessionServer) (err error) {
+func (echoService) Stream(s lockv1.LockService_StreamServer) (err error) {
 	for Admitted(s.Context()); err == nil; {
 		if _, err = s.Recv(); err == nil {
-			err = s.Send(&lockv1.SessionResponse{})
+			err = s.Send(&lockv1.StreamResponse{})
 		}
 	}
 	return err
@@ -302,10 +302,10 @@ func TestGRPCChargesAreReturned(t *testing.T) {
 
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	stream, err := locks.Session(ctx)
+	stream, err := locks.Stream(ctx)
 	for n := 0; n < 100_000 && err == nil; n += 997 {
 		release := &lockv1.Call_Release{Release: &lockv1.ReleaseRequest{Name: strings.Repeat("x", n)}}
-		err = stream.Send(&lockv1.SessionRequest{Calls: []*lockv1.Call{{Request: release}}})
+		err = stream.Send(&lockv1.StreamRequest{Calls: []*lockv1.Call{{Request: release}}})
 		_, recvErr := stream.Recv()
 		err = errors.Join(err, recvErr)
 	}

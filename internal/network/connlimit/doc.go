@@ -5,8 +5,7 @@
 // A new connection is unidentified, and is charged to its source address. Once the server knows the caller, it names
 // the connection's account with [Identify]. Package share determines how many connections and bytes an account may use;
 // one account alone gets four fifths. When an account exceeds its share, the [Limiter] closes a connection of whichever
-// account uses the most. Closing is the only remedy, because neither gRPC nor net/http can drop a queued response. A
-// [Multiplexed] connection rejects calls before its account gets that far.
+// account uses the most. Closing is the only remedy, because neither gRPC nor net/http can drop a queued response.
 //
 // # Invariants
 //

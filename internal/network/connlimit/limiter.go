@@ -35,8 +35,6 @@ type Config struct {
 	Name string
 	// MaxConns bounds the open connections. Zero means no bound.
 	MaxConns int
-	// MaxCalls bounds the calls of Multiplexed connections, for each Priority. Zero means no bound.
-	MaxCalls int
 	// BufferBytes bounds the requests and responses of identified connections, in bytes. Unidentified connections get
 	// another quarter of it, and number at most one per 32 KiB of it. Zero selects DefaultBufferBytes.
 	BufferBytes int64
@@ -56,7 +54,6 @@ type Limiter struct {
 
 	mu                       sync.Mutex
 	unidentified, identified class
-	calls                    [Renewal + 1]share.Pool[string] // by Priority
 }
 
 // class has the resources of the identified or of the unidentified connections.
@@ -118,9 +115,6 @@ func New(cfg Config) *Limiter {
 	l.define(&l.identified.slots, "connections", int64(max(cfg.MaxConns-cfg.MaxConns/16-1, 1)), byIdleTime)
 	l.define(&l.identified.bytes, "bytes", cfg.BufferBytes, byCharge)
 	l.resizeUnidentified()
-	for p := range l.calls {
-		l.calls[p].Capacity = int64(cmp.Or(cfg.MaxCalls, math.MaxInt32))
-	}
 	return l
 }
 

@@ -14,16 +14,16 @@ import (
 	"google.golang.org/grpc/test/bufconn"
 )
 
-// echoService ends a session stream with the result of receiving one frame.
+// echoService ends a stream with the result of receiving one frame.
 type echoService struct {
 	lockv1.UnimplementedLockServiceServer
 }
 
-func (echoService) Session(s lockv1.LockService_SessionServer) error {
+func (echoService) Stream(s lockv1.LockService_StreamServer) error {
 	if _, err := s.Recv(); err != nil {
 		return err
 	}
-	return s.Send(&lockv1.SessionResponse{})
+	return s.Send(&lockv1.StreamResponse{})
 }
 
 // Acquire grants the lock if the request has an unknown option.
@@ -52,9 +52,9 @@ func TestRequestBounds(t *testing.T) {
 		for range entries {
 			renew.KeepAlive.Holds = append(renew.KeepAlive.Holds, entry)
 		}
-		s, err := locks.Session(ctx)
+		s, err := locks.Stream(ctx)
 		if err == nil {
-			_ = s.Send(&lockv1.SessionRequest{Calls: []*lockv1.Call{{Request: renew}}})
+			_ = s.Send(&lockv1.StreamRequest{Calls: []*lockv1.Call{{Request: renew}}})
 			_, err = s.Recv()
 		}
 		return err

@@ -112,6 +112,3 @@ func (x *teamIndex) withPrefixes(client *team, lock string) iter.Seq[*team] {
 		}
 	}
 }
-
-// NamesClients reports whether any client is a team of its own. If not, client names do not affect the metrics.
-func (m *Monitor) NamesClients() bool { return len(m.teams.Load().byOwner) > 1 }

@@ -95,7 +95,7 @@ func TestWriteReadsBack(t *testing.T) {
 	c.Gossip = Gossip{"127.0.0.1:2", "10.0.0.1:2", []string{"127.0.0.1:2", "[::1]:3"}}
 	c.Gateway = Gateway{Enabled: true, GRPC: "127.0.0.1:4", HTTP: ""}
 	c.Insecure = true
-	c.Log, c.Limits = Log{"debug", "json"}, Limits{16, 1, 2, 3}
+	c.Log, c.Limits = Log{"debug", "json"}, Limits{16, 1, 2}
 	b, err := Write(c)
 	if err != nil {
 		t.Fatal(err)

@@ -109,7 +109,7 @@ type Config struct {
 	Log Log `yaml:"log"`
 
 	// Per-gateway resource limits. Requests over a limit are rejected with RESOURCE_EXHAUSTED and a retry
-	// delay. The defaults of sessions, calls and ops are lower if memory or file descriptors are short; see
+	// delay. The defaults of sessions and calls are lower if memory or file descriptors are short; see
 	// docs/operate/operations.md.
 	Limits Limits `yaml:"limits"`
 }
@@ -250,7 +250,7 @@ type Log struct {
 type Limits struct {
 	// Memory in MiB for the unfinished requests and unread responses of each listener, 16 to 65,536. 0 selects a
 	// sixteenth of the memory limit, from 16 to 128. Connections that are not authenticated get another quarter of it.
-	// A caller over its share has its largest connection closed. Before that, its sockets reject new work.
+	// A caller over its share has its largest connection closed.
 	BufferMiB int `yaml:"buffer_mib"`
 
 	// The number of sessions at which the gateway stops opening new ones, 1 to 1,000,000. One identity can use 80% of
@@ -258,13 +258,10 @@ type Limits struct {
 	// the process may use, and to fit its memory and file descriptors. See docs/operate/sizing.md.
 	Sessions int `yaml:"sessions"`
 
-	// Maximum in-flight unary calls over gRPC, HTTP and sockets, including waits, 1 to 1,000,000. KeepAlive has another
-	// limit of the same size, and so have the other calls that renew or free locks. One identity can use 80% of each.
+	// Maximum calls in progress, including waits, 1 to 10,000,000. A unary HTTP or gRPC request counts as 13 calls,
+	// because it takes more memory than a call on a stream. KeepAlive has another limit of the same size, and so have
+	// the other calls that renew or free locks. One identity can use 80% of each.
 	Calls int `yaml:"calls"`
-
-	// Maximum in-flight acquires across all session streams, including waits, 1 to 10,000,000. KeepAlive has another
-	// limit of the same size, and so have releases and cancels. One identity can use 80% of each.
-	Ops int `yaml:"ops"`
 }
 
 // Default returns the default configuration.
@@ -279,6 +276,6 @@ func Default() Config {
 		TLS:     TLS{PeerNames: []string{pki.PeerName}},
 		Redis:   Redis{TimeoutMS: 500},
 		Log:     Log{Level: "info", Format: "text"},
-		Limits:  Limits{Sessions: 20_000, Calls: 20_000, Ops: 262_144},
+		Limits:  Limits{Sessions: 20_000, Calls: 262_144},
 	}
 }

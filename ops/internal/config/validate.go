@@ -38,8 +38,7 @@ func (l *loader) check() {
 		l.errorAtSetting("limits.buffer_mib", "limits.buffer_mib must be 0, or 16 to 65536, got %d", n)
 	}
 	l.checkLimit("limits.sessions", c.Limits.Sessions, 1_000_000)
-	l.checkLimit("limits.calls", c.Limits.Calls, 1_000_000)
-	l.checkLimit("limits.ops", c.Limits.Ops, 10_000_000)
+	l.checkLimit("limits.calls", c.Limits.Calls, 10_000_000)
 	if m := c.MemoryLimitMiB; m != 0 && (m < 128 || m > 1<<30) {
 		l.errorAtSetting("memory_limit_mib", "memory_limit_mib must be 0, or 128 to 2^30, got %d", m)
 	}

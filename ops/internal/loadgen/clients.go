@@ -169,10 +169,11 @@ type countingStream struct {
 }
 
 func (s *countingStream) SendMsg(m any) error {
-	request, _ := m.(*lockv1.SessionRequest)
+	const tier = lockv1.Tier_TIER_FAST
+	request, _ := m.(*lockv1.StreamRequest)
 	s.mu.Lock()
 	for _, c := range request.GetCalls() {
-		if c.GetFast() != nil {
+		if c.GetExtend() != nil || c.GetAcquire().GetTier() == tier || c.GetRelease().GetTier() == tier {
 			s.fast[c.Id] = true
 		}
 	}
@@ -184,7 +185,7 @@ func (s *countingStream) RecvMsg(m any) error {
 	if err := s.ClientStream.RecvMsg(m); err != nil {
 		return err
 	}
-	response, _ := m.(*lockv1.SessionResponse)
+	response, _ := m.(*lockv1.StreamResponse)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, r := range response.GetReplies() {

@@ -16,7 +16,7 @@ const MinNameBytes = 32
 // Config describes the clients of a Fleet. Counts are totals over all load processes.
 type Config struct {
 	Endpoints []string // gateways, host:port
-	// HTTP makes the Go SDK send its calls to the HTTP API. Endpoints are then HTTP addresses.
+	// HTTP makes the Go SDK open its streams as WebSockets. Endpoints are then HTTP addresses.
 	HTTP bool
 	// Redis, if not empty, is the host:port of a server in which the SDK clients store their fast locks directly.
 	Redis string

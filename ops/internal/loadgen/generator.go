@@ -139,9 +139,6 @@ func (g *generator) fill(ctx context.Context) {
 	var remaining atomic.Int64
 	remaining.Store(int64(g.share(g.Locks)))
 	burst := min(max(g.Locks/g.Clients/g.Sessions, 1), fillBurst)
-	if g.HTTP {
-		burst = 1 // a burst would open a connection for each of its acquires
-	}
 	var wg sync.WaitGroup
 	for range g.share(min(g.InFlight, g.Locks)) {
 		wg.Go(func() {

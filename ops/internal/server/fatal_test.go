@@ -14,12 +14,12 @@ import (
 // A fatal error disconnects clients immediately, even if the process cannot exit.
 func TestFatalErrorDisconnectsClients(t *testing.T) {
 	s, cc := startOne(t)
-	stream, err := lockv1.NewLockServiceClient(cc).Session(t.Context())
+	stream, err := lockv1.NewLockServiceClient(cc).Stream(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
 	open := &lockv1.Call{Request: &lockv1.Call_Open{Open: &lockv1.OpenSessionRequest{Client: "c"}}}
-	if err := stream.Send(&lockv1.SessionRequest{Calls: []*lockv1.Call{open}}); err != nil {
+	if err := stream.Send(&lockv1.StreamRequest{Calls: []*lockv1.Call{open}}); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := stream.Recv(); err != nil {

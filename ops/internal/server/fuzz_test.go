@@ -78,23 +78,23 @@ func sample(desc protoreflect.MessageDescriptor, name, session string, depth int
 	return m
 }
 
-// seeds returns encoded requests for a method. A session stream gets an open or attach followed by each other call.
+// seeds returns encoded requests for a method. A stream gets each kind of call after an OpenSession.
 func seeds(method protoreflect.MethodDescriptor) (out [][]byte) {
 	for _, name := range []string{foreignHeld, foreignFree, sharedHeld, "tenant/free"} {
 		for _, session := range []string{"", "$victim", "$tenant"} {
-			if method.Name() != "Session" {
+			if method.Name() != "Stream" {
 				out = append(out, must(proto.Marshal(sample(method.Input(), name, session, 3).Interface())))
 				continue
 			}
 			kinds := new(lockv1.Call).ProtoReflect().Descriptor().Oneofs().Get(0).Fields()
-			call := func(i int, session string) *lockv1.Call {
-				c, request := &lockv1.Call{}, sample(kinds.Get(i).Message(), name, session, 1)
+			call := func(id uint64, i int, session string) *lockv1.Call {
+				c, request := &lockv1.Call{Id: id}, sample(kinds.Get(i).Message(), name, session, 1)
 				c.ProtoReflect().Set(kinds.Get(i), protoreflect.ValueOfMessage(request))
 				return c
 			}
-			first := call(min(len(session), 1), session)
-			for i := 2; i < kinds.Len(); i++ {
-				frame := &lockv1.SessionRequest{Calls: []*lockv1.Call{first, call(i, ""), call(i, session)}}
+			for i := 1; i < kinds.Len(); i++ {
+				calls := []*lockv1.Call{call(1, 0, ""), call(2, i, session), call(3, i, "")}
+				frame := &lockv1.StreamRequest{Calls: calls}
 				out = append(out, must(proto.Marshal(frame)))
 			}
 		}
@@ -157,7 +157,7 @@ func (x *target) call(
 }
 
 // tenantMethods matches the methods that may succeed with the verbs acquire and read on a prefix.
-var tenantMethods = regexp.MustCompile(`^(Session|OpenSession|KeepAlive|CloseSession|Acquire|Extend|Release|Cancel|` +
+var tenantMethods = regexp.MustCompile(`^(Stream|OpenSession|KeepAlive|CloseSession|Acquire|Extend|Release|Cancel|` +
 	`SetMinHold|Describe|List|CheckToken|ListStrictOnly|GetMap|Loads|ListPins|GetUsage|ListLosses)$`)
 
 // http2Call returns the bytes with which a client starts a connection and makes a gRPC call with an empty request.

@@ -9,7 +9,7 @@ import (
 )
 
 // The memory of what the gateway's limits count. A session has a connection.
-const sessionBytes, callBytes, opBytes = 128 << 10, 32 << 10, 2 << 10
+const sessionBytes, callBytes = 128 << 10, 2 << 10
 
 // sessionsPerCore leaves a node that is also a gateway the CPU for the sessions of a failed node, and for the renewals
 // that queue during a stall (docs/operate/sizing.md).
@@ -28,7 +28,6 @@ func gatewayLimits(c *config.Loaded, memoryLimit int64, cores float64, descripto
 	l := core.Limits{
 		Sessions: fit("sessions", c.Limits.Sessions, sessionBytes),
 		Calls:    fit("calls", c.Limits.Calls, callBytes),
-		Ops:      fit("ops", c.Limits.Ops, opBytes),
 	}
 	if c.Origin["limits.sessions"] == "" {
 		l.Sessions = min(l.Sessions, descriptors.sessions(), int(math.Ceil(cores*sessionsPerCore)))

@@ -42,8 +42,6 @@ var labels = map[string]string{
 	"loss":     "`expired`, `forced`, `revoked` or `dropped`",
 	"method":   "the methods of the gRPC services, such as `Acquire`",
 	"code":     "the 17 codes of gRPC, such as `OK` and `Unavailable`",
-	"call":     "the kinds of calls on a session stream, 8 and `unknown`",
-	"reply":    "the kinds of replies on a session stream, 8 and `unknown`",
 	"file":     "`cert_file`, `ca_file` and `client_ca_file`",
 	"setting":  "`tls` and `cluster_key_file`",
 	"key_id":   "the IDs of the loaded cluster keys, 4 at most",

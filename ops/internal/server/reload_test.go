@@ -90,7 +90,7 @@ func TestReloadReportsRestartRequired(t *testing.T) {
 	c := startReloads(t, "")
 	c.write("region: eu\nlimits: {calls: 7}\nlog: {level: debug, format: json}\n")
 	wantIn(t, c.reload(), "level=WARN", `applied="[log.level: info -> debug]"`,
-		`needs_restart="[region: main -> eu log.format: text -> json limits.calls: 20000 -> 7]"`)
+		`needs_restart="[region: main -> eu log.format: text -> json limits.calls: 262144 -> 7]"`)
 	wantIn(t, c.reload(), "level=WARN", "applied=[]", "region: main -> eu")
 	c.write("log: {level: debug}\n")
 	wantIn(t, c.reload(), "nothing changed")

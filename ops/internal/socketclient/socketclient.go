@@ -21,7 +21,10 @@ import (
 
 const batchBytes, maxReplyBytes = 64 << 10, 64 << 20
 
-// Conn is one socket. It is safe for concurrent use.
+const unknownID = "a reply has the ID %d, which no call in flight has"
+
+// Conn is a socket for calls with any JSON body. It ignores interim replies and requests to renew. It is safe for
+// concurrent use.
 type Conn struct {
 	// ClusterID is from the response to the handshake.
 	ClusterID string
@@ -45,15 +48,31 @@ type Request struct {
 	FailFast bool
 }
 
+// reply is an element of a gateway's message. It has either Renew or the other fields.
 type reply struct {
+	Renew  string          `json:"renew"`
 	ID     uint64          `json:"id"`
 	Status int             `json:"status"`
+	More   bool            `json:"more"`
 	Body   json.RawMessage `json:"body"`
 }
 
 // Dial connects to the HTTP listener at address (host:port). A nil config means plaintext, and ctx bounds only the
 // handshake. A gateway's refusal is a gRPC status error.
 func Dial(ctx context.Context, address string, config *tls.Config, header http.Header) (*Conn, error) {
+	conn, clusterID, err := dial(ctx, address, config, header)
+	if err != nil {
+		return nil, err
+	}
+	c := &Conn{ClusterID: clusterID, conn: conn, pending: map[uint64]chan<- reply{}}
+	c.ctx, c.end = context.WithCancelCause(context.Background())
+	go func() { c.fail(c.receive()) }()
+	return c, nil
+}
+
+func dial(
+	ctx context.Context, address string, config *tls.Config, header http.Header,
+) (_ *websocket.Conn, clusterID string, _ error) {
 	scheme := "ws://"
 	if config != nil {
 		scheme = "wss://"
@@ -65,15 +84,21 @@ func Dial(ctx context.Context, address string, config *tls.Config, header http.H
 		&websocket.DialOptions{HTTPClient: &http.Client{Transport: transport}, HTTPHeader: header})
 	if err != nil && resp != nil {
 		body, _ := io.ReadAll(resp.Body) // it is in memory
-		return nil, rejection(resp.StatusCode, body)
+		return nil, "", rejection(resp.StatusCode, body)
 	} else if err != nil {
-		return nil, err
+		return nil, "", err
 	}
 	conn.SetReadLimit(maxReplyBytes)
-	c := &Conn{ClusterID: resp.Header.Get(lockv1.ClusterIDHeader), conn: conn, pending: map[uint64]chan<- reply{}}
-	c.ctx, c.end = context.WithCancelCause(context.Background())
-	go func() { c.fail(c.read()) }()
-	return c, nil
+	return conn, resp.Header.Get(lockv1.ClusterIDHeader), nil
+}
+
+// read returns the elements of the next message.
+func read(conn *websocket.Conn) (replies []reply, _ error) {
+	_, message, err := conn.Read(context.Background())
+	if err == nil {
+		err = json.Unmarshal(message, &replies)
+	}
+	return replies, err
 }
 
 // Err returns why the connection has ended, or nil.
@@ -160,23 +185,22 @@ func (c *Conn) nextMessage() (message []byte) {
 	return append(message, ']')
 }
 
-func (c *Conn) read() error {
+func (c *Conn) receive() error {
 	for {
-		_, message, err := c.conn.Read(context.Background())
+		replies, err := read(c.conn)
 		if err != nil {
 			return err
 		}
-		var replies []reply
-		if err := json.Unmarshal(message, &replies); err != nil {
-			return err
-		}
 		for _, r := range replies {
+			if r.Renew != "" || r.More {
+				continue
+			}
 			c.mu.Lock()
 			replied := c.pending[r.ID]
 			delete(c.pending, r.ID)
 			c.mu.Unlock()
 			if replied == nil {
-				return fmt.Errorf("a reply has the ID %d, which no call in flight has", r.ID)
+				return fmt.Errorf(unknownID, r.ID)
 			}
 			replied <- r
 		}

@@ -64,7 +64,7 @@ type trackedStream struct {
 }
 
 func (o trackedStream) SendMsg(m any) error {
-	if frame, ok := m.(*lockv1.SessionRequest); ok {
+	if frame, ok := m.(*lockv1.StreamRequest); ok {
 		o.s.mu.Lock()
 		for _, call := range frame.Calls {
 			if a := call.GetAcquire(); a != nil {
@@ -78,7 +78,7 @@ func (o trackedStream) SendMsg(m any) error {
 
 func (o trackedStream) RecvMsg(m any) error {
 	err := o.ClientStream.RecvMsg(m)
-	frame, ok := m.(*lockv1.SessionResponse)
+	frame, ok := m.(*lockv1.StreamResponse)
 	if err != nil || !ok {
 		return err
 	}

@@ -86,14 +86,19 @@ func (t *trial) evict(name string) {
 	t.require(status == 0, "strict-only add: %s", errs)
 }
 
-// unnoticedLoss leaves the scope long before its first renewal.
+// unnoticedLoss leaves the scope before its first renewal.
 func unnoticedLoss(t *trial) {
-	scope, token := t.open(request{}).hold(request{Op: opScope})
+	c := t.open(request{})
+	scope, token := c.hold(request{Op: opScope})
 	if t.fast() {
 		_, err := t.locks.Release(t.test.Context(), &lockv1.ReleaseRequest{Name: t.name, Token: token, Tier: t.tier()})
 		t.require(err == nil, "release by token: %v", err)
 	} else {
+		c.setLink(condition{mute: true}) // discards the gateway's hint
 		t.forceRelease(t.name)
+		pause(settleTime)
+		c.setLink(condition{})
+		pause(settleTime) // the release must not be sent on the connection that has just ended
 	}
 	scope.leave().returns(errLost)
 }

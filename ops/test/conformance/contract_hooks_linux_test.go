@@ -182,7 +182,8 @@ func throwingHook(t *trial) {
 		scope.leave().succeeds()
 		t.awaitFree(t.name)
 	}
-	t.require(t.logged("a faulty hook") >= 3, "the hook's failures were not logged")
+	// Java runs its hooks on a thread of their own, so the last failure can be logged after the release.
+	t.require(becomesTrue(func() bool { return t.logged("a faulty hook") >= 3 }), "the hook's failures were not logged")
 }
 
 func blockingHook(t *trial) {

@@ -3,11 +3,13 @@
 //   - TestContract runs one table of scenarios against the public API of every SDK; see docs/reference/sdks.md.
 //   - TestRedisOutage is one of those scenarios, for the gate.
 //   - TestFastCapacity requires that a client refuses more fast locks than it can renew, and keeps the others.
+//   - TestForcedReleaseIsNoticed requires that a client learns of a forced release long before its next renewal.
 //   - TestConformance injects faults of the cluster, and passes the history to package checker.
 //   - TestNetwork has the faults of DNS and of a client's links, cancellation, shutdown and a disaster recovery.
 //   - TestLinks requires that the SDKs keep their locks while one link between nodes drops all packets.
 //   - TestLateRenewals requires the same under faults that no server diagnoses or repairs.
 //   - TestSurvival cuts off, kills and removes a region while locks with the survival goal region are held.
+//   - TestManyWaits requires that one gateway with default limits takes 50,000 waits from a client.
 //   - TestBursts starts thousands of calls at once in a process that must keep another lock.
 //   - TestOverload offers three times the sustainable rate.
 //   - TestDeadShard requires that calls for a shard without a quorum displace neither other calls nor renewals.

@@ -41,8 +41,9 @@ type traffic struct {
 	namedHolds       int
 }
 
-// spy relays the calls of one client to a gateway, and observes them. No call on a socket may search all shards.
+// spy relays the calls of one client to a gateway, and observes them. No call may search all shards.
 type spy struct {
+	t         *testing.T
 	endpoint  string
 	onRelease atomic.Pointer[func()] // if set, it runs before each release is forwarded
 
@@ -63,14 +64,11 @@ func startSpy(t *testing.T, l language, gateway *cluster.Server) (s *spy) {
 }
 
 func startSocketSpy(t *testing.T, gateway string) *spy {
-	s := &spy{}
+	s := &spy{t: t}
 	s.endpoint = startSocketRelay(t, gateway, func(c socketCall) *socketReply {
 		var q spiedRequest
 		if err := json.Unmarshal(c.Body, &q); err != nil {
 			t.Errorf("the spy cannot decode a %s: %v", c.Method, err)
-		}
-		if (c.Method == "KeepAlive" || c.Method == "CloseSession") && q.searches() {
-			t.Errorf("a %s searches all shards", c.Method)
 		}
 		s.record(c.Method, q, len(c.Body))
 		return nil
@@ -83,7 +81,7 @@ func startStreamSpy(t *testing.T, gateway string) *spy {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s, server := &spy{endpoint: l.Addr().String()}, grpc.NewServer()
+	s, server := &spy{t: t, endpoint: l.Addr().String()}, grpc.NewServer()
 	relay := &streamRelay{spy: s, gateway: lockv1.NewLockServiceClient(cluster.Dial(t, gateway))}
 	lockv1.RegisterLockServiceServer(server, relay)
 	go server.Serve(l)
@@ -91,27 +89,22 @@ func startStreamSpy(t *testing.T, gateway string) *spy {
 	return s
 }
 
-// streamRelay forwards session streams, and passes their calls to a spy.
+// streamRelay forwards streams, and passes their calls to a spy.
 type streamRelay struct {
 	lockv1.UnimplementedLockServiceServer
 	spy     *spy
 	gateway lockv1.LockServiceClient
 }
 
-func (r *streamRelay) Session(client lockv1.LockService_SessionServer) error {
-	gateway, err := r.gateway.Session(client.Context())
+func (r *streamRelay) Stream(client lockv1.LockService_StreamServer) error {
+	gateway, err := r.gateway.Stream(client.Context())
 	if err != nil {
 		return err
 	}
-	var sessionID atomic.Value // set by the first call, or by its reply
 	go func() {
 		for frame, err := client.Recv(); err == nil; frame, err = client.Recv() {
 			for _, call := range frame.Calls {
-				if attach := call.GetAttach(); attach != nil {
-					sessionID.Store(attach.SessionId)
-				}
-				id, _ := sessionID.Load().(string)
-				r.record(id, call)
+				r.record(call.Message())
 			}
 			gateway.Send(frame) // Recv returns the error
 		}
@@ -123,31 +116,32 @@ func (r *streamRelay) Session(client lockv1.LockService_SessionServer) error {
 		} else if err != nil {
 			return err
 		}
-		for _, reply := range frame.Replies {
-			if opened := reply.GetOpen(); opened != nil {
-				sessionID.Store(opened.SessionId)
-			}
-		}
 		if err := client.Send(frame); err != nil {
 			return err
 		}
 	}
 }
 
-func (r *streamRelay) record(sessionID string, call *lockv1.Call) {
-	if a := call.GetAcquire(); a != nil {
-		q := spiedRequest{SessionID: sessionID, Seq: a.Seq, FirstIncompleteSeq: a.FirstIncompleteSeq}
-		r.spy.record("Acquire", q, proto.Size(a))
-	}
-	if release := call.GetRelease(); release != nil {
-		r.spy.record("Release", spiedRequest{}, proto.Size(release))
-	}
-	if k := call.GetKeepAlive(); k != nil {
-		r.spy.record("KeepAlive", spiedRequest{Holds: make([]any, len(k.Holds))}, proto.Size(k))
+func (r *streamRelay) record(request proto.Message) {
+	size := proto.Size(request)
+	switch m := request.(type) {
+	case *lockv1.AcquireRequest:
+		q := spiedRequest{SessionID: m.SessionId, Seq: m.Seq, FirstIncompleteSeq: m.FirstIncompleteSeq}
+		r.spy.record("Acquire", q, size)
+	case *lockv1.ReleaseRequest:
+		r.spy.record("Release", spiedRequest{}, size)
+	case *lockv1.KeepAliveRequest:
+		r.spy.record("KeepAlive", spiedRequest{Tags: make([]any, len(m.Tags)), Holds: make([]any, len(m.Holds))}, size)
+	case *lockv1.CloseSessionRequest:
+		q := spiedRequest{Tags: make([]any, len(m.Tags)), Names: make([]any, len(m.Names))}
+		r.spy.record("CloseSession", q, size)
 	}
 }
 
 func (s *spy) record(method string, q spiedRequest, size int) {
+	if (method == "KeepAlive" || method == "CloseSession") && q.searches() {
+		s.t.Errorf("a %s searches all shards", method)
+	}
 	if f := s.onRelease.Load(); f != nil && method == "Release" {
 		(*f)()
 	}

@@ -36,6 +36,8 @@ type availability struct {
 	lateUntil map[[2]int]Time
 	// starvedUntil has, by process, the end of its latest step that took longer than maxDelay.
 	starvedUntil map[int]Time
+	// refusedUntil has, by client process, the time until which a limit of Config.SmallGateway has told it to back off.
+	refusedUntil map[int]Time
 	// disturbedAt is the time of the latest fault or added delay, even one that is too small to be a failure.
 	disturbedAt Time
 	// pausedAt and pausedFor describe the latest pause of all nodes.
@@ -70,7 +72,8 @@ type environment struct {
 }
 
 func newAvailability(w *World) *availability {
-	return &availability{w: w, log: []*environment{{}}, lateUntil: map[[2]int]Time{}, starvedUntil: map[int]Time{}}
+	return &availability{w: w, log: []*environment{{}}, lateUntil: map[[2]int]Time{}, starvedUntil: map[int]Time{},
+		refusedUntil: map[int]Time{}}
 }
 
 // addServer gives a node or a standalone gateway its element of the type servers.
@@ -97,6 +100,12 @@ func (a *availability) starve(p *proc, d Time) {
 	}
 }
 
+// refuse records that a small gateway has told a client to retry after the time d. The client counts as paused until
+// then, because no promise covers a gateway that is configured for less than its load.
+func (a *availability) refuse(client *proc, d Time) {
+	a.refusedUntil[client.id] = max(a.refusedUntil[client.id], a.w.now+d+sampleInterval)
+}
+
 // sample appends the current environment to the log, unless it equals the last entry.
 func (a *availability) sample() {
 	w, last := a.w, a.log[len(a.log)-1]
@@ -107,7 +116,8 @@ func (a *availability) sample() {
 			a.inc = append(a.inc, p.inc)
 		}
 		// A process that has restarted since the previous sample counts as down in this one.
-		a.running = append(a.running, p.up && !p.paused && p.inc == a.inc[p.id] && w.now >= a.starvedUntil[p.id])
+		a.running = append(a.running, p.up && !p.paused && p.inc == a.inc[p.id] &&
+			w.now >= max(a.starvedUntil[p.id], a.refusedUntil[p.id]))
 		a.inc[p.id] = p.inc
 	}
 	changed := !slices.Equal(a.running, last.running)

@@ -82,19 +82,20 @@ func (c *fastChecker) afterStep(l *loop, out *worker.Output) {
 }
 
 func (c *fastChecker) check(op *nodev1.Fast, ok bool, table fastTable) {
-	if op.Verb == fast.Acquire && ok && !slices.Contains(c.grantedBy[op.Token], table) {
+	verb := fast.Verb(op.Verb)
+	if verb == fast.Acquire && ok && !slices.Contains(c.grantedBy[op.Token], table) {
 		c.grantedBy[op.Token] = append(c.grantedBy[op.Token], table)
 	}
 	if table == (fastTable{}) {
 		return
 	}
 	sameLeader := func(t fastTable) bool { return t == fastTable{} || t.shard == table.shard && t.term == table.term }
-	if op.Verb == fast.Extend && ok && !slices.ContainsFunc(c.grantedBy[op.Token], sameLeader) {
+	if verb == fast.Extend && ok && !slices.ContainsFunc(c.grantedBy[op.Token], sameLeader) {
 		c.w.violate("fast", fmt.Sprintf("%+v extended %s, which %+v granted", table, op.Name, c.grantedBy[op.Token]))
 	}
 	for _, h := range c.holds[op.Name] {
-		granted, lost := op.Verb == fast.Acquire && ok && op.Token != h.token,
-			op.Verb == fast.Extend && !ok && op.Token == h.token
+		granted, lost := verb == fast.Acquire && ok && op.Token != h.token,
+			verb == fast.Extend && !ok && op.Token == h.token
 		if (granted || lost) && h.believed() && slices.Equal(c.grantedBy[h.token], []fastTable{table}) {
 			c.w.violate("fast", fmt.Sprintf("%+v responded %v to %v while client %d relies on token %d",
 				table, ok, op, h.c.Index, h.token))

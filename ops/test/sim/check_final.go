@@ -56,11 +56,17 @@ func (fc *finalChecker) formatEvents(events []int) string {
 	return s
 }
 
+// addClient returns a client for the checks, which no small gateway refuses.
+func (fc *finalChecker) addClient() *Client {
+	c := fc.w.AddClient()
+	c.scripted, c.gws = true, slices.DeleteFunc(slices.Clone(c.gws), (*gateway).isSmall)
+	return c
+}
+
 // describeAll calls Describe on every lock that the workload or a composite fault has used, so that the
 // history reveals orphaned holds.
 func (fc *finalChecker) describeAll() {
-	c := fc.w.AddClient()
-	c.scripted = true
+	c := fc.addClient()
 	for _, n := range fc.w.names {
 		c.Describe(n.name)
 	}
@@ -146,6 +152,7 @@ func (fc *finalChecker) checkShutdown() {
 	if !w.Until(10*second, func() bool { return fc.staleMap(upTo) == "" }) {
 		w.violateIfFirst("P9", "placement maps did not converge: "+fc.staleMap(upTo))
 	}
+	fc.checkGatewaysEmpty()
 	fc.recordBaseline()
 }
 
@@ -225,11 +232,7 @@ func (fc *finalChecker) leakedState() string {
 			continue
 		}
 		if s := g.core.Stats(); s.Streams+s.Calls+s.Outstanding+s.Locates+s.Unrouted+s.FastOps > 0 {
-			streams := ""
-			for _, st := range g.order {
-				streams += fmt.Sprintf("(stream from %v, open at the client: %v) ", st.c.a, st.c.dialer.open)
-			}
-			return streams + fmt.Sprintf("gateway %d has %d streams, %d calls, %d requests outstanding, %d locates, "+
+			return fmt.Sprintf("gateway %d has %d streams, %d calls, %d requests outstanding, %d locates, "+
 				"%d without a route, %d fast operations",
 				g.idx+1, s.Streams, s.Calls, s.Outstanding, s.Locates, s.Unrouted, s.FastOps)
 		}

@@ -192,7 +192,8 @@ func (pc *progressChecker) awaitCalls() {
 	w, start := pc.w, pc.w.now
 	for _, call := range pc.calls {
 		limit := callTimeout(call.ttl)
-		if !w.Until(start+limit-w.now, func() bool { return !call.pending() }) {
+		answered := func() bool { return !call.pending() || w.availability.refusedUntil[call.c.p.id] > start }
+		if !w.Until(start+limit-w.now, answered) {
 			w.violateIfFirst("liveness", fmt.Sprintf("%v has not completed within %v in the healed cluster; %s",
 				call, limit, pc.explain(call.subject, start)))
 			return

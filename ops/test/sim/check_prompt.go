@@ -53,6 +53,6 @@ func (u *unaryCall) expectPrompt() {
 	if q, ok := u.req.(interface{ GetWaitMs() uint64 }); ok {
 		wait = Time(q.GetWaitMs()) * ms
 	}
-	pending := func() bool { return !u.finished && !u.c.dead }
+	pending := func() bool { return !u.finished && !u.c.dead && (u.session == nil || !u.session.closed) }
 	u.c.w.progress.expectPrompt(&watchedCall{s, fmt.Sprintf("unary %T", u.req), pending}, wait)
 }

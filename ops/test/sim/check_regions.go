@@ -94,8 +94,9 @@ func (rc regionChecker) acquireLocalNames(c *Client, until, maxLatency Time) {
 			h := c.curlSession.acquire(q, true)
 			h.onGranted = func(h *curlHold) { granted(); h.release() }
 			// If the client cancels the acquire before half of its wait time, its connection broke. The
-			// missing grant is then not a violation.
+			// missing grant is then not a violation. Neither is a quota's rejection, which a script does not retry.
 			w.after(q.Wait/2, func() { satisfied = satisfied || h.cancelCall != 0 })
+			w.after(limit-ms, func() { satisfied = satisfied || h.overQuota })
 		}
 		w.after(limit, func() {
 			if !satisfied && !w.forces.revoked[session] && rc.routable(o, name, c) {

@@ -15,8 +15,7 @@ func (fc *finalChecker) checkServing() {
 	if len(w.problems) > 0 {
 		return
 	}
-	c := w.AddClient()
-	c.scripted = true
+	c := fc.addClient()
 	s := c.Open(5 * second)
 	fc.canarySession = s.Name
 	var left []shard.ID

@@ -10,6 +10,7 @@ import (
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/sdk/core"
 	"github.com/mortise-lock/mortise/shard"
+	"google.golang.org/protobuf/proto"
 )
 
 // Client is a simulated application process that uses the SDK. Do not start operations on a paused or killed
@@ -21,26 +22,28 @@ type Client struct {
 	// gws are the client's endpoints: the gateways of its region.
 	gws []*gateway
 	// Session is the current session of the SDK. It is nil between Close and the next Open.
-	Session      *Session
-	sessions     int
-	openSessions []*Session // sessions of the SDK that have not ended
-	curlSession  *curlSession
-	dead         bool
-	describing   bool // see describeUntilAnswered
-	scripted     bool // does not run the random workload
-	reserved     bool // in use by a scripted multi-step fault (fault_composite.go)
+	Session       *Session
+	sessions      int
+	openSessions  []*Session // sessions of the SDK that have not ended
+	curlSession   *curlSession
+	scriptStreams map[*gateway]*scriptStream
+	dead          bool
+	describing    bool // see describeUntilAnswered
+	scripted      bool // does not run the random workload
+	reserved      bool // in use by a scripted multi-step fault (fault_composite.go)
 }
 
 // Session is a session of the Go SDK. It drives sdk/core on virtual time, in place of package sdk.
 type Session struct {
-	c     *Client
-	w     *World
-	Name  string // also the client name reported to the service
-	id    shard.SessionID
-	inc   uint64
-	core  *core.Session
-	out   core.Output
-	dials int
+	c             *Client
+	w             *World
+	Name          string // also the client name reported to the service
+	id            shard.SessionID
+	inc           uint64
+	core          *core.Session
+	out           core.Output
+	dials         int
+	firstEndpoint int
 	// streams is in the order of the dials.
 	streams []*clientStream
 	list    []*Grant // unfinished acquires, in request order
@@ -75,9 +78,10 @@ func (c *Client) Open(ttl Time) *Session {
 		c: c, w: w, inc: c.p.inc, Name: fmt.Sprintf("c%d.%d", c.Index, c.sessions),
 		openAcquires: map[uint64]*sentAcquire{}, received: map[heldToken]bool{},
 	}
+	s.firstEndpoint = w.rng.IntN(len(c.gws))
 	s.core = core.New(core.Config{
 		Client: s.Name, TTL: ttl, DriftPPM: driftPPM, Endpoints: len(c.gws),
-		First: w.rng.IntN(len(c.gws)), RetryBase: 25 * ms, RetryMax: 2 * second, Rand: w.rng.Uint64,
+		First: s.firstEndpoint, RetryBase: 25 * ms, RetryMax: 2 * second, Rand: w.rng.Uint64,
 	}, c.p.local())
 	c.Session = s
 	c.openSessions = append(c.openSessions, s)
@@ -100,6 +104,13 @@ func (s *Session) current() *clientStream {
 	}
 	return nil
 }
+
+// gateway returns the process of the preferred gateway, to which an idle session has no stream.
+func (s *Session) gateway() *proc {
+	return s.c.gws[(s.firstEndpoint+s.core.Gateway())%len(s.c.gws)].p
+}
+
+func (s *Session) isOpen() bool { return s.id != shard.SessionID{} && !s.closed }
 
 // stream returns a stream that has not ended, or nil.
 func (s *Session) stream(id core.StreamID) *clientStream {
@@ -132,7 +143,7 @@ func (s *Session) dispatch() {
 		st := &clientStream{s: s, id: d.Stream, gateway: d.Gateway, calls: map[uint64]*lockv1.Call{}}
 		s.dials++
 		s.streams = append(s.streams, st)
-		st.c = w.dial(sessionConn, s.c.p, s.c.gws[d.Endpoint].p, st)
+		st.c = w.dial(clientConn, s.c.p, s.c.gws[d.Endpoint].p, st)
 	}
 	for _, send := range out.Sends {
 		if st := s.stream(send.Stream); st != nil {
@@ -199,7 +210,11 @@ func (s *Session) tick() {
 // push sends a call after a short delay, which models the batching of the SDK's writer.
 func (st *clientStream) push(call *lockv1.Call) {
 	s := st.s
-	st.calls[call.Id] = call
+	if call.Abort {
+		s.w.cover(pathAbort)
+	} else {
+		st.calls[call.Id] = call
+	}
 	s.trackCall(call)
 	if r := call.GetKeepAlive(); r != nil {
 		s.observeRenewal(r)
@@ -217,7 +232,7 @@ func (st *clientStream) flush() {
 		s.w.note(s.c.p, fmt.Sprintf("%s stream %d to %s: sends %v", s.Name, st.id, st.c.b.name, calls))
 	}
 	for batch := range slices.Chunk(calls, gwcore.MaxFrameCalls) {
-		f := &lockv1.SessionRequest{Calls: batch}
+		f := &lockv1.StreamRequest{Calls: batch}
 		if s.w.cfg.Encode {
 			f = clone(f)
 		}
@@ -237,7 +252,7 @@ func (st *clientStream) received(_ *conn, body any) {
 	if s.stream(st.id) == nil || s.closed {
 		return
 	}
-	f := body.(*lockv1.SessionResponse)
+	f := body.(*lockv1.StreamResponse)
 	for _, r := range f.Replies {
 		call := st.calls[r.Id]
 		if call == nil {
@@ -251,6 +266,9 @@ func (st *clientStream) received(_ *conn, body any) {
 		if opened := r.GetOpen(); opened != nil {
 			id, _ := s.w.codec.Verify(opened.SessionId)
 			s.id = id.Session
+		}
+		if s.w.cfg.CPUCost > 0 && call.GetOpen() != nil && reason.Of(r.GetFailure()) == reason.Overloaded {
+			s.shedAt = s.w.now
 		}
 	}
 	if s.w.tracing() {
@@ -273,10 +291,21 @@ func (st *clientStream) ended(_ *conn, f *lockv1.Failure) {
 	}
 	if !s.closed {
 		s.do(func(now core.Time) { s.core.Broken(now, st.id, f, &s.out) })
-		if s.w.cfg.CPUCost > 0 && reason.Of(s.core.Rejection()) == reason.Overloaded {
-			s.shedAt = s.w.now
-		}
 	}
+}
+
+// read makes a call that names no session, which the SDK repeats until it has a result. The callback is as in
+// Client.unary.
+func (s *Session) read(req proto.Message, timeout Time, done func(resp any, f *lockv1.Failure)) {
+	u := &unaryCall{c: s.c, req: req, done: done, inc: s.inc, session: s}
+	u.expectPrompt()
+	s.do(func(now core.Time) {
+		call := s.core.Call(now, u, req, &s.out)
+		s.c.p.later(timeout, func() {
+			s.do(func(now core.Time) { s.core.AbandonCall(now, call, &s.out) })
+			u.finish(nil, deadlineExceeded)
+		})
+	})
 }
 
 // ended records that the session was closed or rejected.

@@ -41,6 +41,7 @@ type curlHold struct {
 	tries        int
 	token        uint64
 	until        Time // lease deadline, on the client's clock
+	overQuota    bool // a quota has rejected the acquire
 	stale        bool // the grant arrived with under half of its lease, and no renewal has extended it
 	endpoint     int  // of the first Release or Cancel; each retry uses the next
 	endedBy      Time // when the hold was first seen to have ended in its shard, on the client's clock; or 0
@@ -209,6 +210,7 @@ func (h *curlHold) handleResponse(sent Time, resp any, f *lockv1.Failure) {
 	if u.w.tracing() {
 		u.w.note(u.c.p, fmt.Sprintf("call %d with request ID %q: %v", h.call, h.req.RequestId, f))
 	}
+	h.overQuota = h.overQuota || reason.Of(f) == reason.QuotaExceeded
 	switch cause := f.GetDetail().GetReason(); {
 	case cause == reason.SessionEnded:
 		h.finish(history.Lost)
@@ -310,12 +312,11 @@ func (h *curlHold) disconnectOnceLost(g *gateway, wait *lockv1.AcquireRequest, s
 	})
 	if !held {
 		sinceLost += second
-		for _, c := range g.calls {
-			q, ok := c.req.(*lockv1.AcquireRequest)
-			if ok && q.SessionId == wait.SessionId && q.RequestId == wait.RequestId {
-				g.callerDisconnected(c.call)
-				return
-			}
+		isWait := func(q *lockv1.AcquireRequest) bool {
+			return q.SessionId == wait.SessionId && q.RequestId == wait.RequestId
+		}
+		if g.abandonAcquire(isWait) {
+			return
 		}
 		if token := h.laterToken(); token != 0 { // the call completed before this poll could disconnect it
 			w.record(history.Event{

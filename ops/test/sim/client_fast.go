@@ -1,9 +1,12 @@
 package sim
 
 import (
+	"fmt"
+
 	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/sdk/core"
+	"google.golang.org/protobuf/proto"
 )
 
 // fastHold is one attempt to hold a fast lock. It stands in for the fast grant of package sdk, which is not pure.
@@ -50,12 +53,40 @@ func (c *Client) randomFastOp(l *Load) {
 		})
 		return
 	}
+	h.acquireAsScript(granted)
+}
+
+// acquireAsScript identifies the acquire by a token, by a request ID, or not at all. Only a token lets the script
+// cancel an acquire whose outcome is unknown.
+func (h *fastHold) acquireAsScript(granted func(lease Time)) {
+	c, w := h.c, h.c.w
 	req := &lockv1.AcquireRequest{Name: h.name, Tier: lockv1.Tier_TIER_FAST, TtlMs: new(uint64(h.ttl / ms)),
 		WaitMs: new(uint64(w.rng.IntN(2) * 300))}
-	c.unary(c.randomGateway(), req, 3*second, func(resp any, _ *lockv1.Failure) {
-		if r, _ := resp.(*lockv1.AcquireResponse); r.GetGranted() {
+	form := pick(w, []path{pathFastOwnToken, pathFastRequestID, pathFastGeneratedID})
+	switch form {
+	case pathFastOwnToken:
+		req.Token = new(h.token)
+	case pathFastRequestID:
+		req.RequestId = w.newRequestID()
+	}
+	c.unary(c.randomGateway(), req, 3*second, func(resp any, f *lockv1.Failure) {
+		r, _ := resp.(*lockv1.AcquireResponse)
+		switch {
+		case f != nil && req.Token != nil:
+			w.cover(pathFastCancel)
+			h.send(fast.Release, func(bool) {})
+		case !r.GetGranted():
+		case req.Token != nil && r.Token != h.token:
+			w.violate("fast", fmt.Sprintf("an acquire of %s with token %d was granted %d", h.name, h.token, r.Token))
+		default:
+			w.cover(form)
 			h.token = r.Token
 			granted(Time(r.LeaseForMs) * ms)
+			c.unary(c.randomGateway(), pick(w, []proto.Message{
+				&lockv1.DescribeRequest{Name: h.name, Tier: lockv1.Tier_TIER_FAST},
+				&lockv1.CheckTokenRequest{Name: h.name, Token: h.token, Tier: lockv1.Tier_TIER_FAST},
+				&lockv1.ListStrictOnlyRequest{},
+			}), 3*second, func(any, *lockv1.Failure) {})
 		}
 	})
 }
@@ -86,7 +117,7 @@ func (h *fastHold) renewUntil(end Time) {
 func (h *fastHold) send(verb fast.Verb, done func(ok bool)) {
 	c, ttlMS := h.c, uint64(h.ttl/ms)
 	if h.unary {
-		var req any = &lockv1.ExtendRequest{Name: h.name, Token: h.token, TtlMs: &ttlMS}
+		var req proto.Message = &lockv1.ExtendRequest{Name: h.name, Token: h.token, TtlMs: &ttlMS}
 		if verb == fast.Release {
 			req = &lockv1.ReleaseRequest{Name: h.name, Token: h.token, Tier: lockv1.Tier_TIER_FAST}
 		}
@@ -95,8 +126,8 @@ func (h *fastHold) send(verb fast.Verb, done func(ok bool)) {
 				done(f == nil)
 			}
 		})
-	} else if s := c.Session; s != nil && s.current() != nil {
-		op := &lockv1.FastOp{Verb: verb, Name: h.name, Token: h.token, TtlMs: ttlMS}
+	} else if s := c.Session; s != nil && s.isOpen() {
+		op := fast.Op{Verb: verb, Name: h.name, Token: h.token, TTL: h.ttl}
 		s.do(func(now core.Time) {
 			call := s.core.Fast(now, core.FastRequest{Owner: done, Op: op}, &s.out)
 			// Package sdk abandons the call when the lease has ended.

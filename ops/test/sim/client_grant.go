@@ -121,7 +121,15 @@ func (g *Grant) pending() bool { return g.State == Pending && !g.s.closed && !g.
 func (s *Session) handleResult(r *core.Result) {
 	if done, ok := r.Owner.(func(ok bool)); ok {
 		if r.Failure == nil && !r.Ambiguous {
-			done(r.Fast.Ok)
+			done(r.Fast.OK)
+		}
+		return
+	}
+	if u, ok := r.Owner.(*unaryCall); ok {
+		if r.Kind == core.ResultReply {
+			s.w.cover(pathSDKRead)
+			resp, f := r.Reply.Message(), r.Failure
+			s.c.p.later(0, func() { u.finish(resp, f) }) // the callback may call the core again
 		}
 		return
 	}

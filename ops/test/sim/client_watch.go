@@ -23,7 +23,7 @@ func (c *Client) watch(name string, wait Time, last *lockv1.DescribeResponse, f 
 	if last != nil {
 		req.Version, req.WaitMs = last.Version, new(uint64(wait/ms))
 	}
-	c.unary(c.randomGateway(), req, wait+3*second, func(resp any, failure *lockv1.Failure) {
+	done := func(resp any, failure *lockv1.Failure) {
 		r, _ := resp.(*lockv1.DescribeResponse)
 		if failure != nil {
 			if f(nil) {
@@ -42,5 +42,10 @@ func (c *Client) watch(name string, wait Time, last *lockv1.DescribeResponse, f 
 		if f(r) {
 			c.watch(name, wait, r, f)
 		}
-	})
+	}
+	if s := c.Session; s != nil && s.isOpen() && w.cfg.Faults != nil && w.chance(0.3) {
+		s.read(req, wait+3*second, done)
+	} else {
+		c.unary(c.randomGateway(), req, wait+3*second, done)
+	}
 }

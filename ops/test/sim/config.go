@@ -1,6 +1,7 @@
 package sim
 
 import (
+	gwcore "github.com/mortise-lock/mortise/gateway/core"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/shard"
 )
@@ -49,7 +50,7 @@ type Config struct {
 	Driver bool
 	// ReplaceAfter is the downtime after which a node's replicas are replaced [production default].
 	ReplaceAfter Time
-	// OverQuota is the fraction of stream operations that a gateway treats as over quota.
+	// OverQuota is the fraction of acquires, cancels, releases and renewals that a gateway treats as over quota.
 	OverQuota float64
 	// CallLoss is the fraction of the placement driver's RPCs that are lost or delayed.
 	CallLoss float64
@@ -64,6 +65,8 @@ type Config struct {
 	Limits    worker.Limits
 	// ShardLimits are the limits and retention periods of every lock shard.
 	ShardLimits shard.Limits
+	// SmallGateway, if set, has the limits of the first gateway. The other gateways have the defaults.
+	SmallGateway gwcore.Limits
 	// Names is the number of locks in the workload [8].
 	Names int
 	// Load is the clients' workload and Faults the mix of random faults. The function Run needs both;
@@ -111,6 +114,8 @@ type Load struct {
 	// Fractions of operations that are unary acquires, Describe calls, admin calls (see randomAdminOp)
 	// and session reopens. The remaining operations are stream acquires.
 	Unary, Describe, Admin, Reopen float64
+	// Multiplex is the fraction of the scripts' calls that are sent on a lasting stream instead of in a unary request.
+	Multiplex float64
 	// Fast is the fraction of operations that are accompanied by one in the fast tier.
 	Fast float64
 	// Cancel is the fraction of stream acquires that the client tries to cancel.

@@ -17,14 +17,15 @@ type costLoad struct {
 	sessions, callers, pairs int
 	contended                bool // all callers use the same name
 	// moreSeeds bounds the further runs while a count exceeds its limit. The lowest counts are checked. Concurrent
-	// callers fall into batches by chance: the frames of a pipelined pair range from 0.6 to 1.1 between seeds.
+	// callers fall into batches by chance: the frames of a pipelined pair range from 0.6 to 1.1 between seeds. The
+	// allocations of a contended pair range from 6 to 8 in the SDK, with the number of renewals that the run includes.
 	moreSeeds uint64
 }
 
 var costLoads = [...]costLoad{
 	{name: "lone", sessions: 1, callers: 1, pairs: 200},
 	{name: "pipelined", sessions: 8, callers: 256, pairs: 3000, moreSeeds: 11},
-	{name: "contended", sessions: 50, callers: 50, pairs: 200, contended: true},
+	{name: "contended", sessions: 50, callers: 50, pairs: 200, contended: true, moreSeeds: 3},
 }
 
 // costLimits has the highest cost of one acquire and its release under each of costLoads, summed over all processes.
@@ -40,8 +41,8 @@ var costLimits = []struct {
 	{"log entries", [...]float64{2.2, 0.45, 1.1}},
 	{"syncs", [...]float64{6.5, 0.23, 3.3}},
 	{"sdk allocations", [...]float64{5.6, 5.5, 6.7}},
-	{"gateway allocations", [...]float64{25.2, 21.8, 34.4}},
-	{"node allocations", [...]float64{326, 64, 173}}, // includes etcd/raft
+	{"gateway allocations", [...]float64{23.9, 19.9, 31.5}}, // excludes the transports
+	{"node allocations", [...]float64{326, 64, 173}},        // includes etcd/raft
 	{"shard allocations", [...]float64{6.6, 1.36, 9.9}},
 	{"allocated bytes", [...]float64{24_800, 9600, 16_700}},
 }
@@ -127,7 +128,7 @@ func measureCosts(w *World, run func()) map[string]int {
 	w.onRaftMessage = func(_, _ *node, _ *raftpb.Message) { costs["Raft messages"]++ }
 	w.onFrame = func(frame any) {
 		switch frame.(type) {
-		case *lockv1.SessionRequest, *lockv1.SessionResponse:
+		case *lockv1.StreamRequest, *lockv1.StreamResponse:
 			costs["client frames"]++
 		default:
 			costs["gateway frames"]++

@@ -5,6 +5,7 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
+	"google.golang.org/protobuf/proto"
 )
 
 // path is a part of the protocol that runs only under particular limits, timers or calls. TestSeeds fails if its seeds
@@ -23,6 +24,24 @@ const (
 	pathOrphanReported
 	pathResumption
 	pathUnconfirmed
+	pathScriptAcquire
+	pathScriptSearch
+	pathScriptAdminCall
+	pathScriptWatch
+	pathScriptFastCall
+	pathScriptInterimReply
+	pathScriptRenewalHint
+	pathSDKRead
+	pathAbort
+	pathHalfClose
+	pathBlockingCall
+	pathFastOwnToken
+	pathFastRequestID
+	pathFastGeneratedID
+	pathFastCancel
+	pathCallOverLimit
+	pathStreamOverLimit
+	pathSessionOverLimit
 	pathClaim
 	pathClaimEnded
 	pathClaimPastWaiters
@@ -46,6 +65,7 @@ const (
 	pathRegionSurvived
 	pathNodeReturn
 	pathClaimAfterRecovery
+	pathUndeliveredGrant
 	numPaths
 
 	// The paths from firstRarePath on occur in only one or two percent of the seeds.
@@ -73,6 +93,26 @@ var pathNames = [numPaths]string{
 	pathOrphanReported:    "orphan reported",
 	pathResumption:        "suspended hold resumed",
 	pathUnconfirmed:       "suspended hold not confirmed",
+
+	pathScriptAcquire:      "script's grant on a stream",
+	pathScriptSearch:       "script's empty KeepAlive on a stream",
+	pathScriptAdminCall:    "admin's call on a stream",
+	pathScriptWatch:        "blocking Describe on a stream",
+	pathScriptFastCall:     "script's fast grant on a stream",
+	pathScriptInterimReply: "interim reply to a script",
+	pathScriptRenewalHint:  "script asked to renew",
+	pathSDKRead:            "read through the SDK",
+	pathAbort:              "call aborted",
+	pathHalfClose:          "stream half-closed",
+	pathBlockingCall:       "call served outside the core",
+	pathUndeliveredGrant:   "undelivered grant undone",
+	pathFastOwnToken:       "script's fast grant with its own token",
+	pathFastRequestID:      "fast grant with a request ID",
+	pathFastGeneratedID:    "fast grant without an ID",
+	pathFastCancel:         "fast acquire cancelled by its token",
+	pathCallOverLimit:      "call refused by a gateway's limit",
+	pathStreamOverLimit:    "stream beyond a gateway's limit",
+	pathSessionOverLimit:   "session refused by a gateway's limit",
 
 	pathClaim:                 "claim granted",
 	pathClaimEnded:            "claim of an ended reservation",
@@ -127,5 +167,30 @@ func (w *World) coverReply(r *lockv1.Reply) {
 		w.cover(pathOrphanReported)
 	case reason.Of(r.GetFailure()) == reason.LimitReached:
 		w.cover(pathAcquireOverLimit)
+	}
+}
+
+// coverScriptCall counts a call that has succeeded on a scriptStream.
+func (w *World) coverScriptCall(request proto.Message, r *lockv1.Reply) {
+	if r.GetFailure() != nil {
+		return
+	}
+	switch q := request.(type) {
+	case *lockv1.AcquireRequest:
+		if r.GetAcquire().Granted && q.Tier == lockv1.Tier_TIER_FAST {
+			w.cover(pathScriptFastCall)
+		} else if r.GetAcquire().Granted {
+			w.cover(pathScriptAcquire)
+		}
+	case *lockv1.KeepAliveRequest:
+		if len(q.Holds) == 0 {
+			w.cover(pathScriptSearch)
+		}
+	case *lockv1.DescribeRequest:
+		if q.GetWaitMs() > 0 {
+			w.cover(pathScriptWatch)
+		}
+	case *lockv1.ListRequest, *lockv1.ListSessionsRequest, *lockv1.ForceReleaseRequest, *lockv1.RevokeSessionRequest:
+		w.cover(pathScriptAdminCall)
 	}
 }

@@ -76,20 +76,28 @@ func workerStepCost(in *worker.Input, out *worker.Output, before, after worker.C
 		costRead*Time(after.Reads-before.Reads+after.Renewals-before.Renewals)
 }
 
+// envelopeBytes is the usual size of a call or a reply apart from its request or result.
+const envelopeBytes = 6
+
 func gatewayStepCost(in []gwcore.Input, out *gwcore.Output) Time {
 	ops, requests, bytes := 0, 0, 0
 	for i := range in {
-		ops += len(in[i].Frame.GetCalls())
-		bytes += proto.Size(in[i].Frame) + proto.Size(in[i].Response)
+		ops += len(in[i].Calls)
+		bytes += proto.Size(in[i].Response)
+		for _, c := range in[i].Calls {
+			bytes += envelopeBytes + proto.Size(c.Request)
+		}
 	}
 	for _, s := range out.Nodes {
 		requests += len(s.Requests)
 		bytes += encodedSize(s.Requests) + encodedSize(s.Renew)
 	}
 	for _, s := range out.Streams {
-		bytes += encodedSize(s.Replies)
+		for _, r := range s.Replies {
+			bytes += envelopeBytes + proto.Size(r.Response) + proto.Size(r.Failure)
+		}
 	}
-	frames := len(in) + len(out.Nodes) + len(out.Streams) + len(out.Results)
+	frames := len(in) + len(out.Nodes) + len(out.Streams)
 	return costStep + costByte*Time(bytes) + costGatewayFrame*Time(frames) +
 		costGatewayOp*Time(ops) + costGatewayRequest*Time(requests)
 }

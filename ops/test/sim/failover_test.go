@@ -80,7 +80,7 @@ func TestShortDelayCausesFewDials(t *testing.T) {
 				delay(w)
 				before := map[*Session]int{}
 				for _, g := range held {
-					if g.s.current().c.b.up {
+					if g.s.gateway().up {
 						before[g.s] = g.s.dials
 					}
 				}

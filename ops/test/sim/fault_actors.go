@@ -32,9 +32,9 @@ func (in *injector) pickActors(k int) []*Client {
 		}
 		if c.Session == nil {
 			c.Open(second * Time(1+in.w.rng.IntN(3)))
-			continue // usable once it has connected
+			continue // usable once it is open
 		}
-		if c.Session.current() != nil {
+		if c.Session.isOpen() {
 			free = append(free, c)
 		}
 	}
@@ -85,7 +85,7 @@ func (in *injector) withContendedLock(f func(g *Grant)) bool {
 		return false
 	}
 	c, rival := cs[0], cs[1]
-	if len(cs) > 2 && rival.Session.current().c.b == c.Session.current().c.b {
+	if len(cs) > 2 && rival.Session.gateway() == c.Session.gateway() {
 		rival = cs[2] // prefer a rival on a different gateway
 	}
 	name := in.freshName()

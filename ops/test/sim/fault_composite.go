@@ -222,7 +222,7 @@ func (in *injector) isolateHolder(faultArgs) bool {
 		if l == nil || g.s.current() == nil {
 			return
 		}
-		gw := g.s.current().c.b
+		gw := g.s.gateway()
 		if gw.node >= 0 && gw != l.p && in.w.cfg.Nodes/in.w.cfg.Regions < 5 {
 			return // the leader and the gateway's node could form a quorum
 		}

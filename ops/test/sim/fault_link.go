@@ -14,8 +14,8 @@ func (in *injector) failLink(f faultArgs) bool {
 	a, b := f.node.p, pick(w, w.nodes).p
 	switch w.rng.IntN(3) {
 	case 0:
-		if c := pick(w, w.Clients); c.Session != nil && c.Session.current() != nil {
-			a, b = c.p, c.Session.current().c.b
+		if c := pick(w, w.Clients); c.Session != nil && c.Session.isOpen() {
+			a, b = c.p, c.Session.gateway()
 		}
 	case 1:
 		b = pick(w, w.gws).p
@@ -60,7 +60,7 @@ func (in *injector) stallConnection(faultArgs) bool {
 	w := in.w
 	g := pick(w, w.gws).p
 	conns := slices.DeleteFunc(slices.Clone(g.conns), func(c *conn) bool {
-		return c.a == c.b || c.dialer.out.stalled || c.listener.out.stalled || c.kind == sessionConn != (c.b == g)
+		return c.a == c.b || c.dialer.out.stalled || c.listener.out.stalled || c.kind == clientConn != (c.b == g)
 	})
 	if len(conns) == 0 {
 		return false
@@ -68,7 +68,7 @@ func (in *injector) stallConnection(faultArgs) bool {
 	c, duration := pick(w, conns), in.lastingDuration()
 	w.note(c.a, "one connection to "+c.b.name+" stalls for "+duration.String())
 	in.undoAfter(duration, c.ends()[w.rng.IntN(2)].out.stall())
-	if c.kind == sessionConn {
+	if c.kind == clientConn {
 		w.availability.late(c.a, c.b, duration) // the check of P12 counts it as a failed link
 	}
 	return true

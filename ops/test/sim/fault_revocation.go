@@ -39,7 +39,7 @@ func (in *injector) revokeExceptIn(g *Grant, from, to shard.ID) {
 		return
 	}
 	gateways := slices.DeleteFunc(slices.Clone(admins[0].gws), func(x *gateway) bool {
-		return x.p == l.p || x.p == s.current().c.b
+		return x.p == l.p || x.p == s.gateway()
 	})
 	if len(gateways) == 0 {
 		return

@@ -62,7 +62,7 @@ func (f *fleet) offer(rate int, duration Time) (counts loadgen.Counts, goodput i
 	f.t.Helper()
 	w := f.w
 	w.onFrame = func(frame any) {
-		response, _ := frame.(*lockv1.SessionResponse)
+		response, _ := frame.(*lockv1.StreamResponse)
 		for _, r := range response.GetReplies() {
 			if codes.Code(r.GetFailure().GetCode()) == codes.ResourceExhausted {
 				counts.Rejections++

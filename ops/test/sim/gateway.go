@@ -7,15 +7,12 @@ import (
 
 	gwcore "github.com/mortise-lock/mortise/gateway/core"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
-	"github.com/mortise-lock/mortise/internal/tenancy/quota"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
-	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	"google.golang.org/grpc/codes"
 )
 
-// gateway is the simulated counterpart of package gateway. It connects gateway/core to node streams, client
-// streams and unary calls.
+// gateway is the simulated counterpart of package gateway. It connects gateway/core to node streams and client
+// streams.
 type gateway struct {
 	w   *World
 	p   *proc
@@ -34,9 +31,8 @@ type gateway struct {
 	router     *router
 	nodes      map[uint64]*nodeConn
 	streams    map[gwcore.StreamID]*gwStream
-	calls      map[gwcore.CallID]*gwCall
-	order      []*gwStream // open client streams, oldest first
-	generation uint64      // of the placement map in use
+	checker    *callChecker
+	generation uint64 // of the placement map in use
 	// mapSource is the round-robin index of the node that is polled for maps. It advances when that node is
 	// unreachable or the core requests a newer map.
 	mapSource      int
@@ -52,7 +48,7 @@ type (
 
 func (w *World) newGateway(idx int, p *proc) *gateway {
 	g := &gateway{w: w, p: p, idx: idx}
-	p.accept[sessionConn] = g.acceptSession
+	p.accept[clientConn] = g.acceptStream
 	return g
 }
 
@@ -60,13 +56,17 @@ func (w *World) newGateway(idx int, p *proc) *gateway {
 func (g *gateway) start() {
 	w := g.w
 	g.inc, g.started = g.p.inc, g.p.mono()
-	g.core = gwcore.New(gwcore.Config{
+	cfg := gwcore.Config{
 		Tokens: w.codec, Random: w.rng.Uint64, Region: regionNames[g.p.region], Retention: w.cfg.ShardLimits.Retention,
-	})
+	}
+	if g.isSmall() {
+		cfg.Limits = w.cfg.SmallGateway
+	}
+	g.core, g.checker = gwcore.New(cfg), newCallChecker(g)
 	g.inbox, g.armed, g.wakeAt = nil, false, 0
 	g.cpu, g.out = cpu{}, gwcore.Output{} // the previous process may have died during a step
 	g.generation, g.mapSource, g.mapAt, g.mapHint, g.lastMapRequest = 0, g.idx, 0, 0, 0
-	g.streams, g.calls, g.order = map[gwcore.StreamID]*gwStream{}, map[gwcore.CallID]*gwCall{}, nil
+	g.streams = map[gwcore.StreamID]*gwStream{}
 	g.nodes = map[uint64]*nodeConn{}
 	if n := g.localNode(); n != nil {
 		g.router = n.router
@@ -80,6 +80,9 @@ func (g *gateway) start() {
 	})
 	w.note(g.p, "gateway started")
 }
+
+// isSmall reports whether the gateway has the limits of Config.SmallGateway.
+func (g *gateway) isSmall() bool { return g.idx == 0 && g.w.cfg.SmallGateway != gwcore.Limits{} }
 
 // localNode returns the node in the gateway's process, or nil.
 func (g *gateway) localNode() *node {
@@ -98,12 +101,14 @@ func (g *gateway) crash(hostDown bool) {
 	g.teardown()
 }
 
-// teardown drops the state of an exited gateway and fails its unary calls with a connection reset.
+// teardown drops the state of an exited gateway and fails its unary requests with a connection reset.
 func (g *gateway) teardown() {
-	for _, id := range slices.Sorted(maps.Keys(g.calls)) {
-		g.calls[id].call.respond(nil, resetFailure)
+	for _, id := range slices.Sorted(maps.Keys(g.streams)) {
+		if r, ok := g.streams[id].transport.(*unaryRequest); ok { // a conn resets itself
+			r.end(resetFailure)
+		}
 	}
-	g.core, g.streams, g.calls, g.order, g.nodes = nil, nil, nil, nil, nil
+	g.core, g.checker, g.streams, g.nodes = nil, nil, nil, nil
 }
 
 func (g *gateway) now() gwcore.Time { return g.p.mono() - g.started }
@@ -151,6 +156,9 @@ func (g *gateway) step() {
 	if at, ok := g.core.Next(); ok && at <= g.now() {
 		g.core.Step(&gwcore.Input{Kind: gwcore.Tick}, g.now(), &g.out)
 	}
+	if !g.w.cfg.NoHistory {
+		g.checker.observe(g.batch, &g.out)
+	}
 	if g.w.cfg.CPUCost > 0 {
 		g.cpu.spend(g.p, gatewayStepCost(g.batch, &g.out), g.finishStep, g.wake)
 		return
@@ -163,7 +171,7 @@ func (g *gateway) finishStep() {
 	clear(g.batch)
 	g.w.stats.Steps++
 	g.w.mix(1<<63 ^ uint64(g.idx)<<56 ^ uint64(len(g.out.Nodes))<<40 ^ uint64(len(g.out.Streams))<<20 ^
-		uint64(len(g.out.Results)))
+		uint64(len(g.out.Undeliverable)))
 	g.dispatch()
 	g.out.Reset()
 	if at, ok := g.core.Next(); ok {
@@ -180,6 +188,10 @@ func (g *gateway) dispatch() {
 	out := &g.out
 	for i := range out.Nodes {
 		s := &out.Nodes[i]
+		if g.isSmall() && len(s.Requests) > 0 && g.w.chance(0.01) { // the node's outbox is full
+			g.core.Requeue(s.Requests, g.now())
+			s.Requests, g.w.availability.disturbedAt = nil, g.w.now
+		}
 		if nc := g.nodes[s.Node]; nc != nil {
 			nc.send(s)
 		}
@@ -192,8 +204,11 @@ func (g *gateway) dispatch() {
 	for i := range out.Streams {
 		g.toClient(&out.Streams[i])
 	}
-	for i := range out.Results {
-		g.respond(&out.Results[i])
+	for _, r := range out.Undeliverable {
+		g.undelivered(r)
+	}
+	for _, c := range out.Blocking {
+		g.serveBlocking(c)
 	}
 	if out.MapAt != 0 {
 		g.mapHint = worker.NodeID(out.MapAt)
@@ -205,155 +220,6 @@ func (g *gateway) dispatch() {
 	if out.MapAt != 0 { // a call waits for a map that a real watch delivers without a poll's delay
 		g.pollMap()
 	}
-}
-
-func (g *gateway) toClient(s *gwcore.StreamSend) {
-	st := g.streams[s.Stream]
-	if st == nil {
-		return
-	}
-	f := &lockv1.SessionResponse{Replies: s.Replies, Renew: s.Renew}
-	s.Replies = nil // the frame now owns the slice
-	if g.w.cfg.Encode {
-		f = clone(f)
-	}
-	st.c.send(st, f)
-	if s.End {
-		f := s.Failure
-		if f == nil {
-			f = endOK
-		}
-		st.c.close(st, f)
-		st.forget()
-	}
-}
-
-// endOK marks the end of a stream with status OK.
-var endOK = &lockv1.Failure{}
-
-// gwStream is one client's session stream at a gateway.
-type gwStream struct {
-	g  *gateway
-	c  *conn
-	id gwcore.StreamID
-}
-
-func (g *gateway) acceptSession(c *conn) (endpoint, *rejection) {
-	if g.core == nil {
-		return nil, &rejection{resetFailure}
-	}
-	g.lastID++
-	st := &gwStream{g: g, c: c, id: gwcore.StreamID(g.lastID)}
-	g.streams[st.id] = st
-	g.order = append(g.order, st)
-	g.post(gwcore.Input{Kind: gwcore.StreamOpened, Stream: st.id})
-	return st, nil
-}
-
-func (st *gwStream) connected(*conn) {}
-
-func (st *gwStream) received(_ *conn, body any) {
-	if st.g.streams[st.id] == st {
-		f := body.(*lockv1.SessionRequest)
-		st.g.post(gwcore.Input{Kind: gwcore.StreamFrame, Stream: st.id, Frame: f, Rejections: st.g.overQuota(f.Calls)})
-	}
-}
-
-// overQuota stands in for the quota middleware. It rejects calls at random, which must break no promise.
-//
-// The real middleware always admits the renewals of an SDK (TestRenewalsOfLateSessionPass). Rejecting them here tests
-// pushback, but is a failure of the gateway, so it is omitted from the runs that inject one failure at a time.
-func (g *gateway) overQuota(calls []*lockv1.Call) []*lockv1.Failure {
-	if g.w.cfg.OverQuota == 0 {
-		return nil
-	}
-	singleFailures := g.w.cfg.Faults != nil && len(g.w.cfg.Faults.Single) > 0
-	rejections := make([]*lockv1.Failure, len(calls))
-	for i, c := range calls {
-		limited := c.GetAcquire() != nil || c.GetCancel() != nil || c.GetRelease() != nil ||
-			c.GetKeepAlive() != nil && !singleFailures
-		if limited && g.w.rng.Float64() < g.w.cfg.OverQuota {
-			rejections[i] = quota.Exceeded(quota.Subject{Scope: quota.Client}, quota.Limits{}, quota.Rate, 20*ms)
-			g.w.availability.disturbedAt = g.w.now // the client backs off
-		}
-	}
-	return rejections
-}
-
-func (st *gwStream) ended(*conn, *lockv1.Failure) { st.forget() }
-
-func (st *gwStream) forget() {
-	g := st.g
-	if g.streams[st.id] != st {
-		return
-	}
-	delete(g.streams, st.id)
-	if i := slices.Index(g.order, st); i >= 0 {
-		g.order = slices.Delete(g.order, i, i+1)
-	}
-	g.post(gwcore.Input{Kind: gwcore.StreamClosed, Stream: st.id})
-}
-
-// gwCall is a unary call in progress at a gateway.
-type gwCall struct {
-	call         *unaryCall
-	req          any
-	generatedID  bool // the gateway chose the request id
-	disconnected bool // the caller disconnected
-}
-
-// startCall passes a newly arrived unary call to the core.
-func (g *gateway) startCall(u *unaryCall) {
-	if g.core == nil || !g.p.up {
-		u.respond(nil, &lockv1.Failure{Code: int32(codes.Unavailable), Message: "connection refused"})
-		return
-	}
-	g.lastID++
-	id := gwcore.CallID(g.lastID)
-	u.id = id
-	own := false
-	if a, ok := u.req.(*lockv1.AcquireRequest); ok && a.RequestId == "" && a.Seq == 0 {
-		own, a.RequestId = true, g.w.newRequestID()
-	}
-	g.calls[id] = &gwCall{call: u, req: u.req, generatedID: own}
-	in := gwcore.Input{Kind: gwcore.CallStarted, Call: id, Caller: "simadmin", Request: u.req, GeneratedID: own}
-	if u.timeout > 0 {
-		in.Deadline = max(g.now()+u.timeout, 1)
-	}
-	g.post(in)
-}
-
-// callerDisconnected notifies the core that the client has abandoned a unary call.
-func (g *gateway) callerDisconnected(u *unaryCall) {
-	c := g.calls[u.id]
-	if c == nil || c.call != u {
-		if u.response != nil && u.generatedID {
-			// The response was not delivered, and the client has no request ID with which to cancel a grant.
-			if a, ok := u.response.(*lockv1.AcquireResponse); ok && a.Granted {
-				g.post(gwcore.Input{Kind: gwcore.CallUndelivered, Caller: "simadmin", Request: u.req})
-			}
-		}
-		return
-	}
-	c.disconnected = true
-	g.post(gwcore.Input{Kind: gwcore.CallDisconnected, Call: u.id})
-}
-
-func (g *gateway) respond(a *gwcore.CallResult) {
-	c := g.calls[a.Call]
-	if c == nil {
-		return
-	}
-	delete(g.calls, a.Call)
-	if r, ok := a.Response.(*lockv1.RevokeSessionResponse); ok && len(r.UnreachableShards) > 0 {
-		g.w.forces.watchRevocation(g, c.req.(*lockv1.RevokeSessionRequest).Id, r.UnreachableShards)
-	}
-	c.call.response, c.call.generatedID = a.Response, c.generatedID
-	if c.disconnected {
-		g.callerDisconnected(c.call)
-		return
-	}
-	c.call.respond(a.Response, a.Failure)
 }
 
 // mapSources returns the nodes in the gateway's map, those in its own region first. If none of them is

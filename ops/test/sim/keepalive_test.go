@@ -54,8 +54,8 @@ func TestGatewayCancelChangesTag(t *testing.T) {
 	for n := range w.nodes {
 		w.Slow(first.p.id, w.Node(n+1), second)
 	}
-	for _, c := range first.calls {
-		first.callerDisconnected(c.call)
+	if !first.abandonAcquire(func(*lockv1.AcquireRequest) bool { return true }) {
+		t.Fatal("the acquire has completed")
 	}
 	s.via = w.gws[1]
 	found := s.keepAlive().GetHolds()

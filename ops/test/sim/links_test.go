@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/sdk/core"
 	"github.com/mortise-lock/mortise/shard"
@@ -322,9 +323,9 @@ func TestFailoverToGatewayWithQuorum(t *testing.T) {
 				w.awaitRehomed(t, 20*second)
 				s := w.clientOf(w.gws...).Open(10 * second)
 				w.Run(second)
-				first := slices.IndexFunc(w.gws, func(g *gateway) bool { return g.p == s.current().c.b })
+				first := slices.IndexFunc(w.gws, func(g *gateway) bool { return g.p == s.gateway() })
 				bridge := w.gws[(first+len(w.gws)-1)%len(w.gws)] // the last one that the client tries
-				near := s.current().c.b.region
+				near := s.gateway().region
 				local := w.Lock(s, exclusive(regionNames[near]+"/x", 0), 5*second)
 				request := exclusive(regionNames[1-near]+"/x", Wait)
 				var remote *Grant
@@ -458,7 +459,7 @@ func TestClientLinkFails(t *testing.T) {
 					w.Run(4*second + w.upTo(10*second))
 					sent := false
 					w.onFrame = func(frame any) {
-						q, _ := frame.(*lockv1.SessionRequest)
+						q, _ := frame.(*lockv1.StreamRequest)
 						sent = sent || len(q.GetCalls()) > 0 && q.Calls[0].GetKeepAlive() != nil
 					}
 					if busy {
@@ -471,7 +472,7 @@ func TestClientLinkFails(t *testing.T) {
 						}
 						w.Run(10 * ms)
 					}
-					f.inject(w, s.c.Host(), s.current().c.b.id)
+					f.inject(w, s.c.Host(), s.gateway().id)
 					w.Run(20 * second)
 					if !g.Protected() {
 						t.Errorf("seed %d: the hold was lost", seed)
@@ -487,16 +488,16 @@ func TestFastClientLeavesIsolatedGateway(t *testing.T) {
 	w := scenario(t, Config{Seed: 1})
 	s := w.AddClient().Open(10 * second)
 	w.Run(second)
-	isolated := s.current().c.b
+	isolated := s.gateway()
 	for _, n := range w.nodes {
 		w.CutLink(isolated.id, n.p.id)
 	}
 	for range 8 {
-		op := &lockv1.FastOp{Verb: lockv1.FastVerb_FAST_VERB_DESCRIBE, Name: "x"}
+		op := fast.Op{Verb: fast.Describe, Name: "x"}
 		s.do(func(now core.Time) { s.core.Fast(now, core.FastRequest{Owner: func(bool) {}, Op: op}, &s.out) })
 		w.Run(second)
 	}
-	if s.current().c.b == isolated {
+	if s.gateway() == isolated {
 		t.Error("the session stayed at the isolated gateway")
 	}
 }

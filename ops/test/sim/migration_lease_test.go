@@ -227,7 +227,9 @@ func TestMigrationStallOutlastsRetention(t *testing.T) {
 				w.Run(ttl)
 				w.Restart(leader)
 				for _, g := range queue {
-					g.s.current().c.abort()
+					for _, st := range slices.Clone(g.s.streams) {
+						st.c.abort()
+					}
 				}
 			}
 			if place, _ := w.currentState(w.shardOf(name)).Locate(name); place == shard.LocationLocal {

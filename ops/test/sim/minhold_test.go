@@ -210,7 +210,7 @@ func TestOrphanLeavesNoDelay(t *testing.T) {
 			w := scenario(t, Config{Seed: 28, Shards: 2, Gateways: 2, Driver: true})
 			a, b := w.AddClient().Open(ttl), w.AddClient().Open(ttl)
 			w.Lock(a, exclusive("x", 0), 5*second).Release()
-			cutOff := a.current().c.listener.p.id
+			cutOff := a.gateway().id
 			heals := []func(){w.CutLink(b.c.Host(), cutOff)}
 			blocker := w.Lock(b, exclusive("x", Wait), 5*second)
 

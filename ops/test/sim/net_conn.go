@@ -11,7 +11,7 @@ type connKind uint8
 
 const (
 	exchangeConn connKind = iota // gateway to node
-	sessionConn                  // client to gateway
+	clientConn                   // client to gateway
 	relayConn                    // gateway to the node that relays its stream to another node
 	connKinds
 )
@@ -65,7 +65,9 @@ func (w *World) dial(kind connKind, a, b *proc, s endpoint) *conn {
 	class := tcpExchange
 	if _, forwarded := s.(*relayedStream); forwarded {
 		class = tcpCalls
-	} else if kind == sessionConn {
+	} else if _, ofScript := s.(*scriptStream); ofScript {
+		class = tcpUnary
+	} else if kind == clientConn {
 		class = tcpSession
 		if w.net.lossy(a, b) {
 			w.net.replaceConnection(a, b, class)

@@ -27,7 +27,7 @@ const (
 	tcpRaftControl
 	tcpRaftAppend
 	tcpSession
-	tcpUnary // the unary calls of a client
+	tcpUnary // the calls of a client's scripts
 )
 
 // ackTimeouts has the dialer's TCP_USER_TIMEOUT.

@@ -55,6 +55,9 @@ func wanted(seed uint64) bool {
 	if c.Load.Reserve > 0 {
 		enabled = append(enabled, "reservations")
 	}
+	if c.Load.Multiplex > 0 {
+		enabled = append(enabled, "scripts on streams")
+	}
 	if c.OverQuota > 0 {
 		enabled = append(enabled, "quota rejections")
 	}
@@ -68,13 +71,14 @@ func wanted(seed uint64) bool {
 	return !slices.ContainsFunc(strings.Split(*withFlag, ","), func(s string) bool { return !strings.Contains(all, s) })
 }
 
-// reducedLimits names the groups of limits that swarmLimits has reduced.
+// reducedLimits names the groups of limits that the seed has reduced.
 func reducedLimits(c *Config) (groups []string) {
 	l := &c.ShardLimits
 	for name, reduced := range map[string]bool{
 		"short retention": l.Retention.Idle > 0,
 		"few records":     l.LossesPerRegistration+l.Tombstones+l.MovedSpans > 0,
 		"small messages":  l.ChunkBytes > 0,
+		"small gateway":   c.SmallGateway.Calls > 0,
 		"small tables":    l.HoldsPerRegistration+l.ResultsPerRegistration+l.Holds+l.Registrations > 0,
 	} {
 		if reduced {
@@ -219,7 +223,7 @@ func TestSeeds(t *testing.T) {
 	b.Reset()
 	for p, name := range pathNames {
 		fmt.Fprintf(&b, "; %s %d in %d seeds", name, sum.Paths[p], withPath[p])
-		expected := ran >= 1000 || ran >= 200 && path(p) < firstRarePath
+		expected := ran >= 500 || ran >= 200 && path(p) < firstRarePath
 		if expected && *withFlag+*onlyFlag == "" && withPath[p] == 0 {
 			t.Errorf("none of %d seeds took the path %q", ran, name)
 		}

@@ -185,7 +185,11 @@ func Swarm(seed uint64) Config {
 		swarmRegionOutages(&c)
 	}
 	swarmLongTTL(rand.New(rand.NewPCG(seed, 0x74746c)), &c)
+	if streams := rand.New(rand.NewPCG(seed, 0x73747265616d)); streams.IntN(2) == 0 {
+		c.Load.Multiplex = min(1, 0.3+streams.Float64())
+	}
 	swarmLimits(&c)
+	swarmSmallGateway(rand.New(rand.NewPCG(seed, 0x736d616c6c)), &c)
 	return c
 }
 

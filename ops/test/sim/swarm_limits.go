@@ -4,6 +4,7 @@ import (
 	"math/rand/v2"
 	"slices"
 
+	gwcore "github.com/mortise-lock/mortise/gateway/core"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
@@ -43,6 +44,15 @@ func swarmLimits(c *Config) {
 				l.Registrations = maybe(3*c.Clients/2, 3*c.Clients)
 			}
 		}
+	}
+}
+
+// swarmSmallGateway gives one gateway limits that the workload reaches. Its refusals exempt their clients from P12, so
+// the seeds with single failures are left out. So are those with regions, whose checks need every gateway, and
+// those with embedded gateways, where the small gateway can be the only survivor of a disaster.
+func swarmSmallGateway(r *rand.Rand, c *Config) {
+	if c.Gateways > 1 && !c.Embedded && c.Regions == 0 && len(c.Faults.Single) == 0 && r.IntN(2) == 0 {
+		c.SmallGateway = gwcore.Limits{Sessions: 1 + r.IntN(c.Clients), Calls: 4 << r.IntN(5)}
 	}
 }
 

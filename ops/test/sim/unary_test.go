@@ -14,6 +14,7 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
+	"google.golang.org/protobuf/proto"
 )
 
 // script is a unary session that a test drives call by call, without automatic KeepAlives or retries.
@@ -43,7 +44,7 @@ func openScript(t *testing.T, c *Client, ttl Time) *script {
 	return s
 }
 
-func invoke[R any](s *script, req any) (resp *R) {
+func invoke[R any](s *script, req proto.Message) (resp *R) {
 	s.t.Helper()
 	start, done := s.w.now, false
 	s.c.unary(s.via, req, 0, func(r any, f *lockv1.Failure) {

@@ -16,9 +16,9 @@ type observer struct {
 	stopped         bool
 }
 
-func observe(w *World, name string) *observer {
+func observe(c *Client, name string) *observer {
 	o := new(observer)
-	w.AddClient().Watch(name, 30*second, func(r *lockv1.DescribeResponse) bool {
+	c.Watch(name, 30*second, func(r *lockv1.DescribeResponse) bool {
 		o.calls++
 		if r != nil {
 			o.last = r
@@ -43,7 +43,7 @@ func (o *observer) sees(g *Grant) bool {
 // leader changes and migrations, and does not return in between.
 func TestWatch(t *testing.T) {
 	w := scenario(t, Config{Seed: 28, Shards: 2, Driver: true})
-	o, req := observe(w, "x"), exclusive("x", Wait)
+	o, req := observe(w.AddClient(), "x"), exclusive("x", Wait)
 	req.Value = "10.0.0.7:443"
 	expect := func(event string, g *Grant, within Time) {
 		t.Helper()
@@ -99,9 +99,10 @@ func TestWatch(t *testing.T) {
 // a change, and that finished calls free their slots.
 func TestWatchersAreBounded(t *testing.T) {
 	w := scenario(t, Config{Seed: 29, Shards: 1, Limits: worker.Limits{WatchBytes: 1000}})
-	first, other := observe(w, "x"), observe(w, "y")
+	c := w.AddClient() // the limit is divided among accounts
+	first, other := observe(c, "x"), observe(c, "y")
 	w.Run(second)
-	third := observe(w, "x")
+	third := observe(c, "x")
 	w.Run(second)
 	if first.failures+other.failures != 0 || third.failures == 0 {
 		t.Fatalf("failures: %d, %d and %d; want some for the third only",

@@ -176,7 +176,8 @@ func (w *World) AddClient() *Client {
 // AddClientIn starts another client process in a region.
 func (w *World) AddClientIn(region int) *Client {
 	p := w.newProc(fmt.Sprintf("client%d", w.nextClient), region)
-	c := &Client{w: w, p: p, Index: w.nextClient, gws: w.gatewaysIn(region)}
+	c := &Client{w: w, p: p, Index: w.nextClient, gws: w.gatewaysIn(region),
+		scriptStreams: map[*gateway]*scriptStream{}}
 	p.client = w.nextClient
 	w.nextClient++
 	w.Clients = append(w.Clients, c)
@@ -276,13 +277,6 @@ func (w *World) record(e history.Event) {
 }
 
 func clone[M proto.Message](m M) M { return proto.CloneOf(m) }
-
-func cloneAny(m any) any {
-	if p, ok := m.(proto.Message); ok {
-		return proto.Clone(p)
-	}
-	return m
-}
 
 func pick[T any](w *World, list []T) T { return list[w.rng.IntN(len(list))] }
 

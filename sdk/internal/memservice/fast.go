@@ -6,6 +6,9 @@ import (
 
 	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
 )
 
 // fastLock is a hold in the fast tier. An expired one is removed by the next operation on its name.
@@ -16,29 +19,47 @@ type fastLock struct {
 	deadline Time
 }
 
-// fastOp applies an operation with the semantics of fast.Backend.
-func (m *Model) fastOp(s *session, op *lockv1.FastOp) *lockv1.FastResult {
-	l, held := m.fastLocks[op.Name]
-	if held && l.deadline < m.now {
-		delete(m.fastLocks, op.Name)
-		held = false
+// fastRequest is the part that the requests of the fast tier have in common.
+type fastRequest interface {
+	proto.Message
+	GetName() string
+}
+
+// serveFast returns the response or failure for a request of the fast tier. Only an acquire has a session.
+func (m *Model) serveFast(s *session, request fastRequest) proto.Message {
+	name := request.GetName()
+	var holders []*lockv1.Holder
+	if l, held := m.fastLocks[name]; held && l.deadline >= m.now {
+		holders = append(holders, &lockv1.Holder{Client: l.client, Mode: lockv1.Mode_MODE_EXCLUSIVE, Permits: 1})
+	} else {
+		delete(m.fastLocks, name)
 	}
-	own := held && l.token == op.Token
-	e := &lockv1.FastResult{}
-	switch {
-	case op.Verb == fast.Acquire && (own || !held), op.Verb == fast.Extend && own:
-		ttl := cmp.Or(fromMillis(op.TtlMs), fast.DefaultTTL)
-		m.fastLocks[op.Name] = fastLock{token: op.Token, client: s.client, ttl: ttl, deadline: m.now + ttl}
-		e.Ok = true
-	case op.Verb == fast.Release && own:
-		delete(m.fastLocks, op.Name)
-		e.Ok = true
-	case held && (op.Verb == fast.Acquire || op.Verb == fast.Describe):
-		e.Ok = op.Verb == fast.Describe
-		e.Holder = &lockv1.Holder{Client: l.client, Mode: lockv1.Mode_MODE_EXCLUSIVE, Permits: 1}
-		if own {
-			e.Holder.Token = l.token
+	l, held := m.fastLocks[name]
+	hold := func(token uint64, client string, ttlMS uint64) (leaseMS uint64) {
+		ttl := cmp.Or(fromMillis(ttlMS), fast.DefaultTTL)
+		m.fastLocks[name] = fastLock{token: token, client: client, ttl: ttl, deadline: m.now + ttl}
+		return toMillis(ttl)
+	}
+	switch r := request.(type) {
+	case *lockv1.AcquireRequest:
+		if held && l.token != r.GetToken() {
+			return &lockv1.AcquireResponse{Holders: holders}
 		}
+		leaseMS := hold(r.GetToken(), s.client, r.GetTtlMs())
+		return &lockv1.AcquireResponse{Granted: true, Token: r.GetToken(), LeaseForMs: leaseMS}
+	case *lockv1.ExtendRequest:
+		if held && l.token == r.Token {
+			return &lockv1.ExtendResponse{LeaseForMs: hold(l.token, l.client, r.GetTtlMs())}
+		}
+	case *lockv1.ReleaseRequest:
+		if held && l.token == r.Token {
+			delete(m.fastLocks, name)
+			return &lockv1.ReleaseResponse{}
+		}
+	case *lockv1.DescribeRequest:
+		return &lockv1.DescribeResponse{Name: name, Holders: holders}
+	case *lockv1.CheckTokenRequest:
+		return &lockv1.CheckTokenResponse{Current: held && l.token == r.Token}
 	}
-	return e
+	return failure(codes.FailedPrecondition, reason.TokenNotCurrent)
 }

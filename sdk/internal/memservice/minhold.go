@@ -4,6 +4,7 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
 )
 
 // A minHold is the latest minimum hold of a lock. With a key it is a reservation.
@@ -25,9 +26,9 @@ func (m *Model) checkReservation(r *lockv1.AcquireRequest) *lockv1.Failure {
 	return nil
 }
 
-// SetMinHold changes a minimum hold, or extends or ends a reservation.
-func (m *Model) SetMinHold(r *lockv1.SetMinHoldRequest, now Time) *lockv1.Failure {
-	m.Tick(now)
+// setMinHold changes a minimum hold, or extends or ends a reservation.
+func (m *Model) setMinHold(r *lockv1.SetMinHoldRequest) proto.Message {
+	now := m.now
 	h, end := m.minHolds[r.Name], now+fromMillis(r.MinHoldMs)
 	current := r.Token == h.token && now < h.end
 	if h.key != 0 {
@@ -48,6 +49,5 @@ func (m *Model) SetMinHold(r *lockv1.SetMinHoldRequest, now Time) *lockv1.Failur
 		h.end = max(h.end, end)
 	}
 	m.minHolds[r.Name] = h
-	m.grantWaits()
-	return nil
+	return &lockv1.SetMinHoldResponse{}
 }

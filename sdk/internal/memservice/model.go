@@ -32,6 +32,7 @@ type Model struct {
 
 	sessions  map[string]*session // by token
 	acquires  []*acquire          // the holds and waits, in the order of their arrival
+	watches   []*watch
 	fastLocks map[string]fastLock
 
 	preserved map[string]bool // by client name; see Preserve
@@ -117,8 +118,9 @@ func (m *Model) grantable(w *acquire) bool {
 	return w.Mode != lockv1.Mode_MODE_COUNTED || used <= w.GetLimit()
 }
 
-// grantWaits grants every wait that can be granted.
+// grantWaits grants every wait that can be granted, and then reports all changes to the watches.
 func (m *Model) grantWaits() {
+	defer m.respondToWatches()
 	blocked := map[string]bool{}
 	for _, w := range m.acquires {
 		if w.token != 0 || blocked[w.Name] {
@@ -153,7 +155,7 @@ func (m *Model) remove(a *acquire, f *lockv1.Failure) {
 	m.acquires = slices.DeleteFunc(m.acquires, func(b *acquire) bool { return b == a })
 	a.reg.session.ended[a.Seq] = f
 	if a.call != nil {
-		a.call.fail(f)
+		a.call.reply(f)
 	}
 }
 
@@ -167,7 +169,7 @@ func (m *Model) lose(a *acquire, cause lockv1.LostReason) {
 	s := a.reg.session
 	s.lost[a.token] = cause
 	for _, st := range s.streams {
-		st.send(&lockv1.SessionResponse{Renew: true})
+		st.send(&lockv1.StreamResponse{Renew: []string{s.token}})
 	}
 }
 
@@ -226,6 +228,12 @@ func (m *Model) Preserve(client string, on bool, now Time) {
 	m.Tick(now)
 	m.preserved[client] = on
 }
+
+// InvalidateTokens makes the service reject the tokens of all existing sessions, as after a rotation of its key.
+func (m *Model) InvalidateTokens() { clear(m.sessions) }
+
+// Sessions returns the number of sessions with valid tokens.
+func (m *Model) Sessions() int { return len(m.sessions) }
 
 // Force force-releases every hold of a lock and ends its minimum hold.
 func (m *Model) Force(name string, now Time) {

@@ -14,11 +14,11 @@ import (
 
 // session is the state of one session in all shards.
 type session struct {
-	client string
-	ttl    time.Duration
-	closed bool
+	token, client string
+	ttl           time.Duration
+	closed        bool
 
-	streams   []*Stream
+	streams   []*Stream                // those on which it has had a call
 	regs      map[uint32]*registration // by shard
 	watermark uint64
 	ended     map[uint64]*lockv1.Failure   // the result of a repeated acquire, by seq
@@ -54,107 +54,13 @@ func (m *Model) register(s *session, name string) *registration {
 	return s.regs[shard]
 }
 
-// A Stream is the service's end of a session stream.
-type Stream struct {
-	send    func(*lockv1.SessionResponse)
-	session *session // nil until the first call
-}
-
-// NewStream returns a stream that passes its frames to send.
-func NewStream(send func(*lockv1.SessionResponse)) *Stream { return &Stream{send: send} }
-
-// Close ends the stream. Its session keeps all holds and waits.
-func (st *Stream) Close() {
-	st.send = func(*lockv1.SessionResponse) {}
-	if s := st.session; s != nil {
-		s.streams = slices.DeleteFunc(s.streams, func(other *Stream) bool { return other == st })
+func (m *Model) open(r *lockv1.OpenSessionRequest) *lockv1.OpenSessionResponse {
+	s := &session{
+		token: fmt.Sprint("s_", m.nextNumber()), client: r.Client, ttl: fromMillis(r.GetTtlMs()),
+		regs: map[uint32]*registration{}, ended: map[uint64]*lockv1.Failure{}, lost: map[uint64]lockv1.LostReason{},
 	}
-}
-
-// A call is a request on a stream.
-type call struct {
-	stream             *Stream
-	id                 uint64
-	arrived, waitUntil Time
-}
-
-func (c *call) reply(r *lockv1.Reply) {
-	r.Id = c.id
-	c.stream.send(&lockv1.SessionResponse{Replies: []*lockv1.Reply{r}})
-}
-
-func (c *call) fail(f *lockv1.Failure) {
-	c.reply(&lockv1.Reply{Result: &lockv1.Reply_Failure{Failure: f}})
-}
-
-// Call handles a request. If it returns a failure, the caller must end the stream with it.
-func (m *Model) Call(st *Stream, request *lockv1.Call, now Time) *lockv1.Failure {
-	m.Tick(now)
-	c := &call{stream: st, id: request.Id, arrived: now}
-	var f *lockv1.Failure
-	if m.Reject != nil {
-		f = m.Reject(request)
-	}
-	switch {
-	case st.session == nil && f != nil:
-		return f
-	case st.session == nil:
-		return m.selectSession(c, request)
-	case f != nil:
-		c.fail(f)
-	default:
-		m.serve(c, request)
-		m.grantWaits()
-	}
-	return nil
-}
-
-// selectSession handles the first call of a stream.
-func (m *Model) selectSession(c *call, request *lockv1.Call) *lockv1.Failure {
-	var token string
-	switch r := request.Request.(type) {
-	case *lockv1.Call_Open:
-		token = fmt.Sprint("s_", m.nextNumber())
-		m.sessions[token] = &session{
-			client: r.Open.Client, ttl: fromMillis(r.Open.GetTtlMs()), regs: map[uint32]*registration{},
-			ended: map[uint64]*lockv1.Failure{}, lost: map[uint64]lockv1.LostReason{},
-		}
-		opened := &lockv1.OpenSessionResponse{SessionId: token, TtlMs: r.Open.GetTtlMs()}
-		c.reply(&lockv1.Reply{Result: &lockv1.Reply_Open{Open: opened}})
-	case *lockv1.Call_Attach:
-		token = r.Attach.SessionId
-	default:
-		return failure(codes.InvalidArgument, reason.Protocol)
-	}
-	s := m.sessions[token]
-	if s == nil {
-		return failure(codes.FailedPrecondition, reason.SessionInvalid)
-	}
-	c.stream.session, s.streams = s, append(s.streams, c.stream)
-	return nil
-}
-
-// serve handles a call other than the first of its stream.
-func (m *Model) serve(c *call, request *lockv1.Call) {
-	s := c.stream.session
-	switch r := request.Request.(type) {
-	case *lockv1.Call_KeepAlive:
-		c.reply(&lockv1.Reply{Result: &lockv1.Reply_KeepAlive{KeepAlive: m.keepAlive(s, r.KeepAlive)}})
-	case *lockv1.Call_Acquire:
-		m.acquire(c, r.Acquire)
-	case *lockv1.Call_Release:
-		m.release(c, r.Release)
-	case *lockv1.Call_Cancel:
-		m.cancel(s, r.Cancel.Seq)
-		c.reply(&lockv1.Reply{Result: &lockv1.Reply_Cancel{Cancel: &lockv1.CancelResponse{}}})
-	case *lockv1.Call_Close:
-		m.close(s, r.Close)
-		c.reply(&lockv1.Reply{Result: &lockv1.Reply_Close{Close: &lockv1.CloseSessionResponse{}}})
-	case *lockv1.Call_Fast:
-		c.reply(&lockv1.Reply{Result: &lockv1.Reply_Fast{Fast: m.fastOp(s, r.Fast)}})
-	default:
-		c.fail(failure(codes.InvalidArgument, reason.InvalidField))
-	}
+	m.sessions[s.token] = s
+	return &lockv1.OpenSessionResponse{SessionId: s.token, TtlMs: r.GetTtlMs()}
 }
 
 // find returns the hold or wait with a seq, or nil.
@@ -168,19 +74,19 @@ func (m *Model) find(s *session, seq uint64) *acquire {
 }
 
 func (m *Model) acquire(c *call, r *lockv1.AcquireRequest) {
-	s := c.stream.session
+	s := c.session
 	s.watermark = max(s.watermark, r.FirstIncompleteSeq)
 	a := m.find(s, r.Seq)
 	if r.Token != nil {
 		if a == nil || a.token != *r.Token {
-			c.fail(failure(codes.FailedPrecondition, reason.StaleRequest))
+			c.reply(failure(codes.FailedPrecondition, reason.StaleRequest))
 			return
 		}
 		m.confirm(a)
 	}
 	if a == nil {
 		if f := cmp.Or(s.admit(r.Seq), m.checkReservation(r)); f != nil {
-			c.fail(f)
+			c.reply(f)
 			return
 		}
 		a = &acquire{AcquireRequest: r, reg: m.register(s, r.Name)}
@@ -190,7 +96,7 @@ func (m *Model) acquire(c *call, r *lockv1.AcquireRequest) {
 		} else if !r.Poll {
 			m.remove(a, failure(codes.FailedPrecondition, reason.StaleRequest))
 			busy := &lockv1.AcquireResponse{Holders: m.holders(r.Name)}
-			c.reply(&lockv1.Reply{Result: &lockv1.Reply_Acquire{Acquire: busy}})
+			c.reply(busy)
 			return
 		}
 	}
@@ -199,7 +105,7 @@ func (m *Model) acquire(c *call, r *lockv1.AcquireRequest) {
 		a.reg.renew(m.now)
 	}
 	if a.call != nil {
-		a.call.fail(failure(codes.Aborted, reason.CallSuperseded))
+		a.call.reply(failure(codes.Aborted, reason.CallSuperseded))
 	}
 	a.call, c.waitUntil = c, m.now+fromMillis(r.GetWaitMs())
 	m.respond(a)
@@ -232,18 +138,18 @@ func (m *Model) respond(a *acquire) {
 	if !more {
 		a.call = nil
 	}
-	c.reply(&lockv1.Reply{More: more, Result: &lockv1.Reply_Acquire{Acquire: r}})
+	c.send(r, more)
 }
 
 func (m *Model) release(c *call, r *lockv1.ReleaseRequest) {
-	s := c.stream.session
+	s := c.session
 	if a := m.find(s, r.Seq); a != nil && a.token == r.Token {
 		m.remove(a, failure(codes.FailedPrecondition, reason.HoldEnded))
 	} else if _, lost := s.lost[r.Token]; lost || reason.Of(s.ended[r.Seq]) != reason.HoldEnded {
-		c.fail(failure(codes.FailedPrecondition, reason.TokenNotCurrent))
+		c.reply(failure(codes.FailedPrecondition, reason.TokenNotCurrent))
 		return
 	}
-	c.reply(&lockv1.Reply{Result: &lockv1.Reply_Release{Release: &lockv1.ReleaseResponse{}}})
+	c.reply(&lockv1.ReleaseResponse{})
 }
 
 func (m *Model) cancel(s *session, seq uint64) {

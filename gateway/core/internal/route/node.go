@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	// IdleTimeout is how long a node or client stream may go without an incoming frame before it is dropped.
+	// IdleTimeout is how long a node stream may go without an incoming frame before it is dropped.
 	IdleTimeout = 30 * time.Second
 	// PingInterval is how often a node stream gets an empty frame. Several fit into IdleTimeout.
 	PingInterval = 5 * time.Second

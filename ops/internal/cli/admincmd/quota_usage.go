@@ -38,8 +38,8 @@ const (
   REJECTED/S  the part of OPS/S that a client or prefix quota rejected
   LIMIT/S     the rate that the quota allows
   SESSIONS, HOLDS, WAITERS
-              the current count and its limit, if a quota sets one; a unary
-              session counts until it is closed or has been idle for its TTL
+              the current count and its limit, if a quota sets one; a session
+              counts until it is closed or has been idle for its TTL
 `
 )
 

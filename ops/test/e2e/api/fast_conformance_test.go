@@ -130,8 +130,12 @@ type pausableStream struct {
 }
 
 func (s pausableStream) SendMsg(m any) error {
-	for _, call := range m.(*lockv1.SessionRequest).Calls {
-		s.client.awaitResume(call.GetFast().GetVerb())
+	for _, call := range m.(*lockv1.StreamRequest).Calls {
+		if call.GetExtend() != nil {
+			s.client.awaitResume(fast.Extend)
+		} else if call.GetRelease().GetTier() == lockv1.Tier_TIER_FAST {
+			s.client.awaitResume(fast.Release)
+		}
 	}
 	return s.ClientStream.SendMsg(m)
 }
@@ -147,7 +151,7 @@ func (b *fastBackend) open(t *testing.T) *fastClient {
 		opts ...grpc.CallOption,
 	) (grpc.ClientStream, error) {
 		s, err := next(ctx, d, cc, method, opts...)
-		if err != nil || method != lockv1.LockService_Session_FullMethodName {
+		if err != nil || method != lockv1.LockService_Stream_FullMethodName {
 			return s, err
 		}
 		return pausableStream{s, c}, nil
@@ -225,17 +229,20 @@ func (b *fastBackend) do(t *testing.T, op fast.Op) bool {
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	r := e2e.Must(e2e.OpenStream(ctx, e2e.Locks(t, b.GRPC), "raw"))(t).Do(t, e2e.FastCall(&lockv1.FastOp{
-		Verb: op.Verb, Name: op.Name, Token: op.Token, TtlMs: uint64(op.TTL.Milliseconds()),
-	}))
-	if r.GetFast() == nil {
-		t.Fatalf("%+v: %v", op, r)
+	_, r, err := e2e.StartStream(ctx, e2e.Locks(t, b.GRPC), "", e2e.FastCall(op))
+	if err != nil && reason.FromError(err) != reason.TokenNotCurrent {
+		t.Fatalf("%+v: %v", op, err)
 	}
-	return r.GetFast().Ok
+	return r.GetAcquire().GetGranted() || r.GetExtend() != nil || r.GetRelease() != nil ||
+		len(r.GetDescribe().GetHolders()) > 0
 }
 
 func (b *fastBackend) testTokens(t *testing.T) {
-	const mine, other = 1<<53 - 1, 1<<53 - 2
+	mine := uint64(fast.MaxToken) // the highest that a gateway accepts in an acquire
+	if b.direct != nil {
+		mine = 1<<53 - 1
+	}
+	other := mine - 1
 	for i, step := range []struct {
 		verb  fast.Verb
 		token uint64

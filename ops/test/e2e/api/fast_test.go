@@ -139,17 +139,17 @@ func testFastFlood(t *testing.T, c *cluster.Cluster) {
 		stream := e2e.Must(e2e.OpenStream(ctx, e2e.Locks(t, c.GRPC), "flood"))(t)
 		wg.Go(func() {
 			var calls []*lockv1.Call
-			for n := 0; stream.Send(e2e.FrameOf(calls...)) == nil; {
+			for n := 0; stream.Send(calls...) == nil; {
 				for calls = nil; len(calls) < 1000; n++ {
-					calls = append(calls, e2e.FastCall(&lockv1.FastOp{
-						Verb: fast.Acquire, Name: fmt.Sprint("flood/", id, "/", n), Token: 1, TtlMs: 1000}))
+					calls = append(calls, e2e.FastCall(fast.Op{
+						Verb: fast.Acquire, Name: fmt.Sprint("flood/", id, "/", n), Token: 1, TTL: time.Second}))
 				}
 			}
 		})
 		wg.Go(func() {
 			for f, err := stream.Recv(); err == nil; f, err = stream.Recv() {
 				for _, r := range f.Replies {
-					if r.GetFast().GetOk() {
+					if r.GetAcquire().GetGranted() {
 						served.Add(1)
 					} else if r.GetFailure() != nil {
 						rejected.Add(1)

@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -101,17 +102,23 @@ func TestGRPCByReflection(t *testing.T) {
 		t.Errorf("force-release: %v", o)
 	}
 	do("CloseSession", e2e.Object{"session_id": session})
+	inSession := func(frame string, session any) string {
+		return strings.ReplaceAll(frame, "SESSION", fmt.Sprintf(`"session_id":%q`, session))
+	}
 	// A client that sends all calls and half-closes the stream must receive every response, then status
 	// OK.
 	for _, tc := range []struct {
 		calls string
 		want  []string
 	}{
-		{`{"acquire":{"seq":1,"name":"closed at once"}},{"close":{}}`, []string{`"sessionId"`, `"close"`}},
-		{`{"acquire":{"seq":1,"name":"held at once"}}`, []string{`"keepAlive"`, `"granted": true`, `"token"`}},
+		{`{"id":3,"acquire":{SESSION,"seq":1,"name":"closed at once"}},{"id":4,"close":{SESSION}}`,
+			[]string{`"open"`, `"close"`}},
+		{`{"id":3,"acquire":{SESSION,"seq":1,"name":"held at once"}}`,
+			[]string{`"keepAlive"`, `"granted": true`, `"token"`}},
 	} {
-		frame := `{"calls":[{"open":{"client":"stream","ttl_ms":6000}},{"keep_alive":{}},` + tc.calls + `]}`
-		received, err := grpcurl(frame, "mortise.lock.v1.LockService/Session")
+		session := do("OpenSession", e2e.Object{"client": "stream", "ttl_ms": 6000})["sessionId"]
+		frame := `{"calls":[{"id":1,"open":{"client":"stream"}},{"id":2,"keep_alive":{SESSION}},` + tc.calls + `]}`
+		received, err := grpcurl(inSession(frame, session), "mortise.lock.v1.LockService/Stream")
 		if err != nil {
 			t.Errorf("a stream that was half-closed at once: %v", err)
 		}
@@ -122,17 +129,19 @@ func TestGRPCByReflection(t *testing.T) {
 		}
 	}
 	// A stream stays open across frames until the client closes it.
-	stream := exec.Command(tool, "-plaintext", "-d", "@", dev.GRPC, "mortise.lock.v1.LockService/Session")
+	stream := exec.Command(tool, "-plaintext", "-d", "@", dev.GRPC, "mortise.lock.v1.LockService/Stream")
 	in, err := stream.StdinPipe()
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer in.Close()
 	p := cluster.StartProcess(t, "grpcurl", stream)
-	fmt.Fprintln(in, `{"calls":[{"open":{"client":"stream"}}]}`)
-	p.WaitLog(t, `"sessionId"`, 10*time.Second)
-	fmt.Fprintln(in, `{"calls":[{"keep_alive":{}},{"acquire":{"seq":1,"name":"reflected"}}]}`)
+	fmt.Fprintln(in, `{"calls":[{"id":1,"open":{"client":"stream"}}]}`)
+	opened := regexp.MustCompile(`"sessionId": "(.+)"`)
+	session = opened.FindStringSubmatch(p.WaitLog(t, opened.String(), 10*time.Second))[1]
+	fmt.Fprintln(in, inSession(
+		`{"calls":[{"id":2,"keep_alive":{SESSION}},{"id":3,"acquire":{SESSION,"seq":1,"name":"reflected"}}]}`, session))
 	p.WaitLog(t, `"granted"`, 10*time.Second)
-	fmt.Fprintln(in, `{"calls":[{"close":{}}]}`)
+	fmt.Fprintln(in, inSession(`{"calls":[{"id":4,"close":{SESSION}}]}`, session))
 	p.WaitLog(t, `"close"`, 10*time.Second)
 }

@@ -23,13 +23,13 @@ func TestFailoverToFullGateway(t *testing.T) {
 
 	full := c.StartGateway("full", addr, "limits: {sessions: 5}\n")
 	raw := e2e.Locks(t, addr)
-	attach := e2e.AttachCall(e2e.OpenUnarySession(t, raw))
+	session := e2e.OpenUnarySession(t, raw)
 	for range streams {
-		s, _, err := e2e.StartStream(t.Context(), raw, attach, e2e.KeepAliveCall(new(lockv1.KeepAliveRequest)))
+		s, _, err := e2e.StartStream(t.Context(), raw, session, e2e.KeepAliveCall(new(lockv1.KeepAliveRequest)))
 		if err != nil {
 			t.Fatal(err)
 		}
-		watchHostileStream(t, s, new(rejections))
+		watchHostileStream(s, new(rejections))
 	}
 	c.Kill(killed)
 	time.Sleep(2 * ttl)

@@ -25,24 +25,28 @@ import (
 // inboxMiB is the size of the event loop's inbox, which any flood fills.
 const inboxMiB = 4
 
-// gatewayCases attack the resources that a request uses between the gateway's service and the nodes.
+// roomFor returns the setting of limits.calls that n small unary requests fill.
+func roomFor(n int) int { return n * core.CostlyCallUnits }
+
+// gatewayCases attack the resources that a request uses between the gateway's service and the nodes. Each pool of calls
+// is filled once on a stream, and once by unary requests.
 var gatewayCases = []isolationCase{
 	{name: "sessions", quiet: true, config: "limits: {sessions: 200}", maxGrowthMiB: growthFor(0),
 		attack: (*isolationCluster).leakSessions},
-	{name: "streams", quiet: true, config: "limits: {sessions: 50, calls: 20}", maxGrowthMiB: growthFor(0),
-		attack: (*isolationCluster).leakStreams},
-	{name: "ops", quiet: true, config: "limits: {ops: 2000}", maxGrowthMiB: growthFor(8),
+	{name: "streams", quiet: true, config: fmt.Sprintf("limits: {sessions: 50, calls: %d}", roomFor(20)),
+		maxGrowthMiB: growthFor(0), attack: (*isolationCluster).leakStreams},
+	{name: "calls", quiet: true, config: "limits: {calls: 2000}", maxGrowthMiB: growthFor(8),
 		attack: (*isolationCluster).leakWaits},
-	{name: "upkeep_ops", quiet: true, config: "limits: {ops: 500}", maxGrowthMiB: growthFor(inboxMiB + 2),
+	{name: "upkeep_calls", quiet: true, config: "limits: {calls: 500}", maxGrowthMiB: growthFor(inboxMiB + 2),
 		attack: (*isolationCluster).floodCancels},
-	{name: "renewal_ops", quiet: true, config: "limits: {ops: 500}", maxGrowthMiB: growthFor(inboxMiB + 2),
+	{name: "renewal_calls", quiet: true, config: "limits: {calls: 500}", maxGrowthMiB: growthFor(inboxMiB + 2),
 		attack: (*isolationCluster).floodStreamKeepAlives},
-	{name: "calls", quiet: true, config: "limits: {calls: 100}", maxGrowthMiB: growthFor(0),
-		attack: (*isolationCluster).leakCalls},
-	{name: "upkeep_calls", quiet: true, config: "limits: {calls: 20}", maxGrowthMiB: growthFor(inboxMiB),
-		attack: (*isolationCluster).floodCloses},
-	{name: "renewal_calls", quiet: true, config: "limits: {calls: 20}", maxGrowthMiB: growthFor(inboxMiB),
-		attack: (*isolationCluster).floodKeepAlives},
+	{name: "unary_calls", quiet: true, config: fmt.Sprintf("limits: {calls: %d}", roomFor(100)),
+		maxGrowthMiB: growthFor(0), attack: (*isolationCluster).leakCalls},
+	{name: "unary_upkeep_calls", quiet: true, config: fmt.Sprintf("limits: {calls: %d}", roomFor(20)),
+		maxGrowthMiB: growthFor(inboxMiB), attack: (*isolationCluster).floodCloses},
+	{name: "unary_renewal_calls", quiet: true, config: fmt.Sprintf("limits: {calls: %d}", roomFor(20)),
+		maxGrowthMiB: growthFor(inboxMiB), attack: (*isolationCluster).floodKeepAlives},
 	{name: "listing_rows", quiet: true, config: smallBuffers, maxGrowthMiB: growthFor(bufferMiB),
 		attack: (*isolationCluster).floodListings},
 	// The worker is slowed down, or it could keep up with the gateway.
@@ -50,7 +54,7 @@ var gatewayCases = []isolationCase{
 		attack: (*isolationCluster).floodFastOps},
 	{name: "inbox", quiet: true, maxGrowthMiB: growthFor(inboxMiB), attack: (*isolationCluster).floodInbox},
 	// The cancels also fill a memtable of the log store.
-	{name: "node_outbox", config: "limits: {ops: 8192}", maxGrowthMiB: growthFor(inboxMiB + 64),
+	{name: "node_outbox", config: "limits: {calls: 8192}", maxGrowthMiB: growthFor(inboxMiB + 64),
 		attack: (*isolationCluster).floodNodeOutbox},
 	{name: "unread_replies", config: smallBuffers, maxGrowthMiB: growthFor(inboxMiB + 3*bufferMiB),
 		attack: (*isolationCluster).readNoReplies},
@@ -106,18 +110,18 @@ func (c *isolationCluster) awaitDenials(t *testing.T, resource string) {
 	})
 }
 
-// hostileStream is a session stream that records its rejections and stays open until the test ends.
+// hostileStream is a stream that records its rejections.
 type hostileStream struct {
-	stream  e2e.RawStream
+	stream  *e2e.RawStream
 	mu      sync.Mutex // serializes Send
 	replies atomic.Int64
 }
 
 func (c *isolationCluster) openHostileStream(t *testing.T, r *rejections) *hostileStream {
-	return watchHostileStream(t, c.stream(t), r)
+	return watchHostileStream(c.stream(t), r)
 }
 
-func watchHostileStream(t *testing.T, stream e2e.RawStream, r *rejections) *hostileStream {
+func watchHostileStream(stream *e2e.RawStream, r *rejections) *hostileStream {
 	s := &hostileStream{stream: stream}
 	go func() {
 		for f, err := s.stream.Recv(); err == nil; f, err = s.stream.Recv() {
@@ -127,19 +131,18 @@ func watchHostileStream(t *testing.T, stream e2e.RawStream, r *rejections) *host
 			s.replies.Add(int64(len(f.Replies)))
 		}
 	}()
-	keepCalling(t, 1, 5*time.Second, func() { s.send(0, nil) })
 	return s
 }
 
 // send sends a frame of n calls. It ignores errors, since the node may end the stream at any time.
 func (s *hostileStream) send(n int, call func() *lockv1.Call) {
-	f := e2e.FrameOf()
-	for range n {
-		f.Calls = append(f.Calls, call())
+	calls := make([]*lockv1.Call, n)
+	for i := range calls {
+		calls[i] = call()
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	_ = s.stream.Send(f)
+	_ = s.stream.Send(calls...)
 }
 
 // sendAndWait is like send, and waits for a reply to each call.
@@ -174,6 +177,7 @@ func keepCalling(t *testing.T, goroutines int, period time.Duration, f func()) {
 // after the failure of another gateway.
 func (c *isolationCluster) leakSessions(t *testing.T) {
 	existing := e2e.OpenUnarySession(t, c.hostile)
+	renew := always(e2e.KeepAliveCall(new(lockv1.KeepAliveRequest)))
 	for n := 0; ; n++ {
 		s, err := e2e.OpenStream(t.Context(), c.hostile, "hostile")
 		if reason.FromError(err) == reason.Overloaded {
@@ -182,21 +186,22 @@ func (c *isolationCluster) leakSessions(t *testing.T) {
 		} else if err != nil || n == 200 {
 			t.Fatalf("after %d sessions: got %v, want a rejection before the limit", n, err)
 		}
-		watchHostileStream(t, s, new(rejections))
+		watched := watchHostileStream(s, new(rejections))
+		keepCalling(t, 1, 10*time.Second, func() { watched.send(1, renew) }) // an unused session stops counting
 	}
-	_, r, err := e2e.StartStream(t.Context(), c.hostile, e2e.AttachCall(existing), e2e.AcquireCall(1, "hostile/1"))
+	_, r, err := e2e.StartStream(t.Context(), c.hostile, existing, e2e.AcquireCall(1, "hostile/1"))
 	if !r.GetAcquire().GetGranted() {
 		t.Errorf("an acquire of an existing session: %v, %v", r, err)
 	}
 }
 
-// leakStreams attaches all streams to one session, so that the limit of sessions does not apply. Those beyond the
+// leakStreams uses one session on all streams, so that the limit of sessions does not apply. Those beyond the
 // limit still renew, and then end.
 func (c *isolationCluster) leakStreams(t *testing.T) {
 	var r rejections
-	attach, renew := e2e.AttachCall(e2e.OpenUnarySession(t, c.hostile)), e2e.KeepAliveCall(new(lockv1.KeepAliveRequest))
+	session, renew := e2e.OpenUnarySession(t, c.hostile), e2e.KeepAliveCall(new(lockv1.KeepAliveRequest))
 	for range 120 {
-		s, reply, err := e2e.StartStream(t.Context(), c.hostile, attach, renew)
+		s, reply, err := e2e.StartStream(t.Context(), c.hostile, session, renew)
 		if reply.GetKeepAlive() == nil {
 			t.Fatalf("a renewal on a further stream: %v, %v", reply, err)
 		}
@@ -220,7 +225,7 @@ func (c *isolationCluster) leakWaits(t *testing.T) {
 	}
 	var s *hostileStream
 	var seq uint64
-	for frames := 0; !r.has("ops"); frames++ {
+	for frames := 0; !r.has("calls"); frames++ {
 		if frames == 300 {
 			t.Fatal("the gateway accepts any number of waits")
 		} else if frames%framesPerStream == 0 {
@@ -232,7 +237,7 @@ func (c *isolationCluster) leakWaits(t *testing.T) {
 		})
 	}
 	e2e.Figure(t, "rejected after about %d waits", seq)
-	c.WantFull(t, c.node, "gateway_ops", "hostile")
+	c.WantFull(t, c.node, "gateway_calls", "hostile")
 }
 
 func (c *isolationCluster) floodCancels(t *testing.T) {
@@ -241,7 +246,7 @@ func (c *isolationCluster) floodCancels(t *testing.T) {
 	keepCalling(t, 1, 50*time.Millisecond, func() {
 		s.send(core.MaxFrameCalls, always(e2e.CancelCall(1, "hostile/1")))
 	})
-	r.await(t, "upkeep_ops")
+	r.await(t, "upkeep_calls")
 }
 
 // leakCalls fills the limit with waiting acquires and blocking Describes. The attacker's own renewals keep working.
@@ -265,11 +270,15 @@ func (c *isolationCluster) leakCalls(t *testing.T) {
 	e2e.Must(c.hostile.KeepAlive(t.Context(), &lockv1.KeepAliveRequest{SessionId: session}))(t)
 }
 
+// longNames is the number of names of 500 bytes with which a unary request is charged almost as much as four small
+// requests. Four such requests then fill an account's share of roomFor(20).
+const longNames = 37
+
 func (c *isolationCluster) floodKeepAlives(t *testing.T) {
 	var r rejections
 	hold := &lockv1.HoldRef{Name: "hostile/" + strings.Repeat("x", 500), Token: 1}
 	req := &lockv1.KeepAliveRequest{
-		SessionId: e2e.OpenUnarySession(t, c.hostile), Holds: slices.Repeat([]*lockv1.HoldRef{hold}, 100),
+		SessionId: e2e.OpenUnarySession(t, c.hostile), Holds: slices.Repeat([]*lockv1.HoldRef{hold}, longNames),
 	}
 	keepCalling(t, 16, 20*time.Millisecond, func() {
 		_, err := c.hostile.KeepAlive(t.Context(), req)
@@ -283,14 +292,14 @@ func (c *isolationCluster) floodStreamKeepAlives(t *testing.T) {
 	s := c.openHostileStream(t, &r)
 	renew := e2e.KeepAliveCall(&lockv1.KeepAliveRequest{Holds: []*lockv1.HoldRef{{Name: "hostile/1", Token: 1}}})
 	keepCalling(t, 1, 200*time.Millisecond, func() { s.send(core.MaxFrameCalls, always(renew)) })
-	r.await(t, "renewal_ops")
+	r.await(t, "renewal_calls")
 }
 
 func (c *isolationCluster) floodCloses(t *testing.T) {
 	var r rejections
 	req := &lockv1.CloseSessionRequest{
 		SessionId: e2e.OpenUnarySession(t, c.hostile),
-		Names:     slices.Repeat([]string{"hostile/" + strings.Repeat("x", 500)}, 100),
+		Names:     slices.Repeat([]string{"hostile/" + strings.Repeat("x", 500)}, longNames),
 	}
 	keepCalling(t, 16, 20*time.Millisecond, func() {
 		_, err := c.hostile.CloseSession(t.Context(), req)
@@ -316,7 +325,7 @@ func (c *isolationCluster) floodListings(t *testing.T) {
 
 func (c *isolationCluster) floodFastOps(t *testing.T) {
 	var r rejections
-	describe := e2e.FastCall(&lockv1.FastOp{Verb: fast.Describe, Name: "hostile/1"})
+	describe := e2e.FastCall(fast.Op{Verb: fast.Describe, Name: "hostile/1"})
 	var streams []*hostileStream
 	for range 16 {
 		streams = append(streams, c.openHostileStream(t, &r))
@@ -330,11 +339,11 @@ func (c *isolationCluster) floodFastOps(t *testing.T) {
 	victim := e2e.Must(e2e.OpenStream(t.Context(), c.victim, "victim"))(t)
 	stalls := 0
 	for i := range 20 {
-		op := &lockv1.FastOp{Verb: fast.Acquire, Name: fmt.Sprint("victim/fast/", i), Token: 1}
+		op := fast.Op{Verb: fast.Acquire, Name: fmt.Sprint("victim/fast/", i), Token: 1}
 		reply := victim.Do(t, e2e.FastCall(op))
 		if reason.Of(reply.GetFailure()) == reason.Overloaded && stalls < 2 {
 			stalls++ // a node that stalls for 100 ms sheds the fast acquires of all accounts
-		} else if !reply.GetFast().GetOk() {
+		} else if !reply.GetAcquire().GetGranted() {
 			t.Fatalf("the victim's fast acquire: %v", reply)
 		}
 		time.Sleep(50 * time.Millisecond)
@@ -346,7 +355,7 @@ func (c *isolationCluster) floodFastOps(t *testing.T) {
 func (c *isolationCluster) floodInbox(t *testing.T) {
 	const bytesPerName = 64
 	end := &lockv1.CloseSessionRequest{Names: make([]string, inboxMiB<<20/bytesPerName+1)}
-	call := always(&lockv1.Call{Request: &lockv1.Call_Close{Close: end}})
+	call := always(lockv1.NewCall(end))
 	s := c.openHostileStream(t, new(rejections))
 	keepCalling(t, 1, 100*time.Millisecond, func() { s.send(1, call) })
 	c.awaitDenials(t, "gateway_inbox")
@@ -362,16 +371,16 @@ func (c *isolationCluster) floodNodeOutbox(t *testing.T) {
 			s.send(core.MaxFrameCalls, always(e2e.CancelCall(1, "hostile/1")))
 		})
 	}
-	r.await(t, "upkeep_ops")
+	r.await(t, "upkeep_calls")
 }
 
 // readNoReplies sends invalid acquires, whose rejections are much larger, on streams that it does not read.
 func (c *isolationCluster) readNoReplies(t *testing.T) {
-	frame := e2e.FrameOf(slices.Repeat([]*lockv1.Call{e2e.AcquireCall(0, "hostile/1")}, core.MaxFrameCalls)...)
+	frame := slices.Repeat([]*lockv1.Call{e2e.WaitCall(0, "hostile/1")}, core.MaxFrameCalls) // a poll needs a seq
 	// Unread requests can fill the listener's buffers first, which closes the connection, so streams are reopened.
 	keepCalling(t, 12, time.Second, func() {
 		s, err := e2e.OpenStream(t.Context(), c.hostile, "hostile")
-		for ; err == nil; err = s.Send(frame) { // the flow control window that absorbs the first replies varies
+		for ; err == nil; err = s.Send(frame...) { // the flow control window that absorbs the first replies varies
 			time.Sleep(50 * time.Millisecond)
 		}
 	})

@@ -60,7 +60,7 @@ func TestHostileTenant(t *testing.T) {
 	t.Run("writes to the log over quota", c.floodLog)
 }
 
-func (c *hostileCluster) stream(t *testing.T) e2e.RawStream {
+func (c *hostileCluster) stream(t *testing.T) *e2e.RawStream {
 	return e2e.Must(e2e.OpenStream(t.Context(), c.hostile, "hostile"))(t)
 }
 
@@ -88,7 +88,7 @@ func (c *hostileCluster) floodReads(t *testing.T) {
 	s := c.stream(t)
 	for range 20 {
 		_, _ = c.hostile.Describe(t.Context(), &lockv1.DescribeRequest{Name: "victim/1"})
-		s.Do(t, e2e.FastCall(&lockv1.FastOp{Verb: fast.Describe, Name: "victim/1"}))
+		s.Do(t, e2e.FastCall(fast.Op{Verb: fast.Describe, Name: "victim/1"}))
 	}
 	for range 3 {
 		e2e.Must(c.victim.Acquire(t.Context(), &lockv1.AcquireRequest{SessionId: session, Name: "victim/1"}))(t)
@@ -125,7 +125,7 @@ func (c *hostileCluster) floodTags(t *testing.T) {
 // No quota rejects a fast release, so the stream's reader must slow down. The bound holds on a machine of any speed.
 func (c *hostileCluster) floodFastMisses(t *testing.T) {
 	const frames, perFrame, allowedRate, allowedBurst = 16, 1000, 5000, 4096
-	release := e2e.FastCall(&lockv1.FastOp{Verb: fast.Release, Name: "hostile/1", Token: 1})
+	release := e2e.FastCall(fast.Op{Verb: fast.Release, Name: "hostile/1", Token: 1})
 	s, started := c.stream(t), time.Now()
 	for range frames {
 		e2e.Must(s.Exchange(slices.Repeat([]*lockv1.Call{release}, perFrame)...))(t)
@@ -176,7 +176,7 @@ func (c *hostileCluster) floodLog(t *testing.T) {
 	flood("releases with a wrong seq", func() { s.Do(t, e2e.ReleaseCall(99, "hostile/1", token)) })
 	flood("resent acquires of a hold", func() { s.Do(t, resent) })
 	flood("duplicates of a wait", func() {
-		if err := s.Send(e2e.FrameOf(wait)); err != nil {
+		if err := s.Send(wait); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(3 * time.Millisecond)

@@ -83,7 +83,7 @@ func TestBrokenClients(t *testing.T) {
 
 	// stream opens a session on a stream, and returns once it is queued for the held lock.
 	stream := func(ctx context.Context, l lockv1.LockServiceClient) error {
-		s, _, err := e2e.StartStream(ctx, l, e2e.OpenCall("broken", short))
+		s, _, err := e2e.StartStream(ctx, l, "", e2e.OpenCall("broken", short))
 		if err != nil {
 			return err
 		}
@@ -202,7 +202,7 @@ func TestBrokenClients(t *testing.T) {
 		}
 		for _, s := range c.Servers {
 			if n := cluster.Metric(t, s.HTTP, "mortise_gateway_streams"); n != 0 {
-				return fmt.Errorf("%s has %.0f session streams", s.Name, n)
+				return fmt.Errorf("%s has %.0f streams", s.Name, n)
 			}
 		}
 		return nil
@@ -234,7 +234,7 @@ func TestBrokenClients(t *testing.T) {
 }
 
 // TestWaitsOfOneConnection keeps thousands of unary acquires waiting on one connection. They must not block a
-// session stream or short calls on it, and cancelled waits must leave the queue.
+// stream or short calls on it, and cancelled waits must leave the queue.
 func TestWaitsOfOneConnection(t *testing.T) {
 	dev := e2e.Shared.Use(t)
 	l := e2e.Locks(t, dev.GRPC)

@@ -150,7 +150,7 @@ func (c *isolationCluster) openAsTenant(t *testing.T) {
 		}
 		c.dialHTTP2(t, "hostile").Send(
 			fixture.H2Frame(fixture.H2Headers, fixture.H2EndHeaders, 1,
-				fixture.CallHeaders(lockv1.LockService_Session_FullMethodName)))
+				fixture.CallHeaders(lockv1.LockService_Stream_FullMethodName)))
 	}
 	c.wantEvictions(t, "http", "connections")
 	c.wantEvictions(t, "grpc", "connections")
@@ -269,7 +269,7 @@ func (c *isolationCluster) sendAnonymously(t *testing.T) {
 func (c *isolationCluster) sendAsTenant(t *testing.T) {
 	const length = 1 << 20
 	for _, method := range []string{
-		lockv1.LockService_KeepAlive_FullMethodName, lockv1.LockService_Session_FullMethodName,
+		lockv1.LockService_KeepAlive_FullMethodName, lockv1.LockService_Stream_FullMethodName,
 	} {
 		conn := c.dialHTTP2(t, "hostile")
 		go conn.Discard()

@@ -33,7 +33,7 @@ func (c *isolationCluster) leakLocks(t *testing.T) {
 // leakCachedResults cancels acquires that it has never sent. The shards remember each cancel for minutes.
 func (c *isolationCluster) leakCachedResults(t *testing.T) {
 	const most = 1 << 20 // their results alone would exceed the limit
-	var s e2e.RawStream
+	var s *e2e.RawStream
 	for seq := uint64(0); seq < most; {
 		if seq%(1<<16) == 0 { // before the registration evicts results
 			s = c.stream(t)

@@ -135,7 +135,7 @@ func floodRenewals(resource string) func(*isolationCluster, *testing.T) {
 			e2e.Must(c.hostile.Release(t.Context(), &lockv1.ReleaseRequest{Name: name, Token: g.GetToken()}))(t)
 			tags[g.Tag] = 0
 		}
-		s := watchHostileStream(t, stream, new(rejections))
+		s := watchHostileStream(stream, new(rejections))
 		renew := always(e2e.KeepAliveCall(&lockv1.KeepAliveRequest{Tags: tags}))
 		keepCalling(t, 1, 50*time.Millisecond, func() { s.send(40, renew) })
 		c.awaitDenials(t, resource)
@@ -206,7 +206,7 @@ func (c *isolationCluster) leakFastLocks(t *testing.T) {
 		s.sendAndWait(t, 100, func() *lockv1.Call {
 			n++
 			name := fmt.Sprint("hostile/", n)
-			return e2e.FastCall(&lockv1.FastOp{Verb: fast.Acquire, Name: name, Token: n, TtlMs: 600_000})
+			return e2e.FastCall(fast.Op{Verb: fast.Acquire, Name: name, Token: n, TTL: fast.MaxTTL})
 		})
 	}
 	r.await(t, "fast_lock_bytes")
@@ -266,9 +266,9 @@ func (c *isolationCluster) closeManySessions(t *testing.T) {
 // expireManyHolds lets sessions expire together whose holds must all be visited, since they are shared.
 func (c *isolationCluster) expireManyHolds(t *testing.T) {
 	const sessions, holds, perFrame = 8, 4000, 1000
-	var streams []e2e.RawStream
+	var streams []*e2e.RawStream
 	for range sessions {
-		s, _, err := e2e.StartStream(t.Context(), c.hostile, e2e.OpenCall("hostile", 10_000))
+		s, _, err := e2e.StartStream(t.Context(), c.hostile, "", e2e.OpenCall("hostile", 10_000))
 		streams = append(streams, e2e.Must(s, err)(t))
 	}
 	for i, s := range streams {

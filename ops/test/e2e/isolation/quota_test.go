@@ -162,7 +162,7 @@ func (c quotaCluster) testGreedyClient(t *testing.T) {
 	defer c.bystanders(t, "team-other-")()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	var streams []e2e.RawStream
+	var streams []*e2e.RawStream
 	for i := range 3 {
 		s, err := e2e.OpenStream(ctx, c.locks(t, i), "team-greedy")
 		if err != nil {
@@ -190,13 +190,13 @@ func (c quotaCluster) testGreedyClient(t *testing.T) {
 		}()
 		senders.Go(func() {
 			for seq := uint64(0); time.Since(started) < period; e2e.Pause(ctx, 10*time.Millisecond) {
-				frame := e2e.FrameOf()
-				for float64(seq) < time.Since(started).Seconds()*50*rate/3 && len(frame.Calls) < 1000 {
+				var frame []*lockv1.Call
+				for float64(seq) < time.Since(started).Seconds()*50*rate/3 && len(frame) < 1000 {
 					seq++
-					frame.Calls = append(frame.Calls, e2e.AcquireCall(seq, fmt.Sprint("greedy/", i, "/", seq)))
+					frame = append(frame, e2e.AcquireCall(seq, fmt.Sprint("greedy/", i, "/", seq)))
 				}
-				offered.Add(int64(len(frame.Calls)))
-				if s.Send(frame) != nil {
+				offered.Add(int64(len(frame)))
+				if s.Send(frame...) != nil {
 					return
 				}
 			}
@@ -329,6 +329,7 @@ func (c quotaCluster) testCounts(t *testing.T) {
 	})
 	for limit, ttl := range map[string]string{"client_sessions": "10s", "client_max_ttl": "31s"} {
 		cluster.Eventually(t, time.Minute, limit, func() error {
+			_ = tryLock(b, "elsewhere")() // an unused session stops counting
 			_, text, code := cluster.CLI(t, nil, "lock", "run", "--endpoints", c.Endpoints()[2], "--owner", "counted",
 				"--ttl", ttl, "--timeout", "1s", "elsewhere", "--", "true")
 			if code != 77 || !strings.Contains(text, limit) {
@@ -549,7 +550,7 @@ func useOnce(ctx context.Context, locks lockv1.LockServiceClient, client string,
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	s, err := e2e.OpenStream(ctx, locks, client)
-	if err != nil || names == 0 {
+	if err != nil {
 		return err
 	}
 	var acquires []*lockv1.Call
@@ -566,7 +567,7 @@ func useOnce(ctx context.Context, locks lockv1.LockServiceClient, client string,
 			end.Tags = append(end.Tags, tag)
 		}
 	}
-	_, err = s.Exchange(&lockv1.Call{Request: &lockv1.Call_Close{Close: end}})
+	_, err = s.Exchange(lockv1.NewCall(end))
 	return err
 }
 

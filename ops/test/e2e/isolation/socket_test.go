@@ -72,7 +72,7 @@ func wsCalls(n int, members string) []byte {
 func (c *isolationCluster) fillSocketBuffers(t *testing.T) {
 	c.fillLock(t, 100)
 	c.dialRawSocket(t).Send(wsCalls(5000, `,"method":"Describe","body":{"name":"hostile/large"}`))
-	c.wantEvictions(t, "http", "bytes")
+	c.awaitDenials(t, "gateway_unread_replies")
 	for range 4 {
 		c.dialRawSocket(t).Send(wsCalls(150_000, ""))
 	}
@@ -81,6 +81,7 @@ func (c *isolationCluster) fillSocketBuffers(t *testing.T) {
 	for range 64 {
 		c.dialRawSocket(t).Send(unfinished)
 	}
+	c.wantEvictions(t, "http", "bytes")
 }
 
 // floodSockets starts far more calls than the gateway has room for. The excess must cost the caller neither its socket
@@ -107,7 +108,7 @@ func (c *isolationCluster) floodSockets(t *testing.T) {
 				e2e.Object{"session_id": session, "tags": e2e.Object{grant.Tag: 0}}))(t)
 		}
 	}
-	// Renewals are not rejected for their bytes, and their goroutines can outlive an evicted socket.
+	// Renewals overtake other calls, but must not escape the limits.
 	var flood sync.WaitGroup
 	for range 16 {
 		raw := c.dialRawSocket(t)

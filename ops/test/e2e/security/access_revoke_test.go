@@ -27,8 +27,8 @@ import (
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
-// socketToRevoke opens a socket with a certificate or a token. The result checks that its next call closes it, and that
-// a new handshake learns the reason.
+// socketToRevoke opens a socket with a certificate or a token. The result checks that the socket has been closed,
+// and that a new handshake learns the reason.
 func (c *accessCluster) socketToRevoke(t *testing.T, client, token string) (wantRevoked func()) {
 	config, header := e2e.Must(c.ClientFiles(client).Load())(t), http.Header{}
 	if token != "" {

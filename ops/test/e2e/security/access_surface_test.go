@@ -50,8 +50,7 @@ var (
 	}
 	// unnamed lists the operations that name no lock and are open to tenants. They must not reveal a foreign prefix.
 	unnamed = []string{
-		"OpenSession", "KeepAlive", "CloseSession", "Attach",
-		"ListStrictOnly", "GetMap", "Loads", "ListPins", "GetUsage",
+		"OpenSession", "KeepAlive", "CloseSession", "ListStrictOnly", "GetMap", "Loads", "ListPins", "GetUsage",
 	}
 )
 
@@ -138,19 +137,13 @@ func (a *attacker) invoke(t *testing.T, m protoreflect.MethodDescriptor) (proto.
 	return resp, s.RecvMsg(resp)
 }
 
-// streamCall makes a call on a stream of a's session, and returns the replies up to the first failure.
+// streamCall makes a call on a new stream, and returns the replies up to the first failure.
 func (a *attacker) streamCall(t *testing.T, call *lockv1.Call) (replies string, _ error) {
-	s, err := lockv1.NewLockServiceClient(a.conn).Session(a.context(t))
+	s, err := lockv1.NewLockServiceClient(a.conn).Stream(a.context(t))
 	if err != nil {
 		return "", err
 	}
-	frame := e2e.FrameOf(e2e.AttachCall(a.session))
-	if call.GetOpen() != nil {
-		frame = e2e.FrameOf(call)
-	} else if call.GetAttach() == nil {
-		frame.Calls = append(frame.Calls, call)
-	}
-	_, _ = s.Send(frame), s.CloseSend() // Recv returns the error
+	_, _ = s.Send(&lockv1.StreamRequest{Calls: []*lockv1.Call{call}}), s.CloseSend() // Recv returns the error
 	for {
 		frame, err := s.Recv()
 		if errors.Is(err, io.EOF) {
@@ -247,35 +240,20 @@ func methodsOf(s protoreflect.ServiceDescriptor) (methods []protoreflect.MethodD
 	return methods
 }
 
-// callKinds is the oneof of the calls of a stream.
-func callKinds() protoreflect.OneofDescriptor {
-	return new(lockv1.Call).ProtoReflect().Descriptor().Oneofs().ByName("request")
-}
-
-// streamCalls returns a call of every kind, and of every verb if the kind has verbs.
-func (a *attacker) streamCalls() (calls []*lockv1.Call) {
-	kinds := callKinds().Fields()
+// streamRequests returns an empty request for every kind of call of a stream, and for each tier if the kind has tiers.
+func streamRequests() (requests []protoreflect.Message) {
+	call := new(lockv1.Call).ProtoReflect()
+	kinds := call.Descriptor().Oneofs().ByName("request").Fields()
 	for i := range kinds.Len() {
-		call := new(lockv1.Call)
-		m := call.ProtoReflect().Mutable(kinds.Get(i)).Message()
-		a.fill(m)
-		fields := m.Descriptor().Fields()
-		for _, name := range []protoreflect.Name{"session_id", "request_id"} { // a stream rejects them as invalid
-			if f := fields.ByName(name); f != nil {
-				m.Clear(f)
-			}
-		}
-		verb := fields.ByName("verb")
-		if verb == nil {
-			calls = append(calls, call)
-			continue
-		}
-		for j := 1; j < verb.Enum().Values().Len(); j++ {
-			m.Set(verb, protoreflect.ValueOfEnum(verb.Enum().Values().Get(j).Number()))
-			calls = append(calls, proto.CloneOf(call))
+		m := call.NewField(kinds.Get(i)).Message()
+		requests = append(requests, m)
+		if tier := m.Descriptor().Fields().ByName("tier"); tier != nil {
+			m = m.New()
+			m.Set(tier, protoreflect.ValueOfEnum(lockv1.Tier_TIER_FAST.Number()))
+			requests = append(requests, m)
 		}
 	}
-	return calls
+	return requests
 }
 
 // attackSurface tries every RPC, call of a stream and HTTP route against a lock of the identity ledger.
@@ -321,7 +299,7 @@ func (c *accessCluster) attackSurface(t *testing.T) {
 		for _, m := range methods {
 			op := string(m.Name())
 			inputs[op] = m.Input()
-			if op != "Session" && !skip(m.Input()) {
+			if op != "Stream" && !skip(m.Input()) {
 				ownSession()
 				resp, err := a.invoke(t, m)
 				a.judge(t, "RPC", op, reasonOf(err), fmt.Sprint(resp, err))
@@ -353,11 +331,12 @@ func (c *accessCluster) attackSurface(t *testing.T) {
 				tried[1] += 2
 			}
 		}
-		for _, call := range a.streamCalls() {
-			if call.GetOpen() == nil || a.reason != reason.SessionForeign {
+		for _, req := range streamRequests() {
+			if !skip(req.Descriptor()) {
 				ownSession()
-				kind := string(call.ProtoReflect().WhichOneof(callKinds()).Message().Name())
-				replies, err := a.streamCall(t, call)
+				a.fill(req)
+				kind := string(req.Descriptor().Name())
+				replies, err := a.streamCall(t, lockv1.NewCall(req.Interface()))
 				a.judge(t, "stream", strings.TrimSuffix(kind, "Request"), reasonOf(err), fmt.Sprint(replies, err))
 				tried[2]++
 			}

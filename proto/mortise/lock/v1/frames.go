@@ -5,19 +5,19 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// This file has the field lists of the frequent messages of a session stream; see package wire. A field that is added
+// This file has the field lists of the frequent messages of a stream; see package wire. A field that is added
 // to one of these messages must be added here, too. TestFieldLists in that package fails otherwise.
 
 // holdOptionsName names the message whose unknown fields a gateway must see, on streams and in unary calls.
 const holdOptionsName = "mortise.lock.v1.HoldOptions"
 
 // CodeFields is for internal use.
-func (m *SessionRequest) CodeFields(c *wire.Coder) {
+func (m *StreamRequest) CodeFields(c *wire.Coder) {
 	wire.Repeated(c, 1, &m.Calls)
 }
 
 // KeepsUnknownFieldsOf is for internal use.
-func (*SessionRequest) KeepsUnknownFieldsOf() protoreflect.FullName { return holdOptionsName }
+func (*StreamRequest) KeepsUnknownFieldsOf() protoreflect.FullName { return holdOptionsName }
 
 // KeepsUnknownFieldsOf is for internal use.
 func (*AcquireRequest) KeepsUnknownFieldsOf() protoreflect.FullName { return holdOptionsName }
@@ -25,6 +25,7 @@ func (*AcquireRequest) KeepsUnknownFieldsOf() protoreflect.FullName { return hol
 // CodeFields is for internal use.
 func (m *Call) CodeFields(c *wire.Coder) {
 	wire.Varint(c, 1, &m.Id)
+	wire.Bool(c, 3, &m.Abort)
 	wire.Bool(c, 10, &m.FailFast) // the library encodes a oneof last
 	switch c.Next() {
 	case 5:
@@ -33,17 +34,12 @@ func (m *Call) CodeFields(c *wire.Coder) {
 	case 6:
 		x, msg := wire.Pair[Call_Release, ReleaseRequest]()
 		m.Request, x.Release = x, msg
-	case 9:
-		x, msg := wire.Pair[Call_Fast, FastOp]()
-		m.Request, x.Fast = x, msg
 	}
 	switch x := m.Request.(type) {
 	case *Call_Acquire:
 		wire.Case(c, 5, x.Acquire)
 	case *Call_Release:
 		wire.Case(c, 6, x.Release)
-	case *Call_Fast:
-		wire.Case(c, 9, x.Fast)
 	default:
 		c.Decline()
 	}
@@ -81,17 +77,11 @@ func (m *ReleaseRequest) CodeFields(c *wire.Coder) {
 }
 
 // CodeFields is for internal use.
-func (m *FastOp) CodeFields(c *wire.Coder) {
-	wire.Varint(c, 1, &m.Verb)
-	wire.String(c, 2, &m.Name)
-	wire.Varint(c, 3, &m.Token)
-	wire.Varint(c, 4, &m.TtlMs)
-}
-
-// CodeFields is for internal use.
-func (m *SessionResponse) CodeFields(c *wire.Coder) {
+func (m *StreamResponse) CodeFields(c *wire.Coder) {
 	wire.Repeated(c, 1, &m.Replies)
-	wire.Bool(c, 2, &m.Renew)
+	if len(m.Renew) > 0 {
+		c.Decline()
+	}
 }
 
 // CodeFields is for internal use.
@@ -105,17 +95,12 @@ func (m *Reply) CodeFields(c *wire.Coder) {
 	case 7:
 		x, msg := wire.Pair[Reply_Release, ReleaseResponse]()
 		m.Result, x.Release = x, msg
-	case 10:
-		x, msg := wire.Pair[Reply_Fast, FastResult]()
-		m.Result, x.Fast = x, msg
 	}
 	switch x := m.Result.(type) {
 	case *Reply_Acquire:
 		wire.Case(c, 6, x.Acquire)
 	case *Reply_Release:
 		wire.Case(c, 7, x.Release)
-	case *Reply_Fast:
-		wire.Case(c, 10, x.Fast)
 	default:
 		c.Decline()
 	}
@@ -136,9 +121,3 @@ func (m *AcquireResponse) CodeFields(c *wire.Coder) {
 
 // CodeFields is for internal use.
 func (*ReleaseResponse) CodeFields(*wire.Coder) {}
-
-// CodeFields is for internal use.
-func (m *FastResult) CodeFields(c *wire.Coder) {
-	wire.Bool(c, 1, &m.Ok)
-	wire.Nested(c, 2, &m.Holder)
-}

@@ -16,6 +16,3 @@ func ValidateClusterID(id string) error {
 	}
 	return nil
 }
-
-// FailFastHeader is a gRPC metadata key. With any value, it has the effect of Call.fail_fast on a unary call.
-const FailFastHeader = "mortise-fail-fast"

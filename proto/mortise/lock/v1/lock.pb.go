@@ -138,66 +138,6 @@ func (Tier) EnumDescriptor() ([]byte, []int) {
 	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{1}
 }
 
-// FastVerb selects the operation of a FastOp. The comments define FastResult.ok.
-type FastVerb int32
-
-const (
-	FastVerb_FAST_VERB_UNSPECIFIED FastVerb = 0
-	// Takes the lock if it is free or already has the token. ok: it is held for ttl_ms from the sending of the op.
-	FastVerb_FAST_VERB_ACQUIRE FastVerb = 1
-	// Like ACQUIRE, but never takes a free lock.
-	FastVerb_FAST_VERB_EXTEND FastVerb = 2
-	// Frees the lock if it has the token. ok: this op freed it.
-	FastVerb_FAST_VERB_RELEASE FastVerb = 3
-	// ok: the lock is held.
-	FastVerb_FAST_VERB_DESCRIBE FastVerb = 4
-)
-
-// Enum value maps for FastVerb.
-var (
-	FastVerb_name = map[int32]string{
-		0: "FAST_VERB_UNSPECIFIED",
-		1: "FAST_VERB_ACQUIRE",
-		2: "FAST_VERB_EXTEND",
-		3: "FAST_VERB_RELEASE",
-		4: "FAST_VERB_DESCRIBE",
-	}
-	FastVerb_value = map[string]int32{
-		"FAST_VERB_UNSPECIFIED": 0,
-		"FAST_VERB_ACQUIRE":     1,
-		"FAST_VERB_EXTEND":      2,
-		"FAST_VERB_RELEASE":     3,
-		"FAST_VERB_DESCRIBE":    4,
-	}
-)
-
-func (x FastVerb) Enum() *FastVerb {
-	p := new(FastVerb)
-	*p = x
-	return p
-}
-
-func (x FastVerb) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (FastVerb) Descriptor() protoreflect.EnumDescriptor {
-	return file_mortise_lock_v1_lock_proto_enumTypes[2].Descriptor()
-}
-
-func (FastVerb) Type() protoreflect.EnumType {
-	return &file_mortise_lock_v1_lock_proto_enumTypes[2]
-}
-
-func (x FastVerb) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
-}
-
-// Deprecated: Use FastVerb.Descriptor instead.
-func (FastVerb) EnumDescriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{2}
-}
-
 // LostReason is the cause for which a hold or registration ended.
 type LostReason int32
 
@@ -246,11 +186,11 @@ func (x LostReason) String() string {
 }
 
 func (LostReason) Descriptor() protoreflect.EnumDescriptor {
-	return file_mortise_lock_v1_lock_proto_enumTypes[3].Descriptor()
+	return file_mortise_lock_v1_lock_proto_enumTypes[2].Descriptor()
 }
 
 func (LostReason) Type() protoreflect.EnumType {
-	return &file_mortise_lock_v1_lock_proto_enumTypes[3]
+	return &file_mortise_lock_v1_lock_proto_enumTypes[2]
 }
 
 func (x LostReason) Number() protoreflect.EnumNumber {
@@ -259,7 +199,7 @@ func (x LostReason) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use LostReason.Descriptor instead.
 func (LostReason) EnumDescriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{3}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{2}
 }
 
 type HoldState int32
@@ -301,11 +241,11 @@ func (x HoldState) String() string {
 }
 
 func (HoldState) Descriptor() protoreflect.EnumDescriptor {
-	return file_mortise_lock_v1_lock_proto_enumTypes[4].Descriptor()
+	return file_mortise_lock_v1_lock_proto_enumTypes[3].Descriptor()
 }
 
 func (HoldState) Type() protoreflect.EnumType {
-	return &file_mortise_lock_v1_lock_proto_enumTypes[4]
+	return &file_mortise_lock_v1_lock_proto_enumTypes[3]
 }
 
 func (x HoldState) Number() protoreflect.EnumNumber {
@@ -314,7 +254,7 @@ func (x HoldState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use HoldState.Descriptor instead.
 func (HoldState) EnumDescriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{4}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{3}
 }
 
 // ListOrder ranks locks. Those of equal rank are sorted by name. A ranking is not a snapshot: a lock that changes during
@@ -355,11 +295,11 @@ func (x ListOrder) String() string {
 }
 
 func (ListOrder) Descriptor() protoreflect.EnumDescriptor {
-	return file_mortise_lock_v1_lock_proto_enumTypes[5].Descriptor()
+	return file_mortise_lock_v1_lock_proto_enumTypes[4].Descriptor()
 }
 
 func (ListOrder) Type() protoreflect.EnumType {
-	return &file_mortise_lock_v1_lock_proto_enumTypes[5]
+	return &file_mortise_lock_v1_lock_proto_enumTypes[4]
 }
 
 func (x ListOrder) Number() protoreflect.EnumNumber {
@@ -368,7 +308,7 @@ func (x ListOrder) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ListOrder.Descriptor instead.
 func (ListOrder) EnumDescriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{5}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{4}
 }
 
 // Failure is an error inside a stream frame. Unary calls return the same information as a gRPC status with
@@ -839,29 +779,29 @@ func (x *Reservation) GetToken() uint64 {
 	return 0
 }
 
-// SessionRequest is one frame from the client.
-type SessionRequest struct {
+// StreamRequest is one frame from the client.
+type StreamRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// At most 1,024 calls; a frame has at most 1 MiB.
+	// At most 1,024 calls; a frame has at most 1 MiB. Renewals may overtake other calls.
 	Calls         []*Call `protobuf:"bytes,1,rep,name=calls,proto3" json:"calls,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *SessionRequest) Reset() {
-	*x = SessionRequest{}
+func (x *StreamRequest) Reset() {
+	*x = StreamRequest{}
 	mi := &file_mortise_lock_v1_lock_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *SessionRequest) String() string {
+func (x *StreamRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*SessionRequest) ProtoMessage() {}
+func (*StreamRequest) ProtoMessage() {}
 
-func (x *SessionRequest) ProtoReflect() protoreflect.Message {
+func (x *StreamRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_mortise_lock_v1_lock_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -873,37 +813,47 @@ func (x *SessionRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use SessionRequest.ProtoReflect.Descriptor instead.
-func (*SessionRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use StreamRequest.ProtoReflect.Descriptor instead.
+func (*StreamRequest) Descriptor() ([]byte, []int) {
 	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{5}
 }
 
-func (x *SessionRequest) GetCalls() []*Call {
+func (x *StreamRequest) GetCalls() []*Call {
 	if x != nil {
 		return x.Calls
 	}
 	return nil
 }
 
-// Call is one request on a stream. The first must be `open` or `attach`, which selects the stream's session, and its
-// failure ends the stream. The later ones belong to that session, and must leave session_id, tier and request_id unset.
+// Call is one request on a stream.
 type Call struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Chosen by the client, and returned in the call's replies.
+	// Chosen by the client, and returned in the call's replies. The ID of a call in progress must not be reused.
 	Id uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	// Starts no call, but abandons the call with this ID, like the cancellation of a unary request. That call still gets
+	// its reply.
+	Abort bool `protobuf:"varint,3,opt,name=abort,proto3" json:"abort,omitempty"`
+	// If the lock's shard has stopped responding, the call fails at once with SHARD_STALLED instead of waiting for it.
+	FailFast bool `protobuf:"varint,10,opt,name=fail_fast,json=failFast,proto3" json:"fail_fast,omitempty"`
 	// Types that are valid to be assigned to Request:
 	//
 	//	*Call_Open
-	//	*Call_Attach
 	//	*Call_KeepAlive
 	//	*Call_Acquire
 	//	*Call_Release
 	//	*Call_Cancel
 	//	*Call_Close
-	//	*Call_Fast
-	Request isCall_Request `protobuf_oneof:"request"`
-	// If the lock's shard has stopped responding, the call fails at once with SHARD_STALLED instead of waiting for it.
-	FailFast      bool `protobuf:"varint,10,opt,name=fail_fast,json=failFast,proto3" json:"fail_fast,omitempty"`
+	//	*Call_Extend
+	//	*Call_SetMinHold
+	//	*Call_Describe
+	//	*Call_CheckToken
+	//	*Call_List
+	//	*Call_ListStrictOnly
+	//	*Call_ForceRelease
+	//	*Call_SetLimit
+	//	*Call_ListSessions
+	//	*Call_RevokeSession
+	Request       isCall_Request `protobuf_oneof:"request"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -945,6 +895,20 @@ func (x *Call) GetId() uint64 {
 	return 0
 }
 
+func (x *Call) GetAbort() bool {
+	if x != nil {
+		return x.Abort
+	}
+	return false
+}
+
+func (x *Call) GetFailFast() bool {
+	if x != nil {
+		return x.FailFast
+	}
+	return false
+}
+
 func (x *Call) GetRequest() isCall_Request {
 	if x != nil {
 		return x.Request
@@ -956,15 +920,6 @@ func (x *Call) GetOpen() *OpenSessionRequest {
 	if x != nil {
 		if x, ok := x.Request.(*Call_Open); ok {
 			return x.Open
-		}
-	}
-	return nil
-}
-
-func (x *Call) GetAttach() *AttachRequest {
-	if x != nil {
-		if x, ok := x.Request.(*Call_Attach); ok {
-			return x.Attach
 		}
 	}
 	return nil
@@ -1015,20 +970,94 @@ func (x *Call) GetClose() *CloseSessionRequest {
 	return nil
 }
 
-func (x *Call) GetFast() *FastOp {
+func (x *Call) GetExtend() *ExtendRequest {
 	if x != nil {
-		if x, ok := x.Request.(*Call_Fast); ok {
-			return x.Fast
+		if x, ok := x.Request.(*Call_Extend); ok {
+			return x.Extend
 		}
 	}
 	return nil
 }
 
-func (x *Call) GetFailFast() bool {
+func (x *Call) GetSetMinHold() *SetMinHoldRequest {
 	if x != nil {
-		return x.FailFast
+		if x, ok := x.Request.(*Call_SetMinHold); ok {
+			return x.SetMinHold
+		}
 	}
-	return false
+	return nil
+}
+
+func (x *Call) GetDescribe() *DescribeRequest {
+	if x != nil {
+		if x, ok := x.Request.(*Call_Describe); ok {
+			return x.Describe
+		}
+	}
+	return nil
+}
+
+func (x *Call) GetCheckToken() *CheckTokenRequest {
+	if x != nil {
+		if x, ok := x.Request.(*Call_CheckToken); ok {
+			return x.CheckToken
+		}
+	}
+	return nil
+}
+
+func (x *Call) GetList() *ListRequest {
+	if x != nil {
+		if x, ok := x.Request.(*Call_List); ok {
+			return x.List
+		}
+	}
+	return nil
+}
+
+func (x *Call) GetListStrictOnly() *ListStrictOnlyRequest {
+	if x != nil {
+		if x, ok := x.Request.(*Call_ListStrictOnly); ok {
+			return x.ListStrictOnly
+		}
+	}
+	return nil
+}
+
+func (x *Call) GetForceRelease() *ForceReleaseRequest {
+	if x != nil {
+		if x, ok := x.Request.(*Call_ForceRelease); ok {
+			return x.ForceRelease
+		}
+	}
+	return nil
+}
+
+func (x *Call) GetSetLimit() *SetLimitRequest {
+	if x != nil {
+		if x, ok := x.Request.(*Call_SetLimit); ok {
+			return x.SetLimit
+		}
+	}
+	return nil
+}
+
+func (x *Call) GetListSessions() *ListSessionsRequest {
+	if x != nil {
+		if x, ok := x.Request.(*Call_ListSessions); ok {
+			return x.ListSessions
+		}
+	}
+	return nil
+}
+
+func (x *Call) GetRevokeSession() *RevokeSessionRequest {
+	if x != nil {
+		if x, ok := x.Request.(*Call_RevokeSession); ok {
+			return x.RevokeSession
+		}
+	}
+	return nil
 }
 
 type isCall_Request interface {
@@ -1039,17 +1068,11 @@ type Call_Open struct {
 	Open *OpenSessionRequest `protobuf:"bytes,2,opt,name=open,proto3,oneof"`
 }
 
-type Call_Attach struct {
-	Attach *AttachRequest `protobuf:"bytes,3,opt,name=attach,proto3,oneof"`
-}
-
 type Call_KeepAlive struct {
-	// With neither tags nor holds, it renews nothing instead of searching.
 	KeepAlive *KeepAliveRequest `protobuf:"bytes,4,opt,name=keep_alive,json=keepAlive,proto3,oneof"`
 }
 
 type Call_Acquire struct {
-	// These three require a seq.
 	Acquire *AcquireRequest `protobuf:"bytes,5,opt,name=acquire,proto3,oneof"`
 }
 
@@ -1062,17 +1085,50 @@ type Call_Cancel struct {
 }
 
 type Call_Close struct {
-	// A stream carries one close at a time. Another fails with LIMIT_REACHED until that one has its reply.
 	Close *CloseSessionRequest `protobuf:"bytes,8,opt,name=close,proto3,oneof"`
 }
 
-type Call_Fast struct {
-	Fast *FastOp `protobuf:"bytes,9,opt,name=fast,proto3,oneof"`
+type Call_Extend struct {
+	Extend *ExtendRequest `protobuf:"bytes,9,opt,name=extend,proto3,oneof"`
+}
+
+type Call_SetMinHold struct {
+	SetMinHold *SetMinHoldRequest `protobuf:"bytes,11,opt,name=set_min_hold,json=setMinHold,proto3,oneof"`
+}
+
+type Call_Describe struct {
+	Describe *DescribeRequest `protobuf:"bytes,12,opt,name=describe,proto3,oneof"`
+}
+
+type Call_CheckToken struct {
+	CheckToken *CheckTokenRequest `protobuf:"bytes,13,opt,name=check_token,json=checkToken,proto3,oneof"`
+}
+
+type Call_List struct {
+	List *ListRequest `protobuf:"bytes,14,opt,name=list,proto3,oneof"`
+}
+
+type Call_ListStrictOnly struct {
+	ListStrictOnly *ListStrictOnlyRequest `protobuf:"bytes,15,opt,name=list_strict_only,json=listStrictOnly,proto3,oneof"`
+}
+
+type Call_ForceRelease struct {
+	ForceRelease *ForceReleaseRequest `protobuf:"bytes,16,opt,name=force_release,json=forceRelease,proto3,oneof"`
+}
+
+type Call_SetLimit struct {
+	SetLimit *SetLimitRequest `protobuf:"bytes,17,opt,name=set_limit,json=setLimit,proto3,oneof"`
+}
+
+type Call_ListSessions struct {
+	ListSessions *ListSessionsRequest `protobuf:"bytes,18,opt,name=list_sessions,json=listSessions,proto3,oneof"`
+}
+
+type Call_RevokeSession struct {
+	RevokeSession *RevokeSessionRequest `protobuf:"bytes,19,opt,name=revoke_session,json=revokeSession,proto3,oneof"`
 }
 
 func (*Call_Open) isCall_Request() {}
-
-func (*Call_Attach) isCall_Request() {}
 
 func (*Call_KeepAlive) isCall_Request() {}
 
@@ -1084,79 +1140,53 @@ func (*Call_Cancel) isCall_Request() {}
 
 func (*Call_Close) isCall_Request() {}
 
-func (*Call_Fast) isCall_Request() {}
+func (*Call_Extend) isCall_Request() {}
 
-// AttachRequest selects an existing session for a stream. It has no reply, and concerns no shard.
-type AttachRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	SessionId     string                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
+func (*Call_SetMinHold) isCall_Request() {}
 
-func (x *AttachRequest) Reset() {
-	*x = AttachRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[7]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
+func (*Call_Describe) isCall_Request() {}
 
-func (x *AttachRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
+func (*Call_CheckToken) isCall_Request() {}
 
-func (*AttachRequest) ProtoMessage() {}
+func (*Call_List) isCall_Request() {}
 
-func (x *AttachRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[7]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
+func (*Call_ListStrictOnly) isCall_Request() {}
 
-// Deprecated: Use AttachRequest.ProtoReflect.Descriptor instead.
-func (*AttachRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{7}
-}
+func (*Call_ForceRelease) isCall_Request() {}
 
-func (x *AttachRequest) GetSessionId() string {
-	if x != nil {
-		return x.SessionId
-	}
-	return ""
-}
+func (*Call_SetLimit) isCall_Request() {}
 
-// SessionResponse is one frame from the gateway.
-type SessionResponse struct {
+func (*Call_ListSessions) isCall_Request() {}
+
+func (*Call_RevokeSession) isCall_Request() {}
+
+// StreamResponse is one frame from the gateway.
+type StreamResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// In any order.
 	Replies []*Reply `protobuf:"bytes,1,rep,name=replies,proto3" json:"replies,omitempty"`
-	// The session may have lost a hold. A KeepAlive tells the client which one, sooner than its next regular renewal.
-	Renew         bool `protobuf:"varint,2,opt,name=renew,proto3" json:"renew,omitempty"`
+	// Sessions that may have lost a hold, by the session_id of their latest calls on this stream. A KeepAlive tells the
+	// client which hold, sooner than its next regular renewal. This hint can be missing.
+	Renew         []string `protobuf:"bytes,2,rep,name=renew,proto3" json:"renew,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *SessionResponse) Reset() {
-	*x = SessionResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[8]
+func (x *StreamResponse) Reset() {
+	*x = StreamResponse{}
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *SessionResponse) String() string {
+func (x *StreamResponse) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*SessionResponse) ProtoMessage() {}
+func (*StreamResponse) ProtoMessage() {}
 
-func (x *SessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[8]
+func (x *StreamResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1167,23 +1197,23 @@ func (x *SessionResponse) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use SessionResponse.ProtoReflect.Descriptor instead.
-func (*SessionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{8}
+// Deprecated: Use StreamResponse.ProtoReflect.Descriptor instead.
+func (*StreamResponse) Descriptor() ([]byte, []int) {
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{7}
 }
 
-func (x *SessionResponse) GetReplies() []*Reply {
+func (x *StreamResponse) GetReplies() []*Reply {
 	if x != nil {
 		return x.Replies
 	}
 	return nil
 }
 
-func (x *SessionResponse) GetRenew() bool {
+func (x *StreamResponse) GetRenew() []string {
 	if x != nil {
 		return x.Renew
 	}
-	return false
+	return nil
 }
 
 // Reply is a response to a Call. Each call has exactly one without `more`, unless the stream ends first.
@@ -1201,7 +1231,16 @@ type Reply struct {
 	//	*Reply_Release
 	//	*Reply_Cancel
 	//	*Reply_Close
-	//	*Reply_Fast
+	//	*Reply_Extend
+	//	*Reply_SetMinHold
+	//	*Reply_Describe
+	//	*Reply_CheckToken
+	//	*Reply_List
+	//	*Reply_ListStrictOnly
+	//	*Reply_ForceRelease
+	//	*Reply_SetLimit
+	//	*Reply_ListSessions
+	//	*Reply_RevokeSession
 	Result        isReply_Result `protobuf_oneof:"result"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1209,7 +1248,7 @@ type Reply struct {
 
 func (x *Reply) Reset() {
 	*x = Reply{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[9]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1221,7 +1260,7 @@ func (x *Reply) String() string {
 func (*Reply) ProtoMessage() {}
 
 func (x *Reply) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[9]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1234,7 +1273,7 @@ func (x *Reply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reply.ProtoReflect.Descriptor instead.
 func (*Reply) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{9}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Reply) GetId() uint64 {
@@ -1321,10 +1360,91 @@ func (x *Reply) GetClose() *CloseSessionResponse {
 	return nil
 }
 
-func (x *Reply) GetFast() *FastResult {
+func (x *Reply) GetExtend() *ExtendResponse {
 	if x != nil {
-		if x, ok := x.Result.(*Reply_Fast); ok {
-			return x.Fast
+		if x, ok := x.Result.(*Reply_Extend); ok {
+			return x.Extend
+		}
+	}
+	return nil
+}
+
+func (x *Reply) GetSetMinHold() *SetMinHoldResponse {
+	if x != nil {
+		if x, ok := x.Result.(*Reply_SetMinHold); ok {
+			return x.SetMinHold
+		}
+	}
+	return nil
+}
+
+func (x *Reply) GetDescribe() *DescribeResponse {
+	if x != nil {
+		if x, ok := x.Result.(*Reply_Describe); ok {
+			return x.Describe
+		}
+	}
+	return nil
+}
+
+func (x *Reply) GetCheckToken() *CheckTokenResponse {
+	if x != nil {
+		if x, ok := x.Result.(*Reply_CheckToken); ok {
+			return x.CheckToken
+		}
+	}
+	return nil
+}
+
+func (x *Reply) GetList() *ListResponse {
+	if x != nil {
+		if x, ok := x.Result.(*Reply_List); ok {
+			return x.List
+		}
+	}
+	return nil
+}
+
+func (x *Reply) GetListStrictOnly() *ListStrictOnlyResponse {
+	if x != nil {
+		if x, ok := x.Result.(*Reply_ListStrictOnly); ok {
+			return x.ListStrictOnly
+		}
+	}
+	return nil
+}
+
+func (x *Reply) GetForceRelease() *ForceReleaseResponse {
+	if x != nil {
+		if x, ok := x.Result.(*Reply_ForceRelease); ok {
+			return x.ForceRelease
+		}
+	}
+	return nil
+}
+
+func (x *Reply) GetSetLimit() *SetLimitResponse {
+	if x != nil {
+		if x, ok := x.Result.(*Reply_SetLimit); ok {
+			return x.SetLimit
+		}
+	}
+	return nil
+}
+
+func (x *Reply) GetListSessions() *ListSessionsResponse {
+	if x != nil {
+		if x, ok := x.Result.(*Reply_ListSessions); ok {
+			return x.ListSessions
+		}
+	}
+	return nil
+}
+
+func (x *Reply) GetRevokeSession() *RevokeSessionResponse {
+	if x != nil {
+		if x, ok := x.Result.(*Reply_RevokeSession); ok {
+			return x.RevokeSession
 		}
 	}
 	return nil
@@ -1362,8 +1482,44 @@ type Reply_Close struct {
 	Close *CloseSessionResponse `protobuf:"bytes,9,opt,name=close,proto3,oneof"`
 }
 
-type Reply_Fast struct {
-	Fast *FastResult `protobuf:"bytes,10,opt,name=fast,proto3,oneof"`
+type Reply_Extend struct {
+	Extend *ExtendResponse `protobuf:"bytes,10,opt,name=extend,proto3,oneof"`
+}
+
+type Reply_SetMinHold struct {
+	SetMinHold *SetMinHoldResponse `protobuf:"bytes,11,opt,name=set_min_hold,json=setMinHold,proto3,oneof"`
+}
+
+type Reply_Describe struct {
+	Describe *DescribeResponse `protobuf:"bytes,12,opt,name=describe,proto3,oneof"`
+}
+
+type Reply_CheckToken struct {
+	CheckToken *CheckTokenResponse `protobuf:"bytes,13,opt,name=check_token,json=checkToken,proto3,oneof"`
+}
+
+type Reply_List struct {
+	List *ListResponse `protobuf:"bytes,14,opt,name=list,proto3,oneof"`
+}
+
+type Reply_ListStrictOnly struct {
+	ListStrictOnly *ListStrictOnlyResponse `protobuf:"bytes,15,opt,name=list_strict_only,json=listStrictOnly,proto3,oneof"`
+}
+
+type Reply_ForceRelease struct {
+	ForceRelease *ForceReleaseResponse `protobuf:"bytes,16,opt,name=force_release,json=forceRelease,proto3,oneof"`
+}
+
+type Reply_SetLimit struct {
+	SetLimit *SetLimitResponse `protobuf:"bytes,17,opt,name=set_limit,json=setLimit,proto3,oneof"`
+}
+
+type Reply_ListSessions struct {
+	ListSessions *ListSessionsResponse `protobuf:"bytes,18,opt,name=list_sessions,json=listSessions,proto3,oneof"`
+}
+
+type Reply_RevokeSession struct {
+	RevokeSession *RevokeSessionResponse `protobuf:"bytes,19,opt,name=revoke_session,json=revokeSession,proto3,oneof"`
 }
 
 func (*Reply_Failure) isReply_Result() {}
@@ -1380,136 +1536,25 @@ func (*Reply_Cancel) isReply_Result() {}
 
 func (*Reply_Close) isReply_Result() {}
 
-func (*Reply_Fast) isReply_Result() {}
+func (*Reply_Extend) isReply_Result() {}
 
-// FastOp is an idempotent operation on a lock of TIER_FAST. It never queues, and operations in flight may be reordered.
-// After a failure with UNAVAILABLE it may have been applied. The session only supplies the holder's client name.
-type FastOp struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Verb  FastVerb               `protobuf:"varint,1,opt,name=verb,proto3,enum=mortise.lock.v1.FastVerb" json:"verb,omitempty"`
-	// As in AcquireRequest.
-	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// Identifies the hold: 1 to 2^53-1, chosen at random by the client for each acquire. Optional for DESCRIBE.
-	Token uint64 `protobuf:"varint,3,opt,name=token,proto3" json:"token,omitempty"`
-	// For ACQUIRE and EXTEND: 100 to 600,000; unset or 0: 8,000.
-	TtlMs         uint64 `protobuf:"varint,4,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
+func (*Reply_SetMinHold) isReply_Result() {}
 
-func (x *FastOp) Reset() {
-	*x = FastOp{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[10]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
+func (*Reply_Describe) isReply_Result() {}
 
-func (x *FastOp) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
+func (*Reply_CheckToken) isReply_Result() {}
 
-func (*FastOp) ProtoMessage() {}
+func (*Reply_List) isReply_Result() {}
 
-func (x *FastOp) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[10]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
+func (*Reply_ListStrictOnly) isReply_Result() {}
 
-// Deprecated: Use FastOp.ProtoReflect.Descriptor instead.
-func (*FastOp) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{10}
-}
+func (*Reply_ForceRelease) isReply_Result() {}
 
-func (x *FastOp) GetVerb() FastVerb {
-	if x != nil {
-		return x.Verb
-	}
-	return FastVerb_FAST_VERB_UNSPECIFIED
-}
+func (*Reply_SetLimit) isReply_Result() {}
 
-func (x *FastOp) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
+func (*Reply_ListSessions) isReply_Result() {}
 
-func (x *FastOp) GetToken() uint64 {
-	if x != nil {
-		return x.Token
-	}
-	return 0
-}
-
-func (x *FastOp) GetTtlMs() uint64 {
-	if x != nil {
-		return x.TtlMs
-	}
-	return 0
-}
-
-// FastResult is the response to FastOp.
-type FastResult struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// See FastVerb.
-	Ok bool `protobuf:"varint,1,opt,name=ok,proto3" json:"ok,omitempty"`
-	// The current hold, after a DESCRIBE with ok or an ACQUIRE without. Fields that the backend does not store are unset.
-	// The token suffices to release the lock, so it is 0 unless it equals FastOp.token.
-	Holder        *Holder `protobuf:"bytes,2,opt,name=holder,proto3" json:"holder,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *FastResult) Reset() {
-	*x = FastResult{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[11]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *FastResult) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*FastResult) ProtoMessage() {}
-
-func (x *FastResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[11]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use FastResult.ProtoReflect.Descriptor instead.
-func (*FastResult) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{11}
-}
-
-func (x *FastResult) GetOk() bool {
-	if x != nil {
-		return x.Ok
-	}
-	return false
-}
-
-func (x *FastResult) GetHolder() *Holder {
-	if x != nil {
-		return x.Holder
-	}
-	return nil
-}
+func (*Reply_RevokeSession) isReply_Result() {}
 
 // LostHold identifies a hold that ended without a release by its session.
 type LostHold struct {
@@ -1526,7 +1571,7 @@ type LostHold struct {
 
 func (x *LostHold) Reset() {
 	*x = LostHold{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[12]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1538,7 +1583,7 @@ func (x *LostHold) String() string {
 func (*LostHold) ProtoMessage() {}
 
 func (x *LostHold) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[12]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1551,7 +1596,7 @@ func (x *LostHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostHold.ProtoReflect.Descriptor instead.
 func (*LostHold) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{12}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *LostHold) GetName() string {
@@ -1602,7 +1647,7 @@ type OpenSessionRequest struct {
 
 func (x *OpenSessionRequest) Reset() {
 	*x = OpenSessionRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[13]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1614,7 +1659,7 @@ func (x *OpenSessionRequest) String() string {
 func (*OpenSessionRequest) ProtoMessage() {}
 
 func (x *OpenSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[13]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1627,7 +1672,7 @@ func (x *OpenSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenSessionRequest.ProtoReflect.Descriptor instead.
 func (*OpenSessionRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{13}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *OpenSessionRequest) GetClient() string {
@@ -1655,7 +1700,7 @@ type OpenSessionResponse struct {
 
 func (x *OpenSessionResponse) Reset() {
 	*x = OpenSessionResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[14]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1667,7 +1712,7 @@ func (x *OpenSessionResponse) String() string {
 func (*OpenSessionResponse) ProtoMessage() {}
 
 func (x *OpenSessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[14]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1680,7 +1725,7 @@ func (x *OpenSessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenSessionResponse.ProtoReflect.Descriptor instead.
 func (*OpenSessionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{14}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *OpenSessionResponse) GetSessionId() string {
@@ -1716,7 +1761,7 @@ type KeepAliveRequest struct {
 
 func (x *KeepAliveRequest) Reset() {
 	*x = KeepAliveRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[15]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1728,7 +1773,7 @@ func (x *KeepAliveRequest) String() string {
 func (*KeepAliveRequest) ProtoMessage() {}
 
 func (x *KeepAliveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[15]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1741,7 +1786,7 @@ func (x *KeepAliveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAliveRequest.ProtoReflect.Descriptor instead.
 func (*KeepAliveRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{15}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *KeepAliveRequest) GetSessionId() string {
@@ -1783,7 +1828,7 @@ type HoldRef struct {
 
 func (x *HoldRef) Reset() {
 	*x = HoldRef{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[16]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1795,7 +1840,7 @@ func (x *HoldRef) String() string {
 func (*HoldRef) ProtoMessage() {}
 
 func (x *HoldRef) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[16]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1808,7 +1853,7 @@ func (x *HoldRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldRef.ProtoReflect.Descriptor instead.
 func (*HoldRef) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{16}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *HoldRef) GetName() string {
@@ -1843,7 +1888,7 @@ type HoldStatus struct {
 
 func (x *HoldStatus) Reset() {
 	*x = HoldStatus{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[17]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1855,7 +1900,7 @@ func (x *HoldStatus) String() string {
 func (*HoldStatus) ProtoMessage() {}
 
 func (x *HoldStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[17]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1868,7 +1913,7 @@ func (x *HoldStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldStatus.ProtoReflect.Descriptor instead.
 func (*HoldStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{17}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *HoldStatus) GetName() string {
@@ -1949,7 +1994,7 @@ type KeepAliveResponse struct {
 
 func (x *KeepAliveResponse) Reset() {
 	*x = KeepAliveResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[18]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1961,7 +2006,7 @@ func (x *KeepAliveResponse) String() string {
 func (*KeepAliveResponse) ProtoMessage() {}
 
 func (x *KeepAliveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[18]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1974,7 +2019,7 @@ func (x *KeepAliveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAliveResponse.ProtoReflect.Descriptor instead.
 func (*KeepAliveResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{18}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *KeepAliveResponse) GetLeaseForMs() uint64 {
@@ -2048,7 +2093,7 @@ type ChangedTag struct {
 
 func (x *ChangedTag) Reset() {
 	*x = ChangedTag{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[19]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2060,7 +2105,7 @@ func (x *ChangedTag) String() string {
 func (*ChangedTag) ProtoMessage() {}
 
 func (x *ChangedTag) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[19]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2073,7 +2118,7 @@ func (x *ChangedTag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangedTag.ProtoReflect.Descriptor instead.
 func (*ChangedTag) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{19}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ChangedTag) GetTag() string {
@@ -2108,7 +2153,7 @@ type Orphan struct {
 
 func (x *Orphan) Reset() {
 	*x = Orphan{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[20]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2120,7 +2165,7 @@ func (x *Orphan) String() string {
 func (*Orphan) ProtoMessage() {}
 
 func (x *Orphan) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[20]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2133,7 +2178,7 @@ func (x *Orphan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Orphan.ProtoReflect.Descriptor instead.
 func (*Orphan) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{20}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Orphan) GetName() string {
@@ -2165,7 +2210,7 @@ type CloseSessionRequest struct {
 
 func (x *CloseSessionRequest) Reset() {
 	*x = CloseSessionRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[21]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2177,7 +2222,7 @@ func (x *CloseSessionRequest) String() string {
 func (*CloseSessionRequest) ProtoMessage() {}
 
 func (x *CloseSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[21]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2190,7 +2235,7 @@ func (x *CloseSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseSessionRequest.ProtoReflect.Descriptor instead.
 func (*CloseSessionRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{21}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *CloseSessionRequest) GetSessionId() string {
@@ -2222,7 +2267,7 @@ type CloseSessionResponse struct {
 
 func (x *CloseSessionResponse) Reset() {
 	*x = CloseSessionResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[22]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2234,7 +2279,7 @@ func (x *CloseSessionResponse) String() string {
 func (*CloseSessionResponse) ProtoMessage() {}
 
 func (x *CloseSessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[22]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2247,7 +2292,7 @@ func (x *CloseSessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseSessionResponse.ProtoReflect.Descriptor instead.
 func (*CloseSessionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{22}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{19}
 }
 
 // AcquireRequest requests a lock.
@@ -2297,6 +2342,9 @@ type AcquireRequest struct {
 	Provisional bool `protobuf:"varint,17,opt,name=provisional,proto3" json:"provisional,omitempty"`
 	// With seq: repeats the acquire to confirm its grant, which had this fencing token. The response is the grant again,
 	// or STALE_REQUEST if that hold has ended. Such a request never creates a hold or wait.
+	//
+	// With TIER_FAST, instead of request_id: the token that the hold will have, a random number from 1 to 2^50. The
+	// client can then release the lock even if the response is lost.
 	Token         *uint64 `protobuf:"varint,18,opt,name=token,proto3,oneof" json:"token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2304,7 +2352,7 @@ type AcquireRequest struct {
 
 func (x *AcquireRequest) Reset() {
 	*x = AcquireRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[23]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2316,7 +2364,7 @@ func (x *AcquireRequest) String() string {
 func (*AcquireRequest) ProtoMessage() {}
 
 func (x *AcquireRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[23]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2329,7 +2377,7 @@ func (x *AcquireRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcquireRequest.ProtoReflect.Descriptor instead.
 func (*AcquireRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{23}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *AcquireRequest) GetSessionId() string {
@@ -2450,7 +2498,7 @@ type AcquireResponse struct {
 	Token   uint64                 `protobuf:"varint,2,opt,name=token,proto3" json:"token,omitempty"`
 	// The lease, measured from the time the request was sent.
 	LeaseForMs uint64 `protobuf:"varint,3,opt,name=lease_for_ms,json=leaseForMs,proto3" json:"lease_for_ms,omitempty"`
-	// The end of the lease on the gateway's wall clock, for display only. Unset on a stream.
+	// The end of the lease on the gateway's wall clock, for display only.
 	LeaseUntilUnixMs int64 `protobuf:"varint,4,opt,name=lease_until_unix_ms,json=leaseUntilUnixMs,proto3" json:"lease_until_unix_ms,omitempty"`
 	// The current holders, if the lock was not granted.
 	Holders []*Holder `protobuf:"bytes,5,rep,name=holders,proto3" json:"holders,omitempty"`
@@ -2469,7 +2517,7 @@ type AcquireResponse struct {
 
 func (x *AcquireResponse) Reset() {
 	*x = AcquireResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[24]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2481,7 +2529,7 @@ func (x *AcquireResponse) String() string {
 func (*AcquireResponse) ProtoMessage() {}
 
 func (x *AcquireResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[24]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2494,7 +2542,7 @@ func (x *AcquireResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcquireResponse.ProtoReflect.Descriptor instead.
 func (*AcquireResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{24}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *AcquireResponse) GetGranted() bool {
@@ -2572,7 +2620,7 @@ type ExtendRequest struct {
 
 func (x *ExtendRequest) Reset() {
 	*x = ExtendRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[25]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2584,7 +2632,7 @@ func (x *ExtendRequest) String() string {
 func (*ExtendRequest) ProtoMessage() {}
 
 func (x *ExtendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[25]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2597,7 +2645,7 @@ func (x *ExtendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExtendRequest.ProtoReflect.Descriptor instead.
 func (*ExtendRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{25}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ExtendRequest) GetName() string {
@@ -2631,7 +2679,7 @@ type ExtendResponse struct {
 
 func (x *ExtendResponse) Reset() {
 	*x = ExtendResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[26]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2643,7 +2691,7 @@ func (x *ExtendResponse) String() string {
 func (*ExtendResponse) ProtoMessage() {}
 
 func (x *ExtendResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[26]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2656,7 +2704,7 @@ func (x *ExtendResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExtendResponse.ProtoReflect.Descriptor instead.
 func (*ExtendResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{26}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ExtendResponse) GetLeaseForMs() uint64 {
@@ -2685,7 +2733,7 @@ type ReleaseRequest struct {
 
 func (x *ReleaseRequest) Reset() {
 	*x = ReleaseRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[27]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2697,7 +2745,7 @@ func (x *ReleaseRequest) String() string {
 func (*ReleaseRequest) ProtoMessage() {}
 
 func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[27]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2710,7 +2758,7 @@ func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{27}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ReleaseRequest) GetName() string {
@@ -2770,7 +2818,7 @@ type ReleaseResponse struct {
 
 func (x *ReleaseResponse) Reset() {
 	*x = ReleaseResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[28]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2782,7 +2830,7 @@ func (x *ReleaseResponse) String() string {
 func (*ReleaseResponse) ProtoMessage() {}
 
 func (x *ReleaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[28]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2795,7 +2843,7 @@ func (x *ReleaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{28}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{25}
 }
 
 type CancelRequest struct {
@@ -2813,7 +2861,7 @@ type CancelRequest struct {
 
 func (x *CancelRequest) Reset() {
 	*x = CancelRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[29]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2825,7 +2873,7 @@ func (x *CancelRequest) String() string {
 func (*CancelRequest) ProtoMessage() {}
 
 func (x *CancelRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[29]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2838,7 +2886,7 @@ func (x *CancelRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelRequest.ProtoReflect.Descriptor instead.
 func (*CancelRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{29}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *CancelRequest) GetSessionId() string {
@@ -2884,7 +2932,7 @@ type CancelResponse struct {
 
 func (x *CancelResponse) Reset() {
 	*x = CancelResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[30]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2896,7 +2944,7 @@ func (x *CancelResponse) String() string {
 func (*CancelResponse) ProtoMessage() {}
 
 func (x *CancelResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[30]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2909,7 +2957,7 @@ func (x *CancelResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelResponse.ProtoReflect.Descriptor instead.
 func (*CancelResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{30}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{27}
 }
 
 type SetMinHoldRequest struct {
@@ -2928,7 +2976,7 @@ type SetMinHoldRequest struct {
 
 func (x *SetMinHoldRequest) Reset() {
 	*x = SetMinHoldRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[31]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2940,7 +2988,7 @@ func (x *SetMinHoldRequest) String() string {
 func (*SetMinHoldRequest) ProtoMessage() {}
 
 func (x *SetMinHoldRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[31]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2953,7 +3001,7 @@ func (x *SetMinHoldRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMinHoldRequest.ProtoReflect.Descriptor instead.
 func (*SetMinHoldRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{31}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *SetMinHoldRequest) GetName() string {
@@ -2992,7 +3040,7 @@ type SetMinHoldResponse struct {
 
 func (x *SetMinHoldResponse) Reset() {
 	*x = SetMinHoldResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[32]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3004,7 +3052,7 @@ func (x *SetMinHoldResponse) String() string {
 func (*SetMinHoldResponse) ProtoMessage() {}
 
 func (x *SetMinHoldResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[32]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3017,7 +3065,7 @@ func (x *SetMinHoldResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMinHoldResponse.ProtoReflect.Descriptor instead.
 func (*SetMinHoldResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{32}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{29}
 }
 
 type DescribeRequest struct {
@@ -3035,7 +3083,7 @@ type DescribeRequest struct {
 
 func (x *DescribeRequest) Reset() {
 	*x = DescribeRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[33]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3047,7 +3095,7 @@ func (x *DescribeRequest) String() string {
 func (*DescribeRequest) ProtoMessage() {}
 
 func (x *DescribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[33]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3060,7 +3108,7 @@ func (x *DescribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeRequest.ProtoReflect.Descriptor instead.
 func (*DescribeRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{33}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DescribeRequest) GetName() string {
@@ -3118,7 +3166,7 @@ type DescribeResponse struct {
 
 func (x *DescribeResponse) Reset() {
 	*x = DescribeResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[34]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3130,7 +3178,7 @@ func (x *DescribeResponse) String() string {
 func (*DescribeResponse) ProtoMessage() {}
 
 func (x *DescribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[34]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3143,7 +3191,7 @@ func (x *DescribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeResponse.ProtoReflect.Descriptor instead.
 func (*DescribeResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{34}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DescribeResponse) GetName() string {
@@ -3238,7 +3286,7 @@ type Waiter struct {
 
 func (x *Waiter) Reset() {
 	*x = Waiter{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[35]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3250,7 +3298,7 @@ func (x *Waiter) String() string {
 func (*Waiter) ProtoMessage() {}
 
 func (x *Waiter) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[35]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3263,7 +3311,7 @@ func (x *Waiter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Waiter.ProtoReflect.Descriptor instead.
 func (*Waiter) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{35}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Waiter) GetClient() string {
@@ -3321,7 +3369,7 @@ type ListRequest struct {
 
 func (x *ListRequest) Reset() {
 	*x = ListRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[36]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3333,7 +3381,7 @@ func (x *ListRequest) String() string {
 func (*ListRequest) ProtoMessage() {}
 
 func (x *ListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[36]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3346,7 +3394,7 @@ func (x *ListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequest.ProtoReflect.Descriptor instead.
 func (*ListRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{36}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ListRequest) GetWithWaiters() bool {
@@ -3409,7 +3457,7 @@ type ListResponse struct {
 
 func (x *ListResponse) Reset() {
 	*x = ListResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[37]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3421,7 +3469,7 @@ func (x *ListResponse) String() string {
 func (*ListResponse) ProtoMessage() {}
 
 func (x *ListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[37]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3434,7 +3482,7 @@ func (x *ListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResponse.ProtoReflect.Descriptor instead.
 func (*ListResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{37}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ListResponse) GetLocks() []*DescribeResponse {
@@ -3476,7 +3524,7 @@ type CheckTokenRequest struct {
 
 func (x *CheckTokenRequest) Reset() {
 	*x = CheckTokenRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[38]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3488,7 +3536,7 @@ func (x *CheckTokenRequest) String() string {
 func (*CheckTokenRequest) ProtoMessage() {}
 
 func (x *CheckTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[38]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3501,7 +3549,7 @@ func (x *CheckTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTokenRequest.ProtoReflect.Descriptor instead.
 func (*CheckTokenRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{38}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *CheckTokenRequest) GetName() string {
@@ -3534,7 +3582,7 @@ type CheckTokenResponse struct {
 
 func (x *CheckTokenResponse) Reset() {
 	*x = CheckTokenResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[39]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3546,7 +3594,7 @@ func (x *CheckTokenResponse) String() string {
 func (*CheckTokenResponse) ProtoMessage() {}
 
 func (x *CheckTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[39]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3559,7 +3607,7 @@ func (x *CheckTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTokenResponse.ProtoReflect.Descriptor instead.
 func (*CheckTokenResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{39}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *CheckTokenResponse) GetCurrent() bool {
@@ -3577,7 +3625,7 @@ type ListStrictOnlyRequest struct {
 
 func (x *ListStrictOnlyRequest) Reset() {
 	*x = ListStrictOnlyRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[40]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3589,7 +3637,7 @@ func (x *ListStrictOnlyRequest) String() string {
 func (*ListStrictOnlyRequest) ProtoMessage() {}
 
 func (x *ListStrictOnlyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[40]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3602,7 +3650,7 @@ func (x *ListStrictOnlyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStrictOnlyRequest.ProtoReflect.Descriptor instead.
 func (*ListStrictOnlyRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{40}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{37}
 }
 
 type ListStrictOnlyResponse struct {
@@ -3620,7 +3668,7 @@ type ListStrictOnlyResponse struct {
 
 func (x *ListStrictOnlyResponse) Reset() {
 	*x = ListStrictOnlyResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3632,7 +3680,7 @@ func (x *ListStrictOnlyResponse) String() string {
 func (*ListStrictOnlyResponse) ProtoMessage() {}
 
 func (x *ListStrictOnlyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3645,7 +3693,7 @@ func (x *ListStrictOnlyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStrictOnlyResponse.ProtoReflect.Descriptor instead.
 func (*ListStrictOnlyResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{41}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ListStrictOnlyResponse) GetPatterns() []string {
@@ -3684,7 +3732,7 @@ type ForceReleaseRequest struct {
 
 func (x *ForceReleaseRequest) Reset() {
 	*x = ForceReleaseRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3696,7 +3744,7 @@ func (x *ForceReleaseRequest) String() string {
 func (*ForceReleaseRequest) ProtoMessage() {}
 
 func (x *ForceReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3709,7 +3757,7 @@ func (x *ForceReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceReleaseRequest.ProtoReflect.Descriptor instead.
 func (*ForceReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{42}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ForceReleaseRequest) GetName() string {
@@ -3747,7 +3795,7 @@ type ForceReleaseResponse struct {
 
 func (x *ForceReleaseResponse) Reset() {
 	*x = ForceReleaseResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3759,7 +3807,7 @@ func (x *ForceReleaseResponse) String() string {
 func (*ForceReleaseResponse) ProtoMessage() {}
 
 func (x *ForceReleaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3772,7 +3820,7 @@ func (x *ForceReleaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceReleaseResponse.ProtoReflect.Descriptor instead.
 func (*ForceReleaseResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{43}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ForceReleaseResponse) GetReleased() []*Holder {
@@ -3809,7 +3857,7 @@ type SetLimitRequest struct {
 
 func (x *SetLimitRequest) Reset() {
 	*x = SetLimitRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3821,7 +3869,7 @@ func (x *SetLimitRequest) String() string {
 func (*SetLimitRequest) ProtoMessage() {}
 
 func (x *SetLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3834,7 +3882,7 @@ func (x *SetLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLimitRequest.ProtoReflect.Descriptor instead.
 func (*SetLimitRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{44}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *SetLimitRequest) GetName() string {
@@ -3870,7 +3918,7 @@ type SetLimitResponse struct {
 
 func (x *SetLimitResponse) Reset() {
 	*x = SetLimitResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3882,7 +3930,7 @@ func (x *SetLimitResponse) String() string {
 func (*SetLimitResponse) ProtoMessage() {}
 
 func (x *SetLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3895,7 +3943,7 @@ func (x *SetLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLimitResponse.ProtoReflect.Descriptor instead.
 func (*SetLimitResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{45}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *SetLimitResponse) GetPreviousLimit() uint32 {
@@ -3926,7 +3974,7 @@ type ListSessionsRequest struct {
 
 func (x *ListSessionsRequest) Reset() {
 	*x = ListSessionsRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3938,7 +3986,7 @@ func (x *ListSessionsRequest) String() string {
 func (*ListSessionsRequest) ProtoMessage() {}
 
 func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3951,7 +3999,7 @@ func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsRequest.ProtoReflect.Descriptor instead.
 func (*ListSessionsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{46}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ListSessionsRequest) GetClientPrefix() string {
@@ -3989,7 +4037,7 @@ type ListSessionsResponse struct {
 
 func (x *ListSessionsResponse) Reset() {
 	*x = ListSessionsResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4001,7 +4049,7 @@ func (x *ListSessionsResponse) String() string {
 func (*ListSessionsResponse) ProtoMessage() {}
 
 func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4014,7 +4062,7 @@ func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsResponse.ProtoReflect.Descriptor instead.
 func (*ListSessionsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{47}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ListSessionsResponse) GetSessions() []*SessionInfo {
@@ -4054,7 +4102,7 @@ type SessionInfo struct {
 
 func (x *SessionInfo) Reset() {
 	*x = SessionInfo{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4066,7 +4114,7 @@ func (x *SessionInfo) String() string {
 func (*SessionInfo) ProtoMessage() {}
 
 func (x *SessionInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4079,7 +4127,7 @@ func (x *SessionInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionInfo.ProtoReflect.Descriptor instead.
 func (*SessionInfo) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{48}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *SessionInfo) GetId() string {
@@ -4136,7 +4184,7 @@ type RevokeSessionRequest struct {
 
 func (x *RevokeSessionRequest) Reset() {
 	*x = RevokeSessionRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4148,7 +4196,7 @@ func (x *RevokeSessionRequest) String() string {
 func (*RevokeSessionRequest) ProtoMessage() {}
 
 func (x *RevokeSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4161,7 +4209,7 @@ func (x *RevokeSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeSessionRequest.ProtoReflect.Descriptor instead.
 func (*RevokeSessionRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{49}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *RevokeSessionRequest) GetId() string {
@@ -4196,7 +4244,7 @@ type RevokeSessionResponse struct {
 
 func (x *RevokeSessionResponse) Reset() {
 	*x = RevokeSessionResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[50]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4208,7 +4256,7 @@ func (x *RevokeSessionResponse) String() string {
 func (*RevokeSessionResponse) ProtoMessage() {}
 
 func (x *RevokeSessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[50]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4221,7 +4269,7 @@ func (x *RevokeSessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeSessionResponse.ProtoReflect.Descriptor instead.
 func (*RevokeSessionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{50}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *RevokeSessionResponse) GetHoldsReleased() uint64 {
@@ -4309,29 +4357,37 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x06handle\x18\x01 \x01(\tR\x06handle\x12\x16\n" +
 	"\x06client\x18\x02 \x01(\tR\x06client\x12!\n" +
 	"\fremaining_ms\x18\x03 \x01(\x04R\vremainingMs\x12\x14\n" +
-	"\x05token\x18\x04 \x01(\x04R\x05token\"=\n" +
-	"\x0eSessionRequest\x12+\n" +
-	"\x05calls\x18\x01 \x03(\v2\x15.mortise.lock.v1.CallR\x05calls\"\x98\x04\n" +
+	"\x05token\x18\x04 \x01(\x04R\x05token\"<\n" +
+	"\rStreamRequest\x12+\n" +
+	"\x05calls\x18\x01 \x03(\v2\x15.mortise.lock.v1.CallR\x05calls\"\x81\t\n" +
 	"\x04Call\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\x04R\x02id\x129\n" +
-	"\x04open\x18\x02 \x01(\v2#.mortise.lock.v1.OpenSessionRequestH\x00R\x04open\x128\n" +
-	"\x06attach\x18\x03 \x01(\v2\x1e.mortise.lock.v1.AttachRequestH\x00R\x06attach\x12B\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
+	"\x05abort\x18\x03 \x01(\bR\x05abort\x12\x1b\n" +
+	"\tfail_fast\x18\n" +
+	" \x01(\bR\bfailFast\x129\n" +
+	"\x04open\x18\x02 \x01(\v2#.mortise.lock.v1.OpenSessionRequestH\x00R\x04open\x12B\n" +
 	"\n" +
 	"keep_alive\x18\x04 \x01(\v2!.mortise.lock.v1.KeepAliveRequestH\x00R\tkeepAlive\x12;\n" +
 	"\aacquire\x18\x05 \x01(\v2\x1f.mortise.lock.v1.AcquireRequestH\x00R\aacquire\x12;\n" +
 	"\arelease\x18\x06 \x01(\v2\x1f.mortise.lock.v1.ReleaseRequestH\x00R\arelease\x128\n" +
 	"\x06cancel\x18\a \x01(\v2\x1e.mortise.lock.v1.CancelRequestH\x00R\x06cancel\x12<\n" +
-	"\x05close\x18\b \x01(\v2$.mortise.lock.v1.CloseSessionRequestH\x00R\x05close\x12-\n" +
-	"\x04fast\x18\t \x01(\v2\x17.mortise.lock.v1.FastOpH\x00R\x04fast\x12\x1b\n" +
-	"\tfail_fast\x18\n" +
-	" \x01(\bR\bfailFastB\t\n" +
-	"\arequest\".\n" +
-	"\rAttachRequest\x12\x1d\n" +
-	"\n" +
-	"session_id\x18\x01 \x01(\tR\tsessionId\"Y\n" +
-	"\x0fSessionResponse\x120\n" +
+	"\x05close\x18\b \x01(\v2$.mortise.lock.v1.CloseSessionRequestH\x00R\x05close\x128\n" +
+	"\x06extend\x18\t \x01(\v2\x1e.mortise.lock.v1.ExtendRequestH\x00R\x06extend\x12F\n" +
+	"\fset_min_hold\x18\v \x01(\v2\".mortise.lock.v1.SetMinHoldRequestH\x00R\n" +
+	"setMinHold\x12>\n" +
+	"\bdescribe\x18\f \x01(\v2 .mortise.lock.v1.DescribeRequestH\x00R\bdescribe\x12E\n" +
+	"\vcheck_token\x18\r \x01(\v2\".mortise.lock.v1.CheckTokenRequestH\x00R\n" +
+	"checkToken\x122\n" +
+	"\x04list\x18\x0e \x01(\v2\x1c.mortise.lock.v1.ListRequestH\x00R\x04list\x12R\n" +
+	"\x10list_strict_only\x18\x0f \x01(\v2&.mortise.lock.v1.ListStrictOnlyRequestH\x00R\x0elistStrictOnly\x12K\n" +
+	"\rforce_release\x18\x10 \x01(\v2$.mortise.lock.v1.ForceReleaseRequestH\x00R\fforceRelease\x12?\n" +
+	"\tset_limit\x18\x11 \x01(\v2 .mortise.lock.v1.SetLimitRequestH\x00R\bsetLimit\x12K\n" +
+	"\rlist_sessions\x18\x12 \x01(\v2$.mortise.lock.v1.ListSessionsRequestH\x00R\flistSessions\x12N\n" +
+	"\x0erevoke_session\x18\x13 \x01(\v2%.mortise.lock.v1.RevokeSessionRequestH\x00R\rrevokeSessionB\t\n" +
+	"\arequest\"X\n" +
+	"\x0eStreamResponse\x120\n" +
 	"\areplies\x18\x01 \x03(\v2\x16.mortise.lock.v1.ReplyR\areplies\x12\x14\n" +
-	"\x05renew\x18\x02 \x01(\bR\x05renew\"\x95\x04\n" +
+	"\x05renew\x18\x02 \x03(\tR\x05renew\"\xa8\t\n" +
 	"\x05Reply\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x124\n" +
@@ -4342,19 +4398,21 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\aacquire\x18\x06 \x01(\v2 .mortise.lock.v1.AcquireResponseH\x00R\aacquire\x12<\n" +
 	"\arelease\x18\a \x01(\v2 .mortise.lock.v1.ReleaseResponseH\x00R\arelease\x129\n" +
 	"\x06cancel\x18\b \x01(\v2\x1f.mortise.lock.v1.CancelResponseH\x00R\x06cancel\x12=\n" +
-	"\x05close\x18\t \x01(\v2%.mortise.lock.v1.CloseSessionResponseH\x00R\x05close\x121\n" +
-	"\x04fast\x18\n" +
-	" \x01(\v2\x1b.mortise.lock.v1.FastResultH\x00R\x04fastB\b\n" +
-	"\x06result\"x\n" +
-	"\x06FastOp\x12-\n" +
-	"\x04verb\x18\x01 \x01(\x0e2\x19.mortise.lock.v1.FastVerbR\x04verb\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
-	"\x05token\x18\x03 \x01(\x04R\x05token\x12\x15\n" +
-	"\x06ttl_ms\x18\x04 \x01(\x04R\x05ttlMs\"M\n" +
-	"\n" +
-	"FastResult\x12\x0e\n" +
-	"\x02ok\x18\x01 \x01(\bR\x02ok\x12/\n" +
-	"\x06holder\x18\x02 \x01(\v2\x17.mortise.lock.v1.HolderR\x06holder\"\x99\x01\n" +
+	"\x05close\x18\t \x01(\v2%.mortise.lock.v1.CloseSessionResponseH\x00R\x05close\x129\n" +
+	"\x06extend\x18\n" +
+	" \x01(\v2\x1f.mortise.lock.v1.ExtendResponseH\x00R\x06extend\x12G\n" +
+	"\fset_min_hold\x18\v \x01(\v2#.mortise.lock.v1.SetMinHoldResponseH\x00R\n" +
+	"setMinHold\x12?\n" +
+	"\bdescribe\x18\f \x01(\v2!.mortise.lock.v1.DescribeResponseH\x00R\bdescribe\x12F\n" +
+	"\vcheck_token\x18\r \x01(\v2#.mortise.lock.v1.CheckTokenResponseH\x00R\n" +
+	"checkToken\x123\n" +
+	"\x04list\x18\x0e \x01(\v2\x1d.mortise.lock.v1.ListResponseH\x00R\x04list\x12S\n" +
+	"\x10list_strict_only\x18\x0f \x01(\v2'.mortise.lock.v1.ListStrictOnlyResponseH\x00R\x0elistStrictOnly\x12L\n" +
+	"\rforce_release\x18\x10 \x01(\v2%.mortise.lock.v1.ForceReleaseResponseH\x00R\fforceRelease\x12@\n" +
+	"\tset_limit\x18\x11 \x01(\v2!.mortise.lock.v1.SetLimitResponseH\x00R\bsetLimit\x12L\n" +
+	"\rlist_sessions\x18\x12 \x01(\v2%.mortise.lock.v1.ListSessionsResponseH\x00R\flistSessions\x12O\n" +
+	"\x0erevoke_session\x18\x13 \x01(\v2&.mortise.lock.v1.RevokeSessionResponseH\x00R\rrevokeSessionB\b\n" +
+	"\x06result\"\x99\x01\n" +
 	"\bLostHold\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\x123\n" +
@@ -4592,13 +4650,7 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x04Tier\x12\x14\n" +
 	"\x10TIER_UNSPECIFIED\x10\x00\x12\x0f\n" +
 	"\vTIER_STRICT\x10\x01\x12\r\n" +
-	"\tTIER_FAST\x10\x02*\x81\x01\n" +
-	"\bFastVerb\x12\x19\n" +
-	"\x15FAST_VERB_UNSPECIFIED\x10\x00\x12\x15\n" +
-	"\x11FAST_VERB_ACQUIRE\x10\x01\x12\x14\n" +
-	"\x10FAST_VERB_EXTEND\x10\x02\x12\x15\n" +
-	"\x11FAST_VERB_RELEASE\x10\x03\x12\x16\n" +
-	"\x12FAST_VERB_DESCRIBE\x10\x04*\xae\x01\n" +
+	"\tTIER_FAST\x10\x02*\xae\x01\n" +
 	"\n" +
 	"LostReason\x12\x1b\n" +
 	"\x17LOST_REASON_UNSPECIFIED\x10\x00\x12\x17\n" +
@@ -4615,9 +4667,9 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\tListOrder\x12\x1a\n" +
 	"\x16LIST_ORDER_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eLIST_ORDER_AGE\x10\x01\x12\x16\n" +
-	"\x12LIST_ORDER_WAITERS\x10\x022\xae\v\n" +
-	"\vLockService\x12P\n" +
-	"\aSession\x12\x1f.mortise.lock.v1.SessionRequest\x1a .mortise.lock.v1.SessionResponse(\x010\x01\x12X\n" +
+	"\x12LIST_ORDER_WAITERS\x10\x022\xab\v\n" +
+	"\vLockService\x12M\n" +
+	"\x06Stream\x12\x1e.mortise.lock.v1.StreamRequest\x1a\x1f.mortise.lock.v1.StreamResponse(\x010\x01\x12X\n" +
 	"\vOpenSession\x12#.mortise.lock.v1.OpenSessionRequest\x1a$.mortise.lock.v1.OpenSessionResponse\x12R\n" +
 	"\tKeepAlive\x12!.mortise.lock.v1.KeepAliveRequest\x1a\".mortise.lock.v1.KeepAliveResponse\x12[\n" +
 	"\fCloseSession\x12$.mortise.lock.v1.CloseSessionRequest\x1a%.mortise.lock.v1.CloseSessionResponse\x12L\n" +
@@ -4649,157 +4701,168 @@ func file_mortise_lock_v1_lock_proto_rawDescGZIP() []byte {
 	return file_mortise_lock_v1_lock_proto_rawDescData
 }
 
-var file_mortise_lock_v1_lock_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_mortise_lock_v1_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 52)
+var file_mortise_lock_v1_lock_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
+var file_mortise_lock_v1_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 49)
 var file_mortise_lock_v1_lock_proto_goTypes = []any{
 	(Mode)(0),                      // 0: mortise.lock.v1.Mode
 	(Tier)(0),                      // 1: mortise.lock.v1.Tier
-	(FastVerb)(0),                  // 2: mortise.lock.v1.FastVerb
-	(LostReason)(0),                // 3: mortise.lock.v1.LostReason
-	(HoldState)(0),                 // 4: mortise.lock.v1.HoldState
-	(ListOrder)(0),                 // 5: mortise.lock.v1.ListOrder
-	(*Failure)(nil),                // 6: mortise.lock.v1.Failure
-	(*ErrorDetail)(nil),            // 7: mortise.lock.v1.ErrorDetail
-	(*Holder)(nil),                 // 8: mortise.lock.v1.Holder
-	(*HoldOptions)(nil),            // 9: mortise.lock.v1.HoldOptions
-	(*Reservation)(nil),            // 10: mortise.lock.v1.Reservation
-	(*SessionRequest)(nil),         // 11: mortise.lock.v1.SessionRequest
-	(*Call)(nil),                   // 12: mortise.lock.v1.Call
-	(*AttachRequest)(nil),          // 13: mortise.lock.v1.AttachRequest
-	(*SessionResponse)(nil),        // 14: mortise.lock.v1.SessionResponse
-	(*Reply)(nil),                  // 15: mortise.lock.v1.Reply
-	(*FastOp)(nil),                 // 16: mortise.lock.v1.FastOp
-	(*FastResult)(nil),             // 17: mortise.lock.v1.FastResult
-	(*LostHold)(nil),               // 18: mortise.lock.v1.LostHold
-	(*OpenSessionRequest)(nil),     // 19: mortise.lock.v1.OpenSessionRequest
-	(*OpenSessionResponse)(nil),    // 20: mortise.lock.v1.OpenSessionResponse
-	(*KeepAliveRequest)(nil),       // 21: mortise.lock.v1.KeepAliveRequest
-	(*HoldRef)(nil),                // 22: mortise.lock.v1.HoldRef
-	(*HoldStatus)(nil),             // 23: mortise.lock.v1.HoldStatus
-	(*KeepAliveResponse)(nil),      // 24: mortise.lock.v1.KeepAliveResponse
-	(*ChangedTag)(nil),             // 25: mortise.lock.v1.ChangedTag
-	(*Orphan)(nil),                 // 26: mortise.lock.v1.Orphan
-	(*CloseSessionRequest)(nil),    // 27: mortise.lock.v1.CloseSessionRequest
-	(*CloseSessionResponse)(nil),   // 28: mortise.lock.v1.CloseSessionResponse
-	(*AcquireRequest)(nil),         // 29: mortise.lock.v1.AcquireRequest
-	(*AcquireResponse)(nil),        // 30: mortise.lock.v1.AcquireResponse
-	(*ExtendRequest)(nil),          // 31: mortise.lock.v1.ExtendRequest
-	(*ExtendResponse)(nil),         // 32: mortise.lock.v1.ExtendResponse
-	(*ReleaseRequest)(nil),         // 33: mortise.lock.v1.ReleaseRequest
-	(*ReleaseResponse)(nil),        // 34: mortise.lock.v1.ReleaseResponse
-	(*CancelRequest)(nil),          // 35: mortise.lock.v1.CancelRequest
-	(*CancelResponse)(nil),         // 36: mortise.lock.v1.CancelResponse
-	(*SetMinHoldRequest)(nil),      // 37: mortise.lock.v1.SetMinHoldRequest
-	(*SetMinHoldResponse)(nil),     // 38: mortise.lock.v1.SetMinHoldResponse
-	(*DescribeRequest)(nil),        // 39: mortise.lock.v1.DescribeRequest
-	(*DescribeResponse)(nil),       // 40: mortise.lock.v1.DescribeResponse
-	(*Waiter)(nil),                 // 41: mortise.lock.v1.Waiter
-	(*ListRequest)(nil),            // 42: mortise.lock.v1.ListRequest
-	(*ListResponse)(nil),           // 43: mortise.lock.v1.ListResponse
-	(*CheckTokenRequest)(nil),      // 44: mortise.lock.v1.CheckTokenRequest
-	(*CheckTokenResponse)(nil),     // 45: mortise.lock.v1.CheckTokenResponse
-	(*ListStrictOnlyRequest)(nil),  // 46: mortise.lock.v1.ListStrictOnlyRequest
-	(*ListStrictOnlyResponse)(nil), // 47: mortise.lock.v1.ListStrictOnlyResponse
-	(*ForceReleaseRequest)(nil),    // 48: mortise.lock.v1.ForceReleaseRequest
-	(*ForceReleaseResponse)(nil),   // 49: mortise.lock.v1.ForceReleaseResponse
-	(*SetLimitRequest)(nil),        // 50: mortise.lock.v1.SetLimitRequest
-	(*SetLimitResponse)(nil),       // 51: mortise.lock.v1.SetLimitResponse
-	(*ListSessionsRequest)(nil),    // 52: mortise.lock.v1.ListSessionsRequest
-	(*ListSessionsResponse)(nil),   // 53: mortise.lock.v1.ListSessionsResponse
-	(*SessionInfo)(nil),            // 54: mortise.lock.v1.SessionInfo
-	(*RevokeSessionRequest)(nil),   // 55: mortise.lock.v1.RevokeSessionRequest
-	(*RevokeSessionResponse)(nil),  // 56: mortise.lock.v1.RevokeSessionResponse
-	nil,                            // 57: mortise.lock.v1.KeepAliveRequest.TagsEntry
+	(LostReason)(0),                // 2: mortise.lock.v1.LostReason
+	(HoldState)(0),                 // 3: mortise.lock.v1.HoldState
+	(ListOrder)(0),                 // 4: mortise.lock.v1.ListOrder
+	(*Failure)(nil),                // 5: mortise.lock.v1.Failure
+	(*ErrorDetail)(nil),            // 6: mortise.lock.v1.ErrorDetail
+	(*Holder)(nil),                 // 7: mortise.lock.v1.Holder
+	(*HoldOptions)(nil),            // 8: mortise.lock.v1.HoldOptions
+	(*Reservation)(nil),            // 9: mortise.lock.v1.Reservation
+	(*StreamRequest)(nil),          // 10: mortise.lock.v1.StreamRequest
+	(*Call)(nil),                   // 11: mortise.lock.v1.Call
+	(*StreamResponse)(nil),         // 12: mortise.lock.v1.StreamResponse
+	(*Reply)(nil),                  // 13: mortise.lock.v1.Reply
+	(*LostHold)(nil),               // 14: mortise.lock.v1.LostHold
+	(*OpenSessionRequest)(nil),     // 15: mortise.lock.v1.OpenSessionRequest
+	(*OpenSessionResponse)(nil),    // 16: mortise.lock.v1.OpenSessionResponse
+	(*KeepAliveRequest)(nil),       // 17: mortise.lock.v1.KeepAliveRequest
+	(*HoldRef)(nil),                // 18: mortise.lock.v1.HoldRef
+	(*HoldStatus)(nil),             // 19: mortise.lock.v1.HoldStatus
+	(*KeepAliveResponse)(nil),      // 20: mortise.lock.v1.KeepAliveResponse
+	(*ChangedTag)(nil),             // 21: mortise.lock.v1.ChangedTag
+	(*Orphan)(nil),                 // 22: mortise.lock.v1.Orphan
+	(*CloseSessionRequest)(nil),    // 23: mortise.lock.v1.CloseSessionRequest
+	(*CloseSessionResponse)(nil),   // 24: mortise.lock.v1.CloseSessionResponse
+	(*AcquireRequest)(nil),         // 25: mortise.lock.v1.AcquireRequest
+	(*AcquireResponse)(nil),        // 26: mortise.lock.v1.AcquireResponse
+	(*ExtendRequest)(nil),          // 27: mortise.lock.v1.ExtendRequest
+	(*ExtendResponse)(nil),         // 28: mortise.lock.v1.ExtendResponse
+	(*ReleaseRequest)(nil),         // 29: mortise.lock.v1.ReleaseRequest
+	(*ReleaseResponse)(nil),        // 30: mortise.lock.v1.ReleaseResponse
+	(*CancelRequest)(nil),          // 31: mortise.lock.v1.CancelRequest
+	(*CancelResponse)(nil),         // 32: mortise.lock.v1.CancelResponse
+	(*SetMinHoldRequest)(nil),      // 33: mortise.lock.v1.SetMinHoldRequest
+	(*SetMinHoldResponse)(nil),     // 34: mortise.lock.v1.SetMinHoldResponse
+	(*DescribeRequest)(nil),        // 35: mortise.lock.v1.DescribeRequest
+	(*DescribeResponse)(nil),       // 36: mortise.lock.v1.DescribeResponse
+	(*Waiter)(nil),                 // 37: mortise.lock.v1.Waiter
+	(*ListRequest)(nil),            // 38: mortise.lock.v1.ListRequest
+	(*ListResponse)(nil),           // 39: mortise.lock.v1.ListResponse
+	(*CheckTokenRequest)(nil),      // 40: mortise.lock.v1.CheckTokenRequest
+	(*CheckTokenResponse)(nil),     // 41: mortise.lock.v1.CheckTokenResponse
+	(*ListStrictOnlyRequest)(nil),  // 42: mortise.lock.v1.ListStrictOnlyRequest
+	(*ListStrictOnlyResponse)(nil), // 43: mortise.lock.v1.ListStrictOnlyResponse
+	(*ForceReleaseRequest)(nil),    // 44: mortise.lock.v1.ForceReleaseRequest
+	(*ForceReleaseResponse)(nil),   // 45: mortise.lock.v1.ForceReleaseResponse
+	(*SetLimitRequest)(nil),        // 46: mortise.lock.v1.SetLimitRequest
+	(*SetLimitResponse)(nil),       // 47: mortise.lock.v1.SetLimitResponse
+	(*ListSessionsRequest)(nil),    // 48: mortise.lock.v1.ListSessionsRequest
+	(*ListSessionsResponse)(nil),   // 49: mortise.lock.v1.ListSessionsResponse
+	(*SessionInfo)(nil),            // 50: mortise.lock.v1.SessionInfo
+	(*RevokeSessionRequest)(nil),   // 51: mortise.lock.v1.RevokeSessionRequest
+	(*RevokeSessionResponse)(nil),  // 52: mortise.lock.v1.RevokeSessionResponse
+	nil,                            // 53: mortise.lock.v1.KeepAliveRequest.TagsEntry
 }
 var file_mortise_lock_v1_lock_proto_depIdxs = []int32{
-	7,  // 0: mortise.lock.v1.Failure.detail:type_name -> mortise.lock.v1.ErrorDetail
-	8,  // 1: mortise.lock.v1.ErrorDetail.holders:type_name -> mortise.lock.v1.Holder
+	6,  // 0: mortise.lock.v1.Failure.detail:type_name -> mortise.lock.v1.ErrorDetail
+	7,  // 1: mortise.lock.v1.ErrorDetail.holders:type_name -> mortise.lock.v1.Holder
 	0,  // 2: mortise.lock.v1.Holder.mode:type_name -> mortise.lock.v1.Mode
-	9,  // 3: mortise.lock.v1.Holder.options:type_name -> mortise.lock.v1.HoldOptions
-	12, // 4: mortise.lock.v1.SessionRequest.calls:type_name -> mortise.lock.v1.Call
-	19, // 5: mortise.lock.v1.Call.open:type_name -> mortise.lock.v1.OpenSessionRequest
-	13, // 6: mortise.lock.v1.Call.attach:type_name -> mortise.lock.v1.AttachRequest
-	21, // 7: mortise.lock.v1.Call.keep_alive:type_name -> mortise.lock.v1.KeepAliveRequest
-	29, // 8: mortise.lock.v1.Call.acquire:type_name -> mortise.lock.v1.AcquireRequest
-	33, // 9: mortise.lock.v1.Call.release:type_name -> mortise.lock.v1.ReleaseRequest
-	35, // 10: mortise.lock.v1.Call.cancel:type_name -> mortise.lock.v1.CancelRequest
-	27, // 11: mortise.lock.v1.Call.close:type_name -> mortise.lock.v1.CloseSessionRequest
-	16, // 12: mortise.lock.v1.Call.fast:type_name -> mortise.lock.v1.FastOp
-	15, // 13: mortise.lock.v1.SessionResponse.replies:type_name -> mortise.lock.v1.Reply
-	6,  // 14: mortise.lock.v1.Reply.failure:type_name -> mortise.lock.v1.Failure
-	20, // 15: mortise.lock.v1.Reply.open:type_name -> mortise.lock.v1.OpenSessionResponse
-	24, // 16: mortise.lock.v1.Reply.keep_alive:type_name -> mortise.lock.v1.KeepAliveResponse
-	30, // 17: mortise.lock.v1.Reply.acquire:type_name -> mortise.lock.v1.AcquireResponse
-	34, // 18: mortise.lock.v1.Reply.release:type_name -> mortise.lock.v1.ReleaseResponse
-	36, // 19: mortise.lock.v1.Reply.cancel:type_name -> mortise.lock.v1.CancelResponse
-	28, // 20: mortise.lock.v1.Reply.close:type_name -> mortise.lock.v1.CloseSessionResponse
-	17, // 21: mortise.lock.v1.Reply.fast:type_name -> mortise.lock.v1.FastResult
-	2,  // 22: mortise.lock.v1.FastOp.verb:type_name -> mortise.lock.v1.FastVerb
-	8,  // 23: mortise.lock.v1.FastResult.holder:type_name -> mortise.lock.v1.Holder
-	3,  // 24: mortise.lock.v1.LostHold.reason:type_name -> mortise.lock.v1.LostReason
-	22, // 25: mortise.lock.v1.KeepAliveRequest.holds:type_name -> mortise.lock.v1.HoldRef
-	57, // 26: mortise.lock.v1.KeepAliveRequest.tags:type_name -> mortise.lock.v1.KeepAliveRequest.TagsEntry
-	4,  // 27: mortise.lock.v1.HoldStatus.state:type_name -> mortise.lock.v1.HoldState
-	3,  // 28: mortise.lock.v1.HoldStatus.reason:type_name -> mortise.lock.v1.LostReason
-	25, // 29: mortise.lock.v1.KeepAliveResponse.changed_tags:type_name -> mortise.lock.v1.ChangedTag
-	23, // 30: mortise.lock.v1.KeepAliveResponse.holds:type_name -> mortise.lock.v1.HoldStatus
-	26, // 31: mortise.lock.v1.KeepAliveResponse.orphans:type_name -> mortise.lock.v1.Orphan
-	0,  // 32: mortise.lock.v1.AcquireRequest.mode:type_name -> mortise.lock.v1.Mode
-	9,  // 33: mortise.lock.v1.AcquireRequest.options:type_name -> mortise.lock.v1.HoldOptions
-	1,  // 34: mortise.lock.v1.AcquireRequest.tier:type_name -> mortise.lock.v1.Tier
-	8,  // 35: mortise.lock.v1.AcquireResponse.holders:type_name -> mortise.lock.v1.Holder
-	1,  // 36: mortise.lock.v1.ReleaseRequest.tier:type_name -> mortise.lock.v1.Tier
-	1,  // 37: mortise.lock.v1.DescribeRequest.tier:type_name -> mortise.lock.v1.Tier
-	8,  // 38: mortise.lock.v1.DescribeResponse.holders:type_name -> mortise.lock.v1.Holder
-	0,  // 39: mortise.lock.v1.DescribeResponse.mode:type_name -> mortise.lock.v1.Mode
-	41, // 40: mortise.lock.v1.DescribeResponse.queue:type_name -> mortise.lock.v1.Waiter
-	10, // 41: mortise.lock.v1.DescribeResponse.reservation:type_name -> mortise.lock.v1.Reservation
-	0,  // 42: mortise.lock.v1.Waiter.mode:type_name -> mortise.lock.v1.Mode
-	5,  // 43: mortise.lock.v1.ListRequest.order:type_name -> mortise.lock.v1.ListOrder
-	40, // 44: mortise.lock.v1.ListResponse.locks:type_name -> mortise.lock.v1.DescribeResponse
-	1,  // 45: mortise.lock.v1.CheckTokenRequest.tier:type_name -> mortise.lock.v1.Tier
-	8,  // 46: mortise.lock.v1.ForceReleaseResponse.released:type_name -> mortise.lock.v1.Holder
-	54, // 47: mortise.lock.v1.ListSessionsResponse.sessions:type_name -> mortise.lock.v1.SessionInfo
-	18, // 48: mortise.lock.v1.RevokeSessionResponse.released:type_name -> mortise.lock.v1.LostHold
-	11, // 49: mortise.lock.v1.LockService.Session:input_type -> mortise.lock.v1.SessionRequest
-	19, // 50: mortise.lock.v1.LockService.OpenSession:input_type -> mortise.lock.v1.OpenSessionRequest
-	21, // 51: mortise.lock.v1.LockService.KeepAlive:input_type -> mortise.lock.v1.KeepAliveRequest
-	27, // 52: mortise.lock.v1.LockService.CloseSession:input_type -> mortise.lock.v1.CloseSessionRequest
-	29, // 53: mortise.lock.v1.LockService.Acquire:input_type -> mortise.lock.v1.AcquireRequest
-	31, // 54: mortise.lock.v1.LockService.Extend:input_type -> mortise.lock.v1.ExtendRequest
-	33, // 55: mortise.lock.v1.LockService.Release:input_type -> mortise.lock.v1.ReleaseRequest
-	35, // 56: mortise.lock.v1.LockService.Cancel:input_type -> mortise.lock.v1.CancelRequest
-	37, // 57: mortise.lock.v1.LockService.SetMinHold:input_type -> mortise.lock.v1.SetMinHoldRequest
-	39, // 58: mortise.lock.v1.LockService.Describe:input_type -> mortise.lock.v1.DescribeRequest
-	42, // 59: mortise.lock.v1.LockService.List:input_type -> mortise.lock.v1.ListRequest
-	44, // 60: mortise.lock.v1.LockService.CheckToken:input_type -> mortise.lock.v1.CheckTokenRequest
-	46, // 61: mortise.lock.v1.LockService.ListStrictOnly:input_type -> mortise.lock.v1.ListStrictOnlyRequest
-	48, // 62: mortise.lock.v1.LockService.ForceRelease:input_type -> mortise.lock.v1.ForceReleaseRequest
-	50, // 63: mortise.lock.v1.LockService.SetLimit:input_type -> mortise.lock.v1.SetLimitRequest
-	52, // 64: mortise.lock.v1.LockService.ListSessions:input_type -> mortise.lock.v1.ListSessionsRequest
-	55, // 65: mortise.lock.v1.LockService.RevokeSession:input_type -> mortise.lock.v1.RevokeSessionRequest
-	14, // 66: mortise.lock.v1.LockService.Session:output_type -> mortise.lock.v1.SessionResponse
-	20, // 67: mortise.lock.v1.LockService.OpenSession:output_type -> mortise.lock.v1.OpenSessionResponse
-	24, // 68: mortise.lock.v1.LockService.KeepAlive:output_type -> mortise.lock.v1.KeepAliveResponse
-	28, // 69: mortise.lock.v1.LockService.CloseSession:output_type -> mortise.lock.v1.CloseSessionResponse
-	30, // 70: mortise.lock.v1.LockService.Acquire:output_type -> mortise.lock.v1.AcquireResponse
-	32, // 71: mortise.lock.v1.LockService.Extend:output_type -> mortise.lock.v1.ExtendResponse
-	34, // 72: mortise.lock.v1.LockService.Release:output_type -> mortise.lock.v1.ReleaseResponse
-	36, // 73: mortise.lock.v1.LockService.Cancel:output_type -> mortise.lock.v1.CancelResponse
-	38, // 74: mortise.lock.v1.LockService.SetMinHold:output_type -> mortise.lock.v1.SetMinHoldResponse
-	40, // 75: mortise.lock.v1.LockService.Describe:output_type -> mortise.lock.v1.DescribeResponse
-	43, // 76: mortise.lock.v1.LockService.List:output_type -> mortise.lock.v1.ListResponse
-	45, // 77: mortise.lock.v1.LockService.CheckToken:output_type -> mortise.lock.v1.CheckTokenResponse
-	47, // 78: mortise.lock.v1.LockService.ListStrictOnly:output_type -> mortise.lock.v1.ListStrictOnlyResponse
-	49, // 79: mortise.lock.v1.LockService.ForceRelease:output_type -> mortise.lock.v1.ForceReleaseResponse
-	51, // 80: mortise.lock.v1.LockService.SetLimit:output_type -> mortise.lock.v1.SetLimitResponse
-	53, // 81: mortise.lock.v1.LockService.ListSessions:output_type -> mortise.lock.v1.ListSessionsResponse
-	56, // 82: mortise.lock.v1.LockService.RevokeSession:output_type -> mortise.lock.v1.RevokeSessionResponse
-	66, // [66:83] is the sub-list for method output_type
-	49, // [49:66] is the sub-list for method input_type
-	49, // [49:49] is the sub-list for extension type_name
-	49, // [49:49] is the sub-list for extension extendee
-	0,  // [0:49] is the sub-list for field type_name
+	8,  // 3: mortise.lock.v1.Holder.options:type_name -> mortise.lock.v1.HoldOptions
+	11, // 4: mortise.lock.v1.StreamRequest.calls:type_name -> mortise.lock.v1.Call
+	15, // 5: mortise.lock.v1.Call.open:type_name -> mortise.lock.v1.OpenSessionRequest
+	17, // 6: mortise.lock.v1.Call.keep_alive:type_name -> mortise.lock.v1.KeepAliveRequest
+	25, // 7: mortise.lock.v1.Call.acquire:type_name -> mortise.lock.v1.AcquireRequest
+	29, // 8: mortise.lock.v1.Call.release:type_name -> mortise.lock.v1.ReleaseRequest
+	31, // 9: mortise.lock.v1.Call.cancel:type_name -> mortise.lock.v1.CancelRequest
+	23, // 10: mortise.lock.v1.Call.close:type_name -> mortise.lock.v1.CloseSessionRequest
+	27, // 11: mortise.lock.v1.Call.extend:type_name -> mortise.lock.v1.ExtendRequest
+	33, // 12: mortise.lock.v1.Call.set_min_hold:type_name -> mortise.lock.v1.SetMinHoldRequest
+	35, // 13: mortise.lock.v1.Call.describe:type_name -> mortise.lock.v1.DescribeRequest
+	40, // 14: mortise.lock.v1.Call.check_token:type_name -> mortise.lock.v1.CheckTokenRequest
+	38, // 15: mortise.lock.v1.Call.list:type_name -> mortise.lock.v1.ListRequest
+	42, // 16: mortise.lock.v1.Call.list_strict_only:type_name -> mortise.lock.v1.ListStrictOnlyRequest
+	44, // 17: mortise.lock.v1.Call.force_release:type_name -> mortise.lock.v1.ForceReleaseRequest
+	46, // 18: mortise.lock.v1.Call.set_limit:type_name -> mortise.lock.v1.SetLimitRequest
+	48, // 19: mortise.lock.v1.Call.list_sessions:type_name -> mortise.lock.v1.ListSessionsRequest
+	51, // 20: mortise.lock.v1.Call.revoke_session:type_name -> mortise.lock.v1.RevokeSessionRequest
+	13, // 21: mortise.lock.v1.StreamResponse.replies:type_name -> mortise.lock.v1.Reply
+	5,  // 22: mortise.lock.v1.Reply.failure:type_name -> mortise.lock.v1.Failure
+	16, // 23: mortise.lock.v1.Reply.open:type_name -> mortise.lock.v1.OpenSessionResponse
+	20, // 24: mortise.lock.v1.Reply.keep_alive:type_name -> mortise.lock.v1.KeepAliveResponse
+	26, // 25: mortise.lock.v1.Reply.acquire:type_name -> mortise.lock.v1.AcquireResponse
+	30, // 26: mortise.lock.v1.Reply.release:type_name -> mortise.lock.v1.ReleaseResponse
+	32, // 27: mortise.lock.v1.Reply.cancel:type_name -> mortise.lock.v1.CancelResponse
+	24, // 28: mortise.lock.v1.Reply.close:type_name -> mortise.lock.v1.CloseSessionResponse
+	28, // 29: mortise.lock.v1.Reply.extend:type_name -> mortise.lock.v1.ExtendResponse
+	34, // 30: mortise.lock.v1.Reply.set_min_hold:type_name -> mortise.lock.v1.SetMinHoldResponse
+	36, // 31: mortise.lock.v1.Reply.describe:type_name -> mortise.lock.v1.DescribeResponse
+	41, // 32: mortise.lock.v1.Reply.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
+	39, // 33: mortise.lock.v1.Reply.list:type_name -> mortise.lock.v1.ListResponse
+	43, // 34: mortise.lock.v1.Reply.list_strict_only:type_name -> mortise.lock.v1.ListStrictOnlyResponse
+	45, // 35: mortise.lock.v1.Reply.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
+	47, // 36: mortise.lock.v1.Reply.set_limit:type_name -> mortise.lock.v1.SetLimitResponse
+	49, // 37: mortise.lock.v1.Reply.list_sessions:type_name -> mortise.lock.v1.ListSessionsResponse
+	52, // 38: mortise.lock.v1.Reply.revoke_session:type_name -> mortise.lock.v1.RevokeSessionResponse
+	2,  // 39: mortise.lock.v1.LostHold.reason:type_name -> mortise.lock.v1.LostReason
+	18, // 40: mortise.lock.v1.KeepAliveRequest.holds:type_name -> mortise.lock.v1.HoldRef
+	53, // 41: mortise.lock.v1.KeepAliveRequest.tags:type_name -> mortise.lock.v1.KeepAliveRequest.TagsEntry
+	3,  // 42: mortise.lock.v1.HoldStatus.state:type_name -> mortise.lock.v1.HoldState
+	2,  // 43: mortise.lock.v1.HoldStatus.reason:type_name -> mortise.lock.v1.LostReason
+	21, // 44: mortise.lock.v1.KeepAliveResponse.changed_tags:type_name -> mortise.lock.v1.ChangedTag
+	19, // 45: mortise.lock.v1.KeepAliveResponse.holds:type_name -> mortise.lock.v1.HoldStatus
+	22, // 46: mortise.lock.v1.KeepAliveResponse.orphans:type_name -> mortise.lock.v1.Orphan
+	0,  // 47: mortise.lock.v1.AcquireRequest.mode:type_name -> mortise.lock.v1.Mode
+	8,  // 48: mortise.lock.v1.AcquireRequest.options:type_name -> mortise.lock.v1.HoldOptions
+	1,  // 49: mortise.lock.v1.AcquireRequest.tier:type_name -> mortise.lock.v1.Tier
+	7,  // 50: mortise.lock.v1.AcquireResponse.holders:type_name -> mortise.lock.v1.Holder
+	1,  // 51: mortise.lock.v1.ReleaseRequest.tier:type_name -> mortise.lock.v1.Tier
+	1,  // 52: mortise.lock.v1.DescribeRequest.tier:type_name -> mortise.lock.v1.Tier
+	7,  // 53: mortise.lock.v1.DescribeResponse.holders:type_name -> mortise.lock.v1.Holder
+	0,  // 54: mortise.lock.v1.DescribeResponse.mode:type_name -> mortise.lock.v1.Mode
+	37, // 55: mortise.lock.v1.DescribeResponse.queue:type_name -> mortise.lock.v1.Waiter
+	9,  // 56: mortise.lock.v1.DescribeResponse.reservation:type_name -> mortise.lock.v1.Reservation
+	0,  // 57: mortise.lock.v1.Waiter.mode:type_name -> mortise.lock.v1.Mode
+	4,  // 58: mortise.lock.v1.ListRequest.order:type_name -> mortise.lock.v1.ListOrder
+	36, // 59: mortise.lock.v1.ListResponse.locks:type_name -> mortise.lock.v1.DescribeResponse
+	1,  // 60: mortise.lock.v1.CheckTokenRequest.tier:type_name -> mortise.lock.v1.Tier
+	7,  // 61: mortise.lock.v1.ForceReleaseResponse.released:type_name -> mortise.lock.v1.Holder
+	50, // 62: mortise.lock.v1.ListSessionsResponse.sessions:type_name -> mortise.lock.v1.SessionInfo
+	14, // 63: mortise.lock.v1.RevokeSessionResponse.released:type_name -> mortise.lock.v1.LostHold
+	10, // 64: mortise.lock.v1.LockService.Stream:input_type -> mortise.lock.v1.StreamRequest
+	15, // 65: mortise.lock.v1.LockService.OpenSession:input_type -> mortise.lock.v1.OpenSessionRequest
+	17, // 66: mortise.lock.v1.LockService.KeepAlive:input_type -> mortise.lock.v1.KeepAliveRequest
+	23, // 67: mortise.lock.v1.LockService.CloseSession:input_type -> mortise.lock.v1.CloseSessionRequest
+	25, // 68: mortise.lock.v1.LockService.Acquire:input_type -> mortise.lock.v1.AcquireRequest
+	27, // 69: mortise.lock.v1.LockService.Extend:input_type -> mortise.lock.v1.ExtendRequest
+	29, // 70: mortise.lock.v1.LockService.Release:input_type -> mortise.lock.v1.ReleaseRequest
+	31, // 71: mortise.lock.v1.LockService.Cancel:input_type -> mortise.lock.v1.CancelRequest
+	33, // 72: mortise.lock.v1.LockService.SetMinHold:input_type -> mortise.lock.v1.SetMinHoldRequest
+	35, // 73: mortise.lock.v1.LockService.Describe:input_type -> mortise.lock.v1.DescribeRequest
+	38, // 74: mortise.lock.v1.LockService.List:input_type -> mortise.lock.v1.ListRequest
+	40, // 75: mortise.lock.v1.LockService.CheckToken:input_type -> mortise.lock.v1.CheckTokenRequest
+	42, // 76: mortise.lock.v1.LockService.ListStrictOnly:input_type -> mortise.lock.v1.ListStrictOnlyRequest
+	44, // 77: mortise.lock.v1.LockService.ForceRelease:input_type -> mortise.lock.v1.ForceReleaseRequest
+	46, // 78: mortise.lock.v1.LockService.SetLimit:input_type -> mortise.lock.v1.SetLimitRequest
+	48, // 79: mortise.lock.v1.LockService.ListSessions:input_type -> mortise.lock.v1.ListSessionsRequest
+	51, // 80: mortise.lock.v1.LockService.RevokeSession:input_type -> mortise.lock.v1.RevokeSessionRequest
+	12, // 81: mortise.lock.v1.LockService.Stream:output_type -> mortise.lock.v1.StreamResponse
+	16, // 82: mortise.lock.v1.LockService.OpenSession:output_type -> mortise.lock.v1.OpenSessionResponse
+	20, // 83: mortise.lock.v1.LockService.KeepAlive:output_type -> mortise.lock.v1.KeepAliveResponse
+	24, // 84: mortise.lock.v1.LockService.CloseSession:output_type -> mortise.lock.v1.CloseSessionResponse
+	26, // 85: mortise.lock.v1.LockService.Acquire:output_type -> mortise.lock.v1.AcquireResponse
+	28, // 86: mortise.lock.v1.LockService.Extend:output_type -> mortise.lock.v1.ExtendResponse
+	30, // 87: mortise.lock.v1.LockService.Release:output_type -> mortise.lock.v1.ReleaseResponse
+	32, // 88: mortise.lock.v1.LockService.Cancel:output_type -> mortise.lock.v1.CancelResponse
+	34, // 89: mortise.lock.v1.LockService.SetMinHold:output_type -> mortise.lock.v1.SetMinHoldResponse
+	36, // 90: mortise.lock.v1.LockService.Describe:output_type -> mortise.lock.v1.DescribeResponse
+	39, // 91: mortise.lock.v1.LockService.List:output_type -> mortise.lock.v1.ListResponse
+	41, // 92: mortise.lock.v1.LockService.CheckToken:output_type -> mortise.lock.v1.CheckTokenResponse
+	43, // 93: mortise.lock.v1.LockService.ListStrictOnly:output_type -> mortise.lock.v1.ListStrictOnlyResponse
+	45, // 94: mortise.lock.v1.LockService.ForceRelease:output_type -> mortise.lock.v1.ForceReleaseResponse
+	47, // 95: mortise.lock.v1.LockService.SetLimit:output_type -> mortise.lock.v1.SetLimitResponse
+	49, // 96: mortise.lock.v1.LockService.ListSessions:output_type -> mortise.lock.v1.ListSessionsResponse
+	52, // 97: mortise.lock.v1.LockService.RevokeSession:output_type -> mortise.lock.v1.RevokeSessionResponse
+	81, // [81:98] is the sub-list for method output_type
+	64, // [64:81] is the sub-list for method input_type
+	64, // [64:64] is the sub-list for extension type_name
+	64, // [64:64] is the sub-list for extension extendee
+	0,  // [0:64] is the sub-list for field type_name
 }
 
 func init() { file_mortise_lock_v1_lock_proto_init() }
@@ -4809,15 +4872,23 @@ func file_mortise_lock_v1_lock_proto_init() {
 	}
 	file_mortise_lock_v1_lock_proto_msgTypes[6].OneofWrappers = []any{
 		(*Call_Open)(nil),
-		(*Call_Attach)(nil),
 		(*Call_KeepAlive)(nil),
 		(*Call_Acquire)(nil),
 		(*Call_Release)(nil),
 		(*Call_Cancel)(nil),
 		(*Call_Close)(nil),
-		(*Call_Fast)(nil),
+		(*Call_Extend)(nil),
+		(*Call_SetMinHold)(nil),
+		(*Call_Describe)(nil),
+		(*Call_CheckToken)(nil),
+		(*Call_List)(nil),
+		(*Call_ListStrictOnly)(nil),
+		(*Call_ForceRelease)(nil),
+		(*Call_SetLimit)(nil),
+		(*Call_ListSessions)(nil),
+		(*Call_RevokeSession)(nil),
 	}
-	file_mortise_lock_v1_lock_proto_msgTypes[9].OneofWrappers = []any{
+	file_mortise_lock_v1_lock_proto_msgTypes[8].OneofWrappers = []any{
 		(*Reply_Failure)(nil),
 		(*Reply_Open)(nil),
 		(*Reply_KeepAlive)(nil),
@@ -4825,22 +4896,31 @@ func file_mortise_lock_v1_lock_proto_init() {
 		(*Reply_Release)(nil),
 		(*Reply_Cancel)(nil),
 		(*Reply_Close)(nil),
-		(*Reply_Fast)(nil),
+		(*Reply_Extend)(nil),
+		(*Reply_SetMinHold)(nil),
+		(*Reply_Describe)(nil),
+		(*Reply_CheckToken)(nil),
+		(*Reply_List)(nil),
+		(*Reply_ListStrictOnly)(nil),
+		(*Reply_ForceRelease)(nil),
+		(*Reply_SetLimit)(nil),
+		(*Reply_ListSessions)(nil),
+		(*Reply_RevokeSession)(nil),
 	}
-	file_mortise_lock_v1_lock_proto_msgTypes[13].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[23].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[25].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[10].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[20].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[22].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[30].OneofWrappers = []any{}
 	file_mortise_lock_v1_lock_proto_msgTypes[33].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[36].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[42].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[46].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[39].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[43].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_lock_v1_lock_proto_rawDesc), len(file_mortise_lock_v1_lock_proto_rawDesc)),
-			NumEnums:      6,
-			NumMessages:   52,
+			NumEnums:      5,
+			NumMessages:   49,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

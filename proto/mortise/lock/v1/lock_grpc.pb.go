@@ -24,7 +24,7 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	LockService_Session_FullMethodName        = "/mortise.lock.v1.LockService/Session"
+	LockService_Stream_FullMethodName         = "/mortise.lock.v1.LockService/Stream"
 	LockService_OpenSession_FullMethodName    = "/mortise.lock.v1.LockService/OpenSession"
 	LockService_KeepAlive_FullMethodName      = "/mortise.lock.v1.LockService/KeepAlive"
 	LockService_CloseSession_FullMethodName   = "/mortise.lock.v1.LockService/CloseSession"
@@ -49,15 +49,14 @@ const (
 //
 // LockService is served by every gateway. Each call of a session can go to any gateway.
 type LockServiceClient interface {
-	// Session and its frames are private to the Go SDK. Other clients must use the unary calls.
+	// Stream carries any number of concurrent calls of the methods below, in batches. A call behaves as it would alone,
+	// and names its own session. The end of a stream affects no session, but leaves the outcome of its open calls
+	// unknown. The WebSocket of the HTTP API is this stream in JSON.
 	//
-	// Session carries the calls of one session in batches. They behave like the unary calls of the same names, except as
-	// noted in Call. A session can have any number of streams. The end of a stream does not affect the session, but
-	// leaves the outcome of its open calls unknown.
-	//
-	// A gateway ends a stream after an oversized or malformed frame, after 30 s without a frame, and when it shuts down. At
-	// its limit of streams, it ends a new one with LIMIT_REACHED as soon as it has replied to all of that stream's calls.
-	Session(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[SessionRequest, SessionResponse], error)
+	// A gateway ends a stream after an oversized or malformed frame, when its credential stops being valid, after two
+	// minutes without a call, and when it shuts down. At its limit of streams, it ends a new stream with LIMIT_REACHED as
+	// soon as it has replied to all of that stream's calls.
+	Stream(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[StreamRequest, StreamResponse], error)
 	// OpenSession returns the token of a new session. It commits nothing: the session registers in a shard with its first
 	// acquire there, and has a separate lease in each.
 	OpenSession(ctx context.Context, in *OpenSessionRequest, opts ...grpc.CallOption) (*OpenSessionResponse, error)
@@ -131,18 +130,18 @@ func NewLockServiceClient(cc grpc.ClientConnInterface) LockServiceClient {
 	return &lockServiceClient{cc}
 }
 
-func (c *lockServiceClient) Session(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[SessionRequest, SessionResponse], error) {
+func (c *lockServiceClient) Stream(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[StreamRequest, StreamResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &LockService_ServiceDesc.Streams[0], LockService_Session_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &LockService_ServiceDesc.Streams[0], LockService_Stream_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
-	x := &grpc.GenericClientStream[SessionRequest, SessionResponse]{ClientStream: stream}
+	x := &grpc.GenericClientStream[StreamRequest, StreamResponse]{ClientStream: stream}
 	return x, nil
 }
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type LockService_SessionClient = grpc.BidiStreamingClient[SessionRequest, SessionResponse]
+type LockService_StreamClient = grpc.BidiStreamingClient[StreamRequest, StreamResponse]
 
 func (c *lockServiceClient) OpenSession(ctx context.Context, in *OpenSessionRequest, opts ...grpc.CallOption) (*OpenSessionResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
@@ -310,15 +309,14 @@ func (c *lockServiceClient) RevokeSession(ctx context.Context, in *RevokeSession
 //
 // LockService is served by every gateway. Each call of a session can go to any gateway.
 type LockServiceServer interface {
-	// Session and its frames are private to the Go SDK. Other clients must use the unary calls.
+	// Stream carries any number of concurrent calls of the methods below, in batches. A call behaves as it would alone,
+	// and names its own session. The end of a stream affects no session, but leaves the outcome of its open calls
+	// unknown. The WebSocket of the HTTP API is this stream in JSON.
 	//
-	// Session carries the calls of one session in batches. They behave like the unary calls of the same names, except as
-	// noted in Call. A session can have any number of streams. The end of a stream does not affect the session, but
-	// leaves the outcome of its open calls unknown.
-	//
-	// A gateway ends a stream after an oversized or malformed frame, after 30 s without a frame, and when it shuts down. At
-	// its limit of streams, it ends a new one with LIMIT_REACHED as soon as it has replied to all of that stream's calls.
-	Session(grpc.BidiStreamingServer[SessionRequest, SessionResponse]) error
+	// A gateway ends a stream after an oversized or malformed frame, when its credential stops being valid, after two
+	// minutes without a call, and when it shuts down. At its limit of streams, it ends a new stream with LIMIT_REACHED as
+	// soon as it has replied to all of that stream's calls.
+	Stream(grpc.BidiStreamingServer[StreamRequest, StreamResponse]) error
 	// OpenSession returns the token of a new session. It commits nothing: the session registers in a shard with its first
 	// acquire there, and has a separate lease in each.
 	OpenSession(context.Context, *OpenSessionRequest) (*OpenSessionResponse, error)
@@ -392,8 +390,8 @@ type LockServiceServer interface {
 // pointer dereference when methods are called.
 type UnimplementedLockServiceServer struct{}
 
-func (UnimplementedLockServiceServer) Session(grpc.BidiStreamingServer[SessionRequest, SessionResponse]) error {
-	return status.Error(codes.Unimplemented, "method Session not implemented")
+func (UnimplementedLockServiceServer) Stream(grpc.BidiStreamingServer[StreamRequest, StreamResponse]) error {
+	return status.Error(codes.Unimplemented, "method Stream not implemented")
 }
 func (UnimplementedLockServiceServer) OpenSession(context.Context, *OpenSessionRequest) (*OpenSessionResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method OpenSession not implemented")
@@ -464,12 +462,12 @@ func RegisterLockServiceServer(s grpc.ServiceRegistrar, srv LockServiceServer) {
 	s.RegisterService(&LockService_ServiceDesc, srv)
 }
 
-func _LockService_Session_Handler(srv interface{}, stream grpc.ServerStream) error {
-	return srv.(LockServiceServer).Session(&grpc.GenericServerStream[SessionRequest, SessionResponse]{ServerStream: stream})
+func _LockService_Stream_Handler(srv interface{}, stream grpc.ServerStream) error {
+	return srv.(LockServiceServer).Stream(&grpc.GenericServerStream[StreamRequest, StreamResponse]{ServerStream: stream})
 }
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type LockService_SessionServer = grpc.BidiStreamingServer[SessionRequest, SessionResponse]
+type LockService_StreamServer = grpc.BidiStreamingServer[StreamRequest, StreamResponse]
 
 func _LockService_OpenSession_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(OpenSessionRequest)
@@ -833,8 +831,8 @@ var LockService_ServiceDesc = grpc.ServiceDesc{
 	},
 	Streams: []grpc.StreamDesc{
 		{
-			StreamName:    "Session",
-			Handler:       _LockService_Session_Handler,
+			StreamName:    "Stream",
+			Handler:       _LockService_Stream_Handler,
 			ServerStreams: true,
 			ClientStreams: true,
 		},

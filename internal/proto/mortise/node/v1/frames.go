@@ -1,7 +1,6 @@
 package nodev1
 
 import (
-	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/wire"
 )
 
@@ -121,7 +120,7 @@ func (m *Response) CodeFields(c *wire.Coder) {
 		x, msg := wire.Pair[Response_Done, Done]()
 		m.Result, x.Done = x, msg
 	case 22:
-		x, msg := wire.Pair[Response_Fast, lockv1.FastResult]()
+		x, msg := wire.Pair[Response_Fast, FastResult]()
 		m.Result, x.Fast = x, msg
 	}
 	switch x := m.Result.(type) {
@@ -185,4 +184,10 @@ func NewReleaseOp() *Request_Release {
 	})
 	x.op.Release, x.msg.Header, x.msg.Id = &x.msg, &x.header, &x.id
 	return &x.op
+}
+
+// CodeFields is for internal use.
+func (m *FastResult) CodeFields(c *wire.Coder) {
+	wire.Bool(c, 1, &m.Ok)
+	wire.Nested(c, 2, &m.Holder)
 }

@@ -14,7 +14,7 @@ import (
 )
 
 var frameTypes = []wire.Message{
-	&lockv1.SessionRequest{}, &lockv1.SessionResponse{}, &nodev1.ExchangeRequest{}, &nodev1.ExchangeResponse{},
+	&lockv1.StreamRequest{}, &lockv1.StreamResponse{}, &nodev1.ExchangeRequest{}, &nodev1.ExchangeResponse{},
 }
 
 func empty(m wire.Message) wire.Message { return m.ProtoReflect().New().Interface().(wire.Message) }
@@ -35,6 +35,10 @@ func fill(m protoreflect.Message, rng *rand.Rand) {
 		text := strings.Repeat("é", []int{0, 5, 60, 64, 9000}[rng.IntN(5)]) // lengths of one to three bytes
 		switch {
 		case rng.IntN(2) == 0:
+		case f.IsList() && f.Kind() == protoreflect.StringKind:
+			for range rng.IntN(4) {
+				m.Mutable(f).List().Append(protoreflect.ValueOfString(text))
+			}
 		case f.IsList():
 			for range rng.IntN(4) {
 				fill(m.Mutable(f).List().AppendMutable().Message(), rng)
@@ -59,7 +63,7 @@ func checkDecode(t *testing.T, typ wire.Message, b []byte) {
 	input := bytes.Clone(b)
 	err := wire.Decode(input, got)
 	clear(input)
-	if frame, ok := got.(*lockv1.SessionRequest); ok {
+	if frame, ok := got.(*lockv1.StreamRequest); ok {
 		for _, c := range frame.Calls {
 			if o := c.GetAcquire().GetOptions(); o != nil {
 				o.ProtoReflect().SetUnknown(nil) // see TestUnknownOptionsAreKept
@@ -99,11 +103,11 @@ func TestUnknownOptionsAreKept(t *testing.T) {
 		acquire := &lockv1.AcquireRequest{Name: "x", Options: &lockv1.HoldOptions{Value: "v"}}
 		acquire.Options.ProtoReflect().SetUnknown(unknown)
 		call := &lockv1.Call{Request: &lockv1.Call_Acquire{Acquire: acquire}}
-		frame := &lockv1.SessionRequest{Calls: []*lockv1.Call{call}}
+		frame := &lockv1.StreamRequest{Calls: []*lockv1.Call{call}}
 		want := proto.Clone(frame)
 		[]proto.Message{acquire.Options, acquire, call, frame}[level].ProtoReflect().SetUnknown(unknown)
 		b, _ := proto.Marshal(frame)
-		got := new(lockv1.SessionRequest)
+		got := new(lockv1.StreamRequest)
 		if err := wire.Decode(b, got); err != nil || !proto.Equal(got, want) {
 			t.Errorf("level %d: decoded %v, %v; want %v", level, got, err, want)
 		}
@@ -116,7 +120,7 @@ func TestEncodeUnusualMessages(t *testing.T) {
 		{Request: &lockv1.Call_Acquire{Acquire: &lockv1.AcquireRequest{Name: "\xff"}}},
 		{Request: &lockv1.Call_Cancel{Cancel: &lockv1.CancelRequest{Name: "\xff"}}},
 	} {
-		m := &lockv1.SessionRequest{Calls: []*lockv1.Call{c, {}}}
+		m := &lockv1.StreamRequest{Calls: []*lockv1.Call{c, {}}}
 		want, wantErr := proto.Marshal(m)
 		if got, err := encode(m); (err == nil) != (wantErr == nil) || err == nil && !bytes.Equal(got, want) {
 			t.Errorf("%v: encoded %x, %v; want %x, %v", c, got, err, want, wantErr)
@@ -130,7 +134,7 @@ func typicalFrames(n int) []wire.Message {
 		name    = strings.Repeat("n", 60)
 		header  = &nodev1.SessionHeader{SessionId: make([]byte, 16), Client: "worker-7", TtlMs: 10_000}
 		granted = &nodev1.Granted{Token: 1 << 40, LeaseMs: 9000, Shard: 3, Registration: 7, Epoch: 1}
-		a, b    = &lockv1.SessionRequest{}, &lockv1.SessionResponse{}
+		a, b    = &lockv1.StreamRequest{}, &lockv1.StreamResponse{}
 		c, d    = &nodev1.ExchangeRequest{EchoMs: 5000}, &nodev1.ExchangeResponse{NodeTimeMs: 5000}
 	)
 	for range n {

@@ -1,0 +1,217 @@
+package access
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"sync/atomic"
+
+	"github.com/mortise-lock/mortise/gateway/api"
+	"github.com/mortise-lock/mortise/gateway/core"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+)
+
+// A Pass is the authentication of one request or stream. It is safe for concurrent use.
+type Pass struct {
+	guard  *Guard
+	caller api.Caller
+	method api.Method
+	latest atomic.Pointer[authentication]
+
+	mu         sync.Mutex
+	unschedule func() // cancels the next check of Watch; nil if none was scheduled
+}
+
+// authentication is a principal, and the snapshot under which its credential was verified.
+type authentication struct {
+	principal
+	snapshot *snapshot
+}
+
+// Admit authenticates the caller of a request or stream. It can block for several seconds to fetch an issuer's keys.
+func (g *Guard) Admit(ctx context.Context, caller api.Caller, method api.Method) (*Pass, error) {
+	s, err := g.snapshotFor(ctx, method)
+	if err != nil {
+		return nil, err
+	}
+	p := &Pass{guard: g, caller: caller, method: method}
+	a, err := p.authenticate(ctx, s)
+	if err != nil {
+		return nil, err
+	}
+	p.latest.Store(a)
+	return p, nil
+}
+
+func (p *Pass) authenticate(ctx context.Context, s *snapshot) (*authentication, error) {
+	principal, err := s.authenticate(ctx, p.caller.Credential)
+	if err != nil {
+		return nil, p.guard.audit.denied(p.caller, principal, p.method.Name(), nil, err)
+	}
+	return &authentication{principal, s}, nil
+}
+
+// Caller returns the caller with its identity, and without its credential.
+func (p *Pass) Caller() api.Caller {
+	return api.Caller{Addr: p.caller.Addr, Identity: p.latest.Load().identity.Name}
+}
+
+// Check returns the denial of a call, or nil. session is that of the request's valid token, or nil. Check does not
+// block.
+func (p *Pass) Check(method api.Method, req proto.Message, session *core.Identity) *lockv1.Failure {
+	return p.check(p.latest.Load(), method, req, session)
+}
+
+func (p *Pass) check(a *authentication, method api.Method, req proto.Message, session *core.Identity) *lockv1.Failure {
+	if !a.snapshot.enforced {
+		return nil
+	}
+	var f *lockv1.Failure
+	if session != nil && session.Session.Owner() != a.identity.Owner && session.Session.Owner() != 0 {
+		f = failure(codes.PermissionDenied, reason.SessionForeign,
+			fmt.Sprintf("the session was opened by another identity than %s", a.identity.Name))
+	} else {
+		f = methodRules[method].check(a.identity, req)
+	}
+	if f != nil {
+		_ = p.guard.audit.denied(p.caller, a.principal, method.Name(), req, f.Err())
+	}
+	return f
+}
+
+// CheckAgain is like Check under the current policy, for a response that shows a state from long after its request.
+// It can block like Admit.
+func (p *Pass) CheckAgain(ctx context.Context, method api.Method, req proto.Message) *lockv1.Failure {
+	a := p.latest.Load()
+	if current := p.guard.current.Load(); current != a.snapshot {
+		var err error
+		if a, err = p.authenticate(ctx, current); err != nil {
+			return lockv1.FailureOf(err)
+		}
+	}
+	return p.check(a, method, req, nil)
+}
+
+// Blocks reports whether a permitted call of LockService must pass through Serve.
+func (p *Pass) Blocks(method api.Method, req proto.Message) bool {
+	switch r := req.(type) {
+	case *lockv1.AcquireRequest: // spares the most frequent calls the lookup
+		return false
+	case *lockv1.ReleaseRequest:
+		if r.SessionId != "" || r.Tier == lockv1.Tier_TIER_FAST {
+			return false // it cannot become a forced release
+		}
+	}
+	r := methodRules[method]
+	return r.audited || r.handler != nil && p.latest.Load().snapshot.enforced
+}
+
+// Backend executes a permitted call.
+type Backend func(context.Context, api.Method, proto.Message) (proto.Message, error)
+
+// Serve executes a call that Check has permitted. It audits the call, divides it or filters its response, as the
+// method requires.
+func (p *Pass) Serve(ctx context.Context, method api.Method, req proto.Message, next Backend) (proto.Message, error) {
+	a := p.latest.Load()
+	c := call{principal: a.principal, guard: p.guard, snapshot: a.snapshot, caller: p.caller, method: method, req: req,
+		next: next}
+	return c.serve(ctx, methodRules[method])
+}
+
+var errIdentityChanged = status.Error(codes.Unavailable,
+	"a new access policy changed the identity of this client; reconnect")
+
+// Watch returns a context that ends when the policy no longer admits the caller (A5), with the reason as its cause. If
+// untilExpiry is set, the context also ends when the credential expires. The caller must call stop, and Watch at most
+// once. No goroutine waits between two checks, since a gateway has many thousands of streams.
+func (p *Pass) Watch(ctx context.Context, untilExpiry bool) (_ context.Context, stop func()) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	p.schedule(ctx, cancel, untilExpiry)
+	return ctx, func() {
+		cancel(nil)
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		if p.unschedule != nil {
+			p.unschedule()
+		}
+	}
+}
+
+// schedule verifies the credential again when the policy is replaced, or when the credential is due for that.
+func (p *Pass) schedule(ctx context.Context, cancel context.CancelCauseFunc, untilExpiry bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if ctx.Err() != nil {
+		return
+	}
+	a := p.latest.Load()
+	due, stopTimer := a.snapshot.replaced, func() {}
+	if untilExpiry && !a.recheckAt.IsZero() {
+		due, stopTimer = context.WithDeadline(due, a.recheckAt)
+	}
+	stop := context.AfterFunc(due, func() {
+		if err := p.verify(ctx); err != nil {
+			cancel(err)
+		} else {
+			p.schedule(ctx, cancel, untilExpiry)
+		}
+	})
+	p.unschedule = func() {
+		stop()
+		stopTimer()
+	}
+}
+
+// Refresh verifies the credential at once if the policy has changed, so that no call after a change passes under the
+// old policy. It returns the reason if the caller is no longer admitted. It can block like Admit.
+func (p *Pass) Refresh(ctx context.Context) error {
+	if p.latest.Load().snapshot == p.guard.current.Load() {
+		return nil
+	}
+	return p.verify(ctx)
+}
+
+func (p *Pass) verify(ctx context.Context) error {
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+	a, err := p.authenticate(ctx, p.guard.current.Load())
+	if err != nil {
+		return err
+	}
+	// The calls of LockService have their own rules, and a wait has passed its rule already.
+	if !p.method.IsLockService() {
+		if f := p.check(a, p.method, nil, nil); f != nil {
+			return f.Err()
+		}
+	}
+	if a.identity.Name != p.latest.Load().identity.Name {
+		return errIdentityChanged
+	}
+	p.latest.Store(a)
+	return nil
+}
+
+// RedactMaps returns a stream of WatchMap that has the given context, and omits the policy from each map.
+func RedactMaps(ctx context.Context, stream grpc.ServerStream) grpc.ServerStream {
+	return redactedMaps{stream, ctx}
+}
+
+type redactedMaps struct {
+	grpc.ServerStream
+	ctx context.Context
+}
+
+func (s redactedMaps) Context() context.Context { return s.ctx }
+
+func (s redactedMaps) SendMsg(m any) error {
+	return s.ServerStream.SendMsg(&placementv1.WatchMapResponse{
+		Map: withoutPolicy(m.(*placementv1.WatchMapResponse).Map),
+	})
+}
