@@ -63,7 +63,7 @@ class World:
             case "Acquire" if q["name"] in self.busy:
                 return {"granted": False, "holder": "", "queued": True, "tag": q["name"][0]}
             case "Acquire" | "Extend" if "seq" not in q:
-                return {"granted": True, "token": 1, "lease_for_ms": q["ttl_ms"]}
+                return {"granted": True, "token": q["token"], "lease_for_ms": q["ttl_ms"]}
             case "Acquire":
                 return {"granted": True, "token": q["seq"], "lease_for_ms": TTL * 1000, "tag": q["name"][0]}
             case "KeepAlive":
@@ -84,7 +84,10 @@ class World:
             response = Response(200, "c", self.respond(attempt))
         except Rejection as e:
             response = e.response
-        self.engine.transport.finish(attempt, response)
+        if response.body.get("queued"):
+            self.engine.transport.on_queued(attempt, response.body)
+        else:
+            self.engine.transport.finish(attempt, response)
 
     def run_until(self, end):
         scheduler = self.engine.scheduler
@@ -103,8 +106,7 @@ class World:
                     self.engine.transport.resolved(effect.endpoint, self.resolve())
                 elif isinstance(effect, Attempt):
                     self.attempts.append(effect)
-                    blocks = effect.fields.get("wait_ms", 0) > 1
-                    if blocks or self.ignores(effect):
+                    if effect.blocks or self.ignores(effect):
                         continue
                     if latency := self.latency(effect):
                         bisect.insort(self.delayed, (scheduler.now + latency, effect), key=lambda entry: entry[0])
@@ -470,3 +472,62 @@ def test_poll_that_fails_in_an_election_is_not_hedged(w):
     w.run_until(5)
     assert not w.rejections
     assert len({a.gateway for a in w.attempts}) == 1
+
+
+def test_fast_acquire_is_cancelled_by_releasing_its_token(w):
+    w.ignores = lambda attempt: attempt.method == "Acquire"
+    w.acquire("a", tier="fast", ttl=1, timeout=1)
+    w.run_until(2)
+    acquire, release = w.attempts
+    assert 1 <= acquire.fields["token"] <= 1 << 50
+    assert (release.method, release.fields) == (
+        "Release",
+        {"name": "a", "token": acquire.fields["token"], "tier": "fast"},
+    )
+
+
+@pytest.mark.parametrize("blocks", [False, True])
+@pytest.mark.parametrize(
+    ("reply", "releases"),
+    [
+        (Response(200, "c", {"granted": True}), 2),
+        (Rejection(499, "CANCELLED").response, 2),
+        (Response(200, "c", {"granted": False}), 1),
+        (Rejection(429, "LIMIT_REACHED").response, 1),
+    ],
+)
+def test_abandoned_fast_acquire_is_released_again_if_a_late_attempt_may_hold(w, blocks, reply, releases):
+    w.ignores = lambda attempt: attempt.method == "Acquire"
+    w.acquire("a", tier="fast", ttl=TTL, timeout=0.1)
+    if blocks:
+        w.engine.transport.finish(w.attempts[0], Response(200, "c", {"granted": False, "holder": ""}))
+    w.run_until(0.2)
+    *_, late, release = w.attempts
+    assert (late.blocks, release.method) == (blocks, "Release")
+    w.engine.transport.finish(late, reply)
+    w.run_until(0.3)
+    assert [a.fields for a in w.attempts if a.method == "Release"] == [release.fields] * releases
+
+
+def test_late_grant_does_not_release_a_fast_lock_in_use(w):
+    w.ignores = lambda attempt: attempt is w.attempts[0]
+    task = w.acquire("a", tier="fast", ttl=TTL)
+    w.run_until(3.2)
+    assert task.result()
+    w.answer(w.attempts[0])
+    w.run_until(3.3)
+    assert not w.sent("Release")
+
+
+def test_hint_reaches_a_retired_session_by_its_earlier_token(w):
+    hold, respond = w.lock("a"), w.respond
+    w.respond = lambda attempt: respond(attempt) | {"session_id": "next"}
+    w.run_until(3.5)
+    hold.lease.retired = True
+    for session_id, rounds in [("another", 1), ("session1", 2)]:
+        w.engine.transport.on_hint(session_id)
+        w.run_until(3.5)
+        assert len(w.renewals()) == rounds
+    w.release(hold)
+    w.run_until(TTL)
+    assert not w.engine.transport.hint_handlers

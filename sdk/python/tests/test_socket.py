@@ -79,6 +79,20 @@ def test_extends_on_the_wire_are_limited(s):
     assert len(s.read()) == 5
 
 
+def test_request_stays_in_flight_after_an_interim_reply_and_a_hint(s):
+    attempt = s.send("Acquire", poll=True, wait_ms=3000)
+    attempt.on_queued = on_queued = mock.Mock()
+    s.transport.hint_handlers["s"] = on_hint = mock.Mock()
+    s.open()
+    s.read()
+    s.deliver(TextMessage('[{"id":1,"status":200,"more":true,"body":{"queued":true}},{"renew":"s"}]'))
+    on_queued.assert_called_once_with(attempt, {"queued": True})
+    on_hint.assert_called_once_with()
+    assert s.connections.busy
+    s.reply(1)
+    assert attempt.result == {"value": "é"}
+
+
 def test_oversized_call_fails_alone(s):
     large, small = s.send(name="é" * (1 << 20)), s.send()
     s.open()

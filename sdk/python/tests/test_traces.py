@@ -97,7 +97,7 @@ class Replay:
         states = {"": "suspect" if hold.suspect else "held", "suspended": "suspended"}
         assert states.get(hold.status(self.scheduler.now), "lost") == state
 
-    def on_reply(self, label, tag="", lease=None, renewed="", changed="", held="", queued=""):
+    def on_reply(self, label, tag="", lease=None, renewed="", changed="", held="", queued="", more=""):
         attempt = self.attempts[label]
         match attempt.method:
             case "OpenSession":
@@ -118,7 +118,13 @@ class Replay:
                 }
             case "Release" | "Cancel":
                 body = {"released": True}
-        self.transport.finish(attempt, Response(200, "cluster", body))
+        if more:
+            self.transport.on_queued(attempt, body)
+        else:
+            self.transport.finish(attempt, Response(200, "cluster", body))
+
+    def on_hint(self, label):
+        self.transport.on_hint(self.attempts[label].fields["session_id"])
 
     def on_fail(self, label, status, reason, retry_after=0, shard=0):
         code = {"429": "RESOURCE_EXHAUSTED", "503": "UNAVAILABLE"}[status]

@@ -19,8 +19,8 @@ export interface AcquireRequest extends Fields, ReservationFields {
   provisional?: true;
   /** Identifies a strict acquire within its session, while it may exist. */
   seq?: number;
-  /** Identifies a fast acquire. */
-  request_id?: string;
+  /** Identifies a fast acquire, and becomes the token of its hold. */
+  token?: number;
 }
 
 export interface ErrorBody {

@@ -31,12 +31,18 @@ export interface CallOptions {
   backendUntil?: number;
   /** Default: "strict". */
   tier?: Tier;
-  /** Returns the wait_ms of the next attempt. It runs before the function that returns the body. */
+  /** Returns the wait_ms of the next attempt, unless that is a poll. It runs before the body is made. */
   waitMs?: () => number;
+  /** Reports whether the next attempt is the poll that follows a final `queued` response, which needs no slot. */
+  continuesWait?: () => boolean;
+  /** Receives the interim replies to a poll. */
+  onQueued?: (response: Responses["Acquire"]) => void;
   /** Reports whether the next attempt is new work. By default it is started work. */
   isNew?: () => boolean;
   /** Receives each failure, and undefined once the endpoints have been resolved. */
   onFailure?: (error?: MortiseError, withoutEffect?: boolean) => void;
+  /** Receives the response, if any, of each attempt that ends after the call and may have had an effect. */
+  onLateResult?: (response?: Responses["Acquire"]) => void;
   /** Continues an earlier call, so that its attempt in flight is not repeated. */
   state?: CallState<Gateway>;
 }
@@ -53,6 +59,7 @@ interface CallTransport {
     ttlMs: number,
     envelope: Envelope,
     done: (result: Result<Responses[M]>) => void,
+    onQueued: (response: Responses[M]) => void,
   ): () => void;
 }
 
@@ -62,6 +69,8 @@ interface Attempt {
   isHedge: boolean;
   isNew: boolean;
   blocks: boolean;
+  /** It has had an interim reply. */
+  queued?: true;
   ended: boolean;
   abort?: () => void;
   window: TimedWindow;
@@ -150,7 +159,7 @@ export class Call<M extends Method> implements Queued {
   private needsSlot(): boolean {
     const { home } = this.state;
     if (home && !home.ended && home.gateway === this.transport.gateways.failover.preferred) return false;
-    return !slotless.includes(this.method) && (this.options.waitMs?.() ?? 0) <= 1;
+    return !slotless.includes(this.method) && !this.options.continuesWait?.() && (this.options.waitMs?.() ?? 0) <= 1;
   }
 
   onSlot(slot: Slot, time: number): void {
@@ -194,8 +203,35 @@ export class Call<M extends Method> implements Queued {
     this.latest = attempt;
     this.due = sent + waitMs + hedgeDelay;
     state.hedgeAt = Math.min(state.hedgeAt, this.due);
-    attempt.abort = transport.send<M>(attempt, transport.ttlMs, envelope, (result) => this.onResult(attempt, result));
+    attempt.abort = transport.send<M>(
+      attempt,
+      transport.ttlMs,
+      envelope,
+      (result) => this.onResult(attempt, result),
+      (response) => this.onQueued(attempt, envelope.body.wait_ms ?? 0, response),
+    );
     this.inFlight.push(attempt);
+  }
+
+  /** Handles an interim reply, also after the end of the call. The call then depends on that attempt alone. */
+  private onQueued(attempt: Attempt, waitMs: number, response: Responses[M]): void {
+    const { state } = this;
+    const time = now();
+    if (time - attempt.sent < slotTime) this.updateWindow(attempt, { outcome: "response", response }, time, time);
+    if (!this.ended) {
+      if (attempt.isHedge && !attempt.queued) this.transport.gateways.failover.prefer(attempt.gateway);
+      this.window.remove(this);
+      this.latest = state.home = attempt;
+      this.due = state.hedgeAt = attempt.sent + waitMs + hedgeDelay;
+      this.error = state.stalledShard = undefined;
+      this.failures = 0;
+      this.warnAt = Infinity;
+      state.pushback = false;
+      this.setTimer(time);
+    }
+    attempt.blocks = attempt.queued = true;
+    if (!this.ended) this.options.onQueued?.(response as Responses["Acquire"]);
+    attempt.window.run(time);
   }
 
   /** Handles the end of an attempt, also after the end of the call. */
@@ -213,13 +249,16 @@ export class Call<M extends Method> implements Queued {
     if (!this.ended) {
       if (response) this.succeed(attempt, response);
       else this.onFailure(attempt, result, time, retryAt);
+    } else if (!isWithoutEffect(result)) {
+      this.options.onLateResult?.(response as Responses["Acquire"] | undefined);
     }
     // The caller continues first, so that the next request has the watermark that this result allows.
     void Promise.resolve().then(() => attempt.window.run(now()));
   }
 
-  private updateWindow({ window, slot, isNew, blocks }: Attempt, result: Result, time: number, retryAt: number): void {
-    if (blocks || slotless.includes(this.method)) return;
+  private updateWindow(attempt: Attempt, result: Result, time: number, retryAt: number): void {
+    const { window, slot, isNew, isHedge, blocks } = attempt;
+    if (blocks || !(slot || isHedge) || slotless.includes(this.method)) return;
     if (result.outcome === "broken" || isOverload(result)) {
       window.failure = result.error;
       if (slot && isNew && isOverload(result)) {
@@ -235,8 +274,8 @@ export class Call<M extends Method> implements Queued {
     if (result.outcome === "response") window.credit(time);
   }
 
-  private succeed({ isHedge, gateway, sent }: Attempt, response: Responses[M]): void {
-    if (isHedge) this.transport.gateways.failover.prefer(gateway);
+  private succeed({ isHedge, queued, gateway, sent }: Attempt, response: Responses[M]): void {
+    if (isHedge && !queued) this.transport.gateways.failover.prefer(gateway);
     if (this.options.tier === "fast") this.transport.gateways.failover.onFastSuccess();
     this.end();
     this.resolve([response, sent]);
@@ -245,7 +284,7 @@ export class Call<M extends Method> implements Queued {
   private onFailure(attempt: Attempt, result: Result, time: number, retryAt: number): void {
     const { state } = this;
     const { error, status, shard } = result;
-    this.options.onFailure?.(error, isWithoutEffect(result));
+    this.options.onFailure?.(error, !attempt.queued && isWithoutEffect(result));
     if (hasReason(error, "FAST_BACKEND") && !this.options.waits && time >= (this.options.backendUntil ?? time)) {
       this.transport.gateways.failover.onBackendFailure(time);
       return this.fail(error);

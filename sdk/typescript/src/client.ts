@@ -3,7 +3,7 @@ import type { CallOptions } from "./call.js";
 import { check, minHold } from "./checks.js";
 import { leaseEnd, now } from "./clock.js";
 import { HeldError, InvalidError, MortiseError, UnavailableError } from "./errors.js";
-import { backoff } from "./failover.js";
+import { backoff, period } from "./failover.js";
 import { hasReason, isTransient } from "./failures.js";
 import { Grant } from "./grant.js";
 import { Grants } from "./grants.js";
@@ -336,24 +336,34 @@ export class Client implements AsyncDisposable {
     onBusy: (error: HeldError) => void,
     observation?: Observation,
   ): Promise<Grant> {
-    let block = false; // the next attempt waits at the gateway; any other shows at once whether the gateway works (H8)
+    const maxWaitMs = Math.ceil(period(this.#ttlMs) / 3);
+    const wait_ms = request.poll ? maxWaitMs : undefined;
+    let justBusy = false; // no attempt has followed a final response that the acquire must keep waiting
     let token: number | undefined; // of the provisional grant that the next attempt confirms (H7)
     let unrejected = 0; // the acquire may exist while it has such attempts
+    let abandoned = false;
     const body = () => {
-      block = false;
+      justBusy = false;
       const fields = lease.attempt(request); // if it throws, there is no attempt to count
-      return { token, first_attempt: unrejected++ === 0 || undefined, ...fields };
+      return { token, wait_ms, first_attempt: unrejected++ === 0 || undefined, ...fields };
     };
     const callOptions: CallOptions = {
       tier: request.tier,
       isTry: !bounds.waits,
       isNew: () => unrejected === 0,
-      waitMs: () => {
-        const wait = block ? Math.min(bounds.until - now(), this.#ttlMs / 3, 10_000) : 0;
-        return Math.max(Math.ceil(wait), Number(request.poll));
+      // A fast wait gets no interim reply, so it blocks only at a gateway that has just responded.
+      waitMs: () => (justBusy && !request.poll ? Math.max(Math.min(Math.ceil(bounds.until - now()), maxWaitMs), 0) : 0),
+      continuesWait: () => justBusy && request.poll,
+      onQueued: (response) => {
+        lease.answered(request, response.tag);
+        if (!response.granted) onBusy(new HeldError(request.name, response.holder, response.value ?? ""));
       },
       onFailure: (_, withoutEffect) => {
         if (withoutEffect && --unrejected === 0) lease.rejected(request);
+      },
+      onLateResult: (response) => {
+        // An earlier release may have overtaken the attempt.
+        if (abandoned && request.tier === "fast" && (!response || response.granted)) void lease.discard(request);
       },
       ...bounds,
     };
@@ -364,7 +374,7 @@ export class Client implements AsyncDisposable {
         const [response, sent] = await this.#context.transport.call("Acquire", body, callOptions);
         for (const signal of bounds.signals) signal?.throwIfAborted();
         lease.answered(request, response.tag);
-        block = !response.granted && (!!response.queued || request.tier === "fast");
+        justBusy = !response.granted && (!!response.queued || request.tier === "fast");
         if (response.granted && request.provisional && !token) {
           token = response.token;
           continue;
@@ -388,11 +398,14 @@ export class Client implements AsyncDisposable {
         }
         const held = new HeldError(request.name, response.holder, response.value ?? "");
         onBusy(held);
-        if (block && bounds.waits && now() < bounds.until) continue;
+        if (justBusy && bounds.waits && now() < bounds.until) continue;
         pending = !!response.queued;
         if (!pending) lease.forget(request);
         throw held;
       }
+    } catch (e) {
+      abandoned = true;
+      throw e;
     } finally {
       if (unrejected === 0) lease.forget(request);
       else if (pending) void lease.discard(request); // H9

@@ -40,6 +40,13 @@ interface Reply {
   id: number;
   status: number;
   body: unknown;
+  /** It is the interim reply to a poll. */
+  more?: boolean;
+}
+
+/** Has the token of a session that may have lost a hold. */
+interface Hint {
+  renew: string;
 }
 
 interface Request {
@@ -48,6 +55,7 @@ interface Request {
   delivered: number;
   aborted: boolean;
   done: (result: Result) => void;
+  onQueued: (response: unknown) => void;
 }
 
 function parse(text: string): unknown {
@@ -66,6 +74,7 @@ function hintFor(status: number): string {
 }
 
 const excerpt = (text: string) => text.slice(0, 200).replace(/\s+/g, " ");
+const isHint = (element?: Partial<Hint>): element is Hint => typeof element?.renew === "string";
 const isReply = (reply?: Reply) => (reply?.status === 200 ? !!reply.body : isErrorBody(reply?.body));
 
 /** A connection dials when it is created, and is never reopened. */
@@ -90,6 +99,7 @@ export class Connection {
   constructor(
     private readonly gateway: Gateway,
     private readonly identity: Identity,
+    private readonly onHint: (sessionId: string) => void,
   ) {
     this.authorization()
       .then((headers) => this.dial(headers), (e) => this.onTokenError(e))
@@ -148,12 +158,12 @@ export class Connection {
     });
   }
 
-  /** Starts a request, and returns its ID. `done` is called once, and not before that. */
-  send(envelope: Envelope, done: (result: Result) => void): number {
+  /** Starts a request, and returns its ID. `done` is called once, and neither callback before the return. */
+  send(envelope: Envelope, done: Request["done"], onQueued: Request["onQueued"]): number {
     const { method } = envelope;
     const id = ++this.lastId;
     const text = JSON.stringify({ id, ...envelope });
-    this.requests.set(id, { method, delivered: this.delivered, aborted: false, done });
+    this.requests.set(id, { method, delivered: this.delivered, aborted: false, done, onQueued });
     if (Buffer.byteLength(text) > maxRequestBytes) {
       const error = new InvalidError(`the request of ${method} exceeds 2 MiB; shorten the name or value`);
       realTime.setImmediate(() => this.finish(id, { outcome: "nothing", error, unsent: true }));
@@ -244,17 +254,21 @@ export class Connection {
   }
 
   private onMessage(text: string): void {
-    const replies = parse(text);
-    if (!Array.isArray(replies) || !replies.every(isReply)) {
+    const elements = parse(text);
+    if (!Array.isArray(elements) || !elements.every((element) => isHint(element) || isReply(element))) {
       return this.close("broken", `a message is not from a gateway (${excerpt(text)}); ${remedy}`);
     }
     this.delivered++;
-    for (const reply of replies) this.onReply(reply);
+    for (const element of elements) {
+      if (isHint(element)) this.onHint(element.renew);
+      else this.onReply(element);
+    }
   }
 
-  private onReply({ id, status, body }: Reply): void {
+  private onReply({ id, status, body, more }: Reply): void {
     const request = this.requests.get(id);
     if (!request) return; // it has timed out
+    if (status === 200 && more) return request.onQueued(body);
     if (status === 200) return this.finish(id, { outcome: "response", response: body });
     const error = errorOf(status, body as ErrorBody);
     if (request.aborted && status === 499) return this.finish(id, { outcome: "nothing", error });

@@ -68,6 +68,8 @@ interface Endpoint {
 /** The gateways of a client. */
 export class Gateways {
   readonly failover: Failover<Gateway>;
+  /** Has each running session under every token that it has had, because a hint can have an earlier token. */
+  readonly sessions = new Map<string, { onHint(): void }>();
   private readonly endpoints: Endpoint[];
   private readonly context: () => SecureContext;
   private lookupError = "the lookup of the endpoints has not finished";
@@ -139,7 +141,7 @@ export class Gateways {
     return undefined;
   }
 
-  /** Records the end of a request that was sent at the given time. */
+  /** Records an interim reply or the end of a request that was sent at the given time. */
   report(gateway: Gateway, sent: number, outcome: Outcome): void {
     switch (outcome) {
       case "response":
@@ -165,7 +167,7 @@ export class Gateways {
     let connection = this.connections.get(gateway);
     if (connection && !connection.isUnusedSince(staleAt)) return connection;
     for (const other of this.connections.keys()) this.closeUnused(other, staleAt);
-    connection = new Connection(gateway, this.identity);
+    connection = new Connection(gateway, this.identity, (sessionId) => this.sessions.get(sessionId)?.onHint());
     this.connections.set(gateway, connection);
     return connection;
   }

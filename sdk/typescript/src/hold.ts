@@ -63,7 +63,7 @@ interface HoldLease {
   mustName(hold: Hold): boolean;
   remove(hold: Hold): void;
   release(hold: Hold): Promise<boolean>;
-  discard(request: AcquireRequest, token?: number, delayMs?: number): Promise<void>;
+  discard(request: AcquireRequest, delayMs?: number): Promise<void>;
 }
 
 /** The LockOptions that apply after the grant. */
@@ -290,7 +290,7 @@ export class Hold<G extends object = object> {
     const cause = this.end(reason);
     if (reason !== "closed") this.lease.log("warn", cause.error.message);
     else if (this.lease.stopped) return;
-    void this.lease.discard(this.request, this.token, reason === "closed" ? 0 : this.options.lockDelayMs);
+    void this.lease.discard(this.request, reason === "closed" ? 0 : this.options.lockDelayMs);
   }
 
   private endObservation(reason: string): void {

@@ -16,6 +16,7 @@ const { randomBytes } = process.getBuiltinModule("node:crypto");
 
 /** How long a release or cancel without a caller outlasts failures of the backend (H20). */
 const cleanupPatienceMs = 2000;
+const maxFastToken = 2n ** 50n;
 
 /** The state that the leases of one client share. */
 export interface Context {
@@ -219,8 +220,8 @@ export abstract class Lease implements Renewable {
   /** Implements Grant.release for a hold that has just ended. */
   abstract release(hold: Hold): Promise<boolean>;
 
-  /** Ends an acquire after a delay (H9). `token` is set if the application has seen the grant. It never rejects. */
-  abstract discard(request: AcquireRequest, token?: number, delayMs?: number): Promise<void>;
+  /** Ends an acquire after a delay (H9). It never rejects. */
+  abstract discard(request: AcquireRequest, delayMs?: number): Promise<void>;
 
   /** Ends all grants, and frees the locks that no running work may use. It never rejects: the locks expire instead. */
   async close(): Promise<void> {
@@ -242,7 +243,7 @@ export class FastLease extends Lease {
   }
 
   admit(request: AcquireRequest): AcquireRequest {
-    return { request_id: randomBytes(16).toString("hex"), ...request };
+    return { token: Number(randomBytes(8).readBigUInt64BE() % maxFastToken) + 1, ...request };
   }
 
   protected itemOf(hold: Hold): Item {
@@ -278,7 +279,7 @@ export class FastLease extends Lease {
       await this.transport.call("Release", body, { until: this.transport.soon(deadline), tier: "fast" });
       return true;
     } catch (e) {
-      if (hasReason(e, "FAST_BACKEND")) void this.discard(request, token);
+      if (hasReason(e, "FAST_BACKEND")) void this.discard(request);
       if (hasReason(e, "TOKEN_NOT_CURRENT") && attempts === 1) throw new LostError(name, "expired"); // H21
       return false;
     }
@@ -295,22 +296,17 @@ export class FastLease extends Lease {
     return this.track(this.end(hold));
   }
 
-  async discard(request: AcquireRequest, token?: number): Promise<void> {
+  async discard(request: AcquireRequest): Promise<void> {
     this.stop("closed");
-    await keepAlive(this.track(this.cleanUp(request, token)), cleanupGraceMs);
+    await keepAlive(this.track(this.cleanUp(request)), cleanupGraceMs);
   }
 
-  private async cleanUp(request: AcquireRequest, token?: number): Promise<void> {
-    const { name, tier } = request;
+  private async cleanUp({ name, token, tier }: AcquireRequest): Promise<void> {
     const options = { until: this.transport.soon(), backendUntil: now() + cleanupPatienceMs, tier };
     try {
-      if (!token) {
-        const [response] = await this.transport.call("Acquire", () => ({ ...request }), options);
-        if (response.granted) token = response.token;
-      }
-      if (token) await this.transport.call("Release", () => ({ name, token, tier }), options);
+      await this.transport.call("Release", () => ({ name, token, tier }), options);
     } catch {
-      // The lock expires.
+      // The acquire holds no lock, or the lock expires.
     }
   }
 

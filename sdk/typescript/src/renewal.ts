@@ -4,6 +4,9 @@ import { backoff, type Failover, period, step } from "./failover.js";
 import type { Gateway } from "./gateway.js";
 import type { Hold } from "./hold.js";
 
+/** Keeps the step of a long TTL from delaying the notice of a second loss. */
+const maxHintSpacing = 1500;
+
 /** A tag, an affected hold (H6), or the hold of a fast lock. */
 export type Item = string | Hold;
 
@@ -45,6 +48,8 @@ export class Renewer {
   private regularRoundAt: number;
   /** The earliest deadline of the valid holds whose item is not missing. The lease keeps it current. */
   deadline = Infinity;
+  private hintedAt = -Infinity; // the latest time for which a hint has scheduled a round
+  private hintDueAt = Infinity; // unless a hint has arrived since the latest round
   private stepAt = Infinity;
   private retryAt = Infinity;
   private hedging = false; // an item was late in the previous step
@@ -81,9 +86,15 @@ export class Renewer {
     if (progress && successor) this.markMissing(successor, progress.missingSince);
   }
 
+  /** Brings the next round forward. Hints start at most one round per step, or per maxHintSpacing. */
+  onHint(now: number): void {
+    if (this.hintedAt <= now) this.hintedAt = Math.max(now, this.hintedAt + Math.min(this.step, maxHintSpacing));
+    this.hintDueAt = Math.min(this.hintDueAt, this.hintedAt);
+  }
+
   private get nextRoundAt(): number {
     const early = Math.max(this.deadline - 0.6 * this.lease.ttlMs, this.roundAt + this.step);
-    return Math.min(this.regularRoundAt, early);
+    return Math.min(this.regularRoundAt, this.hintDueAt, early);
   }
 
   /** The time at which tick must run. */
@@ -116,7 +127,7 @@ export class Renewer {
 
   private beginRound(now: number): void {
     this.roundAt = now;
-    this.deadline = Infinity;
+    this.deadline = this.hintDueAt = Infinity;
     while (this.regularRoundAt <= now) this.regularRoundAt += this.interval;
     const listed = this.lease.beginRound();
     for (const item of this.items.keys()) if (!listed.has(item)) this.remove(item);

@@ -78,6 +78,13 @@ export class Session extends Lease {
     readonly opened: number,
   ) {
     super(context, ttlMs);
+    this.transport.gateways.sessions.set(id, this);
+  }
+
+  /** Handles a gateway's hint that a hold may have been lost. */
+  onHint(): void {
+    this.renewer.onHint(now());
+    this.tick();
   }
 
   /** Reports whether the session takes new acquires, and if so keeps it open for another TTL. */
@@ -88,6 +95,8 @@ export class Session extends Lease {
   }
 
   override stop(reason: string): void {
+    const { sessions } = this.transport.gateways;
+    for (const [id, session] of sessions) if (session === this) sessions.delete(id);
     this.controller.abort();
     super.stop(reason);
   }
@@ -196,6 +205,7 @@ export class Session extends Lease {
   private keepAlive(renewal: Renewal, fields: Fields, apply: (response: Responses["KeepAlive"]) => void): void {
     void this.send(renewal, "KeepAlive", { ...fields, session_id: this.id }, (response) => {
       this.id = response.session_id ?? this.id;
+      this.transport.gateways.sessions.set(this.id, this);
       apply(response);
     });
   }
@@ -307,7 +317,7 @@ export class Session extends Lease {
       this.forget(hold.request);
       return true;
     } catch (e) {
-      void this.discard(hold.request, hold.token);
+      void this.discard(hold.request);
       if (hasReason(e, "TOKEN_NOT_CURRENT", "SESSION_ENDED") && now() < hold.deadline && !this.stopped) {
         throw new LostError(hold.name, "forced"); // only another party can end a hold within its lease
       }
@@ -315,7 +325,7 @@ export class Session extends Lease {
     }
   }
 
-  async discard(request: AcquireRequest, _token?: number, delayMs = 0): Promise<void> {
+  async discard(request: AcquireRequest, delayMs = 0): Promise<void> {
     const acquire = this.withdraw(request);
     if (delayMs > 0) {
       acquire.state = "delayed";

@@ -60,30 +60,43 @@ export class Transport {
 
   /**
    * Sends one request, and returns a function that aborts it. `sent` is a time before that (H2), and `ttlMs` determines
-   * its step and timeout. Its outcome goes to the gateways, and then to `done`.
+   * its step and timeout. Its outcome goes to the gateways, and then to `done`. An interim reply goes to `onQueued`.
    */
   send<M extends Method>(
     { gateway, sent }: { gateway: Gateway; sent: number },
     ttlMs: number,
     envelope: Envelope,
     done: (result: Result<Responses[M]>) => void,
+    onQueued?: (response: Responses[M]) => void,
   ): () => void {
+    const { poll, wait_ms: waitMs = 0 } = envelope.body;
     const connection = this.gateways.connectionTo(gateway, sent);
-    const id = connection.send(envelope, (result) => {
+    const onResult = (result: Result) => {
       realTime.clearTimeout(timer);
       if (result.outcome === "broken" || result.outcome === "timeout") this.log("debug", result.error!.message);
       this.gateways.report(gateway, sent, result.outcome);
       done(result as Result<Responses[M]>);
+    };
+    const id = connection.send(envelope, onResult, (response) => {
+      startTimeoutIn(Math.max(sent + waitMs - now(), 0));
+      this.gateways.report(gateway, sent, "response");
+      onQueued?.(response as Responses[M]);
     });
     // The timeout counts timers and not the clock, so a blocked event loop leaves time to read the reply.
-    let remaining = timeout(ttlMs) * (envelope.method === "OpenSession" ? 2 : 1);
+    let remaining: number;
+    let timer: NodeJS.Timeout | undefined;
     const onStep = () => {
       remaining -= step(ttlMs);
       if (remaining <= 0) return connection.timeOut(id);
       this.gateways.lookUpAll(); // the host name may have moved
       timer = realTime.setTimeout(onStep, Math.min(step(ttlMs), remaining)).unref();
     };
-    let timer = realTime.setTimeout(onStep, (envelope.body.wait_ms ?? 0) + step(ttlMs)).unref();
+    const startTimeoutIn = (ms: number) => {
+      realTime.clearTimeout(timer);
+      remaining = timeout(ttlMs) * (envelope.method === "OpenSession" ? 2 : 1);
+      timer = realTime.setTimeout(onStep, ms + step(ttlMs)).unref();
+    };
+    startTimeoutIn(poll ? 0 : waitMs); // a poll blocks only once it has had its interim reply (H8)
     return () => connection.abort(id);
   }
 }

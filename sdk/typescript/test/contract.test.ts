@@ -17,9 +17,11 @@ const delay = (ms: number) => new Promise((resolve) => setTimeout(resolve, ms));
 function start(s: Simulation, options: Partial<ClientOptions> = {}) {
   const held = new Set<string>();
   const warnings: string[] = [];
-  const serve = ({ method, body, respond }: Request) => {
+  const serve = ({ method, body, respond, respondInterim }: Request) => {
     if (method === "Acquire" && held.has(body.name) && !body.token) {
-      setTimeout(() => respond({ granted: false, queued: body.poll, holder: "rival" }), body.wait_ms ?? 0);
+      const busy = { granted: false, queued: body.poll, holder: "rival" };
+      if (body.poll) respondInterim(busy);
+      setTimeout(() => respond(busy), body.wait_ms ?? 0);
       return;
     }
     if (method === "Acquire") held.add(body.name);
@@ -276,7 +278,8 @@ simulatedTest("close withdraws the wait for a fast lock", async (s) => {
   await setImmediate();
   s.serve = serve;
   await settle(s, Promise.all([wait, s.client.close()]));
-  assert.equal(sent(s, "Release").length, 1);
+  // The first release may have overtaken the attempt in flight, so another follows the end of that attempt.
+  assert.equal(sent(s, "Release").length, 2);
 });
 
 simulatedTest("only a long wait behind one hold of the same client warns, and only once", async (s) => {

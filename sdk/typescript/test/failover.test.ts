@@ -316,3 +316,68 @@ simulatedTest("at most 1,024 recent Extends are in flight, and other requests pa
   await s.runUntil(3502);
   assert.equal(since(s, 2000).length, 1024);
 });
+
+simulatedTest("a fast acquire is cancelled by releasing its token", async (s) => {
+  s.start(3);
+  const ended = assert.rejects(s.client.lock("a", { tier: "fast", timeoutMs: 1000 }));
+  await s.runUntil(2000);
+  await ended;
+  assert.deepEqual(s.requests.map(({ method }) => method), ["Acquire", "Release"]);
+  const { token } = s.requests[0].body;
+  assert.ok(Number.isInteger(token) && token >= 1 && token <= 2 ** 50);
+  assert.deepEqual(s.requests[1].body, { name: "a", token, tier: "fast" });
+});
+
+for (const blocks of [false, true]) {
+  for (const [outcome, status, reply, releases] of [
+    ["a grant", 200, { granted: true }, 2],
+    ["an unknown outcome", 499, { error: { code: "X", reason: "CANCELLED", message: "" } }, 2],
+    ["a busy response", 200, { granted: false }, 1],
+    ["a rejection", 429, { error: { code: "X", reason: "LIMIT_REACHED", message: "" } }, 1],
+  ] as const) {
+    simulatedTest(`an abandoned fast acquire gets ${outcome} after its release, blocks=${blocks}`, async (s) => {
+      s.start(1);
+      s.serve = ({ method, respond }) => {
+        if (method === "Release" || (blocks && s.requests.length === 1)) respond({ granted: false, holder: "" });
+      };
+      const ended = assert.rejects(s.client.lock("a", { tier: "fast", timeoutMs: 100 }));
+      await s.runUntil(200);
+      await ended;
+      const [late, release] = s.requests.slice(-2);
+      assert.deepEqual([late.aborted, release.method], [blocks, "Release"]);
+      late.respond(reply, status);
+      await s.runUntil(300);
+      const bodies = s.requests.filter(({ method }) => method === "Release").map(({ body }) => body);
+      assert.deepEqual(bodies, Array(releases).fill(release.body));
+    });
+  }
+}
+
+simulatedTest("a late grant does not release a fast lock in use", async (s) => {
+  s.start(2);
+  s.serve = (request) => s.requests.length > 1 && succeed(request);
+  const grant = s.client.lock("a", { tier: "fast", ttlMs });
+  await s.runUntil(3200);
+  succeed(s.requests[0]);
+  await s.runUntil(3300);
+  assert.ok((await grant).valid);
+  assert.deepEqual(s.requests.map(({ method }) => method), ["Acquire", "Acquire"]);
+});
+
+simulatedTest("a hint reaches a retired session by its earlier token", async (s) => {
+  s.start(3);
+  const grant = await lock(s, "a");
+  s.serve = (request) => {
+    if (request.method !== "Acquire") succeed(request, { session_id: request.body.session_id ? "next" : "new" });
+    else if (request.body.session_id === "new") succeed(request, { tag: "y" });
+    else request.respond({ error: { code: "FAILED_PRECONDITION", reason: "SESSION_ENDED", message: "" } }, 400);
+  };
+  await s.runUntil(3400);
+  const other = s.client.lock("b");
+  await s.runUntil(4000);
+  s.requests[0].hint("another");
+  s.requests[0].hint("s");
+  await s.runUntil(4100);
+  assert.deepEqual(since(s, 4000).map(({ method, body }) => [method, body.session_id]), [["KeepAlive", "next"]]);
+  assert.ok(grant.valid && (await other).valid);
+});

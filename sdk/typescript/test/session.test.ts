@@ -191,7 +191,7 @@ scriptedTest("affected holds are named in batches", async (s) => {
 scriptedTest("the watermark passes a queued acquire, but not an unanswered one", async (s) => {
   const grant = s.respond.Acquire;
   s.respond.Acquire = (body, gateway) => {
-    if (body.name === "wait" && body.wait_ms === 1) return { granted: false, queued: true, holder: "x", tag: "w" };
+    if (s.sent("Acquire").length === 1) return { granted: false, queued: true, holder: "x", tag: "w" };
     return ["wait", "silent"].includes(body.name) ? new Promise(() => {}) : grant(body, gateway);
   };
   const silent = new AbortController();

@@ -26,6 +26,10 @@ export interface Request {
   /** The request is the first on its connection. */
   dialed: boolean;
   respond(body: object, status?: number): void;
+  /** Sends an interim reply. */
+  respondInterim(body: object): void;
+  /** Sends a hint on the request's connection. */
+  hint(sessionId: string): void;
   /** Resets the connection. */
   reset(): void;
 }
@@ -136,6 +140,8 @@ class Socket extends EventEmitter {
         aborted: false,
         dialed: this.requests.size === 0,
         respond: (body, status = 200) => this.deliver("message", JSON.stringify([{ id, status, body }])),
+        respondInterim: (body) => this.deliver("message", JSON.stringify([{ id, status: 200, more: true, body }])),
+        hint: (renew) => this.deliver("message", JSON.stringify([{ renew }])),
         reset: () => this.deliver("close", "connection reset"),
       };
       this.requests.set(id, request);

@@ -66,7 +66,9 @@ class Replay {
       case "check":
         return assert.equal(this.state(this.locks.get(subject)!), args.state);
       case "reply":
-        return request.respond(this.reply(request, args));
+        return (args.more ? request.respondInterim : request.respond)(this.reply(request, args));
+      case "hint":
+        return request.hint(request.body.session_id);
       case "fail": {
         const code = args.status === "429" ? "RESOURCE_EXHAUSTED" : "UNAVAILABLE";
         const error = { code, reason: args.reason, message: "", retry_after_ms: Number(args.retry_after ?? 0) };
@@ -88,7 +90,7 @@ class Replay {
     assert.ok(request, `the client has sent only: ${this.describeUnmatched()}`);
     assert.ok(time - toleranceMs <= request.time && request.time <= latest, `the client sent it at ${request.time}`);
     const fields = { first_attempt: false, fail_fast: request.failFast, ...request.body };
-    for (const key of ["fail_fast", "first_attempt", "seq", "first_incomplete_seq"]) {
+    for (const key of ["fail_fast", "first_attempt", "seq", "first_incomplete_seq", "wait_ms"]) {
       if (key in args) assert.equal(`${key}=${fields[key]}`, `${key}=${args[key]}`);
     }
     this.unmatched.delete(request);

@@ -139,8 +139,17 @@ class Connection:
         else:
             self._receive_handshake(data)
         if self._frames:
-            for id, response in self._frames.replies():
-                self._finish(id, response)
+            for reply in self._frames.replies():
+                if isinstance(reply, str):
+                    self._transport.on_hint(reply)
+                else:
+                    self._receive_reply(*reply)
+
+    def _receive_reply(self, id: int, response: Response) -> None:
+        if not response.more:
+            self._finish(id, response)
+        elif request := self._requests.get(id):
+            self._transport.on_queued(request.attempt, response.body)
 
     def _receive_handshake(self, data: bytes) -> None:
         assert self._handshake

@@ -152,8 +152,8 @@ class Frames:
             raise ConnectionError("the connection was closed")
         self._socket.receive_data(data)
 
-    def replies(self) -> Iterator[tuple[int, Response]]:
-        """Yield the replies that have arrived, with their IDs. Raise at the end of the socket."""
+    def replies(self) -> Iterator[tuple[int, Response] | str]:
+        """Yield the replies with their IDs, and the session tokens of hints. Raise at the end of the socket."""
         for event in self._socket.events():
             if isinstance(event, TextMessage):
                 self.fragments += 1
@@ -170,8 +170,10 @@ class Frames:
             elif not isinstance(event, Pong):
                 raise ValueError("a binary message is not from a gateway")
 
-    def _reply(self, entry: Any) -> tuple[int, Response]:
+    def _reply(self, entry: Any) -> tuple[int, Response] | str:
         try:
-            return entry["id"], Response(entry["status"], self.cluster_id, entry["body"])
+            if "renew" in entry:
+                return str(entry["renew"])
+            return entry["id"], Response(entry["status"], self.cluster_id, entry["body"], more=entry.get("more", False))
         except (KeyError, TypeError):
             raise ValueError("a message is not from a gateway") from None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 
 from .._errors import MortiseError
 from .call import Call
@@ -17,9 +18,9 @@ class PendingAcquire:
     def __init__(self, lease: Lease, request: Json, waits: bool, until: float, max_block: float) -> None:
         self.lease, self.waits = lease, waits
         self.session = lease if isinstance(lease, Session) else None
-        # The next attempt waits at the gateway. Any other shows at once whether the gateway works.
-        self.block = False
+        self.just_busy = False  # no attempt has followed a final response that the acquire must keep waiting
         self.token: int | None = None  # of the provisional grant that the next attempt confirms (H7)
+        self.abandoned = False  # it has ended without a hold
         self._request, self._until, self._max_block = request, until, max_block
         self._unrejected = 0  # the attempts that may have had an effect
         self._ended = False
@@ -32,23 +33,31 @@ class PendingAcquire:
 
     @property
     def wait_ms(self) -> int:
-        seconds = min(self._until - self.lease.scheduler.now, self._max_block) if self.block else 0
-        return max(math.ceil(seconds * 1000), int(self._request["poll"]))
+        if self._request["poll"]:
+            return math.ceil(self._max_block * 1000)
+        # A fast wait gets no interim reply, so it blocks only at a gateway that has just responded.
+        seconds = min(self._until - self.lease.scheduler.now, self._max_block) if self.just_busy else 0
+        return max(math.ceil(seconds * 1000), 0)
 
     def next_body(self) -> Json:
         if self.session and not self.may_exist:
             self._request["seq"] = self.session.begin(self._request["name"])
-        fields = {**self._request, "token": self.token, "wait_ms": self.wait_ms}
+        fields = {"token": self.token, **self._request, "wait_ms": self.wait_ms}
         if not self.may_exist:
             fields["first_attempt"] = True
         self._unrejected += 1
-        self.block = False
+        self.just_busy = False
         return self.session.sign(fields) if self.session else fields
 
     def on_rejected(self) -> None:
         self._unrejected -= 1
         if self.session and not (self.may_exist or self._ended):
             self.session.forget(self._request.pop("seq"))
+
+    def on_possible_grant(self) -> None:
+        """Release an abandoned fast acquire again, because the earlier release may have overtaken the attempt."""
+        if self.abandoned and not self.session:
+            self.lease.discard(self._request, None)
 
     def end(self) -> None:
         """Leave the seq to the hold or to the cancel."""
@@ -58,14 +67,14 @@ class PendingAcquire:
 
 
 class AcquireCall(Call):
-    """The first call, a poll or the confirmation of an acquire."""
+    """The first call, a poll or the confirmation of an acquire. on_queued receives the interim replies."""
 
-    def __init__(self, acquire: PendingAcquire) -> None:
+    def __init__(self, acquire: PendingAcquire, on_queued: Callable[[Json], object]) -> None:
         transport = acquire.lease.transport
         tier = transport.windows.strict if acquire.session else transport.windows.fast
         patience = math.inf if acquire.waits else 0
         super().__init__(transport, "Acquire", acquire.next_body, tier, backend_patience=patience)
-        self._acquire = acquire
+        self._acquire, self._report_queued = acquire, on_queued
 
     def _is_started_work(self) -> bool:
         return self._acquire.may_exist
@@ -73,15 +82,26 @@ class AcquireCall(Call):
     def _is_new_try(self) -> bool:
         return not (self._acquire.waits or self._acquire.may_exist)
 
-    def _will_block(self) -> bool:
-        return self._acquire.wait_ms > 1
+    def _skips_slot(self) -> bool:
+        return self._acquire.just_busy and self._acquire.wait_ms > 1
+
+    def _note_queued(self, response: Json) -> None:
+        self._report_queued(response)
 
     def _retries(self, attempt: Attempt, error: MortiseError) -> bool:
         ends_try = attempt.overloaded or (is_pushback(error) and self._failures > 1)
         return super()._retries(attempt, error) and (self._acquire.waits or not ends_try)
 
+    def _on_result(self, attempt: Attempt) -> None:
+        super()._on_result(attempt)
+        if isinstance(attempt.result, dict) and attempt.result.get("granted"):
+            self._acquire.on_possible_grant()
+
     def _on_failure(self, attempt: Attempt, error: MortiseError, is_current: bool) -> None:
         backend_was_down = error.reason == "FAST_BACKEND" and error.retry_after > 0
-        if attempt.unsent or backend_was_down or attempt.status == 429 or error.reason == "SHARD_STALLED":
+        rejected = attempt.unsent or backend_was_down or attempt.status == 429 or error.reason == "SHARD_STALLED"
+        if rejected and not attempt.queued:
             self._acquire.on_rejected()
+        else:
+            self._acquire.on_possible_grant()
         super()._on_failure(attempt, error, is_current)

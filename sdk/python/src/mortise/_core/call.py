@@ -41,6 +41,7 @@ class Call:
         self._decisive: Attempt | None = None  # the attempt whose result ends the call
         self._error: MortiseError | None = None  # the latest failure
         self._failures = 0
+        self._ended = False
         self._due, self._look_up_at = self._scheduler.now, math.inf
         # The age of a call excludes its wait_ms. Otherwise a poll that fails in an election would be hedged at once.
         self._hedge_at = math.inf
@@ -55,8 +56,11 @@ class Call:
     def _is_new_try(self) -> bool:
         return False
 
-    def _will_block(self) -> bool:
+    def _skips_slot(self) -> bool:
         return False
+
+    def _note_queued(self, response: Json) -> None:
+        """Take the body of an interim reply."""
 
     def _retries(self, attempt: Attempt, error: MortiseError) -> bool:
         if error.reason == "FAST_BACKEND":
@@ -93,7 +97,7 @@ class Call:
     def _result(self, attempt: Attempt) -> tuple[Json, float]:
         if isinstance(attempt.result, MortiseError):
             raise attempt.result
-        if attempt.is_hedge:
+        if attempt.is_hedge and not attempt.queued:
             self._transport.failover.prefer(attempt.gateway)
         return attempt.result or {}, attempt.sent
 
@@ -129,7 +133,7 @@ class Call:
         now, home = self._scheduler.now, self._home
         self._vacate()
         only_hedges = home and home.result is None and home.gateway is self._transport.failover.preferred
-        self._slot = window = None if only_hedges or self._will_block() else self._window()
+        self._slot = window = None if only_hedges or self._skips_slot() else self._window()
         if window and (window.has_queue or not window.has_room(now)):
             if self._is_new_try() and not window.has_room(now) and (overload := window.overload()):
                 raise overload
@@ -166,14 +170,48 @@ class Call:
         self._queued = self._admitted = False
 
     def _track(self, attempt: Attempt) -> None:
-        self._latest, attempt.on_result = attempt, self._on_result
+        attempt.on_result, attempt.on_queued = self._on_result, self._on_queued
+        attempt.earns_credit = (self._slot is not None or attempt.is_hedge) and not attempt.blocks
         self._in_flight.append(attempt)
         if not attempt.is_hedge:
             self._home = attempt
             attempt.fail_fast = self._slot is not None and self._slot is self._tier
-        expected = attempt.sent + attempt.fields.get("wait_ms", 0) / 1000
+        self._await(attempt)
+
+    def _await(self, attempt: Attempt) -> None:
+        """Make an attempt the latest, and the call due when that attempt is late."""
+        self._latest, expected = attempt, attempt.sent + attempt.wait_ms / 1000
         self._due, self._look_up_at = expected + HEDGE_DELAY, expected + self._transport.failover.timing.step
         self._hedge_at = min(self._hedge_at, self._due)
+
+    def _credit(self, attempt: Attempt) -> None:
+        now = self._scheduler.now
+        if attempt.earns_credit and now - attempt.sent < SLOT_TIME and (window := self._window()):
+            window.credit(now)
+            window.changed.set()
+        attempt.earns_credit = False
+
+    def _on_queued(self, attempt: Attempt, response: Json) -> None:
+        """Apply an interim reply, after which the call depends on that attempt alone."""
+        is_first, attempt.queued = not attempt.queued, True
+        if is_first:
+            attempt.expires += attempt.wait_ms / 1000
+        self._credit(attempt)
+        if self._ended or self._decisive:
+            if attempt is self._latest:
+                self._vacate()
+            return
+        if is_first and attempt.is_hedge:
+            self._transport.failover.prefer(attempt.gateway)
+        if self._slot:
+            self._slot.remove(self)
+        self._vacate()
+        self._queued = self._admitted = False
+        self._home, self._hedge_at, self._stalled_shard = attempt, math.inf, 0
+        self._error, self._failures = None, 0
+        self._await(attempt)
+        self._changed.set()
+        self._note_queued(response)
 
     def _on_result(self, attempt: Attempt) -> None:
         """Apply the end of an attempt. The call may have ended, but its slot has not."""
@@ -181,9 +219,8 @@ class Call:
         self._in_flight.remove(attempt)
         is_current, is_prompt = attempt is self._latest and not self._queued, now - attempt.sent < SLOT_TIME
         concerns_all = attempt.broken or attempt.overloaded
-        if is_prompt and attempt.status and not (concerns_all or attempt.blocks) and (window := self._window()):
-            window.credit(now)
-            window.changed.set()
+        if attempt.status and not concerns_all:
+            self._credit(attempt)
         if error:
             self._on_failure(attempt, error, is_current)
         if not (self._decisive or (error and self._retries(attempt, error))):
@@ -220,6 +257,7 @@ class Call:
         self._failures += 1
 
     def _end(self) -> None:
+        self._ended = True
         if self._queued and self._slot:
             self._slot.abandon(self, self._scheduler.now)
             self._vacate()

@@ -25,6 +25,7 @@ from .transport import Json, Transport, is_transient
 T = TypeVar("T")
 
 _ACQUIRE_OVER = ("HOLD_ENDED", "STALE_REQUEST", "CANCELLED")
+_MAX_FAST_TOKEN = 1 << 50
 
 
 class Operation(Generic[T]):
@@ -80,7 +81,7 @@ def _ms(seconds: float | None) -> int | None:
 
 
 class Engine:
-    """The state of one client. rng must be unpredictable, because it supplies request IDs."""
+    """The state of one client. rng must be unpredictable, because it supplies the tokens of fast locks."""
 
     def __init__(self, config: Config, name: str, rng: random.Random) -> None:
         self.scheduler = Scheduler()
@@ -214,7 +215,7 @@ class Engine:
     async def _acquire_in_any_lease(
         self, name: str, options: LockOptions, wrap: Callable[[Hold], object], wait: _Wait
     ) -> Acquired:
-        """Start again with a new seq, request ID or session until the call has a result (H8)."""
+        """Start again with a new seq, fast token or session until the call has a result (H8)."""
         tier, started = options.get("tier", "strict"), self.scheduler.now
         fields: Json = {key: options.get(key) for key in ("mode", "permits", "limit", "value")}
         fields.update(reservation_key=options.get("reservation_key"), claim=options.get("claim"))
@@ -226,7 +227,7 @@ class Engine:
             request = {**fields, "name": name, "tier": tier}
             if tier == "fast":
                 lease: Lease = FastLease(self.scheduler, self.transport, self.leases, options.get("ttl") or 8)
-                request["request_id"] = self._rng.randbytes(16).hex()
+                request["token"] = self._rng.randint(1, _MAX_FAST_TOKEN)
             else:
                 lease = await self._current_session(wait.until)
             try:
@@ -291,17 +292,23 @@ class Engine:
         self._session.start()
 
     async def _acquire(self, lease: Lease, request: Json, wait: _Wait) -> tuple[int, float]:
-        """Run one seq or request ID to its end, or return the token and deadline of its grant."""
+        """Run one seq or fast token to its end, or return the token and deadline of its grant."""
         acquire = PendingAcquire(lease, request, wait.queues, wait.until, min(self._config.ttl / 3, 10))
         scheduler, session = self.scheduler, acquire.session
         refused = False  # the service has responded that it has neither a hold nor a wait
         stale_until = wait.until
+
+        def on_queued(response: Json) -> None:
+            if session:
+                session.answered(request["seq"], response["tag"])
+            self._note_busy(wait, request["name"], response)
+
         try:
             while True:
-                response, sent = await AcquireCall(acquire).run(wait.until)
+                response, sent = await AcquireCall(acquire, on_queued).run(wait.until)
                 if session:
                     session.answered(request["seq"], response.get("tag", ""))
-                acquire.block = response.get("queued", not session and not response["granted"])
+                acquire.just_busy = response.get("queued", not session and not response["granted"])
                 if response["granted"] and request["provisional"] and not acquire.token:
                     acquire.token = response["token"]
                 elif response["granted"]:
@@ -314,10 +321,11 @@ class Engine:
                         raise _StaleGrantsError("every grant arrived with too little of its lease left; raise the ttl")
                 else:
                     error = self._note_busy(wait, request["name"], response)
-                    if not (acquire.block and wait.queues) or scheduler.now >= wait.until:
+                    if not (acquire.just_busy and wait.queues) or scheduler.now >= wait.until:
                         refused = not response.get("queued", False)
                         raise error
         except Exception:
+            acquire.abandoned = True
             if acquire.may_exist and not refused:
                 lease.discard(request, None)  # H9
             elif session and refused:

@@ -240,8 +240,9 @@ class FastLease(Lease):
         self._renewer.settle(hold, attempt)
         hold.extend(lease_end(attempt.sent, response["lease_for_ms"]), attempt.sent)
 
-    def _call(self, method: str, body: Callable[[], Json], patience: float) -> Call:
-        return Call(self.transport, method, body, self.transport.windows.fast, cleanup=True, backend_patience=patience)
+    def _release_call(self, body: Callable[[], Json], patience: float) -> Call:
+        window = self.transport.windows.fast
+        return Call(self.transport, "Release", body, window, cleanup=True, backend_patience=patience)
 
     async def release(self, hold: Hold) -> bool:
         attempts = 0
@@ -253,7 +254,7 @@ class FastLease(Lease):
 
         self.stop()
         try:
-            await self._call("Release", body, 0).run(self.transport.soon(hold.deadline))
+            await self._release_call(body, 0).run(self.transport.soon(hold.deadline))
         except MortiseError as e:
             if e.reason == "FAST_BACKEND":
                 self.discard(hold.request, hold.token)
@@ -263,15 +264,13 @@ class FastLease(Lease):
         return True
 
     def discard(self, request: Json, token: int | None, delay: float = 0) -> None:
-        self.scheduler.spawn(self._clean_up(request, token))
+        self.scheduler.spawn(self._clean_up(request))
 
-    async def _clean_up(self, request: Json, token: int | None) -> None:
+    async def _clean_up(self, request: Json) -> None:
         self.stop()
+        body = {"name": request["name"], "token": request["token"], "tier": "fast"}
         with suppress(MortiseError):
-            token = token or (await self._call("Acquire", lambda: request, _CLEANUP_PATIENCE).run())[0].get("token")
-            if token:
-                body = {"name": request["name"], "token": token, "tier": "fast"}
-                await self._call("Release", lambda: body, _CLEANUP_PATIENCE).run()
+            await self._release_call(lambda: body, _CLEANUP_PATIENCE).run()
 
     def close(self) -> None:
         for hold in list(self.holds):

@@ -15,6 +15,9 @@ from .transport import Attempt, Transport
 Item = str | Hold  # a tag, an affected hold, or the hold of a fast lock
 Requests = dict[Attempt, Sequence[Item]]
 
+# In seconds. It keeps the step of a long TTL from delaying the notice of a second loss.
+_MAX_HINT_SPACING = 1.5
+
 
 @dataclass
 class Missing:
@@ -51,6 +54,8 @@ class Renewer:
         self._interval, self._step = timing.period / 3, timing.step
         self._round_at = self._scheduler.now
         self._next_round_at = self._round_at + self._interval
+        self._hinted_at = -math.inf  # the latest time for which a hint has scheduled a round
+        self._hint_due = math.inf  # unless a hint has arrived since the latest round
         self._step_at = math.inf  # while no item is missing
         self._retry_at = math.inf  # unless a request of ask has found its gateway broken, or a response was partial
         self._in_flight: Requests = {}
@@ -76,11 +81,17 @@ class Renewer:
             self._schedule_step()
         return self._next_tick()
 
+    def on_hint(self) -> None:
+        """Bring the next round forward. Hints start at most one round per step, or per _MAX_HINT_SPACING."""
+        if self._hinted_at <= self._scheduler.now:
+            self._hinted_at = max(self._scheduler.now, self._hinted_at + min(self._step, _MAX_HINT_SPACING))
+        self._hint_due = min(self._hint_due, self._hinted_at)
+
     def _next_tick(self) -> float:
         return min(self._next_round(), self._step_at, self._retry_at)
 
     def _next_round(self) -> float:
-        return min(self._next_round_at, max(self.renew_by, self._round_at + self._step))
+        return min(self._next_round_at, self._hint_due, max(self.renew_by, self._round_at + self._step))
 
     def _schedule_step(self) -> None:
         if not self.missing:
@@ -91,7 +102,7 @@ class Renewer:
     def _begin_round(self) -> None:
         now = self._scheduler.now
         self.missing = {item: self.missing.get(item, Missing(now)) for item in self._lease.begin_round()}
-        self._round_at, self.renew_by = now, math.inf
+        self._round_at, self.renew_by, self._hint_due = now, math.inf, math.inf
         if self._next_round_at <= now:
             self._next_round_at = now + self._interval - (now - self._next_round_at) % self._interval
 

@@ -70,7 +70,7 @@ class Session(Lease):
         self.opened = sent
         self.retired = False  # it takes no new acquires (H8)
         self.callers = 0  # the pending acquires, including those without a seq
-        self._id = id
+        self._adopt(id)
         self._used = scheduler.now
         self._acquires: dict[int, _Acquire] = {}  # by seq
         self._next_seq = 1
@@ -81,6 +81,20 @@ class Session(Lease):
         self._checksum_below = 0  # of the latest round
         self._next_checksum_below = 0
         self._closing = False
+
+    def _adopt(self, id: str) -> None:
+        """Use a session token. A hint can still have an earlier token."""
+        self._id = id
+        self.transport.hint_handlers[id] = self._on_hint
+
+    def _on_hint(self) -> None:
+        self._renewer.on_hint()
+        self._changed.set()
+
+    def stop(self) -> None:
+        handlers = self.transport.hint_handlers
+        self.transport.hint_handlers = {id: handler for id, handler in handlers.items() if handler != self._on_hint}
+        super().stop()
 
     def _first_incomplete(self) -> int:
         return next(iter(self._incomplete), self._next_seq)
@@ -164,7 +178,7 @@ class Session(Lease):
         except MortiseError as e:
             self.retired |= e.reason in SESSION_OVER
             raise
-        self._id = response.get("session_id", self._id)
+        self._adopt(response.get("session_id", self._id))
         return response
 
     async def _renew_tags(self, attempt: Attempt) -> None:

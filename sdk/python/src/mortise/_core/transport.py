@@ -30,6 +30,7 @@ class Response(NamedTuple):
     cluster_id: str
     body: Any
     is_refusal: bool = False  # of the handshake for which the request has waited
+    more: bool = False  # it is the interim reply to a poll
 
 
 @dataclass(eq=False, slots=True)
@@ -44,16 +45,24 @@ class Attempt:
     finished: Flag  # shared by the attempts of a call
     is_hedge: bool
     fail_fast: bool = False
+    earns_credit: bool = False  # its next response does, if that is prompt
+    queued: bool = False  # it has had an interim reply
     unsent: bool = False  # it waits for its connection, or has failed meanwhile
     on_result: Callable[[Attempt], None] | None = None
+    on_queued: Callable[[Attempt, Json], None] | None = None
     result: Json | MortiseError | None = None
     broken: bool = False  # it has found its gateway broken
     status: int = 0  # of the response, if there was one
     shard: int = 0  # that an error response has named
 
     @property
+    def wait_ms(self) -> int:
+        """The time for which the gateway may be silent. A poll gets that time only with its interim reply (H8)."""
+        return 0 if self.fields.get("poll") and not self.queued else int(self.fields.get("wait_ms", 0))
+
+    @property
     def blocks(self) -> bool:
-        return bool(self.fields.get("wait_ms", 0) > 1)
+        return self.wait_ms > 1
 
     @property
     def overloaded(self) -> bool:
@@ -118,6 +127,7 @@ class Transport:
     def __init__(self, scheduler: Scheduler, config: Config, rng: random.Random) -> None:
         self.connected = False  # a gateway has responded at least once
         self.failure: MortiseError | None = None  # of the latest attempt or lookup, for messages
+        self.hint_handlers: dict[str, Callable[[], None]] = {}  # by every token that a running session has had
         self._next_warning = -math.inf
         self.failover = Failover(scheduler, config.ttl)
         self.windows = Windows(scheduler)
@@ -170,13 +180,27 @@ class Transport:
         """Start an attempt. It is a hedge unless it goes to the preferred gateway."""
         now, fields = self.scheduler.now, {key: value for key, value in fields.items() if value is not None}
         is_hedge = gateway is not self.failover.preferred
-        if is_hedge and fields.get("wait_ms"):
+        if is_hedge and fields.get("wait_ms") and not fields.get("poll"):
             fields["wait_ms"] = 1  # so that it shows at once whether the gateway works
         timeout = self.failover.timing.timeout * (2 if method == "OpenSession" else 1)
-        expires = now + fields.get("wait_ms", 0) / 1000 + timeout
-        attempt = Attempt(gateway, method, fields, now, expires, finished, is_hedge)  # H2
+        attempt = Attempt(gateway, method, fields, now, now + timeout, finished, is_hedge)  # H2
+        attempt.expires += attempt.wait_ms / 1000
         self.scheduler.effects.append(attempt)
         return attempt
+
+    def on_hint(self, session_id: str) -> None:
+        """Take a gateway's hint that a session may have lost a hold."""
+        if handler := self.hint_handlers.get(session_id):
+            handler()
+
+    def on_queued(self, attempt: Attempt, body: Json) -> None:
+        """Take an interim reply. An attempt gets another whenever its tag changes."""
+        if attempt.result is not None:
+            return
+        self.failure = None
+        self.failover.on_response(attempt.gateway)
+        if attempt.on_queued:
+            attempt.on_queued(attempt, body)
 
     def finish(self, attempt: Attempt, response: Response | BaseException) -> None:
         """Take the result of an Attempt. A MortiseError is the client's own failure, and not the gateway's."""
@@ -206,7 +230,7 @@ class Transport:
         if self.failure:
             self.scheduler.log(logging.DEBUG, "%s failed: %s", attempt.method, attempt.result)
         attempt.finished.set()
-        on_result, attempt.on_result = attempt.on_result, None  # avoids a reference cycle
+        on_result, attempt.on_result, attempt.on_queued = attempt.on_result, None, None  # avoids a reference cycle
         if on_result:
             on_result(attempt)
 

@@ -72,10 +72,15 @@ class Window(Generic[C]):
     def enqueue(self, call: C, started: bool, now: float) -> None:
         (self._started if started else self._new)[call] = now
 
-    def abandon(self, call: C, now: float) -> None:
-        """Remove a call from the queue."""
+    def remove(self, call: C) -> None:
+        """Remove a call from the queue, if it is there."""
         self._started.pop(call, None)
-        waited = now - self._new.pop(call, now)
+        self._new.pop(call, None)
+
+    def abandon(self, call: C, now: float) -> None:
+        """Like remove, for a call that the application has given up."""
+        waited = now - self._new.get(call, now)
+        self.remove(call)
         if now + waited > self._patience_end:
             self._patience, self._patience_end = waited, now + waited
 

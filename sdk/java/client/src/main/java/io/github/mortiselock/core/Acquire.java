@@ -51,7 +51,7 @@ final class Acquire implements Core.Operation, Call.Source {
         limit.set(request.timeout() > 0 ? waitUntil : core.transport.soon(Core.FOREVER));
     }
 
-    /** Starts with a new seq, or in the fast tier with a new request ID. */
+    /** Starts with a new seq, or in the fast tier with a new token. */
     void start() {
         leave();
         attempts = 0;
@@ -69,20 +69,35 @@ final class Acquire implements Core.Operation, Call.Source {
         call = core.transport.call("Acquire", this, Core.FOREVER, this::onResult);
         call.endsAtPushback = request.timeout() == 0;
         call.backendUntil = waitUntil;
+        if (lease instanceof FastLease fastLease) {
+            call.onLateResult = result -> onLateResult(fastLease, result);
+        }
+    }
+
+    /** Releases an abandoned fast token again, because the earlier release may have overtaken the attempt. */
+    private void onLateResult(FastLease sentIn, Result result) {
+        boolean abandoned = sentIn != lease && (hold == null || sentIn != hold.lease);
+        if (abandoned && (result.error() == null ? result.body().bool("granted") : !result.rejected())) {
+            sentIn.discard(request, 0, 0, 0);
+        }
     }
 
     boolean uses(Session session) {
         return lease == session;
     }
 
-    /** A wait hides a gateway that does not respond, so only one that has just responded is asked to wait (H8). */
+    /** A fast wait gets no interim reply, so it blocks only at a gateway that has just responded. */
     private long nextWait() {
-        return justBusy ? Math.min(waitUntil - loop.now, core.transport.timing.period() / 3) : 0;
+        long full = core.transport.timing.period() / 3;
+        if (poll) {
+            return full;
+        }
+        return justBusy ? Math.max(Math.min(waitUntil - loop.now, full), 0) : 0;
     }
 
     @Override
-    public boolean blocks() {
-        return nextWait() > MILLISECOND;
+    public boolean skipsSlot() {
+        return justBusy && nextWait() > MILLISECOND;
     }
 
     @Override
@@ -116,7 +131,7 @@ final class Acquire implements Core.Operation, Call.Source {
         long wait = nextWait();
         justBusy = false;
         body.put("poll", poll);
-        body.put("wait_ms", Math.max((wait + MILLISECOND - 1) / MILLISECOND, poll ? 1 : 0));
+        body.put("wait_ms", (wait + MILLISECOND - 1) / MILLISECOND);
         if (request.provisional()) {
             body.put("provisional", true);
         }
@@ -124,6 +139,12 @@ final class Acquire implements Core.Operation, Call.Source {
             body.put("token", token);
         }
         return lease.sign(body, seq);
+    }
+
+    @Override
+    public void onQueued(Json response) {
+        lease.answered(seq, response.string("tag"));
+        noteBusy(response);
     }
 
     private void onResult(Result result) {
@@ -184,13 +205,17 @@ final class Acquire implements Core.Operation, Call.Source {
         trace = Trace.NONE;
     }
 
-    private void onBusy(Json response) {
-        // A fast wait keeps its request ID, under which an earlier attempt can still be granted.
-        boolean waiting = fast() ? loop.now < waitUntil : response.bool("queued");
+    private void noteBusy(Json response) {
         if (busy == null && request.timeout() > 0) {
             trace.queued(response.string("holder"));
         }
         busy = response;
+    }
+
+    private void onBusy(Json response) {
+        // A fast wait keeps its token, under which an earlier attempt can still be granted.
+        boolean waiting = fast() ? loop.now < waitUntil : response.bool("queued");
+        noteBusy(response);
         justBusy = !request.isClaim();
         if (!waiting) {
             lease.forget(seq);
@@ -218,7 +243,7 @@ final class Acquire implements Core.Operation, Call.Source {
         fail(new LockHeldException(message, holder, busy.string("value")));
     }
 
-    /** Ends the current seq or request ID (H9). */
+    /** Ends the current seq or fast token (H9). */
     private void leave() {
         nextTry.stop();
         core.sessionWaiters.remove(this);

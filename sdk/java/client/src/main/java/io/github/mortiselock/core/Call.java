@@ -21,8 +21,8 @@ final class Call {
         /** Returns the body of an attempt that is being sent. It may throw a MortiseException to end the call. */
         Map<String, Object> body();
 
-        /** Reports whether the next attempt will wait at the gateway. */
-        default boolean blocks() {
+        /** Reports whether the next attempt blocks, or is the poll that follows a final {@code queued} response. */
+        default boolean skipsSlot() {
             return false;
         }
 
@@ -38,12 +38,15 @@ final class Call {
 
         /** Learns that one attempt has had no effect. */
         default void onRejected() {}
+
+        /** Receives an interim reply. */
+        default void onQueued(Json response) {}
     }
 
     /** The source of a call whose attempts are all the same. */
     record Fixed(Map<String, Object> body) implements Source {
         @Override
-        public boolean blocks() {
+        public boolean skipsSlot() {
             return Transport.blocks(body);
         }
 
@@ -54,20 +57,35 @@ final class Call {
     }
 
     /** How an attempt was sent. It is metered if its response counts for the call's window. */
-    private record Sent(int number, Gateway gateway, boolean hedge, boolean metered, boolean newWork) {}
+    private static final class Sent {
+        final Gateway gateway;
+        final boolean hedge;
+        final boolean newWork;
+        boolean metered;
+        boolean queued; // it has had an interim reply
+
+        Sent(Gateway gateway, boolean hedge, boolean metered, boolean newWork) {
+            this.gateway = gateway;
+            this.hedge = hedge;
+            this.metered = metered;
+            this.newWork = newWork;
+        }
+    }
 
     /** The earliest time of a hedge. A wait does not count, or a poll that fails in an election would dial. */
     long hedgeAt = Long.MAX_VALUE;
-    /** The latest attempt that was not a hedge, or null. */
+    /** The latest attempt that was not a hedge or has had an interim reply, or null. */
     Attempt home;
     /** Whether the latest failure was pushback. */
     boolean pushback;
     /** Whether the call ends a wait or a hold. */
-    boolean cleanup;
+    final boolean cleanup;
     /** Whether the call ends at an overload, and at other pushback that is not its first failure (H8). */
     boolean endsAtPushback;
     /** The time up to which the call outlasts failures of the fast tier's backend (H20). */
     long backendUntil = Long.MIN_VALUE;
+    /** Receives the result of each attempt that ends after the call, even of an aborted attempt. It may be null. */
+    Consumer<Result> onLateResult;
 
     private final Transport transport;
     private final Loop loop;
@@ -80,6 +98,7 @@ final class Call {
     private final List<Attempt> inFlight = new ArrayList<>();
     private boolean ended;
     private int sends;
+    private Sent latest;
     private int retries;
     private long notBefore; // the end of every retry_after_ms
     private MortiseException failure; // the latest
@@ -113,7 +132,9 @@ final class Call {
             queuedIn = null;
         }
         for (Attempt attempt : inFlight) {
-            if (attempt.blocks) {
+            if (attempt.blocks() && onLateResult != null) {
+                attempt.requestAbort();
+            } else if (attempt.blocks()) {
                 attempt.abort();
             }
         }
@@ -175,7 +196,7 @@ final class Call {
         }
         slot = null;
         boolean atPreferred = home != null && home.pending() && home.gateway == failover.preferred;
-        if (!hasWindow() || atPreferred || source.blocks()) {
+        if (!hasWindow() || atPreferred || source.skipsSlot()) {
             route();
         } else if (endsAtPushback && !isStartedWork() && window().overload(loop.now) != null) {
             finish(Result.failure(window().overload(loop.now)));
@@ -216,18 +237,50 @@ final class Call {
             body = new HashMap<>(body);
             body.put("wait_ms", 1L); // shows at once whether the gateway works
         }
-        Sent sent = new Sent(++sends, gateway, hedge, hasWindow() && !Transport.blocks(body), newWork);
+        Sent sent = new Sent(gateway, hedge, hasWindow() && (slot != null || hedge), newWork);
+        latest = sent;
+        sends++;
         boolean failFast = slot != null && stalledShard == 0 && !hedge;
         failures.putIfAbsent(gateway.route, null);
         Attempt attempt = transport.attempt(gateway, method, body, failFast, result -> onResult(sent, result));
+        attempt.onQueued = response -> onQueued(sent, attempt, response);
         if (!hedge) {
             home = attempt;
         }
         inFlight.removeIf(earlier -> !earlier.pending());
         inFlight.add(attempt);
-        long lateAt = loop.now + Transport.waitOf(body) + Timing.HEDGE_DELAY;
+        long lateAt = attempt.waitEnd + Timing.HEDGE_DELAY;
         hedgeAt = Math.min(hedgeAt, lateAt);
         dueAt(lateAt);
+    }
+
+    /** Applies an interim reply, after which the call depends on that attempt alone. */
+    private void onQueued(Sent sent, Attempt attempt, Json response) {
+        if (sent.metered) {
+            updateWindow(sent, new Result(response, attempt.sent, null, false, false), loop.now);
+        }
+        if (sent.hedge && !sent.queued && !ended) {
+            failover.prefer(sent.gateway);
+        }
+        sent.metered = false;
+        sent.queued = true;
+        if (ended) {
+            return;
+        }
+        if (queuedIn != null) {
+            queuedIn.remove(ticket);
+            queuedIn = null;
+        }
+        endSlotAt(loop.now);
+        latest = sent;
+        home = attempt;
+        stalledShard = 0;
+        retries = 0;
+        pushback = false;
+        failure = null;
+        hedgeAt = attempt.waitEnd + Timing.HEDGE_DELAY;
+        dueAt(hedgeAt);
+        source.onQueued(response);
     }
 
     private void onResult(Sent sent, Result result) {
@@ -241,12 +294,15 @@ final class Call {
             updateWindow(sent, result, retryAt);
         }
         if (ended) {
+            if (onLateResult != null) {
+                onLateResult.accept(result);
+            }
             return;
         }
-        if (sent.hedge && error == null) {
+        if (sent.hedge && !sent.queued && error == null) {
             failover.prefer(sent.gateway);
         }
-        if (result.rejected()) {
+        if (result.rejected() && !sent.queued) {
             source.onRejected();
         }
         if (error == null && source.fast()) {
@@ -270,7 +326,7 @@ final class Call {
         } else if (result.body() != null && loop.now - result.sent() < FlowControl.SLOT_TIME) {
             window().credit(loop.now);
         }
-        if (sent.number == sends && slot != null) {
+        if (sent == latest && slot != null) {
             slot.endAt(concernsAll ? retryAt : loop.now);
             if (sent.newWork && result.overload()) {
                 slot.rest(result.error());
@@ -290,7 +346,7 @@ final class Call {
         failures.put(sent.gateway.route, failure.getMessage());
         hedgeAt = Math.min(hedgeAt, loop.now + Timing.HEDGE_DELAY);
         pushback = Result.isPushback(failure);
-        if (sent.number != sends || queuedIn != null) {
+        if (sent != latest || queuedIn != null) {
             return; // the call has already been due because this attempt was late
         }
         if (result.stalledShard() != 0) {

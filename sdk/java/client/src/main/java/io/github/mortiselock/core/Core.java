@@ -7,6 +7,7 @@ import io.github.mortiselock.UnavailableException;
 import java.lang.System.Logger.Level;
 import java.time.Duration;
 import java.util.ArrayList;
+import java.util.HashMap;
 import java.util.IdentityHashMap;
 import java.util.LinkedHashSet;
 import java.util.List;
@@ -40,6 +41,8 @@ public final class Core {
     final Tally suspensions;
     final Tally resumptions;
     final Set<Lease> leases = new LinkedHashSet<>();
+    /** Has each running session under every token that it has had, because a hint can have an earlier token. */
+    final Map<String, Session> sessions = new HashMap<>();
     final Set<Operation> operations = new LinkedHashSet<>();
     final Set<Acquire> sessionWaiters = new LinkedHashSet<>();
     /** For each release or SetMinHold whose caller waits, the task that reports it as unconfirmed. */
@@ -98,6 +101,20 @@ public final class Core {
     /** Reports the response to a Send. */
     public void onResponse(long connection, long id, int status, Json body) {
         transport.onResponse(connection, id, status, body);
+    }
+
+    /** Reports an interim reply to a Send, which stays in flight. */
+    public void onQueued(long connection, long id, Json body) {
+        transport.onQueued(connection, id, body);
+    }
+
+    /** Reports a gateway's hint that a session may have lost a hold. */
+    public void onHint(long connection, String sessionId) {
+        transport.onDelivery(connection);
+        Session hinted = sessions.get(sessionId);
+        if (hinted != null) {
+            hinted.renewer.onHint();
+        }
     }
 
     /** Reports that a gateway has refused the handshake of a connection. */

@@ -9,7 +9,6 @@ import io.github.mortiselock.core.Renewer.Renewal;
 import java.time.Duration;
 import java.util.Collection;
 import java.util.HashMap;
-import java.util.HexFormat;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
@@ -21,20 +20,20 @@ final class FastLease extends Lease {
     private static final long CAPACITY = 1_000_000_000;
     /** How long a release or cancel without a caller outlasts failures of the backend (H20). */
     private static final long CLEANUP_PATIENCE = 2 * Loop.SECOND;
+    private static final long MAX_TOKEN = 1L << 50;
 
-    private final String requestId;
+    private final long ownToken; // identifies the acquire, and becomes the token of its hold
     private Call releasing;
 
     FastLease(Core core, long ttl) {
         super(core, ttl);
-        HexFormat hex = HexFormat.of();
-        requestId = hex.toHexDigits(loop.random.nextLong()) + hex.toHexDigits(loop.random.nextLong());
+        ownToken = loop.random.nextLong(1, MAX_TOKEN + 1);
     }
 
     @Override
     Map<String, Object> sign(Map<String, Object> body, long seq) {
         Map<String, Object> signed = new HashMap<>(body);
-        signed.put("request_id", requestId);
+        signed.put("token", ownToken);
         return signed;
     }
 
@@ -104,7 +103,7 @@ final class FastLease extends Lease {
         Call.Source source = new Call.Fixed(releaseBody(hold.name(), hold.token()));
         releasing = transport.call("Release", source, transport.soon(hold.deadline), result -> {
             if (result.failedWith("FAST_BACKEND")) {
-                cleanUp("Release", source.body(), ignored -> {});
+                cleanUp(source.body());
             }
             boolean dropped = result.failedWith("TOKEN_NOT_CURRENT") && !releasing.wasRepeated(); // H21
             done.accept(dropped ? hold.error(LossReason.EXPIRED) : result.error());
@@ -118,20 +117,11 @@ final class FastLease extends Lease {
     @Override
     void discard(Request request, long seq, long token, long delay) {
         stop(LossReason.CLOSED);
-        if (token != 0) {
-            cleanUp("Release", releaseBody(request.name(), token), ignored -> {});
-            return;
-        }
-        cleanUp("Acquire", sign(request.fields(), seq), result -> { // the tier has no Cancel
-            if (result.error() == null && result.body().bool("granted")) {
-                cleanUp("Release", releaseBody(request.name(), result.body().number("token")), ignored -> {});
-            }
-        });
+        cleanUp(releaseBody(request.name(), ownToken));
     }
 
-    private void cleanUp(String method, Map<String, Object> body, Consumer<Result> done) {
-        Call call = transport.call(method, new Call.Fixed(body), transport.soon(Core.FOREVER), done);
-        call.cleanup = true;
+    private void cleanUp(Map<String, Object> release) {
+        Call call = transport.call("Release", new Call.Fixed(release), transport.soon(Core.FOREVER), ignored -> {});
         call.backendUntil = loop.now + CLEANUP_PATIENCE;
     }
 }

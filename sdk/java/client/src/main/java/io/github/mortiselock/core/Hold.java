@@ -34,12 +34,12 @@ public final class Hold {
     private static final Set<LossReason> OUT_OF_TIME =
             EnumSet.of(LossReason.MAX_HOLD, LossReason.DEADLINE, LossReason.DENIED, LossReason.UNCONFIRMED);
 
+    final Lease lease;
     final long seq;
     long deadline;
     /** All holds of its lockAll, or null. They share one list. */
     List<Hold> group;
 
-    private final Lease lease;
     private final Loop loop;
     private final Request request;
     private final long token;
@@ -244,7 +244,7 @@ public final class Hold {
     void abandon() {
         if (ended == null) {
             end(LossReason.RELEASED);
-            lease.discard(request, seq, lease instanceof FastLease ? token : 0, 0);
+            lease.discard(request, seq, 0, 0);
         }
     }
 

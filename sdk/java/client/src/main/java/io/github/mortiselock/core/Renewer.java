@@ -15,6 +15,8 @@ import java.util.function.Consumer;
 /** Decides when and where a lease is renewed (H5, and the section Renewals of the client protocol). */
 final class Renewer {
     private static final long UNSCHEDULED = Long.MAX_VALUE;
+    /** Keeps the step of a long TTL from delaying the notice of a second loss. */
+    private static final long MAX_HINT_SPACING = 1500 * Loop.MILLISECOND;
 
     /** What needs a result: a tag, or a hold that is affected (H6) or fast. */
     sealed interface Item permits Tag, Named {}
@@ -46,6 +48,7 @@ final class Renewer {
     private final Map<Item, Long> namedAt = new HashMap<>(); // see nameOmitted
     private long roundAt;
     private long nextRoundAt;
+    private long hintedAt = Long.MIN_VALUE; // the latest time for which a hint has scheduled a round
     private long stepAt = UNSCHEDULED;
     private long retryAt = UNSCHEDULED;
     private boolean hedging; // an item was late in the previous step
@@ -74,6 +77,15 @@ final class Renewer {
             long at = Math.max(hold.deadline - lease.ttl / 10 * 6, roundAt + timing.step());
             nextRoundAt = Math.min(nextRoundAt, at);
         }
+    }
+
+    /** Brings the next round forward, because a hold may have been lost. */
+    void onHint() {
+        if (hintedAt <= loop.now) {
+            hintedAt = Math.max(loop.now, hintedAt + Math.min(timing.step(), MAX_HINT_SPACING));
+        }
+        nextRoundAt = Math.min(nextRoundAt, hintedAt);
+        schedule();
     }
 
     /** Sets the timer. The steps run for as long as an item is missing. */

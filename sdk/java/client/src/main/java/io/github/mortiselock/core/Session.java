@@ -68,9 +68,14 @@ final class Session extends Lease {
 
     Session(Core core, long ttl, Result opened) {
         super(core, ttl);
-        id = opened.body().string("session_id");
+        adopt(opened.body().string("session_id"));
         used = loop.now;
         startRenewals();
+    }
+
+    private void adopt(String token) {
+        id = token;
+        core.sessions.put(token, this);
     }
 
     /** Retires the session if a result rejects it for ever, and reports whether it does. */
@@ -198,7 +203,7 @@ final class Session extends Lease {
                 return;
             }
             String replacement = result.body().string("session_id");
-            id = replacement.isEmpty() ? id : replacement;
+            adopt(replacement.isEmpty() ? id : replacement);
             apply.accept(result);
         });
     }
@@ -408,6 +413,7 @@ final class Session extends Lease {
 
     @Override
     void stop(LossReason reason) {
+        core.sessions.values().removeIf(session -> session == this);
         super.stop(reason);
         cleanups.values().forEach(Cleanup::stop);
     }

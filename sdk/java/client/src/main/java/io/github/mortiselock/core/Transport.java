@@ -84,13 +84,28 @@ final class Transport {
         }
     }
 
-    void onResponse(long connectionId, long id, int status, Json body) {
+    /** Records that a connection works, and returns it, or null if it is closed. */
+    Connection onDelivery(long connectionId) {
         Connection connection = connections.get(connectionId);
-        if (connection == null) {
-            return;
+        if (connection != null) {
+            connection.responses++;
         }
-        connection.responses++;
-        Attempt attempt = connection.attempts.get(id);
+        return connection;
+    }
+
+    void onQueued(long connectionId, long id, Json body) {
+        Connection connection = onDelivery(connectionId);
+        Attempt attempt = connection == null ? null : connection.attempts.get(id);
+        if (attempt != null) {
+            attempt.startTimersAfter(attempt.requestedWait);
+            failover.onResponse(attempt.gateway);
+            attempt.onQueued.accept(body);
+        }
+    }
+
+    void onResponse(long connectionId, long id, int status, Json body) {
+        Connection connection = onDelivery(connectionId);
+        Attempt attempt = connection == null ? null : connection.attempts.get(id);
         if (attempt != null) {
             MortiseException error = status == 200 ? null : Result.rejection(attempt.gateway.route, status, body);
             boolean broken = error != null && Result.breaksGateway(attempt.method, error);
@@ -148,8 +163,13 @@ final class Transport {
         flow = new FlowControl(loop);
     }
 
-    static long waitOf(Map<String, Object> body) {
+    private static long requestedWait(Map<String, Object> body) {
         return (Long) body.getOrDefault("wait_ms", 0L) * MILLISECOND;
+    }
+
+    /** Returns the time for which the gateway may be silent. A poll gets that time only with its interim reply (H8). */
+    private static long waitOf(Map<String, Object> body) {
+        return Boolean.TRUE.equals(body.get("poll")) ? 0 : requestedWait(body);
     }
 
     static boolean blocks(Map<String, Object> body) {
@@ -159,12 +179,10 @@ final class Transport {
     /** Sends one request. */
     Attempt attempt(Gateway gateway, String method, Map<String, Object> body, boolean failFast, Consumer<Result> done) {
         Connection connection = connectionTo(gateway);
-        Attempt attempt = new Attempt(connection, method, blocks(body), done);
+        Attempt attempt = new Attempt(connection, method, requestedWait(body), done);
         connection.attempts.put(attempt.id, attempt);
         connection.idleTimer.stop();
-        long waitEnd = loop.now + waitOf(body);
-        attempt.lookUpTimer.set(waitEnd + timing.step());
-        attempt.timer.set(waitEnd + (method.equals("OpenSession") ? 2 : 1) * timing.timeout());
+        attempt.startTimersAfter(waitOf(body));
         loop.effects.add(new Effect.Send(connection.id, attempt.id, gateway.route, method, body, failFast, clusterId));
         return attempt;
     }
@@ -220,8 +238,12 @@ final class Transport {
     final class Attempt {
         final long sent = loop.now; // H2
         final Gateway gateway;
-        final boolean blocks;
+        /** Receives the interim replies. */
+        Consumer<Json> onQueued = body -> {};
+        /** The time up to which the gateway may be silent. */
+        long waitEnd;
 
+        private final long requestedWait;
         private final Connection connection;
         private final long earlierResponses;
         private final String method;
@@ -229,15 +251,26 @@ final class Transport {
         private final Loop.Timer timer = loop.new Timer(this::onTimer);
         private final Loop.Timer lookUpTimer;
         private final Consumer<Result> done;
+        private boolean aborted;
 
-        private Attempt(Connection connection, String method, boolean blocks, Consumer<Result> done) {
+        private Attempt(Connection connection, String method, long requestedWait, Consumer<Result> done) {
             this.connection = connection;
             this.method = method;
-            this.blocks = blocks;
+            this.requestedWait = requestedWait;
             this.done = done;
             gateway = connection.gateway;
             earlierResponses = connection.responses;
             lookUpTimer = loop.new Timer(() -> lookUp(gateway.route.endpoint()));
+        }
+
+        private void startTimersAfter(long wait) {
+            waitEnd = sent + wait;
+            lookUpTimer.set(waitEnd + timing.step());
+            timer.set(waitEnd + (method.equals("OpenSession") ? 2 : 1) * timing.timeout());
+        }
+
+        boolean blocks() {
+            return waitEnd - sent > MILLISECOND;
         }
 
         boolean pending() {
@@ -248,11 +281,17 @@ final class Transport {
             return !connection.upgraded;
         }
 
-        /** Ends the attempt without its callback. */
-        void abort() {
-            if (pending() && connection.open()) {
+        /** Asks the gateway to reply at once. */
+        void requestAbort() {
+            if (!aborted && pending() && connection.open()) {
+                aborted = true;
                 loop.effects.add(new Effect.Abort(connection.id, id));
             }
+        }
+
+        /** Ends the attempt without its callback. */
+        void abort() {
+            requestAbort();
             remove();
         }
 

@@ -39,9 +39,15 @@ final class Window<T> {
         return lastTicket;
     }
 
-    void abandon(long ticket, long now) {
+    void remove(long ticket) {
         startedWork.remove(ticket);
-        Waiting<T> waiting = newWork.remove(ticket);
+        newWork.remove(ticket);
+    }
+
+    /** Is like {@link #remove}, for a call that the application has given up. */
+    void abandon(long ticket, long now) {
+        Waiting<T> waiting = newWork.get(ticket);
+        remove(ticket);
         if (waiting != null && now + (now - waiting.since) > patienceEnd) {
             patience = now - waiting.since;
             patienceEnd = now + patience;

@@ -144,8 +144,17 @@ final class Network {
                         wakeUps.release();
                     }
                 }
-                report(core -> replies.forEach(reply -> core.onResponse(
-                        id, reply.number("id"), (int) reply.number("status"), reply.object("body"))));
+                report(core -> replies.forEach(reply -> deliver(core, reply)));
+            }
+        }
+
+        private void deliver(Core core, Json reply) {
+            if (!reply.string("renew").isEmpty()) {
+                core.onHint(id, reply.string("renew"));
+            } else if (reply.bool("more")) {
+                core.onQueued(id, reply.number("id"), reply.object("body"));
+            } else {
+                core.onResponse(id, reply.number("id"), (int) reply.number("status"), reply.object("body"));
             }
         }
 

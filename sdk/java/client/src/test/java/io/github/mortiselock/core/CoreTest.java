@@ -294,16 +294,86 @@ class CoreTest extends CoreHarness {
         respond(take("Acquire"), 503, "{'error':{'code':'X','reason':'FAST_BACKEND','retry_after_ms':100}}");
         assertEquals("FAST_BACKEND", failure.reason());
         runUntil(1000);
-        assertEquals(0, count("Acquire"));
+        assertEquals(List.of(), sent);
     }
 
     @Test
-    void fastWaitKeepsItsRequestId() {
+    void fastWaitKeepsItsToken() {
         core.acquire(new Request("job", Map.of(), SECOND, Core.FOREVER, 0, Core.FOREVER, 0, false), h -> {}, e -> {});
         step();
         Send first = take("Acquire");
         respond(first, 200, "{}");
-        assertEquals(first.body().get("request_id"), take("Acquire").body().get("request_id"));
+        assertEquals((long) first.body().get("token"), take("Acquire").body().get("token"));
+    }
+
+    @Test
+    void fastAcquireIsCancelledByReleasingItsToken() {
+        Request request = new Request("job", Map.of(), SECOND, 0, 0, Core.FOREVER, 0, false);
+        Core.Operation acquire = core.acquire(request, granted -> {}, error -> {});
+        step();
+        Object token = take("Acquire").body().get("token");
+        acquire.withdraw();
+        step();
+        assertEquals(Map.of("name", "job", "token", token, "tier", "fast"), take("Release").body());
+        assertEquals(List.of(), sent);
+    }
+
+    @Test
+    void abandonedFastAcquireIsReleasedAgainIfALateAttemptMayHold() {
+        for (boolean blocks : List.of(false, true)) {
+            assertEquals(1, releasesAfterLateReply(blocks, 200, "{'granted':true}"));
+            assertEquals(1, releasesAfterLateReply(blocks, 499, "{'error':{'code':'X','reason':'CANCELLED'}}"));
+            assertEquals(0, releasesAfterLateReply(blocks, 200, "{'granted':false}"));
+            assertEquals(0, releasesAfterLateReply(blocks, 429, "{'error':{'code':'X','reason':'LIMIT_REACHED'}}"));
+        }
+    }
+
+    private long releasesAfterLateReply(boolean blocks, int status, String reply) {
+        core = newCore(List.of(A), 10 * SECOND);
+        sent.clear();
+        others.clear();
+        Request request = new Request("job", Map.of(), SECOND, Core.FOREVER, 0, Core.FOREVER, 0, false);
+        Core.Operation acquire = core.acquire(request, granted -> {}, error -> {});
+        step();
+        if (blocks) {
+            respond(take("Acquire"), 200, "{}");
+        }
+        Send late = take("Acquire");
+        acquire.withdraw();
+        step();
+        assertEquals(blocks, others.contains(new Effect.Abort(late.connection(), late.id())));
+        Send release = take("Release");
+        reject(release, 400, "TOKEN_NOT_CURRENT");
+        respond(late, status, reply);
+        sent.forEach(send -> assertEquals(release.body(), send.body()));
+        return count("Release");
+    }
+
+    @Test
+    void lateGrantDoesNotReleaseAFastLockInUse() {
+        Request request = new Request("job", Map.of(), 10 * SECOND, Core.FOREVER, 0, Core.FOREVER, 0, false);
+        core.acquire(request, granted -> hold = granted, error -> {});
+        runUntil(3200);
+        Send late = take("Acquire");
+        respond(take("Acquire"), 200, GRANT);
+        respond(late, 200, GRANT);
+        assertEquals(7, hold.token());
+        assertEquals(0, count("Release"));
+    }
+
+    @Test
+    void hintReachesARetiredSessionByItsEarlierToken() {
+        lock();
+        runUntil(3334);
+        Send keepAlive = take("KeepAlive");
+        respond(keepAlive, 200, "{'lease_for_ms':10000,'renewed_tags':['a'],'session_id':'next'}");
+        core.usableSession().retired = true;
+        core.onHint(keepAlive.connection(), "another");
+        step();
+        assertEquals(0, count("KeepAlive"));
+        core.onHint(keepAlive.connection(), "s");
+        step();
+        assertEquals("next", take("KeepAlive").body().get("session_id"));
     }
 
     @Test

@@ -86,7 +86,15 @@ class TraceTest extends CoreHarness {
             case "release" -> grants.get(line.subject).release(confirmed -> {}, lost -> {});
             case "check" -> assertEquals(line.string("state"), state(grants.get(line.subject)));
             case "expect" -> expect(line);
-            case "reply" -> respond(request, 200, Json.encode(reply(request, line)));
+            case "reply" -> {
+                String body = Json.encode(reply(request, line));
+                if (line.string("more").equals("true")) {
+                    core.onQueued(request.connection(), request.id(), Json.parse(body));
+                } else {
+                    respond(request, 200, body);
+                }
+            }
+            case "hint" -> core.onHint(request.connection(), (String) request.body().get("session_id"));
             case "fail" -> respond(request, (int) line.number("status", 0), Json.encode(Map.of("error", error(line))));
             case "break" -> reset(request);
             default -> assertEquals("end", line.verb);
@@ -135,7 +143,7 @@ class TraceTest extends CoreHarness {
         assertTrue(earliest <= at && at <= latest, "it was sent at " + at / MILLISECOND);
         Map<String, Object> fields = new HashMap<>(send.body());
         fields.put("fail_fast", send.failFast());
-        for (String key : List.of("fail_fast", "first_attempt", "seq", "first_incomplete_seq")) {
+        for (String key : List.of("fail_fast", "first_attempt", "seq", "first_incomplete_seq", "wait_ms")) {
             if (line.arguments.containsKey(key)) {
                 assertEquals(line.string(key), fields.getOrDefault(key, false).toString(), key);
             }
