@@ -31,7 +31,8 @@ func (c *Client) unary(g *gateway, req proto.Message, timeout Time, done func(re
 		call = clone(call)
 	}
 	var abort func()
-	if l := w.cfg.Load; l != nil && l.Multiplex > 0 && w.chance(l.Multiplex) {
+	// Token checks continue after the workload. On streams they would keep the gateways from reaching their baseline.
+	if l := w.cfg.Load; l != nil && l.Multiplex > 0 && w.chance(l.Multiplex) && !w.workloadStopped {
 		abort = c.streamTo(g).start(u, call)
 	} else {
 		abort = u.sendRequest(g, call, timeout)
