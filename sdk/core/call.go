@@ -47,26 +47,21 @@ const (
 type call struct {
 	table *callTable
 	op    operation
-	state callState
 	timer timer // fires at the earlier of dueAt and slotEnd
 	dueAt Time  // 0 if it is queued or finished
 
-	tier         *window // nil if the call needs no slots
-	stalledShard uint32  // selects a window in place of tier, unless it is 0
-	ends         bool    // it is a release, a cancel or a SetMinHold
+	tier *window // nil if the call needs no slots
 
 	queue    *list.List // nil unless it is queued
 	element  *list.Element
 	queuedAt Time
 	slot     *window // in which it has a slot until slotEnd, or nil
 	slotEnd  Time
-	resting  bool // see window.resting
 
 	first attempt // saves an allocation, since most calls need no other
 	// home is the latest attempt that was not a hedge. Both may be nil.
 	latest, home *attempt
 	hedgeAt      Time // the earliest time of a hedge, or 0 before the first attempt
-	pushback     bool // its latest failure was one
 	failures     int
 	// unresolved counts the attempts that were sent and may have taken effect.
 	unresolved int
@@ -74,6 +69,13 @@ type call struct {
 	// it keeps its attempts in renewals.
 	renews   time.Duration
 	renewals attempts
+
+	// The small fields are adjacent to avoid padding, because each acquire and release allocates a call.
+	stalledShard uint32 // selects a window in place of tier, unless it is 0
+	state        callState
+	ends         bool // it is a release, a cancel or a SetMinHold
+	resting      bool // see window.resting
+	pushback     bool // its latest failure was a pushback
 	// noRepeat ends the call when another attempt is due. Its operation then gets errGaveUp.
 	noRepeat bool
 }
