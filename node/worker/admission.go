@@ -16,6 +16,9 @@ const (
 	recordsPerRequest = 4
 	// maxQueueDelay is the time that an acquire may wait for its proposal before it is rejected.
 	maxQueueDelay = 500 * time.Millisecond
+	// maxReadQueueDelay is the same for a read. A gateway cannot withdraw a request, so a longer queue would fill with the
+	// reads of calls that have timed out. The gateway sends a rejected read again if its call is still open.
+	maxReadQueueDelay = 2 * time.Second
 )
 
 type priority int
@@ -87,7 +90,11 @@ func (a *admission) weight(q *nodev1.Request) int {
 func (a *admission) push(q arrival) { a.queues[classify(q.Req)].Push(q.Req.Account, q) }
 
 // pop dequeues requests up to the limit, highest priority first, and calls the given function on each.
-func (a *admission) pop(limit int, serve func(*arrival)) {
+//
+// No account loses its turn to the delay of the queue. A request that serve rejects counts neither against the limit
+// nor as a turn, and an account's last request does not count as delayed. Otherwise, once a round of turns took longer
+// than maxQueueDelay, every acquire would be shed. The rejections cost no more than the arrival of the requests did.
+func (a *admission) pop(limit int, serve func(*arrival) (rejected bool)) {
 	left := limit
 	for p := range a.queues {
 		n := left
@@ -97,7 +104,12 @@ func (a *admission) pop(limit int, serve func(*arrival)) {
 		// The last Locate may have exceeded the share of its priority.
 		a.queues[p].Serve(0, max(n, priority(p).minShare(limit)), func(q *arrival) (int, bool) {
 			q.charge.release()
-			serve(q)
+			if priority(p) != priorityFast && a.queues[p].LenOf(q.Req.Account) == 1 {
+				q.at = a.now
+			}
+			if serve(q) {
+				return 0, true
+			}
 			left -= a.weight(q.Req)
 			return a.weight(q.Req), true
 		})
@@ -120,7 +132,11 @@ func (w *Worker) admit(requests []Request) {
 		}
 	}
 	if !direct {
-		w.admission.pop(w.cfg.Limits.StepRequests, w.request)
+		w.admission.pop(w.cfg.Limits.StepRequests, func(q *arrival) (rejected bool) {
+			before := len(w.out.Replies)
+			w.request(q)
+			return len(w.out.Replies) > before && w.out.Replies[before].Response.GetFailure() != nil
+		})
 	}
 }
 

@@ -12,7 +12,7 @@ import (
 
 // Higher priorities go first, but each lower one has a share of every step.
 func TestAdmissionOrder(t *testing.T) {
-	var a admission
+	a := admission{env: &env{}}
 	var labels []string
 	push := func(kind, name string) {
 		q := &nodev1.Request{Id: uint64(len(labels)), Shard: 1, Op: &nodev1.Request_List{}}
@@ -37,7 +37,10 @@ func TestAdmissionOrder(t *testing.T) {
 		{"cancel d", "cancel e", "acquire b", "list 2"},
 	} {
 		var got []string
-		a.pop(4, func(q *arrival) { got = append(got, labels[q.Req.Id]) })
+		a.pop(4, func(q *arrival) (rejected bool) {
+			got = append(got, labels[q.Req.Id])
+			return false
+		})
 		if !slices.Equal(got, want) {
 			t.Fatalf("step admitted %q, want %q", got, want)
 		}
@@ -52,7 +55,7 @@ func TestLocatesLeaveAcquiresTheirShare(t *testing.T) {
 		a.push(arrival{Request: Request{Req: &nodev1.Request{Op: &nodev1.Request_Locate{Locate: &nodev1.Locate{}}}}})
 		a.push(arrival{Request: Request{Req: &nodev1.Request{Op: &nodev1.Request_Acquire{}}}})
 	}
-	a.pop(limit, func(*arrival) {})
+	a.pop(limit, func(*arrival) (rejected bool) { return false })
 	if admitted := limit - a.queues[priorityNew].Len(); admitted < limit/4 {
 		t.Errorf("a step admitted %d acquires, want at least %d", admitted, limit/4)
 	}
@@ -103,5 +106,48 @@ func TestBacklogShedsOnlyNewAcquires(t *testing.T) {
 	}
 	if shed == 0 || shed == len(names) {
 		t.Errorf("%d of %d acquires were shed", shed, len(names))
+	}
+}
+
+// TestSlowRoundServesEveryAccount makes one round of the accounts' turns take longer than an acquire may wait.
+func TestSlowRoundServesEveryAccount(t *testing.T) {
+	const accounts, acquiresEach = 800, 3
+	s := newSim(t, 32, 1, 1)
+	n := s.waitLeader(1)
+	c := s.client(1, 60_000)
+	c.mustAcquire("held")
+	n.w.cfg.Limits.StepRequests = 1
+	ids := make([][]uint64, accounts)
+	for i := range accounts * acquiresEach {
+		q := c.next(fmt.Sprint("new/", i))
+		q.Account = fmt.Sprint(i % accounts)
+		ids[i%accounts] = append(ids[i%accounts], s.send(n, c.stream, 1, q))
+	}
+	// The clock jumps, as if the steps had been slow.
+	s.run(milli)
+	s.now += 600 * milli
+	s.run(10 * second)
+	for account, sent := range ids {
+		granted := func(id uint64) bool { return s.responses[id][0].GetAcquire().GetGranted() != nil }
+		if !slices.ContainsFunc(sent, granted) {
+			t.Fatalf("all acquires of account %d were shed", account)
+		}
+	}
+}
+
+// TestLateReadsAreRejected checks that a backlog of reads does not outlast the calls that started them.
+func TestLateReadsAreRejected(t *testing.T) {
+	s := newSim(t, 33, 1, 1)
+	n := s.waitLeader(1)
+	c := s.client(1, 60_000)
+	n.w.cfg.Limits.StepRequests = 1
+	for range 20_000 {
+		locate := &nodev1.Locate{SessionId: c.header().SessionId}
+		s.send(n, c.stream, 0, &nodev1.Request{Op: &nodev1.Request_Locate{Locate: locate}})
+		s.send(n, c.stream, 1, &nodev1.Request{Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: "a"}}})
+	}
+	s.run(5 * second)
+	if left := n.w.Backlog(); left > 0 {
+		t.Errorf("%d reads are still queued", left)
 	}
 }

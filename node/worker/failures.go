@@ -78,6 +78,14 @@ func (e *env) shed(s StreamID, id uint64, of shard.ID) {
 	e.reject(s, id, f, nil)
 }
 
+// rejectLateRead rejects a read that has waited for longer than maxReadQueueDelay, with a reason that the gateway retries.
+func (e *env) rejectLateRead(s StreamID, req *nodev1.Request) {
+	e.counters.Rejected++
+	f := fail(codes.ResourceExhausted, reason.ShardOverloaded, "node %d is overloaded; retry later", e.cfg.Node)
+	f.Detail.Shard = req.Shard
+	e.reject(s, req.Id, f, nil)
+}
+
 // Errors of a CallResult.
 var (
 	// ErrNotLeader means that the request was not proposed and should be sent to the leader.

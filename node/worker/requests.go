@@ -21,7 +21,12 @@ func nanos(millis uint64) int64 { return int64(min(millis, 1<<40)) * ms }
 func (w *Worker) request(q *arrival) {
 	req := q.Req
 	w.gatewayShed = w.gatewayShed || req.GetShedding()
-	if _, ok := req.GetOp().(*nodev1.Request_Locate); ok {
+	_, isLocate := req.GetOp().(*nodev1.Request_Locate)
+	if w.now-q.at > maxReadQueueDelay && (isLocate || isRead(req)) {
+		w.rejectLateRead(q.Stream, req)
+		return
+	}
+	if isLocate {
 		w.locate(q.Stream, req)
 		return
 	}

@@ -50,6 +50,14 @@ type flow[T any] struct {
 // Len returns the number of queued items.
 func (q *Queue[T]) Len() int { return q.len }
 
+// LenOf returns the number of an account's queued items, including an item that is being served.
+func (q *Queue[T]) LenOf(account string) int {
+	if f := q.flows[account]; f != nil {
+		return len(f.items)
+	}
+	return 0
+}
+
 // Push appends an item to those of an account.
 func (q *Queue[T]) Push(account string, item T) {
 	f := q.flows[account]
