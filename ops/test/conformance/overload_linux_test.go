@@ -20,7 +20,7 @@ import (
 var (
 	overloadTime   = flag.Duration("overload", 25*time.Second, "the duration of the overload in TestOverload")
 	overloadFactor = flag.Float64("overload-factor", 3, "the offered rate in TestOverload, over the sustainable one")
-	nodeCores      = flag.Float64("node-cores", 0.06, "the CPU quota of each node in TestOverload")
+	nodeCores      = flag.Float64("node-cores", 0.06, "the CPU quota of each node in TestOverload; Python gets half")
 	sustainable    = flag.Float64("sustainable", 0, "the sustainable pairs/s in TestOverload; 0 measures them")
 )
 
@@ -59,8 +59,12 @@ func testOverload(t *testing.T, l language) {
 		held[c] = c.hold(locksPerClient)
 	}
 	modest.closedLoop(1, time.Second, request{}) // loads the SDK
+	cores := *nodeCores
+	if l.name == "python" || l.name == "asyncio" {
+		cores /= 2 // otherwise the interpreters would saturate before the nodes
+	}
 	for _, s := range w.Servers {
-		s.Proc.LimitCPUPerPeriod(t, *nodeCores, 100*time.Millisecond)
+		s.Proc.LimitCPUPerPeriod(t, cores, 100*time.Millisecond)
 	}
 	rate := *sustainable
 	if rate == 0 {
