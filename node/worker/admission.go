@@ -16,8 +16,8 @@ const (
 	recordsPerRequest = 4
 	// maxQueueDelay is the time that an acquire may wait for its proposal before it is rejected.
 	maxQueueDelay = 500 * time.Millisecond
-	// maxReadQueueDelay is the same for a read. A gateway cannot withdraw a request, so a longer queue would fill with the
-	// reads of calls that have timed out. The gateway sends a rejected read again if its call is still open.
+	// maxReadQueueDelay is the same for a read. A gateway cannot withdraw a request, so a longer queue would fill with
+	// the reads of calls that have timed out. The gateway sends a rejected read again if its call is still open.
 	maxReadQueueDelay = 2 * time.Second
 )
 

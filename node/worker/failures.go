@@ -78,7 +78,7 @@ func (e *env) shed(s StreamID, id uint64, of shard.ID) {
 	e.reject(s, id, f, nil)
 }
 
-// rejectLateRead rejects a read that has waited for longer than maxReadQueueDelay, with a reason that the gateway retries.
+// rejectLateRead rejects a read that has waited beyond maxReadQueueDelay. The gateway retries after this reason.
 func (e *env) rejectLateRead(s StreamID, req *nodev1.Request) {
 	e.counters.Rejected++
 	f := fail(codes.ResourceExhausted, reason.ShardOverloaded, "node %d is overloaded; retry later", e.cfg.Node)
