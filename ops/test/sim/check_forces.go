@@ -29,6 +29,10 @@ type forceTracker struct {
 	names map[string][]string
 	// revoked is the set of sessions that an admin has tried to revoke.
 	revoked map[string]bool
+	// revocations has the Invoke events of all revocations, by the reason that they state. outlived is the set of
+	// revoked sessions that have been granted a lock since, which a shard allows once it has evicted their tombstone.
+	revocations map[string]history.Event
+	outlived    map[string]bool
 	// incomplete counts the shards that a gateway has reported as unreachable in a revocation and must still reach.
 	incomplete int
 }
@@ -38,6 +42,7 @@ type forceEntry struct {
 	shard       shard.ID
 	index, term uint64
 	reason      string
+	session     shard.SessionID // of a revocation
 }
 
 // forceScope selects holds like the fields of a Forced event.
@@ -54,7 +59,8 @@ func forceReason(call uint64) string { return fmt.Sprint(forceReasonPrefix, call
 func newForceTracker(w *World) *forceTracker {
 	return &forceTracker{
 		w: w, open: map[string]history.Event{}, marked: map[forceScope]uint64{}, names: map[string][]string{},
-		revoked: map[string]bool{}, seen: map[forceEntry][]string{},
+		revoked: map[string]bool{}, seen: map[forceEntry][]string{}, revocations: map[string]history.Event{},
+		outlived: map[string]bool{},
 	}
 }
 
@@ -66,9 +72,14 @@ func (ft *forceTracker) observe(e *history.Event) {
 		if !slices.Contains(ft.names[e.Session], e.Name) {
 			ft.names[e.Session] = append(ft.names[e.Session], e.Name)
 		}
+	case e.Kind == history.BeliefBegins && ft.revoked[e.Session]:
+		ft.outlived[e.Session] = true
 	case e.Op != history.ForceRelease && e.Op != history.Revoke:
 	case e.Kind == history.Invoke:
 		ft.open[forceReason(e.Call)], ft.revoked[e.Session] = *e, e.Op == history.Revoke
+		if e.Op == history.Revoke {
+			ft.revocations[forceReason(e.Call)] = *e
+		}
 	case e.Outcome != history.OutcomeUnknown:
 		delete(ft.open, forceReason(e.Call))
 	}
@@ -92,7 +103,8 @@ func (ft *forceTracker) appended(appends []logstore.Append) {
 			}
 			batch, _ := shard.DecodeBatch(e.GetData())
 			for k := range batch.Commands {
-				x := forceEntry{appends[i].Shard, e.GetIndex(), e.GetTerm(), batch.Commands[k].Comment}
+				c := &batch.Commands[k]
+				x := forceEntry{appends[i].Shard, e.GetIndex(), e.GetTerm(), c.Comment, c.Session}
 				if _, open := ft.open[x.reason]; open && ft.seen[x] == nil {
 					ft.seen[x], ft.pending = []string{}, append(ft.pending, x)
 				}
@@ -110,7 +122,14 @@ func (ft *forceTracker) applied(m *shard.Machine) {
 		}
 		call, open := ft.open[x.reason]
 		if !open {
-			return true
+			revocation, isRevocation := ft.revocations[x.reason]
+			if !isRevocation || !ft.outlived[revocation.Session] {
+				return !isRevocation
+			}
+			if ended, _ := m.Ended(x.session); ended.Reason != shard.ReasonRevoked {
+				return false // this shard has evicted the tombstone, and so ends no further hold
+			}
+			call = revocation
 		}
 		names := []string{call.Name}
 		if call.Op == history.Revoke {
