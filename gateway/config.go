@@ -9,6 +9,7 @@ import (
 	"github.com/mortise-lock/mortise/gateway/core"
 	"github.com/mortise-lock/mortise/gateway/internal/upstream"
 	"github.com/mortise-lock/mortise/internal/network/clusterkey"
+	"github.com/mortise-lock/mortise/internal/network/connlimit"
 	"github.com/mortise-lock/mortise/internal/observe/monitor"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/fast"
@@ -41,6 +42,8 @@ type Config struct {
 	HTTPListen string
 	// MaxConns and MaxHTTPConns bound the open connections of the two listeners; 0 means unlimited.
 	MaxConns, MaxHTTPConns int
+	// Gate, if set, is shared with the other listeners of the process.
+	Gate *connlimit.Gate
 	// BufferBytes is connlimit.Config.BufferBytes for each of them. The streams' unread replies get twice as much.
 	BufferBytes int64
 	// HTTPHosts are additional names accepted in the Host header; see httpjson.CheckHost.

@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"cmp"
 	"crypto/tls"
 	"fmt"
 	"net"
@@ -25,11 +26,11 @@ const (
 
 // listen opens the listeners that the Config enables.
 func (g *Gateway) listen() (err error) {
-	cfg := &g.cfg
+	cfg, gate := &g.cfg, cmp.Or(g.cfg.Gate, new(connlimit.Gate))
 	limiter := func(name string, maxConns int) *connlimit.Limiter {
 		return connlimit.New(connlimit.Config{
 			Name: name, MaxConns: maxConns, BufferBytes: cfg.BufferBytes, Logger: cfg.Logger, Registry: cfg.Registry,
-			FreeMemory: cfg.FreeMemory,
+			FreeMemory: cfg.FreeMemory, Gate: gate,
 		})
 	}
 	g.grpcConns, g.httpConns = limiter("grpc", cfg.MaxConns), limiter("http", cfg.MaxHTTPConns)

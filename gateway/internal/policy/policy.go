@@ -204,6 +204,7 @@ type stream struct {
 
 func (st *stream) Receive(calls []api.Call) {
 	st.source.throttle.wait(st.Context())
+	connlimit.AwaitTurn(st.Context(), len(calls))
 	if err := st.source.pass.Refresh(st.Context()); err != nil {
 		st.Close(err)
 	}

@@ -34,11 +34,15 @@ type conn struct {
 	net.Conn
 	limiter  *Limiter
 	accepted int64
+	address  string // see addressOf
 
-	stage      atomic.Int32
-	idleSince  atomic.Int64
-	identified atomic.Bool
-	released   atomic.Bool // it counts against no resource, because it is closed or belongs to a peer
+	stage     atomic.Int32
+	idleSince atomic.Int64
+	identity  atomic.Pointer[string] // its account once it is identified
+	released  atomic.Bool            // it counts against no resource, because it is closed or belongs to a peer
+
+	// credit is the rest of its latest turn at the Gate. anonymousWork is the sum of its turns until it is identified.
+	credit, anonymousWork atomic.Int64
 
 	// These are guarded by limiter.mu.
 	class   *class
@@ -86,15 +90,33 @@ func (c *conn) Read(b []byte) (int, error) {
 		c.mu.Lock()
 		c.add(int64(n) * c.weight)
 		c.mu.Unlock()
-		switch {
-		case c.released.Load():
-		case c.stage.Load() == handshaking:
-			c.limiter.turns.await()
-		default:
-			c.limiter.turns.countRead()
-		}
+		c.awaitTurn(max(n, unitWork))
 	}
 	return n, err
+}
+
+// Write makes the next read pay for the response, whose encoding can cost far more than its request did.
+func (c *conn) Write(b []byte) (int, error) {
+	c.credit.Add(-int64(len(b)))
+	return c.Conn.Write(b)
+}
+
+// awaitTurn returns when the Gate admits some work of the connection. The work of peers needs no turn.
+func (c *conn) awaitTurn(work int) {
+	debt := -c.credit.Add(-int64(work))
+	if debt <= 0 || c.released.Load() {
+		return
+	}
+	turn, gate := debt+turnWork, c.limiter.cfg.Gate
+	c.credit.Add(turn)
+	switch identity := c.identity.Load(); {
+	case identity != nil:
+		gate.await(&gate.others, *identity, int(turn))
+	case c.anonymousWork.Add(turn)-turn < newcomerWork:
+		gate.await(&gate.newcomers, c.address, int(turn))
+	default:
+		gate.await(&gate.others, strangers, int(turn))
+	}
 }
 
 func (c *conn) Close() error {
@@ -146,17 +168,30 @@ type requestKey struct{}
 // account stands for the source address. The first account of a connection is final. If the account has more than its
 // share, this closes an idle connection, or else the newest.
 //
-// Like Admitted and Reserve, it does nothing if the request did not pass a Limiter.
+// Like AwaitTurn, Admitted and Reserve, it does nothing if the request did not pass a Limiter.
 func Identify(ctx context.Context, account string) {
 	r, ok := ctx.Value(requestKey{}).(request)
 	if !ok {
 		return
 	}
-	if c := r.connection(); !c.identified.Load() && !c.identified.Swap(true) {
+	c := r.connection()
+	if c.identity.Load() != nil {
+		return
+	}
+	identity := cmp.Or(account, c.address)
+	if c.identity.CompareAndSwap(nil, &identity) {
 		c.limiter.update(c, func() {
 			c.leaveAccount()
-			c.class, c.account = &c.limiter.identified, cmp.Or(account, c.account)
+			c.class, c.account = &c.limiter.identified, identity
 		})
+	}
+}
+
+// AwaitTurn returns when the connection of ctx's request may handle a frame of a stream with the given number of calls.
+// A few bytes can encode many calls, so the turns of its reads do not suffice.
+func AwaitTurn(ctx context.Context, calls int) {
+	if r, ok := ctx.Value(requestKey{}).(request); ok {
+		r.connection().awaitTurn(max(calls, 1) * unitWork)
 	}
 }
 

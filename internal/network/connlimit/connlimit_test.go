@@ -77,7 +77,7 @@ func TestOnlyLargestAccountLoses(t *testing.T) {
 		t.Repeat(map[string]func(*rapid.T){
 			"accept": func(t *rapid.T) {
 				c := accept(l, fmt.Sprint("10.0.0.", rapid.IntRange(1, 3).Draw(t, "host")))
-				displaced := func(o *conn) bool { return closed(o) && o.identified.Load() }
+				displaced := func(o *conn) bool { return closed(o) && o.identity.Load() != nil }
 				if c == nil || slices.ContainsFunc(open, displaced) {
 					t.Fatal("a new connection was refused, or evicted an identified one")
 				}

@@ -1,11 +1,13 @@
-// Package connlimit keeps one caller from using up a listener's connections, or the memory in which their requests and
-// responses are buffered. Limits in request handlers cannot do that: a client can open connections and send nothing, or
-// send requests and never read the responses.
+// Package connlimit keeps one caller from using up a listener's connections, the memory in which their requests and
+// responses are buffered, or the process's CPU time. Limits in request handlers cannot do that: a client can open
+// connections and send nothing, send requests and never read the responses, or send what no handler ever sees.
 //
 // A new connection is unidentified, and is charged to its source address. Once the server knows the caller, it names
 // the connection's account with [Identify]. Package share determines how many connections and bytes an account may use;
 // one account alone gets four fifths. When an account exceeds its share, the [Limiter] closes a connection of whichever
 // account uses the most. Closing is the only remedy, because neither gRPC nor net/http can drop a queued response.
+//
+// CPU time is divided among the same accounts by a [Gate], which delays reads and closes nothing.
 //
 // # Invariants
 //

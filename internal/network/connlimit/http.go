@@ -37,6 +37,7 @@ func ConfigureHTTP(s *http.Server) {
 		c := r.Context().Value(requestKey{}).(httpRequest)
 		c.stage.Store(established)
 		c.reset(headerBytes(r.Header)+bodyWeight*int64(len(r.RequestURI)+len(r.Host)), bodyWeight)
+		c.awaitTurn(requestWork)
 		next.ServeHTTP(responseWriter{w, c}, r)
 	})
 }

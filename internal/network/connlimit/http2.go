@@ -125,6 +125,7 @@ func (c *call) written(bytes int64) {
 }
 
 func (h *http2Conn) Read(b []byte) (int, error) {
+	h.base.awaitTurn(0) // for the calls that earlier frames have started
 	n, err := h.reader.Read(b)
 	h.base.mu.Lock()
 	defer h.base.mu.Unlock()
@@ -148,6 +149,7 @@ func (h *http2Conn) received(f frame) bool {
 		}
 		h.latest = &call{base: h.base, id: f.stream, goroutine: goroutineBytes}
 		h.calls[f.stream] = h.latest
+		h.base.credit.Add(-requestWork)
 		h.latest.add(callBytes + goroutineBytes)
 	}
 	switch c := h.calls[f.stream]; {

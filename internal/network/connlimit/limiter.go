@@ -41,6 +41,8 @@ type Config struct {
 	// FreeMemory, if set, returns the bytes that the process can still use, which may be negative. An account, or all
 	// unidentified connections together, can then grow only within its share of them. It must not block.
 	FreeMemory func() int64
+	// Gate divides the CPU time. Nil gives the listener a Gate of its own.
+	Gate *Gate
 	// Logger and Registry are optional.
 	Logger   *slog.Logger
 	Registry prometheus.Registerer
@@ -49,8 +51,7 @@ type Config struct {
 // Limiter limits one listener. Its server must be set up with ConfigureHTTP, ClientOptions or PeerOption; without them
 // all connections stay unidentified, and are charged for all that they send. Safe for concurrent use.
 type Limiter struct {
-	cfg   Config
-	turns *turns
+	cfg Config
 
 	mu                       sync.Mutex
 	unidentified, identified class
@@ -108,7 +109,8 @@ func (r *resource) victim() (victim *conn) {
 func New(cfg Config) *Limiter {
 	cfg.BufferBytes = cmp.Or(cfg.BufferBytes, DefaultBufferBytes)
 	cfg.MaxConns = cmp.Or(cfg.MaxConns, math.MaxInt32)
-	l := &Limiter{cfg: cfg, turns: newTurns()}
+	cfg.Gate = cmp.Or(cfg.Gate, new(Gate))
+	l := &Limiter{cfg: cfg}
 	l.define(&l.unidentified.slots, "unidentified_connections", 0, l.byProgress)
 	l.define(&l.unidentified.bytes, "unidentified_bytes", cfg.BufferBytes/4, byCharge)
 	// The last slots stay free, so that a new client can prove that its account is a modest one.
@@ -241,8 +243,9 @@ func (l *Limiter) evict(r *resource, v *conn) *conn {
 // Admit starts to account for an accepted connection, and returns the connection to use in its place. If there is no
 // room, it closes the connection and returns nil.
 func (l *Limiter) Admit(accepted net.Conn) net.Conn {
+	address := addressOf(accepted)
 	c := &conn{
-		Conn: accepted, limiter: l, accepted: now(), class: &l.unidentified, account: addressOf(accepted),
+		Conn: accepted, limiter: l, accepted: now(), address: address, class: &l.unidentified, account: address,
 		weight: headerWeight,
 	}
 	l.update(c, l.resizeUnidentified)
@@ -282,11 +285,12 @@ type listener struct {
 
 func (l *listener) Accept() (net.Conn, error) {
 	for {
-		l.limiter.turns.await()
 		c, err := l.Listener.Accept()
 		if err != nil {
 			return nil, err
 		}
+		gate := l.limiter.cfg.Gate
+		gate.await(&gate.newcomers, l.limiter.cfg.Name, unitWork)
 		if c = l.limiter.Admit(c); c != nil {
 			return c, nil
 		}

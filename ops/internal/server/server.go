@@ -175,7 +175,7 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 		ClusterKeys: keys, Seeds: c.Gateway.Seeds, Name: c.Name, Region: c.Region,
 		Listen: c.Gateway.GRPC, HTTPListen: c.Gateway.HTTP, Logger: s.log.With("part", "gateway"), Registry: reg,
 		Limits: limits, OutOfMemory: s.memory.Critical, FreeMemory: s.memory.Free,
-		Superusers: c.Auth.Superusers, Monitor: s.monitor,
+		Superusers: c.Auth.Superusers, Monitor: s.monitor, Gate: new(connlimit.Gate),
 	}
 	hosts := append([]string{c.Gateway.HTTP, c.Gateway.HTTPAdvertise, c.MetricsListen, c.PprofListen}, c.HTTPHosts...)
 	g.MaxConns, g.MaxHTTPConns, g.HTTPHosts = conns.client, conns.client, hosts
@@ -184,7 +184,7 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 	limiter := func(name string, maxConns int) *connlimit.Limiter {
 		l := connlimit.New(connlimit.Config{
 			Name: name, MaxConns: maxConns, BufferBytes: g.BufferBytes, Logger: s.log, Registry: reg,
-			FreeMemory: g.FreeMemory,
+			FreeMemory: g.FreeMemory, Gate: g.Gate,
 		})
 		resources = append(resources, l.SampleResources)
 		return l

@@ -1,0 +1,342 @@
+//go:build system
+
+package isolation
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"crypto/tls"
+	"encoding/binary"
+	"flag"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/mortise-lock/mortise/internal/tenancy/policy"
+	"github.com/mortise-lock/mortise/ops/test/cluster"
+	"github.com/mortise-lock/mortise/ops/test/e2e"
+	"github.com/mortise-lock/mortise/ops/test/e2e/fixture"
+	"github.com/mortise-lock/mortise/ops/test/machine"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	mortise "github.com/mortise-lock/mortise/sdk"
+	"google.golang.org/protobuf/proto"
+)
+
+var (
+	floodConnections = flag.Int("flood.connections", 1000, "the connections per node of each flood in TestFloods")
+	floodTime        = flag.Duration("flood.time", 12*time.Second, "the duration of each flood in TestFloods")
+)
+
+const (
+	// floodRate is the bytes per second that a flood offers to all nodes together, many times what they can serve.
+	floodRate = 12 << 20
+	// burstBytes is about what a connection sends at a time.
+	burstBytes = 4 << 10
+
+	floodAdmin   = "mortise_token_of_admin"
+	floodVictim  = "mortise_token_of_victim"
+	floodHostile = "mortise_token_of_hostile"
+
+	floodPolicy = `
+identities:
+  - {name: admin, tokens: [{hash: %q}], grants: [{prefix: "", verbs: [admin]}]}
+  - {name: victim, tokens: [{hash: %q}], grants: [{prefix: victim/, verbs: [acquire]}]}
+  - {name: hostile, tokens: [{hash: %q}], grants: [{prefix: hostile/, verbs: [acquire, read]}]}
+`
+)
+
+// A flood prepares one connection to a node, and returns a function that writes the connection's next burst. Something
+// must read and discard the responses.
+type flood func(t *testing.T, c *floodCluster, s *cluster.Server) (writeBurst func() (bytes int, _ error))
+
+// TestFloods checks that P10 covers CPU time. One caller keeps many connections to each node busy, for longer than a
+// TTL. Another tenant must keep its locks, acquire further ones, and connect anew, and no leader may change.
+func TestFloods(t *testing.T) {
+	for _, mode := range []string{"plaintext", "tls"} {
+		for _, tc := range []struct {
+			name  string
+			flood flood
+		}{
+			{"stranger_http", floodHTTP("/livez", "")},
+			{"stranger_grpc", floodUnaryCalls},
+			{"tenant_http", floodHTTP("/v1/LockService/Describe?name=hostile/1", floodHostile)},
+			{"tenant_stream", floodStream},
+			{"tenant_invalid_calls", floodSocket(`"method":"Acquire","body":{"unknown":1}`)},
+			{"tenant_false_renewals", floodSocket(`"method":"Extend","body":{"name":"hostile/1","token":1}`)},
+		} {
+			t.Run(mode+"/"+tc.name, func(t *testing.T) { testFlood(t, mode == "tls", tc.flood) })
+		}
+	}
+}
+
+func testFlood(t *testing.T, secure bool, f flood) {
+	const clients, locksEach = 6, 100
+	machine.Watch(t)
+	c := startFloodCluster(t, secure)
+	var victims []*mortise.Client
+	var grants []*mortise.Grant
+	for i := range clients {
+		victims = append(victims, c.openVictim(t))
+		for k := range locksEach {
+			grants = append(grants, e2e.Lock(t, victims[i], fmt.Sprint("victim/", i, "/", k), time.Minute))
+		}
+	}
+	electionsBefore := c.elections(t)
+
+	stop := c.start(t, f)
+	var slowestOld, slowestNew time.Duration
+	for i, end := 0, time.Now().Add(*floodTime); time.Now().Before(end); i++ {
+		slowestOld = max(slowestOld, timePair(t, func() *mortise.Client { return victims[i%clients] }))
+		slowestNew = max(slowestNew, timePair(t, func() *mortise.Client { return c.openVictim(t) }))
+		time.Sleep(victimPause)
+	}
+	sent := stop()
+
+	lost := slices.DeleteFunc(grants, func(g *mortise.Grant) bool { return g.Err() == nil })
+	elections := c.elections(t) - electionsBefore
+	e2e.Figure(t, "the flood sent %d MiB; %d of %d locks were lost, with %d elections; "+
+		"the slowest acquire took %v, and %v with a new connection", sent>>20, len(lost), clients*locksEach, elections,
+		slowestOld.Round(time.Millisecond), slowestNew.Round(time.Millisecond))
+	if len(lost) > 0 {
+		e2e.ReportLoss(t, "the victim lost "+lost[0].Name(), lost[0].Err())
+	}
+	if elections > 0 {
+		t.Errorf("the flood caused %d elections", elections)
+	}
+}
+
+// timePair returns the time that getting a client and acquiring a free lock take, and releases the lock.
+func timePair(t *testing.T, client func() *mortise.Client) time.Duration {
+	start := time.Now()
+	ctx, cancel := context.WithTimeout(t.Context(), victimTTL)
+	defer cancel()
+	g, err := client().TryLock(ctx, fmt.Sprint("victim/short/", rand.Uint64()))
+	took := time.Since(start)
+	if err == nil {
+		err = g.Release(ctx)
+	}
+	if err != nil {
+		t.Errorf("the victim's pair failed: %v", err)
+	}
+	return took
+}
+
+// floodCluster has three nodes with default settings and floodPolicy.
+type floodCluster struct {
+	fixture.TenantCluster
+	tls *tls.Config // nil for plaintext
+}
+
+func startFloodCluster(t *testing.T, secure bool) *floodCluster {
+	c := new(floodCluster)
+	if secure {
+		c.Cluster = cluster.NewSecure(t)
+		c.tls = e2e.Must(c.ClientFiles("").Load())(t)
+		c.tls.ServerName = "localhost"
+	} else {
+		c.Cluster = cluster.New(t)
+	}
+	specs := cluster.NodeSpecs(3)
+	for i := range specs {
+		specs[i].ExtraConfig = "metrics_listen: " + cluster.FreeAddr(t) + "\n"
+	}
+	c.Launch(c.AddNodes(specs...)...)
+	c.Init()
+	c.WaitReady(c.Servers...)
+	document := fmt.Sprintf(floodPolicy,
+		policy.HashToken(floodAdmin), policy.HashToken(floodVictim), policy.HashToken(floodHostile))
+	env := append(c.ClientEnv(""), "MORTISE_AUTH_TOKEN="+floodAdmin)
+	out, errs, status := cluster.CLI(t, env, "policy", "apply", "--yes", c.Write(t, "policy.yaml", document))
+	if status != 0 {
+		t.Fatalf("applying the policy: %s%s", out, errs)
+	}
+	for _, s := range c.Servers {
+		s.Proc.WaitLog(t, "access_control=true", 10*time.Second)
+	}
+	return c
+}
+
+func (c *floodCluster) openVictim(t *testing.T) *mortise.Client {
+	return e2e.OpenWith(t, mortise.Config{
+		Endpoints: c.Endpoints(), TLSFiles: c.ClientFiles(""), Credentials: mortise.BearerToken(floodVictim),
+	})
+}
+
+func (c *floodCluster) elections(t *testing.T) (total int) {
+	time.Sleep(1100 * time.Millisecond) // nodes refresh their metrics once per second
+	for _, s := range c.Servers {
+		total += int(c.Metric(t, s.MetricsListen, "mortise_node_unplanned_elections_total"))
+	}
+	return total
+}
+
+// start opens all connections, because floods of handshakes are outside the threat model, and then starts the flood.
+// stop returns the number of bytes sent. It leaves the connections open.
+func (c *floodCluster) start(t *testing.T, f flood) (stop func() (sent int64)) {
+	var writers []func() (int, error)
+	for _, s := range c.Servers {
+		for range *floodConnections {
+			writers = append(writers, f(t, c, s))
+		}
+	}
+	pause := time.Duration(len(writers)) * burstBytes * time.Second / floodRate
+	var stopped atomic.Bool
+	var sent, closed atomic.Int64
+	for _, writeBurst := range writers {
+		go func() {
+			for time.Sleep(rand.N(pause)); !stopped.Load(); time.Sleep(pause) {
+				n, err := writeBurst()
+				sent.Add(int64(n))
+				if err != nil {
+					closed.Add(1)
+					return
+				}
+			}
+		}()
+	}
+	return func() int64 {
+		stopped.Store(true)
+		if n := int(closed.Load()); n > len(writers)/10 {
+			t.Errorf("the nodes closed %d of %d connections, so the flood tested too little", n, len(writers))
+		}
+		return sent.Load()
+	}
+}
+
+// dial connects without a client certificate.
+func (c *floodCluster) dial(t *testing.T, address string, protocols ...string) fixture.RawConn {
+	conn := e2e.Must(net.Dial("tcp", address))(t)
+	t.Cleanup(func() { conn.Close() })
+	if c.tls == nil {
+		return fixture.RawConn{Conn: conn}
+	}
+	config := c.tls.Clone()
+	config.NextProtos = protocols
+	secured := tls.Client(conn, config)
+	if err := secured.HandshakeContext(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	return fixture.RawConn{Conn: secured}
+}
+
+// floodHTTP pipelines GET requests. The token may be empty.
+func floodHTTP(path, token string) flood {
+	request := "GET " + path + " HTTP/1.1\r\nHost: localhost\r\n"
+	if token != "" {
+		request += "Authorization: Bearer " + token + "\r\n"
+	}
+	request += "\r\n"
+	burst := bytes.Repeat([]byte(request), burstBytes/len(request))
+	return func(t *testing.T, c *floodCluster, s *cluster.Server) func() (int, error) {
+		conn := c.dial(t, s.HTTP)
+		exchange(t, conn, request, http.StatusOK)
+		go conn.Discard()
+		return func() (int, error) { return conn.Write(burst) }
+	}
+}
+
+// exchange sends one HTTP request, and checks the status of its response.
+func exchange(t *testing.T, conn net.Conn, request string, want int) {
+	fmt.Fprint(conn, request)
+	r := e2e.Must(http.ReadResponse(bufio.NewReader(conn), nil))(t)
+	defer r.Body.Close()
+	if r.StatusCode != want {
+		t.Fatalf("got %s in response to %q", r.Status, request)
+	}
+}
+
+// floodSocket sends calls with the given members.
+func floodSocket(members string) flood {
+	return func(t *testing.T, c *floodCluster, s *cluster.Server) func() (int, error) {
+		conn, id := c.dial(t, s.HTTP), 0
+		exchange(t, conn, "GET /v1/socket HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"+
+			"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n"+
+			"Authorization: Bearer "+floodHostile+"\r\n\r\n", http.StatusSwitchingProtocols)
+		go conn.Discard()
+		return func() (int, error) {
+			var burst []byte
+			for len(burst) < burstBytes {
+				id++
+				burst = append(burst, wsFrame(wsText, fmt.Appendf(nil, `[{"id":%d,%s}]`, id, members))...)
+			}
+			return conn.Write(burst)
+		}
+	}
+}
+
+// dialGRPC starts an HTTP/2 connection with flow-control windows that the responses never fill.
+func (c *floodCluster) dialGRPC(t *testing.T, s *cluster.Server) fixture.RawConn {
+	const initialWindowSize = 4 // the ID of the setting
+	conn, window := c.dial(t, s.GRPC, "h2"), []byte{0x70, 0, 0, 0}
+	e2e.Must(conn.Write(slices.Concat([]byte("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"),
+		fixture.H2Frame(fixture.H2Settings, 0, 0, []byte{0, initialWindowSize}, window),
+		fixture.H2Frame(fixture.H2WindowUpdate, 0, 0, window))))(t)
+	return conn
+}
+
+// floodUnaryCalls sends gRPC calls without a credential.
+func floodUnaryCalls(t *testing.T, c *floodCluster, s *cluster.Server) func() (int, error) {
+	conn, stream := c.dialGRPC(t, s), -1
+	headers := fixture.CallHeaders(lockv1.LockService_Describe_FullMethodName)
+	go conn.Discard()
+	return func() (int, error) {
+		var burst []byte
+		for len(burst) < burstBytes {
+			stream += 2
+			burst = append(burst,
+				fixture.H2Frame(fixture.H2Headers, fixture.H2EndHeaders|fixture.H2EndStream, stream, headers)...)
+		}
+		return conn.Write(burst)
+	}
+}
+
+// floodStream sends the smallest calls that a gRPC stream can carry, which have no request.
+func floodStream(t *testing.T, c *floodCluster, s *cluster.Server) func() (int, error) {
+	conn := c.dialGRPC(t, s)
+	e2e.Must(conn.Write(fixture.H2Frame(fixture.H2Headers, fixture.H2EndHeaders, 1,
+		fixture.CallHeaders(lockv1.LockService_Stream_FullMethodName),
+		fixture.HpackField("authorization", "Bearer "+floodHostile))))(t)
+	body := e2e.Must(proto.Marshal(&lockv1.StreamRequest{Calls: slices.Repeat([]*lockv1.Call{{}}, 100)}))(t)
+	messages := bytes.Repeat(append(fixture.MessageHeader(len(body)), body...), burstBytes/len(body))
+	burst := fixture.H2Frame(fixture.H2Data, 0, 1, messages)
+
+	// The node would reset a stream that exceeds its flow-control window.
+	var window atomic.Int64
+	window.Store(1<<16 - 1)
+	go followWindow(conn, &window)
+	return func() (int, error) {
+		if window.Load() < int64(len(messages)) {
+			return conn.Write(nil) // which reports a closed connection
+		}
+		window.Add(-int64(len(messages)))
+		return conn.Write(burst)
+	}
+}
+
+// followWindow reads HTTP/2 frames, and adds the updates of the first stream's window. It closes the connection if the
+// node ends that stream.
+func followWindow(conn net.Conn, window *atomic.Int64) {
+	defer conn.Close()
+	frames, header := bufio.NewReader(conn), make([]byte, 9)
+	for {
+		if _, err := io.ReadFull(frames, header); err != nil {
+			return
+		}
+		length, kind, stream := binary.BigEndian.Uint32(header)>>8, header[3], binary.BigEndian.Uint32(header[5:])
+		if kind == fixture.H2Reset {
+			return
+		}
+		increment, err := frames.Peek(min(int(length), 4))
+		if err == nil && kind == fixture.H2WindowUpdate && stream == 1 {
+			window.Add(int64(binary.BigEndian.Uint32(increment)))
+		}
+		_, _ = frames.Discard(int(length)) // the next read reports an error
+	}
+}
