@@ -14,6 +14,8 @@ const (
 	// A step's work budget is recordsPerRequest times Limits.StepRequests. Each applied command uses one unit. Once
 	// the budget is spent, applying on followers waits for the next step. Each priority of reads has an equal budget.
 	recordsPerRequest = 4
+	// minStepRequests is the least to which admission.resize lowers the requests of a step.
+	minStepRequests = 64
 	// maxQueueDelay is the time that an acquire may wait for its proposal before it is rejected.
 	maxQueueDelay = 500 * time.Millisecond
 	// maxReadQueueDelay is the same for a read. A gateway cannot withdraw a request, so a longer queue would fill with
@@ -65,11 +67,35 @@ type admission struct {
 	*env
 	queues       [priorities]share.Queue[arrival]
 	strict, fast queueBudget
+	// limit is the weight of the requests that a step may admit, and admitted that of the latest step.
+	limit, admitted int
 }
 
 func newAdmission(e *env) admission {
 	bytes := e.cfg.Limits.QueuedBytes
-	return admission{env: e, strict: newQueueBudget(bytes), fast: newQueueBudget(bytes / 4)}
+	return admission{
+		env: e, strict: newQueueBudget(bytes), fast: newQueueBudget(bytes / 4), limit: e.cfg.Limits.StepRequests,
+	}
+}
+
+// resize keeps a step about as short as a tick, however slow the CPU is, because a renewal waits for several steps.
+// ticks is the number since the previous step.
+func (a *admission) resize(ticks int) {
+	if ticks > 1 {
+		a.limit = max(a.admitted/2, minStepRequests)
+	} else {
+		a.limit += a.limit/8 + 1
+	}
+	a.limit = min(a.limit, a.cfg.Limits.StepRequests)
+}
+
+// admitAll reports whether a step can admit its new requests, of the given weight, without queueing them.
+func (a *admission) admitAll(weight int) bool {
+	if a.len() > 0 || weight > a.limit {
+		return false
+	}
+	a.admitted = weight
+	return true
 }
 
 func (a *admission) len() (n int) {
@@ -104,7 +130,7 @@ func (a *admission) pop(limit int, serve func(*arrival) (rejected bool)) {
 		// The last Locate may have exceeded the share of its priority.
 		a.queues[p].Serve(0, max(n, priority(p).minShare(limit)), func(q *arrival) (int, bool) {
 			q.charge.release()
-			if priority(p) != priorityFast && a.queues[p].LenOf(q.Req.Account) == 1 {
+			if priority(p) != priorityFast && a.queues[p].Last(q.Req.Account) == q {
 				q.at = a.now
 			}
 			if serve(q) {
@@ -114,6 +140,7 @@ func (a *admission) pop(limit int, serve func(*arrival) (rejected bool)) {
 			return a.weight(q.Req), true
 		})
 	}
+	a.admitted = limit - left
 }
 
 // admit handles this step's share of the new and the queued requests.
@@ -122,7 +149,8 @@ func (w *Worker) admit(requests []Request) {
 	for _, q := range requests {
 		weight += w.admission.weight(q.Req)
 	}
-	direct := w.admission.len() == 0 && weight <= w.cfg.Limits.StepRequests
+	w.admission.resize(w.in.Ticks)
+	direct := w.admission.admitAll(weight)
 	for _, q := range requests {
 		// A renewal skips the queue, or its lease could expire there.
 		if direct || q.Req.GetHoldCheck().GetRenewal() != nodev1.CheckRenewal_CHECK_RENEWAL_UNSPECIFIED {
@@ -132,7 +160,7 @@ func (w *Worker) admit(requests []Request) {
 		}
 	}
 	if !direct {
-		w.admission.pop(w.cfg.Limits.StepRequests, func(q *arrival) (rejected bool) {
+		w.admission.pop(w.admission.limit, func(q *arrival) (rejected bool) {
 			before := len(w.out.Replies)
 			w.request(q)
 			return len(w.out.Replies) > before && w.out.Replies[before].Response.GetFailure() != nil

@@ -151,3 +151,30 @@ func TestLateReadsAreRejected(t *testing.T) {
 		t.Errorf("%d reads are still queued", left)
 	}
 }
+
+// A missed tick shows that the previous step was long. Later steps grow again.
+func TestSlowStepsAdmitLess(t *testing.T) {
+	a := newAdmission(&env{cfg: Config{Limits: Limits{StepRequests: 2048}}})
+	step := func(ticks int) (admitted int) {
+		for a.len() < 4096 {
+			a.push(arrival{Request: Request{Req: &nodev1.Request{Op: &nodev1.Request_Release{}}}})
+		}
+		a.resize(ticks)
+		a.pop(a.limit, func(*arrival) (rejected bool) {
+			admitted++
+			return false
+		})
+		return admitted
+	}
+	for i, want := range []int{2048, 1024, 512, 256, 128, minStepRequests, minStepRequests} {
+		if got := step(min(i+1, 2)); got != want {
+			t.Fatalf("step %d admitted %d requests, want %d", i, got, want)
+		}
+	}
+	for range 40 {
+		step(1)
+	}
+	if got := step(0); got != 2048 {
+		t.Errorf("a step admits only %d requests after many short steps", got)
+	}
+}

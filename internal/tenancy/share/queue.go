@@ -50,12 +50,13 @@ type flow[T any] struct {
 // Len returns the number of queued items.
 func (q *Queue[T]) Len() int { return q.len }
 
-// LenOf returns the number of an account's queued items, including an item that is being served.
-func (q *Queue[T]) LenOf(account string) int {
-	if f := q.flows[account]; f != nil {
-		return len(f.items)
+// Last returns an account's newest item, or nil. An item that is being served still counts. The pointer is valid until
+// the queue changes.
+func (q *Queue[T]) Last(account string) *T {
+	if f := q.flows[account]; f != nil && len(f.items) > 0 {
+		return &f.items[len(f.items)-1]
 	}
-	return 0
+	return nil
 }
 
 // Push appends an item to those of an account.
