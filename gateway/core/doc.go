@@ -42,13 +42,13 @@
 //	    all of them.
 //	G2  A call gets exactly one final reply. If its stream has ended, the reply is in Output.Undeliverable.
 //	G3  A stream keeps no state that a call at another gateway would need.
-//	G4  The gateway itself rejects only the first attempt of an acquire for overload or a quota. A later attempt
-//	    may already have a hold or a wait, which only the shard's leader can tell.
+//	G4  The gateway itself rejects only the first attempt of a strict acquire for overload or a quota. A later
+//	    attempt may already have a hold or a wait, which only the shard's leader can tell.
 //	G5  The term of a shard's cached leader never decreases, so a delayed hint cannot bring back a deposed
 //	    leader.
 //	G6  A renewal is forwarded only within TTL/3 of its arrival, or within 1 s if that is longer, so that retries
-//	    cannot keep a dead client's lease alive. After a pause of the gateway, a renewal gets 1 s more, once.
-//	    It then has the same effect as one that arrived during the pause.
+//	    cannot keep a dead client's lease alive. Afterwards the gateway only waits for the results of what it
+//	    has sent, which extends no lease at a node.
 //	G7  When a client's stream ends, the gateway forgets its calls. Apart from G8 it cancels no acquire, because the
 //	    client may continue them at another gateway.
 //	G8  If the gateway generated the request ID of an acquire, the caller cannot cancel it. If such an

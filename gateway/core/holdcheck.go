@@ -10,8 +10,8 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// holdChecker renews a session with hold checks, on behalf of one call (T7). Its owner must stop it within
-// renewalTimeout.
+// holdChecker renews a session with hold checks, on behalf of one call (T7). Its owner must call stop or
+// sendNoMore within renewalTimeout.
 type holdChecker struct {
 	*env
 	account string
@@ -23,6 +23,7 @@ type holdChecker struct {
 
 	rpcs   []*route.RPC
 	failed []shard.ID
+	final  bool // see sendNoMore
 }
 
 // namedHold is a hold to renew by name.
@@ -53,6 +54,10 @@ func holdCheckRequest(q *nodev1.HoldCheck) *nodev1.Request {
 // send completes q and sends it to a shard. The callback runs only if the hold check succeeds.
 func (p *holdChecker) send(to shard.ID, q *nodev1.HoldCheck, done func(*nodev1.HoldCheckResult)) {
 	if p.routes.Removed(to) {
+		return
+	}
+	if p.final {
+		p.failed = append(p.failed, to)
 		return
 	}
 	q.SessionId, q.Renewal = p.session[:], p.renewal
@@ -103,6 +108,19 @@ func (p *holdChecker) awaited() (shards []shard.ID) {
 		shards = append(shards, r.Target)
 	}
 	return shards
+}
+
+// allAtLeaders reports whether each hold check without a response is in flight at its shard's present leader.
+func (p *holdChecker) allAtLeaders() bool {
+	return !slices.ContainsFunc(p.rpcs, func(r *route.RPC) bool { return r.Pending() && !r.AtLeader() })
+}
+
+// sendNoMore lets the hold checks in flight complete, but fails every retry and every further hold check.
+func (p *holdChecker) sendNoMore() {
+	p.final = true
+	for _, r := range p.rpcs {
+		r.NoRetry = true
+	}
 }
 
 // stop abandons the hold checks. p may be nil.

@@ -24,7 +24,7 @@ type keepAlive struct {
 	// stragglerTimer runs from lastResult, the time of the latest result from any shard.
 	stragglerTimer timer.Timer
 	lastResult     Time
-	extended       bool // see extendIfLate
+	listening      bool // see listen
 
 	tags          []listedTag // sorted
 	pendingTags   int
@@ -115,6 +115,10 @@ func (k *keepAlive) routeNamedHolds() {
 	byShard := map[shard.ID][]*namedHold{}
 	for _, h := range k.named {
 		if id, ok := k.routes.Owner(h.Name); ok && id != h.owner && !h.decided() {
+			if k.listening {
+				k.finish() // so that the client can ask the new owner
+				return
+			}
 			h.owner = id
 			byShard[id] = append(byShard[id], h)
 		}
@@ -188,23 +192,33 @@ func (k *keepAlive) onTimeout() {
 	}
 	if due > k.now() {
 		k.timers.Set(&k.timer, due)
-	} else if !k.extendIfLate(&k.timer) {
+	} else if !k.listen() {
 		k.finish()
 	}
 }
 
-// extendIfLate gives the call more time, once, if its timer has fired much too late. The gateway has then not been
-// running, and the missing results may be waiting in its sockets. Responding without them would make the client ask
-// again, behind all the renewals that have queued up meanwhile, although its lease is older than theirs.
-func (k *keepAlive) extendIfLate(t *timer.Timer) bool {
-	late := k.now() - t.Deadline()
-	if k.extended || late < stragglerTimeout(k.session.TTL) {
+// listen makes the call wait for the results that leaders owe it, without sending anything more (G6). It reports
+// whether the call continues. If the client asked again instead, its new request would be just as late, and would have
+// less of the lease left.
+func (k *keepAlive) listen() bool {
+	// A pause of the gateway does not shorten the time, because the results may be waiting in its sockets.
+	left := min(k.deadline, k.arrived+listenTimeout(k.session.TTL)) - k.timer.Deadline()
+	if k.listening || left <= 0 || !k.onlyAwaitsLeaders() {
 		return false
 	}
-	k.extended = true
-	k.timers.Stop(&k.stragglerTimer)
-	k.timers.After(&k.timer, minRenewalTimeout) // brief, because a dead shard delays the other results too
+	k.listening = true
+	k.checks.sendNoMore()
+	k.timers.After(&k.timer, left)
 	return true
+}
+
+// onlyAwaitsLeaders reports whether every missing result has been requested from its shard's present leader.
+func (k *keepAlive) onlyAwaitsLeaders() bool {
+	needsSending := func(t listedTag) bool {
+		sh := k.routes.Shard(t.shard)
+		return !t.done && (sh == nil || sh.Leader() == nil || t.sentTo != destinationOf(sh, sh.Leader()))
+	}
+	return k.search == nil && k.checks.allAtLeaders() && !slices.ContainsFunc(k.tags, needsSending)
 }
 
 // onStragglerTimeout responds, unless an awaited shard is remote and needs more time. A changed tag does not wait for
@@ -215,6 +229,9 @@ func (k *keepAlive) onStragglerTimeout() {
 		return
 	}
 	due := k.now()
+	if timeout := stragglerTimeout(k.session.TTL); due-k.stragglerTimer.Deadline() >= timeout {
+		due += timeout // the gateway has not been running, so the missing results may be waiting in its sockets
+	}
 	for _, id := range k.awaited() {
 		if sh := k.routes.Shard(id); sh != nil && sh.Leader() != nil {
 			due = max(due, k.lastResult+k.stragglerWait(sh.Leader())+sh.QuorumTime())
@@ -222,7 +239,7 @@ func (k *keepAlive) onStragglerTimeout() {
 	}
 	if due > k.now() {
 		k.timers.Set(&k.stragglerTimer, due)
-	} else if !k.extendIfLate(&k.stragglerTimer) {
+	} else {
 		k.finish()
 	}
 }

@@ -106,6 +106,12 @@ func (t *sessionTable) resendTags() {
 
 // forwardTags sends the tags that have no result and were not yet sent on their current route.
 func (k *keepAlive) forwardTags() {
+	if k.listening {
+		if !k.onlyAwaitsLeaders() {
+			k.finish() // so that the client can ask the new leader
+		}
+		return
+	}
 	var batches []*tagBatch
 	before := k.pendingTags
 	for i := range k.tags {
@@ -130,6 +136,10 @@ func (k *keepAlive) forwardTags() {
 	}
 }
 
+func destinationOf(sh *route.Shard, n *route.Node) destination {
+	return destination{n.ID, sh.LeaderID, sh.Term, n.ConnectedAt}
+}
+
 // route returns the node to which a tag must be sent now, or nil.
 func (k *keepAlive) route(t *listedTag) *route.Node {
 	if t.done {
@@ -145,7 +155,7 @@ func (k *keepAlive) route(t *listedTag) *route.Node {
 	if n == nil {
 		return nil
 	}
-	to := destination{n.ID, sh.LeaderID, sh.Term, n.ConnectedAt}
+	to := destinationOf(sh, n)
 	if to == t.sentTo {
 		return nil
 	}

@@ -1,6 +1,7 @@
 package core
 
 import (
+	"fmt"
 	"math"
 	"slices"
 	"testing"
@@ -105,6 +106,43 @@ func TestKeepAliveSendsOneRenewPerNode(t *testing.T) {
 	}
 }
 
+// After a third of the TTL, a KeepAlive still takes the results of what it has sent, but sends nothing more (G6).
+func TestKeepAliveListensForLateResults(t *testing.T) {
+	late := renewalTimeout(lockv1.DefaultTTL) + time.Second
+	for _, byName := range []bool{false, true} {
+		for _, reconnect := range []bool{false, true} {
+			t.Run(fmt.Sprintf("by name %t, reconnect %t", byName, reconnect), func(t *testing.T) {
+				w, _ := newCluster(1)
+				c, n := w.openUnary(t), w.nodes[0]
+				hold, request := c.acquireIn(1)[0], c.byTag()
+				if byName {
+					request.Tags, request.Holds = nil, []*lockv1.HoldRef{{Name: hold.name, Token: hold.token}}
+				}
+				start, call := w.now, w.start(request)
+				renew, checks := n.intercept(), n.in
+				n.in = nil
+				w.run(late)
+				if reconnect {
+					w.down(n)
+					w.up(n)
+					w.run(time.Second / 2)
+					if len(n.renew)+len(n.in) > 0 {
+						t.Fatal("the gateway has sent the renewal again")
+					}
+				} else {
+					n.renew, n.in = renew, checks
+				}
+				r := success[lockv1.KeepAliveResponse](t, w.await(t, call))
+				held := len(r.Holds) > 0 && r.Holds[0].State == lockv1.HoldState_HOLD_STATE_HELD
+				if renewed := held || len(r.RenewedTags) > 0; renewed == reconnect || w.now-start > late+time.Second/2 {
+					t.Errorf("got %v after %v", r, w.now-start)
+				}
+				w.checkNoLeaks(t)
+			})
+		}
+	}
+}
+
 func TestKeepAliveStopsWaitingForStraggler(t *testing.T) {
 	const rtt = 200 * time.Millisecond
 	straggler := stragglerTimeout(lockv1.DefaultTTL)
@@ -115,7 +153,7 @@ func TestKeepAliveStopsWaitingForStraggler(t *testing.T) {
 	}{
 		"local":     {0, 1, straggler},
 		"remote":    {rtt, 1, straggler + 4*rtt},
-		"no result": {0, 2, renewalTimeout(lockv1.DefaultTTL)},
+		"no result": {0, 2, listenTimeout(lockv1.DefaultTTL)},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w, _ := newCluster(2)
@@ -202,7 +240,7 @@ func TestKeepAliveOutlastsPause(t *testing.T) {
 		"both timers":  {[]Time{ttl / 2}, 1, 2},
 		"no result":    {[]Time{ttl / 2}, 0, 2},
 		"second pause": {[]Time{ttl / 2, ttl / 2}, 1, 1},
-		"dead shard":   {[]Time{ttl / 2, time.Second}, 1, 1},
+		"dead shard":   {[]Time{ttl / 2, stragglerTimeout(ttl)}, 1, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w, _ := newCluster(2)

@@ -38,6 +38,10 @@ func renewalTimeout(ttl time.Duration) time.Duration {
 	return min(max(renewalInterval(ttl), minRenewalTimeout), callTimeout-maxFinishTime)
 }
 
+// listenTimeout is how long a gateway waits for the results of a renewal that it has forwarded. A client that renews
+// after a third of the TTL can then still ask once more.
+func listenTimeout(ttl time.Duration) time.Duration { return ttl / 2 }
+
 // stragglerTimeout is how long after one shard's result a KeepAlive waits for the next, because the leases that were
 // renewed run down meanwhile. It leaves time for the response to arrive before the client's next step, a ninth of
 // the TTL later, which asks again for the missing tags.

@@ -184,7 +184,7 @@ func (n *Node) responseOverdue() bool {
 func (n *Node) send(r *Request) {
 	d, s := n.d, r.Shard
 	r.park()
-	if r.Ambiguous && !r.idempotent() {
+	if r.NoRetry || r.Ambiguous && !r.idempotent() {
 		r.Stop()
 		r.Owner.OnResponse(&nodev1.Response{Failure: s.outcomeUnknown()})
 		return

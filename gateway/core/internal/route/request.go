@@ -44,6 +44,8 @@ type Request struct {
 	Ambiguous bool
 	// FailFast makes the request fail with SHARD_STALLED if its name is frozen, provided that it has had no effect.
 	FailFast bool
+	// NoRetry makes the request fail with OUTCOME_UNKNOWN in place of a further attempt.
+	NoRetry bool
 
 	// The remaining exported fields are read-only.
 
@@ -77,6 +79,9 @@ type Request struct {
 
 // InFlight reports whether an attempt has been sent and awaits its final response.
 func (r *Request) InFlight() bool { return r.node != nil }
+
+// AtLeader reports whether an attempt is in flight at the present leader of the request's shard.
+func (r *Request) AtLeader() bool { return r.InFlight() && r.node == r.Shard.Leader() }
 
 // Stop abandons the request, if it is outstanding, without notifying its owner. An attempt in flight may still be
 // applied.
