@@ -43,6 +43,7 @@ const (
 	phaseHeld                   // delivered
 	phaseSuspended              // delivered; its deadline has passed, and a renewal of its tag can resume it (H15)
 	phaseDelayed                // lost; it is released after its lock-delay
+	phaseAbandoned              // its call has finished, and its Cancel waits for the reply to an attempt (H9)
 	phaseReleasing              // its call releases it for the application
 	phaseEnding                 // its call releases or cancels it, and it reports no further Results
 	phaseEnded
@@ -54,7 +55,7 @@ type Acquire struct {
 	req   Request
 	call  *call  // nil while it needs none
 	lease *Lease // see leaseTable
-	timer timer  // see checkLease, checkSuspension and phaseDelayed
+	timer timer  // see checkLease, checkSuspension, phaseDelayed and phaseAbandoned
 
 	seq       uint64 // 0 until it is sent
 	token     uint64 // 0 until it is granted, and once it is to be cancelled
@@ -92,7 +93,7 @@ func (s *Session) Acquire(now Time, req Request, out *Output) *Acquire {
 // background, and no further Result is reported.
 func (s *Session) Cancel(now Time, a *Acquire, out *Output) {
 	if s.begin(now, out) && a.phase <= phaseDelayed {
-		a.cancel()
+		a.abandon()
 	}
 	s.finish()
 }
@@ -141,6 +142,36 @@ func (a *Acquire) cancel() {
 	}
 	a.token = 0
 	a.end(phaseEnding)
+}
+
+// abandon is like cancel, but postpones the Cancel while the only attempt that may take effect has had no reply (H9).
+// An overloaded gateway rejects most such attempts, and cannot shed their cancels.
+func (a *Acquire) abandon() {
+	s := a.s
+	var at *attempt
+	if a.phase == phasePending {
+		at = a.call.soleUnanswered()
+	}
+	if at == nil {
+		a.cancel()
+		return
+	}
+	s.acquires.complete(a.seq)
+	a.phase, a.req.Owner = phaseAbandoned, nil
+	a.call.finish()
+	a.call.abandoned = a
+	s.timers.set(&a.timer, at.sentAt+at.stream.timeout()) // a stream that delivers other replies never times out
+}
+
+// onAbandonedAttempt handles the first reply to the attempt for which abandon waits, or its failure.
+func (a *Acquire) onAbandonedAttempt(rejected bool) {
+	switch {
+	case a.phase != phaseAbandoned:
+	case rejected:
+		a.forget()
+	default:
+		a.s.timers.set(&a.timer, max(a.s.now, 1)) // the Cancel must not start while a broken stream is being dropped
+	}
 }
 
 // recheck repeats an undelivered acquire whose tag no longer renews it (H6).

@@ -145,7 +145,59 @@ func TestAcquireWithAnUnknownOutcomeIsCancelled(t *testing.T) {
 	if len(w.sent(isCancel)) != 1 || w.model.Len() != 0 {
 		t.Errorf("the service has:\n%v", w.model)
 	}
+	w.run(time.Second) // the rejected hedge has a slot for its delay
 	w.requireIdle()
+}
+
+// H9: an attempt that waits for its connection is not sent once its acquire has been abandoned.
+func TestAbandonedAcquireSendsNoFurtherAttempt(t *testing.T) {
+	w := openWorld(t, 3)
+	w.endpoints[1].handshake = hedgeDelay + time.Second
+	w.intercept = isAcquire
+	w.refuse(refused, w.endpoints[0])
+	w.run(tickInterval)
+	w.s.failover.prefer(w.s.failover.ring[1])
+	l := w.acquire(Request{Name: "a", Wait: true})
+	w.await("the hedge", ttl, func() bool { return len(w.sent(isAcquire)) > 0 })
+	w.cancel(l)
+	w.run(2 * time.Second)
+	w.fail(w.sent(isAcquire)[0], overloaded)
+	w.run(ttl)
+	if len(w.sent(isAcquire)) != 1 || len(w.sent(isCancel)) != 0 {
+		t.Errorf("sent %v and %v", w.sent(isAcquire), w.sent(isCancel))
+	}
+	w.requireIdle()
+}
+
+// H9, H10: a close neither waits for the reply to an abandoned acquire nor leaves its hold behind.
+func TestCloseEndsAnAbandonedAcquire(t *testing.T) {
+	for name, separately := range map[string]bool{"CloseSession": false, "Cancel": true} {
+		t.Run(name, func(t *testing.T) {
+			w := openWorld(t, 1)
+			if separately {
+				lost := w.hold(Request{Name: "lost", MaxHold: time.Second, Options: delays(time.Minute, 0)})
+				w.awaitResult(lost, ResultLost, ttl)
+			}
+			w.rewrite = func(f *lockv1.StreamResponse) { f.Replies, w.rewrite = nil, nil }
+			l := w.acquire(Request{Name: "a"})
+			w.run(tickInterval)
+			w.cancel(l)
+			w.close()
+			w.await("the close", tickInterval, func() bool { return w.closed })
+			if holders := w.model.Describe("a").Holders; len(holders) != 0 {
+				t.Errorf("the lock has the holders %v", holders)
+			}
+		})
+	}
+}
+
+// H8, H9: an attempt whose token is rejected has no effect, so its abandoned acquire does not need that token.
+func TestAbandonedAcquireAllowsANewToken(t *testing.T) {
+	w := openWorld(t, 1)
+	w.reject(func(r *request) bool { return !isOpen(r) && len(w.sent(isOpen)) == 1 }, invalid)
+	w.cancel(w.acquire(Request{Name: "a"}))
+	w.run(time.Second)
+	w.hold(Request{Name: "b"})
 }
 
 // K4: a rejection does not remove a wait that the same attempt has reported.

@@ -18,6 +18,8 @@ type callTable struct {
 	extends window
 	// listings is for List, which waits for every stalled shard.
 	listings window
+	// lost is for the releases of lost holds. After an outage they are many, and new work must not wait for them.
+	lost window
 	// stalled has the windows of stalled shards, for as long as they are in use.
 	stalled []*window
 	// fastFailingSince is the first inconclusive failure of a fast call since one succeeded, or 0.
@@ -65,10 +67,12 @@ type call struct {
 	failures     int
 	// unresolved counts the attempts that were sent and may have taken effect.
 	unresolved int
-	// renews is the TTL of the fast lock that the call extends, or 0. Such a call is hedged like a renewal, for which
-	// it keeps its attempts in renewals.
-	renews   time.Duration
-	renewals attempts
+	// renews is the TTL of the fast lock that the call extends, or 0. Such a call is hedged like a renewal.
+	renews time.Duration
+	// inFlight omits the first attempt unless the call renews, which saves an allocation.
+	inFlight attempts
+	// abandoned is the acquire that waits for an attempt of this call although the call has finished, or nil.
+	abandoned *Acquire
 
 	// The small fields are adjacent to avoid padding, because each acquire and release allocates a call.
 	stalledShard uint32 // selects a window in place of tier, unless it is 0
@@ -84,7 +88,7 @@ var errGaveUp = failure{Failure: &lockv1.Failure{Message: "the call was given up
 
 func (t *callTable) init(s *Session) {
 	t.s, t.extends.base = s, maxSlots
-	t.strict.base, t.fast.base, t.listings.base = baseSlots, baseSlots, baseSlots
+	t.strict.base, t.fast.base, t.listings.base, t.lost.base = baseSlots, baseSlots, baseSlots, baseSlots
 }
 
 func (t *callTable) newCall(op operation, tier *window) *call {
@@ -102,6 +106,7 @@ func (t *callTable) drain() {
 	t.drainWindow(&t.strict)
 	t.drainWindow(&t.fast)
 	t.drainWindow(&t.listings)
+	t.drainWindow(&t.lost)
 	for _, w := range t.stalled {
 		t.drainWindow(w)
 	}
@@ -220,6 +225,20 @@ func (c *call) onTimer() {
 	}
 }
 
+// soleUnanswered returns the only attempt that may take effect if it is in flight and has had no reply, or else nil.
+func (c *call) soleUnanswered() *attempt {
+	if c.unresolved != 1 {
+		return nil
+	}
+	if c.first.unanswered() {
+		return &c.first
+	}
+	if i := slices.IndexFunc(c.inFlight, (*attempt).unanswered); i >= 0 {
+		return c.inFlight[i]
+	}
+	return nil
+}
+
 // giveUp ends a call that must not be repeated, and reports whether it did.
 func (c *call) giveUp() bool {
 	if !c.noRepeat || c.first.sender == nil {
@@ -272,8 +291,8 @@ func (c *call) attempt(w *window) {
 		c.home = at
 	}
 	s.streams.send(g, at)
-	if c.renews != 0 {
-		c.renewals.add(at)
+	if c.renews != 0 || at != &c.first {
+		c.inFlight.add(at)
 	}
 }
 
@@ -301,6 +320,9 @@ func (c *call) onReply(at *attempt, r *lockv1.Reply) {
 	if at == c.latest && c.slot != nil {
 		c.leaveSlot()
 	}
+	if c.abandoned != nil {
+		c.abandoned.onAbandonedAttempt(false)
+	}
 	if c.state == callFinished {
 		return
 	}
@@ -321,6 +343,9 @@ func (c *call) onFailure(at *attempt, f failure) {
 	}
 	delay := c.retryDelay(f)
 	c.settleSlot(at, f, delay)
+	if c.abandoned != nil && at.sent {
+		c.abandoned.onAbandonedAttempt(c.unresolved == 0 && (f.pushback() || f.stalled()))
+	}
 	// An earlier attempt may have failed only because a later one has superseded it.
 	superseded := f.transient() && (c.state != callInFlight || at != c.latest && f.hint() == 0)
 	if c.state == callFinished || superseded {
@@ -342,6 +367,11 @@ func (c *call) settleSlot(at *attempt, f failure, delay time.Duration) {
 	concernsAll := f.broken || f.congested()
 	if !concernsAll {
 		c.credit(at)
+	}
+	// Without a new slot, late rejections would never slow the client down. A queued call is already due.
+	if at == c.latest && c.slot == nil && at.earnsCredit && !at.held && f.congested() && c.state != callQueued {
+		c.slot = c.window()
+		c.slot.inUse++
 	}
 	if at != c.latest || c.slot == nil {
 		return

@@ -119,7 +119,7 @@ func (f *failover) route(c *call) (g *gateway, isHedge bool) {
 	}
 	if f.preferred == nil || f.s.now >= c.hedgeAt && !c.pushback {
 		if c.renews != 0 {
-			g = f.hedge(c.renewals.inFlightAt)
+			g = f.hedge(c.inFlight.inFlightAt)
 		} else {
 			g = f.hedgeCall()
 		}

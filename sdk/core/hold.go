@@ -159,7 +159,11 @@ func (a *Acquire) end(p phase) {
 	if p == phaseEnding {
 		a.req.Owner = nil
 	}
-	a.phase, a.call = p, s.calls.newCall(endOp{a}, &s.calls.strict)
+	window := &s.calls.strict
+	if p == phaseEnding && a.token != 0 {
+		window = &s.calls.lost
+	}
+	a.phase, a.call = p, s.calls.newCall(endOp{a}, window)
 	a.call.ends = true
 	a.call.start()
 }
@@ -203,6 +207,8 @@ func (a *Acquire) closeSeparately() {
 		a.end(phaseEnding)
 	case phaseSuspended:
 		a.loseLocally(LostClosed)
+	case phaseAbandoned: // a silent gateway must not delay the close
+		a.end(phaseEnding)
 	}
 }
 

@@ -93,6 +93,9 @@ func (at *attempt) inFlightAt(g *gateway) bool {
 	return !at.sent || at.stream.s.now < at.sentAt+at.wait+at.stream.timeout()
 }
 
+// unanswered reports whether the attempt has been sent, and has had neither a reply nor its timeout.
+func (at *attempt) unanswered() bool { return at.sent && !at.held && at.inFlightAt(at.stream.gateway) }
+
 func (t *streamTable) init(s *Session) {
 	*t = streamTable{s: s, byID: map[StreamID]*stream{}, rejecters: map[*gateway]bool{}}
 }
@@ -313,7 +316,7 @@ func (st *stream) mayExistElsewhere() bool {
 		here[at.sender]++
 	}
 	return slices.ContainsFunc(st.s.leases.untagged.members, func(a *Acquire) bool {
-		return a.phase != phasePending || a.call.unresolved > here[a.call]
+		return a.phase != phasePending && a.phase != phaseAbandoned || a.call.unresolved > here[a.call]
 	})
 }
 

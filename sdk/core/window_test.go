@@ -109,7 +109,6 @@ func TestWindowLimitsCallersThatGiveUp(t *testing.T) {
 		}
 		w.run(tickInterval)
 	}
-	// Each cancel is a credit.
 	if sent := len(w.sent(isAcquire)); sent > 5*baseSlots || w.s.calls.strict.resting != sent {
 		t.Errorf("sent %d acquires, and %d slots rest", sent, w.s.calls.strict.resting)
 	}
@@ -255,13 +254,31 @@ func TestCancelsAreBounded(t *testing.T) {
 	}
 }
 
-func TestNewAcquireFollowsTheReleaseOfItsLostHold(t *testing.T) {
+// A new acquire overtakes the queued release of its lock's lost hold, and is granted after that release.
+func TestNewAcquireWaitsForTheReleaseOfItsLostHold(t *testing.T) {
 	w := openWorld(t, 1)
 	locks := w.loseMany(100)
 	queued := locks[slices.IndexFunc(locks, func(l *lock) bool { return l.call.state == callQueued })]
-	w.requests = nil
-	w.hold(Request{Name: queued.name})
-	if last := w.requests[len(w.requests)-1]; !isAcquire(last) {
-		t.Errorf("sent %v after the acquire", last)
+	w.requireHeld(w.hold(Request{Name: queued.name, Wait: true}))
+}
+
+// A call that waits in the queue is already due, so the overload of its late attempt gives it no second slot.
+func TestLateOverloadOfAQueuedCallLeaksNoSlot(t *testing.T) {
+	w := openWorld(t, 3)
+	w.intercept = isAcquire
+	late := w.acquire(Request{Name: "late", Wait: true})
+	w.run(hedgeDelay - time.Second)
+	w.s.failover.prefer(w.s.failover.ring[1])
+	locks := append(w.acquireMany("", baseSlots, true), late)
+	w.await("the late call to queue", ttl, func() bool { return late.call.state == callQueued })
+	w.fail(w.sent(isAcquire)[0], rejection(codes.ResourceExhausted, reason.Overloaded, 8*time.Second))
+	w.run(tickInterval)
+	w.intercept = nil
+	for _, r := range w.sent(isAcquire)[1:] {
+		w.serve(r)
+	}
+	w.await("all grants", 2*ttl, func() bool { return allHeld(locks) })
+	if n := w.s.calls.strict.inUse; n != 0 {
+		t.Errorf("%d slots are in use", n)
 	}
 }

@@ -455,7 +455,8 @@ func (w *world) requireIdle() {
 	if s.Len()+len(s.acquires.incomplete) != 0 {
 		w.Errorf("%d acquires, incomplete %v", s.Len(), s.acquires.incomplete)
 	}
-	for i, win := range append([]*window{&s.calls.strict, &s.calls.fast, &s.calls.listings}, s.calls.stalled...) {
+	windows := []*window{&s.calls.strict, &s.calls.fast, &s.calls.listings, &s.calls.lost}
+	for i, win := range append(windows, s.calls.stalled...) {
 		if !win.idle() {
 			w.Errorf("window %d has %d slots in use and %d calls queued", i, win.inUse, win.queued())
 		}

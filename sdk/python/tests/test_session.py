@@ -218,8 +218,10 @@ def test_watermark_passes_only_answered_and_abandoned_acquires(w):
     slow.cancel(Exception())
     w.run_until(0)
     w.lock("b")
-    assert w.sent("Cancel")[-1].fields["seq"] == 2
     assert w.sent("Acquire")[-1].fields["first_incomplete_seq"] == 4
+    assert not w.sent("Cancel")
+    w.run_until(TTL)  # the attempt times out
+    assert w.sent("Cancel")[-1].fields["seq"] == 2
 
 
 def test_slowing_gateway_is_left():
@@ -531,3 +533,14 @@ def test_hint_reaches_a_retired_session_by_its_earlier_token(w):
     w.release(hold)
     w.run_until(TTL)
     assert not w.engine.transport.hint_handlers
+
+
+@pytest.mark.parametrize("ending", [Engine.close, lambda engine: engine.drain(1)], ids=["close", "exit"])
+def test_shutdown_does_not_wait_for_the_reply_to_an_abandoned_acquire(w, ending):
+    w.lock("kept").scoped = True  # rules out CloseSession
+    w.ignores = lambda attempt: attempt.method == "Acquire"
+    w.acquire("abandoned", timeout=0.5)
+    w.run_until(1)
+    assert not w.sent("Cancel")
+    w.start(ending).result()
+    assert [attempt.fields["name"] for attempt in w.sent("Cancel")] == ["abandoned"]

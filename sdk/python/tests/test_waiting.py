@@ -74,7 +74,7 @@ def test_timeout_bounds_the_whole_call(w, stuck):
     assert not task.done.is_set
     w.run_until(1)
     assert type(task.error) is (mortise.HeldError if stuck == "poll" else mortise.UnavailableError)
-    assert len(w.sent("Cancel")) == (stuck != "OpenSession")
+    assert len(w.sent("Cancel")) == (stuck in ("confirmation", "poll"))  # only these have had a reply (H9)
 
 
 @pytest.mark.parametrize(

@@ -31,6 +31,8 @@ export interface CallOptions {
   backendUntil?: number;
   /** Default: "strict". */
   tier?: Tier;
+  /** The call releases a hold that the application has not released. */
+  releasesLostHold?: boolean;
   /** Returns the wait_ms of the next attempt, unless that is a poll. It runs before the body is made. */
   waitMs?: () => number;
   /** Reports whether the next attempt is the poll that follows a final `queued` response, which needs no slot. */
@@ -43,6 +45,11 @@ export interface CallOptions {
   onFailure?: (error?: MortiseError, withoutEffect?: boolean) => void;
   /** Receives the response, if any, of each attempt that ends after the call and may have had an effect. */
   onLateResult?: (response?: Responses["Acquire"]) => void;
+  /**
+   * Runs if the call is given up while its only attempt in flight has had no reply. At the first reply or failure of
+   * that attempt, the promise reports whether the attempt may have had an effect.
+   */
+  onUnanswered?: (mayHaveEffect: Promise<boolean>) => void;
   /** Continues an earlier call, so that its attempt in flight is not repeated. */
   state?: CallState<Gateway>;
 }
@@ -73,6 +80,8 @@ interface Attempt {
   queued?: true;
   ended: boolean;
   abort?: () => void;
+  /** Resolves the promise of CallOptions.onUnanswered. */
+  onAnswer?: (mayHaveEffect: boolean) => void;
   window: TimedWindow;
   slot?: Slot;
 }
@@ -117,6 +126,7 @@ export class Call<M extends Method> implements Queued {
     const { windows } = this.transport;
     const { stalledShard } = this.state;
     if (stalledShard) return windows.ofShard(stalledShard);
+    if (this.options.releasesLostHold) return windows.lost;
     return this.method === "List" ? windows.listings : windows[this.options.tier ?? "strict"];
   }
 
@@ -230,6 +240,7 @@ export class Call<M extends Method> implements Queued {
       this.setTimer(time);
     }
     attempt.blocks = attempt.queued = true;
+    attempt.onAnswer?.(true);
     if (!this.ended) this.options.onQueued?.(response as Responses["Acquire"]);
     attempt.window.run(time);
   }
@@ -245,7 +256,16 @@ export class Call<M extends Method> implements Queued {
       // An earlier attempt may have failed only because the latest one superseded it.
       retryAt += error.retryAfterMs + (attempt === this.latest ? backoff(this.failures++) : 0);
     }
-    if (time - attempt.sent < slotTime) this.updateWindow(attempt, result, time, retryAt);
+    const isPrompt = time - attempt.sent < slotTime;
+    const lacksSlot = !isPrompt || !attempt.slot;
+    const takesSlot = lacksSlot && attempt === this.latest && isOverload(result) && this.countsForWindow(attempt);
+    if (takesSlot) {
+      // Otherwise late rejections would never slow the client down.
+      attempt.window = this.window;
+      attempt.slot = attempt.window.take(time);
+    }
+    if (isPrompt || takesSlot) this.updateWindow(attempt, result, time, retryAt);
+    attempt.onAnswer?.(!isWithoutEffect(result));
     if (!this.ended) {
       if (response) this.succeed(attempt, response);
       else this.onFailure(attempt, result, time, retryAt);
@@ -256,9 +276,13 @@ export class Call<M extends Method> implements Queued {
     void Promise.resolve().then(() => attempt.window.run(now()));
   }
 
+  private countsForWindow({ slot, isHedge, blocks }: Attempt): boolean {
+    return !blocks && (!!slot || isHedge) && !slotless.includes(this.method);
+  }
+
   private updateWindow(attempt: Attempt, result: Result, time: number, retryAt: number): void {
-    const { window, slot, isNew, isHedge, blocks } = attempt;
-    if (blocks || !(slot || isHedge) || slotless.includes(this.method)) return;
+    const { window, slot, isNew } = attempt;
+    if (!this.countsForWindow(attempt)) return;
     if (result.outcome === "broken" || isOverload(result)) {
       window.failure = result.error;
       if (slot && isNew && isOverload(result)) {
@@ -318,6 +342,10 @@ export class Call<M extends Method> implements Queued {
   }
 
   private abandon(error: () => unknown): void {
+    const [attempt] = this.inFlight;
+    if (this.inFlight.length === 1 && !attempt.queued) {
+      this.options.onUnanswered?.(new Promise((resolve) => (attempt.onAnswer = resolve)));
+    }
     this.window.abandon(this, now());
     this.end();
     inTurn(() => this.reject(error()));

@@ -342,6 +342,7 @@ export class Client implements AsyncDisposable {
     let token: number | undefined; // of the provisional grant that the next attempt confirms (H7)
     let unrejected = 0; // the acquire may exist while it has such attempts
     let abandoned = false;
+    let unanswered: Promise<boolean> | undefined; // see CallOptions.onUnanswered
     const body = () => {
       justBusy = false;
       const fields = lease.attempt(request); // if it throws, there is no attempt to count
@@ -360,6 +361,9 @@ export class Client implements AsyncDisposable {
       },
       onFailure: (_, withoutEffect) => {
         if (withoutEffect && --unrejected === 0) lease.rejected(request);
+      },
+      onUnanswered: (mayHaveEffect) => {
+        if (unrejected === 1) unanswered = mayHaveEffect;
       },
       onLateResult: (response) => {
         // An earlier release may have overtaken the attempt.
@@ -408,6 +412,7 @@ export class Client implements AsyncDisposable {
       throw e;
     } finally {
       if (unrejected === 0) lease.forget(request);
+      else if (unanswered && lease instanceof Session) void lease.cancelAfterReply(request, unanswered);
       else if (pending) void lease.discard(request); // H9
     }
   }

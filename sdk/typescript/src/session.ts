@@ -9,7 +9,7 @@ import type { Gateway } from "./gateway.js";
 import type { Hold } from "./hold.js";
 import { type Context, Lease } from "./lease.js";
 import type { Item, Renewal } from "./renewal.js";
-import { cleanupGraceMs, keepAlive, sleep } from "./waiting.js";
+import { beforeExit, cleanupGraceMs, keepAlive, sleep } from "./waiting.js";
 
 /** The limits of a list in one request. The bytes leave room for the other fields in the gateway's 1 MiB. */
 const maxBatchItems = 16_384;
@@ -31,6 +31,10 @@ interface Acquire {
   tag?: string;
   /** Set if the application has seen the grant, so that the acquire ends with a release. */
   hold?: Hold;
+  /** Its hold has ended without a release by the application. */
+  lost?: boolean;
+  /** Set while its cancel waits for the reply to an attempt. It ends that wait. */
+  cancelNow?: () => void;
   /** The state of its release or cancel. */
   ending?: CallState<Gateway>;
 }
@@ -308,7 +312,8 @@ export class Session extends Lease {
     const { name, seq, hold } = acquire;
     const body = () => this.sign({ name, seq, token: hold?.token });
     const state = (acquire.ending ??= new CallState());
-    await this.transport.call(hold ? "Release" : "Cancel", body, { until, state, signals: [this.controller.signal] });
+    const options = { until, state, releasesLostHold: acquire.lost, signals: [this.controller.signal] };
+    await this.transport.call(hold ? "Release" : "Cancel", body, options);
   }
 
   async release(hold: Hold): Promise<boolean> {
@@ -326,13 +331,32 @@ export class Session extends Lease {
   }
 
   async discard(request: AcquireRequest, delayMs = 0): Promise<void> {
+    const { state, hold } = this.find(request);
     const acquire = this.withdraw(request);
+    acquire.lost = state === "live" && !!hold;
     if (delayMs > 0) {
       acquire.state = "delayed";
       await sleep(delayMs, this.controller.signal);
     }
     acquire.state = "discarded";
     await keepAlive(this.cleanUp(acquire), cleanupGraceMs);
+  }
+
+  /**
+   * Is like discard, for an abandoned acquire whose only attempt has had no reply (H9). An overloaded gateway rejects
+   * most such attempts, and cannot shed their cancels. Neither a close nor the end of the process waits for the reply.
+   */
+  async cancelAfterReply(request: AcquireRequest, mayHaveEffect: Promise<boolean>): Promise<void> {
+    if (this.closing) return this.discard(request);
+    const acquire = this.withdraw(request);
+    acquire.state = "discarded";
+    const hurried = new Promise<boolean>((resolve) => (acquire.cancelNow = () => resolve(true)));
+    const undo = beforeExit(acquire.cancelNow!);
+    const mayExist = await Promise.race([mayHaveEffect, hurried]);
+    undo();
+    acquire.cancelNow = undefined;
+    if (mayExist) await keepAlive(this.cleanUp(acquire), cleanupGraceMs);
+    else this.delete(acquire.seq);
   }
 
   /**
@@ -359,6 +383,7 @@ export class Session extends Lease {
     const inUse = ({ state, hold }: Acquire) => state === "delayed" || (state === "live" && !!hold?.scoped);
     if (!acquires().some(inUse)) return this.closeSession();
     this.retired = true;
+    for (const { cancelNow } of acquires()) cancelNow?.();
     for (const hold of this.holds) if (!hold.scoped) hold.lose("closed");
     const until = this.transport.soon();
     while (!this.stopped && !acquires().every(inUse) && now() < until) await sleep(10);

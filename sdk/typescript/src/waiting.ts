@@ -40,6 +40,18 @@ export function onAbort(signals: Signals, listener: Listener): () => void {
   return () => signals.forEach((signal) => signal && unsubscribe(signal, listener));
 }
 
+const exitListeners = new Set<() => void>();
+const dispatchExit = () => exitListeners.forEach((listener) => listener());
+
+/** Calls `listener` when nothing keeps the process alive any more. It returns a function that undoes that. */
+export function beforeExit(listener: () => void): () => void {
+  if (exitListeners.size === 0) process.on("beforeExit", dispatchExit);
+  exitListeners.add(listener);
+  return () => {
+    if (exitListeners.delete(listener) && exitListeners.size === 0) process.off("beforeExit", dispatchExit);
+  };
+}
+
 /** Resolves after ms, at most maxTimerMs, or as soon as one of the signals aborts. */
 export async function sleep(ms: number, ...signals: Signals): Promise<void> {
   if (signals.some((signal) => signal?.aborted)) return;

@@ -51,10 +51,15 @@ export class Window<C extends { readonly queuedAt: number }> {
     const inUse = this.slots.size - (this.startedWork.first ? this.resting.size : 0); // started work is not shed
     if (inUse >= this.base + this.credits.length) return undefined;
     this.remove(call);
+    return [call, this.take(now)];
+  }
+
+  /** Takes a slot, even if none is free. */
+  take(now: number): Slot {
     const slot = { endsAt: Infinity };
     this.slots.add(slot);
     this.keep(slot, now + slotTime);
-    return [call, slot];
+    return slot;
   }
 
   /** While calls are abandoned in the queue, the oldest is about to be, unless it has outlasted them by far. */

@@ -44,6 +44,8 @@ export class Windows {
   readonly fast = new TimedWindow(mainBase);
   /** A listing waits for every shard, so it would keep the slots of other calls while one is down. */
   readonly listings = new TimedWindow(mainBase);
+  /** The releases of lost holds are many after an outage, and new work must not wait for them. */
+  readonly lost = new TimedWindow(mainBase);
   private readonly stalled = new Map<number, TimedWindow>(); // at most one for each shard of the cluster
 
   /** An idle window is replaced, so that its credits do not outlast the stall. */

@@ -249,7 +249,8 @@ for (const [fault, fail] of Object.entries({ silence, refuse })) {
       const call = s.client.lock("a", { timeoutMs: 1000, lockDelayMs: 1 });
       await assertTimesOut(s, call, stage === "a poll" ? /HeldError/ : unavailable);
       await s.runUntil(s.time);
-      assert.equal(sent(s, "Cancel").length > 0, answered > 0);
+      const awaitsReply = stage === "the acquire" && fail === silence; // H9
+      assert.equal(sent(s, "Cancel").length > 0, answered > 0 && !awaitsReply);
     });
   }
 }

@@ -125,6 +125,24 @@ simulatedTest("an aborted watch does not break its gateway", async (s) => {
   assert.equal(new Set(s.requests.map(({ address }) => address)).size, 1);
 });
 
+for (const ending of ["close", "exit"]) {
+  simulatedTest(`the ${ending} does not wait for the reply to an abandoned acquire`, async (s) => {
+    s.start(1);
+    s.serve = succeed;
+    void s.client.withLock("a", () => new Promise(() => {})); // rules out CloseSession
+    await s.runUntil(100);
+    s.serve = (request) => request.method !== "Acquire" && succeed(request);
+    await abandon(s, ["b"]);
+    await s.runUntil(200);
+    const cancelled = () => s.requests.filter(({ method }) => method === "Cancel").map(({ body }) => body.name);
+    assert.deepEqual(cancelled(), []);
+    if (ending === "close") void s.client.close();
+    else process.listeners("beforeExit").find(({ name }) => name === "dispatchExit")!(0); // not the test runner's
+    await s.runUntil(250);
+    assert.deepEqual(cancelled(), ["b"]);
+  });
+}
+
 for (const [fault, serve] of Object.entries({ silence: () => {}, errors: reject })) {
   simulatedTest(`a release and a cancel outlast 40 s of ${fault}`, async (s) => {
     s.start(3);

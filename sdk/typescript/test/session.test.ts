@@ -197,11 +197,11 @@ scriptedTest("the watermark passes a queued acquire, but not an unanswered one",
   const silent = new AbortController();
   s.client.lock("wait").catch(() => {});
   await eventually(() => s.sent("Acquire").length === 2);
-  s.client.lock("silent", { signal: silent.signal }).catch(() => {});
+  const abandoned = s.client.lock("silent", { signal: silent.signal }).catch(() => {});
   await eventually(() => s.sent("Acquire").length === 3);
   await s.lock("a", "a");
   silent.abort();
-  await eventually(() => s.sent("Cancel").length);
+  await abandoned;
   await s.lock("a");
   const numbers = s.sent("Acquire").map(({ seq, first_incomplete_seq }) => `${seq}:${first_incomplete_seq}`);
   assert.deepEqual(numbers, ["1:1", "1:2", "2:2", "3:2", "4:2", "5:5"]);

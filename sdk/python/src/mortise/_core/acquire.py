@@ -32,6 +32,11 @@ class PendingAcquire:
         return self._unrejected > 0
 
     @property
+    def has_one_attempt(self) -> bool:
+        """Whether exactly one attempt may have had an effect."""
+        return self._unrejected == 1
+
+    @property
     def wait_ms(self) -> int:
         if self._request["poll"]:
             return math.ceil(self._max_block * 1000)
@@ -76,6 +81,12 @@ class AcquireCall(Call):
         super().__init__(transport, "Acquire", acquire.next_body, tier, backend_patience=patience)
         self._acquire, self._report_queued = acquire, on_queued
 
+    def sole_unanswered(self) -> Attempt | None:
+        """Return the only attempt that may have an effect, if the call was given up before any reply to it."""
+        if self._decisive or not self._acquire.has_one_attempt:
+            return None
+        return next((attempt for attempt in self._in_flight if not attempt.queued), None)
+
     def _is_started_work(self) -> bool:
         return self._acquire.may_exist
 
@@ -98,9 +109,7 @@ class AcquireCall(Call):
             self._acquire.on_possible_grant()
 
     def _on_failure(self, attempt: Attempt, error: MortiseError, is_current: bool) -> None:
-        backend_was_down = error.reason == "FAST_BACKEND" and error.retry_after > 0
-        rejected = attempt.unsent or backend_was_down or attempt.status == 429 or error.reason == "SHARD_STALLED"
-        if rejected and not attempt.queued:
+        if attempt.rejected:
             self._acquire.on_rejected()
         else:
             self._acquire.on_possible_grant()

@@ -200,6 +200,7 @@ class Call:
         if self._ended or self._decisive:
             if attempt is self._latest:
                 self._vacate()
+            self._changed.set()  # a cancel may be waiting for this reply (H9)
             return
         if is_first and attempt.is_hedge:
             self._transport.failover.prefer(attempt.gateway)
@@ -229,8 +230,12 @@ class Call:
                 self._transport.failover.on_backend_failure()
         if not error and self._tier is self._transport.windows.fast:
             self._transport.failover.on_fast_success()
+        takes_slot = is_current and attempt.overloaded and attempt.earns_credit and not (is_prompt and self._slot)
+        if takes_slot:  # otherwise late rejections would never slow the client down
+            self._vacate()
+            self._slot = self._window()
         if is_current and self._slot:
-            if concerns_all and is_prompt:
+            if takes_slot or (concerns_all and is_prompt):
                 self._occupy(self._due)
                 if attempt.overloaded and not self._is_started_work():
                     self._slot.rest(self)
@@ -261,6 +266,7 @@ class Call:
         if self._queued and self._slot:
             self._slot.abandon(self, self._scheduler.now)
             self._vacate()
+            self._queued = False
         for attempt in list(self._in_flight):
             if attempt.blocks or attempt.unsent:
                 self._transport.abort(attempt)

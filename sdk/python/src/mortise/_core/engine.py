@@ -303,9 +303,11 @@ class Engine:
                 session.answered(request["seq"], response["tag"])
             self._note_busy(wait, request["name"], response)
 
+        call = None
         try:
             while True:
-                response, sent = await AcquireCall(acquire, on_queued).run(wait.until)
+                call = AcquireCall(acquire, on_queued)
+                response, sent = await call.run(wait.until)
                 if session:
                     session.answered(request["seq"], response.get("tag", ""))
                 acquire.just_busy = response.get("queued", not session and not response["granted"])
@@ -326,7 +328,9 @@ class Engine:
                         raise error
         except Exception:
             acquire.abandoned = True
-            if acquire.may_exist and not refused:
+            if session and call and (attempt := call.sole_unanswered()):
+                session.cancel_after_reply(request, attempt)
+            elif acquire.may_exist and not refused:
                 lease.discard(request, None)  # H9
             elif session and refused:
                 session.forget(request["seq"])
@@ -439,7 +443,11 @@ class Engine:
     async def drain(self, within: float) -> None:
         """Wait for the releases and cancels that continue in the background."""
         until = self.scheduler.now + within
-        await self.scheduler.wait(self.scheduler.now)  # lets the cancelled tasks start their cleanup
-        for task in list(self.scheduler.tasks):
-            if not task.daemon and task is not self._closing and task not in self._operations:
-                await self.scheduler.wait(until, task.done)
+        self.leases.draining.set()
+        try:
+            await self.scheduler.wait(self.scheduler.now)  # lets the cancelled tasks start their cleanup
+            for task in list(self.scheduler.tasks):
+                if not task.daemon and task is not self._closing and task not in self._operations:
+                    await self.scheduler.wait(until, task.done)
+        finally:
+            self.leases.draining.is_set = self.closed

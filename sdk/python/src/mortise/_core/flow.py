@@ -61,6 +61,7 @@ class Windows:
     def __init__(self, scheduler: Scheduler) -> None:
         self.strict, self.fast = ScheduledWindow(scheduler, _BASE), ScheduledWindow(scheduler, _BASE)
         self.listings = ScheduledWindow(scheduler, _BASE)  # a List waits for every shard
+        self.lost = ScheduledWindow(scheduler, _BASE)  # new work must not wait for the releases of many lost holds
         self._stalled: dict[int, ScheduledWindow] = {}
         self._scheduler = scheduler
 

@@ -33,6 +33,7 @@ class Leases:
         self.running: dict[Lease, None] = {}
         self.holds_by_name: dict[str, dict[Hold, None]] = {}
         self.load = 0
+        self.draining = Flag()  # the application waits for the cleanup, so no cancel is postponed (H9)
 
     def check_capacity(self, lease: Lease) -> None:
         """Raise unless the client can renew another hold of the lease."""

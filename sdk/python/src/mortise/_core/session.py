@@ -55,6 +55,7 @@ class _Acquire:
     hold: Hold | None = None
     live: bool = True  # it is in flight, waiting or held
     delayed: bool = False  # it is lost, and its lock-delay has not passed
+    lost: bool = False  # its hold has ended without a release by the application
     discarded: bool = False  # only its cleanup remains, which closing the session completes too
 
 
@@ -251,7 +252,8 @@ class Session(Lease):
     async def _end(self, acquire: _Acquire, token: int | None, until: float) -> None:
         method = "Release" if token else "Cancel"
         body = partial(self.sign, {"name": acquire.name, "seq": acquire.seq, "token": token})
-        await Call(self.transport, method, body, self.transport.windows.strict, cleanup=True).run(until)
+        window = self.transport.windows.lost if acquire.lost else self.transport.windows.strict
+        await Call(self.transport, method, body, window, cleanup=True).run(until)
 
     async def release(self, hold: Hold) -> bool:
         acquire = self._acquire_of(hold)
@@ -272,9 +274,33 @@ class Session(Lease):
     def discard(self, request: Json, token: int | None, delay: float = 0) -> None:
         if not self.stopped:
             acquire = self._acquires[request["seq"]]
+            acquire.lost = acquire.live and token is not None
             acquire.live, acquire.delayed = False, delay > 0
             self._incomplete.pop(acquire.seq, None)
             self._spawn(self._clean_up(acquire, token, delay), daemon=acquire.delayed)
+
+    def cancel_after_reply(self, request: Json, attempt: Attempt) -> None:
+        """Like discard, for an abandoned acquire whose only attempt has had no reply (H9).
+
+        An overloaded gateway rejects most such attempts, and cannot shed their cancels.
+        """
+        if not self.stopped:
+            acquire = self._acquires[request["seq"]]
+            acquire.live, acquire.discarded = False, True
+            self._incomplete.pop(acquire.seq, None)
+            self._spawn(self._cancel_after_reply(acquire, attempt), daemon=False)
+
+    async def _cancel_after_reply(self, acquire: _Acquire, attempt: Attempt) -> None:
+        draining = self._leases.draining
+        while attempt.result is None and not (attempt.queued or draining.is_set):
+            attempt.finished.is_set = False  # the flag belongs to the attempt's call, which has ended
+            await self.scheduler.wait(attempt.expires, attempt.finished, draining)
+            if attempt.expires <= self.scheduler.now:
+                self.transport.abort(attempt)
+        if attempt.rejected:
+            self.forget(acquire.seq)
+        else:
+            await self._clean_up(acquire, None, 0)
 
     async def _clean_up(self, acquire: _Acquire, token: int | None, delay: float) -> None:
         """Release an acquire that has no caller, or cancel it if token is None (H9).

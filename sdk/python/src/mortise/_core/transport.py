@@ -65,6 +65,15 @@ class Attempt:
         return self.wait_ms > 1
 
     @property
+    def rejected(self) -> bool:
+        """Whether it has failed without any effect (H8)."""
+        error = self.result
+        if self.queued or not isinstance(error, MortiseError):
+            return False
+        backend_was_down = error.reason == "FAST_BACKEND" and error.retry_after > 0
+        return self.unsent or backend_was_down or self.status == 429 or error.reason == "SHARD_STALLED"
+
+    @property
     def overloaded(self) -> bool:
         reason = self.result.reason if isinstance(self.result, MortiseError) else ""
         return reason == "OVERLOADED" or (reason == "LIMIT_REACHED" and not self.shard)

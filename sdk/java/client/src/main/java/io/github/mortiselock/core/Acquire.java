@@ -247,10 +247,13 @@ final class Acquire implements Core.Operation, Call.Source {
     private void leave() {
         nextTry.stop();
         core.sessionWaiters.remove(this);
+        boolean awaitsOnlyReply = attempts == 1 && call.hasUnansweredAttempt();
         if (call != null) {
             call.cancel();
         }
-        if (lease != null && mayExist()) {
+        if (awaitsOnlyReply && lease instanceof Session session) {
+            call.onLateAnswer = session.cancelAfterReply(seq);
+        } else if (lease != null && mayExist()) {
             lease.discard(request, seq, 0, 0);
         }
         lease = null;

@@ -80,12 +80,16 @@ final class Call {
     boolean pushback;
     /** Whether the call ends a wait or a hold. */
     final boolean cleanup;
+    /** Whether the call releases a hold that the application has not released. */
+    boolean releasesLostHold;
     /** Whether the call ends at an overload, and at other pushback that is not its first failure (H8). */
     boolean endsAtPushback;
     /** The time up to which the call outlasts failures of the fast tier's backend (H20). */
     long backendUntil = Long.MIN_VALUE;
     /** Receives the result of each attempt that ends after the call, even of an aborted attempt. It may be null. */
     Consumer<Result> onLateResult;
+    /** Learns at each reply or failure after the call's end whether its attempt was rejected (H8). It may be null. */
+    Consumer<Boolean> onLateAnswer;
 
     private final Transport transport;
     private final Loop loop;
@@ -160,12 +164,17 @@ final class Call {
         return all;
     }
 
+    /** Reports whether the call is running, and has an attempt in flight that has had no reply. */
+    boolean hasUnansweredAttempt() {
+        return !ended && inFlight.stream().anyMatch(attempt -> attempt.pending() && !attempt.answered);
+    }
+
     boolean wasRepeated() {
         return sends > 1;
     }
 
     private Window<Call> window() {
-        return transport.flow.window(method, source.fast(), stalledShard);
+        return transport.flow.window(method, source.fast(), releasesLostHold, stalledShard);
     }
 
     private boolean hasWindow() {
@@ -265,6 +274,9 @@ final class Call {
         sent.metered = false;
         sent.queued = true;
         if (ended) {
+            if (onLateAnswer != null) {
+                onLateAnswer.accept(false);
+            }
             return;
         }
         if (queuedIn != null) {
@@ -297,6 +309,9 @@ final class Call {
             if (onLateResult != null) {
                 onLateResult.accept(result);
             }
+            if (onLateAnswer != null) {
+                onLateAnswer.accept(result.rejected() && !sent.queued);
+            }
             return;
         }
         if (sent.hedge && !sent.queued && error == null) {
@@ -325,6 +340,10 @@ final class Call {
             window().failure = result.error();
         } else if (result.body() != null && loop.now - result.sent() < FlowControl.SLOT_TIME) {
             window().credit(loop.now);
+        }
+        // Without a new slot, late rejections would never slow the client down. A queued call is already due.
+        if (sent == latest && result.overload() && queuedIn == null && (slot == null || slot.ended())) {
+            slot = transport.flow.takeSlot(window());
         }
         if (sent == latest && slot != null) {
             slot.endAt(concernsAll ? retryAt : loop.now);

@@ -279,6 +279,7 @@ public final class Core {
         if (opening != null) {
             opening.cancel();
         }
+        startPostponedCancels();
         loseInterruptedGroups(inUse);
         for (Lease lease : List.copyOf(leases)) {
             List.copyOf(lease.holds).forEach(hold -> hold.close(inUse.test(hold)));
@@ -297,6 +298,11 @@ public final class Core {
             }
         }
         unusedByGroup.forEach(Hold::loseIfInterrupted);
+    }
+
+    /** Starts the cancels that wait for a reply (H9), because a silent gateway must not delay a close or an exit. */
+    public void startPostponedCancels() {
+        sessions.values().forEach(Session::startPostponedCancels);
     }
 
     /** Reports whether a call that ends a wait or a hold is in progress. */

@@ -17,6 +17,7 @@ final class FlowControl {
     private final Window<Call> strict = new Window<>(BASE_SLOTS);
     private final Window<Call> fast = new Window<>(BASE_SLOTS);
     private final Window<Call> listings = new Window<>(BASE_SLOTS); // a List waits for every stalled shard
+    private final Window<Call> lost = new Window<>(BASE_SLOTS); // new work must not wait for many lost holds' releases
     private final Map<Long, Window<Call>> stalled = new LinkedHashMap<>(); // by shard
 
     FlowControl(Loop loop) {
@@ -24,13 +25,21 @@ final class FlowControl {
     }
 
     /** Returns the window of a call. The shard is 0 unless it has stalled. */
-    Window<Call> window(String method, boolean fastTier, long stalledShard) {
+    Window<Call> window(String method, boolean fastTier, boolean releasesLostHold, long stalledShard) {
         if (stalledShard != 0) {
             return stalled.computeIfAbsent(stalledShard, shard -> new Window<>(STALLED_SLOTS));
         } else if (method.equals("List")) {
             return listings;
+        } else if (releasesLostHold) {
+            return lost;
         }
         return fastTier ? fast : strict;
+    }
+
+    /** Takes a slot of a window, even if none is free. */
+    Slot takeSlot(Window<Call> window) {
+        window.takeSlot();
+        return new Slot(window);
     }
 
     /** Gives the free slots to queued calls. */
@@ -38,6 +47,7 @@ final class FlowControl {
         drain(strict);
         drain(fast);
         drain(listings);
+        drain(lost);
         if (!stalled.isEmpty()) {
             List.copyOf(stalled.values()).forEach(this::drain);
             stalled.values().removeIf(Window::idle);
@@ -60,6 +70,10 @@ final class FlowControl {
         private Slot(Window<Call> window) {
             this.window = window;
             endAt(loop.now + SLOT_TIME);
+        }
+
+        boolean ended() {
+            return ended;
         }
 
         void endAt(long time) {

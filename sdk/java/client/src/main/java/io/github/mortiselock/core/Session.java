@@ -38,6 +38,7 @@ final class Session extends Lease {
         State state = State.LIVE;
         String tag = "";
         Hold hold;
+        boolean lost; // its hold has ended without a release by the application
 
         Entry(String name, long seq) {
             this.name = name;
@@ -65,6 +66,7 @@ final class Session extends Lease {
     private long checksumBelow;
     private long nextChecksumBelow;
     private final Map<Long, Cleanup> cleanups = new HashMap<>(); // by seq
+    private final Set<Long> postponedCancels = new LinkedHashSet<>(); // the seqs of cancelAfterReply
 
     Session(Core core, long ttl, Result opened) {
         super(core, ttl);
@@ -238,12 +240,16 @@ final class Session extends Lease {
             }
             for (Json orphan : result.body().list("orphans")) {
                 long seq = orphan.number("seq");
-                if (!knownSeqs.contains(seq) && !(firstNewSeq <= seq && seq < nextSeq) && !cleanups.containsKey(seq)) {
+                if (!knownSeqs.contains(seq) && !(firstNewSeq <= seq && seq < nextSeq) && !isEnding(seq)) {
                     loop.log(Level.INFO, "cancelling an orphaned acquire of " + orphan.string("name"));
                     cleanUp(new Entry(orphan.string("name"), seq), 0, 0);
                 }
             }
         });
+    }
+
+    private boolean isEnding(long seq) {
+        return cleanups.containsKey(seq) || postponedCancels.contains(seq);
     }
 
     private static Map<String, TagResult> tagResults(Json response) {
@@ -336,15 +342,18 @@ final class Session extends Lease {
     }
 
     /** Sends a Release, or without a token a Cancel. */
-    private Call end(String name, long seq, long token, long until, Consumer<Result> done) {
+    private Call end(Entry entry, long token, long until, Consumer<Result> done) {
+        String name = entry.name;
         Map<String, Object> body = token == 0 ? Map.of("name", name) : Map.of("name", name, "token", token);
-        return transport.call(token == 0 ? "Cancel" : "Release", () -> sign(body, seq), until, done);
+        Call call = transport.call(token == 0 ? "Cancel" : "Release", () -> sign(body, entry.seq), until, done);
+        call.releasesLostHold = entry.lost;
+        return call;
     }
 
     @Override
     void release(Hold hold, Consumer<MortiseException> done) {
         Entry entry = withdraw(hold.seq);
-        end(entry.name, entry.seq, hold.token(), transport.soon(hold.deadline), result -> {
+        end(entry, hold.token(), transport.soon(hold.deadline), result -> {
             if (result.error() == null) {
                 forget(entry.seq);
             } else {
@@ -359,8 +368,40 @@ final class Session extends Lease {
     @Override
     void discard(Request request, long seq, long token, long delay) {
         if (!stopped) {
-            cleanUp(withdraw(seq), token, delay);
+            Entry entry = withdraw(seq);
+            entry.lost = token != 0;
+            cleanUp(entry, token, delay);
         }
+    }
+
+    /**
+     * Is like {@link #discard}, for an abandoned acquire whose only attempt has had no reply (H9). An overloaded
+     * gateway rejects most such attempts, and cannot shed their cancels.
+     *
+     * @return the callback that must learn whether the attempt was rejected
+     */
+    Consumer<Boolean> cancelAfterReply(long seq) {
+        if (stopped) {
+            return rejected -> {};
+        }
+        withdraw(seq).state = State.DISCARDED;
+        postponedCancels.add(seq);
+        return rejected -> {
+            if (!postponedCancels.remove(seq)) {
+                return;
+            }
+            if (rejected) {
+                forget(seq);
+            } else {
+                cleanUp(entries.get(seq), 0, 0);
+            }
+        };
+    }
+
+    /** Starts the cancels that wait for a reply. */
+    void startPostponedCancels() {
+        postponedCancels.forEach(seq -> cleanUp(entries.get(seq), 0, 0));
+        postponedCancels.clear();
     }
 
     /** Reports whether repeating a Release or Cancel in the background would be useless after a result. */
@@ -393,7 +434,7 @@ final class Session extends Lease {
 
         private void start() {
             entry.state = State.DISCARDED;
-            call = end(entry.name, entry.seq, token, Core.FOREVER, result -> {
+            call = end(entry, token, Core.FOREVER, result -> {
                 if (endsCleanup(result)) {
                     cleanups.remove(entry.seq);
                     forget(entry.seq);

@@ -97,6 +97,7 @@ final class Transport {
         Connection connection = onDelivery(connectionId);
         Attempt attempt = connection == null ? null : connection.attempts.get(id);
         if (attempt != null) {
+            attempt.answered = true;
             attempt.startTimersAfter(attempt.requestedWait);
             failover.onResponse(attempt.gateway);
             attempt.onQueued.accept(body);
@@ -242,6 +243,8 @@ final class Transport {
         Consumer<Json> onQueued = body -> {};
         /** The time up to which the gateway may be silent. */
         long waitEnd;
+        /** Whether it has had an interim reply. */
+        boolean answered;
 
         private final long requestedWait;
         private final Connection connection;

@@ -80,6 +80,11 @@ final class Window<T> {
         return resting > 0 && !hasRoom(false, now) ? latestOverload : null;
     }
 
+    /** Takes a slot, even if none is free. */
+    void takeSlot() {
+        inUse++;
+    }
+
     void restSlot(MortiseException overload) {
         resting++;
         latestOverload = overload;

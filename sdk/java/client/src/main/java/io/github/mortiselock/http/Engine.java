@@ -259,8 +259,10 @@ public final class Engine {
      */
     private void awaitCleanup() {
         long start = System.nanoTime();
+        run(Core::startPostponedCancels);
         while (get(Core::cleaningUp) && System.nanoTime() - start < MAX_EXIT_DELAY) {
             LockSupport.parkNanos(MAX_SLEEP);
+            run(Core::startPostponedCancels); // the application's hooks may have abandoned more acquires
         }
     }
 

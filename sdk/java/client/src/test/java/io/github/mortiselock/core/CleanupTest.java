@@ -55,9 +55,18 @@ class CleanupTest extends CoreHarness {
     @Test
     void cancelsDoNotAccumulate() {
         abandon(1100);
-        assertEquals(List.of(3L, 2L), List.of(count("Acquire"), count("Cancel")), "they share five slots");
+        assertEquals(List.of(5L, 0L), List.of(count("Acquire"), count("Cancel")), "the window has five slots");
         serveUntil(40_000, name -> false);
-        assertEquals(3, serveUntil(55_000, name -> true).size());
+        assertEquals(5, serveUntil(55_000, name -> true).size());
+    }
+
+    @Test
+    void closeDoesNotWaitForTheReplyToAnAbandonedAcquire() {
+        abandon(1);
+        assertEquals(0, count("Cancel"));
+        core.close(inUse -> true);
+        step();
+        assertEquals("job0", take("Cancel").body().get("name"));
     }
 
     @Test

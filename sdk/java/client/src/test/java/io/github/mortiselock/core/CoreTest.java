@@ -226,14 +226,17 @@ class CoreTest extends CoreHarness {
         respond(take("Acquire"), 200, "{'queued':true,'tag':'w'}");
         assertEquals(List.of(1L, 2L), numbers(take("Acquire")));
         Core.Operation silent = start("silent");
-        assertEquals(List.of(2L, 2L), numbers(take("Acquire")));
+        Send unanswered = take("Acquire");
+        assertEquals(List.of(2L, 2L), numbers(unanswered));
         release(lock("short", "a"));
         start("short");
         Send fourth = take("Acquire");
         assertEquals(List.of(4L, 2L), numbers(fourth));
         respond(fourth, 200, GRANT);
         silent.withdraw();
-        step();
+        start("later");
+        assertEquals(List.of(5L, 5L), numbers(take("Acquire")));
+        respond(unanswered, 200, GRANT);
         assertEquals(List.of(2L, 5L), numbers(take("Cancel")));
     }
 
@@ -512,7 +515,7 @@ class CoreTest extends CoreHarness {
             runUntil(i * 1000 + 1000);
             Class<?> expected = i == 3 ? LockHeldException.class : UnavailableException.class;
             assertInstanceOf(expected, failure);
-            assertEquals(i, count("Cancel"));
+            assertEquals(Math.max(i - 1, 0), count("Cancel"), "only an acquire that has had a reply is cancelled");
         }
     }
 

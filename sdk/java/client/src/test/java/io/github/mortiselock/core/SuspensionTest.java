@@ -194,8 +194,8 @@ class SuspensionTest extends CoreHarness {
         both.forEach(held -> held.release(results::add, lost -> results.add(lost.lossReason())));
         step();
         assertEquals(List.of(LossReason.DEADLINE, false), results);
-        respond(take("Release"), 200, "{}");
-        assertEquals(2L, take("Release").body().get("seq"));
+        List<Send> releases = List.of(take("Release"), take("Release"));
+        assertEquals(List.of(1L, 2L), releases.stream().map(send -> send.body().get("seq")).sorted().toList());
     }
 
     @Test
