@@ -46,6 +46,11 @@ func (cl *call) identifyAcquire(r *lockv1.AcquireRequest) {
 	}
 }
 
+// isSheddable is false for a strict acquire that may be a repeat, and may thus already hold or wait (G4).
+func (cl *call) isSheddable(r *lockv1.AcquireRequest) bool {
+	return cl.generatedID || r.FirstAttempt || isFastCall(r)
+}
+
 func (t *sessionTable) acquire(cl *call, r *lockv1.AcquireRequest) *lockv1.Failure {
 	params, badParams := checkAcquire(r)
 	id, badID := checkAcquireID(r.Seq, r.FirstIncompleteSeq, r.RequestId)
@@ -58,7 +63,7 @@ func (t *sessionTable) acquire(cl *call, r *lockv1.AcquireRequest) *lockv1.Failu
 	if params.poll && cl.generatedID {
 		return invalid("request_id", "is required with poll, unless seq is set")
 	}
-	isNew := cl.generatedID || r.FirstAttempt // a repeated acquire may already hold or wait
+	isNew := cl.isSheddable(r)
 	if isNew {
 		if f := t.admitAcquire(cl); f != nil {
 			return f
@@ -280,6 +285,10 @@ func (a *acquireCall) respondWithGrant() {
 // onDeadline runs at the soft deadline and again at the final one. In between, it tries to cancel an ungranted acquire
 // with a gateway-generated request ID, so that the caller gets a definite result.
 func (a *acquireCall) onDeadline() {
+	if f := a.op.TurnFailure(); f != nil {
+		a.fail(f)
+		return
+	}
 	if a.now() >= a.deadline {
 		a.abandon()
 		a.fail(timeoutFailure(a.op))

@@ -95,6 +95,9 @@ func (cl *call) respond(resp proto.Message, f *lockv1.Failure) {
 	if f != nil {
 		resp = nil
 	}
+	if r, ok := cl.Request.(*lockv1.AcquireRequest); ok {
+		cl.paceRetries(r, f)
+	}
 	cl.done = true
 	cl.stream.complete(cl, resp, f)
 	cl.charge.refund()

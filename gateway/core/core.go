@@ -27,14 +27,15 @@ type Core struct {
 
 // env is the context that all parts of a Core share, including the time and the output of the current step.
 type env struct {
-	cfg        Config
-	timers     timer.Queue
-	routes     *route.Dispatcher
-	pools      pools
-	out        *Output
-	stopping   bool
-	lastCall   callID
-	incomplete int // calls
+	cfg                        Config
+	timers                     timer.Queue
+	routes                     *route.Dispatcher
+	pools                      pools
+	out                        *Output
+	stopping                   bool
+	lastCall                   callID
+	incomplete                 int // calls
+	strictRetries, fastRetries retryPace
 	// revoking has the closers of the revocations that continue after their responses.
 	revoking map[shard.SessionID]*closer
 }
@@ -62,13 +63,13 @@ func (c *Core) Step(in *Input, now Time, out *Output) {
 	c.timers.FireDue()
 	switch in.Kind {
 	case StreamOpened:
-		c.openStream(in).handleFrame(in.Calls, in.Last)
+		c.openStream(in).handleFrame(in)
 	case StreamFrame:
 		st := c.streams[in.Stream]
 		if st == nil {
 			st = &stream{env: c.env, ended: true}
 		}
-		st.handleFrame(in.Calls, in.Last)
+		st.handleFrame(in)
 	case StreamClosed:
 		if st := c.streams[in.Stream]; st != nil {
 			st.drop()
@@ -106,7 +107,7 @@ func (c *Core) Step(in *Input, now Time, out *Output) {
 }
 
 // startCall applies the call limit and starts the call's handler. It returns a failure if the call is rejected at once.
-func (c *Core) startCall(cl *call) *lockv1.Failure {
+func (c *Core) startCall(cl *call, late bool) *lockv1.Failure {
 	request := cl.Request
 	// A stream that may stay open would never drain if it took new calls.
 	if _, isAcquire := request.(*lockv1.AcquireRequest); c.stopping && (isAcquire || cl.stream.lasts()) {
@@ -127,6 +128,9 @@ func (c *Core) startCall(cl *call) *lockv1.Failure {
 	cl.setDeadline()
 	if r, ok := request.(*lockv1.AcquireRequest); ok {
 		cl.identifyAcquire(r)
+		if late && cl.isSheddable(r) {
+			return overloaded("this gateway is overloaded", route.MaxWait)
+		}
 	}
 	if isFastCall(request) {
 		return c.fast.startCall(cl, request)

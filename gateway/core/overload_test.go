@@ -11,6 +11,7 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
 )
 
 func TestAcquiresWaitOnlyUnderStandingQueue(t *testing.T) {
@@ -69,11 +70,78 @@ func TestAcquiresWaitOnlyUnderStandingQueue(t *testing.T) {
 	expect("unary repeat", true, unary(false, false))
 	w.now += route.MaxWait
 	w.step(Input{Kind: Tick})
-	if f := w.results[w.calls-1][0].Failure; reason.Of(f) != reason.Overloaded || f.Detail.RetryAfterMs == 0 {
+	if f := w.results[w.calls-2][0].Failure; reason.Of(f) != reason.Overloaded || f.Detail.RetryAfterMs == 0 {
 		t.Fatalf("an acquire that did not get its turn failed with %v", f)
+	}
+	if len(w.results[w.calls-1]) > 0 {
+		t.Fatal("the account's last acquire was shed as early as the others")
+	}
+	w.now += 2 * route.MaxWait
+	w.step(Input{Kind: Tick})
+	if f := w.results[w.calls-1][0].Failure; reason.Of(f) != reason.Overloaded {
+		t.Fatalf("the account's last acquire failed with %v", f)
 	}
 	w.settle()
 	expect("drained", true, acquire)
+}
+
+// sendLate sends a call that has waited too long for the event loop, and returns its rejection or nil.
+func (c *streamClient) sendLate(request proto.Message) *lockv1.Failure {
+	call := c.newCall(request)
+	c.reader.Prepare(call)
+	c.w.step(Input{Kind: StreamFrame, Stream: c.id, Calls: []*Call{call}, Late: true})
+	return c.finals[call.ID].GetFailure()
+}
+
+func TestLateFrameShedsOnlyNewAcquires(t *testing.T) {
+	w := newSim(1, 1, 1)
+	w.boot()
+	c := w.open(1)
+	held := c.hold(t, "held")
+	for _, r := range []proto.Message{
+		c.nextAcquire("new", 0), &lockv1.AcquireRequest{Name: "fast", Tier: lockv1.Tier_TIER_FAST},
+	} {
+		if f := c.sendLate(r); reason.Of(f) != reason.Overloaded {
+			t.Errorf("%v: got %v, want it shed", r, f)
+		}
+	}
+	for _, r := range []proto.Message{c.repeatOf(held), c.byTag(), &lockv1.CancelRequest{Name: "held", Seq: held}} {
+		if f := c.sendLate(r); f != nil {
+			t.Errorf("%v: got %v", r, f)
+		}
+	}
+}
+
+func TestRetryDelayFollowsRejections(t *testing.T) {
+	w := newSim(1, 1, 1)
+	w.boot()
+	c := w.open(1)
+	shed := func(n int) (delay time.Duration) {
+		for range n {
+			delay = fromMillis(c.sendLate(c.nextAcquire("new", 0)).Detail.RetryAfterMs)
+		}
+		return delay
+	}
+	if few, many := shed(10), shed(1000); few != route.MaxWait || many != maxRetryDelay {
+		t.Errorf("the delay is %v after a few rejections, and %v after many", few, many)
+	}
+	fast := c.sendLate(&lockv1.AcquireRequest{Name: "fast", Tier: lockv1.Tier_TIER_FAST})
+	if delay := fromMillis(fast.Detail.RetryAfterMs); delay != route.MaxWait {
+		t.Errorf("the other tier has a delay of %v", delay)
+	}
+	w.now += maxRetryDelay
+	if delay := shed(1); delay != route.MaxWait {
+		t.Errorf("the delay is %v after a quiet time", delay)
+	}
+	shed(1000)
+	for i := range 500 {
+		c.acquire(fmt.Sprint(i), 0)
+		for w.deliverOne() {
+		}
+	}
+	if delay := shed(1); delay != route.MaxWait {
+		t.Errorf("the delay is %v after many grants", delay)
+	}
 }
 
 // A session that attaches under load must not depend on an unreachable shard: its other tags are renewed promptly,

@@ -93,10 +93,10 @@ func (st *stream) waitWithoutSlot() {
 }
 
 // handleFrame starts or aborts the calls of a frame.
-func (st *stream) handleFrame(calls []*Call, last bool) {
+func (st *stream) handleFrame(in *Input) {
 	wasDraining := st.draining
 	st.draining = false // the frame's first call must not end the stream
-	for _, c := range calls {
+	for _, c := range in.Calls {
 		earlier := st.calls[c.ID]
 		switch {
 		case c.Abort:
@@ -111,15 +111,15 @@ func (st *stream) handleFrame(calls []*Call, last bool) {
 			st.end(f)
 			st.reply(Reply{Call: c, Failure: f})
 		default:
-			st.start(c)
+			st.start(c, in.Late)
 		}
 	}
-	if last || wasDraining || len(calls) > 0 && !st.lasts() {
+	if in.Last || wasDraining || len(in.Calls) > 0 && !st.lasts() {
 		st.drain(nil)
 	}
 }
 
-func (st *stream) start(c *Call) {
+func (st *stream) start(c *Call, late bool) {
 	cl := st.newCall(c)
 	if st.mayRename && c.account != st.account {
 		st.rename(c.account)
@@ -130,7 +130,7 @@ func (st *stream) start(c *Call) {
 	cl.stream, st.calls[c.ID] = st, cl
 	st.incomplete++
 	st.peakCalls = max(st.peakCalls, len(st.calls))
-	if f := st.core.startCall(cl); f != nil {
+	if f := st.core.startCall(cl, late); f != nil {
 		cl.fail(f)
 	}
 }

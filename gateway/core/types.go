@@ -24,9 +24,11 @@ type Kind uint8
 
 // Kinds of input. Each comment ends with the fields of Input that the kind uses.
 const (
-	// StreamOpened reports a new stream. It may come with the stream's first frame (Stream, Caller, Calls, Last).
+	// StreamOpened reports a new stream. It may come with the stream's first frame (Stream, Caller, Calls, Last,
+	// Late).
 	StreamOpened Kind = iota + 1
-	// StreamFrame delivers a client's calls. If the stream has ended, they fail with CANCELLED (Stream, Calls, Last).
+	// StreamFrame delivers a client's calls. If the stream has ended, they fail with CANCELLED (Stream, Calls, Last,
+	// Late).
 	StreamFrame
 	// StreamClosed reports that the client cancelled the stream or the connection failed (Stream).
 	StreamClosed
@@ -60,7 +62,9 @@ type Input struct {
 	// Calls must have passed Reader.Prepare. The Core owns each call until its final reply.
 	Calls []*Call
 	// Last is set if the client will start no further call. The stream ends with OK once its calls are complete.
-	Last     bool
+	Last bool
+	// Late is set if the calls have waited so long for the event loop that the Core must shed the new acquires.
+	Late     bool
 	Reply    *Reply
 	Node     uint64
 	Response *nodev1.ExchangeResponse

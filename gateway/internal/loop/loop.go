@@ -3,8 +3,7 @@
 // Readers put their input into the loop's inbox, and each writer sends what the loop has put into its outbox. In each
 // iteration, the loop takes a batch from the inbox, passes it to the core, and flushes one frame to each node and
 // stream that has output. Batches grow with the load, up to a bound, so a busy gateway needs fewer writes per request.
-// Accounts take turns in the inbox, so that one caller's flood does not queue ahead of all other callers. Renewals
-// overtake their stream's other calls in the inbox, and its other replies in the outbox.
+// Package inbox decides what a batch contains. The replies to renewals overtake the other replies in an outbox.
 //
 // A slow client must neither stall the loop nor exhaust the memory. No goroutine therefore blocks while it holds a
 // mutex, and every queue is bounded:
@@ -14,11 +13,11 @@
 package loop
 
 import (
-	"strings"
 	"sync"
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/core"
+	"github.com/mortise-lock/mortise/gateway/inbox"
 	"github.com/mortise-lock/mortise/internal/await"
 	"github.com/mortise-lock/mortise/internal/tenancy/share"
 	"github.com/mortise-lock/mortise/proto/bootclock"
@@ -27,20 +26,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-const (
-	// maxEvents bounds the inputs in the inbox that are not from clients. Beyond it, Post blocks.
-	maxEvents = 1 << 16
-	// maxInboxBytes bounds the clients' inputs that wait in the inbox while their senders continue.
-	maxInboxBytes = 4 << 20
-	// batchBytes bounds the clients' inputs in one batch, and with them the time that it takes, except for turnBytes.
-	batchBytes = 256 << 10
-	// turnBytes is the part of each account's inputs that a batch takes even beyond batchBytes. On a saturated
-	// machine the loop runs about as often as each stream's reader, so batches of a fixed size would fall behind many
-	// modest accounts.
-	turnBytes = 16 << 10
-	// inputBytes is the charge for an input apart from its content.
-	inputBytes = 512
-)
+// maxEvents bounds the inputs in the inbox that are not from clients. Beyond it, Post blocks.
+const maxEvents = 1 << 16
 
 // Config configures a Loop. All fields are required.
 type Config struct {
@@ -67,12 +54,10 @@ type Handler interface {
 }
 
 // Loop is the event loop that owns the core. It is safe for concurrent use.
-//
-// Its time is divided equally among the accounts that have inputs waiting, by the inputs' sizes. An account with little
-// work therefore waits for one batch and at most one input of each other account, however much those have queued.
 type Loop struct {
-	cfg   Config
-	start time.Duration
+	cfg     Config
+	start   time.Duration
+	created time.Time // the inbox's clock counts from it, because time.Since is cheaper than cfg.Clock
 
 	batchSize   prometheus.Histogram
 	slowReaders prometheus.Counter
@@ -81,35 +66,19 @@ type Loop struct {
 	backlogs  backlogPool
 
 	mu       sync.Mutex
-	hasSpace sync.Cond    // signalled when a batch was taken or the loop ended
-	events   []core.Input // not from clients; each batch takes all
-	clients  share.Queue[clientInput]
-	bytes    share.Pool[string] // of the inputs in clients whose senders do not wait
+	hasSpace sync.Cond // signalled when a batch was taken or the loop ended
+	inbox    *inbox.Inbox
 	closed   bool
 	done     chan struct{} // closed together with closed
 	wake     chan struct{}
 	sample   chan chan<- []share.Sample // requests for the core's resources
 }
 
-// sender keeps the inputs of one lane of a stream in order, even if its account changes. Loop.mu guards it.
-type sender struct {
-	account string // of the queued inputs
-	queued  int
-}
-
-// clientInput is an input that waits for its account's turn.
-type clientInput struct {
-	core.Input
-	from  *sender
-	bytes int64
-	taken chan struct{} // not nil if the sender waits until the input is in a batch
-}
-
 // New returns a Loop. The caller must call Run.
 func New(cfg Config) *Loop {
 	l := &Loop{
-		cfg: cfg, start: cfg.Clock(), done: make(chan struct{}), wake: make(chan struct{}, 1),
-		sample: make(chan chan<- []share.Sample),
+		cfg: cfg, start: cfg.Clock(), created: time.Now(), done: make(chan struct{}), wake: make(chan struct{}, 1),
+		sample: make(chan chan<- []share.Sample), inbox: inbox.New(),
 		batchSize: prometheus.NewHistogram(prometheus.HistogramOpts{Name: "mortise_gateway_loop_batch",
 			Help:    "Inputs processed per iteration of the event loop.",
 			Buckets: prometheus.ExponentialBuckets(1, 4, 8)}),
@@ -117,7 +86,7 @@ func New(cfg Config) *Loop {
 			Help: "Clients disconnected because they did not read their stream."}),
 	}
 	cfg.Registry.MustRegister(l.batchSize, l.slowReaders)
-	l.hasSpace.L, l.bytes.Capacity, l.clients.MinWork = &l.mu, maxInboxBytes, turnBytes
+	l.hasSpace.L = &l.mu
 	l.receivers.byID, l.backlogs.Capacity = map[core.StreamID]receiver{}, cfg.BacklogBytes
 	return l
 }
@@ -129,69 +98,47 @@ func (l *Loop) Now() core.Time { return l.cfg.Clock() - l.start }
 // must not call it, which could deadlock.
 func (l *Loop) Post(in core.Input) {
 	l.mu.Lock()
-	for !l.closed && len(l.events) >= maxEvents {
+	for !l.closed && l.inbox.Events() >= maxEvents {
 		l.hasSpace.Wait()
 	}
 	if !l.closed {
-		l.events = append(l.events, in)
+		l.inbox.PostEvent(in)
 	}
 	l.mu.Unlock()
 	await.Notify(l.wake)
 }
 
-// postFor is like [Loop.Post] for a client's input. size estimates its memory and work, in bytes. If the account has
-// used up its share of the inbox, postFor waits for the input's turn.
-func (l *Loop) postFor(from *sender, account string, in core.Input, size int) {
-	c := clientInput{Input: in, from: from, bytes: int64(inputBytes + size)}
+// postFor is like [Loop.Post] for a client's input. If the account has used up its share of the inbox, postFor waits
+// for the input's turn.
+func (l *Loop) postFor(from *inbox.Sender, in core.Input) {
 	l.mu.Lock()
 	if l.closed {
 		l.mu.Unlock()
 		return
 	}
-	from.queued++
-	if from.queued == 1 {
-		from.account = account
+	l.inbox.Post(from, in, time.Since(l.created))
+	var unblocked chan struct{}
+	if from.Blocked() {
+		unblocked = make(chan struct{})
+		from.OnUnblocked(func() { close(unblocked) })
 	}
-	if from.account != account || !l.bytes.Take(account, c.bytes) {
-		c.taken = make(chan struct{})
-	}
-	l.clients.Push(from.account, c)
 	l.mu.Unlock()
 	await.Notify(l.wake)
-	if c.taken != nil {
+	if unblocked != nil {
 		select {
-		case <-c.taken:
+		case <-unblocked:
 		case <-l.done:
 		}
 	}
 }
 
-// awaitQueued returns when the inputs that a sender has queued are in a batch.
-func (l *Loop) awaitQueued(from *sender) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for !l.closed && from.queued > 0 {
-		l.hasSpace.Wait()
-	}
-}
-
-// take removes the next batch from the inbox. It reuses the memory of the previous one.
+// take removes the next batch from the inbox. It reuses the memory of the previous batch.
 func (l *Loop) take(previous []core.Input) (batch []core.Input) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	batch, l.events = l.events, previous[:0]
+	batch = l.inbox.Take(previous, time.Since(l.created))
 	l.hasSpace.Broadcast()
-	l.clients.Serve(0, batchBytes, func(c *clientInput) (int, bool) {
-		batch = append(batch, c.Input)
-		c.from.queued--
-		if c.taken != nil {
-			close(c.taken)
-		} else {
-			l.bytes.Charge(c.from.account, -c.bytes)
-		}
-		return int(c.bytes), true
-	})
-	if l.clients.Len() > 0 {
+	if l.inbox.Len() > 0 {
 		await.Notify(l.wake)
 	}
 	return batch
@@ -288,7 +235,7 @@ func (l *Loop) Undo(r core.Reply) {
 		return
 	}
 	l.mu.Lock()
-	l.events = append(l.events, core.Input{Kind: core.CallUndelivered, Reply: new(r)})
+	l.inbox.PostEvent(core.Input{Kind: core.CallUndelivered, Reply: new(r)})
 	l.mu.Unlock()
 	await.Notify(l.wake)
 }
@@ -303,11 +250,10 @@ func (l *Loop) SampleResources() (samples []share.Sample) {
 	case <-l.done:
 		return nil
 	}
-	name := func(account string) string { return strings.TrimSuffix(account, renewalsSuffix) }
 	l.mu.Lock()
-	samples = append(samples, l.bytes.Sample("gateway_inbox", name))
+	samples = append(samples, l.inbox.SampleResources()...)
 	l.mu.Unlock()
 	l.backlogs.Lock()
 	defer l.backlogs.Unlock()
-	return append(samples, l.backlogs.Sample("gateway_unread_replies", name))
+	return append(samples, l.backlogs.Sample("gateway_unread_replies", func(account string) string { return account }))
 }

@@ -3,7 +3,6 @@ package loop
 import (
 	"context"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -22,87 +21,28 @@ func newIdleLoop() *Loop {
 	})
 }
 
-func TestAccountsTakeTurnsInInbox(t *testing.T) {
+// A stream's reader waits once its account has used its share of the inbox, and continues after the input's turn.
+func TestFullInboxBlocksTheReader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const streams, frameBytes, greedy, modest = 100, 100 << 10, 1, 2
 		l := newIdleLoop()
-		for range streams {
-			go func() {
-				for from := new(sender); t.Context().Err() == nil; {
-					l.postFor(from, "greedy", core.Input{Stream: greedy}, frameBytes)
-				}
-			}()
-		}
-		t.Cleanup(l.close)
-		for range 50 {
-			synctest.Wait()
-			if n, most := l.clients.Len(), maxInboxBytes/frameBytes+streams; n > most {
-				t.Fatalf("%d frames are queued, want at most %d", n, most)
-			}
-			l.postFor(new(sender), "modest", core.Input{Stream: modest}, 100)
-			batch := l.take(nil)
-			if !slices.ContainsFunc(batch, func(in core.Input) bool { return in.Stream == modest }) ||
-				len(batch) > batchBytes/frameBytes+2 {
-				t.Fatalf("the batch has %d inputs; want a few, including that of the modest account", len(batch))
-			}
-		}
-	})
-}
-
-// Without access control, a stream's account changes from its address to its client name.
-func TestInboxKeepsOrderWhenAccountChanges(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		l, from := newIdleLoop(), new(sender)
+		defer l.close()
+		s, posted := l.Open(t.Context(), "c", nil), 0
 		go func() {
-			for i, account := range []string{"address", "address", "name", "name"} {
-				l.postFor(from, account, core.Input{Stream: core.StreamID(i)}, batchBytes)
+			for ; posted < 10; posted++ {
+				s.Post(prepare("c", &lockv1.DescribeRequest{Name: strings.Repeat("x", 1<<20)}))
 			}
 		}()
-		for want := range core.StreamID(4) {
-			synctest.Wait()
-			if batch := l.take(nil); len(batch) != 1 || batch[0].Stream != want {
-				t.Fatalf("got %v, want input %d", batch, want)
-			}
+		synctest.Wait()
+		if posted > 4 {
+			t.Errorf("the reader has posted %d MiB", posted)
 		}
-		if from.account != "name" || l.bytes.Used() != 0 {
-			t.Errorf("the account is %q, and %d bytes remain charged", from.account, l.bytes.Used())
+		for len(l.take(nil)) > 0 {
+			synctest.Wait()
+		}
+		if posted != 10 {
+			t.Errorf("the reader has stopped after %d frames", posted)
 		}
 	})
-}
-
-func TestFrameIsChargedForEmptyEntries(t *testing.T) {
-	const n = 1000
-	for _, requests := range [][]proto.Message{
-		make([]proto.Message, n),
-		{&lockv1.KeepAliveRequest{Holds: make([]*lockv1.HoldRef, n)}},
-		{&lockv1.CloseSessionRequest{Names: make([]string, n)}},
-	} {
-		l := newIdleLoop()
-		l.Open(t.Context(), "c", nil).Post(prepare("c", requests...))
-		if size := l.bytes.Used(); size < n*messageBytes {
-			t.Errorf("%T: the charge for %d entries is %d", requests[0], n, size)
-		}
-	}
-}
-
-// A starved loop runs seldom. If a batch left modest accounts behind, their renewals would queue without a bound.
-func TestBatchDrainsModestAccounts(t *testing.T) {
-	const accounts, frames, greedy, modest = 400, 8, 1, 2
-	l := newIdleLoop()
-	for range 4 {
-		l.postFor(new(sender), "greedy", core.Input{Stream: greedy}, batchBytes)
-	}
-	for i := range accounts * frames {
-		l.postFor(new(sender), strconv.Itoa(i%accounts), core.Input{Stream: modest}, 200)
-	}
-	counts := map[core.StreamID]int{}
-	for _, in := range l.take(nil) {
-		counts[in.Stream]++
-	}
-	if counts[modest] != accounts*frames || counts[greedy] != 1 {
-		t.Errorf("the batch has %d of %d modest inputs and %d greedy ones, want all and one",
-			counts[modest], accounts*frames, counts[greedy])
-	}
 }
 
 func carries(batch []core.Input, c *core.Call) bool {
@@ -145,7 +85,7 @@ func TestLastFrameFollowsBothLanes(t *testing.T) {
 		l := newIdleLoop()
 		s := l.Open(t.Context(), "c", nil)
 		for range 3 {
-			s.Post(prepare("c", &lockv1.ExtendRequest{Name: strings.Repeat("x", batchBytes)}, &lockv1.ReleaseRequest{}))
+			s.Post(prepare("c", &lockv1.ExtendRequest{Name: strings.Repeat("x", 1<<20)}, &lockv1.ReleaseRequest{}))
 		}
 		go s.CloseSend()
 		for calls, last := 0, false; !last; {

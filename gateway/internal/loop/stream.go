@@ -10,6 +10,7 @@ import (
 
 	"github.com/mortise-lock/mortise/gateway/api"
 	"github.com/mortise-lock/mortise/gateway/core"
+	"github.com/mortise-lock/mortise/gateway/inbox"
 	"github.com/mortise-lock/mortise/internal/await"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"google.golang.org/grpc/codes"
@@ -122,8 +123,7 @@ type Stream struct {
 	cancel    context.CancelCauseFunc
 	abortSend func()
 
-	// The stream has two lanes in the inbox.
-	work, renewals sender
+	sender inbox.Sender // guarded by loop.mu
 
 	out outbox
 	// sendChecks is 0 between writes, and otherwise 1 plus the number of sweeps that found the current write blocked.
@@ -146,44 +146,26 @@ func (s *Stream) Context() context.Context { return s.ctx }
 
 // Post passes prepared calls to the core, and takes ownership of the slice.
 func (s *Stream) Post(calls []*core.Call) {
-	var renewals []*core.Call
-	work := calls[:0]
-	for _, c := range calls {
-		if c.IsRenewal() {
-			renewals = append(renewals, c)
-		} else {
-			work = append(work, c)
-		}
+	if len(calls) > 0 {
+		s.post(core.Input{Kind: core.StreamFrame, Calls: calls})
 	}
-	s.post(&s.renewals, renewals)
-	s.post(&s.work, work)
 }
 
-func (s *Stream) post(from *sender, calls []*core.Call) {
-	if len(calls) == 0 {
-		return
-	}
-	bytes := 0
-	for _, c := range calls {
-		c.Bytes = callBytes(c)
-		bytes += c.Bytes
-	}
-	s.loop.postFor(from, laneOf(calls[0]), core.Input{Kind: core.StreamFrame, Stream: s.id, Calls: calls}, bytes)
+func (s *Stream) post(in core.Input) {
+	in.Stream, in.Caller = s.id, s.caller
+	s.loop.postFor(&s.sender, in)
 }
 
 // Reject completes a call without the core.
 func (s *Stream) Reject(c *core.Call, f *lockv1.Failure) {
-	c.Bytes = callBytes(c)
+	c.Bytes = inbox.CallBytes(c)
 	if frame := (core.StreamSend{Replies: []core.Reply{{Call: c, Failure: f}}}); !s.put(&frame) {
 		s.loop.discard(frame.Replies)
 	}
 }
 
 // CloseSend implements api.Stream.
-func (s *Stream) CloseSend() {
-	s.loop.awaitQueued(&s.renewals)
-	s.loop.postFor(&s.work, s.caller, core.Input{Kind: core.StreamFrame, Stream: s.id, Last: true}, 0)
-}
+func (s *Stream) CloseSend() { s.post(core.Input{Kind: core.StreamFrame, Last: true}) }
 
 // Close implements api.Stream.
 func (s *Stream) Close(cause error) { s.cancel(cause) }
@@ -194,7 +176,7 @@ func (s *Stream) free() {
 		s.loop.slowReaders.Inc()
 	}
 	s.loop.discard(s.out.close())
-	s.loop.postFor(&s.work, s.caller, core.Input{Kind: core.StreamClosed, Stream: s.id}, 0)
+	s.post(core.Input{Kind: core.StreamClosed})
 }
 
 func (s *Stream) put(frame *core.StreamSend) bool {

@@ -102,9 +102,9 @@ func withStream(t *testing.T, f func(*testing.T, *streamTest)) {
 			}
 		}
 		if stats := c.Stats(); stats.Calls+stats.Streams+len(l.receivers.byID) > 0 ||
-			l.bytes.Used()+l.backlogs.Used() != 0 {
-			t.Errorf("%+v, %d receivers, %d bytes of inputs and %d bytes of replies remain",
-				stats, len(l.receivers.byID), l.bytes.Used(), l.backlogs.Used())
+			l.inbox.Len() > 0 || l.backlogs.Used() != 0 {
+			t.Errorf("%+v, %d receivers, %d inputs and %d bytes of replies remain",
+				stats, len(l.receivers.byID), l.inbox.Len(), l.backlogs.Used())
 		}
 	})
 }

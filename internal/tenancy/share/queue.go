@@ -22,9 +22,6 @@ type Queue[T any] struct {
 	// lasts at least RestPerWork for each unit of the item's work.
 	LongWork    int
 	RestPerWork time.Duration
-	// MinWork is the work that each call of Serve grants to every account, less the account's excess from earlier
-	// calls, even if the sum exceeds the budget.
-	MinWork int
 
 	flows   map[string]*flow[T]
 	ready   indexheap.Heap[*flow[T]]
@@ -104,7 +101,7 @@ func (q *Queue[T]) schedule(f *flow[T]) {
 
 // Serve calls serve on items until their work reaches the budget or no item is ready. An item stays first among those
 // of its account until serve reports that it is done. serve must not modify the queue. now is a monotonic clock, which
-// matters only with LongWork. MinWork can extend the budget.
+// matters only with LongWork.
 func (q *Queue[T]) Serve(now time.Duration, budget int, serve func(*T) (work int, done bool)) {
 	q.resting = slices.DeleteFunc(q.resting, func(f *flow[T]) bool {
 		if f.restUntil == 0 {
@@ -115,7 +112,7 @@ func (q *Queue[T]) Serve(now time.Duration, budget int, serve func(*T) (work int
 		}
 		return f.restUntil <= now
 	})
-	for until := q.clock + int64(q.MinWork); len(q.ready) > 0 && (budget > 0 || q.ready[0].served < until); {
+	for len(q.ready) > 0 && budget > 0 {
 		f := q.ready[0]
 		q.clock = f.served
 		if len(f.items) == 0 {

@@ -50,6 +50,7 @@ var contracts = []string{
 	"internal/proto/mortise/placement/v1",
 	"node/logstore",
 	"sdk/internal/compat",
+	"gateway/inbox",
 	"gateway/sessiontoken",
 	"shard/internal/indexhash", // randomly keyed like a Go map, and with equally unobservable results
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	gwcore "github.com/mortise-lock/mortise/gateway/core"
+	"github.com/mortise-lock/mortise/gateway/inbox"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
@@ -20,7 +21,7 @@ type gateway struct {
 
 	core       *gwcore.Core
 	out        gwcore.Output
-	inbox      []gwcore.Input
+	inbox      *inbox.Inbox
 	batch      []gwcore.Input
 	cpu        cpu
 	armed      bool
@@ -63,7 +64,7 @@ func (g *gateway) start() {
 		cfg.Limits = w.cfg.SmallGateway
 	}
 	g.core, g.checker = gwcore.New(cfg), newCallChecker(g)
-	g.inbox, g.armed, g.wakeAt = nil, false, 0
+	g.inbox, g.armed, g.wakeAt = inbox.New(), false, 0
 	g.cpu, g.out = cpu{}, gwcore.Output{} // the previous process may have died during a step
 	g.generation, g.mapSource, g.mapAt, g.mapHint, g.lastMapRequest = 0, g.idx, 0, 0, 0
 	g.streams = map[gwcore.StreamID]*gwStream{}
@@ -114,7 +115,7 @@ func (g *gateway) teardown() {
 func (g *gateway) now() gwcore.Time { return g.p.mono() - g.started }
 
 func (g *gateway) post(in gwcore.Input) {
-	g.inbox = append(g.inbox, in)
+	g.inbox.PostEvent(in)
 	g.wake()
 }
 
@@ -149,7 +150,7 @@ func (e gwWake) fire(inc uint64) {
 
 func (g *gateway) step() {
 	g.armed = false
-	g.batch, g.inbox = g.inbox, g.batch[:0]
+	g.batch = g.inbox.Take(g.batch, g.now())
 	for i := range g.batch {
 		g.core.Step(&g.batch[i], g.now(), &g.out)
 	}
@@ -174,6 +175,9 @@ func (g *gateway) finishStep() {
 		uint64(len(g.out.Undeliverable)))
 	g.dispatch()
 	g.out.Reset()
+	if g.inbox.Len() > 0 {
+		g.wake()
+	}
 	if at, ok := g.core.Next(); ok {
 		// Convert from the monotonic clock to the local clock, which also counts suspended time.
 		when := max(g.p.at(at+g.started+g.p.suspendedFor), g.w.now)

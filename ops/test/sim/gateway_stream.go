@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	gwcore "github.com/mortise-lock/mortise/gateway/core"
+	"github.com/mortise-lock/mortise/gateway/inbox"
 	"github.com/mortise-lock/mortise/internal/tenancy/quota"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
@@ -34,6 +35,8 @@ type gwStream struct {
 	reader    *gwcore.Reader
 	opened    bool // the core has been told of the stream
 	ofSDK     bool
+	sender    inbox.Sender
+	unread    []gwcore.Input // these wait in the connection while the sender is blocked
 }
 
 func (g *gateway) newStream(client *proc, t transport) *gwStream {
@@ -73,11 +76,29 @@ func (st *gwStream) post(calls []*gwcore.Call, last bool) {
 		c.State = st
 		st.reader.Prepare(c)
 	}
-	in := gwcore.Input{Kind: gwcore.StreamFrame, Stream: st.id, Calls: calls, Last: last}
+	in := gwcore.Input{Kind: gwcore.StreamFrame, Stream: st.id, Caller: st.client.name, Calls: calls, Last: last}
 	if !st.opened {
-		in.Kind, in.Caller, st.opened = gwcore.StreamOpened, st.client.name, true
+		in.Kind, st.opened = gwcore.StreamOpened, true
 	}
-	st.g.post(in)
+	if in.Kind == gwcore.StreamOpened && !last {
+		st.g.post(in)
+		return
+	}
+	st.unread = append(st.unread, in)
+	st.read()
+}
+
+// read moves the stream's inputs to the inbox, until its account has no more room there.
+func (st *gwStream) read() {
+	g := st.g
+	for len(st.unread) > 0 && !st.sender.Blocked() {
+		g.inbox.Post(&st.sender, st.unread[0], g.now())
+		st.unread = st.unread[1:]
+		if st.sender.Blocked() {
+			st.sender.OnUnblocked(func() { g.p.later(0, st.read) })
+		}
+		g.wake()
+	}
 }
 
 // applyQuota stands in for the quotas. It finds calls over quota at random, which must break no promise. It returns the
@@ -119,7 +140,8 @@ func (st *gwStream) abort(id uint64) { st.receive([]*lockv1.Call{{Id: id, Abort:
 func (st *gwStream) close() {
 	if st.open() {
 		delete(st.g.streams, st.id)
-		st.g.post(gwcore.Input{Kind: gwcore.StreamClosed, Stream: st.id})
+		st.unread = append(st.unread, gwcore.Input{Kind: gwcore.StreamClosed, Stream: st.id, Caller: st.client.name})
+		st.read()
 	}
 }
 

@@ -7,14 +7,17 @@ import (
 	"github.com/mortise-lock/mortise/gateway/core/internal/timer"
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/internal/tenancy/share"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
 )
 
 const (
-	// MaxWait is how long a new acquire waits for its turn before it is shed, and then before it may be retried. With
-	// the node's latency, it stays below the time after which a client reuses the acquire's slot.
+	// MaxWait is how long a new acquire waits for its turn before it is shed, and then before it may be retried.
 	MaxWait = time.Second
+	// maxLastWait replaces MaxWait for an account's last acquire. With the node's latency, it stays below the time
+	// after which a client reuses the acquire's slot.
+	maxLastWait = 1600 * time.Millisecond
 	// minAdmitted is the part of a node's limit that does not depend on latency. It makes the limits of all gateways
 	// converge to the same value, and keeps the batches of a slow disk large.
 	minAdmitted = 64
@@ -94,6 +97,14 @@ func (r *Request) leaveAdmission() {
 	r.waiter, w.request, w.timer.Fire = nil, nil, nil
 }
 
+// TurnFailure returns the rejection of a request that still waits for its turn, or nil.
+func (r *Request) TurnFailure() *lockv1.Failure {
+	if r.waiter == nil {
+		return nil
+	}
+	return r.waiter.shard.overloaded()
+}
+
 // Admit starts an acquire that is known to be new, by calling Reroute of its owner. If the leader of its shard is
 // congested and its account is among the causes, it first waits for its turn, and fails with OVERLOADED after MaxWait.
 func (d *Dispatcher) Admit(r *Request) {
@@ -110,7 +121,7 @@ func (d *Dispatcher) Admit(r *Request) {
 func (a *admission) enqueue(r *Request, s *Shard) {
 	w := &waiter{admission: a, request: r, shard: s}
 	r.waiter = w
-	w.timer.Fire = w.shed
+	w.timer.Fire = w.onTimeout
 	a.d.timers.After(&w.timer, MaxWait)
 	a.d.load.add(r.Msg.Account, 1)
 	a.queue.Push(r.Msg.Account, w)
@@ -118,11 +129,27 @@ func (a *admission) enqueue(r *Request, s *Shard) {
 	a.schedule()
 }
 
+// onTimeout sheds the waiter, unless it is its account's last. An account with one acquire at a time is thus served
+// even if a round of turns takes longer than MaxWait.
+func (w *waiter) onTimeout() {
+	a := w.admission
+	if *a.queue.Last(w.request.Msg.Account) != w {
+		w.shed()
+		return
+	}
+	w.timer.Fire = w.shed
+	a.d.timers.After(&w.timer, maxLastWait-MaxWait)
+}
+
 // shed fails the waiter's request with OVERLOADED.
 func (w *waiter) shed() {
 	r, s := w.request, w.shard
 	r.leaveAdmission()
 	s.shedding = true
-	r.Owner.OnResponse(&nodev1.Response{Failure: s.failure(codes.ResourceExhausted, reason.Overloaded,
-		uint64(MaxWait.Milliseconds()), fmt.Sprintf("shard %d is overloaded; retry later", s.ID))})
+	r.Owner.OnResponse(&nodev1.Response{Failure: s.overloaded()})
+}
+
+func (s *Shard) overloaded() *lockv1.Failure {
+	return s.failure(codes.ResourceExhausted, reason.Overloaded, uint64(MaxWait.Milliseconds()),
+		fmt.Sprintf("shard %d is overloaded; retry later", s.ID))
 }

@@ -1,0 +1,235 @@
+// Package inbox decides in which order a gateway's event loop handles its inputs. It uses no clock, goroutines or I/O,
+// so the simulator queues and batches as a real gateway does.
+//
+// The inputs of clients wait in two lanes: one for renewals, and one for all other calls. In each lane, the accounts
+// take turns by the size of their inputs. Batches are small, and renewals get three quarters of their bytes while both
+// lanes have inputs. A renewal thus waits for no backlog of acquires, and false renewals cannot keep releases waiting.
+//
+// A renewal may overtake the other calls of its stream. Within a lane, a stream's inputs keep their order.
+package inbox
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/mortise-lock/mortise/gateway/core"
+	"github.com/mortise-lock/mortise/internal/tenancy/share"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"google.golang.org/protobuf/proto"
+)
+
+const (
+	// maxBytes bounds the inputs in each lane whose senders do not wait.
+	maxBytes = 4 << 20
+	// batchBytes bounds the clients' inputs in one batch, apart from the last. A batch then takes less than a
+	// millisecond, and a renewal waits for a few batches in each direction.
+	batchBytes = 32 << 10
+	// renewalWeight is the ratio of the renewals' bytes to those of the other calls while both lanes have inputs.
+	renewalWeight = 3
+	// maxDelay is the wait after which an input is late, unless it is its account's last. An account with one call at a
+	// time is thus always served, however long a round of turns takes.
+	maxDelay = 500 * time.Millisecond
+	// inputBytes is the charge for an input apart from its calls.
+	inputBytes = 512
+	// messageBytes is the charge for each call, and for each entry of a call's lists. An empty message takes two bytes
+	// on the wire, but a whole struct in memory.
+	messageBytes = 64
+	// numberBytes estimates the encoding of a call without its strings.
+	numberBytes = 32
+)
+
+// The lanes.
+const (
+	renewals = iota
+	others
+	lanes
+)
+
+// Inbox holds the inputs that wait for the event loop. It is not safe for concurrent use.
+type Inbox struct {
+	events []core.Input
+	queues [lanes]share.Queue[entry]
+	bytes  [lanes]share.Pool[string]
+	// renewalCredit is the bytes that renewals get before the other lane has its next turn. It carries over from one
+	// batch to the next, so that neither lane gains from inputs that are larger than a batch.
+	renewalCredit int
+}
+
+// A Sender is one stream of a client. Its zero value is ready to use.
+type Sender struct {
+	lanes [lanes]struct {
+		// account is that of the queued inputs. It keeps them in order if the stream's account changes.
+		account string
+		queued  int
+	}
+	uncharged   int // inputs for which the account had no room
+	onUnblocked []func()
+}
+
+// Blocked reports whether the sender must post no further call, because its account had no room for an input that is
+// still queued.
+func (s *Sender) Blocked() bool { return s.uncharged > 0 }
+
+// OnUnblocked makes the Take that unblocks the sender call f, which must not use the Inbox.
+func (s *Sender) OnUnblocked(f func()) { s.onUnblocked = append(s.onUnblocked, f) }
+
+type entry struct {
+	core.Input
+	from    *Sender
+	bytes   int
+	charged bool
+	at      core.Time
+}
+
+// New returns an empty Inbox.
+func New() *Inbox {
+	b := &Inbox{renewalCredit: batchBytes}
+	for lane := range lanes {
+		b.bytes[lane].Capacity = maxBytes
+	}
+	return b
+}
+
+// Len returns the number of waiting inputs.
+func (b *Inbox) Len() int { return len(b.events) + b.queues[renewals].Len() + b.queues[others].Len() }
+
+// Events returns the number of waiting inputs that PostEvent has queued.
+func (b *Inbox) Events() int { return len(b.events) }
+
+// PostEvent queues an input that needs no turn. It precedes all inputs that are posted later.
+func (b *Inbox) PostEvent(in core.Input) { b.events = append(b.events, in) }
+
+// Post queues an input of a client's stream, and takes ownership of its calls, whose Bytes it sets. An input without
+// calls is charged to in.Caller. An input that opens the stream must be its last, with one call; PostEvent opens any
+// other stream. now is a monotonic clock.
+//
+// If the account has used up its share of the inbox, the input is still queued, but the sender is then Blocked.
+func (b *Inbox) Post(from *Sender, in core.Input, now core.Time) {
+	var renewing []*core.Call
+	for _, c := range in.Calls {
+		c.Bytes = CallBytes(c)
+		if c.IsRenewal() {
+			renewing = append(renewing, c)
+		}
+	}
+	e := entry{Input: in, from: from, at: now}
+	switch len(renewing) {
+	case 0:
+		b.push(others, e)
+	case len(in.Calls):
+		b.push(renewals, e)
+	default:
+		first := e
+		first.Calls, first.Last = renewing, false
+		b.push(renewals, first)
+		e.Calls = slices.DeleteFunc(in.Calls, (*core.Call).IsRenewal)
+		b.push(others, e)
+	}
+}
+
+func (b *Inbox) push(lane int, e entry) {
+	account := e.Caller
+	if len(e.Calls) > 0 {
+		account = cmp.Or(e.Calls[0].Account(), account)
+	}
+	e.bytes = inputBytes
+	for _, c := range e.Calls {
+		e.bytes += c.Bytes
+	}
+	sent := &e.from.lanes[lane]
+	if sent.queued == 0 {
+		sent.account = account
+	}
+	sent.queued++
+	// A stream whose account has changed waits, so that its lane empties and can take the new account.
+	e.charged = sent.account == account && b.bytes[lane].Take(account, int64(e.bytes))
+	if !e.charged {
+		e.from.uncharged++
+	}
+	b.queues[lane].Push(sent.account, e)
+}
+
+// Take removes the next batch. It reuses the memory of the previous batch.
+func (b *Inbox) Take(previous []core.Input, now core.Time) (batch []core.Input) {
+	batch, b.events = b.events, previous[:0]
+	for left := batchBytes; left > 0 && b.Len() > 0; {
+		lane := b.nextLane()
+		var taken entry
+		b.queues[lane].Serve(0, 1, func(e *entry) (work int, done bool) {
+			taken = *e
+			taken.Late = now-e.at > maxDelay && b.queues[lane].Last(e.from.lanes[lane].account) != e
+			return e.bytes, true
+		})
+		b.remove(lane, &taken)
+		if other := lanes - 1 - lane; taken.Last && taken.from.lanes[other].queued > 0 {
+			// The core would end the stream without the calls that this input has overtaken.
+			end := core.Input{Kind: core.StreamFrame, Stream: taken.Stream, Last: true}
+			end.Caller, taken.Last = taken.from.lanes[other].account, false
+			b.push(other, entry{Input: end, from: taken.from, at: now})
+		}
+		batch, left = append(batch, taken.Input), left-taken.bytes
+	}
+	return batch
+}
+
+// nextLane returns the lane whose turn it is. At least one must have an input.
+func (b *Inbox) nextLane() int {
+	if b.queues[renewals].Len() == 0 || b.queues[others].Len() == 0 {
+		b.renewalCredit = batchBytes // a lane saves no turns while it is empty, but renewals have a head start
+	}
+	if b.queues[renewals].Len() > 0 && b.renewalCredit > 0 {
+		return renewals
+	}
+	return others
+}
+
+// remove accounts for an input that has left its lane.
+func (b *Inbox) remove(lane int, e *entry) {
+	if lane == renewals {
+		b.renewalCredit -= e.bytes
+	} else {
+		b.renewalCredit += renewalWeight * e.bytes
+	}
+	sent := &e.from.lanes[lane]
+	sent.queued--
+	if e.charged {
+		b.bytes[lane].Charge(sent.account, -int64(e.bytes))
+		return
+	}
+	e.from.uncharged--
+	if !e.from.Blocked() {
+		for _, f := range e.from.onUnblocked {
+			f()
+		}
+		e.from.onUnblocked = nil
+	}
+}
+
+// SampleResources samples the memory of each lane; see [share.Pool.Sample].
+func (b *Inbox) SampleResources() (samples []share.Sample) {
+	for lane := range lanes {
+		samples = append(samples, b.bytes[lane].Sample("gateway_inbox", func(account string) string { return account }))
+	}
+	return samples
+}
+
+// CallBytes estimates the memory of a call and its work in the event loop. Decoding has discarded unknown fields,
+// except among the options of an acquire. A valid session token is short, and costs the loop nothing.
+func CallBytes(c *core.Call) int {
+	switch r := c.Request.(type) { // proto.Size is too slow for the frequent calls
+	case *lockv1.AcquireRequest:
+		if c.Session() != nil {
+			return messageBytes + numberBytes + len(r.Name) + r.Options.EncodedSize() + len(r.RequestId)
+		}
+	case *lockv1.ReleaseRequest:
+		if c.Session() != nil || r.SessionId == "" {
+			return messageBytes + numberBytes + len(r.Name) + len(r.RequestId)
+		}
+	case *lockv1.KeepAliveRequest:
+		return messageBytes*(1+len(r.Tags)+len(r.Holds)) + proto.Size(r)
+	case *lockv1.CloseSessionRequest:
+		return messageBytes*(1+len(r.Tags)+len(r.Names)) + proto.Size(r)
+	}
+	return messageBytes + proto.Size(c.Request)
+}

@@ -1,0 +1,152 @@
+package inbox
+
+import (
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/mortise-lock/mortise/gateway/core"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"google.golang.org/protobuf/proto"
+)
+
+// frame returns an input whose Caller is the account of its calls.
+func frame(account string, requests ...proto.Message) core.Input {
+	in := core.Input{Kind: core.StreamFrame, Caller: account}
+	for i, request := range requests {
+		c := &core.Call{ID: uint64(i), Request: request}
+		core.NewReader(nil, account, 0).Prepare(c)
+		in.Calls = append(in.Calls, c)
+	}
+	return in
+}
+
+func read(bytes int) proto.Message { return &lockv1.DescribeRequest{Name: strings.Repeat("x", bytes)} }
+
+func renewal(bytes int) proto.Message { return &lockv1.ExtendRequest{Name: strings.Repeat("x", bytes)} }
+
+func hasCaller(batch []core.Input, account string) bool {
+	return slices.ContainsFunc(batch, func(in core.Input) bool { return in.Caller == account })
+}
+
+func drain(b *Inbox, now core.Time) (inputs []core.Input) {
+	for b.Len() > 0 {
+		inputs = append(inputs, b.Take(nil, now)...)
+	}
+	return inputs
+}
+
+func TestAccountsTakeTurns(t *testing.T) {
+	b := New()
+	for range 1000 {
+		b.Post(new(Sender), frame("greedy", read(10<<10)), 0)
+	}
+	for range 50 {
+		b.Post(new(Sender), frame("modest", read(10)), 0)
+		if batch := b.Take(nil, 0); !hasCaller(batch, "modest") || len(batch) > 5 {
+			t.Fatalf("the batch has %d inputs; want a few, including that of the modest account", len(batch))
+		}
+	}
+}
+
+func TestRenewalWaitsForNoRoundOfTurns(t *testing.T) {
+	b := New()
+	for i := range 5000 {
+		b.Post(new(Sender), frame(strconv.Itoa(i), read(10)), 0)
+	}
+	for range 20 {
+		b.Post(new(Sender), frame("holder", read(10), renewal(10)), 0)
+		if first := b.Take(nil, 0)[0]; len(first.Calls) != 1 || !first.Calls[0].IsRenewal() {
+			t.Fatalf("the batch starts with %+v, want the renewal", first)
+		}
+	}
+}
+
+// Neither lane gains from large inputs.
+func TestLanesShareBytes(t *testing.T) {
+	const small, large, total = 100, 4 * batchBytes, 200 * batchBytes
+	for _, sizes := range [][lanes]int{{small, small}, {small, large}, {large, small}} {
+		b := New()
+		for lane, request := range []proto.Message{renewal(sizes[renewals]), read(sizes[others])} {
+			for range total / sizes[lane] {
+				b.Post(new(Sender), frame("c", request), 0)
+			}
+		}
+		var served [lanes]int
+		for served[renewals]+served[others] < total {
+			for _, in := range b.Take(nil, 0) {
+				lane := others
+				if in.Calls[0].IsRenewal() {
+					lane = renewals
+				}
+				served[lane] += inputBytes + in.Calls[0].Bytes
+			}
+		}
+		if share := 100 * served[renewals] / total; share < 70 || share > 80 {
+			t.Errorf("inputs of %v bytes: renewals got %d%%, want three quarters", sizes, share)
+		}
+	}
+}
+
+func TestLastInputOfAccountIsNotLate(t *testing.T) {
+	for now, want := range map[core.Time][]bool{maxDelay: {false, false, false}, maxDelay + 1: {true, false, false}} {
+		b := New()
+		for _, account := range []string{"busy", "modest", "busy"} {
+			b.Post(new(Sender), frame(account, read(10)), 0)
+		}
+		var got []bool
+		for _, in := range drain(b, now) {
+			got = append(got, in.Late)
+		}
+		if !slices.Equal(got, want) {
+			t.Errorf("after %v: got %v, want %v", now, got, want)
+		}
+	}
+}
+
+// Without access control, a stream's account changes from its address to its client name.
+func TestOrderSurvivesChangeOfAccount(t *testing.T) {
+	b, from, unblocked := New(), new(Sender), false
+	accounts := []string{"address", "address", "name"}
+	for _, account := range accounts {
+		b.Post(from, frame(account, read(batchBytes)), 0)
+	}
+	if !from.Blocked() {
+		t.Fatal("the sender can keep its old account's turn")
+	}
+	from.OnUnblocked(func() { unblocked = true })
+	for i, in := range drain(b, 0) {
+		if in.Caller != accounts[i] {
+			t.Errorf("input %d is from %s, want %s", i, in.Caller, accounts[i])
+		}
+	}
+	if used := b.bytes[others].Used(); !unblocked || used != 0 {
+		t.Errorf("unblocked is %t, and %d bytes remain charged", unblocked, used)
+	}
+}
+
+func TestFullLaneBlocksNoRenewal(t *testing.T) {
+	b, busy, holder := New(), new(Sender), new(Sender)
+	for !busy.Blocked() {
+		b.Post(busy, frame("c", read(10<<10)), 0)
+	}
+	if b.Post(holder, frame("c", renewal(10<<10)), 0); holder.Blocked() {
+		t.Error("the account's other calls have used the room of its renewals")
+	}
+}
+
+func TestEmptyEntriesAreCharged(t *testing.T) {
+	const n = 1000
+	for _, requests := range [][]proto.Message{
+		make([]proto.Message, n),
+		{&lockv1.KeepAliveRequest{Holds: make([]*lockv1.HoldRef, n)}},
+		{&lockv1.CloseSessionRequest{Names: make([]string, n)}},
+	} {
+		b := New()
+		b.Post(new(Sender), frame("c", requests...), 0)
+		if size := b.bytes[renewals].Used() + b.bytes[others].Used(); size < n*messageBytes {
+			t.Errorf("%T: the charge for %d entries is %d", requests[0], n, size)
+		}
+	}
+}
