@@ -59,7 +59,10 @@ smoke_scenarios=(
 	TestRecurringPausesDoNotPreventExpiry
 )
 sdk_tests=(TestSDKs TestPackages TestRedisOutage TestRedisRepeatedRelease)
-short_fleet=(TestFleetThreeNodes TestFleetFiveNodes TestFleetOverload TestFleetFastFlood TestFleetStall TestFleetNewcomers)
+short_fleet=(
+	TestFleetThreeNodes TestFleetFiveNodes TestFleetOverload TestFleetSaturated TestFleetFastFlood TestFleetStall
+	TestFleetNewcomers
+)
 short_drills=(TestSlowIncidentDeadNode TestSlowIncidentFullDisk TestSlowIncidentLinks TestSlowIncidentProcesses)
 # This test takes over a minute with the race detector. A few rounds suffice to overlap writes with compactions, so only
 # those use the detector.

@@ -56,6 +56,8 @@ func fullSizeCores(t *testing.T) float64 {
 	switch scenario, _, _ := strings.Cut(t.Name(), "/"); scenario {
 	case "TestFleetStall": // its nodes have a CPU limit, which a smaller load would not approach
 		return 2
+	case "TestFleetSaturated": // likewise, it must exceed the machine
+		return 2
 	case "TestFleetManySessions":
 		return 6
 	default:

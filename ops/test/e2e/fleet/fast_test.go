@@ -33,6 +33,19 @@ func TestFleetMix(t *testing.T) {
 	f.checkStableLeaders(t)
 }
 
+// TestFleetSaturated offers the whole mix on any machine, which is about twice what two cores complete. 1,200 clients
+// must keep 500 locks each.
+func TestFleetSaturated(t *testing.T) {
+	f := startFleetCluster(t, 3)
+	cfg := loadgen.FleetConfig()
+	cfg.Locks = 500 * cfg.Clients
+	f.fill(t, cfg)
+	rate := scaled(t, loadgen.FleetRate)
+	r := f.runMix(t, "saturated", rate, loadgen.MixFastRate(rate), fleetDuration(50*time.Second))
+	f.checkNoLoss(t, r)
+	f.checkStableLeaders(t)
+}
+
 // TestFleetFastFlood offers 16 times the fast rate of the mix while 60,000 strict locks are held.
 func TestFleetFastFlood(t *testing.T) {
 	f := startFleetCluster(t, 3)
