@@ -33,7 +33,7 @@ func shuttingDown() *lockv1.Failure {
 }
 
 func callerGone() *lockv1.Failure {
-	return fail(codes.Canceled, reason.Cancelled, "", "", "the caller disconnected")
+	return fail(codes.Canceled, reason.Cancelled, "", "", "the caller aborted the call or disconnected")
 }
 
 func unexpectedAcquireResult() *lockv1.Failure {

@@ -97,7 +97,7 @@ func (c *conn) Read(b []byte) (int, error) {
 
 // Write makes the next read pay for the response, whose encoding can cost far more than its request did.
 func (c *conn) Write(b []byte) (int, error) {
-	c.credit.Add(-int64(len(b)))
+	c.credit.Add(-int64(max(len(b), unitWork)))
 	return c.Conn.Write(b)
 }
 
@@ -166,7 +166,7 @@ type requestKey struct{}
 
 // Identify charges the connection of ctx's request to an account, such as an authenticated identity. The empty
 // account stands for the source address. The first account of a connection is final. If the account has more than its
-// share, this closes an idle connection, or else the newest.
+// share, this closes an idle connection, or else the newest. It then waits for the account's turn at the Gate.
 //
 // Like AwaitTurn, Admitted and Reserve, it does nothing if the request did not pass a Limiter.
 func Identify(ctx context.Context, account string) {
@@ -184,6 +184,8 @@ func Identify(ctx context.Context, account string) {
 			c.leaveAccount()
 			c.class, c.account = &c.limiter.identified, identity
 		})
+		c.credit.Store(0) // otherwise an account could avoid its turns with a new connection for each request
+		c.awaitTurn(unitWork)
 	}
 }
 

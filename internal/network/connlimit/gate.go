@@ -10,16 +10,19 @@ import (
 
 // Work is measured in bytes that are read or written. Small units of work count for more than their bytes.
 const (
-	// unitWork is the least work of a read, and that of a call on a stream.
+	// unitWork is the least work of a read or a write, and that of a call on a stream.
 	unitWork = 256
 	// requestWork is that of an HTTP request or a gRPC call.
 	requestWork = 4 * unitWork
-	// turnWork is what a connection gets with each turn beyond what it needs, so that it can handle a few calls in a row.
+	// turnWork is what a connection gets with a turn beyond what it needs, so that it can handle a few calls in a row.
 	turnWork = 8 * unitWork
 	// passWork is the work that a Gate admits for each processor in one pass. It takes about a millisecond.
 	passWork = 8 << 10
 	// newcomerWork suffices for a TLS handshake and the request that identifies the connection.
 	newcomerWork = 16 << 10
+	// acceptsPerTurn lets a listener, which gets at most one turn in a pass, keep up with thousands of connections per
+	// second. Many more would start handshakes faster than they can finish.
+	acceptsPerTurn = 4
 	// newcomerDivisor reserves a quarter of each pass for new connections, on which renewals can depend too.
 	newcomerDivisor = 4
 )
@@ -35,7 +38,7 @@ const strangers = ""
 // admits more after a pass, in which every runnable goroutine has had a turn. With CPU time to spare, a pass takes
 // microseconds.
 //
-// The accounts take turns, and so do the connections of one account. All listeners of a process should share one Gate.
+// The accounts take turns, and so do the connections of one account. A process's listeners for clients share one Gate.
 // The zero value is ready to use, and is safe for concurrent use.
 type Gate struct {
 	// budget is the work that may start before the next pass. It is not positive while a reader is parked.

@@ -150,6 +150,7 @@ func (s *meteredStream) SendMsg(m any) error {
 func (s *meteredStream) RecvMsg(m any) error {
 	s.call.consumed(s.lastReceived)
 	s.lastReceived = 0
+	s.call.base.awaitTurn(unitWork) // the message may have been read long ago
 	s.in.Message = m.(proto.Message)
 	return s.ServerStream.RecvMsg(&s.in)
 }

@@ -39,6 +39,9 @@ func ConfigureHTTP(s *http.Server) {
 		c.reset(headerBytes(r.Header)+bodyWeight*int64(len(r.RequestURI)+len(r.Host)), bodyWeight)
 		c.awaitTurn(requestWork)
 		next.ServeHTTP(responseWriter{w, c}, r)
+		if r.Close {
+			c.awaitTurn(0) // no read will pay for the response
+		}
 	})
 }
 

@@ -8,6 +8,7 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/mortise-lock/mortise/internal/tenancy/share"
@@ -275,12 +276,13 @@ func (l *Limiter) Listen(address string) (net.Listener, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &listener{lis, l}, nil
+	return &listener{Listener: lis, limiter: l}, nil
 }
 
 type listener struct {
 	net.Listener
-	limiter *Limiter
+	limiter  *Limiter
+	accepted atomic.Uint64
 }
 
 func (l *listener) Accept() (net.Conn, error) {
@@ -289,8 +291,9 @@ func (l *listener) Accept() (net.Conn, error) {
 		if err != nil {
 			return nil, err
 		}
-		gate := l.limiter.cfg.Gate
-		gate.await(&gate.newcomers, l.limiter.cfg.Name, unitWork)
+		if gate := l.limiter.cfg.Gate; l.accepted.Add(1)%acceptsPerTurn == 0 {
+			gate.await(&gate.newcomers, l.limiter.cfg.Name, acceptsPerTurn*unitWork)
+		}
 		if c = l.limiter.Admit(c); c != nil {
 			return c, nil
 		}

@@ -181,10 +181,10 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 	g.MaxConns, g.MaxHTTPConns, g.HTTPHosts = conns.client, conns.client, hosts
 	g.BufferBytes = bufferBytes(c.Limits.BufferMiB, memoryLimit)
 	var resources []func() []share.Sample
-	limiter := func(name string, maxConns int) *connlimit.Limiter {
+	limiter := func(name string, maxConns int, gate *connlimit.Gate) *connlimit.Limiter {
 		l := connlimit.New(connlimit.Config{
 			Name: name, MaxConns: maxConns, BufferBytes: g.BufferBytes, Logger: s.log, Registry: reg,
-			FreeMemory: g.FreeMemory, Gate: g.Gate,
+			FreeMemory: g.FreeMemory, Gate: gate,
 		})
 		resources = append(resources, l.SampleResources)
 		return l
@@ -218,7 +218,9 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 				}
 			}}
 		h.Process = s.processStatus
-		h.PeerLimiter, h.GossipLimiter = limiter("internal", conns.unverified), limiter("gossip", conns.unverified)
+		peers := new(connlimit.Gate) // so that a flood of clients does not delay the handshakes of servers, or gossip
+		h.PeerLimiter = limiter("internal", conns.unverified, peers)
+		h.GossipLimiter = limiter("gossip", conns.unverified, peers)
 		if c.Gateway.Enabled {
 			h.GatewayAddress, h.HTTPAddress = cmp.Or(c.Gateway.Advertise, c.Gateway.GRPC),
 				cmp.Or(c.Gateway.HTTPAdvertise, c.Gateway.HTTP)
@@ -252,12 +254,13 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 		own.Store(s.gateway)
 		s.serve(func() error { return s.gateway.Serve(context.Background()) })
 	}
-	err = s.serveHTTP("metrics_listen", c.MetricsListen, certs.ClientListener(), limiter("metrics", conns.admin),
+	metricsConns := limiter("metrics", conns.admin, g.Gate)
+	err = s.serveHTTP("metrics_listen", c.MetricsListen, certs.ClientListener(), metricsConns,
 		hosts, s.probeHandler())
 	if err != nil {
 		return err
 	}
-	pprofConns := limiter("pprof", conns.admin)
+	pprofConns := limiter("pprof", conns.admin, g.Gate)
 	go s.monitor.Watch(s.watcher.ctx, resources...)
 	return s.serveHTTP("pprof_listen", c.PprofListen, certs.PeerListener(), pprofConns, hosts, pprofHandler())
 }

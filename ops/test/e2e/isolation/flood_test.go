@@ -26,6 +26,7 @@ import (
 	"github.com/mortise-lock/mortise/ops/test/machine"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	mortise "github.com/mortise-lock/mortise/sdk"
+	reflectionpb "google.golang.org/grpc/reflection/grpc_reflection_v1"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -65,10 +66,13 @@ func TestFloods(t *testing.T) {
 			flood flood
 		}{
 			{"stranger_http", floodHTTP("/livez", "")},
+			{"stranger_churn", floodWithChurn},
+			{"stranger_reflection", floodReflection},
 			{"stranger_grpc", floodUnaryCalls},
 			{"tenant_http", floodHTTP("/v1/LockService/Describe?name=hostile/1", floodHostile)},
 			{"tenant_stream", floodStream},
 			{"tenant_invalid_calls", floodSocket(`"method":"Acquire","body":{"unknown":1}`)},
+			{"tenant_pings", floodPings},
 			{"tenant_false_renewals", floodSocket(`"method":"Extend","body":{"name":"hostile/1","token":1}`)},
 		} {
 			t.Run(mode+"/"+tc.name, func(t *testing.T) { testFlood(t, mode == "tls", tc.flood) })
@@ -242,6 +246,18 @@ func floodHTTP(path, token string) flood {
 	}
 }
 
+// floodWithChurn adds a new connection to each burst, about 1,000 per second and node. It starts no TLS handshake.
+func floodWithChurn(t *testing.T, c *floodCluster, s *cluster.Server) func() (int, error) {
+	writeBurst := floodHTTP("/livez", "")(t, c, s)
+	return func() (int, error) {
+		if conn, err := net.DialTimeout("tcp", s.GRPC, time.Second); err == nil {
+			_ = conn.(*net.TCPConn).SetLinger(0) // so that the test does not run out of ports
+			conn.Close()
+		}
+		return writeBurst()
+	}
+}
+
 // exchange sends one HTTP request, and checks the status of its response.
 func exchange(t *testing.T, conn net.Conn, request string, want int) {
 	fmt.Fprint(conn, request)
@@ -252,14 +268,26 @@ func exchange(t *testing.T, conn net.Conn, request string, want int) {
 	}
 }
 
+func (c *floodCluster) dialSocket(t *testing.T, s *cluster.Server) net.Conn {
+	conn := c.dial(t, s.HTTP)
+	exchange(t, conn, "GET /v1/socket HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"+
+		"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n"+
+		"Authorization: Bearer "+floodHostile+"\r\n\r\n", http.StatusSwitchingProtocols)
+	go conn.Discard()
+	return conn
+}
+
+// floodPings sends the smallest frames to which a socket responds.
+func floodPings(t *testing.T, c *floodCluster, s *cluster.Server) func() (int, error) {
+	ping := []byte{wsPing, 0x80, 0, 0, 0, 0}
+	conn, burst := c.dialSocket(t, s), bytes.Repeat(ping, burstBytes/len(ping))
+	return func() (int, error) { return conn.Write(burst) }
+}
+
 // floodSocket sends calls with the given members.
 func floodSocket(members string) flood {
 	return func(t *testing.T, c *floodCluster, s *cluster.Server) func() (int, error) {
-		conn, id := c.dial(t, s.HTTP), 0
-		exchange(t, conn, "GET /v1/socket HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"+
-			"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n"+
-			"Authorization: Bearer "+floodHostile+"\r\n\r\n", http.StatusSwitchingProtocols)
-		go conn.Discard()
+		conn, id := c.dialSocket(t, s), 0
 		return func() (int, error) {
 			var burst []byte
 			for len(burst) < burstBytes {
@@ -299,11 +327,27 @@ func floodUnaryCalls(t *testing.T, c *floodCluster, s *cluster.Server) func() (i
 
 // floodStream sends the smallest calls that a gRPC stream can carry, which have no request.
 func floodStream(t *testing.T, c *floodCluster, s *cluster.Server) func() (int, error) {
-	conn := c.dialGRPC(t, s)
-	e2e.Must(conn.Write(fixture.H2Frame(fixture.H2Headers, fixture.H2EndHeaders, 1,
+	return c.repeatOnStream(t, s, &lockv1.StreamRequest{Calls: slices.Repeat([]*lockv1.Call{{}}, 100)},
 		fixture.CallHeaders(lockv1.LockService_Stream_FullMethodName),
-		fixture.HpackField("authorization", "Bearer "+floodHostile))))(t)
-	body := e2e.Must(proto.Marshal(&lockv1.StreamRequest{Calls: slices.Repeat([]*lockv1.Call{{}}, 100)}))(t)
+		fixture.HpackField("authorization", "Bearer "+floodHostile))
+}
+
+// floodReflection sends small requests that need no credential, and have large responses.
+func floodReflection(t *testing.T, c *floodCluster, s *cluster.Server) func() (int, error) {
+	return c.repeatOnStream(t, s, &reflectionpb.ServerReflectionRequest{
+		MessageRequest: &reflectionpb.ServerReflectionRequest_FileContainingSymbol{
+			FileContainingSymbol: lockv1.LockService_ServiceDesc.ServiceName,
+		},
+	}, fixture.CallHeaders(reflectionpb.ServerReflection_ServerReflectionInfo_FullMethodName))
+}
+
+// repeatOnStream opens a gRPC stream with the given headers, and returns a function that writes a burst of one message.
+func (c *floodCluster) repeatOnStream(
+	t *testing.T, s *cluster.Server, message proto.Message, headers ...[]byte,
+) func() (int, error) {
+	conn := c.dialGRPC(t, s)
+	e2e.Must(conn.Write(fixture.H2Frame(fixture.H2Headers, fixture.H2EndHeaders, 1, headers...)))(t)
+	body := e2e.Must(proto.Marshal(message))(t)
 	messages := bytes.Repeat(append(fixture.MessageHeader(len(body)), body...), burstBytes/len(body))
 	burst := fixture.H2Frame(fixture.H2Data, 0, 1, messages)
 
