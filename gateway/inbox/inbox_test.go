@@ -131,7 +131,8 @@ func TestFullLaneBlocksNoRenewal(t *testing.T) {
 	for !busy.Blocked() {
 		b.Post(busy, frame("c", read(10<<10)), 0)
 	}
-	if b.Post(holder, frame("c", renewal(10<<10)), 0); holder.Blocked() {
+	b.Post(holder, frame("c", renewal(10<<10)), 0)
+	if holder.Blocked() {
 		t.Error("the account's other calls have used the room of its renewals")
 	}
 }
