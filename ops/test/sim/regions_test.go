@@ -242,7 +242,7 @@ func TestRenewalAwaitsDistantQuorum(t *testing.T) {
 	for region := range 2 {
 		client := w.AddClientIn(region)
 		client.scripted = true
-		client.openCurl(3 * second)
+		client.openCurl(2500 * ms)
 		w.Run(second)
 		u := client.curlSession
 		u.timeoutSlack = 2 * second
