@@ -102,11 +102,19 @@ func (cp *checkpointer) proposeClears() {
 
 func (cp *checkpointer) propose(list []shard.Checkpoint) bool {
 	for chunk := range slices.Chunk(list, maxCheckpointsPerEntry) {
-		if !cp.proposer.proposeAlone(shard.Command{Kind: shard.KindCheckpoint, Checkpoints: chunk}) {
+		if !cp.proposeEntry(chunk) {
 			return false
 		}
-		cp.inflight = append(cp.inflight, checkpointEntry{checkpoints: chunk})
 	}
+	return true
+}
+
+// proposeEntry proposes one entry, which without checkpoints only logs the leader time.
+func (cp *checkpointer) proposeEntry(list []shard.Checkpoint) bool {
+	if !cp.proposer.proposeAlone(shard.Command{Kind: shard.KindCheckpoint, Checkpoints: list}) {
+		return false
+	}
+	cp.inflight = append(cp.inflight, checkpointEntry{checkpoints: list})
 	return true
 }
 

@@ -162,9 +162,13 @@ func (ls *lessor) suspend(reg shard.Registration) {
 }
 
 // prepareTransfer passes the deadlines of late sessions on to the next leader (W7), so that a transfer extends no
-// lease by more than timeEntryInterval. It returns false if raft drops an entry.
+// lease by more than timeEntryInterval. It also logs the leader time, so that the transfer delays no timeout. It
+// returns false if raft drops an entry.
 func (ls *lessor) prepareTransfer() bool {
 	ls.checkpoints.proposeClears()
+	if ls.m.HasClientTimers() && !ls.checkpoints.proposeEntry(nil) {
+		return false
+	}
 	return ls.checkpoints.record(ls.table.Late(int64(ls.now), int64(timeEntryInterval)))
 }
 

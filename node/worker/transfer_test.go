@@ -155,3 +155,24 @@ func TestDrainAlone(t *testing.T) {
 		})
 	}
 }
+
+// A successor continues from the time in the latest entry, which in an idle shard can be seconds old.
+func TestTransferDoesNotDelayTimeouts(t *testing.T) {
+	s := newSim(t, 9, 3, 1)
+	n := s.waitLeader(1)
+	holder, waiter, name := s.client(1, 60_000), s.client(1, 60_000), s.nameIn(1, 1)
+	holder.mustAcquire(name)
+	s.run(2 * timeEntryInterval) // past the checkpoints of the term's start
+	holder.renew()
+	waiter.renew()
+	s.send(n, waiter.stream, 1, waiter.acquireReq(1, name, 3000))
+	s.run(2 * second)
+	if n.w.Machine(1).Describe(name).Waiters != 1 {
+		t.Fatal("the acquire does not wait")
+	}
+	n.in.Calls = append(n.in.Calls, Call{ID: 1, Shard: 1, TransferTo: NodeID(uint64(n.id)%3 + 1)})
+	s.run(1300 * milli)
+	if successor := s.waitLeader(1); successor == n || successor.w.Machine(1).Describe(name).Waiters > 0 {
+		t.Errorf("the wait has not timed out at node %d, after a transfer from node %d", successor.id, n.id)
+	}
+}
