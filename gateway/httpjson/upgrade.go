@@ -53,14 +53,19 @@ func (h *Handler) upgrade(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	// The stream outlives the request, so that returning frees the headers, which can be large.
-	s, caller := new(socket), api.HTTPCaller(r)
-	stream, err := h.cfg.Service.Open(context.WithoutCancel(r.Context()), caller, s.disconnect)
+	s, caller, ctx := new(socket), api.HTTPCaller(r), context.WithoutCancel(r.Context())
+	stream, err := h.cfg.Service.Open(ctx, caller, s.disconnect)
 	if err != nil {
 		writeError(w, err)
 		return
 	}
 	hijacked := &hijackRecorder{ResponseWriter: w}
-	s.conn, err = websocket.Accept(hijacked, r, nil)
+	s.conn, err = websocket.Accept(hijacked, r, &websocket.AcceptOptions{
+		OnPingReceived: func(context.Context, []byte) (respond bool) {
+			connlimit.AwaitTurn(ctx, 1) // one read can contain hundreds of pings, and each costs a write
+			return true
+		},
+	})
 	if err != nil { // Accept has responded
 		stream.Close(err)
 		_ = stream.Serve(func(api.Frame) error { return err })
