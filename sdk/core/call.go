@@ -64,9 +64,9 @@ type call struct {
 	// home is the latest attempt that was not a hedge. Both may be nil.
 	latest, home *attempt
 	hedgeAt      Time // the earliest time of a hedge, or 0 before the first attempt
-	failures     int
+	failures     int32
 	// unresolved counts the attempts that were sent and may have taken effect.
-	unresolved int
+	unresolved int32
 	// renews is the TTL of the fast lock that the call extends, or 0. Such a call is hedged like a renewal.
 	renews time.Duration
 	// inFlight omits the first attempt unless the call renews, which saves an allocation.
@@ -394,7 +394,7 @@ func (c *call) retryDelay(f failure) time.Duration {
 		return 0
 	}
 	s := c.table.s
-	delay, hint := s.cfg.backoff(c.failures), f.hint()
+	delay, hint := s.cfg.backoff(int(c.failures)), f.hint()
 	if _, interval := c.delays(); c.renews != 0 {
 		delay = min(delay, interval)
 	}

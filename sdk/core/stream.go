@@ -316,7 +316,7 @@ func (st *stream) mayExistElsewhere() bool {
 		here[at.sender]++
 	}
 	return slices.ContainsFunc(st.s.leases.untagged.members, func(a *Acquire) bool {
-		return a.phase != phasePending && a.phase != phaseAbandoned || a.call.unresolved > here[a.call]
+		return a.phase != phasePending && a.phase != phaseAbandoned || int(a.call.unresolved) > here[a.call]
 	})
 }
 
