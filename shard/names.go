@@ -38,6 +38,9 @@ func validateText(field, s string, limit int) error {
 			Field: field, Rule: fmt.Sprintf("must have 1 to %d bytes", limit), Got: fmt.Sprintf("%d bytes", len(s)),
 		}
 	}
+	if isPrintableASCII(s) {
+		return nil
+	}
 	for i, r := range s {
 		switch {
 		case unicode.IsControl(r):
@@ -47,6 +50,17 @@ func validateText(field, s string, limit int) error {
 		}
 	}
 	return nil
+}
+
+// isPrintableASCII spares most names the decoding of runes. Each request's name is validated at its gateway and again
+// at its leader.
+func isPrintableASCII(s string) bool {
+	for i := range len(s) {
+		if s[i] < ' ' || s[i] > '~' {
+			return false
+		}
+	}
+	return true
 }
 
 // HashName is the hash that decides which shard owns a name: xxhash64 with

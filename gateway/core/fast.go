@@ -36,6 +36,7 @@ type fastOp struct {
 	route.Request
 	table   *fastTable
 	msg     nodev1.Fast
+	wrapper nodev1.Request_Fast // of msg; saves an allocation
 	charge  charge
 	started Time
 	timeout timer.Timer
@@ -72,8 +73,8 @@ func (t *fastTable) start(account string, op fast.Op, done fastCallback) {
 		t.out.Fast = append(t.out.Fast, FastCall{ID: t.lastID, Op: op})
 		return
 	}
-	o.Name, o.Owner, o.Msg.Op, o.timeout.Fire = op.Name, o, &nodev1.Request_Fast{Fast: &o.msg}, o.onTimeout
-	o.Msg.Account = account
+	o.Name, o.Owner, o.timeout.Fire = op.Name, o, o.onTimeout
+	o.Msg.Account, o.Msg.Op, o.wrapper.Fast = account, &o.wrapper, &o.msg
 	t.timers.After(&o.timeout, FastTimeout)
 	o.Reroute()
 }

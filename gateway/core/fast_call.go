@@ -48,8 +48,8 @@ func (t *fastTable) startCall(cl *call, request any) *lockv1.Failure {
 		}
 		a := &fastAcquireCall{call: cl, table: t, op: op, backoff: minFastPoll,
 			waitUntil: min(cl.arrived+fromMillis(r.GetWaitMs()), cl.softDeadline)}
-		a.retry.Fire, cl.cleanup = a.attempt, func() { t.timers.Stop(&a.retry) }
 		if r.GetWaitMs() > 0 {
+			a.retry.Fire, cl.cleanup = a.attempt, func() { t.timers.Stop(&a.retry) }
 			cl.onShutdown = func() { cl.fail(shuttingDown()) }
 		}
 		a.attempt()

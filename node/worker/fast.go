@@ -8,6 +8,7 @@ import (
 	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
+	"github.com/mortise-lock/mortise/proto/wire"
 	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc/codes"
 )
@@ -80,7 +81,8 @@ func (s *fastServer) serve(req *nodev1.Request, resp *nodev1.Response) {
 	if s.failUnlessServed(op.Name, resp) {
 		return
 	}
-	now, ttl, result := s.now, time.Duration(op.TtlMs)*time.Millisecond, &nodev1.FastResult{}
+	now, ttl := s.now, time.Duration(op.TtlMs)*time.Millisecond
+	wrapper, result := wire.Pair[nodev1.Response_Fast, nodev1.FastResult]()
 	switch fast.Verb(op.Verb) {
 	case fast.Acquire:
 		resp.Failure = s.quotas.checkFast(op.Name, ttl)
@@ -106,7 +108,7 @@ func (s *fastServer) serve(req *nodev1.Request, resp *nodev1.Response) {
 			result.Ok, result.Holder = true, s.holder(l)
 		}
 	}
-	resp.Result = &nodev1.Response_Fast{Fast: result}
+	resp.Result, wrapper.Fast = wrapper, result
 }
 
 func (s *fastServer) holder(l *fastlock.Lock) *lockv1.Holder {

@@ -79,7 +79,7 @@ func (o fastOp) encode(*call) *lockv1.Call {
 		return &m.call
 	case op.Verb == fast.Release:
 		call, r := newRelease()
-		r.SessionId, r.Name, r.Tier, r.Token = o.s.token, op.Name, tier, op.Token
+		r.Name, r.Tier, r.Token = op.Name, tier, op.Token
 		return call
 	case op.Verb == fast.Extend:
 		ttlMS := compat.New(toMillis(op.TTL))

@@ -40,7 +40,7 @@ func (e *Enforcer) Begin(client string, id *core.Identity, req proto.Message) (C
 		return e.beginAcquire(s, r)
 	case *lockv1.ReleaseRequest:
 		if r.Tier == lockv1.Tier_TIER_FAST {
-			return e.beginFast(s.client, fast.Op{Verb: fast.Release})
+			return Charge{}, nil
 		}
 		upkeep := quota.Request{Kind: quota.Upkeep, Client: s.client, Name: lockName(r.Name)}
 		f, counted := e.admit(&upkeep)
@@ -108,10 +108,7 @@ func (e *Enforcer) beginAcquire(s session, a *lockv1.AcquireRequest) (Charge, *l
 func (e *Enforcer) beginFast(client string, op fast.Op) (Charge, *lockv1.Failure) {
 	r := quota.Request{Client: client, Name: lockName(op.Name)}
 	ttl := max(cmp.Or(op.TTL, fast.DefaultTTL), fast.MinTTL)
-	switch op.Verb {
-	case fast.Release:
-		return Charge{}, nil
-	case fast.Extend:
+	if op.Verb == fast.Extend {
 		// The SDK extends a hold every third of its TTL or of the session's, whichever is shorter.
 		return e.beginRenewal(client, allowance{kind: extends, name: r.Name, token: op.Token}, min(ttl, lockv1.MinTTL))
 	}

@@ -37,11 +37,12 @@ type denials[K any] struct {
 
 // Take charges amount units to an account and returns true, unless [Admits] denies them.
 func (p *Pool[K]) Take(account K, amount int64) bool {
-	if !Admits(p.byAccount[account], amount, p.Capacity-p.used) {
+	own := p.byAccount[account]
+	if !Admits(own, amount, p.Capacity-p.used) {
 		p.Deny(account)
 		return false
 	}
-	p.Charge(account, amount)
+	p.change(account, own, amount)
 	return true
 }
 
@@ -55,15 +56,19 @@ func (p *Pool[K]) Deny(account K) {
 }
 
 // Charge changes an account's use unconditionally. A negative amount returns units.
-func (p *Pool[K]) Charge(account K, amount int64) {
+func (p *Pool[K]) Charge(account K, amount int64) { p.change(account, p.byAccount[account], amount) }
+
+// change adds amount to the use of an account that uses own units.
+func (p *Pool[K]) change(account K, own, amount int64) {
+	p.used += amount
+	if own+amount == 0 {
+		delete(p.byAccount, account)
+		return
+	}
 	if p.byAccount == nil {
 		p.byAccount = make(map[K]int64)
 	}
-	p.used += amount
-	p.byAccount[account] += amount
-	if p.byAccount[account] == 0 {
-		delete(p.byAccount, account)
-	}
+	p.byAccount[account] = own + amount
 }
 
 // Clear returns the units of all accounts.
