@@ -2,8 +2,11 @@ package httpjson
 
 import (
 	"fmt"
+	"maps"
 	"net/http"
+	"slices"
 	"strconv"
+	"strings"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -21,6 +24,8 @@ const (
 	// idBits keeps an ID exact in every JSON library.
 	idBits = 53
 )
+
+var methodNames = strings.Join(slices.Sorted(maps.Keys(endpointByName)), ", ")
 
 // envelope is one element of a client's message. It shares the message's memory.
 type envelope struct {
@@ -84,10 +89,13 @@ func (e *envelope) endpoint() (endpoint, error) {
 	target, ok := endpointByName[string(e.method)]
 	switch {
 	case e.stray != nil:
-		return target, invalid("", fmt.Sprintf("invalid member %q; a call has an id, a method (a string), a body, "+
-			"and optionally fail_fast (true or false)", clip(string(e.stray))))
+		return target, invalid(clip(string(e.stray)), fmt.Sprintf("invalid member %q; a call has an id, a method "+
+			"(a string), a body, and optionally fail_fast (true or false)", clip(string(e.stray))))
 	case !ok:
-		return target, status.Errorf(codes.NotFound, "no such call %q", clip(string(e.method)))
+		return target, status.Errorf(codes.NotFound, "no such call %q; the methods are %s",
+			clip(string(e.method)), methodNames)
+	case e.body == nil:
+		return target, fieldError("body", "is required; use {} for a call without fields")
 	case int64(len(e.body)) > target.maxBody():
 		return target, errBodyTooLarge(target.maxBody())
 	}

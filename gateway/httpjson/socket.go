@@ -45,7 +45,11 @@ var (
 	closeLimit     = &closure{"limit", websocket.StatusTryAgainLater, "this gateway has reached its limit of streams"}
 	closeTooLarge  = &closure{"protocol", websocket.StatusMessageTooBig, "a message must be at most 2 MiB"}
 	closeMalformed = &closure{"protocol", websocket.StatusInvalidFramePayloadData,
-		"a message must be text with a JSON array of objects, each with a new id from 1 to 2^53-1"}
+		"a message must be text with a JSON array"}
+	closeInvalidID = &closure{"protocol", websocket.StatusInvalidFramePayloadData,
+		"each element of a message must be an object with an id from 1 to 2^53-1"}
+	closeReusedID = &closure{"protocol", websocket.StatusInvalidFramePayloadData,
+		"an id must not be that of a call in progress"}
 	closeDisconnected = &closure{"disconnected", websocket.StatusGoingAway, "the connection has failed"}
 )
 
@@ -63,7 +67,7 @@ func closureOf(err error) *closure {
 	case reason.LimitReached:
 		return closeLimit
 	case reason.Protocol:
-		return closeMalformed
+		return closeReusedID
 	}
 	switch codes.Code(f.GetCode()) {
 	case codes.ResourceExhausted:
@@ -153,7 +157,7 @@ func (s *socket) dispatch(message []byte) *closure {
 	for i, element := range list.elements() {
 		e := parseEnvelope(element)
 		if e.id == 0 {
-			return closeMalformed
+			return closeInvalidID
 		}
 		last = i
 		if i < callsPerFrame || e.isRenewal() {

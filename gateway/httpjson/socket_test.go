@@ -209,10 +209,11 @@ func TestSocketCallFailsAlone(t *testing.T) {
 			status  int
 			part    string
 		}{
-			{`"method":"Stream","body":{}`, 404, "no such call"},
+			{`"method":"Stream","body":{}`, 404, "the methods are Acquire, "},
 			{`"method":7,"body":{}`, 400, "invalid member"},
-			{`"method":"List","body":{},"other":1`, 400, "invalid member"},
-			{`"method":"List"`, 400, "one JSON object"},
+			{`"method":"List","body":{},"other":1`, 400, `"field":"other"`},
+			{`"method":"List"`, 400, "body is required"},
+			{`"method":"List","body":[]`, 400, "one JSON object"},
 			{`"method":"List","body":{"page_size":"5"}`, 400, "whole number"},
 			{`"method":"Acquire","body":{"wait_ms":30001}`, 400, "0 to 30000"},
 			{`"method":"Acquire","body":{"name":"` + "\xff" + `"}`, 400, "UTF-8"},
@@ -265,9 +266,9 @@ func TestSocketAbort(t *testing.T) {
 
 func TestSocketClosures(t *testing.T) {
 	for message, why := range map[string]*closure{
-		``: closeMalformed, `{}`: closeMalformed, `[1]`: closeMalformed, `[{}]`: closeMalformed,
-		`[{"id":9007199254740992}]`:              closeMalformed,
-		"[" + renewal(2) + "]":                   closeMalformed, // in flight
+		``: closeMalformed, `{}`: closeMalformed, `[1]`: closeInvalidID, `[{}]`: closeInvalidID,
+		`[{"id":9007199254740992}]`:              closeInvalidID,
+		"[" + renewal(2) + "]":                   closeReusedID,
 		"[]" + strings.Repeat(" ", maxMessage-1): closeTooLarge,
 	} {
 		withSocket(t, func(t *testing.T, s *socketTest) {

@@ -51,7 +51,7 @@ const (
 type LockServiceClient interface {
 	// Stream carries any number of concurrent calls of the methods below, in batches. A call behaves as it would alone,
 	// and names its own session. The end of a stream affects no session, but leaves the outcome of its open calls
-	// unknown. The WebSocket of the HTTP API is this stream in JSON.
+	// unknown. The WebSocket of the HTTP API is this stream in JSON, with its own limit on the size of a message.
 	//
 	// A gateway ends a stream after an oversized or malformed frame, when its credential stops being valid, after two
 	// minutes without a call, and when it shuts down. At its limit of streams, it ends a new stream with LIMIT_REACHED as
@@ -311,7 +311,7 @@ func (c *lockServiceClient) RevokeSession(ctx context.Context, in *RevokeSession
 type LockServiceServer interface {
 	// Stream carries any number of concurrent calls of the methods below, in batches. A call behaves as it would alone,
 	// and names its own session. The end of a stream affects no session, but leaves the outcome of its open calls
-	// unknown. The WebSocket of the HTTP API is this stream in JSON.
+	// unknown. The WebSocket of the HTTP API is this stream in JSON, with its own limit on the size of a message.
 	//
 	// A gateway ends a stream after an oversized or malformed frame, when its credential stops being valid, after two
 	// minutes without a call, and when it shuts down. At its limit of streams, it ends a new stream with LIMIT_REACHED as
