@@ -56,7 +56,7 @@ func TestLateLeader(t *testing.T) {
 			s.checkReplicas() // the late node still follows
 
 			var report nodev1.LoadResponse
-			n.w.AddLoad(&report)
+			n.w.AddLoad(&report, 0)
 			if report.UnfitTicks == 0 || report.Impairment != uint32(load.Slowed) {
 				t.Errorf("the placement driver would return the leaders: %v", &report)
 			}

@@ -46,6 +46,7 @@ func (r *replica) admitFast(s StreamID, req *nodev1.Request, queued Time) {
 		r.shedFast(s, req)
 	default:
 		resp := &nodev1.Response{Id: req.Id}
+		r.leader.stats.recordUnlogged()
 		r.leader.fast.serve(req, resp)
 		r.respond(s, resp)
 	}

@@ -49,7 +49,7 @@ func (r *replica) becomeLeader(entries []*raftpb.Entry) {
 		proposer: proposer{termEnv: t, lastProposed: r.now, budget: newQueueBudget(limits.PendingBytes)},
 		responder: responder{termEnv: t, leases: &l.leases, shares: &l.shares, stats: &l.stats, closed: &w.closed,
 			waiters: map[waitKey][]waiter{}, streams: map[shard.Registration]StreamID{}},
-		leases: lessor{termEnv: t, proposer: &l.proposer, reads: &l.reads, responder: &l.responder,
+		leases: lessor{termEnv: t, proposer: &l.proposer, reads: &l.reads, responder: &l.responder, stats: &l.stats,
 			renewals: &w.renewals, checkpoints: &l.checkpoints},
 		checkpoints: checkpointer{termEnv: t, proposer: &l.proposer, obsolete: map[shard.Registration]bool{}},
 		reads: reader{termEnv: t, dispatch: l.dispatchRead, fastBudget: &w.admission.fast,

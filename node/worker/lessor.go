@@ -17,6 +17,7 @@ type lessor struct {
 	responder   *responder
 	renewals    *renewalTable
 	checkpoints *checkpointer
+	stats       *loadStats
 
 	table *lease.Table // nil until the leader is ready
 	// deferred holds the renewals that wait for the leader to become ready (W3).

@@ -52,6 +52,9 @@ func (t *loadStats) recordAdmitted(hash uint64) {
 // recordQueued counts an acquire that has to wait.
 func (t *loadStats) recordQueued() { t.Waits++ }
 
+// recordUnlogged counts a renewal, a read or an operation of the fast tier.
+func (t *loadStats) recordUnlogged() { t.Unlogged++ }
+
 // recordEntry counts an applied entry.
 func (t *loadStats) recordEntry(commands, bytes int) {
 	t.Commands += uint64(commands)
@@ -62,11 +65,16 @@ func (t *loadStats) recordEntry(commands, bytes int) {
 func (t *loadStats) detail(name string) *nameDetail { return t.details[name] }
 
 // AddLoad adds this worker's share to a node's load report. The node counts as overloaded if requests were rejected for
-// lack of capacity since the previous call. Call it only between steps.
-func (w *Worker) AddLoad(r *nodev1.LoadResponse) {
+// lack of capacity since the previous call. busy is the total duration of the worker's steps. Call it only between
+// steps.
+func (w *Worker) AddLoad(r *nodev1.LoadResponse, busy time.Duration) {
 	c := w.Counters()
 	r.Replicas += uint32(len(w.replicas))
-	r.LedShards = append(r.LedShards, w.Loads()...)
+	for _, s := range w.Loads() {
+		s.Worker = uint32(len(r.WorkerBusyUs))
+		r.LedShards = append(r.LedShards, s)
+	}
+	r.WorkerBusyUs = append(r.WorkerBusyUs, uint64(busy.Microseconds()))
 	r.Total = cmp.Or(r.Total, new(nodev1.LoadCounters))
 	r.Total.Commands += c.AppliedCommands
 	r.Total.Acquires += c.Acquires

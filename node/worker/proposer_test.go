@@ -78,8 +78,8 @@ func TestFlowControl(t *testing.T) {
 		t.Errorf("%d acquires rejected, want 120", rejected)
 	}
 	var first, next nodev1.LoadResponse
-	n.w.AddLoad(&first)
-	n.w.AddLoad(&next)
+	n.w.AddLoad(&first, 0)
+	n.w.AddLoad(&next, 0)
 	if !first.Overloaded || next.Overloaded {
 		t.Errorf("overloaded: %t, then %t; want it in the first report only", first.Overloaded, next.Overloaded)
 	}

@@ -188,6 +188,7 @@ func (l *leader) dispatchRead(it *readItem) {
 func (l *leader) serveRead(it *readItem) {
 	if !it.woken {
 		l.counters.Reads++
+		l.stats.recordUnlogged()
 	}
 	resp := &nodev1.Response{Id: it.req.Id}
 	switch op := it.req.Op.(type) {

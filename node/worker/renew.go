@@ -79,5 +79,6 @@ func (ls *lessor) acknowledge(it *readItem) {
 		return
 	}
 	ls.counters.Renewals++
+	ls.stats.recordUnlogged()
 	ls.acknowledgeTag(x, it.entry, &v)
 }

@@ -14,9 +14,15 @@ const (
 	Long = 5 * time.Minute
 )
 
-// Rates holds the per-second rates of nodev1.LoadCounters.
+// Rates holds the per-second rates of nodev1.LoadCounters, and the capacity that those rates use.
 type Rates struct {
-	Commands, Acquires, Waits, Bytes float64
+	Commands, Acquires, Waits, Bytes, Unlogged float64
+	// For a node, CPU is the fraction of its cores that its process uses, and Worker is the fraction of the time for
+	// which its busiest worker runs. Utilization is the higher of the two.
+	//
+	// For a shard, Utilization is its part of its leader's Utilization, and Worker is its part of its worker's time.
+	// CPU is 0. See LD4.
+	CPU, Worker, Utilization float64
 }
 
 // bytesPerCommand is the number of log bytes that cost as much as one command.
@@ -37,7 +43,8 @@ func (a *average) add(r Rates, interval, scale time.Duration) {
 	mix := func(old, new float64) float64 { return old*keep + new*(1-keep) }
 	a.sum = Rates{
 		mix(a.sum.Commands, r.Commands), mix(a.sum.Acquires, r.Acquires),
-		mix(a.sum.Waits, r.Waits), mix(a.sum.Bytes, r.Bytes),
+		mix(a.sum.Waits, r.Waits), mix(a.sum.Bytes, r.Bytes), mix(a.sum.Unlogged, r.Unlogged),
+		mix(a.sum.CPU, r.CPU), mix(a.sum.Worker, r.Worker), mix(a.sum.Utilization, r.Utilization),
 	}
 	a.weight = mix(a.weight, 1)
 }
@@ -46,7 +53,11 @@ func (a *average) value() Rates {
 	if a.weight == 0 {
 		return Rates{}
 	}
-	return Rates{a.sum.Commands / a.weight, a.sum.Acquires / a.weight, a.sum.Waits / a.weight, a.sum.Bytes / a.weight}
+	s, w := &a.sum, a.weight
+	return Rates{
+		s.Commands / w, s.Acquires / w, s.Waits / w, s.Bytes / w, s.Unlogged / w,
+		s.CPU / w, s.Worker / w, s.Utilization / w,
+	}
 }
 
 // averages holds one moving average per time constant.
@@ -62,6 +73,10 @@ func (a *averages) add(r Rates, interval time.Duration) {
 	a.seen += interval
 }
 
+func (a *averages) values() (fast, slow, long Rates) {
+	return a.fast.value(), a.slow.value(), a.long.value()
+}
+
 // ratesBetween returns the rates between two samples, or false if a counter was reset or no time has passed.
 func ratesBetween(old, new *nodev1.LoadCounters, interval time.Duration) (Rates, bool) {
 	ok := interval > 0
@@ -70,8 +85,9 @@ func ratesBetween(old, new *nodev1.LoadCounters, interval time.Duration) (Rates,
 		return float64(counter(new)-counter(old)) * (1 / interval.Seconds())
 	}
 	r := Rates{
-		rate((*nodev1.LoadCounters).GetCommands), rate((*nodev1.LoadCounters).GetAcquires),
-		rate((*nodev1.LoadCounters).GetWaits), rate((*nodev1.LoadCounters).GetBytes),
+		Commands: rate((*nodev1.LoadCounters).GetCommands), Acquires: rate((*nodev1.LoadCounters).GetAcquires),
+		Waits: rate((*nodev1.LoadCounters).GetWaits), Bytes: rate((*nodev1.LoadCounters).GetBytes),
+		Unlogged: rate((*nodev1.LoadCounters).GetUnlogged),
 	}
 	return r, ok
 }

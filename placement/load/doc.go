@@ -11,4 +11,6 @@
 //   - LD2. Averages belong to the shard and survive leader changes, so a shard's load counts at its new leader
 //     immediately.
 //   - LD3. Averages are unbiased from the first interval on. Shard.Seen is the total duration of their samples.
+//   - LD4. The utilization of a node is divided among the lock shards that it leads, including what its followers and
+//     its gateway use. A shard's part therefore overestimates what the shard would add to another node of that size.
 package load

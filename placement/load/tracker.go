@@ -22,8 +22,11 @@ type Node struct {
 	Since, Probation time.Duration
 	// RestartedAt is the time of the first report after the latest restart, or 0 if the tracker has seen none.
 	RestartedAt time.Duration
-	// Fast and Slow are moving averages of the node's total load.
-	Fast, Slow Rates
+	// Fast, Slow and Long are moving averages of the node's total load.
+	Fast, Slow, Long Rates
+	// PeakUtilization is the highest Fast.Utilization with which the node has led in the recent past, which lasts from
+	// half of PeakWindow to all of it.
+	PeakUtilization float64
 	// OverloadedUntil is when the node stops counting as overloaded, or 0 if it has never reported overload.
 	OverloadedUntil time.Duration
 }
@@ -71,6 +74,7 @@ type Tracker struct {
 type node struct {
 	Node
 	averages averages
+	peak     peak
 	// restarts counts the restarts since stableAt, the last report of a stable process.
 	restarts int
 	stableAt time.Duration
@@ -176,10 +180,18 @@ func (t *Tracker) Add(now time.Duration, r *nodev1.LoadResponse) {
 	if same && r.ClockUs <= last.ClockUs {
 		return
 	}
+	var used usage
 	if same {
+		used = usageBetween(last, r)
 		if rates, ok := ratesBetween(last.Total, r.Total, elapsed(last, r)); ok {
+			rates.CPU, rates.Worker, rates.Utilization = used.cpu, used.busiestWorker(), used.utilization()
 			n.averages.add(rates, elapsed(last, r))
-			n.Fast, n.Slow = n.averages.fast.value(), n.averages.slow.value()
+			n.Fast, n.Slow, n.Long = n.averages.values()
+			var leading float64
+			if len(r.LedShards) > 0 && n.averages.seen >= Fast { // until then, the average can be a single sample
+				leading = n.Fast.Utilization
+			}
+			n.PeakUtilization = n.peak.add(leading, elapsed(last, r))
 		}
 	}
 	if last != nil && !same {
@@ -207,8 +219,18 @@ func (t *Tracker) Add(now time.Duration, r *nodev1.LoadResponse) {
 	if r.Overloaded {
 		n.OverloadedUntil = now + OverloadCooldown
 	}
+	samples := make([]sample, 0, len(r.LedShards))
 	for _, sr := range r.LedShards {
-		t.addShard(now, r, sr)
+		if x, ok := t.addShard(now, r, sr); ok {
+			samples = append(samples, x)
+		}
+	}
+	used.divide(samples)
+	for _, x := range samples {
+		s := x.shard
+		s.averages.add(x.Rates, x.interval)
+		s.Fast, s.Slow, s.Long = s.averages.values()
+		s.Seen = s.averages.seen
 	}
 	for _, sr := range last.GetLedShards() {
 		// A shard that its leader stops reporting is leaderless until another node reports it.
@@ -224,26 +246,26 @@ func elapsed(from, to *nodev1.LoadResponse) time.Duration {
 	return time.Duration(to.ClockUs-from.ClockUs) * time.Microsecond
 }
 
-// addShard records a shard report that r contains, unless its term is stale.
-func (t *Tracker) addShard(now time.Duration, r *nodev1.LoadResponse, sr *nodev1.ShardLoadReport) {
+// addShard records a shard report that r contains, unless its term is stale. It returns the load since the previous
+// report of the same leader, if there was one.
+func (t *Tracker) addShard(now time.Duration, r *nodev1.LoadResponse, sr *nodev1.ShardLoadReport) (x sample, ok bool) {
 	s := t.shards[sr.Shard]
 	if s == nil {
 		s = &shard{}
 		t.shards[sr.Shard] = s
 	}
 	if sr.Term < s.Report.GetTerm() {
-		return // a deposed leader
+		return x, false // a deposed leader
 	}
 	if s.Report != nil && s.Leader == r.Node && s.Report.Term == sr.Term && s.source.Process == r.Process {
-		interval := elapsed(s.source, r)
-		if rates, ok := ratesBetween(s.Report.Counters, sr.Counters, interval); ok {
-			s.averages.add(rates, interval)
-			s.Fast, s.Slow, s.Long = s.averages.fast.value(), s.averages.slow.value(), s.averages.long.value()
-			s.Seen = s.averages.seen
-			s.addHistogram(s.Report.Histogram, sr.Histogram, interval)
+		x.shard, x.interval = s, elapsed(s.source, r)
+		x.Rates, ok = ratesBetween(s.Report.Counters, sr.Counters, x.interval)
+		if ok {
+			s.addHistogram(s.Report.Histogram, sr.Histogram, x.interval)
 		}
 	}
 	s.Leader, s.Report, s.LastReport, s.source = r.Node, sr, now, r
+	return x, ok
 }
 
 func (s *shard) addHistogram(old, h []uint64, interval time.Duration) {

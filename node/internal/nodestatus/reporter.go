@@ -49,6 +49,8 @@ type Vitals interface {
 	AddStatus(*placementv1.NodeStatus)
 	// Delay returns the typical time that the node adds to a request.
 	Delay() time.Duration
+	// CPUTime returns the total CPU time of the process.
+	CPUTime() time.Duration
 }
 
 // Unready returns the reason why the node is not ready, or "". It does not block.
@@ -182,6 +184,7 @@ func (sr *Reporter) LoadReport() *nodev1.LoadResponse {
 		Node: uint64(mb.Node), Process: sr.Proc.ID, ClockUs: uint64(sr.Proc.Uptime().Microseconds()),
 		MapGeneration: sr.Maps.Get().GetGeneration(), NotReady: sr.Condition().Ineligible(),
 		LowOnMemory: sr.Proc.Config.Memory().GetPressure() != 0,
+		CpuUs:       uint64(sr.Vitals.CPUTime().Microseconds()), Cores: sr.Proc.Config.Cores(),
 	}
 	if c := sr.Stop.Result(); c != nil {
 		r.NotReady, r.AwaitedNodes = cmp.Or(r.NotReady, "the node waits to stop"), c.Awaited
@@ -191,7 +194,7 @@ func (sr *Reporter) LoadReport() *nodev1.LoadResponse {
 	}
 	sr.Gateways.AddLoad(r)
 	for _, l := range mb.Workers.Loops {
-		l.Call(func(w *worker.Worker) { w.AddLoad(r) })
+		l.AddLoad(r)
 	}
 	return r
 }

@@ -46,6 +46,12 @@ func resourceUsage() (cpu time.Duration, majorFaults int64) {
 	return time.Duration(r.Utime.Nano() + r.Stime.Nano()), r.Majflt
 }
 
+// CPUTime returns the total CPU time of the process.
+func (*Watch) CPUTime() time.Duration {
+	cpu, _ := resourceUsage()
+	return cpu
+}
+
 // runnableTime returns the total time for which the threads of the process have waited for a CPU.
 func runnableTime(root fs.FS) (total time.Duration) {
 	files, _ := fs.Glob(root, "proc/self/task/*/schedstat") // the pattern is valid

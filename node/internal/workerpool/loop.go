@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/internal/await"
+	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/node/eventloop"
 	"github.com/mortise-lock/mortise/node/internal/process"
 	"github.com/mortise-lock/mortise/node/worker"
@@ -34,6 +35,9 @@ type Loop struct {
 	wake    chan struct{}
 	stop    chan struct{}
 	done    chan struct{}
+	// busy is the total duration of the steps. Only the loop's goroutine uses it.
+	busy time.Duration
+
 	// These are from the Output of the latest step.
 	drained    atomic.Bool
 	impairment atomic.Uint32
@@ -101,6 +105,11 @@ func (l *Loop) Call(f func(*worker.Worker)) bool {
 	}
 }
 
+// AddLoad adds the worker's part to a node's load report.
+func (l *Loop) AddLoad(r *nodev1.LoadResponse) {
+	l.Call(func(w *worker.Worker) { w.AddLoad(r, l.busy) })
+}
+
 // dueHeartbeats returns the heartbeats to resend because the worker is stalled.
 func (l *Loop) dueHeartbeats(now worker.Time) []worker.RaftMessage {
 	l.repeaterMu.Lock()
@@ -160,6 +169,7 @@ func (l *Loop) run(proc *process.Process, hooks Hooks) {
 			f(l.w)
 		}
 		elapsed := time.Since(wall)
+		l.busy += elapsed
 		hooks.Seconds.Observe(elapsed.Seconds())
 		if elapsed > slowStep {
 			proc.Log.Warn("slow worker step; the node may be short of CPU",

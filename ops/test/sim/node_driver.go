@@ -193,7 +193,7 @@ func (n *node) loadReport() *nodev1.LoadResponse {
 		MapGeneration: n.currentMap.Generation, NotReady: condition.Ineligible(),
 	}
 	for _, l := range n.loops {
-		l.w.AddLoad(r)
+		l.w.AddLoad(r, l.cpu.used)
 	}
 	return r
 }

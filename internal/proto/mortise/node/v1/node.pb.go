@@ -6381,7 +6381,12 @@ type LoadResponse struct {
 	// Rises while the voters of a shard exclude the node, and when one of its leaders resigns.
 	UnfitTicks uint64 `protobuf:"varint,61,opt,name=unfit_ticks,json=unfitTicks,proto3" json:"unfit_ticks,omitempty"`
 	// The sum of the recent reports of gateways to this node.
-	FastNames     *FastNames `protobuf:"bytes,14,opt,name=fast_names,json=fastNames,proto3" json:"fast_names,omitempty"`
+	FastNames *FastNames `protobuf:"bytes,14,opt,name=fast_names,json=fastNames,proto3" json:"fast_names,omitempty"`
+	// The CPU time of the process, and the CPUs that it may use, which can be a fraction.
+	CpuUs uint64  `protobuf:"varint,15,opt,name=cpu_us,json=cpuUs,proto3" json:"cpu_us,omitempty"`
+	Cores float64 `protobuf:"fixed64,16,opt,name=cores,proto3" json:"cores,omitempty"`
+	// The total duration of each worker's steps.
+	WorkerBusyUs  []uint64 `protobuf:"varint,17,rep,packed,name=worker_busy_us,json=workerBusyUs,proto3" json:"worker_busy_us,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6535,6 +6540,27 @@ func (x *LoadResponse) GetFastNames() *FastNames {
 	return nil
 }
 
+func (x *LoadResponse) GetCpuUs() uint64 {
+	if x != nil {
+		return x.CpuUs
+	}
+	return 0
+}
+
+func (x *LoadResponse) GetCores() float64 {
+	if x != nil {
+		return x.Cores
+	}
+	return 0
+}
+
+func (x *LoadResponse) GetWorkerBusyUs() []uint64 {
+	if x != nil {
+		return x.WorkerBusyUs
+	}
+	return nil
+}
+
 type RegionRTT struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Region        string                 `protobuf:"bytes,1,opt,name=region,proto3" json:"region,omitempty"`
@@ -6592,10 +6618,13 @@ type LoadCounters struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Applied commands, acquires, acquires that queued, and bytes of log entries. Only leaders count acquires
 	// and waits.
-	Commands      uint64 `protobuf:"varint,1,opt,name=commands,proto3" json:"commands,omitempty"`
-	Acquires      uint64 `protobuf:"varint,2,opt,name=acquires,proto3" json:"acquires,omitempty"`
-	Waits         uint64 `protobuf:"varint,3,opt,name=waits,proto3" json:"waits,omitempty"`
-	Bytes         uint64 `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Commands uint64 `protobuf:"varint,1,opt,name=commands,proto3" json:"commands,omitempty"`
+	Acquires uint64 `protobuf:"varint,2,opt,name=acquires,proto3" json:"acquires,omitempty"`
+	Waits    uint64 `protobuf:"varint,3,opt,name=waits,proto3" json:"waits,omitempty"`
+	Bytes    uint64 `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	// Requests that a leader serves without the log: renewals, reads and operations of the fast tier. Only the
+	// counters of a shard have them.
+	Unlogged      uint64 `protobuf:"varint,5,opt,name=unlogged,proto3" json:"unlogged,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6658,6 +6687,13 @@ func (x *LoadCounters) GetBytes() uint64 {
 	return 0
 }
 
+func (x *LoadCounters) GetUnlogged() uint64 {
+	if x != nil {
+		return x.Unlogged
+	}
+	return 0
+}
+
 // ShardLoadReport is a leader's load report for its shard.
 type ShardLoadReport struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -6679,7 +6715,9 @@ type ShardLoadReport struct {
 	// The shard's state machine has completed all migrations and assignments with lower IDs.
 	CompletedBelow uint64 `protobuf:"varint,10,opt,name=completed_below,json=completedBelow,proto3" json:"completed_below,omitempty"`
 	// Number of holds in the shard.
-	Holds         uint64 `protobuf:"varint,11,opt,name=holds,proto3" json:"holds,omitempty"`
+	Holds uint64 `protobuf:"varint,11,opt,name=holds,proto3" json:"holds,omitempty"`
+	// The index of the shard's worker in LoadResponse.worker_busy_us.
+	Worker        uint32 `protobuf:"varint,12,opt,name=worker,proto3" json:"worker,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6787,6 +6825,13 @@ func (x *ShardLoadReport) GetCompletedBelow() uint64 {
 func (x *ShardLoadReport) GetHolds() uint64 {
 	if x != nil {
 		return x.Holds
+	}
+	return 0
+}
+
+func (x *ShardLoadReport) GetWorker() uint32 {
+	if x != nil {
+		return x.Worker
 	}
 	return 0
 }
@@ -7624,7 +7669,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"limitValue\",\n" +
 	"\vLoadRequest\x12\x1d\n" +
 	"\n" +
-	"cluster_id\x18\x01 \x01(\tR\tclusterId\"\xa6\x05\n" +
+	"cluster_id\x18\x01 \x01(\tR\tclusterId\"\xf9\x05\n" +
 	"\fLoadResponse\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x18\n" +
 	"\aprocess\x18\x02 \x01(\x06R\aprocess\x12\x19\n" +
@@ -7650,15 +7695,19 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\vunfit_ticks\x18= \x01(\x04R\n" +
 	"unfitTicks\x129\n" +
 	"\n" +
-	"fast_names\x18\x0e \x01(\v2\x1a.mortise.node.v1.FastNamesR\tfastNames\":\n" +
+	"fast_names\x18\x0e \x01(\v2\x1a.mortise.node.v1.FastNamesR\tfastNames\x12\x15\n" +
+	"\x06cpu_us\x18\x0f \x01(\x04R\x05cpuUs\x12\x14\n" +
+	"\x05cores\x18\x10 \x01(\x01R\x05cores\x12$\n" +
+	"\x0eworker_busy_us\x18\x11 \x03(\x04R\fworkerBusyUs\":\n" +
 	"\tRegionRTT\x12\x16\n" +
 	"\x06region\x18\x01 \x01(\tR\x06region\x12\x15\n" +
-	"\x06rtt_us\x18\x02 \x01(\x04R\x05rttUs\"r\n" +
+	"\x06rtt_us\x18\x02 \x01(\x04R\x05rttUs\"\x8e\x01\n" +
 	"\fLoadCounters\x12\x1a\n" +
 	"\bcommands\x18\x01 \x01(\x04R\bcommands\x12\x1a\n" +
 	"\bacquires\x18\x02 \x01(\x04R\bacquires\x12\x14\n" +
 	"\x05waits\x18\x03 \x01(\x04R\x05waits\x12\x14\n" +
-	"\x05bytes\x18\x04 \x01(\x04R\x05bytes\"\xab\x03\n" +
+	"\x05bytes\x18\x04 \x01(\x04R\x05bytes\x12\x1a\n" +
+	"\bunlogged\x18\x05 \x01(\x04R\bunlogged\"\xc3\x03\n" +
 	"\x0fShardLoadReport\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x129\n" +
@@ -7671,7 +7720,8 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x13conf_change_pending\x18\t \x01(\bR\x11confChangePending\x12'\n" +
 	"\x0fcompleted_below\x18\n" +
 	" \x01(\x04R\x0ecompletedBelow\x12\x14\n" +
-	"\x05holds\x18\v \x01(\x04R\x05holds\"\xc9\x01\n" +
+	"\x05holds\x18\v \x01(\x04R\x05holds\x12\x16\n" +
+	"\x06worker\x18\f \x01(\rR\x06worker\"\xc9\x01\n" +
 	"\vCallerCount\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x16\n" +
 	"\x06region\x18\x02 \x01(\tR\x06region\x12\x1a\n" +
