@@ -11,19 +11,18 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// DefaultShards returns the default number of lock shards per region: two per node of the largest region, and
-// at least four.
+// DefaultShards returns the default number of lock shards per region: one for every three nodes of the largest region,
+// and at least three.
 //
-// The count is low because every additional shard makes Raft batches smaller. A multiple of the node count
-// lets every node lead equally many shards. With two each, a failed node's load can be divided between two
-// other nodes. Four shards hold two million locks at half the size at which the planner splits a shard.
+// The count is low because every additional shard makes Raft batches smaller. Three shards let leadership transfers,
+// which take milliseconds, spread a sudden load over three nodes. They also hold two million locks without a split.
 func DefaultShards(nodes []*placementv1.Node) int {
 	sizes, largest := make(map[string]int), 0
 	for _, n := range nodes {
 		sizes[n.GetRegion()]++
 		largest = max(largest, sizes[n.GetRegion()])
 	}
-	return min(max(4, 2*largest), MaxShardsPerRegion)
+	return max(3, (largest+2)/3)
 }
 
 // InitialMap lays out a new cluster: the meta shard and the given number of lock shards per region. The
@@ -34,8 +33,8 @@ func DefaultShards(nodes []*placementv1.Node) int {
 // after losing either one. If all nodes of a region have the same zone or none, replicas are spread over
 // nodes only. The replicas argument (see CheckReplicas) caps the count for lock shards.
 //
-// Each shard's first replica is its PreferredLeader. Leader counts within a region differ by at most one
-// where the replica layout allows it.
+// Each shard's first replica is its PreferredLeader. The preferred leaders of a region's lock shards are on
+// as few nodes as the replica layout allows.
 //
 // The empty prefix is pinned to the region of the first node by name, whose shards own equal hash ranges. A single-node
 // region has no redundancy, so it is chosen only if there is no other kind.
@@ -100,7 +99,7 @@ func InitialMap(clusterID string, nodes []*placementv1.Node, shards, replicas in
 	m.Pins = []*placementv1.Pin{{Region: home}}
 	m.NextShardId = uint32(len(m.Shards))
 	m.NextReplicaId = p.lastReplica + 1
-	balanceLeaders(m)
+	packLeaders(m.Shards[1:])
 	if err := Validate(m); err != nil {
 		return nil, err
 	}

@@ -188,9 +188,8 @@ func TestInitialMapProperties(t *testing.T) {
 		}
 		checkSpread(t, m)
 		checkCoverage(t, m)
-		replicas, leads := make(map[uint64]int), make(map[uint64]int)
+		replicas := make(map[uint64]int)
 		for _, s := range m.Shards {
-			leads[PreferredLeader(s)]++
 			for _, r := range s.Replicas {
 				replicas[r.Node]++
 			}
@@ -198,9 +197,6 @@ func TestInitialMapProperties(t *testing.T) {
 		if extra == 0 {
 			if d := gap(m, replicas); d > 2 {
 				t.Fatalf("replicas per node differ by %d: %v", d, replicas)
-			}
-			if d := gap(m, leads); d > 1 {
-				t.Fatalf("prospective leaders per node differ by %d: %v", d, leads)
 			}
 		}
 	})
@@ -253,7 +249,7 @@ func checkCoverage(t *rapid.T, m *placementv1.Map) {
 	}
 }
 
-func TestDefaultLayoutIsEven(t *testing.T) {
+func TestDefaultLayoutIsPacked(t *testing.T) {
 	for _, size := range []int{3, 5, 6, 9, 15} {
 		for _, replicas := range []int{3, 5} {
 			nodes := zonesOf("eu", slices.Repeat([]string{"a", "b", "c"}, 5)[:size]...)
@@ -268,10 +264,12 @@ func TestDefaultLayoutIsEven(t *testing.T) {
 					t.Errorf("%d nodes: shard %d has %d replicas, want %d", size, s.Id, len(s.Replicas), want)
 				}
 			}
-			for _, n := range m.Nodes {
-				if leads[n.Id] != 2 {
-					t.Errorf("%d nodes, %d replicas: %s leads %d lock shards", size, replicas, n.Name, leads[n.Id])
-				}
+			// With balanced replicas, no node hosts more shards than this.
+			shards := len(m.Shards) - 1
+			hosted := max(shards*min(size, replicas)/size, 1)
+			if want := (shards + hosted - 1) / hosted; len(leads) > want {
+				t.Errorf("%d nodes, %d replicas: the leaders are %v, want at most %d nodes",
+					size, replicas, leads, want)
 			}
 		}
 	}

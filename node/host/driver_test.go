@@ -161,9 +161,8 @@ func TestJoinDrainDecommission(t *testing.T) {
 	check := c.holdLocks(m)
 	c.logEventsOnFailure()
 	added := c.add()
-	c.eventually("the new node has replicas and leads", func() bool {
-		n := placementOf(c.placementStatus(), 4)
-		return n.GetReplicas() >= 2 && n.Leaders >= 1
+	c.eventually("the new node has replicas", func() bool {
+		return placementOf(c.placementStatus(), 4).GetReplicas() >= 2
 	})
 	check()
 

@@ -1,6 +1,9 @@
 package raftgroup
 
 import (
+	"cmp"
+	"slices"
+
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 	"go.etcd.io/raft/v3/tracker"
@@ -23,23 +26,25 @@ func (l *Leader) CanTransferTo(replica uint64) bool {
 }
 
 // BestTransferee returns the reachable voter with the longest log among those that the filter accepts, or 0 if there is
-// none. Successive values of attempt rotate among equally good voters.
+// none. Successive values of attempt rotate among equally good voters. They start with the lowest node ID, so that the
+// leaders of a node tend to stay together.
 func (l *Leader) BestTransferee(attempt int, filter func(Peer) bool) uint64 {
-	var best []uint64
+	var best []Peer
 	var longest uint64
 	for _, p := range l.g.Peers {
 		switch match, _ := l.Progress(p.Replica); {
 		case l.g.host.NodeDown(p.Node) || !filter(p) || !l.CanTransferTo(p.Replica):
 		case match > longest:
-			best, longest = append(best[:0], p.Replica), match
+			best, longest = append(best[:0], p), match
 		case match == longest:
-			best = append(best, p.Replica)
+			best = append(best, p)
 		}
 	}
 	if len(best) == 0 {
 		return 0
 	}
-	return best[(int(l.g.shard)+attempt)%len(best)]
+	slices.SortFunc(best, func(a, b Peer) int { return cmp.Compare(a.Node, b.Node) })
+	return best[attempt%len(best)].Replica
 }
 
 // Replaceable reports whether the other voters that are active, and that the filter accepts, form a majority. Those

@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -143,17 +142,17 @@ func (l layout) links() (raft, active int) {
 	return len(raftLinks), len(activeLinks)
 }
 
-// hotNames returns the names of the shards that the last node leads. The first would also run the placement driver.
-func (l layout) hotNames() (names []shard.Selector, err error) {
+// hotNames returns the names of the first four shards that one node leads.
+func (l layout) hotNames() ([]shard.Selector, error) {
+	const hotShards = 4
+	byLeader := map[uint64][]shard.Selector{}
 	for _, s := range l.shards {
-		if s.leader == l.nodes[len(l.nodes)-1] {
-			names = append(names, placement.Selectors(s.Shard)...)
+		byLeader[s.leader] = append(byLeader[s.leader], placement.Selectors(s.Shard)...)
+		if len(byLeader[s.leader]) == hotShards {
+			return byLeader[s.leader], nil
 		}
 	}
-	if len(names) < 2 {
-		return nil, errors.New("the node that was chosen for the hot shards leads fewer than two shards")
-	}
-	return names, nil
+	return nil, fmt.Errorf("no node leads %d shards", hotShards)
 }
 
 // addCounts completes a sample with the counts since before, and with the links between the nodes.

@@ -15,8 +15,8 @@ import (
 // parent nodes, but keeps a single worker below Mortise's default quota for one name.
 const privateNames = 4
 
-// defaultShards is the number of lock shards that `mortise server init` creates for three nodes.
-const defaultShards = 6
+// fewShards is the smallest number of lock shards in the rows that vary it on idle servers.
+const fewShards = 6
 
 // Many short samples resolve a difference better than a few long ones, because the speed of a machine drifts.
 const (
@@ -138,14 +138,14 @@ var rows = []row{
 		t.shards, t.skewed = 24, true // four hot shards
 	}),
 	timeline("grow", "growing from three to six nodes", []*system{mortise}, 3, func(t *trial) {
-		t.shards, t.join = 12, 3 // the default shards of six nodes
+		t.join = 3
 	}),
 }
 
 var (
 	allServices   = []*system{mortise, etcd, floor, zooKeeper, redisServer, postgres}
 	withOneShard  = append(slices.Clone(allServices), oneShard)
-	shardCounts   = []int{defaultShards, 256, 1024, 4096}
+	shardCounts   = []int{fewShards, 256, 1024, 4096}
 	sessionCounts = []int{100, 400, 1200}
 	lockCounts    = []int{2000, 20_000, 200_000}
 

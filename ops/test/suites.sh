@@ -61,7 +61,7 @@ smoke_scenarios=(
 sdk_tests=(TestSDKs TestPackages TestRedisOutage TestRedisRepeatedRelease)
 short_fleet=(
 	TestFleetThreeNodes TestFleetFiveNodes TestFleetOverload TestFleetSaturated TestFleetFastFlood TestFleetStall
-	TestFleetNewcomers
+	TestFleetNewcomers TestFleetPacked TestFleetSpreading TestFleetOnlyLeaderFails
 )
 short_drills=(TestSlowIncidentDeadNode TestSlowIncidentFullDisk TestSlowIncidentLinks TestSlowIncidentProcesses)
 # This test takes over a minute with the race detector. A few rounds suffice to overlap writes with compactions, so only

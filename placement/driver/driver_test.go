@@ -534,8 +534,11 @@ func hotName(s *placementv1.Shard) (name string) {
 
 func TestDownNodeHasNoLoad(t *testing.T) {
 	run(t, 3, 3, func(c *cluster, d *Driver) {
-		advance(20 * time.Second)
 		unlock := c.lock()
+		c.groups[3].LeaderNode = 3
+		unlock()
+		advance(20 * time.Second)
+		unlock = c.lock()
 		c.down[3] = true
 		unlock()
 		advance(8 * time.Second)

@@ -45,15 +45,20 @@ func (d *Driver) PlanBalance(
 			m.Settings.Balance.PausedBy = ""
 		}
 		d.lastPlanID++
+		state := lt.ctl.Executor.ClusterState(d.env.Now(), m, lt.ctl.Loads)
 		p := savedPlan{
-			id: fmt.Sprintf("%d-%d", lt.ctl.Term, d.lastPlanID), generation: m.Generation,
-			Plan: planner.Make(lt.ctl.Executor.ClusterState(d.env.Now(), m, lt.ctl.Loads)),
+			id: fmt.Sprintf("%d-%d", lt.ctl.Term, d.lastPlanID), generation: m.Generation, Plan: planner.Make(state),
 		}
 		lt.plans = append(lt.plans, p)
 		if len(lt.plans) > maxPlans {
 			lt.plans = lt.plans[1:]
 		}
-		r = &placementv1.PlanBalanceResponse{Id: p.id, MapGeneration: p.generation, Notes: p.Notes}
+		r = &placementv1.PlanBalanceResponse{
+			Id: p.id, MapGeneration: p.generation, Notes: p.Notes, Leaders: planner.ExplainLeaders(state),
+		}
+		if actor := placement.PausedBy(lt.ctl.Map); actor != "" {
+			r.Notes = append(r.Notes, "the balancer is paused by "+actor+", so it starts none of this by itself")
+		}
 		for _, c := range p.Cancels {
 			r.Changes = append(r.Changes, &placementv1.PlannedChange{
 				Kind: placementv1.PlannedKind_PLANNED_KIND_CANCEL, Operator: c.Operator, Rule: "stale",

@@ -113,7 +113,7 @@ func (in *Initializer) Run(ctx context.Context, q *placementv1.InitRequest) (*pl
 			"%d of %d nodes are not bootstrapped; fix the errors and rerun the same init: %s",
 			len(pendingNodes(plan)), len(plan.Map.Nodes), strings.Join(failures, "; "))
 	}
-	in.spreadLeaders(ctx, plan.Map)
+	in.placeLeaders(ctx, plan.Map)
 	return &placementv1.InitResponse{Map: plan.Map}, nil
 }
 
@@ -254,23 +254,23 @@ func (in *Initializer) NewPlan(ctx context.Context, q *placementv1.InitRequest) 
 }
 
 const (
-	spreadLeadersTimeout     = 10 * time.Second
-	spreadLeadersBackoff     = 200 * time.Millisecond
-	spreadLeadersConcurrency = 32
+	placeLeadersTimeout     = 10 * time.Second
+	placeLeadersBackoff     = 200 * time.Millisecond
+	placeLeadersConcurrency = 32
 )
 
-// spreadLeaders transfers each lock shard of a new cluster to its preferred leader. Nodes bootstrap in order, so the
-// first one wins most elections, and the balancer would correct that only after a minute, under load. It is best
-// effort and uses at most half of the time that ctx has left.
-func (in *Initializer) spreadLeaders(ctx context.Context, m *placementv1.Map) {
-	timeout := spreadLeadersTimeout
+// placeLeaders transfers each lock shard of a new cluster to its preferred leader. The first elections can scatter the
+// leaders, and the balancer would gather them only after a minute. It is best effort, and uses at most half of the time
+// that ctx has left.
+func (in *Initializer) placeLeaders(ctx context.Context, m *placementv1.Map) {
+	timeout := placeLeadersTimeout
 	if deadline, ok := ctx.Deadline(); ok {
 		timeout = min(timeout, time.Until(deadline)/2)
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	var wg sync.WaitGroup
-	slots := make(chan struct{}, spreadLeadersConcurrency)
+	slots := make(chan struct{}, placeLeadersConcurrency)
 	for _, s := range m.Shards[1:] {
 		if len(s.Replicas) == 1 {
 			continue
@@ -285,7 +285,7 @@ func (in *Initializer) spreadLeaders(ctx context.Context, m *placementv1.Map) {
 				if _, err := target.TransferLeader(ctx, q); err == nil {
 					return
 				}
-				await.Sleep(ctx, spreadLeadersBackoff)
+				await.Sleep(ctx, placeLeadersBackoff)
 			}
 		})
 	}

@@ -34,6 +34,8 @@ type Config struct {
 	// the node that now leads the shard owning those names, and the time at which that node became leader.
 	// Half of the commands are acquires, uniform over the hash range. Nil means no load.
 	Load func(shard uint32, now time.Duration, leader uint64, since time.Duration) float64
+	// Base returns the fraction of a node's CPUs that other work uses, such as that of its gateway. It may be nil.
+	Base func(node uint64) float64
 	// Shares maps prefixes, which must not nest, to their fraction of all names and load. It may be nil.
 	Shares map[string]float64
 	// HotLocks returns the contended locks, whose load is added to Load. It may be nil.
@@ -79,6 +81,10 @@ type node struct {
 	mute bool
 	// slow keeps new replicas on the node from ever catching up.
 	slow bool
+	// demand is the present work as a fraction of the node's capacity. It exceeds 1 if the node is saturated.
+	demand float64
+	// workerBusy and cpu are the total times for which its only worker and its process have run.
+	workerBusy, cpu time.Duration
 }
 
 // event is a scheduled callback.
@@ -107,6 +113,9 @@ func New(cfg Config) (*Cluster, error) {
 	c := &Cluster{cfg: cfg, random: cfg.Seed, machine: machine, nodes: make(map[uint64]*node)}
 	if c.cfg.Load == nil {
 		c.cfg.Load = func(uint32, time.Duration, uint64, time.Duration) float64 { return 0 }
+	}
+	if c.cfg.Base == nil {
+		c.cfg.Base = func(uint64) float64 { return 0 }
 	}
 	if c.cfg.Plan == nil {
 		c.cfg.Plan = planner.Make

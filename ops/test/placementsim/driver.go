@@ -117,6 +117,8 @@ func (c *Cluster) report(t *load.Tracker) {
 				Node: n.Id, Process: m.process, ClockUs: uint64((c.now - m.since).Microseconds()),
 				MapGeneration: c.Map().Generation,
 				LedShards:     leads[n.Id],
+				CpuUs:         uint64(m.cpu.Microseconds()), Cores: 1,
+				WorkerBusyUs: []uint64{uint64(m.workerBusy.Microseconds())},
 			})
 		}
 	}

@@ -50,11 +50,11 @@ func TestHotShardsDontBounce(t *testing.T) {
 		}, 0, 1, 6, 0},
 		{"two that take turns every 10 min", func(s uint32, now time.Duration, _ uint64, _ time.Duration) float64 {
 			return hot * indicator((s == 1 || s == 2) && uint32(now/(10*time.Minute))%2 == s-1)
-		}, 0, 1, 14, 48},
+		}, 0, 12, 14, 48}, // in each turn, the idle shard is gathered and the hot shard has a node to itself
 		{"load that appears a minute after a move",
 			func(s uint32, _ time.Duration, _ uint64, since time.Duration) float64 {
 				return 100 + hot*indicator(s == 1 || s == 2) // placeholder; the subtest overrides this function
-			}, 1, 1, 14, 0},
+			}, 1, 10, 14, 0}, // a hot shard is gathered while its load pauses, and the other shards then leave it
 		{"waves", func(s uint32, now time.Duration, _ uint64, _ time.Duration) float64 {
 			return 1000 + 300*math.Sin(now.Minutes()/3+float64(s))
 		}, 0, 20, 10, 20},
@@ -281,7 +281,7 @@ func TestDriverFailover(t *testing.T) {
 	checkConverged(t, c)
 }
 
-// TestColdStart checks that leaders are balanced within minutes of a full cluster restart, however the elections
+// TestColdStart checks that leaders are gathered within minutes of a full cluster restart, however the elections
 // end.
 func TestColdStart(t *testing.T) {
 	for _, staggered := range []time.Duration{0, 10 * time.Second} {
@@ -314,16 +314,16 @@ func TestColdStart(t *testing.T) {
 		}
 		elected := c.now - began
 		c.lead(c.groups[0], 2)
-		for _, g := range c.groups[1:] {
-			c.lead(g, 1) // worst case: one node wins every election
+		for i, g := range c.groups[1:] {
+			c.lead(g, uint64(1+i%5)) // worst case: all nodes win equally many elections
 		}
-		for most, _ := led(); most > 1001*120/500 && c.now-began < time.Hour; most, _ = led() {
+		for most, _ := led(); most < 1000 && c.now-began < time.Hour; most, _ = led() {
 			c.Run(time.Second)
 		}
-		even := c.now - began
-		t.Logf("nodes started every %v: all 1,001 shards led after %v, and within 20%% of even after %v, from one "+
-			"node leading all", staggered, elected, even)
-		if elected > 5*staggered+5*time.Second || even > 10*time.Minute {
+		packed := c.now - began
+		t.Logf("nodes started every %v: all 1,001 shards led after %v, and gathered after %v",
+			staggered, elected, packed)
+		if elected > 5*staggered+5*time.Second || packed > 10*time.Minute {
 			t.Errorf("elections or rebalancing exceeded the time limit")
 		}
 	}

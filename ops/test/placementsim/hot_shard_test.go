@@ -21,7 +21,8 @@ func TestQuietShardsStay(t *testing.T) {
 	c.Result.Reset()
 	c.Run(time.Hour)
 	if r := c.Result; r.Migrations+r.Transfers+r.Moves > 0 {
-		t.Errorf("%d migrations, %d transfers and %d moves in the second hour", r.Migrations, r.Transfers, r.Moves)
+		t.Errorf("%d migrations, %d transfers and %d moves in the second hour: %v",
+			r.Migrations, r.Transfers, r.Moves, c.Events)
 	}
 }
 

@@ -10,6 +10,16 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
+// The model of a node's capacity.
+const (
+	// capacity is the load that one node can lead, in commands/s.
+	capacity = 6000
+	// followerCost is the cost of a command at a follower, as a fraction of its cost at the leader.
+	followerCost = 0.1
+	// leadingCost is the fraction of a node's capacity that it loses to rounds of Raft if it leads any load.
+	leadingCost = 0.05
+)
+
 // loadCounters holds the simulated load of a group.
 type loadCounters struct {
 	rate                      float64 // current commands/s
@@ -44,6 +54,30 @@ func (c *Cluster) generateLoad() {
 			g.addHotLockLoad(f, c.now)
 		}
 		g.commands += g.rate
+	}
+	c.chargeNodes()
+}
+
+// chargeNodes adds one second of the groups' load to their nodes.
+func (c *Cluster) chargeNodes() {
+	led, followed := make(map[uint64]float64), make(map[uint64]float64)
+	for _, g := range c.groups {
+		for _, m := range g.members {
+			if m.node == g.leader {
+				led[m.node] += g.rate
+			} else {
+				followed[m.node] += g.rate
+			}
+		}
+	}
+	for id, n := range c.nodes {
+		worker := (led[id] + followerCost*followed[id]) / capacity
+		if led[id] > 0 {
+			worker += leadingCost
+		}
+		n.demand = worker + c.cfg.Base(id)
+		n.workerBusy += time.Duration(min(worker, 1) * float64(time.Second))
+		n.cpu += time.Duration(min(n.demand, 1) * float64(time.Second))
 	}
 }
 

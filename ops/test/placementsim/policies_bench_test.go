@@ -59,8 +59,8 @@ func greedy(p planner.ClusterState) planner.Plan {
 	return plan
 }
 
-// BenchmarkPolicies prints, for each scenario and policy, the time to rebalance, the number of changes, and
-// the ratio of the busiest node's load to its region's mean.
+// BenchmarkPolicies prints, for each scenario and policy, the time for which a node was saturated, the number of
+// changes, and the number of nodes that lead in the end.
 //
 //	go test -tags system -v -timeout 0 ./ops/test/placementsim -run '^$' -bench Policies
 func BenchmarkPolicies(b *testing.B) {
@@ -77,8 +77,8 @@ func BenchmarkPolicies(b *testing.B) {
 	hot := func(is bool) float64 { return 100 + 5000*indicator(is) }
 	small, medium, large := map[string]int{"eu": 10}, map[string]int{"ap": 33, "eu": 33, "us": 33},
 		map[string]int{"ap": 166, "eu": 166, "us": 166}
-	fmt.Println("| scenario | nodes, shards | policy | imbalanced for | transfers | moves | migrations | imbalance: " +
-		"worst, mean | dead replicas | without leader |")
+	fmt.Println("| scenario | nodes, shards | policy | saturated for | transfers | moves | migrations | " +
+		"leading nodes | dead replicas | without leader |")
 	fmt.Println("|---|---|---|---|---|---|---|---|---|---|")
 	for _, s := range []struct {
 		name   string
@@ -156,13 +156,9 @@ func BenchmarkPolicies(b *testing.B) {
 			c.Result.Reset()
 			c.Run(s.length)
 			r := c.Result
-			balanced := "whole run"
-			if r.LastImbalance < c.now-time.Minute {
-				balanced = max(0, r.LastImbalance-begin).Round(time.Second).String()
-			}
-			fmt.Printf("| %s | %d, %d | %s | %s | %d | %d | %d | %.2f, %.2f | %s | %s |\n",
-				s.name, len(c.nodes), s.shards*len(s.nodes)+1, p.name, balanced,
-				r.Transfers, r.Moves, r.Migrations, r.Worst, r.Mean(), minutes(r.DownVoterSeconds),
+			fmt.Printf("| %s | %d, %d | %s | %s | %d | %d | %d | %d | %s | %s |\n",
+				s.name, len(c.nodes), s.shards*len(s.nodes)+1, p.name, minutes(r.SaturatedSeconds),
+				r.Transfers, r.Moves, r.Migrations, c.LeadingNodes(), minutes(r.DownVoterSeconds),
 				minutes(r.LeaderlessSeconds))
 			for _, v := range r.Violations {
 				b.Errorf("%s, %s: %s", s.name, p.name, v)

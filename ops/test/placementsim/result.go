@@ -3,31 +3,22 @@ package placementsim
 import (
 	"fmt"
 	"math"
+	"slices"
 	"time"
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/placement"
 )
 
-// maxImbalance bounds the busiest node's load in a balanced region, as a multiple of the mean node load or the
-// heaviest shard's load, whichever is higher.
-const maxImbalance = 1.25
-
-// baseLoad is added to every shard's load when measuring balance, so that idle leaders count too. It is in
-// commands/s.
-const baseLoad = 10
-
 // Result holds the measurements of a run.
 type Result struct {
 	// Transfers counts completed leadership transfers. Moves and Migrations count started replica moves and
 	// migrations.
 	Transfers, Moves, Migrations int
-	// Worst is the peak ratio of the busiest node's load to its region's mean.
-	Worst   float64
-	sum     float64 // of that ratio, sampled once per second
-	seconds int     // number of samples
-	// LastImbalance is the last moment at which a region was not balanced.
-	LastImbalance time.Duration
+	// SaturatedSeconds counts the seconds in which any node had more work than it can do, and LastSaturated is the
+	// last of them.
+	SaturatedSeconds int
+	LastSaturated    time.Duration
 	// LeaderlessSeconds counts shard-seconds without a leader.
 	LeaderlessSeconds int
 	// DownVoterSeconds counts voter-seconds on nodes that are down.
@@ -41,9 +32,6 @@ type Result struct {
 	excess   map[uint32]int
 }
 
-// Mean returns the time-averaged ratio of the busiest node's load to its region's mean.
-func (r *Result) Mean() float64 { return r.sum / float64(max(1, r.seconds)) }
-
 // Reset begins a new measurement.
 func (r *Result) Reset() { *r = Result{excess: r.excess} }
 
@@ -51,42 +39,21 @@ func (c *Cluster) violation(format string, args ...any) {
 	c.Result.Violations = append(c.Result.Violations, fmt.Sprintf("%v ", c.now)+fmt.Sprintf(format, args...))
 }
 
-// imbalance returns the highest ratio of a node's load to its region's mean, and whether all regions are
-// balanced.
-func (c *Cluster) imbalance() (worst float64, balanced bool) {
-	led, heaviest := make(map[uint64]float64), make(map[string]float64)
-	for _, g := range c.groups {
+// LeadingNodes returns the number of nodes that lead a lock shard.
+func (c *Cluster) LeadingNodes() int {
+	leading := make(map[uint64]bool)
+	for _, g := range c.groups[1:] {
 		if g.leader != 0 {
-			led[g.leader] += g.rate + baseLoad
-			region := c.nodes[g.leader].Region
-			heaviest[region] = max(heaviest[region], g.rate+baseLoad)
+			leading[g.leader] = true
 		}
 	}
-	sum, count, top := make(map[string]float64), make(map[string]float64), make(map[string]float64)
-	for _, n := range c.Map().Nodes {
-		if c.up(n.Id) && placement.Active(n) {
-			sum[n.Region] += led[n.Id]
-			count[n.Region]++
-			top[n.Region] = max(top[n.Region], led[n.Id])
-		}
-	}
-	worst, balanced = 1, true
-	for region := range sum {
-		if sum[region] > 0 {
-			mean := sum[region] / count[region]
-			worst = max(worst, top[region]/mean)
-			balanced = balanced && top[region] <= maxImbalance*max(mean, heaviest[region])
-		}
-	}
-	return worst, balanced
+	return len(leading)
 }
 
 func (c *Cluster) measure() {
 	r := &c.Result
-	share, balanced := c.imbalance()
-	r.Worst, r.sum, r.seconds = max(r.Worst, share), r.sum+share, r.seconds+1
-	if !balanced {
-		r.LastImbalance = c.now
+	if slices.ContainsFunc(c.Map().Nodes, func(n *placementv1.Node) bool { return c.nodes[n.Id].demand > 1 }) {
+		r.SaturatedSeconds, r.LastSaturated = r.SaturatedSeconds+1, c.now
 	}
 	for _, g := range c.groups {
 		if g.removed {

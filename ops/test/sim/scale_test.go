@@ -133,7 +133,7 @@ type nodeLoad struct{ commands, bytes, messages, renewals int }
 func busiestNodeLoad(t *testing.T, nodes int) (busiest nodeLoad) {
 	const shards, seconds = 60, 4
 	w := scaleScenario(t, Config{Nodes: nodes, Shards: shards, Replicas: 3, Driver: true})
-	w.Run(40 * second) // the balancer spreads the leaders
+	w.Run(40 * second) // the balancer gathers no leaders within the first minute
 	f := newFleet(t, w, 100, 100)
 	loads := make([]nodeLoad, nodes)
 	addCounters := func(sign int) {

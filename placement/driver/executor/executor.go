@@ -69,8 +69,8 @@ type review struct {
 func New() *Executor {
 	return &Executor{
 		history: planner.History{
-			LastBalanced: make(map[uint32]time.Duration), LastTransferred: make(map[uint32]time.Duration),
-			LastFailed: make(map[planner.Target]time.Duration), LastMigrated: make(map[uint32]time.Duration),
+			LastBalanced: make(map[uint32]time.Duration),
+			LastFailed:   make(map[planner.Target]time.Duration), LastMigrated: make(map[uint32]time.Duration),
 			ColdSince: make(map[uint32]time.Duration),
 		},
 		tasks:      make(map[uint32]*task),
@@ -209,16 +209,13 @@ func (e *Executor) handleResponse(a Response) {
 	}
 }
 
-// startCooldown records a load-balancing change, so that the planner does not rebalance the shard again too
-// soon, and schedules the event that reports the resulting load. It ignores changes made for other reasons.
+// startCooldown records a move that balances replicas, so that the planner does not rebalance the shard again too soon,
+// and schedules the event that reports the resulting load. It ignores moves made for other reasons.
 func (e *Executor) startCooldown(shard uint32, explanation planner.Explanation) {
 	if explanation.Influence == nil {
 		return
 	}
 	e.history.LastBalanced[shard] = e.in.Now
-	if explanation.Influence.Leaders {
-		e.history.LastTransferred[shard] = e.in.Now
-	}
 	if len(e.reviews) < maxReviews {
 		e.reviews = append(e.reviews, review{e.in.Now + reviewDelay, shard, explanation.Influence})
 	}
@@ -264,11 +261,9 @@ func (e *Executor) updateHistory() {
 	maps.DeleteFunc(e.history.LastMigrated, func(_ uint32, at time.Duration) bool {
 		return e.in.Now-at >= planner.MigrationCooldown
 	})
-	for _, balanced := range []map[uint32]time.Duration{e.history.LastBalanced, e.history.LastTransferred} {
-		maps.DeleteFunc(balanced, func(_ uint32, at time.Duration) bool {
-			return e.in.Now-at >= planner.BalanceCooldown
-		})
-	}
+	maps.DeleteFunc(e.history.LastBalanced, func(_ uint32, at time.Duration) bool {
+		return e.in.Now-at >= planner.BalanceCooldown
+	})
 	maps.DeleteFunc(e.history.LastFailed, func(_ planner.Target, at time.Duration) bool {
 		return e.in.Now-at >= planner.FailureBackoff
 	})

@@ -24,7 +24,6 @@ func (e *Executor) beginTransfer(t planner.Transfer) {
 		placement.NodeName(e.in.Map, t.From), placement.NodeName(e.in.Map, t.To), t.Explanation)
 	id := e.requestTransfer(t.Shard, t.From, t.To)
 	e.transfers = append(e.transfers, &transfer{Transfer: t, id: id, at: e.in.Now})
-	e.startCooldown(t.Shard, t.Explanation)
 }
 
 func (e *Executor) requestTransfer(shard uint32, from, to uint64) uint64 {

@@ -61,37 +61,37 @@ func imbalanced(from, to, mean scores, tolerance float64, started bool) bool {
 
 func percent(s, mean scores) int { return int(100 * s.slow / mean.slow) }
 
-// explainBalance explains a balancing change by its effect on both nodes' load.
-func explainBalance(leaders bool, from, to *node, mean, work scores) Explanation {
-	f := &Influence{Leaders: leaders, From: from.Id, To: to.Id}
-	a, b := f.loadOf(from), f.loadOf(to)
+// explainBalance explains a replica move by its effect on both nodes' load.
+func explainBalance(from, to *node, mean, work scores) Explanation {
+	a, b := from.replicaLoad, to.replicaLoad
 	return Explanation{
-		Reason: fmt.Sprintf("%s has above-average %s", from.Name, f.metric()),
+		Reason: from.Name + " has above-average replica load",
 		Effect: fmt.Sprintf("%s goes from %d%% to %d%% of the region average, %s from %d%% to %d%%",
 			from.Name, percent(a, mean), percent(a.minus(work), mean), to.Name, percent(b, mean),
 			percent(b.plus(work), mean)),
-		Influence: f,
+		Influence: &Influence{From: from.Id, To: to.Id},
 	}
 }
 
 // mostLoaded returns the indexes of the nodes that take part in balancing and are above their region's mean
 // load, most loaded first.
-func (ps *planState) mostLoaded(levels map[string]regionLoad, loadOf func(*node) scores) []int {
+func (ps *planState) mostLoaded(levels map[string]regionLoad) []int {
 	var full []int
 	for i := range ps.nodes {
-		if n := &ps.nodes[i]; n.steady && above(loadOf(n), levels[n.Region].mean, 0) {
+		if n := &ps.nodes[i]; n.steady && above(n.replicaLoad, levels[n.Region].mean, 0) {
 			full = append(full, i)
 		}
 	}
 	slices.SortStableFunc(full, func(i, j int) int {
-		return cmp.Compare(loadOf(&ps.nodes[j]).slow, loadOf(&ps.nodes[i]).slow)
+		return cmp.Compare(ps.nodes[j].replicaLoad.slow, ps.nodes[i].replicaLoad.slow)
 	})
 	return full
 }
 
 // movable returns the shards in list that could narrow a load gap between two nodes, those closest to gap/2
 // first. Shards below a quarter of the average weight are skipped, because moving them achieves little.
-func (ps *planState) movable(list []int, gap float64, weight func(*shard) float64, filter func(*shard) bool) []int {
+func (ps *planState) movable(list []int, gap float64, filter func(*shard) bool) []int {
+	weight := func(s *shard) float64 { return s.replicaLoad.peak() }
 	total, fit := 0.0, make([]int, 0, len(list))
 	for _, j := range list {
 		total += weight(&ps.shards[j])

@@ -10,20 +10,23 @@ import (
 	"github.com/mortise-lock/mortise/placement/load"
 )
 
-// uniform returns a cluster with two million holds and 28,000 acquires/s, spread evenly over its lock shards.
+// uniform returns a cluster with two million holds and 28,000 acquires/s, spread evenly over its lock shards. That
+// load is just more than one node can lead.
 func uniform(nodes, shards int) cluster {
 	rate := func(s uint32) float64 { return 28_000 / float64(shards) * indicator(s != 0) }
 	return cluster{nodes: nodes, shards: shards, holds: uint64(2_000_000 / shards), rate: rate,
-		heat: func(s uint32) (float64, float64, float64) { return rate(s), 0, 0 }}
+		capacity: 50_000,
+		heat:     func(s uint32) (float64, float64, float64) { return rate(s), 0, 0 }}
 }
 
-func TestUniformLoadChangesNothing(t *testing.T) {
+// TestUniformLoadCausesNoSplit checks that transfers alone handle a load that no single shard dominates.
+func TestUniformLoadCausesNoSplit(t *testing.T) {
 	for _, nodes := range []int{1, 3, 4, 5} {
 		for _, shards := range []int{placement.DefaultShards(make([]*placementv1.Node, nodes)), 16} {
 			// No node is steady yet at 20 s.
 			for _, age := range []time.Duration{20 * time.Second, 3 * time.Minute} {
 				p := uniform(nodes, shards).state(t, age)
-				if plan := Make(p); len(plan.Migrations)+len(plan.Transfers) > 0 {
+				if plan := Make(p); len(plan.Migrations) > 0 {
 					t.Errorf("%d nodes, %d shards, after %v:\n%s", nodes, shards, age, describe(plan))
 				}
 			}
@@ -31,17 +34,34 @@ func TestUniformLoadChangesNothing(t *testing.T) {
 	}
 }
 
-// A restart leaves leaders uneven for a while, which leader transfers correct without a split.
-func TestRestartCausesNoSplit(t *testing.T) {
-	for _, shards := range []int{5, 10} {
-		for _, silent := range []map[uint64]time.Duration{nil, {5: 0}} {
-			c := uniform(5, shards)
-			c.silent = silent
-			c.lead = func(s *placementv1.Shard) uint64 { return min(4, placement.PreferredLeader(s)) }
-			p := c.state(t, 2*time.Minute)
-			if plan := Make(p); len(plan.Migrations) > 0 {
-				t.Errorf("%d shards, down %v:\n%s", shards, silent, describe(plan))
-			}
+func TestOverloadedLeaderIsSplit(t *testing.T) {
+	c := uniform(3, 1)
+	c.holds, c.overloaded = 0, map[uint64]time.Duration{1: time.Hour}
+	if plan := Make(c.state(t, 2*time.Minute)); len(plan.Migrations) != 1 {
+		t.Errorf("want a split, got:\n%s", describe(plan))
+	}
+}
+
+// TestSplitNeedsBusyWorkerAndSpareCPU checks B10.
+func TestSplitNeedsBusyWorkerAndSpareCPU(t *testing.T) {
+	for _, c := range []struct {
+		name           string
+		nodes, workers int
+		capacity       float64
+		base           map[uint64]float64
+		want           bool
+	}{
+		{"busy worker", 3, 1, 56_000, nil, true},
+		{"worker with room", 3, 1, 80_000, nil, false},
+		{"busy gateway", 3, 1, 200_000, map[uint64]float64{1: 0.9}, false},
+		{"no spare CPU", 3, 1, 56_000, map[uint64]float64{2: 0.8, 3: 0.8}, false},
+		{"only one worker", 1, 1, 56_000, nil, false},
+		{"idle workers of the same node", 1, 4, 56_000, nil, true},
+	} {
+		cl := uniform(c.nodes, 1)
+		cl.holds, cl.workers, cl.capacity, cl.base = 0, c.workers, c.capacity, c.base
+		if plan := Make(cl.state(t, 2*time.Minute)); (len(plan.Migrations) > 0) != c.want {
+			t.Errorf("%s: want split=%t, got:\n%s", c.name, c.want, describe(plan))
 		}
 	}
 }
@@ -61,10 +81,6 @@ func TestLargeShardsSplitOneAtATime(t *testing.T) {
 
 func TestOverloadPausesOptionalChanges(t *testing.T) {
 	const end = 2 * time.Minute
-	skewed := uniform(3, 6)
-	skewed.lead = func(*placementv1.Shard) uint64 { return 1 }
-	hot := uniform(3, 1)
-	hot.holds = 0
 	join := &placementv1.AddNodeCommand{
 		Node: &placementv1.Node{JoinNonce: 1, Name: "n04", Address: "n4:1", Region: "eu", Zone: "a"},
 	}
@@ -72,9 +88,8 @@ func TestOverloadPausesOptionalChanges(t *testing.T) {
 		cluster
 		commands []placement.Command
 	}{
-		"split for load":  {cluster: hot},
 		"split for size":  {cluster: cluster{nodes: 3, shards: 3, holds: 1_000_001}},
-		"leader transfer": {cluster: skewed},
+		"leader transfer": {cluster: uniform(3, 6)},
 		"replica move":    {uniform(3, 6), []placement.Command{join}},
 	} {
 		c.overloaded = map[uint64]time.Duration{2: end, 3: end}

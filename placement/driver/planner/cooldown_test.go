@@ -7,29 +7,19 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 )
 
-// TestBalanceCooldown checks that leadership may follow a replica move immediately, while a leadership transfer starts
-// the cooldown for both kinds of change.
 func TestBalanceCooldown(t *testing.T) {
-	c := cluster{nodes: 4, shards: 12, rate: func(uint32) float64 { return 100 }}
-	c.lead = func(s *placementv1.Shard) uint64 {
-		for _, r := range s.Replicas {
-			if r.Node != 4 {
-				return r.Node
-			}
-		}
-		return 0
+	join := &placementv1.AddNodeCommand{
+		Node: &placementv1.Node{JoinNonce: 1, Name: "n04", Address: "n4:1", Region: "eu", Zone: "a"},
 	}
-	p := c.state(t, 2*time.Minute)
-	now := map[uint32]time.Duration{}
+	p := cluster{nodes: 3, shards: 12}.state(t, 2*time.Minute, join)
+	if plan := Make(p); len(plan.Moves) == 0 {
+		t.Errorf("want a move to the new node, got: %s", describe(plan))
+	}
+	p.LastBalanced = map[uint32]time.Duration{}
 	for _, s := range p.Map.Shards {
-		now[s.Id] = p.Now
+		p.LastBalanced[s.Id] = p.Now
 	}
-	p.LastBalanced = now
-	if plan := Make(p); len(plan.Transfers) == 0 || plan.Transfers[0].To != 4 {
-		t.Errorf("want a transfer to node 4 after replica moves, got: %s", describe(plan))
-	}
-	p.LastTransferred = now
-	if plan := Make(p); len(plan.Transfers) > 0 || len(plan.Moves) > 0 {
-		t.Errorf("want no changes during the cooldown, got: %s", describe(plan))
+	if plan := Make(p); len(plan.Moves) > 0 {
+		t.Errorf("want no move during the cooldown, got: %s", describe(plan))
 	}
 }

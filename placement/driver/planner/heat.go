@@ -20,7 +20,7 @@ const (
 	// another Raft group costs more than it saves.
 	hotThreshold = 500
 	// hotShare is a second threshold: a hot shard must also have this fraction of the heat that an average
-	// node of its region leads. Leadership transfers can balance smaller shards.
+	// node of its region leads. Smaller shards hardly affect their nodes.
 	hotShare = 0.5
 	// coldThreshold is the heat below which a shard may be merged. The wide gap to hotThreshold prevents oscillation.
 	coldThreshold = hotThreshold / 10
@@ -33,9 +33,6 @@ const (
 	minMigratedShare = 0.1
 	// maxAddedShardsPerNode bounds the shards created for migrations, per node in the region.
 	maxAddedShardsPerNode = 16
-	// minSplitHeat is the lowest heat at which a shard is split. One shard sustains about six times as much on two
-	// cores, and each half of a split shard batches less efficiently.
-	minSplitHeat = 2000
 	// maxShardHolds is the size above which a shard is split regardless of load. It is about 160 MB of state with
 	// 60-byte names, so a snapshot is written or sent within seconds.
 	maxShardHolds = 1_000_000
@@ -60,7 +57,8 @@ func (ps *planState) heatByLeader() []scores {
 }
 
 // heatLimits returns, by region, the heat above which a shard counts as hot.
-func (ps *planState) heatLimits(shares []scores) map[string]scores {
+func (ps *planState) heatLimits() map[string]scores {
+	shares := ps.heatByLeader()
 	limits := make(map[string]scores)
 	for _, n := range ps.nodes {
 		limits[n.Region] = scores{}.atLeast(hotThreshold)

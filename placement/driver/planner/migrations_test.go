@@ -68,22 +68,27 @@ func TestHotShard(t *testing.T) {
 	}{
 		{"as busy as others", 50, 0, 0, 50, 0},
 		{"just busy", 450, 0, 0, 50, 0},
-		{"far below its capacity", 1750, 0, 0.01, 50, 0},
-		{"hot", 2500, 0, 0.01, 50, split},
+		{"below its capacity", 1750, 0, 0.01, 50, 0},
+		{"hot", 2500, 0, 0.01, 10, split},
 		{"hot by one name", 2000, 0, 0.8, 50, isolate},
 		{"hot as all others are", 2000, 0, 0, 2000, 0},
 		{"one contended lock", 100, 100, 0.95, 50, isolate},
 		{"one contended lock among other load", 150, 50, 0.35, 50, isolate},
-		{"many contended locks", 400, 400, 0.02, 50, split},
+		{"many contended locks", 400, 400, 0.02, 50, 0},
 		{"occasional contention", 60, 5, 0.5, 50, 0},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			cl := cluster{nodes: 3, shards: 12, heat: func(s uint32) (float64, float64, float64) {
+			cl := cluster{nodes: 3, shards: 12, capacity: 5000, workers: 13} // each shard has its own worker
+			cl.heat = func(s uint32) (float64, float64, float64) {
 				if s == 4 {
 					return c.acquires, c.waits, c.one
 				}
 				return c.others, 0, 0
-			}}
+			}
+			cl.rate = func(s uint32) float64 {
+				acquires, _, _ := cl.heat(s)
+				return acquires
+			}
 			p := cl.state(t, 2*time.Minute)
 			// Find a name that shard 4 owns.
 			r, err := placement.RouterFromMap(p.Map)

@@ -17,18 +17,13 @@ const (
 	drainingGraceFactor = 6
 	// successorAge is how long a new node counts as the successor of any node of its region that goes down.
 	successorAge = 10 * time.Minute
-	// BalanceCooldown is the minimum time between balancing changes of a shard. A replica move does not delay
-	// a leadership transfer, so a replica that has just moved to a new node can become the leader.
+	// BalanceCooldown is the minimum time between two balancing moves of a shard.
 	BalanceCooldown = 5 * time.Minute
 	// FailureBackoff is how long a node is not chosen again for a shard after a failed move or transfer.
 	FailureBackoff = 2 * time.Minute
 
-	// leaderTolerance and replicaTolerance are the fractions by which a node's load may deviate from the
-	// mean. Replicas get more slack because they cost less to host and more to move.
-	leaderTolerance  = 0.15
+	// replicaTolerance is the fraction by which a node's replica load may deviate from the mean.
 	replicaTolerance = 0.25
-	// baseLoad is added to every shard's load, in commands/s, so that idle shards are spread evenly too.
-	baseLoad = 10
 )
 
 // ClusterState is the planner's complete input.
@@ -44,9 +39,8 @@ type ClusterState struct {
 type History struct {
 	// Transfers are the leadership transfers in flight.
 	Transfers []Transfer
-	// These hold, by shard, the times of the last balancing change, the last balancing leadership transfer
-	// and the end of the last migration.
-	LastBalanced, LastTransferred, LastMigrated map[uint32]time.Duration
+	// These hold, by shard, the times of the last balancing move and of the end of the last migration.
+	LastBalanced, LastMigrated map[uint32]time.Duration
 	// ColdSince holds the time since when each cold shard has satisfied IsCold.
 	ColdSince map[uint32]time.Duration
 	// LastFailed is when a shard's move or transfer to a node last failed.
@@ -94,7 +88,7 @@ type Explanation struct {
 	Rule string
 	// Reason describes the problem. Effect, which may be empty, describes the expected improvement.
 	Reason, Effect string
-	// Influence is set only for load-balancing changes.
+	// Influence is set only for the moves that balance replicas.
 	Influence *Influence
 }
 

@@ -34,6 +34,11 @@ type cluster struct {
 	heat          func(uint32) (acquires, waits, one float64)
 	silent        map[uint64]time.Duration
 	unfit         map[uint64]bool
+	// capacity is the sum of rate and of the acquires/s that one worker can lead; 0 leaves all nodes idle. A node has
+	// one core for each of its workers, of which there is 1 by default. base adds to the use of a node's cores.
+	capacity float64
+	workers  int
+	base     map[uint64]float64
 	// holds is the size of every shard. overloaded is the time until which a node reports overload.
 	holds      uint64
 	overloaded map[uint64]time.Duration
@@ -86,6 +91,7 @@ func (c cluster) watch(t fatal, m *placementv1.Map, length time.Duration) Cluste
 			r := &nodev1.LoadResponse{Node: n.Id, ClockUs: uint64(p.Now.Microseconds())}
 			r.AwaitedNodes = c.awaited[n.Id]
 			r.Overloaded, r.LowOnMemory = p.Now < c.overloaded[n.Id], c.lowOnMemory
+			work := make([]float64, max(c.workers, 1))
 			for _, s := range p.Map.Shards {
 				leader := placement.PreferredLeader(s)
 				if c.lead != nil {
@@ -115,12 +121,28 @@ func (c cluster) watch(t fatal, m *placementv1.Map, length time.Duration) Cluste
 						sr.IneligibleNodes = append(sr.IneligibleNodes, rep.Node)
 					}
 				}
+				sr.Worker = s.Id % uint32(len(work))
+				work[sr.Worker] += float64(sr.Counters.Commands + sr.Counters.Acquires)
 				r.LedShards = append(r.LedShards, sr)
 			}
+			c.reportUsage(r, work)
 			p.Loads.Add(p.Now, r)
 		}
 	}
 	return p
+}
+
+// reportUsage adds the times that the given total work of each worker has taken.
+func (c cluster) reportUsage(r *nodev1.LoadResponse, work []float64) {
+	if c.capacity == 0 {
+		return
+	}
+	r.Cores = float64(len(work))
+	r.CpuUs = uint64(c.base[r.Node] * r.Cores * float64(r.ClockUs))
+	for _, w := range work {
+		busy := min(uint64(w/c.capacity*1e6), r.ClockUs)
+		r.WorkerBusyUs, r.CpuUs = append(r.WorkerBusyUs, busy), r.CpuUs+busy
+	}
 }
 
 // TestPlansAreLegal checks, for random clusters, that the map accepts every planned change, that no shard has
@@ -130,6 +152,7 @@ func TestPlansAreLegal(t *testing.T) {
 		c := cluster{
 			nodes: rapid.IntRange(3, 12).Draw(t, "nodes"), shards: rapid.IntRange(1, 30).Draw(t, "shards"),
 			silent: make(map[uint64]time.Duration), unfit: make(map[uint64]bool),
+			capacity: rapid.Float64Range(1000, 100_000).Draw(t, "capacity"),
 		}
 		rates := rapid.SliceOfN(rapid.Float64Range(0, 3000), c.shards+1, c.shards+1).Draw(t, "rates")
 		c.rate = func(s uint32) float64 { return rates[s] }
@@ -203,7 +226,7 @@ func TestPlansAreLegal(t *testing.T) {
 
 // TestInFlightCounts checks that transfers in flight use up the budget and that failed targets are avoided.
 func TestInFlightCounts(t *testing.T) {
-	p := cluster{nodes: 5, shards: 10, lead: func(s *placementv1.Shard) uint64 { return 1 }}.state(t, 2*time.Minute)
+	p := uniform(5, 20).state(t, 2*time.Minute)
 	first := Make(p)
 	if len(first.Transfers) != minTransferBudget {
 		t.Fatalf("want a full transfer budget from the only leader, got: %s", describe(first))

@@ -7,18 +7,16 @@ import (
 // balanceReplicas moves replicas from nodes with high replica load to nodes with low replica load, without
 // making zone spread worse.
 func (ps *planState) balanceReplicas() {
-	stored := func(n *node) scores { return n.replicaLoad }
-	size := func(s *shard) float64 { return s.replicaLoad.peak() }
-	levels := ps.regionLoads(stored)
-	for _, i := range ps.mostLoaded(levels, stored) {
+	levels := ps.regionLoads(func(n *node) scores { return n.replicaLoad })
+	for _, i := range ps.mostLoaded(levels) {
 		n := &ps.nodes[i]
 		l := levels[n.Region]
 		if !imbalanced(n.replicaLoad, l.lowest, l.mean, replicaTolerance, false) {
 			continue
 		}
 		started := false
-		for _, j := range ps.movable(n.hosted, n.replicaLoad.peak()-l.lowest.slow, size, func(s *shard) bool {
-			return s.leader >= 0 && s.Id != 0 && !s.evenReplicas() && !ps.inBalanceCooldown(s, ps.LastBalanced)
+		for _, j := range ps.movable(n.hosted, n.replicaLoad.peak()-l.lowest.slow, func(s *shard) bool {
+			return s.leader >= 0 && s.Id != 0 && !s.evenReplicas() && !ps.inBalanceCooldown(s)
 		}) {
 			if !ps.canStartOperator(false) {
 				return
@@ -39,7 +37,7 @@ func (ps *planState) balanceReplicas() {
 				continue
 			}
 			o := &ps.nodes[k]
-			ps.move(s, []uint64{replica}, []int{k}, explainBalance(false, n, o, l.mean, s.replicaLoad))
+			ps.move(s, []uint64{replica}, []int{k}, explainBalance(n, o, l.mean, s.replicaLoad))
 			started = true
 		}
 	}

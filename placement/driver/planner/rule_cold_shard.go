@@ -16,7 +16,7 @@ func (ps *planState) mergeColdShard() {
 		}) {
 		return
 	}
-	limits := ps.heatLimits(ps.heatByLeader())
+	limits := ps.heatLimits()
 	for i := range ps.shards {
 		s := &ps.shards[i]
 		since, ok := ps.ColdSince[s.Id]
@@ -44,7 +44,7 @@ func IsCold(s *placementv1.Shard, l load.Shard) bool {
 }
 
 // mergeDestination returns the shard whose hash range directly precedes that of s. It returns nil if that shard is
-// missing or unavailable, or if the merged shard would be close to a split threshold.
+// missing or unavailable, or if the merged shard would be nearly hot, or too large.
 func (ps *planState) mergeDestination(s *shard, limit scores) *shard {
 	first := s.Owns[0]
 	for i := range ps.shards {

@@ -22,8 +22,7 @@ func (ps *planState) splitHotShards() {
 	if len(hottest) == 0 {
 		return
 	}
-	led := ps.heatByLeader()
-	limits := ps.heatLimits(led)
+	limits := ps.heatLimits()
 	slices.SortStableFunc(hottest, func(a, b *shard) int { return cmp.Compare(b.heat().slow, a.heat().slow) })
 	for _, s := range hottest {
 		h, limit := s.heat(), limits[s.Region]
@@ -31,13 +30,13 @@ func (ps *planState) splitHotShards() {
 			s.load.Seen >= minObservation &&
 			s.Id != 0 && s.leader >= 0 && !s.busy && !ps.inMigrationCooldown(s) &&
 			ps.migrations < placement.MaxAutoMigrations {
-			ps.splitOrIsolate(s, led)
+			ps.splitOrIsolate(s)
 		}
 	}
 }
 
 // splitOrIsolate migrates either the shard's hottest name or half of its load, whichever relieves it more.
-func (ps *planState) splitOrIsolate(s *shard, led []scores) {
+func (ps *planState) splitOrIsolate(s *shard) {
 	owned := placement.Selectors(s.Shard)
 	upper, lighter := halve(owned, ps.Loads.Histogram(s.Id))
 	if upper == nil {
@@ -47,8 +46,8 @@ func (ps *planState) splitOrIsolate(s *shard, led []scores) {
 		Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, FromShard: s.Id, Names: placement.EncodeSelectors(upper),
 	}
 	why := Explanation{
-		Reason: fmt.Sprintf("%.0f acquires/s are too many for one shard", s.load.Slow.Acquires),
-		Effect: "a split lets two nodes share the load",
+		Reason: fmt.Sprintf("the shard takes %s of its worker's time", formatUtilization(s.load.Fast.Worker)),
+		Effect: "a split lets two workers share the load",
 	}
 	for _, it := range s.load.Report.GetHotNames() {
 		name, ok := placement.SelectName(owned, it.Name)
@@ -71,8 +70,7 @@ func (ps *planState) splitOrIsolate(s *shard, led []scores) {
 		return
 	}
 	// Isolation protects the shard's other names and moves a single lock, so it needs no spare capacity.
-	if h.Kind == placementv1.MigrationKind_MIGRATION_KIND_SPLIT &&
-		(ps.overloaded(s) || !ps.splitHelps(s, lighter, led)) {
+	if h.Kind == placementv1.MigrationKind_MIGRATION_KIND_SPLIT && !ps.splitHelps(s) {
 		return
 	}
 	if to, ok := ps.splitDestination(s); ok {
@@ -89,25 +87,17 @@ func (s *shard) shareOf(part float64) float64 {
 	return heatOf(name) / heatOf(r)
 }
 
-// splitHelps reports whether splitting s is worthwhile: transferring the whole shard's leadership would not
-// even out the load, but some node has capacity for the given fraction of it. led is the result of
-// heatByLeader.
-func (ps *planState) splitHelps(s *shard, fraction float64, led []scores) bool {
-	heat, from := s.heat(), led[s.leader]
-	if min(heat.fast, heat.slow) < minSplitHeat {
+// splitHelps reports whether s alone keeps its worker busy, and a node has a worker and the CPUs to lead a part of it
+// (B10). That can be the present leader, if it has several workers.
+func (ps *planState) splitHelps(s *shard) bool {
+	if s.load.Fast.Worker < busyUtilization || s.load.Slow.Worker < minSustainedRatio*s.load.Fast.Worker {
 		return false
 	}
-	fits := func(i int, work scores) bool { return improvesBalance(from, led[i], work, from, leaderTolerance) }
-	for _, r := range s.Replicas {
-		// A node that is down or draining counts as a possible leader until its replicas are due for
-		// replacement, so that a restart does not cause a split.
-		if i := ps.nodeIndex[r.Node]; ps.nodes[i].Region == s.Region && !ps.dead(&ps.nodes[i]) && fits(i, heat) {
-			return false
-		}
-	}
 	for i := range ps.nodes {
-		if n := &ps.nodes[i]; n.Region == s.Region && n.ready && n.impairment == load.Unimpaired && !n.overloaded &&
-			fits(i, heat.times(fraction)) {
+		n := &ps.nodes[i]
+		hasWorker := n.utilization().peak() < roomUtilization || len(ps.Loads.Node(n.Id).Report.GetWorkerBusyUs()) > 1
+		if n.Region == s.Region && n.ready && n.impairment == load.Unimpaired && !n.overloaded && hasWorker &&
+			n.cpu.peak() < roomUtilization {
 			return true
 		}
 	}

@@ -95,7 +95,7 @@ func TestShrinkKeepsNoLeavingNode(t *testing.T) {
 }
 
 func TestNoLeaderForNodeLowOnMemory(t *testing.T) {
-	c := cluster{nodes: 3, shards: 6}
+	c := cluster{nodes: 3, shards: 6, capacity: 6000}
 	c.lead = func(*placementv1.Shard) uint64 { return 3 }
 	c.rate = func(uint32) float64 { return 1000 }
 	p := c.state(t, 10*time.Minute)

@@ -17,6 +17,10 @@ func (s scores) atMost(o scores) scores {
 	return scores{min(s.fast, o.fast), min(s.slow, o.slow), min(s.long, o.long)}
 }
 
+func (s scores) orHigher(o scores) scores {
+	return scores{max(s.fast, o.fast), max(s.slow, o.slow), max(s.long, o.long)}
+}
+
 func (s scores) atLeast(x float64) scores {
 	return scores{max(s.fast, x), max(s.slow, x), max(s.long, x)}
 }

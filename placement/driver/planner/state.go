@@ -50,8 +50,17 @@ type node struct {
 	incoming int
 	// hosted and led hold the indexes of the shards that the node hosts and leads at the start of the pass.
 	hosted, led []int
-	// replicaLoad and leaderLoad sum the load of the shards that the node hosts and leads.
-	replicaLoad, leaderLoad scores
+	// replicaLoad sums the load of the shards that the node hosts.
+	replicaLoad scores
+	// lockLeaders counts the lock shards that the node leads. leaderCost sums their cost, and leaderLoad their
+	// utilization.
+	lockLeaders            int
+	leaderCost, leaderLoad scores
+	// measured is the node's own utilization, and cpu the fraction of its cores that it uses. Unlike leaderLoad, they
+	// follow a transfer with a delay.
+	measured, cpu scores
+	// peakUtilization is as in load.Node.
+	peakUtilization float64
 }
 
 type zone struct {
@@ -65,9 +74,11 @@ type shard struct {
 	load load.Shard
 	// leader is the index of the leader's node, or -1.
 	leader int
-	// leaderLoad is the shard's load. replicaLoad is that load capped at twice the average of all shards:
-	// followers do little of a hot shard's work, so moving other replicas off their nodes would gain little.
-	leaderLoad, replicaLoad scores
+	// leaderCost is the shard's cost at its leader, in commands/s, and leaderLoad its part of that node's utilization.
+	leaderCost, leaderLoad scores
+	// replicaLoad is the shard's cost in commands/s, capped at twice the average of all shards: followers do little of
+	// a hot shard's work, so moving other replicas off their nodes would gain little.
+	replicaLoad scores
 	// busy is true if an operator or leadership transfer is in flight or planned. migrating is true if the
 	// shard is part of a running or planned migration, or has a pending assignment.
 	busy, migrating bool
@@ -105,7 +116,9 @@ func newPlanState(p ClusterState) *planState {
 		ps.nodes[i] = node{
 			Node: n, reportAge: age, downtime: p.Loads.Downtime(n.Id, p.Now),
 			ready: ready, impairment: impairment, zone: z,
-			steady: ready && impairment == load.Unimpaired && p.Now-l.Since >= l.Probation,
+			steady:   ready && impairment == load.Unimpaired && p.Now-l.Since >= l.Probation,
+			measured: scores{l.Fast.Utilization, l.Slow.Utilization, l.Long.Utilization},
+			cpu:      scores{l.Fast.CPU, l.Slow.CPU, l.Long.CPU}, peakUtilization: l.PeakUtilization,
 		}
 		ps.nodes[i].overloaded, ps.nodes[i].lowOnMemory = p.Now < l.OverloadedUntil, l.Report.GetLowOnMemory()
 		ps.zones[z].nodes = append(ps.zones[z].nodes, i)
@@ -136,10 +149,13 @@ func (ps *planState) computeLoads() {
 	for i, ms := range ps.Map.Shards {
 		s := &ps.shards[i]
 		*s = shard{Shard: ms, load: ps.Loads.Shard(ms.Id), leader: -1}
-		s.leaderLoad = scores{
-			baseLoad + s.load.Fast.Cost(), baseLoad + s.load.Slow.Cost(), baseLoad + s.load.Long.Cost(),
+		l := &s.load
+		s.leaderLoad = scores{l.Fast.Utilization, l.Slow.Utilization, l.Long.Utilization}
+		s.leaderCost = scores{l.Fast.LeaderCost(), l.Slow.LeaderCost(), l.Long.LeaderCost()}
+		s.replicaLoad = scores{
+			load.IdleCost + l.Fast.Cost(), load.IdleCost + l.Slow.Cost(), load.IdleCost + l.Long.Cost(),
 		}
-		most = most.plus(s.leaderLoad)
+		most = most.plus(s.replicaLoad)
 	}
 	most = most.times(2 / float64(len(ps.shards)))
 	for _, mig := range ps.Map.Migrations {
@@ -148,10 +164,7 @@ func (ps *planState) computeLoads() {
 	for i, ms := range ps.Map.Shards {
 		s := &ps.shards[i]
 		s.migrating = s.migrating || ms.Assignment != nil
-		s.replicaLoad = s.leaderLoad.atMost(most)
-		if ms.BootstrapReplica != 0 && len(ms.Owns) == 0 {
-			s.leaderLoad = scores{} // a spare shard puts no load on its leader
-		}
+		s.replicaLoad = s.replicaLoad.atMost(most)
 		leader := s.load.Leader
 		if to, ok := transfers[ms.Id]; ok {
 			leader, s.busy = to, true
@@ -172,7 +185,7 @@ func (ps *planState) computeLoads() {
 			n.hosted = append(n.hosted, i)
 			if r.Node == leader && n.reportAge < load.ReportTimeout {
 				s.leader = ps.nodeIndex[r.Node]
-				n.leaderLoad = n.leaderLoad.plus(s.leaderLoad)
+				n.countLeader(s, 1)
 				n.led = append(n.led, i)
 			}
 		}
@@ -228,9 +241,8 @@ func (ps *planState) recentlyFailed(shard uint32, node uint64) bool {
 	return ok && ps.Now-at < FailureBackoff
 }
 
-// inBalanceCooldown reports whether the shard is migrating, or its entry in lastChange is less than
-// BalanceCooldown old.
-func (ps *planState) inBalanceCooldown(s *shard, lastChange map[uint32]time.Duration) bool {
-	at, ok := lastChange[s.Id]
+// inBalanceCooldown reports whether the shard is migrating, or has had a balancing move within BalanceCooldown.
+func (ps *planState) inBalanceCooldown(s *shard) bool {
+	at, ok := ps.LastBalanced[s.Id]
 	return s.migrating || (ok && ps.Now-at < BalanceCooldown)
 }

@@ -25,12 +25,8 @@ func newHot(a app) *cobra.Command {
 // minHintRate is the rate, in acquires or commands per second, below which the HINT column is empty.
 const minHintRate = diagnosis.HotRate
 
-// balancerHint returns the hint for an imbalance that the balancer corrects automatically.
-func balancerHint(m *placementv1.Map) string {
-	if placement.PausedBy(m) != "" {
-		return "resume the paused balancer ('mortise shard balance resume')"
-	}
-	return "wait for the balancer"
+func splitHint(shard uint32) string {
+	return fmt.Sprintf("if it is slow, run 'mortise shard split %d'", shard)
 }
 
 // hotLimit registers the --limit flag.
@@ -66,7 +62,7 @@ func shardHint(
 		}
 	}
 	if share*float64(shards) >= 2 {
-		return balancerHint(m) + fmt.Sprintf(", or run 'mortise shard split %d'", s.Shard)
+		return splitHint(s.Shard)
 	}
 	return ""
 }
@@ -78,7 +74,7 @@ func newHotShards(a app) *cobra.Command {
 		Long: cli.Example("mortise hot shards --watch") +
 			`Lists shards by commands per second over the last minute, busiest first. SHARE is
 the shard's share of all commands. HINT suggests isolating a dominant lock or
-splitting the shard. The balancer splits shards that stay hot automatically.
+splitting the shard. The balancer splits a shard that keeps a thread busy.
 ` + cli.ExitCodes(69),
 	}
 	limit := hotLimit(c)

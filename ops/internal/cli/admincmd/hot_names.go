@@ -3,7 +3,6 @@ package admincmd
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -52,7 +51,7 @@ func nameHint(m *placementv1.Map, n *placementv1.NameLoad) string {
 	case diagnosis.Dominates(n):
 		return "run 'mortise shard isolate " + cli.Operand(n.Name) + "', or " + finerLocksHint
 	}
-	return balancerHint(m) + fmt.Sprintf(", or run 'mortise shard split %d'", n.Shard)
+	return splitHint(n.Shard)
 }
 
 // isolated reports whether the shard owns exactly one name hash.

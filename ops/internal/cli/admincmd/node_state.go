@@ -168,7 +168,7 @@ func newNodeUndrain(a app) *cobra.Command {
 		Short: "Return a drained node to service",
 		Long: cli.Example("mortise node undrain n2 --yes") +
 			`Cancels a drain or an unfinished decommission. The node can receive leaders and
-replicas again, and the balancer moves load back to it within a few minutes.
+replicas again. The balancer gives it leaders only when another node is busy.
 ` + cli.ExitCodes(66, 69),
 		Args: cli.ExactArgs(1, "one node"),
 	}

@@ -44,8 +44,8 @@ func newBalancePlan(a app) *cobra.Command {
 		Short: "Preview the balancer's next changes",
 		Long: cli.Example("mortise shard balance plan") +
 			`Shows the changes that the balancer would start now if it were not paused, each with
-its reason and expected effect. Changes nothing. Use 'mortise shard balance apply'
-to start exactly these changes.
+its reason and expected effect, and explains why each node leads what it does. Changes
+nothing. Use 'mortise shard balance apply' to start exactly these changes.
 ` + cli.ExitCodes(69),
 	}
 	return a.Query(c, func(ctx context.Context, _ []string) error {
@@ -57,10 +57,15 @@ to start exactly these changes.
 		if err != nil {
 			return err
 		}
-		if len(r.Changes) == 0 {
-			return a.Print(r, formatNotes(r.Notes)+"no changes planned")
+		var text string
+		for _, sentence := range r.Leaders {
+			text += sentence + "\n"
 		}
-		return a.Print(r, formatNotes(r.Notes)+planTable(m, r.Changes).String(),
+		text += formatNotes(r.Notes)
+		if len(r.Changes) == 0 {
+			return a.Print(r, text+"no changes planned")
+		}
+		return a.Print(r, text+planTable(m, r.Changes).String(),
 			"to apply this plan: mortise shard balance apply "+r.Id)
 	})
 }

@@ -28,7 +28,7 @@ for a few milliseconds; holders, fencing tokens and queue positions are preserve
 A new shard needs three replicas first. With three nodes, the split therefore waits
 while one of them is down.
 
-The balancer splits shards that stay hot automatically. If a single lock causes the
+The balancer splits a shard that keeps a thread busy. If a single lock causes the
 load, use 'mortise shard isolate' instead.
 
 Prints an operator ID for 'mortise operator ls' and 'mortise operator cancel'. To

@@ -122,7 +122,7 @@ waits as with --longest-ttl.
 // ShardsFlag adds --shards, the number of lock shards per region of a new cluster. It is 0 for the default.
 func ShardsFlag(c *cobra.Command, p *uint32) *uint32 {
 	return cli.Bounded(c, p, "shards", 1, placement.MaxShardsPerRegion,
-		"lock shards per region, 1 to 4096 (default 2 per node, at least 4)")
+		"lock shards per region, 1 to 4096 (default one per 3 nodes, at least 3)")
 }
 
 // initCluster initializes the cluster and returns its map. With --wait it retries while the endpoint is unreachable or

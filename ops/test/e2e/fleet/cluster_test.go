@@ -35,6 +35,7 @@ var (
 	fleetSustainableFlag = flag.Int("sustainable", 0, "pairs/s that TestFleetOverload triples; 0: search for the rate")
 	fleetNodeCoresFlag   = flag.Float64("node-cores", 0.25, "CPU limit of each node in TestFleetStall")
 	fleetPauseFlag       = flag.Duration("pause", 0, "length of a brief pause of all nodes; 0: that of the scenario")
+	fleetLeaderFlag      = flag.Int("leader-clients", 6000, "clients of TestFleetOnlyLeaderFails")
 	fleetLostUnderFlag   = flag.Float64("lost-under", 0, "a stall passes if it costs under this percentage of locks")
 )
 
@@ -56,7 +57,9 @@ func fullSizeCores(t *testing.T) float64 {
 	switch scenario, _, _ := strings.Cut(t.Name(), "/"); scenario {
 	case "TestFleetStall": // its nodes have a CPU limit, which a smaller load would not approach
 		return 2
-	case "TestFleetSaturated": // likewise, it must exceed the machine
+	case "TestFleetSaturated", "TestFleetSpreading": // likewise, they must exceed the machine or a node
+		return 2
+	case "TestFleetPacked", "TestFleetOnlyLeaderFails":
 		return 2
 	case "TestFleetManySessions":
 		return 6
@@ -106,6 +109,15 @@ func startFleetCluster(t *testing.T, nodes int, initArgs ...string) *fleetCluste
 
 // startFleetClusterWith starts nodes in an empty cluster, and adds the YAML in config to the settings of each.
 func startFleetClusterWith(c *cluster.Cluster, nodes int, config string, initArgs ...string) *fleetCluster {
+	specs := cluster.NodeSpecs(nodes)
+	for i := range specs {
+		specs[i].ExtraConfig = "pprof_listen: " + cluster.FreeAddr(c.T) + "\n" + config
+	}
+	return startFleetNodes(c, specs, initArgs...)
+}
+
+// startFleetNodes starts the given nodes in an empty cluster.
+func startFleetNodes(c *cluster.Cluster, specs []cluster.NodeSpec, initArgs ...string) *fleetCluster {
 	t := c.T
 	machine.Watch(t)
 	f := &fleetCluster{Cluster: c}
@@ -116,16 +128,12 @@ func startFleetClusterWith(c *cluster.Cluster, nodes int, config string, initArg
 			t.Fatal(err)
 		}
 	}
-	specs := cluster.NodeSpecs(nodes)
-	for i := range specs {
-		specs[i].ExtraConfig = "pprof_listen: " + cluster.FreeAddr(t) + "\n" + config
-	}
 	f.nodes = f.AddNodes(specs...)
 	f.Launch(f.nodes...)
 	for _, s := range f.nodes {
 		t.Logf("%s: gRPC %s, %s, http://%s/debug/pprof/, log %s",
 			s.Name, s.GRPC, f.URL(s.HTTP, "/metrics"), s.PprofListen, s.Proc.Log)
-		if f.profiles != "" {
+		if f.profiles != "" && s.PprofListen != "" {
 			collectProfiles(t, s, s.PprofListen, f.profiles)
 		}
 	}

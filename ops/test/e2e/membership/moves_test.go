@@ -102,7 +102,10 @@ func TestMovesUnderLoad(t *testing.T) {
 	const ttl = 10 * time.Second
 	clients, held := e2e.Pick(40, 200), e2e.Pick(4000, 100_000)
 	rounds, phase := e2e.Pick(1, 5), e2e.Pick(5*time.Second, 2*time.Minute)
-	c := cluster.Start(t, 4) // each shard has three replicas, so one node is free for a fourth
+	c := cluster.New(t)
+	c.Launch(c.AddNodes(cluster.NodeSpecs(4)...)...) // each shard has three replicas, so one node is free for a fourth
+	c.Init("--shards", "8")                          // half of them move
+	c.WaitReady(c.Servers...)
 	e2e.Admin{T: t, Endpoints: c.Endpoints()}.Do("shard balance pause --reason test --yes", "paused")
 	m := &fixture.Mover{Cluster: c, API: c.Placement(), Pauses: map[string][]time.Duration{}}
 	moving, r := []uint32{1, 2, 3, 4}, m.Router(m.NewestMap())

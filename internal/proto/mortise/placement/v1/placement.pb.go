@@ -3626,8 +3626,8 @@ type InitRequest struct {
 	// The minimum number of discovered nodes: at least 1, default 3. With fewer, Init fails and lists the nodes
 	// that it found.
 	Nodes *uint32 `protobuf:"varint,1,opt,name=nodes,proto3,oneof" json:"nodes,omitempty"`
-	// Lock shards per region, 1 to 4,096; unset: two per node of the largest region,
-	// and at least 4.
+	// Lock shards per region, 1 to 4,096; unset: one for every three nodes of the largest region,
+	// and at least 3.
 	Shards *uint32 `protobuf:"varint,2,opt,name=shards,proto3,oneof" json:"shards,omitempty"`
 	// The lower bound for fencing tokens; the default is the Unix time in seconds << 20.
 	TokenFloor *uint64 `protobuf:"varint,3,opt,name=token_floor,json=tokenFloor,proto3,oneof" json:"token_floor,omitempty"`
@@ -6639,7 +6639,9 @@ type PlanBalanceResponse struct {
 	MapGeneration uint64           `protobuf:"varint,2,opt,name=map_generation,json=mapGeneration,proto3" json:"map_generation,omitempty"`
 	Changes       []*PlannedChange `protobuf:"bytes,3,rep,name=changes,proto3" json:"changes,omitempty"`
 	// Human-readable explanations of needed changes that are blocked.
-	Notes         []string `protobuf:"bytes,4,rep,name=notes,proto3" json:"notes,omitempty"`
+	Notes []string `protobuf:"bytes,4,rep,name=notes,proto3" json:"notes,omitempty"`
+	// For each node that leads lock shards, a human-readable explanation of when the balancer moves those leaders.
+	Leaders       []string `protobuf:"bytes,5,rep,name=leaders,proto3" json:"leaders,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6698,6 +6700,13 @@ func (x *PlanBalanceResponse) GetChanges() []*PlannedChange {
 func (x *PlanBalanceResponse) GetNotes() []string {
 	if x != nil {
 		return x.Notes
+	}
+	return nil
+}
+
+func (x *PlanBalanceResponse) GetLeaders() []string {
+	if x != nil {
+		return x.Leaders
 	}
 	return nil
 }
@@ -7587,12 +7596,13 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\boperator\x18\x01 \x01(\x04R\boperator\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\"\x18\n" +
 	"\x16CancelOperatorResponse\"\x14\n" +
-	"\x12PlanBalanceRequest\"\xa1\x01\n" +
+	"\x12PlanBalanceRequest\"\xbb\x01\n" +
 	"\x13PlanBalanceResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12%\n" +
 	"\x0emap_generation\x18\x02 \x01(\x04R\rmapGeneration\x12=\n" +
 	"\achanges\x18\x03 \x03(\v2#.mortise.placement.v1.PlannedChangeR\achanges\x12\x14\n" +
-	"\x05notes\x18\x04 \x03(\tR\x05notes\"\x91\x02\n" +
+	"\x05notes\x18\x04 \x03(\tR\x05notes\x12\x18\n" +
+	"\aleaders\x18\x05 \x03(\tR\aleaders\"\x91\x02\n" +
 	"\rPlannedChange\x125\n" +
 	"\x04kind\x18\x01 \x01(\x0e2!.mortise.placement.v1.PlannedKindR\x04kind\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\rR\x05shard\x12\x1d\n" +
