@@ -56,6 +56,8 @@
 //   - M23. The region of such a shard is the home of the first pin with that survival goal among its names, if any.
 //   - M24. A node is removed only if it has no replica. Unless it was decommissioned, it becomes absent and can return
 //     under its ID. That never removes the last node of a region or of a third zone, or one of the last three.
+//   - M25. Generations and IDs are unique only within one history, which Lineage identifies. A server leaves its
+//     history only for a recovery, and only if its side has had no leader of the meta shard since.
 //
 // # Commands
 //

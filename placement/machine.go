@@ -85,12 +85,13 @@ func (m *Machine) Apply(index, term uint64, data []byte) (Result, error) {
 	if err != nil || next == m.m {
 		return Result{Map: m.m, Rejected: err}, nil
 	}
+	next.Lineage = extendLineage(next.Lineage, c.Proposer+term, next.Generation)
 	m.m = next
 	return Result{Map: m.m, Changed: true}, nil
 }
 
-// Preview returns the map that applying c would produce, or m itself if c is a no-op. It returns a *RuleError
-// if c would be rejected.
+// Preview returns the map that applying c would produce, except for its lineage, or m itself if c is a no-op. It
+// returns a *RuleError if c would be rejected.
 func Preview(m *placementv1.Map, c Command) (*placementv1.Map, error) {
 	next := edit(m)
 	changed, err := next.apply(c)

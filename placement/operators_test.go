@@ -399,6 +399,7 @@ func TestEditKeepsEverything(t *testing.T) {
 	m.TokenLead, m.TokenMark, m.PredecessorId = 1, 1, testCluster
 	m.Requests = []*placementv1.AppliedRequest{{Id: 1}}
 	m.AbsentNodes = []*placementv1.Node{{Id: 9}}
+	m.Lineage = extendLineage(nil, 1, 2)
 	fields := m.ProtoReflect().Descriptor().Fields()
 	for i := range fields.Len() {
 		if !m.ProtoReflect().Has(fields.Get(i)) {

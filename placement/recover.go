@@ -93,8 +93,9 @@ const (
 )
 
 // RecoverMeta returns the map with which one surviving replica restarts the meta shard. Without a quorum it
-// cannot be proposed: the survivor's node computes it from the newest map that any node has.
-func RecoverMeta(m *placementv1.Map, replica uint64, now time.Time) (*placementv1.Map, error) {
+// cannot be proposed: the survivor's node computes it from the newest map that any node has. id must be a random number
+// other than 0, which distinguishes this recovery from any other of the same map.
+func RecoverMeta(m *placementv1.Map, replica, id uint64, now time.Time) (*placementv1.Map, error) {
 	if err := CheckVersion(m); err != nil {
 		return nil, err
 	}
@@ -108,5 +109,8 @@ func RecoverMeta(m *placementv1.Map, replica uint64, now time.Time) (*placementv
 	if _, err := next.recoverShard(c); err != nil {
 		return nil, err
 	}
+	next.Lineage = recoverLineage(m.Lineage, &placementv1.Recovery{
+		Id: id, Survivor: replica, Node: NodeName(m, next.Shards[0].Replicas[0].Node), UnixMs: now.UnixMilli(),
+	}, next.Generation)
 	return next.Map, Validate(next.Map)
 }

@@ -75,7 +75,7 @@ func TestRecoverShard(t *testing.T) {
 
 	m := machine.Map()
 	own := m.Shards[0].Replicas[2]
-	next, err := RecoverMeta(m, own.Id, time.Time{})
+	next, err := RecoverMeta(m, own.Id, 1, time.Time{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -87,7 +87,7 @@ func TestRecoverShard(t *testing.T) {
 		len(m.Shards[0].Replicas) != 3 {
 		t.Errorf("got %v, want counters far above those of the unmodified %v", next, m)
 	}
-	if _, err := RecoverMeta(m, 12345, time.Time{}); err == nil {
+	if _, err := RecoverMeta(m, 12345, 1, time.Time{}); err == nil {
 		t.Error("RecoverMeta accepted an unknown replica")
 	}
 }

@@ -27,7 +27,7 @@ func TestUnsupportedVersionStopsReplica(t *testing.T) {
 	if _, err := Restore(bytes.NewReader((&Snapshot{11, newer}).Bytes())); !errors.Is(err, ErrIncompatible) {
 		t.Errorf("restoring a newer snapshot: %v", err)
 	}
-	if _, err := RecoverMeta(newer, newer.Shards[0].Replicas[0].Id, time.Time{}); !errors.Is(err, ErrIncompatible) {
+	if _, err := RecoverMeta(newer, newer.Shards[0].Replicas[0].Id, 1, time.Time{}); !errors.Is(err, ErrIncompatible) {
 		t.Errorf("recovering from a newer map: %v", err)
 	}
 	if same, err := Preview(newer, upgrade); same != newer || err != nil {

@@ -45,6 +45,8 @@ import (
 	"github.com/mortise-lock/mortise/node/logstore/disk"
 	"github.com/mortise-lock/mortise/node/peerrpc"
 	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/placement/fork"
 )
 
 // Node is a running node. It creates, connects and stops the node's components. Its methods are safe for concurrent
@@ -96,7 +98,10 @@ func newNode(cfg Config) *Node {
 	proc, dir := process.New(cfg, n.fatal), &n.storage
 	n.proc, dir.Proc = proc, proc
 	n.maps = storage.NewMaps(dir)
-	n.peers = &directory.Directory{Proc: proc, Storage: dir, Maps: n.maps, Conns: directory.NewClusterPool(proc)}
+	n.peers = &directory.Directory{
+		Proc: proc, Storage: dir, Maps: n.maps, Conns: directory.NewClusterPool(proc, n.maps),
+		LastLeaders: &storage.LastLeaders{Storage: dir},
+	}
 	n.witness = rollback.NewWitness(dir, n.maps, func(err error) {
 		go n.fatal(n.quarantine(err)) // fatal waits for the transport, the caller
 	})
@@ -149,6 +154,9 @@ func (n *Node) open() error {
 		return err
 	}
 	if err := n.witness.Begin(); err != nil {
+		return err
+	}
+	if err := n.peers.LastLeaders.Load(); err != nil {
 		return err
 	}
 	limiter := cmp.Or(n.proc.Config.PeerLimiter, connlimit.New(connlimit.Config{}))
@@ -208,9 +216,10 @@ func (n *Node) open() error {
 }
 
 func (n *Node) serve() {
+	guard := fork.Guard(n.maps.Newest)
 	n.server = rpc.NewNodeServer(n.proc.Config.ServerTLS, n.peers.Conns.ServerOption(),
 		connlimit.PeerOption(n.proc.Config.ServerTLS, n.proc.Self, n.refusals.RecordHandshake),
-		grpc.ChainUnaryInterceptor(n.peers.ForwardToMetaLeader))
+		grpc.ChainUnaryInterceptor(guard.Unary, n.peers.ForwardToMetaLeader), grpc.StreamInterceptor(guard.Stream))
 	healthpb.RegisterHealthServer(n.server, n.health)
 	n.peers.Conns.ServeProbes(n.server)
 	nodev1.RegisterNodeServiceServer(n.server, n.gateways)
@@ -239,7 +248,7 @@ func (n *Node) start(id disk.Identity, states []logstore.ReplicaState) error {
 	if err := n.leases.Load(); err != nil {
 		return err
 	}
-	if err := cmp.Or(n.leases.CheckRollback(id), n.witness.CheckPeers(id, m, n.peers.Conn)); err != nil {
+	if err := cmp.Or(n.leases.CheckRollback(id, m), n.witness.CheckPeers(id, m, n.peers.Conn)); err != nil {
 		err = n.quarantine(err)
 		n.peers.ReportExit(m, err)
 		return err
@@ -269,12 +278,12 @@ func (n *Node) start(id disk.Identity, states []logstore.ReplicaState) error {
 		Router: peerrpc.NewStepRouter(mb.Node),
 	}
 	mb.Proposer = &mapsync.Proposer{
-		Log: proc.Log, Maps: n.maps, Peers: n.peers, Leaders: &n.leaders, Workers: mb.Workers,
+		Process: proc.ID, Log: proc.Log, Maps: n.maps, Peers: n.peers, Leaders: &n.leaders, Workers: mb.Workers,
 	}
 	mb.Transport = transport.New(transport.Config{
 		ClusterID: id.ClusterID, Node: mb.Node, TLS: cfg.ClientTLS, Logger: proc.Log, Files: n.storage.Snapshots,
 		Deliver: mb.Workers.Deliver, Install: n.installSnapshot, Witness: n.witness, Relays: n.peers.Conns,
-		KnownHosts: proc.Sightings.HostsOf,
+		KnownHosts: proc.Sightings.HostsOf, Map: n.maps.Get,
 		SnapshotSent: func(s worker.SnapshotSent) {
 			mb.Workers.LoopOf(s.Shard).Post(func(in *worker.Input) { in.SnapshotsSent = append(in.SnapshotsSent, s) })
 		},
@@ -291,18 +300,23 @@ func (n *Node) start(id disk.Identity, states []logstore.ReplicaState) error {
 	mb.Workers.Start(workerpool.Hooks{Prepare: n.watch.Prepare, Dispatch: n.dispatch, Seconds: n.metrics.StepSeconds})
 	mb.Workers.RepeatHeartbeats(n.send)
 	n.peers.Gossip.SetSelf(func(g *gossip.Member) {
-		g.ClusterID, g.Node, g.MapGeneration, g.Nonce = id.ClusterID, id.NodeID, m.Generation, 0
+		g.ClusterID, g.Node, g.Nonce = id.ClusterID, id.NodeID, 0
+		g.MapGeneration, g.MapSegment = m.Generation, placement.LastSegment(m.Lineage).GetId()
 	})
 	n.proc.Log.Info("node started", "cluster", id.ClusterID, "node_id", id.NodeID, "name", n.proc.Config.Name,
 		"replicas", len(replicas), "address", n.proc.Address)
 	follower := &mapsync.Follower{
 		Proc: proc, Maps: n.maps, Peers: n.peers, Identity: n.identity, Node: mb.Node, Replicas: mb.Replicas,
-		Workers: mb.Workers, Transport: mb.Transport, Announced: n.watch.MapGeneration, OnChange: n.updateHealth,
+		Workers: mb.Workers, Transport: mb.Transport, OnChange: n.updateHealth,
 	}
+	puller := &mapsync.Puller{Proc: proc, Maps: n.maps, Peers: n.peers, Announced: n.watch.MapGeneration}
 	reporter := &mapsync.AddressReporter{
 		Proc: proc, Maps: n.maps, Peers: n.peers, Identity: n.identity, Proposer: mb.Proposer,
+		BeforeReturn: n.witness.ForgetPeers,
 	}
 	proc.Work.Go(follower.Run)
+	proc.Every(lifecycle.MapPollInterval, puller.Pull)
+	proc.Every(lifecycle.LeaderSampleInterval, func() { n.peers.LastLeaders.Observe(n.leaders.All()) })
 	proc.Work.Go(func() { n.peers.Conns.Run(proc.Ctx) })
 	proc.Work.Go(reporter.Run)
 	proc.Every(exchange.IdleFrameInterval, n.gateways.SendIdleFrames)

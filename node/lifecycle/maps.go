@@ -12,8 +12,9 @@ import (
 // MapPollInterval is how often a running node checks gossip for a newer map.
 const MapPollInterval = time.Second
 
-// Supersedes reports whether a node may replace its current map with one fetched from a peer, which may be nil. A
-// newer map of an unsupported cluster version supersedes without validation, and the node must stop at it.
+// Supersedes reports whether a map from a peer, which may be nil, is valid and newer than the node's current one. The
+// node adopts it if placement.CheckHistory agrees. A newer map of an unsupported cluster version supersedes without
+// validation, and the node must stop at it.
 func Supersedes(fetched, current *placementv1.Map) bool {
 	return fetched.GetClusterId() == current.ClusterId && fetched.GetGeneration() > current.Generation &&
 		(placement.CheckVersion(fetched) != nil || placement.Validate(fetched) == nil)

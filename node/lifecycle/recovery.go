@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math"
 	"strings"
-	"time"
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/node/logstore"
@@ -21,14 +20,9 @@ import (
 // quorum may have acknowledged them to clients. The survivor is destroyed in the same write that creates the new
 // replica, so a crash before that write repeats the recovery.
 
-const (
-	// RecoveryTermJump raises the term above any that the lost replicas may have reached, so that gateways prefer the
-	// new leader.
-	RecoveryTermJump = 1 << 20
-	// minLeaderless is how long every reachable replica must have had no leader before a recovery is allowed. It spans
-	// several election timeouts.
-	minLeaderless = 5 * time.Second
-)
+// RecoveryTermJump raises the term above any that the lost replicas may have reached, so that gateways prefer the new
+// leader.
+const RecoveryTermJump = 1 << 20
 
 // recoverRunning builds the recovered replica r from the surviving replica, which is still running on this node. It
 // first disconnects the survivor from its peers. It returns nil if the survivor has already been replaced.
@@ -193,8 +187,8 @@ func CheckRecoverable(
 		return fmt.Errorf("replica %d is unreachable", chosen)
 	case candidate.LastIndex == 0:
 		return fmt.Errorf("replica %d never received its first snapshot", chosen)
-	case leaderless < uint64(minLeaderless.Milliseconds()):
-		return fmt.Errorf("it had a leader less than %v ago; try again shortly", minLeaderless)
+	case leaderless < uint64(placement.MinLeaderless.Milliseconds()):
+		return fmt.Errorf("it had a leader less than %v ago; try again shortly", placement.MinLeaderless)
 	case candidate.LastTerm != best.LastTerm || candidate.LastIndex != best.LastIndex:
 		return fmt.Errorf("replica %d has a more recent log than replica %d "+
 			"(index %d, term %d against index %d, term %d)",

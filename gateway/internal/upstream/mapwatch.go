@@ -22,6 +22,7 @@ import (
 	"github.com/mortise-lock/mortise/internal/network/rpc"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/placement/fork"
 	"github.com/mortise-lock/mortise/proto/reason"
 )
 
@@ -32,6 +33,8 @@ const (
 	minWatchPause, watchPauseJitter = 50 * time.Millisecond, 150 * time.Millisecond
 	// persistInterval limits the writes of the map, which migrations change much more often.
 	persistInterval = time.Second
+	// judgeTimeout bounds the calls that decide whether to adopt a recovered map.
+	judgeTimeout = 2 * time.Second
 )
 
 // mapCache holds the latest placement map.
@@ -91,11 +94,14 @@ func (c *Cluster) ID() string {
 	return m.GetClusterId()
 }
 
-// applyMap installs m if it is newer than the current map. It rejects a map of another cluster.
+// applyMap installs m if it is newer than the current map. It rejects a map of another cluster or history.
 func (c *Cluster) applyMap(m *placementv1.Map, from string) error {
 	old, _ := c.maps.get()
 	if want := c.ID(); want != "" && m.ClusterId != want {
 		return fmt.Errorf("%s belongs to cluster %s, this gateway to %s; check the seeds", from, m.ClusterId, want)
+	}
+	if err := c.checkHistory(old, m, from); err != nil {
+		return fmt.Errorf("%s: %w", from, err)
 	}
 	if old != nil && m.Generation <= old.Generation {
 		return nil
@@ -120,6 +126,21 @@ func (c *Cluster) applyMap(m *placementv1.Map, from string) error {
 		c.conns.SetNodes(poolNodes(m))
 	}
 	c.syncNodeConns(m)
+	return nil
+}
+
+// checkHistory returns an error unless the gateway, whose map is old, may follow the history of m. An embedded gateway
+// follows its node.
+func (c *Cluster) checkHistory(old, m *placementv1.Map, from string) error {
+	switch {
+	case old == nil:
+		return nil
+	case c.cfg.Local == nil:
+		return fork.Judge{Conns: c.conns, Timeout: judgeTimeout}.Check(c.ctx, old, m, from)
+	}
+	if own := c.conns.Map(); own != nil && placement.Relate(own.Lineage, m.Lineage) == placement.Forked {
+		return placement.ErrForked
+	}
 	return nil
 }
 
@@ -228,7 +249,7 @@ func (c *Cluster) watchMap(addr string) error {
 	if c.joined.Load() {
 		req.AfterGeneration = c.Generation()
 	}
-	stream, err := placementv1.NewPlacementServiceClient(c.conns.Conn(addr)).WatchMap(ctx, req)
+	stream, err := placementv1.NewPlacementServiceClient(c.conns.ConnToAnyHistory(addr)).WatchMap(ctx, req)
 	if err != nil {
 		return explainWrongPort(addr, err)
 	}

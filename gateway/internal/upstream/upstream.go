@@ -80,7 +80,8 @@ func New(ctx context.Context, cfg Config) *Cluster {
 		c.conns = cfg.Local.Conns()
 	} else {
 		c.conns = relay.NewPool(relay.Config{
-			NodeOptions: cfg.NodeOptions, ClusterID: c.ID, OwnClusterOnly: true, Seeds: cfg.Seeds, Logger: c.log,
+			NodeOptions: cfg.NodeOptions, ClusterID: c.ID, Map: c.Map, OwnClusterOnly: true, Seeds: cfg.Seeds,
+			Logger: c.log,
 		})
 	}
 	return c

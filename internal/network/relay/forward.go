@@ -21,6 +21,9 @@ const methodPrefix = "/mortise.relay."
 
 func relayedMethod(node uint64, method string) string { return fmt.Sprint(methodPrefix, node, method) }
 
+// IsRelayed reports whether a node only forwards a call with the given full method name.
+func IsRelayed(method string) bool { return strings.HasPrefix(method, methodPrefix) }
+
 // ServerOption makes a node's internal listener relay calls to the nodes of the pool. The listener must admit only the
 // servers of the cluster, since the target sees the relay's certificate.
 func (p *Pool) ServerOption() grpc.ServerOption { return grpc.UnknownServiceHandler(p.forward) }
@@ -58,7 +61,7 @@ func (p *Pool) target(name string) (*grpc.ClientConn, string, error) {
 	node, method, _ := strings.Cut(rest, "/")
 	method = "/" + method
 	id, err := strconv.ParseUint(node, 10, 64)
-	if !relayed || err != nil || strings.HasPrefix(method, methodPrefix) {
+	if !relayed || err != nil || IsRelayed(method) {
 		return nil, "", status.Errorf(codes.Unimplemented, "unknown method %s", name)
 	}
 	p.mu.Lock()

@@ -16,6 +16,7 @@ import (
 	"github.com/mortise-lock/mortise/internal/network/peertable"
 	"github.com/mortise-lock/mortise/internal/network/rpc"
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -34,6 +35,9 @@ type Config struct {
 	rpc.NodeOptions
 	// ClusterID, if set, returns the caller's cluster, or "" while it has none. It must be safe for concurrent use.
 	ClusterID func() string
+	// Map, if set, returns the caller's placement map, or nil while it has none. Only nodes with the same history then
+	// serve its calls. It must be safe for concurrent use.
+	Map func() *placementv1.Map
 	// OwnClusterOnly refuses connections to the nodes of other clusters, even at their advertised addresses. Admin
 	// calls need this, because they do not name their cluster.
 	OwnClusterOnly bool
@@ -118,11 +122,17 @@ func NewPool(cfg Config) *Pool {
 	if cfg.ClusterID == nil {
 		cfg.ClusterID = func() string { return "" }
 	}
+	if cfg.Map == nil {
+		cfg.Map = func() *placementv1.Map { return nil }
+	}
 	cfg.AckTimeout = cmp.Or(cfg.AckTimeout, defaultAckTimeout)
 	p := &Pool{cfg: cfg, created: time.Now(), unlisted: map[string]path{}, conns: map[connKey]*grpc.ClientConn{}}
 	p.table = peertable.New(p.pathChanged)
 	return p
 }
+
+// Map returns the result of Config.Map.
+func (p *Pool) Map() *placementv1.Map { return p.cfg.Map() }
 
 // now is the clock of the table.
 func (p *Pool) now() time.Duration { return time.Since(p.created) }
@@ -303,11 +313,18 @@ func (p *Pool) Address(node uint64, inMap string) string {
 
 // Conn returns a connection to address. Each call takes the path that is current at its start. A stream fails with
 // CANCELLED when its path is replaced. If the address is invalid, all calls fail.
-func (p *Pool) Conn(address string) grpc.ClientConnInterface { return conn{p, address} }
+func (p *Pool) Conn(address string) grpc.ClientConnInterface { return conn{p, address, p.cfg.Map} }
+
+// ConnToAnyHistory is like Conn, but a node with another history serves the calls too. It is only for calls that find
+// out which history a node has.
+func (p *Pool) ConnToAnyHistory(address string) grpc.ClientConnInterface {
+	return conn{p, address, func() *placementv1.Map { return nil }}
+}
 
 type conn struct {
-	p       *Pool
-	address string
+	p         *Pool
+	address   string
+	callerMap func() *placementv1.Map
 }
 
 func (c conn) resolve(method string, class class) (*grpc.ClientConn, string, context.Context, error) {
@@ -327,7 +344,7 @@ func (c conn) Invoke(ctx context.Context, method string, req, resp any, opts ...
 	if err != nil {
 		return err
 	}
-	return cc.Invoke(ctx, method, req, resp, opts...)
+	return cc.Invoke(rpc.WithMap(ctx, c.callerMap()), method, req, resp, opts...)
 }
 
 func (c conn) NewStream(
@@ -337,7 +354,7 @@ func (c conn) NewStream(
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithCancel(ctx)
+	ctx, cancel := context.WithCancel(rpc.WithMap(ctx, c.callerMap()))
 	stop := context.AfterFunc(path, cancel)
 	release := grpc.OnFinish(func(error) { stop(); cancel() })
 	return cc.NewStream(ctx, desc, method, append([]grpc.CallOption{release}, opts...)...)

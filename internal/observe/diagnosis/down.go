@@ -54,7 +54,7 @@ func (s *State) symptomOf(n node) (symptom, *placementv1.Link) {
 
 // explained reports whether another rule knows why a node does not respond.
 func (s *State) explained(n node) bool {
-	if s.refusalOf(n) != nil {
+	if s.refusalOf(n) != nil || n.status.GetError() == health.OtherHistory && len(s.forks()) > 0 {
 		return true
 	}
 	x, _ := s.symptomOf(n)

@@ -31,6 +31,7 @@ type Kind string
 
 // The kinds of findings.
 const (
+	SplitBrain            Kind = "split-brain"
 	ShardUnavailable      Kind = "shard-unavailable"
 	NoFaultTolerance      Kind = "no-fault-tolerance"
 	NodeDown              Kind = "node-down"
@@ -106,6 +107,7 @@ var rules = []struct {
 	name string
 	find rule
 }{
+	{SplitBrain, "split-brain", splitBrain},
 	{ShardUnavailable, "shard-unavailable", unavailableShards},
 	{NoFaultTolerance, "no-fault-tolerance", noFaultTolerance},
 	{NodeDown, "node-down", downNodes},

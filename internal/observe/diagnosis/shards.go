@@ -33,7 +33,8 @@ func unavailableShards(s *State) []Finding {
 	f.Cause += "."
 	if len(h.NodesDown) > 0 {
 		f.Advice = "Resolve the findings about the nodes that are down. The shards resume once they have a quorum. " +
-			"Only if those nodes are permanently lost, see 'mortise recover --help'."
+			"If new nodes have replaced them, this node is out of date: correct its gossip.join. " +
+			"Only if those nodes are permanently lost and were not replaced, see 'mortise recover --help'."
 	}
 	if slices.ContainsFunc(s.Cluster.Nodes, (*placementv1.NodeStatus).GetEmptyDirectory) {
 		f.Advice = "Follow the findings for the nodes that have lost their data."

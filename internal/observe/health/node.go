@@ -36,6 +36,9 @@ const AllShardsService = "all-shards"
 // OtherNodeAtAddress is the NodeStatus.error of a node at whose address another one responds.
 const OtherNodeAtAddress = "a different node is running at its address"
 
+// OtherHistory is the NodeStatus.error of a node that responds, but whose placement map has another history.
+const OtherHistory = "it follows another history of the cluster"
+
 // gatewaySilenceMS allows a gateway to miss a few reports while it changes nodes.
 const gatewaySilenceMS = 10_000
 

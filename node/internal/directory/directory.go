@@ -13,7 +13,6 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/mortise-lock/mortise/internal/await"
 	"github.com/mortise-lock/mortise/internal/network/relay"
 	"github.com/mortise-lock/mortise/internal/network/rpc"
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
@@ -21,7 +20,6 @@ import (
 	"github.com/mortise-lock/mortise/node/internal/gossip"
 	"github.com/mortise-lock/mortise/node/internal/process"
 	"github.com/mortise-lock/mortise/node/internal/storage"
-	"github.com/mortise-lock/mortise/node/lifecycle"
 	"github.com/mortise-lock/mortise/placement"
 	"github.com/mortise-lock/mortise/proto/reason"
 )
@@ -37,18 +35,31 @@ type Directory struct {
 	Maps    *storage.Maps
 	Gossip  *gossip.Gossip
 	Conns   *relay.Pool
+	// LastLeaders is this node's evidence that its side has a quorum.
+	LastLeaders *storage.LastLeaders
+
+	forks forkTable
+}
+
+// Members returns the members of gossip, without the nodes that are known to have another history.
+func (d *Directory) Members() []gossip.Member {
+	forks := d.Forks()
+	return slices.DeleteFunc(d.Gossip.Members(), func(g gossip.Member) bool {
+		return slices.ContainsFunc(forks, func(f *placementv1.Fork) bool { return f.Address == g.Address })
+	})
 }
 
 // AddressOf prefers the address in gossip to the one in the map: a node that restarted at a new address cannot update
 // the map until the meta shard has a quorum. The transport's handshake verifies the peer's identity.
 func (d *Directory) AddressOf(p *placementv1.Node) string {
-	return AddressAmong(d.Gossip.Members(), d.Maps.Get().GetClusterId(), p)
+	return AddressAmong(d.Members(), d.Maps.Get().GetClusterId(), p)
 }
 
-// AddressAmong is like Directory.AddressOf, for a given list of gossip members.
+// AddressAmong is like Directory.AddressOf, for a given list of gossip members. It compares the name too, because
+// another history can have issued the same ID.
 func AddressAmong(members []gossip.Member, clusterID string, p *placementv1.Node) string {
 	for _, g := range members {
-		if g.Node == p.Id && g.ClusterID == clusterID {
+		if g.Node == p.Id && g.Name == p.Name && g.ClusterID == clusterID {
 			return g.Address
 		}
 	}
@@ -68,52 +79,6 @@ func (d *Directory) ConnByID(id uint64) grpc.ClientConnInterface {
 	return failedConn{status.Errorf(codes.Unavailable, "node %d is not in the placement map", id)}
 }
 
-// FetchMap returns the unvalidated map of the node at address, or nil and the error of the call.
-func (d *Directory) FetchMap(address string, timeout time.Duration) (*placementv1.Map, error) {
-	ctx, cancel := context.WithTimeout(d.Proc.Ctx, timeout)
-	defer cancel()
-	r, err := placementv1.NewPlacementServiceClient(d.Conns.Conn(address)).GetMap(ctx, &placementv1.GetMapRequest{})
-	return r.GetMap(), err
-}
-
-// NewestMap returns the newest of m and the maps of all peers. It waits for gossip to try its seeds, because all nodes
-// of m may have been replaced.
-func (d *Directory) NewestMap(m *placementv1.Map) *placementv1.Map {
-	timeout := cmp.Or(d.Proc.Config.CloneTimeout, lifecycle.CatchUpTimeout(m, d.Proc.Config.Region))
-	ctx, cancel := context.WithTimeout(d.Proc.Ctx, timeout)
-	defer cancel()
-	listed, discovered := map[string]bool{}, map[string]bool{}
-	for _, p := range m.Nodes {
-		listed[p.Address] = true
-	}
-	m = d.newestAt(listed, m, timeout)
-	await.Receive(ctx, d.Gossip.SeedsTried())
-	for _, g := range d.Gossip.Members() {
-		if g.ClusterID == m.ClusterId && !listed[g.Address] {
-			discovered[g.Address] = true
-		}
-	}
-	return d.newestAt(discovered, m, timeout)
-}
-
-// newestAt queries the other nodes at the addresses in parallel, and returns the newest of their maps and m.
-func (d *Directory) newestAt(addresses map[string]bool, m *placementv1.Map, timeout time.Duration) *placementv1.Map {
-	delete(addresses, d.Proc.Address)
-	results := make(chan *placementv1.Map, len(addresses))
-	for address := range addresses {
-		go func() {
-			fetched, _ := d.FetchMap(address, timeout)
-			results <- fetched
-		}()
-	}
-	for range addresses {
-		if fetched := <-results; lifecycle.Supersedes(fetched, m) {
-			m = fetched
-		}
-	}
-	return m
-}
-
 // LocateMissing returns the gossip addresses of the map's nodes that respond but are not gossip members. It asks each
 // node, because gossip addresses are IP addresses, which can change while the host name in the map stays the same.
 func (d *Directory) LocateMissing(ctx context.Context, members []gossip.Member) []string {
@@ -127,7 +92,8 @@ func (d *Directory) LocateMissing(ctx context.Context, members []gossip.Member) 
 			continue
 		}
 		calls.Go(func() {
-			r, _ := nodev1.NewPeerServiceClient(d.Conns.Conn(p.Address)).Identify(ctx, &nodev1.IdentifyRequest{})
+			conn := d.Conns.ConnToAnyHistory(p.Address) // gossip then shows a recovery or a fork
+			r, _ := nodev1.NewPeerServiceClient(conn).Identify(ctx, &nodev1.IdentifyRequest{})
 			if r.GetClusterId() == m.ClusterId { // another cluster may have taken over the address
 				addresses[i] = r.GetGossipAddress()
 			}
@@ -160,9 +126,9 @@ func (d *Directory) NoClusterError() error {
 }
 
 // NewClusterPool returns the pool that a node shares with its gateway.
-func NewClusterPool(proc *process.Process) *relay.Pool {
+func NewClusterPool(proc *process.Process, maps *storage.Maps) *relay.Pool {
 	cfg := poolConfig(proc)
-	cfg.OwnClusterOnly = true
+	cfg.OwnClusterOnly, cfg.Map = true, maps.Newest
 	return relay.NewPool(cfg)
 }
 

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/mortise-lock/mortise/internal/network/relay"
+	"github.com/mortise-lock/mortise/internal/network/rpc"
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/node/internal/storage"
@@ -144,7 +145,7 @@ func (d *Directory) Refuse(err error) error {
 func (d *Directory) ReportExit(m *placementv1.Map, cause error) {
 	conns := NewPool(d.Proc)
 	defer conns.Close()
-	ctx, cancel := context.WithTimeout(context.Background(), reportExitTimeout)
+	ctx, cancel := context.WithTimeout(rpc.WithMap(context.Background(), m), reportExitTimeout)
 	defer cancel()
 	text := cause.Error()
 	id, _ := d.Storage.Log.Identity()

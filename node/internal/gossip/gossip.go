@@ -38,6 +38,8 @@ type Member struct {
 	ClusterID     string `json:"c,omitempty"`
 	Node          uint64 `json:"n,omitempty"`
 	MapGeneration uint64 `json:"m,omitempty"`
+	// MapSegment is the ID of the last segment in the map's lineage.
+	MapSegment uint64 `json:"s,omitempty"`
 	// Nonce identifies the data directory of a node that has no ID yet.
 	Nonce uint64 `json:"j,omitempty"`
 	// Gossip is the advertised gossip address (host:port).

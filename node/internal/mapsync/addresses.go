@@ -29,6 +29,8 @@ type AddressReporter struct {
 	Peers    *directory.Directory
 	Identity *startup.IdentityChecker
 	Proposer *Proposer
+	// BeforeReturn is called before each attempt of an absent node to return.
+	BeforeReturn func()
 }
 
 // Run returns when the node stops.
@@ -53,6 +55,9 @@ func (r *AddressReporter) Run() {
 		if err := r.Identity.CheckClone(self.Address, startup.BackgroundCloneCheckTimeout); err != nil {
 			r.Proc.Fatal(err)
 			return
+		}
+		if absent {
+			r.BeforeReturn()
 		}
 		log := r.Proc.Log.With("address", address, "gateway", gateway, "http", http, "zone", zone, "returning", absent)
 		if err := r.report(q); err == nil {

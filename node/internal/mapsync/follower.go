@@ -1,9 +1,6 @@
 package mapsync
 
 import (
-	"slices"
-	"time"
-
 	"github.com/mortise-lock/mortise/internal/await"
 	"github.com/mortise-lock/mortise/internal/network/peertable"
 	"github.com/mortise-lock/mortise/internal/network/relay"
@@ -20,9 +17,6 @@ import (
 	"github.com/mortise-lock/mortise/placement"
 )
 
-// pullMapTimeout bounds the call that fetches a newer map from a peer.
-const pullMapTimeout = 2 * time.Second
-
 // Follower applies each new placement map to the transport, gossip, the disk and the workers.
 type Follower struct {
 	Proc      *process.Process
@@ -33,8 +27,6 @@ type Follower struct {
 	Replicas  *lifecycle.Manager
 	Workers   *workerpool.Pool
 	Transport *transport.Transport
-	// Announced returns the map generation that a node has recently announced, or 0.
-	Announced func(node uint64) uint64
 	// OnChange is called after a new map has been applied.
 	OnChange func()
 }
@@ -45,7 +37,9 @@ func (f *Follower) Run() {
 	for {
 		m, changed := f.Maps.Watch()
 		f.connectPeers(m)
-		f.Peers.Gossip.SetSelf(func(g *gossip.Member) { g.MapGeneration = m.Generation })
+		f.Peers.Gossip.SetSelf(func(g *gossip.Member) {
+			g.MapGeneration, g.MapSegment = m.Generation, placement.LastSegment(m.Lineage).GetId()
+		})
 		if !removed && placement.KnownNode(m, uint64(f.Node)) == nil {
 			removed = true
 			f.Proc.Log.Info("this node has left the cluster and can be shut down", "cluster", m.ClusterId)
@@ -62,7 +56,6 @@ func (f *Follower) Run() {
 			}
 			f.OnChange()
 		}
-		f.pull(m)
 		select {
 		case <-f.Proc.Ctx.Done():
 			return
@@ -84,46 +77,11 @@ func (f *Follower) apply(m *placementv1.Map) error {
 	return err
 }
 
-// pull fetches a newer map from a peer that announces one. This is the only source of maps for a node without an
-// initialized replica of the meta shard.
-func (f *Follower) pull(current *placementv1.Map) {
-	for _, address := range f.peersAhead(current) {
-		if m, _ := f.Peers.FetchMap(address, pullMapTimeout); lifecycle.Supersedes(m, current) {
-			if err := placement.CheckVersion(m); err != nil {
-				f.Proc.Fatal(err)
-			} else {
-				f.Maps.Set(m)
-			}
-			return
-		}
-	}
-}
-
-// peersAhead returns the addresses of the peers that announce a newer map. Gossip tells only a few random members, so
-// its announcements are often lost while most members are dead. Probes are repeated, but they pass only between nodes
-// that are in each other's maps.
-func (f *Follower) peersAhead(current *placementv1.Map) (addresses []string) {
-	for _, g := range f.Peers.Gossip.Members() {
-		if g.ClusterID == current.ClusterId && g.MapGeneration > current.Generation && g.Name != f.Proc.Config.Name {
-			addresses = append(addresses, g.Address)
-		}
-	}
-	for _, p := range current.Nodes {
-		if f.Announced(p.Id) <= current.Generation {
-			continue
-		}
-		if address := f.Peers.AddressOf(p); !slices.Contains(addresses, address) {
-			addresses = append(addresses, address)
-		}
-	}
-	return addresses
-}
-
 // connectPeers updates the set of peers, and their addresses, in the transport and the connection pool.
 func (f *Follower) connectPeers(m *placementv1.Map) {
 	f.Transport.KeepPeers(func(id worker.NodeID) bool { return placement.NodeByID(m, uint64(id)) != nil })
 	var peers []relay.Node
-	members := f.Peers.Gossip.Members()
+	members := f.Peers.Members()
 	for _, p := range m.Nodes {
 		address := directory.AddressAmong(members, m.ClusterId, p)
 		if worker.NodeID(p.Id) != f.Node {

@@ -23,6 +23,8 @@ import (
 
 // Proposer proposes map changes to the local replica of the meta shard.
 type Proposer struct {
+	// Process is the random ID of this process.
+	Process uint64
 	Log     *slog.Logger
 	Maps    *storage.Maps
 	Peers   *directory.Directory
@@ -53,7 +55,9 @@ func (p *Proposer) Propose(ctx context.Context, c placement.Command) (*placement
 		}
 		p.reclaimAddress(ctx, c.GetAddress(), c.Node)
 	}
-	done, err := p.Workers.Call(ctx, worker.Call{Propose: driver.RequestOf(ctx).Entry(c)})
+	entry := driver.RequestOf(ctx).Entry(c)
+	entry.Proposer = p.Process
+	done, err := p.Workers.Call(ctx, worker.Call{Propose: entry})
 	switch {
 	case err != nil:
 		return nil, err

@@ -133,7 +133,8 @@ func (sr *Reporter) readStatus() *placementv1.NodeStatus {
 	s.Stopping, s.Leaving = sr.Stop.Stopping(), sr.Stop.Leaving() || sr.Condition().Ineligible() != ""
 	s.Node, s.Refusals = uint64(mb.Node), sr.Refusals.List()
 	s.Process, s.WriteError = sr.Proc.Config.Process(), sr.Storage.Snapshots.WriteError()
-	s.GossipAddress = sr.Peers.Gossip.Addr()
+	s.GossipAddress, s.Forks = sr.Peers.Gossip.Addr(), sr.Peers.Forks()
+	lastLeaders := sr.Peers.LastLeaders.UnixMS()
 	a := new(placementv1.NodeActivity)
 	a.Losses, a.RecentLosses = sr.losses.report(time.Now())
 	s.Activity = a
@@ -157,6 +158,9 @@ func (sr *Reporter) readStatus() *placementv1.NodeStatus {
 					Acquires: x.Acquires, Failovers: uint32(x.Failovers),
 				}
 				rep.NextToken = uint64(x.NextToken)
+				if x.Leader == 0 {
+					rep.LastLeaderUnixMs = lastLeaders[rep.Shard]
+				}
 				rep.PastCommitIndex, rep.Voters = x.PastCommit, voterProgress(w.Members(id))
 				s.Replicas = append(s.Replicas, rep)
 			}

@@ -102,7 +102,9 @@ func (s *Service) Identify(context.Context, *nodev1.IdentifyRequest) (*nodev1.Id
 	id, _ := s.Storage.Log.Identity()
 	return &nodev1.IdentifyResponse{
 		ClusterId: id.ClusterID, Node: id.NodeID, Process: s.Proc.ID, UptimeMs: s.Proc.UptimeMS(),
-		GossipAddress: s.Peers.Gossip.Addr()}, nil
+		GossipAddress: s.Peers.Gossip.Addr(), Lineage: s.Maps.Newest().GetLineage(),
+		UnixMs: s.Proc.Config.Wall().UnixMilli(), MetaLeaderlessMs: s.Peers.LastLeaders.MetaLeaderlessMS(),
+	}, nil
 }
 
 // Status implements PeerService.

@@ -37,7 +37,7 @@ func (b *beaconSender) send() {
 		}
 	}
 	members := map[uint64]string{}
-	for _, g := range b.Peers.Gossip.Members() {
+	for _, g := range b.Peers.Members() {
 		if g.ClusterID == self.Cluster {
 			members[g.Node] = g.Gossip
 		}

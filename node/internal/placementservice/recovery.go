@@ -3,14 +3,15 @@ package placementservice
 import (
 	"context"
 	"slices"
-	"time"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/mortise-lock/mortise/internal/await"
+	"github.com/mortise-lock/mortise/internal/observe/health"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/node/internal/directory"
+	"github.com/mortise-lock/mortise/node/internal/process"
 	"github.com/mortise-lock/mortise/node/internal/workerpool"
 	"github.com/mortise-lock/mortise/node/lifecycle"
 	"github.com/mortise-lock/mortise/node/logstore"
@@ -75,6 +76,11 @@ func (a *Service) checkRecoverable(
 	}
 	byNode := make(map[uint64]map[uint32]*placementv1.ReplicaStatus, len(st.Nodes))
 	for _, node := range st.Nodes {
+		// Its replicas are not lost. Just after a recovery of the meta shard, it is about to adopt the new map.
+		if node.Error == health.OtherHistory {
+			return nil, status.Errorf(codes.Unavailable, "node %s is running, but %s: see mortise cluster diagnose",
+				placement.NodeName(st.Map, node.Node), node.Error)
+		}
 		byNode[node.Node] = make(map[uint32]*placementv1.ReplicaStatus, len(node.Replicas))
 		for _, x := range node.Replicas {
 			byNode[node.Node][x.Shard] = x
@@ -132,7 +138,7 @@ func (a *Service) recoverMeta(
 	if meta.Map().Generation > newest.Generation {
 		newest = meta.Map()
 	}
-	next, err := placement.RecoverMeta(newest, replica, time.Now())
+	next, err := placement.RecoverMeta(newest, replica, process.RandomID(), a.Proc.Config.Wall())
 	if err != nil {
 		return nil, status.Errorf(codes.FailedPrecondition, "the meta shard cannot be recovered: %v", err)
 	}

@@ -179,6 +179,8 @@ func (a *Service) refreshStatus(ctx context.Context, m *placementv1.Map, statuse
 			switch {
 			case rpc.IsWrongNode(err):
 				statuses[i] = &placementv1.NodeStatus{Node: p.Id, Error: health.OtherNodeAtAddress}
+			case rpc.IsOtherHistory(err):
+				statuses[i] = &placementv1.NodeStatus{Node: p.Id, Error: health.OtherHistory}
 			case err != nil:
 				statuses[i] = &placementv1.NodeStatus{Node: p.Id, Error: rpc.Cause(err)}
 			case r.ClusterId == "":

@@ -44,8 +44,10 @@ type LeaseRecord struct {
 	Until time.Time `json:"until"`
 	// TokenLead is as in the placement map.
 	TokenLead uint64 `json:"token_lead"`
-	// Node and Position describe the data directory.
+	// Node, Nonce and Position describe the data directory. Another history of the cluster can have issued the same
+	// node ID, but not for the same join nonce.
 	Node     uint64           `json:"node"`
+	Nonce    uint64           `json:"nonce"`
 	Position *nodev1.Position `json:"position"`
 }
 
@@ -124,7 +126,7 @@ func (f *LeaseFile) Load() (err error) {
 
 // CheckRollback returns an error if the data directory is older than the file, or than one that the node has written
 // beside it. The default name changes with the node's address. The run must have begun.
-func (f *LeaseFile) CheckRollback(id disk.Identity) error {
+func (f *LeaseFile) CheckRollback(id disk.Identity, m *placementv1.Map) error {
 	if f.proc.Config.LeaseFile == "" {
 		return nil
 	}
@@ -135,9 +137,10 @@ func (f *LeaseFile) CheckRollback(id disk.Identity) error {
 			paths = append(paths, filepath.Join(dir, e.Name()))
 		}
 	}
+	nonce := placement.KnownNode(m, id.NodeID).GetJoinNonce()
 	for _, path := range paths {
 		r, _ := readLeaseRecord(path)
-		if r.Cluster == id.ClusterID && r.Node == id.NodeID && !f.witness.Contains(r.Position) {
+		if r.Cluster == id.ClusterID && r.Node == id.NodeID && r.Nonce == nonce && !f.witness.Contains(r.Position) {
 			return oldCopyError("lease_file " + path)
 		}
 	}
@@ -288,7 +291,7 @@ func (f *LeaseFile) write(m *placementv1.Map, until time.Time) {
 	id, _ := f.witness.storage.Log.Identity()
 	f.record = LeaseRecord{
 		Cluster: id.ClusterID, Until: until, TokenLead: placement.TokenLead(placement.TokenBound(m, now), now),
-		Node: id.NodeID, Position: f.witness.Position(),
+		Node: id.NodeID, Nonce: placement.KnownNode(m, id.NodeID).GetJoinNonce(), Position: f.witness.Position(),
 	}
 	b, _ := json.Marshal(f.record)
 	err := disk.MakeDir(vfs.Default, filepath.Dir(path))

@@ -34,6 +34,20 @@ func openWitness(t *testing.T) *Witness {
 	return w
 }
 
+// Node 2 was replaced, and has then run with a restored copy of this directory. It must not disprove the original.
+func TestFormerMemberIsNoWitness(t *testing.T) {
+	w, quarantined := openWitness(t), false
+	w.rolledBack = func(error) { quarantined = true }
+	w.maps.Set(&placementv1.Map{Generation: 1, NextNodeId: 4, Nodes: []*placementv1.Node{{Id: 1}, {Id: 3}}})
+	ofCopy := &nodev1.Position{Run: 2, RunId: 2}
+	if err := w.Check(2, ofCopy); err == nil || quarantined {
+		t.Errorf("former member: got %v, quarantined: %v; want only an error", err, quarantined)
+	}
+	if err := w.Check(3, ofCopy); err == nil || !quarantined {
+		t.Errorf("member: got %v, quarantined: %v; want both", err, quarantined)
+	}
+}
+
 // A grant can apply before the node has synced it, so the file must follow the syncs and not the grants.
 func TestLeaseFileFollowsLog(t *testing.T) {
 	w := openWitness(t)
@@ -48,6 +62,23 @@ func TestLeaseFileFollowsLog(t *testing.T) {
 	f.Update(new(placementv1.Map), new(workerpool.Pool), false)
 	if got := f.Read().Position.GetBatch(); got < synced || got == before {
 		t.Errorf("the file records batch %d, but the node has advanced from batch %d to %d", got, before, synced)
+	}
+}
+
+// The host has run node 1 of another history before. Its file says nothing about this directory.
+func TestLeaseFileOfAnotherHistory(t *testing.T) {
+	joinedWith := func(nonce uint64) *placementv1.Map {
+		return &placementv1.Map{Nodes: []*placementv1.Node{{Id: 1, JoinNonce: nonce}}}
+	}
+	earlier, w := openWitness(t), openWitness(t)
+	w.storage.Proc.Config.LeaseFile = earlier.storage.Proc.Config.LeaseFile
+	NewLeaseFile(earlier.storage.Proc, earlier).RecordRun(joinedWith(7))
+	f, id := NewLeaseFile(w.storage.Proc, w), disk.Identity{ClusterID: "c", NodeID: 1}
+	if err := f.CheckRollback(id, joinedWith(8)); err != nil {
+		t.Errorf("another directory: %v", err)
+	}
+	if f.CheckRollback(id, joinedWith(7)) == nil {
+		t.Error("a copy of the same directory was accepted")
 	}
 }
 

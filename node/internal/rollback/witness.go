@@ -124,9 +124,22 @@ func (w *Witness) Check(peer worker.NodeID, seen *nodev1.Position) error {
 	if w.Contains(seen) {
 		return nil
 	}
-	err := oldCopyError("node " + placement.NodeName(w.maps.Get(), uint64(peer)))
+	m, id := w.maps.Get(), uint64(peer)
+	if id < m.GetNextNodeId() && placement.NodeByID(m, id) == nil {
+		return fmt.Errorf("node %d has left the cluster, and has seen another copy of this data directory", id)
+	}
+	err := oldCopyError("node " + placement.NodeName(m, id))
 	w.rolledBack(err)
 	return err
+}
+
+// ForgetPeers discards the positions of all peers. An absent node must call it before it returns, and until then it
+// disproves no node: it may have run with a restored copy of a peer, and would take the original for the old copy.
+func (w *Witness) ForgetPeers() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	clear(w.peers)
+	w.changed = true
 }
 
 // CheckPeers returns an error if a running node of m has seen a position that this directory lacks. The handshakes of

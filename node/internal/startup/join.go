@@ -85,8 +85,10 @@ func (b *Bootstrapper) awaitsBootstrap(m *placementv1.Map) bool {
 }
 
 // discoverMap fetches the map of the cluster that the gossip members belong to. It returns neither a map nor an error
-// if there is no sign of a cluster.
+// if there is no sign of a cluster. It fails if they have two histories, because the node could join the wrong one.
 func (b *Bootstrapper) discoverMap() (found *placementv1.Map, err error) {
+	type position struct{ segment, generation uint64 }
+	fetched, source := map[position]bool{}, ""
 	cluster, members := "", b.Peers.Gossip.Members()
 	if strangers := b.Peers.Gossip.Strangers(); len(members) == 1 && len(strangers) > 0 {
 		return nil, fmt.Errorf("the node at %s has a different cluster key: correct cluster_key_file or gossip.join",
@@ -101,13 +103,23 @@ func (b *Bootstrapper) discoverMap() (found *placementv1.Map, err error) {
 				"gossip.join, and use a different key for each", cluster, g.ClusterID)
 		}
 		cluster = g.ClusterID
-		if found != nil {
+		at := position{g.MapSegment, g.MapGeneration}
+		if fetched[at] || found != nil && placement.Includes(found.Lineage, at.segment, at.generation) {
 			continue
 		}
-		found, err = b.Peers.FetchMap(g.Address, discoveryTimeout)
-		if err != nil {
+		switch m, callErr := b.Peers.FetchMap(g.Address, discoveryTimeout); {
+		case callErr != nil && found == nil:
 			err = status.Errorf(codes.Unavailable, "node %s gossips, but a call to %s fails, so check the TLS "+
-				"settings and the network: %s", g.Name, g.Address, status.Convert(err).Message())
+				"settings and the network: %s", g.Name, g.Address, status.Convert(callErr).Message())
+		case callErr != nil:
+		case found == nil:
+			found, source, err, fetched[at] = m, g.Name, nil, true
+		case placement.Relate(found.Lineage, m.GetLineage()) == placement.Forked:
+			// After a recovery, this lasts only until the nodes have its map.
+			return nil, status.Errorf(codes.Unavailable, "nodes %s and %s follow different histories of cluster %s: "+
+				"see mortise cluster diagnose", source, g.Name, cluster)
+		default:
+			fetched[at] = true
 		}
 	}
 	return found, err

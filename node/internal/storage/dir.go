@@ -44,6 +44,8 @@ const (
 	MetaJoin  = "join"      // the nonce that identifies this directory until it has a node ID
 	MetaRuns  = "runs"      // the latest runs of this directory
 	MetaPeers = "peers"     // the positions of the peers' directories
+	// MetaLeaders is when each replica last knew a leader.
+	MetaLeaders = "leaders"
 )
 
 // startupSyncTimeout bounds the wait for the writes of a bootstrap or a recovery.

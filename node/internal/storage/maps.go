@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -14,6 +15,7 @@ import (
 type Maps struct {
 	storage *Dir
 	current atomic.Pointer[placementv1.Map]
+	loaded  atomic.Pointer[placementv1.Map] // the last result of Load
 
 	mu      sync.Mutex    // serializes updates
 	changed chan struct{} // closed and replaced when the map changes
@@ -30,7 +32,12 @@ func NewMaps(dir *Dir) *Maps {
 // Get returns the current map, or nil until the node belongs to a cluster.
 func (s *Maps) Get() *placementv1.Map { return s.current.Load() }
 
-// Set adopts m if it is newer than the current map. It does not write to the disk.
+// Newest returns the current map or, while the node starts, the one that it has loaded last. It is nil if the data
+// directory is empty.
+func (s *Maps) Newest() *placementv1.Map { return cmp.Or(s.current.Load(), s.loaded.Load()) }
+
+// Set adopts m if it is newer than the current map. It does not write to the disk. A map from a peer must have passed
+// placement.CheckHistory.
 func (s *Maps) Set(m *placementv1.Map) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -81,5 +88,6 @@ func (s *Maps) Load() (*placementv1.Map, error) {
 	if err := placement.Validate(m); err != nil {
 		return nil, fmt.Errorf("%w: invalid stored placement map: %w", logstore.ErrCorrupt, err)
 	}
+	s.loaded.Store(m)
 	return m, nil
 }

@@ -46,7 +46,8 @@
 // # Invariants
 //
 //	TR1 A stream carries messages of one cluster, from one node to another.
-//	    The receiver verifies this in the handshake.
+//	    The receiver verifies this in the handshake. Its server verifies that
+//	    both nodes have one history of the placement map (package fork).
 //	TR2 Messages of one class between two nodes may be lost but are never
 //	    reordered, even while frames of a broken stream are still in flight.
 //	TR3 Every snapshot passed to Send results in exactly one SnapshotSent call.

@@ -222,7 +222,7 @@ func (p *peer) stream(class int) (opened bool, err error) {
 	defer timeout.Stop()
 	client, release := p.client(class, cancel)
 	defer release()
-	s, err := client.Raft(ctx)
+	s, err := client.Raft(rpc.WithMap(ctx, p.t.cfg.Map()))
 	if err != nil {
 		return false, causeOr(ctx, err)
 	}

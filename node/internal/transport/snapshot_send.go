@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/mortise-lock/mortise/internal/await"
+	"github.com/mortise-lock/mortise/internal/network/rpc"
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/node/snapshot"
 	"github.com/mortise-lock/mortise/node/worker"
@@ -164,7 +165,7 @@ func (p *peer) streamSnapshot(m *worker.RaftMessage) error {
 	defer stall.Stop()
 	client, release := p.client(numClasses, cancel)
 	defer release()
-	s, err := client.Snapshot(ctx)
+	s, err := client.Snapshot(rpc.WithMap(ctx, p.t.cfg.Map()))
 	if err != nil {
 		return causeOr(ctx, err)
 	}

@@ -16,6 +16,7 @@ import (
 
 	"github.com/mortise-lock/mortise/internal/network/relay"
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/shard"
 )
@@ -95,6 +96,8 @@ type Config struct {
 	Logger  *slog.Logger
 	Files   Files
 	Witness Witness
+	// Map, if set, returns the node's placement map. Only peers with the same history then accept its streams.
+	Map func() *placementv1.Map
 	// Relays, if set, carries the streams to the peers whose direct link has failed.
 	Relays *relay.Pool
 
@@ -149,6 +152,9 @@ type Transport struct {
 func New(cfg Config) *Transport {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
+	}
+	if cfg.Map == nil {
+		cfg.Map = func() *placementv1.Map { return nil }
 	}
 	t := &Transport{
 		cfg: cfg, log: cfg.Logger, peers: map[worker.NodeID]*peer{}, fences: map[worker.NodeID]*peerFences{},

@@ -1,6 +1,7 @@
 package workerpool
 
 import (
+	"maps"
 	"sync"
 
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
@@ -31,6 +32,13 @@ func (t *Leaders) Get(id shard.ID) worker.LeaderChange {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.known[id]
+}
+
+// All returns a copy of the view.
+func (t *Leaders) All() exchange.Leaders {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return maps.Clone(t.known)
 }
 
 func (t *Leaders) MetaTerm() uint64 {

@@ -1,6 +1,7 @@
 package admincmd
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -32,10 +33,12 @@ Recovery discards writes that did not reach the survivor:
 Holders and waiters known to the survivor are preserved, and every session gets a
 full TTL to reconnect.
 
-Without --unsafe, only lists the survivors, their last log entries and the replica
-that would be selected. With --unsafe, asks for confirmation and then for the
-cluster ID; in scripts, pass --yes and --cluster. Shards that have a leader are never
-recovered, nor for 30 s those of which a majority is reachable.
+Without --unsafe, only lists the survivors, their last log entries, when they last
+had a leader, and the replica that would be selected. If that time precedes the
+outage, the node may have been replaced, and must not be recovered. With --unsafe,
+asks for confirmation and then for the cluster ID; in scripts, pass --yes and
+--cluster. Shards that have a leader are never recovered, nor for 30 s those of which
+a majority is reachable.
 
 A recovered shard has one replica until the cluster adds more. Restart a failed node
 only if it can reach the recovered cluster; it then deletes its stale replicas and
@@ -85,12 +88,19 @@ func (r recoveryPlan) warning() string {
 			on = append(on, s.Node)
 		}
 	}
+	oldest := slices.MinFunc(r.best(), func(a, b survivorRow) int {
+		return cmp.Compare(a.LastLeaderUnixMs, b.LastLeaderUnixMs)
+	})
 	text := fmt.Sprintf(`shards without quorum: %s. Unreachable nodes: %s.
 If these nodes can be restarted, do that instead: it loses no data.
+Last leader of shard %d, as far as %s knows: %s.
+If the cluster has served locks since then, it may still run on other nodes. Do not recover
+it then: there would be two clusters that grant the same locks.
 WARNING: each shard will restart from a single replica, on %s. Writes that did not reach
 that replica are lost, so a recently granted lock can have two holders. Never restart the
 failed nodes where they cannot reach the recovered cluster.`,
-		cli.Ranges(r.lost), strings.Join(r.unreachable, ", "), strings.Join(on, ", "))
+		cli.Ranges(r.lost), strings.Join(r.unreachable, ", "), oldest.Shard, oldest.Node, r.lastLeader(oldest),
+		strings.Join(on, ", "))
 	if len(r.migrating) > 0 {
 		text += fmt.Sprintf(`
 A migration involves %s. It is canceled, and such a shard restarts only once the

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"time"
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/ops/internal/cli"
@@ -27,11 +28,13 @@ type recoveryPlan struct {
 	noSurvivor  []uint32 // lost shards without a reachable replica
 	unreachable []string // node names
 	migrating   []uint32 // lost shards that are part of a migration
+	now         time.Time
 }
 
 // planRecovery finds the shards without a reachable quorum and selects a survivor for each.
 func planRecovery(st *placementv1.ClusterStatusResponse) (r recoveryPlan) {
 	statuses := statusesByNode(st)
+	r.now = time.UnixMilli(st.UnixMs)
 	for _, n := range st.Nodes {
 		if !n.Reachable {
 			r.unreachable = append(r.unreachable, cli.NodeName(st.Map, n.Node))
@@ -108,10 +111,22 @@ func (r recoveryPlan) best() []survivorRow {
 	return slices.DeleteFunc(slices.Clone(r.survivors), func(s survivorRow) bool { return !s.Best })
 }
 
+// lastLeader says when a survivor last had a leader. Its LeaderlessMs cannot, because that begins at the node's start.
+func (r recoveryPlan) lastLeader(s survivorRow) string {
+	switch {
+	case s.LeaderNode != 0:
+		return "now"
+	case s.LastLeaderUnixMs == 0:
+		return "unknown"
+	}
+	at := time.UnixMilli(s.LastLeaderUnixMs)
+	return fmt.Sprintf("%s (%v ago)", at.UTC().Format(time.RFC3339), max(r.now.Sub(at), 0).Round(time.Second))
+}
+
 func (r recoveryPlan) table() *cli.Table {
-	t := cli.NewTable("SHARD NODE REPLICA LAST-TERM LAST-INDEX LEADERLESS-FOR SELECTED")
+	t := cli.NewTable("SHARD NODE REPLICA LAST-TERM LAST-INDEX LAST-LEADER SELECTED")
 	for _, s := range r.survivors {
-		t.Add(s.Shard, s.Node, s.Replica, s.LastTerm, s.LastIndex, cli.Millis(s.LeaderlessMs), cli.If(s.Best, "yes"))
+		t.Add(s.Shard, s.Node, s.Replica, s.LastTerm, s.LastIndex, r.lastLeader(s), cli.If(s.Best, "yes"))
 	}
 	return t
 }

@@ -79,7 +79,8 @@ func TestShrinkAndRegrow(t *testing.T) {
 	e2e.ReleaseAll(t, held)
 }
 
-// TestPromoteToAddedRegion adds a fallback region, which has no lock shard when the first region is lost.
+// TestPromoteToAddedRegion adds a fallback region, which has no lock shard when the first region is lost. That
+// region later returns with its data.
 func TestPromoteToAddedRegion(t *testing.T) {
 	t.Parallel()
 	in := func(region string) (specs []cluster.NodeSpec) {
@@ -110,6 +111,15 @@ func TestPromoteToAddedRegion(t *testing.T) {
 	e2e.Admin{T: t, Endpoints: []string{c.GRPC}}.Do("pin promote pay/ us"+confirm, "")
 	if after := c.Token("pay/1"); after <= before || after > placement.TokenClock(time.Now()) {
 		t.Errorf("got token %d after %d, at clock %d", after, before, placement.TokenClock(time.Now()))
+	}
+
+	// The old region has a quorum of its old shards, but must follow the promotion when it returns.
+	held := e2e.Lock(t, e2e.Open(t, "holder", 10*time.Minute, c.GRPC), "pay/1", time.Minute)
+	c.Restart(eu...)
+	for _, s := range eu {
+		if o := e2e.Describe(t, s.HTTP, "pay/1"); o["holder"] != "holder" || o.Number(t, "token") != uint64(held.Token()) {
+			t.Errorf("%s shows %v, want the hold with token %d", s.Name, o, held.Token())
+		}
 	}
 }
 

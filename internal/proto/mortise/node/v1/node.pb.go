@@ -4453,6 +4453,52 @@ func (x *Positions) GetPeers() map[uint64]*Position {
 	return nil
 }
 
+// LastLeaders is what a node stores about when its replicas last knew a leader.
+type LastLeaders struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// By shard ID.
+	UnixMs        map[uint32]int64 `protobuf:"bytes,1,rep,name=unix_ms,json=unixMs,proto3" json:"unix_ms,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LastLeaders) Reset() {
+	*x = LastLeaders{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LastLeaders) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LastLeaders) ProtoMessage() {}
+
+func (x *LastLeaders) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LastLeaders.ProtoReflect.Descriptor instead.
+func (*LastLeaders) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{55}
+}
+
+func (x *LastLeaders) GetUnixMs() map[uint32]int64 {
+	if x != nil {
+		return x.UnixMs
+	}
+	return nil
+}
+
 type RaftHello struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
@@ -4469,7 +4515,7 @@ type RaftHello struct {
 
 func (x *RaftHello) Reset() {
 	*x = RaftHello{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4481,7 +4527,7 @@ func (x *RaftHello) String() string {
 func (*RaftHello) ProtoMessage() {}
 
 func (x *RaftHello) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4494,7 +4540,7 @@ func (x *RaftHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftHello.ProtoReflect.Descriptor instead.
 func (*RaftHello) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{55}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *RaftHello) GetClusterId() string {
@@ -4550,7 +4596,7 @@ type RaftResponse struct {
 
 func (x *RaftResponse) Reset() {
 	*x = RaftResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4562,7 +4608,7 @@ func (x *RaftResponse) String() string {
 func (*RaftResponse) ProtoMessage() {}
 
 func (x *RaftResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4575,7 +4621,7 @@ func (x *RaftResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftResponse.ProtoReflect.Descriptor instead.
 func (*RaftResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{56}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *RaftResponse) GetAccepted() bool {
@@ -4604,7 +4650,7 @@ type SnapshotRequest struct {
 
 func (x *SnapshotRequest) Reset() {
 	*x = SnapshotRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4616,7 +4662,7 @@ func (x *SnapshotRequest) String() string {
 func (*SnapshotRequest) ProtoMessage() {}
 
 func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4629,7 +4675,7 @@ func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{57}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *SnapshotRequest) GetHeader() *SnapshotHeader {
@@ -4668,7 +4714,7 @@ type SnapshotHeader struct {
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4680,7 +4726,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4693,7 +4739,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{58}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *SnapshotHeader) GetClusterId() string {
@@ -4746,7 +4792,7 @@ type SnapshotResponse struct {
 
 func (x *SnapshotResponse) Reset() {
 	*x = SnapshotResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4758,7 +4804,7 @@ func (x *SnapshotResponse) String() string {
 func (*SnapshotResponse) ProtoMessage() {}
 
 func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4771,7 +4817,7 @@ func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{59}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{60}
 }
 
 type BootstrapRequest struct {
@@ -4786,7 +4832,7 @@ type BootstrapRequest struct {
 
 func (x *BootstrapRequest) Reset() {
 	*x = BootstrapRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4798,7 +4844,7 @@ func (x *BootstrapRequest) String() string {
 func (*BootstrapRequest) ProtoMessage() {}
 
 func (x *BootstrapRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4811,7 +4857,7 @@ func (x *BootstrapRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootstrapRequest.ProtoReflect.Descriptor instead.
 func (*BootstrapRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{60}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *BootstrapRequest) GetMap() *v1.Map {
@@ -4843,7 +4889,7 @@ type BootstrapResponse struct {
 
 func (x *BootstrapResponse) Reset() {
 	*x = BootstrapResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4855,7 +4901,7 @@ func (x *BootstrapResponse) String() string {
 func (*BootstrapResponse) ProtoMessage() {}
 
 func (x *BootstrapResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4868,7 +4914,7 @@ func (x *BootstrapResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootstrapResponse.ProtoReflect.Descriptor instead.
 func (*BootstrapResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{61}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{62}
 }
 
 type StatusRequest struct {
@@ -4881,7 +4927,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4893,7 +4939,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4906,7 +4952,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{62}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *StatusRequest) GetStoppingNode() uint64 {
@@ -4929,7 +4975,7 @@ type HashReplicaRequest struct {
 
 func (x *HashReplicaRequest) Reset() {
 	*x = HashReplicaRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4941,7 +4987,7 @@ func (x *HashReplicaRequest) String() string {
 func (*HashReplicaRequest) ProtoMessage() {}
 
 func (x *HashReplicaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4954,7 +5000,7 @@ func (x *HashReplicaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashReplicaRequest.ProtoReflect.Descriptor instead.
 func (*HashReplicaRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{63}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *HashReplicaRequest) GetClusterId() string {
@@ -4999,7 +5045,7 @@ type HashReplicaResponse struct {
 
 func (x *HashReplicaResponse) Reset() {
 	*x = HashReplicaResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5011,7 +5057,7 @@ func (x *HashReplicaResponse) String() string {
 func (*HashReplicaResponse) ProtoMessage() {}
 
 func (x *HashReplicaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5024,7 +5070,7 @@ func (x *HashReplicaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashReplicaResponse.ProtoReflect.Descriptor instead.
 func (*HashReplicaResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{64}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *HashReplicaResponse) GetHash() uint64 {
@@ -5061,7 +5107,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5073,7 +5119,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5086,7 +5132,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{65}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *StatusResponse) GetStatus() *v1.NodeStatus {
@@ -5118,7 +5164,7 @@ type IdentifyRequest struct {
 
 func (x *IdentifyRequest) Reset() {
 	*x = IdentifyRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5130,7 +5176,7 @@ func (x *IdentifyRequest) String() string {
 func (*IdentifyRequest) ProtoMessage() {}
 
 func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5143,7 +5189,7 @@ func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyRequest.ProtoReflect.Descriptor instead.
 func (*IdentifyRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{66}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{67}
 }
 
 type IdentifyResponse struct {
@@ -5156,13 +5202,19 @@ type IdentifyResponse struct {
 	UptimeMs uint64 `protobuf:"varint,4,opt,name=uptime_ms,json=uptimeMs,proto3" json:"uptime_ms,omitempty"`
 	// The advertised host:port of the node's gossip listener.
 	GossipAddress string `protobuf:"bytes,60,opt,name=gossip_address,json=gossipAddress,proto3" json:"gossip_address,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// That of the node's placement map.
+	Lineage *v1.Lineage `protobuf:"bytes,5,opt,name=lineage,proto3" json:"lineage,omitempty"`
+	// The node's clock.
+	UnixMs int64 `protobuf:"varint,6,opt,name=unix_ms,json=unixMs,proto3" json:"unix_ms,omitempty"`
+	// The time since the node's replica of the meta shard last had a lasting leader. Unset if it has never had one.
+	MetaLeaderlessMs *uint64 `protobuf:"varint,7,opt,name=meta_leaderless_ms,json=metaLeaderlessMs,proto3,oneof" json:"meta_leaderless_ms,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *IdentifyResponse) Reset() {
 	*x = IdentifyResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5174,7 +5226,7 @@ func (x *IdentifyResponse) String() string {
 func (*IdentifyResponse) ProtoMessage() {}
 
 func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5187,7 +5239,7 @@ func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyResponse.ProtoReflect.Descriptor instead.
 func (*IdentifyResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{67}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *IdentifyResponse) GetClusterId() string {
@@ -5225,6 +5277,27 @@ func (x *IdentifyResponse) GetGossipAddress() string {
 	return ""
 }
 
+func (x *IdentifyResponse) GetLineage() *v1.Lineage {
+	if x != nil {
+		return x.Lineage
+	}
+	return nil
+}
+
+func (x *IdentifyResponse) GetUnixMs() int64 {
+	if x != nil {
+		return x.UnixMs
+	}
+	return 0
+}
+
+func (x *IdentifyResponse) GetMetaLeaderlessMs() uint64 {
+	if x != nil && x.MetaLeaderlessMs != nil {
+		return *x.MetaLeaderlessMs
+	}
+	return 0
+}
+
 type PredecessorRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -5233,7 +5306,7 @@ type PredecessorRequest struct {
 
 func (x *PredecessorRequest) Reset() {
 	*x = PredecessorRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5245,7 +5318,7 @@ func (x *PredecessorRequest) String() string {
 func (*PredecessorRequest) ProtoMessage() {}
 
 func (x *PredecessorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5258,7 +5331,7 @@ func (x *PredecessorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PredecessorRequest.ProtoReflect.Descriptor instead.
 func (*PredecessorRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{68}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{69}
 }
 
 type PredecessorResponse struct {
@@ -5273,7 +5346,7 @@ type PredecessorResponse struct {
 
 func (x *PredecessorResponse) Reset() {
 	*x = PredecessorResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5285,7 +5358,7 @@ func (x *PredecessorResponse) String() string {
 func (*PredecessorResponse) ProtoMessage() {}
 
 func (x *PredecessorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5298,7 +5371,7 @@ func (x *PredecessorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PredecessorResponse.ProtoReflect.Descriptor instead.
 func (*PredecessorResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{69}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *PredecessorResponse) GetLiveLeases() string {
@@ -5328,7 +5401,7 @@ type ReportExitRequest struct {
 
 func (x *ReportExitRequest) Reset() {
 	*x = ReportExitRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5340,7 +5413,7 @@ func (x *ReportExitRequest) String() string {
 func (*ReportExitRequest) ProtoMessage() {}
 
 func (x *ReportExitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5353,7 +5426,7 @@ func (x *ReportExitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportExitRequest.ProtoReflect.Descriptor instead.
 func (*ReportExitRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{70}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ReportExitRequest) GetClusterId() string {
@@ -5392,7 +5465,7 @@ type ReportExitResponse struct {
 
 func (x *ReportExitResponse) Reset() {
 	*x = ReportExitResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5404,7 +5477,7 @@ func (x *ReportExitResponse) String() string {
 func (*ReportExitResponse) ProtoMessage() {}
 
 func (x *ReportExitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5417,7 +5490,7 @@ func (x *ReportExitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportExitResponse.ProtoReflect.Descriptor instead.
 func (*ReportExitResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{71}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{72}
 }
 
 type ReportRefusalRequest struct {
@@ -5429,7 +5502,7 @@ type ReportRefusalRequest struct {
 
 func (x *ReportRefusalRequest) Reset() {
 	*x = ReportRefusalRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5441,7 +5514,7 @@ func (x *ReportRefusalRequest) String() string {
 func (*ReportRefusalRequest) ProtoMessage() {}
 
 func (x *ReportRefusalRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5454,7 +5527,7 @@ func (x *ReportRefusalRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportRefusalRequest.ProtoReflect.Descriptor instead.
 func (*ReportRefusalRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{72}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *ReportRefusalRequest) GetRefusal() *v1.Refusal {
@@ -5472,7 +5545,7 @@ type ReportRefusalResponse struct {
 
 func (x *ReportRefusalResponse) Reset() {
 	*x = ReportRefusalResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5484,7 +5557,7 @@ func (x *ReportRefusalResponse) String() string {
 func (*ReportRefusalResponse) ProtoMessage() {}
 
 func (x *ReportRefusalResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5497,7 +5570,7 @@ func (x *ReportRefusalResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportRefusalResponse.ProtoReflect.Descriptor instead.
 func (*ReportRefusalResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{73}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{74}
 }
 
 type UpdateNodeRequest struct {
@@ -5510,7 +5583,7 @@ type UpdateNodeRequest struct {
 
 func (x *UpdateNodeRequest) Reset() {
 	*x = UpdateNodeRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5522,7 +5595,7 @@ func (x *UpdateNodeRequest) String() string {
 func (*UpdateNodeRequest) ProtoMessage() {}
 
 func (x *UpdateNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5535,7 +5608,7 @@ func (x *UpdateNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateNodeRequest.ProtoReflect.Descriptor instead.
 func (*UpdateNodeRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{74}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *UpdateNodeRequest) GetClusterId() string {
@@ -5560,7 +5633,7 @@ type UpdateNodeResponse struct {
 
 func (x *UpdateNodeResponse) Reset() {
 	*x = UpdateNodeResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5572,7 +5645,7 @@ func (x *UpdateNodeResponse) String() string {
 func (*UpdateNodeResponse) ProtoMessage() {}
 
 func (x *UpdateNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5585,7 +5658,7 @@ func (x *UpdateNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateNodeResponse.ProtoReflect.Descriptor instead.
 func (*UpdateNodeResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{75}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{76}
 }
 
 type SetMembersRequest struct {
@@ -5607,7 +5680,7 @@ type SetMembersRequest struct {
 
 func (x *SetMembersRequest) Reset() {
 	*x = SetMembersRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5619,7 +5692,7 @@ func (x *SetMembersRequest) String() string {
 func (*SetMembersRequest) ProtoMessage() {}
 
 func (x *SetMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5632,7 +5705,7 @@ func (x *SetMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembersRequest.ProtoReflect.Descriptor instead.
 func (*SetMembersRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{76}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *SetMembersRequest) GetClusterId() string {
@@ -5682,7 +5755,7 @@ type SetMembersResponse struct {
 
 func (x *SetMembersResponse) Reset() {
 	*x = SetMembersResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5694,7 +5767,7 @@ func (x *SetMembersResponse) String() string {
 func (*SetMembersResponse) ProtoMessage() {}
 
 func (x *SetMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5707,7 +5780,7 @@ func (x *SetMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembersResponse.ProtoReflect.Descriptor instead.
 func (*SetMembersResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{77}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *SetMembersResponse) GetMembers() []*MemberStatus {
@@ -5775,7 +5848,7 @@ type MemberStatus struct {
 
 func (x *MemberStatus) Reset() {
 	*x = MemberStatus{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5787,7 +5860,7 @@ func (x *MemberStatus) String() string {
 func (*MemberStatus) ProtoMessage() {}
 
 func (x *MemberStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5800,7 +5873,7 @@ func (x *MemberStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberStatus.ProtoReflect.Descriptor instead.
 func (*MemberStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{78}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *MemberStatus) GetReplica() uint64 {
@@ -5870,7 +5943,7 @@ type DriveMigrationRequest struct {
 
 func (x *DriveMigrationRequest) Reset() {
 	*x = DriveMigrationRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5882,7 +5955,7 @@ func (x *DriveMigrationRequest) String() string {
 func (*DriveMigrationRequest) ProtoMessage() {}
 
 func (x *DriveMigrationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5895,7 +5968,7 @@ func (x *DriveMigrationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DriveMigrationRequest.ProtoReflect.Descriptor instead.
 func (*DriveMigrationRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{79}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *DriveMigrationRequest) GetClusterId() string {
@@ -5936,7 +6009,7 @@ type DriveMigrationResponse struct {
 
 func (x *DriveMigrationResponse) Reset() {
 	*x = DriveMigrationResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5948,7 +6021,7 @@ func (x *DriveMigrationResponse) String() string {
 func (*DriveMigrationResponse) ProtoMessage() {}
 
 func (x *DriveMigrationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5961,7 +6034,7 @@ func (x *DriveMigrationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DriveMigrationResponse.ProtoReflect.Descriptor instead.
 func (*DriveMigrationResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{80}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *DriveMigrationResponse) GetLeaderNode() uint64 {
@@ -6038,7 +6111,7 @@ type CountNamesRequest struct {
 
 func (x *CountNamesRequest) Reset() {
 	*x = CountNamesRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6050,7 +6123,7 @@ func (x *CountNamesRequest) String() string {
 func (*CountNamesRequest) ProtoMessage() {}
 
 func (x *CountNamesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6063,7 +6136,7 @@ func (x *CountNamesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CountNamesRequest.ProtoReflect.Descriptor instead.
 func (*CountNamesRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{81}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *CountNamesRequest) GetClusterId() string {
@@ -6098,7 +6171,7 @@ type CountNamesResponse struct {
 
 func (x *CountNamesResponse) Reset() {
 	*x = CountNamesResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6110,7 +6183,7 @@ func (x *CountNamesResponse) String() string {
 func (*CountNamesResponse) ProtoMessage() {}
 
 func (x *CountNamesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6123,7 +6196,7 @@ func (x *CountNamesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CountNamesResponse.ProtoReflect.Descriptor instead.
 func (*CountNamesResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{82}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *CountNamesResponse) GetNames() uint64 {
@@ -6160,7 +6233,7 @@ type MigrationStepRequest struct {
 
 func (x *MigrationStepRequest) Reset() {
 	*x = MigrationStepRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[83]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6172,7 +6245,7 @@ func (x *MigrationStepRequest) String() string {
 func (*MigrationStepRequest) ProtoMessage() {}
 
 func (x *MigrationStepRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[83]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6185,7 +6258,7 @@ func (x *MigrationStepRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationStepRequest.ProtoReflect.Descriptor instead.
 func (*MigrationStepRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{83}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *MigrationStepRequest) GetClusterId() string {
@@ -6226,7 +6299,7 @@ type MigrationStepResponse struct {
 
 func (x *MigrationStepResponse) Reset() {
 	*x = MigrationStepResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[84]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6238,7 +6311,7 @@ func (x *MigrationStepResponse) String() string {
 func (*MigrationStepResponse) ProtoMessage() {}
 
 func (x *MigrationStepResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[84]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6251,7 +6324,7 @@ func (x *MigrationStepResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationStepResponse.ProtoReflect.Descriptor instead.
 func (*MigrationStepResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{84}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *MigrationStepResponse) GetStatus() uint32 {
@@ -6312,7 +6385,7 @@ type LoadRequest struct {
 
 func (x *LoadRequest) Reset() {
 	*x = LoadRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[85]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6324,7 +6397,7 @@ func (x *LoadRequest) String() string {
 func (*LoadRequest) ProtoMessage() {}
 
 func (x *LoadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[85]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6337,7 +6410,7 @@ func (x *LoadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadRequest.ProtoReflect.Descriptor instead.
 func (*LoadRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{85}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *LoadRequest) GetClusterId() string {
@@ -6393,7 +6466,7 @@ type LoadResponse struct {
 
 func (x *LoadResponse) Reset() {
 	*x = LoadResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[86]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6405,7 +6478,7 @@ func (x *LoadResponse) String() string {
 func (*LoadResponse) ProtoMessage() {}
 
 func (x *LoadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[86]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6418,7 +6491,7 @@ func (x *LoadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadResponse.ProtoReflect.Descriptor instead.
 func (*LoadResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{86}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *LoadResponse) GetNode() uint64 {
@@ -6571,7 +6644,7 @@ type RegionRTT struct {
 
 func (x *RegionRTT) Reset() {
 	*x = RegionRTT{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[87]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6583,7 +6656,7 @@ func (x *RegionRTT) String() string {
 func (*RegionRTT) ProtoMessage() {}
 
 func (x *RegionRTT) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[87]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6596,7 +6669,7 @@ func (x *RegionRTT) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionRTT.ProtoReflect.Descriptor instead.
 func (*RegionRTT) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{87}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *RegionRTT) GetRegion() string {
@@ -6631,7 +6704,7 @@ type LoadCounters struct {
 
 func (x *LoadCounters) Reset() {
 	*x = LoadCounters{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[88]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6643,7 +6716,7 @@ func (x *LoadCounters) String() string {
 func (*LoadCounters) ProtoMessage() {}
 
 func (x *LoadCounters) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[88]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6656,7 +6729,7 @@ func (x *LoadCounters) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadCounters.ProtoReflect.Descriptor instead.
 func (*LoadCounters) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{88}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *LoadCounters) GetCommands() uint64 {
@@ -6724,7 +6797,7 @@ type ShardLoadReport struct {
 
 func (x *ShardLoadReport) Reset() {
 	*x = ShardLoadReport{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[89]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6736,7 +6809,7 @@ func (x *ShardLoadReport) String() string {
 func (*ShardLoadReport) ProtoMessage() {}
 
 func (x *ShardLoadReport) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[89]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6749,7 +6822,7 @@ func (x *ShardLoadReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardLoadReport.ProtoReflect.Descriptor instead.
 func (*ShardLoadReport) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{89}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *ShardLoadReport) GetShard() uint32 {
@@ -6853,7 +6926,7 @@ type CallerCount struct {
 
 func (x *CallerCount) Reset() {
 	*x = CallerCount{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[90]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6865,7 +6938,7 @@ func (x *CallerCount) String() string {
 func (*CallerCount) ProtoMessage() {}
 
 func (x *CallerCount) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[90]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6878,7 +6951,7 @@ func (x *CallerCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallerCount.ProtoReflect.Descriptor instead.
 func (*CallerCount) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{90}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *CallerCount) GetPrefix() string {
@@ -6939,7 +7012,7 @@ type HotName struct {
 
 func (x *HotName) Reset() {
 	*x = HotName{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[91]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6951,7 +7024,7 @@ func (x *HotName) String() string {
 func (*HotName) ProtoMessage() {}
 
 func (x *HotName) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[91]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6964,7 +7037,7 @@ func (x *HotName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HotName.ProtoReflect.Descriptor instead.
 func (*HotName) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{91}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *HotName) GetName() string {
@@ -7022,7 +7095,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[92]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7034,7 +7107,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[92]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7047,7 +7120,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{92}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *JoinRequest) GetClusterId() string {
@@ -7082,7 +7155,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[93]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7094,7 +7167,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[93]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7107,7 +7180,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{93}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *JoinResponse) GetNode() uint64 {
@@ -7138,7 +7211,7 @@ type InitPlan struct {
 
 func (x *InitPlan) Reset() {
 	*x = InitPlan{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[94]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7150,7 +7223,7 @@ func (x *InitPlan) String() string {
 func (*InitPlan) ProtoMessage() {}
 
 func (x *InitPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[94]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7163,7 +7236,7 @@ func (x *InitPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitPlan.ProtoReflect.Descriptor instead.
 func (*InitPlan) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{94}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *InitPlan) GetMap() *v1.Map {
@@ -7191,7 +7264,7 @@ var File_mortise_node_v1_node_proto protoreflect.FileDescriptor
 
 const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\n" +
-	"\x1amortise/node/v1/node.proto\x12\x0fmortise.node.v1\x1a\x1amortise/lock/v1/lock.proto\x1a\"mortise/placement/v1/command.proto\x1a$mortise/placement/v1/diagnosis.proto\x1a$mortise/placement/v1/placement.proto\x1a mortise/placement/v1/quota.proto\"\xc6\x01\n" +
+	"\x1amortise/node/v1/node.proto\x12\x0fmortise.node.v1\x1a\x1amortise/lock/v1/lock.proto\x1a\"mortise/placement/v1/command.proto\x1a$mortise/placement/v1/diagnosis.proto\x1a\"mortise/placement/v1/lineage.proto\x1a$mortise/placement/v1/placement.proto\x1a mortise/placement/v1/quota.proto\"\xc6\x01\n" +
 	"\x14ReportGatewayRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12;\n" +
@@ -7522,7 +7595,12 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\n" +
 	"PeersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x04R\x03key\x12/\n" +
-	"\x05value\x18\x02 \x01(\v2\x19.mortise.node.v1.PositionR\x05value:\x028\x01\"\xe5\x01\n" +
+	"\x05value\x18\x02 \x01(\v2\x19.mortise.node.v1.PositionR\x05value:\x028\x01\"\x8b\x01\n" +
+	"\vLastLeaders\x12A\n" +
+	"\aunix_ms\x18\x01 \x03(\v2(.mortise.node.v1.LastLeaders.UnixMsEntryR\x06unixMs\x1a9\n" +
+	"\vUnixMsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\rR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"\xe5\x01\n" +
 	"\tRaftHello\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1b\n" +
@@ -7571,14 +7649,18 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\n" +
 	"cluster_id\x18\x02 \x01(\tR\tclusterId\x12\x1b\n" +
 	"\tkey_check\x18P \x01(\tR\bkeyCheck\"\x11\n" +
-	"\x0fIdentifyRequest\"\xa3\x01\n" +
+	"\x0fIdentifyRequest\"\xbf\x02\n" +
 	"\x10IdentifyResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x18\n" +
 	"\aprocess\x18\x03 \x01(\x06R\aprocess\x12\x1b\n" +
 	"\tuptime_ms\x18\x04 \x01(\x04R\buptimeMs\x12%\n" +
-	"\x0egossip_address\x18< \x01(\tR\rgossipAddress\"\x14\n" +
+	"\x0egossip_address\x18< \x01(\tR\rgossipAddress\x127\n" +
+	"\alineage\x18\x05 \x01(\v2\x1d.mortise.placement.v1.LineageR\alineage\x12\x17\n" +
+	"\aunix_ms\x18\x06 \x01(\x03R\x06unixMs\x121\n" +
+	"\x12meta_leaderless_ms\x18\a \x01(\x04H\x00R\x10metaLeaderlessMs\x88\x01\x01B\x15\n" +
+	"\x13_meta_leaderless_ms\"\x14\n" +
 	"\x12PredecessorRequest\"W\n" +
 	"\x13PredecessorResponse\x12\x1f\n" +
 	"\vlive_leases\x18\x01 \x01(\tR\n" +
@@ -7803,7 +7885,7 @@ func file_mortise_node_v1_node_proto_rawDescGZIP() []byte {
 }
 
 var file_mortise_node_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_mortise_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 96)
+var file_mortise_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 98)
 var file_mortise_node_v1_node_proto_goTypes = []any{
 	(EndReason)(0),                   // 0: mortise.node.v1.EndReason
 	(CheckRenewal)(0),                // 1: mortise.node.v1.CheckRenewal
@@ -7862,86 +7944,89 @@ var file_mortise_node_v1_node_proto_goTypes = []any{
 	(*RaftRequest)(nil),              // 54: mortise.node.v1.RaftRequest
 	(*Position)(nil),                 // 55: mortise.node.v1.Position
 	(*Positions)(nil),                // 56: mortise.node.v1.Positions
-	(*RaftHello)(nil),                // 57: mortise.node.v1.RaftHello
-	(*RaftResponse)(nil),             // 58: mortise.node.v1.RaftResponse
-	(*SnapshotRequest)(nil),          // 59: mortise.node.v1.SnapshotRequest
-	(*SnapshotHeader)(nil),           // 60: mortise.node.v1.SnapshotHeader
-	(*SnapshotResponse)(nil),         // 61: mortise.node.v1.SnapshotResponse
-	(*BootstrapRequest)(nil),         // 62: mortise.node.v1.BootstrapRequest
-	(*BootstrapResponse)(nil),        // 63: mortise.node.v1.BootstrapResponse
-	(*StatusRequest)(nil),            // 64: mortise.node.v1.StatusRequest
-	(*HashReplicaRequest)(nil),       // 65: mortise.node.v1.HashReplicaRequest
-	(*HashReplicaResponse)(nil),      // 66: mortise.node.v1.HashReplicaResponse
-	(*StatusResponse)(nil),           // 67: mortise.node.v1.StatusResponse
-	(*IdentifyRequest)(nil),          // 68: mortise.node.v1.IdentifyRequest
-	(*IdentifyResponse)(nil),         // 69: mortise.node.v1.IdentifyResponse
-	(*PredecessorRequest)(nil),       // 70: mortise.node.v1.PredecessorRequest
-	(*PredecessorResponse)(nil),      // 71: mortise.node.v1.PredecessorResponse
-	(*ReportExitRequest)(nil),        // 72: mortise.node.v1.ReportExitRequest
-	(*ReportExitResponse)(nil),       // 73: mortise.node.v1.ReportExitResponse
-	(*ReportRefusalRequest)(nil),     // 74: mortise.node.v1.ReportRefusalRequest
-	(*ReportRefusalResponse)(nil),    // 75: mortise.node.v1.ReportRefusalResponse
-	(*UpdateNodeRequest)(nil),        // 76: mortise.node.v1.UpdateNodeRequest
-	(*UpdateNodeResponse)(nil),       // 77: mortise.node.v1.UpdateNodeResponse
-	(*SetMembersRequest)(nil),        // 78: mortise.node.v1.SetMembersRequest
-	(*SetMembersResponse)(nil),       // 79: mortise.node.v1.SetMembersResponse
-	(*MemberStatus)(nil),             // 80: mortise.node.v1.MemberStatus
-	(*DriveMigrationRequest)(nil),    // 81: mortise.node.v1.DriveMigrationRequest
-	(*DriveMigrationResponse)(nil),   // 82: mortise.node.v1.DriveMigrationResponse
-	(*CountNamesRequest)(nil),        // 83: mortise.node.v1.CountNamesRequest
-	(*CountNamesResponse)(nil),       // 84: mortise.node.v1.CountNamesResponse
-	(*MigrationStepRequest)(nil),     // 85: mortise.node.v1.MigrationStepRequest
-	(*MigrationStepResponse)(nil),    // 86: mortise.node.v1.MigrationStepResponse
-	(*LoadRequest)(nil),              // 87: mortise.node.v1.LoadRequest
-	(*LoadResponse)(nil),             // 88: mortise.node.v1.LoadResponse
-	(*RegionRTT)(nil),                // 89: mortise.node.v1.RegionRTT
-	(*LoadCounters)(nil),             // 90: mortise.node.v1.LoadCounters
-	(*ShardLoadReport)(nil),          // 91: mortise.node.v1.ShardLoadReport
-	(*CallerCount)(nil),              // 92: mortise.node.v1.CallerCount
-	(*HotName)(nil),                  // 93: mortise.node.v1.HotName
-	(*JoinRequest)(nil),              // 94: mortise.node.v1.JoinRequest
-	(*JoinResponse)(nil),             // 95: mortise.node.v1.JoinResponse
-	(*InitPlan)(nil),                 // 96: mortise.node.v1.InitPlan
-	nil,                              // 97: mortise.node.v1.Positions.PeersEntry
-	(*v1.GatewayStatus)(nil),         // 98: mortise.placement.v1.GatewayStatus
-	(*v1.NameLoad)(nil),              // 99: mortise.placement.v1.NameLoad
-	(*v1.GatewayVersion)(nil),        // 100: mortise.placement.v1.GatewayVersion
-	(*v11.Failure)(nil),              // 101: mortise.lock.v1.Failure
-	(*v11.Holder)(nil),               // 102: mortise.lock.v1.Holder
-	(v11.Mode)(0),                    // 103: mortise.lock.v1.Mode
-	(v11.LostReason)(0),              // 104: mortise.lock.v1.LostReason
-	(v11.ListOrder)(0),               // 105: mortise.lock.v1.ListOrder
-	(*v11.DescribeResponse)(nil),     // 106: mortise.lock.v1.DescribeResponse
-	(*v11.CheckTokenResponse)(nil),   // 107: mortise.lock.v1.CheckTokenResponse
-	(*v11.ForceReleaseResponse)(nil), // 108: mortise.lock.v1.ForceReleaseResponse
-	(*v11.SetLimitResponse)(nil),     // 109: mortise.lock.v1.SetLimitResponse
-	(*v11.LostHold)(nil),             // 110: mortise.lock.v1.LostHold
-	(*v1.Selector)(nil),              // 111: mortise.placement.v1.Selector
-	(*v11.HoldRef)(nil),              // 112: mortise.lock.v1.HoldRef
-	(v11.HoldState)(0),               // 113: mortise.lock.v1.HoldState
-	(*v11.Orphan)(nil),               // 114: mortise.lock.v1.Orphan
-	(v1.QuotaScope)(0),               // 115: mortise.placement.v1.QuotaScope
-	(*v1.Map)(nil),                   // 116: mortise.placement.v1.Map
-	(*v1.NodeStatus)(nil),            // 117: mortise.placement.v1.NodeStatus
-	(*v1.Refusal)(nil),               // 118: mortise.placement.v1.Refusal
-	(*v1.UpdateNodeCommand)(nil),     // 119: mortise.placement.v1.UpdateNodeCommand
-	(*v1.Replica)(nil),               // 120: mortise.placement.v1.Replica
-	(*v1.Migration)(nil),             // 121: mortise.placement.v1.Migration
-	(*v1.Node)(nil),                  // 122: mortise.placement.v1.Node
+	(*LastLeaders)(nil),              // 57: mortise.node.v1.LastLeaders
+	(*RaftHello)(nil),                // 58: mortise.node.v1.RaftHello
+	(*RaftResponse)(nil),             // 59: mortise.node.v1.RaftResponse
+	(*SnapshotRequest)(nil),          // 60: mortise.node.v1.SnapshotRequest
+	(*SnapshotHeader)(nil),           // 61: mortise.node.v1.SnapshotHeader
+	(*SnapshotResponse)(nil),         // 62: mortise.node.v1.SnapshotResponse
+	(*BootstrapRequest)(nil),         // 63: mortise.node.v1.BootstrapRequest
+	(*BootstrapResponse)(nil),        // 64: mortise.node.v1.BootstrapResponse
+	(*StatusRequest)(nil),            // 65: mortise.node.v1.StatusRequest
+	(*HashReplicaRequest)(nil),       // 66: mortise.node.v1.HashReplicaRequest
+	(*HashReplicaResponse)(nil),      // 67: mortise.node.v1.HashReplicaResponse
+	(*StatusResponse)(nil),           // 68: mortise.node.v1.StatusResponse
+	(*IdentifyRequest)(nil),          // 69: mortise.node.v1.IdentifyRequest
+	(*IdentifyResponse)(nil),         // 70: mortise.node.v1.IdentifyResponse
+	(*PredecessorRequest)(nil),       // 71: mortise.node.v1.PredecessorRequest
+	(*PredecessorResponse)(nil),      // 72: mortise.node.v1.PredecessorResponse
+	(*ReportExitRequest)(nil),        // 73: mortise.node.v1.ReportExitRequest
+	(*ReportExitResponse)(nil),       // 74: mortise.node.v1.ReportExitResponse
+	(*ReportRefusalRequest)(nil),     // 75: mortise.node.v1.ReportRefusalRequest
+	(*ReportRefusalResponse)(nil),    // 76: mortise.node.v1.ReportRefusalResponse
+	(*UpdateNodeRequest)(nil),        // 77: mortise.node.v1.UpdateNodeRequest
+	(*UpdateNodeResponse)(nil),       // 78: mortise.node.v1.UpdateNodeResponse
+	(*SetMembersRequest)(nil),        // 79: mortise.node.v1.SetMembersRequest
+	(*SetMembersResponse)(nil),       // 80: mortise.node.v1.SetMembersResponse
+	(*MemberStatus)(nil),             // 81: mortise.node.v1.MemberStatus
+	(*DriveMigrationRequest)(nil),    // 82: mortise.node.v1.DriveMigrationRequest
+	(*DriveMigrationResponse)(nil),   // 83: mortise.node.v1.DriveMigrationResponse
+	(*CountNamesRequest)(nil),        // 84: mortise.node.v1.CountNamesRequest
+	(*CountNamesResponse)(nil),       // 85: mortise.node.v1.CountNamesResponse
+	(*MigrationStepRequest)(nil),     // 86: mortise.node.v1.MigrationStepRequest
+	(*MigrationStepResponse)(nil),    // 87: mortise.node.v1.MigrationStepResponse
+	(*LoadRequest)(nil),              // 88: mortise.node.v1.LoadRequest
+	(*LoadResponse)(nil),             // 89: mortise.node.v1.LoadResponse
+	(*RegionRTT)(nil),                // 90: mortise.node.v1.RegionRTT
+	(*LoadCounters)(nil),             // 91: mortise.node.v1.LoadCounters
+	(*ShardLoadReport)(nil),          // 92: mortise.node.v1.ShardLoadReport
+	(*CallerCount)(nil),              // 93: mortise.node.v1.CallerCount
+	(*HotName)(nil),                  // 94: mortise.node.v1.HotName
+	(*JoinRequest)(nil),              // 95: mortise.node.v1.JoinRequest
+	(*JoinResponse)(nil),             // 96: mortise.node.v1.JoinResponse
+	(*InitPlan)(nil),                 // 97: mortise.node.v1.InitPlan
+	nil,                              // 98: mortise.node.v1.Positions.PeersEntry
+	nil,                              // 99: mortise.node.v1.LastLeaders.UnixMsEntry
+	(*v1.GatewayStatus)(nil),         // 100: mortise.placement.v1.GatewayStatus
+	(*v1.NameLoad)(nil),              // 101: mortise.placement.v1.NameLoad
+	(*v1.GatewayVersion)(nil),        // 102: mortise.placement.v1.GatewayVersion
+	(*v11.Failure)(nil),              // 103: mortise.lock.v1.Failure
+	(*v11.Holder)(nil),               // 104: mortise.lock.v1.Holder
+	(v11.Mode)(0),                    // 105: mortise.lock.v1.Mode
+	(v11.LostReason)(0),              // 106: mortise.lock.v1.LostReason
+	(v11.ListOrder)(0),               // 107: mortise.lock.v1.ListOrder
+	(*v11.DescribeResponse)(nil),     // 108: mortise.lock.v1.DescribeResponse
+	(*v11.CheckTokenResponse)(nil),   // 109: mortise.lock.v1.CheckTokenResponse
+	(*v11.ForceReleaseResponse)(nil), // 110: mortise.lock.v1.ForceReleaseResponse
+	(*v11.SetLimitResponse)(nil),     // 111: mortise.lock.v1.SetLimitResponse
+	(*v11.LostHold)(nil),             // 112: mortise.lock.v1.LostHold
+	(*v1.Selector)(nil),              // 113: mortise.placement.v1.Selector
+	(*v11.HoldRef)(nil),              // 114: mortise.lock.v1.HoldRef
+	(v11.HoldState)(0),               // 115: mortise.lock.v1.HoldState
+	(*v11.Orphan)(nil),               // 116: mortise.lock.v1.Orphan
+	(v1.QuotaScope)(0),               // 117: mortise.placement.v1.QuotaScope
+	(*v1.Map)(nil),                   // 118: mortise.placement.v1.Map
+	(*v1.NodeStatus)(nil),            // 119: mortise.placement.v1.NodeStatus
+	(*v1.Lineage)(nil),               // 120: mortise.placement.v1.Lineage
+	(*v1.Refusal)(nil),               // 121: mortise.placement.v1.Refusal
+	(*v1.UpdateNodeCommand)(nil),     // 122: mortise.placement.v1.UpdateNodeCommand
+	(*v1.Replica)(nil),               // 123: mortise.placement.v1.Replica
+	(*v1.Migration)(nil),             // 124: mortise.placement.v1.Migration
+	(*v1.Node)(nil),                  // 125: mortise.placement.v1.Node
 }
 var file_mortise_node_v1_node_proto_depIdxs = []int32{
-	98,  // 0: mortise.node.v1.ReportGatewayRequest.status:type_name -> mortise.placement.v1.GatewayStatus
+	100, // 0: mortise.node.v1.ReportGatewayRequest.status:type_name -> mortise.placement.v1.GatewayStatus
 	3,   // 1: mortise.node.v1.ReportGatewayRequest.fast_names:type_name -> mortise.node.v1.FastNames
-	99,  // 2: mortise.node.v1.FastNames.names:type_name -> mortise.placement.v1.NameLoad
+	101, // 2: mortise.node.v1.FastNames.names:type_name -> mortise.placement.v1.NameLoad
 	10,  // 3: mortise.node.v1.ExchangeRequest.requests:type_name -> mortise.node.v1.Request
 	41,  // 4: mortise.node.v1.ExchangeRequest.renew:type_name -> mortise.node.v1.RenewBatch
-	100, // 5: mortise.node.v1.ExchangeRequest.version:type_name -> mortise.placement.v1.GatewayVersion
+	102, // 5: mortise.node.v1.ExchangeRequest.version:type_name -> mortise.placement.v1.GatewayVersion
 	6,   // 6: mortise.node.v1.ExchangeRequest.callers:type_name -> mortise.node.v1.CallerSample
 	26,  // 7: mortise.node.v1.ExchangeResponse.responses:type_name -> mortise.node.v1.Response
 	44,  // 8: mortise.node.v1.ExchangeResponse.renewed:type_name -> mortise.node.v1.Renewed
 	46,  // 9: mortise.node.v1.ExchangeResponse.hints:type_name -> mortise.node.v1.LossHint
 	8,   // 10: mortise.node.v1.ExchangeResponse.leaders:type_name -> mortise.node.v1.LeaderHint
-	101, // 11: mortise.node.v1.Request.over_quota:type_name -> mortise.lock.v1.Failure
+	103, // 11: mortise.node.v1.Request.over_quota:type_name -> mortise.lock.v1.Failure
 	14,  // 12: mortise.node.v1.Request.acquire:type_name -> mortise.node.v1.Acquire
 	15,  // 13: mortise.node.v1.Request.cancel:type_name -> mortise.node.v1.Cancel
 	16,  // 14: mortise.node.v1.Request.release:type_name -> mortise.node.v1.Release
@@ -7956,55 +8041,55 @@ var file_mortise_node_v1_node_proto_depIdxs = []int32{
 	11,  // 23: mortise.node.v1.Request.fast:type_name -> mortise.node.v1.Fast
 	20,  // 24: mortise.node.v1.Request.set_limit:type_name -> mortise.node.v1.SetLimit
 	17,  // 25: mortise.node.v1.Request.set_min_hold:type_name -> mortise.node.v1.SetMinHold
-	102, // 26: mortise.node.v1.FastResult.holder:type_name -> mortise.lock.v1.Holder
+	104, // 26: mortise.node.v1.FastResult.holder:type_name -> mortise.lock.v1.Holder
 	13,  // 27: mortise.node.v1.Acquire.header:type_name -> mortise.node.v1.SessionHeader
 	9,   // 28: mortise.node.v1.Acquire.id:type_name -> mortise.node.v1.AcquireId
-	103, // 29: mortise.node.v1.Acquire.mode:type_name -> mortise.lock.v1.Mode
+	105, // 29: mortise.node.v1.Acquire.mode:type_name -> mortise.lock.v1.Mode
 	13,  // 30: mortise.node.v1.Cancel.header:type_name -> mortise.node.v1.SessionHeader
 	9,   // 31: mortise.node.v1.Cancel.id:type_name -> mortise.node.v1.AcquireId
 	13,  // 32: mortise.node.v1.Release.header:type_name -> mortise.node.v1.SessionHeader
 	9,   // 33: mortise.node.v1.Release.id:type_name -> mortise.node.v1.AcquireId
 	13,  // 34: mortise.node.v1.CloseRegistration.header:type_name -> mortise.node.v1.SessionHeader
-	104, // 35: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
-	105, // 36: mortise.node.v1.List.order:type_name -> mortise.lock.v1.ListOrder
-	101, // 37: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
+	106, // 35: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
+	107, // 36: mortise.node.v1.List.order:type_name -> mortise.lock.v1.ListOrder
+	103, // 37: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
 	8,   // 38: mortise.node.v1.Response.leader:type_name -> mortise.node.v1.LeaderHint
 	29,  // 39: mortise.node.v1.Response.acquire:type_name -> mortise.node.v1.AcquireResult
 	27,  // 40: mortise.node.v1.Response.done:type_name -> mortise.node.v1.Done
-	106, // 41: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
+	108, // 41: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
 	33,  // 42: mortise.node.v1.Response.list:type_name -> mortise.node.v1.ListResult
 	34,  // 43: mortise.node.v1.Response.locate:type_name -> mortise.node.v1.LocateResult
-	107, // 44: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
-	108, // 45: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
+	109, // 44: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
+	110, // 45: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
 	39,  // 46: mortise.node.v1.Response.list_registrations:type_name -> mortise.node.v1.ListRegistrationsResult
 	28,  // 47: mortise.node.v1.Response.close:type_name -> mortise.node.v1.CloseResult
 	37,  // 48: mortise.node.v1.Response.hold_check:type_name -> mortise.node.v1.HoldCheckResult
 	12,  // 49: mortise.node.v1.Response.fast:type_name -> mortise.node.v1.FastResult
-	109, // 50: mortise.node.v1.Response.set_limit:type_name -> mortise.lock.v1.SetLimitResponse
-	110, // 51: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
+	111, // 50: mortise.node.v1.Response.set_limit:type_name -> mortise.lock.v1.SetLimitResponse
+	112, // 51: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
 	30,  // 52: mortise.node.v1.AcquireResult.granted:type_name -> mortise.node.v1.Granted
 	31,  // 53: mortise.node.v1.AcquireResult.waiting:type_name -> mortise.node.v1.Waiting
 	32,  // 54: mortise.node.v1.AcquireResult.ended:type_name -> mortise.node.v1.Ended
-	102, // 55: mortise.node.v1.Waiting.holders:type_name -> mortise.lock.v1.Holder
+	104, // 55: mortise.node.v1.Waiting.holders:type_name -> mortise.lock.v1.Holder
 	0,   // 56: mortise.node.v1.Ended.reason:type_name -> mortise.node.v1.EndReason
-	102, // 57: mortise.node.v1.Ended.holders:type_name -> mortise.lock.v1.Holder
-	106, // 58: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
-	111, // 59: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
+	104, // 57: mortise.node.v1.Ended.holders:type_name -> mortise.lock.v1.Holder
+	108, // 58: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
+	113, // 59: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
 	38,  // 60: mortise.node.v1.LocateResult.located:type_name -> mortise.node.v1.Located
 	8,   // 61: mortise.node.v1.LocateResult.leader_hints:type_name -> mortise.node.v1.LeaderHint
 	1,   // 62: mortise.node.v1.HoldCheck.renewal:type_name -> mortise.node.v1.CheckRenewal
-	112, // 63: mortise.node.v1.HoldCheck.holds:type_name -> mortise.lock.v1.HoldRef
-	113, // 64: mortise.node.v1.CheckedHold.state:type_name -> mortise.lock.v1.HoldState
-	104, // 65: mortise.node.v1.CheckedHold.reason:type_name -> mortise.lock.v1.LostReason
+	114, // 63: mortise.node.v1.HoldCheck.holds:type_name -> mortise.lock.v1.HoldRef
+	115, // 64: mortise.node.v1.CheckedHold.state:type_name -> mortise.lock.v1.HoldState
+	106, // 65: mortise.node.v1.CheckedHold.reason:type_name -> mortise.lock.v1.LostReason
 	36,  // 66: mortise.node.v1.HoldCheckResult.named:type_name -> mortise.node.v1.CheckedHold
-	112, // 67: mortise.node.v1.HoldCheckResult.listed:type_name -> mortise.lock.v1.HoldRef
+	114, // 67: mortise.node.v1.HoldCheckResult.listed:type_name -> mortise.lock.v1.HoldRef
 	40,  // 68: mortise.node.v1.ListRegistrationsResult.registrations:type_name -> mortise.node.v1.RegistrationInfo
 	42,  // 69: mortise.node.v1.RenewBatch.renewals:type_name -> mortise.node.v1.Renew
 	43,  // 70: mortise.node.v1.Renew.tags:type_name -> mortise.node.v1.ListedTag
 	8,   // 71: mortise.node.v1.Renewed.leader_hints:type_name -> mortise.node.v1.LeaderHint
 	45,  // 72: mortise.node.v1.Renewed.tags:type_name -> mortise.node.v1.TagResult
-	114, // 73: mortise.node.v1.TagResult.orphans:type_name -> mortise.lock.v1.Orphan
-	115, // 74: mortise.node.v1.QuotaSubject.scope:type_name -> mortise.placement.v1.QuotaScope
+	116, // 73: mortise.node.v1.TagResult.orphans:type_name -> mortise.lock.v1.Orphan
+	117, // 74: mortise.node.v1.QuotaSubject.scope:type_name -> mortise.placement.v1.QuotaScope
 	49,  // 75: mortise.node.v1.SyncUsageRequest.accounts:type_name -> mortise.node.v1.AccountReport
 	51,  // 76: mortise.node.v1.SyncUsageRequest.traffic:type_name -> mortise.node.v1.Traffic
 	47,  // 77: mortise.node.v1.AccountReport.subject:type_name -> mortise.node.v1.QuotaSubject
@@ -8013,77 +8098,79 @@ var file_mortise_node_v1_node_proto_depIdxs = []int32{
 	53,  // 80: mortise.node.v1.SyncUsageResponse.accounts:type_name -> mortise.node.v1.AccountTotal
 	47,  // 81: mortise.node.v1.SyncUsageResponse.exhausted:type_name -> mortise.node.v1.QuotaSubject
 	51,  // 82: mortise.node.v1.SyncUsageResponse.traffic:type_name -> mortise.node.v1.Traffic
-	57,  // 83: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
+	58,  // 83: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
 	55,  // 84: mortise.node.v1.Positions.runs:type_name -> mortise.node.v1.Position
-	97,  // 85: mortise.node.v1.Positions.peers:type_name -> mortise.node.v1.Positions.PeersEntry
-	55,  // 86: mortise.node.v1.RaftHello.position:type_name -> mortise.node.v1.Position
-	55,  // 87: mortise.node.v1.RaftHello.last_seen:type_name -> mortise.node.v1.Position
-	55,  // 88: mortise.node.v1.RaftResponse.last_seen:type_name -> mortise.node.v1.Position
-	60,  // 89: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
-	116, // 90: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
-	111, // 91: mortise.node.v1.HashReplicaResponse.owns:type_name -> mortise.placement.v1.Selector
-	117, // 92: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
-	118, // 93: mortise.node.v1.ReportRefusalRequest.refusal:type_name -> mortise.placement.v1.Refusal
-	119, // 94: mortise.node.v1.UpdateNodeRequest.update:type_name -> mortise.placement.v1.UpdateNodeCommand
-	120, // 95: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
-	80,  // 96: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
-	121, // 97: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
-	111, // 98: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
-	111, // 99: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
-	90,  // 100: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
-	91,  // 101: mortise.node.v1.LoadResponse.led_shards:type_name -> mortise.node.v1.ShardLoadReport
-	89,  // 102: mortise.node.v1.LoadResponse.rtts:type_name -> mortise.node.v1.RegionRTT
-	92,  // 103: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
-	3,   // 104: mortise.node.v1.LoadResponse.fast_names:type_name -> mortise.node.v1.FastNames
-	90,  // 105: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
-	93,  // 106: mortise.node.v1.ShardLoadReport.hot_names:type_name -> mortise.node.v1.HotName
-	122, // 107: mortise.node.v1.JoinRequest.node:type_name -> mortise.placement.v1.Node
-	116, // 108: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
-	116, // 109: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
-	55,  // 110: mortise.node.v1.Positions.PeersEntry.value:type_name -> mortise.node.v1.Position
-	5,   // 111: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
-	48,  // 112: mortise.node.v1.NodeService.SyncUsage:input_type -> mortise.node.v1.SyncUsageRequest
-	2,   // 113: mortise.node.v1.NodeService.ReportGateway:input_type -> mortise.node.v1.ReportGatewayRequest
-	54,  // 114: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
-	59,  // 115: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
-	62,  // 116: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
-	64,  // 117: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
-	65,  // 118: mortise.node.v1.PeerService.HashReplica:input_type -> mortise.node.v1.HashReplicaRequest
-	68,  // 119: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
-	70,  // 120: mortise.node.v1.PeerService.Predecessor:input_type -> mortise.node.v1.PredecessorRequest
-	72,  // 121: mortise.node.v1.PeerService.ReportExit:input_type -> mortise.node.v1.ReportExitRequest
-	74,  // 122: mortise.node.v1.PeerService.ReportRefusal:input_type -> mortise.node.v1.ReportRefusalRequest
-	76,  // 123: mortise.node.v1.PeerService.UpdateNode:input_type -> mortise.node.v1.UpdateNodeRequest
-	78,  // 124: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
-	81,  // 125: mortise.node.v1.PeerService.DriveMigration:input_type -> mortise.node.v1.DriveMigrationRequest
-	83,  // 126: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
-	85,  // 127: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
-	87,  // 128: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
-	94,  // 129: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
-	7,   // 130: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
-	52,  // 131: mortise.node.v1.NodeService.SyncUsage:output_type -> mortise.node.v1.SyncUsageResponse
-	4,   // 132: mortise.node.v1.NodeService.ReportGateway:output_type -> mortise.node.v1.ReportGatewayResponse
-	58,  // 133: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
-	61,  // 134: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
-	63,  // 135: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
-	67,  // 136: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
-	66,  // 137: mortise.node.v1.PeerService.HashReplica:output_type -> mortise.node.v1.HashReplicaResponse
-	69,  // 138: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
-	71,  // 139: mortise.node.v1.PeerService.Predecessor:output_type -> mortise.node.v1.PredecessorResponse
-	73,  // 140: mortise.node.v1.PeerService.ReportExit:output_type -> mortise.node.v1.ReportExitResponse
-	75,  // 141: mortise.node.v1.PeerService.ReportRefusal:output_type -> mortise.node.v1.ReportRefusalResponse
-	77,  // 142: mortise.node.v1.PeerService.UpdateNode:output_type -> mortise.node.v1.UpdateNodeResponse
-	79,  // 143: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
-	82,  // 144: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
-	84,  // 145: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
-	86,  // 146: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
-	88,  // 147: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
-	95,  // 148: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
-	130, // [130:149] is the sub-list for method output_type
-	111, // [111:130] is the sub-list for method input_type
-	111, // [111:111] is the sub-list for extension type_name
-	111, // [111:111] is the sub-list for extension extendee
-	0,   // [0:111] is the sub-list for field type_name
+	98,  // 85: mortise.node.v1.Positions.peers:type_name -> mortise.node.v1.Positions.PeersEntry
+	99,  // 86: mortise.node.v1.LastLeaders.unix_ms:type_name -> mortise.node.v1.LastLeaders.UnixMsEntry
+	55,  // 87: mortise.node.v1.RaftHello.position:type_name -> mortise.node.v1.Position
+	55,  // 88: mortise.node.v1.RaftHello.last_seen:type_name -> mortise.node.v1.Position
+	55,  // 89: mortise.node.v1.RaftResponse.last_seen:type_name -> mortise.node.v1.Position
+	61,  // 90: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
+	118, // 91: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
+	113, // 92: mortise.node.v1.HashReplicaResponse.owns:type_name -> mortise.placement.v1.Selector
+	119, // 93: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
+	120, // 94: mortise.node.v1.IdentifyResponse.lineage:type_name -> mortise.placement.v1.Lineage
+	121, // 95: mortise.node.v1.ReportRefusalRequest.refusal:type_name -> mortise.placement.v1.Refusal
+	122, // 96: mortise.node.v1.UpdateNodeRequest.update:type_name -> mortise.placement.v1.UpdateNodeCommand
+	123, // 97: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
+	81,  // 98: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
+	124, // 99: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
+	113, // 100: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
+	113, // 101: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
+	91,  // 102: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
+	92,  // 103: mortise.node.v1.LoadResponse.led_shards:type_name -> mortise.node.v1.ShardLoadReport
+	90,  // 104: mortise.node.v1.LoadResponse.rtts:type_name -> mortise.node.v1.RegionRTT
+	93,  // 105: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
+	3,   // 106: mortise.node.v1.LoadResponse.fast_names:type_name -> mortise.node.v1.FastNames
+	91,  // 107: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
+	94,  // 108: mortise.node.v1.ShardLoadReport.hot_names:type_name -> mortise.node.v1.HotName
+	125, // 109: mortise.node.v1.JoinRequest.node:type_name -> mortise.placement.v1.Node
+	118, // 110: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
+	118, // 111: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
+	55,  // 112: mortise.node.v1.Positions.PeersEntry.value:type_name -> mortise.node.v1.Position
+	5,   // 113: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
+	48,  // 114: mortise.node.v1.NodeService.SyncUsage:input_type -> mortise.node.v1.SyncUsageRequest
+	2,   // 115: mortise.node.v1.NodeService.ReportGateway:input_type -> mortise.node.v1.ReportGatewayRequest
+	54,  // 116: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
+	60,  // 117: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
+	63,  // 118: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
+	65,  // 119: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
+	66,  // 120: mortise.node.v1.PeerService.HashReplica:input_type -> mortise.node.v1.HashReplicaRequest
+	69,  // 121: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
+	71,  // 122: mortise.node.v1.PeerService.Predecessor:input_type -> mortise.node.v1.PredecessorRequest
+	73,  // 123: mortise.node.v1.PeerService.ReportExit:input_type -> mortise.node.v1.ReportExitRequest
+	75,  // 124: mortise.node.v1.PeerService.ReportRefusal:input_type -> mortise.node.v1.ReportRefusalRequest
+	77,  // 125: mortise.node.v1.PeerService.UpdateNode:input_type -> mortise.node.v1.UpdateNodeRequest
+	79,  // 126: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
+	82,  // 127: mortise.node.v1.PeerService.DriveMigration:input_type -> mortise.node.v1.DriveMigrationRequest
+	84,  // 128: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
+	86,  // 129: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
+	88,  // 130: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
+	95,  // 131: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
+	7,   // 132: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
+	52,  // 133: mortise.node.v1.NodeService.SyncUsage:output_type -> mortise.node.v1.SyncUsageResponse
+	4,   // 134: mortise.node.v1.NodeService.ReportGateway:output_type -> mortise.node.v1.ReportGatewayResponse
+	59,  // 135: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
+	62,  // 136: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
+	64,  // 137: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
+	68,  // 138: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
+	67,  // 139: mortise.node.v1.PeerService.HashReplica:output_type -> mortise.node.v1.HashReplicaResponse
+	70,  // 140: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
+	72,  // 141: mortise.node.v1.PeerService.Predecessor:output_type -> mortise.node.v1.PredecessorResponse
+	74,  // 142: mortise.node.v1.PeerService.ReportExit:output_type -> mortise.node.v1.ReportExitResponse
+	76,  // 143: mortise.node.v1.PeerService.ReportRefusal:output_type -> mortise.node.v1.ReportRefusalResponse
+	78,  // 144: mortise.node.v1.PeerService.UpdateNode:output_type -> mortise.node.v1.UpdateNodeResponse
+	80,  // 145: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
+	83,  // 146: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
+	85,  // 147: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
+	87,  // 148: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
+	89,  // 149: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
+	96,  // 150: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
+	132, // [132:151] is the sub-list for method output_type
+	113, // [113:132] is the sub-list for method input_type
+	113, // [113:113] is the sub-list for extension type_name
+	113, // [113:113] is the sub-list for extension extendee
+	0,   // [0:113] is the sub-list for field type_name
 }
 
 func init() { file_mortise_node_v1_node_proto_init() }
@@ -8127,14 +8214,15 @@ func file_mortise_node_v1_node_proto_init() {
 		(*AcquireResult_Ended)(nil),
 	}
 	file_mortise_node_v1_node_proto_msgTypes[51].OneofWrappers = []any{}
-	file_mortise_node_v1_node_proto_msgTypes[64].OneofWrappers = []any{}
+	file_mortise_node_v1_node_proto_msgTypes[65].OneofWrappers = []any{}
+	file_mortise_node_v1_node_proto_msgTypes[68].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_node_v1_node_proto_rawDesc), len(file_mortise_node_v1_node_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   96,
+			NumMessages:   98,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -54,8 +54,10 @@ type Command struct {
 	// With request_id: the generation of the map from which the admin decided, or 0. The command is rejected if another
 	// request has changed its subject since, unless it would change nothing.
 	SeenGeneration uint64 `protobuf:"varint,101,opt,name=seen_generation,json=seenGeneration,proto3" json:"seen_generation,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The random ID of the proposing process. The ID of a Segment is the sum of this and the entry's term.
+	Proposer      uint64 `protobuf:"fixed64,102,opt,name=proposer,proto3" json:"proposer,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Command) Reset() {
@@ -267,6 +269,13 @@ func (x *Command) GetRequestId() uint64 {
 func (x *Command) GetSeenGeneration() uint64 {
 	if x != nil {
 		return x.SeenGeneration
+	}
+	return 0
+}
+
+func (x *Command) GetProposer() uint64 {
+	if x != nil {
+		return x.Proposer
 	}
 	return 0
 }
@@ -1181,7 +1190,7 @@ var File_mortise_placement_v1_command_proto protoreflect.FileDescriptor
 
 const file_mortise_placement_v1_command_proto_rawDesc = "" +
 	"\n" +
-	"\"mortise/placement/v1/command.proto\x12\x14mortise.placement.v1\x1a$mortise/placement/v1/placement.proto\"\xf5\v\n" +
+	"\"mortise/placement/v1/command.proto\x12\x14mortise.placement.v1\x1a$mortise/placement/v1/placement.proto\"\x91\f\n" +
 	"\aCommand\x12J\n" +
 	"\vupdate_node\x18\x01 \x01(\v2'.mortise.placement.v1.UpdateNodeCommandH\x00R\n" +
 	"updateNode\x12A\n" +
@@ -1209,7 +1218,8 @@ const file_mortise_placement_v1_command_proto_rawDesc = "" +
 	"\x10finalize_upgrade\x18\x12 \x01(\v2,.mortise.placement.v1.FinalizeUpgradeCommandH\x00R\x0ffinalizeUpgrade\x12\x1d\n" +
 	"\n" +
 	"request_id\x18d \x01(\x06R\trequestId\x12'\n" +
-	"\x0fseen_generation\x18e \x01(\x04R\x0eseenGenerationB\x06\n" +
+	"\x0fseen_generation\x18e \x01(\x04R\x0eseenGeneration\x12\x1a\n" +
+	"\bproposer\x18f \x01(\x06R\bproposerB\x06\n" +
 	"\x04kind\"\xef\x01\n" +
 	"\x11UpdateNodeCommand\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x1d\n" +

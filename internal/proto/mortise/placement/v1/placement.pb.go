@@ -372,8 +372,10 @@ type Map struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// 32 hexadecimal digits; chosen once by init.
 	ClusterId string `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	// Incremented by every change.
+	// Incremented by every change. Like all IDs in the map, it is unique only within one history.
 	Generation uint64 `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
+	// Identifies that history.
+	Lineage *Lineage `protobuf:"bytes,73,opt,name=lineage,proto3" json:"lineage,omitempty"`
 	// Sorted by ID.
 	Nodes []*Node `protobuf:"bytes,3,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	// Sorted by ID; the first is the meta shard.
@@ -450,6 +452,13 @@ func (x *Map) GetGeneration() uint64 {
 		return x.Generation
 	}
 	return 0
+}
+
+func (x *Map) GetLineage() *Lineage {
+	if x != nil {
+		return x.Lineage
+	}
+	return nil
 }
 
 func (x *Map) GetNodes() []*Node {
@@ -4373,6 +4382,8 @@ type NodeStatus struct {
 	Links         []*Link     `protobuf:"bytes,81,rep,name=links,proto3" json:"links,omitempty"`
 	GossipAddress string      `protobuf:"bytes,82,opt,name=gossip_address,json=gossipAddress,proto3" json:"gossip_address,omitempty"`
 	Strangers     []*Stranger `protobuf:"bytes,83,rep,name=strangers,proto3" json:"strangers,omitempty"`
+	// The nodes with another history that this node has seen for at least 5 s, sorted by address.
+	Forks []*Fork `protobuf:"bytes,111,rep,name=forks,proto3" json:"forks,omitempty"`
 	// The recent refusals that this node knows of.
 	Refusals []*Refusal `protobuf:"bytes,110,rep,name=refusals,proto3" json:"refusals,omitempty"`
 	// The node's cluster keys are incompatible with those of ClusterStatusResponse.observer.
@@ -4550,6 +4561,13 @@ func (x *NodeStatus) GetGossipAddress() string {
 func (x *NodeStatus) GetStrangers() []*Stranger {
 	if x != nil {
 		return x.Strangers
+	}
+	return nil
+}
+
+func (x *NodeStatus) GetForks() []*Fork {
+	if x != nil {
+		return x.Forks
 	}
 	return nil
 }
@@ -4811,8 +4829,11 @@ type ReplicaStatus struct {
 	// The term of the entry at last_index. The replica with the greater (last_term, last_index) has the more
 	// up-to-date log.
 	LastTerm uint64 `protobuf:"varint,14,opt,name=last_term,json=lastTerm,proto3" json:"last_term,omitempty"`
-	// For how long this replica has known no leader; 0 while it knows one.
+	// For how long this replica has known no leader; 0 while it knows one. It starts at 0 when the node starts.
 	LeaderlessMs uint64 `protobuf:"varint,15,opt,name=leaderless_ms,json=leaderlessMs,proto3" json:"leaderless_ms,omitempty"`
+	// Set while the replica knows no leader: when it last knew one, by its node's clock, or 0 if that is unknown. It
+	// survives a restart, and can then be up to 10 s too early.
+	LastLeaderUnixMs int64 `protobuf:"varint,18,opt,name=last_leader_unix_ms,json=lastLeaderUnixMs,proto3" json:"last_leader_unix_ms,omitempty"`
 	// The commit index of 3 to 6 s ago; 0 just after a start.
 	PastCommitIndex uint64 `protobuf:"varint,16,opt,name=past_commit_index,json=pastCommitIndex,proto3" json:"past_commit_index,omitempty"`
 	// Set on a leader: every voter of the raft configuration, itself included.
@@ -4956,6 +4977,13 @@ func (x *ReplicaStatus) GetLastTerm() uint64 {
 func (x *ReplicaStatus) GetLeaderlessMs() uint64 {
 	if x != nil {
 		return x.LeaderlessMs
+	}
+	return 0
+}
+
+func (x *ReplicaStatus) GetLastLeaderUnixMs() int64 {
+	if x != nil {
+		return x.LastLeaderUnixMs
 	}
 	return 0
 }
@@ -7055,13 +7083,14 @@ var File_mortise_placement_v1_placement_proto protoreflect.FileDescriptor
 
 const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\n" +
-	"$mortise/placement/v1/placement.proto\x12\x14mortise.placement.v1\x1a#mortise/placement/v1/activity.proto\x1a$mortise/placement/v1/diagnosis.proto\x1a!mortise/placement/v1/policy.proto\x1a mortise/placement/v1/quota.proto\"\xbc\x06\n" +
+	"$mortise/placement/v1/placement.proto\x12\x14mortise.placement.v1\x1a#mortise/placement/v1/activity.proto\x1a$mortise/placement/v1/diagnosis.proto\x1a\"mortise/placement/v1/lineage.proto\x1a!mortise/placement/v1/policy.proto\x1a mortise/placement/v1/quota.proto\"\xf5\x06\n" +
 	"\x03Map\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x02 \x01(\x04R\n" +
-	"generation\x120\n" +
+	"generation\x127\n" +
+	"\alineage\x18I \x01(\v2\x1d.mortise.placement.v1.LineageR\alineage\x120\n" +
 	"\x05nodes\x18\x03 \x03(\v2\x1a.mortise.placement.v1.NodeR\x05nodes\x123\n" +
 	"\x06shards\x18\x04 \x03(\v2\x1b.mortise.placement.v1.ShardR\x06shards\x12-\n" +
 	"\x04pins\x18\x05 \x03(\v2\x19.mortise.placement.v1.PinR\x04pins\x12 \n" +
@@ -7387,7 +7416,7 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"leaderNode\x12\x1d\n" +
 	"\n" +
 	"down_nodes\x18\x04 \x03(\x04R\tdownNodes\x12#\n" +
-	"\rlagging_nodes\x18\x05 \x03(\x04R\flaggingNodes\"\x8e\f\n" +
+	"\rlagging_nodes\x18\x05 \x03(\x04R\flaggingNodes\"\xc0\f\n" +
 	"\n" +
 	"NodeStatus\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x1c\n" +
@@ -7409,7 +7438,8 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\aprocess\x18P \x01(\v2#.mortise.placement.v1.ProcessStatusR\aprocess\x120\n" +
 	"\x05links\x18Q \x03(\v2\x1a.mortise.placement.v1.LinkR\x05links\x12%\n" +
 	"\x0egossip_address\x18R \x01(\tR\rgossipAddress\x12<\n" +
-	"\tstrangers\x18S \x03(\v2\x1e.mortise.placement.v1.StrangerR\tstrangers\x129\n" +
+	"\tstrangers\x18S \x03(\v2\x1e.mortise.placement.v1.StrangerR\tstrangers\x120\n" +
+	"\x05forks\x18o \x03(\v2\x1a.mortise.placement.v1.ForkR\x05forks\x129\n" +
 	"\brefusals\x18n \x03(\v2\x1d.mortise.placement.v1.RefusalR\brefusals\x12\x1f\n" +
 	"\vkey_differs\x18T \x01(\bR\n" +
 	"keyDiffers\x12\x1f\n" +
@@ -7440,7 +7470,7 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\"T\n" +
 	"\x0eGatewayVersion\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12.\n" +
-	"\x13max_cluster_version\x18\x02 \x01(\rR\x11maxClusterVersion\"\xe6\x04\n" +
+	"\x13max_cluster_version\x18\x02 \x01(\rR\x11maxClusterVersion\"\x95\x05\n" +
 	"\rReplicaStatus\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x18\n" +
 	"\areplica\x18\x02 \x01(\x04R\areplica\x12\x12\n" +
@@ -7461,7 +7491,8 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\n" +
 	"last_index\x18\f \x01(\x04R\tlastIndex\x12\x1b\n" +
 	"\tlast_term\x18\x0e \x01(\x04R\blastTerm\x12#\n" +
-	"\rleaderless_ms\x18\x0f \x01(\x04R\fleaderlessMs\x12*\n" +
+	"\rleaderless_ms\x18\x0f \x01(\x04R\fleaderlessMs\x12-\n" +
+	"\x13last_leader_unix_ms\x18\x12 \x01(\x03R\x10lastLeaderUnixMs\x12*\n" +
 	"\x11past_commit_index\x18\x10 \x01(\x04R\x0fpastCommitIndex\x12;\n" +
 	"\x06voters\x18\x11 \x03(\v2#.mortise.placement.v1.VoterProgressR\x06voters\x12\x1a\n" +
 	"\bacquires\x18< \x01(\x04R\bacquires\x12\x1c\n" +
@@ -7803,178 +7834,182 @@ var file_mortise_placement_v1_placement_proto_goTypes = []any{
 	(*ApplyPlanResponse)(nil),       // 91: mortise.placement.v1.ApplyPlanResponse
 	(*VerifyShardRequest)(nil),      // 92: mortise.placement.v1.VerifyShardRequest
 	(*VerifyShardResponse)(nil),     // 93: mortise.placement.v1.VerifyShardResponse
-	(*Policy)(nil),                  // 94: mortise.placement.v1.Policy
-	(*Quotas)(nil),                  // 95: mortise.placement.v1.Quotas
-	(*GatewayStatus)(nil),           // 96: mortise.placement.v1.GatewayStatus
-	(*ProcessStatus)(nil),           // 97: mortise.placement.v1.ProcessStatus
-	(*Link)(nil),                    // 98: mortise.placement.v1.Link
-	(*Stranger)(nil),                // 99: mortise.placement.v1.Stranger
-	(*Refusal)(nil),                 // 100: mortise.placement.v1.Refusal
-	(*Slowness)(nil),                // 101: mortise.placement.v1.Slowness
-	(*Certificate)(nil),             // 102: mortise.placement.v1.Certificate
-	(*MemoryStatus)(nil),            // 103: mortise.placement.v1.MemoryStatus
-	(*NodeActivity)(nil),            // 104: mortise.placement.v1.NodeActivity
-	(*FullResource)(nil),            // 105: mortise.placement.v1.FullResource
-	(*ResourceUsage)(nil),           // 106: mortise.placement.v1.ResourceUsage
-	(*ReplicaHash)(nil),             // 107: mortise.placement.v1.ReplicaHash
-	(*GetDebugFilesRequest)(nil),    // 108: mortise.placement.v1.GetDebugFilesRequest
-	(*GetHistoryRequest)(nil),       // 109: mortise.placement.v1.GetHistoryRequest
-	(*ListLossesRequest)(nil),       // 110: mortise.placement.v1.ListLossesRequest
-	(*GetUsageRequest)(nil),         // 111: mortise.placement.v1.GetUsageRequest
-	(*GetDebugFilesResponse)(nil),   // 112: mortise.placement.v1.GetDebugFilesResponse
-	(*GetHistoryResponse)(nil),      // 113: mortise.placement.v1.GetHistoryResponse
-	(*ListLossesResponse)(nil),      // 114: mortise.placement.v1.ListLossesResponse
-	(*GetUsageResponse)(nil),        // 115: mortise.placement.v1.GetUsageResponse
+	(*Lineage)(nil),                 // 94: mortise.placement.v1.Lineage
+	(*Policy)(nil),                  // 95: mortise.placement.v1.Policy
+	(*Quotas)(nil),                  // 96: mortise.placement.v1.Quotas
+	(*GatewayStatus)(nil),           // 97: mortise.placement.v1.GatewayStatus
+	(*ProcessStatus)(nil),           // 98: mortise.placement.v1.ProcessStatus
+	(*Link)(nil),                    // 99: mortise.placement.v1.Link
+	(*Stranger)(nil),                // 100: mortise.placement.v1.Stranger
+	(*Fork)(nil),                    // 101: mortise.placement.v1.Fork
+	(*Refusal)(nil),                 // 102: mortise.placement.v1.Refusal
+	(*Slowness)(nil),                // 103: mortise.placement.v1.Slowness
+	(*Certificate)(nil),             // 104: mortise.placement.v1.Certificate
+	(*MemoryStatus)(nil),            // 105: mortise.placement.v1.MemoryStatus
+	(*NodeActivity)(nil),            // 106: mortise.placement.v1.NodeActivity
+	(*FullResource)(nil),            // 107: mortise.placement.v1.FullResource
+	(*ResourceUsage)(nil),           // 108: mortise.placement.v1.ResourceUsage
+	(*ReplicaHash)(nil),             // 109: mortise.placement.v1.ReplicaHash
+	(*GetDebugFilesRequest)(nil),    // 110: mortise.placement.v1.GetDebugFilesRequest
+	(*GetHistoryRequest)(nil),       // 111: mortise.placement.v1.GetHistoryRequest
+	(*ListLossesRequest)(nil),       // 112: mortise.placement.v1.ListLossesRequest
+	(*GetUsageRequest)(nil),         // 113: mortise.placement.v1.GetUsageRequest
+	(*GetDebugFilesResponse)(nil),   // 114: mortise.placement.v1.GetDebugFilesResponse
+	(*GetHistoryResponse)(nil),      // 115: mortise.placement.v1.GetHistoryResponse
+	(*ListLossesResponse)(nil),      // 116: mortise.placement.v1.ListLossesResponse
+	(*GetUsageResponse)(nil),        // 117: mortise.placement.v1.GetUsageResponse
 }
 var file_mortise_placement_v1_placement_proto_depIdxs = []int32{
-	11,  // 0: mortise.placement.v1.Map.nodes:type_name -> mortise.placement.v1.Node
-	15,  // 1: mortise.placement.v1.Map.shards:type_name -> mortise.placement.v1.Shard
-	19,  // 2: mortise.placement.v1.Map.pins:type_name -> mortise.placement.v1.Pin
-	12,  // 3: mortise.placement.v1.Map.operators:type_name -> mortise.placement.v1.Operator
-	13,  // 4: mortise.placement.v1.Map.migrations:type_name -> mortise.placement.v1.Migration
-	8,   // 5: mortise.placement.v1.Map.settings:type_name -> mortise.placement.v1.Settings
-	7,   // 6: mortise.placement.v1.Map.requests:type_name -> mortise.placement.v1.AppliedRequest
-	11,  // 7: mortise.placement.v1.Map.absent_nodes:type_name -> mortise.placement.v1.Node
-	13,  // 8: mortise.placement.v1.AppliedRequest.migration:type_name -> mortise.placement.v1.Migration
-	10,  // 9: mortise.placement.v1.Settings.strict_only:type_name -> mortise.placement.v1.StrictOnly
-	94,  // 10: mortise.placement.v1.Settings.policy:type_name -> mortise.placement.v1.Policy
-	95,  // 11: mortise.placement.v1.Settings.quotas:type_name -> mortise.placement.v1.Quotas
-	14,  // 12: mortise.placement.v1.Settings.balance:type_name -> mortise.placement.v1.Balance
-	9,   // 13: mortise.placement.v1.Settings.display:type_name -> mortise.placement.v1.Display
-	0,   // 14: mortise.placement.v1.Node.state:type_name -> mortise.placement.v1.NodeState
-	1,   // 15: mortise.placement.v1.Operator.kind:type_name -> mortise.placement.v1.OperatorKind
-	2,   // 16: mortise.placement.v1.Migration.kind:type_name -> mortise.placement.v1.MigrationKind
-	17,  // 17: mortise.placement.v1.Migration.names:type_name -> mortise.placement.v1.Selector
-	17,  // 18: mortise.placement.v1.Shard.owns:type_name -> mortise.placement.v1.Selector
-	18,  // 19: mortise.placement.v1.Shard.replicas:type_name -> mortise.placement.v1.Replica
-	16,  // 20: mortise.placement.v1.Shard.assignment:type_name -> mortise.placement.v1.Assignment
-	21,  // 21: mortise.placement.v1.SetPinRequest.fallbacks:type_name -> mortise.placement.v1.Fallbacks
-	34,  // 22: mortise.placement.v1.SetPinResponse.moves:type_name -> mortise.placement.v1.Rehoming
-	34,  // 23: mortise.placement.v1.RemovePinResponse.moves:type_name -> mortise.placement.v1.Rehoming
-	33,  // 24: mortise.placement.v1.ExportClusterResponse.export:type_name -> mortise.placement.v1.ClusterExport
-	19,  // 25: mortise.placement.v1.ClusterExport.pins:type_name -> mortise.placement.v1.Pin
-	8,   // 26: mortise.placement.v1.ClusterExport.settings:type_name -> mortise.placement.v1.Settings
-	37,  // 27: mortise.placement.v1.ListPinsResponse.pins:type_name -> mortise.placement.v1.PinStatus
-	38,  // 28: mortise.placement.v1.ListPinsResponse.callers:type_name -> mortise.placement.v1.PrefixCallers
-	40,  // 29: mortise.placement.v1.ListPinsResponse.suggestions:type_name -> mortise.placement.v1.PinSuggestion
-	41,  // 30: mortise.placement.v1.ListPinsResponse.rtts:type_name -> mortise.placement.v1.RegionPairRTT
-	19,  // 31: mortise.placement.v1.PinStatus.pin:type_name -> mortise.placement.v1.Pin
-	39,  // 32: mortise.placement.v1.PrefixCallers.from:type_name -> mortise.placement.v1.RegionCallers
-	43,  // 33: mortise.placement.v1.RecoverShardsRequest.survivors:type_name -> mortise.placement.v1.Survivor
-	46,  // 34: mortise.placement.v1.StartMigrationRequest.split:type_name -> mortise.placement.v1.SplitShard
-	47,  // 35: mortise.placement.v1.StartMigrationRequest.merge:type_name -> mortise.placement.v1.MergeShards
-	48,  // 36: mortise.placement.v1.StartMigrationRequest.isolate:type_name -> mortise.placement.v1.IsolateName
-	13,  // 37: mortise.placement.v1.StartMigrationResponse.migration:type_name -> mortise.placement.v1.Migration
-	33,  // 38: mortise.placement.v1.InitRequest.from:type_name -> mortise.placement.v1.ClusterExport
-	6,   // 39: mortise.placement.v1.InitResponse.map:type_name -> mortise.placement.v1.Map
-	6,   // 40: mortise.placement.v1.GetMapResponse.map:type_name -> mortise.placement.v1.Map
-	6,   // 41: mortise.placement.v1.WatchMapResponse.map:type_name -> mortise.placement.v1.Map
-	6,   // 42: mortise.placement.v1.ClusterStatusResponse.map:type_name -> mortise.placement.v1.Map
-	60,  // 43: mortise.placement.v1.ClusterStatusResponse.nodes:type_name -> mortise.placement.v1.NodeStatus
-	58,  // 44: mortise.placement.v1.ClusterStatusResponse.health:type_name -> mortise.placement.v1.Health
-	58,  // 45: mortise.placement.v1.ClusterStatusResponse.regions:type_name -> mortise.placement.v1.Health
-	59,  // 46: mortise.placement.v1.ClusterStatusResponse.shards:type_name -> mortise.placement.v1.ShardHealth
-	96,  // 47: mortise.placement.v1.ClusterStatusResponse.gateways:type_name -> mortise.placement.v1.GatewayStatus
-	3,   // 48: mortise.placement.v1.Health.state:type_name -> mortise.placement.v1.HealthState
-	4,   // 49: mortise.placement.v1.ShardHealth.state:type_name -> mortise.placement.v1.ShardState
-	62,  // 50: mortise.placement.v1.NodeStatus.outdated_gateways:type_name -> mortise.placement.v1.GatewayVersion
-	63,  // 51: mortise.placement.v1.NodeStatus.replicas:type_name -> mortise.placement.v1.ReplicaStatus
-	97,  // 52: mortise.placement.v1.NodeStatus.process:type_name -> mortise.placement.v1.ProcessStatus
-	98,  // 53: mortise.placement.v1.NodeStatus.links:type_name -> mortise.placement.v1.Link
-	99,  // 54: mortise.placement.v1.NodeStatus.strangers:type_name -> mortise.placement.v1.Stranger
-	100, // 55: mortise.placement.v1.NodeStatus.refusals:type_name -> mortise.placement.v1.Refusal
-	96,  // 56: mortise.placement.v1.NodeStatus.gateways:type_name -> mortise.placement.v1.GatewayStatus
-	101, // 57: mortise.placement.v1.NodeStatus.slowness:type_name -> mortise.placement.v1.Slowness
-	102, // 58: mortise.placement.v1.NodeStatus.certificates:type_name -> mortise.placement.v1.Certificate
-	103, // 59: mortise.placement.v1.NodeStatus.memory:type_name -> mortise.placement.v1.MemoryStatus
-	104, // 60: mortise.placement.v1.NodeStatus.activity:type_name -> mortise.placement.v1.NodeActivity
-	105, // 61: mortise.placement.v1.NodeStatus.full_resources:type_name -> mortise.placement.v1.FullResource
-	106, // 62: mortise.placement.v1.NodeStatus.resources:type_name -> mortise.placement.v1.ResourceUsage
-	61,  // 63: mortise.placement.v1.NodeStatus.quarantine:type_name -> mortise.placement.v1.Quarantine
-	64,  // 64: mortise.placement.v1.ReplicaStatus.voters:type_name -> mortise.placement.v1.VoterProgress
-	14,  // 65: mortise.placement.v1.PlacementStatusResponse.balance:type_name -> mortise.placement.v1.Balance
-	70,  // 66: mortise.placement.v1.PlacementStatusResponse.operators:type_name -> mortise.placement.v1.OperatorStatus
-	89,  // 67: mortise.placement.v1.PlacementStatusResponse.transfers:type_name -> mortise.placement.v1.PlannedChange
-	71,  // 68: mortise.placement.v1.PlacementStatusResponse.events:type_name -> mortise.placement.v1.PlacementEvent
-	72,  // 69: mortise.placement.v1.PlacementStatusResponse.nodes:type_name -> mortise.placement.v1.NodePlacement
-	69,  // 70: mortise.placement.v1.PlacementStatusResponse.migrations:type_name -> mortise.placement.v1.MigrationStatus
-	13,  // 71: mortise.placement.v1.MigrationStatus.migration:type_name -> mortise.placement.v1.Migration
-	12,  // 72: mortise.placement.v1.OperatorStatus.operator:type_name -> mortise.placement.v1.Operator
-	76,  // 73: mortise.placement.v1.LoadsResponse.nodes:type_name -> mortise.placement.v1.NodeLoad
-	77,  // 74: mortise.placement.v1.LoadsResponse.shards:type_name -> mortise.placement.v1.ShardLoad
-	78,  // 75: mortise.placement.v1.LoadsResponse.names:type_name -> mortise.placement.v1.NameLoad
-	78,  // 76: mortise.placement.v1.LoadsResponse.fast_names:type_name -> mortise.placement.v1.NameLoad
-	75,  // 77: mortise.placement.v1.NodeLoad.recent:type_name -> mortise.placement.v1.Rates
-	75,  // 78: mortise.placement.v1.NodeLoad.minute:type_name -> mortise.placement.v1.Rates
-	75,  // 79: mortise.placement.v1.ShardLoad.recent:type_name -> mortise.placement.v1.Rates
-	75,  // 80: mortise.placement.v1.ShardLoad.minute:type_name -> mortise.placement.v1.Rates
-	0,   // 81: mortise.placement.v1.SetNodeStateRequest.state:type_name -> mortise.placement.v1.NodeState
-	8,   // 82: mortise.placement.v1.UpdateSettingsRequest.settings:type_name -> mortise.placement.v1.Settings
-	8,   // 83: mortise.placement.v1.UpdateSettingsResponse.settings:type_name -> mortise.placement.v1.Settings
-	89,  // 84: mortise.placement.v1.PlanBalanceResponse.changes:type_name -> mortise.placement.v1.PlannedChange
-	5,   // 85: mortise.placement.v1.PlannedChange.kind:type_name -> mortise.placement.v1.PlannedKind
-	107, // 86: mortise.placement.v1.VerifyShardResponse.replicas:type_name -> mortise.placement.v1.ReplicaHash
-	17,  // 87: mortise.placement.v1.VerifyShardResponse.unlisted:type_name -> mortise.placement.v1.Selector
-	17,  // 88: mortise.placement.v1.VerifyShardResponse.missing:type_name -> mortise.placement.v1.Selector
-	50,  // 89: mortise.placement.v1.PlacementService.Init:input_type -> mortise.placement.v1.InitRequest
-	52,  // 90: mortise.placement.v1.PlacementService.GetMap:input_type -> mortise.placement.v1.GetMapRequest
-	54,  // 91: mortise.placement.v1.PlacementService.WatchMap:input_type -> mortise.placement.v1.WatchMapRequest
-	56,  // 92: mortise.placement.v1.PlacementService.ClusterStatus:input_type -> mortise.placement.v1.ClusterStatusRequest
-	92,  // 93: mortise.placement.v1.PlacementService.VerifyShard:input_type -> mortise.placement.v1.VerifyShardRequest
-	108, // 94: mortise.placement.v1.PlacementService.GetDebugFiles:input_type -> mortise.placement.v1.GetDebugFilesRequest
-	109, // 95: mortise.placement.v1.PlacementService.GetHistory:input_type -> mortise.placement.v1.GetHistoryRequest
-	110, // 96: mortise.placement.v1.PlacementService.ListLosses:input_type -> mortise.placement.v1.ListLossesRequest
-	65,  // 97: mortise.placement.v1.PlacementService.TransferLeader:input_type -> mortise.placement.v1.TransferLeaderRequest
-	67,  // 98: mortise.placement.v1.PlacementService.PlacementStatus:input_type -> mortise.placement.v1.PlacementStatusRequest
-	73,  // 99: mortise.placement.v1.PlacementService.Loads:input_type -> mortise.placement.v1.LoadsRequest
-	111, // 100: mortise.placement.v1.PlacementService.GetUsage:input_type -> mortise.placement.v1.GetUsageRequest
-	79,  // 101: mortise.placement.v1.PlacementService.SetNodeState:input_type -> mortise.placement.v1.SetNodeStateRequest
-	81,  // 102: mortise.placement.v1.PlacementService.UpdateSettings:input_type -> mortise.placement.v1.UpdateSettingsRequest
-	83,  // 103: mortise.placement.v1.PlacementService.MoveReplica:input_type -> mortise.placement.v1.MoveReplicaRequest
-	85,  // 104: mortise.placement.v1.PlacementService.CancelOperator:input_type -> mortise.placement.v1.CancelOperatorRequest
-	87,  // 105: mortise.placement.v1.PlacementService.PlanBalance:input_type -> mortise.placement.v1.PlanBalanceRequest
-	90,  // 106: mortise.placement.v1.PlacementService.ApplyPlan:input_type -> mortise.placement.v1.ApplyPlanRequest
-	45,  // 107: mortise.placement.v1.PlacementService.StartMigration:input_type -> mortise.placement.v1.StartMigrationRequest
-	20,  // 108: mortise.placement.v1.PlacementService.SetPin:input_type -> mortise.placement.v1.SetPinRequest
-	23,  // 109: mortise.placement.v1.PlacementService.RemovePin:input_type -> mortise.placement.v1.RemovePinRequest
-	25,  // 110: mortise.placement.v1.PlacementService.PromotePin:input_type -> mortise.placement.v1.PromotePinRequest
-	27,  // 111: mortise.placement.v1.PlacementService.RemoveRegion:input_type -> mortise.placement.v1.RemoveRegionRequest
-	29,  // 112: mortise.placement.v1.PlacementService.FinalizeUpgrade:input_type -> mortise.placement.v1.FinalizeUpgradeRequest
-	31,  // 113: mortise.placement.v1.PlacementService.ExportCluster:input_type -> mortise.placement.v1.ExportClusterRequest
-	35,  // 114: mortise.placement.v1.PlacementService.ListPins:input_type -> mortise.placement.v1.ListPinsRequest
-	42,  // 115: mortise.placement.v1.PlacementService.RecoverShards:input_type -> mortise.placement.v1.RecoverShardsRequest
-	51,  // 116: mortise.placement.v1.PlacementService.Init:output_type -> mortise.placement.v1.InitResponse
-	53,  // 117: mortise.placement.v1.PlacementService.GetMap:output_type -> mortise.placement.v1.GetMapResponse
-	55,  // 118: mortise.placement.v1.PlacementService.WatchMap:output_type -> mortise.placement.v1.WatchMapResponse
-	57,  // 119: mortise.placement.v1.PlacementService.ClusterStatus:output_type -> mortise.placement.v1.ClusterStatusResponse
-	93,  // 120: mortise.placement.v1.PlacementService.VerifyShard:output_type -> mortise.placement.v1.VerifyShardResponse
-	112, // 121: mortise.placement.v1.PlacementService.GetDebugFiles:output_type -> mortise.placement.v1.GetDebugFilesResponse
-	113, // 122: mortise.placement.v1.PlacementService.GetHistory:output_type -> mortise.placement.v1.GetHistoryResponse
-	114, // 123: mortise.placement.v1.PlacementService.ListLosses:output_type -> mortise.placement.v1.ListLossesResponse
-	66,  // 124: mortise.placement.v1.PlacementService.TransferLeader:output_type -> mortise.placement.v1.TransferLeaderResponse
-	68,  // 125: mortise.placement.v1.PlacementService.PlacementStatus:output_type -> mortise.placement.v1.PlacementStatusResponse
-	74,  // 126: mortise.placement.v1.PlacementService.Loads:output_type -> mortise.placement.v1.LoadsResponse
-	115, // 127: mortise.placement.v1.PlacementService.GetUsage:output_type -> mortise.placement.v1.GetUsageResponse
-	80,  // 128: mortise.placement.v1.PlacementService.SetNodeState:output_type -> mortise.placement.v1.SetNodeStateResponse
-	82,  // 129: mortise.placement.v1.PlacementService.UpdateSettings:output_type -> mortise.placement.v1.UpdateSettingsResponse
-	84,  // 130: mortise.placement.v1.PlacementService.MoveReplica:output_type -> mortise.placement.v1.MoveReplicaResponse
-	86,  // 131: mortise.placement.v1.PlacementService.CancelOperator:output_type -> mortise.placement.v1.CancelOperatorResponse
-	88,  // 132: mortise.placement.v1.PlacementService.PlanBalance:output_type -> mortise.placement.v1.PlanBalanceResponse
-	91,  // 133: mortise.placement.v1.PlacementService.ApplyPlan:output_type -> mortise.placement.v1.ApplyPlanResponse
-	49,  // 134: mortise.placement.v1.PlacementService.StartMigration:output_type -> mortise.placement.v1.StartMigrationResponse
-	22,  // 135: mortise.placement.v1.PlacementService.SetPin:output_type -> mortise.placement.v1.SetPinResponse
-	24,  // 136: mortise.placement.v1.PlacementService.RemovePin:output_type -> mortise.placement.v1.RemovePinResponse
-	26,  // 137: mortise.placement.v1.PlacementService.PromotePin:output_type -> mortise.placement.v1.PromotePinResponse
-	28,  // 138: mortise.placement.v1.PlacementService.RemoveRegion:output_type -> mortise.placement.v1.RemoveRegionResponse
-	30,  // 139: mortise.placement.v1.PlacementService.FinalizeUpgrade:output_type -> mortise.placement.v1.FinalizeUpgradeResponse
-	32,  // 140: mortise.placement.v1.PlacementService.ExportCluster:output_type -> mortise.placement.v1.ExportClusterResponse
-	36,  // 141: mortise.placement.v1.PlacementService.ListPins:output_type -> mortise.placement.v1.ListPinsResponse
-	44,  // 142: mortise.placement.v1.PlacementService.RecoverShards:output_type -> mortise.placement.v1.RecoverShardsResponse
-	116, // [116:143] is the sub-list for method output_type
-	89,  // [89:116] is the sub-list for method input_type
-	89,  // [89:89] is the sub-list for extension type_name
-	89,  // [89:89] is the sub-list for extension extendee
-	0,   // [0:89] is the sub-list for field type_name
+	94,  // 0: mortise.placement.v1.Map.lineage:type_name -> mortise.placement.v1.Lineage
+	11,  // 1: mortise.placement.v1.Map.nodes:type_name -> mortise.placement.v1.Node
+	15,  // 2: mortise.placement.v1.Map.shards:type_name -> mortise.placement.v1.Shard
+	19,  // 3: mortise.placement.v1.Map.pins:type_name -> mortise.placement.v1.Pin
+	12,  // 4: mortise.placement.v1.Map.operators:type_name -> mortise.placement.v1.Operator
+	13,  // 5: mortise.placement.v1.Map.migrations:type_name -> mortise.placement.v1.Migration
+	8,   // 6: mortise.placement.v1.Map.settings:type_name -> mortise.placement.v1.Settings
+	7,   // 7: mortise.placement.v1.Map.requests:type_name -> mortise.placement.v1.AppliedRequest
+	11,  // 8: mortise.placement.v1.Map.absent_nodes:type_name -> mortise.placement.v1.Node
+	13,  // 9: mortise.placement.v1.AppliedRequest.migration:type_name -> mortise.placement.v1.Migration
+	10,  // 10: mortise.placement.v1.Settings.strict_only:type_name -> mortise.placement.v1.StrictOnly
+	95,  // 11: mortise.placement.v1.Settings.policy:type_name -> mortise.placement.v1.Policy
+	96,  // 12: mortise.placement.v1.Settings.quotas:type_name -> mortise.placement.v1.Quotas
+	14,  // 13: mortise.placement.v1.Settings.balance:type_name -> mortise.placement.v1.Balance
+	9,   // 14: mortise.placement.v1.Settings.display:type_name -> mortise.placement.v1.Display
+	0,   // 15: mortise.placement.v1.Node.state:type_name -> mortise.placement.v1.NodeState
+	1,   // 16: mortise.placement.v1.Operator.kind:type_name -> mortise.placement.v1.OperatorKind
+	2,   // 17: mortise.placement.v1.Migration.kind:type_name -> mortise.placement.v1.MigrationKind
+	17,  // 18: mortise.placement.v1.Migration.names:type_name -> mortise.placement.v1.Selector
+	17,  // 19: mortise.placement.v1.Shard.owns:type_name -> mortise.placement.v1.Selector
+	18,  // 20: mortise.placement.v1.Shard.replicas:type_name -> mortise.placement.v1.Replica
+	16,  // 21: mortise.placement.v1.Shard.assignment:type_name -> mortise.placement.v1.Assignment
+	21,  // 22: mortise.placement.v1.SetPinRequest.fallbacks:type_name -> mortise.placement.v1.Fallbacks
+	34,  // 23: mortise.placement.v1.SetPinResponse.moves:type_name -> mortise.placement.v1.Rehoming
+	34,  // 24: mortise.placement.v1.RemovePinResponse.moves:type_name -> mortise.placement.v1.Rehoming
+	33,  // 25: mortise.placement.v1.ExportClusterResponse.export:type_name -> mortise.placement.v1.ClusterExport
+	19,  // 26: mortise.placement.v1.ClusterExport.pins:type_name -> mortise.placement.v1.Pin
+	8,   // 27: mortise.placement.v1.ClusterExport.settings:type_name -> mortise.placement.v1.Settings
+	37,  // 28: mortise.placement.v1.ListPinsResponse.pins:type_name -> mortise.placement.v1.PinStatus
+	38,  // 29: mortise.placement.v1.ListPinsResponse.callers:type_name -> mortise.placement.v1.PrefixCallers
+	40,  // 30: mortise.placement.v1.ListPinsResponse.suggestions:type_name -> mortise.placement.v1.PinSuggestion
+	41,  // 31: mortise.placement.v1.ListPinsResponse.rtts:type_name -> mortise.placement.v1.RegionPairRTT
+	19,  // 32: mortise.placement.v1.PinStatus.pin:type_name -> mortise.placement.v1.Pin
+	39,  // 33: mortise.placement.v1.PrefixCallers.from:type_name -> mortise.placement.v1.RegionCallers
+	43,  // 34: mortise.placement.v1.RecoverShardsRequest.survivors:type_name -> mortise.placement.v1.Survivor
+	46,  // 35: mortise.placement.v1.StartMigrationRequest.split:type_name -> mortise.placement.v1.SplitShard
+	47,  // 36: mortise.placement.v1.StartMigrationRequest.merge:type_name -> mortise.placement.v1.MergeShards
+	48,  // 37: mortise.placement.v1.StartMigrationRequest.isolate:type_name -> mortise.placement.v1.IsolateName
+	13,  // 38: mortise.placement.v1.StartMigrationResponse.migration:type_name -> mortise.placement.v1.Migration
+	33,  // 39: mortise.placement.v1.InitRequest.from:type_name -> mortise.placement.v1.ClusterExport
+	6,   // 40: mortise.placement.v1.InitResponse.map:type_name -> mortise.placement.v1.Map
+	6,   // 41: mortise.placement.v1.GetMapResponse.map:type_name -> mortise.placement.v1.Map
+	6,   // 42: mortise.placement.v1.WatchMapResponse.map:type_name -> mortise.placement.v1.Map
+	6,   // 43: mortise.placement.v1.ClusterStatusResponse.map:type_name -> mortise.placement.v1.Map
+	60,  // 44: mortise.placement.v1.ClusterStatusResponse.nodes:type_name -> mortise.placement.v1.NodeStatus
+	58,  // 45: mortise.placement.v1.ClusterStatusResponse.health:type_name -> mortise.placement.v1.Health
+	58,  // 46: mortise.placement.v1.ClusterStatusResponse.regions:type_name -> mortise.placement.v1.Health
+	59,  // 47: mortise.placement.v1.ClusterStatusResponse.shards:type_name -> mortise.placement.v1.ShardHealth
+	97,  // 48: mortise.placement.v1.ClusterStatusResponse.gateways:type_name -> mortise.placement.v1.GatewayStatus
+	3,   // 49: mortise.placement.v1.Health.state:type_name -> mortise.placement.v1.HealthState
+	4,   // 50: mortise.placement.v1.ShardHealth.state:type_name -> mortise.placement.v1.ShardState
+	62,  // 51: mortise.placement.v1.NodeStatus.outdated_gateways:type_name -> mortise.placement.v1.GatewayVersion
+	63,  // 52: mortise.placement.v1.NodeStatus.replicas:type_name -> mortise.placement.v1.ReplicaStatus
+	98,  // 53: mortise.placement.v1.NodeStatus.process:type_name -> mortise.placement.v1.ProcessStatus
+	99,  // 54: mortise.placement.v1.NodeStatus.links:type_name -> mortise.placement.v1.Link
+	100, // 55: mortise.placement.v1.NodeStatus.strangers:type_name -> mortise.placement.v1.Stranger
+	101, // 56: mortise.placement.v1.NodeStatus.forks:type_name -> mortise.placement.v1.Fork
+	102, // 57: mortise.placement.v1.NodeStatus.refusals:type_name -> mortise.placement.v1.Refusal
+	97,  // 58: mortise.placement.v1.NodeStatus.gateways:type_name -> mortise.placement.v1.GatewayStatus
+	103, // 59: mortise.placement.v1.NodeStatus.slowness:type_name -> mortise.placement.v1.Slowness
+	104, // 60: mortise.placement.v1.NodeStatus.certificates:type_name -> mortise.placement.v1.Certificate
+	105, // 61: mortise.placement.v1.NodeStatus.memory:type_name -> mortise.placement.v1.MemoryStatus
+	106, // 62: mortise.placement.v1.NodeStatus.activity:type_name -> mortise.placement.v1.NodeActivity
+	107, // 63: mortise.placement.v1.NodeStatus.full_resources:type_name -> mortise.placement.v1.FullResource
+	108, // 64: mortise.placement.v1.NodeStatus.resources:type_name -> mortise.placement.v1.ResourceUsage
+	61,  // 65: mortise.placement.v1.NodeStatus.quarantine:type_name -> mortise.placement.v1.Quarantine
+	64,  // 66: mortise.placement.v1.ReplicaStatus.voters:type_name -> mortise.placement.v1.VoterProgress
+	14,  // 67: mortise.placement.v1.PlacementStatusResponse.balance:type_name -> mortise.placement.v1.Balance
+	70,  // 68: mortise.placement.v1.PlacementStatusResponse.operators:type_name -> mortise.placement.v1.OperatorStatus
+	89,  // 69: mortise.placement.v1.PlacementStatusResponse.transfers:type_name -> mortise.placement.v1.PlannedChange
+	71,  // 70: mortise.placement.v1.PlacementStatusResponse.events:type_name -> mortise.placement.v1.PlacementEvent
+	72,  // 71: mortise.placement.v1.PlacementStatusResponse.nodes:type_name -> mortise.placement.v1.NodePlacement
+	69,  // 72: mortise.placement.v1.PlacementStatusResponse.migrations:type_name -> mortise.placement.v1.MigrationStatus
+	13,  // 73: mortise.placement.v1.MigrationStatus.migration:type_name -> mortise.placement.v1.Migration
+	12,  // 74: mortise.placement.v1.OperatorStatus.operator:type_name -> mortise.placement.v1.Operator
+	76,  // 75: mortise.placement.v1.LoadsResponse.nodes:type_name -> mortise.placement.v1.NodeLoad
+	77,  // 76: mortise.placement.v1.LoadsResponse.shards:type_name -> mortise.placement.v1.ShardLoad
+	78,  // 77: mortise.placement.v1.LoadsResponse.names:type_name -> mortise.placement.v1.NameLoad
+	78,  // 78: mortise.placement.v1.LoadsResponse.fast_names:type_name -> mortise.placement.v1.NameLoad
+	75,  // 79: mortise.placement.v1.NodeLoad.recent:type_name -> mortise.placement.v1.Rates
+	75,  // 80: mortise.placement.v1.NodeLoad.minute:type_name -> mortise.placement.v1.Rates
+	75,  // 81: mortise.placement.v1.ShardLoad.recent:type_name -> mortise.placement.v1.Rates
+	75,  // 82: mortise.placement.v1.ShardLoad.minute:type_name -> mortise.placement.v1.Rates
+	0,   // 83: mortise.placement.v1.SetNodeStateRequest.state:type_name -> mortise.placement.v1.NodeState
+	8,   // 84: mortise.placement.v1.UpdateSettingsRequest.settings:type_name -> mortise.placement.v1.Settings
+	8,   // 85: mortise.placement.v1.UpdateSettingsResponse.settings:type_name -> mortise.placement.v1.Settings
+	89,  // 86: mortise.placement.v1.PlanBalanceResponse.changes:type_name -> mortise.placement.v1.PlannedChange
+	5,   // 87: mortise.placement.v1.PlannedChange.kind:type_name -> mortise.placement.v1.PlannedKind
+	109, // 88: mortise.placement.v1.VerifyShardResponse.replicas:type_name -> mortise.placement.v1.ReplicaHash
+	17,  // 89: mortise.placement.v1.VerifyShardResponse.unlisted:type_name -> mortise.placement.v1.Selector
+	17,  // 90: mortise.placement.v1.VerifyShardResponse.missing:type_name -> mortise.placement.v1.Selector
+	50,  // 91: mortise.placement.v1.PlacementService.Init:input_type -> mortise.placement.v1.InitRequest
+	52,  // 92: mortise.placement.v1.PlacementService.GetMap:input_type -> mortise.placement.v1.GetMapRequest
+	54,  // 93: mortise.placement.v1.PlacementService.WatchMap:input_type -> mortise.placement.v1.WatchMapRequest
+	56,  // 94: mortise.placement.v1.PlacementService.ClusterStatus:input_type -> mortise.placement.v1.ClusterStatusRequest
+	92,  // 95: mortise.placement.v1.PlacementService.VerifyShard:input_type -> mortise.placement.v1.VerifyShardRequest
+	110, // 96: mortise.placement.v1.PlacementService.GetDebugFiles:input_type -> mortise.placement.v1.GetDebugFilesRequest
+	111, // 97: mortise.placement.v1.PlacementService.GetHistory:input_type -> mortise.placement.v1.GetHistoryRequest
+	112, // 98: mortise.placement.v1.PlacementService.ListLosses:input_type -> mortise.placement.v1.ListLossesRequest
+	65,  // 99: mortise.placement.v1.PlacementService.TransferLeader:input_type -> mortise.placement.v1.TransferLeaderRequest
+	67,  // 100: mortise.placement.v1.PlacementService.PlacementStatus:input_type -> mortise.placement.v1.PlacementStatusRequest
+	73,  // 101: mortise.placement.v1.PlacementService.Loads:input_type -> mortise.placement.v1.LoadsRequest
+	113, // 102: mortise.placement.v1.PlacementService.GetUsage:input_type -> mortise.placement.v1.GetUsageRequest
+	79,  // 103: mortise.placement.v1.PlacementService.SetNodeState:input_type -> mortise.placement.v1.SetNodeStateRequest
+	81,  // 104: mortise.placement.v1.PlacementService.UpdateSettings:input_type -> mortise.placement.v1.UpdateSettingsRequest
+	83,  // 105: mortise.placement.v1.PlacementService.MoveReplica:input_type -> mortise.placement.v1.MoveReplicaRequest
+	85,  // 106: mortise.placement.v1.PlacementService.CancelOperator:input_type -> mortise.placement.v1.CancelOperatorRequest
+	87,  // 107: mortise.placement.v1.PlacementService.PlanBalance:input_type -> mortise.placement.v1.PlanBalanceRequest
+	90,  // 108: mortise.placement.v1.PlacementService.ApplyPlan:input_type -> mortise.placement.v1.ApplyPlanRequest
+	45,  // 109: mortise.placement.v1.PlacementService.StartMigration:input_type -> mortise.placement.v1.StartMigrationRequest
+	20,  // 110: mortise.placement.v1.PlacementService.SetPin:input_type -> mortise.placement.v1.SetPinRequest
+	23,  // 111: mortise.placement.v1.PlacementService.RemovePin:input_type -> mortise.placement.v1.RemovePinRequest
+	25,  // 112: mortise.placement.v1.PlacementService.PromotePin:input_type -> mortise.placement.v1.PromotePinRequest
+	27,  // 113: mortise.placement.v1.PlacementService.RemoveRegion:input_type -> mortise.placement.v1.RemoveRegionRequest
+	29,  // 114: mortise.placement.v1.PlacementService.FinalizeUpgrade:input_type -> mortise.placement.v1.FinalizeUpgradeRequest
+	31,  // 115: mortise.placement.v1.PlacementService.ExportCluster:input_type -> mortise.placement.v1.ExportClusterRequest
+	35,  // 116: mortise.placement.v1.PlacementService.ListPins:input_type -> mortise.placement.v1.ListPinsRequest
+	42,  // 117: mortise.placement.v1.PlacementService.RecoverShards:input_type -> mortise.placement.v1.RecoverShardsRequest
+	51,  // 118: mortise.placement.v1.PlacementService.Init:output_type -> mortise.placement.v1.InitResponse
+	53,  // 119: mortise.placement.v1.PlacementService.GetMap:output_type -> mortise.placement.v1.GetMapResponse
+	55,  // 120: mortise.placement.v1.PlacementService.WatchMap:output_type -> mortise.placement.v1.WatchMapResponse
+	57,  // 121: mortise.placement.v1.PlacementService.ClusterStatus:output_type -> mortise.placement.v1.ClusterStatusResponse
+	93,  // 122: mortise.placement.v1.PlacementService.VerifyShard:output_type -> mortise.placement.v1.VerifyShardResponse
+	114, // 123: mortise.placement.v1.PlacementService.GetDebugFiles:output_type -> mortise.placement.v1.GetDebugFilesResponse
+	115, // 124: mortise.placement.v1.PlacementService.GetHistory:output_type -> mortise.placement.v1.GetHistoryResponse
+	116, // 125: mortise.placement.v1.PlacementService.ListLosses:output_type -> mortise.placement.v1.ListLossesResponse
+	66,  // 126: mortise.placement.v1.PlacementService.TransferLeader:output_type -> mortise.placement.v1.TransferLeaderResponse
+	68,  // 127: mortise.placement.v1.PlacementService.PlacementStatus:output_type -> mortise.placement.v1.PlacementStatusResponse
+	74,  // 128: mortise.placement.v1.PlacementService.Loads:output_type -> mortise.placement.v1.LoadsResponse
+	117, // 129: mortise.placement.v1.PlacementService.GetUsage:output_type -> mortise.placement.v1.GetUsageResponse
+	80,  // 130: mortise.placement.v1.PlacementService.SetNodeState:output_type -> mortise.placement.v1.SetNodeStateResponse
+	82,  // 131: mortise.placement.v1.PlacementService.UpdateSettings:output_type -> mortise.placement.v1.UpdateSettingsResponse
+	84,  // 132: mortise.placement.v1.PlacementService.MoveReplica:output_type -> mortise.placement.v1.MoveReplicaResponse
+	86,  // 133: mortise.placement.v1.PlacementService.CancelOperator:output_type -> mortise.placement.v1.CancelOperatorResponse
+	88,  // 134: mortise.placement.v1.PlacementService.PlanBalance:output_type -> mortise.placement.v1.PlanBalanceResponse
+	91,  // 135: mortise.placement.v1.PlacementService.ApplyPlan:output_type -> mortise.placement.v1.ApplyPlanResponse
+	49,  // 136: mortise.placement.v1.PlacementService.StartMigration:output_type -> mortise.placement.v1.StartMigrationResponse
+	22,  // 137: mortise.placement.v1.PlacementService.SetPin:output_type -> mortise.placement.v1.SetPinResponse
+	24,  // 138: mortise.placement.v1.PlacementService.RemovePin:output_type -> mortise.placement.v1.RemovePinResponse
+	26,  // 139: mortise.placement.v1.PlacementService.PromotePin:output_type -> mortise.placement.v1.PromotePinResponse
+	28,  // 140: mortise.placement.v1.PlacementService.RemoveRegion:output_type -> mortise.placement.v1.RemoveRegionResponse
+	30,  // 141: mortise.placement.v1.PlacementService.FinalizeUpgrade:output_type -> mortise.placement.v1.FinalizeUpgradeResponse
+	32,  // 142: mortise.placement.v1.PlacementService.ExportCluster:output_type -> mortise.placement.v1.ExportClusterResponse
+	36,  // 143: mortise.placement.v1.PlacementService.ListPins:output_type -> mortise.placement.v1.ListPinsResponse
+	44,  // 144: mortise.placement.v1.PlacementService.RecoverShards:output_type -> mortise.placement.v1.RecoverShardsResponse
+	118, // [118:145] is the sub-list for method output_type
+	91,  // [91:118] is the sub-list for method input_type
+	91,  // [91:91] is the sub-list for extension type_name
+	91,  // [91:91] is the sub-list for extension extendee
+	0,   // [0:91] is the sub-list for field type_name
 }
 
 func init() { file_mortise_placement_v1_placement_proto_init() }
@@ -7984,6 +8019,7 @@ func file_mortise_placement_v1_placement_proto_init() {
 	}
 	file_mortise_placement_v1_activity_proto_init()
 	file_mortise_placement_v1_diagnosis_proto_init()
+	file_mortise_placement_v1_lineage_proto_init()
 	file_mortise_placement_v1_policy_proto_init()
 	file_mortise_placement_v1_quota_proto_init()
 	file_mortise_placement_v1_placement_proto_msgTypes[14].OneofWrappers = []any{}

@@ -1,0 +1,86 @@
+package fork
+
+import (
+	"context"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/mortise-lock/mortise/internal/network/relay"
+	"github.com/mortise-lock/mortise/internal/network/rpc"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/placement"
+)
+
+// Both errors are UNAVAILABLE, because they end by themselves if either server is about to adopt the other's map.
+var (
+	errForked = status.Error(codes.Unavailable, rpc.OtherHistoryText+
+		": if that lasts, see mortise cluster diagnose, and restart a standalone gateway with an empty data_dir")
+	errTooFarApart = status.Error(codes.Unavailable, rpc.OtherHistoryText+", or one of the two maps is very old")
+)
+
+// Guard returns a node's placement map, or nil. Its interceptors reject the callers that have another history, whose
+// node IDs and replica IDs can mean other nodes and replicas.
+type Guard func() *placementv1.Map
+
+// admit returns the caller's lineage, which is nil if the caller has sent none.
+func admit(ctx context.Context, own *placementv1.Map) (*placementv1.Lineage, error) {
+	caller, err := rpc.IncomingLineage(ctx)
+	if caller == nil || own == nil {
+		return caller, err
+	}
+	switch placement.Relate(own.Lineage, caller) {
+	case placement.SameHistory:
+		return caller, nil
+	case placement.TooFarApart:
+		return nil, errTooFarApart
+	default:
+		return nil, errForked
+	}
+}
+
+// Unary is a grpc.UnaryServerInterceptor.
+func (g Guard) Unary(ctx context.Context, q any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+	if _, err := admit(ctx, g()); err != nil {
+		return nil, err
+	}
+	return handler(ctx, q)
+}
+
+// Stream is a grpc.StreamServerInterceptor. It leaves a relayed call to its target.
+func (g Guard) Stream(srv any, s grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
+	if relay.IsRelayed(info.FullMethod) {
+		return handler(srv, s)
+	}
+	own := g()
+	caller, err := admit(s.Context(), own)
+	if err != nil {
+		return err
+	}
+	if caller != nil {
+		s = &guardedStream{ServerStream: s, guard: g, caller: caller, checked: own}
+	}
+	return handler(srv, s)
+}
+
+// guardedStream fails once the node has adopted a map that has forked from the one with which the caller opened it.
+type guardedStream struct {
+	grpc.ServerStream
+	guard   Guard
+	caller  *placementv1.Lineage
+	checked *placementv1.Map
+}
+
+func (s *guardedStream) RecvMsg(m any) error {
+	if err := s.ServerStream.RecvMsg(m); err != nil {
+		return err
+	}
+	if own := s.guard(); own != s.checked {
+		if placement.Relate(own.Lineage, s.caller) == placement.Forked {
+			return errForked
+		}
+		s.checked = own
+	}
+	return nil
+}
