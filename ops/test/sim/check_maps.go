@@ -22,6 +22,8 @@ type mapsSeen struct {
 	// fetchesStopped keeps running nodes from fetching maps, as if gossip were slow.
 	fetchesStopped bool
 	router         *shard.Router // routes by the newest map; built on demand
+	// recoveredAt has the time of each recovery of the meta shard. Their IDs count from 1.
+	recoveredAt []Time
 }
 
 // observeMap records a map that a process uses, and registers the nodes that joined with it.

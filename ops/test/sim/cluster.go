@@ -118,7 +118,9 @@ func (w *World) propose(c placement.Command, done func(worker.CallResult)) bool 
 }
 
 func (n *node) propose(c placement.Command, done func(worker.CallResult)) {
-	n.call(worker.Call{Propose: c}, done)
+	entry := placement.Request{}.Entry(c)
+	entry.Proposer = uint64(n.idx+1)<<48 | n.p.inc<<32
+	n.call(worker.Call{Propose: entry}, done)
 }
 
 // hasDeadReplica reports whether the shard has a replica on a permanently lost node. The map lists such a

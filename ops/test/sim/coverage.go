@@ -66,6 +66,8 @@ const (
 	pathNodeReturn
 	pathClaimAfterRecovery
 	pathUndeliveredGrant
+	pathRecoveryOfReplacedNode
+	pathRecoveryBesideQuorum
 	numPaths
 
 	// The paths from firstRarePath on occur in only one or two percent of the seeds.
@@ -138,6 +140,9 @@ var pathNames = [numPaths]string{
 	pathRejoin:               "rejoin",
 	pathAbsentNode:           "removal of a node that is down",
 	pathNodeReturn:           "return of an absent node",
+
+	pathRecoveryOfReplacedNode: "map from the recovery of a replaced node",
+	pathRecoveryBesideQuorum:   "map from a recovery beside a quorum",
 }
 
 func (w *World) cover(p path) { w.stats.Paths[p]++ }

@@ -359,7 +359,7 @@ func (d *disaster) recoverMeta() {
 	if _, meta := n.replay(0, r.Id); meta.Map().Generation > newest.Generation {
 		newest = meta.Map()
 	}
-	next, err := placement.RecoverMeta(newest, r.Id, time.UnixMilli(n.p.wallMS()))
+	next, err := placement.RecoverMeta(newest, r.Id, w.newRecovery(), time.UnixMilli(n.p.wallMS()))
 	if err != nil {
 		panic(err)
 	}
@@ -448,6 +448,9 @@ func (d *disaster) promote(m *placementv1.Map) {
 		w.cover(pathRegionReturn)
 		for _, n := range d.victims {
 			// The guide requires that the nodes reach the cluster when they start.
+			if own := n.storedMap; own != nil && !w.mayFollow(n.p, own, m) && !replacedSurvivor(own, m) {
+				w.violate("recovery", fmt.Sprintf("node %d refuses the map of the promotion", n.id))
+			}
 			n.dead, n.storedMap = false, m
 			n.restart()
 			for _, o := range w.nodes {

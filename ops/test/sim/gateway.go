@@ -263,14 +263,22 @@ func (g *gateway) pollMap() {
 	if !g.reaches(n) {
 		g.mapAt = 0
 		g.mapSource++
-	} else if m := n.currentMap; m.Generation > g.generation {
+	} else if m := n.currentMap; m.Generation > g.generation && g.mayFollow(m) {
 		g.p.later(w.net.delay(g.p, n.p)+w.net.delay(n.p, g.p), func() { g.setMap(m) })
 	}
 }
 
-func (g *gateway) reaches(n *node) bool {
-	return n.running() && !n.p.paused && !g.w.net.isCut(g.p.id, n.p.id) && !g.w.net.isCut(n.p.id, g.p.id)
+// mayFollow is the counterpart of upstream.Cluster.checkHistory. If only lost nodes and this gateway know that the
+// survivor of a recovery had been replaced, it stands for the admin who empties the gateway's directory.
+func (g *gateway) mayFollow(m *placementv1.Map) bool {
+	if n := g.localNode(); n != nil {
+		return !forked(n.currentMap, m)
+	}
+	own := g.w.maps.byGeneration[g.generation]
+	return own == nil || g.w.mayFollow(g.p, own, m) || replacedSurvivor(own, m)
 }
+
+func (g *gateway) reaches(n *node) bool { return n.answers(g.p) }
 
 func (g *gateway) setMap(m *placementv1.Map) {
 	if m.Generation <= g.generation {

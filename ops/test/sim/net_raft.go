@@ -116,7 +116,7 @@ func (rs *raftStream) dial() {
 	switch {
 	case blocked(rs.n, first) || blocked(first, rs.to):
 		rs.dialSoon(second) // the dial timed out
-	case !first.running() || !rs.to.running():
+	case !first.running() || !rs.to.running() || forked(rs.n.currentMap, rs.to.currentMap):
 		rs.dialFailed()
 	case w.net.lossyPath(rs.n.p, via, rs.to):
 		rs.shakeHands(via)
@@ -251,6 +251,10 @@ func (rs *raftStream) arrive(b *raftBatch) {
 				rs.broken()
 			}
 		})
+		return
+	}
+	if rs.up && forked(rs.n.currentMap, t.currentMap) {
+		rs.broken()
 		return
 	}
 	if t.p.paused {

@@ -31,6 +31,9 @@ type node struct {
 	currentMap *placementv1.Map // the placement map in use
 	storedMap  *placementv1.Map // the placement map on disk
 	persisting bool             // a write of currentMap to disk is scheduled
+	// lastLeaders is when the replicas last knew a leader, and storedLeaders is its copy on disk.
+	lastLeaders   *lifecycle.LastLeaders
+	storedLeaders map[shard.ID]Time
 	// pending has the callbacks of the calls in flight to the workers, by call ID.
 	pending map[uint64]func(worker.CallResult)
 	steps   *peerrpc.StepRouter

@@ -122,7 +122,7 @@ func (d *driver) call(id uint64, done responder, serve func(to *node, respond re
 		})
 	}
 	w.transmitVia(from.p, via, to.p, late, func() {
-		if to.running() {
+		if to.running() && !forked(d.ctl.Map, to.currentMap) {
 			serve(to, respond)
 		} else {
 			respond(nil, errors.New("connection refused"))

@@ -112,6 +112,7 @@ func (n *node) start() error {
 	}
 	w.q.push(n.p.at(n.started+w.upTo(eventloop.TickInterval)), tickEvent{n}, n.p.inc)
 	n.p.later(w.upTo(lifecycle.MapPollInterval), n.pullMap)
+	n.watchLeaders()
 	w.note(n.p, "node started")
 	return nil
 }

@@ -120,10 +120,10 @@ func (n *node) persistMap() {
 	}
 }
 
-// canFetchMap reports whether the peer is reachable and has a placement map that supersedes the given one.
+// canFetchMap reports whether the peer is reachable and has a placement map that may replace the given one.
 func (n *node) canFetchMap(peer *node, current *placementv1.Map) bool {
-	return peer.running() && !peer.p.paused && !n.w.net.isCut(n.p.id, peer.p.id) && !n.w.net.isCut(peer.p.id, n.p.id) &&
-		lifecycle.Supersedes(peer.currentMap, current)
+	return peer.answers(n.p) && lifecycle.Supersedes(peer.currentMap, current) &&
+		n.w.mayFollow(n.p, current, peer.currentMap)
 }
 
 // pullMap periodically fetches a newer map from a peer. It stands in for gossip and the GetMap call.

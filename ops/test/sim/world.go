@@ -156,6 +156,7 @@ func New(cfg Config) *World {
 		w.AddClient()
 	}
 	w.every(second, w.net.expireBlocked)
+	w.every(second, newStaleSides(w).step)
 	if w.progress.enabled() {
 		w.every(sampleInterval, func() {
 			w.availability.sample()
