@@ -31,7 +31,7 @@ const (
 
 // Config configures a Pool.
 type Config struct {
-	// NodeOptions apply to all connections. The pool sets Verify and Refresh. AckTimeout is optional.
+	// NodeOptions apply to all connections. The pool sets Verify, OnConnect and Refresh. AckTimeout is optional.
 	rpc.NodeOptions
 	// ClusterID, if set, returns the caller's cluster, or "" while it has none. It must be safe for concurrent use.
 	ClusterID func() string
@@ -71,12 +71,16 @@ type Pool struct {
 	// before its own node has called SetNodes.
 	unlisted map[string]path
 	conns    map[connKey]*grpc.ClientConn
-	closed   bool
+	// sockets has the TCP connections to each address, by the purpose given to Track.
+	sockets map[string]map[string]socket
+	closed  bool
 }
 
 type peer struct {
 	Node
 	path path
+	// answered is when the node last answered a direct probe.
+	answered time.Duration
 }
 
 // path is the lifetime of a route to an address. It ends when the route is replaced.
@@ -127,6 +131,7 @@ func NewPool(cfg Config) *Pool {
 	}
 	cfg.AckTimeout = cmp.Or(cfg.AckTimeout, defaultAckTimeout)
 	p := &Pool{cfg: cfg, created: time.Now(), unlisted: map[string]path{}, conns: map[connKey]*grpc.ClientConn{}}
+	p.sockets = map[string]map[string]socket{}
 	p.table = peertable.New(p.pathChanged)
 	return p
 }
@@ -160,6 +165,9 @@ func (p *Pool) SetNodes(nodes []Node) {
 	for address, e := range previous {
 		if byAddress[address] != e {
 			e.path.end()
+		}
+		if byAddress[address] == nil {
+			delete(p.sockets, address)
 		}
 		// Unary calls may finish: the one that removed the node may still be running there.
 		for _, c := range []class{classStreams, classRaft} {
@@ -202,7 +210,7 @@ func (p *Pool) dial(key connKey) (*grpc.ClientConn, error) {
 		return cc, nil
 	}
 	o := p.cfg.NodeOptions
-	o.Verify = p.verifier(key)
+	o.Verify, o.OnConnect = p.verifier(key), p.Track(key.address, fmt.Sprint(key))
 	if key.seed {
 		o.Refresh = seedRefresh
 	}

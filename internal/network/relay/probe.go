@@ -9,6 +9,8 @@ import (
 	"github.com/mortise-lock/mortise/internal/network/peertable"
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // padding has the size of Ethernet's MTU. It must not be modified.
@@ -46,13 +48,22 @@ func (p *Pool) probe(ctx context.Context, cc *grpc.ClientConn, method string, pr
 	if probe.Padded {
 		q.Padding = padding
 	}
-	if cc.Invoke(ctx, method, q, r, grpc.WaitForReady(true)) != nil {
+	if err := cc.Invoke(ctx, method, q, r, grpc.WaitForReady(true)); err != nil {
+		// The call waits for a connection, so this code means that an established one has broken. A slow node cannot
+		// cause that, because its kernel acknowledges the probes.
+		if probe.Via == 0 && status.Code(err) == codes.Unavailable {
+			p.closeSockets(probe.Node)
+		}
 		return
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.table.Answered(p.now(), probe, r.State)
-	if e := p.byID[probe.Node]; e != nil && probe.Via != 0 && p.table.Via(e.ID) == 0 {
+	switch e := p.byID[probe.Node]; {
+	case e == nil:
+	case probe.Via == 0:
+		e.answered = p.now()
+	case p.table.Via(e.ID) == 0:
 		// The node may just have restarted. The relay must not win only because it reconnected sooner.
 		if direct := p.conns[connKey{address: e.Address}]; direct != nil {
 			direct.ResetConnectBackoff()

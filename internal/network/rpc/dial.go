@@ -53,6 +53,9 @@ type NodeOptions struct {
 	// Refresh, if not 0, is how often the host name is resolved even while the connection works. The connection is
 	// replaced once the name no longer lists its IP address. It suits a name that stands for any of several nodes.
 	Refresh time.Duration
+	// OnConnect, if set, receives each socket whose handshake has succeeded. Closing the socket fails the calls on it,
+	// and the next call connects again.
+	OnConnect func(net.Conn)
 	// Dialer, if set, replaces TCP, name resolution and Verify.
 	Dialer func(ctx context.Context, address string) (net.Conn, error)
 }
@@ -77,6 +80,9 @@ func newClient(address string, o NodeOptions, lookup lookupFunc) (*grpc.ClientCo
 			hosts.known = o.KnownHosts
 		}
 	}
+	if o.OnConnect != nil {
+		creds = observing{creds, o.OnConnect}
+	}
 	route := grpc.WithResolvers(hosts)
 	if o.Dialer != nil {
 		route = grpc.WithContextDialer(o.Dialer)
@@ -97,6 +103,26 @@ func newClient(address string, o NodeOptions, lookup lookupFunc) (*grpc.ClientCo
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(MaxMessageBytes), grpc.MaxCallSendMsgSize(MaxMessageBytes)),
 		grpc.WithDefaultCallOptions(grpc.ForceCodecV2(wire.NewCodec())),
 	)
+}
+
+// observing implements NodeOptions.OnConnect.
+type observing struct {
+	credentials.TransportCredentials
+	connected func(net.Conn)
+}
+
+func (o observing) ClientHandshake(
+	ctx context.Context, authority string, raw net.Conn,
+) (net.Conn, credentials.AuthInfo, error) {
+	c, info, err := o.TransportCredentials.ClientHandshake(ctx, authority, raw)
+	if err == nil {
+		o.connected(raw)
+	}
+	return c, info, err
+}
+
+func (o observing) Clone() credentials.TransportCredentials {
+	return observing{o.TransportCredentials.Clone(), o.connected}
 }
 
 // DialGateway returns a connection to a gateway (host:port) for short-lived admin calls. A nil config means plaintext.

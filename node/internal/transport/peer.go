@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -52,10 +53,14 @@ func newOutbox() *outbox {
 	return &outbox{wake: make(chan struct{}, 1), retry: make(chan struct{}, 1), moved: make(chan struct{}, 1)}
 }
 
-func (t *Transport) dial(node worker.NodeID, address string) (*grpc.ClientConn, error) {
+// dial returns the connection with the given index in peer.conns.
+func (t *Transport) dial(node worker.NodeID, address string, index int) (*grpc.ClientConn, error) {
 	o := rpc.NodeOptions{TLS: t.cfg.TLS, AckTimeout: 3 * time.Second, KnownHosts: t.cfg.KnownHosts, Dialer: t.cfg.Dial}
 	if rpc.HasHostName(address) {
 		o.Verify = rpc.Identity{Cluster: t.cfg.ClusterID, Node: uint64(node), Address: address}.Verify
+	}
+	if t.cfg.Relays != nil {
+		o.OnConnect = t.cfg.Relays.Track(address, fmt.Sprint("raft ", index))
 	}
 	return rpc.DialNode(address, o)
 }

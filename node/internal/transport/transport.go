@@ -98,7 +98,8 @@ type Config struct {
 	Witness Witness
 	// Map, if set, returns the node's placement map. Only peers with the same history then accept its streams.
 	Map func() *placementv1.Map
-	// Relays, if set, carries the streams to the peers whose direct link has failed.
+	// Relays, if set, carries the streams to the peers whose direct link has failed. It also closes the direct
+	// connections to a peer when that of its probes breaks.
 	Relays *relay.Pool
 
 	// Deliver receives inbound messages other than MsgSnap.
@@ -190,7 +191,7 @@ func (t *Transport) setPeer(node worker.NodeID, address string) (moved bool, err
 	}
 	p := &peer{t: t, node: node, address: address, snapshot: make(chan struct{}, 1)}
 	for i := range p.conns {
-		c, err := t.dial(node, address)
+		c, err := t.dial(node, address, i)
 		if err != nil {
 			p.closeConns()
 			return false, err

@@ -164,8 +164,16 @@ func (c *tcpConn) sendSYN() {
 	})
 }
 
-// reset fails the connection's streams and calls. Unlike real hosts, both ends learn of it at once.
+// reset fails the connection's streams and calls. Unlike real hosts, both ends learn of it at once. As in
+// relay.Pool, the dialer's other connections to a node end with that of its probes.
 func (c *tcpConn) reset() {
+	if key := c.tcpKey; key.class == tcpCalls && c.state == tcpEstablished {
+		for key.class = tcpExchange; key.class <= tcpRaftAppend; key.class++ {
+			if other := c.w.net.connections[key]; other != nil && other.state == tcpEstablished {
+				other.reset()
+			}
+		}
+	}
 	segments, streams := slices.Concat(c.out.segments, c.in.segments), c.streams
 	c.resets++
 	c.state, c.streams = tcpClosed, nil
