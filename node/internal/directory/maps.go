@@ -29,8 +29,8 @@ func (d *Directory) CheckHistory(own, fetched *placementv1.Map, address string, 
 	return judge.Check(d.Proc.Ctx, own, fetched, address)
 }
 
-// NewestMap returns the newest of m and those maps of its peers that this node may adopt. It waits for gossip to try its
-// seeds, because all nodes of m may have been replaced.
+// NewestMap returns the newest of m and those maps of its peers that this node may adopt. It waits for gossip to try
+// its seeds, because all nodes of m may have been replaced.
 func (d *Directory) NewestMap(m *placementv1.Map) *placementv1.Map {
 	timeout := cmp.Or(d.Proc.Config.CloneTimeout, lifecycle.CatchUpTimeout(m, d.Proc.Config.Region))
 	ctx, cancel := context.WithTimeout(d.Proc.Ctx, timeout)

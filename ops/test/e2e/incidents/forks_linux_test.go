@@ -105,7 +105,8 @@ func TestRecoveryOfReplacedNode(t *testing.T) {
 	d.rewriteConfig(n1, `join: \[.*\]`, "join: ["+current[0].Gossip.Listen+"]")
 	d.Launch(n1)
 	live.checkIntact()
-	d.expectFinding("split-brain", `This side: n\d at \S+, n\d at \S+, n\d at \S+\. The other side: n1 at \S+, recovered`)
+	d.expectFinding("split-brain",
+		`This side: n\d at \S+, n\d at \S+, n\d at \S+\. The other side: n1 at \S+, recovered`)
 
 	// A starting node has no quorum that could speak for it.
 	d.Kill(current...)

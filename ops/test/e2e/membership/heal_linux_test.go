@@ -117,7 +117,8 @@ func TestPromoteToAddedRegion(t *testing.T) {
 	held := e2e.Lock(t, e2e.Open(t, "holder", 10*time.Minute, c.GRPC), "pay/1", time.Minute)
 	c.Restart(eu...)
 	for _, s := range eu {
-		if o := e2e.Describe(t, s.HTTP, "pay/1"); o["holder"] != "holder" || o.Number(t, "token") != uint64(held.Token()) {
+		o := e2e.Describe(t, s.HTTP, "pay/1")
+		if o["holder"] != "holder" || o.Number(t, "token") != uint64(held.Token()) {
 			t.Errorf("%s shows %v, want the hold with token %d", s.Name, o, held.Token())
 		}
 	}
