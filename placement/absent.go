@@ -27,9 +27,20 @@ func WithoutUnneeded(m *placementv1.Map, down func(node uint64) bool) *placement
 		return m
 	}
 	next, replicas := edit(m), ReplicaCounts(m)
+	candidates := slices.DeleteFunc(slices.Clone(m.Nodes), func(n *placementv1.Node) bool {
+		return !down(n.Id) || replicas[n.Id] > 0
+	})
+	// If there are too few successors, the nodes of the largest zones leave, because those have probably received them.
+	inZone := make(map[string]int)
 	for _, n := range m.Nodes {
-		if down(n.Id) && replicas[n.Id] == 0 {
-			_ = next.makeAbsent(n) // a node that is rejected stays
+		inZone[zoneKey(n)]++
+	}
+	slices.SortStableFunc(candidates, func(a, b *placementv1.Node) int {
+		return cmp.Compare(inZone[zoneKey(b)], inZone[zoneKey(a)])
+	})
+	for _, n := range candidates {
+		if before := next.Nodes; next.makeAbsent(n) == nil {
+			next.updateSurplus(before)
 		}
 	}
 	return next.Map
@@ -37,8 +48,8 @@ func WithoutUnneeded(m *placementv1.Map, down func(node uint64) bool) *placement
 
 // makeAbsent moves a node without replicas to the absent nodes. It changes nothing if it returns an error.
 //
-// The constraints on replicas follow from the members. If they would become weaker without n, a cluster that has lost
-// its redundancy would count as healthy, so n stays until it has a successor.
+// Health and the constraints on replicas follow from the members. A cluster that has lost capacity would count as
+// healthy without n, so n stays until it has a successor.
 func (m *mutableMap) makeAbsent(n *placementv1.Node) error {
 	if n.State == placementv1.NodeState_NODE_STATE_DECOMMISSIONING {
 		return ruleErrorf("node", "must be removed permanently, because it is decommissioning")
@@ -48,20 +59,11 @@ func (m *mutableMap) makeAbsent(n *placementv1.Node) error {
 			return ruleErrorf("node", "must stay until the recovered shard %d has more than one replica", s.Id)
 		}
 	}
-	wanted := int(m.GetSettings().GetBalance().GetReplicas())
-	isNode := func(o *placementv1.Node) bool { return o.Id == n.Id }
-	for _, scope := range []string{n.Region, AllRegions} {
-		hosts := hostsOf(m.Map, scope)
-		before := spreadOver(hosts, DefaultReplicas)
-		hosts = slices.DeleteFunc(hosts, isNode)
-		after := spreadOver(hosts, DefaultReplicas)
-		fallsBelow := func(voters int) bool { return before.Replicas >= voters && after.Replicas < voters }
-		if len(hosts) == 0 || fallsBelow(3) || fallsBelow(wanted) || after.BestEffort && !before.BestEffort {
-			return ruleErrorf("node", "must not be removed automatically: without %s, too few nodes, zones or "+
-				"regions remain", n.Name)
-		}
+	rest := slices.DeleteFunc(slices.Clone(m.Nodes), func(o *placementv1.Node) bool { return o.Id == n.Id })
+	if err := checkSuccessor(m.Map, n, rest); err != nil {
+		return err
 	}
-	m.Nodes = slices.DeleteFunc(m.Nodes, isNode)
+	m.Nodes = rest
 	m.AbsentNodes = append(m.AbsentNodes[max(len(m.AbsentNodes)+1-MaxAbsentNodes, 0):], n)
 	return nil
 }

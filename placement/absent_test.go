@@ -2,6 +2,7 @@ package placement
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -43,26 +44,78 @@ func previewAll(t *testing.T, m *placementv1.Map, commands ...Command) *placemen
 	return m
 }
 
+// grown returns a map with the established nodes, which the new ones have just joined.
+func grown(t *testing.T, established, added string) *placementv1.Map {
+	t.Helper()
+	m := nodesAt(t, strings.Fields(established)...)
+	for region, surplus := range m.Surplus {
+		m = previewAll(t, m, &placementv1.ClearSurplusCommand{Region: region, Surplus: surplus})
+	}
+	for _, place := range strings.Fields(added) {
+		m = previewAll(t, m, &placementv1.AddNodeCommand{Node: nodeAt(m.NextNodeId, place)})
+	}
+	return m
+}
+
 func TestWhichNodesBecomeAbsent(t *testing.T) {
 	for _, c := range []struct {
-		name, places string
-		node         uint64
-		want         bool
+		name, established, added string
+		down, want               []uint64
 	}{
-		{"replaced in its zone", "eu/a eu/b eu/c eu/c", 3, true},
-		{"replaced only node of a region", "eu eu eu us us", 4, true},
-		{"with replicas", "eu eu eu eu", 1, false},
-		{"one of three", "eu eu eu", 3, false},
-		{"last of a third zone", "eu/a eu/b eu/c eu/b", 3, false},
-		{"last of a region", "eu eu eu us", 4, false},
+		{"replaced in its zone", "eu/a eu/b eu/c", "eu/c", []uint64{3}, []uint64{3}},
+		{"replaced in a new zone", "eu/a eu/b eu/c", "eu/d", []uint64{3}, []uint64{3}},
+		{"replaced only node of a region", "eu eu eu us", "us", []uint64{4}, []uint64{4}},
+		{"new node that has failed", "eu eu eu", "eu", []uint64{4}, []uint64{4}},
+		{"with replicas", "eu eu eu", "eu", []uint64{1}, nil},
+		{"two of five", "eu eu eu eu eu", "", []uint64{4, 5}, nil},
+		{"one of nine", "eu eu eu eu eu eu eu eu eu", "", []uint64{9}, nil},
+		{"two with one successor", "eu eu eu eu eu", "eu", []uint64{4, 5}, []uint64{4}},
+		{"successor in one of their zones", "eu/a eu/b eu/c eu/a eu/b", "eu/b", []uint64{5, 4}, []uint64{5}},
+		{"successor in another region", "eu eu eu eu us", "us", []uint64{4}, nil},
+		{"last of a third zone", "eu/a eu/b eu/c", "eu/b", []uint64{3}, nil},
+		{"last of a fourth zone", "eu/a eu/b eu/c eu/d", "eu/b", []uint64{4}, nil},
+		{"both nodes of a zone", "eu/a eu/b eu/c eu/c", "eu/a eu/b", []uint64{3, 4}, []uint64{3}},
+		{"last of a new region", "eu eu eu", "us", []uint64{4}, nil},
 	} {
-		m := nodesAt(t, strings.Fields(c.places)...)
-		_, err := Preview(m, &placementv1.RemoveNodeCommand{Node: c.node, Absent: true})
-		ignored := NodeByID(WithoutUnneeded(m, func(id uint64) bool { return id == c.node }), c.node) == nil
-		if (err == nil) != c.want || ignored != c.want || NodeByID(m, c.node) == nil {
-			t.Errorf("%s: got error %v and ignored %v, want absent: %v", c.name, err, ignored, c.want)
+		m := grown(t, c.established, c.added)
+		expected := WithoutUnneeded(m, func(id uint64) bool { return slices.Contains(c.down, id) })
+		var got []uint64
+		for _, id := range c.down {
+			var err error
+			if m, err = Preview(m, &placementv1.RemoveNodeCommand{Node: id, Absent: true}); err == nil {
+				got = append(got, id)
+			}
+		}
+		if !slices.Equal(got, c.want) || !slices.Equal(expected.Nodes, m.Nodes) {
+			t.Errorf("%s: got the absent nodes %v, want %v; health counts %v", c.name, got, c.want, expected.Nodes)
 		}
 	}
+}
+
+// TestSuccessorCountsOnce lets a new node take the place of n4 in each way, after which n3 must stay.
+func TestSuccessorCountsOnce(t *testing.T) {
+	join := &placementv1.AddNodeCommand{Node: nodeAt(5, "eu")}
+	rejoin := &placementv1.AddNodeCommand{Node: nodeAt(5, "eu"), Replaces: 4}
+	rejoin.Node.Name = "n4"
+	for name, commands := range map[string][]Command{
+		"absence": {join, &placementv1.RemoveNodeCommand{Node: 4, Absent: true}},
+		"rejoin":  {rejoin},
+		"decommission": {
+			join, &placementv1.SetNodeStateRequest{Node: 4, State: placementv1.NodeState_NODE_STATE_DECOMMISSIONING},
+		},
+	} {
+		m := previewAll(t, grown(t, "eu eu eu eu", ""), commands...)
+		if _, err := Preview(m, &placementv1.RemoveNodeCommand{Node: 3, Absent: true}); err == nil {
+			t.Errorf("%s: a second node has left", name)
+		}
+	}
+}
+
+func TestDelayedClearKeepsSuccessor(t *testing.T) {
+	m := grown(t, "eu eu eu", "eu")
+	previewAll(t, m, &placementv1.AddNodeCommand{Node: nodeAt(5, "eu")},
+		&placementv1.ClearSurplusCommand{Region: "eu", Surplus: m.Surplus["eu"]},
+		&placementv1.RemoveNodeCommand{Node: 3, Absent: true})
 }
 
 func TestReturnOfAbsentNode(t *testing.T) {

@@ -30,6 +30,8 @@ func (m *mutableMap) apply(c Command) (changed bool, err error) {
 		return m.addNode(c)
 	case *placementv1.RemoveNodeCommand:
 		return m.removeNode(c)
+	case *placementv1.ClearSurplusCommand:
+		return m.clearSurplus(c)
 	case *placementv1.SetNodeStateRequest:
 		return m.setNodeState(c)
 	case *placementv1.BeginMoveCommand:

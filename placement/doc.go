@@ -55,7 +55,8 @@
 //     voters, and no operator changes that. MustSpanRegions has the exceptions.
 //   - M23. The region of such a shard is the home of the first pin with that survival goal among its names, if any.
 //   - M24. A node is removed only if it has no replica. Unless it was decommissioned, it becomes absent and can return
-//     under its ID. That never removes the last node of a region or of a third zone, or one of the last three.
+//     under its ID. That uses up a node of its region's Surplus, and a zone if it was the last node of one, so a
+//     region becomes smaller than it has been for SuccessorAge only by a decommission. Its last node always stays.
 //   - M25. Generations and IDs are unique only within one history, which Lineage identifies. A server leaves its
 //     history only for a recovery, and only if its side has had no leader of the meta shard since.
 //

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 
 	"github.com/cespare/xxhash/v2"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
@@ -99,6 +100,9 @@ func Preview(m *placementv1.Map, c Command) (*placementv1.Map, error) {
 		return m, err
 	}
 	next.followPins()
+	if !slices.Equal(m.Nodes, next.Nodes) {
+		next.updateSurplus(m.Nodes)
+	}
 	next.Generation++
 	// Validate catches violations that the command did not check. It is deterministic, so all replicas reject
 	// alike.

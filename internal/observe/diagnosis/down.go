@@ -195,8 +195,9 @@ func (s *State) nodeDown(n node, x symptom) Finding {
 	case n.State == placementv1.NodeState_NODE_STATE_DECOMMISSIONING:
 		f.Advice = "It is being removed. Check that its replicas are being rebuilt on other nodes."
 		f.Commands = []string{command("cluster status", "")}
-	case shards == 0:
-		f.Advice += " If it will not return, start another node in its zone, or decommission it."
+	case n.ReplacedBy == 0 && !n.lostAddress():
+		f.Advice += " If it will not return, start another node in its zone. To run with fewer nodes instead, " +
+			"decommission it."
 	}
 	return f
 }

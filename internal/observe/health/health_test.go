@@ -65,7 +65,11 @@ func TestEvaluate(t *testing.T) {
 		{"replaced nodes", func(f fixture) {
 			f.m.Nodes = append(f.m.Nodes, &placementv1.Node{Id: 4, Region: "eu"})
 			f.m.Nodes = append(f.m.Nodes, &placementv1.Node{Id: 5, Region: "eu"})
+			f.m.Surplus = map[string]*placementv1.Surplus{"eu": {Nodes: 2}}
 		}, healthy},
+		{"lost node without replicas", func(f fixture) {
+			f.m.Nodes = append(f.m.Nodes, &placementv1.Node{Id: 4, Name: "n4", Region: "eu"})
+		}, "DEGRADED serving; 1 of 4 nodes are down: n4"},
 		{"one voter", oneVoter, under},
 		{"names in a single-node region", func(f fixture) {
 			oneVoter(f)

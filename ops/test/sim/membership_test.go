@@ -80,6 +80,40 @@ func replaceDrivers(t *testing.T, nodes int) {
 	finish()
 }
 
+// TestLostNodesStayMembers loses two of five nodes, one after the other. Neither has a successor, even if the cluster
+// once grew by two nodes, so both must stay members until new nodes join.
+func TestLostNodesStayMembers(t *testing.T) {
+	for name, initial := range map[string]int{"initialized with five": 5, "grown to five": 3} {
+		t.Run(name, func(t *testing.T) {
+			w := scenario(t, Config{Seed: 1, Nodes: initial, Shards: 1, Gateways: 1, Driver: true})
+			requireMembers := func(want, absent int) {
+				t.Helper()
+				if m := w.maps.newest; len(m.Nodes) != want || len(m.AbsentNodes) != absent {
+					t.Fatalf("the members are %v, and %v are absent; want %d and %d",
+						m.Nodes, m.AbsentNodes, want, absent)
+				}
+			}
+			finish := holdInEachShard(t, w)
+			for range 5 - initial {
+				w.addNode(0)
+			}
+			w.Run(11 * 60 * second)
+			for _, n := range w.nodes[:2] {
+				n.crash(true)
+				n.dead = true
+				w.Run(placement.DefaultReplaceAfter + 60*second)
+				requireMembers(5, 0)
+			}
+			for replaced := 1; replaced <= 2; replaced++ {
+				w.addNode(0)
+				w.Run(120 * second)
+				requireMembers(5, replaced)
+			}
+			finish()
+		})
+	}
+}
+
 // TestAbsentNodeReturns keeps a node away for longer than ReplaceAfter. It must stay a member until a spare has taken
 // over its replicas. After its return, it must be able to replace another node.
 func TestAbsentNodeReturns(t *testing.T) {

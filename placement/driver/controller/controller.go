@@ -15,9 +15,12 @@
 //     it either reported that it stores none or is down.
 //   - V3. A node becomes absent only after this controller has polled it in vain for placement.UrgentRepairAfter,
 //     and not while the balancer is paused.
+//   - V4. The surplus of a region is cleared only after this controller has seen it unchanged, and all nodes of the
+//     region up and ready, for placement.SuccessorAge. A successor therefore outlasts a failover and a long repair.
 package controller
 
 import (
+	"slices"
 	"time"
 
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
@@ -57,6 +60,7 @@ type Controller struct {
 
 	polling         map[uint64]bool          // nodes with a poll in flight
 	removalProposed map[uint64]time.Duration // when each node's removal was last proposed
+	unusedSurplus   map[string]unusedSurplus // by region
 
 	pins    locality.Chooser
 	pinsDue time.Duration
@@ -112,7 +116,7 @@ func (c *Controller) Step(now time.Duration, unixMS uint64, m *placementv1.Map, 
 		c.Loads.Expect(now, c.Map)
 		plan = planner.Make(c.Executor.ClusterState(now, c.Map, c.Loads))
 		c.Notes = plan.Notes
-		out.Proposals = append(c.removeEmptyNodes(now), c.moveAutomaticPins(now)...)
+		out.Proposals = slices.Concat(c.removeEmptyNodes(now), c.clearUnusedSurplus(now), c.moveAutomaticPins(now))
 		for _, n := range c.Map.Nodes {
 			if !c.polling[n.Id] {
 				c.polling[n.Id], out.Poll = true, append(out.Poll, n.Id)

@@ -15,8 +15,6 @@ const (
 	FirstReportTimeout = time.Minute
 	// drainingGraceFactor multiplies ReplaceAfter for a draining node, which is presumably under maintenance.
 	drainingGraceFactor = 6
-	// successorAge is how long a new node counts as the successor of any node of its region that goes down.
-	successorAge = 10 * time.Minute
 	// BalanceCooldown is the minimum time between two balancing moves of a shard.
 	BalanceCooldown = 5 * time.Minute
 	// FailureBackoff is how long a node is not chosen again for a shard after a failed move or transfer.

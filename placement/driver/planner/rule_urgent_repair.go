@@ -47,8 +47,8 @@ func (p *ClusterState) atRisk(s *placementv1.Shard) bool {
 func (ps *planState) hasSuccessor(s *shard, replica uint64, from *node) bool {
 	spread := ps.spreadOf(s)
 	return slices.ContainsFunc(ps.nodes, func(n node) bool {
-		return n.Region == from.Region && ps.Loads.JoinedAfter(n.Id, ps.Now-successorAge) && ps.canHost(&n, s) &&
-			spread.Excess(append(ps.members(s, replica), n.Node)) <= spread.Excess(ps.members(s))
+		return n.Region == from.Region && ps.Loads.JoinedAfter(n.Id, ps.Now-placement.SuccessorAge) &&
+			ps.canHost(&n, s) && spread.Excess(append(ps.members(s, replica), n.Node)) <= spread.Excess(ps.members(s))
 	})
 }
 

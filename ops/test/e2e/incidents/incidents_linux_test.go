@@ -211,8 +211,9 @@ func TestSlowIncidentDeadNode(t *testing.T) {
 	in := fixture.AwaitIncident(c, "node-down", dead.Name, "Node "+dead.Name+" is not running: .*"+dead.Listen,
 		"NODE", dead.Name)
 	e2e.RequireMatch(t, in.Step(), `state +down \(.*connection refused`)
-	in.AwaitResolved() // the node that shares its zone takes over
-	e2e.RequireMatch(t, in.Shell("mortise cluster status --wait 1m", 0), `: healthy\n3 nodes`)
+	e2e.AddNode(c, "n5", dead.Zone)
+	in.AwaitResolved()
+	e2e.RequireMatch(t, in.Shell("mortise cluster status --wait 1m", 0), `: healthy\n4 nodes`)
 	e2e.RequireMatch(t, in.Shell("mortise cluster verify", 0), `3/3 +equal`)
 	e2e.ReleaseAll(t, held)
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/ops/test/e2e"
 	"github.com/mortise-lock/mortise/ops/test/e2e/fixture"
+	"github.com/mortise-lock/mortise/placement"
 )
 
 // TestSlowIncidentOutage loses one node after the other.
@@ -40,6 +41,27 @@ func TestSlowIncidentOutage(t *testing.T) {
 	d.expectAlert("MortiseHealthMissing", "")
 	d.Restart(d.Servers...)
 	d.awaitCleared()
+}
+
+// TestSlowIncidentLostCapacity loses two of five fixed hosts, one after the other. The shards shrink to three voters,
+// which must end neither the finding nor the alert. One host is then replaced, and the other decommissioned.
+func TestSlowIncidentLostCapacity(t *testing.T) {
+	d := startDrill(t, cluster.NodeSpecs(5)...)
+	d.monitor()
+	d.do("shard balance set --replace-after 10s --yes")
+	for _, name := range []string{"n5", "n4"} {
+		d.Kill(d.Server(name))
+		time.Sleep(2 * placement.UrgentRepairAfter)
+	}
+	d.expectFinding("node-down", "n4 is not running.* replicas of 0 shards")
+	d.expectFinding("node-down", "n5 is not running.* replicas of 0 shards")
+	d.expectAlert("MortiseLastingFinding", `finding="node-down"`)
+
+	d.WaitReady(e2e.AddNode(d.Cluster, "n6", d.Server("n4").Zone))
+	d.expectFinding("node-down", "n5 is not running")
+	d.do("node decommission n5 --yes --wait 1m")
+	d.awaitCleared()
+	d.do("cluster status --wait 1m")
 }
 
 func TestSlowIncidentCrashingLeader(t *testing.T) {

@@ -69,6 +69,7 @@ func TestShrinkAndRegrow(t *testing.T) {
 	if found, _ := in.Diagnose(); len(found) > 0 {
 		t.Errorf("after the repair: %v", found)
 	}
+	e2e.RequireMatch(t, in.Shell("mortise cluster status", 0), "2 of 5 nodes are down: n1, n4")
 	c.Kill(rest[2])
 	e2e.ReleaseAll(t, held)
 	held = e2e.HoldEveryShard(c)

@@ -47,6 +47,7 @@ type Command struct {
 	//	*Command_AddFirstShard
 	//	*Command_RemoveRegion
 	//	*Command_FinalizeUpgrade
+	//	*Command_ClearSurplus
 	Kind isCommand_Kind `protobuf_oneof:"kind"`
 	// Identifies the admin's call that proposed the command, or is 0. It is random, and equal in all attempts of the
 	// call, so the command is applied at most once.
@@ -259,6 +260,15 @@ func (x *Command) GetFinalizeUpgrade() *FinalizeUpgradeCommand {
 	return nil
 }
 
+func (x *Command) GetClearSurplus() *ClearSurplusCommand {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_ClearSurplus); ok {
+			return x.ClearSurplus
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetRequestId() uint64 {
 	if x != nil {
 		return x.RequestId
@@ -356,6 +366,10 @@ type Command_FinalizeUpgrade struct {
 	FinalizeUpgrade *FinalizeUpgradeCommand `protobuf:"bytes,18,opt,name=finalize_upgrade,json=finalizeUpgrade,proto3,oneof"`
 }
 
+type Command_ClearSurplus struct {
+	ClearSurplus *ClearSurplusCommand `protobuf:"bytes,30,opt,name=clear_surplus,json=clearSurplus,proto3,oneof"`
+}
+
 func (*Command_UpdateNode) isCommand_Kind() {}
 
 func (*Command_AddNode) isCommand_Kind() {}
@@ -391,6 +405,8 @@ func (*Command_AddFirstShard) isCommand_Kind() {}
 func (*Command_RemoveRegion) isCommand_Kind() {}
 
 func (*Command_FinalizeUpgrade) isCommand_Kind() {}
+
+func (*Command_ClearSurplus) isCommand_Kind() {}
 
 // UpdateNodeCommand changes a node's addresses and zone. It is idempotent.
 type UpdateNodeCommand struct {
@@ -580,6 +596,60 @@ func (x *RemoveNodeCommand) GetAbsent() bool {
 	return false
 }
 
+// ClearSurplusCommand makes the current size of a region the one below which its nodes do not become absent.
+type ClearSurplusCommand struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Region string                 `protobuf:"bytes,1,opt,name=region,proto3" json:"region,omitempty"`
+	// The surplus that the proposer has observed. The command has no effect if the region now has a different one.
+	Surplus       *Surplus `protobuf:"bytes,2,opt,name=surplus,proto3" json:"surplus,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ClearSurplusCommand) Reset() {
+	*x = ClearSurplusCommand{}
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ClearSurplusCommand) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ClearSurplusCommand) ProtoMessage() {}
+
+func (x *ClearSurplusCommand) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ClearSurplusCommand.ProtoReflect.Descriptor instead.
+func (*ClearSurplusCommand) Descriptor() ([]byte, []int) {
+	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *ClearSurplusCommand) GetRegion() string {
+	if x != nil {
+		return x.Region
+	}
+	return ""
+}
+
+func (x *ClearSurplusCommand) GetSurplus() *Surplus {
+	if x != nil {
+		return x.Surplus
+	}
+	return nil
+}
+
 // BeginMoveCommand records an operator and lists its new replicas as learners. It is rejected if the map has changed in
 // a conflicting way since it was planned.
 type BeginMoveCommand struct {
@@ -602,7 +672,7 @@ type BeginMoveCommand struct {
 
 func (x *BeginMoveCommand) Reset() {
 	*x = BeginMoveCommand{}
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[4]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -614,7 +684,7 @@ func (x *BeginMoveCommand) String() string {
 func (*BeginMoveCommand) ProtoMessage() {}
 
 func (x *BeginMoveCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[4]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -627,7 +697,7 @@ func (x *BeginMoveCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginMoveCommand.ProtoReflect.Descriptor instead.
 func (*BeginMoveCommand) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{4}
+	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *BeginMoveCommand) GetShard() uint32 {
@@ -692,7 +762,7 @@ type EndMoveCommand struct {
 
 func (x *EndMoveCommand) Reset() {
 	*x = EndMoveCommand{}
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[5]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -704,7 +774,7 @@ func (x *EndMoveCommand) String() string {
 func (*EndMoveCommand) ProtoMessage() {}
 
 func (x *EndMoveCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[5]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -717,7 +787,7 @@ func (x *EndMoveCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndMoveCommand.ProtoReflect.Descriptor instead.
 func (*EndMoveCommand) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{5}
+	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *EndMoveCommand) GetOperator() uint64 {
@@ -758,7 +828,7 @@ type BeginMigrationCommand struct {
 
 func (x *BeginMigrationCommand) Reset() {
 	*x = BeginMigrationCommand{}
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[6]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -770,7 +840,7 @@ func (x *BeginMigrationCommand) String() string {
 func (*BeginMigrationCommand) ProtoMessage() {}
 
 func (x *BeginMigrationCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[6]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -783,7 +853,7 @@ func (x *BeginMigrationCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginMigrationCommand.ProtoReflect.Descriptor instead.
 func (*BeginMigrationCommand) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{6}
+	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *BeginMigrationCommand) GetKind() MigrationKind {
@@ -856,7 +926,7 @@ type RecordMigrationCommand struct {
 
 func (x *RecordMigrationCommand) Reset() {
 	*x = RecordMigrationCommand{}
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[7]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -868,7 +938,7 @@ func (x *RecordMigrationCommand) String() string {
 func (*RecordMigrationCommand) ProtoMessage() {}
 
 func (x *RecordMigrationCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[7]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -881,7 +951,7 @@ func (x *RecordMigrationCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordMigrationCommand.ProtoReflect.Descriptor instead.
 func (*RecordMigrationCommand) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{7}
+	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *RecordMigrationCommand) GetMigration() uint64 {
@@ -919,7 +989,7 @@ type RecoverShardCommand struct {
 
 func (x *RecoverShardCommand) Reset() {
 	*x = RecoverShardCommand{}
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[8]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -931,7 +1001,7 @@ func (x *RecoverShardCommand) String() string {
 func (*RecoverShardCommand) ProtoMessage() {}
 
 func (x *RecoverShardCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[8]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -944,7 +1014,7 @@ func (x *RecoverShardCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverShardCommand.ProtoReflect.Descriptor instead.
 func (*RecoverShardCommand) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{8}
+	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *RecoverShardCommand) GetShard() uint32 {
@@ -983,7 +1053,7 @@ type PromotePinCommand struct {
 
 func (x *PromotePinCommand) Reset() {
 	*x = PromotePinCommand{}
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[9]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -995,7 +1065,7 @@ func (x *PromotePinCommand) String() string {
 func (*PromotePinCommand) ProtoMessage() {}
 
 func (x *PromotePinCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[9]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1008,7 +1078,7 @@ func (x *PromotePinCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromotePinCommand.ProtoReflect.Descriptor instead.
 func (*PromotePinCommand) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{9}
+	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *PromotePinCommand) GetRequest() *PromotePinRequest {
@@ -1043,7 +1113,7 @@ type EndAssignmentCommand struct {
 
 func (x *EndAssignmentCommand) Reset() {
 	*x = EndAssignmentCommand{}
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[10]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1055,7 +1125,7 @@ func (x *EndAssignmentCommand) String() string {
 func (*EndAssignmentCommand) ProtoMessage() {}
 
 func (x *EndAssignmentCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[10]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1068,7 +1138,7 @@ func (x *EndAssignmentCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndAssignmentCommand.ProtoReflect.Descriptor instead.
 func (*EndAssignmentCommand) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{10}
+	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *EndAssignmentCommand) GetShard() uint32 {
@@ -1096,7 +1166,7 @@ type AddFirstShardCommand struct {
 
 func (x *AddFirstShardCommand) Reset() {
 	*x = AddFirstShardCommand{}
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[11]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1108,7 +1178,7 @@ func (x *AddFirstShardCommand) String() string {
 func (*AddFirstShardCommand) ProtoMessage() {}
 
 func (x *AddFirstShardCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[11]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1121,7 +1191,7 @@ func (x *AddFirstShardCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddFirstShardCommand.ProtoReflect.Descriptor instead.
 func (*AddFirstShardCommand) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{11}
+	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *AddFirstShardCommand) GetNode() uint64 {
@@ -1144,7 +1214,7 @@ type FinalizeUpgradeCommand struct {
 
 func (x *FinalizeUpgradeCommand) Reset() {
 	*x = FinalizeUpgradeCommand{}
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[12]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1156,7 +1226,7 @@ func (x *FinalizeUpgradeCommand) String() string {
 func (*FinalizeUpgradeCommand) ProtoMessage() {}
 
 func (x *FinalizeUpgradeCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[12]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1169,7 +1239,7 @@ func (x *FinalizeUpgradeCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeCommand.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeCommand) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{12}
+	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *FinalizeUpgradeCommand) GetVersion() uint32 {
@@ -1190,7 +1260,7 @@ var File_mortise_placement_v1_command_proto protoreflect.FileDescriptor
 
 const file_mortise_placement_v1_command_proto_rawDesc = "" +
 	"\n" +
-	"\"mortise/placement/v1/command.proto\x12\x14mortise.placement.v1\x1a$mortise/placement/v1/placement.proto\"\x91\f\n" +
+	"\"mortise/placement/v1/command.proto\x12\x14mortise.placement.v1\x1a$mortise/placement/v1/placement.proto\"\xe3\f\n" +
 	"\aCommand\x12J\n" +
 	"\vupdate_node\x18\x01 \x01(\v2'.mortise.placement.v1.UpdateNodeCommandH\x00R\n" +
 	"updateNode\x12A\n" +
@@ -1215,7 +1285,8 @@ const file_mortise_placement_v1_command_proto_rawDesc = "" +
 	"\x0eend_assignment\x18\x0f \x01(\v2*.mortise.placement.v1.EndAssignmentCommandH\x00R\rendAssignment\x12T\n" +
 	"\x0fadd_first_shard\x18\x10 \x01(\v2*.mortise.placement.v1.AddFirstShardCommandH\x00R\raddFirstShard\x12P\n" +
 	"\rremove_region\x18\x11 \x01(\v2).mortise.placement.v1.RemoveRegionRequestH\x00R\fremoveRegion\x12Y\n" +
-	"\x10finalize_upgrade\x18\x12 \x01(\v2,.mortise.placement.v1.FinalizeUpgradeCommandH\x00R\x0ffinalizeUpgrade\x12\x1d\n" +
+	"\x10finalize_upgrade\x18\x12 \x01(\v2,.mortise.placement.v1.FinalizeUpgradeCommandH\x00R\x0ffinalizeUpgrade\x12P\n" +
+	"\rclear_surplus\x18\x1e \x01(\v2).mortise.placement.v1.ClearSurplusCommandH\x00R\fclearSurplus\x12\x1d\n" +
 	"\n" +
 	"request_id\x18d \x01(\x06R\trequestId\x12'\n" +
 	"\x0fseen_generation\x18e \x01(\x04R\x0eseenGeneration\x12\x1a\n" +
@@ -1237,7 +1308,10 @@ const file_mortise_placement_v1_command_proto_rawDesc = "" +
 	"\breplaces\x18\x02 \x01(\x04R\breplaces\"?\n" +
 	"\x11RemoveNodeCommand\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x16\n" +
-	"\x06absent\x18\x02 \x01(\bR\x06absent\"\xc4\x01\n" +
+	"\x06absent\x18\x02 \x01(\bR\x06absent\"f\n" +
+	"\x13ClearSurplusCommand\x12\x16\n" +
+	"\x06region\x18\x01 \x01(\tR\x06region\x127\n" +
+	"\asurplus\x18\x02 \x01(\v2\x1d.mortise.placement.v1.SurplusR\asurplus\"\xc4\x01\n" +
 	"\x10BeginMoveCommand\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x14\n" +
 	"\x05leave\x18\x02 \x03(\x04R\x05leave\x12\x12\n" +
@@ -1296,61 +1370,65 @@ func file_mortise_placement_v1_command_proto_rawDescGZIP() []byte {
 	return file_mortise_placement_v1_command_proto_rawDescData
 }
 
-var file_mortise_placement_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_mortise_placement_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
 var file_mortise_placement_v1_command_proto_goTypes = []any{
 	(*Command)(nil),                // 0: mortise.placement.v1.Command
 	(*UpdateNodeCommand)(nil),      // 1: mortise.placement.v1.UpdateNodeCommand
 	(*AddNodeCommand)(nil),         // 2: mortise.placement.v1.AddNodeCommand
 	(*RemoveNodeCommand)(nil),      // 3: mortise.placement.v1.RemoveNodeCommand
-	(*BeginMoveCommand)(nil),       // 4: mortise.placement.v1.BeginMoveCommand
-	(*EndMoveCommand)(nil),         // 5: mortise.placement.v1.EndMoveCommand
-	(*BeginMigrationCommand)(nil),  // 6: mortise.placement.v1.BeginMigrationCommand
-	(*RecordMigrationCommand)(nil), // 7: mortise.placement.v1.RecordMigrationCommand
-	(*RecoverShardCommand)(nil),    // 8: mortise.placement.v1.RecoverShardCommand
-	(*PromotePinCommand)(nil),      // 9: mortise.placement.v1.PromotePinCommand
-	(*EndAssignmentCommand)(nil),   // 10: mortise.placement.v1.EndAssignmentCommand
-	(*AddFirstShardCommand)(nil),   // 11: mortise.placement.v1.AddFirstShardCommand
-	(*FinalizeUpgradeCommand)(nil), // 12: mortise.placement.v1.FinalizeUpgradeCommand
-	(*SetNodeStateRequest)(nil),    // 13: mortise.placement.v1.SetNodeStateRequest
-	(*CancelOperatorRequest)(nil),  // 14: mortise.placement.v1.CancelOperatorRequest
-	(*UpdateSettingsRequest)(nil),  // 15: mortise.placement.v1.UpdateSettingsRequest
-	(*SetPinRequest)(nil),          // 16: mortise.placement.v1.SetPinRequest
-	(*RemovePinRequest)(nil),       // 17: mortise.placement.v1.RemovePinRequest
-	(*RemoveRegionRequest)(nil),    // 18: mortise.placement.v1.RemoveRegionRequest
-	(*Node)(nil),                   // 19: mortise.placement.v1.Node
-	(MigrationKind)(0),             // 20: mortise.placement.v1.MigrationKind
-	(*Selector)(nil),               // 21: mortise.placement.v1.Selector
-	(*PromotePinRequest)(nil),      // 22: mortise.placement.v1.PromotePinRequest
+	(*ClearSurplusCommand)(nil),    // 4: mortise.placement.v1.ClearSurplusCommand
+	(*BeginMoveCommand)(nil),       // 5: mortise.placement.v1.BeginMoveCommand
+	(*EndMoveCommand)(nil),         // 6: mortise.placement.v1.EndMoveCommand
+	(*BeginMigrationCommand)(nil),  // 7: mortise.placement.v1.BeginMigrationCommand
+	(*RecordMigrationCommand)(nil), // 8: mortise.placement.v1.RecordMigrationCommand
+	(*RecoverShardCommand)(nil),    // 9: mortise.placement.v1.RecoverShardCommand
+	(*PromotePinCommand)(nil),      // 10: mortise.placement.v1.PromotePinCommand
+	(*EndAssignmentCommand)(nil),   // 11: mortise.placement.v1.EndAssignmentCommand
+	(*AddFirstShardCommand)(nil),   // 12: mortise.placement.v1.AddFirstShardCommand
+	(*FinalizeUpgradeCommand)(nil), // 13: mortise.placement.v1.FinalizeUpgradeCommand
+	(*SetNodeStateRequest)(nil),    // 14: mortise.placement.v1.SetNodeStateRequest
+	(*CancelOperatorRequest)(nil),  // 15: mortise.placement.v1.CancelOperatorRequest
+	(*UpdateSettingsRequest)(nil),  // 16: mortise.placement.v1.UpdateSettingsRequest
+	(*SetPinRequest)(nil),          // 17: mortise.placement.v1.SetPinRequest
+	(*RemovePinRequest)(nil),       // 18: mortise.placement.v1.RemovePinRequest
+	(*RemoveRegionRequest)(nil),    // 19: mortise.placement.v1.RemoveRegionRequest
+	(*Node)(nil),                   // 20: mortise.placement.v1.Node
+	(*Surplus)(nil),                // 21: mortise.placement.v1.Surplus
+	(MigrationKind)(0),             // 22: mortise.placement.v1.MigrationKind
+	(*Selector)(nil),               // 23: mortise.placement.v1.Selector
+	(*PromotePinRequest)(nil),      // 24: mortise.placement.v1.PromotePinRequest
 }
 var file_mortise_placement_v1_command_proto_depIdxs = []int32{
 	1,  // 0: mortise.placement.v1.Command.update_node:type_name -> mortise.placement.v1.UpdateNodeCommand
 	2,  // 1: mortise.placement.v1.Command.add_node:type_name -> mortise.placement.v1.AddNodeCommand
 	3,  // 2: mortise.placement.v1.Command.remove_node:type_name -> mortise.placement.v1.RemoveNodeCommand
-	13, // 3: mortise.placement.v1.Command.set_node_state:type_name -> mortise.placement.v1.SetNodeStateRequest
-	4,  // 4: mortise.placement.v1.Command.begin_move:type_name -> mortise.placement.v1.BeginMoveCommand
-	5,  // 5: mortise.placement.v1.Command.end_move:type_name -> mortise.placement.v1.EndMoveCommand
-	14, // 6: mortise.placement.v1.Command.cancel_operator:type_name -> mortise.placement.v1.CancelOperatorRequest
-	15, // 7: mortise.placement.v1.Command.update_settings:type_name -> mortise.placement.v1.UpdateSettingsRequest
-	6,  // 8: mortise.placement.v1.Command.begin_migration:type_name -> mortise.placement.v1.BeginMigrationCommand
-	7,  // 9: mortise.placement.v1.Command.record_migration:type_name -> mortise.placement.v1.RecordMigrationCommand
-	8,  // 10: mortise.placement.v1.Command.recover_shard:type_name -> mortise.placement.v1.RecoverShardCommand
-	16, // 11: mortise.placement.v1.Command.set_pin:type_name -> mortise.placement.v1.SetPinRequest
-	17, // 12: mortise.placement.v1.Command.remove_pin:type_name -> mortise.placement.v1.RemovePinRequest
-	9,  // 13: mortise.placement.v1.Command.promote_pin:type_name -> mortise.placement.v1.PromotePinCommand
-	10, // 14: mortise.placement.v1.Command.end_assignment:type_name -> mortise.placement.v1.EndAssignmentCommand
-	11, // 15: mortise.placement.v1.Command.add_first_shard:type_name -> mortise.placement.v1.AddFirstShardCommand
-	18, // 16: mortise.placement.v1.Command.remove_region:type_name -> mortise.placement.v1.RemoveRegionRequest
-	12, // 17: mortise.placement.v1.Command.finalize_upgrade:type_name -> mortise.placement.v1.FinalizeUpgradeCommand
-	19, // 18: mortise.placement.v1.AddNodeCommand.node:type_name -> mortise.placement.v1.Node
-	20, // 19: mortise.placement.v1.BeginMigrationCommand.kind:type_name -> mortise.placement.v1.MigrationKind
-	21, // 20: mortise.placement.v1.BeginMigrationCommand.names:type_name -> mortise.placement.v1.Selector
-	21, // 21: mortise.placement.v1.RecordMigrationCommand.moved:type_name -> mortise.placement.v1.Selector
-	22, // 22: mortise.placement.v1.PromotePinCommand.request:type_name -> mortise.placement.v1.PromotePinRequest
-	23, // [23:23] is the sub-list for method output_type
-	23, // [23:23] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	14, // 3: mortise.placement.v1.Command.set_node_state:type_name -> mortise.placement.v1.SetNodeStateRequest
+	5,  // 4: mortise.placement.v1.Command.begin_move:type_name -> mortise.placement.v1.BeginMoveCommand
+	6,  // 5: mortise.placement.v1.Command.end_move:type_name -> mortise.placement.v1.EndMoveCommand
+	15, // 6: mortise.placement.v1.Command.cancel_operator:type_name -> mortise.placement.v1.CancelOperatorRequest
+	16, // 7: mortise.placement.v1.Command.update_settings:type_name -> mortise.placement.v1.UpdateSettingsRequest
+	7,  // 8: mortise.placement.v1.Command.begin_migration:type_name -> mortise.placement.v1.BeginMigrationCommand
+	8,  // 9: mortise.placement.v1.Command.record_migration:type_name -> mortise.placement.v1.RecordMigrationCommand
+	9,  // 10: mortise.placement.v1.Command.recover_shard:type_name -> mortise.placement.v1.RecoverShardCommand
+	17, // 11: mortise.placement.v1.Command.set_pin:type_name -> mortise.placement.v1.SetPinRequest
+	18, // 12: mortise.placement.v1.Command.remove_pin:type_name -> mortise.placement.v1.RemovePinRequest
+	10, // 13: mortise.placement.v1.Command.promote_pin:type_name -> mortise.placement.v1.PromotePinCommand
+	11, // 14: mortise.placement.v1.Command.end_assignment:type_name -> mortise.placement.v1.EndAssignmentCommand
+	12, // 15: mortise.placement.v1.Command.add_first_shard:type_name -> mortise.placement.v1.AddFirstShardCommand
+	19, // 16: mortise.placement.v1.Command.remove_region:type_name -> mortise.placement.v1.RemoveRegionRequest
+	13, // 17: mortise.placement.v1.Command.finalize_upgrade:type_name -> mortise.placement.v1.FinalizeUpgradeCommand
+	4,  // 18: mortise.placement.v1.Command.clear_surplus:type_name -> mortise.placement.v1.ClearSurplusCommand
+	20, // 19: mortise.placement.v1.AddNodeCommand.node:type_name -> mortise.placement.v1.Node
+	21, // 20: mortise.placement.v1.ClearSurplusCommand.surplus:type_name -> mortise.placement.v1.Surplus
+	22, // 21: mortise.placement.v1.BeginMigrationCommand.kind:type_name -> mortise.placement.v1.MigrationKind
+	23, // 22: mortise.placement.v1.BeginMigrationCommand.names:type_name -> mortise.placement.v1.Selector
+	23, // 23: mortise.placement.v1.RecordMigrationCommand.moved:type_name -> mortise.placement.v1.Selector
+	24, // 24: mortise.placement.v1.PromotePinCommand.request:type_name -> mortise.placement.v1.PromotePinRequest
+	25, // [25:25] is the sub-list for method output_type
+	25, // [25:25] is the sub-list for method input_type
+	25, // [25:25] is the sub-list for extension type_name
+	25, // [25:25] is the sub-list for extension extendee
+	0,  // [0:25] is the sub-list for field type_name
 }
 
 func init() { file_mortise_placement_v1_command_proto_init() }
@@ -1378,6 +1456,7 @@ func file_mortise_placement_v1_command_proto_init() {
 		(*Command_AddFirstShard)(nil),
 		(*Command_RemoveRegion)(nil),
 		(*Command_FinalizeUpgrade)(nil),
+		(*Command_ClearSurplus)(nil),
 	}
 	file_mortise_placement_v1_command_proto_msgTypes[1].OneofWrappers = []any{}
 	type x struct{}
@@ -1386,7 +1465,7 @@ func file_mortise_placement_v1_command_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_placement_v1_command_proto_rawDesc), len(file_mortise_placement_v1_command_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   13,
+			NumMessages:   14,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
