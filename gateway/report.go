@@ -66,6 +66,7 @@ func (g *Gateway) status() *placementv1.GatewayStatus {
 	s.Name = cmp.Or(s.Name, s.Host, s.Address)
 	if !s.Embedded {
 		s.FailedLinks, s.FullResources = g.cluster.FailedLinks(), g.cfg.Monitor.FullResources()
+		s.Resources = g.cfg.Monitor.Resources()
 		if g.cfg.Describe != nil {
 			g.cfg.Describe(s)
 		}

@@ -123,6 +123,18 @@ func TestFindings(t *testing.T) {
 		{"critical first", func(f *fixture) { f.kill(3); f.nodes[0].LowOnSpace = true },
 			atRisk + "critical disk-fault: node show n1; warning node-down: node show n3"},
 		{"full follower", func(f *fixture) { f.nodes[1].LowOnSpace = true }, "warning disk-fault: node show n2"},
+		{"enough space", func(f *fixture) { f.nodes[1].DiskFreeBytes = 2 << 30 }, ""},
+		{"one disk fills", func(f *fixture) { f.nodes[1].DiskFreeBytes = 280 << 20 },
+			"warning disk-fault: node show n2"},
+		{"most disks fill", func(f *fixture) {
+			f.nodes[0].DiskFreeBytes, f.nodes[1].DiskFreeBytes, f.nodes[2].DiskFreeBytes = 280<<20, 280<<20, 1<<30
+		}, "critical disk-fault: node show n1; critical disk-fault: node show n2; warning disk-fault: node show n3"},
+		{"memory fills", func(f *fixture) { f.nodes[0].Memory = &placementv1.MemoryStatus{NearLimit: true} },
+			"warning resource-full: session ls"},
+		{"resources fill", func(f *fixture) {
+			f.nodes[0].Resources = []*placementv1.ResourceUsage{{Used: 70, Capacity: 100}, {Used: 71, Capacity: 100}}
+			f.gateway(&placementv1.GatewayStatus{Resources: f.nodes[0].Resources})
+		}, "warning resource-full: hot clients; warning resource-full: hot clients"},
 		{"memory low", func(f *fixture) {
 			f.nodes[0].Memory = &placementv1.MemoryStatus{Pressure: placementv1.MemoryPressure_MEMORY_PRESSURE_HIGH}
 			f.nodes[1].Memory = &placementv1.MemoryStatus{Pressure: placementv1.MemoryPressure_MEMORY_PRESSURE_CRITICAL}

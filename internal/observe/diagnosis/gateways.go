@@ -75,14 +75,11 @@ func (s *State) failedLinksOf(g *placementv1.GatewayStatus) *Finding {
 	return &f
 }
 
-// sessionWarningPercent is below the 80% of limits.sessions from which the sessions of a single identity are rejected.
-const sessionWarningPercent = 70
-
 // nearSessionLimit reports the gateways that reject new sessions, or soon will.
 func nearSessionLimit(s *State) (found []Finding) {
 	for _, g := range s.Cluster.Gateways {
 		if g.Stopped || health.GatewayState(g) == health.Down ||
-			g.Sessions*100 <= g.SessionLimit*sessionWarningPercent {
+			g.Sessions*100 <= g.SessionLimit*warningPercent {
 			continue
 		}
 		found = append(found, Finding{

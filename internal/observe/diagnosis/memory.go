@@ -9,7 +9,7 @@ import (
 
 func memoryLow(_ *State, n node) *Finding {
 	m := n.status.GetMemory()
-	if m.GetPressure() == 0 {
+	if m.GetPressure() == 0 && !m.GetNearLimit() {
 		return nil
 	}
 	f := &Finding{

@@ -8,8 +8,13 @@ import (
 	"time"
 )
 
-// slowSync is the median fsync latency from which a disk is reported.
-const slowSync = 100 * time.Millisecond
+const (
+	// slowSync is the median fsync latency from which a disk is reported.
+	slowSync = 100 * time.Millisecond
+	// A disk is reported with less than warningSpace bytes free. The finding is critical if most nodes of the region
+	// have less than criticalSpace, which is twice the space at which a leader rejects new locks.
+	warningSpace, criticalSpace = 2 << 30, 512 << 20
+)
 
 // eachNode returns a rule that applies check to every node.
 func eachNode(check func(*State, node) *Finding) rule {
@@ -54,6 +59,34 @@ func diskFull(_ *State, n node) *Finding {
 		f.Cause += ", so it leads no shard, and exits if a write fails."
 	}
 	return f
+}
+
+// diskFilling warns before diskFull. The disks of a cluster tend to fill together, and no node can then take over the
+// shards of another.
+func diskFilling(s *State, n node) *Finding {
+	if !n.hasLessSpace(warningSpace) || n.status.LowOnSpace {
+		return nil
+	}
+	f := &Finding{
+		Severity: Warning,
+		Cause:    fmt.Sprintf("The disk of node %s has only %d MiB free", n.Name, n.status.DiskFreeBytes>>20),
+		Advice:   "Free some space or grow the volume. Delete no file in the data directory.",
+		Commands: []string{command("node show", "", n.Name)},
+	}
+	region := s.nodes(func(o node) bool { return o.Region == n.Region && o.responds() })
+	short := s.nodes(func(o node) bool { return o.Region == n.Region && o.hasLessSpace(criticalSpace) })
+	if n.hasLessSpace(criticalSpace) && len(short) > len(region)/2 {
+		f.Severity = Critical
+		f.Cause += ", and most disks of its region are nearly full, so new locks will soon be rejected"
+	}
+	f.Cause += "."
+	return f
+}
+
+// hasLessSpace reports whether the free space of the node's disk is known, and below the given number of bytes.
+func (n node) hasLessSpace(bytes uint64) bool {
+	free := n.status.GetDiskFreeBytes()
+	return free < bytes && (free > 0 || n.status.GetLowOnSpace())
 }
 
 func nodeStopping(s *State, n node) *Finding {

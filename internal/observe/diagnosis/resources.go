@@ -6,9 +6,42 @@ import (
 	"slices"
 	"time"
 
+	"github.com/mortise-lock/mortise/internal/observe/health"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"google.golang.org/protobuf/proto"
 )
+
+// warningPercent is the use from which a limit is reported. A single account is rejected from 80%.
+const warningPercent = 70
+
+// fillingResources reports the resources of nodes and gateways that will soon be full.
+func fillingResources(s *State) (found []Finding) {
+	check := func(v server, resources []*placementv1.ResourceUsage, full []*placementv1.FullResource) {
+		for _, r := range resources {
+			isFull := slices.ContainsFunc(full, func(f *placementv1.FullResource) bool {
+				return f.Resource == r.Resource
+			})
+			if isFull || r.Capacity <= 0 || float64(r.Used)*100 <= float64(r.Capacity)*warningPercent {
+				continue
+			}
+			f := v.finding(Warning,
+				fmt.Sprintf("The resource %s of %s has %d of its %d units in use, of which one identity can use 80%%.",
+					r.Resource, v.name, r.Used, r.Capacity),
+				"Find the client that uses it. If the use is intended, raise the resource's limit, or add servers.")
+			f.Commands = []string{command("hot clients", "")}
+			found = append(found, f)
+		}
+	}
+	for _, n := range s.nodes(node.responds) {
+		check(server{role: "node", name: n.Name}, n.status.Resources, n.status.FullResources)
+	}
+	for _, g := range s.Cluster.Gateways {
+		if !g.Stopped && health.GatewayState(g) != health.Down {
+			check(server{role: "gateway", name: g.Name}, g.Resources, g.FullResources)
+		}
+	}
+	return found
+}
 
 // fullResources reports each full resource of a node or gateway, those with most denials first.
 func fullResources(s *State) (found []Finding) {

@@ -16,6 +16,8 @@ import (
 const (
 	// memoryInterval is the time between two checks of the memory pressure.
 	memoryInterval = 200 * time.Millisecond
+	// trimInterval is the time between two trims of a node that is near its limit, but not under pressure.
+	trimInterval = 10 * time.Second
 	// maxNamedClients bounds MemoryStatus.largest_clients.
 	maxNamedClients = 5
 )
@@ -39,6 +41,15 @@ func (w *Watch) checkMemory(workers *workerpool.Pool) {
 		Accounts: worker.LargestAccounts(bytes, own.FreeBytes),
 		Critical: own.Pressure == placementv1.MemoryPressure_MEMORY_PRESSURE_CRITICAL,
 	})
+}
+
+// trimNearLimit lets the warning about memory end with its cause too.
+func (w *Watch) trimNearLimit(workers *workerpool.Pool) {
+	if w.Proc.Config.Memory().GetNearLimit() {
+		for _, l := range workers.Loops {
+			l.Call((*worker.Worker).Trim)
+		}
+	}
 }
 
 // memoryStatus returns the process's memory use, with the names of the clients that are rejected because of it.

@@ -62,6 +62,7 @@ func (w *Watch) Start(workers *workerpool.Pool) {
 	w.publish(workers)
 	w.Proc.Every(eventloop.TickInterval, func() { w.publish(workers) })
 	w.Proc.Every(memoryInterval, func() { w.checkMemory(workers) })
+	w.Proc.Every(trimInterval, func() { w.trimNearLimit(workers) })
 	w.Proc.Every(beaconInterval, (&beaconSender{Watch: w}).send)
 	w.Proc.Work.Go(w.watchDelay)
 }

@@ -34,6 +34,9 @@ const (
 	criticalPercent = 70
 	// highPercent is the use from which the largest accounts are rejected.
 	highPercent = criticalPercent * share.Ratio / (share.Ratio + 1)
+	// warningPercent is the use from which diagnosis warns. A cluster with one application rejects its locks from
+	// highPercent on, so the warning must come earlier.
+	warningPercent = 45
 	// runtimePercent is the Go runtime's limit. The distance from criticalPercent is for garbage and for snapshots in
 	// progress. The rest is for the kernel's buffers and, in a build with cgo, Pebble.
 	runtimePercent = 80
@@ -136,7 +139,7 @@ func (m *Monitor) run(ctx context.Context) {
 			collectedAt = time.Now()
 		}
 		s := &placementv1.MemoryStatus{LimitBytes: limit, UsedBytes: used, FreeBytes: free(used, limit)}
-		s.Pressure = pressure(old.Pressure, used, limit)
+		s.Pressure, s.NearLimit = pressure(old.Pressure, used, limit), limit > 0 && used*100 >= limit*warningPercent
 		m.status.Store(s)
 		if s.Pressure != old.Pressure {
 			m.logChange(s)

@@ -111,14 +111,51 @@ func expiringCertificate(c *cluster.Cluster, s *cluster.Server) {
 	c.WaitReady(s) // makes a new TLS connection
 }
 
-// TestSlowIncidentFullDisk fills a node's volume except for 64 MiB. With no space at all, the node would exit.
-func TestSlowIncidentFullDisk(t *testing.T) {
-	t.Parallel()
-	volume := t.TempDir()
-	if err := syscall.Mount("tmpfs", volume, "tmpfs", 0, "size=512m"); err != nil {
+// mountVolume mounts a file system with ample space. leaveFree resizes it, which takes no memory as filling it would.
+func mountVolume(t *testing.T) (dir string, leaveFree func(mib int64)) {
+	dir = t.TempDir()
+	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, fmt.Sprintf("size=%dm", ampleMiB)); err != nil {
 		t.Skip("run as root to enable: the test mounts a tmpfs:", err)
 	}
-	t.Cleanup(func() { syscall.Unmount(volume, syscall.MNT_DETACH) })
+	t.Cleanup(func() { syscall.Unmount(dir, syscall.MNT_DETACH) })
+	return dir, func(mib int64) {
+		var fs syscall.Statfs_t
+		err := syscall.Statfs(dir, &fs)
+		size := fmt.Sprint("size=", int64(fs.Blocks-fs.Bavail)*fs.Bsize+mib<<20)
+		if err := errors.Join(err, syscall.Mount("tmpfs", dir, "tmpfs", syscall.MS_REMOUNT, size)); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// ampleMiB is free space that causes no finding.
+const ampleMiB = 4096
+
+// TestSlowIncidentDisksFill fills the disks of all nodes together. The admin must be warned, and then paged, while
+// acquires still succeed.
+func TestSlowIncidentDisksFill(t *testing.T) {
+	volume, leaveFree := mountVolume(t)
+	specs := cluster.NodeSpecs(3)
+	for i := range specs {
+		specs[i].DataDir = filepath.Join(volume, specs[i].Name)
+	}
+	d := startDrill(t, specs...)
+	d.monitor()
+	leaveFree(1500)
+	d.expectFinding("disk-filling", `n1 has only 1\d+ MiB free\.`)
+	d.expectAlert("MortiseLastingFinding", `finding="disk-fault"`)
+	leaveFree(280)
+	d.expectFinding("disk-filling", "new locks will soon be rejected")
+	d.expectAlert("MortiseOutageImminent", `finding="disk-fault"`)
+	e2e.ReleaseAll(t, e2e.HoldEveryShard(d.Cluster))
+	leaveFree(ampleMiB)
+	d.awaitCleared()
+}
+
+// TestSlowIncidentFullDisk leaves 64 MiB on a node's volume. With no space at all, the node would exit.
+func TestSlowIncidentFullDisk(t *testing.T) {
+	t.Parallel()
+	volume, leaveFree := mountVolume(t)
 	specs := cluster.NodeSpecs(3)
 	specs[1].DataDir = filepath.Join(volume, "data")
 	c := cluster.StartNodes(t, specs...)
@@ -139,13 +176,7 @@ func TestSlowIncidentFullDisk(t *testing.T) {
 		return nil
 	}
 	c.SpreadLeaders()
-	var fs syscall.Statfs_t
-	filler := e2e.Must(os.Create(filepath.Join(volume, "filler")))(t)
-	err := syscall.Statfs(volume, &fs)
-	err = errors.Join(err, syscall.Fallocate(int(filler.Fd()), 0, 0, int64(fs.Bavail)*fs.Bsize-64<<20), filler.Close())
-	if err != nil {
-		t.Fatal(err)
-	}
+	leaveFree(64)
 	for end := time.Now().Add(5 * time.Second); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
 		if err := tryAll(); err != nil {
 			t.Fatal("while the disk is nearly full:", err)
@@ -153,14 +184,12 @@ func TestSlowIncidentFullDisk(t *testing.T) {
 	}
 	in := fixture.AwaitIncident(c, "disk-full", s.Name,
 		"The disk of node "+s.Name+` is nearly full \(6\d MiB free\), so it leads no shard`, "NODE", s.Name)
-	_, err = c.Placement().TransferLeader(t.Context(),
+	_, err := c.Placement().TransferLeader(t.Context(),
 		&placementv1.TransferLeaderRequest{Shard: 1, ToNode: c.NodeID(s)})
 	if status.Code(err) != codes.FailedPrecondition {
 		t.Errorf("a transfer to the full node: got %v, want a rejection", err)
 	}
-	if err := os.Remove(filler.Name()); err != nil {
-		t.Fatal(err)
-	}
+	leaveFree(ampleMiB)
 	in.Step()
 	in.AwaitResolved()
 	c.SpreadLeaders()

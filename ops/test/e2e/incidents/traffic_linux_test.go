@@ -8,10 +8,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/internal/observe/diagnosis"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/ops/test/e2e"
 	"github.com/mortise-lock/mortise/ops/test/e2e/fixture"
 	"github.com/mortise-lock/mortise/ops/test/wan"
+	"github.com/mortise-lock/mortise/proto/reason"
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
@@ -81,6 +83,7 @@ func TestSlowIncidentMemoryLow(t *testing.T) {
 	for range 12 {
 		sessions = append(sessions, e2e.OpenNamed(d.Cluster, "leaker"))
 	}
+	d.timeout += 2 * time.Minute // an idle process collects its garbage that rarely
 	// The locks have no values, because the limit on those of a shard could end the leak before memory is low.
 	fill := fixture.Leak{NameBytes: 500}.Start(t, "leak/", limitMiB, sessions)
 	fixture.AwaitMemoryFinding(t, d.Cluster, "", "leaker", fill)
@@ -89,6 +92,48 @@ func TestSlowIncidentMemoryLow(t *testing.T) {
 		d.check(s.Close(t.Context()))
 	}
 	d.awaitCleared()
+}
+
+// TestSlowIncidentLimitsApproach lets one client approach the limits on a node's memory and on a shard's holds. Each
+// must be reported before any acquire is rejected.
+func TestSlowIncidentLimitsApproach(t *testing.T) {
+	t.Run("holds", func(t *testing.T) {
+		d := startDrill(t, cluster.NodeSpecs(1)...)
+		d.Kill(d.Servers...)
+		d.Servers[0].Env = []string{`MORTISE_TEST_LIMITS={"Shard": {"Holds": 100}}`}
+		d.Restart(d.Servers...)
+		client := e2e.OpenNamed(d.Cluster, "grower")
+		for i := range 75 {
+			e2e.Lock(t, client, fmt.Sprint("job/", i), time.Minute)
+		}
+		d.expectFinding("resource-filling", "holds of n1 has 75 of its 100 units")
+		d.check(client.Close(t.Context()))
+		d.awaitCleared()
+	})
+	t.Run("memory", func(t *testing.T) {
+		d := startDrill(t, cluster.NodeSpec{Name: "n1", ExtraConfig: "memory_limit_mib: 200\n"})
+		d.timeout += 2 * time.Minute // an idle process collects its garbage that rarely
+		client := e2e.Open(t, "grower", time.Minute, d.GRPC)
+		in := &fixture.Incident{Cluster: d.Cluster, Kind: diagnosis.ResourceFull}
+		for round, found := 0, []fixture.Finding(nil); len(found) == 0; round++ {
+			var wg sync.WaitGroup
+			for i := range 2000 {
+				wg.Go(func() {
+					_, err := client.TryLock(t.Context(), fmt.Sprintf("%d/%0480d", round, i))
+					if mortise.Reason(err) == reason.MemoryLow {
+						t.Error("an acquire was rejected before any finding:", err)
+					}
+				})
+			}
+			if wg.Wait(); t.Failed() {
+				return
+			}
+			found, _ = in.Diagnose()
+		}
+		d.expectFinding("memory-low", "near the limit its shards will reject")
+		d.check(client.Close(t.Context()))
+		d.awaitCleared()
+	})
 }
 
 // TestSlowIncidentBlockedPin pins more holds to a region than its shard has room for.

@@ -286,7 +286,9 @@ type MemoryStatus struct {
 	// The identities or client names whose new locks are rejected for their share of the memory, largest first.
 	LargestClients []string `protobuf:"bytes,4,rep,name=largest_clients,json=largestClients,proto3" json:"largest_clients,omitempty"`
 	// What may still be used before the pressure is critical; negative beyond that.
-	FreeBytes     int64 `protobuf:"varint,5,opt,name=free_bytes,json=freeBytes,proto3" json:"free_bytes,omitempty"`
+	FreeBytes int64 `protobuf:"varint,5,opt,name=free_bytes,json=freeBytes,proto3" json:"free_bytes,omitempty"`
+	// The use is high enough for a warning, which precedes any pressure.
+	NearLimit     bool `protobuf:"varint,6,opt,name=near_limit,json=nearLimit,proto3" json:"near_limit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -354,6 +356,13 @@ func (x *MemoryStatus) GetFreeBytes() int64 {
 		return x.FreeBytes
 	}
 	return 0
+}
+
+func (x *MemoryStatus) GetNearLimit() bool {
+	if x != nil {
+		return x.NearLimit
+	}
+	return false
 }
 
 // ReplicaHash is the state of one replica at VerifyShardResponse.index. Exactly one of hash and error is set.
@@ -1244,11 +1253,12 @@ type GatewayStatus struct {
 	Version  string `protobuf:"bytes,6,opt,name=version,proto3" json:"version,omitempty"`
 	UptimeMs uint64 `protobuf:"varint,7,opt,name=uptime_ms,json=uptimeMs,proto3" json:"uptime_ms,omitempty"`
 	// As in NodeStatus.
-	NotReady      string          `protobuf:"bytes,8,opt,name=not_ready,json=notReady,proto3" json:"not_ready,omitempty"`
-	Process       *ProcessStatus  `protobuf:"bytes,9,opt,name=process,proto3" json:"process,omitempty"`
-	Certificates  []*Certificate  `protobuf:"bytes,10,rep,name=certificates,proto3" json:"certificates,omitempty"`
-	FailedLinks   []*Link         `protobuf:"bytes,11,rep,name=failed_links,json=failedLinks,proto3" json:"failed_links,omitempty"`
-	FullResources []*FullResource `protobuf:"bytes,18,rep,name=full_resources,json=fullResources,proto3" json:"full_resources,omitempty"`
+	NotReady      string           `protobuf:"bytes,8,opt,name=not_ready,json=notReady,proto3" json:"not_ready,omitempty"`
+	Process       *ProcessStatus   `protobuf:"bytes,9,opt,name=process,proto3" json:"process,omitempty"`
+	Certificates  []*Certificate   `protobuf:"bytes,10,rep,name=certificates,proto3" json:"certificates,omitempty"`
+	FailedLinks   []*Link          `protobuf:"bytes,11,rep,name=failed_links,json=failedLinks,proto3" json:"failed_links,omitempty"`
+	FullResources []*FullResource  `protobuf:"bytes,18,rep,name=full_resources,json=fullResources,proto3" json:"full_resources,omitempty"`
+	Resources     []*ResourceUsage `protobuf:"bytes,130,rep,name=resources,proto3" json:"resources,omitempty"`
 	// Open session streams.
 	Streams uint64 `protobuf:"varint,12,opt,name=streams,proto3" json:"streams,omitempty"`
 	// The sessions that count for limits.sessions, and that limit.
@@ -1377,6 +1387,13 @@ func (x *GatewayStatus) GetFailedLinks() []*Link {
 func (x *GatewayStatus) GetFullResources() []*FullResource {
 	if x != nil {
 		return x.FullResources
+	}
+	return nil
+}
+
+func (x *GatewayStatus) GetResources() []*ResourceUsage {
+	if x != nil {
+		return x.Resources
 	}
 	return nil
 }
@@ -1515,7 +1532,7 @@ const file_mortise_placement_v1_diagnosis_proto_rawDesc = "" +
 	"\x12not_before_unix_ms\x18\x02 \x01(\x03R\x0fnotBeforeUnixMs\x12)\n" +
 	"\x11not_after_unix_ms\x18\x03 \x01(\x03R\x0enotAfterUnixMs\x12\x14\n" +
 	"\x05hosts\x18\x04 \x03(\tR\x05hosts\x12\x10\n" +
-	"\x03key\x18\x05 \x01(\tR\x03key\"\xd8\x01\n" +
+	"\x03key\x18\x05 \x01(\tR\x03key\"\xf7\x01\n" +
 	"\fMemoryStatus\x12\x1f\n" +
 	"\vlimit_bytes\x18\x01 \x01(\x04R\n" +
 	"limitBytes\x12\x1d\n" +
@@ -1524,7 +1541,9 @@ const file_mortise_placement_v1_diagnosis_proto_rawDesc = "" +
 	"\bpressure\x18\x03 \x01(\x0e2$.mortise.placement.v1.MemoryPressureR\bpressure\x12'\n" +
 	"\x0flargest_clients\x18\x04 \x03(\tR\x0elargestClients\x12\x1d\n" +
 	"\n" +
-	"free_bytes\x18\x05 \x01(\x03R\tfreeBytes\"s\n" +
+	"free_bytes\x18\x05 \x01(\x03R\tfreeBytes\x12\x1d\n" +
+	"\n" +
+	"near_limit\x18\x06 \x01(\bR\tnearLimit\"s\n" +
 	"\vReplicaHash\x12\x18\n" +
 	"\areplica\x18\x01 \x01(\x04R\areplica\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x17\n" +
@@ -1602,7 +1621,7 @@ const file_mortise_placement_v1_diagnosis_proto_rawDesc = "" +
 	"\tcpu_cores\x18\x01 \x01(\x01R\bcpuCores\x12\x12\n" +
 	"\x04cpus\x18\x02 \x01(\rR\x04cpus\x12%\n" +
 	"\x0eresident_bytes\x18\x03 \x01(\x04R\rresidentBytes\x12#\n" +
-	"\rreload_errors\x18\x04 \x03(\tR\freloadErrors\"\xa8\x06\n" +
+	"\rreload_errors\x18\x04 \x03(\tR\freloadErrors\"\xec\x06\n" +
 	"\rGatewayStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04host\x18\x02 \x01(\tR\x04host\x12\x18\n" +
@@ -1616,7 +1635,8 @@ const file_mortise_placement_v1_diagnosis_proto_rawDesc = "" +
 	"\fcertificates\x18\n" +
 	" \x03(\v2!.mortise.placement.v1.CertificateR\fcertificates\x12=\n" +
 	"\ffailed_links\x18\v \x03(\v2\x1a.mortise.placement.v1.LinkR\vfailedLinks\x12I\n" +
-	"\x0efull_resources\x18\x12 \x03(\v2\".mortise.placement.v1.FullResourceR\rfullResources\x12\x18\n" +
+	"\x0efull_resources\x18\x12 \x03(\v2\".mortise.placement.v1.FullResourceR\rfullResources\x12B\n" +
+	"\tresources\x18\x82\x01 \x03(\v2#.mortise.placement.v1.ResourceUsageR\tresources\x12\x18\n" +
 	"\astreams\x18\f \x01(\x04R\astreams\x12\x1a\n" +
 	"\bsessions\x18\x14 \x01(\x04R\bsessions\x12#\n" +
 	"\rsession_limit\x18\x15 \x01(\x04R\fsessionLimit\x12?\n" +
@@ -1698,12 +1718,13 @@ var file_mortise_placement_v1_diagnosis_proto_depIdxs = []int32{
 	3,  // 9: mortise.placement.v1.GatewayStatus.certificates:type_name -> mortise.placement.v1.Certificate
 	10, // 10: mortise.placement.v1.GatewayStatus.failed_links:type_name -> mortise.placement.v1.Link
 	9,  // 11: mortise.placement.v1.GatewayStatus.full_resources:type_name -> mortise.placement.v1.FullResource
-	17, // 12: mortise.placement.v1.GatewayStatus.failures:type_name -> mortise.placement.v1.FailureStreak
-	13, // [13:13] is the sub-list for method output_type
-	13, // [13:13] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	8,  // 12: mortise.placement.v1.GatewayStatus.resources:type_name -> mortise.placement.v1.ResourceUsage
+	17, // 13: mortise.placement.v1.GatewayStatus.failures:type_name -> mortise.placement.v1.FailureStreak
+	14, // [14:14] is the sub-list for method output_type
+	14, // [14:14] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_mortise_placement_v1_diagnosis_proto_init() }
