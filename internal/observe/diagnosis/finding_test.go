@@ -135,6 +135,11 @@ func TestFindings(t *testing.T) {
 			f.nodes[0].Resources = []*placementv1.ResourceUsage{{Used: 70, Capacity: 100}, {Used: 71, Capacity: 100}}
 			f.gateway(&placementv1.GatewayStatus{Resources: f.nodes[0].Resources})
 		}, "warning resource-full: hot clients; warning resource-full: hot clients"},
+		{"uneven clients after a rolling restart", func(f *fixture) {
+			for _, sessions := range []uint64{41, 19, 0} {
+				f.gateway(&placementv1.GatewayStatus{Embedded: true, Sessions: sessions, SessionLimit: 50})
+			}
+		}, ""},
 		{"memory low", func(f *fixture) {
 			f.nodes[0].Memory = &placementv1.MemoryStatus{Pressure: placementv1.MemoryPressure_MEMORY_PRESSURE_HIGH}
 			f.nodes[1].Memory = &placementv1.MemoryStatus{Pressure: placementv1.MemoryPressure_MEMORY_PRESSURE_CRITICAL}

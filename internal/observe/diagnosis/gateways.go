@@ -75,18 +75,35 @@ func (s *State) failedLinksOf(g *placementv1.GatewayStatus) *Finding {
 	return &f
 }
 
-// nearSessionLimit reports the gateways that reject new sessions, or soon will.
+// nearSessionLimit reports the groups of gateways that reject new sessions, or soon will. A client that one gateway
+// rejects tries the others, so an uneven spread, as after a rolling restart, is no reason to add servers. A group is
+// the embedded or the standalone gateways of a region, because clients are normally given only one of the two.
 func nearSessionLimit(s *State) (found []Finding) {
-	for _, g := range s.Cluster.Gateways {
-		if g.Stopped || health.GatewayState(g) == health.Down ||
-			g.Sessions*100 <= g.SessionLimit*warningPercent {
+	gateways := slices.DeleteFunc(slices.Clone(s.Cluster.Gateways), func(g *placementv1.GatewayStatus) bool {
+		return g.Stopped || health.GatewayState(g) == health.Down
+	})
+	for len(gateways) > 0 {
+		first := gateways[0]
+		var names []string
+		var sessions, limit uint64
+		gateways = slices.DeleteFunc(gateways, func(g *placementv1.GatewayStatus) bool {
+			inGroup := g.Region == first.Region && g.Embedded == first.Embedded
+			if inGroup {
+				names, sessions, limit = append(names, g.Name), sessions+g.Sessions, limit+g.SessionLimit
+			}
+			return inGroup
+		})
+		if sessions*100 <= limit*warningPercent {
 			continue
 		}
+		cause := "Gateway %s has %d sessions. Its limit is %d"
+		if len(names) > 1 {
+			cause = "Gateways %s have %d sessions. Their limits add up to %d"
+		}
 		found = append(found, Finding{
-			Severity: Warning, Object: g.Name,
-			Cause: fmt.Sprintf("Gateway %s has %d sessions. Its limit is %d, of which one identity can use 80%%.",
-				g.Name, g.Sessions, g.SessionLimit),
-			Advice: "Give the server more CPU and memory, or spread the clients over more servers. " +
+			Severity: Warning, Object: listNames(names),
+			Cause: fmt.Sprintf(cause+", of which one identity can use 80%%.", listNames(names), sessions, limit),
+			Advice: "Add servers, or give these more CPU and memory. " +
 				"Raise limits.sessions only if the CPU is mostly idle.",
 			Commands: []string{command("cluster status", ""), command("session ls", "")},
 		})

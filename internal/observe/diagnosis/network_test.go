@@ -214,7 +214,9 @@ var causeCases = []struct {
 	{func(f *fixture) {
 		f.gateway(&placementv1.GatewayStatus{Embedded: true, Sessions: 700, SessionLimit: 1000})
 		f.gateway(&placementv1.GatewayStatus{Embedded: true, Sessions: 701, SessionLimit: 1000})
-	}, ResourceFull, "edge has 701 sessions. Its limit is 1000"},
+		f.gateway(&placementv1.GatewayStatus{SessionLimit: 1000})
+		f.gateway(&placementv1.GatewayStatus{Embedded: true, Region: "us", SessionLimit: 1000})
+	}, ResourceFull, "have 1401 sessions. Their limits add up to 2000"},
 	{func(f *fixture) {
 		f.gateway(&placementv1.GatewayStatus{FailedLinks: []*placementv1.Link{{Node: 2, Failure: unreachable}}})
 	}, NetworkFault, "edge cannot connect to node n2"},
