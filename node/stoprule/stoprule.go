@@ -43,11 +43,7 @@ func Check(m *placementv1.Map, nodes []*placementv1.NodeStatus, self uint64, sto
 		if mustMove {
 			check.Awaited = append(check.Awaited, self)
 		}
-		for _, r := range s.Replicas {
-			if cause := c.unreliable(s, r.Node); cause != "" && r.Node != self {
-				causes = append(causes, placement.NodeName(m, r.Node)+" "+cause)
-			}
-		}
+		causes = append(causes, c.causes(s)...)
 		for _, id := range c.hosts(s) {
 			if !c.Node(id).GetReachable() {
 				check.Awaited = append(check.Awaited, id)
@@ -63,8 +59,6 @@ func Check(m *placementv1.Map, nodes []*placementv1.NodeStatus, self uint64, sto
 	check.Reason = fmt.Sprintf("%d of %d shards need it for their quorum", blocking, len(m.Shards))
 	if len(causes) > 0 {
 		check.Reason += " while " + strings.Join(slices.Compact(causes), " and ")
-	} else if c.HasSoleRelay() {
-		check.Reason += " while a link is down"
 	}
 	return check
 }
@@ -75,6 +69,30 @@ type view struct {
 	m       *placementv1.Map
 	self    uint64
 	stopped []uint64
+}
+
+// causes describes the other replicas of a shard, and the links between them, on which it cannot count.
+func (c view) causes(s *placementv1.Shard) (causes []string) {
+	var reliable []uint64
+	for _, r := range s.Replicas {
+		if r.Node == c.self {
+			continue
+		}
+		name := placement.NodeName(c.m, r.Node)
+		if cause := c.unreliable(s, r.Node); cause != "" {
+			causes = append(causes, name+" "+cause)
+			continue
+		}
+		for _, other := range reliable {
+			if problem := c.LinkProblem(other, r.Node, c.self); problem != "" {
+				ends := []string{placement.NodeName(c.m, other), name}
+				slices.Sort(ends)
+				causes = append(causes, fmt.Sprintf("the link %s to %s %s", ends[0], ends[1], problem))
+			}
+		}
+		reliable = append(reliable, r.Node)
+	}
+	return causes
 }
 
 // quorumRemains reports whether the shard can do without this node, as a voter and as a relay.

@@ -46,6 +46,11 @@ func (f fixture) cut(from, to uint64) {
 		&placementv1.Link{Node: to, Failure: placementv1.LinkFailure_LINK_FAILURE_UNREACHABLE})
 }
 
+// doubt sets the standing of one node's link to another.
+func (f fixture) doubt(from, to uint64, standing placementv1.LinkStanding) {
+	f.nodes[from-1].Links = append(f.nodes[from-1].Links, &placementv1.Link{Node: to, Standing: standing})
+}
+
 // withNode adds a node without replicas.
 func (f *fixture) withNode(region string) *placementv1.NodeStatus {
 	id := uint64(len(f.nodes) + 1)
@@ -71,6 +76,7 @@ func (f *fixture) withVoters(region string, moving bool) {
 
 // TestCheckStop asks whether n2 may exit.
 func TestCheckStop(t *testing.T) {
+	const late, untested = placementv1.LinkStanding_LINK_STANDING_LATE, placementv1.LinkStanding_LINK_STANDING_UNTESTED
 	stopAll := func(f *fixture) { f.kill(3); f.nodes[0].Stopping = true }
 	silence := func(ms uint64) func(*fixture) {
 		return func(f *fixture) {
@@ -100,6 +106,20 @@ func TestCheckStop(t *testing.T) {
 			waits: true},
 		{name: "this node lags", change: func(f *fixture) { f.replica(1, 2).CommitIndex = 1 }},
 		{name: "only relay", change: func(f *fixture) { f.cut(1, 3) }, waits: true},
+		{name: "peer has been late", change: func(f *fixture) { f.doubt(1, 3, late) }, waits: true},
+		{name: "peer is untested", change: func(f *fixture) { f.doubt(3, 1, untested) }, waits: true},
+		{name: "this node has been late", change: func(f *fixture) { f.doubt(1, 2, late); f.doubt(3, 2, late) }},
+		{name: "one of five is late", change: func(f *fixture) { f.withVoters("eu", false); f.doubt(1, 3, late) }},
+		{name: "two other relays", change: func(f *fixture) { f.withNode("eu"); f.withNode("eu"); f.cut(1, 3) }},
+		{name: "the other relay has been late", change: func(f *fixture) {
+			f.withNode("eu")
+			f.cut(1, 3)
+			f.doubt(4, 3, late)
+		}, waits: true},
+		{name: "all stop, and have been late", change: func(f *fixture) {
+			f.doubt(1, 3, late)
+			f.nodes[0].Stopping, f.nodes[2].Stopping = true, true
+		}},
 		{name: "election", change: func(f *fixture) { f.replica(1, 1).Role = "CANDIDATE" }, waits: true},
 		{name: "endless election", change: func(f *fixture) {
 			f.replica(1, 1).Role, f.replica(1, 2).LeaderlessMs = "CANDIDATE", 15_000

@@ -121,6 +121,15 @@ func TestStatusWaits(t *testing.T) {
 	}
 }
 
+func TestStatusWaitsForUntestedLinks(t *testing.T) {
+	f := &fakeCluster{status: statusOf(map[uint32]bool{0: true, 1: true}, nil)}
+	f.status.Nodes[0].Links = []*placementv1.Link{{Node: 2, Standing: placementv1.LinkStanding_LINK_STANDING_UNTESTED}}
+	s := run(t, serveFake(t, f), "cluster", "status", "--wait=1s")
+	if s.err == nil || s.err.Kind != cli.Degraded || !strings.Contains(s.errs, "still being tested") {
+		t.Errorf("got %v, and %q", s.err, s.errs)
+	}
+}
+
 func TestStatusWaitsOnlyForStartingGateways(t *testing.T) {
 	for uptimeMS, waits := range map[uint64]bool{1000: true, 60_000: false} {
 		f := &fakeCluster{status: statusOf(map[uint32]bool{0: true, 1: true}, nil)}

@@ -3,6 +3,7 @@
 //   - the path on which it reaches each node, which is direct or leads through another node, a relay (paths.go);
 //   - which probes each node has missed, and the state that its answers carry. A [View] of both is the failure detector
 //     with which followers judge their leaders (view.go);
+//   - whether each link has been well for long enough that a quorum can count on it (standing.go);
 //   - evidence about each link that only diagnosis uses (links.go).
 //
 // The package uses no clock or I/O. The caller calls [Table.Tick] every ProbeInterval, sends the probes, and reports

@@ -100,7 +100,7 @@ func (t *Table) Links(now time.Duration) (links []*placementv1.Link) {
 	for _, n := range t.peers {
 		l := &n.link
 		out := &placementv1.Link{
-			Node: n.ID, Failure: l.failure, Error: l.err, Relay: n.via, Beacon: l.beacon,
+			Node: n.ID, Failure: l.failure, Error: l.err, Relay: n.via, Beacon: l.beacon, Standing: n.record.standing,
 			SilentMs:       uint64((now - l.answeredAt).Milliseconds()),
 			GossipSilentMs: uint64((now - l.beaconAt).Milliseconds()),
 			GossipGaps:     uint32(bits.OnesCount32(l.lostBeacons &^ (l.lostBeacons << 1))),

@@ -48,7 +48,8 @@ type Table struct {
 type peer struct {
 	Node
 	route
-	link link
+	link   link
+	record record
 	// heard is the newest round that was answered on any path, and state came with that answer.
 	heard uint64
 	state *nodev1.PeerState
@@ -67,7 +68,7 @@ func (t *Table) SetNodes(now time.Duration, nodes []Node) {
 		if peers[i] == nil {
 			peers[i] = &peer{
 				Node: n, route: route{current: t.round, direct: t.round}, heard: t.round,
-				link: link{answeredAt: now, beaconAt: now},
+				link: link{answeredAt: now, beaconAt: now}, record: newRecord(),
 			}
 		}
 	}
@@ -105,6 +106,7 @@ func (t *Table) Tick(now time.Duration) []Probe {
 		if n.direct+1 < t.round {
 			n.missed |= 1
 		}
+		n.record.add(n.missed&1 != 0 || waits(n.state))
 		t.maybeReturn(n)
 		padded := n.missed != 0 || t.round%silentRounds == 1
 		probes = append(probes, Probe{Node: n.ID, Padded: padded, round: t.round, sent: now})
@@ -127,6 +129,7 @@ func (t *Table) Answered(now time.Duration, p Probe, state *nodev1.PeerState) {
 	if p.round >= n.heard {
 		if state.GetProcess() != n.state.GetProcess() {
 			n.missed &= 1 // older misses say nothing about this process, but the next probes must still be padded
+			n.record = newRecord()
 		}
 		n.heard, n.state = p.round, state
 	}

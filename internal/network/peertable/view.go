@@ -81,8 +81,9 @@ func (v *View) late(node, voter uint64) bool {
 }
 
 // Waits reports whether a node says that it cannot promptly store an entry or a vote.
-func (v *View) Waits(node uint64) bool {
-	s := v.State(node)
+func (v *View) Waits(node uint64) bool { return waits(v.State(node)) }
+
+func waits(s *nodev1.PeerState) bool {
 	return s.GetDiskStalled() || s.GetDelayUs() >= uint64(ProbeInterval.Microseconds())
 }
 

@@ -125,6 +125,7 @@ var rules = []struct {
 	{NetworkFault, "link-slow", linkSlow.find},
 	{NetworkFault, "link-lossy", linkLossy.find},
 	{NetworkFault, "link-unanswered", noAnswers.find},
+	{NetworkFault, "link-late", lateLinks},
 	{NetworkFault, "gateway-link", faultyGatewayLinks},
 	{DiskFault, "writes-failing", eachNode(writesFailing)},
 	{DiskFault, "disk-full", eachNode(diskFull)},

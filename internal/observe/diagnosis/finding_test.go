@@ -115,6 +115,8 @@ func TestFindings(t *testing.T) {
 			"warning data-lost: "},
 		{"sole relay", func(f *fixture) { f.fail(1, 2, unreachable, false); f.fail(2, 1, unreachable, false) },
 			atRisk + "warning network-fault: node show n1"},
+		{"late link", func(f *fixture) { f.link(1, 3).Standing = placementv1.LinkStanding_LINK_STANDING_LATE },
+			atRisk + "warning network-fault: cluster status --wait 1m"},
 		{"no quorum", func(f *fixture) { f.kill(2); f.kill(3); f.nodes[0].NotReady = "no leader" },
 			"critical shard-unavailable: shard show 1; critical node-down: node show n2; " +
 				"critical node-down: node show n3"},

@@ -296,6 +296,21 @@ func (s *State) linkFinding(sample edge, from, to []node) Finding {
 	return f
 }
 
+// lateLinks reports the late links that degrade the cluster, unless another finding gives a likely cause.
+func lateLinks(s *State) []Finding {
+	links := health.NewCluster(s.Cluster.Map, s.Cluster.Nodes).LateLinks()
+	explained := s.nodes(func(n node) bool { return s.slownessOf(n) != nil || n.status.GetNotReady() != "" })
+	if len(links) == 0 || len(explained) > 0 || len(s.edges()) > 0 {
+		return nil
+	}
+	return []Finding{{
+		Severity: Warning, Cause: "Probes have been late in the last 30 s on these links: " + listNames(links) + ".",
+		Advice: "If a fault has just been repaired, wait. Otherwise look for lost packets, or for a node that the " +
+			"links have in common and that pauses or waits for its disk.",
+		Commands: []string{command("cluster status", "--wait 1m")},
+	}}
+}
+
 // wrongKeys reports the nodes whose cluster key differs from that of the majority.
 func wrongKeys(s *State) []Finding {
 	odd := s.nodes(func(n node) bool { return n.status.GetKeyDiffers() })

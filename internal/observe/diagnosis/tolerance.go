@@ -57,9 +57,9 @@ func noFaultTolerance(s *State) []Finding {
 		f.Advice = "Add nodes to that region, pin its names to a larger one, or give them the survival goal region."
 		f.Commands = []string{command("pin ls", "")}
 	default:
-		f.Cause = fmt.Sprintf("One more failure could stop %s, because only one node relays for a failed link.",
-			listShards(h.ShardsAtRisk, h.Shards))
-		f.Advice = "Stop no node until the link is repaired."
+		f.Cause = fmt.Sprintf("One more failure could stop %s, because a link between their voters has been "+
+			"late, or depends on a single relay.", listShards(h.ShardsAtRisk, h.Shards))
+		f.Advice = "Stop no node until the other findings are resolved."
 	}
 	if shrinks && placement.PausedBy(m) == "" {
 		f.Advice += fmt.Sprintf(" The shards drop the replicas of a node that has been down for %v.",

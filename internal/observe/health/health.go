@@ -2,7 +2,8 @@
 // CLI and the metrics only display its result.
 //
 // The evaluation is a pure function and needs no quorum. It errs towards the worse state: a voter counts only if
-// both its leader and its own node confirm that it is up to date.
+// both its leader and its own node confirm that it is up to date. One sample cannot show that a link works, so links
+// are judged by the standing that their two ends have recorded. Package stoprule uses the same judgement.
 package health
 
 import (
@@ -57,6 +58,8 @@ type Cluster struct {
 	// that only one node can bridge.
 	failedLinks []pair
 	soleRelays  map[pair]uint64
+	// standings has the links between running nodes that are neither steady nor bridged by a relay.
+	standings map[pair]placementv1.LinkStanding
 }
 
 // NewCluster takes the same arguments as Evaluate.
@@ -71,7 +74,7 @@ func NewCluster(m *placementv1.Map, nodes []*placementv1.NodeStatus) *Cluster {
 			c.replicas[replicaKey{r.Shard, r.Replica}] = r
 		}
 	}
-	c.findFailedLinks()
+	c.judgeLinks()
 	return c
 }
 

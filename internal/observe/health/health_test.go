@@ -46,6 +46,11 @@ func (f fixture) cut(from, to uint64) {
 		&placementv1.Link{Node: to, Failure: placementv1.LinkFailure_LINK_FAILURE_UNREACHABLE})
 }
 
+// doubt sets the standing of one node's link to another.
+func (f fixture) doubt(from, to uint64, standing placementv1.LinkStanding) {
+	f.nodes[from-1].Links = append(f.nodes[from-1].Links, &placementv1.Link{Node: to, Standing: standing})
+}
+
 func TestEvaluate(t *testing.T) {
 	const (
 		under   = "DEGRADED serving; 1 of 2 shards are under-replicated: 1"
@@ -91,6 +96,9 @@ func TestEvaluate(t *testing.T) {
 		{"link down", func(f fixture) { f.cut(2, 1) },
 			"DEGRADED serving; 1 of 3 links between nodes are down: n1 to n2"},
 		{"link to a node that has just started", func(f fixture) { f.cut(2, 1); f.nodes[0].UptimeMs = 900 }, healthy},
+		{"late link", func(f fixture) { f.doubt(3, 1, late) },
+			"DEGRADED serving; 1 of 3 links between nodes have been late: n1 to n3"},
+		{"untested link", func(f fixture) { f.doubt(3, 1, untested) }, healthy},
 		{"disk full", func(f fixture) { f.nodes[1].LowOnSpace = true },
 			"DEGRADED serving; 1 of 3 nodes have a nearly full disk: n2"},
 		{"node not ready", func(f fixture) { f.nodes[1].NotReady = "stopping" },
@@ -144,6 +152,16 @@ func TestSoleRelayIsARisk(t *testing.T) {
 	f.cut(4, 2)
 	if got := Evaluate(f.m, f.nodes).Health.ShardsAtRisk; len(got) != 2 {
 		t.Errorf("with one usable relay: got %v, want both shards", got)
+	}
+}
+
+func TestLateLinkIsARisk(t *testing.T) {
+	for standing, want := range map[placementv1.LinkStanding]int{untested: 0, late: 2} {
+		f := newFixture()
+		f.doubt(1, 3, standing)
+		if got := Evaluate(f.m, f.nodes).Health.ShardsAtRisk; len(got) != want {
+			t.Errorf("%v: got the shards %v at risk, want %d", standing, got, want)
+		}
 	}
 }
 

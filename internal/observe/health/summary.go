@@ -33,11 +33,13 @@ func (c *Cluster) summarize(region string, shards []*placementv1.ShardHealth) *p
 	case len(findings) > 0:
 		findings = append(findings, "those shards own no names")
 	}
+	links := h.Nodes * (h.Nodes - 1) / 2
 	findings = slices.Concat(findings,
 		finding(h.NodesDown, h.Nodes, "nodes are down"),
 		finding(h.NodesLowOnSpace, h.Nodes, "nodes have a nearly full disk"),
 		finding(notReady, h.Nodes, "nodes are not ready"),
-		finding(c.linksDown(region), h.Nodes*(h.Nodes-1)/2, "links between nodes are down"),
+		finding(c.describeLinks(c.failedLinks, region), links, "links between nodes are down"),
+		finding(c.describeLinks(c.linksWith(late), region), links, "links between nodes have been late"),
 		finding(h.ShardsUnderReplicated, h.Shards, "shards are under-replicated"),
 		finding(h.ShardsLagging, h.Shards, "shards have a lagging replica"),
 		c.missingRedundancy(h, shards))

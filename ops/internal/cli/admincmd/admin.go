@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/mortise-lock/mortise/internal/observe/health"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/ops/internal/cli"
 	"github.com/mortise-lock/mortise/placement"
@@ -45,6 +46,17 @@ func (a app) placement(ctx context.Context) (placementState, error) {
 		}
 		if err := a.Sleep(ctx, cli.PollInterval/10); err != nil {
 			return placementState{}, err
+		}
+	}
+}
+
+// judgeLinks withdraws the driver's verdict that a node is safe to stop if the remaining quorum lacks steady links,
+// which the driver's load reports do not show.
+func (p placementState) judgeLinks(st *placementv1.ClusterStatusResponse) {
+	c := health.NewCluster(st.Map, st.Nodes)
+	for _, n := range p.PlacementStatusResponse.GetNodes() {
+		if n.SafeToStop && c.NeededForLinks(n.Node) {
+			n.SafeToStop, n.UnsafeReason = false, "the links between the other voters are down, late or untested"
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package admincmd
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -31,7 +32,8 @@ func newClusterStatus(a app) *cobra.Command {
 
   healthy      every node is ready and every replica is up to date
   degraded     all locks are served, but a node is down, not ready or full, a link
-               is down, or a shard lacks redundancy or has a lagging replica
+               is down or has been late in the last 30s, or a shard lacks
+               redundancy or has a lagging replica
   unavailable  the meta shard or a shard with locks has no leader or no quorum
 
 Unavailable exits with 69; degraded with 0, or after --wait with 3. A paused
@@ -39,6 +41,9 @@ balancer is reported but does not change the state. Holds and waiters are counte
 only in shards with a leader; shards_without_leader lists the others.
 shards_without_quorum lists those with a leader but no quorum of up-to-date
 replicas.
+
+--wait also waits until a node that has just started has answered its peers in time
+for 5s, and exits with 3 if it has not.
 
 Pins with the survival goal region are listed, with whether it is met now. A pending
 migration does not change the state either.
@@ -60,7 +65,7 @@ Loads, the balancer and running operators need a leader of the meta shard.
 			} else if st.Health.State != placementv1.HealthState_HEALTH_STATE_HEALTHY {
 				return st.Health.Summary, nil
 			}
-			return health.StartingGateway(st), nil
+			return cmp.Or(untestedLinks(st), health.StartingGateway(st)), nil
 		})
 		if err == nil {
 			err = only.check(st.Map)
@@ -77,9 +82,20 @@ Loads, the balancer and running operators need a leader of the meta shard.
 				len(h.ShardsWithoutLeader)+len(h.ShardsWithoutQuorum), h.Shards)
 		case a.Waits() && h.State != placementv1.HealthState_HEALTH_STATE_HEALTHY:
 			return cli.Errorf(cli.Degraded, next, "the cluster is still degraded after %v", a.WaitLimit())
+		case a.Waits() && untestedLinks(st) != "":
+			return cli.Errorf(cli.Degraded, next, "after %v, %s", a.WaitLimit(), untestedLinks(st))
 		}
 		return nil
 	})
+}
+
+// untestedLinks describes the links that are too new for the next step of a rolling restart, or returns "".
+func untestedLinks(st *placementv1.ClusterStatusResponse) string {
+	links := health.NewCluster(st.Map, st.Nodes).UntestedLinks()
+	if len(links) == 0 {
+		return ""
+	}
+	return "the links of a node that has just started are still being tested, such as " + links[0]
 }
 
 // holdCounts formats the number of holds and waiters, which is known only for shards with a leader.

@@ -68,6 +68,7 @@ func (n statusNodeRow) note() string {
 func statusNodeRows(
 	st *placementv1.ClusterStatusResponse, p placementState, loads *placementv1.LoadsResponse, only *regionFilter,
 ) (rows []statusNodeRow) {
+	p.judgeLinks(st)
 	rates := map[uint64]*placementv1.Rates{}
 	for _, l := range loads.GetNodes() {
 		rates[l.Node] = l.Minute

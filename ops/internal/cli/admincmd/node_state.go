@@ -127,9 +127,9 @@ func newNodeDrain(a app) *cobra.Command {
 leaders or replicas until 'mortise node undrain'.
 
 Reports whether the node is safe to stop: it leads no shard, and each of its shards
-has a quorum without it. Use --wait, or repeat the command, to check again. A
-drained node may be down for six times the balancer's replace-after period before
-its replicas are replaced. Without a drain, that can start after 20 s.
+has a quorum with steady links without it. Use --wait, or repeat the command, to
+check again. A drained node may be down for six times the balancer's replace-after
+period before its replicas are replaced. Without a drain, that can start after 20 s.
 ` + cli.ExitCodes(66, 69),
 		Args: cli.ExactArgs(1, "one node"),
 	}
@@ -143,6 +143,13 @@ func (a app) drain(ctx context.Context, p placementState, n *placementv1.Node) e
 		plan += "; its decommission will be cancelled"
 	}
 	pending := func(p placementState) string {
+		if p.node(n.Id).GetSafeToStop() {
+			st, err := a.ClusterStatus(ctx)
+			if err != nil {
+				return "the links of the other nodes are unknown: " + err.Error()
+			}
+			p.judgeLinks(st)
+		}
 		switch r := p.node(n.Id); {
 		case r.GetLeaders() > 0:
 			return n.Name + " still leads " + cli.Plural(r.Leaders, "shard")

@@ -75,6 +75,59 @@ func (MemoryPressure) EnumDescriptor() ([]byte, []int) {
 	return file_mortise_placement_v1_diagnosis_proto_rawDescGZIP(), []int{0}
 }
 
+// LinkStanding says whether a quorum can count on a link, judging by the probes of the last 30 s.
+type LinkStanding int32
+
+const (
+	// The link is steady: the node has been answering in time for at least 5 s.
+	LinkStanding_LINK_STANDING_UNSPECIFIED LinkStanding = 0
+	// One of the two ends has just started.
+	LinkStanding_LINK_STANDING_UNTESTED LinkStanding = 1
+	// The node has recently been late, or has reported that it waits for its disk or its CPU.
+	LinkStanding_LINK_STANDING_LATE LinkStanding = 2
+)
+
+// Enum value maps for LinkStanding.
+var (
+	LinkStanding_name = map[int32]string{
+		0: "LINK_STANDING_UNSPECIFIED",
+		1: "LINK_STANDING_UNTESTED",
+		2: "LINK_STANDING_LATE",
+	}
+	LinkStanding_value = map[string]int32{
+		"LINK_STANDING_UNSPECIFIED": 0,
+		"LINK_STANDING_UNTESTED":    1,
+		"LINK_STANDING_LATE":        2,
+	}
+)
+
+func (x LinkStanding) Enum() *LinkStanding {
+	p := new(LinkStanding)
+	*p = x
+	return p
+}
+
+func (x LinkStanding) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (LinkStanding) Descriptor() protoreflect.EnumDescriptor {
+	return file_mortise_placement_v1_diagnosis_proto_enumTypes[1].Descriptor()
+}
+
+func (LinkStanding) Type() protoreflect.EnumType {
+	return &file_mortise_placement_v1_diagnosis_proto_enumTypes[1]
+}
+
+func (x LinkStanding) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use LinkStanding.Descriptor instead.
+func (LinkStanding) EnumDescriptor() ([]byte, []int) {
+	return file_mortise_placement_v1_diagnosis_proto_rawDescGZIP(), []int{1}
+}
+
 // LinkFailure is the step at which a new connection to a node fails.
 type LinkFailure int32
 
@@ -126,11 +179,11 @@ func (x LinkFailure) String() string {
 }
 
 func (LinkFailure) Descriptor() protoreflect.EnumDescriptor {
-	return file_mortise_placement_v1_diagnosis_proto_enumTypes[1].Descriptor()
+	return file_mortise_placement_v1_diagnosis_proto_enumTypes[2].Descriptor()
 }
 
 func (LinkFailure) Type() protoreflect.EnumType {
-	return &file_mortise_placement_v1_diagnosis_proto_enumTypes[1]
+	return &file_mortise_placement_v1_diagnosis_proto_enumTypes[2]
 }
 
 func (x LinkFailure) Number() protoreflect.EnumNumber {
@@ -139,7 +192,7 @@ func (x LinkFailure) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use LinkFailure.Descriptor instead.
 func (LinkFailure) EnumDescriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_diagnosis_proto_rawDescGZIP(), []int{1}
+	return file_mortise_placement_v1_diagnosis_proto_rawDescGZIP(), []int{2}
 }
 
 // SlowResource is the resource that accounts for the delay of a slow node.
@@ -179,11 +232,11 @@ func (x SlowResource) String() string {
 }
 
 func (SlowResource) Descriptor() protoreflect.EnumDescriptor {
-	return file_mortise_placement_v1_diagnosis_proto_enumTypes[2].Descriptor()
+	return file_mortise_placement_v1_diagnosis_proto_enumTypes[3].Descriptor()
 }
 
 func (SlowResource) Type() protoreflect.EnumType {
-	return &file_mortise_placement_v1_diagnosis_proto_enumTypes[2]
+	return &file_mortise_placement_v1_diagnosis_proto_enumTypes[3]
 }
 
 func (x SlowResource) Number() protoreflect.EnumNumber {
@@ -192,7 +245,7 @@ func (x SlowResource) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use SlowResource.Descriptor instead.
 func (SlowResource) EnumDescriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_diagnosis_proto_rawDescGZIP(), []int{2}
+	return file_mortise_placement_v1_diagnosis_proto_rawDescGZIP(), []int{3}
 }
 
 // Certificate describes the certificate that expires first in one of a server's TLS files.
@@ -712,7 +765,8 @@ type Link struct {
 	// The node's last beacon; set only with a failure, or if the node is slow.
 	Beacon *Beacon `protobuf:"bytes,10,opt,name=beacon,proto3" json:"beacon,omitempty"`
 	// The fatal error that the node has reported to this one, unless it has run since.
-	ExitReason    string `protobuf:"bytes,11,opt,name=exit_reason,json=exitReason,proto3" json:"exit_reason,omitempty"`
+	ExitReason    string       `protobuf:"bytes,11,opt,name=exit_reason,json=exitReason,proto3" json:"exit_reason,omitempty"`
+	Standing      LinkStanding `protobuf:"varint,130,opt,name=standing,proto3,enum=mortise.placement.v1.LinkStanding" json:"standing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -822,6 +876,13 @@ func (x *Link) GetExitReason() string {
 		return x.ExitReason
 	}
 	return ""
+}
+
+func (x *Link) GetStanding() LinkStanding {
+	if x != nil {
+		return x.Standing
+	}
+	return LinkStanding_LINK_STANDING_UNSPECIFIED
 }
 
 // Beacon is the datagram that a node sends to the gossip port of every other node, once a second. It serves
@@ -1570,7 +1631,7 @@ const file_mortise_placement_v1_diagnosis_proto_rawDesc = "" +
 	"\aaccount\x18\x05 \x01(\tR\aaccount\x12!\n" +
 	"\faccount_used\x18\x06 \x01(\x03R\vaccountUsed\x12\x15\n" +
 	"\x06age_ms\x18\a \x01(\x04R\x05ageMs\x12\x18\n" +
-	"\adenials\x18\b \x01(\x04R\adenials\"\x9a\x03\n" +
+	"\adenials\x18\b \x01(\x04R\adenials\"\xdb\x03\n" +
 	"\x04Link\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12;\n" +
 	"\afailure\x18\x02 \x01(\x0e2!.mortise.placement.v1.LinkFailureR\afailure\x12\x14\n" +
@@ -1585,7 +1646,8 @@ const file_mortise_placement_v1_diagnosis_proto_rawDesc = "" +
 	"\x06beacon\x18\n" +
 	" \x01(\v2\x1c.mortise.placement.v1.BeaconR\x06beacon\x12\x1f\n" +
 	"\vexit_reason\x18\v \x01(\tR\n" +
-	"exitReasonB\x12\n" +
+	"exitReason\x12?\n" +
+	"\bstanding\x18\x82\x01 \x01(\x0e2\".mortise.placement.v1.LinkStandingR\bstandingB\x12\n" +
 	"\x10_clock_offset_ms\"\xc0\x02\n" +
 	"\x06Beacon\x12\x1d\n" +
 	"\n" +
@@ -1655,7 +1717,11 @@ const file_mortise_placement_v1_diagnosis_proto_rawDesc = "" +
 	"\x0eMemoryPressure\x12\x1f\n" +
 	"\x1bMEMORY_PRESSURE_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14MEMORY_PRESSURE_HIGH\x10\x01\x12\x1c\n" +
-	"\x18MEMORY_PRESSURE_CRITICAL\x10\x02*\xcf\x01\n" +
+	"\x18MEMORY_PRESSURE_CRITICAL\x10\x02*a\n" +
+	"\fLinkStanding\x12\x1d\n" +
+	"\x19LINK_STANDING_UNSPECIFIED\x10\x00\x12\x1a\n" +
+	"\x16LINK_STANDING_UNTESTED\x10\x01\x12\x16\n" +
+	"\x12LINK_STANDING_LATE\x10\x02*\xcf\x01\n" +
 	"\vLinkFailure\x12\x1c\n" +
 	"\x18LINK_FAILURE_UNSPECIFIED\x10\x00\x12\x1b\n" +
 	"\x17LINK_FAILURE_UNRESOLVED\x10\x01\x12\x1c\n" +
@@ -1682,49 +1748,51 @@ func file_mortise_placement_v1_diagnosis_proto_rawDescGZIP() []byte {
 	return file_mortise_placement_v1_diagnosis_proto_rawDescData
 }
 
-var file_mortise_placement_v1_diagnosis_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
+var file_mortise_placement_v1_diagnosis_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
 var file_mortise_placement_v1_diagnosis_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_mortise_placement_v1_diagnosis_proto_goTypes = []any{
 	(MemoryPressure)(0),           // 0: mortise.placement.v1.MemoryPressure
-	(LinkFailure)(0),              // 1: mortise.placement.v1.LinkFailure
-	(SlowResource)(0),             // 2: mortise.placement.v1.SlowResource
-	(*Certificate)(nil),           // 3: mortise.placement.v1.Certificate
-	(*MemoryStatus)(nil),          // 4: mortise.placement.v1.MemoryStatus
-	(*ReplicaHash)(nil),           // 5: mortise.placement.v1.ReplicaHash
-	(*GetDebugFilesRequest)(nil),  // 6: mortise.placement.v1.GetDebugFilesRequest
-	(*GetDebugFilesResponse)(nil), // 7: mortise.placement.v1.GetDebugFilesResponse
-	(*ResourceUsage)(nil),         // 8: mortise.placement.v1.ResourceUsage
-	(*FullResource)(nil),          // 9: mortise.placement.v1.FullResource
-	(*Link)(nil),                  // 10: mortise.placement.v1.Link
-	(*Beacon)(nil),                // 11: mortise.placement.v1.Beacon
-	(*Slowness)(nil),              // 12: mortise.placement.v1.Slowness
-	(*Stranger)(nil),              // 13: mortise.placement.v1.Stranger
-	(*Refusal)(nil),               // 14: mortise.placement.v1.Refusal
-	(*ProcessStatus)(nil),         // 15: mortise.placement.v1.ProcessStatus
-	(*GatewayStatus)(nil),         // 16: mortise.placement.v1.GatewayStatus
-	(*FailureStreak)(nil),         // 17: mortise.placement.v1.FailureStreak
-	nil,                           // 18: mortise.placement.v1.GetDebugFilesResponse.FilesEntry
+	(LinkStanding)(0),             // 1: mortise.placement.v1.LinkStanding
+	(LinkFailure)(0),              // 2: mortise.placement.v1.LinkFailure
+	(SlowResource)(0),             // 3: mortise.placement.v1.SlowResource
+	(*Certificate)(nil),           // 4: mortise.placement.v1.Certificate
+	(*MemoryStatus)(nil),          // 5: mortise.placement.v1.MemoryStatus
+	(*ReplicaHash)(nil),           // 6: mortise.placement.v1.ReplicaHash
+	(*GetDebugFilesRequest)(nil),  // 7: mortise.placement.v1.GetDebugFilesRequest
+	(*GetDebugFilesResponse)(nil), // 8: mortise.placement.v1.GetDebugFilesResponse
+	(*ResourceUsage)(nil),         // 9: mortise.placement.v1.ResourceUsage
+	(*FullResource)(nil),          // 10: mortise.placement.v1.FullResource
+	(*Link)(nil),                  // 11: mortise.placement.v1.Link
+	(*Beacon)(nil),                // 12: mortise.placement.v1.Beacon
+	(*Slowness)(nil),              // 13: mortise.placement.v1.Slowness
+	(*Stranger)(nil),              // 14: mortise.placement.v1.Stranger
+	(*Refusal)(nil),               // 15: mortise.placement.v1.Refusal
+	(*ProcessStatus)(nil),         // 16: mortise.placement.v1.ProcessStatus
+	(*GatewayStatus)(nil),         // 17: mortise.placement.v1.GatewayStatus
+	(*FailureStreak)(nil),         // 18: mortise.placement.v1.FailureStreak
+	nil,                           // 19: mortise.placement.v1.GetDebugFilesResponse.FilesEntry
 }
 var file_mortise_placement_v1_diagnosis_proto_depIdxs = []int32{
 	0,  // 0: mortise.placement.v1.MemoryStatus.pressure:type_name -> mortise.placement.v1.MemoryPressure
-	18, // 1: mortise.placement.v1.GetDebugFilesResponse.files:type_name -> mortise.placement.v1.GetDebugFilesResponse.FilesEntry
-	1,  // 2: mortise.placement.v1.Link.failure:type_name -> mortise.placement.v1.LinkFailure
-	11, // 3: mortise.placement.v1.Link.beacon:type_name -> mortise.placement.v1.Beacon
-	3,  // 4: mortise.placement.v1.Beacon.certificates:type_name -> mortise.placement.v1.Certificate
-	10, // 5: mortise.placement.v1.Beacon.link:type_name -> mortise.placement.v1.Link
-	12, // 6: mortise.placement.v1.Beacon.slowness:type_name -> mortise.placement.v1.Slowness
-	2,  // 7: mortise.placement.v1.Slowness.resource:type_name -> mortise.placement.v1.SlowResource
-	15, // 8: mortise.placement.v1.GatewayStatus.process:type_name -> mortise.placement.v1.ProcessStatus
-	3,  // 9: mortise.placement.v1.GatewayStatus.certificates:type_name -> mortise.placement.v1.Certificate
-	10, // 10: mortise.placement.v1.GatewayStatus.failed_links:type_name -> mortise.placement.v1.Link
-	9,  // 11: mortise.placement.v1.GatewayStatus.full_resources:type_name -> mortise.placement.v1.FullResource
-	8,  // 12: mortise.placement.v1.GatewayStatus.resources:type_name -> mortise.placement.v1.ResourceUsage
-	17, // 13: mortise.placement.v1.GatewayStatus.failures:type_name -> mortise.placement.v1.FailureStreak
-	14, // [14:14] is the sub-list for method output_type
-	14, // [14:14] is the sub-list for method input_type
-	14, // [14:14] is the sub-list for extension type_name
-	14, // [14:14] is the sub-list for extension extendee
-	0,  // [0:14] is the sub-list for field type_name
+	19, // 1: mortise.placement.v1.GetDebugFilesResponse.files:type_name -> mortise.placement.v1.GetDebugFilesResponse.FilesEntry
+	2,  // 2: mortise.placement.v1.Link.failure:type_name -> mortise.placement.v1.LinkFailure
+	12, // 3: mortise.placement.v1.Link.beacon:type_name -> mortise.placement.v1.Beacon
+	1,  // 4: mortise.placement.v1.Link.standing:type_name -> mortise.placement.v1.LinkStanding
+	4,  // 5: mortise.placement.v1.Beacon.certificates:type_name -> mortise.placement.v1.Certificate
+	11, // 6: mortise.placement.v1.Beacon.link:type_name -> mortise.placement.v1.Link
+	13, // 7: mortise.placement.v1.Beacon.slowness:type_name -> mortise.placement.v1.Slowness
+	3,  // 8: mortise.placement.v1.Slowness.resource:type_name -> mortise.placement.v1.SlowResource
+	16, // 9: mortise.placement.v1.GatewayStatus.process:type_name -> mortise.placement.v1.ProcessStatus
+	4,  // 10: mortise.placement.v1.GatewayStatus.certificates:type_name -> mortise.placement.v1.Certificate
+	11, // 11: mortise.placement.v1.GatewayStatus.failed_links:type_name -> mortise.placement.v1.Link
+	10, // 12: mortise.placement.v1.GatewayStatus.full_resources:type_name -> mortise.placement.v1.FullResource
+	9,  // 13: mortise.placement.v1.GatewayStatus.resources:type_name -> mortise.placement.v1.ResourceUsage
+	18, // 14: mortise.placement.v1.GatewayStatus.failures:type_name -> mortise.placement.v1.FailureStreak
+	15, // [15:15] is the sub-list for method output_type
+	15, // [15:15] is the sub-list for method input_type
+	15, // [15:15] is the sub-list for extension type_name
+	15, // [15:15] is the sub-list for extension extendee
+	0,  // [0:15] is the sub-list for field type_name
 }
 
 func init() { file_mortise_placement_v1_diagnosis_proto_init() }
@@ -1739,7 +1807,7 @@ func file_mortise_placement_v1_diagnosis_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_placement_v1_diagnosis_proto_rawDesc), len(file_mortise_placement_v1_diagnosis_proto_rawDesc)),
-			NumEnums:      3,
+			NumEnums:      4,
 			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   0,
