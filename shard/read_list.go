@@ -28,6 +28,8 @@ type Listing struct {
 	WithWaiters bool
 	// Session, if set, likewise restricts it to the locks that the session holds or waits for.
 	Session *SessionID
+	// ReservedBy, if not 0, restricts it to the locks with a running reservation or minimum hold of that owner.
+	ReservedBy Owner
 	// Order selects which locks come first. Only ByName has further pages.
 	Order Order
 
@@ -114,7 +116,7 @@ func (m *Machine) ScanListing(x *Listing, limit int) (done bool) {
 			continue
 		}
 		v, inUse := m.logicalLock(l)
-		if !inUse {
+		if !inUse || !m.matchesOwner(x, &v) {
 			continue
 		}
 		if x.Session != nil {
@@ -138,6 +140,21 @@ func (m *Machine) ScanListing(x *Listing, limit int) (done bool) {
 	return x.next >= m.locks.End()
 }
 
+// matchesOwner reports whether a lock satisfies x.ReservedBy.
+func (m *Machine) matchesOwner(x *Listing, v *lockState) bool {
+	if x.ReservedBy == 0 {
+		return true
+	}
+	if r := m.runningReservation(v); r != nil {
+		return r.owner == x.ReservedBy
+	}
+	if v.holder == none {
+		return v.delay.minHold > 0 && v.delay.until > m.time && v.delay.owner == x.ReservedBy
+	}
+	a := m.acqs.At(v.holder)
+	return a.at+m.optionsOf(v.holder).minHold > m.time && m.regs.At(a.reg).session.Owner() == x.ReservedBy
+}
+
 // Scanned returns the number of records that x has visited.
 func (x *Listing) Scanned() int { return int(x.next) - 1 + x.searched }
 
@@ -156,7 +173,8 @@ func (m *Machine) ListingPage(x *Listing) (locks []LockView, lastName string, ha
 		if h == none {
 			continue
 		}
-		if _, inUse := m.logicalLock(m.locks.At(h)); inUse {
+		// The lock may have passed to another owner since the scan, and an admin may release whatever is listed.
+		if v, inUse := m.logicalLock(m.locks.At(h)); inUse && m.matchesOwner(x, &v) {
 			locks = append(locks, m.describeListed(name, m.locks.At(h), x.Session))
 		}
 	}
@@ -197,7 +215,7 @@ func (m *Machine) describeListed(name string, l *lockRec, session *SessionID) Lo
 // After returns a new scan with the same filter and page size that starts after name.
 func (x *Listing) After(name string) *Listing {
 	next := NewListing(string(x.prefix), name, x.max)
-	next.WithWaiters, next.Session = x.WithWaiters, x.Session
+	next.WithWaiters, next.Session, next.ReservedBy = x.WithWaiters, x.Session, x.ReservedBy
 	return next
 }
 

@@ -116,3 +116,47 @@ func TestRecoveredClaim(t *testing.T) {
 		t.Errorf("got %+v, want token 1000", res)
 	}
 }
+
+func TestListReservedBy(t *testing.T) {
+	r, ann, bob := newRig(t), OwnerOf("ann"), OwnerOf("bob")
+	regs := map[Owner]Registration{
+		ann: r.registerSession(NewSessionID(ann, 1, 1), "web"), bob: r.registerSession(NewSessionID(bob, 2, 2), "web"),
+	}
+	seq := uint64(0)
+	take := func(owner Owner, name string, o testOptions, release bool) Token {
+		seq++
+		c := acquireWith(regs[owner], seq, o)
+		c.Name = name
+		token := r.do(c).Token
+		if release {
+			r.do(Command{Kind: KindRelease, Name: name, Token: token})
+		}
+		return token
+	}
+	reserve, minHold := testOptions{key: 7, minHold: 60e9}, testOptions{minHold: 60e9}
+	take(ann, "claimed", testOptions{key: 7, claim: take(ann, "claimed", reserve, true)}, false)
+	take(ann, "held", minHold, false)
+	take(ann, "released", minHold, true)
+	take(ann, "reserved", reserve, true)
+	taken := take(ann, "taken over", reserve, true)
+	take(ann, "plain", testOptions{}, false)
+	take(ann, "elapsed", testOptions{minHold: 1e9}, false)
+	take(bob, "other held", minHold, false)
+	take(bob, "other released", minHold, true)
+	r.time += 2e9
+	take(bob, "other reserved", reserve, true)
+
+	x := NewListing("", "", 100)
+	x.ReservedBy = ann
+	r.m.ScanListing(x, 100)
+	r.do(Command{Kind: KindForceRelease, Name: "taken over", Token: taken})
+	take(bob, "taken over", reserve, true)
+	var got []string
+	locks, _, _ := r.m.ListingPage(x)
+	for _, l := range locks {
+		got = append(got, l.Name)
+	}
+	if want := "[claimed held released reserved]"; fmt.Sprint(got) != want {
+		t.Errorf("got %v, want %s", got, want)
+	}
+}

@@ -32,7 +32,7 @@ func listLocks(cl *call, r *lockv1.ListRequest) *lockv1.Failure {
 		return f
 	}
 	p := newLockPage(r.Prefix, after, size)
-	p.withWaiters = r.WithWaiters
+	p.withWaiters, p.reservedBy = r.WithWaiters, shard.OwnerOf(r.ReservedBy)
 	if r.Order != lockv1.ListOrder_LIST_ORDER_UNSPECIFIED {
 		return listRanked(cl, r, p)
 	}
@@ -93,6 +93,7 @@ type lockPage struct {
 	refills     int
 	withWaiters bool
 	session     []byte
+	reservedBy  shard.Owner
 }
 
 func newLockPage(prefix, after string, size int) *lockPage {
@@ -112,6 +113,7 @@ func (p *lockPage) quota(shards int) int { return min((2*p.size/shards+8)<<(2*p.
 func (p *lockPage) request(q *nodev1.Request, quota int) {
 	q.Op = &nodev1.Request_List{List: &nodev1.List{
 		Prefix: p.names.Prefix, After: p.after, Max: uint32(quota), WithWaiters: p.withWaiters, Session: p.session,
+		ReservedBy: uint64(p.reservedBy),
 	}}
 }
 

@@ -136,6 +136,7 @@ func clip(s string) string {
 var grpcOnly = []protoreflect.FullName{
 	"mortise.lock.v1.ListRequest.with_waiters", "mortise.lock.v1.ListRequest.session",
 	"mortise.lock.v1.ListRequest.order", "mortise.lock.v1.ListSessionsRequest.id",
+	"mortise.lock.v1.ListRequest.reserved_by",
 }
 
 // inlined is the name of the field whose own fields are members of the request's object.

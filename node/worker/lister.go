@@ -64,6 +64,7 @@ func (ls *lister) advance(rd *scheduledRead) (done bool) {
 			rd.list.cursor.Session = new(shard.SessionID(q.Session))
 		}
 		rd.list.cursor.WithWaiters, rd.list.cursor.Order = q.WithWaiters, shard.Order(q.Order)
+		rd.list.cursor.ReservedBy = shard.Owner(q.ReservedBy)
 		if !ls.checkOwnership(rd.list) {
 			return true
 		}

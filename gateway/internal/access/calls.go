@@ -119,7 +119,7 @@ func (c call) list(ctx context.Context) (proto.Message, error) {
 		}
 		c.req = &lockv1.ListRequest{
 			Prefix: prefix, PageToken: req.PageToken, PageSize: new(size - uint32(len(page.Locks))),
-			WithWaiters: req.WithWaiters, Session: req.Session,
+			WithWaiters: req.WithWaiters, Session: req.Session, ReservedBy: req.ReservedBy,
 		}
 		resp, err := c.forward(ctx)
 		if err != nil {

@@ -97,7 +97,8 @@ func newPolicyRevoke(a app) *cobra.Command {
 			mortise policy revoke --oidc corp:sub=alice`) +
 			`Adds credentials to the policy's deny list, which also binds superusers. Their streams
 end at once, and their locks expire within one session TTL unless the client has
-another credential of its identity. Each flag can be repeated.
+another credential of its identity. Each flag can be repeated. Reservations and
+minimum holds remain; end them with 'mortise lock release --reserved-by'.
 
 --certificate and --key-hash revoke one key, so a new certificate with the same name
 is accepted. They also apply to nodes and gateways: replace a server's certificate

@@ -15,23 +15,38 @@ func newLockRelease(a app) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "release --force --reason TEXT NAME",
 		Short: "Force-release a lock held by another client",
-		Long: cli.Example("mortise lock release --force --reason 'worker 17 is gone' invoice/7") +
+		Long: cli.Example(`
+			mortise lock release --force --reason 'worker 17 is gone' invoice/7
+			mortise lock release --force --reason leaked --reserved-by payouts ""`) +
 			`Lists the lock's current holds (at most 1,000), asks for confirmation, and releases
 them. With --token, releases only that hold. Holds granted in the meantime are not
 affected. It also ends a minimum hold, even after the holder has released the lock.
 For a reserved lock, it ends the reservation and whichever claim then holds it.
 
+With --reserved-by, NAME is a prefix, and "" selects all locks. The command then ends
+every reservation and minimum hold of that identity, and the holds under them, one
+lock at a time. Its other holds are not affected. The identity of all superusers is
+"superuser".
+
 The holder is notified but may keep running; only a store that checks fencing tokens
 will reject its writes. The gateway logs the release and its reason as a warning
 with audit=true.
 ` + cli.ExitCodes(66, 69),
-		Args: cli.ExactArgs(1, "one name"),
+		Args: cli.ExactArgs(1, "one name or prefix"),
 	}
 	a.Complete(c, a.LockNames)
 	c.Flags().Bool("force", false, "acknowledge that the holder may still be running")
 	token := c.Flags().Uint64("token", 0, "release only the hold with this fencing token")
+	identity := c.Flags().String("reserved-by", "", "end all reservations and minimum holds of this `identity`")
 	flags := cli.ChangeFlags{Reason: cli.InAuditLog, NoResult: true}
 	a.Change(c, flags, func(ctx context.Context, args []string) error {
+		if c.Flags().Changed("reserved-by") {
+			if *identity == "" || *token != 0 {
+				return cli.Usagef("mortise lock release --help",
+					"--reserved-by needs an identity, and excludes --token")
+			}
+			return a.endReservationsOf(ctx, *identity, args[0])
+		}
 		l, err := a.Locks.Describe(ctx, &lockv1.DescribeRequest{Name: args[0]})
 		if err != nil {
 			return err

@@ -3356,7 +3356,9 @@ type ListRequest struct {
 	// List only the locks that the session with this SessionInfo.id holds or waits for. Each then has the session's own
 	// waits in its queue, and its own holds, if any, instead of the first holders.
 	Session string `protobuf:"bytes,80,opt,name=session,proto3" json:"session,omitempty"`
-	Prefix  string `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	// List only the locks with a running reservation or minimum hold of the identity with this name, held or not.
+	ReservedBy string `protobuf:"bytes,130,opt,name=reserved_by,json=reservedBy,proto3" json:"reserved_by,omitempty"`
+	Prefix     string `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
 	// The previous response's next_page_token; empty for the first page.
 	PageToken string `protobuf:"bytes,2,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	// 1 to 1,000; unset: 100.
@@ -3407,6 +3409,13 @@ func (x *ListRequest) GetWithWaiters() bool {
 func (x *ListRequest) GetSession() string {
 	if x != nil {
 		return x.Session
+	}
+	return ""
+}
+
+func (x *ListRequest) GetReservedBy() string {
+	if x != nil {
+		return x.ReservedBy
 	}
 	return ""
 }
@@ -4572,10 +4581,12 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\apermits\x18\x03 \x01(\rR\apermits\x12\x1d\n" +
 	"\n" +
 	"waiting_ms\x18\x04 \x01(\x04R\twaitingMs\x12\x18\n" +
-	"\asession\x18\x05 \x01(\tR\asession\"\xe3\x01\n" +
+	"\asession\x18\x05 \x01(\tR\asession\"\x85\x02\n" +
 	"\vListRequest\x12!\n" +
 	"\fwith_waiters\x18\x14 \x01(\bR\vwithWaiters\x12\x18\n" +
-	"\asession\x18P \x01(\tR\asession\x12\x16\n" +
+	"\asession\x18P \x01(\tR\asession\x12 \n" +
+	"\vreserved_by\x18\x82\x01 \x01(\tR\n" +
+	"reservedBy\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x1d\n" +
 	"\n" +
 	"page_token\x18\x02 \x01(\tR\tpageToken\x12 \n" +

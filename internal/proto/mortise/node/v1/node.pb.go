@@ -1831,7 +1831,9 @@ type List struct {
 	WithWaiters bool          `protobuf:"varint,20,opt,name=with_waiters,json=withWaiters,proto3" json:"with_waiters,omitempty"`
 	Session     []byte        `protobuf:"bytes,80,opt,name=session,proto3" json:"session,omitempty"`
 	Order       v11.ListOrder `protobuf:"varint,4,opt,name=order,proto3,enum=mortise.lock.v1.ListOrder" json:"order,omitempty"`
-	Prefix      string        `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	// The digest of ListRequest.reserved_by, as in a session ID, or 0.
+	ReservedBy uint64 `protobuf:"varint,130,opt,name=reserved_by,json=reservedBy,proto3" json:"reserved_by,omitempty"`
+	Prefix     string `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
 	// Names greater than this only.
 	After         string `protobuf:"bytes,2,opt,name=after,proto3" json:"after,omitempty"`
 	Max           uint32 `protobuf:"varint,3,opt,name=max,proto3" json:"max,omitempty"`
@@ -1888,6 +1890,13 @@ func (x *List) GetOrder() v11.ListOrder {
 		return x.Order
 	}
 	return v11.ListOrder(0)
+}
+
+func (x *List) GetReservedBy() uint64 {
+	if x != nil {
+		return x.ReservedBy
+	}
+	return 0
 }
 
 func (x *List) GetPrefix() string {
@@ -7396,11 +7405,13 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\bDescribe\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12\x17\n" +
-	"\await_ms\x18\x03 \x01(\x04R\x06waitMs\"\xb5\x01\n" +
+	"\await_ms\x18\x03 \x01(\x04R\x06waitMs\"\xd7\x01\n" +
 	"\x04List\x12!\n" +
 	"\fwith_waiters\x18\x14 \x01(\bR\vwithWaiters\x12\x18\n" +
 	"\asession\x18P \x01(\fR\asession\x120\n" +
-	"\x05order\x18\x04 \x01(\x0e2\x1a.mortise.lock.v1.ListOrderR\x05order\x12\x16\n" +
+	"\x05order\x18\x04 \x01(\x0e2\x1a.mortise.lock.v1.ListOrderR\x05order\x12 \n" +
+	"\vreserved_by\x18\x82\x01 \x01(\x04R\n" +
+	"reservedBy\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x14\n" +
 	"\x05after\x18\x02 \x01(\tR\x05after\x12\x10\n" +
 	"\x03max\x18\x03 \x01(\rR\x03max\"'\n" +
