@@ -32,12 +32,16 @@ var guides = map[string][]string{
 	"regions": {"docs/operate/regions.md"},
 	// TestReadme runs the first three, and the tests of sdk/fence and ops/test/kube the next two. The incident tests
 	// fill in the runbook's placeholders, and TestTutorial and TestRegionFailoverGuide run the next two.
-	// TestReservationGuide in ops/test/conformance runs the last.
+	// TestReservationGuide in ops/test/conformance runs the next, and TestGuideFirstClusterAndIncident the last.
 	"": {
 		"README.md", "docs/use/http-api.md", "docs/use/cli.md", "docs/use/fencing.md", "docs/operate/kubernetes.md",
 		"docs/operate/runbook.md", "docs/tutorial.md", "docs/use/region-failover.md", "docs/use/reservations.md",
+		"docs/operate/on-call.md",
 	},
 }
+
+// clusterName is the DNS name of the nodes in the deployment guide.
+const clusterName = "locks.example.com"
 
 // guidePrelude defines how the reader of a guide starts and restarts a node.
 const guidePrelude = `set -euo pipefail
@@ -53,9 +57,11 @@ var guideSteps = map[string]string{
 		sed -E "s|/etc/mortise|certs|; s/\b([nz])1\b/\1$i/; /listen:|grpc:|http:/s/\.1:/.$i:/" \
 			deployment-0.yaml >n$i.yaml
 		done; start n2; start n3
-		export MORTISE_DATA_DIR=n1-data MORTISE_PID_FILE=n1.pid; cp access-0.yaml policy.yaml`,
-	"init --nodes 6": "for name in eu1 eu2 eu3 us1 us2 us3; do start $name; done",
-	"./rebuild.sh":   "ln -s /bin/true rebuild.sh",
+		export MORTISE_DATA_DIR=n1-data MORTISE_PID_FILE=n1.pid`,
+	"create-client billing": "cp deployment-1.yaml policy.yaml",
+	"policy test --file":    "cp access-0.yaml policy.yaml",
+	"init --nodes 6":        "for name in eu1 eu2 eu3 us1 us2 us3; do start $name; done",
+	"./rebuild.sh":          "ln -s /bin/true rebuild.sh",
 }
 
 // guideWrapper ends a node together with the shell, and confirms what the CLI would ask on a terminal. Without one, the
@@ -80,44 +86,72 @@ func TestEveryScriptIsRun(t *testing.T) {
 	}
 }
 
-// TestGuides runs the scripts of the operator's guides, with loopback addresses in place of those in 10.0.0.0/8.
+// guideDirectory returns a directory with the wrapper of the binary, and the YAML blocks of the documents.
+func guideDirectory(t *testing.T, addresses *strings.Replacer, docs ...string) string {
+	dir := t.TempDir()
+	err := os.WriteFile(dir+"/mortise", fmt.Appendf(nil, guideWrapper, cluster.Binary), 0o700)
+	for _, doc := range docs {
+		for i, b := range findBlocks(t, doc, "yaml") {
+			file := fmt.Sprintf("%s/%s-%d.yaml", dir, strings.TrimSuffix(filepath.Base(doc), ".md"), i)
+			err = errors.Join(err, os.WriteFile(file, []byte(addresses.Replace(b.text)), 0o600))
+		}
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return dir
+}
+
+// guideScript joins the shell blocks of a document whose sections satisfy keep, each after its guideSteps.
+func guideScript(t *testing.T, doc string, keep func(section string) bool) (script string) {
+	for _, b := range codeBlocks(t, doc, "sh", "bash", "shell") {
+		if !keep(b.section) {
+			continue
+		}
+		for key, step := range guideSteps {
+			if strings.Contains(b.text, key) {
+				script += step + "\n"
+			}
+		}
+		script += fmt.Sprintf("echo running %s\n%s", b.pos, b.text)
+	}
+	return script
+}
+
+// isRoutine reports whether TestGuides runs a section. The others have the tests TestGuideSecureCluster and
+// TestGuideFirstClusterAndIncident.
+func isRoutine(section string) bool {
+	return section != "A secure cluster on one machine" && section != "Replacing a host"
+}
+
+// runGuide runs a shell in a guideDirectory, and requires it to succeed.
+func runGuide(t *testing.T, dir string, cmd *exec.Cmd, timeout time.Duration) {
+	cmd.Dir, cmd.Env = dir, append(os.Environ(), "PATH="+dir+":"+os.Getenv("PATH"), "XDG_STATE_HOME="+dir)
+	if status := cluster.StartProcess(t, "shell", cmd).Wait(t, timeout); status != 0 {
+		t.Errorf("exit status %d", status)
+	}
+}
+
+// TestGuides runs the scripts of the operator's guides, with loopback addresses in place of those in 10.0.0.0/8. It
+// replaces the cluster's DNS name by its addresses, because a resolver of its own would need root.
 func TestGuides(t *testing.T) {
 	network := fmt.Sprintf("127.%d.", 1+os.Getpid()%250)
-	loopback := strings.NewReplacer("10.0.0", network+"200", "10.1.0", network+"201", "10.2.0", network+"202")
+	nodes := func(port int) string {
+		return fmt.Sprintf("%s200.1:%d,%[1]s200.2:%[2]d,%[1]s200.3:%[2]d", network, port)
+	}
+	loopback := strings.NewReplacer("10.0.0", network+"200", "10.1.0", network+"201", "10.2.0", network+"202",
+		clusterName+":7420", nodes(7420), clusterName+":7423", nodes(7423))
 	for name, docs := range guides {
 		if name == "" {
 			continue
 		}
 		t.Run(name, func(t *testing.T) {
 			e2e.ParallelUnlessLong(t)
-			dir, script := t.TempDir(), guidePrelude
-			err := os.WriteFile(dir+"/mortise", fmt.Appendf(nil, guideWrapper, cluster.Binary), 0o700)
+			script := guidePrelude
 			for _, doc := range docs {
-				for i, b := range findBlocks(t, doc, "yaml") {
-					file := fmt.Sprintf("%s/%s-%d.yaml", dir, strings.TrimSuffix(filepath.Base(doc), ".md"), i)
-					err = errors.Join(err, os.WriteFile(file, []byte(loopback.Replace(b.text)), 0o600))
-				}
-				for _, b := range codeBlocks(t, doc, "sh", "bash", "shell") {
-					if strings.Contains(b.text, "cd ../my-cluster") { // TestGuideSecureCluster runs it
-						continue
-					}
-					for key, step := range guideSteps {
-						if strings.Contains(b.text, key) {
-							script += step + "\n"
-						}
-					}
-					script += fmt.Sprintf("echo running %s\n%s", b.pos, loopback.Replace(b.text))
-				}
+				script += loopback.Replace(guideScript(t, doc, isRoutine))
 			}
-			if err != nil {
-				t.Fatal(err)
-			}
-			cmd := exec.Command("bash", "-c", script)
-			cmd.Dir, cmd.Env = dir, append(os.Environ(), "PATH="+dir+":"+os.Getenv("PATH"), "XDG_STATE_HOME="+dir)
-			shell := cluster.StartProcess(t, name, cmd)
-			if status := shell.Wait(t, 3*time.Minute); status != 0 {
-				t.Errorf("exit status %d", status)
-			}
+			runGuide(t, guideDirectory(t, loopback, docs...), exec.Command("bash", "-c", script), 3*time.Minute)
 		})
 	}
 }

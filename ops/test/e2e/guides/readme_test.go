@@ -23,6 +23,7 @@ import (
 type block struct {
 	kind, text string
 	pos        string // file:line
+	section    string // the title of the last heading of level 2
 }
 
 // codeBlocks returns the blocks of a document that are in one of the given languages.
@@ -43,17 +44,19 @@ func findBlocks(t *testing.T, doc string, kinds ...string) []block {
 		t.Fatal(err)
 	}
 	var out []block
-	inside, n := false, 0
+	inside, n, section := false, 0, ""
 	for line := range strings.Lines(string(b)) {
 		n++
 		if kind, fence := strings.CutPrefix(strings.TrimSpace(line), "```"); fence {
 			if inside = !inside; inside {
-				out = append(out, block{kind: kind, pos: fmt.Sprintf("%s:%d", doc, n)})
+				out = append(out, block{kind: kind, pos: fmt.Sprintf("%s:%d", doc, n), section: section})
 			}
 			continue
 		}
 		if inside {
 			out[len(out)-1].text += line
+		} else if title, ok := strings.CutPrefix(line, "## "); ok {
+			section = strings.TrimSpace(title)
 		}
 	}
 	return slices.DeleteFunc(out, func(b block) bool { return !slices.Contains(kinds, b.kind) })
