@@ -165,6 +165,26 @@ func TestLateLinkIsARisk(t *testing.T) {
 	}
 }
 
+// TestNeeds asks whether n2 is needed. A lossy node also appears to be down or to lag in some samples.
+func TestNeeds(t *testing.T) {
+	for name, c := range map[string]struct {
+		change func(fixture)
+		want   bool
+	}{
+		"healthy":          {func(fixture) {}, false},
+		"own link is late": {func(f fixture) { f.doubt(1, 2, late) }, false},
+		"peer is late":     {func(f fixture) { f.doubt(1, 3, late) }, true},
+		"peer is down":     {func(f fixture) { f.kill(3) }, true},
+		"peer lags":        {func(f fixture) { f.replica(1, 3).CommitIndex = 1 }, true},
+	} {
+		f := newFixture()
+		c.change(f)
+		if got := NewCluster(f.m, f.nodes).Needs(2); got != c.want {
+			t.Errorf("%s: got %v, want %v", name, got, c.want)
+		}
+	}
+}
+
 func TestSingleVoterIsARiskUnlessIntended(t *testing.T) {
 	f := newFixture()
 	f.replica(1, 1).Voters = f.replica(1, 1).Voters[:1]

@@ -129,15 +129,15 @@ func (c *Cluster) quorumWithout(lost uint64, voters []uint64, quorum int, worst 
 	})
 }
 
-// NeededForLinks reports whether a shard has enough other voters for a quorum without the node, but they lack steady
-// links to each other.
-func (c *Cluster) NeededForLinks(node uint64) bool {
+// Needs reports whether a shard depends on the node, as a voter or a relay, for a quorum with steady links.
+func (c *Cluster) Needs(node uint64) bool {
 	return slices.ContainsFunc(c.m.Shards, func(s *placementv1.Shard) bool {
 		leader, _ := c.Leader(s)
 		others := slices.DeleteFunc(currentVoters(leader.GetVoters(), c.EvaluateShard(s, 0)),
 			func(v uint64) bool { return v == node })
 		quorum := len(leader.GetVoters())/2 + 1
-		return len(others) >= quorum && !c.QuorumWithout(node, others, quorum)
+		// A node without a replica matters only to a quorum that exists.
+		return (placement.ReplicaOn(s, node) != nil || len(others) >= quorum) && !c.QuorumWithout(node, others, quorum)
 	})
 }
 

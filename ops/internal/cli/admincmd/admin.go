@@ -55,8 +55,8 @@ func (a app) placement(ctx context.Context) (placementState, error) {
 func (p placementState) judgeLinks(st *placementv1.ClusterStatusResponse) {
 	c := health.NewCluster(st.Map, st.Nodes)
 	for _, n := range p.PlacementStatusResponse.GetNodes() {
-		if n.SafeToStop && c.NeededForLinks(n.Node) {
-			n.SafeToStop, n.UnsafeReason = false, "the links between the other voters are down, late or untested"
+		if n.SafeToStop && c.Needs(n.Node) {
+			n.SafeToStop, n.UnsafeReason = false, "the other voters are not a quorum with steady links"
 		}
 	}
 }

@@ -158,11 +158,15 @@ func (a app) drain(ctx context.Context, p placementState, n *placementv1.Node) e
 		}
 		return ""
 	}
-	p, err := a.setNodeState(ctx, n, draining, plan, pending)
+	var left string // of the last check, which a new sample of the links could contradict
+	p, err := a.setNodeState(ctx, n, draining, plan, func(p placementState) string {
+		left = pending(p)
+		return left
+	})
 	if err != nil {
 		return err
 	}
-	if left := pending(p); left != "" {
+	if left != "" {
 		a.Logf("run 'mortise node drain %s --wait' to wait until the node is safe to stop", n.Name)
 		return a.printNode(p, n, "draining: "+left)
 	}
