@@ -16,6 +16,9 @@ import (
 // MaxTransientOutage is how long a stopping node takes an election, or the silence of a node, for temporary.
 const MaxTransientOutage = 15 * time.Second
 
+// maxCauses bounds the nodes and links that a reason names. In an overload, all links can be late.
+const maxCauses = 4
+
 // Result tells a stopping node whether the cluster still needs it.
 type Result struct {
 	// Reason explains why the node must keep serving. It is empty if the node may exit.
@@ -57,8 +60,11 @@ func Check(m *placementv1.Map, nodes []*placementv1.NodeStatus, self uint64, sto
 	slices.Sort(causes)
 	check.Awaited = slices.Compact(check.Awaited)
 	check.Reason = fmt.Sprintf("%d of %d shards need it for their quorum", blocking, len(m.Shards))
+	if causes = slices.Compact(causes); len(causes) > maxCauses {
+		causes = append(causes[:maxCauses], fmt.Sprintf("%d more", len(causes)-maxCauses))
+	}
 	if len(causes) > 0 {
-		check.Reason += " while " + strings.Join(slices.Compact(causes), " and ")
+		check.Reason += " while " + strings.Join(causes, " and ")
 	}
 	return check
 }
