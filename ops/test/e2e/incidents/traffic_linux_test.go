@@ -98,10 +98,12 @@ func TestSlowIncidentMemoryLow(t *testing.T) {
 // must be reported before any acquire is rejected.
 func TestSlowIncidentLimitsApproach(t *testing.T) {
 	t.Run("holds", func(t *testing.T) {
-		d := startDrill(t, cluster.NodeSpecs(1)...)
-		d.Kill(d.Servers...)
-		d.Servers[0].Env = []string{`MORTISE_TEST_LIMITS={"Shard": {"Holds": 100}}`}
-		d.Restart(d.Servers...)
+		t.Parallel()
+		d := newDrill(cluster.New(t))
+		d.AddNodes(cluster.NodeSpecs(1)...)[0].Env = []string{`MORTISE_TEST_LIMITS={"Shard": {"Holds": 100}}`}
+		d.Launch(d.Servers...)
+		d.Init("--shards", "1")
+		d.WaitReady(d.Servers...)
 		client := e2e.OpenNamed(d.Cluster, "grower")
 		for i := range 75 {
 			e2e.Lock(t, client, fmt.Sprint("job/", i), time.Minute)
