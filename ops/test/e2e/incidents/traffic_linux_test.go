@@ -127,7 +127,8 @@ func TestSlowIncidentLimitsApproach(t *testing.T) {
 					}
 				})
 			}
-			if wg.Wait(); t.Failed() {
+			wg.Wait()
+			if t.Failed() {
 				return
 			}
 			found, _ = in.Diagnose()
