@@ -23,6 +23,7 @@ import { type Holder, type ListedLock, type LockInfo, lockInfo, type ReadOptions
 import { formatHandle, newKey, parseHandle } from "./reservations.js";
 import { checkWork, runLeader, runScoped, type Work } from "./scope.js";
 import { Session, sessionOver } from "./session.js";
+import { Sessions } from "./sessions.js";
 import { Transport } from "./transport.js";
 import { startInTurn } from "./turns.js";
 import { acquireIfAwaited } from "./using.js";
@@ -52,14 +53,6 @@ function releaseWithin(bounds: Bounds, grants: Grant[]): Promise<void> {
   return sleep(bounds.until - now(), released.signal, ...bounds.signals);
 }
 
-/** A call of OpenSession, which concurrent acquires share. */
-interface Opening extends CallOptions {
-  waiters: number;
-  ended: AbortSignal;
-  /** The latest failure. */
-  error?: unknown;
-}
-
 /** Reports whether an acquire has ended in the service, and must start again under a new identity (H8). */
 function mustRestart(e: unknown): boolean {
   return !(e instanceof UnavailableError) && hasReason(e, "HOLD_ENDED", "STALE_REQUEST", "CANCELLED");
@@ -72,8 +65,7 @@ export class Client implements AsyncDisposable {
   readonly #ttlMs: number;
   readonly #maxSuspendMs: number;
   readonly #hook?: Hook;
-  #session?: Session; // for new acquires
-  #opening?: Opening;
+  readonly #sessions: Sessions;
   #closing?: Promise<void>;
   readonly #closed = new AbortController();
   readonly #acquiring = new Set<Promise<unknown>>(); // the running calls of lock and lockAll
@@ -87,6 +79,7 @@ export class Client implements AsyncDisposable {
     this.#hook = options.hook;
     this.#maxSuspendMs = options.maxSuspendMs ?? 0;
     this.#context = { transport: new Transport(options, ttlMs, log), leases: new Leases(), releases: new Set(), log };
+    this.#sessions = new Sessions(this.#context, this.#name, ttlMs, this.#closed.signal);
   }
 
   /**
@@ -270,7 +263,7 @@ export class Client implements AsyncDisposable {
       for (const signal of bounds.signals) signal?.throwIfAborted();
       let lease: Lease | undefined;
       try {
-        lease = tier === "fast" ? new FastLease(this.#context, ttlMs ?? 8000) : await this.#usableSession(bounds);
+        lease = tier === "fast" ? new FastLease(this.#context, ttlMs ?? 8000) : await this.#sessions.usable(bounds);
         return await this.#acquire(lease, lease.admit(fields), options, bounds, onBusy, observation);
       } catch (e) {
         // A new session cannot help if the one that this call opened is already rejected.
@@ -289,42 +282,6 @@ export class Client implements AsyncDisposable {
         }
       }
     }
-  }
-
-  /** Returns the session for new acquires, and opens one if necessary. */
-  async #usableSession({ until, signals }: Bounds): Promise<Session> {
-    let error: unknown;
-    for (;;) {
-      for (const signal of signals) signal?.throwIfAborted();
-      if (this.#session?.use()) return this.#session;
-      if (error && !isTransient(error)) throw error;
-      if (now() >= until) throw error ?? new UnavailableError("OpenSession timed out");
-      if (!this.#opening || this.#opening.ended.aborted) this.#opening = this.#openSession();
-      const opening = this.#opening;
-      opening.waiters++;
-      opening.waits = true;
-      opening.until = Infinity;
-      await sleep(until - now(), opening.ended, ...signals);
-      // The call outlasts its waiters, or else acquires whose limit is below the time to connect would never succeed.
-      opening.waits = --opening.waiters > 0;
-      if (!opening.waits) opening.until = this.#context.transport.soon();
-      error = opening.error;
-    }
-  }
-
-  #openSession(): Opening {
-    const done = new AbortController();
-    const onFailure = (e: unknown) => (opening.error = e);
-    const opening: Opening = { waiters: 0, ended: done.signal, waits: true, signals: [this.#closed.signal], onFailure };
-    const open = async () => {
-      const body = () => ({ client: this.#name, ttl_ms: this.#ttlMs });
-      const [response, sent] = await this.#context.transport.call("OpenSession", body, opening);
-      this.#closed.signal.throwIfAborted();
-      this.#session = new Session(this.#context, this.#ttlMs, response.session_id, sent);
-      this.#session.tick();
-    };
-    void open().catch(onFailure).finally(() => done.abort());
-    return opening;
   }
 
   /** Runs one acquire to its grant or its end. `onBusy` is called whenever the service reports the lock as busy. */
