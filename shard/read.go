@@ -76,9 +76,7 @@ func (m *Machine) describe(name string, l *lockRec, limit detail) LockView {
 			out.MinHoldToken = v.delay.token
 		}
 	}
-	if r := m.runningReservation(&v); r != nil {
-		out.Reservation = ReservationView{Token: r.token, Key: r.key, Client: r.client, Remaining: r.end - m.time}
-	}
+	out.Reservation = m.reservationView(&v)
 	for h := v.waiter; h != none && len(out.Queue) < limit.waiters; {
 		a := m.acqs.At(h)
 		out.Queue = append(out.Queue, m.waiterView(a))

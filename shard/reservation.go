@@ -65,6 +65,24 @@ func (s *state) runningReservation(v *lockState) *reservation {
 	return r
 }
 
+// reservationView describes the running reservation of a lock.
+func (s *state) reservationView(v *lockState) ReservationView {
+	r := s.runningReservation(v)
+	if r == nil {
+		return ReservationView{}
+	}
+	return ReservationView{Token: r.token, Key: r.key, Client: r.client, Remaining: r.end - s.time}
+}
+
+// Reservation returns the same as Describe(name).Reservation, without listing the holders and waiters.
+func (m *Machine) Reservation(name string) ReservationView {
+	var v lockState
+	if h := m.findLock(name); h != none {
+		v, _ = m.logicalLock(m.locks.At(h))
+	}
+	return m.reservationView(&v)
+}
+
 // isReserved reports whether a lock has a running reservation.
 func (s *state) isReserved(l *lockRec) bool {
 	v, _ := s.logicalLock(l)

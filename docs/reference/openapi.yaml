@@ -405,6 +405,7 @@ components:
         queued: {type: boolean, description: Present with poll. The acquire is still waiting.}
         tag: {$ref: "#/components/schemas/Tag"}
         handle: {type: string, description: Of the reservation that this grant has made.}
+        reservation: {$ref: "#/components/schemas/Reservation"}
         holder: {type: string, description: Empty during a lock-delay or minimum hold.}
         value: {$ref: "#/components/schemas/Value"}
     ExtendRequest:

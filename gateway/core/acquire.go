@@ -19,10 +19,9 @@ type acquireCall struct {
 	op       *op
 	cancel   *op // sent at the soft deadline; the call's response waits for it
 
-	queued      bool             // a shard has reported the acquire as waiting
-	holders     []*lockv1.Holder // from the latest such report
-	position    uint64           // likewise
-	tag         tag              // from the latest report of the wait or the hold
+	queued      bool            // a shard has reported the acquire as waiting
+	waiting     *nodev1.Waiting // the latest such report
+	tag         tag             // from the latest report of the wait or the hold
 	pollEnd     Time
 	pollTimer   timer.Timer // responds to a poll that is still queued
 	repeatTimer timer.Timer // see repeat
@@ -157,7 +156,7 @@ func (a *acquireCall) onResult(result *nodev1.AcquireResult) {
 func (a *acquireCall) onEnded(e *nodev1.Ended) {
 	switch e.Reason {
 	case nodev1.EndReason_END_REASON_BUSY, nodev1.EndReason_END_REASON_WAIT_TIMEOUT:
-		a.respond(&lockv1.AcquireResponse{Holders: e.Holders, Fenced: true}, nil)
+		a.respond(&lockv1.AcquireResponse{Holders: e.Holders, Reservation: e.Reservation, Fenced: true}, nil)
 	case nodev1.EndReason_END_REASON_CANCELLED:
 		a.fail(fail(codes.Aborted, reason.Cancelled, "", "",
 			"this acquire was cancelled; retry with a new seq or request_id"))
@@ -174,7 +173,7 @@ func (a *acquireCall) onEnded(e *nodev1.Ended) {
 
 func (a *acquireCall) onQueued(e *nodev1.Waiting) {
 	previous := a.tag
-	a.queued, a.holders, a.position = true, e.Holders, e.Position
+	a.queued, a.waiting = true, e
 	a.tag = tag{shard.ID(e.Shard), e.Registration, e.Epoch}
 	a.repeatTimer.Fire = a.repeat
 	a.timers.After(&a.repeatTimer, renewalInterval(a.op.session.TTL))
@@ -192,7 +191,8 @@ func (a *acquireCall) onQueued(e *nodev1.Waiting) {
 
 func (a *acquireCall) queuedResponse() *lockv1.AcquireResponse {
 	return &lockv1.AcquireResponse{
-		Queued: true, Tag: a.tag.String(), Holders: a.holders, Position: a.position, Fenced: true,
+		Queued: true, Tag: a.tag.String(), Fenced: true,
+		Holders: a.waiting.GetHolders(), Position: a.waiting.GetPosition(), Reservation: a.waiting.GetReservation(),
 	}
 }
 
@@ -270,7 +270,7 @@ func (a *acquireCall) respondWithGrant() {
 	if a.leaseEnd > a.now() {
 		a.respond(&lockv1.AcquireResponse{
 			Granted: true, Token: a.grant.Token, Tag: a.tag.String(), Fenced: true,
-			LeaseForMs: millis(a.leaseEnd - a.arrived),
+			LeaseForMs: millis(a.leaseEnd - a.arrived), Reservation: a.grant.Reservation,
 		}, nil)
 		return
 	}
@@ -323,7 +323,8 @@ func (a *acquireCall) replaceWithCancel() *op {
 // onCancelled responds once the cancel sent at the soft deadline has taken effect.
 func (a *acquireCall) onCancelled() {
 	if a.queued {
-		a.respond(&lockv1.AcquireResponse{Holders: a.holders, Fenced: true}, nil)
+		w := a.waiting
+		a.respond(&lockv1.AcquireResponse{Holders: w.Holders, Reservation: w.Reservation, Fenced: true}, nil)
 	} else {
 		a.fail(timeoutFailure(a.op, a.cancel))
 	}

@@ -43,9 +43,9 @@ func lostOut(l *lockv1.LostHold) object {
 
 func acquireOut(q *lockv1.AcquireRequest, a *lockv1.AcquireResponse) object {
 	queued := member{"queued", onlyIf(q.Poll, a.Queued)}
-	tag := member{"tag", nonzero(a.Tag)}
+	tag, reservation := member{"tag", nonzero(a.Tag)}, reservationOut(a.Reservation)
 	if h := first(a.Holders); !a.Granted {
-		return object{{"granted", false}, {"holder", h.GetClient()}, valueOut(h), queued, tag}
+		return object{{"granted", false}, {"holder", h.GetClient()}, valueOut(h), queued, tag, reservation}
 	}
 	var handle any
 	if o := q.Options; o.GetReservationKey() != 0 && o.MinHoldMs != 0 {
@@ -53,7 +53,7 @@ func acquireOut(q *lockv1.AcquireRequest, a *lockv1.AcquireResponse) object {
 	}
 	return object{
 		{"granted", true}, {"token", a.Token}, {"lease_until_ms", a.LeaseUntilUnixMs}, {"lease_for_ms", a.LeaseForMs},
-		queued, tag, {"fenced", onlyIf(q.Tier == lockv1.Tier_TIER_FAST, a.Fenced)}, {"handle", handle},
+		queued, tag, {"fenced", onlyIf(q.Tier == lockv1.Tier_TIER_FAST, a.Fenced)}, {"handle", handle}, reservation,
 	}
 }
 

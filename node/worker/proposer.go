@@ -51,6 +51,7 @@ type op struct {
 	id        uint64   // of the request
 	call      uint64   // the ID of the Call, if the command came from one
 	kind      shard.Kind
+	claim     bool // the acquire claims a reservation
 	reg       shard.Registration
 	session   shard.SessionID // if the command names it instead of reg
 	acq       shard.AcquireID
@@ -122,7 +123,7 @@ func (p *proposer) sheddable(c *shard.Command) bool {
 // admission queue.
 func (p *proposer) admit(stream StreamID, req *nodev1.Request, c *shard.Command, admissionDelay Time) bool {
 	o := op{stream: stream, id: req.Id, kind: c.Kind, reg: c.Registration, session: c.Session, acq: c.Acquire,
-		name: c.Name, minHold: time.Duration(c.Options.PlainMinHold()), owner: c.Owner}
+		name: c.Name, minHold: time.Duration(c.Options.PlainMinHold()), owner: c.Owner, claim: c.Options.IsClaim()}
 	size, acquire := p.sizeOf(c), c.Kind == shard.KindAcquire
 	bytes := max(size, p.minCharge())
 	late := admissionDelay > maxQueueDelay ||

@@ -250,10 +250,7 @@ func (t *termEnv) describeLock(v shard.LockView) *lockv1.DescribeResponse {
 	if d.DelayedMs > 0 {
 		d.MinHoldToken = uint64(v.MinHoldToken)
 	}
-	if r := v.Reservation; r.Remaining > elapsed {
-		d.Reservation = &lockv1.Reservation{Handle: lockv1.FormatHandle(v.Name, uint64(r.Token), r.Key),
-			Client: r.Client, RemainingMs: uint64((r.Remaining - elapsed + ms - 1) / ms), Token: uint64(r.Token)}
-	}
+	d.Reservation = t.describeReservation(v.Name, v.Reservation)
 	for i, h := range v.Holders {
 		d.Holders[i].Session = hex.EncodeToString(h.Session[:])
 	}
@@ -264,6 +261,16 @@ func (t *termEnv) describeLock(v shard.LockView) *lockv1.DescribeResponse {
 		})
 	}
 	return d
+}
+
+// describeReservation is like describeLock. It returns nil unless the reservation is still running.
+func (t *termEnv) describeReservation(name string, r shard.ReservationView) *lockv1.Reservation {
+	remaining := r.Remaining - int64(max(t.leaderTime()-t.m.Time(), 0))
+	if remaining <= 0 {
+		return nil
+	}
+	return &lockv1.Reservation{Handle: lockv1.FormatHandle(name, uint64(r.Token), r.Key), Client: r.Client,
+		RemainingMs: uint64((remaining + ms - 1) / ms), Token: uint64(r.Token)}
 }
 
 // locateCall collects the results of a Locate from the worker's shards.

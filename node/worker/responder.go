@@ -118,14 +118,24 @@ func (rs *responder) trackAcquire(o *op, res *shard.Result, proposedAt Time) *no
 			rs.waiters[key] = append(withoutStream(earlier, o.stream), w)
 		}
 		return &nodev1.AcquireResult{State: &nodev1.AcquireResult_Waiting{Waiting: &nodev1.Waiting{
-			Position: uint64(res.Position), Shard: uint32(rs.shard),
+			Position: uint64(res.Position), Shard: uint32(rs.shard), Reservation: rs.reservationOf(o.name),
 			Registration: uint64(o.reg), Epoch: res.Epoch, Holders: holders(res.Holders)}}}
 	}
 	delete(rs.waiters, key)
 	if res.State == shard.AcquireGranted {
-		return rs.granted(o.reg, res.Token, res.Epoch, proposedAt)
+		result := rs.granted(o.reg, res.Token, res.Epoch, proposedAt)
+		if o.claim {
+			result.GetGranted().Reservation = rs.reservationOf(o.name)
+		}
+		return result
 	}
-	return acquireEnded(res.Reason, res.Holders)
+	return rs.ended(o.name, res.Reason, res.Holders)
+}
+
+// reservationOf returns the running reservation of a lock, or nil. It only informs the client, so it may reflect later
+// commands than the one that is being answered.
+func (rs *responder) reservationOf(name string) *lockv1.Reservation {
+	return rs.describeReservation(name, rs.m.Reservation(name))
 }
 
 func (rs *responder) sendAcquire(s StreamID, id uint64, res *nodev1.AcquireResult) {
@@ -149,9 +159,12 @@ func (rs *responder) granted(
 		Registration: uint64(reg), Epoch: epoch}}}
 }
 
-func acquireEnded(reason shard.Reason, hs []shard.HolderView) *nodev1.AcquireResult {
-	return &nodev1.AcquireResult{State: &nodev1.AcquireResult_Ended{
-		Ended: &nodev1.Ended{Reason: endReason(reason), Holders: holders(hs)}}}
+func (rs *responder) ended(name string, reason shard.Reason, hs []shard.HolderView) *nodev1.AcquireResult {
+	e := &nodev1.Ended{Reason: endReason(reason), Holders: holders(hs)}
+	if reason == shard.ReasonBusy || reason == shard.ReasonWaitTimeout {
+		e.Reservation = rs.reservationOf(name)
+	}
+	return &nodev1.AcquireResult{State: &nodev1.AcquireResult_Ended{Ended: e}}
 }
 
 // notify delivers a state machine event to the affected waiter or registration.
@@ -175,7 +188,7 @@ func (rs *responder) notify(ev *shard.Event, proposedAt Time) {
 		}
 	case shard.EventWaitEnded:
 		for _, w := range rs.takeWaitersOf(ev) {
-			rs.sendAcquire(w.stream, w.id, acquireEnded(ev.Reason, ev.Holders))
+			rs.sendAcquire(w.stream, w.id, rs.ended(ev.Name, ev.Reason, ev.Holders))
 		}
 	case shard.EventRegistrationEnded:
 		delete(rs.streams, ev.Registration)

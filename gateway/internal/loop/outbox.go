@@ -59,7 +59,7 @@ func replyBytes(r *core.Reply) int {
 	case *lockv1.ReleaseResponse:
 		return bytes
 	case *lockv1.AcquireResponse:
-		if len(m.Holders) == 0 {
+		if len(m.Holders) == 0 && m.Reservation == nil {
 			return bytes
 		}
 	}

@@ -117,6 +117,7 @@ func (m *AcquireResponse) CodeFields(c *wire.Coder) {
 	wire.Bool(c, 7, &m.Queued)
 	wire.String(c, 8, &m.Tag)
 	wire.Varint(c, 9, &m.Position)
+	wire.Nested(c, 10, &m.Reservation)
 }
 
 // CodeFields is for internal use.

@@ -2495,22 +2495,24 @@ func (x *AcquireRequest) GetToken() uint64 {
 type AcquireResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Granted bool                   `protobuf:"varint,1,opt,name=granted,proto3" json:"granted,omitempty"`
-	Token   uint64                 `protobuf:"varint,2,opt,name=token,proto3" json:"token,omitempty"`
+	// Whether the fencing token exceeds all earlier ones of the lock, as in the strict tier.
+	Fenced bool `protobuf:"varint,6,opt,name=fenced,proto3" json:"fenced,omitempty"`
+	// With poll: not granted yet, and still in the queue.
+	Queued bool   `protobuf:"varint,7,opt,name=queued,proto3" json:"queued,omitempty"`
+	Token  uint64 `protobuf:"varint,2,opt,name=token,proto3" json:"token,omitempty"`
 	// The lease, measured from the time the request was sent.
 	LeaseForMs uint64 `protobuf:"varint,3,opt,name=lease_for_ms,json=leaseForMs,proto3" json:"lease_for_ms,omitempty"`
 	// The end of the lease on the gateway's wall clock, for display only.
 	LeaseUntilUnixMs int64 `protobuf:"varint,4,opt,name=lease_until_unix_ms,json=leaseUntilUnixMs,proto3" json:"lease_until_unix_ms,omitempty"`
 	// The current holders, if the lock was not granted.
 	Holders []*Holder `protobuf:"bytes,5,rep,name=holders,proto3" json:"holders,omitempty"`
-	// Whether the fencing token exceeds all earlier ones of the lock, as in the strict tier.
-	Fenced bool `protobuf:"varint,6,opt,name=fenced,proto3" json:"fenced,omitempty"`
-	// With poll: not granted yet, and still in the queue.
-	Queued bool `protobuf:"varint,7,opt,name=queued,proto3" json:"queued,omitempty"`
 	// Set if a strict acquire is granted or queued: the opaque value by which KeepAlive renews it. Many acquires share a
 	// tag.
 	Tag string `protobuf:"bytes,8,opt,name=tag,proto3" json:"tag,omitempty"`
 	// With `queued`: the number of waiters ahead of it when the shard last reported the wait.
-	Position      uint64 `protobuf:"varint,9,opt,name=position,proto3" json:"position,omitempty"`
+	Position uint64 `protobuf:"varint,9,opt,name=position,proto3" json:"position,omitempty"`
+	// The lock's running reservation, if the acquire was not granted or is a claim.
+	Reservation   *Reservation `protobuf:"bytes,10,opt,name=reservation,proto3" json:"reservation,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2552,6 +2554,20 @@ func (x *AcquireResponse) GetGranted() bool {
 	return false
 }
 
+func (x *AcquireResponse) GetFenced() bool {
+	if x != nil {
+		return x.Fenced
+	}
+	return false
+}
+
+func (x *AcquireResponse) GetQueued() bool {
+	if x != nil {
+		return x.Queued
+	}
+	return false
+}
+
 func (x *AcquireResponse) GetToken() uint64 {
 	if x != nil {
 		return x.Token
@@ -2580,20 +2596,6 @@ func (x *AcquireResponse) GetHolders() []*Holder {
 	return nil
 }
 
-func (x *AcquireResponse) GetFenced() bool {
-	if x != nil {
-		return x.Fenced
-	}
-	return false
-}
-
-func (x *AcquireResponse) GetQueued() bool {
-	if x != nil {
-		return x.Queued
-	}
-	return false
-}
-
 func (x *AcquireResponse) GetTag() string {
 	if x != nil {
 		return x.Tag
@@ -2606,6 +2608,13 @@ func (x *AcquireResponse) GetPosition() uint64 {
 		return x.Position
 	}
 	return 0
+}
+
+func (x *AcquireResponse) GetReservation() *Reservation {
+	if x != nil {
+		return x.Reservation
+	}
+	return nil
 }
 
 type ExtendRequest struct {
@@ -4508,18 +4517,20 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\n" +
 	"\b_wait_msB\t\n" +
 	"\a_ttl_msB\b\n" +
-	"\x06_token\"\xa3\x02\n" +
+	"\x06_token\"\xe3\x02\n" +
 	"\x0fAcquireResponse\x12\x18\n" +
-	"\agranted\x18\x01 \x01(\bR\agranted\x12\x14\n" +
+	"\agranted\x18\x01 \x01(\bR\agranted\x12\x16\n" +
+	"\x06fenced\x18\x06 \x01(\bR\x06fenced\x12\x16\n" +
+	"\x06queued\x18\a \x01(\bR\x06queued\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\x12 \n" +
 	"\flease_for_ms\x18\x03 \x01(\x04R\n" +
 	"leaseForMs\x12-\n" +
 	"\x13lease_until_unix_ms\x18\x04 \x01(\x03R\x10leaseUntilUnixMs\x121\n" +
-	"\aholders\x18\x05 \x03(\v2\x17.mortise.lock.v1.HolderR\aholders\x12\x16\n" +
-	"\x06fenced\x18\x06 \x01(\bR\x06fenced\x12\x16\n" +
-	"\x06queued\x18\a \x01(\bR\x06queued\x12\x10\n" +
+	"\aholders\x18\x05 \x03(\v2\x17.mortise.lock.v1.HolderR\aholders\x12\x10\n" +
 	"\x03tag\x18\b \x01(\tR\x03tag\x12\x1a\n" +
-	"\bposition\x18\t \x01(\x04R\bposition\"`\n" +
+	"\bposition\x18\t \x01(\x04R\bposition\x12>\n" +
+	"\vreservation\x18\n" +
+	" \x01(\v2\x1c.mortise.lock.v1.ReservationR\vreservation\"`\n" +
 	"\rExtendRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\x12\x1a\n" +
@@ -4822,58 +4833,59 @@ var file_mortise_lock_v1_lock_proto_depIdxs = []int32{
 	8,  // 48: mortise.lock.v1.AcquireRequest.options:type_name -> mortise.lock.v1.HoldOptions
 	1,  // 49: mortise.lock.v1.AcquireRequest.tier:type_name -> mortise.lock.v1.Tier
 	7,  // 50: mortise.lock.v1.AcquireResponse.holders:type_name -> mortise.lock.v1.Holder
-	1,  // 51: mortise.lock.v1.ReleaseRequest.tier:type_name -> mortise.lock.v1.Tier
-	1,  // 52: mortise.lock.v1.DescribeRequest.tier:type_name -> mortise.lock.v1.Tier
-	7,  // 53: mortise.lock.v1.DescribeResponse.holders:type_name -> mortise.lock.v1.Holder
-	0,  // 54: mortise.lock.v1.DescribeResponse.mode:type_name -> mortise.lock.v1.Mode
-	37, // 55: mortise.lock.v1.DescribeResponse.queue:type_name -> mortise.lock.v1.Waiter
-	9,  // 56: mortise.lock.v1.DescribeResponse.reservation:type_name -> mortise.lock.v1.Reservation
-	0,  // 57: mortise.lock.v1.Waiter.mode:type_name -> mortise.lock.v1.Mode
-	4,  // 58: mortise.lock.v1.ListRequest.order:type_name -> mortise.lock.v1.ListOrder
-	36, // 59: mortise.lock.v1.ListResponse.locks:type_name -> mortise.lock.v1.DescribeResponse
-	1,  // 60: mortise.lock.v1.CheckTokenRequest.tier:type_name -> mortise.lock.v1.Tier
-	7,  // 61: mortise.lock.v1.ForceReleaseResponse.released:type_name -> mortise.lock.v1.Holder
-	50, // 62: mortise.lock.v1.ListSessionsResponse.sessions:type_name -> mortise.lock.v1.SessionInfo
-	14, // 63: mortise.lock.v1.RevokeSessionResponse.released:type_name -> mortise.lock.v1.LostHold
-	10, // 64: mortise.lock.v1.LockService.Stream:input_type -> mortise.lock.v1.StreamRequest
-	15, // 65: mortise.lock.v1.LockService.OpenSession:input_type -> mortise.lock.v1.OpenSessionRequest
-	17, // 66: mortise.lock.v1.LockService.KeepAlive:input_type -> mortise.lock.v1.KeepAliveRequest
-	23, // 67: mortise.lock.v1.LockService.CloseSession:input_type -> mortise.lock.v1.CloseSessionRequest
-	25, // 68: mortise.lock.v1.LockService.Acquire:input_type -> mortise.lock.v1.AcquireRequest
-	27, // 69: mortise.lock.v1.LockService.Extend:input_type -> mortise.lock.v1.ExtendRequest
-	29, // 70: mortise.lock.v1.LockService.Release:input_type -> mortise.lock.v1.ReleaseRequest
-	31, // 71: mortise.lock.v1.LockService.Cancel:input_type -> mortise.lock.v1.CancelRequest
-	33, // 72: mortise.lock.v1.LockService.SetMinHold:input_type -> mortise.lock.v1.SetMinHoldRequest
-	35, // 73: mortise.lock.v1.LockService.Describe:input_type -> mortise.lock.v1.DescribeRequest
-	38, // 74: mortise.lock.v1.LockService.List:input_type -> mortise.lock.v1.ListRequest
-	40, // 75: mortise.lock.v1.LockService.CheckToken:input_type -> mortise.lock.v1.CheckTokenRequest
-	42, // 76: mortise.lock.v1.LockService.ListStrictOnly:input_type -> mortise.lock.v1.ListStrictOnlyRequest
-	44, // 77: mortise.lock.v1.LockService.ForceRelease:input_type -> mortise.lock.v1.ForceReleaseRequest
-	46, // 78: mortise.lock.v1.LockService.SetLimit:input_type -> mortise.lock.v1.SetLimitRequest
-	48, // 79: mortise.lock.v1.LockService.ListSessions:input_type -> mortise.lock.v1.ListSessionsRequest
-	51, // 80: mortise.lock.v1.LockService.RevokeSession:input_type -> mortise.lock.v1.RevokeSessionRequest
-	12, // 81: mortise.lock.v1.LockService.Stream:output_type -> mortise.lock.v1.StreamResponse
-	16, // 82: mortise.lock.v1.LockService.OpenSession:output_type -> mortise.lock.v1.OpenSessionResponse
-	20, // 83: mortise.lock.v1.LockService.KeepAlive:output_type -> mortise.lock.v1.KeepAliveResponse
-	24, // 84: mortise.lock.v1.LockService.CloseSession:output_type -> mortise.lock.v1.CloseSessionResponse
-	26, // 85: mortise.lock.v1.LockService.Acquire:output_type -> mortise.lock.v1.AcquireResponse
-	28, // 86: mortise.lock.v1.LockService.Extend:output_type -> mortise.lock.v1.ExtendResponse
-	30, // 87: mortise.lock.v1.LockService.Release:output_type -> mortise.lock.v1.ReleaseResponse
-	32, // 88: mortise.lock.v1.LockService.Cancel:output_type -> mortise.lock.v1.CancelResponse
-	34, // 89: mortise.lock.v1.LockService.SetMinHold:output_type -> mortise.lock.v1.SetMinHoldResponse
-	36, // 90: mortise.lock.v1.LockService.Describe:output_type -> mortise.lock.v1.DescribeResponse
-	39, // 91: mortise.lock.v1.LockService.List:output_type -> mortise.lock.v1.ListResponse
-	41, // 92: mortise.lock.v1.LockService.CheckToken:output_type -> mortise.lock.v1.CheckTokenResponse
-	43, // 93: mortise.lock.v1.LockService.ListStrictOnly:output_type -> mortise.lock.v1.ListStrictOnlyResponse
-	45, // 94: mortise.lock.v1.LockService.ForceRelease:output_type -> mortise.lock.v1.ForceReleaseResponse
-	47, // 95: mortise.lock.v1.LockService.SetLimit:output_type -> mortise.lock.v1.SetLimitResponse
-	49, // 96: mortise.lock.v1.LockService.ListSessions:output_type -> mortise.lock.v1.ListSessionsResponse
-	52, // 97: mortise.lock.v1.LockService.RevokeSession:output_type -> mortise.lock.v1.RevokeSessionResponse
-	81, // [81:98] is the sub-list for method output_type
-	64, // [64:81] is the sub-list for method input_type
-	64, // [64:64] is the sub-list for extension type_name
-	64, // [64:64] is the sub-list for extension extendee
-	0,  // [0:64] is the sub-list for field type_name
+	9,  // 51: mortise.lock.v1.AcquireResponse.reservation:type_name -> mortise.lock.v1.Reservation
+	1,  // 52: mortise.lock.v1.ReleaseRequest.tier:type_name -> mortise.lock.v1.Tier
+	1,  // 53: mortise.lock.v1.DescribeRequest.tier:type_name -> mortise.lock.v1.Tier
+	7,  // 54: mortise.lock.v1.DescribeResponse.holders:type_name -> mortise.lock.v1.Holder
+	0,  // 55: mortise.lock.v1.DescribeResponse.mode:type_name -> mortise.lock.v1.Mode
+	37, // 56: mortise.lock.v1.DescribeResponse.queue:type_name -> mortise.lock.v1.Waiter
+	9,  // 57: mortise.lock.v1.DescribeResponse.reservation:type_name -> mortise.lock.v1.Reservation
+	0,  // 58: mortise.lock.v1.Waiter.mode:type_name -> mortise.lock.v1.Mode
+	4,  // 59: mortise.lock.v1.ListRequest.order:type_name -> mortise.lock.v1.ListOrder
+	36, // 60: mortise.lock.v1.ListResponse.locks:type_name -> mortise.lock.v1.DescribeResponse
+	1,  // 61: mortise.lock.v1.CheckTokenRequest.tier:type_name -> mortise.lock.v1.Tier
+	7,  // 62: mortise.lock.v1.ForceReleaseResponse.released:type_name -> mortise.lock.v1.Holder
+	50, // 63: mortise.lock.v1.ListSessionsResponse.sessions:type_name -> mortise.lock.v1.SessionInfo
+	14, // 64: mortise.lock.v1.RevokeSessionResponse.released:type_name -> mortise.lock.v1.LostHold
+	10, // 65: mortise.lock.v1.LockService.Stream:input_type -> mortise.lock.v1.StreamRequest
+	15, // 66: mortise.lock.v1.LockService.OpenSession:input_type -> mortise.lock.v1.OpenSessionRequest
+	17, // 67: mortise.lock.v1.LockService.KeepAlive:input_type -> mortise.lock.v1.KeepAliveRequest
+	23, // 68: mortise.lock.v1.LockService.CloseSession:input_type -> mortise.lock.v1.CloseSessionRequest
+	25, // 69: mortise.lock.v1.LockService.Acquire:input_type -> mortise.lock.v1.AcquireRequest
+	27, // 70: mortise.lock.v1.LockService.Extend:input_type -> mortise.lock.v1.ExtendRequest
+	29, // 71: mortise.lock.v1.LockService.Release:input_type -> mortise.lock.v1.ReleaseRequest
+	31, // 72: mortise.lock.v1.LockService.Cancel:input_type -> mortise.lock.v1.CancelRequest
+	33, // 73: mortise.lock.v1.LockService.SetMinHold:input_type -> mortise.lock.v1.SetMinHoldRequest
+	35, // 74: mortise.lock.v1.LockService.Describe:input_type -> mortise.lock.v1.DescribeRequest
+	38, // 75: mortise.lock.v1.LockService.List:input_type -> mortise.lock.v1.ListRequest
+	40, // 76: mortise.lock.v1.LockService.CheckToken:input_type -> mortise.lock.v1.CheckTokenRequest
+	42, // 77: mortise.lock.v1.LockService.ListStrictOnly:input_type -> mortise.lock.v1.ListStrictOnlyRequest
+	44, // 78: mortise.lock.v1.LockService.ForceRelease:input_type -> mortise.lock.v1.ForceReleaseRequest
+	46, // 79: mortise.lock.v1.LockService.SetLimit:input_type -> mortise.lock.v1.SetLimitRequest
+	48, // 80: mortise.lock.v1.LockService.ListSessions:input_type -> mortise.lock.v1.ListSessionsRequest
+	51, // 81: mortise.lock.v1.LockService.RevokeSession:input_type -> mortise.lock.v1.RevokeSessionRequest
+	12, // 82: mortise.lock.v1.LockService.Stream:output_type -> mortise.lock.v1.StreamResponse
+	16, // 83: mortise.lock.v1.LockService.OpenSession:output_type -> mortise.lock.v1.OpenSessionResponse
+	20, // 84: mortise.lock.v1.LockService.KeepAlive:output_type -> mortise.lock.v1.KeepAliveResponse
+	24, // 85: mortise.lock.v1.LockService.CloseSession:output_type -> mortise.lock.v1.CloseSessionResponse
+	26, // 86: mortise.lock.v1.LockService.Acquire:output_type -> mortise.lock.v1.AcquireResponse
+	28, // 87: mortise.lock.v1.LockService.Extend:output_type -> mortise.lock.v1.ExtendResponse
+	30, // 88: mortise.lock.v1.LockService.Release:output_type -> mortise.lock.v1.ReleaseResponse
+	32, // 89: mortise.lock.v1.LockService.Cancel:output_type -> mortise.lock.v1.CancelResponse
+	34, // 90: mortise.lock.v1.LockService.SetMinHold:output_type -> mortise.lock.v1.SetMinHoldResponse
+	36, // 91: mortise.lock.v1.LockService.Describe:output_type -> mortise.lock.v1.DescribeResponse
+	39, // 92: mortise.lock.v1.LockService.List:output_type -> mortise.lock.v1.ListResponse
+	41, // 93: mortise.lock.v1.LockService.CheckToken:output_type -> mortise.lock.v1.CheckTokenResponse
+	43, // 94: mortise.lock.v1.LockService.ListStrictOnly:output_type -> mortise.lock.v1.ListStrictOnlyResponse
+	45, // 95: mortise.lock.v1.LockService.ForceRelease:output_type -> mortise.lock.v1.ForceReleaseResponse
+	47, // 96: mortise.lock.v1.LockService.SetLimit:output_type -> mortise.lock.v1.SetLimitResponse
+	49, // 97: mortise.lock.v1.LockService.ListSessions:output_type -> mortise.lock.v1.ListSessionsResponse
+	52, // 98: mortise.lock.v1.LockService.RevokeSession:output_type -> mortise.lock.v1.RevokeSessionResponse
+	82, // [82:99] is the sub-list for method output_type
+	65, // [65:82] is the sub-list for method input_type
+	65, // [65:65] is the sub-list for extension type_name
+	65, // [65:65] is the sub-list for extension extendee
+	0,  // [0:65] is the sub-list for field type_name
 }
 
 func init() { file_mortise_lock_v1_lock_proto_init() }

@@ -157,6 +157,7 @@ func (m *Granted) CodeFields(c *wire.Coder) {
 	wire.Varint(c, 3, &m.Shard)
 	wire.Varint(c, 4, &m.Registration)
 	wire.Varint(c, 5, &m.Epoch)
+	wire.Nested(c, 6, &m.Reservation)
 }
 
 // CodeFields is for internal use.

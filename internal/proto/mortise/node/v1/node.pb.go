@@ -2581,9 +2581,11 @@ type Granted struct {
 	// sending of the acquire.
 	LeaseMs uint64 `protobuf:"varint,2,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
 	// The hold's tag.
-	Shard         uint32 `protobuf:"varint,3,opt,name=shard,proto3" json:"shard,omitempty"`
-	Registration  uint64 `protobuf:"varint,4,opt,name=registration,proto3" json:"registration,omitempty"`
-	Epoch         uint64 `protobuf:"varint,5,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	Shard        uint32 `protobuf:"varint,3,opt,name=shard,proto3" json:"shard,omitempty"`
+	Registration uint64 `protobuf:"varint,4,opt,name=registration,proto3" json:"registration,omitempty"`
+	Epoch        uint64 `protobuf:"varint,5,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// For a claim: its reservation, unless that has ended.
+	Reservation   *v11.Reservation `protobuf:"bytes,6,opt,name=reservation,proto3" json:"reservation,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2653,6 +2655,13 @@ func (x *Granted) GetEpoch() uint64 {
 	return 0
 }
 
+func (x *Granted) GetReservation() *v11.Reservation {
+	if x != nil {
+		return x.Reservation
+	}
+	return nil
+}
+
 // Waiting reports that an acquire is queued.
 type Waiting struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2660,9 +2669,11 @@ type Waiting struct {
 	Position uint64        `protobuf:"varint,1,opt,name=position,proto3" json:"position,omitempty"`
 	Holders  []*v11.Holder `protobuf:"bytes,2,rep,name=holders,proto3" json:"holders,omitempty"`
 	// The wait's tag.
-	Shard         uint32 `protobuf:"varint,3,opt,name=shard,proto3" json:"shard,omitempty"`
-	Registration  uint64 `protobuf:"varint,4,opt,name=registration,proto3" json:"registration,omitempty"`
-	Epoch         uint64 `protobuf:"varint,5,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	Shard        uint32 `protobuf:"varint,3,opt,name=shard,proto3" json:"shard,omitempty"`
+	Registration uint64 `protobuf:"varint,4,opt,name=registration,proto3" json:"registration,omitempty"`
+	Epoch        uint64 `protobuf:"varint,5,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// The lock's running reservation, if any.
+	Reservation   *v11.Reservation `protobuf:"bytes,6,opt,name=reservation,proto3" json:"reservation,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2732,12 +2743,20 @@ func (x *Waiting) GetEpoch() uint64 {
 	return 0
 }
 
+func (x *Waiting) GetReservation() *v11.Reservation {
+	if x != nil {
+		return x.Reservation
+	}
+	return nil
+}
+
 // Ended reports that an acquire has no hold and will not be granted.
 type Ended struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Reason EndReason              `protobuf:"varint,1,opt,name=reason,proto3,enum=mortise.node.v1.EndReason" json:"reason,omitempty"`
-	// The current holders, for BUSY and WAIT_TIMEOUT.
-	Holders       []*v11.Holder `protobuf:"bytes,2,rep,name=holders,proto3" json:"holders,omitempty"`
+	// The current holders and the running reservation, for BUSY and WAIT_TIMEOUT.
+	Holders       []*v11.Holder    `protobuf:"bytes,2,rep,name=holders,proto3" json:"holders,omitempty"`
+	Reservation   *v11.Reservation `protobuf:"bytes,3,opt,name=reservation,proto3" json:"reservation,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2782,6 +2801,13 @@ func (x *Ended) GetReason() EndReason {
 func (x *Ended) GetHolders() []*v11.Holder {
 	if x != nil {
 		return x.Holders
+	}
+	return nil
+}
+
+func (x *Ended) GetReservation() *v11.Reservation {
+	if x != nil {
+		return x.Reservation
 	}
 	return nil
 }
@@ -7459,22 +7485,25 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\agranted\x18\x01 \x01(\v2\x18.mortise.node.v1.GrantedH\x00R\agranted\x124\n" +
 	"\awaiting\x18\x02 \x01(\v2\x18.mortise.node.v1.WaitingH\x00R\awaiting\x12.\n" +
 	"\x05ended\x18\x03 \x01(\v2\x16.mortise.node.v1.EndedH\x00R\x05endedB\a\n" +
-	"\x05state\"\x8a\x01\n" +
+	"\x05state\"\xca\x01\n" +
 	"\aGranted\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\x04R\x05token\x12\x19\n" +
 	"\blease_ms\x18\x02 \x01(\x04R\aleaseMs\x12\x14\n" +
 	"\x05shard\x18\x03 \x01(\rR\x05shard\x12\"\n" +
 	"\fregistration\x18\x04 \x01(\x04R\fregistration\x12\x14\n" +
-	"\x05epoch\x18\x05 \x01(\x04R\x05epoch\"\xa8\x01\n" +
+	"\x05epoch\x18\x05 \x01(\x04R\x05epoch\x12>\n" +
+	"\vreservation\x18\x06 \x01(\v2\x1c.mortise.lock.v1.ReservationR\vreservation\"\xe8\x01\n" +
 	"\aWaiting\x12\x1a\n" +
 	"\bposition\x18\x01 \x01(\x04R\bposition\x121\n" +
 	"\aholders\x18\x02 \x03(\v2\x17.mortise.lock.v1.HolderR\aholders\x12\x14\n" +
 	"\x05shard\x18\x03 \x01(\rR\x05shard\x12\"\n" +
 	"\fregistration\x18\x04 \x01(\x04R\fregistration\x12\x14\n" +
-	"\x05epoch\x18\x05 \x01(\x04R\x05epoch\"n\n" +
+	"\x05epoch\x18\x05 \x01(\x04R\x05epoch\x12>\n" +
+	"\vreservation\x18\x06 \x01(\v2\x1c.mortise.lock.v1.ReservationR\vreservation\"\xae\x01\n" +
 	"\x05Ended\x122\n" +
 	"\x06reason\x18\x01 \x01(\x0e2\x1a.mortise.node.v1.EndReasonR\x06reason\x121\n" +
-	"\aholders\x18\x02 \x03(\v2\x17.mortise.lock.v1.HolderR\aholders\"\x8d\x01\n" +
+	"\aholders\x18\x02 \x03(\v2\x17.mortise.lock.v1.HolderR\aholders\x12>\n" +
+	"\vreservation\x18\x03 \x01(\v2\x1c.mortise.lock.v1.ReservationR\vreservation\"\x8d\x01\n" +
 	"\n" +
 	"ListResult\x127\n" +
 	"\x05locks\x18\x01 \x03(\v2!.mortise.lock.v1.DescribeResponseR\x05locks\x12\x12\n" +
@@ -8011,19 +8040,20 @@ var file_mortise_node_v1_node_proto_goTypes = []any{
 	(*v11.ForceReleaseResponse)(nil), // 110: mortise.lock.v1.ForceReleaseResponse
 	(*v11.SetLimitResponse)(nil),     // 111: mortise.lock.v1.SetLimitResponse
 	(*v11.LostHold)(nil),             // 112: mortise.lock.v1.LostHold
-	(*v1.Selector)(nil),              // 113: mortise.placement.v1.Selector
-	(*v11.HoldRef)(nil),              // 114: mortise.lock.v1.HoldRef
-	(v11.HoldState)(0),               // 115: mortise.lock.v1.HoldState
-	(*v11.Orphan)(nil),               // 116: mortise.lock.v1.Orphan
-	(v1.QuotaScope)(0),               // 117: mortise.placement.v1.QuotaScope
-	(*v1.Map)(nil),                   // 118: mortise.placement.v1.Map
-	(*v1.NodeStatus)(nil),            // 119: mortise.placement.v1.NodeStatus
-	(*v1.Lineage)(nil),               // 120: mortise.placement.v1.Lineage
-	(*v1.Refusal)(nil),               // 121: mortise.placement.v1.Refusal
-	(*v1.UpdateNodeCommand)(nil),     // 122: mortise.placement.v1.UpdateNodeCommand
-	(*v1.Replica)(nil),               // 123: mortise.placement.v1.Replica
-	(*v1.Migration)(nil),             // 124: mortise.placement.v1.Migration
-	(*v1.Node)(nil),                  // 125: mortise.placement.v1.Node
+	(*v11.Reservation)(nil),          // 113: mortise.lock.v1.Reservation
+	(*v1.Selector)(nil),              // 114: mortise.placement.v1.Selector
+	(*v11.HoldRef)(nil),              // 115: mortise.lock.v1.HoldRef
+	(v11.HoldState)(0),               // 116: mortise.lock.v1.HoldState
+	(*v11.Orphan)(nil),               // 117: mortise.lock.v1.Orphan
+	(v1.QuotaScope)(0),               // 118: mortise.placement.v1.QuotaScope
+	(*v1.Map)(nil),                   // 119: mortise.placement.v1.Map
+	(*v1.NodeStatus)(nil),            // 120: mortise.placement.v1.NodeStatus
+	(*v1.Lineage)(nil),               // 121: mortise.placement.v1.Lineage
+	(*v1.Refusal)(nil),               // 122: mortise.placement.v1.Refusal
+	(*v1.UpdateNodeCommand)(nil),     // 123: mortise.placement.v1.UpdateNodeCommand
+	(*v1.Replica)(nil),               // 124: mortise.placement.v1.Replica
+	(*v1.Migration)(nil),             // 125: mortise.placement.v1.Migration
+	(*v1.Node)(nil),                  // 126: mortise.placement.v1.Node
 }
 var file_mortise_node_v1_node_proto_depIdxs = []int32{
 	100, // 0: mortise.node.v1.ReportGatewayRequest.status:type_name -> mortise.placement.v1.GatewayStatus
@@ -8081,107 +8111,110 @@ var file_mortise_node_v1_node_proto_depIdxs = []int32{
 	30,  // 52: mortise.node.v1.AcquireResult.granted:type_name -> mortise.node.v1.Granted
 	31,  // 53: mortise.node.v1.AcquireResult.waiting:type_name -> mortise.node.v1.Waiting
 	32,  // 54: mortise.node.v1.AcquireResult.ended:type_name -> mortise.node.v1.Ended
-	104, // 55: mortise.node.v1.Waiting.holders:type_name -> mortise.lock.v1.Holder
-	0,   // 56: mortise.node.v1.Ended.reason:type_name -> mortise.node.v1.EndReason
-	104, // 57: mortise.node.v1.Ended.holders:type_name -> mortise.lock.v1.Holder
-	108, // 58: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
-	113, // 59: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
-	38,  // 60: mortise.node.v1.LocateResult.located:type_name -> mortise.node.v1.Located
-	8,   // 61: mortise.node.v1.LocateResult.leader_hints:type_name -> mortise.node.v1.LeaderHint
-	1,   // 62: mortise.node.v1.HoldCheck.renewal:type_name -> mortise.node.v1.CheckRenewal
-	114, // 63: mortise.node.v1.HoldCheck.holds:type_name -> mortise.lock.v1.HoldRef
-	115, // 64: mortise.node.v1.CheckedHold.state:type_name -> mortise.lock.v1.HoldState
-	106, // 65: mortise.node.v1.CheckedHold.reason:type_name -> mortise.lock.v1.LostReason
-	36,  // 66: mortise.node.v1.HoldCheckResult.named:type_name -> mortise.node.v1.CheckedHold
-	114, // 67: mortise.node.v1.HoldCheckResult.listed:type_name -> mortise.lock.v1.HoldRef
-	40,  // 68: mortise.node.v1.ListRegistrationsResult.registrations:type_name -> mortise.node.v1.RegistrationInfo
-	42,  // 69: mortise.node.v1.RenewBatch.renewals:type_name -> mortise.node.v1.Renew
-	43,  // 70: mortise.node.v1.Renew.tags:type_name -> mortise.node.v1.ListedTag
-	8,   // 71: mortise.node.v1.Renewed.leader_hints:type_name -> mortise.node.v1.LeaderHint
-	45,  // 72: mortise.node.v1.Renewed.tags:type_name -> mortise.node.v1.TagResult
-	116, // 73: mortise.node.v1.TagResult.orphans:type_name -> mortise.lock.v1.Orphan
-	117, // 74: mortise.node.v1.QuotaSubject.scope:type_name -> mortise.placement.v1.QuotaScope
-	49,  // 75: mortise.node.v1.SyncUsageRequest.accounts:type_name -> mortise.node.v1.AccountReport
-	51,  // 76: mortise.node.v1.SyncUsageRequest.traffic:type_name -> mortise.node.v1.Traffic
-	47,  // 77: mortise.node.v1.AccountReport.subject:type_name -> mortise.node.v1.QuotaSubject
-	50,  // 78: mortise.node.v1.AccountReport.sessions:type_name -> mortise.node.v1.SessionReport
-	47,  // 79: mortise.node.v1.Traffic.subject:type_name -> mortise.node.v1.QuotaSubject
-	53,  // 80: mortise.node.v1.SyncUsageResponse.accounts:type_name -> mortise.node.v1.AccountTotal
-	47,  // 81: mortise.node.v1.SyncUsageResponse.exhausted:type_name -> mortise.node.v1.QuotaSubject
-	51,  // 82: mortise.node.v1.SyncUsageResponse.traffic:type_name -> mortise.node.v1.Traffic
-	58,  // 83: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
-	55,  // 84: mortise.node.v1.Positions.runs:type_name -> mortise.node.v1.Position
-	98,  // 85: mortise.node.v1.Positions.peers:type_name -> mortise.node.v1.Positions.PeersEntry
-	99,  // 86: mortise.node.v1.LastLeaders.unix_ms:type_name -> mortise.node.v1.LastLeaders.UnixMsEntry
-	55,  // 87: mortise.node.v1.RaftHello.position:type_name -> mortise.node.v1.Position
-	55,  // 88: mortise.node.v1.RaftHello.last_seen:type_name -> mortise.node.v1.Position
-	55,  // 89: mortise.node.v1.RaftResponse.last_seen:type_name -> mortise.node.v1.Position
-	61,  // 90: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
-	118, // 91: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
-	113, // 92: mortise.node.v1.HashReplicaResponse.owns:type_name -> mortise.placement.v1.Selector
-	119, // 93: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
-	120, // 94: mortise.node.v1.IdentifyResponse.lineage:type_name -> mortise.placement.v1.Lineage
-	121, // 95: mortise.node.v1.ReportRefusalRequest.refusal:type_name -> mortise.placement.v1.Refusal
-	122, // 96: mortise.node.v1.UpdateNodeRequest.update:type_name -> mortise.placement.v1.UpdateNodeCommand
-	123, // 97: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
-	81,  // 98: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
-	124, // 99: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
-	113, // 100: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
-	113, // 101: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
-	91,  // 102: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
-	92,  // 103: mortise.node.v1.LoadResponse.led_shards:type_name -> mortise.node.v1.ShardLoadReport
-	90,  // 104: mortise.node.v1.LoadResponse.rtts:type_name -> mortise.node.v1.RegionRTT
-	93,  // 105: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
-	3,   // 106: mortise.node.v1.LoadResponse.fast_names:type_name -> mortise.node.v1.FastNames
-	91,  // 107: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
-	94,  // 108: mortise.node.v1.ShardLoadReport.hot_names:type_name -> mortise.node.v1.HotName
-	125, // 109: mortise.node.v1.JoinRequest.node:type_name -> mortise.placement.v1.Node
-	118, // 110: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
-	118, // 111: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
-	55,  // 112: mortise.node.v1.Positions.PeersEntry.value:type_name -> mortise.node.v1.Position
-	5,   // 113: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
-	48,  // 114: mortise.node.v1.NodeService.SyncUsage:input_type -> mortise.node.v1.SyncUsageRequest
-	2,   // 115: mortise.node.v1.NodeService.ReportGateway:input_type -> mortise.node.v1.ReportGatewayRequest
-	54,  // 116: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
-	60,  // 117: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
-	63,  // 118: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
-	65,  // 119: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
-	66,  // 120: mortise.node.v1.PeerService.HashReplica:input_type -> mortise.node.v1.HashReplicaRequest
-	69,  // 121: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
-	71,  // 122: mortise.node.v1.PeerService.Predecessor:input_type -> mortise.node.v1.PredecessorRequest
-	73,  // 123: mortise.node.v1.PeerService.ReportExit:input_type -> mortise.node.v1.ReportExitRequest
-	75,  // 124: mortise.node.v1.PeerService.ReportRefusal:input_type -> mortise.node.v1.ReportRefusalRequest
-	77,  // 125: mortise.node.v1.PeerService.UpdateNode:input_type -> mortise.node.v1.UpdateNodeRequest
-	79,  // 126: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
-	82,  // 127: mortise.node.v1.PeerService.DriveMigration:input_type -> mortise.node.v1.DriveMigrationRequest
-	84,  // 128: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
-	86,  // 129: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
-	88,  // 130: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
-	95,  // 131: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
-	7,   // 132: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
-	52,  // 133: mortise.node.v1.NodeService.SyncUsage:output_type -> mortise.node.v1.SyncUsageResponse
-	4,   // 134: mortise.node.v1.NodeService.ReportGateway:output_type -> mortise.node.v1.ReportGatewayResponse
-	59,  // 135: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
-	62,  // 136: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
-	64,  // 137: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
-	68,  // 138: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
-	67,  // 139: mortise.node.v1.PeerService.HashReplica:output_type -> mortise.node.v1.HashReplicaResponse
-	70,  // 140: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
-	72,  // 141: mortise.node.v1.PeerService.Predecessor:output_type -> mortise.node.v1.PredecessorResponse
-	74,  // 142: mortise.node.v1.PeerService.ReportExit:output_type -> mortise.node.v1.ReportExitResponse
-	76,  // 143: mortise.node.v1.PeerService.ReportRefusal:output_type -> mortise.node.v1.ReportRefusalResponse
-	78,  // 144: mortise.node.v1.PeerService.UpdateNode:output_type -> mortise.node.v1.UpdateNodeResponse
-	80,  // 145: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
-	83,  // 146: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
-	85,  // 147: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
-	87,  // 148: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
-	89,  // 149: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
-	96,  // 150: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
-	132, // [132:151] is the sub-list for method output_type
-	113, // [113:132] is the sub-list for method input_type
-	113, // [113:113] is the sub-list for extension type_name
-	113, // [113:113] is the sub-list for extension extendee
-	0,   // [0:113] is the sub-list for field type_name
+	113, // 55: mortise.node.v1.Granted.reservation:type_name -> mortise.lock.v1.Reservation
+	104, // 56: mortise.node.v1.Waiting.holders:type_name -> mortise.lock.v1.Holder
+	113, // 57: mortise.node.v1.Waiting.reservation:type_name -> mortise.lock.v1.Reservation
+	0,   // 58: mortise.node.v1.Ended.reason:type_name -> mortise.node.v1.EndReason
+	104, // 59: mortise.node.v1.Ended.holders:type_name -> mortise.lock.v1.Holder
+	113, // 60: mortise.node.v1.Ended.reservation:type_name -> mortise.lock.v1.Reservation
+	108, // 61: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
+	114, // 62: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
+	38,  // 63: mortise.node.v1.LocateResult.located:type_name -> mortise.node.v1.Located
+	8,   // 64: mortise.node.v1.LocateResult.leader_hints:type_name -> mortise.node.v1.LeaderHint
+	1,   // 65: mortise.node.v1.HoldCheck.renewal:type_name -> mortise.node.v1.CheckRenewal
+	115, // 66: mortise.node.v1.HoldCheck.holds:type_name -> mortise.lock.v1.HoldRef
+	116, // 67: mortise.node.v1.CheckedHold.state:type_name -> mortise.lock.v1.HoldState
+	106, // 68: mortise.node.v1.CheckedHold.reason:type_name -> mortise.lock.v1.LostReason
+	36,  // 69: mortise.node.v1.HoldCheckResult.named:type_name -> mortise.node.v1.CheckedHold
+	115, // 70: mortise.node.v1.HoldCheckResult.listed:type_name -> mortise.lock.v1.HoldRef
+	40,  // 71: mortise.node.v1.ListRegistrationsResult.registrations:type_name -> mortise.node.v1.RegistrationInfo
+	42,  // 72: mortise.node.v1.RenewBatch.renewals:type_name -> mortise.node.v1.Renew
+	43,  // 73: mortise.node.v1.Renew.tags:type_name -> mortise.node.v1.ListedTag
+	8,   // 74: mortise.node.v1.Renewed.leader_hints:type_name -> mortise.node.v1.LeaderHint
+	45,  // 75: mortise.node.v1.Renewed.tags:type_name -> mortise.node.v1.TagResult
+	117, // 76: mortise.node.v1.TagResult.orphans:type_name -> mortise.lock.v1.Orphan
+	118, // 77: mortise.node.v1.QuotaSubject.scope:type_name -> mortise.placement.v1.QuotaScope
+	49,  // 78: mortise.node.v1.SyncUsageRequest.accounts:type_name -> mortise.node.v1.AccountReport
+	51,  // 79: mortise.node.v1.SyncUsageRequest.traffic:type_name -> mortise.node.v1.Traffic
+	47,  // 80: mortise.node.v1.AccountReport.subject:type_name -> mortise.node.v1.QuotaSubject
+	50,  // 81: mortise.node.v1.AccountReport.sessions:type_name -> mortise.node.v1.SessionReport
+	47,  // 82: mortise.node.v1.Traffic.subject:type_name -> mortise.node.v1.QuotaSubject
+	53,  // 83: mortise.node.v1.SyncUsageResponse.accounts:type_name -> mortise.node.v1.AccountTotal
+	47,  // 84: mortise.node.v1.SyncUsageResponse.exhausted:type_name -> mortise.node.v1.QuotaSubject
+	51,  // 85: mortise.node.v1.SyncUsageResponse.traffic:type_name -> mortise.node.v1.Traffic
+	58,  // 86: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
+	55,  // 87: mortise.node.v1.Positions.runs:type_name -> mortise.node.v1.Position
+	98,  // 88: mortise.node.v1.Positions.peers:type_name -> mortise.node.v1.Positions.PeersEntry
+	99,  // 89: mortise.node.v1.LastLeaders.unix_ms:type_name -> mortise.node.v1.LastLeaders.UnixMsEntry
+	55,  // 90: mortise.node.v1.RaftHello.position:type_name -> mortise.node.v1.Position
+	55,  // 91: mortise.node.v1.RaftHello.last_seen:type_name -> mortise.node.v1.Position
+	55,  // 92: mortise.node.v1.RaftResponse.last_seen:type_name -> mortise.node.v1.Position
+	61,  // 93: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
+	119, // 94: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
+	114, // 95: mortise.node.v1.HashReplicaResponse.owns:type_name -> mortise.placement.v1.Selector
+	120, // 96: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
+	121, // 97: mortise.node.v1.IdentifyResponse.lineage:type_name -> mortise.placement.v1.Lineage
+	122, // 98: mortise.node.v1.ReportRefusalRequest.refusal:type_name -> mortise.placement.v1.Refusal
+	123, // 99: mortise.node.v1.UpdateNodeRequest.update:type_name -> mortise.placement.v1.UpdateNodeCommand
+	124, // 100: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
+	81,  // 101: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
+	125, // 102: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
+	114, // 103: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
+	114, // 104: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
+	91,  // 105: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
+	92,  // 106: mortise.node.v1.LoadResponse.led_shards:type_name -> mortise.node.v1.ShardLoadReport
+	90,  // 107: mortise.node.v1.LoadResponse.rtts:type_name -> mortise.node.v1.RegionRTT
+	93,  // 108: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
+	3,   // 109: mortise.node.v1.LoadResponse.fast_names:type_name -> mortise.node.v1.FastNames
+	91,  // 110: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
+	94,  // 111: mortise.node.v1.ShardLoadReport.hot_names:type_name -> mortise.node.v1.HotName
+	126, // 112: mortise.node.v1.JoinRequest.node:type_name -> mortise.placement.v1.Node
+	119, // 113: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
+	119, // 114: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
+	55,  // 115: mortise.node.v1.Positions.PeersEntry.value:type_name -> mortise.node.v1.Position
+	5,   // 116: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
+	48,  // 117: mortise.node.v1.NodeService.SyncUsage:input_type -> mortise.node.v1.SyncUsageRequest
+	2,   // 118: mortise.node.v1.NodeService.ReportGateway:input_type -> mortise.node.v1.ReportGatewayRequest
+	54,  // 119: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
+	60,  // 120: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
+	63,  // 121: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
+	65,  // 122: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
+	66,  // 123: mortise.node.v1.PeerService.HashReplica:input_type -> mortise.node.v1.HashReplicaRequest
+	69,  // 124: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
+	71,  // 125: mortise.node.v1.PeerService.Predecessor:input_type -> mortise.node.v1.PredecessorRequest
+	73,  // 126: mortise.node.v1.PeerService.ReportExit:input_type -> mortise.node.v1.ReportExitRequest
+	75,  // 127: mortise.node.v1.PeerService.ReportRefusal:input_type -> mortise.node.v1.ReportRefusalRequest
+	77,  // 128: mortise.node.v1.PeerService.UpdateNode:input_type -> mortise.node.v1.UpdateNodeRequest
+	79,  // 129: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
+	82,  // 130: mortise.node.v1.PeerService.DriveMigration:input_type -> mortise.node.v1.DriveMigrationRequest
+	84,  // 131: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
+	86,  // 132: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
+	88,  // 133: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
+	95,  // 134: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
+	7,   // 135: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
+	52,  // 136: mortise.node.v1.NodeService.SyncUsage:output_type -> mortise.node.v1.SyncUsageResponse
+	4,   // 137: mortise.node.v1.NodeService.ReportGateway:output_type -> mortise.node.v1.ReportGatewayResponse
+	59,  // 138: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
+	62,  // 139: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
+	64,  // 140: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
+	68,  // 141: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
+	67,  // 142: mortise.node.v1.PeerService.HashReplica:output_type -> mortise.node.v1.HashReplicaResponse
+	70,  // 143: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
+	72,  // 144: mortise.node.v1.PeerService.Predecessor:output_type -> mortise.node.v1.PredecessorResponse
+	74,  // 145: mortise.node.v1.PeerService.ReportExit:output_type -> mortise.node.v1.ReportExitResponse
+	76,  // 146: mortise.node.v1.PeerService.ReportRefusal:output_type -> mortise.node.v1.ReportRefusalResponse
+	78,  // 147: mortise.node.v1.PeerService.UpdateNode:output_type -> mortise.node.v1.UpdateNodeResponse
+	80,  // 148: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
+	83,  // 149: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
+	85,  // 150: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
+	87,  // 151: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
+	89,  // 152: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
+	96,  // 153: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
+	135, // [135:154] is the sub-list for method output_type
+	116, // [116:135] is the sub-list for method input_type
+	116, // [116:116] is the sub-list for extension type_name
+	116, // [116:116] is the sub-list for extension extendee
+	0,   // [0:116] is the sub-list for field type_name
 }
 
 func init() { file_mortise_node_v1_node_proto_init() }
