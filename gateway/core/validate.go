@@ -19,6 +19,11 @@ import (
 )
 
 func checkName(name string) *lockv1.Failure {
+	if err := lockv1.CheckNotHandle(name); err != nil {
+		f := invalid("name", "must not be the handle of a reservation")
+		f.Message = err.Error()
+		return f
+	}
 	err := shard.ValidateName(name)
 	if err == nil {
 		return nil

@@ -41,6 +41,20 @@ func ParseHandle(s string) (name string, token, key uint64, err error) {
 	return name, token, key, nil
 }
 
+// CheckNotHandle returns an error if a lock name is a handle, or ends with a slash and a handle, as after an SDK has
+// added its namespace. Such a lock would be free, and its holder would work beside the claim of the reservation.
+func CheckNotHandle(name string) error {
+	last := name[strings.LastIndexByte(name, '/')+1:]
+	if !strings.Contains(last, "mr1.") { // spares other names the allocations of parsing
+		return nil
+	}
+	reserved, _, _, err := ParseHandle(last)
+	if err != nil {
+		return nil
+	}
+	return fmt.Errorf("name is the handle of a reservation of %q; claim the handle, or use the lock's name", reserved)
+}
+
 func validName(name string) bool {
 	return name != "" && len(name) <= MaxNameBytes && utf8.ValidString(name) &&
 		!strings.ContainsFunc(name, unicode.IsControl)
