@@ -40,6 +40,8 @@ type LockInfo struct {
 	Shard   int      // ID of the shard that owns the lock
 	// DelayRemaining is the time until a lock-delay or minimum hold ends, or 0. See [WithLockDelay] and [WithMinHold].
 	DelayRemaining time.Duration
+	// Reservation is nil unless the lock is reserved. The holder of a reserved lock, if any, has usually claimed it.
+	Reservation *Reservation
 }
 
 // Describe returns the state of a lock; a name that is not in use is reported as free. The read is
@@ -69,7 +71,8 @@ func (c *Client) Describe(ctx context.Context, name string, opts ...TierOption) 
 
 func lockInfoFromProto(r *lockv1.DescribeResponse) LockInfo {
 	info := LockInfo{Name: r.Name, Mode: Mode(r.Mode), Waiters: int(r.Waiters), Limit: int(r.Limit),
-		Shard: int(r.Shard), DelayRemaining: time.Duration(r.DelayedMs) * time.Millisecond}
+		Shard: int(r.Shard), DelayRemaining: time.Duration(r.DelayedMs) * time.Millisecond,
+		Reservation: reservationFromProto(r.Reservation)}
 	for _, h := range r.Holders {
 		info.Holders = append(info.Holders, holderFromProto(h))
 	}

@@ -62,7 +62,9 @@ type HeldError struct {
 	// Holder is one of the holders, or the zero value if the server reported none. A holder with this client's name
 	// takes precedence.
 	Holder Holder
-	// Stale reports that Holder dates from the start of the wait, and may have released the lock since.
+	// Reservation is nil unless the lock is reserved.
+	Reservation *Reservation
+	// Stale reports that Holder and Reservation date from the start of the wait, and may have ended since.
 	Stale bool
 	// Position is the last reported number of waiters ahead. It is set only when the caller's context ended the
 	// wait.
@@ -72,15 +74,20 @@ type HeldError struct {
 	SameClient bool
 }
 
-// Error names the lock and, if known, its holder.
+// Error names the lock and, if known, its holder or its reservation.
 func (e *HeldError) Error() string {
 	s := fmt.Sprintf("mortise: %q is held", e.Name)
+	reserved := e.Reservation != nil && e.Holder.ClientName == ""
+	if reserved {
+		s = fmt.Sprintf("mortise: %q is reserved by %q for another %v", e.Name, e.Reservation.ClientName,
+			e.Reservation.Remaining.Round(time.Second))
+	}
 	if e.Holder.ClientName != "" {
 		s += fmt.Sprintf(" by %q for %v", e.Holder.ClientName, e.Holder.HeldFor.Round(time.Millisecond))
 	}
 	if e.SameClient {
 		s += " (this client's own name; locks are not reentrant)"
-	} else if e.Stale && e.Holder.ClientName != "" {
+	} else if e.Stale && (reserved || e.Holder.ClientName != "") {
 		s += " (when the wait began)"
 	}
 	return s

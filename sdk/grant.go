@@ -65,6 +65,8 @@ type Grant struct {
 
 	// settled is set once the grant takes no further results from the core. Session.mu guards it.
 	settled bool
+	// releasing is set while a Release awaits its acknowledgement. Session.mu guards it.
+	releasing bool
 
 	claim   bool   // it is the claim of a reservation
 	permits uint32 // 0 unless the mode is Counted
@@ -81,9 +83,11 @@ type grantEnd struct {
 	// traceEnd calls Trace.Ended once. It is nil without a hook, and is written before the acquire returns.
 	traceEnd func()
 
+	// reservedUntil is when the reservation of a claim expires, on the session's clock. Session.mu guards it.
+	reservedUntil time.Duration
+
 	minHoldSeq atomic.Uint32 // of the latest SetMinHold, which can follow the end
 
-	releasing   bool // guarded by Session.mu
 	releaseOnce sync.Once
 	releaseDone chan struct{} // created by releaseOnce
 	releaseErr  error         // written before releaseDone is closed
@@ -402,12 +406,15 @@ func (g *Grant) startRelease() {
 		return
 	}
 	g.s.step(func(c *core.Session, now core.Time, out *core.Output) {
-		e.releasing = true
+		g.releasing = true
 		if g.settled {
 			g.finishRelease(nil) // the hold was lost concurrently, so no ack will arrive
 		}
 		c.Release(now, g.acquire, out)
 	})
+	if g.claim {
+		g.warnIfOutlasted()
+	}
 }
 
 // discard releases a strict grant that the application will not receive, without waiting. It has no effect if the
@@ -420,11 +427,11 @@ func (g *Grant) discard() {
 
 // finishRelease completes a pending Release, with an error if f is not nil. It requires Session.mu.
 func (g *Grant) finishRelease(f *lockv1.Failure) {
-	e := g.endState()
-	if !e.releasing {
+	if !g.releasing {
 		return
 	}
-	e.releasing = false
+	g.releasing = false
+	e := g.endState()
 	if f != nil {
 		e.releaseErr = fmt.Errorf("%w: %w", ErrNotHeld, failureError(f))
 	}

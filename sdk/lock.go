@@ -348,7 +348,7 @@ func (g *Grant) heldError(r *core.Result) *HeldError {
 	own := slices.IndexFunc(r.Holders, func(h *lockv1.Holder) bool { return h.GetClient() == g.s.c.cfg.ClientName })
 	e := &HeldError{Name: g.name, Position: int(r.Position), SameClient: own >= 0}
 	e.Stale = r.Kind == core.ResultQueued && !g.claim
-	e.Holder = firstHolder(r.Holders[max(own, 0):])
+	e.Holder, e.Reservation = firstHolder(r.Holders[max(own, 0):]), reservationFromProto(r.Reservation)
 	return e
 }
 

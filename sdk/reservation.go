@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -11,6 +12,20 @@ import (
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
+
+// Reservation describes a running reservation, whether or not it is claimed.
+type Reservation struct {
+	Handle     string        // for [Client.Claim] and [Client.Unreserve]
+	ClientName string        // the Config.ClientName of the client that has made it
+	Remaining  time.Duration // until it expires, unless a claim extends it
+}
+
+func reservationFromProto(r *lockv1.Reservation) *Reservation {
+	if r == nil {
+		return nil
+	}
+	return &Reservation{r.Handle, r.Client, time.Duration(r.RemainingMs) * time.Millisecond}
+}
 
 // Reserve waits for an exclusive lock as [Client.Lock] does, and reserves it for d, which must be positive and at most
 // [MaxMinHold]. It returns a handle for [Client.Claim]. The reservation needs no session, so it outlives this process.
@@ -30,7 +45,7 @@ func (c *Client) TryReserve(ctx context.Context, name string, d time.Duration, o
 
 // Claim acquires a reserved lock ahead of its waiters. While another claim holds the lock, it retries with the backoff
 // of Config.Retry until ctx ends. The reservation continues after the release or loss of the grant, unless
-// [Grant.EndReservation] has ended it.
+// [Grant.EndReservation] has ended it. If it has expired by the release, the client warns; see Config.Logger.
 //
 // It returns [ErrReservationEnded], [ErrDenied] for the reservation of another identity, [ErrInvalid] if the handle is
 // malformed or outside the namespace, or an error of [Client.Lock]. opts are as for [Client.Reserve].
@@ -41,6 +56,22 @@ func (c *Client) Claim(ctx context.Context, handle string, opts ...AcquireOption
 // TryClaim is like [Client.Claim], but returns a [*HeldError] instead of waiting for another claim.
 func (c *Client) TryClaim(ctx context.Context, handle string, opts ...AcquireOption) (*Grant, error) {
 	return claim(ctx, c.TryLock, c.ns, handle, opts)
+}
+
+// Unreserve ends a reservation, which frees its lock, and reports whether the reservation was still running. It claims
+// the reservation briefly, so it waits for a running claim instead of interrupting it.
+//
+// Errors are as for [Client.Claim] and [Grant.EndReservation], except that an ended reservation is not an error.
+func (c *Client) Unreserve(ctx context.Context, handle string) (running bool, err error) {
+	return unreserve(ctx, c.Lock, c.ns, handle)
+}
+
+// TryUnreserve is like [Client.Unreserve], but returns a [*HeldError] instead of waiting for a claim. It takes at most
+// [TryLimit].
+func (c *Client) TryUnreserve(ctx context.Context, handle string) (running bool, err error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, TryLimit, errTryLimit)
+	defer cancel()
+	return unreserve(ctx, c.TryLock, c.ns, handle)
 }
 
 // Claim is like [Client.Claim], but the grant belongs to s.
@@ -62,8 +93,25 @@ func reserve(ctx context.Context, lock lockFunc, name string, d time.Duration, o
 	if err != nil {
 		return "", err
 	}
-	// The reservation already exists. The wait only keeps an immediate claim from finding this hold, so it does not
-	// outlast ctx as that of Release can.
+	g.releaseWithin(ctx)
+	return lockv1.FormatHandle(g.name, uint64(g.token), key), nil
+}
+
+func unreserve(ctx context.Context, lock lockFunc, ns, handle string) (bool, error) {
+	g, err := claim(ctx, lock, ns, handle, nil)
+	if errors.Is(err, ErrReservationEnded) {
+		return false, nil
+	} else if err != nil {
+		return false, err
+	}
+	defer g.releaseWithin(ctx)
+	err = g.EndReservation(ctx)
+	return err == nil, err
+}
+
+// releaseWithin releases a grant that the application will not receive. The wait only keeps the caller's next acquire
+// from finding this hold, so it does not outlast ctx as that of Release can.
+func (g *Grant) releaseWithin(ctx context.Context) {
 	g.discard()
 	e := g.endState()
 	if e.traceEnd != nil {
@@ -74,7 +122,6 @@ func reserve(ctx context.Context, lock lockFunc, name string, d time.Duration, o
 	case <-ctx.Done():
 	case <-time.After(g.deadline() - g.s.clock()):
 	}
-	return lockv1.FormatHandle(g.name, uint64(g.token), key), nil
 }
 
 func claim(ctx context.Context, lock lockFunc, ns, handle string, opts []AcquireOption) (*Grant, error) {
@@ -131,7 +178,30 @@ func (g *Grant) changeReservation(ctx context.Context, d time.Duration) error {
 	if err := g.Err(); err != nil {
 		return err
 	}
-	return g.setMinHold(ctx, d)
+	if err := g.setMinHold(ctx, d); err != nil {
+		return err
+	}
+	e, now := g.endState(), g.s.clock()
+	g.s.mu.Lock()
+	defer g.s.mu.Unlock()
+	if d > 0 {
+		e.reservedUntil = max(e.reservedUntil, now+d)
+	} else if now < e.reservedUntil {
+		e.reservedUntil = math.MaxInt64 // it has ended in time, and so never expires
+	}
+	return nil
+}
+
+// warnIfOutlasted warns if the reservation of a claim has expired. The work was safe, but a crash would have lost it,
+// and the next step cannot claim the handle.
+func (g *Grant) warnIfOutlasted() {
+	g.s.mu.Lock()
+	overrun := g.s.clock() - g.endState().reservedUntil
+	g.s.mu.Unlock()
+	if overrun >= 0 {
+		g.s.c.waits.log.Warn("the claim has outlasted its reservation; reserve for longer, or extend the reservation",
+			"lock", g.name, "overrun", overrun)
+	}
 }
 
 // SetMinHold makes the grant's [WithMinHold] end after d from now, and reports whether it was still running. d must be

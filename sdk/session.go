@@ -241,6 +241,8 @@ func (s *Session) applyResult(r *core.Result, now core.Time) {
 		case g.call.queuedChanged <- struct{}{}:
 		default:
 		}
+	case core.ResultClaimed:
+		g.endState().reservedUntil = now + time.Duration(r.Reservation.GetRemainingMs())*time.Millisecond
 	case core.ResultRetrying:
 		g.call.rejection = r.Failure
 	case core.ResultSuspect:

@@ -266,18 +266,18 @@ func (a acquireOp) onResult(c *call, at *attempt, reply *lockv1.Reply) {
 		a.onQueued(c, at, r, reply.More)
 	default:
 		c.unresolved--
-		a.onBusy(r.GetHolders())
+		a.onBusy(r)
 	}
 }
 
 // onBusy ends a try. A claim cannot queue, so one that waits tries again with a new seq (H8).
-func (a acquireOp) onBusy(holders []*lockv1.Holder) {
+func (a acquireOp) onBusy(r *lockv1.AcquireResponse) {
 	if !a.req.Wait || a.req.Options.GetClaim() == 0 {
-		a.report(Result{Kind: ResultBusy, Holders: holders})
+		a.report(Result{Kind: ResultBusy, Holders: r.GetHolders(), Reservation: r.GetReservation()})
 		a.cancel()
 		return
 	}
-	a.report(Result{Kind: ResultQueued, Seq: a.seq, Holders: holders})
+	a.report(Result{Kind: ResultQueued, Seq: a.seq, Holders: r.GetHolders(), Reservation: r.GetReservation()})
 	if a.mayExist() {
 		a.startAgain()
 	} else {
@@ -288,7 +288,9 @@ func (a acquireOp) onBusy(holders []*lockv1.Holder) {
 
 func (a acquireOp) onQueued(c *call, at *attempt, r *lockv1.AcquireResponse, more bool) {
 	if a.lease.tag == "" {
-		a.report(Result{Kind: ResultQueued, Seq: a.seq, Position: r.Position, Holders: r.Holders})
+		a.report(Result{
+			Kind: ResultQueued, Seq: a.seq, Position: r.Position, Holders: r.Holders, Reservation: r.Reservation,
+		})
 	}
 	a.join(a.s.leases.received(r.Tag))
 	if more {

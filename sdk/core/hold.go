@@ -33,6 +33,9 @@ func (a *Acquire) onGranted(r *lockv1.AcquireResponse, sentAt Time) {
 	a.join(s.leases.received(r.Tag))
 	a.phase, a.token, a.ownEnd = phaseGranted, r.Token, s.cfg.leaseEnd(sentAt, r.LeaseForMs)
 	s.renewer.renewBy(a.deadline() - s.cfg.renewalReserve())
+	if a.req.Options.GetClaim() != 0 {
+		a.report(Result{Kind: ResultClaimed, Reservation: r.Reservation})
+	}
 	if !a.deliverIfFresh() {
 		a.lease.hasUndelivered = true
 	}

@@ -76,13 +76,15 @@ type ResultKind uint8
 const (
 	// ResultGranted delivers a hold: Seq, Token, Lease, Deadline and MaxHoldAt.
 	ResultGranted ResultKind = iota + 1
-	// ResultBusy ends an acquire that does not wait: Holders.
+	// ResultBusy ends an acquire that does not wait: Holders and Reservation.
 	ResultBusy
 	// ResultFailed ends an acquire without a grant: Failure, which is nil if the session was closed.
 	ResultFailed
-	// ResultQueued reports a wait in the lock's queue, at least once for each seq: Seq, Position and Holders.
-	// A claim that waits has no place in the queue, and reports each seq that finds the lock busy.
+	// ResultQueued reports a wait in the lock's queue, at least once for each seq: Seq, Position, Holders and
+	// Reservation. A claim that waits has no place in the queue, and reports each seq that finds the lock busy.
 	ResultQueued
+	// ResultClaimed precedes the ResultGranted of a claim: Reservation, which is nil if that has just ended.
+	ResultClaimed
 	// ResultRetrying reports a failure that will be retried: Failure.
 	ResultRetrying
 	// ResultMoved reports that another Lease extends a hold from now on: Lease and Deadline.
@@ -171,6 +173,8 @@ type Result struct {
 	Reply     *lockv1.Reply
 	// Ambiguous is set if an attempt whose result is unknown may have taken effect.
 	Ambiguous bool
+	// Reservation is the lock's running reservation, if any.
+	Reservation *lockv1.Reservation
 }
 
 // Extension sets the deadline of a Lease.

@@ -62,6 +62,29 @@ func TestReservation(t *testing.T) {
 	})
 }
 
+func TestShowAndUnreserve(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, c := t.Context(), mortisetest.NewServer(t).Client("web").In("team")
+		handle, err := c.Reserve(ctx, "job", time.Hour)
+		wantError(t, err, nil)
+		want := mortise.Reservation{Handle: handle, ClientName: "web", Remaining: time.Hour}
+		if info, err := c.Describe(ctx, "job"); info.Reservation == nil || *info.Reservation != want {
+			t.Errorf("got %+v, %v, want %+v", info.Reservation, err, want)
+		}
+		var held *mortise.HeldError
+		if _, err := c.TryLock(ctx, "job"); !errors.As(err, &held) || held.Reservation == nil {
+			t.Errorf("got %v, want the reservation", err)
+		}
+		wantError(t, errorOf(c.Lock(ctx, handle)), mortise.ErrInvalid)
+		for _, want := range []bool{true, false} {
+			if running, err := c.Unreserve(ctx, handle); running != want || err != nil {
+				t.Errorf("got %t, %v, want %t", running, err, want)
+			}
+		}
+		wantError(t, errorOf(c.TryLock(ctx, "job")), nil)
+	})
+}
+
 func TestInvalidUseOfReservation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, c := t.Context(), mortisetest.NewServer(t).Client("worker")

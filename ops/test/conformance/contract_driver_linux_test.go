@@ -85,7 +85,16 @@ func (c *goCall) serve(ctx context.Context) {
 	}
 	err := c.run(ctx)
 	c.result.Outcome, c.result.Message = outcomeOf(err), fmt.Sprint(err)
+	if held, ok := errors.AsType[*mortise.HeldError](err); ok {
+		c.report(held.Reservation)
+	}
 	c.emit(c.result)
+}
+
+func (c *goCall) report(r *mortise.Reservation) {
+	if r != nil {
+		c.result.Reservation = &reservation{r.Handle, r.ClientName, millis(r.Remaining.Milliseconds())}
+	}
 }
 
 func outcomeOf(err error) outcome {
@@ -131,6 +140,22 @@ func (c *goCall) run(ctx context.Context) (err error) {
 		}
 		c.result.Handle, err = reserve(ctx, c.Name, c.Duration.duration())
 		return err
+	case opUnreserve:
+		unreserve := on.client.Unreserve
+		if c.Try {
+			unreserve = on.client.TryUnreserve
+		}
+		c.result.Running, err = unreserve(ctx, c.Handle)
+		return err
+	case opShow:
+		info, err := on.client.Describe(ctx, c.Name)
+		c.report(info.Reservation)
+		return err
+	case opList:
+		for info, err := range on.client.List(ctx, c.Name) {
+			c.report(info.Reservation)
+			return err
+		}
 	case opExtend:
 		return on.grant.ExtendReservation(ctx, c.Duration.duration())
 	case opEnd:

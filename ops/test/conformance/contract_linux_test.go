@@ -98,6 +98,12 @@ var contract = []scenario{
 	{"the handle of another identity is denied", strictOnly(foreignHandle)},
 	{"an invalid call leaves a reservation unchanged", strictOnly(invalidReservationCalls)},
 	{"the extension and the end of a reservation can be repeated", strictOnly(repeatedChanges)},
+	{"reads and held errors show a reservation", strictOnly(reservationIsShown)},
+	{"unreserve frees the lock, and can be repeated", strictOnly(unreserves)},
+	{"unreserve waits for a claim, and does not interrupt it", strictOnly(unreserveAwaitsClaim)},
+	{"unreserve keeps its timeout if its release stalls", strictOnly(unreserveKeepsTimeout)},
+	{"a claim warns if it has outlasted its reservation", strictOnly(outlastingClaimWarns)},
+	{"a handle is not a lock name", strictOnly(handleAsName)},
 	{"a failed job lifts its minimum hold", strictOnly(liftsMinHold)},
 
 	// The hook. The steps are in contract_hooks_linux_test.go.

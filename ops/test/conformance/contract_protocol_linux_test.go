@@ -22,6 +22,9 @@ const (
 	opCampaign  op = "campaign"  // runs a body in each term, until one returns with a valid grant
 	opGenerator op = "generator" // reads a generator that yields an item every 100 ms from within a scope
 	opReserve   op = "reserve"   // reserves a lock for Duration, and reports the Handle
+	opUnreserve op = "unreserve" // ends the reservation of Handle, and reports whether it was Running
+	opShow      op = "show"      // describes a strict lock, and reports its Reservation
+	opList      op = "list"      // lists the locks with the prefix Name, and reports the Reservation of the first
 	opWatch     op = "watch"     // returns at the first state of a lock
 	opDescribe  op = "describe"  // reads a fast lock
 	opClose     op = "close"
@@ -99,11 +102,20 @@ type reply struct {
 	Tokens  []uint64 `json:"tokens"` // parallel to Names
 	Handle  string   `json:"handle"`
 	Running bool     `json:"running"`
+	// Reservation is also that of a "held" error.
+	Reservation *reservation `json:"reservation"`
 	// LateItems counts the items that opGenerator has produced with an invalid grant.
 	LateItems int `json:"late_items"`
 	// The result of opState.
 	accessors
 	TimeLeft bool `json:"time_left"`
+}
+
+// reservation is a running reservation, as the application sees it.
+type reservation struct {
+	Handle    string `json:"handle"`
+	Client    string `json:"client"`
+	Remaining millis `json:"remaining_ms"`
 }
 
 // accessors is the state of a grant, as the application sees it.

@@ -7,6 +7,7 @@ import (
 	"database/sql"
 	"errors"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"syscall"
 
@@ -33,6 +34,10 @@ func (c *sdkClient) reserve(d millis) string {
 func (c *sdkClient) claim(handle string) *call { return c.start(request{Op: opLock, Handle: handle}) }
 
 func (c *call) extend(d millis) *call { return c.start(request{Op: opExtend, Duration: d}) }
+
+func (c *sdkClient) unreserve(handle string) *call {
+	return c.start(request{Op: opUnreserve, Handle: handle})
+}
 
 // finish ends the reservation of a claim, and releases its lock.
 func (c *call) finish() {
@@ -74,8 +79,8 @@ func reservationOutlivesCreator(t *trial) {
 	c.start(request{Op: opLock, Try: true}).succeeds()
 }
 
-// stalledReserve starts a reserve, and returns once its release has been sent. The link then stalls until resume.
-func (t *trial) stalledReserve(r request) (reserve *call, resume func()) {
+// stalledAtRelease starts a call, and returns once its release has been sent. The link then stalls until resume.
+func (t *trial) stalledAtRelease(r request) (c *call, resume func()) {
 	spy := startSpy(t.test, t.driver.sdk, t.node)
 	stalled, stall := context.WithCancel(t.test.Context())
 	resumed, resume := context.WithCancel(t.test.Context())
@@ -83,15 +88,14 @@ func (t *trial) stalledReserve(r request) (reserve *call, resume func()) {
 		stall()
 		<-resumed.Done()
 	}))
-	r.Op, r.Duration = opReserve, hour
-	reserve = t.open(request{Endpoint: t.endpoint(spy.endpoint)}).start(r)
-	t.require(isClosed(stalled.Done(), stepTimeout), "the reserve has sent no release")
-	return reserve, resume
+	c = t.open(request{Endpoint: t.endpoint(spy.endpoint)}).start(r)
+	t.require(isClosed(stalled.Done(), stepTimeout), "%s has sent no release", r.Op)
+	return c, resume
 }
 
 func reserveKeepsTimeout(t *trial) {
 	const timeout = requestTimeout - slack - second/2 // so that a wait for the request timeout fails
-	reserve, resume := t.stalledReserve(request{Timeout: timeout})
+	reserve, resume := t.stalledAtRelease(request{Op: opReserve, Duration: hour, Timeout: timeout})
 	reserve.succeeds().within(timeout)
 	resume()
 	t.requireReserved(reserve.result.Handle, hour)
@@ -99,7 +103,7 @@ func reserveKeepsTimeout(t *trial) {
 
 func cancelledReserve(t *trial) {
 	t.useOwnProcess()
-	reserve, resume := t.stalledReserve(request{Cancellable: true})
+	reserve, resume := t.stalledAtRelease(request{Op: opReserve, Duration: hour, Cancellable: true})
 	reserve.do(opCancel).succeeds()
 	t.require(isClosed(reserve.done, slack.duration()), "the reserve ignores its cancellation")
 	resume()
@@ -306,6 +310,7 @@ func foreignHandle(t *trial) {
 	handle, stranger := open(0).reserve(hour), open(1)
 	unrelated, _ := stranger.hold(request{Op: opLock, Name: t.name + "/unrelated"})
 	stranger.claim(handle).returns(errDenied).atOnce().saying("another identity")
+	stranger.unreserve(handle).returns(errDenied).atOnce().saying("another identity")
 	unrelated.do(opRelease).succeeds()
 	open(0).claim(handle).finish()
 }
@@ -348,6 +353,98 @@ func repeatedChanges(t *trial) {
 	t.require(becomesTrue(func() bool { return t.awaitLock(t.name, 1, 0).Reservation == nil }), "the end had no effect")
 	c.setLink(condition{})
 	end.succeeds()
+}
+
+func reservationIsShown(t *trial) {
+	c := t.open(request{})
+	t.require(c.do(opShow).succeeds().result.Reservation == nil, "a free lock has a reservation")
+	handle := c.reserve(hour)
+	reserver := t.awaitLock(t.name, 0, 0).Reservation.GetClient()
+	shows := func(c *call) *call {
+		r := c.result.Reservation
+		t.require(r != nil && r.Handle == handle && r.Client == reserver && hour/2 < r.Remaining && r.Remaining <= hour,
+			"%s shows %+v, want %s by %q for about an hour", c.Op, r, handle, reserver)
+		return c
+	}
+	again := request{Op: opReserve, Duration: hour, Try: true}
+	byReserver := `is reserved by .?` + regexp.QuoteMeta(reserver) + `.? for another \d`
+	shows(c.do(opShow).succeeds())
+	shows(c.do(opList).succeeds())
+	shows(c.start(again).returns(errHeld)).saying(byReserver)
+	shows(c.start(request{Op: opLock, Timeout: slack}).returns(errHeld)).saying(byReserver)
+
+	claim := c.claim(handle).succeeds()
+	shows(c.do(opShow).succeeds())
+	shows(c.start(again).returns(errHeld)).saying("is held by")
+	claim.do(opEnd).succeeds()
+	t.require(c.start(again).returns(errHeld).result.Reservation == nil, "an ended reservation is shown")
+}
+
+func unreserves(t *trial) {
+	c := t.open(request{})
+	handle := t.open(request{}).reserve(hour)
+	c.unreserve(handle[1:]).returns(errInvalid)
+	t.require(c.unreserve(handle).succeeds().result.Running, "the reservation was not running")
+	successor := c.start(request{Op: opReserve, Duration: hour, Try: true}).succeeds().result.Handle
+	t.require(!c.unreserve(handle).succeeds().result.Running, "an ended reservation was running")
+	t.requireReserved(successor, hour)
+}
+
+func unreserveAwaitsClaim(t *trial) {
+	c := t.open(request{})
+	handle := c.reserve(hour)
+	claim := t.open(request{}).claim(handle).succeeds()
+	wait := c.unreserve(handle)
+	c.start(request{Op: opUnreserve, Handle: handle, Try: true}).returns(errHeld).atOnce()
+	c.start(request{Op: opUnreserve, Handle: handle, Timeout: slack}).returns(errHeld).within(slack)
+	wait.keepsWaiting(settleTime)
+	claim.extend(hour).succeeds()
+	claim.do(opRelease).succeeds()
+	t.require(wait.succeeds().result.Running, "the reservation was not running")
+	c.start(request{Op: opLock, Try: true}).succeeds()
+}
+
+func unreserveKeepsTimeout(t *trial) {
+	const timeout = requestTimeout - slack - second/2 // as in reserveKeepsTimeout
+	c := t.open(request{})
+	unreserve, resume := t.stalledAtRelease(request{Op: opUnreserve, Handle: c.reserve(hour), Timeout: timeout})
+	unreserve.succeeds().within(timeout)
+	resume()
+	c.do(opLock).succeeds()
+}
+
+func outlastingClaimWarns(t *trial) {
+	const duration, warning = 2 * slack, "outlasted its reservation"
+	c := t.open(request{})
+	claim := func(suffix string, d millis) *call {
+		reserve := c.start(request{Op: opReserve, Name: t.name + suffix, Duration: d})
+		scope, _ := c.hold(request{Op: opScope, Handle: reserve.succeeds().result.Handle})
+		return scope
+	}
+	timely, extended := claim("/timely", hour), claim("/extended", duration)
+	extended.extend(hour).succeeds()
+	ended := claim("/ended", duration)
+	ended.do(opEnd).succeeds()
+	late, endedLate := claim("/late", duration), claim("/late/ended", duration)
+	pause(duration + second)
+	endedLate.do(opEnd).succeeds()
+	for _, scope := range []*call{timely, extended, ended, late, endedLate} {
+		scope.leave().succeeds()
+	}
+	t.require(becomesTrue(func() bool { return t.logged(t.name+"/late", warning) == 2 }), "a late claim has not warned")
+	t.require(t.logged(t.name, warning) == 2, "a claim has warned although its reservation had not expired")
+}
+
+func handleAsName(t *trial) {
+	c := t.open(request{})
+	handle := c.reserve(hour)
+	for _, r := range []request{
+		{Op: opLock}, {Op: opScope}, {Op: opCampaign}, {Op: opShow}, {Op: opReserve, Duration: hour},
+		{Op: opLockAll, Names: []string{handle}}, {Op: opLock, FastTTL: expiringTTL},
+	} {
+		r.Name = handle
+		c.start(r).returns(errInvalid).atOnce().saying("handle of a reservation of")
+	}
 }
 
 func liftsMinHold(t *trial) {

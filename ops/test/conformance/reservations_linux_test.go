@@ -34,6 +34,13 @@ func TestReservationGuide(t *testing.T) {
 	t.Parallel()
 	scripts := guidePrograms("reservations", "sh")
 	t.Run("celery", func(t *testing.T) { killCeleryTask(cliShell(t), scripts[0], scripts[1]) })
+	t.Run("cancellation", func(t *testing.T) { cancelCeleryTask(cliShell(t), scripts[0]) })
+	t.Run("no broker", func(t *testing.T) {
+		s := cliShell(t)
+		s.writeTasks("127.0.0.1:1")
+		s.script("OperationalError", "python3 -c 'import tasks; tasks.start_export(42)' 2>&1 || true")
+		s.script("", "mortise lock run --try export/42 -- true")
+	})
 	t.Run("pipeline", func(t *testing.T) {
 		s := cliShell(t)
 		s.script("", strings.Join(scripts[2:], ""))
@@ -41,17 +48,57 @@ func TestReservationGuide(t *testing.T) {
 	})
 }
 
-func killCeleryTask(s shell, startWorker, requestExport string) {
-	tasks := guidePrograms("reservations", "python")[0]
-	s.write("tasks.py", strings.Replace(tasks, "127.0.0.1:6379", cluster.StartRedis(s.t).Addr, 1))
-	cmd := exec.Command("sh", "-c", "exec "+startWorker)
+func (s shell) writeTasks(broker string) {
+	s.write("tasks.py", strings.Replace(guidePrograms("reservations", "python")[0], "127.0.0.1:6379", broker, 1))
+}
+
+func (s shell) startCelery(command string) *cluster.Process {
+	cmd := exec.Command("sh", "-c", "exec "+command)
 	cmd.Dir, cmd.Env = s.dir, append(os.Environ(), s.env...)
 	worker := cluster.StartProcess(s.t, "worker", cmd)
-	defer func() {
+	s.t.Cleanup(func() {
 		worker.Signal(syscall.SIGTERM) // so that it stops its pool
 		worker.Wait(s.t, stepTimeout)
-	}()
+	})
+	return worker
+}
 
+// duplicatesProgram delivers a task twice while its export runs. If both copies waited, they would occupy the two
+// processes of the worker. The claim stands for an export of any length.
+const duplicatesProgram = `
+import time, tasks
+handle = tasks.client.reserve("export/2", 3600)
+with tasks.client.claim(handle):
+    tasks.export.delay(2, handle)
+    tasks.export.delay(2, handle)
+    tasks.start_export(3)
+    until = time.monotonic() + 60
+    while tasks.export_state(3) != "running":
+        assert time.monotonic() < until, "the duplicates block the worker"
+        time.sleep(0.1)
+    try:
+        tasks.cancel_export(2)
+    except tasks.mortise.HeldError:
+        print("too late to cancel")
+`
+
+// cancelCeleryTask starts, shows and cancels an export, each in a process of its own, before a worker runs.
+func cancelCeleryTask(s shell, startWorker string) {
+	s.writeTasks(cluster.StartRedis(s.t).Addr)
+	call := func(want, expression string) {
+		s.t.Helper()
+		s.script(want, "python3 -c 'from tasks import *; print("+expression+")'")
+	}
+	call("None", "start_export(1)")
+	call("queued", "export_state(1)")
+	call("True idle False", "cancel_export(1), export_state(1), cancel_export(1)")
+	s.startCelery(startWorker).WaitLog(s.t, "skipped", stepTimeout)
+	s.script("too late to cancel", "python3 "+s.write("duplicates.py", duplicatesProgram))
+}
+
+func killCeleryTask(s shell, startWorker, requestExport string) {
+	s.writeTasks(cluster.StartRedis(s.t).Addr)
+	worker := s.startCelery(startWorker)
 	s.script("mr1.", requestExport)
 	attempt := regexp.MustCompile(`process (\d+) exports with token (\d+)`)
 	s.script("", "kill -9 "+attempt.FindStringSubmatch(worker.WaitLog(s.t, attempt.String(), stepTimeout))[1])
@@ -93,7 +140,9 @@ func TestReservationCommands(t *testing.T) {
 	for _, step := range []struct{ command, status, output string }{
 		{`reserve job`, "2", "--for"},
 		{`reserve --for 0s job`, "2", "--for"},
-		{`reserve --for 1h --try job`, "75", "reservation"},
+		{`reserve --for 1h --try job`, "75", `within a reservation by "`},
+		{`reserve --for 1h --timeout 3s job`, "75", `reserved by "`},
+		{`run --claim $(mortise lock reserve --for 5s brief) -- sleep 6`, "0", "outlasted its reservation"},
 		{`run --claim "" -- true`, "2", "malformed"},
 		{`unreserve ${H%?}`, "2", "malformed"},
 		{`unreserve job`, "2", "lock show"},

@@ -12,6 +12,19 @@ type minHold struct {
 	end        Time
 	token, key uint64
 	seq        uint64 // of the latest change; a reservation ignores it
+	client     string
+}
+
+// reservation returns the running reservation of a lock, or nil.
+func (m *Model) reservation(name string) *lockv1.Reservation {
+	h := m.minHolds[name]
+	if h.key == 0 || h.end <= m.now {
+		return nil
+	}
+	return &lockv1.Reservation{
+		Handle: lockv1.FormatHandle(name, h.token, h.key), Client: h.client, RemainingMs: toMillis(h.end - m.now),
+		Token: h.token,
+	}
 }
 
 // checkReservation returns the rejection of a new acquire that does not fit the lock's reservation, or nil.

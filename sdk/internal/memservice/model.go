@@ -145,7 +145,7 @@ func (m *Model) grant(w *acquire) {
 func (m *Model) confirm(h *acquire) {
 	if o := h.Options; !h.confirmed && o.GetClaim() == 0 {
 		end := h.grantedAt + fromMillis(o.GetMinHoldMs())
-		m.minHolds[h.Name] = minHold{end: end, token: h.token, key: o.GetReservationKey()}
+		m.minHolds[h.Name] = minHold{end: end, token: h.token, key: o.GetReservationKey(), client: h.reg.session.client}
 	}
 	h.confirmed = true
 }
@@ -262,6 +262,7 @@ func (m *Model) Move(name string, now Time) {
 func (m *Model) Describe(name string) *lockv1.DescribeResponse {
 	d := &lockv1.DescribeResponse{
 		Name: name, Holders: m.holders(name), Waiters: uint64(len(m.waits(name))), Shard: m.Shard(name), Version: "v",
+		Reservation: m.reservation(name),
 	}
 	for _, h := range m.holds(name) {
 		d.Mode, d.Limit = h.Mode, h.GetLimit()

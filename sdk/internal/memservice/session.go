@@ -74,6 +74,10 @@ func (m *Model) find(s *session, seq uint64) *acquire {
 }
 
 func (m *Model) acquire(c *call, r *lockv1.AcquireRequest) {
+	if err := lockv1.CheckNotHandle(r.Name); err != nil {
+		c.reply(&lockv1.Failure{Code: int32(codes.InvalidArgument), Message: err.Error()})
+		return
+	}
 	s := c.session
 	s.watermark = max(s.watermark, r.FirstIncompleteSeq)
 	a := m.find(s, r.Seq)
@@ -95,7 +99,7 @@ func (m *Model) acquire(c *call, r *lockv1.AcquireRequest) {
 			m.grant(a)
 		} else if !r.Poll {
 			m.remove(a, failure(codes.FailedPrecondition, reason.StaleRequest))
-			busy := &lockv1.AcquireResponse{Holders: m.holders(r.Name)}
+			busy := &lockv1.AcquireResponse{Holders: m.holders(r.Name), Reservation: m.reservation(r.Name)}
 			c.reply(busy)
 			return
 		}
@@ -133,6 +137,9 @@ func (m *Model) respond(a *acquire) {
 		r.Granted, r.Token, r.LeaseForMs = true, a.token, toMillis(a.reg.deadline-c.arrived)
 	} else {
 		r.Queued, r.Holders, r.Position = true, m.holders(a.Name), uint64(slices.Index(m.waits(a.Name), a))
+	}
+	if r.Queued || a.Options.GetClaim() != 0 {
+		r.Reservation = m.reservation(a.Name)
 	}
 	more := r.Queued && m.now < c.waitUntil
 	if !more {

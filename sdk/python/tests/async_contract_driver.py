@@ -54,6 +54,16 @@ class Call(BaseCall):
     async def reserve(self):
         self.result["handle"] = await self.on.client.reserve(self.name, self.duration, **self.options)
 
+    async def unreserve(self):
+        self.result["running"] = await self.on.client.unreserve(self.request["handle"], **self.options)
+
+    async def show(self):
+        self.report((await self.on.client.describe(self.name)).reservation)
+
+    async def list(self):
+        locks = [lock async for lock in self.on.client.list(self.name)]
+        self.report(locks[0].reservation)
+
     async def extend(self):
         await self.on.grant.extend_reservation(self.duration)
 

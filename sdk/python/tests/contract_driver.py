@@ -89,6 +89,13 @@ class BaseCall:
         other = "closed" if str(error) == "the client is closed" else "other"
         outcome = next((name for kind, name in OUTCOMES.items() if isinstance(error, kind)), other)
         self.result.update(outcome=outcome, message=f"{type(error).__name__}: {error}")
+        if isinstance(error, mortise.HeldError):
+            self.report(error.reservation)
+
+    def report(self, r):
+        if r:
+            ms = int(r.remaining * 1000)
+            self.result["reservation"] = {"handle": r.handle, "client": r.client, "remaining_ms": ms}
 
     def create_client(self, kind, hanging_token):
         settings = {key: self.request.get(key) for key in ("ca_file", "token", "allow_plaintext_token")}
@@ -152,6 +159,15 @@ class Call(BaseCall):
 
     def reserve(self):
         self.result["handle"] = self.on.client.reserve(self.name, self.duration, **self.options)
+
+    def unreserve(self):
+        self.result["running"] = self.on.client.unreserve(self.request["handle"], **self.options)
+
+    def show(self):
+        self.report(self.on.client.describe(self.name).reservation)
+
+    def list(self):
+        self.report(next(self.on.client.list(self.name)).reservation)
 
     def extend(self):
         self.on.grant.extend_reservation(self.duration)

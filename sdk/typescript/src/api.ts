@@ -23,8 +23,22 @@ export interface AcquireRequest extends Fields, ReservationFields {
   token?: number;
 }
 
+/** The part of a response that has the lock's running reservation, if any. */
+export interface Reserved {
+  reservation?: { handle: string; client: string; remaining_ms: number };
+}
+
 export interface ErrorBody {
   error: { code: string; message: string; reason: string; retry_after_ms: number; shard?: number };
+}
+
+interface ListEntry extends Reserved {
+  name: string;
+  mode: Mode | "";
+  holder: string;
+  token: number;
+  held_for_ms: number;
+  waiters: number;
 }
 
 export type Method = keyof Responses;
@@ -42,13 +56,13 @@ export interface Responses {
   };
   CloseSession: object;
   Acquire:
-    | { granted: true; token: number; lease_for_ms: number; tag?: string }
-    | { granted: false; queued?: boolean; holder: string; value?: string; tag?: string };
+    | (Reserved & { granted: true; token: number; lease_for_ms: number; tag?: string })
+    | (Reserved & { granted: false; queued?: boolean; holder: string; value?: string; tag?: string });
   Extend: { lease_for_ms: number };
   Release: object;
   Cancel: object;
   SetMinHold: object;
-  Describe: {
+  Describe: Reserved & {
     holders: { holder: string; token: number; mode: Mode; permits: number; held_for_ms: number; value?: string }[];
     waiters: number;
     limit: number;
@@ -56,7 +70,7 @@ export interface Responses {
     version: string;
   };
   List: {
-    locks: { name: string; mode: Mode | ""; holder: string; token: number; held_for_ms: number; waiters: number }[];
+    locks: ListEntry[];
     next_page_token: string;
     unreachable_shards: number[];
   };

@@ -1,8 +1,8 @@
-import type { AcquireRequest, Fields, Method, ReservationFields, Tier } from "./api.js";
+import type { AcquireRequest, Fields, Method, ReservationFields, Responses, Tier } from "./api.js";
 import type { CallOptions } from "./call.js";
 import { check, minHold } from "./checks.js";
 import { leaseEnd, now } from "./clock.js";
-import { HeldError, InvalidError, MortiseError, UnavailableError } from "./errors.js";
+import { HeldError, InvalidError, MortiseError, ReservationEndedError, UnavailableError } from "./errors.js";
 import { backoff, period } from "./failover.js";
 import { hasReason, isTransient } from "./failures.js";
 import { Grant } from "./grant.js";
@@ -19,7 +19,7 @@ import {
   withSuspension,
 } from "./lock-options.js";
 import { booleanFromEnv, checkClientOptions, type ClientOptions, logTo } from "./options.js";
-import { type Holder, type ListedLock, type LockInfo, lockInfo, type ReadOptions } from "./reads.js";
+import { type Holder, type ListedLock, type LockInfo, lockInfo, type ReadOptions, reserved } from "./reads.js";
 import { formatHandle, newKey, parseHandle } from "./reservations.js";
 import { checkWork, runLeader, runScoped, type Work } from "./scope.js";
 import { Session, sessionOver } from "./session.js";
@@ -51,6 +51,10 @@ function releaseWithin(bounds: Bounds, grants: Grant[]): Promise<void> {
   const released = new AbortController();
   void Promise.allSettled(grants.map((grant) => grant.release())).then(() => released.abort());
   return sleep(bounds.until - now(), released.signal, ...bounds.signals);
+}
+
+function heldError(name: string, response: Responses["Acquire"] & { granted: false }): HeldError {
+  return new HeldError(name, response.holder, response.value ?? "", reserved(response).reservation);
 }
 
 /** Reports whether an acquire has ended in the service, and must start again under a new identity (H8). */
@@ -172,7 +176,8 @@ export class Client implements AsyncDisposable {
   /**
    * Acquires a reserved lock, waiting only for other claims. The reservation continues after the grant. The lock must
    * be exclusive and strict, without a lock-delay or minimum hold. Rejects with ReservationEndedError, InvalidError for
-   * a malformed handle, DeniedError for that of another identity, or as `lock` does.
+   * a malformed handle, DeniedError for that of another identity, or as `lock` does. If the reservation has expired by
+   * the release, the client logs a warning.
    */
   claim(handle: string, options: LockOptions = {}): Promise<Grant> {
     return acquireIfAwaited(() => {
@@ -187,6 +192,29 @@ export class Client implements AsyncDisposable {
   async withClaim<T>(handle: string, work: Work<T>, options: LockOptions = {}): Promise<T> {
     checkWork("work", work);
     return runScoped(await this.claim(handle, options), work, options.signal);
+  }
+
+  /**
+   * Ends a reservation, which frees its lock, and returns whether the reservation was still running. It claims the
+   * reservation briefly, so it waits for a running claim instead of interrupting it. It rejects as `claim` and
+   * `Grant.endReservation` do, but never with ReservationEndedError.
+   */
+  async unreserve(handle: string, options: Pick<LockOptions, "timeoutMs" | "signal"> = {}): Promise<boolean> {
+    const [name, fields] = parseHandle(handle);
+    checkReserveOptions(options);
+    return this.#bounded(options, async (bounds) => {
+      const grant = await this.#lock(name, fields, bounds).catch((e) => {
+        if (!(e instanceof ReservationEndedError)) throw e;
+      });
+      if (!grant) return false;
+      try {
+        const until = this.#context.transport.soon(bounds.until);
+        await grant.changeReservation(0, { until, signals: bounds.signals });
+        return true;
+      } finally {
+        await releaseWithin(bounds, [grant]);
+      }
+    });
   }
 
   /** Runs an acquiring call with the bounds that its options set. */
@@ -314,7 +342,7 @@ export class Client implements AsyncDisposable {
       continuesWait: () => justBusy && request.poll,
       onQueued: (response) => {
         lease.answered(request, response.tag);
-        if (!response.granted) onBusy(new HeldError(request.name, response.holder, response.value ?? ""));
+        if (!response.granted) onBusy(heldError(request.name, response));
       },
       onFailure: (_, withoutEffect) => {
         if (withoutEffect && --unrejected === 0) lease.rejected(request);
@@ -349,6 +377,7 @@ export class Client implements AsyncDisposable {
           }
           this.#context.leases.checkCapacity(request.tier, lease.ttlMs);
           const hold = new Hold(lease, request, options, response.token, deadline, Grant, observation);
+          if (request.claim) hold.reservedUntil = now() + (response.reservation?.remaining_ms ?? 0);
           const grant = hold.grant();
           pending = false;
           observation?.report("acquired", grant.fenced ? grant.token : 0, now() - observation.startedAt);
@@ -357,7 +386,7 @@ export class Client implements AsyncDisposable {
           lease.log("debug", `lock "${grant.name}" granted` + (grant.fenced ? ` with token ${grant.token}` : ""));
           return grant;
         }
-        const held = new HeldError(request.name, response.holder, response.value ?? "");
+        const held = heldError(request.name, response);
         onBusy(held);
         if (justBusy && bounds.waits && now() < bounds.until) continue;
         pending = !!response.queued;
@@ -439,8 +468,8 @@ export class Client implements AsyncDisposable {
     let pageToken = "";
     do {
       const [page] = await this.#read("List", { prefix, page_size: 1000, page_token: pageToken }, options.signal);
-      for (const { name, mode, holder, token, held_for_ms, waiters } of page.locks) {
-        yield { name, mode: mode || undefined, client: holder, token, heldForMs: held_for_ms, waiters };
+      for (const { name, mode, holder: client, token, held_for_ms: heldForMs, waiters, ...rest } of page.locks) {
+        yield { name, mode: mode || undefined, client, token, heldForMs, waiters, ...reserved(rest) };
       }
       for (const shard of page.unreachable_shards) unreachable.add(shard);
       pageToken = page.next_page_token;

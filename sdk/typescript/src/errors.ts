@@ -1,3 +1,5 @@
+import type { Reservation } from "./reads.js";
+
 /** The base of all errors of this package. */
 export class MortiseError extends Error {
   // The names are literals, because bundlers rename classes.
@@ -49,7 +51,10 @@ export class ReservationEndedError extends MortiseError {
   override readonly name = "ReservationEndedError";
 }
 
-/** The lock was busy until the timeout. `holder` is "" during a lock-delay, minimum hold or reservation. */
+/**
+ * The lock was busy until the timeout. The properties are those that the service last reported. `holder` is "" during
+ * a lock-delay, a minimum hold or an unclaimed reservation. `reservation` is undefined unless the lock is reserved.
+ */
 export class HeldError extends MortiseError {
   override readonly name = "HeldError";
 
@@ -57,9 +62,16 @@ export class HeldError extends MortiseError {
     lock: string,
     readonly holder: string,
     readonly value: string,
+    readonly reservation?: Reservation,
   ) {
-    super(`lock "${lock}" is held` + (holder && ` by "${holder}"`));
+    super(`lock "${lock}" is ${busyState(holder, reservation)}`);
   }
+}
+
+function busyState(holder: string, reservation?: Reservation): string {
+  if (holder) return `held by "${holder}"`;
+  if (!reservation) return "held";
+  return `reserved by "${reservation.client}" for another ${Math.ceil(reservation.remainingMs / 1000)} s`;
 }
 
 /**

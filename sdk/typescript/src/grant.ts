@@ -1,4 +1,5 @@
 import type { Mode } from "./api.js";
+import type { CallOptions } from "./call.js";
 import { check, minHold } from "./checks.js";
 import { now } from "./clock.js";
 import { InvalidError, LostError } from "./errors.js";
@@ -86,7 +87,7 @@ export class Grant implements AsyncDisposable, Disposable {
    */
   async extendReservation(ms: number): Promise<void> {
     check("ms", ms, minHold(1));
-    return this.#changeReservation(ms);
+    return this.changeReservation(ms);
   }
 
   /**
@@ -94,13 +95,14 @@ export class Grant implements AsyncDisposable, Disposable {
    * the grant is valid. After UnavailableError it may or may not take effect.
    */
   endReservation(): Promise<void> {
-    return this.#changeReservation(0);
+    return this.changeReservation(0);
   }
 
-  async #changeReservation(ms: number): Promise<void> {
+  /** @internal */
+  async changeReservation(ms: number, options?: CallOptions): Promise<void> {
     if (!this.#hold.request.claim) throw new InvalidError(`the grant of "${this.name}" is not a reservation's claim`);
     this.check();
-    if (await keepAlive(this.#hold.setMinHold(ms))) return;
+    if (await keepAlive(this.#hold.changeReservation(ms, options))) return;
     if (this.valid) this.#hold.lose("forced"); // only another party can end a hold within its lease
     this.check();
   }

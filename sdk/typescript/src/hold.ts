@@ -1,6 +1,7 @@
 // The state of a grant. The application has only the Grant, so that the garbage collector can reveal an abandoned one.
 
 import type { AcquireRequest, Mode } from "./api.js";
+import type { CallOptions } from "./call.js";
 import { clockMargin, now } from "./clock.js";
 import { DeniedError, LostError } from "./errors.js";
 import { hasReason } from "./failures.js";
@@ -92,6 +93,8 @@ export class Hold<G extends object = object> {
   reported = false;
   /** Set while the hold is suspended. It aborts when that ends, and when the client is closed. */
   suspension?: AbortController;
+  /** When the reservation of a claim expires. */
+  reservedUntil = Infinity;
   private endReason?: string;
   private minHoldSeq = 0;
   private closing = false;
@@ -266,6 +269,7 @@ export class Hold<G extends object = object> {
     if (!this.endReason) {
       this.end("released"); // H10
       this.lease.log("debug", `lock "${this.name}" released`);
+      this.warnIfOutlasted();
       confirmed = await this.lease.release(this);
     }
     if (this.stopCause?.reason === "released") return confirmed;
@@ -273,11 +277,26 @@ export class Hold<G extends object = object> {
     throw this.stopCause!.error;
   }
 
+  private warnIfOutlasted(): void {
+    const overrun = (now() - this.reservedUntil) / 1000;
+    if (overrun < 0) return;
+    const message = `the claim of "${this.name}" has outlasted its reservation by ${overrun.toFixed(1)} s`;
+    this.lease.log("warn", `${message}; reserve for longer, or extend the reservation`);
+  }
+
+  /** Extends the reservation of a claim, or ends it if `ms` is 0. Returns false if the service lacks the hold. */
+  async changeReservation(ms: number, options?: CallOptions): Promise<boolean> {
+    if (!(await this.setMinHold(ms, options))) return false;
+    if (ms > 0) this.reservedUntil = Math.max(this.reservedUntil, now() + ms);
+    else if (now() < this.reservedUntil) this.reservedUntil = Infinity; // it has ended in time, and so never expires
+    return true;
+  }
+
   /** Returns whether the token still controls a minimum hold or reservation. */
-  async setMinHold(ms: number): Promise<boolean> {
+  async setMinHold(ms: number, options?: CallOptions): Promise<boolean> {
     const fields = { name: this.name, token: this.token, seq: ++this.minHoldSeq, min_hold_ms: ms };
     try {
-      await this.lease.transport.call("SetMinHold", () => ({ ...fields }));
+      await this.lease.transport.call("SetMinHold", () => ({ ...fields }), options);
       return true;
     } catch (e) {
       if (hasReason(e, "TOKEN_NOT_CURRENT")) return false;

@@ -21,5 +21,5 @@ export type { AcquireInfo, Hook, Trace } from "./hook.js";
 export { idempotencyKey } from "./idempotency.js";
 export type { LockOptions } from "./lock-options.js";
 export type { ClientOptions, Logger } from "./options.js";
-export type { Holder, ListedLock, LockInfo, ReadOptions } from "./reads.js";
+export type { Holder, ListedLock, LockInfo, ReadOptions, Reservation } from "./reads.js";
 export type { Work } from "./scope.js";

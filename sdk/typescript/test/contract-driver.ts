@@ -3,7 +3,8 @@
 import { EventEmitter, on, once } from "node:events";
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
-import { Client, type Grant, type Grants, HeldError, type Hook, type LockOptions } from "mortise-lock";
+import { Client, HeldError } from "mortise-lock";
+import type { Grant, Grants, Hook, LockOptions, Reservation } from "mortise-lock";
 
 interface Request {
   id: number;
@@ -93,8 +94,13 @@ class Call {
       const { name, message } = e as Error;
       this.result.outcome = outcomes[name] ?? (message === "the client is closed" ? "closed" : "other");
       this.result.message = message;
+      if (e instanceof HeldError) this.report(e.reservation);
     }
     this.emit(this.result);
+  }
+
+  report(r?: Reservation) {
+    Object.assign(this.result, { reservation: r && { ...r, remaining_ms: r.remainingMs } });
   }
 
   async run(target: Call, stop?: AbortSignal): Promise<unknown> {
@@ -119,6 +125,15 @@ class Call {
         const reserved = await target.client.reserve(name, duration_ms, { timeoutMs, signal });
         return Object.assign(this.result, { handle: reserved });
       }
+      case "unreserve": {
+        const { timeoutMs, signal } = this.options();
+        return Object.assign(this.result, { running: await target.client.unreserve(handle!, { timeoutMs, signal }) });
+      }
+      case "show":
+        return this.report((await target.client.describe(name)).reservation);
+      case "list":
+        for await (const lock of target.client.list(name)) return this.report(lock.reservation);
+        return;
       case "extend":
         return target.grant!.extendReservation(duration_ms);
       case "end":

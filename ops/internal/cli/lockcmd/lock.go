@@ -296,7 +296,7 @@ func (a app) acquire(ctx context.Context, f *acquireFlags, r lockRequest) (lockS
 	}
 	cfg.ClientName, cfg.SessionTTL = f.owner, f.ttl
 	warnings := make(sdkWarnings, 1)
-	cfg.Logger = slog.New(warnings)
+	cfg.Logger = slog.New(overrunPrinter{warnings, a, r.name})
 	src, err := a.openLock(ctx, cfg)
 	if err != nil {
 		return nil, nil, a.sdkError(err, f, r.name, nil)
@@ -375,9 +375,11 @@ func (a app) sdkError(err error, f *acquireFlags, name string, healthErr error) 
 		e.Kind, e.Code = cli.NotAcquired, f.busyCode
 		if f.timeout > 0 {
 			e.Err = fmt.Errorf("lock %s was not acquired within %v%s", name, f.timeout, heldBy(held))
+		} else if held != nil && held.Holder == (mortise.Holder{}) && held.Reservation != nil {
+			e.Err = fmt.Errorf("lock %s is within a reservation by %q, with %s left", name,
+				held.Reservation.ClientName, cli.Millis(uint64(held.Reservation.Remaining.Milliseconds())))
 		} else if held != nil && held.Holder == (mortise.Holder{}) && f.tier.Tier != mortise.Fast {
-			e.Err = fmt.Errorf("lock %s has no holder, but is within a minimum hold, a reservation or a lock-delay",
-				name)
+			e.Err = fmt.Errorf("lock %s has no holder, but is within a minimum hold or a lock-delay", name)
 		} else if held != nil && held.Holder.Value != "" {
 			e.Err = fmt.Errorf("%w, with the value %q", e.Err, held.Holder.Value)
 		}
@@ -449,15 +451,20 @@ func (a app) shardUnavailableCause(name string) string {
 	return ""
 }
 
-// heldBy returns a message suffix that names the holder, if known.
-func heldBy(e *mortise.HeldError) string {
-	if e == nil || e.Holder.ClientName == "" {
+// heldBy returns a message suffix that names the holder or the reserver, if known.
+func heldBy(e *mortise.HeldError) (suffix string) {
+	switch {
+	case e != nil && e.Holder.ClientName != "":
+		suffix = fmt.Sprintf(": held by %q", e.Holder.ClientName)
+	case e != nil && e.Reservation != nil:
+		suffix = fmt.Sprintf(": reserved by %q", e.Reservation.ClientName)
+	default:
 		return ""
 	}
 	if e.Stale {
-		return fmt.Sprintf(": held by %q when the wait began", e.Holder.ClientName)
+		suffix += " when the wait began"
 	}
-	return fmt.Sprintf(": held by %q", e.Holder.ClientName)
+	return suffix
 }
 
 // interrupted returns the error for an interrupted acquire, including any quota or availability error seen

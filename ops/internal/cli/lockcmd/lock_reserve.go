@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"time"
 
 	"github.com/mortise-lock/mortise/ops/internal/cli"
@@ -124,7 +125,25 @@ func (a app) undoReserve(ctx context.Context, handle string) {
 	}
 }
 
-// rejectHandle fails if a name is a handle. That is a valid name, but of a free lock that protects nothing.
+// overrunPrinter prints the SDK's warning that a claim has outlasted its reservation, and passes other records on.
+type overrunPrinter struct {
+	slog.Handler
+	app  app
+	name string
+}
+
+func (p overrunPrinter) Handle(ctx context.Context, r slog.Record) error {
+	for attr := range r.Attrs {
+		if attr.Key == "overrun" {
+			p.app.Logf("the claim of %s has outlasted its reservation by %s, so the handle cannot be claimed again; "+
+				"reserve for longer", p.name, cli.Millis(uint64(attr.Value.Duration().Milliseconds())))
+			return nil
+		}
+	}
+	return p.Handler.Handle(ctx, r)
+}
+
+// rejectHandle fails if a name is a handle. A gateway would reject it too, but cannot suggest the right command.
 func rejectHandle(cmd *cobra.Command, name string) error {
 	if reserved, err := reservedName(name); err == nil {
 		next := cmd.CommandPath() + " NAME"

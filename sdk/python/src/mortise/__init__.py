@@ -26,7 +26,7 @@ from ._errors import (
 )
 from ._hook import AcquireInfo, Hook, Trace
 from ._idempotency import idempotency_key
-from ._kinds import Mode, Tier
+from ._kinds import Mode, Reservation, Tier
 from ._options import ClientOptions, LockOptions
 
 __all__ = [
@@ -50,6 +50,7 @@ __all__ = [
     "Mode",
     "MortiseError",
     "QuotaError",
+    "Reservation",
     "ReservationEndedError",
     "StaleSnapshotError",
     "StaleTokenError",

@@ -334,6 +334,13 @@ class AsyncClient(BaseClient):
         name, options = _reservations.claiming(handle, _options.lock_options(options, self._config.max_suspend))
         return Acquire(self._lock(name, options))
 
+    async def unreserve(self, handle: str, *, timeout: float | None = None) -> bool:  # noqa: ASYNC109
+        """Like Client.unreserve."""
+        name, options = _reservations.claiming(handle, _options.lock_options({"timeout": timeout}))
+        driver, until = self._driver, _reservations.deadline(timeout, self._config.request_timeout)
+        end = partial(_reservations.end, name, options, partial(AsyncGrant, driver), until)
+        return await driver.run(partial(end, owner=_owner(), hook=self._bind_hook()))
+
     async def campaign(
         self, name: str, lead: Callable[[AsyncGrant], Awaitable[T]], **options: Unpack[LockOptions]
     ) -> T:

@@ -18,7 +18,7 @@ from ._core.scheduler import Flag, Log
 from ._core.transport import Json
 from ._errors import InvalidError, InvalidTypeError, LostError, UnavailableError
 from ._hook import Hook
-from ._kinds import Mode
+from ._kinds import Mode, Reservation, reservation_of
 from ._observer import Observer
 from ._options import ClientOptions, LockOptions
 
@@ -52,6 +52,7 @@ class LockInfo:
     waiters: int
     limit: int
     delayed: float
+    reservation: Reservation | None = None
 
 
 @dataclass(frozen=True)
@@ -64,6 +65,7 @@ class ListedLock:
     token: int
     held_for: float
     waiters: int
+    reservation: Reservation | None = None
 
 
 def lock_info(r: Json) -> LockInfo:
@@ -71,7 +73,7 @@ def lock_info(r: Json) -> LockInfo:
         Holder(h["holder"], h["token"], h["mode"], h["permits"], h["held_for_ms"] / 1000, h.get("value", ""))
         for h in r["holders"]
     )
-    return LockInfo(holders, r["waiters"], r["limit"], r["delayed_ms"] / 1000)
+    return LockInfo(holders, r["waiters"], r["limit"], r["delayed_ms"] / 1000, reservation_of(r))
 
 
 class Watch:
@@ -98,9 +100,8 @@ class Listing:
         self.query, self.done = {**self.query, "page_token": page["next_page_token"]}, not page["next_page_token"]
         self._unreachable.update(page["unreachable_shards"])
         for k in page["locks"]:
-            yield ListedLock(
-                k["name"], k["mode"] or None, k["holder"], k["token"], k["held_for_ms"] / 1000, k["waiters"]
-            )
+            mode, held_for = k["mode"] or None, k["held_for_ms"] / 1000
+            yield ListedLock(k["name"], mode, k["holder"], k["token"], held_for, k["waiters"], reservation_of(k))
         if self.done and self._unreachable:
             raise UnavailableError(f"the list lacks the locks of shards {sorted(self._unreachable)}")
 

@@ -262,11 +262,24 @@ class Client(BaseClient):
         """Acquire a reserved lock, waiting only for other claims. The reservation continues after the grant.
 
         The lock must be exclusive and strict, without lock_delay or min_hold. Raises ReservationEndedError,
-        InvalidError for a malformed handle, DeniedError for that of another identity, or an error of lock.
+        InvalidError for a malformed handle, DeniedError for that of another identity, or an error of lock. If the
+        reservation has expired by the release, the client logs a warning.
         """
         check_use(blocking=True)
         name, options = _reservations.claiming(handle, _lock_options(options, self._config.max_suspend))
         return self._lock(name, options)
+
+    def unreserve(self, handle: str, *, timeout: float | None = None) -> bool:
+        """End a reservation, which frees its lock, and return whether the reservation was still running.
+
+        It claims the reservation briefly, so it waits for a running claim instead of interrupting it. It raises the
+        errors of claim and Grant.end_reservation, except for ReservationEndedError.
+        """
+        check_use(blocking=True)
+        name, options = _reservations.claiming(handle, _options.lock_options({"timeout": timeout}))
+        driver, until = self._driver, _reservations.deadline(timeout, self._config.request_timeout)
+        end = partial(_reservations.end, name, options, partial(Grant, driver), until)
+        return driver.run(partial(end, owner=_owner(), hook=self._bind_hook()))
 
     def campaign(self, name: str, lead: Callable[[Grant], T], **options: Unpack[LockOptions]) -> T:
         """Wait to become the leader, and call lead with the grant. lead must return soon once that is invalid.

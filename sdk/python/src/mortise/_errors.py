@@ -1,5 +1,7 @@
 """Exceptions."""
 
+from ._kinds import Reservation
+
 
 class MortiseError(Exception):
     """The base of all exceptions of this package.
@@ -35,12 +37,17 @@ class UnavailableError(MortiseError):
 
 
 class HeldError(MortiseError):
-    """The lock was busy until the timeout. holder is "" during a lock-delay, minimum hold or reservation."""
+    """The lock was busy until the timeout. The attributes are those that the service last reported.
 
-    def __init__(self, message: str, holder: str = "", value: str = "") -> None:
+    holder is "" during a lock-delay, a minimum hold or an unclaimed reservation. reservation is None unless the lock is
+    reserved.
+    """
+
+    def __init__(self, message: str, holder: str = "", value: str = "", reservation: Reservation | None = None) -> None:
         super().__init__(message)
         self.holder = holder
         self.value = value
+        self.reservation = reservation
 
 
 class ReservationEndedError(MortiseError):

@@ -1,6 +1,21 @@
 """The kinds of locks."""
 
-from typing import Literal
+from dataclasses import dataclass
+from typing import Any, Literal
 
 Mode = Literal["exclusive", "shared", "counted"]
 Tier = Literal["strict", "fast"]
+
+
+@dataclass(frozen=True)
+class Reservation:
+    """A running reservation, whether or not it is claimed. client has made it, and it expires in remaining seconds."""
+
+    handle: str
+    client: str
+    remaining: float
+
+
+def reservation_of(response: dict[str, Any]) -> Reservation | None:
+    r = response.get("reservation")
+    return Reservation(r["handle"], r["client"], r["remaining_ms"] / 1000) if r else None

@@ -8,11 +8,13 @@ import math
 import secrets
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 
 from . import _clock, _options
 from ._core.engine import Engine, Operation
 from ._core.hold import Hold
-from ._errors import InvalidError
+from ._errors import InvalidError, LostError, ReservationEndedError
+from ._hook import Hook
 from ._options import LockOptions
 
 
@@ -46,21 +48,33 @@ def undo(engine: Engine, hold: Hold, wrap: Callable[[Hold], object]) -> None:
 
     The hold that made the reservation may have been released, after which only a claim can end it.
     """
-    options: ReservationOptions = {
-        "claim": hold.token,
-        "reservation_key": hold.request["reservation_key"],
-        "timeout": hold.options["min_hold"],
-    }
-
-    async def end(engine: Engine) -> None:
-        claim = await engine.acquire(hold.name, options, wrap)
-        try:
-            await engine.change_reservation(claim.hold, 0)
-        finally:
-            engine.release(claim.hold)
-
+    options: ReservationOptions = {"claim": hold.token, "reservation_key": hold.request["reservation_key"]}
+    until = engine.scheduler.now + (hold.options["min_hold"] or 0)
     engine.release(hold)
-    engine.start(Operation(end, lambda _: None, cancellable=True))
+    engine.start(Operation(partial(end, hold.name, options, wrap, until), lambda _: None, cancellable=True))
+
+
+async def end(
+    name: str,
+    options: ReservationOptions,
+    wrap: Callable[[Hold], object],
+    until: float,
+    engine: Engine,
+    owner: object = None,
+    hook: Hook | None = None,
+) -> bool:
+    """Claim a reservation, end it and release the claim. Return whether the reservation was still running."""
+    try:
+        claim = await engine.acquire(name, options, wrap, owner, until, hook)
+    except ReservationEndedError:
+        return False
+    try:
+        await engine.change_reservation(claim.hold, 0, engine.transport.soon(until))
+    finally:
+        engine.release(claim.hold)
+    with suppress(LostError):  # the wait only keeps the caller's next acquire from finding the claim
+        await engine.released(claim.hold, within=until - engine.scheduler.now)
+    return True
 
 
 def claiming(handle: str, options: LockOptions) -> tuple[str, ReservationOptions]:

@@ -12,6 +12,7 @@ from typing import Any, Generic, NamedTuple, TypeVar
 
 from .._errors import HeldError, InvalidError, MortiseError, UnavailableError
 from .._hook import NO_TRACE, AcquireInfo, Hook, Trace
+from .._kinds import reservation_of
 from .._options import Config, LockOptions
 from .acquire import AcquireCall, PendingAcquire
 from .call import Call
@@ -26,6 +27,7 @@ T = TypeVar("T")
 
 _ACQUIRE_OVER = ("HOLD_ENDED", "STALE_REQUEST", "CANCELLED")
 _MAX_FAST_TOKEN = 1 << 50
+_OUTLASTED = "the claim of %r has outlasted its reservation by %.1f s; reserve for longer, or extend the reservation"
 
 
 class Operation(Generic[T]):
@@ -231,7 +233,7 @@ class Engine:
             else:
                 lease = await self._current_session(wait.until)
             try:
-                token, deadline = await self._acquire(lease, request, wait)
+                response, deadline = await self._acquire(lease, request, wait)
             except HeldError:
                 if not wait.queues or self.scheduler.now >= wait.until:
                     raise
@@ -250,7 +252,11 @@ class Engine:
                 elif e.reason not in _ACQUIRE_OVER or isinstance(e, UnavailableError):  # status 499 is CANCELLED too
                     raise
             else:
+                token = response["token"]
                 hold = Hold(lease, request, options, token, deadline, wrap, wait.trace)
+                if fields["claim"]:
+                    reservation = reservation_of(response)
+                    hold.reserved_until = self.scheduler.now + (reservation.remaining if reservation else 0)
                 grant = hold.grant()
                 shown = token if tier == "strict" else 0  # the token alone releases a fast lock
                 wait.trace.acquired(shown, self.scheduler.now - started, None)
@@ -291,8 +297,8 @@ class Engine:
         self._session = Session(self.scheduler, self.transport, self.leases, ttl, response["session_id"], sent)
         self._session.start()
 
-    async def _acquire(self, lease: Lease, request: Json, wait: _Wait) -> tuple[int, float]:
-        """Run one seq or fast token to its end, or return the token and deadline of its grant."""
+    async def _acquire(self, lease: Lease, request: Json, wait: _Wait) -> tuple[Json, float]:
+        """Run one seq or fast token to its end, or return the response and deadline of its grant."""
         acquire = PendingAcquire(lease, request, wait.queues, wait.until, min(self._config.ttl / 3, 10))
         scheduler, session = self.scheduler, acquire.session
         refused = False  # the service has responded that it has neither a hold nor a wait
@@ -317,7 +323,7 @@ class Engine:
                     deadline = lease_end(sent, response["lease_for_ms"])
                     if deadline - scheduler.now > lease.ttl / 3:  # H7
                         self.leases.check_capacity(lease)
-                        return response["token"], deadline
+                        return response, deadline
                     stale_until = self.transport.soon(stale_until)
                     if scheduler.now >= stale_until:
                         raise _StaleGrantsError("every grant arrived with too little of its lease left; raise the ttl")
@@ -345,8 +351,10 @@ class Engine:
         holder = response["holder"]
         if wait.queues and not wait.busy:
             wait.trace.queued(holder)
-        by = f" by {holder!r}" if holder else ""
-        wait.busy = HeldError(f"lock {name!r} is held{by}", holder, response.get("value", ""))
+        state, reservation = f"held by {holder!r}" if holder else "held", reservation_of(response)
+        if reservation and not holder:
+            state = f"reserved by {reservation.client!r} for another {math.ceil(reservation.remaining)} s"
+        wait.busy = HeldError(f"lock {name!r} is {state}", holder, response.get("value", ""), reservation)
         return wait.busy
 
     def release(self, *holds: Hold) -> None:
@@ -359,6 +367,8 @@ class Engine:
                 hold.end("released")  # H10
                 hold.releasing = self.scheduler.spawn(hold.lease.release(hold))
                 self.scheduler.log(logging.DEBUG, "lock %r released", hold.name)
+                if (overrun := self.scheduler.now - hold.reserved_until) >= 0:
+                    self.scheduler.log(logging.WARNING, _OUTLASTED, hold.name, overrun)
 
     async def released(self, *holds: Hold, within: float = math.inf) -> bool:
         """Release holds, and return whether the service confirmed all of them in time. Later calls return False."""
@@ -374,22 +384,27 @@ class Engine:
                 raise hold.error(hold.reason)
         return sum(task.result() for task in tasks if task.done.is_set) == len(holds)
 
-    async def set_min_hold(self, hold: Hold, duration: float) -> bool:
+    async def set_min_hold(self, hold: Hold, duration: float, until: float | None = None) -> bool:
         """Return whether the hold's token still controls a minimum hold or reservation."""
         hold.min_hold_seq += 1
         body = {"name": hold.name, "token": hold.token, "seq": hold.min_hold_seq, "min_hold_ms": _ms(duration)}
+        call = Call(self.transport, "SetMinHold", lambda: body, self.transport.windows.strict, cleanup=True)
         try:
-            await Call(self.transport, "SetMinHold", lambda: body, self.transport.windows.strict, cleanup=True).run()
+            await call.run(until)
         except MortiseError as e:
             if e.reason != "TOKEN_NOT_CURRENT":
                 raise
             return False
         return True
 
-    async def change_reservation(self, hold: Hold, duration: float) -> None:
+    async def change_reservation(self, hold: Hold, duration: float, until: float | None = None) -> None:
         """Extend the reservation of a claim, or end it if duration is 0."""
-        if not await self.set_min_hold(hold, duration):
+        if not await self.set_min_hold(hold, duration, until):
             raise hold.error(hold.stop_reason(self.scheduler.now) or "forced")
+        if duration:
+            hold.reserved_until = max(hold.reserved_until, self.scheduler.now + duration)
+        elif self.scheduler.now < hold.reserved_until:
+            hold.reserved_until = math.inf  # it has ended in time, and so never expires
 
     async def wait(self, flag: Flag) -> None:
         await self.wait_any([flag])

@@ -96,6 +96,7 @@ class Hold:
         self.owner: object = None  # the thread or task that has entered it, or else acquired it
         self.closing = False  # the client is closed
         self.min_hold_seq = 0  # of the latest SetMinHold
+        self.reserved_until = math.inf  # when the reservation of a claim expires
         self.suspect = False
         self.suspended = False  # as last reported by the engine
         self.releasing: Task[bool] | None = None

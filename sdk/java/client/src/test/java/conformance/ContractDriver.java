@@ -4,9 +4,11 @@ import io.github.mortiselock.ClientBuilder;
 import io.github.mortiselock.Election;
 import io.github.mortiselock.Grant;
 import io.github.mortiselock.Grants;
+import io.github.mortiselock.LockHeldException;
 import io.github.mortiselock.LockOptions;
 import io.github.mortiselock.MortiseClient;
 import io.github.mortiselock.MortiseException;
+import io.github.mortiselock.Reservation;
 import io.github.mortiselock.Tier;
 import io.github.mortiselock.core.Json;
 import java.io.BufferedReader;
@@ -127,6 +129,14 @@ public final class ContractDriver {
         boolean closed = e instanceof MortiseException m && m.reason().equals("CLIENT_CLOSED");
         result.put("outcome", OUTCOMES.getOrDefault(e.getClass().getSimpleName(), closed ? "closed" : "other"));
         result.put("message", e.toString());
+        if (e instanceof LockHeldException held) {
+            held.reservation().ifPresent(this::report);
+        }
+    }
+
+    private void report(Reservation r) {
+        long millis = r.remaining().toMillis();
+        result.put("reservation", Map.of("handle", r.handle(), "client", r.client(), "remaining_ms", millis));
     }
 
     private void run(String name) throws Exception {
@@ -157,6 +167,9 @@ public final class ContractDriver {
                 result.put("token", grant.token());
             }
             case "claim_scope" -> on.client.withClaim(handle, options(), this::body);
+            case "claim_unreserve" -> result.put("running", on.client.unreserve(handle, options()));
+            case "show" -> on.client.describe(name).reservation().ifPresent(this::report);
+            case "list" -> on.client.list(name, 1).get(0).reservation().ifPresent(this::report);
             case "extend" -> on.grant.extendReservation(duration("duration_ms"));
             case "end" -> on.grant.endReservation();
             case "set_min_hold" -> result.put("running", on.grant.setMinHoldAsync(duration("duration_ms")).get());

@@ -1,5 +1,6 @@
 package io.github.mortiselock;
 
+import io.github.mortiselock.core.Core;
 import io.github.mortiselock.core.Hold;
 import io.github.mortiselock.core.Json;
 import io.github.mortiselock.core.MinHoldChange;
@@ -303,7 +304,7 @@ public final class Grant implements AutoCloseable {
      */
     public void extendReservation(Duration duration) throws InterruptedException {
         Arguments.positiveNanos("duration", duration);
-        changeReservation(Arguments.millis("duration", duration));
+        changeReservation(Arguments.millis("duration", duration), Core.FOREVER);
     }
 
     /**
@@ -314,16 +315,18 @@ public final class Grant implements AutoCloseable {
      * @throws UnavailableException after the request timeout. The call may or may not take effect.
      */
     public void endReservation() throws InterruptedException {
-        changeReservation(0);
+        changeReservation(0, Core.FOREVER);
     }
 
-    private void changeReservation(long millis) throws InterruptedException {
+    /** Extends the reservation, or ends it if millis is 0. The timeout is in nanoseconds. */
+    void changeReservation(long millis, long timeout) throws InterruptedException {
         if (!options.isClaim()) {
             throw new InvalidRequestException(this + " is not the claim of a reservation", "");
         }
         check();
         CallFuture<Json> result = new CallFuture<>();
-        engine.start(core -> core.changeReservation(hold, ++minHoldSeq, millis, result::deliver, result::fail));
+        engine.start(core ->
+                core.changeReservation(hold, ++minHoldSeq, millis, timeout, result::deliver, result::fail));
         try {
             MortiseClient.await(result);
         } catch (MortiseException e) {
@@ -333,6 +336,7 @@ public final class Grant implements AutoCloseable {
             check();
             throw new LockLostException(e.getMessage(), LossReason.FORCED); // the lease has not run out
         }
+        engine.run(core -> hold.onReservationChanged(millis));
     }
 
     /** Records that some grants serve one piece of work. They must be of one client, and at least one. */

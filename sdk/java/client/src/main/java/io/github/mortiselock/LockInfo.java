@@ -1,9 +1,11 @@
 package io.github.mortiselock;
 
 import io.github.mortiselock.core.Json;
+import io.github.mortiselock.core.Reservations;
 import java.time.Duration;
 import java.util.List;
 import java.util.Locale;
+import java.util.Optional;
 
 /**
  * The state of a lock.
@@ -14,8 +16,10 @@ import java.util.Locale;
  * @param limit the capacity of a counted lock, or else 0
  * @param delay the remaining lock-delay or minimum hold of an ended hold
  * @param version an identifier of the set of holds; empty in the fast tier
+ * @param reservation its running reservation
  */
-public record LockInfo(String name, List<Holder> holders, int waiters, int limit, Duration delay, String version) {
+public record LockInfo(String name, List<Holder> holders, int waiters, int limit, Duration delay, String version,
+        Optional<Reservation> reservation) {
     /**
      * One hold of a lock.
      *
@@ -39,7 +43,7 @@ public record LockInfo(String name, List<Holder> holders, int waiters, int limit
                         holder.string("value")))
                 .toList();
         Duration delay = Duration.ofMillis(json.number("delayed_ms"));
-        return new LockInfo(
-                name, holders, (int) json.number("waiters"), (int) json.number("limit"), delay, json.string("version"));
+        return new LockInfo(name, holders, (int) json.number("waiters"), (int) json.number("limit"), delay,
+                json.string("version"), Reservations.of(json));
     }
 }

@@ -288,17 +288,57 @@ public final class MortiseClient implements AutoCloseable {
      */
     public String reserve(String name, Duration duration, LockOptions options) throws InterruptedException {
         long key = Handle.newKey();
-        long timeout = options.timeoutOr(Core.FOREVER);
-        long until = System.nanoTime() + (timeout == 0 ? requestTimeout : timeout);
+        long until = limitOf(options);
         Grant grant = lock(name, options.reserving(duration, key));
+        releaseUntil(grant, until);
+        return new Handle(name, grant.token(), key).format();
+    }
+
+    /** Returns the value of System.nanoTime at which a call that starts now must end. */
+    private long limitOf(LockOptions options) {
+        long timeout = options.timeoutOr(Core.FOREVER);
+        return System.nanoTime() + (timeout == 0 ? requestTimeout : timeout);
+    }
+
+    /** Releases a grant that the application will not receive, so that its next acquire does not find the hold. */
+    private static void releaseUntil(Grant grant, long until) {
         try {
             grant.releaseAsync().get(until - System.nanoTime(), TimeUnit.NANOSECONDS);
         } catch (InterruptedException e) {
             Thread.currentThread().interrupt();
         } catch (ExecutionException | TimeoutException ignored) {
-            // The reservation outlasts this hold, whose release continues in the background.
+            // The hold has ended, or its release continues in the background.
         }
-        return new Handle(name, grant.token(), key).format();
+    }
+
+    /** Ends a reservation, as {@link #unreserve(String, LockOptions)} does. It waits without limit. */
+    public boolean unreserve(String handle) throws InterruptedException {
+        return unreserve(handle, LockOptions.exclusive());
+    }
+
+    /**
+     * Ends a reservation, which frees its lock. It claims the reservation briefly, so it waits for a running claim
+     * instead of interrupting it. It fails as {@link #claim(String, LockOptions)} and {@link Grant#endReservation} do.
+     *
+     * @param options as for {@code reserve}. The timeout limits the whole call.
+     * @return false if the reservation had already ended
+     */
+    public boolean unreserve(String handle, LockOptions options) throws InterruptedException {
+        long until = limitOf(options);
+        Grant grant;
+        try {
+            grant = claim(handle, options);
+        } catch (ReservationEndedException e) {
+            return false;
+        }
+        try {
+            grant.changeReservation(0, until - System.nanoTime());
+        } catch (InterruptedException | RuntimeException e) {
+            grant.releaseAsync();
+            throw e;
+        }
+        releaseUntil(grant, until);
+        return true;
     }
 
     /** Claims a reservation, as {@link #claim(String, LockOptions)} does. It waits without limit. */
@@ -308,7 +348,8 @@ public final class MortiseClient implements AutoCloseable {
 
     /**
      * Acquires a reserved lock as {@link #lock(String, LockOptions)} does, but waits only for other claims. The
-     * reservation continues after the grant, unless that {@linkplain Grant#endReservation ends} it.
+     * reservation continues after the grant, unless that {@linkplain Grant#endReservation ends} it. If it has expired
+     * by the release, the client logs a warning.
      *
      * @param options as for {@code reserve}
      * @throws ReservationEndedException if the reservation is not running

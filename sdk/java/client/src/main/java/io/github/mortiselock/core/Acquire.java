@@ -5,6 +5,7 @@ import static io.github.mortiselock.core.Loop.MILLISECOND;
 import io.github.mortiselock.Hook.Trace;
 import io.github.mortiselock.LockHeldException;
 import io.github.mortiselock.MortiseException;
+import io.github.mortiselock.Reservation;
 import io.github.mortiselock.UnavailableException;
 import java.time.Duration;
 import java.util.HashMap;
@@ -186,6 +187,10 @@ final class Acquire implements Core.Operation, Call.Source {
             Trace holdTrace = trace;
             report(fast() ? 0 : grantedToken, null); // the token alone releases a fast lock
             Hold created = new Hold(lease, request, seq, grantedToken, deadline, holdTrace);
+            if (request.isClaim()) {
+                Duration reserved = Reservations.of(result.body()).map(Reservation::remaining).orElse(Duration.ZERO);
+                created.reservedUntil = loop.now + reserved.toNanos();
+            }
             limit.stop();
             hold = created;
             lease = null;
@@ -239,8 +244,14 @@ final class Acquire implements Core.Operation, Call.Source {
             return;
         }
         String holder = busy.string("holder");
-        String message = "the lock " + request.name() + " is held" + (holder.isEmpty() ? "" : " by " + holder);
-        fail(new LockHeldException(message, holder, busy.string("value")));
+        String state = holder.isEmpty() ? "held" : "held by " + holder;
+        Reservation reservation = Reservations.of(busy).orElse(null);
+        if (reservation != null && holder.isEmpty()) {
+            long seconds = reservation.remaining().plusMillis(999).toSeconds();
+            state = "reserved by " + reservation.client() + " for another " + seconds + " s";
+        }
+        String message = "the lock " + request.name() + " is " + state;
+        fail(new LockHeldException(message, holder, busy.string("value"), reservation));
     }
 
     /** Ends the current seq or fast token (H9). */

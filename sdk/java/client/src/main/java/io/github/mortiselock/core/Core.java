@@ -158,12 +158,15 @@ public final class Core {
         return request("OpenSession", Map.of("client", config.name()), loop.now + timeout, done, failed);
     }
 
-    /** Extends the reservation of a claim, or ends it if millis is 0. Unlike a MinHoldChange, it never counts down. */
+    /**
+     * Extends the reservation of a claim, or ends it if millis is 0. Unlike a MinHoldChange, it never counts down. It
+     * takes at most the timeout and the request timeout.
+     */
     public Operation changeReservation(
-            Hold claim, long seq, long millis, Consumer<Json> done, Consumer<MortiseException> failed) {
+            Hold claim, long seq, long millis, long timeout, Consumer<Json> done, Consumer<MortiseException> failed) {
         Map<String, Object> body =
                 Map.of("name", claim.name(), "token", claim.token(), "seq", seq, "min_hold_ms", millis);
-        return request("SetMinHold", body, transport.soon(FOREVER), done, failed);
+        return request("SetMinHold", body, transport.soon(loop.now + timeout), done, failed);
     }
 
     private Operation request(

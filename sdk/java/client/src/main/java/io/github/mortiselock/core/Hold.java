@@ -39,6 +39,8 @@ public final class Hold {
     long deadline;
     /** All holds of its lockAll, or null. They share one list. */
     List<Hold> group;
+    /** When the reservation of a claim expires. */
+    long reservedUntil = Long.MAX_VALUE;
 
     private final Loop loop;
     private final Request request;
@@ -181,6 +183,7 @@ public final class Hold {
             Runnable unconfirmed = () -> done.accept(false);
             lease.core.releases.add(unconfirmed);
             end(LossReason.RELEASED); // H10
+            warnIfOutlasted();
             lease.release(this, error -> {
                 if (error instanceof LockLostException loss) {
                     loop.notify(() -> lost.accept(loss));
@@ -192,6 +195,23 @@ public final class Hold {
                 }
                 lease.core.releases.remove(unconfirmed);
             });
+        }
+    }
+
+    private void warnIfOutlasted() {
+        if (loop.now >= reservedUntil) {
+            loop.log(Level.WARNING, "the claim of " + name() + " has outlasted its reservation by "
+                    + (loop.now - reservedUntil) / Loop.MILLISECOND
+                    + " ms; reserve for longer, or extend the reservation");
+        }
+    }
+
+    /** Records that the service has extended the reservation of a claim, or ended it if millis is 0. */
+    public void onReservationChanged(long millis) {
+        if (millis > 0) {
+            reservedUntil = Math.max(reservedUntil, loop.now + millis * Loop.MILLISECOND);
+        } else if (loop.now < reservedUntil) {
+            reservedUntil = Long.MAX_VALUE; // it has ended in time, and so never expires
         }
     }
 
