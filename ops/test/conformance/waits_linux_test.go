@@ -44,6 +44,14 @@ func testManyWaits(t *testing.T, l language) {
 	p, start := startProcess(t, l.withFewDescriptors(), l.name, longTTL, w.log, w.direct(l)), time.Now()
 	defer p.Kill() // a close would take as long as the waits did
 	waiting := p.startAll(slices.Repeat(names, waits/len(names)), command{TimeoutMS: noLimitMS})
+	requireLimit := func(when string) {
+		called := time.Now()
+		isClosed(p.start(command{Name: names[0], TimeoutMS: 1000}).returned, stepTimeout)
+		if took := time.Since(called); took > (second + slack).duration() {
+			t.Errorf("a call with a limit of 1 s took %v %s", took, when)
+		}
+	}
+	requireLimit("while the waits were starting")
 	requireQueued := func() error {
 		w.requireNoRejection()
 		if got := total(t, w.Cluster, "mortise_node_waits"); got != waits {
@@ -60,6 +68,7 @@ func testManyWaits(t *testing.T, l language) {
 	if err := requireQueued(); err != nil {
 		t.Error(err)
 	}
+	requireLimit("beside the waits")
 	for _, a := range held {
 		a.requireKept(t)
 	}

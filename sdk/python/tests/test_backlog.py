@@ -1,5 +1,6 @@
 """A client with more calls than it can send, with a simulated clock and gateway."""
 
+import asyncio
 from unittest import mock
 
 import pytest
@@ -73,6 +74,43 @@ def test_caller_that_times_out_in_the_queue_learns_of_the_overload(w):
     w.run_until(0.001)
     assert pytest.raises(mortise.QuotaError, task.result).value.reason == "OVERLOADED"
     assert len(w.sent("Acquire")) == 4
+
+
+def test_overdue_call_passes_the_backlog(w):
+    w.lock("a")
+    start_acquires(w, 1000)
+    operation = Operation(lambda e: e.acquire("c", {}, Grant, until=1), lambda _: None, cancellable=True, until=1)
+    w.engine.start(operation)
+    w.engine.scheduler.now = 1
+    w.engine.scheduler.run(10)
+    pytest.raises(mortise.UnavailableError, operation.task.result).match("behind the client's other calls")
+
+
+LIMITED_CALLS = {
+    "lock": lambda client, timeout: client.lock("a", timeout=timeout),
+    "lock_all": lambda client, timeout: client.lock_all(["a", "b"], timeout=timeout),
+    "reserve": lambda client, timeout: client.reserve("a", 1, timeout=timeout),
+    "connect": lambda client, timeout: client.connect(timeout),
+    "try": lambda client, _: client.lock("a", timeout=0),
+    "describe": lambda client, _: client.describe("a"),
+}
+
+
+@pytest.mark.parametrize("call", LIMITED_CALLS)
+def test_limit_passes_while_a_batch_is_starting(call):
+    """The limit passes at once, so the call must end after a few iterations of the loop, each of which starts 512."""
+    batch_size, timeout = 10_000, 0.001
+
+    async def main():
+        async with mortise.AsyncClient(["http://127.0.0.1:1"], request_timeout=timeout) as client:
+            batch = [asyncio.create_task(client.lock("batch")) for _ in range(batch_size)]
+            with pytest.raises(mortise.UnavailableError):
+                await asyncio.create_task(LIMITED_CALLS[call](client, timeout))
+            started = len(client._driver.engine.scheduler.tasks)
+        await asyncio.gather(*batch, return_exceptions=True)
+        return started
+
+    assert asyncio.run(main()) < batch_size
 
 
 def test_queued_acquires_move_to_the_next_session(w):

@@ -330,7 +330,7 @@ export class Call<M extends Method> implements Queued {
 
   private timeoutError(): MortiseError {
     if (this.error) return this.error;
-    if (this.latest || this.due < Infinity) return new UnavailableError(`${this.method} timed out`);
+    if (this.latest || Number.isFinite(this.due)) return new UnavailableError(`${this.method} timed out`);
     const { failure } = this.window;
     const message = `${this.method} timed out behind the client's other calls${failure ? `: ${failure.message}` : ""}`;
     return new UnavailableError(message, failure?.reason, failure?.retryAfterMs);
@@ -348,7 +348,7 @@ export class Call<M extends Method> implements Queued {
     }
     this.window.abandon(this, now());
     this.end();
-    inTurn(() => this.reject(error()));
+    inTurn(() => this.reject(error()), this.until);
   }
 
   private end(): void {

@@ -222,7 +222,7 @@ export class Client implements AsyncDisposable {
     const waits = timeoutMs > 0;
     const until = waits ? now() + timeoutMs : this.#context.transport.soon();
     if (this.#hook) run = AsyncResource.bind(run); // a later turn has the async context of another caller
-    const call = startInTurn(() => run({ until, waits, signals: [signal, this.#closed.signal] }));
+    const call = startInTurn(() => run({ until, waits, signals: [signal, this.#closed.signal] }), until);
     this.#acquiring.add(call);
     return keepAlive(call).finally(() => this.#acquiring.delete(call));
   }
@@ -483,8 +483,9 @@ export class Client implements AsyncDisposable {
   }
 
   #read<M extends Method>(method: M, fields: Fields, signal?: AbortSignal, more?: CallOptions) {
-    const options = { isNew: () => true, signals: [signal, this.#closed.signal], ...more };
-    return keepAlive(this.#context.transport.call(method, () => ({ ...fields }), options));
+    const { transport } = this.#context;
+    const options = { isNew: () => true, until: transport.soon(), signals: [signal, this.#closed.signal], ...more };
+    return keepAlive(transport.call(method, () => ({ ...fields }), options));
   }
 
   /**

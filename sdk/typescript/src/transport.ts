@@ -54,7 +54,7 @@ export class Transport {
         const aborted = options.signals?.find((signal) => signal?.aborted);
         if (aborted) reject(aborted.reason);
         else new Call(this, method, body, options, resolve, reject).advance(now());
-      });
+      }, options.until);
     });
   }
 

@@ -1,32 +1,48 @@
 // Spreads bursts of work over several turns of the event loop. Any number of calls can start, time out or be aborted
 // together, and no renewal is sent or received until the turn ends.
 
-import { realTime } from "./clock.js";
+import { now, realTime } from "./clock.js";
 import { List } from "./list.js";
 
-/** Runs a task, which must be a new function and must not throw. That is at once, unless many have preceded it. */
-type Runner = (task: () => void) => void;
+type Task = () => void;
+
+/**
+ * Runs a task, which must be a new function and must not throw. That is at once, unless many have preceded it. At the
+ * time `until`, which is the limit of its call, the task passes those that are not overdue.
+ */
+type Runner = (task: Task, until?: number) => void;
+
+/** No backlog lasts this long, so a later limit needs no timer. */
+const maxBacklogMs = 600_000;
 
 function newRunner(tasksPerTurn: number): Runner {
-  const backlog = new List<() => void>();
+  const backlog = new List<Task>();
+  const overdue = new List<Task>(); // a part of the backlog
+  const timers = new Map<Task, NodeJS.Timeout>();
   let remaining = tasksPerTurn;
 
   function runBacklog(): void {
     for (remaining = tasksPerTurn; remaining > 0 && backlog.first; remaining--) {
-      const task = backlog.first;
+      const task = overdue.first ?? backlog.first;
+      overdue.delete(task);
+      realTime.clearTimeout(timers.get(task));
+      timers.delete(task);
       task();
       backlog.delete(task); // only now, so that a nested task does not schedule a second run
     }
     if (backlog.first) realTime.setImmediate(runBacklog);
   }
 
-  return (task) => {
+  return (task, until = Infinity) => {
     if (remaining > 0 && !backlog.first) {
       remaining--;
       return task();
     }
     if (!backlog.first) realTime.setImmediate(runBacklog);
     backlog.push(task);
+    const left = until < Infinity ? until - now() : Infinity;
+    if (left <= 0) overdue.push(task);
+    else if (left < maxBacklogMs) timers.set(task, realTime.setTimeout(() => overdue.push(task), left).unref());
   };
 }
 
@@ -38,6 +54,6 @@ export const inStartedTurn = newRunner(500);
 export const inFastTurn = newRunner(1000);
 
 /** Calls an async function as a task. */
-export function startInTurn<T>(operation: () => Promise<T>): Promise<T> {
-  return new Promise((resolve) => inTurn(() => resolve(operation())));
+export function startInTurn<T>(operation: () => Promise<T>, until: number): Promise<T> {
+  return new Promise((resolve) => inTurn(() => resolve(operation()), until));
 }

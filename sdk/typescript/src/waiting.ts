@@ -2,7 +2,7 @@
 // cannot prevent the end of a program. A held lock does, and so does anything that is passed to keepAlive. Node.js
 // itself always waits for a pending connect or DNS lookup.
 
-import { realTime } from "./clock.js";
+import { now, realTime } from "./clock.js";
 import { inTurn } from "./turns.js";
 
 export type Signals = (AbortSignal | undefined)[];
@@ -55,11 +55,12 @@ export function beforeExit(listener: () => void): () => void {
 /** Resolves after ms, at most maxTimerMs, or as soon as one of the signals aborts. */
 export async function sleep(ms: number, ...signals: Signals): Promise<void> {
   if (signals.some((signal) => signal?.aborted)) return;
+  const until = now() + ms;
   await new Promise<void>((resolve) => {
     const wake = () => {
       realTime.clearTimeout(timer);
       undo();
-      inTurn(resolve);
+      inTurn(resolve, until);
     };
     const timer = realTime.setTimeout(wake, Math.min(Math.max(Math.ceil(ms), 1), maxTimerMs)).unref();
     const undo = onAbort(signals, wake);

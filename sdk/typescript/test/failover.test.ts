@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import dns from "node:dns/promises";
 import { getEventListeners } from "node:events";
 import os from "node:os";
+import type { Client } from "mortise-lock";
 import { internal, realTime, type Request, simulatedTest, type Simulation } from "./simulation.js";
 
 const ttlMs = 10_000;
@@ -267,6 +268,30 @@ for (const ending of ["time out", "are aborted"]) {
     assert.ok(ended < calls);
     await s.runUntil(s.time);
     assert.equal(ended, calls);
+  });
+}
+
+const limitedCalls: Record<string, (client: Client) => Promise<unknown>> = {
+  lock: (client) => client.lock("c", { timeoutMs: 1000 }),
+  try: (client) => client.lock("c", { timeoutMs: 0 }),
+  describe: (client) => client.describe("c"),
+};
+for (const [name, call] of Object.entries(limitedCalls)) {
+  simulatedTest(`the limit of a ${name} passes while a batch is starting`, async (s) => {
+    s.start(1, { requestTimeoutMs: 1000 });
+    await lock(s, "a");
+    s.serve = () => {};
+    for (let i = 0; i < 10_000; i++) void s.client.lock("b"); // they start in 20 turns
+    await s.runUntil(s.time, () => true);
+    let error: unknown;
+    call(s.client).catch((e) => (error = e));
+    await s.runUntil(s.time, () => true);
+    let turns = 0;
+    s.block(1100);
+    await s.runUntil(s.time, () => ++turns === 10);
+    const inTime = String(error);
+    await s.runUntil(s.time); // the next test shares the backlog
+    assert.match(inTime, /UnavailableError: .* timed out behind the client's other calls/);
   });
 }
 

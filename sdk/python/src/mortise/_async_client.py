@@ -60,7 +60,12 @@ class _AsyncHandle(Handle):
 
     async def _release(self, within: float) -> bool:
         self._check_process()
-        return await self._driver.run(lambda engine: engine.released(*self._holds, within=within), cancellable=False)
+        until = _clock.now() + within
+        return await self._driver.run(
+            lambda engine: engine.released(*self._holds, within=until - engine.scheduler.now),
+            cancellable=False,
+            until=until,
+        )
 
     async def wait(self) -> None:
         """Return once the grant has become invalid."""
@@ -167,17 +172,22 @@ class AsyncGrant(BaseGrant, _AsyncHandle):
         """Like Grant.extend_reservation."""
         duration = _reservations.checked_duration(duration)
         self._check_claim()
-        await self._driver.run(lambda engine: engine.change_reservation(self._hold, duration))
+        await self._request(partial(Engine.change_reservation, hold=self._hold, duration=duration))
 
     async def end_reservation(self) -> None:
         """Like Grant.end_reservation."""
         self._check_claim()
-        await self._driver.run(lambda engine: engine.change_reservation(self._hold, 0))
+        await self._request(partial(Engine.change_reservation, hold=self._hold, duration=0))
 
     async def set_min_hold(self, duration: float) -> bool:
         """Like Grant.set_min_hold."""
         duration = self._checked_min_hold(duration)
-        return await self._driver.run(lambda engine: engine.set_min_hold(self._hold, duration))
+        return await self._request(partial(Engine.set_min_hold, hold=self._hold, duration=duration))
+
+    async def _request(self, run: Callable[..., Coroutine[Any, Any, T]]) -> T:
+        """Run an operation that takes the argument until, within the request timeout."""
+        until = _clock.now() + self._driver.config.request_timeout
+        return await self._driver.run(partial(run, until=until), until=until)
 
     async def _watch(self, engine: Engine) -> None:
         await engine.follow(self._hold, self._interrupt)
@@ -285,8 +295,8 @@ class AsyncClient(BaseClient):
 
     async def connect(self, timeout: float | None = None) -> None:  # noqa: ASYNC109
         """Like Client.connect, for the running loop."""
-        limit = _base.time_limit(timeout)
-        await self._driver.run(lambda engine: engine.connect(limit))
+        until = _clock.now() + _base.time_limit(timeout)
+        await self._driver.run(lambda engine: engine.connect(until), until=until)
 
     def lock(self, name: str, **options: Unpack[LockOptions]) -> Acquire[AsyncGrant]:
         """Like Client.lock, for `async with` or `await`. Cancelling the task withdraws the acquire."""
@@ -295,9 +305,9 @@ class AsyncClient(BaseClient):
         return Acquire(self._lock(name, options))
 
     async def _lock(self, name: str, options: LockOptions) -> AsyncGrant:
-        driver, owner = self._driver, _owner()
+        driver, owner, until = self._driver, _owner(), self._limit(options.get("timeout"))
         wrap, hook = partial(AsyncGrant, driver), self._bind_hook()
-        acquired = await driver.run(lambda engine: engine.acquire(name, options, wrap, owner, hook=hook))
+        acquired = await driver.run(lambda engine: engine.acquire(name, options, wrap, owner, until, hook), until=until)
         grant: AsyncGrant = acquired.grant
         return grant
 
@@ -308,16 +318,18 @@ class AsyncClient(BaseClient):
         return Acquire(self._lock_all(_options.lock_names(names, options), options))
 
     async def _lock_all(self, names: Sequence[str], options: LockOptions) -> AsyncGrants:
-        driver, owner = self._driver, _owner()
+        driver, owner, until = self._driver, _owner(), self._limit(options.get("timeout"))
         wrap, wrap_all, hook = partial(AsyncGrant, driver), partial(AsyncGrants, driver), self._bind_hook()
-        acquired = await driver.run(lambda engine: engine.acquire_all(names, options, wrap, wrap_all, owner, hook))
+        acquired = await driver.run(
+            lambda engine: engine.acquire_all(names, options, wrap, wrap_all, owner, until, hook), until=until
+        )
         grants: AsyncGrants = acquired.grants
         return grants
 
     async def reserve(self, name: str, duration: float, *, timeout: float | None = None) -> str:  # noqa: ASYNC109
         """Like Client.reserve."""
         options = _reservations.reserving(duration, timeout)
-        driver, until = self._driver, _reservations.deadline(timeout, self._config.request_timeout)
+        driver, until = self._driver, self._limit(options.get("timeout"))
         grant = await self._lock(_options.text("name", name), options)
         try:
             await grant._release(until - _clock.now())
@@ -337,9 +349,9 @@ class AsyncClient(BaseClient):
     async def unreserve(self, handle: str, *, timeout: float | None = None) -> bool:  # noqa: ASYNC109
         """Like Client.unreserve."""
         name, options = _reservations.claiming(handle, _options.lock_options({"timeout": timeout}))
-        driver, until = self._driver, _reservations.deadline(timeout, self._config.request_timeout)
+        driver, until = self._driver, self._limit(options.get("timeout"))
         end = partial(_reservations.end, name, options, partial(AsyncGrant, driver), until)
-        return await driver.run(partial(end, owner=_owner(), hook=self._bind_hook()))
+        return await driver.run(partial(end, owner=_owner(), hook=self._bind_hook()), until=until)
 
     async def campaign(
         self, name: str, lead: Callable[[AsyncGrant], Awaitable[T]], **options: Unpack[LockOptions]
@@ -395,7 +407,8 @@ class AsyncClient(BaseClient):
                 yield lock
 
     async def _read(self, method: str, query: Json, until: float | None = None) -> Json:
-        return await self._driver.run(lambda engine: engine.read(method, query, until))
+        until = self._limit(0) if until is None else until
+        return await self._driver.run(lambda engine: engine.read(method, query, until), until=until)
 
     async def close(self) -> None:
         """Like Client.close. Other event loops close their parts when they next run, and it does not wait for that."""

@@ -6,7 +6,7 @@ import asyncio
 import inspect
 import math
 import threading
-from collections import deque
+from collections import OrderedDict
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextlib import suppress
 from dataclasses import replace
@@ -49,7 +49,7 @@ class AsyncioDriver:
         self._timer_at = math.inf
         self._posted = False  # the loop is about to run a step
         self._starts = 0  # in this iteration of the loop
-        self._turns: deque[asyncio.Future[None]] = deque()
+        self._turns: OrderedDict[asyncio.Future[None], None] = OrderedDict()
         self._shutting_down = False
         self._shutdown_hook = self._clean_up_at_shutdown()
         _advance(self._shutdown_hook)
@@ -77,15 +77,15 @@ class AsyncioDriver:
             self._posted, self._timer_at = False, math.inf
             self._turns.clear()
 
-    async def run(self, run: Callable[[Engine], Coroutine[Any, Any, T]], cancellable: bool = True) -> T:
+    async def run(
+        self, run: Callable[[Engine], Coroutine[Any, Any, T]], cancellable: bool = True, until: float = math.inf
+    ) -> T:
         """Return the result of an operation. It is undone if this raises."""
         self.check_loop()
         self._starts += 1
         if self._turns or self._starts > _STARTS_PER_ITERATION:
-            self._turns.append(turn := self.loop.create_future())
-            self.post()
             try:
-                await turn
+                await self._wait_for_turn(until)
             except asyncio.CancelledError:
                 if not cancellable:  # a release or close must still take its first step
                     unwanted = Operation(run, lambda _: None, cancellable)
@@ -93,7 +93,7 @@ class AsyncioDriver:
                     self.engine.abandon(unwanted)
                 raise
         reply: asyncio.Future[Task[T]] = self.loop.create_future()
-        operation = Operation(run, lambda task: None if reply.done() else reply.set_result(task), cancellable)
+        operation = Operation(run, lambda task: None if reply.done() else reply.set_result(task), cancellable, until)
         try:
             self.post(partial(self.engine.start, operation))
             return (await reply).result()
@@ -101,6 +101,22 @@ class AsyncioDriver:
             if not self.loop.is_closed():
                 self.post(partial(self.engine.abandon, operation))
             raise
+
+    async def _wait_for_turn(self, until: float) -> None:
+        """Wait behind the earlier operations, but pass them at the time until."""
+        turn = self.loop.create_future()
+        self._turns[turn] = None
+        self.post()
+        timer = self.loop.call_later(until - _clock.now(), self._put_first, turn) if until < math.inf else None
+        try:
+            await turn
+        finally:
+            if timer:
+                timer.cancel()
+
+    def _put_first(self, turn: asyncio.Future[None]) -> None:
+        if turn in self._turns:
+            self._turns.move_to_end(turn, last=False)
 
     def start_close(self) -> None:
         self.post(partial(self.engine.start, Operation(Engine.close, lambda _: None, cancellable=False)))
@@ -148,7 +164,7 @@ class AsyncioDriver:
         if self._turns:
             self.post()
             for _ in range(min(len(self._turns), _STARTS_PER_ITERATION)):
-                if not (turn := self._turns.popleft()).done():
+                if not (turn := self._turns.popitem(last=False)[0]).done():
                     turn.set_result(None)
 
     def _set_timer(self, delay: float) -> None:

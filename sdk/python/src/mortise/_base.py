@@ -148,6 +148,10 @@ class BaseClient:
             except OSError as e:
                 raise InvalidError(f"cannot load ca_file, cert_file or key_file: {e}") from e
 
+    def _limit(self, timeout: float | None) -> float:
+        """Return the time at which a call that starts now must end. The engine may reach the call much later."""
+        return self._config.limit(_clock.now(), timeout)
+
     def _bind_hook(self) -> Hook | None:
         """Return the hook for an acquire of the calling thread or task."""
         if not self._config.hook:

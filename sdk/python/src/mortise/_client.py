@@ -7,14 +7,15 @@ import itertools
 import math
 import sys
 import threading
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextvars import ContextVar
 from functools import partial
-from typing import TYPE_CHECKING, NoReturn, Self, TypeVar, Unpack, cast
+from typing import TYPE_CHECKING, Any, NoReturn, Self, TypeVar, Unpack, cast
 
 from . import _base, _clock, _options, _reservations
 from ._base import BaseClient, BaseGrant, BaseGrants, Handle, Holder, ListedLock, LockInfo
 from ._call_sites import NOT_AWAITABLE, check_use
+from ._core.engine import Engine
 from ._core.hold import Hold
 from ._core.transport import Json
 from ._errors import InvalidTypeError, LostError, UnavailableError
@@ -147,7 +148,7 @@ class Grant(BaseGrant, _BlockingHandle):
         """
         duration = _reservations.checked_duration(duration)
         self._check_claim()
-        self._driver.run(lambda engine: engine.change_reservation(self._hold, duration))
+        self._request(partial(Engine.change_reservation, hold=self._hold, duration=duration))
 
     def end_reservation(self) -> None:
         """End the claimed reservation, so that the release frees the lock. It is idempotent.
@@ -155,7 +156,7 @@ class Grant(BaseGrant, _BlockingHandle):
         Raises LostError unless the grant is valid. After UnavailableError it may or may not take effect.
         """
         self._check_claim()
-        self._driver.run(lambda engine: engine.change_reservation(self._hold, 0))
+        self._request(partial(Engine.change_reservation, hold=self._hold, duration=0))
 
     def set_min_hold(self, duration: float) -> bool:
         """Make the grant's min_hold end after duration seconds from now, and return whether it was still running.
@@ -164,7 +165,12 @@ class Grant(BaseGrant, _BlockingHandle):
         open. Raises UnavailableError after request_timeout.
         """
         duration = self._checked_min_hold(duration)
-        return self._driver.run(lambda engine: engine.set_min_hold(self._hold, duration))
+        return self._request(partial(Engine.set_min_hold, hold=self._hold, duration=duration))
+
+    def _request(self, run: Callable[..., Coroutine[Any, Any, T]]) -> T:
+        """Run an operation that takes the argument until, within the request timeout."""
+        until = _clock.now() + self._driver.config.request_timeout
+        return self._driver.run(partial(run, until=until), until=until)
 
 
 class Grants(BaseGrants[Grant], _BlockingHandle):
@@ -201,8 +207,8 @@ class Client(BaseClient):
         It is optional: call it at startup to find wrong settings, and to connect ahead of the first lock. It raises
         DeniedError, or UnavailableError with the cause after timeout seconds. The client stays usable either way.
         """
-        limit = _base.time_limit(timeout)
-        self._driver.run(lambda engine: engine.connect(limit))
+        until = _clock.now() + _base.time_limit(timeout)
+        self._driver.run(lambda engine: engine.connect(until), until=until)
 
     def lock(self, name: str, **options: Unpack[LockOptions]) -> Grant:
         """Acquire a lock. See LockOptions for the keyword arguments.
@@ -218,10 +224,10 @@ class Client(BaseClient):
         return self._lock(name, options)
 
     def _lock(self, name: str, options: LockOptions) -> Grant:
-        driver, owner = self._driver, _owner()
+        driver, owner, until = self._driver, _owner(), self._limit(options.get("timeout"))
         wrap, hook = partial(Grant, driver), self._bind_hook()
         # No call may follow, because a signal handler could raise in it.
-        grant: Grant = driver.run(lambda engine: engine.acquire(name, options, wrap, owner, hook=hook)).grant
+        grant: Grant = driver.run(lambda e: e.acquire(name, options, wrap, owner, until, hook), until=until).grant
         return grant
 
     def lock_all(self, names: Iterable[str], **options: Unpack[LockOptions]) -> Grants:
@@ -235,7 +241,10 @@ class Client(BaseClient):
         options = _lock_options(options, self._config.max_suspend)
         ordered, driver, owner = _options.lock_names(names, options), self._driver, _owner()
         wrap, wrap_all, hook = partial(Grant, driver), partial(Grants, driver), self._bind_hook()
-        acquired = driver.run(lambda engine: engine.acquire_all(ordered, options, wrap, wrap_all, owner, hook))
+        until = self._limit(options.get("timeout"))
+        acquired = driver.run(
+            lambda e: e.acquire_all(ordered, options, wrap, wrap_all, owner, until, hook), until=until
+        )
         grants: Grants = acquired.grants
         return grants
 
@@ -247,7 +256,7 @@ class Client(BaseClient):
         """
         check_use(blocking=True)
         options = _reservations.reserving(duration, timeout)
-        driver, until = self._driver, _reservations.deadline(timeout, self._config.request_timeout)
+        driver, until = self._driver, self._limit(options.get("timeout"))
         grant = self._lock(_options.text("name", name), options)
         try:
             grant._release(until - _clock.now())
@@ -277,9 +286,9 @@ class Client(BaseClient):
         """
         check_use(blocking=True)
         name, options = _reservations.claiming(handle, _options.lock_options({"timeout": timeout}))
-        driver, until = self._driver, _reservations.deadline(timeout, self._config.request_timeout)
+        driver, until = self._driver, self._limit(options.get("timeout"))
         end = partial(_reservations.end, name, options, partial(Grant, driver), until)
-        return driver.run(partial(end, owner=_owner(), hook=self._bind_hook()))
+        return driver.run(partial(end, owner=_owner(), hook=self._bind_hook()), until=until)
 
     def campaign(self, name: str, lead: Callable[[Grant], T], **options: Unpack[LockOptions]) -> T:
         """Wait to become the leader, and call lead with the grant. lead must return soon once that is invalid.
@@ -336,7 +345,8 @@ class Client(BaseClient):
         return (k for _ in iter(lambda: listing.done, True) for k in listing.advance(self._read("List", listing.query)))
 
     def _read(self, method: str, query: Json, until: float | None = None) -> Json:
-        return self._driver.run(lambda engine: engine.read(method, query, until))
+        until = self._limit(0) if until is None else until
+        return self._driver.run(lambda engine: engine.read(method, query, until), until=until)
 
     def close(self) -> None:
         """End all grants and waits, and free the locks. Those that take longer than request_timeout expire instead.

@@ -261,6 +261,10 @@ class Config:
     cluster_id: str = ""
     hook: Hook | None = None
 
+    def limit(self, start: float, timeout: float | None) -> float:
+        """Return the time at which a call must end. A try, whose timeout is 0, has the request timeout."""
+        return math.inf if timeout is None else start + (timeout or self.request_timeout)
+
 
 def _endpoint(url: str, options: dict[str, Any]) -> Endpoint:
     if re.search(r"^[^/]*(//)?[^/]*@|[?#]", url):  # the error omits the URL, because these parts may have a secret

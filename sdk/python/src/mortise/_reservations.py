@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import base64
 import hashlib
-import math
 import secrets
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
-from . import _clock, _options
+from . import _options
 from ._core.engine import Engine, Operation
 from ._core.hold import Hold
 from ._errors import InvalidError, LostError, ReservationEndedError
@@ -36,11 +35,6 @@ def reserving(duration: float, timeout: float | None) -> ReservationOptions:
     """Return the options of a reserve."""
     options = _options.lock_options({"min_hold": checked_duration(duration), "timeout": timeout})
     return {**options, "claim": None, "reservation_key": 1 + secrets.randbelow(2**53 - 1)}
-
-
-def deadline(timeout: float | None, request_timeout: float) -> float:
-    """Return the time at which a reserve that starts now must return."""
-    return math.inf if timeout is None else _clock.now() + (timeout or request_timeout)
 
 
 def undo(engine: Engine, hold: Hold, wrap: Callable[[Hold], object]) -> None:

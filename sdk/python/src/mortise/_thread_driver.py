@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import _thread
 import atexit
+import math
 import queue
 import sys
 import threading
@@ -75,7 +76,7 @@ class ThreadDriver:
         self.mailbox = Mailbox(self._serve)
         self._log: Mailbox = Mailbox(lambda: self._log.drain())
         self._callbacks = Mailbox(self._serve_callbacks)
-        self._config, self._tls = config, tls
+        self.config, self._tls = config, tls
         self._poller: Poller | None = Poller()  # None while a closed client has no thread
         self._polling = False  # otherwise the engine's thread looks at the mailbox before it waits
         self._connections = Connections(self.engine.scheduler, self.engine.transport, self._new_stream)
@@ -93,12 +94,14 @@ class ThreadDriver:
         self.mailbox.queue.put(partial(self.engine.start, Operation(run, lambda _: None, cancellable=False)))
         return None
 
-    def run(self, run: Callable[[Engine], Coroutine[Any, Any, T]], cancellable: bool = True) -> T:
+    def run(
+        self, run: Callable[[Engine], Coroutine[Any, Any, T]], cancellable: bool = True, until: float = math.inf
+    ) -> T:
         """Return the result of an operation. It is undone if this call raises, whatever the cause."""
         if not self._can_wait():
             raise UnavailableError("a finalizer can only release a lock or close the client")
         reply: queue.SimpleQueue[Task[T]] = queue.SimpleQueue()
-        operation = Operation(run, reply.put, cancellable)
+        operation = Operation(run, reply.put, cancellable, until)
         abandon = partial(self.engine.abandon, operation)
         try:
             self.post(partial(self.engine.start, operation))
@@ -205,7 +208,7 @@ class ThreadDriver:
         return SocketStream(self._poller, self._prepare, connection)
 
     def _prepare(self, stream: SocketStream) -> None:
-        may_block = stream.connection.gateway.endpoint.tls or callable(self._config.token)
+        may_block = stream.connection.gateway.endpoint.tls or callable(self.config.token)
         if not (may_block and _start_thread(lambda: self.post(self._read_credentials(stream)))):
             self._read_credentials(stream)()
 
@@ -213,7 +216,7 @@ class ThreadDriver:
         """Read the credentials of a dial, and return the next step of the engine's thread."""
         try:
             with _network.fetching_token():
-                token = self._config.token() if callable(self._config.token) else self._config.token
+                token = self.config.token() if callable(self.config.token) else self.config.token
             tls = self._tls.context() if stream.connection.gateway.endpoint.tls else None
             return partial(stream.connect, token, tls)
         except BaseException as e:

@@ -41,6 +41,7 @@ class Call:
         self._decisive: Attempt | None = None  # the attempt whose result ends the call
         self._error: MortiseError | None = None  # the latest failure
         self._failures = 0
+        self._advanced = False  # otherwise its limit has passed before the engine reached it
         self._ended = False
         self._due, self._look_up_at = self._scheduler.now, math.inf
         # The age of a call excludes its wait_ms. Otherwise a poll that fails in an election would be hedged at once.
@@ -103,9 +104,9 @@ class Call:
 
     def _cause(self) -> MortiseError:
         """Return why the call has no result yet."""
-        if self._error or not (self._queued and self._slot):
+        if self._error or (self._advanced and not self._queued):
             return self._error or UnavailableError(f"{self._method} timed out")
-        if overload := self._slot.overload():
+        if self._slot and (overload := self._slot.overload()):
             return overload
         detail = f": {self._transport.failure}" if self._transport.failure else ""
         return UnavailableError(f"{self._method} timed out behind the client's other calls{detail}")
@@ -113,6 +114,7 @@ class Call:
     def _advance(self) -> float:
         """Do what is due, and return the time at which to continue."""
         now, transport = self._scheduler.now, self._transport
+        self._advanced = True
         if self._look_up_at <= now or not transport.connected:
             self._look_up_at = now + transport.failover.timing.step
             transport.look_up()

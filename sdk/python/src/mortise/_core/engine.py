@@ -34,12 +34,17 @@ class Operation(Generic[T]):
     """A call of the application. If it is cancellable, closing the client ends it.
 
     Any other takes its first step when it starts, so that a release or close takes effect even if it is abandoned.
+    run must end by the time until. From then on no backlog of other calls delays it.
     """
 
     def __init__(
-        self, run: Callable[[Engine], Coroutine[Any, Any, T]], on_done: Callable[[Task[T]], object], cancellable: bool
+        self,
+        run: Callable[[Engine], Coroutine[Any, Any, T]],
+        on_done: Callable[[Task[T]], object],
+        cancellable: bool,
+        until: float = math.inf,
     ) -> None:
-        self.run, self.on_done, self.cancellable = run, on_done, cancellable
+        self.run, self.on_done, self.cancellable, self.until = run, on_done, cancellable, until
         self.task: Task[T] | None = None
 
 
@@ -104,6 +109,7 @@ class Engine:
         add = self.scheduler.spawn if operation.cancellable else self.scheduler.add
         operation.task = task = add(operation.run(self))
         self._operations[task], task.on_done = operation, on_done
+        self.scheduler.set_limit(operation.until, task)
         if not operation.cancellable:
             task.step()
         elif self.closed:
@@ -118,11 +124,6 @@ class Engine:
                 hold.lease.discard(hold.request, None)  # H9
             elif isinstance(task.value, AcquiredAll):
                 self.release(*task.value.holds)
-
-    def _limit(self, options: LockOptions) -> float:
-        """Return the time at which an acquire that starts now must end."""
-        timeout = options.get("timeout")
-        return self.transport.soon() if timeout == 0 else self.scheduler.now + (timeout or math.inf)
 
     def _check_nesting(self, name: str, options: LockOptions, owner: object) -> bool:
         """Raise if an acquire is certain to wait for its own caller, and otherwise return whether it may."""
@@ -151,7 +152,8 @@ class Engine:
         started, queues, trace = self.scheduler.now, options.get("timeout") != 0, None
         if hook:
             trace = hook(AcquireInfo(name, options.get("mode", "exclusive"), options.get("tier", "strict"), queues))
-        wait = _Wait(self._limit(options) if until is None else until, queues, trace or NO_TRACE)
+        until = self._config.limit(started, options.get("timeout")) if until is None else until
+        wait = _Wait(until, queues, trace or NO_TRACE)
         try:
             wait.nested = self._check_nesting(name, options, owner)
             acquired = await self._acquire_in_any_lease(name, options, wrap, wait)
@@ -174,18 +176,20 @@ class Engine:
         wrap: Callable[[Hold], object],
         wrap_all: Callable[[list[Any]], object],
         owner: object = None,
+        until: float | None = None,
         hook: Hook | None = None,
     ) -> AcquiredAll:
         """Acquire locks in the given order. If that fails, release those that it has acquired."""
         for name in names:
             self._check_nesting(name, options, owner)
-        until = self._limit(options)
+        until = self._config.limit(self.scheduler.now, options.get("timeout")) if until is None else until
         acquire = partial(Engine.acquire, options=options, wrap=wrap, owner=owner, until=until, hook=hook)
         holds: list[Hold] = []
         grants: list[Any] = []
         try:
             for name in names:
-                acquired = await self._while_valid(holds, partial(acquire, name=name))
+                operation = Operation(partial(acquire, name=name), lambda _: None, cancellable=True, until=until)
+                acquired = await self._while_valid(holds, operation)
                 holds.append(acquired.hold)
                 grants.append(acquired.grant)
             group = Group(holds)
@@ -199,9 +203,8 @@ class Engine:
                 await self.scheduler.wait(until, task.done)
             raise
 
-    async def _while_valid(self, holds: list[Hold], run: Callable[[Engine], Coroutine[Any, Any, T]]) -> T:
+    async def _while_valid(self, holds: list[Hold], operation: Operation[T]) -> T:
         """Return the result of an operation, or undo it and raise LostError once one of the holds is invalid."""
-        operation = Operation(run, lambda _: None, cancellable=True)
         self.start(operation)
         assert operation.task
         try:
@@ -285,10 +288,10 @@ class Engine:
                 await scheduler.wait(retry_at)
         return self._session
 
-    async def connect(self, within: float) -> None:
+    async def connect(self, until: float) -> None:
         """No shard knows a session before its first acquire, so this one needs no close."""
         call = Call(self.transport, "OpenSession", lambda: {"client": self._name}, tier=None)
-        await call.run(self.scheduler.now + within)
+        await call.run(until)
 
     async def _open_session(self) -> None:
         ttl = self._config.ttl

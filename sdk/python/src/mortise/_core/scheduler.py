@@ -7,7 +7,8 @@ import itertools
 import logging
 import math
 import types
-from collections import deque
+import weakref
+from collections import OrderedDict, deque
 from collections.abc import Callable, Coroutine, Generator
 from contextlib import suppress
 from dataclasses import dataclass
@@ -64,12 +65,16 @@ class Flag:
 
 
 class Task(Generic[T]):
-    """A running coroutine. Closing the client does not wait for a daemon."""
+    """A running coroutine. Closing the client does not wait for a daemon.
+
+    A task that is overdue has reached the limit of its caller. It then precedes the other tasks of its priority.
+    """
 
     def __init__(
         self, scheduler: Scheduler, coroutine: Coroutine[Any, Any, T], daemon: bool, priority: Priority
     ) -> None:
         self.daemon, self.priority = daemon, priority
+        self.overdue = False
         self.done = Flag()
         self.value: T | None = None
         self.error: Exception | None = None
@@ -94,7 +99,10 @@ class Task(Generic[T]):
             for flag in self.waiting[1]:
                 del flag.waiters[self]
             self.waiting = None
-            self._scheduler.ready[min(priority, self.priority)].append(self)
+            ready = self._scheduler.ready[min(priority, self.priority)]
+            ready[self] = None
+            if self.overdue:
+                ready.move_to_end(self, last=False)
 
     def step(self) -> None:
         try:
@@ -140,8 +148,10 @@ class Scheduler:
         self.now = 0.0
         self.effects: deque[object] = deque()
         self.tasks: dict[Task[Any], None] = {}
-        self.ready: list[deque[Task[Any]]] = [deque() for _ in Priority]
+        self.ready: list[OrderedDict[Task[Any], None]] = [OrderedDict() for _ in Priority]
         self._timers: list[list[_Timer]] = [[] for _ in Priority]  # heaps, which include ended waits
+        # A heap. Its references are weak, because the result of a task may be a grant that is dropped.
+        self._limits: list[tuple[float, int, weakref.ref[Task[Any]]]] = []
         self._sequence = itertools.count()
 
     @property
@@ -160,7 +170,7 @@ class Scheduler:
         self, coroutine: Coroutine[Any, Any, T], daemon: bool = False, priority: Priority = Priority.CALL
     ) -> Task[T]:
         task = self.add(coroutine, daemon, priority)
-        self.ready[priority].append(task)
+        self.ready[priority][task] = None
         return task
 
     @types.coroutine
@@ -174,6 +184,13 @@ class Scheduler:
             timers[:] = sorted(timer for timer in timers if timer[2].waiting is timer[3])
         if at < math.inf:
             heapq.heappush(timers, (at, next(self._sequence), task, task.waiting))
+
+    def set_limit(self, at: float, task: Task[Any]) -> None:
+        """Make a task overdue at a time. That does not wake it, so its own waits must end by then."""
+        if len(self._limits) > 2 * len(self.tasks) + 64:
+            self._limits = sorted(limit for limit in self._limits if limit[2]() in self.tasks)
+        if at < math.inf:
+            heapq.heappush(self._limits, (at, next(self._sequence), weakref.ref(task)))
 
     def log(self, level: int, message: str, *args: object) -> None:
         self.effects.append(Log(level, message, args))
@@ -192,6 +209,11 @@ class Scheduler:
         return self.now
 
     def _next_task(self) -> Task[Any] | None:
+        while self._limits and self._limits[0][0] <= self.now:
+            if overdue := heapq.heappop(self._limits)[2]():
+                overdue.overdue = True
+                if overdue in self.ready[overdue.priority]:
+                    self.ready[overdue.priority].move_to_end(overdue, last=False)
         for priority, timers in enumerate(self._timers):
             while timers and timers[0][0] <= self.now:
                 _, _, task, wait = timers[0]
@@ -199,5 +221,5 @@ class Scheduler:
                     task.wake()
                 heapq.heappop(timers)
             if ready := self.ready[priority]:
-                return ready.popleft()
+                return ready.popitem(last=False)[0]
         return None
