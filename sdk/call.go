@@ -79,5 +79,10 @@ func unavailableError(ctx context.Context, last error) error {
 	if last == nil {
 		return fmt.Errorf("%w: %w", ErrUnavailable, context.Cause(ctx))
 	}
-	return fmt.Errorf("%w: %w; last attempt: %w", ErrUnavailable, context.Cause(ctx), last)
+	return fmt.Errorf("%w: %w; last attempt: %w", ErrUnavailable, context.Cause(ctx), attemptError{last})
 }
+
+// attemptError marks the failure of an attempt within the error of a call.
+type attemptError struct{ error }
+
+func (e attemptError) Unwrap() error { return e.error }

@@ -106,7 +106,7 @@ const watchWait = 10 * time.Second
 // the cluster is unreachable, Watch retries and yields nothing.
 //
 // The sequence ends after its first error, which is the cause of ctx, [ErrSessionEnded] if the client was closed, or a
-// permanent failure such as [ErrDenied].
+// permanent failure such as [ErrDenied]. In an outage, the error wraps both the cause of ctx and [ErrUnavailable].
 func (c *Client) Watch(ctx context.Context, name string) iter.Seq2[LockInfo, error] {
 	return func(yield func(LockInfo, error) bool) {
 		ctx, cancel := context.WithCancelCause(ctx)
@@ -121,7 +121,7 @@ func (c *Client) Watch(ctx context.Context, name string) iter.Seq2[LockInfo, err
 			}
 			seen = version
 		}
-		if ctx.Err() != nil {
+		if _, outage := compat.AsType[attemptError](err); ctx.Err() != nil && (!outage || c.open.Err() != nil) {
 			err = context.Cause(ctx)
 		}
 		yield(LockInfo{}, err)

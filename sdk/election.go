@@ -59,8 +59,8 @@ func (t *Term) Resign() { t.resign(ErrResigned) }
 // [Term.Resign], Campaign waits for Lead to return, logs its error, and campaigns again.
 //
 // It returns the cause of ctx when ctx ends, and the result of Lead if Lead returns before its term has ended. In both
-// cases it has released the lock. It also returns the permanent failures of [Client.Lock], except for the revocation of
-// the session.
+// cases it has released the lock. If an outage or a quota was keeping it from the queue, it wraps the cause as
+// [Client.Lock] does. It also returns the permanent failures of Lock, except for the revocation of the session.
 func (c *Client) Campaign(ctx context.Context, cand Candidate) error {
 	opts := append(slices.Clip(cand.Options), WithValue(cand.Value), acquireOption(func(s *acquireSettings) {
 		if s.tier != Strict {
@@ -72,8 +72,11 @@ func (c *Client) Campaign(ctx context.Context, cand Candidate) error {
 	}
 	for {
 		again, err := c.runTerm(ctx, &cand, opts)
-		if ctx.Err() != nil {
-			return context.Cause(ctx)
+		if cause := context.Cause(ctx); cause != nil {
+			if errors.Is(err, cause) && (errors.Is(err, ErrUnavailable) || errors.Is(err, ErrQuota)) {
+				return err
+			}
+			return cause
 		}
 		if !again {
 			return err

@@ -221,7 +221,7 @@ func (t *fastTier) acquire(ctx context.Context, name string, wait bool, set *acq
 			unreachable := errors.Is(err, ErrUnavailable)
 			if ctx.Err() != nil && last != nil {
 				return nil, fmt.Errorf("%w: %w", context.Cause(ctx), last)
-			} else if errors.Is(ctx.Err(), context.Canceled) {
+			} else if errors.Is(ctx.Err(), context.Canceled) && err == ErrUnavailable { // no failure is known
 				return nil, context.Cause(ctx)
 			}
 			delay, again = t.retryAfter(err, try)

@@ -373,10 +373,10 @@ func (g *Grant) cancelAcquire(ctx context.Context, call *acquireCall) error {
 		return fmt.Errorf("%w: %w", cause, failureError(rejected))
 	case rejected != nil:
 		return fmt.Errorf("%w: %w: %w", cause, ErrUnavailable, failureError(rejected))
-	case errors.Is(ctx.Err(), context.Canceled):
-		return cause
 	case !live && last != nil:
 		return fmt.Errorf("%w: %w: %w", cause, ErrUnavailable, last)
+	case errors.Is(ctx.Err(), context.Canceled):
+		return cause
 	}
 	return fmt.Errorf("%w: %w", cause, ErrUnavailable)
 }

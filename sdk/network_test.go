@@ -64,6 +64,25 @@ func TestWaitsForALateServiceWithAWarning(t *testing.T) {
 	}
 }
 
+func TestCallThatEndsWithoutAServerHasTheCause(t *testing.T) {
+	for name, call := range waitingCalls {
+		for _, cause := range []error{context.Canceled, context.DeadlineExceeded} {
+			withCluster(t, nil, func(t *testing.T, b *testCluster) {
+				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+				defer cancel()
+				if cause == context.Canceled {
+					time.AfterFunc(time.Second/2, cancel)
+				}
+				err := call(ctx, b.open(Config{Endpoints: oneGateway}))
+				if !errors.Is(err, cause) || !errors.Is(err, ErrUnavailable) ||
+					!strings.Contains(err.Error(), "connection refused") {
+					t.Errorf("%s: got %v, want %v and the failure to connect", name, err, cause)
+				}
+			})
+		}
+	}
+}
+
 func TestNestedReaderBehindAWriterWarns(t *testing.T) {
 	withCluster(t, oneGateway, func(t *testing.T, b *testCluster) {
 		log, lines := newWarningLog()
