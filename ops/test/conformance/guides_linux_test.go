@@ -126,3 +126,27 @@ func runNodeExamples(s shell) {
 		s.run("", "node", s.write("example.mjs", example))
 	}
 }
+
+// loopPerRequest uses the longest TTL of the quota, so that no session expires during the test.
+const loopPerRequest = `
+import mortise
+from asgiref.sync import async_to_sync
+
+client = mortise.AsyncClient.from_env(ttl=60)
+
+async def view():
+    async with client.lock("invoice", timeout=20):
+        pass
+
+for _ in range(120):
+    async_to_sync(view)()
+`
+
+// TestEventLoopPerRequest serves more requests than the first example of the quota guide allows sessions.
+func TestEventLoopPerRequest(t *testing.T) {
+	install(t, python)
+	t.Parallel()
+	s := cliShell(t)
+	s.script("", "mortise quota set client '*' --rate 200 --sessions 100 --max-ttl 1m --yes")
+	s.script("", "python3 "+s.write("views.py", loopPerRequest))
+}

@@ -253,6 +253,15 @@ def test_threads_share_a_client_under_async_to_sync(b, name):
     assert len(client._loops._by_loop) == 1  # those of the closed loops are gone
 
 
+def test_lock_stays_held_after_the_end_of_its_loop(b, name):
+    async def acquire():
+        return await mortise.AsyncClient.from_env(ttl=NEVER_EXPIRES).lock(name)
+
+    grant = asyncio.run(acquire())
+    assert grant.valid
+    assert b.describe(name).holders[0].token == grant.token
+
+
 @with_client
 async def test_close_reaches_the_other_loops(a, b, name):
     grant = await a.lock(name)

@@ -57,6 +57,7 @@ class AsyncioDriver:
     async def _clean_up_at_shutdown(self) -> AsyncGenerator[None]:
         """Withdraw the waits that were cancelled as the loop ends, which the service would otherwise still grant.
 
+        It also closes the session unless that holds a lock, because async_to_sync starts a loop for every request.
         An event loop has no exit handlers, but asyncio.run closes its async generators after all tasks have ended.
         """
         try:
@@ -65,7 +66,7 @@ class AsyncioDriver:
             if self._process != _base.process():
                 return
             self._shutting_down = True
-            await self.run(lambda engine: engine.drain(_clock.CLEANUP_WAIT), cancellable=False)
+            await self.run(lambda engine: engine.finish(_clock.CLEANUP_WAIT), cancellable=False)
             self._connections.clear()
             await asyncio.gather(*self.dials, return_exceptions=True)
 

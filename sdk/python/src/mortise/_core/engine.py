@@ -458,6 +458,15 @@ class Engine:
             self._closing = self.scheduler.spawn(self.drain(self._config.request_timeout))
         await self.scheduler.wait(math.inf, self._closing.done)
 
+    async def finish(self, within: float) -> None:
+        """Drain, and close the unused sessions, which would count against a quota until they expire."""
+        until = self.scheduler.now + within
+        await self.drain(within)
+        for lease in self.leases:
+            if isinstance(lease, Session):
+                lease.close_if_unused()
+        await self.drain(until - self.scheduler.now)
+
     async def drain(self, within: float) -> None:
         """Wait for the releases and cancels that continue in the background."""
         until = self.scheduler.now + within

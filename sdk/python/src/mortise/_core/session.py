@@ -145,8 +145,12 @@ class Session(Lease):
     def item_of(self, hold: Hold) -> Item:
         return hold if self.must_name(hold) else self._acquire_of(hold).tag
 
+    @property
+    def _in_use(self) -> bool:
+        return self.callers > 0 or not all(acquire.discarded for acquire in self._acquires.values())
+
     def begin_round(self) -> Sequence[Item]:
-        if self.callers or not all(acquire.discarded for acquire in self._acquires.values()):
+        if self._in_use:
             self._used = self.scheduler.now
         elif self.retired or self.scheduler.now - self._used > self.ttl:
             self._close_session()
@@ -333,6 +337,10 @@ class Session(Lease):
         for hold in list(self.holds):
             if not hold.scoped:
                 hold.lose("closed")
+
+    def close_if_unused(self) -> None:
+        if not self._in_use:
+            self._close_session()
 
     def _close_session(self) -> None:
         """Close the session in the shards where it may hold or wait (H10). What that misses expires."""
