@@ -118,6 +118,7 @@ var contract = []scenario{
 	// Setting a client up. The steps are in contract_setup_linux_test.go.
 	{"a client can connect ahead of its first lock", connectsAhead},
 	{"an endpoint without a server is reported with the remedy", noServer},
+	{"a proxy in the environment is reported as unused", strictOnly(unusedProxy)},
 	{"the port of the other API is reported with the remedy", wrongPort},
 	{"the endpoint notation of the other API is refused with an example", wrongNotation},
 	{"a missing CA file is refused by name", missingCAFile},

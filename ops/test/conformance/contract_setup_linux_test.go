@@ -29,6 +29,31 @@ func noServer(t *trial) {
 		`check the endpoints \(MORTISE_(HTTP_)?ENDPOINTS\), or start a local cluster with "mortise dev"`)
 }
 
+// unusedProxy covers the symptoms of a network that allows connections only through its proxy.
+func unusedProxy(t *trial) {
+	const hint = "HTTPS_PROXY is set, but this SDK uses no proxy"
+	t.driver = t.startDriver(t.test, t.driver.sdk, "HTTPS_PROXY=http://127.0.0.1:1")
+	unknown := t.newHost("unknown.example.com")
+	t.dns.setHost(unknown, hostEntry{})
+	refusing, _ := t.publishHost("refusing.example.com")
+	silent, ip := t.publishHost("silent.example.com")
+	front := t.newIP().String() + fixedPort // the gateway itself would refuse the host name
+	t.startFront(front, nil)
+	link := newProxy(t.test, []string{front})
+	link.listen(t.test, ip+fixedPort)
+	link.set(condition{frozen: true}, front)
+	for _, host := range []string{unknown, refusing, silent} {
+		t.failsWithRemedy(request{Endpoint: t.endpoint(host + fixedPort)}, hint)
+	}
+
+	link.set(condition{}, front)
+	c := t.open(request{Endpoint: t.endpoint(silent + fixedPort)})
+	c.works()
+	link.set(condition{down: true}, front)
+	outage := c.start(request{Op: opLock, Timeout: second}).returns(errUnavailable).result.Message
+	t.require(!strings.Contains(outage, hint), "a client that has reached a gateway reports %q", outage)
+}
+
 func wrongPort(t *trial) {
 	other := language{grpc: !t.driver.sdk.grpc}
 	t.failsWithRemedy(request{Endpoint: t.endpoint(other.addresses(t.node)[0])},

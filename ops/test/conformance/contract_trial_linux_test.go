@@ -79,12 +79,13 @@ type contractDriver struct {
 	calls sync.Map  // *call by ID
 }
 
-// startDriver starts a driver, and uses one lock so that no scenario measures the loading of the SDK.
-func (b *testbed) startDriver(t *testing.T, l language) *contractDriver {
+// startDriver starts a driver, and uses one lock so that no scenario measures the loading of the SDK. env has
+// further environment variables.
+func (b *testbed) startDriver(t *testing.T, l language, env ...string) *contractDriver {
 	b.starting.Lock()
 	defer b.starting.Unlock()
 	l.driver = contractDrivers[l.name]
-	d := startContractDriver(t, l, b.dns.serve(t, l).driver)
+	d := startContractDriver(t, l, slices.Concat([]string{"env"}, env, b.dns.serve(t, l).driver))
 	if err := b.try(t, d, func(t *trial) { t.open(request{}).works() }); err != nil {
 		t.Fatal(err)
 	}

@@ -163,7 +163,8 @@ export class Call<M extends Method> implements Queued {
     const { error, latest } = this;
     if (error || latest) this.warnAt = Math.min(this.warnAt, time + warnAfterMs);
     if (!this.options.waits || time < this.warnAt) return;
-    this.transport.warnOfWait(error?.message ?? `${this.method} at ${latest?.gateway}: no response`);
+    const cause = error ?? new UnavailableError(`${this.method} at ${latest?.gateway}: no response`);
+    this.transport.warnOfWait(this.transport.gateways.withProxyHint(cause).message);
   }
 
   private needsSlot(): boolean {
@@ -329,6 +330,11 @@ export class Call<M extends Method> implements Queued {
   }
 
   private timeoutError(): MortiseError {
+    return this.transport.gateways.withProxyHint(this.cause());
+  }
+
+  /** Returns why the call has no result yet. */
+  private cause(): MortiseError {
     if (this.error) return this.error;
     if (this.latest || Number.isFinite(this.due)) return new UnavailableError(`${this.method} timed out`);
     const { failure } = this.window;

@@ -3,11 +3,12 @@
 import type { SecureContext } from "node:tls";
 import { now } from "./clock.js";
 import { Connection, type Identity } from "./connection.js";
-import { InvalidError, UnavailableError } from "./errors.js";
+import { InvalidError, type MortiseError, UnavailableError } from "./errors.js";
 import { budget, Failover, period, timeout } from "./failover.js";
 import type { Outcome } from "./failures.js";
 import { Gateway, hostOf } from "./gateway.js";
 import type { ClientOptions, Log } from "./options.js";
+import { proxyHint } from "./remedies.js";
 
 const dns = process.getBuiltinModule("node:dns/promises");
 const { readFileSync } = process.getBuiltinModule("node:fs");
@@ -15,6 +16,8 @@ const { isIP } = process.getBuiltinModule("node:net");
 const tls = process.getBuiltinModule("node:tls");
 
 const minLookupIntervalMs = 1000;
+
+const isLoopback = (url: URL) => /^(localhost\.?|127(\.\d+){3}|\[::1\])$/.test(url.hostname);
 
 function parseEndpoint(endpoint: string, options: ClientOptions): URL {
   const url = URL.canParse(endpoint) ? new URL(endpoint) : undefined;
@@ -28,8 +31,7 @@ function parseEndpoint(endpoint: string, options: ClientOptions): URL {
   if (url.protocol === "http:" && (options.caFile || options.certFile)) {
     throw new InvalidError(`caFile and certFile require https endpoints (got ${endpoint})`);
   }
-  const loopback = /^(localhost\.?|127(\.\d+){3}|\[::1\])$/.test(url.hostname);
-  if (url.protocol === "http:" && options.token && !loopback && !options.allowPlaintextToken) {
+  if (url.protocol === "http:" && options.token && !isLoopback(url) && !options.allowPlaintextToken) {
     const remedy = "if a service mesh encrypts the traffic, set allowPlaintextToken or MORTISE_ALLOW_PLAINTEXT_TOKEN";
     throw new InvalidError(`a bearer token requires https beyond loopback (got ${endpoint}); ${remedy}`);
   }
@@ -75,6 +77,7 @@ export class Gateways {
   private lookupError = "the lookup of the endpoints has not finished";
   private readonly identity: Identity;
   private readonly connections = new Map<Gateway, Connection>(); // also of gateways that have left the ring
+  private proxyHint?: string; // until a gateway has responded
   private logged?: Gateway; // the latest that has responded while it was preferred
 
   constructor(
@@ -97,6 +100,14 @@ export class Gateways {
       return { url, addresses: [], nextLookup: 0 };
     });
     this.buildRing();
+    if (!this.endpoints.every(({ url }) => isLoopback(url))) this.proxyHint = proxyHint();
+  }
+
+  /** Names an ignored proxy in the error of a client that has never reached a gateway, whatever the symptom. */
+  withProxyHint(error: MortiseError): MortiseError {
+    const hint = this.proxyHint;
+    if (!hint || !(error instanceof UnavailableError) || error.reason || error.message.endsWith(hint)) return error;
+    return new UnavailableError(`${error.message}; ${hint}`);
   }
 
   /** Alternates between the endpoints, because the addresses of one may fail together. */
@@ -145,6 +156,7 @@ export class Gateways {
   report(gateway: Gateway, sent: number, outcome: Outcome): void {
     switch (outcome) {
       case "response":
+        this.proxyHint = undefined;
         this.failover.onResponse(gateway, now());
         if (gateway === this.failover.preferred && gateway !== this.logged) {
           this.logged = gateway;

@@ -24,3 +24,9 @@ export function explain(error: Error & { code?: string }): string {
   const found = remedies.find(([symptom]) => symptom.test(error.code ?? ""));
   return found ? `${cause}; ${found[1]}` : cause;
 }
+
+/** Returns a hint if the environment names a proxy. */
+export function proxyHint(): string | undefined {
+  const variable = ["HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy"].find((name) => process.env[name]);
+  return variable && `${variable} is set, but this SDK uses no proxy; allow direct connections to the gateways`;
+}

@@ -2,7 +2,7 @@
 
 import type { CallOptions } from "./call.js";
 import { now } from "./clock.js";
-import { UnavailableError } from "./errors.js";
+import { type MortiseError, UnavailableError } from "./errors.js";
 import { isTransient } from "./failures.js";
 import type { Context } from "./lease.js";
 import { Session } from "./session.js";
@@ -39,7 +39,10 @@ export class Sessions {
       for (const signal of signals) signal?.throwIfAborted();
       if (this.#session?.use()) return this.#session;
       if (error && !isTransient(error)) throw error;
-      if (now() >= until) throw error ?? new UnavailableError("OpenSession timed out");
+      if (now() >= until) {
+        const cause = (error as MortiseError | undefined) ?? new UnavailableError("OpenSession timed out");
+        throw this.#context.transport.gateways.withProxyHint(cause);
+      }
       if (!this.#opening || this.#opening.ended.aborted) this.#opening = this.#open();
       const opening = this.#opening;
       opening.waiters++;

@@ -95,6 +95,9 @@ class LockOptions(TypedDict, total=False):
     on_resume: Callable[[Any], object] | None
 
 
+_PROXY_VARIABLES = ("HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy")
+
+
 def _require(valid: bool, argument: str, expected: str, value: object) -> None:
     if not valid:
         raise InvalidTypeError(f"{argument} must be {expected}, not {type(value).__name__}")
@@ -232,6 +235,7 @@ class Endpoint:
     port: int
     tls: bool
     is_address: bool  # host needs no lookup
+    loopback: bool
     prefix: str  # of every path; it has no trailing slash
 
     @property
@@ -260,6 +264,7 @@ class Config:
     key_file: str = ""
     cluster_id: str = ""
     hook: Hook | None = None
+    ignored_proxy: str = ""  # the environment variable that names a proxy, unless all endpoints are on loopback
 
     def limit(self, start: float, timeout: float | None) -> float:
         """Return the time at which a call must end. A try, whose timeout is 0, has the request timeout."""
@@ -289,7 +294,7 @@ def _endpoint(url: str, options: dict[str, Any]) -> Endpoint:
             "set allow_plaintext_token or MORTISE_ALLOW_PLAINTEXT_TOKEN"
         )
     prefix = quote(parts.path.rstrip("/"), safe="/%:@!$&'()*+,;=")
-    return Endpoint(url, host, port or (443 if tls else 80), tls, is_address, prefix)
+    return Endpoint(url, host, port or (443 if tls else 80), tls, is_address, loopback, prefix)
 
 
 def config(endpoints: Sequence[str], options: ClientOptions) -> Config:
@@ -299,4 +304,7 @@ def config(endpoints: Sequence[str], options: ClientOptions) -> Config:
     if not endpoints:
         raise InvalidError("endpoints must have at least one URL")
     checked = _check(options, _CLIENT_CHECKS)
-    return Config(tuple(_endpoint(text("an endpoint", url), checked) for url in endpoints), **checked)
+    parsed = tuple(_endpoint(text("an endpoint", url), checked) for url in endpoints)
+    if not all(endpoint.loopback for endpoint in parsed):
+        checked["ignored_proxy"] = next(filter(os.environ.get, _PROXY_VARIABLES), "")
+    return Config(parsed, **checked)

@@ -83,9 +83,9 @@ class Call:
                 if self._decisive:
                     return self._result(self._decisive)
                 if until <= scheduler.now or (until <= self._due and self._pushed_back and not self._in_flight):
-                    raise self._cause()
+                    raise transport.with_proxy_hint(self._cause())
                 if self._hedge_at <= scheduler.now and not self._cleanup:
-                    transport.warn_unavailable(self._cause(), until)
+                    transport.warn_unavailable(transport.with_proxy_hint(self._cause()), until)
                 self._changed.is_set = False
                 await scheduler.wait(min(self._advance(), until), self._changed)
         finally:

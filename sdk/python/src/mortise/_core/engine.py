@@ -272,9 +272,9 @@ class Engine:
         scheduler, transport = self.scheduler, self.transport
         late_at = scheduler.now + HEDGE_DELAY
         while not self._session or self._session.retired:
-            cause = transport.failure or "no response"
+            cause = transport.with_proxy_hint(transport.failure or UnavailableError("no response"))
             if scheduler.now >= until:
-                raise UnavailableError(f"OpenSession timed out: {cause}", getattr(cause, "reason", ""))
+                raise UnavailableError(f"OpenSession timed out: {cause}", cause.reason)
             if scheduler.now >= late_at:
                 transport.warn_unavailable(cause, until)
             if not self._opening or self._opening.done.is_set:

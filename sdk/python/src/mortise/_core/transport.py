@@ -156,6 +156,14 @@ class Transport:
         """Return the delay after a failure, given the number of earlier ones (H11)."""
         return min(_MIN_BACKOFF * 2.0 ** min(failures, 16), _MAX_BACKOFF) * self._rng.uniform(0.5, 1)
 
+    def with_proxy_hint(self, error: MortiseError) -> MortiseError:
+        """Name an ignored proxy in the error of a client that has never reached a gateway, whatever the symptom."""
+        variable = self._config.ignored_proxy
+        if self.connected or not variable or not isinstance(error, UnavailableError) or error.reason:
+            return error
+        hint = f"{variable} is set, but this SDK uses no proxy; allow direct connections to the gateways"
+        return UnavailableError(f"{error}; {hint}")
+
     def warn_unavailable(self, cause: object, until: float) -> None:
         """Log why a call with the given limit makes no progress, unless it will soon fail with that cause."""
         if until > self.soon() and self.scheduler.now >= self._next_warning:

@@ -25,6 +25,8 @@ import javax.net.ssl.SSLContext;
 
 /** The settings of a {@link MortiseClient}. A later call replaces an earlier one. It is not thread-safe. */
 public final class ClientBuilder {
+    private static final List<String> PROXY_VARIABLES =
+            List.of("HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy");
     private static final String LOOPBACK = "(?i)localhost|127(\\.(1?\\d?\\d|2[0-4]\\d|25[0-5])){3}|\\[::1]";
     /** URI cannot parse a host with an underscore. The path excludes trailing slashes. */
     private static final Pattern ENDPOINT = Pattern.compile(
@@ -194,10 +196,21 @@ public final class ClientBuilder {
         Collections.shuffle(routes);
         Core.Config config = new Core.Config(
                 List.copyOf(routes), clusterId, name != null ? name : defaultName(), ttl.toNanos(),
-                requestTimeout.toNanos());
+                requestTimeout.toNanos(), ignoredProxy(routes));
         Engine engine = new Engine(config, new Tls(sslContext, caFile, certFile, keyFile), token);
         Observer observer = new Observer(hooks, task -> engine.thread("mortise-hook", task));
         return new MortiseClient(engine, requestTimeout.toNanos(), maxSuspend, observer);
+    }
+
+    /** Returns the environment variable that names a proxy, or "" if none does or all endpoints are on loopback. */
+    private static String ignoredProxy(List<Route> routes) {
+        if (routes.stream().allMatch(route -> route.host().matches(LOOPBACK))) {
+            return "";
+        }
+        return PROXY_VARIABLES.stream()
+                .filter(variable -> !System.getenv().getOrDefault(variable, "").isEmpty())
+                .findFirst()
+                .orElse("");
     }
 
     private Route route(String url, boolean tls) {

@@ -22,7 +22,7 @@ class OwnersTest extends ServerTest {
     void releaseForgetsTheOwnerWithoutANotification() throws Exception {
         URI endpoint = URI.create(System.getenv("TEST_ENDPOINT"));
         List<Route> routes = List.of(new Route(endpoint, endpoint.getHost()));
-        Core.Config config = new Core.Config(routes, "", "owners", MINUTE.toNanos(), MINUTE.toNanos());
+        Core.Config config = new Core.Config(routes, "", "owners", MINUTE.toNanos(), MINUTE.toNanos(), "");
         Engine engine = new Engine(config, new Tls(null, null, null, null), null);
         Owners owners = new Owners(engine);
         Thread thread = Thread.currentThread();

@@ -146,6 +146,10 @@ final class Call {
 
     /** Returns the error for running out of time now, which has the outcome at each route that was tried. */
     MortiseException failure() {
+        return transport.withProxyHint(outcomes());
+    }
+
+    private MortiseException outcomes() {
         if (queuedIn != null && sends == 0) {
             return queuedIn.failure != null
                     ? queuedIn.failure

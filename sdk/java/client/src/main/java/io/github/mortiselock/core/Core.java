@@ -23,8 +23,12 @@ public final class Core {
     /** A duration of 100 years, which leaves room for additions. */
     public static final long FOREVER = Duration.ofDays(36_500).toNanos();
 
-    /** The settings of a client. The cluster ID may be empty. */
-    public record Config(List<Route> routes, String clusterId, String name, long ttl, long requestTimeout) {}
+    /**
+     * The settings of a client. The cluster ID may be empty. ignoredProxy is the environment variable that names a
+     * proxy, or is empty.
+     */
+    public record Config(
+            List<Route> routes, String clusterId, String name, long ttl, long requestTimeout, String ignoredProxy) {}
 
     /** A call of the application. */
     public interface Operation {

@@ -32,11 +32,13 @@ final class Transport {
 
     private final Map<URI, Long> nextLookup = new HashMap<>();
     private String clusterId;
+    private String ignoredProxy; // until a gateway has responded
     private long nextWarning;
 
     Transport(Loop loop, Core.Config config) {
         this.loop = loop;
         clusterId = config.clusterId();
+        ignoredProxy = config.ignoredProxy();
         requestTimeout = config.requestTimeout();
         timing = new Timing(config.ttl());
         failover = new Failover(loop, timing, config.routes());
@@ -54,6 +56,17 @@ final class Transport {
 
     boolean cleaningUp() {
         return calls.stream().anyMatch(call -> call.cleanup);
+    }
+
+    /** Names an ignored proxy in the error of a client that has never reached a gateway, whatever the symptom. */
+    MortiseException withProxyHint(MortiseException error) {
+        if (ignoredProxy.isEmpty() || !(error instanceof UnavailableException) || !error.reason().isEmpty()) {
+            return error;
+        }
+        MortiseException explained = new UnavailableException(error.getMessage() + "; " + ignoredProxy
+                + " is set, but this SDK uses no proxy; allow direct connections to the gateways");
+        explained.initCause(error);
+        return explained;
     }
 
     /** Logs why calls are waiting, because a wrong endpoint would otherwise look like a busy lock. */
@@ -76,6 +89,7 @@ final class Transport {
         if (connection == null) {
             return;
         }
+        ignoredProxy = "";
         clusterId = clusterId.isEmpty() ? cluster : clusterId; // H13
         connection.upgraded = !cluster.isEmpty() && cluster.equals(clusterId);
         if (!connection.upgraded) {

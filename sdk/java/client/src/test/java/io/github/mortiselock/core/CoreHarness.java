@@ -31,7 +31,7 @@ abstract class CoreHarness {
     MortiseException failure;
 
     static Core newCore(List<Route> routes, long ttl) {
-        return new Core(new Core.Config(routes, "", "test", ttl, 10 * SECOND), new Random(1));
+        return new Core(new Core.Config(routes, "", "test", ttl, 10 * SECOND, ""), new Random(1));
     }
 
     static List<Route> routes(String prefix, long count) {

@@ -19,7 +19,7 @@ class EngineTest {
     @Test
     void callerIsAnsweredAfterAFaultInAStepAndInItsNotification() throws Exception {
         List<Route> routes = List.of(new Route(URI.create("http://127.0.0.1:1"), "127.0.0.1"));
-        Core.Config config = new Core.Config(routes, "", "test", 10_000_000_000L, Core.FOREVER);
+        Core.Config config = new Core.Config(routes, "", "test", 10_000_000_000L, Core.FOREVER, "");
         Engine engine = new Engine(config, new Tls(null, null, null, null), null);
         CompletableFuture<MortiseException> failure = new CompletableFuture<>();
         AtomicBoolean heapFull = new AtomicBoolean(true);
