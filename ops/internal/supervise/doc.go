@@ -18,13 +18,23 @@
 // The guard, the witness and the launcher are the running program executed again; this package's init function takes
 // them over.
 //
+// # Who gets a signal
+//
+// A program such as a prefork server stops its children itself, and lets them finish their work first. Except for KILL
+// and CONT, this package therefore signals no process whose parent is a running member of the job. A forwarded signal
+// goes to the command, as it would without a supervisor, and to the orphans only after the command has exited. The
+// TERM that stops the job goes to both, and to each further orphan when its parent has exited.
+//
+// A signal to the supervisor's process group is not forwarded to that group's members; see witness. A sender that
+// signals each process separately, like systemd by default, cannot be recognized, so the command gets its signal twice.
+//
 // # Stopping the job
 //
 // Signals are scheduled backwards from the lease's local deadline, so that the job has exited before the next
 // holder starts:
 //
-//	deadline - grace   TERM to the job, unless a renewal moved the deadline
-//	deadline - 50 ms   KILL to the job (earlier on a host with many processes)
+//	deadline - grace   TERM to the command and the orphans, unless a renewal moved the deadline
+//	deadline - 50 ms   KILL to the whole job (earlier on a host with many processes)
 //
 // A lease lost early means TERM at once and KILL after the grace period or at the deadline, whichever comes first.
 // A deadline that has already passed, for example after a suspend, means KILL at once.
@@ -46,7 +56,6 @@
 // # Processes that outlive the command
 //
 // If the command exits on its own, remaining processes are assumed to be daemons: Run warns and returns. If it was
-// interrupted, they are unfinished work: Run waits for them, and after each grace period sends TERM to those that
-// have not yet received it and have no running ancestor that has. They are killed only when the lease or
-// MaxHold ends.
+// interrupted, they are unfinished work: Run waits for them, and after each grace period sends TERM to the orphans
+// that have not yet received it. They are killed only when the lease or MaxHold ends.
 package supervise

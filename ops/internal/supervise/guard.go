@@ -81,7 +81,6 @@ func runGuard(conn *os.File) {
 		report(jobState{Expired: true, Done: true, Status: syscall.WaitStatus(syscall.SIGKILL)})
 		return
 	}
-	group := syscall.Getpgrp()
 	launcher, err := startLauncher(current.Command)
 	if err != nil {
 		errno, _ := errors.AsType[syscall.Errno](err)
@@ -92,9 +91,8 @@ func runGuard(conn *os.File) {
 	// command's group from ever being orphaned, which changes job control.
 	_, _ = syscall.Setsid() // fails only for a group leader
 
-	j := &job{
-		root: os.Getpid(), command: launcher.pid, stops: map[int]syscall.WaitStatus{}, sentStop: map[processID]bool{},
-	}
+	j := newJob()
+	j.root, j.command = os.Getpid(), launcher.pid
 	var reported jobState
 	for state := (jobState{PID: launcher.pid}); ; {
 		j.track()
@@ -120,7 +118,7 @@ func runGuard(conn *os.File) {
 			// A signal sent to all of this program's processes also reaches the witness process. The
 			// supervisor then assumes that the command's process group has it too, so the guard must forward
 			// it.
-			j.forward(s.(syscall.Signal), group, false)
+			j.forward(s.(syscall.Signal), 0)
 		case next, ok := <-schedules:
 			if ok {
 				current = next
@@ -133,6 +131,10 @@ func runGuard(conn *os.File) {
 			} else {
 				j.terminate()
 			}
+		}
+		// Look for new orphans, unless the scan could delay KILL.
+		if schedules == nil && !state.Expired && current.KillAt-bootclock.Now() > maxScanCost {
+			j.terminateRemaining()
 		}
 	}
 }

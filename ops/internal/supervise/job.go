@@ -2,6 +2,8 @@ package supervise
 
 import (
 	"fmt"
+	"maps"
+	"slices"
 	"syscall"
 )
 
@@ -35,6 +37,14 @@ type job struct {
 	sentStop map[processID]bool
 }
 
+// newJob returns a job without members.
+func newJob() job {
+	return job{
+		foreign: map[processID]bool{}, terminated: map[processID]bool{},
+		stops: map[int]syscall.WaitStatus{}, sentStop: map[processID]bool{},
+	}
+}
+
 // members returns the job's running processes in table. Parents precede their children, so that a shell receives a
 // signal before it can react to the death of its child.
 func (j *job) members(table []process) []process {
@@ -66,6 +76,7 @@ func (j *job) members(table []process) []process {
 		}
 	}
 	j.known = found
+	maps.DeleteFunc(j.terminated, func(id processID, _ bool) bool { return !found[id] })
 	return running
 }
 
@@ -78,43 +89,59 @@ func (j *job) track() {
 	}
 }
 
-// forward delivers a signal to the job. TERM goes to every member. Other signals have program-specific
-// meanings, so they skip the process groups that the command created for its children. sentToGroup means that
-// the given process group has already received the signal, so its members are skipped.
-func (j *job) forward(s syscall.Signal, group int, sentToGroup bool) {
-	for _, p := range j.members(processTable()) {
-		if p.group == group && sentToGroup {
+// topmost returns the members that have no parent among the members: the command, and the orphans.
+func topmost(members []process) []process {
+	isMember := map[int]bool{}
+	for _, p := range members {
+		isMember[p.pid] = true
+	}
+	return slices.DeleteFunc(slices.Clone(members), func(p process) bool { return isMember[p.parent] })
+}
+
+// forward sends a signal to the command or, if the command has exited, to the orphans. If group is not 0, the signal
+// was sent to that process group. Its members are then skipped, and a group that the command has created receives the
+// signal in its place.
+func (j *job) forward(s syscall.Signal, group int) {
+	members := j.members(processTable())
+	targets := topmost(members)
+	if i := slices.IndexFunc(targets, func(p process) bool { return p.pid == j.command }); i >= 0 {
+		targets = targets[i : i+1]
+	}
+	for _, p := range members {
+		switch {
+		case group != 0 && p.group == group: // it has the signal already
+		case group != 0 && p.group == j.command, slices.Contains(targets, p):
+			_ = syscall.Kill(p.pid, s) // it may have exited since the scan
+		default:
 			continue
 		}
-		if s == syscall.SIGTERM || p.group == group || p.group == j.command {
-			_ = syscall.Kill(p.pid, s) // it may have exited since the scan
+		if s == syscall.SIGTERM {
+			j.terminated[p.processID] = true
 		}
-	}
-	if s == syscall.SIGTERM {
-		j.terminated = j.known
 	}
 }
 
-// terminate sends TERM to every member, and CONT so that stopped members can handle it.
+// terminate sends TERM to the command and the orphans, even if they have received it before.
 func (j *job) terminate() {
-	j.terminated = nil
+	clear(j.terminated)
 	j.terminateRemaining()
 }
 
-// terminateRemaining sends TERM and CONT to the members that have not received TERM, such as one forked
-// during a scan. It spares the descendants of a member that received TERM and is still running, because they
-// may be performing its cleanup.
+// terminateRemaining sends TERM to the command and the orphans, except those that have received it. It must be called
+// repeatedly, because a process that exits can leave new orphans.
 func (j *job) terminateRemaining() {
-	terminated, spared := map[processID]bool{}, map[int]bool{}
-	for _, p := range j.members(processTable()) {
-		spared[p.pid] = j.terminated[p.processID] || spared[p.parent]
-		terminated[p.processID] = j.terminated[p.processID] || !spared[p.pid]
-		if !spared[p.pid] {
+	members, sent := j.members(processTable()), false
+	for _, p := range topmost(members) {
+		if !j.terminated[p.processID] {
 			_ = syscall.Kill(p.pid, syscall.SIGTERM)
+			j.terminated[p.processID], sent = true, true
+		}
+	}
+	if sent { // a stopped process could neither handle TERM nor be stopped by its parent
+		for _, p := range members {
 			_ = syscall.Kill(p.pid, syscall.SIGCONT)
 		}
 	}
-	j.terminated = terminated
 }
 
 // pause stops every member, and repeats like kill. A fork that is in progress can still complete, so pause must be

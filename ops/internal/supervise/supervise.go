@@ -51,7 +51,7 @@ type Options struct {
 	// MaxSuspend, if positive, pauses the job instead of stopping it when the deadline approaches, for at most this
 	// time after the deadline. See CheckPause.
 	MaxSuspend time.Duration
-	// Signals are forwarded to the job.
+	// Signals are forwarded to the command.
 	Signals <-chan os.Signal
 	// Renewed, if not nil, is called with the initial deadline and after each renewal.
 	Renewed func(time.Time)
@@ -131,7 +131,7 @@ func Run(lease Lease, cmd *exec.Cmd, o Options) (Result, error) {
 		return Result{}, errors.New("cannot track the command: the process table (/proc on Linux) is not readable")
 	}
 	r := &runner{lease: lease, o: o, lead: killLead + min(maxScanCost, time.Duration(len(table))*scanCost)}
-	r.job.foreign = map[processID]bool{}
+	r.job = newJob()
 	for _, p := range table {
 		r.job.foreign[p.processID] = true
 	}
@@ -262,7 +262,7 @@ func (r *runner) wait() {
 			}
 		case <-rescan:
 			r.job.terminateRemaining()
-			rescan = time.After(max(r.o.Grace, pollInterval)) // this scan can miss a process too
+			rescan = time.After(max(r.o.Grace, pollInterval))
 		case <-tooLong:
 			r.beginStop(HeldTooLong)
 		case <-lost:
@@ -291,7 +291,11 @@ func (r *runner) setState(state jobState) {
 // forward passes a signal on to the job. A paused job must not run in order to exit, so an interrupt kills it.
 func (r *runner) forward(s syscall.Signal) {
 	r.received |= 1 << s
-	r.job.forward(s, syscall.Getpgrp(), r.witness.take(1<<s))
+	group := 0
+	if r.witness.take(1 << s) {
+		group = syscall.Getpgrp()
+	}
+	r.job.forward(s, group)
 	if interrupts&(1<<s) != 0 && r.pauseIsDue() {
 		r.beginStop(LeaseEnding)
 	}
@@ -342,6 +346,9 @@ func (r *runner) check() {
 	}
 	if latest := r.deadline.Add(-r.lead); latest.Before(r.killAt) {
 		r.killAt = latest
+	}
+	if time.Until(r.killAt) > r.lead { // a later scan for new orphans could delay KILL
+		r.job.terminateRemaining()
 	}
 	if !time.Now().Before(r.killAt) {
 		r.job.kill()

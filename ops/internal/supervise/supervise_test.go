@@ -62,6 +62,8 @@ func TestMain(m *testing.M) {
 		c := exec.Command("/bin/sh", "-c", os.Getenv("SCRIPT"))
 		c.Stdout = os.Stdout
 		Run(lease(time.Hour), c, Options{})
+	case "draining":
+		runDrainingSupervisor()
 	case "pausing":
 		runPausingSupervisor()
 	case "workers":
@@ -233,7 +235,8 @@ func TestKillPrecedesDeadline(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			l := lease(10 * time.Second)
 			o := Options{Grace: grace, Logf: t.Logf}
-			r := &runner{lease: l, o: o, job: job{root: os.Getpid()}, lead: killLead, deadline: l.Deadline()}
+			r := &runner{lease: l, o: o, job: newJob(), lead: killLead, deadline: l.Deadline()}
+			r.job.root = os.Getpid()
 			for r.check(); !r.killed; r.check() {
 				<-time.After(r.nextCheck())
 			}

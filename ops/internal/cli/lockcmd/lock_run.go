@@ -85,9 +85,10 @@ command's environment includes:
   MORTISE_OUTER_LOCKS    in a nested run, the enclosing runs' locks, one per line
 
 If the lease cannot be renewed, the command and its descendants are stopped before
-the lock can be granted again: TERM at the deadline minus --grace, and KILL at the
-deadline. Processes of other users (sudo) cannot be stopped. With --tier fast, a
-second command can start first, so use that tier only to avoid duplicate work.
+the lock can be granted again: TERM to the command at the deadline minus --grace, and
+KILL to all at the deadline. Processes of other users (sudo) cannot be stopped. With
+--tier fast, a second command can start first, so use that tier only to avoid
+duplicate work.
 
 docs/use/cli.md explains signals, background processes, outages and periodic jobs.
 ` + cli.ExitCodes(66, 69, 75, 77, 80, 125, 126, 127),

@@ -34,6 +34,8 @@ var shellScripts = map[string]string{
 	// once and a duplicate signal is not coalesced.
 	"counter": `trap "echo $1 >>out; : >caught" $1; : >ready & (trap '' $1; : >armed; await go; sleep 0.2) &
 		until wait; do :; done; : >counted`,
+	// "manager" records a signal and then waits for its task, which dies of any signal that reaches it.
+	"manager": `trap "echo $1 >>out; : >caught" $1; env --default-signal job & wait; wait`,
 }
 
 // shell is an interactive bash on a pseudo-terminal. In it, $L is a command prefix that takes a lock, $TRY succeeds
@@ -71,9 +73,11 @@ func startShell(t *testing.T, tool string) *shell {
 	// bash creates the file "prompt" when it regains the terminal. A scenario waits for that with "@prompt",
 	// so that the previous job cannot read the next command.
 	cmd.Env = append(cmd.Env, "PROMPT_COMMAND=[ -e ready ] && : >prompt")
-	if tool == "flock" {
+	switch tool {
+	case "none":
+	case "flock":
 		cmd.Env = append(cmd.Env, "L=flock lock", "TRY=flock -n lock true")
-	} else {
+	default:
 		m := "mortise lock run --ttl 2m " + s.dir
 		cmd.Env = append(cmd.Env, "M="+m, "L="+m+" --", "TRY="+m+" --try -E 1 -- true")
 		cmd.Env = append(cmd.Env, e2e.Shared.Use(t).Env()...)
@@ -217,6 +221,19 @@ func TestLockRunMatchesFlock(t *testing.T) {
 	}
 }
 
+// TestLockRunMatchesBareCommand signals a command by its PID, with and without lock run, and expects the same
+// observations. flock(1) is no model for that, because it forwards nothing.
+func TestLockRunMatchesBareCommand(t *testing.T) {
+	e2e.ParallelUnlessLong(t)
+	for _, sig := range []string{"HUP", "INT", "QUIT", "TERM", "USR1", "USR2"} {
+		steps := fmt.Sprintf("ulimit -c 0; $L manager %s &\n@ready\nkill -%[1]s $!; await caught; : >go; wait $!", sig)
+		c := shellScenario{sig, steps + recordStatus, sig + " finished 0"}
+		for _, tool := range []string{"none", "mortise"} {
+			t.Run(tool+"/"+c.name, func(t *testing.T) { startShell(t, tool).run(c) })
+		}
+	}
+}
+
 // TestLockRunStopsAllWork tests behaviour that flock(1) lacks: forwarded signals and leases.
 func TestLockRunStopsAllWork(t *testing.T) {
 	e2e.ParallelUnlessLong(t)
@@ -227,6 +244,10 @@ func TestLockRunStopsAllWork(t *testing.T) {
 	for _, c := range []shellScenario{
 		{"TERM with a slow worker", `$M --grace 0s -- sh -c 'worker; true'` + slowStop, "held cleaned 143"},
 		{"TERM with a worker in another session", `$L sh -c 'setsid worker; true'` + slowStop, "held cleaned 143"},
+		{"TERM to nested runs", "$L mortise lock run $TMPDIR/inner -- manager TERM &\n@ready\nkill $!; await caught" +
+			recordLock + "\n: >go; wait $!" + recordStatus, "TERM held finished 0"},
+		{"--max-hold with a manager", "$M --max-hold 5s --grace 30s -- manager TERM &\n@caught\n: >go; wait $!" +
+			recordStatus, "TERM finished 80"},
 		{"lost lock with another group", `$M --grace 0.1s -- sh -c 'timeout 600 stubborn; true'` + revoke + "; check",
 			"80 stopped"},
 		{"lost lock with a daemon", `$M --grace 0.1s -- sh -c '(setsid stubborn &); sleep 600'` + revoke + "; check",
@@ -244,9 +265,8 @@ func TestLockRunStopsAllWork(t *testing.T) {
 		{"Ctrl-C with a background worker", "+go\n$M --grace 0.1s -- sh -c 'worker & wait'\n@ready\n^C" + recordStatus,
 			"cleaned 130"},
 		{"Ctrl-C with a command in its own group", "$L timeout 600 stubborn\n@ready\n^C" + recordStatus, "130"},
-		// The job must not fork once it is ready: a new child would miss the INT, and its shell would wait for it.
 		{"INT to mortise in the foreground", `(await ready; kill -INT $(cat supervisor)) &
-			sh -c 'echo $$ >supervisor; exec $L sh -c "stubborn; true"'` + recordStatus, "130"},
+			sh -c 'echo $$ >supervisor; exec $L stubborn'` + recordStatus, "130"},
 		{"closed stderr", `set -o pipefail; $M --max-hold 0.3s -- sleep 600 2>&1 | :` + recordStatus + recordLock,
 			"80 free"},
 		{"full stderr", `$M --max-hold 1s -- sh -c ': >ready; exec cat /dev/zero' 2>&1 | sleep 600 &
