@@ -159,7 +159,7 @@ lint-tools: $(BIN)/.tools $(BIN)/.buf $(BIN)/.lint $(BIN)/.actionlint sdk-tools
 
 sdk-tools: $(BIN)/.npm $(BIN)/.pip
 
-system-tools: deps test-tools $(BIN)/.tools sdk-tools
+system-tools: deps test-tools $(BIN)/.tools $(BIN)/.dotnet sdk-tools
 
 site-tools: site-deps $(BIN)/.npm $(BIN)/.site-pip ops/site/node_modules/.package-lock.json
 
@@ -184,6 +184,11 @@ $(BIN)/.pip: sdk/python/requirements-dev.txt
 	@mkdir -p $(BIN)
 	if python3 -c 'import ensurepip'; then python3 -m venv --clear .cache/python && \
 	  .cache/python/bin/pip install -q --disable-pip-version-check --no-compile -r $< && touch $@; fi
+
+# Without micromamba, the test of the C# program needs .NET 10 on the PATH, or is skipped.
+$(BIN)/.dotnet:
+	@mkdir -p $(BIN)
+	if command -v micromamba >/dev/null; then micromamba create -y -q -p $(CURDIR)/.cache/dotnet -c conda-forge dotnet-sdk=10 && touch $@; fi
 
 # The Python and npm registries of `make release-test`. Debian provides the other two.
 $(BIN)/.registries: ops/tools/registries/requirements.txt ops/tools/registries/package.json

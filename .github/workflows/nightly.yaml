@@ -26,6 +26,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$PWD"
+      - run: .github/scripts/install-micromamba.sh
       - run: make ${{ matrix.target }} DURATION=5h # only the search has a duration
       - uses: actions/upload-artifact@v4
         if: failure()

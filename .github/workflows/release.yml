@@ -60,6 +60,7 @@ jobs:
         with:
           persist-credentials: false
       - run: git config --global --add safe.directory "$PWD"
+      - run: .github/scripts/install-micromamba.sh
       - run: make qualify
 
   build:

@@ -32,6 +32,14 @@ need_for_sdks() {
 	need mvn maven
 }
 
+# For docs/use/any-language.md. Debian has no .NET, so the Makefile installs it.
+need_for_languages() {
+	ruby -e 'require "typhoeus"; require "grpc"' 2>/dev/null || missing+=" ruby ruby-typhoeus ruby-grpc"
+	php -r 'require "GuzzleHttp/autoload.php"; mb_strlen("");' >/dev/null 2>&1 ||
+		missing+=" php-cli php-mbstring php-guzzlehttp-guzzle"
+	need grpc_ruby_plugin protobuf-compiler-grpc
+}
+
 case $1 in
 check)
 	need_for_check
@@ -47,6 +55,7 @@ all)
 	need spin spin                        # for the protocol model
 	need nginx nginx                      # for docs/operate/proxies.md
 	need haproxy haproxy
+	need_for_languages
 	;;
 bench)
 	need_postgres
