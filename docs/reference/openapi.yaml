@@ -3,7 +3,7 @@ info:
   title: Mortise HTTP API
   version: v1
   description: |
-    The unary calls of LockService. docs/use/http-api.md has examples, and docs/reference/client-protocol.md the rules that a client
+    The unary calls of LockService. docs/use/http-api.md has examples, and docs/use/any-language.md the rules that a client
     must follow. Durations are whole milliseconds. Integers fit in 53 bits. A request body has at most 64 KiB,
     or 1 MiB for KeepAlive and CloseSession; unknown fields are rejected, and null counts as unset. Responses may gain fields.
 
@@ -140,7 +140,7 @@ paths:
       parameters:
         - {name: prefix, in: query, schema: {type: string}}
         - {name: page_token, in: query, schema: {type: string}, description: The previous page's next_page_token.}
-        - {name: page_size, in: query, schema: {type: integer, minimum: 1, maximum: 1000, default: 100}}
+        - {name: page_size, in: query, schema: {type: integer, minimum: 1, maximum: 1000}, description: 100 if unset.}
       responses:
         "200":
           description: One page.
@@ -237,6 +237,7 @@ components:
     Error:
       description: A failure, with the HTTP status of its gRPC code. After 499 or 5xx it may have been applied.
       content: {application/json: {schema: {$ref: "#/components/schemas/Error"}}}
+  # No schema has a default, because generated clients would send it even where the field is not allowed.
   schemas:
     Name: {type: string, description: A lock name of 1 to 512 bytes of UTF-8 without control characters.}
     Token:
@@ -260,10 +261,11 @@ components:
       maximum: 9007199254740991
       description: A seq below which all acquires were answered or abandoned.
     Tag: {type: string, description: An opaque value for KeepAlive.}
-    Mode: {type: string, enum: [exclusive, shared, counted], default: exclusive}
-    HeldMode: {type: string, enum: [exclusive, shared, counted, ""], description: Empty if there is no holder.}
-    Tier: {type: string, enum: [strict, fast], default: strict}
-    FastTTL: {type: integer, minimum: 100, maximum: 600000, default: 8000, description: The TTL of a fast lock.}
+    Mode: {type: string, enum: [exclusive, shared, counted], description: An acquire is exclusive by default.}
+    # This is no enum, because a generated Go client would declare the constants of Mode twice.
+    HeldMode: {type: string, description: "Either exclusive, shared or counted, or empty if there is no holder."}
+    Tier: {type: string, enum: [strict, fast], description: Strict if unset.}
+    FastTTL: {type: integer, minimum: 100, maximum: 600000, description: For a fast lock only; 8000 if unset.}
     Lease: {type: integer, description: The lease from the time at which the request was sent.}
     Value: {type: string, description: Up to 1024 bytes from the hold's acquire. Omitted if empty.}
     Justification: {type: string, description: 1 to 512 bytes for the audit log.}
@@ -274,7 +276,7 @@ components:
       required: [client]
       properties:
         client: {type: string, description: The name that other clients see; 1 to 256 bytes.}
-        ttl_ms: {type: integer, minimum: 1000, maximum: 600000, default: 10000}
+        ttl_ms: {type: integer, minimum: 1000, maximum: 600000, description: 10000 if unset.}
     OpenSessionResponse:
       type: object
       required: [session_id]
@@ -427,7 +429,12 @@ components:
         name: {$ref: "#/components/schemas/Name"}
         token: {$ref: "#/components/schemas/Token"}
         min_hold_ms: {type: integer, minimum: 0, maximum: 604800000, description: Counts from now.}
-        seq: {type: integer, minimum: 1, maximum: 9007199254740991, description: Numbers the changes of one grant.}
+        seq:
+          type: integer
+          format: int64
+          minimum: 1
+          maximum: 9007199254740991
+          description: Numbers the changes of one grant.
     ReleaseRequest:
       type: object
       required: [name, token]
@@ -504,7 +511,7 @@ components:
         client: {type: string}
         mode: {$ref: "#/components/schemas/Mode"}
         permits: {type: integer}
-        waiting_ms: {type: integer}
+        waiting_ms: {type: integer, format: int64}
         session: {type: string, description: The public session ID.}
     ListResponse:
       type: object
@@ -556,7 +563,7 @@ components:
       type: object
       properties:
         client_prefix: {type: string}
-        max_sessions: {type: integer, minimum: 1, maximum: 10000, default: 1000}
+        max_sessions: {type: integer, minimum: 1, maximum: 10000, description: 1000 if unset.}
     ListSessionsResponse:
       type: object
       required: [sessions, truncated, unreachable_shards]

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
+	"math"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -41,7 +42,8 @@ type payload struct {
 
 type schema struct {
 	Ref              string `yaml:"$ref"`
-	Type             string
+	Type, Format     string
+	Default          any
 	Enum             []string
 	Minimum, Maximum uint64
 	Items            *schema
@@ -127,6 +129,13 @@ func (c *specCheck) checkRequest(s *schema, at string, decoders fields) {
 		p, _ = c.resolve(p, at)
 		if rule := decode(c.example(p)); rule != "" {
 			c.failf("correct the type of %s.%s: it %s", at, name, rule)
+		}
+		if p.Default != nil {
+			c.failf("move the default of %s.%s to its description: a generated client would send it in every request, "+
+				"even where it is not allowed", at, name)
+		}
+		if p.Maximum > math.MaxInt32 && p.Format != "int64" {
+			c.failf("add `format: int64` to %s.%s: a generated client would use 32 bits", at, name)
 		}
 		rule := decode(-1) // every decoder rejects this, with a rule that states the valid values
 		if p.Type == "integer" && !strings.Contains(rule, fmt.Sprintf(" %d to %d ", p.Minimum, p.Maximum)) {

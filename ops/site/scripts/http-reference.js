@@ -40,7 +40,6 @@ function describe(schema) {
     maximum < Number.MAX_SAFE_INTEGER && `At most ${number(maximum)}.`,
     maxEntries && `At most ${number(maxEntries)} entries.`,
     pattern && `Matches ${code(pattern)}.`,
-    "default" in schema && `Default: ${literal(schema.default)}.`,
   ];
   return sentences.filter(Boolean).join(" ");
 }
