@@ -52,9 +52,13 @@ func GRPCCaller(ctx context.Context) Caller {
 // HTTPCaller returns the caller of an HTTP request. Forwarding headers are ignored, since clients can forge them.
 func HTTPCaller(r *http.Request) Caller {
 	remote, _ := netip.ParseAddrPort(r.RemoteAddr) // the zero value on error
-	return Caller{Addr: hostOf(remote), Credential: Credential{
-		Certificate: verifiedLeaf(r.TLS), Authorization: strings.Join(r.Header.Values("Authorization"), ","),
-	}}
+	authorization := strings.Join(r.Header.Values("Authorization"), ",")
+	if strings.TrimSpace(authorization) == "Bearer" {
+		authorization = "" // clients that are generated from OpenAPI send this if they have no token
+	}
+	return Caller{
+		Addr: hostOf(remote), Credential: Credential{Certificate: verifiedLeaf(r.TLS), Authorization: authorization},
+	}
 }
 
 func hostOf(remote netip.AddrPort) netip.Addr { return remote.Addr().Unmap().WithZone("") }

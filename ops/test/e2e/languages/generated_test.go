@@ -6,7 +6,9 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/ops/test/e2e"
+	"github.com/mortise-lock/mortise/ops/test/e2e/fixture"
 )
 
 const openAPIGenerator = "org.openapitools:openapi-generator-cli:7.27.0"
@@ -27,6 +29,15 @@ func TestOpenAPIClients(t *testing.T) {
 		run(t, dir, tool(t, "ruby"), "-Iruby/lib", absolute(t, "testdata/openapi.rb"), url)
 	})
 	t.Run("php", func(t *testing.T) { run(t, dir, tool(t, "php"), absolute(t, "testdata/openapi.php"), url) })
+	t.Run("ruby with a certificate", func(t *testing.T) {
+		c := fixture.LaunchTenantCluster(t)
+		c.Init()
+		c.WaitReady(c.Servers...)
+		c.Apply(t, cluster.Admin, c.Policy)
+		files := c.ClientFiles("root")
+		run(t, dir, tool(t, "ruby"), "-Iruby/lib", absolute(t, "testdata/openapi.rb"), c.URL(c.HTTP, ""),
+			files.CA, files.Cert, files.Key)
+	})
 }
 
 // TestGRPCClient generates a Ruby client from lock.proto, with protoc instead of the project's own tools.
