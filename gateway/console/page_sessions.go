@@ -16,9 +16,9 @@ type sessionsData struct {
 
 type sessionData struct {
 	*result[*lockv1.ListResponse]
-	ID     string
-	Paged  bool
-	Claims []diagnosis.Claim
+	ID       string
+	Paged    bool
+	Acquires []diagnosis.Acquire
 	// Info is nil for a tenant, who may not list sessions.
 	Info *result[*lockv1.ListSessionsResponse]
 }
@@ -38,7 +38,7 @@ func (v *visit) session(id string) {
 			h.HeldForMs = uint64(max(time.Now().UnixMilli()-h.GrantedUnixMs, 0))
 		}
 	}
-	d.Claims = diagnosis.Claims(strings.ToLower(id), d.Value.GetLocks())
+	d.Acquires = diagnosis.Acquires(strings.ToLower(id), d.Value.GetLocks())
 	v.render(page{Template: "session", Section: "sessions", Title: "Session", Data: d})
 }
 

@@ -242,10 +242,10 @@ func (t Table) runInside(ctx context.Context, tx *sql.Tx, fn func(*sql.Tx) error
 // that connection. MariaDB needs idle_transaction_timeout instead. Where neither applies, it warns once through
 // [log/slog].
 func (t Table) Join(ctx context.Context, tx Tx, g Grant) error {
-	return t.claimAndCheck(ctx, tx, g, true)
+	return t.lockAndCheck(ctx, tx, g, true)
 }
 
-func (t Table) claimAndCheck(ctx context.Context, tx Tx, g Grant, joined bool) error {
+func (t Table) lockAndCheck(ctx context.Context, tx Tx, g Grant, joined bool) error {
 	if err := checkGrant(g); err != nil {
 		return err
 	}
@@ -254,7 +254,7 @@ func (t Table) claimAndCheck(ctx context.Context, tx Tx, g Grant, joined bool) e
 		return err
 	}
 	if t.Dialect == Postgres {
-		err = claim(ctx, tx, name, g)
+		err = takeAdvisoryLock(ctx, tx, name, g)
 	} else if joined {
 		err = t.warnWithoutIdleTimeout(ctx, tx)
 	}
@@ -287,7 +287,7 @@ func (t Table) checkWithTimeouts(ctx context.Context, s session, tx *sql.Tx, g G
 	if err := s.limit(ctx, tx, clientTimeouts, time.Until(g.Deadline())); err != nil {
 		return fmt.Errorf("fence: set timeouts: %w", err)
 	}
-	if err := t.claimAndCheck(ctx, tx, g, false); err != nil {
+	if err := t.lockAndCheck(ctx, tx, g, false); err != nil {
 		return err
 	}
 	if err := s.limit(ctx, tx, statementTimeouts, time.Until(g.Deadline())); err != nil {

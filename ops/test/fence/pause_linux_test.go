@@ -69,7 +69,7 @@ func testStoppedHolder(t *testing.T, joined bool) {
 	self := "-test.run=^" + t.Name() + "$"
 	forEachServer(t, func(t *testing.T, db *sql.DB, table fence.Table) {
 		if joined && table.Dialect != fence.Postgres {
-			return // only PostgreSQL has claims
+			return // only PostgreSQL has advisory locks of a transaction
 		}
 		for state, query := range stopQueries[table.Dialect] {
 			t.Run(state, func(t *testing.T) {

@@ -1,10 +1,10 @@
 // Transactions that the database rejects once a later holder of the lock has written. The table is that of the other
 // SDKs; docs/use/fencing.md explains it.
 
+import { awaitAdvisoryLock, hasIdleTimeout, ownerIsProtected, tryAdvisoryLock } from "./advisory-locks.js";
 import { check } from "./checks.js";
 import { InvalidError, StaleSnapshotError, StaleTokenError } from "./errors.js";
 import type { Grant } from "./grant.js";
-import { awaitClaim, hasIdleTimeout, ownerIsProtected, tryClaim } from "./sql-claims.js";
 
 /** "mysql" includes MariaDB. */
 export type Dialect = "postgres" | "mysql";
@@ -120,7 +120,7 @@ class Fence {
   }
 
   /** In PostgreSQL, waits for the previous transaction, and ends it if it has a lower token and stalls. */
-  async claim(): Promise<void> {
+  async takeAdvisoryLock(): Promise<void> {
     if (this.dialect !== "postgres") return;
     const hex = Buffer.from(this.grant.name).toString("hex");
     const values: Record<string, string> = {
@@ -129,9 +129,9 @@ class Fence {
       seconds: String(Math.max(Math.ceil(this.grant.remainingMs / 1000), 1)),
     };
     const fill = (sql: string) => sql.replace(/\{(\w+)\}/g, (_, name) => values[name]);
-    if ((await this.rows(fill(tryClaim))).length > 0) return;
+    if ((await this.rows(fill(tryAdvisoryLock))).length > 0) return;
     if ((await this.rows(fill(ownerIsProtected))).length > 0) warnUnbounded();
-    await this.connection.query(fill(awaitClaim));
+    await this.connection.query(fill(awaitAdvisoryLock));
   }
 
   async warnWithoutIdleTimeout(): Promise<void> {
@@ -211,7 +211,7 @@ class Fence {
     await this.connection.query("BEGIN");
     try {
       await this.limit(dialects[this.dialect].clientTimeouts);
-      await this.claim();
+      await this.takeAdvisoryLock();
       await this.check();
       await this.limit(dialects[this.dialect].statementTimeouts);
       await this.setMarker("fenced");
@@ -270,7 +270,7 @@ export async function checkFence(connection: SQLConnection, grant: Grant, option
     throw new InvalidError("the fence must be checked in the transaction of the write, but the connection has none");
   }
   await fence.warnWithoutIdleTimeout();
-  await fence.claim();
+  await fence.takeAdvisoryLock();
   await fence.check();
 }
 

@@ -157,26 +157,26 @@ Exits with 66 if the session has none in the locks that you may read.
 		if err != nil {
 			return err
 		}
-		type claim struct {
-			diagnosis.Claim
+		type row struct {
+			diagnosis.Acquire
 			State string // holds or waits
 		}
-		var claims []claim
+		var rows []row
 		var client string
 		d := a.checkListing(r.NextPageToken != "", r.UnreachableShards, fmt.Sprint(maxPage, " locks; use --prefix"))
 		t := cli.NewTable("LOCK STATE FOR MODE TOKEN HELD-BY WAITERS")
-		for _, x := range diagnosis.Claims(q.Session, r.Locks) {
+		for _, x := range diagnosis.Acquires(q.Session, r.Locks) {
 			state := "waits"
 			if x.Token != 0 {
 				state = "holds"
 			}
-			client, claims = x.Client, append(claims, claim{x, state})
+			client, rows = x.Client, append(rows, row{x, state})
 			t.Add(x.Name, state, cli.Millis(x.ForMS), x.Mode, cli.If(x.Token != 0, x.Token), x.HeldBy, x.Waiters)
 		}
-		if len(claims) == 0 && len(r.UnreachableShards) == 0 {
+		if len(rows) == 0 && len(r.UnreachableShards) == 0 {
 			return cli.Errorf(cli.NotFound, "mortise session ls", "session %s has no holds or waits", q.Session)
 		}
-		d["id"], d["client"], d["locks"] = q.Session, client, claims
+		d["id"], d["client"], d["locks"] = q.Session, client, rows
 		return a.Print(d, fmt.Sprintf("session %s of client %s", q.Session, cli.OrDash(client)), t)
 	})
 }

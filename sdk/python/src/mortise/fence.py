@@ -19,7 +19,7 @@ from collections.abc import AsyncIterator, Generator, Iterator, Sequence
 from contextlib import asynccontextmanager, closing, contextmanager, suppress
 from typing import Any, Literal
 
-from . import _network, _options, _sql_claims
+from . import _advisory_locks, _network, _options
 from ._base import BaseGrant
 from ._errors import InvalidError, InvalidTypeError, StaleSnapshotError, StaleTokenError
 
@@ -215,7 +215,7 @@ class _Check:
     def steps(self, dialect: str) -> _Steps:
         resource = _LITERAL[dialect].format(self._grant.name.encode().hex())
         if dialect == "postgres":
-            yield from self._claim()
+            yield from self._take_advisory_lock()
         yield from self._record_mysql(resource) if dialect == "mysql" else self._record(resource)
         self._grant.check()  # the wait for the row may have outlasted the grant
 
@@ -226,19 +226,19 @@ class _Check:
         yield from self._limit(dialect, 1)
 
     def joined_steps(self, dialect: str) -> _Steps:
-        if dialect == "sqlite" or (dialect == "mysql" and not (yield _sql_claims.HAS_IDLE_TIMEOUT)):
+        if dialect == "sqlite" or (dialect == "mysql" and not (yield _advisory_locks.HAS_IDLE_TIMEOUT)):
             _warn_unbounded()
         yield from self.steps(dialect)
 
-    def _claim(self) -> _Steps:
+    def _take_advisory_lock(self) -> _Steps:
         """Wait for the previous transaction, and end it if it has a lower token and stalls for the remaining lease."""
         key = f"hashtextextended('{self._grant.name.encode().hex()}', '{self._table}'::regclass::oid::bigint)"
-        if (yield _sql_claims.TRY_CLAIM.format(key=key, token=self._grant.token)):
+        if (yield _advisory_locks.TRY_LOCK.format(key=key, token=self._grant.token)):
             return
-        if (yield _sql_claims.OWNER_IS_PROTECTED.format(key=key)):
+        if (yield _advisory_locks.OWNER_IS_PROTECTED.format(key=key)):
             _warn_unbounded()
         seconds = max(math.ceil(self._grant.remaining), 1)
-        yield _sql_claims.AWAIT_CLAIM.format(key=key, token=self._grant.token, seconds=seconds)
+        yield _advisory_locks.AWAIT_LOCK.format(key=key, token=self._grant.token, seconds=seconds)
 
     def _record(self, resource: str) -> _Steps:
         """PostgreSQL and SQLite themselves refuse this write if the snapshot lacks the previous one."""

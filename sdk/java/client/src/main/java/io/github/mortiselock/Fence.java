@@ -95,7 +95,7 @@ public final class Fence {
             T result;
             try {
                 transaction.timeouts.limitClient(grant.remaining());
-                claimAndCheck(connection, grant, false);
+                lockAndCheck(connection, grant, false);
                 // The check may have had to wait until the previous holder's transaction timed out.
                 transaction.timeouts.limitStatements(grant.remaining());
                 transaction.setMarker();
@@ -147,16 +147,16 @@ public final class Fence {
      * @throws IllegalStateException if the connection is in auto-commit mode, or in MySQL the table does not use InnoDB
      */
     public void check(Connection connection, Grant grant) throws SQLException {
-        claimAndCheck(connection, grant, true);
+        lockAndCheck(connection, grant, true);
     }
 
-    private void claimAndCheck(Connection connection, Grant grant, boolean joined) throws SQLException {
+    private void lockAndCheck(Connection connection, Grant grant, boolean joined) throws SQLException {
         checkGrant(grant);
         requireTransaction(connection);
         if (dialect == Dialect.POSTGRES) {
-            SqlClaims.take(connection, table, grant);
+            AdvisoryLocks.take(connection, table, grant);
         } else if (joined) {
-            SqlClaims.warnWithoutIdleTimeout(connection, dialect);
+            AdvisoryLocks.warnWithoutIdleTimeout(connection, dialect);
         }
         check(connection, grant.name(), grant.token());
         grant.check(); // the wait for the row may have outlasted the grant

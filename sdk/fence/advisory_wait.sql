@@ -1,20 +1,6 @@
-// The statements with which a holder ends a stalled transaction. docs/internals/sql-claims.md explains them.
-
-export const tryClaim: string = `
-SELECT 1 FROM pg_advisory_xact_lock_shared({key} # {token})
-WHERE pg_try_advisory_xact_lock({key})`;
-
-export const ownerIsProtected: string = `
-SELECT 1 FROM pg_locks JOIN pg_stat_activity USING (pid)
-WHERE locktype = 'advisory' AND granted AND datname = current_database() AND objsubid = 1
-AND ((classid::bigint << 32) | objid::bigint) = {key}
-AND (state_change IS NULL
-  OR NOT (pg_has_role(usesysid, 'USAGE') OR pg_has_role('pg_signal_backend', 'USAGE')))`;
-
-export const awaitClaim: string = `
 DO $$
 DECLARE
-  claim bigint = {key};
+  lock_key bigint = {key};
   configured text = current_setting('lock_timeout');
   max_wait interval = NULLIF(configured, '0');
   one_wait interval = LEAST(max_wait, 2 * current_setting('deadlock_timeout')::interval);
@@ -23,7 +9,7 @@ BEGIN
     BEGIN
       PERFORM pg_stat_clear_snapshot();
       PERFORM pg_terminate_backend(pid) FROM (
-        SELECT pid, mode, ((classid::bigint << 32) | objid::bigint) # claim AS token
+        SELECT pid, mode, ((classid::bigint << 32) | objid::bigint) # lock_key AS token
         FROM pg_locks JOIN pg_stat_activity USING (pid)
         WHERE locktype = 'advisory' AND granted AND datname = current_database() AND objsubid = 1
         AND state_change < clock_timestamp() - interval '{seconds} s'
@@ -33,15 +19,11 @@ BEGIN
     END;
     BEGIN
       PERFORM set_config('lock_timeout', ceil(1000 * extract(epoch FROM one_wait))::text, true);
-      PERFORM pg_advisory_xact_lock(claim);
+      PERFORM pg_advisory_xact_lock(lock_key);
       PERFORM set_config('lock_timeout', configured, true);
       RETURN;
     EXCEPTION WHEN lock_not_available THEN
       IF clock_timestamp() - statement_timestamp() >= max_wait THEN RAISE; END IF;
     END;
   END LOOP;
-END $$`;
-
-export const hasIdleTimeout: string = `
-SELECT 1 FROM DUAL
-WHERE 0 /*M!100300 + @@idle_transaction_timeout + @@idle_write_transaction_timeout */ > 0`;
+END $$

@@ -2,8 +2,8 @@ package diagnosis
 
 import lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 
-// Claim is a hold or a wait of one session.
-type Claim struct {
+// Acquire is a hold or a wait of one session.
+type Acquire struct {
 	Name, Client string
 	Mode         lockv1.Mode
 	// Token is 0 for a wait. HeldBy and HolderSession then name the lock's first holder, if it has one.
@@ -13,22 +13,22 @@ type Claim struct {
 	ForMS, Waiters uint64
 }
 
-// Claims returns the waits and then the holds of a session, from the locks that a List for that session returned.
-func Claims(session string, locks []*lockv1.DescribeResponse) []Claim {
-	var waits, holds []Claim
+// Acquires returns the waits and then the holds of a session, from the locks that a List for that session returned.
+func Acquires(session string, locks []*lockv1.DescribeResponse) []Acquire {
+	var waits, holds []Acquire
 	for _, l := range locks {
 		for _, w := range l.Queue {
-			c := Claim{Name: l.Name, Client: w.Client, Mode: w.Mode, ForMS: w.WaitingMs, Waiters: l.Waiters}
+			a := Acquire{Name: l.Name, Client: w.Client, Mode: w.Mode, ForMS: w.WaitingMs, Waiters: l.Waiters}
 			if len(l.Holders) > 0 {
-				c.HeldBy, c.HolderSession = l.Holders[0].Client, l.Holders[0].Session
+				a.HeldBy, a.HolderSession = l.Holders[0].Client, l.Holders[0].Session
 			}
 			if w.Session == session {
-				waits = append(waits, c)
+				waits = append(waits, a)
 			}
 		}
 		for _, h := range l.Holders {
 			if h.Session == session {
-				holds = append(holds, Claim{
+				holds = append(holds, Acquire{
 					Name: l.Name, Client: h.Client, Mode: h.Mode, Token: h.Token, ForMS: h.HeldForMs,
 					Waiters: l.Waiters,
 				})

@@ -41,7 +41,7 @@ func leaveOpen(t *testing.T, db *sql.DB, table fence.Table, g grant) *sql.Tx {
 }
 
 // The first holder never ends its transaction. That of another lock is idle for even longer, and must survive although
-// its connection has had the claim before.
+// its connection has had the advisory lock before.
 func TestJoinedHolderDoesNotBlockTheNext(t *testing.T) {
 	forEachServer(t, func(t *testing.T, db *sql.DB, table fence.Table) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -68,7 +68,7 @@ func TestJoinedHolderDoesNotBlockTheNext(t *testing.T) {
 }
 
 // Each waiter must reach its own lock timeout, and leave the owner's transaction intact.
-func TestClaimEndsOnlyAStalledOlderHolder(t *testing.T) {
+func TestWaiterEndsOnlyAStalledOlderHolder(t *testing.T) {
 	withTables(t, fence.Postgres, func(t *testing.T, db *sql.DB, table fence.Table) {
 		const token = 1 << 52
 		owner := leaveOpen(t, db, table, grant{"d", token - 2, validLease})
@@ -99,18 +99,18 @@ func TestClaimEndsOnlyAStalledOlderHolder(t *testing.T) {
 	})
 }
 
-func TestSDKsShareTheClaimStatements(t *testing.T) {
+func TestSDKsShareTheAdvisoryLockStatements(t *testing.T) {
 	words := func(file string) string {
 		text, err := os.ReadFile("../../../sdk/" + file)
 		must(t, err)
 		return strings.Join(strings.Fields(string(text)), " ")
 	}
 	for _, source := range []string{
-		"python/src/mortise/_sql_claims.py", "typescript/src/sql-claims.ts",
-		"java/client/src/main/java/io/github/mortiselock/SqlClaims.java",
+		"python/src/mortise/_advisory_locks.py", "typescript/src/advisory-locks.ts",
+		"java/client/src/main/java/io/github/mortiselock/AdvisoryLocks.java",
 	} {
 		for _, statement := range []string{
-			"claim_try.sql", "claim_protected.sql", "claim_wait.sql", "idle_timeout.sql",
+			"advisory_try.sql", "advisory_protected.sql", "advisory_wait.sql", "idle_timeout.sql",
 		} {
 			if !strings.Contains(words(source), words("fence/"+statement)) {
 				t.Errorf("%s lacks the text of %s", source, statement)

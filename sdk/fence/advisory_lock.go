@@ -13,15 +13,15 @@ import (
 	"time"
 )
 
-// A claim is a database lock that shows which connection has a resource's row, so that the next holder can end that
-// connection if it stalls. docs/internals/sql-claims.md explains the statements, which all SDKs share.
+// In PostgreSQL, an advisory lock shows which connection has locked a resource's row, so that the next holder can end
+// that connection if it stalls. docs/internals/sql-advisory-locks.md explains the statements, which all SDKs share.
 var (
-	//go:embed claim_try.sql
-	tryClaim string
-	//go:embed claim_protected.sql
+	//go:embed advisory_try.sql
+	tryAdvisoryLock string
+	//go:embed advisory_protected.sql
 	ownerIsProtected string
-	//go:embed claim_wait.sql
-	awaitClaim string
+	//go:embed advisory_wait.sql
+	awaitAdvisoryLock string
 	//go:embed idle_timeout.sql
 	hasIdleTimeout string
 )
@@ -32,15 +32,15 @@ var warnUnbounded = sync.OnceFunc(func() {
 		"and in MySQL use Table.Tx")
 })
 
-// claim takes the claim of g's resource in PostgreSQL. While it waits, it ends the connection that has the claim if
-// that has a lower token, and one of its steps has lasted for g's remaining lease.
-func claim(ctx context.Context, tx Tx, table string, g Grant) error {
+// takeAdvisoryLock takes the advisory lock of g's resource in PostgreSQL. While it waits, it ends the connection that
+// owns the lock if the owner has a lower token, and its current statement or pause has lasted for g's remaining lease.
+func takeAdvisoryLock(ctx context.Context, tx Tx, table string, g Grant) error {
 	key := fmt.Sprintf("hashtextextended('%x', '%s'::regclass::oid::bigint)", g.Name(), table)
 	seconds := int64(max(math.Ceil(time.Until(g.Deadline()).Seconds()), 1))
 	fill := strings.NewReplacer("{key}", key, "{token}", fmt.Sprint(int64(g.Token())),
 		"{seconds}", fmt.Sprint(seconds)).Replace
 
-	taken, err := hasRows(ctx, tx, fill(tryClaim))
+	taken, err := hasRows(ctx, tx, fill(tryAdvisoryLock))
 	if err != nil || taken {
 		return err
 	}
@@ -51,7 +51,7 @@ func claim(ctx context.Context, tx Tx, table string, g Grant) error {
 	if protected {
 		warnUnbounded()
 	}
-	_, err = tx.ExecContext(ctx, fill(awaitClaim))
+	_, err = tx.ExecContext(ctx, fill(awaitAdvisoryLock))
 	return err
 }
 
@@ -65,7 +65,7 @@ func hasRows(ctx context.Context, tx Tx, query string) (bool, error) {
 	return n > 0, err
 }
 
-// warnWithoutIdleTimeout is for the databases that have no claims.
+// warnWithoutIdleTimeout is for the databases that have no advisory locks of a transaction.
 func (t Table) warnWithoutIdleTimeout(ctx context.Context, tx Tx) error {
 	if querying, ok := tx.(queryingTx); ok && t.Dialect == MySQL {
 		err := querying.QueryRowContext(ctx, hasIdleTimeout).Scan(new(int))

@@ -11,9 +11,9 @@ import java.util.HexFormat;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.UnaryOperator;
 
-/** The statements with which a holder ends a stalled transaction. docs/internals/sql-claims.md explains them. */
-final class SqlClaims {
-    private static final String TRY_CLAIM = """
+/** The statements with which a holder ends a stalled transaction; see docs/internals/sql-advisory-locks.md. */
+final class AdvisoryLocks {
+    private static final String TRY_LOCK = """
             SELECT 1 FROM pg_advisory_xact_lock_shared({key} # {token})
             WHERE pg_try_advisory_xact_lock({key})""";
     private static final String OWNER_IS_PROTECTED = """
@@ -22,10 +22,10 @@ final class SqlClaims {
             AND ((classid::bigint << 32) | objid::bigint) = {key}
             AND (state_change IS NULL
               OR NOT (pg_has_role(usesysid, 'USAGE') OR pg_has_role('pg_signal_backend', 'USAGE')))""";
-    private static final String AWAIT_CLAIM = """
+    private static final String AWAIT_LOCK = """
             DO $$
             DECLARE
-              claim bigint = {key};
+              lock_key bigint = {key};
               configured text = current_setting('lock_timeout');
               max_wait interval = NULLIF(configured, '0');
               one_wait interval = LEAST(max_wait, 2 * current_setting('deadlock_timeout')::interval);
@@ -34,7 +34,7 @@ final class SqlClaims {
                 BEGIN
                   PERFORM pg_stat_clear_snapshot();
                   PERFORM pg_terminate_backend(pid) FROM (
-                    SELECT pid, mode, ((classid::bigint << 32) | objid::bigint) # claim AS token
+                    SELECT pid, mode, ((classid::bigint << 32) | objid::bigint) # lock_key AS token
                     FROM pg_locks JOIN pg_stat_activity USING (pid)
                     WHERE locktype = 'advisory' AND granted AND datname = current_database() AND objsubid = 1
                     AND state_change < clock_timestamp() - interval '{seconds} s'
@@ -44,7 +44,7 @@ final class SqlClaims {
                 END;
                 BEGIN
                   PERFORM set_config('lock_timeout', ceil(1000 * extract(epoch FROM one_wait))::text, true);
-                  PERFORM pg_advisory_xact_lock(claim);
+                  PERFORM pg_advisory_xact_lock(lock_key);
                   PERFORM set_config('lock_timeout', configured, true);
                   RETURN;
                 EXCEPTION WHEN lock_not_available THEN
@@ -58,7 +58,7 @@ final class SqlClaims {
 
     private static final AtomicBoolean WARNED = new AtomicBoolean();
 
-    private SqlClaims() {}
+    private AdvisoryLocks() {}
 
     /** Waits for the previous transaction in PostgreSQL, and ends it if it has a lower token and stalls. */
     static void take(Connection connection, String table, Grant grant) throws SQLException {
@@ -68,17 +68,17 @@ final class SqlClaims {
                 .replace("{token}", Long.toString(grant.token()))
                 .replace("{seconds}", Long.toString(grant.remaining().toSeconds() + 1));
         try (Statement statement = connection.createStatement()) {
-            if (hasRows(statement, fill.apply(TRY_CLAIM))) {
+            if (hasRows(statement, fill.apply(TRY_LOCK))) {
                 return;
             }
             if (hasRows(statement, fill.apply(OWNER_IS_PROTECTED))) {
                 warnUnbounded();
             }
-            statement.execute(fill.apply(AWAIT_CLAIM));
+            statement.execute(fill.apply(AWAIT_LOCK));
         }
     }
 
-    /** For the databases that have no claims. */
+    /** For the databases that have no advisory locks of a transaction. */
     static void warnWithoutIdleTimeout(Connection connection, Fence.Dialect dialect) throws SQLException {
         try (Statement statement = connection.createStatement()) {
             if (dialect != Fence.Dialect.MYSQL || !hasRows(statement, HAS_IDLE_TIMEOUT)) {
