@@ -1,5 +1,5 @@
 // Package eventloop holds the deterministic parts of the loops that drive a node's workers: the assignment of shards
-// to workers, Raft ticks and the detection of process pauses. Both real nodes and the simulator use it.
+// to workers, Raft ticks and the detection of process pauses. Both real nodes and the simulator use the package.
 package eventloop
 
 import (

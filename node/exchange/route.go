@@ -1,6 +1,6 @@
 // Package exchange implements the node's side of the gateway stream, NodeService.Exchange, without I/O: it routes
-// request frames to workers and packs their replies into response frames. Both real nodes and the simulator use it.
-// Its types are not safe for concurrent use.
+// request frames to workers and packs their replies into response frames. Both real nodes and the simulator use the
+// package. Its types are not safe for concurrent use.
 package exchange
 
 import (

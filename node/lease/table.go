@@ -1,20 +1,21 @@
 // Package lease tracks the deadlines of one shard's registrations in the memory of the shard's leader. It is
 // pure: the caller supplies the time and proposes the expiries. All durations are in nanoseconds.
 //
-// A registration is in one of three states. It is armed while its deadline is watched, expiring while its expiry is
-// in flight, and idle if its deadline passed while it protected no lock. An idle registration does not expire.
+// A registration is in one of three states. It is armed while the table waits for its deadline. It is expiring from the
+// time that the table reports it as overdue, while the caller's proposal to expire it is in flight. It is idle if its
+// deadline passed while it protected no lock. An idle registration does not expire.
 //
 // # Invariants
 //
-//	L1  Renew, Activate, Extend and Shift only raise deadlines. Grant, Inherit and Cap may lower
-//	    them, and are used only when a term or a registration starts.
+//	L1  Renew, Activate, Extend and Shift only raise deadlines. Grant, Inherit and Cap may lower deadlines, and
+//	    are used only when a term or a registration starts.
 //	L2  The heap and the map hold the same registrations. A heap key is never later
 //	    than the deadline, unless the registration is expiring or idle.
-//	L3  Table.Expired reports an overdue registration once. It reports it again only after
+//	L3  Table.Expired reports an overdue registration once. The registration is reported again only after
 //	    CancelExpiry, or after Suspend followed by Renew, Activate or Extend.
 //
-// The heap is updated lazily, when an outdated key reaches the top. A renewal therefore costs one map access,
-// and a registration one heap operation per TTL.
+// The heap is updated lazily, when an outdated key reaches the top. A renewal therefore costs one map access, and each
+// registration costs one heap operation per TTL.
 package lease
 
 import (

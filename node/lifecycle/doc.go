@@ -1,9 +1,9 @@
 // Package lifecycle decides which replicas a node creates, restores, recovers and destroys, given the placement map
-// and the contents of the node's disk. Both real nodes and the simulator run it: storage, workers and the wall clock
-// are injected, and it starts no goroutines.
+// and the contents of the node's disk. Both real nodes and the simulator run the package: storage, workers and the wall
+// clock are injected, and it starts no goroutines.
 //
-// A node persists a map before it acts on it, so a crash in between is repaired at the next start. Each replica that
-// the map lists on the node is handled according to its kind:
+// A node persists a map before it acts on that map. If the node crashes between the two steps, it completes the work at
+// its next start. Each replica that the map lists on the node is handled according to its kind:
 //
 //   - A voter must be on disk. If it is missing, its votes are lost and the node must not start.
 //   - A learner is created empty by its worker and initialized by a snapshot from the leader.

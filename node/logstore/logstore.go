@@ -1,12 +1,12 @@
-// Package logstore defines the durable storage of a node's Raft logs. A node has replicas of many shards, and a sync
-// for each would limit its throughput. They therefore share one [Store], in which one sync covers the appends of all
-// shards (group commit).
+// Package logstore defines the durable storage of a node's Raft logs. A node has replicas of many shards, and a
+// separate sync for each replica would limit the node's throughput. The replicas therefore share one [Store], in which
+// one sync covers the appends of all shards (group commit).
 //
 // For each replica, the store has the log entries, the [HardState], and the [Base], which names the snapshot file from
-// which the log continues. A node loads these once, when it starts, and then serves entries from memory. It submits
-// each change as an [Append], and the store calls back when that is durable.
+// which the log continues. A node loads this state once, when it starts, and then serves entries from memory. It
+// submits each change as an [Append], and the store calls back when the change is durable.
 //
-// Package disk implements it on Pebble. Package mem is a deterministic model for tests and the simulator.
+// Package disk implements the store on Pebble. Package mem is a deterministic model for tests and the simulator.
 package logstore
 
 import (

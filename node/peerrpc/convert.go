@@ -1,6 +1,7 @@
 // Package peerrpc holds the I/O-free logic of the unary calls between nodes. It converts the errors of a worker's calls
 // to and from gRPC errors. It also encodes migration steps, the commands that a migration's source sends to its
-// destination shard, and routes them to that shard's leader. Both real nodes and the simulator use it.
+// destination shard, and routes those steps to the destination's leader. Both real nodes and the simulator use the
+// package.
 package peerrpc
 
 import (

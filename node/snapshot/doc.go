@@ -1,5 +1,5 @@
-// Package snapshot stores shard snapshots as checksummed files in one directory. Their content is opaque to
-// it.
+// Package snapshot stores shard snapshots as checksummed files in one directory. The package does not interpret their
+// content.
 //
 // # File format
 //

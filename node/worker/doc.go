@@ -5,10 +5,10 @@
 // carries out. The package reads no clock, does no I/O, starts no goroutine, and uses no randomness except raft's
 // election jitter, so the same code runs in production and in simulation.
 //
-// For example, an acquire arrives in Input.Requests. The leader proposes it, and the step returns the new entry in
-// Output.Appends for the disk and in Output.Messages for the followers. Later steps receive the completed write in
-// Input.Synced and the acknowledgements in Input.Messages. The step that completes a quorum applies the entry, and
-// returns the grant in Output.Replies. docs/internals/acquire.md follows this path in detail.
+// For example, an acquire arrives in Input.Requests. The leader proposes the acquire, and the step returns the new
+// entry in Output.Appends for the disk and in Output.Messages for the followers. Later steps receive the completed
+// write in Input.Synced and the acknowledgements in Input.Messages. The step that completes a quorum applies the entry,
+// and returns the grant in Output.Replies. docs/internals/acquire.md follows this path in detail.
 //
 // # Structure
 //
@@ -32,9 +32,10 @@
 //	      stateShares      each account's share of the state's limits
 //	      loadStats        load reports
 //
-// Worker, replica and leader route events to the components below them. Each keeps what its components share in one
-// struct: env, shardEnv and termEnv respectively. A component embeds one of these, and is given the other components
-// that it needs. It calls their methods but never touches their fields, which TestComponentsKeepTheirState checks.
+// Worker, replica and leader route events to the components below them. Each of the three keeps the state that its
+// components share in one struct: env, shardEnv and termEnv respectively. A component embeds one of these structs, and
+// is given the other components that it needs. A component calls the methods of other components but never touches
+// their fields. TestComponentsKeepTheirState checks this rule.
 //
 // # Steps
 //
@@ -44,11 +45,12 @@
 //
 // A step never waits for the disk. A leader sends entries to its followers while its own write is in progress, and
 // applies them once any quorum has synced them. Acknowledgements, votes and vote requests are held back until
-// Input.Synced reports their write, because their recipients rely on it.
+// Input.Synced reports that the corresponding write is durable, because the recipients of those messages rely on that
+// write.
 //
 // # Overload
 //
-// Every step handles raft messages, ticks, renewals and expiries, because leadership and leases depend on them. It
+// Every step handles raft messages, ticks, renewals and expiries, because leadership and leases depend on them. A step
 // handles only Limits.StepRequests other requests, and the rest wait in priority queues (admission.go). An acquire that
 // has waited for too long is rejected before it is proposed. Every queue is divided among accounts, so that one caller
 // cannot fill it (budget.go). See docs/internals/overload.md.
@@ -56,8 +58,9 @@
 // # Membership
 //
 // The placement map (Input.Placement) determines which replicas exist and on which nodes. The Raft log determines which
-// of them are members, and Input.SetMembers asks the leader to change that. The map lists a replica before it joins and
-// drops it after it leaves, so every member has an address.
+// of those replicas are members of the group, and Input.SetMembers asks the leader to change the members. The map lists
+// a replica before the replica joins its group, and drops the replica only after it has left, so every member has an
+// address.
 //
 // A new shard starts from a bootstrap replica, which has the initial state and is the only voter. A replica that is
 // added later is uninitialized until the leader sends it a snapshot.
@@ -71,10 +74,10 @@
 //
 // The source shard's leader drives a migration for as long as the placement driver repeats Input.DriveMigration
 // (docs/internals/migration.md). It splits the names into spans, and freezes, exports, purges and activates one span at
-// a time. The host delivers its commands to the destination's leader (Output.MigrationSteps), one at a time. Each
-// result triggers the next command, so a frozen span never waits for a tick. The latency of Begin serves as an estimate
-// of the round-trip time (RTT). A remote destination gets longer timeouts and smaller spans, which keeps a name frozen
-// for only two or three RTTs.
+// a time. The host delivers the source's commands to the destination's leader (Output.MigrationSteps), one at a time.
+// Each result triggers the next command, so a frozen span never waits for a tick. The latency of the first command,
+// Begin, serves as an estimate of the round-trip time (RTT). A remote destination gets longer timeouts and smaller
+// spans, which keeps a name frozen for only two or three RTTs.
 //
 // A leader finishes or unfreezes the spans that its shard has frozen even without DriveMigration, so that a failure of
 // the driver leaves no name unavailable. A worker does not queue requests for migrating names. It responds with FROZEN,
@@ -82,79 +85,84 @@
 //
 // # Invariants
 //
-// Comments cite these by number. A log's base is the snapshot from which the log continues. A ReadIndex round is an
-// exchange of heartbeats by which a quorum confirms the leadership. A checkpoint is a registration's deadline in the
-// replicated state, in leader time.
+// Comments cite these invariants by number. A log's base is the snapshot from which the log continues. A ReadIndex
+// round is an exchange of heartbeats by which a quorum confirms the leadership. A checkpoint is a registration's
+// deadline in the replicated state, in leader time.
 //
-//	W1  The votes and acknowledgements of a write are delivered in order, and only after it and all earlier
-//	    writes of its shard are durable. A crash therefore loses nothing that a peer has counted.
-//	W2  The in-memory log has every entry that raft has emitted, until it is compacted, so raft never reads the
-//	    disk. That log is never behind the index that raft considers stable. The log, that index and the applied
-//	    index may all be ahead of the disk. The log store receives an entry before a base or a commit index that
-//	    refers to it.
+//	W1  The votes and acknowledgements that depend on a write are delivered in order, and only after that write
+//	    and all earlier writes of its shard are durable. A crash therefore loses nothing that a peer has counted.
+//	W2  The in-memory log keeps every entry that raft has emitted until the entry is compacted, so raft never
+//	    reads the disk. The in-memory log is never behind the index that raft considers stable. The in-memory log,
+//	    the stable index and the applied index may all be ahead of the disk. The log store receives an entry
+//	    before it receives a base or a commit index that refers to the entry.
 //	W3  A leader serves a read or acknowledges a renewal only after the first entry of its term has applied, so
-//	    that it has all earlier commits. It also awaits a ReadIndex round that started after the request arrived,
-//	    which shows that it had not been deposed by then.
+//	    that its state includes all earlier commits. The leader also awaits a ReadIndex round that started after
+//	    the request arrived. That round shows that the leader had not been deposed when the request arrived.
 //	W4  A renewal is acknowledged only after these events, in this order: the leader moves the deadline; a
 //	    ReadIndex round starts; the round completes and its index applies in the same term; the leader finds the
-//	    registration live, with no Expire in flight. Any successor thus starts its leases after the renewal was
-//	    sent. The commit of an entry that clears the registration's checkpoint replaces the round, also in W3.
-//	W5  An Expire carries the epoch and term in which it was decided, and has no effect in others. A proposal
-//	    cannot be withdrawn, so the leader then acknowledges no renewal of that registration, unless it learns
-//	    that the Expire had no effect.
-//	W6  From the proposal of a checkpoint until an entry that clears it has applied, no response promises a lease
-//	    beyond it. A renewal waits for such an entry, and a grant reports the shorter lease. Leader time runs no
-//	    faster than the leaders' clocks, so no successor reaches the checkpoint before the promised leases end.
-//	W7  A new leader gives a registration a full TTL, or the time until its checkpoint if that is less. After
-//	    timeEntryInterval it checkpoints those that it has not heard from, and before a planned transfer those
-//	    that are late. It writes no other checkpoints, so late renewals do not add to the load of a slow shard.
+//	    registration live, with no Expire in flight. Any later leader thus starts its leases after the renewal was
+//	    sent. If the renewal waits for an entry that clears the registration's checkpoint, the commit of that
+//	    entry takes the place of the ReadIndex round, both here and in W3.
+//	W5  An Expire carries the epoch and term in which it was decided, and has no effect in any other epoch or
+//	    term. A proposal cannot be withdrawn, so after proposing an Expire the leader acknowledges no renewal of
+//	    that registration, unless it learns that the Expire had no effect.
+//	W6  From the proposal of a checkpoint until an entry that clears the checkpoint has applied, no response
+//	    promises a lease that ends after the checkpoint. A renewal waits until the clearing entry has applied, and
+//	    a grant reports a lease that ends by the checkpoint. Leader time runs no faster than the leaders' clocks,
+//	    so no later leader reaches the checkpoint before the promised leases end.
+//	W7  A new leader gives a registration a full TTL, or the time until its checkpoint if that time is shorter.
+//	    After timeEntryInterval, the leader writes checkpoints for the registrations that it has not heard from.
+//	    Before a planned transfer, it writes checkpoints for the registrations whose renewals are late. It writes
+//	    no other checkpoints, so late renewals do not add to the load of a slow shard.
 //	W8  Every admitted request gets a response. If the leader steps down before it has the result, the response
-//	    is NOT_LEADER for a request that was never proposed, and OUTCOME_UNKNOWN for one that may still commit.
+//	    is NOT_LEADER for a request that was never proposed, and OUTCOME_UNKNOWN for a request that may still
+//	    commit.
 //	W9  No output depends on map iteration order.
-//	W10 The snapshot file of the log's base exists, because a restart needs it. An older file is removed only
-//	    after the newer base is durable, and not while it is being sent to a follower.
-//	W11 A change of only the commit index is not written, so the stored index may lag, which raft allows. It is
-//	    never below the base.
+//	W10 The snapshot file of the log's base exists, because a restart needs that file. An older file is removed
+//	    only after the newer base is durable, and not while it is being sent to a follower.
+//	W11 If only the commit index has changed, nothing is written, so the stored commit index may lag. Raft allows
+//	    that. The stored commit index is never below the base.
 //	W12 Entries are stored together with the current commit index. A replica that stores a conf change has thus
-//	    stored that the previous one committed, and restarts in one of the last two configurations, whose quorums
-//	    intersect. An older configuration could elect a second leader.
+//	    also stored that the previous conf change is committed. The replica therefore restarts in one of the last
+//	    two configurations, whose quorums intersect. An older configuration could elect a second leader.
 //	W13 An uninitialized replica has no log or configuration, and drops vote requests. It persists its state
 //	    before it responds to a leader.
-//	W14 A base records the membership (ConfState) as of its own index, not the latest one, because later conf
-//	    changes are applied again after a restart.
+//	W14 A base records the membership (ConfState) as of the base's own index, not the latest membership, because
+//	    later conf changes are applied again after a restart.
 //	W15 A migration never shortens a lease. The source renews a frozen hold until the Purge applies, and the
-//	    Activate carries the lease times that remain then. Until it has those, the destination expires no
-//	    incoming hold.
-//	W16 A span is frozen only within one second plus one RTT of sending a step that the destination committed, so
-//	    that a destination that is already down blocks no names. The span is unfrozen only after the destination
-//	    has rejected it, purged only after the destination has imported it, and activated only after the purge.
-//	    Two shards thus never serve the same name.
+//	    Activate carries the lease times that remain at that moment. Until it has received those times, the
+//	    destination expires no incoming hold.
+//	W16 The source freezes a span only if the destination has committed a step that was sent at most one second
+//	    plus one RTT ago. Otherwise the source could freeze names for a destination that is already down. The span
+//	    is unfrozen only after the destination has rejected it, purged only after the destination has imported it,
+//	    and activated only after the purge. Two shards thus never serve the same name.
 //	W17 A migration is reported as completed only after its last span is active, and an entry has applied that
 //	    makes any later Freeze of that migration fail. A delayed command thus moves no names after the report.
 //	W18 A tag is reported as renewed only if it has its registration's current epoch. A Purge and an Activate
 //	    raise the epoch, so a shard never reports a hold as renewed after it has moved away.
-//	W19 A recovery replaces a surviving replica with a new one. The survivor exchanges no messages after its
-//	    state was read, so that this state is final. One step destroys it and creates the new replica, so that
-//	    the log store commits both changes or neither.
+//	W19 A recovery replaces a surviving replica with a new one. The survivor exchanges no messages after its state
+//	    was read, so that the state that was read is final. One step destroys the survivor and creates the new
+//	    replica, so that the log store commits both changes or neither.
 //	W20 A registration expires at its deadline if it has a hold or a wait outside incoming spans. An acquire
-//	    raises the deadline in only two cases: it gives the registration its first such hold or wait, or it waits
-//	    in a registration without holds.
-//	W21 When a registration loses a hold, the leader sends a hint on the gateway stream that last served it. The
-//	    leader remembers such streams only while they are open and the registration is live. A hint may be lost,
-//	    because the next renewal reports the loss too.
+//	    raises the deadline in only two cases: the acquire gives the registration its first hold or wait outside
+//	    incoming spans, or the acquire is queued and the registration has no holds.
+//	W21 When a registration loses a hold, the leader sends a hint on the gateway stream that last served the
+//	    registration. The leader remembers that stream only while the stream is open and the registration is live.
+//	    Losing a hint is harmless, because the next renewal reports the loss too.
 //	W22 The two tiers share no locks. A fast operation proposes nothing, and asks the state machine only whether
 //	    the shard owns its name. No strict request reads the table of fast locks.
 //	W23 An idle leader sends beats instead of raft's heartbeats (docs/internals/quiescence.md). A round of beats
-//	    counts as a ReadIndex round once a majority of the voters has accepted it or a later one. That is safe
-//	    because a replica accepts a beat only in the beat's term, and wakes before any input that can change its
-//	    term.
+//	    counts as a ReadIndex round once a majority of the voters has accepted that round or a later round.
+//	    Counting beats in this way is safe because a replica accepts a beat only in the beat's term, and wakes
+//	    before any input that can change its term.
 //	W24 A vote request is sent only after the candidate's term and log are durable, so a replica requests the
-//	    votes of each term at most once. Otherwise it could crash, and lead the same term again with other
-//	    entries.
+//	    votes of each term at most once. Otherwise the replica could crash, and lead the same term again with
+//	    other entries.
 //
 // # Time
 //
 // Leases use the node's monotonic clock, whose readings mean nothing on another node. The state machine therefore uses
-// leader time, which the leader writes into each entry. A new leader continues it from the largest value in the log, at
-// the rate of its own clock. Both times advance only in Step, so the host must call Step again by Output.Next.
+// leader time, which the leader writes into each entry. A new leader continues the leader time from the largest value
+// in the log, at the rate of its own clock. Both the monotonic time and the leader time advance only in Step, so the
+// host must call Step again by Output.Next.
 package worker

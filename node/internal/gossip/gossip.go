@@ -1,6 +1,7 @@
 // Package gossip discovers nodes and their addresses, locations and cluster IDs, using hashicorp/memberlist.
-// It works before a cluster is initialized. Its view is eventually consistent and may be wrong, so safety
-// never depends on it: it moves no replica and ends no session.
+// It works before a cluster is initialized. The view that gossip gives of the cluster is eventually consistent and may
+// be wrong, so safety never depends on that view. In particular, no replica is moved and no session is ended because of
+// gossip.
 package gossip
 
 import (

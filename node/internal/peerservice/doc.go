@@ -1,3 +1,3 @@
-// Package peerservice serves the calls of other nodes. It checks the caller's cluster where that matters, and passes
-// each call to the component that it concerns.
+// Package peerservice serves the calls of other nodes. For the calls that require it, the service checks that the
+// caller belongs to the same cluster. It then passes each call to the responsible component.
 package peerservice

@@ -1,6 +1,7 @@
-// Package peerwatch connects a node to its table of peers. It measures the node, publishes the result as the state that
-// answers probes, and passes the states of all nodes to the workers. The decisions are in the pure packages peertable,
-// lifecycle and worker. See docs/internals/handover.md.
+// Package peerwatch connects a node to its table of peers. It measures the node's own condition, such as its delay and
+// its memory, and publishes the result so that the node's answers to probes carry it. It also passes the states of all
+// nodes to the workers. The decisions are in the pure packages peertable, lifecycle and worker. See
+// docs/internals/handover.md.
 package peerwatch
 
 import (

@@ -1,29 +1,30 @@
 // Package transport carries Raft messages and snapshots between nodes.
 //
-// Each peer has one gRPC stream per traffic class. Each class, and snapshots, use a separate connection to avoid
-// head-of-line blocking:
+// Each peer has one gRPC stream per traffic class. Each class has its own connection, and snapshots have another, so
+// that large messages cannot delay heartbeats and votes (head-of-line blocking). The classes are:
 //
 //	APPEND   MsgApp
 //	CONTROL  all other messages: heartbeats, votes, responses
 //
 // A sender goroutine per stream batches all queued messages into frames. There is no batching delay. When a queue is
-// full, messages are dropped and the peer is reported as Unreachable; Raft retransmits. If a stream breaks and the
-// next attempt to open it fails, the peer is reported as PeerDown, which is only a hint.
+// full, messages are dropped and the peer is reported as Unreachable; Raft retransmits. If a stream breaks and the next
+// attempt to open it fails, the peer is reported as PeerDown. That report is only a hint, because the peer may still be
+// running.
 //
 // While the direct link to a peer has failed, all streams pass through a relay (docs/internals/failed-links.md).
 //
 // # Handshake
 //
 // The first frame identifies the cluster, the sender and the intended receiver. On a mismatch the receiver returns
-// FAILED_PRECONDITION. Both sides log this at most once a minute, and the sender backs off for up to 10 s. After other
-// failures the backoff is 50 ms to 1 s. An inbound stream from the peer resets the backoff.
+// FAILED_PRECONDITION. Both sides log the mismatch at most once a minute, and the sender backs off for up to 10 s.
+// After other failures the backoff is 50 ms to 1 s. An inbound stream from the peer resets the backoff.
 //
 // # Snapshots
 //
 // A snapshot file is sent verbatim, in checksummed chunks. The receiver commits its copy only when it is complete and
-// the file checksum matches. A node sends at most one snapshot per peer and two in total, under a shared rate limit.
-// It receives at most one per shard and two in total, and only if it has enough disk space. Raft retries as soon as a
-// failure is reported, so the report is delayed by an exponential backoff of up to 5 s.
+// the file checksum matches. A node sends at most one snapshot per peer and two in total, under a shared rate limit. It
+// receives at most one snapshot per shard and two in total, and only if it has enough disk space. Raft retries as soon
+// as a failure is reported, so the report is delayed by an exponential backoff of up to 5 s.
 //
 // # Message encoding
 //
@@ -41,13 +42,13 @@
 //	  16 snapshot   uvarint index, term, length, ConfState (protobuf)
 //	  32 beats      uvarint count, then each: uvarint shard, from, to, term, commit
 //
-// The decoder rejects unknown flags, so the cluster version must gate a new one. Decoded entry data aliases the frame.
+// The decoder rejects unknown flags, so the cluster version must gate a new flag. Decoded entry data aliases the frame.
 //
 // # Invariants
 //
-//	TR1 A stream carries messages of one cluster, from one node to another.
-//	    The receiver verifies this in the handshake. Its server verifies that
-//	    both nodes have one history of the placement map (package fork).
+//	TR1 A stream carries messages of one cluster, from one node to another. The receiver verifies the cluster and
+//	    both nodes in the handshake. The receiver's gRPC server also verifies that the placement maps of both
+//	    nodes belong to the same history (package fork).
 //	TR2 Messages of one class between two nodes may be lost but are never
 //	    reordered, even while frames of a broken stream are still in flight.
 //	TR3 Every snapshot passed to Send results in exactly one SnapshotSent call.

@@ -16,8 +16,8 @@
 //
 // # Values
 //
-// A value is crc32c(key || payload), 4 bytes little endian, then the payload. Including the key detects
-// misdirected values. Integers in payloads are uvarints.
+// A value is crc32c(key || payload), 4 bytes little endian, then the payload. Including the key detects a value that is
+// intact but stored under the wrong key. Integers in payloads are uvarints.
 //
 //	entry       term, type, data
 //	HardState   term, vote, commit
@@ -30,9 +30,10 @@
 // # Watermarks
 //
 // A replica that forgets an acknowledged write breaks Raft's guarantees. But Pebble takes a damaged tail of its
-// MANIFEST or of its newest write-ahead log (WAL) for a write that a crash interrupted, and silently drops it. The
-// store therefore numbers its batches, and records outside Pebble a number that is known to be durable. If that
-// watermark is 90 and the database's "seq" is 87, then three batches are lost, and Open fails.
+// MANIFEST or of its newest write-ahead log (WAL) for a write that a crash interrupted, and silently drops that tail.
+// The store therefore numbers its batches, and records outside Pebble a number that is known to be durable. That number
+// is the watermark. For example, if the watermark is 90 and the database's "seq" is 87, then three batches are lost,
+// and Open fails.
 //
 // Syncing a watermark for every batch would double the number of syncs, so there are two files. Each holds a CRC-32C (4
 // bytes), a format byte and the sequence number (8 bytes), little endian.
@@ -42,13 +43,13 @@
 //   - "watermark.live" is overwritten, without a sync, between each batch's sync and its acknowledgement. It is exact
 //     after a process crash, but after a power loss it lags by the kernel's writeback delay.
 //
-// Because both can lag, Open also scans the newest WAL for damage (wal.go). It fails if a later sync marker proves that
-// the damaged part had been synced. Otherwise it assumes an interrupted write, and logs a warning.
+// Because both files can lag, Open also scans the newest WAL for damage (wal.go). Open fails if a later sync marker
+// proves that the damaged part had been synced. Otherwise Open assumes an interrupted write, and logs a warning.
 //
 // # Lost files
 //
-// Writes to an open file still succeed after it has been deleted, although a restart would not find them. The store
-// therefore checks every second that its files and the snapshots are still at their paths (files.go).
+// Writes to an open file still succeed after the file has been deleted, although a restart would not find the written
+// data. The store therefore checks every second that its files and the snapshots are still at their paths (files.go).
 //
 // # Disk stalls
 //
@@ -61,10 +62,10 @@
 //  1. A batch holds whole appends. There is one WAL, so a crash preserves a prefix of the batches.
 //  2. Entries share a batch with the HardState that refers to them. Every change of the Base,
 //     including truncation, also writes the HardState.
-//  3. After each append, Base.Index <= Commit <= last index. An append that would violate this
-//     is rejected with logstore.ErrInvalid before it is written.
+//  3. After each append, Base.Index <= Commit <= last index. An append that would violate this order is rejected with
+//     logstore.ErrInvalid before it is written.
 //  4. One batch deletes a destroyed replica's keys and sets its tombstone. Tombstones only
-//     increase, and no replica below one has any key.
+//     increase, and a replica whose ID is below its shard's tombstone has no keys.
 //  5. After the first write error, sync error or corruption, nothing is acknowledged or retried:
 //     a second fsync can succeed although the first one lost the dirty pages.
 package disk
