@@ -1,9 +1,9 @@
 // Package indexhash provides the hash functions of a shard's in-memory indexes.
 //
-// Clients choose lock names and acquire IDs, and can choose which fencing tokens to keep. Under a public hash they
-// could make those collide, and every replica would need quadratic time to apply its log. Each replica therefore has a
-// random key, like a Go map. The key determines only the layout of an index, which is never observable (invariant 9 of
-// package shard), so replicas with different keys have the same state.
+// Clients choose lock names and acquire IDs, and can choose which fencing tokens to keep. With a publicly known hash
+// function, a client could choose values whose hashes collide, and every replica would need quadratic time to apply its
+// log. Each replica therefore has a random key, like a Go map. The key determines only the layout of an index, which is
+// never observable (invariant 9 of package shard), so replicas with different keys have the same state.
 package indexhash
 
 import "hash/maphash"

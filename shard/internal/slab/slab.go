@@ -2,7 +2,8 @@
 // index. Records are addressed by non-zero uint32 handles, which keeps the garbage collector's work low.
 //
 // A snapshot copies only the page tables, and the owner copies a shared page before writing to it. One goroutine
-// owns the storage; other goroutines may read views and close pins.
+// owns the storage; other goroutines may only read a snapshot's views of the storage, and close the pins that keep the
+// snapshot's pages shared.
 package slab
 
 import (
