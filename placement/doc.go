@@ -2,7 +2,7 @@
 // layout of a cluster, the constraints on replica spread, and the conversion of a map to a router. It uses no
 // clock, randomness or I/O.
 //
-// The placement driver changes the map. It is in placement/driver, and its inputs are in placement/load and
+// The placement driver changes the map. The driver is in placement/driver, and its inputs are in placement/load and
 // placement/locality. "The balancer" is the placement driver acting on its own, as opposed to on an admin's request.
 //
 // # The map
@@ -17,48 +17,55 @@
 //     node IDs below NextNodeId.
 //   - M5. No shard has two replicas on one node, and every replica's node exists.
 //   - M6. The empty prefix is pinned, and each pin's home region has nodes. Pins state the desired region of
-//     a name; the shards' selectors state its current owner.
+//     a name; the shards' selectors state which shard owns the name now.
 //   - M7. A lock shard's replicas are in the shard's region, unless it survives the loss of a region.
 //   - M8. Node names, node addresses and join nonces are unique.
-//   - M9. Operators are strictly sorted by ID, below NextOperatorId, and at most one per shard. The shard
-//     lists all replicas that its operator refers to, the new ones as learners.
+//   - M9. Operators are strictly sorted by ID, below NextOperatorId, and at most one per shard. A shard lists all
+//     replicas that its operator refers to. The replicas that the operator adds are listed as learners.
 //   - M10. The cluster-wide settings are within their bounds.
 //
-// The commands maintain these as well:
+// The commands maintain these further invariants:
 //
 //   - M11. A replica is listed from before its creation until it leaves its Raft group or the shard is dropped.
-//     Every replica that can exist is therefore in the map, and its node never changes.
+//     Every replica that can exist is therefore in the map, and a replica's node never changes.
 //   - M12. A replica is added only on an active node in the right region, and never makes zone spread worse
 //     unless nodes are down or in only two zones. A successful operator leaves an odd number of replicas.
 //   - M13. A paused balancer starts no operator or migration.
-//   - M14. Migrations are strictly sorted by ID and share the operators' ID space. Each is between two lock
-//     shards that are in no other migration and together own all its names. Both have one Home, except in
-//     a rehoming, whose destination has the one that the pin named at the start. Validate checks all of
-//     this but the pin.
-//   - M15. The map follows the reports of a migration's source. One command moves names from source to
-//     destination and increments both shards' generations, so every name has exactly one owner in every map.
-//     The placement driver starts a migration only once a majority of each shard's voters has a map that lists it.
-//   - M16. A shard created for a migration starts with its bootstrap replica as the only voter. If it needs
-//     more voters but has received neither those nor names when the migration ends, it is dropped. Other
-//     empty shards remain as spares.
+//   - M14. Migrations are strictly sorted by ID and share the operators' ID space. Each migration is between two lock
+//     shards that are in no other migration, and that together own all names of the migration. Both shards have the
+//     same Home (region and survival goal), unless the migration is a rehoming. The destination of a rehoming has the
+//     Home that the pin had when the migration started. Validate checks all of these conditions except the last.
+//   - M15. The map records the progress of a migration as the source shard reports it. One command moves names from
+//     source to destination and increments both shards' generations, so every name has exactly one owner in every map.
+//     The placement driver starts a migration only once a majority of each shard's voters has a map that lists the
+//     migration.
+//   - M16. A shard created for a migration starts with its bootstrap replica as the only voter. The shard is dropped
+//     when the migration ends if it needed more voters, but has received neither a second voter nor any names. Other
+//     shards without names remain as spares, which later migrations use as destinations.
 //   - M17. A shard recovered from quorum loss lists only one replica, under an ID that the lost replicas have
-//     never seen. If the shard is in a migration, it gets that ID only in the change that ends the migration, unless
-//     the other shard is already waiting for it. So it never serves a name that the other shard owns.
+//     never seen. If the shard is in a migration, the survivor does not know which names have moved. The shard then
+//     gets the new ID, and restarts, only in the change that ends the migration. It therefore never serves a name that
+//     the migration's other shard owns. If both shards are recovered, the second shard restarts at once, because the
+//     first is already waiting for the second to end the migration.
 //   - M18. After a promotion the map is authoritative: every shard that lost or gained names has an
-//     assignment, and cannot join a migration until it reports having applied it.
+//     assignment, and cannot join a migration until it reports that it has applied the assignment.
 //   - M19. A node ID belongs to one join nonce, and so to one data directory. A node that takes over a name gets
 //     a new ID and no replica.
-//   - M20. Every fencing token is below TokenBound. A token counter jumps only to TokenMark, which a recovery or a
-//     promotion raises to that bound.
+//   - M20. Every fencing token is below TokenBound. When a shard's token counter jumps ahead, it jumps only to the
+//     map's TokenMark. A recovery or a promotion raises TokenMark to TokenBound.
 //   - M21. ClusterVersion never decreases. A replica stops rather than adopt a version that its build does not support.
 //   - M22. A shard that survives the loss of a region receives names only once no region has a majority of its
-//     voters, and no operator changes that. MustSpanRegions has the exceptions.
-//   - M23. The region of such a shard is the home of the first pin with that survival goal among its names, if any.
-//   - M24. A node is removed only if it has no replica. Unless it was decommissioned, it becomes absent and can return
-//     under its ID. That uses up a node of its region's Surplus, and a zone if it was the last node of one, so a
-//     region becomes smaller than it has been for SuccessorAge only by a decommission. Its last node always stays.
-//   - M25. Generations and IDs are unique only within one history, which Lineage identifies. A server leaves its
-//     history only for a recovery, and only if its side has had no leader of the meta shard since.
+//     voters, and no operator then gives a region a majority. The comment of MustSpanRegions lists the exceptions.
+//   - M23. The region of a shard that survives the loss of a region follows its pins. It is the home region of the
+//     first pin that has the survival goal "region" and covers some of the shard's names, if there is such a pin.
+//   - M24. A node is removed only if it has no replica. A node that is removed without being decommissioned becomes
+//     absent, and can return under its ID. Such a removal requires a successor: it takes one node from the region's
+//     Surplus, which counts the nodes and zones that the region has recently gained. If the node was the last of its
+//     zone, the removal also takes one zone. Only a decommission can therefore shrink a region below a size that it has
+//     had for SuccessorAge. The last node of a region never becomes absent.
+//   - M25. Generations and IDs are unique only within one history of the map, which Lineage identifies. A server
+//     switches to another history only if a recovery of the meta shard created that history, and only if the server's
+//     own side of the cluster has had no leader of the meta shard since that recovery.
 //
 // # Commands
 //

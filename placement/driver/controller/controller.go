@@ -9,14 +9,16 @@
 // A Controller lives for at most one term of the meta shard's leader. State that must survive a failover is
 // in the placement map. Lock requests never depend on the controller.
 //
-//   - V1. An RPC or proposal ([executor.Effect]) may complete after its controller has been discarded. Each
-//     is idempotent, and the map and the Raft groups reject stale ones.
-//   - V2. A node is removed permanently only if it is decommissioning, the map lists no replica on it, and
-//     it either reported that it stores none or is down.
-//   - V3. A node becomes absent only after this controller has polled it in vain for placement.UrgentRepairAfter,
-//     and not while the balancer is paused.
-//   - V4. The surplus of a region is cleared only after this controller has seen it unchanged, and all nodes of the
-//     region up and ready, for placement.SuccessorAge. A successor therefore outlasts a failover and a long repair.
+//   - V1. An RPC or proposal ([executor.Effect]) may complete after its controller has been discarded. Every effect is
+//     therefore idempotent, and the map and the Raft groups reject stale effects.
+//   - V2. A node is removed permanently only if it is decommissioning, the map lists no replica on it, and the node
+//     either is down or has reported that it stores no replica.
+//   - V3. A node becomes absent only after this controller has polled it without an answer for
+//     placement.UrgentRepairAfter, and not while the balancer is paused.
+//   - V4. The surplus of a region counts new nodes, which can succeed nodes that go down. The surplus is cleared only
+//     after this controller has seen, for placement.SuccessorAge, that the surplus is unchanged and that all nodes of
+//     the region are up and ready. A new node therefore still counts as a successor after a failover of the meta shard
+//     or a long repair.
 package controller
 
 import (

@@ -5,22 +5,23 @@
 // # Rules
 //
 // rules.go lists the rules in order of priority, and each rule is implemented in one rule_*.go file. A shard
-// has one change at a time, so an earlier rule preempts later ones.
+// has one change at a time, so an earlier rule preempts later rules.
 //
 // # Invariants
 //
 //   - B1. Every planned move passes the validation of *placementv1.BeginMoveCommand on the same map.
-//   - B2. A new placement driver measures a node's downtime from its own start. It decommissions, resizes and balances
-//     only after all nodes have reported or FirstReportTimeout has passed. Balancing uses only nodes that
-//     have been up for a minute, or longer if they flap.
+//   - B2. A new placement driver measures a node's downtime from the time at which the driver itself started. The
+//     driver decommissions, resizes and balances only after all nodes have reported or FirstReportTimeout has passed.
+//     Balancing uses only nodes that have been up for a minute, or longer if they flap.
 //   - B3. A move that balances replicas must clearly reduce the higher of the two nodes' loads in both the short and
-//     the long averages, so that a brief spike moves nothing. It also starts a cooldown for the shard. Steady or
-//     rapidly alternating load therefore converges, and slowly alternating load moves a shard at most once per
-//     cooldown.
+//     the long averages, so that a brief spike moves nothing. The move also starts a cooldown for the shard. Under
+//     steady or rapidly alternating load, the moves therefore come to an end, and slowly alternating load moves a shard
+//     at most once per cooldown.
 //   - B4. The planner computes loads as if the changes in flight had completed. Otherwise each pass would start
 //     another move to correct the same imbalance.
-//   - B5. A transferee is a voter that the leader reports as eligible, on a node that is up, ready and
-//     active. A failed target is not retried for FailureBackoff, unless it has restarted.
+//   - B5. The target of a leadership transfer is a voter that the leader reports as eligible, on a node that is up,
+//     ready and active. After a failed transfer, the same target is not tried again for FailureBackoff, unless it has
+//     restarted.
 //   - B6. While the balancer is paused, only the rules "stale", "drain" and "home-leader" act, plus
 //     "up-replicate" and "rehome" for admin requests.
 //   - B7. Only the rules "drain", "repair", "urgent-repair", "decommission" and "up-replicate" change a migrating
@@ -28,21 +29,23 @@
 //   - B8. Names change their region or survival goal only to follow their pin, and not by a split or a merge.
 //   - B9. Only shards created for a migration are merged automatically, after being cold for MergeDelay, and
 //     only if the result is far below the threshold of a hot shard. Intermittent load thus migrates a name at most
-//     twice in that time.
-//   - B10. A shard is split for load only if it keeps a worker busy by itself, so that no transfer would suffice, and
-//     a node has spare CPUs for a part of it.
-//   - B11. Balancing adds no load to an overloaded node, and no optional migration of its shards starts.
-//     Isolating a contended name and splitting a shard whose worker is the limit are not optional.
-//   - B12. A shard's replica count and spread follow the nodes that are not dead, but never fall below three voters.
-//     Both are restored when the nodes return.
-//   - B13. An impaired node takes no part in balancing, and one that rejects new locks receives no replica.
+//     twice per MergeDelay.
+//   - B10. A shard is split for load only if two conditions hold. The shard alone keeps a worker busy, so that
+//     transferring its leadership would not help. And some node has the spare CPUs to lead a part of the shard.
+//   - B11. Balancing adds no load to an overloaded node, and no optional migration of that node's shards starts. Two
+//     kinds of migration are not optional, and start nevertheless: isolating a contended name, and splitting a shard
+//     whose throughput is limited by its worker.
+//   - B12. A shard's replica count and its spread over zones are computed from the nodes that are not dead, but the
+//     count never falls below three voters. The count and the spread are restored when the dead nodes return.
+//   - B13. An impaired node takes no part in balancing, and a node that rejects new locks receives no replica.
 //   - B14. Balancing moves no replica or leader between regions. While fewer than three regions have a node that is up,
-//     no rule moves a voter between regions if its shard must span them (placement.MustSpanRegions).
+//     no rule moves a voter between regions if the voter's shard must span regions (placement.MustSpanRegions).
 //   - B15. A voter that has been down for placement.UrgentRepairAfter, and is not draining, is replaced within its
-//     region if the shard tolerates no further failure, or if a new node can take its place. Only the former can
-//     worsen the spread over zones. A crash loop counts as downtime, here and for B12.
-//   - B16. Leaders leave a node that is busy, for nodes that are not, and otherwise gather on the node with the most
-//     leaders. They gather only if the recent peaks of both nodes' utilization together leave room. Gathering
-//     therefore makes no node busy, unless the load has grown or the target is smaller than the source. Nothing moves
-//     while all nodes are busy.
+//     region if the shard tolerates no further failure, or if a new node can take its place. Only a replacement for the
+//     first reason can worsen the spread over zones. A crash loop counts as downtime, here and for B12.
+//   - B16. The leaders of a busy node move to nodes that are not busy. The leaders of other nodes gather on the node
+//     with the most leaders, because fewer leading nodes need fewer messages and syncs. Leaders gather only if the sum
+//     of the two nodes' recent peaks of utilization leaves room on one node. Gathering therefore makes no node busy,
+//     unless the load has grown or the target has less capacity than the source. While all nodes are busy, this rule
+//     moves no leader.
 package planner
