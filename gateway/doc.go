@@ -1,8 +1,9 @@
-// Package gateway accepts the calls of clients and forwards each to the leader of its lock's shard, so that clients
-// need not know about shards or nodes. The requests of all clients share one stream to each node. A gateway keeps no
-// state that a session needs, so a client can send any call to any gateway.
+// Package gateway accepts the calls of clients and forwards each call to the leader of the shard that owns the lock, so
+// that clients need not know about shards or nodes. The requests of all clients share one stream to each node. A
+// gateway keeps no state that a session needs, so a client can send any call to any gateway.
 //
-// This package only connects, starts and stops the packages below. Every call takes one path through them:
+// This package only connects, starts and stops the packages below. Every call takes the same path through those
+// packages:
 //
 //	internal/grpcapi, httpjson   decode calls and encode replies; console renders the web console from the same calls
 //	internal/policy              access control, quotas and metrics: one step before a call, and one after its reply
@@ -11,6 +12,7 @@
 //	internal/upstream            the placement map and the streams to the nodes
 //	internal/fasttier            the external backend of the fast tier
 //
-// A stream is a caller's identity, its place in the inbox, and an outbox. A gRPC stream and a WebSocket are streams of
-// many calls, and a unary request is a stream of one call.
+// Inside the gateway, every call belongs to a stream. A stream consists of the caller's identity, the caller's inputs
+// that wait in the inbox, and an outbox for the replies. A gRPC stream and a WebSocket are streams of many calls, and a
+// unary request is a stream of one call.
 package gateway

@@ -8,13 +8,15 @@
 //
 // # Invariants
 //
-//	U1  All data comes from api.Service calls with the viewer's credential. The console stores none, so the policy,
-//	    redaction and audit apply as for the CLI, and one viewer cannot see the data of another.
-//	U2  A navigation waits at most firstPaint for the cluster. Slower calls are repeated by the first refresh.
+//	U1  All data comes from api.Service calls with the viewer's credential. The console stores neither data nor
+//	    credentials, so the policy, redaction and audit apply as they do for the CLI, and one viewer cannot see
+//	    the data of another viewer.
+//	U2  A navigation waits at most firstPaint for the cluster. A call that takes longer is repeated by the page's
+//	    first refresh.
 //	U3  The size of a page does not grow with the number of locks, sessions or shards.
 //	U4  Only POST requests change state, and only from the console's own origin.
-//	U5  Pages contain no inline script or style, which their content security policy forbids.
-//	U6  All URLs of the console are relative, so a proxy can serve it under any path without a setting.
+//	U5  Pages contain no inline script or style, because the console's content security policy forbids both.
+//	U6  All URLs of the console are relative, so a proxy can serve the console under any path without a setting.
 //	U7  Every page takes the cluster's health from one ClusterStatus call, by the same rules. Data that is missing is
 //	    shown as unknown, never as empty or zero.
 package console

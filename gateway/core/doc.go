@@ -1,22 +1,22 @@
 // Package core makes the decisions of a gateway. It turns each call of a client into requests to shard leaders, retries
-// those through elections and migrations, and combines their results into a response.
+// those requests during elections and migrations, and combines their results into a response.
 //
-// It uses no clock, goroutines or I/O, and takes its randomness from its Config, so that the simulator can run it
-// reproducibly. [Core.Step] handles one [Input] and appends the effects to an [Output]. Package gateway owns the
+// The package uses no clock, goroutines or I/O, and takes its randomness from its Config, so that the simulator can run
+// it reproducibly. [Core.Step] handles one [Input] and appends the effects to an [Output]. Package gateway owns the
 // streams and the timer, and carries out those effects.
 //
 // Every call arrives on a stream, and the Core does not know the stream's transport. A unary request is a stream of one
 // call. For example, an acquire arrives in a StreamFrame input, and the output has a frame for the node that leads the
-// lock's shard. The node's response arrives as a NodeFrame input. If it is a grant, the output has a frame for the
-// client. If it names another leader, the core sends the request there.
+// lock's shard. The node's response arrives as a NodeFrame input. If the response is a grant, the output has a frame
+// for the client. If the response names another leader, the core sends the request to that leader.
 //
 // # Structure
 //
 //   - internal/route delivers requests to leaders, and detects congestion.
 //   - accounts.go divides the gateway's resources among accounts, that is, among its callers.
 //   - admission.go and session_use.go limit the rate and number of new sessions (docs/internals/overload.md).
-//   - call*.go track calls from start to end. They also serve reads, listings and forced releases, and close and revoke
-//     sessions.
+//   - call*.go track calls from start to end. These files also serve reads, listings and forced releases, and close and
+//     revoke sessions.
 //   - session.go, acquire.go, op.go, keepalive*.go, holdcheck.go and tag.go serve the calls of sessions
 //     (docs/internals/sessions.md).
 //   - reader.go prepares calls outside the event loop, and stream.go tracks the streams that carry them.
@@ -26,49 +26,54 @@
 // # Migrations and regions
 //
 // Locks migrate between shards together with their holds and waits. The gateway resends a redirected operation with the
-// same seq or request ID, by which the destination recognizes it. The gateway does not track where holds have gone: the
-// client sees a changed tag at its next renewal, and renews those holds by name. A close follows the session's locks to
-// all their destinations.
+// same seq or request ID, by which the destination recognizes the operation as a retry. The gateway does not track
+// where holds have gone: the client sees a changed tag at its next renewal, and renews those holds by name. When a
+// session is closed, the gateway also closes it in every shard to which its locks have migrated.
 //
-// A gateway needs no other region to become ready, or to serve the names of shards that are confined to its own.
+// A gateway does not depend on other regions to become ready, or to serve the names of shards whose replicas are all in
+// the gateway's region.
 //
 // # Invariants
 //
-// Comments cite these by number. A request is outstanding until it has finished, and in flight while one of its
-// attempts awaits a node's response.
+// Comments cite these invariants by number. A request is outstanding until it has finished, and in flight while one of
+// its attempts awaits a node's response.
 //
 //	G1  A request is indexed by its attempt's ID exactly while it is in flight, so a response to an earlier
-//	    attempt finds nothing. It is in its shard's list exactly while it is outstanding, so a new leader gets
-//	    all of them.
-//	G2  A call gets exactly one final reply. If its stream has ended, the reply is in Output.Undeliverable.
+//	    attempt finds nothing. A request is in its shard's list exactly while it is outstanding, so a new leader
+//	    gets all outstanding requests.
+//	G2  A call gets exactly one final reply. If the call's stream has ended, the reply is in Output.Undeliverable.
 //	G3  A stream keeps no state that a call at another gateway would need.
-//	G4  The gateway itself rejects only the first attempt of a strict acquire for overload or a quota. A later
-//	    attempt may already have a hold or a wait, which only the shard's leader can tell.
+//	G4  If the gateway itself rejects a strict acquire for overload or a quota, it does so only on the client's
+//	    first attempt. On a later attempt, the acquire may already hold the lock or wait for it, and only the
+//	    shard's leader knows whether it does.
 //	G5  The term of a shard's cached leader never decreases, so a delayed hint cannot bring back a deposed
 //	    leader.
-//	G6  A renewal is forwarded only within TTL/3 of its arrival, or within 1 s if that is longer, so that retries
-//	    cannot keep a dead client's lease alive. Afterwards the gateway only waits for the results of what it
-//	    has sent, which extends no lease at a node.
-//	G7  When a client's stream ends, the gateway forgets its calls. Apart from G8 it cancels no acquire, because the
-//	    client may continue them at another gateway.
-//	G8  If the gateway generated the request ID of an acquire, the caller cannot cancel it. If such an
-//	    acquire may hold or wait without its caller knowing, the gateway therefore retries a Cancel until it
-//	    succeeds, the session ends, or two TTLs and a minute have passed. It never cancels under a caller's seq
-//	    or request ID: a retry through another gateway may have been granted, and the Cancel would release it.
+//	G6  A renewal is forwarded only within TTL/3 of its arrival, or within 1 s if TTL/3 is shorter, so that
+//	    retries cannot keep a dead client's lease alive. Afterwards the gateway only waits for the results of the
+//	    renewals that it has already sent. Waiting extends no lease at a node.
+//	G7  When a client's stream ends, the gateway forgets the stream's calls. Apart from the case in G8, it cancels
+//	    no acquire, because the client may continue its acquires at another gateway.
+//	G8  If the gateway generated the request ID of an acquire, the caller has no ID under which to cancel the
+//	    acquire. If such an acquire may hold or wait without its caller knowing, the gateway therefore retries a
+//	    Cancel until the Cancel succeeds, the session ends, or two TTLs and a minute have passed. The gateway
+//	    never cancels under a seq or request ID that the caller chose: the caller's retry through another gateway
+//	    may have been granted, and the Cancel would release that hold.
 //	G9  No effect depends on map iteration order.
 //	G10 A tag or a named hold is reported as renewed only if its shard's leader has acknowledged a renewal that
-//	    was sent after the KeepAlive arrived. After an earlier one, the leader's deadline could precede the
-//	    client's.
+//	    was sent after the KeepAlive arrived. If an earlier renewal counted, the leader's deadline could precede
+//	    the client's deadline.
 //	G11 While a command waits for its retry after FROZEN, later commands for the same lock and shard wait behind
-//	    it, so that a migration does not reorder them.
+//	    it, so that a migration does not reorder the commands.
 //	G12 An operation goes to another shard only after a rejection without effect (MOVED, NOT_OWNER), or when a
-//	    new map gives its name to that shard. It never changes its seq or request ID, which identifies a retry.
+//	    new map gives its name to that shard. The operation keeps its seq or request ID, because shards recognize
+//	    a retry by that value.
 //	G13 A request that is in flight at a node is not sent there again before the node responds, unless the client
-//	    repeats it. The node responds to every request, and copies would only add to the load of a slow one.
-//	G14 Whatever a client can accumulate in the gateway is charged to its account in a pool, and is refunded
-//	    exactly once.
-//	G15 An account that exceeds its share of a resource is delayed or rejected without the others. For
-//	    congestion, an acquire waits in the gateway only if the account's work, including that acquire, reaches
-//	    route.MinInFlight (256) divided by the number of accounts with work. Accounts then take turns, so one
-//	    with a single acquire waits for at most one of each other account.
+//	    repeats it. The node responds to every request, and copies would only add to the load of a slow node.
+//	G14 Whatever a client can accumulate in the gateway is charged to the client's account in a share.Pool, and is
+//	    refunded exactly once.
+//	G15 An account that exceeds its share of a resource is delayed or rejected, and other accounts are not. When a
+//	    node is congested, an acquire waits in the gateway only if its account's work in flight, including that
+//	    acquire, reaches route.MinInFlight (256) divided by the number of accounts that have work in flight. With
+//	    four such accounts, for example, the threshold is 64. The waiting accounts then take turns, so an account
+//	    with a single acquire waits for at most one acquire of each other account.
 package core

@@ -1,16 +1,17 @@
 // Package httpjson is the gateway's HTTP/JSON handler. It serves the unary calls of LockService under
-// /v1/LockService/, as well as /livez, /readyz and /metrics. A WebSocket at /v1/socket is LockService.Stream
-// with the same calls and shapes; see docs/reference/client-protocol.md.
+// /v1/LockService/, as well as /livez, /readyz and /metrics. A WebSocket at /v1/socket serves LockService.Stream, with
+// the same calls and the same JSON objects; see docs/reference/client-protocol.md.
 //
 // Describe and List are GET requests with query parameters; the other calls are POST requests with a JSON
-// object. Field names are snake_case, integers are JSON numbers, and unknown fields are rejected. Responses
-// contain every field, except those that belong to an option that the request, or the acquire of a reported hold, did
-// not use; see docs/reference/openapi.yaml. Errors have the standard HTTP status for their gRPC code and this body:
+// object. Field names are snake_case, integers are JSON numbers, and unknown fields are rejected. Responses contain
+// every field, except the fields of an option that the request did not use. Likewise, a reported hold omits the fields
+// of the options that its acquire did not use. See docs/reference/openapi.yaml. Errors have the standard HTTP status
+// for their gRPC code and this body:
 //
 //	{"error":{"code":"FAILED_PRECONDITION","message":"…","field":"token",
 //		"reason":"TOKEN_NOT_CURRENT","retry_after_ms":0}}
 //
-// The error for an exceeded limit also has "limit_name" and "limit_value", and one about a shard has "shard".
+// The error for an exceeded limit also has "limit_name" and "limit_value", and an error about a shard has "shard".
 //
 // wait_ms is at most 30,000, and a call takes at most wait_ms plus 5 s. An Acquire without a seq or a request_id
 // is cancelled if the client disconnects before any byte of the response is written.

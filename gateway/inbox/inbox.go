@@ -1,9 +1,11 @@
 // Package inbox decides in which order a gateway's event loop handles its inputs. It uses no clock, goroutines or I/O,
 // so the simulator queues and batches as a real gateway does.
 //
-// The inputs of clients wait in two lanes: one for renewals, and one for all other calls. In each lane, the accounts
-// take turns by the size of their inputs. Batches are small, and renewals get three quarters of their bytes while both
-// lanes have inputs. A renewal thus waits for no backlog of acquires, and false renewals cannot keep releases waiting.
+// The inputs of clients wait in two queues, called lanes: one for renewals, and one for all other calls. In each lane,
+// the accounts take turns, and each account gets about the same number of bytes. The event loop takes the inputs in
+// small batches. While both lanes have inputs, renewals get three quarters of the bytes of the batches, so a renewal
+// never waits for a backlog of acquires. The other calls get the remaining quarter, so a client that floods the gateway
+// with renewals cannot keep releases waiting.
 //
 // A renewal may overtake the other calls of its stream. Within a lane, a stream's inputs keep their order.
 package inbox

@@ -8,8 +8,9 @@
 //	          cluster ID (uvarint length, bytes)
 //	MAC     = first 16 bytes of HMAC-SHA256(key, "mortise session" || payload)
 //
-// The key is derived from the cluster key for domain separation. A token must not be logged: without access
-// control it is a bearer credential. The session ID identifies the owner; see shard.Owner.
+// The signing key is derived from the cluster key, so that tokens and gossip do not use the same key (domain
+// separation). A token must not be logged: without access control, anyone who has the token can use the session. The
+// session ID contains a digest of the identity that opened the session; see shard.Owner.
 package sessiontoken
 
 import (

@@ -1,10 +1,10 @@
-// Package access authenticates, authorizes and audits client requests. Package gateway/internal/policy applies it
-// to every call. docs/operate/access.md describes the behaviour for users.
+// Package access authenticates, authorizes and audits client requests. Package gateway/internal/policy applies these
+// checks to every call. docs/operate/access.md describes the behaviour for users.
 //
-//   - snapshot.go, authenticate.go: one version of the policy, and the way from a credential to an identity.
+//   - snapshot.go, authenticate.go: one version of the policy, and how a credential is resolved to an identity.
 //   - rules.go: the verb that each method requires.
-//   - calls.go, redact.go: the calls that need more than that check, and the filtering of responses.
-//   - pass.go: the checks of one request or stream, for as long as it lasts.
+//   - calls.go, redact.go: the calls that need more than the check of a verb, and the filtering of responses.
+//   - pass.go: the checks of one request or stream, for as long as the request or stream lasts.
 //   - audit.go: audit records.
 //
 // # Invariants
@@ -15,7 +15,7 @@
 //	    exception is the release of another identity's hold on a name that the caller may acquire.
 //	A4  A response that describes the cluster is rebuilt from permitted fields, so that a new field is hidden from
 //	    tenants by default.
-//	A5  A stream has one identity. It ends when its credential no longer yields that identity.
-//	A6  A policy is replaced only by compare-and-set against the version that authorized the caller.
-//	A7  A revoked credential has no identity, even if it is a superuser's.
+//	A5  A stream has one identity. The stream ends when its credential no longer yields that identity.
+//	A6  A policy is replaced only by compare-and-set against the version of the policy that authorized the caller.
+//	A7  A revoked credential has no identity, even if the credential belongs to a superuser.
 package access

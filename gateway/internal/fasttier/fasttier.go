@@ -1,5 +1,5 @@
 // Package fasttier executes a gateway's operations on an external backend of the fast tier, and keeps the statistics of
-// that tier for either backend.
+// the fast tier, whether its backend is external or embedded.
 package fasttier
 
 import (

@@ -1,7 +1,8 @@
 // Package jwtauth verifies the JWTs of OpenID Connect issuers.
 //
-// It caches signing keys itself. go-oidc's RemoteKeySet fetches them again for every invalid token, which would let any
-// client flood the issuer, and keeps trusting a withdrawn key for as long as all tokens are valid.
+// The package caches signing keys itself, because go-oidc's RemoteKeySet has two drawbacks. RemoteKeySet fetches the
+// keys again for every invalid token, which would let any client flood the issuer. And it fetches them for no other
+// reason, so it keeps trusting a withdrawn key for as long as all tokens are valid.
 package jwtauth
 
 import (

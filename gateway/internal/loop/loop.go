@@ -1,9 +1,10 @@
-// Package loop runs a gateway's core in one goroutine, the event loop, and connects it to the streams of clients.
+// Package loop runs a gateway's core in one goroutine, the event loop, and connects the core to the streams of clients.
 //
-// Readers put their input into the loop's inbox, and each writer sends what the loop has put into its outbox. In each
-// iteration, the loop takes a batch from the inbox, passes it to the core, and flushes one frame to each node and
-// stream that has output. Batches grow with the load, up to a bound, so a busy gateway needs fewer writes per request.
-// Package inbox decides what a batch contains. The replies to renewals overtake the other replies in an outbox.
+// The reader of each stream puts its input into the loop's inbox, and the writer sends what the loop has put into the
+// stream's outbox. In each iteration, the loop takes a batch from the inbox, passes the batch to the core, and flushes
+// one frame to each node and stream that has output. Batches grow with the load, up to a bound, so a busy gateway needs
+// fewer writes per request. Package inbox decides what a batch contains. The replies to renewals overtake the other
+// replies in an outbox.
 //
 // A slow client must neither stall the loop nor exhaust the memory. No goroutine therefore blocks while it holds a
 // mutex, and every queue is bounded:

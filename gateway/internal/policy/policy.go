@@ -1,8 +1,8 @@
 // Package policy applies access control, quotas and metrics to the calls of a gateway's clients.
 //
 // Every call of LockService takes one step before it reaches the core, source.begin, and one step after its final
-// reply, call.Finish. Both are the same for a unary request and for a call on a stream, so any further policy belongs
-// there. The calls of PlacementService bypass the core, and need only access control.
+// reply, call.Finish. Both steps are the same for a unary request and for a call on a stream, so any further policy
+// belongs in one of these steps. The calls of PlacementService bypass the core, and need only access control.
 package policy
 
 import (

@@ -1,5 +1,6 @@
-// Package quota applies the cluster's quotas on clients and prefixes to the calls of one gateway. Their logic is in
-// internal/tenancy/quota. The gateway's own capacity needs no quota: package core divides it among the callers.
+// Package quota applies the cluster's quotas on clients and prefixes to the calls of one gateway. The logic of the
+// quotas is in internal/tenancy/quota. The gateway's own capacity needs no quota: package core divides that capacity
+// among the callers.
 package quota
 
 import (

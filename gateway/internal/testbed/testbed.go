@@ -1,5 +1,6 @@
-// Package testbed runs a gateway without its transports, for their tests and those of package policy. The policy, the
-// loop and the core are real, and the cluster is a fakenode.Node. It must be used in a synctest bubble.
+// Package testbed runs a gateway without its transports, for the tests of the transports and of package policy. The
+// policy, the loop and the core are real, and the cluster is a fakenode.Node. The testbed must be used in a synctest
+// bubble.
 package testbed
 
 import (

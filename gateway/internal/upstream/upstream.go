@@ -1,8 +1,8 @@
 // Package upstream is a gateway's side of its connections to the nodes. It follows the placement map, keeps one stream
 // to each node for the requests of all clients, forwards the calls of admins, and delivers the gateway's reports.
 //
-// Each node has a reader and a writer, and one goroutine watches the map. A slow node must not stall the event loop: if
-// its outbox is full, the requests return to the core, which retries them.
+// The stream to each node has a reader and a writer, and one goroutine watches the map. A slow node must not stall the
+// event loop: if the node's outbox is full, the requests return to the core, which retries them.
 package upstream
 
 import (

@@ -1,26 +1,26 @@
 // Package route delivers a gateway's requests to shard leaders, although leaders change, connections break and lock
-// names migrate. Package core starts a [Request], and the [Dispatcher] retries it and reports the outcome to the
-// request's [Owner]. The dispatcher keeps no session state. Because it sees the latency of all requests, it also
-// detects congested nodes (docs/internals/overload.md).
+// names migrate. Package core starts a [Request], and the [Dispatcher] retries the request and reports the outcome to
+// the request's [Owner]. The dispatcher keeps no session state. Because the dispatcher sees the latency of all
+// requests, it also detects congested nodes (docs/internals/overload.md).
 //
-// Like package core, which defines the invariants G1 to G15 cited here, it is deterministic and not safe for concurrent
-// use.
+// Like package core, which defines the invariants G1 to G15 cited here, this package is deterministic and not safe for
+// concurrent use.
 //
 // # Retries
 //
 // Each shard lists its outstanding requests in the order in which they were started. A request is either in flight at
 // one node or parked, that is, waiting to be sent. Requests are sent while the shard's leader is known and connected
-// and no backoff is running. When a new leader becomes known, it gets all requests that are not already in flight
-// there, in list order. For example, if node 1 fails with request a in flight, and b starts during the election, then
-// the new leader gets a and then b.
+// and no backoff is running. When a new leader becomes known, the dispatcher sends it all requests that are not already
+// in flight at that node, in list order. For example, if node 1 fails with request a in flight, and b starts during the
+// election, then the new leader gets a and then b.
 //
 // Two rules keep one account from delaying the others. If a node rejects a request for lack of room, only the requests
-// of that account back off. And an account may have only [Window] unanswered commands at a node, so that its further
-// ones wait in the gateway instead of in the node's queues.
+// of that account back off. And an account may have only [Window] unanswered commands at a node, so that the account's
+// further commands wait in the gateway instead of in the node's queues.
 //
 // Each attempt has a fresh ID, and responses to earlier attempts are ignored. Resending is safe because requests are
 // idempotent. The exception is a ForceRelease without a fencing token, whose second copy could release the next holder.
-// It is not resent if an attempt may have been applied.
+// Such a ForceRelease is not resent if an attempt may have been applied.
 //
 // # Migrations
 //
