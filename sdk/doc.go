@@ -32,18 +32,19 @@
 //
 //	grant, err := client.TryLock(ctx, "cache/home", mortise.WithTier(mortise.Fast))
 //
-// A [Fast] lock is exclusive, has its own TTL ([WithLockTTL]) and is not fenced. A failover or a migration drops it,
-// and another client can acquire it before the holder's next renewal reports the loss. Lock waits by polling, so
-// waiters are not ordered. A strict acquire never falls back to the fast tier. Names that an admin has made
-// strict-only fail with [ErrStrictOnly]. Package redislock lets fast locks bypass the gateways.
+// A [Fast] lock is exclusive, has its own TTL ([WithLockTTL]) and is not fenced. A failover or a migration drops the
+// lock, and another client can acquire it before the holder's next renewal reports the loss. Lock waits by polling, so
+// waiters are not ordered. A strict acquire never falls back to the fast tier. Names that an admin has made strict-only
+// fail with [ErrStrictOnly]. Package redislock lets fast locks bypass the gateways.
 //
 // # Fencing
 //
 // A process can pause at any instruction, for example in a stopped container. If the pause outlasts its
-// lease, its next write may happen while another client holds the lock. Only the protected resource can
-// prevent that, by rejecting any [Token] lower than the highest it has seen. Package
-// [github.com/mortise-lock/mortise/sdk/fence] implements this for SQL databases and HTTP services. For a
-// resource that cannot check tokens, send a key from package idem; failing that, [WithLockDelay] reduces the risk.
+// lease, its next write may happen while another client holds the lock. Only the protected resource can prevent that
+// write, by rejecting any [Token] lower than the highest token that it has seen. Package
+// [github.com/mortise-lock/mortise/sdk/fence] implements this check for SQL databases and HTTP services. For a resource
+// that cannot check tokens, send an idempotency key from package idem. If the resource supports neither tokens nor
+// keys, [WithLockDelay] reduces the risk.
 //
 // Tokens are comparable only within one lock name. Concurrent holders of a shared or counted lock have
 // different tokens, so among them a lower token does not indicate a stale holder.
@@ -60,11 +61,11 @@
 // # Outages
 //
 // By default, an outage that outlasts a lease loses the lock. With [WithMaxSuspend] the work pauses instead, and with
-// [WithContinueFenced] it continues.
+// [WithContinueFenced] the work continues.
 //
 // # Sessions
 //
-// Every grant belongs to a [Session], which renews its lease: the client's default session, or one from
+// Every grant belongs to a [Session], which renews its lease: the client's default session, or a session from
 // [Client.NewSession]. A session survives an outage. Its grants are lost or suspended at their deadlines, and its
 // blocked acquires continue when the cluster is reachable again.
 //
@@ -76,8 +77,8 @@
 // # Panics in callbacks
 //
 // A panic in a hook, a [WithOnSuspect] function, the logger, the credentials or the fast backend is recovered and
-// written to the standard logger; in the last two it fails one attempt. A panic in a function of [Grant.Do],
-// [Candidate] or [WithOnQueued] is not recovered.
+// written to the standard logger. A panic in the credentials or the fast backend also fails the attempt that caused the
+// call. A panic in a function of [Grant.Do], [Candidate] or [WithOnQueued] is not recovered.
 //
 // # Overload
 //

@@ -32,10 +32,12 @@ type stream struct {
 	id      StreamID
 	// timer starts the dial, and then drops the stream one timeout after silentSince.
 	timer timer
-	// If awaited is set, silentSince is the earliest time at which a request after the latest frame stops blocking.
-	// Otherwise it is the time of that frame.
+	// silentSince is when the stream began to wait for a reply or, if no reply is due, when the last frame arrived. The
+	// gateway may block some requests, such as a queued acquire. The wait for the reply to such a request begins only
+	// when the time for which it may block has passed, so silentSince can be in the future.
 	silentSince Time
-	awaited     bool
+	// awaited is set if the gateway owes a reply to the dial, or to a request that was sent after the last frame.
+	awaited bool
 	// blockedUntil is the latest end of a request's wait. The stream does not count as unused before then.
 	blockedUntil Time
 

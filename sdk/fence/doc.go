@@ -13,14 +13,15 @@
 //
 // [Table.Check] locks the resource's row (in SQLite, the database) until the transaction ends. A stale holder
 // therefore either commits before the new holder's check or is rejected. Equal tokens are accepted, so a
-// holder can write repeatedly. A read on which a write depends must also follow a check.
+// holder can write repeatedly. A read on which a write depends must also come after a check, because a stale holder
+// could otherwise still change the data that was read.
 //
 // For a resource behind an HTTP service, [Guard] applies the same table to requests.
 //
 // Only exclusive locks can be fenced, because concurrent holders of a shared or counted lock have different
 // tokens. Tokens of different locks are not comparable, so a resource must always be protected by the same
-// lock name. Locks of the fast tier cannot be fenced: [Table.Tx] rejects their grants, and their tokens must not be
-// passed to [Table.Check] or [Where].
+// lock name. Locks of the fast tier cannot be fenced: [Table.Tx] rejects the grants of fast locks, and their tokens
+// must not be passed to [Table.Check] or [Where].
 //
 // The package uses database/sql and imports no driver. Create the table with [Table.DDL] in a schema
 // migration.

@@ -2,12 +2,12 @@
 //
 //	req.Header.Set("Idempotency-Key", idem.Key("payout", invoice.ID))
 //
-// A holder that pauses past its lease may still send its request after the next holder has sent the same one. The
-// resource can discard the duplicate only if both carry the same key. A key must therefore depend only on the work
-// item: never on the fencing token, the client name, the attempt number or the time.
+// A holder that pauses past its lease may still send its request after the next holder has sent the same request. The
+// resource can discard the duplicate only if both requests carry the same key. A key must therefore depend only on the
+// work item: never on the fencing token, the client name, the attempt number or the time.
 //
 // The resource does the deduplication, and only for as long as it retains the key. Record completed work in your own
-// store, so that it is not sent again after that period.
+// store, so that the work is not sent again after the resource has forgotten the key.
 package idem
 
 import (

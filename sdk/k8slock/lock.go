@@ -2,15 +2,17 @@
 // controller has one leader across Kubernetes clusters. Pass a [Lock] as LeaderElectionConfig.Lock, or as the option
 // LeaderElectionResourceLockInterface of controller-runtime. Coordinated leader election is not supported.
 //
-// As with a Lease, a leader outlasts an outage that is shorter than RenewDeadline, and no other replica leads until
-// LeaseDuration after its last renewal, unless it steps down with ReleaseOnCancel. LeaseDuration must be 1 s to 9 min.
+// As with a Lease, a leader keeps leading through an outage that is shorter than RenewDeadline. No other replica leads
+// until LeaseDuration has passed since the leader's last renewal, unless the leader steps down with ReleaseOnCancel.
+// LeaseDuration must be 1 s to 9 min.
 //
-// The lock uses a session of its own, whose TTL exceeds LeaseDuration by the time between two renewals: 26 s for the
-// usual 15 s, and at most 5% plus 11 s. A crashed leader is replaced within that TTL, even if it restarts with the same
-// identity, and a max_ttl quota must allow it.
+// The lock uses a session of its own, whose TTL is LeaseDuration plus the time between two renewals and a margin. The
+// TTL is 26 s for the usual LeaseDuration of 15 s, and never exceeds LeaseDuration by more than 5% plus 11 s. A crashed
+// leader is replaced within that TTL, even if the leader restarts with the same identity. If the client has a max_ttl
+// quota, the quota must allow that TTL.
 //
 // After a process pause, client-go does not notice for up to RenewDeadline that it has lost the lock. Wrap the work in
-// [Lock.Lead] to stop it at once, and pass the grant's fencing token to the resources that it writes.
+// [Lock.Lead] so that the work stops at once, and pass the grant's fencing token to the resources that the work writes.
 package k8slock
 
 import (

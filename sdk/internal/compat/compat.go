@@ -1,4 +1,5 @@
-// Package compat has the additions to the standard library that the SDK uses, but that its oldest Go version lacks.
+// Package compat has the additions to the standard library that the SDK uses, but that are missing from the oldest Go
+// version that the SDK supports.
 package compat
 
 import (

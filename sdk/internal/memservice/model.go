@@ -3,7 +3,7 @@
 // time as an argument, so tests control its clock.
 //
 // Applications should use package mortisetest. This package exposes the wire protocol, and is separate so that the
-// SDK's own packages can be tested against it without an import cycle. Its API may change at any time.
+// SDK's own packages can be tested against it without an import cycle. This package's API may change at any time.
 package memservice
 
 import (
