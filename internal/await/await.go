@@ -1,4 +1,5 @@
-// Package await has the waits that the goroutines of servers and tools share. Each ends with its context.
+// Package await has the functions with which the goroutines of servers and tools wait for a time or an event. Every
+// function that blocks returns when its context ends.
 //
 // Waking an idle process costs more than most periodic tasks do. All of a process's periodic tasks therefore count
 // their intervals from one origin, so that they run in the same wakeup. A server's intervals should be multiples of

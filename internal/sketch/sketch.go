@@ -2,11 +2,11 @@
 // concurrent use.
 //
 // It implements Space-Saving (Metwally, Agrawal and El Abbadi, 2005): a fixed number of names is counted, and
-// a new name evicts the one with the lowest count and inherits that count as its error bound.
+// a new name evicts the name with the lowest count and inherits that count as its error bound.
 //
 //   - SK1. Count-Error <= true count <= Count for every listed name.
 //   - SK2. An unlisted name has a true count of at most Missing.
-//   - SK3. For a single stream, Missing <= Total/size, so any more frequent name is listed.
+//   - SK3. For a single stream, Missing <= Total/size, so every name that occurs more than Total/size times is listed.
 //
 // SK1 and SK2 also hold for merged sketches.
 package sketch

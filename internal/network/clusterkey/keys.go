@@ -1,8 +1,9 @@
 // Package clusterkey handles the shared secret that encrypts gossip and signs session tokens, and its rotation.
 //
-// A server has one primary key, with which it encrypts and signs, and accepts all of its keys. A rotation has three
-// steps, each of which must reach all servers before the next: add a staged key; make it primary, which retires the
-// previous one; remove the retired key. Servers that are at most one step apart accept each other's primary keys.
+// A server encrypts and signs with one primary key, but accepts messages and tokens under any of its keys. A rotation
+// has three steps, and each step must reach all servers before the next begins. First, a new key is added as a staged
+// key. Second, the staged key becomes primary, and the previous primary key becomes a retired key. Third, the retired
+// key is removed. Servers that are at most one step apart accept each other's primary keys.
 //
 // A key file has one key per line, after its role. A key without a role is primary. Empty lines and lines that start
 // with # are ignored.

@@ -1,21 +1,23 @@
 // Package connlimit keeps one caller from using up a listener's connections, the memory in which their requests and
-// responses are buffered, or the process's CPU time. Limits in request handlers cannot do that: a client can open
-// connections and send nothing, send requests and never read the responses, or send what no handler ever sees.
+// responses are buffered, or the process's CPU time. Limits in request handlers cannot protect those resources, because
+// a client can open connections and send nothing, send requests and never read the responses, or send data that never
+// reaches a handler, such as pings.
 //
-// A new connection is unidentified, and is charged to its source address. Once the server knows the caller, it names
-// the connection's account with [Identify]. Package share determines how many connections and bytes an account may use;
-// one account alone gets four fifths. When an account exceeds its share, the [Limiter] closes a connection of whichever
-// account uses the most. Closing is the only remedy, because neither gRPC nor net/http can drop a queued response.
+// A new connection is unidentified, and is charged to its source address. Once the server knows the caller, the server
+// names the connection's account with [Identify]. Package share determines how many connections and bytes an account
+// may use; an account that is alone on the listener may use four fifths of each limit. When an account exceeds its
+// share, the [Limiter] closes a connection of whichever account uses the most. Closing is the only remedy, because
+// neither gRPC nor net/http can drop a queued response.
 //
 // CPU time is divided among the same accounts by a [Gate], which delays reads and closes nothing.
 //
 // # Invariants
 //
-//   - Unidentified connections never cause an identified one to be closed, so a caller without credentials cannot
-//     displace others. They have a separate budget of bytes, and can use only the part of the connection limit that
-//     identified ones leave free.
-//   - A connection that buffers at most freeBytes is never closed for its buffers, and counting them takes no shared
-//     lock.
+//   - Unidentified connections never cause an identified connection to be closed, so a caller without credentials
+//     cannot displace other callers. Unidentified connections have a separate budget of bytes, and can use only the
+//     part of the connection limit that identified connections leave free.
+//   - A connection that buffers at most freeBytes is never closed for its buffers, and counting those bytes takes no
+//     shared lock.
 //   - Whatever a peer makes the server buffer is charged before the server reads more, and stays charged until it has
-//     been consumed or written. Charges are estimates, so the heap can be a small multiple of them.
+//     been consumed or written. Charges are estimates, so the heap can be a small multiple of the charged bytes.
 package connlimit

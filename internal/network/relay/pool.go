@@ -1,5 +1,5 @@
 // Package relay connects a gateway or node to the nodes of its cluster, and keeps calls working when the link to a node
-// fails: it then sends them through another node. Package peertable decides when. See
+// fails, by sending the calls through another node. Package peertable decides when a relay is used. See
 // docs/internals/failed-links.md.
 package relay
 

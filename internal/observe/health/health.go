@@ -1,9 +1,10 @@
 // Package health evaluates a cluster's health from the placement map and the status that each node reports. The
 // CLI and the metrics only display its result.
 //
-// The evaluation is a pure function and needs no quorum. It errs towards the worse state: a voter counts only if
-// both its leader and its own node confirm that it is up to date. One sample cannot show that a link works, so links
-// are judged by the standing that their two ends have recorded. Package stoprule uses the same judgement.
+// The evaluation is a pure function and needs no quorum. In doubt it reports the worse state: a voter counts only if
+// both the shard's leader and the voter's own node confirm that the voter is up to date. One sample cannot show that a
+// link works reliably, so a link is judged by its standing, which both of its ends derive from their recent probes.
+// Package stoprule judges voters and links in the same way.
 package health
 
 import (

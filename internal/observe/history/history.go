@@ -1,5 +1,5 @@
 // Package history keeps the last hour of a cluster's activity in memory: rates, latencies, the load of each shard and
-// lost holds. It derives them from successive samples of the cluster's status, so it needs no quorum.
+// lost holds. It derives these figures from successive samples of the cluster's status, so it needs no quorum.
 //
 // Memory is bounded by MaxAge, by the rate of samples and by maxLosses. At one sample every 5 s, an hour takes about
 // 0.5 MB, plus 40 KB for each node and 6 KB for each busy shard.

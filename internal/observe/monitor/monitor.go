@@ -1,9 +1,9 @@
-// Package monitor tells admins and teams what each team does to a server: it exports metrics per team, logs lost locks,
-// and reports the shared resources that are full. The node and the gateway of a process share one Monitor.
+// Package monitor tells admins and teams how each team uses a server: it exports metrics per team, logs lost locks, and
+// reports the shared resources that are full. The node and the gateway of a process share one Monitor.
 //
-// A team is an identity of the access policy, a client that a quota names, or a prefix that has a quota. Only these are
-// label values, so no caller can create a series. The series of a team start at zero when the settings first name it,
-// and are removed with it.
+// A team is an identity of the access policy, a client that a quota names, or a prefix that has a quota. Only the names
+// of teams are used as label values, so a caller cannot create a time series by inventing a name. The series of a team
+// start at zero when the settings first name the team, and are removed when the settings no longer name it.
 package monitor
 
 import (

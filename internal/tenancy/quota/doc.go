@@ -3,11 +3,13 @@
 // bounds.
 //
 //   - Table resolves the configured quotas to the Limits of one Subject.
-//   - Bucket is the rate limiter of all scopes. A lock's bucket is at its shard's leader, which sees all its acquires.
+//   - Bucket is the rate limiter for clients, locks and prefixes alike. A lock's bucket is at the leader of the lock's
+//     shard, because that leader sees all acquires of the lock.
 //   - Meter enforces the quotas of clients and prefixes at a gateway, without a round trip.
 //   - Ledger, at a node, sums the reports of all gateways. Each Meter exchanges a report with the ledgers once per
 //     SyncInterval. Several nodes keep a ledger independently, so there is no leader and no persistent state.
 //
-// Shards count holds and waits, but do not know a session that has none. Meters therefore report the sessions that make
-// calls, and a ledger counts their union.
+// Shards count holds and waits, but a shard does not know of a session that has neither. To count sessions, each meter
+// therefore reports the sessions that make calls at its gateway, and a ledger counts the distinct sessions in all
+// reports.
 package quota

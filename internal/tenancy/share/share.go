@@ -2,9 +2,10 @@
 //
 // An account may grow only while its use is at most Ratio times what is still free. This is the dynamic threshold of
 // Choudhury and Hahne (IEEE/ACM Transactions on Networking, 1998). One account can take four fifths of an otherwise
-// idle resource, and n greedy accounts together leave about 1/(4n+1) of it, so a modest account always finds room.
+// idle resource, and n greedy accounts together leave about 1/(4n+1) of it, so an account that needs little always
+// finds room.
 //
-// It is exported for the servers and has no compatibility guarantee.
+// The package is only for the servers, and has no compatibility guarantee.
 package share
 
 import "cmp"
