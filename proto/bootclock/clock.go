@@ -1,5 +1,6 @@
 // Package bootclock reads the monotonic clock on which nodes and gateways measure leases and frame timestamps. Unlike
-// Go's monotonic clock it advances while the host is suspended, so a frame delayed by a suspension is seen as stale.
+// Go's monotonic clock, this clock advances while the host is suspended, so a frame delayed by a suspension is seen as
+// stale.
 package bootclock
 
 import (

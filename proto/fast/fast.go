@@ -1,5 +1,5 @@
 // Package fast defines the operations of the best-effort fast tier, and the interface of a store that executes them.
-// The SDK and the gateway both use it. See docs/internals/fast-tier.md.
+// The SDK and the gateway both use the package. See docs/internals/fast-tier.md.
 package fast
 
 import (

@@ -1,5 +1,5 @@
 // Package strictonly matches lock names against strict-only patterns, which bar names from the fast tier. Gateways and
-// the SDK share it, so that both reject the same names with the same error.
+// the SDK share the package, so that both reject the same names with the same error.
 //
 // A pattern matches a whole name. The only special character is *, which matches any bytes, including slashes.
 package strictonly

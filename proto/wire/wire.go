@@ -1,11 +1,13 @@
-// Package wire encodes and decodes the frames of session streams and node streams without reflection. The protobuf
-// library spends most of its time on such frames in oneofs, and allocates each nested message separately.
+// Package wire encodes and decodes the frames of the streams of clients and nodes without reflection. The protobuf
+// library is slower for these frames: it spends most of its time on their oneofs, and allocates each nested message
+// separately.
 //
-// A Message lists its fields once, for both directions, in the order in which the library writes them: by number, with
-// oneofs last. The output is the library's, byte for byte. A message that does not fit its list, because it has
-// another oneof case or, when decoding, an unknown field or another field order, is passed to the library. The result
-// of decoding is therefore also the library's, including the rejection of invalid UTF-8. In both directions, unknown
-// fields are discarded, except as a Keeper requests.
+// A Message lists its fields once, for both encoding and decoding, in the order in which the library writes the fields:
+// by number, with oneofs last. The encoding is identical to the library's, byte for byte. A message that does not fit
+// its field list is passed to the library. That happens if the message has a oneof case that the list lacks or, when
+// decoding, an unknown field or another order of fields. Decoding therefore also gives the same result as the library,
+// including the rejection of invalid UTF-8. Both encoding and decoding discard unknown fields, except that decoding
+// keeps those that a Keeper asks for.
 //
 // The package is not intended for applications.
 package wire
