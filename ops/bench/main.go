@@ -1,10 +1,11 @@
-// Command bench compares Mortise with etcd, ZooKeeper, Redis, PostgreSQL, a floor and other builds of itself, and
-// measures how it scales with its nodes. It implements `make bench` and `make bench-docs`, and needs Linux. README.md
-// describes the method.
+// Command bench compares Mortise with etcd, ZooKeeper, Redis, PostgreSQL and other builds of Mortise, and measures how
+// Mortise scales with the number of nodes. The comparison also includes the floor, a minimal replicated server that
+// shows what gRPC and the syncs alone cost. The command implements `make bench` and `make bench-docs`, and needs Linux.
+// README.md describes the method.
 //
-// A row is one table of the comparison, and consists of trials: a system under one load. Each round measures every
-// trial once, which yields a sample. A row's samples are saved as one JSON file, and tables and charts are derived from
-// those files alone.
+// A row is one table of the comparison, and consists of trials. A trial is one system under one load. Each round
+// measures every trial once, which yields a sample. A row's samples are saved as one JSON file, and tables and charts
+// are derived from those files alone.
 //
 // The command is a separate module, so that users of the SDK do not inherit the clients of the other systems.
 package main

@@ -1,4 +1,5 @@
-// Command cron runs a job once per period, on whichever of many hosts is first. See docs/use/examples.md.
+// Command cron runs a job once per period, on whichever of many hosts acquires the lock first. See
+// docs/use/examples.md.
 package main
 
 import (

@@ -1,8 +1,9 @@
 // Package gctuner schedules the garbage collections of a latency-sensitive process.
 //
 // By default the runtime starts a collection just before the heap reaches its goal, and makes allocating goroutines
-// assist if it falls behind. On a saturated machine that can stall a Raft worker and delay its heartbeats.
-// The tuner starts each collection halfway to the goal, so that the background workers have time to finish it.
+// assist if the collection falls behind. On a saturated machine, assisting can stall a Raft worker and delay its
+// heartbeats. The tuner starts each collection halfway to the goal, so that the background workers have time to finish
+// the collection.
 package gctuner
 
 import (

@@ -1,5 +1,5 @@
-// Package memory finds the memory limit of a server's process, passes it to the Go runtime, and measures how close the
-// process is to it. docs/operate/operations.md describes the thresholds for users.
+// Package memory finds the memory limit of a server's process, passes the limit to the Go runtime, and measures how
+// close the process is to the limit. docs/operate/operations.md describes the thresholds for users.
 package memory
 
 import (

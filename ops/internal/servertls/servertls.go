@@ -1,14 +1,17 @@
-// Package servertls provides the TLS configurations of a node or gateway, from files that can change while it runs.
+// Package servertls provides the TLS configurations of a node or gateway, from files that can change while the server
+// runs.
 //
 // Invariants:
 //
 //  1. Every handshake uses one validated version of all files. An invalid version is never used.
 //  2. A peer's certificate chains to the peer CAs, is valid for both server and client authentication, and has one of
-//     the peer names. Both ends check this; neither checks the address, so nodes can change addresses.
-//  3. Sessions are never resumed, so every connection is verified against the current CAs.
+//     the peer names. Both ends of a connection check these conditions. Neither end checks the address, so nodes can
+//     change addresses.
+//  3. TLS sessions are never resumed, so every connection is verified against the current CAs.
 //  4. An accepted connection is closed once the CA of its certificate is no longer trusted.
-//  5. A peer whose key the policy revokes fails handshakes, and its accepted connections are closed. Clients are left
-//     to the gateway, which can tell them the reason.
+//  5. A peer whose key the policy revokes fails handshakes, and its accepted connections are closed. A client with a
+//     revoked key still passes the handshake. The gateway rejects its calls instead, because the gateway can tell the
+//     client the reason.
 package servertls
 
 import (

@@ -8,25 +8,28 @@
 //	    └── command  with its descendants: the job
 //
 // The command stays in the supervisor's process group, as it does under flock(1), so terminal access, pipelines and
-// job control need no help from this package. The job is identified by ancestry instead. On Linux the guard is a
-// child subreaper, so no process can leave the job. On macOS the process table is polled, which misses a process
-// that is started and orphaned between two polls.
+// job control need no help from this package. The job therefore has no process group of its own, and its processes are
+// identified as the descendants of the guard. On Linux the guard is a child subreaper, so no process can leave the job.
+// On macOS the process table is polled, which misses a process that is started and orphaned between two polls.
 //
-// A signal to that group must not stop or kill the guard, but the guard can leave the group only after its child has
-// inherited it. The child therefore begins as a launcher, which executes the command once the guard has left.
+// A signal to the supervisor's process group must not stop or kill the guard, so the guard has to leave that group. But
+// the command inherits its group from the guard, so the guard can leave only after it has started its child. The child
+// therefore begins as a launcher, which waits until the guard has left the group and then executes the command.
 //
-// The guard, the witness and the launcher are the running program executed again; this package's init function takes
-// them over.
+// The guard, the witness and the launcher are new processes of the same executable as the supervisor. This package's
+// init function recognizes them, and runs their code instead of main.
 //
 // # Who gets a signal
 //
 // A program such as a prefork server stops its children itself, and lets them finish their work first. Except for KILL
 // and CONT, this package therefore signals no process whose parent is a running member of the job. A forwarded signal
-// goes to the command, as it would without a supervisor, and to the orphans only after the command has exited. The
-// TERM that stops the job goes to both, and to each further orphan when its parent has exited.
+// goes to the command, as it would without a supervisor, and reaches the orphans only after the command has exited. An
+// orphan here is a process of the job whose parent has exited. The TERM that stops the job goes to both the command and
+// the orphans, and to each further orphan when its parent has exited.
 //
-// A signal to the supervisor's process group is not forwarded to that group's members; see witness. A sender that
-// signals each process separately, like systemd by default, cannot be recognized, so the command gets its signal twice.
+// A signal to the supervisor's process group is not forwarded to that group's members, because they have already
+// received it; see witness. Some senders, like systemd by default, signal each process separately. Such a signal cannot
+// be told from a signal to the supervisor alone, so the command then gets the signal twice.
 //
 // # Stopping the job
 //
@@ -36,26 +39,29 @@
 //	deadline - grace   TERM to the command and the orphans, unless a renewal moved the deadline
 //	deadline - 50 ms   KILL to the whole job (earlier on a host with many processes)
 //
-// A lease lost early means TERM at once and KILL after the grace period or at the deadline, whichever comes first.
-// A deadline that has already passed, for example after a suspend, means KILL at once.
+// If the lease is lost before its deadline, TERM is sent at once, and KILL follows after the grace period or at the
+// deadline, whichever comes first. If the deadline has already passed, for example after a host suspend, KILL is sent
+// at once.
 //
 // # Pausing the job
 //
-// With Options.MaxSuspend, the guard pauses the job instead of the first TERM, and continues it when the supervisor
-// sends a later deadline. A paused job never gets a grace period: a loss, an interrupt, MaxHold or the death of the
-// supervisor kills it.
+// With Options.MaxSuspend, the guard pauses the job instead of sending the first TERM, and continues the job when the
+// supervisor sends a later deadline. A paused job never gets a grace period: a loss, an interrupt, MaxHold or the death
+// of the supervisor kills it.
 //
-// The guard pauses threads by attaching to them with ptrace(2). STOP would not do, because any CONT undoes it: that of
-// a shell's fg, or the one that the kernel sends to a process group when the supervisor's death orphans it. A tracee
-// stays stopped, its parent sees no change, and the kernel kills it if the guard dies. If a process cannot be traced,
-// for example because it is setuid, the job is stopped as without MaxSuspend.
+// The guard pauses threads by attaching to them with ptrace(2). A STOP signal would not suffice, because any CONT
+// undoes it. A shell's fg sends CONT, and so does the kernel when the supervisor's death orphans the process group. A
+// tracee stays stopped, its parent sees no change, and the kernel kills it if the guard dies. If a process cannot be
+// traced, for example because it is setuid, the job is terminated as it would be without MaxSuspend.
 //
-// A nested job runs only while both leases allow it. Its guard is not paused, and whichever guard comes second sends
-// STOP, because a thread has only one tracer.
+// If the job itself runs `mortise lock run`, the inner job runs only while both leases allow it. The outer guard does
+// not pause the inner guard. A thread can have only one tracer, so if both guards pause the inner job, the second guard
+// sends STOP instead of attaching.
 //
 // # Processes that outlive the command
 //
-// If the command exits on its own, remaining processes are assumed to be daemons: Run warns and returns. If it was
-// interrupted, they are unfinished work: Run waits for them, and after each grace period sends TERM to the orphans
-// that have not yet received it. They are killed only when the lease or MaxHold ends.
+// If the command exits on its own, remaining processes are assumed to be daemons: Run warns and returns. If the command
+// was interrupted, the remaining processes are unfinished work: Run waits for them, and after each grace period sends
+// TERM to the orphans that have not yet received a TERM. The remaining processes are killed only when the lease or
+// MaxHold ends.
 package supervise

@@ -1,17 +1,18 @@
-// Package machine decides whether a lost lease fails a test that fills the machine.
+// Package machine decides whether a lost lease fails a test that uses all of the machine's CPUs.
 //
 // Such a test calls [Watch], and reports its losses with [LostLeasef]. A loss fails the test unless the test was
 // starved before the loss. The test is starved if either condition holds:
 //
 //   - For 5 s, under 10% of the machine's CPU time was idle, and at least 25% was foreign. Foreign time is steal time,
 //     and the time of processes that do not descend from the test binary. The time of kernel threads is never foreign,
-//     because they may work for the test. The time of foreign processes at nice 19 or SCHED_IDLE counts as idle,
-//     if they are in the test's session.
+//     because they may work for the test. The time of foreign processes at nice 19 or SCHED_IDLE counts as idle if
+//     those processes are in the test's Unix session, because Linux makes them yield only to processes of the same
+//     session.
 //   - A timer of the test binary was 3 s late, and no CPU did any work for that long.
 //
 // A starved test that has lost a lease continues, and is then skipped with a message that begins with "inconclusive: ".
 // The test must be run again, and must pass. Starvation excuses nothing else, so a violation of P1 to P9 always fails.
-// In doubt the loss fails too: time that cannot be attributed is not foreign, and without /proc no test is starved.
+// In doubt, a loss fails the test: time that cannot be attributed is not foreign, and without /proc no test is starved.
 package machine
 
 import (

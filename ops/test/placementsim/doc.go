@@ -8,11 +8,13 @@
 // Violations of these invariants are recorded in Result.Violations:
 //
 //   - S1. The map lists every member of every group on the right node.
-//   - S2. No shard's zone spread is worse than at the start, or than after its last move while nodes were dead.
-//     Periods with an even number of voters are exempt and counted separately.
+//   - S2. No shard's zone spread is worse than it was at the start. If the shard was moved while nodes were dead, its
+//     spread after the last such move is the baseline instead. Periods with an even number of voters are exempt and
+//     counted separately.
 //   - S3. A migration's destination owns all names that the map assigns to it.
-//   - S4. A shard receives names only if it has at least three voters, as many as the source, or its region's
-//     target count.
-//   - S5. While the map has three regions, no conf change costs a shard its survival of the loss of a region, and
-//     such a shard receives no names before it has gained that.
+//   - S4. A shard receives names only if its number of voters has reached one of these values: three, the source's
+//     number of voters, or the target count of its region.
+//   - S5. While the map has three regions, a shard that can survive the loss of a region does not lose that ability
+//     through a conf change. A shard with that survival goal receives no names until its voters are spread so that it
+//     meets the goal.
 package placementsim

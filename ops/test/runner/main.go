@@ -2,14 +2,14 @@
 
 // Command runner runs the suites of ops/test/suites.sh for `make qualify` and `make search`.
 //
-// Both commands run two lanes of suites at once. The suites of the foreground lane depend on real time. The suites of
-// the background lane do not, and get only the CPU time that the foreground leaves.
+// Both commands run two sequences of suites at once, called lanes. The suites of the foreground lane depend on real
+// time. The suites of the background lane do not, so they get only the CPU time that the foreground lane leaves unused.
 //
 // A suite passes if its script succeeds and no test is skipped, because a skipped test has verified nothing. If the
 // only skipped tests are inconclusive (see package machine), the suite runs a second time, and must then pass.
 //
-// Each failure is saved in .cache/failures, with its commit and the commands that replay it. It is open until somebody
-// deletes that file. A commit with an open failure does not qualify, even if the suite has since passed.
+// Each failure is saved in .cache/failures, with its commit and the commands that replay it. A failure is open until
+// somebody deletes that file. A commit with an open failure does not qualify, even if the suite has since passed.
 package main
 
 import (

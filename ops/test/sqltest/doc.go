@@ -1,6 +1,6 @@
 // Package sqltest runs temporary PostgreSQL and MariaDB servers for the tests of package fence and of the examples. It
 // needs a Unix system, and is not intended for applications.
 //
-// A server starts on first use, on a free loopback port and without authentication. If it is not installed, the test is
-// skipped. TestMain must stop it.
+// A server starts on first use, on a free loopback port and without authentication. If the database is not installed,
+// the test is skipped. TestMain must stop the server.
 package sqltest
