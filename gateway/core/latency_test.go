@@ -237,8 +237,8 @@ func TestRemoteRenewals(t *testing.T) {
 	}
 }
 
-// TestAttachRenewsRemoteLeases checks that the first renewal on a new stream takes one round trip, and no request.
-func TestAttachRenewsRemoteLeases(t *testing.T) {
+// TestNewStreamRenewsRemoteLeases checks that the first renewal on a new stream takes one round trip, and no request.
+func TestNewStreamRenewsRemoteLeases(t *testing.T) {
 	for _, latency := range latencies {
 		l := newWan(newSim(1, 2, 3), uniformLatency(3, latency))
 		l.start()

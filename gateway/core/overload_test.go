@@ -144,9 +144,9 @@ func TestRetryDelayFollowsRejections(t *testing.T) {
 	}
 }
 
-// A session that attaches under load must not depend on an unreachable shard: its other tags are renewed promptly,
+// A session on a new stream must not depend on an unreachable shard under load: its other tags are renewed promptly,
 // since their leases may be nearly over, and closing it involves only the listed shards.
-func TestAttachUnderLoad(t *testing.T) {
+func TestNewStreamUnderLoad(t *testing.T) {
 	w, _ := newCluster(3)
 	a, load := w.open(1), w.open(2)
 	reachable := a.hold(t, nameIn(w, 1))

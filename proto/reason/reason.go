@@ -71,7 +71,7 @@ const (
 	PolicyLockout = "POLICY_LOCKOUT"
 )
 
-// Reasons that end a session stream.
+// Reasons that end the stream of a client.
 const (
 	// Protocol means that the client violated the stream protocol.
 	Protocol = "PROTOCOL"

@@ -181,7 +181,7 @@ func TestFindings(t *testing.T) {
 		}, "warning client-throttled: quota usage"},
 		{"full resource of a gateway", func(f *fixture) {
 			f.gateway(&placementv1.GatewayStatus{FullResources: []*placementv1.FullResource{
-				{Resource: "gateway_ops", Account: "a"}, {Resource: "inbox", AgeMs: 60_000},
+				{Resource: "gateway_calls", Account: "a"}, {Resource: "inbox", AgeMs: 60_000},
 			}})
 		}, "warning resource-full: hot clients"},
 		{"remote clients", func(f *fixture) { f.suggest("", 5) }, `warning wrong-home-region: pin set "" us --wait`},

@@ -97,7 +97,7 @@ func (p *Pool[K]) Largest() (account K, used int64) {
 
 // Sample describes a resource for metrics and diagnosis.
 type Sample struct {
-	// Resource is a constant, such as "gateway_ops". Several pools, such as one per shard, may have the same.
+	// Resource is a constant, such as "gateway_calls". Several pools, such as one per shard, may have the same.
 	Resource string
 	// Used and Capacity are in the resource's unit.
 	Used, Capacity int64

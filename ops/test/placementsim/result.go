@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"math"
 	"slices"
-	"time"
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/placement"
@@ -15,10 +14,8 @@ type Result struct {
 	// Transfers counts completed leadership transfers. Moves and Migrations count started replica moves and
 	// migrations.
 	Transfers, Moves, Migrations int
-	// SaturatedSeconds counts the seconds in which any node had more work than it can do, and LastSaturated is the
-	// last of them.
+	// SaturatedSeconds counts the seconds in which any node had more work than it can do.
 	SaturatedSeconds int
-	LastSaturated    time.Duration
 	// LeaderlessSeconds counts shard-seconds without a leader.
 	LeaderlessSeconds int
 	// DownVoterSeconds counts voter-seconds on nodes that are down.
@@ -53,7 +50,7 @@ func (c *Cluster) LeadingNodes() int {
 func (c *Cluster) measure() {
 	r := &c.Result
 	if slices.ContainsFunc(c.Map().Nodes, func(n *placementv1.Node) bool { return c.nodes[n.Id].demand > 1 }) {
-		r.SaturatedSeconds, r.LastSaturated = r.SaturatedSeconds+1, c.now
+		r.SaturatedSeconds++
 	}
 	for _, g := range c.groups {
 		if g.removed {

@@ -55,7 +55,7 @@ function batches<T>(items: Iterable<T>, encoded: (item: T) => unknown): T[][] {
   return result;
 }
 
-/** A unary session. It closes itself after one TTL without use. */
+/** A session, which closes itself after one TTL without use. */
 export class Session extends Lease {
   /** The session takes no new acquires (H8). */
   retired = false;

@@ -60,7 +60,7 @@ class _Acquire:
 
 
 class Session(Lease):
-    """A unary session. It closes itself after one TTL without use."""
+    """A session, which closes itself after one TTL without use."""
 
     priority = Priority.SESSION
 

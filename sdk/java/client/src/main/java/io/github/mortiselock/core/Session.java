@@ -20,7 +20,7 @@ import java.util.Map;
 import java.util.Set;
 import java.util.function.Consumer;
 
-/** A unary session, which renews its holds and waits by tag. It closes itself after one TTL without use. */
+/** A session, which renews its holds and waits by tag. It closes itself after one TTL without use. */
 final class Session extends Lease {
     private enum State {
         /** The acquire is in flight, waits or holds. No other state is renewed. */
