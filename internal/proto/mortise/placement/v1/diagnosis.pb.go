@@ -1320,7 +1320,7 @@ type GatewayStatus struct {
 	FailedLinks   []*Link          `protobuf:"bytes,11,rep,name=failed_links,json=failedLinks,proto3" json:"failed_links,omitempty"`
 	FullResources []*FullResource  `protobuf:"bytes,18,rep,name=full_resources,json=fullResources,proto3" json:"full_resources,omitempty"`
 	Resources     []*ResourceUsage `protobuf:"bytes,130,rep,name=resources,proto3" json:"resources,omitempty"`
-	// Open session streams.
+	// The open streams of clients.
 	Streams uint64 `protobuf:"varint,12,opt,name=streams,proto3" json:"streams,omitempty"`
 	// The sessions that count for limits.sessions, and that limit.
 	Sessions     uint64           `protobuf:"varint,20,opt,name=sessions,proto3" json:"sessions,omitempty"`
