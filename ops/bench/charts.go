@@ -41,7 +41,6 @@ const (
 
 // saveCharts draws the medians of a result, with one file for each panel: NAME-1.svg, NAME-2.svg and so on.
 func (r row) saveCharts(res result, dir string) error {
-	plot.DefaultFont.Variant = "Sans"
 	for i, m := range r.panels {
 		file := filepath.Join(dir, fmt.Sprintf("%s-%d.svg", r.name, i+1))
 		p, err := r.panel(res, m)
@@ -53,6 +52,37 @@ func (r row) saveCharts(res result, dir string) error {
 		}
 	}
 	return nil
+}
+
+// saveReadmeChart draws the throughput of the replicated lock services as bars, grouped by the number of callers.
+func saveReadmeChart(all results, file string) error {
+	const barWidth = 22
+	systems, callers := []*system{mortise, etcd, zooKeeper}, []string{"1", "64", "256"}
+	p := newPlot("Locks acquired and released per second", "concurrent callers")
+	for _, style := range styles {
+		position := slices.Index(systems, style.system)
+		if position < 0 {
+			continue
+		}
+		var rates plotter.Values
+		for _, n := range callers {
+			values := all["workers-"+n].series(key{System: style.system.name}, throughput)
+			if len(values) == 0 {
+				return fmt.Errorf("%s: the row workers-%s has no sample of %s", file, n, style.system.name)
+			}
+			rates = append(rates, values.median())
+		}
+		bars, err := plotter.NewBarChart(rates, barWidth)
+		if err != nil {
+			return fmt.Errorf("%s: %w", file, err)
+		}
+		bars.Color, bars.LineStyle.Width, bars.Offset = style.color, 0, vg.Length(position-1)*barWidth
+		p.Add(bars)
+		p.Legend.Add(style.system.name, bars)
+	}
+	p.NominalX(callers...)
+	p.Y.Max *= 1.1
+	return saveChart(p, file)
 }
 
 // saveChart writes a plot as SVG, with its legend below it.
@@ -80,10 +110,12 @@ func saveChart(p *plot.Plot, file string) error {
 	return os.WriteFile(file, text, 0o644)
 }
 
-func (r row) panel(res result, m metric) (*plot.Plot, error) {
+// newPlot returns an empty plot with a grid.
+func newPlot(title, xLabel string) *plot.Plot {
+	plot.DefaultFont.Variant = "Sans"
 	p := plot.New()
-	p.Title.Text, p.Title.TextStyle.Font.Size, p.Title.Padding = m.label, fontSize+2, 10
-	p.X.Label.Text, p.X.Label.TextStyle.Font.Size, p.X.Label.Padding = r.variable, fontSize, 4
+	p.Title.Text, p.Title.TextStyle.Font.Size, p.Title.Padding = title, fontSize+2, 10
+	p.X.Label.Text, p.X.Label.TextStyle.Font.Size, p.X.Label.Padding = xLabel, fontSize, 4
 	for _, axis := range []*plot.Axis{&p.X, &p.Y} {
 		axis.Tick.Label.Font.Size, axis.Tick.Marker = fontSize, plot.TickerFunc(roundTicks)
 	}
@@ -91,6 +123,11 @@ func (r row) panel(res result, m metric) (*plot.Plot, error) {
 	grid.Horizontal.Color, grid.Vertical.Color = color.Gray{0xe0}, color.Gray{0xe0}
 	grid.Horizontal.Width, grid.Vertical.Width = 0.75, 0.75
 	p.Add(grid)
+	return p
+}
+
+func (r row) panel(res result, m metric) (*plot.Plot, error) {
+	p := newPlot(m.label, r.variable)
 	var xTicks plot.ConstantTicks
 	for _, style := range styles {
 		var xys plotter.XYs

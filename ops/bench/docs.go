@@ -25,6 +25,9 @@ func updateDocs(docsDir, resultsDir string) error {
 			return err
 		}
 	}
+	if err := saveReadmeChart(all, filepath.Join(dir, "throughput.svg")); err != nil {
+		return err
+	}
 	for name, tables := range all.pages() {
 		file := filepath.Join(docsDir, name)
 		old, err := os.ReadFile(file)
@@ -93,7 +96,7 @@ func (all results) pages() map[string]map[string]string {
 	return map[string]map[string]string{
 		"benchmarks.md":        tables,
 		"../operate/sizing.md": {"cpu": sizingTable(all)},
-		"../../README.md":      {"throughput": readmeTable(all)},
+		"../../README.md":      {"throughput": readmeSentence(all)},
 	}
 }
 

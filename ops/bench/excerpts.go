@@ -14,23 +14,11 @@ func (r result) cell(k key, m metric) string {
 	return number(values.median())
 }
 
-// readmeTable compares the throughput of Mortise and etcd.
-func readmeTable(all results) string {
-	lines := [][]string{{"callers", "Mortise, pairs/s", "etcd, pairs/s"}}
-	add := func(label, row string, own, peer key) {
-		lines = append(lines, []string{label, all[row].cell(own, throughput), all[row].cell(peer, throughput)})
-	}
-	own, peer := key{System: mortise.name}, key{System: etcd.name}
-	for _, workers := range []string{"1", "64", "256"} {
-		add(workers+" in Go", "workers-"+workers, own, peer)
-	}
-	add("1,200 in Go, each with its own connection", "connections", own, peer)
-	own = key{System: mortiseHTTP.name, Client: "mortise", X: sdkWorkers}
-	peer = key{System: etcd.name, Client: "etcd", X: sdkWorkers}
-	for _, l := range []language{java, python, typeScript} {
-		add(fmt.Sprintf("%d in %s", sdkWorkers, l.name), l.id(), own, peer)
-	}
-	return markdown(lines)
+// readmeSentence states the result of the README's chart for the most callers.
+func readmeSentence(all results) string {
+	rate := func(of *system) string { return all["workers-256"].cell(key{System: of.name}, throughput) }
+	return fmt.Sprintf("With 256 concurrent callers, three Mortise servers acquire and release %s locks per second.\n"+
+		"Three etcd servers reach %s, and three ZooKeeper servers reach %s.\n", rate(mortise), rate(etcd), rate(zooKeeper))
 }
 
 // sizingTable has the servers' CPU use under several loads.
@@ -43,7 +31,7 @@ func sizingTable(all results) string {
 	add("256 callers that share a few connections, at the highest throughput", "workers-256", 0)
 	add("1,200 connections with one caller each, at the highest throughput", "connections", 0)
 	add("the same connections, at the highest rate with a p99 below 100 ms", "rate", 0)
-	add("1,200 idle sessions with locks in all six shards", "sessions", fleetClients)
+	add("1,200 idle sessions with locks in all shards", "sessions", fleetClients)
 	return markdown(lines)
 }
 

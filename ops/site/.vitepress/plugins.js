@@ -29,11 +29,11 @@ function code(md) {
   };
 }
 
-/** Replaces `<!-- readme LANGUAGE -->` with the README's block in that language, so that only tested code is shown. */
-function readmeBlocks(md) {
-  md.core.ruler.before("block", "readme-blocks", (state) => {
-    const block = (_, language) => read("README.md").match(new RegExp("```" + language + "\n.*?```", "s"))[0];
-    state.src = state.src.replace(/^<!-- readme (\w+) -->$/gm, block);
+/** Replaces `<!-- excerpt FILE LANGUAGE -->` with the file's first block in that language, so that only tested code is shown. */
+function excerpts(md) {
+  md.core.ruler.before("block", "excerpts", (state) => {
+    const block = (_, file, language) => read(file).match(new RegExp("```" + language + "\n.*?```", "s"))[0];
+    state.src = state.src.replace(/^<!-- excerpt (\S+) (\w+) -->$/gm, block);
   });
 }
 
@@ -90,7 +90,7 @@ function lineBreaks(md) {
   md.renderer.rules.softbreak = () => " ";
 }
 
-export const plugins = [lineBreaks, links, code, readmeBlocks, tabs, diagrams, tables];
+export const plugins = [lineBreaks, links, code, excerpts, tabs, diagrams, tables];
 
 /** Tells the style sheet the indentation of each line of code, so that a wrapped line continues to the right of it. */
 export const hangingIndent = {

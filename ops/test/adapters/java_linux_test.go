@@ -223,7 +223,7 @@ func TestJarsHaveTheLicence(t *testing.T) {
 func TestJavaGuide(t *testing.T) {
 	build(t)
 	guide, spring := read(t, path(t, "docs/use/java.md")), read(t, path(t, "docs/use/spring.md"))
-	readme, dir := read(t, path(t, "README.md")), t.TempDir()
+	quickStart, dir := read(t, path(t, "docs/quickstart.md")), t.TempDir()
 	// The client's jar must work without the libraries that it contains.
 	shaded := regexp.MustCompile(`/(jackson-core|httpcore5|Java-WebSocket|slf4j)/`)
 	client := slices.DeleteFunc(append(classPath(t, "client"), dir), shaded.MatchString)
@@ -238,7 +238,8 @@ func TestJavaGuide(t *testing.T) {
 	for _, m := range append(programs.FindAllStringSubmatch(guide, -1), programs.FindStringSubmatch(spring)) {
 		javac = append(javac, write(t, dir, m[2]+".java", m[1]))
 	}
-	for _, block := range regexp.MustCompile("(?s)```java\n(.*?)```").FindAllStringSubmatch(guide+spring+readme, -1) {
+	blocks := regexp.MustCompile("(?s)```java\n(.*?)```")
+	for _, block := range blocks.FindAllStringSubmatch(guide+spring+quickStart, -1) {
 		if m := regexp.MustCompile(`class (\w+Test|Main) `).FindStringSubmatch(block[1]); m != nil {
 			javac = append(javac, write(t, dir, m[1]+".java", block[1]))
 		}

@@ -48,9 +48,9 @@ await Promise.all([client.close(), knex.destroy()]);
 `
 )
 
-// examples returns the code blocks of some kinds in a guide and in the README.
+// examples returns the code blocks of some kinds in a guide and in the quick start.
 func examples(t *testing.T, guide, kinds string) (blocks []string) {
-	for _, document := range []string{"docs/use/" + guide, "README.md"} {
+	for _, document := range []string{"docs/use/" + guide, "docs/quickstart.md"} {
 		text, err := os.ReadFile(filepath.Join(repository, document))
 		found := regexp.MustCompile("(?s)```(?:"+kinds+")\n(.*?)```").FindAllSubmatch(text, -1)
 		if len(found) == 0 {

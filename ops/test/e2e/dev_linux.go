@@ -53,6 +53,16 @@ func (s *SharedDev) Use(t *testing.T) *SharedDev {
 	return s
 }
 
+// Output returns what the process has printed so far.
+func (s *SharedDev) Output(t *testing.T) string {
+	t.Helper()
+	output, err := os.ReadFile(s.proc.Log)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(output)
+}
+
 // Env returns the environment that points the CLI at the cluster.
 func (s *SharedDev) Env() []string { return []string{"MORTISE_ENDPOINTS=" + s.GRPC} }
 

@@ -75,12 +75,20 @@ func TestGuidesShowReleaseTests(t *testing.T) {
 	}
 }
 
-// TestQuickStartShowsReadmePrograms checks that the quick start's programs are the README's, which other tests run.
-func TestQuickStartShowsReadmePrograms(t *testing.T) {
-	programs := regexp.MustCompile("(?s)```(python|js|java|go)\n.*?```")
-	got, want := read(t, "docs/quickstart.md"), read(t, "README.md")
-	if !slices.Equal(programs.FindAllString(got, -1), programs.FindAllString(want, -1)) {
-		t.Error("docs/quickstart.md must show the same programs as README.md")
+// TestReadmeShowsTestedProgram checks that the README's program is in the Python guide, whose programs other tests run.
+func TestReadmeShowsTestedProgram(t *testing.T) {
+	program := regexp.MustCompile("(?s)```python\n.*?```").FindString(read(t, "README.md"))
+	if program == "" || !strings.Contains(read(t, "docs/use/python.md"), program) {
+		t.Error("README.md must show a program of docs/use/python.md")
+	}
+}
+
+// TestReadmeIsShort keeps the README at a length that a stranger finishes.
+func TestReadmeIsShort(t *testing.T) {
+	const limit = 900
+	prose := regexp.MustCompile("(?s)```.*?```").ReplaceAllString(read(t, "README.md"), "")
+	if words := len(strings.Fields(prose)); words > limit {
+		t.Errorf("README.md has %d words outside its code, want at most %d; move details into docs", words, limit)
 	}
 }
 

@@ -67,7 +67,7 @@ func TestGuidesOnOldestGo(t *testing.T) {
 	}
 	check(t, exec.Command("psql", "-c", findAll(t, guide, "(?s)```sql\n(.*?)```")[0]).Run())
 	endpoint := cluster.Start(t, 1).GRPC
-	for _, document := range []string{guide, "docs/use/tiers.md", "README.md"} {
+	for _, document := range []string{guide, "docs/use/tiers.md", "docs/quickstart.md"} {
 		for _, example := range findAll(t, document, "(?s)```go\n(.*?)```") {
 			verb, file := "run", filepath.Join(dir, "main.go")
 			if strings.Contains(example, "func Test") {

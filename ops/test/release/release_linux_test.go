@@ -16,8 +16,8 @@ import (
 
 func TestMain(m *testing.M) { cluster.Main(m) }
 
-// tookLock matches the output of the README's examples and of the adapters' programs.
-const tookLock = `(?m)^token [1-9]\d+$`
+// tookLock matches the output of the documents' examples and of the adapters' programs.
+const tookLock = `(?m)\btoken [1-9]\d+$`
 
 func repository(t *testing.T) string {
 	t.Helper()

@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -63,8 +64,8 @@ func findBlocks(t *testing.T, doc string, kinds ...string) []block {
 }
 
 // TestReadme runs the examples of the README and the user guides in order, substituting only addresses and paths.
-// The output of a shell block must match the JSON block that follows it, except for values that vary between runs.
-// The README's programs in the other languages are run by ops/test/release.
+// The output of a shell block must match the JSON or text block that follows it, except for values that vary between
+// runs. The quick start's programs in the other languages are run by the tests of their guides.
 func TestReadme(t *testing.T) {
 	dev := e2e.Shared.Use(t)
 	if dev.StartTime > time.Minute {
@@ -74,20 +75,25 @@ func TestReadme(t *testing.T) {
 	tmp := t.TempDir()
 	here := strings.NewReplacer("127.0.0.1:7421", dev.HTTP, "127.0.0.1:7420", dev.GRPC,
 		"/tmp/mortise-", tmp+"/mortise-", "bin/mortise", cluster.Binary)
+	readme := codeBlocks(t, "README.md", "sh", "text")
+	if started := dev.Output(t); !textPattern(readme[0].text).MatchString(started) {
+		t.Errorf("%s: mortise dev printed:\n%s", readme[0].pos, started)
+	}
 	blocks := slices.Concat(
-		codeBlocks(t, "README.md", "sh", "go"),
+		readme[1:],
+		codeBlocks(t, "docs/quickstart.md", "go"),
 		codeBlocks(t, "docs/use/http-api.md", "sh", "json"),
 		codeBlocks(t, "docs/use/cli.md", "sh"),
 	)
 	script := "set -euo pipefail\n"
-	var curls []block       // for each shell block, the expected JSON block, if any
+	var curls []block       // for each shell block, the block with its expected output, if any
 	about := map[int]bool{} // shell blocks that use the lock whose fencing tokens are compared
 	for i, b := range blocks {
 		if b.kind != "sh" {
 			continue
 		}
 		want := block{pos: b.pos}
-		if i+1 < len(blocks) && blocks[i+1].kind == "json" {
+		if i+1 < len(blocks) && (blocks[i+1].kind == "json" || blocks[i+1].kind == "text") {
 			want = blocks[i+1]
 		}
 		about[len(curls)] = strings.Contains(b.text, `"name":"invoice/INV-55102"`)
@@ -106,6 +112,9 @@ func TestReadme(t *testing.T) {
 	for i, want := range curls {
 		if i >= len(outputs)-1 {
 			t.Fatalf("%s: the shell block did not finish; output so far:\n%s", want.pos, out.String())
+		}
+		if want.kind == "text" && !textPattern(want.text).MatchString(outputs[i]) {
+			t.Errorf("%s: documented:\n%sgot:\n%s", want.pos, want.text, outputs[i])
 		}
 		if want.kind != "json" {
 			continue
@@ -133,7 +142,7 @@ func TestReadme(t *testing.T) {
 	})
 	tokens = append(tokens, o.Number(t, "token"))
 	if len(tokens) < 2 || !slices.IsSorted(tokens) || len(slices.Compact(slices.Clone(tokens))) != len(tokens) {
-		t.Errorf("tokens of the README's lock: %v, must rise", tokens)
+		t.Errorf("tokens of the HTTP guide's lock: %v, must rise", tokens)
 	}
 	e2e.Call(t, dev.HTTP, "Release", e2e.Object{"name": "invoice/INV-55102", "token": o.Number(t, "token")})
 
@@ -151,6 +160,19 @@ func TestReadme(t *testing.T) {
 			t.Errorf("%s: the Go program failed: %v\n%s", b.pos, err, out)
 		}
 	}
+}
+
+// varyingText matches the parts of a command's output that differ between runs: a temporary directory, a duration, and
+// numbers such as ports and tokens. It does not match small counts.
+var varyingText = regexp.MustCompile(`/tmp/\S+|\([\d.]+s\)|\d{4,}`)
+
+// textPattern matches any output that has the documented lines in a row.
+func textPattern(documented string) *regexp.Regexp {
+	constant := varyingText.Split(documented, -1)
+	for i := range constant {
+		constant[i] = regexp.QuoteMeta(constant[i])
+	}
+	return regexp.MustCompile("(?m)^" + strings.Join(constant, `\S+`))
 }
 
 func parseJSON(text string) (any, error) {

@@ -20,8 +20,12 @@ fails() {
   fi
 }
 
-# example LANGUAGE prints that program of the README.
-example() { sed -n '/^```'"$1"'$/,/^```$/{//!p}' "$REPOSITORY/README.md"; }
+# example LANGUAGE prints the commands of the README for sh, and otherwise that program of the quick start.
+example() {
+  local document=docs/quickstart.md
+  if [ "$1" = sh ]; then document=README.md; fi
+  sed -n '/^```'"$1"'$/,/^```$/{//!p}' "$REPOSITORY/$document"
+}
 
 # chart_images CHART prints the images that a chart runs by default.
 chart_images() { helm template "$1" | sed -n 's/^ *image: //p' | tr -d '"' | sort -u; }
