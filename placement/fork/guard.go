@@ -2,6 +2,7 @@ package fork
 
 import (
 	"context"
+	"sync/atomic"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -53,13 +54,12 @@ func (g Guard) Stream(srv any, s grpc.ServerStream, info *grpc.StreamServerInfo,
 	if relay.IsRelayed(info.FullMethod) {
 		return handler(srv, s)
 	}
-	own := g()
-	caller, err := admit(s.Context(), own)
+	caller, err := admit(s.Context(), g())
 	if err != nil {
 		return err
 	}
 	if caller != nil {
-		s = &guardedStream{ServerStream: s, guard: g, caller: caller, checked: own}
+		s = &guardedStream{ServerStream: s, guard: g, caller: caller}
 	}
 	return handler(srv, s)
 }
@@ -67,20 +67,33 @@ func (g Guard) Stream(srv any, s grpc.ServerStream, info *grpc.StreamServerInfo,
 // guardedStream fails once the node has adopted a map that has forked from the one with which the caller opened it.
 type guardedStream struct {
 	grpc.ServerStream
-	guard   Guard
-	caller  *placementv1.Lineage
-	checked *placementv1.Map
+	guard  Guard
+	caller *placementv1.Lineage
+	// checked is the last map of the node that has passed the check. SendMsg and RecvMsg can run concurrently.
+	checked atomic.Pointer[placementv1.Map]
+}
+
+func (s *guardedStream) check() error {
+	if own := s.guard(); own != s.checked.Load() {
+		if placement.Relate(own.Lineage, s.caller) == placement.Forked {
+			return errForked
+		}
+		s.checked.Store(own)
+	}
+	return nil
 }
 
 func (s *guardedStream) RecvMsg(m any) error {
 	if err := s.ServerStream.RecvMsg(m); err != nil {
 		return err
 	}
-	if own := s.guard(); own != s.checked {
-		if placement.Relate(own.Lineage, s.caller) == placement.Forked {
-			return errForked
-		}
-		s.checked = own
+	return s.check()
+}
+
+// SendMsg keeps the terms of a recovery from the gateways of the other side, for which a term never decreases (G5).
+func (s *guardedStream) SendMsg(m any) error {
+	if err := s.check(); err != nil {
+		return err
 	}
-	return nil
+	return s.ServerStream.SendMsg(m)
 }
