@@ -108,8 +108,11 @@ func CheckHistory(own, other *placementv1.Map, keptQuorum func(*placementv1.Reco
 	if known != nil && i < 0 {
 		return fmt.Errorf("%w, which lacks the recovery from node %s", ErrForked, known.Node)
 	}
+	if shareNodeID(own, other) {
+		return ErrForked
+	}
 	if i+1 == len(recoveries) {
-		if Relate(own.Lineage, other.Lineage) == Forked || shareNodeID(own, other) {
+		if Relate(own.Lineage, other.Lineage) == Forked {
 			return ErrForked
 		}
 		return nil
@@ -132,7 +135,8 @@ func KeptQuorum(leaderless, recoveryAge time.Duration) bool {
 	return leaderless < max(recoveryAge, MinLeaderless)
 }
 
-// shareNodeID reports whether the maps give one ID to two data directories. That shows a fork of any age (M19).
+// shareNodeID reports whether the maps give one ID to two data directories (M19). That shows a fork which the lineage
+// no longer has, because it is old or precedes a recovery.
 func shareNodeID(a, b *placementv1.Map) bool {
 	return slices.ContainsFunc(a.Nodes, func(n *placementv1.Node) bool {
 		return cmp.Or(KnownNode(b, n.Id), n).JoinNonce != n.JoinNonce

@@ -79,6 +79,7 @@ func TestCheckHistory(t *testing.T) {
 		{"recovery that lost this map", change(base, 200), change(recovered, 100), Forked, false, true},
 		{"recovery from a replaced replica", replaced, recovered, Forked, false, false},
 		{"recovery from a replica that is newer", base, recoverFrom(replaced, 0, 7), Forked, false, true},
+		{"recovery of a second quorum", otherFourth, recoverFrom(distant, 0, 7), Forked, false, false},
 		{"after the recovery", recovered, change(recovered, 100), SameHistory, true, true},
 		{"without the recovery", recovered, change(base, 200), Forked, false, false},
 		{"two recoveries of one map", recovered, change(recoverFrom(base, 1, 8), 100), Forked, false, false},
