@@ -2,6 +2,7 @@ package lifecycle
 
 import (
 	"maps"
+	"slices"
 	"time"
 
 	"github.com/mortise-lock/mortise/node/worker"
@@ -16,50 +17,50 @@ const (
 	lastingSamples = 4
 )
 
-// LastLeaders records when each replica of a node last knew a leader. Times are readings of the node's monotonic
-// clock, and can precede its start. It is not safe for concurrent use.
+// LastLeaders records when each replica of a node last knew a lasting leader: the time is that of the oldest of the
+// last four samples with a leader. Times are readings of the node's monotonic clock, and can precede its start. It is
+// not safe for concurrent use.
 type LastLeaders struct {
-	last map[shard.ID]time.Duration
-	// meta has the latest samples in which the meta shard had a leader, oldest first.
-	meta []time.Duration
+	// samples has the times of the latest samples with a leader, oldest first.
+	samples map[shard.ID][]time.Duration
 }
 
 // NewLastLeaders returns a record that continues the result of [LastLeaders.All] from an earlier process.
 func NewLastLeaders(stored map[shard.ID]time.Duration) *LastLeaders {
-	l := &LastLeaders{last: map[shard.ID]time.Duration{}}
-	maps.Copy(l.last, stored)
-	if at, ok := stored[0]; ok {
-		for range lastingSamples {
-			l.meta = append(l.meta, at)
-		}
+	l := &LastLeaders{samples: map[shard.ID][]time.Duration{}}
+	for id, at := range stored {
+		l.samples[id] = slices.Repeat([]time.Duration{at}, lastingSamples)
 	}
 	return l
 }
 
 // Observe takes a sample of the node's replicas, and forgets the shards that are not among them.
 func (l *LastLeaders) Observe(now time.Duration, hosted map[shard.ID]worker.LeaderChange) {
-	maps.DeleteFunc(l.last, func(id shard.ID, _ time.Duration) bool {
+	maps.DeleteFunc(l.samples, func(id shard.ID, _ []time.Duration) bool {
 		_, ok := hosted[id]
 		return !ok
 	})
 	for id, c := range hosted {
-		if c.Leader != 0 {
-			l.last[id] = now
+		if s := l.samples[id]; c.Leader != 0 {
+			l.samples[id] = append(s[max(len(s)+1-lastingSamples, 0):], now)
 		}
-	}
-	if hosted[0].Leader != 0 {
-		l.meta = append(l.meta[max(len(l.meta)+1-lastingSamples, 0):], now)
 	}
 }
 
-// All returns the time of the last sample with a leader, by shard.
-func (l *LastLeaders) All() map[shard.ID]time.Duration { return maps.Clone(l.last) }
+// All returns the times by shard. It omits the replicas that have never known a lasting leader.
+func (l *LastLeaders) All() map[shard.ID]time.Duration {
+	all := make(map[shard.ID]time.Duration, len(l.samples))
+	for id, s := range l.samples {
+		if len(s) == lastingSamples {
+			all[id] = s[0]
+		}
+	}
+	return all
+}
 
 // MetaLeaderless returns the time since the meta shard last had a lasting leader, which is 3 to 4 s while it has one.
 // The result is false if the node has never known one.
 func (l *LastLeaders) MetaLeaderless(now time.Duration) (time.Duration, bool) {
-	if len(l.meta) < lastingSamples {
-		return 0, false
-	}
-	return max(now-l.meta[0], 0), true
+	at, ok := l.All()[0]
+	return max(now-at, 0), ok
 }

@@ -77,7 +77,7 @@ func (d *drill) recoverOn(s *cluster.Server, clusterID string) {
 func TestRecoveryOfReplacedNode(t *testing.T) {
 	d := startDrill(t, cluster.NodeSpecs(3)...)
 	id, old, n1 := d.Status().Map.ClusterId, slices.Clone(d.Servers), d.Servers[0]
-	time.Sleep(2 * time.Second) // for n1 to note that it has a leader
+	time.Sleep(6 * time.Second) // for n1 to note that it has a lasting leader
 	d.Kill(n1)
 	died := time.Now()
 	current := d.AddNodes(cluster.NodeSpecs(6)[3:]...)

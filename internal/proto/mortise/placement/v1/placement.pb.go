@@ -4895,7 +4895,7 @@ type ReplicaStatus struct {
 	// For how long this replica has known no leader; 0 while it knows one. It starts at 0 when the node starts.
 	LeaderlessMs uint64 `protobuf:"varint,15,opt,name=leaderless_ms,json=leaderlessMs,proto3" json:"leaderless_ms,omitempty"`
 	// Set while the replica knows no leader: when it last knew one, by its node's clock, or 0 if that is unknown. It
-	// survives a restart, and can then be up to 10 s too early.
+	// is about 3 s too early. It survives a restart, which can add 10 s to that error.
 	LastLeaderUnixMs int64 `protobuf:"varint,18,opt,name=last_leader_unix_ms,json=lastLeaderUnixMs,proto3" json:"last_leader_unix_ms,omitempty"`
 	// The commit index of 3 to 6 s ago; 0 just after a start.
 	PastCommitIndex uint64 `protobuf:"varint,16,opt,name=past_commit_index,json=pastCommitIndex,proto3" json:"past_commit_index,omitempty"`
