@@ -61,7 +61,8 @@ func (p *Puller) Pull() {
 // Probes are repeated, but they pass only between nodes that are in each other's maps.
 func (p *Puller) candidates(current *placementv1.Map) (all []*placementv1.Fork) {
 	add := func(name, address string) {
-		if address != p.Proc.Address &&
+		// Gossip still lists the lost nodes after a recovery, and each would delay the next map by a timeout.
+		if address != p.Proc.Address && !p.Peers.Conns.Silent(address) &&
 			!slices.ContainsFunc(all, func(f *placementv1.Fork) bool { return f.Address == address }) {
 			all = append(all, &placementv1.Fork{Name: name, Address: address})
 		}
