@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/mortise-lock/mortise/internal/network/relay"
 	"github.com/mortise-lock/mortise/internal/network/rpc"
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/node/snapshot"
@@ -154,6 +155,7 @@ type node struct {
 	// Overrides.
 	cluster   string
 	available uint64
+	relays    *relay.Pool
 	wrap      func(File) File
 	read      func(io.ReadCloser) io.ReadCloser
 	install   func(worker.RaftMessage) error
@@ -196,7 +198,7 @@ func (n *node) openFolder() {
 // start runs the node, until it is stopped or the test ends.
 func (n *node) start() *node {
 	n.tr = New(Config{ClusterID: n.cluster, Node: n.id, Dial: n.net.dial, Files: testFiles{n}, Witness: &n.witness,
-		Logger: slog.New(slog.NewTextHandler(&n.logs, nil)),
+		Logger: slog.New(slog.NewTextHandler(&n.logs, nil)), Relays: n.relays,
 		Deliver: func(ms []worker.RaftMessage) {
 			if n.deliver != nil {
 				n.deliver(ms)

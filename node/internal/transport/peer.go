@@ -59,7 +59,8 @@ func (t *Transport) dial(node worker.NodeID, address string, index int) (*grpc.C
 	if rpc.HasHostName(address) {
 		o.Verify = rpc.Identity{Cluster: t.cfg.ClusterID, Node: uint64(node), Address: address}.Verify
 	}
-	if t.cfg.Relays != nil {
+	// A snapshot takes no part in an election, and would start again whenever congestion has delayed the probes.
+	if t.cfg.Relays != nil && index < numClasses {
 		o.OnConnect = t.cfg.Relays.Track(address, fmt.Sprint("raft ", index))
 	}
 	return rpc.DialNode(address, o)

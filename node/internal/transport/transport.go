@@ -99,7 +99,7 @@ type Config struct {
 	// Map, if set, returns the node's placement map. Only peers with the same history then accept its streams.
 	Map func() *placementv1.Map
 	// Relays, if set, carries the streams to the peers whose direct link has failed. It also closes the direct
-	// connections to a peer when that of its probes breaks.
+	// connections of the Raft streams to a peer when the connection of its probes breaks.
 	Relays *relay.Pool
 
 	// Deliver receives inbound messages other than MsgSnap.

@@ -52,18 +52,29 @@ func forgetConnections(t *testing.T, pids []int, addresses []string) (sockets in
 // TestFirewallForgetsConnections silently breaks all connections at once. Holders with default settings keep their
 // locks only if the servers replace all their connections together: an election uses several in turn.
 func TestFirewallForgetsConnections(t *testing.T) {
-	t.Run("between servers", func(t *testing.T) { testFirewallForgetsConnections(t, false) })
-	t.Run("of clients too", func(t *testing.T) { testFirewallForgetsConnections(t, true) })
+	t.Run("between servers", func(t *testing.T) {
+		c := cluster.Start(t, 3)
+		testFirewallForgetsConnections(t, c, c.Endpoints(), false)
+	})
+	t.Run("of clients too", func(t *testing.T) {
+		c := cluster.Start(t, 3)
+		testFirewallForgetsConnections(t, c, c.Endpoints(), true)
+	})
+	t.Run("of a standalone gateway and its clients", func(t *testing.T) {
+		c := cluster.Start(t, 3)
+		testFirewallForgetsConnections(t, c, []string{c.StartGateway("g1", cluster.FreeAddr(t)).GRPC}, true)
+	})
 }
 
-func testFirewallForgetsConnections(t *testing.T, clientsToo bool) {
-	const clients = 30
-	c := cluster.Start(t, 3)
+func testFirewallForgetsConnections(t *testing.T, c *cluster.Cluster, endpoints []string, clientsToo bool) {
+	const clients, holdsPerShard = 30, 2
 	var held []*mortise.Grant
 	for i := range clients {
-		client := e2e.OpenWith(t, mortise.Config{Endpoints: c.Endpoints()})
-		for _, name := range c.NamePerShard(fmt.Sprint(i, "/")) {
-			held = append(held, e2e.Lock(t, client, name, 20*time.Second))
+		client := e2e.OpenWith(t, mortise.Config{Endpoints: endpoints})
+		for j := range holdsPerShard {
+			for _, name := range c.NamePerShard(fmt.Sprint(i, "/", j, "/")) {
+				held = append(held, e2e.Lock(t, client, name, 20*time.Second))
+			}
 		}
 		time.Sleep(110 * time.Millisecond) // the fault meets every phase of a renewal
 	}
