@@ -130,7 +130,8 @@ func TestRecoverFromQuorumLoss(t *testing.T) {
 }
 
 // TestRecoverFromLossOfTwoRegions recovers a lock with the survival goal region in the last of three regions. Two of
-// that region's nodes have no replica of the recovered meta shard, and must learn of the recovery from a peer.
+// that region's nodes have no replica of the recovered meta shard, and must learn of the recovery from a peer. Until
+// then they reject the recovered node, which must cost the shards of that region no hold.
 func TestRecoverFromLossOfTwoRegions(t *testing.T) {
 	e2e.ParallelUnlessLong(t)
 	specs := cluster.NodeSpecs(5)
@@ -144,6 +145,13 @@ func TestRecoverFromLossOfTwoRegions(t *testing.T) {
 	a.Do("pin set primary/ eu --survive region --yes --wait 1m", "are in region eu")
 	client := e2e.Open(t, "holder", 2*time.Minute, survivors...)
 	held := e2e.Lock(t, client, "primary/db", 10*time.Second)
+	var local []*mortise.Grant
+	for i, endpoint := range survivors {
+		client := e2e.OpenWith(t, mortise.Config{Endpoints: []string{endpoint}})
+		for j := range 10 {
+			local = append(local, e2e.Lock(t, client, fmt.Sprint("local/", i, "/", j), 10*time.Second))
+		}
+	}
 	c.WaitCaughtUp(30 * time.Second)
 
 	c.Kill(c.Servers[3:]...)
@@ -171,4 +179,6 @@ func TestRecoverFromLossOfTwoRegions(t *testing.T) {
 	if g := e2e.Lock(t, client, "primary/db", 10*time.Second); g.Token() <= held.Token() {
 		t.Errorf("got token %d after %d", g.Token(), held.Token())
 	}
+	time.Sleep(10 * time.Second) // the default TTL
+	e2e.ReleaseAll(t, local)
 }
