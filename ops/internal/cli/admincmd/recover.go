@@ -34,11 +34,11 @@ Holders and waiters known to the survivor are preserved, and every session gets 
 full TTL to reconnect.
 
 Without --unsafe, only lists the survivors, their last log entries, when they last
-had a leader, and the replica that would be selected. If that time precedes the
-outage, the node may have been replaced, and must not be recovered. With --unsafe,
-asks for confirmation and then for the cluster ID; in scripts, pass --yes and
---cluster. Shards that have a leader are never recovered, nor for 30 s those of which
-a majority is reachable.
+had a leader, and the replica that would be selected. If that time is long before the
+outage, the node may have been replaced: look for the current nodes first. With
+--unsafe, asks for confirmation and then for the cluster ID; in scripts, pass --yes
+and --cluster. Shards that have a leader are never recovered, nor for 30 s those of
+which a majority is reachable.
 
 A recovered shard has one replica until the cluster adds more. Restart a failed node
 only if it can reach the recovered cluster; it then deletes its stale replicas and
@@ -94,8 +94,8 @@ func (r recoveryPlan) warning() string {
 	text := fmt.Sprintf(`shards without quorum: %s. Unreachable nodes: %s.
 If these nodes can be restarted, do that instead: it loses no data.
 Last leader of shard %d, as far as %s knows: %s.
-If the cluster has served locks since then, it may still run on other nodes. Do not recover
-it then: there would be two clusters that grant the same locks.
+If the cluster has served locks much later, it may still run on other nodes. A recovery would
+then create a second cluster that grants the same locks.
 WARNING: each shard will restart from a single replica, on %s. Writes that did not reach
 that replica are lost, so a recently granted lock can have two holders. Never restart the
 failed nodes where they cannot reach the recovered cluster.`,
