@@ -39,7 +39,7 @@ func WithoutUnneeded(m *placementv1.Map, down func(node uint64) bool) *placement
 		return cmp.Compare(inZone[zoneKey(b)], inZone[zoneKey(a)])
 	})
 	for _, n := range candidates {
-		if before := next.Nodes; next.makeAbsent(n) == nil {
+		if before := slices.Clone(next.Nodes); next.makeAbsent(n) == nil {
 			next.updateSurplus(before)
 		}
 	}
@@ -59,11 +59,10 @@ func (m *mutableMap) makeAbsent(n *placementv1.Node) error {
 			return ruleErrorf("node", "must stay until the recovered shard %d has more than one replica", s.Id)
 		}
 	}
-	rest := slices.DeleteFunc(slices.Clone(m.Nodes), func(o *placementv1.Node) bool { return o.Id == n.Id })
-	if err := checkSuccessor(m.Map, n, rest); err != nil {
+	if err := checkSuccessor(m.Map, n); err != nil {
 		return err
 	}
-	m.Nodes = rest
+	m.Nodes = slices.DeleteFunc(m.Nodes, func(o *placementv1.Node) bool { return o.Id == n.Id })
 	m.AbsentNodes = append(m.AbsentNodes[max(len(m.AbsentNodes)+1-MaxAbsentNodes, 0):], n)
 	return nil
 }

@@ -63,7 +63,7 @@ func TestWhichNodesBecomeAbsent(t *testing.T) {
 		down, want               []uint64
 	}{
 		{"replaced in its zone", "eu/a eu/b eu/c", "eu/c", []uint64{3}, []uint64{3}},
-		{"replaced in a new zone", "eu/a eu/b eu/c", "eu/d", []uint64{3}, []uint64{3}},
+		{"replaced in a new zone", "eu/a eu/b eu/c", "eu/d", []uint64{3}, nil},
 		{"replaced only node of a region", "eu eu eu us", "us", []uint64{4}, []uint64{4}},
 		{"new node that has failed", "eu eu eu", "eu", []uint64{4}, []uint64{4}},
 		{"with replicas", "eu eu eu", "eu", []uint64{1}, nil},
@@ -73,6 +73,7 @@ func TestWhichNodesBecomeAbsent(t *testing.T) {
 		{"successor in one of their zones", "eu/a eu/b eu/c eu/a eu/b", "eu/b", []uint64{5, 4}, []uint64{5}},
 		{"successor in another region", "eu eu eu eu us", "us", []uint64{4}, nil},
 		{"last of a third zone", "eu/a eu/b eu/c", "eu/b", []uint64{3}, nil},
+		{"last of a third zone that is new", "eu/a", "eu/b eu/b eu/c", []uint64{4}, nil},
 		{"last of a fourth zone", "eu/a eu/b eu/c eu/d", "eu/b", []uint64{4}, nil},
 		{"both nodes of a zone", "eu/a eu/b eu/c eu/c", "eu/a eu/b", []uint64{3, 4}, []uint64{3}},
 		{"last of a new region", "eu eu eu", "us", []uint64{4}, nil},
@@ -108,6 +109,15 @@ func TestSuccessorCountsOnce(t *testing.T) {
 		if _, err := Preview(m, &placementv1.RemoveNodeCommand{Node: 3, Absent: true}); err == nil {
 			t.Errorf("%s: a second node has left", name)
 		}
+	}
+}
+
+func TestCancelledDecommissionIsNoSuccessor(t *testing.T) {
+	m := previewAll(t, grown(t, "eu eu eu eu eu", ""),
+		&placementv1.SetNodeStateRequest{Node: 5, State: placementv1.NodeState_NODE_STATE_DECOMMISSIONING},
+		&placementv1.SetNodeStateRequest{Node: 5, State: placementv1.NodeState_NODE_STATE_ACTIVE})
+	if _, err := Preview(m, &placementv1.RemoveNodeCommand{Node: 4, Absent: true}); err == nil {
+		t.Error("a node has left although none has joined")
 	}
 }
 

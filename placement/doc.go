@@ -60,9 +60,8 @@
 //     first pin that has the survival goal "region" and covers some of the shard's names, if there is such a pin.
 //   - M24. A node is removed only if it has no replica. A node that is removed without being decommissioned becomes
 //     absent, and can return under its ID. Such a removal requires a successor: it takes one node from the region's
-//     Surplus, which counts the nodes and zones that the region has recently gained. If the node was the last of its
-//     zone, the removal also takes one zone. Only a decommission can therefore shrink a region below a size that it has
-//     had for SuccessorAge. The last node of a region never becomes absent.
+//     Surplus, which counts the nodes that the region has recently gained. Only a decommission can therefore shrink a
+//     region below a size that it has had for SuccessorAge. The last node of a zone or a region never becomes absent.
 //   - M25. Generations and IDs are unique only within one history of the map, which Lineage identifies. A server
 //     switches to another history only if a recovery of the meta shard created that history, and only if the server's
 //     own side of the cluster has had no leader of the meta shard since that recovery.

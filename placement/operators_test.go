@@ -400,7 +400,7 @@ func TestEditKeepsEverything(t *testing.T) {
 	m.Requests = []*placementv1.AppliedRequest{{Id: 1}}
 	m.AbsentNodes = []*placementv1.Node{{Id: 9}}
 	m.Lineage = extendLineage(nil, 1, 2)
-	m.Surplus = map[string]*placementv1.Surplus{"eu": {Nodes: 1}}
+	m.Surplus = map[string]uint32{"eu": 1}
 	fields := m.ProtoReflect().Descriptor().Fields()
 	for i := range fields.Len() {
 		if !m.ProtoReflect().Has(fields.Get(i)) {

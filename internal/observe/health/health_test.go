@@ -70,7 +70,7 @@ func TestEvaluate(t *testing.T) {
 		{"replaced nodes", func(f fixture) {
 			f.m.Nodes = append(f.m.Nodes, &placementv1.Node{Id: 4, Region: "eu"})
 			f.m.Nodes = append(f.m.Nodes, &placementv1.Node{Id: 5, Region: "eu"})
-			f.m.Surplus = map[string]*placementv1.Surplus{"eu": {Nodes: 2}}
+			f.m.Surplus = map[string]uint32{"eu": 2}
 		}, healthy},
 		{"lost node without replicas", func(f fixture) {
 			f.m.Nodes = append(f.m.Nodes, &placementv1.Node{Id: 4, Name: "n4", Region: "eu"})

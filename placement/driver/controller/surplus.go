@@ -8,12 +8,11 @@ import (
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/placement"
-	"google.golang.org/protobuf/proto"
 )
 
 // unusedSurplus is the surplus of a region, and the time since which it has been unchanged and no node has needed it.
 type unusedSurplus struct {
-	surplus *placementv1.Surplus
+	surplus uint32
 	since   time.Duration
 }
 
@@ -25,7 +24,7 @@ func (c *Controller) clearUnusedSurplus(now time.Duration) (proposals []Proposal
 			return n.Region == region && (!c.Loads.Up(n.Id, now) || c.Loads.Node(n.Id).Report.GetNotReady() != "")
 		}
 		u, surplus := c.unusedSurplus[region], c.Map.Surplus[region]
-		if !proto.Equal(u.surplus, surplus) || slices.ContainsFunc(c.Map.Nodes, needsSuccessor) {
+		if u.surplus != surplus || slices.ContainsFunc(c.Map.Nodes, needsSuccessor) {
 			u = unusedSurplus{surplus, now}
 		}
 		if now-u.since >= placement.SuccessorAge {

@@ -601,7 +601,7 @@ type ClearSurplusCommand struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Region string                 `protobuf:"bytes,1,opt,name=region,proto3" json:"region,omitempty"`
 	// The surplus that the proposer has observed. The command has no effect if the region now has a different one.
-	Surplus       *Surplus `protobuf:"bytes,2,opt,name=surplus,proto3" json:"surplus,omitempty"`
+	Surplus       uint32 `protobuf:"varint,2,opt,name=surplus,proto3" json:"surplus,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -643,11 +643,11 @@ func (x *ClearSurplusCommand) GetRegion() string {
 	return ""
 }
 
-func (x *ClearSurplusCommand) GetSurplus() *Surplus {
+func (x *ClearSurplusCommand) GetSurplus() uint32 {
 	if x != nil {
 		return x.Surplus
 	}
-	return nil
+	return 0
 }
 
 // BeginMoveCommand records an operator and lists its new replicas as learners. It is rejected if the map has changed in
@@ -1308,10 +1308,10 @@ const file_mortise_placement_v1_command_proto_rawDesc = "" +
 	"\breplaces\x18\x02 \x01(\x04R\breplaces\"?\n" +
 	"\x11RemoveNodeCommand\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x16\n" +
-	"\x06absent\x18\x02 \x01(\bR\x06absent\"f\n" +
+	"\x06absent\x18\x02 \x01(\bR\x06absent\"G\n" +
 	"\x13ClearSurplusCommand\x12\x16\n" +
-	"\x06region\x18\x01 \x01(\tR\x06region\x127\n" +
-	"\asurplus\x18\x02 \x01(\v2\x1d.mortise.placement.v1.SurplusR\asurplus\"\xc4\x01\n" +
+	"\x06region\x18\x01 \x01(\tR\x06region\x12\x18\n" +
+	"\asurplus\x18\x02 \x01(\rR\asurplus\"\xc4\x01\n" +
 	"\x10BeginMoveCommand\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x14\n" +
 	"\x05leave\x18\x02 \x03(\x04R\x05leave\x12\x12\n" +
@@ -1393,10 +1393,9 @@ var file_mortise_placement_v1_command_proto_goTypes = []any{
 	(*RemovePinRequest)(nil),       // 18: mortise.placement.v1.RemovePinRequest
 	(*RemoveRegionRequest)(nil),    // 19: mortise.placement.v1.RemoveRegionRequest
 	(*Node)(nil),                   // 20: mortise.placement.v1.Node
-	(*Surplus)(nil),                // 21: mortise.placement.v1.Surplus
-	(MigrationKind)(0),             // 22: mortise.placement.v1.MigrationKind
-	(*Selector)(nil),               // 23: mortise.placement.v1.Selector
-	(*PromotePinRequest)(nil),      // 24: mortise.placement.v1.PromotePinRequest
+	(MigrationKind)(0),             // 21: mortise.placement.v1.MigrationKind
+	(*Selector)(nil),               // 22: mortise.placement.v1.Selector
+	(*PromotePinRequest)(nil),      // 23: mortise.placement.v1.PromotePinRequest
 }
 var file_mortise_placement_v1_command_proto_depIdxs = []int32{
 	1,  // 0: mortise.placement.v1.Command.update_node:type_name -> mortise.placement.v1.UpdateNodeCommand
@@ -1419,16 +1418,15 @@ var file_mortise_placement_v1_command_proto_depIdxs = []int32{
 	13, // 17: mortise.placement.v1.Command.finalize_upgrade:type_name -> mortise.placement.v1.FinalizeUpgradeCommand
 	4,  // 18: mortise.placement.v1.Command.clear_surplus:type_name -> mortise.placement.v1.ClearSurplusCommand
 	20, // 19: mortise.placement.v1.AddNodeCommand.node:type_name -> mortise.placement.v1.Node
-	21, // 20: mortise.placement.v1.ClearSurplusCommand.surplus:type_name -> mortise.placement.v1.Surplus
-	22, // 21: mortise.placement.v1.BeginMigrationCommand.kind:type_name -> mortise.placement.v1.MigrationKind
-	23, // 22: mortise.placement.v1.BeginMigrationCommand.names:type_name -> mortise.placement.v1.Selector
-	23, // 23: mortise.placement.v1.RecordMigrationCommand.moved:type_name -> mortise.placement.v1.Selector
-	24, // 24: mortise.placement.v1.PromotePinCommand.request:type_name -> mortise.placement.v1.PromotePinRequest
-	25, // [25:25] is the sub-list for method output_type
-	25, // [25:25] is the sub-list for method input_type
-	25, // [25:25] is the sub-list for extension type_name
-	25, // [25:25] is the sub-list for extension extendee
-	0,  // [0:25] is the sub-list for field type_name
+	21, // 20: mortise.placement.v1.BeginMigrationCommand.kind:type_name -> mortise.placement.v1.MigrationKind
+	22, // 21: mortise.placement.v1.BeginMigrationCommand.names:type_name -> mortise.placement.v1.Selector
+	22, // 22: mortise.placement.v1.RecordMigrationCommand.moved:type_name -> mortise.placement.v1.Selector
+	23, // 23: mortise.placement.v1.PromotePinCommand.request:type_name -> mortise.placement.v1.PromotePinRequest
+	24, // [24:24] is the sub-list for method output_type
+	24, // [24:24] is the sub-list for method input_type
+	24, // [24:24] is the sub-list for extension type_name
+	24, // [24:24] is the sub-list for extension extendee
+	0,  // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_mortise_placement_v1_command_proto_init() }

@@ -406,8 +406,9 @@ type Map struct {
 	// The last 256 nodes that were removed because they were down and had no replicas, oldest first. They are not
 	// members. An UpdateNodeCommand makes one a member again.
 	AbsentNodes []*Node `protobuf:"bytes,72,rep,name=absent_nodes,json=absentNodes,proto3" json:"absent_nodes,omitempty"`
-	// By region. A region without a surplus has no entry.
-	Surplus       map[string]*Surplus `protobuf:"bytes,130,rep,name=surplus,proto3" json:"surplus,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// By region, the number of nodes that have recently joined or returned, and have not succeeded another node yet. The
+	// region may lose that many nodes without an admin. A region without a surplus has no entry.
+	Surplus       map[string]uint32 `protobuf:"bytes,130,rep,name=surplus,proto3" json:"surplus,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -575,65 +576,11 @@ func (x *Map) GetAbsentNodes() []*Node {
 	return nil
 }
 
-func (x *Map) GetSurplus() map[string]*Surplus {
+func (x *Map) GetSurplus() map[string]uint32 {
 	if x != nil {
 		return x.Surplus
 	}
 	return nil
-}
-
-// Surplus is what a region has recently gained, and may therefore lose without an admin: the nodes that have joined or
-// returned and have not succeeded another node yet, and the zones that they have added. Neither count is negative.
-type Surplus struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Nodes         int32                  `protobuf:"varint,1,opt,name=nodes,proto3" json:"nodes,omitempty"`
-	Zones         int32                  `protobuf:"varint,2,opt,name=zones,proto3" json:"zones,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Surplus) Reset() {
-	*x = Surplus{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[1]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Surplus) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Surplus) ProtoMessage() {}
-
-func (x *Surplus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[1]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Surplus.ProtoReflect.Descriptor instead.
-func (*Surplus) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{1}
-}
-
-func (x *Surplus) GetNodes() int32 {
-	if x != nil {
-		return x.Nodes
-	}
-	return 0
-}
-
-func (x *Surplus) GetZones() int32 {
-	if x != nil {
-		return x.Zones
-	}
-	return 0
 }
 
 // AppliedRequest records that an admin's request has changed an object of the map.
@@ -654,7 +601,7 @@ type AppliedRequest struct {
 
 func (x *AppliedRequest) Reset() {
 	*x = AppliedRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[2]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -666,7 +613,7 @@ func (x *AppliedRequest) String() string {
 func (*AppliedRequest) ProtoMessage() {}
 
 func (x *AppliedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[2]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -679,7 +626,7 @@ func (x *AppliedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppliedRequest.ProtoReflect.Descriptor instead.
 func (*AppliedRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{2}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{1}
 }
 
 func (x *AppliedRequest) GetId() uint64 {
@@ -736,7 +683,7 @@ type Settings struct {
 
 func (x *Settings) Reset() {
 	*x = Settings{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[3]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -748,7 +695,7 @@ func (x *Settings) String() string {
 func (*Settings) ProtoMessage() {}
 
 func (x *Settings) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[3]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -761,7 +708,7 @@ func (x *Settings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Settings.ProtoReflect.Descriptor instead.
 func (*Settings) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{3}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Settings) GetVersion() uint64 {
@@ -817,7 +764,7 @@ type Display struct {
 
 func (x *Display) Reset() {
 	*x = Display{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[4]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -829,7 +776,7 @@ func (x *Display) String() string {
 func (*Display) ProtoMessage() {}
 
 func (x *Display) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[4]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -842,7 +789,7 @@ func (x *Display) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Display.ProtoReflect.Descriptor instead.
 func (*Display) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{4}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Display) GetName() string {
@@ -864,7 +811,7 @@ type StrictOnly struct {
 
 func (x *StrictOnly) Reset() {
 	*x = StrictOnly{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[5]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -876,7 +823,7 @@ func (x *StrictOnly) String() string {
 func (*StrictOnly) ProtoMessage() {}
 
 func (x *StrictOnly) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[5]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -889,7 +836,7 @@ func (x *StrictOnly) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StrictOnly.ProtoReflect.Descriptor instead.
 func (*StrictOnly) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{5}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *StrictOnly) GetPatterns() []string {
@@ -927,7 +874,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[6]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -939,7 +886,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[6]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -952,7 +899,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{6}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Node) GetId() uint64 {
@@ -1051,7 +998,7 @@ type Operator struct {
 
 func (x *Operator) Reset() {
 	*x = Operator{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[7]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1063,7 +1010,7 @@ func (x *Operator) String() string {
 func (*Operator) ProtoMessage() {}
 
 func (x *Operator) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[7]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1076,7 +1023,7 @@ func (x *Operator) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Operator.ProtoReflect.Descriptor instead.
 func (*Operator) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{7}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Operator) GetId() uint64 {
@@ -1173,7 +1120,7 @@ type Migration struct {
 
 func (x *Migration) Reset() {
 	*x = Migration{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[8]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1185,7 +1132,7 @@ func (x *Migration) String() string {
 func (*Migration) ProtoMessage() {}
 
 func (x *Migration) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[8]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1198,7 +1145,7 @@ func (x *Migration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Migration.ProtoReflect.Descriptor instead.
 func (*Migration) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{8}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Migration) GetId() uint64 {
@@ -1303,7 +1250,7 @@ type Balance struct {
 
 func (x *Balance) Reset() {
 	*x = Balance{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[9]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1315,7 +1262,7 @@ func (x *Balance) String() string {
 func (*Balance) ProtoMessage() {}
 
 func (x *Balance) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[9]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1328,7 +1275,7 @@ func (x *Balance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Balance.ProtoReflect.Descriptor instead.
 func (*Balance) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{9}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Balance) GetPausedBy() string {
@@ -1398,7 +1345,7 @@ type Shard struct {
 
 func (x *Shard) Reset() {
 	*x = Shard{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[10]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1410,7 +1357,7 @@ func (x *Shard) String() string {
 func (*Shard) ProtoMessage() {}
 
 func (x *Shard) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[10]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1423,7 +1370,7 @@ func (x *Shard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shard.ProtoReflect.Descriptor instead.
 func (*Shard) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{10}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Shard) GetId() uint32 {
@@ -1497,7 +1444,7 @@ type Assignment struct {
 
 func (x *Assignment) Reset() {
 	*x = Assignment{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[11]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1509,7 +1456,7 @@ func (x *Assignment) String() string {
 func (*Assignment) ProtoMessage() {}
 
 func (x *Assignment) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[11]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1522,7 +1469,7 @@ func (x *Assignment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assignment.ProtoReflect.Descriptor instead.
 func (*Assignment) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{11}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Assignment) GetId() uint64 {
@@ -1553,7 +1500,7 @@ type Selector struct {
 
 func (x *Selector) Reset() {
 	*x = Selector{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[12]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1565,7 +1512,7 @@ func (x *Selector) String() string {
 func (*Selector) ProtoMessage() {}
 
 func (x *Selector) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[12]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1578,7 +1525,7 @@ func (x *Selector) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Selector.ProtoReflect.Descriptor instead.
 func (*Selector) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{12}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Selector) GetPrefix() string {
@@ -1624,7 +1571,7 @@ type Replica struct {
 
 func (x *Replica) Reset() {
 	*x = Replica{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[13]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1636,7 +1583,7 @@ func (x *Replica) String() string {
 func (*Replica) ProtoMessage() {}
 
 func (x *Replica) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[13]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1649,7 +1596,7 @@ func (x *Replica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Replica.ProtoReflect.Descriptor instead.
 func (*Replica) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{13}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Replica) GetId() uint64 {
@@ -1707,7 +1654,7 @@ type Pin struct {
 
 func (x *Pin) Reset() {
 	*x = Pin{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[14]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1719,7 +1666,7 @@ func (x *Pin) String() string {
 func (*Pin) ProtoMessage() {}
 
 func (x *Pin) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[14]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1732,7 +1679,7 @@ func (x *Pin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pin.ProtoReflect.Descriptor instead.
 func (*Pin) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{14}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Pin) GetPrefix() string {
@@ -1816,7 +1763,7 @@ type SetPinRequest struct {
 
 func (x *SetPinRequest) Reset() {
 	*x = SetPinRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[15]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1828,7 +1775,7 @@ func (x *SetPinRequest) String() string {
 func (*SetPinRequest) ProtoMessage() {}
 
 func (x *SetPinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[15]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1841,7 +1788,7 @@ func (x *SetPinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPinRequest.ProtoReflect.Descriptor instead.
 func (*SetPinRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{15}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *SetPinRequest) GetPrefix() string {
@@ -1909,7 +1856,7 @@ type Fallbacks struct {
 
 func (x *Fallbacks) Reset() {
 	*x = Fallbacks{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[16]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1921,7 +1868,7 @@ func (x *Fallbacks) String() string {
 func (*Fallbacks) ProtoMessage() {}
 
 func (x *Fallbacks) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[16]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1934,7 +1881,7 @@ func (x *Fallbacks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fallbacks.ProtoReflect.Descriptor instead.
 func (*Fallbacks) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{16}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Fallbacks) GetRegions() []string {
@@ -1955,7 +1902,7 @@ type SetPinResponse struct {
 
 func (x *SetPinResponse) Reset() {
 	*x = SetPinResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[17]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1967,7 +1914,7 @@ func (x *SetPinResponse) String() string {
 func (*SetPinResponse) ProtoMessage() {}
 
 func (x *SetPinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[17]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1980,7 +1927,7 @@ func (x *SetPinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPinResponse.ProtoReflect.Descriptor instead.
 func (*SetPinResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{17}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *SetPinResponse) GetMapGeneration() uint64 {
@@ -2011,7 +1958,7 @@ type RemovePinRequest struct {
 
 func (x *RemovePinRequest) Reset() {
 	*x = RemovePinRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[18]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2023,7 +1970,7 @@ func (x *RemovePinRequest) String() string {
 func (*RemovePinRequest) ProtoMessage() {}
 
 func (x *RemovePinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[18]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2036,7 +1983,7 @@ func (x *RemovePinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePinRequest.ProtoReflect.Descriptor instead.
 func (*RemovePinRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{18}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *RemovePinRequest) GetPrefix() string {
@@ -2077,7 +2024,7 @@ type RemovePinResponse struct {
 
 func (x *RemovePinResponse) Reset() {
 	*x = RemovePinResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[19]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2089,7 +2036,7 @@ func (x *RemovePinResponse) String() string {
 func (*RemovePinResponse) ProtoMessage() {}
 
 func (x *RemovePinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[19]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2102,7 +2049,7 @@ func (x *RemovePinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePinResponse.ProtoReflect.Descriptor instead.
 func (*RemovePinResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{19}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *RemovePinResponse) GetMapGeneration() uint64 {
@@ -2135,7 +2082,7 @@ type PromotePinRequest struct {
 
 func (x *PromotePinRequest) Reset() {
 	*x = PromotePinRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[20]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2147,7 +2094,7 @@ func (x *PromotePinRequest) String() string {
 func (*PromotePinRequest) ProtoMessage() {}
 
 func (x *PromotePinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[20]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2160,7 +2107,7 @@ func (x *PromotePinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromotePinRequest.ProtoReflect.Descriptor instead.
 func (*PromotePinRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{20}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PromotePinRequest) GetPrefix() string {
@@ -2204,7 +2151,7 @@ type PromotePinResponse struct {
 
 func (x *PromotePinResponse) Reset() {
 	*x = PromotePinResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[21]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2216,7 +2163,7 @@ func (x *PromotePinResponse) String() string {
 func (*PromotePinResponse) ProtoMessage() {}
 
 func (x *PromotePinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[21]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2229,7 +2176,7 @@ func (x *PromotePinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromotePinResponse.ProtoReflect.Descriptor instead.
 func (*PromotePinResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{21}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *PromotePinResponse) GetMapGeneration() uint64 {
@@ -2266,7 +2213,7 @@ type RemoveRegionRequest struct {
 
 func (x *RemoveRegionRequest) Reset() {
 	*x = RemoveRegionRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[22]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2278,7 +2225,7 @@ func (x *RemoveRegionRequest) String() string {
 func (*RemoveRegionRequest) ProtoMessage() {}
 
 func (x *RemoveRegionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[22]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2291,7 +2238,7 @@ func (x *RemoveRegionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRegionRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRegionRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{22}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *RemoveRegionRequest) GetRegion() string {
@@ -2325,7 +2272,7 @@ type RemoveRegionResponse struct {
 
 func (x *RemoveRegionResponse) Reset() {
 	*x = RemoveRegionResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[23]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2337,7 +2284,7 @@ func (x *RemoveRegionResponse) String() string {
 func (*RemoveRegionResponse) ProtoMessage() {}
 
 func (x *RemoveRegionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[23]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2350,7 +2297,7 @@ func (x *RemoveRegionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRegionResponse.ProtoReflect.Descriptor instead.
 func (*RemoveRegionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{23}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *RemoveRegionResponse) GetMapGeneration() uint64 {
@@ -2374,7 +2321,7 @@ type FinalizeUpgradeRequest struct {
 
 func (x *FinalizeUpgradeRequest) Reset() {
 	*x = FinalizeUpgradeRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[24]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2386,7 +2333,7 @@ func (x *FinalizeUpgradeRequest) String() string {
 func (*FinalizeUpgradeRequest) ProtoMessage() {}
 
 func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[24]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2399,7 +2346,7 @@ func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{24}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *FinalizeUpgradeRequest) GetVersion() uint32 {
@@ -2432,7 +2379,7 @@ type FinalizeUpgradeResponse struct {
 
 func (x *FinalizeUpgradeResponse) Reset() {
 	*x = FinalizeUpgradeResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[25]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2444,7 +2391,7 @@ func (x *FinalizeUpgradeResponse) String() string {
 func (*FinalizeUpgradeResponse) ProtoMessage() {}
 
 func (x *FinalizeUpgradeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[25]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2457,7 +2404,7 @@ func (x *FinalizeUpgradeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeResponse.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{25}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *FinalizeUpgradeResponse) GetMapGeneration() uint64 {
@@ -2475,7 +2422,7 @@ type ExportClusterRequest struct {
 
 func (x *ExportClusterRequest) Reset() {
 	*x = ExportClusterRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[26]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2487,7 +2434,7 @@ func (x *ExportClusterRequest) String() string {
 func (*ExportClusterRequest) ProtoMessage() {}
 
 func (x *ExportClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[26]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2500,7 +2447,7 @@ func (x *ExportClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportClusterRequest.ProtoReflect.Descriptor instead.
 func (*ExportClusterRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{26}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{25}
 }
 
 type ExportClusterResponse struct {
@@ -2514,7 +2461,7 @@ type ExportClusterResponse struct {
 
 func (x *ExportClusterResponse) Reset() {
 	*x = ExportClusterResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[27]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2526,7 +2473,7 @@ func (x *ExportClusterResponse) String() string {
 func (*ExportClusterResponse) ProtoMessage() {}
 
 func (x *ExportClusterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[27]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2539,7 +2486,7 @@ func (x *ExportClusterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportClusterResponse.ProtoReflect.Descriptor instead.
 func (*ExportClusterResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{27}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ExportClusterResponse) GetExport() *ClusterExport {
@@ -2575,7 +2522,7 @@ type ClusterExport struct {
 
 func (x *ClusterExport) Reset() {
 	*x = ClusterExport{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[28]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2587,7 +2534,7 @@ func (x *ClusterExport) String() string {
 func (*ClusterExport) ProtoMessage() {}
 
 func (x *ClusterExport) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[28]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2600,7 +2547,7 @@ func (x *ClusterExport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterExport.ProtoReflect.Descriptor instead.
 func (*ClusterExport) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{28}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ClusterExport) GetClusterId() string {
@@ -2672,7 +2619,7 @@ type Rehoming struct {
 
 func (x *Rehoming) Reset() {
 	*x = Rehoming{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[29]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2684,7 +2631,7 @@ func (x *Rehoming) String() string {
 func (*Rehoming) ProtoMessage() {}
 
 func (x *Rehoming) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[29]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2697,7 +2644,7 @@ func (x *Rehoming) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rehoming.ProtoReflect.Descriptor instead.
 func (*Rehoming) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{29}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Rehoming) GetNames() uint64 {
@@ -2750,7 +2697,7 @@ type ListPinsRequest struct {
 
 func (x *ListPinsRequest) Reset() {
 	*x = ListPinsRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[30]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2762,7 +2709,7 @@ func (x *ListPinsRequest) String() string {
 func (*ListPinsRequest) ProtoMessage() {}
 
 func (x *ListPinsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[30]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2775,7 +2722,7 @@ func (x *ListPinsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPinsRequest.ProtoReflect.Descriptor instead.
 func (*ListPinsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{30}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{29}
 }
 
 type ListPinsResponse struct {
@@ -2794,7 +2741,7 @@ type ListPinsResponse struct {
 
 func (x *ListPinsResponse) Reset() {
 	*x = ListPinsResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[31]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2806,7 +2753,7 @@ func (x *ListPinsResponse) String() string {
 func (*ListPinsResponse) ProtoMessage() {}
 
 func (x *ListPinsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[31]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2819,7 +2766,7 @@ func (x *ListPinsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPinsResponse.ProtoReflect.Descriptor instead.
 func (*ListPinsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{31}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ListPinsResponse) GetPins() []*PinStatus {
@@ -2861,7 +2808,7 @@ type PinStatus struct {
 
 func (x *PinStatus) Reset() {
 	*x = PinStatus{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[32]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2873,7 +2820,7 @@ func (x *PinStatus) String() string {
 func (*PinStatus) ProtoMessage() {}
 
 func (x *PinStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[32]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2886,7 +2833,7 @@ func (x *PinStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PinStatus.ProtoReflect.Descriptor instead.
 func (*PinStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{32}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *PinStatus) GetPin() *Pin {
@@ -2918,7 +2865,7 @@ type PrefixCallers struct {
 
 func (x *PrefixCallers) Reset() {
 	*x = PrefixCallers{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[33]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2930,7 +2877,7 @@ func (x *PrefixCallers) String() string {
 func (*PrefixCallers) ProtoMessage() {}
 
 func (x *PrefixCallers) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[33]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2943,7 +2890,7 @@ func (x *PrefixCallers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrefixCallers.ProtoReflect.Descriptor instead.
 func (*PrefixCallers) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{33}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *PrefixCallers) GetPrefix() string {
@@ -2983,7 +2930,7 @@ type RegionCallers struct {
 
 func (x *RegionCallers) Reset() {
 	*x = RegionCallers{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[34]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2995,7 +2942,7 @@ func (x *RegionCallers) String() string {
 func (*RegionCallers) ProtoMessage() {}
 
 func (x *RegionCallers) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[34]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3008,7 +2955,7 @@ func (x *RegionCallers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionCallers.ProtoReflect.Descriptor instead.
 func (*RegionCallers) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{34}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *RegionCallers) GetRegion() string {
@@ -3065,7 +3012,7 @@ type PinSuggestion struct {
 
 func (x *PinSuggestion) Reset() {
 	*x = PinSuggestion{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[35]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3077,7 +3024,7 @@ func (x *PinSuggestion) String() string {
 func (*PinSuggestion) ProtoMessage() {}
 
 func (x *PinSuggestion) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[35]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3090,7 +3037,7 @@ func (x *PinSuggestion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PinSuggestion.ProtoReflect.Descriptor instead.
 func (*PinSuggestion) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{35}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *PinSuggestion) GetPrefix() string {
@@ -3161,7 +3108,7 @@ type RegionPairRTT struct {
 
 func (x *RegionPairRTT) Reset() {
 	*x = RegionPairRTT{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[36]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3173,7 +3120,7 @@ func (x *RegionPairRTT) String() string {
 func (*RegionPairRTT) ProtoMessage() {}
 
 func (x *RegionPairRTT) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[36]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3186,7 +3133,7 @@ func (x *RegionPairRTT) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionPairRTT.ProtoReflect.Descriptor instead.
 func (*RegionPairRTT) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{36}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RegionPairRTT) GetFromRegion() string {
@@ -3223,7 +3170,7 @@ type RecoverShardsRequest struct {
 
 func (x *RecoverShardsRequest) Reset() {
 	*x = RecoverShardsRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[37]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3235,7 +3182,7 @@ func (x *RecoverShardsRequest) String() string {
 func (*RecoverShardsRequest) ProtoMessage() {}
 
 func (x *RecoverShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[37]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3248,7 +3195,7 @@ func (x *RecoverShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverShardsRequest.ProtoReflect.Descriptor instead.
 func (*RecoverShardsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{37}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RecoverShardsRequest) GetSurvivors() []*Survivor {
@@ -3283,7 +3230,7 @@ type Survivor struct {
 
 func (x *Survivor) Reset() {
 	*x = Survivor{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[38]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3295,7 +3242,7 @@ func (x *Survivor) String() string {
 func (*Survivor) ProtoMessage() {}
 
 func (x *Survivor) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[38]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3308,7 +3255,7 @@ func (x *Survivor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Survivor.ProtoReflect.Descriptor instead.
 func (*Survivor) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{38}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Survivor) GetShard() uint32 {
@@ -3335,7 +3282,7 @@ type RecoverShardsResponse struct {
 
 func (x *RecoverShardsResponse) Reset() {
 	*x = RecoverShardsResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[39]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3347,7 +3294,7 @@ func (x *RecoverShardsResponse) String() string {
 func (*RecoverShardsResponse) ProtoMessage() {}
 
 func (x *RecoverShardsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[39]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3360,7 +3307,7 @@ func (x *RecoverShardsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverShardsResponse.ProtoReflect.Descriptor instead.
 func (*RecoverShardsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{39}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *RecoverShardsResponse) GetMapGeneration() uint64 {
@@ -3388,7 +3335,7 @@ type StartMigrationRequest struct {
 
 func (x *StartMigrationRequest) Reset() {
 	*x = StartMigrationRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[40]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3400,7 +3347,7 @@ func (x *StartMigrationRequest) String() string {
 func (*StartMigrationRequest) ProtoMessage() {}
 
 func (x *StartMigrationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[40]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3413,7 +3360,7 @@ func (x *StartMigrationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartMigrationRequest.ProtoReflect.Descriptor instead.
 func (*StartMigrationRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{40}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *StartMigrationRequest) GetKind() isStartMigrationRequest_Kind {
@@ -3501,7 +3448,7 @@ type SplitShard struct {
 
 func (x *SplitShard) Reset() {
 	*x = SplitShard{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[41]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3513,7 +3460,7 @@ func (x *SplitShard) String() string {
 func (*SplitShard) ProtoMessage() {}
 
 func (x *SplitShard) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[41]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3526,7 +3473,7 @@ func (x *SplitShard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SplitShard.ProtoReflect.Descriptor instead.
 func (*SplitShard) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{41}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *SplitShard) GetShard() uint32 {
@@ -3561,7 +3508,7 @@ type MergeShards struct {
 
 func (x *MergeShards) Reset() {
 	*x = MergeShards{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[42]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3573,7 +3520,7 @@ func (x *MergeShards) String() string {
 func (*MergeShards) ProtoMessage() {}
 
 func (x *MergeShards) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[42]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3586,7 +3533,7 @@ func (x *MergeShards) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MergeShards.ProtoReflect.Descriptor instead.
 func (*MergeShards) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{42}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *MergeShards) GetFromShard() uint32 {
@@ -3613,7 +3560,7 @@ type IsolateName struct {
 
 func (x *IsolateName) Reset() {
 	*x = IsolateName{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[43]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3625,7 +3572,7 @@ func (x *IsolateName) String() string {
 func (*IsolateName) ProtoMessage() {}
 
 func (x *IsolateName) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[43]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3638,7 +3585,7 @@ func (x *IsolateName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IsolateName.ProtoReflect.Descriptor instead.
 func (*IsolateName) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{43}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *IsolateName) GetName() string {
@@ -3658,7 +3605,7 @@ type StartMigrationResponse struct {
 
 func (x *StartMigrationResponse) Reset() {
 	*x = StartMigrationResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[44]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3670,7 +3617,7 @@ func (x *StartMigrationResponse) String() string {
 func (*StartMigrationResponse) ProtoMessage() {}
 
 func (x *StartMigrationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[44]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3683,7 +3630,7 @@ func (x *StartMigrationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartMigrationResponse.ProtoReflect.Descriptor instead.
 func (*StartMigrationResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{44}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *StartMigrationResponse) GetMigration() *Migration {
@@ -3716,7 +3663,7 @@ type InitRequest struct {
 
 func (x *InitRequest) Reset() {
 	*x = InitRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[45]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3728,7 +3675,7 @@ func (x *InitRequest) String() string {
 func (*InitRequest) ProtoMessage() {}
 
 func (x *InitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[45]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3741,7 +3688,7 @@ func (x *InitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitRequest.ProtoReflect.Descriptor instead.
 func (*InitRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{45}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *InitRequest) GetNodes() uint32 {
@@ -3795,7 +3742,7 @@ type InitResponse struct {
 
 func (x *InitResponse) Reset() {
 	*x = InitResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[46]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3807,7 +3754,7 @@ func (x *InitResponse) String() string {
 func (*InitResponse) ProtoMessage() {}
 
 func (x *InitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[46]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3820,7 +3767,7 @@ func (x *InitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitResponse.ProtoReflect.Descriptor instead.
 func (*InitResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{46}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *InitResponse) GetMap() *Map {
@@ -3841,7 +3788,7 @@ type GetMapRequest struct {
 
 func (x *GetMapRequest) Reset() {
 	*x = GetMapRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[47]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3853,7 +3800,7 @@ func (x *GetMapRequest) String() string {
 func (*GetMapRequest) ProtoMessage() {}
 
 func (x *GetMapRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[47]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3866,7 +3813,7 @@ func (x *GetMapRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMapRequest.ProtoReflect.Descriptor instead.
 func (*GetMapRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{47}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *GetMapRequest) GetLatest() bool {
@@ -3890,7 +3837,7 @@ type GetMapResponse struct {
 
 func (x *GetMapResponse) Reset() {
 	*x = GetMapResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[48]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3902,7 +3849,7 @@ func (x *GetMapResponse) String() string {
 func (*GetMapResponse) ProtoMessage() {}
 
 func (x *GetMapResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[48]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3915,7 +3862,7 @@ func (x *GetMapResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMapResponse.ProtoReflect.Descriptor instead.
 func (*GetMapResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{48}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *GetMapResponse) GetMap() *Map {
@@ -3949,7 +3896,7 @@ type WatchMapRequest struct {
 
 func (x *WatchMapRequest) Reset() {
 	*x = WatchMapRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[49]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3961,7 +3908,7 @@ func (x *WatchMapRequest) String() string {
 func (*WatchMapRequest) ProtoMessage() {}
 
 func (x *WatchMapRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[49]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3974,7 +3921,7 @@ func (x *WatchMapRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchMapRequest.ProtoReflect.Descriptor instead.
 func (*WatchMapRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{49}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *WatchMapRequest) GetAfterGeneration() uint64 {
@@ -3993,7 +3940,7 @@ type WatchMapResponse struct {
 
 func (x *WatchMapResponse) Reset() {
 	*x = WatchMapResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[50]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4005,7 +3952,7 @@ func (x *WatchMapResponse) String() string {
 func (*WatchMapResponse) ProtoMessage() {}
 
 func (x *WatchMapResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[50]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4018,7 +3965,7 @@ func (x *WatchMapResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchMapResponse.ProtoReflect.Descriptor instead.
 func (*WatchMapResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{50}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *WatchMapResponse) GetMap() *Map {
@@ -4036,7 +3983,7 @@ type ClusterStatusRequest struct {
 
 func (x *ClusterStatusRequest) Reset() {
 	*x = ClusterStatusRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[51]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4048,7 +3995,7 @@ func (x *ClusterStatusRequest) String() string {
 func (*ClusterStatusRequest) ProtoMessage() {}
 
 func (x *ClusterStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[51]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4061,7 +4008,7 @@ func (x *ClusterStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterStatusRequest.ProtoReflect.Descriptor instead.
 func (*ClusterStatusRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{51}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{50}
 }
 
 type ClusterStatusResponse struct {
@@ -4084,7 +4031,7 @@ type ClusterStatusResponse struct {
 
 func (x *ClusterStatusResponse) Reset() {
 	*x = ClusterStatusResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[52]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4096,7 +4043,7 @@ func (x *ClusterStatusResponse) String() string {
 func (*ClusterStatusResponse) ProtoMessage() {}
 
 func (x *ClusterStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[52]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4109,7 +4056,7 @@ func (x *ClusterStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterStatusResponse.ProtoReflect.Descriptor instead.
 func (*ClusterStatusResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{52}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ClusterStatusResponse) GetMap() *Map {
@@ -4201,7 +4148,7 @@ type Health struct {
 
 func (x *Health) Reset() {
 	*x = Health{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[53]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4213,7 +4160,7 @@ func (x *Health) String() string {
 func (*Health) ProtoMessage() {}
 
 func (x *Health) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[53]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4226,7 +4173,7 @@ func (x *Health) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Health.ProtoReflect.Descriptor instead.
 func (*Health) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{53}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Health) GetRegion() string {
@@ -4357,7 +4304,7 @@ type ShardHealth struct {
 
 func (x *ShardHealth) Reset() {
 	*x = ShardHealth{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[54]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4369,7 +4316,7 @@ func (x *ShardHealth) String() string {
 func (*ShardHealth) ProtoMessage() {}
 
 func (x *ShardHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[54]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4382,7 +4329,7 @@ func (x *ShardHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardHealth.ProtoReflect.Descriptor instead.
 func (*ShardHealth) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{54}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ShardHealth) GetShard() uint32 {
@@ -4488,7 +4435,7 @@ type NodeStatus struct {
 
 func (x *NodeStatus) Reset() {
 	*x = NodeStatus{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[55]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4500,7 +4447,7 @@ func (x *NodeStatus) String() string {
 func (*NodeStatus) ProtoMessage() {}
 
 func (x *NodeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[55]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4513,7 +4460,7 @@ func (x *NodeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatus.ProtoReflect.Descriptor instead.
 func (*NodeStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{55}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *NodeStatus) GetNode() uint64 {
@@ -4773,7 +4720,7 @@ type Quarantine struct {
 
 func (x *Quarantine) Reset() {
 	*x = Quarantine{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[56]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4785,7 +4732,7 @@ func (x *Quarantine) String() string {
 func (*Quarantine) ProtoMessage() {}
 
 func (x *Quarantine) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[56]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4798,7 +4745,7 @@ func (x *Quarantine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quarantine.ProtoReflect.Descriptor instead.
 func (*Quarantine) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{56}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Quarantine) GetPath() string {
@@ -4827,7 +4774,7 @@ type GatewayVersion struct {
 
 func (x *GatewayVersion) Reset() {
 	*x = GatewayVersion{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[57]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4839,7 +4786,7 @@ func (x *GatewayVersion) String() string {
 func (*GatewayVersion) ProtoMessage() {}
 
 func (x *GatewayVersion) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[57]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4852,7 +4799,7 @@ func (x *GatewayVersion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayVersion.ProtoReflect.Descriptor instead.
 func (*GatewayVersion) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{57}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *GatewayVersion) GetName() string {
@@ -4911,7 +4858,7 @@ type ReplicaStatus struct {
 
 func (x *ReplicaStatus) Reset() {
 	*x = ReplicaStatus{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[58]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4923,7 +4870,7 @@ func (x *ReplicaStatus) String() string {
 func (*ReplicaStatus) ProtoMessage() {}
 
 func (x *ReplicaStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[58]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4936,7 +4883,7 @@ func (x *ReplicaStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaStatus.ProtoReflect.Descriptor instead.
 func (*ReplicaStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{58}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ReplicaStatus) GetShard() uint32 {
@@ -5094,7 +5041,7 @@ type VoterProgress struct {
 
 func (x *VoterProgress) Reset() {
 	*x = VoterProgress{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[59]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5106,7 +5053,7 @@ func (x *VoterProgress) String() string {
 func (*VoterProgress) ProtoMessage() {}
 
 func (x *VoterProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[59]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5119,7 +5066,7 @@ func (x *VoterProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VoterProgress.ProtoReflect.Descriptor instead.
 func (*VoterProgress) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{59}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *VoterProgress) GetReplica() uint64 {
@@ -5160,7 +5107,7 @@ type TransferLeaderRequest struct {
 
 func (x *TransferLeaderRequest) Reset() {
 	*x = TransferLeaderRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[60]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5172,7 +5119,7 @@ func (x *TransferLeaderRequest) String() string {
 func (*TransferLeaderRequest) ProtoMessage() {}
 
 func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[60]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5185,7 +5132,7 @@ func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeaderRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{60}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *TransferLeaderRequest) GetShard() uint32 {
@@ -5211,7 +5158,7 @@ type TransferLeaderResponse struct {
 
 func (x *TransferLeaderResponse) Reset() {
 	*x = TransferLeaderResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[61]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5223,7 +5170,7 @@ func (x *TransferLeaderResponse) String() string {
 func (*TransferLeaderResponse) ProtoMessage() {}
 
 func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[61]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5236,7 +5183,7 @@ func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeaderResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{61}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *TransferLeaderResponse) GetLeaderNode() uint64 {
@@ -5254,7 +5201,7 @@ type PlacementStatusRequest struct {
 
 func (x *PlacementStatusRequest) Reset() {
 	*x = PlacementStatusRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[62]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5266,7 +5213,7 @@ func (x *PlacementStatusRequest) String() string {
 func (*PlacementStatusRequest) ProtoMessage() {}
 
 func (x *PlacementStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[62]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5279,7 +5226,7 @@ func (x *PlacementStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementStatusRequest.ProtoReflect.Descriptor instead.
 func (*PlacementStatusRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{62}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{61}
 }
 
 type PlacementStatusResponse struct {
@@ -5310,7 +5257,7 @@ type PlacementStatusResponse struct {
 
 func (x *PlacementStatusResponse) Reset() {
 	*x = PlacementStatusResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[63]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5322,7 +5269,7 @@ func (x *PlacementStatusResponse) String() string {
 func (*PlacementStatusResponse) ProtoMessage() {}
 
 func (x *PlacementStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[63]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5335,7 +5282,7 @@ func (x *PlacementStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementStatusResponse.ProtoReflect.Descriptor instead.
 func (*PlacementStatusResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{63}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *PlacementStatusResponse) GetLeaderNode() uint64 {
@@ -5425,7 +5372,7 @@ type MigrationStatus struct {
 
 func (x *MigrationStatus) Reset() {
 	*x = MigrationStatus{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[64]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5437,7 +5384,7 @@ func (x *MigrationStatus) String() string {
 func (*MigrationStatus) ProtoMessage() {}
 
 func (x *MigrationStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[64]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5450,7 +5397,7 @@ func (x *MigrationStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationStatus.ProtoReflect.Descriptor instead.
 func (*MigrationStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{64}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *MigrationStatus) GetMigration() *Migration {
@@ -5508,7 +5455,7 @@ type OperatorStatus struct {
 
 func (x *OperatorStatus) Reset() {
 	*x = OperatorStatus{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[65]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5520,7 +5467,7 @@ func (x *OperatorStatus) String() string {
 func (*OperatorStatus) ProtoMessage() {}
 
 func (x *OperatorStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[65]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5533,7 +5480,7 @@ func (x *OperatorStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OperatorStatus.ProtoReflect.Descriptor instead.
 func (*OperatorStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{65}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *OperatorStatus) GetOperator() *Operator {
@@ -5599,7 +5546,7 @@ type PlacementEvent struct {
 
 func (x *PlacementEvent) Reset() {
 	*x = PlacementEvent{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[66]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5611,7 +5558,7 @@ func (x *PlacementEvent) String() string {
 func (*PlacementEvent) ProtoMessage() {}
 
 func (x *PlacementEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[66]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5624,7 +5571,7 @@ func (x *PlacementEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementEvent.ProtoReflect.Descriptor instead.
 func (*PlacementEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{66}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *PlacementEvent) GetUnixMs() uint64 {
@@ -5679,7 +5626,7 @@ type NodePlacement struct {
 
 func (x *NodePlacement) Reset() {
 	*x = NodePlacement{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[67]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5691,7 +5638,7 @@ func (x *NodePlacement) String() string {
 func (*NodePlacement) ProtoMessage() {}
 
 func (x *NodePlacement) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[67]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5704,7 +5651,7 @@ func (x *NodePlacement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodePlacement.ProtoReflect.Descriptor instead.
 func (*NodePlacement) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{67}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *NodePlacement) GetNode() uint64 {
@@ -5780,7 +5727,7 @@ type LoadsRequest struct {
 
 func (x *LoadsRequest) Reset() {
 	*x = LoadsRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[68]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5792,7 +5739,7 @@ func (x *LoadsRequest) String() string {
 func (*LoadsRequest) ProtoMessage() {}
 
 func (x *LoadsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[68]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5805,7 +5752,7 @@ func (x *LoadsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadsRequest.ProtoReflect.Descriptor instead.
 func (*LoadsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{68}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *LoadsRequest) GetNames() uint32 {
@@ -5831,7 +5778,7 @@ type LoadsResponse struct {
 
 func (x *LoadsResponse) Reset() {
 	*x = LoadsResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[69]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5843,7 +5790,7 @@ func (x *LoadsResponse) String() string {
 func (*LoadsResponse) ProtoMessage() {}
 
 func (x *LoadsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[69]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5856,7 +5803,7 @@ func (x *LoadsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadsResponse.ProtoReflect.Descriptor instead.
 func (*LoadsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{69}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *LoadsResponse) GetNodes() []*NodeLoad {
@@ -5902,7 +5849,7 @@ type Rates struct {
 
 func (x *Rates) Reset() {
 	*x = Rates{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[70]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5914,7 +5861,7 @@ func (x *Rates) String() string {
 func (*Rates) ProtoMessage() {}
 
 func (x *Rates) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[70]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5927,7 +5874,7 @@ func (x *Rates) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rates.ProtoReflect.Descriptor instead.
 func (*Rates) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{70}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *Rates) GetCommands() float64 {
@@ -5972,7 +5919,7 @@ type NodeLoad struct {
 
 func (x *NodeLoad) Reset() {
 	*x = NodeLoad{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[71]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5984,7 +5931,7 @@ func (x *NodeLoad) String() string {
 func (*NodeLoad) ProtoMessage() {}
 
 func (x *NodeLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[71]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5997,7 +5944,7 @@ func (x *NodeLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLoad.ProtoReflect.Descriptor instead.
 func (*NodeLoad) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{71}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *NodeLoad) GetNode() uint64 {
@@ -6044,7 +5991,7 @@ type ShardLoad struct {
 
 func (x *ShardLoad) Reset() {
 	*x = ShardLoad{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[72]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6056,7 +6003,7 @@ func (x *ShardLoad) String() string {
 func (*ShardLoad) ProtoMessage() {}
 
 func (x *ShardLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[72]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6069,7 +6016,7 @@ func (x *ShardLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardLoad.ProtoReflect.Descriptor instead.
 func (*ShardLoad) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{72}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ShardLoad) GetShard() uint32 {
@@ -6130,7 +6077,7 @@ type NameLoad struct {
 
 func (x *NameLoad) Reset() {
 	*x = NameLoad{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[73]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6142,7 +6089,7 @@ func (x *NameLoad) String() string {
 func (*NameLoad) ProtoMessage() {}
 
 func (x *NameLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[73]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6155,7 +6102,7 @@ func (x *NameLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameLoad.ProtoReflect.Descriptor instead.
 func (*NameLoad) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{73}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *NameLoad) GetName() string {
@@ -6229,7 +6176,7 @@ type SetNodeStateRequest struct {
 
 func (x *SetNodeStateRequest) Reset() {
 	*x = SetNodeStateRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[74]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6241,7 +6188,7 @@ func (x *SetNodeStateRequest) String() string {
 func (*SetNodeStateRequest) ProtoMessage() {}
 
 func (x *SetNodeStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[74]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6254,7 +6201,7 @@ func (x *SetNodeStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeStateRequest.ProtoReflect.Descriptor instead.
 func (*SetNodeStateRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{74}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *SetNodeStateRequest) GetNode() uint64 {
@@ -6295,7 +6242,7 @@ type SetNodeStateResponse struct {
 
 func (x *SetNodeStateResponse) Reset() {
 	*x = SetNodeStateResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[75]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6307,7 +6254,7 @@ func (x *SetNodeStateResponse) String() string {
 func (*SetNodeStateResponse) ProtoMessage() {}
 
 func (x *SetNodeStateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[75]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6320,7 +6267,7 @@ func (x *SetNodeStateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeStateResponse.ProtoReflect.Descriptor instead.
 func (*SetNodeStateResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{75}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *SetNodeStateResponse) GetMapGeneration() uint64 {
@@ -6349,7 +6296,7 @@ type UpdateSettingsRequest struct {
 
 func (x *UpdateSettingsRequest) Reset() {
 	*x = UpdateSettingsRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[76]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6361,7 +6308,7 @@ func (x *UpdateSettingsRequest) String() string {
 func (*UpdateSettingsRequest) ProtoMessage() {}
 
 func (x *UpdateSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[76]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6374,7 +6321,7 @@ func (x *UpdateSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateSettingsRequest.ProtoReflect.Descriptor instead.
 func (*UpdateSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{76}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *UpdateSettingsRequest) GetSettings() *Settings {
@@ -6426,7 +6373,7 @@ type UpdateSettingsResponse struct {
 
 func (x *UpdateSettingsResponse) Reset() {
 	*x = UpdateSettingsResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[77]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6438,7 +6385,7 @@ func (x *UpdateSettingsResponse) String() string {
 func (*UpdateSettingsResponse) ProtoMessage() {}
 
 func (x *UpdateSettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[77]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6451,7 +6398,7 @@ func (x *UpdateSettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateSettingsResponse.ProtoReflect.Descriptor instead.
 func (*UpdateSettingsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{77}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *UpdateSettingsResponse) GetSettings() *Settings {
@@ -6490,7 +6437,7 @@ type MoveReplicaRequest struct {
 
 func (x *MoveReplicaRequest) Reset() {
 	*x = MoveReplicaRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[78]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6502,7 +6449,7 @@ func (x *MoveReplicaRequest) String() string {
 func (*MoveReplicaRequest) ProtoMessage() {}
 
 func (x *MoveReplicaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[78]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6515,7 +6462,7 @@ func (x *MoveReplicaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveReplicaRequest.ProtoReflect.Descriptor instead.
 func (*MoveReplicaRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{78}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *MoveReplicaRequest) GetShard() uint32 {
@@ -6563,7 +6510,7 @@ type MoveReplicaResponse struct {
 
 func (x *MoveReplicaResponse) Reset() {
 	*x = MoveReplicaResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[79]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6575,7 +6522,7 @@ func (x *MoveReplicaResponse) String() string {
 func (*MoveReplicaResponse) ProtoMessage() {}
 
 func (x *MoveReplicaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[79]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6588,7 +6535,7 @@ func (x *MoveReplicaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveReplicaResponse.ProtoReflect.Descriptor instead.
 func (*MoveReplicaResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{79}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *MoveReplicaResponse) GetOperator() uint64 {
@@ -6609,7 +6556,7 @@ type CancelOperatorRequest struct {
 
 func (x *CancelOperatorRequest) Reset() {
 	*x = CancelOperatorRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[80]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6621,7 +6568,7 @@ func (x *CancelOperatorRequest) String() string {
 func (*CancelOperatorRequest) ProtoMessage() {}
 
 func (x *CancelOperatorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[80]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6634,7 +6581,7 @@ func (x *CancelOperatorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelOperatorRequest.ProtoReflect.Descriptor instead.
 func (*CancelOperatorRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{80}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *CancelOperatorRequest) GetOperator() uint64 {
@@ -6659,7 +6606,7 @@ type CancelOperatorResponse struct {
 
 func (x *CancelOperatorResponse) Reset() {
 	*x = CancelOperatorResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[81]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6671,7 +6618,7 @@ func (x *CancelOperatorResponse) String() string {
 func (*CancelOperatorResponse) ProtoMessage() {}
 
 func (x *CancelOperatorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[81]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6684,7 +6631,7 @@ func (x *CancelOperatorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelOperatorResponse.ProtoReflect.Descriptor instead.
 func (*CancelOperatorResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{81}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{80}
 }
 
 type PlanBalanceRequest struct {
@@ -6695,7 +6642,7 @@ type PlanBalanceRequest struct {
 
 func (x *PlanBalanceRequest) Reset() {
 	*x = PlanBalanceRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[82]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6707,7 +6654,7 @@ func (x *PlanBalanceRequest) String() string {
 func (*PlanBalanceRequest) ProtoMessage() {}
 
 func (x *PlanBalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[82]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6720,7 +6667,7 @@ func (x *PlanBalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanBalanceRequest.ProtoReflect.Descriptor instead.
 func (*PlanBalanceRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{82}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{81}
 }
 
 type PlanBalanceResponse struct {
@@ -6739,7 +6686,7 @@ type PlanBalanceResponse struct {
 
 func (x *PlanBalanceResponse) Reset() {
 	*x = PlanBalanceResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[83]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6751,7 +6698,7 @@ func (x *PlanBalanceResponse) String() string {
 func (*PlanBalanceResponse) ProtoMessage() {}
 
 func (x *PlanBalanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[83]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6764,7 +6711,7 @@ func (x *PlanBalanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanBalanceResponse.ProtoReflect.Descriptor instead.
 func (*PlanBalanceResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{83}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *PlanBalanceResponse) GetId() string {
@@ -6826,7 +6773,7 @@ type PlannedChange struct {
 
 func (x *PlannedChange) Reset() {
 	*x = PlannedChange{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[84]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6838,7 +6785,7 @@ func (x *PlannedChange) String() string {
 func (*PlannedChange) ProtoMessage() {}
 
 func (x *PlannedChange) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[84]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6851,7 +6798,7 @@ func (x *PlannedChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlannedChange.ProtoReflect.Descriptor instead.
 func (*PlannedChange) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{84}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *PlannedChange) GetKind() PlannedKind {
@@ -6930,7 +6877,7 @@ type ApplyPlanRequest struct {
 
 func (x *ApplyPlanRequest) Reset() {
 	*x = ApplyPlanRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[85]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6942,7 +6889,7 @@ func (x *ApplyPlanRequest) String() string {
 func (*ApplyPlanRequest) ProtoMessage() {}
 
 func (x *ApplyPlanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[85]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6955,7 +6902,7 @@ func (x *ApplyPlanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyPlanRequest.ProtoReflect.Descriptor instead.
 func (*ApplyPlanRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{85}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *ApplyPlanRequest) GetId() string {
@@ -6984,7 +6931,7 @@ type ApplyPlanResponse struct {
 
 func (x *ApplyPlanResponse) Reset() {
 	*x = ApplyPlanResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[86]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6996,7 +6943,7 @@ func (x *ApplyPlanResponse) String() string {
 func (*ApplyPlanResponse) ProtoMessage() {}
 
 func (x *ApplyPlanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[86]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7009,7 +6956,7 @@ func (x *ApplyPlanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyPlanResponse.ProtoReflect.Descriptor instead.
 func (*ApplyPlanResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{86}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *ApplyPlanResponse) GetStarted() uint32 {
@@ -7035,7 +6982,7 @@ type VerifyShardRequest struct {
 
 func (x *VerifyShardRequest) Reset() {
 	*x = VerifyShardRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[87]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7047,7 +6994,7 @@ func (x *VerifyShardRequest) String() string {
 func (*VerifyShardRequest) ProtoMessage() {}
 
 func (x *VerifyShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[87]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7060,7 +7007,7 @@ func (x *VerifyShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyShardRequest.ProtoReflect.Descriptor instead.
 func (*VerifyShardRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{87}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *VerifyShardRequest) GetShard() uint32 {
@@ -7086,7 +7033,7 @@ type VerifyShardResponse struct {
 
 func (x *VerifyShardResponse) Reset() {
 	*x = VerifyShardResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[88]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7098,7 +7045,7 @@ func (x *VerifyShardResponse) String() string {
 func (*VerifyShardResponse) ProtoMessage() {}
 
 func (x *VerifyShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[88]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7111,7 +7058,7 @@ func (x *VerifyShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyShardResponse.ProtoReflect.Descriptor instead.
 func (*VerifyShardResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{88}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *VerifyShardResponse) GetIndex() uint64 {
@@ -7146,7 +7093,7 @@ var File_mortise_placement_v1_placement_proto protoreflect.FileDescriptor
 
 const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\n" +
-	"$mortise/placement/v1/placement.proto\x12\x14mortise.placement.v1\x1a#mortise/placement/v1/activity.proto\x1a$mortise/placement/v1/diagnosis.proto\x1a\"mortise/placement/v1/lineage.proto\x1a!mortise/placement/v1/policy.proto\x1a mortise/placement/v1/quota.proto\"\x93\b\n" +
+	"$mortise/placement/v1/placement.proto\x12\x14mortise.placement.v1\x1a#mortise/placement/v1/activity.proto\x1a$mortise/placement/v1/diagnosis.proto\x1a\"mortise/placement/v1/lineage.proto\x1a!mortise/placement/v1/policy.proto\x1a mortise/placement/v1/quota.proto\"\xf4\a\n" +
 	"\x03Map\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1e\n" +
@@ -7176,13 +7123,10 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\brequests\x18G \x03(\v2$.mortise.placement.v1.AppliedRequestR\brequests\x12%\n" +
 	"\x0epredecessor_id\x18  \x01(\tR\rpredecessorId\x12=\n" +
 	"\fabsent_nodes\x18H \x03(\v2\x1a.mortise.placement.v1.NodeR\vabsentNodes\x12A\n" +
-	"\asurplus\x18\x82\x01 \x03(\v2&.mortise.placement.v1.Map.SurplusEntryR\asurplus\x1aY\n" +
+	"\asurplus\x18\x82\x01 \x03(\v2&.mortise.placement.v1.Map.SurplusEntryR\asurplus\x1a:\n" +
 	"\fSurplusEntry\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\x123\n" +
-	"\x05value\x18\x02 \x01(\v2\x1d.mortise.placement.v1.SurplusR\x05value:\x028\x01\"5\n" +
-	"\aSurplus\x12\x14\n" +
-	"\x05nodes\x18\x01 \x01(\x05R\x05nodes\x12\x14\n" +
-	"\x05zones\x18\x02 \x01(\x05R\x05zones\"\xb5\x01\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\"\xb5\x01\n" +
 	"\x0eAppliedRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x18\n" +
 	"\asubject\x18\x02 \x01(\x06R\asubject\x12\x1e\n" +
@@ -7808,7 +7752,7 @@ func file_mortise_placement_v1_placement_proto_rawDescGZIP() []byte {
 }
 
 var file_mortise_placement_v1_placement_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_mortise_placement_v1_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 90)
+var file_mortise_placement_v1_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 89)
 var file_mortise_placement_v1_placement_proto_goTypes = []any{
 	(NodeState)(0),                  // 0: mortise.placement.v1.NodeState
 	(OperatorKind)(0),               // 1: mortise.placement.v1.OperatorKind
@@ -7817,273 +7761,271 @@ var file_mortise_placement_v1_placement_proto_goTypes = []any{
 	(ShardState)(0),                 // 4: mortise.placement.v1.ShardState
 	(PlannedKind)(0),                // 5: mortise.placement.v1.PlannedKind
 	(*Map)(nil),                     // 6: mortise.placement.v1.Map
-	(*Surplus)(nil),                 // 7: mortise.placement.v1.Surplus
-	(*AppliedRequest)(nil),          // 8: mortise.placement.v1.AppliedRequest
-	(*Settings)(nil),                // 9: mortise.placement.v1.Settings
-	(*Display)(nil),                 // 10: mortise.placement.v1.Display
-	(*StrictOnly)(nil),              // 11: mortise.placement.v1.StrictOnly
-	(*Node)(nil),                    // 12: mortise.placement.v1.Node
-	(*Operator)(nil),                // 13: mortise.placement.v1.Operator
-	(*Migration)(nil),               // 14: mortise.placement.v1.Migration
-	(*Balance)(nil),                 // 15: mortise.placement.v1.Balance
-	(*Shard)(nil),                   // 16: mortise.placement.v1.Shard
-	(*Assignment)(nil),              // 17: mortise.placement.v1.Assignment
-	(*Selector)(nil),                // 18: mortise.placement.v1.Selector
-	(*Replica)(nil),                 // 19: mortise.placement.v1.Replica
-	(*Pin)(nil),                     // 20: mortise.placement.v1.Pin
-	(*SetPinRequest)(nil),           // 21: mortise.placement.v1.SetPinRequest
-	(*Fallbacks)(nil),               // 22: mortise.placement.v1.Fallbacks
-	(*SetPinResponse)(nil),          // 23: mortise.placement.v1.SetPinResponse
-	(*RemovePinRequest)(nil),        // 24: mortise.placement.v1.RemovePinRequest
-	(*RemovePinResponse)(nil),       // 25: mortise.placement.v1.RemovePinResponse
-	(*PromotePinRequest)(nil),       // 26: mortise.placement.v1.PromotePinRequest
-	(*PromotePinResponse)(nil),      // 27: mortise.placement.v1.PromotePinResponse
-	(*RemoveRegionRequest)(nil),     // 28: mortise.placement.v1.RemoveRegionRequest
-	(*RemoveRegionResponse)(nil),    // 29: mortise.placement.v1.RemoveRegionResponse
-	(*FinalizeUpgradeRequest)(nil),  // 30: mortise.placement.v1.FinalizeUpgradeRequest
-	(*FinalizeUpgradeResponse)(nil), // 31: mortise.placement.v1.FinalizeUpgradeResponse
-	(*ExportClusterRequest)(nil),    // 32: mortise.placement.v1.ExportClusterRequest
-	(*ExportClusterResponse)(nil),   // 33: mortise.placement.v1.ExportClusterResponse
-	(*ClusterExport)(nil),           // 34: mortise.placement.v1.ClusterExport
-	(*Rehoming)(nil),                // 35: mortise.placement.v1.Rehoming
-	(*ListPinsRequest)(nil),         // 36: mortise.placement.v1.ListPinsRequest
-	(*ListPinsResponse)(nil),        // 37: mortise.placement.v1.ListPinsResponse
-	(*PinStatus)(nil),               // 38: mortise.placement.v1.PinStatus
-	(*PrefixCallers)(nil),           // 39: mortise.placement.v1.PrefixCallers
-	(*RegionCallers)(nil),           // 40: mortise.placement.v1.RegionCallers
-	(*PinSuggestion)(nil),           // 41: mortise.placement.v1.PinSuggestion
-	(*RegionPairRTT)(nil),           // 42: mortise.placement.v1.RegionPairRTT
-	(*RecoverShardsRequest)(nil),    // 43: mortise.placement.v1.RecoverShardsRequest
-	(*Survivor)(nil),                // 44: mortise.placement.v1.Survivor
-	(*RecoverShardsResponse)(nil),   // 45: mortise.placement.v1.RecoverShardsResponse
-	(*StartMigrationRequest)(nil),   // 46: mortise.placement.v1.StartMigrationRequest
-	(*SplitShard)(nil),              // 47: mortise.placement.v1.SplitShard
-	(*MergeShards)(nil),             // 48: mortise.placement.v1.MergeShards
-	(*IsolateName)(nil),             // 49: mortise.placement.v1.IsolateName
-	(*StartMigrationResponse)(nil),  // 50: mortise.placement.v1.StartMigrationResponse
-	(*InitRequest)(nil),             // 51: mortise.placement.v1.InitRequest
-	(*InitResponse)(nil),            // 52: mortise.placement.v1.InitResponse
-	(*GetMapRequest)(nil),           // 53: mortise.placement.v1.GetMapRequest
-	(*GetMapResponse)(nil),          // 54: mortise.placement.v1.GetMapResponse
-	(*WatchMapRequest)(nil),         // 55: mortise.placement.v1.WatchMapRequest
-	(*WatchMapResponse)(nil),        // 56: mortise.placement.v1.WatchMapResponse
-	(*ClusterStatusRequest)(nil),    // 57: mortise.placement.v1.ClusterStatusRequest
-	(*ClusterStatusResponse)(nil),   // 58: mortise.placement.v1.ClusterStatusResponse
-	(*Health)(nil),                  // 59: mortise.placement.v1.Health
-	(*ShardHealth)(nil),             // 60: mortise.placement.v1.ShardHealth
-	(*NodeStatus)(nil),              // 61: mortise.placement.v1.NodeStatus
-	(*Quarantine)(nil),              // 62: mortise.placement.v1.Quarantine
-	(*GatewayVersion)(nil),          // 63: mortise.placement.v1.GatewayVersion
-	(*ReplicaStatus)(nil),           // 64: mortise.placement.v1.ReplicaStatus
-	(*VoterProgress)(nil),           // 65: mortise.placement.v1.VoterProgress
-	(*TransferLeaderRequest)(nil),   // 66: mortise.placement.v1.TransferLeaderRequest
-	(*TransferLeaderResponse)(nil),  // 67: mortise.placement.v1.TransferLeaderResponse
-	(*PlacementStatusRequest)(nil),  // 68: mortise.placement.v1.PlacementStatusRequest
-	(*PlacementStatusResponse)(nil), // 69: mortise.placement.v1.PlacementStatusResponse
-	(*MigrationStatus)(nil),         // 70: mortise.placement.v1.MigrationStatus
-	(*OperatorStatus)(nil),          // 71: mortise.placement.v1.OperatorStatus
-	(*PlacementEvent)(nil),          // 72: mortise.placement.v1.PlacementEvent
-	(*NodePlacement)(nil),           // 73: mortise.placement.v1.NodePlacement
-	(*LoadsRequest)(nil),            // 74: mortise.placement.v1.LoadsRequest
-	(*LoadsResponse)(nil),           // 75: mortise.placement.v1.LoadsResponse
-	(*Rates)(nil),                   // 76: mortise.placement.v1.Rates
-	(*NodeLoad)(nil),                // 77: mortise.placement.v1.NodeLoad
-	(*ShardLoad)(nil),               // 78: mortise.placement.v1.ShardLoad
-	(*NameLoad)(nil),                // 79: mortise.placement.v1.NameLoad
-	(*SetNodeStateRequest)(nil),     // 80: mortise.placement.v1.SetNodeStateRequest
-	(*SetNodeStateResponse)(nil),    // 81: mortise.placement.v1.SetNodeStateResponse
-	(*UpdateSettingsRequest)(nil),   // 82: mortise.placement.v1.UpdateSettingsRequest
-	(*UpdateSettingsResponse)(nil),  // 83: mortise.placement.v1.UpdateSettingsResponse
-	(*MoveReplicaRequest)(nil),      // 84: mortise.placement.v1.MoveReplicaRequest
-	(*MoveReplicaResponse)(nil),     // 85: mortise.placement.v1.MoveReplicaResponse
-	(*CancelOperatorRequest)(nil),   // 86: mortise.placement.v1.CancelOperatorRequest
-	(*CancelOperatorResponse)(nil),  // 87: mortise.placement.v1.CancelOperatorResponse
-	(*PlanBalanceRequest)(nil),      // 88: mortise.placement.v1.PlanBalanceRequest
-	(*PlanBalanceResponse)(nil),     // 89: mortise.placement.v1.PlanBalanceResponse
-	(*PlannedChange)(nil),           // 90: mortise.placement.v1.PlannedChange
-	(*ApplyPlanRequest)(nil),        // 91: mortise.placement.v1.ApplyPlanRequest
-	(*ApplyPlanResponse)(nil),       // 92: mortise.placement.v1.ApplyPlanResponse
-	(*VerifyShardRequest)(nil),      // 93: mortise.placement.v1.VerifyShardRequest
-	(*VerifyShardResponse)(nil),     // 94: mortise.placement.v1.VerifyShardResponse
-	nil,                             // 95: mortise.placement.v1.Map.SurplusEntry
-	(*Lineage)(nil),                 // 96: mortise.placement.v1.Lineage
-	(*Policy)(nil),                  // 97: mortise.placement.v1.Policy
-	(*Quotas)(nil),                  // 98: mortise.placement.v1.Quotas
-	(*GatewayStatus)(nil),           // 99: mortise.placement.v1.GatewayStatus
-	(*ProcessStatus)(nil),           // 100: mortise.placement.v1.ProcessStatus
-	(*Link)(nil),                    // 101: mortise.placement.v1.Link
-	(*Stranger)(nil),                // 102: mortise.placement.v1.Stranger
-	(*Fork)(nil),                    // 103: mortise.placement.v1.Fork
-	(*Refusal)(nil),                 // 104: mortise.placement.v1.Refusal
-	(*Slowness)(nil),                // 105: mortise.placement.v1.Slowness
-	(*Certificate)(nil),             // 106: mortise.placement.v1.Certificate
-	(*MemoryStatus)(nil),            // 107: mortise.placement.v1.MemoryStatus
-	(*NodeActivity)(nil),            // 108: mortise.placement.v1.NodeActivity
-	(*FullResource)(nil),            // 109: mortise.placement.v1.FullResource
-	(*ResourceUsage)(nil),           // 110: mortise.placement.v1.ResourceUsage
-	(*ReplicaHash)(nil),             // 111: mortise.placement.v1.ReplicaHash
-	(*GetDebugFilesRequest)(nil),    // 112: mortise.placement.v1.GetDebugFilesRequest
-	(*GetHistoryRequest)(nil),       // 113: mortise.placement.v1.GetHistoryRequest
-	(*ListLossesRequest)(nil),       // 114: mortise.placement.v1.ListLossesRequest
-	(*GetUsageRequest)(nil),         // 115: mortise.placement.v1.GetUsageRequest
-	(*GetDebugFilesResponse)(nil),   // 116: mortise.placement.v1.GetDebugFilesResponse
-	(*GetHistoryResponse)(nil),      // 117: mortise.placement.v1.GetHistoryResponse
-	(*ListLossesResponse)(nil),      // 118: mortise.placement.v1.ListLossesResponse
-	(*GetUsageResponse)(nil),        // 119: mortise.placement.v1.GetUsageResponse
+	(*AppliedRequest)(nil),          // 7: mortise.placement.v1.AppliedRequest
+	(*Settings)(nil),                // 8: mortise.placement.v1.Settings
+	(*Display)(nil),                 // 9: mortise.placement.v1.Display
+	(*StrictOnly)(nil),              // 10: mortise.placement.v1.StrictOnly
+	(*Node)(nil),                    // 11: mortise.placement.v1.Node
+	(*Operator)(nil),                // 12: mortise.placement.v1.Operator
+	(*Migration)(nil),               // 13: mortise.placement.v1.Migration
+	(*Balance)(nil),                 // 14: mortise.placement.v1.Balance
+	(*Shard)(nil),                   // 15: mortise.placement.v1.Shard
+	(*Assignment)(nil),              // 16: mortise.placement.v1.Assignment
+	(*Selector)(nil),                // 17: mortise.placement.v1.Selector
+	(*Replica)(nil),                 // 18: mortise.placement.v1.Replica
+	(*Pin)(nil),                     // 19: mortise.placement.v1.Pin
+	(*SetPinRequest)(nil),           // 20: mortise.placement.v1.SetPinRequest
+	(*Fallbacks)(nil),               // 21: mortise.placement.v1.Fallbacks
+	(*SetPinResponse)(nil),          // 22: mortise.placement.v1.SetPinResponse
+	(*RemovePinRequest)(nil),        // 23: mortise.placement.v1.RemovePinRequest
+	(*RemovePinResponse)(nil),       // 24: mortise.placement.v1.RemovePinResponse
+	(*PromotePinRequest)(nil),       // 25: mortise.placement.v1.PromotePinRequest
+	(*PromotePinResponse)(nil),      // 26: mortise.placement.v1.PromotePinResponse
+	(*RemoveRegionRequest)(nil),     // 27: mortise.placement.v1.RemoveRegionRequest
+	(*RemoveRegionResponse)(nil),    // 28: mortise.placement.v1.RemoveRegionResponse
+	(*FinalizeUpgradeRequest)(nil),  // 29: mortise.placement.v1.FinalizeUpgradeRequest
+	(*FinalizeUpgradeResponse)(nil), // 30: mortise.placement.v1.FinalizeUpgradeResponse
+	(*ExportClusterRequest)(nil),    // 31: mortise.placement.v1.ExportClusterRequest
+	(*ExportClusterResponse)(nil),   // 32: mortise.placement.v1.ExportClusterResponse
+	(*ClusterExport)(nil),           // 33: mortise.placement.v1.ClusterExport
+	(*Rehoming)(nil),                // 34: mortise.placement.v1.Rehoming
+	(*ListPinsRequest)(nil),         // 35: mortise.placement.v1.ListPinsRequest
+	(*ListPinsResponse)(nil),        // 36: mortise.placement.v1.ListPinsResponse
+	(*PinStatus)(nil),               // 37: mortise.placement.v1.PinStatus
+	(*PrefixCallers)(nil),           // 38: mortise.placement.v1.PrefixCallers
+	(*RegionCallers)(nil),           // 39: mortise.placement.v1.RegionCallers
+	(*PinSuggestion)(nil),           // 40: mortise.placement.v1.PinSuggestion
+	(*RegionPairRTT)(nil),           // 41: mortise.placement.v1.RegionPairRTT
+	(*RecoverShardsRequest)(nil),    // 42: mortise.placement.v1.RecoverShardsRequest
+	(*Survivor)(nil),                // 43: mortise.placement.v1.Survivor
+	(*RecoverShardsResponse)(nil),   // 44: mortise.placement.v1.RecoverShardsResponse
+	(*StartMigrationRequest)(nil),   // 45: mortise.placement.v1.StartMigrationRequest
+	(*SplitShard)(nil),              // 46: mortise.placement.v1.SplitShard
+	(*MergeShards)(nil),             // 47: mortise.placement.v1.MergeShards
+	(*IsolateName)(nil),             // 48: mortise.placement.v1.IsolateName
+	(*StartMigrationResponse)(nil),  // 49: mortise.placement.v1.StartMigrationResponse
+	(*InitRequest)(nil),             // 50: mortise.placement.v1.InitRequest
+	(*InitResponse)(nil),            // 51: mortise.placement.v1.InitResponse
+	(*GetMapRequest)(nil),           // 52: mortise.placement.v1.GetMapRequest
+	(*GetMapResponse)(nil),          // 53: mortise.placement.v1.GetMapResponse
+	(*WatchMapRequest)(nil),         // 54: mortise.placement.v1.WatchMapRequest
+	(*WatchMapResponse)(nil),        // 55: mortise.placement.v1.WatchMapResponse
+	(*ClusterStatusRequest)(nil),    // 56: mortise.placement.v1.ClusterStatusRequest
+	(*ClusterStatusResponse)(nil),   // 57: mortise.placement.v1.ClusterStatusResponse
+	(*Health)(nil),                  // 58: mortise.placement.v1.Health
+	(*ShardHealth)(nil),             // 59: mortise.placement.v1.ShardHealth
+	(*NodeStatus)(nil),              // 60: mortise.placement.v1.NodeStatus
+	(*Quarantine)(nil),              // 61: mortise.placement.v1.Quarantine
+	(*GatewayVersion)(nil),          // 62: mortise.placement.v1.GatewayVersion
+	(*ReplicaStatus)(nil),           // 63: mortise.placement.v1.ReplicaStatus
+	(*VoterProgress)(nil),           // 64: mortise.placement.v1.VoterProgress
+	(*TransferLeaderRequest)(nil),   // 65: mortise.placement.v1.TransferLeaderRequest
+	(*TransferLeaderResponse)(nil),  // 66: mortise.placement.v1.TransferLeaderResponse
+	(*PlacementStatusRequest)(nil),  // 67: mortise.placement.v1.PlacementStatusRequest
+	(*PlacementStatusResponse)(nil), // 68: mortise.placement.v1.PlacementStatusResponse
+	(*MigrationStatus)(nil),         // 69: mortise.placement.v1.MigrationStatus
+	(*OperatorStatus)(nil),          // 70: mortise.placement.v1.OperatorStatus
+	(*PlacementEvent)(nil),          // 71: mortise.placement.v1.PlacementEvent
+	(*NodePlacement)(nil),           // 72: mortise.placement.v1.NodePlacement
+	(*LoadsRequest)(nil),            // 73: mortise.placement.v1.LoadsRequest
+	(*LoadsResponse)(nil),           // 74: mortise.placement.v1.LoadsResponse
+	(*Rates)(nil),                   // 75: mortise.placement.v1.Rates
+	(*NodeLoad)(nil),                // 76: mortise.placement.v1.NodeLoad
+	(*ShardLoad)(nil),               // 77: mortise.placement.v1.ShardLoad
+	(*NameLoad)(nil),                // 78: mortise.placement.v1.NameLoad
+	(*SetNodeStateRequest)(nil),     // 79: mortise.placement.v1.SetNodeStateRequest
+	(*SetNodeStateResponse)(nil),    // 80: mortise.placement.v1.SetNodeStateResponse
+	(*UpdateSettingsRequest)(nil),   // 81: mortise.placement.v1.UpdateSettingsRequest
+	(*UpdateSettingsResponse)(nil),  // 82: mortise.placement.v1.UpdateSettingsResponse
+	(*MoveReplicaRequest)(nil),      // 83: mortise.placement.v1.MoveReplicaRequest
+	(*MoveReplicaResponse)(nil),     // 84: mortise.placement.v1.MoveReplicaResponse
+	(*CancelOperatorRequest)(nil),   // 85: mortise.placement.v1.CancelOperatorRequest
+	(*CancelOperatorResponse)(nil),  // 86: mortise.placement.v1.CancelOperatorResponse
+	(*PlanBalanceRequest)(nil),      // 87: mortise.placement.v1.PlanBalanceRequest
+	(*PlanBalanceResponse)(nil),     // 88: mortise.placement.v1.PlanBalanceResponse
+	(*PlannedChange)(nil),           // 89: mortise.placement.v1.PlannedChange
+	(*ApplyPlanRequest)(nil),        // 90: mortise.placement.v1.ApplyPlanRequest
+	(*ApplyPlanResponse)(nil),       // 91: mortise.placement.v1.ApplyPlanResponse
+	(*VerifyShardRequest)(nil),      // 92: mortise.placement.v1.VerifyShardRequest
+	(*VerifyShardResponse)(nil),     // 93: mortise.placement.v1.VerifyShardResponse
+	nil,                             // 94: mortise.placement.v1.Map.SurplusEntry
+	(*Lineage)(nil),                 // 95: mortise.placement.v1.Lineage
+	(*Policy)(nil),                  // 96: mortise.placement.v1.Policy
+	(*Quotas)(nil),                  // 97: mortise.placement.v1.Quotas
+	(*GatewayStatus)(nil),           // 98: mortise.placement.v1.GatewayStatus
+	(*ProcessStatus)(nil),           // 99: mortise.placement.v1.ProcessStatus
+	(*Link)(nil),                    // 100: mortise.placement.v1.Link
+	(*Stranger)(nil),                // 101: mortise.placement.v1.Stranger
+	(*Fork)(nil),                    // 102: mortise.placement.v1.Fork
+	(*Refusal)(nil),                 // 103: mortise.placement.v1.Refusal
+	(*Slowness)(nil),                // 104: mortise.placement.v1.Slowness
+	(*Certificate)(nil),             // 105: mortise.placement.v1.Certificate
+	(*MemoryStatus)(nil),            // 106: mortise.placement.v1.MemoryStatus
+	(*NodeActivity)(nil),            // 107: mortise.placement.v1.NodeActivity
+	(*FullResource)(nil),            // 108: mortise.placement.v1.FullResource
+	(*ResourceUsage)(nil),           // 109: mortise.placement.v1.ResourceUsage
+	(*ReplicaHash)(nil),             // 110: mortise.placement.v1.ReplicaHash
+	(*GetDebugFilesRequest)(nil),    // 111: mortise.placement.v1.GetDebugFilesRequest
+	(*GetHistoryRequest)(nil),       // 112: mortise.placement.v1.GetHistoryRequest
+	(*ListLossesRequest)(nil),       // 113: mortise.placement.v1.ListLossesRequest
+	(*GetUsageRequest)(nil),         // 114: mortise.placement.v1.GetUsageRequest
+	(*GetDebugFilesResponse)(nil),   // 115: mortise.placement.v1.GetDebugFilesResponse
+	(*GetHistoryResponse)(nil),      // 116: mortise.placement.v1.GetHistoryResponse
+	(*ListLossesResponse)(nil),      // 117: mortise.placement.v1.ListLossesResponse
+	(*GetUsageResponse)(nil),        // 118: mortise.placement.v1.GetUsageResponse
 }
 var file_mortise_placement_v1_placement_proto_depIdxs = []int32{
-	96,  // 0: mortise.placement.v1.Map.lineage:type_name -> mortise.placement.v1.Lineage
-	12,  // 1: mortise.placement.v1.Map.nodes:type_name -> mortise.placement.v1.Node
-	16,  // 2: mortise.placement.v1.Map.shards:type_name -> mortise.placement.v1.Shard
-	20,  // 3: mortise.placement.v1.Map.pins:type_name -> mortise.placement.v1.Pin
-	13,  // 4: mortise.placement.v1.Map.operators:type_name -> mortise.placement.v1.Operator
-	14,  // 5: mortise.placement.v1.Map.migrations:type_name -> mortise.placement.v1.Migration
-	9,   // 6: mortise.placement.v1.Map.settings:type_name -> mortise.placement.v1.Settings
-	8,   // 7: mortise.placement.v1.Map.requests:type_name -> mortise.placement.v1.AppliedRequest
-	12,  // 8: mortise.placement.v1.Map.absent_nodes:type_name -> mortise.placement.v1.Node
-	95,  // 9: mortise.placement.v1.Map.surplus:type_name -> mortise.placement.v1.Map.SurplusEntry
-	14,  // 10: mortise.placement.v1.AppliedRequest.migration:type_name -> mortise.placement.v1.Migration
-	11,  // 11: mortise.placement.v1.Settings.strict_only:type_name -> mortise.placement.v1.StrictOnly
-	97,  // 12: mortise.placement.v1.Settings.policy:type_name -> mortise.placement.v1.Policy
-	98,  // 13: mortise.placement.v1.Settings.quotas:type_name -> mortise.placement.v1.Quotas
-	15,  // 14: mortise.placement.v1.Settings.balance:type_name -> mortise.placement.v1.Balance
-	10,  // 15: mortise.placement.v1.Settings.display:type_name -> mortise.placement.v1.Display
+	95,  // 0: mortise.placement.v1.Map.lineage:type_name -> mortise.placement.v1.Lineage
+	11,  // 1: mortise.placement.v1.Map.nodes:type_name -> mortise.placement.v1.Node
+	15,  // 2: mortise.placement.v1.Map.shards:type_name -> mortise.placement.v1.Shard
+	19,  // 3: mortise.placement.v1.Map.pins:type_name -> mortise.placement.v1.Pin
+	12,  // 4: mortise.placement.v1.Map.operators:type_name -> mortise.placement.v1.Operator
+	13,  // 5: mortise.placement.v1.Map.migrations:type_name -> mortise.placement.v1.Migration
+	8,   // 6: mortise.placement.v1.Map.settings:type_name -> mortise.placement.v1.Settings
+	7,   // 7: mortise.placement.v1.Map.requests:type_name -> mortise.placement.v1.AppliedRequest
+	11,  // 8: mortise.placement.v1.Map.absent_nodes:type_name -> mortise.placement.v1.Node
+	94,  // 9: mortise.placement.v1.Map.surplus:type_name -> mortise.placement.v1.Map.SurplusEntry
+	13,  // 10: mortise.placement.v1.AppliedRequest.migration:type_name -> mortise.placement.v1.Migration
+	10,  // 11: mortise.placement.v1.Settings.strict_only:type_name -> mortise.placement.v1.StrictOnly
+	96,  // 12: mortise.placement.v1.Settings.policy:type_name -> mortise.placement.v1.Policy
+	97,  // 13: mortise.placement.v1.Settings.quotas:type_name -> mortise.placement.v1.Quotas
+	14,  // 14: mortise.placement.v1.Settings.balance:type_name -> mortise.placement.v1.Balance
+	9,   // 15: mortise.placement.v1.Settings.display:type_name -> mortise.placement.v1.Display
 	0,   // 16: mortise.placement.v1.Node.state:type_name -> mortise.placement.v1.NodeState
 	1,   // 17: mortise.placement.v1.Operator.kind:type_name -> mortise.placement.v1.OperatorKind
 	2,   // 18: mortise.placement.v1.Migration.kind:type_name -> mortise.placement.v1.MigrationKind
-	18,  // 19: mortise.placement.v1.Migration.names:type_name -> mortise.placement.v1.Selector
-	18,  // 20: mortise.placement.v1.Shard.owns:type_name -> mortise.placement.v1.Selector
-	19,  // 21: mortise.placement.v1.Shard.replicas:type_name -> mortise.placement.v1.Replica
-	17,  // 22: mortise.placement.v1.Shard.assignment:type_name -> mortise.placement.v1.Assignment
-	22,  // 23: mortise.placement.v1.SetPinRequest.fallbacks:type_name -> mortise.placement.v1.Fallbacks
-	35,  // 24: mortise.placement.v1.SetPinResponse.moves:type_name -> mortise.placement.v1.Rehoming
-	35,  // 25: mortise.placement.v1.RemovePinResponse.moves:type_name -> mortise.placement.v1.Rehoming
-	34,  // 26: mortise.placement.v1.ExportClusterResponse.export:type_name -> mortise.placement.v1.ClusterExport
-	20,  // 27: mortise.placement.v1.ClusterExport.pins:type_name -> mortise.placement.v1.Pin
-	9,   // 28: mortise.placement.v1.ClusterExport.settings:type_name -> mortise.placement.v1.Settings
-	38,  // 29: mortise.placement.v1.ListPinsResponse.pins:type_name -> mortise.placement.v1.PinStatus
-	39,  // 30: mortise.placement.v1.ListPinsResponse.callers:type_name -> mortise.placement.v1.PrefixCallers
-	41,  // 31: mortise.placement.v1.ListPinsResponse.suggestions:type_name -> mortise.placement.v1.PinSuggestion
-	42,  // 32: mortise.placement.v1.ListPinsResponse.rtts:type_name -> mortise.placement.v1.RegionPairRTT
-	20,  // 33: mortise.placement.v1.PinStatus.pin:type_name -> mortise.placement.v1.Pin
-	40,  // 34: mortise.placement.v1.PrefixCallers.from:type_name -> mortise.placement.v1.RegionCallers
-	44,  // 35: mortise.placement.v1.RecoverShardsRequest.survivors:type_name -> mortise.placement.v1.Survivor
-	47,  // 36: mortise.placement.v1.StartMigrationRequest.split:type_name -> mortise.placement.v1.SplitShard
-	48,  // 37: mortise.placement.v1.StartMigrationRequest.merge:type_name -> mortise.placement.v1.MergeShards
-	49,  // 38: mortise.placement.v1.StartMigrationRequest.isolate:type_name -> mortise.placement.v1.IsolateName
-	14,  // 39: mortise.placement.v1.StartMigrationResponse.migration:type_name -> mortise.placement.v1.Migration
-	34,  // 40: mortise.placement.v1.InitRequest.from:type_name -> mortise.placement.v1.ClusterExport
+	17,  // 19: mortise.placement.v1.Migration.names:type_name -> mortise.placement.v1.Selector
+	17,  // 20: mortise.placement.v1.Shard.owns:type_name -> mortise.placement.v1.Selector
+	18,  // 21: mortise.placement.v1.Shard.replicas:type_name -> mortise.placement.v1.Replica
+	16,  // 22: mortise.placement.v1.Shard.assignment:type_name -> mortise.placement.v1.Assignment
+	21,  // 23: mortise.placement.v1.SetPinRequest.fallbacks:type_name -> mortise.placement.v1.Fallbacks
+	34,  // 24: mortise.placement.v1.SetPinResponse.moves:type_name -> mortise.placement.v1.Rehoming
+	34,  // 25: mortise.placement.v1.RemovePinResponse.moves:type_name -> mortise.placement.v1.Rehoming
+	33,  // 26: mortise.placement.v1.ExportClusterResponse.export:type_name -> mortise.placement.v1.ClusterExport
+	19,  // 27: mortise.placement.v1.ClusterExport.pins:type_name -> mortise.placement.v1.Pin
+	8,   // 28: mortise.placement.v1.ClusterExport.settings:type_name -> mortise.placement.v1.Settings
+	37,  // 29: mortise.placement.v1.ListPinsResponse.pins:type_name -> mortise.placement.v1.PinStatus
+	38,  // 30: mortise.placement.v1.ListPinsResponse.callers:type_name -> mortise.placement.v1.PrefixCallers
+	40,  // 31: mortise.placement.v1.ListPinsResponse.suggestions:type_name -> mortise.placement.v1.PinSuggestion
+	41,  // 32: mortise.placement.v1.ListPinsResponse.rtts:type_name -> mortise.placement.v1.RegionPairRTT
+	19,  // 33: mortise.placement.v1.PinStatus.pin:type_name -> mortise.placement.v1.Pin
+	39,  // 34: mortise.placement.v1.PrefixCallers.from:type_name -> mortise.placement.v1.RegionCallers
+	43,  // 35: mortise.placement.v1.RecoverShardsRequest.survivors:type_name -> mortise.placement.v1.Survivor
+	46,  // 36: mortise.placement.v1.StartMigrationRequest.split:type_name -> mortise.placement.v1.SplitShard
+	47,  // 37: mortise.placement.v1.StartMigrationRequest.merge:type_name -> mortise.placement.v1.MergeShards
+	48,  // 38: mortise.placement.v1.StartMigrationRequest.isolate:type_name -> mortise.placement.v1.IsolateName
+	13,  // 39: mortise.placement.v1.StartMigrationResponse.migration:type_name -> mortise.placement.v1.Migration
+	33,  // 40: mortise.placement.v1.InitRequest.from:type_name -> mortise.placement.v1.ClusterExport
 	6,   // 41: mortise.placement.v1.InitResponse.map:type_name -> mortise.placement.v1.Map
 	6,   // 42: mortise.placement.v1.GetMapResponse.map:type_name -> mortise.placement.v1.Map
 	6,   // 43: mortise.placement.v1.WatchMapResponse.map:type_name -> mortise.placement.v1.Map
 	6,   // 44: mortise.placement.v1.ClusterStatusResponse.map:type_name -> mortise.placement.v1.Map
-	61,  // 45: mortise.placement.v1.ClusterStatusResponse.nodes:type_name -> mortise.placement.v1.NodeStatus
-	59,  // 46: mortise.placement.v1.ClusterStatusResponse.health:type_name -> mortise.placement.v1.Health
-	59,  // 47: mortise.placement.v1.ClusterStatusResponse.regions:type_name -> mortise.placement.v1.Health
-	60,  // 48: mortise.placement.v1.ClusterStatusResponse.shards:type_name -> mortise.placement.v1.ShardHealth
-	99,  // 49: mortise.placement.v1.ClusterStatusResponse.gateways:type_name -> mortise.placement.v1.GatewayStatus
+	60,  // 45: mortise.placement.v1.ClusterStatusResponse.nodes:type_name -> mortise.placement.v1.NodeStatus
+	58,  // 46: mortise.placement.v1.ClusterStatusResponse.health:type_name -> mortise.placement.v1.Health
+	58,  // 47: mortise.placement.v1.ClusterStatusResponse.regions:type_name -> mortise.placement.v1.Health
+	59,  // 48: mortise.placement.v1.ClusterStatusResponse.shards:type_name -> mortise.placement.v1.ShardHealth
+	98,  // 49: mortise.placement.v1.ClusterStatusResponse.gateways:type_name -> mortise.placement.v1.GatewayStatus
 	3,   // 50: mortise.placement.v1.Health.state:type_name -> mortise.placement.v1.HealthState
 	4,   // 51: mortise.placement.v1.ShardHealth.state:type_name -> mortise.placement.v1.ShardState
-	63,  // 52: mortise.placement.v1.NodeStatus.outdated_gateways:type_name -> mortise.placement.v1.GatewayVersion
-	64,  // 53: mortise.placement.v1.NodeStatus.replicas:type_name -> mortise.placement.v1.ReplicaStatus
-	100, // 54: mortise.placement.v1.NodeStatus.process:type_name -> mortise.placement.v1.ProcessStatus
-	101, // 55: mortise.placement.v1.NodeStatus.links:type_name -> mortise.placement.v1.Link
-	102, // 56: mortise.placement.v1.NodeStatus.strangers:type_name -> mortise.placement.v1.Stranger
-	103, // 57: mortise.placement.v1.NodeStatus.forks:type_name -> mortise.placement.v1.Fork
-	104, // 58: mortise.placement.v1.NodeStatus.refusals:type_name -> mortise.placement.v1.Refusal
-	99,  // 59: mortise.placement.v1.NodeStatus.gateways:type_name -> mortise.placement.v1.GatewayStatus
-	105, // 60: mortise.placement.v1.NodeStatus.slowness:type_name -> mortise.placement.v1.Slowness
-	106, // 61: mortise.placement.v1.NodeStatus.certificates:type_name -> mortise.placement.v1.Certificate
-	107, // 62: mortise.placement.v1.NodeStatus.memory:type_name -> mortise.placement.v1.MemoryStatus
-	108, // 63: mortise.placement.v1.NodeStatus.activity:type_name -> mortise.placement.v1.NodeActivity
-	109, // 64: mortise.placement.v1.NodeStatus.full_resources:type_name -> mortise.placement.v1.FullResource
-	110, // 65: mortise.placement.v1.NodeStatus.resources:type_name -> mortise.placement.v1.ResourceUsage
-	62,  // 66: mortise.placement.v1.NodeStatus.quarantine:type_name -> mortise.placement.v1.Quarantine
-	65,  // 67: mortise.placement.v1.ReplicaStatus.voters:type_name -> mortise.placement.v1.VoterProgress
-	15,  // 68: mortise.placement.v1.PlacementStatusResponse.balance:type_name -> mortise.placement.v1.Balance
-	71,  // 69: mortise.placement.v1.PlacementStatusResponse.operators:type_name -> mortise.placement.v1.OperatorStatus
-	90,  // 70: mortise.placement.v1.PlacementStatusResponse.transfers:type_name -> mortise.placement.v1.PlannedChange
-	72,  // 71: mortise.placement.v1.PlacementStatusResponse.events:type_name -> mortise.placement.v1.PlacementEvent
-	73,  // 72: mortise.placement.v1.PlacementStatusResponse.nodes:type_name -> mortise.placement.v1.NodePlacement
-	70,  // 73: mortise.placement.v1.PlacementStatusResponse.migrations:type_name -> mortise.placement.v1.MigrationStatus
-	14,  // 74: mortise.placement.v1.MigrationStatus.migration:type_name -> mortise.placement.v1.Migration
-	13,  // 75: mortise.placement.v1.OperatorStatus.operator:type_name -> mortise.placement.v1.Operator
-	77,  // 76: mortise.placement.v1.LoadsResponse.nodes:type_name -> mortise.placement.v1.NodeLoad
-	78,  // 77: mortise.placement.v1.LoadsResponse.shards:type_name -> mortise.placement.v1.ShardLoad
-	79,  // 78: mortise.placement.v1.LoadsResponse.names:type_name -> mortise.placement.v1.NameLoad
-	79,  // 79: mortise.placement.v1.LoadsResponse.fast_names:type_name -> mortise.placement.v1.NameLoad
-	76,  // 80: mortise.placement.v1.NodeLoad.recent:type_name -> mortise.placement.v1.Rates
-	76,  // 81: mortise.placement.v1.NodeLoad.minute:type_name -> mortise.placement.v1.Rates
-	76,  // 82: mortise.placement.v1.ShardLoad.recent:type_name -> mortise.placement.v1.Rates
-	76,  // 83: mortise.placement.v1.ShardLoad.minute:type_name -> mortise.placement.v1.Rates
+	62,  // 52: mortise.placement.v1.NodeStatus.outdated_gateways:type_name -> mortise.placement.v1.GatewayVersion
+	63,  // 53: mortise.placement.v1.NodeStatus.replicas:type_name -> mortise.placement.v1.ReplicaStatus
+	99,  // 54: mortise.placement.v1.NodeStatus.process:type_name -> mortise.placement.v1.ProcessStatus
+	100, // 55: mortise.placement.v1.NodeStatus.links:type_name -> mortise.placement.v1.Link
+	101, // 56: mortise.placement.v1.NodeStatus.strangers:type_name -> mortise.placement.v1.Stranger
+	102, // 57: mortise.placement.v1.NodeStatus.forks:type_name -> mortise.placement.v1.Fork
+	103, // 58: mortise.placement.v1.NodeStatus.refusals:type_name -> mortise.placement.v1.Refusal
+	98,  // 59: mortise.placement.v1.NodeStatus.gateways:type_name -> mortise.placement.v1.GatewayStatus
+	104, // 60: mortise.placement.v1.NodeStatus.slowness:type_name -> mortise.placement.v1.Slowness
+	105, // 61: mortise.placement.v1.NodeStatus.certificates:type_name -> mortise.placement.v1.Certificate
+	106, // 62: mortise.placement.v1.NodeStatus.memory:type_name -> mortise.placement.v1.MemoryStatus
+	107, // 63: mortise.placement.v1.NodeStatus.activity:type_name -> mortise.placement.v1.NodeActivity
+	108, // 64: mortise.placement.v1.NodeStatus.full_resources:type_name -> mortise.placement.v1.FullResource
+	109, // 65: mortise.placement.v1.NodeStatus.resources:type_name -> mortise.placement.v1.ResourceUsage
+	61,  // 66: mortise.placement.v1.NodeStatus.quarantine:type_name -> mortise.placement.v1.Quarantine
+	64,  // 67: mortise.placement.v1.ReplicaStatus.voters:type_name -> mortise.placement.v1.VoterProgress
+	14,  // 68: mortise.placement.v1.PlacementStatusResponse.balance:type_name -> mortise.placement.v1.Balance
+	70,  // 69: mortise.placement.v1.PlacementStatusResponse.operators:type_name -> mortise.placement.v1.OperatorStatus
+	89,  // 70: mortise.placement.v1.PlacementStatusResponse.transfers:type_name -> mortise.placement.v1.PlannedChange
+	71,  // 71: mortise.placement.v1.PlacementStatusResponse.events:type_name -> mortise.placement.v1.PlacementEvent
+	72,  // 72: mortise.placement.v1.PlacementStatusResponse.nodes:type_name -> mortise.placement.v1.NodePlacement
+	69,  // 73: mortise.placement.v1.PlacementStatusResponse.migrations:type_name -> mortise.placement.v1.MigrationStatus
+	13,  // 74: mortise.placement.v1.MigrationStatus.migration:type_name -> mortise.placement.v1.Migration
+	12,  // 75: mortise.placement.v1.OperatorStatus.operator:type_name -> mortise.placement.v1.Operator
+	76,  // 76: mortise.placement.v1.LoadsResponse.nodes:type_name -> mortise.placement.v1.NodeLoad
+	77,  // 77: mortise.placement.v1.LoadsResponse.shards:type_name -> mortise.placement.v1.ShardLoad
+	78,  // 78: mortise.placement.v1.LoadsResponse.names:type_name -> mortise.placement.v1.NameLoad
+	78,  // 79: mortise.placement.v1.LoadsResponse.fast_names:type_name -> mortise.placement.v1.NameLoad
+	75,  // 80: mortise.placement.v1.NodeLoad.recent:type_name -> mortise.placement.v1.Rates
+	75,  // 81: mortise.placement.v1.NodeLoad.minute:type_name -> mortise.placement.v1.Rates
+	75,  // 82: mortise.placement.v1.ShardLoad.recent:type_name -> mortise.placement.v1.Rates
+	75,  // 83: mortise.placement.v1.ShardLoad.minute:type_name -> mortise.placement.v1.Rates
 	0,   // 84: mortise.placement.v1.SetNodeStateRequest.state:type_name -> mortise.placement.v1.NodeState
-	9,   // 85: mortise.placement.v1.UpdateSettingsRequest.settings:type_name -> mortise.placement.v1.Settings
-	9,   // 86: mortise.placement.v1.UpdateSettingsResponse.settings:type_name -> mortise.placement.v1.Settings
-	90,  // 87: mortise.placement.v1.PlanBalanceResponse.changes:type_name -> mortise.placement.v1.PlannedChange
+	8,   // 85: mortise.placement.v1.UpdateSettingsRequest.settings:type_name -> mortise.placement.v1.Settings
+	8,   // 86: mortise.placement.v1.UpdateSettingsResponse.settings:type_name -> mortise.placement.v1.Settings
+	89,  // 87: mortise.placement.v1.PlanBalanceResponse.changes:type_name -> mortise.placement.v1.PlannedChange
 	5,   // 88: mortise.placement.v1.PlannedChange.kind:type_name -> mortise.placement.v1.PlannedKind
-	111, // 89: mortise.placement.v1.VerifyShardResponse.replicas:type_name -> mortise.placement.v1.ReplicaHash
-	18,  // 90: mortise.placement.v1.VerifyShardResponse.unlisted:type_name -> mortise.placement.v1.Selector
-	18,  // 91: mortise.placement.v1.VerifyShardResponse.missing:type_name -> mortise.placement.v1.Selector
-	7,   // 92: mortise.placement.v1.Map.SurplusEntry.value:type_name -> mortise.placement.v1.Surplus
-	51,  // 93: mortise.placement.v1.PlacementService.Init:input_type -> mortise.placement.v1.InitRequest
-	53,  // 94: mortise.placement.v1.PlacementService.GetMap:input_type -> mortise.placement.v1.GetMapRequest
-	55,  // 95: mortise.placement.v1.PlacementService.WatchMap:input_type -> mortise.placement.v1.WatchMapRequest
-	57,  // 96: mortise.placement.v1.PlacementService.ClusterStatus:input_type -> mortise.placement.v1.ClusterStatusRequest
-	93,  // 97: mortise.placement.v1.PlacementService.VerifyShard:input_type -> mortise.placement.v1.VerifyShardRequest
-	112, // 98: mortise.placement.v1.PlacementService.GetDebugFiles:input_type -> mortise.placement.v1.GetDebugFilesRequest
-	113, // 99: mortise.placement.v1.PlacementService.GetHistory:input_type -> mortise.placement.v1.GetHistoryRequest
-	114, // 100: mortise.placement.v1.PlacementService.ListLosses:input_type -> mortise.placement.v1.ListLossesRequest
-	66,  // 101: mortise.placement.v1.PlacementService.TransferLeader:input_type -> mortise.placement.v1.TransferLeaderRequest
-	68,  // 102: mortise.placement.v1.PlacementService.PlacementStatus:input_type -> mortise.placement.v1.PlacementStatusRequest
-	74,  // 103: mortise.placement.v1.PlacementService.Loads:input_type -> mortise.placement.v1.LoadsRequest
-	115, // 104: mortise.placement.v1.PlacementService.GetUsage:input_type -> mortise.placement.v1.GetUsageRequest
-	80,  // 105: mortise.placement.v1.PlacementService.SetNodeState:input_type -> mortise.placement.v1.SetNodeStateRequest
-	82,  // 106: mortise.placement.v1.PlacementService.UpdateSettings:input_type -> mortise.placement.v1.UpdateSettingsRequest
-	84,  // 107: mortise.placement.v1.PlacementService.MoveReplica:input_type -> mortise.placement.v1.MoveReplicaRequest
-	86,  // 108: mortise.placement.v1.PlacementService.CancelOperator:input_type -> mortise.placement.v1.CancelOperatorRequest
-	88,  // 109: mortise.placement.v1.PlacementService.PlanBalance:input_type -> mortise.placement.v1.PlanBalanceRequest
-	91,  // 110: mortise.placement.v1.PlacementService.ApplyPlan:input_type -> mortise.placement.v1.ApplyPlanRequest
-	46,  // 111: mortise.placement.v1.PlacementService.StartMigration:input_type -> mortise.placement.v1.StartMigrationRequest
-	21,  // 112: mortise.placement.v1.PlacementService.SetPin:input_type -> mortise.placement.v1.SetPinRequest
-	24,  // 113: mortise.placement.v1.PlacementService.RemovePin:input_type -> mortise.placement.v1.RemovePinRequest
-	26,  // 114: mortise.placement.v1.PlacementService.PromotePin:input_type -> mortise.placement.v1.PromotePinRequest
-	28,  // 115: mortise.placement.v1.PlacementService.RemoveRegion:input_type -> mortise.placement.v1.RemoveRegionRequest
-	30,  // 116: mortise.placement.v1.PlacementService.FinalizeUpgrade:input_type -> mortise.placement.v1.FinalizeUpgradeRequest
-	32,  // 117: mortise.placement.v1.PlacementService.ExportCluster:input_type -> mortise.placement.v1.ExportClusterRequest
-	36,  // 118: mortise.placement.v1.PlacementService.ListPins:input_type -> mortise.placement.v1.ListPinsRequest
-	43,  // 119: mortise.placement.v1.PlacementService.RecoverShards:input_type -> mortise.placement.v1.RecoverShardsRequest
-	52,  // 120: mortise.placement.v1.PlacementService.Init:output_type -> mortise.placement.v1.InitResponse
-	54,  // 121: mortise.placement.v1.PlacementService.GetMap:output_type -> mortise.placement.v1.GetMapResponse
-	56,  // 122: mortise.placement.v1.PlacementService.WatchMap:output_type -> mortise.placement.v1.WatchMapResponse
-	58,  // 123: mortise.placement.v1.PlacementService.ClusterStatus:output_type -> mortise.placement.v1.ClusterStatusResponse
-	94,  // 124: mortise.placement.v1.PlacementService.VerifyShard:output_type -> mortise.placement.v1.VerifyShardResponse
-	116, // 125: mortise.placement.v1.PlacementService.GetDebugFiles:output_type -> mortise.placement.v1.GetDebugFilesResponse
-	117, // 126: mortise.placement.v1.PlacementService.GetHistory:output_type -> mortise.placement.v1.GetHistoryResponse
-	118, // 127: mortise.placement.v1.PlacementService.ListLosses:output_type -> mortise.placement.v1.ListLossesResponse
-	67,  // 128: mortise.placement.v1.PlacementService.TransferLeader:output_type -> mortise.placement.v1.TransferLeaderResponse
-	69,  // 129: mortise.placement.v1.PlacementService.PlacementStatus:output_type -> mortise.placement.v1.PlacementStatusResponse
-	75,  // 130: mortise.placement.v1.PlacementService.Loads:output_type -> mortise.placement.v1.LoadsResponse
-	119, // 131: mortise.placement.v1.PlacementService.GetUsage:output_type -> mortise.placement.v1.GetUsageResponse
-	81,  // 132: mortise.placement.v1.PlacementService.SetNodeState:output_type -> mortise.placement.v1.SetNodeStateResponse
-	83,  // 133: mortise.placement.v1.PlacementService.UpdateSettings:output_type -> mortise.placement.v1.UpdateSettingsResponse
-	85,  // 134: mortise.placement.v1.PlacementService.MoveReplica:output_type -> mortise.placement.v1.MoveReplicaResponse
-	87,  // 135: mortise.placement.v1.PlacementService.CancelOperator:output_type -> mortise.placement.v1.CancelOperatorResponse
-	89,  // 136: mortise.placement.v1.PlacementService.PlanBalance:output_type -> mortise.placement.v1.PlanBalanceResponse
-	92,  // 137: mortise.placement.v1.PlacementService.ApplyPlan:output_type -> mortise.placement.v1.ApplyPlanResponse
-	50,  // 138: mortise.placement.v1.PlacementService.StartMigration:output_type -> mortise.placement.v1.StartMigrationResponse
-	23,  // 139: mortise.placement.v1.PlacementService.SetPin:output_type -> mortise.placement.v1.SetPinResponse
-	25,  // 140: mortise.placement.v1.PlacementService.RemovePin:output_type -> mortise.placement.v1.RemovePinResponse
-	27,  // 141: mortise.placement.v1.PlacementService.PromotePin:output_type -> mortise.placement.v1.PromotePinResponse
-	29,  // 142: mortise.placement.v1.PlacementService.RemoveRegion:output_type -> mortise.placement.v1.RemoveRegionResponse
-	31,  // 143: mortise.placement.v1.PlacementService.FinalizeUpgrade:output_type -> mortise.placement.v1.FinalizeUpgradeResponse
-	33,  // 144: mortise.placement.v1.PlacementService.ExportCluster:output_type -> mortise.placement.v1.ExportClusterResponse
-	37,  // 145: mortise.placement.v1.PlacementService.ListPins:output_type -> mortise.placement.v1.ListPinsResponse
-	45,  // 146: mortise.placement.v1.PlacementService.RecoverShards:output_type -> mortise.placement.v1.RecoverShardsResponse
-	120, // [120:147] is the sub-list for method output_type
-	93,  // [93:120] is the sub-list for method input_type
-	93,  // [93:93] is the sub-list for extension type_name
-	93,  // [93:93] is the sub-list for extension extendee
-	0,   // [0:93] is the sub-list for field type_name
+	110, // 89: mortise.placement.v1.VerifyShardResponse.replicas:type_name -> mortise.placement.v1.ReplicaHash
+	17,  // 90: mortise.placement.v1.VerifyShardResponse.unlisted:type_name -> mortise.placement.v1.Selector
+	17,  // 91: mortise.placement.v1.VerifyShardResponse.missing:type_name -> mortise.placement.v1.Selector
+	50,  // 92: mortise.placement.v1.PlacementService.Init:input_type -> mortise.placement.v1.InitRequest
+	52,  // 93: mortise.placement.v1.PlacementService.GetMap:input_type -> mortise.placement.v1.GetMapRequest
+	54,  // 94: mortise.placement.v1.PlacementService.WatchMap:input_type -> mortise.placement.v1.WatchMapRequest
+	56,  // 95: mortise.placement.v1.PlacementService.ClusterStatus:input_type -> mortise.placement.v1.ClusterStatusRequest
+	92,  // 96: mortise.placement.v1.PlacementService.VerifyShard:input_type -> mortise.placement.v1.VerifyShardRequest
+	111, // 97: mortise.placement.v1.PlacementService.GetDebugFiles:input_type -> mortise.placement.v1.GetDebugFilesRequest
+	112, // 98: mortise.placement.v1.PlacementService.GetHistory:input_type -> mortise.placement.v1.GetHistoryRequest
+	113, // 99: mortise.placement.v1.PlacementService.ListLosses:input_type -> mortise.placement.v1.ListLossesRequest
+	65,  // 100: mortise.placement.v1.PlacementService.TransferLeader:input_type -> mortise.placement.v1.TransferLeaderRequest
+	67,  // 101: mortise.placement.v1.PlacementService.PlacementStatus:input_type -> mortise.placement.v1.PlacementStatusRequest
+	73,  // 102: mortise.placement.v1.PlacementService.Loads:input_type -> mortise.placement.v1.LoadsRequest
+	114, // 103: mortise.placement.v1.PlacementService.GetUsage:input_type -> mortise.placement.v1.GetUsageRequest
+	79,  // 104: mortise.placement.v1.PlacementService.SetNodeState:input_type -> mortise.placement.v1.SetNodeStateRequest
+	81,  // 105: mortise.placement.v1.PlacementService.UpdateSettings:input_type -> mortise.placement.v1.UpdateSettingsRequest
+	83,  // 106: mortise.placement.v1.PlacementService.MoveReplica:input_type -> mortise.placement.v1.MoveReplicaRequest
+	85,  // 107: mortise.placement.v1.PlacementService.CancelOperator:input_type -> mortise.placement.v1.CancelOperatorRequest
+	87,  // 108: mortise.placement.v1.PlacementService.PlanBalance:input_type -> mortise.placement.v1.PlanBalanceRequest
+	90,  // 109: mortise.placement.v1.PlacementService.ApplyPlan:input_type -> mortise.placement.v1.ApplyPlanRequest
+	45,  // 110: mortise.placement.v1.PlacementService.StartMigration:input_type -> mortise.placement.v1.StartMigrationRequest
+	20,  // 111: mortise.placement.v1.PlacementService.SetPin:input_type -> mortise.placement.v1.SetPinRequest
+	23,  // 112: mortise.placement.v1.PlacementService.RemovePin:input_type -> mortise.placement.v1.RemovePinRequest
+	25,  // 113: mortise.placement.v1.PlacementService.PromotePin:input_type -> mortise.placement.v1.PromotePinRequest
+	27,  // 114: mortise.placement.v1.PlacementService.RemoveRegion:input_type -> mortise.placement.v1.RemoveRegionRequest
+	29,  // 115: mortise.placement.v1.PlacementService.FinalizeUpgrade:input_type -> mortise.placement.v1.FinalizeUpgradeRequest
+	31,  // 116: mortise.placement.v1.PlacementService.ExportCluster:input_type -> mortise.placement.v1.ExportClusterRequest
+	35,  // 117: mortise.placement.v1.PlacementService.ListPins:input_type -> mortise.placement.v1.ListPinsRequest
+	42,  // 118: mortise.placement.v1.PlacementService.RecoverShards:input_type -> mortise.placement.v1.RecoverShardsRequest
+	51,  // 119: mortise.placement.v1.PlacementService.Init:output_type -> mortise.placement.v1.InitResponse
+	53,  // 120: mortise.placement.v1.PlacementService.GetMap:output_type -> mortise.placement.v1.GetMapResponse
+	55,  // 121: mortise.placement.v1.PlacementService.WatchMap:output_type -> mortise.placement.v1.WatchMapResponse
+	57,  // 122: mortise.placement.v1.PlacementService.ClusterStatus:output_type -> mortise.placement.v1.ClusterStatusResponse
+	93,  // 123: mortise.placement.v1.PlacementService.VerifyShard:output_type -> mortise.placement.v1.VerifyShardResponse
+	115, // 124: mortise.placement.v1.PlacementService.GetDebugFiles:output_type -> mortise.placement.v1.GetDebugFilesResponse
+	116, // 125: mortise.placement.v1.PlacementService.GetHistory:output_type -> mortise.placement.v1.GetHistoryResponse
+	117, // 126: mortise.placement.v1.PlacementService.ListLosses:output_type -> mortise.placement.v1.ListLossesResponse
+	66,  // 127: mortise.placement.v1.PlacementService.TransferLeader:output_type -> mortise.placement.v1.TransferLeaderResponse
+	68,  // 128: mortise.placement.v1.PlacementService.PlacementStatus:output_type -> mortise.placement.v1.PlacementStatusResponse
+	74,  // 129: mortise.placement.v1.PlacementService.Loads:output_type -> mortise.placement.v1.LoadsResponse
+	118, // 130: mortise.placement.v1.PlacementService.GetUsage:output_type -> mortise.placement.v1.GetUsageResponse
+	80,  // 131: mortise.placement.v1.PlacementService.SetNodeState:output_type -> mortise.placement.v1.SetNodeStateResponse
+	82,  // 132: mortise.placement.v1.PlacementService.UpdateSettings:output_type -> mortise.placement.v1.UpdateSettingsResponse
+	84,  // 133: mortise.placement.v1.PlacementService.MoveReplica:output_type -> mortise.placement.v1.MoveReplicaResponse
+	86,  // 134: mortise.placement.v1.PlacementService.CancelOperator:output_type -> mortise.placement.v1.CancelOperatorResponse
+	88,  // 135: mortise.placement.v1.PlacementService.PlanBalance:output_type -> mortise.placement.v1.PlanBalanceResponse
+	91,  // 136: mortise.placement.v1.PlacementService.ApplyPlan:output_type -> mortise.placement.v1.ApplyPlanResponse
+	49,  // 137: mortise.placement.v1.PlacementService.StartMigration:output_type -> mortise.placement.v1.StartMigrationResponse
+	22,  // 138: mortise.placement.v1.PlacementService.SetPin:output_type -> mortise.placement.v1.SetPinResponse
+	24,  // 139: mortise.placement.v1.PlacementService.RemovePin:output_type -> mortise.placement.v1.RemovePinResponse
+	26,  // 140: mortise.placement.v1.PlacementService.PromotePin:output_type -> mortise.placement.v1.PromotePinResponse
+	28,  // 141: mortise.placement.v1.PlacementService.RemoveRegion:output_type -> mortise.placement.v1.RemoveRegionResponse
+	30,  // 142: mortise.placement.v1.PlacementService.FinalizeUpgrade:output_type -> mortise.placement.v1.FinalizeUpgradeResponse
+	32,  // 143: mortise.placement.v1.PlacementService.ExportCluster:output_type -> mortise.placement.v1.ExportClusterResponse
+	36,  // 144: mortise.placement.v1.PlacementService.ListPins:output_type -> mortise.placement.v1.ListPinsResponse
+	44,  // 145: mortise.placement.v1.PlacementService.RecoverShards:output_type -> mortise.placement.v1.RecoverShardsResponse
+	119, // [119:146] is the sub-list for method output_type
+	92,  // [92:119] is the sub-list for method input_type
+	92,  // [92:92] is the sub-list for extension type_name
+	92,  // [92:92] is the sub-list for extension extendee
+	0,   // [0:92] is the sub-list for field type_name
 }
 
 func init() { file_mortise_placement_v1_placement_proto_init() }
@@ -8096,23 +8038,23 @@ func file_mortise_placement_v1_placement_proto_init() {
 	file_mortise_placement_v1_lineage_proto_init()
 	file_mortise_placement_v1_policy_proto_init()
 	file_mortise_placement_v1_quota_proto_init()
-	file_mortise_placement_v1_placement_proto_msgTypes[15].OneofWrappers = []any{}
-	file_mortise_placement_v1_placement_proto_msgTypes[40].OneofWrappers = []any{
+	file_mortise_placement_v1_placement_proto_msgTypes[14].OneofWrappers = []any{}
+	file_mortise_placement_v1_placement_proto_msgTypes[39].OneofWrappers = []any{
 		(*StartMigrationRequest_Split)(nil),
 		(*StartMigrationRequest_Merge)(nil),
 		(*StartMigrationRequest_Isolate)(nil),
 	}
-	file_mortise_placement_v1_placement_proto_msgTypes[41].OneofWrappers = []any{}
-	file_mortise_placement_v1_placement_proto_msgTypes[45].OneofWrappers = []any{}
-	file_mortise_placement_v1_placement_proto_msgTypes[66].OneofWrappers = []any{}
-	file_mortise_placement_v1_placement_proto_msgTypes[76].OneofWrappers = []any{}
+	file_mortise_placement_v1_placement_proto_msgTypes[40].OneofWrappers = []any{}
+	file_mortise_placement_v1_placement_proto_msgTypes[44].OneofWrappers = []any{}
+	file_mortise_placement_v1_placement_proto_msgTypes[65].OneofWrappers = []any{}
+	file_mortise_placement_v1_placement_proto_msgTypes[75].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_placement_v1_placement_proto_rawDesc), len(file_mortise_placement_v1_placement_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   90,
+			NumMessages:   89,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
