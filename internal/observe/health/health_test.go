@@ -176,6 +176,7 @@ func TestNeeds(t *testing.T) {
 		"peer is late":     {func(f fixture) { f.doubt(1, 3, late) }, true},
 		"peer is down":     {func(f fixture) { f.kill(3) }, true},
 		"peer lags":        {func(f fixture) { f.replica(1, 3).CommitIndex = 1 }, true},
+		"peer is drained":  {func(f fixture) { f.m.Nodes[2].State = placementv1.NodeState_NODE_STATE_DRAINING }, true},
 	} {
 		f := newFixture()
 		c.change(f)

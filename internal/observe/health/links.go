@@ -129,12 +129,13 @@ func (c *Cluster) quorumWithout(lost uint64, voters []uint64, quorum int, worst 
 	})
 }
 
-// Needs reports whether a shard depends on the node, as a voter or a relay, for a quorum with steady links.
+// Needs reports whether a shard depends on the node, as a voter or a relay, for a quorum with steady links. Voters on
+// other drained nodes do not count, because they may stop at any time.
 func (c *Cluster) Needs(node uint64) bool {
 	return slices.ContainsFunc(c.m.Shards, func(s *placementv1.Shard) bool {
 		leader, _ := c.Leader(s)
 		others := slices.DeleteFunc(currentVoters(leader.GetVoters(), c.EvaluateShard(s, 0)),
-			func(v uint64) bool { return v == node })
+			func(v uint64) bool { return v == node || !placement.Active(placement.NodeByID(c.m, v)) })
 		quorum := len(leader.GetVoters())/2 + 1
 		// A node without a replica matters only to a quorum that exists.
 		return (placement.ReplicaOn(s, node) != nil || len(others) >= quorum) && !c.QuorumWithout(node, others, quorum)
