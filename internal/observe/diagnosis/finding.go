@@ -140,7 +140,7 @@ var rules = []struct {
 	{ShardDegraded, "zone-majority", zoneMajorities},
 	{ShardDegraded, "shard-degraded", degradedShards},
 	{FrequentElections, "frequent-elections", frequentElections},
-	{ResourceFull, "memory-low", eachNode(memoryLow)},
+	{ResourceFull, "memory-low", lowMemory},
 	{ResourceFull, "resource-full", fullResources},
 	{ResourceFull, "resource-filling", fillingResources},
 	{ResourceFull, "session-limit", nearSessionLimit},

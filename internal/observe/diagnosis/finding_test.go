@@ -133,6 +133,9 @@ func TestFindings(t *testing.T) {
 		}, "critical disk-fault: node show n1; critical disk-fault: node show n2; warning disk-fault: node show n3"},
 		{"memory fills", func(f *fixture) { f.nodes[0].Memory = &placementv1.MemoryStatus{NearLimit: true} },
 			"warning resource-full: session ls"},
+		{"memory of a gateway fills", func(f *fixture) {
+			f.gateway(&placementv1.GatewayStatus{Memory: &placementv1.MemoryStatus{NearLimit: true}})
+		}, "warning resource-full: cluster status"},
 		{"resources fill", func(f *fixture) {
 			f.nodes[0].Resources = []*placementv1.ResourceUsage{{Used: 70, Capacity: 100}, {Used: 71, Capacity: 100}}
 			f.gateway(&placementv1.GatewayStatus{Resources: f.nodes[0].Resources})

@@ -237,6 +237,7 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 		g.OnPolicy = certs.SetPolicy
 		g.Describe = func(st *placementv1.GatewayStatus) {
 			st.Version, st.Process, st.Certificates = version, s.processStatus(), certs.Certificates()
+			st.Memory = s.memory.Status()
 		}
 	}
 	if c.Gateway.Enabled {

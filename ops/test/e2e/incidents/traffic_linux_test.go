@@ -4,6 +4,7 @@ package incidents
 
 import (
 	"fmt"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -94,8 +95,8 @@ func TestSlowIncidentMemoryLow(t *testing.T) {
 	d.awaitCleared()
 }
 
-// TestSlowIncidentLimitsApproach lets one client approach the limits on a node's memory and on a shard's holds. Each
-// must be reported before any acquire is rejected.
+// TestSlowIncidentLimitsApproach lets one client approach the limits on a server's memory and on a shard's holds.
+// Each must be reported before any acquire is rejected.
 func TestSlowIncidentLimitsApproach(t *testing.T) {
 	t.Run("holds", func(t *testing.T) {
 		t.Parallel()
@@ -135,6 +136,25 @@ func TestSlowIncidentLimitsApproach(t *testing.T) {
 		}
 		d.expectFinding("memory-low", "near the limit its shards will reject")
 		d.check(client.Close(t.Context()))
+		d.awaitCleared()
+	})
+	t.Run("memory of a gateway", func(t *testing.T) {
+		d := startDrill(t, cluster.NodeSpecs(1)...)
+		d.timeout += 2 * time.Minute
+		gateway := d.StartGateway("edge", cluster.FreeAddr(t), "memory_limit_mib: 128\nlimits: {calls: 1000000}\n")
+		client := e2e.Open(t, "grower", 10*time.Minute, gateway.GRPC)
+		e2e.Lock(t, client, "busy", time.Minute)
+		in := &fixture.Incident{Cluster: d.Cluster, Kind: diagnosis.ResourceFull}
+		var waits sync.WaitGroup
+		for found := []fixture.Finding(nil); len(found) == 0; found, _ = in.Diagnose() {
+			for range 1000 {
+				waits.Go(func() { _, _ = client.Lock(t.Context(), "busy", mortise.WithValue(strings.Repeat("v", 1000))) })
+			}
+			time.Sleep(time.Second)
+		}
+		d.expectFinding("memory-low", "Gateway edge uses .* will reject new locks")
+		d.check(client.Close(t.Context()))
+		waits.Wait()
 		d.awaitCleared()
 	})
 }

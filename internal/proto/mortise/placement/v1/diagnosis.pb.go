@@ -1320,6 +1320,7 @@ type GatewayStatus struct {
 	FailedLinks   []*Link          `protobuf:"bytes,11,rep,name=failed_links,json=failedLinks,proto3" json:"failed_links,omitempty"`
 	FullResources []*FullResource  `protobuf:"bytes,18,rep,name=full_resources,json=fullResources,proto3" json:"full_resources,omitempty"`
 	Resources     []*ResourceUsage `protobuf:"bytes,130,rep,name=resources,proto3" json:"resources,omitempty"`
+	Memory        *MemoryStatus    `protobuf:"bytes,131,opt,name=memory,proto3" json:"memory,omitempty"`
 	// The open streams of clients.
 	Streams uint64 `protobuf:"varint,12,opt,name=streams,proto3" json:"streams,omitempty"`
 	// The sessions that count for limits.sessions, and that limit.
@@ -1455,6 +1456,13 @@ func (x *GatewayStatus) GetFullResources() []*FullResource {
 func (x *GatewayStatus) GetResources() []*ResourceUsage {
 	if x != nil {
 		return x.Resources
+	}
+	return nil
+}
+
+func (x *GatewayStatus) GetMemory() *MemoryStatus {
+	if x != nil {
+		return x.Memory
 	}
 	return nil
 }
@@ -1683,7 +1691,7 @@ const file_mortise_placement_v1_diagnosis_proto_rawDesc = "" +
 	"\tcpu_cores\x18\x01 \x01(\x01R\bcpuCores\x12\x12\n" +
 	"\x04cpus\x18\x02 \x01(\rR\x04cpus\x12%\n" +
 	"\x0eresident_bytes\x18\x03 \x01(\x04R\rresidentBytes\x12#\n" +
-	"\rreload_errors\x18\x04 \x03(\tR\freloadErrors\"\xec\x06\n" +
+	"\rreload_errors\x18\x04 \x03(\tR\freloadErrors\"\xa9\a\n" +
 	"\rGatewayStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04host\x18\x02 \x01(\tR\x04host\x12\x18\n" +
@@ -1698,7 +1706,8 @@ const file_mortise_placement_v1_diagnosis_proto_rawDesc = "" +
 	" \x03(\v2!.mortise.placement.v1.CertificateR\fcertificates\x12=\n" +
 	"\ffailed_links\x18\v \x03(\v2\x1a.mortise.placement.v1.LinkR\vfailedLinks\x12I\n" +
 	"\x0efull_resources\x18\x12 \x03(\v2\".mortise.placement.v1.FullResourceR\rfullResources\x12B\n" +
-	"\tresources\x18\x82\x01 \x03(\v2#.mortise.placement.v1.ResourceUsageR\tresources\x12\x18\n" +
+	"\tresources\x18\x82\x01 \x03(\v2#.mortise.placement.v1.ResourceUsageR\tresources\x12;\n" +
+	"\x06memory\x18\x83\x01 \x01(\v2\".mortise.placement.v1.MemoryStatusR\x06memory\x12\x18\n" +
 	"\astreams\x18\f \x01(\x04R\astreams\x12\x1a\n" +
 	"\bsessions\x18\x14 \x01(\x04R\bsessions\x12#\n" +
 	"\rsession_limit\x18\x15 \x01(\x04R\fsessionLimit\x12?\n" +
@@ -1787,12 +1796,13 @@ var file_mortise_placement_v1_diagnosis_proto_depIdxs = []int32{
 	11, // 11: mortise.placement.v1.GatewayStatus.failed_links:type_name -> mortise.placement.v1.Link
 	10, // 12: mortise.placement.v1.GatewayStatus.full_resources:type_name -> mortise.placement.v1.FullResource
 	9,  // 13: mortise.placement.v1.GatewayStatus.resources:type_name -> mortise.placement.v1.ResourceUsage
-	18, // 14: mortise.placement.v1.GatewayStatus.failures:type_name -> mortise.placement.v1.FailureStreak
-	15, // [15:15] is the sub-list for method output_type
-	15, // [15:15] is the sub-list for method input_type
-	15, // [15:15] is the sub-list for extension type_name
-	15, // [15:15] is the sub-list for extension extendee
-	0,  // [0:15] is the sub-list for field type_name
+	5,  // 14: mortise.placement.v1.GatewayStatus.memory:type_name -> mortise.placement.v1.MemoryStatus
+	18, // 15: mortise.placement.v1.GatewayStatus.failures:type_name -> mortise.placement.v1.FailureStreak
+	16, // [16:16] is the sub-list for method output_type
+	16, // [16:16] is the sub-list for method input_type
+	16, // [16:16] is the sub-list for extension type_name
+	16, // [16:16] is the sub-list for extension extendee
+	0,  // [0:16] is the sub-list for field type_name
 }
 
 func init() { file_mortise_placement_v1_diagnosis_proto_init() }
