@@ -5,10 +5,12 @@ package incidents
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/internal/observe/diagnosis"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/ops/test/e2e"
 	"github.com/mortise-lock/mortise/ops/test/e2e/fixture"
@@ -16,52 +18,151 @@ import (
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
-// TestRestartWhileNodeIsLossy begins a rolling restart when n3 has been losing 30% of its packets for 20 s. The quorum
-// of n2 and n3 could not renew the leases, so n1 must keep serving, and no command may say that it can stop.
-func TestRestartWhileNodeIsLossy(t *testing.T) {
+// restartRig is a cluster whose clients hold 132 locks, and whose last node can lose packets.
+type restartRig struct {
+	*cluster.Cluster
+	in   *fixture.Incident
+	net  *wan.Network
+	held []*mortise.Grant
+}
+
+// startRestartRig gives all leaders to the node with the given name.
+func startRestartRig(t *testing.T, nodes int, leader string) *restartRig {
 	t.Parallel()
-	c, net := startOnNetwork(t, slices.Collect(slices.Chunk(cluster.NodeSpecs(3), 1))...)
-	n1, in := c.Servers[0], &fixture.Incident{Cluster: c}
+	c, net := startOnNetwork(t, slices.Collect(slices.Chunk(cluster.NodeSpecs(nodes), 1))...)
 	c.GRPC = c.Servers[1].GRPC
-	var held []*mortise.Grant
-	for i := range 22 {
+	r := &restartRig{Cluster: c, in: &fixture.Incident{Cluster: c}, net: net}
+	r.in.Shell("mortise cluster status --wait 1m", 0)
+	for shard := range c.Leaders() {
+		r.in.Shell(fmt.Sprintf("mortise shard transfer-leader %d --to %s --yes", shard, leader), 0)
+	}
+	for i := 0; len(r.held) < 132; i++ {
 		client := e2e.Open(t, fmt.Sprint("holder-", i), 10*time.Second, c.Endpoints()...)
 		for _, name := range c.NamePerShard(fmt.Sprint("held/", i, "/")) {
-			held = append(held, e2e.Lock(t, client, name, 20*time.Second))
+			r.held = append(r.held, e2e.Lock(t, client, name, 20*time.Second))
 		}
 	}
-	setLinksOfN3 := func(l wan.Link) {
-		for _, r := range net.Regions[:2] {
-			net.Set(r, net.Regions[2], l)
-			net.Set(net.Regions[2], r, l)
-		}
-	}
-	requireRefusal := func(args ...string) {
-		if out, errs, status := cluster.CLI(t, c.ClientEnv(cluster.Admin), args...); status == 0 {
-			t.Errorf("%v has passed: %s%s", args, errs, out)
-		}
-	}
-	setLinksOfN3(wan.Link{Loss: 0.3})
-	time.Sleep(20 * time.Second)
+	return r
+}
 
-	c.Signal(syscall.SIGTERM, n1)
+// losePackets lets the last node lose these fractions of the packets that it receives and sends.
+func (r *restartRig) losePackets(received, sent float64) (repair func()) {
+	last := len(r.net.Regions) - 1
+	for _, other := range r.net.Regions[:last] {
+		r.net.Set(other, r.net.Regions[last], wan.Link{Loss: received})
+		r.net.Set(r.net.Regions[last], other, wan.Link{Loss: sent})
+	}
+	return func() { r.losePackets(0, 0) }
+}
+
+// restartDuringFault asks n1 to stop when a fault has lasted for 20 s. The fault ends when n1 has waited for 30 s, or
+// has been stopped for that long. n1 then restarts. The result reports whether n1 has exited during the fault.
+func (r *restartRig) restartDuringFault(repair func()) (exited bool) {
+	n1 := r.Servers[0]
+	time.Sleep(20 * time.Second)
+	r.Signal(syscall.SIGTERM, n1)
 	select {
 	case <-n1.Proc.Done:
-		t.Error("n1 has exited")
+		exited = true
 		time.Sleep(30 * time.Second)
 	case <-time.After(30 * time.Second):
 	}
-	setLinksOfN3(wan.Link{})
-	n1.Proc.Wait(t, 2*time.Minute)
-	c.Restart(n1)
-	in.Shell("mortise cluster status --wait 2m", 0)
+	repair()
+	n1.Proc.Wait(r.T, 2*time.Minute)
+	r.Restart(n1)
+	r.in.Shell("mortise cluster status --wait 2m", 0)
+	return exited
+}
 
-	setLinksOfN3(wan.Link{Loss: 0.3})
+// TestRestartWhileNodeIsLossy begins a rolling restart when n3 has been losing 30% of its packets for 20 s. The quorum
+// of n2 and n3 could not renew the leases, so n1 must keep serving, and no command may say that it can stop.
+func TestRestartWhileNodeIsLossy(t *testing.T) {
+	r := startRestartRig(t, 3, "n1")
+	if r.restartDuringFault(r.losePackets(0.3, 0.3)) {
+		t.Error("n1 has exited")
+	}
+
+	repair := r.losePackets(0.3, 0.3)
 	time.Sleep(20 * time.Second)
-	requireRefusal("cluster", "status", "--wait", "10s")
-	requireRefusal("node", "drain", "n1", "--yes", "--wait", "10s")
-	setLinksOfN3(wan.Link{})
-	in.Shell("mortise node drain n1 --yes --wait 2m", 0)
+	for _, command := range []string{"cluster status --wait 10s", "node drain n1 --yes --wait 10s"} {
+		if out, errs, status := cluster.CLI(t, r.ClientEnv(cluster.Admin), strings.Fields(command)...); status == 0 {
+			t.Errorf("%s has passed: %s%s", command, errs, out)
+		}
+	}
+	repair()
+	r.in.Shell("mortise node drain n1 --yes --wait 2m", 0)
+	e2e.ReleaseAll(t, r.held)
+}
+
+// TestSlowIncidentRestartDuringFault varies the input of TestRestartWhileNodeIsLossy. Of three nodes, n1 may exit or
+// wait, as long as no hold is lost. Five nodes have a quorum without n1 and the faulty node, so n1 must exit.
+func TestSlowIncidentRestartDuringFault(t *testing.T) {
+	loss := func(received, sent float64) func(*restartRig) func() {
+		return func(r *restartRig) func() { return r.losePackets(received, sent) }
+	}
+	pauses := func(r *restartRig) func() { return stutter(r.T, r.Servers[2], 4*time.Second, 6*time.Second) }
+	for name, c := range map[string]struct {
+		nodes  int
+		leader string
+		fault  func(*restartRig) (repair func())
+	}{
+		"loss-10":       {3, "n1", loss(0.1, 0.1)},
+		"loss-15":       {3, "n1", loss(0.15, 0.15)},
+		"loss-20":       {3, "n1", loss(0.2, 0.2)},
+		"loss-60":       {3, "n1", loss(0.6, 0.6)},
+		"loss-received": {3, "n1", loss(0.3, 0)},
+		"loss-sent":     {3, "n1", loss(0, 0.3)},
+		"other-leader":  {3, "n2", loss(0.3, 0.3)},
+		"pauses":        {3, "n1", pauses},
+		"five-nodes":    {5, "n1", loss(0.3, 0.3)},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := startRestartRig(t, c.nodes, c.leader)
+			exited := r.restartDuringFault(c.fault(r))
+			e2e.Figure(t, "n1 has exited during the fault: %v", exited)
+			if c.nodes == 5 && !exited {
+				t.Error("n1 has waited")
+			}
+			e2e.ReleaseAll(t, r.held)
+		})
+	}
+}
+
+// TestHealthyRollingRestart requires the wait for steady links to be short, and the uneven spread of clients that a
+// rolling restart leaves to cause no finding.
+func TestHealthyRollingRestart(t *testing.T) {
+	e2e.ParallelUnlessLong(t)
+	specs := cluster.NodeSpecs(3)
+	for i := range specs {
+		specs[i].ExtraConfig = "limits: {sessions: 40}\n"
+	}
+	c := cluster.StartNodes(t, specs...)
+	in := &fixture.Incident{Cluster: c}
+	var held []*mortise.Grant
+	for i := range 60 {
+		client := e2e.Open(t, fmt.Sprint("holder-", i), 10*time.Second, c.Endpoints()...)
+		held = append(held, e2e.Lock(t, client, fmt.Sprint("held/", i), time.Minute))
+	}
+	in.Shell("mortise cluster status --wait 1m", 0)
+	for _, s := range c.Servers {
+		start := time.Now()
+		c.Signal(syscall.SIGTERM, s)
+		s.Proc.Wait(t, time.Minute)
+		c.Restart(s)
+		in.Shell("mortise cluster status --wait 1m", 0)
+		took := time.Since(start).Round(100 * time.Millisecond)
+		e2e.Figure(t, "the restart of %s took %v", s.Name, took)
+		if *e2e.Long && took > 10*time.Second {
+			t.Errorf("the restart of %s took over 10 s", s.Name)
+		}
+	}
+	for _, g := range c.Status().Gateways {
+		e2e.Figure(t, "gateway %s has %d sessions", g.Name, g.Sessions)
+	}
+	in.Kind = diagnosis.ResourceFull
+	if found, _ := in.Diagnose(); len(found) > 0 {
+		t.Errorf("after the restart: %v", found)
+	}
 	e2e.ReleaseAll(t, held)
 }
 
