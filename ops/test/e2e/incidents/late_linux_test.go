@@ -132,6 +132,7 @@ func TestSlowIncidentRestartDuringFault(t *testing.T) {
 // rolling restart leaves to cause no finding.
 func TestHealthyRollingRestart(t *testing.T) {
 	e2e.ParallelUnlessLong(t)
+	const downtime = 5 * time.Second // long enough for every client to move to another gateway
 	specs := cluster.NodeSpecs(3)
 	for i := range specs {
 		specs[i].ExtraConfig = "limits: {sessions: 40}\n"
@@ -148,17 +149,20 @@ func TestHealthyRollingRestart(t *testing.T) {
 		start := time.Now()
 		c.Signal(syscall.SIGTERM, s)
 		s.Proc.Wait(t, time.Minute)
+		time.Sleep(downtime)
 		c.Restart(s)
 		in.Shell("mortise cluster status --wait 1m", 0)
-		took := time.Since(start).Round(100 * time.Millisecond)
-		e2e.Figure(t, "the restart of %s took %v", s.Name, took)
+		took := (time.Since(start) - downtime).Round(100 * time.Millisecond)
+		e2e.Figure(t, "the waits before and after the restart of %s took %v", s.Name, took)
 		if *e2e.Long && took > 10*time.Second {
-			t.Errorf("the restart of %s took over 10 s", s.Name)
+			t.Errorf("the waits for %s took over 10 s", s.Name)
 		}
 	}
+	var sessions []uint64
 	for _, g := range c.Status().Gateways {
-		e2e.Figure(t, "gateway %s has %d sessions", g.Name, g.Sessions)
+		sessions = append(sessions, g.Sessions)
 	}
+	e2e.Figure(t, "the gateways have %v sessions", sessions)
 	in.Kind = diagnosis.ResourceFull
 	if found, _ := in.Diagnose(); len(found) > 0 {
 		t.Errorf("after the restart: %v", found)
