@@ -4,8 +4,8 @@
 //   - which probes each node has missed, and the state that the node reports in its answers to probes. A [View]
 //     combines the misses and the states, and is the failure detector with which followers judge their leaders
 //     (view.go);
-//   - whether each link has answered probes in time for long enough that a quorum can count on the link (standing.go);
-//   - evidence about each link that only diagnosis uses (links.go).
+//   - whether each link has been well for long enough that a quorum can count on it (standing.go);
+//   - further evidence about each link, mainly for diagnosis (links.go).
 //
 // The package uses no clock or I/O. The caller calls [Table.Tick] every ProbeInterval, sends the probes, and reports
 // the probes that were answered. Each such tick starts a round. Decisions count rounds instead of elapsed time. If the

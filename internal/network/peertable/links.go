@@ -19,7 +19,7 @@ const (
 	beaconHistory = 32
 )
 
-// link is the evidence about the direct path to a node. Neither paths nor verdicts depend on it.
+// link is the evidence about the direct path to a node. Neither paths nor the verdicts of a View depend on it.
 type link struct {
 	answeredAt time.Duration   // the last answer to a probe, or when the node was added
 	rtts       []time.Duration // of the last probes
@@ -40,6 +40,14 @@ type link struct {
 func (l *link) onAnswer(now, rtt time.Duration) {
 	l.answeredAt, l.failure, l.err = now, placementv1.LinkFailure_LINK_FAILURE_UNSPECIFIED, ""
 	l.rtts = appendSample(l.rtts, rtt, rttSamples)
+}
+
+// lastDelay returns the time by which the last answer to a probe exceeded the RTT.
+func (l *link) lastDelay() time.Duration {
+	if len(l.rtts) == 0 {
+		return 0
+	}
+	return l.rtts[len(l.rtts)-1] - slices.Min(l.rtts)
 }
 
 func appendSample[T any](samples []T, sample T, limit int) []T {

@@ -3,6 +3,7 @@ package peertable
 import (
 	"strings"
 	"testing"
+	"time"
 
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
@@ -42,6 +43,39 @@ func TestStanding(t *testing.T) {
 			}
 		}
 		table.Tick(0)
+		if got := table.Links(0)[0].Standing; got != c.want {
+			t.Errorf("%s: got %v, want %v", name, got, c.want)
+		}
+	}
+}
+
+// TestStandingWithDelays covers a link whose probes are all answered within their rounds.
+func TestStandingWithDelays(t *testing.T) {
+	for name, c := range map[string]struct {
+		rtt          time.Duration
+		delayedEvery int
+		losesBeacon  bool
+		want         placementv1.LinkStanding
+	}{
+		"retransmissions":      {0, 4, true, placementv1.LinkStanding_LINK_STANDING_LATE},
+		"rare retransmissions": {0, 15, true, placementv1.LinkStanding_LINK_STANDING_UNSPECIFIED},
+		"distant node":         {250 * time.Millisecond, 15, true, placementv1.LinkStanding_LINK_STANDING_UNSPECIFIED},
+		"busy process":         {0, 4, false, placementv1.LinkStanding_LINK_STANDING_UNSPECIFIED},
+	} {
+		table := New(nil)
+		table.SetNodes(0, []Node{{ID: 1}})
+		for seq := range uint64(5) {
+			if seq != 2 || !c.losesBeacon {
+				table.AddBeacon(0, 0, &placementv1.Beacon{Node: 1, Seq: seq + 1, UnixMs: int64(seq + 1)})
+			}
+		}
+		for round := 1; round <= 60; round++ {
+			took := c.rtt
+			if round%c.delayedEvery == 0 {
+				took += 205 * time.Millisecond
+			}
+			table.Answered(took, table.Tick(0)[0], &nodev1.PeerState{Node: 1, Process: 1})
+		}
 		if got := table.Links(0)[0].Standing; got != c.want {
 			t.Errorf("%s: got %v, want %v", name, got, c.want)
 		}

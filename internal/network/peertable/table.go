@@ -106,7 +106,7 @@ func (t *Table) Tick(now time.Duration) []Probe {
 		if n.direct+1 < t.round {
 			n.missed |= 1
 		}
-		n.record.add(n.missed&1 != 0 || waits(n.state))
+		n.record.add(n.missed&1 != 0 || waits(n.state), &n.link)
 		t.maybeReturn(n)
 		padded := n.missed != 0 || t.round%silentRounds == 1
 		probes = append(probes, Probe{Node: n.ID, Padded: padded, round: t.round, sent: now})
