@@ -145,10 +145,11 @@ func TestSlowIncidentLimitsApproach(t *testing.T) {
 		client := e2e.Open(t, "grower", 10*time.Minute, gateway.GRPC)
 		e2e.Lock(t, client, "busy", time.Minute)
 		in := &fixture.Incident{Cluster: d.Cluster, Kind: diagnosis.ResourceFull}
+		value := mortise.WithValue(strings.Repeat("v", 1000))
 		var waits sync.WaitGroup
 		for found := []fixture.Finding(nil); len(found) == 0; found, _ = in.Diagnose() {
 			for range 1000 {
-				waits.Go(func() { _, _ = client.Lock(t.Context(), "busy", mortise.WithValue(strings.Repeat("v", 1000))) })
+				waits.Go(func() { _, _ = client.Lock(t.Context(), "busy", value) })
 			}
 			time.Sleep(time.Second)
 		}
