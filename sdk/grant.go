@@ -352,11 +352,20 @@ var errLeaseEnded = errors.New("the lease has ended")
 
 // awaitAck waits for the channel to be closed. It fails once ctx ends or the remaining lease has passed, but
 // always waits at least ackGrace.
-func awaitAck(ctx context.Context, acked <-chan struct{}, lease time.Duration) error {
+func (s *Session) awaitAck(ctx context.Context, acked <-chan struct{}, lease time.Duration) error {
+	grace := s.spareTimer.Swap(nil)
+	if grace == nil {
+		grace = time.NewTimer(ackGrace)
+	} else {
+		grace.Reset(ackGrace)
+	}
 	select {
 	case <-acked:
+		if grace.Stop() {
+			s.spareTimer.Store(grace)
+		}
 		return nil
-	case <-time.After(ackGrace):
+	case <-grace.C:
 	}
 	select {
 	case <-acked:
@@ -384,7 +393,7 @@ func (g *Grant) Release(ctx context.Context) error {
 		return g.fast.release(ctx)
 	}
 	e.releaseOnce.Do(g.startRelease)
-	if err := awaitAck(ctx, e.releaseDone, g.deadline()-g.s.clock()); err != nil {
+	if err := g.s.awaitAck(ctx, e.releaseDone, g.deadline()-g.s.clock()); err != nil {
 		return fmt.Errorf("%w: release of %q was not acknowledged; retrying in the background: %w",
 			ErrUnknown, g.name, err)
 	}

@@ -212,12 +212,9 @@ func (s *Session) acquire(
 	if err != nil {
 		return nil, err
 	}
-	var set acquireSettings
-	for _, o := range opts {
-		if o == nil {
-			return nil, errNilOption
-		}
-		o.applyAcquire(&set)
+	set, err := settingsOf(opts)
+	if err != nil {
+		return nil, err
 	}
 	if hook := s.c.cfg.Hook; hook != nil {
 		trace := hook.call(ctx, AcquireInfo{Name: full, Mode: w.mode, Tier: set.tier, Wait: w.wait})

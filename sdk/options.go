@@ -27,6 +27,20 @@ type acquireSettings struct {
 	onResumed      func(time.Duration)
 }
 
+func settingsOf(opts []AcquireOption) (acquireSettings, error) {
+	if len(opts) == 0 {
+		return acquireSettings{}, nil // without the allocation of set, which escapes through the interface
+	}
+	var set acquireSettings
+	for _, o := range opts {
+		if o == nil {
+			return acquireSettings{}, errNilOption
+		}
+		o.applyAcquire(&set)
+	}
+	return set, nil
+}
+
 func (s *acquireSettings) holdOptions() *lockv1.HoldOptions {
 	if s.hold == nil {
 		s.hold = new(lockv1.HoldOptions)

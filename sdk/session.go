@@ -61,6 +61,8 @@ type Session struct {
 	groups sync.Map
 	// denial is a copy of core.Session.Denial, which grants read with and without mu.
 	denial atomic.Pointer[lockv1.Failure]
+	// spareTimer is nil or a stopped timer for awaitAck, which saves three allocations per release.
+	spareTimer atomic.Pointer[time.Timer]
 
 	mu        sync.Mutex
 	core      *core.Session
@@ -319,7 +321,7 @@ func (s *Session) Close(ctx context.Context) error {
 		s.step(func(c *core.Session, now core.Time, out *core.Output) { c.BeginClose(now, keep, out) })
 		s.fast.close(isInUse)
 	}
-	if awaitAck(ctx, returned, s.ttl) == nil {
+	if s.awaitAck(ctx, returned, s.ttl) == nil {
 		return s.close(ctx)
 	}
 	go func() {
@@ -342,7 +344,7 @@ func (s *Session) close(ctx context.Context) error {
 		}
 		c.Close(now, out)
 	})
-	err := awaitAck(ctx, s.done, lease)
+	err := s.awaitAck(ctx, s.done, lease)
 	if err != nil {
 		err = fmt.Errorf("%w: session close was not acknowledged; its locks will expire after the TTL: %w",
 			ErrUnknown, err)
