@@ -1,6 +1,7 @@
 package mortise
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 
@@ -57,9 +58,7 @@ func (c *clientState) call(ctx context.Context, request proto.Message) (*lockv1.
 	case <-ctx.Done():
 	}
 	s.step(func(session *core.Session, now core.Time, out *core.Output) {
-		if err = call.lastError(); err == nil && !session.Live() {
-			err = s.streamErr // the call has waited for a slot
-		}
+		err = cmp.Or(call.lastError(), s.outage()) // a call that has waited for a slot has no failure of its own
 		session.AbandonCall(now, started, out)
 	})
 	return nil, unavailableError(ctx, err)
@@ -82,7 +81,8 @@ func unavailableError(ctx context.Context, last error) error {
 	return fmt.Errorf("%w: %w; last attempt: %w", ErrUnavailable, context.Cause(ctx), attemptError{last})
 }
 
-// attemptError marks the failure of an attempt within the error of a call.
+// attemptError marks the known failure within the error of a call whose context has ended. A Watch whose error lacks
+// it was only waiting for a change.
 type attemptError struct{ error }
 
 func (e attemptError) Unwrap() error { return e.error }

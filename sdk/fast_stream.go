@@ -2,7 +2,6 @@ package mortise
 
 import (
 	"context"
-	"fmt"
 
 	"github.com/mortise-lock/mortise/proto/fast"
 	"github.com/mortise-lock/mortise/sdk/core"
@@ -67,15 +66,6 @@ func (c *fastCall) abandon() (err error) {
 		}
 	})
 	return err
-}
-
-// unavailable returns ErrUnavailable, with the latest failure of a stream if the session has none that works. It
-// requires mu.
-func (s *Session) unavailable() error {
-	if s.streamErr == nil || s.core.Live() {
-		return ErrUnavailable
-	}
-	return fmt.Errorf("%w: %w", ErrUnavailable, s.streamErr)
 }
 
 // doOnStream makes one call.

@@ -355,10 +355,9 @@ func (g *Grant) cancelAcquire(ctx context.Context, call *acquireCall) error {
 	s := g.s
 	var queued *core.Result
 	var rejected *lockv1.Failure
-	var last error
-	live := false
+	var outage error
 	s.step(func(c *core.Session, now core.Time, out *core.Output) {
-		queued, rejected, last, live = call.queued, cmp.Or(call.rejection, c.Rejection()), s.streamErr, c.Live()
+		queued, rejected, outage = call.queued, cmp.Or(call.rejection, c.Rejection()), s.outage()
 		g.settled = true
 		c.Cancel(now, g.acquire, out)
 	})
@@ -370,8 +369,8 @@ func (g *Grant) cancelAcquire(ctx context.Context, call *acquireCall) error {
 		return fmt.Errorf("%w: %w", cause, failureError(rejected))
 	case rejected != nil:
 		return fmt.Errorf("%w: %w: %w", cause, ErrUnavailable, failureError(rejected))
-	case !live && last != nil:
-		return fmt.Errorf("%w: %w: %w", cause, ErrUnavailable, last)
+	case outage != nil:
+		return fmt.Errorf("%w: %w: %w", cause, ErrUnavailable, outage)
 	case errors.Is(ctx.Err(), context.Canceled):
 		return cause
 	}

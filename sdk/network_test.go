@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -11,6 +12,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"google.golang.org/grpc"
 )
 
 // logLines receives the lines of a logger.
@@ -65,20 +68,27 @@ func TestWaitsForALateServiceWithAWarning(t *testing.T) {
 }
 
 func TestCallThatEndsWithoutAServerHasTheCause(t *testing.T) {
-	for name, call := range waitingCalls {
-		for _, cause := range []error{context.Canceled, context.DeadlineExceeded} {
-			withCluster(t, nil, func(t *testing.T, b *testCluster) {
-				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-				defer cancel()
-				if cause == context.Canceled {
-					time.AfterFunc(time.Second/2, cancel)
-				}
-				err := call(ctx, b.open(Config{Endpoints: oneGateway}))
-				if !errors.Is(err, cause) || !errors.Is(err, ErrUnavailable) ||
-					!strings.Contains(err.Error(), "connection refused") {
-					t.Errorf("%s: got %v, want %v and the failure to connect", name, err, cause)
-				}
-			})
+	dropPackets := grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
+		<-ctx.Done()
+		return nil, ctx.Err()
+	})
+	networks := map[string][]grpc.DialOption{"connection refused": nil, "no response": {dropPackets}}
+	for symptom, options := range networks {
+		for name, call := range waitingCalls {
+			for _, cause := range []error{context.Canceled, context.DeadlineExceeded} {
+				withCluster(t, nil, func(t *testing.T, b *testCluster) {
+					ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+					defer cancel()
+					if cause == context.Canceled {
+						time.AfterFunc(time.Second/2, cancel)
+					}
+					err := call(ctx, b.open(Config{Endpoints: oneGateway, DialOptions: options}))
+					if !errors.Is(err, cause) || !errors.Is(err, ErrUnavailable) ||
+						!strings.Contains(err.Error(), symptom) {
+						t.Errorf("%s: got %v, want %v and %q", name, err, cause, symptom)
+					}
+				})
+			}
 		}
 	}
 }

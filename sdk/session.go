@@ -1,7 +1,9 @@
 package mortise
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -268,6 +270,24 @@ func (s *Session) applyResult(r *core.Result, now core.Time) {
 			s.logs = append(s.logs, func() { s.c.log.Info("lock released", "lock", g.name, "token", int64(g.token)) })
 		}
 	}
+}
+
+var errNoResponse = errors.New("no response from a gateway")
+
+// outage returns why the session has no stream that works, or nil if it has one. It requires mu.
+func (s *Session) outage() error {
+	if s.core.Live() {
+		return nil
+	}
+	return cmp.Or(s.streamErr, errNoResponse)
+}
+
+// unavailable returns ErrUnavailable, with the outage if there is one. It requires mu.
+func (s *Session) unavailable() error {
+	if outage := s.outage(); outage != nil {
+		return fmt.Errorf("%w: %w", ErrUnavailable, outage)
+	}
+	return ErrUnavailable
 }
 
 func (s *Session) logging(l slog.Level) bool { return s.c.log.Enabled(context.Background(), l) }

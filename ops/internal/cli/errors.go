@@ -135,6 +135,7 @@ var transportErrors = []struct{ pattern, text, hint string }{
 	{`record lookup error`, "DNS lookup failed", ""},
 	{`no route to host|network is unreachable`, "host unreachable", ""},
 	{`^(context (deadline exceeded|canceled))?$|waiting for connections to become ready|i/o timeout`, TimedOut, ""},
+	{`no response from a gateway$`, TimedOut, ""},
 	{`broken pipe|EOF$`, closedByPeer, trustHint},
 }
 
