@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/proto/fast"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/sdk/core"
 	"github.com/mortise-lock/mortise/sdk/internal/compat"
@@ -57,6 +58,9 @@ func newFastTier(s *Session) *fastTier {
 func (t *fastTier) do(ctx context.Context, op fast.Op) (fast.Result, error) {
 	if t.external == nil {
 		return t.doOnStream(ctx, op)
+	}
+	if err := lockv1.CheckNotHandle(op.Name); err != nil { // as a gateway would
+		return fast.Result{}, fmt.Errorf("%w: %w", ErrInvalid, err)
 	}
 	if op.Holds() {
 		if err := t.s.c.strictOnly.check(ctx, op.Name); err != nil {

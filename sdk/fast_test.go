@@ -361,6 +361,16 @@ func TestCloseEndsTheFastAcquireOfAScope(t *testing.T) {
 	})
 }
 
+// No gateway checks the names of a direct backend.
+func TestDirectBackendRejectsAHandle(t *testing.T) {
+	withCluster(t, oneGateway, func(t *testing.T, b *testCluster) {
+		c := b.open(Config{Endpoints: oneGateway, FastBackend: &memoryBackend{}})
+		if _, err := c.Lock(t.Context(), lockv1.FormatHandle("x", 1, 1), WithTier(Fast)); !errors.Is(err, ErrInvalid) {
+			t.Errorf("got %v, want ErrInvalid", err)
+		}
+	})
+}
+
 // The token alone releases a fast lock.
 func TestFastTokenIsNotLogged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -20,6 +20,9 @@ import (
 )
 
 func listLocks(cl *call, r *lockv1.ListRequest) *lockv1.Failure {
+	if f := checkNotHandle("prefix", r.Prefix); f != nil {
+		return f
+	}
 	if r.Prefix != "" && checkName(r.Prefix) != nil {
 		return invalid("prefix", "must be empty or at most 512 bytes of UTF-8 without control characters")
 	}

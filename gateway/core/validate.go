@@ -19,9 +19,7 @@ import (
 )
 
 func checkName(name string) *lockv1.Failure {
-	if err := lockv1.CheckNotHandle(name); err != nil {
-		f := invalid("name", "must not be the handle of a reservation")
-		f.Message = err.Error()
+	if f := checkNotHandle("name", name); f != nil {
 		return f
 	}
 	err := shard.ValidateName(name)
@@ -35,6 +33,16 @@ func checkName(name string) *lockv1.Failure {
 		return f
 	}
 	return invalid("name", err.Error())
+}
+
+func checkNotHandle(field, name string) *lockv1.Failure {
+	err := lockv1.CheckNotHandle(name)
+	if err == nil {
+		return nil
+	}
+	f := invalid(field, "must not be the handle of a reservation")
+	f.Message = err.Error()
+	return f
 }
 
 // checkText validates text that is shown to admins: 1 to maxBytes bytes of UTF-8 without control, invisible or text

@@ -440,7 +440,7 @@ func handleAsName(t *trial) {
 	handle := c.reserve(hour)
 	for _, r := range []request{
 		{Op: opLock}, {Op: opScope}, {Op: opCampaign}, {Op: opShow}, {Op: opReserve, Duration: hour},
-		{Op: opLockAll, Names: []string{handle}}, {Op: opLock, FastTTL: expiringTTL},
+		{Op: opLockAll, Names: []string{handle}}, {Op: opLock, FastTTL: expiringTTL}, {Op: opWatch}, {Op: opList},
 	} {
 		r.Name = handle
 		c.start(r).returns(errInvalid).atOnce().saying("handle of a reservation of")
