@@ -117,6 +117,7 @@ var contract = []scenario{
 
 	// Setting a client up. The steps are in contract_setup_linux_test.go.
 	{"a client can connect ahead of its first lock", connectsAhead},
+	{"a client connects within the quota that its locks meet", strictOnly(connectsWithinQuota)},
 	{"an endpoint without a server is reported with the remedy", noServer},
 	{"a proxy in the environment is reported as unused", strictOnly(unusedProxy)},
 	{"the port of the other API is reported with the remedy", wrongPort},

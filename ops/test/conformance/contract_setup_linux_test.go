@@ -106,3 +106,14 @@ func connectsAhead(t *trial) {
 	c.do(opClose).succeeds()
 	c.do(opConnect).returns(errClosed)
 }
+
+// connectsWithinQuota uses a limit on the TTL that is below the default TTL.
+func connectsWithinQuota(t *trial) {
+	c := cluster.Start(t.test, 1)
+	_, errs, status := cluster.CLI(t.test, c.ClientEnv(cluster.Admin),
+		"quota", "set", "client", "*", "--max-ttl", "8s", "--yes")
+	t.require(status == 0, "quota set: %s", errs)
+	endpoint := t.endpoint(t.driver.sdk.addresses(c.Servers[0])[0])
+	t.open(request{Endpoint: endpoint}).start(request{Op: opLock, Try: true}).returns(errQuota)
+	t.open(request{Endpoint: endpoint, TTL: 8 * second}).do(opConnect).succeeds()
+}

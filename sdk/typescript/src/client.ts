@@ -117,8 +117,9 @@ export class Client implements AsyncDisposable {
   async connect(options: ReadOptions & { timeoutMs?: number } = {}): Promise<void> {
     checkConnectOptions(options);
     const until = now() + (options.timeoutMs ?? Infinity);
-    // No shard knows a session before its first acquire, so this one needs no close.
-    await this.#read("OpenSession", { client: this.#name }, options.signal, { until, waits: true });
+    // No shard knows a session before its first acquire, so this one needs no close. It has the shortest TTL, because
+    // a quota may limit the TTL, and counts the session until it expires.
+    await this.#read("OpenSession", { client: this.#name, ttl_ms: 1000 }, options.signal, { until, waits: true });
   }
 
   /**

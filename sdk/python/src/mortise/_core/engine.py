@@ -289,9 +289,12 @@ class Engine:
         return self._session
 
     async def connect(self, until: float) -> None:
-        """No shard knows a session before its first acquire, so this one needs no close."""
-        call = Call(self.transport, "OpenSession", lambda: {"client": self._name}, tier=None)
-        await call.run(until)
+        """No shard knows a session before its first acquire, so this one needs no close.
+
+        It has the shortest TTL, because a quota may limit the TTL, and counts the session until it expires.
+        """
+        body = {"client": self._name, "ttl_ms": 1000}
+        await Call(self.transport, "OpenSession", lambda: body, tier=None).run(until)
 
     async def _open_session(self) -> None:
         ttl = self._config.ttl

@@ -157,9 +157,13 @@ public final class Core {
         return request(method, query, until, done, failed);
     }
 
-    /** Starts an OpenSession. No shard knows a session before its first acquire, so this one needs no close. */
+    /**
+     * Starts an OpenSession. No shard knows a session before its first acquire, so this one needs no close. It has the
+     * shortest TTL, because a quota may limit the TTL, and counts the session until it expires.
+     */
     public Operation connect(long timeout, Consumer<Json> done, Consumer<MortiseException> failed) {
-        return request("OpenSession", Map.of("client", config.name()), loop.now + timeout, done, failed);
+        Map<String, Object> body = Map.of("client", config.name(), "ttl_ms", 1000L);
+        return request("OpenSession", body, loop.now + timeout, done, failed);
     }
 
     /**
