@@ -27,6 +27,7 @@ import javax.net.ssl.SSLContext;
 public final class ClientBuilder {
     private static final List<String> PROXY_VARIABLES =
             List.of("HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy");
+    private static final List<String> PROXY_PROPERTIES = List.of("https.proxyHost", "http.proxyHost");
     private static final String LOOPBACK = "(?i)localhost|127(\\.(1?\\d?\\d|2[0-4]\\d|25[0-5])){3}|\\[::1]";
     /** URI cannot parse a host with an underscore. The path excludes trailing slashes. */
     private static final Pattern ENDPOINT = Pattern.compile(
@@ -202,15 +203,22 @@ public final class ClientBuilder {
         return new MortiseClient(engine, requestTimeout.toNanos(), maxSuspend, observer);
     }
 
-    /** Returns the environment variable that names a proxy, or "" if none does or all endpoints are on loopback. */
+    /** Returns the setting that names a proxy, or "" if none does or all endpoints are on loopback. */
     private static String ignoredProxy(List<Route> routes) {
         if (routes.stream().allMatch(route -> route.host().matches(LOOPBACK))) {
             return "";
         }
-        return PROXY_VARIABLES.stream()
-                .filter(variable -> !System.getenv().getOrDefault(variable, "").isEmpty())
-                .findFirst()
-                .orElse("");
+        for (String variable : PROXY_VARIABLES) {
+            if (!System.getenv().getOrDefault(variable, "").isEmpty()) {
+                return variable;
+            }
+        }
+        for (String property : PROXY_PROPERTIES) {
+            if (!System.getProperty(property, "").isEmpty()) {
+                return property;
+            }
+        }
+        return "";
     }
 
     private Route route(String url, boolean tls) {

@@ -2,6 +2,7 @@ package io.github.mortiselock;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.nio.file.Path;
 import java.time.Duration;
@@ -14,6 +15,17 @@ class SettingsTest {
     void idempotencyKeyEqualsThatOfTheOtherSdks() {
         assertEquals("0a8db23c-c495-8c20-b410-0383668c7dee", IdempotencyKey.of("payout", "INV-7"));
         assertEquals("590b99c5-701e-8ff6-a398-592a31614138", IdempotencyKey.of("payé", "🔒", ""));
+    }
+
+    @Test
+    void proxyPropertyIsReportedAsUnused() {
+        System.setProperty("https.proxyHost", "proxy.example.com");
+        try (MortiseClient client = MortiseClient.builder().endpoints("http://0.0.0.0:1").build()) {
+            Exception e = assertThrows(UnavailableException.class, () -> client.connect(Duration.ofMillis(1)));
+            assertTrue(e.getMessage().contains("this SDK uses no proxy"), e.getMessage());
+        } finally {
+            System.clearProperty("https.proxyHost");
+        }
     }
 
     @Test

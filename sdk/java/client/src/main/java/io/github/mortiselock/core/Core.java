@@ -24,8 +24,8 @@ public final class Core {
     public static final long FOREVER = Duration.ofDays(36_500).toNanos();
 
     /**
-     * The settings of a client. The cluster ID may be empty. ignoredProxy is the environment variable that names a
-     * proxy, or is empty.
+     * The settings of a client. The cluster ID may be empty. ignoredProxy is the environment variable or system
+     * property that names a proxy, or is empty.
      */
     public record Config(
             List<Route> routes, String clusterId, String name, long ttl, long requestTimeout, String ignoredProxy) {}
