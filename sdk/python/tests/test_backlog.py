@@ -1,9 +1,11 @@
 """A client with more calls than it can send, with a simulated clock and gateway."""
 
 import asyncio
+from dataclasses import replace
 from unittest import mock
 
 import pytest
+from conftest import NEVER_EXPIRES
 from test_session import TTL, Grant, Rejection, World
 
 import mortise
@@ -106,6 +108,29 @@ def test_limit_passes_while_a_batch_is_starting(call):
             batch = [asyncio.create_task(client.lock("batch")) for _ in range(batch_size)]
             with pytest.raises(mortise.UnavailableError):
                 await asyncio.create_task(LIMITED_CALLS[call](client, timeout))
+            started = len(client._driver.engine.scheduler.tasks)
+        await asyncio.gather(*batch, return_exceptions=True)
+        return started
+
+    assert asyncio.run(main()) < batch_size
+
+
+LIMITED_GRANT_CALLS = {
+    "wait_resumed": lambda grant, timeout: grant.wait_resumed(timeout),
+    "release": lambda grant, _: grant.release(),
+}
+
+
+@pytest.mark.parametrize("call", LIMITED_GRANT_CALLS)
+def test_limit_of_a_grant_passes_while_a_batch_is_starting(call, name):
+    batch_size, timeout = 10_000, 0.001
+
+    async def main():
+        async with mortise.AsyncClient.from_env(ttl=NEVER_EXPIRES) as client:
+            grant = await client.lock(name)
+            client._driver.config = replace(client._driver.config, request_timeout=timeout)  # too short to connect
+            batch = [asyncio.create_task(client.lock(name)) for _ in range(batch_size)]
+            await asyncio.create_task(LIMITED_GRANT_CALLS[call](grant, timeout))
             started = len(client._driver.engine.scheduler.tasks)
         await asyncio.gather(*batch, return_exceptions=True)
         return started

@@ -58,14 +58,10 @@ class _AsyncHandle(Handle):
         """
         return await self._release(math.inf)
 
-    async def _release(self, within: float) -> bool:
+    async def _release(self, limit: float) -> bool:
         self._check_process()
-        until = _clock.now() + within
-        return await self._driver.run(
-            lambda engine: engine.released(*self._holds, within=until - engine.scheduler.now),
-            cancellable=False,
-            until=until,
-        )
+        until = min(limit, _clock.now() + self._driver.config.request_timeout)
+        return await self._driver.run(lambda e: e.released(*self._holds, until=until), cancellable=False, until=until)
 
     async def wait(self) -> None:
         """Return once the grant has become invalid."""
@@ -149,17 +145,18 @@ class AsyncGrant(BaseGrant, _AsyncHandle):
         To outlast a suspension, an `async with` block catches the CancelledError and calls this method. That raises
         CancelledError again if the task was also cancelled for another reason.
         """
-        resumed = partial(Engine.resumed, hold=self._hold, within=_base.time_limit(timeout))
+        until = _base.time_limit(timeout)
+        resumed = partial(Engine.resumed, hold=self._hold, until=until)
         self._check_process()
         task = asyncio.current_task()
         if not task or task is not self._task:
-            return await self._driver.run(resumed, cancellable=False)
+            return await self._driver.run(resumed, cancellable=False, until=until)
         self._detach()
         try:
             if task.cancelling() > self._cancelling:
                 raise asyncio.CancelledError
             self._reported = None
-            return await self._driver.run(resumed, cancellable=False)
+            return await self._driver.run(resumed, cancellable=False, until=until)
         except LostError:
             self._reported = self._term
             raise
@@ -295,7 +292,7 @@ class AsyncClient(BaseClient):
 
     async def connect(self, timeout: float | None = None) -> None:  # noqa: ASYNC109
         """Like Client.connect, for the running loop."""
-        until = _clock.now() + _base.time_limit(timeout)
+        until = _base.time_limit(timeout)
         await self._driver.run(lambda engine: engine.connect(until), until=until)
 
     def lock(self, name: str, **options: Unpack[LockOptions]) -> Acquire[AsyncGrant]:
@@ -332,7 +329,7 @@ class AsyncClient(BaseClient):
         driver, until = self._driver, self._limit(options.get("timeout"))
         grant = await self._lock(_options.text("name", name), options)
         try:
-            await grant._release(until - _clock.now())
+            await grant._release(until)
         except LostError:
             pass  # the reservation outlasts this hold
         except asyncio.CancelledError:

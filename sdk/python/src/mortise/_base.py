@@ -121,12 +121,13 @@ def log_late_error(name: str, error: Exception) -> None:
 
 
 def time_limit(timeout: float | None) -> float:
-    return math.inf if timeout is None else _options.seconds(-math.inf)("timeout", timeout)
+    """Return the time at which a wait that starts now must end."""
+    return math.inf if timeout is None else _clock.now() + _options.seconds(-math.inf)("timeout", timeout)
 
 
 def release_limit(kind: type[BaseException] | None) -> float:
-    """Return how long the exit of a block waits for its release. A cancellation or interrupt must be prompt."""
-    return math.inf if kind is None or issubclass(kind, Exception) else _clock.CLEANUP_WAIT
+    """Return until when the exit of a block waits for its release. A cancellation or interrupt must be prompt."""
+    return math.inf if kind is None or issubclass(kind, Exception) else _clock.now() + _clock.CLEANUP_WAIT
 
 
 def _env_flag(variable: str) -> bool:

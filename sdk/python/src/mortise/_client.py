@@ -92,10 +92,11 @@ class _BlockingHandle(Handle, SignalSafeContext):
         if not all(hold.reason for hold in self._holds):
             self._driver.mailbox.queue.put(partial(self._driver.engine.release, *self._holds))
 
-    def _release(self, within: float) -> bool:
+    def _release(self, limit: float) -> bool:
         self._check_process()
         self._start_release()  # an interrupt undoes the operation below if that has not started yet
-        return bool(self._driver.clean_up(lambda engine: engine.released(*self._holds, within=within)))
+        until = min(limit, _clock.now() + self._driver.config.request_timeout)
+        return bool(self._driver.clean_up(lambda engine: engine.released(*self._holds, until=until), until))
 
     if not TYPE_CHECKING:
 
@@ -118,9 +119,9 @@ class _BlockingHandle(Handle, SignalSafeContext):
 
     def wait(self, timeout: float | None = None) -> bool:
         """Block until the grant becomes invalid or the timeout passes, and return whether it became invalid."""
-        limit, terms = _base.time_limit(timeout), self._terms
+        until, terms = _base.time_limit(timeout), self._terms
         if self.valid:
-            self._driver.run(lambda engine: engine.wait_any(terms, limit), cancellable=False)
+            self._driver.run(lambda engine: engine.wait_any(terms, until), cancellable=False, until=until)
         return not self.valid or any(term.is_set for term in terms)
 
 
@@ -137,9 +138,9 @@ class Grant(BaseGrant, _BlockingHandle):
 
     def wait_resumed(self, timeout: float | None = None) -> bool:
         """Block while the grant is suspended, and return False after the timeout. Raises LostError if it ends."""
-        limit = _base.time_limit(timeout)
+        until = _base.time_limit(timeout)
         self._check_process()
-        return self._driver.run(lambda engine: engine.resumed(self._hold, limit), cancellable=False)
+        return self._driver.run(lambda engine: engine.resumed(self._hold, until), cancellable=False, until=until)
 
     def extend_reservation(self, duration: float) -> None:
         """Make the claimed reservation last for at least duration seconds from now, up to seven days.
@@ -207,7 +208,7 @@ class Client(BaseClient):
         It is optional: call it at startup to find wrong settings, and to connect ahead of the first lock. It raises
         DeniedError, or UnavailableError with the cause after timeout seconds. The client stays usable either way.
         """
-        until = _clock.now() + _base.time_limit(timeout)
+        until = _base.time_limit(timeout)
         self._driver.run(lambda engine: engine.connect(until), until=until)
 
     def lock(self, name: str, **options: Unpack[LockOptions]) -> Grant:
@@ -259,7 +260,7 @@ class Client(BaseClient):
         driver, until = self._driver, self._limit(options.get("timeout"))
         grant = self._lock(_options.text("name", name), options)
         try:
-            grant._release(until - _clock.now())
+            grant._release(until)
         except LostError:
             pass  # the reservation outlasts this hold
         except BaseException:

@@ -67,7 +67,7 @@ async def end(
     finally:
         engine.release(claim.hold)
     with suppress(LostError):  # the wait only keeps the caller's next acquire from finding the claim
-        await engine.released(claim.hold, within=until - engine.scheduler.now)
+        await engine.released(claim.hold, until=until)
     return True
 
 

@@ -87,10 +87,10 @@ class ThreadDriver:
         """A finalizer can run on the engine's thread, or after the exiting interpreter has stopped that thread."""
         return not sys.is_finalizing() and _thread.get_ident() != self._thread_id
 
-    def clean_up(self, run: Callable[[Engine], Coroutine[Any, Any, T]]) -> T | None:
+    def clean_up(self, run: Callable[[Engine], Coroutine[Any, Any, T]], until: float = math.inf) -> T | None:
         """Like run, for a release or close. Where the caller cannot wait, it only queues the operation."""
         if self._can_wait():
-            return self.run(run, cancellable=False)
+            return self.run(run, cancellable=False, until=until)
         self.mailbox.queue.put(partial(self.engine.start, Operation(run, lambda _: None, cancellable=False)))
         return None
 

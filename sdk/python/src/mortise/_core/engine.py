@@ -376,10 +376,9 @@ class Engine:
                 if (overrun := self.scheduler.now - hold.reserved_until) >= 0:
                     self.scheduler.log(logging.WARNING, _OUTLASTED, hold.name, overrun)
 
-    async def released(self, *holds: Hold, within: float = math.inf) -> bool:
+    async def released(self, *holds: Hold, until: float = math.inf) -> bool:
         """Release holds, and return whether the service confirmed all of them in time. Later calls return False."""
         self.release(*holds)
-        until = self.scheduler.now + within
         tasks = [hold.releasing for hold in holds if hold.releasing]
         for hold in holds:
             hold.releasing = None
@@ -415,8 +414,8 @@ class Engine:
     async def wait(self, flag: Flag) -> None:
         await self.wait_any([flag])
 
-    async def wait_any(self, flags: Sequence[Flag], within: float = math.inf) -> None:
-        await self.scheduler.wait(self.scheduler.now + within, *flags)
+    async def wait_any(self, flags: Sequence[Flag], until: float = math.inf) -> None:
+        await self.scheduler.wait(until, *flags)
 
     async def follow(self, hold: Hold, on_stop: Callable[[Flag], object]) -> None:
         """Call back at the end of each term of a hold, with the flag of that term."""
@@ -428,9 +427,8 @@ class Engine:
             if hold.period.stopped is period.stopped:  # no further term has begun
                 return
 
-    async def resumed(self, hold: Hold, within: float) -> bool:
+    async def resumed(self, hold: Hold, until: float) -> bool:
         """Wait while a hold is suspended, and return whether it is within its lease. Raise if it has ended."""
-        until = self.scheduler.now + within
         while hold.check() and not hold.closing:
             if not hold.suspended or self.scheduler.now >= until:
                 return not hold.suspended
