@@ -140,7 +140,7 @@ func TestReservationCommands(t *testing.T) {
 	for _, step := range []struct{ command, status, output string }{
 		{`reserve job`, "2", "--for"},
 		{`reserve --for 0s job`, "2", "--for"},
-		{`reserve --for 1h --try job`, "75", `within a reservation by "`},
+		{`reserve --for 1h --try job`, "75", `is reserved by "`},
 		{`reserve --for 1h --timeout 3s job`, "75", `reserved by "`},
 		{`run --claim $(mortise lock reserve --for 5s brief) -- sleep 6`, "0", "outlasted its reservation"},
 		{`run --claim "" -- true`, "2", "malformed"},

@@ -376,7 +376,7 @@ func (a app) sdkError(err error, f *acquireFlags, name string, healthErr error) 
 		if f.timeout > 0 {
 			e.Err = fmt.Errorf("lock %s was not acquired within %v%s", name, f.timeout, heldBy(held))
 		} else if held != nil && held.Holder == (mortise.Holder{}) && held.Reservation != nil {
-			e.Err = fmt.Errorf("lock %s is within a reservation by %q, with %s left", name,
+			e.Err = fmt.Errorf("lock %s is reserved by %q for another %s", name,
 				held.Reservation.ClientName, cli.Millis(uint64(held.Reservation.Remaining.Milliseconds())))
 		} else if held != nil && held.Holder == (mortise.Holder{}) && f.tier.Tier != mortise.Fast {
 			e.Err = fmt.Errorf("lock %s has no holder, but is within a minimum hold or a lock-delay", name)
