@@ -102,8 +102,8 @@ const watchWait = 10 * time.Second
 // instead of polling, and continues across gateway failures, leader changes and migrations.
 //
 // Every state is a linearizable read, and the latest change is always reported. Earlier ones may be skipped: a
-// hold that begins and ends while the loop body runs is not seen. Changes of the queue alone are not reported. While
-// the cluster is unreachable, Watch retries and yields nothing.
+// hold that begins and ends while the loop body runs is not seen. Changes of the queue or the reservation alone are not
+// reported. While the cluster is unreachable, Watch retries and yields nothing.
 //
 // The sequence ends after its first error, which is the cause of ctx, [ErrSessionEnded] if the client was closed, or a
 // permanent failure such as [ErrDenied]. In an outage, the error wraps both the cause of ctx and [ErrUnavailable].

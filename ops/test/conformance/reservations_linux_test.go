@@ -35,6 +35,7 @@ func TestReservationGuide(t *testing.T) {
 	scripts := guidePrograms("reservations", "sh")
 	t.Run("celery", func(t *testing.T) { killCeleryTask(cliShell(t), scripts[0], scripts[1]) })
 	t.Run("cancellation", func(t *testing.T) { cancelCeleryTask(cliShell(t), scripts[0]) })
+	t.Run("quota", func(t *testing.T) { rejectCeleryTask(cliShell(t), scripts[0], scripts[1]) })
 	t.Run("no broker", func(t *testing.T) {
 		s := cliShell(t)
 		s.writeTasks("127.0.0.1:1")
@@ -94,6 +95,17 @@ func cancelCeleryTask(s shell, startWorker string) {
 	call("True idle False", "cancel_export(1), export_state(1), cancel_export(1)")
 	s.startCelery(startWorker).WaitLog(s.t, "skipped", stepTimeout)
 	s.script("too late to cancel", "python3 "+s.write("duplicates.py", duplicatesProgram))
+}
+
+// rejectCeleryTask rejects the first claim of a task, as an overload would.
+func rejectCeleryTask(s shell, startWorker, requestExport string) {
+	s.writeTasks(cluster.StartRedis(s.t).Addr)
+	s.script("mr1.", requestExport)
+	s.script("", "mortise quota set name export/42 --max-ttl 1s --yes")
+	worker := s.startCelery(startWorker + " --loglevel info")
+	worker.WaitLog(s.t, "QuotaError", stepTimeout)
+	s.script("", "mortise quota rm name export/42 --yes")
+	worker.WaitLog(s.t, "exports with token", stepTimeout)
 }
 
 func killCeleryTask(s shell, startWorker, requestExport string) {
