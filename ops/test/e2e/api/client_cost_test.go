@@ -42,11 +42,14 @@ func TestClientCost(t *testing.T) {
 	}
 	// measure runs f n times, and checks the growth of both processes per unit. A limit of 0 is not checked.
 	measure := func(unit string, units, n int, f func(int), gatewayLimit, sdkLimit footprint) error {
-		gatewayBefore, sdkBefore := serverFootprint(t, gateway), ownFootprint()
+		// A scrape allocates as much as hundreds of calls, so both scrapes are outside the measurement.
+		goroutines := cluster.Metric(t, gateway.HTTP, "go_goroutines")
+		gatewayBefore, sdkBefore := serverMemory(t, gateway), ownFootprint()
 		for i := range n {
 			f(i)
 		}
-		sdkAfter, gatewayAfter := ownFootprint(), serverFootprint(t, gateway)
+		sdkAfter, gatewayAfter := ownFootprint(), serverMemory(t, gateway)
+		gatewayBefore.goroutines, gatewayAfter.goroutines = goroutines, cluster.Metric(t, gateway.HTTP, "go_goroutines")
 		return errors.Join(
 			checkGrowth(t, "gateway, per "+unit, units, gatewayBefore, gatewayAfter, gatewayLimit),
 			checkGrowth(t, "SDK, per "+unit, units, sdkBefore, sdkAfter, sdkLimit))
@@ -57,7 +60,7 @@ func TestClientCost(t *testing.T) {
 	// On a busy machine, more renewals and reports fall into a measurement.
 	cluster.Eventually(t, time.Minute, "calls within the limits", func() error {
 		return measure("call", 2*pairs, pairs, pair,
-			footprint{allocations: 55, allocatedBytes: 4900},
+			footprint{allocations: 53, allocatedBytes: 4600},
 			footprint{allocations: 33, allocatedBytes: 2400})
 	})
 	err := measure("connection", connections, connections, connect,
@@ -100,8 +103,8 @@ func ownFootprint() footprint {
 	}
 }
 
-// serverFootprint reads the statistics that the text form of Go's profiles includes.
-func serverFootprint(t *testing.T, s *cluster.Server) footprint {
+// serverMemory reads the statistics that the text form of Go's profiles includes. It leaves goroutines 0.
+func serverMemory(t *testing.T, s *cluster.Server) footprint {
 	get := func(profile string) string {
 		_, text, err := cluster.Get(s.PprofListen, "/debug/pprof/"+profile)
 		if err != nil {
@@ -116,13 +119,12 @@ func serverFootprint(t *testing.T, s *cluster.Server) footprint {
 		}
 		return n
 	}
-	goroutines := cluster.Metric(t, s.HTTP, "go_goroutines")
 	var heap string
 	for range collections {
 		heap = get("heap?debug=1&gc=1")
 	}
 	return footprint{
-		goroutines, number(heap, "# HeapAlloc =") + number(heap, "# Stack ="),
-		number(heap, "# Mallocs ="), number(heap, "# TotalAlloc ="),
+		liveBytes:   number(heap, "# HeapAlloc =") + number(heap, "# Stack ="),
+		allocations: number(heap, "# Mallocs ="), allocatedBytes: number(heap, "# TotalAlloc ="),
 	}
 }
