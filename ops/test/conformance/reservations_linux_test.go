@@ -102,7 +102,7 @@ func rejectCeleryTask(s shell, startWorker, requestExport string) {
 	s.writeTasks(cluster.StartRedis(s.t).Addr)
 	s.script("mr1.", requestExport)
 	s.script("", "mortise quota set name export/42 --max-ttl 1s --yes")
-	worker := s.startCelery(startWorker + " --loglevel info")
+	worker := s.startCelery(strings.TrimSpace(startWorker) + " --loglevel info")
 	worker.WaitLog(s.t, "QuotaError", stepTimeout)
 	s.script("", "mortise quota rm name export/42 --yes")
 	worker.WaitLog(s.t, "exports with token", stepTimeout)
