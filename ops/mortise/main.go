@@ -44,8 +44,9 @@ func main() {
 	}
 	status := code(cli.Run(context.Background(), env, os.Args[1:], commands...))
 	signal.Stop(interrupted) // waits for a signal in flight
-	if status == 128+int(syscall.SIGINT) && len(interrupted) > 0 {
+	if status == 128+int(syscall.SIGINT) && len(interrupted) > 0 && os.Getpid() != 1 {
 		// After Ctrl-C, bash aborts a script only if the child died of the signal; exit code 130 is not enough.
+		// PID 1 cannot die of its own signal, and the Go runtime would then exit with code 2.
 		signal.Reset(syscall.SIGINT)
 		_ = syscall.Kill(os.Getpid(), syscall.SIGINT)
 		time.Sleep(time.Second) // another thread may handle the signal

@@ -29,7 +29,7 @@
 //
 // A signal to the supervisor's process group is not forwarded to that group's members, because they have already
 // received it; see witness. Some senders, like systemd by default, signal each process separately. Such a signal cannot
-// be told from a signal to the supervisor alone, so the command then gets the signal twice.
+// be told from a signal to the supervisor alone, so the command then gets the signal more than once.
 //
 // # Stopping the job
 //

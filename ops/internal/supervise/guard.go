@@ -118,7 +118,7 @@ func runGuard(conn *os.File) {
 			// A signal sent to all of this program's processes also reaches the witness process. The
 			// supervisor then assumes that the command's process group has it too, so the guard must forward
 			// it.
-			j.forward(s.(syscall.Signal), 0)
+			j.forward(s.(syscall.Signal), false)
 		case next, ok := <-schedules:
 			if ok {
 				current = next

@@ -98,24 +98,23 @@ func topmost(members []process) []process {
 	return slices.DeleteFunc(slices.Clone(members), func(p process) bool { return isMember[p.parent] })
 }
 
-// forward sends a signal to the command or, if the command has exited, to the orphans. If group is not 0, the signal
-// was sent to that process group. Its members are then skipped, and a group that the command has created receives the
-// signal in its place.
-func (j *job) forward(s syscall.Signal, group int) {
+// forward sends a signal to the command or, if the command has exited, to the orphans. sentToGroup means that the
+// signal was sent to the caller's process group. That group's members are then skipped. If the command has created its
+// own group, all members of that group receive the signal, as they would if a shell had started the command.
+func (j *job) forward(s syscall.Signal, sentToGroup bool) {
 	members := j.members(processTable())
 	targets := topmost(members)
 	if i := slices.IndexFunc(targets, func(p process) bool { return p.pid == j.command }); i >= 0 {
 		targets = targets[i : i+1]
 	}
+	group := syscall.Getpgrp()
 	for _, p := range members {
-		switch {
-		case group != 0 && p.group == group: // it has the signal already
-		case group != 0 && p.group == j.command, slices.Contains(targets, p):
+		received := sentToGroup && p.group == group
+		isTarget := slices.Contains(targets, p) || sentToGroup && p.group == j.command
+		if isTarget && !received {
 			_ = syscall.Kill(p.pid, s) // it may have exited since the scan
-		default:
-			continue
 		}
-		if s == syscall.SIGTERM {
+		if s == syscall.SIGTERM && (isTarget || received) {
 			j.terminated[p.processID] = true
 		}
 	}

@@ -291,11 +291,7 @@ func (r *runner) setState(state jobState) {
 // forward passes a signal on to the job. A paused job must not run in order to exit, so an interrupt kills it.
 func (r *runner) forward(s syscall.Signal) {
 	r.received |= 1 << s
-	group := 0
-	if r.witness.take(1 << s) {
-		group = syscall.Getpgrp()
-	}
-	r.job.forward(s, group)
+	r.job.forward(s, r.witness.take(1<<s))
 	if interrupts&(1<<s) != 0 && r.pauseIsDue() {
 		r.beginStop(LeaseEnding)
 	}

@@ -234,6 +234,27 @@ func TestLockRunMatchesBareCommand(t *testing.T) {
 	}
 }
 
+// TestLockRunAsInit runs lock run as PID 1, as in a container. That process cannot die of its own signal, and the ID of
+// its process group is 0 if the group's leader is outside the PID namespace.
+func TestLockRunAsInit(t *testing.T) {
+	const unshare = "unshare --map-root-user --pid --fork --mount-proc "
+	if out, err := exec.Command("sh", "-c", unshare+"true").CombinedOutput(); err != nil {
+		t.Skipf("cannot create a PID namespace: %v: %s", err, out)
+	}
+	e2e.ParallelUnlessLong(t)
+	for _, c := range []shellScenario{
+		{"TERM", `$L sh -c '(await ready; kill 1) & exec manager TERM' &
+			@caught` + recordLock + "\n: >go; wait $!" + recordStatus + recordLock, "TERM held finished 0 free"},
+		{"TERM with an orphan", `$M --grace 0s -- sh -c '(await ready; kill 1) & worker; true' &
+			@stopping` + recordLock + "\n: >go; wait $!" + recordStatus, "held cleaned 143"},
+		{"INT", `$L sh -c '(await ready; kill -INT 1) & exec stubborn'` + recordStatus + recordLock, "130 free"},
+		{"Ctrl-C arrives once", "$L counter INT\n@ready\n@armed\n^C\n@caught\n+go\n@counted", "INT"},
+	} {
+		c.steps = unshare + c.steps
+		t.Run(c.name, func(t *testing.T) { startShell(t, "mortise").run(c) })
+	}
+}
+
 // TestLockRunStopsAllWork tests behaviour that flock(1) lacks: forwarded signals and leases.
 func TestLockRunStopsAllWork(t *testing.T) {
 	e2e.ParallelUnlessLong(t)
@@ -245,6 +266,8 @@ func TestLockRunStopsAllWork(t *testing.T) {
 		{"TERM with a slow worker", `$M --grace 0s -- sh -c 'worker; true'` + slowStop, "held cleaned 143"},
 		{"TERM with a worker in another session", `$L sh -c 'setsid worker; true'` + slowStop, "held cleaned 143"},
 		{"TERM to nested runs", "$L mortise lock run $TMPDIR/inner -- manager TERM &\n@ready\nkill $!; await caught" +
+			recordLock + "\n: >go; wait $!" + recordStatus, "TERM held finished 0"},
+		{"TERM with a task that outlasts the TTL", "$M --ttl 6s -- manager TERM &\n@ready\nkill $!; sleep 7" +
 			recordLock + "\n: >go; wait $!" + recordStatus, "TERM held finished 0"},
 		{"--max-hold with a manager", "$M --max-hold 5s --grace 30s -- manager TERM &\n@caught\n: >go; wait $!" +
 			recordStatus, "TERM finished 80"},
