@@ -11,6 +11,7 @@ import (
 	"os/exec"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -44,6 +45,8 @@ type contender struct {
 	// process is nil for the SDK.
 	process *cluster.Process
 	stop    context.CancelFunc
+	// idle keeps a program waiting for its next line.
+	idle atomic.Bool
 	// granted is closed after the first step of the work, which ended at grantedAt.
 	granted   chan struct{}
 	grantedAt time.Time
@@ -158,6 +161,9 @@ func (a *arena) startProgram(t *testing.T, p program, gateways ...*cluster.Serve
 func (c *contender) feed(ctx context.Context, input io.WriteCloser) {
 	defer input.Close()
 	for ; ctx.Err() == nil; time.Sleep(stepInterval) {
+		if c.idle.Load() {
+			continue
+		}
 		if _, err := fmt.Fprintln(input, int64(time.Since(c.arena.began))); err != nil {
 			return
 		}

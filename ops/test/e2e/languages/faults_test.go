@@ -43,16 +43,18 @@ func TestPrograms(t *testing.T) {
 				{"killed node", (*arena).killNode},
 				{"frozen node", (*arena).freezeNode},
 				{"paused holder", (*arena).pauseHolder},
+				{"paused last step", (*arena).pauseLastStep},
 				{"paused waiter", (*arena).pauseWaiter},
 				{"isolated holder", (*arena).isolateHolder},
 				{"killed holder", (*arena).killHolder},
 			} {
-				completed := false
+				aborted := false
 				t.Run(fault.name, func(t *testing.T) {
+					aborted = true // unless run returns, which it does not after Fatal or Skip
 					fault.run(a, t, p, others)
-					completed = true
+					aborted = false
 				})
-				if !completed {
+				if aborted {
 					break // the cluster may still have the fault
 				}
 			}
@@ -124,6 +126,18 @@ func (a *arena) pauseHolder(t *testing.T, p program, others []program) {
 	waiters[0].awaitGrant(t)
 	holder.process.Signal(syscall.SIGCONT)
 	time.Sleep(workTime)
+	requireFailure(t, holder)
+	takeTurns(t, waiters)
+}
+
+// pauseLastStep lets a program lose the lock after its last step has begun, so that no check within the work fails.
+func (a *arena) pauseLastStep(t *testing.T, p program, _ []program) {
+	holder, waiters := a.contend(t, p, nil, a.Servers...)
+	holder.idle.Store(true)
+	time.Sleep(workTime) // to process the lines that are already written
+	holder.process.Signal(syscall.SIGSTOP)
+	waiters[0].awaitGrant(t)
+	holder.process.Signal(syscall.SIGCONT)
 	requireFailure(t, holder)
 	takeTurns(t, waiters)
 }
