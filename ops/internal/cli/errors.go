@@ -137,6 +137,7 @@ var transportErrors = []struct{ pattern, text, hint string }{
 	{`^(context (deadline exceeded|canceled))?$|waiting for connections to become ready|i/o timeout`, TimedOut, ""},
 	{`no response from a gateway$`, TimedOut, ""},
 	{`broken pipe|EOF$`, closedByPeer, trustHint},
+	{`Error while dialing: (?:.*: )?(.*?)"?$`, "cannot connect: $1", ""},
 }
 
 // explain shortens a gRPC transport error to an actionable message, and returns other messages unchanged.

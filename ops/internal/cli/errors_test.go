@@ -71,3 +71,13 @@ func TestJoinOptionalValues(t *testing.T) {
 		}
 	}
 }
+
+// A blackhole route and a local firewall fail a dial with unusual errors, which must not pass for a gateway's response.
+func TestUnusualDialErrors(t *testing.T) {
+	const dial = `connection error: desc = "transport: Error while dialing: dial tcp 10.0.0.2:7420: connect: `
+	for _, cause := range []string{"invalid argument", "operation not permitted"} {
+		if got, want := SimplifyTransportError(dial+cause+`"`), "cannot connect: "+cause; got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}
