@@ -196,7 +196,11 @@ func (s *State) nodeDown(n node, x symptom) Finding {
 		f.Advice = "It is being removed. Check that its replicas are being rebuilt on other nodes."
 		f.Commands = []string{command("cluster status", "")}
 	case n.ReplacedBy == 0 && !n.lostAddress():
-		f.Advice += " If it will not return, start another node in its zone. To run with fewer nodes instead, " +
+		zone := "its region"
+		if n.Zone != "" {
+			zone = "zone " + n.Zone
+		}
+		f.Advice += " If it will not return, start another node in " + zone + ". To run with fewer nodes instead, " +
 			"decommission it."
 	}
 	return f
