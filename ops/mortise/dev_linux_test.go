@@ -92,7 +92,8 @@ func await(t *testing.T, description string, ok func() bool) {
 	t.Helper()
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
-	for end := time.Now().Add(20 * time.Second); !ok(); <-tick.C {
+	// After TERM, a node waits for steady links, which take up to 30 s if a busy machine has delayed some probes.
+	for end := time.Now().Add(2 * time.Minute); !ok(); <-tick.C {
 		if time.Now().After(end) {
 			t.Fatalf("timed out waiting until %s", description)
 		}
