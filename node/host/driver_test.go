@@ -164,6 +164,15 @@ func TestJoinDrainDecommission(t *testing.T) {
 	c.eventually("the new node has replicas", func() bool {
 		return placementOf(c.placementStatus(), 4).GetReplicas() >= 2
 	})
+	c.eventually("the new node leads a lock shard", func() bool {
+		for _, s := range m.Shards[1:] {
+			q := &placementv1.TransferLeaderRequest{Shard: s.Id, ToNode: 4}
+			if _, err := added.placement.TransferLeader(t.Context(), q); err == nil {
+				return true
+			}
+		}
+		return false
+	})
 	check()
 
 	state := func(node uint64, s placementv1.NodeState) error {

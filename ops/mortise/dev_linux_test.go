@@ -90,10 +90,14 @@ func runsWithConfig(pid int, file string) bool {
 // await polls ok for up to 20 seconds.
 func await(t *testing.T, description string, ok func() bool) {
 	t.Helper()
+	awaitFor(t, 20*time.Second, description, ok)
+}
+
+func awaitFor(t *testing.T, limit time.Duration, description string, ok func() bool) {
+	t.Helper()
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
-	// After TERM, a node waits for steady links, which take up to 30 s if a busy machine has delayed some probes.
-	for end := time.Now().Add(2 * time.Minute); !ok(); <-tick.C {
+	for end := time.Now().Add(limit); !ok(); <-tick.C {
 		if time.Now().After(end) {
 			t.Fatalf("timed out waiting until %s", description)
 		}
@@ -174,7 +178,8 @@ func TestServerSurvivesHUP(t *testing.T) {
 	if err := syscall.Kill(pid, syscall.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
-	await(t, "the node ended with TERM", func() bool { return !runsWithConfig(pid, d.file("n1")) })
+	// After TERM, a node waits for steady links, which take up to 30 s if a busy machine has delayed some probes.
+	awaitFor(t, 2*time.Minute, "the node ended with TERM", func() bool { return !runsWithConfig(pid, d.file("n1")) })
 }
 
 func TestDevServesProfilesPerProcess(t *testing.T) {

@@ -94,6 +94,10 @@ func TestHotShardsDontBounce(t *testing.T) {
 				t.Errorf("without splitting: got %d transfers and %d moves in an hour, want %d to %d transfers and "+
 					"no moves:\n%v", n, c.Result.Moves, s.from, s.to, c.Events)
 			}
+			// The balancer's own transfers pause this load, so they must not keep each other going.
+			if s.name == "load that appears a minute after a move" {
+				c.requireQuiet(t, time.Hour)
+			}
 		})
 	}
 }
