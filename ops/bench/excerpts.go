@@ -18,7 +18,8 @@ func (r result) cell(k key, m metric) string {
 func readmeSentence(all results) string {
 	rate := func(of *system) string { return all["workers-256"].cell(key{System: of.name}, throughput) }
 	return fmt.Sprintf("With 256 concurrent callers, three Mortise servers acquire and release %s locks per second.\n"+
-		"Three etcd servers reach %s, and three ZooKeeper servers reach %s.\n", rate(mortise), rate(etcd), rate(zooKeeper))
+		"Three etcd servers reach %s, and three ZooKeeper servers reach %s.\n",
+		rate(mortise), rate(etcd), rate(zooKeeper))
 }
 
 // sizingTable has the servers' CPU use under several loads.
