@@ -102,7 +102,8 @@ func (n *network) dialled(address string) int {
 // faultyConn is the dialling end of a connection, with faults.
 type faultyConn struct {
 	net.Conn
-	cutAfter, stallAfter int64 // bytes written; 0: never
+	cutAfter, stallAfter int64       // bytes written; 0: never
+	stalled              atomic.Bool // stalls a connection that is already in use
 	written              atomic.Int64
 	once                 sync.Once
 	closed               chan struct{}
@@ -122,7 +123,7 @@ func (l *faultyConn) Write(b []byte) (int, error) {
 		_ = l.Close()
 		return n, errors.New("connection reset")
 	}
-	if l.stallAfter > 0 && at+int64(len(b)) > l.stallAfter {
+	if l.stalled.Load() || l.stallAfter > 0 && at+int64(len(b)) > l.stallAfter {
 		<-l.closed
 	}
 	n, err := l.Conn.Write(b)

@@ -37,8 +37,10 @@ func TestBrokenProbesReplaceRaftConnections(t *testing.T) {
 		settle(time.Second)
 		before := net.dialled(b.addr)
 
+		probes.mu.Lock()
 		probeConn := probes.conns[b.addr][0]
-		probeConn.stallAfter = 1
+		probes.mu.Unlock()
+		probeConn.stalled.Store(true)
 		settle(peertable.ProbeTimeout / 2)
 		_ = probeConn.Close() // as the kernel does when the probes stay unacknowledged
 		settle(5 * time.Second)
