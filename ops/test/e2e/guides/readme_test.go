@@ -185,7 +185,7 @@ func parseJSON(text string) (any, error) {
 
 // varying lists the JSON fields whose values differ between runs.
 var varying = []string{"session_id", "session", "token", "lease_until_ms", "lease_for_ms", "held_for_ms", "message",
-	"version", "tag", "handle"}
+	"version", "tag", "handle", "remaining_ms"}
 
 // diffJSON compares two JSON values: the same fields, types and lengths, and the
 // same values except in fields that vary. It returns the first difference.
