@@ -112,8 +112,9 @@ func TestRecoveryOfReplacedNode(t *testing.T) {
 	d.Kill(current...)
 	d.Launch(current...)
 	live.checkIntact()
+	d.expectFinding("split-brain", `The other side: n1 at`) // the restarted nodes have met n1 again
 
-	// A new node cannot know which side to join.
+	// A new node that sees both sides cannot know which side to join.
 	n7 := e2e.AddNode(d.Cluster, "n7", "z1")
 	n7.Proc.WaitLog(t, "follow different histories", time.Minute)
 	live.discard(n1)
