@@ -25,8 +25,8 @@ import (
 const (
 	// stepInterval is the time between the steps of a holder's work, and thus the resolution of the history.
 	stepInterval = 10 * time.Millisecond
-	// patience bounds each wait of a test.
-	patience = time.Minute
+	// maxWait bounds each wait of a test.
+	maxWait = time.Minute
 )
 
 // arena is a cluster, and the history of the clients that contend for its lock.
@@ -198,8 +198,8 @@ func (c *contender) awaitGrant(t *testing.T) {
 			machine.LostLeasef(t, "%s ended without the lock: %v", c.name, c.err)
 			t.SkipNow() // the test has failed, unless it was starved
 		}
-	case <-time.After(patience):
-		t.Fatalf("%s did not get the lock within %v", c.name, patience)
+	case <-time.After(maxWait):
+		t.Fatalf("%s did not get the lock within %v", c.name, maxWait)
 	}
 }
 
@@ -209,8 +209,8 @@ func (c *contender) finish(t *testing.T) error {
 	c.stop()
 	select {
 	case <-c.done:
-	case <-time.After(patience):
-		t.Fatalf("%s did not end within %v", c.name, patience)
+	case <-time.After(maxWait):
+		t.Fatalf("%s did not end within %v", c.name, maxWait)
 	}
 	return c.err
 }

@@ -236,12 +236,12 @@ func requireFailure(t *testing.T, c *contender) {
 }
 
 func (a *arena) describe(t *testing.T) (*lockv1.DescribeResponse, error) {
-	return e2e.Locks(t, a.GRPC).Describe(e2e.Within(t, patience), &lockv1.DescribeRequest{Name: lockName})
+	return e2e.Locks(t, a.GRPC).Describe(e2e.Within(t, maxWait), &lockv1.DescribeRequest{Name: lockName})
 }
 
 func (a *arena) awaitWaiters(t *testing.T, want int) {
 	t.Helper()
-	cluster.Eventually(t, patience, fmt.Sprint(want, " waiters"), func() error {
+	cluster.Eventually(t, maxWait, fmt.Sprint(want, " waiters"), func() error {
 		d, err := a.describe(t)
 		if err == nil && int(d.Waiters) != want {
 			return fmt.Errorf("got %v", d)
