@@ -102,7 +102,10 @@ func (c *call) decoding(bytes int) bool {
 	return !c.base.released.Load()
 }
 
+// queued charges for an encoded response. The encoding counts as work at once, apart from the write, because gRPC writes
+// later or, after a reset, never. A stream could otherwise have many responses encoded in one turn.
 func (c *call) queued(bytes int) {
+	c.base.credit.Add(-int64(bytes))
 	c.base.mu.Lock()
 	defer c.base.mu.Unlock()
 	n := int64(messageHeaderBytes + bytes)
