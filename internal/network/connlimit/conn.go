@@ -112,7 +112,7 @@ func (c *conn) awaitTurn(work int) {
 	switch identity := c.identity.Load(); {
 	case identity != nil:
 		gate.await(&gate.others, *identity, int(turn))
-	case c.anonymousWork.Add(turn)-turnWork <= newcomerWork:
+	case c.anonymousWork.Add(turn)-turn < newcomerWork:
 		gate.await(&gate.newcomers, c.address, int(turn))
 	default:
 		gate.await(&gate.others, strangers, int(turn))

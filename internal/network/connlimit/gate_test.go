@@ -82,27 +82,6 @@ func TestGateDividesTurnsByAccount(t *testing.T) {
 	wantShare(t, "an account with 10 connections", few, 25, 40)
 }
 
-// A response can cost far more than its request. If such debts were paid from the share of new connections, the strangers
-// at an honest client's address could delay that client's handshake.
-func TestGateChargesLargeDebtsToStrangers(t *testing.T) {
-	g := newGateTest(t)
-	gate := g.limiter.cfg.Gate
-	gate.passing = true // so that the reader stays parked
-	c := &conn{limiter: g.limiter, address: "a"}
-	g.running.Go(func() { c.awaitTurn(2 * newcomerWork) })
-	var newcomers, others int
-	for ; newcomers+others == 0; runtime.Gosched() {
-		gate.mu.Lock()
-		newcomers, others = gate.newcomers.Len(), gate.others.Len()
-		gate.mu.Unlock()
-	}
-	gate.makePasses()
-	g.running.Wait()
-	if newcomers > 0 {
-		t.Error("the connection waited among the new connections")
-	}
-}
-
 // Neither new nor established connections starve the others, however many there are.
 func TestGateKeepsShareForNewConnections(t *testing.T) {
 	g := newGateTest(t)

@@ -150,7 +150,12 @@ func (s *meteredStream) SendMsg(m any) error {
 func (s *meteredStream) RecvMsg(m any) error {
 	s.call.consumed(s.lastReceived)
 	s.lastReceived = 0
-	s.call.base.awaitTurn(unitWork) // the message may have been read long ago
 	s.in.Message = m.(proto.Message)
-	return s.ServerStream.RecvMsg(&s.in)
+	if err := s.ServerStream.RecvMsg(&s.in); err != nil {
+		return err
+	}
+	// The message may have been read long ago. A turn before the wait would let one read start the handlers of many
+	// streams at once.
+	s.call.base.awaitTurn(unitWork)
+	return nil
 }

@@ -102,14 +102,14 @@ func (c *call) decoding(bytes int) bool {
 	return !c.base.released.Load()
 }
 
-// queued charges for an encoded response. The encoding counts as work at once, apart from the write, because gRPC writes
-// later or, after a reset, never. A stream could otherwise have many responses encoded in one turn.
+// queued charges for an encoded response. The response counts as work at once, because gRPC writes it later or, after a
+// reset, never. A stream could otherwise have many responses encoded in one turn.
 func (c *call) queued(bytes int) {
-	c.base.credit.Add(-int64(bytes))
 	c.base.mu.Lock()
 	defer c.base.mu.Unlock()
 	n := int64(messageHeaderBytes + bytes)
 	c.unsent = append(c.unsent, n)
+	c.base.credit.Add(-n)
 	c.add(n + bufferBytes)
 }
 
@@ -118,6 +118,7 @@ func (c *call) written(bytes int64) {
 	n := 0
 	for c.sent += bytes; n < len(c.unsent) && c.sent >= c.unsent[n]; n++ {
 		c.sent -= c.unsent[n]
+		c.base.credit.Add(c.unsent[n]) // both queued and conn.Write have counted the response as work
 		c.add(-c.unsent[n] - bufferBytes)
 	}
 	if n == 1 && len(c.unsent) == 1 { // the usual case, in which the next response needs no allocation
