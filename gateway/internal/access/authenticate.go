@@ -14,6 +14,7 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 const (
@@ -149,18 +150,37 @@ func (s *snapshot) authenticateJWT(ctx context.Context, raw string, hash policy.
 	if time.Now().Before(p.recheckAt) {
 		return p, nil
 	}
-	token, err := s.issuers.Verify(ctx, raw)
+	var denial error
+	err := s.issuers.Verify(ctx, raw, func(token jwtauth.Token) error {
+		p, denial = s.principalOf(token)
+		return denial
+	})
 	switch {
+	case denial != nil:
+		return p, denial
 	case errors.Is(err, jwtauth.ErrUnavailable):
 		// Only the audit log gets the cause, which describes the server's network.
 		return principal{credential: "oidc: " + err.Error()},
 			failure(codes.Unavailable, reason.IssuerUnavailable, jwtauth.ErrUnavailable.Error()).Err()
+	case err != nil && errors.Is(err, ctx.Err()):
+		return principal{}, status.FromContextError(err).Err()
 	case errors.Is(err, jwtauth.ErrExpired):
 		return principal{}, unauthenticated(reason.CredentialExpired, err.Error())
 	case err != nil:
 		return principal{}, unauthenticated(reason.CredentialInvalid, err.Error())
 	}
-	p = principal{
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.jwts == nil || len(s.jwts) >= maxCachedJWTs {
+		s.jwts = map[policy.Hash]principal{}
+	}
+	s.jwts[hash] = p
+	return p, nil
+}
+
+// principalOf applies the policy to a valid JWT.
+func (s *snapshot) principalOf(token jwtauth.Token) (principal, error) {
+	p := principal{
 		identity:   s.policy.ByClaims(token.Issuer, token.Claims),
 		credential: fmt.Sprintf("oidc %s %.200s", token.Issuer, token.Subject),
 		recheckAt:  time.Now().Add(min(time.Until(token.Expires), recheckInterval)),
@@ -172,12 +192,6 @@ func (s *snapshot) authenticateJWT(ctx context.Context, raw string, hash policy.
 		return p, unauthenticated(reason.CredentialInvalid,
 			fmt.Sprintf("no identity in the policy matches the JWT with subject %.200q", token.Subject))
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.jwts == nil || len(s.jwts) >= maxCachedJWTs {
-		s.jwts = map[policy.Hash]principal{}
-	}
-	s.jwts[hash] = p
 	return p, nil
 }
 

@@ -16,11 +16,12 @@ import (
 
 	"github.com/go-jose/go-jose/v4"
 	"github.com/go-jose/go-jose/v4/jwt"
+	"github.com/mortise-lock/mortise/internal/network/connlimit"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"google.golang.org/protobuf/proto"
 )
 
-// Errors of Verify. Any other error means that the token is invalid.
+// Errors of Verify. Other errors come from the context or from accept, or mean that the token is invalid.
 var (
 	ErrExpired = errors.New("the JWT has expired")
 	// ErrUnavailable means that the issuer's keys could not be fetched, so the token may be valid.
@@ -70,35 +71,39 @@ type Token struct {
 	Claims  map[string]any
 }
 
-// Verify checks a token's signature, issuer, audience, type and validity period. It may wait for the issuer's keys.
+// Verify checks a token's signature, issuer, audience, type and validity period, and then returns the result of accept,
+// which must not block. Verify may wait for the issuer's keys, and for its turn at [connlimit.Verify]. The turn
+// includes accept, so a valid token that the caller rejects is limited like a forged token.
+//
 // Errors quote neither the token nor the policy, except that the text which follows ErrUnavailable may contain URLs.
-func (v Verifier) Verify(ctx context.Context, raw string) (Token, error) {
+func (v Verifier) Verify(ctx context.Context, raw string, accept func(Token) error) error {
 	var claims jwt.Claims // unverified until the signature is checked
 	parsed, err := jwt.ParseSigned(raw, algorithms)
 	if err != nil || parsed.UnsafeClaimsWithoutVerification(&claims) != nil {
-		return Token{}, errors.New("the JWT is malformed or has no public-key signature")
+		return errors.New("the JWT is malformed or has no public-key signature")
 	}
 	cache := v.byURL[claims.Issuer]
 	if cache == nil {
-		return Token{}, errors.New("the JWT's issuer is not in the policy")
+		return errors.New("the JWT's issuer is not in the policy")
 	}
 	header := parsed.Headers[0]
 	keys, err := cache.get(ctx, header.KeyID)
 	if err != nil {
-		return Token{}, fmt.Errorf("%w: %w", ErrUnavailable, err)
+		return fmt.Errorf("%w: %w", ErrUnavailable, err)
 	}
-	t := Token{Issuer: cache.issuer.Name, Subject: claims.Subject, Expires: claims.Expiry.Time()}
-	t.Claims, err = verifySignature(parsed, keys)
-	if err != nil {
-		return Token{}, err
-	}
-	if !claims.Audience.Contains(cache.issuer.Audience) {
-		return Token{}, errors.New("the JWT is for another audience")
-	}
-	if err := cmp.Or(checkType(header, t.Claims), checkTimes(claims, time.Now())); err != nil {
-		return Token{}, err
-	}
-	return t, nil
+	return connlimit.Verify(ctx, func() (err error) {
+		t := Token{Issuer: cache.issuer.Name, Subject: claims.Subject, Expires: claims.Expiry.Time()}
+		if t.Claims, err = verifySignature(parsed, keys); err != nil {
+			return err
+		}
+		if !claims.Audience.Contains(cache.issuer.Audience) {
+			return errors.New("the JWT is for another audience")
+		}
+		if err := cmp.Or(checkType(header, t.Claims), checkTimes(claims, time.Now())); err != nil {
+			return err
+		}
+		return accept(t)
+	})
 }
 
 // verifySignature returns the claims of a token that one of the keys has signed. A key that declares an algorithm

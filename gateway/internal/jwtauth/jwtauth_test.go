@@ -68,10 +68,19 @@ func sign(keyID, claims string) string {
 	return oidctest.SignIDToken(key(keyID), keyID, oidc.EdDSA, claims)
 }
 
+// verify accepts every valid token.
+func verify(t *testing.T, v Verifier, raw string) (token Token, err error) {
+	err = v.Verify(t.Context(), raw, func(valid Token) error {
+		token = valid
+		return nil
+	})
+	return token, err
+}
+
 func TestVerify(t *testing.T) {
 	_, v := setUp()
 	valid := claims(issuerURL, "mortise", time.Hour)
-	if got, err := v.Verify(t.Context(), sign("k1", valid)); err != nil || got.Issuer != "corp" || got.Subject != "s" {
+	if got, err := verify(t, v, sign("k1", valid)); err != nil || got.Issuer != "corp" || got.Subject != "s" {
 		t.Fatalf("valid token: %+v, %v", got, err)
 	}
 	encode := func(s string) string { return base64.RawURLEncoding.EncodeToString([]byte(s)) }
@@ -86,7 +95,7 @@ func TestVerify(t *testing.T) {
 		"public key as HMAC secret": oidctest.SignIDToken([]byte(key("k1").Public().(ed25519.PublicKey)), "k1", "HS256",
 			valid),
 	} {
-		if _, err := v.Verify(t.Context(), token); err == nil || errors.Is(err, ErrUnavailable) {
+		if _, err := verify(t, v, token); err == nil || errors.Is(err, ErrUnavailable) {
 			t.Errorf("%s: %v, want a permanent error", name, err)
 		}
 	}
@@ -144,7 +153,7 @@ func TestTimesAndTypes(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			_, err = v.Verify(t.Context(), token)
+			_, err = verify(t, v, token)
 			if (err == nil) != (c.want == "") || !strings.Contains(fmt.Sprint(err), c.want) {
 				t.Errorf("type %v, claims %v: got %v, want %q", c.typ, c.claims, err, c.want)
 			}
@@ -178,7 +187,7 @@ func TestKeyRestrictions(t *testing.T) {
 		p.keySet = fmt.Sprintf(`{"keys":[{"kty":"RSA","kid":"k","e":"AQAB","n":%q%s}]}`,
 			base64.RawURLEncoding.EncodeToString(keys[c.bits].N.Bytes()), c.declared)
 		token := oidctest.SignIDToken(keys[c.bits], "k", c.algorithm, claims(issuerURL, "mortise", time.Hour))
-		_, err := v.Verify(t.Context(), token)
+		_, err := verify(t, v, token)
 		if c.valid && err != nil || !c.valid && !strings.Contains(fmt.Sprint(err), "no acceptable key") {
 			t.Errorf("%+v: got %v", c, err)
 		}
@@ -189,7 +198,7 @@ func TestKeyCache(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, v := setUp()
 		verify := func(keyID string) error {
-			_, err := v.Verify(t.Context(), sign(keyID, claims(issuerURL, "mortise", time.Hour)))
+			_, err := verify(t, v, sign(keyID, claims(issuerURL, "mortise", time.Hour)))
 			return err
 		}
 		p.down = true

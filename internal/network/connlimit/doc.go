@@ -9,7 +9,8 @@
 // share, the [Limiter] closes a connection of whichever account uses the most. Closing is the only remedy, because
 // neither gRPC nor net/http can drop a queued response.
 //
-// CPU time is divided among the same accounts by a [Gate], which delays reads and closes nothing.
+// CPU time is divided among the same accounts by a [Gate], which delays reads and closes nothing. [Verify] divides the
+// time for signatures, whose cost is far above that of their bytes.
 //
 // # Invariants
 //

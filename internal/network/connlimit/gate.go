@@ -48,6 +48,8 @@ type Gate struct {
 	// newcomers has the readers of new connections by address, and others the rest by account.
 	newcomers, others share.Queue[parkedReader]
 	passing           bool // a goroutine runs makePasses
+
+	verifications turnTable // see Verify
 }
 
 type parkedReader struct {

@@ -6,6 +6,9 @@ import (
 	"bufio"
 	"bytes"
 	"context"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	cryptorand "crypto/rand"
 	"crypto/tls"
 	"encoding/binary"
 	"flag"
@@ -14,11 +17,14 @@ import (
 	"math/rand/v2"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/coreos/go-oidc/v3/oidc"
+	"github.com/coreos/go-oidc/v3/oidc/oidctest"
 	"github.com/mortise-lock/mortise/internal/tenancy/policy"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/ops/test/e2e"
@@ -46,6 +52,8 @@ const (
 	floodHostile = "mortise_token_of_hostile"
 
 	floodPolicy = `
+issuers:
+  - {name: corp, url: %q, audience: mortise}
 identities:
   - {name: admin, tokens: [{hash: %q}], grants: [{prefix: "", verbs: [admin]}]}
   - {name: victim, tokens: [{hash: %q}], grants: [{prefix: victim/, verbs: [acquire]}]}
@@ -69,6 +77,7 @@ func TestFloods(t *testing.T) {
 			{"stranger_churn", floodWithChurn},
 			{"stranger_reflection", floodReflection},
 			{"stranger_grpc", floodUnaryCalls},
+			{"stranger_forged_jwt", floodForgedJWT},
 			{"tenant_http", floodHTTP("/v1/LockService/Describe?name=hostile/1", floodHostile)},
 			{"tenant_stream", floodStream},
 			{"tenant_invalid_calls", floodSocket(`"method":"Acquire","body":{"unknown":1}`)},
@@ -136,10 +145,15 @@ func timePair(t *testing.T, client func() *mortise.Client) time.Duration {
 type floodCluster struct {
 	fixture.TenantCluster
 	tls *tls.Config // nil for plaintext
+	// issuer is the URL of the policy's OIDC issuer, and forgedJWT a token that falsely claims to be from there.
+	issuer, forgedJWT string
+	// mostlyClosed is set by a flood whose calls wait in the nodes, which close connections to bound that memory. The
+	// remaining connections suffice to keep the queues full.
+	mostlyClosed bool
 }
 
 func startFloodCluster(t *testing.T, secure bool) *floodCluster {
-	c := new(floodCluster)
+	c := &floodCluster{issuer: startIssuer(t)}
 	if secure {
 		c.Cluster = cluster.NewSecure(t)
 		c.tls = e2e.Must(c.ClientFiles("").Load())(t)
@@ -154,7 +168,7 @@ func startFloodCluster(t *testing.T, secure bool) *floodCluster {
 	c.Launch(c.AddNodes(specs...)...)
 	c.Init()
 	c.WaitReady(c.Servers...)
-	document := fmt.Sprintf(floodPolicy,
+	document := fmt.Sprintf(floodPolicy, c.issuer,
 		policy.HashToken(floodAdmin), policy.HashToken(floodVictim), policy.HashToken(floodHostile))
 	env := append(c.ClientEnv(""), "MORTISE_AUTH_TOKEN="+floodAdmin)
 	out, errs, status := cluster.CLI(t, env, "policy", "apply", "--yes", c.Write(t, "policy.yaml", document))
@@ -165,6 +179,26 @@ func startFloodCluster(t *testing.T, secure bool) *floodCluster {
 		s.Proc.WaitLog(t, "access_control=true", 10*time.Second)
 	}
 	return c
+}
+
+// newSigningKey returns a key for ES512, whose signatures take the longest to verify.
+func newSigningKey(t *testing.T) *ecdsa.PrivateKey {
+	return e2e.Must(ecdsa.GenerateKey(elliptic.P521(), cryptorand.Reader))(t)
+}
+
+// startIssuer starts an OIDC issuer that publishes two keys, as during a rotation, and returns its URL.
+func startIssuer(t *testing.T) string {
+	provider := new(oidctest.Server)
+	for _, id := range []string{"old", "new"} {
+		provider.PublicKeys = append(provider.PublicKeys,
+			oidctest.PublicKey{PublicKey: newSigningKey(t).Public(), KeyID: id, Algorithm: oidc.ES512})
+	}
+	server := httptest.NewUnstartedServer(provider)
+	url := "http://" + server.Listener.Addr().String()
+	provider.SetIssuer(url)
+	server.Start()
+	t.Cleanup(server.Close)
+	return url
 }
 
 func (c *floodCluster) openVictim(t *testing.T) *mortise.Client {
@@ -207,7 +241,7 @@ func (c *floodCluster) start(t *testing.T, f flood) (stop func() (sent int64)) {
 	}
 	return func() int64 {
 		stopped.Store(true)
-		if n := int(closed.Load()); n > len(writers)/10 {
+		if n := int(closed.Load()); n == len(writers) || n > len(writers)/10 && !c.mostlyClosed {
 			t.Errorf("the nodes closed %d of %d connections, so the flood tested too little", n, len(writers))
 		}
 		return sent.Load()
@@ -311,8 +345,23 @@ func (c *floodCluster) dialGRPC(t *testing.T, s *cluster.Server) fixture.RawConn
 
 // floodUnaryCalls sends gRPC calls without a credential.
 func floodUnaryCalls(t *testing.T, c *floodCluster, s *cluster.Server) func() (int, error) {
+	return c.repeatCall(t, s, fixture.CallHeaders(lockv1.LockService_Describe_FullMethodName))
+}
+
+// floodForgedJWT sends gRPC calls with a forged JWT. The token names no key, so a node tries each key of the issuer.
+// HTTP has no such flood, because a node closes an HTTP connection after an invalid credential.
+func floodForgedJWT(t *testing.T, c *floodCluster, s *cluster.Server) func() (int, error) {
+	if c.forgedJWT == "" {
+		c.forgedJWT = oidctest.SignIDToken(newSigningKey(t), "", oidc.ES512, fmt.Sprintf(`{"iss":%q}`, c.issuer))
+	}
+	c.mostlyClosed = true
+	return c.repeatCall(t, s, slices.Concat(fixture.CallHeaders(lockv1.LockService_Describe_FullMethodName),
+		fixture.HpackField("authorization", "Bearer "+c.forgedJWT)))
+}
+
+// repeatCall returns a function that writes a burst of gRPC calls, which have the given headers and no message.
+func (c *floodCluster) repeatCall(t *testing.T, s *cluster.Server, headers []byte) func() (int, error) {
 	conn, stream := c.dialGRPC(t, s), -1
-	headers := fixture.CallHeaders(lockv1.LockService_Describe_FullMethodName)
 	go conn.Discard()
 	return func() (int, error) {
 		var burst []byte
@@ -351,9 +400,10 @@ func (c *floodCluster) repeatOnStream(
 	messages := bytes.Repeat(append(fixture.MessageHeader(len(body)), body...), burstBytes/len(body))
 	burst := fixture.H2Frame(fixture.H2Data, 0, 1, messages)
 
-	// The node would reset a stream that exceeds its flow-control window.
+	// The node would reset a stream that exceeds its flow-control window of 64 KiB. The flood uses only half of that,
+	// because the node would otherwise close many connections for their buffers, and have less work.
 	var window atomic.Int64
-	window.Store(1<<16 - 1)
+	window.Store(32 << 10)
 	go followWindow(conn, &window)
 	return func() (int, error) {
 		if window.Load() < int64(len(messages)) {

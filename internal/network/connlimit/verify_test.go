@@ -1,0 +1,66 @@
+package connlimit
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"runtime"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// A flood of forged credentials gets a quarter of the CPU time, and delays another caller by only a few verifications.
+func TestVerifyDuringFlood(t *testing.T) {
+	const cost, duration = 10 * time.Millisecond, 10 * time.Second
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
+	oneAddress, manyAddresses := func(int) string { return "a" }, func(i int) string { return fmt.Sprint(i) }
+	for name, tc := range map[string]struct {
+		floodAddress                  func(int) string
+		floodIdentity, honestIdentity string
+	}{
+		"new connection beside strangers":        {oneAddress, "", ""},
+		"identified connection beside strangers": {manyAddresses, "", "honest"},
+		"new connection beside a tenant":         {manyAddresses, "hostile", ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				limiter := New(Config{})
+				ctx, cancel := context.WithCancel(t.Context())
+				from := func(address, identity string) context.Context {
+					c := &conn{limiter: limiter, address: address}
+					if identity != "" {
+						c.identity.Store(&identity)
+					}
+					return context.WithValue(ctx, requestKey{}, httpRequest{c})
+				}
+				var forged atomic.Int64
+				for i := range 1000 {
+					go Verify(from(tc.floodAddress(i), tc.floodIdentity), func() error {
+						time.Sleep(cost)
+						forged.Add(1)
+						return errors.New("forged")
+					})
+				}
+				time.Sleep(duration)
+				if used := time.Duration(forged.Load()) * cost; used > duration/4+cost {
+					t.Errorf("the flood used %v of %v", used, duration)
+				}
+
+				start := time.Now()
+				err := Verify(from("b", tc.honestIdentity), func() error { return nil })
+				if waited := time.Since(start); err != nil || waited > 10*cost {
+					t.Errorf("the honest caller got %v after %v", err, waited)
+				}
+
+				cancel()
+				time.Sleep(time.Second)
+				synctest.Wait()
+				if n := len(limiter.cfg.Gate.verifications.byKey); n > 0 {
+					t.Errorf("%d turns remain after all requests have ended", n)
+				}
+			})
+		})
+	}
+}
