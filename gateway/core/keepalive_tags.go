@@ -202,7 +202,7 @@ func (t *sessionTable) acknowledged(n *route.Node, r *nodev1.Renewed) {
 		}
 	}
 	if k.pendingTags < before {
-		n.ObserveRenewal(t.now()-b.sentAt-b.quorumTime(), t.loaded())
+		n.ObserveRenewal(t.now() - b.sentAt - b.quorumTime())
 		k.onResult()
 	}
 }

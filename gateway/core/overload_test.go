@@ -168,7 +168,7 @@ func TestNewStreamUnderLoad(t *testing.T) {
 	}
 }
 
-// A stalled node gets no duplicate renewals from a busy gateway, and few acquires until it has had time to catch up.
+// A stalled node gets no duplicate renewals from a busy gateway.
 func TestRenewalsDuringStall(t *testing.T) {
 	w := newSim(1, 1, 1)
 	w.boot()
@@ -188,17 +188,8 @@ func TestRenewalsDuringStall(t *testing.T) {
 	if len(n.renew) != len(clients) {
 		t.Fatalf("%d renewals were sent as %d messages", len(clients), len(n.renew))
 	}
-	w.serveRenew(n, n.renew[0])
-	w.step(Input{Kind: NodeFrame, Node: n.id, Response: n.out[len(n.out)-1]})
-	first := clients[0]
-	for i := range route.MinInFlight {
-		first.acquire(fmt.Sprint("new/", i), 0)
-	}
-	if len(n.in) == 0 || len(n.in) > route.MinInFlight/4 {
-		t.Errorf("%d acquires were forwarded after a slow renewal", len(n.in))
-	}
 	w.run(2 * stall)
-	first.hold(t, "new")
+	clients[0].hold(t, "new")
 }
 
 // A flood of one account puts at most a window of commands ahead of another account's, and loses none of its own.

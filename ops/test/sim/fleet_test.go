@@ -104,8 +104,17 @@ func (f *fleet) cpuUsed() (node, gateway Time) {
 	return node, gateway
 }
 
-// checkDrained requires that no lock was lost, and that within 30 s only the long-lived locks remain.
+// checkDrained is like checkKept, and also requires that no registration has expired.
 func (f *fleet) checkDrained() {
+	f.t.Helper()
+	f.checkKept()
+	if n := f.w.Expired(); n > 0 {
+		f.t.Fatalf("%d registrations expired", n)
+	}
+}
+
+// checkKept requires that no lock was lost, and that within 30 s only the long-lived locks remain.
+func (f *fleet) checkKept() {
 	f.t.Helper()
 	w := f.w
 	holds, backlog := f.state()
@@ -117,7 +126,7 @@ func (f *fleet) checkDrained() {
 	for _, n := range w.stats.LostBy {
 		lost += n
 	}
-	if lost > 0 || w.Expired() > 0 || holds != f.locks || backlog > 0 || len(w.problems) > 0 {
+	if lost > 0 || holds != f.locks || backlog > 0 || len(w.problems) > 0 {
 		f.t.Fatalf("%d locks lost, %d registrations expired, %d holds for %d locks, %d requests queued; problems: %v",
 			lost, w.Expired(), holds, f.locks, backlog, w.problems)
 	}

@@ -163,3 +163,33 @@ func TestScaleModestAmongManyAccounts(t *testing.T) {
 	stopped = true
 	f.checkDrained()
 }
+
+// A failure costs no hold either if new work continues, and so competes with the renewals that the failure has delayed.
+func TestScaleFailureDuringNewWork(t *testing.T) {
+	const clients, pairsEach = 900, 30
+	for _, failure := range []struct {
+		name   string
+		inject func(*World)
+	}{
+		{"pause of all nodes", func(w *World) { w.PauseAll(defaultTTL / 3) }},
+		{"crash of the leader", func(w *World) {
+			leader := w.Leader(1)
+			w.Crash(leader)
+			w.after(defaultTTL, func() { w.Restart(leader) })
+		}},
+	} {
+		for _, fastShare := range []float64{0, 0.7, 1} {
+			t.Run(fmt.Sprintf("%s, %.0f%% fast", failure.name, 100*fastShare), func(t *testing.T) {
+				w := scaleScenario(t, Config{Shards: 3, CPUCost: 1})
+				f := newFleet(t, w, clients, 6) // they renew at all phases of the failure
+				w.cfg.CPUCost = 64
+				w.Run(defaultTTL)
+				f.offerMixed(clients*pairsEach, fastShare, 3*second)
+				failure.inject(w)
+				f.offerMixed(clients*pairsEach, fastShare, defaultTTL)
+				w.Run(defaultTTL)
+				f.checkKept() // an abandoned acquire may expire before its cancel arrives
+			})
+		}
+	}
+}

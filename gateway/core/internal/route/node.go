@@ -39,7 +39,6 @@ type Node struct {
 	frameIndex   int  // index in Output.Nodes; stale after the Output is reset
 	congestion   congestion
 	admission    admission
-	recoversAt   Time // see ObserveRenewal
 	fast         fastTraffic
 	windows      load                // the commands that count against Window
 	backlogs     map[string]*backlog // by account
@@ -223,7 +222,7 @@ func (n *Node) HandleResponse(resp *nodev1.Response) {
 	} else if r.Msg.GetFast() != nil {
 		n.fast.latency = d.timers.Now - r.sentAt
 	} else if r.Msg.GetHoldCheck().GetRenewal() != nodev1.CheckRenewal_CHECK_RENEWAL_UNSPECIFIED {
-		n.ObserveRenewal(d.timers.Now-r.sentAt-r.Shard.QuorumTime(), d.Busy())
+		n.ObserveRenewal(d.timers.Now - r.sentAt - r.Shard.QuorumTime())
 	}
 	switch {
 	case f != nil && r.shouldRetry(f):

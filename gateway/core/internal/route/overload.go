@@ -13,11 +13,11 @@ const (
 	// MinInFlight is the number of requests in flight from which a gateway's own traffic can be the cause of high
 	// latency.
 	MinInFlight = 256
-	// MaxLatency is the latency of renewals, beyond network time, above which a node counts as congested. It exceeds a
+	// MaxLatency is the mean latency of renewals, beyond network time, above which they count as slow. It exceeds a
 	// renewal's wait for the next ReadIndex round, and is below the time after which a client hedges one.
 	MaxLatency = 700 * time.Millisecond
-	// maxRecovery bounds the time for which one slow renewal makes a node count as congested.
-	maxRecovery = 3 * time.Second
+	// meanPeriod is the period of a recentMean.
+	meanPeriod = 3 * time.Second
 )
 
 // congestion detects a standing queue on the path to one node. As in CoDel
@@ -60,15 +60,9 @@ func (n *Node) observe(r *Request, resp *nodev1.Response, now Time) {
 	}
 }
 
-// ObserveRenewal records the latency of a renewal. If it is slow and the gateway is loaded, the node counts as
-// congested for as long again, up to maxRecovery, whatever the latency of commands. That leaves it the capacity to
-// clear the backlog of a stall.
-func (n *Node) ObserveRenewal(latency time.Duration, loaded bool) {
-	now := n.d.timers.Now
-	n.d.renewalDelay.add(now, latency-n.networkTime())
-	if loaded && latency > MaxLatency+n.networkTime() {
-		n.recoversAt = max(n.recoversAt, now+min(latency, maxRecovery))
-	}
+// ObserveRenewal records the latency of a renewal at the node; see [Dispatcher.RenewalsSlow].
+func (n *Node) ObserveRenewal(latency time.Duration) {
+	n.d.renewalDelay.add(n.d.timers.Now, latency-n.networkTime())
 }
 
 // minSamples keeps a few outliers from determining a recentMean. Missing samples count as zero.
@@ -76,17 +70,17 @@ const minSamples = 64
 
 // recentMean is the mean of the samples of this and the previous period.
 type recentMean struct {
-	period Time // index of the latest, in units of maxRecovery
+	period Time // index of the latest, in units of meanPeriod
 	sums   [2]time.Duration
 	counts [2]int
 }
 
 func (m *recentMean) advance(now Time) {
-	for i := range min(now/maxRecovery-m.period, 2) {
+	for i := range min(now/meanPeriod-m.period, 2) {
 		slot := (m.period + 1 + i) % 2
 		m.sums[slot], m.counts[slot] = 0, 0
 	}
-	m.period = now / maxRecovery
+	m.period = now / meanPeriod
 }
 
 func (m *recentMean) add(now Time, sample time.Duration) {
@@ -107,10 +101,10 @@ func (d *Dispatcher) RenewalsSlow() bool {
 	return delay > MaxLatency || delay > 2*TargetLatency && !d.Busy()
 }
 
-// Congested reports whether there is a standing queue on the path to the shard's leader, or its renewals were slow.
+// Congested reports whether there is a standing queue on the path to the shard's leader.
 func (s *Shard) Congested() bool {
 	n, now := s.d.nodes[s.LeaderID], s.d.timers.Now
-	return n != nil && (n.admission.waiting > 0 || n.congestion.standing(now) || now < n.recoversAt)
+	return n != nil && (n.admission.waiting > 0 || n.congestion.standing(now))
 }
 
 // Busy reports whether this gateway has enough requests in flight to cause queueing.
