@@ -108,7 +108,9 @@ func TestFleetSpreading(t *testing.T) {
 // clients also use that node's gateway.
 func TestFleetOnlyLeaderFails(t *testing.T) {
 	run := func(t *testing.T, f *fleetCluster, fault func(victim *cluster.Server)) {
-		f.fill(t, arrivals(*fleetLeaderFlag))
+		cfg := arrivals(*fleetLeaderFlag)
+		cfg.AtOnce, cfg.InFlight = false, 64 // TestFleetStartAtOnce has the burst, which can saturate the clients
+		f.fill(t, cfg)
 		f.checkNoLoss(t, f.offerWithFault(t, "only-leader", 0, f.cfg.TTL, func() {
 			victim, shards := f.Busiest()
 			e2e.Figure(t, "%s leads the lock shards %v of %d", victim.Name, shards, len(f.lockLeaders()))
