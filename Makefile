@@ -23,7 +23,7 @@ export CGO_ENABLED := 0
 # buf must find the pinned plugins first.
 export PATH := $(BIN):$(PATH)
 
-RUN_SUITE := .cache/bin/gotestsum --format-hide-empty-pkg --raw-command -- ops/test/suites.sh
+RUN_SUITE := .cache/bin/gotestsum --format-hide-empty-pkg --ignore-non-json-output-lines --raw-command -- ops/test/suites.sh
 # These run system tests with the binary of `make build` or `make binaries`.
 TEST_BIN := env MORTISE_BIN=$(CURDIR)/bin/mortise go test -tags system -count=1 -v
 TEST_DIST := env MORTISE_BIN=$(CURDIR)/dist/mortise-linux-$(ARCH) go test -tags system -count=1 -v
