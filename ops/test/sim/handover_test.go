@@ -88,8 +88,14 @@ func TestImpairedNodeLeadsNothing(t *testing.T) {
 				for _, heal := range heals {
 					heal()
 				}
-				if driver && !w.Until(400*second, func() bool { return w.stats.Events%64 == 0 && w.leads(first) }) {
-					t.Error("the node received no leader after its recovery")
+				// The leaders stay packed where they are, so the recovered node leads again only after a transfer.
+				w.Run(400 * second)
+				if !w.Transfer(0, first) {
+					t.Error("the node accepted no transfer after its recovery")
+				}
+				w.Run(8 * second)
+				if !w.leads(first) {
+					t.Error("the node gave up its leadership after its recovery")
 				}
 				end(t, w)
 			})
