@@ -10,6 +10,7 @@ import (
 
 	"github.com/mortise-lock/mortise/gateway/api"
 	"github.com/mortise-lock/mortise/gateway/internal/jwtauth"
+	"github.com/mortise-lock/mortise/internal/network/connlimit"
 	"github.com/mortise-lock/mortise/internal/tenancy/policy"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
@@ -162,6 +163,8 @@ func (s *snapshot) authenticateJWT(ctx context.Context, raw string, hash policy.
 		// Only the audit log gets the cause, which describes the server's network.
 		return principal{credential: "oidc: " + err.Error()},
 			failure(codes.Unavailable, reason.IssuerUnavailable, jwtauth.ErrUnavailable.Error()).Err()
+	case errors.Is(err, connlimit.ErrBusy):
+		return principal{}, failure(codes.Unavailable, reason.Overloaded, err.Error()).Err()
 	case err != nil && errors.Is(err, ctx.Err()):
 		return principal{}, status.FromContextError(err).Err()
 	case errors.Is(err, jwtauth.ErrExpired):

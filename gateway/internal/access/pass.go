@@ -8,6 +8,7 @@ import (
 
 	"github.com/mortise-lock/mortise/gateway/api"
 	"github.com/mortise-lock/mortise/gateway/core"
+	"github.com/mortise-lock/mortise/internal/network/connlimit"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
@@ -50,6 +51,9 @@ func (g *Guard) Admit(ctx context.Context, caller api.Caller, method api.Method)
 }
 
 func (p *Pass) authenticate(ctx context.Context, s *snapshot) (*authentication, error) {
+	if p.latest.Load() != nil { // the credential has been valid
+		ctx = connlimit.SkipTurns(ctx)
+	}
 	principal, err := s.authenticate(ctx, p.caller.Credential)
 	if err != nil {
 		return nil, p.guard.audit.denied(p.caller, principal, p.method.Name(), nil, err)

@@ -21,7 +21,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Errors of Verify. Other errors come from the context or from accept, or mean that the token is invalid.
+// Errors of Verify. Other errors come from connlimit.Verify or from accept, or mean that the token is invalid.
 var (
 	ErrExpired = errors.New("the JWT has expired")
 	// ErrUnavailable means that the issuer's keys could not be fetched, so the token may be valid.
@@ -93,7 +93,8 @@ func (v Verifier) Verify(ctx context.Context, raw string, accept func(Token) err
 	}
 	return connlimit.Verify(ctx, func() (err error) {
 		t := Token{Issuer: cache.issuer.Name, Subject: claims.Subject, Expires: claims.Expiry.Time()}
-		if t.Claims, err = verifySignature(parsed, keys); err != nil {
+		t.Claims, err = verifySignature(parsed, keys)
+		if err != nil {
 			return err
 		}
 		if !claims.Audience.Contains(cache.issuer.Audience) {

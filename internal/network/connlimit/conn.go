@@ -43,6 +43,7 @@ type conn struct {
 
 	// credit is the rest of its latest turn at the Gate. anonymousWork is the sum of its turns until it is identified.
 	credit, anonymousWork atomic.Int64
+	triedSignature        atomic.Bool // it has called Verify without an identity
 
 	// These are guarded by limiter.mu.
 	class   *class

@@ -115,10 +115,10 @@ func (c *call) queued(bytes int) {
 
 // written returns the charge for each response that is complete. gRPC frees no part of one earlier.
 func (c *call) written(bytes int64) {
+	c.base.credit.Add(bytes) // both queued and conn.Write have counted these bytes as work
 	n := 0
 	for c.sent += bytes; n < len(c.unsent) && c.sent >= c.unsent[n]; n++ {
 		c.sent -= c.unsent[n]
-		c.base.credit.Add(c.unsent[n]) // both queued and conn.Write have counted the response as work
 		c.add(-c.unsent[n] - bufferBytes)
 	}
 	if n == 1 && len(c.unsent) == 1 { // the usual case, in which the next response needs no allocation

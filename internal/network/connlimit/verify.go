@@ -2,6 +2,7 @@ package connlimit
 
 import (
 	"context"
+	"errors"
 	"runtime"
 	"slices"
 	"sync"
@@ -9,19 +10,30 @@ import (
 )
 
 const (
-	// After a failed verification, its account rests for restFactor times as long as the verification took. Forged
-	// credentials therefore get at most a quarter of the CPU time.
+	// After a failed verification, its account rests for restFactor times as long as the verification took. One
+	// account's forged credentials therefore get about a quarter of the CPU time.
 	restFactor = 3
 	// maxRest keeps a pause of the process from being mistaken for the duration of a verification.
 	maxRest = 100 * time.Millisecond
+	// maxWait bounds the memory of the waiting requests. The limits on connections do not, because net/http does not
+	// cancel a request whose body is unread when its connection closes.
+	maxWait = time.Second
 )
 
-// Verify runs a function that verifies a signature for ctx's request, and returns its error, or that of ctx if ctx ends
-// first. The function must not block.
+// ErrBusy means that a verification did not get its turn in time. The request may be retried.
+var ErrBusy = errors.New("too many credentials are waiting to be verified; retry later")
+
+// SkipTurns returns a context for which Verify does not wait. It is for verifying a credential again: forgeries that
+// arrive on an account's connections, as through a proxy, must not delay the streams that the account already has.
+func SkipTurns(ctx context.Context) context.Context { return context.WithValue(ctx, requestKey{}, nil) }
+
+// Verify runs a function that verifies a signature for ctx's request, and returns its error. If the function did not
+// run, the error is ErrBusy or that of ctx. The function must not block.
 //
 // A verification can take as long as hundreds of calls, so the bytes of its request do not pay for it. An account
-// therefore runs at most one verification per processor, and rests after a failure. All unidentified connections of a
-// Gate share one account, in which their addresses take turns. A request that did not pass a Limiter does not wait.
+// therefore runs at most one verification per processor, and rests after a failure. As with reads, new connections
+// have a share of their own, in which their addresses take turns. That share covers a connection's first signature, and
+// further signatures count for the account of all strangers. A request that did not pass a Limiter does not wait.
 func Verify(ctx context.Context, verify func() error) error {
 	r, ok := ctx.Value(requestKey{}).(request)
 	if !ok {
@@ -29,11 +41,21 @@ func Verify(ctx context.Context, verify func() error) error {
 	}
 	c := r.connection()
 	turns := &c.limiter.cfg.Gate.verifications
-	keys := []turnKey{{"address", c.address}, {"account", strangers}}
-	if identity := c.identity.Load(); identity != nil {
+	var keys []turnKey
+	switch identity := c.identity.Load(); {
+	case identity != nil:
 		keys = []turnKey{{"account", *identity}}
+	case !c.triedSignature.Swap(true):
+		keys = []turnKey{{"address", c.address}, {kind: "newcomers"}}
+	default:
+		keys = []turnKey{{"account", strangers}}
 	}
+	ctx, cancel := context.WithTimeoutCause(ctx, maxWait, ErrBusy)
+	defer cancel()
 	endTurn, err := turns.take(ctx, keys...)
+	if errors.Is(context.Cause(ctx), ErrBusy) && err != nil {
+		return ErrBusy
+	}
 	if err != nil {
 		return err
 	}
@@ -93,7 +115,8 @@ func (t *turnTable) addUsers(key turnKey, delta int) *turn {
 		t.byKey[key] = &turn{taken: make(chan struct{}, runtime.GOMAXPROCS(0))}
 	}
 	turn := t.byKey[key]
-	if turn.users += delta; turn.users == 0 {
+	turn.users += delta
+	if turn.users == 0 {
 		delete(t.byKey, key)
 	}
 	return turn

@@ -35,15 +35,30 @@ func TestVerifyDuringFlood(t *testing.T) {
 					}
 					return context.WithValue(ctx, requestKey{}, httpRequest{c})
 				}
-				var forged atomic.Int64
+				var forged, busy atomic.Int64
+				forge := func() error {
+					time.Sleep(cost)
+					forged.Add(1)
+					return errors.New("forged")
+				}
 				for i := range 1000 {
-					go Verify(from(tc.floodAddress(i), tc.floodIdentity), func() error {
-						time.Sleep(cost)
-						forged.Add(1)
-						return errors.New("forged")
-					})
+					go func() {
+						time.Sleep(time.Duration(i) * time.Millisecond)
+						for ctx.Err() == nil {
+							start := time.Now()
+							if errors.Is(Verify(from(tc.floodAddress(i), tc.floodIdentity), forge), ErrBusy) {
+								busy.Add(1)
+							}
+							if waited := time.Since(start); waited > maxWait+cost {
+								t.Errorf("a request waited for %v", waited)
+							}
+						}
+					}()
 				}
 				time.Sleep(duration)
+				if busy.Load() == 0 {
+					t.Error("no request was rejected")
+				}
 				if used := time.Duration(forged.Load()) * cost; used > duration/4+cost {
 					t.Errorf("the flood used %v of %v", used, duration)
 				}
@@ -52,6 +67,12 @@ func TestVerifyDuringFlood(t *testing.T) {
 				err := Verify(from("b", tc.honestIdentity), func() error { return nil })
 				if waited := time.Since(start); err != nil || waited > 10*cost {
 					t.Errorf("the honest caller got %v after %v", err, waited)
+				}
+
+				start = time.Now()
+				err = Verify(SkipTurns(from(tc.floodAddress(0), tc.floodIdentity)), func() error { return nil })
+				if waited := time.Since(start); err != nil || waited > 0 {
+					t.Errorf("a repeated verification on a flooded connection got %v after %v", err, waited)
 				}
 
 				cancel()

@@ -56,7 +56,10 @@ issuers:
   - {name: corp, url: %q, audience: mortise}
 identities:
   - {name: admin, tokens: [{hash: %q}], grants: [{prefix: "", verbs: [admin]}]}
-  - {name: victim, tokens: [{hash: %q}], grants: [{prefix: victim/, verbs: [acquire]}]}
+  - name: victim
+    tokens: [{hash: %q}]
+    oidc: [{issuer: corp, value: victim}]
+    grants: [{prefix: victim/, verbs: [acquire]}]
   - {name: hostile, tokens: [{hash: %q}], grants: [{prefix: hostile/, verbs: [acquire, read]}]}
 `
 )
@@ -147,13 +150,15 @@ type floodCluster struct {
 	tls *tls.Config // nil for plaintext
 	// issuer is the URL of the policy's OIDC issuer, and forgedJWT a token that falsely claims to be from there.
 	issuer, forgedJWT string
+	issuerKey         *ecdsa.PrivateKey
 	// mostlyClosed is set by a flood whose calls wait in the nodes, which close connections to bound that memory. The
 	// remaining connections suffice to keep the queues full.
 	mostlyClosed bool
 }
 
 func startFloodCluster(t *testing.T, secure bool) *floodCluster {
-	c := &floodCluster{issuer: startIssuer(t)}
+	c := &floodCluster{issuerKey: newSigningKey(t)}
+	c.issuer = startIssuer(t, c.issuerKey)
 	if secure {
 		c.Cluster = cluster.NewSecure(t)
 		c.tls = e2e.Must(c.ClientFiles("").Load())(t)
@@ -186,13 +191,12 @@ func newSigningKey(t *testing.T) *ecdsa.PrivateKey {
 	return e2e.Must(ecdsa.GenerateKey(elliptic.P521(), cryptorand.Reader))(t)
 }
 
-// startIssuer starts an OIDC issuer that publishes two keys, as during a rotation, and returns its URL.
-func startIssuer(t *testing.T) string {
-	provider := new(oidctest.Server)
-	for _, id := range []string{"old", "new"} {
-		provider.PublicKeys = append(provider.PublicKeys,
-			oidctest.PublicKey{PublicKey: newSigningKey(t).Public(), KeyID: id, Algorithm: oidc.ES512})
-	}
+// startIssuer starts an OIDC issuer that publishes the key and an older key, as during a rotation. It returns the URL.
+func startIssuer(t *testing.T, key *ecdsa.PrivateKey) string {
+	provider := &oidctest.Server{PublicKeys: []oidctest.PublicKey{
+		{PublicKey: newSigningKey(t).Public(), KeyID: "old", Algorithm: oidc.ES512},
+		{PublicKey: key.Public(), KeyID: "new", Algorithm: oidc.ES512},
+	}}
 	server := httptest.NewUnstartedServer(provider)
 	url := "http://" + server.Listener.Addr().String()
 	provider.SetIssuer(url)
@@ -201,9 +205,16 @@ func startIssuer(t *testing.T) string {
 	return url
 }
 
+// openVictim opens a client with a static token. During a flood of forged JWTs, the client has a JWT that no node has
+// verified yet, and so competes with the flood.
 func (c *floodCluster) openVictim(t *testing.T) *mortise.Client {
+	token := floodVictim
+	if c.forgedJWT != "" {
+		token = oidctest.SignIDToken(c.issuerKey, "new", oidc.ES512, fmt.Sprintf(
+			`{"iss":%q,"aud":"mortise","sub":"victim","exp":%d}`, c.issuer, time.Now().Add(time.Hour).Unix()))
+	}
 	return e2e.OpenWith(t, mortise.Config{
-		Endpoints: c.Endpoints(), TLSFiles: c.ClientFiles(""), Credentials: mortise.BearerToken(floodVictim),
+		Endpoints: c.Endpoints(), TLSFiles: c.ClientFiles(""), Credentials: mortise.BearerToken(token),
 	})
 }
 
