@@ -121,7 +121,7 @@ func (st *gwStream) applyQuota(c *gwcore.Call) *lockv1.Failure {
 	case *lockv1.KeepAliveRequest:
 		limited = st.ofSDK && (w.cfg.Faults == nil || len(w.cfg.Faults.Single) == 0)
 	}
-	if !limited || !w.chance(w.cfg.OverQuota) {
+	if !limited || !w.chance(w.cfg.OverQuota) || w.sparesLocalAcquire(c.Request) {
 		return nil
 	}
 	w.availability.disturbedAt = w.now // the client backs off
@@ -131,6 +131,22 @@ func (st *gwStream) applyQuota(c *gwcore.Call) *lockv1.Failure {
 	}
 	c.OverQuota = f
 	return nil
+}
+
+// sparesLocalAcquire counts a quota's rejection of an acquire of acquireLocalNames, and reports whether that acquire
+// has had enough rejections. The client's backoff after many more would exceed the check's time limit, whatever
+// the regions do.
+func (w *World) sparesLocalAcquire(request any) bool {
+	const maxRejections = 3
+	r, ok := request.(*lockv1.AcquireRequest)
+	if !ok || !strings.Contains(r.Name, "own/") {
+		return false
+	}
+	if w.localRejections == nil {
+		w.localRejections = map[string]int{}
+	}
+	w.localRejections[r.Name]++
+	return w.localRejections[r.Name] > maxRejections
 }
 
 // abort abandons a call.

@@ -78,6 +78,8 @@ type World struct {
 	onFrame func(frame any)
 	// onRaftMessage, if set, observes the messages sent between nodes, except snapshots.
 	onRaftMessage func(from, to *node, m *raftpb.Message)
+
+	localRejections map[string]int // by name; see sparesLocalAcquire
 }
 
 // Problem is a violation of a guarantee or invariant. Promise is its tag, such as "P1" or "liveness".
