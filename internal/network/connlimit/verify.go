@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	// After a failed verification, its account rests for restFactor times as long as the verification took. One
+	// After a failed verification, its account waits for restFactor times as long as the verification took. One
 	// account's forged credentials therefore get about a quarter of the CPU time.
 	restFactor = 3
 	// maxRest keeps a pause of the process from being mistaken for the duration of a verification.
@@ -31,7 +31,7 @@ func SkipTurns(ctx context.Context) context.Context { return context.WithValue(c
 // run, the error is ErrBusy or that of ctx. The function must not block.
 //
 // A verification can take as long as hundreds of calls, so the bytes of its request do not pay for it. An account
-// therefore runs at most one verification per processor, and rests after a failure. As with reads, new connections
+// therefore runs at most one verification per processor, and waits after a failure. As with reads, new connections
 // have a share of their own, in which their addresses take turns. That share covers a connection's first signature, and
 // further signatures count for the account of all strangers. A request that did not pass a Limiter does not wait.
 func Verify(ctx context.Context, verify func() error) error {
