@@ -46,7 +46,7 @@
 //     never seen. If the shard is in a migration, the survivor does not know which names have moved. The shard then
 //     gets the new ID, and restarts, only in the change that ends the migration. It therefore never serves a name that
 //     the migration's other shard owns. If both shards are recovered, the second shard restarts at once, because the
-//     first is already waiting for the second to end the migration.
+//     first shard is already waiting for the second shard to end the migration.
 //   - M18. After a promotion the map is authoritative: every shard that lost or gained names has an
 //     assignment, and cannot join a migration until it reports that it has applied the assignment.
 //   - M19. A node ID belongs to one join nonce, and so to one data directory. A node that takes over a name gets

@@ -68,8 +68,8 @@
 //     also has an extension record. A hold is contended if and only if it is shared or counted or its lock has waiters.
 //  6. Every hold and wait belongs to a live registration, unless it is garbage or is retained under invariant 13.
 //  7. There is at most one acquire per registration, AcquireID and lock name. A client retries no acquire below its
-//     first incomplete seq, so results below that seq need not stay cached. Only the results of force-released holds do
-//     stay.
+//     first incomplete seq, so results below that seq need not stay cached. Below that seq, only the results of
+//     force-released holds stay cached.
 //  8. The state stays within its Limits, except that an import may bring too many cached results, which are evicted
 //     later. ContendedPerRegistration bounds the sum of a registration's contended holds and waits, and thus the work
 //     of ending the registration.
@@ -138,9 +138,9 @@
 //   - Call Locate with every read, and delay the read while the name is frozen. Check with Listable that no migration
 //     has made a listing incomplete.
 //
-// A span may contain cached results of a session that has no hold or wait in it. If that session has no registration at
-// the destination, the import stores the results in a dormant registration. A dormant registration has no lease, and is
-// invisible to reads and events until the session registers.
+// A span may contain cached results of a session that has no hold or wait in the span. If that session has no
+// registration at the destination, the import stores the results in a dormant registration. A dormant registration has
+// no lease, and is invisible to reads and events until the session registers.
 //
 // # Cost
 //

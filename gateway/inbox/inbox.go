@@ -22,15 +22,16 @@ import (
 )
 
 const (
-	// maxBytes bounds the inputs in each lane whose senders do not wait.
+	// maxBytes is the capacity of each lane. An input that does not fit is still queued, but blocks its sender.
 	maxBytes = 4 << 20
-	// batchBytes bounds the clients' inputs in one batch, apart from the last. A batch then takes less than a
-	// millisecond, and a renewal waits for a few batches in each direction.
+	// batchBytes bounds the clients' inputs in one batch; only the batch's last input may exceed the bound. A batch
+	// then takes less than a millisecond. This matters because a renewal waits for a few batches on its way to the
+	// node, and again on its way back.
 	batchBytes = 32 << 10
-	// renewalWeight is the ratio of the renewals' bytes to those of the other calls while both lanes have inputs.
+	// renewalWeight is the ratio of the renewals' bytes to the other calls' bytes while both lanes have inputs.
 	renewalWeight = 3
-	// maxDelay is the wait after which an input is late, unless it is its account's last. An account with one call at a
-	// time is thus always served, however long a round of turns takes.
+	// maxDelay is the wait after which an input is marked as Late. An account's newest input in a lane is never marked,
+	// so an account that makes one call at a time is always served, however long the turns of the other accounts take.
 	maxDelay = 500 * time.Millisecond
 	// inputBytes is the charge for an input apart from its calls.
 	inputBytes = 512
@@ -53,15 +54,16 @@ type Inbox struct {
 	events []core.Input
 	queues [lanes]share.Queue[entry]
 	bytes  [lanes]share.Pool[string]
-	// renewalCredit is the bytes that renewals get before the other lane has its next turn. It carries over from one
-	// batch to the next, so that neither lane gains from inputs that are larger than a batch.
+	// renewalCredit is the number of bytes that renewals may take before the other lane has its next turn. It carries
+	// over from one batch to the next, so that neither lane gains from inputs that are larger than a batch.
 	renewalCredit int
 }
 
 // A Sender is one stream of a client. Its zero value is ready to use.
 type Sender struct {
 	lanes [lanes]struct {
-		// account is that of the queued inputs. It keeps them in order if the stream's account changes.
+		// account is the account under which the stream's inputs are queued in this lane. It changes only while none of
+		// them is queued, so that the inputs stay in order if the stream's account changes.
 		account string
 		queued  int
 	}
@@ -73,7 +75,7 @@ type Sender struct {
 // still queued.
 func (s *Sender) Blocked() bool { return s.uncharged > 0 }
 
-// OnUnblocked makes the Take that unblocks the sender call f, which must not use the Inbox.
+// OnUnblocked registers f, which Take calls when it unblocks the sender. f must not use the Inbox.
 func (s *Sender) OnUnblocked(f func()) { s.onUnblocked = append(s.onUnblocked, f) }
 
 type entry struct {
@@ -99,12 +101,12 @@ func (b *Inbox) Len() int { return len(b.events) + b.queues[renewals].Len() + b.
 // Events returns the number of waiting inputs that PostEvent has queued.
 func (b *Inbox) Events() int { return len(b.events) }
 
-// PostEvent queues an input that needs no turn. It precedes all inputs that are posted later.
+// PostEvent queues an input that does not wait in a lane. The input precedes all inputs that are posted later.
 func (b *Inbox) PostEvent(in core.Input) { b.events = append(b.events, in) }
 
 // Post queues an input of a client's stream, and takes ownership of its calls, whose Bytes it sets. An input without
-// calls is charged to in.Caller. An input that opens the stream must be its last, with one call; PostEvent opens any
-// other stream. now is a monotonic clock.
+// calls is charged to in.Caller. An input may open its stream only if the input has one call and is also the stream's
+// last input. Any other stream must be opened with PostEvent. now is a monotonic clock.
 //
 // If the account has used up its share of the inbox, the input is still queued, but the sender is then Blocked.
 func (b *Inbox) Post(from *Sender, in core.Input, now core.Time) {
@@ -144,7 +146,8 @@ func (b *Inbox) push(lane int, e entry) {
 		sent.account = account
 	}
 	sent.queued++
-	// A stream whose account has changed waits, so that its lane empties and can take the new account.
+	// If the stream's account has changed, the sender is blocked until its inputs have left the lane. Its later inputs
+	// are then queued under the new account.
 	e.charged = sent.account == account && b.bytes[lane].Take(account, int64(e.bytes))
 	if !e.charged {
 		e.from.uncharged++
@@ -175,7 +178,7 @@ func (b *Inbox) Take(previous []core.Input, now core.Time) (batch []core.Input) 
 	return batch
 }
 
-// nextLane returns the lane whose turn it is. At least one must have an input.
+// nextLane returns the lane whose turn it is. At least one lane must have an input.
 func (b *Inbox) nextLane() int {
 	if b.queues[renewals].Len() == 0 || b.queues[others].Len() == 0 {
 		b.renewalCredit = batchBytes // a lane saves no turns while it is empty, but renewals have a head start

@@ -73,11 +73,11 @@
 // # Migrations
 //
 // The source shard's leader drives a migration for as long as the placement driver repeats Input.DriveMigration
-// (docs/internals/migration.md). It splits the names into spans, and freezes, exports, purges and activates one span at
-// a time. The host delivers the source's commands to the destination's leader (Output.MigrationSteps), one at a time.
-// Each result triggers the next command, so a frozen span never waits for a tick. The latency of the first command,
-// Begin, serves as an estimate of the round-trip time (RTT). A remote destination gets longer timeouts and smaller
-// spans, which keeps a name frozen for only two or three RTTs.
+// (docs/internals/migration.md). The leader splits the names into spans, and freezes, exports, purges and activates one
+// span at a time. The host delivers the source's commands to the destination's leader (Output.MigrationSteps), one at a
+// time. Each result triggers the next command, so a frozen span never waits for a tick. The latency of the first
+// command, Begin, serves as an estimate of the round-trip time (RTT). A remote destination gets longer timeouts and
+// smaller spans, which keeps a name frozen for only two or three RTTs.
 //
 // A leader finishes or unfreezes the spans that its shard has frozen even without DriveMigration, so that a failure of
 // the driver leaves no name unavailable. A worker does not queue requests for migrating names. It responds with FROZEN,
@@ -121,7 +121,7 @@
 //	W10 The snapshot file of the log's base exists, because a restart needs that file. An older file is removed
 //	    only after the newer base is durable, and not while it is being sent to a follower.
 //	W11 If only the commit index has changed, nothing is written, so the stored commit index may lag. Raft allows
-//	    that. The stored commit index is never below the base.
+//	    such a lag. The stored commit index is never below the base.
 //	W12 Entries are stored together with the current commit index. A replica that stores a conf change has thus
 //	    also stored that the previous conf change is committed. The replica therefore restarts in one of the last
 //	    two configurations, whose quorums intersect. An older configuration could elect a second leader.
@@ -140,8 +140,8 @@
 //	    makes any later Freeze of that migration fail. A delayed command thus moves no names after the report.
 //	W18 A tag is reported as renewed only if it has its registration's current epoch. A Purge and an Activate
 //	    raise the epoch, so a shard never reports a hold as renewed after it has moved away.
-//	W19 A recovery replaces a surviving replica with a new one. The survivor exchanges no messages after its state
-//	    was read, so that the state that was read is final. One step destroys the survivor and creates the new
+//	W19 A recovery replaces a surviving replica with a new replica. The survivor exchanges no messages after its
+//	    state was read, so that the state that was read is final. One step destroys the survivor and creates the new
 //	    replica, so that the log store commits both changes or neither.
 //	W20 A registration expires at its deadline if it has a hold or a wait outside incoming spans. An acquire
 //	    raises the deadline in only two cases: the acquire gives the registration its first hold or wait outside

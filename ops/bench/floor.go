@@ -56,7 +56,7 @@ func startFloor(_ context.Context, c *cluster, _ options) error {
 
 // A batcher collects the records that arrive while its consumer is busy.
 type batcher struct {
-	ready chan struct{} // has an element once a batch has begun, until drain claims it
+	ready chan struct{} // has an element once a batch has begun, until drain takes it
 
 	mu      sync.Mutex
 	records []byte

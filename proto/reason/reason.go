@@ -1,5 +1,5 @@
 // Package reason declares every value of ErrorDetail.reason. Reasons are stable, so programs may branch on them; error
-// messages are not. Clients should handle an unknown reason by the error's gRPC code.
+// messages can change. Clients should handle an unknown reason by the error's gRPC code.
 package reason
 
 import (

@@ -7,7 +7,7 @@
 // its field list is passed to the library. That happens if the message has a oneof case that the list lacks or, when
 // decoding, an unknown field or another order of fields. Decoding therefore also gives the same result as the library,
 // including the rejection of invalid UTF-8. Both encoding and decoding discard unknown fields, except that decoding
-// keeps those that a Keeper asks for.
+// keeps the unknown fields that a Keeper asks for.
 //
 // The package is not intended for applications.
 package wire

@@ -53,18 +53,19 @@ const (
 type Acquire struct {
 	s     *Session
 	req   Request
-	call  *call  // nil while it needs none
+	call  *call  // nil while the acquire needs no call
 	lease *Lease // see leaseTable
 	timer timer  // see checkLease, checkSuspension, phaseDelayed and phaseAbandoned
 
 	seq       uint64 // 0 until it is sent
-	token     uint64 // 0 until it is granted, and once it is to be cancelled
+	token     uint64 // 0 before the grant, and again once the acquire is to be cancelled
 	ownEnd    Time   // the end of its lease, ignoring the renewals of its current tag
 	maxHoldAt Time
 	warnedFor Time // the end of its lease at the latest ResultSuspect
-	// staleSince is the first time at which a renewal has left it too little lease to be delivered, or 0.
+	// staleSince is the first time at which a renewal has left the grant too little lease to be delivered, or 0.
 	staleSince Time
-	// suspendedAt is the deadline that began its latest suspension. Renewals that do not resume it still move deadline.
+	// suspendedAt is the deadline that began the hold's latest suspension. It is a separate field because a renewal can
+	// move the deadline without resuming the hold.
 	suspendedAt Time
 
 	index    int32 // in lease.members
@@ -117,7 +118,7 @@ func (a *Acquire) report(r Result) {
 	a.s.out.Results = append(a.s.out.Results, r)
 }
 
-// newCall replaces the acquire's call with one that asks for the lock.
+// newCall replaces the acquire's call with a new call that asks for the lock.
 func (a *Acquire) newCall() *call {
 	a.stopCall()
 	a.phase, a.call = phasePending, a.s.calls.newCall(acquireOp{a}, &a.s.calls.strict)
@@ -145,7 +146,8 @@ func (a *Acquire) cancel() {
 }
 
 // abandon is like cancel, but postpones the Cancel while the only attempt that may take effect has had no reply (H9).
-// An overloaded gateway rejects most such attempts, and cannot shed their cancels.
+// An overloaded gateway rejects most such attempts, and a rejected attempt needs no Cancel. Waiting thus saves the
+// gateway work, because a gateway cannot shed cancels.
 func (a *Acquire) abandon() {
 	s := a.s
 	var at *attempt
@@ -163,7 +165,7 @@ func (a *Acquire) abandon() {
 	s.timers.set(&a.timer, at.sentAt+at.stream.timeout()) // a stream that delivers other replies never times out
 }
 
-// onAbandonedAttempt handles the first reply to the attempt for which abandon waits, or its failure.
+// onAbandonedAttempt handles the first reply to the attempt for which abandon waits, or the failure of that attempt.
 func (a *Acquire) onAbandonedAttempt(rejected bool) {
 	switch {
 	case a.phase != phaseAbandoned:
@@ -190,8 +192,8 @@ func (a *Acquire) provisional() bool {
 	return a.req.Options.GetMinHoldMs() > 0 || a.req.lockDelay() > 0
 }
 
-// confirm repeats the acquire with the token of its grant. That is a new call, because a reply to an attempt without
-// the token confirms nothing.
+// confirm repeats the acquire with the token of its grant. The confirmation is a new call, because a reply to an
+// attempt without the token confirms nothing.
 func (a *Acquire) confirm(grant *lockv1.AcquireResponse) {
 	a.join(a.s.leases.received(grant.Tag))
 	a.token = grant.Token
@@ -223,7 +225,7 @@ func (a *Acquire) dropSeq() {
 	a.seq, a.token, a.ownEnd, a.staleSince = 0, 0, 0, 0
 }
 
-// acquireOp asks for the lock, and polls while it is queued.
+// acquireOp asks for the lock, and polls while the acquire is queued.
 type acquireOp struct{ *Acquire }
 
 func (a acquireOp) encode(c *call) *lockv1.Call {
@@ -270,7 +272,7 @@ func (a acquireOp) onResult(c *call, at *attempt, reply *lockv1.Reply) {
 	}
 }
 
-// onBusy ends a try. A claim cannot queue, so one that waits tries again with a new seq (H8).
+// onBusy ends a try. A claim cannot queue, so a claim that wants to wait tries again with a new seq (H8).
 func (a acquireOp) onBusy(r *lockv1.AcquireResponse) {
 	if !a.req.Wait || a.req.Options.GetClaim() == 0 {
 		a.report(Result{Kind: ResultBusy, Holders: r.GetHolders(), Reservation: r.GetReservation()})
@@ -316,7 +318,8 @@ func (a acquireOp) onFailure(c *call, f failure) (retry bool) {
 		}
 		return false
 	}
-	// A try-lock waits out one delay of other pushback, which also paces a caller that loops.
+	// A try-lock fails at once in an overload. After any other pushback it retries once, and the delay before that
+	// retry also slows down a caller that tries in a loop.
 	impatient := !a.req.Wait && (f.congested() || f.pushback() && c.failures > 1)
 	denied := a.lease.tag == "" && a.s.streams.deniesNewWork(f) // a wait keeps its place as long as a hold would
 	if impatient || denied || !f.transient() {

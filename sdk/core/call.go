@@ -9,20 +9,21 @@ import (
 	"github.com/mortise-lock/mortise/proto/reason"
 )
 
-// callTable has what the session's calls share.
+// callTable has the state that all calls of a session share, mainly their windows.
 type callTable struct {
 	s *Session
 	// Each tier has a window, because the fast tier is shed first and can have a backend of its own.
 	strict, fast window
-	// extends has a fixed size. It keeps the renewals of many fast locks from delaying those of the session.
+	// extends is the window of the renewals of fast locks, and has a fixed size. It keeps the renewals of many fast
+	// locks from delaying the session's own renewals.
 	extends window
 	// listings is for List, which waits for every stalled shard.
 	listings window
-	// lost is for the releases of lost holds. After an outage they are many, and new work must not wait for them.
+	// lost is for the releases of lost holds. An outage causes many such releases, and new work must not wait for them.
 	lost window
 	// stalled has the windows of stalled shards, for as long as they are in use.
 	stalled []*window
-	// fastFailingSince is the first inconclusive failure of a fast call since one succeeded, or 0.
+	// fastFailingSince is when fast calls began to fail inconclusively, or 0. A successful fast call resets it.
 	fastFailingSince Time
 }
 
@@ -57,11 +58,11 @@ type call struct {
 	queue    *list.List // nil unless it is queued
 	element  *list.Element
 	queuedAt Time
-	slot     *window // in which it has a slot until slotEnd, or nil
+	slot     *window // the window in which the call has a slot until slotEnd, or nil
 	slotEnd  Time
 
-	first attempt // saves an allocation, since most calls need no other
-	// home is the latest attempt that was not a hedge. Both may be nil.
+	first attempt // saves an allocation, since most calls need only one attempt
+	// latest is the latest attempt, and home is the latest attempt that was not a hedge. Both may be nil.
 	latest, home *attempt
 	hedgeAt      Time // the earliest time of a hedge, or 0 before the first attempt
 	failures     int32
@@ -69,13 +70,14 @@ type call struct {
 	unresolved int32
 	// renews is the TTL of the fast lock that the call extends, or 0. Such a call is hedged like a renewal.
 	renews time.Duration
-	// inFlight omits the first attempt unless the call renews, which saves an allocation.
+	// inFlight has the attempts that may be in flight. To save an allocation, it omits the first attempt unless the
+	// call extends a fast lock.
 	inFlight attempts
 	// abandoned is the acquire that waits for an attempt of this call although the call has finished, or nil.
 	abandoned *Acquire
 
 	// The small fields are adjacent to avoid padding, because each acquire and release allocates a call.
-	stalledShard uint32 // selects a window in place of tier, unless it is 0
+	stalledShard uint32 // if not 0, the call uses this shard's window instead of tier
 	state        callState
 	ends         bool // it is a release, a cancel or a SetMinHold
 	resting      bool // see window.resting
@@ -121,7 +123,7 @@ func (t *callTable) drainWindow(w *window) {
 	}
 }
 
-// window returns where the call gets its slots, or nil.
+// window returns the window in which the call gets its slots, or nil.
 func (c *call) window() *window {
 	if c.stalledShard == 0 {
 		return c.tier
@@ -171,15 +173,15 @@ func (c *call) reset() {
 	c.stalledShard, c.latest, c.home, c.hedgeAt = 0, nil, nil, 0
 }
 
-// hold records that the gateway has accepted an attempt, and keeps it for the given time.
+// hold records that the gateway has accepted an attempt, and may take up to d to send the final reply.
 func (c *call) hold(at *attempt, d time.Duration) {
 	c.reset()
 	c.state, c.latest, c.home, c.hedgeAt = callInFlight, at, at, at.sentAt+d+hedgeDelay
 	c.setDue(c.hedgeAt)
 }
 
-// finish ends the call, but not its slot. Otherwise callers that give up soon after their turn would start calls and
-// cancels at any rate.
+// finish ends the call, but does not free the call's slot. Otherwise, callers that give up soon after getting a slot
+// could start calls and cancels at an unlimited rate.
 func (c *call) finish() {
 	if w, now := c.window(), c.table.s.now; w != nil && c.queue == &w.fresh {
 		w.onAbandoned(now-c.queuedAt, now)
@@ -225,7 +227,8 @@ func (c *call) onTimer() {
 	}
 }
 
-// soleUnanswered returns the only attempt that may take effect if it is in flight and has had no reply, or else nil.
+// soleUnanswered returns an attempt if no other attempt may take effect, and the attempt is in flight and has had no
+// reply. Otherwise it returns nil.
 func (c *call) soleUnanswered() *attempt {
 	if c.unresolved != 1 {
 		return nil
@@ -258,7 +261,7 @@ func (c *call) delays() (lateAfter, interval time.Duration) {
 	return period / 3, period / 9
 }
 
-// attempt takes a slot of w, unless that is nil, and sends the call if it gets a gateway.
+// attempt takes a slot of w, unless w is nil, and sends the call if a gateway is available for it.
 func (c *call) attempt(w *window) {
 	s := c.table.s
 	if c.giveUp() {
@@ -308,7 +311,7 @@ func (c *call) encode() *lockv1.Call {
 	return request
 }
 
-// credit lets the window grow after a response, unless that was slow.
+// credit lets the window grow after a response, unless the response was slow.
 func (c *call) credit(at *attempt) {
 	if now := c.table.s.now; at.earnsCredit && !at.held && now-at.sentAt < slotTime {
 		c.window().addCredit(now)
@@ -335,7 +338,7 @@ func (c *call) onReply(at *attempt, r *lockv1.Reply) {
 
 func (c *call) onFailure(at *attempt, f failure) {
 	if _, isFast := c.op.(fastOp); isFast && f.reason() == reason.TokenNotCurrent {
-		c.onReply(at, nil) // in the fast tier, that is a result
+		c.onReply(at, nil) // in the fast tier, TOKEN_NOT_CURRENT is a result
 		return
 	}
 	if at.sent && !at.held && !f.inconclusive() {
@@ -346,7 +349,7 @@ func (c *call) onFailure(at *attempt, f failure) {
 	if c.abandoned != nil && at.sent {
 		c.abandoned.onAbandonedAttempt(c.unresolved == 0 && (f.pushback() || f.stalled()))
 	}
-	// An earlier attempt may have failed only because a later one has superseded it.
+	// An earlier attempt may have failed only because a later attempt has superseded it.
 	superseded := f.transient() && (c.state != callInFlight || at != c.latest && f.hint() == 0)
 	if c.state == callFinished || superseded {
 		return
@@ -361,14 +364,15 @@ func (c *call) onFailure(at *attempt, f failure) {
 	}
 }
 
-// settleSlot applies a failure to the window. If any other call would fail in the same way, the slot lasts for the
-// delay, so that the rate of such failures does not grow with the number of callers.
+// settleSlot applies a failure to the window. If any other call would fail in the same way, the call keeps its slot
+// during the retry delay, so that the rate of such failures does not grow with the number of callers.
 func (c *call) settleSlot(at *attempt, f failure, delay time.Duration) {
 	concernsAll := f.broken || f.congested()
 	if !concernsAll {
 		c.credit(at)
 	}
-	// Without a new slot, late rejections would never slow the client down. A queued call is already due.
+	// If an overload arrives after the call's slot has ended, the call takes a new slot. Otherwise, late rejections
+	// would never slow the client down. A queued call is exempt, because it is already waiting for a slot.
 	if at == c.latest && c.slot == nil && at.earnsCredit && !at.held && f.congested() && c.state != callQueued {
 		c.slot = c.window()
 		c.slot.inUse++

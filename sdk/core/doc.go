@@ -11,8 +11,10 @@
 // response to [Session.Frame], and finds the grant in Output.Results. At the time in Output.Wake, the caller calls
 // [Session.Tick], which starts the renewals.
 //
-// In comments, the application is the code that acquires locks through the caller. A grant is "delivered" once it has
-// been reported to the application.
+// The comments use the terms of the client protocol. A round starts the renewal of all tags, three times per period. An
+// item is something to renew, such as a tag, and is missing while it awaits a result. To name a hold is to renew the
+// hold by its lock name instead of its tag. The application is the code that acquires locks through the caller. A grant
+// is "delivered" once it has been reported to the application.
 //
 // # Structure
 //
@@ -27,8 +29,8 @@
 //
 // # Invariants
 //
-//   - K1: A lease counts from a time before its request was handed to the stream. The server counts from a later time,
-//     so the client's deadline passes first.
+//   - K1: A lease counts from a time before the lease's request was handed to the stream. The server counts from a
+//     later time, so the client's deadline passes first.
 //   - K2: Timers that are due fire before any input is handled. After a process pause, an expired hold is thus reported
 //     as lost or suspended before a buffered response can extend it.
 //   - K3: A loss is final. If the server may still have the hold, the session releases the hold, but only after the

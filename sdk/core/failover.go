@@ -5,11 +5,12 @@ import "time"
 // This file chooses the gateway of every request. It follows the section Failover of the client protocol.
 
 const (
-	// maxPeriod keeps the failover of a long TTL prompt, and its streams within the gateway's idle timeout.
+	// maxPeriod caps the period, from which the intervals of renewals derive. A session with a long TTL thus still
+	// fails over promptly, and uses its streams more often than the gateway's idle timeout requires.
 	maxPeriod = 30 * time.Second
 	// minTimeout exceeds the time within which a working gateway responds, even if a shard does not.
 	minTimeout = 6 * time.Second
-	// hedgeDelay is the time after which a call is late. It exceeds an election.
+	// hedgeDelay is the time after which a call is late. It is longer than an election takes.
 	hedgeDelay = 3 * time.Second
 	// recheckDelay is the time after which a call that got no gateway is due again.
 	recheckDelay = 500 * time.Millisecond
@@ -19,7 +20,8 @@ const (
 
 func (c *Config) period() time.Duration { return min(c.TTL, maxPeriod) }
 
-// step is rounded up, so that a tag is late in the third step after its round.
+// step returns the interval at which unanswered renewals are repeated. It is rounded up, so that a tag counts as late
+// in the third step after the tag's round began.
 func (c *Config) step() time.Duration {
 	return time.Duration(toMillis(c.period()/9)) * time.Millisecond
 }
@@ -40,7 +42,7 @@ type gateway struct {
 	index                 int
 	hedgedAt, respondedAt Time // 0 means never
 
-	// These belong to the streamTable.
+	// The streamTable maintains the following fields.
 	stream   *stream // nil if it has none
 	failures int     // of its streams, since the latest reply
 	dialAt   Time    // the earliest time of the next dial
@@ -50,7 +52,8 @@ type gateway struct {
 type failover struct {
 	s    *Session
 	ring []*gateway
-	// preferred gets all requests but hedges. It is nil from its timeout until any gateway responds.
+	// preferred gets all requests but hedges. After the preferred gateway has timed out, the field is nil until any
+	// gateway responds.
 	preferred       *gateway
 	cursor          *gateway
 	nextCallHedgeAt Time
@@ -76,8 +79,9 @@ func (f *failover) isRecent(g *gateway) bool {
 	return g.hedgedAt != 0 && f.s.now-g.hedgedAt < f.s.cfg.period()
 }
 
-// hedge returns the gateway for a hedge, or nil. It skips those that have the request in flight. Other requests do not
-// matter, so the hedges for a dead shard cannot use up the gateways that a renewal needs.
+// hedge returns the gateway for a hedge, or nil. It skips the gateways at which the same request is already in flight.
+// Other requests in flight do not exclude a gateway, so the hedges for a dead shard cannot use up the gateways that a
+// renewal needs.
 func (f *failover) hedge(inFlightAt func(*gateway) bool) *gateway {
 	recent := 0
 	for _, g := range f.ring {
@@ -100,7 +104,8 @@ func (f *failover) hedge(inFlightAt func(*gateway) bool) *gateway {
 	return nil
 }
 
-// hedgeCall is like hedge, but serves one call per hedgeDelay. The other late calls follow that one if it succeeds.
+// hedgeCall is like hedge, but allows only one call to be hedged per hedgeDelay. If the hedge succeeds, its gateway
+// becomes preferred, and the other late calls go there too.
 func (f *failover) hedgeCall() *gateway {
 	if f.s.now < f.nextCallHedgeAt {
 		return nil
@@ -146,7 +151,7 @@ func (f *failover) onBroken(g *gateway) {
 	}
 }
 
-// onTimeout handles a gateway that has not responded since it got a request, one timeout ago.
+// onTimeout handles a gateway that has sent nothing for a whole timeout after a request.
 func (f *failover) onTimeout(g *gateway) {
 	if g == f.preferred {
 		f.preferred = nil

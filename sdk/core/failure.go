@@ -11,7 +11,7 @@ import (
 // failure is the outcome of an attempt that has no result.
 type failure struct {
 	*lockv1.Failure
-	// broken is set if the failure is that of the attempt's stream.
+	// broken is set if the attempt has failed because its stream has failed.
 	broken bool
 }
 

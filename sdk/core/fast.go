@@ -46,8 +46,9 @@ func (s *Session) Fast(now Time, req FastRequest, out *Output) *FastCall {
 	return o
 }
 
-// AbandonFast starts no further attempt of a fast call. If one is in flight, the Result follows when that has a reply
-// or is late, so that the caller can release a late grant. It returns the overload that delays fast calls, or nil.
+// AbandonFast starts no further attempt of a fast call. If an attempt is in flight, the Result follows when that
+// attempt has a reply or is late, so that the caller can release a late grant. It returns the overload that delays fast
+// calls, or nil.
 func (s *Session) AbandonFast(now Time, o *FastCall, out *Output) *lockv1.Failure {
 	if c := o.call; s.begin(now, out) && c.state != callFinished {
 		c.noRepeat = true
@@ -135,8 +136,9 @@ func (o fastOp) onFailure(c *call, f failure) (retry bool) {
 	return false
 }
 
-// leaveFailingGateway takes the place of a hedge. The caller retries with a new call, which would never become late
-// at a gateway that fails quickly.
+// leaveFailingGateway switches to the next gateway if fast calls have been failing for hedgeDelay. Hedging would not
+// cause that switch: the caller retries each failure with a new call, so at a gateway that fails quickly no call ever
+// becomes late.
 func (o fastOp) leaveFailingGateway() {
 	s := o.s
 	s.calls.fastFailingSince = earlier(s.calls.fastFailingSince, s.now)

@@ -58,8 +58,9 @@ func (a *Acquire) deliverIfFresh() bool {
 	return true
 }
 
-// retryDelivery delivers a grant after its renewal. If the renewals keep arriving too late for a whole TTL, it passes
-// the lock on and starts again, because they would otherwise keep it from all other clients (H7).
+// retryDelivery delivers a grant after its renewal. If the renewals keep arriving too late for a whole TTL, it gives up
+// the grant and starts the acquire again. Otherwise the renewals would keep the lock from all other clients, although
+// the application never gets the lock (H7).
 func (a *Acquire) retryDelivery() {
 	if a.deliverIfFresh() {
 		return
@@ -78,7 +79,7 @@ func (a *Acquire) leaseEnd() Time { return max(a.ownEnd, a.lease.end) }
 // deadline returns the time until which the application may rely on the lease.
 func (a *Acquire) deadline() Time { return a.leaseEnd() - a.s.cfg.margin() }
 
-// move gives a hold or wait another Lease, and a lease of its own that lasts at least until end.
+// move makes a hold or wait a member of another Lease, and raises the acquire's ownEnd to at least end.
 func (a *Acquire) move(to *Lease, end Time) {
 	a.ownEnd = max(a.leaseEnd(), end)
 	a.join(to)
@@ -93,8 +94,8 @@ func (a *Acquire) move(to *Lease, end Time) {
 	}
 }
 
-// checkLease reports a hold as lost, suspended or suspect if that is due (H3), and sets its timer for the next such
-// time. While renewals are on time, the timer of its Lease serves all holds.
+// checkLease reports a hold as lost, suspended or suspect if the time for such a report has come (H3), and sets the
+// hold's timer for the next report. While renewals are on time, all holds of a Lease share the Lease's timer instead.
 func (a *Acquire) checkLease() {
 	s := a.s
 	if a.maxHoldAt != 0 && s.now >= a.maxHoldAt {

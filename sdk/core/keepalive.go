@@ -22,7 +22,8 @@ const (
 	purposeSearch                // see renewer.nameOmitted
 )
 
-// A renewal is one KeepAlive. It lists tags or names holds. With neither, it would search all shards.
+// A renewal is one KeepAlive. It lists tags or names holds. A KeepAlive with neither would make the gateway search all
+// shards.
 type renewal struct {
 	*renewer
 	purpose purpose
@@ -56,7 +57,8 @@ func (r *renewer) name(g *gateway, p purpose, holds []*Acquire) {
 	}
 }
 
-// wantsReply drops whatever has had a result or has ended while the stream was connecting.
+// wantsReply removes the items and holds that got a result or ended while the stream was connecting, and reports
+// whether any remain.
 func (k *renewal) wantsReply() bool {
 	k.listed = slices.DeleteFunc(k.listed, func(l *Lease) bool {
 		return k.purpose == purposeAsk && !l.missing() || k.purpose == purposeHedge && !l.late

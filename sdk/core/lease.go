@@ -2,7 +2,8 @@ package core
 
 import "slices"
 
-// A Lease is the holds and waits with one tag. They expire together, so a renewal also covers those that join later.
+// A Lease is the holds and waits with one tag. They expire together, so a renewal also covers the members that join
+// later.
 type Lease struct {
 	// Owner is for the caller's use.
 	Owner any
@@ -10,7 +11,7 @@ type Lease struct {
 	s       *Session
 	tag     string // empty unless it is in leaseTable.tagged
 	members []*Acquire
-	// sum is that of the members' seqs, and maxSeq is at least the highest.
+	// sum is the sum of the members' seqs, and maxSeq is an upper bound on those seqs.
 	sum, maxSeq uint64
 
 	end Time // of the latest renewal's lease, or 0
@@ -30,8 +31,8 @@ type leaseTable struct {
 	s      *Session
 	byTag  map[string]*Lease
 	tagged []*Lease // the values of byTag, in the order of their creation
-	// affected has the holds that must be renewed by name (H6), and untagged the acquires that need no renewal. Neither
-	// is ever extended.
+	// affected has the holds that must be renewed by name (H6), and untagged the acquires that need no renewal. No
+	// renewal extends these two Leases.
 	affected, untagged Lease
 }
 
@@ -60,7 +61,7 @@ func (t *leaseTable) len() (n int) {
 	return n
 }
 
-// beginRound marks the tags that need a renewal as missing (H5), and forgets the others.
+// beginRound marks the tags that need a renewal as missing (H5), and forgets the unused tags.
 func (t *leaseTable) beginRound() {
 	t.tagged = slices.DeleteFunc(t.tagged, func(l *Lease) bool {
 		unused := len(l.members) == 0 && !l.received
@@ -138,8 +139,8 @@ func (l *Lease) sumBelow(bound uint64) uint64 {
 	return sum
 }
 
-// extend applies a renewal (K6), and delivers the grants that were waiting for it. Holds whose deadline had passed are
-// suspended or no longer members (H4, K2).
+// extend applies a renewal (K6), and delivers the grants that were waiting for the renewal. Holds whose deadline had
+// passed are suspended or no longer members (H4, K2).
 func (l *Lease) extend(end Time) {
 	s := l.s
 	if end <= l.end {

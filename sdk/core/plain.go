@@ -52,8 +52,9 @@ func (s *Session) AbandonCall(now Time, o *PlainCall, out *Output) {
 
 type plainOp struct{ *PlainCall }
 
-// encode lets only the first attempt of a Describe block. A gateway that has too many blocking calls rejects another
-// without comparing the version, and a read that does not block still reports a change.
+// encode lets only the first attempt of a Describe block. A gateway that has too many blocking calls rejects a further
+// blocking call without comparing the version. A retry that does not block avoids this rejection, and still reports a
+// change.
 func (o plainOp) encode(c *call) *lockv1.Call {
 	if r, ok := o.request.(*lockv1.DescribeRequest); ok && (c.latest != &c.first || c.first.wait == 0) {
 		return lockv1.NewCall(&lockv1.DescribeRequest{Name: r.Name, Tier: r.Tier})

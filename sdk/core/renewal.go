@@ -8,9 +8,9 @@ import (
 // An item is the progress of one Lease's renewal.
 type item struct {
 	missingSince Time     // 0 unless it needs a result
-	requests     attempts // those that renew it, or that name its holds in its place
+	requests     attempts // the attempts that renew the item, either by tag or by naming its holds
 	late         bool
-	omitted      bool // a gateway has responded without it since its latest result
+	omitted      bool // since the item's latest result, a gateway's response has omitted the item
 }
 
 func (i *item) missing() bool { return i.missingSince != 0 }
@@ -26,7 +26,8 @@ type renewer struct {
 	failures             int  // since the latest result
 
 	confirmedAt Time // see Session.Renewed
-	// checksumBelow is the next seq at the start of the previous round, and nextChecksumBelow that of this one.
+	// checksumBelow is the next seq at the start of the previous round, and nextChecksumBelow is the next seq at the
+	// start of the current round.
 	checksumBelow, nextChecksumBelow uint64
 	hintedAt                         Time // the latest round that a hint has caused
 }
@@ -37,7 +38,8 @@ func (r *renewer) start(sentAt Time) {
 	r.scheduleRound()
 }
 
-// scheduleRound follows the client's phase, so that a mass reconnect does not synchronize the clients.
+// scheduleRound sets the time of the next round from Config.RenewPhase, so that a mass reconnect does not synchronize
+// the clients.
 func (r *renewer) scheduleRound() {
 	s, interval := r.s, r.s.cfg.renewInterval()
 	r.nextRoundAt = s.now + interval - (s.now+time.Duration(s.cfg.RenewPhase%uint64(interval)))%interval
@@ -48,7 +50,8 @@ func (r *renewer) renewBy(at Time) {
 	r.nextRoundAt = min(r.nextRoundAt, max(at, r.roundAt+r.s.cfg.step()))
 }
 
-// maxHintSpacing keeps the step of a long TTL from delaying the notice of a second loss.
+// maxHintSpacing caps the time between two rounds that loss hints cause. That time is normally one step, but with a
+// long TTL a whole step would delay the report of a second loss.
 const maxHintSpacing = 1500 * time.Millisecond
 
 // onHint brings the next round forward, because a hold may have been lost.
@@ -106,7 +109,7 @@ func (r *renewer) beginRound() {
 	}
 }
 
-// ask sends the preferred gateway the missing items on which it is not working already.
+// ask sends the preferred gateway the missing items that are not already in flight at that gateway.
 func (r *renewer) ask() {
 	r.retryAt = 0
 	if g := r.s.failover.preferred; g != nil {
@@ -114,7 +117,7 @@ func (r *renewer) ask() {
 	}
 }
 
-// notInFlight returns those of some items on which a gateway is not working.
+// notInFlight returns the items that have no request in flight at g.
 func notInFlight(items []*Lease, g *gateway) []*Lease {
 	return slices.DeleteFunc(slices.Clone(items), func(l *Lease) bool { return l.requests.inFlightAt(g) })
 }
@@ -151,7 +154,7 @@ func (r *renewer) isLate(l *Lease) bool {
 }
 
 // nameOmitted looks for the holds of late tags by name, because they may have migrated away from a shard that can no
-// longer report that.
+// longer report the migration.
 func (r *renewer) nameOmitted() {
 	s, g := r.s, r.s.failover.preferred
 	var holds []*Acquire
@@ -164,7 +167,8 @@ func (r *renewer) nameOmitted() {
 	r.name(g, purposeSearch, holds)
 }
 
-// settle records a gateway's result for an item. One that was requested before this round does not count for it.
+// settle records a gateway's result for an item. If the request was sent before the current round began, the item stays
+// missing.
 func (r *renewer) settle(l *Lease, at *attempt) {
 	if l.late {
 		r.s.failover.prefer(at.stream.gateway)

@@ -56,7 +56,8 @@ func New(cfg Config, now Time) *Session {
 func (s *Session) open() { s.calls.newCall(openOp{s}, nil).startAfter(0) }
 
 // replaceToken handles the rejection of the token of a session that has nothing to renew (H8). Only a renewal brings a
-// new token, so such a session misses a rotation of the cluster key. It continues as a new session on the server.
+// new token, so the token of such a session becomes invalid when the cluster key is rotated. The Session continues as a
+// new session on the server.
 func (s *Session) replaceToken() {
 	if s.closing {
 		s.end(Loss{Reason: LostClosed}, nil)
@@ -74,7 +75,7 @@ func (s *Session) replaceToken() {
 // TTL returns the TTL confirmed by the gateway, or the requested TTL until then.
 func (s *Session) TTL() time.Duration { return s.cfg.TTL }
 
-// Renewed returns when the newest request was sent that opened or renewed the session, in at least one shard. A
+// Renewed returns the send time of the newest request that opened the session, or renewed it in at least one shard. A
 // round that has nothing to renew counts as such a request.
 func (s *Session) Renewed() (_ Time, ok bool) { return s.renewer.confirmedAt, s.isOpen() }
 
@@ -84,7 +85,8 @@ func (s *Session) Live() bool {
 	return s.isOpen() && g != nil && g.stream != nil && g.stream.responded
 }
 
-// Gateway returns the preferred gateway, as in Dial. While there is none, it returns the one that was tried last.
+// Gateway returns the preferred gateway, as in Dial. While no gateway is preferred, it returns the gateway that was
+// tried last.
 func (s *Session) Gateway() int { return cmp.Or(s.failover.preferred, s.failover.cursor).index }
 
 // Len returns the number of tracked acquires, including those being released or cancelled.
@@ -93,7 +95,8 @@ func (s *Session) Len() int { return s.leases.len() }
 // Rejection returns the failure with which a quota or an overloaded gateway keeps the session from opening, or nil.
 func (s *Session) Rejection() *lockv1.Failure { return s.rejection }
 
-// Denial returns the failure with which a gateway has denied the session since one last served it, or nil.
+// Denial returns the failure with which a gateway has denied the session most recently, or nil if any gateway has
+// served the session since then.
 func (s *Session) Denial() *lockv1.Failure { return s.streams.denial }
 
 func (s *Session) isOpen() bool { return s.token != "" || s.cfg.NoSession }
@@ -128,7 +131,7 @@ func (s *Session) Tick(now Time, out *Output) {
 	s.finish()
 }
 
-// Dialing reports that a dial is about to start. If the replies that have arrived since Output.Dial make it
+// Dialing reports that a dial is about to start. If the replies that have arrived since Output.Dial make the dial
 // unnecessary, the stream is dropped. The call is optional.
 func (s *Session) Dialing(now Time, id StreamID, out *Output) {
 	if s.begin(now, out) && s.streams.byID[id] != nil {
@@ -166,7 +169,7 @@ func (s *Session) Broken(now Time, id StreamID, f *lockv1.Failure, out *Output) 
 	s.finish()
 }
 
-// BeginClose is like Close, but the session stays open for the holds whose Request.Owner keep selects.
+// BeginClose is like Close, but the session stays open for each hold for which keep(Request.Owner) returns true.
 func (s *Session) BeginClose(now Time, keep func(owner any) bool, out *Output) {
 	s.begin(now, out)
 	s.refusesAcquires = true
@@ -261,7 +264,8 @@ func (s *Session) end(loss Loss, f *lockv1.Failure) {
 	s.out.Closed, s.out.Failure = true, f
 }
 
-// endRevoked ends the session after any shard has reported its revocation, because it must not continue in the others.
+// endRevoked ends the session after any shard has reported its revocation, because a revoked session must not continue
+// in the other shards.
 func (s *Session) endRevoked(actor, comment string) {
 	message := "an admin revoked the session"
 	if actor != "" {
@@ -272,7 +276,7 @@ func (s *Session) endRevoked(actor, comment string) {
 	})
 }
 
-// openOp opens the session. Its failure breaks the gateway (H11).
+// openOp opens the session. If an attempt fails, its gateway counts as broken (H11).
 type openOp struct{ s *Session }
 
 func (o openOp) encode(*call) *lockv1.Call {

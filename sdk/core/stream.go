@@ -18,7 +18,7 @@ type streamTable struct {
 	lastStream StreamID
 	lastCall   uint64
 
-	denial   *lockv1.Failure // the latest one, unless a gateway has replied since
+	denial   *lockv1.Failure // the latest denial, unless a gateway has replied since
 	deniedAt Time            // the first such denial
 	denials  int             // their number
 	// rejecters has the gateways that have rejected the session's token since any gateway replied.
@@ -38,7 +38,8 @@ type stream struct {
 	silentSince Time
 	// awaited is set if the gateway owes a reply to the dial, or to a request that was sent after the last frame.
 	awaited bool
-	// blockedUntil is the latest end of a request's wait. The stream does not count as unused before then.
+	// blockedUntil is the latest time until which the gateway may block a request. The stream does not count as unused
+	// before then.
 	blockedUntil Time
 
 	dialed, connected bool
@@ -55,7 +56,7 @@ type attempt struct {
 	stream      *stream
 	id          uint64        // of its Call
 	sentAt      Time          // K1
-	wait        time.Duration // for which the gateway may block it without any reply
+	wait        time.Duration // how long the gateway may block the attempt without any reply
 	sent, ended bool
 	held        bool // it has had a reply with More
 	hedge       bool // it is the hedge of a call
@@ -83,7 +84,8 @@ type sender interface {
 	encode() *lockv1.Call
 	// onReply receives a reply other than a failure.
 	onReply(*attempt, *lockv1.Reply)
-	// onFailure ends the attempt. If the stream has broken, it must not start another before the step's end.
+	// onFailure ends the attempt. If the stream has broken, it must not start another attempt before the Session's
+	// current step ends.
 	onFailure(*attempt, failure)
 }
 
@@ -137,8 +139,9 @@ func (t *streamTable) isFatal(g *gateway, f failure) bool {
 	return false
 }
 
-// deniesNewWork reports whether a stream's failure is a denial that a new credential has not cured. The first ends a
-// stream whose credential has expired, and the second can come from a pooled connection with an old certificate.
+// deniesNewWork reports whether a stream's failure is a denial that a new credential has not cured. Only the third
+// denial counts, because the first denial may merely end a stream whose credential has expired, and the second denial
+// can come from a pooled connection with an old certificate.
 func (t *streamTable) deniesNewWork(f failure) bool { return f.Failure == t.denial && t.denials > 2 }
 
 // send starts an attempt, which must have its sender.
@@ -167,8 +170,8 @@ func (t *streamTable) open(g *gateway) {
 	}
 }
 
-// timeout is longer until the session is open. It has no lease to save then, and further handshakes would delay those
-// of the sessions that do.
+// timeout returns how long the stream waits for a reply. The timeout is doubled until the session is open. Such a
+// session has no lease to save, and its further handshakes would delay the handshakes of sessions that have leases.
 func (st *stream) timeout() time.Duration {
 	if !st.s.isOpen() {
 		return 2 * st.s.cfg.timeout()
@@ -284,7 +287,7 @@ func (st *stream) onFrame(frame *lockv1.StreamResponse) (broken *lockv1.Failure)
 	return broken
 }
 
-// onEnded handles the end of the RPC. With no request in flight, that says nothing about the gateway.
+// onEnded handles the end of the RPC. If no request was in flight, the gateway does not count as broken.
 func (st *stream) onEnded(cause *lockv1.Failure) {
 	if st.connected && len(st.sent) == 0 {
 		st.remove()
@@ -310,8 +313,8 @@ func (st *stream) onBroken(cause *lockv1.Failure) {
 	}
 }
 
-// mayExistElsewhere reports whether an acquire without a tag may hold or wait, other than by an attempt on this stream.
-// Only the present token can repeat or end such an acquire (K4).
+// mayExistElsewhere reports whether an acquire without a tag may hold or wait because of an attempt that is not in
+// flight on this stream. Only the current session token can repeat or end such an acquire (K4).
 func (st *stream) mayExistElsewhere() bool {
 	here := map[sender]int{}
 	for _, at := range st.sent {

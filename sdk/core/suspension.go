@@ -14,7 +14,8 @@ func SuspensionLength(maxSuspend time.Duration, driftPPM int) time.Duration {
 	return maxSuspend - drift(maxSuspend, driftPPM)
 }
 
-// maySuspend reports whether the hold outlives its deadline. One that is being named has no tag that could resume it.
+// maySuspend reports whether the hold outlives its deadline. A hold that must be renewed by name (H6) cannot be
+// suspended, because it has no tag whose renewal could resume it.
 func (a *Acquire) maySuspend() bool { return a.req.MaxSuspend > 0 && a.lease.tag != "" }
 
 // suspend handles the passing of the hold's deadline, which may have been long ago.
@@ -27,7 +28,7 @@ func (a *Acquire) suspend() {
 	}
 }
 
-// checkSuspension reports a suspended hold as lost if that is due, and otherwise sets its timer.
+// checkSuspension reports a suspended hold as lost if its suspension is over, and otherwise sets its timer.
 func (a *Acquire) checkSuspension() {
 	s := a.s
 	end := a.suspendedAt + SuspensionLength(a.req.MaxSuspend, s.cfg.DriftPPM)
@@ -41,8 +42,8 @@ func (a *Acquire) checkSuspension() {
 	}
 }
 
-// resume handles the confirmation of the tag by a renewal that was sent at the given time, and has extended the Lease
-// to end. That proves that the members were held without interruption until sentAt (K9).
+// resume handles a renewal that was sent at sentAt, has confirmed the tag, and has extended the Lease to end. Such a
+// renewal proves that the members were held without interruption until sentAt (K9).
 func (l *Lease) resume(sentAt, end Time) {
 	s := l.s
 	if !l.hasSuspended || end-s.now < s.cfg.deliveryReserve() {

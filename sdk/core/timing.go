@@ -9,7 +9,7 @@ import (
 const (
 	// timerMargin is the allowance for a late timer in a hold's deadline (H2).
 	timerMargin = 25 * time.Millisecond
-	// maxRetryHint bounds the retry delay that a server can demand. It is the longest that a gateway sends (H11).
+	// maxRetryHint bounds the retry delay that a server can demand. No gateway sends a longer delay (H11).
 	maxRetryHint = time.Minute
 	// maxLease bounds the lease and the TTL that a server can grant, so that no deadline overflows.
 	maxLease = time.Hour
@@ -36,8 +36,9 @@ func (c *Config) leaseEnd(sentAt Time, leaseMS uint64) Time {
 // renewInterval leaves a renewal almost two thirds of the TTL to succeed (H5). It is also the length of a poll (H8).
 func (c *Config) renewInterval() time.Duration { return c.period() / 3 }
 
-// renewalReserve is the least lease with which a hold's renewal starts (H5). It leaves time for all hedges, and is
-// below the two thirds that remain at a regular round, so that only a short lease causes an early one.
+// renewalReserve is the remaining lease at which a hold's renewal must start at the latest (H5). The reserve leaves
+// time for all hedges. It is less than the two thirds of the TTL that remain at a regular round, so that only a short
+// lease causes an early round.
 func (c *Config) renewalReserve() time.Duration { return c.TTL * 6 / 10 }
 
 // warningReserve is the remaining lease at which a hold's renewal counts as overdue (H5). The first hedge has had its

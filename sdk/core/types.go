@@ -21,11 +21,11 @@ type Config struct {
 	RetryBase time.Duration // initial backoff after a retryable rejection
 	RetryMax  time.Duration // maximum backoff
 	Rand      func() uint64
-	// Sessions with the same RenewPhase and TTL renew at the same instants, so those that share a connection also share
-	// its packets and wakeups. 0 selects a random phase.
+	// Sessions with the same RenewPhase and TTL renew at the same instants, so sessions that share a connection also
+	// share its packets and wakeups. 0 selects a random phase.
 	RenewPhase uint64
 	// NoSession makes the Session count as open without a session on the server. It then needs no permission to open a
-	// session and counts against no quota of sessions, but serves only the calls that name none.
+	// session and counts against no quota of sessions, but serves only the calls that name no session.
 	NoSession bool
 }
 
@@ -83,7 +83,7 @@ const (
 	// ResultQueued reports a wait in the lock's queue, at least once for each seq: Seq, Position, Holders and
 	// Reservation. A claim that waits has no place in the queue, and reports each seq that finds the lock busy.
 	ResultQueued
-	// ResultClaimed precedes the ResultGranted of a claim: Reservation, which is nil if that has just ended.
+	// ResultClaimed precedes the ResultGranted of a claim: Reservation, which is nil if the reservation has just ended.
 	ResultClaimed
 	// ResultRetrying reports a failure that will be retried: Failure.
 	ResultRetrying
@@ -190,8 +190,9 @@ type Output struct {
 	Extensions []Extension
 	Dial       []Dial
 	Sends      []Send
-	// Drop has the streams to end. Unless the session has ended or the caller has reported the stream as broken, its
-	// connection may be dead. If that carries no other stream, no dial may use it, not even one of this Output.
+	// Drop has the streams to end. The connection of such a stream may be dead, unless the session has ended or the
+	// caller has reported the stream as broken. If a possibly dead connection carries no other stream, no dial may
+	// reuse the connection, not even a dial of this Output.
 	Drop []StreamID
 	// Silent has the streams of Drop that have timed out. No dial may use their connections, even if they are shared.
 	Silent []StreamID

@@ -19,13 +19,15 @@ const (
 
 // A window limits the attempts in flight of some calls, and queues the other calls.
 //
-// Beyond its base, it has as many slots as it has had responses within creditTime. By Little's law, those attempts add
-// at most creditTime to the servers' queues, however fast the servers are and however many clients they have.
+// A window has its base number of slots, plus one slot for each response within the last creditTime. By Little's law,
+// those attempts add at most creditTime to the servers' queues, however fast the servers are and however many clients
+// they have.
 type window struct {
 	shard       uint32 // the stalled shard whose calls it has, or 0
 	base, inUse int
-	resting     int // the slots in use that wait out an overload of new work
-	// credits has the times at which they expire, ascending. Those before firstCredit no longer count.
+	resting     int // the slots that stay taken during the retry delay after an overload of new work
+	// credits has the time at which each credit expires, in ascending order. The elements before firstCredit no longer
+	// count.
 	credits     []Time
 	firstCredit int
 
@@ -74,8 +76,10 @@ func (w *window) queued() int { return w.started.Len() + w.fresh.Len() }
 
 func (w *window) idle() bool { return w.inUse+w.queued() == 0 }
 
-// next returns the queued call that gets the next slot. While callers give up in the queue, the oldest is about to do
-// so too, and serving it would waste the slot. One that has waited much longer evidently has no such limit.
+// next returns the queued call that gets the next slot. Started work goes first, and normally the oldest call. But
+// while callers are giving up in the queue of new work, the oldest caller is about to give up too, so the newest call
+// gets the slot. The exception is an oldest call that has waited for twice the patience, because its caller evidently
+// has a longer timeout.
 func (w *window) next(now Time) *call {
 	if first := w.started.Front(); first != nil {
 		return first.Value.(*call)

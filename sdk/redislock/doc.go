@@ -1,6 +1,7 @@
 // Package redislock stores fast locks in Redis. Gateways use the package when they are configured with Redis, and an
-// application can set its backend as mortise.Config.FastBackend to bypass the gateways. The package is separate so that
-// other users of the SDK do not link go-redis. docs/use/tiers.md explains when to store locks in Redis.
+// application can set this package's backend as mortise.Config.FastBackend to bypass the gateways. The package is
+// separate so that other users of the SDK do not link go-redis. docs/use/tiers.md explains when to store locks in
+// Redis.
 //
 // # Keys
 //

@@ -54,7 +54,7 @@ func (c call) forward(ctx context.Context) (proto.Message, error) {
 }
 
 // handleAudited handles the call and records its outcome. Under access control the identity replaces the actor that the
-// request claims.
+// request states.
 func (c call) handleAudited(ctx context.Context, r rule) (proto.Message, error) {
 	if name := c.identity.Name; name != "" {
 		m := c.req.ProtoReflect()

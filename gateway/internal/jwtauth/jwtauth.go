@@ -1,8 +1,8 @@
 // Package jwtauth verifies the JWTs of OpenID Connect issuers.
 //
 // The package caches signing keys itself, because go-oidc's RemoteKeySet has two drawbacks. RemoteKeySet fetches the
-// keys again for every invalid token, which would let any client flood the issuer. And it fetches them for no other
-// reason, so it keeps trusting a withdrawn key for as long as all tokens are valid.
+// keys again for every invalid token, which would let any client flood the issuer. And RemoteKeySet never fetches the
+// keys for any other reason, so it keeps trusting a withdrawn key for as long as all tokens are valid.
 package jwtauth
 
 import (

@@ -41,7 +41,8 @@ type conn struct {
 	identity  atomic.Pointer[string] // its account once it is identified
 	released  atomic.Bool            // it counts against no resource, because it is closed or belongs to a peer
 
-	// credit is the rest of its latest turn at the Gate. anonymousWork is the sum of its turns until it is identified.
+	// credit is the work that the connection may still do before it needs another turn at the Gate. anonymousWork is
+	// the total work of the turns that the connection got before it was identified.
 	credit, anonymousWork atomic.Int64
 	triedSignature        atomic.Bool // it has called Verify without an identity
 
@@ -96,7 +97,8 @@ func (c *conn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// Write makes the next read pay for the response, whose encoding can cost far more than its request did.
+// Write counts the response as work, which delays the connection's next read. Encoding a response can cost far more
+// than reading its request did.
 func (c *conn) Write(b []byte) (int, error) {
 	c.credit.Add(-int64(max(len(b), unitWork)))
 	return c.Conn.Write(b)
@@ -157,7 +159,7 @@ func (c *conn) leaveAccount() {
 // request is the accounting of one HTTP request or gRPC call.
 type request interface {
 	connection() *conn
-	// admitted returns the charge for the request's goroutine.
+	// admitted refunds the charge for the request's goroutine.
 	admitted()
 	// reserve charges for a response that is about to be encoded.
 	reserve(response proto.Message)
@@ -167,9 +169,10 @@ type requestKey struct{}
 
 // Identify charges the connection of ctx's request to an account, such as an authenticated identity. The empty
 // account stands for the source address. The first account of a connection is final. If the account has more than its
-// share, this closes an idle connection, or else the newest. It then waits for the account's turn at the Gate.
+// share, Identify closes an idle connection, or else the newest connection. Identify then waits for the account's turn
+// at the Gate.
 //
-// Like AwaitTurn, Admitted and Reserve, it does nothing if the request did not pass a Limiter.
+// Like AwaitTurn, Admitted and Reserve, Identify does nothing if the request did not pass a Limiter.
 func Identify(ctx context.Context, account string) {
 	r, ok := ctx.Value(requestKey{}).(request)
 	if !ok {
@@ -191,14 +194,15 @@ func Identify(ctx context.Context, account string) {
 }
 
 // AwaitTurn returns when the connection of ctx's request may handle a frame of a stream with the given number of calls.
-// A few bytes can encode many calls, so the turns of its reads do not suffice.
+// A few bytes can encode many calls, so counting only the bytes that the connection reads would underestimate its work.
 func AwaitTurn(ctx context.Context, calls int) {
 	if r, ok := ctx.Value(requestKey{}).(request); ok {
 		r.connection().awaitTurn(max(calls, 1) * unitWork)
 	}
 }
 
-// Admitted reports that another limit now counts ctx's request, so that only its bytes remain charged.
+// Admitted reports that another limit now counts ctx's request, so the connection stays charged only for the request's
+// bytes, and no longer for its goroutine.
 func Admitted(ctx context.Context) {
 	if r, ok := ctx.Value(requestKey{}).(request); ok {
 		r.admitted()

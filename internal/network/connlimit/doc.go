@@ -9,8 +9,9 @@
 // share, the [Limiter] closes a connection of whichever account uses the most. Closing is the only remedy, because
 // neither gRPC nor net/http can drop a queued response.
 //
-// CPU time is divided among the same accounts by a [Gate], which delays reads and closes nothing. [Verify] divides the
-// time for signatures, whose cost is far above that of their bytes.
+// CPU time is divided among the same accounts by a [Gate], which delays reads and closes nothing. [Verify] separately
+// divides the CPU time for verifying signatures, because a verification costs far more than reading the signature's
+// bytes.
 //
 // # Invariants
 //

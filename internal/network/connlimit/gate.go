@@ -10,33 +10,35 @@ import (
 
 // Work is measured in bytes that are read or written. Small units of work count for more than their bytes.
 const (
-	// unitWork is the least work of a read or a write, and that of a call on a stream.
+	// unitWork is the minimum work of a read or a write, and also the work of a call on a stream.
 	unitWork = 256
-	// requestWork is that of an HTTP request or a gRPC call.
+	// requestWork is the work of an HTTP request or a gRPC call.
 	requestWork = 4 * unitWork
-	// turnWork is what a connection gets with a turn beyond what it needs, so that it can handle a few calls in a row.
+	// turnWork is the extra work that each turn allows a connection, so that the connection can handle a few calls
+	// without waiting for another turn.
 	turnWork = 8 * unitWork
-	// passWork is the work that a Gate admits for each processor in one pass. It takes about a millisecond.
+	// passWork is the work that a Gate admits for each processor in one pass. This much work takes about a millisecond.
 	passWork = 8 << 10
 	// newcomerWork suffices for a TLS handshake and the request that identifies the connection.
 	newcomerWork = 16 << 10
 	// acceptsPerTurn lets a listener, which gets at most one turn in a pass, keep up with thousands of connections per
-	// second. Many more would start handshakes faster than they can finish.
+	// second. A much higher value would start handshakes faster than they can finish.
 	acceptsPerTurn = 4
-	// newcomerDivisor reserves a quarter of each pass for new connections, on which renewals can depend too.
+	// newcomerDivisor reserves a quarter of each pass for new connections, because a client may need a new connection
+	// to renew its leases.
 	newcomerDivisor = 4
 )
 
 // strangers is the account of all connections that have not identified themselves within newcomerWork. Addresses are
-// too easy to obtain for each to have a share. No identity or address has this name.
+// too easy to obtain for each address to get a share of its own. No identity or address has this name.
 const strangers = ""
 
 // A Gate divides a saturated process's CPU time among the accounts of its connections.
 //
 // Go's scheduler gives every runnable goroutine an equal turn, so with 300 busy connections a Raft worker would get one
-// turn in 300. A Gate therefore admits only a little work at a time, and parks the readers of the other connections. It
-// admits more after a pass, in which every runnable goroutine has had a turn. With CPU time to spare, a pass takes
-// microseconds.
+// turn in 300. A Gate therefore admits only a little work at a time, and parks the readers of the other connections.
+// The Gate admits more work after each pass, which is the time in which every runnable goroutine runs once. With CPU
+// time to spare, a pass takes microseconds.
 //
 // The accounts take turns, and so do the connections of one account. A process's listeners for clients share one Gate.
 // The zero value is ready to use, and is safe for concurrent use.
@@ -45,7 +47,7 @@ type Gate struct {
 	budget atomic.Int64
 
 	mu sync.Mutex
-	// newcomers has the readers of new connections by address, and others the rest by account.
+	// newcomers has the readers of new connections by address, and others has the remaining readers by account.
 	newcomers, others share.Queue[parkedReader]
 	passing           bool // a goroutine runs makePasses
 
@@ -57,7 +59,7 @@ type parkedReader struct {
 	ready chan struct{}
 }
 
-// await returns when the work may start. queue is one of the Gate's.
+// await returns when the work may start. queue is g.newcomers or g.others.
 func (g *Gate) await(queue *share.Queue[parkedReader], account string, work int) {
 	if g.budget.Add(-int64(work)) >= 0 {
 		return

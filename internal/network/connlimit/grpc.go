@@ -39,7 +39,7 @@ func ClientOptions(config *tls.Config) []grpc.ServerOption {
 
 // PeerOption makes a server from rpc.NewNodeServer, whose listener must come from a Limiter, exempt each connection
 // that completes its handshake. The config must therefore admit only peers. A nil config means plaintext, and exempts
-// all. The other arguments are those of rpc.Identifying.
+// all connections. The other arguments are passed to rpc.Identifying.
 func PeerOption(config *tls.Config, self func() rpc.Identity, refused func(net.Addr, string)) grpc.ServerOption {
 	creds := newHandshake(config, func(c *conn, secured net.Conn) net.Conn {
 		c.reset(0, 0)
@@ -75,7 +75,8 @@ func (h handshake) ServerHandshake(accepted net.Conn) (net.Conn, credentials.Aut
 	return h.completed(c, secured), info, nil
 }
 
-// localAddr leads from a call to its connection. gRPC passes no other value of a connection on unchanged.
+// localAddr lets a call find its connection. The local address is the only value of a connection that gRPC passes on to
+// a call unchanged.
 type localAddr struct {
 	net.Addr
 	conn *http2Conn
@@ -83,8 +84,8 @@ type localAddr struct {
 
 func (h *http2Conn) LocalAddr() net.Addr { return localAddr{h.Conn.LocalAddr(), h} }
 
-// startCall charges for a call's decoded headers. gRPC calls it from the connection's reader, and without a read buffer
-// has read nothing since those headers, so they belong to the latest call.
+// startCall charges for a call's decoded headers. gRPC calls startCall from the connection's reader. Because gRPC has
+// no read buffer here, it has read nothing after those headers, so the headers belong to the connection's latest call.
 func startCall(ctx context.Context, info *tap.Info) (context.Context, error) {
 	p, _ := peer.FromContext(ctx)
 	h := p.LocalAddr.(localAddr).conn
@@ -146,7 +147,7 @@ func (s *meteredStream) SendMsg(m any) error {
 	return s.ServerStream.SendMsg(&s.out)
 }
 
-// RecvMsg returns the charge for the previous message, which the handler has kept until now.
+// RecvMsg refunds the charge for the previous message, which the handler has kept until now.
 func (s *meteredStream) RecvMsg(m any) error {
 	s.call.consumed(s.lastReceived)
 	s.lastReceived = 0
@@ -154,8 +155,8 @@ func (s *meteredStream) RecvMsg(m any) error {
 	if err := s.ServerStream.RecvMsg(&s.in); err != nil {
 		return err
 	}
-	// The message may have been read long ago. A turn before the wait would let one read start the handlers of many
-	// streams at once.
+	// The message may have been read long ago. The turn is taken only after the message has been received, because
+	// taking it earlier would let one read start the handlers of many streams at once.
 	s.call.base.awaitTurn(unitWork)
 	return nil
 }

@@ -66,7 +66,7 @@ type httpRequest struct{ *conn }
 
 func (r httpRequest) connection() *conn { return r.conn }
 
-func (httpRequest) admitted() {} // the goroutine is that of the connection
+func (httpRequest) admitted() {} // the request runs in the connection's goroutine
 
 func (r httpRequest) reserve(response proto.Message) { r.hold(encodingWeight * proto.Size(response)) }
 
@@ -85,9 +85,9 @@ func (w responseWriter) Write(b []byte) (int, error) {
 // Unwrap serves http.ResponseController.
 func (w responseWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
-// Buffered runs a handler for one request at a time, and writes the body only after it has returned. It suits one that
-// needs much memory and CPU time but never blocks, such as that of Prometheus: a client that does not read then keeps
-// only the body, which is charged.
+// Buffered runs a handler for one request at a time, and writes the body only after the handler has returned. Buffered
+// suits a handler that needs much memory and CPU time but never blocks, such as the Prometheus handler. If a client
+// does not read the response, only the body stays in memory, and the body is charged to the connection.
 func Buffered(h http.Handler) http.Handler {
 	turn := make(chan struct{}, 1)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

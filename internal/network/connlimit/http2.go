@@ -33,7 +33,7 @@ var errStreamID = errors.New("HEADERS frame on a stream that is not new")
 
 // http2Conn is a gRPC connection, above TLS. It follows the frame headers in both directions to learn how long gRPC
 // keeps each call: from its HEADERS frame until its last frame has been written. gRPC's own hooks end with the handler,
-// and it queues without limit what a client does not read.
+// although gRPC queues without limit the responses that a client does not read.
 type http2Conn struct {
 	net.Conn
 	base   *conn
@@ -44,7 +44,8 @@ type http2Conn struct {
 	calls   map[uint32]*call
 	latest  *call
 	writing bool
-	// reset is the charge of calls that the client has reset during the current write. gRPC frees them after it.
+	// reset is the charge of calls that the client has reset during the current write. gRPC frees those calls only
+	// after the write.
 	reset int64
 }
 
@@ -58,7 +59,8 @@ type call struct {
 	cost, goroutine, encodedHeaders, decoded int64
 	// unread is the length of the request messages that the handler has not consumed, and unreadCost their charge.
 	unread, unreadCost int64
-	// unsent has the lengths of the queued responses, of which the first is written up to sent.
+	// unsent has the lengths of the queued responses, and sent is the number of bytes of the first response that have
+	// been written.
 	unsent []int64
 	sent   int64
 }
@@ -113,7 +115,8 @@ func (c *call) queued(bytes int) {
 	c.add(n + bufferBytes)
 }
 
-// written returns the charge for each response that is complete. gRPC frees no part of one earlier.
+// written refunds the charge for each response that has been written completely. gRPC frees no part of a response
+// before then.
 func (c *call) written(bytes int64) {
 	c.base.credit.Add(bytes) // both queued and conn.Write have counted these bytes as work
 	n := 0
@@ -147,7 +150,7 @@ func (h *http2Conn) Read(b []byte) (int, error) {
 // received charges for a frame from the client, and reports whether it is valid.
 func (h *http2Conn) received(f frame) bool {
 	if f.kind == frameHeaders {
-		// gRPC rejects these too, but keeps reading, and queues a GOAWAY frame for each.
+		// gRPC rejects such frames too, but keeps reading, and queues a GOAWAY frame for each.
 		if f.stream%2 == 0 || h.latest != nil && f.stream <= h.latest.id {
 			return false
 		}
@@ -207,7 +210,7 @@ func (h *http2Conn) Write(b []byte) (int, error) {
 type frame struct {
 	kind, flags byte
 	stream      uint32
-	// length is that of the payload. For a DATA frame it includes padding.
+	// length is the length of the payload. For a DATA frame it includes padding.
 	length, padding int64
 }
 
@@ -218,7 +221,8 @@ type frameScanner struct {
 	skip   int64
 }
 
-// next consumes a prefix of *b, which must not be empty, and returns a frame if that completes its header.
+// next consumes a prefix of *b, which must not be empty, and returns a frame if the prefix completes the frame's
+// header.
 func (s *frameScanner) next(b *[]byte) (f frame, ok bool) {
 	if s.skip > 0 {
 		n := min(s.skip, int64(len(*b)))

@@ -20,9 +20,9 @@ const (
 	DefaultBufferBytes = 128 << 20
 	// freeBytes is what each connection may buffer without a charge. The limit on connections bounds the sum.
 	freeBytes = 32 << 10
-	// handshakeTime is about the CPU time of a TLS handshake. A handshake is protected for as long as those in all
-	// other slots can take. Otherwise, when all clients reconnect at once, they would evict each other before any
-	// finishes.
+	// handshakeTime is about the CPU time of a TLS handshake. A connection in its handshake is evicted last, for as
+	// long as the handshakes of all unidentified connections together can take. Otherwise, when all clients reconnect
+	// at once, they would evict each other before any handshake finishes.
 	handshakeTime = time.Millisecond
 	// connBytes is the memory of a connection, including freeBytes.
 	connBytes = 96 << 10
@@ -36,11 +36,13 @@ type Config struct {
 	Name string
 	// MaxConns bounds the open connections. Zero means no bound.
 	MaxConns int
-	// BufferBytes bounds the requests and responses of identified connections, in bytes. Unidentified connections get
-	// another quarter of it, and number at most one per 32 KiB of it. Zero selects DefaultBufferBytes.
+	// BufferBytes bounds the requests and responses of identified connections, in bytes. Unidentified connections have
+	// a separate budget of BufferBytes/4, and their number is at most BufferBytes divided by 32 KiB. Zero selects
+	// DefaultBufferBytes.
 	BufferBytes int64
 	// FreeMemory, if set, returns the bytes that the process can still use, which may be negative. An account, or all
-	// unidentified connections together, can then grow only within its share of them. It must not block.
+	// unidentified connections together, can then grow only within its share of those bytes. The function must not
+	// block.
 	FreeMemory func() int64
 	// Gate divides the CPU time. Nil gives the listener a Gate of its own.
 	Gate *Gate
@@ -66,10 +68,10 @@ type resource struct {
 	share.Pool[string]
 	name  string
 	users map[string]map[*conn]int64 // by account
-	// order ranks the connections of the largest accounts. The lowest is closed.
+	// order ranks the connections of the largest accounts. The connection that sorts first is closed.
 	order  func(a, b *conn) int
 	closed prometheus.Counter
-	log    *slog.Logger // sampled separately, so that a flood of one resource cannot hide that of another
+	log    *slog.Logger // sampled separately, so that one resource's lines cannot displace another's
 }
 
 // set changes a connection's use, and returns the increase.
@@ -106,7 +108,7 @@ func (r *resource) victim() (victim *conn) {
 	return victim
 }
 
-// New returns a Limiter. It panics if the registry already has one with the same name.
+// New returns a Limiter. It panics if the registry already has a Limiter with the same name.
 func New(cfg Config) *Limiter {
 	cfg.BufferBytes = cmp.Or(cfg.BufferBytes, DefaultBufferBytes)
 	cfg.MaxConns = cmp.Or(cfg.MaxConns, math.MaxInt32)
@@ -114,7 +116,8 @@ func New(cfg Config) *Limiter {
 	l := &Limiter{cfg: cfg}
 	l.define(&l.unidentified.slots, "unidentified_connections", 0, l.byProgress)
 	l.define(&l.unidentified.bytes, "unidentified_bytes", cfg.BufferBytes/4, byCharge)
-	// The last slots stay free, so that a new client can prove that its account is a modest one.
+	// Identified connections cannot take the last slots, so that a new client can still connect, and identify itself as
+	// an account that has few connections.
 	l.define(&l.identified.slots, "connections", int64(max(cfg.MaxConns-cfg.MaxConns/16-1, 1)), byIdleTime)
 	l.define(&l.identified.bytes, "bytes", cfg.BufferBytes, byCharge)
 	l.resizeUnidentified()
@@ -134,7 +137,8 @@ func (l *Limiter) define(r *resource, name string, capacity int64, order func(a,
 	}
 }
 
-// SampleResources samples the listener's pools; see [share.Pool.Sample]. Their names start with that of the listener.
+// SampleResources samples the listener's pools; see [share.Pool.Sample]. The names of the pools start with the
+// listener's name.
 func (l *Limiter) SampleResources() (samples []share.Sample) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -151,14 +155,15 @@ func (l *Limiter) resizeUnidentified() {
 
 func byCharge(a, b *conn) int { return cmp.Compare(b.charged, a.charged) }
 
-// byIdleTime puts the connection that has been idle longest first, and of the busy ones the newest.
+// byIdleTime puts the connection that has been idle longest first. Busy connections come last, with the newest of them
+// first.
 func byIdleTime(a, b *conn) int {
 	x, y := a.idleSince.Load(), b.idleSince.Load()
 	return cmp.Or(falseFirst(x == busy, y == busy), cmp.Compare(x, y), cmp.Compare(b.accepted, a.accepted))
 }
 
-// byProgress puts the oldest connection first, but a recent handshake after all others, including the one just
-// accepted.
+// byProgress puts the oldest connection first, except that a connection in a recent handshake comes after all other
+// connections, even after the connection that was just accepted.
 func (l *Limiter) byProgress(a, b *conn) int {
 	recent := now() - l.unidentified.slots.Capacity*int64(handshakeTime)
 	protected := func(c *conn) bool { return c.accepted > recent && c.stage.Load() == handshaking }
@@ -214,7 +219,8 @@ func (l *Limiter) charge(c *conn, r *resource, amount int64) (victims []*conn) {
 }
 
 // excessForMemory returns the connection that the new connection c must replace for lack of memory, or nil. An
-// identified one replaces only one of its own account, so a shortage cannot start a chain of reconnects.
+// identified connection replaces only a connection of its own account, so a shortage cannot start a chain of
+// reconnects.
 func (l *Limiter) excessForMemory(c *conn) *conn {
 	r := &c.class.slots
 	own := r.UsedBy(c.account)

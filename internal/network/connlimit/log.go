@@ -15,7 +15,8 @@ const (
 )
 
 // SampleLog returns a logger for lines that a remote caller can cause. Above the debug level, it truncates messages and
-// passes one per second after the first ten. The attribute "skipped" counts the lines dropped since the previous one.
+// passes one line per second after the first ten lines. The attribute "skipped" counts the lines that were dropped
+// since the last logged line.
 func SampleLog(log *slog.Logger) *slog.Logger { return SampleLogAt(log, logRate, logBurst) }
 
 // SampleLogAt is like SampleLog, with the given number of lines per second after the first burst.

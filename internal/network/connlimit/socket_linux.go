@@ -7,8 +7,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// maxUnsentBytes bounds what the kernel queues beyond the peer's window. By default it takes megabytes for each
-// connection whose client does not read, which count against the container's memory.
+// maxUnsentBytes bounds what the kernel queues beyond the peer's window. By default the kernel queues megabytes for
+// each connection whose client does not read, and those bytes count against the container's memory.
 const maxUnsentBytes = 64 << 10
 
 func limitUnsent(c net.Conn) { setOption(c, unix.TCP_NOTSENT_LOWAT, maxUnsentBytes) }

@@ -15,8 +15,8 @@ const (
 	restFactor = 3
 	// maxRest keeps a pause of the process from being mistaken for the duration of a verification.
 	maxRest = 100 * time.Millisecond
-	// maxWait bounds the memory of the waiting requests. The limits on connections do not, because net/http does not
-	// cancel a request whose body is unread when its connection closes.
+	// maxWait bounds the memory of the waiting requests. The limits on connections do not bound that memory, because
+	// net/http does not cancel a request whose body is unread when its connection closes.
 	maxWait = time.Second
 )
 
@@ -24,16 +24,18 @@ const (
 var ErrBusy = errors.New("too many credentials are waiting to be verified; retry later")
 
 // SkipTurns returns a context for which Verify does not wait. It is for verifying a credential again: forgeries that
-// arrive on an account's connections, as through a proxy, must not delay the streams that the account already has.
+// arrive on an account's connections, for example through a shared proxy, must not delay the streams that the account
+// already has.
 func SkipTurns(ctx context.Context) context.Context { return context.WithValue(ctx, requestKey{}, nil) }
 
-// Verify runs a function that verifies a signature for ctx's request, and returns its error. If the function did not
-// run, the error is ErrBusy or that of ctx. The function must not block.
+// Verify runs a function that verifies a signature for ctx's request, and returns the function's error. If the function
+// did not run, the error is ErrBusy or ctx's error. The function must not block.
 //
-// A verification can take as long as hundreds of calls, so the bytes of its request do not pay for it. An account
-// therefore runs at most one verification per processor, and waits after a failure. As with reads, new connections
-// have a share of their own, in which their addresses take turns. That share covers a connection's first signature, and
-// further signatures count for the account of all strangers. A request that did not pass a Limiter does not wait.
+// A verification can take as long as hundreds of calls, so the Gate's charge for the request's bytes is far too small.
+// An account therefore runs at most one verification per processor at a time, and waits after a failure. As with reads,
+// new connections have a share of their own, in which their addresses take turns. That share covers a connection's
+// first signature, and further signatures of unidentified connections are charged to one shared account (see
+// strangers). A request that did not pass a Limiter does not wait.
 func Verify(ctx context.Context, verify func() error) error {
 	r, ok := ctx.Value(requestKey{}).(request)
 	if !ok {

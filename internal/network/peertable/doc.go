@@ -4,7 +4,7 @@
 //   - which probes each node has missed, and the state that the node reports in its answers to probes. A [View]
 //     combines the misses and the states, and is the failure detector with which followers judge their leaders
 //     (view.go);
-//   - whether each link has been well for long enough that a quorum can count on it (standing.go);
+//   - whether each link has worked for long enough that a quorum can rely on the link (standing.go);
 //   - further evidence about each link, mainly for diagnosis (links.go).
 //
 // The package uses no clock or I/O. The caller calls [Table.Tick] every ProbeInterval, sends the probes, and reports

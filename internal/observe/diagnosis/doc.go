@@ -5,5 +5,5 @@
 // The package is pure. Package collect reads its inputs from a cluster, and package health classifies shards and nodes.
 //
 // A finding is omitted if another finding explains it. For example, if a node is down, the node is reported, but the
-// shards that are under-replicated because of it are not.
+// shards that are under-replicated because of that node are not reported.
 package diagnosis

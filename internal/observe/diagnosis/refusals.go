@@ -33,7 +33,7 @@ func (s *State) refusalOf(n node) *placementv1.Refusal {
 	return nil
 }
 
-// lostAddress reports whether the map has no address for n, because another process has claimed it.
+// lostAddress reports whether the map has no address for n, because another process has taken over the address.
 func (n node) lostAddress() bool { return n.Address == placement.PlaceholderAddress(n.Id) }
 
 // refusedJoins reports the servers that cannot join, unless another rule gives the reason.

@@ -3,8 +3,8 @@
 //
 // The evaluation is a pure function and needs no quorum. In doubt it reports the worse state: a voter counts only if
 // both the shard's leader and the voter's own node confirm that the voter is up to date. One sample cannot show that a
-// link works reliably, so a link is judged by its standing, which both of its ends derive from their recent probes.
-// Package stoprule judges voters and links in the same way.
+// link works reliably, so a link is judged by its standing, that is, by how reliable both of its ends have found the
+// link in their recent probes. Package stoprule judges voters and links in the same way.
 package health
 
 import (
@@ -92,8 +92,8 @@ func (c *Cluster) ReplicaOn(s *placementv1.Shard, node uint64) *placementv1.Repl
 	return c.replicas[replicaKey{s.Id, placement.ReplicaOn(s, node).GetId()}]
 }
 
-// Leader returns the shard's leader and its node, or nil. A deposed leader may still claim the role, so the highest
-// term wins.
+// Leader returns the shard's leader and its node, or nil. A deposed leader may still report itself as leader, so the
+// highest term wins.
 func (c *Cluster) Leader(s *placementv1.Shard) (leader *placementv1.ReplicaStatus, node uint64) {
 	for _, r := range s.Replicas {
 		if x := c.replicas[replicaKey{s.Id, r.Id}]; x.GetRole() == "LEADER" && x.Term >= leader.GetTerm() {

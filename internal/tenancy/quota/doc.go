@@ -9,7 +9,7 @@
 //   - Ledger, at a node, sums the reports of all gateways. Each Meter exchanges a report with the ledgers once per
 //     SyncInterval. Several nodes keep a ledger independently, so there is no leader and no persistent state.
 //
-// Shards count holds and waits, but a shard does not know of a session that has neither. To count sessions, each meter
-// therefore reports the sessions that make calls at its gateway, and a ledger counts the distinct sessions in all
-// reports.
+// Shards count holds and waits, but a shard does not know of a session that has neither a hold nor a wait. To count
+// sessions, each meter therefore reports the sessions that make calls at its gateway, and a ledger counts the distinct
+// sessions in all reports.
 package quota

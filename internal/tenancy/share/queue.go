@@ -7,7 +7,8 @@ import (
 	"github.com/mortise-lock/mortise/proto/indexheap"
 )
 
-// maxRest bounds a rest, so that a process pause is not mistaken for the duration of an item.
+// maxRest bounds an account's rest (see Queue.LongWork), so that a process pause is not mistaken for the duration of an
+// item.
 const maxRest = 2 * time.Second
 
 // maxSpareFlows bounds the memory of an empty Queue.
@@ -17,8 +18,9 @@ const maxSpareFlows = 64
 // This is start-time fair queueing (Goyal, Vin and Cheng, SIGCOMM 1996), which needs an item's work only after the item
 // has been served. The zero value is ready to use. A Queue is not safe for concurrent use.
 type Queue[T any] struct {
-	// LongWork, if not 0, is the work from which an item makes its account rest. The rest lasts as long as the time
-	// until the next call of Serve, so items that cannot be divided take at most half of the server's time. It also
+	// If LongWork is not 0, an account rests after an item whose work is at least LongWork: none of its items is served
+	// for a while. The time from the Serve that served the item to the next Serve estimates how long the item took, and
+	// the rest lasts equally long. An account's long items thus take at most half of the server's time. The rest also
 	// lasts at least RestPerWork for each unit of the item's work.
 	LongWork    int
 	RestPerWork time.Duration
@@ -32,7 +34,8 @@ type Queue[T any] struct {
 	len     int
 }
 
-// flow holds the items of one account. An empty flow remains until its turn, so that its account repays its work.
+// flow holds the items of one account. An empty flow is removed only at its next turn, so that an account cannot erase
+// the record of its past work by letting its flow become empty.
 type flow[T any] struct {
 	indexheap.Slot
 	account string
@@ -56,7 +59,7 @@ func (q *Queue[T]) Last(account string) *T {
 	return nil
 }
 
-// Push appends an item to those of an account.
+// Push appends an item to an account's items.
 func (q *Queue[T]) Push(account string, item T) {
 	f := q.flows[account]
 	if f == nil {
@@ -99,8 +102,8 @@ func (q *Queue[T]) schedule(f *flow[T]) {
 	q.ready.Set(f)
 }
 
-// Serve calls serve on items until their work reaches the budget or no item is ready. An item stays first among those
-// of its account until serve reports that it is done. serve must not modify the queue. now is a monotonic clock, which
+// Serve calls serve on items until their work reaches the budget or no item is ready. An item remains its account's
+// first item until serve reports that it is done. serve must not modify the queue. now is a monotonic clock, which
 // matters only with LongWork.
 func (q *Queue[T]) Serve(now time.Duration, budget int, serve func(*T) (work int, done bool)) {
 	q.resting = slices.DeleteFunc(q.resting, func(f *flow[T]) bool {
@@ -152,7 +155,8 @@ func (q *Queue[T]) Next(now time.Duration) (at time.Duration, ok bool) {
 	return max(at, now), ok
 }
 
-// DeleteFunc removes the items for which del returns true. The order of its calls depends only on the queue's history.
+// DeleteFunc removes the items for which del returns true. The order of the calls of del depends only on the queue's
+// history.
 func (q *Queue[T]) DeleteFunc(del func(*T) bool) {
 	for _, f := range slices.Concat(q.ready, q.resting) {
 		q.len -= len(f.items)

@@ -2,8 +2,8 @@
 //
 // An account may grow only while its use is at most Ratio times what is still free. This is the dynamic threshold of
 // Choudhury and Hahne (IEEE/ACM Transactions on Networking, 1998). One account can take four fifths of an otherwise
-// idle resource, and n greedy accounts together leave about 1/(4n+1) of it, so an account that needs little always
-// finds room.
+// idle resource, and n greedy accounts together leave about 1/(4n+1) of the resource free, so an account that needs
+// little always finds room.
 //
 // The package is only for the servers, and has no compatibility guarantee.
 package share
@@ -19,8 +19,8 @@ func Admits(own, amount, free int64) bool {
 	return amount <= free && (own == 0 || own+amount <= Ratio*(free-amount))
 }
 
-// Pool records each account's use of one resource. Its memory is proportional to the number of accounts that use any.
-// The zero value has no capacity. A Pool is not safe for concurrent use.
+// Pool records each account's use of one resource. Its memory is proportional to the number of accounts that use the
+// resource. The zero value has no capacity. A Pool is not safe for concurrent use.
 type Pool[K cmp.Ordered] struct {
 	Capacity int64
 
@@ -29,7 +29,8 @@ type Pool[K cmp.Ordered] struct {
 	denials   denials[K]
 }
 
-// denials summarizes the denials since the last sample, and the state at that of the largest account.
+// denials summarizes the denials since the last sample, and records the pool's state at the denial whose account used
+// the most.
 type denials[K any] struct {
 	count     uint64
 	account   K
@@ -97,7 +98,7 @@ func (p *Pool[K]) Largest() (account K, used int64) {
 
 // Sample describes a resource for metrics and diagnosis.
 type Sample struct {
-	// Resource is a constant, such as "gateway_calls". Several pools, such as one per shard, may have the same.
+	// Resource is a constant, such as "gateway_calls". Several pools, such as one per shard, may have the same name.
 	Resource string
 	// Used and Capacity are in the resource's unit.
 	Used, Capacity int64
@@ -108,14 +109,14 @@ type Sample struct {
 	Denials uint64
 }
 
-// Full reports whether the resource has denied a request, or would deny any of its largest account.
+// Full reports whether the resource has denied a request, or would deny any further request of its largest account.
 func (s Sample) Full() bool {
 	return s.Denials > 0 || s.Used > 0 && !Admits(s.AccountUsed, 1, s.Capacity-s.Used)
 }
 
-// Sample returns the pool's state, and resets its count of denials. If an account used more at a denial than any does
-// now, the sample has the state at that time, so that a burst between two samples is attributed to its cause. name
-// formats an account.
+// Sample returns the pool's state, and resets its count of denials. If an account used more at a denial than any
+// account uses now, the sample has the state at that denial, so that a burst between two samples is attributed to its
+// cause. name formats an account.
 func (p *Pool[K]) Sample(resource string, name func(K) string) Sample {
 	d := p.denials
 	p.denials = denials[K]{}
@@ -129,8 +130,8 @@ func (p *Pool[K]) Sample(resource string, name func(K) string) Sample {
 	return s
 }
 
-// Modest reports whether an account would use less than half as much as the average account if it took amount more. It
-// is then not the cause of an overload.
+// Modest reports whether an account would use less than half as much as the average account if it took amount more.
+// Such an account is not the cause of an overload.
 func (p *Pool[K]) Modest(account K, amount int64) bool {
 	return 2*(p.byAccount[account]+amount)*int64(len(p.byAccount)) < p.used
 }

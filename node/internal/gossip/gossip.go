@@ -143,7 +143,7 @@ func Start(cfg Config) (*Gossip, error) {
 	mc.LogOutput = logWriter{connlimit.SampleLog(cfg.Logger), g.onKeyMismatch}
 	mc.Transport = cfg.transport
 	mc.EnableCompression = false // it would allocate and clear a table of 64 KiB for each packet
-	// Let a node that restarts with a new address reclaim its name.
+	// Let a node that restarts with a new address keep its name.
 	mc.DeadNodeReclaimTime = 5 * time.Second
 	if cfg.Limiter != nil {
 		err = listenLimited(mc, cfg.Limiter)

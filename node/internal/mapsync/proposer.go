@@ -85,9 +85,10 @@ func (p *Proposer) respondsAt(ctx context.Context, address string, node uint64) 
 	return err == nil && r.Status.GetNode() == node
 }
 
-// reclaimAddress removes an address from the node that the map lists there, if a call confirms that the claimant now
-// listens on it. The claimant is a node ID, or 0 for a joining node. This happens when a wiped machine rejoins or
-// container addresses are reused. The previous owner gets a placeholder until it reports its new address.
+// reclaimAddress removes an address from the node that the map lists there, if a call confirms that another node now
+// listens on the address. The last argument is the ID of that other node, or 0 for a joining node. An address changes
+// hands when a wiped machine rejoins or container addresses are reused. The previous owner gets a placeholder until it
+// reports its new address.
 func (p *Proposer) reclaimAddress(ctx context.Context, address string, claimant uint64) {
 	m := p.Maps.Get()
 	i := slices.IndexFunc(m.GetNodes(), func(o *placementv1.Node) bool {

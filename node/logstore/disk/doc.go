@@ -67,5 +67,5 @@
 //  4. One batch deletes a destroyed replica's keys and sets its tombstone. Tombstones only
 //     increase, and a replica whose ID is below its shard's tombstone has no keys.
 //  5. After the first write error, sync error or corruption, nothing is acknowledged or retried:
-//     a second fsync can succeed although the first one lost the dirty pages.
+//     a second fsync can succeed although the first fsync lost the dirty pages.
 package disk

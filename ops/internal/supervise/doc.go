@@ -47,7 +47,7 @@
 //
 // With Options.MaxSuspend, the guard pauses the job instead of sending the first TERM, and continues the job when the
 // supervisor sends a later deadline. A paused job never gets a grace period: a loss, an interrupt, MaxHold or the death
-// of the supervisor kills it.
+// of the supervisor kills the job.
 //
 // The guard pauses threads by attaching to them with ptrace(2). A STOP signal would not suffice, because any CONT
 // undoes it. A shell's fg sends CONT, and so does the kernel when the supervisor's death orphans the process group. A

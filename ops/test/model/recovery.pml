@@ -119,7 +119,7 @@ end:
         fi;
         claimed = shard[s].name == SERVED }
 
-    /* The map gives the waiting shard the name unless the peer claims it. A recorded move stands. */
+    /* The map gives the waiting shard the name unless the peer has it. A recorded move stands. */
     :: d_step { waiting[s] && sealed ->
         owner = (owner != from -> owner : (claimed -> other(s) : s));
         src = owner;

@@ -87,7 +87,7 @@ func (c *Client) List(prefix, token string) {
 				d := listed[n.name]
 				switch {
 				case d == nil && len(r.UnreachableShards) > 0:
-					continue // a partial page does not claim that the name is free
+					continue // a partial page does not imply that the name is free
 				case d == nil:
 					d = &lockv1.DescribeResponse{Name: n.name}
 				case len(d.Holders) >= shard.MaxHoldersShown:

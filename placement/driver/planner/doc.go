@@ -41,8 +41,9 @@
 //   - B14. Balancing moves no replica or leader between regions. While fewer than three regions have a node that is up,
 //     no rule moves a voter between regions if the voter's shard must span regions (placement.MustSpanRegions).
 //   - B15. A voter that has been down for placement.UrgentRepairAfter, and is not draining, is replaced within its
-//     region if the shard tolerates no further failure, or if a new node can take its place. Only a replacement for the
-//     first reason can worsen the spread over zones. A crash loop counts as downtime, here and for B12.
+//     region if the shard tolerates no further failure, or if a new node can take its place. Only the replacement in a
+//     shard that tolerates no further failure can worsen the spread over zones. A crash loop counts as downtime, here
+//     and for B12.
 //   - B16. The leaders of a busy node move to nodes that are not busy. The leaders of other nodes gather on the node
 //     with the most leaders, because fewer leading nodes need fewer messages and syncs. Leaders gather only if the sum
 //     of the two nodes' recent peaks of utilization leaves room on one node. Gathering therefore makes no node busy,
