@@ -118,6 +118,8 @@ func (p *pool) put(c *conn, err error) {
 	case reason.WrongCluster, reason.CredentialMissing, reason.CredentialInvalid, reason.CredentialExpired,
 		reason.CredentialRevoked:
 		retire = true // the address or the client certificate may be outdated
+	case reason.Overloaded:
+		retire = true // a gateway verifies only the first JWT of a connection ahead of a flood of forged tokens
 	}
 	if retire {
 		p.retire(c)

@@ -9,7 +9,10 @@ import (
 	"testing/synctest"
 	"time"
 
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/connectivity"
 )
 
@@ -39,6 +42,29 @@ func TestPoolReplacesConnectionOnce(t *testing.T) {
 		}
 		if old.cc.GetState() != connectivity.Shutdown || first.cc.GetState() == connectivity.Shutdown {
 			t.Errorf("the replaced connection is %v, and its replacement %v", old.cc.GetState(), first.cc.GetState())
+		}
+	})
+}
+
+// A gateway that is too busy to verify a JWT refuses the stream. A retry on the same connection would wait among the
+// forged tokens of all strangers, so the client could not connect during a flood (P10).
+func TestPoolReplacesConnectionAfterOverloadedRefusal(t *testing.T) {
+	withCluster(t, oneGateway, func(t *testing.T, b *testCluster) {
+		p := newPool(b.config(Config{Endpoints: oneGateway}))
+		defer p.close()
+		refused, err := p.get(0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		busy := &lockv1.Failure{Code: int32(codes.Unavailable), Detail: &lockv1.ErrorDetail{Reason: reason.Overloaded}}
+		p.put(refused, busy.Err())
+		next, err := p.get(0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer p.put(next, nil)
+		if next == refused {
+			t.Error("the retry uses the connection on which the stream was refused")
 		}
 	})
 }
