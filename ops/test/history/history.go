@@ -177,6 +177,3 @@ type Event struct {
 	// NextToken is the first fencing token of a recovered shard.
 	NextToken uint64
 }
-
-// Recorder receives the events of a run.
-type Recorder interface{ Record(Event) }

@@ -8,12 +8,11 @@ import (
 // TestLog checks that concurrently recorded events are sorted by time, with ties in recording order.
 func TestLog(t *testing.T) {
 	var l Log
-	var r Recorder = &l
 	var wg sync.WaitGroup
 	for client := range 4 {
 		wg.Go(func() {
 			for i := range 100 {
-				r.Record(Event{At: Time(1000 - i/2), Client: client, Call: uint64(i)})
+				l.Record(Event{At: Time(1000 - i/2), Client: client, Call: uint64(i)})
 			}
 		})
 	}

@@ -6,7 +6,7 @@ import (
 	"sync"
 )
 
-// Log is a Recorder that accepts events out of order. The zero value is ready to use and safe for concurrent
+// Log accepts the events of a run out of order. The zero value is ready to use and safe for concurrent
 // use.
 type Log struct {
 	mu     sync.Mutex
