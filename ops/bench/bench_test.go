@@ -53,20 +53,22 @@ func TestPublishedResultsAreOfOneBuild(t *testing.T) {
 	}
 }
 
-func TestSummaryHasOneShard(t *testing.T) {
-	rates := map[*system]float64{mortise: 600, oneShard: 900, etcd: 300, floor: 1800}
+func TestSummaries(t *testing.T) {
+	rates := map[*system]float64{mortise: 600, oneShard: 900, etcd: 300, zooKeeper: 200, floor: 1800}
 	var res result
 	for _, trial := range rowNamed(t, "workers-256").trials {
-		res.Samples = append(res.Samples, sample{key: trial.key(), PerSecond: rates[trial.system]})
+		if rate, ok := rates[trial.system]; ok {
+			res.Samples = append(res.Samples, sample{key: trial.key(), PerSecond: rate})
+		}
 	}
-	all := results{"workers-256": res}
-	table := padding.ReplaceAllString(summary(all), "$1$2")
-	for _, want := range []string{
-		"| pairs/s, 256 workers | 600 | 300 | 2.00 | 1,800 | 0.33 |",
-		"| pairs/s, 256 workers, one shard | 900 | 300 | 3.00 | 1,800 | 0.50 |",
-	} {
-		if !strings.Contains(table, want) {
-			t.Errorf("got\n%swant the line %s", table, want)
+	lines := map[string]string{ // the other summaries compare with systems or rows that have no result
+		"replicated": "| pairs/s, 256 workers | 600 | 300 | 200 | 2.00 | 3.00 |",
+		"floor":      "| pairs/s, 256 workers | 600 | 900 | 1,800 | 0.33 |",
+	}
+	for _, s := range summaries {
+		table, want := padding.ReplaceAllString(s.table(results{"workers-256": res}), "$1$2"), lines[s.name]
+		if !strings.Contains(table, want) || want == "" && table != "" {
+			t.Errorf("%s: got\n%swant the line %q", s.name, table, want)
 		}
 	}
 }

@@ -85,7 +85,10 @@ var padding = regexp.MustCompile(`( ) +|(---)-+`)
 
 // pages returns the generated tables by page and marker. The pages' paths are relative to docs/reference.
 func (all results) pages() map[string]map[string]string {
-	tables := map[string]string{"summary": summary(all) + "\nMeasured with Mortise " + all.builds() + ".\n"}
+	tables := map[string]string{"build": "Measured with Mortise " + all.builds() + ".\n"}
+	for _, s := range summaries {
+		tables[s.name] = s.table(all)
+	}
 	tables["sdks"], tables["fast"], tables["balancing"] = sdkSummary(all), fastTable(all), balancingTable(all)
 	for _, r := range rows {
 		if len(r.published) > 0 && len(all[r.name].Samples) > 0 {

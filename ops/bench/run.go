@@ -13,7 +13,6 @@ import (
 	"path/filepath"
 	"runtime"
 	"slices"
-	"strings"
 	"syscall"
 	"time"
 
@@ -72,7 +71,12 @@ func run(ctx context.Context, o options, selected []row) error {
 			r.stop(nil)
 		}
 	}
-	fmt.Println(strings.TrimSpace(summary(measured) + "\n" + sdkSummary(measured)))
+	for _, s := range summaries {
+		if table := s.table(measured); table != "" {
+			fmt.Println(table)
+		}
+	}
+	fmt.Print(sdkSummary(measured))
 	log.Printf("measured %d of %d rows in %v; the results are in %s",
 		len(measured), len(selected), time.Since(start).Round(time.Second), o.results)
 	return errors.Join(failures...)
