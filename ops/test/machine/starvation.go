@@ -90,8 +90,10 @@ func attribute(a, b sample) interval {
 			in.idle += p.self - before.self
 		case foreign:
 			in.foreign += p.self - before.self
-			if !doubtful[pid] {
-				reaped += max(0, p.reaped-before.reaped-counted[pid])
+			// A sample is not atomic. If a child exited after its parent had been read, the first sample has the
+			// child's time in neither process, and the gain can exceed all the work of the interval.
+			if gain := p.reaped - before.reaped - counted[pid]; !doubtful[pid] && gain <= in.work {
+				reaped += max(0, gain)
 			}
 		}
 	}

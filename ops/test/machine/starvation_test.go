@@ -81,10 +81,12 @@ func TestAttribute(t *testing.T) {
 		{name: "spare child exits", before: withChild(spare), after: reaped(10 * sec)},
 		{name: "orphan of the test exits", before: withChild(own), after: reaped(10 * sec)},
 		{name: "unseen child", before: reaped(0), after: reaped(sec), foreign: sec},
+		{name: "child exited during the first sample", before: reaped(0), after: reaped(time.Minute)},
 		{name: "unseen niced child", before: reaped(0), after: reaped(sec), niced: sec},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			in := attribute(sample{processes: tc.before}, sample{processes: tc.after, steal: tc.steal, niced: tc.niced})
+			after := sample{processes: tc.after, work: 2 * sec, steal: tc.steal, niced: tc.niced}
+			in := attribute(sample{processes: tc.before}, after)
 			if in.foreign != tc.foreign || in.idle != tc.idle {
 				t.Errorf("got %v foreign and %v idle, want %v and %v", in.foreign, in.idle, tc.foreign, tc.idle)
 			}
