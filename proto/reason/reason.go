@@ -88,7 +88,8 @@ const (
 	// QuotaExceeded means that a client, lock or prefix exceeds the quota in ErrorDetail.limit_name. Without
 	// ErrorDetail.retry_after_ms, a retry fails again.
 	QuotaExceeded = "QUOTA_EXCEEDED"
-	// Overloaded means that a new acquire or session was rejected because of queueing delay. It had no effect.
+	// Overloaded means that a request was rejected because of queueing delay, and had no effect. The request is a new
+	// acquire or session, or has a JWT that the gateway found no time to verify.
 	Overloaded = "OVERLOADED"
 	// ShardOverloaded means that a queue limit of the shard's leader was reached.
 	ShardOverloaded = "SHARD_OVERLOADED"
