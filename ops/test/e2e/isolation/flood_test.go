@@ -81,6 +81,8 @@ func TestFloods(t *testing.T) {
 			{"stranger_reflection", floodReflection},
 			{"stranger_grpc", floodUnaryCalls},
 			{"stranger_forged_jwt", floodForgedJWT},
+			{"stranger_metrics", floodMetrics},
+			{"stranger_gossip", floodGossip},
 			{"tenant_http", floodHTTP("/v1/LockService/Describe?name=hostile/1", floodHostile)},
 			{"tenant_stream", floodStream},
 			{"tenant_invalid_calls", floodSocket(`"method":"Acquire","body":{"unknown":1}`)},
@@ -151,8 +153,8 @@ type floodCluster struct {
 	// issuer is the URL of the policy's OIDC issuer, and forgedJWT a token that falsely claims to be from there.
 	issuer, forgedJWT string
 	issuerKey         *ecdsa.PrivateKey
-	// mostlyClosed is set by a flood whose calls wait in the nodes, which close connections to bound that memory. The
-	// remaining connections suffice to keep the queues full.
+	// mostlyClosed is set by a flood that exceeds a limit on connections or on their memory. The nodes then close most
+	// connections, but the remaining connections suffice to keep the queues full.
 	mostlyClosed bool
 }
 
@@ -300,6 +302,28 @@ func floodWithChurn(t *testing.T, c *floodCluster, s *cluster.Server) func() (in
 			conn.Close()
 		}
 		return writeBurst()
+	}
+}
+
+// floodMetrics pipelines HEAD requests for the metrics. A node gathers and compresses the metrics for each request, but
+// writes few bytes for which it could charge the connection.
+func floodMetrics(t *testing.T, c *floodCluster, s *cluster.Server) func() (int, error) {
+	const request = "HEAD /metrics HTTP/1.1\r\nHost: localhost\r\nAccept-Encoding: gzip\r\n\r\n"
+	c.mostlyClosed = true // the listener for metrics admits only a few dozen connections
+	conn, burst := c.dial(t, s.MetricsListen), bytes.Repeat([]byte(request), burstBytes/len(request))
+	go conn.Discard()
+	return func() (int, error) { return conn.Write(burst) }
+}
+
+// floodGossip sends datagrams that a node tries to decrypt. UDP has no connections, so they get no turns at the gate.
+func floodGossip(t *testing.T, _ *floodCluster, s *cluster.Server) func() (int, error) {
+	conn, datagram := e2e.Must(net.Dial("udp", s.Gossip.Listen))(t), make([]byte, 256)
+	t.Cleanup(func() { conn.Close() })
+	return func() (sent int, err error) {
+		for ; sent < burstBytes && err == nil; sent += len(datagram) {
+			_, err = conn.Write(datagram)
+		}
+		return sent, err
 	}
 }
 
