@@ -65,9 +65,10 @@ func (s shell) startCelery(command string) *cluster.Process {
 }
 
 // duplicatesProgram delivers a task twice while its export runs. If both copies waited, they would occupy the two
-// processes of the worker. The claim stands for an export of any length.
+// processes of the worker. The claim stands for an export of any length. The cancellation comes from another process,
+// as a web request does, because the SDK rejects an attempt to wait for the caller's own claim.
 const duplicatesProgram = `
-import time, tasks
+import subprocess, sys, time, tasks
 handle = tasks.client.reserve("export/2", 3600)
 with tasks.client.claim(handle):
     tasks.export.delay(2, handle)
@@ -77,10 +78,9 @@ with tasks.client.claim(handle):
     while tasks.export_state(3) != "running":
         assert time.monotonic() < until, "the duplicates block the worker"
         time.sleep(0.1)
-    try:
-        tasks.cancel_export(2)
-    except tasks.mortise.HeldError:
-        print("too late to cancel")
+    cancel = subprocess.run([sys.executable, "-c", "import tasks; tasks.cancel_export(2)"], capture_output=True)
+    assert b"HeldError" in cancel.stderr, cancel
+    print("too late to cancel")
 `
 
 // cancelCeleryTask starts, shows and cancels an export, each in a process of its own, before a worker runs.
