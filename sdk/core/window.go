@@ -78,8 +78,8 @@ func (w *window) idle() bool { return w.inUse+w.queued() == 0 }
 
 // next returns the queued call that gets the next slot. Started work goes first, and normally the oldest call. But
 // while callers are giving up in the queue of new work, the oldest caller is about to give up too, so the newest call
-// gets the slot. The exception is an oldest call that has waited for twice the patience, because its caller evidently
-// has a longer timeout.
+// gets the slot. The exception is an oldest call that has waited twice as long as the caller that gave up, because the
+// oldest call evidently has a longer timeout.
 func (w *window) next(now Time) *call {
 	if first := w.started.Front(); first != nil {
 		return first.Value.(*call)

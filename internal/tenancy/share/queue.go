@@ -18,10 +18,10 @@ const maxSpareFlows = 64
 // This is start-time fair queueing (Goyal, Vin and Cheng, SIGCOMM 1996), which needs an item's work only after the item
 // has been served. The zero value is ready to use. A Queue is not safe for concurrent use.
 type Queue[T any] struct {
-	// If LongWork is not 0, an account rests after an item whose work is at least LongWork: none of its items is served
-	// for a while. The time from the Serve that served the item to the next Serve estimates how long the item took, and
-	// the rest lasts equally long. An account's long items thus take at most half of the server's time. The rest also
-	// lasts at least RestPerWork for each unit of the item's work.
+	// If LongWork is not 0, an item whose work is at least LongWork delays all further items of its account. This delay
+	// is the account's rest. It is as long as the item took, which is estimated as the time from the Serve that served
+	// the item to the next Serve. An account's long items thus take at most half of the server's time. The delay is
+	// also at least RestPerWork for each unit of the item's work.
 	LongWork    int
 	RestPerWork time.Duration
 
