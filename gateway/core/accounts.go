@@ -13,14 +13,19 @@ const (
 	unitBytes = 512
 	// CostlyCallUnits replaces the first unit for a call that keeps a goroutine, or that can concern every shard.
 	CostlyCallUnits = 13
+	// repeatDivisor relates the pool repeatCalls to Limits.Calls. The pool can be small, because its calls never wait
+	// for a lock.
+	repeatDivisor = 4
 )
 
 // pools has the resources that the callers of a gateway share (G14). Requests that renew or free locks, called upkeep,
 // have pools of their own, so that no account's new work competes with them. KeepAlives share theirs with no other
-// call, because releases can pile up behind an unavailable shard.
+// call, because releases can pile up behind an unavailable shard. Waits can fill the pool calls for any length of time,
+// so repeatCalls is a reserve for the acquires that may have a grant to collect (G16).
 type pools struct {
 	streams, listingRows             pool
 	calls, upkeepCalls, renewalCalls pool
+	repeatCalls                      pool
 	fastOps, upkeepFastOps           pool
 }
 
@@ -31,13 +36,15 @@ func newPools(l Limits) pools {
 	return pools{
 		streams: p("streams", l.Streams()), listingRows: p("listing_rows", maxListingRows),
 		calls: p("calls", l.Calls), upkeepCalls: p("upkeep_calls", l.Calls), renewalCalls: p("renewal_calls", l.Calls),
-		fastOps: p("fast_ops", maxFastOps), upkeepFastOps: p("upkeep_fast_ops", maxFastOps),
+		repeatCalls: p("repeat_calls", max(l.Calls/repeatDivisor, 1)),
+		fastOps:     p("fast_ops", maxFastOps), upkeepFastOps: p("upkeep_fast_ops", maxFastOps),
 	}
 }
 
 func (p *pools) all() []*pool {
 	return []*pool{
-		&p.streams, &p.listingRows, &p.calls, &p.upkeepCalls, &p.renewalCalls, &p.fastOps, &p.upkeepFastOps,
+		&p.streams, &p.listingRows, &p.calls, &p.upkeepCalls, &p.renewalCalls, &p.repeatCalls,
+		&p.fastOps, &p.upkeepFastOps,
 	}
 }
 

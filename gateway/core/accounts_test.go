@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/mortise-lock/mortise/gateway/core/internal/route"
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
@@ -171,5 +172,51 @@ func TestKeepAlivesOfStreamsAreBounded(t *testing.T) {
 	}
 	if r := modest.do(t, modest.byTag()); len(r.GetKeepAlive().GetRenewedTags()) != 1 {
 		t.Errorf("another account: got %v, want its tag renewed", r)
+	}
+}
+
+// A wait that the gateway has no room for still collects its grant (P6).
+func TestRepeatAtFullGateway(t *testing.T) {
+	w := newSim(1, 1, 1)
+	w.core.pools = newPools(Limits{Calls: 5}.WithDefaults())
+	w.boot()
+	holder, c := w.open(1), w.open(2)
+	held := holder.hold(t, "x")
+	holder.hold(t, "y")
+	c.do(t, c.nextAcquire("x", 1000))
+	seq := c.seq
+	for range 4 {
+		c.acquire("y", 60_000)
+	}
+	w.settleFor(100 * time.Millisecond)
+
+	id := c.start(c.repeatOf(seq))
+	if sent := w.nodes[0].in; len(sent) != 1 || sent[0].OverQuota.GetDetail().GetLimitName() != "calls" {
+		t.Fatalf("sent %v, want a repeat that the leader rejects unless it knows the acquire", sent)
+	}
+	if f := c.rejection(c.repeatOf(c.seq)); f.GetDetail().GetLimitName() != "calls" {
+		t.Errorf("a repeat beyond the reserve: got %v, want the limit calls", f)
+	}
+	f := c.await(t, id).GetFailure()
+	if codes.Code(f.GetCode()) != codes.Unavailable || reason.Of(f) != reason.LimitReached ||
+		f.Detail.RetryAfterMs < 900 || f.Detail.RetryAfterMs > 1000 {
+		t.Errorf("got %v, want an inconclusive failure that delays the next poll by about 1 s", f)
+	}
+	if n := len(c.queued[seq]); n != 2 {
+		t.Errorf("two polls got %d interim replies", n)
+	}
+
+	id = c.start(&lockv1.AcquireRequest{Name: "unknown", Seq: 99})
+	sent := w.nodes[0].in[0]
+	w.nodes[0].in = nil
+	rejected := &nodev1.ExchangeResponse{Responses: []*nodev1.Response{{Id: sent.Id, Failure: sent.OverQuota}}}
+	w.step(Input{Kind: NodeFrame, Node: 1, Response: rejected})
+	if d := c.await(t, id).GetFailure().GetDetail(); d.GetLimitName() != "calls" || d.GetShard() == 0 {
+		t.Errorf("an acquire that its leader does not know: got %v, want the limit calls and a shard", d)
+	}
+
+	holder.await(t, holder.release(held))
+	if r := c.do(t, c.repeatOf(seq)); !r.GetAcquire().GetGranted() {
+		t.Errorf("got %v, want the grant", r)
 	}
 }

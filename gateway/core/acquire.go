@@ -50,6 +50,12 @@ func (cl *call) isSheddable(r *lockv1.AcquireRequest) bool {
 	return cl.generatedID || r.FirstAttempt || isFastCall(r)
 }
 
+// mayRepeatAcquire reports whether the call is an acquire that is not sheddable.
+func (cl *call) mayRepeatAcquire() bool {
+	r, ok := cl.Request.(*lockv1.AcquireRequest)
+	return ok && !cl.isSheddable(r)
+}
+
 func (t *sessionTable) acquire(cl *call, r *lockv1.AcquireRequest) *lockv1.Failure {
 	params, badParams := checkAcquire(r)
 	id, badID := checkAcquireID(r.Seq, r.FirstIncompleteSeq, r.RequestId)
@@ -187,6 +193,23 @@ func (a *acquireCall) onQueued(e *nodev1.Waiting) {
 	if a.stopping {
 		a.onShutdown()
 	}
+	if !a.mayWait() {
+		a.postpone()
+	}
+}
+
+// postpone ends a call for whose wait the gateway has no room (G16). The acquire stays queued. The caller is told to
+// repeat it after about the time of a poll, because a final "queued" reply would make the caller poll again at once.
+// The failure does not delay the caller's other calls, because the interim reply has freed its slot (H8).
+func (a *acquireCall) postpone() {
+	if a.op.params.poll && a.now() >= a.pollEnd {
+		a.endPoll()
+		return
+	}
+	f := ambiguousAcquire(LimitReached(a.pools.calls.limit, int(a.pools.calls.Capacity)))
+	delay := min(max(a.pollEnd-a.now(), 0), renewalInterval(a.op.session.TTL))
+	f.Detail.RetryAfterMs = max(f.Detail.RetryAfterMs, millis(delay))
+	a.fail(f)
 }
 
 func (a *acquireCall) queuedResponse() *lockv1.AcquireResponse {

@@ -1,6 +1,8 @@
 package core
 
 import (
+	"cmp"
+
 	"github.com/mortise-lock/mortise/gateway/core/internal/route"
 	"github.com/mortise-lock/mortise/gateway/core/internal/timer"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
@@ -66,15 +68,26 @@ func (cl *call) admit() (f *lockv1.Failure) {
 	if costly {
 		units = CostlyCallUnits
 	}
-	cl.charge, f = p.take(cl.account, units+max(bytes, cl.size)/unitBytes)
+	units += max(bytes, cl.size) / unitBytes
+	cl.charge, f = p.take(cl.account, units)
+	if f != nil && cl.mayRepeatAcquire() {
+		if reserved, full := cl.pools.repeatCalls.take(cl.account, units); full == nil {
+			cl.charge, cl.OverQuota = reserved, cmp.Or(cl.OverQuota, f)
+			return nil
+		}
+	}
 	return f
 }
+
+// mayWait is false for an acquire that was admitted only to collect a grant (G16).
+func (cl *call) mayWait() bool { return cl.charge.pool != &cl.pools.repeatCalls }
 
 // setDeadline records the call's arrival and starts its timer.
 func (cl *call) setDeadline() {
 	now, limit := cl.now(), cl.Deadline
 	cl.arrived, cl.deadline = now, now+callTimeout
-	if a, ok := cl.Request.(interface{ GetWaitMs() uint64 }); ok && a.GetWaitMs() <= millis(lockv1.MaxWait) {
+	a, ok := cl.Request.(interface{ GetWaitMs() uint64 })
+	if ok && cl.mayWait() && a.GetWaitMs() <= millis(lockv1.MaxWait) {
 		cl.deadline += fromMillis(a.GetWaitMs())
 	}
 	if limit > 0 {

@@ -109,14 +109,18 @@ func (c *Core) Step(in *Input, now Time, out *Output) {
 // startCall applies the call limit and starts the call's handler. It returns a failure if the call is rejected at once.
 func (c *Core) startCall(cl *call, late bool) *lockv1.Failure {
 	request := cl.Request
+	acquire, isAcquire := request.(*lockv1.AcquireRequest)
 	// A stream that may stay open would never drain if it took new calls.
-	if _, isAcquire := request.(*lockv1.AcquireRequest); c.stopping && (isAcquire || cl.stream.lasts()) {
+	if c.stopping && (isAcquire || cl.stream.lasts()) {
 		return shuttingDown()
 	}
 	if r, ok := request.(interface{ GetName() string }); ok && cl.FailFast {
 		if f := c.stalled(r.GetName(), isFastCall(request)); f != nil {
 			return f
 		}
+	}
+	if isAcquire {
+		cl.identifyAcquire(acquire)
 	}
 	if f := cl.admit(); f != nil {
 		return f
@@ -126,11 +130,8 @@ func (c *Core) startCall(cl *call, late bool) *lockv1.Failure {
 		return nil
 	}
 	cl.setDeadline()
-	if r, ok := request.(*lockv1.AcquireRequest); ok {
-		cl.identifyAcquire(r)
-		if late && cl.isSheddable(r) {
-			return overloaded("this gateway is overloaded", route.MaxWait)
-		}
+	if isAcquire && late && cl.isSheddable(acquire) {
+		return overloaded("this gateway is overloaded", route.MaxWait)
 	}
 	if isFastCall(request) {
 		return c.fast.startCall(cl, request)

@@ -76,4 +76,7 @@
 //	    acquire, reaches route.MinInFlight (256) divided by the number of accounts that have work in flight. With
 //	    four such accounts, for example, the threshold is 64. The waiting accounts then take turns, so an account
 //	    with a single acquire waits for at most one acquire of each other account.
+//	G16 Waiting calls cannot keep a grant from its caller (P6). If a strict acquire may be a repeat and finds no
+//	    room among the calls, it is charged to a reserve, and is sent to its leader as if it exceeded a quota. A
+//	    call in the reserve ends as soon as the leader reports that its acquire is still queued.
 package core

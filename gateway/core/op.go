@@ -9,6 +9,7 @@ import (
 	"github.com/mortise-lock/mortise/internal/tenancy/share"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
+	"google.golang.org/protobuf/proto"
 )
 
 type opKind uint8
@@ -241,6 +242,11 @@ func (o *op) reject(f *lockv1.Failure) {
 		o.call.respond(&lockv1.ReleaseResponse{}, nil)
 	case o.kind == opAcquire && o.Ambiguous:
 		o.acquire.abort(f) // an earlier attempt may wait in a shard to which the lock has migrated (G8)
+	case o.kind == opAcquire && !o.acquire.mayWait() && reason.Of(f) == reason.LimitReached:
+		// A limit without a shard would make the client delay its other calls, which may have a grant to collect (H11).
+		f = proto.CloneOf(f)
+		f.Detail.Shard = uint32(o.target.ID)
+		o.call.fail(f)
 	case o.background && isOverQuota(f): // its acquire may arrive after the shortage (G8)
 		o.timers.After(&timer.Timer{Fire: o.Reroute}, cancelRetryDelay)
 	default:

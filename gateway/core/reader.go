@@ -23,7 +23,7 @@ type Call struct {
 	Deadline Time // 0 if the call has none
 	// OverQuota is a quota's rejection of an acquire, cancel or release. A quota must not cost a client its lock or
 	// queue position. Unless it is the first attempt of an acquire, the call is therefore sent to its leader, which
-	// rejects it only if it concerns no hold or wait.
+	// rejects it only if it concerns no hold or wait. The Core sets the field itself in the case of G16.
 	OverQuota *lockv1.Failure
 	// Bytes and State belong to the sender.
 	Bytes int

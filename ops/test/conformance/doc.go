@@ -12,6 +12,7 @@
 //   - TestLateRenewals requires that the SDKs keep their locks under faults that no server diagnoses or repairs.
 //   - TestSurvival cuts off, kills and removes a region while locks with the survival goal region are held.
 //   - TestManyWaits requires that one gateway with default limits takes 50,000 waits from a client.
+//   - TestFullGatewayDeliversGrants requires that waiters get their grants through a gateway that other waits fill.
 //   - TestBursts starts thousands of calls at once in a process that must keep another lock.
 //   - TestOverload offers three times the sustainable rate.
 //   - TestDeadShard requires that calls for a shard without a quorum displace neither other calls nor renewals.

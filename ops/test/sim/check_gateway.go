@@ -167,12 +167,17 @@ func (c *callChecker) checkCharges() {
 	if stats.Calls != len(c.calls) || stats.Streams > len(c.streams) {
 		c.violate("%d calls and %d streams are open, but the core has %+v", len(c.calls), len(c.streams), stats)
 	}
-	for _, s := range c.resources() {
+	resources, charged := c.resources(), map[string]int64{}
+	for _, s := range resources {
+		charged[s.Resource] = s.Used
+	}
+	charged["gateway_calls"] += charged["gateway_repeat_calls"] // an acquire can be in either pool (G16)
+	for _, s := range resources {
 		limit := s.Capacity
 		if s.Resource == "gateway_calls" { // a background cancel cannot be rejected
 			limit += int64(stats.Outstanding + stats.Unrouted + stats.Timers)
 		}
-		if s.Used < c.open[s.Resource] || s.Used > limit {
+		if charged[s.Resource] < c.open[s.Resource] || s.Used > limit {
 			c.violate("%d open calls are charged as %+v", c.open[s.Resource], s)
 		}
 	}

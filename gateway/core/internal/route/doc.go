@@ -3,7 +3,7 @@
 // the request's [Owner]. The dispatcher keeps no session state. Because the dispatcher sees the latency of all
 // requests, it also detects congested nodes (docs/internals/overload.md).
 //
-// Like package core, which defines the invariants G1 to G15 cited here, this package is deterministic and not safe for
+// Like package core, which defines the invariants G1 to G16 cited here, this package is deterministic and not safe for
 // concurrent use.
 //
 // # Retries

@@ -37,6 +37,8 @@ var gatewayCases = []isolationCase{
 		maxGrowthMiB: growthFor(0), attack: (*isolationCluster).leakStreams},
 	{name: "calls", quiet: true, config: "limits: {calls: 2000}", maxGrowthMiB: growthFor(8),
 		attack: (*isolationCluster).leakWaits},
+	{name: "repeat_calls", quiet: true, config: "limits: {calls: 2000}", maxGrowthMiB: growthFor(inboxMiB + 8),
+		attack: (*isolationCluster).floodRepeats},
 	{name: "upkeep_calls", quiet: true, config: "limits: {calls: 500}", maxGrowthMiB: growthFor(inboxMiB + 2),
 		attack: (*isolationCluster).floodCancels},
 	{name: "renewal_calls", quiet: true, config: "limits: {calls: 500}", maxGrowthMiB: growthFor(inboxMiB + 2),
@@ -97,7 +99,7 @@ func (r *rejections) await(t *testing.T, limits ...string) {
 	})
 }
 
-// awaitDenials waits until the node has denied the use of a resource for which it sends no rejection.
+// awaitDenials waits until the node has denied the use of a resource that no rejection names.
 func (c *isolationCluster) awaitDenials(t *testing.T, resource string) {
 	t.Helper()
 	series := fmt.Sprintf("\nmortise_resource_denials_total{resource=%q} ", resource)
@@ -238,6 +240,22 @@ func (c *isolationCluster) leakWaits(t *testing.T) {
 	}
 	e2e.Figure(t, "rejected after about %d waits", seq)
 	c.WantFull(t, c.node, "gateway_calls", "hostile")
+}
+
+// floodRepeats fills the limit with waits, and then sends new acquires that pretend to be repeats.
+func (c *isolationCluster) floodRepeats(t *testing.T) {
+	s := c.openHostileStream(t, new(rejections)) // the full gateway would reject OpenSession
+	c.leakWaits(t)
+	var seq uint64
+	keepCalling(t, 1, 50*time.Millisecond, func() {
+		s.send(core.MaxFrameCalls, func() *lockv1.Call {
+			seq++
+			call := e2e.WaitCall(seq, "hostile/1")
+			call.GetAcquire().FirstAttempt = false
+			return call
+		})
+	})
+	c.awaitDenials(t, "gateway_repeat_calls")
 }
 
 func (c *isolationCluster) floodCancels(t *testing.T) {
