@@ -263,18 +263,20 @@ func (c *floodCluster) start(t *testing.T, f flood) (stop func() (sent int64)) {
 
 // dial connects without a client certificate.
 func (c *floodCluster) dial(t *testing.T, address string, protocols ...string) fixture.RawConn {
+	return e2e.Must(c.tryDial(t, address, protocols...))(t)
+}
+
+// tryDial is like dial, but returns the error of a failed TLS handshake.
+func (c *floodCluster) tryDial(t *testing.T, address string, protocols ...string) (fixture.RawConn, error) {
 	conn := e2e.Must(net.Dial("tcp", address))(t)
 	t.Cleanup(func() { conn.Close() })
 	if c.tls == nil {
-		return fixture.RawConn{Conn: conn}
+		return fixture.RawConn{Conn: conn}, nil
 	}
 	config := c.tls.Clone()
 	config.NextProtos = protocols
 	secured := tls.Client(conn, config)
-	if err := secured.HandshakeContext(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	return fixture.RawConn{Conn: secured}
+	return fixture.RawConn{Conn: secured}, secured.HandshakeContext(t.Context())
 }
 
 // floodHTTP pipelines GET requests. The token may be empty.
@@ -310,7 +312,13 @@ func floodWithChurn(t *testing.T, c *floodCluster, s *cluster.Server) func() (in
 func floodMetrics(t *testing.T, c *floodCluster, s *cluster.Server) func() (int, error) {
 	const request = "HEAD /metrics HTTP/1.1\r\nHost: localhost\r\nAccept-Encoding: gzip\r\n\r\n"
 	c.mostlyClosed = true // the listener for metrics admits only a few dozen connections
-	conn, burst := c.dial(t, s.MetricsListen), bytes.Repeat([]byte(request), burstBytes/len(request))
+	// A listener that is full of recent handshakes closes the newest connection instead of the oldest.
+	var conn fixture.RawConn
+	cluster.Eventually(t, victimTTL, "a connection to the listener for metrics", func() (err error) {
+		conn, err = c.tryDial(t, s.MetricsListen)
+		return err
+	})
+	burst := bytes.Repeat([]byte(request), burstBytes/len(request))
 	go conn.Discard()
 	return func() (int, error) { return conn.Write(burst) }
 }
