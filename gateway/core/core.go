@@ -107,7 +107,7 @@ func (c *Core) Step(in *Input, now Time, out *Output) {
 }
 
 // startCall applies the call limit and starts the call's handler. It returns a failure if the call is rejected at once.
-func (c *Core) startCall(cl *call, late bool) *lockv1.Failure {
+func (c *Core) startCall(cl *call, in *Input) *lockv1.Failure {
 	request := cl.Request
 	acquire, isAcquire := request.(*lockv1.AcquireRequest)
 	// A stream that may stay open would never drain if it took new calls.
@@ -122,6 +122,9 @@ func (c *Core) startCall(cl *call, late bool) *lockv1.Failure {
 	if isAcquire {
 		cl.identifyAcquire(acquire)
 	}
+	if f := cl.rejectIfDelayed(in); f != nil {
+		return f
+	}
 	if f := cl.admit(); f != nil {
 		return f
 	}
@@ -130,9 +133,6 @@ func (c *Core) startCall(cl *call, late bool) *lockv1.Failure {
 		return nil
 	}
 	cl.setDeadline()
-	if isAcquire && late && cl.isSheddable(acquire) {
-		return overloaded("this gateway is overloaded", route.MaxWait)
-	}
 	if isFastCall(request) {
 		return c.fast.startCall(cl, request)
 	}
@@ -178,6 +178,23 @@ func (c *Core) startCall(cl *call, late bool) *lockv1.Failure {
 		return c.fast.listStrictOnly(cl)
 	}
 	return fail(codes.Unimplemented, reason.Unimplemented, "", "", "this gateway does not implement the call")
+}
+
+// rejectIfDelayed returns the rejection of a call that has waited too long for the event loop, or nil.
+func (cl *call) rejectIfDelayed(in *Input) *lockv1.Failure {
+	if !in.Late {
+		return nil
+	}
+	acquire, isAcquire := cl.Request.(*lockv1.AcquireRequest)
+	isNewAcquire := isAcquire && cl.isSheddable(acquire)
+	if !isNewAcquire && !in.Expired {
+		return nil
+	}
+	f := overloaded("this gateway is overloaded", route.MaxWait)
+	if _, isNewSession := cl.Request.(*lockv1.OpenSessionRequest); !isNewAcquire && !isNewSession {
+		f.Code = int32(codes.Unavailable) // an earlier attempt may have taken effect (G4)
+	}
+	return f
 }
 
 // stalled returns the rejection of a call with fail_fast, or nil.

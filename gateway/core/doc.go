@@ -45,7 +45,8 @@
 //	G3  A stream keeps no state that a call at another gateway would need.
 //	G4  If the gateway itself rejects a strict acquire for overload or a quota, it does so only on the client's
 //	    first attempt. On a later attempt, the acquire may already hold the lock or wait for it, and only the
-//	    shard's leader knows whether it does.
+//	    shard's leader knows whether it does. A later attempt that has expired in the inbox therefore fails
+//	    with UNAVAILABLE, which leaves the outcome open.
 //	G5  The term of a shard's cached leader never decreases, so a delayed hint cannot bring back a deposed
 //	    leader.
 //	G6  A renewal is forwarded only within TTL/3 of its arrival, or within 1 s if TTL/3 is shorter, so that

@@ -112,6 +112,30 @@ func TestLateFrameShedsOnlyNewAcquires(t *testing.T) {
 	}
 }
 
+func TestExpiredFrameStartsNoCall(t *testing.T) {
+	w := newSim(1, 1, 1)
+	w.boot()
+	c := w.open(1)
+	held := c.hold(t, "held")
+	for request, want := range map[proto.Message]codes.Code{
+		c.nextAcquire("new", 0):                        codes.ResourceExhausted,
+		&lockv1.OpenSessionRequest{Client: "new"}:      codes.ResourceExhausted,
+		c.repeatOf(held):                               codes.Unavailable,
+		&lockv1.CancelRequest{Name: "held", Seq: held}: codes.Unavailable,
+		&lockv1.DescribeRequest{Name: "held"}:          codes.Unavailable,
+	} {
+		call := c.newCall(request)
+		c.reader.Prepare(call)
+		w.step(Input{Kind: StreamFrame, Stream: c.id, Calls: []*Call{call}, Late: true, Expired: true})
+		if f := c.finals[call.ID].GetFailure(); codes.Code(f.GetCode()) != want || reason.Of(f) != reason.Overloaded {
+			t.Errorf("%v: got %v, want an overload with the code %v", request, f, want)
+		}
+	}
+	if sent := w.nodes[0].in; len(sent) > 0 {
+		t.Errorf("sent %v", sent)
+	}
+}
+
 func TestRetryDelayFollowsRejections(t *testing.T) {
 	w := newSim(1, 1, 1)
 	w.boot()

@@ -111,7 +111,7 @@ func (st *stream) handleFrame(in *Input) {
 			st.end(f)
 			st.reply(Reply{Call: c, Failure: f})
 		default:
-			st.start(c, in.Late)
+			st.start(c, in)
 		}
 	}
 	if in.Last || wasDraining || len(in.Calls) > 0 && !st.lasts() {
@@ -119,7 +119,7 @@ func (st *stream) handleFrame(in *Input) {
 	}
 }
 
-func (st *stream) start(c *Call, late bool) {
+func (st *stream) start(c *Call, in *Input) {
 	cl := st.newCall(c)
 	if st.mayRename && c.account != st.account {
 		st.rename(c.account)
@@ -130,7 +130,7 @@ func (st *stream) start(c *Call, late bool) {
 	cl.stream, st.calls[c.ID] = st, cl
 	st.incomplete++
 	st.peakCalls = max(st.peakCalls, len(st.calls))
-	if f := st.core.startCall(cl, late); f != nil {
+	if f := st.core.startCall(cl, in); f != nil {
 		cl.fail(f)
 	}
 }

@@ -33,6 +33,12 @@ const (
 	// maxDelay is the wait after which an input is marked as Late. An account's newest input in a lane is never marked,
 	// so an account that makes one call at a time is always served, however long the turns of the other accounts take.
 	maxDelay = 500 * time.Millisecond
+	// expiryDelay is the wait after which a Late input is also marked as Expired. In a longer queue, callers would
+	// time out and retry, and each retry would wait behind calls whose callers have gone.
+	expiryDelay = 2 * time.Second
+	// expiredDiscount divides the bytes that an Expired input uses of its account's turn, so that the account soon
+	// reaches its recent inputs. If Expired inputs were free, one account's flood could keep the turn for ever.
+	expiredDiscount = 8
 	// inputBytes is the charge for an input apart from its calls.
 	inputBytes = 512
 	// messageBytes is the charge for each call, and for each entry of a call's lists. An empty message takes two bytes
@@ -164,6 +170,10 @@ func (b *Inbox) Take(previous []core.Input, now core.Time) (batch []core.Input) 
 		b.queues[lane].Serve(0, 1, func(e *entry) (work int, done bool) {
 			taken = *e
 			taken.Late = now-e.at > maxDelay && b.queues[lane].Last(e.from.lanes[lane].account) != e
+			taken.Expired = taken.Late && now-e.at > expiryDelay && !slices.ContainsFunc(e.Calls, neverExpires)
+			if taken.Expired {
+				return e.bytes / expiredDiscount, true
+			}
 			return e.bytes, true
 		})
 		b.remove(lane, &taken)
@@ -176,6 +186,13 @@ func (b *Inbox) Take(previous []core.Input, now core.Time) (batch []core.Input) 
 		batch, left = append(batch, taken.Input), left-taken.bytes
 	}
 	return batch
+}
+
+// neverExpires reports whether a call is worth serving however long it has waited. A release frees its lock even if
+// its caller has gone.
+func neverExpires(c *core.Call) bool {
+	_, isRelease := c.Request.(*lockv1.ReleaseRequest)
+	return isRelease || c.IsRenewal()
 }
 
 // nextLane returns the lane whose turn it is. At least one lane must have an input.

@@ -105,6 +105,40 @@ func TestLastInputOfAccountIsNotLate(t *testing.T) {
 	}
 }
 
+func TestExpiry(t *testing.T) {
+	for now, want := range map[core.Time][]bool{
+		expiryDelay:     {false, false, false, false, false},
+		expiryDelay + 1: {false, false, true, false, false},
+	} {
+		b := New()
+		for _, r := range []proto.Message{renewal(10), renewal(10), read(10), new(lockv1.ReleaseRequest), read(10)} {
+			b.Post(new(Sender), frame("busy", r), 0)
+		}
+		var got []bool
+		for _, in := range drain(b, now) {
+			got = append(got, in.Expired)
+		}
+		if !slices.Equal(got, want) {
+			t.Errorf("after %v: got %v, want %v", now, got, want)
+		}
+	}
+}
+
+func TestExpiredInputsDoNotKeepTheTurn(t *testing.T) {
+	b := New()
+	for range 1000 {
+		b.Post(new(Sender), frame("greedy", read(10)), 0)
+	}
+	const now, modestCalls = 2 * expiryDelay, 3
+	for range modestCalls {
+		b.Post(new(Sender), frame("modest", read(10)), now)
+	}
+	served := slices.DeleteFunc(b.Take(nil, now), func(in core.Input) bool { return in.Caller != "modest" })
+	if len(served) != modestCalls {
+		t.Errorf("the first batch has %d of the other account's %d calls", len(served), modestCalls)
+	}
+}
+
 // Without access control, a stream's account changes from its address to its client name.
 func TestOrderSurvivesChangeOfAccount(t *testing.T) {
 	b, from, unblocked := New(), new(Sender), false

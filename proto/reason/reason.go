@@ -89,7 +89,8 @@ const (
 	// ErrorDetail.retry_after_ms, a retry fails again.
 	QuotaExceeded = "QUOTA_EXCEEDED"
 	// Overloaded means that a request was rejected because of queueing delay, and had no effect. The request is a new
-	// acquire or session, or has a JWT that the gateway found no time to verify.
+	// acquire or session, or has a JWT that the gateway found no time to verify. With the code UNAVAILABLE it can be
+	// another request, of which an earlier attempt may have taken effect.
 	Overloaded = "OVERLOADED"
 	// ShardOverloaded means that a queue limit of the shard's leader was reached.
 	ShardOverloaded = "SHARD_OVERLOADED"

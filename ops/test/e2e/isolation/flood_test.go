@@ -312,7 +312,7 @@ func floodWithChurn(t *testing.T, c *floodCluster, s *cluster.Server) func() (in
 func floodMetrics(t *testing.T, c *floodCluster, s *cluster.Server) func() (int, error) {
 	const request = "HEAD /metrics HTTP/1.1\r\nHost: localhost\r\nAccept-Encoding: gzip\r\n\r\n"
 	c.mostlyClosed = true // the listener for metrics admits only a few dozen connections
-	// A listener that is full of recent handshakes closes the newest connection instead of the oldest.
+	// A listener that is full of recent connections without a request closes the newest connection.
 	var conn fixture.RawConn
 	cluster.Eventually(t, victimTTL, "a connection to the listener for metrics", func() (err error) {
 		conn, err = c.tryDial(t, s.MetricsListen)
