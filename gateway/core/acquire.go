@@ -45,15 +45,10 @@ func (cl *call) identifyAcquire(r *lockv1.AcquireRequest) {
 	}
 }
 
-// isSheddable is false for a strict acquire that may be a repeat, and may thus already hold or wait (G4).
-func (cl *call) isSheddable(r *lockv1.AcquireRequest) bool {
-	return cl.generatedID || r.FirstAttempt || isFastCall(r)
-}
-
-// mayRepeatAcquire reports whether the call is an acquire that is not sheddable.
+// mayRepeatAcquire reports whether the call is an acquire that may already hold or wait.
 func (cl *call) mayRepeatAcquire() bool {
-	r, ok := cl.Request.(*lockv1.AcquireRequest)
-	return ok && !cl.isSheddable(r)
+	_, ok := cl.Request.(*lockv1.AcquireRequest)
+	return ok && !cl.IsNewAcquire()
 }
 
 func (t *sessionTable) acquire(cl *call, r *lockv1.AcquireRequest) *lockv1.Failure {
@@ -68,7 +63,7 @@ func (t *sessionTable) acquire(cl *call, r *lockv1.AcquireRequest) *lockv1.Failu
 	if params.poll && cl.generatedID {
 		return invalid("request_id", "is required with poll, unless seq is set")
 	}
-	isNew := cl.isSheddable(r)
+	isNew := cl.IsNewAcquire()
 	if isNew {
 		if f := t.admitAcquire(cl); f != nil {
 			return f

@@ -185,8 +185,7 @@ func (cl *call) rejectIfDelayed(in *Input) *lockv1.Failure {
 	if !in.Late {
 		return nil
 	}
-	acquire, isAcquire := cl.Request.(*lockv1.AcquireRequest)
-	isNewAcquire := isAcquire && cl.isSheddable(acquire)
+	isNewAcquire := cl.IsNewAcquire()
 	if !isNewAcquire && !in.Expired {
 		return nil
 	}

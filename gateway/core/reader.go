@@ -58,6 +58,13 @@ func (c *Call) IsRenewal() bool {
 	return false
 }
 
+// IsNewAcquire reports whether the call is an acquire that may be shed. It is false for a strict acquire that may be a
+// repeat, and may thus already hold or wait (G4).
+func (c *Call) IsNewAcquire() bool {
+	r, ok := c.Request.(*lockv1.AcquireRequest)
+	return ok && (r.FirstAttempt || isFastCall(r) || c.generatedID || r.Seq == 0 && r.RequestId == "")
+}
+
 // sessionToken is the immutable result of verifying a token.
 type sessionToken struct {
 	Identity

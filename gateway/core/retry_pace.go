@@ -44,7 +44,7 @@ func (cl *call) paceRetries(r *lockv1.AcquireRequest, f *lockv1.Failure) {
 	switch {
 	case f == nil:
 		p.add(-retryDelayStep, cl.now())
-	case cl.isSheddable(r) && codes.Code(f.Code) == codes.ResourceExhausted && reason.Of(f) == reason.Overloaded:
+	case cl.IsNewAcquire() && codes.Code(f.Code) == codes.ResourceExhausted && reason.Of(f) == reason.Overloaded:
 		p.add(retryDelayStep, cl.now())
 		f.Detail.RetryAfterMs = max(f.Detail.RetryAfterMs, millis(max(p.delay, 0)))
 	}

@@ -36,9 +36,10 @@ const (
 	// expiryDelay is the wait after which a Late input is also marked as Expired. In a longer queue, callers would
 	// time out and retry, and each retry would wait behind calls whose callers have gone.
 	expiryDelay = 2 * time.Second
-	// expiredDiscount divides the bytes that an Expired input uses of its account's turn, so that the account soon
-	// reaches its recent inputs. If Expired inputs were free, one account's flood could keep the turn for ever.
-	expiredDiscount = 8
+	// rejectionDiscount divides the bytes that an input uses of its account's turn if the core will reject its calls
+	// for their delay. An account could otherwise spend every turn on a rejection, and never reach a recent input. If
+	// rejections were free, one account's flood could keep the turn for ever.
+	rejectionDiscount = 8
 	// inputBytes is the charge for an input apart from its calls.
 	inputBytes = 512
 	// messageBytes is the charge for each call, and for each entry of a call's lists. An empty message takes two bytes
@@ -171,8 +172,8 @@ func (b *Inbox) Take(previous []core.Input, now core.Time) (batch []core.Input) 
 			taken = *e
 			taken.Late = now-e.at > maxDelay && b.queues[lane].Last(e.from.lanes[lane].account) != e
 			taken.Expired = taken.Late && now-e.at > expiryDelay && !slices.ContainsFunc(e.Calls, neverExpires)
-			if taken.Expired {
-				return e.bytes / expiredDiscount, true
+			if taken.Expired || taken.Late && onlyNewAcquires(e.Calls) {
+				return e.bytes / rejectionDiscount, true
 			}
 			return e.bytes, true
 		})
@@ -193,6 +194,10 @@ func (b *Inbox) Take(previous []core.Input, now core.Time) (batch []core.Input) 
 func neverExpires(c *core.Call) bool {
 	_, isRelease := c.Request.(*lockv1.ReleaseRequest)
 	return isRelease || c.IsRenewal()
+}
+
+func onlyNewAcquires(calls []*core.Call) bool {
+	return len(calls) > 0 && !slices.ContainsFunc(calls, func(c *core.Call) bool { return !c.IsNewAcquire() })
 }
 
 // nextLane returns the lane whose turn it is. At least one lane must have an input.

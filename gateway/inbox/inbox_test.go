@@ -185,3 +185,22 @@ func TestEmptyEntriesAreCharged(t *testing.T) {
 		}
 	}
 }
+
+// While other accounts keep the queue long, a client with several acquires at a time must not spend all its turns on
+// acquires that are shed.
+func TestShedAcquiresLeaveTheTurn(t *testing.T) {
+	b := New()
+	for range 4 {
+		b.Post(new(Sender), frame("concurrent", &lockv1.AcquireRequest{Name: "x", Seq: 1, FirstAttempt: true}), 0)
+		b.Post(new(Sender), frame("other", read(10)), 0)
+	}
+	var got []string
+	for _, in := range drain(b, 2*maxDelay) {
+		if in.Caller == "other" || !in.Late {
+			got = append(got, in.Caller)
+		}
+	}
+	if slices.Index(got, "concurrent") > 1 {
+		t.Errorf("served %q, want an acquire in the first round of turns", got)
+	}
+}
