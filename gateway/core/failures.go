@@ -41,11 +41,13 @@ func unexpectedAcquireResult() *lockv1.Failure {
 }
 
 // ambiguousAcquire converts the rejection of a retry into UNAVAILABLE, because an earlier attempt may have been
-// applied.
+// applied. The result omits the shard, because a client would conclude from that field that the shard is unavailable.
 func ambiguousAcquire(rejection *lockv1.Failure) *lockv1.Failure {
 	f := fail(codes.Unavailable, reason.Of(rejection), "", "",
 		rejection.Message+"; an earlier attempt may have been applied: retry with the same ID, or cancel the acquire")
-	f.Detail.RetryAfterMs = rejection.GetDetail().GetRetryAfterMs()
+	d := rejection.GetDetail()
+	f.Detail.RetryAfterMs, f.Detail.LimitName, f.Detail.LimitValue =
+		d.GetRetryAfterMs(), d.GetLimitName(), d.GetLimitValue()
 	return f
 }
 

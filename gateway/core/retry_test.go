@@ -73,7 +73,9 @@ func TestRetryNotAdmitted(t *testing.T) {
 					w.shards[0].apply(req)
 					return reject(codes.Unavailable, "OUTCOME_UNKNOWN")
 				}
-				return reject(codes.ResourceExhausted, cause)
+				r := reject(codes.ResourceExhausted, cause)
+				r.Failure.Detail.LimitName, r.Failure.Detail.LimitValue = "holds", 7
+				return r
 			}
 			var got *lockv1.Failure
 			if via == "stream" {
@@ -91,6 +93,9 @@ func TestRetryNotAdmitted(t *testing.T) {
 			}
 			if attempts != 2 || reason.Of(got) != cause {
 				t.Errorf("%s, %s: got %d attempts and %v, want 2 attempts and that reason", cause, via, attempts, got)
+			}
+			if d := got.GetDetail(); d.GetLimitName() != "holds" || d.GetLimitValue() != 7 {
+				t.Errorf("%s, %s: got %v, want the limit that rejected the retry", cause, via, got)
 			}
 			if via != "unary" {
 				if codes.Code(got.GetCode()) != codes.Unavailable {

@@ -10,6 +10,7 @@ import (
 	"github.com/mortise-lock/mortise/internal/tenancy/quota"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
+	"google.golang.org/grpc/codes"
 )
 
 // transport carries the replies of one stream to its client.
@@ -218,6 +219,8 @@ func (st *gwStream) observeRefusal(f *lockv1.Failure) {
 		return
 	}
 	switch limit := f.Detail.GetLimitName(); {
+	case limit == "calls" && codes.Code(f.Code) == codes.Unavailable:
+		return // the failure concerns one acquire, so the client's other calls must still make progress
 	case limit == "streams":
 		st.g.w.cover(pathStreamOverLimit)
 	case limit == "calls", limit == "upkeep_calls", limit == "renewal_calls":
