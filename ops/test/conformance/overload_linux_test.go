@@ -20,7 +20,7 @@ import (
 var (
 	overloadTime   = flag.Duration("overload", 25*time.Second, "the duration of the overload in TestOverload")
 	overloadFactor = flag.Float64("overload-factor", 3, "the offered rate in TestOverload, over the sustainable one")
-	nodeCores      = flag.Float64("node-cores", 0.06, "the CPU quota of each node in TestOverload; Python gets half")
+	quotaFactor    = flag.Float64("quota-factor", 1.5, "a node's CPU quota in TestOverload, over its resting use")
 	sustainable    = flag.Float64("sustainable", 0, "the sustainable pairs/s in TestOverload; 0 measures them")
 )
 
@@ -32,10 +32,15 @@ const (
 	unlimitedEvery = 100
 	// drainTime bounds the wait for a backlog of calls.
 	drainTime = 2 * time.Minute
+	// maxRestingCores bounds a node's use without acquires, which is 0.04 cores on a slow machine. Without this bound,
+	// costlier heartbeats or renewals would only raise the quota.
+	maxRestingCores = 0.1
 )
 
 // TestOverload checks P11 with each SDK on a cluster of its own. The nodes have a small CPU quota, so that they
-// saturate before the clients do.
+// saturate before the clients do. The quota is a multiple of the CPU time that heartbeats and renewals need, because
+// that time differs between machines. P11 assumes a factor of 3, but the Python clients cannot overload such nodes, so
+// the test is stricter than P11.
 func TestOverload(t *testing.T) {
 	netns.SkipUnlessRoot(t)
 	install(t)
@@ -59,10 +64,12 @@ func testOverload(t *testing.T, l language) {
 		held[c] = c.hold(locksPerClient)
 	}
 	modest.closedLoop(1, time.Second, request{}) // loads the SDK
-	cores := *nodeCores
-	if l.name == "python" || l.name == "asyncio" {
-		cores /= 2 // otherwise the interpreters would saturate before the nodes
+	resting := w.restingCores()
+	if resting <= 0 || resting > maxRestingCores {
+		t.Fatalf("a node uses %.3f cores without acquires, want more than 0 and at most %v", resting, maxRestingCores)
 	}
+	cores := resting * *quotaFactor
+	t.Logf("figure: %s: a node uses %.3f cores without acquires, and gets a quota of %.3f", l.name, resting, cores)
 	for _, s := range w.Servers {
 		s.Proc.LimitCPUPerPeriod(t, cores, 100*time.Millisecond)
 	}
@@ -94,7 +101,7 @@ func testOverload(t *testing.T, l language) {
 		t.Error("every acquire met its limit, so the cluster was not overloaded")
 	}
 	if limited.inTime() < len(limited.latencies)/2 {
-		t.Error("most grants arrived after their limit, so the driver did not keep up; lower -node-cores")
+		t.Error("most grants arrived after their limit, so the driver did not keep up; lower -quota-factor")
 	}
 	if unlimited.refused+locks.refused > 0 {
 		t.Errorf("%d acquires without a limit have failed", unlimited.refused+locks.refused)
@@ -103,6 +110,33 @@ func testOverload(t *testing.T, l language) {
 		c.requireHeld(grants)
 	}
 	w.WaitHolds(t, overloadClients*locksPerClient)
+}
+
+// restingCores returns the cores that the busiest node uses during one TTL. The caller must not acquire meanwhile.
+func (w *world) restingCores() (cores float64) {
+	before := make([]float64, len(w.Servers))
+	for i, s := range w.Servers {
+		before[i] = cpuSeconds(w.T, s.Proc.PID)
+	}
+	time.Sleep(linkTTL)
+	for i, s := range w.Servers {
+		cores = max(cores, (cpuSeconds(w.T, s.Proc.PID)-before[i])/linkTTL.Seconds())
+	}
+	return cores
+}
+
+// cpuSeconds returns the CPU time that a process has used.
+func cpuSeconds(t *testing.T, pid int) float64 {
+	t.Helper()
+	p, err := procfs.NewProc(pid)
+	if err != nil {
+		t.Fatalf("process %d has exited: %v", pid, err)
+	}
+	stat, err := p.Stat()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return stat.CPUTime()
 }
 
 // A crowd is a process with several clients.
@@ -225,10 +259,7 @@ type crowds []*crowd
 
 func (cs crowds) cpuSeconds() (total float64) {
 	for _, c := range cs {
-		if p, err := procfs.NewProc(c.PID); err == nil { // otherwise the calls report that the driver has exited
-			stat, _ := p.Stat()
-			total += stat.CPUTime()
-		}
+		total += cpuSeconds(c.t, c.PID)
 	}
 	return total
 }
