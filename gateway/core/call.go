@@ -60,9 +60,10 @@ func (cl *call) admit() (f *lockv1.Failure) {
 		costly = costly || len(r.Tags)+len(r.Holds) == 0
 	case *lockv1.CloseSessionRequest:
 		p, bytes, costly = &cl.pools.upkeepCalls, listBytes(r.Tags)+listBytes(r.Names), true
-	case *lockv1.ReleaseRequest, *lockv1.CancelRequest, *lockv1.ExtendRequest, *lockv1.ForceReleaseRequest,
-		*lockv1.RevokeSessionRequest, *lockv1.SetMinHoldRequest:
-		p = &cl.pools.upkeepCalls
+	default:
+		if cl.IsUpkeep() {
+			p = &cl.pools.upkeepCalls
+		}
 	}
 	units := 1
 	if costly {

@@ -118,11 +118,10 @@ func TestExpiredFrameStartsNoCall(t *testing.T) {
 	c := w.open(1)
 	held := c.hold(t, "held")
 	for request, want := range map[proto.Message]codes.Code{
-		c.nextAcquire("new", 0):                        codes.ResourceExhausted,
-		&lockv1.OpenSessionRequest{Client: "new"}:      codes.ResourceExhausted,
-		c.repeatOf(held):                               codes.Unavailable,
-		&lockv1.CancelRequest{Name: "held", Seq: held}: codes.Unavailable,
-		&lockv1.DescribeRequest{Name: "held"}:          codes.Unavailable,
+		c.nextAcquire("new", 0):                   codes.ResourceExhausted,
+		&lockv1.OpenSessionRequest{Client: "new"}: codes.ResourceExhausted,
+		c.repeatOf(held):                          codes.Unavailable,
+		&lockv1.DescribeRequest{Name: "held"}:     codes.Unavailable,
 	} {
 		call := c.newCall(request)
 		c.reader.Prepare(call)

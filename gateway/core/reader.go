@@ -58,6 +58,16 @@ func (c *Call) IsRenewal() bool {
 	return false
 }
 
+// IsUpkeep reports whether the call renews or frees locks (G14).
+func (c *Call) IsUpkeep() bool {
+	switch c.Request.(type) {
+	case *lockv1.KeepAliveRequest, *lockv1.ExtendRequest, *lockv1.SetMinHoldRequest, *lockv1.ReleaseRequest,
+		*lockv1.CancelRequest, *lockv1.CloseSessionRequest, *lockv1.ForceReleaseRequest, *lockv1.RevokeSessionRequest:
+		return true
+	}
+	return false
+}
+
 // IsNewAcquire reports whether the call is an acquire that may be shed. It is false for a strict acquire that may be a
 // repeat, and may thus already hold or wait (G4).
 func (c *Call) IsNewAcquire() bool {

@@ -34,12 +34,9 @@ const (
 	// so an account that makes one call at a time is always served, however long the turns of the other accounts take.
 	maxDelay = 500 * time.Millisecond
 	// expiryDelay is the wait after which a Late input is also marked as Expired. In a longer queue, callers would
-	// time out and retry, and each retry would wait behind calls whose callers have gone.
+	// time out and retry, and each retry would wait behind calls whose callers have gone. Upkeep never
+	// expires: it is useful even if its caller has gone, and clients would repeat a rejected cancel without end.
 	expiryDelay = 2 * time.Second
-	// rejectionDiscount divides the bytes that an input uses of its account's turn if the core will reject its calls
-	// for their delay. An account could otherwise spend every turn on a rejection, and never reach a recent input. If
-	// rejections were free, one account's flood could keep the turn for ever.
-	rejectionDiscount = 8
 	// inputBytes is the charge for an input apart from its calls.
 	inputBytes = 512
 	// messageBytes is the charge for each call, and for each entry of a call's lists. An empty message takes two bytes
@@ -171,10 +168,9 @@ func (b *Inbox) Take(previous []core.Input, now core.Time) (batch []core.Input) 
 		b.queues[lane].Serve(0, 1, func(e *entry) (work int, done bool) {
 			taken = *e
 			taken.Late = now-e.at > maxDelay && b.queues[lane].Last(e.from.lanes[lane].account) != e
-			taken.Expired = taken.Late && now-e.at > expiryDelay && !slices.ContainsFunc(e.Calls, neverExpires)
-			if taken.Expired || taken.Late && onlyNewAcquires(e.Calls) {
-				return e.bytes / rejectionDiscount, true
-			}
+			taken.Expired = taken.Late && now-e.at > expiryDelay && !slices.ContainsFunc(e.Calls, (*core.Call).IsUpkeep)
+			// An input that the core will reject counts in full too. A discount would lengthen each round of turns, and
+			// thus the wait of releases and cancels, until their senders are blocked and cannot renew.
 			return e.bytes, true
 		})
 		b.remove(lane, &taken)
@@ -187,17 +183,6 @@ func (b *Inbox) Take(previous []core.Input, now core.Time) (batch []core.Input) 
 		batch, left = append(batch, taken.Input), left-taken.bytes
 	}
 	return batch
-}
-
-// neverExpires reports whether a call is worth serving however long it has waited. A release frees its lock even if
-// its caller has gone.
-func neverExpires(c *core.Call) bool {
-	_, isRelease := c.Request.(*lockv1.ReleaseRequest)
-	return isRelease || c.IsRenewal()
-}
-
-func onlyNewAcquires(calls []*core.Call) bool {
-	return len(calls) > 0 && !slices.ContainsFunc(calls, func(c *core.Call) bool { return !c.IsNewAcquire() })
 }
 
 // nextLane returns the lane whose turn it is. At least one lane must have an input.

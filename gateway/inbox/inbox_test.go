@@ -107,11 +107,13 @@ func TestLastInputOfAccountIsNotLate(t *testing.T) {
 
 func TestExpiry(t *testing.T) {
 	for now, want := range map[core.Time][]bool{
-		expiryDelay:     {false, false, false, false, false},
-		expiryDelay + 1: {false, false, true, false, false},
+		expiryDelay:     {false, false, false, false, false, false},
+		expiryDelay + 1: {false, false, true, false, false, false},
 	} {
 		b := New()
-		for _, r := range []proto.Message{renewal(10), renewal(10), read(10), new(lockv1.ReleaseRequest), read(10)} {
+		for _, r := range []proto.Message{
+			renewal(10), renewal(10), read(10), new(lockv1.ReleaseRequest), new(lockv1.CancelRequest), read(10),
+		} {
 			b.Post(new(Sender), frame("busy", r), 0)
 		}
 		var got []bool
@@ -124,7 +126,7 @@ func TestExpiry(t *testing.T) {
 	}
 }
 
-func TestExpiredInputsDoNotKeepTheTurn(t *testing.T) {
+func TestExpiredInputsTakeTurns(t *testing.T) {
 	b := New()
 	for range 1000 {
 		b.Post(new(Sender), frame("greedy", read(10)), 0)
@@ -183,24 +185,5 @@ func TestEmptyEntriesAreCharged(t *testing.T) {
 		if size := b.bytes[renewals].Used() + b.bytes[others].Used(); size < n*messageBytes {
 			t.Errorf("%T: the charge for %d entries is %d", requests[0], n, size)
 		}
-	}
-}
-
-// While other accounts keep the queue long, a client with several acquires at a time must not spend all its turns on
-// acquires that are shed.
-func TestShedAcquiresLeaveTheTurn(t *testing.T) {
-	b := New()
-	for range 4 {
-		b.Post(new(Sender), frame("concurrent", &lockv1.AcquireRequest{Name: "x", Seq: 1, FirstAttempt: true}), 0)
-		b.Post(new(Sender), frame("other", read(10)), 0)
-	}
-	var got []string
-	for _, in := range drain(b, 2*maxDelay) {
-		if in.Caller == "other" || !in.Late {
-			got = append(got, in.Caller)
-		}
-	}
-	if slices.Index(got, "concurrent") > 1 {
-		t.Errorf("served %q, want an acquire in the first round of turns", got)
 	}
 }
