@@ -167,9 +167,14 @@ func TestFleetOverload(t *testing.T) {
 	start, duration := time.Now(), fleetDuration(2*time.Minute)
 	r := f.offer(t, "overload", 3*sustainable, duration)
 	e2e.Figure(t, "%d pairs/s are sustainable; %.0f completed at three times that rate", sustainable, r.PerSecond)
+	margin := 32 << 20 // the heap grows between collections
+	if testing.Short() {
+		// The log store's memtables start small and double up to 64 MiB. A short run may not have reached that size.
+		margin += 64 << 20
+	}
 	for _, n := range f.nodes {
 		early, late := f.usage.peakRSS(n, start.Add(duration*2/3)), f.usage.peakRSS(n, start.Add(duration))
-		if late > early+early/10+32<<20 { // the margin allows for heap growth between GC cycles
+		if late > early+early/10+margin {
 			t.Errorf("%s: peak RSS grew from %d to %d MiB in the last third", n.Name, early>>20, late>>20)
 		}
 	}
