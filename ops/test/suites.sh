@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Usage: suites.sh SUITE | suites.sh list qualify|search
+# Usage: suites.sh SUITE | suites.sh list qualify|search|exclusive
 # Runs one suite, and prints the events of `go test -json`. Run it through make, which builds what the suite needs, as in
 # `make test-suite SUITE=chaos`. With CI=true, a skipped test is an error.
 set -euo pipefail
@@ -10,10 +10,12 @@ export RAPID_SEED=1 # property tests would draw a random seed
 
 # list COMMAND prints the suites of `make qualify` or `make search`. The suites on the first line run one at a time,
 # because they depend on real time. The suites on the second line do not, and run beside them at idle priority.
+# `list exclusive` prints the suites beside which nothing may run. They leave the nodes little spare CPU time, and
+# have lost locks even beside work at idle priority.
 list() {
 	case $1 in
 	qualify)
-		echo lint fleet drills $(for package in $(e2e_packages); do echo "e2e-$package"; done) \
+		echo fleet lint drills $(for package in $(e2e_packages); do echo "e2e-$package"; done) \
 			unit-race unit sdks smoke clients-overload clients links regions-survival adapters \
 			chaos power-loss real-mutants browser wan modules
 		echo sim-smoke mutants scenarios placement model failed-seeds seeds scale platforms
@@ -23,6 +25,7 @@ list() {
 			unattended packet-loss upgrade
 		echo new-seeds
 		;;
+	exclusive) echo fleet fleet-long ;;
 	esac
 }
 

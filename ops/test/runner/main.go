@@ -4,6 +4,7 @@
 //
 // Both commands run two sequences of suites at once, called lanes. The suites of the foreground lane depend on real
 // time. The suites of the background lane do not, so they get only the CPU time that the foreground lane leaves unused.
+// An exclusive suite waits for the other lane's current suite to end, and then has the machine to itself.
 //
 // A suite passes if its script succeeds and no test is skipped, because a skipped test has verified nothing. If the
 // only skipped tests are inconclusive (see package machine), the suite runs a second time, and must then pass.
@@ -67,6 +68,10 @@ func listSuites(command string, only []string) ([]suite, error) {
 	if err != nil {
 		return nil, fmt.Errorf("listing the suites: %w", err)
 	}
+	exclusive, err := exec.Command(script, "list", "exclusive").Output()
+	if err != nil {
+		return nil, fmt.Errorf("listing the exclusive suites: %w", err)
+	}
 	all := strings.Fields(string(out))
 	for _, name := range only {
 		if !slices.Contains(all, name) {
@@ -77,7 +82,11 @@ func listSuites(command string, only []string) ([]suite, error) {
 	var suites []suite
 	for _, name := range all {
 		if len(only) == 0 || slices.Contains(only, name) {
-			suites = append(suites, suite{name: name, background: !slices.Contains(strings.Fields(foreground), name)})
+			suites = append(suites, suite{
+				name:       name,
+				background: !slices.Contains(strings.Fields(foreground), name),
+				exclusive:  slices.Contains(strings.Fields(string(exclusive)), name),
+			})
 		}
 	}
 	return suites, nil

@@ -70,9 +70,6 @@ func (r *runner) runUnlessPassed(ctx context.Context, s suite, version, dir stri
 	if took, err := time.ParseDuration(string(text)); err == nil {
 		return result{passed, took}, nil
 	}
-	if ctx.Err() != nil {
-		return result{outcome: interrupted}, nil
-	}
 	res, err := r.run(ctx, s, version, dir)
 	if err != nil || res.outcome != passed {
 		return res, err

@@ -20,6 +20,7 @@ import (
 type suite struct {
 	name       string
 	background bool
+	exclusive  bool // no other suite runs at the same time
 }
 
 // A result is the outcome of a suite, and the time that the suite took.
@@ -32,6 +33,8 @@ type runner struct {
 	script  string                 // runs the suite that its argument names
 	dir     string                 // for logs, results and failures
 	version func() (string, error) // identifies the code under test
+
+	machine sync.RWMutex // held by each running suite: for writing if the suite is exclusive, and otherwise for reading
 
 	mu  sync.Mutex
 	out io.Writer
@@ -56,6 +59,16 @@ func inLanes(suites []suite, f func([]suite) error) error {
 
 // run runs a suite, a second time if the first run is inconclusive, and saves a failure. The log is in logDir.
 func (r *runner) run(ctx context.Context, s suite, version, logDir string) (result, error) {
+	machine := r.machine.RLocker()
+	if s.exclusive {
+		machine = &r.machine
+	}
+	machine.Lock()
+	defer machine.Unlock()
+	if ctx.Err() != nil {
+		return result{outcome: interrupted}, nil
+	}
+
 	log, start := filepath.Join(logDir, s.name+".log"), time.Now()
 	r.printf("%s %s: started\n", start.Format(time.TimeOnly), s.name)
 	rep, out, err := r.attempt(ctx, s, log)

@@ -140,6 +140,15 @@ func TestRetryDoesNotCloseFailure(t *testing.T) {
 	f.wantRuns("c", 1)
 }
 
+func TestExclusiveSuiteRunsAlone(t *testing.T) {
+	// The directory cannot be created while the other suite is running.
+	f := newFixture(t, `mkdir running && sleep 0.3 && rmdir running`)
+	suites := []suite{{name: "a", exclusive: true}, {name: "b", background: true}}
+	if err := f.qualify(t.Context(), suites); err != nil {
+		t.Fatalf("%v:\n%s", err, &f.output)
+	}
+}
+
 func TestQualifyNeedsOneCommit(t *testing.T) {
 	f := newFixture(t, "")
 	f.commit += dirtySuffix
