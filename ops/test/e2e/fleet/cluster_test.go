@@ -59,7 +59,12 @@ func fullSizeCores(t *testing.T) float64 {
 		return 2
 	case "TestFleetSaturated", "TestFleetSpreading": // likewise, they must exceed the machine or a node
 		return 2
-	case "TestFleetPacked", "TestFleetOnlyLeaderFails":
+	case "TestFleetOnlyLeaderFails":
+		if testing.Short() && strings.HasSuffix(t.Name(), "/LosesPackets") {
+			return 4 // P12 assumes three cores for the servers alone, and this fault also fills two slow cores
+		}
+		return 2
+	case "TestFleetPacked":
 		return 2
 	case "TestFleetManySessions":
 		return 6
