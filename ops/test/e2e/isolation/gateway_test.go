@@ -55,9 +55,10 @@ var gatewayCases = []isolationCase{
 	{name: "fast_ops", limits: `{"Worker": {"StepRequests": 1}}`, maxGrowthMiB: growthFor(inboxMiB + 16),
 		attack: (*isolationCluster).floodFastOps},
 	{name: "inbox", quiet: true, maxGrowthMiB: growthFor(inboxMiB), attack: (*isolationCluster).floodInbox},
-	// The cancels also fill a memtable of the log store.
-	{name: "node_outbox", config: "limits: {calls: 8192}", maxGrowthMiB: growthFor(inboxMiB + 64),
-		attack: (*isolationCluster).floodNodeOutbox},
+	// The cancels also fill a memtable of the log store. The rejections of cancels can accumulate up to the limit on
+	// unread replies, which is therefore scaled down.
+	{name: "node_outbox", config: fmt.Sprintf("limits: {calls: 8192, buffer_mib: %d}", bufferMiB),
+		maxGrowthMiB: growthFor(inboxMiB + 64), attack: (*isolationCluster).floodNodeOutbox},
 	{name: "unread_replies", config: smallBuffers, maxGrowthMiB: growthFor(inboxMiB + 3*bufferMiB),
 		attack: (*isolationCluster).readNoReplies},
 
@@ -383,10 +384,20 @@ func (c *isolationCluster) floodInbox(t *testing.T) {
 // gateway until they reach its limit, which is two windows.
 func (c *isolationCluster) floodNodeOutbox(t *testing.T) {
 	var r rejections
+	cancel := e2e.CancelCall(1, "hostile/1")
+	frame := slices.Repeat([]*lockv1.Call{cancel}, core.MaxFrameCalls)
 	for range 4 {
-		s := c.openHostileStream(t, &r)
+		session := e2e.OpenUnarySession(t, c.hostile) // a congested gateway may reject a new session
+		// The gateway ends a stream whose replies accumulate, so streams are reopened.
 		keepCalling(t, 1, time.Millisecond, func() {
-			s.send(core.MaxFrameCalls, always(e2e.CancelCall(1, "hostile/1")))
+			s, _, _ := e2e.StartStream(t.Context(), c.hostile, session, cancel) // the cancel may be rejected
+			if s == nil {
+				return
+			}
+			watchHostileStream(s, &r)
+			for s.Send(frame...) == nil {
+				time.Sleep(time.Millisecond)
+			}
 		})
 	}
 	r.await(t, "upkeep_calls")
