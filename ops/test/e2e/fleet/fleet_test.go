@@ -148,9 +148,10 @@ func TestFleetHTTP(t *testing.T) {
 func TestFleetOverload(t *testing.T) {
 	f := startFleetCluster(t, 3)
 	cfg := loadgen.FleetConfig()
-	// With a short timeout and a high MaxPending, the excess load reaches the cluster instead of being
-	// dropped by the load generator.
-	cfg.Locks, cfg.Timeout, cfg.MaxPending = 60_000, 2*time.Second, 1<<17
+	// With a short timeout and a high MaxPending, the excess load reaches the cluster. MaxPending shrinks with the
+	// machine, because load processes with more runnable goroutines stall for seconds. They then send fewer requests,
+	// and miss their renewals whatever the servers do.
+	cfg.Locks, cfg.Timeout, cfg.MaxPending = 60_000, 2*time.Second, scaled(t, 1<<17)
 	f.fill(t, cfg)
 	sustainable := *fleetSustainableFlag
 	if sustainable == 0 {
@@ -167,6 +168,9 @@ func TestFleetOverload(t *testing.T) {
 	start, duration := time.Now(), fleetDuration(2*time.Minute)
 	r := f.offer(t, "overload", 3*sustainable, duration)
 	e2e.Figure(t, "%d pairs/s are sustainable; %.0f completed at three times that rate", sustainable, r.PerSecond)
+	if r.Rejections < r.Completed/100 {
+		t.Errorf("the load did not overload the cluster: %d rejections for %d pairs", r.Rejections, r.Completed)
+	}
 	margin := 32 << 20 // the heap grows between collections
 	if testing.Short() {
 		// The log store's memtables start small and double up to 64 MiB. A short run may not have reached that size.
