@@ -157,14 +157,14 @@ func (c *isolationCluster) openAsTenant(t *testing.T) {
 	c.WantFull(t, c.node, "grpc_connections", "hostile")
 }
 
-// repeatHeaders makes up to n calls on one connection, whose headers decode to 400 times their length. It returns the
-// number that it sent, at least one.
-func (c *isolationCluster) repeatHeaders(t *testing.T, client string, n int) (sent int) {
+// repeatHeaders starts up to n calls on one anonymous connection. Their headers decode to 400 times their length, and
+// their HEADERS frames have the given flags besides END_HEADERS. It returns the number that it sent, at least one.
+func (c *isolationCluster) repeatHeaders(t *testing.T, method string, flags byte, n int) (sent int) {
 	const newestEntry = 0x80 | 62
-	conn, headers := c.dialHTTP2(t, client), fixture.CallHeaders(lockv1.LockService_Describe_FullMethodName)
+	conn, headers := c.dialHTTP2(t, ""), fixture.CallHeaders(method)
 	conn.ReadSlowly(t)
 	first := fixture.HpackField("x-bin", strings.Repeat("A", 3800))
-	for ; sent < n && conn.Send(fixture.H2Frame(fixture.H2Headers, fixture.H2EndHeaders|fixture.H2EndStream, 2*sent+1,
+	for ; sent < n && conn.Send(fixture.H2Frame(fixture.H2Headers, fixture.H2EndHeaders|flags, 2*sent+1,
 		headers, first, bytes.Repeat([]byte{newestEntry}, 15))); sent++ {
 		first = []byte{newestEntry}
 	}
@@ -182,7 +182,7 @@ func (c *isolationCluster) sendHeaderBomb(t *testing.T) {
 	}
 	before, most := used(), 0.0
 	for sent := 0; sent < 90_000; most = max(most, used()) {
-		sent += c.repeatHeaders(t, "", 90_000-sent)
+		sent += c.repeatHeaders(t, lockv1.LockService_Describe_FullMethodName, fixture.H2EndStream, 90_000-sent)
 	}
 	e2e.Figure(t, "live memory %.0f MiB, at most %.0f MiB", before, most)
 	if most-before > 96 {
@@ -220,8 +220,11 @@ func (c *isolationCluster) openUntilRefused(t *testing.T) {
 }
 
 func (c *isolationCluster) sendAnonymously(t *testing.T) {
-	c.repeatHeaders(t, "", 20_000)
+	// These calls wait for their requests, and exceed the budget only if their decoded headers are charged.
+	c.repeatHeaders(t, healthpb.Health_Check_FullMethodName, 0, 200)
 	c.wantEvictions(t, "grpc", "unidentified_bytes")
+	// These calls end at once, so a node that rejects them as fast as it reads them need not close the connection.
+	c.repeatHeaders(t, lockv1.LockService_Describe_FullMethodName, fixture.H2EndStream, 20_000)
 
 	health := c.dialHTTP2(t, "")
 	go health.Discard()
