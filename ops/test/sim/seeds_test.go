@@ -23,6 +23,9 @@ var (
 	tailFlag   = flag.Int("tail", 80, "lines of the trace that a failure prints")
 )
 
+// fixedSeeds is the number of seeds, starting from 0, that the suite seeds of `make qualify` runs.
+const fixedSeeds = 1000
+
 // runSeed runs one seed deterministically.
 func runSeed(t *testing.T, seed uint64, trace func(string)) Result {
 	cryptotest.SetGlobalRandom(t, seed) // raft's election jitter
@@ -223,7 +226,8 @@ func TestSeeds(t *testing.T) {
 	b.Reset()
 	for p, name := range pathNames {
 		fmt.Fprintf(&b, "; %s %d in %d seeds", name, sum.Paths[p], withPath[p])
-		expected := ran >= 500 || ran >= 200 && path(p) < firstRarePath
+		// 500 random seeds can miss a rare path by chance, so only the fixed seeds must take every path.
+		expected := ran >= 500 && first < fixedSeeds || ran >= 200 && path(p) < firstRarePath
 		if expected && *withFlag+*onlyFlag == "" && withPath[p] == 0 {
 			t.Errorf("none of %d seeds took the path %q", ran, name)
 		}
