@@ -106,6 +106,9 @@ type reply struct {
 	Reservation *reservation `json:"reservation"`
 	// LateItems counts the items that opGenerator has produced with an invalid grant.
 	LateItems int `json:"late_items"`
+	// Started is the time at which the driver called the SDK for an acquire. It is optional: a driver reports it if
+	// requests can wait long inside the driver.
+	Started int64 `json:"started_unix_ms"`
 	// The result of opState.
 	accessors
 	TimeLeft bool `json:"time_left"`

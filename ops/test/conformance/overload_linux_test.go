@@ -41,6 +41,9 @@ const (
 // saturate before the clients do. The quota is a multiple of the CPU time that heartbeats and renewals need, because
 // that time differs between machines. P11 assumes a factor of 3, but the Python clients cannot overload such nodes, so
 // the test is stricter than P11.
+//
+// The load can also saturate the Python interpreters. Their drivers then call the SDK several seconds late, so the
+// checks of the load and of the limit use the time of that call.
 func TestOverload(t *testing.T) {
 	netns.SkipUnlessRoot(t)
 	install(t)
@@ -100,8 +103,17 @@ func testOverload(t *testing.T, l language) {
 	if limited.refused == 0 {
 		t.Error("every acquire met its limit, so the cluster was not overloaded")
 	}
-	if limited.inTime() < len(limited.latencies)/2 {
-		t.Error("most grants arrived after their limit, so the driver did not keep up; lower -quota-factor")
+	started := float64(limited.startedBefore(start.Add(*overloadTime))) / overloadTime.Seconds()
+	t.Logf("figure: %s: the driver started %.0f acquires/s, and %d grants came after their limit", l.name, started,
+		limited.late)
+	if started <= rate {
+		t.Error("the driver did not exceed the sustainable rate, so the cluster was not overloaded")
+	}
+	if limited.late > len(limited.latencies)/2 {
+		t.Error("most grants came after their limit")
+	}
+	if timely := float64(len(limited.latencies)-limited.late) / overloadTime.Seconds(); timely < rate/10 {
+		t.Errorf("%.0f grants/s met their limit, which is less than a tenth of the sustainable rate", timely)
 	}
 	if unlimited.refused+locks.refused > 0 {
 		t.Errorf("%d acquires without a limit have failed", unlimited.refused+locks.refused)
@@ -230,17 +242,26 @@ func (c *crowd) pair(client uint64, r request, results *tally) {
 	r.Op, r.On, r.Name, r.Bulk = opLock, client, fmt.Sprint("short/", lastID.Add(1)), true
 	lock := c.send(r)
 	last := c.awaitReply(lock)
+	started := lock.sent
+	if last.Started != 0 {
+		started = time.UnixMilli(last.Started)
+	}
+	late := time.Since(started) > acquireLimit.duration()
 	refused := last.Outcome == errUnavailable || last.Outcome == errQuota
 	if last.Outcome == succeeded {
 		last = c.awaitReply(c.send(request{Op: opRelease, On: lock.ID, Bulk: true}))
 	}
 	results.mu.Lock()
 	defer results.mu.Unlock()
+	results.starts = append(results.starts, started)
 	switch {
 	case refused:
 		results.refused++
 	case last.Outcome == succeeded:
 		results.latencies = append(results.latencies, lock.took)
+		if late {
+			results.late++
+		}
 	case last.Outcome == errLost:
 		results.lost++
 		if results.lost == 1 {
@@ -321,7 +342,9 @@ func (cs crowds) offer(rate float64, length time.Duration) (limited, unlimited *
 // A tally has the results of pairs.
 type tally struct {
 	mu        sync.Mutex
-	latencies []time.Duration // of the acquires of the completed pairs
+	starts    []time.Time     // at which the driver called the SDK for the acquires
+	latencies []time.Duration // of the acquires of the completed pairs, including any wait for a busy driver
+	late      int             // completed pairs whose acquire lasted longer than acquireLimit from its start
 	refused   int             // acquires that were rejected, or missed their limit
 	lost      int
 	failed    int
@@ -331,6 +354,16 @@ type tally struct {
 func (r *tally) inTime() (n int) {
 	for _, latency := range r.latencies {
 		if latency <= acquireLimit.duration() {
+			n++
+		}
+	}
+	return n
+}
+
+// startedBefore counts the acquires that the driver passed to the SDK before a time.
+func (r *tally) startedBefore(end time.Time) (n int) {
+	for _, started := range r.starts {
+		if started.Before(end) {
 			n++
 		}
 	}

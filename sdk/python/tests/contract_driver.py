@@ -106,6 +106,7 @@ class BaseCall:
         self.client = kind(self.request["endpoint"].split(","), **self.options, **settings)
 
     def acquire(self):
+        self.result["started_unix_ms"] = time.time_ns() // 1_000_000
         if handle := self.request.get("handle"):
             return self.on.client.claim(handle, **self.options)
         return self.on.client.lock(self.name, **self.options)
