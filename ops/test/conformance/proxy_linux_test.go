@@ -138,8 +138,9 @@ func (p *proxy) hasStalled() bool {
 func (p *proxy) relay(client net.Conn, gateway string) {
 	defer client.Close()
 	p.mu.Lock()
-	c := p.conditions[gateway]
 	p.gatewayOf[client] = gateway
+	// A stopped process never closes a new connection, whereas the running gateway would after its header timeout.
+	c := p.awaitUnfrozen(gateway)
 	p.mu.Unlock()
 	defer func() {
 		p.mu.Lock()
@@ -157,7 +158,16 @@ func (p *proxy) relay(client net.Conn, gateway string) {
 	}
 }
 
-// copy forwards one direction of a connection, and then closes both ends.
+// awaitUnfrozen returns the condition of a link once the link is not frozen. The caller holds mu.
+func (p *proxy) awaitUnfrozen(gateway string) condition {
+	for p.conditions[gateway].frozen {
+		p.changed.Wait()
+	}
+	return p.conditions[gateway]
+}
+
+// copy forwards one direction of a connection, and then closes both ends. A frozen link delays the close only if data
+// is waiting before the close.
 func (p *proxy) copy(to, from net.Conn, gateway string, responses bool) {
 	type chunk struct {
 		data []byte
@@ -178,10 +188,7 @@ func (p *proxy) copy(to, from net.Conn, gateway string, responses bool) {
 	defer from.Close()
 	for next := range chunks {
 		p.mu.Lock()
-		for p.conditions[gateway].frozen {
-			p.changed.Wait()
-		}
-		c := p.conditions[gateway]
+		c := p.awaitUnfrozen(gateway)
 		// A plaintext upgrade passes, so that the hedges of a muted client still renew its lease at the service.
 		if responses && c.mute && !bytes.HasPrefix(next.data, []byte("HTTP/1.1 101 ")) {
 			p.muted[to] = true
