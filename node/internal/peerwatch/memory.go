@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"time"
 
+	"github.com/mortise-lock/mortise/internal/await"
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/internal/tenancy/policy"
@@ -14,16 +15,24 @@ import (
 )
 
 const (
-	// memoryInterval is the time between two checks of the memory pressure.
-	memoryInterval = 200 * time.Millisecond
+	// pressureTrimInterval is the time between two trims of a node under pressure.
+	pressureTrimInterval = 200 * time.Millisecond
 	// trimInterval is the time between two trims of a node that is near its limit, but not under pressure.
 	trimInterval = 10 * time.Second
 	// maxNamedClients bounds MemoryStatus.largest_clients.
 	maxNamedClients = 5
 )
 
-// checkMemory finds the clients to reject under memory pressure. It also trims the state machines, which otherwise keep
-// the memory of released locks for reuse, so that the pressure ends with its cause.
+// watchMemory passes each measurement of pressure to the workers at once. It waits for no timer, because a client that
+// leaks locks keeps growing until it is rejected, and at the critical level every client is rejected.
+func (w *Watch) watchMemory(workers *workerpool.Pool) {
+	for await.Receive(w.Proc.Ctx, w.Proc.Config.MemoryMeasured) {
+		w.checkMemory(workers)
+		w.publish(workers)
+	}
+}
+
+// checkMemory finds the clients to reject under memory pressure.
 func (w *Watch) checkMemory(workers *workerpool.Pool) {
 	own := w.Proc.Config.Memory()
 	if own.GetPressure() == 0 {
@@ -32,10 +41,7 @@ func (w *Watch) checkMemory(workers *workerpool.Pool) {
 	}
 	bytes := map[shard.Account]int64{}
 	for _, l := range workers.Loops {
-		l.Call(func(w *worker.Worker) {
-			w.Trim()
-			w.AddBytes(bytes)
-		})
+		l.Call(func(w *worker.Worker) { w.AddBytes(bytes) })
 	}
 	w.shortage.Store(&nodev1.MemoryShortage{
 		Accounts: worker.LargestAccounts(bytes, own.FreeBytes),
@@ -43,12 +49,24 @@ func (w *Watch) checkMemory(workers *workerpool.Pool) {
 	})
 }
 
+// trimUnderPressure trims the state machines, which otherwise keep the memory of released locks for reuse, so that the
+// pressure ends with its cause.
+func (w *Watch) trimUnderPressure(workers *workerpool.Pool) {
+	if w.Proc.Config.Memory().GetPressure() != 0 {
+		trim(workers)
+	}
+}
+
 // trimNearLimit lets the warning about memory end with its cause too.
 func (w *Watch) trimNearLimit(workers *workerpool.Pool) {
 	if w.Proc.Config.Memory().GetNearLimit() {
-		for _, l := range workers.Loops {
-			l.Call((*worker.Worker).Trim)
-		}
+		trim(workers)
+	}
+}
+
+func trim(workers *workerpool.Pool) {
+	for _, l := range workers.Loops {
+		l.Call((*worker.Worker).Trim)
 	}
 }
 

@@ -6,6 +6,7 @@ package peerwatch
 
 import (
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -36,6 +37,7 @@ type Config struct {
 // Watch has the latest measurements of a node, and its view of its peers. It is safe for concurrent use.
 type Watch struct {
 	Config
+	publishMu   sync.Mutex // keeps an older sample from replacing a newer sample
 	current     atomic.Pointer[sample]
 	performance atomic.Pointer[performance]
 	shortage    atomic.Pointer[nodev1.MemoryShortage] // nil without memory pressure
@@ -62,14 +64,17 @@ func New(cfg Config) *Watch {
 func (w *Watch) Start(workers *workerpool.Pool) {
 	w.publish(workers)
 	w.Proc.Every(eventloop.TickInterval, func() { w.publish(workers) })
-	w.Proc.Every(memoryInterval, func() { w.checkMemory(workers) })
+	w.Proc.Every(pressureTrimInterval, func() { w.trimUnderPressure(workers) })
 	w.Proc.Every(trimInterval, func() { w.trimNearLimit(workers) })
 	w.Proc.Every(beaconInterval, (&beaconSender{Watch: w}).send)
 	w.Proc.Work.Go(w.watchDelay)
+	w.Proc.Work.Go(func() { w.watchMemory(workers) })
 }
 
 // publish must wait for neither the workers nor the disk.
 func (w *Watch) publish(workers *workerpool.Pool) {
+	w.publishMu.Lock()
+	defer w.publishMu.Unlock()
 	perf, shortage := w.performance.Load(), w.shortage.Load()
 	r := lifecycle.Resources{
 		Slow: perf.impaired, LowOnSpace: w.Storage.Log.LowOnSpace(),

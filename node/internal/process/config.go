@@ -40,6 +40,9 @@ type Config struct {
 	// Memory, if set, returns the process's memory use, or nil if it has no limit. The limit must not change. It must
 	// be safe for concurrent use, and the node does not modify its result.
 	Memory func() *placementv1.MemoryStatus
+	// MemoryMeasured must be notified whenever Memory has a new result that has pressure or that ends the pressure.
+	// Only then does the node decide which clients to reject.
+	MemoryMeasured <-chan struct{}
 	// Cores returns the CPUs that the process may currently use, which can be a fraction. The default is GOMAXPROCS.
 	Cores func() float64
 	// Process describes the process. It is optional, and must be safe for concurrent use.

@@ -11,6 +11,7 @@ import (
 	"runtime"
 	"runtime/debug"
 	"runtime/metrics"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -42,7 +43,7 @@ const (
 	runtimePercent = 80
 	// hysteresisPercent is how far the use must fall below a threshold to end its level.
 	hysteresisPercent = 5
-	// stepPercent is the most that may be allocated between two measurements near the thresholds.
+	// stepPercent is how much may be allocated near the thresholds before a poll forces a collection.
 	stepPercent = 3
 )
 
@@ -75,17 +76,18 @@ func Limit(settingMiB int, log *slog.Logger) (limit uint64, source string) {
 
 // Monitor measures the memory use of the process. It is safe for concurrent use.
 type Monitor struct {
-	log    *slog.Logger
-	status atomic.Pointer[placementv1.MemoryStatus]
-	stop   context.CancelFunc
-	done   chan struct{}
+	log      *slog.Logger
+	status   atomic.Pointer[placementv1.MemoryStatus]
+	measured chan struct{}
+	stop     context.CancelFunc
+	work     sync.WaitGroup
 }
 
 // Start sets the Go runtime's memory limit, unless GOMEMLIMIT is set, and measures until Stop. With a limit of 0 there
 // is never any pressure.
 func Start(limit uint64, log *slog.Logger, reg prometheus.Registerer) *Monitor {
 	ctx, stop := context.WithCancel(context.Background())
-	m := &Monitor{log: log, stop: stop, done: make(chan struct{})}
+	m := &Monitor{log: log, measured: make(chan struct{}, 1), stop: stop}
 	m.status.Store(&placementv1.MemoryStatus{LimitBytes: limit, FreeBytes: free(0, limit)})
 	if limit > 0 && os.Getenv("GOMEMLIMIT") == "" {
 		debug.SetMemoryLimit(max(int64(limit/100*runtimePercent)-binaryBytes, binaryBytes))
@@ -97,18 +99,22 @@ func Start(limit uint64, log *slog.Logger, reg prometheus.Registerer) *Monitor {
 		to.Add("mortise_memory_pressure", "1 while clients over their share get no new locks, 2 while no client does.",
 			s.Pressure)
 	}))
-	go m.run(ctx)
+	m.work.Go(func() { m.run(ctx) })
 	return m
 }
 
 // Stop ends the measurements.
 func (m *Monitor) Stop() {
 	m.stop()
-	<-m.done
+	m.work.Wait()
 }
 
 // Status returns the latest measurement. The caller must not modify it.
 func (m *Monitor) Status() *placementv1.MemoryStatus { return m.status.Load() }
+
+// Measured returns a channel for one receiver. The channel is notified after each measurement that finds pressure, and
+// after the measurement that ends the pressure.
+func (m *Monitor) Measured() <-chan struct{} { return m.measured }
 
 // Critical reports whether the pressure is Critical.
 func (m *Monitor) Critical() bool { return m.Status().Pressure == Critical }
@@ -123,28 +129,60 @@ func free(used, limit uint64) int64 {
 	return int64(limit/100*criticalPercent) - int64(used)
 }
 
+// run measures after garbage collections as well as at each poll, because only a collection tells garbage from growth.
+// Near the limit, a busy process collects several times between two polls.
 func (m *Monitor) run(ctx context.Context) {
-	defer close(m.done)
-	collectedAt := time.Now()
-	for ctx.Err() == nil {
-		due := await.Next(pollInterval) // before a collection, whose duration must not delay the next measurement
-		old := m.Status()
-		limit := old.LimitBytes
-		// Only a collection tells garbage from growth.
+	due := make(chan struct{}, 1)
+	notifyOfCollections(ctx, due)
+	m.work.Go(func() { m.poll(ctx, due) })
+	for ok := true; ok; ok = await.Receive(ctx, due) {
+		m.update()
+	}
+}
+
+// poll requests a measurement periodically, and first forces a collection if the last result may be too old to decide
+// the level. poll has its own goroutine, because a forced collection first waits for the collection in progress, whose
+// result must not be delayed.
+func (m *Monitor) poll(ctx context.Context, due chan<- struct{}) {
+	forcedAt := time.Now()
+	await.Every(ctx, pollInterval, func() {
+		s := m.Status()
+		limit := s.LimitBytes
 		used, recent := measure()
 		if limit > 0 && used+recent >= limit/100*highPercent && recent >= limit/100*stepPercent ||
-			old.Pressure != 0 && time.Since(collectedAt) >= recheckInterval {
+			s.Pressure != 0 && time.Since(forcedAt) >= recheckInterval {
 			runtime.GC()
-			used, _ = measure()
-			collectedAt = time.Now()
+			forcedAt = time.Now()
 		}
-		s := &placementv1.MemoryStatus{LimitBytes: limit, UsedBytes: used, FreeBytes: free(used, limit)}
-		s.Pressure, s.NearLimit = pressure(old.Pressure, used, limit), limit > 0 && used*100 >= limit*warningPercent
-		m.status.Store(s)
-		if s.Pressure != old.Pressure {
-			m.logChange(s)
+		await.Notify(due)
+	})
+}
+
+// notifyOfCollections notifies a channel after garbage collections, until ctx ends. It can miss a collection that
+// starts before the previous collection has been notified.
+func notifyOfCollections(ctx context.Context, collected chan<- struct{}) {
+	// The runtime never batches an object that contains a pointer with other objects, so the next collection frees it.
+	runtime.AddCleanup(new(*byte), func(struct{}) {
+		if ctx.Err() == nil {
+			notifyOfCollections(ctx, collected)
+			await.Notify(collected)
 		}
-		await.Receive(ctx, due)
+	}, struct{}{})
+}
+
+// update publishes the result of the last collection.
+func (m *Monitor) update() {
+	old := m.Status()
+	limit := old.LimitBytes
+	used, _ := measure()
+	s := &placementv1.MemoryStatus{LimitBytes: limit, UsedBytes: used, FreeBytes: free(used, limit)}
+	s.Pressure, s.NearLimit = pressure(old.Pressure, used, limit), limit > 0 && used*100 >= limit*warningPercent
+	m.status.Store(s)
+	if s.Pressure != 0 || old.Pressure != 0 {
+		await.Notify(m.measured)
+	}
+	if s.Pressure != old.Pressure {
+		m.logChange(s)
 	}
 }
 

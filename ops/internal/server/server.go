@@ -207,7 +207,7 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 			},
 			ClusterKeys: keys, Version: version, Logger: s.log.With("part", "node"),
 			Registry: reg, Certificates: certs.Certificates, OnPolicy: certs.SetPolicy, Monitor: s.monitor,
-			Memory:     s.memory.Status,
+			Memory: s.memory.Status, MemoryMeasured: s.memory.Measured(),
 			Cores:      cores,
 			LeaseFile:  c.LeasePath,
 			DebugFiles: func() map[string][]byte { return s.debugFiles(c) },
