@@ -46,6 +46,9 @@ type Reading struct {
 	// Paused is set if the process accounts for the delay of any period. The samples of a single period can miss short
 	// pauses, which then seem to be delays of the disk or the network.
 	Paused bool
+	// PausedCores is the highest CPU use of a period whose delay the process accounts for, or 0 if there is none. The
+	// use and the pause come from the same period, so a stop does not combine with the CPU use that preceded it.
+	PausedCores float64
 	// LongWaits is set if the node has had long waits in two periods, whatever the state of its peers.
 	LongWaits bool
 }
@@ -92,8 +95,12 @@ func (m *DelayMeter) Observe(now, cpu time.Duration, sample Delay) (r Reading, o
 	high := byDelay[secondHighest].mean
 	r = Reading{
 		Typical: byDelay[median].mean, UsedCores: byUse[secondHighest].usedCores,
-		Paused:    slices.ContainsFunc(m.periods[:], func(p period) bool { return p.mean.Paused() }),
 		LongWaits: high.long(),
+	}
+	for _, p := range m.periods {
+		if p.mean.Paused() {
+			r.Paused, r.PausedCores = true, max(r.PausedCores, p.usedCores)
+		}
 	}
 	if sample.Disk == 0 && len(m.syncs) > 0 { // a disk must not seem better than others only because it is idle
 		high.Disk = max(high.Disk, slices.Sorted(slices.Values(m.syncs))[len(m.syncs)/2])

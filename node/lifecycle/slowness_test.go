@@ -1,6 +1,7 @@
 package lifecycle
 
 import (
+	"math"
 	"slices"
 	"testing"
 	"time"
@@ -136,6 +137,33 @@ func TestOnePauseDoesNotHideSlowDisk(t *testing.T) {
 	c.run(5*time.Second, busySlowDisk, nodeState{healthy.delay, 0.1, 8})
 	if got := c.slowness.Resource; got != placementv1.SlowResource_SLOW_RESOURCE_DISK {
 		t.Errorf("the resource is %v", got)
+	}
+}
+
+func TestPausedCores(t *testing.T) {
+	busy, saturated := nodeState{healthy.delay, 1.9, 2}, nodeState{paused.delay, 1.9, 2}
+	for name, test := range map[string]struct {
+		seconds []nodeState // follow ten busy seconds
+		want    float64
+	}{
+		"busy without pauses": {nil, 0},
+		"stopped":             {[]nodeState{paused, paused}, paused.used},
+		"saturated":           {[]nodeState{saturated, saturated}, saturated.used},
+		"saturated 5 s ago":   {append([]nodeState{saturated}, slices.Repeat([]nodeState{healthy}, 5)...), 1.9},
+		"saturated 8 s ago":   {append([]nodeState{saturated}, slices.Repeat([]nodeState{healthy}, 8)...), 0},
+	} {
+		var (
+			meter    DelayMeter
+			last     Reading
+			now, cpu time.Duration
+		)
+		for _, n := range append(slices.Repeat([]nodeState{busy}, 10), test.seconds...) {
+			now, cpu = now+time.Second, cpu+time.Duration(n.used*float64(time.Second))
+			last, _ = meter.Observe(now, cpu, n.delay)
+		}
+		if math.Abs(last.PausedCores-test.want) > 0.001 {
+			t.Errorf("%s: got %v cores, want %v", name, last.PausedCores, test.want)
+		}
 	}
 }
 

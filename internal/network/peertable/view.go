@@ -12,6 +12,10 @@ import (
 // a lossy link answers some probes. A single interruption must outlast an election timeout to cause that many.
 const lateMisses = 3
 
+// saturatedShare is the share of a node's CPUs from which the node's own work explains its pauses. The share is high
+// because a leader that exceeds it is not excluded for lost packets either.
+const saturatedShare = 0.8
+
 // View has the recent states of a node and of the peers that it hears. Each state lists the probes that others have
 // missed, so all nodes that hear each other reach the same verdicts within a round.
 //
@@ -74,10 +78,17 @@ func (v *View) LowOnMemory() bool { return v.lowOnMemory }
 func (v *View) Suspected(node uint64) bool { return slices.Contains(v.suspects, node) }
 
 // late reports whether either end calls a link late. Each end probes on its own connection, of which one can work
-// for a while despite heavy loss. The link to a voter that is not heard is no evidence against a node.
+// for a while despite heavy loss. The link to a voter is no evidence against a node if the voter is not heard, or if
+// the node's work would saturate the voter too.
 func (v *View) late(node, voter uint64) bool {
-	s := v.State(voter)
-	return s != nil && (slices.Contains(s.Late, node) || slices.Contains(v.State(node).GetLate(), voter))
+	n, s := v.State(node), v.State(voter)
+	return s != nil && (slices.Contains(s.Late, node) || slices.Contains(n.GetLate(), voter)) && !saturates(n, s)
+}
+
+// saturates reports whether a node pauses under work that needs nearly all CPUs of a voter. A leader has more work than
+// its followers, so an overload can make only the leader late, and would make each successor late in its turn.
+func saturates(node, voter *nodev1.PeerState) bool {
+	return voter.Cores > 0 && node.GetPausedCores() > saturatedShare*voter.Cores
 }
 
 // Waits reports whether a node says that it cannot promptly store an entry or a vote.
@@ -106,7 +117,8 @@ func (v *View) Replaceable(node uint64, voters []uint64) bool {
 
 // Excludes reports whether a node must not lead the shard whose voters are on the given nodes: it has a late link to
 // a voter and no timely majority, but another voter has one. Neither one failed link nor a fault that affects all
-// nodes, such as overload, therefore excludes any.
+// nodes therefore excludes any node. An overload that a successor would have too excludes no node either, once the
+// node has reported its CPU use.
 func (v *View) Excludes(node uint64, voters []uint64) bool {
 	late := v.State(node).GetDiskStalled() ||
 		slices.ContainsFunc(voters, func(voter uint64) bool { return v.late(node, voter) })

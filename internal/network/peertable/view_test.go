@@ -10,7 +10,9 @@ import (
 
 func TestExcludes(t *testing.T) {
 	// Each node has a word with its verdicts on all nodes: late (L), missed a probe (m) or neither. In its own column,
-	// it can have a stalled disk (S) or a long delay (D). The state of a node with the word "?" is unknown.
+	// it can have a stalled disk (S) or a long delay (D), or pause while it uses 95% (P) or 60% (p) of its one core. It
+	// can also have eight cores (8), or not have reported its cores yet (0). The state of a node with the word "?" is
+	// unknown.
 	for name, c := range map[string]struct {
 		matrix string
 		want   []uint64
@@ -25,6 +27,12 @@ func TestExcludes(t *testing.T) {
 		"stalled disk":                  {"S.. ... ...", []uint64{1}},
 		"stalled, but needed":           {"S.L ..L ?", nil},
 		"overload":                      {".mm L.m L..", nil},
+		"a saturated leader":            {"P.. L.. L..", nil},
+		"saturated, with a larger peer": {"P.. L8. L..", []uint64{1}},
+		"saturated, with a new peer":    {"P.. L0. L..", []uint64{1}},
+		"saturated and stalled":         {"SP. L.. L..", []uint64{1}},
+		"busy, and losing packets":      {"p.. L.. m..", []uint64{1}},
+		"saturated successors":          {"... LP. L.P", []uint64{1}},
 		"a successor with long waits":   {"... LD. L..", nil},
 		"the observer is cut off":       {"? L.L ?", nil},
 		"a lossy region of two":         {"..... ..... Lm... mL... mm...", []uint64{1, 2}},
@@ -35,7 +43,7 @@ func TestExcludes(t *testing.T) {
 		var states []*nodev1.PeerState
 		var voters, got []uint64
 		for i, word := range strings.Fields(c.matrix) {
-			s := &nodev1.PeerState{Node: uint64(i + 1), DiskStalled: strings.Contains(word, "S")}
+			s := &nodev1.PeerState{Node: uint64(i + 1), DiskStalled: strings.Contains(word, "S"), Cores: 1}
 			for j, verdict := range word {
 				switch other := uint64(j + 1); verdict {
 				case 'L':
@@ -44,6 +52,12 @@ func TestExcludes(t *testing.T) {
 					s.Missed = append(s.Missed, other)
 				case 'D':
 					s.DelayUs = 600_000
+				case 'P':
+					s.PausedCores = 0.95
+				case 'p':
+					s.PausedCores = 0.6
+				case '0', '8':
+					s.Cores = float64(verdict - '0')
 				}
 			}
 			voters = append(voters, s.Node)

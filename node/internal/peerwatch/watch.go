@@ -88,6 +88,7 @@ func (w *Watch) publish(workers *workerpool.Pool) {
 		Node: w.Proc.Self().Node, Process: w.Proc.ID, MapGeneration: w.Maps.Get().GetGeneration(),
 		Impairment: uint32(max(s.impairment, workers.Impairment())), DiskStalled: w.Proc.DiskStall.Load() != nil,
 		DelayUs: uint64(perf.reading.High.Microseconds()), Cores: perf.cores, Memory: shortage,
+		PausedCores: perf.reading.PausedCores,
 	})
 	switch previous := w.current.Swap(s); {
 	case s.cause == previous.cause:

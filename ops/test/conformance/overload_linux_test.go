@@ -80,6 +80,7 @@ func testOverload(t *testing.T, l language) {
 	if rate == 0 {
 		rate = load.sustainableRate()
 	}
+	exclusions := w.exclusions() // a leader can be excluded before it has reported its CPU use under the quota
 
 	var (
 		running      sync.WaitGroup
@@ -122,6 +123,18 @@ func testOverload(t *testing.T, l language) {
 		c.requireHeld(grants)
 	}
 	w.WaitHolds(t, overloadClients*locksPerClient)
+	// Only a series of elections costs locks, so a loss is rare evidence of this fault.
+	if n := w.exclusions() - exclusions; n > 0 {
+		t.Errorf("followers left a late leader %d times, although its work would overload any successor too", n)
+	}
+}
+
+// exclusions returns the number of times that a follower has left a late leader.
+func (w *world) exclusions() (total int) {
+	for _, s := range w.Servers {
+		total += int(w.Metric(w.T, s.HTTP, "mortise_node_leaders_excluded_total"))
+	}
+	return total
 }
 
 // restingCores returns the cores that the busiest node uses during one TTL. The caller must not acquire meanwhile.

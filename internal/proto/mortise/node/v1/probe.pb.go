@@ -140,7 +140,9 @@ type PeerState struct {
 	// The generation of the node's placement map.
 	MapGeneration uint64 `protobuf:"varint,9,opt,name=map_generation,json=mapGeneration,proto3" json:"map_generation,omitempty"`
 	// Set while the node is under memory pressure.
-	Memory        *MemoryShortage `protobuf:"bytes,10,opt,name=memory,proto3" json:"memory,omitempty"`
+	Memory *MemoryShortage `protobuf:"bytes,10,opt,name=memory,proto3" json:"memory,omitempty"`
+	// The most CPUs that the process has used in a recent second in which it paused, or 0 if it has not paused.
+	PausedCores   float64 `protobuf:"fixed64,11,opt,name=paused_cores,json=pausedCores,proto3" json:"paused_cores,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -245,6 +247,13 @@ func (x *PeerState) GetMemory() *MemoryShortage {
 	return nil
 }
 
+func (x *PeerState) GetPausedCores() float64 {
+	if x != nil {
+		return x.PausedCores
+	}
+	return 0
+}
+
 // MemoryShortage says which new locks to reject in the shards that have a replica on a node. Every replica stores a
 // shard's whole state, so the leader rejects them on behalf of its followers too.
 type MemoryShortage struct {
@@ -310,7 +319,7 @@ const file_mortise_node_v1_probe_proto_rawDesc = "" +
 	"\apadding\x18\x01 \x01(\fR\apadding\"[\n" +
 	"\rProbeResponse\x12\x18\n" +
 	"\apadding\x18\x01 \x01(\fR\apadding\x120\n" +
-	"\x05state\x18\x02 \x01(\v2\x1a.mortise.node.v1.PeerStateR\x05state\"\xb9\x02\n" +
+	"\x05state\x18\x02 \x01(\v2\x1a.mortise.node.v1.PeerStateR\x05state\"\xdc\x02\n" +
 	"\tPeerState\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x18\n" +
 	"\aprocess\x18\x02 \x01(\x06R\aprocess\x12\x16\n" +
@@ -324,7 +333,8 @@ const file_mortise_node_v1_probe_proto_rawDesc = "" +
 	"\x05cores\x18\b \x01(\x01R\x05cores\x12%\n" +
 	"\x0emap_generation\x18\t \x01(\x04R\rmapGeneration\x127\n" +
 	"\x06memory\x18\n" +
-	" \x01(\v2\x1f.mortise.node.v1.MemoryShortageR\x06memory\"H\n" +
+	" \x01(\v2\x1f.mortise.node.v1.MemoryShortageR\x06memory\x12!\n" +
+	"\fpaused_cores\x18\v \x01(\x01R\vpausedCores\"H\n" +
 	"\x0eMemoryShortage\x12\x1a\n" +
 	"\bcritical\x18\x01 \x01(\bR\bcritical\x12\x1a\n" +
 	"\baccounts\x18\x02 \x03(\tR\baccounts2V\n" +
