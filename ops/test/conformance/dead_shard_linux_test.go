@@ -4,12 +4,14 @@ package conformance
 
 import (
 	"fmt"
+	"slices"
 	"sync"
 	"testing"
 	"time"
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
+	"github.com/mortise-lock/mortise/ops/test/history"
 	"github.com/mortise-lock/mortise/ops/test/machine"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
@@ -17,10 +19,12 @@ import (
 // hedgeDelay is hedge_delay of docs/reference/client-protocol.md.
 const hedgeDelay = 3 * time.Second
 
-// TestDeadShard requires that the calls for a shard without a quorum displace neither other calls nor renewals.
+// TestDeadShard requires that the calls for a shard without a quorum displace neither other calls nor renewals, and
+// hide no orphan in another shard.
 func TestDeadShard(t *testing.T) {
 	install(t)
 	t.Run("renewals", renewalsBesideDeadShard)
+	t.Run("orphans", orphansBesideDeadShard)
 	t.Run("calls", func(t *testing.T) { runUnderLoad(t, callsBesideDeadShard) })
 }
 
@@ -30,12 +34,13 @@ type partialOutage struct {
 	victims    []*cluster.Server
 	gateways   []*cluster.Server // three that survive
 	dead, live uint32
+	allLive    []uint32 // all shards that keep their quorum; live is the highest
 	shards     int
 }
 
-// preparePartialOutage starts four nodes. The first and last share a zone, so each shard has a replica on only one.
-func preparePartialOutage(t *testing.T) *partialOutage {
-	o := &partialOutage{world: startTenants(t, 4, 1)}
+// preparePartialOutage needs four nodes. The first and last share a zone, so each shard has a replica on only one.
+func preparePartialOutage(t *testing.T, w *world) *partialOutage {
+	o := &partialOutage{world: w}
 	survivor, victim, leader := o.Servers[0], o.Servers[3], o.Servers[2]
 	onVictim := func(shard uint32) bool { return len(o.withReplica(shard, []*cluster.Server{victim})) > 0 }
 	if onVictim(0) {
@@ -49,7 +54,7 @@ func preparePartialOutage(t *testing.T) *partialOutage {
 		if onVictim(shard) {
 			o.dead = max(o.dead, shard)
 		} else {
-			o.live = max(o.live, shard)
+			o.live, o.allLive = max(o.live, shard), append(o.allLive, shard)
 		}
 	}
 	if o.dead == 0 || o.live == 0 {
@@ -86,7 +91,7 @@ func callsBesideDeadShard(t *testing.T, l language) {
 		burst, streamed = 2000, 500
 		interval        = 20 * time.Millisecond
 	)
-	o := preparePartialOutage(t)
+	o := preparePartialOutage(t, startTenants(t, 4, 1))
 	live, dead := o.namesIn(o.live, "live/", 2), o.namesIn(o.dead, "dead/", 2*burst+streamed)
 	p, leadership := o.startLeader(l.withFewDescriptors(), live[0], l.addresses(o.gateways...))
 	held := p.startAll(dead[:burst], command{TimeoutMS: noLimitMS})
@@ -145,6 +150,41 @@ func (p *process) slowestCall(t *testing.T, name string, length time.Duration) (
 	return slowest.Round(time.Millisecond)
 }
 
+// orphansBesideDeadShard checks P6 for clients that have an unanswered acquire in the dead shard. Each client gets an
+// orphan with a higher seq in the live shard, where the renewals of another hold keep the orphan from expiring.
+func orphansBesideDeadShard(t *testing.T) {
+	w := &world{Cluster: cluster.New(t)} // without TLS, which a spy does not support
+	w.start(cluster.NodeSpecs(4), "--shards", "8")
+	o := preparePartialOutage(t, w)
+	otherLive := slices.Min(o.allLive)
+	if otherLive == o.live {
+		t.Fatal("only one shard would keep its quorum")
+	}
+	dead, names := o.namesIn(o.dead, "dead/", 1)[0], map[string]map[uint32][]string{}
+	for _, l := range languages {
+		names[l.name] = o.names(l.name+"/", 2*o.shards)
+	}
+	o.begin()
+	runEach(t, languages, func(t *testing.T, l language) {
+		kept, orphan, finished := names[l.name][o.live][0], names[l.name][o.live][1], names[l.name][otherLive][0]
+		spy := startSpy(t, l, o.gateways[0])
+		p := startProcess(t, l, l.name, linkTTL, &history.Log{}, []string{spy.endpoint})
+		p.start(command{Name: kept, Signal: true}).granted(t)
+		p.start(command{Name: dead, TimeoutMS: noLimitMS, Signal: true})
+		time.Sleep(linkTTL) // the acquire takes new seqs while all its attempts have been rejected (H8)
+
+		p.lock(t, finished).unlock(t) // in another shard, as if the name had migrated afterwards
+		q := spy.seen().acquire
+		if q.FirstIncompleteSeq >= q.Seq {
+			t.Fatalf("all acquires below seq %d are complete, want one that is unanswered", q.Seq)
+		}
+		copyAcquire(t, o.Cluster, q, orphan)
+		locks := &subject{w: o.world, log: &history.Log{}}
+		locks.await(t, orphan, 0, 0)
+		locks.await(t, kept, 1, 0) // otherwise the orphan has only expired with its registration
+	})
+}
+
 // A stuckWaiter is a client that holds a lock in the live shard, and waits for one in the dead shard.
 type stuckWaiter struct {
 	*crowd
@@ -160,7 +200,7 @@ type stuckWaiter struct {
 func renewalsBesideDeadShard(t *testing.T) {
 	const clientsPerSDK = 8
 	machine.Watch(t)
-	o := preparePartialOutage(t)
+	o := preparePartialOutage(t, startTenants(t, 4, 1))
 	contested := o.namesIn(o.dead, "dead/", 1)[0]
 	live := o.namesIn(o.live, "live/", clientsPerSDK*len(languages))
 	o.startLeader(golang, contested, golang.addresses(o.gateways...))

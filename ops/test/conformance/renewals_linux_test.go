@@ -113,8 +113,12 @@ func checkBusyRenewals(t *testing.T, c *cluster.Cluster, p *process, spy *spy) {
 func addOrphan(t *testing.T, c *cluster.Cluster, p *process, spy *spy) {
 	names := slices.Collect(maps.Values(c.NamePerShard("orphan/")))
 	p.lock(t, names[0]).unlock(t)
-	q := spy.seen().acquire
-	body := fmt.Sprintf(`{"session_id":%q,"name":%q,"seq":%d,"first_incomplete_seq":%d}`, q.SessionID, names[1], q.Seq,
+	copyAcquire(t, c, spy.seen().acquire, names[1])
+}
+
+// copyAcquire sends an acquire again with another name, and requires a grant.
+func copyAcquire(t *testing.T, c *cluster.Cluster, q spiedRequest, name string) {
+	body := fmt.Sprintf(`{"session_id":%q,"name":%q,"seq":%d,"first_incomplete_seq":%d}`, q.SessionID, name, q.Seq,
 		q.FirstIncompleteSeq)
 	r, err := http.Post(c.URL(c.HTTP, "/v1/LockService/Acquire"), "application/json", strings.NewReader(body))
 	if err != nil {

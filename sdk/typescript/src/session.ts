@@ -187,7 +187,7 @@ export class Session extends Lease {
     this.recentTags = new Set();
     for (const { state, tag, hold } of acquires) if (state === "live" && tag) items.add(hold ? this.itemOf(hold) : tag);
     this.checksumBelow = this.nextChecksumBelow;
-    this.nextChecksumBelow = this.firstIncomplete;
+    this.nextChecksumBelow = this.nextSeq;
     return items;
   }
 

@@ -1752,7 +1752,7 @@ type KeepAliveRequest struct {
 	// At most 16,384 tags from responses to this session. Each value is the sum of the seqs below checksum_below of the
 	// client's holds and waits with that tag. The sums only serve to find orphans.
 	Tags map[string]uint64 `protobuf:"bytes,3,rep,name=tags,proto3" json:"tags,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
-	// The first_incomplete_seq at the time of the previous KeepAlive, which excludes most short holds from the sums.
+	// The first unused seq at the time of the previous KeepAlive, which excludes most short holds from the sums.
 	// With 0, no orphans are reported.
 	ChecksumBelow uint64 `protobuf:"varint,4,opt,name=checksum_below,json=checksumBelow,proto3" json:"checksum_below,omitempty"`
 	unknownFields protoimpl.UnknownFields

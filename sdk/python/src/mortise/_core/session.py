@@ -158,7 +158,7 @@ class Session(Lease):
         affected = [item for item in self._renewer.missing if isinstance(item, Hold)]
         tags = [*(acquire.tag for acquire in self._tagged()), *self._recent_tags]
         self._recent_tags = {}
-        self._checksum_below, self._next_checksum_below = self._next_checksum_below, self._first_incomplete()
+        self._checksum_below, self._next_checksum_below = self._next_checksum_below, self._next_seq
         return [*tags, *affected]
 
     def send(self, gateway: Gateway, items: Sequence[Item]) -> Requests:

@@ -178,7 +178,7 @@ final class Session extends Lease {
             }
         }
         checksumBelow = nextChecksumBelow;
-        nextChecksumBelow = firstIncomplete();
+        nextChecksumBelow = nextSeq;
         return items;
     }
 
