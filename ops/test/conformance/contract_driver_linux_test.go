@@ -119,6 +119,8 @@ func outcomeOf(err error) outcome {
 		return errUnavailable
 	case errors.Is(err, mortise.ErrSessionEnded):
 		return errClosed
+	case errors.Is(err, mortise.ErrUnknown):
+		return errUnknown
 	}
 	return "other"
 }

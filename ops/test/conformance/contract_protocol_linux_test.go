@@ -142,6 +142,8 @@ const (
 	errQuota       outcome = "quota"
 	errClosed      outcome = "closed"
 	errCancelled   outcome = "cancelled"
+	// errUnknown is a release that continues in the background. Only Go's SDK reports such a release as an error.
+	errUnknown outcome = "unknown"
 )
 
 // millis is a duration in milliseconds.

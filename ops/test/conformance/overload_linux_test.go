@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/ops/test/history"
 	"github.com/mortise-lock/mortise/ops/test/machine"
 	"github.com/mortise-lock/mortise/ops/test/netns"
 	"github.com/prometheus/procfs"
@@ -30,6 +31,8 @@ const (
 	acquireLimit    = 2 * second
 	// unlimitedEvery is the number of offered acquires for each that has no limit.
 	unlimitedEvery = 100
+	// pairsPerSlowRelease is the least number of completed pairs for each release that outlasts its lease.
+	pairsPerSlowRelease = 1000
 	// drainTime bounds the wait for a backlog of calls.
 	drainTime = 2 * time.Minute
 	// maxRestingCores bounds a node's use without acquires, which is 0.04 cores on a slow machine. Without this bound,
@@ -81,6 +84,9 @@ func testOverload(t *testing.T, l language) {
 		rate = load.sustainableRate()
 	}
 	exclusions := w.exclusions() // a leader can be excluded before it has reported its CPU use under the quota
+	for _, c := range load {
+		c.overloads = true
+	}
 
 	var (
 		running      sync.WaitGroup
@@ -118,6 +124,9 @@ func testOverload(t *testing.T, l language) {
 	}
 	if unlimited.refused+locks.refused > 0 {
 		t.Errorf("%d acquires without a limit have failed", unlimited.refused+locks.refused)
+	}
+	if slow := limited.slowReleases + unlimited.slowReleases; slow*pairsPerSlowRelease > len(limited.latencies) {
+		t.Errorf("%d releases outlasted their leases, want at most one for every %d pairs", slow, pairsPerSlowRelease)
 	}
 	for c, grants := range held {
 		c.requireHeld(grants)
@@ -170,6 +179,8 @@ type crowd struct {
 	t       *testing.T
 	w       *world
 	clients []uint64
+	// overloads is set while the crowd offers more than the sustainable rate. A release may then outlast its lease.
+	overloads bool
 }
 
 func (w *world) startCrowd(l language) *crowd {
@@ -264,6 +275,7 @@ func (c *crowd) pair(client uint64, r request, results *tally) {
 	if last.Outcome == succeeded {
 		last = c.awaitReply(c.send(request{Op: opRelease, On: lock.ID, Bulk: true}))
 	}
+	slowRelease := last.Outcome == errUnknown && c.overloads && c.w.becomesFree(r.Name, linkTTL)
 	results.mu.Lock()
 	defer results.mu.Unlock()
 	results.starts = append(results.starts, started)
@@ -275,6 +287,8 @@ func (c *crowd) pair(client uint64, r request, results *tally) {
 		if late {
 			results.late++
 		}
+	case slowRelease:
+		results.slowReleases++
 	case last.Outcome == errLost:
 		results.lost++
 		if results.lost == 1 {
@@ -286,6 +300,16 @@ func (c *crowd) pair(client uint64, r request, results *tally) {
 			c.t.Errorf("the pair of %s ended with %q: %s", r.Name, last.Outcome, last.Message)
 		}
 	}
+}
+
+// becomesFree reports whether a lock is seen without a holder within some time.
+func (w *world) becomesFree(name string, within time.Duration) bool {
+	for end := time.Now().Add(within); time.Now().Before(end); time.Sleep(100 * time.Millisecond) {
+		if d := w.describe(&history.Log{}, name); d != nil && len(d.Holders) == 0 {
+			return true
+		}
+	}
+	return false
 }
 
 // crowds are processes of one SDK, with the same number of clients each.
@@ -361,6 +385,9 @@ type tally struct {
 	refused   int             // acquires that were rejected, or missed their limit
 	lost      int
 	failed    int
+	// slowReleases counts the releases that were not acknowledged within their lease, but took effect within a TTL
+	// after that.
+	slowReleases int
 }
 
 // inTime counts the pairs whose acquire met acquireLimit, including any wait for a busy driver.
@@ -385,6 +412,9 @@ func (r *tally) startedBefore(end time.Time) (n int) {
 
 func (r *tally) String() string {
 	text := fmt.Sprintf("%d completed, %d refused, %d lost, %d failed", len(r.latencies), r.refused, r.lost, r.failed)
+	if r.slowReleases > 0 {
+		text += fmt.Sprintf(", %d released late", r.slowReleases)
+	}
 	if len(r.latencies) == 0 {
 		return text
 	}

@@ -18,7 +18,8 @@ const (
 )
 
 // silence tracks for how long a shard has owed the gateway a response. It continues if the requests are abandoned,
-// because that says nothing about the shard. An error costs a client only one round trip, and its repeat corrects it.
+// because that says nothing about the shard. A wrong verdict costs a client one round trip, and moves the rejected
+// calls to a small window. If the shard is merely overloaded, that window can delay those calls by several seconds.
 type silence struct {
 	awaited uint64 // the Seq of the latest request, or 0 once that has had a response
 	since   Time
