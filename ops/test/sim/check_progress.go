@@ -164,7 +164,7 @@ func (pc *progressChecker) watchCall(s subject, what string, pending func() bool
 	w, limit := pc.w, callTimeout(s.ttl)
 	call := &watchedCall{s, what, func() bool { return !s.c.dead && pending() }}
 	if what != "resumption" { // it waits for the next renewal
-		pc.expectPrompt(call, 0)
+		pc.expectPrompt(call, 0, false)
 	}
 	if !pc.enabled() || pc.tooShort(s.ttl) {
 		return
