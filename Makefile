@@ -137,9 +137,9 @@ kube-test: $(BIN)/.pip ## Test the image and chart under a real kubelet, in the 
 	ops/deploy/tools.sh kube $(TEST_DIST) -timeout 60m ./ops/test/kube -run '$(RUN)' \
 	  -exec '$(CURDIR)/ops/test/kube/kubernetes.sh $(CURDIR)/dist/mortise-$(RELEASE)-image-$(ARCH).tar'
 
-baselines: $(BIN)/.tools $(BIN)/.buf ## Rewrite the protocols, Go API and data directory with which later builds must be compatible
+baselines: $(BIN)/.tools $(BIN)/.buf ## Add this version's protocols, Go API and data, with which later builds must be compatible
 	go test -tags system -count=1 ./ops/test/lint -run '^TestTool(GoAPI|BufBreaking)$$' -args -baselines
-	go test -tags system -count=1 ./ops/test/e2e/failures -run '^TestBaselineDataDirectory$$' -args -baselines
+	go test -tags system -count=1 ./ops/test/upgrade -run '^TestRecordedData$$' -args -baselines
 
 # The remaining targets are prerequisites of those above. The Go tools are pinned by the modules under ops/tools.
 .PHONY: deps check-deps site-deps test-tools lint-tools sdk-tools system-tools site-tools registries $(BIN)/bench $(BIN)/runner

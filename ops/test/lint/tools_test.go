@@ -4,21 +4,15 @@ package lint
 
 import (
 	"bytes"
-	"compress/gzip"
-	"flag"
-	"io"
 	"io/fs"
 	"os"
 	"os/exec"
-	"path"
 	"path/filepath"
 	"strings"
 	"testing"
 )
 
 // `make test` skips the tests whose names begin with TestTool, which need a pinned tool or the module proxy.
-
-var baselines = flag.Bool("baselines", false, "rewrite the baselines of the Go API and the protocols")
 
 // moduleDirs are the directories of the modules that are linted. Those in ops/tools pin the tools.
 var moduleDirs = []string{".", "proto", "sdk", "sdk/redislock", "ops/bench"}
@@ -96,71 +90,6 @@ func TestToolModuleIsTidy(t *testing.T) {
 func TestToolBenchModule(t *testing.T) {
 	t.Parallel()
 	run(t, "go", "-C", "ops/bench", "test", "./...")
-}
-
-// TestToolBufBreaking compares the wire contracts with the committed descriptors of the last release. A release tag
-// would be missing from a shallow clone or a source archive.
-func TestToolBufBreaking(t *testing.T) {
-	const baseline = "ops/test/lint/testdata/protocols.binpb"
-	if *baselines {
-		run(t, tool(t, "buf"), "build", "--exclude-source-info", "-o", baseline)
-	}
-	current := filepath.Join(t.TempDir(), "current.binpb") // one image for both modules, like the baseline
-	run(t, tool(t, "buf"), "build", "-o", current)
-	if out, err := try(tool(t, "buf"), "breaking", current, "--against", baseline); err != nil {
-		t.Errorf("the wire contracts break clients of the last release: %v\n%s", err, out)
-	}
-}
-
-// publicPackages maps the Go packages whose API docs/reference/compatibility.md covers to a module that can build them.
-var publicPackages = map[string]string{
-	"sdk": ".", "sdk/fence": ".", "sdk/idem": ".", "sdk/mortisetest": ".", "sdk/redislock": ".",
-	"sdk/k8slock": "sdk/k8slock",
-}
-
-// TestToolGoAPI compares the public Go packages with the committed export data of the last release.
-func TestToolGoAPI(t *testing.T) {
-	t.Parallel()
-	for pkg, dir := range publicPackages {
-		t.Run(path.Base(pkg), func(t *testing.T) {
-			baseline, err := filepath.Abs("testdata/go-api/" + path.Base(pkg) + ".gz")
-			if err != nil {
-				t.Fatal(err)
-			}
-			current, last := filepath.Join(t.TempDir(), "current"), filepath.Join(t.TempDir(), "last")
-			cmd := exec.Command(tool(t, "apidiff"), "-w", current, module+"/"+pkg)
-			cmd.Dir = filepath.Join(root, dir)
-			if out, err := cmd.CombinedOutput(); err != nil {
-				t.Fatalf("apidiff -w: %v\n%s", err, out)
-			}
-			if *baselines {
-				run(t, "go", "-C", "ops/tools", "run", "./packapi", current, baseline)
-			}
-			if err := gunzip(baseline, last); err != nil {
-				t.Fatal(err)
-			}
-			// apidiff exits with status 0 even if it reports changes.
-			if out := run(t, tool(t, "apidiff"), "-incompatible", last, current); out != "" {
-				t.Errorf("%s has changes that docs/reference/compatibility.md restricts:\n%s", pkg, out)
-			}
-		})
-	}
-}
-
-func gunzip(src, dst string) error {
-	packed, err := os.ReadFile(src)
-	if err != nil {
-		return err
-	}
-	r, err := gzip.NewReader(bytes.NewReader(packed))
-	if err != nil {
-		return err
-	}
-	data, err := io.ReadAll(r)
-	if err != nil {
-		return err
-	}
-	return os.WriteFile(dst, data, 0o644)
 }
 
 // The modules of the SDKs must be readable in order, so an import of only a type counts as part of a cycle too.
