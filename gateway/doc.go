@@ -15,4 +15,11 @@
 // Inside the gateway, every call belongs to a stream. A stream consists of the caller's identity, the caller's inputs
 // that wait in the inbox, and an outbox for the replies. A gRPC stream and a WebSocket are streams of many calls, and a
 // unary request is a stream of one call.
+//
+// Each policy and limit is therefore implemented only once. The cost is that a stream is not tied to a session, so each
+// call carries its session token.
+//
+// The HTTP/JSON API is hand-written. A generated API would follow protobuf's JSON mapping, which encodes 64-bit
+// integers as strings, whereas applications must compare fencing tokens as numbers. The cost is that each new call
+// needs a handler.
 package gateway

@@ -12,7 +12,7 @@ import (
 
 // A history of the map forks if the meta shard is recovered while it has a quorum elsewhere, or if restored data
 // directories form a second quorum. Both histories then issue the same generations and IDs. See
-// docs/internals/forks.md.
+// docs/internals/recovery.md.
 
 // The bounds of a lineage, which accompanies every call between servers.
 const maxSegments, maxRecoveries = 64, 16

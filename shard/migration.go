@@ -6,6 +6,21 @@ import (
 	"slices"
 )
 
+// A span migrates in the snapshot format, so that locks need only one encoding. The cost is that the destination holds
+// a temporary copy of the span while it validates the span.
+//
+// A registration can end at either shard during a migration. Its locks outside the span pass on at once, and its locks
+// in the span stay as they are (invariant 13), so that no lease is shortened (W15):
+//
+//   - After an expiry at the source, the frozen holds end when the span is unfrozen. If the span moves instead, the
+//     Activate reports that these holds have no time left, and the destination expires them at once, unless the session
+//     has a running lease there.
+//   - After an expiry at the destination, the incoming holds pass to a new registration, because the source may still
+//     be renewing them.
+//   - After a close or a revocation at the destination, the imported holds end at the activation. Their locks stay
+//     unavailable, even to the claims of a reservation, for the lease that remained at the source, because the client
+//     may be relying on a renewal that the source has acknowledged.
+
 // Migration holds the arguments of a migration command. The package comment describes the protocol.
 type Migration struct {
 	// ID identifies the migration. IDs increase and are never reused.

@@ -1,5 +1,18 @@
 package shard
 
+// A recovery restarts a shard from a replica that may have missed acknowledged entries. For example, X releases a lock
+// that it holds with token 1001, and Y acquires the lock with token 1002. If the survivor has missed both entries, the
+// recovery loses Y's hold and revives X's hold. These rules keep the lock's tokens increasing nevertheless (P2):
+//
+//   - The counters for tokens, registrations, epochs and generations jump past any value that the lost entries can have
+//     issued. Clients and stores still have those values, and must not confuse them with new values.
+//   - Every hold is marked as recovered, and keeps that mark if it migrates. A marked hold can be renewed and released,
+//     but a repetition of its acquire fails, and the client then cancels it. In the example, no acquire may return 1001
+//     after 1002 has been granted. X does not renew the hold that it has released, so the hold expires or is canceled
+//     as an orphan.
+//   - The shard takes from the map which names it owns, redirects the names that it gives up, and rejects delayed
+//     commands of earlier migrations, because the survivor may have missed a migration.
+
 // RecoveryJump is the increase of a counter in a recovery. It must exceed the number of values
 // that the lost log entries can have issued.
 const RecoveryJump = 1 << 32

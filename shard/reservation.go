@@ -2,7 +2,7 @@ package shard
 
 import "cmp"
 
-// A reservation is a minimum hold that the sessions of its owner can claim (docs/internals/reservations.md). While the
+// A reservation is a minimum hold that the sessions of its owner can claim (docs/internals/minimum-hold.md). While the
 // lock is held, the reservation is the minimum hold of that hold. Between holds, the lock's delay points to it, and it
 // is then immutable, because snapshots share it.
 type reservation struct {

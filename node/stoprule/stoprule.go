@@ -29,7 +29,7 @@ type Result struct {
 }
 
 // Check decides whether the stopping node self may exit: every shard must keep its quorum without it, unless
-// waiting cannot help that shard. See docs/internals/stopping.md.
+// waiting cannot help that shard. See docs/internals/replica-moves.md.
 //
 // m and nodes are as for health.Evaluate. stopped lists the nodes that have recently said that they are stopping.
 func Check(m *placementv1.Map, nodes []*placementv1.NodeStatus, self uint64, stopped []uint64) Result {

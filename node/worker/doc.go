@@ -8,7 +8,7 @@
 // For example, an acquire arrives in Input.Requests. The leader proposes the acquire, and the step returns the new
 // entry in Output.Appends for the disk and in Output.Messages for the followers. Later steps receive the completed
 // write in Input.Synced and the acknowledgements in Input.Messages. The step that completes a quorum applies the entry,
-// and returns the grant in Output.Replies. docs/internals/acquire.md follows this path in detail.
+// and returns the grant in Output.Replies.
 //
 // # Structure
 //
@@ -47,6 +47,53 @@
 // applies them once any quorum has synced them. Acknowledgements, votes and vote requests are held back until
 // Input.Synced reports that the corresponding write is durable, because the recipients of those messages rely on that
 // write.
+//
+// An acquire that can only join a lock's queue gains nothing from a commit of its own, so it waits briefly for the next
+// proposal. The cost is that a waiter learns its queue position later.
+//
+// # Leases
+//
+// A client must never extend a hold that the shard has ended. The rules that start with T are in
+// docs/internals/sessions.md. Suppose that hold h has the tag of registration R at epoch e, and that the leader reports
+// this tag as renewed.
+//
+//  1. The tag states that h was in R at epoch e (T3). That stays true, because registration numbers are never reused.
+//  2. The epoch is still e, so h is still in R, or the client has ended it itself (T4). A client stops acting as holder
+//     before it sends a release or a cancel (H10).
+//  3. The leader moved R's deadline after the client sent the renewal, so that deadline is later than the client's
+//     (W4).
+//  4. Nothing shortens the deadline. A new leader gives R a full TTL or the time until R's checkpoint, and no response
+//     has promised a lease beyond that checkpoint (W6). A migration carries the remaining time to the destination
+//     (W15).
+//
+// A late or reordered response can only give h an old tag, which the next renewal reports as changed. Clients therefore
+// need not order their responses. The weak point is step 2: one code path that removes a hold without raising the epoch
+// would allow two holders. In tests, shard.Machine.Check therefore compares every registration with its state at the
+// previous check, and Spin checks a model of the rules (ops/test/model).
+//
+// An idle registration has no deadline, so its next acquire must start a new lease that the next leader honours:
+//
+//   - An acquire that makes a registration non-empty raises its deadline to the proposal time plus one TTL (W20). The
+//     commit proves the leadership after the acquire was sent, as a heartbeat does for a renewal. Further grants get
+//     only the lease that remains.
+//   - A grant reports no lease while an Expire for its registration is in flight, because an expiry cannot be
+//     withdrawn.
+//   - The leader clears the checkpoint when an acquire makes the registration non-empty, because the client is alive,
+//     and when the registration becomes idle, because it has no lock that must expire.
+//   - A hold that arrives by migration ends the idleness once its span is activated. Otherwise a dead client's hold
+//     would never expire.
+//   - A new leader gives empty registrations a full TTL too. A client applies a tag's renewal to holds that get the
+//     same tag later, so it may rely on a lease that the old leader gave to an empty registration.
+//
+// # Blocking Describe
+//
+// Some clients need to know who holds a lock without acquiring it. Polling is either slow or expensive, and a stream of
+// events would need a history that survives failovers and migrations, although a free lock does not even have a record.
+// A Describe therefore blocks in the leader's memory while the lock has the version that the client has seen
+// (watcher.go). The version is computed from the lock's record, so it is the same on every replica and after a
+// migration, and watchers cost no log entries. The cost is that a client sees states and not events, and can miss a
+// brief hold. A client whose blocking call is rejected for lack of memory must read the lock without blocking, so that
+// it does not miss changes.
 //
 // # Overload
 //
@@ -165,4 +212,10 @@
 // leader time, which the leader writes into each entry. A new leader continues the leader time from the largest value
 // in the log, at the rate of its own clock. Both the monotonic time and the leader time advance only in Step, so the
 // host must call Step again by Output.Next.
+//
+// Leader time never advances faster than a clock, so no fault shortens a checkpoint or a minimum hold. A new leader
+// takes its base from an entry that was proposed before its election, and counts from the election or later. An entry
+// with a lower stamp than its predecessor takes the predecessor's time. A snapshot contains the shard's time, so a
+// restart counts no downtime. The destination of a migration counts the time that remained at the export from its
+// import entry, which was proposed later.
 package worker

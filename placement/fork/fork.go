@@ -1,6 +1,6 @@
 // Package fork keeps servers apart if they belong to the same cluster but their placement maps have different
 // histories, for example after a recovery from a node that was only cut off. It gathers the evidence for
-// placement.CheckHistory, and rejects the calls between servers of different histories. See docs/internals/forks.md.
+// placement.CheckHistory, and rejects the calls between servers of different histories. See docs/internals/recovery.md.
 package fork
 
 import (

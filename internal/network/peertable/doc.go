@@ -14,6 +14,8 @@
 //
 // As in SWIM (Das, Gupta and Motivala, 2002), a node that misses a probe is probed through a few other nodes. A path is
 // replaced only by another path that has answered sooner, never because of a timeout. A node that is dead, paused or
-// overloaded is equally late on all paths, and therefore keeps its path. See docs/internals/failed-links.md and
-// handover.md.
+// overloaded is equally late on all paths, and therefore keeps its path. See docs/internals/handover.md.
+//
+// The comparison of paths needs no estimate of the round-trip time, and also bypasses a link that is a whole round
+// slower than a relay. Gossip is not relayed, because it has its own indirect probes.
 package peertable

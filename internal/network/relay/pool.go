@@ -1,6 +1,6 @@
 // Package relay connects a gateway or node to the nodes of its cluster, and keeps calls working when the link to a node
 // fails, by sending the calls through another node. Package peertable decides when a relay is used. See
-// docs/internals/failed-links.md.
+// docs/internals/handover.md.
 package relay
 
 import (

@@ -12,4 +12,13 @@
 // Shards count holds and waits, but a shard does not know of a session that has neither a hold nor a wait. To count
 // sessions, each meter therefore reports the sessions that make calls at its gateway, and a ledger counts the distinct
 // sessions in all reports.
+//
+// A rate applies to the whole cluster, but a central counter would add a round trip to every request. Each meter
+// therefore decides alone. It sets its own bucket to the number of tokens in the ledger's bucket, and takes a share of
+// the rate in proportion to its share of the traffic. For example, a gateway that receives three quarters of a client's
+// requests may admit about 150 per second of a quota of 200. The cost is that a limit can be exceeded briefly.
+//
+// A client that exceeds its quota must still be able to release its locks, but a gateway does not know which holds
+// exist. The gateway therefore forwards such a request, and the leader rejects it without a log entry unless the hold
+// exists. The cost is that these requests reach the nodes although they exceed the quota.
 package quota

@@ -11,7 +11,7 @@
 // attempt to open it fails, the peer is reported as PeerDown. That report is only a hint, because the peer may still be
 // running.
 //
-// While the direct link to a peer has failed, all streams pass through a relay (docs/internals/failed-links.md).
+// While the direct link to a peer has failed, all streams pass through a relay (docs/internals/handover.md).
 //
 // # Handshake
 //

@@ -7,6 +7,21 @@
 // rules.go lists the rules in order of priority, and each rule is implemented in one rule_*.go file. A shard
 // has one change at a time, so an earlier rule preempts later rules.
 //
+// # Repair
+//
+// If two of five nodes are dead, a shard with five voters needs all three remaining voters for its quorum. The planner
+// shrinks the shard to those three voters, so that it tolerates another failure (B12). A majority of the old voters
+// must commit that conf change, so the removed voters cannot form a quorum of their own.
+//
+// A node that waits to stop lists in its load report the nodes that are down in the regions of the shards that need it.
+// Those nodes count as dead much sooner, because the repair must finish before the supervisor kills the waiting node. A
+// rolling restart still moves no replica, because the previous node runs again when the next node stops. The waiting
+// node gets no new replicas, which would lengthen its wait.
+//
+// Only the meta shard's leader remembers the listed nodes. If that leader changes after the waiting node has exited,
+// unfinished repairs wait for the usual delay, unless they are urgent (B15). The quorum stays protected, because the
+// next node that has to wait lists those nodes again.
+//
 // # Invariants
 //
 //   - B1. Every planned move passes the validation of *placementv1.BeginMoveCommand on the same map.

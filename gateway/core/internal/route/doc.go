@@ -34,5 +34,6 @@
 // # Timeouts
 //
 // Timeouts are chosen for a node in the same region and extended by four RTTs (Node.Timeout), so that requests to
-// remote regions are not retried while their responses are in flight.
+// remote regions are not retried while their responses are in flight. The cost is that remote failures take longer to
+// detect.
 package route

@@ -744,7 +744,7 @@ func (x *FullResource) GetDenials() uint64 {
 	return 0
 }
 
-// Link is a server's view of its direct path to a node. See docs/internals/failed-links.md.
+// Link is a server's view of its direct path to a node. See docs/internals/handover.md.
 type Link struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Node  uint64                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
