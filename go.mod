@@ -82,9 +82,9 @@ require (
 	github.com/kr/text v0.2.0 // indirect
 	github.com/mattn/go-isatty v0.0.24 // indirect
 	github.com/minio/minlz v1.0.1-0.20250507153514-87eb42fe8882 // indirect
-	github.com/mortise-lock/mortise/proto v0.1.0
-	github.com/mortise-lock/mortise/sdk v0.1.0
-	github.com/mortise-lock/mortise/sdk/redislock v0.1.0
+	github.com/mortise-lock/mortise/proto v0.2.0
+	github.com/mortise-lock/mortise/sdk v0.2.0
+	github.com/mortise-lock/mortise/sdk/redislock v0.2.0
 	github.com/munnerz/goautoneg v0.0.0-20191010083416-a7dc8b61c822 // indirect
 	github.com/ncruces/go-strftime v1.1.0 // indirect
 	github.com/pbnjay/memory v0.0.0-20210728143218-7b4eea64cf58 // indirect

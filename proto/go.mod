@@ -1,7 +1,7 @@
 // The requirements are the oldest versions that work, because applications inherit them.
 module github.com/mortise-lock/mortise/proto
 
-go 1.23.0
+go 1.26.0
 
 require (
 	golang.org/x/sys v0.21.0

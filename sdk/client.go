@@ -15,7 +15,6 @@ import (
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/sdk/core"
-	"github.com/mortise-lock/mortise/sdk/internal/compat"
 	"google.golang.org/grpc"
 )
 
@@ -95,7 +94,7 @@ func Open(ctx context.Context, cfg Config) (*Client, error) {
 func (c *Client) Connect(ctx context.Context) error {
 	// No shard knows a session before its first acquire, so this session needs no close. It counts against the quota of
 	// sessions for its TTL.
-	ttl := compat.New(ceilMillis(MinSessionTTL))
+	ttl := new(ceilMillis(MinSessionTTL))
 	_, err := c.call(ctx, &lockv1.OpenSessionRequest{Client: c.cfg.ClientName, TtlMs: ttl})
 	return err
 }
@@ -117,7 +116,7 @@ func (c *Client) Close(ctx context.Context) error {
 	errs := make([]error, len(list))
 	var wg sync.WaitGroup
 	for i, s := range list {
-		compat.Go(&wg, func() { errs[i] = s.Close(ctx) })
+		wg.Go(func() { errs[i] = s.Close(ctx) })
 	}
 	wg.Wait()
 	if slices.ContainsFunc(list, func(s *Session) bool { return s.Err() == nil }) {

@@ -18,7 +18,6 @@ import (
 
 	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	"github.com/mortise-lock/mortise/sdk/internal/compat"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 )
@@ -129,7 +128,7 @@ func (c Config) WithDefaults() Config {
 	c.Retry.Base = cmp.Or(c.Retry.Base, min(25*time.Millisecond, cmp.Or(c.Retry.Max, maxRetryDelay)))
 	c.Retry.Max = cmp.Or(c.Retry.Max, max(2*time.Second, c.Retry.Base))
 	if c.Logger == nil {
-		c.Logger = slog.New(compat.DiscardHandler)
+		c.Logger = slog.New(slog.DiscardHandler)
 	}
 	if c.rand == nil {
 		c.rand = rand.Uint64

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	"github.com/mortise-lock/mortise/sdk/internal/compat"
 )
 
 // Holder describes one hold of a lock.
@@ -83,7 +82,7 @@ func lockInfoFromProto(r *lockv1.DescribeResponse) LockInfo {
 func (c *clientState) describe(ctx context.Context, name, version string) (LockInfo, string, error) {
 	req := &lockv1.DescribeRequest{Name: name}
 	if version != "" {
-		req.Version, req.WaitMs = version, compat.New(uint64(watchWait.Milliseconds()))
+		req.Version, req.WaitMs = version, new(uint64(watchWait.Milliseconds()))
 	}
 	reply, err := c.call(ctx, req)
 	if err != nil {
@@ -121,7 +120,7 @@ func (c *Client) Watch(ctx context.Context, name string) iter.Seq2[LockInfo, err
 			}
 			seen = version
 		}
-		if _, outage := compat.AsType[attemptError](err); ctx.Err() != nil && (!outage || c.open.Err() != nil) {
+		if _, outage := errors.AsType[attemptError](err); ctx.Err() != nil && (!outage || c.open.Err() != nil) {
 			err = context.Cause(ctx)
 		}
 		yield(LockInfo{}, err)
@@ -146,7 +145,7 @@ func (c *Client) List(ctx context.Context, prefix string) iter.Seq2[LockInfo, er
 		}
 		var unreachable []uint32
 		for more, token := true, ""; more; more = token != "" {
-			pageSize := compat.New(uint32(listPageSize))
+			pageSize := new(uint32(listPageSize))
 			reply, err := c.call(ctx, &lockv1.ListRequest{Prefix: prefix, PageToken: token, PageSize: pageSize})
 			if err != nil {
 				yield(LockInfo{}, err)

@@ -9,7 +9,6 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/sdk/core"
-	"github.com/mortise-lock/mortise/sdk/internal/compat"
 	"google.golang.org/grpc/codes"
 )
 
@@ -209,20 +208,20 @@ func (e *serviceError) Unwrap() error { return e.kind }
 // FromServer reports whether err wraps a response from the server, as opposed to a condition that the client
 // detected: a passed deadline, a closed session, a cancelled context or a broken connection.
 func FromServer(err error) bool {
-	if e, ok := compat.AsType[*LostError](err); ok {
+	if e, ok := errors.AsType[*LostError](err); ok {
 		return e.Reason > LostClosed
 	}
-	if e, ok := compat.AsType[*serviceError](err); ok {
+	if e, ok := errors.AsType[*serviceError](err); ok {
 		return e.code != codes.Unavailable && e.code != codes.DeadlineExceeded || e.detail != nil
 	}
-	_, ok := compat.AsType[*HeldError](err)
+	_, ok := errors.AsType[*HeldError](err)
 	return ok
 }
 
 // Reason returns the server's stable reason code in err, such as "OVERLOADED", or "" if there is none.
 // Package [reason] declares the codes.
 func Reason(err error) string {
-	if e, ok := compat.AsType[*serviceError](err); ok {
+	if e, ok := errors.AsType[*serviceError](err); ok {
 		return e.detail.GetReason()
 	}
 	return ""
@@ -231,7 +230,7 @@ func Reason(err error) string {
 // ExceededLimit returns the name of the server limit that caused err, such as "client_rate", and the delay after which
 // a retry may succeed. name is empty if no limit was reached, and retryAfter is 0 if a retry would fail again.
 func ExceededLimit(err error) (name string, retryAfter time.Duration) {
-	if e, ok := compat.AsType[*serviceError](err); ok && e.detail.GetLimitName() != "" {
+	if e, ok := errors.AsType[*serviceError](err); ok && e.detail.GetLimitName() != "" {
 		return e.detail.LimitName, time.Duration(e.detail.RetryAfterMs) * time.Millisecond
 	}
 	return "", 0

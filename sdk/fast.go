@@ -15,7 +15,6 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/sdk/core"
-	"github.com/mortise-lock/mortise/sdk/internal/compat"
 	"google.golang.org/grpc/codes"
 )
 
@@ -76,7 +75,7 @@ func (t *fastTier) do(ctx context.Context, op fast.Op) (fast.Result, error) {
 
 // retryAfter returns the backoff after a failed attempt, and whether the failure is transient.
 func (t *fastTier) retryAfter(err error, try int) (time.Duration, bool) {
-	e, ok := compat.AsType[*serviceError](err)
+	e, ok := errors.AsType[*serviceError](err)
 	if !ok {
 		return t.pollDelay(try), errors.Is(err, ErrUnavailable)
 	}
@@ -119,7 +118,7 @@ func isBackendFailure(err error) bool { return Reason(err) == reason.FastBackend
 
 // wasNotSent reports whether err is the rejection of an attempt by a backend that is known to be down.
 func wasNotSent(err error) bool {
-	e, ok := compat.AsType[*serviceError](err)
+	e, ok := errors.AsType[*serviceError](err)
 	return ok && isBackendFailure(e) && e.detail.RetryAfterMs > 0
 }
 
@@ -350,7 +349,7 @@ func (t *fastTier) close(keep func(*Grant) bool) {
 	defer cancel()
 	var wg sync.WaitGroup
 	for first := range min(len(ops), maxBackgroundReleases) {
-		compat.Go(&wg, func() {
+		wg.Go(func() {
 			for i := first; i < len(ops) && ctx.Err() == nil; i += maxBackgroundReleases {
 				t.cleanUp(ctx, ops[i])
 			}

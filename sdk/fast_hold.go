@@ -13,7 +13,6 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/sdk/core"
-	"github.com/mortise-lock/mortise/sdk/internal/compat"
 	"google.golang.org/grpc/codes"
 )
 
@@ -113,7 +112,7 @@ func (h *fastHold) renew() {
 	for try := 0; ; try++ {
 		sentAt := s.clock()
 		result, err := t.do(ctx, h.op(fast.Extend))
-		if e, _ := compat.AsType[*serviceError](err); err == nil || errors.Is(err, ErrDenied) {
+		if e, _ := errors.AsType[*serviceError](err); err == nil || errors.Is(err, ErrDenied) {
 			h.denial.Store(e)
 		}
 		switch {

@@ -1,12 +1,12 @@
 // The requirements are the oldest versions that work, because applications inherit them.
 module github.com/mortise-lock/mortise/sdk
 
-go 1.23.0
+go 1.26.0
 
 replace github.com/mortise-lock/mortise/proto => ../proto
 
 require (
-	github.com/mortise-lock/mortise/proto v0.1.0
+	github.com/mortise-lock/mortise/proto v0.2.0
 	google.golang.org/grpc v1.66.3
 	google.golang.org/protobuf v1.36.0
 )

@@ -9,7 +9,6 @@ import (
 	"sync"
 
 	"github.com/mortise-lock/mortise/sdk/core"
-	"github.com/mortise-lock/mortise/sdk/internal/compat"
 )
 
 // LockAll acquires exclusive locks on all names, or on none. It takes them one at a time in byte order, as by
@@ -164,7 +163,7 @@ func (gs *Grants) loseIfInterrupted(grants []*Grant) {
 // interruption reports whether a grant is invalid because its time has run out, and the final reason for that.
 func (gs *Grants) interruption() (_ core.LostReason, ok bool) {
 	for _, g := range gs.grants {
-		if lost, ok := compat.AsType[*LostError](g.Err()); ok {
+		if lost, ok := errors.AsType[*LostError](g.Err()); ok {
 			switch lost.Reason {
 			case LostMaxHold:
 				return core.LostMaxHold, true
@@ -181,7 +180,7 @@ func (gs *Grants) each(ctx context.Context, method func(*Grant, context.Context)
 	errs := make([]error, len(gs.grants))
 	var wg sync.WaitGroup
 	for i, g := range gs.grants {
-		compat.Go(&wg, func() { errs[i] = method(g, ctx) })
+		wg.Go(func() { errs[i] = method(g, ctx) })
 	}
 	wg.Wait()
 	return errors.Join(errs...)

@@ -7,7 +7,6 @@ import (
 
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/sdk/core"
-	"github.com/mortise-lock/mortise/sdk/internal/compat"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/connectivity"
 )
@@ -36,7 +35,7 @@ func newPool(cfg Config) *pool {
 		r := newHostResolver(endpoint, cfg.lookup)
 		p.resolvers = append(p.resolvers, r)
 		if r != nil {
-			compat.Go(&p.lookups, func() { r.run(ctx) })
+			p.lookups.Go(func() { r.run(ctx) })
 		}
 	}
 	return p

@@ -13,7 +13,6 @@ import (
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/sdk/core"
-	"github.com/mortise-lock/mortise/sdk/internal/compat"
 )
 
 // State is the health of a [Session]. Use [Grant.Err] to check an individual lock.
@@ -232,12 +231,12 @@ func (s *Session) applyResult(r *core.Result, now core.Time) {
 	case core.ResultMoved:
 		g.setLease(r.Deadline, sharedLeaseOf(r.Lease))
 	case core.ResultBusy, core.ResultFailed:
-		g.call.failed = compat.New(*r)
+		g.call.failed = new(*r)
 		g.settled = true
 		close(g.call.ready)
 	case core.ResultQueued:
 		repeated := g.claim && g.call.queued != nil // the application sees the tries of a claim as one wait
-		g.call.queued, g.call.rejection = compat.New(*r), nil
+		g.call.queued, g.call.rejection = new(*r), nil
 		if repeated {
 			break
 		}

@@ -12,7 +12,6 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/sdk/core"
-	"github.com/mortise-lock/mortise/sdk/internal/compat"
 	"google.golang.org/grpc/status"
 )
 
@@ -52,7 +51,7 @@ func (s *Session) dial(d core.Dial) {
 	ctx, cancel := context.WithCancel(context.Background())
 	st := &stream{s: s, id: d.Stream, endpoint: s.c.cfg.Endpoints[d.Endpoint], ctx: ctx, cancel: cancel}
 	s.streams[d.Stream] = st
-	compat.Go(&s.wg, func() { st.run(d) })
+	s.wg.Go(func() { st.run(d) })
 }
 
 // push queues a call for sending. It requires Session.mu.
@@ -173,7 +172,7 @@ func (st *stream) sendDirect() {
 // startSender sends the queued calls in the background, in as few frames as possible. It requires Session.mu.
 func (st *stream) startSender() {
 	urgent := len(st.urgent) > 0
-	compat.Go(&st.s.wg, func() {
+	st.s.wg.Go(func() {
 		if !urgent {
 			runtime.Gosched() // lets runnable callers add their calls to the first frame
 		}

@@ -5,7 +5,6 @@ import (
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
-	"github.com/mortise-lock/mortise/sdk/internal/compat"
 )
 
 // acquireTable numbers the acquires (H8).
@@ -244,7 +243,7 @@ func (a acquireOp) encode(c *call) *lockv1.Call {
 	r.SessionId, r.Name, r.Mode, r.Options = s.token, req.Name, req.Mode, req.Options
 	r.Seq, r.FirstIncompleteSeq, r.FirstAttempt = a.seq, s.acquires.firstIncomplete(), c.unresolved == 0
 	if req.Mode == lockv1.Mode_MODE_COUNTED {
-		r.Permits, r.Limit = compat.New(req.Permits), compat.New(req.Limit)
+		r.Permits, r.Limit = new(req.Permits), new(req.Limit)
 	}
 	if req.Wait && req.Options.GetClaim() == 0 {
 		m.waitMS = toMillis(s.cfg.renewInterval())
@@ -252,7 +251,7 @@ func (a acquireOp) encode(c *call) *lockv1.Call {
 	}
 	r.Provisional = a.provisional()
 	if a.token != 0 {
-		r.Token = compat.New(a.token)
+		r.Token = new(a.token)
 	}
 	return &m.call
 }

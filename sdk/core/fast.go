@@ -3,7 +3,6 @@ package core
 import (
 	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	"github.com/mortise-lock/mortise/sdk/internal/compat"
 )
 
 // FastRequest holds the parameters of a fast call.
@@ -83,7 +82,7 @@ func (o fastOp) encode(*call) *lockv1.Call {
 		r.Name, r.Tier, r.Token = op.Name, tier, op.Token
 		return call
 	case op.Verb == fast.Extend:
-		ttlMS := compat.New(toMillis(op.TTL))
+		ttlMS := new(toMillis(op.TTL))
 		return lockv1.NewCall(&lockv1.ExtendRequest{Name: op.Name, Token: op.Token, TtlMs: ttlMS})
 	case op.Token != 0:
 		return lockv1.NewCall(&lockv1.CheckTokenRequest{Name: op.Name, Token: op.Token, Tier: tier})

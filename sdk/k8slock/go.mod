@@ -1,7 +1,7 @@
 // A module of its own, so that no other module depends on client-go.
 module github.com/mortise-lock/mortise/sdk/k8slock
 
-go 1.24.0
+go 1.26.0
 
 replace (
 	github.com/mortise-lock/mortise/proto => ../../proto
@@ -9,7 +9,7 @@ replace (
 )
 
 require (
-	github.com/mortise-lock/mortise/sdk v0.1.0
+	github.com/mortise-lock/mortise/sdk v0.2.0
 	k8s.io/api v0.34.1
 	k8s.io/apimachinery v0.34.1
 	k8s.io/client-go v0.34.1
@@ -32,7 +32,7 @@ require (
 	github.com/mailru/easyjson v0.7.7 // indirect
 	github.com/modern-go/concurrent v0.0.0-20180306012644-bacd9c7ef1dd // indirect
 	github.com/modern-go/reflect2 v1.0.3-0.20250322232337-35a7c28c31ee // indirect
-	github.com/mortise-lock/mortise/proto v0.1.0 // indirect
+	github.com/mortise-lock/mortise/proto v0.2.0 // indirect
 	github.com/munnerz/goautoneg v0.0.0-20191010083416-a7dc8b61c822 // indirect
 	github.com/pkg/errors v0.9.1 // indirect
 	github.com/pmezard/go-difflib v1.0.0 // indirect

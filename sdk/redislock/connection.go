@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/proto/fast"
-	"github.com/mortise-lock/mortise/sdk/internal/compat"
 	"github.com/redis/go-redis/v9"
 )
 
@@ -81,7 +80,7 @@ func (c *connection) roundTrip(ctx context.Context, batch []*request) error {
 }
 
 func isReply(err error) bool {
-	_, ok := compat.AsType[redis.Error](err)
+	_, ok := errors.AsType[redis.Error](err)
 	return ok
 }
 

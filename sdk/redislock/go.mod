@@ -1,7 +1,7 @@
 // The requirements are the oldest versions that work, because applications inherit them.
 module github.com/mortise-lock/mortise/sdk/redislock
 
-go 1.23.0
+go 1.26.0
 
 replace (
 	github.com/mortise-lock/mortise/proto => ../../proto
@@ -10,8 +10,8 @@ replace (
 
 require (
 	github.com/cespare/xxhash/v2 v2.3.0
-	github.com/mortise-lock/mortise/proto v0.1.0
-	github.com/mortise-lock/mortise/sdk v0.1.0
+	github.com/mortise-lock/mortise/proto v0.2.0
+	github.com/mortise-lock/mortise/sdk v0.2.0
 	github.com/redis/go-redis/v9 v9.18.0
 )
 

@@ -12,7 +12,6 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 	"github.com/mortise-lock/mortise/proto/fast"
-	"github.com/mortise-lock/mortise/sdk/internal/compat"
 )
 
 const (
@@ -66,7 +65,7 @@ type primary struct {
 func newPrimary(name string, cfg *Config) *primary {
 	p := &primary{
 		name: name, hash: xxhash.Sum64String(name), timeout: cfg.timeout(), conn: connection{cfg: cfg, primary: name},
-		log:    cmp.Or(cfg.Logger, slog.New(compat.DiscardHandler)).With("primary", name),
+		log:    cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler)).With("primary", name),
 		upkeep: make(chan *request), newWork: make(chan *request),
 	}
 	p.ctx, p.cancel = context.WithCancelCause(context.Background())

@@ -49,7 +49,6 @@ var contracts = []string{
 	"internal/proto/mortise/node/v1",
 	"internal/proto/mortise/placement/v1",
 	"node/logstore",
-	"sdk/internal/compat",
 	"gateway/inbox",
 	"gateway/sessiontoken",
 	"shard/internal/indexhash", // randomly keyed like a Go map, and with equally unobservable results

@@ -40,7 +40,7 @@ func oldestGo(t *testing.T) string {
 	return string(regexp.MustCompile(`(?m)^go (\S+)`).FindSubmatch(text)[1])
 }
 
-// runGo runs the go command of a toolchain, which is "local" or a release such as "go1.23.0".
+// runGo runs the go command of a toolchain, which is "local" or a release such as "go1.26.0".
 func runGo(t *testing.T, toolchain, dir string, args ...string) string {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), "go", args...)
