@@ -11,7 +11,7 @@ import (
 	"testing"
 )
 
-// The configurations; README.md describes them. A mutant is one of them plus one switch, so TestProtocol
+// The configurations; the package comment describes them. A mutant is one of them plus one switch, so TestProtocol
 // shows that this switch causes the violation.
 const (
 	tagsMigration  = "SPANS=1 "
@@ -33,7 +33,8 @@ var (
 	states = regexp.MustCompile(`\d+ states, stored`)
 )
 
-// TestProtocol searches the whole state space of each configuration.
+// TestProtocol searches the whole state space of each configuration. Each search must also pass the reach markers, so a
+// model that cannot progress fails.
 func TestProtocol(t *testing.T) {
 	for _, c := range []struct{ name, switches, optimize string }{
 		{"TagsMigration", tagsMigration, "-O0"},
@@ -78,7 +79,9 @@ func TestRemovedFix(t *testing.T) {
 		{"NoRemainder", tagsMigration + "NO_ADMIN NO_REMAINDER", "EXCLUSION"},
 		{"RevokedHoldEndsAtOnce", tagsMigration + "NO_REVOKED_DELAY", "EXCLUSION"},
 
-		// The cases of T4.
+		// The cases of T4, except the timeout of an uncollected grant. The model raises no epoch for that timeout, and
+		// is still safe: a poll collects the grant that it returns, and a hold check never reports an uncollected grant
+		// as held, so no lease depends on that event.
 		{"ForcedReleaseKeepsTag", tagsRegrant + "NO_FORCE_EPOCH", "EXCLUSION"},
 		{"ReleaseByTokenKeepsTag", tagsRegrant + "NO_RELEASE_EPOCH", "EXCLUSION"},
 		{"PurgeKeepsTag", tagsMigration + "NO_PURGE_EPOCH", "EXCLUSION"},

@@ -8,7 +8,9 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// This file checks P4, also while faults are active.
+// This file checks P4, also while faults are active. A hold may not outlast its client's death by the bound of P4,
+// whatever the number of failovers, or by a TTL and expiryDelay under one working leader. A renewal that is still in
+// transit, a migration and a recovery restart the count.
 
 const (
 	// expiryDelay bounds the time from a lease's deadline until its expiry has been applied, without network latency.

@@ -9,8 +9,28 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// This file checks P12 and the liveness of calls, as AVAILABILITY.md states them. It knows nothing of when a client
-// renews, repeats or hedges.
+// This file checks P12, as docs/use/guarantees.md states it, and the liveness of calls. It judges every hold that the
+// SDK loses or suspends, and every slow call, only by what had failed in the simulated environment. It does not know
+// when a client renews or hedges, or whether a shard had a leader, so no behaviour of the product can excuse a loss.
+//
+// A lost hold is judged by the period of separation, and a call by the period of callTimeout. Each period has one of
+// the classes of type failures:
+//
+//   - With no failure, no hold is lost, and a call completes within its period.
+//   - With one failure and at least the default TTL, the same applies to calls, and to holds that have been renewed.
+//   - Beyond one failure, holds may be lost. A call completes within its period once the cluster has healed, even if
+//     some nodes are permanently lost.
+//
+// Three other things must happen within the same time as a call: a grant reaches its waiter, a suspended hold resumes
+// or is reported as lost, and a released or cancelled acquire ends in its shard. A rejection by a limit completes an
+// acquire, and a client counts as paused while a gateway with reduced limits has told it to back off.
+//
+// The check omits holds that an admin has ended by a forced release, a revocation, a recovery or a promotion, and TTLs
+// that are tooShort. During a failure it also omits the calls and holds of the script, which does not hedge. P12's
+// exception for a busy leader never applies, because simulated nodes report no CPU use.
+//
+// A step of more than maxDelay counts as a pause of its process, and a worker that gets no CPU as a failed node. No
+// other slowness is excused: a hold or a call that is lost or late behind a queue of shorter steps is a violation.
 
 const (
 	// defaultTTL is the shortest TTL to which P12 applies.

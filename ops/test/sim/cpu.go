@@ -6,7 +6,10 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// CPU time per unit of work at a Config.CPUCost of 1. ops/test/SCENARIOS.md describes the calibration.
+// CPU time per unit of work at a Config.CPUCost of 1. Each constant is the time of a stage in CPU profiles of real
+// nodes, divided by its count in /metrics, except that those per byte and per read are estimates. The model omits
+// system calls, garbage collection, snapshots, flow control and the clients' CPU. A CPUCost of 8 approximates three
+// nodes and their load on two cores.
 const (
 	costStep = 8 * us // waking a loop
 	// costByte is charged per encoded byte that a gateway exchanges with clients and nodes, so that large

@@ -36,6 +36,7 @@ func renewedHolds(w *World, clients int) (held []*Grant) {
 }
 
 // TestSingleFailure checks P12 for the failures that reset no connection, so that only time reveals them.
+// It meets every phase of a renewal with each failure, including that of a zone with four of a client's gateways.
 func TestSingleFailure(t *testing.T) {
 	for _, failure := range []struct {
 		name   string

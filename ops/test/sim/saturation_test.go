@@ -10,6 +10,7 @@ import (
 
 // Callers that saturate a cluster wait their turn, however they are divided among sessions. That holds while
 // a turn takes less than a second, after which gateways shed acquires; -cpu-cost 16 shows the tail beyond that limit.
+// The p99 of an acquire may be at most five times the median.
 func TestScaleSaturation(t *testing.T) {
 	const callers, warmUp, duration = 1200, 3 * second, 12 * second
 	for _, sessions := range []int{callers, callers / 4, 12} {

@@ -30,7 +30,8 @@ func scaleScenario(t *testing.T, c Config) *World {
 	return scenario(t, c)
 }
 
-// TestScaleOverload offers three times the sustainable rate while 1,200 sessions hold 60,000 locks.
+// TestScaleOverload offers three times the sustainable rate while 1,200 sessions hold 60,000 locks. No hold may be
+// lost, goodput must stay above 70% of its peak, memory must level off, and no leader may change unplanned.
 func TestScaleOverload(t *testing.T) {
 	w := scaleScenario(t, Config{Shards: 6, Driver: true, CPUCost: *cpuCostFlag})
 	elections := unplannedLeaderChanges(w)
@@ -110,7 +111,8 @@ func TestScaleIdleTraffic(t *testing.T) {
 	}
 }
 
-// TestScaleNodes applies the same load to clusters of 3 to 15 nodes.
+// TestScaleNodes applies the same load to clusters of 3 to 15 nodes. The busiest node's commands and replication bytes
+// must fall at least threefold.
 func TestScaleNodes(t *testing.T) {
 	var curve []nodeLoad
 	for nodes := 3; nodes <= 15; nodes += 3 {

@@ -127,6 +127,9 @@ func replayCommand(seed uint64) string {
 	return fmt.Sprintf("go test ./ops/test/sim -count=1 -run TestSeeds -args -replay %d -trace", seed)
 }
 
+// TestSeeds runs a range of seeds, and prints statistics. With 200 seeds or more, it also fails if a path of
+// coverage.go was never taken, if few holds of dead clients expired during a failure, or if under a fifth of the seeds
+// had a hold that P12 required to survive. With 500 or more, each kind of fault must occur in 1% of the seeds.
 func TestSeeds(t *testing.T) {
 	first, n := *firstFlag, *seedsFlag
 	if *replayFlag >= 0 {

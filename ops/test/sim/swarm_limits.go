@@ -11,6 +11,14 @@ import (
 
 // swarmLimits shrinks retention periods, records, messages and tables, each in a third of the seeds. The workload is
 // too small and too short to reach their defaults. [shard.Limits.Validate] states the relations that must remain.
+//
+// The flag -with selects these groups by name:
+//
+//   - "short retention": cached results, idle registrations, redirects and tombstones expire during faults.
+//   - "few records": loss records, redirects and tombstones are evicted before a client has read them.
+//   - "small messages": imports take several chunks.
+//   - "small tables": acquires and imports are refused, and spans are aborted.
+//   - "small gateway", from swarmSmallGateway: sessions and calls are refused, and requests are requeued.
 func swarmLimits(c *Config) {
 	r := rand.New(rand.NewPCG(c.Seed, 0x6c696d697473))
 	between := func(a, b Time) Time { return a + Time(r.Int64N(int64(b-a)+1)) }

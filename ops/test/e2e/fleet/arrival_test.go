@@ -26,7 +26,8 @@ func arrivals(clients int) loadgen.Config {
 }
 
 // TestFleetStartAtOnce requires 10,000 clients that start together to obtain and keep their locks, and to recover
-// from an outage.
+// from an outage. BriefPause may cost no lock. LongPause loses the locks, and the clients must then be served within
+// three minutes.
 func TestFleetStartAtOnce(t *testing.T) {
 	f := startFleetCluster(t, 3)
 	f.fill(t, arrivals(10_000))

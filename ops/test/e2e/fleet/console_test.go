@@ -27,7 +27,8 @@ const (
 	maxConsoleFirstPaint = 3 * time.Second
 )
 
-// TestFleetConsole loads every page of the console from a cluster with 1,000 shards and two million locks.
+// TestFleetConsole loads every page of the console from a cluster with 1,000 shards and two million locks. Each page
+// must be complete, and within maxConsolePageBytes and maxConsoleFirstPaint.
 func TestFleetConsole(t *testing.T) {
 	f := startFleetCluster(t, 3, "--shards", fmt.Sprint(scaled(t, 1000)))
 	// The balancer would merge the shards, which are small and idle.

@@ -21,7 +21,8 @@ import (
 	"github.com/mortise-lock/mortise/sdk/redislock"
 )
 
-// TestFleetMix adds the fast tier to the fleet workload, for 18,000 operations/s of which 70% are fast.
+// TestFleetMix adds the fast tier to the fleet workload, for 18,000 operations/s of which 70% are fast. No leader may
+// change unplanned.
 func TestFleetMix(t *testing.T) {
 	f := startFleetCluster(t, 3)
 	f.fill(t, loadgen.FleetConfig())
@@ -34,7 +35,7 @@ func TestFleetMix(t *testing.T) {
 }
 
 // TestFleetSaturated offers the whole mix on any machine, which is about twice what two cores complete. 1,200 clients
-// must keep 500 locks each.
+// must keep 500 locks each, and no leader may change unplanned.
 func TestFleetSaturated(t *testing.T) {
 	f := startFleetCluster(t, 3)
 	cfg := loadgen.FleetConfig()
@@ -46,7 +47,8 @@ func TestFleetSaturated(t *testing.T) {
 	f.checkStableLeaders(t)
 }
 
-// TestFleetFastFlood offers 16 times the fast rate of the mix while 60,000 strict locks are held.
+// TestFleetFastFlood offers 16 times the fast rate of the mix while 60,000 strict locks are held. No leader may
+// change unplanned, and both tiers must recover.
 func TestFleetFastFlood(t *testing.T) {
 	f := startFleetCluster(t, 3)
 	cfg := loadgen.FleetConfig()
@@ -110,7 +112,7 @@ func (f *fleetCluster) runMix(t *testing.T, name string, rate, fastRate int, dur
 type pairFunc func(ctx context.Context, name string) (acquired time.Time, err error)
 
 // TestFleetFastBackends compares the fast tier with the usual lock on a plain go-redis client. The contestants take
-// turns, so that a change in the machine's speed affects all of them.
+// turns, so that a change in the machine's speed affects all of them. It fails only on an error.
 func TestFleetFastBackends(t *testing.T) {
 	const workers, rounds = 64, 3
 	f, server := startFleetCluster(t, 3), cluster.StartRedis(t)

@@ -21,7 +21,9 @@ import (
 )
 
 // TestFleetThreeNodes runs the workload of loadgen.Fleet on default settings. The long-lived locks are acquired
-// once for all subtests.
+// once for all subtests. Idle and ClientKilled allow no unplanned leader change, and the locks of the killed client
+// must be free within its TTL and 2 s. AllPaused stops all nodes for two TTLs, which loses the locks. Every shard must
+// then serve within a minute, and no orphaned hold may remain.
 func TestFleetThreeNodes(t *testing.T) {
 	f := startFleetCluster(t, 3)
 	f.fill(t, loadgen.FleetConfig())
@@ -144,7 +146,9 @@ func TestFleetHTTP(t *testing.T) {
 	f.checkNodeRestart(t, scaled(t, *fleetHTTPRateFlag), fleetDuration(5*time.Minute))
 }
 
-// TestFleetOverload offers three times the sustainable rate while 60,000 locks are held.
+// TestFleetOverload offers three times the sustainable rate while 60,000 locks are held. The sustainable rate is the
+// highest at which rejections and pairs that miss a deadline of 2 s stay below 1%. Acquires must be rejected, memory
+// must level off, no leader may change unplanned, and the queues must drain afterwards.
 func TestFleetOverload(t *testing.T) {
 	f := startFleetCluster(t, 3)
 	cfg := loadgen.FleetConfig()

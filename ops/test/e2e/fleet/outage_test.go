@@ -20,8 +20,8 @@ import (
 // resumeTimeout bounds the time from the end of a fault until no lock is suspended.
 const resumeTimeout = 3 * time.Minute
 
-// TestFleetOutage requires all locks of the fleet to resume after outages of 40 s. They are acquired once for all
-// subtests.
+// TestFleetOutage requires all locks of the fleet to resume after outages of 40 s, without a log entry for each lock.
+// They are acquired once for all subtests.
 func TestFleetOutage(t *testing.T) {
 	f := startFleetCluster(t, 3)
 	cfg := loadgen.FleetConfig()

@@ -78,7 +78,8 @@ func TestFleetPacked(t *testing.T) {
 	}))
 }
 
-// TestFleetSpreading saturates the only leading node, whose CPU is limited like that of all nodes.
+// TestFleetSpreading saturates the only leading node, whose CPU is limited like that of all nodes. The leaders must
+// spread within two minutes, and then stay.
 func TestFleetSpreading(t *testing.T) {
 	const cores = 0.15
 	f := startFleetCluster(t, 3)
