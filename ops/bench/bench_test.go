@@ -125,7 +125,7 @@ func TestTargetRowReportsEveryStep(t *testing.T) {
 	report := padding.ReplaceAllString(target.report(res), "$1$2")
 	for _, want := range []string{
 		"below 15 ms | 10% | 10% |", "below 3 ms | no step | 5% |", "both limits | no step | 5% |",
-		"any latency | 10% | 100% |", "| 5.0, extrapolated from 10% | 0.50 |", "1,234", "4,321", "2,000",
+		"any latency | 10% | 100% |", "1,234", "4,321", "2,000",
 	} {
 		if !strings.Contains(report, want) {
 			t.Errorf("got\n%swant the cells %s", report, want)

@@ -96,10 +96,13 @@ func (all results) pages() map[string]map[string]string {
 			tables[r.name] = r.report(all[r.name])
 		}
 	}
+	floorTable := tables["floor"]
+	delete(tables, "floor")
 	return map[string]map[string]string{
-		"benchmarks.md":        tables,
-		"../operate/sizing.md": {"cpu": sizingTable(all)},
-		"../../README.md":      {"throughput": readmeSentence(all)},
+		"benchmarks.md":             tables,
+		"../operate/sizing.md":      {"cpu": sizingTable(all)},
+		"../../README.md":           {"throughput": readmeSentence(all)},
+		"../../ops/bench/README.md": {"floor": floorTable},
 	}
 }
 

@@ -41,7 +41,7 @@ func (r result) largestStep(of *system, satisfies func(sample) bool) (largest sa
 	return largest
 }
 
-// targetVerdict formats the largest steps within the target's latencies, and the CPU that the whole target needs.
+// targetVerdict formats the largest steps within the target's latencies.
 func targetVerdict(res result) string {
 	lines := [][]string{{"result", mortise.name, floor.name}}
 	add := func(label string, satisfies func(sample) bool, format func(sample) string) {
@@ -64,13 +64,5 @@ func targetVerdict(res result) string {
 	add(fmt.Sprintf("largest step with a fast p99 below %d ms", loadgen.TargetFastP99MS), fast, percent)
 	add("largest step within both limits", both, percent)
 	add("largest step at any latency", always, percent)
-	for _, m := range []metric{serverCores, clientCPU} {
-		add(m.label+", for the whole target", always, func(s sample) string {
-			if s.X == 100 {
-				return number(m.of(s))
-			}
-			return fmt.Sprintf("%s, extrapolated from %d%%", number(m.of(s)*100/float64(s.X)), s.X)
-		})
-	}
 	return markdown(lines)
 }
