@@ -27,7 +27,7 @@ type Sources struct {
 	// File is the path of the YAML file. It is optional.
 	File string
 	// Env is in the format of os.Environ. Unknown MORTISE_* variables are ignored, because service discovery
-	// and `lock run` set some.
+	// and `lock run` set some. The variable of a removed setting is an error.
 	Env []string
 	// Set holds the values of the --set flags, each of the form key=value.
 	Set []string
@@ -270,7 +270,7 @@ func (l *loader) unknown(key *yaml.Node, prefix string, names []string) {
 			}
 		}
 	}
-	l.errorAtLine(key.Line, "unknown setting %s%s%s", prefix, key.Value, hint)
+	l.errorAtLine(key.Line, "%s", unknownSetting(prefix+key.Value, hint))
 }
 
 func (l *loader) value(path string, line int, n *yaml.Node) {
@@ -335,6 +335,11 @@ func (l *loader) environment(env []string) {
 		if f, ok := byName[name]; ok {
 			l.override(f, name, value)
 		}
+		for path := range replacements {
+			if name == Env(path) {
+				l.problems = append(l.problems, Problem{Source: name, Message: unknownSetting(path, "")})
+			}
+		}
 	}
 }
 
@@ -347,7 +352,7 @@ func (l *loader) flags(set []string) {
 				hint = "; use --set key=value"
 			}
 			// Omit the value, which may be a secret.
-			l.problems = append(l.problems, Problem{Source: "--set " + path, Message: "unknown setting " + path + hint})
+			l.problems = append(l.problems, Problem{Source: "--set " + path, Message: unknownSetting(path, hint)})
 			continue
 		}
 		l.override(find(path), "--set "+path, value)
