@@ -70,9 +70,6 @@ linters:
   exclusions:
     presets: [std-error-handling]
     rules:
-      # The tests of the SDK's modules run with the current Go.
-      - path: _test\.go$
-        text: "^stdversion:"
       # Their package comments are generated.
       - path: ^(internal/)?proto/mortise/
         text: "^ST1000:"
