@@ -10,6 +10,8 @@ MAKEFLAGS += --no-builtin-rules
 
 BIN := $(CURDIR)/.cache/bin
 ARCH := $(shell go env GOARCH)
+# The version of ShellCheck is that of Debian 13, on which CI runs.
+SHELLCHECK := 0.10.0
 # The version is the number in the file VERSION and, in a checkout, the commit. Git tags are ignored, because a clone may
 # lack them.
 RELEASE := $(shell cat VERSION)
@@ -64,13 +66,16 @@ clean: ## Remove build outputs, cached tools and the results of tests
 	rm -rf bin dist .cache sdk/typescript/node_modules sdk/typescript/dist ops/site/node_modules ops/site/.build
 
 ##@ Test (see CONTRIBUTING.md)
-.PHONY: test lint check qualify search test-suite test-system sim
+.PHONY: test lint lint-files check qualify search test-suite test-system sim
 
 test: build test-tools ## While you work: unit tests, 20 simulated clusters and a real one; RACE=1 adds the race detector
 	$(RUN_SUITE) unit$(if $(filter 1,$(RACE)),-race)
 
 lint: test-tools lint-tools ## Check the code, the protocols, the generated files and the documents
 	$(RUN_SUITE) lint
+
+lint-files: linters ## Run only the linters and type checkers, on FILES (all), whose paths start at the root
+	go test -tags system -count=1 ./ops/test/lint -run '^TestToolLinters$$' -args -files '$(FILES)'
 
 check: RACE := 1
 check: check-deps test lint test-sdks test-sim-smoke test-smoke ## Before you push: the gate, which CI runs on every change
@@ -140,9 +145,11 @@ kube-test: $(BIN)/.pip ## Test the image and chart under a real kubelet, in the 
 baselines: $(BIN)/.tools $(BIN)/.buf ## Add this version's protocols, Go API and data, with which later builds must be compatible
 	go test -tags system -count=1 ./ops/test/lint -run '^TestTool(GoAPI|BufBreaking)$$' -args -baselines
 	go test -tags system -count=1 ./ops/test/upgrade -run '^TestRecordedData$$' -args -baselines
+	go test -tags system -count=1 ./ops/test/replay -run '^TestRecord$$' -args -baselines
 
 # The remaining targets are prerequisites of those above. The Go tools are pinned by the modules under ops/tools.
-.PHONY: deps check-deps site-deps test-tools lint-tools sdk-tools system-tools site-tools registries $(BIN)/bench $(BIN)/runner
+.PHONY: deps check-deps lint-deps site-deps test-tools lint-tools linters sdk-tools system-tools site-tools registries
+.PHONY: $(BIN)/bench $(BIN)/runner
 
 deps:
 	@ops/tools/deps.sh all
@@ -150,12 +157,17 @@ deps:
 check-deps:
 	@ops/tools/deps.sh check
 
+lint-deps:
+	@ops/tools/deps.sh lint
+
 site-deps:
 	@ops/tools/deps.sh site
 
 test-tools: $(BIN)/.gotestsum
 
-lint-tools: $(BIN)/.tools $(BIN)/.buf $(BIN)/.lint $(BIN)/.actionlint sdk-tools
+lint-tools: $(BIN)/.tools $(BIN)/.buf $(BIN)/.actionlint linters
+
+linters: lint-deps $(BIN)/.lint $(BIN)/.pmd $(BIN)/.shellcheck-$(SHELLCHECK) sdk-tools
 
 sdk-tools: $(BIN)/.npm $(BIN)/.pip
 
@@ -184,6 +196,22 @@ $(BIN)/.pip: sdk/python/requirements-dev.txt
 	@mkdir -p $(BIN)
 	if python3 -c 'import ensurepip'; then python3 -m venv --clear .cache/python && \
 	  .cache/python/bin/pip install -q --disable-pip-version-check --no-compile -r $< && touch $@; fi
+
+$(BIN)/.pmd: ops/tools/pmd/pom.xml ops/tools/pmd/Pmd.java
+	@mkdir -p $(BIN)
+	rm -rf .cache/pmd
+	if command -v mvn >/dev/null; then \
+	  mvn --batch-mode --quiet -f $< dependency:copy-dependencies -DoutputDirectory=$(CURDIR)/.cache/pmd && \
+	  javac -cp '.cache/pmd/*' -d .cache/pmd ops/tools/pmd/Pmd.java && touch $@; fi
+
+# Without micromamba, the linter is the system's ShellCheck, which lint-deps installs.
+$(BIN)/.shellcheck-$(SHELLCHECK):
+	@mkdir -p $(BIN)
+	rm -f $(BIN)/shellcheck
+	if command -v micromamba >/dev/null; then \
+	  micromamba create -y -q -p $(CURDIR)/.cache/shellcheck -c conda-forge shellcheck=$(SHELLCHECK) && \
+	  ln -s ../shellcheck/bin/shellcheck $(BIN) && touch $@; \
+	elif system=$$(command -v shellcheck); then ln -s "$$system" $(BIN); fi
 
 # Without micromamba, the test of the C# program needs .NET 10 on the PATH, or is skipped.
 $(BIN)/.dotnet:

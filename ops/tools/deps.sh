@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# Usage: deps.sh check|all|bench|site
-# Installs the missing Debian packages for `make check`, all tests, `make bench` or `make site`. Without root or apt-get it only
-# lists them, which is an error with CI=true. The tests start their own servers, so no system service is left running.
+# Usage: deps.sh check|lint|all|bench|site
+# Installs the missing Debian packages for `make check`, `make lint`, all tests, `make bench` or `make site`. Without root or
+# apt-get it only lists them, which is an error with CI=true. The tests start their own servers, so no system service is left
+# running.
 set -euo pipefail
 PATH=$PATH:/usr/sbin:/sbin
 missing=
@@ -21,6 +22,12 @@ need_for_check() {
 	need_postgres          # the SDKs' fencing helpers are tested with both databases
 	need mariadbd mariadb-server-core
 	need redis-server redis-server # for the fast tier; it also acts as Sentinel
+	need_for_lint
+}
+
+need_for_lint() {
+	need git git # lists the files
+	command -v micromamba >/dev/null || need shellcheck shellcheck
 	need_for_sdks
 }
 
@@ -43,6 +50,9 @@ need_for_languages() {
 case $1 in
 check)
 	need_for_check
+	;;
+lint)
+	need_for_lint
 	;;
 all)
 	need_for_check
@@ -68,7 +78,7 @@ site)
 	need "${CHROMIUM:-chromium}" chromium # for the diagrams and the check of the layout
 	;;
 *)
-	echo "usage: $0 check|all|bench|site" >&2
+	echo "usage: $0 check|lint|all|bench|site" >&2
 	exit 2
 	;;
 esac

@@ -2,7 +2,6 @@ package lint
 
 import (
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -26,20 +25,17 @@ var (
 	repoPath = regexp.MustCompile(`^(proto|internal|shard|placement|node|gateway|sdk|ops|\.ci)(/[A-Za-z0-9_.*-]+)*/?$`)
 )
 
-// documents returns the Markdown files whose references are checked, relative to the root.
-func documents() (docs []string) {
-	for _, pattern := range []string{"*.md", "docs/*.md", "docs/*/*.md", "ops/*/*.md", "ops/test/*/*.md"} {
-		found, _ := fs.Glob(os.DirFS(root), pattern) // fails only for a malformed pattern
-		docs = append(docs, found...)
-	}
-	return docs
+// documents returns the Markdown files of every directory, relative to the root.
+func documents(t *testing.T) []string {
+	t.Helper()
+	return slices.DeleteFunc(listFiles(t, root), func(file string) bool { return filepath.Ext(file) != ".md" })
 }
 
 // TestDocumentReferences checks that the paths, tests and make targets in the documents exist.
 func TestDocumentReferences(t *testing.T) {
 	tests := testNames(t)
 	makefile := read(t, "Makefile")
-	for _, doc := range documents() {
+	for _, doc := range documents(t) {
 		for _, m := range codeSpan.FindAllStringSubmatch(read(t, doc), -1) {
 			span := m[1]
 			switch {

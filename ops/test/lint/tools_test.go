@@ -14,7 +14,7 @@ import (
 
 // `make test` skips the tests whose names begin with TestTool, which need a pinned tool or the module proxy.
 
-// moduleDirs are the directories of the modules that are linted. Those in ops/tools pin the tools.
+// moduleDirs are the directories of the modules that must be tidy. Those in ops/tools pin the tools.
 var moduleDirs = []string{".", "proto", "sdk", "sdk/redislock", "ops/bench"}
 
 // run runs a command in the repository root and returns its stdout. If the command fails, so does the test.
@@ -52,17 +52,6 @@ func tool(t *testing.T, name string) string {
 	}
 	t.Fatalf("%s is not installed: run `make tools`", name)
 	return ""
-}
-
-func TestToolGolangciLint(t *testing.T) {
-	t.Parallel()
-	for _, dir := range moduleDirs {
-		cmd := exec.Command(tool(t, "golangci-lint"), "run")
-		cmd.Dir = filepath.Join(root, dir)
-		if out, err := cmd.CombinedOutput(); err != nil {
-			t.Errorf("golangci-lint in %s: %v\n%s", dir, err, out)
-		}
-	}
 }
 
 // TestToolActionlint turns the optional linters off, so that its result does not depend on what the machine has.
@@ -112,7 +101,9 @@ func TestToolTypeScriptImportCycles(t *testing.T) {
 
 // TestToolDocumentLinks skips links to other hosts, so that its result depends only on the commit.
 func TestToolDocumentLinks(t *testing.T) {
-	args := append([]string{"--offline", "--include-fragments", "--no-progress"}, documents()...)
+	// The site serves its landing page from the root, so that page's links start there.
+	const landing = `^file://(.*)/ops/site/landing/(docs/|README) file://$1/$2`
+	args := append([]string{"--offline", "--include-fragments", "--no-progress", "--remap", landing}, documents(t)...)
 	if out, err := try(tool(t, "lychee"), args...); err != nil {
 		t.Errorf("the documents have broken links or anchors: %v\n%s", err, out)
 	}
