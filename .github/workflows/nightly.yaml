@@ -25,6 +25,8 @@ jobs:
       options: --privileged --init --cgroupns=host
     steps:
       - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # the suites upgrade and programs build the last release
       - run: git config --global --add safe.directory "$PWD"
       - run: .github/scripts/install-micromamba.sh
       - run: make ${{ matrix.target }} DURATION=5h # only the search has a duration

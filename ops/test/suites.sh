@@ -17,12 +17,12 @@ list() {
 	qualify)
 		echo fleet lint drills $(for package in $(e2e_packages); do echo "e2e-$package"; done) \
 			unit-race unit sdks smoke clients-overload clients links regions-survival adapters \
-			chaos power-loss real-mutants browser wan modules
+			upgrade programs chaos power-loss real-mutants browser wan modules
 		echo sim-smoke mutants scenarios placement model failed-seeds seeds scale platforms
 		;;
 	search)
 		echo fuzz properties chaos-long power-loss-long links-long drills-long fleet-long clients-long e2e-long \
-			unattended packet-loss upgrade
+			unattended packet-loss
 		echo new-seeds
 		;;
 	exclusive) echo fleet fleet-long ;;
@@ -40,7 +40,6 @@ smoke_e2e=(
 	TestClientCost
 	TestReadme
 	TestEveryScriptIsRun
-	TestNextBuildPatchApplies
 )
 # The mutants of the gate, which show that the simulator's checks can fail.
 smoke_mutants=(
@@ -105,6 +104,7 @@ suite() {
 		;;
 	smoke)
 		named_tests TestPowerLoss
+		named_tests TestRecordedData
 		named_tests "${smoke_e2e[*]}" -parallel 2
 		;;
 
@@ -137,7 +137,8 @@ suite() {
 	power-loss) system_test crash -skip "$(pattern TestPowerLoss)" -parallel 2 ;;
 	real-mutants) named_tests "TestMutantsOfRealNodes TestEarlyAckOnRealLogStore" ;;
 	chaos) system_test chaos -args -tls ;;
-	adapters | browser | wan) system_test "$1" ;;
+	upgrade) system_test upgrade -skip "$(pattern TestRecordedData)" ;;
+	adapters | browser | programs | wan) system_test "$1" ;;
 	modules)
 		system_test modules
 		system_test machine
@@ -165,7 +166,6 @@ suite() {
 		;;
 	unattended) named_tests TestUnattendedReplacement -args -long ;;
 	packet-loss) named_tests TestLossyHomeRegion -parallel 5 -args -loss.runs 10 ;;
-	upgrade) named_tests TestFleetUpgrade ;;
 	*)
 		fail "unknown suite '$1'; the suites are: $(list qualify | xargs) $(list search | xargs)"
 		;;

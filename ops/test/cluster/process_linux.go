@@ -237,7 +237,13 @@ func Eventually(t *testing.T, timeout time.Duration, desc string, f func() error
 // CLI runs the mortise binary to completion, with env added to its environment.
 func CLI(t *testing.T, env []string, args ...string) (stdout, stderr string, status int) {
 	t.Helper()
-	cmd := exec.Command(Binary, args...)
+	return CLIOf(t, Binary, env, args...)
+}
+
+// CLIOf is like CLI, but runs the given binary.
+func CLIOf(t *testing.T, binary string, env []string, args ...string) (stdout, stderr string, status int) {
+	t.Helper()
+	cmd := exec.Command(binary, args...)
 	cmd.Env = append(os.Environ(), env...)
 	var out, errs bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &errs

@@ -1,0 +1,18 @@
+// Package upgrade tests this build with the clusters, data and clients of the last release.
+//
+//   - TestUpgradeAfterStop stops all servers of a released cluster, and starts them with this build.
+//   - TestRollingUpgrade upgrades a released cluster, rolls it back, upgrades it again and finalizes, while clients of
+//     the four released SDKs hold locks.
+//   - TestRecordedData starts this build on the recorded directories of each cluster version.
+//
+// The first two tests build the release from the repository's history, which a shallow clone lacks.
+//
+// All tests share one description of a cluster's past, startWithPast, and one check of it, checkPast. The past consists
+// of changes of hosts and of eras. An era is one admin change of every kind, and one lock in every state, under a
+// prefix of its own. The tests add an era after each upgrade and while the builds are mixed.
+//
+// An archive in testdata is never changed. With -baselines, TestRecordedData adds the archive of this build's newest
+// cluster version, if it is missing. The checks must therefore keep passing for the eras of the existing archives.
+//
+// List each feature that needs the finalization in gatedFeatures.
+package upgrade

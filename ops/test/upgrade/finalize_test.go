@@ -1,0 +1,88 @@
+//go:build system
+
+package upgrade
+
+import (
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+
+	"google.golang.org/grpc"
+
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/ops/test/cluster"
+	"github.com/mortise-lock/mortise/ops/test/e2e"
+	"github.com/mortise-lock/mortise/placement"
+)
+
+// gatedFeature is a feature that needs a higher cluster version than the last release has.
+type gatedFeature struct {
+	name string
+	// use tries the feature at the gateway c.GRPC, and returns nil only if it has taken effect. It is called at every
+	// step of an upgrade, where a command that passes the gate would stop the released nodes. If it changes a setting or
+	// a pin, it must update c.past.Map.
+	use func(c *testCluster) error
+	// refusal is part of the error of use while all servers run this build and the upgrade is not finalized.
+	refusal string
+}
+
+var gatedFeatures = []gatedFeature{}
+
+func (c *testCluster) checkFeaturesOff() {
+	c.T.Helper()
+	mixed := slices.ContainsFunc(c.Servers, func(s *cluster.Server) bool { return s.Binary != cluster.Binary })
+	for _, f := range gatedFeatures {
+		if err := f.use(c); err == nil || !mixed && !strings.Contains(err.Error(), f.refusal) {
+			c.T.Fatalf("%s before the finalization: got %v, want %q", f.name, err, f.refusal)
+		}
+	}
+}
+
+// finalize finalizes the upgrade, and checks that this turns the gated features on.
+func (c *testCluster) finalize() {
+	c.T.Helper()
+	if version := placement.VersionOf(c.latestMap()); version < placement.MaxClusterVersion {
+		if version <= releasedVersion {
+			c.checkFeaturesOff()
+		}
+		c.must(e2e.WantText(c.admin("cluster upgrade finalize --yes"),
+			fmt.Sprint("the cluster version is now ", placement.MaxClusterVersion)))
+	}
+	for _, f := range gatedFeatures {
+		c.eventually(f.name+" after the finalization", func() error { return f.use(c) })
+	}
+}
+
+// refusesFinalize checks that both the CLI and the server refuse to finalize, and name the cause.
+func (c *testCluster) refusesFinalize(cause string) {
+	c.T.Helper()
+	c.awaitOutput("cluster upgrade status", cause)
+	_, cliErr := c.tryAdmin("cluster upgrade finalize --yes")
+	_, rpcErr := c.Placement().FinalizeUpgrade(e2e.Within(c.T, patience),
+		&placementv1.FinalizeUpgradeRequest{Version: placement.MaxClusterVersion, Actor: "test"},
+		grpc.WaitForReady(true))
+	for _, err := range []error{cliErr, rpcErr} {
+		c.must(e2e.WantText(fmt.Sprint(err), cause))
+	}
+}
+
+// refusesBuild starts a stopped server with the released binary, which must exit with an explanation.
+func (c *testCluster) refusesBuild(released string, s *cluster.Server) {
+	c.T.Helper()
+	var logged []byte
+	if s.Proc != nil {
+		logged = e2e.Must(os.ReadFile(s.Proc.Log))(c.T)
+	}
+	s.Binary = released
+	c.Launch(s)
+	s.Binary = cluster.Binary
+	code := s.Proc.Wait(c.T, patience)
+	log := string(e2e.Must(os.ReadFile(s.Proc.Log))(c.T)[len(logged):])
+	cause := fmt.Sprint("is at cluster version ", placement.MaxClusterVersion)
+	if code == 0 || !strings.Contains(log, fmt.Sprint(cause, ", but this build supports only up to ", releasedVersion)) ||
+		strings.Contains(log, "node started") || strings.Contains(log, "panic") {
+		c.T.Fatalf("%s with the released build: exit status %d:\n%s", s.Name, code, log)
+	}
+	c.awaitOutput("cluster diagnose", s.Name+" [^,]*"+cause)
+}
