@@ -59,11 +59,33 @@ func (m *mutableMap) makeAbsent(n *placementv1.Node) error {
 			return ruleErrorf("node", "must stay until the recovered shard %d has more than one replica", s.Id)
 		}
 	}
-	if err := checkSuccessor(m.Map, n); err != nil {
+	mayLeave := checkSuccessor
+	if m.withoutProposer {
+		mayLeave = checkSpreadWithout
+	}
+	if err := mayLeave(m.Map, n); err != nil {
 		return err
 	}
 	m.Nodes = slices.DeleteFunc(m.Nodes, func(o *placementv1.Node) bool { return o.Id == n.Id })
 	m.AbsentNodes = append(m.AbsentNodes[max(len(m.AbsentNodes)+1-MaxAbsentNodes, 0):], n)
+	return nil
+}
+
+// checkSpreadWithout is the rule of makeAbsent for an entry without a proposer. It returns a *RuleError if the
+// constraints on replicas would become weaker without n.
+func checkSpreadWithout(m *placementv1.Map, n *placementv1.Node) error {
+	wanted := int(m.GetSettings().GetBalance().GetReplicas())
+	for _, scope := range []string{n.Region, AllRegions} {
+		hosts := hostsOf(m, scope)
+		before := spreadOver(hosts, DefaultReplicas)
+		hosts = slices.DeleteFunc(hosts, func(o *placementv1.Node) bool { return o.Id == n.Id })
+		after := spreadOver(hosts, DefaultReplicas)
+		fallsBelow := func(voters int) bool { return before.Replicas >= voters && after.Replicas < voters }
+		if len(hosts) == 0 || fallsBelow(3) || fallsBelow(wanted) || after.BestEffort && !before.BestEffort {
+			return ruleErrorf("node", "must not be removed automatically: without %s, too few nodes, zones or "+
+				"regions remain", n.Name)
+		}
+	}
 	return nil
 }
 

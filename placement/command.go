@@ -92,8 +92,12 @@ func commandOf(e *placementv1.Command) Command {
 
 // EncodeCommand encodes c deterministically as a log entry, which is never empty. It fails unless DecodeCommand accepts
 // the result, because an undecodable entry would stop every replica, and again after each restart.
+//
+// An entry without a proposer has another meaning, so a command that names none gets the proposer 1.
 func EncodeCommand(c Command) ([]byte, error) {
-	data, err := proto.MarshalOptions{Deterministic: true}.Marshal(entryOf(c))
+	e := proto.CloneOf(entryOf(c))
+	e.Proposer = max(e.Proposer, 1)
+	data, err := proto.MarshalOptions{Deterministic: true}.Marshal(e)
 	if err == nil {
 		_, err = DecodeCommand(data)
 	}

@@ -73,6 +73,11 @@
 // diverge. A well-formed command that fails validation is rejected identically on all replicas and reported
 // in Result.
 //
+// A node replays its log at every start, so the effect of a committed entry must never change, and neither must the
+// rules that reject an entry. A new rule belongs in CheckProposal. Entries of cluster version 1 have two meanings. An
+// entry without a proposer, which only builds before 0.1.0 wrote, changes neither Lineage nor Surplus, and makes a node
+// absent without a successor. [CheckReplay] detects a replay that does not reproduce the map that the node has stored.
+//
 // # Snapshots
 //
 //	bytes 0-3   "MPLM"

@@ -77,7 +77,7 @@ func (m *Machine) Apply(index, term uint64, data []byte) (Result, error) {
 	if err != nil {
 		return Result{}, fmt.Errorf("placement: entry %d of term %d: %w", index, term, err)
 	}
-	next, err := Preview(m.m, c)
+	next, err := change(m.m, c, c.Proposer == 0)
 	if err := CheckVersion(next); err != nil {
 		// Rejecting the upgrade instead would diverge from the replicas that support it.
 		return Result{}, err
@@ -86,21 +86,26 @@ func (m *Machine) Apply(index, term uint64, data []byte) (Result, error) {
 	if err != nil || next == m.m {
 		return Result{Map: m.m, Rejected: err}, nil
 	}
-	next.Lineage = extendLineage(next.Lineage, c.Proposer+term, next.Generation)
+	if c.Proposer != 0 {
+		next.Lineage = extendLineage(next.Lineage, c.Proposer+term, next.Generation)
+	}
 	m.m = next
 	return Result{Map: m.m, Changed: true}, nil
 }
 
 // Preview returns the map that applying c would produce, except for its lineage, or m itself if c is a no-op. It
 // returns a *RuleError if c would be rejected.
-func Preview(m *placementv1.Map, c Command) (*placementv1.Map, error) {
+func Preview(m *placementv1.Map, c Command) (*placementv1.Map, error) { return change(m, c, false) }
+
+func change(m *placementv1.Map, c Command, withoutProposer bool) (*placementv1.Map, error) {
 	next := edit(m)
+	next.withoutProposer = withoutProposer
 	changed, err := next.apply(c)
 	if err != nil || !changed {
 		return m, err
 	}
 	next.followPins()
-	if !slices.Equal(m.Nodes, next.Nodes) {
+	if !withoutProposer && !slices.Equal(m.Nodes, next.Nodes) {
 		next.updateSurplus(m.Nodes)
 	}
 	next.Generation++

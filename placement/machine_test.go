@@ -260,7 +260,9 @@ func FuzzDecodeCommand(f *testing.F) {
 }
 
 func checkRoundTrip(t testing.TB, c Command) {
-	if got, err := DecodeCommand(encode(t, c)); err != nil || !proto.Equal(got, entryOf(c)) {
+	want := proto.CloneOf(entryOf(c))
+	want.Proposer = max(want.Proposer, 1)
+	if got, err := DecodeCommand(encode(t, c)); err != nil || !proto.Equal(got, want) {
 		t.Errorf("round trip: got %#v, %v; want %#v", got, err, c)
 	}
 }

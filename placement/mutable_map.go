@@ -10,7 +10,11 @@ import (
 // mutableMap is a copy-on-write view of a published map. It shares all elements with the original until one
 // of its methods clones one, because a command touches few of many shards. For read-only access use NodeByID,
 // ShardByID and the like.
-type mutableMap struct{ *placementv1.Map }
+type mutableMap struct {
+	*placementv1.Map
+	// withoutProposer selects the rules for an entry that has no proposer; see the package comment.
+	withoutProposer bool
+}
 
 func edit(m *placementv1.Map) *mutableMap {
 	next := new(placementv1.Map)
@@ -21,7 +25,7 @@ func edit(m *placementv1.Map) *mutableMap {
 	next.Operators, next.Migrations = slices.Clone(m.Operators), slices.Clone(m.Migrations)
 	next.AbsentNodes = slices.Clone(m.AbsentNodes)
 	next.ProtoReflect().SetUnknown(m.ProtoReflect().GetUnknown())
-	return &mutableMap{next}
+	return &mutableMap{Map: next}
 }
 
 // node returns a mutable copy of the node, or nil.

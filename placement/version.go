@@ -13,7 +13,7 @@ import (
 // The range of cluster versions in which this build can run. docs/internals/formats.md says when to raise them.
 const (
 	MinClusterVersion = 1
-	MaxClusterVersion = 1
+	MaxClusterVersion = 2
 )
 
 // ErrIncompatible is wrapped by the errors of CheckVersion.
@@ -42,9 +42,10 @@ func CheckVersion(m *placementv1.Map) error {
 // the field's full name. The fields of version 1 are not listed.
 var fieldVersions = map[protoreflect.FullName]uint32{}
 
-// CheckEnabled returns a *RuleError if c must not be proposed at the cluster version of m. The state machine cannot
-// make this check, because an older replica stops before it can reject the command.
-func CheckEnabled(m *placementv1.Map, c Command) error {
+// CheckProposal returns a *RuleError if the leader, whose map is m, must not propose c. It rejects what the cluster
+// version lacks, because a replica of an older build would stop at the entry. Every new rule that rejects an existing
+// command belongs here too, because the rules that Machine applies must never change.
+func CheckProposal(m *placementv1.Map, c Command) error {
 	var needed uint32
 	walk(entryOf(c), func(s protopath.Step) {
 		if f := s.FieldDescriptor(); f != nil {

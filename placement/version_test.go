@@ -44,7 +44,7 @@ func TestUnsupportedVersionStopsReplica(t *testing.T) {
 	}
 }
 
-func TestCheckEnabled(t *testing.T) {
+func TestCheckProposal(t *testing.T) {
 	fieldVersions["mortise.placement.v1.Command.remove_pin"], fieldVersions["mortise.placement.v1.Display.name"] = 2, 2
 	defer clear(fieldVersions)
 	v1, v2 := &placementv1.Map{ClusterVersion: 1}, &placementv1.Map{ClusterVersion: 2}
@@ -52,11 +52,11 @@ func TestCheckEnabled(t *testing.T) {
 		new(placementv1.RemovePinRequest),
 		&placementv1.UpdateSettingsRequest{Settings: &placementv1.Settings{Display: &placementv1.Display{Name: "a"}}},
 	} {
-		if CheckEnabled(v1, c) == nil || CheckEnabled(v2, c) != nil {
+		if CheckProposal(v1, c) == nil || CheckProposal(v2, c) != nil {
 			t.Errorf("%T %v must be enabled from version 2 on", c, c)
 		}
 	}
-	if err := CheckEnabled(v1, &placementv1.UpdateSettingsRequest{Settings: strictOnly("a")}); err != nil {
+	if err := CheckProposal(v1, &placementv1.UpdateSettingsRequest{Settings: strictOnly("a")}); err != nil {
 		t.Error(err)
 	}
 }

@@ -78,7 +78,19 @@ func TestRecoveryFromSingleSurvivor(t *testing.T) {
 		t.Fatalf("unexpected map after the recovery: %v", m)
 	}
 
-	// The placement driver is disabled. Persist the recovery map directly and crash before it is applied.
+	restart := func() {
+		if err := n.Kill(); err != nil {
+			t.Fatal(err)
+		}
+		onMap.Store(nil)
+		c.start(0)
+		n = c.nodes[0]
+	}
+	restart()
+	c.eventually("the meta shard leads after a crash", func() bool { return n.leaders.Get(0).Ready })
+
+	// The placement driver is disabled. Persist the recovery map directly and crash before it is applied. The meta
+	// shard's log lacks this map, so its replica must stop.
 	next := proto.CloneOf(m)
 	next.Generation++
 	next.Shards[1].Replicas = []*placementv1.Replica{{Id: next.NextReplicaId, Node: 1, RecoveredFrom: old(1)}}
@@ -86,13 +98,10 @@ func TestRecoveryFromSingleSurvivor(t *testing.T) {
 	if err := n.maps.Save(next); err != nil {
 		t.Fatal(err)
 	}
-	if err := n.Kill(); err != nil {
-		t.Fatal(err)
-	}
-	onMap.Store(nil)
-	c.start(0)
-	n = c.nodes[0]
-	c.eventually("both lead", func() bool { return n.leaders.Get(0).Ready && n.leaders.Get(1).Ready })
+	restart()
+	c.eventually("the lock shard leads", func() bool {
+		return hosted(n, 0) == placement.RoleStopped && n.leaders.Get(1).Ready
+	})
 	if !n.storage.Log.Destroyed(1, next.Shards[1].Replicas[0].RecoveredFrom) {
 		t.Error("the old replica has no tombstone")
 	}

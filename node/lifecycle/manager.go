@@ -83,6 +83,9 @@ func (mg *Manager) Load(m *placementv1.Map, states []logstore.ReplicaState) ([]w
 				"not on disk", logstore.ErrCorrupt, r.Id, s.Id)
 		}
 		replica := worker.Replica{Shard: st.Shard, Replica: r.Id, State: *st, Peers: peersOf(s)}
+		if s.Id == 0 {
+			replica.StoredMap = m
+		}
 		if st.Base.Index != 0 { // otherwise it is waiting for its first snapshot
 			var err error
 			replica.Machine, replica.Meta, err = Restore(mg.Storage, st.Shard, st.Base.Snapshot)

@@ -5,6 +5,7 @@ import (
 	"math"
 	"time"
 
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/node/logstore"
 	"github.com/mortise-lock/mortise/placement"
 	"github.com/mortise-lock/mortise/shard"
@@ -43,6 +44,8 @@ type Replica struct {
 	// no snapshot yet. The worker takes ownership.
 	Machine *shard.Machine
 	Meta    *placement.Machine
+	// StoredMap, if set for shard 0, is a committed map that the replica's log must reproduce.
+	StoredMap *placementv1.Map
 }
 
 // Limits bounds a worker's queues and batches. Zero values select the defaults.

@@ -3,8 +3,10 @@ package worker
 import (
 	"fmt"
 
+	"github.com/mortise-lock/mortise/node/raftgroup"
 	"github.com/mortise-lock/mortise/placement"
 	"github.com/mortise-lock/mortise/shard"
+	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 )
 
@@ -23,16 +25,45 @@ func (m metaMachine) apply(r *replica, e *raftpb.Entry, data []byte) error {
 	if err != nil {
 		return err
 	}
+	if l := r.leader; l != nil {
+		l.maybeBecomeReady(e)
+	}
+	if !r.checkReplay() {
+		return nil
+	}
 	if res.Changed {
 		r.out.Map = res.Map
 	}
 	if l := r.leader; l != nil {
-		l.maybeBecomeReady(e)
 		for _, o := range l.proposer.take(e).ops {
 			r.out.complete(CallResult{ID: o.call, Map: res.Map, Err: res.Rejected})
 		}
 	}
 	return nil
+}
+
+// checkReplay compares the meta shard's state with the map that the node had stored at its start. If they disagree, it
+// stops the replica and returns false. The replica could otherwise acknowledge changes that no server adopts. Locks do
+// not need the meta shard, so the node keeps running, and the replica's log stays available for a recovery.
+func (r *replica) checkReplay() bool {
+	m := r.sm.(metaMachine).Map()
+	if r.stored == nil || m == nil {
+		return true
+	}
+	err := placement.CheckReplay(m, r.stored, r.readyLeader())
+	if err == nil {
+		if m.Generation >= r.stored.Generation {
+			r.stored = nil
+		}
+		return true
+	}
+	r.Log(raftgroup.LevelError, "stopping the replica of the meta shard; see mortise cluster diagnose", "error", err)
+	r.stopped, r.group.Lead = true, raft.None
+	if r.leader != nil {
+		r.stepDown()
+	}
+	r.reportLeader()
+	return false
 }
 
 // admitMapProposal queues a placement command on the meta shard's leader.
@@ -44,6 +75,9 @@ func (w *Worker) admitMapProposal(q *Call) error {
 	p := &r.leader.proposer
 	if len(p.queue) >= maxQueuedMapProposals {
 		return ErrOverloaded
+	}
+	if err := placement.CheckProposal(r.sm.(metaMachine).Map(), q.Propose); err != nil {
+		return err
 	}
 	data, err := placement.EncodeCommand(q.Propose)
 	if err != nil {

@@ -3,6 +3,7 @@ package worker
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -11,6 +12,7 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/placement"
 	"go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
 )
 
 // A map change either commits and reaches every node, or fails with a specific error.
@@ -59,6 +61,62 @@ func TestMapProposal(t *testing.T) {
 	if away.w.Counters().SnapshotsInstalled == 0 || away.lastMap.GetGeneration() != 32 {
 		t.Errorf("%d snapshots installed, generation %d",
 			away.w.Counters().SnapshotsInstalled, away.lastMap.GetGeneration())
+	}
+}
+
+// A replica whose log does not reproduce its node's stored map must publish no map and accept no change, but the lock
+// shards must keep running.
+func TestReplayDiffersFromStoredMap(t *testing.T) {
+	for name, change := range map[string]func(*placementv1.Map){
+		"the log ends too early":     func(m *placementv1.Map) { m.Generation++ },
+		"the log yields another map": func(m *placementv1.Map) { m.Nodes[0].Zone = "other" },
+		"the snapshot differs":       func(m *placementv1.Map) { m.Generation = 1 },
+	} {
+		for _, affected := range []int{1, 3} {
+			t.Run(fmt.Sprint(name, " on ", affected), func(t *testing.T) {
+				s := newSim(t, 42, 3, 1)
+				propose := func(n *simNode, id uint64) error {
+					update := &placementv1.UpdateNodeCommand{Node: 2, HttpAddress: new(fmt.Sprint("h:", id))}
+					n.in.Calls = append(n.in.Calls, Call{ID: id, Propose: update})
+					s.until(second, "the proposal", func() bool { _, ok := s.results[id]; return ok })
+					return s.results[id].Err
+				}
+				if err := propose(s.waitLeader(0), 1); err != nil {
+					t.Fatal(err)
+				}
+				s.run(second)
+				var stored []*placementv1.Map
+				for _, n := range s.nodes[:affected] {
+					n.crash()
+					n.lastMap = proto.CloneOf(n.lastMap)
+					change(n.lastMap)
+					stored = append(stored, n.lastMap)
+				}
+				for _, n := range s.nodes[:affected] {
+					n.start()
+				}
+				s.run(20 * second)
+				s.waitLeader(1)
+				accepted, stopped := 0, 0
+				for i, n := range s.nodes {
+					if propose(n, uint64(10+i)) == nil {
+						accepted++
+					}
+				}
+				s.run(second)
+				for i, n := range s.nodes[:affected] {
+					if st, _ := n.w.Status(0); st.Role == placement.RoleStopped && st.Leader == 0 && st.LeaderlessMS > 0 {
+						stopped++
+					}
+					if n.lastMap.Generation > stored[i].Generation {
+						t.Errorf("node %d has published %v", n.id, n.lastMap)
+					}
+				}
+				if stopped <= affected/2 || (accepted == 1) != (affected == 1) {
+					t.Errorf("%d replicas have stopped, and %d have accepted a change", stopped, accepted)
+				}
+			})
+		}
 	}
 }
 

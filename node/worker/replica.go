@@ -3,6 +3,7 @@ package worker
 import (
 	"fmt"
 
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/node/logstore"
 	"github.com/mortise-lock/mortise/node/raftgroup"
 	"github.com/mortise-lock/mortise/placement"
@@ -24,6 +25,11 @@ type replica struct {
 	transfer  transfer
 	incoming  *RaftMessage // the MsgSnap being stepped
 
+	// stored is Replica.StoredMap until the replay has reproduced it.
+	stored *placementv1.Map
+	// stopped is set if the replay has not. The replica then ignores all messages and handles no Ready.
+	stopped bool
+
 	dirty  bool // in Worker.dirty
 	wakeAt Time // 0 unless in Worker.timers
 	indexheap.Slot
@@ -41,7 +47,7 @@ type replica struct {
 }
 
 func newReplica(w *Worker, c *Replica) (r *replica, err error) {
-	r = &replica{w: w}
+	r = &replica{w: w, stored: c.StoredMap}
 	r.shardEnv = shardEnv{env: &w.env, waker: r, shard: c.Shard}
 	switch {
 	case c.State.Base.Index != 0:
@@ -92,7 +98,7 @@ func (r *replica) Send(to NodeID, m *raftpb.Message) {
 // receive steps an inbound raft message. It returns false if the message was invalid or ignored.
 func (w *Worker) receive(m *RaftMessage) bool {
 	r := w.byShard[m.Shard]
-	if r == nil || m.Msg == nil || !r.group.Valid(m.Peer, m.Msg) ||
+	if r == nil || r.stopped || m.Msg == nil || !r.group.Valid(m.Peer, m.Msg) ||
 		m.Msg.GetType() == raftpb.MsgSnap && !m.hasRestoredState() {
 		w.counters.Misdirected++
 		if m.SnapshotFile != "" {
@@ -131,6 +137,10 @@ const quiescentPollTicks = 10
 
 // tick advances the replica by one raft tick.
 func (r *replica) tick(budget *raftgroup.Budget) {
+	if r.stopped {
+		r.leaderlessTicks++
+		return
+	}
 	r.group.Tick(budget)
 	if r.group.Quiescence.TimedOut() && r.m != nil && r.m.Stats().Holds > 0 {
 		r.group.Expedite() // leases cannot be renewed without a leader
@@ -157,6 +167,9 @@ func (r *replica) tick(budget *raftgroup.Budget) {
 
 // run proposes and handles Readys until raft is idle, then does one step's share of long-running work.
 func (r *replica) run() {
+	if r.stopped || r.stored != nil && !r.checkReplay() { // the snapshot itself can disagree
+		return
+	}
 	rn := r.group.Raft
 	for {
 		switch {
@@ -172,7 +185,7 @@ func (r *replica) run() {
 			break
 		}
 		r.handleReady()
-		if r.failed {
+		if r.failed || r.stopped {
 			return
 		}
 		if r.workLeft <= 0 && r.leader == nil && rn.HasReady() {
@@ -197,12 +210,12 @@ func (r *replica) run() {
 	r.setTimer(wakeAt)
 }
 
-// drainReady handles all pending Readys. It returns false if the worker has failed.
+// drainReady handles all pending Readys. It returns false if the worker has failed or the replica has stopped.
 func (r *replica) drainReady() bool {
-	for r.group.Raft.HasReady() && !r.failed {
+	for r.group.Raft.HasReady() && !r.failed && !r.stopped {
 		r.handleReady()
 	}
-	return !r.failed
+	return !r.failed && !r.stopped
 }
 
 func (r *replica) handleReady() {

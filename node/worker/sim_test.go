@@ -279,6 +279,7 @@ func (n *simNode) start() {
 		used[d.Base.Snapshot] = true
 		var err error
 		if id == 0 {
+			rep.StoredMap = n.lastMap
 			rep.Meta, err = placement.Restore(bytes.NewReader(content))
 		} else {
 			rep.Machine, err = shard.Restore(bytes.NewReader(content))

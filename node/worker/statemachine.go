@@ -38,6 +38,9 @@ func (r *replica) apply(m *raftpb.Message) {
 				r.shard, r.group.ID, e.GetIndex(), e.GetTerm(), err))
 			return
 		}
+		if r.stopped {
+			return
+		}
 		r.serveCaptures()
 	}
 	for _, resp := range m.GetResponses() {

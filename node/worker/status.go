@@ -3,6 +3,7 @@ package worker
 import (
 	"time"
 
+	"github.com/mortise-lock/mortise/placement"
 	"github.com/mortise-lock/mortise/shard"
 	"go.etcd.io/raft/v3"
 )
@@ -11,7 +12,7 @@ import (
 type Status struct {
 	Shard   shard.ID
 	Replica uint64
-	// Role is FOLLOWER, CANDIDATE, LEADER or LEARNER.
+	// Role is FOLLOWER, CANDIDATE, LEADER, LEARNER or placement.RoleStopped.
 	Role string
 	Term uint64
 	// Leader is the leader's node, or 0 if it is unknown.
@@ -84,10 +85,12 @@ func (w *Worker) Status(id shard.ID) (Status, bool) {
 	s.FirstIndex, _ = r.group.Log.FirstIndex()
 	s.LastTerm, _ = r.group.Log.Term(s.LastIndex)
 	s.LeaderlessMS = int64(r.leaderlessTicks) * w.cfg.Tick.Milliseconds()
-	switch r.group.State {
-	case raft.StateLeader:
+	switch {
+	case r.stopped:
+		s.Role = placement.RoleStopped
+	case r.group.State == raft.StateLeader:
 		s.Role = "LEADER"
-	case raft.StateFollower:
+	case r.group.State == raft.StateFollower:
 		s.Role = "FOLLOWER"
 		if !r.group.IsVoter(r.group.ID) {
 			s.Role = "LEARNER"

@@ -108,6 +108,7 @@ var rules = []struct {
 	find rule
 }{
 	{SplitBrain, "split-brain", splitBrain},
+	{ShardUnavailable, "replay-differs", stoppedMetaReplicas},
 	{ShardUnavailable, "shard-unavailable", unavailableShards},
 	{NoFaultTolerance, "no-fault-tolerance", noFaultTolerance},
 	{NodeDown, "node-down", downNodes},

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/placement"
 )
 
 // maxListedShards bounds the shard IDs in a cause.
@@ -16,12 +17,47 @@ func (s *State) unavailable() bool {
 	return s.Cluster.Health.State == placementv1.HealthState_HEALTH_STATE_UNAVAILABLE
 }
 
-func unavailableShards(s *State) []Finding {
-	if !s.unavailable() {
+// stoppedMetaReplicas reports the replicas of the meta shard whose log does not reproduce their node's stored map.
+func stoppedMetaReplicas(s *State) []Finding {
+	var nodes []string
+	for _, n := range s.Cluster.Nodes {
+		for _, r := range n.Replicas {
+			if r.Role == placement.RoleStopped {
+				nodes = append(nodes, placement.NodeName(s.Cluster.Map, n.Node))
+			}
+		}
+	}
+	if len(nodes) == 0 {
 		return nil
 	}
+	f := Finding{
+		Severity: Critical, Nodes: nodes,
+		Cause: fmt.Sprintf("The meta shard's replica has stopped on %s, because its log does not reproduce the "+
+			"stored placement map. Builds have applied an entry differently. Locks are served with the stored map.",
+			strings.Join(nodes, ", ")),
+		Advice: "The meta shard still has a leader. Start one such node at a time with an empty data directory, so " +
+			"that it receives the leader's state.",
+	}
+	if slices.Contains(s.Cluster.Health.ShardsWithoutLeader, 0) {
+		f.Advice = fmt.Sprintf("Start all nodes, wait %v, and restart the meta shard from the newest stored map. "+
+			"No lock is lost. Then check that the last changes of the settings are in force.", placement.QuorumLostAfter)
+		f.Commands = []string{command("recover", "--shard 0 --unsafe")}
+	}
+	return []Finding{f}
+}
+
+// unexplained returns the given shards, except for a meta shard that stoppedMetaReplicas reports.
+func (s *State) unexplained(shards ...[]uint32) []uint32 {
+	ids := slices.Sorted(slices.Values(slices.Concat(shards...)))
+	return slices.DeleteFunc(ids, func(id uint32) bool { return id == 0 && stoppedMetaReplicas(s) != nil })
+}
+
+func unavailableShards(s *State) []Finding {
 	h := s.Cluster.Health
-	ids := slices.Sorted(slices.Values(slices.Concat(h.ShardsWithoutLeader, h.ShardsWithoutQuorum)))
+	ids := s.unexplained(h.ShardsWithoutLeader, h.ShardsWithoutQuorum)
+	if !s.unavailable() || len(ids) == 0 {
+		return nil
+	}
 	f := Finding{
 		Severity: Critical, Cause: "No leader or no quorum in " + listShards(ids, h.Shards),
 		Advice:   "Check the network and the disks of the shards' nodes.",
@@ -44,7 +80,7 @@ func unavailableShards(s *State) []Finding {
 
 func degradedShards(s *State) []Finding {
 	h := s.Cluster.Health
-	ids := slices.Sorted(slices.Values(slices.Concat(h.ShardsUnderReplicated, h.ShardsLagging)))
+	ids := s.unexplained(h.ShardsUnderReplicated, h.ShardsLagging)
 	if !s.unavailable() { // these are spares, which own no names
 		ids = slices.Concat(ids, h.ShardsWithoutLeader, h.ShardsWithoutQuorum)
 	}

@@ -39,9 +39,6 @@ func (p *Proposer) Propose(ctx context.Context, c placement.Command) (*placement
 	if !p.Leaders.Get(0).Ready {
 		return nil, driver.ErrNotLeader
 	}
-	if err := placement.CheckEnabled(p.Maps.Get(), c); err != nil {
-		return nil, driver.ErrorOf(err)
-	}
 	switch c := c.(type) {
 	case *placementv1.AddNodeCommand:
 		if placement.NodeByNonce(p.Maps.Get(), c.Node.JoinNonce) == nil { // not a retried join

@@ -37,7 +37,7 @@ func TestRunbook(t *testing.T) {
 func expectedByTests(t *testing.T, functions ...string) map[string]bool {
 	args := map[string]bool{}
 	for _, f := range goFiles(t) {
-		if !strings.HasPrefix(f.path, "ops/test/e2e/") {
+		if !strings.HasPrefix(f.path, "ops/test/e2e/") && f.dir() != "ops/test/upgrade" {
 			continue
 		}
 		for n := range ast.Preorder(f.ast) {

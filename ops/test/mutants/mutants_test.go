@@ -207,7 +207,7 @@ func (m mutant) record(t *testing.T, seed string) {
 func (m mutant) runDirected(t *testing.T, binary string) {
 	for _, enabled := range []string{m.name, ""} {
 		cmd := exec.Command(binary, "-test.run=^"+m.test+"$")
-		cmd.Env = append(os.Environ(), "MUTANT="+enabled)
+		cmd.Dir, cmd.Env = filepath.Join(root, m.testPackage), append(os.Environ(), "MUTANT="+enabled)
 		if out, err := cmd.CombinedOutput(); (err != nil) != (enabled != "") {
 			t.Errorf("%s with MUTANT=%q: %.500s", m.test, enabled, out)
 		}

@@ -140,5 +140,5 @@ func TestReplayDiffers(t *testing.T) {
 // expectFinding waits for a finding of the rule that suggests the command.
 func (c *testCluster) expectFinding(rule, command string) {
 	c.T.Helper()
-	c.awaitOutput("cluster diagnose -o json", fmt.Sprintf(`"%s".*"%s"`, rule, command))
+	c.awaitOutput("cluster diagnose -o json", fmt.Sprintf(`"%s"[^{}]*"%s"`, command, rule))
 }

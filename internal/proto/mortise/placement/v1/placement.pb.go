@@ -4821,7 +4821,8 @@ type ReplicaStatus struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Shard   uint32                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
 	Replica uint64                 `protobuf:"varint,2,opt,name=replica,proto3" json:"replica,omitempty"`
-	// FOLLOWER, CANDIDATE, LEADER or LEARNER.
+	// FOLLOWER, CANDIDATE, LEADER or LEARNER. STOPPED is a replica of the meta shard whose log does not reproduce the
+	// node's stored map.
 	Role string `protobuf:"bytes,3,opt,name=role,proto3" json:"role,omitempty"`
 	Term uint64 `protobuf:"varint,4,opt,name=term,proto3" json:"term,omitempty"`
 	// The node of the leader known to this replica, or 0.
