@@ -20,8 +20,8 @@ import (
 type gatedFeature struct {
 	name string
 	// use tries the feature at the gateway c.GRPC, and returns nil only if it has taken effect. It is called at every
-	// step of an upgrade, where a command that passes the gate would stop the released nodes. If it changes a setting or
-	// a pin, it must update c.past.Map.
+	// step of an upgrade, where a command that passes the gate would stop the released nodes. If it changes a setting
+	// or a pin, it must update c.past.Map.
 	use func(c *testCluster) error
 	// refusal is part of the error of use while all servers run this build and the upgrade is not finalized.
 	refusal string
@@ -80,8 +80,8 @@ func (c *testCluster) refusesBuild(released string, s *cluster.Server) {
 	code := s.Proc.Wait(c.T, patience)
 	log := string(e2e.Must(os.ReadFile(s.Proc.Log))(c.T)[len(logged):])
 	cause := fmt.Sprint("is at cluster version ", placement.MaxClusterVersion)
-	if code == 0 || !strings.Contains(log, fmt.Sprint(cause, ", but this build supports only up to ", releasedVersion)) ||
-		strings.Contains(log, "node started") || strings.Contains(log, "panic") {
+	explained := strings.Contains(log, fmt.Sprint(cause, ", but this build supports only up to ", releasedVersion))
+	if code == 0 || !explained || strings.Contains(log, "node started") || strings.Contains(log, "panic") {
 		c.T.Fatalf("%s with the released build: exit status %d:\n%s", s.Name, code, log)
 	}
 	c.awaitOutput("cluster diagnose", s.Name+" [^,]*"+cause)

@@ -56,10 +56,12 @@ func TestRollingUpgrade(t *testing.T) {
 	c.check()
 	c.cli = cluster.Binary
 
-	// Each region gets a minority or a majority of new nodes, so that the leaders of each build have followers of both.
+	// While the builds are mixed, the new nodes are a minority in one region and a majority in the other.
 	first, last := c.metaVoters("eu")
 	early := []*cluster.Server{first, c.Server("us1"), c.Server("us2")}
-	late := slices.DeleteFunc(slices.Clone(c.Servers), func(s *cluster.Server) bool { return slices.Contains(early, s) })
+	late := slices.DeleteFunc(slices.Clone(c.Servers), func(s *cluster.Server) bool {
+		return slices.Contains(early, s)
+	})
 	c.roll(cluster.Binary, early...)
 	c.refusesFinalize(fmt.Sprintf("node %s supports only up to version %d", last.Name, releasedVersion))
 	// The new CLI and a new gateway send every field that this build knows.
