@@ -171,7 +171,7 @@ linters: lint-deps $(BIN)/.lint $(BIN)/.pmd $(BIN)/.shellcheck-$(SHELLCHECK) sdk
 
 sdk-tools: $(BIN)/.npm $(BIN)/.pip
 
-system-tools: deps test-tools $(BIN)/.tools $(BIN)/.dotnet sdk-tools
+system-tools: deps test-tools $(BIN)/.tools $(BIN)/.dotnet $(BIN)/.mysql sdk-tools
 
 site-tools: site-deps $(BIN)/.npm $(BIN)/.site-pip ops/site/node_modules/.package-lock.json
 
@@ -217,6 +217,11 @@ $(BIN)/.shellcheck-$(SHELLCHECK):
 $(BIN)/.dotnet:
 	@mkdir -p $(BIN)
 	if command -v micromamba >/dev/null; then micromamba create -y -q -p $(CURDIR)/.cache/dotnet -c conda-forge dotnet-sdk=10 && touch $@; fi
+
+# Debian has only MariaDB. Without micromamba, the tests against MySQL are skipped.
+$(BIN)/.mysql:
+	@mkdir -p $(BIN)
+	if command -v micromamba >/dev/null; then micromamba create -y -q -p $(CURDIR)/.cache/mysql -c conda-forge mysql-server=9 && touch $@; fi
 
 # The Python and npm registries of `make release-test`. Debian provides the other two.
 $(BIN)/.registries: ops/tools/registries/requirements.txt ops/tools/registries/package.json

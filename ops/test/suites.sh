@@ -16,7 +16,7 @@ list() {
 	case $1 in
 	qualify)
 		echo fleet lint drills $(for package in $(e2e_packages); do echo "e2e-$package"; done) \
-			unit-race unit sdks smoke clients-overload clients links regions-survival adapters \
+			unit-race unit sdks smoke clients-overload clients links regions-survival adapters mysql \
 			upgrade programs chaos power-loss real-mutants browser wan modules
 		echo sim-smoke mutants scenarios placement model failed-seeds seeds scale platforms
 		;;
@@ -139,6 +139,9 @@ suite() {
 	chaos) system_test chaos -args -tls ;;
 	upgrade) system_test upgrade -skip "$(pattern TestRecordedData)" ;;
 	adapters | browser | programs | wan) system_test "$1" ;;
+	mysql) # the other suites test this dialect against MariaDB
+		system_test fence -args -mysql
+		;;
 	modules)
 		system_test modules
 		system_test machine

@@ -1,2 +1,2 @@
-// Package fence tests sdk/fence and the SQL of its guide against PostgreSQL, MariaDB and SQLite.
+// Package fence tests sdk/fence and the SQL of its guide against PostgreSQL, MariaDB, MySQL and SQLite.
 package fence

@@ -16,13 +16,13 @@ import (
 
 var (
 	postgres sqltest.Postgres
-	mariadb  sqltest.MariaDB
+	mysql    sqltest.MySQLDialect
 	drivers  = map[fence.Dialect]string{fence.Postgres: "pgx", fence.MySQL: "mysql", fence.SQLite: "sqlite"}
 )
 
 func TestMain(m *testing.M) {
 	defer postgres.Stop()
-	defer mariadb.Stop()
+	defer mysql.Stop()
 	m.Run()
 }
 
@@ -31,7 +31,7 @@ func dataSource(t *testing.T, d fence.Dialect) string {
 	case fence.Postgres:
 		return postgres.URL(t)
 	case fence.MySQL:
-		return "root@tcp(" + mariadb.Addr(t) + ")/test"
+		return "root@tcp(" + mysql.Addr(t) + ")/test"
 	}
 	return "file:" + filepath.Join(t.TempDir(), "f.db") +
 		"?_pragma=busy_timeout(20000)&_pragma=journal_mode(WAL)&_txlock=immediate"
@@ -39,7 +39,7 @@ func dataSource(t *testing.T, d fence.Dialect) string {
 
 type databaseTest func(t *testing.T, db *sql.DB, table fence.Table)
 
-// forEachServer runs test against PostgreSQL and MariaDB.
+// forEachServer runs test against PostgreSQL, and against MariaDB or MySQL.
 func forEachServer(t *testing.T, test databaseTest) {
 	t.Run("PostgreSQL", func(t *testing.T) { withTables(t, fence.Postgres, test) })
 	t.Run("MySQL", func(t *testing.T) { withTables(t, fence.MySQL, test) })

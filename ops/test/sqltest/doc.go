@@ -1,5 +1,5 @@
-// Package sqltest runs temporary PostgreSQL and MariaDB servers for the tests of package fence and of the examples. It
-// needs a Unix system, and is not intended for applications.
+// Package sqltest runs temporary PostgreSQL, MariaDB and MySQL servers for the tests of fences and of the examples.
+// It needs a Unix system, and is not intended for applications.
 //
 // A server starts on first use, on a free loopback port and without authentication. If the database is not installed,
 // the test is skipped. TestMain must stop the server.
