@@ -171,7 +171,7 @@ linters: lint-deps $(BIN)/.lint $(BIN)/.pmd $(BIN)/.shellcheck-$(SHELLCHECK) sdk
 
 sdk-tools: $(BIN)/.npm $(BIN)/.pip
 
-system-tools: deps test-tools $(BIN)/.tools $(BIN)/.dotnet $(BIN)/.mysql sdk-tools
+system-tools: deps test-tools $(BIN)/.tools $(BIN)/.dotnet $(BIN)/.stores $(BIN)/.stores-pip $(BIN)/.mysql sdk-tools
 
 site-tools: site-deps $(BIN)/.npm $(BIN)/.site-pip ops/site/node_modules/.package-lock.json
 
@@ -222,6 +222,17 @@ $(BIN)/.dotnet:
 $(BIN)/.mysql:
 	@mkdir -p $(BIN)
 	if command -v micromamba >/dev/null; then micromamba create -y -q -p $(CURDIR)/.cache/mysql -c conda-forge mysql-server=9 && touch $@; fi
+
+# Without micromamba, the tests of ops/test/stores with MongoDB and SeaweedFS are skipped.
+$(BIN)/.stores:
+	@mkdir -p $(BIN)
+	if command -v micromamba >/dev/null; then \
+	  micromamba create -y -q -p $(CURDIR)/.cache/stores -c conda-forge mongodb=8.0 seaweedfs=4.18 && touch $@; fi
+
+$(BIN)/.stores-pip: ops/test/stores/requirements.txt
+	@mkdir -p $(BIN)
+	if python3 -c 'import ensurepip'; then python3 -m venv --clear .cache/stores-python && \
+	  .cache/stores-python/bin/pip install -q --disable-pip-version-check -r $< && touch $@; fi
 
 # The Python and npm registries of `make release-test`. Debian provides the other two.
 $(BIN)/.registries: ops/tools/registries/requirements.txt ops/tools/registries/package.json
