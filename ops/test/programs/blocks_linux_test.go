@@ -30,7 +30,7 @@ var blocks = []struct{ document, kinds, test, reason string }{
 	{"docs/use/any-language.md", "php", "other-languages TestPrograms/php/killed_node", ""},
 	{"docs/use/any-language.md", "ruby", "other-languages TestPrograms/ruby/killed_node", ""},
 	{"docs/use/cli.md", "sh", "guides TestReadme", ""},
-	{"docs/use/examples.md", indented, "", "a crontab, and commands that start the examples, which the part guides runs"},
+	{"docs/use/examples.md", indented, "", "a crontab, and commands for the examples, which the part guides runs"},
 	{"docs/use/fencing.md", "sql", "fencing TestDocumentedSQL", ""},
 	{"docs/use/fencing.md", "sh python", "fencing TestDocumentedScripts", ""},
 	{"docs/use/fencing.md", indented, "", "single Go statements; TestToolGoAPI checks their API"},

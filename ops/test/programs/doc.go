@@ -6,11 +6,11 @@
 //   - released-sdks is the released tree. It also runs the tests of the released SDKs.
 //   - current-sdks has the released documents and examples, and this build's directories proto and sdk.
 //
-// Nothing here reads the current documents or the current tests of the SDKs, so both can change freely. If a change that
-// docs/reference/compatibility.md allows makes a released test fail, edit the copies with testdata/tests.patch: apply
-// the changelog's upgrade step to the program, or relax the test's expectation of a table or message.
+// Nothing here reads the current documents or runs the current tests of the SDKs, so both can change freely. If a
+// change that docs/reference/compatibility.md allows makes a released test fail, edit the copies with
+// testdata/tests.patch: apply the changelog's upgrade step to the program, or relax the expected table or message.
 //
-// The tests need root, the repository's history, the tools of `make tools`, and the package registries. One part runs with
+// The tests need root, the repository's history, the tools of `make tools`, and the package registries. To run a part:
 //
-//	make test-system RUN=TestReleasedPrograms/current-sdks/java
+//	make test-system RUN=TestReleasedPrograms/java/current-sdks
 package programs

@@ -5,6 +5,7 @@ package programs
 import (
 	"bytes"
 	"encoding/json"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -29,7 +30,8 @@ type part struct {
 var parts = []part{
 	{name: "guides", pkg: "e2e/guides", tests: []string{
 		"TestReadme", "TestTutorial", "TestRegionFailoverGuide", "TestGoGuide", "TestGoGuideRidesOutAnOutage",
-		"TestDemo", "TestPayoutExample", "TestCronExample", "TestControllerExample", "TestCacheExample", "TestOtelExample",
+		"TestDemo", "TestPayoutExample", "TestCronExample", "TestControllerExample", "TestCacheExample",
+		"TestOtelExample",
 	}},
 	{name: "go", pkg: "modules", tests: []string{"TestGuidesOnOldestGo"}},
 	{name: "python-typescript", pkg: "conformance", tests: []string{"TestGuides", "TestReservationGuide", "TestSDKs"}},
@@ -42,7 +44,7 @@ var parts = []part{
 	{name: "contract", pkg: "conformance", releasedOnly: true, tests: []string{"TestContract"}},
 }
 
-// With this build's SDKs, only the tests of the guides' programs run. The options of pytest select the two such tests of
+// With this build's SDKs, only the tests of the guides' programs run. The options of pytest select two tests of
 // the SDK, and the file test_guide.py that TestGuides writes.
 const (
 	typescriptInternals = "^TestSDKs$/^typescript$/^internals$"
@@ -51,39 +53,39 @@ const (
 
 func TestMain(m *testing.M) { cluster.Main(m) }
 
+// TestReleasedPrograms runs the parts one at a time. The two runs of a part overlap, because the programs mostly wait.
 func TestReleasedPrograms(t *testing.T) {
-	released := makeTree(t, "released-sdks", copyReleased)
-	t.Run("released-sdks", func(t *testing.T) {
-		for _, p := range parts {
-			t.Run(p.name, func(t *testing.T) { p.run(t, released) })
-		}
-	})
-	t.Run("current-sdks", func(t *testing.T) {
-		current := makeTree(t, "current-sdks", copyWithCurrentSDKs)
-		t.Setenv("PYTEST_ADDOPTS", pytestOptions)
-		for _, p := range parts {
+	released, current := makeTree(t, "released-sdks", copyReleased), makeTree(t, "current-sdks", copyWithCurrentSDKs)
+	for _, p := range parts {
+		t.Run(p.name, func(t *testing.T) {
+			t.Run("released-sdks", func(t *testing.T) {
+				t.Parallel()
+				p.run(t, released)
+			})
 			if p.releasedOnly {
-				continue
+				return
 			}
-			t.Run(p.name, func(t *testing.T) {
+			t.Run("current-sdks", func(t *testing.T) {
+				t.Parallel()
 				if p.linksSDK {
 					p.run(t, current)
 					return
 				}
 				// The tests find their documents and SDKs relative to the working directory.
 				dir := filepath.Join(current, "ops/test", p.pkg)
-				p.run(t, released, "-exec", "env -C '"+dir+"'", "-skip", typescriptInternals)
+				p.run(t, released, "-skip", typescriptInternals,
+					"-exec", fmt.Sprintf(`env -C "%s" "PYTEST_ADDOPTS=%s"`, dir, pytestOptions))
 			})
-		}
-	})
+		})
+	}
 }
 
 // run compiles the part in a tree, and requires each of its tests to pass, with no subtest skipped.
 func (p part) run(t *testing.T, tree string, flags ...string) {
 	pattern := "^" + strings.ReplaceAll(strings.Join(p.tests, "$|^"), "/", "$/^") + "$"
-	cmd := exec.CommandContext(t.Context(), "go", slices.Concat(
-		[]string{"test", "-json", "-vet=off", "-tags=system", "-count=1", "-parallel=4", "-timeout=30m", "-run", pattern},
-		flags, []string{"./ops/test/" + p.pkg})...)
+	args := []string{"test", "-json", "-vet=off", "-tags=system", "-count=1", "-parallel=4", "-timeout=30m"}
+	args = slices.Concat(args, flags, []string{"-run", pattern, "./ops/test/" + p.pkg})
+	cmd := exec.CommandContext(t.Context(), "go", args...)
 	var stderr strings.Builder
 	cmd.Dir, cmd.Env, cmd.Stderr = tree, append(os.Environ(), "MORTISE_BIN="+cluster.Binary), &stderr
 	events, err := cmd.Output()
