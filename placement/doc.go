@@ -51,8 +51,8 @@
 //     assignment, and cannot join a migration until it reports that it has applied the assignment.
 //   - M19. A node ID belongs to one join nonce, and so to one data directory. A node that takes over a name gets
 //     a new ID and no replica.
-//   - M20. Every fencing token is below TokenBound. When a shard's token counter jumps ahead, it jumps only to the
-//     map's TokenMark. A recovery or a promotion raises TokenMark to TokenBound.
+//   - M20. Every fencing token is below TokenBound. A shard's token counter jumps ahead only to TokenAt a time that
+//     a majority of its voters has reached, or to the map's TokenMark, which a recovery or a promotion raises.
 //   - M21. ClusterVersion never decreases. A replica stops rather than adopt a version that its build does not support.
 //   - M22. A shard that survives the loss of a region receives names only once no region has a majority of its
 //     voters, and no operator then gives a region a majority. The comment of MustSpanRegions lists the exceptions.

@@ -3,7 +3,6 @@ package placement
 import (
 	"cmp"
 	"slices"
-	"time"
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/shard"
@@ -51,7 +50,7 @@ func (m *mutableMap) promotePin(c *placementv1.PromotePinCommand) (bool, error) 
 	}
 	id := max(1, m.NextOperatorId)
 	m.NextOperatorId = id + 1
-	m.TokenMark = tokenBound(m.Map, time.UnixMicro(c.UnixUs), blindPromotionJump)
+	m.raiseTokenMark(c.Bound, c.UnixUs, blindJump)
 	assign := func(s, peer uint32) {
 		m.shard(s).Assignment = &placementv1.Assignment{Id: id, Peer: peer}
 		m.shard(s).Generation++

@@ -44,7 +44,7 @@ func (m *mutableMap) recoverShard(c *placementv1.RecoverShardCommand) (bool, err
 		m.endMigration(mig)
 		mig = nil
 	}
-	m.TokenMark = TokenBound(m.Map, time.UnixMicro(c.UnixUs))
+	m.raiseTokenMark(c.Bound, c.UnixUs, blindRecoveryJump)
 	s = m.shard(c.Shard)
 	s.Replicas = []*placementv1.Replica{r}
 	s.BootstrapReplica = 0 // the group must not be bootstrapped empty
@@ -106,6 +106,9 @@ func RecoverMeta(m *placementv1.Map, replica, id uint64, now time.Time) (*placem
 	next.NextOperatorId += recoveryCounterGap
 	next.NextReplicaId += recoveryCounterGap
 	c := &placementv1.RecoverShardCommand{Replica: replica, UnixUs: now.UnixMicro()}
+	if TokensFollowClock(m) { // the meta shard has no counter, so one node's clock need not set the mark
+		c.Bound = new(placementv1.TokenBound)
+	}
 	if _, err := next.recoverShard(c); err != nil {
 		return nil, err
 	}

@@ -7,8 +7,8 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 )
 
-// TestTokenMarkFollowsClock checks that recoveries and promotions raise the tokens, but not beyond the floor of a
-// cluster that is installed right afterwards. Only a clock that has gone back causes a larger jump.
+// TestTokenMarkFollowsClock checks that recoveries and promotions without a bound raise the tokens, but not beyond
+// the floor of a cluster that is installed right afterwards. Only a clock that has gone back causes a larger jump.
 func TestTokenMarkFollowsClock(t *testing.T) {
 	now := time.Unix(1_800_000_000, 0)
 	m := threeRegions(t, 1)
@@ -38,5 +38,49 @@ func TestTokenMarkFollowsClock(t *testing.T) {
 					command(), step, before, mark, TokenClock(now))
 			}
 		}
+	}
+}
+
+// TestNextTokenBound checks the bound against a lost shard that has granted a lock a minute after the last counter that
+// any node knows.
+func TestNextTokenBound(t *testing.T) {
+	const year, lead = 365 * 24 * time.Hour, 1 << 48
+	now := time.Unix(1_800_000_000, 0)
+	tokenAt := func(d time.Duration) uint64 { return TokenClock(now.Add(d)) + lead }
+	known, lost := tokenAt(-MaxTokenSkew-time.Minute-time.Millisecond), tokenAt(-MaxTokenSkew-time.Millisecond)
+	for _, skew := range []time.Duration{0, -MaxTokenSkew, -3 * time.Minute, -year, -50 * year, 290 * year} {
+		m := threeRegions(t, 1)
+		m.Map().TokenLead, m.Map().TokenMark = lead, tokenAt(-2*year)
+		must(t, m, &placementv1.RecoverShardCommand{
+			Shard: 2, Replica: m.Map().Shards[2].Replicas[0].Id, Bound: NextTokenBound(m.Map(), known, now.Add(skew)),
+		})
+		mark := m.Map().TokenMark
+		if mark <= lost || TokensAhead(m.Map(), mark, now) > 0 {
+			t.Errorf("skew %v: the mark is %d, the lost token %d, the clock %d", skew, mark, lost, tokenAt(0))
+		}
+		// A larger lead would rank all grants above those of an earlier backup.
+		if raised := m.Map().TokenLead - lead; raised > blindJump || raised > 0 && skew.Abs() <= MaxTokenSkew {
+			t.Errorf("skew %v: the lead has risen by %d", skew, raised)
+		}
+	}
+	if b := NextTokenBound(&placementv1.Map{ClusterVersion: 1}, known, now); b != nil {
+		t.Errorf("version 1 has the bound %v", b)
+	}
+}
+
+func TestTokenEvidenceOutvotesObserver(t *testing.T) {
+	const right, ahead = 1_800_000_000_000, 100_000_000_000
+	link := func(node uint64, offset int64) *placementv1.Link {
+		return &placementv1.Link{Node: node, ClockOffsetMs: &offset}
+	}
+	counter, now := TokenEvidence(&placementv1.ClusterStatusResponse{
+		Observer: 1, UnixMs: right + ahead, Nodes: []*placementv1.NodeStatus{
+			{Node: 1, Reachable: true, Links: []*placementv1.Link{link(2, -ahead), link(3, 0)}},
+			{Node: 2, Reachable: true, Replicas: []*placementv1.ReplicaStatus{{NextToken: 9}, {NextToken: 7}}},
+			{Node: 3},
+		},
+	})
+	if counter != 9 || now.UnixMilli() != right {
+		t.Errorf("got the counter %d and the time %v", counter, now)
 	}
 }

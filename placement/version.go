@@ -40,7 +40,10 @@ func CheckVersion(m *placementv1.Map) error {
 
 // fieldVersions has the cluster version that introduced a field of placementv1.Command, or of a message within it, by
 // the field's full name. The fields of version 1 are not listed.
-var fieldVersions = map[protoreflect.FullName]uint32{}
+var fieldVersions = map[protoreflect.FullName]uint32{
+	"mortise.placement.v1.RecoverShardCommand.bound": 2,
+	"mortise.placement.v1.PromotePinCommand.bound":   2,
+}
 
 // CheckProposal returns a *RuleError if the leader, whose map is m, must not propose c. It rejects what the cluster
 // version lacks, because a replica of an older build would stop at the entry. Every new rule that rejects an existing

@@ -3,12 +3,14 @@ package placement
 import (
 	"bytes"
 	"errors"
+	"maps"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
 // TestUnsupportedVersionStopsReplica checks that a replica neither adopts nor skips an upgrade beyond its build (M21).
@@ -45,8 +47,8 @@ func TestUnsupportedVersionStopsReplica(t *testing.T) {
 }
 
 func TestCheckProposal(t *testing.T) {
+	defer func(real map[protoreflect.FullName]uint32) { fieldVersions = real }(maps.Clone(fieldVersions))
 	fieldVersions["mortise.placement.v1.Command.remove_pin"], fieldVersions["mortise.placement.v1.Display.name"] = 2, 2
-	defer clear(fieldVersions)
 	v1, v2 := &placementv1.Map{ClusterVersion: 1}, &placementv1.Map{ClusterVersion: 2}
 	for _, c := range []Command{
 		new(placementv1.RemovePinRequest),

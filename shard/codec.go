@@ -150,6 +150,8 @@ func (c *coder) command(x *Command) {
 		c.uvarint((*uint64)(&x.Token))
 		c.text(&x.Actor)
 		c.text(&x.Comment)
+	case KindRaiseToken:
+		c.uvarint((*uint64)(&x.Token))
 	case KindCheckpoint:
 		for i := range listLen(c, &x.Checkpoints) {
 			c.checkpoint(&x.Checkpoints[i])

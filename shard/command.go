@@ -21,7 +21,8 @@ type Command struct {
 	Provisional bool
 
 	// Token selects the hold for KindConfirm, KindRelease, KindSetMinHold and KindForceRelease (where 0 selects all
-	// holds). For KindEndLockDelay it is the token of the hold that started the delay.
+	// holds). For KindEndLockDelay it is the token of the hold that started the delay. For KindRaiseToken it is the
+	// counter's least value.
 	Token Token
 	// Owner, if not 0, restricts a KindRelease by token or a KindSetMinHold to the holds of that owner's sessions.
 	Owner Owner

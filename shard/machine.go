@@ -193,6 +193,8 @@ func (m *Machine) applyCommand(c *Command, res *Result) {
 		m.setLimit(c, res)
 	case KindSetMinHold:
 		m.setMinHold(c, res)
+	case KindRaiseToken:
+		m.nextToken = max(m.nextToken, min(uint64(c.Token), MaxCounter))
 	case KindCheckpoint:
 		m.checkpoint(c, res)
 	case KindBeginMigration, KindFreeze, KindImport, KindPurge, KindRejectSpan, KindUnfreeze, KindActivate:

@@ -67,6 +67,8 @@ const (
 	KindSetMinHold Kind = 24
 	// KindCheckpoint sets or clears the lease checkpoints of registrations.
 	KindCheckpoint Kind = 25
+	// KindRaiseToken raises the token counter to Token, unless the counter is higher.
+	KindRaiseToken Kind = 26
 )
 
 // Reason is the cause for which a hold, wait or registration ended. The values are persisted.

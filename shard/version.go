@@ -3,7 +3,7 @@ package shard
 import "math"
 
 // kindVersions has the cluster version that introduced each kind of command. Those of version 1 are omitted.
-var kindVersions = [256]uint32{}
+var kindVersions = [256]uint32{KindRaiseToken: 2}
 
 // optionVersions has the cluster version that introduced each field of lockv1.HoldOptions, by field number.
 var optionVersions = []uint32{1: 1, 2: 1, 3: 1, 4: 1, 5: 1}

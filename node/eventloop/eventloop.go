@@ -40,7 +40,7 @@ func Route(m *worker.RaftMessage, workers int, deliver func(index int, m worker.
 	}
 	for i, beats := range byWorker {
 		if beats != nil {
-			deliver(i, worker.RaftMessage{Peer: m.Peer, Msg: m.Msg, Beats: beats})
+			deliver(i, worker.RaftMessage{Peer: m.Peer, Msg: m.Msg, Beats: beats, WallMS: m.WallMS})
 		}
 	}
 }

@@ -268,6 +268,7 @@ func (n *Node) start(id disk.Identity, states []logstore.ReplicaState) error {
 	n.leaders.Reset(replicas)
 	workers, err := eventloop.NewWorkers(worker.Config{Node: mb.Node, Replicas: replicas, Snapshots: cfg.Snapshots,
 		MemoryBytes: int64(cfg.Memory().GetLimitBytes()) / int64(cfg.Workers), Limits: cfg.WorkerLimits,
+		ClusterVersion: m.ClusterVersion, TokenLead: m.TokenLead,
 		DebugLog: proc.Log.Enabled(proc.Ctx, slog.LevelDebug)}, cfg.Workers)
 	if err != nil {
 		return err
@@ -283,7 +284,7 @@ func (n *Node) start(id disk.Identity, states []logstore.ReplicaState) error {
 	mb.Transport = transport.New(transport.Config{
 		ClusterID: id.ClusterID, Node: mb.Node, TLS: cfg.ClientTLS, Logger: proc.Log, Files: n.storage.Snapshots,
 		Deliver: mb.Workers.Deliver, Install: n.installSnapshot, Witness: n.witness, Relays: n.peers.Conns,
-		KnownHosts: proc.Sightings.HostsOf, Map: n.maps.Get,
+		KnownHosts: proc.Sightings.HostsOf, Map: n.maps.Get, Wall: cfg.Wall,
 		SnapshotSent: func(s worker.SnapshotSent) {
 			mb.Workers.LoopOf(s.Shard).Post(func(in *worker.Input) { in.SnapshotsSent = append(in.SnapshotsSent, s) })
 		},

@@ -130,7 +130,8 @@ func (mg *Manager) Place(m *placementv1.Map, workers Workers) ([]*worker.Placeme
 	}
 	for i := range byWorker {
 		byWorker[i] = &worker.Placement{
-			Generation: m.Generation, ClusterVersion: m.ClusterVersion, Drained: drained, Quotas: quotas,
+			Generation: m.Generation, ClusterVersion: m.ClusterVersion, TokenLead: m.TokenLead, Drained: drained,
+			Quotas: quotas,
 		}
 	}
 	for _, s := range m.Shards {

@@ -24,6 +24,11 @@ import (
 // leader.
 const RecoveryTermJump = 1 << 20
 
+// lateEntryGap is the jump of a counter that follows the clock, and has passed the map's mark because the lost replicas
+// returned after the recovery was recorded. It corresponds to a quarter of a second. The larger jump of SkipLostNumbers
+// would keep the counter ahead of the clock for an hour.
+const lateEntryGap = 1 << 18
+
 // recoverRunning builds the recovered replica r from the surviving replica, which is still running on this node. It
 // first disconnects the survivor from its peers. It returns nil if the survivor has already been replaced.
 func (mg *Manager) recoverRunning(
@@ -75,7 +80,7 @@ func (mg *Manager) recoverReplica(
 	}
 	recovered := newReplica(s, r.Id, last, survivor.HardState.Term+RecoveryTermJump,
 		&raftpb.ConfState{Voters: []uint64{r.Id}})
-	lock, _, err := mg.Replay(survivor, m.TokenMark) // for the meta shard, m was derived from the replayed state
+	lock, _, err := mg.Replay(survivor, m) // for the meta shard, m was derived from the replayed state
 	if lock != nil {
 		mig := placement.MigrationOf(m, s.Id)
 		lock.Recover(m.TokenMark, cmp.Or(mig.GetId(), m.NextOperatorId), owners(m, mig))
@@ -111,10 +116,10 @@ func owners(m *placementv1.Map, mig *placementv1.Migration) (all []shard.Ownersh
 // Replay restores a survivor's snapshot and applies its entire log. Its results are as for [Restore].
 //
 // Entries beyond the commit index may be those of a deposed leader. They are applied with a later term, which voids
-// their expiries, and they issue tokens from tokenMark on and unused registration numbers. If they did commit, a client
-// that was told the original token sees its hold end, and no other client gets the lock before that.
+// their expiries, and they issue tokens from the TokenMark of m on and unused registration numbers. If they did commit,
+// a client that was told the original token sees its hold end, and no other client gets the lock before that.
 func (mg *Manager) Replay(
-	survivor logstore.ReplicaState, tokenMark uint64,
+	survivor logstore.ReplicaState, m *placementv1.Map,
 ) (lock *shard.Machine, meta *placement.Machine, err error) {
 	if survivor.Base.Index == 0 {
 		return nil, nil, errors.New("the replica never received its first snapshot")
@@ -142,7 +147,11 @@ func (mg *Manager) Replay(
 	committed := max(survivor.HardState.Commit, survivor.Base.Index)
 	apply(survivor.Base.Index, committed, 0)
 	if lock != nil {
-		lock.SkipLostNumbers(tokenMark)
+		mark := m.TokenMark
+		if placement.TokensFollowClock(m) {
+			mark = max(mark, uint64(lock.NextToken())+lateEntryGap)
+		}
+		lock.SkipLostNumbers(mark)
 	}
 	apply(committed, math.MaxUint64, survivor.HardState.Term+RecoveryTermJump)
 	if err != nil {

@@ -19,6 +19,9 @@ type Config struct {
 	Node        NodeID
 	// Replicas are the initial replicas, in any order and at most one per shard.
 	Replicas []Replica
+	// ClusterVersion and TokenLead apply until the first Placement.
+	ClusterVersion uint32
+	TokenLead      uint64
 
 	// Tick is the length of a raft tick. Default: 100 ms.
 	Tick time.Duration

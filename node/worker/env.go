@@ -14,6 +14,8 @@ type env struct {
 	ticks          uint64
 	in             *Input // nil between steps
 	clusterVersion uint32 // of the last Placement
+	tokenLead      uint64 // of the last Placement
+	clocks         peerClocks
 	numReplicas    int
 	condition      condition
 	peers          peertable.View // Input.Peers

@@ -43,6 +43,8 @@ type RaftMessage struct {
 	// Beats makes the message a round of beats (MsgHeartbeat) or the response to one (MsgHeartbeatResp). Msg.Index is
 	// then the round's number, and Shard is unused: the host passes each beat to the worker of its own shard.
 	Beats []Beat
+	// WallMS is the sender's wall clock when it sent an inbound message, or 0. The transport sets it.
+	WallMS int64
 	// SnapshotFile is set on MsgSnap only. Outbound: the local file to stream.
 	// Inbound: the received and verified local file, already durable.
 	SnapshotFile string
@@ -90,7 +92,9 @@ type Placement struct {
 	Generation uint64
 	// ClusterVersion determines the commands that leaders may propose.
 	ClusterVersion uint32
-	Shards         []PlacedShard
+	// TokenLead is that of the map.
+	TokenLead uint64
+	Shards    []PlacedShard
 	// Drained lists the nodes that are draining or decommissioning.
 	Drained []NodeID
 	// Quotas are the cluster's quotas. Nil keeps the current ones.
@@ -150,7 +154,7 @@ type CallResult struct {
 // that their elements point to.
 type Input struct {
 	Now Time
-	// WallMS is the Unix time in milliseconds. It is used for display only.
+	// WallMS is the Unix time in milliseconds. Leases do not depend on it.
 	WallMS int64
 	// Ticks is how many raft ticks (100 ms) have passed since the last step;
 	// the caller keeps it below the election timeout.

@@ -162,6 +162,7 @@ func (l *leader) applied(e *raftpb.Entry, size int, out *shard.ApplyResult) {
 // complete routes a command's result to the component or client that issued it.
 func (l *leader) complete(o *op, res *shard.Result, proposed Time) {
 	switch o.kind {
+	case shard.KindRaiseToken:
 	case shard.KindExpire:
 		if res.Status != shard.StatusOK {
 			l.leases.expiryFailed(o.reg)

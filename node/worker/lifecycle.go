@@ -24,7 +24,7 @@ func (w *Worker) applyPlacement(p *Placement) {
 	if p == nil || p.Generation <= w.mapGeneration {
 		return
 	}
-	w.mapGeneration, w.clusterVersion = p.Generation, p.ClusterVersion
+	w.mapGeneration, w.clusterVersion, w.tokenLead = p.Generation, p.ClusterVersion, p.TokenLead
 	w.setQuotas(p.Quotas)
 	w.condition.drained = p.Drained
 	listed := make(map[shard.ID][]Peer, len(p.Shards))

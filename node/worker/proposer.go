@@ -41,6 +41,7 @@ type proposer struct {
 	pendingCommands int
 	pendingTimers   int // unapplied commands from Machine.Due
 
+	raised       shard.Token // of the last KindRaiseToken proposed in this term
 	lastProposed Time
 	delayedUntil Time // see delayEnqueues; 0 if the queue is not delayed
 }
@@ -274,15 +275,18 @@ func (p *proposer) flush() {
 	internal, queue, inflight := p.internal, p.queue, p.inflight
 	// Raft copies proposed data, so the buffer can be reused (see TestProposalsAreCopied).
 	p.scratch = p.scratch[:0]
+	raise, raising := p.raiseToken()
 	for len(entries) == 0 || len(internal)+len(queue) > 0 && len(inflight) < limits.InflightEntries {
 		next := proposal{index: p.raft.LastIndex + uint64(len(entries)) + 1, term: p.group.Term, at: p.now,
 			ops: make([]op, 0, min(len(internal)+len(queue), limits.BatchCommands))}
 		batch.Commands = batch.Commands[:0]
-		size := 0
+		if raising && len(entries) == 0 {
+			next.ops, batch.Commands = append(next.ops, op{kind: raise.Kind}), append(batch.Commands, raise)
+		}
+		size, count := 0, 0
 		fill := func(qs []queued) []queued {
-			for len(qs) > 0 && len(next.ops) < limits.BatchCommands &&
-				(size+qs[0].size <= limits.BatchBytes || len(next.ops) == 0) {
-				size += qs[0].size
+			for len(qs) > 0 && count < limits.BatchCommands && (size+qs[0].size <= limits.BatchBytes || count == 0) {
+				size, count = size+qs[0].size, count+1
 				next.ops = append(next.ops, qs[0].op)
 				batch.Commands = append(batch.Commands, qs[0].cmd)
 				qs = qs[1:]
@@ -301,6 +305,10 @@ func (p *proposer) flush() {
 	}
 	if !p.raft.Propose(entries...) {
 		return
+	}
+	if raising {
+		p.raised = raise.Token
+		p.pendingCommands++
 	}
 	p.counters.Proposals += uint64(len(entries))
 	p.counters.Commands += uint64(len(p.internal) - len(internal) + len(p.queue) - len(queue))

@@ -57,7 +57,10 @@ func New(cfg Config) (*Worker, error) {
 		return nil, err
 	}
 	w := &Worker{
-		env:     env{cfg: cfg, numReplicas: len(cfg.Replicas), downUntil: make(map[NodeID]uint64)},
+		env: env{
+			cfg: cfg, numReplicas: len(cfg.Replicas), downUntil: make(map[NodeID]uint64),
+			clusterVersion: cfg.ClusterVersion, tokenLead: cfg.TokenLead, clocks: make(peerClocks),
+		},
 		byShard: make(map[shard.ID]*replica, len(cfg.Replicas)),
 		closed:  closedStreams{set: make(map[StreamID]bool)},
 	}
@@ -131,7 +134,9 @@ func (w *Worker) handleEvents(in *Input) {
 	}
 	w.applyPlacement(in.Placement)
 	for i := range in.Messages {
-		if m := &in.Messages[i]; m.Beats != nil {
+		m := &in.Messages[i]
+		w.clocks.observe(m.Peer, m.WallMS, w.now)
+		if m.Beats != nil {
 			w.receiveBeats(m)
 		} else {
 			w.receive(m)

@@ -158,15 +158,29 @@ func (d *Driver) Join(ctx context.Context, q *nodev1.JoinRequest) (*nodev1.JoinR
 	return &nodev1.JoinResponse{Node: n.GetId(), Map: m}, nil
 }
 
+// tokenBound returns the Bound of a recovery or a promotion that is proposed now.
+func (d *Driver) tokenBound(ctx context.Context) (*placementv1.TokenBound, error) {
+	st, err := d.env.ClusterStatus(ctx, nil)
+	if err != nil {
+		return nil, err
+	}
+	highestCounter, now := placement.TokenEvidence(st)
+	return placement.NextTokenBound(st.Map, highestCounter, now), nil
+}
+
 // RecoverShards records the recovery of lock shards in the map. The caller must have verified that they have
 // lost their quorum.
 func (d *Driver) RecoverShards(
 	ctx context.Context, q *placementv1.RecoverShardsRequest,
 ) (*placementv1.RecoverShardsResponse, error) {
+	bound, err := d.tokenBound(ctx)
+	if err != nil {
+		return nil, err
+	}
 	r := new(placementv1.RecoverShardsResponse)
 	for _, s := range q.Survivors {
 		m, err := d.env.Propose(ctx, &placementv1.RecoverShardCommand{
-			Shard: s.Shard, Replica: s.Replica, UnixUs: time.Now().UnixMicro(),
+			Shard: s.Shard, Replica: s.Replica, UnixUs: time.Now().UnixMicro(), Bound: bound,
 		})
 		if err != nil {
 			return nil, err

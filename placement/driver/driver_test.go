@@ -83,6 +83,12 @@ func (c *cluster) env() Env {
 		},
 		Propose: c.propose, Load: c.load, SetMembers: c.setMembers, DriveMigration: c.driveMigration,
 		CountNames: c.countNames, Transfer: c.transfer,
+		ClusterStatus: func(
+			context.Context, *placementv1.ClusterStatusRequest,
+		) (*placementv1.ClusterStatusResponse, error) {
+			defer c.lock()()
+			return &placementv1.ClusterStatusResponse{Map: c.machine.Map(), UnixMs: time.Now().UnixMilli()}, nil
+		},
 	}
 }
 

@@ -50,6 +50,10 @@ func (d *Driver) PromotePin(
 		return nil, status.Errorf(codes.FailedPrecondition, "the first shard of region %s is still getting its "+
 			"replicas, which requires that the balancer is not paused", c.Request.Region)
 	}
+	c.Bound, err = d.tokenBound(ctx)
+	if err != nil {
+		return nil, err
+	}
 	c.UnixUs = time.Now().UnixMicro()
 	if m, err = d.env.Propose(ctx, c); err != nil {
 		return nil, err

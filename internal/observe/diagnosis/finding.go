@@ -151,6 +151,7 @@ var rules = []struct {
 	{CertificateOrKey, "wrong-key", wrongKeys},
 	{ClockSkew, "server-clock", skewedClocks},
 	{ClockSkew, "caller-clock", skewedCaller},
+	{ClockSkew, "tokens-ahead", tokensAhead},
 	{GatewayDown, "gateway-down", downGateways},
 	{OperationStuck, "operator-stuck", stuckOperators},
 	{OperationStuck, "node-stuck", stuckNodes},

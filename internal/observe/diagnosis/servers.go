@@ -8,6 +8,7 @@ import (
 
 	"github.com/mortise-lock/mortise/internal/observe/health"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/placement"
 )
 
 const (
@@ -98,7 +99,8 @@ func (s *State) skewOf(n node) time.Duration {
 	return 0
 }
 
-const skewEffects = " Leases do not depend on it, but the checks of certificates and bearer tokens do."
+const skewEffects = " Leases do not depend on it, but the checks of certificates and bearer tokens do, " +
+	"and so does fencing after a recovery or a restore."
 
 func describeSkew(d time.Duration) string {
 	if d = d.Round(time.Second); d < 0 {
@@ -216,4 +218,22 @@ func (s *State) certificateFinding(v server, c *placementv1.Certificate, owners 
 		f.Advice += " The node waits for valid files. If it is not running, start it afterwards."
 	}
 	return f
+}
+
+// tokensAhead reports a token counter that a wrong clock has raised. The counter does not follow the clock until the
+// clock has caught up.
+func tokensAhead(s *State) []Finding {
+	counter, now := placement.TokenEvidence(s.Cluster)
+	ahead := placement.TokensAhead(s.Cluster.Map, counter, now)
+	if ahead < placement.MaxTokenSkew || s.Cluster.UnixMs == 0 {
+		return nil
+	}
+	return []Finding{{
+		Severity: Warning,
+		Cause: fmt.Sprintf("Fencing tokens are %v ahead of the nodes' clocks. Locks are served correctly, but tokens "+
+			"could fall after a promotion or a restore within that time.", ahead),
+		Advice: "If the clocks are wrong now, synchronize them. Otherwise export the cluster again. The finding ends " +
+			"when the clocks have caught up, or when a new cluster from that export replaces this cluster.",
+		Commands: []string{command("cluster export", "", "cluster.json")},
+	}}
 }

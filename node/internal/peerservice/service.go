@@ -168,5 +168,7 @@ func (s *Service) ReportRefusal(
 
 // Predecessor implements PeerService.
 func (s *Service) Predecessor(context.Context, *nodev1.PredecessorRequest) (*nodev1.PredecessorResponse, error) {
-	return s.Leases.Predecessor(), nil
+	r := s.Leases.Predecessor()
+	r.UnixMs = s.Proc.Config.Wall().UnixMilli()
+	return r, nil
 }

@@ -133,7 +133,7 @@ func (a *Service) recoverMeta(
 		return nil, status.Errorf(codes.FailedPrecondition,
 			"replica %d of the meta shard is the leader or is uninitialized", replica)
 	}
-	_, meta, err := a.Member().Replicas.Replay(survivor, 0)
+	_, meta, err := a.Member().Replicas.Replay(survivor, m)
 	if err != nil {
 		return nil, status.Errorf(codes.Internal, "the state of the meta shard cannot be read: %v", err)
 	}

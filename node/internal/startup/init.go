@@ -200,13 +200,8 @@ func (in *Initializer) NewPlan(ctx context.Context, q *placementv1.InitRequest) 
 	if err := placement.CheckReplicas(uint64(q.GetReplicas())); err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
-	now := time.Now()
-	floor := cmp.Or(q.GetTokenFloor(), placement.TokenClock(now))
-	if q.From != nil {
-		floor = max(floor, placement.SuccessorTokenFloor(q.From, now))
-	}
-	if floor >= placement.MaxTokenFloor {
-		return nil, status.Errorf(codes.InvalidArgument, "token_floor must be below 2^52; %d is not", floor)
+	if err := checkTokenFloor(q.GetTokenFloor()); err != nil {
+		return nil, err
 	}
 	var infos []*placementv1.Node
 	var names []string
@@ -231,8 +226,15 @@ func (in *Initializer) NewPlan(ctx context.Context, q *placementv1.InitRequest) 
 			"joined so far: %d (%s), needed: %d; start the others and check their gossip.join",
 			len(infos), strings.Join(names, ", "), want)
 	}
-	bound, err := in.checkPredecessors(ctx, infos, q.DryRun)
+	bound, now, err := in.checkPredecessors(ctx, infos, q.DryRun)
 	if err != nil {
+		return nil, err
+	}
+	floor := max(q.GetTokenFloor(), placement.TokenClock(now)) // the first grant would raise a lower floor anyway
+	if q.From != nil {
+		floor = max(floor, placement.SuccessorTokenFloor(q.From, now))
+	}
+	if err := checkTokenFloor(floor); err != nil {
 		return nil, err
 	}
 	floor = max(floor, min(bound, placement.MaxTokenFloor))
@@ -290,4 +292,11 @@ func (in *Initializer) placeLeaders(ctx context.Context, m *placementv1.Map) {
 		})
 	}
 	wg.Wait()
+}
+
+func checkTokenFloor(floor uint64) error {
+	if floor >= placement.MaxTokenFloor {
+		return status.Errorf(codes.InvalidArgument, "token_floor must be below 2^52; %d is not", floor)
+	}
+	return nil
 }

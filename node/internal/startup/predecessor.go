@@ -66,9 +66,11 @@ func checkPredecessor(ctx context.Context, conns *relay.Pool, address, cluster s
 	return nil
 }
 
-// checkPredecessors returns a number above the fencing tokens of the clusters in the lease files of the given nodes.
-// Unless this is a dry run, it fails while their leases can be valid.
-func (in *Initializer) checkPredecessors(ctx context.Context, nodes []*placementv1.Node, dry bool) (uint64, error) {
+// checkPredecessors returns a number above the fencing tokens of the clusters in the lease files of the given nodes,
+// and the time by the clocks of those nodes. Unless this is a dry run, it fails while the leases can be valid.
+func (in *Initializer) checkPredecessors(
+	ctx context.Context, nodes []*placementv1.Node, dry bool,
+) (bound uint64, now time.Time, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, predecessorTimeout)
 	defer cancel()
 	conns := directory.NewPool(in.Proc)
@@ -82,15 +84,19 @@ func (in *Initializer) checkPredecessors(ctx context.Context, nodes []*placement
 		})
 	}
 	wg.Wait()
-	bound := uint64(0)
+	clocks := []time.Time{in.Proc.Config.Wall()}
 	for i, r := range responses {
+		if r.GetUnixMs() != 0 && nodes[i].Address != in.Proc.Address {
+			clocks = append(clocks, time.UnixMilli(r.UnixMs))
+		}
 		switch bound = max(bound, r.GetTokenBound()); {
 		case errs[i] != nil && in.Proc.Config.LeaseFile != "":
-			return 0, status.Errorf(codes.Unavailable, "node %s (%s) does not respond; fix that and rerun the init: %s",
+			return 0, now, status.Errorf(codes.Unavailable,
+				"node %s (%s) does not respond; fix that and rerun the init: %s",
 				nodes[i].Name, nodes[i].Address, status.Convert(errs[i]).Message())
 		case r.GetLiveLeases() != "" && !dry:
-			return 0, reason.Error(codes.FailedPrecondition, reason.EarlierLeases, r.LiveLeases)
+			return 0, now, reason.Error(codes.FailedPrecondition, reason.EarlierLeases, r.LiveLeases)
 		}
 	}
-	return bound, nil
+	return bound, placement.ClusterTime(clocks), nil
 }

@@ -293,7 +293,8 @@ func (p *peer) stream(class int) (opened bool, err error) {
 			i += n
 			announced = witness.Batch()
 			// gRPC has marshalled the frame when Send returns.
-			if s.Send(&nodev1.RaftRequest{Messages: frame, Batch: announced}) != nil {
+			q := &nodev1.RaftRequest{Messages: frame, Batch: announced, UnixMs: p.t.cfg.Wall().UnixMilli()}
+			if s.Send(q) != nil {
 				<-ctx.Done() // the Recv goroutine cancels ctx with the stream's error
 				return true, context.Cause(ctx)
 			}

@@ -109,6 +109,9 @@ func (t *Transport) ServeRaft(s grpc.BidiStreamingServer[nodev1.RaftRequest, nod
 			// A MsgSnap is valid only with its file, through ServeSnapshot.
 			return m.Msg.GetType() == raftpb.MsgSnap
 		})
+		for i := range batch {
+			batch[i].WallMS = f.UnixMs
+		}
 		if !in.deliver(number, func() { t.cfg.Deliver(batch) }) {
 			return status.Errorf(codes.Aborted, "node %d opened a newer %s stream", h.FromNode, h.Class)
 		}

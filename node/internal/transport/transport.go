@@ -98,6 +98,8 @@ type Config struct {
 	Witness Witness
 	// Map, if set, returns the node's placement map. Only peers with the same history then accept its streams.
 	Map func() *placementv1.Map
+	// Wall, if set, replaces time.Now for the time that each frame reports.
+	Wall func() time.Time
 	// Relays, if set, carries the streams to the peers whose direct link has failed. It also closes the direct
 	// connections of the Raft streams to a peer when the connection of its probes breaks.
 	Relays *relay.Pool
@@ -156,6 +158,9 @@ func New(cfg Config) *Transport {
 	}
 	if cfg.Map == nil {
 		cfg.Map = func() *placementv1.Map { return nil }
+	}
+	if cfg.Wall == nil {
+		cfg.Wall = time.Now
 	}
 	t := &Transport{
 		cfg: cfg, log: cfg.Logger, peers: map[worker.NodeID]*peer{}, fences: map[worker.NodeID]*peerFences{},

@@ -151,7 +151,7 @@ func (l *Loop) run(proc *process.Process, hooks Hooks) {
 		now, total := proc.ReadClock()
 		in.Now, in.ProcessPause, paused = now, int64(total-paused), total
 		wall := time.Now()
-		in.WallMS = wall.UnixMilli()
+		in.WallMS = proc.Config.Wall().UnixMilli()
 		if in.ProcessPause > 0 {
 			proc.Log.Warn("process pause detected; extending lease deadlines",
 				"for", time.Duration(in.ProcessPause).Round(time.Millisecond))

@@ -7,6 +7,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"time"
 
 	"google.golang.org/grpc"
 
@@ -14,6 +15,7 @@ import (
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/ops/test/e2e"
 	"github.com/mortise-lock/mortise/placement"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
 // gatedFeature is a feature that needs a higher cluster version than the last release has.
@@ -27,7 +29,26 @@ type gatedFeature struct {
 	refusal string
 }
 
-var gatedFeatures = []gatedFeature{}
+var gatedFeatures = []gatedFeature{
+	{"tokens that follow the clock", checkTokensFollowClock, "the token has risen by only"},
+}
+
+// checkTokensFollowClock takes a lock twice. In between, the token clock rises by about 2^18.
+func checkTokensFollowClock(c *testCluster) error {
+	e, locks := c.past.Eras[0], c.locksAt(c.GRPC)
+	session := mustCall(c, locks.OpenSession, e, &lockv1.OpenSessionRequest{Client: "clock"}).SessionId
+	defer mustCall(c, locks.CloseSession, e, &lockv1.CloseSessionRequest{SessionId: session})
+	grant := func(seq uint64) uint64 {
+		q := &lockv1.AcquireRequest{SessionId: session, Seq: seq, Name: e.lock("clock"), Mode: lockv1.Mode_MODE_SHARED}
+		return mustCall(c, locks.Acquire, e, q).Token
+	}
+	first := grant(1)
+	e2e.Pause(c.T.Context(), 300*time.Millisecond)
+	if rise := grant(2) - first; rise < 1<<17 {
+		return fmt.Errorf("the token has risen by only %d", rise)
+	}
+	return nil
+}
 
 func (c *testCluster) checkFeaturesOff() {
 	c.T.Helper()

@@ -34,6 +34,8 @@ type upgradeStatus struct {
 	// Blockers explain why TargetVersion cannot be finalized.
 	Blockers []string
 	Nodes    []nodeVersionRow
+	// TokensJumpTo is set if the finalization will give fencing tokens more bits, as after a low --token-floor.
+	TokensJumpTo uint64
 }
 
 // nodeVersionRow describes a node's build. Only Name is set for an unreachable node.
@@ -50,6 +52,11 @@ func (a app) upgradeStatus(ctx context.Context) (u upgradeStatus, _ error) {
 	u.ClusterVersion, u.TargetVersion = placement.VersionOf(st.Map), placement.UpgradeTarget(st)
 	if u.TargetVersion > u.ClusterVersion {
 		u.Blockers = placement.UpgradeBlockers(st, u.TargetVersion)
+		counter, now := placement.TokenEvidence(st)
+		if token, _ := placement.TokenAt(now, st.Map.TokenLead); !placement.TokensFollowClock(st.Map) &&
+			counter > 0 && counter < token/2 {
+			u.TokensJumpTo = token
+		}
 	}
 	for _, n := range st.Nodes {
 		u.Nodes = append(u.Nodes, nodeVersionRow{cli.NodeName(st.Map, n.Node), n.Version, n.MaxClusterVersion})
@@ -65,8 +72,15 @@ func (u upgradeStatus) String() string {
 		return fmt.Sprintf("the cluster version is %d; version %d cannot be finalized yet:\n  %s",
 			u.ClusterVersion, u.TargetVersion, strings.Join(u.Blockers, "\n  "))
 	}
-	return fmt.Sprintf("the cluster version is %d; version %d is ready for 'mortise cluster upgrade finalize'",
-		u.ClusterVersion, u.TargetVersion)
+	return fmt.Sprintf("the cluster version is %d; version %d is ready for 'mortise cluster upgrade finalize'%s",
+		u.ClusterVersion, u.TargetVersion, u.jumpNotice())
+}
+
+func (u upgradeStatus) jumpNotice() string {
+	if u.TokensJumpTo == 0 {
+		return ""
+	}
+	return fmt.Sprintf("; fencing tokens will then jump to about %d, so stores must keep 16 digits", u.TokensJumpTo)
 }
 
 func newUpgradeStatus(a app) *cobra.Command {
@@ -115,7 +129,7 @@ So must every connected gateway. An older gateway that connects later exits.
 			return a.Print(u, u)
 		}
 		if err := a.Confirm("this will raise the cluster version from %d to %d; the servers can then not be "+
-			"rolled back", u.ClusterVersion, u.TargetVersion); err != nil {
+			"rolled back%s", u.ClusterVersion, u.TargetVersion, u.jumpNotice()); err != nil {
 			return err
 		}
 		_, err = a.Driver.FinalizeUpgrade(ctx, &placementv1.FinalizeUpgradeRequest{Version: u.TargetVersion})

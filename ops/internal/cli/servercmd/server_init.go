@@ -55,7 +55,7 @@ waits as with --longest-ttl.
 		Replicas: f.Uint32("replicas", 0, admincmd.ReplicasUsage),
 	}
 	shards := ShardsFlag(c, new(uint32))
-	floor := f.Uint64("token-floor", 0, "lower bound for fencing tokens (default: Unix seconds << 20)")
+	floor := f.Uint64("token-floor", 0, "lower bound for fencing tokens, if above Unix seconds << 20")
 	name := f.String("name", "", "name that the console shows, unless the cluster already has one")
 	var from predecessor
 	from.add(f)

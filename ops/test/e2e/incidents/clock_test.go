@@ -41,4 +41,12 @@ func TestSlowIncidentClocks(t *testing.T) {
 	d.expectFinding("caller-clock", "ahead of this machine's clock")
 	offset.Store(0)
 	d.awaitCleared()
+
+	// The node is the only voter, so its clock sets the token counter.
+	client := e2e.Open(t, "worker", time.Minute, gateway.GRPC)
+	offset.Store(int64(20 * time.Second))
+	e2e.Release(t, e2e.Lock(t, client, "invoice", time.Minute))
+	offset.Store(0)
+	d.expectFinding("tokens-ahead", "ahead of the nodes' clocks")
+	d.awaitCleared()
 }

@@ -4313,7 +4313,9 @@ type RaftRequest struct {
 	// Messages in the transport's own encoding (node/internal/transport documents it).
 	Messages []byte `protobuf:"bytes,2,opt,name=messages,proto3" json:"messages,omitempty"`
 	// The last batch that the sender's log store had synced when it sent the messages.
-	Batch         uint64 `protobuf:"varint,3,opt,name=batch,proto3" json:"batch,omitempty"`
+	Batch uint64 `protobuf:"varint,3,opt,name=batch,proto3" json:"batch,omitempty"`
+	// The sender's wall clock when it sent the messages, or 0 from a build that does not report it.
+	UnixMs        int64 `protobuf:"varint,4,opt,name=unix_ms,json=unixMs,proto3" json:"unix_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4365,6 +4367,13 @@ func (x *RaftRequest) GetMessages() []byte {
 func (x *RaftRequest) GetBatch() uint64 {
 	if x != nil {
 		return x.Batch
+	}
+	return 0
+}
+
+func (x *RaftRequest) GetUnixMs() int64 {
+	if x != nil {
+		return x.UnixMs
 	}
 	return 0
 }
@@ -5374,7 +5383,9 @@ type PredecessorResponse struct {
 	// Why a new cluster must not grant locks yet; empty if it may.
 	LiveLeases string `protobuf:"bytes,1,opt,name=live_leases,json=liveLeases,proto3" json:"live_leases,omitempty"`
 	// A number above all fencing tokens of the earlier cluster; 0 if none is known.
-	TokenBound    uint64 `protobuf:"varint,2,opt,name=token_bound,json=tokenBound,proto3" json:"token_bound,omitempty"`
+	TokenBound uint64 `protobuf:"varint,2,opt,name=token_bound,json=tokenBound,proto3" json:"token_bound,omitempty"`
+	// The node's wall clock.
+	UnixMs        int64 `protobuf:"varint,3,opt,name=unix_ms,json=unixMs,proto3" json:"unix_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5419,6 +5430,13 @@ func (x *PredecessorResponse) GetLiveLeases() string {
 func (x *PredecessorResponse) GetTokenBound() uint64 {
 	if x != nil {
 		return x.TokenBound
+	}
+	return 0
+}
+
+func (x *PredecessorResponse) GetUnixMs() int64 {
+	if x != nil {
+		return x.UnixMs
 	}
 	return 0
 }
@@ -7620,11 +7638,12 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\bsessions\x18\x04 \x01(\x04H\x00R\bsessions\x88\x01\x01\x12\x14\n" +
 	"\x05holds\x18\x05 \x01(\x04R\x05holds\x12\x14\n" +
 	"\x05waits\x18\x06 \x01(\x04R\x05waitsB\v\n" +
-	"\t_sessions\"q\n" +
+	"\t_sessions\"\x8a\x01\n" +
 	"\vRaftRequest\x120\n" +
 	"\x05hello\x18\x01 \x01(\v2\x1a.mortise.node.v1.RaftHelloR\x05hello\x12\x1a\n" +
 	"\bmessages\x18\x02 \x01(\fR\bmessages\x12\x14\n" +
-	"\x05batch\x18\x03 \x01(\x04R\x05batch\"I\n" +
+	"\x05batch\x18\x03 \x01(\x04R\x05batch\x12\x17\n" +
+	"\aunix_ms\x18\x04 \x01(\x03R\x06unixMs\"I\n" +
 	"\bPosition\x12\x10\n" +
 	"\x03run\x18\x01 \x01(\x04R\x03run\x12\x15\n" +
 	"\x06run_id\x18\x02 \x01(\x06R\x05runId\x12\x14\n" +
@@ -7701,12 +7720,13 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\aunix_ms\x18\x06 \x01(\x03R\x06unixMs\x121\n" +
 	"\x12meta_leaderless_ms\x18\a \x01(\x04H\x00R\x10metaLeaderlessMs\x88\x01\x01B\x15\n" +
 	"\x13_meta_leaderless_ms\"\x14\n" +
-	"\x12PredecessorRequest\"W\n" +
+	"\x12PredecessorRequest\"p\n" +
 	"\x13PredecessorResponse\x12\x1f\n" +
 	"\vlive_leases\x18\x01 \x01(\tR\n" +
 	"liveLeases\x12\x1f\n" +
 	"\vtoken_bound\x18\x02 \x01(\x04R\n" +
-	"tokenBound\"u\n" +
+	"tokenBound\x12\x17\n" +
+	"\aunix_ms\x18\x03 \x01(\x03R\x06unixMs\"u\n" +
 	"\x11ReportExitRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x12\n" +

@@ -981,8 +981,10 @@ type RecoverShardCommand struct {
 	Shard uint32                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
 	// The survivor's old ID.
 	Replica uint64 `protobuf:"varint,2,opt,name=replica,proto3" json:"replica,omitempty"`
-	// The proposer's time, from which the shard's fencing tokens continue.
-	UnixUs        int64 `protobuf:"varint,3,opt,name=unix_us,json=unixUs,proto3" json:"unix_us,omitempty"`
+	// The proposer's time. Without a bound, the shard's fencing tokens continue from it.
+	UnixUs int64 `protobuf:"varint,3,opt,name=unix_us,json=unixUs,proto3" json:"unix_us,omitempty"`
+	// Set from cluster version 2.
+	Bound         *TokenBound `protobuf:"bytes,4,opt,name=bound,proto3" json:"bound,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1038,6 +1040,66 @@ func (x *RecoverShardCommand) GetUnixUs() int64 {
 	return 0
 }
 
+func (x *RecoverShardCommand) GetBound() *TokenBound {
+	if x != nil {
+		return x.Bound
+	}
+	return nil
+}
+
+// TokenBound has the values to which a recovery or a promotion raises Map.token_mark and Map.token_lead.
+type TokenBound struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Mark          uint64                 `protobuf:"varint,1,opt,name=mark,proto3" json:"mark,omitempty"`
+	Lead          uint64                 `protobuf:"varint,2,opt,name=lead,proto3" json:"lead,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TokenBound) Reset() {
+	*x = TokenBound{}
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TokenBound) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TokenBound) ProtoMessage() {}
+
+func (x *TokenBound) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TokenBound.ProtoReflect.Descriptor instead.
+func (*TokenBound) Descriptor() ([]byte, []int) {
+	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *TokenBound) GetMark() uint64 {
+	if x != nil {
+		return x.Mark
+	}
+	return 0
+}
+
+func (x *TokenBound) GetLead() uint64 {
+	if x != nil {
+		return x.Lead
+	}
+	return 0
+}
+
 // PromotePinCommand reassigns a pin's names to another region. The proposer must verify that their shards are lost.
 type PromotePinCommand struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1046,14 +1108,15 @@ type PromotePinCommand struct {
 	// The lost shards, which must be outside that region.
 	FromShards []uint32 `protobuf:"varint,2,rep,packed,name=from_shards,json=fromShards,proto3" json:"from_shards,omitempty"`
 	// As in RecoverShardCommand.
-	UnixUs        int64 `protobuf:"varint,3,opt,name=unix_us,json=unixUs,proto3" json:"unix_us,omitempty"`
+	UnixUs        int64       `protobuf:"varint,3,opt,name=unix_us,json=unixUs,proto3" json:"unix_us,omitempty"`
+	Bound         *TokenBound `protobuf:"bytes,4,opt,name=bound,proto3" json:"bound,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PromotePinCommand) Reset() {
 	*x = PromotePinCommand{}
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[10]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1065,7 +1128,7 @@ func (x *PromotePinCommand) String() string {
 func (*PromotePinCommand) ProtoMessage() {}
 
 func (x *PromotePinCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[10]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1078,7 +1141,7 @@ func (x *PromotePinCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromotePinCommand.ProtoReflect.Descriptor instead.
 func (*PromotePinCommand) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{10}
+	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *PromotePinCommand) GetRequest() *PromotePinRequest {
@@ -1102,6 +1165,13 @@ func (x *PromotePinCommand) GetUnixUs() int64 {
 	return 0
 }
 
+func (x *PromotePinCommand) GetBound() *TokenBound {
+	if x != nil {
+		return x.Bound
+	}
+	return nil
+}
+
 // EndAssignmentCommand records that a shard has applied its assignment.
 type EndAssignmentCommand struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1113,7 +1183,7 @@ type EndAssignmentCommand struct {
 
 func (x *EndAssignmentCommand) Reset() {
 	*x = EndAssignmentCommand{}
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[11]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1125,7 +1195,7 @@ func (x *EndAssignmentCommand) String() string {
 func (*EndAssignmentCommand) ProtoMessage() {}
 
 func (x *EndAssignmentCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[11]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1138,7 +1208,7 @@ func (x *EndAssignmentCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndAssignmentCommand.ProtoReflect.Descriptor instead.
 func (*EndAssignmentCommand) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{11}
+	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *EndAssignmentCommand) GetShard() uint32 {
@@ -1166,7 +1236,7 @@ type AddFirstShardCommand struct {
 
 func (x *AddFirstShardCommand) Reset() {
 	*x = AddFirstShardCommand{}
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[12]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1178,7 +1248,7 @@ func (x *AddFirstShardCommand) String() string {
 func (*AddFirstShardCommand) ProtoMessage() {}
 
 func (x *AddFirstShardCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[12]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1191,7 +1261,7 @@ func (x *AddFirstShardCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddFirstShardCommand.ProtoReflect.Descriptor instead.
 func (*AddFirstShardCommand) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{12}
+	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *AddFirstShardCommand) GetNode() uint64 {
@@ -1214,7 +1284,7 @@ type FinalizeUpgradeCommand struct {
 
 func (x *FinalizeUpgradeCommand) Reset() {
 	*x = FinalizeUpgradeCommand{}
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[13]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1226,7 +1296,7 @@ func (x *FinalizeUpgradeCommand) String() string {
 func (*FinalizeUpgradeCommand) ProtoMessage() {}
 
 func (x *FinalizeUpgradeCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[13]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1239,7 +1309,7 @@ func (x *FinalizeUpgradeCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeCommand.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeCommand) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{13}
+	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *FinalizeUpgradeCommand) GetVersion() uint32 {
@@ -1336,16 +1406,22 @@ const file_mortise_placement_v1_command_proto_rawDesc = "" +
 	"\x16RecordMigrationCommand\x12\x1c\n" +
 	"\tmigration\x18\x01 \x01(\x04R\tmigration\x124\n" +
 	"\x05moved\x18\x02 \x03(\v2\x1e.mortise.placement.v1.SelectorR\x05moved\x12\x1c\n" +
-	"\tcompleted\x18\x03 \x01(\bR\tcompleted\"^\n" +
+	"\tcompleted\x18\x03 \x01(\bR\tcompleted\"\x96\x01\n" +
 	"\x13RecoverShardCommand\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x18\n" +
 	"\areplica\x18\x02 \x01(\x04R\areplica\x12\x17\n" +
-	"\aunix_us\x18\x03 \x01(\x03R\x06unixUs\"\x90\x01\n" +
+	"\aunix_us\x18\x03 \x01(\x03R\x06unixUs\x126\n" +
+	"\x05bound\x18\x04 \x01(\v2 .mortise.placement.v1.TokenBoundR\x05bound\"4\n" +
+	"\n" +
+	"TokenBound\x12\x12\n" +
+	"\x04mark\x18\x01 \x01(\x04R\x04mark\x12\x12\n" +
+	"\x04lead\x18\x02 \x01(\x04R\x04lead\"\xc8\x01\n" +
 	"\x11PromotePinCommand\x12A\n" +
 	"\arequest\x18\x01 \x01(\v2'.mortise.placement.v1.PromotePinRequestR\arequest\x12\x1f\n" +
 	"\vfrom_shards\x18\x02 \x03(\rR\n" +
 	"fromShards\x12\x17\n" +
-	"\aunix_us\x18\x03 \x01(\x03R\x06unixUs\"L\n" +
+	"\aunix_us\x18\x03 \x01(\x03R\x06unixUs\x126\n" +
+	"\x05bound\x18\x04 \x01(\v2 .mortise.placement.v1.TokenBoundR\x05bound\"L\n" +
 	"\x14EndAssignmentCommand\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x1e\n" +
 	"\n" +
@@ -1370,7 +1446,7 @@ func file_mortise_placement_v1_command_proto_rawDescGZIP() []byte {
 	return file_mortise_placement_v1_command_proto_rawDescData
 }
 
-var file_mortise_placement_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_mortise_placement_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_mortise_placement_v1_command_proto_goTypes = []any{
 	(*Command)(nil),                // 0: mortise.placement.v1.Command
 	(*UpdateNodeCommand)(nil),      // 1: mortise.placement.v1.UpdateNodeCommand
@@ -1382,51 +1458,54 @@ var file_mortise_placement_v1_command_proto_goTypes = []any{
 	(*BeginMigrationCommand)(nil),  // 7: mortise.placement.v1.BeginMigrationCommand
 	(*RecordMigrationCommand)(nil), // 8: mortise.placement.v1.RecordMigrationCommand
 	(*RecoverShardCommand)(nil),    // 9: mortise.placement.v1.RecoverShardCommand
-	(*PromotePinCommand)(nil),      // 10: mortise.placement.v1.PromotePinCommand
-	(*EndAssignmentCommand)(nil),   // 11: mortise.placement.v1.EndAssignmentCommand
-	(*AddFirstShardCommand)(nil),   // 12: mortise.placement.v1.AddFirstShardCommand
-	(*FinalizeUpgradeCommand)(nil), // 13: mortise.placement.v1.FinalizeUpgradeCommand
-	(*SetNodeStateRequest)(nil),    // 14: mortise.placement.v1.SetNodeStateRequest
-	(*CancelOperatorRequest)(nil),  // 15: mortise.placement.v1.CancelOperatorRequest
-	(*UpdateSettingsRequest)(nil),  // 16: mortise.placement.v1.UpdateSettingsRequest
-	(*SetPinRequest)(nil),          // 17: mortise.placement.v1.SetPinRequest
-	(*RemovePinRequest)(nil),       // 18: mortise.placement.v1.RemovePinRequest
-	(*RemoveRegionRequest)(nil),    // 19: mortise.placement.v1.RemoveRegionRequest
-	(*Node)(nil),                   // 20: mortise.placement.v1.Node
-	(MigrationKind)(0),             // 21: mortise.placement.v1.MigrationKind
-	(*Selector)(nil),               // 22: mortise.placement.v1.Selector
-	(*PromotePinRequest)(nil),      // 23: mortise.placement.v1.PromotePinRequest
+	(*TokenBound)(nil),             // 10: mortise.placement.v1.TokenBound
+	(*PromotePinCommand)(nil),      // 11: mortise.placement.v1.PromotePinCommand
+	(*EndAssignmentCommand)(nil),   // 12: mortise.placement.v1.EndAssignmentCommand
+	(*AddFirstShardCommand)(nil),   // 13: mortise.placement.v1.AddFirstShardCommand
+	(*FinalizeUpgradeCommand)(nil), // 14: mortise.placement.v1.FinalizeUpgradeCommand
+	(*SetNodeStateRequest)(nil),    // 15: mortise.placement.v1.SetNodeStateRequest
+	(*CancelOperatorRequest)(nil),  // 16: mortise.placement.v1.CancelOperatorRequest
+	(*UpdateSettingsRequest)(nil),  // 17: mortise.placement.v1.UpdateSettingsRequest
+	(*SetPinRequest)(nil),          // 18: mortise.placement.v1.SetPinRequest
+	(*RemovePinRequest)(nil),       // 19: mortise.placement.v1.RemovePinRequest
+	(*RemoveRegionRequest)(nil),    // 20: mortise.placement.v1.RemoveRegionRequest
+	(*Node)(nil),                   // 21: mortise.placement.v1.Node
+	(MigrationKind)(0),             // 22: mortise.placement.v1.MigrationKind
+	(*Selector)(nil),               // 23: mortise.placement.v1.Selector
+	(*PromotePinRequest)(nil),      // 24: mortise.placement.v1.PromotePinRequest
 }
 var file_mortise_placement_v1_command_proto_depIdxs = []int32{
 	1,  // 0: mortise.placement.v1.Command.update_node:type_name -> mortise.placement.v1.UpdateNodeCommand
 	2,  // 1: mortise.placement.v1.Command.add_node:type_name -> mortise.placement.v1.AddNodeCommand
 	3,  // 2: mortise.placement.v1.Command.remove_node:type_name -> mortise.placement.v1.RemoveNodeCommand
-	14, // 3: mortise.placement.v1.Command.set_node_state:type_name -> mortise.placement.v1.SetNodeStateRequest
+	15, // 3: mortise.placement.v1.Command.set_node_state:type_name -> mortise.placement.v1.SetNodeStateRequest
 	5,  // 4: mortise.placement.v1.Command.begin_move:type_name -> mortise.placement.v1.BeginMoveCommand
 	6,  // 5: mortise.placement.v1.Command.end_move:type_name -> mortise.placement.v1.EndMoveCommand
-	15, // 6: mortise.placement.v1.Command.cancel_operator:type_name -> mortise.placement.v1.CancelOperatorRequest
-	16, // 7: mortise.placement.v1.Command.update_settings:type_name -> mortise.placement.v1.UpdateSettingsRequest
+	16, // 6: mortise.placement.v1.Command.cancel_operator:type_name -> mortise.placement.v1.CancelOperatorRequest
+	17, // 7: mortise.placement.v1.Command.update_settings:type_name -> mortise.placement.v1.UpdateSettingsRequest
 	7,  // 8: mortise.placement.v1.Command.begin_migration:type_name -> mortise.placement.v1.BeginMigrationCommand
 	8,  // 9: mortise.placement.v1.Command.record_migration:type_name -> mortise.placement.v1.RecordMigrationCommand
 	9,  // 10: mortise.placement.v1.Command.recover_shard:type_name -> mortise.placement.v1.RecoverShardCommand
-	17, // 11: mortise.placement.v1.Command.set_pin:type_name -> mortise.placement.v1.SetPinRequest
-	18, // 12: mortise.placement.v1.Command.remove_pin:type_name -> mortise.placement.v1.RemovePinRequest
-	10, // 13: mortise.placement.v1.Command.promote_pin:type_name -> mortise.placement.v1.PromotePinCommand
-	11, // 14: mortise.placement.v1.Command.end_assignment:type_name -> mortise.placement.v1.EndAssignmentCommand
-	12, // 15: mortise.placement.v1.Command.add_first_shard:type_name -> mortise.placement.v1.AddFirstShardCommand
-	19, // 16: mortise.placement.v1.Command.remove_region:type_name -> mortise.placement.v1.RemoveRegionRequest
-	13, // 17: mortise.placement.v1.Command.finalize_upgrade:type_name -> mortise.placement.v1.FinalizeUpgradeCommand
+	18, // 11: mortise.placement.v1.Command.set_pin:type_name -> mortise.placement.v1.SetPinRequest
+	19, // 12: mortise.placement.v1.Command.remove_pin:type_name -> mortise.placement.v1.RemovePinRequest
+	11, // 13: mortise.placement.v1.Command.promote_pin:type_name -> mortise.placement.v1.PromotePinCommand
+	12, // 14: mortise.placement.v1.Command.end_assignment:type_name -> mortise.placement.v1.EndAssignmentCommand
+	13, // 15: mortise.placement.v1.Command.add_first_shard:type_name -> mortise.placement.v1.AddFirstShardCommand
+	20, // 16: mortise.placement.v1.Command.remove_region:type_name -> mortise.placement.v1.RemoveRegionRequest
+	14, // 17: mortise.placement.v1.Command.finalize_upgrade:type_name -> mortise.placement.v1.FinalizeUpgradeCommand
 	4,  // 18: mortise.placement.v1.Command.clear_surplus:type_name -> mortise.placement.v1.ClearSurplusCommand
-	20, // 19: mortise.placement.v1.AddNodeCommand.node:type_name -> mortise.placement.v1.Node
-	21, // 20: mortise.placement.v1.BeginMigrationCommand.kind:type_name -> mortise.placement.v1.MigrationKind
-	22, // 21: mortise.placement.v1.BeginMigrationCommand.names:type_name -> mortise.placement.v1.Selector
-	22, // 22: mortise.placement.v1.RecordMigrationCommand.moved:type_name -> mortise.placement.v1.Selector
-	23, // 23: mortise.placement.v1.PromotePinCommand.request:type_name -> mortise.placement.v1.PromotePinRequest
-	24, // [24:24] is the sub-list for method output_type
-	24, // [24:24] is the sub-list for method input_type
-	24, // [24:24] is the sub-list for extension type_name
-	24, // [24:24] is the sub-list for extension extendee
-	0,  // [0:24] is the sub-list for field type_name
+	21, // 19: mortise.placement.v1.AddNodeCommand.node:type_name -> mortise.placement.v1.Node
+	22, // 20: mortise.placement.v1.BeginMigrationCommand.kind:type_name -> mortise.placement.v1.MigrationKind
+	23, // 21: mortise.placement.v1.BeginMigrationCommand.names:type_name -> mortise.placement.v1.Selector
+	23, // 22: mortise.placement.v1.RecordMigrationCommand.moved:type_name -> mortise.placement.v1.Selector
+	10, // 23: mortise.placement.v1.RecoverShardCommand.bound:type_name -> mortise.placement.v1.TokenBound
+	24, // 24: mortise.placement.v1.PromotePinCommand.request:type_name -> mortise.placement.v1.PromotePinRequest
+	10, // 25: mortise.placement.v1.PromotePinCommand.bound:type_name -> mortise.placement.v1.TokenBound
+	26, // [26:26] is the sub-list for method output_type
+	26, // [26:26] is the sub-list for method input_type
+	26, // [26:26] is the sub-list for extension type_name
+	26, // [26:26] is the sub-list for extension extendee
+	0,  // [0:26] is the sub-list for field type_name
 }
 
 func init() { file_mortise_placement_v1_command_proto_init() }
@@ -1463,7 +1542,7 @@ func file_mortise_placement_v1_command_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_placement_v1_command_proto_rawDesc), len(file_mortise_placement_v1_command_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   14,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -395,7 +395,7 @@ type Map struct {
 	// Determines the log commands and formats that servers may write. Only FinalizeUpgrade raises it. 0 means 1.
 	ClusterVersion uint32 `protobuf:"varint,30,opt,name=cluster_version,json=clusterVersion,proto3" json:"cluster_version,omitempty"`
 	// Every fencing token issued so far is below the Unix time in seconds << 20 plus this value. It is 0 unless the
-	// cluster was initialized with a token floor ahead of the clock.
+	// cluster was initialized with a token floor ahead of the clock, or was recovered with a wrong clock.
 	TokenLead uint64 `protobuf:"varint,31,opt,name=token_lead,json=tokenLead,proto3" json:"token_lead,omitempty"`
 	// The token at which the shards continued after the last initialization, recovery or promotion.
 	TokenMark uint64 `protobuf:"varint,70,opt,name=token_mark,json=tokenMark,proto3" json:"token_mark,omitempty"`
@@ -3648,7 +3648,7 @@ type InitRequest struct {
 	// Lock shards per region, 1 to 4,096; unset: one for every three nodes of the largest region,
 	// and at least 3.
 	Shards *uint32 `protobuf:"varint,2,opt,name=shards,proto3,oneof" json:"shards,omitempty"`
-	// The lower bound for fencing tokens; the default is the Unix time in seconds << 20.
+	// The lower bound for fencing tokens. The Unix time in seconds << 20 is always a lower bound too.
 	TokenFloor *uint64 `protobuf:"varint,3,opt,name=token_floor,json=tokenFloor,proto3,oneof" json:"token_floor,omitempty"`
 	// Initial value of Balance.replicas.
 	Replicas *uint32 `protobuf:"varint,4,opt,name=replicas,proto3,oneof" json:"replicas,omitempty"`
