@@ -17,7 +17,7 @@ list() {
 	qualify)
 		echo fleet lint drills $(for package in $(e2e_packages); do echo "e2e-$package"; done) \
 			unit-race unit sdks smoke clients-overload clients links regions-survival adapters mysql \
-			upgrade programs chaos power-loss real-mutants browser wan modules
+			stores upgrade programs chaos power-loss real-mutants browser wan modules
 		echo sim-smoke mutants scenarios placement model failed-seeds seeds scale platforms
 		;;
 	search)
@@ -138,7 +138,7 @@ suite() {
 	real-mutants) named_tests "TestMutantsOfRealNodes TestEarlyAckOnRealLogStore" ;;
 	chaos) system_test chaos -args -tls ;;
 	upgrade) system_test upgrade -skip "$(pattern TestRecordedData)" ;;
-	adapters | browser | programs | wan) system_test "$1" ;;
+	adapters | browser | programs | stores | wan) system_test "$1" ;;
 	mysql) # the other suites test this dialect against MariaDB
 		system_test fence -args -mysql
 		;;

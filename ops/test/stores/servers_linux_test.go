@@ -1,0 +1,147 @@
+//go:build system
+
+package stores
+
+import (
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/mortise-lock/mortise/ops/test/cluster"
+)
+
+const (
+	repository = "../../.."
+	page       = "docs/use/fencing-other-stores.md"
+)
+
+func TestMain(m *testing.M) { cluster.Main(m) }
+
+// A store is a running server with a program for it.
+type store struct {
+	name    string
+	program string
+	env     []string // the whole environment of a Python process
+}
+
+// servers has, for each store, the heading of its section and a function that starts it and returns the variables that
+// the section names.
+var servers = map[string]struct {
+	heading string
+	start   func(t *testing.T) []string
+}{
+	"redis":   {"Redis", startRedis},
+	"mongodb": {"MongoDB", startMongoDB},
+	"s3":      {"S3 and other object stores", startSeaweedFS},
+}
+
+// forEachStore starts a cluster, and runs a parallel subtest with each store and the page's program for it.
+func forEachStore(t *testing.T, test func(t *testing.T, s store)) {
+	locks := cluster.Start(t, 3)
+	text, err := os.ReadFile(filepath.Join(repository, page))
+	must(t, err)
+	if n := strings.Count(string(text), "\n```") / 2; n != len(servers) {
+		t.Fatalf("%s has %d code blocks, but the test runs %d", page, n, len(servers))
+	}
+	for name, server := range servers {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			block := regexp.MustCompile("(?s)\n## " + server.heading + "\n.*?```python\n(.*?)```").FindSubmatch(text)
+			if block == nil {
+				t.Fatalf("%s has no program under the heading %q", page, server.heading)
+			}
+			test(t, store{name, string(block[1]), append(server.start(t),
+				"MORTISE_HTTP_ENDPOINTS=http://"+locks.HTTP, "PYTHONPATH="+repository+"/sdk/python/src")})
+		})
+	}
+}
+
+func startRedis(t *testing.T) []string {
+	host, port, err := net.SplitHostPort(cluster.StartRedis(t).Addr)
+	must(t, err)
+	return []string{"REDIS_HOST=" + host, "REDIS_PORT=" + port}
+}
+
+// startMongoDB starts a replica set, because the driver does not repeat writes to a standalone server.
+func startMongoDB(t *testing.T) []string {
+	addr := cluster.FreeAddr(t)
+	host, port, err := net.SplitHostPort(addr)
+	must(t, err)
+	cmd := exec.Command(tool(t, "stores/bin/mongod"), "--dbpath", t.TempDir(), "--bind_ip", host, "--port", port,
+		"--nounixsocket", "--replSet", "test", "--wiredTigerCacheSizeGB", "0.25")
+	server := cluster.StartProcess(t, "mongod", cmd)
+	server.WaitLog(t, "Waiting for connections", time.Minute)
+	python(t, nil, fmt.Sprintf(`import pymongo
+config = {"_id": "test", "members": [{"_id": 0, "host": %[1]q}]}
+pymongo.MongoClient(%[1]q, directConnection=True).admin.command("replSetInitiate", config)`, addr))
+	server.WaitLog(t, "Transition to primary complete", time.Minute)
+	return []string{"MONGODB_URL=mongodb://" + addr + "/?replicaSet=test"}
+}
+
+func startSeaweedFS(t *testing.T) []string {
+	dir, addr := t.TempDir(), cluster.FreeAddr(t)
+	host, port, err := net.SplitHostPort(addr)
+	must(t, err)
+	cmd := exec.Command(tool(t, "stores/bin/weed"), "server", "-dir=.", "-ip="+host, "-master.telemetry=false",
+		"-master.volumeSizeLimitMB=64", "-volume.max=32", "-volume.minFreeSpace=0", "-filer.localSocket=filer.sock",
+		"-s3", "-s3.port="+port, "-s3.port.iceberg=0", "-s3.localSocket=s3.sock")
+	for flag := range strings.FieldsSeq(
+		"master.port master.port.grpc volume.port volume.port.grpc filer.port filer.port.grpc s3.port.grpc") {
+		_, port, err := net.SplitHostPort(cluster.FreeAddr(t))
+		must(t, err)
+		cmd.Args = append(cmd.Args, "-"+flag+"="+port)
+	}
+	// The server takes its credentials from the same variables. HOME hides the user's profiles, and the last variable
+	// keeps boto3 from contacting any other host.
+	cmd.Dir, cmd.Env = dir, []string{
+		"AWS_ACCESS_KEY_ID=test", "AWS_SECRET_ACCESS_KEY=test-secret", "AWS_DEFAULT_REGION=us-east-1",
+		"AWS_ENDPOINT_URL=http://" + addr, "HOME=" + dir, "AWS_EC2_METADATA_DISABLED=true",
+	}
+	cluster.StartProcess(t, "weed", cmd)
+	cluster.Eventually(t, time.Minute, "SeaweedFS to listen", func() error {
+		_, _, err := cluster.Get(addr, "/status")
+		return err
+	})
+	python(t, cmd.Env, `import boto3; boto3.client("s3").create_bucket(Bucket="wallets")`)
+	return cmd.Env
+}
+
+// tool returns the path of a program below .cache, or skips the test.
+func tool(t *testing.T, name string) string {
+	t.Helper()
+	path, err := filepath.Abs(filepath.Join(repository, ".cache", name))
+	must(t, err)
+	if _, err := os.Stat(path); err != nil {
+		t.Skipf("run `make tools` to enable: %v", err)
+	}
+	return path
+}
+
+func pythonCommand(t *testing.T, env []string, args ...string) *exec.Cmd {
+	cmd := exec.CommandContext(t.Context(), tool(t, "stores-python/bin/python"), args...)
+	cmd.Env = append([]string{}, env...) // nil would pass on the test's environment
+	return cmd
+}
+
+// python runs a program, and returns its output.
+func python(t *testing.T, env []string, program string) string {
+	t.Helper()
+	out, err := pythonCommand(t, env, "-c", program).CombinedOutput()
+	if err != nil {
+		t.Fatalf("%v:\n%s", err, out)
+	}
+	return string(out)
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
