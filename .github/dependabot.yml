@@ -18,7 +18,7 @@ updates:
     groups:
       npm: {update-types: [minor, patch]}
   - package-ecosystem: maven
-    directories: [/sdk/java]
+    directories: [/sdk/java, /ops/tools/pmd]
     schedule: {interval: weekly}
     groups:
       maven: {update-types: [minor, patch]}
