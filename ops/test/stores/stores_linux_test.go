@@ -12,6 +12,7 @@ var (
 	creation     = life{a: []string{"+a"}, b: []string{"+b"}}
 	oneUpdate    = life{exists: true, a: []string{"+a"}, b: []string{"+b"}}
 	twoUpdates   = life{exists: true, a: []string{"+a1", "+a2"}, b: []string{"+b"}}
+	createdByA   = life{a: []string{"+a1", "+a2"}, b: []string{"+b"}}
 	deletionByA  = life{exists: true, a: []string{"delete", "+a"}, b: []string{"+b"}}
 	deletionByB  = life{a: []string{"+a"}, b: []string{"delete"}}
 	recreatedByB = life{exists: true, a: []string{"+a"}, b: []string{"delete", "old"}} // the first content returns
@@ -33,7 +34,7 @@ func TestPagePrograms(t *testing.T) {
 			schedules = append(schedules, b.pauses(l, aFirst)...)
 		}
 		schedules = slices.Concat(schedules, b.pauses(creation, alternate), b.pauses(oneUpdate, alternate),
-			b.faults(life{a: twoUpdates.a, b: twoUpdates.b}, lose), b.faults(life{a: twoUpdates.a, b: twoUpdates.b}, delay))
+			b.faults(createdByA, lose), b.faults(createdByA, delay))
 		rejected := 0
 		for _, h := range b.run(schedules) {
 			if !h.isSerial() {
