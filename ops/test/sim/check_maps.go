@@ -34,6 +34,7 @@ func (w *World) observeMap(m *placementv1.Map) {
 		regionChecker{w}.checkVoters(m)
 		if m.Generation > w.maps.newest.GetGeneration() {
 			w.checkRemovals(w.maps.newest, m)
+			w.tokens.observeMark(w.maps.newest, m)
 			w.maps.newest = m
 		}
 		for _, n := range m.Nodes {
@@ -44,6 +45,7 @@ func (w *World) observeMap(m *placementv1.Map) {
 				}
 			}
 		}
+		w.clocks.keepMinority(w.maps.newest)
 		return
 	}
 	if o != m && !proto.Equal(o, m) {

@@ -32,6 +32,7 @@ type rollback struct {
 
 // observeRecovery completes a shard's rollback. m is the first state of the recovered shard.
 func (w *World) observeRecovery(o *shardOwnership, m *shard.Machine) {
+	w.markMilestone(pathRestoreAfterRecovery, nil)
 	r := o.rollback
 	r.at, r.names, r.latest, r.firstToken = w.now, m.Selectors(), o.latest, uint64(m.NextToken())
 	a, b := r.latest.Selectors(), r.survivor.Selectors()

@@ -29,6 +29,16 @@ type Config struct {
 	Embedded bool
 	// ClockPPM bounds the drift of each process's clock, in parts per million.
 	ClockPPM int64
+	// Clocks states which wall clocks may be wrong, and so which checks of check_tokens.go apply [none].
+	Clocks Clocks
+	// ClusterVersion is the initial cluster version [the newest]. If FinalizeAfter is set, an admin finalizes the
+	// upgrade that long after the start of the fault phase.
+	ClusterVersion uint32
+	FinalizeAfter  Time
+	// TokenFloor is the flag --token-floor of the initialization [the clock].
+	TokenFloor uint64
+	// Restore makes Run draw a restore; see Result.Restore.
+	Restore bool
 	// Latency [100 us] and Jitter [200 us] apply to every frame. Spikes is the fraction of frames that take
 	// up to 400 ms longer.
 	Latency, Jitter Time
@@ -160,10 +170,13 @@ type Stats struct {
 	// JudgedExpiries counts the holds of dead clients that ended while P4 applied to them, and DegradedExpiries those
 	// of them whose shard had a failed replica or link at that time.
 	JudgedExpiries, DegradedExpiries uint64
-	RepeatedHeartbeats               uint64
-	Failed                           [8]uint64
-	LostBy                           [16]uint64
-	Faults                           [numFaults]uint64
+	// TimedGrants counts the grants that check_tokens.go has seen, and UntimedGrants those of them without a known
+	// proposal. RestoredGrants counts those that had to exceed a grant which only the original history has.
+	TimedGrants, UntimedGrants, RestoredGrants uint64
+	RepeatedHeartbeats                         uint64
+	Failed                                     [8]uint64
+	LostBy                                     [16]uint64
+	Faults                                     [numFaults]uint64
 	// Paths counts the rare paths of coverage.go.
 	Paths [numPaths]uint64
 }
@@ -180,6 +193,7 @@ func (s *Stats) add(o *Stats) {
 		{&s.WatchedCalls, &o.WatchedCalls}, {&s.SurvivingHolds, &o.SurvivingHolds},
 		{&s.JudgedExpiries, &o.JudgedExpiries}, {&s.DegradedExpiries, &o.DegradedExpiries},
 		{&s.RepeatedHeartbeats, &o.RepeatedHeartbeats}, {&s.PromptCalls, &o.PromptCalls},
+		{&s.TimedGrants, &o.TimedGrants}, {&s.UntimedGrants, &o.UntimedGrants}, {&s.RestoredGrants, &o.RestoredGrants},
 		{&s.FastGrants, &o.FastGrants}, {&s.FastLosses, &o.FastLosses},
 	} {
 		*f.a += *f.b

@@ -56,6 +56,9 @@ const (
 	pathPromotion
 	pathRejoin
 	pathAbsentNode
+	pathRestoreInMigration
+	pathRestoreWithHighFloor
+	pathFinalization
 	pathSecondRecovery
 	pathStaleOwnership
 	pathStaleMap
@@ -68,6 +71,12 @@ const (
 	pathUndeliveredGrant
 	pathRecoveryOfReplacedNode
 	pathRecoveryBesideQuorum
+	pathRestoreBeforeRecovery
+	pathRestoreAfterRecovery
+	pathRestoreBeforePromotion
+	pathRestoreAfterPromotion
+	pathLostNodesBoot
+	pathDisasterWithWrongClock
 	numPaths
 
 	// The paths from firstRarePath on occur in only one or two percent of the seeds.
@@ -143,6 +152,16 @@ var pathNames = [numPaths]string{
 
 	pathRecoveryOfReplacedNode: "map from the recovery of a replaced node",
 	pathRecoveryBesideQuorum:   "map from a recovery beside a quorum",
+
+	pathRestoreInMigration:     "restore to a frozen span",
+	pathRestoreWithHighFloor:   "restore with a high floor",
+	pathRestoreBeforeRecovery:  "restore to before a quorum loss",
+	pathRestoreAfterRecovery:   "restore to after a recovery",
+	pathRestoreBeforePromotion: "restore to before a region loss",
+	pathRestoreAfterPromotion:  "restore to after a promotion",
+	pathLostNodesBoot:          "second side of lost nodes",
+	pathDisasterWithWrongClock: "recovery or promotion beside a wrong clock",
+	pathFinalization:           "upgrade finalized",
 }
 
 func (w *World) cover(p path) { w.stats.Paths[p]++ }

@@ -11,6 +11,7 @@
 //  1. Configuration. [Swarm] derives the cluster, the latencies, the workload and a subset of the faults from the seed.
 //     Some seeds focus on leader changes, membership changes or migrations, some have several regions, and some reduce
 //     the limits, which a run is otherwise too small to reach. Over a quarter meet the conditions of P12 throughout.
+//     A third have a high token floor, and a sixth start at cluster version 1.
 //  2. Region checks, if there are several regions. Pinned names must reach their home region in time, and a partitioned
 //     region must keep granting its own locks.
 //  3. Faults, usually for two minutes. Meanwhile, the Go SDK and a small script (client_curl.go) use locks in all modes
@@ -22,14 +23,17 @@
 //
 // # Checks
 //
-// Each file check_*.go states its criteria. check_expiry.go checks P4, and check_progress.go checks P12. After the run,
-// package checker examines the complete history. A run also fails on a panic, a failed start, an unreadable snapshot, a
-// violated invariant of package shard, or a leader whose term is not durable.
+// Each file check_*.go states its criteria. check_expiry.go checks P4, check_progress.go checks P12, and
+// check_tokens.go checks that tokens follow the clock. After the run, package checker examines the complete history. A
+// run also fails on a panic, a failed start, an unreadable snapshot, a violated invariant of package shard, or a leader
+// whose term is not durable.
 //
 // # The model
 //
 //   - Clocks. Each process has an offset and a drift. A host suspend stops the monotonic clock, but not the lease
-//     clock. Wall clocks jump by up to an hour.
+//     clock. Wall clocks differ by up to 200 ms, or jump by up to an hour, or are wrong by up to 1,000 years on a
+//     minority of each shard's voters; see [Clocks]. A seed with disasters has a majority of right clocks, unless it
+//     stays at cluster version 1.
 //   - Streams are ordered and reliable until they break. Frames sent into a partition arrive after it heals, unless the
 //     stream times out. A process crash resets its streams, and a host crash does not. A unary request is a stream of
 //     one call.
@@ -46,6 +50,7 @@
 //     can return.
 //   - Disasters destroy a quorum or a region, usually just after a migration step and with a lagging survivor. An admin
 //     then recovers or promotes, while the other faults continue.
+//   - Restores return all volumes to one instant. Such a seed has two histories; see fault_restore.go.
 //   - Processes can pause once or repeatedly, be suspended, shut down gracefully, or crash at any event, including
 //     between a step's messages, log appends and replies. A single worker can stall.
 //
@@ -58,5 +63,6 @@
 //   - Links have unlimited bandwidth, and lose packets independently instead of in bursts. TestLossyHomeRegion in
 //     ops/test/e2e/regions uses the kernel's TCP.
 //   - The choice of home regions from the callers' locations is tested in placement/locality and ops/test/placementsim.
+//   - The two sides of a fork never meet while both grant locks, and no node is restored apart from the others.
 //   - The admin who recovers a cluster is modelled. The real commands run in ops/test/e2e.
 package sim

@@ -149,6 +149,9 @@ func (w *World) replicaNodes(id shard.ID) (nodes []*node) {
 // a voter of each shard outside the lost region, in every map that the cluster may continue with.
 func (in *injector) survivable(victims []*node, lostRegion string) bool {
 	w := in.w
+	if slices.ContainsFunc(w.nodes, func(n *node) bool { return n.heldDown }) {
+		return false // a restore undoes the disaster that was being staged at the time of its backup
+	}
 	survives := func(n *node) bool { return !n.lost() && !slices.Contains(victims, n) }
 	for region := range w.cfg.Regions {
 		if !slices.ContainsFunc(w.gatewaysIn(region), func(g *gateway) bool {
@@ -199,6 +202,11 @@ func (in *injector) destroy(kind Fault, d *disaster) {
 	w := in.w
 	d.w, d.at, in.disaster = w, w.now, d
 	in.disasters++
+	if d.region == "" {
+		w.markMilestone(pathRestoreBeforeRecovery, d.victims)
+	} else {
+		w.markMilestone(pathRestoreBeforePromotion, d.victims)
+	}
 	d.victims = slices.DeleteFunc(d.victims, func(n *node) bool { return n.dead })
 	for _, n := range d.victims {
 		n.crash(false)
@@ -333,7 +341,7 @@ func (w *World) survivor(m *placementv1.Map, s *placementv1.Shard) (*placementv1
 // replay returns the state that a replica's whole log yields.
 func (n *node) replay(id shard.ID, replica uint64) (*shard.Machine, *placement.Machine) {
 	state, _ := n.loopOf(id).w.Survivor(id, replica, false)
-	locks, meta, err := n.replicaManager().Replay(state, n.currentMap.TokenMark)
+	locks, meta, err := n.replicaManager().Replay(state, n.currentMap)
 	if err != nil {
 		panic(err)
 	}
@@ -394,7 +402,9 @@ func (d *disaster) recoverShard(m *placementv1.Map, s *placementv1.Shard) {
 	}
 	survivor, _ := n.replay(id, r.Id)
 	w.ownership.get(id).rollback = &rollback{failedAt: d.at, survivor: survivor}
-	w.propose(&placementv1.RecoverShardCommand{Shard: s.Id, Replica: r.Id, UnixUs: n.p.wallMS() * 1000}, nil)
+	c := &placementv1.RecoverShardCommand{Shard: s.Id, Replica: r.Id}
+	c.Bound, c.UnixUs = w.clocks.tokenBound(w.leader(0))
+	w.propose(c, nil)
 }
 
 // promote promotes the pins of the lost region. Then it removes the region and rebuilds it, or restarts its nodes.
@@ -423,11 +433,12 @@ func (d *disaster) promote(m *placementv1.Map) {
 			return placement.MigrationOf(m, id) != nil
 		})
 		w.discardRegion(d)
-		c.UnixUs = w.nodes[len(pins)%len(w.nodes)].p.wallMS() * 1000
+		c.Bound, c.UnixUs = w.clocks.tokenBound(w.leader(0))
 		w.propose(c, func(p worker.CallResult) {
 			if p.Err == nil {
 				w.note(nil, fmt.Sprintf("promoted %+v", c))
 				w.cover(pathPromotion)
+				w.markMilestone(pathRestoreAfterPromotion, nil)
 				if migrating {
 					w.cover(pathPromotionInMigration)
 				}

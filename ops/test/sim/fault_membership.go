@@ -190,3 +190,16 @@ func (in *injector) changeMap(faultArgs) bool {
 		}
 	})
 }
+
+// finalizeUpgrade raises the cluster version to the newest. It tries every two seconds until the map shows the version.
+func (in *injector) finalizeUpgrade() {
+	m := in.w.maps.newest
+	if placement.VersionOf(m) == placement.MaxClusterVersion {
+		in.w.cover(pathFinalization)
+		return
+	}
+	in.w.propose(&placementv1.FinalizeUpgradeCommand{
+		Version: placement.MaxClusterVersion, NextNodeId: m.NextNodeId,
+	}, nil)
+	in.w.after(2*second, in.finalizeUpgrade)
+}

@@ -155,12 +155,6 @@ func (in *injector) killHolder() {
 	})
 }
 
-// jumpWallClock moves a process's wall clock by up to an hour in either direction.
-func (in *injector) jumpWallClock(faultArgs) bool {
-	pick(in.w, in.w.procs).wall += in.w.rng.Int64N(7_200_000) - 3_600_000
-	return true
-}
-
 // restartGracefully makes a node transfer its leaderships, exit and restart.
 func (in *injector) restartGracefully(f faultArgs) bool {
 	if !f.node.p.up || f.node.p.paused {

@@ -97,6 +97,8 @@ const (
 	FaultRepeatedLeaderCrash
 	FaultRepeatedDiskStall
 	FaultCommonCause
+	FaultWrongClock
+	FaultRestore
 	numFaults
 
 	// numBasicFaults is the number of kinds from which Swarm draws at random. It enables the others explicitly.
@@ -224,4 +226,6 @@ var faultTable = [numFaults]struct {
 	FaultRepeatedLeaderCrash:  {"recurring crashes of a leader", needsNothing, (*injector).crashRepeatedly},
 	FaultRepeatedDiskStall:    {"recurring disk stalls", needsNothing, (*injector).stallDiskRepeatedly},
 	FaultCommonCause:          {"one cause on all nodes", needsNothing, (*injector).impairAll},
+	FaultWrongClock:           {"clock that is wrong by years", needsNothing, nil},
+	FaultRestore:              {"restore of all volumes", needsNothing, nil},
 }

@@ -202,7 +202,7 @@ func (rs *raftStream) send(msgs []worker.RaftMessage) {
 	b := w.newBatch(rs.inc)
 	for i := range msgs {
 		m := msgs[i]
-		m.Peer = rs.n.id
+		m.Peer, m.WallMS = rs.n.id, rs.n.p.wallMS()
 		if w.onRaftMessage != nil {
 			w.onRaftMessage(rs.n, rs.to, m.Msg)
 		}

@@ -65,6 +65,8 @@ type node struct {
 
 	// unrelayed keeps the node's Raft streams on direct links, so that a cut link makes its replicas lag.
 	unrelayed bool
+	// heldDown keeps the node from starting until its volume is restored.
+	heldDown bool
 }
 
 // loop runs one worker.
@@ -86,6 +88,8 @@ type loop struct {
 	// stalledUntil is the time before which the worker does not run, although the rest of its process does.
 	stalledUntil Time
 	repeater     eventloop.Repeater
+	// followsClock is set once the worker has been given cluster version 2.
+	followsClock bool
 }
 
 type (
@@ -193,6 +197,8 @@ func (l *loop) step() {
 	n.w.fast.beforeStep(l, in)
 	l.w.Step(in, out)
 	n.w.fast.afterStep(l, out)
+	l.followsClock = l.followsClock || in.Placement != nil && in.Placement.ClusterVersion >= 2
+	n.w.tokens.afterStep(l, out.Appends)
 	if n.w.cfg.CPUCost > 0 {
 		l.cpu.spend(n.p, workerStepCost(in, out, before, l.w.Counters()), l.finishStep, l.wake)
 		return
@@ -357,6 +363,7 @@ func (l *loop) sample() {
 			l.n.w.coverDiscards(l.w.Machine(id))
 			l.n.w.forces.applied(l.w.Machine(id))
 			l.n.w.ownership.observe(id, l.w.Machine(id))
+			l.n.w.tokens.applied(l.w.Machine(id))
 		}
 		if id != 0 && at%128 == 0 && !l.n.w.cfg.NoHistory {
 			if err := l.w.Machine(id).Check(); err != nil {

@@ -30,6 +30,7 @@ func (w *World) newNode(region int) *node {
 	idx := len(w.nodes)
 	n := &node{w: w, p: w.newProc(fmt.Sprintf("node%d", idx+1), region), idx: idx, info: w.nodeInfo(idx, region)}
 	n.p.node = idx
+	w.clocks.setRight(n)
 	w.availability.addServer(n.p)
 	n.disk = newDisk(n)
 	for _, o := range w.nodes {
@@ -82,8 +83,10 @@ func (n *node) start() error {
 	}
 	limits := w.cfg.Limits
 	limits.SpanNames = w.cfg.SpanNames
+	m := lifecycle.StartupMap(n.storedMap, replicas)
 	workers, err := eventloop.NewWorkers(worker.Config{
 		Node: n.id, Replicas: replicas, Snapshots: w.cfg.Snapshots, Limits: limits,
+		ClusterVersion: m.ClusterVersion, TokenLead: m.TokenLead,
 	}, w.cfg.Workers)
 	if err != nil {
 		return err
@@ -93,10 +96,11 @@ func (n *node) start() error {
 		exchange.NewLeaders(replicas)
 	n.router = newRouter(n.p)
 	n.router.onChange = append(n.router.onChange, n.pathChanged)
-	n.setMap(lifecycle.StartupMap(n.storedMap, replicas))
+	n.setMap(m)
 	for _, wk := range workers {
 		n.loops = append(n.loops, &loop{
 			n: n, w: wk, in: new(worker.Input), spare: new(worker.Input), inc: n.p.inc, seen: map[shard.ID]uint64{},
+			followsClock: placement.TokensFollowClock(m),
 		})
 	}
 	n.started, n.ticker.Last, n.pauses = n.p.local(), n.p.local(), eventloop.PauseDetector{}
@@ -161,7 +165,7 @@ func (n *node) teardown() {
 // restart starts a stopped process. If its disk is corrupt, the start must fail, and the node stays down
 // permanently.
 func (n *node) restart() {
-	if n.p.up || n.dead {
+	if n.p.up || n.dead || n.heldDown {
 		return
 	}
 	n.p.boot()

@@ -12,9 +12,6 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// initialTokenFloor is the value above which the fencing tokens of a simulated cluster start.
-const initialTokenFloor = 1000
-
 // lifecycleEnv implements lifecycle.Storage, lifecycle.Workers and lifecycle.Logger for a simulated node.
 type lifecycleEnv struct{ n *node }
 
@@ -73,7 +70,7 @@ func (e lifecycleEnv) Error(msg string, args ...any) { e.Info(msg, args...) }
 
 // bootstrap writes the node's replicas of a new cluster.
 func (n *node) bootstrap(m *placementv1.Map) error {
-	_, err := n.replicaManager().Bootstrap(m, initialTokenFloor)
+	_, err := n.replicaManager().Bootstrap(m, m.TokenMark)
 	return err
 }
 

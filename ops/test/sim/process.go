@@ -88,7 +88,7 @@ func (p *proc) at(local Time) Time {
 	return t
 }
 
-func (p *proc) wallMS() int64 { return 1_700_000_000_000 + p.wall + int64(p.w.now/ms) }
+func (p *proc) wallMS() int64 { return p.w.clocks.trueMS() + p.wall }
 
 // later runs f after d of world time, unless the process exits first. A pause defers the call.
 func (p *proc) later(d Time, f func()) {

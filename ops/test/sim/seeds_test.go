@@ -26,8 +26,21 @@ var (
 // fixedSeeds is the number of seeds, starting from 0, that the suite seeds of `make qualify` runs.
 const fixedSeeds = 1000
 
-// runSeed runs one seed deterministically.
+// runSeed runs one seed deterministically. If the seed has a restore, the result combines both histories.
 func runSeed(t *testing.T, seed uint64, trace func(string)) Result {
+	r := Run(prepareSeed(t, seed, trace))
+	if r.Restore == nil {
+		return r
+	}
+	restored := RunRestored(prepareSeed(t, seed, trace), r.Restore)
+	restored.Hash ^= r.Hash
+	restored.Elapsed += r.Elapsed
+	restored.Stats.add(&r.Stats)
+	return restored
+}
+
+// prepareSeed seeds crypto/rand and returns the seed's configuration.
+func prepareSeed(t *testing.T, seed uint64, trace func(string)) Config {
 	cryptotest.SetGlobalRandom(t, seed) // raft's election jitter
 	c := Swarm(seed)
 	if *onlyFlag != "" {
@@ -40,7 +53,7 @@ func runSeed(t *testing.T, seed uint64, trace func(string)) Result {
 		}
 	}
 	c.Trace = trace
-	return Run(c)
+	return c
 }
 
 // wanted reports whether the seed passes the -with filter.
@@ -54,6 +67,18 @@ func wanted(seed uint64) bool {
 	}
 	if c.Regions > 1 {
 		enabled = append(enabled, "several regions")
+	}
+	if c.Restore {
+		enabled = append(enabled, FaultRestore.String())
+	}
+	if c.Clocks == MinorityWrong {
+		enabled = append(enabled, FaultWrongClock.String())
+	}
+	if c.ClusterVersion == 1 {
+		enabled = append(enabled, "version 1")
+	}
+	if c.TokenFloor > lowTokenFloor {
+		enabled = append(enabled, "high floor")
 	}
 	if c.Load.Reserve > 0 {
 		enabled = append(enabled, "reservations")
@@ -220,6 +245,11 @@ func TestSeeds(t *testing.T) {
 	}
 	fmt.Println()
 	fmt.Printf("sim: %d calls were prompt in an undisturbed cluster\n", sum.PromptCalls)
+	fmt.Printf("sim: tokens: %d grants compared by time, %d without a known proposal, %d with a discarded grant\n",
+		sum.TimedGrants, sum.UntimedGrants, sum.RestoredGrants)
+	if sum.UntimedGrants*100 > sum.TimedGrants && ran >= 20 {
+		t.Errorf("the proposals of %d of %d grants are unknown", sum.UntimedGrants, sum.TimedGrants)
+	}
 	fmt.Printf("sim: trace hash %016x\n", hash)
 	var b strings.Builder
 	for f := range numFaults {

@@ -190,6 +190,7 @@ func Swarm(seed uint64) Config {
 	}
 	swarmLimits(&c)
 	swarmSmallGateway(rand.New(rand.NewPCG(seed, 0x736d616c6c)), &c)
+	swarmTokens(rand.New(rand.NewPCG(seed, 0x746f6b656e73)), &c)
 	return c
 }
 

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -57,6 +58,9 @@ type World struct {
 	outbox       [][classes][]worker.RaftMessage
 	online       *onlineChecker
 	fast         *fastChecker
+	tokens       *tokenChecker
+	clocks       *wallClocks
+	milestones   []milestone
 	progress     *progressChecker
 	availability *availability
 	store        map[string]uint64 // the fenced store: highest fencing token by lock name
@@ -109,7 +113,7 @@ func New(cfg Config) *World {
 	w.net.initWAN()
 	w.trace = cfg.Trace
 	w.online, w.fast = newOnlineChecker(w), newFastChecker(w)
-	w.forces = newForceTracker(w)
+	w.forces, w.tokens, w.clocks = newForceTracker(w), newTokenChecker(w), newWallClocks(w)
 	var infos []*placementv1.Node
 	for i := range cfg.Nodes {
 		infos = append(infos, w.nodeInfo(i, w.regionOf(i)))
@@ -125,6 +129,7 @@ func New(cfg Config) *World {
 			},
 		}
 	}
+	w.initTokens(m)
 	w.initialMap = m
 	w.observeMap(m)
 	w.ownership = newOwnershipChecker(w, m)
@@ -137,6 +142,7 @@ func New(cfg Config) *World {
 			panic(err)
 		}
 	}
+	w.clocks.chooseFaulty(m)
 	for i := range cfg.Gateways {
 		p := w.nodes[i%cfg.Nodes].p
 		if !cfg.Embedded {
@@ -166,6 +172,16 @@ func New(cfg Config) *World {
 		})
 	}
 	return w
+}
+
+// initTokens sets the cluster version and the token floor of the initial map, as startup.Initializer does.
+func (w *World) initTokens(m *placementv1.Map) {
+	now := time.UnixMilli(w.clocks.trueMS())
+	m.ClusterVersion, m.TokenMark = cmp.Or(w.cfg.ClusterVersion, m.ClusterVersion), w.cfg.TokenFloor
+	if m.TokenMark == 0 || placement.TokensFollowClock(m) { // only a build of version 1 accepts a lower floor
+		m.TokenMark = max(m.TokenMark, placement.TokenClock(now))
+	}
+	m.TokenLead = placement.TokenLead(m.TokenMark, now)
 }
 
 // AddClient starts a client process in a random region.
