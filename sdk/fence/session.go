@@ -15,8 +15,8 @@ import (
 type timeouts int
 
 const (
-	// clientTimeouts end a transaction whose client sends no statement or reads no result. They must be set before
-	// the fence row is locked.
+	// clientTimeouts end a transaction whose client sends no statement or data, or reads no result. They must be set
+	// before the fence row is locked.
 	clientTimeouts timeouts = iota
 	// statementTimeouts end a running statement. They must be set after the check, which may have to wait until the
 	// previous holder's transaction times out.
@@ -75,7 +75,7 @@ type mysqlSession struct {
 
 // MariaDB has only max_statement_time, and MySQL only max_execution_time.
 var mysqlTimeouts = [...]string{
-	clientTimeouts:    "'wait_timeout', 'net_write_timeout'",
+	clientTimeouts:    "'wait_timeout', 'net_read_timeout', 'net_write_timeout'",
 	statementTimeouts: "'max_statement_time', 'max_execution_time'",
 }
 

@@ -50,8 +50,12 @@ func TestJoinedHolderDoesNotBlockTheNext(t *testing.T) {
 		bystander := leaveOpen(t, db, table, grant{"e", 1, shortLease})
 		paused := leaveOpen(t, db, table, grant{"d", 1, shortLease})
 		must(t, write(ctx, 1)(paused))
-		if table.Dialect == fence.MySQL { // the remedy that the warning names
-			_, err := paused.Exec("SET idle_transaction_timeout = 1")
+		if table.Dialect == fence.MySQL { // the remedies that docs/use/fencing.md names
+			remedy := "SET idle_transaction_timeout = 1"
+			if mysql.IsMySQL() {
+				remedy = "SET wait_timeout = 1"
+			}
+			_, err := paused.Exec(remedy)
 			must(t, err)
 		}
 		must(t, joinedTx(ctx, table, db, grant{"d", 2, shortLease}, write(ctx, 2)))

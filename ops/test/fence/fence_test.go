@@ -114,7 +114,6 @@ func TestInterleavedWritersStayInOrder(t *testing.T) {
 			fence.SQLite: "INTEGER PRIMARY KEY AUTOINCREMENT",
 			fence.MySQL:  "BIGINT PRIMARY KEY AUTO_INCREMENT"}
 		mustExec(t, db, "CREATE TABLE history (n "+serial[table.Dialect]+", token BIGINT)")
-		db.SetMaxOpenConns(workers)
 		var next atomic.Int64
 		var accepted, stale atomic.Int64
 		var wg sync.WaitGroup

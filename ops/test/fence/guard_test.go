@@ -6,7 +6,6 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
-	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"sync"
@@ -41,7 +40,7 @@ func TestGuardStatuses(t *testing.T) {
 	forEachDatabase(t, func(t *testing.T, db *sql.DB, table fence.Table) {
 		expect := func(sequencer string, want int) {
 			t.Helper()
-			g := &fence.Guard{Table: table, DB: db, Logger: slog.New(slog.DiscardHandler)} // as after a restart
+			g := &fence.Guard{Table: table, DB: db} // as after a restart
 			ran := false
 			got := request(t.Context(), g, sequencer, func() { ran = true })
 			if got != want || ran != (want == http.StatusOK) {

@@ -6,6 +6,7 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"strconv"
@@ -13,12 +14,17 @@ import (
 	"testing"
 	"time"
 
+	mysqldriver "github.com/go-sql-driver/mysql"
 	"github.com/mortise-lock/mortise/sdk/fence"
 )
 
 // stopInsideTx is the child process of testStoppedHolder. It stops itself while
 // it has the fence row locked and has read only the first row of query.
 func stopInsideTx(t *testing.T, dialect fence.Dialect, url, query string, joined bool) {
+	mysqldriver.RegisterReaderHandler("stop", func() io.Reader {
+		stopProcess()
+		return nil
+	})
 	db, err := sql.Open(drivers[dialect], url)
 	if err != nil {
 		t.Fatal(err)
@@ -29,8 +35,7 @@ func stopInsideTx(t *testing.T, dialect fence.Dialect, url, query string, joined
 			return err
 		}
 		defer rows.Close()
-		syscall.Kill(os.Getpid(), syscall.SIGSTOP)
-		<-time.After(time.Minute) // signal delivery is asynchronous
+		stopProcess()
 		return nil
 	}
 	table := fence.Table{Dialect: dialect}
@@ -44,6 +49,11 @@ func stopInsideTx(t *testing.T, dialect fence.Dialect, url, query string, joined
 	t.Fatal(err)
 }
 
+func stopProcess() {
+	syscall.Kill(os.Getpid(), syscall.SIGSTOP)
+	<-time.After(time.Minute) // signal delivery is asynchronous
+}
+
 // stopQueries has a query for each state in which the server can be when its client stops.
 var stopQueries = map[fence.Dialect]map[string]string{
 	fence.Postgres: {
@@ -53,8 +63,9 @@ var stopQueries = map[fence.Dialect]map[string]string{
 	},
 	fence.MySQL: {
 		"idle":      "SELECT 1",
-		"executing": "SELECT repeat('x', 90000), sleep(seq DIV 3 * 600) FROM seq_1_to_3",
-		"sending":   "SELECT repeat('x', 1000000) FROM seq_1_to_1000",
+		"executing": sequence(3) + "SELECT repeat('x', 90000), sleep(i DIV 3 * 600) FROM s",
+		"sending":   sequence(900) + "SELECT repeat('x', 1000000) FROM s",
+		"receiving": "LOAD DATA LOCAL INFILE 'Reader::stop' INTO TABLE doc",
 	},
 }
 
@@ -72,6 +83,9 @@ func testStoppedHolder(t *testing.T, joined bool) {
 			return // only PostgreSQL has advisory locks of a transaction
 		}
 		for state, query := range stopQueries[table.Dialect] {
+			if state == "receiving" && mysql.IsMySQL() {
+				continue // MySQL refuses LOAD DATA LOCAL by default
+			}
 			t.Run(state, func(t *testing.T) {
 				t.Parallel()
 				holder := exec.Command(os.Args[0], self)
@@ -87,7 +101,8 @@ func testStoppedHolder(t *testing.T, joined bool) {
 				if _, err := syscall.Wait4(holder.Process.Pid, &status, syscall.WUNTRACED, nil); !status.Stopped() {
 					t.Fatalf("the holder did not stop: %v, %v", status, err)
 				}
-				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+				// The shortest of the servers' default timeouts is 30 s.
+				ctx, cancel := context.WithTimeout(t.Context(), 28*time.Second)
 				defer cancel()
 				if joined {
 					must(t, joinedTx(ctx, table, db, grant{query, 2, shortLease}, write(ctx, 2)))
@@ -107,9 +122,11 @@ func TestTimeoutsAreLocalAndOnlyLowered(t *testing.T) {
 		if table.Dialect == fence.MySQL {
 			set = "SET net_write_timeout = 30"
 			query = "SELECT @@net_write_timeout, @@wait_timeout, @@max_statement_time"
+			if mysql.IsMySQL() {
+				query = "SELECT @@net_write_timeout, @@wait_timeout, @@max_execution_time"
+			}
 		}
-		db.SetMaxOpenConns(1)
-		mustExec(t, db, set)
+		mustExec(t, db, set) // the pool has only one connection, because the test never needs two
 		read := func(row *sql.Row) (v [3]string) {
 			if err := row.Scan(&v[0], &v[1], &v[2]); err != nil {
 				t.Fatal(err)

@@ -159,11 +159,16 @@ func TestSecondLockDetectsStaleSnapshot(t *testing.T) {
 	})
 }
 
-// countWaiters has the queries for the number of transactions that wait for a row.
-var countWaiters = map[fence.Dialect]string{
-	fence.Postgres: "SELECT count(*) FROM pg_locks WHERE NOT granted",
-	fence.MySQL: "SELECT variable_value FROM information_schema.global_status " +
-		"WHERE variable_name = 'innodb_row_lock_current_waits'",
+// countWaiters returns the query for the number of transactions that wait for a row.
+func countWaiters(d fence.Dialect) string {
+	switch {
+	case d == fence.Postgres:
+		return "SELECT count(*) FROM pg_locks WHERE NOT granted"
+	case mysql.IsMySQL():
+		return "SELECT count(*) FROM performance_schema.data_lock_waits"
+	}
+	return "SELECT variable_value FROM information_schema.global_status " +
+		"WHERE variable_name = 'innodb_row_lock_current_waits'"
 }
 
 func TestPreviousHolderCommitsDuringTheCheck(t *testing.T) {
@@ -183,7 +188,7 @@ func TestPreviousHolderCommitsDuringTheCheck(t *testing.T) {
 			go func() { result <- c.increment(next, tok+1) }()
 			// SQLite does not show its waiters.
 			for waiting := 0; c.dialect != fence.SQLite && waiting == 0 && len(result) == 0; {
-				must(t, c.db.QueryRow(countWaiters[c.dialect]).Scan(&waiting))
+				must(t, c.db.QueryRow(countWaiters(c.dialect)).Scan(&waiting))
 			}
 			must(t, c.increment(previous, tok))
 			if step.hasSnapshot {

@@ -4,7 +4,10 @@ package fence_test
 
 import (
 	"database/sql"
+	"fmt"
+	"os"
 	"path/filepath"
+	"regexp"
 	"testing"
 
 	_ "github.com/go-sql-driver/mysql"
@@ -33,8 +36,15 @@ func dataSource(t *testing.T, d fence.Dialect) string {
 	case fence.MySQL:
 		return "root@tcp(" + mysql.Addr(t) + ")/test"
 	}
-	return "file:" + filepath.Join(t.TempDir(), "f.db") +
-		"?_pragma=busy_timeout(20000)&_pragma=journal_mode(WAL)&_txlock=immediate"
+	guide, err := os.ReadFile("../../../docs/use/go.md")
+	must(t, err)
+	options := regexp.MustCompile("`file:app.db(.*?)`").FindSubmatch(guide)[1]
+	return "file:" + filepath.Join(t.TempDir(), "f.db") + string(options)
+}
+
+// sequence returns a WITH clause for the table s, whose column i counts from 1 to n. MySQL limits n to 1,000.
+func sequence(n int) string {
+	return fmt.Sprintf("WITH RECURSIVE s (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < %d) ", n)
 }
 
 type databaseTest func(t *testing.T, db *sql.DB, table fence.Table)
