@@ -138,9 +138,12 @@ suite() {
 	real-mutants) named_tests "TestMutantsOfRealNodes TestEarlyAckOnRealLogStore" ;;
 	chaos) system_test chaos -args -tls ;;
 	upgrade) system_test upgrade -skip "$(pattern TestRecordedData)" ;;
-	adapters | browser | programs | stores | wan) system_test "$1" ;;
+	adapters) system_test adapters -skip "$(pattern TestJavaFence)" ;; # TestJava includes those tests
+	browser | programs | stores | wan) system_test "$1" ;;
 	mysql) # the other suites test this dialect against MariaDB
 		system_test fence -args -mysql
+		named_tests TestJavaFence -args -mysql
+		named_tests TestSDKs/fences -args -mysql
 		;;
 	modules)
 		system_test modules

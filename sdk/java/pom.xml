@@ -41,6 +41,10 @@
     <spring-integration.version>6.5.10</spring-integration.version>
     <latest.shedlock.version>7.10.1</latest.shedlock.version>
     <latest.spring-boot.version>4.2.1</latest.spring-boot.version>
+    <spring.version>6.2.19</spring.version>
+    <hibernate.version>6.6.53.Final</hibernate.version>
+    <mybatis.version>3.5.19</mybatis.version>
+    <mybatis-spring.version>3.0.5</mybatis-spring.version>
     <!-- The last version in which ShedLock published its tests of a provider. -->
     <shedlock-tests.version>6.6.1</shedlock-tests.version>
     <junit.version>5.14.4</junit.version>

@@ -28,9 +28,7 @@ func TestSpringFencedWrite(t *testing.T) {
 	run(t, nil, "javac", "-proc:none", "-d", dir, "-cp", strings.Join(jars, ":"),
 		write(t, dir, "Visits.java", find("(?s)```java\n(.*?)```")))
 
-	// The class path lacks the starter's connection pool.
-	visit := java(jars, "visits.Visits",
-		"--spring.datasource.type=org.springframework.jdbc.datasource.SimpleDriverDataSource")
+	visit := java(jars, "visits.Visits")
 	if out := run(t, nil, visit...); !strings.Contains(out, "counted visit 1") {
 		t.Errorf("Visits printed %q", out)
 	}

@@ -9,6 +9,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
+	"flag"
 	"fmt"
 	"io/fs"
 	"net/url"
@@ -46,6 +47,8 @@ identities:
 
 // jvmFlags make a short-lived JVM cheaper.
 var jvmFlags = []string{"-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"}
+
+var fenceRows = flag.Int("fence-rows", 10_000, "the size of the large fence table, in whole thousands up to a million")
 
 func TestMain(m *testing.M) { cluster.Main(m) }
 
@@ -176,22 +179,39 @@ func TestJava(t *testing.T) {
 		build(t)
 		modules = "-Platest"
 	}
-	var postgres sqltest.Postgres
-	defer postgres.Stop()
-	var mariadb sqltest.MariaDB
-	defer mariadb.Stop()
-	plain := cluster.Start(t, 1)
 	secure := cluster.StartSecure(t, cluster.NodeSpec{Name: "n1", ExtraConfig: "auth: {superusers: [admin]}\n"})
 	env := secure.ClientEnv(cluster.Admin)
 	run(t, env, cluster.Binary, "policy", "apply", "--yes",
 		write(t, secure.Dir, "policy.yaml", fmt.Sprintf(javaPolicy, policy.HashToken(bearerToken))))
 
+	junit(t, append(env, "TEST_TLS_ENDPOINT="+secure.URL(secure.HTTP, ""), "TEST_TOKEN="+bearerToken,
+		"TEST_SEC1_KEY_FILE="+sec1Key(t, secure)), modules)
+}
+
+// TestJavaFence runs only the client's tests of fences, for the flags -mysql and -fence-rows.
+func TestJavaFence(t *testing.T) {
+	requireMaven(t)
+	junit(t, nil, "--projects=client", "-Dtest=FenceTest")
+}
+
+// junit runs Maven's tests with a plaintext node and three databases.
+func junit(t *testing.T, env []string, args ...string) {
+	var postgres sqltest.Postgres
+	defer postgres.Stop()
+	var mysql sqltest.MySQLDialect
+	defer mysql.Stop()
+	driver := "mariadb"
+	if mysql.IsMySQL() {
+		driver = "mysql"
+	}
+	plain := cluster.Start(t, 1)
 	out, err := maven(append(env,
-		"TEST_ENDPOINT="+plain.URL(plain.HTTP, ""), "TEST_TLS_ENDPOINT="+secure.URL(secure.HTTP, ""),
-		"TEST_TOKEN="+bearerToken, "TEST_SEC1_KEY_FILE="+sec1Key(t, secure), "MORTISE_BIN="+cluster.Binary,
-		"TEST_JDBC_POSTGRES="+jdbcURL(t, &postgres), "TEST_JDBC_MYSQL=jdbc:mariadb://"+mariadb.Addr(t)+"/test",
+		"TEST_ENDPOINT="+plain.URL(plain.HTTP, ""), "MORTISE_BIN="+cluster.Binary,
+		"TEST_JDBC_POSTGRES="+jdbcURL(t, &postgres),
+		"TEST_JDBC_MYSQL=jdbc:"+driver+"://"+mysql.Addr(t)+"/test?user=root",
 		"TEST_JDBC_SQLITE=jdbc:sqlite:"+filepath.Join(t.TempDir(), "fence.db"),
-	), "test", modules, "--fail-at-end")
+		fmt.Sprint("TEST_FENCE_ROWS=", *fenceRows),
+	), append([]string{"test", "--fail-at-end"}, args...)...)
 	if err != nil || regexp.MustCompile(`Skipped: [1-9]`).MatchString(out) {
 		t.Fatalf("a test failed or was skipped: %v\n%s", err, out)
 	}

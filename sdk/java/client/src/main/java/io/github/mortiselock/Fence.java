@@ -140,17 +140,28 @@ public final class Fence {
      * one of its statements or pauses lasts for the grant's remaining lease, the check ends that connection. MariaDB
      * needs idle_transaction_timeout instead. Where neither applies, it logs one warning.
      *
+     * <p>In a transaction of Spring, it then flushes Hibernate's pending changes, refreshes the managed entities, and
+     * clears MyBatis's local cache, so that neither returns values from before the lock. Without Spring, use
+     * {@link HibernateFence}.
+     *
      * @throws StaleTokenException if a newer holder has written
-     * @throws StaleSnapshotException if a transaction of MySQL began to read before the last fenced write; other
-     *     databases report that with an SQLException
+     * @throws StaleSnapshotException if a transaction of MySQL began to read before the last fenced write, which other
+     *     databases report with an SQLException; or if an outdated entity has pending changes
      * @throws LockLostException if the grant has ended
      * @throws IllegalStateException if the connection is in auto-commit mode, or in MySQL the table does not use InnoDB
      */
     public void check(Connection connection, Grant grant) throws SQLException {
         lockAndCheck(connection, grant, true);
+        refreshCaches();
     }
 
-    private void lockAndCheck(Connection connection, Grant grant, boolean joined) throws SQLException {
+    private static void refreshCaches() {
+        if (Frameworks.SPRING) {
+            SpringCaches.refresh();
+        }
+    }
+
+    void lockAndCheck(Connection connection, Grant grant, boolean joined) throws SQLException {
         checkGrant(grant);
         requireTransaction(connection);
         if (dialect == Dialect.POSTGRES) {
@@ -158,7 +169,7 @@ public final class Fence {
         } else if (joined) {
             AdvisoryLocks.warnWithoutIdleTimeout(connection, dialect);
         }
-        check(connection, grant.name(), grant.token());
+        checkToken(connection, grant.name(), grant.token());
         grant.check(); // the wait for the row may have outlasted the grant
     }
 
@@ -182,6 +193,11 @@ public final class Fence {
      * @throws StaleTokenException if the resource has accepted a higher token
      */
     public void check(Connection connection, String resource, long token) throws SQLException {
+        checkToken(connection, resource, token);
+        refreshCaches();
+    }
+
+    private void checkToken(Connection connection, String resource, long token) throws SQLException {
         byte[] bytes = Arguments.text("resource", resource).getBytes(StandardCharsets.UTF_8);
         Arguments.require(bytes.length >= 1 && bytes.length <= 1024, "resource must be 1 to 1024 bytes", bytes.length);
         // A larger token would fence out all future grants.
@@ -218,8 +234,9 @@ public final class Fence {
             if (latest.getLong("token") > token) {
                 return false;
             }
+            long version = latest.getLong("version");
             ResultSet counts = queryRow(statement, "SELECT (SELECT count(*) FROM " + table + where + " AND version = "
-                    + latest.getLong("version") + ") AS visible, (" + countOtherEngines() + ") AS other_engines");
+                    + version + ") AS visible, (" + countOtherEngines() + ") AS other_engines");
             if (counts.getLong("other_engines") > 0) {
                 throw new IllegalStateException(
                         "the fence needs row locks; run ALTER TABLE " + table + " ENGINE = InnoDB");
@@ -229,7 +246,10 @@ public final class Fence {
                         + ": the transaction cannot see the last fenced write; "
                         + "roll back, and check the fence before the first read of a new transaction");
             }
-            statement.executeUpdate("UPDATE " + table + " SET token = " + token + ", version = version + 1" + where);
+            // A driver may replay these statements on a new connection and ignore their results, as MariaDB's does with
+            // transactionReplay. If another transaction has passed the check since, the subquery fails the replay.
+            statement.executeUpdate("UPDATE " + table + " SET token = IF(version = " + version + ", " + token
+                    + ", (SELECT token UNION ALL SELECT token)), version = version + 1" + where);
             return true;
         }
     }

@@ -13,16 +13,20 @@ final class SqlTimeouts {
     private final Connection connection;
     private final Fence.Dialect dialect;
     private final List<String> undo = new ArrayList<>();
+    private int streamingTimeout;
 
     SqlTimeouts(Connection connection, Fence.Dialect dialect) {
         this.connection = connection;
         this.dialect = dialect;
     }
 
-    /** Limits the time for which the client may send no statement, or read no result. */
+    /** Limits the time for which the client may send no statement or data, or read no result. */
     void limitClient(Duration limit) throws SQLException {
         lower("'idle_in_transaction_session_timeout', 'tcp_user_timeout'",
-                "'wait_timeout', 'net_write_timeout'", limit);
+                "'wait_timeout', 'net_read_timeout', 'net_write_timeout'", limit);
+        if (dialect == Fence.Dialect.MYSQL) {
+            streamingTimeout = ConnectorJ.swapStreamingTimeout(connection, 0);
+        }
     }
 
     /** Limits running statements. MariaDB has only max_statement_time, and MySQL only max_execution_time. */
@@ -58,8 +62,11 @@ final class SqlTimeouts {
         set(assignments);
     }
 
-    /** Restores MySQL's variables, which outlive the transaction. */
+    /** Restores MySQL's variables and its driver's setting, which outlive the transaction. */
     void restore() throws SQLException {
+        if (streamingTimeout != 0) {
+            ConnectorJ.swapStreamingTimeout(connection, streamingTimeout);
+        }
         set(undo);
     }
 

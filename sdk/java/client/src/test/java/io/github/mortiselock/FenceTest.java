@@ -2,8 +2,10 @@ package io.github.mortiselock;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTimeoutPreemptively;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import com.zaxxer.hikari.HikariDataSource;
 import io.github.mortiselock.Fence.Dialect;
 import java.lang.reflect.InvocationHandler;
 import java.lang.reflect.Proxy;
@@ -13,14 +15,25 @@ import java.sql.ResultSet;
 import java.sql.SQLException;
 import java.sql.Statement;
 import java.time.Duration;
+import java.util.ArrayList;
+import java.util.Arrays;
+import java.util.List;
+import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.concurrent.atomic.AtomicLong;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.function.Executable;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
 import org.junit.jupiter.params.provider.EnumSource;
+import org.sqlite.ProgressHandler;
 
 class FenceTest extends ServerTest {
+    /** Whether the dialect MYSQL has MySQL and its driver, instead of MariaDB and its driver. */
+    private static final boolean CONNECTOR_J = System.getenv().getOrDefault("TEST_JDBC_MYSQL", "").contains(":mysql:");
+    private static final String THOUSAND =
+            "WITH RECURSIVE s (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < 1000) ";
+
     private Fence fence;
     private DataSource source;
     private String table;
@@ -114,8 +127,9 @@ class FenceTest extends ServerTest {
     @EnumSource(names = {"POSTGRES", "MYSQL"})
     void timeoutsFollowTheLeaseAndAreRestored(Dialect dialect) throws Exception {
         open(dialect, "timeouts");
+        String statementTimeout = CONNECTOR_J ? "@@max_execution_time / 1000" : "@@max_statement_time";
         String read = dialect == Dialect.MYSQL
-                ? "SELECT CONCAT(@@wait_timeout, ' ', @@max_statement_time)"
+                ? "SELECT CONCAT_WS(' ', @@wait_timeout, @@net_write_timeout, " + statementTimeout + ")"
                 : "SELECT string_agg((setting::int / 1000.0)::text, ' ') FROM pg_settings "
                         + "WHERE name IN ('idle_in_transaction_session_timeout', 'statement_timeout')";
         try (Connection connection = source.getConnection()) {
@@ -132,6 +146,158 @@ class FenceTest extends ServerTest {
             fence.check(connection, client.lock("fence/timeouts/joined"));
             assertEquals(before, query(connection, read));
         }
+    }
+
+    /** Returns a result that the driver reads row by row. */
+    private static ResultSet stream(Connection connection, String sql) throws SQLException {
+        Statement statement = connection.createStatement();
+        statement.closeOnCompletion();
+        statement.setFetchSize(CONNECTOR_J ? Integer.MIN_VALUE : 1);
+        ResultSet rows = statement.executeQuery(sql);
+        rows.next();
+        return rows;
+    }
+
+    private static HikariDataSource mysqlPool() {
+        HikariDataSource pool = new HikariDataSource();
+        pool.setJdbcUrl(System.getenv("TEST_JDBC_MYSQL"));
+        return pool;
+    }
+
+    @Test
+    void streamedResultKeepsTheTimeoutOfTheLease() throws Exception {
+        open(Dialect.MYSQL, "streamed");
+        Fence.Work<Integer> streamedTimeout = connection -> {
+            try (ResultSet row = stream(connection, "SELECT @@net_write_timeout")) {
+                return row.getInt(1);
+            }
+        };
+        try (HikariDataSource pool = mysqlPool(); Connection pooled = pool.getConnection()) {
+            int before = streamedTimeout.run(pooled);
+            fence.transaction(lend(pooled), client.lock("fence/streamed"), connection -> {
+                int limit = Integer.parseInt(query(connection, "SELECT @@net_write_timeout"));
+                assertEquals(limit, streamedTimeout.run(connection));
+                assertEquals(limit, Integer.parseInt(query(connection, "SELECT @@net_write_timeout")));
+                return null;
+            });
+            assertEquals(before, streamedTimeout.run(pooled));
+        }
+    }
+
+    /** The holder's grant stays valid, so only the server can end its transaction. */
+    @Test
+    void holderThatStallsInAStreamDoesNotBlockTheNext() throws Exception {
+        open(Dialect.MYSQL, "stalled");
+        AtomicBoolean overtaken = new AtomicBoolean();
+        // The short TTL shortens the wait, but a busy machine can lose the lock.
+        try (MortiseClient holder = builder("holder").ttl(Duration.ofSeconds(2)).build();
+                HikariDataSource pool = mysqlPool();
+                Connection next = source.getConnection()) {
+            next.setAutoCommit(false);
+            for (int attempt = 0; attempt < 10 && !overtaken.get(); attempt++) {
+                Grant grant = holder.lock("fence/stalled/" + attempt);
+                assertThrows(Exception.class, () -> fence.transaction(pool, grant, connection -> {
+                    insert(connection);
+                    assertTrue(Integer.parseInt(query(connection, "SELECT @@net_read_timeout")) <= 2);
+                    stream(connection, THOUSAND + "SELECT repeat('x', 100000) FROM s");
+                    assertTimeoutPreemptively(Duration.ofSeconds(20),
+                            () -> fence.check(next, grant.name(), grant.token() + 1));
+                    next.commit();
+                    overtaken.set(true);
+                    return null;
+                }));
+            }
+        }
+        assertTrue(overtaken.get());
+        assertRows(0);
+    }
+
+    /** With this option, MariaDB's driver repeats a transaction on a new connection, and ignores the results. */
+    @Test
+    void replayedCheckRejectsAStaleHolder() throws Exception {
+        open(Dialect.MYSQL, "replayed");
+        String url = System.getenv("TEST_JDBC_MYSQL").replaceFirst(":\\w+:", ":mariadb:sequential:");
+        Grant grant = client.lock("fence/replayed");
+        try (Connection paused = DriverManager.getConnection(url + "&transactionReplay=true");
+                Connection next = source.getConnection()) {
+            paused.setAutoCommit(false);
+            next.setAutoCommit(false);
+            fence.check(paused, grant);
+            update(next, "KILL " + query(paused, "SELECT CONNECTION_ID()")); // as a timeout would
+            fence.check(next, grant.name(), grant.token() + 1);
+            next.commit();
+            assertThrows(SQLException.class, () -> {
+                insert(paused);
+                paused.commit();
+            });
+            assertEquals(grant.token() + 1, Long.parseLong(query(next, "SELECT token FROM fence_replayed")));
+        }
+        assertRows(0);
+    }
+
+    @ParameterizedTest
+    @EnumSource
+    void workDoesNotDependOnTheTableSize(Dialect dialect) throws Exception {
+        open(dialect, "size");
+        Grant grant = client.lock("fence/size");
+        int large = Integer.parseInt(System.getenv("TEST_FENCE_ROWS"));
+        Fence.Work<Long> scan = c -> Long.parseLong(query(c, "SELECT sum(token) FROM fence_size"));
+        List<Long> costs = new ArrayList<>();
+        for (int size : new int[] {1000, large}) {
+            try (Connection connection = source.getConnection()) {
+                update(connection, "DROP TABLE fence_size");
+                update(connection, fence.ddl());
+                update(connection, "INSERT INTO fence_size " + THOUSAND + "SELECT "
+                        + (dialect == Dialect.MYSQL ? "concat('a', 1000 * a.i + b.i), 1" : "'a' || (1000 * a.i + b.i)")
+                        + ", 1 FROM s a, s b WHERE a.i <= " + size / 1000);
+                // The first transaction inserts the row, and the second finds it.
+                costs.add(cost(dialect, grant, c -> 0L) + cost(dialect, grant, c -> 0L));
+                long[] micros = new long[41];
+                for (int i = 0; i < micros.length; i++) {
+                    long start = System.nanoTime();
+                    fence.transaction(lend(connection), grant, this::insert);
+                    micros[i] = (System.nanoTime() - start) / 1000;
+                }
+                Arrays.sort(micros);
+                System.out.println("figure: " + dialect + ": " + micros[20] + " us with " + size + " rows");
+            }
+        }
+        // MySQL also counts the reads of its data dictionary.
+        assertTrue(costs.get(1) <= costs.get(0) + 100, costs::toString);
+        assertTrue(cost(dialect, grant, scan) >= large, "the count must notice a scan");
+    }
+
+    /**
+     * Runs a fenced transaction with a joined check and the work on a new connection. It returns the server's count of
+     * the rows and index entries that were read, or the number of SQLite's instructions.
+     */
+    private long cost(Dialect dialect, Grant grant, Fence.Work<Long> work) throws SQLException {
+        AtomicLong sum = new AtomicLong();
+        return fence.transaction(proxy(DataSource.class, (proxy, method, args) -> {
+            Connection connection = source.getConnection();
+            if (dialect == Dialect.SQLITE) {
+                ProgressHandler.setHandler(connection, 1, new ProgressHandler() {
+                    @Override
+                    protected int progress() {
+                        sum.incrementAndGet();
+                        return 0;
+                    }
+                });
+            }
+            return connection;
+        }), grant, connection -> {
+            fence.check(connection, grant);
+            work.run(connection);
+            if (dialect != Dialect.SQLITE) {
+                ResultSet rows = connection.createStatement().executeQuery(dialect == Dialect.MYSQL
+                        ? "SHOW SESSION STATUS LIKE 'Handler_read%'"
+                        : "SELECT 0, pg_stat_get_xact_tuples_returned(oid) FROM pg_class WHERE relname ~ 'fence_size'");
+                while (rows.next()) {
+                    sum.addAndGet(rows.getLong(2));
+                }
+            }
+            return sum.get();
+        });
     }
 
     @Test

@@ -1,0 +1,27 @@
+package io.github.mortiselock;
+
+import jakarta.persistence.EntityManager;
+import java.sql.Connection;
+import org.hibernate.Session;
+
+/** The fence check for an application that uses Hibernate 6.6 or 7 without Spring's transactions. */
+public final class HibernateFence {
+    private HibernateFence() {}
+
+    /**
+     * Calls {@link Fence#check(Connection, Grant)} in the entity manager's transaction, and refreshes its entities as
+     * that method does in a transaction of Spring. Roll back on any exception.
+     *
+     * @throws StaleTokenException if a newer holder has written
+     * @throws StaleSnapshotException if an entity has pending changes, and its row has changed since it was loaded
+     * @throws IllegalStateException if the entity manager has no transaction
+     */
+    public static void check(Fence fence, EntityManager manager, Grant grant) {
+        if (!(Frameworks.HIBERNATE && manager.getDelegate() instanceof Session session
+                && session.isJoinedToTransaction())) {
+            throw new IllegalStateException("a fence needs an entity manager of Hibernate 6.6 or 7 in a transaction");
+        }
+        session.doWork(connection -> fence.lockAndCheck(connection, grant, true));
+        HibernateEntities.refresh(manager);
+    }
+}
