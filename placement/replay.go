@@ -21,7 +21,7 @@ func CheckReplay(replayed, stored *placementv1.Map, complete bool) error {
 		return fmt.Errorf("the log ends at generation %d of the placement map, but the stored map has generation %d",
 			replayed.Generation, stored.Generation)
 	}
-	if replayed.Generation != stored.Generation {
+	if replayed.Generation != stored.Generation || replayed == stored {
 		return nil
 	}
 	m := edit(replayed)

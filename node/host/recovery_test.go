@@ -1,12 +1,11 @@
 package host
 
 import (
+	"errors"
 	"fmt"
 	"sync/atomic"
 	"testing"
 	"time"
-
-	"google.golang.org/protobuf/proto"
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/placement"
@@ -78,30 +77,26 @@ func TestRecoveryFromSingleSurvivor(t *testing.T) {
 		t.Fatalf("unexpected map after the recovery: %v", m)
 	}
 
-	restart := func() {
-		if err := n.Kill(); err != nil {
-			t.Fatal(err)
-		}
+	// The placement driver is disabled. Commit the recovery of the lock shard, and crash once its map is stored. The
+	// hook runs before the node applies that map.
+	var next *placementv1.Map
+	killed := make(chan error)
+	onMap.Store(new(func() {
 		onMap.Store(nil)
-		c.start(0)
-		n = c.nodes[0]
-	}
-	restart()
-	c.eventually("the meta shard leads after a crash", func() bool { return n.leaders.Get(0).Ready })
-
-	// The placement driver is disabled. Persist the recovery map directly and crash before it is applied. The meta
-	// shard's log lacks this map, so its replica must stop.
-	next := proto.CloneOf(m)
-	next.Generation++
-	next.Shards[1].Replicas = []*placementv1.Replica{{Id: next.NextReplicaId, Node: 1, RecoveredFrom: old(1)}}
-	next.NextReplicaId++
-	if err := n.maps.Save(next); err != nil {
+		next = n.maps.Get()
+		saved := n.maps.Save(next)
+		go func() { killed <- errors.Join(saved, n.Kill()) }()
+		<-n.proc.Ctx.Done()
+	}))
+	_, _ = n.member.Load().Proposer.Propose(t.Context(), &placementv1.RecoverShardCommand{
+		Shard: 1, Replica: old(1), Bound: placement.NextTokenBound(m, last, time.Now()),
+	})
+	if err := <-killed; err != nil {
 		t.Fatal(err)
 	}
-	restart()
-	c.eventually("the lock shard leads", func() bool {
-		return hosted(n, 0) == placement.RoleStopped && n.leaders.Get(1).Ready
-	})
+	c.start(0)
+	n = c.nodes[0]
+	c.eventually("both lead", func() bool { return n.leaders.Get(0).Ready && n.leaders.Get(1).Ready })
 	if !n.storage.Log.Destroyed(1, next.Shards[1].Replicas[0].RecoveredFrom) {
 		t.Error("the old replica has no tombstone")
 	}

@@ -152,6 +152,9 @@ func (mg *Manager) Place(m *placementv1.Map, workers Workers) ([]*worker.Placeme
 		if err != nil {
 			return nil, err
 		}
+		if s.Id == 0 {
+			placed.StoredMap = m
+		}
 		if a := s.Assignment; a != nil {
 			placed.Assign = &shard.Migration{
 				ID: a.Id, CompletedBelow: a.Id, Peer: shard.ID(a.Peer), Owns: placement.Selectors(s),

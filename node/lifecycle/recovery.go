@@ -118,6 +118,8 @@ func owners(m *placementv1.Map, mig *placementv1.Migration) (all []shard.Ownersh
 // Entries beyond the commit index may be those of a deposed leader. They are applied with a later term, which voids
 // their expiries, and they issue tokens from the TokenMark of m on and unused registration numbers. If they did commit,
 // a client that was told the original token sees its hold end, and no other client gets the lock before that.
+//
+// A replay of the meta shard that disagrees with m ends at the generation of m, so it never appears to be newer.
 func (mg *Manager) Replay(
 	survivor logstore.ReplicaState, m *placementv1.Map,
 ) (lock *shard.Machine, meta *placement.Machine, err error) {
@@ -139,7 +141,7 @@ func (mg *Manager) Replay(
 			}
 			if lock != nil {
 				err = lock.Apply(e.GetIndex(), term, data, &out)
-			} else {
+			} else if placement.CheckReplay(meta.Map(), m, false) == nil {
 				_, err = meta.Apply(e.GetIndex(), term, data)
 			}
 		}

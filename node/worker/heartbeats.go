@@ -118,7 +118,7 @@ func (w *Worker) acceptBeats(from NodeID, beats []Beat) []Beat {
 
 func (w *Worker) acceptBeat(from NodeID, b Beat) bool {
 	r := w.byShard[b.Shard]
-	if r != nil && !r.stopped && !r.excluded(from) && r.group.Quiescence.Repeat(from, b) {
+	if r != nil && !r.excluded(from) && r.group.Quiescence.Repeat(from, b) {
 		return true
 	}
 	return w.receive(&RaftMessage{Shard: b.Shard, Peer: from, Msg: b.Heartbeat()}) && r.group.Quiescence.Follow(b)

@@ -111,6 +111,8 @@ type PlacedShard struct {
 	// Assign is the ownership assignment that the map imposes on the shard, or nil. The leader proposes it
 	// ahead of client commands.
 	Assign *shard.Migration
+	// StoredMap is as in Replica.
+	StoredMap *placementv1.Map
 }
 
 // Call is a request of the control plane to a shard's leader. Output.Results gets one [CallResult] with its ID.

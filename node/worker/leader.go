@@ -1,6 +1,7 @@
 package worker
 
 import (
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/internal/tenancy/share"
 	"github.com/mortise-lock/mortise/node/fastlock"
 	"github.com/mortise-lock/mortise/shard"
@@ -20,6 +21,9 @@ type leader struct {
 	scheduled int // items in the scheduler
 	handover  handover
 	stuck     stuckTimer
+	// These are the group's Term and replica.stored at the election.
+	electedTerm      uint64
+	storedAtElection *placementv1.Map
 
 	proposer    proposer
 	responder   responder
@@ -45,6 +49,8 @@ func (r *replica) becomeLeader(entries []*raftpb.Entry) {
 		transfer:  &r.transfer,
 		quotas:    &w.quotas,
 		scheduler: &w.reads,
+
+		electedTerm: r.group.Term, storedAtElection: r.stored,
 
 		proposer: proposer{termEnv: t, lastProposed: r.now, budget: newQueueBudget(limits.PendingBytes)},
 		responder: responder{termEnv: t, leases: &l.leases, shares: &l.shares, stats: &l.stats, closed: &w.closed,

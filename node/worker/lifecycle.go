@@ -67,7 +67,12 @@ func (w *Worker) applyPlacement(p *Placement) {
 	}
 	for i := range p.Shards {
 		s := &p.Shards[i]
-		if r := w.byShard[s.Shard]; r != nil && (s.Assign != nil || r.assign != nil) {
+		switch r := w.byShard[s.Shard]; {
+		case r == nil:
+		case s.StoredMap != nil:
+			r.stored = s.StoredMap
+			r.checkReplay(r.stored, false)
+		case s.Assign != nil || r.assign != nil:
 			r.setAssignment(s.Assign)
 			r.Wake()
 		}

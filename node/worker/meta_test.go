@@ -120,6 +120,22 @@ func TestReplayDiffersFromStoredMap(t *testing.T) {
 	}
 }
 
+// A leader must not acknowledge a change if its log has fallen behind a map that its node stored after its start.
+func TestLeaderBehindStoredMap(t *testing.T) {
+	s := newSim(t, 43, 3, 1)
+	n := s.waitLeader(0)
+	p := n.placement()
+	p.Generation, p.Shards = p.Generation+1, slices.Clone(p.Shards)
+	p.Shards[0].StoredMap = &placementv1.Map{Generation: 2}
+	n.in.Placement = p
+	s.run(second)
+	n.in.Calls = append(n.in.Calls, Call{ID: 1, Propose: &placementv1.UpdateNodeCommand{Node: 2, Zone: new("z")}})
+	s.until(second, "the proposal", func() bool { _, ok := s.results[1]; return ok })
+	if st, _ := n.w.Status(0); s.results[1].Err == nil || st.Role != placement.RoleStopped || n.lastMap != nil {
+		t.Errorf("got %v from a replica with the role %s", s.results[1], st.Role)
+	}
+}
+
 // The meta shard spans three regions with one-way delays of up to 300 ms and 1% packet loss. Leadership must
 // be stable, a map change must take one RTT, and a failover a few seconds.
 func TestMetaShardSpansRegions(t *testing.T) {

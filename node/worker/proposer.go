@@ -5,6 +5,7 @@ import (
 	"time"
 
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/shard"
 	"go.etcd.io/raft/v3/raftpb"
 )
@@ -61,6 +62,7 @@ type op struct {
 	minHold   time.Duration
 	owner     shard.Owner
 	charge    charge
+	stored    *placementv1.Map // on the meta shard: replica.stored at the admission
 }
 
 // queued is a command that has not been proposed yet.

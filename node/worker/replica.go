@@ -25,9 +25,9 @@ type replica struct {
 	transfer  transfer
 	incoming  *RaftMessage // the MsgSnap being stepped
 
-	// stored is Replica.StoredMap until the replay has reproduced it.
+	// stored is the node's last stored map if this is the meta shard, whose log must reproduce that map.
 	stored *placementv1.Map
-	// stopped is set if the replay has not. The replica then ignores all messages and handles no Ready.
+	// stopped is set if the log has not. The replica then ignores all messages and handles no Ready.
 	stopped bool
 
 	dirty  bool // in Worker.dirty
@@ -167,7 +167,7 @@ func (r *replica) tick(budget *raftgroup.Budget) {
 
 // run proposes and handles Readys until raft is idle, then does one step's share of long-running work.
 func (r *replica) run() {
-	if r.stopped || r.stored != nil && !r.checkReplay() { // the snapshot itself can disagree
+	if r.stopped {
 		return
 	}
 	rn := r.group.Raft
@@ -203,7 +203,9 @@ func (r *replica) run() {
 			q.Wake()
 		}
 	}
-	r.snapshots.maybeWrite()
+	if !r.unchecked() {
+		r.snapshots.maybeWrite()
+	}
 	if wakeAt != 0 && wakeAt <= r.now {
 		wakeAt = r.now + blockedRetryInterval
 	}

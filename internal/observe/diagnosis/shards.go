@@ -36,7 +36,7 @@ func stoppedMetaReplicas(s *State) []Finding {
 			"stored placement map. Builds have applied an entry differently. Locks are served with the stored map.",
 			strings.Join(nodes, ", ")),
 		Advice: "The meta shard still has a leader. Start one such node at a time with an empty data directory, so " +
-			"that it receives the leader's state.",
+			"that it receives the leader's state, and wait until its replicas are rebuilt.",
 	}
 	if slices.Contains(s.Cluster.Health.ShardsWithoutLeader, 0) {
 		f.Advice = fmt.Sprintf("Start all nodes, wait %v, and restart the meta shard from the newest stored map. "+

@@ -123,24 +123,19 @@ func (a *Service) recoverMeta(
 		return &placementv1.RecoverShardsResponse{MapGeneration: m.Generation}, nil
 	}
 	var survivor logstore.ReplicaState
-	var state worker.Status
 	ok := false
-	a.Member().Workers.Inspect(0, func(w *worker.Worker) {
-		state, _ = w.Status(0)
-		survivor, ok = w.Survivor(0, replica, false)
-	})
+	a.Member().Workers.Inspect(0, func(w *worker.Worker) { survivor, ok = w.Survivor(0, replica, false) })
 	if !ok {
 		return nil, status.Errorf(codes.FailedPrecondition,
 			"replica %d of the meta shard is the leader or is uninitialized", replica)
 	}
-	_, meta, err := a.Member().Replicas.Replay(survivor, m)
+	// Nodes hold only committed maps, and a peer's map may be newer than the last one in the survivor's log.
+	newest := a.Peers.NewestMap(m)
+	_, meta, err := a.Member().Replicas.Replay(survivor, newest)
 	if err != nil {
 		return nil, status.Errorf(codes.Internal, "the state of the meta shard cannot be read: %v", err)
 	}
-	// Nodes hold only committed maps, and a peer's map may be newer than the last one in the survivor's log. The
-	// log of a stopped survivor yields maps that were never committed.
-	newest := a.Peers.NewestMap(m)
-	if meta.Map().Generation > newest.Generation && state.Role != placement.RoleStopped {
+	if meta.Map().Generation > newest.Generation {
 		newest = meta.Map()
 	}
 	next, err := placement.RecoverMeta(newest, replica, process.RandomID(), a.Proc.Config.Wall())

@@ -45,7 +45,7 @@ type LeaseRecord struct {
 	// TokenLead is as in the placement map.
 	TokenLead uint64 `json:"token_lead"`
 	// Node, Nonce and Position describe the data directory. Another history of the cluster can have issued the same
-	// node ID, but not for the same join nonce.
+	// node ID, but not for the same join nonce. A file from before 0.1.0 has no nonce.
 	Node     uint64           `json:"node"`
 	Nonce    uint64           `json:"nonce"`
 	Position *nodev1.Position `json:"position"`
@@ -140,7 +140,8 @@ func (f *LeaseFile) CheckRollback(id disk.Identity, m *placementv1.Map) error {
 	nonce := placement.KnownNode(m, id.NodeID).GetJoinNonce()
 	for _, path := range paths {
 		r, _ := readLeaseRecord(path)
-		if r.Cluster == id.ClusterID && r.Node == id.NodeID && r.Nonce == nonce && !f.witness.Contains(r.Position) {
+		own := r.Cluster == id.ClusterID && r.Node == id.NodeID && (r.Nonce == nonce || r.Nonce == 0)
+		if own && !f.witness.Contains(r.Position) {
 			return oldCopyError("lease_file " + path)
 		}
 	}

@@ -165,7 +165,7 @@ func readTrace(trace []byte, meta bool) (logs []log) {
 	size, seen := 0, make(map[string]bool)
 	for _, id := range slices.Sorted(maps.Keys(byID)) {
 		l := *byID[id]
-		key := fmt.Sprint(l.Entries)
+		key := fmt.Sprint(l)
 		if size > maxBytesPerTest || seen[key] || l.setOutcomes() != nil { // tests also build invalid states
 			continue
 		}
