@@ -1,46 +1,29 @@
 import asyncio
-import os
-import sqlite3
-from contextlib import closing, suppress
+from contextlib import suppress
 from functools import partial
 
 import asyncpg
 import psycopg
-import pymysql
 import pytest
+from databases import DIALECTS, DRIVERS, IS_MARIADB, MYSQL_DRIVERS, URL, open_db, query
 
 import mortise
 from mortise import fence
 
-URL = os.environ["DATABASE_URL"]
-HOST, PORT = os.environ["TEST_MYSQL"].split(":")
-DRIVERS = {
-    "sqlite": lambda autocommit: sqlite3.connect(":memory:", isolation_level=None if autocommit else ""),
-    "postgres": lambda autocommit: psycopg.connect(URL, autocommit=autocommit),
-    "mysql": lambda autocommit: pymysql.connect(
-        host=HOST, port=int(PORT), user="test", database="test", autocommit=autocommit
-    ),
-}
 
-
-def query(db, sql):
-    with closing(db.cursor()) as cursor:
-        cursor.execute(sql)
-        return cursor.fetchone()[0] if cursor.description else None
-
-
-@pytest.mark.parametrize("dialect", DRIVERS)
-def test_transaction(a, name, dialect):
+@pytest.mark.parametrize("driver", DRIVERS)
+def test_transaction(a, name, driver):
     name += "/é'%s\\"
-    timeout = {"postgres": "SHOW idle_in_transaction_session_timeout", "mysql": "SELECT @@wait_timeout"}.get(dialect)
+    timeouts = {"postgres": "SHOW idle_in_transaction_session_timeout", "mysql": "SELECT @@wait_timeout"}
+    timeout = timeouts.get(DIALECTS[driver])
 
     def write(grant, then=lambda: None):
         with fence.transaction(db, grant, table="python_fence"):
             query(db, "INSERT INTO writes VALUES (1)")
             then()
 
-    with closing(DRIVERS[dialect](True)) as db:
-        query(db, fence.ddl(dialect, "python_fence"))
+    with open_db(driver) as db:
+        query(db, fence.ddl(DIALECTS[driver], "python_fence"))
         query(db, "CREATE TEMPORARY TABLE writes (n INTEGER)")
         default, seen = timeout and query(db, timeout), []
         with a.lock(name) as grant:
@@ -57,10 +40,10 @@ def test_transaction(a, name, dialect):
 
 
 @pytest.mark.parametrize("autocommit", [True, False])
-@pytest.mark.parametrize("dialect", DRIVERS)
-def test_only_check_joins_a_transaction(a, name, dialect, autocommit):
-    with closing(DRIVERS[dialect](autocommit)) as db, a.lock(name) as grant:
-        query(db, fence.ddl(dialect, "python_fence"))
+@pytest.mark.parametrize("driver", DRIVERS)
+def test_only_check_joins_a_transaction(a, name, driver, autocommit):
+    with open_db(driver, autocommit) as db, a.lock(name) as grant:
+        query(db, fence.ddl(DIALECTS[driver], "python_fence"))
         db.commit()
         if autocommit:
             pytest.raises(mortise.InvalidError, fence.check, db, grant, table="python_fence").match("has none")
@@ -70,21 +53,21 @@ def test_only_check_joins_a_transaction(a, name, dialect, autocommit):
         fence.check(db, grant, table="python_fence")
         count = f"SELECT count(*) FROM python_fence WHERE resource = '{name}'"
         assert query(db, count) == 1
-        db.rollback()
+        query(db, "ROLLBACK")
         assert query(db, count) == 0
 
 
 @pytest.mark.parametrize("level", ["READ UNCOMMITTED", "READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"])
-@pytest.mark.parametrize("dialect", ["postgres", "mysql"])
-def test_stale_snapshot_is_rejected(a, name, dialect, level):
+@pytest.mark.parametrize("driver", ["psycopg", *MYSQL_DRIVERS])
+def test_stale_snapshot_is_rejected(a, name, driver, level):
     rejection = {
         ("mysql", "REPEATABLE READ"): mortise.StaleSnapshotError,
         ("postgres", "REPEATABLE READ"): psycopg.errors.SerializationFailure,
         ("postgres", "SERIALIZABLE"): psycopg.errors.SerializationFailure,
-    }.get((dialect, level))
-    with closing(DRIVERS[dialect](False)) as db, closing(DRIVERS[dialect](True)) as other, a.lock(name) as grant:
+    }.get((DIALECTS[driver], level))
+    with open_db(driver, False) as db, open_db(driver) as other, a.lock(name) as grant:
         check = partial(fence.check, db, grant, table="python_fence")
-        query(other, fence.ddl(dialect, "python_fence"))
+        query(other, fence.ddl(DIALECTS[driver], "python_fence"))
         query(other, "CREATE TABLE IF NOT EXISTS python_user (n INTEGER)")
         for _ in ("the row is new", "the token is unchanged"):
             query(db, f"SET TRANSACTION ISOLATION LEVEL {level}")
@@ -101,22 +84,22 @@ def test_stale_snapshot_is_rejected(a, name, dialect, level):
 
 @pytest.mark.parametrize("table", ["python_myisam", "test.python_myisam"])
 def test_table_must_use_innodb(a, name, table):
-    with closing(DRIVERS["mysql"](False)) as db, a.lock(name) as grant:
+    with open_db("pymysql", False) as db, a.lock(name) as grant:
         query(db, fence.ddl("mysql", table).replace("InnoDB", "MyISAM").replace("1024", "255"))
         pytest.raises(mortise.InvalidError, fence.check, db, grant, table=table).match("InnoDB")
 
 
 @pytest.mark.parametrize(
-    ("dialect", "statement", "message"),
+    ("driver", "statement", "message"),
     [
-        *[(dialect, "ROLLBACK", "ended early") for dialect in DRIVERS],
-        ("mysql", "DROP TABLE IF EXISTS missing", "ended early"),
-        ("postgres", "SELECT 1 / 0", "aborted"),
+        *[(driver, "ROLLBACK", "ended early") for driver in DRIVERS],
+        *[(driver, "DROP TABLE IF EXISTS missing", "ended early") for driver in MYSQL_DRIVERS],
+        ("psycopg", "SELECT 1 / 0", "aborted"),
     ],
 )
-def test_transaction_that_ends_early_fails(a, name, dialect, statement, message):
-    with closing(DRIVERS[dialect](True)) as db, a.lock(name) as grant:
-        query(db, fence.ddl(dialect, "python_fence"))
+def test_transaction_that_ends_early_fails(a, name, driver, statement, message):
+    with open_db(driver) as db, a.lock(name) as grant:
+        query(db, fence.ddl(DIALECTS[driver], "python_fence"))
         with (
             pytest.raises((mortise.InvalidError, psycopg.Error), match=message),
             fence.transaction(db, grant, table="python_fence"),
@@ -126,32 +109,21 @@ def test_transaction_that_ends_early_fails(a, name, dialect, statement, message)
 
 
 def test_grant_that_ends_during_the_check_is_rejected(a, name):
-    with closing(DRIVERS["sqlite"](False)) as db:
+    with open_db("sqlite3", False) as db:
         query(db, fence.ddl("sqlite"))
         grant = a.lock(name)
         db.set_trace_callback(lambda statement: statement.startswith("INSERT") and grant.release())
         pytest.raises(mortise.LostError, fence.check, db, grant)
 
 
-def test_stalled_holder_does_not_block_the_next(connect, b, name):
-    def stall():
-        with fence.transaction(stalled, grant, table="python_fence"):
-            grant.release()
-            with b.lock(name) as successor, fence.transaction(db, successor, table="python_fence"):
-                pass
-
-    with closing(DRIVERS["postgres"](True)) as stalled, DRIVERS["postgres"](True) as db:
-        db.execute(fence.ddl("postgres", "python_fence"))
-        grant = connect(ttl=3).lock(name)
-        pytest.raises(mortise.LostError, stall)
-
-
 @pytest.mark.parametrize(
-    "open_db", [asyncpg.connect, partial(psycopg.AsyncConnection.connect, autocommit=True)], ids=["asyncpg", "psycopg"]
+    "connect_db",
+    [asyncpg.connect, partial(psycopg.AsyncConnection.connect, autocommit=True)],
+    ids=["asyncpg", "psycopg"],
 )
-def test_async_transaction(name, open_db):
+def test_async_transaction(name, connect_db):
     async def main():
-        db = await open_db(URL)
+        db = await connect_db(URL)
         await db.execute(fence.ddl("postgres", "python_fence"))
         async with mortise.AsyncClient.from_env() as client, client.lock(name) as grant:
             with pytest.raises(mortise.InvalidError, match="ended early"):
@@ -176,13 +148,14 @@ def test_async_transaction(name, open_db):
 
 
 @pytest.mark.parametrize(
-    ("dialect", "idle_timeout", "warnings"), [("postgres", 0, 0), ("sqlite", 0, 1), ("mysql", 0, 1), ("mysql", 600, 0)]
+    ("driver", "idle_timeout", "warnings"),
+    [("psycopg", 0, 0), ("sqlite3", 0, 1), ("pymysql", 0, 1), *([("pymysql", 600, 0)] if IS_MARIADB else [])],
 )
-def test_unbounded_check_warns_once(a, name, dialect, idle_timeout, warnings, caplog):
+def test_unbounded_check_warns_once(a, name, driver, idle_timeout, warnings, caplog):
     fence._warn_unbounded.cache_clear()
-    with closing(DRIVERS[dialect](False)) as db, a.lock(name) as grant:
-        query(db, fence.ddl(dialect, "python_fence"))
-        if dialect == "mysql":
+    with open_db(driver, False) as db, a.lock(name) as grant:
+        query(db, fence.ddl(DIALECTS[driver], "python_fence"))
+        if idle_timeout:
             query(db, f"SET idle_transaction_timeout = {idle_timeout}")
         for _ in range(2):
             fence.check(db, grant, table="python_fence")
@@ -191,8 +164,7 @@ def test_unbounded_check_warns_once(a, name, dialect, idle_timeout, warnings, ca
 
 def test_check_behind_another_role_warns_and_waits(a, name, caplog):
     fence._warn_unbounded.cache_clear()
-    connect = DRIVERS["postgres"]
-    with closing(connect(False)) as owner, closing(connect(False)) as waiter, a.lock(name) as grant:
+    with open_db("psycopg", False) as owner, open_db("psycopg", False) as waiter, a.lock(name) as grant:
         query(owner, fence.ddl("postgres", "python_fence"))
         owner.commit()
         fence.check(owner, grant, table="python_fence")
@@ -201,3 +173,65 @@ def test_check_behind_another_role_warns_and_waits(a, name, caplog):
         with pytest.raises(psycopg.errors.LockNotAvailable):
             fence.check(waiter, grant, table="python_fence")
     assert caplog.text.count("paused holder") == 1
+
+
+@pytest.mark.parametrize("encoding", ["UTF-8", "UTF-16"])
+def test_sqlite_row_is_that_of_a_bound_name(a, name, encoding):
+    """The other languages bind the lock name as a parameter."""
+    names = [f"{name}/é'%s?\\{suffix}" for suffix in ("1", "11", "12", "2")]
+    with open_db("sqlite3") as db:
+        query(db, f"PRAGMA encoding = '{encoding}'")
+        query(db, fence.ddl("sqlite"))
+        for lock in names:
+            with a.lock(lock) as grant, fence.transaction(db, grant):
+                pass
+        assert sorted(resource for (resource,) in db.execute("SELECT resource FROM mortise_fence")) == names
+
+
+@pytest.mark.parametrize("encoding", ["UTF8", "LATIN1", "SQL_ASCII"])
+def test_postgres_row_is_that_of_a_bound_name(a, name, encoding):
+    name += "/é'%s\\"
+    database = f"python_{encoding.lower()}"
+    with open_db("psycopg") as admin:
+        query(admin, f"DROP DATABASE IF EXISTS {database}")
+        query(admin, f"CREATE DATABASE {database} TEMPLATE template0 ENCODING '{encoding}'")
+    with open_db("psycopg", dbname=database) as db, a.lock(name) as grant:
+        query(db, fence.ddl("postgres"))
+        db.execute("INSERT INTO mortise_fence VALUES (%s, %s)", (name, grant.token + 1))
+        with pytest.raises(mortise.StaleTokenError), fence.transaction(db, grant):
+            pass
+
+
+def test_serializable_transactions_on_different_locks_commit(a, name):
+    with open_db("psycopg", False) as first, open_db("psycopg", False) as second:
+        query(first, fence.ddl("postgres", "python_serializable"))
+        first.commit()
+        for _ in ("the rows are new", "the rows exist"):
+            with a.lock(f"{name}/1") as one, a.lock(f"{name}/2") as two:
+                for db in (first, second):
+                    query(db, "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE")
+                for db, grant in [(first, one), (second, two)] * 2:
+                    fence.check(db, grant, table="python_serializable")
+                first.commit()
+                second.commit()
+            query(first, "ANALYZE python_serializable")  # the planner now prefers to scan so small a table
+            first.commit()
+        assert query(first, "SELECT count(*) FROM python_serializable") == 2
+
+
+def test_unread_result_does_not_prevent_the_rollback(a, name):
+    """The cursors of Connector/Python stream by default, and an unread result makes it refuse other statements."""
+
+    def fail():
+        with fence.transaction(db, grant, table="python_fence"):
+            query(db, "INSERT INTO writes VALUES (1)")
+            cursor.execute("SELECT 1 UNION SELECT 2")
+            raise ZeroDivisionError
+
+    with open_db("connector") as db, a.lock(name) as grant:
+        query(db, fence.ddl("mysql", "python_fence"))
+        query(db, "CREATE TEMPORARY TABLE writes (n INTEGER)")
+        default, cursor = query(db, "SELECT @@wait_timeout"), db.cursor()
+        pytest.raises(ZeroDivisionError, fail)
+        assert not db.in_transaction
+        assert (query(db, "SELECT count(*) FROM writes"), query(db, "SELECT @@wait_timeout")) == (0, default)

@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 import django.test
 import pytest
 import sqlalchemy
+from databases import DIALECTS
 from django.conf import settings
 from django.db import connections, models, transaction
 from sqlalchemy import orm
@@ -38,6 +39,8 @@ django.setup()
 
 
 class Payment(models.Model):
+    amount = models.IntegerField(default=0)
+
     class Meta:
         app_label = "billing"
 
@@ -59,7 +62,8 @@ class RollbackError(Exception):
 def create_engine(dialect, sqlite_file=""):
     urls = {
         "postgres": f"postgresql+psycopg://{AUTHORITY}",
-        "mysql": f"mysql+pymysql://test@{os.environ['TEST_MYSQL']}/test",
+        "mysql": f"mysql+pymysql://root@{os.environ['TEST_MYSQL']}/test",
+        "connector": f"mysql+mysqlconnector://root@{os.environ['TEST_MYSQL']}/test",
         "sqlite": f"sqlite:///{sqlite_file}",
     }
     return sqlalchemy.create_engine(urls[dialect])
@@ -100,6 +104,18 @@ def test_django(a, name, alias):
         pytest.raises(mortise.InvalidError, fence.check, connection, grant, table=TABLE).match("has none")
     pytest.raises(mortise.LostError, pay)
     assert payments.count() == 2
+
+
+def test_django_reads_again_after_the_check(a, name, alias):
+    """Django has no identity map, so a new query and refresh_from_db see the previous holder's write."""
+    payments = Payment.objects.using(alias)
+    early = payments.create()
+    payments.update(amount=1)
+    with a.lock(name) as grant, transaction.atomic(alias):
+        fence.check(connections[alias], grant, table=TABLE)
+        assert (early.amount, payments.get(pk=early.pk).amount) == (0, 1)
+        early.refresh_from_db()
+        assert early.amount == 1
 
 
 @pytest.mark.parametrize("alias", ["postgres"], indirect=True)
@@ -167,14 +183,14 @@ def test_sqlalchemy(a, name, dialect, kind):
     engine.dispose()
 
 
-@pytest.fixture(params=["postgres", "mysql", "sqlite"])
+@pytest.fixture(params=["postgres", "mysql", "connector", "sqlite"])
 def counters(request, tmp_path):
     """An engine with SQLAlchemy's defaults, and the counters "user" and "visits"."""
     engine = create_engine(request.param, tmp_path / "db")
     Base.metadata.drop_all(engine)
     Base.metadata.create_all(engine)
     with orm.Session(engine) as session, session.begin():
-        session.execute(sqlalchemy.text(fence.ddl(request.param, TABLE)))
+        session.execute(sqlalchemy.text(fence.ddl(DIALECTS.get(request.param, request.param), TABLE)))
         session.add_all([Counter(id="user"), Counter(id="visits")])
     yield engine
     engine.dispose()
@@ -201,6 +217,20 @@ def test_sqlalchemy_counts_20_requests(a, name, counters, read_first):
             count(second)
     with orm.Session(counters) as session:
         assert session.get(Counter, "visits").n == 20
+
+
+def test_scoped_session_reads_again_after_the_check(a, name, counters):
+    """Flask-SQLAlchemy's db.session is a scoped_session. Without expire_on_commit, objects outlive a transaction."""
+    session = orm.scoped_session(orm.sessionmaker(counters, expire_on_commit=False))
+    early = session.get(Counter, "visits")
+    session.commit()
+    with counters.begin() as previous_holder:
+        previous_holder.exec_driver_sql("UPDATE counter SET n = 1")
+    with a.lock(name) as grant:
+        fence.check(session, grant, table=TABLE)
+        n = early.n
+    session.remove()
+    assert n == 1
 
 
 def test_check_keeps_pending_changes(a, name, counters):
@@ -247,17 +277,10 @@ def test_sqlalchemy_with_asyncio(name):
     asyncio.run(main())
 
 
-@pytest.fixture
-def short_lease(monkeypatch):
-    """Shorten the successor's wait. A short TTL would do the same, but could lose the lock on a busy machine."""
-    monkeypatch.setattr(mortise._base.BaseGrant, "remaining", 1)
-
-
-@pytest.mark.usefixtures("short_lease")
 @pytest.mark.parametrize("counters", ["postgres"], indirect=True)
-def test_paused_session_does_not_block_the_next(a, b, name, counters):
+def test_paused_session_does_not_block_the_next(a, connect, name, counters):
     with orm.Session(counters) as paused, orm.Session(counters) as successor:
-        for client, session in ((a, paused), (b, successor)):
+        for client, session in ((a, paused), (connect(), successor)):
             with client.lock(name) as grant:
                 fence.check(session, grant, table=TABLE)
                 session.get(Counter, "visits").n += 1
@@ -267,12 +290,11 @@ def test_paused_session_does_not_block_the_next(a, b, name, counters):
         assert successor.get(Counter, "visits").n == 1
 
 
-@pytest.mark.usefixtures("short_lease")
 @pytest.mark.parametrize("alias", ["postgres"], indirect=True)
 def test_paused_atomic_block_does_not_block_the_next(a, name, alias):
     async def succeed():
         engine = create_async_engine(f"postgresql+asyncpg://{AUTHORITY}")
-        async with mortise.AsyncClient.from_env(ttl=600) as client, client.lock(name) as grant, engine.begin() as db:
+        async with mortise.AsyncClient.from_env() as client, client.lock(name) as grant, engine.begin() as db:
             await fence.async_check(db, grant, table=TABLE)
             assert (await db.exec_driver_sql("SHOW lock_timeout")).scalar() == "0"
         await engine.dispose()

@@ -55,13 +55,15 @@ _COLUMNS = {
     "mysql": "(resource VARBINARY(1024) PRIMARY KEY, token BIGINT NOT NULL, version BIGINT NOT NULL) ENGINE = InnoDB",
     "sqlite": "(resource TEXT PRIMARY KEY, token INTEGER NOT NULL) WITHOUT ROWID",
 }
-# Drivers disagree on placeholders, so the statements have none: the lock name is a hexadecimal literal.
-_LITERAL = {"postgres": "convert_from(decode('{}', 'hex'), 'UTF8')", "mysql": "x'{}'", "sqlite": "CAST(x'{}' AS TEXT)"}
 # The first group ends a transaction whose client stalls, and must be set before the row is locked. The second ends a
 # running statement, and must be set afterwards, because the check may wait for the previous holder's timeout.
 _TIMEOUTS = {
     "postgres": ("'idle_in_transaction_session_timeout', 'tcp_user_timeout'", "'statement_timeout'"),
-    "mysql": ("'wait_timeout', 'net_write_timeout'", "'max_statement_time', 'max_execution_time'"),
+    "mysql": (
+        "'wait_timeout', 'net_read_timeout', 'net_write_timeout', "
+        "'idle_transaction_timeout', 'idle_write_transaction_timeout'",
+        "'max_statement_time', 'max_execution_time'",
+    ),
 }
 
 
@@ -84,6 +86,14 @@ def _count_other_engines(table: str) -> str:
         "SELECT count(*) FROM information_schema.tables "
         f"WHERE table_schema = {schema} AND table_name = '{name}' AND engine <> 'InnoDB'"
     )
+
+
+def _literal(dialect: str, name: str) -> str:
+    """Return the SQL for a lock name. Drivers disagree on placeholders, so the statements have none."""
+    if dialect == "sqlite":  # it has no escape character, and would decode bytes in the encoding of the database
+        return "'" + name.replace("'", "''") + "'"
+    digits = name.encode().hex()
+    return f"x'{digits}'" if dialect == "mysql" else f"convert_from(decode('{digits}', 'hex'), 'UTF8')"
 
 
 def _values(row: Any) -> list[Any]:
@@ -137,6 +147,12 @@ class _Connection:
         with suppress(StopIteration):
             while True:
                 rows = self.execute(steps.send(rows))
+
+    def roll_back(self) -> None:
+        if self.dialect == "mysql":
+            self._connection.rollback()  # Connector/Python refuses a statement while a result is unread
+        else:
+            self.execute("ROLLBACK")  # in autocommit mode, the method of psycopg2 and sqlite3 may do nothing
 
     def set_marker(self, name: str) -> None:
         self.execute(_SET_MARKER.format(name) if self.dialect == "postgres" else f"SAVEPOINT mortise_{name}")
@@ -213,10 +229,10 @@ class _Check:
         grant.check()
 
     def steps(self, dialect: str) -> _Steps:
-        resource = _LITERAL[dialect].format(self._grant.name.encode().hex())
+        resource = _literal(dialect, self._grant.name)
         if dialect == "postgres":
             yield from self._take_advisory_lock()
-        yield from self._record_mysql(resource) if dialect == "mysql" else self._record(resource)
+        yield from self._record_mysql(resource) if dialect == "mysql" else self._record(dialect, resource)
         self._grant.check()  # the wait for the row may have outlasted the grant
 
     def steps_with_timeouts(self, dialect: str) -> _Steps:
@@ -240,14 +256,21 @@ class _Check:
         seconds = max(math.ceil(self._grant.remaining), 1)
         yield _advisory_locks.AWAIT_LOCK.format(key=key, token=self._grant.token, seconds=seconds)
 
-    def _record(self, resource: str) -> _Steps:
+    def _record(self, dialect: str, resource: str) -> _Steps:
         """PostgreSQL and SQLite themselves refuse this write if the snapshot lacks the previous one."""
-        yield (
+        upsert = (
             f"INSERT INTO {self._table} AS f (resource, token) VALUES ({resource}, {self._grant.token}) "
             "ON CONFLICT (resource) DO UPDATE SET token = excluded.token WHERE f.token <= excluded.token"
         )
-        rows = yield f"SELECT token FROM {self._table} WHERE resource = {resource}"
-        self._check_token(_values(rows[0])[0])
+        if dialect == "postgres":
+            # A SELECT could scan the table, because the literal's collation may differ from that of the index. Under
+            # SERIALIZABLE its predicate locks would also cover the rows of other locks.
+            accepted = yield f"{upsert} RETURNING token"
+        else:
+            yield upsert  # RETURNING needs SQLite 3.35
+            accepted = yield f"SELECT 1 FROM {self._table} WHERE resource = {resource} AND token = {self._grant.token}"
+        if not accepted:
+            raise self._stale_token()
 
     def _record_mysql(self, resource: str) -> _Steps:
         """docs/use/fencing.md gives the reason for each statement, and for their order."""
@@ -258,7 +281,8 @@ class _Check:
         )
         rows = yield f"SELECT token, version FROM {table} {where} FOR UPDATE"
         highest, version = _values(rows[0])
-        self._check_token(highest)
+        if highest > self._grant.token:
+            raise self._stale_token()
         rows = yield (
             f"SELECT (SELECT count(*) FROM {table} {where} AND version = {version}) AS visible, "
             f"({_count_other_engines(table)}) AS other_engines"
@@ -273,10 +297,9 @@ class _Check:
             )
         yield f"UPDATE {table} SET token = {self._grant.token}, version = version + 1 {where}"
 
-    def _check_token(self, highest: int) -> None:
+    def _stale_token(self) -> StaleTokenError:
         token = self._grant.token
-        if highest > token:
-            raise StaleTokenError(f"stale token {token} for {self._grant.name!r}: a higher token was already accepted")
+        return StaleTokenError(f"stale token {token} for {self._grant.name!r}: a higher token was already accepted")
 
     def _limit(self, dialect: str, group: int) -> _Steps:
         """Lower a group of timeouts to the remaining lease. 0 would disable one."""
@@ -289,6 +312,8 @@ class _Check:
         elif dialect == "mysql":
             rows = yield f"SHOW SESSION VARIABLES WHERE Variable_name IN ({_TIMEOUTS['mysql'][group]})"
             for name, current in map(_values, rows):
+                if name.startswith("idle_") and not float(current):
+                    continue  # these timeouts of MariaDB replace wait_timeout only if they are set
                 limit = max(math.ceil(remaining), 1) * (1000 if name == "max_execution_time" else 1)
                 if not 0 < float(current) <= limit:
                     self._undo.append(f"SET SESSION {name} = {current}")
@@ -307,7 +332,8 @@ def check(connection: Any, grant: BaseGrant, *, dialect: Dialect | None = None, 
     undoes the check.
 
     A Session is flushed and its objects are expired, as by a commit, because it would otherwise answer later queries
-    with values from before the lock.
+    with values from before the lock. Pass the Session itself, not its connection. Django's instances and evaluated
+    QuerySets keep their values, so load them after the check.
 
     It changes no setting. In PostgreSQL, if a transaction of the same role with a lower token has the row, and one of
     its statements or pauses lasts for the grant's remaining lease, the check ends that connection. MariaDB needs
@@ -378,7 +404,7 @@ def transaction(
         db.execute("COMMIT")
     except BaseException:
         with suppress(Exception):  # the server may have closed the connection
-            db.execute("ROLLBACK")
+            db.roll_back()
         raise
     finally:
         with suppress(Exception):  # a failure after the commit must not be mistaken for one of the transaction
@@ -391,10 +417,27 @@ async def async_transaction(connection: Any, grant: BaseGrant, *, table: str = "
     fence, db = _Check(grant, table), _AsyncConnection(connection)
     if await db.in_transaction():
         raise InvalidError(_OUTER_TRANSACTION)
-    async with connection.transaction():
+    async with _driver_transaction(connection):
         await db.run(fence.steps_with_timeouts("postgres"))
         await db.set_marker(_FENCED)
         yield
         grant.check()
         if not await db.has_marker(_FENCED):
             raise InvalidError(_ENDED_EARLY)
+
+
+@asynccontextmanager
+async def _driver_transaction(connection: Any) -> AsyncIterator[None]:
+    """Keep the block's exception if the rollback fails, as that of asyncpg does on a closed connection."""
+    failure: BaseException | None = None
+    try:
+        async with connection.transaction():
+            try:
+                yield
+            except BaseException as e:
+                failure = e
+                raise
+    except Exception:
+        if failure is None:
+            raise
+        raise failure from failure.__cause__
