@@ -3,7 +3,8 @@
 
 import { awaitAdvisoryLock, hasIdleTimeout, ownerIsProtected, tryAdvisoryLock } from "./advisory-locks.js";
 import { check } from "./checks.js";
-import { InvalidError, StaleSnapshotError, StaleTokenError } from "./errors.js";
+import { DriverErrors } from "./driver-errors.js";
+import { InvalidError, MortiseError, StaleSnapshotError, StaleTokenError } from "./errors.js";
 import type { Grant } from "./grant.js";
 
 /** "mysql" includes MariaDB. */
@@ -34,7 +35,9 @@ const dialects = {
   },
   mysql: {
     columns: "(resource VARBINARY(1024) PRIMARY KEY, token BIGINT NOT NULL, version BIGINT NOT NULL) ENGINE = InnoDB",
-    clientTimeouts: "'wait_timeout', 'net_write_timeout'",
+    clientTimeouts:
+      "'wait_timeout', 'net_read_timeout', 'net_write_timeout', " +
+      "'idle_transaction_timeout', 'idle_write_transaction_timeout'",
     statementTimeouts: "'max_statement_time', 'max_execution_time'",
   },
 };
@@ -63,6 +66,7 @@ function countOtherEngines(table: string): string {
 
 /** The statements that check a grant's token on one connection. */
 class Fence {
+  readonly driverErrors: DriverErrors;
   private readonly dialect: Dialect;
   private readonly table: string;
   private readonly undo: string[] = [];
@@ -83,6 +87,7 @@ class Fence {
       throw new InvalidError("connection must not be a pool, which would run each statement on another connection");
     }
     grant.check();
+    this.driverErrors = new DriverErrors(connection);
   }
 
   /** Accepts the results of `pg` and `mysql2`, and a plain array of rows. */
@@ -105,11 +110,13 @@ class Fence {
     if (this.dialect === "postgres") {
       return (await this.rows(`SELECT current_setting('mortise.${name}', true)`))[0][0] === "set";
     }
+    const release = `RELEASE SAVEPOINT mortise_${name}`;
     try {
-      await this.connection.query(`RELEASE SAVEPOINT mortise_${name}`);
+      await this.connection.query(release);
       return true;
     } catch (e) {
-      if (String(e).includes(`mortise_${name}`)) return false;
+      // Knex adds the statement, and with it the name, to the message of every error of the driver.
+      if (String(e).replaceAll(release, "").includes(`mortise_${name}`)) return false;
       throw e;
     }
   }
@@ -146,14 +153,17 @@ class Fence {
     this.grant.check(); // the wait for the row may have outlasted the grant
   }
 
-  /** PostgreSQL itself refuses this write if the snapshot lacks the previous one. */
+  /**
+   * PostgreSQL itself refuses this write if the snapshot lacks the previous one. A SELECT in place of RETURNING could
+   * scan the table, because the literal's collation may differ from that of the index. Under SERIALIZABLE its predicate
+   * locks would also cover the rows of other locks.
+   */
   private async recordPostgres(resource: string): Promise<void> {
-    await this.connection.query(
+    const accepted = await this.rows(
       `INSERT INTO ${this.table} AS f (resource, token) VALUES (${resource}, ${this.grant.token}) ` +
-        "ON CONFLICT (resource) DO UPDATE SET token = excluded.token WHERE f.token <= excluded.token",
+        "ON CONFLICT (resource) DO UPDATE SET token = excluded.token WHERE f.token <= excluded.token RETURNING token",
     );
-    const [[highest]] = await this.rows(`SELECT token FROM ${this.table} WHERE resource = ${resource}`);
-    this.checkToken(highest);
+    if (accepted.length === 0) throw this.staleToken();
   }
 
   /** docs/use/fencing.md gives the reason for each statement, and for their order. */
@@ -165,7 +175,7 @@ class Fence {
         "ON DUPLICATE KEY UPDATE token = token",
     );
     const [[highest, version]] = await this.rows(`SELECT token, version FROM ${table} ${where} FOR UPDATE`);
-    this.checkToken(highest);
+    if (BigInt(highest) > grant.token) throw this.staleToken();
     const [[visible, otherEngines]] = await this.rows(
       `SELECT (SELECT count(*) FROM ${table} ${where} AND version = ${version}) AS visible, ` +
         `(${countOtherEngines(table)}) AS other_engines`,
@@ -182,11 +192,9 @@ class Fence {
     await this.connection.query(`UPDATE ${table} SET token = ${grant.token}, version = version + 1 ${where}`);
   }
 
-  private checkToken(highest: string): void {
+  private staleToken(): StaleTokenError {
     const { name, token } = this.grant;
-    if (BigInt(highest) > token) {
-      throw new StaleTokenError(`stale token ${token} for "${name}": a higher token was already accepted`);
-    }
+    return new StaleTokenError(`stale token ${token} for "${name}": a higher token was already accepted`);
   }
 
   /** Lowers a group of timeouts to the remaining lease. */
@@ -199,6 +207,8 @@ class Fence {
       return;
     }
     for (const [setting, current] of await this.rows(`SHOW SESSION VARIABLES WHERE Variable_name IN (${settings})`)) {
+      // These timeouts of MariaDB replace wait_timeout only if they are set.
+      if (setting.startsWith("idle_") && Number(current) === 0) continue;
       const value = Math.ceil(ms / 1000) * (setting === "max_execution_time" ? 1000 : 1);
       if (Number(current) > 0 && Number(current) <= value) continue;
       this.undo.push(`SET SESSION ${setting} = ${current}`);
@@ -209,6 +219,7 @@ class Fence {
   /** Runs `write` in a new transaction. */
   async transact<T>(write: () => Promise<T>): Promise<T> {
     await this.connection.query("BEGIN");
+    let mayHaveCommitted = false;
     try {
       await this.limit(dialects[this.dialect].clientTimeouts);
       await this.takeAdvisoryLock();
@@ -223,19 +234,39 @@ class Fence {
             "do not commit, roll back, run DDL or continue after an error in it",
         );
       }
+      mayHaveCommitted = true;
       await this.connection.query("COMMIT");
       return result;
     } catch (e) {
-      await this.tryQuery("ROLLBACK");
-      throw e;
+      const connected = await this.tryQuery("ROLLBACK");
+      if (connected || mayHaveCommitted || e instanceof MortiseError) throw e;
+      this.grant.check();
+      throw this.connectionFailure(e);
     } finally {
       for (const statement of this.undo) await this.tryQuery(statement);
     }
   }
 
-  /** Ignores errors, because the server may have closed the connection. */
-  private async tryQuery(sql: string): Promise<void> {
-    await Promise.resolve(this.connection.query(sql)).catch(() => {});
+  /** The error of a statement on a closed connection does not say why it was closed. */
+  private connectionFailure(cause: unknown): MortiseError {
+    const error = new MortiseError(
+      `the fenced transaction for "${this.grant.name}" did not commit, because its connection failed ` +
+        `(${String(this.driverErrors.first ?? cause)}); the database closes the connection after a pause as long as ` +
+        "the remaining lease, so move slow work out of the transaction or raise ttlMs, and retry on a new connection",
+    );
+    error.cause = cause;
+    return error;
+  }
+
+  /** Reports whether the statement has succeeded. The server may have closed the connection. */
+  private async tryQuery(sql: string): Promise<boolean> {
+    try {
+      await this.connection.query(sql);
+      return true;
+    } catch {
+      this.driverErrors.preventCrash(); // the driver can emit further errors after the call has ended
+      return false;
+    }
   }
 }
 
@@ -260,6 +291,9 @@ function warnUnbounded(): void {
  * its statements or pauses lasts for the grant's remaining lease, the check ends that connection. MariaDB needs
  * idle_transaction_timeout instead. Where neither applies, it emits one process warning.
  *
+ * The caller's own connection can be ended in the same way. The check therefore adds a permanent listener for "error"
+ * to a connection of `pg` or `mysql2`: the caller's next statement rejects, and a process warning gives the cause.
+ *
  * Rejects with StaleTokenError if a later holder has written, with LostError if the grant is not valid, and with
  * InvalidError if the connection has no transaction. If the transaction's snapshot lacks the last fenced write, it
  * rejects with StaleSnapshotError in MySQL, and with the driver's serialization failure in PostgreSQL.
@@ -269,6 +303,7 @@ export async function checkFence(connection: SQLConnection, grant: Grant, option
   if (!(await fence.inTransaction())) {
     throw new InvalidError("the fence must be checked in the transaction of the write, but the connection has none");
   }
+  fence.driverErrors.preventCrash();
   await fence.warnWithoutIdleTimeout();
   await fence.takeAdvisoryLock();
   await fence.check();
@@ -288,7 +323,8 @@ const outerTransaction = "the connection has a transaction, which the commit wou
  *
  * Rejects with StaleTokenError if a later holder has written, and with LostError if the grant ends before the commit.
  * The transaction is rolled back after any error. If `write` has ended it, the error is an InvalidError, and some
- * statements may have committed without the fence.
+ * statements may have committed without the fence. If the connection fails before the commit while the grant is valid,
+ * as after too long a pause, the error is a MortiseError whose `cause` is the original error.
  */
 export async function fencedTransaction<T>(
   connection: SQLConnection,
@@ -299,10 +335,12 @@ export async function fencedTransaction<T>(
   const fence = new Fence(connection, grant, options);
   if (busy.has(connection)) throw new InvalidError(outerTransaction);
   busy.add(connection);
+  fence.driverErrors.listen();
   try {
     if (await fence.inTransaction()) throw new InvalidError(outerTransaction);
     return await fence.transact(write);
   } finally {
+    fence.driverErrors.stopListening();
     busy.delete(connection);
   }
 }

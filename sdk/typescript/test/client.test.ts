@@ -9,13 +9,9 @@ import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
 import { build } from "esbuild";
-import knex from "knex";
-import { checkFence, Client, DeniedError, HeldError, InvalidError, LostError, UnavailableError } from "mortise-lock";
-import { fencedTransaction, fenceDDL, type Grant, idempotencyKey, MortiseError, StaleTokenError } from "mortise-lock";
-import type { SQLConnection } from "mortise-lock";
+import { Client, DeniedError, HeldError, InvalidError, LostError, UnavailableError } from "mortise-lock";
+import { type Grant, idempotencyKey, MortiseError } from "mortise-lock";
 import { DevServer } from "mortise-lock/testing";
-import mysql from "mysql2/promise";
-import pg from "pg";
 import { link } from "./link.js";
 import { realTime } from "./simulation.js";
 // The simulations run first, because they would capture the timers of a session that another test has left open.
@@ -24,12 +20,10 @@ import "./trace.test.js";
 import "./contract.test.js";
 import "./session.test.js";
 import "./network.test.js";
-import "./fence.test.js";
 import "./hook.test.js";
 import "./server-binary.test.js";
 
 const validToken = process.env.TEST_TOKEN!;
-const mysqlURL = `mysql://u@${process.env.TEST_MYSQL}/test`;
 const noCert = { certFile: undefined, keyFile: undefined };
 const noWait = { timeoutMs: 0 };
 const run = promisify(execFile);
@@ -333,67 +327,6 @@ lockTest("an error after the term does not end the campaign", async (_a, _b, nam
   assert.equal(await client.campaign(name, lead, { maxHoldMs: 200 }), "led");
   assert.ok(log.some((line) => line.includes("canceled")));
 });
-
-for (const dialect of ["postgres", "mysql"] as const) {
-  lockTest(`fence in ${dialect} é'\\`, async (a, _, name) => {
-    const postgres = new pg.Client(process.env.DATABASE_URL);
-    if (dialect === "postgres") await postgres.connect();
-    const db = dialect === "mysql" ? await mysql.createConnection(mysqlURL) : postgres;
-    const query = async (sql: string) => {
-      const result = await (db as { query(sql: string): Promise<any> }).query(sql);
-      return String(Object.values((result.rows ?? result[0])[0] ?? {})[0]);
-    };
-    const options = { dialect, table: "typescript_fence" };
-    const timeout = dialect === "mysql" ? "SELECT @@wait_timeout" : "SHOW idle_in_transaction_session_timeout";
-    const write = <T>(grant: Grant, then: () => Promise<T>) =>
-      fencedTransaction(db, grant, () => query("INSERT INTO writes VALUES (1)").then(then), options);
-    try {
-      await query(fenceDDL(options));
-      await query("CREATE TEMPORARY TABLE writes (n INTEGER)");
-      const [initial, first] = [await query(timeout), await a.lock(name)];
-      for (const _ of [1, 2]) assert.notEqual(await write(first, () => query(timeout)), initial);
-      const running = write(first, () => Promise.reject(new RangeError()));
-      const concurrent = assert.rejects(write(first, () => query(timeout)), /has a transaction/);
-      await Promise.all([assert.rejects(running, RangeError), concurrent]);
-      await assert.rejects(write(first, () => first.release()), LostError);
-      await query("UPDATE typescript_fence SET token = 9007199254740991");
-      const second = await a.lock(name);
-      await assert.rejects(write(second, assert.fail), StaleTokenError);
-      await assert.rejects(fencedTransaction(new pg.Pool(), second, assert.fail), /pool/);
-      assert.deepEqual([await query("SELECT count(*) FROM writes"), await query(timeout)], ["2", initial]);
-    } finally {
-      await db.end();
-    }
-  });
-
-  lockTest(`fence in a transaction of Knex in ${dialect}`, async (a, _, name) => {
-    const connection = dialect === "mysql" ? mysqlURL : process.env.DATABASE_URL;
-    const db = knex({ client: dialect === "mysql" ? "mysql2" : "pg", connection });
-    const options = { dialect, table: "knex_fence" };
-    await using grant = await a.lock(name);
-    const pay = (then: (trx: SQLConnection) => unknown = () => {}) =>
-      db.transaction(async (trx) => {
-        const joined = { query: (sql: string) => trx.raw(sql) };
-        await checkFence(joined, grant, options);
-        await trx("knex_payment").insert({ n: 1 });
-        await then(joined);
-      });
-    try {
-      await db.raw(fenceDDL(options));
-      await db.schema.dropTableIfExists("knex_payment").createTable("knex_payment", (table) => table.integer("n"));
-      const nest = (joined: SQLConnection) => fencedTransaction(joined, grant, async () => {}, options);
-      await assert.rejects(pay(nest), /call checkFence/);
-      assert.deepEqual([await db("knex_payment"), await db("knex_fence").where({ resource: name })], [[], []]);
-      await pay();
-      await assert.rejects(checkFence({ query: (sql) => db.raw(sql) }, grant, options), /has none/);
-      await db("knex_fence").increment("token");
-      await assert.rejects(pay(), StaleTokenError);
-      assert.equal((await db("knex_payment")).length, 1);
-    } finally {
-      await db.destroy();
-    }
-  });
-}
 
 lockTest("new connections use the current TLS files", async (_a, _b, name) => {
   await copyFile(process.env.MORTISE_CERT_FILE!, "ca.crt"); // not the CA

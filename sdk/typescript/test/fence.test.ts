@@ -2,20 +2,13 @@
 
 import assert from "node:assert/strict";
 import { test, type TestContext } from "node:test";
+import knex from "knex";
 import { checkFence, Client, type Dialect, fenceDDL, fencedTransaction, LostError } from "mortise-lock";
+import { type Grant, type SQLConnection, StaleTokenError } from "mortise-lock";
 import mysql from "mysql2/promise";
 import pg from "pg";
-
-async function connect(t: TestContext, dialect: Dialect): Promise<{ query(sql: string): Promise<any> }> {
-  const db =
-    dialect === "mysql"
-      ? await mysql.createConnection(`mysql://u@${process.env.TEST_MYSQL}/test`)
-      : new pg.Client(process.env.DATABASE_URL);
-  if (db instanceof pg.Client) await db.connect();
-  (db as pg.Client).on("error", () => {}); // the server may end the connection
-  t.after(() => db.end().catch(() => {}));
-  return db;
-}
+import { connect, isMariaDB, rows, urls } from "./databases.js";
+import "./fence-cost.test.js";
 
 async function setUp(t: TestContext, dialect: Dialect) {
   const client = Client.fromEnv({ ttlMs: 600_000 });
@@ -26,13 +19,13 @@ async function setUp(t: TestContext, dialect: Dialect) {
   return { client, db, options, grant: await client.lock(`typescript/${t.name}`) };
 }
 
-// This test must be the first, because a process warns only once.
-test("MariaDB without an idle timeout warns once", async (t) => {
+// This test must have the first joined check, because a process warns only once.
+test("a connection without an idle timeout warns once", async (t) => {
   const { db, options, grant } = await setUp(t, "mysql");
   const { mock } = t.mock.method(process, "emitWarning", () => {});
   await db.query("BEGIN");
-  for (const seconds of [600, 0, 0]) {
-    await db.query(`SET idle_transaction_timeout = ${seconds}`);
+  for (const seconds of isMariaDB ? [600, 0, 0] : [0, 0]) {
+    if (isMariaDB) await db.query(`SET idle_transaction_timeout = ${seconds}`);
     await checkFence(db, grant, options);
     const warnings = mock.calls.filter((call) => /paused holder/.test(String(call.arguments[0])));
     assert.equal(warnings.length, seconds === 0 ? 1 : 0);
@@ -97,20 +90,6 @@ test("checkFence sets no timeouts", async (t) => {
   assert.deepEqual(await timeouts(), before);
 });
 
-test("a paused joined transaction does not block the next", async (t) => {
-  const { client, db, options, grant } = await setUp(t, "postgres");
-  const paused = await connect(t, "postgres");
-  await paused.query("BEGIN");
-  await checkFence(paused, grant, options);
-  await grant.release();
-  const next = await client.lock(grant.name);
-  Object.defineProperty(next, "remainingMs", { value: 1000 }); // a short TTL could lose the lock on a busy machine
-  await db.query("BEGIN");
-  await checkFence(db, next, options);
-  await db.query("COMMIT");
-  await assert.rejects(paused.query("COMMIT"));
-});
-
 test("the fence table must use InnoDB", async (t) => {
   const { db, grant } = await setUp(t, "mysql");
   for (const table of ["typescript_myisam", "test.typescript_myisam"]) {
@@ -118,4 +97,102 @@ test("the fence table must use InnoDB", async (t) => {
     await db.query(fenceDDL(options).replace("InnoDB", "MyISAM").replace("1024", "255"));
     await assert.rejects(fencedTransaction(db, grant, assert.fail, options), /InnoDB/);
   }
+});
+
+for (const dialect of ["postgres", "mysql"] as const) {
+  test(`fence in ${dialect} é'\\`, async (t) => {
+    const { client, db, grant: first } = await setUp(t, dialect);
+    const value = async (sql: string) => (await rows(db, sql))[0][0];
+    const options = { dialect, table: "typescript_fence" };
+    const timeout = dialect === "mysql" ? "SELECT @@wait_timeout" : "SHOW idle_in_transaction_session_timeout";
+    const write = <T>(grant: Grant, then: () => Promise<T>) =>
+      fencedTransaction(db, grant, () => db.query("INSERT INTO writes VALUES (1)").then(then), options);
+    await db.query(fenceDDL(options));
+    await db.query("CREATE TEMPORARY TABLE writes (n INTEGER)");
+    const initial = await value(timeout);
+    for (const _ of [1, 2]) assert.notEqual(await write(first, () => value(timeout)), initial);
+    const running = write(first, () => Promise.reject(new RangeError()));
+    const concurrent = assert.rejects(write(first, () => value(timeout)), /has a transaction/);
+    await Promise.all([assert.rejects(running, RangeError), concurrent]);
+    await assert.rejects(write(first, () => first.release()), LostError);
+    await db.query("UPDATE typescript_fence SET token = 9007199254740991");
+    const second = await client.lock(first.name);
+    await assert.rejects(write(second, assert.fail), StaleTokenError);
+    await assert.rejects(fencedTransaction(new pg.Pool(), second, assert.fail), /pool/);
+    assert.deepEqual([await value("SELECT count(*) FROM writes"), await value(timeout)], ["2", initial]);
+  });
+
+  test(`fence in a transaction of Knex in ${dialect}`, async (t) => {
+    const { grant } = await setUp(t, dialect);
+    const db = knex({ client: dialect === "mysql" ? "mysql2" : "pg", connection: urls[dialect] });
+    const options = { dialect, table: "knex_fence" };
+    const pay = (then: (trx: SQLConnection) => unknown = () => {}) =>
+      db.transaction(async (trx) => {
+        const joined = { query: (sql: string) => trx.raw(sql) };
+        await checkFence(joined, grant, options);
+        await trx("knex_payment").insert({ n: 1 });
+        await then(joined);
+      });
+    try {
+      await db.raw(fenceDDL(options));
+      await db.schema.dropTableIfExists("knex_payment").createTable("knex_payment", (table) => table.integer("n"));
+      const nest = (joined: SQLConnection) => fencedTransaction(joined, grant, async () => {}, options);
+      await assert.rejects(pay(nest), /call checkFence/);
+      assert.deepEqual([await db("knex_payment"), await db("knex_fence").where({ resource: grant.name })], [[], []]);
+      await pay();
+      await assert.rejects(checkFence({ query: (sql) => db.raw(sql) }, grant, options), /has none/);
+      await db("knex_fence").increment("token");
+      await assert.rejects(pay(), StaleTokenError);
+      assert.equal((await db("knex_payment")).length, 1);
+    } finally {
+      await db.destroy();
+    }
+  });
+}
+
+test("serializable transactions on different locks commit", async (t) => {
+  const { client, db, grant } = await setUp(t, "postgres");
+  const options = { table: "typescript_serializable" };
+  const other = { db: await connect(t, "postgres"), grant: await client.lock(`${grant.name}/2`) };
+  const holders = [{ db, grant }, other];
+  await db.query(fenceDDL(options));
+  for (const _ of ["the rows are new", "the rows exist"]) {
+    for (const holder of holders) await holder.db.query("BEGIN ISOLATION LEVEL SERIALIZABLE");
+    for (const holder of [...holders, ...holders]) await checkFence(holder.db, holder.grant, options);
+    for (const holder of holders) await holder.db.query("COMMIT");
+    await db.query(`ANALYZE ${options.table}`); // the planner now prefers to scan so small a table
+  }
+  assert.deepEqual(await rows(db, `SELECT count(*) FROM ${options.table}`), [["2"]]);
+});
+
+test("Knex's error for a closed connection does not mean that the transaction is missing", async (t) => {
+  const { db: admin, options, grant } = await setUp(t, "mysql");
+  const db = knex({ client: "mysql2", connection: urls.mysql });
+  t.after(() => db.destroy());
+  let failure: unknown;
+  const pay = db.transaction(async (trx) => {
+    const [[id]] = await rows({ query: async (sql) => trx.raw(sql) }, "SELECT connection_id()");
+    const query = async (sql: string) => {
+      if (sql.startsWith("RELEASE")) await admin.query(`KILL ${id}`);
+      return trx.raw(sql);
+    };
+    failure = await checkFence({ query }, grant, options).catch((e) => e);
+  });
+  await assert.rejects(pay);
+  assert.match(String(failure), /RELEASE SAVEPOINT/);
+});
+
+test("listeners do not accumulate on a pooled connection", async (t) => {
+  const { options, grant } = await setUp(t, "mysql");
+  const pool = mysql.createPool(urls.mysql);
+  t.after(() => pool.end());
+  const added = [];
+  for (const joins of [false, true, false, true]) {
+    const db = await pool.getConnection(); // a new wrapper of the same connection
+    const before = db.connection.listenerCount("error");
+    await fencedTransaction(db, grant, async () => joins && checkFence(db, grant, options), options);
+    added.push(db.connection.listenerCount("error") - before);
+    db.release();
+  }
+  assert.deepEqual(added, [0, 1, 0, 0]);
 });
