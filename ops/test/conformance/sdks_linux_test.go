@@ -34,7 +34,13 @@ identities:
 	maxGuideLines = 29
 )
 
-var rounds = flag.Int("rounds", 500, "the number of random interrupts, and of task cancellations, in Python's tests")
+var (
+	rounds    = flag.Int("rounds", 500, "the number of random interrupts, and of task cancellations, in Python's tests")
+	fenceRows = flag.Int("fence-rows", 5000, "the size of the large fence table in the tests of a check's cost")
+)
+
+// pythonFenceTests are the files of the Python SDK's tests that need the databases.
+var pythonFenceTests = []string{"test_fence.py", "test_fence_cost.py", "test_fence_pauses.py", "test_frameworks.py"}
 
 // shell runs commands in one directory with additional environment variables.
 type shell struct {
@@ -97,14 +103,14 @@ func TestSDKs(t *testing.T) {
 	c := cluster.StartSecure(t, cluster.NodeSpec{Name: "n1", ExtraConfig: "auth: {superusers: [admin]}\n"})
 	var (
 		postgres sqltest.Postgres
-		mariaDB  sqltest.MariaDB
+		mysql    sqltest.MySQLDialect
 	)
 	defer postgres.Stop()
-	defer mariaDB.Stop()
+	defer mysql.Stop()
 	env := slices.Concat(c.ClientEnv(cluster.Admin), postgres.Env(t), []string{
 		"MORTISE_HTTP_ENDPOINTS=" + c.URL(c.HTTP, ""), "MORTISE_BIN=" + cluster.Binary, "TEST_TOKEN=" + bearerToken,
-		"DATABASE_URL=" + postgres.URL(t), "TEST_MYSQL=" + mariaDB.Addr(t), fmt.Sprint("TEST_ROUNDS=", *rounds),
-		"PYTHONPATH=" + filepath.Join(stage, python.dir),
+		"DATABASE_URL=" + postgres.URL(t), "TEST_MYSQL=" + mysql.Addr(t), fmt.Sprint("TEST_ROUNDS=", *rounds),
+		"PYTHONPATH=" + filepath.Join(stage, python.dir), fmt.Sprint("TEST_FENCE_ROWS=", *fenceRows),
 	})
 	root, _ := filepath.Abs(repository)
 	tools := filepath.Join(root, pythonTools) + "/"
@@ -118,7 +124,11 @@ func TestSDKs(t *testing.T) {
 	subtest("python", func(t *testing.T) {
 		env := append(slices.Clip(env), "TEST_TRACES="+filepath.Join(root, "sdk/testdata/traces"),
 			"TEST_GUIDE="+filepath.Join(root, "docs/use/python.md"))
-		t.Log(shell{t, filepath.Join(stage, python.dir), env}.run("passed", tools+"pytest", "-q", "--durations=3"))
+		pytest := []string{tools + "pytest", "-q", "--durations=3"}
+		for _, file := range pythonFenceTests {
+			pytest = append(pytest, "--ignore", file)
+		}
+		t.Log(shell{t, filepath.Join(stage, python.dir), env}.run("passed", pytest...))
 		s := shell{t, t.TempDir(), env}
 		programs := s.programs("python", "python")
 		s.checkGuide([]string{"python3", "-c", programs[0]}, []string{"python3", "-c",
@@ -126,6 +136,18 @@ func TestSDKs(t *testing.T) {
 		for _, program := range programs[1:] {
 			s.run("leading with token", "python3", "-c", program)
 		}
+	})
+	// The suite mysql repeats this subtest against MySQL. Its log has the times of the tests of a check's cost.
+	subtest("fences", func(t *testing.T) {
+		runEach(t, []language{python, typescript}, func(t *testing.T, l language) {
+			s := shell{t, filepath.Join(stage, l.dir), env}
+			if l.name == python.name {
+				t.Log(s.run("passed", append([]string{tools + "pytest", "-qs"}, pythonFenceTests...)...))
+				return
+			}
+			t.Log(s.run("fail 0", "node", "fence.test.js"))
+			s.run("fail 0", "node", "fence-pauses.test.js")
+		})
 	})
 	subtest("typescript programs", func(t *testing.T) {
 		shell{t, filepath.Join(stage, typescript.dir), env}.run("fail 0", "node", "process.test.js")
