@@ -93,7 +93,9 @@ func TestRowsReadDoNotDependOnTheTableSize(t *testing.T) {
 		}
 		scan := measure(func(db *sql.DB, count func(*sql.Tx) error) error {
 			return joinedTx(t.Context(), table, db, grant{"d", 1, validLease}, func(tx *sql.Tx) error {
-				must(t, tx.QueryRow("SELECT sum(token) FROM mortise_fence").Scan(new(int)))
+				// PostgreSQL would leave part of an aggregate to parallel workers, which have their own counters.
+				lastRow := fmt.Sprint("SELECT token FROM mortise_fence LIMIT 1 OFFSET ", *fenceRows-1)
+				must(t, tx.QueryRow(lastRow).Scan(new(int)))
 				return count(tx)
 			})
 		})

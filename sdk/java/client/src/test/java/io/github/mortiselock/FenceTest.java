@@ -241,7 +241,8 @@ class FenceTest extends ServerTest {
         open(dialect, "size");
         Grant grant = client.lock("fence/size");
         int large = Integer.parseInt(System.getenv("TEST_FENCE_ROWS"));
-        Fence.Work<Long> scan = c -> Long.parseLong(query(c, "SELECT sum(token) FROM fence_size"));
+        // PostgreSQL would leave part of an aggregate to parallel workers, which have their own counters.
+        Fence.Work<Long> scan = c -> Long.valueOf(query(c, "SELECT token FROM fence_size LIMIT 1 OFFSET " + large));
         List<Long> costs = new ArrayList<>();
         for (int size : new int[] {1000, large}) {
             try (Connection connection = source.getConnection()) {
