@@ -40,6 +40,7 @@ func sampleBatch() Batch {
 		{Kind: KindEndLockDelay, Name: "n", Token: 7},
 		{Kind: KindForceRelease, Name: "n", Token: 7, Actor: "op", Comment: "stuck"},
 		{Kind: KindCheckpoint, Checkpoints: []Checkpoint{{1, 2, 3}, {4, 5, -6}}},
+		{Kind: KindRaiseToken, Token: 1 << 50},
 		{Kind: KindBeginMigration, Migration: &Migration{ID: 1, Peer: 2}},
 		{Kind: KindFreeze, Migration: &Migration{
 			ID: 1, CompletedBelow: 1, Peer: 2, Span: 1, Generation: 2,

@@ -225,6 +225,8 @@ func (m *model) command(c Command) (res Result) {
 		return m.setMinHold(c)
 	case KindCheckpoint:
 		return m.checkpoint(c)
+	case KindRaiseToken:
+		m.tok = max(m.tok, uint64(c.Token))
 	}
 	return res
 }

@@ -25,6 +25,7 @@ func newManualCluster(t *testing.T, n int, changes ...func(int, *Config)) *testC
 	var c *testCluster
 	c = newTestClusterOf(t, n, func(i int, cfg *Config) {
 		cfg.DriverHook = func(env *driver.Env) { env.Term = func() uint64 { return 0 } }
+		cfg.InjectedMaps = true
 		for _, change := range changes {
 			change(i, cfg)
 		}

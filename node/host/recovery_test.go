@@ -17,6 +17,7 @@ func TestRecoveryFromSingleSurvivor(t *testing.T) {
 	t.Parallel()
 	var onMap atomic.Pointer[func()] // of the first node
 	c := newManualCluster(t, 3, func(i int, cfg *Config) {
+		cfg.InjectedMaps = false
 		cfg.OnPolicy = func(*placementv1.Policy) {
 			if f := onMap.Load(); f != nil && i == 0 {
 				(*f)()

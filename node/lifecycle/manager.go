@@ -45,13 +45,15 @@ type Logger interface {
 	Error(msg string, args ...any)
 }
 
-// Manager reconciles one node's replicas with the placement map. It has no state of its own. All fields are required.
+// Manager reconciles one node's replicas with the placement map. It has no state of its own.
 type Manager struct {
 	Node    uint64
 	Storage Storage
 	Logger  Logger
 	// Limits are those of the shards that the node creates. They must be equal on all nodes.
 	Limits shard.Limits
+	// InjectedMaps says that a test gives the node maps that no log has, so the meta shard need not reproduce them.
+	InjectedMaps bool
 }
 
 // ErrRemoved means that the placement map lists the node neither as a member nor as absent.
@@ -83,7 +85,7 @@ func (mg *Manager) Load(m *placementv1.Map, states []logstore.ReplicaState) ([]w
 				"not on disk", logstore.ErrCorrupt, r.Id, s.Id)
 		}
 		replica := worker.Replica{Shard: st.Shard, Replica: r.Id, State: *st, Peers: peersOf(s)}
-		if s.Id == 0 {
+		if s.Id == 0 && !mg.InjectedMaps {
 			replica.StoredMap = m
 		}
 		if st.Base.Index != 0 { // otherwise it is waiting for its first snapshot
@@ -152,7 +154,7 @@ func (mg *Manager) Place(m *placementv1.Map, workers Workers) ([]*worker.Placeme
 		if err != nil {
 			return nil, err
 		}
-		if s.Id == 0 {
+		if s.Id == 0 && !mg.InjectedMaps {
 			placed.StoredMap = m
 		}
 		if a := s.Assignment; a != nil {

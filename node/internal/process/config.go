@@ -91,6 +91,8 @@ type Config struct {
 	BeforeLeaseUpdate, BeforeHash func()
 	// DriverHook modifies the placement driver's environment in tests.
 	DriverHook func(*driver.Env)
+	// InjectedMaps is as in lifecycle.Manager.
+	InjectedMaps bool
 }
 
 // GossipConfig configures node discovery.

@@ -164,7 +164,10 @@ func (s *Dir) Get(key string, m proto.Message) error {
 
 // ReplicaManager returns a manager that keeps the node's replicas in this directory.
 func (s *Dir) ReplicaManager(node uint64) *lifecycle.Manager {
-	return &lifecycle.Manager{Node: node, Storage: s, Logger: s.Proc.Log, Limits: s.Proc.Config.ShardLimits}
+	return &lifecycle.Manager{
+		Node: node, Storage: s, Logger: s.Proc.Log, Limits: s.Proc.Config.ShardLimits,
+		InjectedMaps: s.Proc.Config.InjectedMaps,
+	}
 }
 
 func (s *Dir) OpenSnapshot(name string) (io.ReadCloser, error) {
