@@ -32,7 +32,7 @@ func Export(m *placementv1.Map, nodes []*placementv1.NodeStatus, now time.Time) 
 // or after the export. See docs/internals/recovery.md.
 func SuccessorTokenFloor(e *placementv1.ClusterExport, now time.Time) uint64 {
 	clock := max(TokenClock(now), TokenClock(time.UnixMilli(int64(e.ExportedUnixMs)+1)))
-	return min(clock, MaxTokenFloor) + min(e.TokenLead, MaxTokenFloor) + 1
+	return min(clock, MaxClockToken) + min(e.TokenLead, MaxClockToken) + 1
 }
 
 // Import returns the initial map m with the pins and settings of an exported cluster. The planner then migrates the

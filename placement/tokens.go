@@ -8,17 +8,17 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// MaxTokenFloor bounds the first fencing token of a cluster, exclusively. It leaves room for tokens to grow while they
-// stay below 2^53.
+// MaxTokenFloor bounds the floor that an admin chooses, exclusively. It leaves room for tokens to grow while they stay
+// below 2^53.
 const MaxTokenFloor = 1 << 52
 
-// maxClockToken bounds the tokens to which a clock can raise a counter, exclusively. A clock that is wrong by centuries
-// therefore leaves 2^50 tokens.
-const maxClockToken = shard.MaxCounter - 1<<50
+// MaxClockToken bounds the tokens to which a clock or a predecessor can raise a counter, exclusively. A clock that is
+// wrong by centuries therefore leaves 2^50 tokens.
+const MaxClockToken = shard.MaxCounter - 1<<50
 
 // MaxTokenSkew is how far the clock of a recovery or a promotion may be behind the clocks of the lost shards. Neither
-// starts within that time of the last grant, so the bound needs no margin of its own. A margin would put the counter
-// ahead of the clock, and a later grant by returning nodes would then have a lower token.
+// starts within that time of their loss, so the bound needs no margin of its own. A margin would put the counter ahead
+// of the clock, and a later grant by returning nodes would then have a lower token.
 const MaxTokenSkew = MinLeaderless
 
 // The jumps of the token mark when the clock is behind it, and so says nothing about the grants since. The larger jump
@@ -42,7 +42,7 @@ func TokensFollowClock(m *placementv1.Map) bool { return VersionOf(m) >= 2 }
 // clock can show that time.
 func TokenAt(now time.Time, lead uint64) (uint64, bool) {
 	token := TokenClock(now) + lead
-	return token, now.Unix() < maxClockToken>>20 && token < maxClockToken
+	return token, now.Unix() < MaxClockToken>>20 && token < MaxClockToken
 }
 
 // TokensAhead returns the time that the clock needs to reach a token, or 0 if it has reached the token.
@@ -97,7 +97,8 @@ func ClusterTime(clocks []time.Time) time.Time {
 	return slices.SortedFunc(slices.Values(clocks), time.Time.Compare)[(len(clocks)-1)/2]
 }
 
-// TokenEvidence returns the arguments of NextTokenBound that a cluster's status shows.
+// TokenEvidence returns the arguments of NextTokenBound that a cluster's status shows. It ignores the clocks that a
+// counter proves to be slow, unless those are all, because a blind jump invalidates the earlier exports.
 func TokenEvidence(st *placementv1.ClusterStatusResponse) (highestCounter uint64, now time.Time) {
 	reachable := make(map[uint64]bool)
 	for _, n := range st.Nodes {
@@ -114,5 +115,11 @@ func TokenEvidence(st *placementv1.ClusterStatusResponse) (highestCounter uint64
 			}
 		}
 	}
-	return highestCounter, ClusterTime(clocks)
+	plausible := slices.DeleteFunc(slices.Clone(clocks), func(now time.Time) bool {
+		return TokensAhead(st.Map, highestCounter, now) >= MaxTokenSkew
+	})
+	if len(plausible) == 0 {
+		return highestCounter, ClusterTime(clocks)
+	}
+	return highestCounter, ClusterTime(plausible)
 }

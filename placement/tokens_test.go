@@ -74,7 +74,7 @@ func TestTokenEvidenceOutvotesObserver(t *testing.T) {
 		return &placementv1.Link{Node: node, ClockOffsetMs: &offset}
 	}
 	counter, now := TokenEvidence(&placementv1.ClusterStatusResponse{
-		Observer: 1, UnixMs: right + ahead, Nodes: []*placementv1.NodeStatus{
+		Map: new(placementv1.Map), Observer: 1, UnixMs: right + ahead, Nodes: []*placementv1.NodeStatus{
 			{Node: 1, Reachable: true, Links: []*placementv1.Link{link(2, -ahead), link(3, 0)}},
 			{Node: 2, Reachable: true, Replicas: []*placementv1.ReplicaStatus{{NextToken: 9}, {NextToken: 7}}},
 			{Node: 3},
@@ -82,5 +82,18 @@ func TestTokenEvidenceOutvotesObserver(t *testing.T) {
 	})
 	if counter != 9 || now.UnixMilli() != right {
 		t.Errorf("got the counter %d and the time %v", counter, now)
+	}
+}
+
+func TestTokenEvidenceIgnoresSlowClock(t *testing.T) {
+	right := time.Unix(1_800_000_000, 0)
+	_, now := TokenEvidence(&placementv1.ClusterStatusResponse{
+		Map: new(placementv1.Map), Observer: 1, UnixMs: right.UnixMilli(), Nodes: []*placementv1.NodeStatus{
+			{Node: 1, Reachable: true, Links: []*placementv1.Link{{Node: 2, ClockOffsetMs: new(int64(-60_000))}}},
+			{Node: 2, Reachable: true, Replicas: []*placementv1.ReplicaStatus{{NextToken: TokenClock(right) - 1<<23}}},
+		},
+	})
+	if !now.Equal(right) {
+		t.Errorf("got %v, want %v", now, right)
 	}
 }

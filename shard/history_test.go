@@ -243,12 +243,12 @@ func (h *history) commandOfRegistration() Command {
 		if r.Intn(2) == 0 {
 			c.Token = pick(h, h.tokens)
 		}
+	case n < 96 && h.rep[0].Applied()%4 == 0:
+		return Command{Kind: KindRaiseToken, Token: h.rep[0].NextToken() - 1 + Token(h.rep[0].Applied()%5)}
 	case n < 96:
 		v, _ := h.rep[0].Get(reg)
 		choices := []Checkpoint{{reg, v.Epoch, h.time + 1}, {reg, v.Epoch + 1, 7}, {reg, 0, 0}}
 		return Command{Kind: KindCheckpoint, Checkpoints: choices[:1+h.rep[0].Applied()%3]}
-	case n < 97:
-		return Command{Kind: KindRaiseToken, Token: pick(h, h.tokens) + Token(r.Intn(100))}
 	default:
 		if due := h.rep[0].Due(h.time, 3); len(due) > 0 {
 			return pick(h, due)

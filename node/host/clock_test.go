@@ -42,6 +42,7 @@ func TestTokensIgnoreOneWrongClock(t *testing.T) {
 		t.Run(fmt.Sprint(int64(offset/year), " years"), func(t *testing.T) {
 			t.Parallel()
 			c := newManualCluster(t, 3, func(i int, cfg *Config) {
+				cfg.InjectedMaps = false
 				if i == 0 {
 					cfg.Wall = func() time.Time { return time.Now().Add(offset) }
 				}

@@ -147,7 +147,6 @@ func (l *leader) tick() {
 
 // applied responds to the commands of an applied lock shard entry and delivers its events.
 func (l *leader) applied(e *raftpb.Entry, size int, out *shard.ApplyResult) {
-	l.stats.recordEntry(len(out.Results), size)
 	l.maybeBecomeReady(e)
 	// A leader that is deposed before it is ready has no lease table to respond from, although its proposals
 	// may apply in the same step. They fail as OUTCOME_UNKNOWN.
@@ -155,6 +154,11 @@ func (l *leader) applied(e *raftpb.Entry, size int, out *shard.ApplyResult) {
 	if l.ready {
 		p = l.proposer.take(e)
 	}
+	commands := len(out.Results)
+	if len(p.ops) > 0 && p.ops[0].kind == shard.KindRaiseToken {
+		commands-- // a split would not divide that load
+	}
+	l.stats.recordEntry(commands, size)
 	for i := range p.ops {
 		l.complete(&p.ops[i], &out.Results[i], p.at)
 	}

@@ -238,12 +238,12 @@ func (r *replica) installSnapshot(md *raftpb.SnapshotMetadata) {
 	}
 	r.setMachine(in.Restored, in.RestoredMap)
 	r.incoming = nil
-	if in.RestoredMap != nil {
-		r.out.Map = in.RestoredMap.Map()
-	}
 	r.snapshots.installed(logstore.Base{
 		Index: md.GetIndex(), Term: md.GetTerm(), ConfState: md.GetConfState(), Snapshot: in.SnapshotFile,
 	})
+	if in.RestoredMap != nil && r.checkReplay(r.stored, false) {
+		r.out.Map = in.RestoredMap.Map()
+	}
 }
 
 func (s *snapshotter) installed(base logstore.Base) {

@@ -71,10 +71,10 @@ func (p *proposer) majorityClock(voters []uint64) int64 {
 
 // raiseToken returns the command with which the next entry must begin, or false if the counter is close to the clock.
 //
-// A shard without names grants nothing. It starts with a single voter, whose clock must not set its counter.
+// A new shard has a single voter and no names. That voter's clock must not set the counter, which the shard keeps.
 func (p *proposer) raiseToken() (shard.Command, bool) {
 	c, conf := shard.Command{Kind: shard.KindRaiseToken}, p.group.Log.Conf
-	if !p.enabled(&c) || len(p.m.Selectors()) == 0 {
+	if !p.enabled(&c) || len(p.m.Selectors()) == 0 && len(conf.Voters) == 1 && p.assign == nil {
 		return c, false
 	}
 	now := min(p.majorityClock(conf.Voters), p.majorityClock(conf.VotersOutgoing))

@@ -96,7 +96,7 @@ func (wt *watcher) applied(ops []op, out *shard.ApplyResult) {
 	wt.stale = wt.stale || len(ops) != len(out.Results)
 	for i := range ops {
 		o := &ops[i]
-		wt.stale = wt.stale || o.name == ""
+		wt.stale = wt.stale || o.name == "" && o.kind != shard.KindRaiseToken
 		touch(o.name)
 	}
 	for i := range out.Events {

@@ -200,8 +200,8 @@ func (in *Initializer) NewPlan(ctx context.Context, q *placementv1.InitRequest) 
 	if err := placement.CheckReplicas(uint64(q.GetReplicas())); err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
-	if err := checkTokenFloor(q.GetTokenFloor()); err != nil {
-		return nil, err
+	if floor := q.GetTokenFloor(); floor >= placement.MaxTokenFloor {
+		return nil, status.Errorf(codes.InvalidArgument, "token_floor must be below 2^52; %d is not", floor)
 	}
 	var infos []*placementv1.Node
 	var names []string
@@ -230,14 +230,14 @@ func (in *Initializer) NewPlan(ctx context.Context, q *placementv1.InitRequest) 
 	if err != nil {
 		return nil, err
 	}
-	floor := max(q.GetTokenFloor(), placement.TokenClock(now)) // the first grant would raise a lower floor anyway
+	floor := max(q.GetTokenFloor(), bound, placement.TokenClock(now)) // the first grant would raise a lower floor
 	if q.From != nil {
 		floor = max(floor, placement.SuccessorTokenFloor(q.From, now))
 	}
-	if err := checkTokenFloor(floor); err != nil {
-		return nil, err
+	if floor >= placement.MaxClockToken {
+		return nil, status.Errorf(codes.FailedPrecondition, "the nodes' clocks, their lease files or the export "+
+			"require tokens from %d on, which is too close to 2^53: check the clocks", floor)
 	}
-	floor = max(floor, min(bound, placement.MaxTokenFloor))
 	var id [16]byte
 	_, _ = rand.Read(id[:]) // never fails
 	if q.Shards == nil {
@@ -292,11 +292,4 @@ func (in *Initializer) placeLeaders(ctx context.Context, m *placementv1.Map) {
 		})
 	}
 	wg.Wait()
-}
-
-func checkTokenFloor(floor uint64) error {
-	if floor >= placement.MaxTokenFloor {
-		return status.Errorf(codes.InvalidArgument, "token_floor must be below 2^52; %d is not", floor)
-	}
-	return nil
 }

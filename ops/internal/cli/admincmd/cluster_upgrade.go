@@ -52,16 +52,29 @@ func (a app) upgradeStatus(ctx context.Context) (u upgradeStatus, _ error) {
 	u.ClusterVersion, u.TargetVersion = placement.VersionOf(st.Map), placement.UpgradeTarget(st)
 	if u.TargetVersion > u.ClusterVersion {
 		u.Blockers = placement.UpgradeBlockers(st, u.TargetVersion)
-		counter, now := placement.TokenEvidence(st)
-		if token, _ := placement.TokenAt(now, st.Map.TokenLead); !placement.TokensFollowClock(st.Map) &&
-			counter > 0 && counter < token/2 {
-			u.TokensJumpTo = token
-		}
+		u.TokensJumpTo = tokenJump(st)
 	}
 	for _, n := range st.Nodes {
 		u.Nodes = append(u.Nodes, nodeVersionRow{cli.NodeName(st.Map, n.Node), n.Version, n.MaxClusterVersion})
 	}
 	return u, nil
+}
+
+// tokenJump returns the token from which the shards will continue, if that more than doubles some counter, or else 0.
+func tokenJump(st *placementv1.ClusterStatusResponse) uint64 {
+	if placement.TokensFollowClock(st.Map) {
+		return 0
+	}
+	_, now := placement.TokenEvidence(st)
+	token, _ := placement.TokenAt(now, st.Map.TokenLead)
+	for _, n := range st.Nodes {
+		for _, r := range n.Replicas {
+			if r.Shard != 0 && r.AppliedIndex != 0 && r.NextToken < token/2 {
+				return token
+			}
+		}
+	}
+	return 0
 }
 
 func (u upgradeStatus) String() string {
