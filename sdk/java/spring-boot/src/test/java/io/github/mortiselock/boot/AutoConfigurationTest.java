@@ -26,6 +26,7 @@ import net.javacrumbs.shedlock.core.LockProvider;
 import net.javacrumbs.shedlock.core.SimpleLock;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.RegisterExtension;
+import org.springframework.boot.WebApplicationType;
 import org.springframework.boot.autoconfigure.ImportAutoConfiguration;
 import org.springframework.boot.builder.SpringApplicationBuilder;
 import org.springframework.context.ConfigurableApplicationContext;
@@ -55,6 +56,7 @@ class AutoConfigurationTest {
         StandardEnvironment environment = new StandardEnvironment();
         environment.getPropertySources().remove(StandardEnvironment.SYSTEM_ENVIRONMENT_PROPERTY_SOURCE_NAME);
         return new SpringApplicationBuilder(Application.class)
+                .web(WebApplicationType.NONE) // OrmTest puts the servlet API on the class path
                 .environment(environment)
                 .properties("spring.main.banner-mode=off", "spring.main.log-startup-info=false")
                 .properties("mortise.http-endpoints=" + Servers.ENDPOINT, "mortise.ttl=1m")
