@@ -93,21 +93,13 @@ func (b *bench) faults(l life, fault string) (all []schedule) {
 }
 
 // run runs all schedules at once, so that they share the two pauses.
-func (b *bench) run(schedules []schedule) []*history {
-	var all []*history
+func (b *bench) run(schedules []schedule) (all []*history) {
 	for _, s := range schedules {
-		h := &history{schedule: s, key: b.newKey(), first: "missing"}
-		all = append(all, h)
-		if h.exists {
-			b.c.call(command{Do: "create", Key: h.key})
-			h.first = b.c.call(command{Do: "read", Key: h.key}).Record
-		}
-		b.startA(h)
+		all = append(all, b.startA(s))
 	}
 	b.a.Signal(syscall.SIGSTOP)
 	for _, h := range all {
-		b.b.lock(h.key, h.b)
-		h.endB = b.b.advance(h.key, h.pauseB)
+		b.startB(h)
 	}
 	b.b.Signal(syscall.SIGSTOP)
 	for _, h := range all {
@@ -117,7 +109,6 @@ func (b *bench) run(schedules []schedule) []*history {
 	b.b.Signal(syscall.SIGCONT)
 	for _, h := range all {
 		b.finish(h)
-		h.last = b.c.call(command{Do: "read", Key: h.key}).Record
 		if !h.endA.Lost || !h.endB.Lost {
 			b.t.Fatalf("a holder kept its lock through the pause: %+v", *h)
 		}
@@ -125,8 +116,26 @@ func (b *bench) run(schedules []schedule) []*history {
 	return all
 }
 
+// handOver is like run, but A releases its lock while its next request is pending, and no lease runs out. Tokens follow
+// the clock, so only such a quick handover gives tokens that differ in nothing but their last digits.
+func (b *bench) handOver(schedules []schedule) (all []*history) {
+	for _, s := range schedules {
+		h := b.startA(s)
+		b.a.call(command{Do: "release", Key: h.key})
+		b.startB(h)
+		b.finish(h)
+		all = append(all, h)
+	}
+	return all
+}
+
 // startA runs A up to its pause. The release always comes after the pause.
-func (b *bench) startA(h *history) {
+func (b *bench) startA(s schedule) *history {
+	h := &history{schedule: s, key: b.newKey(), first: "missing"}
+	if h.exists {
+		b.c.call(command{Do: "create", Key: h.key})
+		h.first = b.c.call(command{Do: "read", Key: h.key}).Record
+	}
 	b.a.lock(h.key, h.a)
 	var r reply
 	if h.fault != "" {
@@ -140,6 +149,12 @@ func (b *bench) startA(h *history) {
 		b.a.call(command{Do: "deliver", Key: h.key})
 	}
 	h.beforePause = r
+	return h
+}
+
+func (b *bench) startB(h *history) {
+	b.b.lock(h.key, h.b)
+	h.endB = b.b.advance(h.key, h.pauseB)
 }
 
 func (b *bench) finish(h *history) {
@@ -156,6 +171,7 @@ func (b *bench) finish(h *history) {
 			h.endA, h.endB = b.a.receive(), b.b.receive()
 		}
 	}
+	h.last = b.c.call(command{Do: "read", Key: h.key}).Record
 }
 
 func failed(u update) bool { return u.Error != "" }

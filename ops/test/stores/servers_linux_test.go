@@ -41,8 +41,7 @@ var servers = map[string]struct {
 	"s3":      {"S3 and other object stores", startSeaweedFS},
 }
 
-// forEachStore starts a cluster, and runs a parallel subtest with each store and the page's program for it.
-func forEachStore(t *testing.T, test func(t *testing.T, s store)) {
+func TestStores(t *testing.T) {
 	locks := cluster.Start(t, 3)
 	text, err := os.ReadFile(filepath.Join(repository, page))
 	must(t, err)
@@ -56,8 +55,10 @@ func forEachStore(t *testing.T, test func(t *testing.T, s store)) {
 			if block == nil {
 				t.Fatalf("%s has no program under the heading %q", page, server.heading)
 			}
-			test(t, store{name, string(block[1]), append(server.start(t),
-				"MORTISE_HTTP_ENDPOINTS=http://"+locks.HTTP, "PYTHONPATH="+repository+"/sdk/python/src")})
+			s := store{name, string(block[1]), append(server.start(t),
+				"MORTISE_HTTP_ENDPOINTS=http://"+locks.HTTP, "PYTHONPATH="+repository+"/sdk/python/src")}
+			testProgram(t, s)
+			testControls(t, s)
 		})
 	}
 }

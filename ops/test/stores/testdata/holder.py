@@ -5,6 +5,7 @@ line in reply. The drivers keep their settings: requests are intercepted in sock
 """
 
 import json
+import logging
 import os
 import resource
 import runpy
@@ -37,6 +38,7 @@ class Holder(threading.Thread):
     def run(self) -> None:
         try:
             with self.client.lock(self.key, timeout=60) as grant:
+                self.grant = grant
                 for change in self.changes:
                     if not self.update(grant.token, change):
                         break
@@ -143,6 +145,7 @@ def read(store: str, db: Any, key: str) -> Record:
 def main(store: str, path: str) -> None:
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    logging.getLogger("mortise").setLevel(logging.ERROR)  # a warning for each lost lock would hide a traceback
     socket.socket.sendall = sendall  # type: ignore[assignment, method-assign]
     client, program = mortise.Client.from_env(ttl=4), runpy.run_path(path)
     holders: dict[str, Holder] = {}
@@ -164,6 +167,8 @@ def main(store: str, path: str) -> None:
             case "advance":
                 holders[key].advance(command["steps"], command["fault"])
                 reply = holders[key].state
+            case "release":
+                holders[key].grant.release()
             case "deliver":
                 holders[key].deliver()
         print(json.dumps(reply), flush=True)
