@@ -40,6 +40,7 @@ type conn struct {
 	idleSince atomic.Int64
 	identity  atomic.Pointer[string] // its account once it is identified
 	released  atomic.Bool            // it counts against no resource, because it is closed or belongs to a peer
+	gone      chan struct{}          // is closed once released is set
 
 	// credit is the work that the connection may still do before it needs another turn at the Gate. anonymousWork is
 	// the total work of the turns that the connection got before it was identified.
@@ -50,6 +51,7 @@ type conn struct {
 	class   *class
 	account string
 	charged int64
+	cancel  context.CancelFunc // ends the context of its HTTP requests; nil for other protocols
 
 	mu     sync.Mutex // is taken before limiter.mu
 	weight int64
@@ -104,7 +106,8 @@ func (c *conn) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-// awaitTurn returns when the Gate admits some work of the connection. The work of peers needs no turn.
+// awaitTurn returns when the Gate admits some work of the connection, or the connection is closed. The work of peers
+// needs no turn.
 func (c *conn) awaitTurn(work int) {
 	debt := -c.credit.Add(-int64(work))
 	if debt <= 0 || c.released.Load() {
@@ -114,11 +117,11 @@ func (c *conn) awaitTurn(work int) {
 	c.credit.Add(turn)
 	switch identity := c.identity.Load(); {
 	case identity != nil:
-		gate.await(&gate.others, *identity, int(turn))
+		gate.await(&gate.others, *identity, int(turn), c.gone)
 	case c.anonymousWork.Add(turn)-turn < newcomerWork:
-		gate.await(&gate.newcomers, c.address, int(turn))
+		gate.await(&gate.newcomers, c.address, int(turn), c.gone)
 	default:
-		gate.await(&gate.others, strangers, int(turn))
+		gate.await(&gate.others, strangers, int(turn), c.gone)
 	}
 }
 
@@ -145,9 +148,14 @@ func (c *conn) SyscallConn() (syscall.RawConn, error) {
 
 func (c *conn) forget() { c.limiter.update(c, c.release) }
 
-// release permanently returns the connection's resources. The caller holds limiter.mu.
+// release permanently returns the connection's resources, and ends the waits of its requests, which are no longer
+// charged. The caller holds limiter.mu.
 func (c *conn) release() {
 	c.released.Store(true)
+	close(c.gone)
+	if c.cancel != nil {
+		c.cancel()
+	}
 	c.leaveAccount()
 }
 

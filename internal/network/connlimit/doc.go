@@ -20,6 +20,8 @@
 //     part of the connection limit that identified connections leave free.
 //   - A connection that buffers at most freeBytes is never closed for its buffers, and counting those bytes takes no
 //     shared lock.
+//   - A request does not outlast the charge for its connection. Closing a connection ends the contexts of its
+//     requests, and their waits at the Gate.
 //   - Whatever a peer makes the server buffer is charged before the server reads more, and stays charged until it has
 //     been consumed or written. Charges are estimates, so the heap can be a small multiple of the charged bytes.
 package connlimit

@@ -57,14 +57,15 @@ type Gate struct {
 type parkedReader struct {
 	work  int
 	ready chan struct{}
+	gone  <-chan struct{}
 }
 
-// await returns when the work may start. queue is g.newcomers or g.others.
-func (g *Gate) await(queue *share.Queue[parkedReader], account string, work int) {
+// await returns when the work may start, or when gone is closed. queue is g.newcomers or g.others.
+func (g *Gate) await(queue *share.Queue[parkedReader], account string, work int, gone <-chan struct{}) {
 	if g.budget.Add(-int64(work)) >= 0 {
 		return
 	}
-	reader := parkedReader{work, make(chan struct{})}
+	reader := parkedReader{work, make(chan struct{}), gone}
 	g.mu.Lock()
 	queue.Push(account, reader)
 	if !g.passing {
@@ -72,7 +73,10 @@ func (g *Gate) await(queue *share.Queue[parkedReader], account string, work int)
 		go g.makePasses()
 	}
 	g.mu.Unlock()
-	<-reader.ready
+	select {
+	case <-reader.ready:
+	case <-gone:
+	}
 }
 
 // makePasses resumes the parked readers, a few in each pass, until none is left.
@@ -90,6 +94,11 @@ func (g *Gate) resumeSome() (more bool) {
 	total := passWork * runtime.GOMAXPROCS(0)
 	left := total
 	resume := func(r *parkedReader) (work int, done bool) {
+		select {
+		case <-r.gone: // closed connections must not accumulate in the queue
+			return 0, true
+		default:
+		}
 		close(r.ready)
 		left -= r.work
 		return r.work, true

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/tls"
+	"io"
 	"net"
 	"net/http"
 
@@ -15,6 +16,10 @@ const (
 	headerFieldBytes = 64
 	// encodingWeight is the memory of a response while it is encoded, as a multiple of its length as a protocol buffer.
 	encodingWeight = 4
+	// If a handler leaves lingerBodyBytes of a body unread, net/http keeps the request for half a second before it
+	// closes the connection, even if the connection is evicted meanwhile. The delay lets the client read the response
+	// before a reset. Requests whose headers take more than lingerHeaderBytes get no such delay.
+	lingerBodyBytes, lingerHeaderBytes = 256 << 10, 8 << 10
 )
 
 // ConfigureHTTP makes an HTTP/1 server, whose listener must come from a Limiter, account for its requests. It wraps the
@@ -25,6 +30,9 @@ func ConfigureHTTP(s *http.Server) {
 	s.ConnContext = func(ctx context.Context, accepted net.Conn) context.Context {
 		c := unwrap(accepted)
 		limitUnsent(c.Conn)
+		// net/http does not notice that a connection is closed while a request's body is unread.
+		ctx, cancel := context.WithCancel(ctx)
+		c.limiter.update(c, func() { c.cancel = cancel })
 		return context.WithValue(ctx, requestKey{}, httpRequest{c})
 	}
 	s.ConnState = func(c net.Conn, state http.ConnState) {
@@ -36,13 +44,44 @@ func ConfigureHTTP(s *http.Server) {
 	s.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		c := r.Context().Value(requestKey{}).(httpRequest)
 		c.stage.Store(established)
-		c.reset(headerBytes(r.Header)+bodyWeight*int64(len(r.RequestURI)+len(r.Host)), bodyWeight)
+		size := headerBytes(r.Header) + headerBytes(r.Trailer) +
+			bodyWeight*int64(len(r.Method)+len(r.RequestURI)+len(r.Host))
+		c.reset(size, bodyWeight)
 		c.awaitTurn(requestWork)
-		next.ServeHTTP(responseWriter{w, c}, r)
+		c.abortIfClosed()
+		if size > lingerHeaderBytes && (r.ContentLength < 0 || r.ContentLength >= lingerBodyBytes) {
+			serveWithoutLinger(next, responseWriter{w, c}, r)
+		} else {
+			next.ServeHTTP(responseWriter{w, c}, r)
+		}
 		if r.Close {
 			c.awaitTurn(0) // no read will pay for the response
 		}
+		c.abortIfClosed()
 	})
+}
+
+// serveWithoutLinger closes the connection right after the response if the handler has not read the whole body.
+func serveWithoutLinger(h http.Handler, w http.ResponseWriter, r *http.Request) {
+	body, copied := &trackedBody{ReadCloser: r.Body}, *r // net/http inspects the type of the original's body
+	copied.Body = body
+	h.ServeHTTP(w, &copied)
+	if !body.ended {
+		_ = http.NewResponseController(w).Flush() // fails only if the client has gone
+		panic(http.ErrAbortHandler)
+	}
+}
+
+// trackedBody records whether a body has been read to its end.
+type trackedBody struct {
+	io.ReadCloser
+	ended bool
+}
+
+func (b *trackedBody) Read(p []byte) (int, error) {
+	n, err := b.ReadCloser.Read(p)
+	b.ended = err == io.EOF
+	return n, err
 }
 
 func unwrap(c net.Conn) *conn {
@@ -54,6 +93,9 @@ func unwrap(c net.Conn) *conn {
 
 func headerBytes(headers map[string][]string) (n int64) {
 	for name, values := range headers {
+		if len(values) == 0 { // a trailer that is only announced
+			n += int64(headerFieldBytes + len(name))
+		}
 		for _, v := range values {
 			n += int64(headerFieldBytes + len(name) + len(v))
 		}
@@ -65,6 +107,13 @@ func headerBytes(headers map[string][]string) (n int64) {
 type httpRequest struct{ *conn }
 
 func (r httpRequest) connection() *conn { return r.conn }
+
+// abortIfClosed makes net/http drop the request, and any pipelined requests, if the connection is closed.
+func (r httpRequest) abortIfClosed() {
+	if r.released.Load() {
+		panic(http.ErrAbortHandler)
+	}
+}
 
 func (httpRequest) admitted() {} // the request runs in the connection's goroutine
 

@@ -253,7 +253,7 @@ func (l *Limiter) Admit(accepted net.Conn) net.Conn {
 	address := addressOf(accepted)
 	c := &conn{
 		Conn: accepted, limiter: l, accepted: now(), address: address, class: &l.unidentified, account: address,
-		weight: headerWeight,
+		weight: headerWeight, gone: make(chan struct{}),
 	}
 	l.update(c, l.resizeUnidentified)
 	if c.released.Load() {
@@ -298,7 +298,7 @@ func (l *listener) Accept() (net.Conn, error) {
 			return nil, err
 		}
 		if gate := l.limiter.cfg.Gate; l.accepted.Add(1)%acceptsPerTurn == 0 {
-			gate.await(&gate.newcomers, l.limiter.cfg.Name, acceptsPerTurn*unitWork)
+			gate.await(&gate.newcomers, l.limiter.cfg.Name, acceptsPerTurn*unitWork, nil)
 		}
 		if c = l.limiter.Admit(c); c != nil {
 			return c, nil

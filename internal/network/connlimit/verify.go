@@ -15,8 +15,7 @@ const (
 	restFactor = 3
 	// maxRest keeps a pause of the process from being mistaken for the duration of a verification.
 	maxRest = 100 * time.Millisecond
-	// maxWait bounds the memory of the waiting requests. The limits on connections do not bound that memory, because
-	// net/http does not cancel a request whose body is unread when its connection closes.
+	// maxWait lets a client try another gateway, or a new connection, while its lease lasts.
 	maxWait = time.Second
 )
 
