@@ -15,7 +15,12 @@ func (m *Machine) acquire(c *Command, res *Result) {
 		return
 	}
 	if h := m.findAcquire(slot, c.Acquire, c.Name, hash); h != none {
-		if !m.isDuplicate(m.acqs.At(h), c, hash) {
+		duplicate := m.isDuplicate(m.acqs.At(h), c, hash)
+		if c.Nonce != 0 && !duplicate || m.regs.At(slot).hasOtherNonce(c.Nonce) {
+			res.Status = StatusCopied
+			return
+		}
+		if !duplicate {
 			res.Status = StatusRequestMismatch
 			return
 		}
@@ -30,6 +35,7 @@ func (m *Machine) acquire(c *Command, res *Result) {
 		res.Status = StatusStaleSeq
 		return
 	}
+	m.adoptNonce(slot, c.Nonce)
 	if code := m.checkHoldLimits(slot, c); code != limitNone {
 		m.reportLimit(code, res)
 		return

@@ -24,7 +24,7 @@ func (m *Machine) RepeatedWait(c *Command) (res Result, ok bool) {
 		return res, false
 	}
 	slot, live := m.regByNumber[c.Registration]
-	if !live || m.regs.At(slot).numWaits == 0 {
+	if !live || m.regs.At(slot).numWaits == 0 || m.fromCopy(c) {
 		return res, false
 	}
 	hash := HashName(c.Name)

@@ -12,12 +12,16 @@ import (
 //	time     varint, ns of leader time
 //	wall     varint, ms
 //	count    uvarint
-//	commands each a kind byte, then the fields that coder.command lists for the kind
+//	commands each a kind byte, then a nonce if that byte has the bit withNonce, then the fields that coder.command
+//	         lists for the kind
 //
 // Integers are varints, zigzag-encoded if signed. Strings are length-prefixed. An AcquireID is a tag byte (0
 // none, 1 seq, 2 request ID) and its value. An unknown version, kind or option is an error, because a replica
 // that ignored it could diverge.
 const batchVersion = 7
+
+// withNonce marks the kind byte of a command that has a nonce. Builds without nonces stop at it as at an unknown kind.
+const withNonce = 0x80
 
 // maxTime bounds leader time to about 146 years, so that adding a timeout cannot overflow.
 const maxTime = 1 << 62
@@ -33,7 +37,7 @@ func (b *Batch) AppendTo(dst []byte) []byte {
 	dst = binary.AppendUvarint(dst, uint64(len(b.Commands)))
 	c := coder{out: dst}
 	for i := range b.Commands {
-		c.out = append(c.out, byte(b.Commands[i].Kind))
+		c.kindAndNonce(&b.Commands[i])
 		c.command(&b.Commands[i])
 	}
 	return c.out
@@ -59,7 +63,8 @@ func decodeBatch(data []byte, b *Batch) error {
 	}
 	c.varint(&b.WallMS)
 	for n := c.count(0); n > 0 && c.err == nil; n-- {
-		b.Commands = append(b.Commands, Command{Kind: Kind(c.byte())})
+		b.Commands = append(b.Commands, Command{})
+		c.kindAndNonce(&b.Commands[len(b.Commands)-1])
 		c.command(&b.Commands[len(b.Commands)-1])
 	}
 	if c.err == nil && len(c.in) != 0 {
@@ -84,6 +89,23 @@ func (c *coder) fail(msg string) {
 	if c.err == nil {
 		c.err = fmt.Errorf("%w: %s", ErrBadBatch, msg)
 		c.in = ""
+	}
+}
+
+func (c *coder) kindAndNonce(x *Command) {
+	kind := byte(x.Kind)
+	if x.Nonce != 0 {
+		kind |= withNonce
+	}
+	c.uint8(&kind)
+	if kind&withNonce != 0 {
+		c.uvarint(&x.Nonce)
+	}
+	if c.reading {
+		x.Kind = Kind(kind &^ withNonce)
+		if kind&withNonce != 0 && x.Nonce == 0 {
+			c.fail(fmt.Sprintf("unknown command kind %d: run the build that wrote it, or a newer one", kind))
+		}
 	}
 }
 

@@ -18,7 +18,7 @@ func sampleBatch() Batch {
 		{Kind: KindConfirm, Registration: 1, Acquire: id, Name: "n", Token: 9},
 		{
 			Kind: KindAcquire, Session: SessionID{8}, Client: "u", TTL: 1e10, FirstIncompleteSeq: 3, Acquire: id,
-			Name: "n", Mode: Exclusive, Poll: true,
+			Name: "n", Mode: Exclusive, Poll: true, Nonce: MaxNonce,
 		},
 		{Kind: KindCancel, Session: SessionID{8}, Client: "u", TTL: 1e10, Acquire: rid, Name: "n"},
 		{Kind: KindRelease, Session: SessionID{8}, Client: "u", TTL: 1e10, Acquire: id, Name: "n", Token: 2},

@@ -9,6 +9,8 @@ type Command struct {
 	FirstIncompleteSeq uint64
 	Acquire            AcquireID
 	Name               string
+	// Nonce tells copies of a client apart in KindAcquire, KindCancel and KindClose; see nonce.go.
+	Nonce uint64
 
 	// Parameters of KindAcquire. KindSetLimit also uses Limit.
 	Mode    Mode

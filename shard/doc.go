@@ -22,6 +22,7 @@
 //	reservation.go                    minimum holds that other sessions can claim
 //	set_limit.go                      changing the limit of a counted lock
 //	dedup.go                          cached results
+//	nonce.go                          copies of a client
 //	registration*.go                  the lifecycle of a session in the shard
 //	checkpoint.go                     lease deadlines that outlast a leader
 //	limits.go, retention.go           resource limits and retention periods
@@ -100,6 +101,8 @@
 //  18. While a reservation runs, its lock is granted only to claims that have its token, key and owner. No other claim
 //     is ever granted. Neither the start nor the end of a claim changes the reservation's end or the lock's queue,
 //     except that a forced release ends the reservation.
+//  19. If a registration has a nonce, none of its holds and waits has another nonce. If a migration merges different
+//     nonces, no acquire with a nonce succeeds until all those holds and waits have ended.
 //
 // # Migrations
 //

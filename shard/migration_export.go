@@ -113,8 +113,7 @@ func (x *Export) step() {
 		r := *s.regs.At(x.regs[x.next])
 		r.losses = nil // local to the source shard
 		if r.state == regLive {
-			c.kind(recRegistration)
-			c.registration(&r)
+			c.writeRegistration(&r)
 		} else {
 			c.kind(recRetained)
 			c.retainedRegistration(&r)

@@ -92,6 +92,8 @@ func chunkHasUnknownOption(data string) bool {
 			c.frozenRecord(new(frozenSpan))
 		case recRegistration:
 			c.registration(new(regRec))
+		case recNonce:
+			c.uvarint(new(uint64))
 		case recRetained:
 			c.retainedRegistration(new(regRec))
 		case recLock:
@@ -202,7 +204,7 @@ func (in *merger) registrations() {
 	t := in.from
 	for s := t.firstReg; s != none; s = t.regs.At(s).next {
 		r := t.regs.At(s)
-		inUse := r.numHolds+r.numWaits > 0
+		inUse := r.inUse()
 		slot, ok := in.regBySession[r.session]
 		e, _ := in.Ended(r.session)
 		if inUse && (!ok || in.regs.At(slot).dormant) && (e.Reason == ReasonClosed || e.Reason == ReasonRevoked) {
@@ -224,7 +226,7 @@ func (in *merger) registrations() {
 			}
 		}
 		d := in.regs.Mut(&in.cow, slot)
-		d.highestSeq = max(d.highestSeq, r.highestSeq)
+		d.highestSeq, d.nonce = max(d.highestSeq, r.highestSeq), mergedNonce(d, r)
 		in.raiseFirstIncompleteSeq(slot, r.firstIncompleteSeq)
 	}
 	for s := uint32(1); s < t.regs.End(); s++ {

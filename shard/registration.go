@@ -6,9 +6,15 @@ import (
 )
 
 // useRegistration returns the slot of a command's registration, after updating its last use and seqs. If the command
-// names its session, it first registers that and sets c.Registration. If there is no live registration, it fills res
-// and returns false.
+// names its session, it first registers that and sets c.Registration. If there is no live registration, or it serves a
+// copy of the client, it fills res and returns false.
 func (m *Machine) useRegistration(c *Command, res *Result) (slot uint32, ok bool) {
+	if m.fromCopy(c) {
+		if c.Kind == KindClose || m.serves(c.Name, HashName(c.Name), res) {
+			res.Status = StatusCopied
+		}
+		return none, false
+	}
 	if c.NamesSession() {
 		if c.Kind != KindClose && !m.serves(c.Name, HashName(c.Name), res) {
 			return none, false

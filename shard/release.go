@@ -144,10 +144,11 @@ func (m *Machine) endHold(h uint32, hash uint64, reason Reason) {
 // fromHolder reports whether the current command is the holder's own release or cancel of an acquire: it has the
 // acquire's registration and ID. Only then does the client know that the hold ends.
 // A cancel under a request ID does not count, because it may be a gateway's, of a hold that a search has listed.
+// Neither does a cancel in a mixed registration, because it may be a copy's.
 func (m *Machine) fromHolder(a *acqRec) bool {
 	c, r := m.cmd, m.regs.At(a.reg)
 	return (c.Kind == KindRelease || c.Kind == KindCancel && c.Acquire.Seq != 0) && c.Registration == r.number &&
-		c.Acquire == m.acquireID(a)
+		c.Acquire == m.acquireID(a) && !r.hasOtherNonce(c.Nonce)
 }
 
 // retireHold is endHold without granting the lock to waiters.
@@ -198,7 +199,11 @@ func (m *Machine) cancel(c *Command, res *Result) {
 	switch a.state() {
 	case acqGranted:
 		res.NumEnded = 1
-		m.endHold(h, hash, ReasonCancelled)
+		if m.regs.At(slot).hasOtherNonce(c.Nonce) {
+			m.cancelMixed(h, hash)
+		} else {
+			m.endHold(h, hash, ReasonCancelled)
+		}
 	case acqWaiting:
 		m.endWait(h, hash, ReasonCancelled)
 	case acqCached:

@@ -29,6 +29,8 @@ const (
 	recRetained recordKind = 14
 	// recCheckpoint follows its registration. Spans omit it, because each shard has its own leader time.
 	recCheckpoint recordKind = 15
+	// recNonce follows a live registration whose nonce is not 0.
+	recNonce recordKind = 16
 )
 
 // Snapshot records omit slab handles and state that awaits GC, since both differ between replicas. All
@@ -88,6 +90,16 @@ func (c *coder) registration(r *regRec) {
 		c.uint8((*uint8)(&l.reason))
 		c.text(&l.actor)
 		c.text(&l.comment)
+	}
+}
+
+// writeRegistration encodes the records of a live registration that snapshots and spans share.
+func (c *coder) writeRegistration(r *regRec) {
+	c.kind(recRegistration)
+	c.registration(r)
+	if r.nonce != 0 {
+		c.kind(recNonce)
+		c.uvarint(&r.nonce)
 	}
 }
 
@@ -276,9 +288,8 @@ func (s *state) writeRecords(c *coder, flush, flushInLock func(), failed *error)
 	flush()
 	s.writeMigrations(c, &n, flush)
 	for slot := s.firstReg; slot != none && *failed == nil; slot = s.regs.At(slot).next {
-		c.kind(recRegistration)
 		r := s.regs.At(slot)
-		c.registration(r)
+		c.writeRegistration(r)
 		if r.checkpoint != 0 {
 			c.kind(recCheckpoint)
 			c.checkpoint(&Checkpoint{r.number, r.epoch, r.checkpoint})

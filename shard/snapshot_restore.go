@@ -98,12 +98,12 @@ func (l *loader) enterStage(k recordKind) error {
 
 // rank returns the position of a record kind in snapshot order.
 func rank(k recordKind) int {
-	if k > recCheckpoint {
+	if k > recNonce {
 		return 0 // the caller rejects the record
 	}
 	return [...]int{
 		recHeader: 1, recMigration: 2, recFrozen: 3, recMoved: 4, recStaged: 5, recChunk: 5,
-		recRegistration: 6, recCheckpoint: 6, recRetained: 7,
+		recRegistration: 6, recNonce: 6, recCheckpoint: 6, recRetained: 7,
 		recLock: 8, recHold: 8, recWait: 8, recResult: 9, recTombstone: 10, recEnd: 11,
 	}[k]
 }
@@ -114,6 +114,8 @@ func (l *loader) record(k recordKind, c *coder) error {
 		return loadRecord(c, c.header, l.header)
 	case recRegistration:
 		return loadRecord(c, c.registration, l.registration)
+	case recNonce:
+		return loadRecord(c, c.uvarint, l.nonce)
 	case recCheckpoint:
 		return loadRecord(c, c.checkpoint, l.checkpoint)
 	case recLock:
@@ -211,6 +213,15 @@ func (l *loader) registration(x *regRec) error {
 	*m.regs.Mut(&m.cow, slot) = *x
 	m.linkRegistration(slot)
 	l.n.registrations++
+	return nil
+}
+
+func (l *loader) nonce(x *uint64) error {
+	m := l.m
+	if m.lastReg == none || m.regs.At(m.lastReg).nonce != 0 || *x == 0 || *x > mixedNonce {
+		return errors.New("invalid nonce")
+	}
+	m.regs.Mut(&m.cow, m.lastReg).nonce = *x
 	return nil
 }
 

@@ -134,6 +134,7 @@ type regRec struct {
 	epoch              uint64
 	firstIncompleteSeq uint64
 	highestSeq         uint64 // of any command, also in the sources of migrations
+	nonce              uint64 // of its holds and waits, or of its latest acquire; see nonce.go
 	checksum           uint64 // see RegistrationView.Checksum; derived, not in snapshots
 	valueBytes         int    // of the linked holds and waits; derived, not in snapshots
 	lastUsed           int64

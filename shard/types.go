@@ -139,6 +139,8 @@ const (
 	StatusOverlap Status = 18
 	// StatusReservationEnded: the reservation to claim or extend is not running.
 	StatusReservationEnded Status = 19
+	// StatusCopied: a copy of the client has used the acquire's seq, or has holds or waits in the registration.
+	StatusCopied Status = 20
 )
 
 // AcquireState is the state of an acquire.

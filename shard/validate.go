@@ -41,6 +41,9 @@ func (c *Command) Validate() error {
 func (c *Command) NamesSession() bool { return c.Registration == 0 && c.Session != SessionID{} }
 
 func (c *Command) validateSender() error {
+	if c.Nonce > MaxNonce {
+		return require(false, "nonce", "must be below 2^53")
+	}
 	if c.Registration != 0 {
 		return nil
 	}

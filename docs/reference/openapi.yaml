@@ -260,6 +260,12 @@ components:
       minimum: 0
       maximum: 9007199254740991
       description: A seq below which all acquires were answered or abandoned.
+    Nonce:
+      type: integer
+      format: int64
+      minimum: 0
+      maximum: 9007199254740991
+      description: With seq, a random number that tells copies of a process apart.
     Tag: {type: string, description: An opaque value for KeepAlive.}
     Mode: {type: string, enum: [exclusive, shared, counted], description: An acquire is exclusive by default.}
     # This is no enum, because a generated Go client would declare the constants of Mode twice.
@@ -361,6 +367,7 @@ components:
         session_id: {$ref: "#/components/schemas/SessionToken"}
         tags: {type: array, items: {$ref: "#/components/schemas/Tag"}, maxItems: 16384}
         names: {type: array, items: {$ref: "#/components/schemas/Name"}, maxItems: 16384}
+        nonce: {$ref: "#/components/schemas/Nonce"}
     AcquireRequest:
       type: object
       required: [name]
@@ -376,6 +383,7 @@ components:
         request_id: {$ref: "#/components/schemas/RequestID"}
         seq: {$ref: "#/components/schemas/Seq"}
         first_incomplete_seq: {$ref: "#/components/schemas/Watermark"}
+        nonce: {$ref: "#/components/schemas/Nonce"}
         first_attempt: {type: boolean, description: "Not a retry, so overload can reject it sooner."}
         lock_delay_ms: {type: integer, minimum: 0, maximum: 60000, description: The delay of grants after an expiry.}
         min_hold_ms: {type: integer, minimum: 0, maximum: 604800000, description: The least time between grants.}
@@ -456,6 +464,7 @@ components:
         request_id: {$ref: "#/components/schemas/RequestID"}
         seq: {$ref: "#/components/schemas/Seq"}
         first_incomplete_seq: {$ref: "#/components/schemas/Watermark"}
+        nonce: {$ref: "#/components/schemas/Nonce"}
     CheckTokenRequest:
       type: object
       required: [name, token]

@@ -36,6 +36,7 @@ type acquireCall struct {
 type acquireKey struct {
 	session shard.SessionID
 	id      acquireID
+	nonce   uint64 // copies of a client use the same IDs
 }
 
 // identifyAcquire gives a request ID to an acquire whose caller has chosen nothing by which to repeat it (G8).
@@ -54,7 +55,7 @@ func (cl *call) mayRepeatAcquire() bool {
 func (t *sessionTable) acquire(cl *call, r *lockv1.AcquireRequest) *lockv1.Failure {
 	params, badParams := checkAcquire(r)
 	id, badID := checkAcquireID(r.Seq, r.FirstIncompleteSeq, r.RequestId)
-	if f := cmp.Or(cl.badSession, badParams, badID); f != nil {
+	if f := cmp.Or(cl.badSession, badParams, badID, checkNonce(r.Nonce, r.Seq)); f != nil {
 		return f
 	}
 	if r.TtlMs != nil {
@@ -69,7 +70,7 @@ func (t *sessionTable) acquire(cl *call, r *lockv1.AcquireRequest) *lockv1.Failu
 			return f
 		}
 	}
-	key := acquireKey{cl.session.Session, id}
+	key := acquireKey{cl.session.Session, id, r.Nonce}
 	// A retry replaces the earlier call, because the shard reports a grant only to the latest request.
 	earlier := t.acquires[key]
 	if earlier != nil {
@@ -90,7 +91,7 @@ func (t *sessionTable) acquire(cl *call, r *lockv1.AcquireRequest) *lockv1.Failu
 		pollEnd: min(cl.arrived+fromMillis(params.waitMS), cl.softDeadline)}
 	o.params, o.firstIncompleteSeq, o.call, o.acquire = params, r.FirstIncompleteSeq, cl, a
 	o.token, o.Msg.OverQuota, o.Ambiguous = r.GetToken(), cl.OverQuota, earlier != nil
-	o.FailFast = cl.FailFast
+	o.nonce, o.FailFast = r.Nonce, cl.FailFast
 	cl.timer.Fire, cl.onShutdown, cl.cleanup = a.onDeadline, a.onShutdown, a.stop
 	if cl.generatedID {
 		cl.onAbandon = func(bool) { a.abandon() }
@@ -137,7 +138,7 @@ func (a *acquireCall) stop() {
 	if a.cancel != nil {
 		a.cancel.drop()
 	}
-	delete(a.sessions.acquires, acquireKey{a.op.session.Session, a.op.id})
+	delete(a.sessions.acquires, acquireKey{a.op.session.Session, a.op.id, a.op.nonce})
 }
 
 func (a *acquireCall) onResult(result *nodev1.AcquireResult) {

@@ -27,7 +27,7 @@ const revokeRetryDelay = time.Second
 
 func closeSession(cl *call, r *lockv1.CloseSessionRequest) *lockv1.Failure {
 	badTags, badNames := checkCount("tags", len(r.Tags), maxTags), checkCount("names", len(r.Names), maxTags)
-	if f := cmp.Or(cl.badSession, badTags, badNames); f != nil {
+	if f := cmp.Or(cl.badSession, badTags, badNames, checkWatermark("nonce", r.Nonce)); f != nil {
 		return f
 	}
 	shards, f := cl.shardsToClose(r)
@@ -37,7 +37,7 @@ func closeSession(cl *call, r *lockv1.CloseSessionRequest) *lockv1.Failure {
 	if !cl.routes.HasMap() {
 		return route.NoMap()
 	}
-	x := &closer{env: cl.env, cl: cl, id: *cl.session}
+	x := &closer{env: cl.env, cl: cl, id: *cl.session, nonce: r.Nonce}
 	x.start()
 	if len(shards) == 0 {
 		x.startSearch()
@@ -108,6 +108,7 @@ type closer struct {
 	*env
 	cl     *call
 	charge charge
+	nonce  uint64
 	id     Identity
 	revoke *lockv1.RevokeSessionRequest // nil for CloseSession
 
@@ -132,6 +133,7 @@ type closeStep struct {
 	source  shard.ID
 	names   []*lockv1.HoldRef // locks of the session that may have migrated from this shard
 	fence   bool              // the search found no registration in this shard
+	copied  bool              // the registration serves a copy of the client, and stays open
 	rpc     *route.RPC
 	failure *lockv1.Failure
 }
@@ -208,7 +210,7 @@ func (x *closer) send(s *closeStep, q *nodev1.Request, next route.OwnerFunc) {
 	s.rpc = x.routes.Call(s.shard, q, func(resp *nodev1.Response) {
 		// LIMIT_REACHED means that there is nothing to close: a full shard rejects only new registrations.
 		f := resp.Failure
-		if f == nil || reason.Of(f) == reason.SessionEnded || reason.Of(f) == reason.LimitReached && !s.fence {
+		if f == nil || rejectsSession(f) || reason.Of(f) == reason.LimitReached && !s.fence {
 			next(resp)
 		} else {
 			s.failure = f
@@ -239,7 +241,9 @@ func (x *closer) retryFailed() {
 func (x *closer) close(s *closeStep) {
 	op := &nodev1.CloseRegistration{
 		Reason: lockv1.LostReason_LOST_REASON_CLOSED,
-		Header: &nodev1.SessionHeader{SessionId: x.id.Session[:], Client: x.id.Client, TtlMs: millis(x.id.TTL)},
+		Header: &nodev1.SessionHeader{
+			SessionId: x.id.Session[:], Client: x.id.Client, TtlMs: millis(x.id.TTL), Nonce: x.nonce,
+		},
 	}
 	if x.revoke != nil {
 		op.Reason, op.Actor, op.Comment = lockv1.LostReason_LOST_REASON_REVOKED, x.cl.reader.caller, x.revoke.Reason
@@ -252,6 +256,7 @@ func (x *closer) close(s *closeStep) {
 			t.WaitsEnded += r.WaitsEnded
 			t.Released, t.Client = append(t.Released, r.Lost...), cmp.Or(t.Client, r.Client)
 		}
+		s.copied = reason.Of(resp.Failure) == reason.SessionCopied
 		x.holdCheck(s)
 	})
 }
@@ -260,7 +265,7 @@ func (x *closer) holdCheck(s *closeStep) {
 	q := holdCheckRequest(&nodev1.HoldCheck{SessionId: x.id.Session[:], Holds: s.names})
 	x.send(s, q, func(resp *nodev1.Response) {
 		p := resp.GetHoldCheck()
-		if p.GetRegistration() != 0 { // a migration has created a new registration
+		if p.GetRegistration() != 0 && !s.copied { // a migration has created a new registration
 			x.close(s)
 		}
 		moved := map[shard.ID][]*lockv1.HoldRef{}

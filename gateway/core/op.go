@@ -9,6 +9,7 @@ import (
 	"github.com/mortise-lock/mortise/internal/tenancy/share"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -31,6 +32,7 @@ type op struct {
 	session            *Identity
 	id                 acquireID // zero if a release does not supply it
 	firstIncompleteSeq uint64
+	nonce              uint64
 	call               *call        // nil for a background cancel
 	acquire            *acquireCall // set if call is an Acquire, even if this operation cancels it
 
@@ -84,9 +86,10 @@ func (t *sessionTable) release(cl *call, r *lockv1.ReleaseRequest) *lockv1.Failu
 
 func (t *sessionTable) cancel(cl *call, r *lockv1.CancelRequest) *lockv1.Failure {
 	o, f := t.parseOp(opCancel, cl, r)
-	if f != nil {
+	if f = cmp.Or(f, checkNonce(r.Nonce, r.Seq)); f != nil {
 		return f
 	}
+	o.nonce = r.Nonce
 	cl.onAbandon = func(aborted bool) {
 		// Finishing the cancel is best effort: the caller got no acknowledgement and is expected to retry. A client
 		// repeats the calls of a stream that has ended, so each stream that it replaces in an outage would leave a
@@ -157,7 +160,7 @@ func (o *op) build() {
 	}
 	header, id := o.encode(kind)
 	header.SessionId, header.Client, header.TtlMs = o.session.Session[:], o.session.Client, millis(o.session.TTL)
-	header.FirstIncompleteSeq, id.Seq = o.firstIncompleteSeq, o.id.seq
+	header.FirstIncompleteSeq, header.Nonce, id.Seq = o.firstIncompleteSeq, o.nonce, o.id.seq
 	if o.id.requestID != [16]byte{} {
 		id.RequestId = o.id.requestID[:]
 	}
@@ -216,7 +219,7 @@ func (o *op) OnResponse(resp *nodev1.Response) {
 		o.call.fail(o.withdrawn)
 	case o.withdrawn != nil:
 		o.acquire.abort(o.withdrawn)
-	case o.kind == opCancel && (f == nil || reason.Of(f) == reason.SessionEnded): // the shard rejects the acquire too
+	case o.kind == opCancel && (f == nil || rejectsSession(f)): // the shard rejects the acquire too
 		o.completeCancel()
 	case f != nil:
 		o.reject(f)
@@ -225,6 +228,11 @@ func (o *op) OnResponse(resp *nodev1.Response) {
 	default:
 		o.call.respond(&lockv1.ReleaseResponse{}, nil)
 	}
+}
+
+// rejectsSession reports whether a failure shows that the shard has no hold or wait of the caller.
+func rejectsSession(f *lockv1.Failure) bool {
+	return reason.Of(f) == reason.SessionEnded || reason.Of(f) == reason.SessionCopied
 }
 
 func (o *op) completeCancel() {
@@ -242,6 +250,10 @@ func (o *op) reject(f *lockv1.Failure) {
 		o.call.respond(&lockv1.ReleaseResponse{}, nil)
 	case o.kind == opAcquire && o.Ambiguous:
 		o.acquire.abort(f) // an earlier attempt may wait in a shard to which the lock has migrated (G8)
+	case o.kind == opAcquire && o.nonce != 0 && reason.Of(f) == reason.StaleRequest && o.call.IsNewAcquire():
+		// A copy that has fallen behind would need a retry for every seq that the other copies have used.
+		o.call.fail(fail(codes.FailedPrecondition, reason.SessionCopied, "", "",
+			"a copy of the client's process has used this seq; open a new session"))
 	case o.kind == opAcquire && !o.acquire.mayWait() && reason.Of(f) == reason.LimitReached:
 		// A limit without a shard would make the client delay its other calls, which may have a grant to collect (H11).
 		f = proto.CloneOf(f)

@@ -187,6 +187,14 @@ type acquireID struct {
 	requestID [16]byte
 }
 
+// checkNonce validates the nonce of an acquire or a cancel.
+func checkNonce(nonce, seq uint64) *lockv1.Failure {
+	if nonce != 0 && seq == 0 {
+		return invalid("seq", "must be set when nonce is")
+	}
+	return checkWatermark("nonce", nonce)
+}
+
 // checkAcquireID validates the fields that identify an acquire. It returns the zero value if none is set.
 func checkAcquireID(seq, firstIncompleteSeq uint64, requestID string) (id acquireID, f *lockv1.Failure) {
 	switch {

@@ -97,6 +97,7 @@ var integerBounds = map[string]bounds{
 	"min_hold_ms":   millis(0, lockv1.MaxMinHold),
 
 	"first_incomplete_seq": {0, lockv1.MaxSeq, ""},
+	"nonce":                {0, lockv1.MaxSeq, ""},
 	"reservation_key":      {1, lockv1.MaxReservationKey, ""},
 	"checksum_below":       {0, lockv1.MaxSeq, ""},
 

@@ -180,6 +180,9 @@ func (r *shardEnv) failure(o *op, res *shard.Result) *lockv1.Failure {
 			"parameters (name, mode, permits, limit, poll, wait_ms without poll, or an option of the hold such as "+
 			"lock_delay_ms)", field)
 		f.Detail.Field, f.Detail.Rule = field, "must not be used for two acquires"
+	case shard.StatusCopied:
+		f = fail(codes.FailedPrecondition, reason.SessionCopied,
+			"a copy of the client's process uses this session too; open a new session")
 	case shard.StatusNotOwner:
 		f = fail(codes.FailedPrecondition, reason.NotOwner, "shard %d does not own the name", r.shard)
 	case shard.StatusFrozen:

@@ -189,6 +189,9 @@ func (r *shardEnv) copySender(h *nodev1.SessionHeader, c *shard.Command) *lockv1
 	}
 	session := shard.SessionID(h.SessionId)
 	c.FirstIncompleteSeq = h.FirstIncompleteSeq
+	if r.clusterVersion >= shard.NonceVersion {
+		c.Nonce = h.Nonce
+	}
 	if v, ok := r.m.Lookup(session); ok && c.Kind != shard.KindClose {
 		c.Registration = v.Registration
 	} else {

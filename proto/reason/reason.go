@@ -27,6 +27,8 @@ const (
 const (
 	// SessionEnded means that the session or its registration expired, was closed or was revoked.
 	SessionEnded = "SESSION_ENDED"
+	// SessionCopied means that a copy of the client's process uses the session too.
+	SessionCopied = "SESSION_COPIED"
 	// SessionRevoked means that an admin revoked the session. Only the SDK produces it.
 	SessionRevoked = "SESSION_REVOKED"
 	// TokenNotCurrent means that the fencing token does not belong to a current hold of the lock.

@@ -63,6 +63,7 @@ func (m *AcquireRequest) CodeFields(c *wire.Coder) {
 	wire.Bool(c, 16, &m.FirstAttempt)
 	wire.Bool(c, 17, &m.Provisional)
 	wire.Optional(c, 18, &m.Token)
+	wire.Varint(c, 19, &m.Nonce)
 }
 
 // CodeFields is for internal use.

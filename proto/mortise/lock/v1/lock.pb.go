@@ -2203,7 +2203,9 @@ type CloseSessionRequest struct {
 	// At most 16,384: the tags of the session's holds and waits.
 	Tags []string `protobuf:"bytes,2,rep,name=tags,proto3" json:"tags,omitempty"`
 	// At most 16,384: the lock names of its other acquires that may hold or wait. Invalid names are ignored.
-	Names         []string `protobuf:"bytes,3,rep,name=names,proto3" json:"names,omitempty"`
+	Names []string `protobuf:"bytes,3,rep,name=names,proto3" json:"names,omitempty"`
+	// As in AcquireRequest. The session stays open in a shard whose holds and waits have another nonce.
+	Nonce         uint64 `protobuf:"varint,4,opt,name=nonce,proto3" json:"nonce,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2257,6 +2259,13 @@ func (x *CloseSessionRequest) GetNames() []string {
 		return x.Names
 	}
 	return nil
+}
+
+func (x *CloseSessionRequest) GetNonce() uint64 {
+	if x != nil {
+		return x.Nonce
+	}
+	return 0
 }
 
 type CloseSessionResponse struct {
@@ -2345,7 +2354,12 @@ type AcquireRequest struct {
 	//
 	// With TIER_FAST, instead of request_id: the token that the hold will have, a random number from 1 to 2^50. The
 	// client can then release the lock even if the response is lost.
-	Token         *uint64 `protobuf:"varint,18,opt,name=token,proto3,oneof" json:"token,omitempty"`
+	Token *uint64 `protobuf:"varint,18,opt,name=token,proto3,oneof" json:"token,omitempty"`
+	// With seq: a random number from 1 to 2^53-1 that tells copies of a process apart. The client draws it from the
+	// operating system whenever it starts an acquire while the session has no other. The request fails with
+	// SESSION_COPIED if the shard has holds or waits of the session with another nonce, or if another acquire has used
+	// the seq. The client then continues in a new session. The field is ignored before cluster version 2.
+	Nonce         uint64 `protobuf:"varint,19,opt,name=nonce,proto3" json:"nonce,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2488,6 +2502,13 @@ func (x *AcquireRequest) GetProvisional() bool {
 func (x *AcquireRequest) GetToken() uint64 {
 	if x != nil && x.Token != nil {
 		return *x.Token
+	}
+	return 0
+}
+
+func (x *AcquireRequest) GetNonce() uint64 {
+	if x != nil {
+		return x.Nonce
 	}
 	return 0
 }
@@ -2864,8 +2885,10 @@ type CancelRequest struct {
 	Seq       uint64 `protobuf:"varint,4,opt,name=seq,proto3" json:"seq,omitempty"`
 	// As in AcquireRequest.
 	FirstIncompleteSeq uint64 `protobuf:"varint,5,opt,name=first_incomplete_seq,json=firstIncompleteSeq,proto3" json:"first_incomplete_seq,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// As in AcquireRequest. A cancel does not end an acquire that has another nonce.
+	Nonce         uint64 `protobuf:"varint,6,opt,name=nonce,proto3" json:"nonce,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CancelRequest) Reset() {
@@ -2929,6 +2952,13 @@ func (x *CancelRequest) GetSeq() uint64 {
 func (x *CancelRequest) GetFirstIncompleteSeq() uint64 {
 	if x != nil {
 		return x.FirstIncompleteSeq
+	}
+	return 0
+}
+
+func (x *CancelRequest) GetNonce() uint64 {
+	if x != nil {
+		return x.Nonce
 	}
 	return 0
 }
@@ -4484,13 +4514,14 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\baffected\x18\x03 \x03(\x04R\baffected\".\n" +
 	"\x06Orphan\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
-	"\x03seq\x18\x02 \x01(\x04R\x03seq\"^\n" +
+	"\x03seq\x18\x02 \x01(\x04R\x03seq\"t\n" +
 	"\x13CloseSessionRequest\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\x12\x12\n" +
 	"\x04tags\x18\x02 \x03(\tR\x04tags\x12\x14\n" +
-	"\x05names\x18\x03 \x03(\tR\x05names\"\x16\n" +
-	"\x14CloseSessionResponse\"\xd5\x04\n" +
+	"\x05names\x18\x03 \x03(\tR\x05names\x12\x14\n" +
+	"\x05nonce\x18\x04 \x01(\x04R\x05nonce\"\x16\n" +
+	"\x14CloseSessionResponse\"\xeb\x04\n" +
 	"\x0eAcquireRequest\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\x12\x12\n" +
@@ -4510,7 +4541,8 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x14first_incomplete_seq\x18\x0f \x01(\x04R\x12firstIncompleteSeq\x12#\n" +
 	"\rfirst_attempt\x18\x10 \x01(\bR\ffirstAttempt\x12 \n" +
 	"\vprovisional\x18\x11 \x01(\bR\vprovisional\x12\x19\n" +
-	"\x05token\x18\x12 \x01(\x04H\x04R\x05token\x88\x01\x01B\n" +
+	"\x05token\x18\x12 \x01(\x04H\x04R\x05token\x88\x01\x01\x12\x14\n" +
+	"\x05nonce\x18\x13 \x01(\x04R\x05nonceB\n" +
 	"\n" +
 	"\b_permitsB\b\n" +
 	"\x06_limitB\n" +
@@ -4549,7 +4581,7 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x03seq\x18\x06 \x01(\x04R\x03seq\x120\n" +
 	"\x14first_incomplete_seq\x18\a \x01(\x04R\x12firstIncompleteSeq\x12)\n" +
 	"\x04tier\x18\x05 \x01(\x0e2\x15.mortise.lock.v1.TierR\x04tier\"\x11\n" +
-	"\x0fReleaseResponse\"\xa5\x01\n" +
+	"\x0fReleaseResponse\"\xbb\x01\n" +
 	"\rCancelRequest\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\x12\x12\n" +
@@ -4557,7 +4589,8 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\n" +
 	"request_id\x18\x03 \x01(\tR\trequestId\x12\x10\n" +
 	"\x03seq\x18\x04 \x01(\x04R\x03seq\x120\n" +
-	"\x14first_incomplete_seq\x18\x05 \x01(\x04R\x12firstIncompleteSeq\"\x10\n" +
+	"\x14first_incomplete_seq\x18\x05 \x01(\x04R\x12firstIncompleteSeq\x12\x14\n" +
+	"\x05nonce\x18\x06 \x01(\x04R\x05nonce\"\x10\n" +
 	"\x0eCancelResponse\"o\n" +
 	"\x11SetMinHoldRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +

@@ -78,6 +78,7 @@ func (m *SessionHeader) CodeFields(c *wire.Coder) {
 	wire.String(c, 2, &m.Client)
 	wire.Varint(c, 3, &m.TtlMs)
 	wire.Varint(c, 4, &m.FirstIncompleteSeq)
+	wire.Varint(c, 5, &m.Nonce)
 }
 
 // CodeFields is for internal use.

@@ -1161,8 +1161,10 @@ type SessionHeader struct {
 	TtlMs     uint64 `protobuf:"varint,3,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
 	// Cached results below this seq may be discarded.
 	FirstIncompleteSeq uint64 `protobuf:"varint,4,opt,name=first_incomplete_seq,json=firstIncompleteSeq,proto3" json:"first_incomplete_seq,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// As in mortise.lock.v1.AcquireRequest, for an acquire, a cancel or a close.
+	Nonce         uint64 `protobuf:"varint,5,opt,name=nonce,proto3" json:"nonce,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SessionHeader) Reset() {
@@ -1219,6 +1221,13 @@ func (x *SessionHeader) GetTtlMs() uint64 {
 func (x *SessionHeader) GetFirstIncompleteSeq() uint64 {
 	if x != nil {
 		return x.FirstIncompleteSeq
+	}
+	return 0
+}
+
+func (x *SessionHeader) GetNonce() uint64 {
+	if x != nil {
+		return x.Nonce
 	}
 	return 0
 }
@@ -7397,13 +7406,14 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\n" +
 	"FastResult\x12\x0e\n" +
 	"\x02ok\x18\x01 \x01(\bR\x02ok\x12/\n" +
-	"\x06holder\x18\x02 \x01(\v2\x17.mortise.lock.v1.HolderR\x06holder\"\x8f\x01\n" +
+	"\x06holder\x18\x02 \x01(\v2\x17.mortise.lock.v1.HolderR\x06holder\"\xa5\x01\n" +
 	"\rSessionHeader\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\fR\tsessionId\x12\x16\n" +
 	"\x06client\x18\x02 \x01(\tR\x06client\x12\x15\n" +
 	"\x06ttl_ms\x18\x03 \x01(\x04R\x05ttlMs\x120\n" +
-	"\x14first_incomplete_seq\x18\x04 \x01(\x04R\x12firstIncompleteSeq\"\xdb\x02\n" +
+	"\x14first_incomplete_seq\x18\x04 \x01(\x04R\x12firstIncompleteSeq\x12\x14\n" +
+	"\x05nonce\x18\x05 \x01(\x04R\x05nonce\"\xdb\x02\n" +
 	"\aAcquire\x126\n" +
 	"\x06header\x18\x01 \x01(\v2\x1e.mortise.node.v1.SessionHeaderR\x06header\x12*\n" +
 	"\x02id\x18\x02 \x01(\v2\x1a.mortise.node.v1.AcquireIdR\x02id\x12\x12\n" +
