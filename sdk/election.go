@@ -89,7 +89,7 @@ func (c *Client) Campaign(ctx context.Context, cand Candidate) error {
 func (c *Client) runTerm(ctx context.Context, cand *Candidate, opts []AcquireOption) (again bool, err error) {
 	ctx, resign := context.WithCancelCause(ctx)
 	defer resign(nil)
-	g, err := c.Lock(ctx, cand.Name, opts...)
+	g, err := c.Lock(ctx, cand.Name, withLaterUse(opts)...)
 	if err != nil {
 		// After a revocation, the next acquire starts a new session.
 		return Reason(err) == reason.SessionRevoked || Reason(err) == reason.SessionEnded, err

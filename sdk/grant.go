@@ -68,6 +68,9 @@ type Grant struct {
 	// releasing is set while a Release awaits its acknowledgement. Session.mu guards it.
 	releasing bool
 
+	// unused is set until work begins under a grant that has a minimum hold or a lock-delay; see use.
+	unused bool
+
 	claim   bool   // it is the claim of a reservation
 	permits uint32 // 0 unless the mode is Counted
 }

@@ -118,7 +118,7 @@ func runLocked(
 	if fn == nil {
 		return errNilFunc
 	}
-	g, err := lock(ctx, name, opts...)
+	g, err := lock(ctx, name, withLaterUse(opts)...)
 	if err != nil {
 		return err
 	}
@@ -158,6 +158,9 @@ func (g *Grant) run(ctx context.Context, fn func(context.Context) error) (err er
 		return errSessionClosed
 	}
 	defer g.s.running.remove(running) // after the release, which a close would turn into a loss
+	if err := use(ctx, g); err != nil {
+		return err
+	}
 	defer func() {
 		// Deferred so that a panic in fn releases the lock.
 		lost := g.Err()
@@ -216,13 +219,20 @@ func (s *Session) acquire(
 	if err != nil {
 		return nil, err
 	}
+	defer func(ctx context.Context) { // runs after the hook, which may take long
+		if granted != nil && !set.callerUses {
+			if err = use(ctx, granted); err != nil {
+				granted = nil
+			}
+		}
+	}(ctx)
 	if hook := s.c.cfg.Hook; hook != nil {
 		trace := hook.call(ctx, AcquireInfo{Name: full, Mode: w.mode, Tier: set.tier, Wait: w.wait})
 		finish := trace.attach(&set, s.clock)
 		defer func() { finish(granted, err) }()
 	}
 	req := core.Request{Name: full, Mode: lockv1.Mode(w.mode), Options: set.hold, MaxHold: set.maxHold,
-		Wait: w.wait, Warn: set.onSuspect != nil}
+		Wait: w.wait, Warn: set.onSuspect != nil, AwaitUse: true}
 	if w.mode == Counted {
 		if w.permits.Of < 1 || w.permits.Of > MaxPermits || w.permits.Take < 1 || w.permits.Take > w.permits.Of {
 			set.errs = append(set.errs, fmt.Errorf("%w: permits must have 1 <= Take <= Of <= %d (got %d of %d)",
@@ -264,6 +274,7 @@ func (s *Session) acquire(
 	g := &Grant{
 		s: s, name: full, mode: w.mode, permits: req.Permits, onSuspect: set.onSuspect, suspender: suspender,
 		call: call, claim: set.hold.GetClaim() != 0,
+		unused: set.hold.GetMinHoldMs() > 0 || set.hold.GetLockDelayMs() > 0,
 	}
 	req.Owner = g
 	s.step(func(c *core.Session, now core.Time, out *core.Output) {

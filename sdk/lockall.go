@@ -17,7 +17,7 @@ import (
 //
 // LockAll is not atomic: other clients see the first locks held while it waits for the rest. If an acquire fails, or
 // one of the first locks is lost meanwhile, LockAll releases the others and returns that error. Once ctx has ended,
-// it does not wait for those releases. With [WithMinHold], the released locks stay unavailable for their minimum hold.
+// it does not wait for those releases. The released locks leave no minimum hold and no lock-delay.
 func (c *Client) LockAll(ctx context.Context, names []string, opts ...AcquireOption) (*Grants, error) {
 	return lockAll(ctx, c.Lock, c.ns, names, opts)
 }
@@ -59,6 +59,7 @@ func lockAll(ctx context.Context, lock lockFunc, ns string, names []string, opts
 	wait, stopWaiting := context.WithCancel(ctx)
 	defer stopWaiting()
 	defer context.AfterFunc(gs.ctx.inner, stopWaiting)()
+	opts = withLaterUse(opts)
 	for _, name := range gs.names {
 		g, err := lock(wait, name, opts...)
 		if err != nil {
@@ -69,6 +70,9 @@ func lockAll(ctx context.Context, lock lockFunc, ns string, names []string, opts
 		context.AfterFunc(valid.inner, func() { gs.cancel(context.Cause(valid.inner)) })
 	}
 	if err := gs.Err(); err != nil {
+		return nil, err
+	}
+	if err := use(ctx, gs.grants...); err != nil {
 		return nil, err
 	}
 	complete = true

@@ -13,13 +13,14 @@ import (
 type AcquireOption interface{ applyAcquire(*acquireSettings) }
 
 type acquireSettings struct {
-	tier      Tier
-	lockTTL   time.Duration
-	hold      *lockv1.HoldOptions // nil until an option needs it
-	maxHold   time.Duration
-	onQueued  func(Queued)
-	onSuspect func(Suspect)
-	errs      []error
+	tier       Tier
+	lockTTL    time.Duration
+	hold       *lockv1.HoldOptions // nil until an option needs it
+	maxHold    time.Duration
+	onQueued   func(Queued)
+	onSuspect  func(Suspect)
+	errs       []error
+	callerUses bool // the caller of the acquire calls use, when its work begins
 
 	maxSuspend     *time.Duration // nil selects the client's default
 	continueFenced bool

@@ -70,6 +70,9 @@ type Acquire struct {
 	index    int32 // in lease.members
 	restarts int32
 	phase    phase
+	// unused means that the server may have confirmed the grant, although no work has begun under it. Only a Cancel may
+	// end such an acquire, because a Release or CloseSession would leave its minimum hold (K4).
+	unused bool
 }
 
 // Acquire starts an acquire.
@@ -106,10 +109,11 @@ func (s *Session) newAcquire(req Request) *Acquire {
 }
 
 // cancelOrphan cancels a seq that belongs to no request of the application.
-func (s *Session) cancelOrphan(name string, seq uint64) {
+func (s *Session) cancelOrphan(name string, seq uint64) *Acquire {
 	a := s.newAcquire(Request{Name: name})
 	a.seq = seq
 	a.end(phaseEnding)
+	return a
 }
 
 func (a *Acquire) report(r Result) {
@@ -195,16 +199,16 @@ func (a *Acquire) provisional() bool {
 // attempt without the token confirms nothing.
 func (a *Acquire) confirm(grant *lockv1.AcquireResponse) {
 	a.join(a.s.leases.received(grant.Tag))
-	a.token = grant.Token
+	a.token, a.unused = grant.Token, true
 	a.newCall().unresolved = 1
 	a.call.start()
 }
 
 // startAgain continues under a new seq, at the end of the lock's queue (H8).
 func (a *Acquire) startAgain() {
-	s, old := a.s, a.seq
+	s, old, unused := a.s, a.seq, a.unused
 	a.dropSeq()
-	s.cancelOrphan(a.req.Name, old) // a copy may still be in flight to another shard
+	s.cancelOrphan(a.req.Name, old).unused = unused // a copy may still be in flight to another shard
 	a.restart()
 }
 
@@ -221,7 +225,7 @@ func (a *Acquire) restart() {
 func (a *Acquire) dropSeq() {
 	a.join(&a.s.leases.untagged)
 	a.s.acquires.complete(a.seq)
-	a.seq, a.token, a.ownEnd, a.staleSince = 0, 0, 0, 0
+	a.seq, a.token, a.ownEnd, a.staleSince, a.unused = 0, 0, 0, 0, false
 }
 
 // acquireOp asks for the lock, and polls while the acquire is queued.

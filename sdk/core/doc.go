@@ -38,7 +38,7 @@
 //     lock sooner.
 //   - K4: If an acquire may hold or wait without the application's knowledge, the session repeats a cancel until the
 //     cancel is acknowledged. Cancels get slots in the window before new acquires do, so the number of pending cancels
-//     cannot keep growing.
+//     cannot keep growing. A grant under which no work has begun ends only by a cancel, which voids its minimum hold.
 //   - K5: A seq is never reused, because a shard would take the new acquire for a retry of the old acquire.
 //   - K6: A hold's lease is extended only by a response about that hold, or by a renewal of its tag. Any other response
 //     may come from another shard, and proves nothing about this hold.

@@ -2,11 +2,27 @@ package core
 
 import (
 	"math"
+	"slices"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
 // This file has the life of an Acquire after its grant.
+
+// Use reports that work is about to begin under delivered grants; see Request.AwaitUse. If any of them is no longer
+// held, Use changes nothing and returns false, and the work must not begin.
+func (s *Session) Use(now Time, acquires []*Acquire, out *Output) bool {
+	defer s.finish()
+	s.begin(now, out)
+	ended := func(a *Acquire) bool { return a.phase != phaseHeld && a.phase != phaseSuspended }
+	if slices.ContainsFunc(acquires, ended) {
+		return false
+	}
+	for _, a := range acquires {
+		a.unused = false
+	}
+	return true
+}
 
 // Release releases a hold; ResultReleased reports completion. It has no effect on a hold that has been reported as
 // lost, which is released after its lock-delay (K3).
@@ -47,7 +63,7 @@ func (a *Acquire) deliverIfFresh() bool {
 	if a.leaseEnd()-s.now < s.cfg.deliveryReserve() {
 		return false
 	}
-	a.phase = phaseHeld
+	a.phase, a.unused = phaseHeld, a.unused && a.req.AwaitUse
 	if a.req.MaxHold > 0 {
 		a.maxHoldAt = s.now + min(a.req.MaxHold, math.MaxInt64-s.now)
 	}
@@ -138,7 +154,7 @@ func (a *Acquire) onTimer() {
 func (a *Acquire) loseLocally(loss LostReason) {
 	s := a.s
 	a.report(Result{Kind: ResultLost, Token: a.token, Loss: Loss{Reason: loss}})
-	if a.req.lockDelay() == 0 {
+	if a.req.lockDelay() == 0 || a.unused {
 		a.end(phaseEnding)
 		return
 	}
@@ -153,9 +169,12 @@ func (a *Acquire) loseAtServer(loss Loss) {
 	a.forget()
 }
 
-// end stops renewing the acquire, and releases it or, if it has no token, cancels it (H9, H10).
+// end stops renewing the acquire, and releases it or, if it is unused or has no token, cancels it (H9, H10).
 func (a *Acquire) end(p phase) {
 	s := a.s
+	if a.unused {
+		a.token = 0
+	}
 	a.stopCall()
 	a.join(&s.leases.untagged)
 	s.acquires.complete(a.seq)
@@ -195,9 +214,10 @@ func (a *Acquire) onSessionEnd(loss Loss, f *lockv1.Failure) {
 	a.forget()
 }
 
-// needsLockDelay reports whether the hold was interrupted, so that its lock must not be freed now (K3).
-func (a *Acquire) needsLockDelay() bool {
-	return a.phase == phaseDelayed || a.phase == phaseSuspended && a.req.lockDelay() > 0
+// forbidsCloseSession reports whether CloseSession would leave the minimum hold of an unused grant (K4), or free the
+// lock of an interrupted hold before its lock-delay (K3).
+func (a *Acquire) forbidsCloseSession() bool {
+	return a.unused || a.phase == phaseDelayed || a.phase == phaseSuspended && a.req.lockDelay() > 0
 }
 
 // closeSeparately ends an acquire of a closing session with a call of its own, instead of CloseSession.

@@ -184,14 +184,14 @@ func (s *Session) BeginClose(now Time, keep func(owner any) bool, out *Output) {
 // Close fails all pending acquires, reports all holds as lost and requests that the server release them.
 // Output.Closed reports completion.
 //
-// CloseSession frees all locks at once. While an interrupted hold needs its lock-delay, the session therefore ends its
-// other acquires one by one, and leaves that hold to expire (H9).
+// CloseSession releases all holds at once. While a grant is unused, or an interrupted hold needs its lock-delay, the
+// session therefore ends its acquires one by one, and leaves the interrupted hold to expire (H9).
 func (s *Session) Close(now Time, out *Output) {
 	defer s.finish()
 	if !s.begin(now, out) || s.closing {
 		return
 	}
-	if acquires := s.leases.members(); slices.ContainsFunc(acquires, (*Acquire).needsLockDelay) {
+	if acquires := s.leases.members(); slices.ContainsFunc(acquires, (*Acquire).forbidsCloseSession) {
 		s.closing, s.closesSeparately = true, true
 		for _, a := range acquires {
 			a.closeSeparately()

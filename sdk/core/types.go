@@ -48,6 +48,9 @@ type Request struct {
 	MaxHold time.Duration // 0: no cap
 	// MaxSuspend, if positive, suspends the hold at its deadline for at most that long (H15).
 	MaxSuspend time.Duration
+	// AwaitUse keeps a grant with a minimum hold or a lock-delay unused until [Session.Use]. Otherwise ResultGranted
+	// counts as its use.
+	AwaitUse bool
 }
 
 func (r *Request) lockDelay() time.Duration {
