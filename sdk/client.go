@@ -192,6 +192,21 @@ func (c *clientState) session() (*Session, error) {
 	return c.current(&c.defaultSession, core.Config{TTL: c.cfg.SessionTTL})
 }
 
+// successor returns the default session that replaces s, if err shows that a copy of the process uses or has closed s.
+// Otherwise it returns nil. s keeps its grants, and is closed with the client.
+func (c *clientState) successor(s *Session, err error) *Session {
+	if !errors.Is(err, ErrSessionEnded) || !s.isDefault || s.Err() != nil || errors.Is(err, errSessionClosed) {
+		return nil
+	}
+	c.mu.Lock()
+	if c.defaultSession == s {
+		c.defaultSession = nil
+	}
+	c.mu.Unlock()
+	next, _ := c.session() // nil if the client is closed
+	return next
+}
+
 // plainSession returns the Session for the calls that name none. It opens no session on the server, so it also serves
 // an identity that may only read.
 func (c *clientState) plainSession() (*Session, error) {
@@ -208,6 +223,7 @@ func (c *clientState) current(field **Session, cfg core.Config) (*Session, error
 	if *field == nil || (*field).Err() != nil {
 		delete(c.sessions, *field)
 		*field = newSession(&Client{clientState: c, ns: c.cfg.Namespace}, cfg)
+		(*field).isDefault = true
 		c.sessions[*field] = struct{}{}
 	}
 	return *field, nil

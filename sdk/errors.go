@@ -255,7 +255,7 @@ func failureError(f *lockv1.Failure) error {
 		switch f.Detail.GetReason() {
 		case reason.TokenNotCurrent, reason.HoldEnded:
 			e.kind = ErrNotHeld
-		case reason.SessionEnded, reason.SessionInvalid:
+		case reason.SessionEnded, reason.SessionCopied, reason.SessionInvalid:
 			e.kind = ErrSessionEnded
 		case reason.ReservationEnded:
 			e.kind = ErrReservationEnded

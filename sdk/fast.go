@@ -200,7 +200,7 @@ func (t *fastTier) settle(call *fastCall) {
 // acquire takes a fast lock. Unless wait is set, it retries only while the gateway or the shard is unreachable.
 func (t *fastTier) acquire(ctx context.Context, name string, wait bool, set *acquireSettings) (*Grant, error) {
 	cfg := &t.s.c.cfg
-	op := fast.Op{Verb: fast.Acquire, Name: name, Token: fast.NewToken(cfg.rand()),
+	op := fast.Op{Verb: fast.Acquire, Name: name, Token: fast.NewToken(freshRandom()),
 		TTL: cmp.Or(set.lockTTL, DefaultLockTTL), Client: cfg.ClientName}
 	mayHold, queued := false, false
 	defer func() {

@@ -267,20 +267,30 @@ func (s *Session) acquire(
 	if set.tier == Fast {
 		return s.fast.acquire(ctx, full, w.wait, &set)
 	}
+	granted, err = s.acquireStrict(ctx, req, &set, suspender)
+	if next := s.c.successor(s, err); next != nil {
+		return next.acquireStrict(ctx, req, &set, suspender)
+	}
+	return granted, err
+}
+
+func (s *Session) acquireStrict(
+	ctx context.Context, req core.Request, set *acquireSettings, suspender *suspender,
+) (*Grant, error) {
 	call := &acquireCall{ready: make(chan struct{})}
 	if set.onQueued != nil {
 		call.queuedChanged = make(chan struct{}, 1)
 	}
 	g := &Grant{
-		s: s, name: full, mode: w.mode, permits: req.Permits, onSuspect: set.onSuspect, suspender: suspender,
-		call: call, claim: set.hold.GetClaim() != 0,
+		s: s, name: req.Name, mode: Mode(req.Mode), permits: req.Permits, onSuspect: set.onSuspect,
+		suspender: suspender, call: call, claim: set.hold.GetClaim() != 0,
 		unused: set.hold.GetMinHoldMs() > 0 || set.hold.GetLockDelayMs() > 0,
 	}
 	req.Owner = g
 	s.step(func(c *core.Session, now core.Time, out *core.Output) {
 		call.startedAt, g.acquire = now, c.Acquire(now, req, out)
 	})
-	if w.wait {
+	if req.Wait {
 		defer s.c.waits.monitor(func() error { return s.outageCause(g, call) }).stop()
 	}
 	return g.await(ctx, call, set.onQueued)

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"math/rand/v2"
 	"slices"
 	"strings"
 	"time"
@@ -88,7 +87,7 @@ func reserve(ctx context.Context, lock lockFunc, name string, d time.Duration, o
 	if err := checkReservationTime(d); err != nil {
 		return "", err
 	}
-	key := 1 + rand.Uint64N(1<<53-1)
+	key := 1 + freshRandom()%lockv1.MaxReservationKey
 	g, err := lock(ctx, name, append(slices.Clip(opts), withReservation(key, 0), WithMinHold(d))...)
 	if err != nil {
 		return "", err

@@ -56,6 +56,8 @@ type Session struct {
 	clock func() time.Duration
 	ttl   time.Duration // as requested
 	fast  *fastTier
+	// isDefault means that the client has started the session for itself, and can replace it.
+	isDefault bool
 	// running has the functions of Grant.Do, which Close waits for.
 	running scopeSet
 	// groups maps each *Grant of a LockAll to its *Grants, until that grant ends.
@@ -89,6 +91,7 @@ func newSession(c *Client, cfg core.Config) *Session {
 	s.fast = newFastTier(s)
 	cfg.Client, cfg.DriftPPM, cfg.Endpoints = c.cfg.ClientName, c.cfg.DriftPPM, len(c.cfg.Endpoints)
 	cfg.RetryBase, cfg.RetryMax, cfg.Rand, cfg.RenewPhase = c.cfg.Retry.Base, c.cfg.Retry.Max, c.cfg.rand, c.renewPhase
+	cfg.Fresh = freshRandom
 	s.core = core.New(cfg, s.clock())
 	s.step(func(c *core.Session, now core.Time, out *core.Output) { c.Tick(now, out) })
 	return s

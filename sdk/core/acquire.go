@@ -12,6 +12,9 @@ type acquireTable struct {
 	lastSeq    uint64
 	lastName   string
 	incomplete []uint64 // the seqs that are neither answered nor abandoned, ascending
+	// nonce tells copies of the process apart. It is spent once the session has tracked no acquire.
+	nonce      uint64
+	nonceInUse bool
 }
 
 func (t *acquireTable) number(name string) uint64 {
@@ -78,6 +81,9 @@ type Acquire struct {
 // Acquire starts an acquire.
 func (s *Session) Acquire(now Time, req Request, out *Output) *Acquire {
 	s.begin(now, out)
+	if !s.acquires.nonceInUse {
+		s.acquires.nonce, s.acquires.nonceInUse = 1+s.cfg.Fresh()%lockv1.MaxSeq, true
+	}
 	a := s.newAcquire(req)
 	if s.closing || s.refusesAcquires {
 		a.onSessionEnd(Loss{}, s.failure)
@@ -253,7 +259,7 @@ func (a acquireOp) encode(c *call) *lockv1.Call {
 		m.waitMS = toMillis(s.cfg.renewInterval())
 		r.Poll, r.WaitMs = true, &m.waitMS
 	}
-	r.Provisional = a.provisional()
+	r.Provisional, r.Nonce = a.provisional(), s.acquires.nonce
 	if a.token != 0 {
 		r.Token = new(a.token)
 	}
@@ -313,13 +319,11 @@ func (a acquireOp) onFailure(c *call, f failure) (retry bool) {
 			a.startAgain()
 			return false
 		}
-	case reason.SessionEnded:
+	case reason.SessionEnded: // a close, as by a copy of the process, leaves the holds in the other shards (H8)
 		if actor := f.Detail.Actor; actor != "" {
 			a.s.endRevoked(actor, f.Detail.Comment)
-		} else {
-			a.s.end(Loss{Reason: LostSession}, f.Failure)
+			return false
 		}
-		return false
 	}
 	// A try-lock fails at once in an overload. After any other pushback it retries once, and the delay before that
 	// retry also slows down a caller that tries in a loop.

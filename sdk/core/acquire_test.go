@@ -120,18 +120,50 @@ func TestWaitOutlastsItsLease(t *testing.T) {
 	}
 }
 
-func TestSessionEndedFailsAllAcquires(t *testing.T) {
-	for actor, want := range map[string]LostReason{"": LostSession, "admin": LostRevoked} {
+func TestRevocationFailsAllAcquires(t *testing.T) {
+	w := openWorld(t, 1)
+	held, ended := w.hold(Request{Name: "a"}), rejection(codes.FailedPrecondition, reason.SessionEnded, 0)
+	ended.Detail.Actor = "admin"
+	w.reject(isAcquire, ended)
+	w.awaitResult(w.acquire(Request{Name: "b"}), ResultFailed, time.Second)
+	if loss := w.awaitResult(held, ResultLost, 0).Loss; loss.Reason != LostRevoked || loss.Actor != "admin" {
+		t.Errorf("got %v, want a revocation by admin", loss)
+	}
+	w.awaitResult(w.acquire(Request{Name: "c"}), ResultFailed, 0)
+	w.requireIdle()
+}
+
+// H8: a copy of the process has used or closed the session in one shard.
+func TestCopyCostsNoHold(t *testing.T) {
+	for _, cause := range []string{reason.SessionEnded, reason.SessionCopied} {
 		w := openWorld(t, 1)
-		held, ended := w.hold(Request{Name: "a"}), rejection(codes.FailedPrecondition, reason.SessionEnded, 0)
-		ended.Detail.Actor = actor
-		w.reject(isAcquire, ended)
+		held := w.hold(Request{Name: "a"})
+		w.reject(isAcquire, rejection(codes.FailedPrecondition, cause, 0))
 		w.awaitResult(w.acquire(Request{Name: "b"}), ResultFailed, time.Second)
-		if loss := w.awaitResult(held, ResultLost, 0).Loss; loss.Reason != want || loss.Actor != actor {
-			t.Errorf("got %v, want %v", loss, want)
-		}
-		w.awaitResult(w.acquire(Request{Name: "c"}), ResultFailed, 0)
-		w.requireIdle()
+		w.run(3 * ttl)
+		w.requireHeld(held)
+	}
+}
+
+// H8: the nonce changes only while the session has no acquire.
+func TestNonce(t *testing.T) {
+	w := openWorld(t, 1)
+	a, b := w.hold(Request{Name: "a"}), w.hold(Request{Name: "b"})
+	w.release(a)
+	w.release(b)
+	c := w.hold(Request{Name: "c"}) // before the releases are acknowledged
+	w.release(c)
+	w.awaitResult(c, ResultReleased, time.Second)
+	w.hold(Request{Name: "d"})
+	w.close()
+	w.run(time.Second)
+	var nonces []uint64
+	for _, r := range w.sent(isAcquire) {
+		nonces = append(nonces, r.GetAcquire().Nonce)
+	}
+	first, last := nonces[0], w.sent(isClose)[0].GetClose().Nonce
+	if first == 0 || last == first || !slices.Equal(nonces, []uint64{first, first, first, last}) {
+		t.Errorf("the acquires have the nonces %v, and the close has %d", nonces, last)
 	}
 }
 

@@ -244,6 +244,7 @@ func (a endOp) encode(*call) *lockv1.Call {
 	if a.token == 0 {
 		return lockv1.NewCall(&lockv1.CancelRequest{
 			SessionId: a.s.token, Name: a.req.Name, Seq: a.seq, FirstIncompleteSeq: watermark,
+			Nonce: a.s.acquires.nonce,
 		})
 	}
 	call, r := newRelease()

@@ -115,8 +115,11 @@ func (s *Session) finish() {
 		s.renewer.tick()
 		s.calls.drain()
 	}
-	if s.closesSeparately && s.Len() == 0 {
-		s.end(Loss{Reason: LostClosed}, nil)
+	if s.Len() == 0 {
+		s.acquires.nonceInUse = false
+		if s.closesSeparately {
+			s.end(Loss{Reason: LostClosed}, nil)
+		}
 	}
 	if s.closed {
 		s.out.Wake = 0
@@ -222,7 +225,7 @@ func (s *Session) closeRequest() *lockv1.CloseSessionRequest {
 	if s.acquires.lastSeq == 0 || !s.isOpen() {
 		return nil
 	}
-	r := &lockv1.CloseSessionRequest{SessionId: s.token, Names: []string{s.acquires.lastName}}
+	r := &lockv1.CloseSessionRequest{SessionId: s.token, Names: []string{s.acquires.lastName}, Nonce: s.acquires.nonce}
 	for _, l := range s.leases.all() {
 		if l.tag != "" {
 			r.Tags = append(r.Tags, l.tag)
@@ -235,7 +238,7 @@ func (s *Session) closeRequest() *lockv1.CloseSessionRequest {
 		}
 	}
 	if len(r.Names) > maxCloseNames {
-		return &lockv1.CloseSessionRequest{SessionId: s.token} // the gateway searches all shards
+		r.Tags, r.Names = nil, nil // the gateway searches all shards
 	}
 	return r
 }

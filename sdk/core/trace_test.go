@@ -113,6 +113,7 @@ func (p *replay) apply(verb, subject string, args map[string]string) {
 		cfg := Config{
 			TTL: p.millis(args["ttl"]), DriftPPM: driftPPM, Endpoints: p.number(args["addresses"]),
 			RetryBase: 25 * time.Millisecond, RetryMax: 2 * time.Second, Rand: rand.NewPCG(1, 1).Uint64,
+			Fresh: rand.NewPCG(2, 2).Uint64,
 		}
 		cfg.RenewPhase = uint64(cfg.renewInterval() - p.now%cfg.renewInterval())
 		p.s = New(cfg, p.now)

@@ -21,6 +21,8 @@ type Config struct {
 	RetryBase time.Duration // initial backoff after a retryable rejection
 	RetryMax  time.Duration // maximum backoff
 	Rand      func() uint64
+	// Fresh returns random numbers that differ between copies of the process, for the nonce (H8).
+	Fresh func() uint64
 	// Sessions with the same RenewPhase and TTL renew at the same instants, so sessions that share a connection also
 	// share its packets and wakeups. 0 selects a random phase.
 	RenewPhase uint64

@@ -109,6 +109,7 @@ func newWorld(t *testing.T, endpoints int, options ...func(*Config)) *world {
 	cfg := Config{
 		Client: "client", TTL: ttl, DriftPPM: driftPPM, Endpoints: endpoints,
 		RetryBase: 25 * time.Millisecond, RetryMax: 2 * time.Second, Rand: func() uint64 { return w.rand.Uint64() },
+		Fresh: rand.NewPCG(2, 2).Uint64,
 	}
 	for _, o := range options {
 		o(&cfg)

@@ -79,9 +79,11 @@ func (c *Client) Open(ttl Time) *Session {
 		openAcquires: map[uint64]*sentAcquire{}, received: map[heldToken]bool{},
 	}
 	s.firstEndpoint = w.rng.IntN(len(c.gws))
+	var nonces uint64
 	s.core = core.New(core.Config{
 		Client: s.Name, TTL: ttl, DriftPPM: driftPPM, Endpoints: len(c.gws),
 		First: s.firstEndpoint, RetryBase: 25 * ms, RetryMax: 2 * second, Rand: w.rng.Uint64,
+		Fresh: func() uint64 { nonces++; return nonces },
 	}, c.p.local())
 	c.Session = s
 	c.openSessions = append(c.openSessions, s)
