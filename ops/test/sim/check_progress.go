@@ -17,7 +17,7 @@ import (
 // the classes of type failures:
 //
 //   - With no failure, no hold is lost, and a call completes within its period.
-//   - With one failure and at least the default TTL, the same applies to calls, and to holds that have been renewed.
+//   - With one failure and at least the default TTL, the same applies.
 //   - Beyond one failure, holds may be lost. A call completes within its period once the cluster has healed, even if
 //     some nodes are permanently lost.
 //
@@ -53,12 +53,11 @@ const (
 	EndedByAdmin Exception = iota
 	ShortTTL
 	BeyondOneFailure
-	NotRenewed
 	numExceptions
 )
 
 func (e Exception) String() string {
-	return [...]string{"ended by an admin", "short TTL", "beyond one failure", "not renewed yet"}[e]
+	return [...]string{"ended by an admin", "short TTL", "beyond one failure"}[e]
 }
 
 // progressChecker judges every hold of the SDK that is lost by its deadline or by expiry, and every slow call.
@@ -110,7 +109,7 @@ func (w *World) roundTrip() Time { return 6*(w.cfg.Latency+w.cfg.Jitter) + w.max
 func (pc *progressChecker) tooShort(ttl Time) bool { return ttl < 3*second+5*pc.w.maxWANRTT() }
 
 // judgeLoss reports a violation unless an exception applies to a hold whose lease has just ended.
-func (pc *progressChecker) judgeLoss(s subject, renewed bool) {
+func (pc *progressChecker) judgeLoss(s subject) {
 	w := pc.w
 	if !pc.enabled() {
 		return
@@ -126,8 +125,6 @@ func (pc *progressChecker) judgeLoss(s subject, renewed bool) {
 		w.stats.ExcusedLosses[ShortTTL]++
 	case failed == beyondOneFailure:
 		w.stats.ExcusedLosses[BeyondOneFailure]++
-	case failed == oneFailure && !renewed:
-		w.stats.ExcusedLosses[NotRenewed]++
 	default:
 		w.violate("P12", fmt.Sprintf("session %s (TTL %v) lost %s with %v; %s",
 			s.session, s.ttl, s.name, failed, pc.explain(s, from)))
@@ -165,7 +162,7 @@ func (pc *progressChecker) countSurvivors(kind Fault) {
 			holds = append(holds, c.Session.list...)
 		}
 	}
-	holds = slices.DeleteFunc(holds, func(g *Grant) bool { return !g.Protected() || !g.renewed() })
+	holds = slices.DeleteFunc(holds, func(g *Grant) bool { return !g.Protected() })
 	w.after(defaultTTL, func() {
 		from := w.now - separation(defaultTTL)
 		for _, g := range holds {

@@ -415,7 +415,7 @@ func (h *curlHold) judgeLoss() {
 	}
 	s := subject{c: u.c, session: u.Name, ttl: u.ttl, name: h.req.Name}
 	if w.availability.classify(s, w.now-separation(u.ttl)) == noFailure {
-		w.progress.judgeLoss(s, true)
+		w.progress.judgeLoss(s)
 	}
 }
 

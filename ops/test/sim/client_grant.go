@@ -332,9 +332,6 @@ func (g *Grant) deadline() Time {
 	return d
 }
 
-// renewed reports whether a renewal has extended the hold since it was granted or resumed.
-func (g *Grant) renewed() bool { return g.deadline() > g.firstDeadline }
-
 // beginBelief records that the application starts to act as holder, and schedules the check of its deadline.
 func (g *Grant) beginBelief() {
 	s := g.s
@@ -370,7 +367,7 @@ func (g *Grant) suspendBelief(maxSuspend Time) {
 // suspended, unless the maximum hold time has passed.
 func (g *Grant) lapse() {
 	if g.actsAsHolder && (g.maxHoldAt == 0 || g.s.c.p.local() < g.maxHoldAt) {
-		g.s.w.progress.judgeLoss(g.s.subject(g.Req.Name), g.renewed())
+		g.s.w.progress.judgeLoss(g.s.subject(g.Req.Name))
 	}
 	g.suspendBelief(g.Req.MaxSuspend)
 }
