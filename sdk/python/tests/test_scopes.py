@@ -125,6 +125,43 @@ def test_refused_grant_can_be_entered_after_its_resumption(rig, name):
     rig.run(test)
 
 
+@pytest.mark.parametrize("method", ["lock", "lock_all"])
+def test_refused_grant_is_freed_if_its_exception_is_kept(rig: Rig, b: mortise.Client, name: str, method: str) -> None:
+    async def test() -> None:
+        handle = await call(getattr(rig.client, method), name if method == "lock" else [name], max_suspend=600)
+        (hold,) = handle._holds
+        rig.run_out()
+        with pytest.raises(mortise.LostError, match="suspended") as kept:
+            async with block(handle):
+                pytest.fail("the block ran without the lock")
+        del handle
+        rig.restore()
+        await until(lambda: not hold.status(_clock.now()))
+        rig.skipped += NEVER_EXPIRES / 2
+        await until(lambda: not b.describe(name).holders)
+        assert kept.value.__traceback__
+
+    rig.run(test)
+
+
+def test_refused_grant_that_is_used_again_stays_held(rig: Rig, b: mortise.Client, name: str) -> None:
+    async def test() -> None:
+        grant = await call(rig.client.lock, name, max_suspend=600)
+        rig.run_out()
+        with pytest.raises(mortise.LostError, match="suspended"):
+            async with block(grant):
+                pytest.fail("the block ran without the lock")
+        rig.restore()
+        assert await call(grant.wait_resumed)
+        deadline = grant._hold.deadline
+        rig.skipped += NEVER_EXPIRES / 2
+        await until(lambda: grant._hold.deadline > deadline + NEVER_EXPIRES / 4)
+        assert b.describe(name).holders
+        assert grant.valid
+
+    rig.run(test)
+
+
 def test_block_is_cancelled_again_after_another_task_has_awaited_the_resumption(name):
     rig = Rig(mortise.AsyncClient)
 

@@ -128,6 +128,17 @@ def test_release_while_suspended_is_a_loss(w):
     assert (waiting.error.reason, len(w.sent("Release"))) == ("deadline", 1)
 
 
+def test_hold_of_a_block_does_not_resume_after_close(w: World) -> None:
+    (hold,) = suspend(w, "a", lock_delay=5)
+    hold.scoped = True
+    w.start(lambda engine: engine.close())
+    w.come_back()
+    w.run_until(2 * TTL)
+    w.start(lambda engine: engine.released(hold))
+    w.run_until(3 * TTL)
+    assert [a.sent for a in w.sent("Release")] == [2 * TTL + 5]
+
+
 def test_fenced_hold_stays_usable(w):
     (hold,) = suspend(w, "a", max_suspend=20, continue_fenced=True, on_lost=pytest.fail)
     assert (w.status(hold), hold.remaining(TTL), hold.period.stopped.is_set) == ("suspended", TTL, False)

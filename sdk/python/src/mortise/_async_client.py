@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Gener
 from functools import partial
 from typing import Any, Self, TypeVar, Unpack
 
-from . import _base, _clock, _options, _reservations
+from . import _base, _cancellation, _clock, _options, _reservations
 from ._asyncio_driver import AsyncioDriver, LoopDrivers
 from ._base import BaseClient, BaseGrant, BaseGrants, Handle, Holder, ListedLock, LockInfo
 from ._call_sites import check_use
@@ -28,6 +28,9 @@ from ._options import LockOptions
 
 T = TypeVar("T")
 
+# The task of a campaign acts for the task that awaits it.
+_campaign_owners: weakref.WeakKeyDictionary[asyncio.Task[Any], object] = weakref.WeakKeyDictionary()
+
 
 def _suspend_task(awaited: object) -> Generator[Any, None, BaseException | None]:
     """Pass what a coroutine has yielded to the current task, and return the exception with which the task continues."""
@@ -41,7 +44,7 @@ def _suspend_task(awaited: object) -> Generator[Any, None, BaseException | None]
 def _owner() -> object:
     """Identify the calling task. The reference is weak, because the task's result may be a grant that is dropped."""
     task = asyncio.current_task()
-    return weakref.ref(task) if task else None
+    return _campaign_owners.get(task, weakref.ref(task)) if task else None
 
 
 class _AsyncHandle(Handle):
@@ -50,6 +53,7 @@ class _AsyncHandle(Handle):
     _cancelling = 0  # its count of cancellations on entry
     _interrupts = 0  # the cancellations by this handle that it still counts
     _reported: Flag | None = None  # the latest term of whose end the block has been told
+    _resumption_waits = 0  # in other tasks, which the block may be awaiting
 
     async def release(self) -> bool:
         """Release the lock, and return whether the service confirmed it in this call.
@@ -97,7 +101,16 @@ class _AsyncHandle(Handle):
             return False
         self._reported = term
         self._interrupts += 1
+        self._driver.loop.call_later(_cancellation.INTERVAL, self._repeat_interrupt, term)
         return True
+
+    def _repeat_interrupt(self, term: Flag) -> None:
+        """Cancel the block again if it has swallowed the cancellation, for as long as it must not go on."""
+        task = self._task
+        if task and self._interrupts and term is self._reported and not task.done() and not self.valid:
+            if task.cancelling() > self._cancelling and not self._resumption_waits:
+                _cancellation.repeat_if_swallowed(task)
+            self._driver.loop.call_later(_cancellation.INTERVAL, self._repeat_interrupt, term)
 
     def _detach(self) -> bool:
         """Stop cancelling the block, and return whether this handle alone has cancelled it."""
@@ -130,9 +143,9 @@ class AsyncGrant(BaseGrant, _AsyncHandle):
     """One period of holding a lock. It is renewed until it is released or lost.
 
     It is a context manager for one block, and releases the lock on exit. If the grant becomes invalid, the block is
-    cancelled and the exit raises LostError, in the way that asyncio.timeout raises TimeoutError. Entering raises
-    LostError unless the grant is valid, and InvalidError in an async generator other than that of a context manager or
-    a pytest fixture.
+    cancelled and the exit raises LostError, in the way that asyncio.timeout raises TimeoutError. A block that swallows
+    this cancellation is cancelled again. Entering raises LostError unless the grant is valid, and InvalidError in an
+    async generator other than that of a context manager or a pytest fixture.
     """
 
     def __init__(self, driver: AsyncioDriver, hold: Hold) -> None:
@@ -150,7 +163,11 @@ class AsyncGrant(BaseGrant, _AsyncHandle):
         self._check_process()
         task = asyncio.current_task()
         if not task or task is not self._task:
-            return await self._driver.run(resumed, cancellable=False, until=until)
+            self._resumption_waits += 1
+            try:
+                return await self._driver.run(resumed, cancellable=False, until=until)
+            finally:
+                self._resumption_waits -= 1
         self._detach()
         try:
             if task.cancelling() > self._cancelling:
@@ -189,6 +206,12 @@ class AsyncGrant(BaseGrant, _AsyncHandle):
     async def _watch(self, engine: Engine) -> None:
         await engine.follow(self._hold, self._interrupt)
 
+    def _invalidate(self) -> None:
+        """Make check fail in a block that has been cancelled already. The lock stays held until the block ends."""
+        if not self._hold.closing:
+            self._reported = self._term
+            self._driver.post(self._hold.close)
+
     def _uncancel_task_group(self, error: Exception) -> None:
         """Before Python 3.13, a TaskGroup whose child fails during its exit leaves its own cancellation counted.
 
@@ -216,6 +239,7 @@ class AsyncGrant(BaseGrant, _AsyncHandle):
             except StopIteration as e:
                 result: T = e.value
                 return result
+            error = None  # the reference would look like a cancellation that is still being handled
             error = yield from _suspend_task(awaited)
             term = self._term
             if not isinstance(error, GeneratorExit) and not self._continues(term) and self._interrupt(term):
@@ -353,32 +377,45 @@ class AsyncClient(BaseClient):
     async def campaign(
         self, name: str, lead: Callable[[AsyncGrant], Awaitable[T]], **options: Unpack[LockOptions]
     ) -> T:
-        """Like Client.campaign. lead is cancelled once the grant is invalid. Cancelling the task ends the campaign."""
+        """Like Client.campaign. lead runs in a separate task, which is cancelled once the grant is invalid.
+
+        Cancelling the calling task cancels lead, and ends the campaign. If lead swallows that cancellation, it is
+        cancelled again, and its grant becomes invalid with the reason "closed".
+        """
         _base.check_election(lead, options)
-        while True:
-            leading = False
-            try:
-                async with self.lock(name, **options) as grant:
-                    while True:
-                        term = grant._term
-                        try:
-                            grant.check()
-                            result = await grant._guard(lead(grant))
-                        except Exception as e:
-                            if leading := grant._continues(term):
-                                raise
-                            _base.log_late_error(name, e)
-                            grant._uncancel_task_group(e)
-                        except asyncio.CancelledError:
-                            if not grant._interrupts:
-                                raise
-                        else:
-                            if leading := grant._continues(term):
-                                return result
-                        await grant.wait_resumed()
-            except LostError:
-                if leading:  # the error concerns another lock, or lead has finished
-                    raise
+        owner = _owner()
+        grant: AsyncGrant | None = None
+
+        async def run() -> T:
+            nonlocal grant
+            if task := asyncio.current_task():
+                _campaign_owners[task] = owner
+            while True:
+                leading = False
+                try:
+                    async with self.lock(name, **options) as grant:
+                        while True:
+                            term = grant._term
+                            try:
+                                grant.check()
+                                result = await grant._guard(lead(grant))
+                            except Exception as e:
+                                if leading := grant._continues(term):
+                                    raise
+                                _base.log_late_error(name, e)
+                                grant._uncancel_task_group(e)
+                            except asyncio.CancelledError:
+                                if not grant._interrupts:
+                                    raise
+                            else:
+                                if leading := grant._continues(term):
+                                    return result
+                            await grant.wait_resumed()
+                except LostError:
+                    if leading:  # the error concerns another lock, or lead has finished
+                        raise
+
+        return await _cancellation.supervise(run(), lambda: grant._invalidate() if grant else None)
 
     def observe(self, name: str) -> AsyncIterator[Holder | None]:
         """Like Client.observe."""

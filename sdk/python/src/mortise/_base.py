@@ -211,7 +211,17 @@ class Handle(ABC):
 
     def _mark_refused(self) -> None:
         for hold in self._holds:
-            hold.refused = True
+            hold.refused, hold.unused_since = True, _clock.now()
+
+    def _mark_used(self) -> None:
+        """Record that the application has found the grant valid, and may rely on the lock even after a refusal."""
+        for hold in self._holds:
+            hold.unused_since = math.inf
+
+    def _report_remaining(self, remaining: float) -> float:
+        if remaining > 0:
+            self._mark_used()
+        return remaining
 
     def _begin_block(self, owner: object) -> None:
         """Record that a thread or task enters a block, or raise if the block must not run."""
@@ -246,7 +256,7 @@ class BaseGrant(Handle):
     def remaining(self) -> float:
         """Seconds for which the lock is held without another renewal; 0 unless the grant is valid."""
         self._check_process()
-        return self._hold.remaining(_clock.now())
+        return self._report_remaining(self._hold.remaining(_clock.now()))
 
     @property
     def suspended(self) -> bool:
@@ -259,6 +269,7 @@ class BaseGrant(Handle):
         self._check_process()
         if reason := self._hold.stop_reason(_clock.now()):
             raise self._hold.error(reason)
+        self._mark_used()
 
     def _check_claim(self) -> None:
         if not self._hold.request["claim"]:
@@ -282,7 +293,7 @@ class BaseGrant(Handle):
 
     def _continues(self, term: Flag) -> bool:
         """Whether the grant has been valid throughout a term."""
-        return self.valid and not term.is_set
+        return self._hold.remaining(_clock.now()) > 0 and not term.is_set
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name!r}{f' token={self.token}' if self.fenced else ''}>"
@@ -300,15 +311,17 @@ class BaseGrants(Handle, Mapping[str, G]):
     @property
     def remaining(self) -> float:
         """Seconds for which all locks are held without another renewal; 0 once any grant has been invalid."""
-        remaining = min(grant.remaining for grant in self.values())
-        return 0 if any(term.is_set for term in self._terms) else remaining
+        self._check_process()
+        remaining = min(hold.remaining(_clock.now()) for hold in self._holds)
+        return self._report_remaining(0 if any(term.is_set for term in self._terms) else remaining)
 
     def check(self) -> None:
         """Raise LostError unless all grants have been valid throughout."""
+        self._check_process()
         for grant, term in self._first_terms.items():
             if not grant._continues(term):
-                grant.check()
-                raise grant._hold.error("suspended")  # it has resumed
+                raise grant._hold.error(grant._hold.stop_reason(_clock.now()) or "suspended")  # it may have resumed
+        self._mark_used()
 
     @property
     def _terms(self) -> list[Flag]:

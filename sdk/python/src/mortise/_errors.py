@@ -58,8 +58,9 @@ class LostError(MortiseError):
     """A grant has ended, and another client may hold the lock.
 
     reason is "deadline" if no renewal succeeded in time, "denied" if that was because the service denied them, as it
-    does for a revoked credential, "max_hold", "closed" after Client.close, "released" after Grant.release, or the
-    service's cause: "expired", "forced", "revoked" (the session), "strict_only" or "released_by_token".
+    does for a revoked credential, "max_hold", "closed" after Client.close or for a leader that has swallowed the
+    cancellation of its campaign, "released" after Grant.release, or the service's cause: "expired", "forced", "revoked"
+    (the session), "strict_only" or "released_by_token".
 
     With max_suspend, it is "suspended" while the grant may still resume, and "unconfirmed" if the service then cannot
     show that no other client has held the lock.

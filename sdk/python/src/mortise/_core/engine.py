@@ -430,8 +430,11 @@ class Engine:
     async def resumed(self, hold: Hold, until: float) -> bool:
         """Wait while a hold is suspended, and return whether it is within its lease. Raise if it has ended."""
         while hold.check() and not hold.closing:
-            if not hold.suspended or self.scheduler.now >= until:
-                return not hold.suspended
+            if not hold.suspended:
+                hold.unused_since = math.inf
+                return True
+            if self.scheduler.now >= until:
+                return False
             await self.scheduler.wait(until, hold.period.over)
         raise hold.error(hold.reason or "closed")
 

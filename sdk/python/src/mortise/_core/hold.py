@@ -93,6 +93,7 @@ class Hold:
         self.group: Group | None = None  # if it is from lock_all
         self.scoped = False  # the application has entered a block that will release it
         self.refused = False  # a with statement has failed to enter its grant
+        self.unused_since = math.inf  # its refusal or later resumption, until the application finds the grant valid
         self.owner: object = None  # the thread or task that has entered it, or else acquired it
         self.closing = False  # the client is closed
         self.min_hold_seq = 0  # of the latest SetMinHold
@@ -176,15 +177,16 @@ class Hold:
     def check_dropped(self) -> None:
         """Warn once if the application can no longer release the hold. It may still rely on the lock.
 
-        It cannot rely on a grant that its with statement has refused. If the process pauses between the two steps of
-        `with client.lock(name)`, such a grant is suspended, and would resume with no one to release it.
+        It cannot rely on a grant that a with statement has refused, until it has found that grant valid again. If the
+        process pauses between the two steps of `with client.lock(name)`, such a grant is suspended, and resumes with no
+        one to release it. The traceback of the refusal can keep the grant alive, so its time is limited too.
         """
-        if not self._grant or self._grant() is not None:
-            return
-        self._grant = None
-        if self.refused and not self.scoped:
+        dropped = self._grant is not None and self._grant() is None
+        unused = not self.suspended and self.lease.scheduler.now >= self.unused_since + self.lease.ttl / 2
+        if self.refused and not self.scoped and (dropped or unused):
             self.lose("deadline")
-        else:
+        elif dropped:
+            self._grant = None
             message = "lock %r stays held until the client is closed: its grant was dropped without a release"
             self.lease.scheduler.log(logging.WARNING, message, self.name)
 
@@ -208,11 +210,15 @@ class Hold:
         """Apply a renewal that was sent at the given time. Only a renewal by tag may reach a suspended hold (H17)."""
         if not self.check():
             return
+        if self.closing and self.suspended and not self.continues:
+            return  # the work will not resume, so its release must keep the lock-delay (H19)
         period = self.period
         if not self.suspended:
             period.deadline = max(period.deadline, deadline)
         elif sent >= period.deadline and deadline - self.lease.scheduler.now >= self.lease.ttl / 3:
             self.suspended = False
+            if self.unused_since < math.inf:
+                self.unused_since = self.lease.scheduler.now
             self.period = Period(deadline, period.stopped if self.continues else Flag(Priority.HOLD))
             period.over.set()
             self.lease.unlogged_resumptions += 1

@@ -1,0 +1,190 @@
+"""Work stops even if it swallows a cancellation, and its cleanup is not disturbed."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+import pytest
+from conftest import NEVER_EXPIRES
+from test_asyncio import with_client
+
+import mortise
+
+Work = Callable[[], Awaitable[object]]
+Runner = Callable[[Work], Awaitable[object]]
+Scope = Callable[[mortise.AsyncClient, str, Work], Awaitable[object]]
+
+SLOW = 0.5  # several times the interval at which a cancellation is repeated
+
+
+async def directly(work: Work) -> None:
+    await work()
+
+
+async def in_task(work: Work) -> None:
+    await asyncio.ensure_future(work())
+
+
+async def in_gather(work: Work) -> None:
+    await asyncio.gather(work())
+
+
+async def in_wait_for(work: Work) -> None:
+    await asyncio.wait_for(work(), NEVER_EXPIRES)
+
+
+async def in_task_group(work: Work) -> None:
+    async with asyncio.TaskGroup() as group:
+        group.create_task(directly(work))
+
+
+async def campaign(client: mortise.AsyncClient, name: str, work: Work) -> None:
+    await client.campaign(name, lambda _: work())
+
+
+async def block(client: mortise.AsyncClient, name: str, work: Work) -> None:
+    async with client.lock(name):
+        await work()
+
+
+async def block_of_lock_all(client: mortise.AsyncClient, name: str, work: Work) -> None:
+    async with client.lock_all([name]):
+        await work()
+
+
+async def block_around_campaign(client: mortise.AsyncClient, name: str, work: Work) -> None:
+    async with mortise.AsyncClient.from_env() as other, client.lock(name):
+        await campaign(other, name + "/inner", work)
+
+
+async def finished(task: asyncio.Task[object]) -> bool:
+    return bool((await asyncio.wait([task], timeout=10))[0])
+
+
+@pytest.mark.parametrize("run", [directly, in_task, in_gather, in_wait_for, in_task_group])
+@pytest.mark.parametrize(
+    ("scope", "stop"),
+    [
+        (campaign, "cancel"),
+        (campaign, "close"),
+        (block, "close"),
+        (block_of_lock_all, "close"),
+        (block_around_campaign, "close"),
+    ],
+)
+def test_swallowed_cancellation_is_repeated(b: mortise.Client, name: str, scope: Scope, stop: str, run: Runner) -> None:
+    async def main() -> None:
+        started, steps = asyncio.Event(), []
+
+        async def work() -> None:
+            started.set()
+            with suppress(asyncio.CancelledError):
+                await asyncio.Future()
+            try:
+                await asyncio.Future()
+            finally:
+                await asyncio.sleep(SLOW)
+                steps.append("cleaned up")
+
+        async with mortise.AsyncClient.from_env(ttl=NEVER_EXPIRES) as a:
+            task = asyncio.ensure_future(scope(a, name, lambda: run(work)))
+            await started.wait()
+            if stop == "cancel":
+                task.cancel()
+            else:
+                await a.close()
+            assert await finished(task)
+            assert task.cancelled() if stop == "cancel" else isinstance(task.exception(), mortise.MortiseError)
+            assert steps == ["cleaned up"]
+            assert not list(b.list(name))
+
+    asyncio.run(main())
+
+
+@with_client
+async def test_loss_stops_a_block_that_swallows_it(a: mortise.AsyncClient, b: mortise.Client, name: str) -> None:
+    async def work() -> None:
+        async with a.lock(name, max_hold=0.2):
+            with suppress(asyncio.CancelledError):
+                await asyncio.Future()
+            await asyncio.Future()
+
+    assert await finished(task := asyncio.ensure_future(work()))
+    assert isinstance(task.exception(), mortise.LostError)
+    assert not task.cancelling()
+
+
+@with_client
+async def test_check_stops_a_leader_that_swallows_all(a: mortise.AsyncClient, b: mortise.Client, name: str) -> None:
+    started = asyncio.Event()
+
+    async def lead(grant: mortise.AsyncGrant) -> None:
+        started.set()
+        while True:
+            grant.check()
+            with suppress(asyncio.CancelledError):
+                await asyncio.sleep(0.01)
+
+    task = asyncio.ensure_future(a.campaign(name, lead))
+    await started.wait()
+    task.cancel()
+    assert await finished(task)
+    assert task.cancelled()
+    assert not b.describe(name).holders
+
+
+@with_client
+async def test_leader_that_returns_keeps_the_cancellation(a: mortise.AsyncClient, b: mortise.Client, name: str) -> None:
+    async def lead(_: mortise.AsyncGrant) -> None:
+        task.cancel()
+        with suppress(asyncio.CancelledError):
+            await asyncio.Future()
+
+    task = asyncio.ensure_future(a.campaign(name, lead))
+    assert await finished(task)
+    assert task.cancelled()
+
+
+@pytest.mark.parametrize("cancels_all_tasks", [False, True])
+def test_cleanup_of_a_cancelled_leader_has_the_lock(b: mortise.Client, name: str, cancels_all_tasks: bool) -> None:
+    async def main() -> None:
+        started, steps = asyncio.Event(), []
+
+        async def lead(grant: mortise.AsyncGrant) -> None:
+            started.set()
+            try:
+                await asyncio.Future()
+            finally:
+                await asyncio.sleep(SLOW)
+                steps.append(grant.valid)
+
+        async with mortise.AsyncClient.from_env(ttl=NEVER_EXPIRES) as a:
+            task = asyncio.ensure_future(a.campaign(name, lead))
+            await started.wait()
+            for cancelled in asyncio.all_tasks() - {asyncio.current_task()} if cancels_all_tasks else [task]:
+                cancelled.cancel()
+            assert await finished(task)
+            assert (task.cancelled(), steps) == (True, [True])
+
+    asyncio.run(main())
+
+
+@with_client
+async def test_own_cancellations_do_not_stop_a_leader(a: mortise.AsyncClient, b: mortise.Client, name: str) -> None:
+    """Some libraries implement a timeout by a cancellation that they leave counted."""
+
+    async def lead(grant: mortise.AsyncGrant) -> bool:
+        asyncio.current_task().cancel()
+        with suppress(asyncio.CancelledError):
+            await asyncio.Future()
+        await asyncio.sleep(SLOW)
+        return grant.valid
+
+    assert await a.campaign(name, lead)
+
+
+@with_client
+async def test_leader_is_inside_the_blocks_of_its_caller(a: mortise.AsyncClient, b: mortise.Client, name: str) -> None:
+    async with a.lock(name):
+        with pytest.raises(mortise.InvalidError, match="not reentrant"):
+            await a.campaign(name + "/election", lambda _: a.lock(name, timeout=5))
