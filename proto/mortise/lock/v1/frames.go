@@ -14,6 +14,7 @@ const holdOptionsName = "mortise.lock.v1.HoldOptions"
 // CodeFields is for internal use.
 func (m *StreamRequest) CodeFields(c *wire.Coder) {
 	wire.Repeated(c, 1, &m.Calls)
+	wire.String(c, 2, &m.Authorization)
 }
 
 // KeepsUnknownFieldsOf is for internal use.
@@ -80,7 +81,7 @@ func (m *ReleaseRequest) CodeFields(c *wire.Coder) {
 // CodeFields is for internal use.
 func (m *StreamResponse) CodeFields(c *wire.Coder) {
 	wire.Repeated(c, 1, &m.Replies)
-	if len(m.Renew) > 0 {
+	if len(m.Renew) > 0 || m.WantCredential {
 		c.Decline()
 	}
 }

@@ -783,7 +783,10 @@ func (x *Reservation) GetToken() uint64 {
 type StreamRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// At most 1,024 calls; a frame has at most 1 MiB. Renewals may overtake other calls.
-	Calls         []*Call `protobuf:"bytes,1,rep,name=calls,proto3" json:"calls,omitempty"`
+	Calls []*Call `protobuf:"bytes,1,rep,name=calls,proto3" json:"calls,omitempty"`
+	// The answer to want_credential: the current value of the header "authorization". If it is valid and has the stream's
+	// identity, it replaces the stream's credential. Otherwise it is ignored.
+	Authorization string `protobuf:"bytes,2,opt,name=authorization,proto3" json:"authorization,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -823,6 +826,13 @@ func (x *StreamRequest) GetCalls() []*Call {
 		return x.Calls
 	}
 	return nil
+}
+
+func (x *StreamRequest) GetAuthorization() string {
+	if x != nil {
+		return x.Authorization
+	}
+	return ""
 }
 
 // Call is one request on a stream.
@@ -1167,9 +1177,12 @@ type StreamResponse struct {
 	Replies []*Reply `protobuf:"bytes,1,rep,name=replies,proto3" json:"replies,omitempty"`
 	// Sessions that may have lost a hold, by the session_id of their latest calls on this stream. A KeepAlive tells the
 	// client which hold, sooner than its next regular renewal. This hint can be missing.
-	Renew         []string `protobuf:"bytes,2,rep,name=renew,proto3" json:"renew,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Renew []string `protobuf:"bytes,2,rep,name=renew,proto3" json:"renew,omitempty"`
+	// The stream's JWT expires soon, so the client should send its current credential. The gateway repeats this until it
+	// has a later JWT. It is set only on a stream that was opened with the header "mortise-refresh-credential: true".
+	WantCredential bool `protobuf:"varint,3,opt,name=want_credential,json=wantCredential,proto3" json:"want_credential,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *StreamResponse) Reset() {
@@ -1214,6 +1227,13 @@ func (x *StreamResponse) GetRenew() []string {
 		return x.Renew
 	}
 	return nil
+}
+
+func (x *StreamResponse) GetWantCredential() bool {
+	if x != nil {
+		return x.WantCredential
+	}
+	return false
 }
 
 // Reply is a response to a Call. Each call has exactly one without `more`, unless the stream ends first.
@@ -4405,9 +4425,10 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x06handle\x18\x01 \x01(\tR\x06handle\x12\x16\n" +
 	"\x06client\x18\x02 \x01(\tR\x06client\x12!\n" +
 	"\fremaining_ms\x18\x03 \x01(\x04R\vremainingMs\x12\x14\n" +
-	"\x05token\x18\x04 \x01(\x04R\x05token\"<\n" +
+	"\x05token\x18\x04 \x01(\x04R\x05token\"b\n" +
 	"\rStreamRequest\x12+\n" +
-	"\x05calls\x18\x01 \x03(\v2\x15.mortise.lock.v1.CallR\x05calls\"\x81\t\n" +
+	"\x05calls\x18\x01 \x03(\v2\x15.mortise.lock.v1.CallR\x05calls\x12$\n" +
+	"\rauthorization\x18\x02 \x01(\tR\rauthorization\"\x81\t\n" +
 	"\x04Call\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05abort\x18\x03 \x01(\bR\x05abort\x12\x1b\n" +
@@ -4432,10 +4453,11 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\tset_limit\x18\x11 \x01(\v2 .mortise.lock.v1.SetLimitRequestH\x00R\bsetLimit\x12K\n" +
 	"\rlist_sessions\x18\x12 \x01(\v2$.mortise.lock.v1.ListSessionsRequestH\x00R\flistSessions\x12N\n" +
 	"\x0erevoke_session\x18\x13 \x01(\v2%.mortise.lock.v1.RevokeSessionRequestH\x00R\rrevokeSessionB\t\n" +
-	"\arequest\"X\n" +
+	"\arequest\"\x81\x01\n" +
 	"\x0eStreamResponse\x120\n" +
 	"\areplies\x18\x01 \x03(\v2\x16.mortise.lock.v1.ReplyR\areplies\x12\x14\n" +
-	"\x05renew\x18\x02 \x03(\tR\x05renew\"\xa8\t\n" +
+	"\x05renew\x18\x02 \x03(\tR\x05renew\x12'\n" +
+	"\x0fwant_credential\x18\x03 \x01(\bR\x0ewantCredential\"\xa8\t\n" +
 	"\x05Reply\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x124\n" +
