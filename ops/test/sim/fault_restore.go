@@ -51,7 +51,7 @@ type milestone struct {
 
 func (w *World) markMilestone(p path, victims []*node) {
 	if w.cfg.Restore && w.faults.phase != nil {
-		w.milestones = append(w.milestones, milestone{w.now, p, victims})
+		w.milestones = append(w.milestones, milestone{w.now, p, slices.Clone(victims)})
 	}
 }
 
