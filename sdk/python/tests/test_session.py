@@ -183,7 +183,8 @@ def test_idle_session_sends_no_renewal_and_closes_without_a_search(w):
     w.release(w.lock("a"))
     w.run_until(100)
     assert w.renewals() == [(3, "a")]
-    assert [a.fields for a in w.sent("CloseSession")] == [{"session_id": "session1", "tags": [], "names": ["a"]}]
+    close = {"session_id": "session1", "tags": [], "names": ["a"], "nonce": w.sent("Acquire")[0].fields["nonce"]}
+    assert [a.fields for a in w.sent("CloseSession")] == [close]
     assert w.lock("a").request["seq"] == 1
     assert w.sent("Acquire")[-1].fields["session_id"] == "session2"
 
@@ -340,6 +341,7 @@ def test_unknown_orphans_are_cancelled_within_the_window(w):
         (409, "CANCELLED", "session1", 3),
         (499, "CANCELLED", "session1", 2),
         (409, "SESSION_ENDED", "session2", 1),
+        (409, "SESSION_COPIED", "session2", 1),
     ],
 )
 def test_rejected_acquire_starts_again(w, status, reason, session, seq):
@@ -350,6 +352,25 @@ def test_rejected_acquire_starts_again(w, status, reason, session, seq):
     latest = w.sent("Acquire")[-1].fields
     assert (latest["session_id"], latest["seq"]) == (session, seq)
     assert (old.reason, task.result().hold.reason) == ("", "")
+
+
+def test_copied_acquire_is_cancelled_with_its_nonce(w):
+    w.lock("a")
+    w.rejections.append(Rejection(409, "SESSION_COPIED"))
+    w.lock("b")
+    held, rejected, _ = (attempt.fields for attempt in w.sent("Acquire"))
+    assert rejected["nonce"] == held["nonce"]
+    cancels = [(a.fields["session_id"], a.fields["seq"], a.fields["nonce"]) for a in w.sent("Cancel")]
+    assert cancels == [("session1", 2, held["nonce"])]
+
+
+def test_cancel_of_an_orphan_does_not_preserve_the_nonce(w):
+    w.release(w.lock("a"))
+    w.orphans, w.ignores = [{"name": "a", "seq": 1}], lambda attempt: attempt.method == "Cancel"
+    w.run_until(TTL / 2)
+    assert w.sent("Cancel")
+    w.lock("b")
+    assert len({attempt.fields["nonce"] for attempt in w.sent("Acquire")}) == 2
 
 
 def test_close_covers_every_acquire(w):

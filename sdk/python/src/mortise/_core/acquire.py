@@ -47,6 +47,7 @@ class PendingAcquire:
     def next_body(self) -> Json:
         if self.session and not self.may_exist:
             self._request["seq"] = self.session.begin(self._request["name"])
+            self._request["nonce"] = self.session.nonce
         fields = {"token": self.token, **self._request, "wait_ms": self.wait_ms}
         if not self.may_exist:
             fields["first_attempt"] = True

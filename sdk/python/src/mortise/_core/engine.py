@@ -20,7 +20,7 @@ from .failover import HEDGE_DELAY
 from .hold import Group, Hold, lease_end
 from .lease import FastLease, Lease, Leases
 from .scheduler import Callback, Flag, Scheduler, Task
-from .session import SESSION_OVER, Session
+from .session import SESSION_OVER, SESSION_REPLACEABLE, Session
 from .transport import Json, Transport, is_transient
 
 T = TypeVar("T")
@@ -88,7 +88,7 @@ def _ms(seconds: float | None) -> int | None:
 
 
 class Engine:
-    """The state of one client. rng must be unpredictable, because it supplies the tokens of fast locks."""
+    """The state of one client. rng supplies nonces and fast tokens, so it must keep no state in the process (H8)."""
 
     def __init__(self, config: Config, name: str, rng: random.Random) -> None:
         self.scheduler = Scheduler()
@@ -249,7 +249,7 @@ class Engine:
                 self.transport.warn_unavailable(e, wait.until)
             except MortiseError as e:
                 # A new session cannot help if the one that this call opened is already rejected.
-                renewable = isinstance(lease, Session) and (e.reason == "SESSION_ENDED" or lease.opened < started)
+                renewable = isinstance(lease, Session) and (e.reason in SESSION_REPLACEABLE or lease.opened < started)
                 if isinstance(lease, Session) and renewable and e.reason in SESSION_OVER:
                     lease.retired = True  # H8
                 elif e.reason not in _ACQUIRE_OVER or isinstance(e, UnavailableError):  # status 499 is CANCELLED too
@@ -300,7 +300,8 @@ class Engine:
         ttl = self._config.ttl
         body = {"client": self._name, "ttl_ms": _ms(ttl)}
         response, sent = await Call(self.transport, "OpenSession", lambda: body, tier=None).run()
-        self._session = Session(self.scheduler, self.transport, self.leases, ttl, response["session_id"], sent)
+        token = response["session_id"]
+        self._session = Session(self.scheduler, self.transport, self.leases, ttl, token, sent, self._rng)
         self._session.start()
 
     async def _acquire(self, lease: Lease, request: Json, wait: _Wait) -> tuple[Json, float]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import math
+import random
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
@@ -21,8 +22,10 @@ from .transport import Attempt, Json, Transport
 
 T = TypeVar("T")
 
-SESSION_OVER = ("SESSION_ENDED", "SESSION_INVALID", "SESSION_FOREIGN")
+SESSION_REPLACEABLE = ("SESSION_ENDED", "SESSION_COPIED")  # a new session is certain to help
+SESSION_OVER = (*SESSION_REPLACEABLE, "SESSION_INVALID", "SESSION_FOREIGN")
 _FINAL_DENIALS = (*SESSION_OVER, "ACCESS_DENIED", "NOT_HOLDER")
+_MAX_NONCE = 2**53 - 1
 
 # The limits of one KeepAlive or CloseSession. The rest of 1 MiB is for its other fields.
 _MAX_BATCH_ITEMS = 16_384
@@ -65,7 +68,14 @@ class Session(Lease):
     priority = Priority.SESSION
 
     def __init__(
-        self, scheduler: Scheduler, transport: Transport, leases: Leases, ttl: float, id: str, sent: float
+        self,
+        scheduler: Scheduler,
+        transport: Transport,
+        leases: Leases,
+        ttl: float,
+        id: str,
+        sent: float,
+        rng: random.Random,
     ) -> None:
         super().__init__(scheduler, transport, leases, ttl)
         self.opened = sent
@@ -75,6 +85,9 @@ class Session(Lease):
         self._used = scheduler.now
         self._acquires: dict[int, _Acquire] = {}  # by seq
         self._next_seq = 1
+        self._rng = rng
+        self.nonce = 0  # tells copies of the process apart (H8)
+        self._nonce_in_use = False  # the session has had an acquire at all times since the draw
         # Unlike a dict, an OrderedDict finds its first key in constant time after deletions.
         self._incomplete: OrderedDict[int, None] = OrderedDict()
         self._recent_tags: dict[str, None] = {}  # received since the latest round
@@ -108,6 +121,8 @@ class Session(Lease):
         """Add an acquire, and return its seq (H8)."""
         if self.retired:
             raise MortiseError("the session has ended while the acquire waited for a slot", "SESSION_ENDED")
+        if not self._nonce_in_use:
+            self.nonce, self._nonce_in_use = self._rng.randint(1, _MAX_NONCE), True
         seq = self._next_seq
         self._next_seq += 1
         self._acquires[seq] = _Acquire(seq, name)
@@ -132,8 +147,10 @@ class Session(Lease):
         """Record that the service has no hold or wait for an acquire."""
         self._acquires.pop(seq, None)
         self._incomplete.pop(seq, None)
-        if self._closing and not self._acquires:
-            self.stop()
+        if not self._acquires:
+            self._nonce_in_use = False
+            if self._closing:
+                self.stop()
 
     def _acquire_of(self, hold: Hold) -> _Acquire:
         return self._acquires[hold.request["seq"]]
@@ -255,7 +272,8 @@ class Session(Lease):
 
     async def _end(self, acquire: _Acquire, token: int | None, until: float) -> None:
         method = "Release" if token else "Cancel"
-        body = partial(self.sign, {"name": acquire.name, "seq": acquire.seq, "token": token})
+        proof = {"token": token} if token else {"nonce": self.nonce}
+        body = partial(self.sign, {"name": acquire.name, "seq": acquire.seq, **proof})
         window = self.transport.windows.lost if acquire.lost else self.transport.windows.strict
         await Call(self.transport, method, body, window, cleanup=True).run(until)
 
@@ -350,5 +368,5 @@ class Session(Lease):
         names = dict.fromkeys([self._latest_name, *(a.name for a in self._acquires.values() if not a.tag)])
         for batch in _batches(filter(None, {**tags, **names}), str):
             body = {"tags": [x for x in batch if x in tags], "names": [x for x in batch if x in names]}
-            call = Call(self.transport, "CloseSession", partial(dict, body, session_id=self._id), tier=None)
-            self.scheduler.spawn(call.run())
+            signed = partial(dict, body, session_id=self._id, nonce=self.nonce)
+            self.scheduler.spawn(Call(self.transport, "CloseSession", signed, tier=None).run())
