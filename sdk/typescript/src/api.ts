@@ -19,6 +19,8 @@ export interface AcquireRequest extends Fields, ReservationFields {
   provisional?: true;
   /** Identifies a strict acquire within its session, while it may exist. */
   seq?: number;
+  /** With seq, it tells copies of the process apart (H8). */
+  nonce?: number;
   /** Identifies a fast acquire, and becomes the token of its hold. */
   token?: number;
 }

@@ -22,7 +22,7 @@ import { booleanFromEnv, checkClientOptions, type ClientOptions, logTo } from ".
 import { type Holder, type ListedLock, type LockInfo, lockInfo, type ReadOptions, reserved } from "./reads.js";
 import { formatHandle, newKey, parseHandle } from "./reservations.js";
 import { checkWork, runLeader, runScoped, type Work } from "./scope.js";
-import { Session, sessionOver } from "./session.js";
+import { Session, sessionOver, sessionReplaceable } from "./session.js";
 import { Sessions } from "./sessions.js";
 import { Transport } from "./transport.js";
 import { startInTurn } from "./turns.js";
@@ -296,7 +296,7 @@ export class Client implements AsyncDisposable {
         return await this.#acquire(lease, lease.admit(fields), options, bounds, onBusy, observation);
       } catch (e) {
         // A new session cannot help if the one that this call opened is already rejected.
-        const reasons = lease instanceof Session && lease.opened < started ? sessionOver : ["SESSION_ENDED"];
+        const reasons = lease instanceof Session && lease.opened < started ? sessionOver : sessionReplaceable;
         if (lease instanceof Session && hasReason(e, ...reasons)) {
           lease.retired = true; // H8
         } else if (bounds.waits && (e instanceof HeldError || isTransient(e))) {

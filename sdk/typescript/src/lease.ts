@@ -7,16 +7,15 @@ import { hasReason, type Result } from "./failures.js";
 import type { Hold } from "./hold.js";
 import { type Leases, maxSleepMs } from "./leases.js";
 import type { Log } from "./options.js";
+import { freshRandom } from "./random.js";
 import { type Item, type Renewable, type Renewal, Renewer } from "./renewal.js";
 import type { Transport } from "./transport.js";
 import { inFastTurn } from "./turns.js";
 import { cleanupGraceMs, keepAlive } from "./waiting.js";
 
-const { randomBytes } = process.getBuiltinModule("node:crypto");
-
 /** How long a release or cancel without a caller outlasts failures of the backend (H20). */
 const cleanupPatienceMs = 2000;
-const maxFastToken = 2n ** 50n;
+const maxFastToken = 2 ** 50;
 
 /** The state that the leases of one client share. */
 export interface Context {
@@ -243,7 +242,7 @@ export class FastLease extends Lease {
   }
 
   admit(request: AcquireRequest): AcquireRequest {
-    return { token: Number(randomBytes(8).readBigUInt64BE() % maxFastToken) + 1, ...request };
+    return { token: freshRandom(maxFastToken), ...request };
   }
 
   protected itemOf(hold: Hold): Item {

@@ -3,12 +3,13 @@
 import type { ReservationFields } from "./api.js";
 import { check } from "./checks.js";
 import { InvalidError } from "./errors.js";
+import { freshRandom } from "./random.js";
 
-const { createHash, randomBytes } = process.getBuiltinModule("node:crypto");
+const { createHash } = process.getBuiltinModule("node:crypto");
 
 /** Returns a random number from 1 to 2^53-1. */
 export function newKey(): number {
-  return Number(randomBytes(8).readBigUInt64BE() >> 11n) || 1;
+  return freshRandom(Number.MAX_SAFE_INTEGER);
 }
 
 export function formatHandle(name: string, token: number, key: number): string {

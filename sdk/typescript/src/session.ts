@@ -8,6 +8,7 @@ import { hasReason } from "./failures.js";
 import type { Gateway } from "./gateway.js";
 import type { Hold } from "./hold.js";
 import { type Context, Lease } from "./lease.js";
+import { freshRandom } from "./random.js";
 import type { Item, Renewal } from "./renewal.js";
 import { beforeExit, cleanupGraceMs, keepAlive, sleep } from "./waiting.js";
 
@@ -15,8 +16,10 @@ import { beforeExit, cleanupGraceMs, keepAlive, sleep } from "./waiting.js";
 const maxBatchItems = 16_384;
 const maxBatchBytes = 1_000_000;
 
-/** The reasons with which a gateway rejects a session for ever. */
-export const sessionOver = ["SESSION_ENDED", "SESSION_INVALID", "SESSION_FOREIGN"];
+/** The reasons after which a new session is certain to help. */
+export const sessionReplaceable = ["SESSION_ENDED", "SESSION_COPIED"];
+/** The reasons after which a session takes no new acquires. */
+export const sessionOver = [...sessionReplaceable, "SESSION_INVALID", "SESSION_FOREIGN"];
 const finalDenials = [...sessionOver, "ACCESS_DENIED", "NOT_HOLDER"];
 
 /** An acquire for which the service may have a hold or wait. */
@@ -68,6 +71,8 @@ export class Session extends Lease {
   private nextSeq = 1;
   private readonly incomplete = new Set<number>(); // the seqs that are neither answered nor abandoned
   private firstIncomplete = 1;
+  private nonce = 0; // tells copies of the process apart (H8)
+  private nonceInUse = false; // the session has had an acquire at all times since the draw
 
   private recentTags = new Set<string>(); // received since the latest round
   private checksumBelow = 0;
@@ -106,7 +111,7 @@ export class Session extends Lease {
   }
 
   admit(fields: AcquireRequest): AcquireRequest {
-    const request = { seq: undefined, ...fields }; // V8 is slow to add a field after a spread
+    const request = { seq: undefined, nonce: undefined, ...fields }; // V8 is slow to add a field after a spread
     this.unnumbered.add(request);
     return request;
   }
@@ -115,6 +120,9 @@ export class Session extends Lease {
     if (this.unnumbered.has(request)) {
       if (this.retired) throw new MortiseError("the session takes no new acquires", "SESSION_ENDED"); // H8
       this.unnumbered.delete(request);
+      if (!this.nonceInUse) this.nonce = freshRandom(Number.MAX_SAFE_INTEGER);
+      this.nonceInUse = true;
+      request.nonce = this.nonce;
       const seq = (request.seq = this.nextSeq++);
       this.acquires.set(seq, { name: request.name, seq, state: "live" });
       this.incomplete.add(seq);
@@ -126,6 +134,7 @@ export class Session extends Lease {
     const acquire = this.find(request);
     this.complete(acquire);
     this.acquires.delete(acquire.seq);
+    this.nonceInUse &&= this.acquires.size > 0;
     this.unnumbered.add(request);
     request.seq = undefined;
   }
@@ -164,6 +173,7 @@ export class Session extends Lease {
 
   private delete(seq: number): void {
     this.acquires.delete(seq);
+    this.nonceInUse &&= this.acquires.size > 0;
     if (this.closing && this.acquires.size === 0) this.stop("closed");
   }
 
@@ -310,7 +320,8 @@ export class Session extends Lease {
   /** Releases or cancels an acquire. */
   private async end(acquire: Acquire, until: number): Promise<void> {
     const { name, seq, hold } = acquire;
-    const body = () => this.sign({ name, seq, token: hold?.token });
+    const fields = hold ? { name, seq, token: hold.token } : { name, seq, nonce: this.nonce };
+    const body = () => this.sign(fields);
     const state = (acquire.ending ??= new CallState());
     const options = { until, state, releasesLostHold: acquire.lost, signals: [this.controller.signal] };
     await this.transport.call(hold ? "Release" : "Cancel", body, options);
@@ -400,7 +411,7 @@ export class Session extends Lease {
     this.stop("closed");
     const calls = batches(new Set([...tags, ...names]), (item) => item).map((batch) => {
       const fields = { tags: batch.filter((item) => tags.has(item)), names: batch.filter((item) => names.has(item)) };
-      return this.transport.call("CloseSession", () => ({ ...fields, session_id: this.id }));
+      return this.transport.call("CloseSession", () => ({ ...fields, session_id: this.id, nonce: this.nonce }));
     });
     await Promise.allSettled(calls);
   }

@@ -37,6 +37,27 @@ test("programs", async (t) => {
     assert.equal((await rival.describe("busy")).waiters, 0);
   });
 
+  for (const device of ["readable", "missing"]) {
+    await t.test(`copies of a process draw different numbers if the random device is ${device}`, async () => {
+      const copy = async (name: string) => {
+        const { ended } = run("-e", `const crypto = require("node:crypto");
+          crypto.randomBytes = (size) => Buffer.alloc(size, 1);
+          crypto.randomFillSync = (array) => array.fill(1n);
+          const fs = require("node:fs"), { openSync } = fs;
+          if (${device === "missing"}) fs.openSync = (path, ...rest) => openSync(path.replace("urandom", "-"), ...rest);
+          import("mortise-lock").then(async ({ Client }) => {
+            const client = Client.fromEnv();
+            const key = (await client.reserve("${name}", 1000)).split(".")[3];
+            console.log(key, (await client.lock("${name}/fast", { tier: "fast" })).token + "");
+            await client.close();
+          });`);
+        return (await ended).stdout.trim().split(" ");
+      };
+      const numbers = [...(await copy(`${device}/a`)), ...(await copy(`${device}/b`))];
+      assert.equal(new Set(numbers).size, 4, numbers.join());
+    });
+  }
+
   await t.test("the guide's program rides out an outage", async () => {
     const { ended, prints } = run("guide2.js");
     await prints("page 1 ");

@@ -238,11 +238,11 @@ scriptedTest("only unknown orphans are cancelled", async (s) => {
 scriptedTest("an ended acquire takes a new seq, and an ended session is replaced", async (s) => {
   const [old] = await s.lock("a");
   const grant = s.respond.Acquire;
-  const reasons = ["HOLD_ENDED", "STALE_REQUEST", "CANCELLED", "SESSION_ENDED"];
+  const reasons = ["HOLD_ENDED", "STALE_REQUEST", "CANCELLED", "SESSION_ENDED", "SESSION_COPIED"];
   s.respond.Acquire = (body, gateway) => (reasons.length ? rejection(409, reasons.shift()!) : grant(body, gateway));
   await s.lock("b");
   const identities = s.sent("Acquire").map(({ session_id, seq }) => `${session_id}:${seq}`);
-  assert.deepEqual(identities, ["s1:1", "s1:2", "s1:3", "s1:4", "s1:5", "s2:1"]);
+  assert.deepEqual(identities, ["s1:1", "s1:2", "s1:3", "s1:4", "s1:5", "s2:1", "s3:1"]);
   await s.advance(intervalMs, 2);
   await eventually(() => fresh(old));
 });
@@ -255,7 +255,8 @@ scriptedTest("close lists tags, and the names of the latest and the unanswered a
   const unanswered = assert.rejects(s.client.lock("silent"), /closed/);
   await eventually(() => s.sent("Acquire").length === 5);
   await Promise.all([s.client.close(), unanswered]);
-  assert.deepEqual(s.sent("CloseSession"), [{ session_id: "s1", tags: ["a", "b"], names: ["busy", "silent"] }]);
+  const [{ nonce }] = s.sent("Acquire");
+  assert.deepEqual(s.sent("CloseSession"), [{ session_id: "s1", tags: ["a", "b"], names: ["busy", "silent"], nonce }]);
 });
 
 scriptedTest("renewals continue after a fault of the runtime", async (s) => {
