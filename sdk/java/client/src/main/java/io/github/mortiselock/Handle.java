@@ -2,17 +2,16 @@ package io.github.mortiselock;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
-import java.security.SecureRandom;
+import io.github.mortiselock.http.SystemRandom;
 import java.util.Base64;
 import java.util.HexFormat;
 
 /** The identity of a reservation. The service checks the limits of its parts. */
 record Handle(String name, long token, long key) {
     private static final String MALFORMED = "malformed or truncated reservation handle";
-    private static final SecureRandom RANDOM = new SecureRandom();
 
     static long newKey() {
-        return RANDOM.nextLong(1, 1L << 53);
+        return SystemRandom.INSTANCE.nextLong(1, 1L << 53);
     }
 
     static Handle parse(String text) {

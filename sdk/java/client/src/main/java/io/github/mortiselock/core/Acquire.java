@@ -168,7 +168,7 @@ final class Acquire implements Core.Operation, Call.Source {
         boolean restart = result.failedWith("HOLD_ENDED", "STALE_REQUEST", "CANCELLED"); // H8
         if (lease instanceof Session session && session.retireIfOver(result)) {
             // A new session cannot help if the gateways have never accepted this one.
-            restart = session.worked || result.failedWith("SESSION_ENDED");
+            restart = session.worked || result.failedWith("SESSION_ENDED", "SESSION_COPIED");
         }
         if (restart && !(result.error() instanceof UnavailableException)) {
             start();

@@ -60,6 +60,7 @@ final class Session extends Lease {
 
     private final Map<Long, Entry> entries = new LinkedHashMap<>(); // by seq
     private long nextSeq = 1;
+    private long nonce; // tells copies of the process apart (H8)
     private final Set<Long> incomplete = new LinkedHashSet<>(); // neither answered nor abandoned; ascending
 
     private final Set<String> recentTags = new LinkedHashSet<>(); // received since the latest round
@@ -80,15 +81,18 @@ final class Session extends Lease {
         core.sessions.put(token, this);
     }
 
-    /** Retires the session if a result rejects it for ever, and reports whether it does. */
+    /** Retires the session if a result rules out new acquires in it, and reports whether it does. */
     boolean retireIfOver(Result result) {
-        boolean over = result.failedWith("SESSION_ENDED", "SESSION_INVALID", "SESSION_FOREIGN");
+        boolean over = result.failedWith("SESSION_ENDED", "SESSION_COPIED", "SESSION_INVALID", "SESSION_FOREIGN");
         retired |= over;
         return over;
     }
 
     @Override
     long admit(String name) {
+        if (entries.isEmpty()) { // orphans have no entry
+            nonce = loop.random.nextLong(1, 1L << 53);
+        }
         long seq = nextSeq++;
         entries.put(seq, new Entry(name, seq));
         incomplete.add(seq);
@@ -108,6 +112,12 @@ final class Session extends Lease {
 
     @Override
     Map<String, Object> sign(Map<String, Object> body, long seq) {
+        Map<String, Object> signed = withSeq(body, seq);
+        signed.put("nonce", nonce);
+        return signed;
+    }
+
+    private Map<String, Object> withSeq(Map<String, Object> body, long seq) {
         Map<String, Object> signed = withId(body);
         signed.put("seq", seq);
         signed.put("first_incomplete_seq", firstIncomplete());
@@ -343,9 +353,9 @@ final class Session extends Lease {
 
     /** Sends a Release, or without a token a Cancel. */
     private Call end(Entry entry, long token, long until, Consumer<Result> done) {
-        String name = entry.name;
-        Map<String, Object> body = token == 0 ? Map.of("name", name) : Map.of("name", name, "token", token);
-        Call call = transport.call(token == 0 ? "Cancel" : "Release", () -> sign(body, entry.seq), until, done);
+        Map<String, Object> body =
+                token == 0 ? Map.of("name", entry.name, "nonce", nonce) : Map.of("name", entry.name, "token", token);
+        Call call = transport.call(token == 0 ? "Cancel" : "Release", () -> withSeq(body, entry.seq), until, done);
         call.releasesLostHold = entry.lost;
         return call;
     }
@@ -476,7 +486,8 @@ final class Session extends Lease {
         for (List<String> batch : Batches.of(items, item -> item)) {
             Map<String, Object> body = Map.of(
                     "tags", batch.stream().filter(tags::contains).toList(),
-                    "names", batch.stream().filter(names::contains).toList());
+                    "names", batch.stream().filter(names::contains).toList(),
+                    "nonce", nonce);
             transport.call("CloseSession", () -> withId(body), transport.soon(Core.FOREVER), result -> {});
         }
     }

@@ -6,7 +6,6 @@ import java.lang.System.Logger.Level;
 import java.lang.ref.Reference;
 import java.lang.ref.ReferenceQueue;
 import java.lang.ref.WeakReference;
-import java.security.SecureRandom;
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.LinkedBlockingQueue;
@@ -68,7 +67,7 @@ public final class Engine {
 
     /** Creates an engine. The token supplier may be null. */
     public Engine(Core.Config config, Tls tls, Supplier<String> token) {
-        core = new Core(config, new SecureRandom());
+        core = new Core(config, SystemRandom.INSTANCE);
         network = new Network(this, networkTasks, config.routes(), tls, token);
     }
 

@@ -478,10 +478,12 @@ class CoreTest extends CoreHarness {
         lock("second", "a");
         release(lock("latest", "b"));
         start("silent");
+        Object nonce = take("Acquire").body().get("nonce");
         core.close(held -> false);
         step();
+        List<String> names = List.of("latest", "silent");
         assertEquals(
-                Map.of("session_id", "s", "tags", List.of("a", "b"), "names", List.of("latest", "silent")),
+                Map.of("session_id", "s", "tags", List.of("a", "b"), "names", names, "nonce", nonce),
                 take("CloseSession").body());
         assertEquals(0, count("CloseSession"));
     }
