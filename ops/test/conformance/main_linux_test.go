@@ -72,8 +72,9 @@ const installJava = `
 MAVEN_OPTS="-XX:TieredStopAtLevel=1 $MAVEN_OPTS" mvn --batch-mode --quiet -f java/client \
 	dependency:unpack-dependencies -DincludeScope=runtime \
 	-DoutputDirectory="$STAGE/java" -DmarkersDirectory="$STAGE/java/markers"
-javac -encoding UTF-8 -cp "$STAGE/java" -d "$STAGE/java" \
-	$(find java/client/src/main/java/io java/client/src/test/java/conformance -type f)
+# Compiles only what the drivers use, because the fence needs optional libraries.
+javac -encoding UTF-8 -cp "$STAGE/java" -d "$STAGE/java" -sourcepath java/client/src/main/java \
+	java/client/src/test/java/conformance/*.java
 `
 
 // installNode compiles the TypeScript tests and guide against the package as published.
