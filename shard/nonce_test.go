@@ -105,10 +105,12 @@ func TestMigrationMergesNonces(t *testing.T) {
 			if res := r.want(copyOf(2, KindCancel, 5, "a/x"), StatusOK); res.NumEnded != 1 || len(r.out.Events) == 0 {
 				t.Fatalf("the cancel ended %d holds, with the events %v", res.NumEnded, r.out.Events)
 			}
-			if r.time += 1e10 - 1; r.isFree("a/x") {
+			r.time += 1e10 - 1
+			if r.isFree("a/x") {
 				t.Error("the lock was granted within the other copy's lease")
 			}
-			if r.time++; !r.isFree("a/x") {
+			r.time++
+			if !r.isFree("a/x") {
 				t.Error("the lock is unavailable after the lease")
 			}
 		})

@@ -154,7 +154,8 @@ func TestSQLitePlanHasNoLoop(t *testing.T) {
 		if len(e.opcodes) == 0 || e.loops() {
 			t.Errorf("got the opcodes %s, want some without a loop", e.opcodes)
 		}
-		if e.explain("SELECT sum(token) FROM mortise_fence", nil); !e.loops() {
+		e.explain("SELECT sum(token) FROM mortise_fence", nil)
+		if !e.loops() {
 			t.Errorf("found no loop in a scan: %s", e.opcodes)
 		}
 	})
