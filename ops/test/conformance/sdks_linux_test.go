@@ -155,6 +155,7 @@ func TestSDKs(t *testing.T) {
 	subtest("typescript", func(t *testing.T) {
 		s := shell{t, filepath.Join(stage, typescript.dir), env}
 		s.run("fail 0", "node", "client.test.js")
+		s.run("fail 0", "node", "clock.test.js")
 		s.checkGuide([]string{"node", "guide0.js"}, []string{"psql", "-c"})
 		s.programs("typescript", "ts") // install has compiled them, and process.test.ts runs the third
 		s.run("leading with token", "node", "guide1.js")

@@ -1,9 +1,8 @@
 // The clock of all leases (H1).
 //
-// performance.now() is precise, but stops during suspend on Linux. A second, coarse clock does not. The offset between
-// the two is constant while the host runs, so its growth is the time spent suspended. The coarse clock is the uptime
-// on Linux and Windows. Elsewhere the uptime counts whole seconds, so it is the wall clock: a step backwards is
-// ignored, and a step forwards ends leases early, which is safe.
+// performance.now() is precise, but stops during suspend on Linux. The wall clock then jumps ahead of it, so a forward
+// jump counts as a suspend. The uptime tells a suspend from a correction of the wall clock. It only bounds the length
+// of a jump, because it has whole seconds in many runtimes. A correction that counts ends leases early, which is safe.
 
 const os = process.getBuiltinModule("node:os");
 const { performance } = process.getBuiltinModule("node:perf_hooks");
@@ -21,30 +20,48 @@ export const realTime = {
   setImmediate: timers.setImmediate,
 };
 
-const hasPreciseUptime = process.platform === "linux" || process.platform === "win32";
-/** An upper bound of the coarse clock's tick. A suspend is undercounted by at most this, which leaseEnd allows for. */
-const resolution = 20;
+/** A smaller jump is not counted yet, which leaseEnd allows for. It exceeds the tick of the wall clock. */
+const minJump = 20;
 
-let offset: number | undefined;
+interface Interval {
+  low: number;
+  high: number;
+}
+
+/** Returns the bounds of the uptime's offset from the monotonic clock, which are infinite if there is no uptime. */
+function uptimeOffset(): Interval {
+  try {
+    const before = realTime.monotonic();
+    const seconds = os.uptime();
+    const after = realTime.monotonic();
+    const tick = Number.isInteger(seconds) ? 1000 : minJump;
+    if (seconds > 0) return { low: seconds * 1000 - after, high: seconds * 1000 + tick - before };
+  } catch {
+    // Deno needs a permission for the uptime.
+  }
+  return { low: -Infinity, high: Infinity };
+}
+
+/** The offsets of the other clocks from the monotonic clock, as of the latest jump. */
+let offsets: { wall: number; uptime: Interval } | undefined;
 let suspended = 0;
-/** The other clocks before the latest reading of the coarse one. */
-let checked = { monotonic: NaN, wall: NaN };
 
 /** Returns milliseconds on a monotonic clock that includes suspend. */
 export function now(): number {
-  const before = realTime.monotonic();
-  const wall = realTime.wall();
-  // The uptime costs three system calls. A suspend also advances the wall clock, so none hides within one of its ticks.
-  if (wall === checked.wall && before - checked.monotonic < 1) return before + suspended;
-  checked = { monotonic: before, wall };
-  const coarse = hasPreciseUptime ? os.uptime() * 1000 : wall;
-  const after = realTime.monotonic();
-  // The true offset is in this interval, even if the process was preempted between the readings.
-  const low = coarse - after;
-  const high = coarse + resolution - before;
-  offset ??= high;
-  suspended += Math.max(low - offset, 0);
-  offset = Math.min(Math.max(offset, low), high);
+  let before, wall, after;
+  do {
+    before = realTime.monotonic();
+    wall = realTime.wall();
+    after = realTime.monotonic();
+  } while (after - before > 1); // a pause between the readings would look like a jump
+  offsets ??= { wall: wall - after, uptime: uptimeOffset() };
+  const jump = wall - after - offsets.wall;
+  if (Math.abs(jump) > minJump) {
+    const uptime = uptimeOffset();
+    const [least, most] = [uptime.low - offsets.uptime.high, uptime.high - offsets.uptime.low];
+    suspended += Math.max(Math.min(jump, most), least, 0);
+    offsets = { wall: wall - after, uptime };
+  }
   return after + suspended;
 }
 
