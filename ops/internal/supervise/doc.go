@@ -21,11 +21,14 @@
 //
 // # Who gets a signal
 //
-// A program such as a prefork server stops its children itself, and lets them finish their work first. Except for KILL
-// and CONT, this package therefore signals no process whose parent is a running member of the job. A forwarded signal
-// goes to the command, as it would without a supervisor, and reaches the orphans only after the command has exited. An
-// orphan here is a process of the job whose parent has exited. The TERM that stops the job goes to both the command and
-// the orphans, and to each further orphan when its parent has exited.
+// A program such as a prefork server stops its children itself, and lets them finish their work first. A forwarded
+// signal therefore goes to the command, as it would without a supervisor, and reaches the orphans only after the
+// command has exited. An orphan here is a process of the job whose parent has exited. The TERM that stops the job goes
+// to both the command and the orphans, and to each further orphan when its parent has exited.
+//
+// Other parents, such as a shell that waits for a foreground command, pass no signal on. Halfway to KILL, TERM
+// therefore also goes to every other process that was running at the first TERM. Later processes are spared, because
+// they may be the job's cleanup. If less than a second remains until KILL, both steps happen at once.
 //
 // A signal to the supervisor's process group is not forwarded to that group's members, because they have already
 // received it; see witness. Some senders, like systemd by default, signal each process separately. Such a signal cannot
@@ -36,8 +39,9 @@
 // Signals are scheduled backwards from the lease's local deadline, so that the job has exited before the next
 // holder starts:
 //
-//	deadline - grace   TERM to the command and the orphans, unless a renewal moved the deadline
-//	deadline - 50 ms   KILL to the whole job (earlier on a host with many processes)
+//	deadline - grace     TERM to the command and the orphans, unless a renewal moved the deadline
+//	deadline - grace/2   TERM to their descendants
+//	deadline - 50 ms     KILL to the whole job (earlier on a host with many processes)
 //
 // If the lease is lost before its deadline, TERM is sent at once, and KILL follows after the grace period or at the
 // deadline, whichever comes first. If the deadline has already passed, for example after a host suspend, KILL is sent
@@ -60,8 +64,8 @@
 //
 // # Processes that outlive the command
 //
-// If the command exits on its own, remaining processes are assumed to be daemons: Run warns and returns. If the command
-// was interrupted, the remaining processes are unfinished work: Run waits for them, and after each grace period sends
-// TERM to the orphans that have not yet received a TERM. The remaining processes are killed only when the lease or
-// MaxHold ends.
+// The remaining processes are unfinished work, so Run waits for them. With Options.AllowDaemons, Run instead returns if
+// the command has exited on its own. If the command was killed or the job was interrupted, Run sends TERM after each
+// grace period to the orphans that have not yet received a TERM. The remaining processes are killed only when the lease
+// or MaxHold ends.
 package supervise

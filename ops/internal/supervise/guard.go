@@ -129,10 +129,10 @@ func runGuard(conn *os.File) {
 			if state.Paused {
 				state.Expired = true
 			} else {
-				j.terminate()
+				j.terminate(current.KillAt - bootclock.Now())
 			}
 		}
-		// Look for new orphans, unless the scan could delay KILL.
+		// Look for further processes that need TERM, unless the scan could delay KILL.
 		if schedules == nil && !state.Expired && current.KillAt-bootclock.Now() > maxScanCost {
 			j.terminateRemaining()
 		}

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -174,26 +175,70 @@ func TestCrashedCommandLeavesNoWork(t *testing.T) {
 	}
 }
 
-// Background processes of a command that exits normally keep running, with a warning.
-func TestBackgroundProcessesKeepRunning(t *testing.T) {
+// Background processes of a command that exits normally finish their work under the lease. A long wait is reported.
+func TestBackgroundProcessesKeepTheLease(t *testing.T) {
 	for _, c := range []struct {
 		script   string
-		reported int
-	}{{"sleep 600 & echo $!", 1}, {"sleep 0.01 & echo $!; wait", 0}, {"echo 0", 0}} {
-		cmd := exec.Command("/bin/sh", "-c", c.script)
-		out := lines(t, cmd)
-		warnings := 0
-		res, err := Run(lease(time.Hour), cmd, Options{Grace: time.Second, Logf: func(string, ...any) { warnings++ }})
-		if err != nil || res.Code != 0 || res.Stop != NotStopped || warnings != c.reported {
-			t.Errorf("%s: got %+v, %v, and %d warnings", c.script, res, err, warnings)
+		grace    time.Duration
+		messages int
+	}{
+		{"(sleep 1; : >done) &", 0, 1},
+		{"setsid sh -c 'sleep 0.5; : >done' &", time.Minute, 0},
+		{": >done & wait", time.Minute, 0},
+	} {
+		cmd := exec.Command("/bin/sh", "-c", c.script+"\nexit 3")
+		cmd.Dir = t.TempDir()
+		messages := 0
+		res, err := Run(lease(time.Hour), cmd, Options{Grace: c.grace, Logf: func(string, ...any) { messages++ }})
+		if err != nil || res.Code != 3 || res.Stop != NotStopped || messages != c.messages {
+			t.Errorf("%s: got %+v, %v, and %d messages", c.script, res, err, messages)
+		}
+		if _, err := os.Stat(cmd.Dir + "/done"); err != nil {
+			t.Errorf("%s: Run returned before the work was done: %v", c.script, err)
+		}
+	}
+}
+
+// A job whose background processes were stopped has not succeeded, although its command has.
+func TestBackgroundProcessesAreStopped(t *testing.T) {
+	for _, c := range []struct {
+		signal syscall.Signal // 0 for a loss
+		code   int
+		stop   Stop
+	}{{0, 0, LeaseLost}, {syscall.SIGTERM, 128 + 15, NotStopped}, {syscall.SIGINT, 128 + 2, NotStopped}} {
+		cmd := exec.Command("/bin/sh", "-c", "sleep 600 & echo $!") // the shell makes sleep ignore INT
+		out, l, signals := lines(t, cmd), lease(time.Hour), make(chan os.Signal, 1)
+		stop := sync.OnceFunc(func() {
+			if c.signal == 0 {
+				l.lose()
+			} else {
+				signals <- c.signal
+			}
+		})
+		res, err := Run(l, cmd, Options{Signals: signals, MaxHold: time.Minute, Logf: func(string, ...any) { stop() }})
+		if err != nil || res.Code != c.code || res.Stop != c.stop {
+			t.Errorf("%v: got %+v, %v", c.signal, res, err)
 		}
 		out.Scan()
-		if pid, _ := strconv.Atoi(out.Text()); c.reported > 0 {
-			if !alive(pid) {
-				t.Error("the background process was killed")
-			}
+		if pid, _ := strconv.Atoi(out.Text()); alive(pid) {
 			syscall.Kill(pid, syscall.SIGKILL)
+			t.Errorf("%v: the background process is still running", c.signal)
 		}
+	}
+}
+
+func TestAllowDaemons(t *testing.T) {
+	cmd := exec.Command("/bin/sh", "-c", "sleep 600 & echo $!")
+	out := lines(t, cmd)
+	res, err := Run(lease(time.Hour), cmd, Options{AllowDaemons: true, MaxHold: time.Minute, Logf: t.Errorf})
+	if err != nil || res.Code != 0 || res.Stop != NotStopped {
+		t.Errorf("got %+v, %v", res, err)
+	}
+	out.Scan()
+	if pid, _ := strconv.Atoi(out.Text()); alive(pid) {
+		syscall.Kill(pid, syscall.SIGKILL)
+	} else {
+		t.Error("the daemon was killed")
 	}
 }
 

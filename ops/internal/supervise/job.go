@@ -5,7 +5,11 @@ import (
 	"maps"
 	"slices"
 	"syscall"
+	"time"
 )
+
+// minStagedGrace is the shortest grace period that leaves enough time for a second scan for TERM.
+const minStagedGrace = time.Second
 
 // processID identifies a process even after its PID has been reused.
 type processID struct {
@@ -31,6 +35,9 @@ type job struct {
 	foreign map[processID]bool
 	// terminated holds the members that have received TERM.
 	terminated map[processID]bool
+	// spared holds the members at the latest terminate. They get TERM from sparedUntil, even if their parent runs.
+	spared      map[processID]bool
+	sparedUntil time.Time
 	// stops holds the status of each thread that has stopped after pause. Only the guard uses it.
 	stops map[int]syscall.WaitStatus
 	// sentStop holds the members to which pause has sent STOP.
@@ -82,6 +89,14 @@ func (j *job) members(table []process) []process {
 
 func (j *job) running() bool { return len(j.members(processTable())) > 0 }
 
+// orphans returns the PIDs of the members whose parents have exited. The command must have exited.
+func (j *job) orphans() (pids []int) {
+	for _, p := range topmost(j.members(processTable())) {
+		pids = append(pids, p.pid)
+	}
+	return pids
+}
+
 // track records the current members on systems where an orphan leaves the root's subtree.
 func (j *job) track() {
 	if !hasSubreaper {
@@ -120,18 +135,28 @@ func (j *job) forward(s syscall.Signal, sentToGroup bool) {
 	}
 }
 
-// terminate sends TERM to the command and the orphans, even if they have received it before.
-func (j *job) terminate() {
+// terminate sends TERM to the command and the orphans, even if they have received it before. grace is the time until
+// KILL. The other members are left to their parents for half of that time.
+func (j *job) terminate(grace time.Duration) {
+	members := j.members(processTable())
 	clear(j.terminated)
-	j.terminateRemaining()
+	j.spared, j.sparedUntil = j.known, time.Now()
+	if grace >= minStagedGrace {
+		j.sparedUntil = j.sparedUntil.Add(grace / 2)
+	}
+	j.terminateDue(members)
 }
 
-// terminateRemaining sends TERM to the command and the orphans, except those that have received it. It must be called
-// repeatedly, because a process that exits can leave new orphans.
-func (j *job) terminateRemaining() {
-	members, sent := j.members(processTable()), false
-	for _, p := range topmost(members) {
-		if !j.terminated[p.processID] {
+// terminateRemaining sends TERM to the members for which it has become due. It must be called repeatedly, because a
+// process that exits can leave new orphans.
+func (j *job) terminateRemaining() { j.terminateDue(j.members(processTable())) }
+
+// terminateDue sends TERM to the command, the orphans and the members that are no longer spared, except those that have
+// received it.
+func (j *job) terminateDue(members []process) {
+	top, overdue, sent := topmost(members), !time.Now().Before(j.sparedUntil), false
+	for _, p := range members {
+		if !j.terminated[p.processID] && (overdue && j.spared[p.processID] || slices.Contains(top, p)) {
 			_ = syscall.Kill(p.pid, syscall.SIGTERM)
 			j.terminated[p.processID], sent = true, true
 		}

@@ -41,7 +41,7 @@ func runDrainingSupervisor() {
 	Run(l, cmd, Options{Grace: grace, Signals: signals})
 }
 
-// Whatever asks the job to stop, a process gets no signal while its parent runs, so the parent can drain it.
+// Whatever asks the job to stop, a process at first gets no signal while its parent runs, so the parent can drain it.
 func TestParentStopsItsChildren(t *testing.T) {
 	// These two shells die of TERM without passing it on, so the manager becomes an orphan.
 	const belowShells = `sh -c 'sh -c "$MANAGER"; true'; true`
@@ -67,6 +67,36 @@ func TestParentStopsItsChildren(t *testing.T) {
 			supervisor.Signal(c.signal)
 			requireDrained(t, out)
 		})
+	}
+}
+
+// A shell postpones its trap until its foreground worker has exited, so only TERM from the supervisor spares the
+// worker a KILL.
+func TestWorkerOfATrappingShellGetsTERM(t *testing.T) {
+	const script = `trap 'echo trapped' TERM
+sh -c 'trap "echo terminated; exit" TERM; echo ready; while :; do sleep 0.02; done'; true`
+	for name, signal := range map[string]syscall.Signal{
+		"loss": unix.SIGALRM, "deadline": unix.SIGVTALRM, "killed supervisor": unix.SIGKILL,
+	} {
+		for _, grace := range []string{"900ms", "3s"} {
+			t.Run(name+"/"+grace, func(t *testing.T) {
+				t.Parallel()
+				supervisor, out := startManager(t, script, grace)
+				supervisor.Signal(signal)
+				if !out.Scan() || out.Text() != "terminated" {
+					t.Errorf("the job printed %q (%v), want terminated", out.Text(), out.Err())
+				}
+			})
+		}
+	}
+}
+
+// A process that a trap starts is the job's cleanup, which may use the whole grace period.
+func TestCleanupGetsNoTERM(t *testing.T) {
+	supervisor, out := startManager(t, `trap 'sleep 3.5; echo $?; exit' TERM; echo; sleep 600 & wait`, "6s")
+	supervisor.Signal(unix.SIGALRM)
+	if !out.Scan() || out.Text() != "0" {
+		t.Errorf("the status of the cleanup is %q (%v), want 0", out.Text(), out.Err())
 	}
 }
 

@@ -51,6 +51,8 @@ type Options struct {
 	// MaxSuspend, if positive, pauses the job instead of stopping it when the deadline approaches, for at most this
 	// time after the deadline. See CheckPause.
 	MaxSuspend time.Duration
+	// AllowDaemons makes Run return when the command has exited on its own, even if its descendants are running.
+	AllowDaemons bool
 	// Signals are forwarded to the command.
 	Signals <-chan os.Signal
 	// Renewed, if not nil, is called with the initial deadline and after each renewal.
@@ -82,7 +84,8 @@ func (s Stop) String() string {
 
 // Result describes how the command ended.
 type Result struct {
-	// Code is the command's status, or 128 + n if signal n killed it.
+	// Code is the command's status, or 128 + n if signal n killed it. If the command has succeeded, and signal n has
+	// then interrupted its background processes, it is 128 + n too.
 	Code int
 	Stop Stop
 	// GuardDied means that the job was killed because its guard process had died.
@@ -165,6 +168,8 @@ func Run(lease Lease, cmd *exec.Cmd, o Options) (Result, error) {
 	res := Result{Code: r.state.Status.ExitStatus(), Stop: r.stop, GuardDied: r.unguarded, Cause: lease.Err()}
 	if r.state.Status.Signaled() {
 		res.Code = 128 + int(r.state.Status.Signal())
+	} else if res.Code == 0 && r.lateInterrupt != 0 {
+		res.Code = 128 + int(r.lateInterrupt)
 	}
 	switch {
 	case res.Stop == NotStopped && res.Cause != nil:
@@ -191,7 +196,11 @@ type runner struct {
 	lead     time.Duration
 	deadline time.Time
 	received signalSet
-	stop     Stop
+	// background is set if the command has exited on its own, and its descendants may finish their work.
+	background bool
+	// lateInterrupt is the signal that has interrupted that work.
+	lateInterrupt syscall.Signal
+	stop          Stop
 	// killAt is when KILL is due. It is zero until the supervisor begins to stop the job.
 	killAt time.Time
 	killed bool
@@ -225,7 +234,7 @@ func (r *runner) publishDeadline() {
 	})
 }
 
-// wait returns when all processes of the job have exited, or when the command has exited of its own accord.
+// wait returns when all processes of the job have exited, or earlier with Options.AllowDaemons.
 func (r *runner) wait() {
 	var tooLong, lingering, lingeredForGrace, rescan <-chan time.Time
 	if r.o.MaxHold > 0 {
@@ -246,17 +255,22 @@ func (r *runner) wait() {
 		case s := <-r.o.Signals:
 			if n, ok := s.(syscall.Signal); ok {
 				r.forward(n)
+				if r.background && interrupts&(1<<n) != 0 {
+					r.background, r.lateInterrupt, lingeredForGrace = false, n, time.After(r.o.Grace)
+				}
 			}
 		case <-lingering:
-			if r.undisturbed() {
-				if r.job.running() {
-					r.o.Logf("the command exited, but its background processes are still running without the lock")
-				}
+			if r.background = r.undisturbed(); r.background && r.o.AllowDaemons {
 				return
 			}
 			lingeredForGrace = time.After(r.o.Grace)
 		case <-lingeredForGrace:
-			if r.stop == NotStopped {
+			switch {
+			case r.stop != NotStopped:
+			case r.background:
+				r.o.Logf("the command exited; holding the lock until its background processes exit (PIDs: %v); "+
+					"to leave them running without the lock, use --allow-daemons", r.job.orphans())
+			default:
 				r.o.Logf("the command was interrupted; holding the lock until its remaining processes exit")
 				rescan = time.After(0)
 			}
@@ -343,7 +357,7 @@ func (r *runner) check() {
 	if latest := r.deadline.Add(-r.lead); latest.Before(r.killAt) {
 		r.killAt = latest
 	}
-	if time.Until(r.killAt) > r.lead { // a later scan for new orphans could delay KILL
+	if time.Until(r.killAt) > r.lead { // a later scan could delay KILL
 		r.job.terminateRemaining()
 	}
 	if !time.Now().Before(r.killAt) {
@@ -394,7 +408,7 @@ func (r *runner) beginStop(reason Stop) {
 		return
 	}
 	r.o.Logf("%s: sending TERM to the command, KILL in %v", text, r.killAt.Sub(now).Round(time.Millisecond))
-	r.job.terminate()
+	r.job.terminate(r.killAt.Sub(now))
 }
 
 // nextCheck returns the delay until the next check.

@@ -61,6 +61,7 @@ func (f *runFlags) request(cmd *cobra.Command, name string) (r lockRequest, err 
 func newLockRun(a app) *cobra.Command {
 	f := &runFlags{}
 	var grace, maxHold, maxSuspend time.Duration
+	var allowDaemons bool
 	c := &cobra.Command{
 		Use:   "run [flags] NAME -- COMMAND [ARGUMENTS]",
 		Short: "Run a command while holding a lock",
@@ -72,10 +73,10 @@ func newLockRun(a app) *cobra.Command {
 			mortise lock run --claim "$HANDLE" -- ./deploy.sh
 			mortise lock run --permits 2/10 gpu -- ./train
 			mortise lock run --tier fast --try cache/home -- ./rebuild.sh`) +
-			`Acquires the lock, runs the command without a shell, and releases the lock. Without
---try or --timeout, it waits indefinitely for the lock and for the cluster. Locks are
-not reentrant. The exit code is the command's, or 128 + n if signal n killed it. The
-command's environment includes:
+			`Acquires the lock, runs the command without a shell, and releases the lock when the
+command and its background processes have exited. Without --try or --timeout, it waits
+indefinitely for the lock and for the cluster. Locks are not reentrant. The exit code
+is the command's, or 128 + n if signal n killed it. The command's environment includes:
 
   MORTISE_LOCK           the lock name
   MORTISE_TOKEN          the fencing token; pass it to the protected store
@@ -85,10 +86,10 @@ command's environment includes:
   MORTISE_OUTER_LOCKS    in a nested run, the enclosing runs' locks, one per line
 
 If the lease cannot be renewed, the command and its descendants are stopped before
-the lock can be granted again: TERM to the command at the deadline minus --grace, and
-KILL to all at the deadline. Processes of other users (sudo) cannot be stopped. With
---tier fast, a second command can start first, so use that tier only to avoid
-duplicate work.
+the lock can be granted again: TERM to the command at the deadline minus --grace, TERM
+to its descendants halfway through --grace, and KILL to all at the deadline. Processes
+of other users (sudo) cannot be stopped. With --tier fast, a second command can start
+first, so use that tier only to avoid duplicate work.
 
 docs/use/cli.md explains signals, background processes, outages and periodic jobs.
 ` + cli.ExitCodes(66, 69, 75, 77, 80, 125, 126, 127),
@@ -124,6 +125,8 @@ docs/use/cli.md explains signals, background processes, outages and periodic job
 		"stop the command with TERM, then KILL, after this time, such as 1h (default: no limit)")
 	cli.Bounded(c, &maxSuspend, "max-suspend", 0, mortise.MaxSuspension,
 		"in an outage, pause the command for up to this time instead of stopping it; at most 10m")
+	c.Flags().BoolVar(&allowDaemons, "allow-daemons", false,
+		"release the lock when the command exits, and leave its background processes running")
 	c.RunE = func(cmd *cobra.Command, args []string) error {
 		r, err := f.request(cmd, args[0])
 		if !cmd.Flags().Changed("grace") {
@@ -141,7 +144,7 @@ docs/use/cli.md explains signals, background processes, outages and periodic job
 				"--max-suspend requires the strict tier")
 		}
 		r.maxSuspend = maxSuspend
-		o := supervise.Options{Grace: grace, MaxHold: maxHold, MaxSuspend: maxSuspend}
+		o := supervise.Options{Grace: grace, MaxHold: maxHold, MaxSuspend: maxSuspend, AllowDaemons: allowDaemons}
 		return a.lockRun(cmd.Context(), f, r, commandOf(cmd, args), o)
 	}
 	return c

@@ -187,6 +187,9 @@ func flockScenarios() []shellScenario {
 		{"lock outlasts cleanup", `$L sh -c 'worker; true' &
 			@ready
 			kill %1; await stopping; sleep 0.3` + recordLock + "\n: >go; $L echo next >>out", "held cleaned next"},
+		{"lock outlasts a background process", `$L sh -c 'job &' &
+			@ready
+			sleep 0.5` + recordLock + "\n: >go; $L echo next >>out", "held finished next"},
 		{"Ctrl-C arrives once", "$L counter INT\n@ready\n@armed\n^C\n@caught\n+go\n@counted", "INT"},
 		{"quit key arrives once", "ulimit -c 0; $L counter QUIT\n@ready\n@armed\n^\\\n@caught\n+go\n@counted", "QUIT"},
 	}
@@ -271,6 +274,11 @@ func TestLockRunStopsAllWork(t *testing.T) {
 			recordLock + "\n: >go; wait $!" + recordStatus, "TERM held finished 0"},
 		{"--max-hold with a manager", "$M --max-hold 5s --grace 30s -- manager TERM &\n@caught\n: >go; wait $!" +
 			recordStatus, "TERM finished 80"},
+		{"lost lock with a script that traps TERM", "+go\n$L sh -c 'trap : TERM; worker; true'" + revoke, "cleaned 80"},
+		{"--allow-daemons", `$M --allow-daemons -- sh -c 'stubborn & await ready'` + recordStatus + recordLock +
+			"; check", "0 free running"},
+		{"Ctrl-C after the command has exited", "+go\n$M --grace 0.1s -- sh -c '(sleep 1; exec worker) &'\n@ready\n^C" +
+			recordStatus, "cleaned 130"},
 		{"lost lock with another group", `$M --grace 0.1s -- sh -c 'timeout 600 stubborn; true'` + revoke + "; check",
 			"80 stopped"},
 		{"lost lock with a daemon", `$M --grace 0.1s -- sh -c '(setsid stubborn &); sleep 600'` + revoke + "; check",
