@@ -81,7 +81,7 @@ func New(cfg Config) http.Handler {
 	for pattern, serve := range pages {
 		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
 			if embedded(r) {
-				http.Error(w, "another site may only link to the console", http.StatusForbidden)
+				http.Error(w, "another site may only link to the console, and not to its plan", http.StatusForbidden)
 			} else if v := (&visit{cfg: &cfg, w: w, r: r, tenantGraphs: tenantGraphs}); v.authenticate() {
 				defer v.limitTime()()
 				v.startStatus()
@@ -102,8 +102,9 @@ func New(cfg Config) http.Handler {
 }
 
 // embedded reports whether a page of another origin made the request, other than by a link. Such a page cannot read the
-// response, but could time searches and evict balancer plans with the viewer's client certificate.
+// response, but could time searches with the viewer's client certificate. Even a link to the plan would evict a plan.
 func embedded(r *http.Request) bool {
 	site := r.Header.Get("Sec-Fetch-Site")
-	return (site == "cross-site" || site == "same-site") && r.Header.Get("Sec-Fetch-Dest") != "document"
+	isLink := r.Header.Get("Sec-Fetch-Dest") == "document" && r.URL.Path != Prefix+"plan"
+	return (site == "cross-site" || site == "same-site") && !isLink
 }

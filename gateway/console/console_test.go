@@ -313,10 +313,11 @@ func TestOtherSitesMayOnlyLink(t *testing.T) {
 	for headers, want := range map[string]int{
 		"cross-site image": http.StatusForbidden, "same-site empty": http.StatusForbidden,
 		"cross-site iframe": http.StatusForbidden, "cross-site document": http.StatusSeeOther,
-		"same-origin empty": http.StatusSeeOther,
+		"same-origin empty": http.StatusSeeOther, "cross-site document plan": http.StatusForbidden,
 	} {
 		site, dest, _ := strings.Cut(headers, " ")
-		w, r := httptest.NewRecorder(), httptest.NewRequest(http.MethodGet, Prefix, nil)
+		dest, path, _ := strings.Cut(dest, " ")
+		w, r := httptest.NewRecorder(), httptest.NewRequest(http.MethodGet, Prefix+path, nil)
 		r.Header.Set("Sec-Fetch-Site", site)
 		r.Header.Set("Sec-Fetch-Dest", dest)
 		h.ServeHTTP(w, r)
