@@ -173,6 +173,7 @@ func (m *Machine) countOptions(r *regRec, h uint32, sign int) {
 	if o.requested.parse().key != 0 {
 		m.usage.reserving.add(AccountOf(r.session, r.client), sign)
 	}
+	m.longestLockDelay = max(m.longestLockDelay, o.requested.LockDelay())
 	if a.state() == acqGranted && o.minHold > 0 {
 		m.minHoldsEnd = max(m.minHoldsEnd, a.at+o.minHold)
 	}

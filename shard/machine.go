@@ -36,6 +36,8 @@ type Machine struct {
 
 	// minHoldsEnd is an upper bound of the leader time at which the minimum holds of all holds end.
 	minHoldsEnd int64
+	// longestLockDelay is an upper bound of the lock-delays of all holds and waits.
+	longestLockDelay int64
 
 	// gcQueue lists the ended registrations whose holds or cached results have not all been freed.
 	gcQueue          []endedReg

@@ -300,6 +300,9 @@ func (m *Machine) HoldsOrWaits(r Registration, id AcquireID, name string) bool {
 	return h != none && m.acqs.At(h).state() != acqCached && m.matchesName(m.acqs.At(h), name, hash)
 }
 
+// LongestLockDelay returns an upper bound of the lock-delay of any hold or wait, in nanoseconds.
+func (m *Machine) LongestLockDelay() int64 { return m.longestLockDelay }
+
 // LongestTTL returns the longest TTL of any registration in nanoseconds, and whether the shard has any hold. It takes
 // time linear in the number of registrations.
 func (m *Machine) LongestTTL() (ttl int64, held bool) {

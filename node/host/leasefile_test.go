@@ -11,6 +11,7 @@ import (
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/node/internal/rollback"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"google.golang.org/protobuf/proto"
 )
 
 // startWithLeaseFile returns a cluster with one node and one lock shard, and a mutex that stalls the updates of its
@@ -100,4 +101,17 @@ func TestLeaseFileCoversSessionWithoutHolds(t *testing.T) {
 	if err := n.Kill(); err != nil || n.leases.Read().Until.After(time.Now()) {
 		t.Errorf("after a stop without holds, the file ends at %v (error: %v)", n.leases.Read().Until, err)
 	}
+}
+
+func TestLeaseFileCoversLockDelayAfterRestart(t *testing.T) {
+	c, _ := startWithLeaseFile(t)
+	q := acquireRequest(1, 10*time.Minute)
+	q.GetAcquire().Options, _ = proto.Marshal(&lockv1.HoldOptions{LockDelayMs: 60_000})
+	mustRegister(t, c.nodes[0], q)
+	if err := c.nodes[0].Kill(); err != nil {
+		t.Fatal(err)
+	}
+	before := c.nodes[0].leases.Read().Until
+	c.start(0)
+	c.eventually("the file to be extended", func() bool { return c.nodes[0].leases.Read().Until.After(before) })
 }

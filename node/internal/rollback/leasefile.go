@@ -228,20 +228,21 @@ func (f *LeaseFile) Run(maps *storage.Maps, workers *workerpool.Pool) {
 	}
 }
 
-// leasesOf returns the longest TTL in the node's replicas, and whether they may have any hold.
-func leasesOf(workers *workerpool.Pool) (ttl time.Duration, held bool) {
+// leasesOf returns the longest TTL and lock-delay in the node's replicas, and whether they may have any hold.
+func leasesOf(workers *workerpool.Pool) (ttl, lockDelay time.Duration, held bool) {
 	for _, l := range workers.Loops {
 		running := l.Call(func(w *worker.Worker) {
 			for _, id := range w.Shards() {
 				if m := w.Machine(id); m != nil {
 					longest, holds := m.LongestTTL()
 					ttl, held = max(ttl, time.Duration(longest)), held || holds
+					lockDelay = max(lockDelay, time.Duration(m.LongestLockDelay()))
 				}
 			}
 		})
 		held = held || !running
 	}
-	return ttl, held
+	return ttl, lockDelay, held
 }
 
 // Update extends the file while sessions or fast locks are in use. stopped means that the node serves no more requests:
@@ -256,8 +257,9 @@ func (f *LeaseFile) Update(m *placementv1.Map, workers *workerpool.Pool, stopped
 		hook()
 	}
 	began := time.Now()
-	ttl, held := leasesOf(workers)
+	ttl, lockDelay, held := leasesOf(workers)
 	f.demandMu.Lock()
+	f.tail = max(f.tail, lockDelay) // another node, or an earlier run, may have received the acquire
 	d, tail := f.demand, f.tail
 	f.demand = leaseDemand{}
 	f.demandMu.Unlock()
