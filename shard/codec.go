@@ -121,7 +121,7 @@ func (c *coder) command(x *Command) {
 		c.varint(&x.Wait)
 		c.flag(&x.Poll)
 		c.text((*string)(&x.Options))
-		c.flag(&x.Provisional)
+		c.flags(&x.Provisional, &x.ClaimsUnowned)
 		if c.reading && x.Options.hasUnknown() {
 			c.fail("unknown option of an acquire: run the build that wrote it, or a newer one")
 		}

@@ -21,6 +21,8 @@ type Command struct {
 	Options Options
 	// Provisional suspends the lock-delay and the minimum hold until KindConfirm.
 	Provisional bool
+	// ClaimsUnowned lets a claim take a reservation that was made before access control was enabled.
+	ClaimsUnowned bool
 
 	// Token selects the hold for KindConfirm, KindRelease, KindSetMinHold and KindForceRelease (where 0 selects all
 	// holds). For KindEndLockDelay it is the token of the hold that started the delay. For KindRaiseToken it is the

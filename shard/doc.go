@@ -98,9 +98,9 @@
 //  17. Only a live registration has a checkpoint. An import into the registration clears the checkpoint, and so does a
 //     recovery. In both cases, another leader may have promised the client a longer lease, of which this shard's log
 //     has no record.
-//  18. While a reservation runs, its lock is granted only to claims that have its token, key and owner. No other claim
-//     is ever granted. Neither the start nor the end of a claim changes the reservation's end or the lock's queue,
-//     except that a forced release ends the reservation.
+//  18. While a reservation runs, its lock is granted only to claims that have its token, key and owner, if it has an
+//     owner. No other claim is ever granted. Neither the start nor the end of a claim changes the reservation's end or
+//     the lock's queue, except that a forced release ends the reservation.
 //  19. If a registration has a nonce, none of its holds and waits has another nonce. If a migration merges different
 //     nonces, no acquire with a nonce succeeds until all those holds and waits have ended.
 //

@@ -99,7 +99,7 @@ func (m *Machine) claim(slot, lock uint32, c *Command, hash uint64, res *Result)
 	switch {
 	case r == nil || r.token != p.claim || r.key != p.key:
 		m.reject(slot, c, hash, ReasonNone, StatusReservationEnded, res)
-	case r.owner != sender.session.Owner():
+	case r.owner != sender.session.Owner() && (r.owner != 0 || !c.ClaimsUnowned):
 		m.reject(slot, c, hash, ReasonNone, StatusNotHolder, res)
 	// After a migration, the lease of an ended hold can still be running; see endRetained.
 	case v.holder != none || v.delay.until-v.delay.minHold > m.time:

@@ -160,3 +160,17 @@ func TestListReservedBy(t *testing.T) {
 		t.Errorf("got %v, want %s", got, want)
 	}
 }
+
+func TestReservationOutlastsStartOfAccessControl(t *testing.T) {
+	for owner, want := range map[string]Status{"": StatusOK, "bob": StatusNotHolder} {
+		r := newRig(t)
+		web := r.registerSession(NewSessionID(OwnerOf(owner), 1, 1), "web")
+		token := r.do(acquireWith(web, 1, testOptions{key: 7, minHold: 60e9})).Token
+		r.do(Command{Kind: KindRelease, Name: "x", Token: token})
+		worker := r.registerSession(NewSessionID(OwnerOf("ann"), 2, 2), "worker")
+		claim := acquireWith(worker, 1, testOptions{key: 7, claim: token})
+		r.want(claim, StatusNotHolder) // as in the entries of cluster version 1
+		claim.Acquire.Seq, claim.ClaimsUnowned = 2, true
+		r.want(claim, want)
+	}
+}

@@ -8,9 +8,6 @@ var kindVersions = [256]uint32{KindRaiseToken: 2}
 // optionVersions has the cluster version that introduced each field of lockv1.HoldOptions, by field number.
 var optionVersions = []uint32{1: 1, 2: 1, 3: 1, 4: 1, 5: 1}
 
-// NonceVersion is the cluster version that introduced Command.Nonce.
-const NonceVersion = 2
-
 // unknownVersion is the version of an option that this build does not know. No cluster reaches it.
 const unknownVersion = math.MaxUint32
 
@@ -24,11 +21,18 @@ func optionVersion(number uint64) uint32 {
 func (o Options) hasUnknown() bool { return o.parse().clusterVersion == unknownVersion }
 
 // ClusterVersion returns the oldest cluster version in which a leader may propose the command. Replicas of older builds
-// stop at it, because they do not know its kind, its nonce or one of its options.
+// stop at it, because they do not know its kind, one of its fields or one of its options.
 func (c *Command) ClusterVersion() uint32 {
 	version := max(1, kindVersions[c.Kind], c.Options.parse().clusterVersion)
-	if c.Nonce != 0 {
-		return max(version, NonceVersion)
+	if c.Nonce != 0 || c.ClaimsUnowned {
+		return max(version, 2)
 	}
 	return version
+}
+
+// Restrict clears the fields that a cluster version lacks, and without which the command is still served.
+func (c *Command) Restrict(clusterVersion uint32) {
+	if clusterVersion < 2 {
+		c.Nonce, c.ClaimsUnowned = 0, false
+	}
 }

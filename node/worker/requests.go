@@ -160,6 +160,7 @@ func (r *shardEnv) command(req *nodev1.Request, c *shard.Command) *lockv1.Failur
 	default:
 		return invalid("op", "must be an operation that this node supports")
 	}
+	c.Restrict(r.clusterVersion)
 	return cmp.Or(f, ruleFailure(c.Validate()))
 }
 
@@ -172,6 +173,7 @@ func copyAcquire(q *nodev1.Acquire, c *shard.Command) {
 	c.Kind, c.Name, c.Poll = shard.KindAcquire, q.Name, q.Poll
 	c.Mode, c.Provisional = narrow[shard.Mode](q.Mode), q.Provisional
 	c.Wait, c.Options = nanos(q.WaitMs), shard.Options(q.Options)
+	c.ClaimsUnowned = c.Options.IsClaim()
 	if c.Mode == shard.Counted {
 		c.Permits, c.Limit = q.Permits, q.Limit
 	}
@@ -188,10 +190,7 @@ func (r *shardEnv) copySender(h *nodev1.SessionHeader, c *shard.Command) *lockv1
 		return invalid("session_id", "must be 16 bytes")
 	}
 	session := shard.SessionID(h.SessionId)
-	c.FirstIncompleteSeq = h.FirstIncompleteSeq
-	if r.clusterVersion >= shard.NonceVersion {
-		c.Nonce = h.Nonce
-	}
+	c.FirstIncompleteSeq, c.Nonce = h.FirstIncompleteSeq, h.Nonce
 	if v, ok := r.m.Lookup(session); ok && c.Kind != shard.KindClose {
 		c.Registration = v.Registration
 	} else {
