@@ -61,6 +61,7 @@ type Gateway struct {
 	health               *health.Server
 	http                 *http.Server
 	handler              *httpjson.Handler
+	metrics              metricsHandler
 	disconnected         chan struct{}
 
 	state atomic.Pointer[loopState]

@@ -64,6 +64,7 @@ func (g *Gateway) newServers() {
 	healthpb.RegisterHealthServer(g.server, g.health)
 	reflection.Register(g.server)
 
+	g.metrics = newMetricsHandler(cfg, g.guard)
 	g.handler = httpjson.New(httpjson.Config{
 		Service: g.service, Authenticate: g.guard.Authenticate, ClusterID: g.cluster.ID, Registry: cfg.Registry,
 		Console: console.New(console.Config{
@@ -71,7 +72,7 @@ func (g *Gateway) newServers() {
 			Logger: cfg.Logger, ClusterName: func() string { return placement.ClusterName(g.cluster.Map()) },
 			ReachesLeader: g.reachesLeader,
 		}),
-		Metrics:          connlimit.Buffered(cfg.Monitor.Handler(cfg.Registry)),
+		Metrics:          g.metrics,
 		AuthorizeMetrics: g.guard.AuthorizeMetrics,
 		Ready:            g.probe,
 	})

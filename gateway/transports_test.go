@@ -135,7 +135,9 @@ func startWithPolicies(t *testing.T) (*Gateway, *prometheus.Registry) {
 	cfg := testConfig(t, lis)
 	cfg.Registry = prometheus.NewRegistry()
 	cfg.Monitor = monitor.New(monitor.Config{Registry: cfg.Registry})
-	return serve(t, cfg), cfg.Registry
+	g, all := serve(t, cfg), prometheus.NewRegistry()
+	all.MustRegister(cfg.Registry, cfg.Monitor.Teams())
+	return g, all
 }
 
 // Access control, quotas and metrics must not depend on the transport.

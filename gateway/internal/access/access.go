@@ -138,16 +138,37 @@ func (g *Guard) Identify(ctx context.Context, caller api.Caller) (*policy.Identi
 	return p.identity, nil
 }
 
-// AuthorizeMetrics returns nil if the request may read the gateway's metrics. A gateway without a placement map has
-// served no tenant, so its metrics are protected only if it has superusers.
+// AuthorizeMetrics returns nil if the request may read the metrics on the listener for clients. A gateway without a
+// placement map has served no tenant, so its metrics are protected only if it has superusers.
 func (g *Guard) AuthorizeMetrics(r *http.Request) error {
-	s, caller := g.current.Load(), api.HTTPCaller(r)
+	return g.authorizeMetrics(g.current.Load(), r)
+}
+
+// ShowsTeams reports whether the request may see the metrics of each team. A server can know the teams from its disk
+// before the Guard has their policy, and then shows them only to its superusers.
+func (g *Guard) ShowsTeams(r *http.Request) bool {
+	s := g.current.Load()
+	switch {
+	case !s.enforced:
+		return s.known
+	case api.HTTPCaller(r).Credential == (api.Credential{}): // a request for the totals is no denial
+		anonymous := s.policy.Anonymous()
+		return anonymous != nil && readCluster.check(anonymous, nil) == nil
+	}
+	return g.authorizeMetrics(s, r) == nil
+}
+
+func (g *Guard) authorizeMetrics(s *snapshot, r *http.Request) error {
+	caller := api.HTTPCaller(r)
 	p, err := s.authenticate(r.Context(), caller.Credential)
 	if err == nil {
 		err = readCluster.check(p.identity, nil).Err()
 	}
 	if err != nil {
 		return g.audit.denied(caller, p, "metrics", nil, err)
+	}
+	if s.enforced && caller.Credential != (api.Credential{}) { // so that strangers cannot displace a scraper
+		connlimit.Identify(r.Context(), p.identity.Name)
 	}
 	return nil
 }

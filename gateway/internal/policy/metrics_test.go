@@ -28,14 +28,14 @@ func TestCountForTeams(t *testing.T) {
 		{`extend {}`, failure("9", "TOKEN_NOT_CURRENT"), "dropped"},
 		{`describe {tier: TIER_FAST}`, `describe {}`, ""},
 	} {
-		reg, call, reply := prometheus.NewRegistry(), new(lockv1.Call), new(lockv1.Reply)
+		call, reply := new(lockv1.Call), new(lockv1.Reply)
 		err := errors.Join(prototext.Unmarshal([]byte(tc.call), call), prototext.Unmarshal([]byte(tc.reply), reply))
 		if err != nil {
 			t.Fatal(err)
 		}
-		m := monitor.New(monitor.Config{Registry: reg})
+		m := monitor.New(monitor.Config{})
 		countForTeams(m, "c", call.Message(), reply.Message(), reply.GetFailure())
-		if got := teamCounts(t, reg); got != tc.want {
+		if got := teamCounts(t, m.Teams()); got != tc.want {
 			t.Errorf("%s with %s: counted %q, want %q", tc.call, tc.reply, got, tc.want)
 		}
 	}

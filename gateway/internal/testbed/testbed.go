@@ -94,8 +94,10 @@ func Start(t *testing.T, limits core.Limits) *Gateway {
 		Tokens: tokens, Registry: g.Registry,
 		Conn: func(*placementv1.Node) grpc.ClientConnInterface { return &g.ledger },
 	})
+	m := monitor.New(monitor.Config{Registry: g.Registry})
+	g.Registry.MustRegister(m.Teams())
 	g.Service = policy.New(policy.Config{
-		Guard: g.Guard, Quotas: g.quotas, Monitor: monitor.New(monitor.Config{Registry: g.Registry}), Tokens: tokens,
+		Guard: g.Guard, Quotas: g.quotas, Monitor: m, Tokens: tokens,
 		Loop: g.Loop, Logger: log, Registry: g.Registry, ServeMaps: func(s grpc.ServerStream) error {
 			err := s.SendMsg(&placementv1.WatchMapResponse{Map: g.applied.Load()})
 			<-s.Context().Done()

@@ -55,6 +55,7 @@ func (m *Monitor) Lost(id shard.ID, loss *shard.Loss) {
 	}
 	client := x.account(shard.AccountOf(loss.Session, loss.Client))
 	client.losses[why].Add(float64(loss.Holds))
+	x.all.losses[why].Add(float64(loss.Holds))
 	for _, p := range loss.Unlisted {
 		if t := x.prefix(p.Prefix); t != nil {
 			t.losses[why].Add(float64(p.Holds))

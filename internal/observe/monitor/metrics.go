@@ -57,6 +57,7 @@ var (
 )
 
 type teamMetrics struct {
+	registry                     *prometheus.Registry
 	acquires, rejections, losses *prometheus.CounterVec
 	holds, waiters               *prometheus.GaugeVec
 	waitSeconds                  *prometheus.HistogramVec
@@ -73,7 +74,7 @@ type team struct {
 	lines          lineBudget
 }
 
-func newTeamMetrics(reg prometheus.Registerer, hasShards bool) teamMetrics {
+func newTeamMetrics(hasShards bool) teamMetrics {
 	const prefix = "mortise_team_"
 	labels := func(more ...string) []string { return append([]string{"scope", "subject"}, more...) }
 	counter := func(name, help string, more ...string) *prometheus.CounterVec {
@@ -82,7 +83,9 @@ func newTeamMetrics(reg prometheus.Registerer, hasShards bool) teamMetrics {
 	gauge := func(name, help string) *prometheus.GaugeVec {
 		return prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: prefix + name, Help: help}, labels())
 	}
+	reg := prometheus.NewRegistry()
 	v := teamMetrics{
+		registry:   reg,
 		acquires:   counter("acquires_total", "Acquires that this gateway completed.", "tier", "result"),
 		rejections: counter("rejections_total", "Rejected requests of any kind, at this gateway.", "cause"),
 		losses:     counter("losses_total", "Holds that ended without a release.", "loss"),
@@ -197,6 +200,8 @@ func (m *Monitor) CountLocks(count func([]*nodev1.AccountReport, []*nodev1.Accou
 		}
 	}
 	holds, waits := count(accounts, totals)
+	x.all.holds.Set(float64(holds))
+	x.all.waiters.Set(float64(waits))
 	for i, t := range teams {
 		t.holds.Set(float64(totals[i].Holds))
 		t.waiters.Set(float64(totals[i].Waits))

@@ -15,6 +15,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/mortise-lock/mortise/internal/observe/scrape"
+	"github.com/mortise-lock/mortise/internal/tenancy/quota"
 )
 
 // Config configures a Monitor. All fields are optional.
@@ -24,14 +25,16 @@ type Config struct {
 	// HasShards enables the metrics that only the leaders of shards update.
 	HasShards bool
 	Logger    *slog.Logger
-	Registry  prometheus.Registerer
+	// Registry receives the metrics that name no team.
+	Registry prometheus.Registerer
 }
 
 // Monitor observes one process. It is safe for concurrent use.
 type Monitor struct {
-	metrics   teamMetrics
-	losses    *lossLogger
-	resources *resourceTable
+	metrics, totals teamMetrics
+	all             *team // the only subject of totals
+	losses          *lossLogger
+	resources       *resourceTable
 
 	updateMu sync.Mutex // serializes the writers of teams
 	teams    atomic.Pointer[teamIndex]
@@ -44,9 +47,11 @@ func New(cfg Config) *Monitor {
 		cfg.Registry = prometheus.NewRegistry()
 	}
 	m := &Monitor{
-		metrics: newTeamMetrics(cfg.Registry, cfg.HasShards), losses: newLossLogger(log, cfg.Registry),
+		metrics: newTeamMetrics(cfg.HasShards), totals: newTeamMetrics(cfg.HasShards),
+		losses:    newLossLogger(log, cfg.Registry),
 		resources: &resourceTable{server: cfg.Server, log: log, byName: map[string]*resource{}},
 	}
+	m.all = m.totals.add(quota.Subject{Scope: quota.Client, Name: allClients})
 	cfg.Registry.MustRegister(scrape.Func(m.resources.export))
 	m.teams.Store(m.newIndex(nil, new(teamIndex)))
 	return m

@@ -42,7 +42,7 @@ func (f *fixture) wantLines(t *testing.T, part string, want int) {
 
 // lostBySubject sums the losses of each team.
 func (f *fixture) lostBySubject() map[string]float64 {
-	families, _ := f.registry.Gather()
+	families, _ := f.Teams().Gather()
 	sums := map[string]float64{}
 	for _, family := range families {
 		for _, m := range family.Metric {

@@ -13,16 +13,21 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// otherClients is the subject of all clients that the settings do not name.
-const otherClients = "(other)"
+const (
+	// otherClients is the subject of all clients that the settings do not name.
+	otherClients = "(other)"
+	// allClients is the subject of the totals. They are counted separately, because a sum over the teams would fall
+	// when a team is removed, which Prometheus would take for a restart.
+	allClients = "(all)"
+)
 
 // teamIndex has the teams of one placement map. It is immutable.
 type teamIndex struct {
-	placement *placementv1.Map
-	bySubject map[quota.Subject]*team
-	byOwner   map[shard.Owner]*team
-	other     *team
-	prefixes  []string // sorted
+	placement  *placementv1.Map
+	bySubject  map[quota.Subject]*team
+	byOwner    map[shard.Owner]*team
+	other, all *team
+	prefixes   []string // sorted
 }
 
 // SetMap adopts the teams of a placement map, unless it has seen a newer one.
@@ -57,7 +62,7 @@ func (m *Monitor) newIndex(placement *placementv1.Map, old *teamIndex) *teamInde
 		x.bySubject[s] = t
 		return t
 	}
-	x.other = add(quota.Client, otherClients)
+	x.other, x.all = add(quota.Client, otherClients), m.all
 	if identities := placement.GetSettings().GetPolicy().GetIdentities(); len(identities) > 0 {
 		add(quota.Client, policy.SuperuserName)
 		for _, id := range identities {
@@ -99,10 +104,10 @@ func (x *teamIndex) prefix(p string) *team {
 	return x.bySubject[quota.Subject{Scope: quota.Prefix, Name: p}]
 }
 
-// withPrefixes yields client, unless it is nil, and then the teams of a lock's prefixes, longest first.
+// withPrefixes yields client and the totals, unless client is nil, and then the teams of a lock's prefixes, longest first.
 func (x *teamIndex) withPrefixes(client *team, lock string) iter.Seq[*team] {
 	return func(yield func(*team) bool) {
-		if client != nil && !yield(client) {
+		if client != nil && (!yield(client) || !yield(x.all)) {
 			return
 		}
 		for i := range shard.MatchPrefixes(x.prefixes, lock) {

@@ -75,7 +75,7 @@ type Config struct {
 	Redis Redis `yaml:"redis"`
 
 	// An optional HTTP listen address, host:port, that serves only /metrics, /livez and /readyz. A gateway
-	// also serves these on `gateway.http`.
+	// also serves these on `gateway.http`. Under access control, the metrics of each team need a credential.
 	MetricsListen string `yaml:"metrics_listen"`
 
 	// An optional HTTP listen address, host:port, for Go runtime profiles under /debug/pprof/. With TLS

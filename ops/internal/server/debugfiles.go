@@ -12,6 +12,7 @@ import (
 	"sync"
 
 	"github.com/mortise-lock/mortise/ops/internal/config"
+	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/common/expfmt"
 )
 
@@ -76,7 +77,7 @@ func (s *Server) debugFiles(c *config.Loaded) map[string][]byte {
 		return err
 	})
 	add("metrics.txt", func(w io.Writer) error {
-		families, err := s.registry.Gather()
+		families, err := prometheus.Gatherers{s.registry, s.monitor.Teams()}.Gather()
 		for _, f := range families {
 			_, _ = expfmt.MetricFamilyToText(w, f) // Gather has validated the families
 		}

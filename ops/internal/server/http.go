@@ -8,8 +8,11 @@ import (
 	"net/http/pprof"
 	"time"
 
+	"github.com/mortise-lock/mortise/gateway"
 	"github.com/mortise-lock/mortise/gateway/httpjson"
 	"github.com/mortise-lock/mortise/internal/network/connlimit"
+	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/node/host"
 )
 
 // serveHTTP serves h at the address of the named setting. An empty address disables the listener, and a nil config
@@ -53,10 +56,25 @@ func (s *Server) closeHTTP() (err error) {
 	return err
 }
 
+// nodeMetrics returns the handler of /metrics for a node without a gateway, and subscribes it to the node's policy.
+func nodeMetrics(g gateway.Config, h *host.Config) (http.Handler, error) {
+	g.Logger = h.Logger
+	handler, setPolicy, err := gateway.NodeMetrics(g)
+	if err != nil {
+		return nil, fmt.Errorf("auth.superusers: %w", err)
+	}
+	next := h.OnPolicy
+	h.OnPolicy = func(policy *placementv1.Policy) {
+		setPolicy(policy)
+		next(policy)
+	}
+	return handler, nil
+}
+
 // probeHandler serves /metrics, /livez and /readyz.
-func (s *Server) probeHandler() http.Handler {
+func (s *Server) probeHandler(metrics http.Handler) http.Handler {
 	mux := http.NewServeMux()
-	mux.Handle("GET /metrics", connlimit.Buffered(s.monitor.Handler(s.registry)))
+	mux.Handle("GET /metrics", metrics)
 	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
 	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
 		if cause := s.unready(); cause != "" {

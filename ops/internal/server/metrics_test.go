@@ -37,7 +37,7 @@ var labels = map[string]string{
 	"listener": "`grpc`, `http`, `metrics`, `pprof`, `internal` and `gossip`",
 	"resource": "the [shared resources](../operate/security.md#shared-resources), such as `http_connections`",
 	"scope":    "`client` or `prefix`",
-	"subject":  "the [teams](../use/teams.md) that the policy and the quotas name, and `(other)`",
+	"subject":  "the [teams](../use/teams.md) that the policy and the quotas name, and `(other)`; or only `(all)`",
 	"cause":    "`quota`, `capacity`, `denied` or `invalid`",
 	"loss":     "`expired`, `forced`, `revoked` or `dropped`",
 	"method":   "the methods of the gRPC services, such as `Acquire`",
@@ -183,8 +183,8 @@ func TestMetricsDocument(t *testing.T) {
 	s, cc := startOne(t)
 	use(t, cc, "x")
 	awaitHealthMetrics(t, s)
-	all := described(t, s.registry)
-	families, err := s.registry.Gather()
+	all := described(t, withTeams(s))
+	families, err := withTeams(s).Gather()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -308,16 +308,23 @@ func TestSeriesAreBounded(t *testing.T) {
 	const rounds, clients = 10, 100
 	var added []string
 	for round := range rounds {
-		before := series(t, s.registry)
+		before := series(t, withTeams(s))
 		for i := range clients {
 			use(t, cc, fmt.Sprintf("%d-%d", round, i))
 		}
-		added = slices.DeleteFunc(series(t, s.registry), func(x string) bool { return slices.Contains(before, x) })
+		added = slices.DeleteFunc(series(t, withTeams(s)), func(x string) bool { return slices.Contains(before, x) })
 		if len(added) == 0 {
 			return
 		}
 	}
 	t.Errorf("each of %d rounds added series; the last added:\n%s", rounds, strings.Join(added, "\n"))
+}
+
+// withTeams returns the metrics of a caller that may see the teams.
+func withTeams(s *Server) *prometheus.Registry {
+	reg := prometheus.NewRegistry()
+	reg.MustRegister(s.registry, s.monitor.Teams())
+	return reg
 }
 
 // series lists all series of this project, by name and labels.
@@ -345,5 +352,5 @@ func series(t *testing.T, reg *prometheus.Registry) (out []string) {
 // awaitHealthMetrics waits for the mortise_cluster_* series, which appear after the first health evaluation.
 func awaitHealthMetrics(t *testing.T, s *Server) {
 	t.Helper()
-	until(t, "health metrics", func() bool { return slices.Contains(series(t, s.registry), "mortise_cluster_state") })
+	until(t, "health metrics", func() bool { return slices.Contains(series(t, withTeams(s)), "mortise_cluster_state") })
 }

@@ -49,7 +49,7 @@ type Server struct {
 	watcher *watcher
 	memory  *memory.Monitor
 	cpu     cpuMeter
-	// registry backs /metrics.
+	// registry backs /metrics, together with the monitor.
 	registry *prometheus.Registry
 	monitor  *monitor.Monitor
 	logTail  logTail
@@ -193,6 +193,7 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 		g.MapPath = filepath.Join(c.DataDir, host.GatewayMapFile)
 	}
 	var own atomic.Pointer[gateway.Gateway]
+	var metrics http.Handler
 	if c.Mode == config.ModeNode {
 		h := host.Config{Name: c.Name, Region: c.Region, Zone: c.Zone, DataDir: c.DataDir, Listen: c.Listen,
 			Advertise: c.Advertise, ServerTLS: certs.PeerListener(), ClientTLS: certs.PeerDialer(),
@@ -224,6 +225,8 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 		if c.Gateway.Enabled {
 			h.GatewayAddress, h.HTTPAddress = cmp.Or(c.Gateway.Advertise, c.Gateway.GRPC),
 				cmp.Or(c.Gateway.HTTPAdvertise, c.Gateway.HTTP)
+		} else if metrics, err = nodeMetrics(g, &h); err != nil {
+			return err
 		}
 		if err := applyTestLimits(&h); err != nil {
 			return err
@@ -253,11 +256,12 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 			return err
 		}
 		own.Store(s.gateway)
+		metrics = s.gateway.Metrics()
 		s.serve(func() error { return s.gateway.Serve(context.Background()) })
 	}
 	metricsConns := limiter("metrics", conns.admin, g.Gate)
 	err = s.serveHTTP("metrics_listen", c.MetricsListen, certs.ClientListener(), metricsConns,
-		hosts, s.probeHandler())
+		hosts, s.probeHandler(metrics))
 	if err != nil {
 		return err
 	}

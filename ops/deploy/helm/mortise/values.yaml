@@ -135,7 +135,8 @@ peersService:
 podDisruptionBudget:
   enabled: true
 
-# Admit only the chart's pods to the nodes' internal ports. The metrics port stays open.
+# Admit only the chart's pods to the nodes' internal ports. The metrics port stays open, but names the teams only
+# to a caller that the policy lets read all names.
 networkPolicy:
   enabled: true
   # The servers of the other regions, as NetworkPolicyPeers, such as [{ipBlock: {cidr: 10.2.0.0/16}}].
@@ -147,7 +148,8 @@ networkPolicy:
 podMonitor:
   enabled: false
   labels: {}
-  # Further fields of its endpoint, such as interval and relabelings.
+  # Further fields of its endpoint, such as interval and relabelings. The metrics of each team need the token of an
+  # identity with read on the prefix "": {authorization: {credentials: {name: SECRET, key: token}}}.
   endpoint: {}
 
 clusterDomain: cluster.local
