@@ -7,8 +7,10 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"slices"
 	"strings"
 
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
@@ -23,6 +25,8 @@ type Caller struct {
 	// Identity is the name of the caller's entry in the access policy. It is empty if the cluster has no access
 	// control, and does not change during a stream.
 	Identity string
+	// Refreshes is set if the client of a stream answers Frame.WantCredential. Other clients must not get that request.
+	Refreshes bool
 }
 
 // Credential is the proof of identity that a client presented. The zero value means none.
@@ -38,6 +42,7 @@ type Credential struct {
 func GRPCCaller(ctx context.Context) Caller {
 	var c Caller
 	c.Credential.Authorization = strings.Join(metadata.ValueFromIncomingContext(ctx, "authorization"), ",")
+	c.Refreshes = slices.Contains(metadata.ValueFromIncomingContext(ctx, lockv1.RefreshCredentialHeader), "true")
 	if p, ok := peer.FromContext(ctx); ok {
 		if tcp, ok := p.Addr.(*net.TCPAddr); ok {
 			c.Addr = hostOf(tcp.AddrPort())
@@ -58,6 +63,7 @@ func HTTPCaller(r *http.Request) Caller {
 	}
 	return Caller{
 		Addr: hostOf(remote), Credential: Credential{Certificate: verifiedLeaf(r.TLS), Authorization: authorization},
+		Refreshes: r.Header.Get(lockv1.RefreshCredentialHeader) == "true",
 	}
 }
 

@@ -12,6 +12,8 @@ type Stream interface {
 	// Receive starts at most core.MaxFrameCalls calls. It takes ownership of their requests, but not of the slice. It
 	// waits for the account's turn in a busy gateway, but never for another call or for a write to the client.
 	Receive(calls []Call)
+	// Present takes the client's answer to Frame.WantCredential, which is the value of an Authorization header.
+	Present(authorization string)
 	// CloseSend reports that the client will send no further call. The stream ends after its last reply.
 	CloseSend()
 	// Serve passes each frame to send, which must not retain it, until the stream ends. It returns nil after a
@@ -33,6 +35,7 @@ type Call struct {
 
 // Frame is a lockv1.StreamResponse whose replies still refer to their requests.
 type Frame struct {
-	Replies []core.Reply
-	Renew   []string
+	Replies        []core.Reply
+	Renew          []string
+	WantCredential bool
 }

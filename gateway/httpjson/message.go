@@ -63,6 +63,18 @@ func parseEnvelope(element validJSON) (e envelope) {
 	return e
 }
 
+// authorizationOf returns the credential in an element that has no ID, or "".
+func authorizationOf(element validJSON) string {
+	if element.isObject() {
+		for name, v := range element.members() {
+			if string(name) == "authorization" && v.isString() {
+				return string(v.unquote())
+			}
+		}
+	}
+	return ""
+}
+
 func (e *envelope) isRenewal() bool {
 	return string(e.method) == "KeepAlive" || string(e.method) == "Extend"
 }
@@ -105,6 +117,9 @@ func (e *envelope) endpoint() (endpoint, error) {
 // appendFrame encodes a frame, which must not be empty, as one message.
 func appendFrame(b []byte, f api.Frame) []byte {
 	b = append(b, '[')
+	if f.WantCredential {
+		b = append(b, `{"want_credential":true},`...)
+	}
 	for _, token := range f.Renew {
 		b = append(object{{"renew", token}}.appendTo(b), ',')
 	}

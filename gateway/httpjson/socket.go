@@ -157,7 +157,12 @@ func (s *socket) dispatch(message []byte) *closure {
 	for i, element := range list.elements() {
 		e := parseEnvelope(element)
 		if e.id == 0 {
-			return closeInvalidID
+			authorization := authorizationOf(element)
+			if authorization == "" {
+				return closeInvalidID
+			}
+			s.stream.Present(authorization)
+			continue
 		}
 		last = i
 		if i < callsPerFrame || e.isRenewal() {
@@ -166,7 +171,7 @@ func (s *socket) dispatch(message []byte) *closure {
 	}
 	if last >= callsPerFrame {
 		for i, element := range list.elements() {
-			if e := parseEnvelope(element); i >= callsPerFrame && !e.isRenewal() {
+			if e := parseEnvelope(element); i >= callsPerFrame && e.id != 0 && !e.isRenewal() {
 				add(&e)
 			}
 		}

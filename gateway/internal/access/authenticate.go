@@ -35,6 +35,8 @@ type principal struct {
 	credential string
 	// recheckAt is the time at which the credential must be verified again, or zero.
 	recheckAt time.Time
+	// jwtExpiry is zero for other credentials.
+	jwtExpiry time.Time
 }
 
 // unrestricted is the identity of all callers without access control. Its name is empty.
@@ -187,6 +189,7 @@ func (s *snapshot) principalOf(token jwtauth.Token) (principal, error) {
 		identity:   s.policy.ByClaims(token.Issuer, token.Claims),
 		credential: fmt.Sprintf("oidc %s %.200s", token.Issuer, token.Subject),
 		recheckAt:  time.Now().Add(min(time.Until(token.Expires), recheckInterval)),
+		jwtExpiry:  token.Expires,
 	}
 	if s.policy.Revoked().Claims(token.Issuer, token.Claims) {
 		return principal{credential: p.credential}, errRevoked("JWT")

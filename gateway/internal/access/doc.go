@@ -5,6 +5,7 @@
 //   - rules.go: the verb that each method requires.
 //   - calls.go, redact.go: the calls that need more than the check of a verb, and the filtering of responses.
 //   - pass.go: the checks of one request or stream, for as long as the request or stream lasts.
+//   - refresh.go: replacing the JWT of a stream before it expires.
 //   - audit.go: audit records.
 //
 // # Invariants

@@ -25,6 +25,11 @@ type Pass struct {
 	method api.Method
 	latest atomic.Pointer[authentication]
 
+	// These are set by Watch.
+	watched     context.Context
+	endWatch    context.CancelCauseFunc
+	untilExpiry bool
+
 	mu         sync.Mutex
 	unschedule func() // cancels the next check of Watch; nil if none was scheduled
 }
@@ -32,7 +37,8 @@ type Pass struct {
 // authentication is a principal, and the snapshot under which its credential was verified.
 type authentication struct {
 	principal
-	snapshot *snapshot
+	snapshot      *snapshot
+	authorization string // as in api.Credential; a Refresher can replace the caller's
 }
 
 // Admit authenticates the caller of a request or stream. It can block for several seconds to fetch an issuer's keys.
@@ -42,7 +48,7 @@ func (g *Guard) Admit(ctx context.Context, caller api.Caller, method api.Method)
 		return nil, err
 	}
 	p := &Pass{guard: g, caller: caller, method: method}
-	a, err := p.authenticate(ctx, s)
+	a, err := p.authenticate(ctx, s, caller.Credential.Authorization)
 	if err != nil {
 		return nil, err
 	}
@@ -50,15 +56,14 @@ func (g *Guard) Admit(ctx context.Context, caller api.Caller, method api.Method)
 	return p, nil
 }
 
-func (p *Pass) authenticate(ctx context.Context, s *snapshot) (*authentication, error) {
-	if p.latest.Load() != nil { // the credential has been valid
-		ctx = connlimit.SkipTurns(ctx)
-	}
-	principal, err := s.authenticate(ctx, p.caller.Credential)
+func (p *Pass) authenticate(ctx context.Context, s *snapshot, authorization string) (*authentication, error) {
+	credential := p.caller.Credential
+	credential.Authorization = authorization
+	principal, err := s.authenticate(ctx, credential)
 	if err != nil {
 		return nil, p.guard.audit.denied(p.caller, principal, p.method.Name(), nil, err)
 	}
-	return &authentication{principal, s}, nil
+	return &authentication{principal, s, authorization}, nil
 }
 
 // Caller returns the caller with its identity, and without its credential.
@@ -95,7 +100,7 @@ func (p *Pass) CheckAgain(ctx context.Context, method api.Method, req proto.Mess
 	a := p.latest.Load()
 	if current := p.guard.current.Load(); current != a.snapshot {
 		var err error
-		if a, err = p.authenticate(ctx, current); err != nil {
+		if a, err = p.authenticate(connlimit.SkipTurns(ctx), current, a.authorization); err != nil {
 			return lockv1.FailureOf(err)
 		}
 	}
@@ -135,10 +140,11 @@ var errIdentityChanged = status.Error(codes.Unavailable,
 // untilExpiry is set, the context also ends when the credential expires. The caller must call stop, and Watch at most
 // once. No goroutine waits between two checks, since a gateway has many thousands of streams.
 func (p *Pass) Watch(ctx context.Context, untilExpiry bool) (_ context.Context, stop func()) {
-	ctx, cancel := context.WithCancelCause(ctx)
-	p.schedule(ctx, cancel, untilExpiry)
-	return ctx, func() {
-		cancel(nil)
+	p.watched, p.endWatch = context.WithCancelCause(ctx)
+	p.untilExpiry = untilExpiry
+	p.schedule()
+	return p.watched, func() {
+		p.endWatch(nil)
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		if p.unschedule != nil {
@@ -147,23 +153,27 @@ func (p *Pass) Watch(ctx context.Context, untilExpiry bool) (_ context.Context, 
 	}
 }
 
-// schedule verifies the credential again when the policy is replaced, or when the credential is due for that.
-func (p *Pass) schedule(ctx context.Context, cancel context.CancelCauseFunc, untilExpiry bool) {
+// schedule verifies the credential again when the policy is replaced, or when the credential is due for that. It
+// replaces the check that was scheduled before.
+func (p *Pass) schedule() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if ctx.Err() != nil {
+	if p.watched.Err() != nil {
 		return
+	}
+	if p.unschedule != nil {
+		p.unschedule()
 	}
 	a := p.latest.Load()
 	due, stopTimer := a.snapshot.replaced, func() {}
-	if untilExpiry && !a.recheckAt.IsZero() {
+	if p.untilExpiry && !a.recheckAt.IsZero() {
 		due, stopTimer = context.WithDeadline(due, a.recheckAt)
 	}
 	stop := context.AfterFunc(due, func() {
-		if err := p.verify(ctx); err != nil {
-			cancel(err)
+		if err := p.verify(p.watched); err != nil {
+			p.endWatch(err)
 		} else {
-			p.schedule(ctx, cancel, untilExpiry)
+			p.schedule()
 		}
 	})
 	p.unschedule = func() {
@@ -181,25 +191,37 @@ func (p *Pass) Refresh(ctx context.Context) error {
 	return p.verify(ctx)
 }
 
+// verify checks the latest credential under the current policy. It starts again if a Refresher replaces the credential
+// meanwhile.
 func (p *Pass) verify(ctx context.Context) error {
-	if ctx.Err() != nil {
-		return ctx.Err()
+	for ctx.Err() == nil {
+		old := p.latest.Load()
+		a, err := p.authenticateAgain(ctx, old)
+		if err != nil && p.latest.Load().authorization == old.authorization {
+			return err
+		}
+		if err == nil && p.latest.CompareAndSwap(old, a) {
+			return nil
+		}
 	}
-	a, err := p.authenticate(ctx, p.guard.current.Load())
+	return ctx.Err()
+}
+
+func (p *Pass) authenticateAgain(ctx context.Context, old *authentication) (*authentication, error) {
+	a, err := p.authenticate(connlimit.SkipTurns(ctx), p.guard.current.Load(), old.authorization)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	// The calls of LockService have their own rules, and a wait has passed its rule already.
 	if !p.method.IsLockService() {
 		if f := p.check(a, p.method, nil, nil); f != nil {
-			return f.Err()
+			return nil, f.Err()
 		}
 	}
-	if a.identity.Name != p.latest.Load().identity.Name {
-		return errIdentityChanged
+	if a.identity.Name != old.identity.Name {
+		return nil, errIdentityChanged
 	}
-	p.latest.Store(a)
-	return nil
+	return a, nil
 }
 
 // RedactMaps returns a stream of WatchMap that has the given context, and omits the policy from each map.

@@ -47,6 +47,9 @@ func read(rpc grpc.ServerStream, stream api.Stream) error {
 		if len(frame.Calls) > core.MaxFrameCalls {
 			return frameTooLarge(len(frame.Calls))
 		}
+		if frame.Authorization != "" {
+			stream.Present(frame.Authorization)
+		}
 		calls := make([]api.Call, len(frame.Calls))
 		for i, c := range frame.Calls {
 			calls[i] = api.Call{ID: c.Id, Abort: c.Abort, FailFast: c.FailFast, Request: c.Message()}
@@ -65,7 +68,9 @@ func frameTooLarge(calls int) error {
 }
 
 func encode(f api.Frame) *lockv1.StreamResponse {
-	frame := &lockv1.StreamResponse{Replies: make([]*lockv1.Reply, len(f.Replies)), Renew: f.Renew}
+	frame := &lockv1.StreamResponse{
+		Replies: make([]*lockv1.Reply, len(f.Replies)), Renew: f.Renew, WantCredential: f.WantCredential,
+	}
 	for i, r := range f.Replies {
 		result := r.Response
 		if r.Failure != nil {

@@ -36,6 +36,7 @@ type outbox struct {
 	// The replies to renewals are sent before the others.
 	renewals, others []core.Reply
 	renew            []string
+	wantCredential   bool
 	end              *streamEnd // nil until the core has ended the stream
 	bytes            int        // estimated size of the replies
 	account          string     // from the latest frame
@@ -121,12 +122,20 @@ func (o *outbox) put(s *core.StreamSend) (queued, fits bool) {
 	return true, o.settle(cmp.Or(s.Account, o.account))
 }
 
+// askForCredential sets WantCredential in the next frame.
+func (o *outbox) askForCredential() {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.wantCredential = true
+	o.hasFrame.Signal()
+}
+
 // take waits for the next frame, which may be empty. end is set if the stream ends after that frame, and ok is false if
 // the outbox is closed.
 func (o *outbox) take() (frame api.Frame, end *streamEnd, ok bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	for len(o.renewals)+len(o.others)+len(o.renew) == 0 && o.end == nil && !o.closed {
+	for len(o.renewals)+len(o.others)+len(o.renew) == 0 && !o.wantCredential && o.end == nil && !o.closed {
 		o.hasFrame.Wait()
 	}
 	if o.closed {
@@ -151,6 +160,7 @@ func (o *outbox) take() (frame api.Frame, end *streamEnd, ok bool) {
 		bytes += len(token)
 	}
 	frame.Renew, o.renew, o.bytes = o.renew, nil, o.bytes-bytes
+	frame.WantCredential, o.wantCredential = o.wantCredential, false
 	o.settle(o.account)
 	if len(o.renewals)+len(o.others) == 0 {
 		end = o.end

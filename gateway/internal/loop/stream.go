@@ -164,6 +164,9 @@ func (s *Stream) Reject(c *core.Call, f *lockv1.Failure) {
 	}
 }
 
+// AskForCredential sends a frame with WantCredential. It does not block.
+func (s *Stream) AskForCredential() { s.out.askForCredential() }
+
 // CloseSend implements api.Stream.
 func (s *Stream) CloseSend() { s.post(core.Input{Kind: core.StreamFrame, Last: true}) }
 
@@ -207,7 +210,7 @@ func (s *Stream) Serve(send func(api.Frame) error) error {
 }
 
 func (s *Stream) write(frame api.Frame, send func(api.Frame) error) error {
-	if len(frame.Replies)+len(frame.Renew) == 0 {
+	if len(frame.Replies)+len(frame.Renew) == 0 && !frame.WantCredential {
 		return nil
 	}
 	s.sendChecks.Store(1)

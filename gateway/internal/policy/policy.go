@@ -192,7 +192,11 @@ func (s *Service) Open(ctx context.Context, caller api.Caller, abort func()) (ap
 	connlimit.Admitted(ctx)
 	ctx, stopWatch := pass.Watch(ctx, true)
 	src := s.newSource(ctx, pass)
-	return &stream{Stream: s.cfg.Loop.Open(ctx, src.name, abort), source: src, stopWatch: stopWatch}, nil
+	st := &stream{Stream: s.cfg.Loop.Open(ctx, src.name, abort), source: src, stopWatch: stopWatch}
+	if caller.Refreshes {
+		st.refresher = pass.StartRefresher(st.AskForCredential)
+	}
+	return st, nil
 }
 
 // stream applies the policies to a stream of many calls.
@@ -200,6 +204,13 @@ type stream struct {
 	*loop.Stream
 	source    *source
 	stopWatch func()
+	refresher *access.Refresher // nil unless the client refreshes its credential
+}
+
+func (st *stream) Present(authorization string) {
+	if st.refresher != nil {
+		st.refresher.Present(authorization)
+	}
 }
 
 func (st *stream) Receive(calls []api.Call) {

@@ -27,6 +27,14 @@ var ErrBusy = errors.New("too many credentials are waiting to be verified; retry
 // already has.
 func SkipTurns(ctx context.Context) context.Context { return context.WithValue(ctx, requestKey{}, nil) }
 
+// WithStreamTurns returns a context for verifying a credential that has arrived within an authenticated stream of the
+// account. Such verifications have turns of their own, because only the account itself can cause them.
+func WithStreamTurns(ctx context.Context, account string) context.Context {
+	return context.WithValue(ctx, streamAccountKey{}, account)
+}
+
+type streamAccountKey struct{}
+
 // Verify runs a function that verifies a signature for ctx's request, and returns the function's error. If the function
 // did not run, the error is ErrBusy or ctx's error. The function must not block.
 //
@@ -43,7 +51,10 @@ func Verify(ctx context.Context, verify func() error) error {
 	c := r.connection()
 	turns := &c.limiter.cfg.Gate.verifications
 	var keys []turnKey
+	streamAccount, inStream := ctx.Value(streamAccountKey{}).(string)
 	switch identity := c.identity.Load(); {
+	case inStream:
+		keys = []turnKey{{"stream", streamAccount}}
 	case identity != nil:
 		keys = []turnKey{{"account", *identity}}
 	case !c.triedSignature.Swap(true):

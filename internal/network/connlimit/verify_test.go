@@ -75,6 +75,13 @@ func TestVerifyDuringFlood(t *testing.T) {
 					t.Errorf("a repeated verification on a flooded connection got %v after %v", err, waited)
 				}
 
+				start = time.Now()
+				err = Verify(WithStreamTurns(from(tc.floodAddress(0), tc.floodIdentity), tc.floodIdentity),
+					func() error { return nil })
+				if waited := time.Since(start); err != nil || waited > 0 {
+					t.Errorf("the next credential of a stream on a flooded connection got %v after %v", err, waited)
+				}
+
 				cancel()
 				time.Sleep(time.Second)
 				synctest.Wait()
