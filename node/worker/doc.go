@@ -21,6 +21,7 @@
 //	    stateMachine     the lock table, or the meta shard's placement map
 //	    snapshotter      snapshot files and log compaction
 //	    transfer         planned leadership transfers
+//	    retiredFastLocks a former leader's fast locks, for its successor
 //	    leader           created on election, dropped on step-down
 //	      proposer         command queues and entries in flight
 //	      responder        waiters and loss hints
@@ -29,6 +30,7 @@
 //	      reader, lister   linearizable reads
 //	      migrationSource  outbound migrations
 //	      fastServer       the fast tier's locks
+//	      fastFetch        copies the predecessor's fast locks
 //	      stateShares      each account's share of the state's limits
 //	      loadStats        load reports
 //
@@ -205,6 +207,10 @@
 //	W24 A vote request is sent only after the candidate's term and log are durable, so a replica requests the
 //	    votes of each term at most once. Otherwise the replica could crash, and lead the same term again with
 //	    other entries.
+//	W25 A leader inherits fast locks only from the term of the entry that precedes its own first entry, and only
+//	    after the leader of that term has stepped down. Any later leader that had served would have committed an
+//	    entry, so the inherited table is the latest. Until its fetch has ended, a leader serves only the names that
+//	    it has imported, and it imports each chunk at most once.
 //
 // # Time
 //

@@ -26,8 +26,10 @@ const (
 // fastServer serves the fast tier during one term, without the log and without confirming leadership (W22).
 type fastServer struct {
 	*termEnv
-	quotas *nameQuotas
-	budget *fastlock.Budget
+	quotas  *nameQuotas
+	budget  *fastlock.Budget
+	fetch   *fastFetch
+	retired *retiredFastLocks
 
 	table fastlock.Table
 	// hasDeparted is set if the table may contain locks whose names have migrated away.
@@ -83,6 +85,11 @@ func (s *fastServer) serve(req *nodev1.Request, resp *nodev1.Response) {
 		return
 	}
 	now, ttl := s.now, time.Duration(op.TtlMs)*time.Millisecond
+	if s.fetch.active() && s.table.Get(now, op.Name) == nil {
+		resp.Failure = fail(codes.Unavailable, reason.Frozen,
+			"the new leader of shard %d is fetching the fast locks; retry shortly", s.shard)
+		return
+	}
 	wrapper, result := wire.Pair[nodev1.Response_Fast, nodev1.FastResult]()
 	switch fast.Verb(op.Verb) {
 	case fast.Acquire:
@@ -118,8 +125,15 @@ func (s *fastServer) holder(l *fastlock.Lock) *lockv1.Holder {
 		HeldForMs: uint64(heldMS), GrantedUnixMs: s.in.WallMS - heldMS}
 }
 
-// stop returns the memory of the locks to the budget.
-func (s *fastServer) stop() { s.table.Clear() }
+// takeBack continues with the table that this replica had as the leader of the given term, if it still has that table.
+func (s *fastServer) takeBack(term uint64) { s.hasDeparted = s.retired.takeBack(term, &s.table) }
+
+// stop retires the table at the end of the given term.
+func (s *fastServer) stop(term uint64) {
+	if s.servesLocks() {
+		s.retired.keep(s.table, term)
+	}
+}
 
 func (s *fastServer) tick() { s.table.Expire(s.now, fastExpiriesPerTick) }
 
@@ -134,6 +148,7 @@ func (s *fastServer) applied(kind shard.Kind) {
 		s.table.Retain(maxFastScan, s.m.Owns)
 		s.hasDeparted = false
 	case kind == shard.KindAssign:
+		s.fetch.stop()
 		s.table.Clear()
 	}
 }

@@ -17,7 +17,11 @@ func fastReq(verb fast.Verb, name string, token uint64) *nodev1.Request {
 
 func (s *sim) expectFast(id shard.ID, verb fast.Verb, name string, token uint64, ok bool) {
 	s.t.Helper()
-	if r := s.do(id, 9, fastReq(verb, name, token)); r.Failure != nil || r.GetFast().Ok != ok {
+	r := s.do(id, 9, fastReq(verb, name, token))
+	for end := s.now + 5*second; reason.Of(r.Failure) == reason.Frozen && s.now < end; {
+		r = s.do(id, 9, fastReq(verb, name, token))
+	}
+	if r.Failure != nil || r.GetFast().Ok != ok {
 		s.t.Fatalf("%v of %s with token %d: %v, want ok %v", verb, name, token, r, ok)
 	}
 }
@@ -66,7 +70,7 @@ func TestFastOperationsIgnoreStrictHolds(t *testing.T) {
 	}
 }
 
-func TestFastLocksAreDroppedOnLeaderChange(t *testing.T) {
+func TestFastLocksAreDroppedOnFailover(t *testing.T) {
 	s := newSim(t, 63, 3, 1)
 	old := s.waitLeader(1)
 	s.expectFast(1, fast.Acquire, "x", 1, true)

@@ -126,6 +126,7 @@ func (w *Worker) handOver() {
 			r.drainTicks += w.in.Ticks
 			attempts, waits = &r.drainAttempts, r.drainExhausted()
 		}
+		waits = waits || l.fetch.active() && !w.in.DiskStalled
 		if active >= w.cfg.Limits.Transfers || !l.ready || l.transferBusy() || waits {
 			continue
 		}
@@ -155,5 +156,5 @@ func (r *replica) drainExhausted() bool {
 
 // blocksDrain reports whether a drain must keep waiting for this replica.
 func (r *replica) blocksDrain() bool {
-	return r.transfer.active() || r.leader != nil && !r.drainExhausted()
+	return r.transfer.active() || r.retired.pending() || r.leader != nil && !r.drainExhausted()
 }

@@ -24,6 +24,9 @@ type leader struct {
 	// These are the group's Term and replica.stored at the election.
 	electedTerm      uint64
 	storedAtElection *placementv1.Map
+	// These are replica.lastLeader and replica.plannedTerm at the election.
+	predecessor NodeID
+	plannedTerm uint64
 
 	proposer    proposer
 	responder   responder
@@ -34,6 +37,7 @@ type leader struct {
 	lists       lister
 	source      migrationSource
 	fast        fastServer
+	fetch       fastFetch
 	shares      stateShares
 	stats       loadStats
 }
@@ -50,7 +54,7 @@ func (r *replica) becomeLeader(entries []*raftpb.Entry) {
 		quotas:    &w.quotas,
 		scheduler: &w.reads,
 
-		electedTerm: r.group.Term, storedAtElection: r.stored,
+		electedTerm: r.group.Term, storedAtElection: r.stored, predecessor: r.lastLeader, plannedTerm: r.plannedTerm,
 
 		proposer: proposer{termEnv: t, lastProposed: r.now, budget: newQueueBudget(limits.PendingBytes)},
 		responder: responder{termEnv: t, leases: &l.leases, shares: &l.shares, stats: &l.stats, closed: &w.closed,
@@ -64,8 +68,9 @@ func (r *replica) becomeLeader(entries []*raftpb.Entry) {
 			byName: map[string]*watchedLock{}},
 		lists:  lister{termEnv: t},
 		source: migrationSource{termEnv: t, proposer: &l.proposer, leases: &l.leases, lists: &l.lists},
-		fast: fastServer{termEnv: t, quotas: &w.quotas, budget: &w.fastBudget,
+		fast: fastServer{termEnv: t, quotas: &w.quotas, budget: &w.fastBudget, fetch: &l.fetch, retired: &r.retired,
 			table: fastlock.NewTable(&w.fastBudget)},
+		fetch: fastFetch{termEnv: t, table: &l.fast.table, fetches: &w.fastFetches},
 		shares: stateShares{termEnv: t, proposer: &l.proposer,
 			minHolds: share.Pool[string]{Capacity: int64(limits.MinHolds)}},
 		stats: loadStats{termEnv: t},
@@ -93,7 +98,8 @@ func (r *replica) stepDown() {
 	r.transfer.steppedDown(l.proposer.queue)
 	r.rejectQueued(l.proposer.internal)
 	l.source.stop()
-	l.fast.stop()
+	l.fetch.stop()
+	l.fast.stop(l.electedTerm)
 }
 
 // maybeBecomeReady starts serving if the applied entry e is the first of the term.
@@ -108,6 +114,7 @@ func (l *leader) maybeBecomeReady(e *raftpb.Entry) {
 	if l.servesLocks() {
 		l.leases.start()
 		l.source.resume()
+		l.inheritFastLocks()
 	}
 }
 
@@ -137,6 +144,7 @@ func (l *leader) nextDeadline() Time {
 
 func (l *leader) tick() {
 	l.fast.tick()
+	l.fetch.tick()
 	l.watches.tick()
 	l.shares.tick()
 	l.maybeResign()

@@ -140,6 +140,8 @@ func (w *Worker) destroy(r *replica) {
 		r.stepDown()
 	}
 	r.transfer.finish(0, ErrTransferFailed)
+	r.resumeTransfers()
+	r.retired.clear()
 	r.setTimer(0)
 	is := func(o *replica) bool { return o == r }
 	w.dirty, w.yielded = slices.DeleteFunc(w.dirty, is), slices.DeleteFunc(w.yielded, is)

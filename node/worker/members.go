@@ -28,7 +28,7 @@ func (l *leader) changeMembers(q *nodev1.SetMembersRequest) *nodev1.SetMembersRe
 	case len(cc.Changes) == 0:
 		resp.Converged = true
 	case q.Configuration != resp.Configuration: // stale request
-	case l.leaving():
+	case l.leaving(), l.fetch.active(): // the change may remove the source of the fetch
 		resp.RejectReason = transferInProgress
 	default:
 		resp.RejectReason = l.raft.CheckMembers(members)

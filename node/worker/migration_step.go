@@ -117,6 +117,9 @@ func (w *Worker) admitMigrationStep(c *Call) {
 		d.Step = &shard.Result{
 			Status: shard.StatusInvalid, Migration: &shard.MigrationResult{Generation: r.m.Generation()},
 		}
+	case q.Kind == shard.KindBeginMigration && (!r.leader.ready || r.leader.fetch.active()):
+		// A later chunk of fast locks could have an obsolete lock of a name that this migration brings back.
+		d.Err = ErrOverloaded
 	case r.leader.proposer.internalBytes() >= w.cfg.Limits.PendingBytes,
 		(q.Kind == shard.KindBeginMigration || q.Kind == shard.KindImport) && r.lowOnMemory():
 		w.counters.Rejected++

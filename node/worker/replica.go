@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/node/fastlock"
 	"github.com/mortise-lock/mortise/node/logstore"
 	"github.com/mortise-lock/mortise/node/raftgroup"
 	"github.com/mortise-lock/mortise/placement"
@@ -23,7 +24,10 @@ type replica struct {
 
 	snapshots snapshotter
 	transfer  transfer
+	retired   retiredFastLocks
 	incoming  *RaftMessage // the MsgSnap being stepped
+	// postponed are the requests for transfers that wait for the end of the leader's fetch.
+	postponed []Call
 
 	// stored is the node's last stored map if this is the meta shard, whose log must reproduce that map.
 	stored *placementv1.Map
@@ -37,7 +41,7 @@ type replica struct {
 	reported LeaderChange
 	// lastLeader is the node of the latest known leader, or 0.
 	lastLeader NodeID
-	// plannedTerm is the latest term for which this replica campaigned because of a transfer or a bootstrap.
+	// plannedTerm is the latest term that this replica knows to have begun with a transfer or a bootstrap.
 	plannedTerm               uint64
 	leaderlessTicks           int
 	drainAttempts, drainTicks int
@@ -67,6 +71,7 @@ func newReplica(w *Worker, c *Replica) (r *replica, err error) {
 	}
 	r.snapshots = snapshotter{shardEnv: &r.shardEnv, logBytes: r.group.Log.Bytes}
 	r.transfer = transfer{shardEnv: &r.shardEnv}
+	r.retired = retiredFastLocks{shardEnv: &r.shardEnv, table: fastlock.NewTable(&w.fastBudget)}
 	return r, nil
 }
 
@@ -98,6 +103,10 @@ func (r *replica) Send(to NodeID, m *raftpb.Message) {
 // receive steps an inbound raft message. It returns false if the message was invalid or ignored.
 func (w *Worker) receive(m *RaftMessage) bool {
 	r := w.byShard[m.Shard]
+	if r != nil && r.m != nil && isFastMessage(m.Msg) {
+		r.receiveFast(m.Peer, m.Msg)
+		return true
+	}
 	if r == nil || r.stopped || m.Msg == nil || !r.group.Valid(m.Peer, m.Msg) ||
 		m.Msg.GetType() == raftpb.MsgSnap && !m.hasRestoredState() {
 		w.counters.Misdirected++
@@ -126,6 +135,9 @@ func (w *Worker) receive(m *RaftMessage) bool {
 		r.plannedTerm = max(r.plannedTerm, m.Msg.GetTerm()+1)
 		r.group.Step(m.Msg)
 	default:
+		if m.Msg.GetType() == raftpb.MsgVote && len(m.Msg.GetContext()) > 0 { // from the target of a transfer
+			r.plannedTerm = max(r.plannedTerm, m.Msg.GetTerm())
+		}
 		r.group.Step(m.Msg)
 	}
 	r.Wake()
@@ -146,6 +158,7 @@ func (r *replica) tick(budget *raftgroup.Budget) {
 		r.group.Expedite() // leases cannot be renewed without a leader
 	}
 	r.judgeLeader(budget)
+	r.retired.tick()
 	if r.excluded(r.cfg.Node) {
 		r.recordFailure()
 	}
@@ -172,6 +185,7 @@ func (r *replica) run() {
 	}
 	rn := r.group.Raft
 	for {
+		r.resumeTransfers()
 		switch {
 		case r.group.Joint() && rn.HasReady():
 			// Propose nothing yet. Raft may have proposed to leave the joint configuration, so the index of the next

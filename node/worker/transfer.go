@@ -54,6 +54,9 @@ func (w *Worker) requestTransfer(r *replica, q *Call) {
 		done.Err = ErrTransferTarget
 	case r.leader.unfitTarget(q.TransferTo):
 		done.Err = ErrTransferImpaired
+	case r.leader.fetch.active():
+		r.postponed = append(r.postponed, *q)
+		return
 	default:
 		done.Err = r.leader.startTransfer(q.ID, r.group.Peers[i].Replica)
 		if done.Err == nil {
@@ -61,6 +64,17 @@ func (w *Worker) requestTransfer(r *replica, q *Call) {
 		}
 	}
 	w.out.complete(done)
+}
+
+// resumeTransfers handles the postponed requests once the fetch, or the term, has ended.
+func (r *replica) resumeTransfers() {
+	if len(r.postponed) == 0 || r.leader != nil && r.leader.fetch.active() {
+		return
+	}
+	for i := range r.postponed {
+		r.w.requestTransfer(r, &r.postponed[i])
+	}
+	r.postponed = nil
 }
 
 func (t *transfer) active() bool { return t.phase != transferIdle }

@@ -38,6 +38,7 @@ type Worker struct {
 	closed      closedStreams
 	watchBudget share.Pool[string] // for blocked Describes
 	fastBudget  fastlock.Budget
+	fastFetches int
 
 	mapGeneration   uint64 // of the last Placement
 	destroyed       []destroyedReplica

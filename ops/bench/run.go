@@ -226,7 +226,7 @@ func (r *runner) apply(ctx context.Context, name string, s setup, load loadgen.L
 	res, err := r.drivers[s].Run(ctx, name, load)
 	if load.Workers > 0 && res.Fast != nil { // a closed loop uses only one tier
 		res = *res.Fast
-		res.Lost = 0 // any leader transfer may drop a fast lock
+		res.Lost = 0 // a failover or a migration drops a fast lock
 	}
 	return res, err
 }

@@ -3,7 +3,7 @@
 // Each peer has one gRPC stream per traffic class. Each class has its own connection, and snapshots have another, so
 // that large messages cannot delay heartbeats and votes (head-of-line blocking). The classes are:
 //
-//	APPEND   MsgApp
+//	APPEND   MsgApp, and the chunks of fast locks
 //	CONTROL  all other messages: heartbeats, votes, responses
 //
 // A sender goroutine per stream batches all queued messages into frames. There is no batching delay. When a queue is

@@ -255,7 +255,7 @@ func (t *Transport) Send(messages []worker.RaftMessage) {
 		// An empty MsgApp uses the append stream too: if it overtook earlier entries, the follower would
 		// reject it.
 		class := classControl
-		if m.Msg.GetType() == raftpb.MsgApp {
+		if m.Msg.GetType() == raftpb.MsgApp || len(m.Msg.GetEntries()) > 0 {
 			class = classAppend
 		}
 		if p != nil && p.out[class].put(m) {

@@ -270,7 +270,7 @@ func (g *generator) recordLocked(tier mortise.Tier, acquireLatency time.Duration
 	switch {
 	case err == nil:
 		t.add(Counts{Offered: 1, Completed: 1})
-	case errors.Is(err, mortise.ErrNotHeld) && tier == mortise.Fast: // any leader transfer may drop a fast lock
+	case errors.Is(err, mortise.ErrNotHeld) && tier == mortise.Fast: // a failover or a migration drops a fast lock
 		t.add(Counts{Offered: 1, Completed: 1}.withLoss(err))
 	case errors.Is(err, mortise.ErrNotHeld):
 		t.add(Counts{Offered: 1, Failed: 1, FirstError: err.Error()}.withLoss(err))

@@ -14,12 +14,15 @@ import (
 //
 //   - Without a leader change or a migration, a lock that a client believes it holds is neither granted to another
 //     client nor reported as lost.
-//   - A hold is extended only by the leader that granted it.
+//   - A hold is extended only by the shard that granted it, and only if no leader up to that term has since released
+//     the hold or granted its lock to another token.
 type fastChecker struct {
 	w        *World
 	requests map[fastRequestKey]fastRequest
 	// grantedBy has the tables that have granted each token.
 	grantedBy map[uint64][]fastTable
+	// latest has the token that each term last granted for a lock, or 0 if the term has since released that token.
+	latest map[fastLockKey]map[uint64]uint64
 	// holds has the grants that clients received, by lock name. Ended ones are removed lazily.
 	holds map[string][]*fastHold
 }
@@ -28,6 +31,11 @@ type fastChecker struct {
 type fastTable struct {
 	shard            shard.ID
 	term, generation uint64
+}
+
+type fastLockKey struct {
+	shard shard.ID
+	name  string
 }
 
 type fastRequestKey struct {
@@ -43,7 +51,7 @@ type fastRequest struct {
 
 func newFastChecker(w *World) *fastChecker {
 	return &fastChecker{w: w, requests: map[fastRequestKey]fastRequest{}, grantedBy: map[uint64][]fastTable{},
-		holds: map[string][]*fastHold{}}
+		latest: map[fastLockKey]map[uint64]uint64{}, holds: map[string][]*fastHold{}}
 }
 
 func (l *loop) fastTable(id shard.ID) fastTable {
@@ -81,6 +89,17 @@ func (c *fastChecker) afterStep(l *loop, out *worker.Output) {
 	}
 }
 
+// holder returns the only token that the leader of a term may have for a lock, or 0.
+func (c *fastChecker) holder(key fastLockKey, term uint64) (token uint64) {
+	var newest uint64
+	for t, granted := range c.latest[key] {
+		if newest < t && t <= term {
+			newest, token = t, granted
+		}
+	}
+	return token
+}
+
 func (c *fastChecker) check(op *nodev1.Fast, ok bool, table fastTable) {
 	verb := fast.Verb(op.Verb)
 	if verb == fast.Acquire && ok && !slices.Contains(c.grantedBy[op.Token], table) {
@@ -89,8 +108,18 @@ func (c *fastChecker) check(op *nodev1.Fast, ok bool, table fastTable) {
 	if table == (fastTable{}) {
 		return
 	}
-	sameLeader := func(t fastTable) bool { return t == fastTable{} || t.shard == table.shard && t.term == table.term }
-	if verb == fast.Extend && ok && !slices.ContainsFunc(c.grantedBy[op.Token], sameLeader) {
+	key := fastLockKey{table.shard, op.Name}
+	if c.latest[key] == nil {
+		c.latest[key] = map[uint64]uint64{}
+	}
+	switch {
+	case !ok:
+	case verb == fast.Acquire:
+		c.latest[key][table.term] = op.Token
+	case verb == fast.Release:
+		c.latest[key][table.term] = 0
+	case verb == fast.Extend && c.holder(key, table.term) != op.Token &&
+		!slices.Contains(c.grantedBy[op.Token], fastTable{}):
 		c.w.violate("fast", fmt.Sprintf("%+v extended %s, which %+v granted", table, op.Name, c.grantedBy[op.Token]))
 	}
 	for _, h := range c.holds[op.Name] {

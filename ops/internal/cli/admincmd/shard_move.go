@@ -82,8 +82,8 @@ func newShardTransfer(a app) *cobra.Command {
 		Short: "Transfer a shard's leadership to another node",
 		Long: cli.Example("mortise shard transfer-leader 3 --to n2") +
 			`Transfers leadership to a node that has a replica of the shard. Requests pause for a
-few milliseconds; strict holders and waiters are preserved, and embedded fast locks
-are dropped. If the target replica is lagging, the transfer is retried for up to 5s.
+few milliseconds; holders and waiters are preserved. If the target replica is
+lagging, the transfer is retried for up to 5s.
 The balancer gathers leaders on few nodes, so it can undo the transfer at any time
 unless it is paused.
 ` + cli.ExitCodes(66, 69),

@@ -58,7 +58,7 @@ type fastBackend struct {
 func startEmbedded(t *testing.T) *fastBackend {
 	c := cluster.StartDev(t, 3, "--shards", "3")
 	e2e.Admin{T: t, Endpoints: []string{c.GRPC}}.Do(
-		"shard balance pause --yes --reason a-transfer-drops-fast-locks", "")
+		"shard balance pause --yes --reason a-migration-drops-fast-locks", "")
 	return &fastBackend{Cluster: c, prepareFailover: func(*testing.T) (string, func()) {
 		leader, shards := c.Busiest()
 		return c.NamePerShard("failover/")[shards[len(shards)-1]], func() { c.Kill(leader) }

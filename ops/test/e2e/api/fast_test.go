@@ -35,7 +35,7 @@ func tryFast(t *testing.T, c *mortise.Client, name string, opts ...mortise.Acqui
 func TestEmbeddedFastTier(t *testing.T) {
 	e2e.ParallelUnlessLong(t)
 	c := cluster.Start(t, 3)
-	// A leadership transfer would drop fast locks.
+	// A split or a merge would drop fast locks.
 	e2e.Admin{T: t, Endpoints: c.Endpoints()}.Do("shard balance pause --reason test --yes", "paused")
 	t.Run("HTTP", func(t *testing.T) { testFastHTTP(t, c) })
 	t.Run("CLI", func(t *testing.T) { testFastCLI(t, c) })
