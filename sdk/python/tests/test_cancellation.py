@@ -184,6 +184,22 @@ async def test_own_cancellations_do_not_stop_a_leader(a: mortise.AsyncClient, b:
 
 
 @with_client
+async def test_own_cancellations_do_not_end_a_campaign(a: mortise.AsyncClient, b: mortise.Client, name: str) -> None:
+    terms = []
+
+    async def lead(grant: mortise.AsyncGrant) -> None:
+        terms.append(grant)
+        if len(terms) == 1:
+            asyncio.current_task().cancel()
+            with suppress(asyncio.CancelledError):
+                await asyncio.Future()
+            await asyncio.Future()
+
+    assert await finished(asyncio.ensure_future(a.campaign(name, lead, max_hold=1)))
+    assert len(terms) == 2
+
+
+@with_client
 async def test_leader_is_inside_the_blocks_of_its_caller(a: mortise.AsyncClient, b: mortise.Client, name: str) -> None:
     async with a.lock(name):
         with pytest.raises(mortise.InvalidError, match="not reentrant"):

@@ -181,7 +181,7 @@ def test_block_is_cancelled_again_after_another_task_has_awaited_the_resumption(
 @pytest.mark.parametrize("cancelled", [False, True])
 @pytest.mark.parametrize("max_suspend", [0, 600])
 def test_campaign_continues_if_a_task_group_reports_the_loss(name, max_suspend, cancelled):
-    rig, terms = Rig(mortise.AsyncClient), []
+    rig, terms, campaigns = Rig(mortise.AsyncClient), [], []
 
     async def job(grant):
         if len(terms) == 1:
@@ -195,12 +195,13 @@ def test_campaign_continues_if_a_task_group_reports_the_loss(name, max_suspend, 
                 group.create_task(job(grant))
         finally:
             if cancelled:
-                asyncio.current_task().cancel()
+                campaigns[0].cancel()
                 with suppress(asyncio.CancelledError):
                     await asyncio.Future()
 
     async def test():
         campaign = asyncio.create_task(rig.client.campaign(name, lead, max_suspend=max_suspend))
+        campaigns.append(campaign)
         await asyncio.wait([campaign])
         assert (campaign.cancelled(), len(terms)) == (cancelled, 1 if cancelled else 2)
 

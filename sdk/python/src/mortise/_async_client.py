@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import inspect
 import math
-import sys
 import types
 import weakref
 from abc import abstractmethod
@@ -212,13 +211,12 @@ class AsyncGrant(BaseGrant, _AsyncHandle):
             self._reported = self._term
             self._driver.post(self._hold.close)
 
-    def _uncancel_task_group(self, error: Exception) -> None:
-        """Before Python 3.13, a TaskGroup whose child fails during its exit leaves its own cancellation counted.
+    def _uncancel_leftovers(self) -> None:
+        """Withdraw the cancellations that a leader has left counted, as a TaskGroup can before Python 3.13.
 
-        wait_resumed would take that for a request to end the campaign.
+        wait_resumed would take them for a request to end the campaign.
         """
-        may_be_counted = sys.version_info < (3, 13) and isinstance(error, ExceptionGroup)
-        if may_be_counted and self._task and self._task.cancelling() > self._cancelling + self._interrupts:
+        while self._task and self._task.cancelling() > self._cancelling + self._interrupts:
             self._task.uncancel()
 
     @types.coroutine
@@ -349,6 +347,7 @@ class AsyncClient(BaseClient):
 
     async def reserve(self, name: str, duration: float, *, timeout: float | None = None) -> str:  # noqa: ASYNC109
         """Like Client.reserve."""
+        check_use(blocking=False, reserves=True)
         options = _reservations.reserving(duration, timeout)
         driver, until = self._driver, self._limit(options.get("timeout"))
         grant = await self._lock(_options.text("name", name), options)
@@ -383,7 +382,8 @@ class AsyncClient(BaseClient):
         cancelled again, and its grant becomes invalid with the reason "closed".
         """
         _base.check_election(lead, options)
-        owner = _owner()
+        owner, caller = _owner(), asyncio.current_task()
+        cancelling = caller.cancelling() if caller else 0
         grant: AsyncGrant | None = None
 
         async def run() -> T:
@@ -403,13 +403,14 @@ class AsyncClient(BaseClient):
                                 if leading := grant._continues(term):
                                     raise
                                 _base.log_late_error(name, e)
-                                grant._uncancel_task_group(e)
                             except asyncio.CancelledError:
                                 if not grant._interrupts:
                                     raise
                             else:
                                 if leading := grant._continues(term):
                                     return result
+                            if caller and caller.cancelling() <= cancelling:
+                                grant._uncancel_leftovers()
                             await grant.wait_resumed()
                 except LostError:
                     if leading:  # the error concerns another lock, or lead has finished
@@ -419,7 +420,8 @@ class AsyncClient(BaseClient):
 
     def observe(self, name: str) -> AsyncIterator[Holder | None]:
         """Like Client.observe."""
-        return (next(iter(info.holders), None) async for info in self.watch(name))
+        leaders = _base.Leaders()
+        return (leader async for info in self.watch(name) for leader in leaders.advance(info))
 
     async def describe(self, name: str, *, tier: Tier = "strict") -> LockInfo:
         """Like Client.describe."""
