@@ -4,7 +4,8 @@
 //
 // As with a Lease, a leader keeps leading through an outage that is shorter than RenewDeadline. No other replica leads
 // until LeaseDuration has passed since the leader's last renewal, unless the leader steps down with ReleaseOnCancel.
-// LeaseDuration must be 1 s to 9 min.
+// LeaseDuration must be 1 s to 9 min. A term that has ended never resumes, so with client-go's option Recovery, Run
+// returns as soon as the service is reachable again.
 //
 // The lock uses a session of its own, whose TTL is LeaseDuration plus the time between two renewals and a margin. The
 // TTL is 26 s for the usual LeaseDuration of 15 s, and never exceeds LeaseDuration by more than 5% plus 11 s. A crashed
@@ -16,6 +17,7 @@
 package k8slock
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -38,6 +40,8 @@ const stoppedLeading = "stopped leading"
 
 var resource = schema.GroupResource{Group: "mortise", Resource: "locks"}
 
+var errNoTerm = errors.New("this replica does not lead")
+
 // sessionTTL returns a TTL with which a healthy grant always has at least lease left. The terms allow for the client's
 // margin, for the interval of its renewals (a third of the TTL, and at most 10 s), and for their latency.
 func sessionTTL(lease time.Duration) time.Duration {
@@ -52,6 +56,9 @@ type Lock struct {
 	// Only the election loop uses these.
 	session *mortise.Session
 	ttl     time.Duration // of session
+	// cancelled is a term that was healthy when the loop stopped, until the next write. With the option Recovery, the
+	// loop releases the lock only after it has stopped.
+	cancelled *term
 
 	mu sync.Mutex
 	// term is set while the loop believes that it leads. If the term ends first, it stays set and fails the loop's
@@ -123,7 +130,11 @@ func (l *Lock) holder(ctx context.Context) (mortise.Holder, error) {
 	// With ReleaseOnCancel, a loop that failed to renew reads the record before it stops the leader's work. A remote
 	// call could delay that beyond LeaseDuration.
 	if t := l.currentTerm(); t != nil && t.err() == nil {
-		return mortise.Holder{Value: l.identity, Token: t.grant.Token(), HeldFor: time.Since(t.start)}, nil
+		return t.holder(l.identity), nil
+	}
+	// The read before a release has a deadline, unlike those of a new loop that waits to lead.
+	if _, releasing := ctx.Deadline(); releasing && l.cancelled != nil && l.cancelled.grant.Err() == nil {
+		return l.cancelled.holder(l.identity), nil
 	}
 	info, err := l.client.Describe(ctx, l.name)
 	if err != nil {
@@ -139,24 +150,33 @@ func (l *Lock) holder(ctx context.Context) (mortise.Holder, error) {
 	return h, nil
 }
 
-// Create is like Update.
-func (l *Lock) Create(ctx context.Context, r resourcelock.LeaderElectionRecord) error {
-	return l.Update(ctx, r)
+// Update renews the term. It succeeds once the hold is certain to last for the lease duration. A record without a
+// holder releases the lock. If this replica does not lead, Update returns a Conflict error and acquires nothing,
+// because the loop would take a new grant for a renewal, and would not start the leader's work.
+func (l *Lock) Update(ctx context.Context, r resourcelock.LeaderElectionRecord) error {
+	t, cancelled := l.currentTerm(), l.cancelled
+	l.cancelled = nil
+	switch {
+	case r.HolderIdentity == "":
+		if t = cmp.Or(t, cancelled); t == nil {
+			return nil
+		}
+		return t.release(ctx)
+	case t == nil:
+		return apierrors.NewConflict(resource, l.name, errNoTerm)
+	}
+	return t.renew(ctx)
 }
 
-// Update acquires the lock if this replica does not lead, and returns a Conflict error if it is busy. It succeeds once
-// the hold is certain to last for the record's lease duration. A record without a holder releases the lock.
-func (l *Lock) Update(ctx context.Context, r resourcelock.LeaderElectionRecord) error {
-	t, lease := l.currentTerm(), time.Duration(r.LeaseDurationSeconds)*time.Second
-	switch {
-	case r.HolderIdentity == "" && t == nil:
-		return nil
-	case r.HolderIdentity == "":
-		return t.release(ctx)
-	case lease < time.Second || lease > maxLeaseDuration:
+// Create acquires the lock, and returns a Conflict error if it is busy. During a term, it is like Update.
+func (l *Lock) Create(ctx context.Context, r resourcelock.LeaderElectionRecord) error {
+	if r.HolderIdentity == "" || l.currentTerm() != nil {
+		return l.Update(ctx, r)
+	}
+	l.cancelled = nil
+	lease := time.Duration(r.LeaseDurationSeconds) * time.Second
+	if lease < time.Second || lease > maxLeaseDuration {
 		return fmt.Errorf("%w: LeaseDuration must be 1s to %v (got %v)", mortise.ErrInvalid, maxLeaseDuration, lease)
-	case t != nil:
-		return t.renew(ctx)
 	}
 	g, err := l.tryLock(ctx, sessionTTL(lease))
 	if errors.Is(err, mortise.ErrHeld) {
@@ -165,7 +185,8 @@ func (l *Lock) Update(ctx context.Context, r resourcelock.LeaderElectionRecord) 
 	if err != nil {
 		return err
 	}
-	if t, err = startTerm(g, lease); err != nil {
+	t, err := startTerm(g, lease)
+	if err != nil {
 		return err
 	}
 	if err := t.renew(ctx); err != nil {
@@ -194,6 +215,9 @@ func (l *Lock) RecordEvent(event string) {
 		return
 	}
 	if t := l.swapTerm(nil); t != nil {
+		if t.err() == nil && t.confirmed() {
+			l.cancelled = t
+		}
 		t.stop()
 	}
 }

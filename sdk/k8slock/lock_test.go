@@ -5,6 +5,7 @@ import (
 	"errors"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/client-go/tools/leaderelection/resourcelock"
@@ -44,6 +45,58 @@ func TestLostTermDoesNotContinueWithANewGrant(t *testing.T) {
 		}
 		if err := b.Create(ctx, record("b", 60)); err != nil {
 			t.Fatal(err)
+		}
+	})
+}
+
+// With the option Recovery of client-go 0.38, the loop keeps calling Update after "stopped leading". It takes a success
+// for a renewal, and does not start the leader's work again. The test makes the calls of that version.
+func TestRecoveryTakesNoNewGrant(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, server := t.Context(), mortisetest.NewServer(t)
+		a, b := New(server.Client("a"), "leader", "a"), New(server.Client("b"), "leader", "b")
+		if err := a.Create(ctx, record("a", 60)); err != nil {
+			t.Fatal(err)
+		}
+		a.Lead(func(ctx context.Context, _ *mortise.Grant) {
+			server.ForceRelease("leader")
+			<-ctx.Done()
+		})(ctx)
+		a.RecordEvent(stoppedLeading)
+		if err := a.Update(ctx, record("a", 60)); !apierrors.IsConflict(err) {
+			t.Errorf("Update after the term: %v", err)
+		}
+		if _, _, err := a.Get(ctx); !apierrors.IsNotFound(err) {
+			t.Errorf("Get, which must end the recovery: %v", err)
+		}
+		if err := b.Create(ctx, record("b", 60)); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+// With Recovery, "stopped leading" precedes the calls of ReleaseOnCancel.
+func TestReleaseAfterTheEvent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		server := mortisetest.NewServer(t)
+		a, b := New(server.Client("a"), "leader", "a"), New(server.Client("b"), "leader", "b")
+		if err := a.Create(t.Context(), record("a", 60)); err != nil {
+			t.Fatal(err)
+		}
+		a.RecordEvent(stoppedLeading)
+		if r, _, err := a.Get(t.Context()); err != nil || r.HolderIdentity == "a" {
+			t.Errorf("Get by a new loop: %v, %v", r, err)
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+		defer cancel()
+		if r, _, err := a.Get(ctx); err != nil || r.HolderIdentity != "a" {
+			t.Fatalf("Get before the release: %v, %v", r, err)
+		}
+		if err := a.Update(ctx, record("", 1)); err != nil {
+			t.Fatal(err)
+		}
+		if err := b.Create(ctx, record("b", 60)); err != nil {
+			t.Error(err)
 		}
 	})
 }

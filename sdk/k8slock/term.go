@@ -57,6 +57,11 @@ func startTerm(g *mortise.Grant, lease time.Duration) (*term, error) {
 // err returns nil until the leader must stop.
 func (t *term) err() error { return context.Cause(t.ctx) }
 
+// holder returns the term's hold as Describe would report it.
+func (t *term) holder(identity string) mortise.Holder {
+	return mortise.Holder{Value: identity, Token: t.grant.Token(), HeldFor: time.Since(t.start)}
+}
+
 // stop tells the leader to stop, and keeps the lock.
 func (t *term) stop() {
 	t.mu.Lock()
