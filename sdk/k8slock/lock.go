@@ -206,7 +206,11 @@ func (l *Lock) tryLock(ctx context.Context, ttl time.Duration) (*mortise.Grant, 
 		l.session, l.ttl = s, ttl
 	}
 	// client-go cannot pause a leader, so the client's default for suspension must not apply.
-	return l.session.TryLock(ctx, l.name, mortise.WithValue(l.identity), mortise.WithMaxSuspend(0))
+	g, err := l.session.TryLock(ctx, l.name, mortise.WithValue(l.identity), mortise.WithMaxSuspend(0))
+	if errors.Is(err, mortise.ErrSessionEnded) {
+		l.session = nil // a copy of the process may have used or closed the session, which then has no Err
+	}
+	return g, err
 }
 
 // RecordEvent notes the end of a term. It publishes nothing, because the lock is not a Kubernetes object.
