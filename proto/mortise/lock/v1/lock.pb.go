@@ -3212,8 +3212,8 @@ type DescribeResponse struct {
 	DelayedMs uint64 `protobuf:"varint,7,opt,name=delayed_ms,json=delayedMs,proto3" json:"delayed_ms,omitempty"`
 	// The first waiters in queue order, at most 100.
 	Queue []*Waiter `protobuf:"bytes,8,rep,name=queue,proto3" json:"queue,omitempty"`
-	// An opaque identifier of the set of holds, valid at every gateway and across leader changes and migrations. Empty
-	// in the fast tier.
+	// An opaque identifier of the set of holds, and of the reservation and its end. It is valid at every gateway and
+	// across leader changes and migrations, but a migration changes the end of a reservation. Empty in the fast tier.
 	Version string `protobuf:"bytes,9,opt,name=version,proto3" json:"version,omitempty"`
 	// If delayed_ms is due to a minimum hold, the fencing token of the ended hold, which ForceRelease accepts.
 	MinHoldToken uint64 `protobuf:"varint,10,opt,name=min_hold_token,json=minHoldToken,proto3" json:"min_hold_token,omitempty"`
