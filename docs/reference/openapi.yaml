@@ -492,7 +492,7 @@ components:
         queue: {type: array, items: {$ref: "#/components/schemas/Waiter"}, description: The first 100 waiters.}
         delayed_ms: {type: integer, description: The remaining lock-delay or minimum hold of an ended hold.}
         min_hold_token: {type: integer, format: int64, description: Of the ended hold whose minimum hold is running.}
-        version: {type: string, description: Identifies the set of holds. Empty in the fast tier.}
+        version: {type: string, description: Identifies the holds and the reservation. Empty in the fast tier.}
         reservation: {$ref: "#/components/schemas/Reservation"}
     Reservation:
       type: object
