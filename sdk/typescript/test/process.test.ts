@@ -42,9 +42,10 @@ test("programs", async (t) => {
       const copy = async (name: string) => {
         const { ended } = run("-e", `const crypto = require("node:crypto");
           crypto.randomBytes = (size) => Buffer.alloc(size, 1);
-          crypto.randomFillSync = (array) => array.fill(1n);
+          crypto.randomFillSync = (a) => (new Uint8Array(a.buffer, a.byteOffset, a.byteLength).fill(1), a);
           const fs = require("node:fs"), { openSync } = fs;
           if (${device === "missing"}) fs.openSync = (path, ...rest) => openSync(path.replace("urandom", "-"), ...rest);
+          else process.hrtime.bigint = () => 1n;
           import("mortise-lock").then(async ({ Client }) => {
             const client = Client.fromEnv();
             const key = (await client.reserve("${name}", 1000)).split(".")[3];
