@@ -55,6 +55,8 @@ type Config struct {
 	Superusers []string
 	// NodeTLS secures the connections to nodes; nil means plaintext.
 	NodeTLS *tls.Config
+	// OnNodeTLS, if set, observes those connections.
+	OnNodeTLS func(net.Conn, tls.ConnectionState)
 	// OutOfMemory, if set, reports whether to reject new acquires. FreeMemory is that of connlimit.Config. Both must be
 	// cheap and safe for concurrent use.
 	OutOfMemory func() bool

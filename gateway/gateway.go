@@ -145,7 +145,7 @@ func (g *Gateway) newCore() {
 }
 
 func (g *Gateway) nodeOptions() rpc.NodeOptions {
-	return rpc.NodeOptions{TLS: g.cfg.NodeTLS, Dialer: g.cfg.Dial}
+	return rpc.NodeOptions{TLS: g.cfg.NodeTLS, OnTLS: g.cfg.OnNodeTLS, Dialer: g.cfg.Dial}
 }
 
 // newService creates the policies that stand between the transports and the core.

@@ -284,7 +284,7 @@ func (n *Node) start(id disk.Identity, states []logstore.ReplicaState) error {
 	mb.Transport = transport.New(transport.Config{
 		ClusterID: id.ClusterID, Node: mb.Node, TLS: cfg.ClientTLS, Logger: proc.Log, Files: n.storage.Snapshots,
 		Deliver: mb.Workers.Deliver, Install: n.installSnapshot, Witness: n.witness, Relays: n.peers.Conns,
-		KnownHosts: proc.Sightings.HostsOf, Map: n.maps.Get, Wall: cfg.Wall,
+		KnownHosts: proc.Sightings.HostsOf, Map: n.maps.Get, Wall: cfg.Wall, OnTLS: cfg.OnClientTLS,
 		SnapshotSent: func(s worker.SnapshotSent) {
 			mb.Workers.LoopOf(s.Shard).Post(func(in *worker.Input) { in.SnapshotsSent = append(in.SnapshotsSent, s) })
 		},

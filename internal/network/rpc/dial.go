@@ -41,6 +41,8 @@ const (
 type NodeOptions struct {
 	// TLS is nil for plaintext.
 	TLS *tls.Config
+	// OnTLS, if set, receives each socket whose TLS handshake has succeeded.
+	OnTLS TLSObserver
 	// AckTimeout closes the connection when sent data or a keepalive ping stays unacknowledged this long.
 	// Without it, TCP's exponential backoff could stall the connection long after a partition has healed.
 	// Required.
@@ -59,6 +61,9 @@ type NodeOptions struct {
 	// Dialer, if set, replaces TCP, name resolution and Verify.
 	Dialer func(ctx context.Context, address string) (net.Conn, error)
 }
+
+// A TLSObserver can close the socket later, once it no longer trusts the peer's certificate.
+type TLSObserver func(net.Conn, tls.ConnectionState)
 
 // HasHostName reports whether address (host:port) needs name resolution.
 func HasHostName(address string) bool {
@@ -80,8 +85,8 @@ func newClient(address string, o NodeOptions, lookup lookupFunc) (*grpc.ClientCo
 			hosts.known = o.KnownHosts
 		}
 	}
-	if o.OnConnect != nil {
-		creds = observing{creds, o.OnConnect}
+	if o.OnConnect != nil || o.OnTLS != nil {
+		creds = observing{creds, o.OnConnect, o.OnTLS}
 	}
 	route := grpc.WithResolvers(hosts)
 	if o.Dialer != nil {
@@ -105,24 +110,28 @@ func newClient(address string, o NodeOptions, lookup lookupFunc) (*grpc.ClientCo
 	)
 }
 
-// observing implements NodeOptions.OnConnect.
+// observing implements NodeOptions.OnConnect and OnTLS.
 type observing struct {
 	credentials.TransportCredentials
 	connected func(net.Conn)
+	secured   TLSObserver
 }
 
 func (o observing) ClientHandshake(
 	ctx context.Context, authority string, raw net.Conn,
 ) (net.Conn, credentials.AuthInfo, error) {
 	c, info, err := o.TransportCredentials.ClientHandshake(ctx, authority, raw)
-	if err == nil {
+	if err == nil && o.connected != nil {
 		o.connected(raw)
+	}
+	if secure, ok := info.(credentials.TLSInfo); ok && err == nil && o.secured != nil {
+		o.secured(raw, secure.State)
 	}
 	return c, info, err
 }
 
 func (o observing) Clone() credentials.TransportCredentials {
-	return observing{o.TransportCredentials.Clone(), o.connected}
+	return observing{o.TransportCredentials.Clone(), o.connected, o.secured}
 }
 
 // DialGateway returns a connection to a gateway (host:port) for short-lived admin calls. A nil config means plaintext.

@@ -142,7 +142,9 @@ func NewPool(proc *process.Process, seeds ...string) *relay.Pool {
 
 func poolConfig(proc *process.Process) relay.Config {
 	return relay.Config{
-		NodeOptions: rpc.NodeOptions{TLS: proc.Config.ClientTLS, KnownHosts: proc.Sightings.HostsOf},
+		NodeOptions: rpc.NodeOptions{
+			TLS: proc.Config.ClientTLS, OnTLS: proc.Config.OnClientTLS, KnownHosts: proc.Sightings.HostsOf,
+		},
 		ClusterID:   func() string { return proc.Self().Cluster }, Logger: proc.Log,
 	}
 }

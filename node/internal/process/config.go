@@ -3,6 +3,7 @@ package process
 import (
 	"crypto/tls"
 	"log/slog"
+	"net"
 	"runtime"
 	"time"
 
@@ -58,6 +59,8 @@ type Config struct {
 	LeaseFile string
 	// ServerTLS secures the listener and ClientTLS the connections to peers. Nil disables TLS.
 	ServerTLS, ClientTLS *tls.Config
+	// OnClientTLS, if set, observes the connections to peers.
+	OnClientTLS func(net.Conn, tls.ConnectionState)
 	// PeerLimiter and GossipLimiter, if set, limit the connections that have not proved to come from a peer.
 	PeerLimiter, GossipLimiter *connlimit.Limiter
 	Version                    string

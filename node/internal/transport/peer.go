@@ -55,7 +55,10 @@ func newOutbox() *outbox {
 
 // dial returns the connection with the given index in peer.conns.
 func (t *Transport) dial(node worker.NodeID, address string, index int) (*grpc.ClientConn, error) {
-	o := rpc.NodeOptions{TLS: t.cfg.TLS, AckTimeout: 3 * time.Second, KnownHosts: t.cfg.KnownHosts, Dialer: t.cfg.Dial}
+	o := rpc.NodeOptions{
+		TLS: t.cfg.TLS, OnTLS: t.cfg.OnTLS, AckTimeout: 3 * time.Second, KnownHosts: t.cfg.KnownHosts,
+		Dialer: t.cfg.Dial,
+	}
 	if rpc.HasHostName(address) {
 		o.Verify = rpc.Identity{Cluster: t.cfg.ClusterID, Node: uint64(node), Address: address}.Verify
 	}

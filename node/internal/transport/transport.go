@@ -15,6 +15,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/mortise-lock/mortise/internal/network/relay"
+	"github.com/mortise-lock/mortise/internal/network/rpc"
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/node/worker"
@@ -89,6 +90,7 @@ type Config struct {
 	ClusterID string
 	Node      worker.NodeID
 	TLS       *tls.Config // nil means plaintext
+	OnTLS     rpc.TLSObserver
 	// KnownHosts is optional; see rpc.NodeOptions.
 	KnownHosts func(address string) []string
 	// Dial, if set, replaces TCP for connections to peers.

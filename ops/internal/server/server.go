@@ -171,7 +171,7 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 	}
 	conns = conns.fitMemory(memoryLimit, limits)
 	g := gateway.Config{
-		TLS: certs.ClientListener(), NodeTLS: certs.PeerDialer(),
+		TLS: certs.ClientListener(), NodeTLS: certs.PeerDialer(), OnNodeTLS: certs.TrackDialed,
 		ClusterKeys: keys, Seeds: c.Gateway.Seeds, Name: c.Name, Region: c.Region,
 		Listen: c.Gateway.GRPC, HTTPListen: c.Gateway.HTTP, Logger: s.log.With("part", "gateway"), Registry: reg,
 		Limits: limits, OutOfMemory: s.memory.Critical, FreeMemory: s.memory.Free,
@@ -197,6 +197,7 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 	if c.Mode == config.ModeNode {
 		h := host.Config{Name: c.Name, Region: c.Region, Zone: c.Zone, DataDir: c.DataDir, Listen: c.Listen,
 			Advertise: c.Advertise, ServerTLS: certs.PeerListener(), ClientTLS: certs.PeerDialer(),
+			OnClientTLS: certs.TrackDialed,
 			Gossip: host.GossipConfig{
 				Listen: c.Gossip.Listen, Advertise: c.Gossip.Advertise, Join: c.Gossip.Join, Keys: keys,
 			},

@@ -8,8 +8,8 @@
 //     the peer names. Both ends of a connection check these conditions. Neither end checks the address, so nodes can
 //     change addresses.
 //  3. TLS sessions are never resumed, so every connection is verified against the current CAs.
-//  4. An accepted connection is closed once the CA of its certificate is no longer trusted.
-//  5. A peer whose key the policy revokes fails handshakes, and its accepted connections are closed. A client with a
+//  4. A connection, whether accepted or dialed, is closed once the CA of its certificate is no longer trusted.
+//  5. A peer whose key the policy revokes fails handshakes, and its connections are closed. A client with a
 //     revoked key still passes the handshake. The gateway rejects its calls instead, because the gateway can tell the
 //     client the reason.
 package servertls
@@ -42,17 +42,17 @@ type Source struct {
 	revoked   atomic.Pointer[policy.Revocations]
 	rejectLog rate.Sometimes
 
-	mu       sync.Mutex
-	accepted map[socket]credential
+	mu      sync.Mutex
+	sockets map[socket]credential
 }
 
-// socket is an accepted TCP connection, which a listener may have wrapped.
+// socket is a TCP connection, which a listener may have wrapped.
 type socket interface {
 	net.Conn
 	syscall.Conn
 }
 
-// credential records how an accepted connection was authenticated.
+// credential records how a connection was authenticated.
 type credential struct {
 	root *x509.Certificate
 	peer *x509.Certificate // the leaf; nil for a client
@@ -62,7 +62,7 @@ type credential struct {
 func Open(files Files, log *slog.Logger) (*Source, error) {
 	s := &Source{
 		files: files, log: log, rejectLog: rate.Sometimes{Interval: 10 * time.Second},
-		accepted: map[socket]credential{},
+		sockets: map[socket]credential{},
 	}
 	s.SetPolicy(nil)
 	if _, err := s.Reload(); err != nil {
@@ -171,6 +171,16 @@ func (s *Source) PeerDialer() *tls.Config {
 	}
 }
 
+// TrackDialed is the rpc.TLSObserver of the connections that use PeerDialer.
+func (s *Source) TrackDialed(conn net.Conn, state tls.ConnectionState) {
+	root, err := s.verifyPeer(s.current.Load(), state.PeerCertificates)
+	if err != nil { // the files or the policy have changed since the handshake
+		_ = conn.Close()
+		return
+	}
+	s.track(conn, credential{root: root, peer: state.PeerCertificates[0]})
+}
+
 func (s *Source) logRejection(err error, attrs ...any) {
 	s.rejectLog.Do(func() { s.log.Warn("rejected the certificate of a peer", append(attrs, "error", err)...) })
 }
@@ -179,7 +189,7 @@ func (s *Source) track(conn net.Conn, c credential) {
 	if tcp, ok := conn.(socket); ok {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.accepted[tcp] = c
+		s.sockets[tcp] = c
 	}
 }
 
@@ -188,7 +198,7 @@ func (s *Source) sweep() {
 	m, distrusted := s.current.Load(), 0
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	maps.DeleteFunc(s.accepted, func(conn socket, c credential) bool {
+	maps.DeleteFunc(s.sockets, func(conn socket, c credential) bool {
 		if c.peer != nil && m.peers.trusts(c.root) && !s.revoked.Load().Key(c.peer) ||
 			c.peer == nil && m.clients.trusts(c.root) {
 			raw, err := conn.SyscallConn()

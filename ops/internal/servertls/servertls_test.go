@@ -218,12 +218,12 @@ func TestRemovedCA(t *testing.T) {
 			t.Errorf("listener %d accepts the removed CA", i)
 		}
 	}
-	for conn := range s.accepted {
+	for conn := range s.sockets {
 		conn.Close()
 	}
 	must(s.Reload())
-	if len(s.accepted) > 0 {
-		t.Errorf("%d closed connections are still tracked", len(s.accepted))
+	if len(s.sockets) > 0 {
+		t.Errorf("%d closed connections are still tracked", len(s.sockets))
 	}
 }
 
