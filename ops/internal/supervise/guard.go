@@ -43,6 +43,7 @@ func (s schedule) at(now time.Duration) (pause, kill bool, wait time.Duration) {
 type jobState struct {
 	PID        int           // of the command; 0 if no process was started
 	StartError syscall.Errno // the reason why the command was not executed
+	NotStarted bool          // the job ended before the attempt to execute the command
 	Expired    bool          // the schedule has ended, and the job is being killed
 	Paused     bool
 	PauseError string // why the job could not be paused; MaxSuspend is ignored from then on
@@ -78,7 +79,7 @@ func runGuard(conn *os.File) {
 	report := func(s jobState) { _ = json.NewEncoder(conn).Encode(s) } // a dead supervisor is detected on read
 	current, ok := <-schedules
 	if !ok || bootclock.Now() >= current.KillAt {
-		report(jobState{Expired: true, Done: true, Status: syscall.WaitStatus(syscall.SIGKILL)})
+		report(jobState{NotStarted: true, Expired: true, Done: true, Status: syscall.WaitStatus(syscall.SIGKILL)})
 		return
 	}
 	launcher, err := startLauncher(current.Command)
@@ -102,7 +103,7 @@ func runGuard(conn *os.File) {
 			launcher.launch()
 		}
 		if state.Exited && !reported.Exited {
-			state.StartError = launcher.execError()
+			state.NotStarted, state.StartError = launcher.outcome()
 		}
 		if state != reported {
 			report(state)

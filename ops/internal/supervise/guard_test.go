@@ -130,7 +130,7 @@ func TestCommandDoesNotStartAfterALoss(t *testing.T) {
 	l := lease(time.Hour)
 	l.lose()
 	// An attempt to start this command would return an error.
-	if res, err := Run(l, exec.Command("/missing"), Options{}); err != nil || res.Stop != LeaseLost {
+	if res, err := Run(l, exec.Command("/missing"), Options{}); err != nil || res.Stop != LeaseLost || !res.NotStarted {
 		t.Errorf("got %+v, %v", res, err)
 	}
 }

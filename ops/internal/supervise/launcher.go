@@ -51,19 +51,22 @@ func (l *launcher) launch() {
 	}
 }
 
-// execError returns the reason why the command could not be executed, or 0. The process must have exited.
-func (l *launcher) execError() syscall.Errno {
-	var errno [1]byte
-	_, _ = l.conn.Read(errno[:]) // a successful exec has closed the socket
-	return syscall.Errno(errno[0])
+// outcome reports whether the process ended before its attempt to execute the command, and otherwise the reason why
+// that attempt failed, or 0. The process must have exited.
+func (l *launcher) outcome() (notStarted bool, _ syscall.Errno) {
+	var reply [2]byte
+	n, _ := l.conn.Read(reply[:]) // a successful exec has closed the socket
+	return n == 0, syscall.Errno(reply[1])
 }
 
 // runLauncher waits for a byte on conn, and replaces this process with the command. Like execvp(3), it passes a script
-// without a #! line to the shell. If it fails, it responds with the error number.
+// without a #! line to the shell. It responds with a byte before the attempt,
+// and with the error number if that fails.
 func runLauncher(conn *os.File, path string, argv []string) {
 	if _, err := conn.Read(make([]byte, 1)); err != nil {
 		return
 	}
+	_, _ = conn.Write([]byte{0})
 	err := syscall.Exec(path, argv, os.Environ())
 	if errors.Is(err, syscall.ENOEXEC) {
 		err = syscall.Exec("/bin/sh", append([]string{"/bin/sh", path}, argv[1:]...), os.Environ())

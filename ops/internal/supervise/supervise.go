@@ -88,6 +88,8 @@ type Result struct {
 	// then interrupted its background processes, it is 128 + n too.
 	Code int
 	Stop Stop
+	// NotStarted means that a signal or the end of the lease came before the command was executed.
+	NotStarted bool
 	// GuardDied means that the job was killed because its guard process had died.
 	GuardDied bool
 	// Cause is the lease's error, if the lease has ended, or else the denial of its renewals.
@@ -158,7 +160,7 @@ func Run(lease Lease, cmd *exec.Cmd, o Options) (Result, error) {
 	r.witness.take(0) // returns once the witness has installed its signal handlers
 
 	if err := lease.Err(); err != nil {
-		return Result{Code: 128 + int(syscall.SIGKILL), Stop: LeaseLost, Cause: err}, nil
+		return Result{Code: 128 + int(syscall.SIGKILL), Stop: LeaseLost, NotStarted: true, Cause: err}, nil
 	}
 	r.start()
 	r.wait()
@@ -166,6 +168,7 @@ func Run(lease Lease, cmd *exec.Cmd, o Options) (Result, error) {
 		return Result{}, &StartError{errors.Is(err, os.ErrNotExist), fmt.Errorf("command %s: %w", cmd.Path, err)}
 	}
 	res := Result{Code: r.state.Status.ExitStatus(), Stop: r.stop, GuardDied: r.unguarded, Cause: lease.Err()}
+	res.NotStarted = r.state.NotStarted
 	if r.state.Status.Signaled() {
 		res.Code = 128 + int(r.state.Status.Signal())
 	} else if res.Code == 0 && r.lateInterrupt != 0 {

@@ -148,13 +148,13 @@ func lines(t *testing.T, c *exec.Cmd) *bufio.Scanner {
 func TestStatus(t *testing.T) {
 	for _, want := range []int{0, 1, 42, 80, 255} {
 		res, err := Run(lease(time.Hour), command("exit", "STATUS="+strconv.Itoa(want)), Options{Grace: time.Second})
-		if err != nil || res.Code != want || res.Stop != NotStopped {
+		if err != nil || res.Code != want || res.Stop != NotStopped || res.NotStarted {
 			t.Errorf("status %d: got %+v, %v", want, res, err)
 		}
 	}
 	c := exec.Command("/bin/sh", "-c", "kill -9 $$")
 	if res, err := Run(lease(time.Hour), c, Options{Grace: time.Second}); err != nil || res.Code != 128+9 ||
-		res.Stop != NotStopped {
+		res.Stop != NotStopped || res.NotStarted {
 		t.Errorf("killed: got %+v, %v", res, err)
 	}
 }

@@ -323,7 +323,13 @@ func (a app) acquire(ctx context.Context, f *acquireFlags, r lockRequest) (lockS
 	held, err := src.acquire(wait, r)
 	if err != nil {
 		stopCheck()
-		a.releaseAndClose(src, nil, f.ttl)
+		if r.minHold > 0 || r.reserveFor > 0 { // unlike a hold, these would outlast a cancel that was not delivered
+			closing, cancel := context.WithTimeout(context.Background(), releaseTimeout)
+			defer cancel()
+			_ = callUntil(closing, src.close)
+		} else {
+			a.releaseAndClose(src, nil, f.ttl)
+		}
 		return nil, nil, a.sdkError(err, f, r.name, <-healthErr)
 	}
 	return src, held, nil
@@ -351,6 +357,16 @@ func (a app) releaseAndClose(src lockSource, held heldLock, ttl time.Duration) {
 		}
 	}
 	_ = callUntil(ctx, src.close) // a session that fails to close expires
+}
+
+// liftMinHold ends the minimum hold of a request, if it has one, so that another process can do the work.
+func (a app) liftMinHold(ctx context.Context, r lockRequest, held heldLock) {
+	if r.minHold == 0 {
+		return
+	}
+	if _, err := held.SetMinHold(ctx, 0); err != nil {
+		a.Logf("failed to lift the minimum hold: %s", cli.SDKText(err))
+	}
 }
 
 // callUntil calls f, but returns when ctx is done even if f does not.
@@ -482,13 +498,14 @@ func (a app) acquireUntilSignal(ctx context.Context, f *acquireFlags, r lockRequ
 	// Catch SIGPIPE, because dying of it would leave the lock held for a TTL. signal.Ignore would also work,
 	// but the user's command would inherit it.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
-	ctx, release := a.Interruptible(ctx)
-	src, held, err := a.acquire(ctx, f, r)
+	wait, release := a.Interruptible(ctx)
+	src, held, err := a.acquire(wait, f, r)
 	code := release()
 	if err != nil && code != 0 {
 		return nil, nil, &cli.Error{Kind: cli.Interrupted, Code: code, Err: interrupted(r.name, err)}
 	}
 	if err == nil && code != 0 {
+		a.liftMinHold(ctx, r, held)
 		a.releaseAndClose(src, held, f.ttl)
 		return nil, nil, &cli.Error{Kind: cli.Interrupted, Code: code}
 	}

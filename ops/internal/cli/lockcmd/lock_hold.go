@@ -48,6 +48,7 @@ func (a app) lockHold(ctx context.Context, f *acquireFlags, r lockRequest) error
 	}
 	defer a.releaseAndClose(src, held, f.ttl)
 	if err := held.Err(); err != nil {
+		a.liftMinHold(ctx, r, held)
 		return lostError(r.name, "was lost", err, f.tier)
 	}
 	grant := cli.Object{
@@ -55,6 +56,7 @@ func (a app) lockHold(ctx context.Context, f *acquireFlags, r lockRequest) error
 		"sequencer": held.Sequencer(), "lease_for_ms": time.Until(held.Deadline()).Milliseconds(), "pid": os.Getpid(),
 	}
 	if _, err := a.Out.Write(cli.JSON(grant, nil, "")); err != nil {
+		a.liftMinHold(ctx, r, held)
 		return err
 	}
 	input := make(chan struct{})

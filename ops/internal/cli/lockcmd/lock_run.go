@@ -204,16 +204,15 @@ func (a app) lockRun(ctx context.Context, f *runFlags, r lockRequest, argv []str
 	o.Signals = a.Signals
 	o.Logf = a.Logf
 	res, err := supervise.Run(held, cmd, o)
+	started := err == nil && !res.NotStarted
 	interrupted := res.Stop != supervise.NotStopped || res.GuardDied
 	var endErr error
 	if succeeded := err == nil && !interrupted && res.Code == 0; succeeded && f.endReservation {
 		endErr = held.EndReservation(ctx)
-	} else if !succeeded && f.liftOnFailure {
-		if _, err := held.SetMinHold(ctx, 0); err != nil {
-			a.Logf("failed to lift the minimum hold: %s", cli.SDKText(err))
-		}
+	} else if !started || !succeeded && f.liftOnFailure {
+		a.liftMinHold(ctx, r, held)
 	}
-	if interrupted && r.lockDelay > 0 {
+	if started && interrupted && r.lockDelay > 0 {
 		// The job can have writes in flight, but its grant may still be valid, so that a release now would void the
 		// lock-delay. Usually this process exits first and the lease expires, but a full stderr can block the exit.
 		time.AfterFunc(r.lockDelay, func() { a.releaseAndClose(src, held, f.ttl) })
