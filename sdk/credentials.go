@@ -4,12 +4,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net/netip"
 	"net/url"
 	"os"
 	"strings"
 	"sync"
+	"sync/atomic"
 
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/status"
 )
@@ -21,8 +24,8 @@ func BearerToken(token string) credentials.PerRPCCredentials {
 	return BearerTokenFunc(func(context.Context) (string, error) { return token, nil })
 }
 
-// BearerTokenFile is like [BearerToken], but reads the token from a file for every new stream, so that another
-// process can refresh it. While the file is missing or empty, the last token is used.
+// BearerTokenFile is like [BearerToken], but reads the token from a file whenever a [BearerTokenFunc] would be
+// called, so that another process can refresh it. While the file is missing or empty, the last token is used.
 func BearerTokenFile(path string) credentials.PerRPCCredentials {
 	var mu sync.Mutex
 	var last string
@@ -40,11 +43,10 @@ func BearerTokenFile(path string) credentials.PerRPCCredentials {
 	})
 }
 
-// BearerTokenFunc is like [BearerToken], but calls a function for every new stream. The function must be safe
-// for concurrent use, and should cache its token.
+// BearerTokenFunc is like [BearerToken], but calls a function for every new stream, and a few times in the last
+// minute of a JWT. The function must be safe for concurrent use, and should cache its token.
 //
-// When a token expires, the gateway ends the stream and the session resumes with the function's current token. No lock
-// is lost if the function starts to return the new token before the old one expires.
+// No lock is lost if the function starts to return a new token a few seconds before the old token expires.
 type BearerTokenFunc func(context.Context) (token string, err error)
 
 // GetRequestMetadata implements [credentials.PerRPCCredentials].
@@ -83,6 +85,14 @@ func isLoopbackURL(s string) bool {
 // allowPlaintextKey is the context key by which Config.AllowPlaintextToken reaches a BearerTokenFunc.
 type allowPlaintextKey struct{}
 
+// tokenSource lets a stream call its credentials again, with the request information that gRPC has supplied.
+type tokenSource struct {
+	get atomic.Pointer[func() (authorization string)] // nil unless the credentials have returned a token
+}
+
+// tokenSourceKey is the context key of a stream's *tokenSource.
+type tokenSourceKey struct{}
+
 // clientCredentials wraps Config.Credentials. They run on a goroutine of their own, so that those that ignore their
 // context delay neither a call beyond its limit nor Close.
 type clientCredentials struct {
@@ -91,6 +101,32 @@ type clientCredentials struct {
 }
 
 func (c clientCredentials) GetRequestMetadata(ctx context.Context, uri ...string) (map[string]string, error) {
+	headers, err := c.fetch(ctx, uri)
+	source, isStream := ctx.Value(tokenSourceKey{}).(*tokenSource)
+	if err != nil || !isStream || authorizationOf(headers) == "" {
+		return headers, err
+	}
+	source.get.Store(new(func() string {
+		if headers, err := c.fetch(ctx, uri); err == nil { // ctx lasts as long as the stream
+			return authorizationOf(headers)
+		}
+		return ""
+	}))
+	headers = maps.Clone(headers)
+	headers[lockv1.RefreshCredentialHeader] = "true"
+	return headers, nil
+}
+
+func authorizationOf(headers map[string]string) string {
+	for name, value := range headers {
+		if strings.EqualFold(name, "authorization") {
+			return value
+		}
+	}
+	return ""
+}
+
+func (c clientCredentials) fetch(ctx context.Context, uri []string) (map[string]string, error) {
 	ctx = context.WithValue(ctx, allowPlaintextKey{}, c.allowPlaintext)
 	var headers map[string]string
 	var err error

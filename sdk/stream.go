@@ -33,14 +33,16 @@ type stream struct {
 	ctx      context.Context
 	cancel   context.CancelFunc
 	conn     atomic.Pointer[conn] // nil before and after its use
+	token    tokenSource
 
 	// rpc is set before the first call is queued.
 	rpc lockv1.LockService_StreamClient
 
 	// Guarded by Session.mu. The urgent calls are the renewals and OpenSession.
 	urgent, pending []*lockv1.Call
-	sending         bool // a goroutine is sending, and sees to the calls that are queued meanwhile
-	unanswered      int  // calls that were queued and have no final reply
+	authorization   string // the unsent answer to WantCredential
+	sending         bool   // a goroutine is sending, and sees to the calls that are queued meanwhile
+	unanswered      int    // calls that were queued and have no final reply
 	// idle is set if the latest frame had the reply to the only unanswered call. After a frame with several replies,
 	// several callers are about to continue, and should share a frame.
 	idle bool
@@ -121,7 +123,8 @@ func (st *stream) receive(d core.Dial) (err error) {
 	defer func() { pool.put(cn, err) }()
 	st.conn.Store(cn)
 	defer st.conn.Store(nil)
-	rpc, err := lockv1.NewLockServiceClient(cn.cc).Stream(pool.cluster.outgoing(st.ctx))
+	ctx := context.WithValue(pool.cluster.outgoing(st.ctx), tokenSourceKey{}, &st.token)
+	rpc, err := lockv1.NewLockServiceClient(cn.cc).Stream(ctx)
 	if err != nil {
 		return err
 	}
@@ -138,6 +141,9 @@ func (st *stream) receive(d core.Dial) (err error) {
 		if err := rpc.RecvMsg(f); err != nil {
 			return err
 		}
+		if f.WantCredential {
+			st.s.wg.Go(st.presentCredential)
+		}
 		st.s.step(func(c *core.Session, now core.Time, out *core.Output) {
 			st.countReplies(f.Replies)
 			if err = c.Frame(now, st.id, f, out).Err(); err != nil {
@@ -146,6 +152,31 @@ func (st *stream) receive(d core.Dial) (err error) {
 		})
 	}
 	return err
+}
+
+// presentCredential sends the current token (H14). A failure needs no handling: the gateway asks again, and the next
+// dial reports a failure that lasts.
+func (st *stream) presentCredential() {
+	get := st.token.get.Load()
+	if get == nil {
+		return
+	}
+	authorization := (*get)()
+	st.s.mu.Lock()
+	defer st.s.mu.Unlock()
+	if authorization == "" || st.ctx.Err() != nil {
+		return
+	}
+	st.authorization, st.idle = authorization, false
+	if !st.sending {
+		st.sending = true
+		st.startSender()
+	}
+}
+
+// hasUnsent requires Session.mu.
+func (st *stream) hasUnsent() bool {
+	return len(st.urgent)+len(st.pending) > 0 || st.authorization != ""
 }
 
 // countReplies requires Session.mu.
@@ -163,7 +194,7 @@ func (st *stream) sendDirect() {
 	st.sendFrame()
 	st.s.mu.Lock()
 	defer st.s.mu.Unlock()
-	st.sending = len(st.urgent)+len(st.pending) > 0 && st.ctx.Err() == nil
+	st.sending = st.hasUnsent() && st.ctx.Err() == nil
 	if st.sending {
 		st.startSender()
 	}
@@ -183,18 +214,22 @@ func (st *stream) startSender() {
 
 // sendFrame reports whether it has sent a frame. Recv returns the error of a Send.
 func (st *stream) sendFrame() bool {
-	calls := st.nextFrame()
-	return len(calls) > 0 && st.rpc.Send(&lockv1.StreamRequest{Calls: calls}) == nil
+	f := st.nextFrame()
+	return f != nil && st.rpc.Send(f) == nil
 }
 
-// nextFrame takes the calls for one frame. If there are none, the sender must end. Renewals overtake the calls that
-// wait for a slow link. A call with a list can need a frame to itself.
-func (st *stream) nextFrame() (calls []*lockv1.Call) {
+// nextFrame takes the content of one frame. If it returns nil, the sender must end. Renewals and the credential
+// overtake the calls that wait for a slow link. A call with a list can need a frame to itself.
+func (st *stream) nextFrame() *lockv1.StreamRequest {
 	st.s.mu.Lock()
 	defer st.s.mu.Unlock()
-	if len(st.urgent)+len(st.pending) == 0 {
+	if !st.hasUnsent() {
 		st.sending = false
 		return nil
+	}
+	f := new(lockv1.StreamRequest)
+	if f.Authorization, st.authorization = st.authorization, ""; f.Authorization != "" {
+		return f
 	}
 	queue, n := &st.urgent, 1
 	if len(st.urgent) == 0 {
@@ -203,11 +238,11 @@ func (st *stream) nextFrame() (calls []*lockv1.Call) {
 			n = max(i, 1)
 		}
 	}
-	calls, *queue = (*queue)[:n], (*queue)[n:]
+	f.Calls, *queue = (*queue)[:n], (*queue)[n:]
 	if len(*queue) == 0 {
 		*queue = nil
 	}
-	return calls
+	return f
 }
 
 // failureOf converts a gRPC error to a Failure. It returns nil for nil and for io.EOF, the clean end of a

@@ -28,6 +28,7 @@ issuers: [{name: corp, url: %q, audience: mortise}]
 func TestCredentials(t *testing.T) {
 	install(t)
 	t.Run("expiry", expiringTokens)
+	t.Run("refresh", refreshedTokens)
 	t.Run("revocation", revokedToken)
 }
 
@@ -76,6 +77,22 @@ func expiringTokens(t *testing.T) {
 				p.start(command{Name: "idle", Try: true, Signal: true}).granted(t).unlock(t)
 			}
 		}
+	})
+}
+
+// refreshedTokens lets no new connection through, like gateways that are busy with the forged JWTs of strangers. The
+// clients keep their locks and waits for longer than a token and a lease together.
+func refreshedTokens(t *testing.T) {
+	w := startWithIssuer(t)
+	proxies := map[string]*proxy{}
+	for _, l := range languages {
+		proxies[l.name] = startBalancer(t, w.direct(l))
+	}
+	w.requireUndisturbed(func(l language) []string { return proxies[l.name].endpoints }, func() {
+		for _, l := range languages {
+			proxies[l.name].set(condition{connectDelay: time.Minute}, w.direct(l)...)
+		}
+		time.Sleep(tokenLife + linkTTL + time.Second)
 	})
 }
 

@@ -21,6 +21,7 @@ const maxRecentExtends = 1024;
 const recentMs = 2000;
 
 const clusterHeader = "mortise-cluster-id";
+const refreshHeader = "mortise-refresh-credential";
 const remedy = "the endpoint must be a gateway's HTTP port, or a proxy that passes WebSocket upgrades to one";
 
 /** What the handshakes of one client share. */
@@ -75,6 +76,7 @@ function hintFor(status: number): string {
 
 const excerpt = (text: string) => text.slice(0, 200).replace(/\s+/g, " ");
 const isHint = (element?: Partial<Hint>): element is Hint => typeof element?.renew === "string";
+const wantsCredential = (element?: { want_credential?: unknown }) => element?.want_credential === true;
 const isReply = (reply?: Reply) => (reply?.status === 200 ? !!reply.body : isErrorBody(reply?.body));
 
 /** A connection dials when it is created, and is never reopened. */
@@ -116,7 +118,14 @@ export class Connection {
     if (!token) return {};
     const authorization = `Bearer ${(typeof token === "string" ? token : await token()).trim()}`;
     validateHeaderValue("authorization", authorization); // the handshake sends it verbatim
-    return { authorization };
+    return { authorization, [refreshHeader]: "true" };
+  }
+
+  /** Sends the current token (H14). The gateway asks again after a failure, and a dial reports a failure that lasts. */
+  private async presentCredential(): Promise<void> {
+    const { authorization } = await this.authorization();
+    if (this.state !== "open" || !authorization) return;
+    this.socket!.send(JSON.stringify([{ authorization }]), () => this.scheduleFlush());
   }
 
   private onTokenError(e: unknown): void {
@@ -255,12 +264,13 @@ export class Connection {
 
   private onMessage(text: string): void {
     const elements = parse(text);
-    if (!Array.isArray(elements) || !elements.every((element) => isHint(element) || isReply(element))) {
+    if (!Array.isArray(elements) || !elements.every((e) => wantsCredential(e) || isHint(e) || isReply(e))) {
       return this.close("broken", `a message is not from a gateway (${excerpt(text)}); ${remedy}`);
     }
     this.delivered++;
     for (const element of elements) {
-      if (isHint(element)) this.onHint(element.renew);
+      if (wantsCredential(element)) this.presentCredential().catch(() => {});
+      else if (isHint(element)) this.onHint(element.renew);
       else this.onReply(element);
     }
   }

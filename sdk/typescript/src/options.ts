@@ -27,7 +27,7 @@ export interface ClientOptions {
   maxSuspendMs?: number;
   /** How long a call that does not wait for a lock is retried. Default: 10,000. */
   requestTimeoutMs?: number;
-  /** A bearer token, or a function that is called for every new connection. */
+  /** A bearer token, or a function that is called for every new connection, and before a JWT expires. */
   token?: string | (() => string | Promise<string>);
   /** Allows a token with http endpoints beyond loopback, for a service mesh that encrypts traffic. Default: false. */
   allowPlaintextToken?: boolean;

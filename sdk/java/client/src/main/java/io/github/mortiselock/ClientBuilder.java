@@ -143,13 +143,13 @@ public final class ClientBuilder {
         return token(() -> token);
     }
 
-    /** Sets a thread-safe source of bearer tokens, which is called for every new connection. */
+    /** Sets a thread-safe source of bearer tokens, which is called for every new connection and before a JWT expires. */
     public ClientBuilder token(Supplier<String> source) {
         token = Objects.requireNonNull(source, "source");
         return this;
     }
 
-    /** Sets a file with a bearer token, which is read for every new connection. */
+    /** Sets a file with a bearer token, which is read for every new connection and before a JWT expires. */
     public ClientBuilder tokenFile(Path file) {
         Objects.requireNonNull(file, "file");
         return token(() -> {

@@ -20,6 +20,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.concurrent.Executor;
+import java.util.concurrent.RejectedExecutionException;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.TimeUnit;
 import java.util.function.Consumer;
@@ -34,6 +35,7 @@ import org.java_websocket.exceptions.InvalidDataException;
 final class Network {
     private static final String PATH = "/v1/socket";
     private static final String CLUSTER_HEADER = "Mortise-Cluster-Id";
+    private static final String REFRESH_HEADER = "Mortise-Refresh-Credential";
     private static final int MAX_QUOTED_CHARS = 200;
 
     private final Engine engine;
@@ -139,12 +141,34 @@ final class Network {
             while (true) {
                 List<Json> replies = new ArrayList<>();
                 webSocket.read(wakeUps::release).forEach(message -> replies.addAll(Json.parseList(message)));
+                if (replies.removeIf(reply -> reply.bool("want_credential"))) {
+                    startPresenting();
+                }
                 for (Json reply : replies) {
                     if (outbox.onReply(reply.number("id"))) {
                         wakeUps.release();
                     }
                 }
                 report(core -> replies.forEach(reply -> deliver(core, reply)));
+            }
+        }
+
+        /** The source of tokens may block, so it runs on another thread. */
+        private void startPresenting() {
+            try {
+                executor.execute(this::presentCredential);
+            } catch (RejectedExecutionException | OutOfMemoryError e) {
+                // The connection works without another thread, and the gateway asks again.
+            }
+        }
+
+        /** Sends the current token (H14). */
+        private void presentCredential() {
+            try {
+                outbox.present("Bearer " + bearerToken());
+                wakeUps.release();
+            } catch (DeniedException e) {
+                // The gateway asks again, and the next dial reports a failure that lasts.
             }
         }
 
@@ -168,6 +192,7 @@ final class Network {
             }
             if (token != null) {
                 headers.put("Authorization", "Bearer " + bearerToken()); // H14
+                headers.put(REFRESH_HEADER, "true");
             }
             return headers;
         }

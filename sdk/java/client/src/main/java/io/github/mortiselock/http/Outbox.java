@@ -47,6 +47,11 @@ final class Outbox {
         }
     }
 
+    /** Queues the answer to the gateway's request for the current credential. It is as urgent as a renewal. */
+    synchronized void present(String authorization) {
+        keepAlives.add(Map.of("authorization", authorization));
+    }
+
     synchronized void abort(long id) {
         if (extensions.remove(id) == null) {
             others.add(Map.of("id", id, "abort", true));
@@ -83,7 +88,7 @@ final class Outbox {
         for (Map<String, Object> request; message.size() < FULL_MESSAGE_BYTES && (request = next(now)) != null; ) {
             byte[] encoded = Json.encode(request).getBytes(UTF_8);
             if (encoded.length > MAX_REQUEST_BYTES) {
-                tooLarge.accept((Long) request.get("id"));
+                tooLarge.accept((Long) request.getOrDefault("id", 0L));
             } else {
                 message.write(message.size() == 0 ? '[' : ',');
                 message.writeBytes(encoded);

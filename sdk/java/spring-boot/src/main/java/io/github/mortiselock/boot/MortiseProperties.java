@@ -20,7 +20,7 @@ import org.springframework.boot.context.properties.ConfigurationProperties;
  * @param certFile PEM file of a client certificate.
  * @param keyFile PEM file of that certificate's key.
  * @param authToken Bearer token.
- * @param authTokenFile File with a bearer token, which is read for every new connection and replaces auth-token.
+ * @param authTokenFile File with a bearer token, which is read again when needed and replaces auth-token.
  * @param allowPlaintextToken Whether to send the token to http endpoints beyond loopback, as in a service mesh. The
  *     default is false.
  * @param healthLock Name of the lock that the health indicator reads. The default is "health".
