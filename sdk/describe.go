@@ -97,12 +97,13 @@ func (c *clientState) describe(ctx context.Context, name, version string) (LockI
 // silently failed.
 const watchWait = 10 * time.Second
 
-// Watch yields the state of a strict lock, and then its state after each change of its holders. It blocks in the server
-// instead of polling, and continues across gateway failures, leader changes and migrations.
+// Watch yields the state of a strict lock, and then its state after each change of its holders, and after the start,
+// an extension or the end of a reservation. It blocks in the server instead of polling, and continues across gateway
+// failures, leader changes and migrations.
 //
 // Every state is a linearizable read, and the latest change is always reported. Earlier ones may be skipped: a
-// hold that begins and ends while the loop body runs is not seen. Changes of the queue or the reservation alone are not
-// reported. While the cluster is unreachable, Watch retries and yields nothing.
+// hold that begins and ends while the loop body runs is not seen. Changes of the queue alone are not reported.
+// While the cluster is unreachable, Watch retries and yields nothing.
 //
 // The sequence ends after its first error, which is the cause of ctx, [ErrSessionEnded] if the client was closed, or a
 // permanent failure such as [ErrDenied]. In an outage, the error wraps both the cause of ctx and [ErrUnavailable].

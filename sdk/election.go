@@ -144,15 +144,17 @@ type Leader struct {
 // [Client.Watch]. A leader may lose its lock at any time, so the result does not prove leadership.
 func (c *Client) Observe(ctx context.Context, name string) iter.Seq2[Leader, error] {
 	return func(yield func(Leader, error) bool) {
+		var last *Leader
 		for info, err := range c.Watch(ctx, name) {
 			var l Leader
 			if len(info.Holders) > 0 {
 				h := info.Holders[0]
 				l = Leader{h.ClientName, h.Value, h.Token}
 			}
-			if !yield(l, err) {
+			if (err != nil || last == nil || l != *last) && !yield(l, err) {
 				return
 			}
+			last = &l
 		}
 	}
 }

@@ -52,7 +52,7 @@ func TestOneAccountCannotFill(t *testing.T) {
 		}},
 		{"blocked_describes", Limits{WatchBytes: 8 << 10}, shard.Limits{}, func(*client, string) *nodev1.Request {
 			req := describeReq("free")
-			req.GetDescribe().Version, req.GetDescribe().WaitMs = formatVersion(shard.HoldersVersion{}), 500
+			req.GetDescribe().Version, req.GetDescribe().WaitMs = lockVersion{}.String(), 500
 			return req
 		}},
 		{"fast_lock_bytes", Limits{FastBytes: 8 << 10}, shard.Limits{}, func(_ *client, name string) *nodev1.Request {

@@ -92,10 +92,10 @@
 // Some clients need to know who holds a lock without acquiring it. Polling is either slow or expensive, and a stream of
 // events would need a history that survives failovers and migrations, although a free lock does not even have a record.
 // A Describe therefore blocks in the leader's memory while the lock has the version that the client has seen
-// (watcher.go). The version is computed from the lock's record, so it is the same on every replica and after a
-// migration, and watchers cost no log entries. The cost is that a client sees states and not events, and can miss a
-// brief hold. A client whose blocking call is rejected for lack of memory must read the lock without blocking, so that
-// it does not miss changes.
+// (watcher.go). The version is computed from the lock's record, so it is the same on every replica, and watchers cost
+// no log entries. A migration changes only the version of a reserved lock, which includes the reservation's end. The
+// cost is that a client sees states and not events, and can miss a brief hold. A client whose blocking call is rejected
+// for lack of memory must read the lock without blocking, so that it does not miss changes.
 //
 // # Overload
 //

@@ -246,7 +246,7 @@ func (t *termEnv) describeLock(v shard.LockView) *lockv1.DescribeResponse {
 	v.Delayed -= elapsed
 	d := &lockv1.DescribeResponse{Name: v.Name, Holders: holders(v.Holders), Waiters: uint64(v.Waiters),
 		Mode: lockv1.Mode(v.Mode), Limit: v.Limit, Shard: uint32(t.shard),
-		DelayedMs: uint64((max(v.Delayed, 0) + ms - 1) / ms), Version: formatVersion(v.Version)}
+		DelayedMs: uint64((max(v.Delayed, 0) + ms - 1) / ms), Version: t.newVersion(v.Version, v.Reservation).String()}
 	if d.DelayedMs > 0 {
 		d.MinHoldToken = uint64(v.MinHoldToken)
 	}

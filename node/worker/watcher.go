@@ -10,7 +10,7 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// watcher serves Describes, and blocks those that wait for a lock's holders to change.
+// watcher serves Describes, and blocks those that wait for a lock's holders or reservation to change.
 //
 // A call blocks only after its ReadIndex round, so every later state of this replica is a linearizable result. The call
 // carries the version that its client has seen. The watcher therefore needs no state that outlives the term: the next
@@ -29,8 +29,8 @@ type watcher struct {
 // watchedLock holds the blocked calls of one lock.
 type watchedLock struct {
 	name    string
-	version shard.HoldersVersion // as of the last check
-	calls   []blockedCall        // oldest first
+	version lockVersion   // as of the last check
+	calls   []blockedCall // oldest first
 }
 
 type blockedCall struct {
@@ -38,8 +38,33 @@ type blockedCall struct {
 	deadline Time
 }
 
-// formatVersion returns the wire form of a version, which is never empty.
-func formatVersion(v shard.HoldersVersion) string { return fmt.Sprintf("%x-%x", v.Newest, v.Holders) }
+// lockVersion identifies the holds and the running reservation of a lock.
+type lockVersion struct {
+	holders     shard.HoldersVersion
+	reservation shard.Token // 0 if there is none
+	// reservedUntil changes with an extension, and with a migration, which can lengthen the reservation too.
+	reservedUntil shard.LeaderTime
+}
+
+// newVersion returns the version of a lock at the current leader time. A reservation expires without a log entry.
+func (t *termEnv) newVersion(holders shard.HoldersVersion, r shard.ReservationView) lockVersion {
+	if end := t.m.Time() + shard.LeaderTime(r.Remaining); r.Token != 0 && end > t.leaderTime() {
+		return lockVersion{holders, r.Token, end}
+	}
+	return lockVersion{holders: holders}
+}
+
+// String returns the wire form of a version, which is never empty.
+func (v lockVersion) String() string {
+	if v.reservation == 0 {
+		return fmt.Sprintf("%x-%x", v.holders.Newest, v.holders.Holders)
+	}
+	return fmt.Sprintf("%x-%x-%x-%x", v.holders.Newest, v.holders.Holders, v.reservation, int64(v.reservedUntil))
+}
+
+func (wt *watcher) versionOf(name string) lockVersion {
+	return wt.newVersion(wt.m.HoldersVersion(name), wt.m.Reservation(name))
+}
 
 // describe responds to a Describe that has passed its ReadIndex round, or blocks it.
 func (wt *watcher) describe(it *readItem) {
@@ -47,7 +72,7 @@ func (wt *watcher) describe(it *readItem) {
 	c := blockedCall{*it, wt.now + min(Time(nanos(q.WaitMs)), lockv1.MaxDescribeWait)}
 	switch {
 	case wt.failUnlessServed(q.Name, resp):
-	case it.woken || q.WaitMs == 0 || q.Version != formatVersion(wt.m.HoldersVersion(q.Name)):
+	case it.woken || q.WaitMs == 0 || q.Version != wt.versionOf(q.Name).String():
 		resp.Result = &nodev1.Response_Describe{Describe: wt.describeLock(wt.m.Describe(q.Name))}
 	case !c.charge.take(wt.budget, it.req.Account, requestBytes(it.req)):
 		resp.Failure = wt.limitReached("blocked_describes", uint64(wt.cfg.Limits.WatchBytes))
@@ -65,7 +90,7 @@ func (wt *watcher) block(name string, c blockedCall) {
 		wt.byName[name], wt.locks = x, append(wt.locks, x)
 	}
 	// Calls that a missed change makes due must wait for the next tick, because the scheduler is running.
-	if version := wt.m.HoldersVersion(name); version != x.version {
+	if version := wt.versionOf(name); version != x.version {
 		for i := range x.calls {
 			x.calls[i].deadline = 0
 		}
@@ -74,10 +99,10 @@ func (wt *watcher) block(name string, c blockedCall) {
 	x.calls = append(x.calls, c)
 }
 
-// check wakes a lock's calls if its holders have changed or it has left the shard. The calls of a frozen lock stay
+// check wakes a lock's calls if its version has changed or it has left the shard. The calls of a frozen lock stay
 // blocked until the migration ends, because gateways would poll it.
 func (wt *watcher) check(x *watchedLock) {
-	if version := wt.m.HoldersVersion(x.name); version != x.version || !wt.m.Owns(x.name) {
+	if version := wt.versionOf(x.name); version != x.version || !wt.m.Owns(x.name) {
 		x.version = version
 		wt.wake(x, func(*blockedCall) bool { return true })
 	}
@@ -106,7 +131,7 @@ func (wt *watcher) applied(ops []op, out *shard.ApplyResult) {
 
 func (wt *watcher) tick() {
 	wt.locks = slices.DeleteFunc(wt.locks, func(x *watchedLock) bool {
-		if wt.stale {
+		if wt.stale || x.version.reservation != 0 && x.version.reservedUntil <= wt.leaderTime() {
 			wt.check(x)
 		}
 		wt.wake(x, func(c *blockedCall) bool { return c.deadline <= wt.now })

@@ -33,8 +33,10 @@ func (c *Client) watch(name string, wait Time, last *lockv1.DescribeResponse, f 
 		}
 		c.recordDescribe(id, sentAt, name, r, false)
 		if last != nil {
-			same := slices.Equal(holdersOf(last.Holders), holdersOf(r.Holders))
-			if same != (r.Version == last.Version) {
+			same := slices.Equal(holdersOf(last.Holders), holdersOf(r.Holders)) &&
+				last.Reservation.GetToken() == r.Reservation.GetToken()
+			mayBeExtended := same && r.Reservation != nil
+			if same != (r.Version == last.Version) && !mayBeExtended {
 				w.violate("watch", fmt.Sprintf("%s went from version %s with holders %v to version %s with %v",
 					name, last.Version, last.Holders, r.Version, r.Holders))
 			}

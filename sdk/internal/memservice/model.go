@@ -268,6 +268,9 @@ func (m *Model) Describe(name string) *lockv1.DescribeResponse {
 		d.Mode, d.Limit = h.Mode, h.GetLimit()
 		d.Version += fmt.Sprint(".", h.token)
 	}
+	if r := d.Reservation; r != nil {
+		d.Version += fmt.Sprint("/", r.Handle, "/", m.minHolds[name].end)
+	}
 	if len(d.Holders) == 0 {
 		d.DelayedMs = toMillis(max(m.delayed[name], m.minHolds[name].end) - m.now)
 	}

@@ -219,10 +219,10 @@ func newLockWatch(a app) *cobra.Command {
 		Use:   "watch NAME",
 		Short: "Show a lock whenever it changes",
 		Long: cli.Example("mortise lock watch invoice/7 -o json") +
-			`Prints a lock whenever its holders or waiters have changed, until interrupted. A
-change of holders is reported at once; waiters and fast locks are polled. Short-lived
-states can be missed. With -o json, prints one line per change, with a timestamp in
-"at". While the cluster is unreachable, it warns and keeps retrying.
+			`Prints a lock whenever its holders, reservation or waiters have changed, until
+interrupted. Waiters and fast locks are polled; other changes are reported at once.
+Short-lived states can be missed. With -o json, prints one line per change, with a
+timestamp in "at". While the cluster is unreachable, it warns and keeps retrying.
 ` + cli.ExitCodes(77),
 		Args: oneName,
 	}
@@ -246,7 +246,7 @@ states can be missed. With -o json, prints one line per change, with a timestamp
 			reported = outage
 			if outage != "" || err == nil && l.Version == "" {
 				err = a.Sleep(ctx, *interval)
-			} else if err == nil { // the next call blocks while the holders are the same
+			} else if err == nil { // the next call blocks while the holders and the reservation are the same
 				q.Version, q.WaitMs = l.Version, new(uint64(min(*interval, 30*time.Second).Milliseconds()))
 			}
 			if cli.Is(err, cli.Interrupted) {
