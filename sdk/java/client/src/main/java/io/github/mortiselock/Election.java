@@ -4,6 +4,7 @@ import io.github.mortiselock.http.Faults;
 import java.lang.System.Logger.Level;
 import java.time.Duration;
 import java.time.temporal.ChronoUnit;
+import java.util.List;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
@@ -96,7 +97,7 @@ public final class Election implements AutoCloseable {
     /** Acquires the lock, leads and releases it. It reports whether the next acquire can follow at once. */
     private boolean runTerm() throws InterruptedException {
         try {
-            unreleased = client.lock(name, options);
+            unreleased = client.lockUnused(name, options);
         } catch (MortiseException e) {
             if (!mayPass(e)) {
                 throw e;
@@ -150,7 +151,8 @@ public final class Election implements AutoCloseable {
     private void lead(Grant grant, int started) {
         try (Grant.Subscription subscription = grant.whenLost(cause -> stepDown(grant, started))) {
             Faults.log(Level.INFO, "leading " + name + " with token " + grant.token(), null);
-            if (grant.period() == started) {
+            if (grant.period() == started && !closed) {
+                Grant.use(List.of(grant));
                 leader.lead(grant);
             }
         } catch (InterruptedException | LockLostException e) {
@@ -205,7 +207,7 @@ public final class Election implements AutoCloseable {
 
     /** Returns the grant of the current term, if this process leads. */
     public Optional<Grant> term() {
-        return Optional.ofNullable(term).filter(Grant::isValid);
+        return Optional.ofNullable(term).filter(grant -> grant.isValid() && grant.handOver() == null);
     }
 
     /** Reports whether this process leads. It compares the clock, as {@link Grant#isValid} does. */

@@ -122,6 +122,28 @@ public final class Grant implements AutoCloseable {
         check();
         setOwner(Thread.currentThread(), true);
         check(); // the client may have been closed before it knew of the scope
+        use(List.of(this));
+    }
+
+    /**
+     * Marks the point at which work begins under some grants, as {@link Hold#use} does. They must be of one client, and
+     * at least one.
+     *
+     * @throws LockLostException if the work must not begin
+     */
+    static void use(Collection<Grant> grants) {
+        Grant first = grants.iterator().next();
+        List<Hold> holds = grants.stream().map(grant -> grant.hold).toList();
+        LockLostException cause = first.engine.get(core -> Hold.use(holds));
+        if (cause != null) {
+            throw cause;
+        }
+    }
+
+    /** Is like {@link #use}, but returns the error for an acquire of this grant, or null. */
+    MortiseException handOver() {
+        LockLostException cause = engine.get(core -> Hold.use(List.of(hold)));
+        return cause != null && cause.lossReason() == LossReason.CLOSED ? Core.closedError() : cause;
     }
 
     /** Records the thread that uses the grant, which is null for asynchronous work, and whether it is in a scope. */

@@ -41,6 +41,7 @@ public final class Grants implements AutoCloseable {
             grants.lockInOrder(client, names.stream().distinct().sorted(UTF8_ORDER).toList(), options);
             grants.check();
             Grant.group(grants.byName.values());
+            Grant.use(grants.byName.values());
             return grants;
         } catch (InterruptedException | RuntimeException | Error e) {
             // No work has run, so a loss does not extend to the other locks. To wait could exceed the caller's limit.
@@ -57,7 +58,7 @@ public final class Grants implements AutoCloseable {
         for (String name : names) {
             // A limit that has passed must not become zero, which allows a whole request timeout.
             long left = timeout == 0 ? 0 : Math.max(timeout - (System.nanoTime() - start), 1);
-            CallFuture<Grant> next = client.acquire(name, options.withTimeout(Duration.ofNanos(left)), left);
+            CallFuture<Grant> next = client.acquire(name, options.withTimeout(Duration.ofNanos(left)), left, false);
             firstLoss.thenAccept(next::completeExceptionally);
             Grant grant = MortiseClient.awaitGrant(next);
             byName.put(name, grant);

@@ -96,8 +96,21 @@ public final class MortiseClient implements AutoCloseable {
      * @throws UnavailableException if the timeout passed before the service responded
      */
     public Grant lock(String name, LockOptions options) throws InterruptedException {
+        return handOver(lockUnused(name, options));
+    }
+
+    /** Is like {@link #lock(String, LockOptions)}, for a caller that calls {@link Grant#use} itself. */
+    Grant lockUnused(String name, LockOptions options) throws InterruptedException {
         checkInterrupt();
-        return awaitGrant(acquire(name, options, Core.FOREVER));
+        return awaitGrant(acquire(name, options, Core.FOREVER, false));
+    }
+
+    private static Grant handOver(Grant grant) {
+        MortiseException error = grant.handOver();
+        if (error != null) {
+            throw error;
+        }
+        return grant;
     }
 
     /** Acquires an exclusive lock if it is free. */
@@ -109,7 +122,7 @@ public final class MortiseClient implements AutoCloseable {
     public Optional<Grant> tryLock(String name, LockOptions options) throws InterruptedException {
         checkInterrupt();
         try {
-            return Optional.of(awaitGrant(acquire(name, options, 0)));
+            return Optional.of(handOver(awaitGrant(acquire(name, options, 0, false))));
         } catch (LockHeldException e) {
             return Optional.empty();
         }
@@ -132,7 +145,7 @@ public final class MortiseClient implements AutoCloseable {
     public <T, E extends Exception> T withLock(String name, LockOptions options, Work<T, E> work)
             throws E, InterruptedException {
         Objects.requireNonNull(work, "work");
-        Grant grant = lock(name, options);
+        Grant grant = lockUnused(name, options);
         T result;
         boolean continues;
         try {
@@ -172,7 +185,7 @@ public final class MortiseClient implements AutoCloseable {
     /**
      * Acquires exclusive locks on all names, or on none. It takes them one at a time in the order of their UTF-8 bytes,
      * as every SDK does, so concurrent calls cannot deadlock each other. Other clients see the first locks held while
-     * it waits for the rest. After a failure it releases them, but their minimum holds still apply.
+     * it waits for the rest. After a failure it frees them, without a minimum hold or a lock-delay.
      *
      * @param names at least one name. A repeated name is locked once.
      * @param options the options of each acquire, which must be exclusive. The timeout limits the whole call.
@@ -196,10 +209,11 @@ public final class MortiseClient implements AutoCloseable {
      * stop waiting must therefore {@linkplain PendingGrant#close close} the future, or use {@link #withLockAsync}.
      */
     public PendingGrant lockAsync(String name, LockOptions options) {
-        return acquire(name, options, Core.FOREVER);
+        return acquire(name, options, Core.FOREVER, true);
     }
 
-    PendingGrant acquire(String name, LockOptions options, long defaultTimeout) {
+    /** Starts an acquire. Unless its future goes to the application, the caller must call {@link Grant#use}. */
+    PendingGrant acquire(String name, LockOptions options, long defaultTimeout, boolean forApplication) {
         Request request = options.request(name, defaultTimeout, maxSuspend);
         Hook.Trace trace =
                 observer.start(new Hook.AcquireInfo(name, options.mode(), options.tier(), request.timeout() > 0));
@@ -213,8 +227,15 @@ public final class MortiseClient implements AutoCloseable {
                 return pending;
             }
         }
-        return start(pending, (core, future) -> core.acquire(
-                request, trace, hold -> future.deliver(new Grant(engine, owners, hold, options)), future::fail));
+        return start(pending, (core, future) -> core.acquire(request, trace, hold -> {
+            Grant grant = new Grant(engine, owners, hold, options);
+            MortiseException error = forApplication ? grant.handOver() : null;
+            if (error == null) {
+                future.deliver(grant);
+            } else {
+                future.fail(error);
+            }
+        }, future::fail));
     }
 
     /** Waits for an acquire, and makes the calling thread the owner of its grant. */
@@ -246,7 +267,7 @@ public final class MortiseClient implements AutoCloseable {
     public <T> CompletableFuture<T> withLockAsync(
             String name, LockOptions options, Function<Grant, ? extends CompletionStage<T>> work) {
         Objects.requireNonNull(work, "work");
-        CallFuture<Grant> acquired = acquire(name, options, Core.FOREVER);
+        CallFuture<Grant> acquired = acquire(name, options, Core.FOREVER, false);
         CallFuture<T> result = new CallFuture<>();
         result.withdraw = () -> acquired.cancel(false);
         acquired.thenCompose(grant -> runAndRelease(grant, work)).whenComplete((value, error) -> {
@@ -421,8 +442,8 @@ public final class MortiseClient implements AutoCloseable {
     }
 
     /**
-     * Waits, also through an outage, until the holders of a strict lock differ from those of an earlier result. Brief
-     * holds may be skipped.
+     * Waits, also through an outage, until the holders or the reservation of a strict lock differ from an earlier
+     * result. Brief holds may be skipped.
      */
     public LockInfo awaitChange(LockInfo seen) throws InterruptedException {
         Arguments.require(!seen.version().isEmpty(), "the lock must be in the strict tier", seen.name());

@@ -83,6 +83,10 @@ final class Acquire implements Core.Operation, Call.Source {
         }
     }
 
+    boolean isConfirming() {
+        return token != 0 && lease != null;
+    }
+
     boolean uses(Session session) {
         return lease == session;
     }
@@ -158,6 +162,7 @@ final class Acquire implements Core.Operation, Call.Source {
             onBusy(result.body());
         } else if (request.provisional() && token == 0) { // H7
             token = result.body().number("token");
+            lease.confirming(seq);
             send();
         } else {
             onGrant(result);

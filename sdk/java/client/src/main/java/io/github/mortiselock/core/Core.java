@@ -136,12 +136,18 @@ public final class Core {
         transport.onUnsent(connection, id, error);
     }
 
-    /** Starts an acquire. */
+    /** Starts an acquire whose work begins with its callback. */
     public Operation acquire(Request request, Consumer<Hold> granted, Consumer<MortiseException> failed) {
-        return acquire(request, Trace.NONE, granted, failed);
+        return acquire(request, Trace.NONE, hold -> {
+            Hold.use(List.of(hold));
+            granted.accept(hold);
+        }, failed);
     }
 
-    /** Starts an observed acquire. The trace runs within the core's steps, so it must neither block nor throw. */
+    /**
+     * Starts an observed acquire, whose caller must call {@link Hold#use} before the work begins. The trace runs within
+     * the core's steps, so it must neither block nor throw.
+     */
     public Operation acquire(Request request, Trace trace, Consumer<Hold> granted, Consumer<MortiseException> failed) {
         Acquire acquire = new Acquire(this, request, trace, granted, failed);
         if (register(acquire)) {
@@ -311,6 +317,17 @@ public final class Core {
         unusedByGroup.forEach(Hold::loseIfInterrupted);
     }
 
+    /** Cancels the grants under which no work has begun, because an exit would leave their minimum holds (H9). */
+    public void cancelUnused() {
+        for (Operation operation : List.copyOf(operations)) {
+            if (operation instanceof Acquire acquire && acquire.isConfirming()) {
+                acquire.fail(new MortiseException("the JVM is exiting", "CLIENT_CLOSED", Duration.ZERO));
+            }
+        }
+        List<Hold> unused = leases.stream().flatMap(lease -> lease.holds.stream()).filter(Hold::unused).toList();
+        unused.forEach(hold -> hold.lose(LossReason.CLOSED));
+    }
+
     /** Starts the cancels that wait for a reply (H9), because a silent gateway must not delay a close or an exit. */
     public void startPostponedCancels() {
         sessions.values().forEach(Session::startPostponedCancels);
@@ -324,6 +341,10 @@ public final class Core {
     /** Reports whether the calls that followed a close have ended, or have had the request timeout. */
     public boolean settled() {
         return transport.idle() || loop.now >= settleBy;
+    }
+
+    boolean closeTimedOut() {
+        return closed && loop.now >= settleBy;
     }
 
     /** Reports whether the core is closed and has nothing left to do. */

@@ -56,6 +56,7 @@ public final class Hold {
     private long suspendedAt = -1; // the deadline at which the latest suspension began
     private int period = 1;
     private boolean closing; // the client is closed, and renews the hold only until its work has stopped
+    private boolean unused; // it has a minimum hold or a lock-delay, and no work has begun under it
     private LossReason ended;
     private String detail = "";
 
@@ -66,6 +67,7 @@ public final class Hold {
         this.seq = seq;
         this.token = token;
         this.deadline = deadline;
+        unused = request.provisional();
         loop = lease.loop;
         timer = loop.new Timer(this::update);
         grantedAt = loop.now;
@@ -80,6 +82,31 @@ public final class Hold {
 
     public long token() {
         return token;
+    }
+
+    /**
+     * Records that work begins under some holds. A hold that ends before then is cancelled, which voids its minimum
+     * hold and its lock-delay (H9).
+     *
+     * @return null, or the loss of a hold that has been cancelled. The work must then not begin.
+     */
+    public static LockLostException use(List<Hold> holds) {
+        for (Hold hold : holds) {
+            if (hold.unused && hold.over()) {
+                return hold.cause();
+            }
+        }
+        holds.forEach(hold -> hold.unused = false);
+        return null;
+    }
+
+    boolean unused() {
+        return unused;
+    }
+
+    /** Returns the token for a Release, or 0 if the hold must end by a Cancel. */
+    long releaseToken() {
+        return unused ? 0 : token;
     }
 
     /** Returns the time for which the hold is valid without another renewal, or 0. */
@@ -249,7 +276,7 @@ public final class Hold {
 
     /** Makes the hold invalid because the client is closing, and frees its lock unless work may still use it. */
     void close(boolean inUse) {
-        if (inUse) {
+        if (inUse && !unused) {
             listeners.forEach(listener -> notifyInvalidated(listener, LossReason.CLOSED));
             closing = true;
             endTrace(LossReason.CLOSED);
@@ -343,13 +370,13 @@ public final class Hold {
         if (ended != null) {
             return;
         }
-        boolean interrupted = reason != LossReason.CLOSED || paused();
+        boolean interrupted = !unused && (reason != LossReason.CLOSED || paused());
         MortiseException failure = reason == LossReason.DEADLINE ? lease.failure : null;
         detail = failure == null ? "" : " (last renewal: " + failure.getMessage() + ")";
         end(failure instanceof DeniedException ? LossReason.DENIED : reason); // H14
         loop.log(reason == LossReason.CLOSED ? Level.DEBUG : Level.WARNING, message(ended));
         if (reason != LossReason.FAULT) {
-            lease.discard(request, seq, token, interrupted ? request.lockDelay() : 0);
+            lease.discard(request, seq, releaseToken(), interrupted ? request.lockDelay() : 0);
         }
     }
 

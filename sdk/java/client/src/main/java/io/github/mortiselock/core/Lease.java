@@ -102,6 +102,9 @@ abstract sealed class Lease permits Session, FastLease {
     /** Records a response to an acquire. The tag may be empty. */
     void answered(long seq, String tag) {}
 
+    /** Records that an acquire is about to confirm its grant (H7). */
+    void confirming(long seq) {}
+
     /** Reports whether a renewal by tag can extend a hold. */
     final boolean hasCurrentTag(Hold hold) {
         return itemOf(hold) instanceof Renewer.Tag;

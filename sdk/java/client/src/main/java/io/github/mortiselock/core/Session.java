@@ -39,6 +39,8 @@ final class Session extends Lease {
         String tag = "";
         Hold hold;
         boolean lost; // its hold has ended without a release by the application
+        /** The service may have confirmed its grant, under which no work has begun. Only a Cancel may end it (H9). */
+        boolean unused;
 
         Entry(String name, long seq) {
             this.name = name;
@@ -137,6 +139,11 @@ final class Session extends Lease {
     }
 
     @Override
+    void confirming(long seq) {
+        entries.get(seq).unused = true;
+    }
+
+    @Override
     void add(Hold hold) {
         entries.get(hold.seq).hold = hold;
         super.add(hold);
@@ -154,8 +161,10 @@ final class Session extends Lease {
         incomplete.remove(seq);
     }
 
+    /** Also counts the Cancel of an unused grant, because a CloseSession would leave its minimum hold. */
     private boolean inUse() {
-        return entries.values().stream().anyMatch(entry -> entry.state != State.DISCARDED);
+        return entries.values().stream()
+                .anyMatch(entry -> entry.state != State.DISCARDED || entry.unused && !core.closeTimedOut());
     }
 
     /** Also counts the acquires that wait for a slot, which have no entry yet. */
@@ -363,11 +372,13 @@ final class Session extends Lease {
     @Override
     void release(Hold hold, Consumer<MortiseException> done) {
         Entry entry = withdraw(hold.seq);
-        end(entry, hold.token(), transport.soon(hold.deadline), result -> {
+        long token = hold.releaseToken();
+        entry.unused &= token == 0;
+        end(entry, token, transport.soon(hold.deadline), result -> {
             if (result.error() == null) {
                 forget(entry.seq);
             } else {
-                cleanUp(entry, hold.token(), 0);
+                cleanUp(entry, token, 0);
             }
             // Only another party can end a hold within its lease.
             boolean forced = result.failedWith("TOKEN_NOT_CURRENT", "SESSION_ENDED") && !stopped;
@@ -380,6 +391,7 @@ final class Session extends Lease {
         if (!stopped) {
             Entry entry = withdraw(seq);
             entry.lost = token != 0;
+            entry.unused &= token == 0;
             cleanUp(entry, token, delay);
         }
     }
@@ -448,6 +460,9 @@ final class Session extends Lease {
                 if (endsCleanup(result)) {
                     cleanups.remove(entry.seq);
                     forget(entry.seq);
+                    if (entry.unused && retired && !stopped) {
+                        retire(); // the close has waited for this Cancel
+                    }
                 } else {
                     timer.set(loop.now + ttl / 10);
                 }

@@ -254,10 +254,12 @@ public final class Engine {
 
     /**
      * Delays the JVM's exit until cancelled waits are withdrawn, which could otherwise be granted and block their locks
-     * for a TTL. It ends no call or grant, because the application's own hooks may still use them.
+     * for a TTL. It cancels the grants whose work has not begun, which would leave their minimum holds. It ends no
+     * other call or grant, because the application's own hooks may still use them.
      */
     private void awaitCleanup() {
         long start = System.nanoTime();
+        run(Core::cancelUnused);
         run(Core::startPostponedCancels);
         while (get(Core::cleaningUp) && System.nanoTime() - start < MAX_EXIT_DELAY) {
             LockSupport.parkNanos(MAX_SLEEP);

@@ -70,13 +70,10 @@ public final class MortiseLockProvider implements ExtensibleLockProvider {
      */
     @Override
     public Optional<SimpleLock> lock(LockConfiguration configuration) {
-        LockOptions options = LockOptions.exclusive()
-                .withMaxSuspend(Duration.ZERO)
-                .withMaxHold(maxHold(configuration))
-                .withMinHold(minHold(configuration));
+        LockOptions options = LockOptions.exclusive().withMaxSuspend(Duration.ZERO).withMinHold(minHold(configuration));
         try {
             return client.tryLock(prefix + configuration.getName(), options).map(grant -> {
-                beginScope(grant);
+                beginScope(grant, configuration);
                 CURRENT.get().push(grant);
                 return new HeldLock(configuration, grant, CURRENT.get());
             });
@@ -88,9 +85,10 @@ public final class MortiseLockProvider implements ExtensibleLockProvider {
         }
     }
 
-    private static void beginScope(Grant grant) {
+    private static void beginScope(Grant grant, LockConfiguration configuration) {
         try {
             grant.beginScope();
+            grant.resetMaxHold(maxHold(configuration)); // as an option, a short limit could make the acquire fail
         } catch (LockLostException e) {
             // ShedLock expects a free lock to be granted even if lockAtMostFor is shorter than the call.
             if (e.lossReason() != LossReason.MAX_HOLD) {
