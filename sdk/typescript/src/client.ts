@@ -1,5 +1,6 @@
 import type { AcquireRequest, Fields, Method, ReservationFields, Responses, Tier } from "./api.js";
 import type { CallOptions } from "./call.js";
+import { callerDisposes } from "./call-sites.js";
 import { check, minHold } from "./checks.js";
 import { leaseEnd, now } from "./clock.js";
 import { HeldError, InvalidError, MortiseError, ReservationEndedError, UnavailableError } from "./errors.js";
@@ -36,6 +37,10 @@ const { hostname } = process.getBuiltinModule("node:os");
 /** How long a wait behind a hold of its own client stays silent, because tasks that take turns are normal. */
 const nestingWarningMs = 5000;
 
+const reserveRemedy =
+  "reserve returns a handle, which is not disposable; write `const handle = await client.reserve(...)`, " +
+  "and then `await using grant = await client.claim(handle)` where the work runs";
+
 type Options = LockOptions & ReservationFields;
 
 /** The bounds of one acquiring call. */
@@ -51,6 +56,17 @@ function releaseWithin(bounds: Bounds, grants: Grant[]): Promise<void> {
   const released = new AbortController();
   void Promise.allSettled(grants.map((grant) => grant.release())).then(() => released.abort());
   return sleep(bounds.until - now(), released.signal, ...bounds.signals);
+}
+
+/**
+ * Marks the point at which the application receives some grants. It throws if an unused grant has ended or the call
+ * has been aborted. The caller must then release the grants, which voids their minimum holds (H9).
+ */
+function handOver(bounds: Bounds, grants: Grant[]): void {
+  if (!grants[0].hold.unused) return;
+  for (const signal of bounds.signals) signal?.throwIfAborted();
+  for (const grant of grants) grant.check();
+  for (const grant of grants) grant.hold.unused = false;
 }
 
 function heldError(name: string, response: Responses["Acquire"] & { granted: false }): HeldError {
@@ -134,8 +150,26 @@ export class Client implements AsyncDisposable {
     return acquireIfAwaited(() => {
       checkLockOptions(name, options);
       options = withSuspension(options, this.#maxSuspendMs);
-      return () => this.#bounded(options, (bounds) => this.#lock(name, options, bounds));
+      return () => this.#bounded(options, (bounds) => this.#lockAndHandOver(name, options, bounds));
     });
+  }
+
+  /** Is like `lock`, for a scope, which marks the start of its work itself. */
+  #lockUnused(name: string, options: LockOptions): Promise<Grant> {
+    checkLockOptions(name, options);
+    options = withSuspension(options, this.#maxSuspendMs);
+    return this.#bounded(options, (bounds) => this.#lock(name, options, bounds));
+  }
+
+  async #lockAndHandOver(name: string, options: Options, bounds: Bounds): Promise<Grant> {
+    const grant = await this.#lock(name, options, bounds);
+    try {
+      handOver(bounds, [grant]);
+      return grant;
+    } catch (e) {
+      await releaseWithin(bounds, [grant]);
+      throw e;
+    }
   }
 
   /**
@@ -144,7 +178,7 @@ export class Client implements AsyncDisposable {
    * limits the whole call, and the other options apply to each lock.
    *
    * Other clients see the first locks held while it waits for the rest. If an acquire fails, or one of the first locks
-   * is lost meanwhile, it releases the others and rejects with that error. A minimum hold still applies to them.
+   * is lost meanwhile, it frees the others, without a minimum hold or a lock-delay, and rejects with that error.
    */
   lockAll(names: readonly string[], options: LockOptions = {}): Promise<Grants> {
     return acquireIfAwaited(() => {
@@ -162,13 +196,21 @@ export class Client implements AsyncDisposable {
    * reservation outlives this process. The handle is ASCII, works in every SDK, and is not a secret. If the timeout
    * passes or the signal aborts after the lock has been reserved, the call returns the handle at once.
    */
-  async reserve(name: string, ms: number, options: Pick<LockOptions, "timeoutMs" | "signal"> = {}): Promise<string> {
-    check("name", name);
-    check("ms", ms, minHold(1));
-    checkReserveOptions(options);
+  reserve(name: string, ms: number, options: Pick<LockOptions, "timeoutMs" | "signal"> = {}): Promise<string> {
+    const misused = callerDisposes(Client.prototype.reserve);
+    return acquireIfAwaited(() => {
+      if (misused) throw new InvalidError(reserveRemedy);
+      check("name", name);
+      check("ms", ms, minHold(1));
+      checkReserveOptions(options);
+      return () => this.#reserve(name, ms, options);
+    }, reserveRemedy);
+  }
+
+  #reserve(name: string, ms: number, options: LockOptions): Promise<string> {
     const reserving = { minHoldMs: ms, reservation_key: newKey() };
     return this.#bounded(options, async (bounds) => {
-      const grant = await this.#lock(name, reserving, bounds);
+      const grant = await this.#lockAndHandOver(name, reserving, bounds);
       await releaseWithin(bounds, [grant]); // the reservation outlasts this hold
       return formatHandle(name, grant.token, reserving.reservation_key);
     });
@@ -241,6 +283,7 @@ export class Client implements AsyncDisposable {
       }
       const all = new Grants(grants);
       all.check();
+      handOver(bounds, grants);
       return all;
     } catch (e) {
       await releaseWithin(bounds, grants);
@@ -367,6 +410,7 @@ export class Client implements AsyncDisposable {
         justBusy = !response.granted && (!!response.queued || request.tier === "fast");
         if (response.granted && request.provisional && !token) {
           token = response.token;
+          lease.confirming(request);
           continue;
         }
         if (response.granted) {
@@ -413,7 +457,7 @@ export class Client implements AsyncDisposable {
    */
   async withLock<T>(name: string, work: Work<T>, options: LockOptions = {}): Promise<T> {
     checkWork("work", work);
-    return runScoped(await this.lock(name, options), work, options.signal);
+    return runScoped(await this.#lockUnused(name, options), work, options.signal);
   }
 
   /**
@@ -430,14 +474,20 @@ export class Client implements AsyncDisposable {
       throw new InvalidError("an election requires an exclusive lock of the strict tier");
     }
     for (;;) {
-      const finished = await runLeader(await this.lock(name, options), lead, this.#context.log, options.signal);
+      const grant = await this.#lockUnused(name, options);
+      const finished = await runLeader(grant, lead, this.#context.log, options.signal);
       if (finished) return finished.result;
     }
   }
 
   /** Yields the leader of an election, or undefined, now and whenever it changes. */
   async *observe(name: string, options: ReadOptions = {}): AsyncGenerator<Holder | undefined, void> {
-    for await (const { holders } of this.watch(name, options)) yield holders[0];
+    let previous: number | undefined;
+    for await (const { holders } of this.watch(name, options)) {
+      const token = holders[0]?.token ?? 0;
+      if (token !== previous) yield holders[0];
+      previous = token;
+    }
   }
 
   /** Returns the state of a lock. In the strict tier the read is linearizable. */
@@ -447,7 +497,7 @@ export class Client implements AsyncDisposable {
     return lockInfo((await this.#read("Describe", { name, tier }, signal, { tier }))[0]);
   }
 
-  /** Yields the state of a strict lock now and whenever its holders change. Brief holds may be skipped. */
+  /** Yields the state of a strict lock and each change of its holders or reservation. Brief ones may be missed. */
   async *watch(name: string, options: ReadOptions = {}): AsyncGenerator<LockInfo, never> {
     checkLockOptions(name, options);
     let version: string | undefined;

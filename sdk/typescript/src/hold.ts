@@ -85,6 +85,8 @@ export class Hold<G extends object = object> {
   readonly grantedAt = now();
   /** The application has entered a scope that will release the hold. */
   scoped = false;
+  /** It has a minimum hold or a lock-delay, and no work has begun under it. Its end voids both (H9). */
+  unused: boolean;
   /** All holds of its lockAll. */
   group?: Hold[];
   /** Why the application must not act as holder. A resumption clears it. */
@@ -115,6 +117,7 @@ export class Hold<G extends object = object> {
     private observation?: Observation,
   ) {
     this.name = request.name;
+    this.unused = !!request.provisional;
     this.limit = this.grantedAt + (options.maxHoldMs ?? Infinity);
     this.maxSuspendMs = clockMargin * (options.maxSuspendMs ?? 0);
   }
@@ -309,7 +312,7 @@ export class Hold<G extends object = object> {
     const cause = this.end(reason);
     if (reason !== "closed") this.lease.log("warn", cause.error.message);
     else if (this.lease.stopped) return;
-    void this.lease.discard(this.request, reason === "closed" ? 0 : this.options.lockDelayMs);
+    void this.lease.discard(this.request, reason === "closed" || this.unused ? 0 : this.options.lockDelayMs);
   }
 
   private endObservation(reason: string): void {

@@ -201,6 +201,9 @@ export abstract class Lease implements Renewable {
   /** Records a response to an acquire. */
   answered(_request: AcquireRequest, _tag?: string): void {}
 
+  /** Records that an acquire is about to confirm its grant (H7). */
+  confirming(_request: AcquireRequest): void {}
+
   /** Records that the service has no hold or wait for an acquire. */
   forget(_request: AcquireRequest): void {}
 

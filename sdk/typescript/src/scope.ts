@@ -24,6 +24,7 @@ export function checkWork(argument: string, work: unknown): void {
 async function runTerm<T>(grant: Grant, work: Work<T>, cancel?: AbortSignal): Promise<T> {
   cancel?.throwIfAborted();
   grant.check();
+  grant.hold.unused = false;
   const { signal } = grant;
   const term = new AbortController();
   const abort = () => term.abort(cancel?.aborted ? cancel.reason : signal.reason);

@@ -32,7 +32,8 @@ interface Acquire {
    */
   state: "live" | "ending" | "delayed" | "discarded";
   tag?: string;
-  /** Set if the application has seen the grant, so that the acquire ends with a release. */
+  /** The service may have confirmed its grant. */
+  confirming?: boolean;
   hold?: Hold;
   /** Its hold has ended without a release by the application. */
   lost?: boolean;
@@ -40,6 +41,11 @@ interface Acquire {
   cancelNow?: () => void;
   /** The state of its release or cancel. */
   ending?: CallState<Gateway>;
+}
+
+/** Reports whether only a Cancel may end an acquire, because a Release or CloseSession would leave a minimum hold. */
+function isUnused({ confirming, hold }: Acquire): boolean {
+  return !!confirming && (!hold || hold.unused);
 }
 
 /** Splits items into lists that fit in one request each. `encoded` returns the value that is sent for an item. */
@@ -162,6 +168,10 @@ export class Session extends Lease {
     this.recentTags.add(tag);
   }
 
+  override confirming(request: AcquireRequest): void {
+    this.find(request).confirming = true;
+  }
+
   override add(hold: Hold): void {
     this.find(hold.request).hold = hold;
     super.add(hold);
@@ -187,7 +197,7 @@ export class Session extends Lease {
 
   beginRound(): Set<Item> {
     const acquires = [...this.acquires.values()];
-    if (this.unnumbered.size > 0 || acquires.some(({ state }) => state !== "discarded")) {
+    if (this.unnumbered.size > 0 || acquires.some((a) => a.state !== "discarded" || isUnused(a))) {
       this.used = now();
     } else if (this.retired || now() - this.used > this.ttlMs) {
       void this.closeSession();
@@ -320,11 +330,12 @@ export class Session extends Lease {
   /** Releases or cancels an acquire. */
   private async end(acquire: Acquire, until: number): Promise<void> {
     const { name, seq, hold } = acquire;
-    const fields = hold ? { name, seq, token: hold.token } : { name, seq, nonce: this.nonce };
+    const used = hold && !hold.unused;
+    const fields = used ? { name, seq, token: hold.token } : { name, seq, nonce: this.nonce };
     const body = () => this.sign(fields);
     const state = (acquire.ending ??= new CallState());
     const options = { until, state, releasesLostHold: acquire.lost, signals: [this.controller.signal] };
-    await this.transport.call(hold ? "Release" : "Cancel", body, options);
+    await this.transport.call(used ? "Release" : "Cancel", body, options);
   }
 
   async release(hold: Hold): Promise<boolean> {
@@ -344,7 +355,7 @@ export class Session extends Lease {
   async discard(request: AcquireRequest, delayMs = 0): Promise<void> {
     const { state, hold } = this.find(request);
     const acquire = this.withdraw(request);
-    acquire.lost = state === "live" && !!hold;
+    acquire.lost = state === "live" && !!hold && !hold.unused;
     if (delayMs > 0) {
       acquire.state = "delayed";
       await sleep(delayMs, this.controller.signal);
@@ -392,12 +403,13 @@ export class Session extends Lease {
   protected async freeUnused(): Promise<void> {
     const acquires = () => [...this.acquires.values()];
     const inUse = ({ state, hold }: Acquire) => state === "delayed" || (state === "live" && !!hold?.scoped);
-    if (!acquires().some(inUse)) return this.closeSession();
+    if (!acquires().some((acquire) => inUse(acquire) || isUnused(acquire))) return this.closeSession();
     this.retired = true;
     for (const { cancelNow } of acquires()) cancelNow?.();
     for (const hold of this.holds) if (!hold.scoped) hold.lose("closed");
     const until = this.transport.soon();
     while (!this.stopped && !acquires().every(inUse) && now() < until) await sleep(10);
+    for (const acquire of acquires()) acquire.confirming = false; // an outage must not keep the session for ever
   }
 
   /** Closes the session in the shards that it may use (H10). With nothing to list, it sends nothing. */

@@ -17,26 +17,26 @@ export function disposeInBackground(held: AsyncDisposable & { check(): void }, r
   };
 }
 
-const remedy = "an acquire returns a promise; write `await using grant = await client.lock(name)`";
+const lockRemedy = "an acquire returns a promise; write `await using grant = await client.lock(name)`";
 const refused = new WeakSet<Promise<unknown>>();
 
-const refusal = {
+const refusal = (remedy: string) => ({
   get(this: Promise<unknown>): never {
     refused.add(this);
     this.catch(() => {}); // the declaration reports the error
     throw new InvalidError(remedy);
   },
-};
+});
 
 /**
  * @internal Calls `prepare` at once, and the acquire that it returns in a microtask. If a `using` declaration takes
  * the promise itself before then, the declaration throws, and nothing is acquired.
  */
-export function acquireIfAwaited<T>(prepare: () => () => Promise<T>): Promise<T> {
+export function acquireIfAwaited<T>(prepare: () => () => Promise<T>, remedy = lockRemedy): Promise<T> {
   const result = new Promise<T>((resolve) => {
     const acquire = prepare();
     const start = (): Promise<T> => (refused.has(result) ? Promise.reject(new InvalidError(remedy)) : acquire());
     resolve(Promise.resolve().then(start));
   });
-  return Object.defineProperty(result, Symbol.dispose, refusal); // `await using` falls back to this symbol
+  return Object.defineProperty(result, Symbol.dispose, refusal(remedy)); // `await using` falls back to this symbol
 }
