@@ -4,7 +4,9 @@ The clients without a server show the second, because an acquire would raise Una
 """
 
 import asyncio
+import contextlib
 import functools
+import socket
 import sys
 
 import pytest
@@ -82,3 +84,52 @@ def test_async_leader_may_be_a_plain_function(name):
 def test_blocking_leader_must_not_return_its_work(a, name):
     with pytest.raises(mortise.InvalidError, match="use AsyncClient"):
         a.campaign(name, lambda _: asyncio.sleep(0))
+
+
+@pytest.fixture
+def silent():
+    """The endpoints of a socket that never responds."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        yield [f"http://127.0.0.1:{listener.getsockname()[1]}"]
+
+
+def test_reserve_is_no_context_manager(silent):
+    client, aclient = mortise.Client(silent), mortise.AsyncClient(silent)
+
+    def enters():
+        with client.reserve("job", 3600, timeout=0.01):
+            pass
+
+    def enters_second():
+        with contextlib.nullcontext(), client.reserve("job", 3600, **BRIEFLY) as handle:
+            return handle
+
+    def enters_on_stack():
+        with contextlib.ExitStack() as stack:
+            stack.enter_context(client.reserve("job", 3600, **BRIEFLY))
+
+    async def enters_awaited():
+        async with await aclient.reserve("job", 3600, **BRIEFLY):
+            pass
+
+    async def enters_awaited_blocking():
+        with await aclient.reserve("job", 3600, timeout=0.01):
+            pass
+
+    for main in (enters, enters_second, enters_on_stack):
+        pytest.raises(mortise.InvalidError, main).match("not a context manager")
+    for main in (enters_awaited, enters_awaited_blocking):
+        pytest.raises(mortise.InvalidError, asyncio.run, main()).match("not a context manager")
+
+
+def test_reserve_may_be_an_argument_of_a_context_manager(silent):
+    async def main():
+        async with mortise.AsyncClient(silent) as client, client.claim(await client.reserve("job", 1, **BRIEFLY)):
+            pass
+
+    pytest.raises(mortise.UnavailableError, asyncio.run, main())
+    with mortise.Client(silent) as client, contextlib.ExitStack() as stack:
+        with pytest.raises(mortise.UnavailableError), client.claim(client.reserve("job", 1, **BRIEFLY)):
+            pass
+        with pytest.raises(mortise.UnavailableError):
+            stack.enter_context(client.claim(client.reserve("job", 1, **BRIEFLY)))

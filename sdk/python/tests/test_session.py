@@ -11,7 +11,7 @@ from contextlib import suppress
 import pytest
 
 from mortise import LostError, _options
-from mortise._core.engine import Engine, Operation
+from mortise._core.engine import Engine, Operation, hand_over
 from mortise._core.scheduler import Callback, Log
 from mortise._core.transport import Attempt, Lookup, Response
 
@@ -123,7 +123,7 @@ class World:
                     return
 
     def start(self, run):
-        operation = Operation(run, lambda _: None, cancellable=False)
+        operation = Operation(run, lambda task: task.error or hand_over(task), cancellable=False)
         self.engine.start(operation)
         self.run_until(self.engine.scheduler.now)
         return operation.task

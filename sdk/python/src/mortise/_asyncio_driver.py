@@ -16,7 +16,7 @@ from typing import Any, TypeVar
 from . import _base, _clock, _network
 from ._asyncio_stream import AsyncioStream
 from ._connections import Connections
-from ._core.engine import Engine, Operation
+from ._core.engine import Engine, Operation, hand_over
 from ._core.scheduler import Callback, Log, Task
 from ._core.transport import Lookup
 from ._errors import InvalidError
@@ -97,7 +97,7 @@ class AsyncioDriver:
         operation = Operation(run, lambda task: None if reply.done() else reply.set_result(task), cancellable, until)
         try:
             self.post(partial(self.engine.start, operation))
-            return (await reply).result()
+            return hand_over(await reply)
         except BaseException:
             if not self.loop.is_closed():
                 self.post(partial(self.engine.abandon, operation))

@@ -88,6 +88,19 @@ class Watch:
             yield lock_info(response)
 
 
+class Leaders:
+    """Picks the changes of the leader from the states of a watch."""
+
+    def __init__(self) -> None:
+        self._token: int | None = None
+
+    def advance(self, info: LockInfo) -> Iterator[Holder | None]:
+        leader = next(iter(info.holders), None)
+        previous, self._token = self._token, leader.token if leader else 0
+        if self._token != previous:
+            yield leader
+
+
 class Listing:
     """The queries of a list."""
 
@@ -167,7 +180,7 @@ class BaseClient:
 
         MORTISE_HTTP_ENDPOINTS lists URLs, separated by commas; the default is port 7421 of 127.0.0.1. The other
         variables are MORTISE_CA_FILE, MORTISE_CERT_FILE, MORTISE_KEY_FILE, MORTISE_CLUSTER_ID,
-        MORTISE_ALLOW_PLAINTEXT_TOKEN, and MORTISE_AUTH_TOKEN_FILE (read for every dial) or MORTISE_AUTH_TOKEN.
+        MORTISE_ALLOW_PLAINTEXT_TOKEN, and MORTISE_AUTH_TOKEN_FILE (read again when needed) or MORTISE_AUTH_TOKEN.
         """
         env = os.environ.get
         found: Json = {key: env(f"MORTISE_{key.upper()}") or None for key in ("ca_file", "cert_file", "key_file")}

@@ -1,4 +1,4 @@
-"""Recognizes the calls of lock whose result cannot work where it is used, before they acquire anything.
+"""Recognizes the calls of lock and reserve whose result cannot work where it is used, before they acquire anything.
 
 A blocking lock has waited for its grant by the time that Python applies it as a decorator or awaits it, so only the
 caller's bytecode shows such a mistake in time. Instructions that this module does not know cause no error.
@@ -15,7 +15,15 @@ from ._errors import InvalidTypeError
 
 NOT_AWAITABLE = "a Client blocks the event loop; use AsyncClient with `async with` and `await`"
 _NOT_A_DECORATOR = "a lock is not a decorator; put the function's body into `{} client.lock(name):`"
+_NOT_A_CONTEXT = (
+    "reserve returns a handle, not a context manager; "
+    "write `handle = client.reserve(...)`, and then `with client.claim(handle):` where the work runs"
+)
 _MAX_CACHED = 4096
+# These instructions come between a call and the use of its result, which they may await or copy.
+_PASSING = frozenset(
+    ("GET_AWAITABLE", "SEND", "YIELD_VALUE", "RESUME", "JUMP_BACKWARD_NO_INTERRUPT", "CLEANUP_THROW", "END_SEND")
+) | {"PRECALL", "COPY"}
 
 
 class _Uses(NamedTuple):
@@ -24,6 +32,7 @@ class _Uses(NamedTuple):
     code: CodeType  # keeps its id in use
     decorating: set[int]
     awaited: set[int]
+    entered: set[int]  # also has the offsets at which the results are awaited
 
 
 _cache: dict[int, _Uses] = {}  # by id, because the hash of a code object covers all its contents
@@ -44,10 +53,30 @@ def _applications(instructions: list[dis.Instruction]) -> Iterator[dis.Instructi
             defined = instruction.opname == "MAKE_FUNCTION"
 
 
+def _start(instruction: dis.Instruction) -> tuple[int | None, int] | None:
+    at = instruction.positions
+    return (at.lineno, at.col_offset) if at and at.col_offset is not None else None
+
+
+def _entered(instructions: list[dis.Instruction]) -> Iterator[int]:
+    """Yield the offsets of the expressions whose values a with statement or an ExitStack enters."""
+    stacks = {_start(i) for i in instructions if i.argval in ("enter_context", "enter_async_context")} - {None}
+    begin, previous = 0, ""
+    for i in instructions:
+        passes = i.opname in _PASSING or (previous == "GET_AWAITABLE" and i.opname == "LOAD_CONST")
+        if i.opname in ("BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL") or (
+            i.opname == "CALL" and _start(i) in stacks
+        ):
+            yield from range(begin, i.offset)
+        if not passes:
+            begin = i.offset
+        previous = i.opname
+
+
 def _find_uses(code: CodeType) -> _Uses:
     instructions = list(dis.get_instructions(code))
     applied_at = {end: i.offset for i in _applications(instructions) if (end := _end(i))}
-    uses = _Uses(code, set(), set())
+    uses = _Uses(code, set(), set(), set(_entered(instructions)))
     for call, following in itertools.pairwise(instructions):
         offsets = range(call.offset, following.offset)  # a frame can point into the instruction's inline cache
         if following.opname in ("GET_AWAITABLE", "BEFORE_ASYNC_WITH"):
@@ -57,7 +86,7 @@ def _find_uses(code: CodeType) -> _Uses:
     return uses
 
 
-def check_use(*, blocking: bool) -> None:
+def check_use(*, blocking: bool, reserves: bool = False) -> None:
     """Raise if the result of the calling method is about to be used in a way that it does not support."""
     frame = sys._getframe(1).f_back
     if frame is None:
@@ -69,5 +98,7 @@ def check_use(*, blocking: bool) -> None:
         uses = _cache[id(frame.f_code)] = _find_uses(frame.f_code)
     if frame.f_lasti in uses.decorating:
         raise InvalidTypeError(_NOT_A_DECORATOR.format("with" if blocking else "async with"))
+    if reserves and frame.f_lasti in uses.entered:
+        raise InvalidTypeError(_NOT_A_CONTEXT)
     if blocking and frame.f_lasti in uses.awaited:
         raise InvalidTypeError(NOT_AWAITABLE)

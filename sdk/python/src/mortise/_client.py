@@ -8,6 +8,7 @@ import math
 import sys
 import threading
 from collections.abc import Callable, Coroutine, Iterable, Iterator
+from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn, Self, TypeVar, Unpack, cast
@@ -227,8 +228,9 @@ class Client(BaseClient):
     def _lock(self, name: str, options: LockOptions) -> Grant:
         driver, owner, until = self._driver, _owner(), self._limit(options.get("timeout"))
         wrap, hook = partial(Grant, driver), self._bind_hook()
+        acquire = partial(Engine.acquire, name=name, options=options, wrap=wrap, owner=owner, until=until, hook=hook)
         # No call may follow, because a signal handler could raise in it.
-        grant: Grant = driver.run(lambda e: e.acquire(name, options, wrap, owner, until, hook), until=until).grant
+        grant: Grant = driver.run(acquire, until=until, has_min_hold=bool(options.get("min_hold"))).grant
         return grant
 
     def lock_all(self, names: Iterable[str], **options: Unpack[LockOptions]) -> Grants:
@@ -244,7 +246,9 @@ class Client(BaseClient):
         wrap, wrap_all, hook = partial(Grant, driver), partial(Grants, driver), self._bind_hook()
         until = self._limit(options.get("timeout"))
         acquired = driver.run(
-            lambda e: e.acquire_all(ordered, options, wrap, wrap_all, owner, until, hook), until=until
+            lambda e: e.acquire_all(ordered, options, wrap, wrap_all, owner, until, hook),
+            until=until,
+            has_min_hold=bool(options.get("min_hold")),
         )
         grants: Grants = acquired.grants
         return grants
@@ -253,20 +257,20 @@ class Client(BaseClient):
         """Wait for a lock as lock does, reserve it for up to seven days, and return the handle for claim.
 
         The reservation outlives this process. The handle is ASCII, works in every SDK, and is not a secret. If the
-        call is interrupted after the lock has been reserved, the client ends the reservation while it stays open.
+        call is interrupted after the lock has been reserved, the client ends the reservation in the background.
         """
-        check_use(blocking=True)
+        check_use(blocking=True, reserves=True)
         options = _reservations.reserving(duration, timeout)
         driver, until = self._driver, self._limit(options.get("timeout"))
         grant = self._lock(_options.text("name", name), options)
         try:
-            grant._release(until)
-        except LostError:
-            pass  # the reservation outlasts this hold
+            with suppress(LostError):  # the reservation outlasts this hold
+                grant._release(until)
+            return _reservations.format_handle(grant.name, grant.token, options["reservation_key"])
         except BaseException:
             driver.post(partial(_reservations.undo, driver.engine, grant._hold, partial(Grant, driver)))
+            driver.mailbox.start()  # a closed client has no thread
             raise
-        return _reservations.format_handle(grant.name, grant.token, options["reservation_key"])
 
     def claim(self, handle: str, **options: Unpack[LockOptions]) -> Grant:
         """Acquire a reserved lock, waiting only for other claims. The reservation continues after the grant.
@@ -325,7 +329,8 @@ class Client(BaseClient):
 
     def observe(self, name: str) -> Iterator[Holder | None]:
         """Yield the leader of an election, or None, now and whenever it changes."""
-        return (next(iter(info.holders), None) for info in self.watch(name))
+        leaders = _base.Leaders()
+        return (leader for info in self.watch(name) for leader in leaders.advance(info))
 
     def describe(self, name: str, *, tier: Tier = "strict") -> LockInfo:
         """Return the state of a lock. In the strict tier the read is linearizable."""
@@ -333,7 +338,7 @@ class Client(BaseClient):
         return _base.lock_info(self._read("Describe", query))
 
     def watch(self, name: str) -> Iterator[LockInfo]:
-        """Yield the state of a strict lock now and whenever its holders change. Brief holds may be skipped."""
+        """Yield the state of a strict lock and each change of its holders or reservation. Brief ones may be missed."""
         watch = _base.Watch(name)
         return (i for _ in itertools.count() for i in watch.advance(self._read("Describe", watch.query, math.inf)))
 

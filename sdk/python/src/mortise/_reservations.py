@@ -10,7 +10,7 @@ from contextlib import suppress
 from functools import partial
 
 from . import _options
-from ._core.engine import Engine, Operation
+from ._core.engine import Engine
 from ._core.hold import Hold
 from ._errors import InvalidError, LostError, ReservationEndedError
 from ._hook import Hook
@@ -45,7 +45,7 @@ def undo(engine: Engine, hold: Hold, wrap: Callable[[Hold], object]) -> None:
     options: ReservationOptions = {"claim": hold.token, "reservation_key": hold.request["reservation_key"]}
     until = engine.scheduler.now + (hold.options["min_hold"] or 0)
     engine.release(hold)
-    engine.start(Operation(partial(end, hold.name, options, wrap, until), lambda _: None, cancellable=True))
+    engine.undo(partial(end, hold.name, options, wrap, engine=engine), until)
 
 
 async def end(

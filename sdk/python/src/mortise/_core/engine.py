@@ -17,13 +17,14 @@ from .._options import Config, LockOptions
 from .acquire import AcquireCall, PendingAcquire
 from .call import Call
 from .failover import HEDGE_DELAY
-from .hold import Group, Hold, lease_end
+from .hold import Group, Handover, Hold, lease_end
 from .lease import FastLease, Lease, Leases
 from .scheduler import Callback, Flag, Scheduler, Task
 from .session import SESSION_OVER, SESSION_REPLACEABLE, Session
 from .transport import Json, Transport, is_transient
 
 T = TypeVar("T")
+Undo = Callable[[float], Coroutine[Any, Any, object]]  # takes the time at which it must end
 
 _ACQUIRE_OVER = ("HOLD_ENDED", "STALE_REQUEST", "CANCELLED")
 _MAX_FAST_TOKEN = 1 << 50
@@ -34,7 +35,8 @@ class Operation(Generic[T]):
     """A call of the application. If it is cancellable, closing the client ends it.
 
     Any other takes its first step when it starts, so that a release or close takes effect even if it is abandoned.
-    run must end by the time until. From then on no backlog of other calls delays it.
+    run must end by the time until. From then on no backlog of other calls delays it. The exit of the process cancels
+    an operation that has_min_hold.
     """
 
     def __init__(
@@ -43,8 +45,10 @@ class Operation(Generic[T]):
         on_done: Callable[[Task[T]], object],
         cancellable: bool,
         until: float = math.inf,
+        has_min_hold: bool = False,
     ) -> None:
         self.run, self.on_done, self.cancellable, self.until = run, on_done, cancellable, until
+        self.has_min_hold = has_min_hold
         self.task: Task[T] | None = None
 
 
@@ -68,6 +72,23 @@ class _Wait:
     nested: bool = False  # the caller may be waiting for a hold of its own
     busy: HeldError | None = None  # the latest such response
     tries: int = 0  # of a claim that found the lock busy
+
+
+def _holds_of(result: object) -> list[Hold]:
+    return [result.hold] if isinstance(result, Acquired) else result.holds if isinstance(result, AcquiredAll) else []
+
+
+def hand_over(task: Task[T]) -> T:
+    """Return the result of an operation for the application, on any thread.
+
+    It raises if that has a grant whose minimum hold and lock-delay the engine has already voided (H9).
+    """
+    result = task.result()
+    holds = _holds_of(result)
+    if holds and holds[0].request["provisional"] and not holds[0].handover.decide(True):
+        lost = next((hold for hold in holds if hold.reason not in ("", "closed")), None)
+        raise lost.error(lost.reason) if lost else MortiseError("the client is closed")
+    return result
 
 
 class _StaleGrantsError(UnavailableError):
@@ -100,6 +121,7 @@ class Engine:
         self._session: Session | None = None  # the latest
         self._opening: Task[None] | None = None  # lets concurrent acquires share a new session
         self._closing: Task[None] | None = None
+        self._undoing: dict[Task[Any], Undo] = {}
 
     def start(self, operation: Operation[T]) -> None:
         def on_done(task: Task[T]) -> None:
@@ -119,11 +141,21 @@ class Engine:
         """Undo an operation whose result did not reach the application, whether or not it has started or ended."""
         if task := operation.task:
             task.cancel(MortiseError("the call was abandoned"))
-            if isinstance(task.value, Acquired) and not (hold := task.value.hold).reason:
-                hold.end("released")
-                hold.lease.discard(hold.request, None)  # H9
-            elif isinstance(task.value, AcquiredAll):
-                self.release(*task.value.holds)
+            for hold in _holds_of(task.value):
+                if not hold.reason:
+                    hold.end("released")
+                    hold.lease.discard(hold.request, None)  # H9
+
+    def undo(self, run: Undo, until: float) -> None:
+        """Start a cleanup that acquires a lock. A close starts it again in a new session, and waits for it."""
+
+        def on_done(task: Task[Any]) -> None:
+            self._undoing.pop(task, None)
+            if self.closed and self._session and not self._session.retired:
+                self._session.close_if_unused()
+
+        task = self.scheduler.spawn(run(self.transport.soon(until) if self.closed else until))
+        self._undoing[task], task.on_done = run, on_done
 
     def _check_nesting(self, name: str, options: LockOptions, owner: object) -> bool:
         """Raise if an acquire is certain to wait for its own caller, and otherwise return whether it may."""
@@ -186,10 +218,12 @@ class Engine:
         acquire = partial(Engine.acquire, options=options, wrap=wrap, owner=owner, until=until, hook=hook)
         holds: list[Hold] = []
         grants: list[Any] = []
+        handover = Handover()
         try:
             for name in names:
                 operation = Operation(partial(acquire, name=name), lambda _: None, cancellable=True, until=until)
                 acquired = await self._while_valid(holds, operation)
+                acquired.hold.handover = handover
                 holds.append(acquired.hold)
                 grants.append(acquired.grant)
             group = Group(holds)
@@ -324,7 +358,8 @@ class Engine:
                 if session:
                     session.answered(request["seq"], response.get("tag", ""))
                 acquire.just_busy = response.get("queued", not session and not response["granted"])
-                if response["granted"] and request["provisional"] and not acquire.token:
+                if session and response["granted"] and request["provisional"] and not acquire.token:
+                    session.confirming(request["seq"])
                     acquire.token = response["token"]
                 elif response["granted"]:
                     deadline = lease_end(sent, response["lease_for_ms"])
@@ -452,7 +487,7 @@ class Engine:
         if not self._closing:
             self.closed = True
             cancellable = [task for task, operation in self._operations.items() if operation.cancellable]
-            for task in filter(None, [*cancellable, self._opening]):
+            for task in filter(None, [*cancellable, *self._undoing, self._opening]):
                 task.cancel(MortiseError("the client is closed"))
             groups = {hold.group for lease in self.leases for hold in lease.holds}
             interruptions = {group: group.interruption() if group else "" for group in groups}
@@ -460,8 +495,18 @@ class Engine:
                 for hold in list(lease.holds):
                     hold.close(interruptions[hold.group])
                 lease.close()
+            self._opening = None
+            for run in list(self._undoing.values()):
+                self.undo(run, math.inf)
             self._closing = self.scheduler.spawn(self.drain(self._config.request_timeout))
         await self.scheduler.wait(math.inf, self._closing.done)
+
+    async def exit(self, within: float) -> None:
+        """Drain, after cancelling the acquires that could leave a minimum hold for work that will not begin."""
+        for task, operation in self._operations.items():
+            if operation.has_min_hold:
+                task.cancel(MortiseError("the process is exiting"))
+        await self.drain(within)
 
     async def finish(self, within: float) -> None:
         """Drain, and close the unused sessions, which would count against a quota until they expire."""
@@ -478,8 +523,11 @@ class Engine:
         self.leases.draining.set()
         try:
             await self.scheduler.wait(self.scheduler.now)  # lets the cancelled tasks start their cleanup
-            for task in list(self.scheduler.tasks):
-                if not task.daemon and task is not self._closing and task not in self._operations:
+            while self.scheduler.now < until and (tasks := self._cleanups()):  # one can start another
+                for task in tasks:
                     await self.scheduler.wait(until, task.done)
         finally:
             self.leases.draining.is_set = self.closed
+
+    def _cleanups(self) -> list[Task[Any]]:
+        return [t for t in self.scheduler.tasks if not (t.daemon or t is self._closing or t in self._operations)]

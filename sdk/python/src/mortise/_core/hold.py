@@ -49,6 +49,17 @@ class Group:
         return ""
 
 
+class Handover:
+    """Whether the application receives some holds before they end. If it does not, a Cancel ends them (H9)."""
+
+    def __init__(self) -> None:
+        self._decision: dict[None, bool] = {}
+
+    def decide(self, received: bool) -> bool:
+        """Return the first decision of any thread. It takes no lock, because a signal handler may interrupt it."""
+        return self._decision.setdefault(None, received)
+
+
 class HoldLease(Protocol):
     """The part of a Lease that is used through its holds."""
 
@@ -91,6 +102,7 @@ class Hold:
         self.period = Period(deadline, Flag(Priority.HOLD))
         self.ended = Flag()
         self.group: Group | None = None  # if it is from lock_all
+        self.handover = Handover()  # the holds of a lock_all share one
         self.scoped = False  # the application has entered a block that will release it
         self.refused = False  # a with statement has failed to enter its grant
         self.unused_since = math.inf  # its refusal or later resumption, until the application finds the grant valid
@@ -118,6 +130,10 @@ class Hold:
     @property
     def suspension_end(self) -> float:
         return self.deadline + self._max_suspend
+
+    def release_token(self) -> int | None:
+        """Return the token for the Release of a hold that is ending, or None if a Cancel must void its delays."""
+        return None if self.request["provisional"] and not self.handover.decide(False) else self.token
 
     def grant(self) -> Any:
         """Return the application's handle. The reference is weak, so that an abandoned grant can be reported."""
@@ -261,8 +277,8 @@ class Hold:
         self.notify(self.options.get("on_lost"), lambda: self.error(reason))
         if self.lease.stopped:
             return
-        delay = 0.0
+        token, delay = self.release_token(), 0.0
         if reason != "closed":
             self.lease.scheduler.log(logging.WARNING, "%s", self.error(reason))
             delay = self.options.get("lock_delay") or 0
-        self.lease.discard(self.request, self.token, delay)
+        self.lease.discard(self.request, token, delay if token else 0)

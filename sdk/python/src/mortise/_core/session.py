@@ -60,6 +60,9 @@ class _Acquire:
     delayed: bool = False  # it is lost, and its lock-delay has not passed
     lost: bool = False  # its hold has ended without a release by the application
     discarded: bool = False  # only its cleanup remains, which closing the session completes too
+    # The service may have confirmed its grant, and no work is known to have begun. A Release or CloseSession would then
+    # leave a minimum hold, so only a Cancel may end it (H9).
+    unused: bool = False
 
 
 class Session(Lease):
@@ -95,6 +98,7 @@ class Session(Lease):
         self._checksum_below = 0  # of the latest round
         self._next_checksum_below = 0
         self._closing = False
+        self._cancels_until = math.inf  # how long the Cancel of an unused grant keeps the session open
 
     def _adopt(self, id: str) -> None:
         """Use a session token. A hint can still have an earlier token."""
@@ -139,6 +143,10 @@ class Session(Lease):
         if tag:
             self._recent_tags[tag] = None
 
+    def confirming(self, seq: int) -> None:
+        """Record that an acquire is about to confirm its grant (H7)."""
+        self._acquires[seq].unused = True
+
     def add(self, hold: Hold) -> None:
         self._acquire_of(hold).hold = hold
         super().add(hold)
@@ -164,7 +172,8 @@ class Session(Lease):
 
     @property
     def _in_use(self) -> bool:
-        return self.callers > 0 or not all(acquire.discarded for acquire in self._acquires.values())
+        patient = self.scheduler.now < self._cancels_until
+        return self.callers > 0 or any(not a.discarded or (a.unused and patient) for a in self._acquires.values())
 
     def begin_round(self) -> Sequence[Item]:
         if self._in_use:
@@ -279,11 +288,11 @@ class Session(Lease):
 
     async def release(self, hold: Hold) -> bool:
         acquire = self._acquire_of(hold)
-        acquire.live = False
+        acquire.live, token = False, hold.release_token()
         try:
-            await self._end(acquire, hold.token, self.transport.soon(hold.deadline))
+            await self._end(acquire, token, self.transport.soon(hold.deadline))
         except Exception as e:
-            self.discard(hold.request, hold.token)
+            self.discard(hold.request, token)
             if not isinstance(e, MortiseError):
                 raise
             leased = self.scheduler.now < hold.deadline and not self.stopped
@@ -297,6 +306,7 @@ class Session(Lease):
         if not self.stopped:
             acquire = self._acquires[request["seq"]]
             acquire.lost = acquire.live and token is not None
+            acquire.unused &= token is None
             acquire.live, acquire.delayed = False, delay > 0
             self._incomplete.pop(acquire.seq, None)
             self._spawn(self._clean_up(acquire, token, delay), daemon=acquire.delayed)
@@ -348,10 +358,14 @@ class Session(Lease):
             self.forget(acquire.seq)
 
     def close(self) -> None:
-        if not any(hold.scoped for hold in self.holds) and not any(a.delayed for a in self._acquires.values()):
+        for acquire in self._acquires.values():
+            if acquire.hold and not acquire.discarded and acquire.hold.release_token():
+                acquire.unused = False
+        if not any(h.scoped for h in self.holds) and not any(a.delayed or a.unused for a in self._acquires.values()):
             self._close_session()
             return
         self.retired = self._closing = True
+        self._cancels_until = self.transport.soon(math.inf)
         for hold in list(self.holds):
             if not hold.scoped:
                 hold.lose("closed")
