@@ -27,7 +27,7 @@ from typing import Any, TypeVar
 
 from . import _base, _clock, _network
 from ._connections import Connection, Connections
-from ._core.engine import Engine, Operation
+from ._core.engine import Engine, Operation, hand_over
 from ._core.scheduler import Callback, Log, Task
 from ._core.transport import Lookup
 from ._errors import UnavailableError
@@ -48,7 +48,7 @@ def _finish_cleanup() -> None:
     until = _clock.now() + _clock.CLEANUP_WAIT
     for reference in _drivers.keyrefs():
         if (driver := reference()) and _drivers[driver] == _base.process() and driver.mailbox.serving.locked():
-            driver.clean_up(lambda engine: engine.drain(until - _clock.now()))
+            driver.clean_up(lambda engine: engine.exit(until - _clock.now()))
 
 
 def _start_thread(target: Callable[[], object]) -> bool:
@@ -95,13 +95,17 @@ class ThreadDriver:
         return None
 
     def run(
-        self, run: Callable[[Engine], Coroutine[Any, Any, T]], cancellable: bool = True, until: float = math.inf
+        self,
+        run: Callable[[Engine], Coroutine[Any, Any, T]],
+        cancellable: bool = True,
+        until: float = math.inf,
+        has_min_hold: bool = False,
     ) -> T:
         """Return the result of an operation. It is undone if this call raises, whatever the cause."""
         if not self._can_wait():
             raise UnavailableError("a finalizer can only release a lock or close the client")
         reply: queue.SimpleQueue[Task[T]] = queue.SimpleQueue()
-        operation = Operation(run, reply.put, cancellable, until)
+        operation = Operation(run, reply.put, cancellable, until, has_min_hold)
         abandon = partial(self.engine.abandon, operation)
         try:
             self.post(partial(self.engine.start, operation))
@@ -109,7 +113,7 @@ class ThreadDriver:
                 if cancellable:
                     raise UnavailableError("cannot start a thread: the process is at its limit, or is exiting")
                 self.mailbox.run()  # an engine without a thread has no holds, so the operation ends at once
-            return reply.get().result()
+            return hand_over(reply.get())
         except BaseException:
             self.mailbox.queue.put(abandon)  # the first call of this handler, so a second signal cannot prevent it
             self._wake()
