@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"iter"
 	"os"
 	"runtime"
 	"strings"
@@ -32,7 +33,8 @@ type goCall struct {
 
 	client *mortise.Client
 	grant  *mortise.Grant
-	held   interface { // the grant, or the result of LockAll
+	next   func() (mortise.LockInfo, error, bool) // of a watch
+	held   interface {                            // the grant, or the result of LockAll
 		Err() error
 		Release(context.Context) error
 	}
@@ -177,9 +179,13 @@ func (c *goCall) run(ctx context.Context) (err error) {
 		lead := func(ctx context.Context, t *mortise.Term) error { return c.body(ctx, t.Grant()) }
 		return on.client.Campaign(ctx, mortise.Candidate{Name: c.Name, Lead: lead, Options: c.options()})
 	case opWatch:
-		for _, err := range on.client.Watch(ctx, c.Name) {
-			return err
-		}
+		c.next, _ = iter.Pull2(on.client.Watch(ctx, c.Name))
+		_, err, _ := c.next()
+		return err
+	case opNext:
+		info, err, _ := on.next()
+		c.report(info.Reservation)
+		return err
 	case opDescribe:
 		_, err := on.client.Describe(ctx, c.Name, mortise.WithTier(mortise.Fast))
 		return err

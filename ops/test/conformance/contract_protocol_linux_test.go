@@ -42,6 +42,7 @@ const (
 	opEnd         op = "end"          // ends the reservation
 	opSetMinHold  op = "set_min_hold" // sets it to Duration, and reports whether it was Running
 
+	opNext   op = "next"   // returns at the next state of an opWatch, and reports its Reservation
 	opCancel op = "cancel" // cancels a Cancellable call
 
 	// A body reports that it was Entered, and then runs the requests that name it as In. It does so even after it was

@@ -380,6 +380,38 @@ func reservationIsShown(t *trial) {
 	t.require(c.start(again).returns(errHeld).result.Reservation == nil, "an ended reservation is shown")
 }
 
+// watchSeesReservation reads the watch only between the changes, so that the holders never differ.
+func watchSeesReservation(t *trial) {
+	c := t.open(request{})
+	watch := t.open(request{}).do(opWatch).succeeds()
+	sees := func(d millis) {
+		r := watch.do(opNext).succeeds().atOnce().result.Reservation
+		t.require(r != nil && d-120*second < r.Remaining && r.Remaining <= d, "got %+v, want about %d ms", r, d)
+	}
+	handle := c.reserve(hour)
+	sees(hour)
+	claim := c.claim(handle).succeeds()
+	claim.extend(2 * hour).succeeds()
+	claim.do(opRelease).succeeds()
+	sees(2 * hour)
+
+	claim = c.claim(handle).succeeds()
+	sees(2 * hour)
+	blocked := watch.do(opNext)
+	blocked.keepsWaiting(settleTime)
+	claim.do(opEnd).succeeds()
+	t.require(blocked.succeeds().within(settleTime).result.Reservation == nil, "an ended reservation is shown")
+}
+
+// watchSeesExpiry has a bound that is shorter than the 10 s for which a Describe blocks.
+func watchSeesExpiry(t *trial) {
+	const duration = 4 * second
+	c := t.open(request{})
+	c.reserve(duration)
+	expired := c.do(opWatch).succeeds().do(opNext).succeeds().within(duration)
+	t.require(expired.result.Reservation == nil, "an expired reservation is shown")
+}
+
 func unreserves(t *trial) {
 	c := t.open(request{})
 	handle := t.open(request{}).reserve(hour)

@@ -337,7 +337,8 @@ func (c *call) becomesInvalid() {
 // sdkClient is a client in a driver.
 type sdkClient struct {
 	*call
-	link *proxy // nil if the scenario has chosen the endpoint
+	link   *proxy // nil if the scenario has chosen the endpoint
+	target string // of the link
 }
 
 // gateway returns the address of the API that the SDK uses.
@@ -356,7 +357,7 @@ func (t *trial) endpoint(addr string) string {
 func (t *trial) open(r request) *sdkClient {
 	c := &sdkClient{}
 	if r.Endpoint == "" {
-		c.link = startProxy(t.test, []string{t.gateway()})
+		c.link, c.target = startProxy(t.test, []string{t.gateway()}), t.gateway()
 		r.Endpoint = t.endpoint(c.link.endpoints[0])
 	}
 	r.Op, r.TTL = opOpen, cmp.Or(r.TTL, millis(longTTL.Milliseconds()))
@@ -365,7 +366,7 @@ func (t *trial) open(r request) *sdkClient {
 	return c
 }
 
-func (c *sdkClient) setLink(state condition) { c.link.set(state, c.t.gateway()) }
+func (c *sdkClient) setLink(state condition) { c.link.set(state, c.target) }
 
 // hold starts an acquire, and waits for its grant.
 func (c *sdkClient) hold(r request) (holder *call, token uint64) {

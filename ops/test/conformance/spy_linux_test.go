@@ -21,6 +21,7 @@ type spiedRequest struct {
 	SessionID          string `json:"session_id"`
 	Seq                uint64 `json:"seq"`
 	FirstIncompleteSeq uint64 `json:"first_incomplete_seq"`
+	Token              uint64 `json:"token"`
 	Holds, Names       []any
 	Tags               any // an object in a KeepAlive, and an array in a CloseSession
 }
@@ -46,6 +47,8 @@ type spy struct {
 	t         *testing.T
 	endpoint  string
 	onRelease atomic.Pointer[func()] // if set, it runs before each release is forwarded
+	// onConfirmation is like onRelease, for the acquires that confirm a grant.
+	onConfirmation atomic.Pointer[func()]
 
 	mu      sync.Mutex
 	traffic traffic
@@ -127,6 +130,7 @@ func (r *streamRelay) record(request proto.Message) {
 	switch m := request.(type) {
 	case *lockv1.AcquireRequest:
 		q := spiedRequest{SessionID: m.SessionId, Seq: m.Seq, FirstIncompleteSeq: m.FirstIncompleteSeq}
+		q.Token = m.GetToken()
 		r.spy.record("Acquire", q, size)
 	case *lockv1.ReleaseRequest:
 		r.spy.record("Release", spiedRequest{}, size)
@@ -143,6 +147,9 @@ func (s *spy) record(method string, q spiedRequest, size int) {
 		s.t.Errorf("a %s searches all shards", method)
 	}
 	if f := s.onRelease.Load(); f != nil && method == "Release" {
+		(*f)()
+	}
+	if f := s.onConfirmation.Load(); f != nil && method == "Acquire" && q.Token != 0 {
 		(*f)()
 	}
 	s.mu.Lock()

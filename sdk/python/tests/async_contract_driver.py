@@ -97,7 +97,11 @@ class Call(BaseCall):
         await self.on.client.describe(self.name, tier="fast")
 
     async def watch(self):
-        await anext(self.on.client.watch(self.name))
+        self.states = self.on.client.watch(self.name)
+        await anext(self.states)
+
+    async def next(self):
+        self.report((await anext(self.on.states)).reservation)
 
     async def close(self):
         await self.on.client.close()

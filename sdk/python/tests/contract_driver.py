@@ -200,7 +200,11 @@ class Call(BaseCall):
         self.on.client.describe(self.name, tier="fast")
 
     def watch(self):
-        next(self.on.client.watch(self.name))
+        self.states = self.on.client.watch(self.name)
+        next(self.states)
+
+    def next(self):
+        self.report(next(self.on.states).reservation)
 
     def close(self):
         self.on.client.close()

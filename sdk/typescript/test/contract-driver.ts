@@ -79,6 +79,7 @@ class Call {
   client!: Client;
   grant?: Grant;
   grants?: Grants;
+  states?: ReturnType<Client["watch"]>;
 
   constructor(readonly request: Request) {}
 
@@ -148,7 +149,9 @@ class Call {
       case "describe":
         return target.client.describe(name, { tier: "fast" });
       case "watch":
-        return target.client.watch(name).next();
+        return (this.states = target.client.watch(name)).next();
+      case "next":
+        return this.report((await target.states!.next()).value.reservation);
       case "close":
         return target.client.close();
       case "check":

@@ -5,6 +5,7 @@ import io.github.mortiselock.Election;
 import io.github.mortiselock.Grant;
 import io.github.mortiselock.Grants;
 import io.github.mortiselock.LockHeldException;
+import io.github.mortiselock.LockInfo;
 import io.github.mortiselock.LockOptions;
 import io.github.mortiselock.MortiseClient;
 import io.github.mortiselock.MortiseException;
@@ -52,6 +53,7 @@ public final class ContractDriver {
     private volatile Thread reserver;
     private volatile Grant grant;
     private volatile Grants grants;
+    private volatile LockInfo state; // the latest of a watch
     private boolean interrupted; // while the body waited for a request
 
     private ContractDriver(Json request, ContractDriver on) {
@@ -82,7 +84,9 @@ public final class ContractDriver {
             } else if (request.bool("bulk")) {
                 call.serveAsync();
             } else {
-                new Thread(call::serveOnOwnThread).start();
+                Thread thread = new Thread(call::serveOnOwnThread);
+                thread.setDaemon(true); // so that a waiting call does not prevent the exit
+                thread.start();
             }
         }
     }
@@ -175,7 +179,11 @@ public final class ContractDriver {
             case "set_min_hold" -> result.put("running", on.grant.setMinHoldAsync(duration("duration_ms")).get());
             case "campaign" -> campaign(name);
             case "describe" -> on.client.describe(name, Tier.FAST);
-            case "watch" -> on.client.awaitState(name);
+            case "watch" -> state = on.client.awaitState(name);
+            case "next" -> {
+                on.state = on.on.client.awaitChange(on.state);
+                on.state.reservation().ifPresent(this::report);
+            }
             case "close" -> on.client.close();
             case "check" -> {
                 Runnable check = on.grants != null ? on.grants::check : on.grant::check;
