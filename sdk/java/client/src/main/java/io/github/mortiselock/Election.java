@@ -30,6 +30,7 @@ public final class Election implements AutoCloseable {
          * Runs once per term, which lasts until it returns. The thread is interrupted if the lock is lost, and by
          * {@link #resign} and {@link #close}; the method must then stop its work and return. Exceptions are logged.
          * After a pause of the process the interrupt is late, so check {@link Grant#isValid} before each step.
+         * If the method is still running 10 seconds later, its grant becomes invalid and the interrupt is repeated.
          *
          * @param term the hold of the lock, whose token exceeds that of every earlier term
          */
@@ -50,7 +51,7 @@ public final class Election implements AutoCloseable {
     private volatile boolean closed;
     private volatile int period; // the term's period of validity in which the leader runs, or 0
     private boolean interrupted; // since the period was set
-    private boolean resigned; // from this term
+    private volatile boolean resigned; // from this term
     private Grant unreleased; // belongs to the thread
 
     private Election(MortiseClient client, String name, LockOptions options, Leader leader) {
@@ -198,11 +199,39 @@ public final class Election implements AutoCloseable {
         } finally {
             lock.unlock();
         }
-        CompletableFuture.delayedExecutor(STEP_DOWN_GRACE.toSeconds(), TimeUnit.SECONDS).execute(() -> {
-            if (term == grant && period == in) {
-                Faults.log(Level.ERROR, "the leader of " + name + " is still running after its interrupt", null);
+        insistAfterGrace(grant, in);
+    }
+
+    private void insistAfterGrace(Grant grant, int in) {
+        CompletableFuture.delayedExecutor(STEP_DOWN_GRACE.toSeconds(), TimeUnit.SECONDS)
+                .execute(() -> insist(grant, in));
+    }
+
+    /** Stops a leader that may have swallowed its interrupt, unless its grant has resumed. */
+    private void insist(Grant grant, int in) {
+        if (term != grant || period != in) {
+            return;
+        }
+        if (resigned) {
+            grant.invalidate();
+        }
+        if (!grant.isValid() && interruptAgain(grant, in)) {
+            Faults.log(Level.ERROR, "the leader of " + name + " is still running after its interrupt", null);
+        }
+        insistAfterGrace(grant, in);
+    }
+
+    private boolean interruptAgain(Grant grant, int in) {
+        lock.lock();
+        try {
+            boolean running = term == grant && period == in;
+            if (running) {
+                thread.interrupt();
             }
-        });
+            return running;
+        } finally {
+            lock.unlock();
+        }
     }
 
     /** Returns the grant of the current term, if this process leads. */

@@ -146,6 +146,15 @@ public final class Grant implements AutoCloseable {
         return cause != null && cause.lossReason() == LossReason.CLOSED ? Core.closedError() : cause;
     }
 
+    /** Makes the grant invalid, as closing the client does. The lock stays held until the release. */
+    void invalidate() {
+        engine.run(core -> {
+            if (!hold.over()) {
+                hold.close(true);
+            }
+        });
+    }
+
     /** Records the thread that uses the grant, which is null for asynchronous work, and whether it is in a scope. */
     void setOwner(Thread thread, boolean scope) {
         owners.set(hold, new Owners.Owner(options, thread, scope));

@@ -22,7 +22,7 @@ public enum LossReason {
     MAX_HOLD,
     /** An error, such as running out of memory, interrupted an update of the client's state. The client recovers. */
     FAULT,
-    /** The client was {@linkplain MortiseClient#close closed}. */
+    /** The client was {@linkplain MortiseClient#close closed}, or a leader has kept running after it resigned. */
     CLOSED,
     /** The application released the grant. */
     RELEASED

@@ -16,6 +16,7 @@ import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Future;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.locks.LockSupport;
 import java.util.logging.Logger;
 import org.junit.jupiter.api.Test;
 
@@ -43,6 +44,36 @@ class ScopeTest extends ServerTest {
         CompletableFuture<Future<Grant>> nested = new CompletableFuture<>();
         client.campaign("nest/leader", term -> nested.complete(client.lockAsync("nest/leader")));
         assertInstanceOf(InvalidRequestException.class, failure(nested.get()));
+    }
+
+    @Test
+    void leaderThatSwallowsItsInterruptStops() throws Exception {
+        CountDownLatch started = new CountDownLatch(3);
+        CountDownLatch stopped = new CountDownLatch(3);
+        Election.Leader sleeps = term -> {
+            if (started.getCount() == 0) {
+                return; // a later term
+            }
+            started.countDown();
+            assertThrows(InterruptedException.class, () -> Thread.sleep(Long.MAX_VALUE));
+            assertThrows(InterruptedException.class, () -> Thread.sleep(Long.MAX_VALUE));
+            stopped.countDown();
+        };
+        Election resigning = client.campaign("swallow/resign", sleeps);
+        Election losing = client.campaign("swallow/loss", sleeps);
+        Election checking = client.campaign("swallow/check", term -> {
+            started.countDown();
+            while (term.isValid()) {
+                Thread.interrupted();
+                LockSupport.parkNanos(10_000_000);
+            }
+            stopped.countDown();
+        });
+        started.await();
+        resigning.resign();
+        lose(losing.term().orElseThrow());
+        checking.resign();
+        assertTrue(stopped.await(1, TimeUnit.MINUTES), () -> stopped.getCount() + " leaders are still running");
     }
 
     @Test

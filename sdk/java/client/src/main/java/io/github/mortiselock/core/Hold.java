@@ -274,8 +274,8 @@ public final class Hold {
         }
     }
 
-    /** Makes the hold invalid because the client is closing, and frees its lock unless work may still use it. */
-    void close(boolean inUse) {
+    /** Makes the hold invalid because its client or term is closing, and frees its lock unless work may use it. */
+    public void close(boolean inUse) {
         if (inUse && !unused) {
             listeners.forEach(listener -> notifyInvalidated(listener, LossReason.CLOSED));
             closing = true;
