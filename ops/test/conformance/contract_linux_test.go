@@ -123,6 +123,16 @@ var contract = []scenario{
 	{"close after a cancelled reserve leaves no reservation without a handle", strictOnly(closeAfterCancelledReserve)},
 	{"close keeps the minimum hold of work that has begun", strictOnly(begunWorkKeepsMinHold)},
 
+	// Copies of a process. The steps are in contract_copies_linux_test.go.
+	{"a copy finds the lock of another copy held", strictOnly(copyFindsLockHeld)},
+	{"a copy waits for the lock of another copy", strictOnly(copyWaitsForLock)},
+	{"each copy has its own place in a queue", strictOnly(copiesWaitSeparately)},
+	{"each copy keeps its holds", strictOnly(copiesKeepTheirHolds)},
+	{"the close of a copy spares the holds in its shard", strictOnly(copyClosesBesideHold)},
+	{"the close of a copy spares the holds in other shards", strictOnly(copyClosesOtherShard)},
+	{"a copy that has fallen behind acquires at once", strictOnly(copyCatchesUp)},
+	{"an idle client leaves no nonce for a copy", strictOnly(nonceChangesWhenIdle)},
+
 	// The hook. The steps are in contract_hooks_linux_test.go.
 	{"a hook sees the wait and the hold", hookSeesWaitAndHold},
 	{"a hook sees a try, a limit and a cancellation", hookSeesFailures},

@@ -21,6 +21,7 @@ type spiedRequest struct {
 	SessionID          string `json:"session_id"`
 	Seq                uint64 `json:"seq"`
 	FirstIncompleteSeq uint64 `json:"first_incomplete_seq"`
+	Nonce              uint64 `json:"nonce"`
 	Token              uint64 `json:"token"`
 	Holds, Names       []any
 	Tags               any // an object in a KeepAlive, and an array in a CloseSession
@@ -129,7 +130,7 @@ func (r *streamRelay) record(request proto.Message) {
 	size := proto.Size(request)
 	switch m := request.(type) {
 	case *lockv1.AcquireRequest:
-		q := spiedRequest{SessionID: m.SessionId, Seq: m.Seq, FirstIncompleteSeq: m.FirstIncompleteSeq}
+		q := spiedRequest{SessionID: m.SessionId, Seq: m.Seq, FirstIncompleteSeq: m.FirstIncompleteSeq, Nonce: m.Nonce}
 		q.Token = m.GetToken()
 		r.spy.record("Acquire", q, size)
 	case *lockv1.ReleaseRequest:
