@@ -21,6 +21,7 @@ import "./contract.test.js";
 import "./session.test.js";
 import "./network.test.js";
 import "./hook.test.js";
+import "./call-sites.test.js";
 import "./server-binary.test.js";
 
 const validToken = process.env.TEST_TOKEN!;
