@@ -382,5 +382,5 @@ class Session(Lease):
         names = dict.fromkeys([self._latest_name, *(a.name for a in self._acquires.values() if not a.tag)])
         for batch in _batches(filter(None, {**tags, **names}), str):
             body = {"tags": [x for x in batch if x in tags], "names": [x for x in batch if x in names]}
-            signed = partial(dict, body, session_id=self._id, nonce=self.nonce)
+            signed: Callable[[], Json] = partial(dict, body, session_id=self._id, nonce=self.nonce)
             self.scheduler.spawn(Call(self.transport, "CloseSession", signed, tier=None).run())
