@@ -105,7 +105,8 @@ func TestReplayDiffersFromStoredMap(t *testing.T) {
 				}
 				s.run(second)
 				for i, n := range s.nodes[:affected] {
-					if st, _ := n.w.Status(0); st.Role == placement.RoleStopped && st.Leader == 0 && st.LeaderlessMS > 0 {
+					st, _ := n.w.Status(0)
+					if st.Role == placement.RoleStopped && st.Leader == 0 && st.LeaderlessMS > 0 {
 						stopped++
 					}
 					if n.lastMap.Generation > stored[i].Generation {

@@ -40,7 +40,8 @@ func stoppedMetaReplicas(s *State) []Finding {
 	}
 	if slices.Contains(s.Cluster.Health.ShardsWithoutLeader, 0) {
 		f.Advice = fmt.Sprintf("Start all nodes, wait %v, and restart the meta shard from the newest stored map. "+
-			"No lock is lost. Then check that the last changes of the settings are in force.", placement.QuorumLostAfter)
+			"No lock is lost. Then check that the last changes of the settings are in force.",
+			placement.QuorumLostAfter)
 		f.Commands = []string{command("recover", "--shard 0 --unsafe")}
 	}
 	return []Finding{f}

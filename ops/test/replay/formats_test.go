@@ -37,7 +37,8 @@ func formats(samples []shard.Command) map[string]gate {
 	for i := range options.Len() {
 		number := options.Get(i).Number()
 		option := protowire.AppendVarint(protowire.AppendTag(nil, number, protowire.VarintType), 1)
-		all[fmt.Sprint("option ", number)] = gateOf(shard.Command{Kind: shard.KindAcquire, Options: shard.Options(option)})
+		c := shard.Command{Kind: shard.KindAcquire, Options: shard.Options(option)}
+		all[fmt.Sprint("option ", number)] = gateOf(c)
 	}
 	for _, sample := range samples {
 		addEncodedFields(all, sample, gateOf)
@@ -45,7 +46,9 @@ func formats(samples []shard.Command) map[string]gate {
 	return all
 }
 
-func encode(c shard.Command) []byte { return (&shard.Batch{Commands: []shard.Command{c}}).AppendTo(nil) }
+func encode(c shard.Command) []byte {
+	return (&shard.Batch{Commands: []shard.Command{c}}).AppendTo(nil)
+}
 
 // addEncodedFields adds the scalar fields of shard.Command that change the encoding of the sample.
 func addEncodedFields(all map[string]gate, sample shard.Command, gateOf func(shard.Command) gate) {
@@ -154,7 +157,8 @@ func TestNewFormatsAreGated(t *testing.T) {
 		all := formats(r.samples())
 		for _, name := range slices.Sorted(maps.Keys(all)) {
 			if known, gated := slices.Contains(r.Known, name), all[name](r.Version); !known && !gated {
-				t.Errorf("%s is not gated, although version %d lacks it: see docs/internals/formats.md", name, r.Version)
+				t.Errorf("%s is not gated, although version %d lacks it: see docs/internals/formats.md",
+					name, r.Version)
 			} else if known && gated {
 				t.Errorf("%s is gated, although version %d has it", name, r.Version)
 			}

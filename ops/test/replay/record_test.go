@@ -247,7 +247,8 @@ func TestRecord(t *testing.T) {
 	r.Known = slices.Sorted(maps.Keys(formats(r.samples())))
 	var packed bytes.Buffer
 	w := must(gzip.NewWriterLevel(&packed, gzip.BestCompression))
-	if err := errors.Join(gob.NewEncoder(w).Encode(r), w.Close(), os.WriteFile(file, packed.Bytes(), 0o644)); err != nil {
+	failed := errors.Join(gob.NewEncoder(w).Encode(r), w.Close())
+	if err := errors.Join(failed, os.WriteFile(file, packed.Bytes(), 0o644)); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -18,7 +18,8 @@ func TestEntriesKeepTheirMeaning(t *testing.T) {
 			for j, e := range l.Entries {
 				entries++
 				if outcome, err := apply(e); err != nil || checksum(outcome) != e.Outcome {
-					t.Errorf("entry %d of log %d has changed its effect (error: %v)\ncommands: %.2000s\noutcome: %.2000s",
+					t.Errorf("entry %d of log %d has changed its effect (error: %v)\n"+
+						"commands: %.2000s\noutcome: %.2000s",
 						j, i, err, l.describe(e), outcome)
 					failures++
 					break

@@ -107,7 +107,9 @@ final class HibernateEntities {
         try {
             remaining.forEach(entity -> session.refresh(entity.getValue(), entity.getKey(), done));
         } catch (UnresolvableObjectException e) {
-            throw outdated(e.getEntityName(), "can no longer be loaded");
+            StaleSnapshotException stale = outdated(e.getEntityName(), "can no longer be loaded");
+            stale.initCause(e);
+            throw stale;
         }
     }
 
