@@ -79,7 +79,7 @@ func TestStrangerSeesNoTeam(t *testing.T) {
 			for _, s := range servers {
 				all += getAs(t, "", s.MetricsListen, "/metrics")
 			}
-			return wantMatch(all, `(?s)mortise_team_holds\{mortise_cluster="\w+",scope="client",subject="\(all\)"\} 1\n`+
+			return wantMatch(all, `(?s)team_holds\{mortise_cluster="\w+",scope="client",subject="\(all\)"\} 1\n`+
 				`.*result="granted",scope="client",subject="\(all\)",tier="strict"\} 1\n`)
 		})
 	})
