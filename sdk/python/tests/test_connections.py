@@ -191,7 +191,7 @@ def test_upgrade_for_another_request_is_rejected():
 
 
 def test_endless_response_does_not_occupy_the_thread():
-    stream = _sockets.SocketStream(mock.Mock(), None, mock.Mock())
+    stream = _sockets.SocketStream(mock.Mock(), None, None, mock.Mock())
     stream._socket = mock.Mock(**{"recv.side_effect": [bytes(1 << 16)] * 1000})
     stream._read()
     assert 0 < stream.connection.receive.call_count < 100

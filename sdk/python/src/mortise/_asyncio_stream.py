@@ -13,6 +13,7 @@ from typing import Protocol, cast
 from . import _network
 from ._connections import Connection
 from ._core.transport import aborted
+from ._errors import DeniedError
 from ._options import Config
 
 
@@ -30,11 +31,12 @@ class StreamDriver(Protocol):
 
 
 class AsyncioStream(asyncio.Protocol):
-    """Implements Stream. Only the dial is a task, so an open connection survives the cancellation of all tasks."""
+    """Implements Stream. An open connection needs no task, so it survives the cancellation of all tasks."""
 
     def __init__(self, driver: StreamDriver, connection: Connection) -> None:
         self._driver, self._connection = driver, connection
         self._dialing: asyncio.Task[None] | None = None
+        self._refreshing: set[asyncio.Task[None]] = set()
         self._transport: asyncio.Transport | None = None
         self._paused = False
 
@@ -45,10 +47,7 @@ class AsyncioStream(asyncio.Protocol):
 
     async def _dial(self) -> None:
         driver, address, endpoint = self._driver, self._connection.gateway.address, self._connection.gateway.endpoint
-        with _network.fetching_token():
-            token = driver.config.token() if callable(driver.config.token) else driver.config.token
-            token = await token if inspect.isawaitable(token) else token
-        self._connection.start(token)
+        self._connection.start(await self._token())
         tls, name = (driver.tls.context(), endpoint.server_name) if endpoint.tls else (None, None)
         await driver.loop.create_connection(lambda: self, address, endpoint.port, ssl=tls, server_hostname=name)
 
@@ -56,6 +55,22 @@ class AsyncioStream(asyncio.Protocol):
         self._driver.dials.discard(task)
         if error := aborted() if task.cancelled() else task.exception():
             self._driver.post(partial(self._connection.end, error))
+
+    async def _token(self) -> object:
+        with _network.fetching_token():
+            source = self._driver.config.token
+            token = source() if callable(source) else source
+            return await token if inspect.isawaitable(token) else token
+
+    def refresh(self) -> None:
+        task = self._driver.loop.create_task(self._refresh(), name="mortise")
+        for tasks in (self._refreshing, self._driver.dials):
+            tasks.add(task)
+            task.add_done_callback(tasks.discard)
+
+    async def _refresh(self) -> None:
+        with suppress(DeniedError):
+            self._driver.post(partial(self._connection.present, await self._token()))
 
     def _guard(self, function: Callable[..., None], *args: object) -> None:
         """End the connection after any exception, because even that of a signal handler can leave half a frame."""
@@ -99,6 +114,8 @@ class AsyncioStream(asyncio.Protocol):
             transport.write(data)
 
     def close(self) -> None:
+        for task in self._refreshing:
+            task.cancel()
         if transport := self._transport:
             self._transport = None
             if raw := transport.get_extra_info("socket"):

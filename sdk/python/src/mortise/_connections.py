@@ -5,13 +5,14 @@ from __future__ import annotations
 import itertools
 from collections import OrderedDict
 from collections.abc import Callable
+from contextlib import suppress
 from typing import NamedTuple, Protocol
 
 from ._core.failover import Gateway
 from ._core.scheduler import Scheduler
 from ._core.transport import Attempt, Json, Response, Transport, aborted
-from ._errors import InvalidError
-from ._wire import Frames, Handshake, dial_remedy, encode
+from ._errors import DeniedError, InvalidError
+from ._wire import Frames, Handshake, WantCredential, authorization, dial_remedy, encode
 
 _MESSAGE_BYTES = 64 << 10  # after which the next message starts
 _MAX_REQUEST_BYTES = (2 << 20) - 2 * _MESSAGE_BYTES  # a gateway closes the connection after a message of 2 MiB
@@ -21,10 +22,16 @@ _EXTEND_TIME = 2  # after which an Extend no longer counts, because its shard ma
 
 
 class Stream(Protocol):
-    """The I/O of a Connection, which a driver supplies. It calls start, receive and end."""
+    """The I/O of a Connection, which a driver supplies. It calls start, receive, present and end."""
 
     def dial(self) -> None:
         """Fetch the credentials and connect, in the background."""
+
+    def refresh(self) -> None:
+        """Fetch the token again in the background, and pass it to Connection.present.
+
+        A failure is ignored, because the gateway asks again, and the next dial reports a failure that lasts.
+        """
 
     def flush(self) -> None:
         """Write the results of Connection.take for as long as that does not block."""
@@ -55,6 +62,7 @@ class Connection:
         self._used = self._scheduler.now
         self._handshake: Handshake | None = None
         self._unsent_handshake = b""
+        self._unsent_credential = ""
         self._frames: Frames | None = None
         self.stream = owner.new_stream(self)
 
@@ -101,6 +109,11 @@ class Connection:
         self._handshake = Handshake(self.gateway.endpoint, token, self._transport.cluster_id)
         self._unsent_handshake = self._handshake.request
 
+    def present(self, token: object) -> None:
+        """Queue the answer to the gateway's request for the current token."""
+        with suppress(DeniedError):
+            self._unsent_credential = authorization(token)
+
     def _next_outbox(self) -> OrderedDict[int, Json | None]:
         sent = self._sent_extends
         while sent and next(iter(sent.values())) <= self._scheduler.now:
@@ -114,6 +127,9 @@ class Connection:
         if not self._frames:
             data, self._unsent_handshake = self._unsent_handshake, b""
             return data
+        if credential := self._unsent_credential:
+            self._unsent_credential = ""
+            return self._frames.send([encode({"authorization": credential})])
         entries, size = [], 0
         while size < _MESSAGE_BYTES and (outbox := self._next_outbox()):
             id, entry = outbox.popitem(last=False)
@@ -142,6 +158,8 @@ class Connection:
             for reply in self._frames.replies():
                 if isinstance(reply, str):
                     self._transport.on_hint(reply)
+                elif isinstance(reply, WantCredential):
+                    self.stream.refresh()
                 else:
                     self._receive_reply(*reply)
 

@@ -30,8 +30,8 @@ class ClientOptions(TypedDict, total=False):
         ttl: The lease of strict locks, 1 to 600. A crashed client's locks stay held for about this long. Default: 10.
         max_suspend: The default of that option for strict locks; see LockOptions. Default: 0.
         request_timeout: How long a call that does not wait for a lock is retried. Default: 10.
-        token: A bearer token, or a function that is called for every dial. Client calls it on other threads.
-            AsyncClient calls it on the event loop, and accepts a coroutine function.
+        token: A bearer token, or a function that is called for every dial and before a JWT expires. Client calls it on
+            other threads. AsyncClient calls it on the event loop, and accepts a coroutine function.
         allow_plaintext_token: Send the token over http beyond loopback, as in a mesh that encrypts the traffic.
         ca_file: The CAs to trust for https. Default: those of the system.
         cert_file, key_file: A client certificate. New connections use the files' current contents.

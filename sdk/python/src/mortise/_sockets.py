@@ -50,9 +50,15 @@ class Poller:
 class SocketStream:
     """Implements Stream. prepare fetches the credentials, and then calls connect or ends the connection."""
 
-    def __init__(self, poller: Poller, prepare: Callable[[SocketStream], None], connection: Connection) -> None:
+    def __init__(
+        self,
+        poller: Poller,
+        prepare: Callable[[SocketStream], None],
+        refresh: Callable[[Connection], None],
+        connection: Connection,
+    ) -> None:
         self.connection = connection
-        self._selector, self._prepare = poller.selector, prepare
+        self._selector, self._prepare, self._refresh = poller.selector, prepare, refresh
         self._socket: socket.socket | None = None
         self._tls: ssl.SSLContext | None = None
         self._established = False  # including the handshake of TLS
@@ -61,6 +67,9 @@ class SocketStream:
 
     def dial(self) -> None:
         self._prepare(self)
+
+    def refresh(self) -> None:
+        self._refresh(self.connection)
 
     def connect(self, token: object, tls: ssl.SSLContext | None) -> None:
         if self.connection.ended:

@@ -209,18 +209,28 @@ class ThreadDriver:
 
     def _new_stream(self, connection: Connection) -> SocketStream:
         assert self._poller
-        return SocketStream(self._poller, self._prepare, connection)
+        return SocketStream(self._poller, self._prepare, self._refresh, connection)
 
     def _prepare(self, stream: SocketStream) -> None:
         may_block = stream.connection.gateway.endpoint.tls or callable(self.config.token)
         if not (may_block and _start_thread(lambda: self.post(self._read_credentials(stream)))):
             self._read_credentials(stream)()
 
+    def _refresh(self, connection: Connection) -> None:
+        def fetch() -> None:
+            with suppress(Exception):
+                self.post(partial(connection.present, self._token()))
+
+        _start_thread(fetch)
+
+    def _token(self) -> object:
+        with _network.fetching_token():
+            return self.config.token() if callable(self.config.token) else self.config.token
+
     def _read_credentials(self, stream: SocketStream) -> Callable[[], None]:
         """Read the credentials of a dial, and return the next step of the engine's thread."""
         try:
-            with _network.fetching_token():
-                token = self.config.token() if callable(self.config.token) else self.config.token
+            token = self._token()
             tls = self._tls.context() if stream.connection.gateway.endpoint.tls else None
             return partial(stream.connect, token, tls)
         except BaseException as e:

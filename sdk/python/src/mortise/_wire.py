@@ -73,12 +73,21 @@ def _refusal(head: h11.Response, body: bytearray) -> Response:
     raise ValueError(f"status {status} is not from a gateway: {excerpt!r}; {_hint(status)}")
 
 
+class WantCredential:
+    """The gateway's request for the current token (H14)."""
+
+
+def authorization(token: object) -> str:
+    """Return the value of the header Authorization, which is empty without a token, or raise DeniedError."""
+    if not isinstance(token, str) or not (token.isascii() and token.strip().isprintable()):
+        raise DeniedError("the bearer token must be a str of printable ASCII")
+    return f"Bearer {token.strip()}" if token.strip() else ""
+
+
 class Handshake:
     """The request that opens a socket. It uses h11, because wsproto takes the statuses 100 and 103 for refusals."""
 
     def __init__(self, endpoint: Endpoint, token: object, cluster_id: str) -> None:
-        if not isinstance(token, str) or not (token.isascii() and token.strip().isprintable()):
-            raise DeniedError("the bearer token must be a str of printable ASCII")
         self._nonce = generate_nonce()
         headers = [
             ("Host", endpoint.authority),
@@ -88,8 +97,8 @@ class Handshake:
             ("Sec-WebSocket-Version", "13"),
             ("Sec-WebSocket-Key", self._nonce.decode()),
         ]
-        if token.strip():
-            headers.append(("Authorization", f"Bearer {token.strip()}"))
+        if credential := authorization(token):
+            headers += [("Authorization", credential), ("Mortise-Refresh-Credential", "true")]
         if cluster_id:
             headers.append(("Mortise-Cluster-Id", cluster_id))
         self._http = http = h11.Connection(h11.CLIENT, max_incomplete_event_size=_MAX_RESPONSE_BYTES)
@@ -152,8 +161,8 @@ class Frames:
             raise ConnectionError("the connection was closed")
         self._socket.receive_data(data)
 
-    def replies(self) -> Iterator[tuple[int, Response] | str]:
-        """Yield the replies with their IDs, and the session tokens of hints. Raise at the end of the socket."""
+    def replies(self) -> Iterator[tuple[int, Response] | str | WantCredential]:
+        """Yield replies with their IDs, the session tokens of hints, and requests. Raise at the end of the socket."""
         for event in self._socket.events():
             if isinstance(event, TextMessage):
                 self.fragments += 1
@@ -170,8 +179,10 @@ class Frames:
             elif not isinstance(event, Pong):
                 raise ValueError("a binary message is not from a gateway")
 
-    def _reply(self, entry: Any) -> tuple[int, Response] | str:
+    def _reply(self, entry: Any) -> tuple[int, Response] | str | WantCredential:
         try:
+            if "want_credential" in entry:
+                return WantCredential()
             if "renew" in entry:
                 return str(entry["renew"])
             return entry["id"], Response(entry["status"], self.cluster_id, entry["body"], more=entry.get("more", False))
