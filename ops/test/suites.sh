@@ -141,9 +141,9 @@ suite() {
 	adapters) system_test adapters -skip "$(pattern TestJavaFence)" ;; # TestJava includes those tests
 	browser | programs | stores | wan) system_test "$1" ;;
 	mysql) # the other suites test this dialect against MariaDB
-		system_test fence -args -mysql
-		named_tests TestJavaFence -args -mysql
-		named_tests TestSDKs/fences -args -mysql
+		system_test fence -args -mysql -fence-rows 1000000
+		named_tests TestJavaFence -args -mysql -fence-rows 1000000
+		named_tests TestSDKs/fences -args -mysql -fence-rows 1000000
 		;;
 	modules)
 		system_test modules

@@ -301,6 +301,10 @@ func (t Table) checkWithTimeouts(ctx context.Context, s session, tx *sql.Tx, g G
 //
 //	"UPDATE doc SET body = $2, token = $3 WHERE id = $1 AND " + fence.Where(fence.Postgres, "token", 3)
 //
+// On its own, the predicate protects only a statement that does not depend on an earlier read. Before such a read,
+// raise the row's token with the same predicate, and commit. The earlier holder could otherwise write after the read,
+// and the next write would erase its update.
+//
 // If no row is affected, the token is stale or the row does not exist. A NULL column accepts any token.
 // column follows the rules of Table.Name, and arg is the 1-based number of the token's placeholder. Where
 // panics if an argument is invalid.

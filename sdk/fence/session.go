@@ -73,9 +73,11 @@ type mysqlSession struct {
 	undo []string // assignments that restore the lowered variables
 }
 
-// MariaDB has only max_statement_time, and MySQL only max_execution_time.
+// MariaDB has only max_statement_time, and MySQL only max_execution_time. MariaDB's idle timeouts replace wait_timeout
+// if they are set.
 var mysqlTimeouts = [...]string{
-	clientTimeouts:    "'wait_timeout', 'net_read_timeout', 'net_write_timeout'",
+	clientTimeouts: "'wait_timeout', 'net_read_timeout', 'net_write_timeout', " +
+		"'idle_transaction_timeout', 'idle_write_transaction_timeout'",
 	statementTimeouts: "'max_statement_time', 'max_execution_time'",
 }
 
@@ -99,7 +101,7 @@ func (s *mysqlSession) limit(ctx context.Context, tx *sql.Tx, group timeouts, d 
 		if name == "max_execution_time" {
 			limit *= 1000 // in milliseconds
 		}
-		if current == 0 || current > limit { // 0 disables a timeout
+		if current == 0 && !strings.HasPrefix(name, "idle_") || current > limit { // 0 disables a timeout
 			lower = append(lower, fmt.Sprintf("SESSION %s = %.0f", name, limit))
 			s.undo = append(s.undo, fmt.Sprintf("SESSION %s = %s", name, text))
 		}

@@ -114,6 +114,25 @@ func testStoppedHolder(t *testing.T, joined bool) {
 	})
 }
 
+// In MariaDB, these timeouts replace wait_timeout if they are set.
+func TestIdleTimeoutsAreLowered(t *testing.T) {
+	forEachServer(t, func(t *testing.T, db *sql.DB, table fence.Table) {
+		if table.Dialect != fence.MySQL || mysql.IsMySQL() {
+			return
+		}
+		const query = "SELECT GREATEST(@@idle_transaction_timeout, @@idle_write_transaction_timeout)"
+		mustExec(t, db, "SET idle_transaction_timeout = 86400, idle_write_transaction_timeout = 86400")
+		var inside, after int
+		must(t, table.Tx(t.Context(), db, grant{"d", 1, validLease}, func(tx *sql.Tx) error {
+			return tx.QueryRow(query).Scan(&inside)
+		}))
+		must(t, db.QueryRow(query).Scan(&after))
+		if inside == 0 || inside >= 86400 || after != 86400 {
+			t.Errorf("the longer timeout is %d s in the transaction, and %d s after it", inside, after)
+		}
+	})
+}
+
 func TestTimeoutsAreLocalAndOnlyLowered(t *testing.T) {
 	forEachServer(t, func(t *testing.T, db *sql.DB, table fence.Table) {
 		// The query returns a timeout that is stricter than the lease, and two that are not.

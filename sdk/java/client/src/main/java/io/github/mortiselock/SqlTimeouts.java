@@ -23,7 +23,8 @@ final class SqlTimeouts {
     /** Limits the time for which the client may send no statement or data, or read no result. */
     void limitClient(Duration limit) throws SQLException {
         lower("'idle_in_transaction_session_timeout', 'tcp_user_timeout'",
-                "'wait_timeout', 'net_read_timeout', 'net_write_timeout'", limit);
+                "'wait_timeout', 'net_read_timeout', 'net_write_timeout', "
+                        + "'idle_transaction_timeout', 'idle_write_transaction_timeout'", limit);
         if (dialect == Fence.Dialect.MYSQL) {
             streamingTimeout = ConnectorJ.swapStreamingTimeout(connection, 0);
         }
@@ -53,7 +54,9 @@ final class SqlTimeouts {
                 String name = rows.getString(1);
                 String current = rows.getString(2);
                 long limit = name.equals("max_execution_time") ? 1000 * seconds : seconds;
-                if (Double.parseDouble(current) == 0 || Double.parseDouble(current) > limit) {
+                // MariaDB's idle timeouts replace wait_timeout only if they are set.
+                boolean unlimited = Double.parseDouble(current) == 0 && !name.startsWith("idle_");
+                if (unlimited || Double.parseDouble(current) > limit) {
                     assignments.add("SESSION " + name + " = " + limit);
                     undo.add("SESSION " + name + " = " + current);
                 }

@@ -127,12 +127,19 @@ class FenceTest extends ServerTest {
     @EnumSource(names = {"POSTGRES", "MYSQL"})
     void timeoutsFollowTheLeaseAndAreRestored(Dialect dialect) throws Exception {
         open(dialect, "timeouts");
-        String statementTimeout = CONNECTOR_J ? "@@max_execution_time / 1000" : "@@max_statement_time";
+        String statementTimeout = CONNECTOR_J
+                ? "@@max_execution_time / 1000"
+                : "@@max_statement_time, @@idle_transaction_timeout";
         String read = dialect == Dialect.MYSQL
                 ? "SELECT CONCAT_WS(' ', @@wait_timeout, @@net_write_timeout, " + statementTimeout + ")"
                 : "SELECT string_agg((setting::int / 1000.0)::text, ' ') FROM pg_settings "
                         + "WHERE name IN ('idle_in_transaction_session_timeout', 'statement_timeout')";
         try (Connection connection = source.getConnection()) {
+            if (dialect == Dialect.MYSQL && !CONNECTOR_J) { // as the guide advises for joined checks
+                try (Statement statement = connection.createStatement()) {
+                    statement.execute("SET idle_transaction_timeout = 600");
+                }
+            }
             DataSource pool = lend(connection);
             String before = query(connection, read);
             String inside = fence.transaction(pool, client.lock("fence/timeouts"), c -> query(c, read));
