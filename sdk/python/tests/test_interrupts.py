@@ -8,7 +8,7 @@ import signal
 import sys
 import threading
 import time
-from contextlib import ExitStack, nullcontext
+from contextlib import ExitStack, nullcontext, suppress
 from unittest import mock
 
 import pytest
@@ -64,6 +64,25 @@ def test_interrupt_at_every_call(a, b, name, first_use):
     assert point > 20
     tracebacks.clear()
     gc.collect()  # an interrupted socketpair warns of its sockets, which must not fail a later test
+
+
+@pytest.mark.parametrize("method", ["lock", "lock_all", "claim"])
+def test_interrupt_after_a_call_that_unpacks_its_options(connect, b, name, method):
+    """The interpreter runs signal handlers between such a call and its with statement."""
+    client, options = connect(), {"timeout": 30}
+    target = b.reserve(name, 60) if method == "claim" else [name] if method == "lock_all" else name
+    client.lock(f"{name}/bare", **options)
+
+    def profile(frame, event, _arg):
+        if event == "return" and frame.f_code is getattr(mortise.Client, method).__code__:
+            interrupt()
+
+    with suppress(Interrupt):
+        sys.setprofile(profile)
+        with getattr(client, method)(target, **options):
+            pytest.fail("not interrupted")
+    eventually(lambda: not b.describe(name).holders)
+    assert b.describe(f"{name}/bare").holders
 
 
 def test_edges_of_the_with_statement(a, name):

@@ -86,11 +86,11 @@ def _find_uses(code: CodeType) -> _Uses:
     return uses
 
 
-def check_use(*, blocking: bool, reserves: bool = False) -> None:
-    """Raise if the result of the calling method is about to be used in a way that it does not support."""
+def check_use(*, blocking: bool, reserves: bool = False) -> bool:
+    """Return whether the result of the calling method is about to be entered. Raise if it does not support its use."""
     frame = sys._getframe(1).f_back
     if frame is None:
-        return
+        return False
     uses = _cache.get(id(frame.f_code))
     if uses is None:
         if len(_cache) >= _MAX_CACHED:
@@ -102,3 +102,4 @@ def check_use(*, blocking: bool, reserves: bool = False) -> None:
         raise InvalidTypeError(_NOT_A_CONTEXT)
     if blocking and frame.f_lasti in uses.awaited:
         raise InvalidTypeError(NOT_AWAITABLE)
+    return frame.f_lasti in uses.entered

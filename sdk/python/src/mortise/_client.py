@@ -175,6 +175,11 @@ class Grant(BaseGrant, _BlockingHandle):
         return self._driver.run(partial(run, until=until), until=until)
 
 
+def _new_grant(driver: ThreadDriver, for_block: bool, hold: Hold) -> Grant:
+    hold.for_block = for_block
+    return Grant(driver, hold)
+
+
 class Grants(BaseGrants[Grant], _BlockingHandle):
     """The result of Client.lock_all, which maps each name to its grant. Its other members cover all the grants.
 
@@ -221,13 +226,13 @@ class Client(BaseClient):
             InvalidError: The call would wait for an enclosing block of this thread. Locks are not reentrant.
             MortiseError: Any other failure. The acquire is then cancelled, as it is after KeyboardInterrupt.
         """
-        check_use(blocking=True)
+        for_block = check_use(blocking=True)
         name, options = _options.text("name", name), _lock_options(options, self._config.max_suspend)
-        return self._lock(name, options)
+        return self._lock(name, options, for_block)
 
-    def _lock(self, name: str, options: LockOptions) -> Grant:
+    def _lock(self, name: str, options: LockOptions, for_block: bool = False) -> Grant:
         driver, owner, until = self._driver, _owner(), self._limit(options.get("timeout"))
-        wrap, hook = partial(Grant, driver), self._bind_hook()
+        wrap, hook = partial(_new_grant, driver, for_block), self._bind_hook()
         acquire = partial(Engine.acquire, name=name, options=options, wrap=wrap, owner=owner, until=until, hook=hook)
         # No call may follow, because a signal handler could raise in it.
         grant: Grant = driver.run(acquire, until=until, has_min_hold=bool(options.get("min_hold"))).grant
@@ -240,10 +245,10 @@ class Client(BaseClient):
         Other clients see the first locks held while it waits for the rest. It raises the errors of lock, or LostError
         if one of the first grants becomes invalid meanwhile, and then releases the locks that it has acquired.
         """
-        check_use(blocking=True)
+        for_block = check_use(blocking=True)
         options = _lock_options(options, self._config.max_suspend)
         ordered, driver, owner = _options.lock_names(names, options), self._driver, _owner()
-        wrap, wrap_all, hook = partial(Grant, driver), partial(Grants, driver), self._bind_hook()
+        wrap, wrap_all, hook = partial(_new_grant, driver, for_block), partial(Grants, driver), self._bind_hook()
         until = self._limit(options.get("timeout"))
         acquired = driver.run(
             lambda e: e.acquire_all(ordered, options, wrap, wrap_all, owner, until, hook),
@@ -279,9 +284,9 @@ class Client(BaseClient):
         InvalidError for a malformed handle, DeniedError for that of another identity, or an error of lock. If the
         reservation has expired by the release, the client logs a warning.
         """
-        check_use(blocking=True)
+        for_block = check_use(blocking=True)
         name, options = _reservations.claiming(handle, _lock_options(options, self._config.max_suspend))
-        return self._lock(name, options)
+        return self._lock(name, options, for_block)
 
     def unreserve(self, handle: str, *, timeout: float | None = None) -> bool:
         """End a reservation, which frees its lock, and return whether the reservation was still running.
