@@ -53,6 +53,7 @@ func (l *Lease) resume(sentAt, end Time) {
 	for _, a := range slices.Clone(l.members) {
 		switch {
 		case a.phase != phaseSuspended:
+		case s.refusesAcquires && a.req.lockDelay() > 0: // its work will not resume, so it keeps the lock-delay (H17)
 		case sentAt < a.suspendedAt:
 			l.hasSuspended = true
 		default:

@@ -85,6 +85,24 @@ func lockAllKeepsLockDelay(step func(*sdkClient, *call)) func(*trial) {
 	}
 }
 
+// closedScopeStaysSuspended restores the link after the close, so that renewals succeed while the body is running.
+func closedScopeStaysSuspended(t *trial) {
+	c := t.open(request{TTL: expiringTTL})
+	scope, _ := c.hold(request{Op: opScope, MaxSuspend: maxSuspend, LockDelay: lockDelay})
+	c.setLink(condition{mute: true})
+	scope.inBody(opAwaitStop).succeeds()
+	c.do(opClose)
+	pause(settleTime)
+	c.setLink(condition{})
+	pause(expiringTTL)
+	left := time.Now()
+	scope.leave()
+	t.rivalLocks(t.name)
+	delay := time.Since(left)
+	t.require(delay >= (lockDelay-slack).duration(), "the lock passed on after %v, want %v", delay,
+		lockDelay.duration())
+}
+
 func completedScope(t *trial) {
 	c := t.open(request{})
 	scope, _ := c.hold(request{Op: opScope, LockDelay: t.ifStrict(60 * second), MaxHold: 60 * second})

@@ -33,6 +33,7 @@ var contract = []scenario{
 	{"deadline, then close, keeps the lock-delay", keepsLockDelay(opLock, byDeadline, thenReconnect, thenClose)},
 	{"suspension, then release, keeps the lock-delay",
 		keepsLockDelay(opLock, bySuspension, thenRelease, thenReconnect)},
+	{"suspension, then close and scope exit, keeps the lock-delay", closedScopeStaysSuspended},
 	{"max hold of a lock-all, then release, keeps every lock-delay", lockAllKeepsLockDelay(thenRelease)},
 	{"max hold of a lock-all, then close, keeps every lock-delay", lockAllKeepsLockDelay(thenClose)},
 	{"a completed scope leaves no lock-delay", completedScope},
