@@ -29,7 +29,26 @@ func newHook(tracer trace.Tracer, meter metric.Meter) (mortise.Hook, error) {
 	held, err2 := meter.Float64Histogram("mortise.hold.duration", seconds...)
 	holds, err3 := meter.Int64UpDownCounter("mortise.holds")
 	losses, err4 := meter.Int64Counter("mortise.losses")
-	return (&instruments{tracer, waited, held, holds, losses}).start, errors.Join(err1, err2, err3, err4)
+	if err := errors.Join(err1, err2, err3, err4); err != nil {
+		return nil, err
+	}
+	// A rate shows the first loss only if the counter has started at 0.
+	for _, reason := range lossReasons {
+		losses.Add(context.Background(), 0, lossLabels(mortise.Strict, reason))
+		losses.Add(context.Background(), 0, lossLabels(mortise.Fast, reason))
+	}
+	return (&instruments{tracer, waited, held, holds, losses}).start, nil
+}
+
+var lossReasons = []mortise.LostReason{
+	mortise.LostClosed, mortise.LostDeadline, mortise.LostDenied, mortise.LostExpired, mortise.LostForced,
+	mortise.LostMaxHold, mortise.LostReleasedByToken, mortise.LostRevoked, mortise.LostSession, mortise.LostStrictOnly,
+	mortise.LostUnconfirmed,
+}
+
+func lossLabels(tier mortise.Tier, reason mortise.LostReason) metric.MeasurementOption {
+	return metric.WithAttributes(attribute.Stringer("mortise.tier", tier),
+		attribute.String("mortise.reason", reason.Name()))
 }
 
 func (in *instruments) start(ctx context.Context, info mortise.AcquireInfo) mortise.Trace {
@@ -61,8 +80,7 @@ func (in *instruments) start(ctx context.Context, info mortise.AcquireInfo) mort
 			in.held.Record(ctx, held.Seconds(), labels, endSpan(hold, cause))
 			var lost *mortise.LostError
 			if errors.As(cause, &lost) {
-				in.losses.Add(ctx, 1, metric.WithAttributes(attribute.Stringer("mortise.tier", info.Tier),
-					attribute.String("mortise.reason", lost.Reason.Name())))
+				in.losses.Add(ctx, 1, lossLabels(info.Tier, lost.Reason))
 			}
 		},
 	}

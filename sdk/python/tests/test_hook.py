@@ -75,7 +75,8 @@ def test_opentelemetry_example(connect, name):
         for metric in next(s.metrics for s in scopes if s.scope.name == "mortise")
         for point in metric.data.data_points
     }
-    assert series == {
+    assert series["mortise.losses strict deadline"] == series["mortise.losses fast expired"] == 0
+    assert {key: n for key, n in series.items() if n or not key.startswith("mortise.losses")} == {
         "mortise.acquire.duration exclusive strict granted": 2,
         "mortise.acquire.duration exclusive strict busy": 1,
         "mortise.hold.duration exclusive strict released": 1,
@@ -106,4 +107,5 @@ def test_fastapi_service_of_the_guide(tmp_path):
         service.kill()
         service.wait()
     assert re.search(r'mortise_acquire_duration_seconds_bucket{.*mortise_outcome="granted",mortise_tier="fast"', page)
+    assert re.search(r'mortise_losses_total{mortise_reason="deadline",mortise_tier="fast".*} 0', page)
     assert "cache/prices" not in page

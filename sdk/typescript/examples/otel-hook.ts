@@ -3,6 +3,8 @@
 import { context, type Histogram, metrics, SpanStatusCode, trace } from "@opentelemetry/api";
 import { HeldError, type Hook } from "mortise-lock";
 
+const reasons = "closed deadline denied expired forced max_hold released_by_token revoked strict_only unconfirmed";
+
 /** Call it after OpenTelemetry has been set up, because an earlier meter records nothing. */
 export function otelHook(tracer = trace.getTracer("mortise"), meter = metrics.getMeter("mortise")): Hook {
   const seconds = { unit: "s", advice: { explicitBucketBoundaries: [0.001, 0.01, 0.1, 1, 10, 100] } };
@@ -10,6 +12,10 @@ export function otelHook(tracer = trace.getTracer("mortise"), meter = metrics.ge
   const holdTime = meter.createHistogram("mortise.hold.duration", seconds);
   const holds = meter.createUpDownCounter("mortise.holds");
   const losses = meter.createCounter("mortise.losses");
+  // A rate shows the first loss only if the counter has started at 0.
+  for (const tier of ["strict", "fast"]) {
+    for (const reason of reasons.split(" ")) losses.add(0, { "mortise.tier": tier, "mortise.reason": reason });
+  }
 
   return (info) => {
     const parent = context.active();

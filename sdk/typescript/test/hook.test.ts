@@ -45,7 +45,10 @@ test("the OpenTelemetry example reports waits, holds and losses", async () => {
       series[key] = typeof value === "number" ? value : value.count;
     }
   }
-  assert.deepEqual(series, {
+  assert.equal(series["mortise.losses strict deadline"], 0);
+  assert.equal(series["mortise.losses fast expired"], 0);
+  const used = Object.entries(series).filter(([key, count]) => count !== 0 || !key.startsWith("mortise.losses"));
+  assert.deepEqual(Object.fromEntries(used), {
     "mortise.acquire.duration exclusive strict granted": 2,
     "mortise.acquire.duration exclusive strict busy": 1,
     "mortise.hold.duration exclusive strict released": 1,

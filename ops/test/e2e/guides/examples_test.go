@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -191,6 +192,11 @@ func TestOtelExample(t *testing.T) {
 	} {
 		if !strings.Contains(metrics, `"`+want+`"`) {
 			t.Errorf("the metrics lack %q", want)
+		}
+	}
+	for reason, want := range map[string]string{"max_hold": "1", "deadline": "0"} {
+		if !regexp.MustCompile(`"` + reason + `"[^\]]*"strict"[^\]]*\][^{}]*"Value":` + want).MatchString(metrics) {
+			t.Errorf("the count of losses for the reason %s is not %s", reason, want)
 		}
 	}
 	if strings.Contains(metrics, "example/otel") {
