@@ -28,6 +28,8 @@ type schedule struct {
 	// guard, because `pkill -f` aimed at the command would then match the guard too. It is bytes because JSON
 	// strings would corrupt invalid UTF-8.
 	Command [][]byte
+	// TempFile is Options.TempFile.
+	TempFile []byte
 }
 
 // at returns what the schedule demands at the given time, and how long that lasts unless the job is to be killed.
@@ -78,6 +80,9 @@ func runGuard(conn *os.File) {
 	schedules := receive[schedule](conn)
 	report := func(s jobState) { _ = json.NewEncoder(conn).Encode(s) } // a dead supervisor is detected on read
 	current, ok := <-schedules
+	if len(current.TempFile) > 0 {
+		defer os.Remove(string(current.TempFile))
+	}
 	if !ok || bootclock.Now() >= current.KillAt {
 		report(jobState{NotStarted: true, Expired: true, Done: true, Status: syscall.WaitStatus(syscall.SIGKILL)})
 		return

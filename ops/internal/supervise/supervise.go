@@ -57,6 +57,8 @@ type Options struct {
 	Signals <-chan os.Signal
 	// Renewed, if not nil, is called with the initial deadline and after each renewal.
 	Renewed func(time.Time)
+	// TempFile, if not empty, is removed when Run returns. If this process is killed, the guard process removes it.
+	TempFile string
 	// Logf, if not nil, prints a message for the user. It must not block.
 	Logf func(format string, args ...any)
 }
@@ -127,6 +129,9 @@ func Run(lease Lease, cmd *exec.Cmd, o Options) (Result, error) {
 	}
 	if o.Renewed == nil {
 		o.Renewed = func(time.Time) {}
+	}
+	if o.TempFile != "" {
+		defer os.Remove(o.TempFile)
 	}
 	if err := checkPIDNamespace(); err != nil {
 		return Result{}, fmt.Errorf("cannot track the command: %w", err)
@@ -233,7 +238,7 @@ func (r *runner) publishDeadline() {
 	deadline := bootclock.Now() + time.Until(r.deadline)
 	r.guard.schedule(schedule{
 		KillAt: deadline - r.lead + guardDelay, Grace: r.o.Grace,
-		PauseAt: deadline - r.notice(), MaxSuspend: r.o.MaxSuspend,
+		PauseAt: deadline - r.notice(), MaxSuspend: r.o.MaxSuspend, TempFile: []byte(r.o.TempFile),
 	})
 }
 

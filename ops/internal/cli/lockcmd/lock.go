@@ -305,7 +305,15 @@ func (a app) acquire(ctx context.Context, f *acquireFlags, r lockRequest) (lockS
 	defer stopCheck()
 	healthErr := make(chan error, 1)
 	go func() { healthErr <- a.warnOfOutages(checkCtx, f, warnings) }()
+	wait, stopWait := context.WithCancelCause(ctx)
+	defer stopWait(nil)
+	nested := cli.Usagef(f.tier.ShowCommand(r.name), "an enclosing 'lock run' holds %s, and locks are not reentrant",
+		r.name)
 	r.queued = func(q mortise.Queued) {
+		if waitsForItself(a.Environ, r, q.Holder) {
+			stopWait(nested)
+			return
+		}
 		if slices.Contains(enclosingLocks(a.Environ), r.name) {
 			a.Logf("waiting for %s, which an enclosing 'lock run' may hold; locks are not reentrant", r.name)
 		}
@@ -313,11 +321,10 @@ func (a app) acquire(ctx context.Context, f *acquireFlags, r lockRequest) (lockS
 			a.Logf("waiting for %s: %d ahead in the queue", r.name, q.Position)
 		}
 	}
-	wait := ctx
 	// Even --try needs a deadline, because the SDK retries while the shard has no leader.
 	if limit := f.acquireTimeout(); limit > 0 {
 		var cancel context.CancelFunc
-		wait, cancel = context.WithTimeout(ctx, limit)
+		wait, cancel = context.WithTimeout(wait, limit)
 		defer cancel()
 	}
 	held, err := src.acquire(wait, r)
@@ -329,6 +336,9 @@ func (a app) acquire(ctx context.Context, f *acquireFlags, r lockRequest) (lockS
 			_ = callUntil(closing, src.close)
 		} else {
 			a.releaseAndClose(src, nil, f.ttl)
+		}
+		if errors.Is(context.Cause(wait), nested) {
+			return nil, nil, nested
 		}
 		return nil, nil, a.sdkError(err, f, r.name, <-healthErr)
 	}

@@ -189,7 +189,7 @@ func (a app) lockRun(ctx context.Context, f *runFlags, r lockRequest, argv []str
 	}
 	deadlines := a.deadlineFile()
 	if deadlines != "" {
-		defer os.Remove(deadlines)
+		o.TempFile = deadlines
 		o.Renewed = func(d time.Time) { _ = os.Chtimes(deadlines, d, d) }
 	}
 	cmd := exec.Command(path, argv[1:]...)
@@ -198,6 +198,9 @@ func (a app) lockRun(ctx context.Context, f *runFlags, r lockRequest, argv []str
 	cmd.Env = append(commandEnvironment(a.Environ, r.name),
 		fmt.Sprintf("MORTISE_TOKEN=%d", held.Token()), "MORTISE_SEQUENCER="+held.Sequencer(),
 		fmt.Sprintf("MORTISE_FENCED=%t", r.fastTTL == 0))
+	if !o.AllowDaemons { // a daemon may wait for this lock, because the release does not wait for the daemon
+		cmd.Env = withEnclosingHold(cmd.Env, r.name, held.Token())
+	}
 	if deadlines != "" {
 		cmd.Env = append(cmd.Env, deadlineVariable+deadlines)
 	}
