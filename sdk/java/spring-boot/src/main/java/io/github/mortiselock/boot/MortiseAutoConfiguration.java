@@ -9,10 +9,13 @@ import io.github.mortiselock.shedlock.MortiseLockProvider;
 import io.micrometer.core.instrument.binder.MeterBinder;
 import java.nio.file.Path;
 import java.time.Duration;
+import java.util.List;
 import java.util.Objects;
 import java.util.function.Consumer;
 import net.javacrumbs.shedlock.core.LockProvider;
 import org.springframework.beans.factory.ObjectProvider;
+import org.springframework.beans.factory.SmartInitializingSingleton;
+import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
 import org.springframework.boot.actuate.health.Health;
 import org.springframework.boot.actuate.health.HealthIndicator;
 import org.springframework.boot.autoconfigure.AutoConfiguration;
@@ -23,7 +26,9 @@ import org.springframework.boot.autoconfigure.condition.ConditionalOnMissingBean
 import org.springframework.boot.context.properties.EnableConfigurationProperties;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
+import org.springframework.core.task.TaskExecutor;
 import org.springframework.integration.support.locks.LockRegistry;
+import org.springframework.scheduling.TaskScheduler;
 import org.springframework.util.ObjectUtils;
 
 /**
@@ -62,6 +67,23 @@ public class MortiseAutoConfiguration {
             connect(client, timeout);
         }
         return client;
+    }
+
+    /**
+     * Makes Spring destroy its schedulers and executors before the clients, so that the jobs that they await keep
+     * valid grants. It omits a plain {@code ExecutorService}, whose {@code close} could wait for ever for a campaign.
+     */
+    @Bean
+    static SmartInitializingSingleton mortiseShutdownOrder(ConfigurableListableBeanFactory beans) {
+        return () -> {
+            for (String client : beans.getBeanNamesForType(MortiseClient.class, false, false)) {
+                for (Class<?> type : List.of(TaskScheduler.class, TaskExecutor.class)) {
+                    for (String executor : beans.getBeanNamesForType(type, false, false)) {
+                        beans.registerDependentBean(client, executor);
+                    }
+                }
+            }
+        };
     }
 
     /** A failure does not stop the application, because it must be able to start during an outage. */

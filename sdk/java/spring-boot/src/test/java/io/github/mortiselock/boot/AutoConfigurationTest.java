@@ -21,6 +21,7 @@ import java.time.Instant;
 import java.util.Map;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.Future;
+import java.util.concurrent.FutureTask;
 import net.javacrumbs.shedlock.core.LockConfiguration;
 import net.javacrumbs.shedlock.core.LockProvider;
 import net.javacrumbs.shedlock.core.SimpleLock;
@@ -75,7 +76,26 @@ class AutoConfigurationTest {
         }
     }
 
-    /** Spring closes the client before it waits for the application's scheduler. */
+    @Test
+    void schedulerAwaitsItsJobsBeforeTheClientIsClosed() throws Exception {
+        ConfigurableApplicationContext context = application().run();
+        MortiseClient client = context.getBean(MortiseClient.class);
+        ThreadPoolTaskScheduler scheduler = context.getBean(ThreadPoolTaskScheduler.class);
+        CountDownLatch running = new CountDownLatch(1);
+        Future<Boolean> job = scheduler.submit(() -> {
+            try (Grant grant = client.lock(servers.prefix + "job")) {
+                running.countDown();
+                eventually(scheduler.getScheduledExecutor()::isShutdown);
+                return grant.isValid();
+            }
+        });
+        running.await();
+        context.close();
+        assertTrue(job.get());
+        assertTrue(isClosed(client));
+    }
+
+    /** Spring does not wait for a thread that the application has started. */
     @Test
     void shutdownKeepsTheLocksOfARunningJob() throws Exception {
         ConfigurableApplicationContext context = application().run();
@@ -84,7 +104,7 @@ class AutoConfigurationTest {
         MortiseLockRegistry registry = context.getBean(MortiseLockRegistry.class);
         CountDownLatch running = new CountDownLatch(1);
         CountDownLatch finish = new CountDownLatch(1);
-        Future<?> job = context.getBean(ThreadPoolTaskScheduler.class).submit(() -> {
+        FutureTask<?> job = new FutureTask<>(() -> {
             var configuration = new LockConfiguration(Instant.now(), "job", Duration.ofHours(1), Duration.ZERO);
             SimpleLock lock = provider.lock(configuration).orElseThrow();
             registry.executeLocked("item", () -> {
@@ -94,6 +114,7 @@ class AutoConfigurationTest {
             lock.unlock();
             return null;
         });
+        new Thread(job).start();
         running.await();
         Thread shutdown = new Thread(context::close);
         shutdown.start();
