@@ -3,6 +3,7 @@ package example;
 import io.github.mortiselock.Hook;
 import io.github.mortiselock.LockHeldException;
 import io.github.mortiselock.LossReason;
+import io.github.mortiselock.Tier;
 import io.opentelemetry.api.OpenTelemetry;
 import io.opentelemetry.api.common.Attributes;
 import io.opentelemetry.api.metrics.DoubleHistogram;
@@ -15,6 +16,7 @@ import io.opentelemetry.api.trace.Tracer;
 import io.opentelemetry.context.Context;
 import java.time.Duration;
 import java.time.Instant;
+import java.util.EnumSet;
 import java.util.List;
 import java.util.Locale;
 
@@ -33,6 +35,16 @@ public final class OtelHook implements Hook {
         holdTime = seconds(meter, "mortise.hold.duration");
         holds = meter.upDownCounterBuilder("mortise.holds").build();
         losses = meter.counterBuilder("mortise.losses").build();
+        for (LossReason reason : EnumSet.complementOf(EnumSet.of(LossReason.RELEASED, LossReason.SUSPENDED))) {
+            for (Tier tier : Tier.values()) {
+                countLosses(0, tier, reason); // a rate shows the first loss only if the counter has started at 0
+            }
+        }
+    }
+
+    private void countLosses(long count, Tier tier, LossReason reason) {
+        var labels = Attributes.builder().put("mortise.tier", label(tier)).put("mortise.reason", label(reason));
+        losses.add(count, labels.build());
     }
 
     private static DoubleHistogram seconds(Meter meter, String name) {
@@ -47,8 +59,10 @@ public final class OtelHook implements Hook {
     @Override
     public Trace start(AcquireInfo info) {
         Context parent = Context.current();
-        Attributes tier = Attributes.builder().put("mortise.tier", label(info.tier())).build();
-        Attributes labels = tier.toBuilder().put("mortise.mode", label(info.mode())).build();
+        Attributes labels = Attributes.builder()
+                .put("mortise.tier", label(info.tier()))
+                .put("mortise.mode", label(info.mode()))
+                .build();
         return new Trace() {
             @Override
             public void acquired(long token, Duration waited, RuntimeException error) {
@@ -63,7 +77,7 @@ public final class OtelHook implements Hook {
             public void ended(Duration held, LossReason reason) {
                 holds.add(-1, labels);
                 if (reason != LossReason.RELEASED) {
-                    losses.add(1, tier.toBuilder().put("mortise.reason", label(reason)).build());
+                    countLosses(1, info.tier(), reason);
                 }
                 record("mortise.hold", holdTime, held, reason == LossReason.RELEASED ? "released" : "lost");
             }

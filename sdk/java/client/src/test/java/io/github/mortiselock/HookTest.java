@@ -69,6 +69,9 @@ class HookTest extends ServerTest {
                         point instanceof LongPointData sum ? sum.getValue() : ((HistogramPointData) point).getCount());
             }
         }
+        assertEquals(0L, series.get("mortise.losses deadline strict"));
+        assertEquals(0L, series.get("mortise.losses expired fast"));
+        series.entrySet().removeIf(entry -> entry.getKey().startsWith("mortise.losses") && entry.getValue() == 0);
         assertEquals(Map.of(
                 "mortise.acquire.duration exclusive granted strict", 2L,
                 "mortise.acquire.duration exclusive busy strict", 1L,
