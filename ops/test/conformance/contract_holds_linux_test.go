@@ -88,13 +88,14 @@ func lockAllKeepsLockDelay(step func(*sdkClient, *call)) func(*trial) {
 // closedScopeStaysSuspended restores the link after the close, so that renewals succeed while the body is running.
 func closedScopeStaysSuspended(t *trial) {
 	c := t.open(request{TTL: expiringTTL})
-	scope, _ := c.hold(request{Op: opScope, MaxSuspend: maxSuspend, LockDelay: lockDelay})
+	scope, token := c.hold(request{Op: opScope, MaxSuspend: maxSuspend, LockDelay: lockDelay})
 	c.setLink(condition{mute: true})
 	scope.inBody(opAwaitStop).succeeds()
 	c.do(opClose)
-	pause(settleTime)
+	c.start(request{Op: opLock, Name: t.name + "/later"}).returns(errClosed)
 	c.setLink(condition{})
 	pause(expiringTTL)
+	t.staysHeld(t.name, token)
 	left := time.Now()
 	scope.leave()
 	t.rivalLocks(t.name)
