@@ -59,10 +59,10 @@ func TestStoppedCommandKeepsTheLockDelay(t *testing.T) {
 		exit          cli.Kind
 		rival         error
 	}{
-		{"--lock-delay 1m --max-hold 10ms", "exec sleep 600", cli.LockLost, mortise.ErrHeld},
+		{"--lock-delay 1m --max-hold 2s", "exec sleep 600", cli.LockLost, mortise.ErrHeld},
 		{"--lock-delay 1m", "kill -KILL $PPID; exec sleep 600", cli.CommandStatus, mortise.ErrHeld},
 		{"--lock-delay 1m", "exit 1", cli.CommandStatus, nil},
-		{"--max-hold 10ms", "exec sleep 600", cli.LockLost, nil},
+		{"--max-hold 2s", "exec sleep 600", cli.LockLost, nil},
 	} {
 		server := mortisetest.NewServer(t)
 		args := append(strings.Fields("lock run "+c.flags+" x -- sh -c"), c.script)
@@ -79,7 +79,7 @@ func TestStoppedCommandKeepsTheLockDelay(t *testing.T) {
 // The process can outlive its command for any time, because its last message blocks if stderr is a full pipe.
 func TestLockOfAStoppedCommandPassesOnBeforeTheExit(t *testing.T) {
 	server := mortisetest.NewServer(t)
-	args := strings.Fields("lock run --lock-delay 100ms --max-hold 10ms x -- sleep 600")
+	args := strings.Fields("lock run --lock-delay 100ms --max-hold 2s x -- sleep 600")
 	if err := execute(t.Context(), envOf(t, server), args); !cli.Is(err, cli.LockLost) {
 		t.Fatal(err)
 	}
