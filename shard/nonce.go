@@ -46,7 +46,7 @@ func (m *Machine) adoptNonce(slot uint32, nonce uint64) {
 // mergedNonce returns the nonce of registration to once it has imported the acquires of registration from.
 func mergedNonce(to, from *regRec) uint64 {
 	switch {
-	case !to.inUse() && (from.inUse() || to.nonce == 0):
+	case !to.inUse() && (from.inUse() || from.highestSeq > to.highestSeq):
 		return from.nonce
 	case !from.inUse() || to.nonce == from.nonce:
 		return to.nonce
@@ -57,10 +57,11 @@ func mergedNonce(to, from *regRec) uint64 {
 }
 
 // cancelMixed ends a hold of a mixed registration. The cancel may come from a copy that takes the hold for an orphan,
-// so the lock stays unavailable as if the hold expired at the end of its lease.
+// so the lock stays unavailable as if the hold expired at the end of its lease. The second TTL covers a renewal that
+// the leader has acknowledged while the cancel was being committed.
 func (m *Machine) cancelMixed(h uint32, hash uint64) {
 	a := m.acqs.At(h)
-	lock, d := a.lock, m.delayAfter(h, m.time+m.regs.At(a.reg).ttl, ReasonExpired)
+	lock, d := a.lock, m.delayAfter(h, m.time+min(2*m.regs.At(a.reg).ttl, MaxTTL), ReasonExpired)
 	m.retireHold(h, hash, ReasonCancelled)
 	m.extendDelay(lock, d)
 	m.settle(lock)

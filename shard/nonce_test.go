@@ -105,7 +105,7 @@ func TestMigrationMergesNonces(t *testing.T) {
 			if res := r.want(copyOf(2, KindCancel, 5, "a/x"), StatusOK); res.NumEnded != 1 || len(r.out.Events) == 0 {
 				t.Fatalf("the cancel ended %d holds, with the events %v", res.NumEnded, r.out.Events)
 			}
-			r.time += 1e10 - 1
+			r.time += 2e10 - 1
 			if r.isFree("a/x") {
 				t.Error("the lock was granted within the other copy's lease")
 			}
@@ -114,5 +114,24 @@ func TestMigrationMergesNonces(t *testing.T) {
 				t.Error("the lock is unavailable after the lease")
 			}
 		})
+	}
+}
+
+func TestResultMigratesWithItsNonce(t *testing.T) {
+	here, there := Selector{Prefix: "a/", HashLast: 1<<64 - 1}, Selector{Prefix: "b/", HashLast: 1<<64 - 1}
+	p := pair{
+		&rig{t: t, m: New(Config{ID: 1, Floor: 1, Owns: []Selector{here}})},
+		&rig{t: t, m: New(Config{ID: 2, Floor: 1, Owns: []Selector{there}})},
+	}
+	p.dst.want(copyOf(1, KindAcquire, 5, "b/x"), StatusOK)
+	p.dst.want(copyOf(1, KindCancel, 5, "b/x"), StatusOK)
+	p.src.isFree("a/x")
+	p.src.want(copyOf(2, KindAcquire, 6, "a/x"), StatusOK) // busy
+	p.dst.step(KindBeginMigration, Migration{ID: 1, Peer: 1})
+	p.src.step(KindFreeze, Migration{ID: 1, Span: 1, Peer: 2, Selector: here})
+	p.transfer(1, 1)
+	p.activate(1, 1)
+	if res := p.dst.want(copyOf(2, KindAcquire, 6, "a/x"), StatusOK); res.Reason != ReasonBusy {
+		t.Errorf("the retry got %+v, want the cached result", res)
 	}
 }
