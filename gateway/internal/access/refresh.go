@@ -81,8 +81,11 @@ func (r *Refresher) Present(authorization string) {
 	go func() {
 		ctx := connlimit.WithStreamTurns(p.watched, current.identity.Name)
 		a, err := p.authenticate(ctx, p.guard.current.Load(), authorization)
-		if err == nil && a.identity.Name == current.identity.Name {
-			p.latest.Store(a)
+		if err != nil || a.identity.Name != current.identity.Name {
+			return
+		}
+		// A verification under a replaced policy is discarded, and the client is asked again.
+		if old := p.latest.Load(); a.snapshot == p.guard.current.Load() && p.latest.CompareAndSwap(old, a) {
 			p.schedule()
 			r.schedule()
 		}
