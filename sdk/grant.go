@@ -84,7 +84,7 @@ type grantEnd struct {
 	at atomic.Int64
 
 	// traceEnd calls Trace.Ended once. It is nil without a hook, and is written before the acquire returns.
-	traceEnd func()
+	traceEnd func(releaseErr error)
 
 	// reservedUntil is when the reservation of a claim expires, on the session's clock. Session.mu guards it.
 	reservedUntil time.Duration
@@ -388,13 +388,18 @@ func (s *Session) awaitAck(ctx context.Context, acked <-chan struct{}, lease tim
 // lock-delay. It returns [ErrUnknown] if the wait timed out; the release is then retried in the background until the
 // session ends. The release of a [Fast] lock is tried for two seconds, and the lock otherwise expires.
 func (g *Grant) Release(ctx context.Context) error {
-	e := g.endState()
-	if e.traceEnd != nil {
-		defer e.traceEnd()
+	err := g.release(ctx)
+	if e := g.endState(); e.traceEnd != nil {
+		e.traceEnd(err)
 	}
+	return err
+}
+
+func (g *Grant) release(ctx context.Context) error {
 	if g.fast != nil {
 		return g.fast.release(ctx)
 	}
+	e := g.endState()
 	e.releaseOnce.Do(g.startRelease)
 	if err := g.s.awaitAck(ctx, e.releaseDone, g.deadline()-g.s.clock()); err != nil {
 		return fmt.Errorf("%w: release of %q was not acknowledged; retrying in the background: %w",
@@ -432,9 +437,16 @@ func (g *Grant) startRelease() {
 // discard releases a strict grant that the application will not receive, without waiting. It has no effect if the
 // grant has been released already.
 func (g *Grant) discard() {
-	if g.fast == nil {
-		g.endState().releaseOnce.Do(g.startRelease)
+	if g.fast != nil {
+		return
 	}
+	e := g.endState()
+	e.releaseOnce.Do(func() {
+		g.startRelease()
+		if e.traceEnd != nil {
+			go e.traceEnd(nil)
+		}
+	})
 }
 
 // finishRelease completes a pending Release, with an error if f is not nil. It requires Session.mu.

@@ -37,7 +37,8 @@ type Trace struct {
 	Suspended func()
 	Resumed   func(suspended time.Duration)
 	// Ended is called exactly once after a successful Acquired, on any goroutine, when the grant ends. cause is
-	// [ErrReleased] or a [*LostError]. [Grant.Release] does not return before Ended has.
+	// [ErrReleased] or a [*LostError]. A release can find a loss, so [Grant.Release] calls Ended just before it
+	// returns. held excludes the duration of the release.
 	Ended func(held time.Duration, cause error)
 }
 
@@ -65,12 +66,36 @@ func (t Trace) attach(set *acquireSettings, clock func() time.Duration) (finish 
 		}
 		if g != nil && t.Ended != nil {
 			e := g.endState()
-			e.traceEnd = sync.OnceFunc(func() {
-				callRecovering(func() { t.Ended(clock()-finishedAt, g.cause()) })
+			var once sync.Once
+			e.traceEnd = func(releaseErr error) {
+				once.Do(func() {
+					endedAt, cause := g.outcome(releaseErr)
+					callRecovering(func() { t.Ended(max(endedAt-finishedAt, 0), cause) })
+				})
+			}
+			context.AfterFunc(e.ctx.inner, func() {
+				if g.cause() != ErrReleased { // a release reports the end itself, once it has a result
+					e.traceEnd(nil)
+				}
 			})
-			context.AfterFunc(e.ctx.inner, e.traceEnd)
 		}
 	}
+}
+
+// outcome returns when and why a grant has ended, given the result of its release.
+func (g *Grant) outcome(releaseErr error) (endedAt time.Duration, cause error) {
+	cause = g.cause()
+	if cause != ErrReleased {
+		return g.s.clock(), cause
+	}
+	if errors.Is(releaseErr, ErrNotHeld) {
+		reason := LostForced // only another party can end a strict hold within its lease
+		if g.fast != nil {
+			reason = LostExpired
+		}
+		cause = &LostError{Name: g.name, Token: g.token, Reason: reason, At: time.Now()}
+	}
+	return time.Duration(g.endState().at.Load()), cause
 }
 
 // chain returns a function that calls first and then second, or nil if both are nil.

@@ -114,7 +114,7 @@ func (g *Grant) releaseWithin(ctx context.Context) {
 	g.discard()
 	e := g.endState()
 	if e.traceEnd != nil {
-		defer e.traceEnd()
+		defer e.traceEnd(nil)
 	}
 	select {
 	case <-e.releaseDone:

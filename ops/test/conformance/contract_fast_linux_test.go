@@ -90,6 +90,12 @@ func (t *trial) evict(name string) {
 func unnoticedLoss(t *trial) {
 	c := t.open(request{})
 	scope, token := c.hold(request{Op: opScope})
+	t.endUnnoticed(c, token)
+	scope.leave().returns(errLost)
+}
+
+// endUnnoticed ends the client's hold on the server. The client learns of that only from its next request.
+func (t *trial) endUnnoticed(c *sdkClient, token uint64) {
 	if t.fast() {
 		_, err := t.locks.Release(t.test.Context(), &lockv1.ReleaseRequest{Name: t.name, Token: token, Tier: t.tier()})
 		t.require(err == nil, "release by token: %v", err)
@@ -100,7 +106,6 @@ func unnoticedLoss(t *trial) {
 		c.setLink(condition{})
 		pause(settleTime) // the release must not be sent on the connection that has just ended
 	}
-	scope.leave().returns(errLost)
 }
 
 // repeatedRelease discards the response to a release, whose retry then finds the lock free.

@@ -147,6 +147,32 @@ func hookSeesLosses(t *trial) {
 	ends(g.Name, token, "suspect; ended deadline")
 }
 
+func hookSeesUnnoticedLoss(t *trial) {
+	c := t.open(request{Hook: hookPrints})
+	g, token := c.hold(request{Op: opLock})
+	t.endUnnoticed(c, token)
+	g.do(opRelease).returns(errLost)
+	g.do(opRelease).returns(errLost, succeeded)
+	c.do(opClose).succeeds()
+	end := "ended forced"
+	if t.fast() {
+		end = "ended expired"
+	}
+	t.observes(t.name, t.startEvent(true), t.grantEvent(token)+anyTime, end+anyTime)
+}
+
+// hookSeesUnansweredRelease closes the client during a release. The hold time must not include the release's wait,
+// which takes at least two seconds.
+func hookSeesUnansweredRelease(t *trial) {
+	c := t.open(request{Hook: hookPrints, TTL: expiringTTL})
+	g, token := c.hold(request{Op: opLock})
+	c.setLink(condition{mute: true})
+	g.do(opRelease)
+	t.awaitFree(t.name)
+	c.do(opClose)
+	t.observes(t.name, t.startEvent(true), t.grantEvent(token)+anyTime, `ended released 1?\d{1,3}`)
+}
+
 func hookSeesClose(t *trial) {
 	c := t.open(request{Hook: hookPrints})
 	scope, token := c.hold(request{Op: opScope})

@@ -138,6 +138,8 @@ var contract = []scenario{
 	{"a hook sees the wait and the hold", hookSeesWaitAndHold},
 	{"a hook sees a try, a limit and a cancellation", hookSeesFailures},
 	{"a hook sees the reason for each loss", hookSeesLosses},
+	{"a hook sees a loss that only the release finds", hookSeesUnnoticedLoss},
+	{"a hook sees a release that has no response", hookSeesUnansweredRelease},
 	{"a hook sees each grant end once at close", hookSeesClose},
 	{"a hook sees a suspension, and may block at its end", hookSeesSuspension},
 	{"a hook that throws costs no lock", throwingHook},

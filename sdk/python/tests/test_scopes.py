@@ -3,7 +3,8 @@
 import asyncio
 import contextvars
 import inspect
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, nullcontext, suppress
+from typing import Any
 from unittest import mock
 
 import pytest
@@ -12,6 +13,7 @@ from test_asyncio import until, with_client
 
 import mortise
 from mortise import _clock
+from mortise._base import Handle
 
 
 class Rig:
@@ -142,6 +144,46 @@ def test_refused_grant_is_freed_if_its_exception_is_kept(rig: Rig, b: mortise.Cl
         assert kept.value.__traceback__
 
     rig.run(test)
+
+
+@pytest.mark.parametrize("method", ["lock", "lock_all"])
+@pytest.mark.parametrize("obstacle", ["close", "max_hold", "signal", "early_signal", None])
+def test_minimum_hold_remains_only_if_the_block_runs(
+    b: mortise.Client, name: str, method: str, obstacle: str | None
+) -> None:
+    client = mortise.Client.from_env(ttl=3)
+    max_hold = 1 if obstacle == "max_hold" else None
+    run, begin_block = client._driver.run, Handle._begin_block
+
+    def run_and_raise(*args: Any, **kwargs: Any) -> None:
+        run(*args, **kwargs)
+        raise KeyboardInterrupt
+
+    def obstruct(handle: Any, owner: object) -> None:
+        if obstacle == "close":
+            client.close()
+        elif obstacle == "max_hold":
+            handle.wait()
+        elif obstacle == "signal":
+            raise KeyboardInterrupt
+        begin_block(handle, owner)
+
+    ran = False
+    with client:
+        with (
+            mock.patch.object(client._driver, "run", run_and_raise if obstacle == "early_signal" else run),
+            mock.patch.object(Handle, "_begin_block", obstruct),
+            suppress(mortise.LostError, KeyboardInterrupt),
+        ):
+            if method == "lock":
+                with client.lock(name, min_hold=3600, max_hold=max_hold):
+                    ran = True
+            else:
+                with client.lock_all([name], min_hold=3600, max_hold=max_hold):
+                    ran = True
+        assert ran == (obstacle is None)
+        with pytest.raises(mortise.HeldError) if ran else nullcontext():
+            b.lock(name, timeout=0 if ran else 5).release()
 
 
 def test_refused_grant_that_is_used_again_stays_held(rig: Rig, b: mortise.Client, name: str) -> None:

@@ -270,10 +270,21 @@ export class Hold<G extends object = object> {
     if (this.update(now()) && this.paused) this.lose("deadline");
     let confirmed = false;
     if (!this.endReason) {
-      this.end("released"); // H10
+      const { observation } = this;
+      this.observation = undefined; // it waits for the release, which can find a loss (H21)
+      const heldMs = now() - this.grantedAt;
+      let reason = "released";
+      this.end(reason); // H10
       this.lease.log("debug", `lock "${this.name}" released`);
       this.warnIfOutlasted();
-      confirmed = await this.lease.release(this);
+      try {
+        confirmed = await this.lease.release(this);
+      } catch (e) {
+        if (e instanceof LostError) reason = e.reason;
+        throw e;
+      } finally {
+        observation?.report("ended", heldMs, reason);
+      }
     }
     if (this.stopCause?.reason === "released") return confirmed;
     this.reported = true;

@@ -73,9 +73,10 @@ class _BlockingHandle(Handle, SignalSafeContext):
         self._on_exit_stack = caller is not None and caller.f_code.co_name == "enter_context"
         self._begin_block(_owner())
         for hold in self._holds:
-            if hold.closing:  # a concurrent close may not have seen the block, and frees the lock
+            # A concurrent close may not have seen the block, and frees the lock. The holds share one handover.
+            if hold.closing or (hold is self._holds[-1] and not hold.use()):
                 self._start_release()
-                raise hold.error("closed")
+                raise hold.error(hold.reason or "closed")
         return self
 
     def _exit(self, kind: type[BaseException] | None) -> None:

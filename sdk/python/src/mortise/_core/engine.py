@@ -81,11 +81,12 @@ def _holds_of(result: object) -> list[Hold]:
 def hand_over(task: Task[T]) -> T:
     """Return the result of an operation for the application, on any thread.
 
-    It raises if that has a grant whose minimum hold and lock-delay the engine has already voided (H9).
+    It raises if that has a grant whose minimum hold and lock-delay the engine has already voided (H9). A grant
+    that goes straight to a with statement stays unused until that statement has entered it.
     """
     result = task.result()
     holds = _holds_of(result)
-    if holds and holds[0].request["provisional"] and not holds[0].handover.decide(True):
+    if holds and not holds[0].for_block and not holds[0].use():
         lost = next((hold for hold in holds if hold.reason not in ("", "closed")), None)
         raise lost.error(lost.reason) if lost else MortiseError("the client is closed")
     return result
@@ -406,8 +407,7 @@ class Engine:
             if interruption:
                 hold.lose(interruption)
             elif not hold.reason:
-                hold.end("released")  # H10
-                hold.releasing = self.scheduler.spawn(hold.lease.release(hold))
+                hold.release()
                 self.scheduler.log(logging.DEBUG, "lock %r released", hold.name)
                 if (overrun := self.scheduler.now - hold.reserved_until) >= 0:
                     self.scheduler.log(logging.WARNING, _OUTLASTED, hold.name, overrun)

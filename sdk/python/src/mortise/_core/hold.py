@@ -136,6 +136,15 @@ class Hold:
         """Return the token for the Release of a hold that is ending, or None if a Cancel must void its delays."""
         return None if self.request["provisional"] and not self.handover.decide(False) else self.token
 
+    def use(self) -> bool:
+        """Record that work may begin. Return False if a Cancel voids the hold's delays, so that it must not (H9)."""
+        return not self.request["provisional"] or self.handover.decide(True)
+
+    def grant_for_callback(self) -> Any:
+        """Return the handle for a callback, which may begin work even if a with statement refuses the grant."""
+        self.use()
+        return self.grant()
+
     def grant(self) -> Any:
         """Return the application's handle. The reference is weak, so that an abandoned grant can be reported."""
         grant = self._grant() if self._grant else None
@@ -221,7 +230,7 @@ class Hold:
         self.suspended = True
         self.lease.unlogged_suspensions += 1
         self.trace.suspended()
-        self.notify(self.options.get("on_suspend"), self.grant)
+        self.notify(self.options.get("on_suspend"), self.grant_for_callback)
         if not self.continues:
             self.period.stopped.set()
             self.notify(self.options.get("on_lost"), lambda: self.error("suspended"))
@@ -243,7 +252,7 @@ class Hold:
             period.over.set()
             self.lease.unlogged_resumptions += 1
             self.trace.resumed(self.lease.scheduler.now - period.deadline)
-            self.notify(self.options.get("on_resume"), self.grant)
+            self.notify(self.options.get("on_resume"), self.grant_for_callback)
 
     def close(self, interruption: str = "") -> None:
         """Tell the application to stop. A running block keeps the lock. interruption is that of the hold's group."""
@@ -270,6 +279,18 @@ class Hold:
         self.ended.set()
         self.period.stopped.set()
         self.period.over.set()
+
+    def release(self) -> None:
+        """End the hold and start its release. The trace waits for that release, which can find a loss (H21)."""
+        trace, self.trace = self.trace, NO_TRACE
+        held = self.lease.scheduler.now - self._granted_at
+
+        def report(task: Task[bool]) -> None:
+            trace.ended(held, task.error.reason if isinstance(task.error, LostError) else "released")
+
+        self.end("released")  # H10
+        self.releasing = self.lease.scheduler.spawn(self.lease.release(self))
+        self.releasing.on_done = report
 
     def lose(self, reason: str) -> None:
         if self.reason:

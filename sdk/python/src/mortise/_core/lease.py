@@ -159,7 +159,7 @@ class Lease(ABC):
         warned, hold.suspect = hold.suspect, warning <= self.scheduler.now
         if hold.suspect and not warned:
             hold.trace.suspect()
-            hold.notify(hold.options.get("on_suspect"), hold.grant)
+            hold.notify(hold.options.get("on_suspect"), hold.grant_for_callback)
         if hold.suspect and not self._warned:
             self.scheduler.log(logging.WARNING, "renewals are late: %s", self.failure or "no response")
             self._warned = True

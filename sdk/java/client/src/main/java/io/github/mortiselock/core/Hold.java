@@ -207,8 +207,14 @@ public final class Hold {
             LockLostException cause = cause();
             loop.notify(() -> lost.accept(cause));
         } else {
-            Runnable unconfirmed = () -> done.accept(false);
+            Trace pending = trace; // it waits for the release, which can find a loss (H21)
+            Duration held = Duration.ofNanos(loop.now - grantedAt);
+            Runnable unconfirmed = () -> {
+                done.accept(false);
+                pending.ended(held, LossReason.RELEASED);
+            };
             lease.core.releases.add(unconfirmed);
+            trace = Trace.NONE;
             end(LossReason.RELEASED); // H10
             warnIfOutlasted();
             lease.release(this, error -> {
@@ -221,6 +227,7 @@ public final class Hold {
                     loop.notify(() -> done.accept(error == null));
                 }
                 lease.core.releases.remove(unconfirmed);
+                pending.ended(held, error instanceof LockLostException loss ? loss.lossReason() : LossReason.RELEASED);
             });
         }
     }
