@@ -99,8 +99,10 @@ func runGuard(conn *os.File) {
 
 	j := newJob()
 	j.root, j.command = os.Getpid(), launcher.pid
-	var reported jobState
-	for state := (jobState{PID: launcher.pid}); ; {
+	// The first report precedes the launch, so a guard that dies without a report has started no command.
+	reported := jobState{PID: launcher.pid}
+	report(reported)
+	for state := reported; ; {
 		j.track()
 		state.Done = !j.reap(&state) && (hasSubreaper || !j.running())
 		wait := j.follow(current, &state)

@@ -135,6 +135,22 @@ func TestCommandDoesNotStartAfterALoss(t *testing.T) {
 	}
 }
 
+// A signal to the process group kills a guard that has not yet installed its handlers.
+func TestGuardDiesBeforeTheCommandStarts(t *testing.T) {
+	killGuard := func(time.Time) {
+		for _, p := range processTable() {
+			arguments, _ := os.ReadFile("/proc/" + strconv.Itoa(p.pid) + "/cmdline")
+			if p.parent == os.Getpid() && strings.HasPrefix(string(arguments), guardName) {
+				_ = syscall.Kill(p.pid, syscall.SIGKILL)
+			}
+		}
+	}
+	res, err := Run(lease(time.Hour), exec.Command("/missing"), Options{Renewed: killGuard})
+	if err != nil || !res.GuardDied || !res.NotStarted {
+		t.Errorf("got %+v, %v", res, err)
+	}
+}
+
 func TestJobMembers(t *testing.T) {
 	p := func(pid int, start int64, parent int) process {
 		return process{processID: processID{pid, start}, parent: parent}

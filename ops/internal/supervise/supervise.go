@@ -229,6 +229,7 @@ func (r *runner) start() {
 		r.setState(state)
 	} else {
 		r.guardDied()
+		r.state.NotStarted = true
 	}
 	r.job.root, r.job.command = r.guard.cmd.Process.Pid, r.state.PID
 }
