@@ -115,6 +115,55 @@ async def test_loss_stops_a_block_that_swallows_it(a: mortise.AsyncClient, b: mo
 
 
 @with_client
+async def test_stored_cancellation_is_no_cleanup(a: mortise.AsyncClient, b: mortise.Client, name: str) -> None:
+    async def work() -> None:
+        errors = None
+        async with a.lock(name, max_hold=0.2):
+            try:
+                await asyncio.Future()
+            except asyncio.CancelledError as error:
+                errors = error
+            await asyncio.Future()
+        assert errors
+
+    assert await finished(task := asyncio.ensure_future(work()))
+    assert isinstance(task.exception(), mortise.LostError)
+
+
+async def converts_cancellation(_: mortise.AsyncGrant) -> None:
+    try:
+        await asyncio.Future()
+    except asyncio.CancelledError:
+        raise ConnectionError from None
+
+
+async def checks_grant(grant: mortise.AsyncGrant) -> None:
+    with suppress(asyncio.CancelledError):
+        await asyncio.Future()
+    grant.check()
+
+
+async def fails_in_task_group(grant: mortise.AsyncGrant) -> None:
+    await in_task_group(lambda: converts_cancellation(grant))
+
+
+@pytest.mark.parametrize("step", [converts_cancellation, checks_grant, fails_in_task_group])
+def test_cleanup_after_another_error_is_not_cut(name: str, step: Callable[..., Awaitable[None]]) -> None:
+    steps = []
+
+    async def main() -> None:
+        async with mortise.AsyncClient.from_env(ttl=NEVER_EXPIRES) as a, a.lock(name, max_hold=0.2) as grant:
+            try:
+                await step(grant)
+            finally:
+                await asyncio.sleep(SLOW)
+                steps.append("cleaned up")
+
+    pytest.raises((ConnectionError, ExceptionGroup, mortise.LostError), asyncio.run, main())
+    assert steps == ["cleaned up"]
+
+
+@with_client
 async def test_check_stops_a_leader_that_swallows_all(a: mortise.AsyncClient, b: mortise.Client, name: str) -> None:
     started = asyncio.Event()
 

@@ -108,6 +108,14 @@ def test_reserve_is_no_context_manager(silent):
         with contextlib.ExitStack() as stack:
             stack.enter_context(client.reserve("job", 3600, **BRIEFLY))
 
+    def enters_assigned():
+        with (handle := client.reserve("job", 3600, **BRIEFLY)):
+            return handle
+
+    def enters_conditional():
+        with client.reserve("job", 3600, **BRIEFLY) if client else contextlib.nullcontext():
+            pass
+
     async def enters_awaited():
         async with await aclient.reserve("job", 3600, **BRIEFLY):
             pass
@@ -116,7 +124,7 @@ def test_reserve_is_no_context_manager(silent):
         with await aclient.reserve("job", 3600, timeout=0.01):
             pass
 
-    for main in (enters, enters_second, enters_on_stack):
+    for main in (enters, enters_second, enters_on_stack, enters_assigned, enters_conditional):
         pytest.raises(mortise.InvalidError, main).match("not a context manager")
     for main in (enters_awaited, enters_awaited_blocking):
         pytest.raises(mortise.InvalidError, asyncio.run, main()).match("not a context manager")
@@ -133,3 +141,5 @@ def test_reserve_may_be_an_argument_of_a_context_manager(silent):
             pass
         with pytest.raises(mortise.UnavailableError):
             stack.enter_context(client.claim(client.reserve("job", 1, **BRIEFLY)))
+        with pytest.raises(mortise.UnavailableError):
+            stack.enter_context(contextlib.nullcontext(client)).unreserve(client.reserve("job", 1, **BRIEFLY))

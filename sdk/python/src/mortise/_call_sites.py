@@ -60,15 +60,22 @@ def _start(instruction: dis.Instruction) -> tuple[int | None, int] | None:
 
 def _entered(instructions: list[dis.Instruction]) -> Iterator[int]:
     """Yield the offsets of the expressions whose values a with statement or an ExitStack enters."""
-    stacks = {_start(i) for i in instructions if i.argval in ("enter_context", "enter_async_context")} - {None}
+    stacks: set[tuple[int | None, int] | None] = set()  # the starts of the pending calls of enter_context
+    branches: dict[int, list[int]] = {}  # the offsets of the other values of a conditional expression, by its end
     begin, previous = 0, ""
     for i in instructions:
-        passes = i.opname in _PASSING or (previous == "GET_AWAITABLE" and i.opname == "LOAD_CONST")
-        if i.opname in ("BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL") or (
-            i.opname == "CALL" and _start(i) in stacks
-        ):
-            yield from range(begin, i.offset)
-        if not passes:
+        if i.argval in ("enter_context", "enter_async_context") and _start(i):
+            stacks.add(_start(i))
+        calls_stack = i.opname == "CALL" and _start(i) in stacks
+        if calls_stack:
+            stacks.remove(_start(i))  # a chained call has the same start
+        if calls_stack or i.opname in ("BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL"):
+            yield from (*range(begin, i.offset), *branches.get(i.offset, ()))
+        if i.opname == "JUMP_FORWARD":
+            branches.setdefault(i.argval, []).extend(range(begin, i.offset))
+        awaits = previous == "GET_AWAITABLE" and i.opname == "LOAD_CONST"
+        assigns = previous == "COPY" and i.opname.startswith("STORE_")
+        if not (i.opname in _PASSING or awaits or assigns):
             begin = i.offset
         previous = i.opname
 

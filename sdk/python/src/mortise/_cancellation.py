@@ -12,26 +12,43 @@ import gc
 from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Iterator
 from typing import Any, TypeVar, cast
 
+from ._errors import LostError
+
 T = TypeVar("T")
 
 INTERVAL = 0.1
 """The time between two checks. With the default TTL, it is a third of the margin of a deadline (H2)."""
 
 
-def _referenced_by(task: asyncio.Task[Any]) -> list[object]:
-    """Return the variables of a task's suspended frames, and the exceptions that those frames are handling."""
+def _inspect(task: asyncio.Task[Any]) -> tuple[list[object], list[object]]:
+    """Return the variables of a task's suspended frames, and a list that has the exceptions that they are handling."""
     found: list[object] = [task.get_coro()]
+    handled: list[object] = []
     seen: set[int] = set()
     for value in found:
         if issubclass(type(value), Coroutine | Generator | AsyncGenerator) and id(value) not in seen:
             seen.add(id(value))
-            found += gc.get_referents(value)
-    return found
+            referents = gc.get_referents(value)
+            found += referents
+            handled += referents[-1:]  # CPython visits the handled exception last; otherwise this is what it awaits
+    return found, handled
+
+
+def _stops_work(value: object) -> bool:
+    """Return whether a value is a cancellation, a loss, or an error that has occurred while either was handled."""
+    kind = type(value)  # isinstance would evaluate a lazy proxy
+    if issubclass(kind, asyncio.CancelledError | LostError):
+        return True
+    if not issubclass(kind, BaseException):
+        return False
+    error = cast("BaseException", value)
+    members = error.exceptions if isinstance(error, BaseExceptionGroup) else ()
+    return any(map(_stops_work, (error.__context__, *members)))
 
 
 def _tasks_in(value: object) -> list[asyncio.Task[Any]]:
     """Return the tasks that a task, a TaskGroup or the result of gather stands for."""
-    kind = type(value)  # isinstance would evaluate a lazy proxy
+    kind = type(value)
     if issubclass(kind, asyncio.Task):
         return [cast("asyncio.Task[Any]", value)]
     if not issubclass(kind, asyncio.Future | asyncio.TaskGroup):
@@ -43,9 +60,10 @@ def _tasks_in(value: object) -> list[asyncio.Task[Any]]:
 def _swallowers(task: asyncio.Task[Any], seen: set[asyncio.Task[Any]]) -> Iterator[asyncio.Task[Any]]:
     """Yield the tasks that have swallowed the cancellation of a task: itself, or those to which it has passed it."""
     seen.add(task)
-    referenced = _referenced_by(task)
-    handling = any(issubclass(type(value), asyncio.CancelledError) for value in referenced)
-    awaited = referenced if handling else [getattr(task, "_fut_waiter", None)]
+    referenced, handled = _inspect(task)
+    handling = any(map(_stops_work, handled))
+    # The exit of a TaskGroup keeps the cancellation in a variable while it waits for its tasks.
+    awaited = referenced if any(map(_stops_work, referenced)) else [getattr(task, "_fut_waiter", None)]
     cancelled = [child for value in awaited for child in _tasks_in(value) if child.cancelling() and not child.done()]
     if not handling and not cancelled:
         yield task
