@@ -228,7 +228,8 @@ func (st *stream) nextFrame() *lockv1.StreamRequest {
 		return nil
 	}
 	f := new(lockv1.StreamRequest)
-	if f.Authorization, st.authorization = st.authorization, ""; f.Authorization != "" {
+	f.Authorization, st.authorization = st.authorization, ""
+	if f.Authorization != "" {
 		return f
 	}
 	queue, n := &st.urgent, 1

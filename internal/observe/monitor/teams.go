@@ -104,7 +104,8 @@ func (x *teamIndex) prefix(p string) *team {
 	return x.bySubject[quota.Subject{Scope: quota.Prefix, Name: p}]
 }
 
-// withPrefixes yields client and the totals, unless client is nil, and then the teams of a lock's prefixes, longest first.
+// withPrefixes yields client and the totals, unless client is nil, and then the teams of a lock's prefixes,
+// longest first.
 func (x *teamIndex) withPrefixes(client *team, lock string) iter.Seq[*team] {
 	return func(yield func(*team) bool) {
 		if client != nil && (!yield(client) || !yield(x.all)) {

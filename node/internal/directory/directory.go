@@ -145,7 +145,7 @@ func poolConfig(proc *process.Process) relay.Config {
 		NodeOptions: rpc.NodeOptions{
 			TLS: proc.Config.ClientTLS, OnTLS: proc.Config.OnClientTLS, KnownHosts: proc.Sightings.HostsOf,
 		},
-		ClusterID:   func() string { return proc.Self().Cluster }, Logger: proc.Log,
+		ClusterID: func() string { return proc.Self().Cluster }, Logger: proc.Log,
 	}
 }
 

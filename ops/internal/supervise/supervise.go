@@ -269,7 +269,8 @@ func (r *runner) wait() {
 				}
 			}
 		case <-lingering:
-			if r.background = r.undisturbed(); r.background && r.o.AllowDaemons {
+			r.background = r.undisturbed()
+			if r.background && r.o.AllowDaemons {
 				return
 			}
 			lingeredForGrace = time.After(r.o.Grace)

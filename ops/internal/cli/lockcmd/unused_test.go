@@ -87,10 +87,13 @@ func (slowCancel) acquire(context.Context, lockRequest) (heldLock, error) {
 	return nil, context.Canceled
 }
 
-func (s slowCancel) close(context.Context) error {
-	time.Sleep(time.Second)
-	close(s.cancelled)
-	return nil
+func (s slowCancel) close(ctx context.Context) error {
+	select {
+	case <-time.After(time.Second):
+		close(s.cancelled)
+	case <-ctx.Done():
+	}
+	return ctx.Err()
 }
 
 func TestExitWaitsForTheCancelOfAMinHold(t *testing.T) {

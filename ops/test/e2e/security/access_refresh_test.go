@@ -38,7 +38,8 @@ func TestStreamRefreshesJWT(t *testing.T) {
 		ended := make(chan result, 1)
 		go func() {
 			for r := (result{}); ; r.asked++ {
-				if _, r.err = stream.Recv(); r.err != nil {
+				_, r.err = stream.Recv()
+				if r.err != nil {
 					ended <- r
 					return
 				}
