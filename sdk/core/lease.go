@@ -61,6 +61,12 @@ func (t *leaseTable) len() (n int) {
 	return n
 }
 
+// empty reports whether the table has no acquire. It runs in every step, so it does not allocate.
+func (t *leaseTable) empty() bool {
+	return len(t.untagged.members)+len(t.affected.members) == 0 &&
+		!slices.ContainsFunc(t.tagged, func(l *Lease) bool { return len(l.members) > 0 })
+}
+
 // beginRound marks the tags that need a renewal as missing (H5), and forgets the unused tags.
 func (t *leaseTable) beginRound() {
 	t.tagged = slices.DeleteFunc(t.tagged, func(l *Lease) bool {

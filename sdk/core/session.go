@@ -115,7 +115,7 @@ func (s *Session) finish() {
 		s.renewer.tick()
 		s.calls.drain()
 	}
-	if s.Len() == 0 {
+	if s.leases.empty() {
 		s.acquires.nonceInUse = false
 		if s.closesSeparately {
 			s.end(Loss{Reason: LostClosed}, nil)
