@@ -88,9 +88,9 @@ func (t *leaseTable) missing() (items []*Lease) {
 	if len(t.affected.members) > 0 {
 		items = append(items, &t.affected)
 	}
-	for _, l := range t.tagged {
+	for i, l := range t.tagged {
 		if l.missing() {
-			items = append(items, l)
+			items = append(slices.Grow(items, len(t.tagged)-i), l) // a round makes all tags missing
 		}
 	}
 	return items
