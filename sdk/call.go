@@ -5,23 +5,25 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/sdk/core"
 	"google.golang.org/protobuf/proto"
 )
 
-// plainCall is the caller's side of a core.PlainCall. Session.mu guards it until done is closed.
+// plainCall is the caller's side of a core.PlainCall or core.FastCall. Session.mu guards it until done is closed.
 type plainCall struct {
 	done  chan struct{}
 	reply *lockv1.Reply
+	fast  fast.Result
 	// failure is the final failure once done is closed, and until then the cause of the retries.
 	failure *lockv1.Failure
 }
 
 // apply requires Session.mu.
 func (c *plainCall) apply(r *core.Result) {
-	if r.Kind == core.ResultReply {
-		c.reply, c.failure = r.Reply, r.Failure
+	if r.Kind == core.ResultReply || r.Kind == core.ResultFast {
+		c.reply, c.fast, c.failure = r.Reply, r.Fast, r.Failure
 		close(c.done)
 	} else if c.failure == nil || r.Failure != core.StreamEnded { // a bare timeout would hide the cause
 		c.failure = r.Failure

@@ -62,7 +62,7 @@ func (c *Client) Describe(ctx context.Context, name string, opts ...TierOption) 
 		if err != nil {
 			return LockInfo{}, err
 		}
-		return s.fast.describe(ctx, full)
+		return s.describeFast(ctx, full)
 	}
 	info, _, err := c.describe(ctx, full, "")
 	return info, err

@@ -98,7 +98,7 @@ func TestFastGrants(t *testing.T) {
 		"dropped lock is lost at the next renewal": func(t *testing.T, c *Client, b *memoryBackend) {
 			g := try(t, c, WithLockTTL(time.Minute))
 			b.tokens.Clear()
-			awaitLoss(t, g, LostExpired, maxFastPeriod/3, maxFastPeriod/3) // as renewalLoad assumes
+			awaitLoss(t, g, LostExpired, 10*time.Second, 10*time.Second) // as the load of H22 assumes
 		},
 		"only acquires wait for a slot": func(t *testing.T, c *Client, b *memoryBackend) {
 			held := try(t, c, WithLockTTL(time.Second))

@@ -44,7 +44,7 @@ func (m Mode) String() string {
 // suspended one can; see [WithMaxSuspend]. Its methods are safe for concurrent use.
 type Grant struct {
 	s         *Session
-	acquire   *core.Acquire
+	acquire   *core.Acquire // nil in the fast tier
 	name      string
 	mode      Mode
 	inScope   atomic.Bool // it was returned to a caller whose context descends from that of a scope
@@ -251,10 +251,10 @@ func (g *Grant) Err() error {
 // deadline with [LostDenied]. Denial makes no network call.
 func (g *Grant) Denial() error {
 	if h := g.fast; h != nil {
-		if e := h.denial.Load(); e != nil {
-			return e
+		if err := h.denial.Load(); err != nil {
+			return *err
 		}
-		if h.tier.external != nil { // its renewals do not use the session
+		if g.isDirect() { // its renewals do not use the session
 			return nil
 		}
 	}
@@ -283,13 +283,14 @@ func (g *Grant) checkDeadline() {
 
 // markLost ends the grant without waiting for a timer, and frees its lock in the background.
 func (g *Grant) markLost(loss core.LostReason) {
-	if g.fast == nil {
-		// The core reports the loss within the step, so no Release or Close can find the hold intact afterwards.
-		g.s.step(func(c *core.Session, now core.Time, out *core.Output) { c.MarkLost(now, g.acquire, loss, out) })
-	} else if err := g.lose(core.Loss{Reason: loss}); err != nil {
-		g.logLost(err)
-		g.fast.abandon()
-	}
+	// The core reports the loss within the step, so no Release or Close can find the hold intact afterwards.
+	g.s.step(func(c *core.Session, now core.Time, out *core.Output) {
+		if g.fast != nil {
+			c.MarkFastLost(now, g.fast.lock, loss, out)
+		} else {
+			c.MarkLost(now, g.acquire, loss, out)
+		}
+	})
 }
 
 // lose ends the grant with a LostError and returns it. It returns nil if the grant had already ended.
@@ -341,7 +342,8 @@ func (g *Grant) Check(ctx context.Context) error {
 
 func (g *Grant) isCurrent(ctx context.Context) (bool, error) {
 	if g.fast != nil {
-		return g.fast.isCurrent(ctx)
+		result, err := g.s.readFast(ctx, g.name, g.token)
+		return Token(result.Holder.GetToken()) == g.token, err
 	}
 	reply, err := g.s.c.call(ctx, &lockv1.CheckTokenRequest{Name: g.name, Token: uint64(g.token)})
 	return reply.GetCheckToken().GetCurrent(), err
@@ -396,11 +398,11 @@ func (g *Grant) Release(ctx context.Context) error {
 }
 
 func (g *Grant) release(ctx context.Context) error {
-	if g.fast != nil {
-		return g.fast.release(ctx)
-	}
 	e := g.endState()
 	e.releaseOnce.Do(g.startRelease)
+	if g.fast != nil {
+		return g.awaitFastRelease()
+	}
 	if err := g.s.awaitAck(ctx, e.releaseDone, g.deadline()-g.s.clock()); err != nil {
 		return fmt.Errorf("%w: release of %q was not acknowledged; retrying in the background: %w",
 			ErrUnknown, g.name, err)
@@ -408,7 +410,7 @@ func (g *Grant) release(ctx context.Context) error {
 	return e.releaseErr
 }
 
-// startRelease ends a strict grant and sends its release, without waiting. It must run under grantEnd.releaseOnce.
+// startRelease ends a grant and sends its release, without waiting. It must run under grantEnd.releaseOnce.
 func (g *Grant) startRelease() {
 	e := g.endState()
 	e.releaseDone = make(chan struct{})
@@ -427,7 +429,11 @@ func (g *Grant) startRelease() {
 		if g.settled {
 			g.finishRelease(nil) // the hold was lost concurrently, so no ack will arrive
 		}
-		c.Release(now, g.acquire, out)
+		if g.fast != nil {
+			c.ReleaseFast(now, g.fast.lock, out)
+		} else {
+			c.Release(now, g.acquire, out)
+		}
 	})
 	if g.claim {
 		g.warnIfOutlasted()
@@ -456,7 +462,9 @@ func (g *Grant) finishRelease(f *lockv1.Failure) {
 	}
 	g.releasing = false
 	e := g.endState()
-	if f != nil {
+	if f != nil && g.fast != nil {
+		e.releaseErr = g.fastReleaseError(f)
+	} else if f != nil {
 		e.releaseErr = fmt.Errorf("%w: %w", ErrNotHeld, failureError(f))
 	}
 	close(e.releaseDone)

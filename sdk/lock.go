@@ -193,6 +193,14 @@ type acquireCall struct {
 	rejection     *lockv1.Failure
 }
 
+func newAcquireCall(set *acquireSettings) *acquireCall {
+	call := &acquireCall{ready: make(chan struct{})}
+	if set.onQueued != nil {
+		call.queuedChanged = make(chan struct{}, 1)
+	}
+	return call
+}
+
 // acquireKind holds the parameters that distinguish the acquire methods.
 type acquireKind struct {
 	mode    Mode
@@ -265,7 +273,7 @@ func (s *Session) acquire(
 		}
 	}()
 	if set.tier == Fast {
-		return s.fast.acquire(ctx, full, w.wait, &set)
+		return s.acquireFast(ctx, full, w.wait, &set)
 	}
 	granted, err = s.acquireStrict(ctx, req, &set, suspender)
 	if next := s.c.successor(s, err); next != nil {
@@ -277,10 +285,7 @@ func (s *Session) acquire(
 func (s *Session) acquireStrict(
 	ctx context.Context, req core.Request, set *acquireSettings, suspender *suspender,
 ) (*Grant, error) {
-	call := &acquireCall{ready: make(chan struct{})}
-	if set.onQueued != nil {
-		call.queuedChanged = make(chan struct{}, 1)
-	}
+	call := newAcquireCall(set)
 	g := &Grant{
 		s: s, name: req.Name, mode: Mode(req.Mode), permits: req.Permits, onSuspect: set.onSuspect,
 		suspender: suspender, call: call, claim: set.hold.GetClaim() != 0,
@@ -300,12 +305,21 @@ func (s *Session) acquireStrict(
 func (s *Session) outageCause(g *Grant, call *acquireCall) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	late := g.acquire.Late() || g.claim && call.rejection != nil // a claim has no wait to renew
-	if call.queued != nil && s.core.Live() && !late {
+	late := g.fast == nil && g.acquire.Late() || g.polls() && call.rejection != nil // a try has no wait to renew
+	if call.queued != nil && (g.isDirect() || s.core.Live()) && !late {
 		return nil
 	}
-	return cmp.Or(failureError(cmp.Or(call.rejection, s.core.Rejection())), s.unavailable())
+	switch rejected, outage := g.obstacle(call); {
+	case rejected != nil:
+		return g.errorOf(rejected)
+	case outage != nil:
+		return fmt.Errorf("%w: %w", ErrUnavailable, outage)
+	}
+	return ErrUnavailable
 }
+
+// polls reports whether the acquire waits by repeated tries, because it cannot join a queue.
+func (g *Grant) polls() bool { return g.claim || g.fast != nil }
 
 // await returns the result of the acquire, or cancels it when ctx ends.
 func (g *Grant) await(ctx context.Context, call *acquireCall, onQueued func(Queued)) (*Grant, error) {
@@ -359,15 +373,24 @@ func (g *Grant) acquireError(r *core.Result) error {
 	if err := g.s.Err(); err != nil {
 		return err
 	}
-	return cmp.Or(failureError(r.Failure), errSessionClosed)
+	return cmp.Or(g.errorOf(r.Failure), errSessionClosed)
 }
 
 func (g *Grant) heldError(r *core.Result) *HeldError {
 	own := slices.IndexFunc(r.Holders, func(h *lockv1.Holder) bool { return h.GetClient() == g.s.c.cfg.ClientName })
 	e := &HeldError{Name: g.name, Position: int(r.Position), SameClient: own >= 0}
-	e.Stale = r.Kind == core.ResultQueued && !g.claim
+	e.Stale = r.Kind == core.ResultQueued && !g.polls()
 	e.Holder, e.Reservation = firstHolder(r.Holders[max(own, 0):]), reservationFromProto(r.Reservation)
 	return e
+}
+
+// obstacle returns the latest rejection of an acquire and the outage that delays it. Both may be nil. It requires
+// Session.mu.
+func (g *Grant) obstacle(call *acquireCall) (*lockv1.Failure, error) {
+	if g.isDirect() {
+		return call.rejection, g.s.c.backendDelay()
+	}
+	return cmp.Or(call.rejection, g.s.core.Rejection()), g.s.outage()
 }
 
 // cancelAcquire cancels the acquire in the background, even if it was just granted. It returns the context's
@@ -378,18 +401,22 @@ func (g *Grant) cancelAcquire(ctx context.Context, call *acquireCall) error {
 	var rejected *lockv1.Failure
 	var outage error
 	s.step(func(c *core.Session, now core.Time, out *core.Output) {
-		queued, rejected, outage = call.queued, cmp.Or(call.rejection, c.Rejection()), s.outage()
-		g.settled = true
-		c.Cancel(now, g.acquire, out)
+		queued, g.settled = call.queued, true
+		rejected, outage = g.obstacle(call)
+		if g.fast != nil {
+			c.CancelFast(now, g.fast.lock, out)
+		} else {
+			c.Cancel(now, g.acquire, out)
+		}
 	})
 	cause := context.Cause(ctx)
 	switch {
 	case queued != nil:
 		return fmt.Errorf("%w: %w", cause, g.heldError(queued))
 	case rejected != nil && codes.Code(rejected.Code) == codes.ResourceExhausted:
-		return fmt.Errorf("%w: %w", cause, failureError(rejected))
+		return fmt.Errorf("%w: %w", cause, g.errorOf(rejected))
 	case rejected != nil:
-		return fmt.Errorf("%w: %w: %w", cause, ErrUnavailable, failureError(rejected))
+		return fmt.Errorf("%w: %w: %w", cause, ErrUnavailable, g.errorOf(rejected))
 	case outage != nil:
 		return fmt.Errorf("%w: %w: %w", cause, ErrUnavailable, outage)
 	case errors.Is(ctx.Err(), context.Canceled):

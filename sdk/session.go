@@ -55,7 +55,6 @@ type Session struct {
 	ns    string
 	clock func() time.Duration
 	ttl   time.Duration // as requested
-	fast  *fastTier
 	// isDefault means that the client has started the session for itself, and can replace it.
 	isDefault bool
 	// running has the functions of Grant.Do, which Close waits for.
@@ -79,6 +78,8 @@ type Session struct {
 	state     State // Closed or Lost; valid once err is set
 	err       error
 	failure   *lockv1.Failure // the cause of Lost
+	// fastReleased is created by closeFast, and is closed and cleared when the core has no fast lock left.
+	fastReleased chan struct{}
 
 	done chan struct{} // closed when err is set
 	wg   sync.WaitGroup
@@ -88,10 +89,9 @@ type Session struct {
 func newSession(c *Client, cfg core.Config) *Session {
 	s := &Session{c: c, ns: c.ns, ttl: cfg.TTL, clock: c.cfg.Clock,
 		streams: map[core.StreamID]*stream{}, done: make(chan struct{})}
-	s.fast = newFastTier(s)
 	cfg.Client, cfg.DriftPPM, cfg.Endpoints = c.cfg.ClientName, c.cfg.DriftPPM, len(c.cfg.Endpoints)
 	cfg.RetryBase, cfg.RetryMax, cfg.Rand, cfg.RenewPhase = c.cfg.Retry.Base, c.cfg.Retry.Max, c.cfg.rand, c.renewPhase
-	cfg.Fresh = freshRandom
+	cfg.Fresh, cfg.FastBackend = freshRandom, c.cfg.FastBackend != nil
 	s.core = core.New(cfg, s.clock())
 	s.step(func(c *core.Session, now core.Time, out *core.Output) { c.Tick(now, out) })
 	return s
@@ -143,6 +143,11 @@ func (s *Session) execute(now core.Time) {
 			delete(s.streams, id)
 			st.cancel()
 		}
+	}
+	s.executeBackendOps(out)
+	if s.fastReleased != nil && s.core.FastLen() == 0 {
+		close(s.fastReleased)
+		s.fastReleased = nil
 	}
 	if late := out.Late; late > 0 {
 		s.logs = append(s.logs, func() { s.c.log.Warn("renewals are late", "locks", late) })
@@ -201,22 +206,20 @@ func (s *Session) markEnded(f *lockv1.Failure) {
 	if s.timer != nil {
 		s.timer.Stop()
 	}
-	s.logs = append(s.logs, func() { s.fast.stop(s.err, core.LostSession, nil) })
 	close(s.done)
 }
 
 // applyResult updates the grant that r refers to and wakes its caller. It requires mu.
 func (s *Session) applyResult(r *core.Result, now core.Time) {
-	if call, ok := r.Owner.(*fastCall); ok {
-		call.complete(r)
-		return
-	}
 	if call, ok := r.Owner.(*plainCall); ok {
 		call.apply(r)
 		return
 	}
 	g, ok := r.Owner.(*Grant)
 	if !ok || g.settled {
+		return
+	}
+	if g.fast != nil && g.applyFastResult(r) {
 		return
 	}
 	switch r.Kind {
@@ -238,7 +241,7 @@ func (s *Session) applyResult(r *core.Result, now core.Time) {
 		g.settled = true
 		close(g.call.ready)
 	case core.ResultQueued:
-		repeated := g.claim && g.call.queued != nil // the application sees the tries of a claim as one wait
+		repeated := g.polls() && g.call.queued != nil // the application sees the tries as one wait
 		g.call.queued, g.call.rejection = new(*r), nil
 		if repeated {
 			break
@@ -341,7 +344,6 @@ func (s *Session) Close(ctx context.Context) error {
 		}
 		s.loseInterruptedGroups(isInUse)
 		s.step(func(c *core.Session, now core.Time, out *core.Output) { c.BeginClose(now, keep, out) })
-		s.fast.close(isInUse)
 	}
 	if s.awaitAck(ctx, returned, s.ttl) == nil {
 		return s.close(ctx)
@@ -356,7 +358,7 @@ func (s *Session) Close(ctx context.Context) error {
 // close ends the session, and waits for its stream goroutines.
 func (s *Session) close(ctx context.Context) error {
 	s.loseInterruptedGroups(func(*Grant) bool { return false })
-	s.fast.close(nil) // also after the call in Close, because the scopes may have abandoned acquires since
+	s.closeFast()
 	var lease time.Duration
 	var wasOpen bool
 	s.step(func(c *core.Session, now core.Time, out *core.Output) {

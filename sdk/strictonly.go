@@ -2,6 +2,7 @@ package mortise
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -14,6 +15,8 @@ import (
 
 // strictOnlyRefresh is the mean time between two fetches of the patterns, and the timeout of one.
 const strictOnlyRefresh = 5 * time.Second
+
+var errNoPatterns = errors.New("the strict-only patterns have not been fetched from a gateway yet")
 
 // strictOnlyCache enforces the cluster's strict-only patterns on the fast locks that bypass the gateways. It is safe
 // for concurrent use.
@@ -66,17 +69,16 @@ func (c *strictOnlyCache) refresh(
 // check returns nil if name may be held in the fast tier. It waits for the first fetch, and fails if no fetch has
 // succeeded.
 func (c *strictOnlyCache) check(ctx context.Context, name string) error {
-	const unknown = "the strict-only patterns have not been fetched from a gateway yet"
 	if c.latest.Load() == nil {
 		select {
 		case <-c.attempted:
 		case <-ctx.Done():
-			return fmt.Errorf("%w: %s", ErrUnavailable, unknown)
+			return fmt.Errorf("%w: %w", ErrUnavailable, errNoPatterns)
 		}
 	}
 	r := c.latest.Load()
 	if r == nil {
-		return fmt.Errorf("mortise: %s: %w", unknown, *c.failure.Load())
+		return fmt.Errorf("mortise: %w: %w", errNoPatterns, *c.failure.Load())
 	}
 	covers := func(prefix string) bool { return strings.HasPrefix(name, prefix) }
 	if len(r.Prefixes) > 0 && !slices.ContainsFunc(r.Prefixes, covers) {

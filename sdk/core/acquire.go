@@ -325,9 +325,7 @@ func (a acquireOp) onFailure(c *call, f failure) (retry bool) {
 			return false
 		}
 	}
-	// A try-lock fails at once in an overload. After any other pushback it retries once, and the delay before that
-	// retry also slows down a caller that tries in a loop.
-	impatient := !a.req.Wait && (f.congested() || f.pushback() && c.failures > 1)
+	impatient := !a.req.Wait && f.endsTry(c.failures)
 	denied := a.lease.tag == "" && a.s.streams.deniesNewWork(f) // a wait keeps its place as long as a hold would
 	if impatient || denied || !f.transient() {
 		a.report(Result{Kind: ResultFailed, Failure: f.Failure})

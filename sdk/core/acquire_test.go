@@ -370,31 +370,7 @@ func TestUnusedSessionClosesAtOnce(t *testing.T) {
 
 func (w *world) fast(verb fast.Verb) (*lock, *FastCall) {
 	l, c := &lock{name: "fast"}, (*FastCall)(nil)
-	req := FastRequest{Owner: l, Op: fast.Op{Verb: verb, Name: l.name, Token: 1, TTL: fast.DefaultTTL}}
-	w.step(func(out *Output) { c = w.s.Fast(w.now, req, out) })
+	op := fast.Op{Verb: verb, Name: l.name, Token: 1, TTL: fast.DefaultTTL}
+	w.step(func(out *Output) { c = w.s.Fast(w.now, l, op, out) })
 	return l, c
-}
-
-// H12.
-func TestLateFastCallIsRepeated(t *testing.T) {
-	w := openWorld(t, 3)
-	w.intercept = func(r *request) bool { return isFast(r) && r.stream.Gateway == 0 }
-	l, _ := w.fast(fast.Acquire)
-	if r := w.awaitResult(l, ResultFast, 2*hedgeDelay); !r.Fast.OK || !r.Ambiguous {
-		t.Errorf("got %+v", r)
-	}
-}
-
-func TestAbandonedFastCallIsNotRepeated(t *testing.T) {
-	w := openWorld(t, 3)
-	w.intercept = isFast
-	l, c := w.fast(fast.Acquire)
-	w.step(func(out *Output) { w.s.AbandonFast(w.now, c, out) })
-	if r := w.awaitResult(l, ResultFast, 2*hedgeDelay); r.Failure != StreamEnded || !r.Ambiguous {
-		t.Errorf("got %+v", r)
-	}
-	if sent := w.sent(w.intercept); len(sent) != 1 {
-		t.Errorf("sent %v", sent)
-	}
-	w.requireIdle()
 }

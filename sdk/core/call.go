@@ -145,7 +145,7 @@ func (c *call) start() {
 	s := c.table.s
 	c.dueAt = 0
 	c.leaveSlot()
-	if c.giveUp() {
+	if c.giveUp() || c.submitToBackend() {
 		return
 	}
 	switch w := c.window(); {

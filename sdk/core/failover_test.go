@@ -409,7 +409,7 @@ func TestExtendIsHedgedLikeARenewal(t *testing.T) {
 				return useless
 			}
 			op := fast.Op{Verb: fast.Extend, Name: "a", Token: 1, TTL: lockTTL}
-			w.step(func(out *Output) { w.s.Fast(w.now, FastRequest{Owner: l, Op: op}, out) })
+			w.step(func(out *Output) { w.s.Fast(w.now, l, op, out) })
 			if r := w.awaitResult(l, ResultFast, lockTTL/2); r.Failure != nil || w.s.Gateway() != 2 {
 				t.Errorf("TTL %v, silent %t: got %v at gateway %d", lockTTL, silent, r.Failure, w.s.Gateway())
 			}

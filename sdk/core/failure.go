@@ -35,20 +35,23 @@ func (f failure) transient() bool {
 	case codes.Aborted:
 		return f.broken || f.reason() != reason.Cancelled
 	}
-	return f.inconclusive() || f.stalled()
+	return f.inconclusive() || f.stalled() || f.backendFailed()
 }
 
 // inconclusive reports whether the attempt may have taken effect.
 func (f failure) inconclusive() bool {
 	switch f.code() {
 	case codes.Unavailable, codes.DeadlineExceeded, codes.Canceled, codes.Aborted, codes.Internal, codes.Unknown:
-		return !f.stalled()
+		return !f.stalled() && !(f.backendFailed() && f.hint() > 0) // H20
 	}
 	return f.broken
 }
 
 // stalled reports whether a gateway has rejected the attempt because its shard does not respond.
 func (f failure) stalled() bool { return !f.broken && f.reason() == reason.ShardStalled }
+
+// backendFailed reports whether the external store of the fast tier has failed.
+func (f failure) backendFailed() bool { return !f.broken && f.reason() == reason.FastBackend }
 
 // rejectsToken reports whether a gateway does not accept the session's token.
 func (f failure) rejectsToken() bool {
@@ -74,3 +77,8 @@ func (f failure) congested() bool {
 
 // pushback reports whether a server has rejected the call in order to reduce the rate of attempts.
 func (f failure) pushback() bool { return f.code() == codes.ResourceExhausted || f.congested() }
+
+// endsTry reports whether a try-lock gives up at this failure, which failures includes. A try-lock fails at once in an
+// overload. After any other pushback it retries once, and the delay before that retry also slows down a caller that
+// tries in a loop.
+func (f failure) endsTry(failures int32) bool { return f.congested() || f.pushback() && failures > 1 }

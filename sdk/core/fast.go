@@ -1,70 +1,80 @@
 package core
 
 import (
+	"time"
+
 	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
-// FastRequest holds the parameters of a fast call.
-type FastRequest struct {
-	// Owner is returned in the call's Result.
-	Owner any
-	// Op.Client is ignored, because the session names the holder.
-	Op fast.Op
-	// Try marks an acquire whose caller does not wait for the end of an overload.
-	Try bool
-}
-
-// A FastCall is an operation of the fast tier. It is hedged if it is late. A failure is left to the caller, except that
-// an Extend with an unknown outcome continues until it is abandoned.
+// A FastCall is one operation of the fast tier. Like any call, it is hedged if it is late, and continues through
+// transient failures.
 type FastCall struct {
 	s    *Session
-	req  FastRequest
+	op   fast.Op
 	call *call
+	// lock receives the outcome. If it is nil, the call reports Results to owner.
+	lock  *FastLock
+	owner any
+	// submitted is the attempt that the caller's backend is executing, or nil.
+	submitted *BackendOp
 }
 
-// Fast starts a fast call. It reports one ResultFast, unless the session ends first.
-func (s *Session) Fast(now Time, req FastRequest, out *Output) *FastCall {
+// Fast starts an operation that belongs to no FastLock, such as a read. It reports a ResultRetrying for each transient
+// failure, and then one ResultFast unless the session ends first. A failure of the backend is final (H20).
+func (s *Session) Fast(now Time, owner any, op fast.Op, out *Output) *FastCall {
 	s.begin(now, out)
-	o := &FastCall{s: s, req: req}
-	if req.Op.Verb == fast.Extend {
-		o.call = s.calls.newCall(fastOp{o}, &s.calls.extends)
-		o.call.renews = min(req.Op.TTL, maxLease)
-	} else {
-		o.call = s.calls.newCall(fastOp{o}, &s.calls.fast)
-		o.call.ends = req.Op.Verb == fast.Release
-	}
+	o := s.newFastCall(op)
+	o.owner = owner
 	if !s.closed {
 		o.call.start()
-	}
-	if rejection := s.calls.fast.overload(); req.Try && rejection != nil && o.call.state == callQueued { // H8
-		o.call.finish()
-		fastOp{o}.report(Result{Failure: rejection})
 	}
 	s.finish()
 	return o
 }
 
-// AbandonFast starts no further attempt of a fast call. If an attempt is in flight, the Result follows when that
-// attempt has a reply or is late, so that the caller can release a late grant. It returns the overload that delays fast
-// calls, or nil.
-func (s *Session) AbandonFast(now Time, o *FastCall, out *Output) *lockv1.Failure {
-	if c := o.call; s.begin(now, out) && c.state != callFinished {
-		c.noRepeat = true
-		if c.unresolved == 0 {
-			c.finish()
-			fastOp{o}.onFailure(c, errGaveUp)
-		}
-	}
+// AbandonFast ends a FastCall, which reports no further Result.
+func (s *Session) AbandonFast(now Time, o *FastCall, out *Output) {
+	s.begin(now, out)
+	o.stop()
 	s.finish()
-	return s.calls.fast.overload()
+}
+
+func (s *Session) newFastCall(op fast.Op) *FastCall {
+	o, tier := &FastCall{s: s, op: op}, &s.calls.fast
+	if op.Verb == fast.Extend {
+		tier = &s.calls.extends
+	}
+	if s.cfg.FastBackend {
+		tier = nil
+	}
+	o.call = s.calls.newCall(fastOp{o}, tier)
+	o.call.ends = op.Verb == fast.Release
+	if op.Verb == fast.Extend {
+		o.call.renews = min(op.TTL, maxLease)
+	}
+	return o
+}
+
+func (o *FastCall) stop() {
+	o.abortSubmitted()
+	if o.call.state != callFinished {
+		o.call.finish()
+	}
+}
+
+// retryAfter replaces the backoff that follows the failure of the latest attempt.
+func (o *FastCall) retryAfter(d time.Duration) {
+	if o.call.state == callPaused {
+		o.call.startAfter(d)
+	}
 }
 
 type fastOp struct{ *FastCall }
 
 func (o fastOp) encode(*call) *lockv1.Call {
 	const tier = lockv1.Tier_TIER_FAST
-	op := &o.req.Op
+	op := &o.op
 	switch {
 	case op.Verb == fast.Acquire:
 		m := new(struct { // one allocation
@@ -91,8 +101,7 @@ func (o fastOp) encode(*call) *lockv1.Call {
 }
 
 // onResult gets a nil reply for TOKEN_NOT_CURRENT.
-func (o fastOp) onResult(c *call, _ *attempt, reply *lockv1.Reply) {
-	c.finish()
+func (o fastOp) onResult(c *call, at *attempt, reply *lockv1.Reply) {
 	c.table.fastFailingSince = 0
 	var result fast.Result
 	switch r := reply.Message().(type) {
@@ -104,10 +113,21 @@ func (o fastOp) onResult(c *call, _ *attempt, reply *lockv1.Reply) {
 		result = fast.Result{OK: len(r.GetHolders()) > 0, Holder: firstHolder(r.GetHolders())}
 	case *lockv1.CheckTokenResponse:
 		if r.GetCurrent() { // a hold with another token is not reported
-			result = fast.Result{OK: true, Holder: &lockv1.Holder{Token: o.req.Op.Token}}
+			result = fast.Result{OK: true, Holder: &lockv1.Holder{Token: o.op.Token}}
 		}
 	}
-	o.report(Result{Fast: result, Ambiguous: c.unresolved > 1})
+	o.complete(result, at.sentAt)
+}
+
+// complete ends the call with the result of the attempt that was sent at sentAt.
+func (o fastOp) complete(r fast.Result, sentAt Time) {
+	o.call.finish()
+	o.call.unresolved--
+	if o.lock != nil {
+		o.lock.onResult(r, sentAt)
+	} else {
+		o.report(Result{Kind: ResultFast, Fast: r})
+	}
 }
 
 func firstHolder(holders []*lockv1.Holder) *lockv1.Holder {
@@ -118,26 +138,22 @@ func firstHolder(holders []*lockv1.Holder) *lockv1.Holder {
 }
 
 func (o fastOp) onFailure(c *call, f failure) (retry bool) {
-	if f.stalled() {
-		return true
-	}
-	switch {
-	case c.renews == 0 && !c.ends && o.s.streams.deniesNewWork(f):
-	case f.broken || f == errGaveUp:
-		f.Failure = StreamEnded
-	case f.inconclusive():
-		if c.renews != 0 {
-			return true
-		}
+	if !o.s.cfg.FastBackend && c.renews == 0 && !f.broken && (f.inconclusive() || f.backendFailed()) {
 		o.leaveFailingGateway()
 	}
-	o.report(Result{Failure: f.Failure, Ambiguous: c.unresolved > 0})
+	switch {
+	case o.lock != nil:
+		return o.lock.onFailure(f)
+	case f.transient() && !f.backendFailed() && !o.s.streams.deniesNewWork(f):
+		o.report(Result{Kind: ResultRetrying, Failure: f.Failure})
+		return true
+	}
+	o.report(Result{Kind: ResultFast, Failure: f.Failure})
 	return false
 }
 
-// leaveFailingGateway switches to the next gateway if fast calls have been failing for hedgeDelay. Hedging would not
-// cause that switch: the caller retries each failure with a new call, so at a gateway that fails quickly no call ever
-// becomes late.
+// leaveFailingGateway switches to the next gateway if fast calls have been failing for hedgeDelay (H20). Hedging would
+// not cause that switch, because a call that fails or is abandoned quickly never becomes late.
 func (o fastOp) leaveFailingGateway() {
 	s := o.s
 	s.calls.fastFailingSince = earlier(s.calls.fastFailingSince, s.now)
@@ -150,6 +166,6 @@ func (o fastOp) leaveFailingGateway() {
 }
 
 func (o fastOp) report(r Result) {
-	r.Owner, r.Kind = o.req.Owner, ResultFast
+	r.Owner = o.owner
 	o.s.out.Results = append(o.s.out.Results, r)
 }

@@ -36,6 +36,7 @@ type Session struct {
 	acquires acquireTable
 	leases   leaseTable
 	renewer  renewer
+	fast     fastTable
 }
 
 // New returns a session that begins to open on its first Tick.
@@ -176,6 +177,7 @@ func (s *Session) Broken(now Time, id StreamID, f *lockv1.Failure, out *Output) 
 func (s *Session) BeginClose(now Time, keep func(owner any) bool, out *Output) {
 	s.begin(now, out)
 	s.refusesAcquires = true
+	s.fast.close(keep)
 	for _, a := range s.leases.members() {
 		if !keep(a.req.Owner) {
 			a.closeSeparately()
@@ -189,11 +191,14 @@ func (s *Session) BeginClose(now Time, keep func(owner any) bool, out *Output) {
 //
 // CloseSession releases all holds at once. While a grant is unused, or an interrupted hold needs its lock-delay, the
 // session therefore ends its acquires one by one, and leaves the interrupted hold to expire (H9).
+//
+// The session does not wait for the releases of fast locks; see [Session.CloseFast].
 func (s *Session) Close(now Time, out *Output) {
 	defer s.finish()
 	if !s.begin(now, out) || s.closing {
 		return
 	}
+	s.fast.close(nil)
 	if acquires := s.leases.members(); slices.ContainsFunc(acquires, (*Acquire).forbidsCloseSession) {
 		s.closing, s.closesSeparately = true, true
 		for _, a := range acquires {
@@ -259,6 +264,7 @@ func (s *Session) end(loss Loss, f *lockv1.Failure) {
 		return
 	}
 	s.stopAcquires(loss, f)
+	s.fast.onSessionEnd(f)
 	s.closed, s.failure = true, f
 	s.streams.removeOthers(nil)
 	for len(s.timers.heap) > 0 {

@@ -29,6 +29,8 @@ type Config struct {
 	// NoSession makes the Session count as open without a session on the server. It then needs no permission to open a
 	// session and counts against no quota of sessions, but serves only the calls that name no session.
 	NoSession bool
+	// FastBackend makes the caller execute the operations of the fast tier instead of the gateways; see [BackendOp].
+	FastBackend bool
 }
 
 // StreamID identifies a dial and the resulting stream. IDs are never reused.
@@ -102,9 +104,11 @@ const (
 	ResultResumed
 	// ResultLost ends a hold without a release: Token and Loss.
 	ResultLost
-	// ResultReleased completes a release: Failure, if the server rejected it.
+	// ResultReleased completes a release: Failure, if the server rejected it or, in the fast tier, did not confirm it.
 	ResultReleased
-	// ResultFast ends a fast call: Fast or Failure, and Ambiguous.
+	// ResultExtended reports the renewal of a fast lock: Deadline.
+	ResultExtended
+	// ResultFast ends a FastCall: Fast or Failure.
 	ResultFast
 	// ResultReply ends a PlainCall: Reply or Failure.
 	ResultReply
@@ -167,6 +171,7 @@ type Result struct {
 	Seq   uint64
 	Token uint64
 	// The hold is valid until Deadline or the deadline of Lease, whichever is later, but not beyond MaxHoldAt.
+	// A fast lock has no Lease.
 	Lease     *Lease
 	Deadline  Time
 	MaxHoldAt Time // 0 if unlimited
@@ -176,8 +181,6 @@ type Result struct {
 	Failure   *lockv1.Failure
 	Fast      fast.Result
 	Reply     *lockv1.Reply
-	// Ambiguous is set if an attempt whose result is unknown may have taken effect.
-	Ambiguous bool
 	// Reservation is the lock's running reservation, if any.
 	Reservation *lockv1.Reservation
 }
@@ -195,6 +198,8 @@ type Output struct {
 	Extensions []Extension
 	Dial       []Dial
 	Sends      []Send
+	// Submit has the operations to start on the caller's backend, and Abort has those whose results are not needed.
+	Submit, Abort []*BackendOp
 	// Drop has the streams to end. The connection of such a stream may be dead, unless the session has ended or the
 	// caller has reported the stream as broken. If a possibly dead connection carries no other stream, no dial may
 	// reuse the connection, not even a dial of this Output.
@@ -219,11 +224,13 @@ func (o *Output) Reset() {
 	clear(o.Results)
 	clear(o.Extensions)
 	clear(o.Sends)
+	clear(o.Submit)
+	clear(o.Abort)
 	if cap(o.Results) > maxIdleResults {
 		o.Results = nil
 	}
 	*o = Output{
 		Results: o.Results[:0], Extensions: o.Extensions[:0], Dial: o.Dial[:0], Sends: o.Sends[:0], Drop: o.Drop[:0],
-		Silent: o.Silent[:0],
+		Silent: o.Silent[:0], Submit: o.Submit[:0], Abort: o.Abort[:0],
 	}
 }

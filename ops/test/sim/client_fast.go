@@ -9,25 +9,39 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// fastHold is one attempt to hold a fast lock. It stands in for the fast grant of package sdk, which is not pure.
+// fastHold is the application's view of one fast acquire, through the SDK or as a script.
 type fastHold struct {
 	c     *Client
 	name  string
 	token uint64
 	ttl   Time
-	unary bool
-	// until is the end of the client's belief, on its own clock. It is 0 after a release or a loss.
+	// until is the end of the client's belief, on its own clock. It is 0 before the grant, and after a release or a
+	// loss.
 	until Time
+
+	// The remaining fields are for the SDK. s is nil for a script.
+	s         *Session
+	lock      *core.FastLock
+	pending   bool
+	onGranted func(*fastHold)
 }
 
 // believed reports whether the client acts as the holder.
 func (h *fastHold) believed() bool { return !h.c.dead && h.c.p.local() < h.until }
 
+func (c *Client) newFastHold(name string, ttl Time) *fastHold {
+	return &fastHold{c: c, name: name, token: fast.NewToken(c.w.rng.Uint64()), ttl: ttl}
+}
+
 // randomFastOp operates on the fast lock with the name of one of the workload's strict locks.
 func (c *Client) randomFastOp(l *Load) {
 	w := c.w
-	h := &fastHold{c: c, name: w.randomName().name, token: fast.NewToken(w.rng.Uint64()),
-		ttl: w.between(200, 4000) * ms, unary: w.chance(l.Unary)}
+	h := c.newFastHold(w.randomName().name, w.between(200, 4000)*ms)
+	if !w.chance(l.Unary) {
+		if h.s = c.Session; h.s == nil || !h.s.isOpen() {
+			return
+		}
+	}
 	if strict := w.store[h.name]; strict != 0 && w.chance(0.1) {
 		h.token = strict // the checks of the strict tier detect any effect on that hold
 		verb := pick(w, []fast.Verb{fast.Extend, fast.Release})
@@ -38,22 +52,72 @@ func (c *Client) randomFastOp(l *Load) {
 		})
 		return
 	}
+	if h.s != nil {
+		h.acquire(w.chance(0.5), h.ttl, func(*fastHold) {
+			w.fast.granted(h)
+			h.releaseAt(w.now + w.exp(l.HoldFor))
+		})
+		return
+	}
 	sentAt := c.p.local()
-	granted := func(lease Time) {
+	h.acquireAsScript(func(lease Time) {
 		w.stats.FastGrants++
 		h.until = sentAt + lease - core.Margin(lease, driftPPM)
 		w.fast.granted(h)
 		h.renewUntil(w.now + w.exp(l.HoldFor))
+	})
+}
+
+// acquire takes the lock through the SDK, and cancels the acquire after limit. onGranted runs within a step of the
+// session, so it must not call the core.
+func (h *fastHold) acquire(wait bool, limit Time, onGranted func(*fastHold)) {
+	s := h.s
+	h.pending, h.onGranted = true, onGranted
+	req := core.FastRequest{Owner: h, Name: h.name, Token: h.token, TTL: h.ttl, Wait: wait}
+	s.do(func(now core.Time) { h.lock = s.core.AcquireFast(now, req, &s.out) })
+	h.c.p.later(limit, func() {
+		if h.pending {
+			h.pending = false
+			s.do(func(now core.Time) { s.core.CancelFast(now, h.lock, &s.out) })
+		}
+	})
+}
+
+// handleResult applies a result from the SDK core.
+func (h *fastHold) handleResult(r *core.Result) {
+	w := h.c.w
+	switch r.Kind {
+	case core.ResultGranted:
+		w.stats.FastGrants++
+		h.pending, h.until = false, r.Deadline
+		h.onGranted(h)
+	case core.ResultBusy, core.ResultFailed:
+		h.pending = false
+	case core.ResultExtended:
+		if h.until != 0 && !h.believed() {
+			w.violate("sdk", fmt.Sprintf("client %d: fast lock %s was extended after its deadline", h.c.Index, h.name))
+		} else if h.until != 0 {
+			h.until = r.Deadline
+		}
+	case core.ResultLost:
+		h.until = 0
+		if r.Loss.Reason == core.LostExpired {
+			w.stats.FastLosses++
+		}
 	}
-	if !h.unary {
-		h.send(fast.Acquire, func(ok bool) {
-			if ok {
-				granted(h.ttl)
-			}
-		})
-		return
-	}
-	h.acquireAsScript(granted)
+}
+
+// releaseAt releases a hold of the SDK at the given world time, or soon after the workload has stopped.
+func (h *fastHold) releaseAt(end Time) {
+	s, w := h.s, h.c.w
+	h.c.p.later(min(h.ttl/3, end-w.now), func() {
+		if h.until != 0 && w.now < end && !w.workloadStopped {
+			h.releaseAt(end)
+			return
+		}
+		h.until = 0
+		s.do(func(now core.Time) { s.core.ReleaseFast(now, h.lock, &s.out) })
+	})
 }
 
 // acquireAsScript identifies the acquire by a token, by a request ID, or not at all. Only a token lets the script
@@ -91,7 +155,7 @@ func (h *fastHold) acquireAsScript(granted func(lease Time)) {
 	})
 }
 
-// renewUntil extends the hold every third of its TTL, and releases it at the given world time.
+// renewUntil extends a script's hold every third of its TTL, and releases it at the given world time.
 func (h *fastHold) renewUntil(end Time) {
 	c := h.c
 	c.p.later(min(h.ttl/3, end-c.w.now), func() {
@@ -113,10 +177,10 @@ func (h *fastHold) renewUntil(end Time) {
 	})
 }
 
-// send sends one operation, and calls done if it has a result.
+// send makes one operation that the SDK does not track as a lock, and calls done if it has a result.
 func (h *fastHold) send(verb fast.Verb, done func(ok bool)) {
 	c, ttlMS := h.c, uint64(h.ttl/ms)
-	if h.unary {
+	if s := h.s; s == nil {
 		var req proto.Message = &lockv1.ExtendRequest{Name: h.name, Token: h.token, TtlMs: &ttlMS}
 		if verb == fast.Release {
 			req = &lockv1.ReleaseRequest{Name: h.name, Token: h.token, Tier: lockv1.Tier_TIER_FAST}
@@ -126,11 +190,10 @@ func (h *fastHold) send(verb fast.Verb, done func(ok bool)) {
 				done(f == nil)
 			}
 		})
-	} else if s := c.Session; s != nil && s.isOpen() {
+	} else {
 		op := fast.Op{Verb: verb, Name: h.name, Token: h.token, TTL: h.ttl}
 		s.do(func(now core.Time) {
-			call := s.core.Fast(now, core.FastRequest{Owner: done, Op: op}, &s.out)
-			// Package sdk abandons the call when the lease has ended.
+			call := s.core.Fast(now, done, op, &s.out)
 			c.p.later(h.ttl, func() { s.do(func(now core.Time) { s.core.AbandonFast(now, call, &s.out) }) })
 		})
 	}

@@ -119,8 +119,12 @@ func (g *Grant) pending() bool { return g.State == Pending && !g.s.closed && !g.
 
 // handleResult applies a result from the SDK core to its Grant and records it in the history.
 func (s *Session) handleResult(r *core.Result) {
+	if h, ok := r.Owner.(*fastHold); ok {
+		h.handleResult(r)
+		return
+	}
 	if done, ok := r.Owner.(func(ok bool)); ok {
-		if r.Failure == nil && !r.Ambiguous {
+		if r.Kind == core.ResultFast && r.Failure == nil {
 			done(r.Fast.OK)
 		}
 		return

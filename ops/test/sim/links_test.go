@@ -494,7 +494,7 @@ func TestFastClientLeavesIsolatedGateway(t *testing.T) {
 	}
 	for range 8 {
 		op := fast.Op{Verb: fast.Describe, Name: "x"}
-		s.do(func(now core.Time) { s.core.Fast(now, core.FastRequest{Owner: func(bool) {}, Op: op}, &s.out) })
+		s.do(func(now core.Time) { s.core.Fast(now, func(bool) {}, op, &s.out) })
 		w.Run(second)
 	}
 	if s.gateway() == isolated {

@@ -7,7 +7,6 @@ import (
 	"testing"
 
 	"github.com/mortise-lock/mortise/proto/fast"
-	"github.com/mortise-lock/mortise/sdk/core"
 )
 
 // This file checks P11 beyond three times the sustainable rate.
@@ -30,28 +29,16 @@ func (f *fleet) offerMixed(rate int, fastShare float64, duration Time) {
 		strictPairs/seconds, fastPairs/seconds, 100*(node-nodeBefore)/duration, 100*(gateway-gatewayBefore)/duration)
 }
 
-// fastPair tries a fresh fast lock in the next session, and releases it. It calls granted if that took at most
-// pairTimeout.
+// fastPair acquires a fresh fast lock in the next session, and releases it. Like the strict acquires of offerMixed, it
+// waits for at most pairTimeout. It calls granted if it gets the lock.
 func (f *fleet) fastPair(granted func()) {
 	f.serial++
-	w, s := f.w, f.sessions[f.serial%len(f.sessions)]
-	op := fast.Op{
-		Verb: fast.Acquire, Name: fmt.Sprintf("fleet/%054d", f.serial), Token: fast.NewToken(w.rng.Uint64()),
-		TTL: fast.DefaultTTL,
-	}
-	deadline := w.now + pairTimeout
-	onResult := func(ok bool) {
-		if ok && w.now <= deadline {
-			granted()
-		}
-		op.Verb = fast.Release
-		s.c.p.later(0, func() {
-			s.do(func(now core.Time) { s.core.Fast(now, core.FastRequest{Owner: func(bool) {}, Op: op}, &s.out) })
-		})
-	}
-	s.do(func(now core.Time) {
-		call := s.core.Fast(now, core.FastRequest{Owner: onResult, Op: op}, &s.out)
-		s.c.p.later(pairTimeout, func() { s.do(func(now core.Time) { s.core.AbandonFast(now, call, &s.out) }) })
+	s := f.sessions[f.serial%len(f.sessions)]
+	h := s.c.newFastHold(fmt.Sprintf("fleet/%054d", f.serial), fast.DefaultTTL)
+	h.s = s
+	h.acquire(true, pairTimeout, func(h *fastHold) {
+		granted()
+		h.releaseAt(f.w.now)
 	})
 }
 

@@ -1,0 +1,165 @@
+package core
+
+import (
+	"testing"
+	"time"
+
+	"github.com/mortise-lock/mortise/proto/fast"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+	"google.golang.org/grpc/codes"
+)
+
+var (
+	backendDown    = rejection(codes.Unavailable, reason.FastBackend, fast.ProbeInterval)
+	backendTimeout = rejection(codes.Unavailable, reason.FastBackend, 0)
+)
+
+func isExtend(r *request) bool { return r.GetExtend() != nil }
+
+func (w *world) acquireFast(wait bool) (*lock, *FastLock) {
+	l, f := &lock{name: "fast"}, (*FastLock)(nil)
+	req := FastRequest{Owner: l, Name: l.name, Token: fast.NewToken(w.rand.Uint64()), TTL: fast.DefaultTTL, Wait: wait}
+	w.step(func(out *Output) { f = w.s.AcquireFast(w.now, req, out) })
+	return l, f
+}
+
+func (w *world) holdFast() (*lock, *FastLock) {
+	w.Helper()
+	l, f := w.acquireFast(false)
+	w.awaitResult(l, ResultGranted, time.Second)
+	return l, f
+}
+
+func (w *world) releaseFast(f *FastLock) {
+	w.step(func(out *Output) { w.s.ReleaseFast(w.now, f, out) })
+}
+
+// awaitNoFastLocks checks that the session drops all state of its fast locks.
+func (w *world) awaitNoFastLocks(d time.Duration) {
+	w.Helper()
+	w.await("the fast locks to end", d, func() bool { return w.s.FastLen() == 0 })
+	w.run(2 * ttl) // a slot can outlast its call by a retry delay
+	w.requireIdle()
+	if w.s.fast.load != 0 {
+		w.Errorf("the load is %d", w.s.fast.load)
+	}
+}
+
+// K1.
+func TestFastLockIsRenewedUntilItsRelease(t *testing.T) {
+	w := openWorld(t, 3)
+	l, f := w.holdFast()
+	waiter, _ := w.acquireFast(true)
+	w.run(3*fast.DefaultTTL + time.Second)
+	extends, results := w.sent(isExtend), l.reported(ResultExtended)
+	if len(extends) != 9 || len(results) != 9 || !l.held || waiter.held {
+		t.Fatalf("%d extends; the holder got %+v; the waiter holds: %t", len(extends), l.results, waiter.held)
+	}
+	if want := extends[8].sentAt + fast.DefaultTTL - Margin(fast.DefaultTTL, driftPPM); results[8].Deadline != want {
+		t.Errorf("the deadline is %v, want %v", results[8].Deadline, want)
+	}
+	w.releaseFast(f)
+	if r := w.awaitResult(l, ResultReleased, tickInterval); r.Failure != nil {
+		t.Errorf("the release got %v", r.Failure)
+	}
+	w.awaitResult(waiter, ResultGranted, maxFastPoll+tickInterval)
+	w.step(func(out *Output) { w.s.CloseFast(w.now, out) })
+	if r := w.awaitResult(waiter, ResultLost, 0); r.Loss.Reason != LostClosed {
+		t.Errorf("lost with %v", r.Loss)
+	}
+	w.awaitNoFastLocks(tickInterval)
+}
+
+// H12.
+func TestLateFastAcquireIsHedged(t *testing.T) {
+	w := openWorld(t, 3)
+	w.intercept = func(r *request) bool { return isFast(r) && r.stream.Gateway == 0 }
+	l, _ := w.acquireFast(false)
+	w.awaitResult(l, ResultGranted, 2*hedgeDelay)
+}
+
+// A cancelled acquire is not repeated, and is released only if it may have taken the lock.
+func TestCancelledFastAcquire(t *testing.T) {
+	for name, test := range map[string]struct {
+		inject   func(*world)
+		releases int
+	}{
+		"grant":           {func(*world) {}, 1},
+		"no reply":        {func(w *world) { w.intercept = isFast }, 1},
+		"unknown outcome": {func(w *world) { w.reject(isFast, backendTimeout) }, 1},
+		"overload":        {func(w *world) { w.reject(isFast, overloaded) }, 0},
+		"backend is down": {func(w *world) { w.reject(isFast, backendDown) }, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := openWorld(t, 3)
+			test.inject(w)
+			l, f := w.acquireFast(true)
+			w.step(func(out *Output) { w.s.CancelFast(w.now, f, out) })
+			w.awaitNoFastLocks(2 * hedgeDelay)
+			acquires, releases := len(w.sent(isFast)), len(w.sent(isRelease))
+			if acquires != 1 || releases != test.releases || len(l.results) != 0 {
+				t.Errorf("%d acquires, %d releases, results %+v", acquires, releases, l.results)
+			}
+		})
+	}
+}
+
+// H8, H20.
+func TestOnlyAFastWaitOutlastsARejection(t *testing.T) {
+	for _, f := range []*lockv1.Failure{overloaded, backendDown, backendTimeout} {
+		w := openWorld(t, 3)
+		w.reject(isFast, f)
+		try, _ := w.acquireFast(false)
+		waiter, _ := w.acquireFast(true)
+		if r := w.awaitResult(try, ResultFailed, tickInterval); r.Failure != f {
+			t.Errorf("the try got %v, want %v", r.Failure, f)
+		}
+		w.run(ttl)
+		w.intercept = nil
+		w.awaitResult(waiter, ResultGranted, hedgeDelay)
+	}
+}
+
+// H20, H21.
+func TestFastReleaseFailure(t *testing.T) {
+	for name, test := range map[string]struct {
+		inject func(*world)
+		want   *lockv1.Failure
+		within time.Duration
+	}{
+		"dropped":  {func(w *world) { w.model.Expire("client", w.now) }, FastLockDropped, tickInterval},
+		"backend":  {func(w *world) { w.reject(isRelease, backendDown) }, backendDown, tickInterval},
+		"election": {func(w *world) { w.reject(isRelease, noLeader) }, noLeader, FastReleaseTime + 1},
+		"silence":  {func(w *world) { w.intercept = isRelease }, StreamEnded, FastReleaseTime + 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := openWorld(t, 3)
+			l, f := w.holdFast()
+			test.inject(w)
+			w.releaseFast(f)
+			if r := w.awaitResult(l, ResultReleased, test.within); r.Failure != test.want {
+				t.Errorf("got %v, want %v", r.Failure, test.want)
+			}
+			w.awaitNoFastLocks(FastReleaseTime + tickInterval)
+		})
+	}
+}
+
+func TestRejectedExtend(t *testing.T) {
+	for want, f := range map[LostReason]*lockv1.Failure{
+		LostExpired:    rejection(codes.FailedPrecondition, reason.TokenNotCurrent, 0),
+		LostStrictOnly: rejection(codes.FailedPrecondition, reason.StrictOnly, 0),
+		LostDeadline:   rejection(codes.ResourceExhausted, reason.Overloaded, ttl),
+	} {
+		w := openWorld(t, 3)
+		l, _ := w.holdFast()
+		w.reject(isExtend, f)
+		r := w.awaitResult(l, ResultLost, fast.DefaultTTL)
+		w.awaitNoFastLocks(tickInterval)
+		retried, released := len(w.sent(isExtend)) > 1, len(w.sent(isRelease)) > 0
+		if r.Loss.Reason != want || retried != (want == LostDeadline) || released == (want == LostExpired) {
+			t.Errorf("%v: lost with %q; retried: %t; released: %t", f, r.Loss.Reason, retried, released)
+		}
+	}
+}
