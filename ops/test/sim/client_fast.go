@@ -38,7 +38,8 @@ func (c *Client) randomFastOp(l *Load) {
 	w := c.w
 	h := c.newFastHold(w.randomName().name, w.between(200, 4000)*ms)
 	if !w.chance(l.Unary) {
-		if h.s = c.Session; h.s == nil || !h.s.isOpen() {
+		h.s = c.Session
+		if h.s == nil || !h.s.isOpen() {
 			return
 		}
 	}
