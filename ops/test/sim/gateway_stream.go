@@ -93,7 +93,11 @@ func (st *gwStream) post(calls []*gwcore.Call, last bool) {
 func (st *gwStream) read() {
 	g := st.g
 	for len(st.unread) > 0 && !st.sender.Blocked() {
-		g.inbox.Post(&st.sender, st.unread[0], g.now())
+		for _, c := range g.inbox.Post(&st.sender, st.unread[0], g.now()) {
+			if !c.Abort {
+				g.toClient(&gwcore.StreamSend{Stream: st.id, Replies: []gwcore.Reply{{Call: c, Failure: c.Overloaded()}}})
+			}
+		}
 		st.unread = st.unread[1:]
 		if st.sender.Blocked() {
 			st.sender.OnUnblocked(func() { g.p.later(0, st.read) })
@@ -170,7 +174,7 @@ func (g *gateway) toClient(s *gwcore.StreamSend) {
 		}
 		return
 	}
-	f := &lockv1.StreamResponse{Renew: slices.Clone(s.Renew)}
+	f := &lockv1.StreamResponse{Renew: slices.Clone(s.Renew), Window: s.Window}
 	for i := range s.Replies {
 		r := &s.Replies[i]
 		if revoked, ok := r.Response.(*lockv1.RevokeSessionResponse); ok && len(revoked.UnreachableShards) > 0 {
@@ -178,6 +182,9 @@ func (g *gateway) toClient(s *gwcore.StreamSend) {
 		}
 		if u, ok := st.transport.(*unaryRequest); ok {
 			u.reply = *r
+		}
+		if g.w.onReply != nil {
+			g.w.onReply(r)
 		}
 		st.observeRefusal(r.Failure)
 		f.Replies = append(f.Replies, encodeReply(r))

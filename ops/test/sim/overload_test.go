@@ -11,24 +11,6 @@ import (
 
 // This file checks P11 beyond three times the sustainable rate.
 
-// offerMixed starts pairs as a Poisson process, of which fastShare use the fast tier.
-func (f *fleet) offerMixed(rate int, fastShare float64, duration Time) {
-	w := f.w
-	strictPairs, fastPairs := 0, 0
-	nodeBefore, gatewayBefore := f.cpuUsed()
-	for end := w.now + duration; w.now < end && len(w.problems) == 0; w.Run(w.exp(second / Time(rate))) {
-		if w.chance(fastShare) {
-			f.fastPair(func() { fastPairs++ })
-		} else {
-			f.acquire(pairTimeout).onGranted = func(g *Grant) { strictPairs++; g.Release() }
-		}
-	}
-	node, gateway := f.cpuUsed()
-	seconds := int(duration / second)
-	f.t.Logf("%d pairs/s for %v: %d strict and %d fast pairs/s; workers %d%% busy, gateways %d%%", rate, duration,
-		strictPairs/seconds, fastPairs/seconds, 100*(node-nodeBefore)/duration, 100*(gateway-gatewayBefore)/duration)
-}
-
 // fastPair acquires a fresh fast lock in the next session, and releases it. Like the strict acquires of offerMixed, it
 // waits for at most pairTimeout. It calls granted if it gets the lock.
 func (f *fleet) fastPair(granted func()) {

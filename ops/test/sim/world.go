@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	gwcore "github.com/mortise-lock/mortise/gateway/core"
 	"github.com/mortise-lock/mortise/gateway/sessiontoken"
 	"github.com/mortise-lock/mortise/internal/network/clusterkey"
 	placementv1 "github.com/mortise-lock/mortise/internal/proto/mortise/placement/v1"
@@ -80,6 +81,8 @@ type World struct {
 	handles         handlePool
 	// onFrame, if set, observes the frames sent on established client-gateway and gateway-node streams.
 	onFrame func(frame any)
+	// onReply, if set, observes the replies of gateways to their clients.
+	onReply func(*gwcore.Reply)
 	// onRaftMessage, if set, observes the messages sent between nodes, except snapshots.
 	onRaftMessage func(from, to *node, m *raftpb.Message)
 
