@@ -38,4 +38,5 @@ type Frame struct {
 	Replies        []core.Reply
 	Renew          []string
 	WantCredential bool
+	Window         uint32
 }

@@ -64,11 +64,8 @@ func (t *sessionTable) acquire(cl *call, r *lockv1.AcquireRequest) *lockv1.Failu
 	if params.poll && cl.generatedID {
 		return invalid("request_id", "is required with poll, unless seq is set")
 	}
-	isNew := cl.IsNewAcquire()
-	if isNew {
-		if f := t.admitAcquire(cl); f != nil {
-			return f
-		}
+	if cl.OverQuota != nil && cl.IsNewAcquire() {
+		return cl.OverQuota
 	}
 	key := acquireKey{cl.session.Session, id, r.Nonce}
 	// A retry replaces the earlier call, because the shard reports a grant only to the latest request.
@@ -91,32 +88,14 @@ func (t *sessionTable) acquire(cl *call, r *lockv1.AcquireRequest) *lockv1.Failu
 		pollEnd: min(cl.arrived+fromMillis(params.waitMS), cl.softDeadline)}
 	o.params, o.firstIncompleteSeq, o.call, o.acquire = params, r.FirstIncompleteSeq, cl, a
 	o.token, o.Msg.OverQuota, o.Ambiguous = r.GetToken(), cl.OverQuota, earlier != nil
-	o.nonce, o.FailFast = r.Nonce, cl.FailFast
+	o.nonce, o.FailFast, o.Origin = r.Nonce, cl.FailFast, cl.origin()
 	cl.timer.Fire, cl.onShutdown, cl.cleanup = a.onDeadline, a.onShutdown, a.stop
 	if cl.generatedID {
 		cl.onAbandon = func(bool) { a.abandon() }
 	}
 	t.acquires[key] = a
 	t.timers.Set(&cl.timer, cl.softDeadline)
-	if isNew && earlier == nil {
-		t.routes.Admit(&o.Request)
-	} else {
-		o.submit()
-	}
-	return nil
-}
-
-// admitAcquire returns the rejection of an acquire that is new work, or nil.
-func (t *sessionTable) admitAcquire(cl *call) *lockv1.Failure {
-	if cl.OverQuota != nil {
-		return cl.OverQuota
-	}
-	if u := t.admission.uses[cl.session.Session]; u != nil && u.newcomer {
-		if f := t.admission.admitFirstAcquire(); f != nil {
-			return f
-		}
-		u.newcomer = false
-	}
+	o.submit()
 	return nil
 }
 
@@ -304,7 +283,7 @@ func (a *acquireCall) respondWithGrant() {
 // onDeadline runs at the soft deadline and again at the final one. In between, it tries to cancel an ungranted acquire
 // with a gateway-generated request ID, so that the caller gets a definite result.
 func (a *acquireCall) onDeadline() {
-	if f := a.op.TurnFailure(); f != nil {
+	if f := a.op.QueueFailure(); f != nil && !a.mayHaveReachedShard() {
 		a.fail(f)
 		return
 	}
@@ -328,7 +307,7 @@ func (a *acquireCall) onDeadline() {
 
 // mayHaveReachedShard reports whether the acquire may hold or wait, now or later.
 func (a *acquireCall) mayHaveReachedShard() bool {
-	return a.op.Ambiguous || a.op.InFlight() || a.queued || a.grant != nil
+	return a.op.Ambiguous || a.op.Sent() || a.queued || a.grant != nil
 }
 
 // replaceWithCancel drops the acquire operation and returns an unsubmitted cancel with the same route.

@@ -2,6 +2,7 @@ package core
 
 import (
 	"cmp"
+	"time"
 
 	"github.com/mortise-lock/mortise/gateway/core/internal/route"
 	"github.com/mortise-lock/mortise/gateway/core/internal/timer"
@@ -22,6 +23,7 @@ type call struct {
 	stream  *stream
 	charge  charge
 	arrived Time
+	waited  time.Duration // for the event loop
 	// session is nil if the request has no valid session token, and badSession is then the reason.
 	session    *Identity
 	badSession *lockv1.Failure
@@ -80,6 +82,11 @@ func (cl *call) admit() (f *lockv1.Failure) {
 	return f
 }
 
+// origin describes the call to the queues of its requests.
+func (cl *call) origin() route.Origin {
+	return route.Origin{Window: &cl.stream.window, Waited: cl.waited, NewAcquire: cl.IsNewAcquire()}
+}
+
 // mayWait is false for an acquire that was admitted only to collect a grant (G16).
 func (cl *call) mayWait() bool { return cl.charge.pool != &cl.pools.repeatCalls }
 
@@ -109,9 +116,6 @@ func (cl *call) respond(resp proto.Message, f *lockv1.Failure) {
 	if f != nil {
 		resp = nil
 	}
-	if r, ok := cl.Request.(*lockv1.AcquireRequest); ok {
-		cl.paceRetries(r, f)
-	}
 	cl.done = true
 	cl.stream.complete(cl, resp, f)
 	cl.charge.refund()
@@ -137,6 +141,6 @@ func (cl *call) abandon(aborted bool) {
 
 // await ties an RPC to the call: it is stopped when the call completes, and supplies the failure if the call times out.
 func (cl *call) await(rpc *route.RPC) {
-	rpc.FailFast = cl.FailFast
+	rpc.FailFast, rpc.Origin = cl.FailFast, cl.origin()
 	cl.cleanup, cl.timer.Fire = rpc.Stop, func() { cl.fail(rpc.TimeoutFailure()) }
 }

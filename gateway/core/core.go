@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/mortise-lock/mortise/gateway/core/internal/admit"
 	"github.com/mortise-lock/mortise/gateway/core/internal/route"
 	"github.com/mortise-lock/mortise/gateway/core/internal/timer"
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
@@ -17,25 +18,24 @@ import (
 // Core is the state machine of one gateway. It is not safe for concurrent use.
 type Core struct {
 	*env
-	streams   map[StreamID]*stream
-	sessions  sessionTable
-	fast      fastTable
-	admission admission
+	streams  map[StreamID]*stream
+	sessions sessionTable
+	fast     fastTable
+	uses     sessionUses
 	// blocking has the calls for which a CallServed input is due.
 	blocking map[*Call]*call
 }
 
 // env is the context that all parts of a Core share, including the time and the output of the current step.
 type env struct {
-	cfg                        Config
-	timers                     timer.Queue
-	routes                     *route.Dispatcher
-	pools                      pools
-	out                        *Output
-	stopping                   bool
-	lastCall                   callID
-	incomplete                 int // calls
-	strictRetries, fastRetries retryPace
+	cfg        Config
+	timers     timer.Queue
+	routes     *route.Dispatcher
+	pools      pools
+	out        *Output
+	stopping   bool
+	lastCall   callID
+	incomplete int // calls
 	// revoking has the closers of the revocations that continue after their responses.
 	revoking map[shard.SessionID]*closer
 }
@@ -51,8 +51,8 @@ func New(cfg Config) *Core {
 		env: e, streams: map[StreamID]*stream{}, blocking: map[*Call]*call{},
 		fast: fastTable{env: e, external: map[uint64]*fastOp{}},
 	}
-	c.sessions.init(e, &c.admission)
-	c.admission.init(e, c.sessions.loaded)
+	c.sessions.init(e, &c.uses)
+	c.uses.init(e)
 	return c
 }
 
@@ -107,7 +107,7 @@ func (c *Core) Step(in *Input, now Time, out *Output) {
 }
 
 // startCall applies the call limit and starts the call's handler. It returns a failure if the call is rejected at once.
-func (c *Core) startCall(cl *call, in *Input) *lockv1.Failure {
+func (c *Core) startCall(cl *call) *lockv1.Failure {
 	request := cl.Request
 	acquire, isAcquire := request.(*lockv1.AcquireRequest)
 	// A stream that may stay open would never drain if it took new calls.
@@ -122,7 +122,7 @@ func (c *Core) startCall(cl *call, in *Input) *lockv1.Failure {
 	if isAcquire {
 		cl.identifyAcquire(acquire)
 	}
-	if f := cl.rejectIfDelayed(in); f != nil {
+	if f := cl.rejectIfDelayed(); f != nil {
 		return f
 	}
 	if f := cl.admit(); f != nil {
@@ -137,7 +137,7 @@ func (c *Core) startCall(cl *call, in *Input) *lockv1.Failure {
 		return c.fast.startCall(cl, request)
 	}
 	if cl.session != nil {
-		c.admission.use(cl.session, cl.token.text, cl.account, cl.stream)
+		c.uses.use(cl.session, cl.token.text, cl.account, cl.stream)
 	}
 	switch r := request.(type) {
 	case *lockv1.OpenSessionRequest:
@@ -155,7 +155,7 @@ func (c *Core) startCall(cl *call, in *Input) *lockv1.Failure {
 		return c.sessions.release(cl, r)
 	case *lockv1.CloseSessionRequest:
 		if cl.session != nil {
-			c.admission.forget(cl.session.Session)
+			c.uses.forget(cl.session.Session)
 		}
 		return closeSession(cl, r)
 	case *lockv1.RevokeSessionRequest:
@@ -180,20 +180,13 @@ func (c *Core) startCall(cl *call, in *Input) *lockv1.Failure {
 	return fail(codes.Unimplemented, reason.Unimplemented, "", "", "this gateway does not implement the call")
 }
 
-// rejectIfDelayed returns the rejection of a call that has waited too long for the event loop, or nil.
-func (cl *call) rejectIfDelayed(in *Input) *lockv1.Failure {
-	if !in.Late {
-		return nil
+// rejectIfDelayed returns the rejection of a call that has waited too long for the event loop, or nil. Callers that
+// time out and retry would otherwise keep the inbox full of calls for which nobody waits. Upkeep is useful even then.
+func (cl *call) rejectIfDelayed() *lockv1.Failure {
+	if cl.waited > admit.MaxWait && cl.IsNewAcquire() || cl.waited > callTimeout && !cl.IsUpkeep() {
+		return cl.Overloaded()
 	}
-	isNewAcquire := cl.IsNewAcquire()
-	if !isNewAcquire && !in.Expired {
-		return nil
-	}
-	f := overloaded("this gateway is overloaded", route.MaxWait)
-	if _, isNewSession := cl.Request.(*lockv1.OpenSessionRequest); !isNewAcquire && !isNewSession {
-		f.Code = int32(codes.Unavailable) // an earlier attempt may have taken effect (G4)
-	}
-	return f
+	return nil
 }
 
 // stalled returns the rejection of a call with fail_fast, or nil.
@@ -217,7 +210,7 @@ func (c *Core) undoAcquire(acquire *Call) {
 func (c *Core) handleNodeFrame(n *route.Node, f *nodev1.ExchangeResponse) {
 	for _, hint := range f.Hints {
 		if id, ok := sessionID(hint.SessionId); ok {
-			c.admission.hintLoss(id)
+			c.uses.hintLoss(id)
 		}
 	}
 	for _, resp := range f.Responses {

@@ -2,7 +2,9 @@ package core
 
 import (
 	"fmt"
+	"time"
 
+	"github.com/mortise-lock/mortise/gateway/core/internal/admit"
 	"github.com/mortise-lock/mortise/gateway/core/internal/route"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
@@ -60,4 +62,21 @@ func isOverQuota(f *lockv1.Failure) bool {
 // attempt may have ended it, so the release counts as successful.
 func alreadyReleased(r *route.Request, f *lockv1.Failure) bool {
 	return r.Ambiguous && reason.Of(f) == reason.TokenNotCurrent
+}
+
+func overloaded(cause string, delay time.Duration) *lockv1.Failure {
+	return &lockv1.Failure{
+		Code:    int32(codes.ResourceExhausted),
+		Message: cause + "; retry later",
+		Detail:  &lockv1.ErrorDetail{Reason: reason.Overloaded, RetryAfterMs: millis(delay)},
+	}
+}
+
+// Overloaded returns the rejection of a call for which the gateway has no time or room.
+func (c *Call) Overloaded() *lockv1.Failure {
+	f := overloaded("this gateway is overloaded", admit.MaxWait)
+	if _, isNewSession := c.Request.(*lockv1.OpenSessionRequest); !isNewSession && !c.IsNewAcquire() {
+		f.Code = int32(codes.Unavailable) // an earlier attempt may have taken effect (G4)
+	}
+	return f
 }

@@ -49,13 +49,13 @@ type fastCallback func(*nodev1.FastResult, *lockv1.Failure)
 func isFastUpkeep(v fast.Verb) bool { return v == fast.Extend || v == fast.Release }
 
 // start executes op and calls done with the result, at once if the operation is rejected.
-func (t *fastTable) start(account string, op fast.Op, done fastCallback) {
+func (t *fastTable) start(account string, origin route.Origin, op fast.Op, done fastCallback) {
 	p := &t.pools.fastOps
 	if isFastUpkeep(op.Verb) {
 		p = &t.pools.upkeepFastOps
 	}
 	var c charge
-	f := t.admit(account, op)
+	f := t.check(op)
 	if f == nil {
 		c, f = p.take(account, 1)
 	}
@@ -73,14 +73,14 @@ func (t *fastTable) start(account string, op fast.Op, done fastCallback) {
 		t.out.Fast = append(t.out.Fast, FastCall{ID: t.lastID, Op: op})
 		return
 	}
-	o.Name, o.Owner, o.timeout.Fire = op.Name, o, o.onTimeout
+	o.Name, o.Owner, o.Origin, o.timeout.Fire = op.Name, o, origin, o.onTimeout
 	o.Msg.Account, o.Msg.Op, o.wrapper.Fast = account, &o.wrapper, &o.msg
 	t.timers.After(&o.timeout, FastTimeout)
 	o.Reroute()
 }
 
-// admit returns the rejection of op, or nil.
-func (t *fastTable) admit(account string, op fast.Op) *lockv1.Failure {
+// check returns the rejection of an invalid op, or nil.
+func (t *fastTable) check(op fast.Op) *lockv1.Failure {
 	if f := checkName(op.Name); f != nil {
 		return f
 	}
@@ -89,13 +89,7 @@ func (t *fastTable) admit(account string, op fast.Op) *lockv1.Failure {
 			return f
 		}
 	}
-	if f := t.checkStrictOnly(op); f != nil {
-		return f
-	}
-	if op.Verb == fast.Acquire && !t.cfg.ExternalFast {
-		return t.routes.ShedFast(account, op.Name)
-	}
-	return nil
+	return t.checkStrictOnly(op)
 }
 
 func (t *fastTable) reject(verb fast.Verb, f *lockv1.Failure, done fastCallback) {

@@ -59,12 +59,12 @@ func (t *fastTable) startCall(cl *call, request any) *lockv1.Failure {
 			return f
 		}
 		op := fast.Op{Verb: fast.Extend, Name: r.Name, Token: r.Token, TTL: ttl}
-		t.start(cl.account, op, func(e *nodev1.FastResult, f *lockv1.Failure) {
+		t.start(cl.account, cl.origin(), op, func(e *nodev1.FastResult, f *lockv1.Failure) {
 			cl.respond(&lockv1.ExtendResponse{LeaseForMs: millis(ttl)}, failureUnlessHeld(e, f))
 		})
 	case *lockv1.ReleaseRequest:
 		op := fast.Op{Verb: fast.Release, Name: r.Name, Token: r.Token}
-		t.start(cl.account, op, func(e *nodev1.FastResult, f *lockv1.Failure) {
+		t.start(cl.account, cl.origin(), op, func(e *nodev1.FastResult, f *lockv1.Failure) {
 			cl.respond(&lockv1.ReleaseResponse{}, failureUnlessHeld(e, f))
 		})
 	case *lockv1.DescribeRequest:
@@ -72,7 +72,7 @@ func (t *fastTable) startCall(cl *call, request any) *lockv1.Failure {
 			return invalid("wait_ms", "is for the strict tier only; poll a fast lock instead")
 		}
 		op := fast.Op{Verb: fast.Describe, Name: r.Name}
-		t.start(cl.account, op, func(e *nodev1.FastResult, f *lockv1.Failure) {
+		t.start(cl.account, cl.origin(), op, func(e *nodev1.FastResult, f *lockv1.Failure) {
 			d := &lockv1.DescribeResponse{Name: r.Name}
 			if e.GetHolder() != nil {
 				d.Mode, d.Holders = lockv1.Mode_MODE_EXCLUSIVE, []*lockv1.Holder{e.Holder}
@@ -84,7 +84,7 @@ func (t *fastTable) startCall(cl *call, request any) *lockv1.Failure {
 			return f
 		}
 		op := fast.Op{Verb: fast.Describe, Name: r.Name, Token: r.Token}
-		t.start(cl.account, op, func(e *nodev1.FastResult, f *lockv1.Failure) {
+		t.start(cl.account, cl.origin(), op, func(e *nodev1.FastResult, f *lockv1.Failure) {
 			cl.respond(&lockv1.CheckTokenResponse{Current: e.GetHolder().GetToken() == r.Token}, f)
 		})
 	}
@@ -153,7 +153,7 @@ func (t *fastTable) releaseUndelivered(cl *call, r *lockv1.AcquireRequest) {
 // abandon makes one attempt to release the hold that an acquire may have created. Otherwise the hold expires.
 func (t *fastTable) abandon(account string, acquire fast.Op) {
 	release := fast.Op{Verb: fast.Release, Name: acquire.Name, Token: acquire.Token}
-	t.start(account, release, func(*nodev1.FastResult, *lockv1.Failure) {})
+	t.start(account, route.Origin{}, release, func(*nodev1.FastResult, *lockv1.Failure) {})
 }
 
 // fastAcquireCall is an Acquire of a fast lock. It waits by retrying with backoff.
@@ -168,7 +168,7 @@ type fastAcquireCall struct {
 
 func (a *fastAcquireCall) attempt() {
 	sentAt := a.now()
-	a.table.start(a.account, a.op, func(e *nodev1.FastResult, f *lockv1.Failure) {
+	a.table.start(a.account, a.origin(), a.op, func(e *nodev1.FastResult, f *lockv1.Failure) {
 		switch {
 		case f != nil || a.done:
 			a.fail(f)

@@ -66,7 +66,6 @@ func (t *sessionTable) keepAlive(cl *call, r *lockv1.KeepAliveRequest) *lockv1.F
 	cl.timer.Fire, cl.cleanup = k.onTimeout, k.stop
 	t.timers.Set(&cl.timer, min(cl.deadline, t.now()+renewalTimeout(session.TTL)))
 	t.keepAlives[cl.id] = k
-	t.routes.AddLoad(cl.account, 1)
 
 	if len(r.Tags)+len(r.Holds) == 0 {
 		k.startSearch()
@@ -313,5 +312,4 @@ func (k *keepAlive) stop() {
 		delete(t.batches, number)
 	}
 	delete(t.keepAlives, k.id)
-	t.routes.AddLoad(k.account, -1)
 }

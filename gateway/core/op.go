@@ -114,7 +114,7 @@ func (t *sessionTable) cancelUndelivered(cl *call, r *lockv1.AcquireRequest) {
 // serve submits the operation of a Release or Cancel call.
 func (o *op) serve(cl *call) {
 	o.call, cl.timer.Fire = cl, func() { cl.fail(timeoutFailure(o)) }
-	o.Msg.OverQuota, o.FailFast = cl.OverQuota, cl.FailFast
+	o.Msg.OverQuota, o.FailFast, o.Origin = cl.OverQuota, cl.FailFast, cl.origin()
 	cl.cleanup = func() {
 		if !o.background {
 			o.drop()
@@ -273,7 +273,7 @@ func timeoutFailure(ops ...*op) *lockv1.Failure {
 	for _, o := range ops {
 		switch {
 		case o == nil || o.target == nil:
-		case o.Frozen:
+		case o.Frozen || o.QueueFailure() != nil:
 			return o.target.TimeoutFailure(&o.Request)
 		case unreachable == nil:
 			unreachable = o.routes.Unreachable(o.target.ID)

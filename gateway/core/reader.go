@@ -35,6 +35,7 @@ type Call struct {
 	size    int // of the encoded request
 	// generatedID is set if the gateway chose the acquire's request ID. Only this gateway can then cancel it (G8).
 	generatedID bool
+	replied     bool // it has had a reply, which may be an interim reply
 }
 
 // Session returns the content of the call's session token, or nil if the call has no token with a valid signature.

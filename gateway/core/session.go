@@ -1,7 +1,6 @@
 package core
 
 import (
-	"github.com/mortise-lock/mortise/gateway/core/internal/route"
 	"github.com/mortise-lock/mortise/gateway/core/internal/timer"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
@@ -9,8 +8,8 @@ import (
 // sessionTable holds the calls of sessions that are in progress. Nothing about a session outlives its calls.
 type sessionTable struct {
 	*env
-	admission *admission
-	acquires  map[acquireKey]*acquireCall
+	uses     *sessionUses
+	acquires map[acquireKey]*acquireCall
 
 	keepAlives map[callID]*keepAlive
 	batches    map[uint64]*tagBatch // by Renew.number
@@ -24,8 +23,8 @@ type sessionTable struct {
 	routeVersion uint64
 }
 
-func (t *sessionTable) init(e *env, a *admission) {
-	*t = sessionTable{env: e, admission: a, acquires: map[acquireKey]*acquireCall{},
+func (t *sessionTable) init(e *env, uses *sessionUses) {
+	*t = sessionTable{env: e, uses: uses, acquires: map[acquireKey]*acquireCall{},
 		keepAlives: map[callID]*keepAlive{}, batches: map[uint64]*tagBatch{}}
 	t.forwardTimer.Fire, t.resendTimer.Fire = t.forwardWaiting, t.resendTags
 }
@@ -34,20 +33,13 @@ func (t *sessionTable) init(e *env, a *admission) {
 func (t *sessionTable) open(cl *call, r *lockv1.OpenSessionRequest) *lockv1.Failure {
 	id, f := t.newIdentity(cl.reader.owner, r.Client, r.TtlMs)
 	if f == nil {
-		f = t.admission.admitSession(cl.account, cl.stream)
+		f = t.uses.admit(cl.account)
 	}
 	if f != nil {
 		return f
 	}
 	token := t.cfg.Tokens.Mint(id)
-	if u := t.admission.use(&id, token, cl.account, cl.stream); u != nil {
-		u.newcomer = true
-	}
+	t.uses.use(&id, token, cl.account, cl.stream)
 	cl.respond(&lockv1.OpenSessionResponse{SessionId: token, TtlMs: millis(id.TTL)}, nil)
 	return nil
-}
-
-// loaded reports whether the gateway has enough requests or renewals in flight to cause queueing.
-func (t *sessionTable) loaded() bool {
-	return t.routes.Busy() || len(t.keepAlives) >= route.MinInFlight
 }

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/mortise-lock/mortise/gateway/core/internal/admit"
 	"github.com/mortise-lock/mortise/gateway/core/internal/timer"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
@@ -34,7 +35,7 @@ type stream struct {
 
 	calls     map[uint64]*call // incomplete, by Call.ID
 	peakCalls int
-	sessions  int // the number of sessionUses that refer to it
+	window    admit.Window
 
 	idleSince  Time
 	idleTimer  timer.Timer
@@ -127,10 +128,13 @@ func (st *stream) start(c *Call, in *Input) {
 	if !st.lasts() {
 		st.slot.refund()
 	}
-	cl.stream, st.calls[c.ID] = st, cl
+	cl.stream, cl.waited, st.calls[c.ID] = st, in.Waited, cl
+	if !c.IsRenewal() {
+		st.window.Waited(in.Waited, st.now())
+	}
 	st.incomplete++
 	st.peakCalls = max(st.peakCalls, len(st.calls))
-	if f := st.core.startCall(cl, in); f != nil {
+	if f := st.core.startCall(cl); f != nil {
 		cl.fail(f)
 	}
 }
@@ -188,8 +192,12 @@ func (st *stream) reply(r Reply) {
 		st.out.Undeliverable = append(st.out.Undeliverable, r)
 		return
 	}
+	if !r.Call.replied && !r.Call.IsRenewal() {
+		st.window.Replied(st.now())
+	}
+	r.Call.replied = true
 	frame := st.frame()
-	frame.Replies = append(frame.Replies, r)
+	frame.Replies, frame.Window = append(frame.Replies, r), uint32(st.window.Size(st.now()))
 }
 
 // complete outputs the final reply to a call.
@@ -219,7 +227,6 @@ func (st *stream) end(f *lockv1.Failure) {
 func (st *stream) drop() {
 	st.ended = true
 	delete(st.core.streams, st.id)
-	st.core.admission.detach(st)
 	st.slot.refund()
 	st.timers.Stop(&st.idleTimer)
 	if len(st.calls) > 0 {

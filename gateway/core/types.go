@@ -25,10 +25,10 @@ type Kind uint8
 // Kinds of input. Each comment ends with the fields of Input that the kind uses.
 const (
 	// StreamOpened reports a new stream. It may come with the stream's first frame (Stream, Caller, Calls, Last,
-	// Late, Expired).
+	// Waited).
 	StreamOpened Kind = iota + 1
 	// StreamFrame delivers a client's calls. If the stream has ended, they fail with CANCELLED (Stream, Calls, Last,
-	// Late, Expired).
+	// Waited).
 	StreamFrame
 	// StreamClosed reports that the client cancelled the stream or the connection failed (Stream).
 	StreamClosed
@@ -63,10 +63,8 @@ type Input struct {
 	Calls []*Call
 	// Last is set if the client will start no further call. The stream ends with OK once its calls are complete.
 	Last bool
-	// Late is set if the calls have waited so long for the event loop that the Core must shed the new acquires.
-	Late bool
-	// Expired is set, together with Late, if the calls have waited so long that the Core must reject them all.
-	Expired  bool
+	// Waited is how long the calls have waited for the event loop.
+	Waited   time.Duration
 	Reply    *Reply
 	Node     uint64
 	Response *nodev1.ExchangeResponse
@@ -129,6 +127,7 @@ type StreamSend struct {
 	Account string // that the stream is charged to
 	Replies []Reply
 	Renew   []string // as in lockv1.StreamResponse
+	Window  uint32   // likewise
 	End     bool
 	Failure *lockv1.Failure
 }

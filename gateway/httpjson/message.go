@@ -124,7 +124,11 @@ func appendFrame(b []byte, f api.Frame) []byte {
 		b = append(object{{"renew", token}}.appendTo(b), ',')
 	}
 	for i := range f.Replies {
-		b = append(appendReply(b, &f.Replies[i]), ',')
+		b = appendReply(b, &f.Replies[i])
+		if i == 0 && f.Window != 0 { // a client may reject an unknown kind of element, but ignores an unknown key
+			b = append(strconv.AppendUint(append(b[:len(b)-1], `,"window":`...), uint64(f.Window), 10), '}')
+		}
+		b = append(b, ',')
 	}
 	b[len(b)-1] = ']'
 	return b

@@ -13,7 +13,6 @@ package inbox
 import (
 	"cmp"
 	"slices"
-	"time"
 
 	"github.com/mortise-lock/mortise/gateway/core"
 	"github.com/mortise-lock/mortise/internal/tenancy/share"
@@ -22,7 +21,7 @@ import (
 )
 
 const (
-	// maxBytes is the capacity of each lane. An input that does not fit is still queued, but blocks its sender.
+	// maxBytes is the capacity of each lane. See Inbox.Post for an input that does not fit.
 	maxBytes = 4 << 20
 	// batchBytes bounds the clients' inputs in one batch; only the batch's last input may exceed the bound. A batch
 	// then takes less than a millisecond. This matters because a renewal waits for a few batches on its way to the
@@ -30,13 +29,6 @@ const (
 	batchBytes = 32 << 10
 	// renewalWeight is the ratio of the renewals' bytes to the other calls' bytes while both lanes have inputs.
 	renewalWeight = 3
-	// maxDelay is the wait after which an input is marked as Late. An account's newest input in a lane is never marked,
-	// so an account that makes one call at a time is always served, however long the turns of the other accounts take.
-	maxDelay = 500 * time.Millisecond
-	// expiryDelay is the wait after which a Late input is also marked as Expired. In a longer queue, callers would
-	// time out and retry, and each retry would wait behind calls whose callers have gone. Upkeep never
-	// expires: it is useful even if its caller has gone, and clients would repeat a rejected cancel without end.
-	expiryDelay = 2 * time.Second
 	// inputBytes is the charge for an input apart from its calls.
 	inputBytes = 512
 	// messageBytes is the charge for each call, and for each entry of a call's lists. An empty message takes two bytes
@@ -68,26 +60,26 @@ type Sender struct {
 	lanes [lanes]struct {
 		// account is the account under which the stream's inputs are queued in this lane. It changes only while none of
 		// them is queued, so that the inputs stay in order if the stream's account changes.
-		account string
-		queued  int
+		account   string
+		queued    int
+		uncharged int // the queued inputs for which the account had no room
 	}
-	uncharged   int // inputs for which the account had no room
+	blocking    int // the queued inputs that block the sender
 	onUnblocked []func()
 }
 
-// Blocked reports whether the sender must post no further call, because its account had no room for an input that is
-// still queued.
-func (s *Sender) Blocked() bool { return s.uncharged > 0 }
+// Blocked reports whether the sender must post no further call; see Inbox.Post.
+func (s *Sender) Blocked() bool { return s.blocking > 0 }
 
 // OnUnblocked registers f, which Take calls when it unblocks the sender. f must not use the Inbox.
 func (s *Sender) OnUnblocked(f func()) { s.onUnblocked = append(s.onUnblocked, f) }
 
 type entry struct {
 	core.Input
-	from    *Sender
-	bytes   int
-	charged bool
-	at      core.Time
+	from            *Sender
+	bytes           int
+	charged, blocks bool
+	at              core.Time
 }
 
 // New returns an empty Inbox.
@@ -112,8 +104,11 @@ func (b *Inbox) PostEvent(in core.Input) { b.events = append(b.events, in) }
 // calls is charged to in.Caller. An input may open its stream only if the input has one call and is also the stream's
 // last input. Any other stream must be opened with PostEvent. now is a monotonic clock.
 //
-// If the account has used up its share of the inbox, the input is still queued, but the sender is then Blocked.
-func (b *Inbox) Post(from *Sender, in core.Input, now core.Time) {
+// A sender may exceed its account's share of a lane by one input. If that input has renewals or is the stream's last
+// input, the sender is Blocked until the input is taken. A sender with other calls must stay able to post its next
+// renewal, so Post instead returns the calls for which there is no room. The caller must reject those calls, except for
+// aborts, which have no reply.
+func (b *Inbox) Post(from *Sender, in core.Input, now core.Time) (overflow []*core.Call) {
 	var renewing []*core.Call
 	for _, c := range in.Calls {
 		c.Bytes = CallBytes(c)
@@ -122,18 +117,21 @@ func (b *Inbox) Post(from *Sender, in core.Input, now core.Time) {
 		}
 	}
 	e := entry{Input: in, from: from, at: now}
-	switch len(renewing) {
-	case 0:
-		b.push(others, e)
-	case len(in.Calls):
-		b.push(renewals, e)
-	default:
+	if len(renewing) > 0 {
 		first := e
+		if len(renewing) == len(in.Calls) {
+			b.push(renewals, first)
+			return nil
+		}
 		first.Calls, first.Last = renewing, false
 		b.push(renewals, first)
 		e.Calls = slices.DeleteFunc(in.Calls, (*core.Call).IsRenewal)
-		b.push(others, e)
 	}
+	if from.lanes[others].uncharged > 0 && len(e.Calls) > 0 && !e.Last {
+		return e.Calls
+	}
+	b.push(others, e)
+	return nil
 }
 
 func (b *Inbox) push(lane int, e entry) {
@@ -150,11 +148,13 @@ func (b *Inbox) push(lane int, e entry) {
 		sent.account = account
 	}
 	sent.queued++
-	// If the stream's account has changed, the sender is blocked until its inputs have left the lane. Its later inputs
-	// are then queued under the new account.
-	e.charged = sent.account == account && b.bytes[lane].Take(account, int64(e.bytes))
+	e.charged = b.bytes[lane].Take(sent.account, int64(e.bytes))
+	e.blocks = !e.charged && (lane == renewals || e.Last)
 	if !e.charged {
-		e.from.uncharged++
+		sent.uncharged++
+	}
+	if e.blocks {
+		e.from.blocking++
 	}
 	b.queues[lane].Push(sent.account, e)
 }
@@ -167,10 +167,7 @@ func (b *Inbox) Take(previous []core.Input, now core.Time) (batch []core.Input) 
 		var taken entry
 		b.queues[lane].Serve(0, 1, func(e *entry) (work int, done bool) {
 			taken = *e
-			taken.Late = now-e.at > maxDelay && b.queues[lane].Last(e.from.lanes[lane].account) != e
-			taken.Expired = taken.Late && now-e.at > expiryDelay && !slices.ContainsFunc(e.Calls, (*core.Call).IsUpkeep)
-			// An input that the core will reject counts in full too. A discount would lengthen each round of turns, and
-			// thus the wait of releases and cancels, until their senders are blocked and cannot renew.
+			taken.Waited = now - e.at
 			return e.bytes, true
 		})
 		b.remove(lane, &taken)
@@ -209,7 +206,10 @@ func (b *Inbox) remove(lane int, e *entry) {
 		b.bytes[lane].Charge(sent.account, -int64(e.bytes))
 		return
 	}
-	e.from.uncharged--
+	sent.uncharged--
+	if e.blocks {
+		e.from.blocking--
+	}
 	if !e.from.Blocked() {
 		for _, f := range e.from.onUnblocked {
 			f()

@@ -70,6 +70,7 @@ func frameTooLarge(calls int) error {
 func encode(f api.Frame) *lockv1.StreamResponse {
 	frame := &lockv1.StreamResponse{
 		Replies: make([]*lockv1.Reply, len(f.Replies)), Renew: f.Renew, WantCredential: f.WantCredential,
+		Window: f.Window,
 	}
 	for i, r := range f.Replies {
 		result := r.Response

@@ -9,7 +9,7 @@
 // A slow client must neither stall the loop nor exhaust the memory. No goroutine therefore blocks while it holds a
 // mutex, and every queue is bounded:
 //
-//   - If the inbox is full, its producers block.
+//   - If the inbox is full, renewals block their reader, and other calls are rejected.
 //   - If an account's outboxes are full, the stream ends, and the client repeats its calls on another stream.
 package loop
 
@@ -109,15 +109,15 @@ func (l *Loop) Post(in core.Input) {
 	await.Notify(l.wake)
 }
 
-// postFor is like [Loop.Post] for a client's input. If the account has used up its share of the inbox, postFor waits
-// for the input's turn.
-func (l *Loop) postFor(from *inbox.Sender, in core.Input) {
+// postFor is like [Loop.Post] for a client's input. It waits while the sender is blocked, and returns the
+// overflow; see inbox.Inbox.Post.
+func (l *Loop) postFor(from *inbox.Sender, in core.Input) (overflow []*core.Call) {
 	l.mu.Lock()
 	if l.closed {
 		l.mu.Unlock()
-		return
+		return nil
 	}
-	l.inbox.Post(from, in, time.Since(l.created))
+	overflow = l.inbox.Post(from, in, time.Since(l.created))
 	var unblocked chan struct{}
 	if from.Blocked() {
 		unblocked = make(chan struct{})
@@ -131,6 +131,7 @@ func (l *Loop) postFor(from *inbox.Sender, in core.Input) {
 		case <-l.done:
 		}
 	}
+	return overflow
 }
 
 // take removes the next batch from the inbox. It reuses the memory of the previous batch.

@@ -37,6 +37,7 @@ type outbox struct {
 	renewals, others []core.Reply
 	renew            []string
 	wantCredential   bool
+	window           uint32     // the latest
 	end              *streamEnd // nil until the core has ended the stream
 	bytes            int        // estimated size of the replies
 	account          string     // from the latest frame
@@ -115,6 +116,7 @@ func (o *outbox) put(s *core.StreamSend) (queued, fits bool) {
 	for _, token := range s.Renew {
 		o.bytes, o.renew = o.bytes+len(token), append(o.renew, token)
 	}
+	o.window = cmp.Or(s.Window, o.window)
 	if s.End {
 		o.end = &streamEnd{s.Failure}
 	}
@@ -160,7 +162,7 @@ func (o *outbox) take() (frame api.Frame, end *streamEnd, ok bool) {
 		bytes += len(token)
 	}
 	frame.Renew, o.renew, o.bytes = o.renew, nil, o.bytes-bytes
-	frame.WantCredential, o.wantCredential = o.wantCredential, false
+	frame.Window, frame.WantCredential, o.wantCredential = o.window, o.wantCredential, false
 	o.settle(o.account)
 	if len(o.renewals)+len(o.others) == 0 {
 		end = o.end

@@ -153,7 +153,11 @@ func (s *Stream) Post(calls []*core.Call) {
 
 func (s *Stream) post(in core.Input) {
 	in.Stream, in.Caller = s.id, s.caller
-	s.loop.postFor(&s.sender, in)
+	for _, c := range s.loop.postFor(&s.sender, in) {
+		if !c.Abort {
+			s.Reject(c, c.Overloaded())
+		}
+	}
 }
 
 // Reject completes a call without the core.

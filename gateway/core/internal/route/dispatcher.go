@@ -69,11 +69,6 @@ type Dispatcher struct {
 	lastID   uint64
 	lastSeq  uint64
 
-	busy           int  // requests in inFlight that are neither fast nor Waiting
-	load, fastLoad load // those requests and renewals; fast operations
-
-	renewalDelay recentMean // latency beyond network time
-
 	healthTimer  timer.Timer
 	rerouteTimer timer.Timer
 	locates      []*Locate
@@ -82,8 +77,7 @@ type Dispatcher struct {
 // New returns a Dispatcher without a map or nodes for a gateway in the given region. random supplies backoff jitter.
 func New(timers *timer.Queue, random func() uint64, region string) *Dispatcher {
 	d := &Dispatcher{timers: timers, random: random, region: region,
-		shards: map[shard.ID]*Shard{}, nodes: map[uint64]*Node{}, inFlight: map[uint64]*Request{},
-		load: load{}, fastLoad: load{}}
+		shards: map[shard.ID]*Shard{}, nodes: map[uint64]*Node{}, inFlight: map[uint64]*Request{}}
 	d.healthTimer.Fire, d.rerouteTimer.Fire = d.checkNodes, d.reroute
 	return d
 }

@@ -43,8 +43,11 @@ func (d *Dispatcher) Unreachable(id shard.ID) *lockv1.Failure {
 
 // TimeoutFailure explains why r, which was last routed to s, did not complete in time.
 func (s *Shard) TimeoutFailure(r *Request) *lockv1.Failure {
-	if !r.idempotent() && (r.Ambiguous || r.InFlight()) {
+	if !r.idempotent() && (r.Ambiguous || r.Sent()) {
 		return s.outcomeUnknown()
+	}
+	if f := r.QueueFailure(); f != nil {
+		return f
 	}
 	if !r.Frozen {
 		return s.d.Unreachable(s.ID)

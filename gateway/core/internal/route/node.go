@@ -5,6 +5,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/mortise-lock/mortise/gateway/core/internal/admit"
+	"github.com/mortise-lock/mortise/gateway/core/internal/timer"
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
@@ -37,12 +39,11 @@ type Node struct {
 	rtt          Time // smoothed; 0 if unknown
 	minRTT       Time // the smallest value of rtt on this stream; approximates the RTT without queueing
 	frameIndex   int  // index in Output.Nodes; stale after the Output is reset
-	congestion   congestion
-	admission    admission
-	fast         fastTraffic
-	windows      load                // the commands that count against Window
-	backlogs     map[string]*backlog // by account
-	abandoned    map[uint64]slot     // by attempt ID
+	usual        usualDelay
+
+	queue      *admit.Queue[queuedAttempt]
+	drainTimer timer.Timer
+	abandoned  map[uint64]abandonedAttempt // by attempt ID
 }
 
 // connectedNode returns the node if its stream is open, or nil.
@@ -58,8 +59,8 @@ func (d *Dispatcher) NodeUp(id uint64) {
 	d.NodeDown(id) // requests on a previous stream get no response
 	n, now := d.nodes[id], d.timers.Now
 	if n == nil {
-		n = &Node{ID: id, d: d, windows: load{}, backlogs: map[string]*backlog{}, abandoned: map[uint64]slot{}}
-		n.admission.init(n)
+		n = &Node{ID: id, d: d, queue: admit.NewQueue[queuedAttempt](), abandoned: map[uint64]abandonedAttempt{}}
+		n.drainTimer.Fire = n.drain
 		i, _ := slices.BinarySearchFunc(d.Nodes, id, func(n *Node, id uint64) int { return cmp.Compare(n.ID, id) })
 		d.nodes[id], d.Nodes = n, slices.Insert(d.Nodes, i, n)
 	}
@@ -89,8 +90,8 @@ func (d *Dispatcher) NodeDown(id uint64) {
 		}
 		for r := s.requests.first; r != nil; r = r.next {
 			if r.node == n {
+				r.Ambiguous = r.Ambiguous || r.Sent()
 				r.park()
-				r.Ambiguous = true
 				s.backOff(0)
 			}
 		}
@@ -191,12 +192,9 @@ func (n *Node) send(r *Request) {
 	d.lastID++
 	r.id, r.node, r.sentAt, r.delayed = d.lastID, n, d.timers.Now, false
 	d.inFlight[r.id], r.Waiting = r, r.Msg.GetDescribe().GetWaitMs() > 0
-	r.ahead = n.admission.inFlight
-	n.count(r, 1)
 	msg := &nodev1.Request{Id: r.id, Op: r.Msg.Op, OverQuota: r.Msg.OverQuota, Account: r.Msg.Account}
 	if s != nil {
 		msg.Shard, r.term = uint32(s.ID), s.Term
-		msg.Shedding, s.shedding = s.shedding, false
 	}
 	n.transmit(r, msg)
 }
@@ -209,7 +207,7 @@ func (n *Node) HandleResponse(resp *nodev1.Response) {
 		d.ApplyHint(resp.Leader)
 		return
 	}
-	n.leaveWindow(r)
+	n.onFirstResponse(r, resp)
 	s, f := r.Shard, resp.Failure
 	if s == nil { // Locate queries address a node, and retry by themselves
 		r.Stop()
@@ -217,13 +215,6 @@ func (n *Node) HandleResponse(resp *nodev1.Response) {
 		return
 	}
 	command, isCommand := r.Owner.(Command)
-	if isCommand && !r.Waiting {
-		n.observe(r, resp, d.timers.Now)
-	} else if r.Msg.GetFast() != nil {
-		n.fast.latency = d.timers.Now - r.sentAt
-	} else if r.Msg.GetHoldCheck().GetRenewal() != nodev1.CheckRenewal_CHECK_RENEWAL_UNSPECIFIED {
-		n.ObserveRenewal(d.timers.Now - r.sentAt - r.Shard.QuorumTime())
-	}
 	switch {
 	case f != nil && r.shouldRetry(f):
 		s.retry(n, r, resp)
@@ -238,7 +229,6 @@ func (n *Node) HandleResponse(resp *nodev1.Response) {
 	s.backoff, s.hops, r.Frozen, r.FailFast = 0, 0, false, false
 	s.silence.onResponse(r, d.timers.Now)
 	if resp.GetAcquire().GetWaiting() != nil {
-		n.count(r, -1)
 		r.Waiting = true
 	} else {
 		r.Stop()

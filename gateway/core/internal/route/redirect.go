@@ -187,7 +187,7 @@ func (s *Shard) evictReassigned() {
 			continue
 		}
 		if id, ok := s.d.router.Route(r.Name); ok && id != s.ID {
-			r.Ambiguous = r.Ambiguous || r.InFlight()
+			r.Ambiguous = r.Ambiguous || r.Sent()
 			r.Stop()
 			r.Redirect.To = 0
 			s.d.Unrouted = append(s.d.Unrouted, command)

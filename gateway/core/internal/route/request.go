@@ -1,6 +1,7 @@
 package route
 
 import (
+	"github.com/mortise-lock/mortise/gateway/core/internal/admit"
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
@@ -22,7 +23,7 @@ type OwnerFunc func(resp *nodev1.Response)
 func (f OwnerFunc) OnResponse(resp *nodev1.Response) { f(resp) }
 
 // Command is the Owner of an acquire, cancel or release. Commands with the same Name stay in order while the
-// name is frozen (G11), and their latency drives congestion detection.
+// name is frozen (G11).
 type Command interface {
 	Owner
 	Rerouter
@@ -35,8 +36,9 @@ type Command interface {
 // be started again.
 type Request struct {
 	// Msg holds the operation in Msg.Op, Msg.OverQuota and Msg.Account. Its other fields are set per attempt.
-	Msg   nodev1.Request
-	Owner Owner
+	Msg    nodev1.Request
+	Owner  Owner
+	Origin Origin
 	// Name is the lock name by which Dispatcher.Resolve routes the request.
 	Name     string
 	Redirect Redirect
@@ -60,8 +62,6 @@ type Request struct {
 
 	frozenDest shard.ID // destination of the migration, or 0 if the shard did not name it
 	delayed    bool     // in its shard's frozenQueue
-	waiter     *waiter  // nil unless it waits in an admission queue
-	hadTurn    bool     // it has waited there
 	byName     bool     // routed by Resolve, and therefore follows MOVED
 	backoff    Time     // upper bound of the next delay after a rejection for lack of room
 
@@ -70,15 +70,18 @@ type Request struct {
 	node     *Node  // nil unless in flight
 	term     uint64 // the shard's cached term at sentAt
 	sentAt   Time
-	ahead    int      // admission.inFlight at sentAt
-	inWindow bool     // it counts against Window
-	queued   *attempt // nil unless it is in a backlog
+	ahead    int32                        // the node's requests in flight at sentAt
+	admitted bool                         // it counts against the node's limit
+	waiter   *admit.Waiter[queuedAttempt] // nil unless it is in the node's queue
 
 	prev, next *Request // in Shard.requests
 }
 
-// InFlight reports whether an attempt has been sent and awaits its final response.
+// InFlight reports whether an attempt is on its way to a node, or awaits the node's final response.
 func (r *Request) InFlight() bool { return r.node != nil }
+
+// Sent reports whether an attempt is in flight and has left the node's queue, and may thus take effect.
+func (r *Request) Sent() bool { return r.InFlight() && r.waiter == nil }
 
 // AtLeader reports whether an attempt is in flight at the present leader of the request's shard.
 func (r *Request) AtLeader() bool { return r.InFlight() && r.node == r.Shard.Leader() }
@@ -86,7 +89,6 @@ func (r *Request) AtLeader() bool { return r.InFlight() && r.node == r.Shard.Lea
 // Stop abandons the request, if it is outstanding, without notifying its owner. An attempt in flight may still be
 // applied.
 func (r *Request) Stop() {
-	r.leaveAdmission()
 	r.park()
 	if r.Shard == nil {
 		return
@@ -100,7 +102,6 @@ func (r *Request) park() {
 	if !r.InFlight() {
 		return
 	}
-	r.node.count(r, -1)
 	r.node.abandon(r)
 	delete(r.node.d.inFlight, r.id)
 	r.node = nil
@@ -145,7 +146,7 @@ func (d *Dispatcher) Requeue(msg *nodev1.Request) {
 	if q, ok := r.Owner.(*locateQuery); ok {
 		q.locate.abandonQuery(q.to)
 	} else {
-		r.node.leaveWindow(r)
+		r.node.free(r)
 		r.park()
 		r.Shard.backOffAccount(r, 0)
 	}

@@ -44,7 +44,6 @@ type Shard struct {
 	requests      requestList // outstanding, in order of Seq
 	frozen        frozenQueue
 	silence       silence
-	shedding      bool // an acquire was shed since the last request was sent
 
 	backoffTimer timer.Timer // suspends sending while active
 	backoff      Time        // upper bound of the next delay
@@ -151,7 +150,7 @@ func (s *Shard) dispatch() {
 		// A node responds to requests in flight even across a term change (G13). Queued acquires are the exception: a
 		// re-elected leader no longer knows where to report their grants.
 		if r.node != n || r.Waiting && r.term != s.Term {
-			r.Ambiguous = r.Ambiguous || r.InFlight()
+			r.Ambiguous = r.Ambiguous || r.Sent()
 			n.send(r)
 		}
 	}
@@ -172,7 +171,7 @@ func (s *Shard) discoverLeader() {
 		n := s.d.connectedNode(s.Voters[s.nextVoter%len(s.Voters)])
 		s.nextVoter++
 		if n != nil {
-			s.discovery, r.Ambiguous = r, r.Ambiguous || r.InFlight()
+			s.discovery, r.Ambiguous = r, r.Ambiguous || r.Sent()
 			n.send(r)
 			return
 		}
@@ -186,6 +185,23 @@ func (s *Shard) backOff(retryAfter time.Duration) {
 		s.d.timers.After(&s.backoffTimer, s.d.nextDelay(&s.backoff, retryAfter))
 	}
 }
+
+// backOffAccount is like backOff after a rejection of r for lack of room. It suspends only the requests of r's account,
+// all of them, so that they stay in order (G15).
+func (s *Shard) backOffAccount(r *Request, retryAfter time.Duration) {
+	account, delay := r.Msg.Account, s.d.nextDelay(&r.backoff, retryAfter)
+	if s.suspended[account] {
+		return
+	}
+	s.suspended[account] = true
+	s.d.timers.After(&timer.Timer{Fire: func() {
+		delete(s.suspended, account)
+		s.dispatch()
+	}}, delay)
+}
+
+// readyFor reports whether r may be sent to the leader now.
+func (s *Shard) readyFor(r *Request) bool { return s.Ready() && !s.suspended[r.Msg.Account] }
 
 // nextDelay returns a delay of up to *backoff, which it doubles.
 func (d *Dispatcher) nextDelay(backoff *Time, retryAfter time.Duration) Time {

@@ -10,16 +10,20 @@ import (
 )
 
 const (
-	// stallTime is how much longer than usual a shard may take to respond before it counts as stalled. A client's
-	// window has room for the calls of that long, so a steady client's calls to other shards never wait.
+	// stallTime is how much longer than usual a shard may take to respond before it counts as stalled.
 	stallTime = 500 * time.Millisecond
-	// maxUsualLatency bounds the allowance for a congested leader, so that a stall is known before a slot ends.
-	maxUsualLatency = time.Second
+	// maxUsualDelay bounds the allowance for a slow leader, so that a stall is known before a client's slot ends.
+	maxUsualDelay = 1400 * time.Millisecond
 )
 
+// usualDelay is about the longest that a node's latest requests have spent in its queue or at the node.
+type usualDelay time.Duration
+
+func (u *usualDelay) observe(d time.Duration) { *u = max(*u-*u/16, usualDelay(min(d, maxUsualDelay))) }
+
 // silence tracks for how long a shard has owed the gateway a response. It continues if the requests are abandoned,
-// because that says nothing about the shard. A wrong verdict costs a client one round trip, and moves the rejected
-// calls to a small window. If the shard is merely overloaded, that window can delay those calls by several seconds.
+// because that says nothing about the shard. A wrong verdict delays a client's rejected calls until the shard has
+// answered one of them.
 type silence struct {
 	awaited uint64 // the Seq of the latest request, or 0 once that has had a response
 	since   Time
@@ -51,7 +55,7 @@ func (d *Dispatcher) Stalled(name string) *lockv1.Failure {
 	}
 	limit := stallTime + s.QuorumTime()
 	if n := s.Leader(); n != nil {
-		limit += n.networkTime() + min(n.congestion.latency, maxUsualLatency)
+		limit += n.networkTime() + Time(n.usual)
 	}
 	if d.timers.Now-s.silence.since <= limit {
 		return nil

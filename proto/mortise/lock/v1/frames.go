@@ -81,6 +81,7 @@ func (m *ReleaseRequest) CodeFields(c *wire.Coder) {
 // CodeFields is for internal use.
 func (m *StreamResponse) CodeFields(c *wire.Coder) {
 	wire.Repeated(c, 1, &m.Replies)
+	wire.Varint(c, 4, &m.Window)
 	if len(m.Renew) > 0 || m.WantCredential {
 		c.Decline()
 	}

@@ -1181,8 +1181,11 @@ type StreamResponse struct {
 	// The stream's JWT expires soon, so the client should send its current credential. The gateway repeats this until it
 	// has a later JWT. It is set only on a stream that was opened with the header "mortise-refresh-credential: true".
 	WantCredential bool `protobuf:"varint,3,opt,name=want_credential,json=wantCredential,proto3" json:"want_credential,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The number of calls, not counting renewals, that the client should leave unanswered from now on. 0 keeps the
+	// stream's current window.
+	Window        uint32 `protobuf:"varint,4,opt,name=window,proto3" json:"window,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StreamResponse) Reset() {
@@ -1234,6 +1237,13 @@ func (x *StreamResponse) GetWantCredential() bool {
 		return x.WantCredential
 	}
 	return false
+}
+
+func (x *StreamResponse) GetWindow() uint32 {
+	if x != nil {
+		return x.Window
+	}
+	return 0
 }
 
 // Reply is a response to a Call. Each call has exactly one without `more`, unless the stream ends first.
@@ -4453,11 +4463,12 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\tset_limit\x18\x11 \x01(\v2 .mortise.lock.v1.SetLimitRequestH\x00R\bsetLimit\x12K\n" +
 	"\rlist_sessions\x18\x12 \x01(\v2$.mortise.lock.v1.ListSessionsRequestH\x00R\flistSessions\x12N\n" +
 	"\x0erevoke_session\x18\x13 \x01(\v2%.mortise.lock.v1.RevokeSessionRequestH\x00R\rrevokeSessionB\t\n" +
-	"\arequest\"\x81\x01\n" +
+	"\arequest\"\x99\x01\n" +
 	"\x0eStreamResponse\x120\n" +
 	"\areplies\x18\x01 \x03(\v2\x16.mortise.lock.v1.ReplyR\areplies\x12\x14\n" +
 	"\x05renew\x18\x02 \x03(\tR\x05renew\x12'\n" +
-	"\x0fwant_credential\x18\x03 \x01(\bR\x0ewantCredential\"\xa8\t\n" +
+	"\x0fwant_credential\x18\x03 \x01(\bR\x0ewantCredential\x12\x16\n" +
+	"\x06window\x18\x04 \x01(\rR\x06window\"\xa8\t\n" +
 	"\x05Reply\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x124\n" +

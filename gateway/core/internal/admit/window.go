@@ -1,0 +1,54 @@
+package admit
+
+import (
+	"math"
+	"time"
+)
+
+const (
+	// idleWindow is the window of a client that has made no recent call. A whole fleet may use it at the same moment.
+	idleWindow = 4
+	// MaxWindow bounds a Window.
+	MaxWindow = 1024
+	// growth is the number of calls that each recent reply adds, so a window triples per round trip.
+	growth = 2
+	// horizon is about the time for which a reply counts, and also the wait that closes a window to one call.
+	horizon = 500 * time.Millisecond
+	// recovery is the time in which a window forgets a wait, as a multiple of that wait.
+	recovery = 4
+)
+
+// Window computes how many calls a client may have unanswered. While the client's calls do not wait, the window grows
+// with the rate of its replies, so distance does not slow a client. As the calls wait longer, the window shrinks to
+// one. Only the client's own calls count, so another account's backlog does not slow the client. The zero value is
+// ready to use.
+type Window struct {
+	replies   float64 // decays over the horizon
+	decayedAt Time
+	calmAt    Time // when all waits will be forgotten
+}
+
+// Replied records the first reply to a call.
+func (w *Window) Replied(now Time) {
+	w.replies, w.decayedAt = w.recentReplies(now)+1, now
+}
+
+// Waited records that a call has waited for so long in the gateway's queues.
+func (w *Window) Waited(d time.Duration, now Time) {
+	w.calmAt = max(w.calmAt, now+recovery*min(d, MaxWait))
+}
+
+// Size returns the window, which is at least 1.
+func (w *Window) Size(now Time) int {
+	open := min(idleWindow+growth*w.recentReplies(now), MaxWindow)
+	return 1 + int(math.Round((open-1)*remainder(w.calmAt-now, recovery*horizon)))
+}
+
+func (w *Window) recentReplies(now Time) float64 {
+	return w.replies * remainder(now-w.decayedAt, horizon)
+}
+
+// remainder returns the fraction of whole that part leaves, from 0 to 1.
+func remainder(part, whole time.Duration) float64 {
+	return 1 - float64(min(max(part, 0), whole))/float64(whole)
+}
