@@ -1,12 +1,9 @@
 package worker
 
 import (
-	"time"
-
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/internal/tenancy/share"
 	"github.com/mortise-lock/mortise/proto/fast"
-	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -16,11 +13,6 @@ const (
 	recordsPerRequest = 4
 	// minStepRequests is the least to which admission.resize lowers the requests of a step.
 	minStepRequests = 64
-	// maxQueueDelay is the time that an acquire may wait for its proposal before it is rejected.
-	maxQueueDelay = 500 * time.Millisecond
-	// maxReadQueueDelay is the same for a read. A gateway cannot withdraw a request, so a longer queue would fill with
-	// the reads of calls that have timed out. The gateway sends a rejected read again if its call is still open.
-	maxReadQueueDelay = 2 * time.Second
 )
 
 type priority int
@@ -29,7 +21,6 @@ const (
 	priorityLease   priority = iota // frees a lock, or a lease depends on it
 	priorityNew                     // acquires and point reads
 	priorityListing                 // scans
-	priorityFast                    // the fast tier
 	priorities
 )
 
@@ -42,10 +33,9 @@ func (p priority) minShare(limit int) int {
 	return max(limit/16, 1)
 }
 
-// arrival is a request with the time at which the worker received it.
+// arrival is a request in the admission queue.
 type arrival struct {
 	Request
-	at     Time
 	charge charge
 }
 
@@ -57,7 +47,9 @@ func classify(q *nodev1.Request) priority {
 	case *nodev1.Request_List, *nodev1.Request_ListRegistrations:
 		return priorityListing
 	case *nodev1.Request_Fast:
-		return priorityFast
+		if !concernsFastHold(q.GetFast()) {
+			return priorityNew
+		}
 	}
 	return priorityLease
 }
@@ -65,17 +57,14 @@ func classify(q *nodev1.Request) priority {
 // admission queues the requests that exceed a step's budget. Within a priority, accounts take turns.
 type admission struct {
 	*env
-	queues       [priorities]share.Queue[arrival]
-	strict, fast queueBudget
+	queues [priorities]share.Queue[arrival]
+	budget queueBudget
 	// limit is the weight of the requests that a step may admit, and admitted that of the latest step.
 	limit, admitted int
 }
 
 func newAdmission(e *env) admission {
-	bytes := e.cfg.Limits.QueuedBytes
-	return admission{
-		env: e, strict: newQueueBudget(bytes), fast: newQueueBudget(bytes / 4), limit: e.cfg.Limits.StepRequests,
-	}
+	return admission{env: e, budget: newQueueBudget(e.cfg.Limits.QueuedBytes), limit: e.cfg.Limits.StepRequests}
 }
 
 // resize keeps a step about as short as a tick, however slow the CPU is, because a renewal waits for several steps.
@@ -116,11 +105,7 @@ func (a *admission) weight(q *nodev1.Request) int {
 func (a *admission) push(q arrival) { a.queues[classify(q.Req)].Push(q.Req.Account, q) }
 
 // pop dequeues requests up to the limit, highest priority first, and calls the given function on each.
-//
-// No account loses its turn to the delay of the queue. A request that serve rejects counts neither against the limit
-// nor as a turn, and an account's last request does not count as delayed. Otherwise, once a round of turns took longer
-// than maxQueueDelay, every acquire would be shed. The rejections cost no more than the arrival of the requests did.
-func (a *admission) pop(limit int, serve func(*arrival) (rejected bool)) {
+func (a *admission) pop(limit int, serve func(Request)) {
 	left := limit
 	for p := range a.queues {
 		n := left
@@ -130,12 +115,7 @@ func (a *admission) pop(limit int, serve func(*arrival) (rejected bool)) {
 		// The last Locate may have exceeded the share of its priority.
 		a.queues[p].Serve(0, max(n, priority(p).minShare(limit)), func(q *arrival) (int, bool) {
 			q.charge.release()
-			if priority(p) != priorityFast && a.queues[p].Last(q.Req.Account) == q {
-				q.at = a.now
-			}
-			if serve(q) {
-				return 0, true
-			}
+			serve(q.Request)
 			left -= a.weight(q.Req)
 			return a.weight(q.Req), true
 		})
@@ -153,42 +133,32 @@ func (w *Worker) admit(requests []Request) {
 	direct := w.admission.admitAll(weight)
 	for _, q := range requests {
 		// A renewal skips the queue, or its lease could expire there.
-		if direct || q.Req.GetHoldCheck().GetRenewal() != nodev1.CheckRenewal_CHECK_RENEWAL_UNSPECIFIED {
-			w.request(&arrival{Request: q, at: w.now})
+		if direct || isRenewal(q.Req) {
+			w.request(q)
 		} else {
-			w.enqueue(arrival{Request: q, at: w.now})
+			w.enqueue(arrival{Request: q})
 		}
 	}
 	if !direct {
-		w.admission.pop(w.admission.limit, func(q *arrival) (rejected bool) {
-			before := len(w.out.Replies)
-			w.request(q)
-			return len(w.out.Replies) > before && w.out.Replies[before].Response.GetFailure() != nil
-		})
+		w.admission.pop(w.admission.limit, w.request)
 	}
+}
+
+func isRenewal(q *nodev1.Request) bool {
+	return q.GetHoldCheck().GetRenewal() != nodev1.CheckRenewal_CHECK_RENEWAL_UNSPECIFIED
 }
 
 // enqueue adds a request to the admission queue, or rejects it if its account has used its share.
 func (w *Worker) enqueue(q arrival) {
 	a, req := &w.admission, q.Req
-	pool := a.strict.pool(concernsLease(req))
-	if req.GetFast() != nil {
-		pool = a.fast.pool(concernsFastHold(req.GetFast()))
-	}
+	pool := a.budget.pool(concernsLease(req))
 	id, size := shard.ID(req.Shard), requestBytes(req)
 	switch {
 	case q.charge.take(pool, req.Account, size):
 		a.push(q)
-	case req.GetFast() != nil:
-		w.shedFast(q.Stream, req)
 	case req.GetAcquire() == nil:
 		w.rejectOverShare(q.Stream, req, "queued_requests", w.cfg.Limits.QueuedBytes)
-	case w.isNewAcquire(req):
-		w.counters.Rejected++
-		f := overQueueShare(reason.Overloaded, id, "queued_requests", w.cfg.Limits.QueuedBytes)
-		f.Detail.RetryAfterMs = uint64(int64(maxQueueDelay) / ms)
-		w.reject(q.Stream, req.Id, f, nil)
-	case q.charge.take(&a.strict.lease, req.Account, size):
+	case !w.isNewAcquire(req) && q.charge.take(&a.budget.lease, req.Account, size):
 		a.push(q)
 	default:
 		w.rejectOverloaded(q.Stream, req.Id, id, "queued_requests", w.cfg.Limits.QueuedBytes)
@@ -196,7 +166,7 @@ func (w *Worker) enqueue(q arrival) {
 }
 
 func concernsFastHold(op *nodev1.Fast) bool {
-	verb := fast.Verb(op.Verb)
+	verb := fast.Verb(op.GetVerb())
 	return verb == fast.Extend || verb == fast.Release
 }
 

@@ -30,12 +30,6 @@ func (b *queueBudget) pool(lease bool) *share.Pool[string] {
 	return &b.general
 }
 
-// modest reports whether an account would use much less of the queue than those that fill either pool.
-func (b *queueBudget) modest(account string, bytes int) bool {
-	return b.general.Modest(account, b.lease.UsedBy(account)+int64(bytes)) ||
-		b.lease.Modest(account, b.general.UsedBy(account)+int64(bytes))
-}
-
 // charge is an account's part of a pool for one request. The zero value is no charge.
 type charge struct {
 	pool    *share.Pool[string]
@@ -69,7 +63,7 @@ func (w *Worker) SampleResources() (samples []share.Sample) {
 		}
 	}
 	a := &w.admission
-	add("queued_requests", &a.strict.general, &a.strict.lease, &a.fast.general, &a.fast.lease)
+	add("queued_requests", &a.budget.general, &a.budget.lease)
 	add("blocked_describes", &w.watchBudget)
 	add("renewals", &w.renewals.work)
 	add("ack_details", &w.renewals.detailBytes)

@@ -71,21 +71,6 @@ func overQueueShare(cause string, of shard.ID, limit string, value int) *lockv1.
 	return f
 }
 
-func (e *env) shed(s StreamID, id uint64, of shard.ID) {
-	e.counters.Rejected++
-	f := fail(codes.ResourceExhausted, reason.Overloaded, "shard %d is overloaded; retry later", of)
-	f.Detail.Shard, f.Detail.RetryAfterMs = uint32(of), uint64(int64(maxQueueDelay)/ms)
-	e.reject(s, id, f, nil)
-}
-
-// rejectLateRead rejects a read that has waited beyond maxReadQueueDelay. The gateway retries after this reason.
-func (e *env) rejectLateRead(s StreamID, req *nodev1.Request) {
-	e.counters.Rejected++
-	f := fail(codes.ResourceExhausted, reason.ShardOverloaded, "node %d is overloaded; retry later", e.cfg.Node)
-	f.Detail.Shard = req.Shard
-	e.reject(s, req.Id, f, nil)
-}
-
 // Errors of a CallResult.
 var (
 	// ErrNotLeader means that the request was not proposed and should be sent to the leader.

@@ -14,8 +14,6 @@ import (
 )
 
 const (
-	// maxFastQueueDelay is the time that a fast acquire may wait for admission before it is rejected.
-	maxFastQueueDelay = 100 * time.Millisecond
 	// fastExpiriesPerTick bounds the expired fast locks that one shard removes in a tick.
 	fastExpiriesPerTick = 16384
 	// maxFastScan bounds the locks that a step scans for departed names. A million would stall the worker, and with it
@@ -36,30 +34,20 @@ type fastServer struct {
 	hasDeparted bool
 }
 
-// admitFast executes a fast operation that was queued for the given time, or rejects it.
-func (r *replica) admitFast(s StreamID, req *nodev1.Request, queued Time) {
+// admitFast executes a fast operation, or rejects it.
+func (r *replica) admitFast(s StreamID, req *nodev1.Request) {
 	switch f := checkFast(req.GetFast()); {
 	case f != nil:
 		r.reject(s, req.Id, f, nil)
 	case !r.readyLeader():
 		// A new leader knows which names it owns only once its first entry has applied.
 		r.admitRead(readItem{stream: s, req: req})
-	case queued > maxFastQueueDelay && fast.Verb(req.GetFast().Verb) == fast.Acquire:
-		r.shedFast(s, req)
 	default:
 		resp := &nodev1.Response{Id: req.Id}
 		r.leader.stats.recordUnlogged()
 		r.leader.fast.serve(req, resp)
 		r.respond(s, resp)
 	}
-}
-
-// shedFast rejects a fast operation. Unlike the rejection of strict work, it does not mark the node as overloaded.
-func (e *env) shedFast(s StreamID, req *nodev1.Request) {
-	f := fail(codes.ResourceExhausted, reason.Overloaded, "shard %d has no capacity for fast locks; retry later",
-		req.Shard)
-	f.Detail.Shard, f.Detail.RetryAfterMs = req.Shard, uint64(int64(maxFastQueueDelay)/ms)
-	e.reject(s, req.Id, f, nil)
 }
 
 // checkFast validates all fields but the name.

@@ -122,21 +122,15 @@ func (p *proposer) sheddable(c *shard.Command) bool {
 	return p.m.Owns(c.Name) && !p.m.HasAcquire(c.Registration, c.Acquire, c.Name)
 }
 
-// admit queues a client command, or rejects it and returns false. admissionDelay is the time that it spent in the
-// admission queue.
-func (p *proposer) admit(stream StreamID, req *nodev1.Request, c *shard.Command, admissionDelay Time) bool {
+// admit queues a client command, or rejects it and returns false.
+func (p *proposer) admit(stream StreamID, req *nodev1.Request, c *shard.Command) bool {
 	o := op{stream: stream, id: req.Id, kind: c.Kind, reg: c.Registration, session: c.Session, acq: c.Acquire,
 		name: c.Name, minHold: time.Duration(c.Options.PlainMinHold()), owner: c.Owner, claim: c.Options.IsClaim()}
 	size, acquire := p.sizeOf(c), c.Kind == shard.KindAcquire
 	bytes := max(size, p.minCharge())
-	late := admissionDelay > maxQueueDelay ||
-		admissionDelay+p.queueDelay() > maxQueueDelay && !p.budget.modest(req.Account, bytes)
 	switch {
 	case !p.enabled(c):
 		p.reject(stream, req.Id, notEnabled(), nil)
-	case acquire && late && p.ready && p.sheddable(c):
-		p.budget.general.Deny(req.Account)
-		p.shed(stream, req.Id, p.shard)
 	case o.charge.take(p.budget.pool(!acquire), req.Account, bytes),
 		acquire && !p.sheddable(c) && o.charge.take(&p.budget.lease, req.Account, bytes):
 		p.enqueue(queued{op: o, cmd: *c, at: p.now, size: size})
@@ -151,15 +145,6 @@ func (p *proposer) enqueue(q queued) {
 	p.pendingCommands++
 	p.queue = append(p.queue, q)
 	p.Wake()
-}
-
-// queueDelay returns the age of the oldest queued command. It is 0 if the queue is short or stopped for a
-// leadership transfer: such a delay is not caused by load, and rejecting acquires would not reduce it.
-func (p *proposer) queueDelay() Time {
-	if len(p.queue) < p.cfg.Limits.StepRequests || p.transferActive() {
-		return 0
-	}
-	return p.now - p.queue[0].at
 }
 
 // enqueueInternal queues a command ahead of all client commands, and returns its size. call is the ID of its Call,

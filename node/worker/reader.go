@@ -15,8 +15,7 @@ import (
 // reader serves the requests that need a ReadIndex round (W3).
 type reader struct {
 	*termEnv
-	dispatch   func(*readItem) // receives the items whose read index has applied
-	fastBudget *queueBudget
+	dispatch func(*readItem) // receives the items whose read index has applied
 
 	queue raftgroup.ReadQueue[readItem]
 	// budget covers all items but renewals, until they are served.
@@ -57,9 +56,6 @@ func (rd *reader) reserveRenewal(it *readItem, deferred int) bool {
 
 // reserve charges an item to the account of its request, and reports whether that is within its share.
 func (rd *reader) reserve(it *readItem) bool {
-	if op := it.req.GetFast(); op != nil {
-		return it.charge.take(rd.fastBudget.pool(concernsFastHold(op)), it.req.Account, requestBytes(it.req))
-	}
 	return it.charge.take(rd.budget.pool(concernsLease(it.req)), it.req.GetAccount(), requestBytes(it.req))
 }
 
@@ -126,8 +122,6 @@ func (r *shardEnv) rejectRead(it *readItem, err error) {
 		it.locate.done(r.env)
 	case err != ErrOverloaded:
 		r.rejectNotLeader(it.stream, it.req.Id)
-	case it.req.GetFast() != nil:
-		r.shedFast(it.stream, it.req)
 	default:
 		r.rejectOverShare(it.stream, it.req, "pending_reads", r.cfg.Limits.ReadBytes)
 	}

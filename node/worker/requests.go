@@ -18,15 +18,10 @@ const ms = int64(time.Millisecond)
 func nanos(millis uint64) int64 { return int64(min(millis, 1<<40)) * ms }
 
 // request validates a gateway's request and routes it to its shard.
-func (w *Worker) request(q *arrival) {
+func (w *Worker) request(q Request) {
 	req := q.Req
 	w.gatewayShed = w.gatewayShed || req.GetShedding()
-	_, isLocate := req.GetOp().(*nodev1.Request_Locate)
-	if w.now-q.at > maxReadQueueDelay && (isLocate || isRead(req)) {
-		w.rejectLateRead(q.Stream, req)
-		return
-	}
-	if isLocate {
+	if _, ok := req.GetOp().(*nodev1.Request_Locate); ok {
 		w.locate(q.Stream, req)
 		return
 	}
@@ -39,7 +34,7 @@ func (w *Worker) request(q *arrival) {
 		return
 	}
 	if req.GetFast() != nil {
-		r.admitFast(q.Stream, req, w.now-q.at)
+		r.admitFast(q.Stream, req)
 		return
 	}
 	if req.GetHoldCheck() != nil {
@@ -65,11 +60,11 @@ func (w *Worker) request(q *arrival) {
 			return
 		}
 	}
-	r.leader.submit(q.Stream, req, &c, w.now-q.at)
+	r.leader.submit(q.Stream, req, &c)
 }
 
-// submit queues a client command for its proposal, or rejects it. admissionDelay is as in proposer.admit.
-func (l *leader) submit(s StreamID, req *nodev1.Request, c *shard.Command, admissionDelay Time) {
+// submit queues a client command for its proposal, or rejects it.
+func (l *leader) submit(s StreamID, req *nodev1.Request, c *shard.Command) {
 	if f := l.checkShortage(c); f != nil {
 		l.reject(s, req.Id, f, nil)
 		return
@@ -79,7 +74,7 @@ func (l *leader) submit(s StreamID, req *nodev1.Request, c *shard.Command, admis
 		l.reject(s, req.Id, f, nil)
 		return
 	}
-	if l.proposer.admit(s, req, c, admissionDelay) && c.Kind == shard.KindAcquire {
+	if l.proposer.admit(s, req, c) && c.Kind == shard.KindAcquire {
 		l.stats.recordAdmitted(shard.HashName(c.Name))
 		l.counters.Acquires++
 	}
@@ -94,7 +89,7 @@ func (l *leader) serveRepeatedWait(it *readItem) {
 		o := op{stream: it.stream, id: it.req.Id, kind: c.Kind, reg: c.Registration, acq: c.Acquire, name: c.Name}
 		l.responder.sendAcquire(o.stream, o.id, l.responder.trackAcquire(&o, &res, 0))
 	} else {
-		l.submit(it.stream, it.req, &c, 0)
+		l.submit(it.stream, it.req, &c)
 	}
 }
 
