@@ -90,7 +90,7 @@ func (s *Session) Acquire(now Time, req Request, out *Output) *Acquire {
 	} else {
 		c := a.newCall()
 		c.start()
-		if rejection := c.tier.overload(); rejection != nil && c.state == callQueued {
+		if rejection := s.calls.overload(); rejection != nil && c.state == callQueued {
 			acquireOp{a}.onFailure(c, failure{Failure: rejection}) // which ends a try (H8)
 		}
 	}
@@ -130,7 +130,7 @@ func (a *Acquire) report(r Result) {
 // newCall replaces the acquire's call with a new call that asks for the lock.
 func (a *Acquire) newCall() *call {
 	a.stopCall()
-	a.phase, a.call = phasePending, a.s.calls.newCall(acquireOp{a}, &a.s.calls.strict)
+	a.phase, a.call = phasePending, a.s.calls.newCall(acquireOp{a})
 	return a.call
 }
 

@@ -348,7 +348,7 @@ func TestCloseFindsAWorkingGateway(t *testing.T) {
 
 func TestCloseWithManyUnansweredAcquiresSearches(t *testing.T) {
 	w := openWorld(t, 1)
-	w.s.calls.strict.base = 2 * maxCloseNames
+	w.s.failover.preferred.stream.window = 2 * maxCloseNames
 	w.intercept = isAcquire
 	for i := range 2 * maxCloseNames {
 		w.acquire(Request{Name: fmt.Sprint(i), Wait: i%2 == 0})

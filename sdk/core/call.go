@@ -7,21 +7,15 @@ import (
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
+	"google.golang.org/grpc/codes"
 )
 
-// callTable has the state that all calls of a session share, mainly their windows.
+// callTable has the state that all calls of a session share, mainly their window.
 type callTable struct {
-	s *Session
-	// Each tier has a window, because the fast tier is shed first and can have a backend of its own.
-	strict, fast window
-	// extends is the window of the renewals of fast locks, and has a fixed size. It keeps the renewals of many fast
-	// locks from delaying the session's own renewals.
-	extends window
-	// listings is for List, which waits for every stalled shard.
-	listings window
-	// lost is for the releases of lost holds. An outage causes many such releases, and new work must not wait for them.
-	lost window
-	// stalled has the windows of stalled shards, for as long as they are in use.
+	s      *Session
+	window window
+	// stalled has a window of one slot for each stalled shard, so that the shard's calls cannot take all slots
+	// (TestDeadShardDoesNotBlockOthers).
 	stalled []*window
 	// fastFailingSince is when fast calls began to fail inconclusively, or 0. A successful fast call resets it.
 	fastFailingSince Time
@@ -53,8 +47,6 @@ type call struct {
 	timer timer // fires at the earlier of dueAt and slotEnd
 	dueAt Time  // 0 if it is queued or finished
 
-	tier *window // nil if the call needs no slots
-
 	queue    *list.List // nil unless it is queued
 	element  *list.Element
 	queuedAt Time
@@ -77,10 +69,11 @@ type call struct {
 	abandoned *Acquire
 
 	// The small fields are adjacent to avoid padding, because each acquire and release allocates a call.
-	stalledShard uint32 // if not 0, the call uses this shard's window instead of tier
+	stalledShard uint32 // if not 0, the call uses this shard's window
 	state        callState
 	ends         bool // it is a release, a cancel or a SetMinHold
-	resting      bool // see window.resting
+	lost         bool // it releases a lost hold
+	unlimited    bool // it needs no slots
 	pushback     bool // its latest failure was a pushback
 	// noRepeat ends the call when another attempt is due. Its operation then gets errGaveUp.
 	noRepeat bool
@@ -88,15 +81,43 @@ type call struct {
 
 var errGaveUp = failure{Failure: &lockv1.Failure{Message: "the call was given up"}}
 
-func (t *callTable) init(s *Session) {
-	t.s, t.extends.base = s, maxSlots
-	t.strict.base, t.fast.base, t.listings.base, t.lost.base = baseSlots, baseSlots, baseSlots, baseSlots
+// errOverloaded stands for the rejection that a call would get if it did not wait in the client.
+var errOverloaded = &lockv1.Failure{
+	Code: int32(codes.ResourceExhausted), Message: "the cluster is overloaded; retry later",
+	Detail: &lockv1.ErrorDetail{Reason: reason.Overloaded, RetryAfterMs: toMillis(slotTime)},
 }
 
-func (t *callTable) newCall(op operation, tier *window) *call {
-	c := &call{table: t, op: op, tier: tier}
+func (t *callTable) init(s *Session) { t.s = s }
+
+func (t *callTable) newCall(op operation) *call {
+	c := &call{table: t, op: op}
 	c.timer.owner = c
 	return c
+}
+
+func (t *callTable) newUnlimitedCall(op operation) *call {
+	c := t.newCall(op)
+	c.unlimited = true
+	return c
+}
+
+// slots returns the number of slots of a window.
+func (t *callTable) slots(w *window) int {
+	if w.shard != 0 {
+		return 1
+	}
+	if g := t.s.failover.preferred; g != nil && g.stream != nil {
+		return g.stream.window
+	}
+	return defaultWindow
+}
+
+// overload returns errOverloaded if an overloaded gateway keeps several new calls waiting in the client, or nil.
+func (t *callTable) overload() *lockv1.Failure {
+	if t.window.fresh.Len() > 1 && t.slots(&t.window) == 1 {
+		return errOverloaded
+	}
+	return nil
 }
 
 // drain starts the queued calls for which there is room.
@@ -104,11 +125,7 @@ func (t *callTable) drain() {
 	if !t.s.isOpen() {
 		return
 	}
-	t.drainWindow(&t.extends)
-	t.drainWindow(&t.strict)
-	t.drainWindow(&t.fast)
-	t.drainWindow(&t.listings)
-	t.drainWindow(&t.lost)
+	t.drainWindow(&t.window)
 	for _, w := range t.stalled {
 		t.drainWindow(w)
 	}
@@ -116,7 +133,7 @@ func (t *callTable) drain() {
 }
 
 func (t *callTable) drainWindow(w *window) {
-	for w.queued() > 0 && w.hasRoom(t.s.now, w.started.Len() > 0) {
+	for w.queued() > 0 && w.inUse < t.slots(w) {
 		c := w.next(t.s.now)
 		c.dequeue()
 		c.attempt(w)
@@ -125,20 +142,34 @@ func (t *callTable) drainWindow(w *window) {
 
 // window returns the window in which the call gets its slots, or nil.
 func (c *call) window() *window {
-	if c.stalledShard == 0 {
-		return c.tier
-	}
 	t := c.table
+	switch {
+	case c.unlimited:
+		return nil
+	case c.stalledShard == 0:
+		return &t.window
+	}
 	if i := slices.IndexFunc(t.stalled, func(w *window) bool { return w.shard == c.stalledShard }); i >= 0 {
 		return t.stalled[i]
 	}
-	w := &window{shard: c.stalledShard, base: stalledSlots}
+	w := &window{shard: c.stalledShard}
 	t.stalled = append(t.stalled, w)
 	return w
 }
 
-// isStarted reports whether the call continues or ends earlier work.
-func (c *call) isStarted() bool { return c.ends || c.renews != 0 || c.unresolved > 0 }
+// endStall handles a response of the call's shard. The calls that wait for that shard return to the ordinary window.
+func (c *call) endStall() {
+	if c.stalledShard == 0 {
+		return
+	}
+	for w := c.window(); w.queued() > 0; {
+		next := w.next(c.table.s.now)
+		next.dequeue()
+		next.stalledShard = 0
+		next.enqueue(&c.table.window)
+	}
+	c.stalledShard = 0
+}
 
 // start handles a call that is due. It makes an attempt, or queues the call for a slot.
 func (c *call) start() {
@@ -151,12 +182,10 @@ func (c *call) start() {
 	switch w := c.window(); {
 	case w == nil || c.home.inFlightAt(s.failover.preferred):
 		c.attempt(nil)
-	case w.queued() == 0 && s.isOpen() && w.hasRoom(s.now, c.isStarted()):
+	case w.queued() == 0 && s.isOpen() && w.inUse < c.table.slots(w):
 		c.attempt(w)
-	case c.isStarted():
-		c.enqueue(&w.started)
 	default:
-		c.enqueue(&w.fresh)
+		c.enqueue(w)
 	}
 }
 
@@ -191,7 +220,13 @@ func (c *call) finish() {
 	c.setDue(0)
 }
 
-func (c *call) enqueue(queue *list.List) {
+func (c *call) enqueue(w *window) {
+	queue := &w.fresh
+	if c.lost {
+		queue = &w.lost
+	} else if c.ends || c.unresolved > 0 {
+		queue = &w.started
+	}
 	c.state, c.queue, c.element, c.queuedAt = callQueued, queue, queue.PushBack(c), c.table.s.now
 }
 
@@ -208,10 +243,6 @@ func (c *call) setDue(at Time) {
 }
 
 func (c *call) leaveSlot() {
-	if c.resting {
-		c.slot.resting--
-		c.resting = false
-	}
 	if c.slot != nil {
 		c.slot.inUse--
 		c.slot, c.slotEnd = nil, 0
@@ -220,11 +251,26 @@ func (c *call) leaveSlot() {
 }
 
 func (c *call) onTimer() {
-	if c.dueAt != 0 && c.dueAt <= c.table.s.now {
+	switch now := c.table.s.now; {
+	case c.awaitsOverloadedGateway():
+		c.slotEnd = now + slotTime
+		if c.dueAt != 0 {
+			c.dueAt = max(c.dueAt, c.slotEnd)
+		}
+		c.setDue(c.dueAt)
+	case c.dueAt != 0 && c.dueAt <= now:
 		c.start()
-	} else {
+	default:
 		c.leaveSlot()
 	}
+}
+
+// awaitsOverloadedGateway reports whether the call's attempt waits at the preferred gateway, which has set a window of
+// 1. Another call or a hedge would then only lengthen the queue (TestScalePatientClientsKeepTheirLocks).
+func (c *call) awaitsOverloadedGateway() bool {
+	t := c.table
+	return c.slot == &t.window && t.slots(c.slot) == 1 && c.latest.inFlightAt(t.s.failover.preferred) &&
+		c.latest.unanswered()
 }
 
 // soleUnanswered returns an attempt if no other attempt may take effect, and the attempt is in flight and has had no
@@ -267,11 +313,11 @@ func (c *call) attempt(w *window) {
 	if c.giveUp() {
 		return
 	}
+	lateAfter, interval := c.delays()
 	if w != nil {
 		w.inUse++
 		c.slot, c.slotEnd = w, s.now+slotTime
 	}
-	lateAfter, interval := c.delays()
 	if c.first.sender == nil {
 		lateAfter += c.first.wait
 	}
@@ -287,8 +333,7 @@ func (c *call) attempt(w *window) {
 		at = new(attempt)
 	}
 	at.sender, at.hedge = c, isHedge
-	at.earnsCredit = w != nil || isHedge && c.tier != nil
-	at.failFast = c.renews == 0 && w != nil && w == c.tier && !isHedge
+	at.failFast = w == &c.table.window && !isHedge
 	c.latest = at
 	if !isHedge {
 		c.home = at
@@ -311,15 +356,8 @@ func (c *call) encode() *lockv1.Call {
 	return request
 }
 
-// credit lets the window grow after a response, unless the response was slow.
-func (c *call) credit(at *attempt) {
-	if now := c.table.s.now; at.earnsCredit && !at.held && now-at.sentAt < slotTime {
-		c.window().addCredit(now)
-	}
-}
-
 func (c *call) onReply(at *attempt, r *lockv1.Reply) {
-	c.credit(at)
+	c.endStall()
 	if at == c.latest && c.slot != nil {
 		c.leaveSlot()
 	}
@@ -346,6 +384,9 @@ func (c *call) onFailure(at *attempt, f failure) {
 	}
 	delay := c.retryDelay(f)
 	c.settleSlot(at, f, delay)
+	if !f.transient() {
+		c.endStall()
+	}
 	if c.abandoned != nil && at.sent {
 		c.abandoned.onAbandonedAttempt(c.unresolved == 0 && (f.pushback() || f.stalled()))
 	}
@@ -367,27 +408,12 @@ func (c *call) onFailure(at *attempt, f failure) {
 // settleSlot applies a failure to the window. If any other call would fail in the same way, the call keeps its slot
 // during the retry delay, so that the rate of such failures does not grow with the number of callers.
 func (c *call) settleSlot(at *attempt, f failure, delay time.Duration) {
-	concernsAll := f.broken || f.congested()
-	if !concernsAll {
-		c.credit(at)
-	}
-	// If an overload arrives after the call's slot has ended, the call takes a new slot. Otherwise, late rejections
-	// would never slow the client down. A queued call is exempt, because it is already waiting for a slot.
-	if at == c.latest && c.slot == nil && at.earnsCredit && !at.held && f.congested() && c.state != callQueued {
-		c.slot = c.window()
-		c.slot.inUse++
-	}
-	if at != c.latest || c.slot == nil {
-		return
-	}
-	if f.congested() && !c.isStarted() {
-		c.resting, c.slot.latestOverload = true, f.Failure
-		c.slot.resting++
-	}
-	if concernsAll {
-		c.slotEnd = c.table.s.now + delay
+	switch {
+	case at != c.latest || c.slot == nil:
+	case f.broken || f.congested():
+		c.slotEnd = min(c.slotEnd, c.table.s.now+delay)
 		c.setDue(c.dueAt)
-	} else {
+	default:
 		c.leaveSlot()
 	}
 }
@@ -412,7 +438,7 @@ func (c *call) retryDelay(f failure) time.Duration {
 func (c *call) pause(f failure, delay time.Duration) {
 	c.dequeue()
 	c.pushback = f.pushback()
-	if shard := f.unavailableShard(); shard != 0 && c.tier != nil && c.renews == 0 {
+	if shard := f.unavailableShard(); shard != 0 && !c.unlimited {
 		c.stalledShard = shard
 	}
 	if !f.stalled() {

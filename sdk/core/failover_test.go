@@ -425,7 +425,7 @@ func TestCallsWithoutAGatewayStayQueued(t *testing.T) {
 	}
 	w.silence(w.endpoints...)
 	w.run(3 * ttl)
-	if timers := len(w.s.timers.heap); timers > 3*baseSlots+budget {
+	if timers := len(w.s.timers.heap); timers > 3*defaultWindow+budget {
 		t.Errorf("%d timers are running", timers)
 	}
 }

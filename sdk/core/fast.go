@@ -41,15 +41,9 @@ func (s *Session) AbandonFast(now Time, o *FastCall, out *Output) {
 }
 
 func (s *Session) newFastCall(op fast.Op) *FastCall {
-	o, tier := &FastCall{s: s, op: op}, &s.calls.fast
-	if op.Verb == fast.Extend {
-		tier = &s.calls.extends
-	}
-	if s.cfg.FastBackend {
-		tier = nil
-	}
-	o.call = s.calls.newCall(fastOp{o}, tier)
-	o.call.ends = op.Verb == fast.Release
+	o := &FastCall{s: s, op: op}
+	o.call = s.calls.newCall(fastOp{o})
+	o.call.ends, o.call.unlimited = op.Verb == fast.Release, op.Verb == fast.Extend || s.cfg.FastBackend
 	if op.Verb == fast.Extend {
 		o.call.renews = min(op.TTL, maxLease)
 	}

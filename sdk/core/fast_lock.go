@@ -91,7 +91,7 @@ func (s *Session) AcquireFast(now Time, req FastRequest, out *Output) *FastLock 
 		c.start()
 	}
 	if c.state == callQueued {
-		if rejection := c.tier.overload(); rejection != nil {
+		if rejection := s.calls.overload(); rejection != nil {
 			l.onFailure(failure{Failure: rejection}) // which ends a try (H8)
 		}
 	}

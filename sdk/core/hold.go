@@ -182,12 +182,8 @@ func (a *Acquire) end(p phase) {
 	if p == phaseEnding {
 		a.req.Owner = nil
 	}
-	window := &s.calls.strict
-	if p == phaseEnding && a.token != 0 {
-		window = &s.calls.lost
-	}
-	a.phase, a.call = p, s.calls.newCall(endOp{a}, window)
-	a.call.ends = true
+	a.phase, a.call = p, s.calls.newCall(endOp{a})
+	a.call.ends, a.call.lost = true, p == phaseEnding && a.token != 0
 	a.call.start()
 }
 

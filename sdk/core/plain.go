@@ -20,11 +20,11 @@ func (s *Session) Call(now Time, owner any, request proto.Message, out *Output) 
 	s.begin(now, out)
 	defer s.finish()
 	o := &PlainCall{s: s, owner: owner, request: request}
-	c := s.calls.newCall(plainOp{o}, &s.calls.strict)
+	c := s.calls.newCall(plainOp{o})
 	o.call = c
 	switch r := request.(type) {
 	case *lockv1.ListRequest:
-		c.tier = &s.calls.listings
+		c.unlimited = true // it waits for every stalled shard
 	case *lockv1.SetMinHoldRequest:
 		c.ends = true
 	case *lockv1.DescribeRequest:

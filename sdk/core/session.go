@@ -54,7 +54,7 @@ func New(cfg Config, now Time) *Session {
 	return s
 }
 
-func (s *Session) open() { s.calls.newCall(openOp{s}, nil).startAfter(0) }
+func (s *Session) open() { s.calls.newUnlimitedCall(openOp{s}).startAfter(0) }
 
 // replaceToken handles the rejection of the token of a session that has nothing to renew (H8). Only a renewal brings a
 // new token, so the token of such a session becomes invalid when the cluster key is rotated. The Session continues as a
@@ -214,7 +214,7 @@ func (s *Session) Close(now Time, out *Output) {
 	if request == nil {
 		s.end(Loss{Reason: LostClosed}, nil)
 	} else {
-		s.calls.newCall(closeOp{s, request}, nil).start()
+		s.calls.newUnlimitedCall(closeOp{s, request}).start()
 	}
 }
 

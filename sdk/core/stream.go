@@ -46,6 +46,8 @@ type stream struct {
 	used              bool // a call has been sent
 	responded         bool
 
+	window int // the latest that the gateway has set
+
 	unsent []*attempt          // those that wait for the connection, in order
 	sent   map[uint64]*attempt // by call ID
 }
@@ -60,7 +62,6 @@ type attempt struct {
 	sent, ended bool
 	held        bool // it has had a reply with More
 	hedge       bool // it is the hedge of a call
-	earnsCredit bool // a prompt response lets its call's window grow
 	failFast    bool // see Call.fail_fast
 }
 
@@ -160,7 +161,7 @@ func (t *streamTable) send(g *gateway, at *attempt) {
 
 func (t *streamTable) open(g *gateway) {
 	t.lastStream++
-	st := &stream{s: t.s, gateway: g, id: t.lastStream, sent: map[uint64]*attempt{}}
+	st := &stream{s: t.s, gateway: g, id: t.lastStream, window: defaultWindow, sent: map[uint64]*attempt{}}
 	st.timer.owner = st
 	t.byID[st.id], g.stream = st, st
 	if g.dialAt <= t.s.now {
@@ -257,6 +258,7 @@ func (st *stream) breaksGateway(r *lockv1.Reply) bool {
 // onFrame returns the failure that has broken the stream, or nil. The frame's other replies still count.
 func (st *stream) onFrame(frame *lockv1.StreamResponse) (broken *lockv1.Failure) {
 	s, g := st.s, st.gateway
+	st.window = cmp.Or(int(frame.Window), st.window)
 	if i := slices.IndexFunc(frame.Replies, st.breaksGateway); i >= 0 {
 		broken = frame.Replies[i].GetFailure()
 	} else {

@@ -92,7 +92,7 @@ func (w *world) watch(wait time.Duration) (l *lock, c *PlainCall) {
 }
 
 func TestBlockingCallsTakeNoSlotAndAreNotLate(t *testing.T) {
-	const wait, calls = 25 * time.Second, 2 * baseSlots
+	const wait, calls = 25 * time.Second, 2 * defaultWindow
 	w := newWorld(t, 3, withoutSession)
 	var last *lock
 	for range calls {

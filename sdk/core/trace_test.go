@@ -135,7 +135,7 @@ func (p *replay) apply(verb, subject string, args map[string]string) {
 			p.Fatalf("%s: the lock is %s", p.line, got)
 		}
 	case "reply":
-		p.respond(r, p.reply(r.Call, args))
+		p.respond(r, p.reply(r.Call, args), p.number(args["window"]))
 	case "hint":
 		frame := &lockv1.StreamResponse{Renew: []string{r.Call.GetAcquire().GetSessionId()}}
 		p.step(func(out *Output) { p.s.Frame(p.now, r.Stream, frame, out) })
@@ -143,7 +143,7 @@ func (p *replay) apply(verb, subject string, args map[string]string) {
 		code := map[string]codes.Code{"429": codes.ResourceExhausted, "503": codes.Unavailable}[args["status"]]
 		f := rejection(code, args["reason"], p.millis(args["retry_after"]))
 		f.Detail.Shard = uint32(p.number(args["shard"]))
-		p.respond(r, &lockv1.Reply{Result: &lockv1.Reply_Failure{Failure: f}})
+		p.respond(r, &lockv1.Reply{Result: &lockv1.Reply_Failure{Failure: f}}, 0)
 	case "break":
 		p.step(func(out *Output) { p.s.Broken(p.now, r.Stream, refused, out) })
 	case "end":
@@ -257,9 +257,9 @@ func (p *replay) reply(c *lockv1.Call, args map[string]string) *lockv1.Reply {
 	return &lockv1.Reply{Result: &lockv1.Reply_KeepAlive{KeepAlive: r}}
 }
 
-func (p *replay) respond(r tracedRequest, reply *lockv1.Reply) {
+func (p *replay) respond(r tracedRequest, reply *lockv1.Reply, window int) {
 	reply.Id = r.Call.Id
-	frame := &lockv1.StreamResponse{Replies: []*lockv1.Reply{reply}}
+	frame := &lockv1.StreamResponse{Replies: []*lockv1.Reply{reply}, Window: uint32(window)}
 	p.step(func(out *Output) { p.s.Frame(p.now, r.Stream, frame, out) })
 }
 

@@ -12,6 +12,9 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
+// largeWindow is the largest window that a gateway sets.
+const largeWindow = 1024
+
 // acquireMany starts acquires of different locks whose names have a prefix.
 func (w *world) acquireMany(prefix string, n int, wait bool) (locks []*lock) {
 	for i := range n {
@@ -36,7 +39,7 @@ func TestPendingCallsDoNotDelayRenewals(t *testing.T) {
 			inject(w)
 			w.acquireMany("wait", 60_000, true)
 			w.acquireMany("try", 5_000, false)
-			if sent := len(w.sent(isAcquire)) - 1; sent != baseSlots+1 {
+			if sent := len(w.sent(isAcquire)) - 1; sent != defaultWindow {
 				t.Errorf("%d acquires are in flight", sent)
 			}
 			extend, _ := w.fast(fast.Extend)
@@ -49,19 +52,6 @@ func TestPendingCallsDoNotDelayRenewals(t *testing.T) {
 				}
 			}
 		})
-	}
-}
-
-func TestExtendsAreBounded(t *testing.T) {
-	w := openWorld(t, 1)
-	for range 2 * maxSlots {
-		w.fast(fast.Extend)
-	}
-	for _, want := range []int{maxSlots, 2 * maxSlots} {
-		if sent := len(w.sent(isFast)); sent != want {
-			t.Errorf("sent %d extends, want %d", sent, want)
-		}
-		w.run(tickInterval)
 	}
 }
 
@@ -83,19 +73,21 @@ func TestWindowUnderOverload(t *testing.T) {
 	w := openWorld(t, 3)
 	overloaded := rejection(codes.ResourceExhausted, reason.Overloaded, time.Second)
 	w.reject(isAcquire, overloaded)
-	locks := w.acquireMany("", 2*maxSlots, true)
+	locks := w.acquireMany("", 2*largeWindow, true)
 	w.run(2 * ttl)
 	sent := len(w.sent(isAcquire))
 	w.run(ttl)
-	if rejected := len(w.sent(isAcquire)) - sent; rejected == 0 || rejected > 10*baseSlots || len(w.streams) != 1 {
+	if rejected := len(w.sent(isAcquire)) - sent; rejected == 0 || rejected > 10*defaultWindow || len(w.streams) != 1 {
 		t.Errorf("sent %d acquires in a TTL, on %d streams", rejected, len(w.streams))
 	}
+	w.window = 1
+	w.run(slotTime)
 	newcomer := w.acquire(Request{Name: "newcomer", Wait: true})
-	if got := w.awaitResult(newcomer, ResultRetrying, 0).Failure; got != overloaded {
+	if got := w.awaitResult(newcomer, ResultRetrying, 0).Failure; reason.Of(got) != reason.Overloaded {
 		t.Errorf("a queued caller got %v", got)
 	}
 	w.awaitResult(w.acquire(Request{Name: "try"}), ResultFailed, tickInterval)
-	w.intercept = nil
+	w.intercept, w.window = nil, largeWindow
 	w.await("all grants", ttl, func() bool { return allHeld(locks) })
 }
 
@@ -109,8 +101,8 @@ func TestWindowLimitsCallersThatGiveUp(t *testing.T) {
 		}
 		w.run(tickInterval)
 	}
-	if sent := len(w.sent(isAcquire)); sent > 5*baseSlots || w.s.calls.strict.resting != sent {
-		t.Errorf("sent %d acquires, and %d slots rest", sent, w.s.calls.strict.resting)
+	if sent := len(w.sent(isAcquire)); sent > 5*defaultWindow {
+		t.Errorf("sent %d acquires", sent)
 	}
 	w.run(ttl)
 	w.requireIdle()
@@ -158,8 +150,8 @@ func (w *world) loseMany(n int) []*lock {
 func TestReleasesAfterAMassLossAreBounded(t *testing.T) {
 	w := openWorld(t, 3)
 	locks := w.loseMany(500)
-	if sent := len(w.sent(isRelease)); sent != baseSlots {
-		t.Errorf("%d releases are in flight, want %d", sent, baseSlots)
+	if sent := len(w.sent(isRelease)); sent != defaultWindow {
+		t.Errorf("%d releases are in flight, want %d", sent, defaultWindow)
 	}
 	w.run(time.Second)
 	if sent := len(w.sent(isRelease)); sent != len(locks) {
@@ -200,13 +192,14 @@ func (w *world) stall() {
 
 func TestCallsToADeadShardDoNotBlockOthers(t *testing.T) {
 	w := openWorld(t, 3)
-	held := w.acquireMany("dead/held", maxSlots, true)
+	w.window = largeWindow
+	held := w.acquireMany("dead/held", largeWindow, true)
 	w.await("all grants", time.Second, func() bool { return allHeld(held) })
 	w.stall()
 	for _, l := range held {
 		w.release(l)
 	}
-	waiting := w.acquireMany("dead", 3*maxSlots, true)
+	waiting := w.acquireMany("dead", 3*largeWindow, true)
 	w.run(time.Second)
 	sent := len(w.requests)
 	for range 10 {
@@ -243,7 +236,7 @@ func TestCancelsAreBounded(t *testing.T) {
 					w.cancel(l)
 				}
 			}
-			if w.s.Len() > 8*baseSlots {
+			if w.s.Len() > 8*defaultWindow {
 				t.Errorf("%d cancels are in progress", w.s.Len())
 			}
 			w.intercept = nil
@@ -269,7 +262,7 @@ func TestLateOverloadOfAQueuedCallLeaksNoSlot(t *testing.T) {
 	late := w.acquire(Request{Name: "late", Wait: true})
 	w.run(hedgeDelay - time.Second)
 	w.s.failover.prefer(w.s.failover.ring[1])
-	locks := append(w.acquireMany("", baseSlots, true), late)
+	locks := append(w.acquireMany("", defaultWindow, true), late)
 	w.await("the late call to queue", ttl, func() bool { return late.call.state == callQueued })
 	w.fail(w.sent(isAcquire)[0], rejection(codes.ResourceExhausted, reason.Overloaded, 8*time.Second))
 	w.run(tickInterval)
@@ -278,7 +271,7 @@ func TestLateOverloadOfAQueuedCallLeaksNoSlot(t *testing.T) {
 		w.serve(r)
 	}
 	w.await("all grants", 2*ttl, func() bool { return allHeld(locks) })
-	if n := w.s.calls.strict.inUse; n != 0 {
+	if n := w.s.calls.window.inUse; n != 0 {
 		t.Errorf("%d slots are in use", n)
 	}
 }

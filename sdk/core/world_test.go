@@ -24,6 +24,7 @@ const (
 
 // A world runs one Session against a memservice.Model, on a simulated clock and network.
 type world struct {
+	window uint32 // that the gateways set
 	*testing.T
 	s     *Session
 	model *memservice.Model
@@ -273,6 +274,7 @@ func (w *world) toSession(st *fakeStream, input func(*Output)) {
 }
 
 func (w *world) frame(st *fakeStream, f *lockv1.StreamResponse) {
+	f.Window = w.window
 	w.toSession(st, func(out *Output) { w.s.Frame(w.now, st.Stream, f, out) })
 }
 
@@ -456,7 +458,7 @@ func (w *world) requireIdle() {
 	if s.Len()+len(s.acquires.incomplete) != 0 {
 		w.Errorf("%d acquires, incomplete %v", s.Len(), s.acquires.incomplete)
 	}
-	windows := []*window{&s.calls.strict, &s.calls.fast, &s.calls.listings, &s.calls.lost}
+	windows := []*window{&s.calls.window}
 	for i, win := range append(windows, s.calls.stalled...) {
 		if !win.idle() {
 			w.Errorf("window %d has %d slots in use and %d calls queued", i, win.inUse, win.queued())

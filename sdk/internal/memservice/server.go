@@ -10,6 +10,9 @@ import (
 	"google.golang.org/grpc/metadata"
 )
 
+// window is the largest that a real gateway sets. The Service has no queues.
+const window = 1024
+
 // Service is one model behind any number of gateways. Safe for concurrent use.
 type Service struct {
 	// ClusterID is reported in response headers. Set it before the first request.
@@ -101,6 +104,7 @@ func (g *Gateway) Stream(rpc lockv1.LockService_StreamServer) error {
 		}
 		frame := &lockv1.StreamResponse{}
 		g.Service.With(func(*Model, Time) { frame, pending = pending, frame })
+		frame.Window = window
 		if err := rpc.Send(frame); err != nil {
 			return err
 		}
