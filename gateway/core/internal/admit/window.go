@@ -12,8 +12,11 @@ const (
 	MaxWindow = 1024
 	// growth is the number of calls that each recent reply adds, so a window triples per round trip.
 	growth = 2
-	// horizon is about the time for which a reply counts, and also the wait that closes a window to one call.
-	horizon = 500 * time.Millisecond
+	// replyMemory is about the time for which a reply counts.
+	replyMemory = 500 * time.Millisecond
+	// halvingWait is the wait that halves a window. Twice that wait leaves a third, and so on. A steeper curve makes
+	// the windows of a few busy clients oscillate (TestScaleSaturation).
+	halvingWait = 100 * time.Millisecond
 	// recovery is the time in which a window forgets a wait, as a multiple of that wait.
 	recovery = 4
 )
@@ -23,15 +26,13 @@ const (
 // one. Only the client's own calls count, so another account's backlog does not slow the client. The zero value is
 // ready to use.
 type Window struct {
-	replies   float64 // decays over the horizon
-	decayedAt Time
+	replies   float64 // as of repliedAt
+	repliedAt Time
 	calmAt    Time // when all waits will be forgotten
 }
 
 // Replied records the first reply to a call.
-func (w *Window) Replied(now Time) {
-	w.replies, w.decayedAt = w.recentReplies(now)+1, now
-}
+func (w *Window) Replied(now Time) { w.replies, w.repliedAt = w.recentReplies(now)+1, now }
 
 // Waited records that a call has waited for so long in the gateway's queues.
 func (w *Window) Waited(d time.Duration, now Time) {
@@ -40,15 +41,11 @@ func (w *Window) Waited(d time.Duration, now Time) {
 
 // Size returns the window, which is at least 1.
 func (w *Window) Size(now Time) int {
-	open := min(idleWindow+growth*w.recentReplies(now), MaxWindow)
-	return 1 + int(math.Round((open-1)*remainder(w.calmAt-now, recovery*horizon)))
+	wait := max(w.calmAt-now, 0) / recovery
+	size := (idleWindow + growth*w.recentReplies(now)) / (1 + float64(wait)/float64(halvingWait))
+	return int(min(max(math.Round(size), 1), MaxWindow))
 }
 
 func (w *Window) recentReplies(now Time) float64 {
-	return w.replies * remainder(now-w.decayedAt, horizon)
-}
-
-// remainder returns the fraction of whole that part leaves, from 0 to 1.
-func remainder(part, whole time.Duration) float64 {
-	return 1 - float64(min(max(part, 0), whole))/float64(whole)
+	return w.replies * max(1-float64(now-w.repliedAt)/float64(replyMemory), 0)
 }
