@@ -86,9 +86,9 @@ func TestScaleOverload(t *testing.T) {
 func TestScaleIdleTraffic(t *testing.T) {
 	const (
 		sessions, rounds, interval = 100, 36, 10 * second / 3
-		// The limits are per session and renewal. A real cluster has larger registration numbers than a simulated one,
-		// which adds about 28 bytes per tag. The session's token takes 104 of the fixed bytes.
-		maxFrames, maxFixedBytes, maxTagBytes = 7.5, 324, 40
+		// The limits are per session and renewal. The session's token takes 104 of the fixed bytes. Registration
+		// numbers follow the clock, and take about 28 bytes per tag.
+		maxFrames, maxFixedBytes, maxTagBytes = 7.5, 324, 68
 	)
 	// Each session has locks in nearly every shard.
 	for _, size := range []struct{ shards, locks int }{{6, 50}, {16, 100}, {16, 2000}, {256, 2000}} {
