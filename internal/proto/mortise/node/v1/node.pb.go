@@ -703,7 +703,7 @@ type Request struct {
 	// Assigned by the gateway; increasing and unique on this stream.
 	Id    uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
 	Shard uint32 `protobuf:"varint,2,opt,name=shard,proto3" json:"shard,omitempty"`
-	// The gateway has rejected acquires for this shard since its previous request.
+	// The request has waited long in the gateway's queue for this node.
 	Shedding bool `protobuf:"varint,5,opt,name=shedding,proto3" json:"shedding,omitempty"`
 	// Set if the acquire, cancel or release exceeds a quota of its client or prefix. The leader responds with this
 	// failure unless the request concerns an existing hold or wait.
@@ -6507,7 +6507,7 @@ type LoadResponse struct {
 	// entries.
 	Callers         []*CallerCount `protobuf:"bytes,10,rep,name=callers,proto3" json:"callers,omitempty"`
 	CallersWindowMs uint64         `protobuf:"varint,11,opt,name=callers_window_ms,json=callersWindowMs,proto3" json:"callers_window_ms,omitempty"`
-	// The node rejected requests for a capacity limit since its previous report.
+	// Since its previous report, the node rejected requests for a capacity limit, or kept them waiting in a gateway.
 	Overloaded bool `protobuf:"varint,12,opt,name=overloaded,proto3" json:"overloaded,omitempty"`
 	// The node is under memory pressure, and must get no new replicas.
 	LowOnMemory bool `protobuf:"varint,13,opt,name=low_on_memory,json=lowOnMemory,proto3" json:"low_on_memory,omitempty"`
