@@ -20,6 +20,7 @@ const publishInterval = 200 * time.Millisecond
 // loopState is a snapshot of the core's statistics for other goroutines.
 type loopState struct {
 	core.Stats
+	throttled      uint64
 	shards, led    int
 	sessions       int
 	sessionLimit   int
@@ -90,7 +91,8 @@ func (g *Gateway) publish() {
 	sessions, limit := g.core.Sessions()
 	g.state.Store(&loopState{
 		Stats: g.core.Stats(), shards: shards, led: led, routingVersion: g.core.RoutingVersion(), at: time.Now(),
-		sessions: sessions, sessionLimit: limit,
+		throttled: g.core.Throttled(),
+		sessions:  sessions, sessionLimit: limit,
 	})
 	if g.ctx.Err() == nil && g.serving.Swap(serving) != serving {
 		g.setHealth(serving, "", lockv1.LockService_ServiceDesc.ServiceName)

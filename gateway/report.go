@@ -82,6 +82,7 @@ func (g *Gateway) export(m scrape.Metrics) {
 	m.Add("calls", "Calls in progress.", s.Calls)
 	m.Add("outstanding_requests", "Accepted requests that have not completed, including waits.", s.Outstanding)
 	m.Add("inflight_requests", "Requests in flight at a node.", s.InFlight)
+	m.Add("throttled_calls_total", "Calls of clients that an overload has slowed down.", s.throttled)
 	m.Add("nodes_connected", "Nodes whose stream is up.", s.Nodes)
 	m.Add("nodes_relayed", "Nodes that this gateway reaches through another node.", g.cluster.Paths().Relayed)
 	m.Add("shards", "Lock shards in the placement map.", s.shards)

@@ -35,7 +35,8 @@ type env struct {
 	out        *Output
 	stopping   bool
 	lastCall   callID
-	incomplete int // calls
+	incomplete int    // calls
+	throttled  uint64 // see Core.Throttled
 	// revoking has the closers of the revocations that continue after their responses.
 	revoking map[shard.SessionID]*closer
 }
@@ -263,6 +264,9 @@ func (c *Core) Stats() Stats {
 	s.InFlight, s.Outstanding, s.Locates, s.Nodes = c.routes.Stats()
 	return s
 }
+
+// Throttled returns the number of calls so far whose clients were slowed down because their calls had to wait.
+func (c *Core) Throttled() uint64 { return c.throttled }
 
 // RoutingVersion returns a counter that increases whenever a routing change may have affected Ready.
 func (c *Core) RoutingVersion() uint64 { return c.routes.Version }

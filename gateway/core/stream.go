@@ -194,6 +194,9 @@ func (st *stream) reply(r Reply) {
 	}
 	if !r.Call.replied && !r.Call.IsRenewal() {
 		st.window.Replied(st.now())
+		if st.window.Throttled(st.now()) {
+			st.throttled++
+		}
 	}
 	r.Call.replied = true
 	frame := st.frame()

@@ -41,10 +41,14 @@ func (w *Window) Waited(d time.Duration, now Time) {
 
 // Size returns the window, which is at least 1.
 func (w *Window) Size(now Time) int {
-	wait := max(w.calmAt-now, 0) / recovery
-	size := (idleWindow + growth*w.recentReplies(now)) / (1 + float64(wait)/float64(halvingWait))
+	size := (idleWindow + growth*w.recentReplies(now)) / (1 + float64(w.recentWait(now))/float64(halvingWait))
 	return int(min(max(math.Round(size), 1), MaxWindow))
 }
+
+// Throttled reports whether waits have shrunk the window to less than half.
+func (w *Window) Throttled(now Time) bool { return w.recentWait(now) > halvingWait }
+
+func (w *Window) recentWait(now Time) time.Duration { return max(w.calmAt-now, 0) / recovery }
 
 func (w *Window) recentReplies(now Time) float64 {
 	return w.replies * max(1-float64(now-w.repliedAt)/float64(replyMemory), 0)
