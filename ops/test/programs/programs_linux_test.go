@@ -42,6 +42,8 @@ var parts = []part{
 		"TestPrograms/csharp/killed_node", "TestPrograms/ruby/killed_node", "TestPrograms/php/killed_node",
 	}},
 	{name: "contract", pkg: "conformance", releasedOnly: true, tests: []string{"TestContract"}},
+	// The released SDKs ignore the gateway's window, and must still keep their locks (P11).
+	{name: "overload", pkg: "conformance", releasedOnly: true, tests: []string{"TestOverload"}},
 }
 
 // With this build's SDKs, only the tests of the guides' programs run. The options of pytest select two tests of

@@ -147,12 +147,12 @@ func TestFleetHTTP(t *testing.T) {
 }
 
 // TestFleetOverload offers three times the sustainable rate while 60,000 locks are held. The sustainable rate is the
-// highest at which rejections and pairs that miss a deadline of 2 s stay below 1%. Acquires must be rejected, memory
-// must level off, no leader may change unplanned, and the queues must drain afterwards.
+// highest at which rejections and pairs that miss a deadline of 2 s stay below 1%. Memory must level off, no leader may
+// change unplanned, and the queues must drain afterwards.
 func TestFleetOverload(t *testing.T) {
 	f := startFleetCluster(t, 3)
 	cfg := loadgen.FleetConfig()
-	// With a short timeout and a high MaxPending, the excess load reaches the cluster. MaxPending shrinks with the
+	// With a short timeout and a high MaxPending, the excess load reaches the SDKs. MaxPending shrinks with the
 	// machine, because load processes with more runnable goroutines stall for seconds. They then send fewer requests,
 	// and miss their renewals whatever the servers do.
 	cfg.Locks, cfg.Timeout, cfg.MaxPending = 60_000, 2*time.Second, scaled(t, 1<<17)
@@ -172,8 +172,8 @@ func TestFleetOverload(t *testing.T) {
 	start, duration := time.Now(), fleetDuration(2*time.Minute)
 	r := f.offer(t, "overload", 3*sustainable, duration)
 	e2e.Figure(t, "%d pairs/s are sustainable; %.0f completed at three times that rate", sustainable, r.PerSecond)
-	if r.Rejections < r.Completed/100 {
-		t.Errorf("the load did not overload the cluster: %d rejections for %d pairs", r.Rejections, r.Completed)
+	if r.Sustained() {
+		t.Errorf("the load did not overload the cluster: %v", r)
 	}
 	margin := 32 << 20 // the heap grows between collections
 	if testing.Short() {
