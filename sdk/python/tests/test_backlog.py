@@ -59,6 +59,7 @@ def test_driver_writes_and_reads_before_the_backlog_ends(w):
 
 
 def test_queued_calls_take_no_steps(w):
+    w.window = 4
     w.lock("a")
     w.ignores = lambda attempt: attempt.method == "Acquire"
     start_acquires(w, 1000)
@@ -69,13 +70,62 @@ def test_queued_calls_take_no_steps(w):
 
 
 def test_caller_that_times_out_in_the_queue_learns_of_the_overload(w):
-    w.rejections = [Rejection(429, "OVERLOADED")] * 4
-    start_acquires(w, 4)
+    w.window = 1
+    w.rejections = [Rejection(429, "OVERLOADED")]
+    start_acquires(w, 1)
     w.run_until(0)
     task = w.acquire("a", timeout=0.001)
     w.run_until(0.001)
     assert pytest.raises(mortise.QuotaError, task.result).value.reason == "OVERLOADED"
-    assert len(w.sent("Acquire")) == 4
+    assert len(w.sent("Acquire")) == 1
+
+
+def overload(w):
+    """Leave an acquire in flight at a gateway that has set a window of 1."""
+    w.window = 1
+    w.lock("a")
+    w.ignores = lambda attempt: attempt.fields.get("name") == "b"
+    return w.acquire("b")
+
+
+@pytest.mark.parametrize("options", [{}, {"tier": "fast", "ttl": TTL}])
+def test_try_fails_behind_other_new_work_at_an_overloaded_gateway(w, options):
+    overload(w)
+    first, second = (w.acquire(name, timeout=0, **options) for name in "cd")
+    error = pytest.raises(mortise.QuotaError, second.result).value
+    assert (error.reason, error.retry_after, first.done.is_set) == ("OVERLOADED", 2, False)
+    w.answer(w.sent("Acquire")[-1])
+    w.run_until(0)
+    assert first.result().hold.name == "c"
+
+
+@pytest.mark.parametrize("abandoned", [False, True])
+def test_attempt_at_an_overloaded_gateway_keeps_its_slot_until_its_timeout(w, abandoned):
+    task = overload(w)
+    if abandoned:
+        task.cancel(mortise.MortiseError("abandoned"))
+    waiting = w.acquire("c")
+    w.run_until(TTL - 0.1)
+    assert ([a.fields["name"] for a in w.sent("Acquire")], w.log) == (["a", "b"], [])
+    w.come_back()
+    w.run_until(TTL + 1)
+    assert waiting.result().hold.name == "c"
+
+
+def test_queue_uses_the_window_of_a_new_preferred_gateway(w):
+    overload(w)
+    waiting, failover = w.acquire("c"), w.engine.transport.failover
+    failover.prefer(failover.ring[1])
+    w.run_until(0)
+    assert waiting.result().hold.name == "c"
+
+
+def test_renewals_and_listings_pass_an_overloaded_window(w):
+    hold = w.lock("f", tier="fast", ttl=TTL)
+    overload(w)
+    assert w.start(lambda engine: engine.read("List", {})).done.is_set
+    w.run_until(TTL / 2)
+    assert hold.deadline > TTL
 
 
 def test_overdue_call_passes_the_backlog(w):
@@ -139,6 +189,7 @@ def test_limit_of_a_grant_passes_while_a_batch_is_starting(call, name):
 
 
 def test_queued_acquires_move_to_the_next_session(w):
+    w.window = 4
     w.latency = lambda _: 0.01
     w.rejections = [Rejection(409, "SESSION_ENDED")] * 4
     tasks = [w.acquire("a") for _ in range(20)]
@@ -147,8 +198,9 @@ def test_queued_acquires_move_to_the_next_session(w):
 
 
 def test_listings_that_wait_for_a_dead_shard_delay_no_acquire(w):
+    w.window = 4
     w.ignores = lambda attempt: attempt.method == "List"
     for _ in range(10):
         w.start(lambda engine: engine.read("List", {}))
     assert w.acquire("a").done.is_set
-    assert len(w.sent("List")) == 4
+    assert len(w.sent("List")) == 10

@@ -50,6 +50,7 @@ class World:
         self.rejections = []  # of the next acquires and extends
         self.ignores = lambda attempt: False  # such an attempt gets no response
         self.latency = lambda attempt: 0
+        self.window = 1024  # that each response sets
         self.delayed = []  # the time of each response that is under way, and its attempt
 
     def respond(self, attempt):
@@ -84,6 +85,7 @@ class World:
             response = Response(200, "c", self.respond(attempt))
         except Rejection as e:
             response = e.response
+        self.engine.transport.failover.set_window(attempt.gateway, self.window)
         if response.body.get("queued"):
             self.engine.transport.on_queued(attempt, response.body)
         else:
@@ -319,6 +321,7 @@ def test_release_of_a_lost_hold_that_hangs_delays_no_other(w):
 
 
 def test_unknown_orphans_are_cancelled_within_the_window(w):
+    w.window = 4
     for _ in range(100):
         w.release(w.lock("a"))
     w.lock("a")
@@ -385,6 +388,7 @@ def test_close_covers_every_acquire(w):
 
 
 def test_cancels_do_not_accumulate_in_an_outage(w):
+    w.window = 4
     w.lock("a")  # keeps the session open
     w.ignores = lambda attempt: attempt.method != "KeepAlive"
     for i in range(1000):

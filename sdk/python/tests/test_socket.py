@@ -8,7 +8,7 @@ from test_connections import accept, response
 from wsproto.events import CloseConnection, Ping, Pong, TextMessage
 
 import mortise
-from mortise import _network, _options, _wire
+from mortise import _clock, _network, _options, _wire
 from mortise._connections import Connections
 from mortise._core.scheduler import Flag
 
@@ -66,17 +66,45 @@ def test_renewals_pass_a_backlog_that_is_split_by_bytes(s):
     assert [entry["method"] for entry in s.read()[:3]] == ["KeepAlive", "Extend", "Describe"]
 
 
-def test_extends_on_the_wire_are_limited(s):
-    for _ in range(1030):
-        s.send("Extend")
+def set_window(s, value, id=1, more="false"):
+    s.deliver(TextMessage(f'[{{"id":{id},"status":200,"more":{more},"body":{{}},"window":{value}}}]'))
+
+
+@pytest.mark.parametrize(("id", "more"), [(1, "false"), (1, "true"), (99, "false")])
+def test_any_reply_sets_the_window_until_the_connection_ends(s, id, more):
+    s.send(), s.send()
     s.open()
-    assert len(s.read()) == 1024
+    s.read()
+    assert s.transport.failover.window == 4
+    set_window(s, 70, id, more)
+    s.reply(2)
+    assert s.transport.failover.window == 70
+    s.connection.end(ConnectionResetError())
+    assert s.gateway.window == 4
+
+
+@pytest.mark.parametrize("value", ["0", "-1", "0.5", "1e999", "NaN", "true", "null", '"8"', "[8]", "{}"])
+def test_garbled_window_is_ignored(s, value):
+    attempt = s.send()
+    s.open()
+    s.read()
+    set_window(s, value)
+    assert (attempt.result, s.transport.failover.window) == ({}, 4)
+
+
+def test_window_of_an_idle_connection_ends_before_new_calls_start(s):
     s.send()
-    assert [entry["method"] for entry in s.read()] == ["Describe"]
-    s.reply(1)
-    assert [entry["id"] for entry in s.read()] == [1025]
-    s.advance(2)
-    assert len(s.read()) == 5
+    s.open()
+    s.read()
+    set_window(s, 1)
+
+    async def read_window():
+        return s.transport.failover.window
+
+    task = s.scheduler.spawn(read_window())
+    with mock.patch.object(_clock, "now", lambda: TIMEOUT):
+        _network.run_slice(s.scheduler, s.connections, mock.Mock())
+    assert task.result() == 4
 
 
 def test_request_stays_in_flight_after_an_interim_reply_and_a_hint(s):

@@ -97,8 +97,10 @@ class Replay:
         states = {"": "suspect" if hold.suspect else "held", "suspended": "suspended"}
         assert states.get(hold.status(self.scheduler.now), "lost") == state
 
-    def on_reply(self, label, tag="", lease=None, renewed="", changed="", held="", queued="", more=""):
+    def on_reply(self, label, tag="", lease=None, renewed="", changed="", held="", queued="", more="", window=""):
         attempt = self.attempts[label]
+        if window:
+            self.transport.failover.set_window(attempt.gateway, int(window))
         match attempt.method:
             case "OpenSession":
                 body = {"session_id": "session", "ttl_ms": self.ttl_ms}

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import NamedTuple, Protocol
 
-from ._core.failover import Gateway
+from ._core.failover import DEFAULT_WINDOW, Gateway
 from ._core.scheduler import Scheduler
 from ._core.transport import Attempt, Json, Response, Transport, aborted
 from ._errors import DeniedError, InvalidError
@@ -17,8 +17,6 @@ from ._wire import Frames, Handshake, WantCredential, authorization, dial_remedy
 _MESSAGE_BYTES = 64 << 10  # after which the next message starts
 _MAX_REQUEST_BYTES = (2 << 20) - 2 * _MESSAGE_BYTES  # a gateway closes the connection after a message of 2 MiB
 _SWEEP_INTERVAL = 0.1
-_MAX_EXTENDS = 1024  # on the wire, where a KeepAlive cannot pass them
-_EXTEND_TIME = 2  # after which an Extend no longer counts, because its shard may be down
 
 
 class Stream(Protocol):
@@ -58,7 +56,6 @@ class Connection:
         self._keep_alives: OrderedDict[int, Json | None] = OrderedDict()
         self._extends: OrderedDict[int, Json | None] = OrderedDict()
         self._calls: OrderedDict[int, Json | None] = OrderedDict()
-        self._sent_extends: OrderedDict[int, float] = OrderedDict()  # by ID, the time until which each counts
         self._used = self._scheduler.now
         self._handshake: Handshake | None = None
         self._unsent_handshake = b""
@@ -114,12 +111,6 @@ class Connection:
         with suppress(DeniedError):
             self._unsent_credential = authorization(token)
 
-    def _next_outbox(self) -> OrderedDict[int, Json | None]:
-        sent = self._sent_extends
-        while sent and next(iter(sent.values())) <= self._scheduler.now:
-            sent.popitem(last=False)
-        return self._keep_alives or (self._extends if self._extends and len(sent) < _MAX_EXTENDS else self._calls)
-
     def take(self) -> bytes:
         """Return the next bytes to write, if there are any."""
         if self.ended:
@@ -131,7 +122,7 @@ class Connection:
             self._unsent_credential = ""
             return self._frames.send([encode({"authorization": credential})])
         entries, size = [], 0
-        while size < _MESSAGE_BYTES and (outbox := self._next_outbox()):
+        while size < _MESSAGE_BYTES and (outbox := self._keep_alives or self._extends or self._calls):
             id, entry = outbox.popitem(last=False)
             if not entry:
                 self._finish(id, aborted())
@@ -142,8 +133,6 @@ class Connection:
                 continue
             if request := self._requests.get(id):
                 request.attempt.unsent = False
-                if outbox is self._extends:
-                    self._sent_extends[id] = self._scheduler.now + _EXTEND_TIME
             entries.append(text)
             size += length + 1
         return self._frames.send(entries)
@@ -164,6 +153,8 @@ class Connection:
                     self._receive_reply(*reply)
 
     def _receive_reply(self, id: int, response: Response) -> None:
+        if response.window and not self.ended:
+            self._transport.failover.set_window(self.gateway, response.window)
         if not response.more:
             self._finish(id, response)
         elif request := self._requests.get(id):
@@ -182,7 +173,6 @@ class Connection:
     def _finish(self, id: int, result: Response | BaseException) -> None:
         if request := self._requests.get(id):
             del self.in_flight[request.attempt], self._requests[id]
-            self._sent_extends.pop(id, None)
             self._used = self._scheduler.now
             self._transport.finish(request.attempt, result)
             if request.attempt.broken and not self.in_flight:  # a new connection may reach another server
@@ -196,6 +186,7 @@ class Connection:
         if self._handshake and (remedy := dial_remedy(result)):
             result = ValueError(f"{result!r}; {remedy}")
         del self._owner.by_gateway[self.gateway]
+        self._transport.failover.set_window(self.gateway, DEFAULT_WINDOW)
         self.stream.close()
         for id in list(self._requests):
             self._finish(id, result)
@@ -230,13 +221,14 @@ class Connections:
 
     def flush(self) -> None:
         """Write what is ready. A driver calls it regularly while the connections are busy."""
-        if self._next_sweep <= self.scheduler.now:
-            self._sweep(self.scheduler.now)
+        self.sweep()
         for connection in list(self.by_gateway.values()):
             connection.stream.flush()
 
-    def _sweep(self, now: float) -> None:
+    def sweep(self) -> None:
         """Time out the attempts that have outlived their calls, and close the connections that will not be used."""
+        if (now := self.scheduler.now) < self._next_sweep:
+            return
         self._next_sweep = now + _SWEEP_INTERVAL
         for connection in list(self.by_gateway.values()):
             for attempt in [a for a in connection.in_flight if a.expires <= now]:

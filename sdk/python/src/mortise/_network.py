@@ -75,6 +75,7 @@ def run_slice(scheduler: Scheduler, connections: Connections, perform: Callable[
     """
     scheduler.now = _clock.now()  # not before any response that the tasks are about to see (H4)
     until = scheduler.now + _SLICE
+    connections.sweep()  # otherwise new calls would use the window of a connection that has long been idle
     while True:
         wake = scheduler.run(_STEPS_PER_WRITE)
         while scheduler.effects:

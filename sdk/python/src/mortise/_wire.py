@@ -185,6 +185,8 @@ class Frames:
                 return WantCredential()
             if "renew" in entry:
                 return str(entry["renew"])
-            return entry["id"], Response(entry["status"], self.cluster_id, entry["body"], more=entry.get("more", False))
+            id, more, window = entry["id"], entry.get("more", False), entry.get("window")
+            window = max(window, 0) if type(window) is int else 0  # an invalid window does not spoil the reply
+            return id, Response(entry["status"], self.cluster_id, entry["body"], more=more, window=window)
         except (KeyError, TypeError):
             raise ValueError("a message is not from a gateway") from None

@@ -10,6 +10,7 @@ from .call import Call
 from .lease import Lease
 from .session import Session
 from .transport import Attempt, Json, is_pushback
+from .window import Work
 
 
 class PendingAcquire:
@@ -76,10 +77,8 @@ class AcquireCall(Call):
     """The first call, a poll or the confirmation of an acquire. on_queued receives the interim replies."""
 
     def __init__(self, acquire: PendingAcquire, on_queued: Callable[[Json], object]) -> None:
-        transport = acquire.lease.transport
-        tier = transport.windows.strict if acquire.session else transport.windows.fast
         patience = math.inf if acquire.waits else 0
-        super().__init__(transport, "Acquire", acquire.next_body, tier, backend_patience=patience)
+        super().__init__(acquire.lease.transport, "Acquire", acquire.next_body, Work.NEW, backend_patience=patience)
         self._acquire, self._report_queued = acquire, on_queued
 
     def sole_unanswered(self) -> Attempt | None:
@@ -88,8 +87,8 @@ class AcquireCall(Call):
             return None
         return next((attempt for attempt in self._in_flight if not attempt.queued), None)
 
-    def _is_started_work(self) -> bool:
-        return self._acquire.may_exist
+    def _queue(self) -> Work:
+        return Work.STARTED if self._acquire.may_exist else Work.NEW
 
     def _is_new_try(self) -> bool:
         return not (self._acquire.waits or self._acquire.may_exist)

@@ -2,24 +2,27 @@
 
 from __future__ import annotations
 
-import copy
 import math
 from collections.abc import Callable
 
-from .._errors import MortiseError, UnavailableError
+from .._errors import MortiseError, QuotaError, UnavailableError
 from .failover import HEDGE_DELAY, RECHECK_DELAY
 from .flow import ScheduledWindow
 from .scheduler import Flag
 from .transport import Attempt, Json, Transport, is_pushback, is_transient
-from .window import SLOT_TIME
+from .window import SLOT_TIME, Work
+
+
+def _overload() -> QuotaError:
+    """Return the rejection that a call would get if it did not wait in the client."""
+    return QuotaError("the cluster is overloaded; retry later", "OVERLOADED", SLOT_TIME)
 
 
 class Call:
     """Any request but a renewal, with its attempts.
 
-    body is called for each attempt, and may raise to end the call. tier is the call's usual window, or None if
-    the call needs no slots. cleanup marks a release, a cancel or a SetMinHold. For backend_patience, the call is
-    retried even if the backend of the fast tier fails (H20).
+    body is called for each attempt, and may raise to end the call. work is None if the call needs no slots. For
+    backend_patience, the call is retried even if the backend of the fast tier fails (H20).
     """
 
     def __init__(
@@ -27,12 +30,11 @@ class Call:
         transport: Transport,
         method: str,
         body: Callable[[], Json],
-        tier: ScheduledWindow | None,
-        cleanup: bool = False,
+        work: Work | None,
         backend_patience: float = 0,
     ) -> None:
         self._transport, self._scheduler = transport, transport.scheduler
-        self._method, self._body, self._tier, self._cleanup = method, body, tier, cleanup
+        self._method, self._body, self._work = method, body, work
         self._backend_until = self._scheduler.now + backend_patience
         self._changed = Flag()
         self._in_flight: list[Attempt] = []
@@ -51,14 +53,14 @@ class Call:
         self._queued = False  # from its entry into the queue until it uses its slot
         self._admitted = False  # the queue has given it a slot
 
-    def _is_started_work(self) -> bool:
-        return self._cleanup
+    def _queue(self) -> Work:
+        return self._work or Work.NEW
 
     def _is_new_try(self) -> bool:
         return False
 
     def _skips_slot(self) -> bool:
-        return False
+        return not self._work
 
     def _note_queued(self, response: Json) -> None:
         """Take the body of an interim reply."""
@@ -84,7 +86,7 @@ class Call:
                     return self._result(self._decisive)
                 if until <= scheduler.now or (until <= self._due and self._pushed_back and not self._in_flight):
                     raise transport.with_proxy_hint(self._cause())
-                if self._hedge_at <= scheduler.now and not self._cleanup:
+                if self._hedge_at <= scheduler.now and self._work in (Work.NEW, None) and not self.keeps_slot():
                     transport.warn_unavailable(transport.with_proxy_hint(self._cause()), until)
                 self._changed.is_set = False
                 await scheduler.wait(min(self._advance(), until), self._changed)
@@ -106,8 +108,8 @@ class Call:
         """Return why the call has no result yet."""
         if self._error or (self._advanced and not self._queued):
             return self._error or UnavailableError(f"{self._method} timed out")
-        if self._slot and (overload := self._slot.overload()):
-            return overload
+        if self._is_overloaded():
+            return _overload()
         detail = f": {self._transport.failure}" if self._transport.failure else ""
         return UnavailableError(f"{self._method} timed out behind the client's other calls{detail}")
 
@@ -125,32 +127,46 @@ class Call:
             wake = min(wake, attempt.expires)
         return wake
 
-    def _window(self) -> ScheduledWindow | None:
-        if self._tier and self._stalled_shard:
-            return self._transport.windows.of_stalled(self._stalled_shard)
-        return self._tier
+    def _is_overloaded(self) -> bool:
+        """Return whether the call uses the ordinary window, and the preferred gateway has set that window to 1."""
+        return self._slot is self._transport.windows.ordinary and self._transport.failover.window == 1
+
+    def keeps_slot(self) -> bool:
+        """Return whether its attempt waits at an overloaded gateway, where more attempts would lengthen the queue."""
+        latest = self._latest
+        if not (latest and self._is_overloaded()) or latest.result is not None or latest.unsent or self._queued:
+            return False
+        return latest.gateway is self._transport.failover.preferred and self._scheduler.now < latest.expires
 
     def _get_slot(self) -> bool:
-        """Return whether the call may make an attempt now. Otherwise it joins a queue."""
-        now, home = self._scheduler.now, self._home
+        """Return whether the call may make an attempt now. Otherwise it joins a queue, or keeps its slot."""
+        now, home, windows = self._scheduler.now, self._home, self._transport.windows
+        if self.keeps_slot():
+            self._due = now + SLOT_TIME
+            return False
         self._vacate()
         only_hedges = home and home.result is None and home.gateway is self._transport.failover.preferred
-        self._slot = window = None if only_hedges or self._skips_slot() else self._window()
-        if window and (window.has_queue or not window.has_room(now)):
-            if self._is_new_try() and not window.has_room(now) and (overload := window.overload()):
-                raise overload
+        if only_hedges or self._skips_slot():
+            return True
+        self._slot = window = windows.of_stalled(self._stalled_shard) if self._stalled_shard else windows.ordinary
+        if window.has_queue or not window.has_room(now):
+            if self._is_new_try() and self._is_overloaded() and window.queues[Work.NEW]:
+                raise _overload()
             self._queued = True
-            window.enqueue(self, self._is_started_work(), now)
+            window.enqueue(self, self._queue())
         return not self._queued
+
+    def on_stall_end(self) -> None:
+        self._stalled_shard, self._slot = 0, self._transport.windows.ordinary
+        self._slot.enqueue(self, self._queue())
+
+    def _end_stall(self) -> None:
+        shard, self._stalled_shard = self._stalled_shard, 0
+        self._transport.windows.end_stall(shard)
 
     def on_slot(self) -> None:
         self._admitted = True
         self._changed.set()
-
-    def _occupy(self, until: float) -> None:
-        if self._slot:
-            self._slot.occupy(self, until)
-            self._slot.changed.set()
 
     def _vacate(self) -> None:
         if self._slot:
@@ -168,16 +184,17 @@ class Call:
             self._track(transport.send(gateway, self._method, self._body(), self._changed))
         else:
             self._due = now + RECHECK_DELAY
-        self._occupy(min(self._due, now + SLOT_TIME))
+        if self._slot:
+            self._slot.occupy(self, min(self._due, now + SLOT_TIME))
+            self._slot.changed.set()
         self._queued = self._admitted = False
 
     def _track(self, attempt: Attempt) -> None:
         attempt.on_result, attempt.on_queued = self._on_result, self._on_queued
-        attempt.earns_credit = (self._slot is not None or attempt.is_hedge) and not attempt.blocks
         self._in_flight.append(attempt)
         if not attempt.is_hedge:
             self._home = attempt
-            attempt.fail_fast = self._slot is not None and self._slot is self._tier
+            attempt.fail_fast = self._slot is self._transport.windows.ordinary
         self._await(attempt)
 
     def _await(self, attempt: Attempt) -> None:
@@ -186,19 +203,12 @@ class Call:
         self._due, self._look_up_at = expected + HEDGE_DELAY, expected + self._transport.failover.timing.step
         self._hedge_at = min(self._hedge_at, self._due)
 
-    def _credit(self, attempt: Attempt) -> None:
-        now = self._scheduler.now
-        if attempt.earns_credit and now - attempt.sent < SLOT_TIME and (window := self._window()):
-            window.credit(now)
-            window.changed.set()
-        attempt.earns_credit = False
-
     def _on_queued(self, attempt: Attempt, response: Json) -> None:
         """Apply an interim reply, after which the call depends on that attempt alone."""
         is_first, attempt.queued = not attempt.queued, True
         if is_first:
             attempt.expires += attempt.wait_ms / 1000
-        self._credit(attempt)
+        self._end_stall()
         if self._ended or self._decisive:
             if attempt is self._latest:
                 self._vacate()
@@ -206,11 +216,9 @@ class Call:
             return
         if is_first and attempt.is_hedge:
             self._transport.failover.prefer(attempt.gateway)
-        if self._slot:
-            self._slot.remove(self)
         self._vacate()
         self._queued = self._admitted = False
-        self._home, self._hedge_at, self._stalled_shard = attempt, math.inf, 0
+        self._home, self._hedge_at = attempt, math.inf
         self._error, self._failures = None, 0
         self._await(attempt)
         self._changed.set()
@@ -218,32 +226,24 @@ class Call:
 
     def _on_result(self, attempt: Attempt) -> None:
         """Apply the end of an attempt. The call may have ended, but its slot has not."""
-        now, error = self._scheduler.now, attempt.result if isinstance(attempt.result, MortiseError) else None
+        error = attempt.result if isinstance(attempt.result, MortiseError) else None
         self._in_flight.remove(attempt)
-        is_current, is_prompt = attempt is self._latest and not self._queued, now - attempt.sent < SLOT_TIME
-        concerns_all = attempt.broken or attempt.overloaded
-        if attempt.status and not concerns_all:
-            self._credit(attempt)
+        is_current = attempt is self._latest and not self._queued
+        if not error or (attempt.status and not is_transient(error)):
+            self._end_stall()
         if error:
             self._on_failure(attempt, error, is_current)
         if not (self._decisive or (error and self._retries(attempt, error))):
             self._decisive = attempt
             if error and error.reason == "FAST_BACKEND":
                 self._transport.failover.on_backend_failure()
-        if not error and self._tier is self._transport.windows.fast:
+        if not error and self._work and attempt.fields.get("tier") == "fast":
             self._transport.failover.on_fast_success()
-        takes_slot = is_current and attempt.overloaded and attempt.earns_credit and not (is_prompt and self._slot)
-        if takes_slot:  # otherwise late rejections would never slow the client down
+        if is_current and self._slot and (attempt.broken or attempt.overloaded):  # other calls would fail too
+            self._slot.shorten(self, self._due)
+            self._slot.changed.set()
+        elif is_current:
             self._vacate()
-            self._slot = self._window()
-        if is_current and self._slot:
-            if takes_slot or (concerns_all and is_prompt):
-                self._occupy(self._due)
-                if attempt.overloaded and not self._is_started_work():
-                    self._slot.rest(self)
-                    self._slot.latest_overload = copy.copy(error)
-            else:
-                self._vacate()
 
     def _on_failure(self, attempt: Attempt, error: MortiseError, is_current: bool) -> None:
         self._error = error
@@ -266,7 +266,7 @@ class Call:
     def _end(self) -> None:
         self._ended = True
         if self._queued and self._slot:
-            self._slot.abandon(self, self._scheduler.now)
+            self._slot.on_abandoned(self, self._scheduler.now)
             self._vacate()
             self._queued = False
         for attempt in list(self._in_flight):

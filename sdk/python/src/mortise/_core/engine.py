@@ -22,6 +22,7 @@ from .lease import FastLease, Lease, Leases
 from .scheduler import Callback, Flag, Scheduler, Task
 from .session import SESSION_OVER, SESSION_REPLACEABLE, Session
 from .transport import Json, Transport, is_transient
+from .window import Work
 
 T = TypeVar("T")
 Undo = Callable[[float], Coroutine[Any, Any, object]]  # takes the time at which it must end
@@ -329,12 +330,12 @@ class Engine:
         It has the shortest TTL, because a quota may limit the TTL, and counts the session until it expires.
         """
         body = {"client": self._name, "ttl_ms": 1000}
-        await Call(self.transport, "OpenSession", lambda: body, tier=None).run(until)
+        await Call(self.transport, "OpenSession", lambda: body, work=None).run(until)
 
     async def _open_session(self) -> None:
         ttl = self._config.ttl
         body = {"client": self._name, "ttl_ms": _ms(ttl)}
-        response, sent = await Call(self.transport, "OpenSession", lambda: body, tier=None).run()
+        response, sent = await Call(self.transport, "OpenSession", lambda: body, work=None).run()
         token = response["session_id"]
         self._session = Session(self.scheduler, self.transport, self.leases, ttl, token, sent, self._rng)
         self._session.start()
@@ -429,7 +430,7 @@ class Engine:
         """Return whether the hold's token still controls a minimum hold or reservation."""
         hold.min_hold_seq += 1
         body = {"name": hold.name, "token": hold.token, "seq": hold.min_hold_seq, "min_hold_ms": _ms(duration)}
-        call = Call(self.transport, "SetMinHold", lambda: body, self.transport.windows.strict, cleanup=True)
+        call = Call(self.transport, "SetMinHold", lambda: body, Work.STARTED)
         try:
             await call.run(until)
         except MortiseError as e:
@@ -475,11 +476,8 @@ class Engine:
         raise hold.error(hold.reason or "closed")
 
     async def read(self, method: str, query: Json, until: float | None = None) -> Json:
-        windows = self.transport.windows
-        tier = windows.fast if query.get("tier") == "fast" else windows.strict
-        if method == "List":
-            tier = windows.listings
-        call = Call(self.transport, method, lambda: query, None if "wait_ms" in query else tier)
+        blocks = method == "List" or "wait_ms" in query  # a List waits for every stalled shard
+        call = Call(self.transport, method, lambda: query, None if blocks else Work.NEW)
         return (await call.run(until))[0]
 
     async def close(self) -> None:

@@ -8,13 +8,14 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from .._options import Endpoint
-from .scheduler import Scheduler
+from .scheduler import Flag, Scheduler
 
 _MAX_PERIOD = 30  # keeps the failover of a long TTL prompt
 _MIN_TIMEOUT = 6  # a working gateway responds sooner, even if a shard does not
 HEDGE_DELAY = 3  # after which a call is late; an election takes less
 RECHECK_DELAY = 0.5  # after which a call that got no gateway is due again
 BUDGET = 5  # the number of gateways that can get hedges within one period
+DEFAULT_WINDOW = 4  # until a gateway has set the window of its connection
 
 
 class Timing:
@@ -34,6 +35,7 @@ class Gateway:
     address: str
     hedged_at: float = -math.inf
     responded_at: float = -math.inf
+    window: int = DEFAULT_WINDOW
 
     def __str__(self) -> str:
         url = self.endpoint.url
@@ -47,12 +49,21 @@ class Failover:
         self.timing = Timing(ttl)
         self.ring: list[Gateway] = []
         self.preferred: Gateway | None = None  # None from its timeout until any gateway responds
+        self.window_changed = Flag()
         self._cursor: Gateway | None = None  # None until the first call
         self._in_use: Gateway | None = None  # the latest one that has responded while it was preferred
         self._recent: set[Gateway] = set()
         self._next_call_hedge_at = -math.inf
         self._backend_failing_since = math.inf
         self._scheduler = scheduler
+
+    @property
+    def window(self) -> int:
+        return self.preferred.window if self.preferred else DEFAULT_WINDOW
+
+    def set_window(self, gateway: Gateway, window: int) -> None:
+        gateway.window = window
+        self.window_changed.set()
 
     def set_addresses(self, addresses: list[tuple[Endpoint, str]]) -> None:
         """Rebuild the ring.
@@ -75,6 +86,7 @@ class Failover:
     def prefer(self, gateway: Gateway) -> None:
         if gateway is not self.preferred:
             self.preferred = self._cursor = gateway
+            self.window_changed.set()
 
     def hedge(self, has_all_items: Callable[[Gateway], bool] = lambda _: False) -> Gateway | None:
         """Return the gateway for a hedge. A recent one has been dialed already, and so needs no budget."""
@@ -134,3 +146,4 @@ class Failover:
     def on_timeout(self, gateway: Gateway, sent: float) -> None:
         if gateway is self.preferred and gateway.responded_at <= sent:
             self.preferred = None
+            self.window_changed.set()

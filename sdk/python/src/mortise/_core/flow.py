@@ -2,41 +2,25 @@
 
 from __future__ import annotations
 
-import copy
 import math
-from typing import Protocol
+from collections.abc import Callable
 
-from .._errors import MortiseError
+from .failover import Failover
 from .scheduler import Flag, Scheduler, Task
-from .window import Window
-
-_BASE = 4
-_STALLED_BASE = 1
+from .window import Waiter, Window, Work
 
 
-class Waiter(Protocol):
-    def on_slot(self) -> None:
-        """Take a slot, which lasts until the call sets its end."""
-
-
-class ScheduledWindow(Window[Waiter]):
+class ScheduledWindow(Window):
     """A window with one task that serves its queue, so that a queued call needs no timer."""
 
-    def __init__(self, scheduler: Scheduler, base: int) -> None:
-        super().__init__(base)
-        self.latest_overload: MortiseError | None = None
-        self.changed = Flag()  # a call sets it when it has changed the slots or the credits
+    def __init__(self, scheduler: Scheduler, size: Callable[[], int], changed: Flag) -> None:
+        super().__init__(size)
+        self.changed = changed  # it is set when the slots or the size have changed
         self._scheduler = scheduler
         self._serving = False
 
-    def overload(self) -> MortiseError | None:
-        """Return the rejection that keeps new work waiting, if there is one."""
-        return copy.copy(self.latest_overload) if self.has_resting_slot(self._scheduler.now) else None
-
-    def enqueue(self, call: Waiter, started: bool, now: float) -> None:
-        super().enqueue(call, started, now)
-        if started:  # it can use a resting slot
-            self.changed.set()
+    def enqueue(self, call: Waiter, work: Work) -> None:
+        self.queues[work][call] = self._scheduler.now
         if not self._serving:
             self._keep_serving()
 
@@ -58,16 +42,22 @@ class ScheduledWindow(Window[Waiter]):
 
 
 class Windows:
-    def __init__(self, scheduler: Scheduler) -> None:
-        self.strict, self.fast = ScheduledWindow(scheduler, _BASE), ScheduledWindow(scheduler, _BASE)
-        self.listings = ScheduledWindow(scheduler, _BASE)  # a List waits for every shard
-        self.lost = ScheduledWindow(scheduler, _BASE)  # new work must not wait for the releases of many lost holds
+    """The ordinary window, and a window of one slot for each stalled shard, whose calls must not take all slots."""
+
+    def __init__(self, scheduler: Scheduler, failover: Failover) -> None:
+        self.ordinary = ScheduledWindow(scheduler, lambda: failover.window, failover.window_changed)
         self._stalled: dict[int, ScheduledWindow] = {}
         self._scheduler = scheduler
 
     def of_stalled(self, shard: int) -> ScheduledWindow:
-        now = self._scheduler.now
-        if shard not in self._stalled or self._stalled[shard].is_idle(now):
-            self._stalled = {other: window for other, window in self._stalled.items() if not window.is_idle(now)}
-            self._stalled[shard] = ScheduledWindow(self._scheduler, _STALLED_BASE)
+        if shard not in self._stalled:
+            now = self._scheduler.now
+            self._stalled = {other: w for other, w in self._stalled.items() if w.has_queue or not w.has_room(now)}
+            self._stalled[shard] = ScheduledWindow(self._scheduler, lambda: 1, Flag())
         return self._stalled[shard]
+
+    def end_stall(self, shard: int) -> None:
+        if window := self._stalled.get(shard):
+            while window.has_queue:
+                window.dequeue(self._scheduler.now).on_stall_end()
+            window.changed.set()

@@ -17,6 +17,7 @@ from .hold import Hold, lease_end
 from .renewal import Item, Renewer, Requests
 from .scheduler import Flag, Priority, Scheduler, Task
 from .transport import Attempt, Json, Transport
+from .window import Work
 
 _RESTART_DELAY = 0.1  # of the renewals, after a fault
 _CLEANUP_PATIENCE = 2  # with a backend that fails (H20)
@@ -242,8 +243,7 @@ class FastLease(Lease):
         hold.extend(lease_end(attempt.sent, response["lease_for_ms"]), attempt.sent)
 
     def _release_call(self, body: Callable[[], Json], patience: float) -> Call:
-        window = self.transport.windows.fast
-        return Call(self.transport, "Release", body, window, cleanup=True, backend_patience=patience)
+        return Call(self.transport, "Release", body, Work.STARTED, backend_patience=patience)
 
     async def release(self, hold: Hold) -> bool:
         attempts = 0

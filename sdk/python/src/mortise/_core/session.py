@@ -19,6 +19,7 @@ from .lease import Lease, Leases
 from .renewal import Item, Missing, Requests
 from .scheduler import Priority, Scheduler
 from .transport import Attempt, Json, Transport
+from .window import Work
 
 T = TypeVar("T")
 
@@ -283,8 +284,7 @@ class Session(Lease):
         method = "Release" if token else "Cancel"
         proof = {"token": token} if token else {"nonce": self.nonce}
         body = partial(self.sign, {"name": acquire.name, "seq": acquire.seq, **proof})
-        window = self.transport.windows.lost if acquire.lost else self.transport.windows.strict
-        await Call(self.transport, method, body, window, cleanup=True).run(until)
+        await Call(self.transport, method, body, Work.LOST if acquire.lost else Work.STARTED).run(until)
 
     async def release(self, hold: Hold) -> bool:
         acquire = self._acquire_of(hold)
@@ -383,4 +383,4 @@ class Session(Lease):
         for batch in _batches(filter(None, {**tags, **names}), str):
             body = {"tags": [x for x in batch if x in tags], "names": [x for x in batch if x in names]}
             signed: Callable[[], Json] = partial(dict, body, session_id=self._id, nonce=self.nonce)
-            self.scheduler.spawn(Call(self.transport, "CloseSession", signed, tier=None).run())
+            self.scheduler.spawn(Call(self.transport, "CloseSession", signed, work=None).run())

@@ -31,6 +31,7 @@ class Response(NamedTuple):
     body: Any
     is_refusal: bool = False  # of the handshake for which the request has waited
     more: bool = False  # it is the interim reply to a poll
+    window: int = 0  # that it sets, if any
 
 
 @dataclass(eq=False, slots=True)
@@ -45,7 +46,6 @@ class Attempt:
     finished: Flag  # shared by the attempts of a call
     is_hedge: bool
     fail_fast: bool = False
-    earns_credit: bool = False  # its next response does, if that is prompt
     queued: bool = False  # it has had an interim reply
     unsent: bool = False  # it waits for its connection, or has failed meanwhile
     on_result: Callable[[Attempt], None] | None = None
@@ -139,7 +139,7 @@ class Transport:
         self.hint_handlers: dict[str, Callable[[], None]] = {}  # by every token that a running session has had
         self._next_warning = -math.inf
         self.failover = Failover(scheduler, config.ttl)
-        self.windows = Windows(scheduler)
+        self.windows = Windows(scheduler, self.failover)
         self.scheduler, self._config, self._rng = scheduler, config, rng
         self.cluster_id = config.cluster_id
         endpoints = rng.sample(config.endpoints, len(config.endpoints))

@@ -3,93 +3,87 @@
 from __future__ import annotations
 
 import math
-from collections import OrderedDict, deque
-from typing import Generic, TypeVar
-
-C = TypeVar("C")
+from collections import OrderedDict
+from collections.abc import Callable
+from enum import Enum, auto
+from typing import Protocol
 
 SLOT_TIME = 2
-_CREDIT_TIME = 0.5
-_MAX_SLOTS = 1024
 
 
-class Window(Generic[C]):
-    """Decides which calls may make an attempt. A call has at most one slot."""
+class Work(Enum):
+    """The queue in which a call waits for a slot."""
 
-    def __init__(self, base: int) -> None:
+    NEW = auto()
+    STARTED = auto()  # a release, a cancel, a SetMinHold, or an acquire that may exist
+    LOST = auto()  # the release of a lost hold; an outage causes so many that new work must not wait for all
+
+
+class Waiter(Protocol):
+    def on_slot(self) -> None:
+        """Take a slot, which lasts until the call sets its end."""
+
+    def keeps_slot(self) -> bool:
+        """Return whether the call's slot continues beyond its end."""
+
+    def on_stall_end(self) -> None:
+        """Join the queue of the ordinary window."""
+
+
+class Window:
+    """Decides which calls may make an attempt. A call has at most one slot, and size returns the number of slots."""
+
+    def __init__(self, size: Callable[[], int]) -> None:
         self.next_slot_end = math.inf  # no slot ends earlier by itself
-        self._base = base
-        self._slots: dict[C, float] = {}  # with their ends
-        self._resting: set[C] = set()  # the calls whose slots wait out an overload of new work
-        self._credits: deque[float] = deque(maxlen=_MAX_SLOTS - base)  # their ends, ascending
+        self._size = size
+        self._slots: dict[Waiter, float] = {}  # with their ends
         # The queues have the time of each call's arrival. An OrderedDict finds both its ends in constant time.
-        self._started: OrderedDict[C, float] = OrderedDict()
-        self._new: OrderedDict[C, float] = OrderedDict()
+        self.queues: dict[Work, OrderedDict[Waiter, float]] = {work: OrderedDict() for work in Work}
+        self._lost_turn = False
         self._patience, self._patience_end = 0.0, -math.inf
 
     @property
     def has_queue(self) -> bool:
-        return bool(self._started or self._new)
-
-    def _expire(self, now: float) -> None:
-        while self._credits and self._credits[0] <= now:
-            self._credits.popleft()
-        if self.next_slot_end <= now:
-            self._slots = {call: end for call, end in self._slots.items() if end > now}
-            self._resting.intersection_update(self._slots)
-            self.next_slot_end = min(self._slots.values(), default=math.inf)
+        return any(self.queues.values())
 
     def has_room(self, now: float) -> bool:
-        """Return whether there is a slot for the next queued call, or for new work if there is no queue."""
-        self._expire(now)
-        ignored = len(self._resting) if self._started else 0
-        return len(self._slots) - ignored < self._base + len(self._credits)
+        if self.next_slot_end <= now:
+            kept = {call: now + SLOT_TIME for call, end in self._slots.items() if end <= now and call.keeps_slot()}
+            self._slots = {call: end for call, end in self._slots.items() if end > now} | kept
+            self.next_slot_end = min(self._slots.values(), default=math.inf)
+        return len(self._slots) < self._size()
 
-    def has_resting_slot(self, now: float) -> bool:
-        self._expire(now)
-        return bool(self._resting)
+    def occupy(self, call: Waiter, until: float) -> None:
+        self._slots[call] = math.inf
+        self.shorten(call, until)
 
-    def is_idle(self, now: float) -> bool:
-        self._expire(now)
-        return not (self._slots or self.has_queue)
+    def shorten(self, call: Waiter, until: float) -> None:
+        """End the call's slot, if it has a slot, no later than the given time."""
+        if self._slots.get(call, until) > until:
+            self._slots[call] = until
+            self.next_slot_end = min(self.next_slot_end, until)
 
-    def credit(self, now: float) -> None:
-        self._credits.append(now + _CREDIT_TIME)
+    def vacate(self, call: Waiter) -> None:
+        """Remove a call from its slot or its queue."""
+        for calls in (self._slots, *self.queues.values()):
+            calls.pop(call, None)
 
-    def occupy(self, call: C, until: float) -> None:
-        """Give a call a slot, or change the end of its slot."""
-        self._slots[call] = until
-        self.next_slot_end = min(self.next_slot_end, until)
-
-    def rest(self, call: C) -> None:
-        """Let started work ignore the slot of a call, because the servers shed only new work."""
-        self._resting.add(call)
-
-    def vacate(self, call: C) -> None:
-        self._resting.discard(call)
-        self._slots.pop(call, None)
-
-    def enqueue(self, call: C, started: bool, now: float) -> None:
-        (self._started if started else self._new)[call] = now
-
-    def remove(self, call: C) -> None:
-        """Remove a call from the queue, if it is there."""
-        self._started.pop(call, None)
-        self._new.pop(call, None)
-
-    def abandon(self, call: C, now: float) -> None:
-        """Like remove, for a call that the application has given up."""
-        waited = now - self._new.get(call, now)
-        self.remove(call)
+    def on_abandoned(self, call: Waiter, now: float) -> None:
+        """Record that the application has given up a queued call."""
+        waited = now - self.queues[Work.NEW].get(call, now)
         if now + waited > self._patience_end:
             self._patience, self._patience_end = waited, now + waited
 
-    def dequeue(self, now: float) -> C:
+    def dequeue(self, now: float) -> Waiter:
         """Remove and return the call that gets the next slot.
 
         While callers give up in the queue, the oldest is about to do so too, unless it has waited much longer.
         """
-        if self._started:
-            return self._started.popitem(last=False)[0]
-        longest_wait = now - next(iter(self._new.values()))
-        return self._new.popitem(last=now < self._patience_end and longest_wait < 2 * self._patience)[0]
+        new, started, lost = self.queues.values()
+        if started:
+            return started.popitem(last=False)[0]
+        self._lost_turn = bool(lost) and not (self._lost_turn and new)
+        if self._lost_turn:
+            return lost.popitem(last=False)[0]
+        longest_wait = now - next(iter(new.values()))
+        return new.popitem(last=now < self._patience_end and longest_wait < 2 * self._patience)[0]
