@@ -3,20 +3,23 @@
 import type { Fields, Method, Responses, Tier } from "./api.js";
 import { now, realTime } from "./clock.js";
 import type { Envelope } from "./connection.js";
-import { type MortiseError, UnavailableError } from "./errors.js";
+import { type MortiseError, QuotaError, UnavailableError } from "./errors.js";
 import { backoff, CallState, hedgeDelay, recheckDelay } from "./failover.js";
 import { hasReason, isOverload, isPushback, isTransient, isWithoutEffect, type Result } from "./failures.js";
 import type { Gateway } from "./gateway.js";
 import type { Gateways } from "./gateways.js";
 import { inTurn } from "./turns.js";
 import { maxTimerMs, onAbort, type Signals } from "./waiting.js";
-import { type Slot, slotTime } from "./window.js";
-import type { Queued, TimedWindow, Windows } from "./windows.js";
+import { type Queued, slotTime, type Window, type Windows } from "./window.js";
 
 /** How long a call is retried before it warns, so that an ordinary failover stays silent. */
 const warnAfterMs = 1000;
 
-const slotless: Method[] = ["OpenSession", "CloseSession"];
+/** A listing waits for every shard, so it would keep a slot from other calls while any shard is down. */
+const slotless: Method[] = ["OpenSession", "CloseSession", "List"];
+
+/** Stands for the rejection that a call would get if it did not wait in the client. */
+const overloadError = () => new QuotaError("the cluster is overloaded; retry later", "OVERLOADED", slotTime);
 
 export interface CallOptions {
   /** The time up to which transient failures are retried; it may change. Default: requestTimeoutMs from now. */
@@ -74,7 +77,6 @@ interface Attempt {
   gateway: Gateway;
   sent: number;
   isHedge: boolean;
-  isNew: boolean;
   blocks: boolean;
   /** It has had an interim reply. */
   queued?: true;
@@ -82,14 +84,17 @@ interface Attempt {
   abort?: () => void;
   /** Resolves the promise of CallOptions.onUnanswered. */
   onAnswer?: (mayHaveEffect: boolean) => void;
-  window: TimedWindow;
-  slot?: Slot;
 }
 
 export class Call<M extends Method> implements Queued {
   queuedAt = 0;
   /** Infinity while the call waits for a slot. */
   private due = -Infinity;
+  /** The window in whose queue the call waits. */
+  private queuedIn?: Window;
+  /** The window in which the call has a slot. The slot outlasts the call, so abandoning calls starts no others. */
+  private slot?: Window;
+  private slotEnd = Infinity;
   private ended = false;
   private failures = 0;
   private error?: MortiseError;
@@ -122,41 +127,64 @@ export class Call<M extends Method> implements Queued {
     return this.options.isNew?.() ?? false;
   }
 
-  private get window(): TimedWindow {
-    const { windows } = this.transport;
-    const { stalledShard } = this.state;
-    if (stalledShard) return windows.ofShard(stalledShard);
-    if (this.options.releasesLostHold) return windows.lost;
-    return this.method === "List" ? windows.listings : windows[this.options.tier ?? "strict"];
-  }
-
   /** Does what is due, and sets the timer. */
   advance(time: number): void {
+    if (this.slotEnd <= time) this.onSlotEnd(time);
+    if (this.ended) return this.setTimer(time);
     const awaitsRetry = this.inFlight.length === 0 && this.due < Infinity;
     const retryIsTooLate = awaitsRetry && !this.options.waits && this.until <= this.due;
     if (this.until <= time || retryIsTooLate) return this.abandon(() => this.timeoutError());
     if (this.due > time) return this.setTimer(time);
     this.warnIfWaiting(time);
-    if (this.needsSlot()) this.enqueue(time);
-    else this.route(time);
+    this.leaveSlot();
+    if (!this.needsSlot()) return this.route(time);
+    const { windows } = this.transport;
+    this.enqueue(time);
+    windows.run(time);
+    if (!this.queuedIn) return;
+    const waitsBehindNewWork = this.isNew && this.queuedIn === windows.main && windows.main.queue.new.first !== this;
+    if (this.options.isTry && waitsBehindNewWork && windows.isOverloaded) this.fail(overloadError());
+    else this.setTimer(time);
   }
 
   private enqueue(time: number): void {
-    const { window, isNew } = this;
     this.due = Infinity;
     this.queuedAt = time;
-    window.enqueue(this, isNew);
-    window.run(time);
-    if (this.due < Infinity || this.ended) return; // it got a slot
-    if (this.options.isTry && isNew && window.isResting) this.fail(window.overload);
-    else this.setTimer(time);
+    this.queuedIn = this.transport.windows.of(this.state.stalledShard);
+    this.queuedIn.queue[this.options.releasesLostHold ? "lost" : this.isNew ? "new" : "started"].push(this);
+  }
+
+  private dequeue(): void {
+    this.queuedIn?.remove(this);
+    this.queuedIn = undefined;
+  }
+
+  private onSlotEnd(time: number): void {
+    const { gateways, windows } = this.transport;
+    const isAtPreferred = this.latest?.ended === false && this.latest.gateway === gateways.failover.preferred;
+    if (!isAtPreferred || this.slot !== windows.main || !windows.isOverloaded) return this.leaveSlot();
+    // Another call or a hedge would only lengthen the queue of the overloaded gateway.
+    this.slotEnd = time + slotTime;
+    this.due = Math.max(this.due, this.slotEnd);
+    if (!this.ended) this.warnIfWaiting(time);
+  }
+
+  private leaveSlot(): void {
+    if (this.slot) this.slot.inUse--;
+    this.slot = undefined;
+    this.slotEnd = Infinity;
   }
 
   private setTimer(time: number): void {
     realTime.clearTimeout(this.timer);
-    const delay = Math.max(Math.min(this.due, this.until) - time, 1);
+    const delay = Math.max(Math.min(this.slotEnd, this.ended ? Infinity : Math.min(this.due, this.until)) - time, 1);
     if (delay === Infinity) return;
-    this.timer = realTime.setTimeout(() => this.advance(now()), Math.min(delay, maxTimerMs)).unref();
+    this.timer = realTime.setTimeout(() => this.onTimer(now()), Math.min(delay, maxTimerMs)).unref();
+  }
+
+  private onTimer(time: number): void {
+    this.advance(time);
+    this.transport.windows.run(time);
   }
 
   private warnIfWaiting(time: number): void {
@@ -173,14 +201,22 @@ export class Call<M extends Method> implements Queued {
     return !slotless.includes(this.method) && !this.options.continuesWait?.() && (this.options.waitMs?.() ?? 0) <= 1;
   }
 
-  onSlot(slot: Slot, time: number): void {
-    if (time < this.until) return this.route(time, slot);
-    this.window.free(slot);
+  onSlot(window: Window, time: number): void {
+    this.queuedIn = undefined;
+    this.slot = window;
+    this.slotEnd = time + slotTime;
+    if (time < this.until) return this.route(time);
+    this.leaveSlot();
     this.abandon(() => this.timeoutError()); // its timer is late
   }
 
+  onStallEnd(time: number): void {
+    this.state.stalledShard = undefined;
+    this.enqueue(time);
+  }
+
   /** Sends the call if it gets a gateway, and sets the time at which it is due again. */
-  private route(time: number, slot?: Slot): void {
+  private route(time: number): void {
     const { gateways } = this.transport;
     const lookupError = gateways.start();
     if (!this.latest) {
@@ -189,27 +225,27 @@ export class Call<M extends Method> implements Queued {
     }
     const route = lookupError ? undefined : gateways.failover.route(this.state, time);
     if (route) {
-      this.send(route.gateway, route.isHedge, time, slot);
+      this.send(route.gateway, route.isHedge, time);
     } else {
       this.due = time + (lookupError ? backoff(this.failures++) : recheckDelay);
-      if (slot) this.window.keep(slot, this.due);
+      if (this.slot) this.slotEnd = Math.min(this.slotEnd, this.due);
     }
     if (!this.ended) this.setTimer(time);
   }
 
-  private send(gateway: Gateway, isHedge: boolean, sent: number, slot?: Slot): void {
-    const { state, transport, window, isNew } = this;
+  private send(gateway: Gateway, isHedge: boolean, sent: number): void {
+    const { state, transport } = this;
     const waitMs = Math.min(this.options.waitMs?.() ?? 0, isHedge ? 1 : Infinity);
     let envelope: Envelope;
     try {
       envelope = { method: this.method, body: this.body() };
     } catch (e) {
-      if (slot) window.free(slot);
+      this.leaveSlot();
       return this.abandon(() => e);
     }
     if (waitMs > 0) envelope.body.wait_ms = waitMs;
-    if (slot && !isHedge && !state.stalledShard) envelope.fail_fast = true;
-    const attempt: Attempt = { gateway, sent, isHedge, isNew, blocks: waitMs > 1, ended: false, window, slot };
+    if (this.slot === transport.windows.main && !isHedge) envelope.fail_fast = true;
+    const attempt: Attempt = { gateway, sent, isHedge, blocks: waitMs > 1, ended: false };
     if (!isHedge) state.home = attempt;
     this.latest = attempt;
     this.due = sent + waitMs + hedgeDelay;
@@ -228,13 +264,14 @@ export class Call<M extends Method> implements Queued {
   private onQueued(attempt: Attempt, waitMs: number, response: Responses[M]): void {
     const { state } = this;
     const time = now();
-    if (time - attempt.sent < slotTime) this.updateWindow(attempt, { outcome: "response", response }, time, time);
+    this.updateWindow(attempt, { outcome: "response", response }, time, time);
     if (!this.ended) {
       if (attempt.isHedge && !attempt.queued) this.transport.gateways.failover.prefer(attempt.gateway);
-      this.window.remove(this);
+      this.dequeue();
+      this.leaveSlot();
       this.latest = state.home = attempt;
       this.due = state.hedgeAt = attempt.sent + waitMs + hedgeDelay;
-      this.error = state.stalledShard = undefined;
+      this.error = undefined;
       this.failures = 0;
       this.warnAt = Infinity;
       state.pushback = false;
@@ -243,7 +280,6 @@ export class Call<M extends Method> implements Queued {
     attempt.blocks = attempt.queued = true;
     attempt.onAnswer?.(true);
     if (!this.ended) this.options.onQueued?.(response as Responses["Acquire"]);
-    attempt.window.run(time);
   }
 
   /** Handles the end of an attempt, also after the end of the call. */
@@ -257,46 +293,32 @@ export class Call<M extends Method> implements Queued {
       // An earlier attempt may have failed only because the latest one superseded it.
       retryAt += error.retryAfterMs + (attempt === this.latest ? backoff(this.failures++) : 0);
     }
-    const isPrompt = time - attempt.sent < slotTime;
-    const lacksSlot = !isPrompt || !attempt.slot;
-    const takesSlot = lacksSlot && attempt === this.latest && isOverload(result) && this.countsForWindow(attempt);
-    if (takesSlot) {
-      // Otherwise late rejections would never slow the client down.
-      attempt.window = this.window;
-      attempt.slot = attempt.window.take(time);
-    }
-    if (isPrompt || takesSlot) this.updateWindow(attempt, result, time, retryAt);
+    this.updateWindow(attempt, result, time, retryAt);
     attempt.onAnswer?.(!isWithoutEffect(result));
-    if (!this.ended) {
-      if (response) this.succeed(attempt, response);
-      else this.onFailure(attempt, result, time, retryAt);
-    } else if (!isWithoutEffect(result)) {
-      this.options.onLateResult?.(response as Responses["Acquire"] | undefined);
+    if (this.ended) {
+      this.setTimer(time);
+      if (!isWithoutEffect(result)) this.options.onLateResult?.(response as Responses["Acquire"] | undefined);
+    } else if (response) {
+      this.succeed(attempt, response);
+    } else {
+      this.onFailure(attempt, result, time, retryAt);
     }
-    // The caller continues first, so that the next request has the watermark that this result allows.
-    void Promise.resolve().then(() => attempt.window.run(now()));
-  }
-
-  private countsForWindow({ slot, isHedge, blocks }: Attempt): boolean {
-    return !blocks && (!!slot || isHedge) && !slotless.includes(this.method);
   }
 
   private updateWindow(attempt: Attempt, result: Result, time: number, retryAt: number): void {
-    const { window, slot, isNew } = attempt;
-    if (!this.countsForWindow(attempt)) return;
-    if (result.outcome === "broken" || isOverload(result)) {
-      window.failure = result.error;
-      if (slot && isNew && isOverload(result)) {
-        window.overload = result.error;
-        window.rest(slot, retryAt);
-      } else if (slot) {
-        window.keep(slot, retryAt);
-      }
-      return;
+    const { state } = this;
+    const { windows } = this.transport;
+    // The slot lasts for the retry delay, so that the rate of such failures does not grow with the number of callers.
+    const concernsAll = result.outcome === "broken" || isOverload(result);
+    if (attempt === this.latest && this.slot) {
+      if (concernsAll) this.slotEnd = Math.min(this.slotEnd, retryAt);
+      else this.leaveSlot();
     }
-    if (slot) window.free(slot);
-    if (result.response) window.failure = undefined;
-    if (result.outcome === "response") window.credit(time);
+    if (concernsAll || result.response) windows.failure = result.error;
+    if (state.stalledShard && !isTransient(result.error)) {
+      windows.endStall(state.stalledShard, time);
+      state.stalledShard = undefined;
+    }
   }
 
   private succeed({ isHedge, queued, gateway, sent }: Attempt, response: Responses[M]): void {
@@ -320,7 +342,7 @@ export class Call<M extends Method> implements Queued {
     state.pushback = isPushback(error);
     state.hedgeAt = Math.min(state.hedgeAt, time + hedgeDelay); // a failure ends the wait of a poll
     if (attempt === this.latest) {
-      this.window.remove(this);
+      this.dequeue();
       if (status === 503 && shard) state.stalledShard = shard;
       this.due = retryAt;
     } else {
@@ -337,7 +359,8 @@ export class Call<M extends Method> implements Queued {
   private cause(): MortiseError {
     if (this.error) return this.error;
     if (this.latest || Number.isFinite(this.due)) return new UnavailableError(`${this.method} timed out`);
-    const { failure } = this.window;
+    const { windows } = this.transport;
+    const failure = windows.isOverloaded ? overloadError() : windows.failure;
     const message = `${this.method} timed out behind the client's other calls${failure ? `: ${failure.message}` : ""}`;
     return new UnavailableError(message, failure?.reason, failure?.retryAfterMs);
   }
@@ -352,16 +375,16 @@ export class Call<M extends Method> implements Queued {
     if (this.inFlight.length === 1 && !attempt.queued) {
       this.options.onUnanswered?.(new Promise((resolve) => (attempt.onAnswer = resolve)));
     }
-    this.window.abandon(this, now());
+    this.queuedIn?.abandon(this, now());
     this.end();
     inTurn(() => this.reject(error()), this.until);
   }
 
   private end(): void {
     this.ended = true;
-    this.window.remove(this);
+    this.dequeue();
     this.unsubscribe();
-    realTime.clearTimeout(this.timer);
+    this.setTimer(now());
     for (const { blocks, abort } of this.inFlight) if (blocks) abort!(); // H12
   }
 }

@@ -15,10 +15,6 @@ const { validateHeaderValue } = process.getBuiltinModule("node:http");
 const batchBytes = 64 * 1024;
 /** The gateway closes the connection after a message of more than 2 MiB, which includes two brackets. */
 const maxRequestBytes = 2 * 2 ** 20 - 2;
-/** Extends need no slot, so only this limit keeps them from filling the kernel's buffers ahead of a KeepAlive. */
-const maxRecentExtends = 1024;
-/** An Extend counts for at most this long, so that those of a silent shard do not block the others. */
-const recentMs = 2000;
 
 const clusterHeader = "mortise-cluster-id";
 const refreshHeader = "mortise-refresh-credential";
@@ -43,6 +39,7 @@ interface Reply {
   body: unknown;
   /** It is the interim reply to a poll. */
   more?: boolean;
+  window?: number;
 }
 
 /** Has the token of a session that may have lost a hold. */
@@ -81,6 +78,8 @@ const isReply = (reply?: Reply) => (reply?.status === 200 ? !!reply.body : isErr
 
 /** A connection dials when it is created, and is never reopened. */
 export class Connection {
+  /** The latest window that the gateway has set, while the connection is open. */
+  window?: number;
   private state: "authorizing" | "dialing" | "open" | "closed" = "authorizing";
   private socket?: WebSocket;
   private readonly requests = new Map<number, Request>(); // in flight, by ID
@@ -90,9 +89,6 @@ export class Connection {
     extensions: new Map<number, string>(),
     others: new Map<number, string>(),
   };
-  /** The Extends that count toward the limit, and until when, by ID. The oldest is first. */
-  private readonly recentExtends = new Map<number, number>();
-  private expiryTimer?: NodeJS.Timeout;
   private flushScheduled = false;
   private lastId = 0;
   private delivered = 0;
@@ -230,36 +226,14 @@ export class Connection {
     const batch: string[] = [];
     let bytes = 0;
     for (const queue of Object.values(this.outbox)) {
-      const isExtend = queue === this.outbox.extensions;
       for (const [id, text] of queue) {
-        if (isExtend && this.recentExtends.size >= maxRecentExtends) break;
         bytes += Buffer.byteLength(text) + 1;
         if (bytes >= batchBytes && batch.length > 0) return batch;
         batch.push(text);
-        if (isExtend) this.countExtend(id);
         queue.delete(id);
       }
     }
     return batch;
-  }
-
-  private countExtend(id: number): void {
-    this.recentExtends.set(id, now() + recentMs);
-    this.expireExtendsIn(recentMs);
-  }
-
-  private expireExtendsIn(ms: number): void {
-    this.expiryTimer ??= realTime.setTimeout(() => this.expireExtends(), ms).unref();
-  }
-
-  private expireExtends(): void {
-    const time = now();
-    this.expiryTimer = undefined;
-    this.scheduleFlush();
-    for (const [id, until] of this.recentExtends) {
-      if (time < until) return this.expireExtendsIn(until - time);
-      this.recentExtends.delete(id);
-    }
   }
 
   private onMessage(text: string): void {
@@ -275,7 +249,8 @@ export class Connection {
     }
   }
 
-  private onReply({ id, status, body, more }: Reply): void {
+  private onReply({ id, status, body, more, window = 0 }: Reply): void {
+    if (Number.isInteger(window) && window >= 1) this.window = window;
     const request = this.requests.get(id);
     if (!request) return; // it has timed out
     if (status === 200 && more) return request.onQueued(body);
@@ -290,7 +265,6 @@ export class Connection {
     const request = this.requests.get(id);
     if (!request) return;
     this.requests.delete(id);
-    if (this.recentExtends.delete(id)) this.scheduleFlush();
     if (this.requests.size === 0) this.emptiedAt = now();
     request.done(result);
   }
@@ -309,7 +283,7 @@ export class Connection {
     const unsent = this.state !== "open";
     this.state = "closed";
     this.socket?.terminate();
-    realTime.clearTimeout(this.expiryTimer);
+    this.window = undefined;
     for (const queue of Object.values(this.outbox)) queue.clear();
     for (const [id, { method }] of this.requests) this.finish(id, { unsent, ...resultOf(method) });
   }

@@ -30,7 +30,7 @@ export class CallState<G> {
   hedgeAt = Infinity;
   /** The latest failure was pushback. */
   pushback = false;
-  /** Set once the call has moved to the window of a shard. */
+  /** Set while the call shares the slot of a stalled shard. */
   stalledShard?: number;
 }
 

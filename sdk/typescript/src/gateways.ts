@@ -9,6 +9,7 @@ import type { Outcome } from "./failures.js";
 import { Gateway, hostOf } from "./gateway.js";
 import type { ClientOptions, Log } from "./options.js";
 import { proxyHint } from "./remedies.js";
+import { defaultWindow } from "./window.js";
 
 const dns = process.getBuiltinModule("node:dns/promises");
 const { readFileSync } = process.getBuiltinModule("node:fs");
@@ -101,6 +102,12 @@ export class Gateways {
     });
     this.buildRing();
     if (!this.endpoints.every(({ url }) => isLoopback(url))) this.proxyHint = proxyHint();
+  }
+
+  /** The window of the preferred gateway. */
+  get window(): number {
+    const { preferred } = this.failover;
+    return (preferred && this.connections.get(preferred)?.window) ?? defaultWindow;
   }
 
   /** Names an ignored proxy in the error of a client that has never reached a gateway, whatever the symptom. */

@@ -10,7 +10,7 @@ import type { Gateway } from "./gateway.js";
 import { Gateways } from "./gateways.js";
 import type { ClientOptions, Log } from "./options.js";
 import { inStartedTurn, inTurn } from "./turns.js";
-import { Windows } from "./windows.js";
+import { Windows } from "./window.js";
 
 /** The least time between two warnings of a client that it is still waiting. */
 const warnIntervalMs = 10_000;
@@ -19,7 +19,7 @@ const warnIntervalMs = 10_000;
 export class Transport {
   readonly requestTimeoutMs: number;
   readonly gateways: Gateways;
-  readonly windows = new Windows();
+  readonly windows: Windows;
   private nextWarningAt = -Infinity;
 
   constructor(
@@ -29,6 +29,7 @@ export class Transport {
   ) {
     this.requestTimeoutMs = options.requestTimeoutMs ?? 10_000;
     this.gateways = new Gateways(options, ttlMs, log);
+    this.windows = new Windows(this.gateways);
   }
 
   /** Returns the earlier of `until` and the end of a request timeout that starts now. */
@@ -76,11 +77,13 @@ export class Transport {
       if (result.outcome === "broken" || result.outcome === "timeout") this.log("debug", result.error!.message);
       this.gateways.report(gateway, sent, result.outcome);
       done(result as Result<Responses[M]>);
+      this.runWindows();
     };
     const id = connection.send(envelope, onResult, (response) => {
       startTimeoutIn(Math.max(sent + waitMs - now(), 0));
       this.gateways.report(gateway, sent, "response");
       onQueued?.(response as Responses[M]);
+      this.runWindows();
     });
     // The timeout counts timers and not the clock, so a blocked event loop leaves time to read the reply.
     let remaining: number;
@@ -98,5 +101,13 @@ export class Transport {
     };
     startTimeoutIn(poll ? 0 : waitMs); // a poll blocks only once it has had its interim reply (H8)
     return () => connection.abort(id);
+  }
+
+  /**
+   * Any outcome can free a slot, or change the window or the preferred gateway. The caller continues first, so that the
+   * next request has the watermark that the outcome allows.
+   */
+  private runWindows(): void {
+    void Promise.resolve().then(() => this.windows.run(now()));
   }
 }

@@ -171,7 +171,7 @@ simulatedTest("abandoned acquires cause few cancels in an outage, and none is dr
   await s.runUntil(4000);
   s.serve = succeed;
   await s.runUntil(2 * ttlMs);
-  assert.equal(seqs("Acquire", 100).size, 5); // the base and one credit
+  assert.equal(seqs("Acquire", 100).size, 4); // the default window
   assert.deepEqual(seqs("Cancel", 4000), seqs("Acquire", 100));
   assert.ok(grant.valid);
 });
@@ -209,6 +209,7 @@ simulatedTest("a client that always has a response to process still renews", asy
 simulatedTest("calls share the listener of a signal, and fast locks share the watch for a suspend", async (s, t) => {
   s.start(1);
   s.serve = succeed;
+  s.window = 1024;
   const { signal } = new AbortController();
   const grants = Array.from({ length: 200 }, (_, i) => s.client.lock(`a${i}`, { tier: "fast", ttlMs, signal }));
   await Promise.resolve(); // acquires start in a microtask
@@ -301,7 +302,7 @@ simulatedTest("listings that wait for a shard delay no acquire", async (s) => {
   for (let i = 0; i < 10; i++) void s.client.list().next();
   void s.client.lock("a");
   await s.runUntil(100);
-  assert.deepEqual(s.requests.map(({ method }) => method), [...Array(4).fill("List"), "OpenSession", "Acquire"]);
+  assert.deepEqual(s.requests.map(({ method }) => method), [...Array(10).fill("List"), "OpenSession", "Acquire"]);
 });
 
 simulatedTest("the event loop turns while many fast locks end together", async (s) => {
@@ -340,24 +341,100 @@ simulatedTest("queued acquires leave a retired session without a request", async
   await s.runUntil(1000);
   assert.equal(grants.length, 100);
   const doomed = since(s, 100).filter((request) => request.method === "Acquire" && isOld(request));
-  assert.ok(doomed.length <= 15, `${doomed.length} acquires`); // the first five slots, and those that replies free
+  assert.ok(doomed.length <= 15, `${doomed.length} acquires`); // the first four slots, and those that replies free
 });
 
-simulatedTest("at most 1,024 recent Extends are in flight, and other requests pass the rest", async (s) => {
+simulatedTest("a KeepAlive passes the Extends that are unsent", async (s) => {
   const gateway = new (internal("./gateway.js").Gateway)();
   const connection = new (internal("./connection.js").Connection)(gateway, { clusterId: "" });
-  for (let token = 0; token < 3000; token++) connection.send({ method: "Extend", body: { token } }, () => {});
   await s.runUntil(1000);
-  for (const method of ["KeepAlive", "Release"]) connection.send({ method, body: {} }, () => {});
-  await s.runUntil(1500);
-  s.requests[0].respond({});
-  await s.runUntil(1999);
-  const passed = s.requests.slice(1024).map(({ method, body }) => body.token ?? method);
-  assert.deepEqual(passed, ["KeepAlive", "Release", 1024]);
-  await s.runUntil(3499);
-  assert.equal(since(s, 2000).length, 1023);
-  await s.runUntil(3502);
-  assert.equal(since(s, 2000).length, 1024);
+  for (let token = 0; token < 3000; token++) connection.send({ method: "Extend", body: { token } }, () => {});
+  connection.send({ method: "KeepAlive", body: {} }, () => {});
+  await s.runUntil(1001);
+  assert.deepEqual([s.requests[0].method, s.requests.length], ["KeepAlive", 3001]);
+});
+
+/** Starts acquires that get no reply, and returns how many of them the client sends at once. */
+async function sentOf(s: Simulation, acquires: number): Promise<number> {
+  const before = s.requests.length;
+  s.serve = () => {};
+  for (let i = 0; i < acquires; i++) void s.client.lock("b", { tier: i % 2 ? "fast" : "strict" });
+  await s.runUntil(s.time + 10);
+  return s.requests.length - before;
+}
+
+for (const window of [undefined, null, 0, -1, 0.5, 2.5, "9", true, [9], {}]) {
+  simulatedTest(`both tiers keep their window after a reply with the window ${JSON.stringify(window)}`, async (s) => {
+    s.start(1);
+    s.window = 6;
+    await lock(s, "a");
+    s.window = undefined;
+    s.serve = ({ respond }) => respond({ holders: [] }, 200, window);
+    await s.client.describe("a");
+    assert.equal(await sentOf(s, 20), 6);
+  });
+}
+
+simulatedTest("a window ends with its connection", async (s) => {
+  s.start(1);
+  s.window = 2 ** 53;
+  await lock(s, "a");
+  s.requests[0].reset();
+  await s.runUntil(200);
+  assert.equal(await sentOf(s, 20), 4);
+});
+
+simulatedTest("the window in the reply to a renewal starts queued calls", async (s) => {
+  s.start(1);
+  s.window = 1;
+  await lock(s, "a");
+  assert.equal(await sentOf(s, 20), 1);
+  s.window = 8;
+  s.serve = (request) => request.method === "KeepAlive" && succeed(request);
+  await s.runUntil(3500);
+  assert.equal(since(s, 3000).filter(({ method }) => method === "Acquire").length, 7);
+});
+
+for (const tier of ["strict", "fast"] as const) {
+  simulatedTest(`a ${tier} acquire that waits in the client under a window of 1 names the overload`, async (s) => {
+    s.start(1);
+    s.window = 1;
+    await lock(s, "a");
+    assert.equal(await sentOf(s, 2), 1);
+    const overload = { reason: "OVERLOADED", message: /overloaded/ };
+    await Promise.all([
+      assert.rejects(s.client.lock("c", { tier, timeoutMs: 0 }), { name: "QuotaError", ...overload }),
+      assert.rejects(s.client.lock("c", { tier, timeoutMs: 1000 }), { name: "UnavailableError", ...overload }),
+      s.runUntil(2000),
+    ]);
+  });
+}
+
+simulatedTest("under a window of 1, an abandoned attempt keeps its slot until its reply", async (s) => {
+  s.start(1);
+  s.window = 1;
+  await lock(s, "a");
+  s.serve = (request) => request.method === "KeepAlive" && succeed(request);
+  await abandon(s, ["b"]);
+  void s.client.lock("c");
+  await s.runUntil(8000);
+  const calls = () => since(s, 100).filter(({ method }) => method !== "KeepAlive");
+  assert.equal(calls().length, 1);
+  s.serve = succeed;
+  succeed(calls()[0]);
+  await s.runUntil(8100);
+  assert.deepEqual(calls().map(({ body }) => body.name).sort(), ["b", "b", "c"]);
+});
+
+simulatedTest("a silent gateway that has set a window of 1 delays calls only until a renewal is late", async (s) => {
+  s.start(3);
+  s.window = 1;
+  const grant = await lock(s, "a");
+  s.serve = (request) => request.address !== s.requests[0].address && succeed(request);
+  let granted = 0;
+  for (const name of ["b", "c"]) void s.client.lock(name).then(() => granted++);
+  await s.runUntil(0.9 * ttlMs);
+  assert.deepEqual([granted, grant.valid], [2, true]);
 });
 
 simulatedTest("a fast acquire is cancelled by releasing its token", async (s) => {

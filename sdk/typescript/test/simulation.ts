@@ -25,9 +25,10 @@ export interface Request {
   aborted: boolean;
   /** The request is the first on its connection. */
   dialed: boolean;
-  respond(body: object, status?: number): void;
+  /** Sends the final reply. `window` defaults to that of the simulation. */
+  respond(body: object, status?: number, window?: unknown): void;
   /** Sends an interim reply. */
-  respondInterim(body: object): void;
+  respondInterim(body: object, window?: unknown): void;
   /** Sends a hint on the request's connection. */
   hint(sessionId: string): void;
   /** Resets the connection. */
@@ -40,6 +41,8 @@ export class Simulation {
   readonly requests: Request[] = [];
   /** Receives each request. It may respond at any time, or never. */
   serve = (_request: Request) => {};
+  /** The window that replies set. By default they set none, which leaves the client four slots. */
+  window?: number;
   private readonly timers = new Set<{ at: number; callback: () => void }>();
   private pendingImmediates = 0;
 
@@ -124,6 +127,10 @@ class Socket extends EventEmitter {
     queueMicrotask(() => this.emit(event, ...args));
   }
 
+  private reply(reply: object): void {
+    this.deliver("message", JSON.stringify([reply]));
+  }
+
   send(message: string): void {
     for (const { id, method, body, fail_fast, abort } of JSON.parse(message)) {
       if (abort) {
@@ -139,8 +146,8 @@ class Socket extends EventEmitter {
         failFast: !!fail_fast,
         aborted: false,
         dialed: this.requests.size === 0,
-        respond: (body, status = 200) => this.deliver("message", JSON.stringify([{ id, status, body }])),
-        respondInterim: (body) => this.deliver("message", JSON.stringify([{ id, status: 200, more: true, body }])),
+        respond: (body, status = 200, window = this.s.window) => this.reply({ id, status, body, window }),
+        respondInterim: (body, window = this.s.window) => this.reply({ id, status: 200, more: true, body, window }),
         hint: (renew) => this.deliver("message", JSON.stringify([{ renew }])),
         reset: () => this.deliver("close", "connection reset"),
       };

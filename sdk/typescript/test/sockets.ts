@@ -11,6 +11,9 @@ interface Envelope {
 
 export type Respond = (call: Envelope, socket: WebSocket) => unknown;
 
+/** The largest window of a gateway, so that flow control delays no scripted call. */
+const window = 1024;
+
 /** Returns a server that replies to each call with the result of `respond`, which may have a field `status`. */
 export function socketServer(respond: Respond) {
   const server = http.createServer();
@@ -19,7 +22,7 @@ export function socketServer(respond: Respond) {
   sockets.on("connection", (socket) => {
     const reply = async (call: Envelope) => {
       const body: any = (await respond(call, socket)) ?? {};
-      socket.send(JSON.stringify([{ id: call.id, status: body.status ?? 200, body }]));
+      socket.send(JSON.stringify([{ id: call.id, status: body.status ?? 200, body, window }]));
     };
     socket.on("message", (message) => {
       for (const call of JSON.parse(String(message))) if (!call.abort) void reply(call);

@@ -65,8 +65,10 @@ class Replay {
         return void this.locks.get(subject)!.grant!.release().catch(() => {});
       case "check":
         return assert.equal(this.state(this.locks.get(subject)!), args.state);
-      case "reply":
-        return (args.more ? request.respondInterim : request.respond)(this.reply(request, args));
+      case "reply": {
+        const [body, window] = [this.reply(request, args), args.window && Number(args.window)];
+        return args.more ? request.respondInterim(body, window) : request.respond(body, 200, window);
+      }
       case "hint":
         return request.hint(request.body.session_id);
       case "fail": {
