@@ -21,6 +21,7 @@ import java.time.Duration;
 import java.util.Base64;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
+import java.util.stream.Stream;
 import org.java_websocket.drafts.Draft_6455;
 import org.java_websocket.framing.Framedata;
 import org.java_websocket.framing.PongFrame;
@@ -40,6 +41,7 @@ class ProxyTest {
     private final ServerSocket server = new ServerSocket(0, 0, InetAddress.getByName("127.0.0.1"));
     private final CompletableFuture<List<String>> firstRequest = new CompletableFuture<>();
     private volatile String response = UPGRADE + "\n";
+    private volatile String onlyMessage = ""; // if set, it follows the upgrade, and no request gets a reply
 
     ProxyTest() throws IOException {
         new Thread(this::serve).start();
@@ -54,7 +56,11 @@ class ProxyTest {
                 firstRequest.complete(request);
                 String head = response.replace("ACCEPT", accept(request)).replace("\n", "\r\n");
                 socket.getOutputStream().write(head.getBytes(UTF_8));
-                if (head.contains(" 101 ")) {
+                if (!onlyMessage.isEmpty()) {
+                    socket.getOutputStream().write(new byte[] {(byte) 0x81, (byte) onlyMessage.length()});
+                    socket.getOutputStream().write(onlyMessage.getBytes(UTF_8));
+                    socket.getInputStream().transferTo(OutputStream.nullOutputStream());
+                } else if (head.contains(" 101 ")) {
                     reply(socket);
                 }
             } catch (Exception e) {
@@ -174,6 +180,17 @@ class ProxyTest {
             } while (message.contains("timed out")); // as on a starved machine
             String hint = status >= 502 ? "the proxy reaches no gateway" : "WebSocket upgrade";
             assertTrue(message.contains(status + ": " + page) && message.contains(hint), message);
+        }
+    }
+
+    @Test
+    void windowIsReadAndGarbledWindowsAreIgnored() {
+        onlyMessage = "[{'window':1e999},{'window':1},{'window':-1},{'window':0.5},{'window':'9'},{'window':null}]"
+                .replace('\'', '"');
+        try (MortiseClient client = builder("http://127.0.0.1:PORT").requestTimeout(Duration.ofMillis(100)).build()) {
+            assertTrue(Stream.generate(() -> assertThrows(MortiseException.class, () -> client.describe("job")))
+                    .limit(300)
+                    .anyMatch(error -> error.reason().equals("OVERLOADED")));
         }
     }
 

@@ -56,19 +56,16 @@ final class Call {
         }
     }
 
-    /** How an attempt was sent. It is metered if its response counts for the call's window. */
+    /** How an attempt was sent. */
     private static final class Sent {
         final Gateway gateway;
         final boolean hedge;
-        final boolean newWork;
-        boolean metered;
+        Attempt attempt;
         boolean queued; // it has had an interim reply
 
-        Sent(Gateway gateway, boolean hedge, boolean metered, boolean newWork) {
+        Sent(Gateway gateway, boolean hedge) {
             this.gateway = gateway;
             this.hedge = hedge;
-            this.metered = metered;
-            this.newWork = newWork;
         }
     }
 
@@ -109,9 +106,12 @@ final class Call {
     private final Map<Route, String> failures = new LinkedHashMap<>(); // null for a route that has not failed
 
     private long stalledShard; // or 0
-    private Window<Call> queuedIn; // or null
+    private Window queuedIn; // or null
     private long ticket;
-    private FlowControl.Slot slot; // the one that the call has got since it was last due, or null
+    private Window slotIn; // or null
+    private long slotEnd;
+    /** Outlasts an abandoned call, or callers that give up at once could send at any rate. */
+    private final Loop.Timer slotTimer;
 
     Call(Transport transport, String method, Source source, long until, Consumer<Result> done) {
         this.transport = transport;
@@ -124,6 +124,7 @@ final class Call {
         cleanup = method.equals("Cancel") || method.equals("Release");
         timer = loop.new Timer(this::onDue);
         timer.set(loop.now);
+        slotTimer = loop.new Timer(this::onSlotTimer);
     }
 
     /** Ends the call without its callback. Attempts that do not block stay in flight (H12). */
@@ -150,9 +151,13 @@ final class Call {
     }
 
     private MortiseException outcomes() {
+        FlowControl flow = transport.flow;
+        if (queuedIn == flow.ordinary && flow.overloaded()) {
+            return FlowControl.overloadError();
+        }
         if (queuedIn != null && sends == 0) {
-            return queuedIn.failure != null
-                    ? queuedIn.failure
+            return flow.failure != null
+                    ? flow.failure
                     : new UnavailableException(method + " timed out while it waited behind the client's other calls");
         }
         if (failure instanceof QuotaException || failure != null && failures.size() == 1) {
@@ -177,15 +182,12 @@ final class Call {
         return sends > 1;
     }
 
-    private Window<Call> window() {
-        return transport.flow.window(method, source.fast(), releasesLostHold, stalledShard);
-    }
-
+    /** A List waits for every stalled shard, so it would keep a slot from calls that can succeed. */
     private boolean hasWindow() {
-        return !method.equals("OpenSession") && !method.equals("CloseSession");
+        return !method.equals("OpenSession") && !method.equals("CloseSession") && !method.equals("List");
     }
 
-    private boolean isStartedWork() {
+    boolean isStartedWork() {
         return cleanup || method.equals("SetMinHold") || source.mayExist();
     }
 
@@ -193,9 +195,33 @@ final class Call {
         timer.set(Math.min(time, until));
     }
 
-    private void endSlotAt(long time) {
-        if (slot != null) {
-            slot.endAt(time);
+    private void keepSlotUntil(long time) {
+        slotEnd = time;
+        slotTimer.set(time);
+    }
+
+    private void leaveSlot() {
+        if (slotIn != null) {
+            slotIn.inUse--;
+            slotIn = null;
+            slotTimer.stop();
+        }
+    }
+
+    /** At an overloaded gateway, another call or a hedge would only lengthen the queue. */
+    private boolean awaitsOverloadedGateway() {
+        return slotIn == transport.flow.ordinary && transport.flow.overloaded() && latest != null
+                && latest.gateway == failover.preferred && latest.attempt.pending() && !latest.queued;
+    }
+
+    private void onSlotTimer() {
+        if (!awaitsOverloadedGateway()) {
+            leaveSlot();
+            return;
+        }
+        keepSlotUntil(loop.now + FlowControl.SLOT_TIME);
+        if (!ended) {
+            dueAt(slotEnd);
         }
     }
 
@@ -204,32 +230,51 @@ final class Call {
             finish(Result.failure(failure()));
             return;
         }
+        if (awaitsOverloadedGateway()) {
+            onSlotTimer();
+            return;
+        }
         if (loop.now >= hedgeAt) {
             transport.warnUnavailable(this::failure);
         }
-        slot = null;
+        leaveSlot();
         boolean atPreferred = home != null && home.pending() && home.gateway == failover.preferred;
         if (!hasWindow() || atPreferred || source.skipsSlot()) {
             route();
-        } else if (endsAtPushback && !isStartedWork() && window().overload(loop.now) != null) {
-            finish(Result.failure(window().overload(loop.now)));
+        } else if (isNewTry() && transport.flow.overloaded() && transport.flow.ordinary.hasNewWork()) {
+            finish(Result.failure(FlowControl.overloadError()));
         } else {
-            queuedIn = window();
-            ticket = queuedIn.enqueue(this, isStartedWork(), loop.now);
+            enqueue();
             dueAt(until);
         }
     }
 
-    void onSlot(FlowControl.Slot granted) {
+    private boolean isNewTry() {
+        return endsAtPushback && sends == 0 && !isStartedWork();
+    }
+
+    private void enqueue() {
+        queuedIn = transport.flow.window(stalledShard);
+        ticket = queuedIn.enqueue(this, loop.now);
+    }
+
+    /** Moves a call that has left its shard's queue to the ordinary queue. */
+    void onStallEnded() {
+        stalledShard = 0;
+        enqueue();
+    }
+
+    void onSlot(Window window) {
         queuedIn = null;
-        slot = granted;
+        slotIn = window;
+        window.inUse++;
+        keepSlotUntil(loop.now + FlowControl.SLOT_TIME);
         route();
     }
 
     private void route() {
         Gateway gateway = loop.now >= notBefore ? failover.route(this) : null;
         if (gateway == null) {
-            endSlotAt(loop.now + Timing.RECHECK_DELAY);
             dueAt(loop.now + Timing.RECHECK_DELAY);
         } else {
             send(gateway, gateway != failover.preferred);
@@ -237,12 +282,11 @@ final class Call {
     }
 
     private void send(Gateway gateway, boolean hedge) {
-        boolean newWork = !isStartedWork();
         Map<String, Object> body;
         try {
             body = source.body();
         } catch (MortiseException e) {
-            endSlotAt(loop.now);
+            leaveSlot();
             finish(Result.failure(e));
             return;
         }
@@ -250,13 +294,14 @@ final class Call {
             body = new HashMap<>(body);
             body.put("wait_ms", 1L); // shows at once whether the gateway works
         }
-        Sent sent = new Sent(gateway, hedge, hasWindow() && (slot != null || hedge), newWork);
+        Sent sent = new Sent(gateway, hedge);
         latest = sent;
         sends++;
-        boolean failFast = slot != null && stalledShard == 0 && !hedge;
+        boolean failFast = slotIn == transport.flow.ordinary && !hedge;
         failures.putIfAbsent(gateway.route, null);
         Attempt attempt = transport.attempt(gateway, method, body, failFast, result -> onResult(sent, result));
-        attempt.onQueued = response -> onQueued(sent, attempt, response);
+        sent.attempt = attempt;
+        attempt.onQueued = response -> onQueued(sent, response);
         if (!hedge) {
             home = attempt;
         }
@@ -268,14 +313,11 @@ final class Call {
     }
 
     /** Applies an interim reply, after which the call depends on that attempt alone. */
-    private void onQueued(Sent sent, Attempt attempt, Json response) {
-        if (sent.metered) {
-            updateWindow(sent, new Result(response, attempt.sent, null, false, false), loop.now);
-        }
+    private void onQueued(Sent sent, Json response) {
+        updateWindow(sent, new Result(response, sent.attempt.sent, null, false, false), loop.now);
         if (sent.hedge && !sent.queued && !ended) {
             failover.prefer(sent.gateway);
         }
-        sent.metered = false;
         sent.queued = true;
         if (ended) {
             if (onLateAnswer != null) {
@@ -287,14 +329,13 @@ final class Call {
             queuedIn.remove(ticket);
             queuedIn = null;
         }
-        endSlotAt(loop.now);
+        leaveSlot();
         latest = sent;
-        home = attempt;
-        stalledShard = 0;
+        home = sent.attempt;
         retries = 0;
         pushback = false;
         failure = null;
-        hedgeAt = attempt.waitEnd + Timing.HEDGE_DELAY;
+        hedgeAt = home.waitEnd + Timing.HEDGE_DELAY;
         dueAt(hedgeAt);
         source.onQueued(response);
     }
@@ -306,9 +347,7 @@ final class Call {
             notBefore = Math.max(notBefore, loop.now + error.retryAfter().toNanos());
             retryAt = notBefore + Timing.backoff(retries, loop.random);
         }
-        if (sent.metered) {
-            updateWindow(sent, result, retryAt);
-        }
+        updateWindow(sent, result, retryAt);
         if (ended) {
             if (onLateResult != null) {
                 onLateResult.accept(result);
@@ -340,20 +379,15 @@ final class Call {
     /** A failure that any other call would also have keeps the slot, so that more callers cause no more of them. */
     private void updateWindow(Sent sent, Result result, long retryAt) {
         boolean concernsAll = result.broken() || result.overload();
-        if (concernsAll) {
-            window().failure = result.error();
-        } else if (result.body() != null && loop.now - result.sent() < FlowControl.SLOT_TIME) {
-            window().credit(loop.now);
+        if (hasWindow() && (concernsAll || result.body() != null)) {
+            transport.flow.failure = concernsAll ? result.error() : null;
         }
-        // Without a new slot, late rejections would never slow the client down. A queued call is already due.
-        if (sent == latest && result.overload() && queuedIn == null && (slot == null || slot.ended())) {
-            slot = transport.flow.takeSlot(window());
+        if (sent == latest && slotIn != null) {
+            keepSlotUntil(Math.min(slotEnd, concernsAll ? retryAt : loop.now));
         }
-        if (sent == latest && slot != null) {
-            slot.endAt(concernsAll ? retryAt : loop.now);
-            if (sent.newWork && result.overload()) {
-                slot.rest(result.error());
-            }
+        if (stalledShard != 0 && (result.error() == null || !Result.isTransient(result.error()))) {
+            transport.flow.endStall(stalledShard);
+            stalledShard = 0;
         }
     }
 

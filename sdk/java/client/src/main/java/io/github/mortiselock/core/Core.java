@@ -102,6 +102,11 @@ public final class Core {
         transport.onUpgraded(connection, clusterId);
     }
 
+    /** Reports the window in a reply, before the reply itself. A value below 1 changes nothing. */
+    public void onWindow(long connection, long window) {
+        transport.onWindow(connection, window);
+    }
+
     /** Reports the response to a Send. */
     public void onResponse(long connection, long id, int status, Json body) {
         transport.onResponse(connection, id, status, body);

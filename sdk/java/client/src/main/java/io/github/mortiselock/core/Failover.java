@@ -15,6 +15,8 @@ final class Failover {
     /** One way to reach the cluster. Several can have the same route, but they never share a connection. */
     static final class Gateway {
         final Route route;
+        /** The latest window that the gateway has set on its open connection. */
+        long window = FlowControl.DEFAULT_WINDOW;
         private long hedgedAt = Long.MIN_VALUE;
         private long respondedAt = Long.MIN_VALUE;
 

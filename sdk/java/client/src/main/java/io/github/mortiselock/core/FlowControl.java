@@ -1,97 +1,70 @@
 package io.github.mortiselock.core;
 
 import io.github.mortiselock.MortiseException;
+import io.github.mortiselock.QuotaException;
+import java.time.Duration;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 
-/** The windows of a client, and the timers of their slots. */
+/** Gives a client's calls their slots. It follows the section Flow control of the client protocol. */
 final class FlowControl {
-    /** The longest time for which an attempt keeps its slot, and within which its response is a credit. */
+    /** Applies until a gateway has set a window on its connection. */
+    static final long DEFAULT_WINDOW = 4;
+    /** The time after which a slot ends without a reply. */
     static final long SLOT_TIME = 2 * Loop.SECOND;
 
-    private static final int BASE_SLOTS = 4;
-    private static final int STALLED_SLOTS = 1;
+    final Window ordinary = new Window();
+    /** Tells the callers in the queue why they wait. It is null if a call has had another response since. */
+    MortiseException failure;
 
     private final Loop loop;
-    private final Window<Call> strict = new Window<>(BASE_SLOTS);
-    private final Window<Call> fast = new Window<>(BASE_SLOTS);
-    private final Window<Call> listings = new Window<>(BASE_SLOTS); // a List waits for every stalled shard
-    private final Window<Call> lost = new Window<>(BASE_SLOTS); // new work must not wait for many lost holds' releases
-    private final Map<Long, Window<Call>> stalled = new LinkedHashMap<>(); // by shard
+    private final Failover failover;
+    /** Has a window of one slot for each stalled shard, so that the shard's calls cannot take all slots. */
+    private final Map<Long, Window> stalled = new LinkedHashMap<>();
 
-    FlowControl(Loop loop) {
+    FlowControl(Loop loop, Failover failover) {
         this.loop = loop;
+        this.failover = failover;
+    }
+
+    /** Stands for the rejection that a call would get if it did not wait in the client. */
+    static MortiseException overloadError() {
+        return new QuotaException("the cluster is overloaded; retry later", "OVERLOADED", Duration.ofNanos(SLOT_TIME));
     }
 
     /** Returns the window of a call. The shard is 0 unless it has stalled. */
-    Window<Call> window(String method, boolean fastTier, boolean releasesLostHold, long stalledShard) {
-        if (stalledShard != 0) {
-            return stalled.computeIfAbsent(stalledShard, shard -> new Window<>(STALLED_SLOTS));
-        } else if (method.equals("List")) {
-            return listings;
-        } else if (releasesLostHold) {
-            return lost;
-        }
-        return fastTier ? fast : strict;
+    Window window(long stalledShard) {
+        return stalledShard == 0 ? ordinary : stalled.computeIfAbsent(stalledShard, shard -> new Window());
     }
 
-    /** Takes a slot of a window, even if none is free. */
-    Slot takeSlot(Window<Call> window) {
-        window.takeSlot();
-        return new Slot(window);
+    private long slots() {
+        return failover.preferred == null ? DEFAULT_WINDOW : failover.preferred.window;
+    }
+
+    boolean overloaded() {
+        return slots() == 1;
+    }
+
+    /** Returns the calls that wait for a shard's slot to the ordinary window. */
+    void endStall(long shard) {
+        for (Window window = stalled.get(shard); window != null && window.hasQueue(); ) {
+            window.next(loop.now).onStallEnded();
+        }
     }
 
     /** Gives the free slots to queued calls. */
     void drain() {
-        drain(strict);
-        drain(fast);
-        drain(listings);
-        drain(lost);
+        drain(ordinary);
         if (!stalled.isEmpty()) {
             List.copyOf(stalled.values()).forEach(this::drain);
-            stalled.values().removeIf(Window::idle);
+            stalled.values().removeIf(window -> window.inUse == 0 && !window.hasQueue());
         }
     }
 
-    private void drain(Window<Call> window) {
-        for (Call call; (call = window.admit(loop.now)) != null; ) {
-            call.onSlot(new Slot(window));
-        }
-    }
-
-    /** A slot outlasts an abandoned call, or callers that give up at once could send at any rate. */
-    final class Slot {
-        private final Window<Call> window;
-        private final Loop.Timer timer = loop.new Timer(this::end);
-        private boolean resting;
-        private boolean ended;
-
-        private Slot(Window<Call> window) {
-            this.window = window;
-            endAt(loop.now + SLOT_TIME);
-        }
-
-        boolean ended() {
-            return ended;
-        }
-
-        void endAt(long time) {
-            if (!ended) {
-                timer.set(time);
-            }
-        }
-
-        void rest(MortiseException overload) {
-            if (!ended) {
-                resting = true;
-                window.restSlot(overload);
-            }
-        }
-
-        private void end() {
-            ended = true;
-            window.freeSlot(resting);
+    private void drain(Window window) {
+        while (window.hasQueue() && window.inUse < (window == ordinary ? slots() : 1)) {
+            window.next(loop.now).onSlot(window);
         }
     }
 }

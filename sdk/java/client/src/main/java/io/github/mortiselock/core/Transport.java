@@ -42,7 +42,7 @@ final class Transport {
         requestTimeout = config.requestTimeout();
         timing = new Timing(config.ttl());
         failover = new Failover(loop, timing, config.routes());
-        flow = new FlowControl(loop);
+        flow = new FlowControl(loop, failover);
     }
 
     /** Returns the earlier of a time and the end of the request timeout. */
@@ -105,6 +105,13 @@ final class Transport {
             connection.responses++;
         }
         return connection;
+    }
+
+    void onWindow(long connectionId, long window) {
+        Connection connection = connections.get(connectionId);
+        if (connection != null && window > 0) {
+            connection.gateway.window = window;
+        }
     }
 
     void onQueued(long connectionId, long id, Json body) {
@@ -175,7 +182,7 @@ final class Transport {
     void reset() {
         disconnect();
         calls.clear();
-        flow = new FlowControl(loop);
+        flow = new FlowControl(loop, failover);
     }
 
     private static long requestedWait(Map<String, Object> body) {
@@ -246,6 +253,7 @@ final class Transport {
         private void close() {
             loop.effects.add(new Effect.Disconnect(id));
             connections.remove(id);
+            gateway.window = FlowControl.DEFAULT_WINDOW;
             idleTimer.stop();
         }
     }

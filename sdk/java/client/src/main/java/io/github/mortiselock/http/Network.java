@@ -22,7 +22,6 @@ import java.util.Objects;
 import java.util.concurrent.Executor;
 import java.util.concurrent.RejectedExecutionException;
 import java.util.concurrent.Semaphore;
-import java.util.concurrent.TimeUnit;
 import java.util.function.Consumer;
 import java.util.function.Supplier;
 import java.util.stream.Stream;
@@ -144,11 +143,6 @@ final class Network {
                 if (replies.removeIf(reply -> reply.bool("want_credential"))) {
                     startPresenting();
                 }
-                for (Json reply : replies) {
-                    if (outbox.onReply(reply.number("id"))) {
-                        wakeUps.release();
-                    }
-                }
                 report(core -> replies.forEach(reply -> deliver(core, reply)));
             }
         }
@@ -173,6 +167,7 @@ final class Network {
         }
 
         private void deliver(Core core, Json reply) {
+            core.onWindow(id, reply.number("window"));
             if (!reply.string("renew").isEmpty()) {
                 core.onHint(id, reply.string("renew"));
             } else if (reply.bool("more")) {
@@ -201,11 +196,11 @@ final class Network {
             try {
                 while (!socket.isClosed()) {
                     webSocket.answerPing();
-                    byte[] message = outbox.take(System.nanoTime(), this::reportTooLarge);
+                    byte[] message = outbox.take(this::reportTooLarge);
                     if (message != null) {
                         webSocket.write(message);
                     } else {
-                        wakeUps.tryAcquire(outbox.delay(System.nanoTime()), TimeUnit.NANOSECONDS);
+                        wakeUps.acquire();
                         wakeUps.drainPermits();
                     }
                 }

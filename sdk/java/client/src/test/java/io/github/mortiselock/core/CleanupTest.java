@@ -55,9 +55,9 @@ class CleanupTest extends CoreHarness {
     @Test
     void cancelsDoNotAccumulate() {
         abandon(1100);
-        assertEquals(List.of(5L, 0L), List.of(count("Acquire"), count("Cancel")), "the window has five slots");
+        assertEquals(List.of(4L, 0L), List.of(count("Acquire"), count("Cancel")), "the window has four slots");
         serveUntil(40_000, name -> false);
-        assertEquals(5, serveUntil(55_000, name -> true).size());
+        assertEquals(4, serveUntil(55_000, name -> true).size());
     }
 
     @Test

@@ -281,13 +281,13 @@ class CoreTest extends CoreHarness {
     }
 
     @Test
-    void listingsAndFastCallsTakeNoSlotsFromOtherCalls() {
+    void listingsTakeNoSlotsAndBothTiersShareTheWindow() {
         for (int i = 0; i < 10; i++) {
             core.read("List", Map.of(), json -> {}, error -> {});
             core.read("Describe", Map.of("tier", "fast"), json -> {}, error -> {});
             start("job" + i);
         }
-        assertEquals(List.of(4L, 4L, 4L), List.of(count("List"), count("Describe"), count("Acquire")));
+        assertEquals(List.of(10L, 2L, 2L), List.of(count("List"), count("Describe"), count("Acquire")));
     }
 
     @Test
@@ -396,6 +396,7 @@ class CoreTest extends CoreHarness {
         Send first = take("Acquire");
         sent.clear();
         reject(first, 400, "SESSION_ENDED");
+        respond(take("Cancel"), 200, "{}"); // it has taken the free slot
         assertEquals(0, count("Acquire"));
         respond(take("OpenSession"), 200, "{'session_id':'next'}");
         assertEquals("next", take("Acquire").body().get("session_id"));
@@ -425,7 +426,7 @@ class CoreTest extends CoreHarness {
         List<Long> unknown = LongStream.range(100, 120).boxed().toList();
         var orphans = Stream.concat(Stream.of(1L, 2L, 3L), unknown.stream()).map(s -> Map.of("name", "x", "seq", s));
         respond(keepAlive, 200, Json.encode(Map.of("orphans", orphans.toList())));
-        assertEquals(4 + 3, count("Cancel"), "the base of the window, and three credits");
+        assertEquals(4, count("Cancel"), "the window has four slots");
         List<Object> cancelled = new ArrayList<>();
         while (count("Cancel") > 0) {
             Send cancel = take("Cancel");

@@ -87,6 +87,7 @@ class TraceTest extends CoreHarness {
             case "check" -> assertEquals(line.string("state"), state(grants.get(line.subject)));
             case "expect" -> expect(line);
             case "reply" -> {
+                core.onWindow(request.connection(), line.number("window", 0));
                 String body = Json.encode(reply(request, line));
                 if (line.string("more").equals("true")) {
                     core.onQueued(request.connection(), request.id(), Json.parse(body));

@@ -13,14 +13,13 @@ import org.junit.jupiter.api.Test;
 class OutboxTest {
     private final Outbox outbox = new Outbox();
     private final List<Long> tooLarge = new ArrayList<>();
-    private long now;
 
     private void add(long id, String method, int bytes) {
         outbox.add(new Effect.Send(1, id, null, method, Map.of("name", "é".repeat(bytes / 2)), false, ""));
     }
 
     private List<Long> take() {
-        String message = new String(outbox.take(now, tooLarge::add), UTF_8);
+        String message = new String(outbox.take(tooLarge::add), UTF_8);
         return Json.parseList(message).stream().map(request -> request.number("id")).toList();
     }
 
@@ -38,18 +37,14 @@ class OutboxTest {
     }
 
     @Test
-    void extensionsInFlightAreBoundedForTwoSeconds() {
-        for (long id = 1; id <= 2000; id++) {
-            add(id, "Extend", 0);
+    void keepAliveOvertakesABacklogOfExtensionsAndAnAbortedExtensionIsNotSent() {
+        for (long id = 1; id <= 3; id++) {
+            add(id, "Extend", 40_000);
         }
-        assertEquals(1024, take().size());
-        add(2001, "KeepAlive", 0);
-        assertEquals(List.of(2001L), take());
-        outbox.abort(1025);
-        outbox.onReply(2);
-        assertEquals(List.of(1026L), take());
-        now = outbox.delay(0);
-        assertEquals(2_000_000_000L, now);
-        assertEquals(2000 - 1026, take().size());
+        add(4, "Extend", 0);
+        assertEquals(List.of(1L, 2L), take());
+        add(5, "KeepAlive", 0);
+        outbox.abort(3);
+        assertEquals(List.of(5L, 4L), take());
     }
 }
