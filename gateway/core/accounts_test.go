@@ -1,7 +1,6 @@
 package core
 
 import (
-	"fmt"
 	"slices"
 	"testing"
 	"time"
@@ -80,19 +79,11 @@ func TestBackoffDelaysOnlyItsAccount(t *testing.T) {
 	}
 }
 
-func TestShedOnlyTheCause(t *testing.T) {
+func TestOnlyTheCauseWaits(t *testing.T) {
 	w, greedy, modest := twoClients(t)
 	n := w.nodes[0]
-	for i := range 2 * route.MinInFlight {
-		greedy.acquire(fmt.Sprint(i), 0)
-	}
-	for i := range 2 {
-		w.now += 2 * route.TargetLatency
-		w.serve(n, n.in[i])
-		w.step(Input{Kind: NodeFrame, Node: n.id, Response: n.out[len(n.out)-1]})
-	}
-	for i := range route.MinInFlight { // these fill the limit of the congested node
-		greedy.acquire(fmt.Sprint("queued/", i), 0)
+	for range 2 * accountRoom {
+		greedy.acquire("flood", 0)
 	}
 	for _, c := range []*streamClient{greedy, modest} {
 		n.in = nil

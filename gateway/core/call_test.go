@@ -85,23 +85,27 @@ func (w *sim) checkNoLeaks(t *testing.T) {
 	if s := &w.core.sessions; len(s.acquires)+len(s.keepAlives)+len(s.batches) != 0 {
 		t.Errorf("leak: %d acquires, %d KeepAlives, %d batches", len(s.acquires), len(s.keepAlives), len(s.batches))
 	}
-	a := &w.core.admission
-	if a.streaming != 0 || a.byAccount.Used() != int64(len(a.uses)) {
-		t.Errorf("leak: %d sessions are in use, %d charged, %d on streams",
-			len(a.uses), a.byAccount.Used(), a.streaming)
+	uses := &w.core.uses
+	if uses.byAccount.Used() != int64(len(uses.byID)) {
+		t.Errorf("leak: %d sessions are in use, %d charged", len(uses.byID), uses.byAccount.Used())
 	}
-	for id, u := range a.uses {
+	for id, u := range uses.byID {
 		if !u.timer.Active() || u.timer.Deadline() > u.until || u.until > w.now+maxSessionUse {
 			t.Errorf("leak: the use of session %x does not end in time", id)
 		}
 	}
-	if n := reflect.ValueOf(w.core.routes).Elem().FieldByName("load").Len(); n != 0 { // route does not export it
-		t.Errorf("leak: %d accounts have load", n)
+	for _, n := range w.core.routes.Nodes {
+		node := reflect.ValueOf(n).Elem() // route does not export its queues
+		queue, abandoned := node.FieldByName("queue").Elem(), node.FieldByName("abandoned").Len()
+		waiting, room := queue.FieldByName("waiting").Int(), queue.FieldByName("inFlight").FieldByName("used").Int()
+		if waiting != 0 || room != int64(abandoned) {
+			t.Errorf("leak: node %d has %d waiters, and %d in flight for %d abandoned", n.ID, waiting, room, abandoned)
+		}
 	}
 }
 
 // timers returns the number of active timers, apart from those that end the uses of sessions.
-func (w *sim) timers() int { return w.core.Stats().Timers - len(w.core.admission.uses) }
+func (w *sim) timers() int { return w.core.Stats().Timers - len(w.core.uses.byID) }
 
 func TestUnaryCalls(t *testing.T) {
 	w := newSim(2, 4, 3)

@@ -4,7 +4,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mortise-lock/mortise/gateway/core/internal/route"
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
@@ -89,41 +88,6 @@ func TestFastAcquireWithOwnToken(t *testing.T) {
 	}
 	c.disconnect()
 	w.checkNoLeaks(t)
-}
-
-// Slow fast operations shed fast acquires, and nothing else.
-func TestFastQueueShedsOnlyFastAcquires(t *testing.T) {
-	w := newSim(1, 1, 1)
-	w.boot()
-	c, n := w.open(1), w.nodes[0]
-	acquire := fastAcquire("x", 1)
-	for range 4 * route.MinInFlight {
-		if f := c.rejection(acquire); f != nil {
-			t.Fatalf("a burst was rejected: %v", f)
-		}
-	}
-	for range 4 {
-		w.now += 2 * route.TargetLatency
-		w.respondFast(n, true)
-	}
-	if f := c.rejection(acquire); reason.Of(f) != reason.Overloaded {
-		t.Errorf("fast acquire: %v, want OVERLOADED", f)
-	}
-	if f := c.rejection(&lockv1.ExtendRequest{Name: "x", Token: 1}); f != nil {
-		t.Errorf("fast extend: %v", f)
-	}
-	c.acquire("strict", 0)
-	if n.in[len(n.in)-1].GetAcquire() == nil {
-		t.Error("the strict acquire was not forwarded")
-	}
-	if routes := w.core.routes; routes.Busy() || routes.Shards[0].Congested() {
-		t.Error("fast operations tripped the overload signal")
-	}
-	w.now += FastTimeout
-	w.step(Input{Kind: Tick})
-	if w.core.Stats().FastOps != 0 || c.rejection(acquire) != nil {
-		t.Errorf("no recovery after the timeout: %+v", w.core.Stats())
-	}
 }
 
 func TestFastOpsAreBounded(t *testing.T) {

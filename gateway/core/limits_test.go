@@ -5,7 +5,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mortise-lock/mortise/gateway/core/internal/route"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
@@ -27,18 +26,18 @@ func TestUnknownFieldsAreNotForwarded(t *testing.T) {
 	}
 }
 
-// Repeats of an acquire replace each other, so they are charged once, and cannot exceed the account's window.
+// Repeats of an acquire replace each other, so they are charged once, and cannot exceed the account's room.
 func TestRepeatsOfAcquireAreBounded(t *testing.T) {
 	w, _ := newCluster(1)
 	w.open(1).hold(t, "x")
 	c := w.open(2)
 	seq := c.acquire("x", 60_000)
 	w.settle()
-	for range 2 * route.Window / MaxFrameCalls {
+	for range 2 * accountRoom / MaxFrameCalls {
 		c.send(slices.Repeat([]proto.Message{c.repeatOf(seq)}, MaxFrameCalls)...)
 	}
-	if n, charged := len(w.nodes[0].in), w.core.pools.calls.Used(); n != route.Window || charged != 1 {
-		t.Errorf("%d repeats were forwarded and %d charged, want a window and one", n, charged)
+	if n, charged := len(w.nodes[0].in), w.core.pools.calls.Used(); n != accountRoom || charged != 1 {
+		t.Errorf("%d repeats were forwarded and %d charged, want the account's room and one", n, charged)
 	}
 	w.settle()
 	if len(c.queued[seq]) != 2 || len(c.unanswered()) != 1 {

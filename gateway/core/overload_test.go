@@ -6,91 +6,184 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/gateway/core/internal/admit"
 	"github.com/mortise-lock/mortise/gateway/core/internal/route"
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/internal/tenancy/share"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 )
 
-func TestAcquiresWaitOnlyUnderStandingQueue(t *testing.T) {
-	w := newSim(1, 1, 1)
-	w.boot()
-	c, n := w.open(1), w.nodes[0]
-	held := c.hold(t, "held")
-	for i := range 2 * route.MinInFlight {
-		c.acquire(fmt.Sprint(i), 0)
-	}
-	respondAfter := func(d time.Duration) {
-		w.now += d
-		w.serve(n, n.in[0])
-		w.step(Input{Kind: NodeFrame, Node: n.id, Response: n.out[len(n.out)-1]})
-		n.in, n.out = n.in[1:], nil
-	}
-	expect := func(when string, forwarded bool, send func() *lockv1.Failure) {
-		t.Helper()
-		before := len(n.in)
-		f := send()
-		if (len(n.in) > before) != forwarded || f != nil {
-			t.Fatalf("%s: %d requests forwarded, failure %v", when, len(n.in)-before, f)
-		}
-	}
-	acquire := func() *lockv1.Failure { return c.rejection(c.nextAcquire(fmt.Sprint("new/", c.seq), 0)) }
-	unary := func(first, generatedID bool) func() *lockv1.Failure {
-		return func() *lockv1.Failure {
-			w.calls++
-			w.begin(w.calls, Call{Request: &lockv1.AcquireRequest{
-				SessionId: c.token, Name: "unary", FirstAttempt: first,
-				RequestId: idUnless(generatedID, uint64(w.calls)),
-			}})
-			if len(w.results[w.calls]) == 0 {
-				return nil
-			}
-			return w.results[w.calls][0].Failure
-		}
-	}
-	w.now += 2 * route.TargetLatency
-	expect("unresponsive leader", true, acquire)
-	respondAfter(0)
-	expect("one slow response", true, acquire)
-	respondAfter(route.TargetLatency)
-	for range route.MinInFlight / 4 {
-		expect("within the limit", true, acquire)
-	}
-	expect("standing queue", false, acquire)
-	expect("release", true, func() *lockv1.Failure { return c.finals[c.release(held)].GetFailure() })
-	w.now += route.TargetLatency + time.Millisecond
-	respondDone(w, n, n.in[len(n.in)-1])
-	expect("after a faster release", false, acquire)
-	// Only a first attempt cannot hold or wait yet (G4).
-	expect("repeated acquire", true, func() *lockv1.Failure { return c.rejection(c.repeatOf(c.seq)) })
-	expect("unary first attempt", false, unary(true, false))
-	expect("unary acquire without an ID", false, unary(false, true))
-	expect("unary repeat", true, unary(false, false))
-	w.now += route.MaxWait
-	w.step(Input{Kind: Tick})
-	if f := w.results[w.calls-2][0].Failure; reason.Of(f) != reason.Overloaded || f.Detail.RetryAfterMs == 0 {
-		t.Fatalf("an acquire that did not get its turn failed with %v", f)
-	}
-	if len(w.results[w.calls-1]) > 0 {
-		t.Fatal("the account's last acquire was shed as early as the others")
-	}
-	w.now += 2 * route.MaxWait
-	w.step(Input{Kind: Tick})
-	if f := w.results[w.calls-1][0].Failure; reason.Of(f) != reason.Overloaded {
-		t.Fatalf("the account's last acquire failed with %v", f)
-	}
-	w.settle()
-	expect("drained", true, acquire)
+// accountRoom is the number of requests that one account may have in flight at an otherwise idle node.
+const accountRoom = admit.MaxLimit * share.Ratio / (share.Ratio + 1)
+
+// fillRoom uses up the room of a client's account at the only node, and returns the requests that the node now owes a
+// response. The node has no other request afterwards.
+func fillRoom(c *streamClient) (owed []*nodev1.Request) {
+	n := c.w.nodes[0]
+	sendCancels(c, accountRoom)
+	owed, n.in = n.in, nil
+	return owed
 }
 
-// sendLate sends a call that has waited too long for the event loop, and returns its rejection or nil.
-func (c *streamClient) sendLate(request proto.Message) *lockv1.Failure {
+func wantOverload(t *testing.T, what any, f *lockv1.Failure, code codes.Code) {
+	t.Helper()
+	if codes.Code(f.GetCode()) != code || reason.Of(f) != reason.Overloaded || f.Detail.RetryAfterMs == 0 {
+		t.Errorf("%v: got %v, want an overload with the code %v and a delay", what, f, code)
+	}
+}
+
+func TestOnlyRenewalsAndBlockingReadsBypassTheQueue(t *testing.T) {
+	w, c, _ := twoClients(t)
+	n, hold := w.nodes[0], &lockv1.HoldRef{Name: "greedy", Token: c.tokens[1]}
+	fillRoom(c)
+	for request, bypasses := range map[proto.Message]bool{
+		c.byTag():                  true,
+		&lockv1.KeepAliveRequest{}: true,
+		&lockv1.KeepAliveRequest{Holds: []*lockv1.HoldRef{hold}}:                 true,
+		&lockv1.ExtendRequest{Name: "x", Token: 1}:                               true,
+		&lockv1.DescribeRequest{Name: "x", Version: "v", WaitMs: new(uint64(9))}: true,
+		&lockv1.DescribeRequest{Name: "x"}:                                       false,
+		&lockv1.ListRequest{}:                                                    false,
+		&lockv1.ReleaseRequest{Name: "x", Token: 1}:                              false,
+		c.nextAcquire("x", 0):                                                    false,
+		fastAcquire("x", 1):                                                      false,
+	} {
+		n.in, n.renew = nil, nil
+		if f := c.rejection(request); f != nil || (len(n.in)+len(n.renew) > 0) != bypasses {
+			t.Errorf("%T %v: got %v, and sent %v and %v", request, request, f, n.in, n.renew)
+		}
+	}
+}
+
+// Only a first attempt cannot hold or wait yet (G4).
+func TestQueueShedsOnlyNewAcquires(t *testing.T) {
+	w, c, _ := twoClients(t)
+	n, owed := w.nodes[0], fillRoom(c)
+	var shed, kept []uint64
+	for _, r := range []proto.Message{
+		c.nextAcquire("new", 0), fastAcquire("fast", 1), &lockv1.AcquireRequest{Name: "generated ID"},
+	} {
+		shed = append(shed, c.start(r))
+	}
+	superseding := c.nextAcquire("superseding", 0)
+	c.start(superseding)
+	for _, r := range []proto.Message{
+		superseding, c.repeatOf(1), &lockv1.AcquireRequest{Name: "x", RequestId: hexID(1)},
+		&lockv1.DescribeRequest{Name: "x"}, &lockv1.ReleaseRequest{Name: "x", Token: 1},
+	} {
+		kept = append(kept, c.start(r))
+	}
+	w.now += admit.MaxWait + time.Millisecond
+	for _, q := range owed {
+		respondDone(w, n, q)
+	}
+	for _, id := range shed {
+		wantOverload(t, c.requests[id-1], c.finals[id].GetFailure(), codes.ResourceExhausted)
+	}
+	if len(n.in) != len(kept) || slices.ContainsFunc(kept, func(id uint64) bool { return c.finals[id] != nil }) {
+		t.Errorf("sent %v, want the %d calls that are not new acquires", n.in, len(kept))
+	}
+}
+
+// An acquire that its shard has queued keeps its place there, even if its retry waits for long in the gateway (G4).
+func TestWaitingAcquireIsNotShed(t *testing.T) {
+	for _, cause := range []string{reason.Frozen, reason.NotLeader, reason.NotOwner} {
+		w, c, _ := twoClients(t)
+		n := w.nodes[0]
+		id := c.start(c.nextAcquire("modest", 60_000))
+		first := n.in[0]
+		w.settle()
+		owed := fillRoom(c)
+		rejection := reject(codes.Unavailable, cause)
+		rejection.Leader = w.hint(w.shards[0])
+		respond(w, n, first, rejection)
+		w.now += route.MaxBackoff
+		w.step(Input{Kind: Tick})
+		w.now += admit.MaxWait + time.Millisecond
+		respondDone(w, n, owed[0])
+		if c.finals[id] != nil || len(n.in) != 1 {
+			t.Errorf("after %s: got %v and sent %v, want the retry", cause, c.finals[id], n.in)
+		}
+	}
+}
+
+// A call that times out in the queue leaves the outcome open unless it is a new acquire (G4), and is never sent.
+func TestTimeoutInQueue(t *testing.T) {
+	w, c, other := twoClients(t)
+	n, owed := w.nodes[0], fillRoom(c)
+	want := map[uint64]codes.Code{
+		c.start(c.nextAcquire("new", 0)):                             codes.ResourceExhausted,
+		c.start(&lockv1.AcquireRequest{Name: "no ID"}):               codes.ResourceExhausted,
+		c.start(fastAcquire("fast", 1)):                              codes.ResourceExhausted,
+		c.start(c.repeatOf(1)):                                       codes.Unavailable,
+		c.start(&lockv1.ReleaseRequest{Name: "x", Token: 1}):         codes.Unavailable,
+		c.start(&lockv1.ForceReleaseRequest{Name: "x", Reason: "r"}): codes.Unavailable,
+	}
+	w.run(callTimeout + time.Millisecond)
+	for id, code := range want {
+		wantOverload(t, c.requests[id-1], c.finals[id].GetFailure(), code)
+	}
+	for _, q := range owed {
+		respondDone(w, n, q)
+	}
+	if len(n.in) > 0 {
+		t.Errorf("sent %v", n.in)
+	}
+	c.disconnect()
+	other.disconnect()
+	w.checkNoLeaks(t)
+}
+
+// The wait for the event loop counts against the first poll only.
+func TestPollsOfFastAcquireStartAfresh(t *testing.T) {
+	w, c, _ := twoClients(t)
+	n, acquire := w.nodes[0], fastAcquire("x", 1)
+	acquire.WaitMs = new(uint64(60_000))
+	id := c.startAfter(admit.MaxWait, acquire)
+	w.respondFast(n, false)
+	owed := fillRoom(c)
+	for range 2 {
+		w.now += route.MaxBackoff
+		w.step(Input{Kind: Tick})
+	}
+	respondDone(w, n, owed[0])
+	if c.finals[id] != nil || len(n.in) != 1 {
+		t.Errorf("got %v and sent %v, want the second poll", c.finals[id], n.in)
+	}
+}
+
+// A client's window shrinks if its own calls wait, whether for the event loop or for a node.
+func TestWindowFollowsOwnWaits(t *testing.T) {
+	w, greedy, modest := twoClients(t)
+	n, late := w.nodes[0], w.open(3)
+	owed := fillRoom(greedy)
+	greedy.acquire("x", 0)
+	w.now += 2 * admit.MaxWait
+	respondDone(w, n, owed[0])
+	late.startAfter(2*admit.MaxWait, late.nextAcquire("y", 0))
+	modest.startAfter(2*admit.MaxWait, modest.byTag())
+	modest.start(&lockv1.AcquireRequest{})
+	if greedy.window != 1 || late.window != 1 || modest.window <= 1 {
+		t.Errorf("the windows are %d and %d after long waits, and %d without", greedy.window, late.window, modest.window)
+	}
+}
+
+// startAfter sends a call that has waited so long for the event loop, and returns its ID.
+func (c *streamClient) startAfter(waited time.Duration, request proto.Message) uint64 {
 	call := c.newCall(request)
+	call.State = c
 	c.reader.Prepare(call)
-	c.w.step(Input{Kind: StreamFrame, Stream: c.id, Calls: []*Call{call}, Late: true})
-	return c.finals[call.ID].GetFailure()
+	c.w.step(Input{Kind: StreamFrame, Stream: c.id, Calls: []*Call{call}, Waited: waited})
+	return call.ID
+}
+
+// sendLate sends a call that has waited longer than a new acquire may, and returns its rejection or nil.
+func (c *streamClient) sendLate(request proto.Message) *lockv1.Failure {
+	id := c.startAfter(admit.MaxWait+time.Millisecond, request)
+	return c.finals[id].GetFailure()
 }
 
 func TestLateFrameShedsOnlyNewAcquires(t *testing.T) {
@@ -112,7 +205,7 @@ func TestLateFrameShedsOnlyNewAcquires(t *testing.T) {
 	}
 }
 
-func TestExpiredFrameStartsNoCall(t *testing.T) {
+func TestExpiredFrameStartsOnlyUpkeep(t *testing.T) {
 	w := newSim(1, 1, 1)
 	w.boot()
 	c := w.open(1)
@@ -123,47 +216,18 @@ func TestExpiredFrameStartsNoCall(t *testing.T) {
 		c.repeatOf(held):                          codes.Unavailable,
 		&lockv1.DescribeRequest{Name: "held"}:     codes.Unavailable,
 	} {
-		call := c.newCall(request)
-		c.reader.Prepare(call)
-		w.step(Input{Kind: StreamFrame, Stream: c.id, Calls: []*Call{call}, Late: true, Expired: true})
-		if f := c.finals[call.ID].GetFailure(); codes.Code(f.GetCode()) != want || reason.Of(f) != reason.Overloaded {
-			t.Errorf("%v: got %v, want an overload with the code %v", request, f, want)
-		}
+		id := c.startAfter(2*callTimeout, request)
+		wantOverload(t, request, c.finals[id].GetFailure(), want)
 	}
 	if sent := w.nodes[0].in; len(sent) > 0 {
 		t.Errorf("sent %v", sent)
 	}
-}
-
-func TestRetryDelayFollowsRejections(t *testing.T) {
-	w := newSim(1, 1, 1)
-	w.boot()
-	c := w.open(1)
-	shed := func(n int) (delay time.Duration) {
-		for range n {
-			delay = fromMillis(c.sendLate(c.nextAcquire("new", 0)).Detail.RetryAfterMs)
+	for _, request := range []proto.Message{
+		c.byTag(), &lockv1.ReleaseRequest{Name: "held", Token: c.tokens[held]}, &lockv1.CancelRequest{Name: "x", Seq: 9},
+	} {
+		if f := c.await(t, c.startAfter(2*callTimeout, request)).GetFailure(); f != nil {
+			t.Errorf("%v: got %v", request, f)
 		}
-		return delay
-	}
-	if few, many := shed(10), shed(1000); few != route.MaxWait || many != maxRetryDelay {
-		t.Errorf("the delay is %v after a few rejections, and %v after many", few, many)
-	}
-	fast := c.sendLate(&lockv1.AcquireRequest{Name: "fast", Tier: lockv1.Tier_TIER_FAST})
-	if delay := fromMillis(fast.Detail.RetryAfterMs); delay != route.MaxWait {
-		t.Errorf("the other tier has a delay of %v", delay)
-	}
-	w.now += maxRetryDelay
-	if delay := shed(1); delay != route.MaxWait {
-		t.Errorf("the delay is %v after a quiet time", delay)
-	}
-	shed(1000)
-	for i := range 500 {
-		c.acquire(fmt.Sprint(i), 0)
-		for w.deliverOne() {
-		}
-	}
-	if delay := shed(1); delay != route.MaxWait {
-		t.Errorf("the delay is %v after many grants", delay)
 	}
 }
 
@@ -175,7 +239,7 @@ func TestNewStreamUnderLoad(t *testing.T) {
 	reachable := a.hold(t, nameIn(w, 1))
 	a.hold(t, nameIn(w, 3))
 	w.down(w.nodes[2])
-	for range route.MinInFlight {
+	for range accountRoom {
 		load.acquire(nameIn(w, 2), 0)
 	}
 	w.nodes[1].in = nil // these stay in flight
@@ -196,7 +260,7 @@ func TestRenewalsDuringStall(t *testing.T) {
 	w := newSim(1, 1, 1)
 	w.boot()
 	n := w.nodes[0]
-	clients := make([]*streamClient, 2*route.MinInFlight)
+	clients := make([]*streamClient, 512)
 	for i := range clients {
 		clients[i] = w.open(StreamID(i + 1))
 		clients[i].hold(t, fmt.Sprint(i))
@@ -215,26 +279,26 @@ func TestRenewalsDuringStall(t *testing.T) {
 	clients[0].hold(t, "new")
 }
 
-// A flood of one account puts at most a window of commands ahead of another account's, and loses none of its own.
-func TestWindowBoundsCommandsAtNode(t *testing.T) {
+// A flood of one account puts at most its share of commands ahead of another account's, and loses none of its own.
+func TestLimitBoundsCommandsAtNode(t *testing.T) {
 	w := newSim(1, 1, 1)
 	w.boot()
 	greedy, modest, n := w.open(1), w.openAs(2, "modest"), w.nodes[0]
 	greedy.hold(t, "a")
 	modest.hold(t, "b")
-	const flood = 2*route.Window + 10
-	fillWindow(greedy, flood)
+	const flood = 2*accountRoom + 10
+	sendCancels(greedy, flood)
 	modest.acquire("c", 0)
-	if len(n.in) != route.Window+1 || n.in[route.Window].Account != "modest" {
-		t.Fatalf("the node has %d requests, want a window and the other account's acquire", len(n.in))
+	if len(n.in) != accountRoom+1 || n.in[accountRoom].Account != "modest" {
+		t.Fatalf("the node has %d requests, want one share and the other account's acquire", len(n.in))
 	}
 	next := uint64(100)
 	for len(n.in) > 0 {
 		q := n.in[0]
 		n.in = n.in[1:]
 		if q.GetCancel() != nil {
-			if seq := q.GetCancel().Id.Seq; seq != next || len(n.in) > route.Window {
-				t.Fatalf("got cancel %d and %d more, want cancel %d and at most a window", seq, len(n.in), next)
+			if seq := q.GetCancel().Id.Seq; seq != next || len(n.in) > accountRoom {
+				t.Fatalf("got cancel %d and %d more, want cancel %d and at most a share", seq, len(n.in), next)
 			}
 			next++
 			w.step(Input{Kind: NodeFrame, Node: n.id, Response: &nodev1.ExchangeResponse{
@@ -247,60 +311,91 @@ func TestWindowBoundsCommandsAtNode(t *testing.T) {
 	}
 }
 
-// The acquires behind one account's backlog must not use up the turns of other accounts at a congested node (G15).
+// The requests behind one account's backlog must not use up the room of other accounts (G15).
 func TestBacklogTakesNoTurns(t *testing.T) {
-	w := newSim(1, 1, 1)
-	w.boot()
-	greedy, other, n := w.open(1), w.openAs(2, "other"), w.nodes[0]
-	greedy.hold(t, "a")
-	other.hold(t, "b")
-	fillWindow(greedy, 2*route.Window)
-	fillWindow(other, route.MinInFlight) // its acquires therefore need turns too
-	for i := range 2 {
-		w.now += 2 * route.TargetLatency
-		respondDone(w, n, n.in[i])
-	}
-	for i := range route.MinInFlight / 3 {
+	w, greedy, other := twoClients(t)
+	n := w.nodes[0]
+	sendCancels(greedy, 2*accountRoom)
+	sendCancels(other, 256)
+	for i := range 256 {
 		greedy.acquire(fmt.Sprint(i), 0)
 	}
 	before := len(n.in)
 	other.acquire("c", 0)
 	if len(n.in) != before+1 {
-		t.Error("the other account's acquire waits, although the node has no acquire in flight")
+		t.Error("the other account's acquire waits")
 	}
 }
 
-// fillWindow sends n cancels of unknown acquires.
-func fillWindow(c *streamClient, n uint64) {
+// One account's slow requests stay in flight when the limit shrinks below their number (G15).
+func TestSlowListingsLeaveRoom(t *testing.T) {
+	w, greedy, modest := twoClients(t)
+	n := w.nodes[0]
+	for range accountRoom {
+		greedy.start(&lockv1.ListRequest{PageSize: new(uint32(1))})
+	}
+	if len(n.in) != accountRoom {
+		t.Fatalf("%d listings are in flight", len(n.in))
+	}
+	n.in = nil
+	id := modest.start(modest.nextAcquire("slow", 0))
+	w.now += 4 * admit.TargetLatency
+	modest.await(t, id)
+	modest.release(1)
+	modest.acquire("next", 0)
+	if len(n.in) != 2 {
+		t.Errorf("%d of the other account's two calls were forwarded", len(n.in))
+	}
+}
+
+// A nearby leader that waits for voters in other regions is not overloaded.
+func TestDistantQuorumKeepsTheLimit(t *testing.T) {
+	const rtt = 400 * time.Millisecond
+	w := newSim(1, 1, 2)
+	w.m.Shards[1].SurvivesRegion = true
+	w.boot()
+	w.step(Input{Kind: NodeFrame, Node: 2, Response: &nodev1.ExchangeResponse{}, RTT: rtt})
+	c := w.open(1)
+	id := c.start(c.nextAcquire("x", 0))
+	w.now += 2 * rtt
+	c.await(t, id)
+	if n := len(fillRoom(c)); n != accountRoom {
+		t.Errorf("the account has room for %d requests, want %d", n, accountRoom)
+	}
+}
+
+// sendCancels sends n cancels of unknown acquires.
+func sendCancels(c *streamClient, n uint64) {
 	for i := range n {
 		c.start(&lockv1.CancelRequest{Seq: 100 + i, Name: "a"})
 	}
 }
 
-func respondDone(w *sim, n *modelNode, q *nodev1.Request) {
-	w.step(Input{Kind: NodeFrame, Node: n.id, Response: &nodev1.ExchangeResponse{
-		Responses: []*nodev1.Response{{Id: q.Id, Result: &nodev1.Response_Done{Done: &nodev1.Done{}}}},
-	}})
+func respond(w *sim, n *modelNode, q *nodev1.Request, r *nodev1.Response) {
+	r.Id = q.Id
+	w.step(Input{Kind: NodeFrame, Node: n.id, Response: &nodev1.ExchangeResponse{Responses: []*nodev1.Response{r}}})
 }
 
-// The commands of a closed stream are still queued at the node, and keep their slots until it responds.
-func TestClosedStreamKeepsItsWindow(t *testing.T) {
+func respondDone(w *sim, n *modelNode, q *nodev1.Request) { respond(w, n, q, done()) }
+
+// The commands of a closed stream are still queued at the node, and keep their room until it responds.
+func TestClosedStreamKeepsItsRoom(t *testing.T) {
 	w := newSim(1, 1, 1)
 	w.boot()
 	first, second, n := w.openAs(1, "same"), w.openAs(2, "same"), w.nodes[0]
 	first.hold(t, "a")
 	second.hold(t, "b")
-	for range route.Window {
+	for range accountRoom {
 		first.acquire("a", 0)
 	}
 	first.disconnect()
-	fillWindow(second, 10)
-	if len(n.in) != route.Window {
-		t.Fatalf("the node has %d requests, want one window", len(n.in))
+	sendCancels(second, 10)
+	if len(n.in) != accountRoom {
+		t.Fatalf("the node has %d requests, want one share", len(n.in))
 	}
 	respondDone(w, n, n.in[0])
-	if len(n.in) != route.Window+1 {
-		t.Errorf("the node has %d requests after one response, want one more than a window", len(n.in))
+	if len(n.in) != accountRoom+1 {
+		t.Errorf("the node has %d requests after one response, want one more than a share", len(n.in))
 	}
 }
 
@@ -309,32 +404,34 @@ func TestCancelEndsWithItsStream(t *testing.T) {
 	w := newSim(1, 1, 1)
 	w.boot()
 	c := w.open(1)
-	fillWindow(c, 1)
+	sendCancels(c, 1)
 	c.disconnect()
 	if used := w.core.pools.calls.Used(); used != 0 {
 		t.Errorf("%d cancels continue in the background", used)
 	}
 }
 
-// A retry precedes the later commands in its account's backlog (G11).
-func TestRetryKeepsItsPlaceInBacklog(t *testing.T) {
-	w := newSim(1, 1, 1)
-	w.boot()
-	c, n := w.open(1), w.nodes[0]
-	c.hold(t, "a")
-	c.start(&lockv1.CancelRequest{Seq: 9, Name: "x"})
-	fillWindow(c, route.Window+1)
-	c.acquire("x", 0)
-	frozen := reject(codes.Unavailable, reason.Frozen)
-	frozen.Id = n.in[0].Id
-	frame := &nodev1.ExchangeResponse{Responses: []*nodev1.Response{frozen}}
-	w.step(Input{Kind: NodeFrame, Node: n.id, Response: frame})
-	w.now += route.MaxBackoff
-	w.step(Input{Kind: Tick})
-	for i := range 3 {
-		respondDone(w, n, n.in[1+i])
-	}
-	if sent := n.in[route.Window+1:]; len(sent) != 3 || sent[0].GetCancel().GetName() != "x" {
-		t.Errorf("sent %v, want the retry first", sent)
+// A retry precedes the later commands for its lock in the node's queue, whichever class has the next turn (G11).
+func TestRetryKeepsItsPlaceInQueue(t *testing.T) {
+	for turn := range 8 {
+		w, c, _ := twoClients(t)
+		n := w.nodes[0]
+		c.start(&lockv1.CancelRequest{Seq: 9, Name: "x"})
+		owed := fillRoom(c)
+		sendCancels(c, uint64(turn))
+		for _, q := range owed[1:][:turn] {
+			respondDone(w, n, q)
+		}
+		respond(w, n, owed[0], reject(codes.Unavailable, reason.Frozen))
+		n.in = nil
+		c.acquire("x", 0)
+		w.now += route.MaxBackoff
+		w.step(Input{Kind: Tick})
+		for _, q := range owed[1+turn:][:2] {
+			respondDone(w, n, q)
+		}
+		if len(n.in) != 2 || n.in[0].GetCancel().GetName() != "x" {
+			t.Errorf("turn %d: sent %v, want the retry first", turn, n.in)
+		}
 	}
 }

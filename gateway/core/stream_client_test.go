@@ -1,6 +1,7 @@
 package core
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -30,6 +31,7 @@ type streamClient struct {
 	unfinished []proto.Message
 
 	renews []string // from StreamSend.Renew
+	window uint32   // the latest
 	ended  bool
 	status *lockv1.Failure
 }
@@ -59,15 +61,8 @@ func (w *sim) connectAs(id StreamID, caller string, owner shard.Owner) *streamCl
 	return c
 }
 
-// open opens a session. It waits for the next round if the gateway admits no more in this one.
-func (w *sim) open(id StreamID) *streamClient {
-	c := w.openAs(id, fmt.Sprint("client-", id))
-	if reason.Of(c.openFailure()) == reason.Overloaded {
-		w.settleFor(admissionRound)
-		c.start(c.requests[0])
-	}
-	return c
-}
+// open opens a session of an account of its own.
+func (w *sim) open(id StreamID) *streamClient { return w.openAs(id, fmt.Sprint("client-", id)) }
 
 func (w *sim) openAs(id StreamID, client string) *streamClient {
 	c := w.connect(id)
@@ -268,6 +263,7 @@ func (c *streamClient) receive(frame *StreamSend) {
 		panic(fmt.Sprintf("stream %d got %+v after its end", c.id, *frame))
 	}
 	c.ended, c.status = frame.End, frame.Failure
+	c.window = cmp.Or(frame.Window, c.window)
 	c.renews = append(c.renews, frame.Renew...)
 	for _, reply := range frame.Replies {
 		r := lockv1.NewReply(reply.Response)

@@ -41,7 +41,7 @@ func TestStreamBeyondTheLimit(t *testing.T) {
 		"invalid": func(c *streamClient) { c.start(&lockv1.AcquireRequest{}) },
 		"several": func(c *streamClient) {
 			c.send(&lockv1.AcquireRequest{}, c.byTag(), c.nextAcquire("y", 0))
-			a.w.settleFor(admissionRound)
+			a.w.settle()
 			if len(c.finals) != 3 {
 				t.Errorf("got %v, want a reply to each of three calls", c.finals)
 			}
@@ -125,7 +125,7 @@ func TestPendingCallsDoNotStarveRenewals(t *testing.T) {
 	for seq := range uint64(10) {
 		w.start(&lockv1.CancelRequest{SessionId: c.token, Name: "y", Seq: 2 + seq})
 	}
-	fillWindow(c, 10*CostlyCallUnits)
+	sendCancels(c, 10*CostlyCallUnits)
 	if f := c.rejection(c.byTag()); f != nil {
 		t.Errorf("a renewal on a stream failed with %v", f)
 	}

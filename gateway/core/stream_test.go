@@ -7,7 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mortise-lock/mortise/gateway/core/internal/route"
 	nodev1 "github.com/mortise-lock/mortise/internal/proto/mortise/node/v1"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
@@ -147,7 +146,7 @@ func TestSeveralStreamsOfOneSession(t *testing.T) {
 		t.Errorf("the earlier call: got %v, want CALL_SUPERSEDED", f)
 	}
 	a.hold(t, "y")
-	if n := w.core.admission.streaming; n != 2 {
+	if n, _ := w.core.Sessions(); n != 2 {
 		t.Errorf("three streams of two sessions count as %d sessions", n)
 	}
 	a.disconnect()
@@ -317,7 +316,7 @@ func TestEndOfStreamWithManyCalls(t *testing.T) {
 			}
 			c.send(requests...)
 		}
-		if n := w.core.pools.calls.Used(); n != frames*MaxFrameCalls || len(w.nodes[0].in) > route.Window {
+		if n := w.core.pools.calls.Used(); n != frames*MaxFrameCalls || len(w.nodes[0].in) > accountRoom {
 			t.Fatalf("%d calls are charged, and %d sent", n, len(w.nodes[0].in))
 		}
 		c.disconnect()

@@ -5,6 +5,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/mortise-lock/mortise/gateway/core"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
@@ -89,49 +90,21 @@ func TestLanesShareBytes(t *testing.T) {
 	}
 }
 
-func TestLastInputOfAccountIsNotLate(t *testing.T) {
-	for now, want := range map[core.Time][]bool{maxDelay: {false, false, false}, maxDelay + 1: {true, false, false}} {
-		b := New()
-		for _, account := range []string{"busy", "modest", "busy"} {
-			b.Post(new(Sender), frame(account, read(10)), 0)
-		}
-		var got []bool
-		for _, in := range drain(b, now) {
-			got = append(got, in.Late)
-		}
-		if !slices.Equal(got, want) {
-			t.Errorf("after %v: got %v, want %v", now, got, want)
-		}
+func TestInputsReportTheirWait(t *testing.T) {
+	b := New()
+	b.Post(new(Sender), frame("c", read(10)), time.Second)
+	b.Post(new(Sender), frame("c", read(10)), 2*time.Second)
+	if got := drain(b, 5*time.Second); got[0].Waited != 4*time.Second || got[1].Waited != 3*time.Second {
+		t.Errorf("got %+v, want waits of 4 s and 3 s", got)
 	}
 }
 
-func TestExpiry(t *testing.T) {
-	for now, want := range map[core.Time][]bool{
-		expiryDelay:     {false, false, false, false, false, false},
-		expiryDelay + 1: {false, false, true, false, false, false},
-	} {
-		b := New()
-		for _, r := range []proto.Message{
-			renewal(10), renewal(10), read(10), new(lockv1.ReleaseRequest), new(lockv1.CancelRequest), read(10),
-		} {
-			b.Post(new(Sender), frame("busy", r), 0)
-		}
-		var got []bool
-		for _, in := range drain(b, now) {
-			got = append(got, in.Expired)
-		}
-		if !slices.Equal(got, want) {
-			t.Errorf("after %v: got %v, want %v", now, got, want)
-		}
-	}
-}
-
-func TestExpiredInputsTakeTurns(t *testing.T) {
+func TestOldInputsTakeTurns(t *testing.T) {
 	b := New()
 	for range 1000 {
 		b.Post(new(Sender), frame("greedy", read(10)), 0)
 	}
-	const now, modestCalls = 2 * expiryDelay, 3
+	const now, modestCalls = time.Minute, 3
 	for range modestCalls {
 		b.Post(new(Sender), frame("modest", read(10)), now)
 	}
@@ -143,33 +116,39 @@ func TestExpiredInputsTakeTurns(t *testing.T) {
 
 // Without access control, a stream's account changes from its address to its client name.
 func TestOrderSurvivesChangeOfAccount(t *testing.T) {
-	b, from, unblocked := New(), new(Sender), false
+	b, from := New(), new(Sender)
 	accounts := []string{"address", "address", "name"}
 	for _, account := range accounts {
 		b.Post(from, frame(account, read(batchBytes)), 0)
 	}
-	if !from.Blocked() {
-		t.Fatal("the sender can keep its old account's turn")
-	}
-	from.OnUnblocked(func() { unblocked = true })
 	for i, in := range drain(b, 0) {
 		if in.Caller != accounts[i] {
 			t.Errorf("input %d is from %s, want %s", i, in.Caller, accounts[i])
 		}
 	}
-	if used := b.bytes[others].Used(); !unblocked || used != 0 {
-		t.Errorf("unblocked is %t, and %d bytes remain charged", unblocked, used)
+	if used := b.bytes[others].Used(); used != 0 {
+		t.Errorf("%d bytes remain charged", used)
+	}
+}
+
+// fill posts calls until the sender's next call overflows.
+func fill(b *Inbox, from *Sender) {
+	for len(b.Post(from, frame("c", read(10<<10)), 0)) == 0 {
 	}
 }
 
 func TestFullLaneBlocksNoRenewal(t *testing.T) {
-	b, busy, holder := New(), new(Sender), new(Sender)
-	for !busy.Blocked() {
-		b.Post(busy, frame("c", read(10<<10)), 0)
+	b, from := New(), new(Sender)
+	fill(b, from)
+	overflow := b.Post(from, frame("c", read(10), renewal(10<<10)), 0)
+	if len(overflow) != 1 || overflow[0].IsRenewal() || from.Blocked() {
+		t.Errorf("the overflow is %v, and blocked is %t; want only the read rejected", overflow, from.Blocked())
 	}
-	b.Post(holder, frame("c", renewal(10<<10)), 0)
-	if holder.Blocked() {
-		t.Error("the account's other calls have used the room of its renewals")
+	if inputs := drain(b, 0); !inputs[0].Calls[0].IsRenewal() || len(inputs) > maxBytes/(10<<10) {
+		t.Errorf("got %d inputs, want the renewal and at most a lane of others", len(inputs))
+	}
+	if overflow := b.Post(from, frame("c", read(10)), 0); len(overflow) > 0 {
+		t.Error("an empty lane rejects a call")
 	}
 }
 

@@ -37,10 +37,7 @@ func TestAdmissionOrder(t *testing.T) {
 		{"cancel d", "cancel e", "acquire b", "list 2"},
 	} {
 		var got []string
-		a.pop(4, func(q *arrival) (rejected bool) {
-			got = append(got, labels[q.Req.Id])
-			return false
-		})
+		a.pop(4, func(q Request) { got = append(got, labels[q.Req.Id]) })
 		if !slices.Equal(got, want) {
 			t.Fatalf("step admitted %q, want %q", got, want)
 		}
@@ -55,16 +52,16 @@ func TestLocatesLeaveAcquiresTheirShare(t *testing.T) {
 		a.push(arrival{Request: Request{Req: &nodev1.Request{Op: &nodev1.Request_Locate{Locate: &nodev1.Locate{}}}}})
 		a.push(arrival{Request: Request{Req: &nodev1.Request{Op: &nodev1.Request_Acquire{}}}})
 	}
-	a.pop(limit, func(*arrival) (rejected bool) { return false })
+	a.pop(limit, func(Request) {})
 	if admitted := limit - a.queues[priorityNew].Len(); admitted < limit/4 {
 		t.Errorf("a step admitted %d acquires, want at least %d", admitted, limit/4)
 	}
 }
 
-// TestBacklogShedsOnlyNewAcquires queues several seconds of work. The lease must be
+// TestBacklogShedsOnlyNewAcquires queues more work than a shard has room for. The lease must be
 // renewed throughout, and a duplicate of a granted acquire must not be rejected.
 func TestBacklogShedsOnlyNewAcquires(t *testing.T) {
-	s := newSim(t, 31, 3, 1)
+	s := newSim(t, 31, 3, 1, func(s *sim) { s.limits = Limits{PendingCommands: 40} })
 	n := s.waitLeader(1)
 	acks := s.watch()
 	c := s.client(1, 1_000)
@@ -99,7 +96,7 @@ func TestBacklogShedsOnlyNewAcquires(t *testing.T) {
 		if held := len(n.w.Machine(1).Describe(name).Holders) > 0; held != (f == nil) {
 			t.Errorf("%s: held %v, failure %v", name, held, f)
 		}
-		if codes.Code(f.GetCode()) == codes.ResourceExhausted && f.Detail.Reason == reason.Overloaded &&
+		if codes.Code(f.GetCode()) == codes.ResourceExhausted && f.Detail.Reason == reason.ShardOverloaded &&
 			f.Detail.RetryAfterMs > 0 {
 			shed++
 		}
@@ -109,7 +106,7 @@ func TestBacklogShedsOnlyNewAcquires(t *testing.T) {
 	}
 }
 
-// TestSlowRoundServesEveryAccount makes one round of the accounts' turns take longer than an acquire may wait.
+// TestSlowRoundServesEveryAccount checks that no acquire is rejected for the time that it has waited.
 func TestSlowRoundServesEveryAccount(t *testing.T) {
 	const accounts, acquiresEach = 800, 3
 	s := newSim(t, 32, 1, 1)
@@ -128,27 +125,38 @@ func TestSlowRoundServesEveryAccount(t *testing.T) {
 	s.now += 600 * milli
 	s.run(10 * second)
 	for account, sent := range ids {
-		granted := func(id uint64) bool { return s.responses[id][0].GetAcquire().GetGranted() != nil }
-		if !slices.ContainsFunc(sent, granted) {
-			t.Fatalf("all acquires of account %d were shed", account)
+		if slices.ContainsFunc(sent, func(id uint64) bool { return s.responses[id][0].GetAcquire().GetGranted() == nil }) {
+			t.Fatalf("an acquire of account %d was not granted", account)
 		}
 	}
 }
 
-// TestLateReadsAreRejected checks that a backlog of reads does not outlast the calls that started them.
-func TestLateReadsAreRejected(t *testing.T) {
-	s := newSim(t, 33, 1, 1)
+// A backlog is bounded in bytes for each account, and every request in it gets its response.
+func TestBacklogIsBoundedInBytes(t *testing.T) {
+	const room = 100
+	s := newSim(t, 33, 1, 1, func(s *sim) { s.limits = Limits{QueuedBytes: room * requestOverhead} })
 	n := s.waitLeader(1)
 	c := s.client(1, 60_000)
 	n.w.cfg.Limits.StepRequests = 1
-	for range 20_000 {
-		locate := &nodev1.Locate{SessionId: c.header().SessionId}
-		s.send(n, c.stream, 0, &nodev1.Request{Op: &nodev1.Request_Locate{Locate: locate}})
-		s.send(n, c.stream, 1, &nodev1.Request{Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: "a"}}})
+	describe := func(account string) uint64 {
+		return c.sendAs(n, account, &nodev1.Request{Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: "a"}}})
 	}
+	var ids []uint64
+	for range 10 * room {
+		ids = append(ids, describe("greedy"))
+	}
+	modest := describe("modest")
 	s.run(5 * second)
-	if left := n.w.Backlog(); left > 0 {
-		t.Errorf("%d reads are still queued", left)
+	served := 0
+	for _, id := range ids {
+		if f := s.responses[id][0].Failure; f == nil {
+			served++
+		} else if f.Detail.LimitName != "queued_requests" || f.Detail.RetryAfterMs == 0 {
+			t.Fatalf("got %v, want the limit and a delay", f)
+		}
+	}
+	if f := s.responses[modest][0].Failure; served < room/2 || served > room || f != nil {
+		t.Errorf("%d reads were served, want at most %d; the other account got %v", served, room, f)
 	}
 }
 
@@ -160,10 +168,7 @@ func TestSlowStepsAdmitLess(t *testing.T) {
 			a.push(arrival{Request: Request{Req: &nodev1.Request{Op: &nodev1.Request_Release{}}}})
 		}
 		a.resize(ticks)
-		a.pop(a.limit, func(*arrival) (rejected bool) {
-			admitted++
-			return false
-		})
+		a.pop(a.limit, func(Request) { admitted++ })
 		return admitted
 	}
 	for i, want := range []int{2048, 1024, 512, 256, 128, minStepRequests, minStepRequests} {

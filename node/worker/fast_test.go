@@ -118,52 +118,49 @@ func TestFastLocksAreBounded(t *testing.T) {
 	}
 }
 
-func TestFastBacklogDoesNotDelayStrictWork(t *testing.T) {
+// A backlog of fast acquires delays neither another account's acquire nor its own account's extend, and is served.
+func TestFastBacklogDelaysOnlyItsOwnAcquires(t *testing.T) {
 	s := newSim(t, 66, 3, 1)
 	n := s.waitLeader(1)
 	c := s.client(1, 1_000)
 	n.w.cfg.Limits.StepRequests = 4
-	var ids []uint64
+	var last uint64
 	const flood = 16384
 	for i := range flood {
-		ids = append(ids, s.send(n, 9, 1, fastReq(fast.Acquire, fmt.Sprint(i), 1)))
+		last = c.sendAs(n, "flood", fastReq(fast.Acquire, fmt.Sprint(i), 1))
 	}
+	extend := c.sendAs(n, "flood", fastReq(fast.Extend, "0", 1))
 	c.mustAcquire("strict")
-	if backlog := n.w.Backlog(); backlog == 0 || backlog == flood {
-		t.Fatalf("%d fast acquires are queued after the strict grant", backlog)
+	if backlog := n.w.Backlog(); backlog < flood/2 || backlog == flood || len(s.responses[extend]) == 0 {
+		t.Fatalf("after the strict grant, %d fast acquires are queued; the extend got %v", backlog, s.responses[extend])
 	}
-	s.until(60*second, "the backlog to drain", func() bool { return n.w.Backlog() == 0 })
-	s.run(10 * milli)
-	for _, id := range []uint64{ids[flood/2], ids[flood-1]} { // delayed, and not queued
-		if r := s.responses[id][0]; reason.Of(r.Failure) != reason.Overloaded {
-			t.Errorf("got %v, want OVERLOADED", r)
-		}
-	}
-	if n.w.Counters().Rejected != 0 {
-		t.Error("shedding fast acquires marked the node as overloaded")
+	s.until(60*second, "the last response", func() bool { return len(s.responses[last]) > 0 })
+	if r := s.responses[last][0]; !r.GetFast().GetOk() {
+		t.Errorf("the last fast acquire got %v", r)
 	}
 }
 
 // A gateway sends its parked fast operations to a new leader at once, together with the strict sessions' requests.
 func TestFastOperationsLeaveRoomForReadsAtNewLeader(t *testing.T) {
-	s := newSim(t, 67, 3, 1)
-	n := s.waitLeader(1)
-	l := n.w.byShard[1].leader
-	small := newQueueBudget(8 * requestOverhead)
-	l.reads.budget, n.w.admission.fast, l.ready = small, small, false
-	var ids []uint64
-	for range 16 {
-		ids = append(ids, s.send(n, 9, 1, fastReq(fast.Extend, "x", 1)))
-	}
-	read := s.send(n, 9, 1, &nodev1.Request{Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: "x"}}})
-	s.run(10 * milli)
-	n.w.byShard[1].leader.ready = true
-	s.run(second)
-	if r := s.responses[read][0]; r.Failure != nil || n.w.Counters().Rejected != 0 {
-		t.Fatalf("strict read: %v; %d rejections marked the node as overloaded", r, n.w.Counters().Rejected)
-	}
-	first, last := s.responses[ids[0]][0], s.responses[ids[len(ids)-1]][0]
-	if first.Failure != nil || reason.Of(last.Failure) != reason.Overloaded {
-		t.Errorf("first fast operation: %v; last: %v, want OVERLOADED", first, last)
+	for verb, want := range map[fast.Verb]string{fast.Extend: reason.ShardOverloaded, fast.Acquire: reason.LimitReached} {
+		s := newSim(t, 67, 3, 1)
+		n := s.waitLeader(1)
+		c, l := s.client(1, 60_000), n.w.byShard[1].leader
+		l.reads.budget, l.ready = newQueueBudget(8*requestOverhead), false
+		var ids []uint64
+		for range 16 {
+			ids = append(ids, c.sendAs(n, "fast", fastReq(verb, "x", 1)))
+		}
+		read := s.send(n, 9, 1, &nodev1.Request{Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: "x"}}})
+		s.run(10 * milli)
+		l.ready = true
+		s.run(second)
+		if r := s.responses[read][0]; r.Failure != nil {
+			t.Fatalf("verb %v: the strict read got %v", verb, r)
+		}
+		first, last := s.responses[ids[0]][0], s.responses[ids[len(ids)-1]][0]
+		if first.Failure != nil || reason.Of(last.Failure) != want {
+			t.Errorf("verb %v: first fast operation: %v; last: %v, want %s", verb, first, last, want)
+		}
 	}
 }

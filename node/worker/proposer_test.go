@@ -26,22 +26,30 @@ func TestProposalsAreCopied(t *testing.T) {
 	}
 }
 
-// A queue that consists of one account's releases is no reason to shed the acquires of another.
-func TestReleaseFloodShedsOnlyItsAccount(t *testing.T) {
-	s := newSim(t, 75, 3, 1, func(s *sim) { s.limits = Limits{StepRequests: 64, BatchCommands: 1, InflightEntries: 1} })
+// A queue that is full of one account's releases is no reason to reject the commands of another.
+func TestReleaseFloodRejectsOnlyItsAccount(t *testing.T) {
+	s := newSim(t, 75, 3, 1, func(s *sim) {
+		s.limits = Limits{StepRequests: 64, BatchCommands: 1, InflightEntries: 1, PendingCommands: 500}
+	})
 	n := s.waitLeader(1)
 	hostile, victim := s.client(1, 600_000), s.client(1, 600_000)
+	token := victim.mustAcquire("held")
+	var last uint64
 	for range 2000 {
-		hostile.sendAs(n, "hostile", &nodev1.Request{Op: &nodev1.Request_Release{
+		last = hostile.sendAs(n, "hostile", &nodev1.Request{Op: &nodev1.Request_Release{
 			Release: &nodev1.Release{Name: "x", Token: 1}}})
 	}
-	p := &n.w.byShard[1].leader.proposer
-	s.until(second, "a standing queue", func() bool { return p.queueDelay() > maxQueueDelay })
-	shed := hostile.sendAs(n, "hostile", hostile.acquireReq(1, "a", 0))
-	id := victim.sendAs(n, "victim", victim.acquireReq(1, "b", 0))
-	s.until(60*second, "the responses", func() bool { return len(s.responses[id]) > 0 && len(s.responses[shed]) > 0 })
-	if s.responses[id][0].Failure != nil || s.responses[shed][0].Failure == nil {
-		t.Errorf("the cause got %v, and the other account %v", s.responses[shed], s.responses[id])
+	s.until(second, "a full queue", func() bool { return len(s.responses[last]) > 0 })
+	if f := s.responses[last][0].Failure; reason.Of(f) != reason.ShardOverloaded {
+		t.Errorf("the cause got %v", f)
+	}
+	for _, id := range []uint64{
+		victim.sendAs(n, "victim", victim.next("b")), victim.sendAs(n, "victim", victim.releaseReq(1, "held", token)),
+	} {
+		s.until(60*second, "the response", func() bool { return len(s.responses[id]) > 0 })
+		if f := s.responses[id][0].Failure; f != nil {
+			t.Errorf("the other account got %v", f)
+		}
 	}
 }
 

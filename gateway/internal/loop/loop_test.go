@@ -10,7 +10,9 @@ import (
 
 	"github.com/mortise-lock/mortise/gateway/core"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/prometheus/client_golang/prometheus"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -21,15 +23,15 @@ func newIdleLoop() *Loop {
 	})
 }
 
-// A stream's reader waits once its account has used its share of the inbox, and continues after the input's turn.
-func TestFullInboxBlocksTheReader(t *testing.T) {
+// A stream's reader waits once its account has used its share of the lane, and continues after the input's turn.
+func TestFullLaneOfRenewalsBlocksTheReader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newIdleLoop()
 		defer l.close()
 		s, posted := l.Open(t.Context(), "c", nil), 0
 		go func() {
 			for ; posted < 10; posted++ {
-				s.Post(prepare("c", &lockv1.DescribeRequest{Name: strings.Repeat("x", 1<<20)}))
+				s.Post(prepare("c", &lockv1.ExtendRequest{Name: strings.Repeat("x", 1<<20)}))
 			}
 		}()
 		synctest.Wait()
@@ -41,6 +43,42 @@ func TestFullInboxBlocksTheReader(t *testing.T) {
 		}
 		if posted != 10 {
 			t.Errorf("the reader has stopped after %d frames", posted)
+		}
+	})
+}
+
+// Nothing that a client has sent keeps its next renewal from being read. A blocked Post would deadlock the test.
+func TestFullLaneRejectsCallsAndReadsOn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newIdleLoop()
+		defer l.close()
+		s := l.Open(t.Context(), "c", nil)
+		s.Post(prepare("c", &lockv1.DescribeRequest{Name: strings.Repeat("x", 4<<20)}))
+		calls := prepare("c",
+			&lockv1.AcquireRequest{Seq: 1, FirstAttempt: true}, &lockv1.AcquireRequest{Seq: 1}, &lockv1.ReleaseRequest{},
+			&lockv1.KeepAliveRequest{})
+		abort := &core.Call{ID: 9, Abort: true}
+		s.Post(append(slices.Clone(calls), abort))
+		later := prepare("c", &lockv1.ExtendRequest{})[0]
+		s.Post([]*core.Call{later})
+
+		frame, _, _ := s.out.take()
+		var got []codes.Code
+		for _, r := range frame.Replies {
+			got = append(got, codes.Code(r.Failure.GetCode()))
+			if reason.Of(r.Failure) != reason.Overloaded || r.Failure.Detail.RetryAfterMs == 0 {
+				t.Errorf("got %v, want an overload with a delay", r.Failure)
+			}
+		}
+		if want := []codes.Code{codes.ResourceExhausted, codes.Unavailable, codes.Unavailable}; !slices.Equal(got, want) {
+			t.Errorf("got the rejections %v, want %v (G4)", got, want)
+		}
+		batch := l.take(nil)
+		if !carries(batch, calls[3]) || !carries(batch, later) {
+			t.Error("the next batch lacks a renewal")
+		}
+		if !carries(append(batch, l.take(nil)...), abort) {
+			t.Error("the abort was dropped")
 		}
 	})
 }
