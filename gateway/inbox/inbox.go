@@ -8,6 +8,9 @@
 // with renewals cannot keep releases waiting.
 //
 // A renewal may overtake the other calls of its stream. Within a lane, a stream's inputs keep their order.
+//
+// The inbox drops no input for its age. It reports each input's wait, and the core decides what is too late. Each lane
+// is bounded in bytes; [Inbox.Post] describes what happens to an input that does not fit.
 package inbox
 
 import (
@@ -29,6 +32,8 @@ const (
 	batchBytes = 32 << 10
 	// renewalWeight is the ratio of the renewals' bytes to the other calls' bytes while both lanes have inputs.
 	renewalWeight = 3
+	// maxAbortBytes bounds the aborts that a sender may queue beyond its account's share without being blocked.
+	maxAbortBytes = 256 << 10
 	// inputBytes is the charge for an input apart from its calls.
 	inputBytes = 512
 	// messageBytes is the charge for each call, and for each entry of a call's lists. An empty message takes two bytes
@@ -64,6 +69,7 @@ type Sender struct {
 		queued    int
 		uncharged int // the queued inputs for which the account had no room
 	}
+	abortBytes  int // of the queued inputs that have only the aborts of an overflow
 	blocking    int // the queued inputs that block the sender
 	onUnblocked []func()
 }
@@ -79,6 +85,7 @@ type entry struct {
 	from            *Sender
 	bytes           int
 	charged, blocks bool
+	onlyAborts      bool // its other calls have overflowed
 	at              core.Time
 }
 
@@ -106,8 +113,10 @@ func (b *Inbox) PostEvent(in core.Input) { b.events = append(b.events, in) }
 //
 // A sender may exceed its account's share of a lane by one input. If that input has renewals or is the stream's last
 // input, the sender is Blocked until the input is taken. A sender with other calls must stay able to post its next
-// renewal, so Post instead returns the calls for which there is no room. The caller must reject those calls, except for
-// aborts, which have no reply.
+// renewal, so Post instead returns the calls for which there is no room. The caller must reject those calls.
+//
+// An abort has no reply by which to reject it, and no client repeats it. Aborts are therefore always queued, and block
+// the sender only beyond maxAbortBytes.
 func (b *Inbox) Post(from *Sender, in core.Input, now core.Time) (overflow []*core.Call) {
 	var renewing []*core.Call
 	for _, c := range in.Calls {
@@ -128,10 +137,15 @@ func (b *Inbox) Post(from *Sender, in core.Input, now core.Time) (overflow []*co
 		e.Calls = slices.DeleteFunc(in.Calls, (*core.Call).IsRenewal)
 	}
 	if from.lanes[others].uncharged > 0 && len(e.Calls) > 0 && !e.Last {
-		return e.Calls
+		overflow = slices.DeleteFunc(slices.Clone(e.Calls), func(c *core.Call) bool { return c.Abort })
+		e.Calls, e.onlyAborts = slices.DeleteFunc(e.Calls, func(c *core.Call) bool { return !c.Abort }), true
+		if len(e.Calls) == 0 {
+			return overflow
+		}
+		e.Calls = slices.Clone(e.Calls) // the entry is not charged for the capacity of the frame
 	}
 	b.push(others, e)
-	return nil
+	return overflow
 }
 
 func (b *Inbox) push(lane int, e entry) {
@@ -149,7 +163,10 @@ func (b *Inbox) push(lane int, e entry) {
 	}
 	sent.queued++
 	e.charged = b.bytes[lane].Take(sent.account, int64(e.bytes))
-	e.blocks = !e.charged && (lane == renewals || e.Last)
+	if e.onlyAborts {
+		e.from.abortBytes += e.bytes
+	}
+	e.blocks = !e.charged && (lane == renewals || e.Last || e.from.abortBytes > maxAbortBytes)
 	if !e.charged {
 		sent.uncharged++
 	}
@@ -202,6 +219,9 @@ func (b *Inbox) remove(lane int, e *entry) {
 	}
 	sent := &e.from.lanes[lane]
 	sent.queued--
+	if e.onlyAborts {
+		e.from.abortBytes -= e.bytes
+	}
 	if e.charged {
 		b.bytes[lane].Charge(sent.account, -int64(e.bytes))
 		return

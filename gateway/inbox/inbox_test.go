@@ -152,6 +152,25 @@ func TestFullLaneBlocksNoRenewal(t *testing.T) {
 	}
 }
 
+func TestAbortsSurviveFullLaneAndAreBounded(t *testing.T) {
+	b, from, posted := New(), new(Sender), 0
+	fill(b, from)
+	for ; !from.Blocked() && posted <= maxAbortBytes/inputBytes; posted++ {
+		in := frame("c", read(10), nil)
+		in.Calls[1].Abort = true
+		if overflow := b.Post(from, in, 0); len(overflow) != 1 || overflow[0].Abort {
+			t.Fatalf("the overflow is %v, want the read", overflow)
+		}
+	}
+	if !from.Blocked() || posted < 256 {
+		t.Errorf("after %d aborts, blocked is %t", posted, from.Blocked())
+	}
+	aborts := slices.DeleteFunc(drain(b, 0), func(in core.Input) bool { return !in.Calls[0].Abort })
+	if len(aborts) != posted || from.Blocked() || from.abortBytes != 0 {
+		t.Errorf("got %d of %d aborts, and the sender is %+v", len(aborts), posted, from)
+	}
+}
+
 func TestEmptyEntriesAreCharged(t *testing.T) {
 	const n = 1000
 	for _, requests := range [][]proto.Message{

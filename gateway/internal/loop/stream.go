@@ -154,9 +154,7 @@ func (s *Stream) Post(calls []*core.Call) {
 func (s *Stream) post(in core.Input) {
 	in.Stream, in.Caller = s.id, s.caller
 	for _, c := range s.loop.postFor(&s.sender, in) {
-		if !c.Abort {
-			s.Reject(c, c.Overloaded())
-		}
+		s.Reject(c, c.Overloaded())
 	}
 }
 
