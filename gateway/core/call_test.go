@@ -97,7 +97,7 @@ func (w *sim) checkNoLeaks(t *testing.T) {
 	for _, n := range w.core.routes.Nodes {
 		node := reflect.ValueOf(n).Elem() // route does not export its queues
 		queue, abandoned := node.FieldByName("queue").Elem(), node.FieldByName("abandoned").Len()
-		waiting, room := queue.FieldByName("waiting").Int(), queue.FieldByName("inFlight").FieldByName("used").Int()
+		waiting, room := queue.FieldByName("waiting").Int(), queue.FieldByName("inFlight").Int()
 		if waiting != 0 || room != int64(abandoned) {
 			t.Errorf("leak: node %d has %d waiters, and %d in flight for %d abandoned", n.ID, waiting, room, abandoned)
 		}

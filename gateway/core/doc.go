@@ -12,9 +12,11 @@
 //
 // # Structure
 //
-//   - internal/route delivers requests to leaders, and detects congestion.
+//   - internal/route delivers requests to leaders.
+//   - internal/admit has the queue and the limit of each node, and the window of each client
+//     (docs/internals/overload.md).
 //   - accounts.go divides the gateway's resources among accounts, that is, among its callers.
-//   - admission.go and session_use.go limit the rate and number of new sessions (docs/internals/overload.md).
+//   - session_use.go limits the number of sessions.
 //   - call*.go track calls from start to end. These files also serve reads, listings and forced releases, and close and
 //     revoke sessions.
 //   - session.go, acquire.go, op.go, keepalive*.go, holdcheck.go and tag.go serve the calls of sessions
@@ -43,10 +45,12 @@
 //	    gets all outstanding requests.
 //	G2  A call gets exactly one final reply. If the call's stream has ended, the reply is in Output.Undeliverable.
 //	G3  A stream keeps no state that a call at another gateway would need.
-//	G4  If the gateway itself rejects a strict acquire for overload or a quota, it does so only on the client's
-//	    first attempt. On a later attempt, the acquire may already hold the lock or wait for it, and only the
-//	    shard's leader knows whether it does. A later attempt that has expired in the inbox therefore fails
-//	    with UNAVAILABLE, which leaves the outcome open.
+//	G4  The gateway itself sheds a strict acquire, or rejects it for a quota, only on the client's first attempt,
+//	    and only if no shard can have applied it. Any other acquire may already hold the lock or wait for it, and
+//	    only the shard's leader knows whether it does. If the gateway has no time or room for such an acquire,
+//	    the call fails with UNAVAILABLE, which leaves the outcome open. A fast acquire has no queue position to
+//	    lose, so the gateway may shed any call that no shard can have applied. That rejection says nothing about
+//	    the client's earlier calls with the same token.
 //	G5  The term of a shard's cached leader never decreases, so a delayed hint cannot bring back a deposed
 //	    leader.
 //	G6  A renewal is forwarded only within TTL/3 of its arrival, or within 1 s if TTL/3 is shorter, so that
@@ -72,11 +76,10 @@
 //	    repeats it. The node responds to every request, and copies would only add to the load of a slow node.
 //	G14 Whatever a client can accumulate in the gateway is charged to the client's account in a share.Pool, and is
 //	    refunded exactly once.
-//	G15 An account that exceeds its share of a resource is delayed or rejected, and other accounts are not. When a
-//	    node is congested, an acquire waits in the gateway only if its account's work in flight, including that
-//	    acquire, reaches route.MinInFlight (256) divided by the number of accounts that have work in flight. With
-//	    four such accounts, for example, the threshold is 64. The waiting accounts then take turns, so an account
-//	    with a single acquire waits for at most one acquire of each other account.
+//	G15 An account that exceeds its share of a resource is delayed or rejected, and other accounts are not. In
+//	    each class of a node's queue, the account with the fewest requests in flight goes first, and equal accounts
+//	    take turns. An account with a single request thus waits for at most one request of each other account in
+//	    that class.
 //	G16 Waiting calls cannot keep a grant from its caller (P6). If a strict acquire may be a repeat and finds no
 //	    room among the calls, it is charged to a reserve, and is sent to its leader as if it exceeded a quota. A
 //	    call in the reserve ends as soon as the leader reports that its acquire is still queued.

@@ -56,6 +56,9 @@ func (t *fastTable) start(account string, origin route.Origin, op fast.Op, done 
 	}
 	var c charge
 	f := t.check(op)
+	if f == nil && !isFastUpkeep(op.Verb) && !t.cfg.ExternalFast {
+		f = t.routes.Leaderless(op.Name)
+	}
 	if f == nil {
 		c, f = p.take(account, 1)
 	}

@@ -181,6 +181,7 @@ func (a *fastAcquireCall) attempt() {
 		case a.now() >= a.waitUntil:
 			a.respond(&lockv1.AcquireResponse{Holders: []*lockv1.Holder{e.Holder}}, nil)
 		default:
+			a.waited = 0 // only the first poll has waited for the event loop
 			delay := a.backoff/2 + Time(a.cfg.Random()%uint64(a.backoff/2))
 			a.backoff = min(2*a.backoff, route.MaxBackoff)
 			a.timers.Set(&a.retry, min(a.now()+delay, a.waitUntil))

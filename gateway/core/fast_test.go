@@ -122,6 +122,12 @@ func TestFastAcquiresWithoutLeaderAreBounded(t *testing.T) {
 	if parked := w.core.Stats().FastOps; reason.Of(f) != reason.NoLeader || parked != 256 {
 		t.Errorf("%d acquires are parked, then %v", parked, f)
 	}
+	if f := c.rejection(&lockv1.DescribeRequest{Name: "x", Tier: lockv1.Tier_TIER_FAST}); f == nil {
+		t.Error("a read is parked too")
+	}
+	if f := c.rejection(&lockv1.ExtendRequest{Name: "x", Token: 1}); f != nil {
+		t.Errorf("an extend got %v", f)
+	}
 }
 
 // A grant that its caller can neither receive nor recover is released.

@@ -429,9 +429,67 @@ func TestRetryKeepsItsPlaceInQueue(t *testing.T) {
 		w.step(Input{Kind: Tick})
 		for _, q := range owed[1+turn:][:2] {
 			respondDone(w, n, q)
+			w.now += route.MaxBackoff
+			w.step(Input{Kind: Tick})
 		}
 		if len(n.in) != 2 || n.in[0].GetCancel().GetName() != "x" {
 			t.Errorf("turn %d: sent %v, want the retry first", turn, n.in)
 		}
+	}
+}
+
+// The gateway's own retry of a fast acquire may find the hold of the first attempt (G4).
+func TestAmbiguousFastAcquireIsNotShed(t *testing.T) {
+	w, c, _ := twoClients(t)
+	n, id := w.nodes[0], c.start(fastAcquire("x", 1))
+	owed := fillRoom(c)
+	respond(w, n, owed[0], reject(codes.Unavailable, reason.OutcomeUnknown))
+	w.now += route.MaxBackoff
+	w.step(Input{Kind: Tick})
+	w.now += admit.MaxWait + time.Millisecond
+	respondDone(w, n, owed[1])
+	w.now += FastTimeout
+	w.step(Input{Kind: Tick})
+	if f := c.finals[id].GetFailure(); codes.Code(f.GetCode()) != codes.Unavailable {
+		t.Errorf("got %v, want a failure that leaves the outcome open", f)
+	}
+}
+
+// A node never responds to a request that did not fit into its outbox.
+func TestUnsentRequestKeepsNoRoom(t *testing.T) {
+	w, c, _ := twoClients(t)
+	n := w.nodes[0]
+	c.abort(c.start(c.nextAcquire("x", 0)))
+	w.core.Requeue(n.in, w.now)
+	n.in = nil
+	if room := len(fillRoom(c)); room != accountRoom {
+		t.Errorf("the account has room for %d requests, want %d", room, accountRoom)
+	}
+}
+
+func TestLostNodeKeepsNoRoom(t *testing.T) {
+	w, c, _ := twoClients(t)
+	n := w.nodes[0]
+	fillRoom(c)
+	sendCancels(c, 10)
+	w.down(n)
+	c.disconnect()
+	w.up(n)
+	w.settle()
+	if room := len(fillRoom(w.attach(3, c))); room != accountRoom {
+		t.Errorf("the account has room for %d requests, want %d", room, accountRoom)
+	}
+}
+
+func TestFrozenFastBackendLeavesRoomForStrictLocks(t *testing.T) {
+	w := newSim(1, 1, 1)
+	w.core = New(Config{Tokens: plainSessions{}, Random: w.rng.Uint64, ExternalFast: true})
+	w.boot()
+	c := w.open(1)
+	for c.rejection(fastAcquire("x", 1)) == nil {
+	}
+	c.hold(t, "strict")
+	if room := len(fillRoom(c)); room != accountRoom {
+		t.Errorf("the account has room for %d requests, want %d", room, accountRoom)
 	}
 }

@@ -27,7 +27,8 @@ const newWorkPeriod = 4
 type Queue[T any] struct {
 	Limit Limit
 
-	inFlight share.Pool[string]
+	inFlight int64
+	accounts map[string]int64 // the requests in flight of each account that has any
 	lanes    map[laneKey]*lane[T]
 	ready    [classes]indexheap.Heap[*lane[T]]
 	waiting  int
@@ -66,18 +67,35 @@ type Waiter[T any] struct {
 func (w *Waiter[T]) Before(v *Waiter[T]) bool { return w.seq < v.seq }
 
 // NewQueue returns an empty Queue.
-func NewQueue[T any]() *Queue[T] { return &Queue[T]{lanes: map[laneKey]*lane[T]{}} }
+func NewQueue[T any]() *Queue[T] {
+	return &Queue[T]{accounts: map[string]int64{}, lanes: map[laneKey]*lane[T]{}}
+}
 
 // Waiting returns the number of waiters.
 func (q *Queue[T]) Waiting() int { return q.waiting }
 
 // InFlight returns the number of requests that have been admitted and are not done.
-func (q *Queue[T]) InFlight() int { return int(q.inFlight.Used()) }
+func (q *Queue[T]) InFlight() int { return int(q.inFlight) }
 
 // TryAdmit admits a request of an account if nothing waits and the account has room.
 func (q *Queue[T]) TryAdmit(account string) bool {
-	q.inFlight.Capacity = int64(q.Limit.Size())
-	return q.waiting == 0 && q.inFlight.Take(account, 1)
+	if q.waiting > 0 || !q.hasRoom(q.accounts[account]) {
+		return false
+	}
+	q.count(account, 1)
+	return true
+}
+
+// hasRoom reports whether an account that has own requests in flight may add another.
+//
+// A limit can shrink far below the requests in flight, and slow requests such as listings then exceed it for seconds.
+// Each account may therefore always use half of an equal part of the limit (TestSlowListingsLeaveRoom).
+func (q *Queue[T]) hasRoom(own int64) bool {
+	limit, accounts := int64(q.Limit.Size()), int64(len(q.accounts))
+	if own == 0 {
+		accounts++
+	}
+	return share.Admits(own, 1, limit-q.inFlight) || 2*(own+1)*accounts <= limit
 }
 
 // Push adds a waiter. seq is its age: the waiters of one account and class go in ascending order of seq.
@@ -86,7 +104,7 @@ func (q *Queue[T]) Push(item T, account string, class Class, seq uint64) *Waiter
 	l := q.lanes[key]
 	if l == nil {
 		q.arrivals++
-		l = &lane[T]{laneKey: key, inFlight: q.inFlight.UsedBy(account), turn: q.arrivals}
+		l = &lane[T]{laneKey: key, inFlight: q.accounts[account], turn: q.arrivals}
 		q.lanes[key] = l
 		q.ready[class].Set(l)
 	}
@@ -103,9 +121,8 @@ func (q *Queue[T]) Next() *Waiter[T] {
 	if q.admitted%newWorkPeriod == newWorkPeriod-1 {
 		order = [classes]Class{New, Started}
 	}
-	free := int64(q.Limit.Size()) - q.inFlight.Used()
 	for _, class := range order {
-		if ready := q.ready[class]; len(ready) > 0 && share.Admits(ready[0].inFlight, 1, free) {
+		if ready := q.ready[class]; len(ready) > 0 && q.hasRoom(ready[0].inFlight) {
 			return ready[0].waiters[0]
 		}
 	}
@@ -136,7 +153,12 @@ func (q *Queue[T]) Remove(w *Waiter[T]) {
 func (q *Queue[T]) Done(account string) { q.count(account, -1) }
 
 func (q *Queue[T]) count(account string, delta int64) {
-	q.inFlight.Charge(account, delta)
+	q.inFlight += delta
+	if own := q.accounts[account] + delta; own > 0 {
+		q.accounts[account] = own
+	} else {
+		delete(q.accounts, account)
+	}
 	if q.waiting == 0 {
 		return
 	}

@@ -1,7 +1,7 @@
 // Package route delivers a gateway's requests to shard leaders, although leaders change, connections break and lock
 // names migrate. Package core starts a [Request], and the [Dispatcher] retries the request and reports the outcome to
-// the request's [Owner]. The dispatcher keeps no session state. Because the dispatcher sees the latency of all
-// requests, it also detects congested nodes (docs/internals/overload.md).
+// the request's [Owner]. The dispatcher keeps no session state. Requests beyond a node's limit wait in the
+// node's queue (package admit, docs/internals/overload.md).
 //
 // Like package core, which defines the invariants G1 to G16 cited here, this package is deterministic and not safe for
 // concurrent use.
@@ -15,8 +15,9 @@
 // election, then the new leader gets a and then b.
 //
 // Two rules keep one account from delaying the others. If a node rejects a request for lack of room, only the requests
-// of that account back off. And an account may have only [Window] unanswered commands at a node, so that the account's
-// further commands wait in the gateway instead of in the node's queues.
+// of that account back off. And accounts share each node's limit, so that an account's further requests wait in the
+// gateway instead of in the node's queues. An attempt in a node's queue counts as in flight, but cannot take effect
+// until it is sent ([Request.Sent]).
 //
 // Each attempt has a fresh ID, and responses to earlier attempts are ignored. Resending is safe because requests are
 // idempotent. The exception is a ForceRelease without a fencing token, whose second copy could release the next holder.

@@ -230,6 +230,7 @@ func (n *Node) HandleResponse(resp *nodev1.Response) {
 	s.silence.onResponse(r, d.timers.Now)
 	if resp.GetAcquire().GetWaiting() != nil {
 		r.Waiting = true
+		r.Origin.NewAcquire, r.Origin.Waited = false, 0 // shedding a later attempt would abandon the wait (G4)
 	} else {
 		r.Stop()
 	}

@@ -121,13 +121,14 @@ func (s *Shard) onMoved(r *Request, to shard.ID) {
 // frozenQueue holds the requests of one shard that are delayed because their names are being migrated.
 type frozenQueue struct {
 	requests []*Request
-	// blocked has the names of delayed commands. Later commands with the same name must not overtake them (G11).
-	blocked map[string]bool
+	// blocked has the Seq of each name's first delayed command, which later commands must not overtake (G11).
+	blocked map[string]uint64
 	timer   timer.Timer
 }
 
 func (q *frozenQueue) blocks(r *Request) bool {
-	return r.byName && q.blocked[r.Name]
+	first, ok := q.blocked[r.Name]
+	return ok && r.byName && first < r.Seq
 }
 
 func (s *Shard) onFrozen(r *Request, dest shard.ID) {
@@ -145,8 +146,8 @@ func (s *Shard) onFrozen(r *Request, dest shard.ID) {
 func (s *Shard) delay(r *Request) {
 	d, q := s.d, &s.frozen
 	r.delayed, q.requests = true, append(q.requests, r)
-	if _, ok := r.Owner.(Command); ok {
-		q.blocked[r.Name] = true
+	if _, ok := r.Owner.(Command); ok && !q.blocks(r) {
+		q.blocked[r.Name] = r.Seq
 	}
 	interval := frozenRetryInterval
 	if dest := d.shards[r.frozenDest]; r.Frozen && dest != nil && d.nodes[dest.LeaderID] != nil {
@@ -157,19 +158,24 @@ func (s *Shard) delay(r *Request) {
 	}
 }
 
-// retryDelayed resends the requests of the frozen queue in their original order.
+// retryDelayed resends the requests of the frozen queue in their original order. A node's queue reorders
+// requests, so a retry continues to block its name while it waits there.
 func (s *Shard) retryDelayed() {
 	requests := s.frozen.requests
 	s.frozen.requests = nil
 	clear(s.frozen.blocked)
 	slices.SortFunc(requests, func(a, b *Request) int { return cmp.Compare(a.Seq, b.Seq) })
-	for _, r := range requests {
+	for _, r := range slices.Compact(requests) {
 		if !r.delayed || r.Shard != s {
 			continue // stopped, or already resent to a new leader
 		}
 		r.delayed = false
-		if s.readyFor(r) {
+		blocked := !r.InFlight() && s.frozen.blocks(r)
+		if !blocked && !r.InFlight() && s.readyFor(r) {
 			s.Leader().send(r)
+		}
+		if blocked || r.waiter != nil {
+			s.delay(r)
 		}
 	}
 	if !s.Ready() {

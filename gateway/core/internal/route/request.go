@@ -141,6 +141,9 @@ func (r *Request) shouldRetry(f *lockv1.Failure) bool {
 func (d *Dispatcher) Requeue(msg *nodev1.Request) {
 	r := d.inFlight[msg.Id]
 	if r == nil {
+		for _, n := range d.Nodes {
+			n.freeAbandoned(msg.Id)
+		}
 		return
 	}
 	if q, ok := r.Owner.(*locateQuery); ok {

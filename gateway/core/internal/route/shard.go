@@ -55,7 +55,7 @@ type Shard struct {
 }
 
 func newShard(d *Dispatcher, id shard.ID) *Shard {
-	s := &Shard{ID: id, d: d, frozen: frozenQueue{blocked: map[string]bool{}}, suspended: map[string]bool{}}
+	s := &Shard{ID: id, d: d, frozen: frozenQueue{blocked: map[string]uint64{}}, suspended: map[string]bool{}}
 	s.frozen.timer.Fire = s.retryDelayed
 	s.backoffTimer.Fire = func() {
 		s.hops = 0

@@ -14,6 +14,8 @@ const (
 	stallTime = 500 * time.Millisecond
 	// maxUsualDelay bounds the allowance for a slow leader, so that a stall is known before a client's slot ends.
 	maxUsualDelay = 1400 * time.Millisecond
+	// maxParked is the number of outstanding requests from which Leaderless rejects work.
+	maxParked = 256
 )
 
 // usualDelay is about the longest that a node's latest requests have spent in its queue or at the node.
@@ -61,6 +63,18 @@ func (d *Dispatcher) Stalled(name string) *lockv1.Failure {
 		return nil
 	}
 	return s.stalled("has no leader that responds to this gateway")
+}
+
+// Leaderless returns the rejection of new work if many requests already wait for the name's shard to have a leader, or
+// nil. Such requests are in no node's queue, and would use up limits that they share with the names of healthy shards
+// (TestFastAcquiresWithoutLeaderAreBounded).
+func (d *Dispatcher) Leaderless(name string) *lockv1.Failure {
+	s := d.shardOf(name)
+	if s == nil || s.Leader() != nil || s.requests.len < maxParked {
+		return nil
+	}
+	return s.failure(codes.Unavailable, reason.NoLeader, RetryAfterMS,
+		fmt.Sprintf("shard %d has no reachable leader; retry later", s.ID))
 }
 
 func (s *Shard) stalled(state string) *lockv1.Failure {
