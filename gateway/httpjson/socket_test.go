@@ -38,6 +38,7 @@ type socketTest struct {
 
 type socketReply struct {
 	ID, Status int
+	Window     int
 	More       bool
 	Body       json.RawMessage
 }
@@ -199,6 +200,18 @@ func TestSocketWithPathPrefix(t *testing.T) {
 	if w.Code != http.StatusServiceUnavailable || !strings.Contains(w.Body.String(), "remove the path") {
 		t.Errorf("got %d %s, want a transient error with the remedy", w.Code, w.Body)
 	}
+}
+
+// An idle client's window is 4, and each reply adds 2. Renewals are outside the window.
+func TestSocketMessagesCarryTheWindow(t *testing.T) {
+	withSocket(t, func(t *testing.T, s *socketTest) {
+		for i, call := range []string{renewal(2), callOf(3, "Describe", "a")} {
+			s.send(call)
+			if r, err := s.next(); r.ID != 2+i || r.Window != 4+2*i {
+				t.Errorf("%s: got %+v and %v, want a window of %d", call, r, err, 4+2*i)
+			}
+		}
+	})
 }
 
 func TestSocketCallFailsAlone(t *testing.T) {

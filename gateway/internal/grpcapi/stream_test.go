@@ -121,6 +121,19 @@ func TestCancelledStreamAbandonsItsCalls(t *testing.T) {
 	})
 }
 
+// An idle client's window is 4, and each reply adds 2. Renewals are outside the window.
+func TestFramesCarryTheWindow(t *testing.T) {
+	withServer(t, func(t *testing.T, s *serverTest) {
+		for request, want := range map[proto.Message]uint32{
+			&lockv1.ExtendRequest{Name: "a", Token: 1}: 4, &lockv1.DescribeRequest{Name: "a"}: 6,
+		} {
+			if frame, err := s.open(t.Context(), request).Recv(); frame.GetWindow() != want {
+				t.Errorf("%T: got %v and %v, want a window of %d", request, frame, err, want)
+			}
+		}
+	})
+}
+
 func TestFrameIsBounded(t *testing.T) {
 	withServer(t, func(t *testing.T, s *serverTest) {
 		for calls, want := range map[int]string{core.MaxFrameCalls: "", core.MaxFrameCalls + 1: reason.FrameTooLarge} {
