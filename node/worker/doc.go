@@ -100,9 +100,9 @@
 // # Overload
 //
 // Every step handles raft messages, ticks, renewals and expiries, because leadership and leases depend on them. A step
-// handles only Limits.StepRequests other requests, and the rest wait in priority queues (admission.go). An acquire that
-// has waited for too long is rejected before it is proposed. Every queue is divided among accounts, so that one caller
-// cannot fill it (budget.go). See docs/internals/overload.md.
+// handles only Limits.StepRequests other requests, and the rest wait in priority queues (admission.go). Both tiers share
+// those queues, which the gateways' limits keep short. A worker rejects a request for lack of room, never for its age.
+// Every queue is divided among accounts, so that one caller cannot fill it (budget.go). See docs/internals/overload.md.
 //
 // # Membership
 //

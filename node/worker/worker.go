@@ -46,7 +46,7 @@ type Worker struct {
 
 	// reportedRejections is the number of capacity rejections at the previous AddLoad.
 	reportedRejections uint64
-	// gatewayShed is set if a gateway has rejected acquires for a shard of this worker since the previous AddLoad.
+	// gatewayShed is set if a request since the previous AddLoad had waited long in a gateway's queue.
 	gatewayShed bool
 }
 
