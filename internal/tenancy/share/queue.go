@@ -50,15 +50,6 @@ type flow[T any] struct {
 // Len returns the number of queued items.
 func (q *Queue[T]) Len() int { return q.len }
 
-// Last returns an account's newest item, or nil. An item that is being served still counts. The pointer is valid until
-// the queue changes.
-func (q *Queue[T]) Last(account string) *T {
-	if f := q.flows[account]; f != nil && len(f.items) > 0 {
-		return &f.items[len(f.items)-1]
-	}
-	return nil
-}
-
 // Push appends an item to an account's items.
 func (q *Queue[T]) Push(account string, item T) {
 	f := q.flows[account]

@@ -129,9 +129,3 @@ func (p *Pool[K]) Sample(resource string, name func(K) string) Sample {
 	}
 	return s
 }
-
-// Modest reports whether an account would use less than half as much as the average account if it took amount more.
-// Such an account is not the cause of an overload.
-func (p *Pool[K]) Modest(account K, amount int64) bool {
-	return 2*(p.byAccount[account]+amount)*int64(len(p.byAccount)) < p.used
-}
