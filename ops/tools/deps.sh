@@ -16,6 +16,15 @@ need_postgres() {
 	compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null || need postgres postgresql
 }
 
+# Debian's Node.js is too old, so this script does not install Node.js.
+need_node() {
+	if [[ $(node --version 2>/dev/null) =~ ^v([0-9]+) ]] && ((BASH_REMATCH[1] >= 26)) && command -v npm >/dev/null; then
+		return
+	fi
+	echo "install Node.js 26 or newer, with npm, to enable the tests that need it" >&2
+	if [ "${CI:-}" = true ]; then exit 1; fi
+}
+
 need_for_check() {
 	need gcc gcc libc6-dev # for the race detector
 	need curl curl         # for the commands in the documents
@@ -33,8 +42,7 @@ need_for_lint() {
 
 need_for_sdks() {
 	python3 -c 'import ensurepip' 2>/dev/null || missing+=" python3-venv"
-	need node nodejs
-	need npm npm
+	need_node
 	need javac default-jdk-headless
 	need mvn maven
 }

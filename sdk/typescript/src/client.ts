@@ -548,8 +548,8 @@ export class Client implements AsyncDisposable {
   close(): Promise<void> {
     if (this.#closing) return this.#closing;
     const { transport, leases, releases } = this.#context;
-    let settle!: (cleanup: Promise<void>) => void;
-    this.#closing = new Promise((resolve) => (settle = resolve)); // before any listener can call close again
+    const { promise, resolve } = Promise.withResolvers<void>();
+    this.#closing = promise; // before any listener can call close again
     this.#closed.abort(new MortiseError("the client is closed"));
     leases.loseInterruptedGroups();
     const closes = [...leases.all].map((lease) => lease.close());
@@ -557,7 +557,7 @@ export class Client implements AsyncDisposable {
     const cleanup = Promise.allSettled([...closes, ...this.#acquiring]).then(async () => {
       while (releases.size > 0) await Promise.allSettled(releases); // one that fails can add its retries
     });
-    settle(keepAlive(cleanup).then(() => transport.gateways.close()));
+    resolve(keepAlive(cleanup).then(() => transport.gateways.close()));
     return this.#closing;
   }
 

@@ -32,7 +32,10 @@ export class WebSocket extends EventEmitter<Events> {
       .on("error", (e) => this.onError(e))
       .on("end", () => this.onDisconnect("the connection ended"))
       .on("close", () => this.onDisconnect("the connection ended"))
-      .on("data", (chunk) => (this.handshake ? this.readResponse(this.handshake, chunk) : this.receiver.write(chunk)));
+      .on("data", (chunk: Buffer) => {
+        if (this.handshake) this.readResponse(this.handshake, chunk);
+        else this.receiver.write(chunk);
+      });
     this.sender = new Sender(socket);
     this.receiver
       .on("error", (e) => this.end(String(e)))

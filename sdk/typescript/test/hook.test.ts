@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";
 import { test } from "node:test";
 import { MeterProvider, MetricReader } from "@opentelemetry/sdk-metrics";
-import { BasicTracerProvider, InMemorySpanExporter, SimpleSpanProcessor } from "@opentelemetry/sdk-trace-base";
+import { InMemorySpanExporter, SimpleSpanProcessor, TracerProvider } from "@opentelemetry/sdk-trace";
 import { Client, HeldError } from "mortise-lock";
 import { otelHook } from "./otel-hook.js";
 
@@ -27,7 +27,7 @@ class Reader extends MetricReader {
 test("the OpenTelemetry example reports waits, holds and losses", async () => {
   const reader = new Reader();
   const spans = new InMemorySpanExporter();
-  const tracers = new BasicTracerProvider({ spanProcessors: [new SimpleSpanProcessor(spans)] });
+  const tracers = new TracerProvider({ spanProcessors: [new SimpleSpanProcessor({ exporter: spans })] });
   const hook = otelHook(tracers.getTracer("test"), new MeterProvider({ readers: [reader] }).getMeter("test"));
   const name = "typescript/otel";
   await using client = Client.fromEnv({ ttlMs: 600_000, hook });
